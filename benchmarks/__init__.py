@@ -1,1 +1,3 @@
-"""One file a question. Each prints medians and p99 with their unit, and its peer from the same run where there is one."""
+"""Benchmarks, one module per question. Each prints medians and p99 with units, next to a baseline from the same run if
+there is one.
+"""

@@ -1,4 +1,4 @@
-"""`python -m benchmarks [NAME...]`: run all benchmarks, or those that are named, each as a process of its own."""
+"""`python -m benchmarks [NAME...]`: runs all benchmarks, or the named ones, each in its own process."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def main() -> int:
-    """Exit code 1 when one of them failed."""
+    """Run the benchmarks and return the exit code, which is 1 if any of them failed."""
     known = sorted(path.stem for path in Path(__file__).parent.glob("*.py") if not path.stem.startswith("_"))
     wanted = sys.argv[1:] or known
     unknown = [name for name in wanted if name not in known]

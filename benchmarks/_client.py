@@ -1,6 +1,6 @@
-"""A client of one manager that costs next to nothing, as the one for etcd: blocking, one TLS websocket, frames by hand.
+"""A low-overhead client for one manager, like the etcd client: blocking I/O, one TLS WebSocket and hand-built frames.
 
-It makes the handshakes, says Hello, and then knows two frames: the calls that it opens and their ends.
+The client performs the handshakes and sends Hello. After that it only opens calls and waits for their end frames.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from swarm.runtime.errors import ErrorCode
 from swarm.wire.mux.frames import ASK, END, FAIL, HELLO, MESSAGE_BYTES_MAX, OPEN, PING, VERSION
 from swarm.wire.registry import Lane
 from swarm.wire.websocket.frames import FrameParser
-from swarm.wire.websocket.net import RESOURCE
+from swarm.wire.websocket.net import WEBSOCKET_PATH
 from swarm.wire.websocket.tls import make_client_context
 
 READ_BYTES = 256 * 1024
 ASK_S = 120.0
 
 
-class NotLeading(RuntimeError):
-    """The manager does not lead, or not yet."""
+class NotLeaderError(RuntimeError):
+    """Raised when the manager is not the leader, or not yet."""
 
 
 class Client:
-    """One connection, any number of calls in flight on it."""
+    """A single connection to a manager, with any number of calls in flight."""
 
     def __init__(self, address: str, credentials: Credentials) -> None:
         host, port = address.split(":")
@@ -46,11 +46,13 @@ class Client:
         self._send([(HELLO, VERSION, f"bench-{time.monotonic_ns()}", Lane.CALLS.value)])
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._socket.close()
 
     def run(self, tag: str, bodies: Sequence[bytes], in_flight: int, is_over: Callable[[int], bool]) -> list[float]:
-        """Keep so many asks under way, with these bodies in turn, until `is_over(answers)`; each one's latency in seconds."""
+        """Keep `in_flight` requests in flight, cycling through `bodies`, until `is_over(reply_count)` is true. Return
+        the latency of each request in seconds.
+        """
         under_way: dict[int, float] = {}
         latencies: list[float] = []
         body, room, over = itertools.cycle(bodies), in_flight, False
@@ -73,7 +75,7 @@ class Client:
         self._socket.sendall(self._frames.send_data(msgpack.packb(frames)))
 
     def _ended(self) -> list[int]:
-        """Read what there is; the calls that it ends."""
+        """Read the available data and return the IDs of the calls that it completes."""
         self._splitter.feed(self._read())
         ended = []
         while self._splitter.messages:
@@ -83,7 +85,7 @@ class Client:
                 elif frame[0] == PING and not frame[2]:
                     self._send([(PING, frame[1], True)])
                 elif frame[0] == FAIL:
-                    kind = NotLeading if frame[2] in (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE) else RuntimeError
+                    kind = NotLeaderError if frame[2] in (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE) else RuntimeError
                     raise kind(f"refused: {frame[3]}")
         return ended
 
@@ -94,9 +96,9 @@ class Client:
         return data
 
     def _upgrade(self, address: str) -> None:
-        """The websocket's handshake; the server sends nothing behind it before our Hello."""
+        """Perform the WebSocket handshake. The server sends nothing more until it receives our Hello."""
         library = WSConnection(ConnectionType.CLIENT)
-        self._socket.sendall(library.send(Request(host=address, target=RESOURCE)))
+        self._socket.sendall(library.send(Request(host=address, target=WEBSOCKET_PATH)))
         while True:
             library.receive_data(self._read())
             for event in library.events():

@@ -1,4 +1,4 @@
-"""Containers of Docker Swarm, timed as `rollout` times ours: on the same engine, in the same run."""
+"""Times Docker Swarm's containers the way `rollout` times ours, on the same engine and in the same run."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from benchmarks._engine import IMAGE
 from benchmarks._scale import scaled
 
 PATIENCE_S = scaled(120.0, 30.0)
-"""Seconds that it is given for each step. What it does not reach in them counts as this long."""
+"""The timeout in seconds for each Docker Swarm step. A step that times out is recorded as taking this long."""
 LOOK_S = 0.02
-"""Seconds between two looks at a service: one costs the engine a tenth of that."""
+"""Seconds between polls of a service. Each poll costs the engine a tenth of this time."""
 
 
 THREADS = 8
 
 
 class BareEngine:
-    """The same containers by calls of the engine alone: what no orchestrator can save."""
+    """A baseline that starts the same containers with engine calls alone, which no orchestrator can beat."""
 
     def __init__(self, api: Any) -> None:
         self.api = api
 
     def timed_create(self, name: str, replicas: int) -> float:
-        """Seconds from the first call until all run."""
+        """Return the seconds from the first call until all containers are running."""
 
         def start(number: int) -> str:
             config = {"Image": IMAGE, "HostConfig": {"NetworkMode": "host"}}
@@ -45,13 +45,13 @@ class BareEngine:
 
 
 class DockerSwarm:
-    """Services of sleepers on an engine in swarm mode, by way of its API."""
+    """A client that manages services of sleeping containers through the API of an engine in swarm mode."""
 
     def __init__(self, api: Any) -> None:
         self.api = api
 
     def create(self, name: str, replicas: int) -> str:
-        """The id of a service whose tasks all run."""
+        """Create a service, wait until all its tasks are running, and return its ID."""
         from docker.types import ServiceMode, UpdateConfig
 
         with self._starts(name) as starts:
@@ -69,7 +69,7 @@ class DockerSwarm:
         return service
 
     def timed_create(self, name: str, replicas: int) -> float:
-        """Seconds from the request until all run."""
+        """Return the seconds from the create request until all tasks are running."""
         began = time.perf_counter()
         service = self.create(name, replicas)
         took = time.perf_counter() - began
@@ -77,7 +77,7 @@ class DockerSwarm:
         return took
 
     def timed_update(self, service: str, number: int) -> float:
-        """Seconds from the request until all tasks are new ones that run, and no old one does."""
+        """Return the seconds from the update request until all new tasks are running and no old task is."""
         old = {task["ID"] for task in self._running(service)}
         began = time.perf_counter()
         self._change(service, lambda spec: spec["TaskTemplate"].update(ForceUpdate=number))
@@ -85,7 +85,7 @@ class DockerSwarm:
         return time.perf_counter() - began
 
     def timed_to_zero(self, service: str, replicas: int) -> float:
-        """Seconds from the request until no task runs. A service that is empty is filled first."""
+        """Return the seconds from the scale request until no task is running. An empty service is scaled up first."""
         if len(self._running(service)) != replicas:
             self._scale(service, replicas)
             self._until(service, lambda running: len(running) == replicas)
@@ -95,14 +95,16 @@ class DockerSwarm:
         return time.perf_counter() - began
 
     def remove(self, service: str) -> None:
-        """Remove it, all of its containers gone. Nobody times this, so they are killed, which Docker Swarm does slowly."""
+        """Remove the service and wait until its containers are gone. This step is not timed, so kill the containers
+        directly, because Docker Swarm is slow to do it.
+        """
         from docker.errors import APIError
 
         self.api.remove_service(service)
         filters = {"label": f"com.docker.swarm.service.id={service}"}
 
         def remove(container: dict[str, Any]) -> None:
-            with suppress(APIError):  # Docker Swarm removes it just now
+            with suppress(APIError):  # Docker Swarm may be removing it concurrently
                 self.api.remove_container(container["Id"], force=True)
 
         def are_gone() -> bool:
@@ -113,8 +115,10 @@ class DockerSwarm:
 
     @contextmanager
     def _starts(self, name: str) -> Iterator[Iterator[object]]:
-        """An item for each container of the service that starts, until the patience ends. Waiting for them costs the
-        engine nothing, while looking at thirty tasks again and again would take a tenth of its time."""
+        """Yield a stream with one event per started container of the service, which ends after `PATIENCE_S`.
+
+        Waiting for events costs the engine nothing, whereas polling thirty tasks would take a tenth of its time.
+        """
         filters = {"event": "start", "label": f"com.docker.swarm.service.name={name}"}
         stream = self.api.events(until=int(time.time() + PATIENCE_S), filters=filters)
         try:

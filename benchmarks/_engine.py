@@ -1,4 +1,4 @@
-"""A Docker Engine of the benchmark's own, in a network namespace, as the only node of a Docker Swarm."""
+"""Runs a private Docker Engine in a network namespace, as a single-node Docker Swarm."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ START_S_MAX = 180.0
 
 
 def why_not() -> str:
-    """Why no engine can be started here; empty when one can."""
+    """Return the reason why no engine can be started on this host, or an empty string if one can."""
     if os.geteuid() != 0:
         return "an engine of its own takes root"
     missing = [tool for tool in TOOLS if shutil.which(tool) is None]
@@ -31,11 +31,12 @@ def why_not() -> str:
 
 @contextmanager
 def docker_swarm() -> Iterator[Any]:
-    """The engine's client. It has the image, manages a swarm of its own, and is erased at the end."""
+    """Start an engine in swarm mode, build the benchmark image, and yield the engine's client. Delete the engine on exit."""
     import docker
 
     space = f"swarm-bench-{secrets.token_hex(4)}"
-    directory = Path(tempfile.mkdtemp(prefix="swarm-", dir="/tmp"))  # short: sockets lie below
+    # a short path, because it will contain Unix sockets
+    directory = Path(tempfile.mkdtemp(prefix="swarm-", dir="/tmp"))
     address = f"unix://{directory}/docker.sock"
     inside = ("nsenter", f"--net=/run/netns/{space}")
     daemon: subprocess.Popen[bytes] | None = None
@@ -46,7 +47,7 @@ def docker_swarm() -> Iterator[Any]:
         options = [f"--{option}={directory}/{name}" for option, name in files.items()]
         with (directory / "log").open("wb") as log:
             daemon = subprocess.Popen([*inside, "dockerd", f"--host={address}", *options], stdout=log, stderr=log)
-        api = _answering(docker, address, daemon, directory / "log")
+        api = _wait_for_engine(docker, address, daemon, directory / "log")
         (directory / "image").mkdir()
         shutil.copy(shutil.which("busybox") or "", directory / "image/busybox")
         (directory / "image/Dockerfile").write_text(DOCKERFILE)
@@ -69,7 +70,7 @@ def docker_swarm() -> Iterator[Any]:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def _answering(docker: Any, address: str, daemon: subprocess.Popen[bytes], log: Path) -> Any:
+def _wait_for_engine(docker: Any, address: str, daemon: subprocess.Popen[bytes], log: Path) -> Any:
     deadline = time.monotonic() + START_S_MAX
     while True:
         try:

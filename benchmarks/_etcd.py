@@ -1,7 +1,8 @@
-"""Three etcd members as processes, TLS between them and to the client, and a client that costs next to nothing.
+"""Runs three etcd members as processes, with TLS for peers and clients, and provides a low-overhead client.
 
-The client speaks gRPC on one HTTP/2 connection with constant headers: it packs frames by hand, counts the streams that end,
-and decodes nothing else, so that what is measured is etcd. `Etcd.revision` afterwards says whether every put was applied.
+The client speaks gRPC on one HTTP/2 connection with constant headers. It builds frames by hand, counts the streams that
+end, and decodes nothing else, so that the measurement reflects etcd rather than the client. Afterward, `Etcd.revision`
+shows whether every put was applied.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from swarm.ca.signing import key_usage
+from swarm.ca.signing import build_key_usage
 from swarm.ports.network.free_ports import free_port
 
 START_S = 120.0
@@ -37,26 +38,26 @@ OUR_WINDOW = 1 << 30
 READ_BYTES = 256 * 1024
 
 
-def is_here() -> bool:
-    """Whether etcd and etcdctl are installed."""
+def is_installed() -> bool:
+    """Return True if etcd and etcdctl are installed."""
     return shutil.which("etcd") is not None and shutil.which("etcdctl") is not None
 
 
 @frozen
 class Etcd:
-    """A running cluster."""
+    """A running etcd cluster."""
 
     leader: str
-    """host:port of the leader's client side."""
+    """The leader's client address, as host:port."""
     directory: Path
     pids: tuple[int, ...]
 
     def revision(self) -> int:
-        """The store's revision: one more with every put."""
-        return int(_status(self.directory, [self.leader])[0]["Status"]["header"]["revision"])
+        """Return the store's revision, which increases by one with every put."""
+        return int(_fetch_status(self.directory, [self.leader])[0]["Status"]["header"]["revision"])
 
 
-def _status(directory: Path, endpoints: list[str]) -> list[dict[str, dict[str, dict[str, int]]]]:
+def _fetch_status(directory: Path, endpoints: list[str]) -> list[dict[str, dict[str, dict[str, int]]]]:
     command = ["etcdctl", "--endpoints", ",".join(f"https://{one}" for one in endpoints)]
     files = ["--cacert", "root.pem", "--cert", "node.pem", "--key", "node.key"]
     out = subprocess.run(
@@ -68,7 +69,7 @@ def _status(directory: Path, endpoints: list[str]) -> list[dict[str, dict[str, d
 
 @contextlib.contextmanager
 def cluster(directory: Path) -> Iterator[Etcd]:
-    """Three members that have a leader."""
+    """Start three members and yield the cluster once it has a leader."""
     write_certificates(directory)
     ports = [free_port() for _ in range(6)]
     clients = [f"127.0.0.1:{port}" for port in ports[:3]]
@@ -87,7 +88,7 @@ def cluster(directory: Path) -> Iterator[Etcd]:
         for name, client, peer in zip(names, clients, peers, strict=True)
     ]  # fmt: skip
     try:
-        yield Etcd(_leader(directory, clients), directory, tuple(process.pid for process in processes))
+        yield Etcd(_wait_for_leader(directory, clients), directory, tuple(process.pid for process in processes))
     finally:
         for process in processes:
             process.kill()
@@ -95,10 +96,10 @@ def cluster(directory: Path) -> Iterator[Etcd]:
             process.wait()
 
 
-def _leader(directory: Path, clients: list[str]) -> str:
+def _wait_for_leader(directory: Path, clients: list[str]) -> str:
     until = time.monotonic() + START_S
     while time.monotonic() < until:
-        for one in _status(directory, clients):
+        for one in _fetch_status(directory, clients):
             status = one["Status"]
             if status.get("leader") and status["leader"] == status["header"]["member_id"]:
                 return str(one["Endpoint"]).removeprefix("https://")
@@ -107,9 +108,9 @@ def _leader(directory: Path, clients: list[str]) -> str:
 
 
 def write_certificates(directory: Path) -> None:
-    """One throw-away certificate for all members and the client, P-256 as etcd's own tools make them.
+    """Write a root and one throwaway certificate for all members and the client, using P-256 as etcd's own tools do.
 
-    They have the extensions of RFC 5280, section 4.2.1, without which Python 3.13 and newer refuse them.
+    The certificates have the extensions from RFC 5280, section 4.2.1, without which Python 3.13 and newer reject them.
     """
     now = datetime.datetime.now(datetime.UTC)
     root_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
@@ -124,7 +125,7 @@ def write_certificates(directory: Path) -> None:
         return made.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(root_key.public_key()), False)
 
     root = builder(root_name, root_key.public_key()).add_extension(x509.BasicConstraints(True, None), True)
-    root = root.add_extension(key_usage(authority=True), True)
+    root = root.add_extension(build_key_usage(authority=True), True)
     node = builder(name, key.public_key())
     node = node.add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), False)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -138,7 +139,7 @@ def write_certificates(directory: Path) -> None:
 
 
 class Client:
-    """Puts on one connection, any number of them in flight."""
+    """An etcd client that sends puts on one connection, with any number of them in flight."""
 
     def __init__(self, etcd: Etcd) -> None:
         context = ssl.create_default_context(cafile=str(etcd.directory / "root.pem"))
@@ -148,20 +149,20 @@ class Client:
         plain = socket.create_connection((host, int(port)))
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = context.wrap_socket(plain, server_hostname=host)
-        self._headers = _headers(etcd.leader)
+        self._headers = _encode_headers(etcd.leader)
         self._stream = 1
         self._window = WINDOW
         self._buffer = b""
         settings = struct.pack("!HI", 4, OUR_WINDOW)
-        self._out = [PREFACE, _frame(SETTINGS, 0, 0, settings), _update(OUR_WINDOW)]
+        self._out = [PREFACE, _encode_frame(SETTINGS, 0, 0, settings), _encode_window_update(OUR_WINDOW)]
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._socket.close()
 
     def run(self, key: bytes, value: bytes, in_flight: int, seconds: float) -> list[float]:
-        """Keep `in_flight` puts under way for so long; each one's latency in seconds."""
-        body = _put_request(key, value)
+        """Keep `in_flight` puts in flight for `seconds`, and return the latency of each in seconds."""
+        body = _encode_put_request(key, value)
         message = b"\x00" + struct.pack("!I", len(body)) + body
         under_way: dict[int, float] = {}
         latencies: list[float] = []
@@ -172,8 +173,8 @@ class Client:
             while room and (now < end or not latencies) and self._window >= len(message):
                 room -= 1
                 self._window -= len(message)
-                self._out.append(_frame(HEADERS, END_HEADERS, self._stream, self._headers))
-                self._out.append(_frame(DATA, END_STREAM, self._stream, message))
+                self._out.append(_encode_frame(HEADERS, END_HEADERS, self._stream, self._headers))
+                self._out.append(_encode_frame(DATA, END_STREAM, self._stream, message))
                 under_way[self._stream] = time.perf_counter()
                 self._stream += 2
             if self._out:
@@ -187,7 +188,7 @@ class Client:
         return latencies
 
     def _ended(self) -> list[int]:
-        """Read what there is; the streams that it ends."""
+        """Read the available data and return the IDs of the streams that it ends."""
         data = self._socket.recv(READ_BYTES)
         if not data:
             raise RuntimeError("etcd hung up")
@@ -206,23 +207,23 @@ class Client:
             elif kind == WINDOW_UPDATE and not stream:
                 self._window += int.from_bytes(payload, "big")
             elif kind in (SETTINGS, PING) and not flags & ACK:
-                self._out.append(_frame(kind, ACK, 0, payload if kind == PING else b""))
+                self._out.append(_encode_frame(kind, ACK, 0, payload if kind == PING else b""))
             elif kind == GOAWAY:
                 raise RuntimeError(f"etcd ends the connection: {payload[8:].decode()}")
         self._buffer = buffer[at:]
         return ended
 
 
-def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+def _encode_frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     return len(payload).to_bytes(3, "big") + bytes((kind, flags)) + stream.to_bytes(4, "big") + payload
 
 
-def _update(size: int) -> bytes:
-    return _frame(WINDOW_UPDATE, 0, 0, struct.pack("!I", size))
+def _encode_window_update(size: int) -> bytes:
+    return _encode_frame(WINDOW_UPDATE, 0, 0, struct.pack("!I", size))
 
 
-def _headers(authority: str) -> bytes:
-    """HPACK without any table but the static one, so that each request's headers are the same bytes."""
+def _encode_headers(authority: str) -> bytes:
+    """Encode the request headers using only HPACK's static table, so that every request has the same header bytes."""
 
     def text(value: str) -> bytes:
         return bytes((len(value),)) + value.encode()
@@ -232,7 +233,7 @@ def _headers(authority: str) -> bytes:
     return b"\x83\x87" + literal  # :method POST, :scheme https
 
 
-def _put_request(key: bytes, value: bytes) -> bytes:
+def _encode_put_request(key: bytes, value: bytes) -> bytes:
     def varint(number: int) -> bytes:
         out = b""
         while number > 0x7F:

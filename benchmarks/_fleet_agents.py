@@ -1,8 +1,9 @@
-"""Agents that cost little: links, sessions and messages are real, tasks run as soon as they are assigned.
+"""Lightweight agents with real links, sessions and messages, whose tasks are reported as running as soon as they are
+assigned.
 
-Each agent has its own certificate, its own link over TLS and one task that reads it (`_fleet_link.py`). It sends on this link
-what a daemon sends there: its session, heartbeats when they are due, and reports, which gather while one is under way. It
-reads no more of its assignments than it needs to report them.
+Each agent has its own certificate, its own TLS link, and one Trio task that reads the link (`_fleet_link.py`). It sends
+the same traffic as a daemon: its session, heartbeats when they are due, and status reports, which are batched while one
+is in flight. It parses only as much of its assignments as it needs to report on them.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ import msgpack
 import trio
 from attrs import define, field, frozen
 
-from benchmarks._fleet_link import Door, Link, LinkClosed
-from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
+from benchmarks._fleet_link import Link, LinkClosed, LinkDialer
+from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import TaskStatus
@@ -27,8 +28,8 @@ from swarm.model.versions import VERSION
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.calls import Incoming
-from swarm.wire.codec import declaration, decode_reply, encode_message
+from swarm.wire.calls import IncomingCall
+from swarm.wire.codec import decode_reply, encode_message, get_declaration
 from swarm.wire.messages.ca import GetRootCertificate, JoinWithToken
 from swarm.wire.messages.dispatcher import (
     Assignments,
@@ -46,27 +47,27 @@ from swarm.wire.websocket.tls import make_client_context
 
 TIMEOUT_S = 60.0
 AT_ONCE = 32
-"""Machines that join or connect at the same time."""
+"""The maximum number of nodes that join or connect concurrently."""
 JOINS_A_LINK = 10
 WINDOW = 65_536
-"""Items that a session may get without further credit: more than one has."""
+"""The number of items that a session may receive without further credit. No session has this many."""
 RETRY_S = 1.0
 MACHINE = Resources(64_000_000_000, 1 << 38)
-ITEMS = declaration(OpenSession(NodeDescription("")))
-BEAT = declaration(NodeHeartbeat(""))
+ITEMS = get_declaration(OpenSession(NodeDescription("")))
+BEAT = get_declaration(NodeHeartbeat(""))
 
 
-class Deaf:
-    """Machines here answer no calls."""
+class RejectingHandler:
+    """A call handler that rejects everything, because the benchmark's agents serve no calls."""
 
-    def handle(self, incoming: Incoming) -> None:
-        """Refuse."""
+    def handle(self, incoming: IncomingCall) -> None:
+        """Reject the call."""
         incoming.fail(SwarmError(ErrorCode.UNAVAILABLE, "this agent only measures"))
 
 
 @frozen
 class Member:
-    """A machine that has joined."""
+    """A node that has joined the cluster."""
 
     node_id: NodeId
     credentials: Credentials
@@ -74,30 +75,30 @@ class Member:
 
 @define
 class Fleet:
-    """All agents, and what they see."""
+    """All simulated agents and their measurements."""
 
     address: str
     nursery: trio.Nursery
     members: list[Member] = field(factory=list)
     sessions: int = 0
-    """Open ones."""
+    """The number of open sessions."""
     running: int = 0
-    """Tasks whose RUNNING status was accepted."""
+    """The number of tasks whose RUNNING status was accepted."""
     beats: list[float] = field(factory=list)
-    """Seconds from each heartbeat to its answer."""
+    """The round-trip time of each heartbeat, in seconds."""
     ended: list[str] = field(factory=list)
-    """Why sessions ended."""
+    """The reason for each session that has ended."""
     clock: SystemClock = field(factory=SystemClock)
     entropy: SystemEntropy = field(factory=SystemEntropy)
     due: list[tuple[float, int, Agent, str]] = field(factory=list)
-    """A heap of the next heartbeats: when, a number that no other has, and the agent with its session."""
+    """A heap of upcoming heartbeats, as (due time, unique tiebreaker, agent, session)."""
     _numbers: count[int] = field(factory=count)
     _places: trio.CapacityLimiter = field(factory=lambda: trio.CapacityLimiter(AT_ONCE))
 
     async def join(self, token: str, number: int) -> None:
-        """Have so many machines join as workers, each with a key of its own."""
+        """Join `number` nodes as workers, each with its own key."""
         net = WebsocketNet(self.nursery, TcpStreams())
-        links = Links(self.nursery, net, Deaf(), self.clock, self.entropy, str)
+        links = Links(self.nursery, net, RejectingHandler(), self.clock, self.entropy, str)
         link = await links.dial(self.address, anonymous=True, timeout_s=TIMEOUT_S)
         root = await link.ref("ca").ask(GetRootCertificate(), timeout_s=TIMEOUT_S)
         link.close("the root is known")
@@ -107,30 +108,30 @@ class Fleet:
                 nursery.start_soon(self._join, links, token, root.pem, min(JOINS_A_LINK, number - first))
 
     async def _join(self, links: Links, token: str, root: bytes, number: int) -> None:
-        """One after the other, over one link: its handshake costs more than a join."""
+        """Join `number` nodes sequentially over one link, because the link's handshake costs more than a join."""
         async with self._places:
             link = await links.dial(self.address, anonymous=True, timeout_s=TIMEOUT_S)
             for _ in range(number):
-                key = new_key(self.entropy.bytes(KEY_RANDOM_BYTES))
-                request = JoinWithToken(token, make_request(key), self.entropy.new(), {})
+                key = generate_key(self.entropy.bytes(KEY_RANDOM_BYTES))
+                request = JoinWithToken(token, create_csr(key), self.entropy.new(), {})
                 issued = await link.ref("ca").ask(request, timeout_s=TIMEOUT_S)
                 self.members.append(Member(issued.node_id, Credentials(issued.pem, key, root)))
             link.close("the certificates were issued")
 
     async def connect(self) -> None:
-        """Open all sessions. They last until the nursery ends."""
+        """Open all sessions. They stay open until the nursery exits."""
         self.nursery.start_soon(self._beat)
-        door = Door(self.address, make_client_context(self.members[0].credentials, anonymous=False))
+        door = LinkDialer(self.address, make_client_context(self.members[0].credentials, anonymous=False))
         async with trio.open_nursery() as nursery:
             for member in self.members:
                 nursery.start_soon(self._connect, door, member)
 
-    async def _connect(self, door: Door, member: Member) -> None:
+    async def _connect(self, door: LinkDialer, member: Member) -> None:
         async with self._places:
             await self.nursery.start(Agent(self, door, member).run)
 
     def beat_in(self, period_s: float, agent: Agent, session: str) -> None:
-        """Have the agent send its next heartbeat in so many seconds."""
+        """Schedule the agent's next heartbeat for `period_s` seconds from now."""
         heappush(self.due, (time.monotonic() + period_s, next(self._numbers), agent, session))
 
     async def _beat(self) -> None:
@@ -142,9 +143,9 @@ class Fleet:
 
 
 class Agent:
-    """One machine. Its session is its first call, and only one report is under way at a time."""
+    """One simulated node. Its first call opens its session, and it has at most one report in flight."""
 
-    def __init__(self, fleet: Fleet, door: Door, member: Member) -> None:
+    def __init__(self, fleet: Fleet, door: LinkDialer, member: Member) -> None:
         self._fleet = fleet
         self._door = door
         self._member = member
@@ -155,13 +156,13 @@ class Agent:
         self._session = ""
         self._next = 1
         self._beats: dict[int, float] = {}
-        """When each heartbeat was sent that has no answer yet."""
+        """The send time of each unanswered heartbeat, keyed by call ID."""
         self._reporting = 0, 0
-        """The report that is under way, and its number of tasks."""
+        """The call ID of the report in flight, and the number of tasks in that report."""
         self._unsent: list[TaskId] = []
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        """Keep a session open. Started when the first one is."""
+        """Keep a session open, reconnecting as needed. Call `task_status.started()` once the first session is open."""
         while True:
             try:
                 await self._serve(task_status)
@@ -196,14 +197,14 @@ class Agent:
     async def _call(self, message: Any, kind: int = ASK) -> int:
         assert self._link is not None
         number, self._next = self._next, self._next + 2
-        declared = declaration(message)
+        declared = get_declaration(message)
         body = encode_message(declared, message)
         limit = (None, WINDOW) if kind == STREAM else (TIMEOUT_S, 0)
         await self._link.send((OPEN, number, kind, declared.tag, body, *limit))
         return number
 
     def _take(self, body: bytes) -> None:
-        """Handle an item of the session."""
+        """Handle one item of the session stream."""
         item = msgpack.unpackb(body, strict_map_key=False)
         if item[0] == SessionOpened.__name__:
             opened = decode_reply(ITEMS, body)
@@ -212,7 +213,7 @@ class Agent:
             self._fleet.beat_in(opened.heartbeat_period_s, self, self._session)
         elif item[0] == Assignments.__name__:
             tasks = item[4] if len(item) > 4 else ()
-            # a task is the list of its fields: the first is its id, the sixth and seventh its desired state and its status
+            # A task is encoded as a list of its fields: index 0 is its ID, 5 its desired state, and 6 its status.
             running = TaskState.RUNNING.value
             self._unsent += [TaskId(task[0]) for (task,) in tasks if task[5] == running and task[6][0] < running]
 
@@ -231,9 +232,9 @@ class Agent:
         self._reporting = await self._call(ReportStatus(self._session, reports)), len(reports)
 
     async def beat(self, session: str) -> None:
-        """Send a heartbeat, if the session that it is for is still open."""
+        """Send a heartbeat, unless `session` has ended."""
         if self._session == session:
             try:
                 self._beats[await self._call(NodeHeartbeat(session))] = time.perf_counter()
             except LinkClosed:
-                pass  # its reader finds out why
+                pass  # the link's reader reports the cause

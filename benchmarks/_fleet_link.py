@@ -1,7 +1,7 @@
-"""An agent's connection to the manager, as thin as an honest one can be.
+"""A minimal but real connection from an agent to the manager.
 
-TLS and the websocket's frames are the product's code; the upgrade and the multiplexer's few frames are written by hand. A
-link costs one task, a socket and a TLS session.
+TLS and WebSocket framing use the production code; the HTTP upgrade and the few multiplexer frames are built by hand. A
+link costs one task, one socket and one TLS session.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from swarm.wire.addresses import split_address
 from swarm.wire.mux.frames import GO_AWAY, HELLO, MESSAGE_BYTES_MAX, PING, VERSION
 from swarm.wire.registry import Lane
 from swarm.wire.websocket.frames import FrameParser, MaskingKeys, encode_frame
-from swarm.wire.websocket.net import RESOURCE
+from swarm.wire.websocket.net import WEBSOCKET_PATH
 from swarm.wire.websocket.tls import load_identity
 from swarm.wire.websocket.tls_stream import TlsStream
 
@@ -29,22 +29,24 @@ MASKING_KEYS = MaskingKeys(SystemEntropy())
 
 
 class LinkClosed(Exception):
-    """The manager has ended the connection, or refused it."""
+    """Raised when the manager has closed or refused the connection."""
 
 
-class Door:
-    """Opens links of many nodes to one manager with one TLS context, since a new one for each costs more than its handshake."""
+class LinkDialer:
+    """A dialer that opens links from many nodes to one manager. The links share a TLS context, because creating one
+    costs more than a handshake.
+    """
 
     def __init__(self, address: str, context: ssl.SSLContext) -> None:
         self._host, self._port = split_address(address)
         self._context = context
-        self._upgrade = WSConnection(ConnectionType.CLIENT).send(Request(host=address, target=RESOURCE))
+        self._upgrade = WSConnection(ConnectionType.CLIENT).send(Request(host=address, target=WEBSOCKET_PATH))
 
     async def link(self, credentials: Credentials, session: str) -> Link:
-        """A link that has said Hello. Raises `LinkClosed` and `OSError`."""
+        """Open a link, send Hello, and return the link. Raise `LinkClosed` or `OSError` on failure."""
         plain = trio.socket.socket()
         await plain.connect((self._host, self._port))
-        load_identity(self._context, credentials)  # a TLS session keeps the identity that it began with
+        load_identity(self._context, credentials)  # a TLS session keeps the identity that it was created with
         stream = TlsStream(trio.SocketStream(plain), self._context)
         try:
             await stream.do_handshake()
@@ -66,7 +68,7 @@ class Door:
 
 
 class Link:
-    """One websocket after its handshake."""
+    """A WebSocket connection that has completed its handshake."""
 
     def __init__(self, stream: TlsStream, rest: bytes) -> None:
         self._stream = stream
@@ -75,7 +77,7 @@ class Link:
             self._splitter.feed(rest)
 
     async def send(self, *frames: tuple[object, ...]) -> None:
-        """Send frames as one message. Raises `LinkClosed`."""
+        """Send the frames as one message. Raise `LinkClosed` if the connection is closed."""
         data = msgpack.packb(frames)
         try:
             await self._stream.send(b"".join(encode_frame(data, MASKING_KEYS.draw())))
@@ -83,7 +85,7 @@ class Link:
             raise LinkClosed(str(error)) from error
 
     async def receive(self) -> list[Any]:
-        """The frames of the next message. Answers pings. Raises `LinkClosed` at the end."""
+        """Return the frames of the next message, and answer any pings. Raise `LinkClosed` when the connection ends."""
         messages = self._splitter.messages
         while not messages:
             try:
@@ -102,5 +104,5 @@ class Link:
         return frames
 
     async def aclose(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         await trio.aclose_forcefully(self._stream)

@@ -1,8 +1,8 @@
-"""One node's heartbeats from a process of its own, so that the thousands of agents beside it do not count.
+"""Measures one node's heartbeat latency from a separate process, so that the thousands of simulated agents do not skew it.
 
-`python -m benchmarks._fleet_probe ADDRESS` reads the node's credentials as one line of JSON. It then sends heartbeats, and
-for each further line prints the seconds that their answers took. They name no session, so each ends with a refusal, which
-takes the same way.
+`python -m benchmarks._fleet_probe ADDRESS` reads the node's credentials as one line of JSON. It then sends heartbeats,
+and prints their latencies in seconds for each further input line. The heartbeats have no valid session, so each is
+rejected, but the rejection takes the same path as a normal reply.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from contextlib import suppress
 
 from benchmarks._client import Client
 from swarm.ca.credentials import Credentials
-from swarm.wire.codec import declaration, encode_message
+from swarm.wire.codec import encode_message, get_declaration
 from swarm.wire.messages.dispatcher import NodeHeartbeat
 
 PAUSE_S = 0.05
 
 
 def main() -> None:
-    """Send until standard input ends."""
+    """Send heartbeats until standard input is closed."""
     with open(0, "rb", buffering=0, closefd=False) as lines:  # a buffer would hide lines from `select`
         certificate, key, root = (text.encode() for text in json.loads(lines.readline()))
         link = Client(sys.argv[1], Credentials(certificate, key, root))
         beat = NodeHeartbeat("none")
-        tag, body = declaration(beat).tag, encode_message(declaration(beat), beat)
+        tag, body = get_declaration(beat).tag, encode_message(get_declaration(beat), beat)
         took: list[float] = []
         while True:
             if select.select([lines], [], [], PAUSE_S)[0]:

@@ -1,7 +1,8 @@
-"""Three PySyncObj members as processes, each with a journal file, and commands put in from within the leader's process.
+"""Runs three PySyncObj members as processes, each with a journal file, and submits commands inside the leader's process.
 
-It has no client protocol: a command is a method call in a member's process, answered by a callback. There is no TLS, and the
-journal is not flushed: a commit here promises less than one of the others. Each member runs this module.
+PySyncObj has no client protocol: a command is a method call in a member's process, and its result arrives by callback.
+It uses no TLS and does not flush its journal, so its commits give weaker guarantees than those of the other systems
+measured. Each member runs this module.
 """
 
 from __future__ import annotations
@@ -26,17 +27,19 @@ MEMBERS = 3
 READY_S = 120.0
 POLL_S = 0.02
 SLACK_S = 120.0
-"""For the commands that are under way when the time is up."""
+"""Extra seconds to wait for the commands that are still in flight when the run ends."""
 
 
-def is_here() -> bool:
-    """Whether PySyncObj is installed."""
+def is_installed() -> bool:
+    """Return True if PySyncObj is installed."""
     return importlib.util.find_spec("pysyncobj") is not None
 
 
 # --- a member --------------------------------------------------------------------------------------------------------
-def be_member(address: str, others: list[str], journal: str) -> None:
-    """Says whether it leads when asked ("leads?"), runs commands when told to (in flight, seconds, value)."""
+def run_member(address: str, others: list[str], journal: str) -> None:
+    """Run one member and serve the parent's requests: "leads?" asks whether it is the leader, and (in flight, seconds,
+    value) runs commands.
+    """
     from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
     class Values(SyncObj):  # type: ignore[misc]
@@ -48,7 +51,7 @@ def be_member(address: str, others: list[str], journal: str) -> None:
         def put(self, key: bytes, value: bytes) -> None:
             self.values[key] = value
 
-    logging.disable(logging.CRITICAL)  # on a busy machine it reports every change of leader, at length
+    logging.disable(logging.CRITICAL)  # on a busy host, PySyncObj logs every leader change verbosely
     values = Values()
 
     def run(in_flight: int, seconds: float, value: bytes) -> list[float]:
@@ -62,7 +65,7 @@ def be_member(address: str, others: list[str], journal: str) -> None:
 
             def done(_: object, error: int) -> None:
                 nonlocal under_way
-                if error != FAIL_REASON.SUCCESS:  # no leader for a moment, on a busy machine
+                if error != FAIL_REASON.SUCCESS:  # on a busy host, there may briefly be no leader
                     return threading.Timer(POLL_S, send).start()
                 latencies.append(time.perf_counter() - began)
                 if time.perf_counter() < end:
@@ -94,7 +97,7 @@ def be_member(address: str, others: list[str], journal: str) -> None:
 # --- the parent's side -----------------------------------------------------------------------------------------------
 @define
 class Cluster:
-    """The members' processes; the first of them that leads is asked to run the commands."""
+    """The member processes. Commands run in the first process that reports being the leader."""
 
     processes: list[subprocess.Popen[bytes]]
     value: bytes
@@ -105,7 +108,7 @@ class Cluster:
         return tuple(process.pid for process in self.processes)
 
     def run(self, in_flight: int, seconds: float) -> list[float]:
-        """The latencies of so many commands in flight for so long."""
+        """Keep `in_flight` commands in flight for `seconds`, and return their latencies."""
         latencies: list[float] = _ask(self._leader(), (in_flight, seconds, self.value))
         return latencies
 
@@ -130,7 +133,7 @@ def _ask(process: subprocess.Popen[bytes], what: object) -> object:
 
 @contextlib.contextmanager
 def cluster(directory: Path, value: bytes) -> Iterator[Cluster]:
-    """Three members; every command keeps `value`."""
+    """Start three members and yield the cluster. Every command stores `value`."""
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(MEMBERS)]
     pipe = subprocess.PIPE
     processes = [
@@ -159,4 +162,4 @@ def _close(pipe: IO[bytes] | None) -> None:
 
 
 if __name__ == "__main__":
-    be_member(sys.argv[2], sys.argv[3:], sys.argv[1])
+    run_member(sys.argv[2], sys.argv[3:], sys.argv[1])

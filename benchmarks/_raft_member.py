@@ -1,6 +1,7 @@
-"""Three Raft members as processes of their own, with a dictionary behind the log in the place of the store.
+"""Runs three Raft members as separate processes, with a dictionary as the state machine instead of the store.
 
-Each runs this module. It has what a manager's daemon has around its Raft member (links, router, membership) and nothing else.
+Each member runs this module. It has only the components that a manager's daemon puts around its Raft member: links,
+router and membership.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ import msgpack
 import trio
 from attrs import frozen
 
-from swarm.actors.node.daemon import GC_THRESHOLDS, SWITCH_INTERVAL_S
+from swarm.actors.node.daemon import GC_THRESHOLDS, THREAD_SWITCH_INTERVAL_S
 from swarm.actors.raft.member import RaftMember
 from swarm.actors.raft.membership import MembershipActor
 from swarm.actors.raft.messages import ApplyEntries, AttachStore, GetRaftStatus, InstallSnapshot, Propose, TakeSnapshot
 from swarm.actors.raft.messages import SnapshotTaken as Taken
-from swarm.actors.raft.start import MemberStart
+from swarm.actors.raft.start import MemberStartOptions
 from swarm.ca import certificates as ca
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import Peer, PeerRole
@@ -35,15 +36,15 @@ from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.free_ports import free_port
 from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore
 from swarm.raft.config import SNAPSHOT_CHUNK_BYTES
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.cell import Call
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Request
-from swarm.runtime.ref import HERE
+from swarm.runtime.ref import LOCAL_CALLER
 from swarm.runtime.scope import open_scope
 from swarm.runtime.supervise import Restart
 from swarm.runtime.turn import Later, Turn
-from swarm.wire.messages.raft import JoinedRaft, JoinRaft, RaftPeer
+from swarm.wire.messages.raft import JoinRaft, JoinRaftResult, RaftPeer
 from swarm.wire.registry import MANAGERS, At, wire_message
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import open_links
@@ -59,14 +60,14 @@ ASK_S = 30.0
 @wire_message("bench.put", to="bench", at=At.MANAGER, roles=MANAGERS)
 @frozen
 class Put(Request[int]):
-    """Keep a value; answered with its index when it is applied here."""
+    """A request to store a value. The reply is its log index, sent once this member has applied the entry."""
 
     key: bytes
     value: bytes
 
 
-class Values(Actor):
-    """A dictionary behind the log, in the place of the store."""
+class DictStateMachine(Actor):
+    """An actor that applies the log to a dictionary, in place of the store."""
 
     mailbox_capacity = 8192
 
@@ -78,13 +79,13 @@ class Values(Actor):
         self._count = 0
         self._index = 0
 
-    async def started(self) -> None:
-        """Ask for what is committed."""
+    async def on_start(self) -> None:
+        """Subscribe to committed entries."""
         await self._raft.tell(AttachStore(self.ref))
 
-    @on(Put)
+    @handles(Put)
     def put(self, request: Put, turn: Turn[int]) -> int:
-        """Into the log."""
+        """Propose the value to the Raft log, and defer the reply until it is applied."""
         self._count += 1
         number = self._life + self._count.to_bytes(NUMBER_BYTES, "big")
         self._waiting[number] = later = turn.defer()
@@ -95,12 +96,12 @@ class Values(Actor):
                 later.fail(call.error)
 
         propose = Propose(number + request.key + request.value)
-        self._raft.deliver(propose, caller=HERE, deadline=turn.deadline, chain=(), on_done=done)
+        self._raft.deliver(propose, caller=LOCAL_CALLER, deadline=turn.deadline, chain=(), on_done=done)
         return 0
 
-    @on(ApplyEntries)
+    @handles(ApplyEntries)
     def apply(self, message: ApplyEntries, turn: Turn[None]) -> None:
-        """Keep the values, answer whoever put them here."""
+        """Store the committed values, and reply to the requests that proposed them on this member."""
         for entry in message.entries:
             data = entry.data
             self._values[data[16:32]] = data[32:]
@@ -109,15 +110,15 @@ class Values(Actor):
                 later.answer(entry.index)
         self._index = message.through
 
-    @on(InstallSnapshot)
+    @handles(InstallSnapshot)
     def install(self, message: InstallSnapshot, turn: Turn[None]) -> None:
-        """Start over from a snapshot."""
+        """Replace all values with those of a snapshot."""
         self._values = msgpack.unpackb(b"".join(message.chunks))
         self._index = message.index
 
-    @on(TakeSnapshot)
+    @handles(TakeSnapshot)
     def snapshot(self, request: TakeSnapshot, turn: Turn[Taken]) -> Taken:
-        """All values."""
+        """Return a snapshot of all values."""
         data = msgpack.packb(self._values)
         size = SNAPSHOT_CHUNK_BYTES
         return Taken(self._index, tuple(data[start : start + size] for start in range(0, len(data), size)))
@@ -126,7 +127,7 @@ class Values(Actor):
 # --- a member --------------------------------------------------------------------------------------------------------
 @attrs.define
 class MemberProcess:
-    """What a member process is told, and what the parent knows of it."""
+    """The parent's handle on a member process, with the settings that are passed to that process."""
 
     name: str
     credentials: Credentials
@@ -134,14 +135,14 @@ class MemberProcess:
     directory: str
     data_key: bytes
     join: str = ""
-    """Whom it asks to let it in; empty for the first member, and for one that has its log."""
+    """The address of the member to join through. Empty for the first member and for a member that already has a log."""
     raft_id: int = 1
     applied: int = 0
-    """It reports for duty once it has applied this index."""
+    """The log index that the member must apply before it reports that it is ready."""
     process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Run it; returns at once."""
+        """Start the process without waiting for it."""
         told = (self.name, self.credentials, self.address, self.directory, self.data_key, self.join, self.raft_id)
         command = [sys.executable, "-m", "benchmarks._raft_member"]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -156,28 +157,30 @@ class MemberProcess:
         return self.process.pid
 
     def wait_up(self) -> None:
-        """Until it is about to open its log."""
+        """Wait until the member is about to open its log."""
         assert self.process is not None
         assert self.process.stdout is not None
         self.process.stdout.readline()
 
     def wait(self) -> None:
-        """Until it is a voter and has applied what it is to; after `wait_up`."""
+        """Wait until the member is a voter and has applied index `applied`. Call `wait_up` first."""
         assert self.process is not None
         assert self.process.stdout is not None
         self.raft_id = int(self.process.stdout.readline())
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Kill the process with SIGKILL and wait for it to exit."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
 
 
-async def be_member(
+async def run_member(
     name: str, own: Credentials, address: str, directory: str, data_key: bytes, join: str, raft_id: int, applied: int
 ) -> None:
-    """The member process: prints a line before it opens its log, its number once it is a voter and up to date, then serves."""
+    """Run one member forever. Print a line before opening the log, and the Raft ID once the member is a voter and has
+    caught up.
+    """
     entropy = SystemEntropy()
 
     async def no_leader() -> Link:
@@ -192,7 +195,7 @@ async def be_member(
         trio.open_nursery() as nursery,
     ):
         router.me = Peer(PeerRole.MANAGER, name, CLUSTER)
-        router.manage(lambda: True, no_leader)
+        router.enter_manager_role(lambda: True, no_leader)
 
         async def accept() -> None:
             while True:
@@ -200,26 +203,28 @@ async def be_member(
 
         nursery.start_soon(accept)
         me = RaftPeer(RaftId(raft_id), NodeId(name), address)
-        begin = MemberStart(me, found=not join and not applied)
+        begin = MemberStartOptions(me, found=not join and not applied)
         if join:
-            link = await links.to(join, timeout_s=ASK_S)
-            joined: JoinedRaft = await link.ref("membership").ask(JoinRaft(address, version=VERSION), timeout_s=ASK_S)
-            begin = MemberStart(RaftPeer(joined.raft_id, me.node_id, address), members=joined.members)
+            link = await links.get_or_dial(join, timeout_s=ASK_S)
+            joined: JoinRaftResult = await link.ref("membership").ask(
+                JoinRaft(address, version=VERSION), timeout_s=ASK_S
+            )
+            begin = MemberStartOptions(RaftPeer(joined.raft_id, me.node_id, address), members=joined.members)
         print("up", flush=True)
         disk = SqliteLogStore(Path(directory), data_key, entropy)
         raft = await scope.start("raft", lambda: RaftMember(begin, disk, links, entropy), restart=Restart.NEVER)
-        values = await scope.start("bench", lambda: Values(raft))
+        values = await scope.start("bench", lambda: DictStateMachine(raft))
         members = await scope.start("membership", lambda: MembershipActor(raft, links, entropy))
         for actor, ref in (("raft", raft), ("bench", values), ("membership", members)):
             router.register(actor, ref)
-        await _until_ready(raft, begin.me.raft_id, applied)
+        await _wait_until_ready(raft, begin.me.raft_id, applied)
         gc.collect()
         gc.freeze()
         print(begin.me.raft_id, flush=True)
         await trio.sleep_forever()
 
 
-async def _until_ready(raft: LocalRef, raft_id: RaftId, applied: int) -> None:
+async def _wait_until_ready(raft: LocalRef, raft_id: RaftId, applied: int) -> None:
     while True:
         view = await raft.ask(GetRaftStatus(), timeout_s=ASK_S)
         voters = [member.raft_id for member in view.members if not member.learner]
@@ -231,7 +236,7 @@ async def _until_ready(raft: LocalRef, raft_id: RaftId, applied: int) -> None:
 # --- the parent's side -----------------------------------------------------------------------------------------------
 @contextlib.contextmanager
 def members(directory: Path) -> Iterator[tuple[list[MemberProcess], Credentials]]:
-    """Three member processes, the first leads; and a client's credentials."""
+    """Start three member processes, the first of which is the leader. Yield them and credentials for a client."""
     *issued, client = credentials("m1", "m2", "m3", "client")
     addresses = [f"127.0.0.1:{free_port()}" for _ in issued]
     started: list[MemberProcess] = []
@@ -251,16 +256,16 @@ def members(directory: Path) -> Iterator[tuple[list[MemberProcess], Credentials]
 
 
 def credentials(*names: str) -> list[Credentials]:
-    """Managers of one throw-away cluster."""
+    """Issue credentials for the named managers of one throwaway cluster."""
     entropy, now = SystemEntropy(), SystemClock().now()
-    root_key = ca.new_key(entropy.bytes(ca.KEY_RANDOM_BYTES))
-    root = ca.create_root(root_key, entropy.bytes(ca.SERIAL_RANDOM_BYTES), now)
-    authority = ca.Authority(root, root_key)
+    root_key = ca.generate_key(entropy.bytes(ca.KEY_RANDOM_BYTES))
+    root = ca.create_root_certificate(root_key, entropy.bytes(ca.SERIAL_RANDOM_BYTES), now)
+    authority = ca.CertificateAuthority(root, root_key)
 
     def issue(name: str) -> Credentials:
-        key = ca.new_key(entropy.bytes(ca.KEY_RANDOM_BYTES))
+        key = ca.generate_key(entropy.bytes(ca.KEY_RANDOM_BYTES))
         certificate = authority.issue(
-            ca.make_request(key),
+            ca.create_csr(key),
             node_id=name,
             cluster_id=CLUSTER,
             role=PeerRole.MANAGER,
@@ -274,11 +279,11 @@ def credentials(*names: str) -> list[Credentials]:
 
 
 def main() -> None:
-    """Be the member that standard input describes."""
+    """Run the member whose settings are on standard input."""
     gc.set_threshold(*GC_THRESHOLDS)
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    sys.setswitchinterval(THREAD_SWITCH_INTERVAL_S)
     with contextlib.suppress(KeyboardInterrupt):
-        trio.run(be_member, *pickle.load(sys.stdin.buffer))
+        trio.run(run_member, *pickle.load(sys.stdin.buffer))
 
 
 if __name__ == "__main__":

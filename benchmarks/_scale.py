@@ -1,4 +1,4 @@
-"""Full scale for figures, a small one for the tests, which only see whether each benchmark still runs."""
+"""Selects the scale of the benchmarks: full for measurements, or small for the tests that only check that each one runs."""
 
 from __future__ import annotations
 
@@ -11,5 +11,5 @@ SHORT_VARIABLE: Final = "SWARM_BENCH_SHORT"
 
 
 def scaled(full: T, short: T) -> T:
-    """`short` where `SWARM_BENCH_SHORT` is set; the figures mean nothing then."""
+    """Return `short` if `SWARM_BENCH_SHORT` is set, and `full` otherwise. Measurements at the short scale are meaningless."""
     return short if os.environ.get(SHORT_VARIABLE) else full

@@ -1,9 +1,9 @@
-"""What does a shorter heartbeat period cost in false alarms, and how soon do a lost machine's tasks run elsewhere?
+"""Measures how the heartbeat period trades false alarms against the time to reschedule a lost node's tasks.
 
-`python -m benchmarks.blips [PERIOD_S...]`: for each period a simulated cluster has as many short faults as a day brings, without
-the quiet time between them. The link of a worker is dead, or its daemon stands still, for 0.05 to 3 seconds. A message that
-was lost travels again when TCP repeats it, with doubled pauses. An alarm is a node that is declared DOWN although it lives.
-Then machines lose their power. Times are virtual, so the load of this machine does not matter.
+`python -m benchmarks.blips [PERIOD_S...]`: for each period, a simulated cluster goes through a day's worth of short
+faults (blips), without the idle time between them. In a blip, a worker's link is down or its daemon is frozen for 0.05
+to 3 seconds. Lost messages arrive when TCP retransmits them, with exponential backoff. A false alarm is a live node
+that is declared DOWN. After the blips, nodes lose power. Time is virtual, so the load on this host does not matter.
 """
 
 from __future__ import annotations
@@ -23,25 +23,29 @@ from swarm.wire.messages.control import CreateService, GetCluster, UpdateCluster
 PERIODS_S = (1.0, 2.0, 3.0, 5.0)
 WORKERS = 4
 BLIPS = scaled(288, 2)
-"""One in five minutes, a day long."""
+"""The number of blips: one every five minutes for a day."""
 BLIP_S = (0.05, 3.0)
-"""Shortest and longest; lengths are drawn on a logarithmic scale, as short ones are more frequent."""
+"""The shortest and longest blip in seconds. Durations are drawn on a logarithmic scale, because short blips are more
+frequent.
+"""
 REPEATED_S = (0.0, 0.2, 0.6, 1.4, 3.0, 6.2, 12.6)
-"""Seconds after which Linux sends a lost segment again; what is sent at the start of a blip waits for the next of these."""
+"""The seconds after which Linux retransmits a lost segment. Data sent at the start of a blip waits for the first
+retransmission after the blip.
+"""
 KILLS = scaled(12, 1)
 
 
-class Day:
-    """One cluster with one period."""
+class SimulatedDay:
+    """A simulation of one cluster with one heartbeat period."""
 
     def __init__(self, period_s: float) -> None:
         self.period_s = period_s
         self.alarms: list[float] = []
-        """The lengths of the blips that made a node DOWN."""
+        """The durations of the blips that caused a node to be declared DOWN."""
         self.elsewhere_s: list[float] = []
 
     async def story(self, world: World) -> None:
-        """Blips, then killed machines."""
+        """Inject the blips, then kill nodes."""
         await world.boot(managers=1, workers=WORKERS)
         settings = (cluster := await world.ask("m1", GetCluster())).settings
         await world.ask(
@@ -50,7 +54,7 @@ class Day:
         await world.ask(
             "m1", CreateService(ServiceSpec("web", TaskSpec(ProcessSpec(("web",))), Replicated(2 * WORKERS)))
         )
-        await trio.sleep(15.0)  # every node has heard of the period
+        await trio.sleep(15.0)  # let every node learn the new period
         for number in range(BLIPS):
             worker = f"w{number % WORKERS + 1}"
             low, high = BLIP_S
@@ -79,7 +83,7 @@ class Day:
             world.network.unblock(*direction)
 
     async def _is_down(self, world: World, worker: str) -> bool:
-        """Whether the node goes DOWN within the time in which a blip can show; waits until it is back."""
+        """Return True if the node is declared DOWN within three heartbeat periods. Wait until it is READY again."""
         end = trio.current_time() + 3 * self.period_s
         was_down = False
         while trio.current_time() < end or self._state(world, worker) is not NodeState.READY:
@@ -106,11 +110,11 @@ class Day:
 
 
 def main() -> None:
-    """Print one line a period."""
+    """Print one line per heartbeat period."""
     periods = tuple(map(float, sys.argv[1:])) or scaled(PERIODS_S, (2.0, 5.0))
     print(f"{BLIPS} blips of {BLIP_S[0]:g} to {BLIP_S[1]:g} s, {KILLS} machines without power; seconds")
     for period_s in periods:
-        day = Day(period_s)
+        day = SimulatedDay(period_s)
         outcome = run_world(f"blips {period_s:g}", day.story)
         assert not outcome.violations, outcome.violations
         alarms = f"{len(day.alarms)} false alarms" + (f", blips from {min(day.alarms):.1f} s on" if day.alarms else "")

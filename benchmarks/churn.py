@@ -1,9 +1,10 @@
-"""Does a manager grow while services come and go? Resident memory (MB) over rounds of `svc create` and `svc rm`.
+"""Measures a manager's resident memory (MB) over rounds of `svc create` and `svc rm`, to detect leaks.
 
-The bar: flat. Each round creates a service of one process task, waits until it runs, removes it and waits until it is gone; so
-each round writes some fifteen log entries. What may grow is bounded: the log between two snapshots (SWARM_CHURN_INTERVAL entries;
-1,000 here, so that the rounds pass several of them, 10,000 where nobody says otherwise), the history of ended tasks, and
-the journal of events, which is full after 2,500 rounds.
+The target is flat memory usage. Each round creates a service with one process task, waits until it is running, removes
+it, and waits until it is gone, which writes about fifteen log entries. Everything that may grow is bounded: the log
+between two snapshots, the history of terminated tasks, and the event journal, which is full after 2,500 rounds. The
+snapshot interval is SWARM_CHURN_INTERVAL entries: 1,000 here, so that a run spans several snapshots, instead of the
+cluster default of 10,000.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from swarm.testing.daemons import LocalCluster, local_cluster
 ROUNDS = int(os.environ.get("SWARM_CHURN_ROUNDS", scaled("1000", "10")))
 PATIENCE_S = 120.0
 SHOWN = 10
-"""Lines of result."""
+"""The number of result lines to print."""
 INTERVAL_ENTRIES = int(os.environ.get("SWARM_CHURN_INTERVAL", "1000"))
 
 
 def main() -> None:
-    """Print the memory of a manager and a worker, and how much a round adds once the first third has warmed them up."""
+    """Print the memory usage of a manager and a worker, and the growth per round. The first third of the rounds is warm-up."""
     with local_cluster() as cluster:
         cluster.start("manager")
         cluster.start("worker")
@@ -34,8 +35,8 @@ def main() -> None:
 
 
 def run_rounds(cluster: LocalCluster) -> None:
-    """All rounds over one connection, measured in between."""
-    from swarm.commands.services.spec import new_spec
+    """Run all rounds over one connection, and sample memory usage between them."""
+    from swarm.commands.services.spec import build_new_spec
     from swarm.wire.client import LocalClient
     from swarm.wire.messages.control import CreateService, RemoveService, WatchService
 
@@ -52,7 +53,7 @@ def run_rounds(cluster: LocalCluster) -> None:
                 sys.stdout.flush()
             if done == ROUNDS:
                 break
-            spec = new_spec({"name": f"round-{done}", "replicas": 1, "stop_grace_period": "1s"}, ["sleep", "600"])
+            spec = build_new_spec({"name": f"round-{done}", "replicas": 1, "stop_grace_period": "1s"}, ["sleep", "600"])
             written = client.ask(CreateService(spec), timeout_s=PATIENCE_S)
             for progress in client.stream(WatchService(written.service.id, hold_s=0.0), timeout_s=PATIENCE_S):
                 if progress.converged:

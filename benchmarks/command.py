@@ -1,8 +1,8 @@
-"""What does a command cost, and how long does a person wait? Milliseconds, whole processes.
+"""Measures the CPU time and latency of CLI commands, in milliseconds, including process startup.
 
-Processor time is that of the command's process and of the daemon that serves it. On a busy machine it is more reliable than
-wall-clock time. The targets: 250 ms for `svc ls`, and a process replica RUNNING 150 ms after `svc create` was sent. Where
-`docker` is installed, it lists the same services over the daemon's Docker socket.
+CPU time covers the command's process and the daemon that serves it. On a busy host it is more reliable than wall-clock
+time. The targets are 250 ms for `svc ls`, and a process replica RUNNING 150 ms after `svc create` was sent. If `docker`
+is installed, it lists the same services through the daemon's Docker socket for comparison.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ COMMANDS = (
 
 
 def show(what: str, values_ms: list[float], used_ms: Sequence[float] = ()) -> None:
-    """One line of result."""
+    """Print one result line."""
     ordered = sorted(values_ms)
     worst = ordered[min(len(ordered) - 1, int(len(ordered) * 0.99))]
     used = f"   processor {statistics.median(used_ms):6.1f} ms" if used_ms else ""
@@ -48,7 +48,9 @@ def show(what: str, values_ms: list[float], used_ms: Sequence[float] = ()) -> No
 def measure(
     what: str, command: Sequence[str], socket: str = "", daemon: int = 0, rounds: int = ROUNDS, warm_up: int = 1
 ) -> None:
-    """Run a command again and again, and show its wall and processor times. `{round}` in a word is a number."""
+    """Run a command repeatedly and print its wall-clock and CPU times. `{round}` in an argument is replaced by the
+    round number.
+    """
     waited, used = [], []
     for round_number in range(rounds + warm_up):
         words = [word.replace("{round}", str(round_number)) for word in command]
@@ -61,7 +63,7 @@ def measure(
 
 
 def used_ms(daemon: int) -> float:
-    """Processor time of this process's ended children, and of a daemon with its own."""
+    """Return the CPU time in milliseconds of this process's exited children, plus that of the daemon and its children."""
     own = resource.getrusage(resource.RUSAGE_CHILDREN)
     if not daemon:
         return (own.ru_utime + own.ru_stime) * 1000
@@ -69,9 +71,11 @@ def used_ms(daemon: int) -> float:
     return (own.ru_utime + own.ru_stime + sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")) * 1000
 
 
-def create_to_running(cluster: LocalCluster, node: str) -> list[float]:
-    """From sending CreateService to a task that ListTasks shows as RUNNING, over the local socket."""
-    from swarm.commands.services.spec import new_spec
+def time_create_to_running(cluster: LocalCluster, node: str) -> list[float]:
+    """Return, for each round, the milliseconds from sending `CreateService` on the local socket until `ListTasks` shows
+    a RUNNING task.
+    """
+    from swarm.commands.services.spec import build_new_spec
     from swarm.model.states import TaskState
     from swarm.wire.client import LocalClient
     from swarm.wire.messages.control import CreateService, ListTasks, RemoveService, WatchService
@@ -80,7 +84,7 @@ def create_to_running(cluster: LocalCluster, node: str) -> list[float]:
     with LocalClient(cluster.socket(node)) as client:
         for round_number in range(ROUNDS + 1):
             name = f"bench-{round_number}"
-            spec = new_spec({"name": name, "replicas": 1}, ["sleep", "600"])
+            spec = build_new_spec({"name": name, "replicas": 1}, ["sleep", "600"])
             began = time.perf_counter()
             written = client.ask(CreateService(spec), timeout_s=20)
             while True:
@@ -98,23 +102,25 @@ def create_to_running(cluster: LocalCluster, node: str) -> list[float]:
 
 
 def main() -> None:
-    """Print the figures."""
+    """Run the benchmark and print the results."""
     with local_cluster() as cluster:
         cluster.start("manager")
         socket, daemon = cluster.socket("manager"), cluster.pid("manager")
         stack = cluster.directory / "stack.yaml"
         service = {"image": "example", "deploy": {"replicas": 0}}
         stack.write_text(json.dumps({"services": {f"service-{number}": service for number in range(10)}}))
-        first = cluster.command("svc", "create", "--name", "web-{round}", "--detach", "--", "sleep", "600")
+        first = cluster.build_command("svc", "create", "--name", "web-{round}", "--detach", "--", "sleep", "600")
         measure("the first after a start, swarm svc create", first, socket, daemon, rounds=1, warm_up=0)
         for typed in COMMANDS:
-            measure(f"swarm {typed}", cluster.command(*typed.replace("STACK", str(stack)).split()), socket, daemon)
+            measure(
+                f"swarm {typed}", cluster.build_command(*typed.replace("STACK", str(stack)).split()), socket, daemon
+            )
         if docker := shutil.which("docker"):
             host = f"unix://{Path(socket).with_name(DOCKER_SOCKET_NAME)}"
             measure("docker service ls, at the same daemon", [docker, "--host", host, "service", "ls"], socket, daemon)
         measure("python -c pass (the floor of any command)", [sys.executable, "-c", "pass"])
         cluster.start("worker")
-        show("svc create of one process replica to RUNNING", create_to_running(cluster, "manager"))
+        show("svc create of one process replica to RUNNING", time_create_to_running(cluster, "manager"))
 
 
 if __name__ == "__main__":

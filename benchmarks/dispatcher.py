@@ -1,11 +1,12 @@
-"""What does the leader pay for its agents? Heartbeats, shares and status reports, without wire, Raft and disk.
+"""Measures the leader's cost of heartbeats, assignments and status reports, without the network, Raft or disk.
 
-`python -m benchmarks.dispatcher`: the actor over a store without Raft, real clock. Each line is the median of the rounds and the
-worst of them. The ratio says whether a change costs more when more agents listen (it should not: 1.0).
+`python -m benchmarks.dispatcher` runs the dispatcher actor on a store without Raft, with a real clock. Each line shows
+the median and the worst round. The ratio shows whether an operation costs more when more agents are connected; it
+should be 1.0.
 
-Then what all heartbeats cost the leader as the cluster grows: the period that agents are given, and the share of a core that
-their heartbeats take there, of the dispatcher alone as measured here and of the whole way as the period reckons with it. The
-bar: no more than 2 %, however many nodes.
+A second table shows the total cost of heartbeats as the cluster grows: the period that agents are given, and the share
+of a leader's core that their heartbeats use. The share is shown for the dispatcher alone, as measured here, and for the
+full path, as assumed by the period calculation. The target is at most 2% for any number of nodes.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskStat
 from swarm.model.specs import ClusterSettings, NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
 from swarm.model.store.store import Store
-from swarm.plan.nodes.liveness import HEARTBEAT_COST_S, period_for
+from swarm.plan.nodes.liveness import HEARTBEAT_COST_S, compute_heartbeat_period
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Caller, Inlet
 from swarm.runtime.scope import open_scope
-from swarm.testing.doubles.local_store import LocalStoreActor, Replay
+from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor
 from swarm.wire.messages.dispatcher import (
     Assignments,
     NodeHeartbeat,
@@ -67,7 +68,7 @@ class Agents:
         self.store.apply([(*base, *(Create(Node(id)) for id in self.nodes))], Version(1))
 
     async def open(self, stack: AsyncExitStack) -> None:
-        """Start the actors and register everybody."""
+        """Start the actors and open a session for every agent."""
         scope = await stack.enter_async_context(open_scope("bench"))
         self.store_ref = await scope.start("store", lambda: LocalStoreActor(self.store))
         self.ref: LocalRef = await scope.start(
@@ -84,7 +85,7 @@ class Agents:
             self.sessions.append((caller, opened.session_id, inlet))
 
     async def beats(self) -> float:
-        """Seconds for one heartbeat, asked and answered."""
+        """Return the mean round-trip time of a heartbeat, in seconds."""
         began = time.perf_counter()
         for number in range(BEATS):
             caller, session_id, _ = self.sessions[number % len(self.sessions)]
@@ -92,7 +93,9 @@ class Agents:
         return (time.perf_counter() - began) / BEATS
 
     async def share(self, round: int) -> float:
-        """Seconds for one new task, from its commit until its agent has been told; all in one commit, over 100 agents."""
+        """Return the mean seconds per new task from commit until its agent is notified. One commit spreads all tasks
+        over 100 agents.
+        """
         names = self.nodes[:100]
         tasks = [
             Task(TaskId(f"t{round}.{n}"), SERVICE.id, RevisionNumber(1), node_id=names[n % 100],
@@ -100,7 +103,7 @@ class Agents:
             for n in range(TASKS)
         ]  # fmt: skip
         began = time.perf_counter()
-        await self.store_ref.ask(Replay(tuple(Create(task) for task in tasks)), timeout_s=60)
+        await self.store_ref.ask(CommitExternalTransaction(tuple(Create(task) for task in tasks)), timeout_s=60)
         for _, _, inlet in self.sessions[:100]:
             told = 0
             while told < TASKS // 100:
@@ -110,7 +113,7 @@ class Agents:
         return (time.perf_counter() - began) / TASKS
 
     async def reports(self, round: int) -> float:
-        """Seconds for one status, from the report until the answer; 100 agents at once, each with its tasks one by one."""
+        """Return the mean seconds per status report. 100 agents report concurrently, each one task at a time."""
         began = time.perf_counter()
         async with trio.open_nursery() as nursery:
             for number in range(100):
@@ -125,7 +128,7 @@ class Agents:
 
 
 async def measure(count: int) -> dict[str, list[float]]:
-    """All figures of `count` agents, one value a round."""
+    """Return all measurements for `count` agents, with one value per round."""
     found: dict[str, list[float]] = {"heartbeat": [], "task told": [], "status": []}
     async with AsyncExitStack() as stack:
         agents = Agents(count)
@@ -152,7 +155,7 @@ def main() -> None:
     beat_s = statistics.median(many["heartbeat"])
     print(f"\n{'nodes':>8}{'period, s':>12}{'heartbeats/s':>14}{'dispatcher':>12}{'whole way':>11}   % of a core")
     for nodes in SIZES:
-        period_s = period_for(PERIOD_S, nodes)
+        period_s = compute_heartbeat_period(PERIOD_S, nodes)
         shares = [100 * nodes / period_s * cost_s for cost_s in (beat_s, HEARTBEAT_COST_S)]
         print(f"{nodes:8}{period_s:12.1f}{nodes / period_s:14.1f}{shares[0]:12.2f}{shares[1]:11.2f}")
 

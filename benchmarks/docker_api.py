@@ -1,6 +1,7 @@
-"""What do programs cost that ask Docker's API? Milliseconds for `GET /services`, and a manager's share of a core (%).
+"""Measures the cost of Docker API clients: the latency of `GET /services` (ms) and the manager's CPU usage (% of a core).
 
-The bars: 1,000 services in under 50 ms on an idle manager; 100 clients that ask every 5 s cost under 5 % of a core.
+The targets are to list 1,000 services in under 50 ms on an idle manager, and to use under 5% of a core for 100 clients
+that poll every 5 s.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from swarm.ports.storage.paths import DOCKER_SOCKET_NAME
 from swarm.testing.daemons import LocalCluster, local_cluster
 
 SERVICES = scaled((20, 1_000), (2, 4))
-"""Sizes of the cluster, ascending. The services have no tasks."""
+"""The service counts to measure, in ascending order. The services have no tasks."""
 READS = scaled(200, 3)
 CLIENTS = scaled(100, 3)
 EVERY_S = scaled(5.0, 0.2)
@@ -29,7 +30,7 @@ LABELS = {f"traefik.http.routers.web.option-{number}": f"Host(`{number}.example.
 
 
 class Client(http.client.HTTPConnection):
-    """A connection to a unix socket, which is kept open."""
+    """A persistent HTTP connection to a Unix socket."""
 
     def __init__(self, path: str) -> None:
         super().__init__("localhost")
@@ -40,7 +41,7 @@ class Client(http.client.HTTPConnection):
         self.sock.connect(self._path)
 
     def ask(self, method: str, target: str, body: object = None) -> bytes:
-        """The answer's body."""
+        """Send a request and return the response body."""
         sent = None if body is None else json.dumps(body)
         self.request(method, target, sent, {"Content-Type": "application/json"} if sent else {})
         response = self.getresponse()
@@ -51,7 +52,7 @@ class Client(http.client.HTTPConnection):
 
 
 def main() -> None:
-    """Print the figures for each size."""
+    """Print the results for each service count."""
     with local_cluster() as cluster:
         cluster.start("manager")
         path = str(cluster.directory / "manager" / DOCKER_SOCKET_NAME)
@@ -68,7 +69,7 @@ def main() -> None:
 
 
 def read(client: Client, size: int, pid: int) -> None:
-    """One client that asks again and again. The first answer is made from nothing."""
+    """Measure one client that sends requests back to back. The first response is built with a cold cache."""
     times, before = [], cpu_s(pid)
     for _ in range(READS):
         began = time.perf_counter()
@@ -83,7 +84,7 @@ def read(client: Client, size: int, pid: int) -> None:
 
 
 def poll(cluster: LocalCluster, path: str, size: int) -> None:
-    """Many clients, spread over the period."""
+    """Measure many polling clients, staggered over the polling interval."""
     end = time.monotonic() + POLLING_S
 
     def run(number: int) -> None:

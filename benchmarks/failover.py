@@ -1,14 +1,14 @@
-"""How long nobody can write when the leader is killed, stopped in order, or frozen; and how often leaders change needlessly.
+"""Measures write downtime when the leader is killed, stopped gracefully or frozen, and counts spurious leader changes.
 
     python -m benchmarks.failover [--trials 20] [--idle-minutes 2] [--only kill,stop,freeze,idle]
 
-Three managers as three processes on loopback, real TLS, every commit on disk. A write changes a node's label through a
-persistent local connection to a manager that does not lead, and is repeated while it is refused. Seconds:
+Three managers run as three processes on loopback, with real TLS and every commit on disk. A write changes a node's
+label through a persistent local connection to a follower, and is retried until it is accepted. Times are in seconds:
 
-    kill    SIGKILL of the leader to the next accepted write
-    stop    SIGTERM of the leader: the longest time between two accepted writes until its process has ended; failed calls
-    freeze  SIGSTOP of the leader (its connections stay open) to the next accepted write
-    idle    elections, and changes of the leader, while other programs keep every core busy
+    kill    from SIGKILL of the leader to the next accepted write
+    stop    SIGTERM of the leader: the longest gap between accepted writes until it exits, and the failed calls
+    freeze  from SIGSTOP of the leader (its connections stay open) to the next accepted write
+    idle    the number of elections and leader changes while other processes keep every core busy
 """
 
 from __future__ import annotations
@@ -26,26 +26,26 @@ from attrs import define, evolve, field
 
 from benchmarks._scale import scaled
 from swarm.model.objects import Node
-from swarm.ports.clock import monotonic_seconds, pause
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.testing.daemons import LocalCluster, alive, local_cluster, wait_until
+from swarm.testing.daemons import LocalCluster, is_process_alive, local_cluster, wait_until
 from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import GetNode, UpdateNode
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
 
 NAMES = ("m1", "m2", "m3")
 TRY_S = scaled(0.5, 5.0)
-"""A write that hangs for this long is given up and repeated. A busy machine may need longer for any."""
+"""Seconds after which a hanging write is abandoned and retried. On a busy host, every write may take longer than this."""
 SETTLED_S_MAX = 120.0
 ASK_S = 60.0
-"""For what is no part of a measurement: an answer on a machine whose cores are all busy."""
+"""The timeout in seconds for requests that are not measured. It allows for a host whose cores are all busy."""
 CALM_S = 1.0
-"""Between trials."""
+"""Seconds to wait between trials."""
 
 
 @define
 class Writer:
-    """One client with a persistent connection."""
+    """A client that writes over a persistent connection."""
 
     client: LocalClient
     node: Node
@@ -53,7 +53,7 @@ class Writer:
     failed: list[str] = field(factory=list)
 
     def write(self, timeout_s: float = TRY_S) -> None:
-        """One write, accepted; refusals and time-outs are noted and the write is repeated."""
+        """Retry one write until it is accepted, and record rejections and timeouts."""
         while True:
             spec = evolve(self.node.spec, labels={**self.node.spec.labels, "count": str(self.count)})
             try:
@@ -64,26 +64,26 @@ class Writer:
             except SwarmError as error:
                 if error.code is not ErrorCode.OUT_OF_DATE:
                     self.failed.append(f"{error.code.value}: {error.text}")
-            pause(0.002)
+            sleep_blocking(0.002)
             try:
                 self.node = self.client.ask(GetNode(self.node.id), timeout_s=timeout_s).node
             except SwarmError as error:
                 self.failed.append(f"{error.code.value}: {error.text}")
 
 
-def status(cluster: LocalCluster, name: str) -> NodeStatusView:
-    """A manager's own state."""
+def fetch_status(cluster: LocalCluster, name: str) -> NodeStatusView:
+    """Return the status that a manager reports about itself."""
     with LocalClient(cluster.socket(name)) as client:
         return client.ask(GetNodeStatus(), timeout_s=ASK_S)
 
 
-def settled(cluster: LocalCluster) -> tuple[str, int]:
-    """Wait until all managers are ready and follow one leader; its name and its process."""
+def wait_for_stable_leader(cluster: LocalCluster) -> tuple[str, int]:
+    """Wait until all managers are ready and follow the same leader. Return the leader's name and PID."""
     found: dict[str, NodeStatusView] = {}
 
     def look() -> bool:
         try:
-            found.update({name: status(cluster, name) for name in NAMES})
+            found.update({name: fetch_status(cluster, name) for name in NAMES})
         except SwarmError:
             return False
         views = found.values()
@@ -94,44 +94,44 @@ def settled(cluster: LocalCluster) -> tuple[str, int]:
         )
 
     wait_until(look, "all managers follow one leader", SETTLED_S_MAX)
-    pause(CALM_S)
+    sleep_blocking(CALM_S)
     wait_until(look, "all managers still follow one leader", SETTLED_S_MAX)
     leader = next(view for view in found.values() if view.node_id == view.leader)
     return leader.hostname, leader.pid
 
 
-def writer(cluster: LocalCluster, through: str) -> Writer:
-    """A writer that has written once."""
+def make_writer(cluster: LocalCluster, through: str) -> Writer:
+    """Return a writer that has already completed one write."""
     client = LocalClient(cluster.socket(through))
-    node = client.ask(GetNode(status(cluster, through).node_id), timeout_s=ASK_S).node
+    node = client.ask(GetNode(fetch_status(cluster, through).node_id), timeout_s=ASK_S).node
     made = Writer(client, node)
     made.write()
     return made
 
 
-def other(name: str, trial: int) -> str:
-    """A manager that does not lead: each of them in turn."""
+def pick_follower(name: str, trial: int) -> str:
+    """Return a follower of the leader `name`, alternating between the two from trial to trial."""
     return [one for one in NAMES if one != name][trial % 2]
 
 
 def kill(cluster: LocalCluster, trial: int) -> float:
-    """One SIGKILL."""
-    name, pid = settled(cluster)
-    client = writer(cluster, other(name, trial))
+    """Kill the leader with SIGKILL and return the seconds until a write is accepted."""
+    name, pid = wait_for_stable_leader(cluster)
+    client = make_writer(cluster, pick_follower(name, trial))
     began = monotonic_seconds()
     os.kill(pid, signal.SIGKILL)
     client.write()
     took = monotonic_seconds() - began
     client.client.close()
-    wait_until(lambda: not alive(pid), "the killed process is gone")
+    wait_until(lambda: not is_process_alive(pid), "the killed process is gone")
     cluster.start(name)
     return took
 
 
 def freeze(cluster: LocalCluster, trial: int) -> float:
-    """One SIGSTOP."""
-    name, pid = settled(cluster)
-    client = writer(cluster, other(name, trial))
+    """Freeze the leader with SIGSTOP and return the seconds until a write is accepted."""
+    name, pid = wait_for_stable_leader(cluster)
+    client = make_writer(cluster, pick_follower(name, trial))
     began = monotonic_seconds()
     os.kill(pid, signal.SIGSTOP)
     try:
@@ -144,9 +144,9 @@ def freeze(cluster: LocalCluster, trial: int) -> float:
 
 
 def stop(cluster: LocalCluster, trial: int, failed: list[str]) -> float:
-    """One orderly stop under a client that writes all the time."""
-    name, pid = settled(cluster)
-    client = writer(cluster, other(name, trial))
+    """Stop the leader gracefully while a client writes continuously. Return the longest gap between writes, in seconds."""
+    name, pid = wait_for_stable_leader(cluster)
+    client = make_writer(cluster, pick_follower(name, trial))
     gaps, ended = [0.0], threading.Event()
 
     def write_on() -> None:
@@ -159,10 +159,10 @@ def stop(cluster: LocalCluster, trial: int, failed: list[str]) -> float:
 
     thread = threading.Thread(target=write_on)
     thread.start()
-    pause(0.3)
+    sleep_blocking(0.3)
     gaps[:] = [0.0]
     os.kill(pid, signal.SIGTERM)
-    wait_until(lambda: not alive(pid), "the leader has ended")
+    wait_until(lambda: not is_process_alive(pid), "the leader has ended")
     ended.set()
     thread.join()
     failed += client.failed
@@ -171,10 +171,10 @@ def stop(cluster: LocalCluster, trial: int, failed: list[str]) -> float:
     return max(gaps)
 
 
-def idle(cluster: LocalCluster, minutes: float) -> tuple[int, int]:
-    """Elections (terms) and changes of the leader while every core is kept busy."""
-    name, _ = settled(cluster)
-    before, changes = status(cluster, name), 0
+def count_elections_under_load(cluster: LocalCluster, minutes: float) -> tuple[int, int]:
+    """Return the number of elections (terms) and of leader changes while every core is kept busy."""
+    name, _ = wait_for_stable_leader(cluster)
+    before, changes = fetch_status(cluster, name), 0
     busy = [
         subprocess.Popen([sys.executable, "-c", "while True: pass"], start_new_session=True)
         for _ in range(os.cpu_count() or 1)
@@ -182,19 +182,19 @@ def idle(cluster: LocalCluster, minutes: float) -> tuple[int, int]:
     try:
         leader, end = before.leader, monotonic_seconds() + 60 * minutes
         while monotonic_seconds() < end:
-            pause(1.0)
-            now = status(cluster, name).leader
+            sleep_blocking(1.0)
+            now = fetch_status(cluster, name).leader
             changes += now != leader
             leader = now
     finally:
         for process in busy:
             process.kill()
             process.wait()
-    return status(cluster, name).term - before.term, changes
+    return fetch_status(cluster, name).term - before.term, changes
 
 
 def report(what: str, took: Iterable[float], more: str = "") -> None:
-    """One line of figures."""
+    """Print one result line."""
     ordered = sorted(took)
     print(
         f"{what:7} {len(ordered):3} trials   median {statistics.median(ordered):.3f} s   "
@@ -204,7 +204,7 @@ def report(what: str, took: Iterable[float], more: str = "") -> None:
 
 
 def main() -> None:
-    """Print the figures."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--trials", type=int, default=scaled(20, 1))
     parser.add_argument("--idle-minutes", type=float, default=scaled(2.0, 0.02))
@@ -228,7 +228,7 @@ def main() -> None:
         for text in sorted(set(failed)):
             print(f"        failed: {text}")
         if "idle" in chosen:
-            elections, changes = idle(cluster, options.idle_minutes)
+            elections, changes = count_elections_under_load(cluster, options.idle_minutes)
             print(f"idle    {options.idle_minutes:g} minutes   elections {elections}   changes of the leader {changes}")
         load = os.getloadavg()[0]
         print(f"machine {os.cpu_count()} cores, load average {load:.1f} at the end", flush=True)

@@ -1,14 +1,16 @@
-"""Does one manager serve 5,000 agents while 100,000 tasks are placed? `python -m benchmarks.fleet [--agents N] [--tasks N]`.
+"""Measures whether one manager can serve 5,000 agents while it places 100,000 tasks.
 
-A manager's real daemon in a process of its own; agents over real TLS links in this one (`_fleet_agents.py`). The machines
-join with a token and open their sessions, and an operator creates one service. It is over when each task was placed, sent
-to its agent and reported as running, and that report is on the manager's disk.
+`python -m benchmarks.fleet [--agents N] [--tasks N]` runs a real manager daemon in a separate process, and the agents
+in this process, over real TLS links (`_fleet_agents.py`). The nodes join with a token and open their sessions, and an
+operator creates one service. The run ends when every task has been placed, sent to its agent and reported as running,
+and the report is on the manager's disk.
 
-Each phase has a line: passes of the manager's event loop, in milliseconds of its processor time, so without what other
-programs took; *wall* is the longest in real time. Under it, what the longest passes were spent on. Then the heartbeats of a
-node in a process of its own, from the request to the answer: *late* ones took more than half a second.
+Each phase prints a line with the durations of the manager's event loop passes. They are in milliseconds of its CPU
+time, which excludes other processes; *wall* is the longest pass in wall-clock time. The lines below it show what the
+longest passes were spent on. Finally, the benchmark prints the heartbeat round-trip times of a node in a separate
+process; a heartbeat is *late* if it took more than half a second.
 
-The bars: no late heartbeat, no session lost, 99.9 % of the passes under 25 ms.
+The targets are no late heartbeats, no lost sessions, and 99.9% of the passes under 25 ms.
 """
 
 from __future__ import annotations
@@ -28,33 +30,33 @@ import trio
 from attrs import evolve
 
 from benchmarks._fleet_agents import Fleet
-from benchmarks._fleet_manager import BOUNDS_MS, Window
+from benchmarks._fleet_manager import BOUNDS_MS, LoopStats
 from benchmarks._scale import scaled
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, Role
 from swarm.ports.network.free_ports import free_port
 from swarm.ports.storage.paths import SOCKET_NAME
-from swarm.ports.system.machine import allow_many_files
+from swarm.ports.system.machine import raise_open_files_limit
 from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import CreateService, GetToken, ListNodes, ListServices, UpdateNode
 
 AGENTS = scaled(5_000, 10)
 TASKS = scaled(100_000, 100)
 REST_S = scaled(30.0, 0.1)
-"""Seconds without anything to do, for comparison."""
+"""The duration in seconds of the idle phase, which serves as a baseline."""
 LATE_S = 0.5
 PROGRESS_S = 5.0
 ASK_S = 60.0
 
 
-class Helper:
-    """A process that answers lines with lines."""
+class HelperProcess:
+    """A subprocess with a line-based request and reply protocol."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
 
     def hear(self) -> str:
-        """Its next line."""
+        """Read and return the next line of the process's output."""
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         if not line:
@@ -69,51 +71,51 @@ class Helper:
 
 
 @contextmanager
-def helper(name: str, *arguments: str) -> Iterator[Helper]:
-    """Run a module of this package until the context ends."""
+def run_helper(name: str, *arguments: str) -> Iterator[HelperProcess]:
+    """Run a module of this package as a subprocess until the context exits."""
     command = [sys.executable, "-m", f"benchmarks.{name}", *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdin is not None
         try:
-            yield Helper(process)
+            yield HelperProcess(process)
         finally:
             process.stdin.close()
 
 
 class Manager:
-    """The process, and an operator at its socket."""
+    """The manager process, and an operator's client for its socket."""
 
-    def __init__(self, process: Helper, operator: LocalClient) -> None:
+    def __init__(self, process: HelperProcess, operator: LocalClient) -> None:
         self._process = process
         self.operator = operator
         self.id = process.hear().strip()
 
-    def window(self) -> Window:
-        """What its loop did since the last call."""
+    def window(self) -> LoopStats:
+        """Return the manager's event loop statistics since the previous call."""
         self._process.tell()
-        return Window(**json.loads(self._process.hear()))
+        return LoopStats(**json.loads(self._process.hear()))
 
     def rest(self) -> None:
-        """Keep tasks away from the manager's own machine."""
+        """Drain the manager's own node, so that no tasks are placed on it."""
         own = next(view.node for view in self.operator.ask(ListNodes(), timeout_s=ASK_S) if view.node.id == self.id)
         spec = evolve(own.spec, availability=Availability.DRAIN)
         self.operator.ask(UpdateNode(own.id, own.version, spec), timeout_s=ASK_S)
 
 
 @contextmanager
-def manager(address: str) -> Iterator[Manager]:
-    """A new cluster's only manager."""
+def run_manager(address: str) -> Iterator[Manager]:
+    """Start the only manager of a new cluster and yield it."""
     with (
         tempfile.TemporaryDirectory(prefix="swarm-fleet-") as directory,
-        helper("_fleet_manager", directory, address) as process,
+        run_helper("_fleet_manager", directory, address) as process,
         LocalClient(str(Path(directory) / SOCKET_NAME)) as operator,
     ):
         yield Manager(process, operator)
 
 
 @asynccontextmanager
-async def phase(name: str, leader: Manager, count: Callable[[], int], of: int) -> AsyncIterator[None]:
-    """Say how far it is every few seconds, and then what it cost the leader."""
+async def measure_phase(name: str, leader: Manager, count: Callable[[], int], of: int) -> AsyncIterator[None]:
+    """Print the progress of a phase every few seconds, and its cost to the leader at the end."""
 
     async def progress() -> None:
         while True:
@@ -128,8 +130,8 @@ async def phase(name: str, leader: Manager, count: Callable[[], int], of: int) -
     show(name, await trio.to_thread.run_sync(leader.window))
 
 
-def show(name: str, window: Window) -> None:
-    """A phase's line, and its longest parts."""
+def show(name: str, window: LoopStats) -> None:
+    """Print a phase's result line and its slowest work items."""
     figures = " ".join(f"{value:8.1f}" for value in (*window.quantiles, window.wall[-1]))
     busy = 100 * window.busy_s / window.seconds
     print(f"{name:<12} {window.seconds:7.1f} {busy:5.0f} {window.memory_mb:6} {window.passes:8} {figures}")
@@ -143,37 +145,37 @@ def show(name: str, window: Window) -> None:
 
 
 def quantile(values: Sequence[float], share: float) -> float:
-    """In milliseconds; 0 without values."""
+    """Return a quantile of `values` in milliseconds, or 0 if there are no values."""
     return 1000 * sorted(values)[math.ceil(share * len(values)) - 1] if values else 0.0
 
 
-def beats(probe: Helper) -> list[float]:
-    """Seconds that the probe's latest heartbeats took."""
+def fetch_heartbeat_latencies(probe: HelperProcess) -> list[float]:
+    """Return the latencies in seconds of the probe's heartbeats since the previous call."""
     probe.tell()
     found: list[float] = json.loads(probe.hear())
     return found
 
 
-async def measure(leader: Manager, probe: Helper, address: str, agents: int, tasks: int) -> None:
-    """All phases."""
+async def measure(leader: Manager, probe: HelperProcess, address: str, agents: int, tasks: int) -> None:
+    """Run and measure all phases."""
     headings = " ".join(f"{name:>8}" for name in ("p50", "p99", "p99.9", "max", "wall"))
     print(f"{'':<12} {'s':>7} {'cpu %':>5} {'MB':>6} {'passes':>8} {headings}", flush=True)
     token = leader.operator.ask(GetToken(Role.WORKER), timeout_s=ASK_S).token
     async with trio.open_nursery() as nursery:
         fleet = Fleet(address, nursery)
-        async with phase("join", leader, lambda: len(fleet.members), agents):
+        async with measure_phase("join", leader, lambda: len(fleet.members), agents):
             await fleet.join(token, agents)
-        async with phase("connect", leader, lambda: fleet.sessions, agents):
+        async with measure_phase("connect", leader, lambda: fleet.sessions, agents):
             await fleet.connect()
         credentials = fleet.members[0].credentials
         parts = credentials.certificate_pem, credentials.key_pem, credentials.root_pem
         probe.tell(json.dumps([part.decode() for part in parts]))
-        async with phase("rest", leader, lambda: fleet.sessions, agents):
+        async with measure_phase("rest", leader, lambda: fleet.sessions, agents):
             await trio.sleep(REST_S)
-        at_rest = await trio.to_thread.run_sync(beats, probe)
+        at_rest = await trio.to_thread.run_sync(fetch_heartbeat_latencies, probe)
         spec = ServiceSpec("web", TaskSpec(ProcessSpec(("sleep", "600"))), Replicated(tasks))
         began = time.perf_counter()
-        async with phase("place", leader, lambda: fleet.running, tasks):
+        async with measure_phase("place", leader, lambda: fleet.running, tasks):
             await trio.to_thread.run_sync(lambda: leader.operator.ask(CreateService(spec), timeout_s=ASK_S))
             while fleet.running < tasks:
                 await trio.sleep(0.1)
@@ -182,7 +184,10 @@ async def measure(leader: Manager, probe: Helper, address: str, agents: int, tas
         print(
             f"{tasks:,} tasks on {agents:,} agents, placed, started and reported: {took:.1f} s; {service.running} run"
         )
-        for name, values in (("rest", at_rest), ("place", await trio.to_thread.run_sync(beats, probe))):
+        for name, values in (
+            ("rest", at_rest),
+            ("place", await trio.to_thread.run_sync(fetch_heartbeat_latencies, probe)),
+        ):
             late = sum(value > LATE_S for value in values)
             times = ", ".join(f"{share} {quantile(values, share):.1f}" for share in (0.5, 0.99, 0.999, 1.0))
             print(f"heartbeats, {name}: {len(values)}, ms by share: {times}; late: {late}")
@@ -191,15 +196,15 @@ async def measure(leader: Manager, probe: Helper, address: str, agents: int, tas
 
 
 def main() -> None:
-    """Print the figures."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description="A manager with many agents, over real links.")
     parser.add_argument("--agents", type=int, default=AGENTS)
     parser.add_argument("--tasks", type=int, default=TASKS)
     parser.add_argument("--port", type=int, default=0, help="the manager's port on loopback; any free one by default")
     options = parser.parse_args()
-    allow_many_files()
+    raise_open_files_limit()
     address = f"127.0.0.1:{options.port or free_port()}"
-    with manager(address) as leader, helper("_fleet_probe", address) as probe:
+    with run_manager(address) as leader, run_helper("_fleet_probe", address) as probe:
         leader.rest()
         trio.run(measure, leader, probe, address, options.agents, options.tasks)
 

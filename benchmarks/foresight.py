@@ -1,7 +1,7 @@
-"""How long does `swarm what-if lose` take the leader? Processor time; the bars are 1 s in all and 25 ms for a turn.
+"""Measures the leader's CPU time for `swarm what-if lose`. The targets are 1 s in total and 25 ms per turn.
 
-`python -m benchmarks.foresight`: 1,000 nodes and 10,000 tasks of 10 or 1,000 services. A turn is what the leader does before
-it lets other work in.
+`python -m benchmarks.foresight` uses 1,000 nodes and 10,000 tasks of 10 or 1,000 services. A turn is the work that the
+leader does before it yields to other work.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ import time
 
 from benchmarks._scale import scaled
 from swarm.actors.node.daemon import GC_THRESHOLDS
-from swarm.model.changes import Create, Group
+from swarm.model.changes import Create, Transaction
 from swarm.model.ids import Instant, NodeId, RaftId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import ManagerStatus, Node, NodeDescription, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.what_if.predict import Happening, foresee
-from swarm.plan.what_if.results import Foresight
+from swarm.plan.what_if.predict import WhatIfScenario, predict_scenario
+from swarm.plan.what_if.results import WhatIfResult
 from swarm.ports.entropy import SystemEntropy
 
 NODES = scaled(1_000, 10)
@@ -27,9 +27,9 @@ SERVICES = scaled((10, 1_000), (1, 10))
 NOW = Instant(1_800_000_000.0)
 
 
-def filled(services: int) -> Store:
-    """A store in which all tasks run."""
-    store, groups = Store(), list[Group]()
+def build_store(services: int) -> Store:
+    """Return a store in which all tasks are running."""
+    store, groups = Store(), list[Transaction]()
     for number in range(NODES):
         id, manager = NodeId(f"n{number}"), None if number else ManagerStatus(RaftId(1), "n0:4242")
         description = NodeDescription(hostname=id, executors=("process",))
@@ -49,11 +49,13 @@ def filled(services: int) -> Store:
     return store
 
 
-def lose_one(store: Store) -> tuple[Foresight, list[float]]:
-    """The answer, and the seconds of each turn."""
+def simulate_node_loss(store: Store) -> tuple[WhatIfResult, list[float]]:
+    """Run a what-if for the loss of one node. Return the result and the seconds of each turn."""
     turns: list[float] = []
     began = time.thread_time()
-    work = foresee(store.dump(), store.version, Happening(frozenset({NodeId("n3")})), NOW, SystemEntropy())
+    work = predict_scenario(
+        store.dump(), store.version, WhatIfScenario(frozenset({NodeId("n3")})), NOW, SystemEntropy()
+    )
     while True:
         try:
             next(work)
@@ -64,14 +66,14 @@ def lose_one(store: Store) -> tuple[Foresight, list[float]]:
 
 
 def main() -> None:
-    """Print a line for each shape."""
+    """Print one line per cluster shape."""
     gc.set_threshold(*GC_THRESHOLDS)
     print(f"{'nodes':>6} {'tasks':>7} {'services':>8} {'moved':>6} {'in all ms':>10} {'longest turn ms':>16}")
     for services in SERVICES:
-        store = filled(services)
+        store = build_store(services)
         gc.collect()
         gc.freeze()  # as the daemon does
-        found, turns = lose_one(store)
+        found, turns = simulate_node_loss(store)
         moved = sum(bool(task.to) for task in found.tasks)
         assert moved == TASKS // NODES, found
         print(f"{NODES:>6} {TASKS:>7} {services:>8} {moved:>6} {sum(turns) * 1e3:>10.0f} {max(turns) * 1e3:>16.1f}")

@@ -1,7 +1,8 @@
-"""Does the planners' work grow faster than the cluster? CPU seconds for a size and for four times as much; 4 is proportional.
+"""Measures whether the planners' work grows faster than the cluster.
 
-`python -m benchmarks.growth [SIZE]`: the real planners on a store of their own, as `--plan` runs them; no agents. Each line is
-one change, planned until nobody has anything to do.
+It prints CPU seconds for one size and for four times that size, so a ratio of 4 is linear. `python -m benchmarks.growth
+[SIZE]` runs the real planners on a private store, as `--plan` does, without agents. Each line is one change, planned
+until all planners are idle.
 """
 
 from __future__ import annotations
@@ -19,41 +20,41 @@ from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceI
 from swarm.model.objects import Cluster, Node, NodeStatus, Revision, Service
 from swarm.model.specs import (
     Global,
-    Mode,
     NodeDescription,
     ProcessSpec,
     Replicated,
     ReplicatedJob,
     ResourceRequirements,
     Resources,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
 )
 from swarm.model.states import NodeState
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
-from swarm.plan.what_if.dry_run import Rehearsal
+from swarm.plan.what_if.dry_run import DryRun
 from swarm.ports.entropy import SystemEntropy
 
 SIZE = scaled(2_000, 50)
 FACTOR = 4
 NOWHERE = ResourceRequirements(reservations=Resources(memory_bytes=1 << 60))
-"""No node has so much."""
+"""A memory reservation that no node can satisfy."""
 
 
 class Bench:
-    """A cluster of so many nodes with one service, or none."""
+    """A cluster with the given number of nodes and at most one service."""
 
-    def __init__(self, nodes: int, mode: Mode | None = None, resources: ResourceRequirements = NOWHERE) -> None:
-        self.rehearsal = Rehearsal(Store(), [planner() for planner in PLANNERS], Instant(1e9), SystemEntropy())
+    def __init__(self, nodes: int, mode: ServiceMode | None = None, resources: ResourceRequirements = NOWHERE) -> None:
+        self.rehearsal = DryRun(Store(), [planner() for planner in PLANNERS], Instant(1e9), SystemEntropy())
         self.rehearsal.commit([(Create(Cluster(ClusterId("c"))),)])
-        self.rehearsal.commit([(Create(_node(number)),) for number in range(nodes)])
+        self.rehearsal.commit([(Create(_make_node(number)),) for number in range(nodes)])
         self.resources = resources
         if mode is not None:
             self.declare(mode)
 
-    def declare(self, mode: Mode, version: str = "1") -> None:
-        """Create the service, or make this its next revision, and plan."""
+    def declare(self, mode: ServiceMode, version: str = "1") -> None:
+        """Create the service or write its next revision, then run the planners."""
         spec = ServiceSpec("web", TaskSpec(ProcessSpec(("server", version)), self.resources), mode)
         found = self.rehearsal.store.service(ServiceId("web"))
         number = RevisionNumber(1 if found is None else found.revision + 1)
@@ -63,18 +64,18 @@ class Bench:
         self.rehearsal.settle()
 
     def remove(self) -> None:
-        """Remove the service, and plan."""
+        """Remove the service, then run the planners."""
         self.rehearsal.commit([(Delete(Kind.SERVICE, "web"),)])
         self.rehearsal.settle()
 
 
-def _node(number: int) -> Node:
+def _make_node(number: int) -> Node:
     description = NodeDescription(hostname=f"n{number}", executors=("process",), version=VERSION)
     return Node(NodeId(f"n{number}"), description=description, status=NodeStatus(NodeState.READY))
 
 
-def _changes(size: int) -> dict[str, tuple[Callable[[], Bench], Callable[[Bench], None]]]:
-    """What is measured: the cluster before, and the change."""
+def _list_scenarios(size: int) -> dict[str, tuple[Callable[[], Bench], Callable[[Bench], None]]]:
+    """Return the scenarios by name, each as a factory for the initial cluster and the change to measure."""
     free = ResourceRequirements()
     many = Replicated(size)
     return {
@@ -88,8 +89,8 @@ def _changes(size: int) -> dict[str, tuple[Callable[[], Bench], Callable[[Bench]
     }
 
 
-def _seconds(size: int, what: str) -> float:
-    make, change = _changes(size)[what]
+def _time_scenario(size: int, what: str) -> float:
+    make, change = _list_scenarios(size)[what]
     bench = make()
     began = time.process_time()
     change(bench)
@@ -97,11 +98,11 @@ def _seconds(size: int, what: str) -> float:
 
 
 def main() -> None:
-    """Print the figures."""
+    """Run the benchmark and print the results."""
     size = int(sys.argv[1]) if len(sys.argv) > 1 else SIZE
     print(f"{'CPU seconds':<34} {size:>8} {FACTOR * size:>8} {'ratio':>6}")
-    for what in _changes(size):
-        small, large = _seconds(size, what), _seconds(FACTOR * size, what)
+    for what in _list_scenarios(size):
+        small, large = _time_scenario(size, what), _time_scenario(FACTOR * size, what)
         print(f"{what:<34} {small:8.2f} {large:8.2f} {large / small:6.1f}", flush=True)
 
 

@@ -1,8 +1,9 @@
-"""What does a node cost that has nothing to do? Resident memory (MB) and share of a core (%), from /proc, over a minute.
+"""Measures an idle node's resident memory (MB) and CPU usage (% of a core) over one minute, from /proc.
 
-The bars: a worker 40 MB and 0.5 %, a manager 50 MB and 1 %. The peer (dockerd with containerd, idle): a manager 125 to 135 MB
-and 0.9 to 1.25 %, a worker 118 MB. The first line is the floor: a Python that has loaded the libraries, and nothing of ours.
-"Private" is what no file backs; the rest is the code of libraries, which the kernel shares and can read again.
+The targets are 40 MB and 0.5% for a worker, and 50 MB and 1% for a manager. For comparison, an idle dockerd with
+containerd uses 125 to 135 MB and 0.9 to 1.25% as a manager, and 118 MB as a worker. The first line is the baseline: a
+Python process that has loaded our dependencies but none of our code. "Private" is memory that no file backs; the rest
+is library code, which the kernel shares and can reload.
 """
 
 from __future__ import annotations
@@ -22,44 +23,46 @@ LIBRARIES = "trio, trio_websocket, msgpack, cattrs, typer, sqlite3, cryptography
 
 
 def cpu_s(pid: int) -> float:
-    """User and system time of a process."""
+    """Return the user and system CPU time of a process, in seconds."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def resident_mb(pid: int, kind: str = "VmRSS") -> float:
-    """Resident memory: all of it, or another kind of those in proc_pid_status(5)."""
+    """Return the resident memory of a process in MB. `kind` selects a field from proc_pid_status(5); the default is the
+    total.
+    """
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith(f"{kind}:"):
             return int(line.split()[1]) / 1000
     raise RuntimeError(f"process {pid} has no resident memory")
 
 
-def memory(name: str, pid: int) -> str:
-    """The beginning of a line of figures."""
+def format_memory(name: str, pid: int) -> str:
+    """Return the name and memory columns of a result line."""
     return f"{name:<30} {resident_mb(pid):6.1f} MB, {resident_mb(pid, 'RssAnon'):5.1f} private"
 
 
-def floor() -> None:
-    """Print what the libraries take."""
+def measure_baseline() -> None:
+    """Print the memory usage of the dependencies alone."""
     program = [sys.executable, "-c", f"import {LIBRARIES}; print(flush=True); input()"]
     with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as python:
         assert python.stdout is not None
         python.stdout.readline()
-        print(memory("the libraries alone", python.pid))
+        print(format_memory("the libraries alone", python.pid))
         python.communicate(b"\n")
 
 
 def main() -> None:
-    """Print the figures of one manager alone, of three, and of a worker."""
-    floor()
+    """Print the results for a single manager, for a leader and a follower among three, and for a worker."""
+    measure_baseline()
     with local_cluster() as cluster:
         cluster.start("manager-1")
         measure({"manager, alone": cluster.pid("manager-1")})
         cluster.start("manager-2", "manager")
         cluster.start("manager-3", "manager")
         cluster.start("worker")
-        leader = leader_of(cluster)
+        leader = wait_for_leader(cluster)
         follower = next(name for name in cluster.names if name.startswith("manager") and name != leader)
         measure(
             {
@@ -70,8 +73,8 @@ def main() -> None:
         )
 
 
-def leader_of(cluster: LocalCluster) -> str:
-    """Its name, once there is one."""
+def wait_for_leader(cluster: LocalCluster) -> str:
+    """Wait until the cluster has a leader, and return its name."""
     found: list[str] = []
 
     def has_leader() -> bool:
@@ -84,13 +87,13 @@ def leader_of(cluster: LocalCluster) -> str:
 
 
 def measure(pids: dict[str, int]) -> None:
-    """Watch processes side by side for a while."""
+    """Measure the processes over the same interval and print their resource usage."""
     time.sleep(SETTLE_S)
     before = {name: cpu_s(pid) for name, pid in pids.items()}
     time.sleep(SECONDS)
     for name, pid in pids.items():
         share = (cpu_s(pid) - before[name]) / SECONDS * 100
-        print(f"{memory(name, pid)}   {share:5.2f} % of a core over {SECONDS:g} s")
+        print(f"{format_memory(name, pid)}   {share:5.2f} % of a core over {SECONDS:g} s")
     sys.stdout.flush()
 
 

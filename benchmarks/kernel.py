@@ -1,7 +1,7 @@
-"""How much does the kernel cost over bare trio channels? Messages per second, told and asked, on one node.
+"""Measures the overhead of the actor kernel over bare Trio channels, in tells and asks per second on one node.
 
-`python -m benchmarks.kernel`: each round measures the bare thing and ours in the same run; median and worst (p99) of the
-rounds, and the ratio of the medians. Nothing is random.
+`python -m benchmarks.kernel`: each round measures both the baseline and the kernel. It prints the median and the worst
+(p99) round, and the ratio of the medians. Nothing is random.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import trio
 from attrs import frozen
 
 from benchmarks._scale import scaled
-from swarm.runtime import Actor, Message, Request, Turn, on, open_scope
+from swarm.runtime import Actor, Message, Request, Turn, handles, open_scope
 
 TELLS = scaled(50_000, 1_000)
 ASKS = scaled(10_000, 500)
@@ -24,20 +24,20 @@ CAPACITY = 1024
 
 @frozen
 class Add(Message):
-    """One more."""
+    """A message that adds a value to the total."""
 
     value: int
 
 
 @frozen
 class Total(Request[int]):
-    """The sum so far."""
+    """A request that adds a value and returns the new total."""
 
     value: int
 
 
 class Adder(Actor):
-    """Adds."""
+    """An actor that keeps a running total."""
 
     mailbox_capacity = CAPACITY
 
@@ -45,21 +45,21 @@ class Adder(Actor):
         self.total = 0
         self.count = 0
 
-    @on(Add)
+    @handles(Add)
     def add(self, message: Add, turn: Turn[None]) -> None:
-        """Adds."""
+        """Add the value to the total."""
         self.total += message.value
         self.count += 1
 
-    @on(Total)
+    @handles(Total)
     def answer(self, request: Total, turn: Turn[int]) -> int:
-        """The sum."""
+        """Add the value and return the new total."""
         self.total += request.value
         return self.total
 
 
-async def bare_tells() -> None:
-    """The bare thing for tells: one memory channel."""
+async def run_bare_tells() -> None:
+    """Run the baseline for tells: one memory channel."""
     send, receive = trio.open_memory_channel[Add](CAPACITY)
     total = 0
 
@@ -75,8 +75,8 @@ async def bare_tells() -> None:
                 await send.send(Add(number))
 
 
-async def tells() -> None:
-    """Tells, waited for by one ask at the end (FIFO)."""
+async def run_tells() -> None:
+    """Send tells, then wait for them with one final ask, which works because the mailbox is FIFO."""
     async with open_scope("bench") as scope:
         ref = await scope.start("adder", Adder)
         for number in range(TELLS):
@@ -84,8 +84,8 @@ async def tells() -> None:
         await ref.ask(Total(0), timeout_s=60.0)
 
 
-async def bare_asks() -> None:
-    """The bare thing for asks: a request and an answer channel."""
+async def run_bare_asks() -> None:
+    """Run the baseline for asks: one request channel and one reply channel."""
     send, requests = trio.open_memory_channel[Total](1)
     answer, answers = trio.open_memory_channel[int](1)
 
@@ -103,16 +103,16 @@ async def bare_asks() -> None:
                 await answers.receive()
 
 
-async def asks() -> None:
-    """Asks, one after the other."""
+async def run_asks() -> None:
+    """Send asks sequentially."""
     async with open_scope("bench") as scope:
         ref = await scope.start("adder", Adder)
         for number in range(ASKS):
             await ref.ask(Total(number), timeout_s=60.0)
 
 
-async def rate(function: Callable[[], Awaitable[None]], count: int) -> float:
-    """Messages per second of one round."""
+async def measure_rate(function: Callable[[], Awaitable[None]], count: int) -> float:
+    """Run one round and return its rate in messages per second."""
     gc.collect()
     began = time.perf_counter()
     await function()
@@ -127,8 +127,8 @@ async def compare(
     await ours()
     rates: dict[str, list[float]] = {"bare": [], "ours": []}
     for _ in range(ROUNDS):
-        rates["bare"].append(await rate(bare, count))
-        rates["ours"].append(await rate(ours, count))
+        rates["bare"].append(await measure_rate(bare, count))
+        rates["ours"].append(await measure_rate(ours, count))
     medians = {}
     for name, values in rates.items():
         values.sort()
@@ -139,9 +139,9 @@ async def compare(
 
 
 async def main() -> None:
-    """All comparisons."""
-    await compare("tells", bare_tells, tells, TELLS)
-    await compare("asks", bare_asks, asks, ASKS)
+    """Run all comparisons."""
+    await compare("tells", run_bare_tells, run_tells, TELLS)
+    await compare("asks", run_bare_asks, run_asks, ASKS)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,8 @@
-"""How soon does a typed key come back from a shell in a task? Milliseconds, beside `docker exec` into the same container.
+"""Measures the keystroke echo latency of a shell in a task, in milliseconds, compared with `docker exec` into the same
+container.
 
-The bar: 1.5 times as long as `docker exec`, if the task is on the same machine. On another node each key passes two daemons more.
+The target is 1.5 times the latency of `docker exec` for a task on the same node. For a task on another node, each
+keystroke passes through two more daemons.
 """
 
 from __future__ import annotations
@@ -22,27 +24,27 @@ from swarm.testing.daemons import LocalCluster, local_cluster
 
 KEYS = scaled(300, 20)
 ROUNDS = scaled(5, 1)
-"""The ways take turns, since the machine's speed changes."""
+"""The number of rounds. The variants are interleaved, because the host's speed varies over time."""
 LINE = 40
-"""Keys before the line is cleared."""
+"""The number of keystrokes after which the line is cleared."""
 START_S = 60.0
 IMAGE = "swarm-bench-keys:latest"
 DOCKERFILE = 'FROM scratch\nCOPY busybox /bin/busybox\nRUN ["/bin/busybox", "--install", "-s", "/bin"]\n'
 
 
 class Typist:
-    """A terminal in which a command runs that ends in a shell."""
+    """A pseudo-terminal that runs a command that opens a shell, and types into that shell."""
 
     def __init__(self, command: Sequence[str]) -> None:
         self._pid, self._terminal = pty.fork()
         if not self._pid:
             os.execvp(command[0], command)
         os.write(self._terminal, b'echo rea""dy\n')
-        self._until(b"ready\r\n", START_S)  # a prompt may come between the line's echo and this
-        time.sleep(0.2)  # the prompt
+        self._until(b"ready\r\n", START_S)  # a prompt may appear between the echo of the command and its output
+        time.sleep(0.2)  # wait for the prompt
 
     def times(self, count: int) -> list[float]:
-        """Milliseconds until each of so many keys is seen."""
+        """Type `count` keys and return the echo latency of each, in milliseconds."""
         found = []
         for number in range(1, count + 1):
             self._drain()
@@ -56,7 +58,7 @@ class Typist:
         return found
 
     def close(self) -> None:
-        """End the shell."""
+        """Exit the shell."""
         os.write(self._terminal, b"\x15exit\n")
         with suppress(OSError):
             while os.read(self._terminal, 65536):
@@ -78,7 +80,7 @@ class Typist:
 
 
 def has_engine() -> bool:
-    """Whether containers can run here, with an image of the machine's own busybox."""
+    """Build an image from the host's busybox, and return True if that worked, so that containers can run here."""
     busybox = shutil.which("busybox")
     if busybox is None or shutil.which("docker") is None:
         return False
@@ -100,22 +102,22 @@ def has_engine() -> bool:
         return False
 
 
-def enter(cluster: LocalCluster, node: str, name: str) -> list[str]:
-    """The command that opens a shell in a task, typed on this node."""
+def build_exec_command(cluster: LocalCluster, node: str, name: str) -> list[str]:
+    """Return the command that opens a shell in a task through this node's socket."""
     socket = str(cluster.directory / node / "swarm.sock")
     return [sys.executable, "-m", "swarm", "exec", "--socket", socket, "-it", name, "sh"]
 
 
 def main() -> None:
-    """Print the figures for each way."""
+    """Print the results for each variant."""
     with local_cluster() as cluster:
         cluster.start("m")
         cluster.start("w", "worker")
         on_worker = ("--constraint", "node.role==worker")
         cluster.run("svc", "create", "--name", "plain", *on_worker, "--", "sleep", "3600", node="m")
         ways = {
-            "a process, same node": enter(cluster, "w", "plain"),
-            "a process, other node": enter(cluster, "m", "plain"),
+            "a process, same node": build_exec_command(cluster, "w", "plain"),
+            "a process, other node": build_exec_command(cluster, "m", "plain"),
         }
         if has_engine():
             cluster.start("d", "worker", "--executor", "docker")
@@ -123,8 +125,8 @@ def main() -> None:
             (task,) = cluster.json("svc", "ps", "box", node="m")
             ways = {
                 "a container, docker exec": ["docker", "exec", "-it", task["task"]["status"]["handle"], "sh"],
-                "a container, same node": enter(cluster, "d", "box"),
-                "a container, other node": enter(cluster, "m", "box"),
+                "a container, same node": build_exec_command(cluster, "d", "box"),
+                "a container, other node": build_exec_command(cluster, "m", "box"),
                 **ways,
             }
         else:
@@ -134,7 +136,7 @@ def main() -> None:
 
 
 def measure(ways: dict[str, list[str]]) -> None:
-    """Type in all of them, in turns."""
+    """Type into all shells in interleaved rounds, and print their latencies."""
     typists = {name: Typist(command) for name, command in ways.items()}
     times: dict[str, list[float]] = {name: [] for name in ways}
     for _ in range(ROUNDS):

@@ -1,7 +1,7 @@
-"""What do oversized input and long dependency chains cost a real manager? Processor time of the daemon, from /proc.
+"""Measures the daemon's CPU time, from /proc, for oversized input and long dependency chains on a real manager.
 
-The bars: a refusal takes at most 100 ms, including the decoding of the request. A chain of 300 `--after` services costs at
-most 15 times a chain of 30, and a chain of 300 `=completed` jobs finishes.
+The targets: a rejection takes at most 100 ms, including decoding the request. A chain of 300 `--after` services costs
+at most 15 times as much as a chain of 30, and a chain of 300 `=completed` jobs finishes.
 
 python -m benchmarks.limits [refusals] [chains]
 """
@@ -19,6 +19,7 @@ from attrs import evolve
 from benchmarks._scale import scaled
 from swarm.model.specs import (
     ContainerSpec,
+    CronSchedule,
     Dependency,
     Mount,
     Port,
@@ -26,7 +27,6 @@ from swarm.model.specs import (
     Replicated,
     ReplicatedJob,
     RuntimeSpec,
-    Schedule,
     ServiceSpec,
     StartCondition,
     TaskSpec,
@@ -49,7 +49,7 @@ def read_cpu_s(pid: int) -> float:
         try:
             total_ns += int(path.read_text().split()[0])
         except OSError:
-            continue  # the thread has just ended
+            continue  # the thread has just exited
     return total_ns / 1e9
 
 
@@ -73,7 +73,10 @@ def list_oversized() -> Iterator[tuple[str, ServiceSpec]]:
         ("1.4 MB in 10,000 variables", tuple(f"A{n}=" + "x" * 135 for n in range(10_000))),
     ):
         yield what, make_spec(ProcessSpec(("true",), env=env))
-    yield "a schedule of 900 KB", evolve(plain, mode=ReplicatedJob(), schedule=Schedule("*," * 450_000 + "* 0 1 1 *"))
+    yield (
+        "a schedule of 900 KB",
+        evolve(plain, mode=ReplicatedJob(), schedule=CronSchedule("*," * 450_000 + "* 0 1 1 *")),
+    )
     yield "a volume name of 100 KB", make_spec(ContainerSpec("a", mounts=(Mount("/a", "v" * 100_000),)))
     yield "700,000 host names", make_spec(ContainerSpec("a", hosts=("10.0.0.1" + " a" * 2000,) * 350))
     yield "50,000 labels", evolve(plain, labels={str(n): "" for n in range(50_000)})

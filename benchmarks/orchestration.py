@@ -1,12 +1,13 @@
-"""What the orchestrators cost for one large service: how long they plan in sum, and how long their longest turn is.
+"""Measures the orchestrators' total planning time and longest turn for one large service.
 
-One replicated service on a hundredth as many nodes is created, placed, started, loses a task, is updated in twenty steps,
-loses a node, gets a new leader, is scaled to half and back, and removed, in memory, with the real planners and scheduler;
-agents do at once what they are told. A turn is one call of a planner, without the application of what it planned.
+One replicated service, with one node per hundred tasks, is created, placed and started. It then loses a task, is
+updated in twenty batches, loses a node, gets a new leader, is scaled to half and back, and is removed. Everything runs
+in memory, with the real planners and scheduler, and with agents that act instantly. A turn is one call of a planner,
+not counting the time to apply its plan.
 
     python -m benchmarks.orchestration [--tasks 10000]
 
-Units: seconds on the wall for the whole step, seconds and milliseconds of the processor in the planner.
+The whole step is reported in wall-clock seconds, and the planners in seconds and milliseconds of CPU time.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from benchmarks._scale import scaled
 from swarm.actors.node.daemon import GC_THRESHOLDS
 from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
 from swarm.model.events import Event
-from swarm.model.ids import ClusterId, Ids, Instant, NodeId, RevisionNumber, ServiceId, id_from_bytes
+from swarm.model.ids import ClusterId, IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, id_from_bytes
 from swarm.model.objects import Cluster, Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, Replicated, ServiceSpec, TaskSpec, UpdateConfig
 from swarm.model.states import NodeState, TaskState
@@ -36,7 +37,7 @@ from swarm.plan.base import Plan, Planner
 from swarm.plan.reap import Reaper
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner
-from swarm.plan.what_if.dry_run import Rehearsal
+from swarm.plan.what_if.dry_run import DryRun
 
 SEED = 20_240_801
 BATCH = 1_000
@@ -44,33 +45,33 @@ SERVICE = ServiceId("0" * 25)
 
 
 class SeededIds:
-    """Ids from a seed."""
+    """A deterministic ID generator."""
 
     def __init__(self) -> None:
         self._random = random.Random(SEED)
 
     def new(self) -> str:
-        """The next one."""
+        """Return the next ID."""
         return id_from_bytes(self._random.randbytes(17))
 
 
-class Timed:
-    """A planner whose calls are timed."""
+class TimedPlanner:
+    """A wrapper that times a planner's calls."""
 
     def __init__(self, planner: Planner[Any], turns: dict[str, list[float]]) -> None:
         self.name, self.slice_keys = planner.name, planner.slice_keys
         self._planner, self._turns = planner, turns
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Any, Iterable[str]]:
-        """As the planner."""
+        """Delegate to the planner."""
         return self._planner.start(view, aside)
 
     def dirty(self, event: Event, memory: Any) -> Iterable[str]:
-        """As the planner."""
+        """Delegate to the planner."""
         return self._planner.dirty(event, memory)
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Any, now: Instant, ids: Ids) -> Plan[Any]:
-        """As the planner, timed."""
+    def plan(self, view: StoreView, keys: Collection[str], memory: Any, now: Instant, ids: IdGenerator) -> Plan[Any]:
+        """Delegate to the planner and record its CPU time."""
         began = process_time()
         plan = self._planner.plan(view, keys, memory, now, ids)
         self._turns[self.name].append(process_time() - began)
@@ -78,13 +79,13 @@ class Timed:
 
 
 class Bench:
-    """The store, the planners and the agents."""
+    """An in-memory cluster: a store, the planners and simulated agents."""
 
     def __init__(self, tasks: int) -> None:
         self.tasks = tasks
         self.turns: dict[str, list[float]] = defaultdict(list)
-        planners = [Timed(planner, self.turns) for planner in (ReplicatedPlanner(), Reaper(), Scheduler())]
-        self.rehearsal = Rehearsal(Store(), planners, Instant(1_700_000_000.0), SeededIds())
+        planners = [TimedPlanner(planner, self.turns) for planner in (ReplicatedPlanner(), Reaper(), Scheduler())]
+        self.rehearsal = DryRun(Store(), planners, Instant(1_700_000_000.0), SeededIds())
         self.store = self.rehearsal.store
         self.commit(Create(Cluster(ClusterId("c"))))
         for number in range(max(10, tasks // 100)):
@@ -94,12 +95,12 @@ class Bench:
         self.rehearsal.settle()
 
     def commit(self, *changes: Change) -> None:
-        """One group; it must not be refused."""
+        """Commit one transaction and assert that it is accepted."""
         results, _ = self.rehearsal.commit([changes])
         assert results == [None], results
 
     def run(self) -> None:
-        """Until planners and agents are at rest at this instant."""
+        """Run the planners and agents until they are idle, without advancing the clock."""
         while True:
             self.rehearsal.settle()
             moves = [move for task in self.store.tasks() if (move := self._move(task)) is not None]
@@ -118,31 +119,31 @@ class Bench:
         return Advance(task.id, status=TaskStatus(goal, at=self.rehearsal.now, applied_at=self.rehearsal.now))
 
     def wait(self, seconds: float) -> None:
-        """Time passes."""
+        """Advance the clock, then run until idle."""
         self.rehearsal.now = Instant(self.rehearsal.now + seconds)
         self.run()
 
     # --- steps -----------------------------------------------------------------------------------------------------
     def spec(self, replicas: int, version: str) -> ServiceSpec:
-        """The service."""
+        """Return the service's spec."""
         update = UpdateConfig(parallelism=max(1, self.tasks // 20), monitor_s=1.0)
         return ServiceSpec("web", TaskSpec(ProcessSpec(("web", version))), Replicated(replicas), update=update)
 
     def create(self) -> None:
-        """Declared, made, placed, started."""
+        """Create the service and run until its tasks are placed and started."""
         spec = self.spec(self.tasks, "1")
         self.commit(Create(Service(SERVICE, spec)), Create(Revision(SERVICE, RevisionNumber(1), spec)))
         self.run()
 
     def fail(self) -> None:
-        """One task fails."""
+        """Fail one task."""
         task = next(iter(self.store.tasks()))
         status = TaskStatus(TaskState.FAILED, at=self.rehearsal.now, applied_at=self.rehearsal.now)
         self.commit(Advance(task.id, status=status))
         self.rehearsal.settle()
 
     def declare(self, spec: ServiceSpec) -> None:
-        """A new revision."""
+        """Write a new revision of the service and run until idle."""
         service = self.store.service(SERVICE)
         assert service is not None
         number = RevisionNumber(service.revision + 1)
@@ -151,40 +152,40 @@ class Bench:
         self.run()
 
     def update(self) -> None:
-        """Every task is replaced, a twentieth at a time."""
+        """Replace every task, a twentieth of them at a time."""
         self.declare(self.spec(self.tasks, "2"))
         self.wait(2)
 
     def lose_node(self) -> None:
-        """A node is declared down."""
+        """Mark one node as DOWN."""
         node = next(iter(self.store.nodes()))
         self.commit(Update(evolve(node, status=NodeStatus(NodeState.DOWN, since=self.rehearsal.now))))
         self.run()
 
     def new_leader(self) -> None:
-        """Everything is looked at, nothing changes."""
+        """Simulate a new leader, which rescans everything and must change nothing."""
         version = self.store.version
-        self.rehearsal.new_leader()
+        self.rehearsal.restart_planners()
         self.run()
         assert self.store.version == version, "a new leader changed something"
 
     def halve(self) -> None:
-        """Scaled to half."""
+        """Scale the service to half its size."""
         self.declare(self.spec(self.tasks // 2, "2"))
 
     def double(self) -> None:
-        """Scaled back."""
+        """Scale the service back to its full size."""
         self.declare(self.spec(self.tasks, "2"))
 
     def remove(self) -> None:
-        """Removed, stopped, forgotten."""
+        """Remove the service and run until its tasks are stopped and deleted."""
         self.commit(Delete(Kind.SERVICE, SERVICE))
         self.run()
         assert not len(self.store.tasks()), "tasks were left"
 
 
 def measure(name: str, bench: Bench, step: Callable[[], None]) -> None:
-    """Run a step and print what it took."""
+    """Run a step and print its timings."""
     bench.turns.clear()
     began = perf_counter()
     step()
@@ -201,7 +202,7 @@ def measure(name: str, bench: Bench, step: Callable[[], None]) -> None:
 
 
 def main() -> None:
-    """One line a step."""
+    """Print one line per step."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--tasks", type=int, default=scaled(10_000, 200))
     bench = Bench(parser.parse_args().tasks)

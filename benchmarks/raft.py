@@ -1,16 +1,17 @@
-"""Committed writes: three members as three processes, TLS between them and to the client, beside etcd and PySyncObj.
+"""Measures committed writes with three Raft member processes and TLS throughout, compared with etcd and PySyncObj.
 
-`python -m benchmarks.raft`. A write is a 256-byte value; it counts once a majority has it on disk and the leader has applied
-it. One client process keeps 1, 16, 256 or 4,096 writes in flight on one connection to the leader; both clients are as thin as
-can be (blocking, frames by hand). PySyncObj's commands are put in within its leader's process and are not flushed; one at a
-time it gathers for 50 ms, so that only many in flight say anything.
+`python -m benchmarks.raft`. A write is a 256-byte value. It counts once a majority has it on disk and the leader has
+applied it. One client process keeps 1, 16, 256 or 4,096 writes in flight on one connection to the leader. Both clients
+are minimal, with blocking I/O and hand-built frames. PySyncObj's commands are submitted inside its leader's process and
+are not flushed. It batches a single command for 50 ms, so only its results with many writes in flight are meaningful.
 
-The systems take turns. Printed are the medians of all rounds, then the median of the ratios within a round, which a busy machine
-disturbs least. Processor time and switches between threads are those of the three members, for each write.
+The systems run in interleaved rounds. The output shows the medians over all rounds, then the median of the per-round
+ratios, which is least affected by a busy host. CPU time and context switches are per write, summed over the three
+members.
 
-`--behind`: how fast the leader goes on while a member that is 100,000 entries behind catches up by snapshot.
+`--behind` measures the leader's throughput while a member that is 100,000 entries behind catches up from a snapshot.
 
-The disk is the one below the temporary directory (`TMPDIR`). Nothing is random but values.
+The disk under test is the one that holds the temporary directory (`TMPDIR`). Only the values are random.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from statistics import median
 from attrs import astuple, frozen
 
 from benchmarks import _etcd, _pysyncobj
-from benchmarks._client import Client, NotLeading
+from benchmarks._client import Client, NotLeaderError
 from benchmarks._raft_member import MemberProcess, Put, members
 from benchmarks._scale import scaled
 from swarm.ca.credentials import Credentials
-from swarm.wire.codec import declaration, encode_message
+from swarm.wire.codec import encode_message, get_declaration
 
 VALUE_BYTES = 256
 IN_FLIGHT = scaled(
@@ -47,37 +48,37 @@ IN_FLIGHT = scaled(
     },
     {1: ("swarm", "etcd"), 64: ("swarm", "etcd", "PySyncObj")},
 )
-"""Who is measured with how many writes under way."""
+"""The systems to measure for each number of writes in flight."""
 WARM_UP_S = scaled(1.0, 0.1)
 LEADER_S = 60.0
-"""So long, members may be without a leader."""
+"""The maximum number of seconds that the members may be without a leader."""
 BEHIND = 100_000
 
 
-def through_leader(addresses: list[str], credentials: Credentials, in_flight: int, seconds: float) -> list[float]:
-    """The latencies of one round. Where a busy machine has changed the leader, the round begins again with another member."""
-    tag, bodies = puts(1)
+def run_round_on_leader(addresses: list[str], credentials: Credentials, in_flight: int, seconds: float) -> list[float]:
+    """Run one round and return its latencies. If the leader changes on a busy host, restart the round with the next member."""
+    tag, bodies = encode_puts(1)
     end = time.monotonic() + LEADER_S
     for address in itertools.cycle(addresses):
         with contextlib.closing(Client(address, credentials)) as connection:
             try:
-                return connection.run(tag, bodies, in_flight, until(seconds))
-            except NotLeading:
+                return connection.run(tag, bodies, in_flight, make_deadline_check(seconds))
+            except NotLeaderError:
                 if time.monotonic() > end:
                     raise
         time.sleep(0.1)
     raise AssertionError("there are members")
 
 
-def puts(keys: int) -> tuple[str, list[bytes]]:
-    """The tag and the bodies of writes to so many keys."""
+def encode_puts(keys: int) -> tuple[str, list[bytes]]:
+    """Return the wire tag and the encoded bodies of writes to `keys` distinct keys."""
     messages = [Put(b"key %012d" % key, os.urandom(VALUE_BYTES)) for key in range(keys)]
-    declared = declaration(messages[0])
+    declared = get_declaration(messages[0])
     return declared.tag, [encode_message(declared, message) for message in messages]
 
 
-def until(seconds: float) -> Callable[[int], bool]:
-    """Over after so long."""
+def make_deadline_check(seconds: float) -> Callable[[int], bool]:
+    """Return a predicate that becomes true after `seconds`."""
     end = time.perf_counter() + seconds
     return lambda count: time.perf_counter() >= end
 
@@ -85,31 +86,31 @@ def until(seconds: float) -> Callable[[int], bool]:
 # --- the comparison --------------------------------------------------------------------------------------------------
 @frozen
 class Contestant:
-    """One system. `run(in_flight, seconds)` returns the latencies of a round."""
+    """A system under test. `run(in_flight, seconds)` returns the latencies of one round."""
 
     run: Callable[[int, float], list[float]]
     pids: tuple[int, ...]
 
 
 @frozen
-class Round:
-    """What a round has shown, for each write unless it says otherwise."""
+class RoundResult:
+    """The results of one round. Values are per write unless noted otherwise."""
 
     rate: float
-    """Writes a second."""
+    """Writes per second."""
     p50_ms: float
     p99_ms: float
     cpu_us: float
     switches: float
 
 
-def one_round(contestant: Contestant, in_flight: int, seconds: float) -> Round:
-    """Run it once."""
-    cpu_ns, switches = spent(contestant.pids)
+def run_round(contestant: Contestant, in_flight: int, seconds: float) -> RoundResult:
+    """Run one round on a system and return its results."""
+    cpu_ns, switches = read_cpu_usage(contestant.pids)
     latencies = sorted(contestant.run(in_flight, seconds))
-    cpu_ns_after, switches_after = spent(contestant.pids)
+    cpu_ns_after, switches_after = read_cpu_usage(contestant.pids)
     count = len(latencies)
-    return Round(
+    return RoundResult(
         rate=count / seconds,
         p50_ms=latencies[count // 2] * 1e3,
         p99_ms=latencies[count * 99 // 100] * 1e3,
@@ -118,8 +119,8 @@ def one_round(contestant: Contestant, in_flight: int, seconds: float) -> Round:
     )
 
 
-def spent(pids: Iterable[int]) -> tuple[int, int]:
-    """Processor time in nanoseconds, and how often a thread was put on a processor."""
+def read_cpu_usage(pids: Iterable[int]) -> tuple[int, int]:
+    """Return the total CPU time in nanoseconds and the number of context switches of these processes."""
     cpu_ns = switches = 0
     for pid in pids:
         for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -130,39 +131,40 @@ def spent(pids: Iterable[int]) -> tuple[int, int]:
 
 
 def compare(contestants: dict[str, Contestant], wanted: Iterable[int], rounds: int, seconds: float) -> None:
-    """Rounds in turn, after one that warms up."""
+    """Run a warm-up round, then interleaved rounds for each system, and print the results."""
     for in_flight in wanted:
         names = [name for name in IN_FLIGHT[in_flight] if name in contestants]
         for name in names:
-            one_round(contestants[name], in_flight, WARM_UP_S)
-        shown = [{name: one_round(contestants[name], in_flight, seconds) for name in names} for _ in range(rounds)]
+            run_round(contestants[name], in_flight, WARM_UP_S)
+        shown = [{name: run_round(contestants[name], in_flight, seconds) for name in names} for _ in range(rounds)]
         for name in names:
             print(
                 f"{in_flight:>4} in flight  {name:10}"
                 "{:>8,.0f} writes/s  p50 {:>7.2f} ms  p99 {:>7.2f} ms  cpu {:>5,.0f} us  {:>5.1f} switches".format(
-                    *_medians(astuple(one[name]) for one in shown)
+                    *_compute_medians(astuple(one[name]) for one in shown)
                 )
             )
         for name in names[1:]:
-            ratios = _medians(_ratios(astuple(one["swarm"]), astuple(one[name])) for one in shown)
+            ratios = _compute_medians(_compute_ratios(astuple(one["swarm"]), astuple(one[name])) for one in shown)
             print("{:14} of {:10}{:>5.2f}{:>18.2f}{:>17.2f}{:>16.2f}{:>12.2f}".format("", name, *ratios), flush=True)
 
 
-def _medians(rows: Iterable[tuple[float, ...]]) -> list[float]:
+def _compute_medians(rows: Iterable[tuple[float, ...]]) -> list[float]:
     return [median(column) for column in zip(*rows, strict=True)]
 
 
-def _ratios(ours: tuple[float, ...], theirs: tuple[float, ...]) -> tuple[float, ...]:
+def _compute_ratios(ours: tuple[float, ...], theirs: tuple[float, ...]) -> tuple[float, ...]:
     return tuple(mine / other if other else 0.0 for mine, other in zip(ours, theirs, strict=True))
 
 
-def behind(directory: Path, rounds: int) -> None:
-    """A member is killed, misses `BEHIND` writes to as many keys, and comes back while the writes go on.
+def measure_catch_up(directory: Path, rounds: int) -> None:
+    """Kill a member, write to `BEHIND` distinct keys, and restart the member while writes continue.
 
-    Its process's own start, half a second of a core for Python's imports, is told by itself. Where all share the cores, two
-    members do more than three, catching up or not: both shares are told.
+    Throughput during the process's startup, which spends half a second of CPU time on Python imports, is reported
+    separately. On shared cores, two members are faster than three even without catch-up, so throughput is reported
+    relative to both.
     """
-    tag, bodies = puts(BEHIND)
+    tag, bodies = encode_puts(BEHIND)
     shares: list[tuple[float, float]] = []
     with members(directory) as (started, client), contextlib.closing(Client(started[0].address, client)) as connection:
         late = started[2]
@@ -173,10 +175,10 @@ def behind(directory: Path, rounds: int) -> None:
 
         rate(lambda count: count >= BEHIND)
         for _ in range(rounds):
-            three = rate(until(2.0))
+            three = rate(make_deadline_check(2.0))
             late.kill()
             rate(lambda count: count >= BEHIND)
-            two = rate(until(2.0))
+            two = rate(make_deadline_check(2.0))
             late.join, late.applied = "", BEHIND
             late.start()
             up, back = threading.Event(), threading.Event()
@@ -209,7 +211,7 @@ def _follow(late: MemberProcess, up: threading.Event, back: threading.Event) -> 
 
 
 def main() -> None:
-    """Start all systems and measure."""
+    """Start all systems and compare them."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=scaled(5, 1))
     parser.add_argument("--seconds", type=float, default=scaled(3.0, 0.2), help="length of a round")
@@ -219,20 +221,20 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         if options.behind:
-            behind(directory, options.rounds)
+            measure_catch_up(directory, options.rounds)
             return
         started, credentials = stack.enter_context(members(directory))
-        ours = partial(through_leader, [member.address for member in started], credentials)
+        ours = partial(run_round_on_leader, [member.address for member in started], credentials)
         contestants = {"swarm": Contestant(ours, tuple(member.pid for member in started))}
         value = os.urandom(VALUE_BYTES)
-        if _etcd.is_here():
+        if _etcd.is_installed():
             (directory / "etcd").mkdir()
             etcd = stack.enter_context(_etcd.cluster(directory / "etcd"))
             client = stack.enter_context(contextlib.closing(_etcd.Client(etcd)))
             contestants["etcd"] = Contestant(partial(client.run, b"key %012d" % 0, value), etcd.pids)
         else:
             print("etcd is not installed (Debian: etcd-server, etcd-client): left out", file=sys.stderr)
-        if _pysyncobj.is_here():
+        if _pysyncobj.is_installed():
             syncobj = stack.enter_context(_pysyncobj.cluster(directory, value))
             contestants["PySyncObj"] = Contestant(syncobj.run, syncobj.pids)
         else:

@@ -1,17 +1,19 @@
-"""How long do services take on real daemons: create, rolling update, scale to zero? Seconds, median and worst of the rounds.
+"""Measures service creation, rolling updates and scaling to zero on real daemons, in seconds (median and worst round).
 
-`python -m benchmarks.rollout`: one manager (drained) and two workers on loopback, process tasks that stop at once (`sleep`
-dies at SIGTERM). Timed over the manager's local socket: from the request until the tasks' RUNNING (or their end) is committed,
-as a watcher sees it. An update ends when all new tasks run, all old ones have ended and the update is completed (monitor 0).
-The bars: a rolling update of ten, two at a time, no delay, under 1.5 s; ten to zero under 0.5 s.
+`python -m benchmarks.rollout` runs one drained manager and two workers on loopback, with process tasks that stop
+immediately (`sleep` exits on SIGTERM). Times are taken over the manager's local socket, from the request until a
+watcher sees the tasks committed as RUNNING (or terminated). An update ends when all new tasks are running, all old ones
+have terminated, and the update is completed (monitor period 0). The targets are under 1.5 s for a rolling update of ten
+tasks, two at a time without delay, and under 0.5 s for scaling from ten to zero.
 
-The peer's figures beside them are Docker Swarm 20.10 with containers, taken elsewhere on such a machine; a container's own start
-costs it 60 to 100 ms, a process's start costs us well under one.
+The reference numbers are for Docker Swarm 20.10 with containers, measured separately on a similar host. Starting a
+container takes it 60 to 100 ms, whereas starting a process takes us well under 1 ms.
 
-Then containers, with root and `dockerd`: ours and Docker Swarm's in turns, on one engine that is started for this. The bars, as
-shares of Docker Swarm's time: create 0.8, rolling update 0.3, ten to zero 0.4.
+With root and `dockerd`, the benchmark then measures containers, alternating between this project and Docker Swarm on
+one dedicated engine. The targets, as fractions of Docker Swarm's time, are 0.8 for create, 0.3 for a rolling update,
+and 0.4 for ten to zero.
 
-`python -m benchmarks.rollout create` runs only that case of the containers; see `--help`.
+`python -m benchmarks.rollout create` runs only that container case; see `--help`.
 """
 
 from __future__ import annotations
@@ -59,24 +61,26 @@ SIZES = scaled((1, 10, 50), (1,))
 CONTAINER_SIZES = scaled((1, 10, 30), (1,))
 PEER_CREATE = {1: "0.37 to 0.48", 10: "0.85 to 1.25", 50: "3.5 to 3.8"}
 TEN = scaled(10, 2)
-"""Tasks of the services that are updated and emptied."""
+"""The number of tasks in the services that are updated and scaled to zero."""
 PATIENCE_S = 120.0
 CASES = ("processes", "create", "update", "zero")
 
 PROCESS = ProcessSpec(("sleep", "600"))
 CONTAINER = ContainerSpec(IMAGE, network=NetworkMode.HOST, stop_signal="SIGKILL")
-"""As `_containers.py` has it: nothing but the engine's own work between the request and a running container."""
+"""The container spec, matching `_containers.py`, so that only the engine's own work lies between the request and a
+running container.
+"""
 
 
 class Bench:
-    """Services by way of one local socket."""
+    """A client that manages services through one local socket."""
 
     def __init__(self, socket: str, runtime: ProcessSpec | ContainerSpec = PROCESS) -> None:
         self.client = LocalClient(socket)
         self.runtime = runtime
 
     def create(self, name: str, replicas: int) -> Service:
-        """A service of sleepers, running."""
+        """Create a service of sleeping tasks, wait until they are running, and return it."""
         spec = ServiceSpec(
             name,
             TaskSpec(self.runtime, restart=RestartPolicy(delay_s=0.0)),
@@ -88,29 +92,29 @@ class Bench:
         return service
 
     def until(self, service: Service, holds: Callable[[ServiceProgress], bool]) -> None:
-        """Watch until it holds."""
+        """Watch the service until `holds` is true for its progress."""
         for progress in self.client.stream(WatchService(service.id), timeout_s=PATIENCE_S):
             if holds(progress):
                 return
         raise RuntimeError(f"the progress of {service.spec.name} ended early")
 
     def view(self, service: Service) -> ServiceView:
-        """The service now."""
+        """Return the current state of the service."""
         return self.client.ask(GetService(service.id), timeout_s=PATIENCE_S)
 
     def change(self, service: Service, change: Callable[[ServiceSpec], ServiceSpec]) -> Service:
-        """Write the changed spec."""
+        """Apply `change` to the service's spec and write the result."""
         now = self.view(service).service
         request = UpdateService(now.id, now.version, change(now.spec))
         return self.client.ask(request, timeout_s=PATIENCE_S).service
 
     def remove(self, service: Service) -> None:
-        """Remove it, all of its tasks ended."""
+        """Remove the service and wait until all its tasks have terminated."""
         self.client.ask(RemoveService(service.id), timeout_s=PATIENCE_S)
         self.until(service, lambda progress: progress.removed)
 
     def timed_create(self, name: str, replicas: int) -> float:
-        """Seconds from the request until all run."""
+        """Return the seconds from the create request until all tasks are running."""
         began = time.perf_counter()
         service = self.create(name, replicas)
         took = time.perf_counter() - began
@@ -118,9 +122,9 @@ class Bench:
         return took
 
     def timed_update(self, service: Service, number: int) -> float:
-        """Seconds from the request until all tasks of the new revision run and all old ones have ended."""
+        """Return the seconds from the update request until all new tasks are running and all old ones have terminated."""
         began = time.perf_counter()
-        self.change(service, lambda spec: _with_environment(spec, number))
+        self.change(service, lambda spec: _set_round_variable(spec, number))
         self.until(service, lambda progress: progress.converged and not progress.stopping)
         took = time.perf_counter() - began
         tasks = self.client.ask(ListTasks(service=service.id, all=False), timeout_s=PATIENCE_S)
@@ -131,7 +135,7 @@ class Bench:
         return took
 
     def timed_to_zero(self, service: Service) -> float:
-        """Seconds from the request until no task runs; then it is filled again."""
+        """Return the seconds from the scale request until no task is running. Scale the service back up afterward."""
         began = time.perf_counter()
         self.change(service, lambda spec: evolve(spec, mode=Replicated(0)))
         self.until(service, lambda progress: progress.converged and not progress.stopping)
@@ -148,19 +152,19 @@ class Bench:
         return took
 
 
-def _with_environment(spec: ServiceSpec, number: int) -> ServiceSpec:
+def _set_round_variable(spec: ServiceSpec, number: int) -> ServiceSpec:
     runtime = spec.task.runtime
     assert isinstance(runtime, ProcessSpec | ContainerSpec)
     return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, env=(f"ROUND={number}",))))
 
 
 def report(what: str, times: list[float], bar: str, peer: str) -> None:
-    """One line."""
+    """Print one result line."""
     print(f"{what:<46} {statistics.median(times):7.3f} {max(times):7.3f}   {bar:<8} {peer}", flush=True)
 
 
-def containers(cases: Collection[str]) -> None:
-    """Ours and Docker Swarm's, in turns, on one engine with one node each."""
+def measure_containers(cases: Collection[str]) -> None:
+    """Compare this project with Docker Swarm in alternating runs, each as a single node on the same engine."""
     with docker_swarm() as api, local_cluster() as cluster:
         os.environ["DOCKER_HOST"] = api.base_url.replace(
             "http+docker://localhost", f"unix://{api._custom_adapter.socket_path}"
@@ -174,7 +178,7 @@ def containers(cases: Collection[str]) -> None:
         def compare(what: str, mine: Callable[[int], float], theirs: Callable[[int], float]) -> None:
             times = []
             for round in range(1, ROUNDS + 1):
-                if round % 2:  # who comes first finds the machine in another state
+                if round % 2:  # alternate the order, because the first run finds the host in a different state
                     times.append((mine(round), theirs(round)))
                 else:
                     other = theirs(round)
@@ -212,8 +216,8 @@ def containers(cases: Collection[str]) -> None:
         peer.remove(theirs)
 
 
-def processes() -> None:
-    """Processes of one manager and two workers."""
+def measure_processes() -> None:
+    """Measure process tasks on a cluster of one manager and two workers."""
     with local_cluster() as cluster:
         for name in ("manager", "worker-1", "worker-2"):
             cluster.start(name)
@@ -244,21 +248,21 @@ def processes() -> None:
 
 
 def main() -> None:
-    """Print the figures."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description="Create, rolling update and scale to zero, on real daemons.")
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"{', '.join(CASES)}; all without any")
     cases = parser.parse_args().cases or CASES
     if unknown := {*cases} - {*CASES}:
         parser.error(f"there is no case {min(unknown)}, only {', '.join(CASES)}")
     if "processes" in cases:
-        processes()
+        measure_processes()
     if not {*cases} - {"processes"}:
         return
     why = why_not()
     if why:
         print(f"\ncontainers beside Docker Swarm are left out: {why}")
     else:
-        containers(cases)
+        measure_containers(cases)
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
-"""How long does the replacement of the cluster's root take, and does anybody notice? Seconds.
+"""Measures how many seconds a root rotation takes, and whether clients notice it.
 
-`python -m benchmarks.rotation [TIMES]`: three managers and five workers, real daemons on this machine. A service with a server
-on each of four ports runs all the time. One client asks it for an answer again and again, each time over a new connection; one
-client for each manager reads the nodes from the leader, over the managers' own links. Each replacement is timed from the command
-until the last node has a certificate of the new root and the old one is forgotten.
+`python -m benchmarks.rotation [TIMES]` runs three managers and five workers as real daemons on this host. A service
+with a server on each of four ports runs throughout. One client queries the service continuously, over a new connection
+each time. One more client per manager lists the nodes from the leader, over the managers' own links. Each rotation is
+timed from the command until the last node has a certificate from the new root and the old root has been removed.
 
-The bar: within 15 s, no request fails, and no task is restarted.
+The target is a rotation within 15 s, with no failed requests and no restarted tasks.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ socketserver.ThreadingTCPServer(("127.0.0.1", port), Answer).serve_forever()
 
 
 @define
-class Load:
-    """Clients that never stop asking."""
+class LoadGenerator:
+    """Clients that send requests continuously."""
 
     cluster: LocalCluster
     ports: list[int]
@@ -54,7 +54,7 @@ class Load:
     failed: list[str] = field(factory=list)
 
     def ask_service(self) -> None:
-        """Ask one server after the other."""
+        """Query each server in turn until the run is over."""
         while not self.over.wait(PAUSE_S):
             for port in self.ports:
                 try:
@@ -67,7 +67,7 @@ class Load:
                     self.failed.append(f"port {port}: {error}")
 
     def ask_manager(self, name: str) -> None:
-        """Read the nodes through one manager."""
+        """List the nodes through one manager until the run is over."""
         with LocalClient(self.cluster.socket(name)) as client:
             while not self.over.wait(PAUSE_S):
                 try:
@@ -77,7 +77,7 @@ class Load:
                     self.failed.append(f"{name}: {error.text}")
 
 
-def started(cluster: LocalCluster) -> list[int]:
+def start_cluster(cluster: LocalCluster) -> list[int]:
     """Start the nodes and the service, and return the service's ports."""
     managers = [f"m{number + 1}" for number in range(MANAGERS)]
     for name in managers:
@@ -100,10 +100,10 @@ def _is_open(port: int) -> bool:
 
 
 def main() -> int:
-    """Print one line for each replacement, then their median. Exit code 1 when a request failed or a task changed."""
+    """Print one line per rotation, then the median. Return exit code 1 if a request failed or a task was replaced."""
     times = int(sys.argv[1]) if len(sys.argv) > 1 else TIMES
     with local_cluster() as cluster:
-        load = Load(cluster, started(cluster))
+        load = LoadGenerator(cluster, start_cluster(cluster))
         tasks = {task["task"]["id"] for task in cluster.json("task", "ls", node="m1")}
         clients = [threading.Thread(target=load.ask_service)]
         clients += [threading.Thread(target=load.ask_manager, args=(f"m{n + 1}",)) for n in range(MANAGERS)]

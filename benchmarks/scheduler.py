@@ -1,14 +1,15 @@
-"""How fast pending tasks get their nodes: from tasks PENDING to the last assignment applied to the store, in memory.
+"""Measures in-memory scheduling speed, from PENDING tasks until the last assignment is applied to the store.
 
-The shapes are those of SwarmKit's own scheduler benchmark: so many nodes, so many tasks, each task alone in its service or
-all in one, optionally behind a filter that only every third node passes. What is timed is what a new leader does: start the
-planner on the store as it stands, plan slice after slice, apply each slice, feed the events back. Peak memory is the
-resident set of the process, which runs one shape only; `--shape` runs one here, without it each runs in a process of its own.
+The shapes come from SwarmKit's scheduler benchmark: a number of nodes and of tasks, with one service per task or one
+service for all, and optionally a constraint that only every third node satisfies. The timed section is what a new
+leader does: start the planner on the current store, plan one slice at a time, apply each slice, and feed the events
+back. Peak memory is the resident set size of the process, which runs only one shape. `--shape` runs one shape in this
+process; otherwise each shape runs in its own process.
 
     python -m benchmarks.scheduler [--shape 1000x100000-alone] [--rounds 3]
 
-Units: seconds on the wall and of the processor (the two agree on a machine that has nothing else to do; ratios use the
-latter), placements a second, and milliseconds for a turn, which is one plan with its application and its events.
+The output shows wall-clock and CPU seconds (they agree on an idle host; ratios use CPU time), placements per second,
+and milliseconds per turn. A turn is one plan, including applying it and processing its events.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ NOW = Instant(1_700_000_000.0)
 
 @frozen
 class Shape:
-    """One row of the benchmark; `reference_s` is SwarmKit's figure on a two-core machine (medians of several runs)."""
+    """One benchmark configuration. `reference_s` is SwarmKit's time on a two-core host (the median of several runs)."""
 
     nodes: int
     tasks: int
@@ -59,11 +60,11 @@ class Shape:
     reserving: bool = False
     reference_s: float | None = None
     bar: float | None = None
-    """How many times as fast as the reference this is to be."""
+    """The target speedup over the reference."""
 
     @property
     def name(self) -> str:
-        """Its name on the command line."""
+        """The shape's name on the command line."""
         extra = "-third" * self.filtered + "-reserving" * self.reserving
         return f"{self.nodes}x{self.tasks}-{'alone' if self.alone else 'one'}{extra}"
 
@@ -88,12 +89,12 @@ SHAPES = (
 
 
 def new_id(number: int) -> str:
-    """The number-th id: a fixed permutation of the numbers, spread like random ids."""
+    """Return the ID with this sequence number. A fixed permutation spreads the IDs like random ones."""
     return id_from_bytes(((number * 0x9E3779B97F4A7C15F39CC0605CEDC834D + SEED) % 2**136).to_bytes(17, "big"))
 
 
 def fill(shape: Shape) -> tuple[Store, Version]:
-    """A store with the shape's nodes, services and pending tasks."""
+    """Return a store with the shape's nodes, services and pending tasks, and its version."""
     store, index, number = Store(), Version(0), 0
     resources = Resources(nano_cpus=64 * 10**9, memory_bytes=256 << 30)
     changes: list[Create] = []
@@ -144,15 +145,17 @@ def fill(shape: Shape) -> tuple[Store, Version]:
 
 
 class NoIds:
-    """The scheduler makes nothing that needs an id."""
+    """An ID generator that must never be called, because the scheduler creates no objects."""
 
     def new(self) -> str:
-        """Refuses."""
+        """Raise `AssertionError`."""
         raise AssertionError("the scheduler creates no objects")
 
 
 def drive(store: Store, index: Version, tasks: int) -> tuple[float, float, list[float]]:
-    """Seconds (wall, processor) from the planner's start to the last assignment applied, and of the processor by turn."""
+    """Schedule all tasks. Return the wall-clock and CPU seconds from the planner's start until the last assignment is
+    applied, and the CPU seconds of each turn.
+    """
     scheduler, placed, turns = Scheduler(), 0, []
     wall, started = perf_counter(), process_time()
     memory, first = scheduler.start(store)
@@ -179,8 +182,8 @@ def drive(store: Store, index: Version, tasks: int) -> tuple[float, float, list[
     return perf_counter() - wall, took, turns
 
 
-def one_more(store: Store, index: Version, rounds: int) -> float:
-    """Median seconds for a single new task in a service of its own, on the cluster as it is, its creation not counted."""
+def time_single_placement(store: Store, index: Version, rounds: int) -> float:
+    """Return the median seconds to place one new task of a new service on the existing cluster, not counting its creation."""
     scheduler = Scheduler()
     memory, first = scheduler.start(store)
     again: tuple[str, ...] = tuple(first)
@@ -207,17 +210,17 @@ def one_more(store: Store, index: Version, rounds: int) -> float:
     return statistics.median(samples)
 
 
-def quiet_collector() -> None:
-    """The collector as the daemon sets it, with the state that a manager starts with frozen."""
+def configure_gc() -> None:
+    """Configure the garbage collector as the daemon does, and freeze the manager's initial state."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
 
 
 def run(shape: Shape) -> None:
-    """One round of one shape, printed."""
+    """Run one round of one shape and print the result."""
     store, index = fill(shape)
-    quiet_collector()
+    configure_gc()
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     wall, took, turns = drive(store, index, shape.tasks)
     after = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
@@ -233,11 +236,11 @@ def run(shape: Shape) -> None:
     print(line, flush=True)
     if shape == SHAPES[0]:
         store, index = fill(Shape(1_000, 0, True))
-        print(f"{'one new task, 1000 nodes':28} {one_more(store, index, scaled(500, 5)) * 1e3:8.3f} ms")
+        print(f"{'one new task, 1000 nodes':28} {time_single_placement(store, index, scaled(500, 5)) * 1e3:8.3f} ms")
 
 
 def main() -> None:
-    """Run all shapes, each in a process of its own, or the one that was asked for."""
+    """Run the requested shape, or else every shape in its own process."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--shape", choices=[shape.name for shape in SHAPES])
     parser.add_argument("--rounds", type=int, default=1)

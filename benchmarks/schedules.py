@@ -1,8 +1,9 @@
-"""What do jobs with schedules cost the leader while none is due, and how long does a look at one take?
+"""Measures the leader's cost of scheduled jobs while none is due, and the time to compute a job's next run.
 
 python -m benchmarks.schedules --jobs 1000
 
-The planner runs in its own loop, on virtual time, for some hours before the first job is due. Processor time is measured.
+The planner runs in its own control loop, in virtual time, for several hours before the first job is due. The benchmark
+measures CPU time.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from swarm.actors.manager.planner_loop import ControlLoop
 from swarm.model.changes import Create
 from swarm.model.ids import Instant, RevisionNumber, ServiceId, Version
 from swarm.model.objects import Revision, Service
-from swarm.model.specs import ProcessSpec, ReplicatedJob, Schedule, ServiceSpec, TaskSpec
+from swarm.model.specs import CronSchedule, ProcessSpec, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.store.store import Store
-from swarm.plan.cron.due import next_due
+from swarm.plan.cron.due import find_next_due
 from swarm.plan.cron.planner import RunsPlanner
 from swarm.ports.entropy import SystemEntropy
 from swarm.runtime.scope import open_scope
@@ -38,11 +39,11 @@ class _Clock:
         return trio.current_time()
 
 
-def declared(jobs: int) -> Store:
-    """A store with jobs that are due once a day, between one and seven in the night."""
+def build_store(jobs: int) -> Store:
+    """Return a store with jobs that are due once a day, between 1 and 7 a.m."""
     store = Store()
     for number in range(jobs):
-        schedule = Schedule(f"H {1 + number % 6} * * *", "UTC")
+        schedule = CronSchedule(f"H {1 + number % 6} * * *", "UTC")
         spec = ServiceSpec(f"job-{number}", TaskSpec(ProcessSpec(("work",))), ReplicatedJob(), schedule=schedule)
         id = ServiceId(f"s{number}")
         group = (Create(Service(id, spec, created_at=Instant(NOON))), Create(Revision(id, RevisionNumber(1), spec)))
@@ -50,8 +51,8 @@ def declared(jobs: int) -> Store:
     return store
 
 
-async def idle(store: Store) -> float:
-    """Milliseconds of processor time for a minute in which nothing is due."""
+async def measure_idle_cost(store: Store) -> float:
+    """Return the milliseconds of CPU time per minute while no job is due."""
     async with open_scope("benchmark") as scope:
         ref = await scope.start("store", lambda: LocalStoreActor(store))
         await scope.start("runs", lambda: ControlLoop(RunsPlanner(), ref, _Clock(), SystemEntropy(), 1))
@@ -62,17 +63,19 @@ async def idle(store: Store) -> float:
 
 
 def main() -> None:
-    """Measure, and print."""
+    """Run the benchmark and print the results."""
     arguments = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     arguments.add_argument("--jobs", type=int, default=1000)
     jobs = arguments.parse_args().jobs
     for count in (0, jobs):
         clock = trio.testing.MockClock(autojump_threshold=0)
-        print(f"{count} schedules, none due: {trio.run(idle, declared(count), clock=clock):.3f} ms a minute")
-    schedule = Schedule("0 3 * * *", "Europe/Berlin")
+        print(
+            f"{count} schedules, none due: {trio.run(measure_idle_cost, build_store(count), clock=clock):.3f} ms a minute"
+        )
+    schedule = CronSchedule("0 3 * * *", "Europe/Berlin")
     began = perf_counter()
     for number in range(1000):
-        next_due(schedule, "job", Instant(NOON + number))
+        find_next_due(schedule, "job", Instant(NOON + number))
     print(f"the next time of a schedule: {(perf_counter() - began) * 1000:.0f} us")
 
 

@@ -1,9 +1,10 @@
-"""How long does a scrape of `/metrics` keep a leader's event loop busy? Milliseconds; the bar is 20 with 10,000 tasks.
+"""Measures how many milliseconds a scrape of `/metrics` occupies the leader's event loop. The target is 20 ms with
+10,000 tasks.
 
-`python -m benchmarks.scrape`: 1,000 nodes, 50 of them down, and tasks of 10 or 1,000 services. *first* counts all tasks, in
-slices; *change* is what each later change of a task adds while somebody scrapes; *scrape* makes the numbers of a leader and
-writes them as text. All are processor time of this thread, so without what other programs take. Not there: the status
-of the node's own agent and Raft member, and sending the text.
+`python -m benchmarks.scrape` uses 1,000 nodes, 50 of them down, and tasks of 10 or 1,000 services. *first* is the
+initial count of all tasks, done in slices. *change* is the added cost of each later task change while metrics are being
+scraped. *scrape* computes the leader's metrics and formats them as text. All values are CPU time of this thread, which
+excludes other processes. The status of the node's own agent and Raft member, and sending the text, are not measured.
 """
 
 from __future__ import annotations
@@ -13,18 +14,18 @@ import statistics
 import time
 
 from benchmarks._scale import scaled
-from swarm.actors.meters import LOOP_S, Histogram, Meters
+from swarm.actors.meters import EVENT_LOOP_DELAY_BUCKETS_S, Histogram, Meters
 from swarm.actors.node.daemon import GC_THRESHOLDS
 from swarm.actors.web import families
-from swarm.actors.web.exposition import written
-from swarm.model.changes import Advance, Create, Group
+from swarm.actors.web.exposition import render_metrics
+from swarm.model.changes import Advance, Create, Transaction
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.progress.tally import Tally
-from swarm.ports.system.own_usage import Usage
+from swarm.plan.progress.tally import TaskTally
+from swarm.ports.system.own_usage import DaemonUsage
 from swarm.wire.messages.node import NodeStatusView
 
 NODES = scaled(1_000, 10)
@@ -36,9 +37,9 @@ STATUS = NodeStatusView(
 )
 
 
-def filled(tasks: int, services: int) -> Store:
-    """A store in which all tasks run."""
-    store, groups = Store(), list[Group]()
+def build_store(tasks: int, services: int) -> Store:
+    """Return a store in which all tasks are running."""
+    store, groups = Store(), list[Transaction]()
     for number in range(NODES):
         state = NodeState.READY if number % DOWN_SHARE else NodeState.DOWN
         groups.append((Create(Node(NodeId(f"n{number}"), status=NodeStatus(state))),))
@@ -56,23 +57,23 @@ def filled(tasks: int, services: int) -> Store:
     return store
 
 
-def scrape(store: Store, tally: Tally) -> str:
-    """The text that a leader sends."""
-    meters, delay = Meters(), Histogram(LOOP_S)
+def scrape(store: Store, tally: TaskTally) -> str:
+    """Return the metrics text that a leader would send."""
+    meters, delay = Meters(), Histogram(EVENT_LOOP_DELAY_BUCKETS_S)
     found = [
-        *families.of_node(STATUS, "", Usage(), {}, delay),
-        *families.of_manager(STATUS, meters, Usage()),
-        *families.of_leader(store, tally, meters, 0),
+        *families.collect_node_metrics(STATUS, "", DaemonUsage(), {}, delay),
+        *families.collect_manager_metrics(STATUS, meters, DaemonUsage()),
+        *families.collect_cluster_metrics(store, tally, meters, 0),
     ]
-    return written(found, openmetrics=True)
+    return render_metrics(found, openmetrics=True)
 
 
 def main() -> None:
-    """Print a line for each shape."""
+    """Print one line per cluster shape."""
     gc.set_threshold(*GC_THRESHOLDS)
     print(f"{'tasks':>8} {'services':>8} {'first ms':>9} {'change us':>9} {'scrape p50':>10} {'p99 ms':>7} {'KB':>6}")
     for tasks, services in SHAPES:
-        store, tally = filled(tasks, services), Tally()
+        store, tally = build_store(tasks, services), TaskTally()
         gc.collect()
         gc.freeze()  # as the daemon does
         began = time.thread_time()

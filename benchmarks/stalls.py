@@ -1,16 +1,19 @@
-"""How long does the event loop of a leader stand still while 100,000 tasks are placed on 1,000 nodes? Milliseconds.
+"""Measures stalls of the leader's event loop, in milliseconds, while 100,000 tasks are placed on 1,000 nodes.
 
-`python -m benchmarks.stalls [--services 1]`: a manager's own actors in one process, with the daemon's collector settings: the
-real single Raft member on SQLite, the store, every planner in its control loop, the dispatcher with a session for each of the
-nodes. A service of 100,000 replicas is created, or so many services that have as many between them, and somebody waits for the
-first one as `svc create` does; it is over when all of them are assigned and every session has been told of its share. Not there:
-TLS and the websocket (1,000 links in one process would measure the simulated workers).
+`python -m benchmarks.stalls [--services 1]` runs a manager's actors in one process, with the daemon's garbage collector
+settings: a real single Raft member on SQLite, the store, every planner in its control loop, and the dispatcher with one
+session per node. It creates one service with 100,000 replicas, or several services with that total, and a client waits
+for the first service as `svc create` does. The run ends when all tasks are assigned and every session has received its
+assignments. TLS and WebSockets are left out, because 1,000 links in one process would mostly measure the simulated
+workers.
 
-- *loop*: lateness of a task that sleeps for 1 ms: everything that runs between two looks at the clock, not one turn alone.
-  *busy*: the processor time of this thread alone, so without what other processes of a shared machine took meanwhile.
-- *heartbeat*: from asking the dispatcher until its answer; each node asks twice in a heartbeat period.
-- *late*: heartbeats that were answered later than a tenth of a period after they were sent, and nodes that were given up.
-The bar: loop p99.9 under 25 ms, and no heartbeat late. The slowest single turns follow.
+- *loop*: how late a task that sleeps for 1 ms wakes up. This includes everything that runs in between, not just one
+  turn.
+- *busy*: the CPU time of this thread over the same interval, which excludes other processes on a shared host.
+- *heartbeat*: the round-trip time of a heartbeat to the dispatcher. Each node sends two per heartbeat period.
+- *late*: heartbeats that took longer than a tenth of a period, and nodes that were declared DOWN.
+
+The targets are a loop p99.9 under 25 ms and no late heartbeats. The slowest individual turns are listed last.
 """
 
 from __future__ import annotations
@@ -34,13 +37,13 @@ from swarm.actors.control.streams.progress import follow_service
 from swarm.actors.dispatcher.dispatcher import Dispatcher
 from swarm.actors.manager.leader import PLANNERS
 from swarm.actors.manager.planner_loop import ControlLoop
-from swarm.actors.node.daemon import GC_THRESHOLDS, SWITCH_INTERVAL_S
+from swarm.actors.node.daemon import GC_THRESHOLDS, THREAD_SWITCH_INTERVAL_S
 from swarm.actors.raft.member import RaftMember
 from swarm.actors.raft.messages import Leadership, WatchLeadership
-from swarm.actors.raft.start import MemberStart
+from swarm.actors.raft.start import MemberStartOptions
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
 from swarm.actors.store.store import StoreActor
-from swarm.model.changes import Create, Group
+from swarm.model.changes import Create, Transaction
 from swarm.model.ids import ClusterId, NodeId, RaftId, RevisionNumber, ServiceId
 from swarm.model.objects import Cluster, Node, NodeStatus, Revision, Service
 from swarm.model.specs import NodeDescription, ProcessSpec, Replicated, Resources, ServiceSpec, TaskSpec
@@ -62,14 +65,14 @@ TICK_S = 0.001
 HEARTBEAT_S = scaled(2.5, 0.1)
 IDLE_S = scaled(3.0, 0.2)
 LATE_S = 0.5
-"""A tenth of the period of 5 s that agents are given by default: an answer that comes later is called late."""
+"""Seconds after which a heartbeat reply counts as late: a tenth of the default period of 5 s."""
 PATIENCE_S = 600.0
 SLOWEST = 8
 SERVICES_A_PROPOSAL = 250
 
 
-def declared(number: int, services: int) -> Group:
-    """One of so many services, with its share of the tasks."""
+def make_service_transaction(number: int, services: int) -> Transaction:
+    """Return the transaction that creates service `number` of `services`, with its share of the tasks."""
     replicas = TASKS // services + (number < TASKS % services)
     spec = ServiceSpec(f"web-{number}", TaskSpec(ProcessSpec(("sleep", "600"))), Replicated(replicas))
     service = Service(ServiceId(f"s{number}"), spec)
@@ -77,7 +80,7 @@ def declared(number: int, services: int) -> Group:
 
 
 class SlowTurns(Trace):
-    """Remembers the slowest turn of each actor and message, and how much all of them took."""
+    """A trace that records the slowest turn and the total time for each actor and message type."""
 
     def __init__(self) -> None:
         self.worst: dict[tuple[str, str], float] = {}
@@ -85,44 +88,44 @@ class SlowTurns(Trace):
         self.on = False
 
     def clock(self) -> float:
-        """Seconds of this thread on the processor: other processes are not counted."""
+        """Return the CPU time of this thread, which excludes other processes."""
         return time.thread_time()
 
-    def turn(self, actor: str, message: Any, caller: Caller, duration_s: float) -> None:
-        """Keep the worst."""
+    def on_turn_finished(self, actor: str, message: Any, caller: Caller, duration_s: float) -> None:
+        """Record the duration of a turn."""
         if self.on:
             key = (actor, type(message).__name__)
             self.worst[key] = max(self.worst.get(key, 0.0), duration_s)
             self.total[key] = self.total.get(key, 0.0) + duration_s
 
 
-class Nobody:
-    """There is no other member to dial."""
+class UnreachableLinks:
+    """A stand-in for the links of a Raft member that has no peers to dial."""
 
-    async def to(self, address: str, *, timeout_s: float) -> Any:
-        """Never."""
+    async def get_or_dial(self, address: str, *, timeout_s: float) -> Any:
+        """Always raise `DialError`."""
         raise DialError(address, "a member alone")
 
 
-class Waiting:
-    """Who waits for a service: the far end of its progress."""
+class ProgressSink:
+    """A sink for a service's progress, standing in for a client that waits for the service."""
 
     def on_close(self, callback: Callable[[], None]) -> None:
-        """It stays to the end."""
+        """Do nothing, because this client never disconnects."""
 
     async def send(self, item: Any) -> None:
-        """Read at once."""
+        """Discard the item immediately."""
 
     def fail(self, error: Exception) -> None:
-        """A bug: nothing takes the leadership away here."""
+        """Raise the error. It indicates a bug, because leadership is never lost here."""
         raise error
 
     def close(self) -> None:
-        """Nothing is left to do."""
+        """Do nothing."""
 
 
 class Manager:
-    """The actors of a leader, and the measurements."""
+    """The actors of a leader, and the measurements taken on them."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
@@ -133,11 +136,11 @@ class Manager:
         self.over = trio.Event()
 
     async def start(self, directory: Path) -> None:
-        """Found a cluster of one manager and `NODES` ready nodes, then open the leader's scope."""
+        """Bootstrap a cluster with one manager and `NODES` ready nodes, then start the leader's actors."""
         entropy, clock = SystemEntropy(), SystemClock()
         disk = SqliteLogStore(directory, entropy.bytes(32), entropy)
-        me = MemberStart(RaftPeer(RaftId(1), NodeId("me"), "127.0.0.1:1"), found=True)
-        raft = await self.scope.start("raft", lambda: RaftMember(me, disk, Nobody(), entropy))
+        me = MemberStartOptions(RaftPeer(RaftId(1), NodeId("me"), "127.0.0.1:1"), found=True)
+        raft = await self.scope.start("raft", lambda: RaftMember(me, disk, UnreachableLinks(), entropy))
         self.store: Ref = await self.scope.start("store", lambda: StoreActor(raft, entropy))
         leadership = await self._leadership(raft)
         ready = NodeStatus(NodeState.READY)
@@ -162,15 +165,15 @@ class Manager:
                     return leadership
         raise RuntimeError("the member ended")
 
-    async def commit(self, *groups: Group) -> None:
-        """Write, or fail."""
+    async def commit(self, *groups: Transaction) -> None:
+        """Commit the transactions, and raise `RuntimeError` if any is rejected."""
         results = await self.store.ask(ProposeChanges(groups), timeout_s=PATIENCE_S)
         if any(results):
             raise RuntimeError(f"refused: {results}")
 
     # --- the simulated agents ---------------------------------------------------------------------------------------
     async def agent(self, number: int, inlet: Inlet[SessionItem], session_id: str, caller: Caller) -> None:
-        """Take the share, and say now and then that the node lives."""
+        """Simulate one agent: receive its assignments and send periodic heartbeats."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._take, inlet)
             await trio.sleep(HEARTBEAT_S * number / NODES)
@@ -189,7 +192,7 @@ class Manager:
 
     # --- the measurement --------------------------------------------------------------------------------------------
     async def tick(self) -> None:
-        """How much later than asked the loop comes back, each millisecond."""
+        """Sleep for one millisecond at a time, and record how late each wakeup is."""
         while True:
             began, began_busy = time.perf_counter(), time.thread_time()
             await trio.sleep(TICK_S)
@@ -198,12 +201,14 @@ class Manager:
 
 
 def describe(number: int) -> NodeDescription:
-    """What an agent says of its machine."""
+    """Return the description that an agent reports for its node."""
     return NodeDescription(hostname=f"n{number}", resources=Resources(64_000_000_000, 1 << 38), executors=("process",))
 
 
-def quantiles(what: str, values: Sequence[float]) -> None:
-    """One line, in milliseconds. Placing a few tasks can be over before the next heartbeat: then there is nothing to print."""
+def print_quantiles(what: str, values: Sequence[float]) -> None:
+    """Print one line of quantiles in milliseconds. `values` may be empty, because placing a few tasks can finish before
+    the next heartbeat.
+    """
     if not values:
         print(f"{what:<22} {0:8}")
         return
@@ -213,7 +218,7 @@ def quantiles(what: str, values: Sequence[float]) -> None:
 
 
 async def measure(directory: Path, services: int) -> None:
-    """Idle first, then with the services."""
+    """Measure the idle leader first, then the leader while it places the services' tasks."""
     trace = SlowTurns()
     async with AsyncExitStack() as stack:
         scope = await stack.enter_async_context(open_scope("manager", trace=trace))
@@ -236,18 +241,18 @@ async def measure(directory: Path, services: int) -> None:
         manager.beats.clear()
         with trio.move_on_after(IDLE_S):
             await manager.tick()
-        quantiles("loop, idle", manager.late)
-        quantiles("heartbeat, idle", manager.beats)
+        print_quantiles("loop, idle", manager.late)
+        print_quantiles("heartbeat, idle", manager.beats)
         manager.late, manager.busy, manager.beats = [], [], []
         trace.on = True
         nursery.start_soon(manager.tick)
         began = time.perf_counter()
         for first in range(0, services, SERVICES_A_PROPOSAL):
             numbers = range(first, min(services, first + SERVICES_A_PROPOSAL))
-            await manager.commit(*(declared(number, services) for number in numbers))
+            await manager.commit(*(make_service_transaction(number, services) for number in numbers))
             if first == 0:
                 waits_for = WatchService(ServiceId("s0"), hold_s=1.0)
-                nursery.start_soon(follow_service, manager.store, waits_for, SystemClock(), Waiting())
+                nursery.start_soon(follow_service, manager.store, waits_for, SystemClock(), ProgressSink())
         with trio.fail_after(PATIENCE_S):
             await manager.over.wait()
         took = time.perf_counter() - began
@@ -255,9 +260,9 @@ async def measure(directory: Path, services: int) -> None:
         placed = sum(1 for task in view.tasks() if task.status.state is TaskState.ASSIGNED)
         if placed != TASKS:
             raise RuntimeError(f"{placed} of {TASKS} tasks are assigned")
-        quantiles("loop, placing", manager.late)
-        quantiles("loop, placing, busy", manager.busy)
-        quantiles("heartbeat, placing", manager.beats)
+        print_quantiles("loop, placing", manager.late)
+        print_quantiles("loop, placing, busy", manager.busy)
+        print_quantiles("heartbeat, placing", manager.beats)
         late = sum(1 for took_s in manager.beats if took_s > LATE_S)
         lost = sum(1 for node in view.nodes() if node.status.state is not NodeState.READY)
         print(f"late heartbeats: {late} of {len(manager.beats)}; nodes given up: {lost} of {NODES}")
@@ -271,14 +276,14 @@ async def measure(directory: Path, services: int) -> None:
 
 
 def main() -> None:
-    """Print the figures."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description="Stalls of a leader's event loop while tasks are placed.")
     parser.add_argument("--services", type=int, default=1, help="services that the tasks are divided between")
     services = parser.parse_args().services
     if not 0 < services <= TASKS:
         parser.error(f"--services is from 1 to {TASKS}")
     gc.set_threshold(*GC_THRESHOLDS)
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
+    sys.setswitchinterval(THREAD_SWITCH_INTERVAL_S)
     with tempfile.TemporaryDirectory(prefix="swarm-stalls-") as directory:
         trio.run(measure, Path(directory), services)
 

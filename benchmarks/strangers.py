@@ -1,11 +1,12 @@
-"""What do strangers at a manager's port cost its cluster? Milliseconds, quiet and under attack, and their ratio.
+"""Measures how unauthenticated traffic on a manager's port affects latency: milliseconds with and without it, and their
+ratio.
 
-`python -m benchmarks.strangers [SECONDS]`: a manager and a worker, real daemons on this machine. An operator writes, the worker's
-certificate sends heartbeats, and is used for new connections, one after the other. In every second round another process
-keeps 500 connections open that say nothing, and sends random bytes over one more after the other. Heartbeats name no session, so
-each ends with a refusal, which takes the same way.
+`python -m benchmarks.strangers [SECONDS]` runs a manager and a worker as real daemons on this host. In turn, an
+operator writes, and a client with the worker's certificate sends a heartbeat and opens a new connection. In every other
+round, a separate process holds 500 idle connections open, and sends random bytes over a series of further connections.
+The heartbeats have no valid session, so each is rejected, but the rejection takes the same path as a normal reply.
 
-The bar: the medians of writes and heartbeats at most double.
+The target is that the median latencies of writes and heartbeats at most double.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from swarm.ca.key_files import decode_identity
 from swarm.model.states import Role
 from swarm.testing.daemons import LocalCluster, local_cluster
 from swarm.wire.client import LocalClient
-from swarm.wire.codec import declaration, encode_message
+from swarm.wire.codec import encode_message, get_declaration
 from swarm.wire.messages.control import GetToken
 from swarm.wire.messages.dispatcher import NodeHeartbeat
 
@@ -54,13 +55,13 @@ def _keep_silent(place: tuple[str, int]) -> None:
     print("ready", flush=True)
     while True:
         for at, connection in enumerate(connections):
-            if _is_over(connection):
+            if _is_closed(connection):
                 connection.close()
                 connections[at] = socket.create_connection(place)
         time.sleep(PAUSE_S)
 
 
-def _is_over(connection: socket.socket) -> bool:
+def _is_closed(connection: socket.socket) -> bool:
     try:
         return not connection.recv(1, socket.MSG_DONTWAIT)
     except BlockingIOError:
@@ -79,8 +80,8 @@ def _send_garbage(place: tuple[str, int]) -> None:
 
 
 @contextmanager
-def strangers(address: str) -> Iterator[None]:
-    """They are there while this context is open."""
+def run_unauthenticated_clients(address: str) -> Iterator[None]:
+    """Run the unauthenticated clients in a subprocess until the context exits."""
     command = [sys.executable, "-m", "benchmarks.strangers", "--attack", address]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdin is not None and process.stdout is not None
@@ -92,45 +93,45 @@ def strangers(address: str) -> Iterator[None]:
 
 
 # --- the cluster -------------------------------------------------------------------------------------------------------
-def credentials_of(cluster: LocalCluster, name: str) -> Credentials:
-    """A node's own certificate, from its state directory."""
+def load_credentials(cluster: LocalCluster, name: str) -> Credentials:
+    """Load a node's credentials from its state directory."""
     pki = cluster.directory / name / "pki"
     return decode_identity((pki / "node.pem").read_bytes(), (pki / "roots.pem").read_bytes())
 
 
 def measure(cluster: LocalCluster, seconds: float) -> dict[str, list[float]]:
-    """The latencies of each kind, in milliseconds."""
-    address, worker = cluster.addresses["m"], credentials_of(cluster, "w")
+    """Return the latencies of each kind of operation, in milliseconds."""
+    address, worker = cluster.addresses["m"], load_credentials(cluster, "w")
     tag, body = (
-        declaration(NodeHeartbeat("none")).tag,
-        encode_message(declaration(NodeHeartbeat("none")), NodeHeartbeat("none")),
+        get_declaration(NodeHeartbeat("none")).tag,
+        encode_message(get_declaration(NodeHeartbeat("none")), NodeHeartbeat("none")),
     )
     found: dict[str, list[float]] = {"write": [], "heartbeat": [], "new connection": []}
     link = Client(address, worker)
 
     def beat() -> None:
-        with suppress(RuntimeError):  # refused: there is no such session
+        with suppress(RuntimeError):  # rejected, because the session does not exist
             link.run(tag, [body], 1, lambda answers: True)
 
     with LocalClient(cluster.socket("m")) as operator:
         end = time.monotonic() + seconds
         while time.monotonic() < end or not found["write"]:
-            found["write"].append(_timed(lambda: operator.ask(GetToken(Role.WORKER, rotate=True), timeout_s=30)))
-            found["heartbeat"].append(_timed(beat))
-            found["new connection"].append(_timed(lambda: Client(address, worker).close()))
+            found["write"].append(_time_call_ms(lambda: operator.ask(GetToken(Role.WORKER, rotate=True), timeout_s=30)))
+            found["heartbeat"].append(_time_call_ms(beat))
+            found["new connection"].append(_time_call_ms(lambda: Client(address, worker).close()))
             time.sleep(PAUSE_S)
     link.close()
     return found
 
 
-def _timed(do: Callable[[], object]) -> float:
+def _time_call_ms(do: Callable[[], object]) -> float:
     began = time.perf_counter()
     do()
     return (time.perf_counter() - began) * 1000
 
 
 def main() -> int:
-    """Print a line for each kind. Exit code 1 at full scale when a bar is missed."""
+    """Print one line per kind of operation. At full scale, return exit code 1 if a target is missed."""
     if sys.argv[1:2] == ["--attack"]:
         attack(sys.argv[2])
         return 0
@@ -140,9 +141,9 @@ def main() -> int:
         cluster.start("w")
         measure(cluster, seconds / 10)
         quiet, attacked = defaultdict[str, list[float]](list), defaultdict[str, list[float]](list)
-        for _ in range(ROUNDS):  # in turns, since the machine's speed varies
+        for _ in range(ROUNDS):  # interleaved, because the host's speed varies
             _add(quiet, measure(cluster, seconds / ROUNDS))
-            with strangers(cluster.addresses["m"]):
+            with run_unauthenticated_clients(cluster.addresses["m"]):
                 _add(attacked, measure(cluster, seconds / ROUNDS))
         ready = [view["node"]["status"]["state"] for view in cluster.json("node", "ls", node="m")]
     print(f"{SILENT} silent connections and a sender of garbage; ms, median and 99 %")
@@ -150,7 +151,9 @@ def main() -> int:
     for kind, before in quiet.items():
         ratio = median(attacked[kind]) / median(before)
         missed |= kind != "new connection" and ratio > 2
-        print(f"{kind:15} quiet {_shown(before)}   attacked {_shown(attacked[kind])}   ratio {ratio:.2f}")
+        print(
+            f"{kind:15} quiet {_format_latencies(before)}   attacked {_format_latencies(attacked[kind])}   ratio {ratio:.2f}"
+        )
     print(f"the nodes are {', '.join(ready)}")
     return int(missed and scaled(True, False))
 
@@ -160,7 +163,7 @@ def _add(to: dict[str, list[float]], found: dict[str, list[float]]) -> None:
         to[kind] += latencies
 
 
-def _shown(found: list[float]) -> str:
+def _format_latencies(found: list[float]) -> str:
     high = quantiles(found, n=100)[-1] if len(found) > 1 else found[0]
     return f"{median(found):6.1f} {high:6.1f}"
 

@@ -1,8 +1,8 @@
-"""How much does the second copy of a volume of 1 GB cost, when 0.2 % of it has changed since the first?
+"""Measures the cost of an incremental copy of a 1 GB volume, when 0.2% of it has changed since the first copy.
 
 python -m benchmarks.volumes
 
-One process sends and receives. Disks are shared, so processor time says more than the clock.
+One process both sends and receives. Disks are shared, so CPU time is more meaningful than wall-clock time.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from pathlib import Path
 from time import process_time, sleep
 
 from benchmarks._scale import scaled
-from swarm.ports.volumes.tree_copy import Sender
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_copy import TreeSender
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 
 FILES, FILE_BYTES, PAGE_BYTES = 16, scaled(60 << 20, 1 << 20), 8192
 PAUSE_S = 1.2
-"""Files that are younger than a second are read again."""
+"""Seconds to wait before each copy, because files modified within the last second are always reread."""
 
 
 def main() -> None:
@@ -30,12 +30,12 @@ def main() -> None:
         there.mkdir()
         for number in range(FILES):
             (here / str(number)).write_bytes(draw.randbytes(FILE_BYTES))
-        sender, receiver = Sender(here), Receiver(there)
+        sender, receiver = TreeSender(here), TreeReceiver(there)
         for what in ("first copy", "0.2 % changed", "nothing changed"):
             sleep(PAUSE_S)
             began, size = process_time(), 0
-            receiver.begin()
-            for part in sender.parts(receiver.number):
+            receiver.start_pass()
+            for part in sender.generate_chunks(receiver.number):
                 receiver.write(part)
                 size += len(part)
             assert receiver.is_whole, "the pass came to its end"

@@ -1,8 +1,9 @@
-"""What does the wire cost? Two processes, one TLS link between them over loopback; the bare thing in the same run.
+"""Measures the overhead of the wire protocol between two processes, over one TLS link on loopback, against a baseline.
 
-`python -m benchmarks.wire`. Asks: small ones a second, one at a time and 1,000 in flight. Chunks: 64 KiB items of a stream,
-MB a second, beside bare trio-websocket messages of the same size over the same TLS. Median and worst (p99) of the rounds, and
-the ratio of the medians. Nothing is random but keys and session names.
+`python -m benchmarks.wire`. Asks are small requests per second, one at a time and with 1,000 in flight. Chunks are 64
+KiB stream items in MB per second, compared with bare trio-websocket messages of the same size over the same TLS
+settings. It prints the median and the worst (p99) round, and the ratio of the medians. Only keys and session names are
+random.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from swarm.executors.base import LogOptions, Stream
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
-from swarm.runtime import Actor, StreamTurn, Turn, on, open_scope
+from swarm.runtime import Actor, StreamTurn, Turn, handles, open_scope
 from swarm.wire.messages.dispatcher import NodeHeartbeat, NodeHeartbeatReply
 from swarm.wire.messages.node import ReadLogs, TaskLogLine
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import open_links
 from swarm.wire.routing.router import Router, open_router
-from swarm.wire.websocket.net import RECEIVE_BYTES, open_net
+from swarm.wire.websocket.net import DEFAULT_RECEIVE_BYTES, open_net
 from swarm.wire.websocket.tls import make_client_context, make_server_context
 
 CLUSTER = "bench"
@@ -48,17 +49,17 @@ CHUNKS = scaled(800, 20)
 WINDOW = 64
 
 
-class Desk(Actor):
-    """Answers the asks, sends the chunks."""
+class BenchmarkServer(Actor):
+    """An actor that replies to the asks and streams the chunks."""
 
-    @on(NodeHeartbeat)
+    @handles(NodeHeartbeat)
     def heartbeat(self, request: NodeHeartbeat, turn: Turn[NodeHeartbeatReply]) -> NodeHeartbeatReply:
-        """At once."""
+        """Reply immediately."""
         return NodeHeartbeatReply(5.0)
 
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def chunks(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
-        """`tail` chunks."""
+        """Stream `options.tail` chunks."""
         self.job(self._send, turn.sink, request.options.tail)
 
     async def _send(self, sink: Any, count: int) -> None:
@@ -69,17 +70,17 @@ class Desk(Actor):
 
 
 async def no_leader() -> Link:
-    """This one leads."""
+    """Raise `AssertionError`. This node is the leader, so it never dials one."""
     raise AssertionError
 
 
-def me(node_id: str) -> Peer:
-    """A manager."""
+def make_manager_peer(node_id: str) -> Peer:
+    """Return the peer identity of a manager."""
     return Peer(PeerRole.MANAGER, node_id, CLUSTER)
 
 
 async def serve(credentials: Credentials) -> None:
-    """The other process."""
+    """Run the server process."""
 
     async def bare(request: Any) -> None:
         connection = await request.accept()
@@ -90,7 +91,7 @@ async def serve(credentials: Credentials) -> None:
                 for _ in range(count):
                     await connection.send_message(data)
         except trio_websocket.ConnectionClosed:
-            pass  # the other process has measured
+            pass  # the client has finished measuring
 
     async with (
         open_net(credentials) as net,
@@ -100,9 +101,9 @@ async def serve(credentials: Credentials) -> None:
         net.listen("127.0.0.1:0") as listener,
         trio.open_nursery() as nursery,
     ):
-        router.me = me("server")
-        router.manage(lambda: True, no_leader)
-        ref = await scope.start("desk", Desk)
+        router.me = make_manager_peer("server")
+        router.enter_manager_role(lambda: True, no_leader)
+        ref = await scope.start("desk", BenchmarkServer)
         router.register("dispatcher", ref)
         router.register("agent", ref)
         server = await nursery.start(
@@ -112,7 +113,7 @@ async def serve(credentials: Credentials) -> None:
                 "127.0.0.1",
                 0,
                 make_server_context(credentials),
-                receive_buffer_size=RECEIVE_BYTES,
+                receive_buffer_size=DEFAULT_RECEIVE_BYTES,
             )
         )
         print(listener.address, server.port, flush=True)
@@ -123,14 +124,14 @@ async def serve(credentials: Credentials) -> None:
 
 
 async def measure(credentials: Credentials, address: str, port: int) -> None:
-    """The asking process."""
+    """Run the client side and print the results."""
     context: ssl.SSLContext = make_client_context(credentials, anonymous=False)
     async with (
         open_net(credentials) as net,
         trio.open_nursery() as nursery,
         open_links(net, Router(nursery, SystemEntropy()), clock=SystemClock(), entropy=SystemEntropy()) as links,
         trio_websocket.open_websocket(
-            "127.0.0.1", port, "/", use_ssl=context, receive_buffer_size=RECEIVE_BYTES
+            "127.0.0.1", port, "/", use_ssl=context, receive_buffer_size=DEFAULT_RECEIVE_BYTES
         ) as websocket,
     ):
         link = await links.dial(address, timeout_s=10)
@@ -173,7 +174,7 @@ Contestant = tuple[str, Callable[[], Awaitable[None]], float]
 
 
 async def compare(first: Contestant, second: Contestant, unit: str) -> None:
-    """Rounds of both in turn; their rates and the ratio of the medians."""
+    """Run interleaved rounds of both variants, and print their rates and the ratio of the medians."""
     rates: dict[str, list[float]] = {first[0]: [], second[0]: []}
     for number in range(ROUNDS + 1):
         for name, function, amount in (first, second):
@@ -190,17 +191,17 @@ async def compare(first: Contestant, second: Contestant, unit: str) -> None:
     print(f"{'ratio':22} {medians[1] / medians[0]:.2f}")
 
 
-def credentials() -> tuple[Credentials, Credentials]:
-    """Two managers of one throw-away cluster."""
+def issue_credentials() -> tuple[Credentials, Credentials]:
+    """Return credentials for two managers of one throwaway cluster."""
     entropy, now = SystemEntropy(), SystemClock().now()
-    root_key = ca.new_key(entropy.bytes(ca.KEY_RANDOM_BYTES))
-    root = ca.create_root(root_key, entropy.bytes(ca.SERIAL_RANDOM_BYTES), now)
-    authority = ca.Authority(root, root_key)
+    root_key = ca.generate_key(entropy.bytes(ca.KEY_RANDOM_BYTES))
+    root = ca.create_root_certificate(root_key, entropy.bytes(ca.SERIAL_RANDOM_BYTES), now)
+    authority = ca.CertificateAuthority(root, root_key)
 
     def issue(node_id: str) -> Credentials:
-        key = ca.new_key(entropy.bytes(ca.KEY_RANDOM_BYTES))
+        key = ca.generate_key(entropy.bytes(ca.KEY_RANDOM_BYTES))
         certificate = authority.issue(
-            ca.make_request(key),
+            ca.create_csr(key),
             node_id=node_id,
             cluster_id=CLUSTER,
             role=PeerRole.MANAGER,
@@ -214,14 +215,14 @@ def credentials() -> tuple[Credentials, Credentials]:
 
 
 def main() -> None:
-    """Start the other process and measure."""
+    """Start the server process and run the measurements."""
     if sys.argv[1:] == ["--serve"]:
         try:
             trio.run(serve, pickle.load(sys.stdin.buffer))
         except* KeyboardInterrupt:
             pass
         return
-    server, client = credentials()
+    server, client = issue_credentials()
     with subprocess.Popen(
         [sys.executable, "-m", "benchmarks.wire", "--serve"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as child:

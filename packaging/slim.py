@@ -1,6 +1,6 @@
-"""Leaves in a conda environment only the packages that the `swarm` command takes, with their licences in `licenses/`.
+"""Strips a conda environment down to the packages that the `swarm` command needs, and copies their licenses to `licenses/`.
 
-Run as `slim.py FOLDER`. None of them is under the GPL. Python packages have their licences beside them.
+Run as `slim.py FOLDER`. None of the remaining packages is under the GPL. Python packages ship their own license files.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ KEPT = ("bzip2", "libexpat", "libffi", "liblzma", "libsqlite", "libuuid", "libzl
 
 
 def slim(tree: Path) -> None:
-    """Delete the files of all other packages."""
+    """Copy the licenses of the packages in `KEPT`, and delete the files of all other packages."""
     for record in sorted((tree / "conda-meta").glob("*.json")):
         package = json.loads(record.read_bytes())
         if package["name"] in KEPT:

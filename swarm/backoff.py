@@ -1,7 +1,8 @@
 """Exponential backoff: how long to wait before the next retry.
 
-Use `Backoff` in a retry or polling loop, and `growing_pause_s` where the number of failures is already recorded. Neither sleeps
-nor adds jitter. A caller that needs jitter draws it from its own `Entropy`, which keeps simulations reproducible.
+Use `Backoff` in a retry or polling loop, and `compute_backoff_delay_s` where the number of failures is already
+recorded. Neither sleeps nor adds jitter. A caller that needs jitter draws it from its own `Entropy`, which keeps
+simulations reproducible.
 """
 
 from __future__ import annotations
@@ -10,9 +11,11 @@ DOUBLINGS_MAX = 64
 """Limit of the exponent. A float overflows at 1,024 doublings, which a few hours of failures would reach."""
 
 
-def growing_pause_s(first_s: float, most_s: float, failures: int) -> float:
-    """Return the delay after `failures` (1 or more) consecutive failures: `first_s`, doubled each time, at most `most_s`."""
-    return float(min(most_s, first_s * 2 ** min(failures - 1, DOUBLINGS_MAX)))
+def compute_backoff_delay_s(initial_s: float, max_s: float, failures: int) -> float:
+    """Return the delay after `failures` (1 or more) consecutive failures. The delay starts at `initial_s` and doubles
+    each time, up to `max_s`.
+    """
+    return float(min(max_s, initial_s * 2 ** min(failures - 1, DOUBLINGS_MAX)))
 
 
 class Backoff:

@@ -1,4 +1,6 @@
-"""What all tests share: `--rewrite`, golden files and scenarios under `tests/testdata`, virtual time, a real Docker Engine."""
+"""Shared test setup: `--rewrite`, golden files and scenarios under `tests/testdata`, virtual time, and a real Docker
+Engine.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ from hypothesis import HealthCheck, given, settings, strategies
 
 from tests import missing_tools, order, warm
 from tests.needs import NeedsPlugin
-from tests.second_try import SecondTry
+from tests.second_try import RetryReporter
 
 TESTDATA = Path(__file__).parent / "testdata"
 SEPARATOR = "----"
@@ -29,17 +31,16 @@ settings.register_profile(
     "repeatable", deadline=None, derandomize=True, database=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.register_profile("quick", settings.get_profile("repeatable"), max_examples=20)
+# Draw the same examples on every run and set no deadline, so that neither chance nor machine load decides whether a commit
+# passes. `--hypothesis-profile default` draws random examples, and `quick` draws fewer (see `tests/examples.py`).
 settings.load_profile("repeatable")
-"""The same examples each time, as with the simulator's seeds, and no limit for how long one takes: neither the draw nor the
-load of the machine decides whether a commit is good. `--hypothesis-profile default` draws others, `quick` fewer (see
-`tests/examples.py`)."""
 
 Golden: TypeAlias = Callable[[str, str], None]
 Scenario: TypeAlias = Callable[[str, Callable[[str], str]], None]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--rewrite", action="store_true", help="write golden files anew instead of comparing with them")
+    parser.addoption("--rewrite", action="store_true", help="regenerate golden files instead of comparing with them")
     parser.addoption(
         "--require", default="", metavar="NEED,...", help="fail instead of skipping if these needs are not met"
     )
@@ -50,7 +51,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def golden(request: pytest.FixtureRequest) -> Golden:
-    """`golden(name, text)`: `text` is what `tests/testdata/<name>` says; `--rewrite` writes it there instead."""
+    """Return `golden(name, text)`, which asserts that `text` equals the file `tests/testdata/<name>`, or writes it
+    there with `--rewrite`.
+    """
 
     def check(name: str, text: str) -> None:
         path = TESTDATA / name
@@ -68,9 +71,11 @@ def golden(request: pytest.FixtureRequest) -> Golden:
 
 @pytest.fixture
 def scenario(golden: Golden) -> Scenario:
-    """`scenario(name, run)`: each block of the file, an input above `----` and an output below it, holds.
+    """Return `scenario(name, run)`, which checks that in each block of the file, the input above `----` produces the
+    output below it.
 
-    `run` gets a block's input lines as one string and returns the output. Blocks are separated by an empty line; lines that
+    `run` gets a block's input lines as one string and returns the output. Blocks are separated by an empty line; lines
+    that
     start with `#` between blocks are comments and stay.
     """
 
@@ -97,7 +102,7 @@ NOBODY = 65534
 
 @contextmanager
 def without_root() -> Iterator[None]:
-    """Inside it this process may do what an ordinary user may; it is root again afterwards if it was."""
+    """Run the block with an ordinary user's privileges. A process that was root becomes root again afterward."""
     if os.geteuid() != 0:
         yield
         return
@@ -110,13 +115,15 @@ def without_root() -> Iterator[None]:
 
 @pytest.fixture
 def ordinary_user() -> Callable[[], AbstractContextManager[None]]:
-    """For what is refused to others than root, also where root runs the tests."""
+    """Return a context manager that drops root, so that permission errors can be tested even when the tests run as root."""
     return without_root
 
 
 # --- virtual time -------------------------------------------------------------------------------------------------------
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """A test runs under the clock that it names itself; one that only a fixture of it names would silently be real time."""
+    """Require a test to request `autojump_clock` itself. If only one of its fixtures did, the test would silently run
+    in real time.
+    """
     if not isinstance(item, pytest.Function) or "autojump_clock" not in item.fixturenames:
         return
     if "autojump_clock" not in inspect.signature(item.function).parameters:
@@ -125,20 +132,24 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 # --- speed --------------------------------------------------------------------------------------------------------------
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """With `--dist loadfile`, the tests go to the processes as `tests/order.py` says."""
+    """With `--dist loadfile`, distribute the tests to the workers as `tests/order.py` specifies."""
     if config.getvalue("dist") != "loadfile":
         return None
-    config.option.loadscopereorder = False  # files with many tests are not those that take long
+    config.option.loadscopereorder = False  # the files with the most tests are not the slowest ones
     return order.Scheduler(config, log)
 
 
 @given(strategies.none())
 def _first_example(_: None) -> None:
-    """Has Hypothesis make its source of randomness. It asks the collector who refers to that, and frozen objects do not count."""
+    """Make Hypothesis create its random generator before `gc.freeze`. Hypothesis asks the garbage collector for the
+    generator's referrers, and frozen objects are not reported.
+    """
 
 
 def pytest_collection_finish() -> None:
-    """What was imported stays until the end, so the garbage collector need not look at it again and again."""
+    """Freeze the imported objects. They live until the process exits, so the garbage collector does not need to rescan
+    them.
+    """
     _first_example()
     gc.collect()
     gc.freeze()
@@ -146,7 +157,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def warm_commands() -> Iterator[None]:
-    """The commands of real clusters do not import the program again each time."""
+    """Run the commands of real clusters in forks of a preloaded process, to avoid importing the program each time."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("swarm.testing.daemons.run_command", warm.run)
         yield
@@ -157,12 +168,12 @@ def pytest_configure(config: pytest.Config) -> None:
     for number, default in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, signal.SIG_DFL)):
         if (
             signal.getsignal(number) is signal.SIG_IGN
-        ):  # as in background jobs and under nohup, whose programs inherit it
+        ):  # ignored in background jobs and under nohup, and child processes would inherit that
             signal.signal(number, default)
     config.pluginmanager.register(NeedsPlugin(filter(None, config.getoption("--require").split(","))))
     missing_tools.register_plugins(config)
     if config.getoption("reruns", 0) and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(SecondTry(config))
+        config.pluginmanager.register(RetryReporter(config))
 
 
 # --- a real Docker Engine -----------------------------------------------------------------------------------------------
@@ -173,13 +184,13 @@ DOCKERFILE = (
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Long tests first when processes share them."""
+    """Schedule long tests first when running with several workers."""
     if hasattr(config, "workerinput"):
-        items.sort(key=order.place)
+        items.sort(key=order.get_sort_rank)
 
 
 def build_busybox(api: Any) -> str:
-    """An image with a shell for a client's engine, built from this machine's static busybox: no registry is needed."""
+    """Build an image with a shell on the client's engine. It uses this machine's static busybox, so no registry is needed."""
     busybox = shutil.which("busybox")
     assert busybox is not None, "the engine tests need a static busybox: apt-get install busybox-static"
     context = io.BytesIO()
@@ -197,7 +208,7 @@ def build_busybox(api: Any) -> str:
 
 @pytest.fixture(scope="session")
 def busybox_image() -> str:
-    """The image, on the machine's engine."""
+    """Build the busybox image on this machine's engine and return its name."""
     import docker
 
     api = docker.APIClient(version="auto")
@@ -209,5 +220,5 @@ def busybox_image() -> str:
 
 @pytest.fixture(scope="session")
 def image_builder() -> Callable[[Any], str]:
-    """For engines that a test starts itself."""
+    """Return a function that builds the busybox image on an engine that the test started itself."""
     return build_busybox

@@ -1,4 +1,6 @@
-"""How much of each package its tests reach: reads what `coverage json` writes, fails if lines or branches are below the least."""
+"""Checks each package's test coverage: reads the output of `coverage json` and fails if line or branch coverage is
+below the minimum.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ LEAST_PERCENT: Final = 95.0
 
 
 def main() -> int:
-    """Prints a line for each package; 1 when one of them has too little."""
+    """Print one line per package. Return 1 if any package is below the minimum coverage."""
     files = json.load(sys.stdin)["files"]
     print("package    lines  branches")
     least = 100.0

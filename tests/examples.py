@@ -1,4 +1,6 @@
-"""How many examples a property draws: a test names the number for `make test`, and `make quick` draws a fifth of it."""
+"""Scales the number of examples for property tests: a test gives the number for `make test`, and `make quick` draws a
+fifth of it.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +9,9 @@ from typing import Final
 from hypothesis import settings
 
 WHOLE: Final = 100
-"""Examples of a property that names no number, in Hypothesis' profiles other than `quick`."""
+"""The default number of examples per property in Hypothesis profiles other than `quick`."""
 
 
 def examples(number: int) -> int:
-    """`number`, in proportion to the examples of the chosen profile (`--hypothesis-profile`)."""
+    """Return `number` scaled to the example count of the selected profile (`--hypothesis-profile`)."""
     return max(1, number * settings.default.max_examples // WHOLE)

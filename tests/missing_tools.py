@@ -69,7 +69,7 @@ class Trace:
     tools: Sequence[str]
     setup_s: float
     duration_s: float
-    """Without the setup."""
+    """The test's duration in seconds, excluding setup."""
 
     @property
     def file(self) -> str:

@@ -23,9 +23,9 @@ from typing import TypeAlias
 import pytest
 from attrs import frozen
 
-from swarm.executors.docker.connection.engine import remedy
-from swarm.ports.network.engine_net import address_of
-from swarm.ports.network.sockets import why_nobody_answers
+from swarm.executors.docker.connection.engine import suggest_remedy
+from swarm.ports.network.engine_net import get_engine_address
+from swarm.ports.network.sockets import probe_socket_address
 from tests.chaos import net
 from tests.ports.spaces import new_space
 from tests.ports.storage import loop_disks
@@ -57,10 +57,10 @@ def probe_command(*command: str) -> str:
 
 
 def _probe_engine() -> str:
-    address = address_of(os.environ)
-    why = why_nobody_answers(address)
+    address = get_engine_address(os.environ)
+    why = probe_socket_address(address)
     install = "apt-get install docker.io busybox-static, and start dockerd"
-    return why and f"no Docker Engine answers at {address} ({why}); {remedy(why, install)}"
+    return why and f"no Docker Engine answers at {address} ({why}); {suggest_remedy(why, install)}"
 
 
 def _probe_wireguard() -> str:

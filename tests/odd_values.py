@@ -1,4 +1,6 @@
-"""Well-formed msgpack with one odd value in it, by seed: what a decoder must read or refuse, and nothing else."""
+"""Generates well-formed msgpack with one unexpected value, from a seed. A decoder must either parse or reject it, and
+not fail in any other way.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +14,8 @@ ODD: tuple[Any, ...] = (
 )  # fmt: skip
 
 
-def with_one_odd_value(data: bytes, chance: random.Random) -> bytes:
-    """`data` with one of its values replaced, left out or doubled."""
+def mutate_one_value(data: bytes, chance: random.Random) -> bytes:
+    """Return `data` with one of its values replaced, removed or duplicated."""
     value = msgpack.unpackb(data, strict_map_key=False)
     lists = [value] if isinstance(value, list) else []
     for found in lists:

@@ -1,7 +1,8 @@
-"""Which tests start first when several processes share them, and which of them belong together.
+"""Decides which tests start first when running with several workers, and which tests must share a worker.
 
-Tests of one file share what its fixtures start, so one process runs them all. Where every test starts its own cluster, each
-goes to the next process that is free. Rooms with long tests come first: one that starts last keeps a single process busy.
+The tests of one file share its fixtures, so one worker runs them all. Where every test starts its own cluster, each
+test goes to the next free worker. Directories with long tests come first, because a long test that starts last keeps a
+single worker busy while the others are idle.
 """
 
 from __future__ import annotations
@@ -10,9 +11,9 @@ import pytest
 from xdist.scheduler import LoadFileScheduling
 
 SEPARATE = ("tests/benchmarks/", "tests/released/", "tests/sim/")
-"""Rooms whose tests share nothing."""
+"""The directories whose tests share no fixtures."""
 TOGETHER = ("tests/dataplane/",)
-"""Rooms whose files share one cluster."""
+"""The directories whose files share one cluster."""
 LONGEST_FIRST = (
     "tests/integration/",
     "tests/chaos/",
@@ -26,7 +27,7 @@ LONGEST_FIRST = (
 
 
 class Scheduler(LoadFileScheduling):
-    """`--dist loadfile`, except for the rooms above."""
+    """The `--dist loadfile` scheduler, with exceptions for the directories in `SEPARATE` and `TOGETHER`."""
 
     def _split_scope(self, nodeid: str) -> str:
         if nodeid.startswith(SEPARATE):
@@ -34,6 +35,6 @@ class Scheduler(LoadFileScheduling):
         return next((room for room in TOGETHER if nodeid.startswith(room)), super()._split_scope(nodeid))
 
 
-def place(item: pytest.Item) -> int:
-    """The place of a test's room in the order."""
+def get_sort_rank(item: pytest.Item) -> int:
+    """Return the position of the test's directory in `LONGEST_FIRST`."""
     return next((at for at, room in enumerate(LONGEST_FIRST) if item.nodeid.startswith(room)), len(LONGEST_FIRST))

@@ -1,6 +1,6 @@
-"""Types the commands of the README as they stand there, each as a line of its own: `python3 tests/readme.py`.
+"""Runs the README's commands verbatim, one line at a time: `python3 tests/readme.py`.
 
-`.ci/bare` gives them a machine like that of somebody who has just come. The first command that fails ends it.
+`.ci/bare` provides an environment like a new user's machine. The run stops at the first command that fails.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from pathlib import Path
 
 README = Path(__file__).parents[1] / "README.md"
 UNTIL_CTRL_C = ("swarm ui", "swarm top")
-"""Commands that show something until they are interrupted."""
+"""The commands that keep running until they are interrupted."""
 SHOWN_S = 5.0
 
 
-def commands(page: str) -> list[str]:
-    """The lines of its blocks for the shell."""
+def extract_commands(page: str) -> list[str]:
+    """Return the command lines in the page's shell code blocks."""
     blocks = re.findall(r"^```sh\n(.*?)^```", page, flags=re.MULTILINE | re.DOTALL)
     return [line for block in blocks for line in block.splitlines() if line.partition("#")[0].strip()]
 
 
-def typed(line: str) -> int:
-    """The exit code of one line."""
+def run_line(line: str) -> int:
+    """Run one command line and return its exit code."""
     shell = subprocess.Popen(["bash", "-c", line], stdin=subprocess.DEVNULL)
     if line.startswith(UNTIL_CTRL_C):
         time.sleep(SHOWN_S)
@@ -34,11 +34,11 @@ def typed(line: str) -> int:
 
 
 def main() -> None:
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell has its background jobs ignore Ctrl-C
-    for line in commands(README.read_text()):
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell makes its background jobs ignore Ctrl-C
+    for line in extract_commands(README.read_text()):
         print(f"\n$ {line}", flush=True)
         began = time.monotonic()
-        if code := typed(line):
+        if code := run_line(line):
             sys.exit(f"exit code {code}: {line}")
         print(f"({time.monotonic() - began:.0f} s)", flush=True)
 

@@ -1,8 +1,8 @@
-"""Names the tests that passed only when they were tried again, and allows few of them.
+"""Reports flaky tests, which passed only on a retry, and limits how many are allowed.
 
-`.ci/run` tries a failed test once more: on a machine that does other things as well, real daemons and engines may take longer
-than a test waits. Such a test has to be mended all the same, so the summary names it. Several of them are no accident.
-A test that fails is also named at once, as a whole run takes long.
+`.ci/run` retries a failed test once, because on a busy machine real daemons and engines may take longer than a test
+waits. Such a test still needs fixing, so the summary lists it. Several of them in one run are not a coincidence.
+Failures are also reported immediately, because a full run takes a long time.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from __future__ import annotations
 import pytest
 
 ACCIDENTS_MAX = 3
-"""Tests of one run that may need a second try."""
+"""The maximum number of tests per run that may need a retry."""
 SHOWN_LINES_MAX = 40
 
 
-class SecondTry:
-    """Counts them, in the process that prints the summary."""
+class RetryReporter:
+    """A plugin that counts retried tests in the process that prints the summary."""
 
     def __init__(self, config: pytest.Config) -> None:
         self.config = config
@@ -27,7 +27,7 @@ class SecondTry:
         if terminal and report.outcome in ("rerun", "failed"):
             terminal.ensure_newline()
             terminal.write_line(f"{report.nodeid}: {(report.longreprtext.splitlines() or [report.outcome])[-1]}")
-        if report.outcome == "rerun":  # of the plugin pytest-rerunfailures
+        if report.outcome == "rerun":  # set by the pytest-rerunfailures plugin
             self.tests[report.nodeid] = report.longreprtext
 
     @pytest.hookimpl(tryfirst=True)

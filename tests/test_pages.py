@@ -1,4 +1,4 @@
-"""What the pages point at exists: links with their anchors, files of the code, and tests that are named."""
+"""Everything that the documentation refers to exists: links and their anchors, source files, and tests."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ def _name(page: Path) -> str:
 
 
 @cache
-def _anchors(page: Path) -> frozenset[str]:
-    """Those that GitHub gives the headings of a page."""
+def _list_anchors(page: Path) -> frozenset[str]:
+    """Return the anchors that GitHub generates for the page's headings."""
     text = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
     titles = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)
     return frozenset(re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles)
 
 
 @cache
-def _files() -> tuple[str, ...]:
+def _list_source_files() -> tuple[str, ...]:
     return tuple(f"/{path.relative_to(ROOT)}" for folder in FOLDERS for path in (ROOT / folder).rglob("*.py"))
 
 
 @cache
-def _tests() -> frozenset[str]:
+def _list_test_names() -> frozenset[str]:
     nodes = (node for path in (ROOT / "tests").rglob("test_*.py") for node in ast.walk(ast.parse(path.read_text())))
     return frozenset(node.name for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
 
 
-def _broken(page: Path) -> Iterator[str]:
+def _find_broken_references(page: Path) -> Iterator[str]:
     text = page.read_text()
     for target in re.findall(r"\]\(([^)\s]+)\)", text):
         if re.match(r"\w+:", target):
@@ -47,21 +47,21 @@ def _broken(page: Path) -> Iterator[str]:
         found = (page.parent / path).resolve() if path else page
         if not found.exists():
             yield f"no such page: {target}"
-        elif anchor and anchor not in _anchors(found):
+        elif anchor and anchor not in _list_anchors(found):
             yield f"no such heading: {target}"
     for name in set(re.findall(r"(?<![\w./-])((?:\w+/)+\w+\.py)\b", text)):
-        if not any(path.endswith(f"/{name}") for path in _files()):
+        if not any(path.endswith(f"/{name}") for path in _list_source_files()):
             yield f"no such file: {name}"
-    for name in set(re.findall(r"`(test_\w+)`", text)) - _tests():
+    for name in set(re.findall(r"`(test_\w+)`", text)) - _list_test_names():
         yield f"no such test: {name}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=_name)
-def test_what_a_page_names_exists(page: Path) -> None:
-    assert not list(_broken(page))
+def test_page_has_no_broken_references(page: Path) -> None:
+    assert not list(_find_broken_references(page))
 
 
-def test_every_page_that_the_code_names_exists() -> None:
+def test_every_page_referenced_in_code_exists() -> None:
     named = {
         (_name(path), page)
         for folder in FOLDERS
@@ -71,13 +71,13 @@ def test_every_page_that_the_code_names_exists() -> None:
     assert not [(path, page) for path, page in named if not (ROOT / page).is_file()]
 
 
-def test_the_overview_leads_to_every_design_page() -> None:
+def test_overview_links_to_every_design_page() -> None:
     overview = ROOT / "docs/design/overview.md"
     linked = set(re.findall(r"\]\((\w+\.md)[)#]", overview.read_text()))
     assert {page.name for page in overview.parent.glob("*.md")} - {overview.name} == linked
 
 
-def test_the_rules_for_a_closed_firewall_open_every_port_between_nodes() -> None:
+def test_documented_firewall_rules_open_every_port_between_nodes() -> None:
     page = (ROOT / "docs/ports.md").read_text()
     rows = re.findall(r"^\| (TCP|UDP) ([0-9, ]+) \|(.*)$", page, re.MULTILINE)
     needed = {

@@ -1,4 +1,6 @@
-"""The program runs on every Python from 3.11 on, so it uses only what they document. `make pythons` tries them."""
+"""The program supports Python 3.11 and later, so it uses only the documented standard library API. `make pythons` tests
+each version.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +19,8 @@ PRIVATE = re.compile(r"(?<![\w.])(?P<owner>\w+)(?:\.\w+)*?\.(?P<name>_\w+)")
 DOCUMENTED = {"_exit", "__members__", "__name__", "__doc__"}
 
 
-def private_parts(source: str) -> Iterator[str]:
-    """Names with a leading underscore that the code takes from what it imported from the standard library."""
+def find_private_names(source: str) -> Iterator[str]:
+    """Yield the names with a leading underscore that the source accesses on its standard library imports."""
     theirs: set[str] = set()
     for found in IMPORT.finditer(source):
         if (found["module"] or found["source"]) in sys.stdlib_module_names:
@@ -28,10 +30,12 @@ def private_parts(source: str) -> Iterator[str]:
             yield found[0]
 
 
-def test_no_private_part_of_the_standard_library_is_used() -> None:
-    """Newer versions of Python drop them. `Annotated.__class_getitem__` was one, and `swarm svc create` needed it."""
+def test_no_private_standard_library_name_is_used() -> None:
+    """Newer Python versions remove private names. One was `Annotated.__class_getitem__`, which `swarm svc create`
+    relied on.
+    """
     files = (ROOT / "swarm").rglob("*.py")
-    assert [(path.name, name) for path in files for name in private_parts(path.read_text())] == []
+    assert [(path.name, name) for path in files for name in find_private_names(path.read_text())] == []
 
 
 @pytest.mark.parametrize(
@@ -43,5 +47,5 @@ def test_no_private_part_of_the_standard_library_is_used() -> None:
         ("from swarm.runtime import step\nstep._own\nself.os._own", []),
     ],
 )
-def test_private_parts_are_found(source: str, found: list[str]) -> None:
-    assert list(private_parts(source)) == found
+def test_private_names_are_detected(source: str, found: list[str]) -> None:
+    assert list(find_private_names(source)) == found

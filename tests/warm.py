@@ -1,12 +1,12 @@
-"""`swarm` commands in forks of one process that has imported them already.
+"""Runs `swarm` commands in forks of a server process that has already imported them.
 
-A command of its own spends nine tenths of its processor time on imports, and the tests of real clusters run thousands. A fork
-has its own arguments, environment, directory and standard files, and ends as the real command does. A daemon that it starts
-is a fork, too. `tests/integration/test_command.py` runs the real command. Tests of chaos, of published ports and of
-installing start real daemons, and so do the benchmarks.
+A standalone command spends 90% of its CPU time on imports, and the tests of real clusters run thousands of commands.
+Each fork has its own arguments, environment, working directory and standard streams, and exits like the real command. A
+daemon that it starts is also a fork. `tests/integration/test_command.py` runs the real command. The chaos, published
+port and installation tests start real daemons, as do the benchmarks.
 
-The server gets one message for each command, with files: the request (JSON), stdin, stdout, stderr, and a socket for the answers,
-which are the command's process id and then its exit code.
+The server receives one message per command, with these file descriptors: the request (JSON), stdin, stdout, stderr, and
+a socket for the replies, which are the command's process ID and then its exit code.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ ROOT = Path(__file__).parents[1]
 MESSAGE = b"run"
 FILES = 5
 COMMAND_LINE_BYTES = 8192
-"""Room for the command line of a daemon, which the server's own one is filled up to."""
+"""The space reserved for a daemon's command line. The server pads its own command line to this size."""
 
 
 def run(
     arguments: Sequence[str], environment: Mapping[str, str], stdin: str, timeout_s: float
 ) -> subprocess.CompletedProcess[str]:
-    """`swarm ARGUMENTS`, as `subprocess.run` with text would do it. Can be called from any thread."""
+    """Run `swarm ARGUMENTS` like `subprocess.run` in text mode. Safe to call from any thread."""
     ours, theirs = socket.socketpair()
     with ours, TemporaryFile() as request, TemporaryFile() as given, TemporaryFile() as out, TemporaryFile() as errors:
         request.write(json.dumps([list(arguments), dict(environment), os.getcwd()]).encode())
@@ -57,18 +57,20 @@ def run(
                 code = int(answers.readline())
             except TimeoutError:
                 os.kill(pid, signal.SIGKILL)
-                raise subprocess.TimeoutExpired(["swarm", *arguments], timeout_s, _text(out), _text(errors)) from None
-        return subprocess.CompletedProcess(["swarm", *arguments], code, _text(out), _text(errors))
+                raise subprocess.TimeoutExpired(
+                    ["swarm", *arguments], timeout_s, _read_text(out), _read_text(errors)
+                ) from None
+        return subprocess.CompletedProcess(["swarm", *arguments], code, _read_text(out), _read_text(errors))
 
 
-def _text(file: IO[bytes]) -> str:
+def _read_text(file: IO[bytes]) -> str:
     file.seek(0)
     return file.read().decode()
 
 
 @cache
 def _server() -> socket.socket:
-    """The way to this process's server, which ends with it."""
+    """Return the socket to this process's fork server, starting it on first use. The server exits with this process."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         number = theirs.fileno()
@@ -85,8 +87,8 @@ def _server() -> socket.socket:
 
 # --- the server ---------------------------------------------------------------------------------------------------------
 def serve(control: socket.socket) -> None:
-    """Fork for each message. Returns only in forks, each of which is a command from then on."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for the forks that wait for commands
+    """Fork for each message. Return only in a forked child, which then runs the command."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nothing reaps the intermediate forks that wait for the commands
     while True:
         message, files, _, _ = socket.recv_fds(control, len(MESSAGE), FILES)
         if not message:
@@ -97,8 +99,8 @@ def serve(control: socket.socket) -> None:
             *given, answers = files
             if (pid := os.fork()) == 0:
                 os.close(answers)
-                return _become(*given)
-            with suppress(BrokenPipeError), socket.socket(fileno=answers) as asker:  # a test may have ended
+                return _set_up_command_process(*given)
+            with suppress(BrokenPipeError), socket.socket(fileno=answers) as asker:  # the test may have exited
                 asker.sendall(b"%d\n" % pid)
                 _, status = os.waitpid(pid, 0)
                 asker.sendall(b"%d\n" % os.waitstatus_to_exitcode(status))
@@ -107,7 +109,7 @@ def serve(control: socket.socket) -> None:
             os.close(file)
 
 
-def _become(request: int, *standard: int) -> None:
+def _set_up_command_process(request: int, *standard: int) -> None:
     with open(request, "rb") as file:
         arguments, environment, directory = json.load(file)
     for number, file_number in enumerate(standard):
@@ -120,7 +122,7 @@ def _become(request: int, *standard: int) -> None:
 
 
 class Daemon:
-    """What `swarm up --detach` uses of `subprocess.Popen`, for a fork of the command."""
+    """A stand-in for the parts of `subprocess.Popen` that `swarm up --detach` uses. It forks the command to run the daemon."""
 
     def __init__(
         self, command: Sequence[str], *, stdout: IO[bytes], env: Mapping[str, str], pass_fds: Sequence[int], **_: object
@@ -134,27 +136,27 @@ class Daemon:
                 os.dup2(file_number, number)
             for name in os.listdir("/proc/self/fd"):
                 if int(name) > 2 and int(name) not in pass_fds:
-                    with suppress(OSError):  # that of the list itself
+                    with suppress(OSError):  # the descriptor of the directory listing is already closed
                         os.close(int(name))
             os.environ.clear()
             os.environ.update(env)
-            _show(command)
+            _set_command_line(command)
             sys.argv[1:] = command[3:]  # after `python -m swarm`
-            run_to_the_end()
+            run_command_and_exit()
         os.close(given)
         self.stdin = os.fdopen(pipe, "wb")
 
     def wait(self) -> int:
-        """Its exit code, when it has ended."""
+        """Wait for the daemon to exit and return its exit code."""
         return os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
 
     def send_signal(self, number: int) -> None:
-        """Send it a signal."""
+        """Send a signal to the daemon."""
         os.kill(self.pid, number)
 
 
-def _show(command: Sequence[str]) -> None:
-    """Have the kernel show this command line as this process's own. Tests find daemons by it."""
+def _set_command_line(command: Sequence[str]) -> None:
+    """Overwrite the command line that the kernel reports for this process. Tests use it to find daemons."""
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     begin, end = int(fields[45]), int(fields[46])
     text = b"\0".join(map(os.fsencode, command))
@@ -163,8 +165,8 @@ def _show(command: Sequence[str]) -> None:
     ctypes.memmove(begin, text, len(text))
 
 
-def run_to_the_end() -> NoReturn:
-    """Run the command that `sys.argv` has, and end this process with its exit code."""
+def run_command_and_exit() -> NoReturn:
+    """Run the command in `sys.argv`, and exit this process with its exit code."""
     import swarm.__main__
 
     code = 0
@@ -179,7 +181,7 @@ def run_to_the_end() -> NoReturn:
         code = 1
     sys.stdout.flush()
     sys.stderr.flush()
-    os._exit(code)  # the interpreter's own end would copy all of the shared memory
+    os._exit(code)  # a normal interpreter shutdown would copy all of the shared memory pages
 
 
 def main() -> None:
@@ -193,7 +195,7 @@ def main() -> None:
     vars(swarm.commands.local.daemon)["subprocess"] = SimpleNamespace(Popen=Daemon, PIPE=subprocess.PIPE)
     gc.freeze()
     serve(socket.socket(fileno=int(sys.argv[1])))
-    run_to_the_end()
+    run_command_and_exit()
 
 
 if __name__ == "__main__":

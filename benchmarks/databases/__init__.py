@@ -1,1 +1,1 @@
-"""A database of 1 GB that moves, and one whose machine is lost: `python -m benchmarks.databases`."""
+"""Benchmarks moving a 1 GB database and losing its node: `python -m benchmarks.databases`."""

@@ -1,14 +1,14 @@
-"""For how long is PostgreSQL away while it moves with its data, and what is lost when its machine is?
+"""Measures PostgreSQL's downtime while it moves with its data, and the data loss when its node fails.
 
-`python -m benchmarks.databases [MB] [drain|loss]`: four clients write to a database of 1 GB. It takes root, `dockerd` and
-PostgreSQL, whose programs it runs in containers of its own engines, in a network namespace. Seconds and numbers of commits, of
-one run.
+`python -m benchmarks.databases [MB] [drain|loss]`: four clients write to a 1 GB database. The benchmark requires root,
+`dockerd` and PostgreSQL, whose binaries it runs in containers on private engines, in a network namespace. It reports
+seconds and commit counts for a single run.
 
-    drain   `swarm node drain`: no acknowledged commit may be missing afterwards
+    drain   `swarm node drain`: no acknowledged commit may be missing afterward
     copy    how long the service is paused for each copy
-    loss    the machine is switched off, with --on-loss copy: all commits from before the copy have to be there
+    loss    the node is powered off, with --on-loss copy: all commits from before the copy must survive
 
-The exit code is 1 if a commit is missing that has to be there, or if the tables disagree.
+The exit code is 1 if a commit that must survive is missing, or if the tables are inconsistent.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import time
 from pathlib import Path
 from shutil import which
 
-from benchmarks.databases.clients import PORT, Clients, answers, ask
+from benchmarks.databases.clients import PORT, Clients, ask, is_accepting_queries
 from benchmarks.databases.machines import IMAGE, Machines, machines, why_not
 
 ROW_BYTES = 1000
@@ -32,7 +32,7 @@ COPIES_S_MAX = 600
 
 
 def create(cluster: Machines) -> None:
-    """The service."""
+    """Create the PostgreSQL service and wait until it accepts queries."""
     programs = Path(which("postgres") or "").resolve().parent
     folders = [folder for folder in HOST if Path(folder).is_dir()]
     folders += [] if str(programs).startswith("/usr/") else [str(programs.parent)]
@@ -46,20 +46,20 @@ def create(cluster: Machines) -> None:
     cluster.swarm("svc", "create", "--name", "db", "--image", IMAGE, "--no-resolve-image", "--network", "host", "--at-most-one",
                   "--stop-signal", "SIGINT", "--stop-grace-period", "60s", *mounts,
                   "--mount", "type=volume,source=pgdata,target=/data", "--detach", "--", "/bin/sh", "-c", script)  # fmt: skip
-    cluster.wait(answers)
+    cluster.wait(is_accepting_queries)
 
 
-def home(cluster: Machines) -> str:
-    """The machine that has the data."""
+def get_primary_node(cluster: Machines) -> str:
+    """Return the hostname of the node that holds the data."""
     (volume,) = cluster.ask("volume", "ls")
     return str(volume["volume"]["homes"][0]["hostname"])
 
 
 def drain(cluster: Machines, clients: Clients) -> bool:
-    """Move the database by a drain. Returns whether all is there."""
-    before, began = home(cluster), time.monotonic()
+    """Move the database by draining its node. Return True if no data was lost."""
+    before, began = get_primary_node(cluster), time.monotonic()
     cluster.swarm("node", "drain", before, "--quiet")
-    cluster.wait(lambda: home(cluster) != before and answers())
+    cluster.wait(lambda: get_primary_node(cluster) != before and is_accepting_queries())
     took = time.monotonic() - began
     time.sleep(3)
     missing, agree = clients.missing(), sums_agree()
@@ -70,12 +70,14 @@ def drain(cluster: Machines, clients: Clients) -> bool:
 
 
 def sums_agree() -> bool:
-    """Whether each transaction is there as a whole, or not at all."""
+    """Return True if every transaction was applied either completely or not at all."""
     return ask("select sum(balance) = (select count(*) from written) from accounts") == ["t"]
 
 
-def copies(cluster: Machines, clients: Clients) -> bool:
-    """Copy it some times, and then lose its machine. Returns whether all is there that is older than the copy."""
+def replicate_and_lose_node(cluster: Machines, clients: Clients) -> bool:
+    """Replicate the volume several times, then kill its primary node. Return True if all data older than the replica
+    survived.
+    """
     cluster.swarm(
         "volume", "update", "pgdata", "--copies", "1", "--copy-every", f"{COPY_EVERY_S}s", "--on-loss", "copy"
     )
@@ -89,11 +91,11 @@ def copies(cluster: Machines, clients: Clients) -> bool:
         time.sleep(0.5)
     pauses = ", ".join(f"{paused_s:.1f}" for paused_s in seen.values())
     print(f"copy: paused for {pauses} s; away for {clients.longest_gap_s(began):.1f} s at most")
-    before, lost_at = home(cluster), time.monotonic()
+    before, lost_at = get_primary_node(cluster), time.monotonic()
     (copy,) = cluster.ask("volume", "ls")[0]["volume"]["copies"]["kept"]
     age_s = time.time() - copy["at"]
     cluster.lose(before)
-    cluster.wait(lambda: home(cluster) != before and answers())
+    cluster.wait(lambda: get_primary_node(cluster) != before and is_accepting_queries())
     time.sleep(3)
     missing = clients.missing()
     older = [one for one in missing if one[0] < lost_at - age_s - copy["paused_s"] - 1]
@@ -106,7 +108,7 @@ def copies(cluster: Machines, clients: Clients) -> bool:
 
 
 def main() -> None:
-    """Run both, in a network of its own."""
+    """Run both scenarios in a private network namespace."""
     if reason := why_not():
         print(f"nothing is measured: {reason}")
         return
@@ -128,7 +130,9 @@ def main() -> None:
         print(f"{size} MB, {CLIENTS} clients, load {os.getloadavg()[0]:.0f}", flush=True)
         with Clients(CLIENTS, rows) as clients:
             time.sleep(5)
-            parts = [part for other, part in (("loss", drain), ("drain", copies)) if other not in sys.argv]
+            parts = [
+                part for other, part in (("loss", drain), ("drain", replicate_and_lose_node)) if other not in sys.argv
+            ]
             if not all(part(cluster, clients) for part in parts):
                 sys.exit("data are missing that have to be there")
 

@@ -1,4 +1,4 @@
-"""Clients that write to PostgreSQL, and know which commits were acknowledged, and when."""
+"""Clients that write to PostgreSQL and record which commits were acknowledged, and when."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ AGAIN_S = 0.02
 
 
 def ask(sql: str) -> list[str]:
-    """The lines of an answer. Raises `CalledProcessError`."""
+    """Run a query and return its output lines. Raise `CalledProcessError` on failure."""
     return subprocess.run([*PSQL, "-c", sql], capture_output=True, text=True, check=True).stdout.splitlines()
 
 
-def answers() -> bool:
-    """Whether the database takes queries."""
+def is_accepting_queries() -> bool:
+    """Return True if the database accepts queries."""
     return subprocess.run([*PSQL, "-c", "select 1"], capture_output=True).returncode == 0
 
 
 class Clients:
-    """Each changes a row and writes a line of its own in one transaction, again and again."""
+    """A group of client threads, each of which repeatedly updates one row and inserts another in a single transaction."""
 
     def __init__(self, number: int, rows: int) -> None:
         self.commits: list[tuple[float, int, int]] = []
-        """When each was acknowledged, its client and its number."""
+        """The acknowledged commits, as (time, client, sequence number)."""
         self._is_over = threading.Event()
         self._threads = [threading.Thread(target=self._write, args=(client, rows)) for client in range(number)]
 
@@ -48,7 +48,7 @@ class Clients:
         draw, number = random.Random(client), 0
         while not self._is_over.is_set():
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-            # A psql that found no database has ended, and what was written to it fails again when its pipe is closed.
+            # If psql cannot connect, it exits, and flushing the buffered input fails again when its pipe is closed.
             with suppress(BrokenPipeError), subprocess.Popen(PSQL, text=True, bufsize=1, **pipes) as psql:  # type: ignore[call-overload]
                 while not self._is_over.is_set():
                     number += 1
@@ -66,12 +66,12 @@ class Clients:
             time.sleep(AGAIN_S)
 
     def longest_gap_s(self, since: float) -> float:
-        """The longest time without any acknowledged commit."""
+        """Return the longest interval in seconds after `since` without an acknowledged commit."""
         times = sorted([since, *(at for at, _, _ in self.commits if at > since), time.monotonic()])
         return max(after - before for before, after in pairwise(times))
 
     def missing(self) -> Sequence[tuple[float, int, int]]:
-        """Acknowledged commits that the database does not have."""
-        known = list(self.commits)  # they go on
+        """Return the acknowledged commits that are not in the database."""
+        known = list(self.commits)  # a snapshot, because the clients keep writing
         there = {tuple(map(int, line.split("|"))) for line in ask("select client, number from written")}
         return [one for one in known if one[1:] not in there]

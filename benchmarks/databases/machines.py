@@ -1,4 +1,4 @@
-"""A manager and two machines with a Docker Engine each, in a network and in process namespaces of their own."""
+"""Runs a manager and two workers in private network and PID namespaces. Each worker has its own Docker Engine."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ exec {python} -m swarm join 127.0.0.1:4242 --state-dir {dir}/swarm --listen 127.
 
 
 def why_not() -> str:
-    """Why no such machines can be made here; empty when they can."""
+    """Return the reason why the nodes cannot be started on this host, or an empty string if they can."""
     if os.geteuid() != 0:
         return "engines of its own take root"
     missing = [
@@ -39,7 +39,7 @@ def why_not() -> str:
 
 
 class Machines:
-    """The cluster, by its commands."""
+    """A cluster that is controlled through the CLI."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -47,8 +47,8 @@ class Machines:
         self._socket = str(folder / "m1" / "swarm.sock")
 
     def swarm(self, *words: str) -> str:
-        """What a command prints."""
-        no_engine = f"unix://{self.folder}/none.sock"  # the manager has none, and must not find this machine's
+        """Run a `swarm` command and return its output."""
+        no_engine = f"unix://{self.folder}/none.sock"  # the manager has no engine and must not find the host's
         environment = {**os.environ, "SWARM_SOCKET": self._socket, "DOCKER_HOST": no_engine}
         command = [sys.executable, "-m", "swarm", *words]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -57,7 +57,7 @@ class Machines:
         return done.stdout
 
     def ask(self, *words: str) -> Any:
-        """The same as a value."""
+        """Run a `swarm` command and return its parsed JSON output."""
         return json.loads(self.swarm(*words, "--format", "json"))
 
     def found(self) -> None:
@@ -66,7 +66,7 @@ class Machines:
                    "--executor", "process", "--detach")  # fmt: skip
 
     def start(self, name: str, port: int) -> None:
-        """Switch a machine on, and wait until its node is ready."""
+        """Power on a worker and wait until it has joined the cluster."""
         folder = self.folder / name
         folder.mkdir(exist_ok=True)
         token = self.swarm("token", "worker", "--quiet").strip()
@@ -76,18 +76,18 @@ class Machines:
         self.wait(lambda: any(name == it["node"]["description"]["hostname"] for it in self.ask("node", "ls")))
 
     def lose(self, name: str) -> None:
-        """Switch a machine off, at once."""
+        """Power off a worker abruptly."""
         self._inits[name].kill()
         self._inits.pop(name).wait()
 
     def stop(self) -> None:
-        """End everything."""
+        """Stop all workers and the manager."""
         for name in list(self._inits):
             self.lose(name)
         self.swarm("stop")
 
     def wait(self, is_done: Any) -> None:
-        """Look until it is done."""
+        """Poll until `is_done()` is true. Raise `RuntimeError` on timeout."""
         deadline = time.monotonic() + START_S_MAX
         while not is_done():
             if time.monotonic() > deadline:
@@ -97,7 +97,7 @@ class Machines:
 
 @contextmanager
 def machines(names: Sequence[str]) -> Iterator[Machines]:
-    """The manager, and these machines."""
+    """Start a manager and the named workers, and yield the cluster."""
     folder = Path(tempfile.mkdtemp(prefix="swarm-db-", dir="/var/tmp"))
     found = Machines(folder)
     try:

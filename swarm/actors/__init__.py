@@ -1,4 +1,4 @@
-"""Every subsystem of a node as an isolated actor, one package each."""
+"""Implements each subsystem of a node as an isolated actor, with one package per subsystem."""
 
 from swarm.moved import install_module_aliases
 

@@ -1,4 +1,4 @@
-"""The start, the end and the loop of an actor that listens: each connection becomes a link."""
+"""Provides the base class for actors that listen on a socket and turn each accepted connection into a link."""
 
 from __future__ import annotations
 
@@ -13,23 +13,25 @@ from swarm.runtime.actor import Actor
 from swarm.wire.routing.links import Links
 from swarm.wire.websocket.handshake_limiter import HandshakeLimiter
 
-ACCEPT_RETRY_S = 0.1
-"""Seconds until the next attempt when this process has no descriptors left: open connections must end first."""
+ACCEPT_RETRY_DELAY_S = 0.1
+"""Seconds to wait before accepting again when the process is out of file descriptors, so that open connections can close."""
 
 
-class Accepts(Protocol):
-    """An open socket."""
+class TransportListener(Protocol):
+    """A listening socket that accepts incoming connections."""
 
     async def accept(self) -> Transport:
-        """The next connection."""
+        """Wait for the next incoming connection and return it."""
         ...
 
 
 class AcceptingActor(Actor):
-    """Base of actors that listen. A failed start raises `DialError`."""
+    """The base class for actors that listen on a socket. Startup raises `DialError` if the socket cannot be opened."""
 
     def __init__(self, links: Links, pending_max: int) -> None:
-        """At most `pending_max` connections may be without a Hello. One more makes the slowest give way."""
+        """Allow at most `pending_max` connections that have not sent their Hello yet. At the limit, a new connection
+        evicts the slowest one.
+        """
         self._links = links
         self._pending_max = pending_max
         self._bound = trio.Event()
@@ -38,24 +40,26 @@ class AcceptingActor(Actor):
         self._unbound = trio.Event()
 
     @abstractmethod
-    def _open(self) -> AbstractAsyncContextManager[Accepts]:
-        """The socket, for as long as the context lasts. Raises `DialError` if it cannot be opened."""
+    def _open_listener(self) -> AbstractAsyncContextManager[TransportListener]:
+        """Return a context manager that opens the listening socket. Entering it raises `DialError` if the socket cannot
+        be opened.
+        """
 
-    async def started(self) -> None:
-        """Open the socket. It is open once this returns."""
+    async def on_start(self) -> None:
+        """Open the listening socket, and return only once it is open."""
         self._listening = self.job(self._listen)
         await self._bound.wait()
         if self._failure is not None:
             raise self._failure
 
-    async def stopping(self) -> None:
-        """Accept no new connections."""
+    async def on_stop(self) -> None:
+        """Stop accepting connections, and wait until the listening socket is closed."""
         self._listening.cancel()
         await self._unbound.wait()
 
     async def _listen(self) -> None:
         try:
-            async with self._open() as listener:
+            async with self._open_listener() as listener:
                 self._bound.set()
                 limiter = HandshakeLimiter(self._pending_max)
                 while True:
@@ -64,12 +68,13 @@ class AcceptingActor(Actor):
                         transport = await listener.accept()
                     except OSError:
                         limiter.release()
-                        await trio.sleep(ACCEPT_RETRY_S)
+                        await trio.sleep(ACCEPT_RETRY_DELAY_S)
                         continue
                     self.job(self._accept, transport, limiter)
         except DialError as error:
             self._failure = error
         finally:
+            # Set both events on every exit path, so that neither `started` nor `stopping` waits forever after a failure.
             self._bound.set()
             self._unbound.set()
 

@@ -1,7 +1,7 @@
-"""What the actors of one node share: its identity, its ports and its links.
+"""Defines the state that the actors of one node share: the node's identity, ports and links.
 
-This is data with look-ups, without behaviour. `NodeContext` lives as long as the daemon, `ManagerContext` as long as
-the manager scope.
+These classes hold data and lookup methods, but no logic. `NodeContext` lives as long as the daemon, and
+`ManagerContext` as long as the manager scope.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ import trio
 from attrs import define, field, frozen
 
 from swarm.actors.meters import Meters
-from swarm.actors.pollers import Pollers
-from swarm.actors.set_aside import SetAside
+from swarm.actors.pollers import PollingClientTracker
+from swarm.actors.set_aside import QuarantineRegistry
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import ClusterId, NodeId, NodeNumber, RaftId
-from swarm.model.specs import NEW_CLUSTER, ClusterSettings
+from swarm.model.specs import NEW_CLUSTER_SETTINGS, ClusterSettings
 from swarm.model.states import Availability
 from swarm.model.store.view import StoreView
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.journal import Journal
-from swarm.plan.usage import Usages
+from swarm.plan.usage import UsageTracker
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import Net
@@ -35,16 +35,16 @@ from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir
-from swarm.ports.system.own_usage import Usage
+from swarm.ports.system.own_usage import DaemonUsage
 from swarm.ports.wireguard import TunnelDevices
 
 if TYPE_CHECKING:
     from swarm.actors.networks.messages import NameServer
     from swarm.executors.capabilities import SharesImages
-    from swarm.executors.registry import Executors
+    from swarm.executors.registry import ExecutorRegistry
     from swarm.ports.storage.task_files import TaskFiles
     from swarm.ports.storage.task_store import TaskStore
-    from swarm.ports.volumes.csi_plugins import VolumeDrivers
+    from swarm.ports.volumes.csi_plugins import CsiPlugins
     from swarm.ports.volumes.storage import VolumeAccess
     from swarm.runtime.local import LocalRef
     from swarm.runtime.ref import Ref
@@ -56,22 +56,22 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 DEFAULT_PORT = 4242
-DEFAULT_LISTEN = f"0.0.0.0:{DEFAULT_PORT}"
+DEFAULT_LISTEN_ADDRESS = f"0.0.0.0:{DEFAULT_PORT}"
 
 
 @frozen
 class JoinTarget:
-    """A manager to join through, and the token that lets this machine in."""
+    """The address of a manager to join through, and the join token to present to it."""
 
     address: str
     token: str = field(repr=False)
     others: tuple[str, ...] = ()
-    """Addresses of more managers, in case that the first does not answer."""
+    """The addresses of other managers to try if the first one does not respond."""
 
 
 @frozen
 class NodeConfig:
-    """Options of this start. None keeps the stored value, or the default."""
+    """The options that the node is started with. A value of None keeps the stored value, or the default."""
 
     state_dir: Path
     listen: str | None = None
@@ -84,21 +84,21 @@ class NodeConfig:
     join: JoinTarget | None = None
     force_new_cluster: bool = False
     managers: tuple[str, ...] = ()
-    """Addresses of managers to ask, besides the stored ones."""
-    new_cluster: ClusterSettings = NEW_CLUSTER
-    """For a new cluster: its settings."""
+    """The addresses of managers to contact in addition to the stored ones."""
+    new_cluster: ClusterSettings = NEW_CLUSTER_SETTINGS
+    """The settings to use when creating a new cluster."""
     root_certificate: bytes = b""
-    """For a new cluster: PEM of its root, if the operator or external CAs have the key."""
+    """The PEM root certificate for a new cluster, if the operator or external CAs hold the root key."""
     root_key: bytes = field(default=b"", repr=False)
-    """The key of that root, unless external CAs have it."""
+    """The private key for `root_certificate`. Empty if external CAs hold the key."""
     signers: tuple[str, ...] = ()
-    """The URLs of these."""
+    """The URLs of the external CAs that hold the root key."""
     availability: Availability = Availability.ACTIVE
-    """For a new node: whether it gets tasks."""
+    """The initial availability of a new node, which determines whether tasks are scheduled on it."""
     standby: bool = False
-    """Create no cluster: wait until Docker's client asks for one."""
+    """Whether to wait for a Docker client to request a cluster instead of creating one at startup."""
     docker_socket: str | None = None
-    """See `NodeFile`."""
+    """The path of the Docker API socket. See `NodeFile` for this and the following fields."""
     docker_group: str | None = None
     docker_mounts: str | None = None
     http: str | None = None
@@ -108,157 +108,175 @@ class NodeNet(Net, Protocol):
     """A network whose credentials can be replaced while it is in use."""
 
     def set_credentials(self, credentials: Credentials | None) -> None:
-        """Use these for new connections. Open connections are not affected."""
+        """Use `credentials` for new connections. Open connections are not affected."""
         ...
 
 
 class NodePorts(Protocol):
-    """Everything outside the process that a node uses. The simulator has its own implementation."""
+    """The interface to everything that a node uses outside its own process. The simulator has its own implementation."""
 
     clock: Clock
     entropy: Entropy
 
     def open_state(self, path: Path) -> StateDir:
-        """Open and lock the state directory. `StateDirError` says why that is not possible."""
+        """Open and lock the state directory. Raise `StateDirError` on failure."""
         ...
 
     def open_net(self) -> AbstractAsyncContextManager[NodeNet]:
-        """Open the network, at first without credentials."""
+        """Open the network, initially without credentials."""
         ...
 
     def open_local(self, path: str) -> AbstractAsyncContextManager[LocalListener]:
-        """Listen for operators of this machine while the context lasts. `DialError` says why that is not possible."""
+        """Listen on the local control socket for the duration of the context. Raise `DialError` on failure."""
         ...
 
     def open_docker_socket(
         self, path: str, group: str
     ) -> AbstractAsyncContextManager[trio.abc.Listener[trio.abc.HalfCloseableStream]]:
-        """Listen for Docker's clients while the context lasts, for members of `group` too. `DialError` says why that is
-        not possible."""
+        """Listen for Docker clients for the duration of the context, and let members of `group` connect too. Raise
+        `DialError` on failure.
+        """
         ...
 
     def open_containers_socket(
         self, path: str
     ) -> AbstractAsyncContextManager[trio.abc.Listener[trio.abc.HalfCloseableStream]]:
-        """The same for containers. Its directory is created, and the group that may use the engine may use this."""
+        """Listen for Docker clients inside containers for the duration of the context.
+
+        The socket's directory is created, and the group that has access to the engine gets access to the socket.
+        """
         ...
 
     def open_http(self, address: str) -> AbstractAsyncContextManager[trio.abc.Listener[trio.abc.HalfCloseableStream]]:
-        """Listen at host:port for HTTP while the context lasts. `DialError` says why that is not possible."""
+        """Listen for HTTP connections on host:port for the duration of the context. Raise `DialError` on failure."""
         ...
 
     async def dial_engine(self) -> trio.abc.HalfCloseableStream | None:
-        """A connection to this machine's container engine; None when none answers."""
+        """Connect to this host's container engine. Return None if no engine responds."""
         ...
 
     async def dial_plugin(self, socket: str) -> trio.abc.Stream | None:
-        """A connection to a plugin of that engine, by its socket's path in the engine's directory; None when none answers."""
+        """Connect to an engine plugin, given its socket path within the engine's directory. Return None if it does not
+        respond.
+        """
         ...
 
-    def log_store(self, state: StateDir, data_key: bytes, older_keys: Sequence[bytes] = ()) -> LogStore:
-        """The durable log of a manager. `older_keys` seal parts of it while the data key is being replaced."""
+    def open_log_store(self, state: StateDir, data_key: bytes, older_keys: Sequence[bytes] = ()) -> LogStore:
+        """Open a manager's durable Raft log. During a data key rotation, parts of the log are still encrypted with
+        `older_keys`.
+        """
         ...
 
-    def task_store(self, state: StateDir) -> TaskStore:
-        """The agent's record of its tasks."""
+    def open_task_store(self, state: StateDir) -> TaskStore:
+        """Open the store in which the agent persists its tasks."""
         ...
 
-    def task_files(self, file: NodeFile, state: StateDir) -> TaskFiles:
-        """The place where the secrets and configs of this node's tasks are kept."""
+    def open_task_files(self, file: NodeFile, state: StateDir) -> TaskFiles:
+        """Open the storage for the secrets and configs of this node's tasks."""
         ...
 
     def check_executor(self, name: str) -> None:
-        """Check that this runtime answers on this machine. `SwarmError` says why it does not, and what to do."""
+        """Check that the executor's runtime responds on this host. If it does not, raise `SwarmError` with the cause
+        and a remedy.
+        """
         ...
 
-    def executors(self, file: NodeFile, state: StateDir) -> Executors:
-        """The runtimes that the node was configured with. `SwarmError` when one of them is not available."""
+    def executors(self, file: NodeFile, state: StateDir) -> ExecutorRegistry:
+        """Open the executors that the node is configured with. Raise `SwarmError` if one of them is unavailable."""
         ...
 
-    def image_mover(self, executor: SharesImages, state: StateDir) -> TransferService:
-        """What moves images between this executor's engine and other nodes."""
+    def make_image_mover(self, executor: SharesImages, state: StateDir) -> TransferService:
+        """Create the object that transfers images between the executor's engine and other nodes."""
         ...
 
-    def volume_access(self, executor: SharesImages) -> VolumeAccess | None:
+    def make_volume_access(self, executor: SharesImages) -> VolumeAccess | None:
         """Return access to the local volumes of this executor's engine; None if it has none."""
         ...
 
-    def volume_drivers(self, state: StateDir) -> VolumeDrivers | None:
-        """The drivers of volumes; None for a machine that has none."""
+    def make_csi_plugins(self, state: StateDir) -> CsiPlugins | None:
+        """Return access to the host's CSI plugins, or None if the host has none."""
         ...
 
-    def tunnel_devices(self) -> TunnelDevices | None:
-        """The encrypted tunnels to other nodes; None for a machine that has none."""
+    def make_tunnel_devices(self) -> TunnelDevices | None:
+        """Return the devices for encrypted tunnels to other nodes, or None if the host has none."""
         ...
 
-    async def data_plane(self, file: NodeFile) -> DataPlane | None:
-        """Published ports that are open on every node; None for a machine that cannot serve them."""
+    async def open_data_plane(self, file: NodeFile) -> DataPlane | None:
+        """Return the data plane for the routing mesh, or None if this host cannot serve its published ports."""
         ...
 
-    def name_server(self) -> NameServer:
-        """The DNS server for containers."""
+    def make_name_server(self) -> NameServer:
+        """Create the DNS server for containers."""
         ...
 
-    async def address_of(self, host: str) -> str:
-        """The IP address of another machine; empty while it is unknown."""
+    async def resolve_address(self, host: str) -> str:
+        """Return the IP address of `host`, or an empty string while it is unknown."""
         ...
 
     def hostname(self) -> str:
-        """This machine's host name."""
+        """Return the local hostname."""
         ...
 
-    async def full_hostname(self) -> str:
-        """This machine's host name with its domain, as far as its resolver knows one."""
+    async def get_full_hostname(self) -> str:
+        """Return the local hostname, including the domain if the resolver knows one."""
         ...
 
-    def outward_host(self, former: str, others: Sequence[str]) -> str:
-        """The address at which other machines (`others`, as host:port) most likely reach this one. `former` is the last
-        answer."""
+    def detect_advertise_host(self, former: str, others: Sequence[str]) -> str:
+        """Return the local address that the hosts in `others` (host:port) are most likely to reach. `former` is the
+        previous result.
+        """
         ...
 
-    def interface_address(self, name: str) -> str:
-        """The IPv4 address of one of this machine's network interfaces; empty when it has none."""
+    def get_interface_address(self, name: str) -> str:
+        """Return the IPv4 address of a local network interface, or an empty string if it has none."""
         ...
 
-    def stand_still(self, processes: Collection[int], seconds: float) -> None:
-        """Have this process, and those processes with all that they started, stand still in a moment. They go on after
-        `seconds`, whatever happens in between."""
+    def freeze_processes(self, processes: Collection[int], seconds: float) -> None:
+        """Freeze this process, along with `processes` and all their descendants, after a short delay. They resume after
+        `seconds`, whatever happens in the meantime.
+        """
         ...
 
-    async def usage(self, state: StateDir) -> Usage:
-        """What this process uses of its machine."""
+    async def measure_usage(self, state: StateDir) -> DaemonUsage:
+        """Measure the resource usage of this process."""
         ...
 
-    async def why_no_connection(self, address: str) -> str:
-        """Why nothing accepts connections at host:port; empty when something does."""
+    async def probe_connection(self, address: str) -> str:
+        """Try to connect to host:port. Return the reason for the failure, or an empty string on success."""
         ...
 
-    async def largest_answered(self, addresses: Collection[str], sizes: Collection[int]) -> Mapping[str, int]:
-        """The size of the largest packet that each address in the devices between nodes answers; 0: none. Empty when
-        this process may not try."""
+    async def probe_packet_sizes(self, addresses: Collection[str], sizes: Collection[int]) -> Mapping[str, int]:
+        """Return the size of the largest packet to which each address replies over the devices between nodes, or 0 if
+        it never replies.
+
+        The result is empty if this process lacks permission to send the probes.
+        """
         ...
 
-    async def answering_gateways(self, network: int, nodes: Collection[NodeNumber]) -> frozenset[NodeNumber] | None:
-        """Those of the nodes that answer on the network with this number. None when this process cannot ask."""
+    async def probe_gateways(self, network: int, nodes: Collection[NodeNumber]) -> frozenset[NodeNumber] | None:
+        """Return the `nodes` whose gateway responds on the network with the given number, or None if this process
+        cannot probe them.
+        """
         ...
 
-    async def why_not_found(self, process: int, resolver: str, name: str) -> str:
-        """Why a program in the network of this process does not find the service `name`, or gets no answer from its
-        address; empty when it does."""
+    async def probe_service(self, process: int, resolver: str, name: str) -> str:
+        """Resolve and contact the service `name` from the network namespace of `process`. Return the reason for the
+        failure, or an empty string on success.
+        """
         ...
 
     async def check_machine(self, state: StateDir) -> MachineFacts:
-        """Measure the machine's disk and how full the kernel's tables are. Waits as long as the disk does."""
+        """Measure the host's disk and the usage of its kernel tables. The call blocks for as long as the disk does."""
         ...
 
     def pid(self) -> int:
-        """This process's ID."""
+        """Return the ID of this process."""
         ...
 
 
 @define
 class NodeContext:
-    """One node of the cluster, as its actors see it."""
+    """The state that all actors of one node share."""
 
     config: NodeConfig
     ports: NodePorts
@@ -269,14 +287,14 @@ class NodeContext:
     router: Router
     links: Links
     meters: Meters = field(factory=Meters)
-    pollers: Pollers = field(factory=Pollers)
+    pollers: PollingClientTracker = field(factory=PollingClientTracker)
 
     def __attrs_post_init__(self) -> None:
         self.router.audit.connect(self.node_id, self.clock.now, self._find_audit_actor)
 
     def _find_audit_actor(self) -> Ref | None:
         """Return a reference to the leader's `audit` actor. A worker routes through any connected manager."""
-        if self.router.finds_leaders:
+        if self.router.can_find_leader:
             return self.router.local("audit")
         managers = (link for link in reversed(self.links.all) if link.is_open and link.peer.role is PeerRole.MANAGER)
         return next((link.ref("audit") for link in managers), None)
@@ -298,28 +316,32 @@ class NodeContext:
         return self.file.cluster_id
 
     def save(self, file: NodeFile) -> None:
-        """Store the changed file. It is durable when this returns."""
+        """Persist the node file if it has changed. The write is durable when this method returns."""
         if file != self.file:
             self.state.save_node(file)
             self.file = file
 
-    def learn(self, file: NodeFile) -> None:
-        """Like `save`, for data that the managers send again at every start. If the disk is full, the change is kept in
-        memory only."""
+    def save_best_effort(self, file: NodeFile) -> None:
+        """Persist the node file like `save`, but keep the change in memory only if the disk is full.
+
+        Use this for data that the managers send again at every startup.
+        """
         try:
             self.save(file)
         except StateDirError as error:
             log.warning("%s", error.text)
             self.file = file
 
-    def agent_of(self, node_id: NodeId) -> Ref | None:
-        """The agent of a node that has a link to this one."""
-        return self.actor_of(node_id, "agent")
+    def find_agent(self, node_id: NodeId) -> Ref | None:
+        """Return a reference to a node's agent, or None if there is no link to that node."""
+        return self.find_actor(node_id, "agent")
 
-    def actor_of(self, node_id: NodeId, name: str) -> Ref | None:
-        """An actor of a node that has a link to this one. This node's own is reached without a link."""
+    def find_actor(self, node_id: NodeId, name: str) -> Ref | None:
+        """Return a reference to the named actor on a node, or None if there is no link to that node. Local actors need
+        no link.
+        """
         if node_id == self.node_id:
-            return self.router.own(name)
+            return self.router.find_local_actor(name)
         for link in self.links.all:
             if link.is_open and link.peer.node_id == node_id and link.peer.role is not PeerRole.ANONYMOUS:
                 return link.ref(name)
@@ -328,7 +350,7 @@ class NodeContext:
 
 @frozen
 class ManagerContext:
-    """What the actors of one manager share."""
+    """The state that all actors of one manager share."""
 
     node: NodeContext
     raft_id: RaftId
@@ -336,15 +358,15 @@ class ManagerContext:
     raft: Ref
     membership: Ref
     view: Callable[[], StoreView]
-    """The state as this manager knows it, which may be out of date."""
+    """A function that returns this manager's view of the cluster state, which may be stale."""
     journal: Callable[[], Journal]
-    """The latest events, as this manager knows them."""
+    """A function that returns the most recent events known to this manager."""
     began: float
-    """When this node became a manager or its daemon started, in seconds of the monotonic clock."""
-    aside: SetAside = field(factory=SetAside)
-    """The objects that the planners failed on while this manager leads."""
-    usages: Usages = field(factory=Usages)
-    """What tasks use, while this manager leads."""
+    """The time at which this node became a manager or its daemon started, in seconds on the monotonic clock."""
+    aside: QuarantineRegistry = field(factory=QuarantineRegistry)
+    """The objects quarantined because a planner failed on them while this manager is the leader."""
+    usages: UsageTracker = field(factory=UsageTracker)
+    """The resource usage of tasks, collected while this manager is the leader."""
 
     @property
     def clock(self) -> Clock:
@@ -370,16 +392,19 @@ class ManagerContext:
     def cluster_id(self) -> ClusterId:
         return self.node.cluster_id
 
-    def agent_of(self, node_id: NodeId) -> Ref | None:
-        """The agent of a node that has a link to this one."""
-        return self.node.agent_of(node_id)
+    def find_agent(self, node_id: NodeId) -> Ref | None:
+        """Return a reference to a node's agent, or None if there is no link to that node."""
+        return self.node.find_agent(node_id)
 
-    def log_relays(self) -> list[Ref]:
-        """The log relays of all other connected managers."""
-        return self.managers("log_relay")
+    def list_log_relays(self) -> list[Ref]:
+        """Return references to the log relays of all other connected managers."""
+        return self.list_manager_actors("log_relay")
 
-    def managers(self, actor: str) -> list[Ref]:
-        """An actor of all other connected managers. A node is linked to any one manager, which need not be the leader."""
+    def list_manager_actors(self, actor: str) -> list[Ref]:
+        """Return references to the named actor on all other connected managers.
+
+        A node may be linked to any manager, not necessarily the leader.
+        """
         managers = {
             link.peer.node_id: link
             for link in self.node.links.all
@@ -387,6 +412,6 @@ class ManagerContext:
         }
         return [link.ref(actor) for link in managers.values()]
 
-    def advertised(self) -> str:
-        """host:port at which other nodes reach this manager."""
+    def get_advertise_address(self) -> str:
+        """Return the host:port at which other nodes reach this manager."""
         return self.node.file.advertise

@@ -1,7 +1,7 @@
-"""What the actors of one node measure about themselves, for `/metrics`.
+"""Defines the metrics that a node's actors record about themselves for `/metrics`.
 
-Each number has one writer, the actor that it describes. Readers look at the numbers between turns. Counters never go
-back while the daemon runs.
+Each metric has a single writer, the actor that it describes. Readers access the values between turns. Counters never
+decrease while the daemon is running.
 """
 
 from __future__ import annotations
@@ -10,15 +10,17 @@ from bisect import bisect_left
 
 from attrs import define, field
 
-DISK_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
-"""Upper bounds for disk writes and commits: a fast SSD takes half a millisecond, and a manager gives up after 5 s."""
-LOOP_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
-"""Upper bounds for delays of the event loop."""
+DISK_LATENCY_BUCKETS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
+"""Histogram bucket bounds for disk writes and commits. A fast SSD takes half a millisecond, and a manager times out
+after 5 s.
+"""
+EVENT_LOOP_DELAY_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
+"""Histogram bucket bounds for event loop delays."""
 
 
 @define
 class Histogram:
-    """Counts observed values by size. `counts` has one more entry than `bounds`, for everything above the last."""
+    """A histogram of observed values. `counts` has one more entry than `bounds`, for values above the last bound."""
 
     bounds: tuple[float, ...]
     counts: list[int] = field(init=False)
@@ -28,52 +30,52 @@ class Histogram:
         self.counts = [0] * (len(self.bounds) + 1)
 
     def observe(self, value: float) -> None:
-        """Add a value. One that equals a bound belongs to it."""
+        """Record a value. Bucket upper bounds are inclusive."""
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
 
 @define
 class PlannerMeter:
-    """One planner of the leader."""
+    """The metrics for one of the leader's planners."""
 
     plans: int = 0
     busy_s: float = 0.0
-    """Time spent planning."""
+    """The total time spent planning, in seconds."""
     backlog: int = 0
-    """Objects that wait to be planned."""
+    """The number of objects waiting to be planned."""
 
 
 @define
 class DispatcherMeter:
-    """The leader's side of all agents."""
+    """The metrics for the dispatcher, which serves all agents on the leader."""
 
     sessions: int = 0
     heartbeats: int = 0
     late: int = 0
-    """Heartbeats that came more than half a period late."""
+    """The number of heartbeats that arrived more than half a period late."""
     lost: int = 0
-    """Nodes that were given up because they were silent."""
+    """The number of nodes that were marked as down because their heartbeats stopped."""
 
 
 @define
 class Meters:
-    """All numbers of a node."""
+    """All metrics of one node."""
 
-    flush: Histogram = field(factory=lambda: Histogram(DISK_S))
-    """Seconds for each write of the Raft log, until it is durable."""
-    commit: Histogram = field(factory=lambda: Histogram(DISK_S))
-    """Seconds from a proposal of this manager until a majority has it."""
+    flush: Histogram = field(factory=lambda: Histogram(DISK_LATENCY_BUCKETS_S))
+    """The time in seconds for each Raft log write to become durable."""
+    commit: Histogram = field(factory=lambda: Histogram(DISK_LATENCY_BUCKETS_S))
+    """The time in seconds for each of this manager's proposals to reach a majority."""
     leader_changes: int = 0
     dispatcher: DispatcherMeter = field(factory=DispatcherMeter)
     planners: dict[str, PlannerMeter] = field(factory=dict)
 
-    def planner(self, name: str) -> PlannerMeter:
-        """The numbers of this planner, which continue when the manager leads again."""
+    def get_planner_meter(self, name: str) -> PlannerMeter:
+        """Return the metrics for the named planner. They carry over when the manager becomes the leader again."""
         return self.planners.setdefault(name, PlannerMeter())
 
-    def stopped_leading(self) -> None:
-        """Reset what only a leader has."""
+    def reset_leader_gauges(self) -> None:
+        """Reset the gauges that apply only to a leader."""
         self.dispatcher.sessions = 0
         for planner in self.planners.values():
             planner.backlog = 0

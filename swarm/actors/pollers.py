@@ -1,4 +1,4 @@
-"""The programs that read the cluster's services from this node's Docker API again and again, such as a proxy."""
+"""Tracks the clients, such as reverse proxies, that poll this node's Docker API for the cluster's services."""
 
 from __future__ import annotations
 
@@ -7,34 +7,35 @@ from collections import deque
 import trio
 from attrs import define, field
 
-from swarm.plan.networks.polls import READS_SEEN, next_read_by_s
+from swarm.plan.networks.polls import POLL_DETECTION_REQUESTS, predict_next_poll_s
 
-PROGRAMS_MAX = 64
-"""Programs that are told apart. Their names come from outside."""
+POLLERS_MAX = 64
+"""The maximum number of polling clients to track. A limit is needed because clients choose their own names."""
 
 
 @define
-class Pollers:
-    """One for each node."""
+class PollingClientTracker:
+    """The clients that poll a node for the service list. Each node has one instance."""
 
     _reads: dict[str, deque[float]] = field(factory=dict)
-    """The times of the last reads, by the name that the program gives itself."""
+    """The times of each client's most recent polls, keyed by the name that the client reports."""
     _has_read: trio.Event = field(factory=trio.Event)
 
-    def read(self, program: str, began_s: float) -> None:
-        """A program reads the list of services, and has everything from before `began_s`."""
-        reads = self._reads.pop(program, None) or deque(maxlen=READS_SEEN)
+    def record_poll(self, client_name: str, began_s: float) -> None:
+        """Record that a client polled the service list, and so has seen every change made before `began_s`."""
+        reads = self._reads.pop(client_name, None) or deque(maxlen=POLL_DETECTION_REQUESTS)
         reads.append(began_s)
-        self._reads[program] = reads  # the last one is the newest
-        if len(self._reads) > PROGRAMS_MAX:
+        # Reinserting keeps the dict ordered by last poll, so the least recently seen client is evicted first.
+        self._reads[client_name] = reads
+        if len(self._reads) > POLLERS_MAX:
             del self._reads[next(iter(self._reads))]
         self._has_read.set()
         self._has_read = trio.Event()
 
-    async def caught_up(self, since_s: float) -> None:
-        """Wait until every such program has read again after this time, or has ended."""
+    async def wait_for_next_polls(self, since_s: float) -> None:
+        """Wait until every client has polled again after `since_s`, or is overdue and presumed to have exited."""
         while True:
-            late = [next_read_by_s(reads) for reads in self._reads.values() if reads[-1] < since_s]
+            late = [predict_next_poll_s(reads) for reads in self._reads.values() if reads[-1] < since_s]
             if max(late, default=0.0) <= trio.current_time():
                 return
             with trio.move_on_at(max(late)):

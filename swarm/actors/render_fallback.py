@@ -1,6 +1,7 @@
-"""Keeps one object that cannot be shown from failing a whole list: what is known without looking closer takes its place.
+"""Keeps one object that cannot be rendered from failing a whole listing, by substituting a placeholder with its basic
+facts.
 
-A bug that the object's data triggers is logged once, not each time a program asks.
+A bug triggered by the object's data is logged once, not on every request.
 """
 
 from __future__ import annotations
@@ -10,25 +11,27 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import TypeVar
 
-from swarm.actors.set_aside import in_words
+from swarm.actors.set_aside import summarize_exception
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)
 
-LOGGED_MAX = 1_000
-"""Objects of which it is remembered that they were logged. Others are logged again."""
+LOGGED_ERRORS_MAX = 1_000
+"""The maximum number of rendering errors to remember as already logged. An evicted error is logged again."""
 
 
-def shown(id: str, show: Callable[[], T], instead: Callable[[str], T]) -> T:
-    """What `show` makes of the object. If that fails, the result of `instead`, which gets the reason in words."""
+def render_or_fall_back(id: str, render: Callable[[], T], make_placeholder: Callable[[str], T]) -> T:
+    """Return `render()`. If it raises an exception, return the result of calling `make_placeholder` with a description
+    of the error.
+    """
     try:
-        return show()
-    except Exception as bug:  # the border between the objects of a list
-        return instead(_logged(id, in_words(bug)))
+        return render()
+    except Exception as bug:  # One bad object must not fail the rest of the list.
+        return make_placeholder(_log_render_error_once(id, summarize_exception(bug)))
 
 
-@lru_cache(maxsize=LOGGED_MAX)
-def _logged(id: str, bug: str) -> str:
-    """The reason, which is logged with the traceback at the first time."""
-    log.error("%s cannot be shown, and lists leave it out: %s", id, bug, exc_info=True)
-    return f"cannot be shown: a bug in swarm ({bug}); the managers' logs have the details"
+@lru_cache(maxsize=LOGGED_ERRORS_MAX)
+def _log_render_error_once(id: str, bug: str) -> str:
+    """Return the error message for the user, and log the traceback the first time that this error occurs."""
+    log.error("%s cannot be shown, so it is omitted from listings: %s", id, bug, exc_info=True)
+    return f"cannot be shown: internal error in swarm ({bug}); see the managers' logs for details"

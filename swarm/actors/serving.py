@@ -1,7 +1,6 @@
-"""Opens the sockets of an HTTP server, and closes them in order.
+"""Opens the listening sockets of an HTTP server and shuts them down gracefully.
 
-A socket that cannot be opened is tried again every few seconds. At the end, the requests that have arrived get their
-answers first.
+A socket that cannot be opened is retried every few seconds. At shutdown, in-flight requests are answered first.
 """
 
 from __future__ import annotations
@@ -14,66 +13,72 @@ from typing import TypeAlias
 import trio
 from attrs import define, field
 
-from swarm.http.server import Server
+from swarm.http.server import HttpServer
 from swarm.ports.network.net import DialError
 
 log = logging.getLogger(__name__)
 
-LISTEN_RETRY_S = 10.0
-FAREWELL_S = 2.0
-"""Seconds for sending answers when the node ends; one of them may be the answer to the request that ended it."""
+LISTEN_RETRY_DELAY_S = 10.0
+DRAIN_TIMEOUT_S = 2.0
+"""Seconds to wait for in-flight responses when the node shuts down. One of them may be the response to the request that
+caused the shutdown.
+"""
 
-OpenSocket: TypeAlias = Callable[[], AbstractAsyncContextManager["trio.abc.Listener[trio.abc.HalfCloseableStream]"]]
+SocketOpener: TypeAlias = Callable[[], AbstractAsyncContextManager["trio.abc.Listener[trio.abc.HalfCloseableStream]"]]
 
 
 @define(eq=False)
-class Socket:
-    """A socket that is served, or will be when it can be opened."""
+class ServedSocket:
+    """A socket that is being served, or that will be served as soon as it can be opened."""
 
-    open: OpenSocket
+    open: SocketOpener
     tried: trio.Event = field(factory=trio.Event)
     failure: DialError | None = None
-    """Why the last attempt to open it failed."""
+    """The error from the last attempt to open the socket, or None if that attempt succeeded."""
     accepting: trio.CancelScope = field(factory=trio.CancelScope)
     closed: trio.Event = field(factory=trio.Event)
 
 
-class Serving:
-    """Serves `server` at sockets. `job` runs a function until its scope is cancelled; `what` begins the warning about a
-    socket that cannot be opened."""
+class HttpListeners:
+    """The set of sockets on which `server` is served.
 
-    def __init__(self, server: Server, job: Callable[..., trio.CancelScope], what: str) -> None:
+    `job` runs a function until the returned scope is canceled. `log_prefix` starts the warning that is logged when a
+    socket cannot be opened.
+    """
+
+    def __init__(self, server: HttpServer, job: Callable[..., trio.CancelScope], log_prefix: str) -> None:
         self._server = server
         self._job = job
-        self._what = what
-        self._sockets: dict[Socket, trio.CancelScope] = {}
+        self._what = log_prefix
+        self._sockets: dict[ServedSocket, trio.CancelScope] = {}
 
-    async def open(self, socket: Socket) -> None:
-        """Serve a socket from now on. Returns when it was tried once."""
+    async def open(self, socket: ServedSocket) -> None:
+        """Start serving a socket. Return after the first attempt to open it, whether or not that succeeded."""
         self._sockets[socket] = self._job(self._serve, socket)
         await socket.tried.wait()
 
-    async def close(self, socket: Socket) -> None:
-        """Accept no more connections there. Those that are open stay."""
+    async def close(self, socket: ServedSocket) -> None:
+        """Stop accepting connections on the socket. Existing connections stay open."""
         socket.accepting.cancel()
         await socket.closed.wait()
 
-    async def end(self) -> None:
-        """Close everything. Requests that have arrived are answered, for `FAREWELL_S` at most."""
+    async def shut_down(self) -> None:
+        """Close all sockets and connections, after waiting at most `DRAIN_TIMEOUT_S` for in-flight requests."""
         for socket in self._sockets:
             socket.accepting.cancel()
-        with trio.move_on_after(FAREWELL_S):
-            await self._server.answered()
+        with trio.move_on_after(DRAIN_TIMEOUT_S):
+            await self._server.wait_until_answered()
         for job in self._sockets.values():
             job.cancel()
 
-    async def _serve(self, socket: Socket) -> None:
+    async def _serve(self, socket: ServedSocket) -> None:
+        # The nursery is outside the `accepting` scope, so that closing the socket does not cancel open connections.
         async with trio.open_nursery() as connections:
             with socket.accepting:
                 await self._accept(socket, connections)
             socket.closed.set()
 
-    async def _accept(self, socket: Socket, connections: trio.Nursery) -> None:
+    async def _accept(self, socket: ServedSocket, connections: trio.Nursery) -> None:
         while True:
             try:
                 async with socket.open() as listener:
@@ -85,4 +90,4 @@ class Serving:
                     log.warning("%s: %s", self._what, error)
                 socket.failure = error
                 socket.tried.set()
-            await trio.sleep(LISTEN_RETRY_S)
+            await trio.sleep(LISTEN_RETRY_DELAY_S)

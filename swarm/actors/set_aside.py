@@ -1,4 +1,4 @@
-"""Records what the leader's planners have set aside, so that operators can learn why nothing happens.
+"""Records the objects that the leader's planners have quarantined, so that operators can see why they make no progress.
 
 See `plan/quarantine.py`.
 """
@@ -12,25 +12,29 @@ from attrs import define, field
 log = logging.getLogger(__name__)
 
 ERROR_LENGTH_MAX = 200
-"""Characters shown of a bug's text, which may contain everything that a user typed."""
-_NOTHING_IS_DECIDED = (
-    "set aside: the managers hit a bug while planning for it, and leave it as it is until `swarm svc update` changes it, or "
-    "another version of swarm leads"
+"""The maximum number of characters to show of an exception's message, which may contain arbitrary user input."""
+_QUARANTINE_REASON = (
+    "set aside: the managers hit an internal error while planning this object, and will not change it until "
+    "it is updated with `swarm svc update` or the leader runs another version of swarm"
 )
 
 
 @define
-class SetAside:
-    """The objects that the leader's planners have set aside. Empty on managers that do not lead."""
+class QuarantineRegistry:
+    """The objects that the leader's planners have quarantined. The registry is empty on followers."""
 
     _why: dict[str, dict[str, str]] = field(factory=dict)
     """Maps an object's ID to the planners that failed on it, each with its error."""
 
-    def note(self, planner: str, id: str, bug: BaseException | None) -> None:
-        """Note that `planner` skips the object because of `bug`; None means that it plans for it again."""
+    def record(self, planner: str, id: str, bug: BaseException | None) -> None:
+        """Record that `planner` skips the object because of `bug`. If `bug` is None, record that the planner has
+        resumed planning it.
+        """
         if bug is not None:
-            log.error("%s: hit a bug in %s, and sets it aside until it changes", planner, id, exc_info=bug)
-            self._why.setdefault(id, {})[planner] = in_words(bug)
+            log.error(
+                "%s: internal error while planning %s; it is quarantined until it changes", planner, id, exc_info=bug
+            )
+            self._why.setdefault(id, {})[planner] = summarize_exception(bug)
             return
         planners = self._why.get(id, {})
         planners.pop(planner, None)
@@ -38,26 +42,26 @@ class SetAside:
             self._why.pop(id, None)
 
     def __len__(self) -> int:
-        """Number of objects that are set aside."""
+        """Return the number of quarantined objects."""
         return len(self._why)
 
     def clear(self) -> None:
-        """Forget everything: this manager no longer leads."""
+        """Remove all entries. Called when this manager loses leadership."""
         self._why.clear()
 
     @property
     def ids(self) -> frozenset[str]:
-        """The objects that are set aside."""
+        """The IDs of the quarantined objects."""
         return frozenset(self._why)
 
-    def why(self, id: str) -> str:
-        """One sentence on why the object is set aside; empty when it is not."""
+    def describe_reason(self, id: str) -> str:
+        """Return a sentence that explains why the object is quarantined, or an empty string if it is not."""
         failed = "; ".join(f"{planner}: {error}" for planner, error in sorted(self._why.get(id, {}).items()))
-        return f"{_NOTHING_IS_DECIDED} ({failed})" if failed else ""
+        return f"{_QUARANTINE_REASON} ({failed})" if failed else ""
 
 
-def in_words(error: BaseException) -> str:
-    """A bug's type and the beginning of its text."""
+def summarize_exception(error: BaseException) -> str:
+    """Return the exception's type and its message, truncated and on one line."""
     text = " ".join(str(error).split())
     shown = text if len(text) <= ERROR_LENGTH_MAX else f"{text[:ERROR_LENGTH_MAX]}..."
     return f"{type(error).__name__}: {shown}" if shown else type(error).__name__

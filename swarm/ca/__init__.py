@@ -1,1 +1,1 @@
-"""The cluster's own certificate authority, as pure functions over keys, certificates and tokens."""
+"""Implements the cluster's certificate authority, as pure functions over keys, certificates and tokens."""

@@ -1,7 +1,7 @@
-"""Requests to an external CA that speaks CFSSL's protocol, and their answers. Pure.
+"""Builds requests to an external CA that uses the CFSSL protocol, and validates its responses.
 
-The request names everything that the certificate says of a node. The answer is checked like any other input: an
-authority that leaves out the role or another name would lock nodes out, or let strangers in.
+A request specifies everything that the certificate must state about a node. The response is validated like any other
+input, because a CA that omitted the role or another name would lock nodes out or let strangers in.
 """
 
 from __future__ import annotations
@@ -15,95 +15,98 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from swarm.ca.certificates import (
-    ROLE_UNITS,
-    ROOT_NAME,
+    ORG_UNITS_BY_ROLE,
+    ROOT_COMMON_NAME,
     CertificateError,
-    certificate_key_bytes,
+    encode_certificate_public_key,
+    encode_csr_public_key,
     is_signed_by,
     load_certificates,
-    normalise_bundle,
-    request_key_bytes,
+    normalize_bundle,
     verify_chain,
 )
 from swarm.ca.identity import PeerRole
-from swarm.ca.roots import first_root
+from swarm.ca.roots import load_first_root
 from swarm.ca.signing import load_authority_key
 
-CROSS_PROFILE = "CA"
-"""The authority's profile for certificates that may sign others."""
+CROSS_SIGN_PROFILE = "CA"
+"""The external CA's signing profile for CA certificates."""
 REASON_LENGTH_MAX = 300
 
 
-def leaf_request(csr_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole) -> bytes:
-    """Asks for a node's certificate."""
-    unit = ROLE_UNITS[role]
-    return _encoded(
-        hosts=[unit, node_id] + ([ROOT_NAME] if role is PeerRole.MANAGER else []),
+def build_leaf_request(csr_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole) -> bytes:
+    """Return the body of a CFSSL request for a node's certificate."""
+    unit = ORG_UNITS_BY_ROLE[role]
+    return _encode_request(
+        hosts=[unit, node_id] + ([ROOT_COMMON_NAME] if role is PeerRole.MANAGER else []),
         certificate_request=csr_pem.decode("ascii"),
         subject={"CN": node_id, "names": [{"OU": unit, "O": cluster_id}]},
         profile="",
     )
 
 
-def read_leaf(
-    answer: bytes, csr_pem: bytes, root_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole, now: float
+def parse_leaf_response(
+    response: bytes, csr_pem: bytes, root_pem: bytes, *, node_id: str, cluster_id: str, role: PeerRole, now: float
 ) -> bytes:
-    """The node's certificate in the answer, PEM. `CertificateError` unless it is what was asked for."""
-    pem = _certificate(answer)
+    """Return the node's certificate from a CFSSL response, as PEM. Raises `CertificateError` unless it matches the request."""
+    pem = _extract_certificate(response)
     peer = verify_chain(pem, root_pem, now)
     if (peer.node_id, peer.cluster_id, peer.role) != (node_id, cluster_id, role):
-        raise CertificateError("the certificate names another node, cluster or role than was asked for")
-    if certificate_key_bytes(pem) != request_key_bytes(csr_pem):
-        raise CertificateError("the certificate is for another key")
+        raise CertificateError("the certificate's node, cluster or role differs from the request")
+    if encode_certificate_public_key(pem) != encode_csr_public_key(csr_pem):
+        raise CertificateError("the certificate's public key differs from the request")
     return pem
 
 
-def cross_request(new_root_pem: bytes, new_key_pem: bytes) -> bytes:
-    """Asks the authority of the present root to sign the new one."""
-    root, key = first_root(new_root_pem), load_authority_key(new_key_pem)
+def build_cross_sign_request(new_root_pem: bytes, new_key_pem: bytes) -> bytes:
+    """Return the body of a CFSSL request that asks the current root's CA to cross-sign the new root."""
+    root, key = load_first_root(new_root_pem), load_authority_key(new_key_pem)
     request = x509.CertificateSigningRequestBuilder().subject_name(root.subject)
     signed = request.sign(key, hashes.SHA256(), ecdsa_deterministic=isinstance(key, ec.EllipticCurvePrivateKey) or None)
     limits = x509.BasicConstraints(ca=True, path_length=0)
     names = root.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return _encoded(
+    return _encode_request(
         hosts=[],
         certificate_request=signed.public_bytes(serialization.Encoding.PEM).decode("ascii"),
         subject={"CN": str(names[0].value) if names else "", "names": []},
-        profile=CROSS_PROFILE,
+        profile=CROSS_SIGN_PROFILE,
         extensions=[{"id": limits.oid.dotted_string, "critical": True, "value": limits.public_bytes().hex()}],
     )
 
 
-def read_cross(answer: bytes, new_root_pem: bytes, old_root_pem: bytes) -> bytes:
-    """The new root, signed by the old one, PEM. `CertificateError` unless it convinces those who know the old one."""
-    pem = _certificate(answer)
-    cross, new = load_certificates(pem)[0], first_root(new_root_pem)
+def parse_cross_sign_response(response: bytes, new_root_pem: bytes, old_root_pem: bytes) -> bytes:
+    """Return the cross-signed root from a CFSSL response, as PEM.
+
+    Raises `CertificateError` unless peers that trust only the old root would accept it.
+    """
+    pem = _extract_certificate(response)
+    cross, new = load_certificates(pem)[0], load_first_root(new_root_pem)
     if cross.public_key() != new.public_key() or cross.subject != new.subject:
-        raise CertificateError("the certificate is not for the new root's name and key")
-    if not is_signed_by(cross, first_root(old_root_pem)):
-        raise CertificateError("the certificate was not signed by the present root")
+        raise CertificateError("the certificate is not for the new root CA's name and key")
+    if not is_signed_by(cross, load_first_root(old_root_pem)):
+        raise CertificateError("the certificate was not signed by the current root CA")
     try:
         may_sign = cross.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except x509.ExtensionNotFound:
         may_sign = False
     if not may_sign:
         raise CertificateError(
-            f"the certificate may not sign others: the authority needs a profile {CROSS_PROFILE!r} that allows the "
-            "extension 2.5.29.19"
+            f"the certificate is not a CA certificate: the external CA needs a profile {CROSS_SIGN_PROFILE!r} that "
+            "allows the extension 2.5.29.19"
         )
     return pem
 
 
-def _encoded(**fields: Any) -> bytes:
+def _encode_request(**fields: Any) -> bytes:
     return json.dumps(fields).encode()
 
 
-def _certificate(answer: bytes) -> bytes:
+def _extract_certificate(response: bytes) -> bytes:
     try:
-        found = json.loads(answer)
+        found = json.loads(response)
         if found["success"] is True:
-            return normalise_bundle(found["result"]["certificate"].encode("ascii"))
+            return normalize_bundle(found["result"]["certificate"].encode("ascii"))
         reasons = "; ".join(str(error["message"]) for error in found["errors"])
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        raise CertificateError("its answer is not that of CFSSL") from None
-    raise CertificateError(f"it refused: {reasons[:REASON_LENGTH_MAX]}")
+        raise CertificateError("the CA's response is not a CFSSL response") from None
+    raise CertificateError(f"the CA refused the request: {reasons[:REASON_LENGTH_MAX]}")

@@ -1,4 +1,4 @@
-"""A node's credentials: its certificate, its private key, and the roots that it trusts."""
+"""Defines a node's TLS credentials: its certificate, its private key, and the roots that it trusts."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from attrs import field, frozen
 
 @frozen
 class Credentials:
-    """One consistent set, all in PEM. The TLS contexts of both directions are built from it.
+    """A consistent set of TLS credentials in PEM format, from which both client and server contexts are built.
 
     `key_pem` never appears in a repr, so that a log line cannot leak it.
     """
 
     certificate_pem: bytes
-    """The leaf first, then the intermediates to send with it, if any."""
+    """The leaf certificate, followed by any intermediates to send with it."""
     key_pem: bytes = field(repr=False)
-    """PKCS#8, not encrypted."""
+    """The private key, as unencrypted PKCS#8."""
     root_pem: bytes
-    """Every root to which peers' certificates may chain. More than one while a root is being replaced."""
+    """The roots that peers' certificates may chain to. There is more than one during a root rotation."""

@@ -1,4 +1,4 @@
-"""The identity of a peer: its role and IDs, as its certificate states them."""
+"""Defines the identity of a peer: its role and IDs, as stated in its certificate."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from attrs import frozen
 
 
 class PeerRole(StrEnum):
-    """The role of a caller. PERSON is somebody at a machine outside the cluster, LOCAL this machine's unix socket:
-    anyone who may open it is an operator."""
+    """The role of a caller.
+
+    `PERSON` is a user on a machine outside the cluster. `LOCAL` is a client of this host's Unix socket; anyone who can
+    open that socket is an operator.
+    """
 
     ANONYMOUS = "anonymous"
     WORKER = "worker"
@@ -20,17 +23,20 @@ class PeerRole(StrEnum):
 
 @frozen
 class Peer:
-    """A caller's identity, from the subject (CN, OU, O) of its verified certificate. IDs are empty for anonymous and
-    local callers."""
+    """A caller's identity, taken from the subject (CN, OU, O) of its verified certificate.
+
+    The IDs are empty for anonymous and local callers.
+    """
 
     role: PeerRole
     node_id: str = ""
-    """For a person, their name."""
+    """The node's ID, or the user's name if the caller is a user."""
     cluster_id: str = ""
     expires_at: float = 0.0
-    """When its certificate expires, in seconds since 1970; 0 without one."""
+    """The expiry of the caller's certificate as a Unix timestamp, or 0 if it has none."""
     valid_from: float = 0.0
-    """The beginning of its validity. Of two certificates of a node, the later one was issued later."""
+    """The start of the certificate's validity. Of two certificates of one node, the one that starts later was issued later.
+    """
 
 
 ANONYMOUS = Peer(PeerRole.ANONYMOUS)

@@ -1,65 +1,65 @@
-"""Decides when a node renews its certificate. Pure: the random share and the time are arguments.
+"""Decides when a node renews its certificate. The random jitter and the current time are arguments.
 
-A renewal happens at a random point between 50 and 80 % of the certificate's life, so that nodes that joined together do
-not renew together. The hour by which a certificate is backdated does not count as life. Otherwise one that is valid for
-an hour would be renewed as soon as it is issued.
+A certificate is renewed at a random point between 50% and 80% of its lifetime, so that nodes that joined together do
+not renew together. The hour by which a certificate is backdated does not count toward its lifetime. Otherwise, a
+certificate that is valid for an hour would be renewed as soon as it is issued.
 """
 
 from __future__ import annotations
 
 from attrs import frozen
 
-from swarm.backoff import growing_pause_s
-from swarm.ca.certificates import BACKDATE_S, Validity
+from swarm.backoff import compute_backoff_delay_s
+from swarm.ca.certificates import CERTIFICATE_BACKDATE_S, Validity
 
-EARLIEST_SHARE = 0.5
-LATEST_SHARE = 0.8
-RETRY_S_FIRST = 1.0
-RETRY_S_MAX = 3600.0
-RETRY_S_MAX_URGENT = 30.0
-"""Longest pause in seconds while the certificate has expired or the role has changed, since the node is useless until
-the renewal succeeds."""
-EXPIRED_GRACE_S = 365 * 86400.0
-"""Seconds after its expiry for which a certificate still proves its owner to the authority, and to no one else.
+RENEWAL_FRACTION_MIN = 0.5
+RENEWAL_FRACTION_MAX = 0.8
+RETRY_DELAY_INITIAL_S = 1.0
+RETRY_DELAY_MAX_S = 3600.0
+URGENT_RETRY_DELAY_MAX_S = 30.0
+"""The maximum retry delay if the certificate has expired or the role has changed. The node is unusable until it renews."""
+EXPIRED_CERTIFICATE_GRACE_S = 365 * 86400.0
+"""Seconds after its expiry during which the CA, and only the CA, still accepts a certificate as proof of identity.
 
-So a machine that was off for months comes back by itself. The risk is a key stolen from a discarded machine whose node
-was never removed. A removed node is refused at once, whatever its certificate says.
+This lets a host that was off for months rejoin by itself. The risk is a key stolen from a discarded host whose node was
+never removed. A removed node is rejected immediately, regardless of its certificate.
 """
 
 
 @frozen
 class RenewalState:
-    """The certificate's validity, whether it must be renewed regardless of dates, and the number of failures in a
-    row."""
+    """The inputs for scheduling a renewal: the certificate's validity, whether renewal is forced, and the consecutive
+    failures.
+    """
 
     validity: Validity
     forced: bool = False
     failures: int = 0
 
 
-def renew_at(validity: Validity, share: float) -> float:
-    """The time at which to renew. `share` in [0, 1] selects the point between the earliest and the latest."""
-    backdate = min(BACKDATE_S, (validity.not_after - validity.not_before) / 2)
+def compute_renewal_time(validity: Validity, jitter: float) -> float:
+    """Return the time at which to renew. `jitter`, in [0, 1], selects the point between the earliest and the latest time."""
+    backdate = min(CERTIFICATE_BACKDATE_S, (validity.not_after - validity.not_before) / 2)
     issued = validity.not_before + backdate
     life = validity.not_after - issued
-    return issued + life * (EARLIEST_SHARE + (LATEST_SHARE - EARLIEST_SHARE) * share)
+    return issued + life * (RENEWAL_FRACTION_MIN + (RENEWAL_FRACTION_MAX - RENEWAL_FRACTION_MIN) * jitter)
 
 
-def wait_s(state: RenewalState, now: float, share: float) -> float:
-    """Seconds to wait before the next attempt; 0 means at once. `share` in [0, 1] must be drawn again for every
-    call."""
+def compute_renewal_delay_s(state: RenewalState, now: float, jitter: float) -> float:
+    """Return the seconds to wait before the next renewal attempt. `jitter` is a random number in [0, 1], fresh for
+    every call.
+    """
     expired = now >= state.validity.not_after
     urgent = expired or state.forced
     if state.failures:
-        return retry_s(state.failures, share, urgent=urgent)
+        return compute_retry_delay_s(state.failures, jitter, urgent=urgent)
     if urgent:
         return 0.0
-    return max(0.0, renew_at(state.validity, share) - now)
+    return max(0.0, compute_renewal_time(state.validity, jitter) - now)
 
 
-def retry_s(failures: int, share: float, *, urgent: bool) -> float:
-    """Seconds to wait after the n-th failure in a row. Doubles up to a limit; half of it is random, so that nodes
-    spread out."""
-    cap = RETRY_S_MAX_URGENT if urgent else RETRY_S_MAX
-    pause = growing_pause_s(RETRY_S_FIRST, cap, failures)
-    return pause * (0.5 + share / 2)
+def compute_retry_delay_s(failures: int, jitter: float, *, urgent: bool) -> float:
+    """Return the seconds to wait after this many consecutive failures: capped exponential backoff, half of which is jitter."""
+    cap = URGENT_RETRY_DELAY_MAX_S if urgent else RETRY_DELAY_MAX_S
+    pause = compute_backoff_delay_s(RETRY_DELAY_INITIAL_S, cap, failures)
+    return pause * (0.5 + jitter / 2)

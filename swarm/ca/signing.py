@@ -1,4 +1,4 @@
-"""How authorities sign: their keys, and what every certificate of theirs has in common. Pure."""
+"""Loads CA keys, signs certificates, and builds the extensions that all of the cluster's certificates share."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ AuthorityKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 
 class CertificateError(Exception):
-    """A certificate, key or request cannot be used. The text says what is wrong with it and what to do."""
+    """Raised when a certificate, key or signing request cannot be used. The message explains the problem and the remedy."""
 
 
 def load_authority_key(key_pem: bytes) -> AuthorityKey:
-    """The private key of a root: ECDSA, or RSA of at least `RSA_BITS_MIN`. `CertificateError` for any other."""
+    """Parse a root's private key. Raises `CertificateError` unless it is ECDSA, or RSA with at least `RSA_BITS_MIN` bits."""
     try:
         key = serialization.load_pem_private_key(key_pem, password=None)
     except TypeError:
-        raise CertificateError("the private key is encrypted; give it without a passphrase") from None
+        raise CertificateError("the private key is encrypted; provide it without a passphrase") from None
     except (ValueError, UnsupportedAlgorithm) as error:
         raise CertificateError(f"the private key cannot be read: {error}") from None
     if isinstance(key, ec.EllipticCurvePrivateKey) and isinstance(
@@ -39,12 +39,12 @@ def load_authority_key(key_pem: bytes) -> AuthorityKey:
 
 
 def sign_certificate(builder: x509.CertificateBuilder, key: AuthorityKey) -> x509.Certificate:
-    """The certificate, signed so that equal arguments give equal bytes."""
+    """Sign the certificate deterministically, so that equal arguments give equal bytes."""
     return builder.sign(key, hashes.SHA256(), ecdsa_deterministic=isinstance(key, ec.EllipticCurvePrivateKey) or None)
 
 
-def authority_key_id(root: x509.Certificate) -> x509.AuthorityKeyIdentifier:
-    """How certificates name the root's key. OpenSSL compares it with the name in the root itself."""
+def build_authority_key_id(root: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+    """Return the extension that identifies the root's key. OpenSSL compares it with the root's own key identifier."""
     try:
         known = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:
@@ -52,8 +52,10 @@ def authority_key_id(root: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(known)
 
 
-def key_usage(*, authority: bool) -> x509.KeyUsage:
-    """Elliptic curve keys do not encipher other keys (RFC 8813, section 3)."""
+def build_key_usage(*, authority: bool) -> x509.KeyUsage:
+    """Return the key usage of a CA or leaf certificate. Elliptic curve keys never have key encipherment (RFC 8813,
+    section 3).
+    """
     return x509.KeyUsage(
         digital_signature=not authority, content_commitment=False, key_encipherment=False,
         data_encipherment=False, key_agreement=False, key_cert_sign=authority, crl_sign=authority,
@@ -61,7 +63,7 @@ def key_usage(*, authority: bool) -> x509.KeyUsage:
     )  # fmt: skip
 
 
-def serial_number(random_bytes: bytes) -> int:
+def make_serial_number(random_bytes: bytes) -> int:
     if len(random_bytes) != SERIAL_RANDOM_BYTES:
-        raise ValueError(f"a serial number is made from {SERIAL_RANDOM_BYTES} random bytes, not {len(random_bytes)}")
+        raise ValueError(f"a serial number requires {SERIAL_RANDOM_BYTES} random bytes, got {len(random_bytes)}")
     return int.from_bytes(random_bytes, "big") | 1 << (8 * SERIAL_RANDOM_BYTES - 1)

@@ -1,4 +1,4 @@
-"""Key pairs for the encrypted tunnels between nodes: X25519 (RFC 7748), in base64 as WireGuard's tools write them."""
+"""Generates key pairs for the encrypted tunnels between nodes: X25519 (RFC 7748), in base64 as WireGuard's tools use it."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 TUNNEL_KEY_BYTES = 32
 
 
-def key_pair(random: bytes) -> tuple[str, str]:
-    """The private and the public key made from `TUNNEL_KEY_BYTES` random bytes."""
-    bits = bytearray(random)
-    bits[0] &= 248  # RFC 7748, section 5
+def generate_key_pair(random_bytes: bytes) -> tuple[str, str]:
+    """Derive a private and a public key from `TUNNEL_KEY_BYTES` random bytes."""
+    bits = bytearray(random_bytes)
+    bits[0] &= 248  # clamp the scalar (RFC 7748, section 5)
     bits[31] = bits[31] & 127 | 64
     public = X25519PrivateKey.from_private_bytes(bytes(bits)).public_key()
     return b64encode(bits).decode(), b64encode(public.public_bytes(Encoding.Raw, PublicFormat.Raw)).decode()

@@ -1,6 +1,6 @@
-"""What each command of the `swarm` CLI does.
+"""Implements the commands of the `swarm` CLI.
 
-`tree` says what can be typed. `services`, `stacks`, `cluster` and `local` have the commands on these, `ui` and `top` the
-live views; smaller subjects have one module each. All commands share `context`, `output`, `listing`, `parse` and
-`progress`.
+`tree` declares the commands and their flags. The other packages implement them, grouped by subject, such as `services`,
+`stacks`, `cluster` and `local`; `ui` and `top` are the live views. All commands share the helpers in `common`:
+`context`, `output`, `listing`, `parse` and `progress`.
 """

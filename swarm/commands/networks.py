@@ -1,4 +1,4 @@
-"""Implements `swarm network ...`: networks that containers on all nodes share."""
+"""Implements the `swarm network` commands, which manage the networks shared by containers on all nodes."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, checking_usage, usage
+from swarm.commands.common.context import Context, exit_with_usage_error, report_usage_errors
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.parse import pairs
-from swarm.model.addresses.networks_ipv6 import by_family
+from swarm.commands.common.parse import parse_pairs
+from swarm.model.addresses.networks_ipv6 import split_by_family
 from swarm.wire.messages.networks import (
     CreateNetwork,
     InspectNetwork,
@@ -20,8 +20,8 @@ from swarm.wire.messages.networks import (
     RemoveNetworks,
 )
 
-ADDRESSES_SHOWN = 8
-"""Most addresses of a service's tasks that the text output shows; `--format json` has all."""
+ADDRESSES_SHOWN_MAX = 8
+"""The maximum number of task addresses shown per service in text output. `--format json` shows all of them."""
 
 
 def create(
@@ -37,11 +37,11 @@ def create(
     has_ipv6: bool = False,
 ) -> None:
     if "" in subnets:
-        usage("--subnet is empty: write --subnet 10.8.0.0/16, or leave it out for a free one")
-    with checking_usage():
-        wanted = pairs(labels, "--label")
+        exit_with_usage_error("--subnet is empty: use a value such as 10.8.0.0/16, or omit it to get a free subnet")
+    with report_usage_errors():
+        wanted = parse_pairs(labels, "--label")
         is_encrypted = _is_encrypted(options)
-        subnet, subnet_ipv6 = by_family(subnets)
+        subnet, subnet_ipv6 = split_by_family(subnets)
     request = CreateNetwork(name, subnet, wanted, is_internal, mtu, is_encrypted, is_attachable, has_ipv6, subnet_ipv6)
     created = context.ask(request)
     output.warn(created.warnings)
@@ -49,15 +49,15 @@ def create(
 
 
 def _is_encrypted(options: Sequence[str]) -> bool:
-    """Docker's only option that networks have. As there, its value does not matter."""
+    """Return True if `--opt encrypted`, the only supported Docker option, is given. As in Docker, its value is ignored."""
     for text in options:
         if text.partition("=")[0] != "encrypted":
-            raise ValueError(f"--opt {text!r} is not known: networks have --opt encrypted, and --mtu")
+            raise ValueError(f"--opt {text!r} is not supported: networks support only --opt encrypted and --mtu")
     return bool(options)
 
 
 def remove(context: Context, names: Sequence[str]) -> None:
-    """Remove networks: all that are named, or none."""
+    """Remove the given networks atomically: either all of them or none."""
     networks = context.ask(RemoveNetworks(tuple(names)))
     gone = [network.name for network in networks]
     context.show(networks, gone)
@@ -66,33 +66,35 @@ def remove(context: Context, names: Sequence[str]) -> None:
 def list_networks(context: Context, stale: bool, now: float) -> None:
     views = context.ask(ListNetworks(stale=stale))
 
-    def row(view: NetworkView) -> tuple[str, ...]:
+    def build_row(view: NetworkView) -> tuple[str, ...]:
         network = view.network
-        created = f"{output.age(now, network.created_at)} ago"
+        created = f"{output.format_age(now, network.created_at)} ago"
         subnets = ", ".join(filter(None, (network.subnet, network.subnet_ipv6)))
         return network.name, subnets, created, view.encryption, ", ".join(view.services)
 
     header = ("NAME", "SUBNET", "CREATED", "ENCRYPTION", "SERVICES")
-    listing.show(context, views, Listing(header, partial(map, row), _name, KEYS))
+    listing.show_list(context, views, Listing(header, partial(map, build_row), _get_network_name, FILTER_KEYS))
 
 
-def _name(view: NetworkView) -> str:
+def _get_network_name(view: NetworkView) -> str:
     return view.network.name
 
 
-KEYS: dict[str, Callable[[NetworkView], list[str]]] = {
+FILTER_KEYS: dict[str, Callable[[NetworkView], list[str]]] = {
     "name": lambda view: [view.network.name],
-    "label": lambda view: listing.labels(view.network.labels),
+    "label": lambda view: listing.format_labels(view.network.labels),
 }
 
 
 def inspect(context: Context, names: Sequence[str]) -> None:
-    """Show everything about networks, including the services on them."""
+    """Show the details of networks, including the services attached to them."""
     details = [context.ask(InspectNetwork(name)) for name in names]
-    context.show(details, (one.network.name for one in details), lambda: output.print_sections(map(_fields, details)))
+    context.show(
+        details, (one.network.name for one in details), lambda: output.print_sections(map(_build_fields, details))
+    )
 
 
-def _fields(details: NetworkDetails) -> Iterable[tuple[str, str]]:
+def _build_fields(details: NetworkDetails) -> Iterable[tuple[str, str]]:
     network = details.network
     yield "Name", network.name
     yield "Subnet", network.subnet
@@ -106,22 +108,22 @@ def _fields(details: NetworkDetails) -> Iterable[tuple[str, str]]:
     always = "; nodes without WireGuard run none of its tasks" if network.is_encrypted else ""
     yield "Encryption", details.encryption + always
     yield "Port", f"{network.port}/udp between nodes" if network.port else ""
-    yield "Labels", ", ".join(listing.labels(network.labels))
-    yield "Created", output.time(network.created_at)
+    yield "Labels", ", ".join(listing.format_labels(network.labels))
+    yield "Created", output.format_time(network.created_at)
     for service in details.services:
-        yield "Service", _service_text(service)
+        yield "Service", _format_service(service)
     for node in details.nodes:
         ranges = ", ".join(filter(None, (node.range, node.range_ipv6)))
-        yield "Node", f"{node.name}: {ranges}, {output.tasks(node.tasks)}"
+        yield "Node", f"{node.name}: {ranges}, {output.format_task_count(node.tasks)}"
 
 
-def _service_text(service: NetworkService) -> str:
-    """A text such as `db, also database: 10.64.1.2, 10.64.3.2`, or `db at 10.64.0.9: 10.64.1.2, 10.64.3.2`.
+def _format_service(service: NetworkService) -> str:
+    """Format a service as `db, also database: 10.64.1.2, 10.64.3.2` or `db at 10.64.0.9: 10.64.1.2, 10.64.3.2`.
 
-    Of IPv6, it has the service's own address alone: those of its tasks are long, and `--format json` has them.
+    For IPv6, only the service's own address is shown. Task addresses are long, and `--format json` has them.
     """
     own = " and ".join(filter(None, (service.address, service.address_ipv6)))
     names = ", also ".join([service.name, *service.aliases]) + (f" at {own}" if own else "")
-    shown = ", ".join(service.addresses[:ADDRESSES_SHOWN]) or "no task runs"
-    more = len(service.addresses) - ADDRESSES_SHOWN
+    shown = ", ".join(service.addresses[:ADDRESSES_SHOWN_MAX]) or "no task runs"
+    more = len(service.addresses) - ADDRESSES_SHOWN_MAX
     return f"{names}: {shown}" + (f" and {more} more" if more > 0 else "")

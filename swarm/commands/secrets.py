@@ -1,7 +1,7 @@
-"""Implements `swarm secret ...` and `swarm config ...`: files that the cluster keeps for its services.
+"""Implements the `swarm secret` and `swarm config` commands, which manage files that the cluster stores for its services.
 
-Both use the same code. Content comes from a file or from standard input, never from the command line, where others
-could read it.
+Both use the same code. Content is read from a file or standard input, never from the command line, where other users
+could see it.
 """
 
 from __future__ import annotations
@@ -13,25 +13,25 @@ from getpass import getpass
 from pathlib import Path
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, ExitCode, checking_usage, stop, usage
-from swarm.commands.common.input import why_unreadable
+from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error, report_usage_errors
+from swarm.commands.common.input import describe_read_error
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.parse import pairs
-from swarm.commands.common.progress import Wait, wait_for_services
+from swarm.commands.common.parse import parse_pairs
+from swarm.commands.common.progress import WaitOptions, wait_for_services
 from swarm.model.ids import FileNumber
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX
-from swarm.model.specs import NEWEST
+from swarm.model.specs import LATEST_FILE_NUMBER
 from swarm.model.states import FileKind
 from swarm.wire.messages.secrets import (
     CreateFile,
-    FileUser,
+    FileConsumer,
     FileView,
-    FileWritten,
     InspectFile,
     ListFiles,
     ReadConfig,
     RemoveFiles,
     UpdateFile,
+    UpdateFileResult,
 )
 
 
@@ -46,11 +46,11 @@ def create(
     driver: str = "",
 ) -> None:
     """Store the first version of a secret or config."""
-    with checking_usage():
-        wanted = pairs(labels, "--label")
+    with report_usage_errors():
+        wanted = parse_pairs(labels, "--label")
     if (file is None) is not bool(driver):
-        usage(f"secret {name} needs either FILE or --driver: FILE is a path, or - for standard input")
-    data = b"" if file is None else _content(kind, name, file)
+        exit_with_usage_error(f"secret {name} needs either FILE or --driver: FILE is a path, or - for standard input")
+    data = b"" if file is None else _read_content(kind, name, file)
     view = context.ask(CreateFile(kind, name, data, wanted, template, driver))
     context.show(view, [view.name])
 
@@ -60,31 +60,33 @@ def update(
     kind: FileKind,
     name: str,
     file: str | None,
-    added: Sequence[str],
-    removed: Sequence[str],
-    wait: Wait,
+    label_add: Sequence[str],
+    label_rm: Sequence[str],
+    wait: WaitOptions,
 ) -> None:
-    """Store the next version, and wait until the tasks of all services that use it have it."""
-    if file is None and not added and not removed:
-        usage(f"nothing to change: write swarm {kind.value} update {name} FILE, or - for standard input")
-    with checking_usage():
-        labels = pairs(added, "--label-add")
-    data = None if file is None else _content(kind, name, file)
-    written = context.ask(UpdateFile(kind, name, data, labels, tuple(removed)))
+    """Store a new version, and wait until the tasks of all services that use it have been updated."""
+    if file is None and not label_add and not label_rm:
+        exit_with_usage_error(
+            f"nothing to change: write swarm {kind.value} update {name} FILE, or - for standard input"
+        )
+    with report_usage_errors():
+        labels = parse_pairs(label_add, "--label-add")
+    data = None if file is None else _read_content(kind, name, file)
+    written = context.ask(UpdateFile(kind, name, data, labels, tuple(label_rm)))
     view = written.file
     context.show(view, [view.name])
-    output.deliver()  # what was written is printed before the wait
+    output.flush_stdout()  # Print the result before any waiting starts.
     if not context.quiet:
-        output.note(_outcome(written))
+        output.note(_describe_update_result(written))
     if not wait.detach:
         wait_for_services(context, written.services, wait)
 
 
-def _outcome(written: FileWritten) -> str:
-    """The result of an update in one line."""
-    number, names = written.file.number, ", ".join(service.spec.name for service in written.services)
-    what = f"{written.file.kind.value} {written.file.name}"
-    if written.is_new:
+def _describe_update_result(result: UpdateFileResult) -> str:
+    """Describe the result of an update in one line."""
+    number, names = result.file.number, ", ".join(service.spec.name for service in result.services)
+    what = f"{result.file.kind.value} {result.file.name}"
+    if result.is_new:
         todo = f"updating the services that use it: {names}" if names else "no service needs an update"
         return f"{what} has version {number} now; {todo}"
     if names:
@@ -94,39 +96,42 @@ def _outcome(written: FileWritten) -> str:
 
 
 def remove(context: Context, kind: FileKind, names: Sequence[str]) -> None:
-    """Remove secrets or configs with all their versions: all that are named, or none."""
+    """Remove the given secrets or configs with all their versions, atomically: either all of them or none."""
     views = context.ask(RemoveFiles(kind, tuple(names)))
     gone = [view.name for view in views]
     context.show(views, gone)
 
 
-def _content(kind: FileKind, name: str, file: str) -> bytes:
-    """The content to store, unchanged. Content over the limit ends the command, however long it is."""
-    most = FILE_BYTES_MAX[kind]
+def _read_content(kind: FileKind, name: str, file: str) -> bytes:
+    """Read the content to store, unmodified. Exit with a usage error if it exceeds the limit, without reading the rest."""
+    bytes_max = FILE_BYTES_MAX[kind]
     if file == "-":
-        data = _typed(kind, name) if sys.stdin.isatty() else sys.stdin.buffer.read(most + 1)
+        data = _prompt_for_content(kind, name) if sys.stdin.isatty() else sys.stdin.buffer.read(bytes_max + 1)
     else:
         try:
             with Path(file).open("rb") as opened:
-                data = opened.read(most + 1)
+                data = opened.read(bytes_max + 1)
         except (OSError, ValueError) as error:
-            stop(f"{file}: {why_unreadable(error)}", ExitCode.USAGE, "FILE is a path, or - for standard input")
-    if len(data) > most:
-        usage(f"{kind.value} {name} would have more than {most} bytes, which is the most that is allowed")
-    warn_of_new_line(kind, name, data)
+            exit_with_error(
+                f"{file}: {describe_read_error(error)}", ExitCode.USAGE, "FILE is a path, or - for standard input"
+            )
+    if len(data) > bytes_max:
+        exit_with_usage_error(f"{kind.value} {name} would have more than {bytes_max} bytes, the maximum allowed")
+    warn_about_trailing_newline(kind, name, data)
     return data
 
 
-def warn_of_new_line(kind: FileKind, name: str, data: bytes) -> None:
-    """A password of one line with the end that editors and `echo` give it opens nothing. Keys of several lines need it."""
+def warn_about_trailing_newline(kind: FileKind, name: str, data: bytes) -> None:
+    """Warn if a single-line secret ends with a newline, as editors and `echo` write it.
+
+    The newline makes a password invalid. Multi-line keys need it, so they get no warning.
+    """
     if kind is FileKind.SECRET and data.find(b"\n") == len(data) - 1 >= 0:
-        output.note(
-            f"warning: secret {name} ends with a new line, as editors and echo write it; printf %s leaves it out"
-        )
+        output.note(f"warning: secret {name} ends with a newline, as added by editors and echo; printf %s omits it")
 
 
-def _typed(kind: FileKind, name: str) -> bytes:
-    """Read what a person types: a secret is one line that is not shown."""
+def _prompt_for_content(kind: FileKind, name: str) -> bytes:
+    """Read the content from the terminal. A secret is a single line and is not echoed."""
     if kind is FileKind.SECRET:
         return getpass(f"{name}: ").encode(errors="surrogateescape")
     output.note("type the content, then Ctrl-D at the beginning of a line")
@@ -138,52 +143,57 @@ def list_files(context: Context, kind: FileKind, stale: bool, now: float) -> Non
     """List all secrets or configs."""
     views = context.ask(ListFiles(kind, stale=stale))
 
-    def row(view: FileView) -> tuple[str, ...]:
-        updated = f"{output.age(now, view.updated_at)} ago"
-        size = f"from {view.driver}" if view.driver else output.size(view.size_bytes)
-        return view.name, str(view.number), size, updated, users(view)
+    def build_row(view: FileView) -> tuple[str, ...]:
+        updated = f"{output.format_age(now, view.updated_at)} ago"
+        size = f"from {view.driver}" if view.driver else output.format_size(view.size_bytes)
+        return view.name, str(view.number), size, updated, format_consumers(view)
 
     header = ("NAME", "VERSION", "SIZE", "UPDATED", "SERVICES")
-    listing.show(context, views, Listing(header, partial(map, row), lambda view: view.name, KEYS))
+    listing.show_list(context, views, Listing(header, partial(map, build_row), lambda view: view.name, FILTER_KEYS))
 
 
-KEYS: dict[str, Callable[[FileView], list[str]]] = {
+FILTER_KEYS: dict[str, Callable[[FileView], list[str]]] = {
     "name": lambda view: [view.name],
-    "label": lambda view: listing.labels(view.labels),
+    "label": lambda view: listing.format_labels(view.labels),
 }
 
 
-def users(view: FileView) -> str:
-    """The services that use it, noting those with tasks that have, or may have, older content than the newest."""
-    return ", ".join(map(_user, view.users))
+def format_consumers(view: FileView) -> str:
+    """List the services that use a secret or config, marking those whose tasks have or may have an older version."""
+    return ", ".join(map(_format_consumer, view.users))
 
 
-def _user(user: FileUser) -> str:
-    notes = ["" if user.is_current else f"version {user.number}", "update unfinished" if user.is_updating else ""]
+def _format_consumer(consumer: FileConsumer) -> str:
+    notes = [
+        "" if consumer.is_current else f"version {consumer.number}",
+        "update unfinished" if consumer.is_updating else "",
+    ]
     text = ", ".join(filter(None, notes))
-    return f"{user.service} ({text})" if text else user.service
+    return f"{consumer.service} ({text})" if text else consumer.service
 
 
 def inspect(context: Context, kind: FileKind, names: Sequence[str]) -> None:
-    """Show everything but the content."""
+    """Show the details of secrets or configs, without their content."""
     views = [context.ask(InspectFile(kind, name)) for name in names]
-    context.show(views, (view.name for view in views), lambda: output.print_sections(_fields(view) for view in views))
+    context.show(
+        views, (view.name for view in views), lambda: output.print_sections(_build_fields(view) for view in views)
+    )
 
 
-def _fields(view: FileView) -> Iterable[tuple[str, str]]:
+def _build_fields(view: FileView) -> Iterable[tuple[str, str]]:
     yield "Name", view.name
     yield "Version", str(view.number)
     yield "Kept", ", ".join(map(str, view.kept))
     yield "Template", view.template
     yield "Driver", view.driver
-    yield "Size", "" if view.driver else output.size(view.size_bytes)
-    yield "Labels", ", ".join(listing.labels(view.labels))
-    yield "Created", output.time(view.created_at)
-    yield "Updated", output.time(view.updated_at)
-    yield "Services", users(view)
+    yield "Size", "" if view.driver else output.format_size(view.size_bytes)
+    yield "Labels", ", ".join(listing.format_labels(view.labels))
+    yield "Created", output.format_time(view.created_at)
+    yield "Updated", output.format_time(view.updated_at)
+    yield "Services", format_consumers(view)
 
 
-def cat(context: Context, name: str, version: int | None) -> None:
+def print_config(context: Context, name: str, version: int | None) -> None:
     """Print the content of a config, byte for byte."""
-    content = context.ask(ReadConfig(name, NEWEST if version is None else FileNumber(version)))
+    content = context.ask(ReadConfig(name, LATEST_FILE_NUMBER if version is None else FileNumber(version)))
     output.write_bytes(content.data)

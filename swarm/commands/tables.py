@@ -1,4 +1,4 @@
-"""The lists of services and nodes as people read them. Pure functions, which the commands share."""
+"""Formats the rows of the service and node tables. Pure, and shared by the CLI commands."""
 
 from __future__ import annotations
 
@@ -8,45 +8,45 @@ from collections.abc import Sequence
 from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.cron.runs import RunState
-from swarm.model.ids import SHORT_ID
-from swarm.model.image import image_name
+from swarm.model.ids import SHORT_ID_LENGTH
+from swarm.model.image import format_image_name
 from swarm.model.objects import Node, Service
 from swarm.model.specs import (
     ContainerSpec,
     GenericSpec,
     Global,
     GlobalJob,
-    Mode,
     Port,
     ProcessSpec,
     Replicated,
     ReplicatedJob,
+    ServiceMode,
     ServiceSpec,
 )
 from swarm.model.states import Availability, NodeState, PublishMode, Role
-from swarm.plan.nodes.offers import lacking
+from swarm.plan.nodes.offers import iter_missing_features
 from swarm.wire.messages.control import NodeView, ServiceView
 
 SERVICES_HEADER = ("ID", "NAME", "MODE", "REPLICAS", "RUNS", "PORTS")
 NODES_HEADER = ("ID", "HOSTNAME", "STATUS", "MANAGER", "TASKS", "RUNS")
-"""Availability has no column: nearly all nodes are active, and the status shows it for the others."""
+"""The columns of the node table. Availability has no column: most nodes are active, and STATUS shows it for the others."""
 
 
 # --- services --------------------------------------------------------------------------------------------------------
-def service_row(view: ServiceView) -> tuple[str, ...]:
+def format_service_row(view: ServiceView) -> tuple[str, ...]:
     spec = view.service.spec
     return (
-        view.service.id[:SHORT_ID],
+        view.service.id[:SHORT_ID_LENGTH],
         spec.name,
-        mode_name(spec.mode),
-        replicas_text(view),
-        runs_text(spec),
-        ports_text(spec),
+        format_mode(spec.mode),
+        format_replicas(view),
+        format_workload(spec),
+        format_ports(spec),
     )
 
 
-def mode_name(mode: Mode) -> str:
-    """The mode as users type it."""
+def format_mode(mode: ServiceMode) -> str:
+    """Return the service mode as it is written on the command line."""
     match mode:
         case Replicated():
             return "replicated"
@@ -58,28 +58,28 @@ def mode_name(mode: Mode) -> str:
             return "global-job"
 
 
-def replicas_text(view: ServiceView) -> str:
-    """Running and desired tasks, `2/3`, with those that completed, and the limit per node if there is one.
+def format_replicas(view: ServiceView) -> str:
+    """Format the running and desired task counts, such as `2/3`, with completed tasks and any per-node limit.
 
-    `2/2, keeps failing`: the tasks run only for a moment each time.
+    `2/2, keeps failing` means that the tasks exit shortly after each start.
     """
     note = ", set aside" if view.set_aside else ", keeps failing" if view.keeps_failing and view.desired else ""
     text = f"{view.running}/{view.desired}{note}"
     mode = view.service.spec.mode
-    if mode_name(mode).endswith("-job"):
+    if format_mode(mode).endswith("-job"):
         if view.service.spec.schedule is not None:
-            return f"{text} ({run_text(view.service)})"
+            return f"{text} ({format_last_run(view.service)})"
         total = getattr(mode, "total_completions", view.desired + view.completed)
         has_failed = any(run.state is RunState.FAILED for run in view.service.runs[-1:])
-        failed = f", {run_text(view.service)}" if has_failed else ""
+        failed = f", {format_last_run(view.service)}" if has_failed else ""
         return f"{text} ({view.completed}/{total} completed{failed})"
     limit = view.service.spec.task.placement.max_replicas
     details = [f"{view.completed} completed"] * bool(view.completed) + [f"max {limit} per node"] * bool(limit)
     return f"{text} ({', '.join(details)})" if details else text
 
 
-def run_text(service: Service) -> str:
-    """The verdict on the last run of a job that has begun: `run 7 failed with exit code 3`."""
+def format_last_run(service: Service) -> str:
+    """Format the result of a job's most recently started run, such as `run 7 failed with exit code 3`."""
     paused = ", paused" if service.spec.schedule is not None and service.spec.schedule.is_paused else ""
     last = next((run for run in reversed(service.runs) if run.number), None)
     if last is None:
@@ -88,11 +88,11 @@ def run_text(service: Service) -> str:
     return f"run {last.number} {last.state}{code}{paused}"
 
 
-def runs_text(spec: ServiceSpec, length_max: int = 40) -> str:
-    """The image, or the command. A longer command is cut."""
+def format_workload(spec: ServiceSpec, length_max: int = 40) -> str:
+    """Return what the service runs: its image name, or its command truncated to `length_max` characters."""
     match spec.task.runtime:
         case ContainerSpec(image=image):
-            return image_name(image)
+            return format_image_name(image)
         case ProcessSpec(command=command):
             text = " ".join(command)
             return text if len(text) <= length_max else text[: length_max - 3] + "..."
@@ -100,48 +100,48 @@ def runs_text(spec: ServiceSpec, length_max: int = 40) -> str:
             return kind
 
 
-def ports_text(spec: ServiceSpec) -> str:
-    """The published ports: `8080:80/tcp, 127.0.0.1:9000:9000/tcp (host), ...`."""
+def format_ports(spec: ServiceSpec) -> str:
+    """Format the published ports, such as `8080:80/tcp, 127.0.0.1:9000:9000/tcp (host)`."""
     return ", ".join(
-        f"{_address(port)}{port.published or '*'}:{port.target}/{port.protocol.value}"
+        f"{_format_bind_address(port)}{port.published or '*'}:{port.target}/{port.protocol.value}"
         f"{' (host)' if port.mode is PublishMode.HOST and not port.is_mode_open else ''}"
         for port in spec.ports
     )
 
 
-def _address(port: Port) -> str:
+def _format_bind_address(port: Port) -> str:
     if not port.address:
         return ""
     return f"[{port.address}]:" if ":" in port.address else f"{port.address}:"
 
 
 # --- nodes -----------------------------------------------------------------------------------------------------------
-def node_row(view: NodeView, here: str) -> tuple[str, ...]:
-    """A node's row in the list; `here` is the ID of the node that answers."""
+def format_node_row(view: NodeView, local_node_id: str) -> tuple[str, ...]:
+    """Return a node's table row. The node that handled the request, `local_node_id`, is marked with `*`."""
     node = view.node
     return (
-        node.id[:SHORT_ID] + (" *" if node.id == here else ""),
+        node.id[:SHORT_ID_LENGTH] + (" *" if node.id == local_node_id else ""),
         node.description.hostname,
-        status_text(node),
-        manager_text(view),
+        format_node_status(node),
+        format_manager_status(view),
         str(view.tasks),
         ", ".join(node.description.executors),
     )
 
 
-def status_text(node: Node) -> str:
-    """`Ready` or `Down`, followed by `drain` or `pause` when no new tasks are placed there."""
+def format_node_status(node: Node) -> str:
+    """Format a node's state, such as `Ready` or `Down`, followed by `drain` or `pause` if it accepts no new tasks."""
     state = node.status.state.name.capitalize()
     if node.spec.availability is Availability.ACTIVE:
         return state
     return f"{state}, {node.spec.availability.name.lower()}"
 
 
-def manager_text(view: NodeView) -> str:
-    """`Leader`, `Reachable` or `Unreachable`, with how many log entries it lags behind; empty for a worker.
+def format_manager_status(view: NodeView) -> str:
+    """Format the MANAGER column: `Leader`, `Reachable` or `Unreachable`, with any lag in log entries. Empty for a worker.
 
-    A manager that is not a Raft member is `Joining` or `Demoting`, or `Lost` when its machine is down as well (a new
-    cluster was forced without it).
+    A manager that is not a Raft member is `Joining` or `Demoting`, or `Lost` if the node is also down (a new cluster
+    was forced without it).
     """
     if view.node.role is not Role.MANAGER:
         return "Promoting" if view.node.spec.desired_role is Role.MANAGER else ""
@@ -155,27 +155,26 @@ def manager_text(view: NodeView) -> str:
     return f"{text}, {view.lag} behind" if view.lag > 0 else text
 
 
-def node_notes(views: Sequence[NodeView]) -> tuple[str, ...]:
-    """Which nodes have one name, what nodes take no tasks with, and whose packets on networks are not encrypted, or only
-    slowly."""
+def format_node_notes(views: Sequence[NodeView]) -> tuple[str, ...]:
+    """Return the notes below the node table: duplicate hostnames, missing capabilities, and absent or slow encryption."""
     names = Counter(view.node.description.hostname for view in views)
     notes = [
-        f"note: {count} nodes are called {hostname}; elsewhere a piece of the id tells them apart. To rename one: "
-        "swarm stop, then swarm up --hostname NAME"
+        f"note: {count} nodes are named {hostname}; other commands add part of the ID to tell them apart. To "
+        "rename one: swarm stop, then swarm up --hostname NAME"
         for hostname, count in names.items()
         if hostname and count > 1
     ]
     descriptions = [view.node.description for view in views if view.node.number]
     notes += [
-        f"note: {each.hostname} takes no tasks with {what}: {why}"
+        f"note: {each.hostname} cannot run tasks with {what}: {why}"
         for each in descriptions
-        for what, why in lacking(each)
+        for what, why in iter_missing_features(each)
     ]
     on_networks = [each for each in descriptions if NETWORK_PLUGIN in each.plugins]
     without = [each.hostname for each in on_networks if TUNNEL_PLUGIN not in each.plugins]
     slow = [each.hostname for each in on_networks if SLOW_TUNNEL_PLUGIN in each.plugins]
     if without:
-        notes.append(f"note: packets of networks to and from these nodes are not encrypted: {', '.join(without)}")
+        notes.append(f"note: network traffic to and from these nodes is not encrypted: {', '.join(without)}")
     if slow:
         notes.append(
             f"note: these nodes encrypt with wireguard-go, which is slow: {', '.join(slow)}; use a kernel with WireGuard"

@@ -1,1 +1,1 @@
-"""A client of drivers with the Container Storage Interface. Only nodes that have a driver import it."""
+"""A client for Container Storage Interface (CSI) plugins. Only nodes that have a plugin import it."""

@@ -1,10 +1,10 @@
-"""The error of a driver's call, apart from what speaks to drivers, since every node may have to tell of it."""
+"""Defines the error of a CSI call. It is separate from the client, because every node may have to report it."""
 
 from __future__ import annotations
 
 
-class CallError(Exception):
-    """The driver refused the call, or could not be asked. `code` is a name of gRPC's."""
+class CsiCallError(Exception):
+    """The CSI plugin rejected the call or could not be reached. `code` is the name of a gRPC status code."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(f"{code}: {text}")

@@ -1,6 +1,6 @@
-"""The calls of the Container Storage Interface (version 1) that a cluster needs: 14 of its 32.
+"""Defines the Container Storage Interface (version 1) calls that a cluster needs: 14 of the specification's 32.
 
-The numbers of fields are those of the interface's `csi.proto`.
+The field numbers are those of the specification's `csi.proto`.
 """
 
 from __future__ import annotations
@@ -8,66 +8,72 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from swarm.csi.errors import CallError
-from swarm.csi.protobuf import MAP, Table, decode, encode
+from swarm.csi.errors import CsiCallError
+from swarm.csi.protobuf import STRING_MAP_SCHEMA, MessageSchema, decode, encode
 from swarm.csi.unary import call
 
-TOPOLOGY: Table = {"segments": (1, MAP)}
-CAPABILITY: Table = {
+TOPOLOGY_SCHEMA: MessageSchema = {"segments": (1, STRING_MAP_SCHEMA)}
+VOLUME_CAPABILITY_SCHEMA: MessageSchema = {
     "mount": (2, {"fs_type": (1, str), "mount_flags": (2, [str])}),
     "access_mode": (3, {"mode": (1, int)}),
 }
-VOLUME: Table = {
+VOLUME_SCHEMA: MessageSchema = {
     "capacity_bytes": (1, int),
     "volume_id": (2, str),
-    "volume_context": (3, MAP),
-    "accessible_topology": (5, [TOPOLOGY]),
+    "volume_context": (3, STRING_MAP_SCHEMA),
+    "accessible_topology": (5, [TOPOLOGY_SCHEMA]),
 }
-CAPABILITIES: Table = {"capabilities": (1, [{"one": (1, {"type": (1, int)})}])}
-"""`one` is what the interface calls `service` or `rpc`."""
+CAPABILITIES_REPLY_SCHEMA: MessageSchema = {"capabilities": (1, [{"one": (1, {"type": (1, int)})}])}
+"""The reply to a capabilities call. The field `one` stands for the specification's `service` or `rpc`."""
 
-METHODS: dict[str, tuple[Table, Table]] = {
+CSI_METHODS: dict[str, tuple[MessageSchema, MessageSchema]] = {
     "Identity/GetPluginInfo": ({}, {"name": (1, str), "vendor_version": (2, str)}),
-    "Identity/GetPluginCapabilities": ({}, CAPABILITIES),
+    "Identity/GetPluginCapabilities": ({}, CAPABILITIES_REPLY_SCHEMA),
     "Identity/Probe": ({}, {"ready": (1, {"value": (1, bool)})}),
-    "Controller/ControllerGetCapabilities": ({}, CAPABILITIES),
+    "Controller/ControllerGetCapabilities": ({}, CAPABILITIES_REPLY_SCHEMA),
     "Controller/CreateVolume": (
         {
             "name": (1, str),
             "capacity_range": (2, {"required_bytes": (1, int), "limit_bytes": (2, int)}),
-            "volume_capabilities": (3, [CAPABILITY]),
-            "parameters": (4, MAP),
-            "secrets": (5, MAP),
-            "accessibility_requirements": (7, {"requisite": (1, [TOPOLOGY]), "preferred": (2, [TOPOLOGY])}),
+            "volume_capabilities": (3, [VOLUME_CAPABILITY_SCHEMA]),
+            "parameters": (4, STRING_MAP_SCHEMA),
+            "secrets": (5, STRING_MAP_SCHEMA),
+            "accessibility_requirements": (
+                7,
+                {"requisite": (1, [TOPOLOGY_SCHEMA]), "preferred": (2, [TOPOLOGY_SCHEMA])},
+            ),
         },
-        {"volume": (1, VOLUME)},
+        {"volume": (1, VOLUME_SCHEMA)},
     ),
-    "Controller/DeleteVolume": ({"volume_id": (1, str), "secrets": (2, MAP)}, {}),
+    "Controller/DeleteVolume": ({"volume_id": (1, str), "secrets": (2, STRING_MAP_SCHEMA)}, {}),
     "Controller/ControllerPublishVolume": (
         {
             "volume_id": (1, str),
             "node_id": (2, str),
-            "volume_capability": (3, CAPABILITY),
+            "volume_capability": (3, VOLUME_CAPABILITY_SCHEMA),
             "readonly": (4, bool),
-            "secrets": (5, MAP),
-            "volume_context": (6, MAP),
+            "secrets": (5, STRING_MAP_SCHEMA),
+            "volume_context": (6, STRING_MAP_SCHEMA),
         },
-        {"publish_context": (1, MAP)},
+        {"publish_context": (1, STRING_MAP_SCHEMA)},
     ),
-    "Controller/ControllerUnpublishVolume": ({"volume_id": (1, str), "node_id": (2, str), "secrets": (3, MAP)}, {}),
+    "Controller/ControllerUnpublishVolume": (
+        {"volume_id": (1, str), "node_id": (2, str), "secrets": (3, STRING_MAP_SCHEMA)},
+        {},
+    ),
     "Node/NodeGetInfo": (
         {},
-        {"node_id": (1, str), "max_volumes_per_node": (2, int), "accessible_topology": (3, TOPOLOGY)},
+        {"node_id": (1, str), "max_volumes_per_node": (2, int), "accessible_topology": (3, TOPOLOGY_SCHEMA)},
     ),
-    "Node/NodeGetCapabilities": ({}, CAPABILITIES),
+    "Node/NodeGetCapabilities": ({}, CAPABILITIES_REPLY_SCHEMA),
     "Node/NodeStageVolume": (
         {
             "volume_id": (1, str),
-            "publish_context": (2, MAP),
+            "publish_context": (2, STRING_MAP_SCHEMA),
             "staging_target_path": (3, str),
-            "volume_capability": (4, CAPABILITY),
-            "secrets": (5, MAP),
-            "volume_context": (6, MAP),
+            "volume_capability": (4, VOLUME_CAPABILITY_SCHEMA),
+            "secrets": (5, STRING_MAP_SCHEMA),
+            "volume_context": (6, STRING_MAP_SCHEMA),
         },
         {},
     ),
@@ -75,13 +81,13 @@ METHODS: dict[str, tuple[Table, Table]] = {
     "Node/NodePublishVolume": (
         {
             "volume_id": (1, str),
-            "publish_context": (2, MAP),
+            "publish_context": (2, STRING_MAP_SCHEMA),
             "staging_target_path": (3, str),
             "target_path": (4, str),
-            "volume_capability": (5, CAPABILITY),
+            "volume_capability": (5, VOLUME_CAPABILITY_SCHEMA),
             "readonly": (6, bool),
-            "secrets": (7, MAP),
-            "volume_context": (8, MAP),
+            "secrets": (7, STRING_MAP_SCHEMA),
+            "volume_context": (8, STRING_MAP_SCHEMA),
         },
         {},
     ),
@@ -89,11 +95,11 @@ METHODS: dict[str, tuple[Table, Table]] = {
 }
 
 
-async def ask(socket: str, method: str, values: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
-    """The answer to one of `METHODS`. Raises `CallError`."""
-    request, answer = METHODS[method]
+async def call_csi_method(socket: str, method: str, values: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
+    """Call one of `CSI_METHODS` on the plugin at `socket` and return the decoded reply. Raises `CsiCallError`."""
+    request, answer = CSI_METHODS[method]
     data = await call(socket, f"/csi.v1.{method}", encode(request, values), timeout_s)
     try:
         return decode(answer, data)
     except ValueError as error:
-        raise CallError("INTERNAL", f"the answer to {method} cannot be read: {error}") from None
+        raise CsiCallError("INTERNAL", f"cannot parse the reply to {method}: {error}") from None

@@ -1,5 +1,7 @@
-"""A network of the cluster has another name and id on a node's engine: there it is a bridge called `swarm-7`. This puts
-the cluster's in their place, and back. Pure."""
+"""Translates between cluster networks and the bridges that implement them on a node's engine. Pure.
+
+On the engine, a cluster network is a bridge with a different ID and a name such as `swarm-7`.
+"""
 
 from __future__ import annotations
 
@@ -11,28 +13,32 @@ from attrs import frozen
 
 @frozen
 class Bridge:
-    """A network of the cluster on this node's engine."""
+    """The bridge that implements a cluster network on this node's engine."""
 
     name: str
-    """Its name there, such as `swarm-7`."""
+    """The bridge's name on the engine, such as `swarm-7`."""
     network: str
     """The network's name in the cluster."""
     id: str
-    """The network's id in the cluster. Workers do not know it, and show the engine's."""
+    """The network's ID in the cluster. Workers do not know it, and use the engine's ID instead."""
     gateway: str
-    """The node's own address on it, where it resolves names."""
+    """The node's own address on the bridge, where it serves DNS."""
 
-    def is_meant(self, who: str) -> bool:
-        """Whether a client names the network so: by its name, or the beginning of its id."""
-        return bool(who) and (who.casefold() == self.network.casefold() or self.id.startswith(who) or who == self.name)
+    def matches(self, name_or_id: str) -> bool:
+        """Return True if `name_or_id` is the network's name, a prefix of its ID, or the bridge's name."""
+        return bool(name_or_id) and (
+            name_or_id.casefold() == self.network.casefold()
+            or self.id.startswith(name_or_id)
+            or name_or_id == self.name
+        )
 
 
 Bridges = Mapping[str, Bridge]
-"""By their names on the engine."""
+"""Bridges, keyed by their name on the engine."""
 
 
-def container_of_cluster(container: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
-    """A listed or inspected container, with its networks as the cluster knows them."""
+def translate_container(container: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
+    """Return a listed or inspected container with its bridge names and IDs replaced by those of the cluster networks."""
     host, settings = container.get("HostConfig") or {}, container.get("NetworkSettings") or {}
     networks = {}
     for name, endpoint in (settings.get("Networks") or {}).items():
@@ -48,8 +54,8 @@ def container_of_cluster(container: dict[str, Any], bridges: Bridges) -> dict[st
     return changed
 
 
-def event_of_cluster(event: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
-    """An event of the engine, such as that of a container that was connected to a network."""
+def translate_event(event: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
+    """Return an engine event with any bridge replaced by its cluster network, as when a container is connected to one."""
     actor = event.get("Actor") or {}
     attributes = actor.get("Attributes") or {}
     bridge = bridges.get(attributes.get("name", "")) if event.get("Type") == "network" else None
@@ -59,10 +65,12 @@ def event_of_cluster(event: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
     return {**event, "Actor": {**actor, "ID": bridge.id, "Attributes": attributes}}
 
 
-def filters_for_engine(filters: Mapping[str, Collection[str]], bridges: Bridges) -> dict[str, dict[str, bool]]:
-    """Filters with the bridges of the networks that they name. A name may also be that of a network of the engine, so it
-    stays."""
+def translate_filters(filters: Mapping[str, Collection[str]], bridges: Bridges) -> dict[str, dict[str, bool]]:
+    """Return the filters with the bridge of each named cluster network added.
+
+    The original names are kept, since they may also refer to the engine's own networks.
+    """
     found = {key: dict.fromkeys(values, True) for key, values in filters.items()}
     for who in filters.get("network", ()):
-        found["network"].update({bridge.name: True for bridge in bridges.values() if bridge.is_meant(who)})
+        found["network"].update({bridge.name: True for bridge in bridges.values() if bridge.matches(who)})
     return found

@@ -1,7 +1,7 @@
-"""The cluster as the API shows it, and the settings that clients send. Pure.
+"""Converts the cluster object to Docker API JSON, and parses the cluster settings that clients send. Pure.
 
-Clients send all settings back to change one. So even those that ask for nothing here are stored as they were sent:
-`KeepOldSnapshots`, and the two ticks, which have no effect on a running Docker Swarm either.
+Clients send back all settings to change one of them. Settings that have no effect here are therefore still stored as
+sent: `KeepOldSnapshots`, and the two Raft ticks, which have no effect on a running Docker Swarm either.
 """
 
 from __future__ import annotations
@@ -14,19 +14,36 @@ from attrs import field, frozen
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from swarm.ca.certificates import load_certificates
-from swarm.docker_api.fields.converters import DURATION, MAP, NUMBER, SWITCH, constant, unsigned
-from swarm.docker_api.fields.table import Field, FieldConverter, Json, NameTranslator, Plain, Section, nested
-from swarm.docker_api.json_field import Came, JsonFields
-from swarm.docker_api.times import object_json
-from swarm.model.addresses.subnets import CHOSEN_PREFIX, VXLAN_PORT
+from swarm.docker_api.fields.converters import (
+    BOOL_CONVERTER,
+    DURATION_CONVERTER,
+    INT_CONVERTER,
+    STRING_MAP_CONVERTER,
+    make_constant_converter,
+    make_unsigned_converter,
+)
+from swarm.docker_api.fields.table import (
+    FieldConverter,
+    FieldMapping,
+    Json,
+    NameTranslator,
+    SectionConverter,
+    ValueConverter,
+    nest_fields,
+)
+from swarm.docker_api.json_field import JsonField, JsonFields
+from swarm.docker_api.times import render_object_meta
+from swarm.model.addresses.subnets import CUSTOM_POOL_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings
 
 
 @frozen
-class IfGiven:
-    """A setting that keeps its value if a client sends none, since some clients only send what they change. Zero means
-    none as well, unless it counts."""
+class OptionalSetting:
+    """A converter that keeps the current value if the client omits the setting, as some clients send only what they change.
+
+    A zero or empty value is treated as omitted, unless `zero_counts` is set.
+    """
 
     kind: FieldConverter
     zero_counts: bool = False
@@ -34,71 +51,88 @@ class IfGiven:
     def show(self, value: Any, names: NameTranslator) -> Json:
         return self.kind.show(value, names)
 
-    def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        is_given = came.value is not None if self.zero_counts else not came.is_empty
-        return self.kind.read(came, present, names) if is_given else present
+    def read(self, json_field: JsonField, current: Any, names: NameTranslator) -> Any:
+        is_given = json_field.value is not None if self.zero_counts else not json_field.is_empty
+        return self.kind.read(json_field, current, names) if is_given else current
 
 
-USUAL_POOL = ("10.0.0.0/8",)
-"""The addresses of networks in a Docker Swarm whose founder chose none. Some clients send them unasked."""
+DOCKER_DEFAULT_POOL = ("10.0.0.0/8",)
+"""Docker Swarm's default address pool. Some clients send it even if the user did not specify one."""
 
 
-def is_usual_pool(pools: tuple[str, ...], prefix: int) -> bool:
-    """Whether the founder has no wish. Networks then get larger subnets, with room for more nodes."""
-    return pools == USUAL_POOL and prefix in (0, CHOSEN_PREFIX)
+def is_docker_default_pool(pools: tuple[str, ...], prefix: int) -> bool:
+    """Return True if the pool settings are Docker's defaults. Networks then get larger subnets that hold more nodes."""
+    return pools == DOCKER_DEFAULT_POOL and prefix in (0, CUSTOM_POOL_PREFIX)
 
 
-_NO_NAMES: Any = None
-"""No setting of a cluster is a name or an id."""
-_HISTORY = Field("TaskHistoryRetentionLimit", "task_history_limit", IfGiven(NUMBER, zero_counts=True), True)
-_AUTOLOCK = Field("AutoLockManagers", "autolock", IfGiven(SWITCH, zero_counts=True), True)
-_EXPIRY = Field("NodeCertExpiry", "certificate_expiry_s", IfGiven(DURATION))
-_FORCE_ROTATE = Field("ForceRotate", "root_changes", IfGiven(unsigned(), zero_counts=True))
-_ELSEWHERE = Plain(lambda _: None, lambda _: None)
-"""No setting: `read_root` reads it."""
-_ROOT_FIELDS = [Field(key, "", _ELSEWHERE) for key in ("SigningCACert", "SigningCAKey", "ExternalCAs")]
-"""They are never shown, so no client sends them back."""
-SETTINGS = Section(
+_UNUSED_NAME_TRANSLATOR: Any = None
+"""A placeholder for the `NameTranslator`, which is unused because no cluster setting is a name or an ID."""
+_TASK_HISTORY_FIELD = FieldMapping(
+    "TaskHistoryRetentionLimit", "task_history_limit", OptionalSetting(INT_CONVERTER, zero_counts=True), True
+)
+_AUTOLOCK_FIELD = FieldMapping("AutoLockManagers", "autolock", OptionalSetting(BOOL_CONVERTER, zero_counts=True), True)
+_CERT_EXPIRY_FIELD = FieldMapping("NodeCertExpiry", "certificate_expiry_s", OptionalSetting(DURATION_CONVERTER))
+_FORCE_ROTATE_FIELD = FieldMapping(
+    "ForceRotate", "root_changes", OptionalSetting(make_unsigned_converter(), zero_counts=True)
+)
+_IGNORED_CONVERTER = ValueConverter(lambda _: None, lambda _: None)
+"""The converter for fields that are not settings. `parse_root_ca` parses them instead."""
+_ROOT_CA_FIELDS = [
+    FieldMapping(key, "", _IGNORED_CONVERTER) for key in ("SigningCACert", "SigningCAKey", "ExternalCAs")
+]
+"""The root CA fields. They are never included in responses, so clients do not send them back."""
+CLUSTER_SETTINGS_SECTION = SectionConverter(
     (
-        Field(
+        FieldMapping(
             "Name",
             "",
-            constant("default", why='swarm spec must be named "default", since a cluster has no name of its own'),
+            make_constant_converter(
+                "default", reason='swarm spec must be named "default", because clusters have no names'
+            ),
         ),
-        Field("Labels", "labels", IfGiven(MAP, zero_counts=True), always=True),
-        nested("Orchestration", _HISTORY),
-        Field(
+        FieldMapping("Labels", "labels", OptionalSetting(STRING_MAP_CONVERTER, zero_counts=True), always=True),
+        nest_fields("Orchestration", _TASK_HISTORY_FIELD),
+        FieldMapping(
             "Raft",
             "raft",
-            Section(
+            SectionConverter(
                 (
-                    Field("SnapshotInterval", "snapshot_interval", IfGiven(NUMBER), always=True),
-                    Field("KeepOldSnapshots", "old_snapshots", IfGiven(unsigned(), zero_counts=True), always=True),
-                    Field("LogEntriesForSlowFollowers", "kept_entries", IfGiven(NUMBER), always=True),
-                    Field("ElectionTick", "election_tick", IfGiven(NUMBER), always=True),
-                    Field("HeartbeatTick", "heartbeat_tick", IfGiven(NUMBER), always=True),
+                    FieldMapping("SnapshotInterval", "snapshot_interval", OptionalSetting(INT_CONVERTER), always=True),
+                    FieldMapping(
+                        "KeepOldSnapshots",
+                        "old_snapshots",
+                        OptionalSetting(make_unsigned_converter(), zero_counts=True),
+                        always=True,
+                    ),
+                    FieldMapping(
+                        "LogEntriesForSlowFollowers", "kept_entries", OptionalSetting(INT_CONVERTER), always=True
+                    ),
+                    FieldMapping("ElectionTick", "election_tick", OptionalSetting(INT_CONVERTER), always=True),
+                    FieldMapping("HeartbeatTick", "heartbeat_tick", OptionalSetting(INT_CONVERTER), always=True),
                 )
             ),
         ),
-        nested("Dispatcher", Field("HeartbeatPeriod", "heartbeat_period_s", IfGiven(DURATION))),
-        nested("CAConfig", _EXPIRY, _FORCE_ROTATE, *_ROOT_FIELDS),
-        nested("EncryptionConfig", _AUTOLOCK),
+        nest_fields(
+            "Dispatcher", FieldMapping("HeartbeatPeriod", "heartbeat_period_s", OptionalSetting(DURATION_CONVERTER))
+        ),
+        nest_fields("CAConfig", _CERT_EXPIRY_FIELD, _FORCE_ROTATE_FIELD, *_ROOT_CA_FIELDS),
+        nest_fields("EncryptionConfig", _AUTOLOCK_FIELD),
     )
 )
 
 
-def cluster_json(cluster: Cluster, *, with_tokens: bool) -> dict[str, Any]:
-    """The cluster. Its join tokens are for `GET /swarm` alone."""
+def render_cluster(cluster: Cluster, *, with_tokens: bool) -> dict[str, Any]:
+    """Return the cluster as Docker API JSON. Join tokens are included only for `GET /swarm`."""
     shown = {
-        **object_json(cluster.id, cluster.version, cluster.created_at, cluster.created_at),
+        **render_object_meta(cluster.id, cluster.version, cluster.created_at, cluster.created_at),
         "Spec": {
-            **SETTINGS.show_all(cluster.settings, _NO_NAMES),
+            **CLUSTER_SETTINGS_SECTION.show_fields(cluster.settings, _UNUSED_NAME_TRANSLATOR),
             "TaskDefaults": {},
         },
-        "TLSInfo": tls_info(cluster.root_certificate),
+        "TLSInfo": render_tls_info(cluster.root_certificate),
         "RootRotationInProgress": cluster.rotation is not None,
-        "DefaultAddrPool": list(cluster.settings.address_pools or USUAL_POOL),
-        "SubnetSize": cluster.settings.subnet_prefix or CHOSEN_PREFIX,
+        "DefaultAddrPool": list(cluster.settings.address_pools or DOCKER_DEFAULT_POOL),
+        "SubnetSize": cluster.settings.subnet_prefix or CUSTOM_POOL_PREFIX,
         "DataPathPort": cluster.settings.data_path_port or VXLAN_PORT,
     }
     if with_tokens:
@@ -107,40 +141,40 @@ def cluster_json(cluster: Cluster, *, with_tokens: bool) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=4)
-def tls_info(trusted: bytes) -> dict[str, str]:
-    """The authority that signs the nodes' certificates."""
-    if not trusted:
+def render_tls_info(root_pem: bytes) -> dict[str, str]:
+    """Return the `TLSInfo` JSON that describes the CA that signs node certificates."""
+    if not root_pem:
         return {}
-    newest = load_certificates(trusted)[0]
+    newest = load_certificates(root_pem)[0]
     key = newest.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return {
-        "TrustRoot": trusted.decode(),
+        "TrustRoot": root_pem.decode(),
         "CertIssuerSubject": base64.b64encode(newest.subject.public_bytes()).decode(),
         "CertIssuerPublicKey": base64.b64encode(key).decode(),
     }
 
 
-def read_settings(sent: Came, present: ClusterSettings) -> ClusterSettings:
-    """The settings that a client sent, merged into the present ones. Raises INVALID."""
-    found: ClusterSettings = SETTINGS.read(sent, present, _NO_NAMES)
+def parse_settings(json_field: JsonField, current: ClusterSettings) -> ClusterSettings:
+    """Parse the settings that a client sent and merge them into the current ones. Raises INVALID."""
+    found: ClusterSettings = CLUSTER_SETTINGS_SECTION.read(json_field, current, _UNUSED_NAME_TRANSLATOR)
     return found
 
 
 # --- the root certificate that `docker swarm ca --rotate` and `docker swarm init` send among the settings ------------
 @frozen
-class SentRoot:
-    """What the client wants. Without a certificate, the managers create one."""
+class RequestedRootCa:
+    """The root CA that a client requested. If it has no certificate, the managers generate one."""
 
     certificate: bytes = field(default=b"", repr=False)
     key: bytes = field(default=b"", repr=False)
     signers: tuple[str, ...] = ()
-    """URLs of external CAs that have the key."""
+    """The URLs of the external CAs that hold the key."""
 
 
-def read_root(settings: Came) -> SentRoot:
-    """The root in a cluster's settings. Raises INVALID.
+def parse_root_ca(settings: JsonField) -> RequestedRootCa:
+    """Parse the root CA from a cluster spec. Raises INVALID.
 
-    Clients name the certificate of external CAs beside the key, or with each CA.
+    With external CAs, clients send the root certificate either in `SigningCACert` or in each CA's `CACert`.
     """
     sent = settings.fields()["CAConfig"].fields()
     certificate, key = sent["SigningCACert"], sent["SigningCAKey"]
@@ -149,18 +183,18 @@ def read_root(settings: Came) -> SentRoot:
         certificate = next((one["CACert"] for one in external if not one["CACert"].is_empty), certificate)
     if certificate.is_empty and (external or not key.is_empty):
         certificate.refuse(
-            "the root certificate is missing: docker swarm ca --rotate takes it with --ca-cert, and docker swarm init with "
-            "cacert=FILE in --external-ca"
+            "the root certificate is missing: pass it with --ca-cert to `docker swarm ca --rotate`, or with "
+            "cacert=FILE in --external-ca to `docker swarm init`"
         )
-    signers = tuple([_url(one, certificate) for one in external])
-    return SentRoot(certificate.text().encode(), key.text().encode(), signers)
+    signers = tuple([_parse_external_ca(one, certificate) for one in external])
+    return RequestedRootCa(certificate.text().encode(), key.text().encode(), signers)
 
 
-def _url(external: JsonFields, certificate: Came) -> str:
-    external.refuse_others(("Protocol", "URL", "CACert"))
+def _parse_external_ca(external: JsonFields, certificate: JsonField) -> str:
+    external.refuse_unknown(("Protocol", "URL", "CACert"))
     protocol, root = external["Protocol"], external["CACert"]
     if protocol.text().lower() not in ("", "cfssl"):
         protocol.refuse("only cfssl is supported")
     if root.text().split() not in ([], certificate.text().split()):
-        root.refuse("it is another certificate than that of the new root")
+        root.refuse("this certificate differs from the new root certificate")
     return external["URL"].text()

@@ -1,4 +1,4 @@
-"""The cluster's tasks as a list of containers, for people who reach no engine: `docker ps`. Pure."""
+"""Presents the cluster's tasks as a container list for `docker ps`, for users without access to an engine. Pure."""
 
 from __future__ import annotations
 
@@ -6,28 +6,35 @@ from collections.abc import Iterator
 from typing import Any
 
 from swarm.docker_api.filters import Filters
-from swarm.docker_api.tasks import task_name
+from swarm.docker_api.tasks import format_docker_task_name
 from swarm.model.ids import Instant
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 
-HANDLE_LENGTH = 64
-"""Characters of a container's id. Other executors have other handles."""
-UNITS = ((86400, "days"), (3600, "hours"), (60, "minutes"), (1, "seconds"))
+CONTAINER_ID_LENGTH = 64
+"""The length of a container ID. The task handles of other executors have different lengths."""
+DURATION_UNITS = ((86400, "days"), (3600, "hours"), (60, "minutes"), (1, "seconds"))
 
 
-def containers(view: StoreView, filters: Filters, now: Instant, *, with_ended: bool) -> Iterator[dict[str, Any]]:
-    """The containers of all nodes that the filters let through."""
+def render_containers(
+    view: StoreView, filters: Filters, now: Instant, *, include_exited: bool
+) -> Iterator[dict[str, Any]]:
+    """Yield the task containers on all nodes that match the filters, newest first."""
     for task in sorted(view.tasks(), key=lambda task: -task.created_at):
         status = task.status
         is_running = status.state is TaskState.RUNNING
         service, spec = view.service(task.service_id), view.spec_of(task)
-        if len(status.handle) != HANDLE_LENGTH or spec is None or service is None or not (is_running or with_ended):
+        if (
+            len(status.handle) != CONTAINER_ID_LENGTH
+            or spec is None
+            or service is None
+            or not (is_running or include_exited)
+        ):
             continue
         runtime = spec.task.runtime
-        assert isinstance(runtime, ContainerSpec), "it has a container"
-        name = task_name(task, service.spec.name)
+        assert isinstance(runtime, ContainerSpec), "a task with a container ID must have a container spec"
+        name = format_docker_task_name(task, service.spec.name)
         labels = {
             **runtime.labels,
             "com.docker.swarm.node.id": task.node_id,
@@ -37,10 +44,14 @@ def containers(view: StoreView, filters: Filters, now: Instant, *, with_ended: b
             "com.docker.swarm.task.name": name,
         }
         state = "running" if is_running else "exited"
-        is_meant = filters.begins("id", status.handle) and filters.match("name", name) and filters.labels(labels)
-        if not is_meant or not filters.some("status", state.__eq__):
+        matches = (
+            filters.matches_prefix("id", status.handle)
+            and filters.matches_regex("name", name)
+            and filters.matches_labels(labels)
+        )
+        if not matches or not filters.matches_any("status", state.__eq__):
             continue
-        since = _long(now - (status.at or task.created_at))
+        since = _format_duration(now - (status.at or task.created_at))
         yield {
             "Id": status.handle,
             "Names": [f"/{name}"],
@@ -61,9 +72,9 @@ def containers(view: StoreView, filters: Filters, now: Instant, *, with_ended: b
         }
 
 
-def _long(seconds: float) -> str:
-    """A time as Docker's lists have it."""
-    for size, unit in UNITS:
+def _format_duration(seconds: float) -> str:
+    """Format a duration the way `docker ps` does."""
+    for size, unit in DURATION_UNITS:
         if (count := int(seconds // size)) > 0:
             return f"{count} {unit if count > 1 else unit[:-1]}"
     return "less than a second"

@@ -1,46 +1,46 @@
-"""Volumes that drivers make, as the API shows them ("cluster volumes"), and requests for new ones. Pure."""
+"""Converts CSI volumes to Docker API JSON ("cluster volumes"), and parses requests to create them. Pure."""
 
 from __future__ import annotations
 
 from enum import StrEnum
 from typing import Any, TypeVar
 
-from swarm.docker_api.json_field import Came
-from swarm.docker_api.times import object_json, time_text
-from swarm.model.specs import DriverVolumeSpec, Topology
-from swarm.model.states import Availability, ClaimStep, Sharing, VolumeScope
-from swarm.model.volumes.csi import DriverVolume
+from swarm.docker_api.json_field import JsonField
+from swarm.docker_api.times import format_api_timestamp, render_object_meta
+from swarm.model.specs import CsiVolumeSpec, Topology
+from swarm.model.states import Availability, CsiClaimPhase, VolumeScope, VolumeSharing
+from swarm.model.volumes.csi import CsiVolume
 
 E = TypeVar("E", bound=StrEnum)
 
-SPEC = "ClusterVolumeSpec"
-_STATES = {
-    ClaimStep.ATTACHING: "pending-publish",
-    ClaimStep.ATTACHED: "published",
-    ClaimStep.RELEASING: "pending-node-unpublish",
-    ClaimStep.DETACHING: "pending-controller-unpublish",
+CLUSTER_VOLUME_SPEC_KEY = "ClusterVolumeSpec"
+_PUBLISH_STATES = {
+    CsiClaimPhase.ATTACHING: "pending-publish",
+    CsiClaimPhase.ATTACHED: "published",
+    CsiClaimPhase.RELEASING: "pending-node-unpublish",
+    CsiClaimPhase.DETACHING: "pending-controller-unpublish",
 }
 
 
-# --- showing them --------------------------------------------------------------------------------------------------
-def volume_json(volume: DriverVolume) -> dict[str, Any]:
-    """A volume. What only its nodes may know is left out."""
+# --- rendering -----------------------------------------------------------------------------------------------------
+def render_volume(volume: CsiVolume) -> dict[str, Any]:
+    """Return a CSI volume as Docker API JSON, without the context values that only its nodes may see."""
     spec = volume.spec
     about: dict[str, Any] = {
-        **object_json(volume.number, volume.version, volume.created_at, volume.created_at),
-        "Spec": _spec(spec),
-        "PublishStatus": [{"NodeID": one.node_id, "State": _STATES[one.step]} for one in volume.claims],
+        **render_object_meta(volume.number, volume.version, volume.created_at, volume.created_at),
+        "Spec": _render_volume_spec(spec),
+        "PublishStatus": [{"NodeID": one.node_id, "State": _PUBLISH_STATES[one.step]} for one in volume.claims],
     }
     if volume.handle:
         about["Info"] = {
             "VolumeID": volume.handle,
             "CapacityBytes": volume.size_bytes,
-            "AccessibleTopology": _topologies(volume.topologies),
+            "AccessibleTopology": _render_topologies(volume.topologies),
         }
     return {
         "Name": volume.id,
         "Driver": spec.driver,
-        "CreatedAt": time_text(volume.created_at),
+        "CreatedAt": format_api_timestamp(volume.created_at),
         "Mountpoint": "",
         "Scope": "global",
         "Labels": dict(spec.labels),
@@ -49,7 +49,7 @@ def volume_json(volume: DriverVolume) -> dict[str, Any]:
     }
 
 
-def _spec(spec: DriverVolumeSpec) -> dict[str, Any]:
+def _render_volume_spec(spec: CsiVolumeSpec) -> dict[str, Any]:
     mount = {"FsType": spec.file_system, "MountFlags": list(spec.mount_options)}
     return {
         "Group": spec.group,
@@ -59,8 +59,8 @@ def _spec(spec: DriverVolumeSpec) -> dict[str, Any]:
             "MountVolume": {key: value for key, value in mount.items() if value},
         },
         "AccessibilityRequirements": {
-            "Requisite": _topologies(spec.required),
-            "Preferred": _topologies(spec.preferred),
+            "Requisite": _render_topologies(spec.required),
+            "Preferred": _render_topologies(spec.preferred),
         },
         "CapacityRange": {"RequiredBytes": spec.size_bytes, "LimitBytes": spec.size_bytes_max},
         "Secrets": [{"Key": key, "Secret": name} for key, name in spec.secrets.items()],
@@ -68,17 +68,17 @@ def _spec(spec: DriverVolumeSpec) -> dict[str, Any]:
     }
 
 
-def _topologies(places: tuple[Topology, ...]) -> list[dict[str, Any]]:
-    return [{"Segments": dict(place.segments)} for place in places]
+def _render_topologies(topologies: tuple[Topology, ...]) -> list[dict[str, Any]]:
+    return [{"Segments": dict(place.segments)} for place in topologies]
 
 
-# --- making them ---------------------------------------------------------------------------------------------------
-def read_volume(body: object) -> DriverVolumeSpec:
-    """The volume that a request describes. Raises INVALID for what is not supported."""
-    fields = Came(body).fields()
-    fields.refuse_others(("Name", "Driver", "DriverOpts", "Labels", SPEC))
-    asked = fields[SPEC].fields()
-    asked.refuse_others(
+# --- parsing -------------------------------------------------------------------------------------------------------
+def parse_volume_spec(body: object) -> CsiVolumeSpec:
+    """Parse a request to create a CSI volume. Raises INVALID for unsupported settings."""
+    fields = JsonField(body).fields()
+    fields.refuse_unknown(("Name", "Driver", "DriverOpts", "Labels", CLUSTER_VOLUME_SPEC_KEY))
+    asked = fields[CLUSTER_VOLUME_SPEC_KEY].fields()
+    asked.refuse_unknown(
         ("Group", "AccessMode", "AccessibilityRequirements", "CapacityRange", "Secrets", "Availability"),
     )
     mode = asked["AccessMode"].fields()
@@ -86,39 +86,39 @@ def read_volume(body: object) -> DriverVolumeSpec:
         mode["BlockVolume"].refuse("block devices are not supported: add --type mount")
     mount, places = mode["MountVolume"].fields(), asked["AccessibilityRequirements"].fields()
     size, secrets = asked["CapacityRange"].fields(), [one.fields() for one in asked["Secrets"].items()]
-    return DriverVolumeSpec(
+    return CsiVolumeSpec(
         fields["Name"].text(),
         fields["Driver"].text(),
         size["RequiredBytes"].number(),
         size["LimitBytes"].number(),
-        _choice(VolumeScope, mode["Scope"], VolumeScope.SINGLE),
-        _choice(Sharing, mode["Sharing"], Sharing.NONE),
+        _parse_enum_field(VolumeScope, mode["Scope"], VolumeScope.SINGLE),
+        _parse_enum_field(VolumeSharing, mode["Sharing"], VolumeSharing.NONE),
         fields["DriverOpts"].mapping(),
         {one["Key"].text(): one["Secret"].text() for one in secrets},
-        _places(places["Requisite"]),
-        _places(places["Preferred"]),
+        _parse_topologies(places["Requisite"]),
+        _parse_topologies(places["Preferred"]),
         fields["Labels"].mapping(),
-        read_availability(asked["Availability"]),
+        parse_volume_availability(asked["Availability"]),
         mount["FsType"].text(),
         mount["MountFlags"].texts(),
         group=asked["Group"].text(),
     )
 
 
-def read_availability(came: Came) -> Availability:
-    """Whether tasks may use a volume."""
+def parse_volume_availability(json_field: JsonField) -> Availability:
+    """Parse a volume's availability, which controls whether tasks may use it. The default is active."""
     by_name = {"": Availability.ACTIVE, **{one.name.lower(): one for one in Availability}}
-    if came.text() not in by_name:
-        came.refuse("it is active, pause or drain")
-    return by_name[came.text()]
+    if json_field.text() not in by_name:
+        json_field.refuse("must be active, pause or drain")
+    return by_name[json_field.text()]
 
 
-def _choice(kind: type[E], came: Came, default: E) -> E:
-    text = came.text() or default.value
+def _parse_enum_field(kind: type[E], json_field: JsonField, default: E) -> E:
+    text = json_field.text() or default.value
     if text not in list(kind):
-        came.refuse(f"it is one of {', '.join(kind)}")
+        json_field.refuse(f"must be one of {', '.join(kind)}")
     return kind(text)
 
 
-def _places(came: Came) -> tuple[Topology, ...]:
-    return tuple([Topology(one.fields()["Segments"].mapping()) for one in came.items()])
+def _parse_topologies(json_field: JsonField) -> tuple[Topology, ...]:
+    return tuple([Topology(one.fields()["Segments"].mapping()) for one in json_field.items()])

@@ -1,6 +1,6 @@
-"""The cluster's events in the format of Docker's API. Pure.
+"""Converts cluster events to the Docker API format. Pure.
 
-Docker has no events of a swarm's tasks and settings. Its volume events are about one engine's mounts, so ours are left out.
+Docker has no events for swarm tasks or settings. Its volume events describe mounts on one engine, so ours are omitted.
 """
 
 from __future__ import annotations
@@ -11,20 +11,20 @@ from typing import Any
 from attrs import field, frozen
 
 from swarm.docker_api.filters import Filters
-from swarm.docker_api.object_index import derived_id
-from swarm.docker_api.times import nanoseconds_of
+from swarm.docker_api.object_index import derive_id
+from swarm.docker_api.times import to_unix_nanoseconds
 from swarm.model.ids import Instant
-from swarm.plan.cluster_events import ClusterEvent, Subject
+from swarm.plan.cluster_events import ClusterEvent, EventSubject
 
-PAST_MAX = 256
-"""Most past events that a client gets, as with Docker."""
-_NAMELESS = frozenset((Subject.NETWORK, Subject.SECRET, Subject.CONFIG))
-"""These have a name in the store, and an id only in Docker's API."""
+PAST_EVENTS_MAX = 256
+"""The maximum number of past events that a client receives, as in Docker."""
+_DERIVED_ID_SUBJECTS = frozenset((EventSubject.NETWORK, EventSubject.SECRET, EventSubject.CONFIG))
+"""The subjects that are keyed by name in the store and have an ID only in the Docker API."""
 
 
 @frozen
 class ApiEvent:
-    """One event."""
+    """An event in the Docker API's model."""
 
     type: str
     action: str
@@ -41,28 +41,28 @@ class ApiEvent:
             "Actor": {"ID": self.id, "Attributes": dict(self.attributes)},
             "scope": "swarm",
             "time": int(self.at),
-            "timeNano": nanoseconds_of(self.at),
+            "timeNano": to_unix_nanoseconds(self.at),
         }
 
-    def passes(self, filters: Filters) -> bool:
-        """Whether the event passes the filters. One that names an object of another type excludes it."""
+    def matches(self, filters: Filters) -> bool:
+        """Return True if the event matches the filters. A filter on an object of another type excludes it."""
         known = {"type": self.type, "event": self.action, "scope": "swarm"}
         for key, wanted in filters.values.items():
             if key in known:
                 if wanted and known[key] not in wanted:
                     return False
             elif key == "label":
-                if not filters.labels(self.attributes):
+                if not filters.matches_labels(self.attributes):
                     return False
-            elif key != self.type or not filters.begins(key, self.id, self.attributes.get("name", "")):
+            elif key != self.type or not filters.matches_prefix(key, self.id, self.attributes.get("name", "")):
                 return False
         return True
 
 
-def api_events(events: Iterable[ClusterEvent]) -> Iterator[ApiEvent]:
-    """Those events that Docker has too."""
+def convert_events(events: Iterable[ClusterEvent]) -> Iterator[ApiEvent]:
+    """Convert cluster events to Docker API events, omitting the kinds that Docker does not have."""
     for event in events:
-        if event.subject not in (Subject.TASK, Subject.CLUSTER, Subject.JOB, Subject.VOLUME):
-            is_nameless = event.subject in _NAMELESS
-            id = derived_id(event.subject, event.name, event.born_at) if is_nameless else event.id
+        if event.subject not in (EventSubject.TASK, EventSubject.CLUSTER, EventSubject.JOB, EventSubject.VOLUME):
+            has_derived_id = event.subject in _DERIVED_ID_SUBJECTS
+            id = derive_id(event.subject, event.name, event.born_at) if has_derived_id else event.id
             yield ApiEvent(event.subject, event.action, id, event.at, {"name": event.name, **event.attributes})

@@ -1,4 +1,4 @@
-"""Secrets and configs as the API shows them, and the specs that clients send for them. Pure."""
+"""Converts secrets and configs to Docker API JSON, and parses the specs that clients send for them. Pure."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from typing import Any
 
 from attrs import field, frozen
 
-from swarm.docker_api.json_field import Came
-from swarm.docker_api.object_index import file_id
-from swarm.docker_api.times import object_json
+from swarm.docker_api.json_field import JsonField
+from swarm.docker_api.object_index import derive_file_id
+from swarm.docker_api.times import render_object_meta
 from swarm.model.objects import ClusterFile
 from swarm.model.specs import Labels
 from swarm.model.states import FileKind
 
 
-def file_json(file: ClusterFile) -> dict[str, Any]:
-    """A secret or config, by its newest version. The content of a secret is never shown."""
+def render_file(file: ClusterFile) -> dict[str, Any]:
+    """Return the latest version of a secret or config as Docker API JSON. A secret's content is never included."""
     spec: dict[str, Any] = {"Name": file.name, "Labels": dict(file.labels)}
     if file.kind is FileKind.CONFIG:
         spec["Data"] = base64.b64encode(file.data).decode()
@@ -26,35 +26,35 @@ def file_json(file: ClusterFile) -> dict[str, Any]:
     if file.driver:
         spec["Driver"] = {"Name": file.driver}
     return {
-        **object_json(file_id(file), file.version, file.first_at, file.created_at),
+        **render_object_meta(derive_file_id(file), file.version, file.first_at, file.created_at),
         "Spec": spec,
     }
 
 
 @frozen
-class SentFile:
-    """A secret or config as a client describes it."""
+class RequestedFile:
+    """A secret or config as described in a client's request."""
 
     name: str
     labels: Labels
     data: bytes | None = field(repr=False)
-    """None when there was no content, as in an update of labels."""
+    """The content, or None if the request had none, as in a label-only update."""
     template: str = ""
     driver: str = ""
 
 
-def read_file(body: object) -> SentFile:
-    """The secret or config that a request describes. Raises INVALID."""
-    fields = Came(body).fields()
-    fields.refuse_others(("Name", "Labels", "Data", "Templating", "Driver"))
+def parse_file_spec(body: object) -> RequestedFile:
+    """Parse the spec of a secret or config from a request body. Raises INVALID."""
+    fields = JsonField(body).fields()
+    fields.refuse_unknown(("Name", "Labels", "Data", "Templating", "Driver"))
     text = fields["Data"].text()
     try:
         data = base64.b64decode(text, validate=True) if text else None
     except binascii.Error:
         fields["Data"].refuse("illegal base64 data")
     templating, driver = fields["Templating"].fields(), fields["Driver"].fields()
-    templating.refuse_others(("Name",))
-    driver.refuse_others(("Name", "Options"))  # a driver does not get its options from Docker Swarm either
-    return SentFile(
+    templating.refuse_unknown(("Name",))
+    driver.refuse_unknown(("Name", "Options"))  # Docker Swarm does not pass the options to the driver either
+    return RequestedFile(
         fields["Name"].text(), fields["Labels"].mapping(), data, templating["Name"].text(), driver["Name"].text()
     )

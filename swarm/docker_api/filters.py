@@ -1,7 +1,7 @@
-"""The `filters` parameter of lists. Pure.
+"""Parses and evaluates the `filters` parameter of list requests. Pure.
 
-It is JSON in one of two forms: `{"label":{"a=b":true}}` (Go) or `{"label":["a=b"]}` (Python, browsers). An object has
-to match every key, with at least one of the key's values. Labels have to match all values.
+The parameter is JSON in one of two forms: `{"label":{"a=b":true}}` (Go) or `{"label":["a=b"]}` (Python, browsers). An
+object must match at least one value of every key. For label filters, it must match all values.
 """
 
 from __future__ import annotations
@@ -17,165 +17,175 @@ from typing import TypeVar
 from attrs import frozen
 
 from swarm.model.ids import Instant
-from swarm.model.text.durations import duration_s
-from swarm.model.text.quote import brief
+from swarm.model.text.durations import parse_duration_s
+from swarm.model.text.quote import truncate_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 State = TypeVar("State")
-EXPRESSION_LENGTH_MAX = 256
-BRANCHES_MAX = 3
-"""With names of 63 characters, the worst expression takes some milliseconds for each."""
-_BRANCH = re.compile(r"[*+{(]|(?<![*+?}(])\?")
-"""Whatever gives a text several ways through an expression. `.*?` and `(?:` are one each."""
-_UNBOUNDED = re.compile(r"\)[*+{]|\(\?[a-zA-Z]*x")
-"""A repeated group, or verbose mode, in which a space could hide one. Docker has no verbose mode."""
-VALUES_MAX = 2_000
+REGEX_LENGTH_MAX = 256
+REGEX_BRANCHES_MAX = 3
+"""The maximum number of branching constructs in a regular expression.
+
+At this limit, the worst expression takes a few milliseconds per 63-character name.
+"""
+_BRANCH_PATTERN = re.compile(r"[*+{(]|(?<![*+?}(])\?")
+"""Matches each construct that makes a regular expression backtrack. `.*?` and `(?:` count as one each."""
+_UNBOUNDED_REGEX_PATTERN = re.compile(r"\)[*+{]|\(\?[a-zA-Z]*x")
+"""Matches a repeated group, or verbose mode, in which whitespace could hide one. Docker has no verbose mode."""
+FILTER_VALUES_MAX = 2_000
 """The maximum number of filter values in a request. Each is compared with every listed object."""
-EXPRESSIONS_MAX = 100
+FILTER_REGEXES_MAX = 100
 """The maximum number of regular expressions for one filter key."""
-_REPETITION_PATHS = 16
+_PATHS_PER_REPETITION = 16
 """The number of alternatives that cost as much as one repetition, in a name of 63 characters."""
-PATHS_MAX = _REPETITION_PATHS**BRANCHES_MAX + EXPRESSIONS_MAX
+BACKTRACKING_PATHS_MAX = _PATHS_PER_REPETITION**REGEX_BRANCHES_MAX + FILTER_REGEXES_MAX
 """The maximum number of backtracking paths through all expressions of one filter key."""
-_NOTHING = re.compile(r"(?!)")
+_NEVER_MATCHING_PATTERN = re.compile(r"(?!)")
 
 
 @frozen
 class Filters:
-    """The values of each key."""
+    """The parsed filters of a request: a list of values for each key."""
 
     values: Mapping[str, tuple[str, ...]]
 
-    def some(self, key: str, test: Callable[[str], bool]) -> bool:
-        """Whether there are no values for the key, or one passes."""
+    def matches_any(self, key: str, test: Callable[[str], bool]) -> bool:
+        """Return True if the key has no values, or if `test` accepts at least one of them."""
         wanted = self.values.get(key)
         return not wanted or any(map(test, wanted))
 
-    def begins(self, key: str, *texts: str) -> bool:
-        """Whether there are no values for the key, or one of the texts begins with one."""
-        return self.some(key, lambda value: any(text.startswith(value) for text in texts))
+    def matches_prefix(self, key: str, *texts: str) -> bool:
+        """Return True if the key has no values, or if one of the texts starts with one of its values."""
+        return self.matches_any(key, lambda value: any(text.startswith(value) for text in texts))
 
-    def match(self, key: str, text: str) -> bool:
-        """Whether there are no values for the key, or the text matches one as a regular expression. Docker has these for
-        names and ids of networks."""
+    def matches_regex(self, key: str, text: str) -> bool:
+        """Return True if the key has no values, or if the text matches one of them as a regular expression.
+
+        Docker supports regular expressions for network names and IDs.
+        """
         wanted = self.values.get(key)
-        return not wanted or text in wanted or any(pattern.search(text) for pattern in _compile_all(wanted))
+        return not wanted or text in wanted or any(pattern.search(text) for pattern in _compile_expressions(wanted))
 
-    def labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
-        """Whether the labels match all requested `NAME` and `NAME=VALUE`."""
-        return all(_has(labels, wanted) for wanted in self.values.get(key, ()))
+    def matches_labels(self, labels: Mapping[str, str], key: str = "label") -> bool:
+        """Return True if the labels satisfy every `NAME` and `NAME=VALUE` filter under this key."""
+        return all(_has_label(labels, wanted) for wanted in self.values.get(key, ()))
 
     def __contains__(self, key: str) -> bool:
         return bool(self.values.get(key))
 
 
-def _has(labels: Mapping[str, str], wanted: str) -> bool:
-    name, equals, value = wanted.partition("=")
+def _has_label(labels: Mapping[str, str], label_filter: str) -> bool:
+    name, equals, value = label_filter.partition("=")
     return name in labels and (not equals or labels[name] == value)
 
 
 @lru_cache(maxsize=16)
-def _compile_all(texts: tuple[str, ...]) -> list[re.Pattern[str]]:
+def _compile_expressions(texts: tuple[str, ...]) -> list[re.Pattern[str]]:
     """Compile the expressions of one key. Raises INVALID if matching them all could take too long."""
-    if len(texts) > EXPRESSIONS_MAX:
-        why = f"{EXPRESSIONS_MAX} are allowed"
+    if len(texts) > FILTER_REGEXES_MAX:
+        why = f"{FILTER_REGEXES_MAX} are allowed"
         raise SwarmError(ErrorCode.INVALID, f"filters: {len(texts)} regular expressions are too complex; {why}")
     patterns, paths = [], 0.0
     for text in texts:
-        patterns.append(_expression(text))
-        paths += _estimate_paths(text)
-        if paths > PATHS_MAX:
+        patterns.append(_compile_expression(text))
+        paths += _estimate_backtracking_paths(text)
+        if paths > BACKTRACKING_PATHS_MAX:
             why = "use fewer alternatives, repetitions or values"
-            raise SwarmError(ErrorCode.INVALID, f"filters: {brief(text)} is too complex; {why}")
+            raise SwarmError(ErrorCode.INVALID, f"filters: {truncate_input(text)} is too complex; {why}")
     return patterns
 
 
-def _estimate_paths(text: str) -> float:
+def _estimate_backtracking_paths(text: str) -> float:
     """Return an upper bound of the backtracking paths through an expression, without parsing it.
 
     The alternatives of consecutive groups multiply, and the product is largest if they are spread evenly. Without groups
     they only add up, which the length limit covers.
     """
     groups = text.count("(")
-    repetitions = len(_BRANCH.findall(text)) - groups
+    repetitions = len(_BRANCH_PATTERN.findall(text)) - groups
     alternatives = (text.count("|") / groups + 1) ** groups if groups else 1
-    return float(alternatives * _REPETITION_PATHS**repetitions)
+    return float(alternatives * _PATHS_PER_REPETITION**repetitions)
 
 
-def _expression(text: str) -> re.Pattern[str]:
-    """The compiled expression. Raises INVALID for one that could take for ever: Python's follow every way through."""
-    is_long = len(text) > EXPRESSION_LENGTH_MAX or len(_BRANCH.findall(text)) > BRANCHES_MAX
-    if is_long or _UNBOUNDED.search(text):
-        why = f"`.*`, `?` and groups may occur {BRANCHES_MAX} times together, and no group repeatedly"
-        raise SwarmError(ErrorCode.INVALID, f"filters: {brief(text)} is too complex; {why}")
+def _compile_expression(text: str) -> re.Pattern[str]:
+    """Compile a regular expression. Raises INVALID if it could backtrack excessively in Python's regex engine."""
+    is_long = len(text) > REGEX_LENGTH_MAX or len(_BRANCH_PATTERN.findall(text)) > REGEX_BRANCHES_MAX
+    if is_long or _UNBOUNDED_REGEX_PATTERN.search(text):
+        why = f"`.*`, `?` and groups may occur at most {REGEX_BRANCHES_MAX} times in total, and groups may not be repeated"
+        raise SwarmError(ErrorCode.INVALID, f"filters: {truncate_input(text)} is too complex; {why}")
     try:
         return re.compile(text)
     except (re.error, OverflowError):
-        return _NOTHING  # as in Docker
+        return _NEVER_MATCHING_PATTERN  # as in Docker, an invalid expression matches nothing
 
 
-def read_filters(text: str, *known: str) -> Filters:
-    """The filters of a request. Raises INVALID for a key that is not among `known`."""
-    found = read_any_filters(text)
+def parse_filters(text: str, *valid_keys: str) -> Filters:
+    """Parse a request's filters. Raises INVALID for a key that is not in `valid_keys`."""
+    found = parse_any_filters(text)
     for key in found.values:
-        if key not in known:
+        if key not in valid_keys:
             raise SwarmError(
-                ErrorCode.INVALID, f"invalid filter '{brief(key)}'; known here: {', '.join(sorted(known))}"
+                ErrorCode.INVALID,
+                f"invalid filter '{truncate_input(key)}'; must be one of: {', '.join(sorted(valid_keys))}",
             )
     return found
 
 
-def read_any_filters(text: str) -> Filters:
-    """The filters of a request, with any keys."""
+def parse_any_filters(text: str) -> Filters:
+    """Parse a request's filters, accepting any keys."""
     try:
         values = json.loads(text) if text else {}
     except (ValueError, RecursionError):
-        raise SwarmError(ErrorCode.INVALID, f"filters: {brief(text)} is not JSON") from None
+        raise SwarmError(ErrorCode.INVALID, f"filters: {truncate_input(text)} is not JSON") from None
     if not isinstance(values, dict):
-        raise SwarmError(ErrorCode.INVALID, "filters: this is not an object")
+        raise SwarmError(ErrorCode.INVALID, "filters: must be a JSON object")
     found = {}
     for key, wanted in values.items():
         if isinstance(wanted, dict):
             wanted = [value for value, is_on in wanted.items() if is_on]
         if not isinstance(wanted, list):
-            raise SwarmError(ErrorCode.INVALID, f"filters: the values of {key} are not a list")
+            raise SwarmError(ErrorCode.INVALID, f"filters: the values of {key} must be a list")
         found[key] = tuple(map(str, wanted))
-    if (count := sum(map(len, found.values()))) > VALUES_MAX:
-        raise SwarmError(ErrorCode.INVALID, f"filters: there are {count} values; {VALUES_MAX} are allowed")
+    if (count := sum(map(len, found.values()))) > FILTER_VALUES_MAX:
+        raise SwarmError(
+            ErrorCode.INVALID, f"filters: there are {count} values; at most {FILTER_VALUES_MAX} are allowed"
+        )
     return Filters(found)
 
 
-def state_filter(filters: Filters, key: str, states: Mapping[str, State]) -> frozenset[State]:
-    """The states that a key names; all of them when it is missing. Raises INVALID for an unknown word."""
+def parse_enum_filter(filters: Filters, key: str, states: Mapping[str, State]) -> frozenset[State]:
+    """Return the states selected by a filter key, or all states if the key is absent. Raises INVALID for an unknown value."""
     wanted = filters.values.get(key) or tuple(states)
     for word in wanted:
         if word not in states:
             raise SwarmError(
-                ErrorCode.INVALID, f"invalid {key} filter '{brief(word)}'; known here: {', '.join(states)}"
+                ErrorCode.INVALID, f"invalid {key} filter '{truncate_input(word)}'; must be one of: {', '.join(states)}"
             )
     return frozenset([states[word] for word in wanted])
 
 
-def read_until(filters: Filters, now: Instant) -> Instant:
-    """The time `until`, by which an object must have been created: seconds since 1970, a date, or an age such as `24h`.
-    `now` when it is missing. Raises INVALID."""
+def parse_until_filter(filters: Filters, now: Instant) -> Instant:
+    """Return the `until` filter, the time by which an object must have been created, or `now` if it is absent.
+
+    The value is a Unix timestamp, a date, or an age such as `24h`. Raises INVALID for anything else.
+    """
     texts = [*filters.values.get("until", ())]
     if not texts:
         return now
     if len(texts) > 1:
-        raise SwarmError(ErrorCode.INVALID, "until: give one time, not several")
+        raise SwarmError(ErrorCode.INVALID, "until: only one value is allowed")
     for read in (
-        _since_1970,
-        lambda text: now - duration_s(text),
+        _parse_unix_timestamp,
+        lambda text: now - parse_duration_s(text),
         lambda text: datetime.fromisoformat(text).timestamp(),
     ):
         with suppress(ValueError, OverflowError):
             return Instant(read(texts[0]))
-    text = f"until: {brief(texts[0])} is no time; write 24h, or a date like 2026-12-24T10:00:00"
+    text = f"until: {truncate_input(texts[0])} is not a valid time; use a duration like 24h, or a date like 2026-12-24T10:00:00"
     raise SwarmError(ErrorCode.INVALID, text)
 
 
-def _since_1970(text: str) -> float:
+def _parse_unix_timestamp(text: str) -> float:
     if re.fullmatch(r"[0-9]{1,18}(?:\.[0-9]*)?", text) is None:
         raise ValueError
     return float(text)

@@ -1,4 +1,4 @@
-"""Reads the requests that create a cluster or join one. Pure."""
+"""Parses the requests that create or join a cluster. Pure."""
 
 from __future__ import annotations
 
@@ -9,27 +9,33 @@ from typing import TypeAlias
 
 from attrs import evolve, field, frozen
 
-from swarm.docker_api.cluster import USUAL_POOL, SentRoot, is_usual_pool, read_root, read_settings
-from swarm.docker_api.json_field import Came, JsonFields
-from swarm.docker_api.node_json import AVAILABILITIES
-from swarm.model.rules.validate import settings_problems
-from swarm.model.specs import NEW_CLUSTER, ClusterSettings
+from swarm.docker_api.cluster import (
+    DOCKER_DEFAULT_POOL,
+    RequestedRootCa,
+    is_docker_default_pool,
+    parse_root_ca,
+    parse_settings,
+)
+from swarm.docker_api.json_field import JsonField, JsonFields
+from swarm.docker_api.node_json import AVAILABILITIES_BY_NAME
+from swarm.model.rules.validate import find_settings_problems
+from swarm.model.specs import NEW_CLUSTER_SETTINGS, ClusterSettings
 from swarm.model.states import Availability
-from swarm.model.text.quote import brief
+from swarm.model.text.quote import truncate_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-DEFAULT_LISTEN = "0.0.0.0:2377"
-"""Docker's client sends this unless the user gave an address."""
-_WITH_PORT = re.compile(r"(\[[^\]]*\]|[^:]*):(\d{1,5})")
-COMMON = ("ListenAddr", "AdvertiseAddr", "Availability")
+DEFAULT_LISTEN_ADDRESS = "0.0.0.0:2377"
+"""The listen address that the Docker client sends unless the user specifies one."""
+_HOST_PORT_PATTERN = re.compile(r"(\[[^\]]*\]|[^:]*):(\d{1,5})")
+INIT_AND_JOIN_FIELDS = ("ListenAddr", "AdvertiseAddr", "Availability")
 
-Interfaces: TypeAlias = Callable[[str], str]
-"""Returns the IP address of one of this machine's network interfaces; empty when there is none of this name."""
+InterfaceResolver: TypeAlias = Callable[[str], str]
+"""A function that returns the IP address of one of this host's network interfaces, or "" if there is no such interface."""
 
 
 @frozen
-class Addresses:
-    """host:port to listen on, and at which other nodes reach this one; empty for the default."""
+class NodeAddresses:
+    """A node's listen and advertise addresses, each as `host:port`, or empty for the default."""
 
     listen: str
     advertise: str
@@ -39,104 +45,128 @@ class Addresses:
 class InitRequest:
     """The body of `POST /swarm/init`."""
 
-    addresses: Addresses
+    addresses: NodeAddresses
     availability: Availability
     settings: ClusterSettings
-    root: SentRoot
-    """Without a certificate, the node creates one."""
+    root: RequestedRootCa
+    """The requested root CA. If it has no certificate, the node generates one."""
 
 
 @frozen
-class LoneManager:
-    """The same for a manager that is to continue alone, after the loss of the others."""
+class ForceNewClusterRequest:
+    """The body of `POST /swarm/init` with `ForceNewCluster`, for a manager that continues alone after losing the others."""
 
     advertise: str
-    """host:port; empty for the present one."""
-    spec: Came
+    """The advertise address as `host:port`, or empty to keep the current one."""
+    spec: JsonField
     autolock: bool
-    root: SentRoot
+    root: RequestedRootCa
 
-    def settings(self, present: ClusterSettings) -> ClusterSettings:
-        """The cluster's settings. It stays locked, since clients send the switch even if nobody asked for it."""
-        return evolve(read_settings(self.spec, present), autolock=present.autolock or self.autolock)
+    def merge_settings(self, current: ClusterSettings) -> ClusterSettings:
+        """Return the new cluster settings. Autolock is never turned off, since clients send the flag even if it was not
+        set.
+        """
+        return evolve(parse_settings(self.spec, current), autolock=current.autolock or self.autolock)
 
 
 @frozen
-class Joining:
+class SwarmJoinRequest:
     """The body of `POST /swarm/join`."""
 
-    addresses: Addresses
+    addresses: NodeAddresses
     availability: Availability
     managers: tuple[str, ...]
     token: str = field(repr=False)
 
 
-def read_founding(body: object, address_of: Interfaces) -> InitRequest:
-    """Raises INVALID for settings that a new cluster cannot have here."""
-    fields = Came(body).fields()
-    fields.refuse_others(
-        (*COMMON, "DataPathPort", "DefaultAddrPool", "SubnetSize", "ForceNewCluster", "AutoLockManagers", "Spec")
+def parse_init_request(body: object, resolve_interface: InterfaceResolver) -> InitRequest:
+    """Parse the body of `POST /swarm/init`. Raises INVALID for invalid or unsupported settings."""
+    fields = JsonField(body).fields()
+    fields.refuse_unknown(
+        (
+            *INIT_AND_JOIN_FIELDS,
+            "DataPathPort",
+            "DefaultAddrPool",
+            "SubnetSize",
+            "ForceNewCluster",
+            "AutoLockManagers",
+            "Spec",
+        )
     )
-    settings = read_settings(fields["Spec"], NEW_CLUSTER)
-    pools = tuple(map(str.strip, fields["DefaultAddrPool"].texts())) or USUAL_POOL
+    settings = parse_settings(fields["Spec"], NEW_CLUSTER_SETTINGS)
+    pools = tuple(map(str.strip, fields["DefaultAddrPool"].texts())) or DOCKER_DEFAULT_POOL
     prefix = fields["SubnetSize"].number()
     settings = evolve(
         settings,
-        autolock=settings.autolock or fields["AutoLockManagers"].switch(),  # the client names the lock in both places
+        autolock=settings.autolock or fields["AutoLockManagers"].switch(),  # clients send autolock in both places
         data_path_port=fields["DataPathPort"].number(),
-        address_pools=() if is_usual_pool(pools, prefix) else pools,
+        address_pools=() if is_docker_default_pool(pools, prefix) else pools,
         subnet_prefix=prefix,
     )
-    if problems := settings_problems(settings):
+    if problems := find_settings_problems(settings):
         raise SwarmError(ErrorCode.INVALID, "; ".join(problems))
-    return InitRequest(_addresses(fields, address_of), _availability(fields), settings, read_root(fields["Spec"]))
+    return InitRequest(
+        _parse_addresses(fields, resolve_interface),
+        _parse_availability(fields),
+        settings,
+        parse_root_ca(fields["Spec"]),
+    )
 
 
-def read_lone_manager(body: dict[str, object], listen: str, address_of: Interfaces) -> LoneManager:
-    """The same body for a manager that listens at `listen`, and is to continue alone. Raises INVALID for what it cannot
-    change then."""
-    fields = Came(body).fields()
-    asked = read_founding({**body, "ListenAddr": listen}, address_of)
-    if fields["ListenAddr"].text() not in ("", DEFAULT_LISTEN, listen):
-        fields["ListenAddr"].refuse(f"this manager listens at {listen}; `swarm up --listen` changes that")
+def parse_force_new_cluster_request(
+    body: dict[str, object], listen: str, resolve_interface: InterfaceResolver
+) -> ForceNewClusterRequest:
+    """Parse a `ForceNewCluster` request for a manager that listens on `listen`. Raises INVALID for settings that cannot
+    change.
+    """
+    fields = JsonField(body).fields()
+    asked = parse_init_request({**body, "ListenAddr": listen}, resolve_interface)
+    if fields["ListenAddr"].text() not in ("", DEFAULT_LISTEN_ADDRESS, listen):
+        fields["ListenAddr"].refuse(f"this manager listens on {listen}; change that with `swarm up --listen`")
     if asked.availability is not Availability.ACTIVE or asked.settings.address_pools or asked.settings.data_path_port:
-        Came(True, "ForceNewCluster").refuse("nodes keep their availability, and networks their addresses and port")
-    return LoneManager(asked.addresses.advertise, fields["Spec"], asked.settings.autolock, asked.root)
+        JsonField(True, "ForceNewCluster").refuse("cannot change the availability, address pools or data path port")
+    return ForceNewClusterRequest(asked.addresses.advertise, fields["Spec"], asked.settings.autolock, asked.root)
 
 
-def read_joining(body: object, address_of: Interfaces) -> Joining:
-    """Raises INVALID."""
-    fields = Came(body).fields()
-    fields.refuse_others((*COMMON, "RemoteAddrs", "JoinToken"))
+def parse_join_request(body: object, resolve_interface: InterfaceResolver) -> SwarmJoinRequest:
+    """Parse the body of `POST /swarm/join`. Raises INVALID."""
+    fields = JsonField(body).fields()
+    fields.refuse_unknown((*INIT_AND_JOIN_FIELDS, "RemoteAddrs", "JoinToken"))
     managers, token = fields["RemoteAddrs"].texts(), fields["JoinToken"].text()
     if not managers:
-        fields["RemoteAddrs"].refuse("name a manager, as in 10.0.0.1:2377")
+        fields["RemoteAddrs"].refuse("specify a manager address, such as 10.0.0.1:2377")
     if not token:
-        fields["JoinToken"].refuse("it is missing: `docker swarm join-token worker` on a manager shows it")
-    return Joining(_addresses(fields, address_of), _availability(fields), managers, token)
+        fields["JoinToken"].refuse("the token is missing: run `docker swarm join-token worker` on a manager to get it")
+    return SwarmJoinRequest(_parse_addresses(fields, resolve_interface), _parse_availability(fields), managers, token)
 
 
-def _availability(fields: JsonFields) -> Availability:
+def _parse_availability(fields: JsonFields) -> Availability:
     word = fields["Availability"].text()
-    if word and word not in AVAILABILITIES:
-        fields["Availability"].refuse(f'invalid Availability: "{brief(word)}"; known here: {", ".join(AVAILABILITIES)}')
-    return AVAILABILITIES[word] if word else Availability.ACTIVE
+    if word and word not in AVAILABILITIES_BY_NAME:
+        fields["Availability"].refuse(
+            f'invalid Availability: "{truncate_input(word)}"; must be one of: {", ".join(AVAILABILITIES_BY_NAME)}'
+        )
+    return AVAILABILITIES_BY_NAME[word] if word else Availability.ACTIVE
 
 
-def _addresses(fields: JsonFields, address_of: Interfaces) -> Addresses:
-    listen = fields["ListenAddr"].text() or DEFAULT_LISTEN
-    return Addresses(listen, _advertised(fields["AdvertiseAddr"], listen.rpartition(":")[2], address_of))
+def _parse_addresses(fields: JsonFields, resolve_interface: InterfaceResolver) -> NodeAddresses:
+    listen = fields["ListenAddr"].text() or DEFAULT_LISTEN_ADDRESS
+    return NodeAddresses(
+        listen, _parse_advertise_address(fields["AdvertiseAddr"], listen.rpartition(":")[2], resolve_interface)
+    )
 
 
-def _advertised(came: Came, port: str, address_of: Interfaces) -> str:
-    """host:port of an address or interface, which may have a port of its own."""
-    text = came.text()
+def _parse_advertise_address(json_field: JsonField, port: str, resolve_interface: InterfaceResolver) -> str:
+    """Resolve an IP address or interface name to `host:port`, using `port` unless the value includes its own."""
+    text = json_field.text()
     if not text:
         return ""
-    found = _WITH_PORT.fullmatch(text)
+    found = _HOST_PORT_PATTERN.fullmatch(text)
     host, port = (found[1], found[2]) if found else (text, port)
     try:
-        address = ip_address(address_of(host) or host.strip("[]"))
+        address = ip_address(resolve_interface(host) or host.strip("[]"))
     except ValueError:
-        came.refuse(f"{text[:60]} is neither an IP address nor an interface of this machine that has one")
+        json_field.refuse(
+            f"{text[:60]} is neither an IP address nor a network interface of this host with an IP address"
+        )
     return f"[{address}]:{port}" if address.version == 6 else f"{address}:{port}"

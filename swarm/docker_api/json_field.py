@@ -1,4 +1,4 @@
-"""A value of a request's JSON together with its place, so that a refusal can name the field. Pure."""
+"""Wraps a value in a JSON request body together with its path, so that validation errors can name the field. Pure."""
 
 from __future__ import annotations
 
@@ -8,109 +8,115 @@ from typing import Any, NoReturn
 
 from attrs import frozen
 
-from swarm.model.text.quote import brief
+from swarm.model.text.quote import truncate_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-NUMBER_MAX = (1 << 63) - 1
-NAMED_DEPTH_MAX = 4
-"""Levels that a refusal names below an unknown field: as many as Docker's own fields have."""
+INT64_MAX = (1 << 63) - 1
+ERROR_PATH_DEPTH_MAX = 4
+"""The maximum number of levels below an unknown field that an error names. Docker's own fields nest this deep."""
 
 
 @frozen
-class Came:
-    """A value as a client sent it, and its path in the body. A missing key and `null` are both None."""
+class JsonField:
+    """A JSON value as the client sent it, and its path in the request body. A missing key and `null` are both None."""
 
     value: Any
     path: str = ""
 
     @property
     def is_empty(self) -> bool:
-        """Whether the value is empty. Clients send all fields, even those that they do not use."""
+        """Whether the value is empty or zero. Clients send all fields, even those that they do not use."""
         return _is_empty(self.value)
 
     def refuse(self, text: str) -> NoReturn:
-        """Raise INVALID for this field."""
-        said = f"{self.path or 'the body'}: {text}".encode(errors="backslashreplace").decode()
-        raise SwarmError(ErrorCode.INVALID, said)
+        """Raise INVALID with a message that names this field."""
+        message = f"{self.path or 'the body'}: {text}".encode(errors="backslashreplace").decode()
+        raise SwarmError(ErrorCode.INVALID, message)
 
     def text(self) -> str:
-        """The text; empty for none."""
+        """Return the value as a string, or "" if it is missing."""
         if self.value is None:
             return ""
         if not isinstance(self.value, str) or not _is_unicode(self.value):
-            self._wrong("a text")
+            self._refuse_type("a string")
         return self.value
 
     def number(self) -> int:
-        """The integer; 0 for none."""
+        """Return the value as a 64-bit integer, or 0 if it is missing."""
         if self.value is None:
             return 0
         is_whole = isinstance(self.value, int) or (isinstance(self.value, float) and self.value.is_integer())
-        if isinstance(self.value, bool) or not is_whole or not -NUMBER_MAX <= self.value + 1 <= NUMBER_MAX + 1:
-            self._wrong("an integer of 64 bits")
+        if isinstance(self.value, bool) or not is_whole or not -INT64_MAX <= self.value + 1 <= INT64_MAX + 1:
+            self._refuse_type("a 64-bit integer")
         return int(self.value)
 
     def real(self) -> float:
-        """The number; 0 for none."""
+        """Return the value as a float, or 0 if it is missing."""
         if isinstance(self.value, bool) or not isinstance(self.value, int | float | None):
-            self._wrong("a number")
+            self._refuse_type("a number")
         return float(self.value if isinstance(self.value, float) else self.number())
 
     def switch(self) -> bool:
-        """Whether it is on; False for none."""
+        """Return the value as a boolean, or False if it is missing."""
         if not isinstance(self.value, bool | None):
-            self._wrong("true or false")
+            self._refuse_type("true or false")
         return bool(self.value)
 
-    def items(self) -> list[Came]:
-        """The items of a list; none if it is missing."""
+    def items(self) -> list[JsonField]:
+        """Return the items of a list, or an empty list if the value is missing."""
         if not isinstance(self.value, list | None):
-            self._wrong("a list")
-        return [Came(item, f"{self.path}[{at}]") for at, item in enumerate(self.value or ())]
+            self._refuse_type("a list")
+        return [JsonField(item, f"{self.path}[{at}]") for at, item in enumerate(self.value or ())]
 
     def texts(self) -> tuple[str, ...]:
         return tuple([item.text() for item in self.items()])
 
     def fields(self) -> JsonFields:
-        """The fields of an object; none if it is missing."""
+        """Return the fields of an object, which are empty if the value is missing."""
         if not isinstance(self.value, dict | None):
-            self._wrong("an object")
+            self._refuse_type("an object")
         return JsonFields(self.path, self.value or {})
 
     def mapping(self) -> dict[str, str]:
-        """An object whose values are texts."""
+        """Return the value as a mapping from strings to strings, which is empty if the value is missing."""
         if not isinstance(self.value, dict | None):
-            self._wrong("an object")
+            self._refuse_type("an object")
         pairs = (self.value or {}).items()
-        return {Came(key, self.path).text(): Came(value, f"{self.path}.{brief(key)}").text() for key, value in pairs}
+        return {
+            JsonField(key, self.path).text(): JsonField(value, f"{self.path}.{truncate_input(key)}").text()
+            for key, value in pairs
+        }
 
-    def _wrong(self, wanted: str) -> NoReturn:
-        shown = reprlib.repr(self.value) if isinstance(self.value, dict | list) else str(self.value)  # at any depth
-        self.refuse(f"{brief(shown)} is not {wanted}")
+    def _refuse_type(self, expected_type: str) -> NoReturn:
+        # reprlib copes with any nesting depth
+        shown = reprlib.repr(self.value) if isinstance(self.value, dict | list) else str(self.value)
+        self.refuse(f"{truncate_input(shown)} is not {expected_type}")
 
 
 class JsonFields:
-    """The fields of an object. Their names are read in any case, as Docker's server does."""
+    """The fields of a JSON object. Keys are matched case-insensitively, as in the Docker daemon."""
 
     def __init__(self, path: str, values: dict[str, Any]) -> None:
         self._path = path
         self._names = {name.lower(): name for name in values}
         self.values = values
 
-    def __getitem__(self, key: str) -> Came:
+    def __getitem__(self, key: str) -> JsonField:
         name = self._names.get(key.lower(), key)
-        return Came(self.values.get(name), f"{self._path}.{brief(key)}" if self._path else brief(key))
+        return JsonField(
+            self.values.get(name), f"{self._path}.{truncate_input(key)}" if self._path else truncate_input(key)
+        )
 
-    def refuse_others(self, known: Iterable[str]) -> None:
-        """Refuse unknown fields that are not empty, so that nothing is dropped silently."""
-        for name in self._names.keys() - {key.lower() for key in known}:
+    def refuse_unknown(self, valid_keys: Iterable[str]) -> None:
+        """Raise INVALID for any non-empty field that is not in `valid_keys`, so that no setting is dropped silently."""
+        for name in self._names.keys() - {key.lower() for key in valid_keys}:
             came = self[self._names[name]]
             if not came.is_empty:
-                _innermost(came).refuse("this setting is not supported here")
+                _find_innermost_field(came).refuse("this setting is not supported here")
 
 
 def _is_unicode(text: str) -> bool:
-    """Whether a text can be encoded: JSON allows lone surrogates, which UTF-8 does not."""
+    """Return True if a string can be encoded as UTF-8. JSON allows lone surrogates, which UTF-8 does not."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -118,18 +124,18 @@ def _is_unicode(text: str) -> bool:
     return True
 
 
-def _innermost(came: Came) -> Came:
-    """The first field in nested objects that is not empty."""
-    for _ in range(NAMED_DEPTH_MAX):
-        if not isinstance(came.value, dict):
+def _find_innermost_field(json_field: JsonField) -> JsonField:
+    """Descend into nested objects and return the first non-empty field."""
+    for _ in range(ERROR_PATH_DEPTH_MAX):
+        if not isinstance(json_field.value, dict):
             break
-        name, value = next((name, value) for name, value in came.value.items() if not _is_empty(value))
-        came = Came(value, f"{came.path}.{brief(name)}")
-    return came
+        name, value = next((name, value) for name, value in json_field.value.items() if not _is_empty(value))
+        json_field = JsonField(value, f"{json_field.path}.{truncate_input(name)}")
+    return json_field
 
 
 def _is_empty(value: Any) -> bool:
-    """Without recursion, since the client chooses the depth."""
+    """Return True if a value is falsy or an object of only empty values. Iterative, since the client controls the depth."""
     left = [value]
     while left:
         if isinstance(item := left.pop(), dict):

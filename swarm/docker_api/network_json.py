@@ -1,52 +1,52 @@
-"""Networks as the API shows them, and requests for new ones. Pure."""
+"""Converts networks to Docker API JSON, and parses requests to create them. Pure."""
 
 from __future__ import annotations
 
 from ipaddress import ip_address, ip_network
 from typing import Any
 
-from swarm.docker_api.json_field import Came
-from swarm.docker_api.object_index import ObjectIndex, derived_id, network_id
-from swarm.docker_api.times import NONE, object_json, time_text
-from swarm.model.addresses.networks_ipv6 import by_family
+from swarm.docker_api.json_field import JsonField
+from swarm.docker_api.object_index import ObjectIndex, derive_id, derive_network_id
+from swarm.docker_api.times import ZERO_TIME, format_api_timestamp, render_object_meta
+from swarm.model.addresses.networks_ipv6 import split_by_family
 from swarm.model.addresses.subnets import NetworkSpec
-from swarm.model.objects import Network, network_key
+from swarm.model.objects import Network, make_network_key
 from swarm.model.states import TaskState
-from swarm.model.text.quote import brief
-from swarm.plan.networks.directory import address_of
-from swarm.plan.networks.virtual_ips import virtual_address_on
+from swarm.model.text.quote import truncate_input
+from swarm.plan.networks.directory import get_node_address
+from swarm.plan.networks.virtual_ips import compute_virtual_address
 
-OVERLAY = "overlay"
+OVERLAY_DRIVER = "overlay"
 VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 MTU_OPTION = "com.docker.network.driver.mtu"
 ENCRYPTED_OPTION = "encrypted"
 
 
-# --- showing them --------------------------------------------------------------------------------------------------
-def network_json(network: Network) -> dict[str, Any]:
-    """A network. It has no gateway here, since every node has its own."""
+# --- rendering -----------------------------------------------------------------------------------------------------
+def render_network(network: Network) -> dict[str, Any]:
+    """Return a cluster network as Docker API JSON."""
     return {
-        **_network(network.name, network_id(network), OVERLAY),
-        "Created": time_text(network.created_at),
+        **_render_network_defaults(network.name, derive_network_id(network), OVERLAY_DRIVER),
+        "Created": format_api_timestamp(network.created_at),
         "EnableIPv6": bool(network.subnet_ipv6),
-        "IPAM": {"Driver": "default", "Options": None, "Config": _subnets(network)},
+        "IPAM": {"Driver": "default", "Options": None, "Config": _render_subnets(network)},
         "Internal": network.is_internal,
         "Attachable": network.is_attachable,
-        "Options": _options(network),
+        "Options": _render_network_options(network),
         "Labels": dict(network.labels),
     }
 
 
-def predefined_json(name: str) -> dict[str, Any]:
-    """A network that every machine has, as clients ask for it before they create a service on it."""
-    return _network(name, derived_id("network", name), name)
+def render_predefined_network(name: str) -> dict[str, Any]:
+    """Return a predefined network (`host` or `bridge`) as JSON. Clients look it up before they create a service on it."""
+    return _render_network_defaults(name, derive_id("network", name), name)
 
 
-def _network(name: str, id: str, driver: str) -> dict[str, Any]:
+def _render_network_defaults(name: str, id: str, driver: str) -> dict[str, Any]:
     return {
         "Name": name,
         "Id": id,
-        "Created": NONE,
+        "Created": ZERO_TIME,
         "Scope": "swarm",
         "Driver": driver,
         "EnableIPv6": False,
@@ -62,60 +62,63 @@ def _network(name: str, id: str, driver: str) -> dict[str, Any]:
     }
 
 
-def _options(network: Network) -> dict[str, str]:
+def _render_network_options(network: Network) -> dict[str, str]:
     found = {VXLAN_OPTION: str(network.number)}
     if network.is_encrypted:
         found[ENCRYPTED_OPTION] = ""
     return {**found, MTU_OPTION: str(network.mtu)} if network.mtu else found
 
 
-def network_services(directory: ObjectIndex, network: Network) -> dict[str, Any]:
-    """The services on a network, with the addresses of their running tasks: the part that `verbose` adds."""
-    view, found = directory.view, {}
+def render_network_services(index: ObjectIndex, network: Network) -> dict[str, Any]:
+    """Return the services on a network with the addresses of their running tasks, which the `verbose` parameter adds."""
+    view, found = index.view, {}
     for service in view.services():
-        if all(network_key(use.name) != network.id for use in service.spec.task.networks):
+        if all(make_network_key(use.name) != network.id for use in service.spec.task.networks):
             continue
         tasks = []
         for task in view.tasks_of_service(service.id):
-            own = [each.address for each in task.status.addresses if network_key(each.network) == network.id]
+            own = [each.address for each in task.status.addresses if make_network_key(each.network) == network.id]
             if own and task.status.state is TaskState.RUNNING:
                 node = view.node(task.node_id)
                 name = f"{service.spec.name}.{task.slot or task.node_id}.{task.id}"
-                host = "" if node is None else address_of(node)
+                host = "" if node is None else get_node_address(node)
                 tasks.append({"Name": name, "EndpointID": "", "EndpointIP": own[0], "Info": {"Host IP": host}})
         number = service.numbers.get(network.id)
-        vip = virtual_address_on(network, number).address if number else ""
+        vip = compute_virtual_address(network, number).address if number else ""
         found[service.spec.name] = {"VIP": vip, "Ports": [], "LocalLBIndex": 0, "Tasks": tasks}
     return found
 
 
-def attached_network(network: Network) -> dict[str, Any]:
-    """A network as a task's attachment shows it, which is another form than that of a network itself."""
+def render_attached_network(network: Network) -> dict[str, Any]:
+    """Return a network in the JSON format of a task's network attachment, which differs from that of `/networks`."""
     return {
-        **object_json(network_id(network), network.version, network.created_at, network.created_at),
+        **render_object_meta(derive_network_id(network), network.version, network.created_at, network.created_at),
         "Spec": {
             "Name": network.name,
             "Labels": dict(network.labels),
-            "DriverConfiguration": {"Name": OVERLAY},
+            "DriverConfiguration": {"Name": OVERLAY_DRIVER},
             "Attachable": network.is_attachable,
             "Scope": "swarm",
         },
-        "DriverState": {"Name": OVERLAY, "Options": _options(network)},
-        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": _subnets(network)},
+        "DriverState": {"Name": OVERLAY_DRIVER, "Options": _render_network_options(network)},
+        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": _render_subnets(network)},
     }
 
 
-def _subnets(network: Network) -> list[dict[str, str]]:
-    """Programs that name a gateway compare it with this one later. Tasks use that of their node."""
+def _render_subnets(network: Network) -> list[dict[str, str]]:
+    """Return the network's subnets, each with its first address as the nominal gateway.
+
+    Clients that specified a gateway later compare it with this one. Tasks actually use their node's gateway.
+    """
     subnets = [subnet for subnet in (network.subnet, network.subnet_ipv6) if subnet]
     return [{"Subnet": subnet, "Gateway": str(ip_network(subnet)[1])} for subnet in subnets]
 
 
-# --- making them ---------------------------------------------------------------------------------------------------
-def read_network(body: object) -> NetworkSpec:
-    """The network that a request describes. Raises INVALID for what the cluster's networks cannot do."""
-    fields = Came(body).fields()
-    fields.refuse_others(
+# --- parsing -------------------------------------------------------------------------------------------------------
+def parse_network_spec(body: object) -> NetworkSpec:
+    """Parse a request to create a network. Raises INVALID for settings that cluster networks do not support."""
+    fields = JsonField(body).fields()
+    fields.refuse_unknown(
         (
             "Name",
             "Driver",
@@ -130,21 +133,21 @@ def read_network(body: object) -> NetworkSpec:
             "EnableIPv6",
         )
     )
-    if fields["Driver"].text() not in ("", OVERLAY):
-        fields["Driver"].refuse("networks of the cluster have the driver overlay")
+    if fields["Driver"].text() not in ("", OVERLAY_DRIVER):
+        fields["Driver"].refuse("cluster networks must use the overlay driver")
     if fields["Scope"].text() not in ("", "swarm"):
-        fields["Scope"].refuse("networks of the cluster have the scope swarm")
+        fields["Scope"].refuse("cluster networks must have swarm scope")
     if fields["EnableIPv4"].value is False:
-        fields["EnableIPv4"].refuse("networks of the cluster have IPv4, and IPv6 beside it")
+        fields["EnableIPv4"].refuse("cluster networks always have IPv4; IPv6 can only be added")
     options = fields["Options"].mapping()
     mtu = options.pop(MTU_OPTION, "")
     is_encrypted = options.pop(ENCRYPTED_OPTION, "false") != "false"
     if options:
-        refused = f"{min(options)} is not supported here; networks take {MTU_OPTION} and {ENCRYPTED_OPTION}"
+        refused = f"{min(options)} is not supported here; the supported options are {MTU_OPTION} and {ENCRYPTED_OPTION}"
         fields["Options"].refuse(refused)
     if mtu and not mtu.isdecimal():
         fields["Options"].refuse(f"{MTU_OPTION} is not a number")
-    subnet, subnet_ipv6 = _read_subnets(fields["IPAM"])
+    subnet, subnet_ipv6 = _parse_subnets(fields["IPAM"])
     return NetworkSpec(
         fields["Name"].text(),
         subnet,
@@ -158,35 +161,39 @@ def read_network(body: object) -> NetworkSpec:
     )
 
 
-def _read_subnets(ipam: Came) -> tuple[str, str]:
-    """The IPv4 and the IPv6 subnet that were asked for; empty when the cluster chooses one."""
+def _parse_subnets(ipam: JsonField) -> tuple[str, str]:
+    """Return the requested IPv4 and IPv6 subnets. Each is empty if the cluster is to choose it."""
     fields = ipam.fields()
-    fields.refuse_others(("Driver", "Config"))
+    fields.refuse_unknown(("Driver", "Config"))
     if fields["Driver"].text() not in ("", "default"):
-        fields["Driver"].refuse("the cluster assigns addresses itself")
+        fields["Driver"].refuse("only the default IPAM driver is supported: the cluster assigns addresses itself")
     configs = [item for item in fields["Config"].items() if not item.is_empty]
     for config in configs:
-        config.fields().refuse_others(("Subnet", "Gateway"))
+        config.fields().refuse_unknown(("Subnet", "Gateway"))
         _check_gateway(config.fields()["Gateway"], config.fields()["Subnet"].text())
     try:
-        return by_family(filter(None, [config.fields()["Subnet"].text() for config in configs]))
+        return split_by_family(filter(None, [config.fields()["Subnet"].text() for config in configs]))
     except ValueError as error:
         fields["Config"].refuse(str(error))
 
 
-def _check_gateway(gateway: Came, subnet: str) -> None:
-    """Refuse a gateway that is not in the subnet."""
+def _check_gateway(gateway: JsonField, subnet: str) -> None:
+    """Raise INVALID if the gateway is not in the subnet."""
     text = gateway.text()
     try:
         is_inside = not text or (bool(subnet) and ip_address(text) in ip_network(subnet))
     except ValueError:
         is_inside = False
     if not is_inside:
-        gateway.refuse(f"{brief(text)} is not an address of the subnet {brief(subnet) or 'that goes with it'}")
+        gateway.refuse(
+            f"{truncate_input(text)} is not an address of the subnet {truncate_input(subnet) or 'in the same IPAM config'}"
+        )
 
 
-def gateway_warnings(body: object) -> list[str]:
-    """What to tell a client that has chosen gateways."""
-    configs = Came(body).fields()["IPAM"].fields()["Config"].items()
+def list_gateway_warnings(body: object) -> list[str]:
+    """Return a warning for each gateway that the request specifies, since gateways are ignored."""
+    configs = JsonField(body).fields()["IPAM"].fields()["Config"].items()
     chosen = [gateway for config in configs if (gateway := config.fields()["Gateway"].text())]
-    return [f"gateway {it} has no effect: each node has its own, as the first address of its part" for it in chosen]
+    return [
+        f"gateway {it} has no effect: each node uses the first address of its own range as the gateway" for it in chosen
+    ]

@@ -1,4 +1,4 @@
-"""Nodes as the API shows them, and the specs that clients send for them. Pure."""
+"""Converts nodes to Docker API JSON, and parses the node specs that clients send. Pure."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.docker_api.json_field import Came, JsonFields
-from swarm.docker_api.times import object_json
+from swarm.docker_api.json_field import JsonField, JsonFields
+from swarm.docker_api.times import render_object_meta
 from swarm.model.objects import Node
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, Role
-from swarm.plan.networks.directory import address_of
+from swarm.plan.networks.directory import get_node_address
 
-ROLES = {role.name.lower(): role for role in Role}
-AVAILABILITIES = {availability.name.lower(): availability for availability in Availability}
+ROLES_BY_NAME = {role.name.lower(): role for role in Role}
+AVAILABILITIES_BY_NAME = {availability.name.lower(): availability for availability in Availability}
 
 
-def node_json(node: Node, tls: dict[str, str], leader: bool, reachable: bool | None) -> dict[str, Any]:
-    """A node. The last two are what the managers know of another manager's Raft member."""
+def render_node(node: Node, tls: dict[str, str], leader: bool, reachable: bool | None) -> dict[str, Any]:
+    """Return a node as Docker API JSON. `leader` and `reachable` describe its Raft member, if it is a manager."""
     about = node.description
     shown: dict[str, Any] = {
-        **object_json(node.id, node.version, node.created_at, max(node.created_at, node.status.since)),
+        **render_object_meta(node.id, node.version, node.created_at, max(node.created_at, node.status.since)),
         "Spec": {
             "Labels": dict(node.spec.labels),
             "Role": node.spec.desired_role.name.lower(),
@@ -38,7 +38,7 @@ def node_json(node: Node, tls: dict[str, str], leader: bool, reachable: bool | N
             },
             "TLSInfo": tls,
         },
-        "Status": {"State": node.status.state.name.lower(), "Addr": address_of(node)},
+        "Status": {"State": node.status.state.name.lower(), "Addr": get_node_address(node)},
     }
     if node.status.message:
         shown["Status"]["Message"] = node.status.message
@@ -53,25 +53,25 @@ def node_json(node: Node, tls: dict[str, str], leader: bool, reachable: bool | N
     return shown
 
 
-def read_node(body: object, present: NodeSpec) -> NodeSpec:
-    """The spec that a client sent. Raises INVALID.
+def parse_node_spec(body: object, current: NodeSpec) -> NodeSpec:
+    """Parse the node spec that a client sent and merge it into `current`. Raises INVALID.
 
-    Its name asks for nothing: Docker Swarm, too, finds and shows a node by its host name.
+    `Name` is ignored, since Docker Swarm also identifies and displays a node by its hostname.
     """
-    fields = Came(body).fields()
-    fields.refuse_others(("Name", "Labels", "Role", "Availability", "Membership"))
+    fields = JsonField(body).fields()
+    fields.refuse_unknown(("Name", "Labels", "Role", "Availability", "Membership"))
     if fields["Membership"].text() not in ("", "accepted"):
-        fields["Membership"].refuse("a node in the cluster is accepted; remove it with `docker node rm`")
+        fields["Membership"].refuse("membership must be accepted; to remove a node, use `docker node rm`")
     return evolve(
-        present,
+        current,
         labels=fields["Labels"].mapping(),
-        desired_role=_word(fields, "Role", ROLES),
-        availability=_word(fields, "Availability", AVAILABILITIES),
+        desired_role=_parse_choice(fields, "Role", ROLES_BY_NAME),
+        availability=_parse_choice(fields, "Availability", AVAILABILITIES_BY_NAME),
     )
 
 
-def _word(fields: JsonFields, key: str, known: dict[str, Any]) -> Any:
+def _parse_choice(fields: JsonFields, key: str, choices: dict[str, Any]) -> Any:
     word = fields[key].text()
-    if word not in known:
-        fields[key].refuse(f'invalid {key}: "{word[:60]}"; known here: {", ".join(known)}')
-    return known[word]
+    if word not in choices:
+        fields[key].refuse(f'invalid {key}: "{word[:60]}"; must be one of: {", ".join(choices)}')
+    return choices[word]

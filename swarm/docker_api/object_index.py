@@ -1,8 +1,8 @@
-"""Finds objects by a full id, an exact name, or the beginning of an id. Pure.
+"""Looks up objects by full ID, exact name or ID prefix. Pure.
 
-Clients refer to networks, secrets and configs by id, but these have none in the store. So their id is derived from the
-name and the time of creation: it stays the same for the life of the object, and differs from that of an earlier one
-with the same name.
+Clients refer to networks, secrets and configs by ID, but in the store these are keyed by name. Their ID is therefore
+derived from the name and the creation time: it stays the same for the object's lifetime, and differs from that of an
+earlier object with the same name.
 """
 
 from __future__ import annotations
@@ -16,113 +16,127 @@ from swarm.model.ids import ID_RANDOM_BYTES, Instant, NodeId, ServiceId, TaskId,
 from swarm.model.objects import NEVER, ClusterFile, Network, Node, Service, Task
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import brief
-from swarm.plan.progress.counts import ServiceCounts, service_counts
+from swarm.model.text.quote import truncate_input
+from swarm.plan.progress.counts import ServiceCounts, count_service_tasks
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
 
-HOST = "host"
-BRIDGE = "bridge"
-PREDEFINED = (HOST, BRIDGE)
-"""Networks that every machine has. Clients look them up like those of the cluster."""
+HOST_NETWORK = "host"
+BRIDGE_NETWORK = "bridge"
+PREDEFINED_NETWORKS = (HOST_NETWORK, BRIDGE_NETWORK)
+"""The networks that exist on every host. Clients look them up like cluster networks."""
 
 
-def derived_id(kind: str, name: str, at: Instant = NEVER) -> str:
-    """The id of an object that has none."""
-    return id_from_bytes(hashlib.sha256(f"{kind}/{name.casefold()}/{at!r}".encode()).digest()[:ID_RANDOM_BYTES])
+def derive_id(kind: str, name: str, created_at: Instant = NEVER) -> str:
+    """Return a stable Docker API ID for an object that is keyed by name."""
+    return id_from_bytes(hashlib.sha256(f"{kind}/{name.casefold()}/{created_at!r}".encode()).digest()[:ID_RANDOM_BYTES])
 
 
-def network_id(network: Network) -> str:
-    """The id that clients know a network by."""
-    return derived_id("network", network.name, network.created_at)
+def derive_network_id(network: Network) -> str:
+    """Return a network's Docker API ID."""
+    return derive_id("network", network.name, network.created_at)
 
 
-def file_id(file: ClusterFile) -> str:
-    """The id that clients know a secret or config by. All its versions have the same."""
-    return derived_id(file.kind, file.name, file.first_at)
+def derive_file_id(file: ClusterFile) -> str:
+    """Return the Docker API ID of a secret or config, which is the same for all its versions."""
+    return derive_id(file.kind, file.name, file.first_at)
 
 
 class ObjectIndex:
-    """The objects of one view, and the ids of those that specs refer to by name: a `NameTranslator`."""
+    """A lookup of objects in one store view. It also implements `NameTranslator` for the names in specs."""
 
     def __init__(self, view: StoreView) -> None:
         self.view = view
 
-    # --- objects of the cluster ------------------------------------------------------------------------------------
-    def service(self, who: str) -> Service:
-        """A service. Raises NOT_FOUND, or INVALID for an ambiguous beginning of an id."""
-        found = self.view.service(ServiceId(who)) or self.view.service_named(who)
-        return found or self._by_prefix(Kind.SERVICE, who, lambda id: self.view.service(ServiceId(id)))
+    # --- cluster objects -------------------------------------------------------------------------------------------
+    def find_service(self, name_or_id: str) -> Service:
+        """Return the service with this ID, name or ID prefix. Raises NOT_FOUND, or INVALID for an ambiguous prefix."""
+        found = self.view.service(ServiceId(name_or_id)) or self.view.get_service_by_name(name_or_id)
+        return found or self._find_by_prefix(Kind.SERVICE, name_or_id, lambda id: self.view.service(ServiceId(id)))
 
     def count_tasks(self, service: Service) -> ServiceCounts:
         """Return the numbers of running, desired and completed tasks."""
-        return service_counts(self.view, service)
+        return count_service_tasks(self.view, service)
 
-    def node(self, who: str) -> Node:
-        found = self.view.node(NodeId(who))
+    def find_node(self, name_or_id: str) -> Node:
+        found = self.view.node(NodeId(name_or_id))
         if found is not None:
             return found
-        named = [node for node in self.view.nodes() if who and node.description.hostname == who]
+        named = [node for node in self.view.nodes() if name_or_id and node.description.hostname == name_or_id]
         return (
-            _only("node", who, named)
+            _require_single_match("node", name_or_id, named)
             if named
-            else self._by_prefix(Kind.NODE, who, lambda id: self.view.node(NodeId(id)))
+            else self._find_by_prefix(Kind.NODE, name_or_id, lambda id: self.view.node(NodeId(id)))
         )
 
-    def task(self, who: str) -> Task:
-        """A task. Docker's tasks have no names of their own."""
-        return self.view.task(TaskId(who)) or self._by_prefix(Kind.TASK, who, lambda id: self.view.task(TaskId(id)))
+    def find_task(self, name_or_id: str) -> Task:
+        """Return the task with this ID or ID prefix. Tasks have no names in the Docker API."""
+        return self.view.task(TaskId(name_or_id)) or self._find_by_prefix(
+            Kind.TASK, name_or_id, lambda id: self.view.task(TaskId(id))
+        )
 
-    def _by_prefix(self, kind: Kind, who: str, get: Callable[[str], T | None]) -> T:
-        found = get(_only(kind.value, who, [*self.view.ids_with_prefix(kind, who)] if who else []))
-        assert found is not None, "the prefix index names stored objects"
+    def _find_by_prefix(self, kind: Kind, name_or_id: str, get: Callable[[str], T | None]) -> T:
+        found = get(
+            _require_single_match(
+                kind.value, name_or_id, [*self.view.find_ids_by_prefix(kind, name_or_id)] if name_or_id else []
+            )
+        )
+        assert found is not None, "the prefix index must contain only stored objects"
         return found
 
-    def network(self, who: str) -> Network:
-        """A network of the cluster."""
-        return self.view.networks.named(who) or _one("network", who, self.view.networks.all(), network_id)
+    def find_network(self, name_or_id: str) -> Network:
+        """Return the cluster network with this name or ID prefix."""
+        return self.view.networks.get_by_name(name_or_id) or _find_by_derived_id(
+            "network", name_or_id, self.view.networks.all(), derive_network_id
+        )
 
-    def file(self, kind: FileKind, who: str) -> ClusterFile:
-        """The newest version of a secret or config."""
-        return self.view.files.newest(kind, who) or _one(kind.value, who, self.files(kind), file_id)
+    def find_file(self, kind: FileKind, name_or_id: str) -> ClusterFile:
+        """Return the latest version of the secret or config with this name or ID prefix."""
+        return self.view.files.get_latest(kind, name_or_id) or _find_by_derived_id(
+            kind.value, name_or_id, self.list_files(kind), derive_file_id
+        )
 
-    def files(self, kind: FileKind) -> list[ClusterFile]:
-        """The newest versions of all secrets or configs, in order of creation."""
+    def list_files(self, kind: FileKind) -> list[ClusterFile]:
+        """Return the latest version of every secret or every config, in order of creation."""
         newest = {file.name: file for file in self.view.files.all() if file.kind is kind}
         return [*newest.values()]
 
     # --- names in specs --------------------------------------------------------------------------------------------
     def network_id(self, name: str) -> str:
-        if name in PREDEFINED:
-            return derived_id("network", name)
-        network = self.view.networks.named(name)
-        return name if network is None else network_id(network)
+        if name in PREDEFINED_NETWORKS:
+            return derive_id("network", name)
+        network = self.view.networks.get_by_name(name)
+        return name if network is None else derive_network_id(network)
 
-    def network_name(self, who: str) -> str:
-        return predefined(who) or self.network(who).name
+    def network_name(self, name_or_id: str) -> str:
+        return find_predefined_network(name_or_id) or self.find_network(name_or_id).name
 
     def file_id(self, kind: FileKind, name: str) -> str:
-        file = self.view.files.newest(kind, name)
-        return name if file is None else file_id(file)
+        file = self.view.files.get_latest(kind, name)
+        return name if file is None else derive_file_id(file)
 
-    def file_name(self, kind: FileKind, who: str) -> str:
-        return self.file(kind, who).name
-
-
-def predefined(who: str) -> str:
-    """The name of the network that every machine has, from its name or id; empty for any other."""
-    return next((name for name in PREDEFINED if who in (name, derived_id("network", name))), "")
+    def file_name(self, kind: FileKind, name_or_id: str) -> str:
+        return self.find_file(kind, name_or_id).name
 
 
-def _one(noun: str, who: str, all: Iterable[T], id_of: Callable[[T], str]) -> T:
-    """The object whose id begins with `who`."""
-    return _only(noun, who, [item for item in all if who and id_of(item).startswith(who)])
+def find_predefined_network(name_or_id: str) -> str:
+    """Return the name of the predefined network (`host` or `bridge`) with this name or ID, or "" if there is none."""
+    return next((name for name in PREDEFINED_NETWORKS if name_or_id in (name, derive_id("network", name))), "")
 
 
-def _only(noun: str, who: str, matches: Sequence[T]) -> T:
+def _find_by_derived_id(noun: str, name_or_id: str, objects: Iterable[T], get_id: Callable[[T], str]) -> T:
+    """Return the one object whose ID starts with `name_or_id`."""
+    return _require_single_match(
+        noun, name_or_id, [item for item in objects if name_or_id and get_id(item).startswith(name_or_id)]
+    )
+
+
+def _require_single_match(noun: str, name_or_id: str, matches: Sequence[T]) -> T:
     if len(matches) > 1:
-        raise SwarmError(ErrorCode.INVALID, f"{noun} {brief(who)} is ambiguous ({len(matches)} matches found)")
+        raise SwarmError(
+            ErrorCode.INVALID, f"{noun} {truncate_input(name_or_id)} is ambiguous ({len(matches)} matches found)"
+        )
     if not matches:
-        raise SwarmError(ErrorCode.NOT_FOUND, f"{noun} {brief(who)} not found")
+        raise SwarmError(ErrorCode.NOT_FOUND, f"{noun} {truncate_input(name_or_id)} not found")
     return matches[0]

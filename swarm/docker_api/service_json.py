@@ -1,4 +1,4 @@
-"""Services as the API shows them, and a cache of the JSON of specs. Pure."""
+"""Converts services to Docker API JSON, and caches the encoded specs. Pure."""
 
 from __future__ import annotations
 
@@ -7,73 +7,84 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 from typing import Any
 
-from swarm.docker_api.fields.container import UNSHOWN
-from swarm.docker_api.fields.service import RESTART, TASK, UPDATE, show_service
-from swarm.docker_api.object_index import ObjectIndex, network_id
-from swarm.docker_api.times import object_json, time_text
-from swarm.model.addresses.subnets import virtual_address
+from swarm.docker_api.fields.container import PLACEHOLDER_IMAGE
+from swarm.docker_api.fields.service import (
+    RESTART_POLICY_SECTION,
+    TASK_TEMPLATE_SECTION,
+    UPDATE_CONFIG_SECTION,
+    render_service_spec,
+)
+from swarm.docker_api.object_index import ObjectIndex, derive_network_id
+from swarm.docker_api.times import format_api_timestamp, render_object_meta
+from swarm.model.addresses.subnets import get_virtual_address
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.specs import GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec, UpdateConfig
 from swarm.model.states import UpdateState
 from swarm.plan.services.revise import is_job
 
-KEPT_MAX = 20_000
-"""Most cached texts of services, and of tasks' specs: some 20 MB each. With more services, every list is generated
-again, since each text is dropped before its next use."""
-STOP_GRACE_NS = 10_000_000_000
+CACHE_ENTRIES_MAX = 20_000
+"""The maximum number of entries in each of the service and task spec caches, about 20 MB each.
+
+With more services than this, every list is encoded from scratch, because each entry is evicted before its next use.
+"""
+DEFAULT_STOP_GRACE_NS = 10_000_000_000
 
 
-def compact(value: object) -> bytes:
-    """A value as JSON in one line."""
+def encode_compact_json(value: object) -> bytes:
+    """Encode a value as JSON on one line, without whitespace."""
     return json.dumps(value, separators=(",", ":")).encode()
 
 
-class Texts:
-    """Converts services and specs to JSON texts, and caches these while the objects are unchanged.
+class SpecJsonCache:
+    """An encoder for services and task specs that caches the JSON for as long as the objects are unchanged.
 
-    Programs ask for the same lists every few seconds, and a spec has a hundred fields.
+    Clients poll the same lists every few seconds, and a spec has about a hundred fields.
     """
 
     def __init__(self) -> None:
         self._services: dict[str, tuple[Service, bytes]] = {}
         self._templates: dict[str, tuple[Revision, bytes]] = {}
 
-    def service(self, directory: ObjectIndex, service: Service, *, with_status: bool = False) -> bytes:
-        """A service in a list."""
+    def encode_service(self, index: ObjectIndex, service: Service, *, with_status: bool = False) -> bytes:
+        """Return the encoded JSON of a service for a list response."""
         kept = self._services.get(service.id)
         if kept is None or kept[0] is not service:
-            kept = service, compact(service_json(directory, service))
-            _keep(self._services, service.id, kept)
+            kept = service, encode_compact_json(render_service(index, service))
+            _add_to_cache(self._services, service.id, kept)
         if not with_status:
             return kept[1]
-        return b'%b,"ServiceStatus":%b}' % (kept[1][:-1], compact(_status(directory, service)))
+        # The task counts are not cached, so splice them into the cached object.
+        return b'%b,"ServiceStatus":%b}' % (
+            kept[1][:-1],
+            encode_compact_json(_render_service_status(index, service)),
+        )
 
-    def template(self, directory: ObjectIndex, revision: Revision) -> bytes:
-        """The spec that the tasks of a revision show."""
+    def encode_task_spec(self, index: ObjectIndex, revision: Revision) -> bytes:
+        """Return the encoded JSON of the spec that all tasks of a revision share."""
         kept = self._templates.get(revision.id)
         if kept is None or kept[0] is not revision:
-            kept = revision, compact(TASK.show_all(revision.spec.task, directory))
-            _keep(self._templates, revision.id, kept)
+            kept = revision, encode_compact_json(TASK_TEMPLATE_SECTION.show_fields(revision.spec.task, index))
+            _add_to_cache(self._templates, revision.id, kept)
         return kept[1]
 
 
-def _keep(kept: dict[str, Any], key: str, value: object) -> None:
-    """Add an entry. If the cache is full, the oldest one is dropped."""
-    kept.pop(key, None)
-    if len(kept) >= KEPT_MAX:
-        del kept[next(iter(kept))]
-    kept[key] = value
+def _add_to_cache(cache: dict[str, Any], key: str, value: object) -> None:
+    """Add a cache entry, evicting the oldest one if the cache is full."""
+    cache.pop(key, None)
+    if len(cache) >= CACHE_ENTRIES_MAX:
+        del cache[next(iter(cache))]
+    cache[key] = value
 
 
-def service_json(directory: ObjectIndex, service: Service, *, defaults: bool = False) -> dict[str, Any]:
-    """A service. With `defaults`, the keys that its spec does not set are there, too."""
+def render_service(index: ObjectIndex, service: Service, *, defaults: bool = False) -> dict[str, Any]:
+    """Return a service as Docker API JSON. With `defaults`, unset keys in its spec are filled with their default values."""
     shown: dict[str, Any] = {
-        **object_json(service.id, service.version, service.created_at, service.updated_at),
-        "Spec": _spec(directory, service.spec, defaults),
+        **render_object_meta(service.id, service.version, service.created_at, service.updated_at),
+        "Spec": _render_service_spec_json(index, service.spec, defaults),
     }
-    previous = None if service.previous is None else directory.view.revision(service.id, service.previous)
+    previous = None if service.previous is None else index.view.revision(service.id, service.previous)
     if previous is not None:
-        shown["PreviousSpec"] = _spec(directory, previous.spec, defaults)
+        shown["PreviousSpec"] = _render_service_spec_json(index, previous.spec, defaults)
     endpoint = shown["Spec"]["EndpointSpec"]
     shown["Endpoint"] = {"Spec": endpoint}
     if "Ports" in endpoint:
@@ -82,71 +93,77 @@ def service_json(directory: ObjectIndex, service: Service, *, defaults: bool = F
             {**each, "PublishedPort": port.published} if port.published else each for each, port in pairs
         ]
     if service.numbers:
-        shown["Endpoint"]["VirtualIPs"] = [*_virtual_addresses(directory, service)]
+        shown["Endpoint"]["VirtualIPs"] = [*_render_virtual_ips(index, service)]
     if service.update_status is not None and service.update_status.state is not UpdateState.UNKNOWN:
-        shown["UpdateStatus"] = _update_status(service.update_status)
+        shown["UpdateStatus"] = _render_update_status(service.update_status)
     if is_job(service.spec):
         shown["JobStatus"] = {
-            "JobIteration": index(service.job_iteration),
-            "LastExecution": time_text(service.last_execution),
+            "JobIteration": render_version_index(service.job_iteration),
+            "LastExecution": format_api_timestamp(service.last_execution),
         }
     return shown
 
 
-def bare_service_json(service: Service) -> dict[str, Any]:
-    """What lists have of a service that cannot be shown: enough to know that it is there, and to remove it."""
+def render_placeholder_service(service: Service) -> dict[str, Any]:
+    """Return minimal JSON for a service that cannot be rendered, so that clients can still see it and remove it."""
     spec = {
         "Name": service.spec.name,
         "Labels": service.spec.labels,
-        "TaskTemplate": {"ContainerSpec": {"Image": UNSHOWN}},
+        "TaskTemplate": {"ContainerSpec": {"Image": PLACEHOLDER_IMAGE}},
         "Mode": {"Replicated": {"Replicas": 0}},
     }
-    head = object_json(service.id, service.version, service.created_at, service.updated_at)
+    head = render_object_meta(service.id, service.version, service.created_at, service.updated_at)
     return {**head, "Spec": spec, "Endpoint": {"Spec": {}}}
 
 
-def index(number: int) -> dict[str, int]:
-    """A version or iteration; Docker leaves out 0."""
+def render_version_index(number: int) -> dict[str, int]:
+    """Return a version or job iteration as JSON. Like Docker, omit the index if it is 0."""
     return {"Index": number} if number else {}
 
 
-def _virtual_addresses(directory: ObjectIndex, service: Service) -> Iterator[dict[str, str]]:
-    """The service's own address on each of its networks, with the length of the subnet."""
+def _render_virtual_ips(index: ObjectIndex, service: Service) -> Iterator[dict[str, str]]:
+    """Yield the service's virtual IP on each of its networks, in CIDR notation."""
     for key, number in service.numbers.items():
-        network = directory.view.networks.find(key)
+        network = index.view.networks.find(key)
         if network is not None:
             length = IPv4Network(network.subnet).prefixlen
-            yield {"NetworkID": network_id(network), "Addr": f"{virtual_address(network.subnet, number)}/{length}"}
+            yield {
+                "NetworkID": derive_network_id(network),
+                "Addr": f"{get_virtual_address(network.subnet, number)}/{length}",
+            }
 
 
-def _spec(directory: ObjectIndex, spec: ServiceSpec, defaults: bool) -> dict[str, Any]:
-    shown = show_service(spec, directory)
+def _render_service_spec_json(index: ObjectIndex, spec: ServiceSpec, defaults: bool) -> dict[str, Any]:
+    shown = render_service_spec(spec, index)
     if not defaults:
         return shown
     template = shown["TaskTemplate"]
     container = template["ContainerSpec"]
-    container.setdefault("StopGracePeriod", STOP_GRACE_NS)
+    container.setdefault("StopGracePeriod", DEFAULT_STOP_GRACE_NS)
     container.setdefault("DNSConfig", {})
     template.setdefault("Resources", {})
-    template.setdefault("RestartPolicy", RESTART.show_all(RestartPolicy(), directory))
+    template.setdefault("RestartPolicy", RESTART_POLICY_SECTION.show_fields(RestartPolicy(), index))
     template.setdefault("Placement", {})
     if not shown["Mode"].keys() & {"ReplicatedJob", "GlobalJob"}:
         for key in ("UpdateConfig", "RollbackConfig"):
-            shown.setdefault(key, UPDATE.show_all(UpdateConfig(), directory))
+            shown.setdefault(key, UPDATE_CONFIG_SECTION.show_fields(UpdateConfig(), index))
     return shown
 
 
-def _update_status(status: UpdateStatus) -> dict[str, Any]:
-    shown = {"State": status.state.name.lower(), "StartedAt": time_text(status.started_at)}
+def _render_update_status(status: UpdateStatus) -> dict[str, Any]:
+    shown = {"State": status.state.name.lower(), "StartedAt": format_api_timestamp(status.started_at)}
     if status.completed_at != NEVER:
-        shown["CompletedAt"] = time_text(status.completed_at)
+        shown["CompletedAt"] = format_api_timestamp(status.completed_at)
     return {**shown, "Message": status.message}
 
 
-def _status(directory: ObjectIndex, service: Service) -> dict[str, int]:
-    """The numbers of tasks. For a job, Docker shows its concurrency as the wanted number, even after completion. Only jobs
-    have completed tasks there."""
-    counts, mode = directory.count_tasks(service), service.spec.mode
+def _render_service_status(index: ObjectIndex, service: Service) -> dict[str, int]:
+    """Return the service's task counts.
+
+    As in Docker, a replicated job's desired count is its concurrency, even after it completes, and only jobs have
+    completed tasks.
+    """
+    counts, mode = index.count_tasks(service), service.spec.mode
     desired = mode.max_concurrent if isinstance(mode, ReplicatedJob) else counts.desired
     completed = counts.completed if isinstance(mode, ReplicatedJob | GlobalJob) else 0
     return {"RunningTasks": counts.running, "DesiredTasks": desired, "CompletedTasks": completed}

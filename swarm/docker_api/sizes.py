@@ -1,24 +1,24 @@
-"""Refuses oversized requests of Docker's API before they are parsed or converted. Pure.
+"""Rejects oversized Docker API requests before they are parsed or converted. Pure.
 
-Converting one mount takes some 80 us, so a body of a few megabytes could hold the event loop for many seconds before the
-limits of `model/rules/limits.py` see the spec.
+Converting one mount takes about 80 microseconds, so a body of a few megabytes could block the event loop for many
+seconds before the limits in `model/rules/limits.py` are applied to the spec.
 """
 
 from __future__ import annotations
 
-from swarm.model.rules.limits import ENTRIES_MAX, MOUNTS_MAX, PORTS_MAX, STRINGS_MAX
-from swarm.model.text.quote import brief
+from swarm.model.rules.limits import LIST_ENTRIES_MAX, MOUNTS_MAX, PORTS_MAX, SPEC_STRING_ENTRIES_MAX
+from swarm.model.text.quote import truncate_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-SEPARATORS_MAX = 120_000
+JSON_SEPARATORS_MAX = 120_000
 """The maximum number of commas and opening brackets in a body, even inside strings. It bounds the JSON values."""
-OBJECTS_MAX = MOUNTS_MAX
+LIST_OBJECTS_MAX = MOUNTS_MAX
 """The maximum number of objects in a list other than the ports."""
 
 
 def has_too_many_values(body: bytes) -> bool:
-    """Return whether a JSON text may take too long to parse."""
-    return sum(map(body.count, (b",", b"[", b"{"))) > SEPARATORS_MAX
+    """Return True if a JSON text has so many values that parsing it may take too long."""
+    return sum(map(body.count, (b",", b"[", b"{"))) > JSON_SEPARATORS_MAX
 
 
 def check_service_size(body: object) -> None:
@@ -28,19 +28,19 @@ def check_service_size(body: object) -> None:
     while pending:
         key, value = pending.pop()
         if isinstance(value, dict):
-            _check_count(key, len(value), ENTRIES_MAX)
+            _check_entry_count(key, len(value), LIST_ENTRIES_MAX)
             pending += [(name, item) for name, item in value.items() if isinstance(item, dict | list)]
         elif isinstance(value, list):
-            _check_count(key, len(value), ENTRIES_MAX)
+            _check_entry_count(key, len(value), LIST_ENTRIES_MAX)
             list_entries += len(value)
-            _check_count("the service", list_entries, STRINGS_MAX + PORTS_MAX + MOUNTS_MAX)
+            _check_entry_count("the service", list_entries, SPEC_STRING_ENTRIES_MAX + PORTS_MAX + MOUNTS_MAX)
             # A converter reads null as an empty object, so only strings are known to be cheap.
             objects = [(key, item) for item in value if not isinstance(item, str)]
-            _check_count(key, len(objects), PORTS_MAX if key.lower() == "ports" else OBJECTS_MAX)
+            _check_entry_count(key, len(objects), PORTS_MAX if key.lower() == "ports" else LIST_OBJECTS_MAX)
             pending += objects
 
 
-def _check_count(what: str, count: int, most: int) -> None:
-    if count > most:
-        name = brief(what).encode(errors="backslashreplace").decode()
-        raise SwarmError(ErrorCode.INVALID, f"{name} has {count} entries; {most} are allowed")
+def _check_entry_count(field_name: str, count: int, limit: int) -> None:
+    if count > limit:
+        name = truncate_input(field_name).encode(errors="backslashreplace").decode()
+        raise SwarmError(ErrorCode.INVALID, f"{name} has {count} entries; at most {limit} are allowed")

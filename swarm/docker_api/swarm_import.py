@@ -7,25 +7,25 @@ from typing import Any
 
 from attrs import evolve, field, frozen
 
-from swarm.docker_api.fields.service import BLANK, read_service
-from swarm.docker_api.files import SentFile, read_file
-from swarm.docker_api.json_field import Came
-from swarm.docker_api.network_json import read_network
-from swarm.docker_api.object_index import BRIDGE, HOST
+from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
+from swarm.docker_api.files import RequestedFile, parse_file_spec
+from swarm.docker_api.json_field import JsonField
+from swarm.docker_api.network_json import parse_network_spec
+from swarm.docker_api.object_index import BRIDGE_NETWORK, HOST_NETWORK
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.specs import STOP_GRACE_S, ContainerSpec, Mount, Port, Replicated, ServiceSpec
 from swarm.model.states import FileKind, MountType, PublishMode
-from swarm.model.volumes.mounts import is_on_one_node, is_written_data
+from swarm.model.volumes.mounts import is_local_volume, is_writable_data_mount
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 _NETWORK_KEYS = ("Name", "Labels", "Internal", "Attachable")
-_ENDED = frozenset(("complete", "shutdown", "failed", "rejected", "remove", "orphaned"))
-_OPTIONS_LEFT_OUT = frozenset(("com.docker.network.driver.overlay.vxlanid_list",))
+_TERMINAL_STATES = frozenset(("complete", "shutdown", "failed", "rejected", "remove", "orphaned"))
+_DROPPED_NETWORK_OPTIONS = frozenset(("com.docker.network.driver.overlay.vxlanid_list",))
 
 
 @frozen
-class DockerSwarm:
-    """The lists from Docker's API."""
+class DockerSwarmState:
+    """The objects of a Docker Swarm, as returned by the Docker API's list endpoints."""
 
     services: Sequence[Mapping[str, Any]]
     networks: Sequence[Mapping[str, Any]] = ()
@@ -36,22 +36,22 @@ class DockerSwarm:
 
 
 @frozen
-class Moved:
-    """One service, and what has to exist before it."""
+class ImportableService:
+    """A converted service, and the networks, configs and secrets that must exist before it is created."""
 
     spec: ServiceSpec
     networks: tuple[NetworkSpec, ...] = ()
-    configs: tuple[SentFile, ...] = ()
+    configs: tuple[RequestedFile, ...] = ()
     secrets: tuple[str, ...] = ()
-    """Only names, since Docker does not return the contents."""
+    """The names of the secrets. Docker does not return their contents."""
     id: str = ""
-    """Its id in the Docker Swarm."""
+    """The service's ID in the Docker Swarm."""
     runs_on: tuple[str, ...] = ()
-    """The nodes there that run it now."""
+    """The hostnames of the Docker Swarm nodes that currently run the service."""
 
 
 @frozen
-class Unmoved:
+class UnimportableService:
     """A service that cannot be imported, and the reason."""
 
     name: str
@@ -59,8 +59,8 @@ class Unmoved:
 
 
 @frozen
-class _Names:
-    """The names of a Docker Swarm's objects, by id and by name, as a `NameTranslator`."""
+class _DockerSwarmNames:
+    """A `NameTranslator` for a Docker Swarm's objects, which are indexed by both ID and name."""
 
     networks: Mapping[str, Mapping[str, Any]]
     files: Mapping[FileKind, Mapping[str, Mapping[str, Any]]] = field(factory=dict)
@@ -68,26 +68,26 @@ class _Names:
     def network_id(self, name: str) -> str:
         return str(self.networks.get(name, {}).get("Id", name))
 
-    def network_name(self, who: str) -> str:
-        found = self.networks.get(who)
+    def network_name(self, name_or_id: str) -> str:
+        found = self.networks.get(name_or_id)
         if found is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, f"network {who} is gone")
+            raise SwarmError(ErrorCode.NOT_FOUND, f"network {name_or_id} no longer exists")
         return str(found["Name"])
 
     def file_id(self, kind: FileKind, name: str) -> str:
         return str(self.files[kind].get(name, {}).get("ID", name))
 
-    def file_name(self, kind: FileKind, who: str) -> str:
-        found = self.files[kind].get(who)
+    def file_name(self, kind: FileKind, name_or_id: str) -> str:
+        found = self.files[kind].get(name_or_id)
         if found is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, f"{kind} {who} is gone")
+            raise SwarmError(ErrorCode.NOT_FOUND, f"{kind} {name_or_id} no longer exists")
         return str(found["Spec"]["Name"])
 
 
-def moved(swarm: DockerSwarm) -> list[Moved | Unmoved]:
-    """All services, by name."""
+def convert_services(swarm: DockerSwarmState) -> list[ImportableService | UnimportableService]:
+    """Convert all of a Docker Swarm's services, sorted by name."""
     files = {FileKind.SECRET: swarm.secrets, FileKind.CONFIG: swarm.configs}
-    names = _Names(
+    names = _DockerSwarmNames(
         {key: each for each in swarm.networks for key in (each["Id"], each["Name"])},
         {
             kind: {key: each for each in all for key in (each["ID"], each["Spec"]["Name"])}
@@ -96,75 +96,90 @@ def moved(swarm: DockerSwarm) -> list[Moved | Unmoved]:
     )
     hostnames = {node["ID"]: str(node["Description"]["Hostname"]) for node in swarm.nodes}
     running: dict[str, set[str]] = {}
-    for task in filter(is_live, swarm.tasks):
+    for task in filter(is_task_live, swarm.tasks):
         node = task.get("NodeID", "")
         running.setdefault(task["ServiceID"], set()).add(hostnames.get(node, node))
     found = []
     for service in sorted(swarm.services, key=lambda service: str(service["Spec"]["Name"])):
-        one, id = _moved(service["Spec"], names), service["ID"]
+        one, id = _convert_service(service["Spec"], names), service["ID"]
         found.append(
-            one if isinstance(one, Unmoved) else evolve(one, id=id, runs_on=tuple(sorted(running.get(id, ()))))
+            one
+            if isinstance(one, UnimportableService)
+            else evolve(one, id=id, runs_on=tuple(sorted(running.get(id, ()))))
         )
     return found
 
 
-def is_live(task: Mapping[str, Any]) -> bool:
-    """Whether a task of a Docker Swarm runs, or is about to."""
-    return task["Status"]["State"] not in _ENDED
+def is_task_live(task: Mapping[str, Any]) -> bool:
+    """Return True if a Docker Swarm task is running or about to run."""
+    return task["Status"]["State"] not in _TERMINAL_STATES
 
 
-def _moved(spec: Mapping[str, Any], names: _Names) -> Moved | Unmoved:
+def _convert_service(spec: Mapping[str, Any], names: _DockerSwarmNames) -> ImportableService | UnimportableService:
     try:
-        read = read_service(spec, BLANK, names)
+        parsed = parse_service_spec(spec, BLANK_SERVICE_SPEC, names)
         # The counter only serves to replace existing tasks, and the new service has none.
-        read = evolve(read, task=evolve(read.task, force_update=0))
-        uses = {kind: [use.name for use in read.task.files if use.kind is kind] for kind in FileKind}
-        return Moved(
-            read,
-            tuple([_network(names.networks[use.name]) for use in read.task.networks if use.name not in (HOST, BRIDGE)]),
+        parsed = evolve(parsed, task=evolve(parsed.task, force_update=0))
+        uses = {kind: [use.name for use in parsed.task.files if use.kind is kind] for kind in FileKind}
+        return ImportableService(
+            parsed,
             tuple(
-                [read_file(names.files[FileKind.CONFIG][name]["Spec"]) for name in dict.fromkeys(uses[FileKind.CONFIG])]
+                [
+                    _convert_network(names.networks[use.name])
+                    for use in parsed.task.networks
+                    if use.name not in (HOST_NETWORK, BRIDGE_NETWORK)
+                ]
+            ),
+            tuple(
+                [
+                    parse_file_spec(names.files[FileKind.CONFIG][name]["Spec"])
+                    for name in dict.fromkeys(uses[FileKind.CONFIG])
+                ]
             ),
             tuple(dict.fromkeys(uses[FileKind.SECRET])),
         )
     except SwarmError as error:
-        return Unmoved(str(spec["Name"]), error.text)
+        return UnimportableService(str(spec["Name"]), error.text)
 
 
-def _network(shown: Mapping[str, Any]) -> NetworkSpec:
-    """The network without its addresses, since the cluster has its own."""
-    options = {key: value for key, value in (shown.get("Options") or {}).items() if key not in _OPTIONS_LEFT_OUT}
-    kept = {key: Came(shown).fields()[key].value for key in _NETWORK_KEYS}
-    return read_network({**kept, "Options": options})
+def _convert_network(network_json: Mapping[str, Any]) -> NetworkSpec:
+    """Convert a network, dropping its addresses because the cluster assigns its own."""
+    options = {
+        key: value for key, value in (network_json.get("Options") or {}).items() if key not in _DROPPED_NETWORK_OPTIONS
+    }
+    kept = {key: JsonField(network_json).fields()[key].value for key in _NETWORK_KEYS}
+    return parse_network_spec({**kept, "Options": options})
 
 
-# --- beside its old self -------------------------------------------------------------------------------------------
-def held(each: Moved) -> str:
-    """What a service's tasks there hold that tasks here need for themselves, in words. Empty for nothing."""
-    if not each.runs_on:
+# --- conflicts with the original service ---------------------------------------------------------------------------
+def describe_held_resources(service: ImportableService) -> str:
+    """Describe the data and host ports that the original tasks hold and the imported tasks would need. Return "" if none."""
+    if not service.runs_on:
         return ""
     places = [
         f"{'volume ' if mount.type is MountType.VOLUME else ''}{mount.source}"
-        for mount in _mounts(each.spec)
-        if is_written_data(mount)
+        for mount in _get_mounts(service.spec)
+        if is_writable_data_mount(mount)
     ]
-    ports = [str(port.published) for port in each.spec.ports if port.published and not _is_everywhere(port)]
+    ports = [str(port.published) for port in service.spec.ports if port.published and not _is_ingress(port)]
     holds = (("writes to", places), ("has port", ports))
     return " and ".join(f"{verb} {', '.join(dict.fromkeys(what))}" for verb, what in holds if what)
 
 
-def at_its_data(each: Moved, nodes: Collection[str]) -> ServiceSpec:
-    """The service's spec, bound to the node that has its volume. `nodes` are the hostnames of the cluster's nodes.
+def pin_to_volume_node(service: ImportableService, nodes: Collection[str]) -> ServiceSpec:
+    """Return the service's spec, constrained to the node that has its volume. `nodes` are the cluster's hostnames.
 
-    Docker Swarm binds nothing, but its tasks seldom move; here they would begin on any node, with an empty volume.
-    Raises `SwarmError` when that node is not in the cluster.
+    Docker Swarm does not pin such a service, but its tasks rarely move. Here they could start on any node, with an
+    empty volume. Raises `SwarmError` if the node is not in the cluster.
     """
-    spec, volumes = each.spec, _local_volumes(each.spec)
-    if not volumes or len(each.runs_on) != 1 or not isinstance(spec.mode, Replicated):
+    spec, volumes = service.spec, _list_local_volumes(service.spec)
+    if not volumes or len(service.runs_on) != 1 or not isinstance(spec.mode, Replicated):
         return spec
-    (node,) = each.runs_on
+    (node,) = service.runs_on
     if node not in nodes:
-        text = f"its volume {volumes[0]} is on {node}, which is not a node of this cluster: let it join first"
+        text = (
+            f"the service's volume {volumes[0]} is on {node}, which is not a node of this cluster: join that host first"
+        )
         raise SwarmError(ErrorCode.PRECONDITION, text)
     placement = spec.task.placement
     if len(nodes) == 1 or any(text.startswith("node.hostname") for text in placement.constraints):
@@ -173,38 +188,41 @@ def at_its_data(each: Moved, nodes: Collection[str]) -> ServiceSpec:
     return evolve(spec, task=evolve(spec.task, placement=evolve(placement, constraints=constraints)))
 
 
-def notes(each: Moved, spec: ServiceSpec) -> Iterator[str]:
-    """What its user should know of the service that `spec` makes here of the one that is there."""
-    if spec != each.spec:
-        yield f"bound to {each.runs_on[0]}, which has its volume {_local_volumes(spec)[0]}"
-    ports = [str(port.published) for port in spec.ports if port.published and _is_everywhere(port)]
-    if ports and each.runs_on:
-        yield f"port {', '.join(ports)} leads to it as soon as it runs"
+def list_import_notes(service: ImportableService, spec: ServiceSpec) -> Iterator[str]:
+    """Yield notes for the user about importing this service with `spec`."""
+    if spec != service.spec:
+        yield f"pinned to node {service.runs_on[0]}, which holds the service's volume {_list_local_volumes(spec)[0]}"
+    ports = [str(port.published) for port in spec.ports if port.published and _is_ingress(port)]
+    if ports and service.runs_on:
+        yield f"port {', '.join(ports)} is routed to the imported service as soon as it runs"
     if isinstance(spec.mode, Replicated) and not spec.mode.replicas:
-        volumes = _local_volumes(spec)
-        where = f" --constraint-add node.hostname==NODE, which has its volume {volumes[0]}" if volumes else ""
-        yield f"it has no replicas, as there: swarm svc update {spec.name} --replicas 1{where}"
+        volumes = _list_local_volumes(spec)
+        where = f" --constraint-add node.hostname==NODE, where NODE has its volume {volumes[0]}" if volumes else ""
+        yield (
+            f"the service has no replicas, as in Docker Swarm; to start it, run swarm svc update {spec.name} "
+            f"--replicas 1{where}"
+        )
 
 
-def stop_command(spec: ServiceSpec) -> str:
-    """What stops the service in a Docker Swarm. One without a number of replicas can only be removed."""
+def format_stop_command(spec: ServiceSpec) -> str:
+    """Return the `docker` command that stops the service in Docker Swarm. A non-replicated service can only be removed."""
     return f"docker service {f'scale {spec.name}=0' if isinstance(spec.mode, Replicated) else f'rm {spec.name}'}"
 
 
-def grace_s(spec: ServiceSpec) -> float:
-    """The seconds that the service's containers may take to stop."""
+def get_stop_grace_s(spec: ServiceSpec) -> float:
+    """Return the number of seconds that the service's containers may take to stop."""
     runtime = spec.task.runtime
     grace_s = runtime.stop_grace_s if isinstance(runtime, ContainerSpec) else None
     return STOP_GRACE_S if grace_s is None else grace_s
 
 
-def _mounts(spec: ServiceSpec) -> tuple[Mount, ...]:
+def _get_mounts(spec: ServiceSpec) -> tuple[Mount, ...]:
     return spec.task.runtime.mounts if isinstance(spec.task.runtime, ContainerSpec) else ()
 
 
-def _is_everywhere(port: Port) -> bool:
+def _is_ingress(port: Port) -> bool:
     return port.is_mode_open or port.mode is PublishMode.INGRESS
 
 
-def _local_volumes(spec: ServiceSpec) -> list[str]:
-    return [mount.source for mount in _mounts(spec) if is_on_one_node(mount)]
+def _list_local_volumes(spec: ServiceSpec) -> list[str]:
+    return [mount.source for mount in _get_mounts(spec) if is_local_volume(mount)]

@@ -1,4 +1,4 @@
-"""Runs tasks: plain processes and containers.
+"""Runs tasks as plain processes or as containers.
 
 Third parties register executors under the entry-point group `swarm.executors`.
 """

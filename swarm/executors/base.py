@@ -1,12 +1,13 @@
-"""The contract between an agent and the runtimes of its tasks: Docker Engine, plain processes, third-party runtimes.
+"""Defines the contract between an agent and its task runtimes: Docker Engine, plain processes, and third-party runtimes.
 
-An `Executor` belongs to one node, and creates a `Controller` for each task. Every method is idempotent. After a
-restart, an agent calls them again on tasks in any state, and adopts those that still run. Methods may wait. The task's
-supervisor cancels them when something newer is wanted, and a second call must be able to finish what a cancelled one
-left.
+An `Executor` belongs to one node and creates a `Controller` for each task. Every method is idempotent: after a restart,
+the agent calls the methods again on tasks in any state and adopts the tasks that are still running. Methods may block.
+The task's supervisor cancels a call when the desired state changes, and a second call must be able to finish the work
+of a canceled one.
 
-Errors: a `TemporaryError` is retried with backoff, and a `TaskExited` carries the exit of the workload. Any other
-`ExecutorError` is final (REJECTED before STARTING, FAILED from then on). Every other exception is a bug.
+Errors: a `TemporaryError` is retried with backoff, and a `TaskExited` carries the workload's exit status. Any other
+`ExecutorError` is permanent (the task becomes REJECTED before STARTING, and FAILED from then on). Any other exception
+is a bug.
 """
 
 from __future__ import annotations
@@ -18,20 +19,20 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 from attrs import field, frozen
 
 from swarm.model.addresses.subnets import NETWORK_PLUGIN as NETWORK_PLUGIN
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import PortStatus, TaskAddress
-from swarm.model.specs import FileUse, GenericResource, NodeDescription, ServiceSpec
+from swarm.model.specs import FileReference, GenericResource, NodeDescription, ServiceSpec
 
-if TYPE_CHECKING:  # the command line uses these types and must not load trio for them
+if TYPE_CHECKING:  # the CLI uses these types and must not import trio for them
     from swarm.ports.clock import Clock
     from swarm.ports.entropy import Entropy
 
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        """What `abilities` defines was released as part of this module."""
-        if name.startswith("__"):  # every `from ... import` probes `__path__`, which must not load `abilities`
+        """Look up names that were released as part of this module but are now defined with the optional capabilities."""
+        if name.startswith("__"):  # every `from ... import` probes `__path__`, which must not load `capabilities`
             raise AttributeError(name)
         from swarm.executors import capabilities
 
@@ -51,69 +52,77 @@ class Workload:
     spec: ServiceSpec
     generic: tuple[GenericResource, ...] = ()
     description: NodeDescription = NodeDescription()
-    networks: tuple[NetworkPlace, ...] = ()
-    """This node's part of each of `spec.task.networks`, in the same order and connected already. Only guaranteed for a
-    controller that prepares or starts the task."""
+    networks: tuple[NodeNetwork, ...] = ()
+    """This node's part of each network in `spec.task.networks`, in the same order and already connected. Guaranteed to
+    be set only for a controller that prepares or starts the task.
+    """
     files_dir: str = ""
-    """The directory of the task's secrets and configs, kept in memory. Before `prepare` or `start` is called, it holds
-    each of `spec.task.files` (see `path_of`), readable by the daemon's user alone. The agent deletes it when the task
-    has ended."""
+    """The in-memory directory that holds the task's secrets and configs. Before `prepare` or `start` is called, it
+    contains every file in `spec.task.files` (see `path_of`), readable only by the daemon's user. The agent deletes it
+    when the task has exited.
+    """
     volume_dirs: tuple[str, ...] = ()
     """The directories at which the agent has mounted the task's CSI volumes. They appear in the spec as bind mounts."""
 
     @property
     def name(self) -> str:
-        """`service.slot.task`, with the node's ID for slot 0."""
+        """The task name in the form `service.slot.task`. The node ID replaces the slot if the slot is 0."""
         return f"{self.spec.name}.{self.slot or self.node_id}.{self.task_id}"
 
-    def path_of(self, use: FileUse) -> str:
-        """The path of one of the task's secrets or configs on this node."""
-        return f"{self.files_dir}/{use.place(self.spec.task.runtime)}"
+    def path_of(self, use: FileReference) -> str:
+        """Return the path of one of the task's secrets or configs on this node."""
+        return f"{self.files_dir}/{use.get_relative_path(self.spec.task.runtime)}"
 
 
 @frozen
 class Running:
-    """How a started workload can be identified and reached."""
+    """The identifiers and network addresses of a workload that has started."""
 
     pid: int = 0
     handle: str = ""
     ports: tuple[PortStatus, ...] = ()
     addresses: tuple[TaskAddress, ...] = ()
-    """Its addresses on networks of the cluster."""
+    """The workload's addresses on cluster networks."""
     note: str = ""
-    """What the user should know although the workload runs, such as a limit that this machine cannot enforce."""
+    """A warning for the user about the running workload, such as a limit that this host cannot enforce."""
     published_at: str = ""
-    """The IPv4 address at which this machine reaches ports that are published on every node. Empty for a workload that
-    listens at the machine's own addresses."""
+    """The IPv4 address at which this host reaches the workload's routing mesh ports. Empty if the workload listens on
+    the host's own addresses.
+    """
     hostname: str = ""
-    """A container's host name, under which others on its networks find it. Empty when that is the beginning of
-    `handle`."""
+    """The container's hostname, which other containers on its networks can resolve. Empty if the hostname is a prefix
+    of `handle`.
+    """
     image_volumes: tuple[str, ...] = ()
-    """Mount points of the anonymous volumes that the image declares and that no mount of the spec covers."""
+    """The mount points of anonymous volumes that the image declares and that no mount in the spec covers."""
 
 
-OUT_OF_MEMORY = "it was killed because it used more memory than its limit or the machine had"
+OUT_OF_MEMORY = "the task was killed because it used more memory than its limit allows or the host has available"
 """The `Exit.detail` of a task that ran out of memory."""
 
 
 @frozen
 class Exit:
-    """How a workload ended. `code` is the exit code as a shell gives it (128 + signal), or None when it is unknown."""
+    """The exit status of a workload. `code` is the exit code as a shell reports it (128 + signal if killed), or None if
+    it is unknown.
+    """
 
     code: int | None
     detail: str = ""
 
 
 class ExecutorError(Exception):
-    """The workload cannot run here. The text is for its user."""
+    """Raised when a workload cannot run on this node. The message is shown to the user."""
 
 
 class TemporaryError(ExecutorError):
-    """It did not work now but may work later, as with an engine that does not answer."""
+    """Raised when an operation failed but may succeed if retried, for example when the engine does not respond."""
 
 
 class TaskExited(ExecutorError):
-    """The workload ended before it counted as started, that is, before it was healthy. `exit` says how."""
+    """Raised when a workload exits before it has finished starting, that is, before it became healthy. `exit` holds its
+    exit status.
+    """
 
     def __init__(self, text: str, exit: Exit) -> None:
         super().__init__(text)
@@ -121,30 +130,30 @@ class TaskExited(ExecutorError):
 
 
 class Stream(StrEnum):
-    """An output of a task."""
+    """An output stream of a task: stdout or stderr."""
 
     STDOUT = "stdout"
     STDERR = "stderr"
 
 
 class LineEnd(IntEnum):
-    """What follows the data of a `LogLine`."""
+    """The kind of terminator that follows the data of a `LogLine`."""
 
     NEWLINE = 0
     PIECE = 1
-    """The rest of a long line, which is the next item of its stream."""
+    """The line was split because it is long, and continues in the next item of the same stream."""
     NOTHING = 2
-    """Nothing: the output ended without a newline."""
+    """The output ended without a trailing newline."""
 
 
 @frozen
 class LogLine:
-    """One line of a task's output, without its newline.
+    """One line of a task's output, without the trailing newline.
 
-    `at` is the time on the node's clock when the line was written, or first read. It is the same whenever the line is
-    read again, and never before that of the previous line of its stream. So a caller can continue after an interruption
-    by passing it as `since`. For a reader that sets `LogOptions.joined`, `data` may hold several lines of the same
-    time, with newlines in between.
+    `at` is the time on the node's clock when the line was written or first read. It is stable across reads and never
+    earlier than that of the previous line in the same stream, so a caller can resume after an interruption by passing
+    it as `since`. If the reader sets `LogOptions.joined`, `data` may hold several newline-separated lines that have the
+    same timestamp.
     """
 
     stream: Stream
@@ -152,31 +161,32 @@ class LogLine:
     at: Instant
     ending: LineEnd = LineEnd.NEWLINE
     gap: str = ""
-    """Why output is missing before this line, in words for a user; empty when none is."""
+    """A human-readable explanation of why output is missing before this line. Empty if nothing is missing."""
 
 
 @frozen
 class LogOptions:
-    """Selects lines: the last `tail` (None: all) of those written at `since` or later, then new ones while `follow` is
-    set."""
+    """The options that select log lines: the last `tail` lines (all if None) written at or after `since`, followed by
+    new lines if `follow` is set.
+    """
 
     follow: bool = False
     tail: int | None = None
     since: Instant | None = None
     streams: tuple[Stream, ...] = field(default=(Stream.STDOUT, Stream.STDERR))
     joined: bool = False
-    """The reader accepts several lines in one item (see `LogLine`), which is many times faster. An executor may ignore
-    this.
+    """True if the reader accepts several lines per item (see `LogLine`), which is many times faster. An executor may
+    ignore this option.
 
-    When following, an empty piece may mark the point where all output that existed at the start was sent.
+    When following, an empty piece may mark the point at which all preexisting output has been sent.
     """
     text: str = ""
-    """Only lines with this text are wanted. The node leaves out the others; executors need not."""
+    """A substring that lines must contain. The node filters out other lines, so executors do not have to."""
 
 
 @frozen
 class ExecutorContext:
-    """What a node passes to the factory of every executor."""
+    """The settings and dependencies that a node passes to every executor factory."""
 
     state_dir: str
     """The executor keeps its files in `state_dir/<kind>`, which the factory creates."""
@@ -185,39 +195,45 @@ class ExecutorContext:
     node_id: NodeId
     hostname: str
     env: Mapping[str, str] = field(factory=dict)
-    """The node's own environment."""
+    """The environment variables of the node's daemon."""
     open_files: int = 0
-    """The soft limit of open files for processes that the node starts for tasks; 0 is the node's own."""
+    """The soft limit on open files for processes that the node starts for tasks. 0 means the daemon's own limit."""
     must_answer: bool = False
-    """The operator has just chosen this executor by name. If its runtime does not answer, that is an error and not
-    something to wait for."""
+    """True if the operator has just selected this executor by name. In that case, the factory fails if the runtime does
+    not respond, instead of waiting for it.
+    """
     cluster_id: ClusterId = ClusterId("")
     docker_socket: str = ""
-    """The socket on which this node serves Docker's API to containers, in a directory of its own. Empty for none."""
+    """The path of the socket on which this node serves the Docker API to containers. The socket has a directory to
+    itself. Empty if there is none.
+    """
 
 
 class Controller(Protocol):
-    """Drives one task through an executor."""
+    """Manages the lifecycle of one task on an executor."""
 
     async def prepare(self) -> None:
-        """Prepare the start (directories, image, container). Succeeds if that is done already."""
+        """Create what the task needs to start (directories, image, container). Succeeds if the task is already prepared."""
         ...
 
     async def start(self) -> Running:
-        """Start the task. Returns once it runs, and is healthy if it has a health check. Succeeds if it runs
-        already."""
+        """Start the task, and return once it is running and, if it has a health check, healthy. Succeeds if the task is
+        already running.
+        """
         ...
 
     async def wait(self) -> Exit:
-        """How the task ended. Waits until it has."""
+        """Wait for the task to exit and return its exit status."""
         ...
 
     async def shutdown(self) -> Exit:
-        """Stop the task: send its stop signal, wait for the grace period, then kill it. Succeeds if it does not run."""
+        """Stop the task: send its stop signal, wait for the grace period, then kill it. Succeeds if the task is not
+        running.
+        """
         ...
 
     async def terminate(self) -> None:
-        """Kill the task now."""
+        """Kill the task immediately."""
         ...
 
     async def remove(self) -> None:
@@ -225,46 +241,52 @@ class Controller(Protocol):
         ...
 
     def logs(self, options: LogOptions) -> AsyncIterator[LogLine]:
-        """The task's output. Following ends with the output. A reader may stop at any line."""
+        """Iterate over the task's output. When following, iteration stops when the output ends. The reader may stop at
+        any line.
+        """
         ...
 
 
 class ExecutorUnavailable(Exception):
-    """Raised by a factory when its runtime cannot be used on this machine. The text says why and what to do."""
+    """Raised by a factory when its runtime cannot be used on this host. The message gives the reason and the remedy."""
 
 
 class Executor(Protocol):
-    """A runtime on this node."""
+    """A runtime that runs tasks on this node."""
 
     kind: str
-    """The runtime kind that it runs: `process`, `docker`, or that of a generic runtime."""
+    """The runtime kind that this executor handles: `process`, `docker`, or the kind of a generic runtime."""
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        """`base` with what this executor knows of the machine added: its kind in `executors`, engine, plugins."""
+        """Return `base` extended with this executor's information about the host: its kind (in `executors`), engine,
+        and plugins.
+        """
         ...
 
     def controller(self, workload: Workload) -> Controller:
-        """The controller of a task. Raises `ExecutorError` when the spec cannot run here."""
+        """Return the controller for a task. Raises `ExecutorError` if the spec cannot run on this node."""
         ...
 
     async def known_tasks(self) -> frozenset[TaskId]:
-        """Tasks of this node that have left anything here, running or not. The agent removes those that it does not
-        know."""
+        """Return the IDs of this node's tasks that have any local state, whether running or not. The agent discards
+        those that it does not recognize.
+        """
         ...
 
     async def discard(self, task_id: TaskId) -> None:
-        """Kill and delete everything that is left of a task, given only its ID. Succeeds if there is nothing."""
+        """Kill a task and delete all of its local state, given only its ID. Succeeds if nothing is left of the task."""
         ...
 
     async def run(self) -> None:
-        """Run the executor's own background work (event stream, log rotation) until cancelled.
+        """Run the executor's background work (event stream, log rotation) until canceled.
 
-        The agent runs it once for the life of the executor object, and again after a bug. All other methods may rely on
-        it.
+        The agent calls this once for the lifetime of the executor object, and again if it crashes because of a bug. All
+        other methods may assume that it is running.
         """
         ...
 
 
 ExecutorFactory: TypeAlias = Callable[[ExecutorContext], Executor]
-"""The type of entry points in the group `swarm.executors`. Raises `ExecutorUnavailable` when the runtime is not
-available."""
+"""The type of the entry points in the group `swarm.executors`. A factory raises `ExecutorUnavailable` if its runtime is
+not available.
+"""

@@ -1,6 +1,7 @@
-"""What executors may be able to do beyond the contract in `base.py`: networks, images, tasks of other nodes.
+"""Defines the optional capabilities that an executor may add to the contract in `base.py`: networks, images, and stray
+tasks of other nodes.
 
-The node looks with `isinstance` whether an executor has the methods. One without them misses the feature and nothing else.
+The node detects each capability with `isinstance`. An executor that does not implement one loses only that feature.
 """
 
 from __future__ import annotations
@@ -10,190 +11,204 @@ from typing import Protocol, runtime_checkable
 
 from attrs import field, frozen
 
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NodeDescription
+from swarm.moved import add_released_names
 
 
 @frozen
-class Stray:
-    """A task on this machine that belongs to another node."""
+class StrayTask:
+    """A task that runs on this host but belongs to another node."""
 
     task_id: TaskId
     node_id: NodeId
     name: str
     cluster_id: ClusterId = ClusterId("")
-    """Empty when unknown."""
+    """The ID of the task's cluster, or an empty string if it is unknown."""
     is_forsaken: bool = False
-    """The node's state is no longer on this machine, so that node cannot come back and continue with the task."""
+    """True if the owning node's state directory is no longer on this host, so that node cannot return and resume the task."""
 
 
 @frozen
-class Asker:
-    """A container that asks a gateway for a name."""
+class DnsClient:
+    """A container that sends DNS queries to a network's gateway."""
 
     networks: frozenset[int]
-    """The numbers of the cluster's networks that the container is on."""
+    """The numbers of the cluster networks that the container is attached to."""
     servers: tuple[str, ...] = ()
-    """The container's own name servers; empty for the machine's."""
+    """The container's own name servers. Empty if it uses those of the host."""
     domains: tuple[str, ...] = ()
-    """The container's own search domains; empty for the machine's, `.` for none."""
+    """The container's own search domains. Empty if it uses those of the host; `.` means no search domains."""
     stack: str = ""
-    """The stack that it belongs to."""
+    """The name of the stack that the container belongs to."""
 
 
 @runtime_checkable
-class KnowsAskers(Protocol):
-    """A `Networking` that can identify the container that asks for a name. Without it, names are resolved less
-    reliably."""
+class IdentifiesDnsClients(Protocol):
+    """A `Networking` executor that can identify the container that sent a DNS query. Without this capability, name
+    resolution is less reliable.
+    """
 
-    async def asker(self, number: int, address: str) -> Asker | None:
-        """The container with this address on the network with this number; None while it is unknown. Called often."""
-        ...
-
-
-@runtime_checkable
-class Balancing(Protocol):
-    """A `Networking` on whose networks services can have an address of their own. Without it, the services' names lead
-    to the addresses of their tasks."""
-
-    async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
-        """Lead new connections from this machine's containers to each of these addresses, to one of its tasks.
-
-        Replaces what was wanted before. Connections to an address without tasks wait for the next one, and those to all
-        others of `place.virtual_range` are refused. The node is connected to the network already. Raises
-        `ExecutorError` when that is impossible.
+    async def asker(self, number: int, address: str) -> DnsClient | None:
+        """Return the container that has this address on network `number`, or None if it is not known yet. This method
+        is called frequently.
         """
         ...
 
 
 @runtime_checkable
-class Outliving(Protocol):
-    """Implemented by an executor whose tasks keep running when their node's state directory is deleted."""
+class LoadBalancing(Protocol):
+    """A `Networking` executor that can give services a virtual IP address. Without this capability, a service name
+    resolves to the addresses of its tasks.
+    """
 
-    async def strays(self) -> tuple[Stray, ...]:
-        """Tasks of other nodes that run on this machine."""
-        ...
+    async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
+        """Balance new connections from this host's containers to each virtual IP in `services` across the tasks behind it.
 
-    async def end_stray(self, task_id: TaskId) -> None:
-        """Stop one of them in order. What it has written outside its node's state stays."""
+        Each call replaces the previous configuration. A connection to a virtual IP that has no tasks waits for the next
+        task, and a connection to any other address in `place.virtual_range` is refused. The node is already connected
+        to the network when this is called. Raises `ExecutorError` if load balancing cannot be set up.
+        """
         ...
 
 
 @runtime_checkable
-class SeesAsContainers(Protocol):
-    """Implemented by an executor through whose containers `swarm doctor` can look."""
+class ManagesStrayTasks(Protocol):
+    """The capability of an executor whose tasks keep running after their node's state directory is deleted."""
+
+    async def strays(self) -> tuple[StrayTask, ...]:
+        """Return the tasks that run on this host but belong to other nodes."""
+        ...
+
+    async def end_stray(self, task_id: TaskId) -> None:
+        """Stop a stray task gracefully. Data that the task wrote outside its node's state directory is kept."""
+        ...
+
+
+@runtime_checkable
+class SupportsDiagnostics(Protocol):
+    """The capability of an executor that lets `swarm doctor` run checks from the point of view of its containers."""
 
     async def process_on(self, number: int) -> tuple[int, str]:
-        """The process id of a container on the network with this number, and the address at which it asks for names. 0 if
-        none runs here."""
+        """Return the PID of a container on network `number` and the address of its DNS server. The PID is 0 if no such
+        container runs on this host.
+        """
         ...
 
     async def why_no_image(self, image: str) -> str:
-        """Why the image's registry does not offer it; empty when it does."""
+        """Return the reason why the image is not available from its registry, or an empty string if it is available."""
         ...
 
 
 @runtime_checkable
 class PullsImages(Protocol):
-    """Implemented by an executor that fetches images from registries. The numbers only grow."""
+    """The capability of an executor that pulls images from registries. Its counters only increase."""
 
     @property
     def images_pulled(self) -> int:
-        """Images fetched since the executor was opened."""
+        """The number of images pulled since the executor was opened."""
         ...
 
     @property
     def pulls_failed(self) -> int:
-        """Attempts that failed."""
+        """The number of failed pull attempts."""
         ...
 
 
 @frozen
-class BroughtImage:
-    """An image that came from another node, or that other nodes can get here."""
+class SharedImage:
+    """An image that was received from another node, or that other nodes can fetch from this one."""
 
     id: str
-    """In this node's engine."""
+    """The ID of the image in this node's engine."""
     name: str
-    """As its user typed it. By now it may be another image's."""
+    """The image name as the user typed it. The name may since have been reassigned to another image."""
 
 
 @frozen
-class RegistryLogin:
-    """The cluster's login for a registry."""
+class ClusterRegistryCredentials:
+    """The cluster's credentials for a registry."""
 
     username: str
     password: str = field(repr=False)
     age: str
-    """In words: `14 hours old`."""
+    """The age of the credentials in human-readable form, such as `14 hours old`."""
 
 
 class ClusterImages(Protocol):
-    """What a node's cluster does for its images."""
+    """The interface through which an executor uses the cluster's shared images and registry credentials."""
 
     async def is_held(self, image: str) -> bool:
-        """Whether a node has an image, named with its digest, that others can get there."""
+        """Return True if some node offers this image to other nodes. `image` must include the digest."""
         ...
 
-    async def login(self, image: str) -> RegistryLogin | None:
-        """The cluster's login for the registry of an image; None if there is none."""
+    async def login(self, image: str) -> ClusterRegistryCredentials | None:
+        """Return the cluster's credentials for the image's registry, or None if there are none."""
         ...
 
     def described(self, base: NodeDescription) -> NodeDescription:
-        """`base` with the images that other nodes can get here."""
+        """Return `base` extended with the images that other nodes can fetch from this node."""
         ...
 
-    async def bring(self, image: str) -> BroughtImage | None:
-        """Bring an image, named with its digest, from another node to this engine. None if no node has it.
+    async def bring(self, image: str) -> SharedImage | None:
+        """Fetch an image from another node into this node's engine. `image` must include the digest.
 
-        Raises `TemporaryError`, which says what it waits for.
+        Return None if no node has the image. Raises `TemporaryError` with a message that says what the transfer is
+        waiting for.
         """
         ...
 
 
 @runtime_checkable
 class SharesImages(Protocol):
-    """Implemented by an executor whose engine can get images from other nodes, and give them."""
+    """The capability of an executor whose engine can send images to other nodes and receive images from them."""
 
     @property
     def engine_socket(self) -> str:
-        """The path of the engine's socket. Empty if the engine is not on this machine."""
+        """The path of the engine's socket, or an empty string if the engine is not on this host."""
         ...
 
     def use_images(self, images: ClusterImages) -> None:
-        """Ask here before a registry is asked."""
+        """Make the executor look for images in `images` before it contacts a registry."""
         ...
 
 
 @runtime_checkable
-class SeesGuests(Protocol):
-    """Implemented by an executor that finds containers on the cluster's networks that are no tasks. Its description has them."""
+class ReportsStandaloneContainers(Protocol):
+    """The capability of an executor that discovers standalone containers (those that are not tasks) on cluster networks
+    and lists them in its node description.
+    """
 
     def tell_guests(self, changed: Callable[[], None]) -> None:
-        """Call this whenever they have changed."""
+        """Register a callback to be invoked whenever the set of standalone containers changes."""
         ...
 
 
 @runtime_checkable
 class Networking(Protocol):
-    """Implemented by an executor whose tasks can use networks of the cluster. It then also reports the plugin
-    `NETWORK_PLUGIN`."""
+    """The capability of an executor whose tasks can attach to cluster networks. Such an executor also reports the
+    plugin `NETWORK_PLUGIN`.
+    """
 
-    async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
-        """Create this node's part of a network, connect it with the nodes at these IP addresses, and set up its
-        gateway's address.
+    async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
+        """Create this node's part of a network, connect it to the nodes at the IP addresses in `peers`, and assign the
+        gateway address.
 
-        Called again whenever the peers change, and after a restart. Succeeds if everything is done already. Raises the
-        same errors as controllers.
+        This method is idempotent. It is called again whenever the peers change and after a restart. It raises the same
+        errors as a `Controller`.
         """
         ...
 
     async def disconnect(self, number: int) -> None:
-        """Remove this node's part of the network with this number. Succeeds if there is none."""
+        """Remove this node's part of network `number`. Do nothing if it does not exist."""
         ...
 
     async def connected(self) -> frozenset[int]:
-        """The numbers of the networks that this node has a part of. The agent removes those that none of its tasks
-        uses."""
+        """Return the numbers of the networks that this node is connected to. The agent disconnects from any that none
+        of its tasks use.
+        """
         ...
+
+
+add_released_names(__name__)

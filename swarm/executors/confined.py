@@ -1,4 +1,6 @@
-"""The workload of a confined task, which gives its executor a way to ask the managers about local images."""
+"""Defines the workload type for confined tasks. It carries a callback with which the executor asks the managers to
+authorize a local image.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +13,13 @@ from swarm.executors.base import Workload
 from swarm.model.ids import TaskId
 
 AuthorizeImage: TypeAlias = Callable[[TaskId, tuple[str, ...]], Awaitable[None]]
-"""Takes a task and the names of the local image that it would run. Raises `ExecutorError` if the task may not run the image,
-and `TemporaryError` while no manager answers."""
+"""A callback that takes a task ID and the names of the local image that the task would run. It raises `ExecutorError`
+if the task is not allowed to run the image, and `TemporaryError` if no manager responds.
+"""
 
 
 @frozen
 class ConfinedWorkload(Workload):
-    """A workload whose spec has a confinement, as the agent passes it to an executor."""
+    """The workload that the agent passes to an executor when the spec has a confinement."""
 
     authorize_image: AuthorizeImage = field(kw_only=True, eq=False, repr=False)

@@ -1,6 +1,7 @@
-"""Programs that users run inside of a task, as `swarm exec` does: what to run, and how a controller offers it.
+"""Defines the types and interfaces for running an exec process inside a task, as `swarm exec` does.
 
-A controller that can do so implements `RunsPrograms`. Its task runs already, and goes on whatever becomes of the program.
+A controller that supports exec implements `SupportsExec`. The task must already be running, and it keeps running
+regardless of what happens to the exec process.
 """
 
 from __future__ import annotations
@@ -11,97 +12,101 @@ from typing import Protocol, TypeAlias, runtime_checkable
 from attrs import frozen
 
 from swarm.model.union_tags import union_tag
+from swarm.moved import add_released_names
 
 
 @union_tag("Program")
 @frozen
-class Program:
-    """A program to run inside of a task. Empty values are the task's own."""
+class ExecSpec:
+    """The specification of an exec process to run inside a task. Empty fields default to the task's own settings."""
 
     command: tuple[str, ...]
     has_terminal: bool = False
-    """It gets a terminal. Then its errors come with its output."""
+    """Whether to allocate a terminal, in which case stderr is merged into stdout."""
     has_input: bool = False
-    """It reads what the user types; others read nothing."""
+    """Whether the process receives the user's input. If not, it gets no input."""
     user: str = ""
     dir: str = ""
     env: tuple[str, ...] = ()
-    """Variables beside the task's: `NAME=value`."""
+    """Additional environment variables, as `NAME=value`."""
     privileged: bool = False
     rows: int = 0
     columns: int = 0
-    """The terminal's first size; 0 if unknown."""
+    """The initial width of the terminal (`rows` is the height), or 0 if unknown."""
 
 
 @union_tag("Copy")
 @frozen
-class Copy:
-    """Files of a task, as a tar archive: to be read there, or to be written."""
+class FileCopySpec:
+    """A request to read files from a task, or write files to it, as a tar archive."""
 
     path: str
-    """What to read, or the directory to write to. A relative path begins at the task's own directory."""
+    """The path to read, or the directory to write to. A relative path starts at the task's own directory."""
     is_written: bool = False
     keeps_owners: bool = False
-    """Whether written files get the owners that the archive names."""
+    """Whether written files keep the owners that are recorded in the archive."""
 
 
 @frozen
 class FileStat:
-    """What a path of a task leads to."""
+    """Information about a file or directory in a task."""
 
     name: str
     is_directory: bool
     link: str = ""
-    """Where a symbolic link leads; empty for everything else."""
+    """The target of a symbolic link, or an empty string for any other file."""
 
 
-Output: TypeAlias = Callable[[bytes, bool], Awaitable[object]]
-"""Takes a part of the output, and whether it is errors. Waits while nobody reads."""
+ExecOutputCallback: TypeAlias = Callable[[bytes, bool], Awaitable[object]]
+"""A callback that receives a chunk of output and whether it is from stderr. It blocks while the consumer is not reading."""
 
 
-Lending: TypeAlias = Callable[[int], bool]
-"""Takes a descriptor, or does not."""
+DescriptorOffer: TypeAlias = Callable[[int], bool]
+"""A callback that is offered a file descriptor and returns True to take it over."""
 
 
-class RunningProgram(Protocol):
-    """A program that was started, or a copy. Its input is sent by one task while another one is in `run`."""
+class ExecProcess(Protocol):
+    """A running exec process or file copy. One trio task sends its input while another is in `run`."""
 
-    async def run(self, output: Output) -> int:
-        """Pass on the output until the program has ended. Returns its exit code, as a shell tells it."""
+    async def run(self, output: ExecOutputCallback) -> int:
+        """Forward the output until the process exits, and return its exit code as a shell reports it."""
         ...
 
-    def lend(self, offer: Lending) -> bytes | None:
-        """Offer the descriptor of the program's terminal to somebody who reads and writes it in place of this object. If that is
-        taken, returns the output that was read already; `run` passes nothing on, and `send_end` is called after the last
-        output. None if it is not taken, or there is none."""
+    def lend(self, offer: DescriptorOffer) -> bytes | None:
+        """Offer the terminal's file descriptor to a caller that will read and write it directly.
+
+        If the offer is accepted, return the output that has already been read. `run` then forwards nothing, and the
+        borrower calls `send_end` after the last output. Return None if the offer is declined or there is no terminal.
+        """
         ...
 
     async def send(self, data: bytes) -> None:
-        """Pass on input, waiting for the program to take it. Drops what it no longer reads."""
+        """Send input, waiting until the process accepts it. Input that the process no longer reads is dropped."""
         ...
 
     async def send_end(self) -> None:
-        """End the input."""
+        """Signal the end of the input."""
         ...
 
     async def resize(self, rows: int, columns: int) -> None:
-        """Tell the program that its terminal has another size."""
+        """Notify the process that its terminal has been resized."""
         ...
 
     async def signal(self, name: str) -> None:
-        """Send a signal, such as `SIGINT`, to the program and what it started."""
+        """Send a signal, such as `SIGINT`, to the process and its descendants."""
         ...
 
     async def aclose(self) -> None:
-        """End the program if it still runs, as a terminal does that goes away, and release everything. Call it shielded from
-        cancellation."""
+        """Terminate the process if it is still running, as a terminal hangup does, and release all resources. Call this
+        shielded from cancellation.
+        """
         ...
 
 
-class PlainStreams:
-    """The part of a `RunningProgram` that has only input and output: no terminal, and no process."""
+class StreamOnlyMixin:
+    """A mixin with no-op terminal and signal methods, for an `ExecProcess` that has only input and output."""
 
-    def lend(self, offer: Lending) -> None:
+    def lend(self, offer: DescriptorOffer) -> None:
         pass
 
     async def resize(self, rows: int, columns: int) -> None:
@@ -112,17 +117,24 @@ class PlainStreams:
 
 
 @runtime_checkable
-class RunsPrograms(Protocol):
-    """A controller whose task runs and can take programs in. Methods raise `ExecutorError`."""
+class SupportsExec(Protocol):
+    """The capability of a controller that can run exec processes in its running task. All methods may raise
+    `ExecutorError`.
+    """
 
-    async def run_program(self, program: Program) -> RunningProgram:
-        """Start a program inside of the task."""
+    async def run_program(self, program: ExecSpec) -> ExecProcess:
+        """Start an exec process inside the task."""
         ...
 
-    async def copy(self, copy: Copy) -> RunningProgram:
-        """Read or write files of the task: the archive is the output, or the input."""
+    async def copy(self, copy: FileCopySpec) -> ExecProcess:
+        """Read or write the task's files. The tar archive is the output of the returned process when reading, and its
+        input when writing.
+        """
         ...
 
     async def file_stat(self, path: str) -> FileStat | None:
-        """What a path leads to; None if there is nothing."""
+        """Return information about a path in the task, or None if it does not exist."""
         ...
+
+
+add_released_names(__name__)

@@ -1,7 +1,8 @@
-"""Protects a node from bugs in executors, which third parties may write.
+"""Protects a node from bugs in executors, which may be written by third parties.
 
-Every call of an executor either succeeds or fails with an `ExecutorError`, which all callers handle. The traceback is
-logged. Bugs in a task's controller end in that task's supervisor instead (`actors/agent/tasks/supervisor.py`).
+Every executor call either succeeds or raises `ExecutorError`, which all callers handle. The traceback of any other
+exception is logged. Bugs in a task's controller are caught by that task's supervisor instead
+(`actors/agent/tasks/supervisor.py`).
 """
 
 from __future__ import annotations
@@ -13,158 +14,175 @@ from typing import Any, TypeVar
 import trio
 
 from swarm.executors.base import Controller, Executor, ExecutorError, TemporaryError, Workload
-from swarm.executors.capabilities import Asker, Balancing, KnowsAskers, Networking, Outliving, Stray
+from swarm.executors.capabilities import (
+    DnsClient,
+    IdentifiesDnsClients,
+    LoadBalancing,
+    ManagesStrayTasks,
+    Networking,
+    StrayTask,
+)
 from swarm.executors.leased import LeasedController, Leases, Leasing
 from swarm.executors.measuring import Measuring
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import TaskId
 from swarm.model.specs import NodeDescription
+from swarm.moved import add_released_names
 
 T = TypeVar("T")
 
 log = logging.getLogger("swarm.agent")
 
-RUN_AGAIN_S = 5.0
-"""Seconds before an executor's own work is started again after a bug."""
-BUGS_MAX = 100
-"""Different bugs of one executor that are logged."""
+RESTART_DELAY_S = 5.0
+"""Seconds to wait before restarting an executor's background work after it crashes."""
+LOGGED_BUGS_MAX = 100
+"""The maximum number of distinct bugs that are logged per executor."""
 
 
-def failure_of(kind: str, bug: Exception) -> ExecutorError:
-    """The error that callers get for a bug in the executor of this kind."""
-    return ExecutorError(f"the executor {kind} has a bug; the log of this node has the details: {bug!r}")
+def make_bug_error(kind: str, bug: Exception) -> ExecutorError:
+    """Return the error that callers receive for an unexpected exception in the executor of this kind."""
+    return ExecutorError(f"the executor {kind} has a bug; see this node's log for details: {bug!r}")
 
 
-async def end(executor: Executor, workload: Workload) -> None:
-    """End a task that its controller cannot drive. Its output is kept if possible.
+async def force_stop_task(executor: Executor, workload: Workload) -> None:
+    """Kill a task that its controller can no longer manage, keeping its output if possible.
 
-    Raises `ExecutorError` when the task may still run.
+    Raises `ExecutorError` if the task may still be running.
     """
     try:
         await executor.controller(workload).terminate()
     except TemporaryError:
         raise
     except Exception as bug:
-        log.info("task %s is deleted, because it cannot be stopped otherwise: %r", workload.task_id, bug)
+        log.info("deleting task %s because it cannot be stopped otherwise: %r", workload.task_id, bug)
         await executor.discard(workload.task_id)
 
 
 class GuardedExecutor:
-    """An `Executor` whose methods raise only `ExecutorError`. Controllers are not covered."""
+    """An `Executor` wrapper whose methods raise only `ExecutorError`. Controllers are not wrapped."""
 
     def __init__(self, executor: Executor) -> None:
         self.kind = executor.kind
         self._executor = executor
         self.leases: Leases | None = None
-        """For tasks that must never run twice."""
-        self._logged: set[str] = set()
-        """Bugs whose traceback was logged, since some occur every second."""
+        """The node's leases, which at-most-one tasks require."""
+        self._logged_bugs: set[str] = set()
+        """The bugs whose traceback has already been logged, since some recur every second."""
 
     def controller(self, workload: Workload) -> Controller:
-        """The executor's own controller. A task that must never run twice gets one that asks for a lease."""
+        """Return the wrapped executor's controller. For an at-most-one task, return a controller that acquires a lease
+        first.
+        """
         controller = self._executor.controller(workload)
         if not workload.spec.at_most_one:
             return controller
         if self.leases is None or self.leasing is None:
-            raise ExecutorError(f"the executor {self.kind} cannot end a task by itself, as --at-most-one needs it")
+            raise ExecutorError(
+                f"the executor {self.kind} cannot stop a task when its lease expires, which --at-most-one requires"
+            )
         return LeasedController(controller, workload, self.leases)
 
     async def kill(self, workload: Workload) -> None:
-        """Kill the task through a controller of its own, whatever operation its supervisor is waiting for."""
+        """Kill the task through a fresh controller, regardless of what its supervisor is waiting for."""
 
         async def terminate() -> None:
             await self._executor.controller(workload).terminate()
 
-        await self.guarded(terminate())
+        await self.call_guarded(terminate())
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        return await self.guarded(self._executor.describe(base))
+        return await self.call_guarded(self._executor.describe(base))
 
     async def known_tasks(self) -> frozenset[TaskId]:
-        return await self.guarded(self._executor.known_tasks())
+        return await self.call_guarded(self._executor.known_tasks())
 
     async def discard(self, task_id: TaskId) -> None:
-        await self.guarded(self._executor.discard(task_id))
+        await self.call_guarded(self._executor.discard(task_id))
 
     async def run(self) -> None:
-        """Run the executor's own work, and start it again whenever it fails."""
+        """Run the executor's background work, restarting it whenever it fails."""
         while True:
             try:
-                return await self.guarded(self._executor.run())
+                return await self.call_guarded(self._executor.run())
             except ExecutorError:
-                await trio.sleep(RUN_AGAIN_S)
+                await trio.sleep(RESTART_DELAY_S)
 
-    async def strays(self) -> tuple[Stray, ...]:
-        """Tasks of other nodes on this machine; empty if the executor cannot find them."""
+    async def strays(self) -> tuple[StrayTask, ...]:
+        """Return the tasks of other nodes that run on this host, or an empty tuple if the executor cannot detect them."""
         executor = self._executor
-        return await self.guarded(executor.strays()) if isinstance(executor, Outliving) else ()
+        return await self.call_guarded(executor.strays()) if isinstance(executor, ManagesStrayTasks) else ()
 
     async def end_stray(self, task_id: TaskId) -> None:
-        """See `Outliving`."""
-        assert isinstance(self._executor, Outliving), "only such an executor knows of strays"
-        await self.guarded(self._executor.end_stray(task_id))
+        """Stop a task that belongs to another node. See `ManagesStrayTasks`."""
+        assert isinstance(self._executor, ManagesStrayTasks), "the executor must implement ManagesStrayTasks"
+        await self.call_guarded(self._executor.end_stray(task_id))
 
     @property
     def measuring(self) -> Measuring | None:
-        """The executor, if it can measure its tasks. Its bugs are the caller's to catch, with `guarded`."""
+        """The wrapped executor if it can measure its tasks, otherwise None. Callers must wrap its calls in `call_guarded`."""
         return self._executor if isinstance(self._executor, Measuring) else None
 
     @property
     def leasing(self) -> Leasing | None:
-        """The executor, if its tasks can end by themselves."""
+        """The wrapped executor if it can enforce leases, otherwise None."""
         return self._executor if isinstance(self._executor, Leasing) else None
 
     @property
     def networking(self) -> GuardedNetworking | None:
-        """The executor's networking; None if its tasks cannot use networks of the cluster."""
+        """The executor's networking capability, or None if its tasks cannot use cluster networks."""
         executor = self._executor
         if not isinstance(executor, Networking):
             return None
-        return (GuardedBalancing if isinstance(executor, Balancing) else GuardedNetworking)(executor, self.guarded)
+        return (GuardedBalancing if isinstance(executor, LoadBalancing) else GuardedNetworking)(
+            executor, self.call_guarded
+        )
 
-    async def guarded(self, call: Awaitable[T]) -> T:
-        """The result of the call. A bug is raised as an `ExecutorError`."""
+    async def call_guarded(self, call: Awaitable[T]) -> T:
+        """Await `call` and return its result, converting any unexpected exception to an `ExecutorError`."""
         try:
             return await call
         except ExecutorError:
             raise
         except Exception as bug:
-            if repr(bug) not in self._logged and len(self._logged) < BUGS_MAX:
-                self._logged.add(repr(bug))
-                log.error("a bug in the executor %s", self.kind, exc_info=bug)
-            raise failure_of(self.kind, bug) from None
+            if repr(bug) not in self._logged_bugs and len(self._logged_bugs) < LOGGED_BUGS_MAX:
+                self._logged_bugs.add(repr(bug))
+                log.error("unexpected exception in executor %s", self.kind, exc_info=bug)
+            raise make_bug_error(self.kind, bug) from None
 
 
 class GuardedNetworking:
-    """A `Networking` whose methods raise only `ExecutorError`."""
+    """A `Networking` wrapper whose methods raise only `ExecutorError`."""
 
     def __init__(self, networking: Networking, guarded: Callable[[Awaitable[Any]], Awaitable[Any]]) -> None:
         self._networking = networking
-        self._guarded = guarded
+        self._call_guarded = guarded
 
-    async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
-        await self._guarded(self._networking.connect(place, peers))
+    async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
+        await self._call_guarded(self._networking.connect(place, peers))
 
     async def disconnect(self, number: int) -> None:
-        await self._guarded(self._networking.disconnect(number))
+        await self._call_guarded(self._networking.disconnect(number))
 
     async def connected(self) -> frozenset[int]:
-        return frozenset(await self._guarded(self._networking.connected()))
+        return frozenset(await self._call_guarded(self._networking.connected()))
 
-    async def asker(self, number: int, address: str) -> Asker | None:
-        """See `KnowsAskers`. None if the executor does not support it, or fails."""
-        if not isinstance(self._networking, KnowsAskers):
+    async def asker(self, number: int, address: str) -> DnsClient | None:
+        """Return the container that sent a DNS query, or None if the executor fails or lacks `IdentifiesDnsClients`."""
+        if not isinstance(self._networking, IdentifiesDnsClients):
             return None
         try:
-            found: Asker | None = await self._guarded(self._networking.asker(number, address))
+            found: DnsClient | None = await self._call_guarded(self._networking.asker(number, address))
         except ExecutorError:
             return None
         return found
 
 
 class GuardedBalancing(GuardedNetworking):
-    """The same for one that is `Balancing` too."""
+    """A `GuardedNetworking` for an executor that also implements `LoadBalancing`."""
 
-    async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
-        assert isinstance(self._networking, Balancing), "others get the plain class"
-        await self._guarded(self._networking.balance(place, services))
+    async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
+        assert isinstance(self._networking, LoadBalancing), "the executor must implement LoadBalancing"
+        await self._call_guarded(self._networking.balance(place, services))
+
+
+add_released_names(__name__)

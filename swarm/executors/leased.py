@@ -1,8 +1,8 @@
-"""Tasks that must never run twice: they run only while their node has a lease for them.
+"""Enforces leases for at-most-one tasks, which may run only while their node holds a lease for them.
 
-An executor that is `Leasing` ends a task when its lease is over, whatever has become of the daemon. `LeasedController`
-lets a task start only with a lease, and the agent renews it. The agent also kills the task when the lease expires, in
-case the executor's own mechanism has failed.
+An executor that implements `Leasing` kills a task when its lease expires, even if the daemon is gone.
+`LeasedController` starts a task only once it has a lease, and the agent renews the lease. The agent also kills the task
+when the lease expires, in case the executor's own mechanism has failed.
 """
 
 from __future__ import annotations
@@ -13,55 +13,61 @@ from typing import Protocol, runtime_checkable
 from attrs import evolve
 
 from swarm.executors.base import Controller, Exit, LogLine, LogOptions, Running, TaskExited, Workload
+from swarm.moved import add_released_names
 
-CUT_OFF = "the managers did not answer its node in time, and it must never run twice (--at-most-one)"
-"""Why a task was killed."""
+LEASE_EXPIRED_DETAIL = (
+    "the task's lease expired because the managers did not respond to its node in time (--at-most-one)"
+)
+"""The exit detail of a task that was killed because its lease expired."""
 
 
 @runtime_checkable
 class Leasing(Protocol):
-    """Implemented by an executor whose tasks end by themselves when their lease is over."""
+    """The capability of an executor that kills a task when its lease expires, without help from the daemon."""
 
     def since_boot(self) -> float:
-        """Seconds of a clock that never jumps, and goes on while the machine sleeps."""
+        """Return the time in seconds on a monotonic clock that keeps running while the host is suspended."""
         ...
 
     async def lease(self, workload: Workload, until: float) -> None:
-        """Kill the task at this moment of that clock, even if no daemon runs then. A later call moves the moment. Called before
-        the start for the first time, and once more with a moment in the past if the lease expires."""
+        """Arrange for the task to be killed at time `until` on the `since_boot` clock, even if no daemon is running then.
+
+        A later call moves the deadline. The first call precedes the task's start. If the lease expires, this is called
+        once more with a time in the past.
+        """
         ...
 
     async def end_lease(self, workload: Workload) -> None:
-        """The task has ended: there is nothing to kill any more."""
+        """Cancel the pending kill of a task that has exited."""
         ...
 
 
 class Leases(Protocol):
-    """The node's leases, as the agent keeps them."""
+    """The interface to the node's leases, which the agent maintains."""
 
     async def admit(self, workload: Workload) -> None:
-        """Return when the task has a lease. Raises `TemporaryError` if the managers do not answer."""
+        """Wait until the task has a lease. Raises `TemporaryError` if the managers do not respond."""
         ...
 
     def hold(self, workload: Workload) -> None:
-        """The task may run already: renew its lease."""
+        """Keep renewing the lease of a task that may already be running."""
         ...
 
-    def is_over(self, workload: Workload) -> bool:
-        """Whether the task's lease is over."""
+    def is_expired(self, workload: Workload) -> bool:
+        """Return True if the task's lease has expired."""
         ...
 
-    async def ended(self, workload: Workload) -> None:
-        """The task has ended."""
+    async def release_lease(self, workload: Workload) -> None:
+        """Release the lease of a task that has exited."""
         ...
 
 
 class LeasedController:
-    """The controller of such a task; see `Controller`."""
+    """A `Controller` wrapper that runs an at-most-one task only while it has a lease."""
 
     def __init__(self, inner: Controller, workload: Workload, leases: Leases) -> None:
         self.inner = inner
-        """The executor's own."""
+        """The executor's own controller for the task."""
         self._workload = workload
         self._leases = leases
 
@@ -69,34 +75,37 @@ class LeasedController:
         await self.inner.prepare()
 
     async def start(self) -> Running:
-        """Start the task once it has a lease. If that ended in between, the task is killed at once."""
+        """Start the task once it has a lease. If the lease expires during startup, the task is killed immediately."""
         await self._leases.admit(self._workload)
         running = await self.inner.start()
-        if self._leases.is_over(self._workload):
+        if self._leases.is_expired(self._workload):
             await self.inner.terminate()
-            raise TaskExited(CUT_OFF, Exit(137, CUT_OFF))
+            raise TaskExited(LEASE_EXPIRED_DETAIL, Exit(137, LEASE_EXPIRED_DETAIL))
         return running
 
     async def wait(self) -> Exit:
         self._leases.hold(self._workload)
         exit = await self.inner.wait()
-        return await self._over(exit)
+        return await self._release_lease_after_exit(exit)
 
     async def shutdown(self) -> Exit:
-        return await self._over(await self.inner.shutdown())
+        return await self._release_lease_after_exit(await self.inner.shutdown())
 
-    async def _over(self, exit: Exit) -> Exit:
-        was_cut_off = exit.code != 0 and self._leases.is_over(self._workload)
-        await self._leases.ended(self._workload)
-        return evolve(exit, detail=CUT_OFF) if was_cut_off else exit
+    async def _release_lease_after_exit(self, exit: Exit) -> Exit:
+        was_cut_off = exit.code != 0 and self._leases.is_expired(self._workload)
+        await self._leases.release_lease(self._workload)
+        return evolve(exit, detail=LEASE_EXPIRED_DETAIL) if was_cut_off else exit
 
     async def terminate(self) -> None:
         await self.inner.terminate()
-        await self._leases.ended(self._workload)
+        await self._leases.release_lease(self._workload)
 
     async def remove(self) -> None:
         await self.inner.remove()
-        await self._leases.ended(self._workload)
+        await self._leases.release_lease(self._workload)
 
     def logs(self, options: LogOptions) -> AsyncIterator[LogLine]:
         return self.inner.logs(options)
+
+
+add_released_names(__name__)

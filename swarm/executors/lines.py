@@ -1,6 +1,8 @@
-"""Joins and separates lines of output: several lines of one time travel as one item, long lines in pieces. Pure.
+"""Joins and splits output lines. Lines with the same timestamp are sent as one item, and long lines are sent in pieces.
+Pure.
 
-Code that passes output on handles items. Only code that counts, shows or selects single lines needs this module.
+Code that only forwards output works with items. This module is needed only by code that counts, displays, or filters
+individual lines.
 """
 
 from __future__ import annotations
@@ -12,13 +14,14 @@ from attrs import evolve
 
 from swarm.executors.base import LineEnd, LogLine, Stream
 from swarm.model.ids import Instant
+from swarm.moved import add_released_names
 
-JOINED_BYTES_MAX = 64 << 10
-"""Nothing is added to an item of this size."""
+JOINED_LINES_BYTES_MAX = 64 << 10
+"""The size at which a joined item stops accepting more lines."""
 
 
-def separate(items: Iterable[LogLine]) -> Iterator[LogLine]:
-    """The same output with one item per line, or per piece of a line."""
+def split_log_lines(items: Iterable[LogLine]) -> Iterator[LogLine]:
+    """Split joined items so that each item is a single line or a piece of one."""
     for item in items:
         if b"\n" not in item.data:
             yield item
@@ -29,23 +32,24 @@ def separate(items: Iterable[LogLine]) -> Iterator[LogLine]:
             gap = ""
 
 
-def ends(item: LogLine) -> int:
-    """Number of lines that end in this item."""
+def count_line_ends(item: LogLine) -> int:
+    """Return the number of lines that end in this item."""
     return 0 if item.ending is LineEnd.PIECE else item.data.count(b"\n") + 1
 
 
-def last_lines(items: Iterable[LogLine], count: int) -> list[LogLine]:
-    """The last `count` lines of a complete output. A line in several pieces, or one without its newline, counts as
-    one."""
+def take_last_lines(items: Iterable[LogLine], count: int) -> list[LogLine]:
+    """Return the last `count` lines of a complete output. A line that is split into pieces, or that lacks a newline,
+    counts as one line.
+    """
     kept: list[LogLine] = []
     keeps: dict[Stream, bool] = {}
-    """Whether the item that was last handled in each stream was kept. The pieces before it belong to the same line."""
+    """Whether the most recently visited item of each stream was kept. The pieces that precede it belong to the same line."""
     for item in reversed(list(items)):
         if item.ending is LineEnd.PIECE and item.stream in keeps:
             if keeps[item.stream]:
                 kept.append(item)
             continue
-        number = max(1, ends(item))
+        number = max(1, count_line_ends(item))
         if number <= count:
             kept.append(item)
         elif count:
@@ -56,19 +60,18 @@ def last_lines(items: Iterable[LogLine], count: int) -> list[LogLine]:
     return kept
 
 
-def joined(items: Iterable[LogLine]) -> Iterator[LogLine]:
-    """The same lines, with consecutive ones joined if they were written in the same millisecond, which is then their
-    time.
+def join_log_lines(items: Iterable[LogLine]) -> Iterator[LogLine]:
+    """Join consecutive lines that were written in the same millisecond, using that millisecond as their timestamp.
 
-    The time is rounded down. So a caller that continues with it as `since` gets all of them again.
+    The timestamp is rounded down, so a caller that resumes with it as `since` receives all of those lines again.
     """
     held: list[LogLine] = []
     size = 0
     for item in items:
         at = Instant(math.floor(item.at * 1000) / 1000)
-        fits = held and held[0].stream is item.stream and held[0].at == at and size < JOINED_BYTES_MAX
+        fits = held and held[0].stream is item.stream and held[0].at == at and size < JOINED_LINES_BYTES_MAX
         if held and not (fits and item.ending is LineEnd.NEWLINE and not item.gap):
-            yield _one(held)
+            yield _merge_log_lines(held)
             held, size = [], 0
         item = evolve(item, at=at)
         if item.ending is LineEnd.NEWLINE:
@@ -77,8 +80,11 @@ def joined(items: Iterable[LogLine]) -> Iterator[LogLine]:
         else:
             yield item
     if held:
-        yield _one(held)
+        yield _merge_log_lines(held)
 
 
-def _one(items: list[LogLine]) -> LogLine:
+def _merge_log_lines(items: list[LogLine]) -> LogLine:
     return items[0] if len(items) == 1 else evolve(items[0], data=b"\n".join(item.data for item in items))
+
+
+add_released_names(__name__)

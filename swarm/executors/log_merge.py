@@ -1,7 +1,7 @@
-"""Merges several sources of output in order of time, as far as it existed at the start.
+"""Merges the preexisting output of several log sources in timestamp order.
 
-The oldest item passes once every other source has shown its next one. A source that has ended, or has reached output
-that is being written now, no longer delays the others. New output passes as it arrives, after all old output.
+The oldest item is released once every other source has offered its next item. A source that has ended, or has caught up
+with live output, no longer delays the others. Live output is released as it arrives, after all preexisting output.
 """
 
 from __future__ import annotations
@@ -13,90 +13,98 @@ from itertools import count
 import trio
 
 from swarm.model.ids import Instant
+from swarm.moved import add_released_names
 
-PATIENCE_S = 1.0
-"""A followed source that is silent for this many seconds counts as having no old output, since not every node or
-executor reports that."""
+SOURCE_IDLE_TIMEOUT_S = 1.0
+"""Seconds of silence after which a followed source is assumed to have no preexisting output left, since not every node
+or executor reports that explicitly.
+"""
 
 
-class TimeOrder:
-    """Orders the output of a fixed number of sources."""
+class LogMerger:
+    """Merges the output of a fixed number of log sources in timestamp order."""
 
-    def __init__(self, sources: int, patience_s: float = PATIENCE_S) -> None:
-        self._patience_s = patience_s
+    def __init__(self, sources: int, patience_s: float = SOURCE_IDLE_TIMEOUT_S) -> None:
+        self._idle_timeout_s = patience_s
         self.settled = trio.Event()
-        """Set once all old output has passed."""
-        self._running: dict[Source, float] = {}
-        """Sources that may still have older output, each with the time since when it is silent; inf while it is
-        sending."""
-        self._waiting: list[tuple[Instant, int, Source, trio.Event]] = []
-        self._numbers = count()
-        self.sources = [Source(self) for _ in range(sources)]
+        """The event that is set once all preexisting output has been released."""
+        self._pending_sources: dict[LogMergeSource, float] = {}
+        """The sources that may still have older output, each mapped to the time at which it went silent, or to infinity
+        while it is sending.
+        """
+        self._waiting: list[tuple[Instant, int, LogMergeSource, trio.Event]] = []
+        self._sequence_numbers = count()
+        self.sources = [LogMergeSource(self) for _ in range(sources)]
         for source in self.sources:
-            self._running[source] = trio.current_time()
-        self._go_on()
+            self._pending_sources[source] = trio.current_time()
+        self._release_oldest_item()
 
-    async def watch(self) -> None:
-        """Treat sources as live when they are silent for too long. For sources that are followed."""
+    async def expire_idle_sources(self) -> None:
+        """Mark sources as live once they have been silent for too long. Run this when the sources are being followed."""
         while not self.settled.is_set():
-            with trio.move_on_after(self._patience_s / 2):
+            with trio.move_on_after(self._idle_timeout_s / 2):
                 await self.settled.wait()
-            for source, since in tuple(self._running.items()):
-                if trio.current_time() - since >= self._patience_s:
-                    source.is_live()
+            for source, since in tuple(self._pending_sources.items()):
+                if trio.current_time() - since >= self._idle_timeout_s:
+                    source.mark_live()
 
-    async def turn(self, source: Source, at: Instant) -> None:
-        """Wait until nothing older than `at` can come."""
+    async def wait_for_turn(self, source: LogMergeSource, at: Instant) -> None:
+        """Wait until no source can produce an item older than `at`."""
         if self.settled.is_set():
             return
-        if source not in self._running:
+        # A live source waits until all preexisting output has been released.
+        if source not in self._pending_sources:
             await self.settled.wait()
             return
-        del self._running[source]
+        del self._pending_sources[source]
         event = trio.Event()
-        heapq.heappush(self._waiting, (at, next(self._numbers), source, event))
-        self._go_on()
+        heapq.heappush(self._waiting, (at, next(self._sequence_numbers), source, event))
+        self._release_oldest_item()
         await event.wait()
 
-    def sent(self, source: Source) -> None:
-        """Note that the source has sent the item for which it had its turn."""
-        if source in self._running:
-            self._running[source] = trio.current_time()
+    def mark_sent(self, source: LogMergeSource) -> None:
+        """Record that the source has sent the item that it was waiting to send."""
+        if source in self._pending_sources:
+            self._pending_sources[source] = trio.current_time()
 
-    told = sent  # the released name
+    told = mark_sent  # the released name
 
-    def leave(self, source: Source) -> None:
-        """Note that the source has no more old output."""
-        if self._running.pop(source, None) is not None:
-            self._go_on()
+    def remove_source(self, source: LogMergeSource) -> None:
+        """Record that the source has no more preexisting output."""
+        if self._pending_sources.pop(source, None) is not None:
+            self._release_oldest_item()
 
-    def _go_on(self) -> None:
-        if self._running:
+    def _release_oldest_item(self) -> None:
+        # A source that has not offered its next item may still have an older one.
+        if self._pending_sources:
             return
         if not self._waiting:
             self.settled.set()
             return
         _, _, source, event = heapq.heappop(self._waiting)
-        self._running[source] = math.inf
+        self._pending_sources[source] = math.inf
         event.set()
 
 
-class Source:
-    """One source of a `TimeOrder`."""
+class LogMergeSource:
+    """The handle through which one log source takes part in a `LogMerger`."""
 
-    def __init__(self, order: TimeOrder) -> None:
-        self._order = order
+    def __init__(self, order: LogMerger) -> None:
+        self._merger = order
 
-    async def turn(self, at: Instant) -> None:
-        """Wait until output that was written at `at` may pass."""
-        await self._order.turn(self, at)
+    async def wait_for_turn(self, at: Instant) -> None:
+        """Wait until an item with timestamp `at` may be sent."""
+        await self._merger.wait_for_turn(self, at)
 
-    def sent(self) -> None:
-        """Note that the item was sent, however long its reader took."""
-        self._order.sent(self)
+    def mark_sent(self) -> None:
+        """Record that the item has been sent, so that time spent waiting for a slow reader does not count as silence."""
+        self._merger.mark_sent(self)
 
-    told = sent  # the released name
+    told = mark_sent  # the released name
 
-    def is_live(self) -> None:
-        """Note that the source has ended, or that its further output is being written now. May be called again."""
-        self._order.leave(self)
+    def mark_live(self) -> None:
+        """Record that the source has ended or has caught up with live output. This method is idempotent."""
+        self._merger.remove_source(self)
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""What an executor may offer so that the cluster knows what tasks use, and scales services by it."""
+"""Defines the optional executor capability that reports the resource usage of tasks, which autoscaling relies on."""
 
 from __future__ import annotations
 
@@ -9,31 +9,37 @@ from attrs import frozen
 
 from swarm.executors.base import Workload
 from swarm.model.ids import TaskId
+from swarm.moved import add_released_names
 
 
 @frozen
-class Consumption:
-    """What a task has used until a moment."""
+class TaskResourceUsage:
+    """A sample of a task's CPU and memory usage."""
 
     cpu_s: float
-    """Processor time since its start."""
+    """The CPU time in seconds that the task has used since it started."""
     memory_bytes: int
     at: float
-    """The moment, in seconds of any clock that never jumps."""
+    """The time of the sample, in seconds on any monotonic clock."""
     age_s: float = 0.0
-    """Seconds since the task's start; 0 if unknown."""
+    """Seconds since the task started, or 0 if unknown."""
 
 
 @runtime_checkable
 class Measuring(Protocol):
-    """Implemented by an executor that can measure its tasks. The others' services do not scale by themselves."""
+    """The capability of an executor that can measure its tasks. Services on other executors cannot be autoscaled."""
 
-    async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, Consumption]:
-        """What these tasks use, as far as they run. Called every few seconds while somebody wants to know, so it must be
-        cheap."""
+    async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
+        """Return the resource usage of each of these tasks that is running. This is called every few seconds while
+        metrics are needed, so it must be cheap.
+        """
         ...
 
     async def answer(self, workload: Workload, command: str, timeout_s: float) -> str:
-        """The output of a shell command that runs beside the task, as its health check does. Raises `ExecutorError` if it
-        fails."""
+        """Run a shell command in the task's environment, like a health check, and return its output. Raises
+        `ExecutorError` if it fails.
+        """
         ...
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""Waits for two things at once, of which one is enough."""
+"""Races two async functions and returns the outcome of the first to finish."""
 
 from __future__ import annotations
 
@@ -8,18 +8,22 @@ from typing import TypeVar
 import outcome
 import trio
 
+from swarm.moved import add_released_names
+
 A = TypeVar("A")
 B = TypeVar("B")
 
 
-async def first_of(one: Callable[[], Awaitable[A]], other: Callable[[], Awaitable[B]]) -> A | B:
-    """What the first of the two returns or raises, as if it had been alone. The other one is cancelled."""
+async def race(one: Callable[[], Awaitable[A]], other: Callable[[], Awaitable[B]]) -> A | B:
+    """Run both functions concurrently, return or raise the outcome of the first to finish, and cancel the other.
+    Exceptions are not wrapped in a group.
+    """
     ended: list[outcome.Value[A | B] | outcome.Error] = []
 
     async def run(function: Callable[[], Awaitable[A | B]], scope: trio.CancelScope) -> None:
         try:
             ended.append(outcome.Value(await function()))
-        except Exception as error:  # raised again below, since the nursery would wrap it
+        except Exception as error:  # re-raised below, since the nursery would wrap it in a group
             ended.append(outcome.Error(error))
         scope.cancel()
 
@@ -27,3 +31,6 @@ async def first_of(one: Callable[[], Awaitable[A]], other: Callable[[], Awaitabl
         nursery.start_soon(run, one, nursery.cancel_scope)
         nursery.start_soon(run, other, nursery.cancel_scope)
     return ended[0].unwrap()
+
+
+add_released_names(__name__)

@@ -1,8 +1,8 @@
-"""Finds the executors of this node: the built-in ones, and those that other packages register.
+"""Discovers this node's executors, both built-in and registered by other packages.
 
-An executor is a name in the entry-point group `swarm.executors` with a factory. Built-in ones are found in the same
-way, or directly if the package was not installed. A factory that cannot work on this machine says why, and its executor
-is left out.
+An executor is registered as a name and a factory in the entry-point group `swarm.executors`. Built-in executors are
+discovered the same way, or directly if the package is not installed. If a factory cannot work on this host, it reports
+why, and its executor is skipped.
 """
 
 from __future__ import annotations
@@ -14,53 +14,55 @@ from importlib.metadata import EntryPoint, entry_points
 from attrs import frozen
 
 from swarm.executors.base import Executor, ExecutorContext, ExecutorFactory, ExecutorUnavailable
+from swarm.moved import add_released_names
 
 ENTRY_POINT_GROUP = "swarm.executors"
-AUTO = "auto"
-BUILT_IN = {
+AUTO_EXECUTOR_NAME = "auto"
+BUILT_IN_FACTORIES = {
     "process": "swarm.executors.process:factory",
     "docker": "swarm.executors.docker:factory",
 }
 
 
 @frozen
-class Executors:
-    """A node's executors by kind, and the reasons why other installed ones cannot be used."""
+class ExecutorRegistry:
+    """A node's usable executors by kind, and the reasons why the other installed executors are unavailable."""
 
     usable: dict[str, Executor]
     unavailable: dict[str, str]
 
-    def named(self, kind: str) -> Executor | None:
-        """The executor for a task's runtime kind; None when this node has none."""
+    def find_by_kind(self, kind: str) -> Executor | None:
+        """Return the executor for a runtime kind, or None if this node has none."""
         return self.usable.get(kind)
 
 
-def installed() -> dict[str, EntryPoint]:
-    """Every installed executor by name. A third party's package may replace a built-in one by registering the same
-    name."""
-    found = {name: EntryPoint(name, value, ENTRY_POINT_GROUP) for name, value in BUILT_IN.items()}
+def list_installed_executors() -> dict[str, EntryPoint]:
+    """Return the entry point of every installed executor, by name. A third-party package can replace a built-in
+    executor by registering the same name.
+    """
+    found = {name: EntryPoint(name, value, ENTRY_POINT_GROUP) for name, value in BUILT_IN_FACTORIES.items()}
     for entry_point in entry_points(group=ENTRY_POINT_GROUP):
         found[entry_point.name.lower()] = entry_point
     return found
 
 
-def open_executors(context: ExecutorContext, names: Sequence[str] = (AUTO,)) -> Executors:
-    """The executors that a node is configured with. `auto` means all that work on this machine; one that is named must
-    work.
+def open_executors(context: ExecutorContext, names: Sequence[str] = (AUTO_EXECUTOR_NAME,)) -> ExecutorRegistry:
+    """Create the executors that a node is configured with. `auto` selects all that work on this host; an executor that
+    is named explicitly must work.
 
-    Raises `ExecutorUnavailable` when a named one is not installed or cannot be used, or when none is left.
+    Raises `ExecutorUnavailable` if a named executor is not installed or cannot be used, or if no executor is usable.
     """
-    available = installed()
+    available = list_installed_executors()
     wanted = [name.lower() for name in names]
     usable: dict[str, Executor] = {}
     unavailable: dict[str, str] = {}
-    for name in available if AUTO in wanted else wanted:
+    for name in available if AUTO_EXECUTOR_NAME in wanted else wanted:
         if name not in available:
             raise ExecutorUnavailable(
-                f"there is no executor {name!r}; installed: {', '.join(sorted(available))}, or {AUTO}"
+                f"there is no executor {name!r}; installed: {', '.join(sorted(available))}, or {AUTO_EXECUTOR_NAME}"
             )
         try:
-            executor = _load(available[name])(context)
+            executor = _load_factory(available[name])(context)
         except ExecutorUnavailable as error:
             if name in wanted:
                 raise ExecutorUnavailable(f"executor {name!r} cannot be used on this machine: {error}") from None
@@ -70,13 +72,16 @@ def open_executors(context: ExecutorContext, names: Sequence[str] = (AUTO,)) -> 
     if not usable:
         reasons = "; ".join(f"{name}: {why}" for name, why in unavailable.items())
         raise ExecutorUnavailable(f"no executor can be used on this machine: {reasons}")
-    return Executors(usable, unavailable)
+    return ExecutorRegistry(usable, unavailable)
 
 
-def _load(entry_point: EntryPoint) -> ExecutorFactory:
+def _load_factory(entry_point: EntryPoint) -> ExecutorFactory:
     module_name, _, attribute = entry_point.value.partition(":")
     try:
         factory: ExecutorFactory = getattr(import_module(module_name), attribute)
     except (ImportError, AttributeError) as error:
-        raise ExecutorUnavailable(f"its factory {entry_point.value} cannot be imported: {error}") from None
+        raise ExecutorUnavailable(f"the executor factory {entry_point.value} cannot be imported: {error}") from None
     return factory
+
+
+add_released_names(__name__)

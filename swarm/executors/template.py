@@ -1,14 +1,16 @@
 """Expands placeholders such as `{{.Task.Slot}}` in a task's spec. The node does this before it starts the task.
 
-As with Docker, they work in the environment, hostname and mounts of containers. They also work in a container's
-command, but many programs use such braces themselves, so an argument with an unknown placeholder is passed on
+As in Docker, placeholders work in the environment, hostname, and mounts of containers. They also work in a container's
+command, but many programs use the same braces themselves, so an argument with an unknown placeholder is passed through
 unchanged.
 
-Beyond Docker's, `{{index .Task.Secrets "db-password"}}` and `.Task.Configs` stand for the path of a file, for programs
-that want it as an argument. The content is never inserted, because everyone can read command lines.
+As an extension to Docker's placeholders, `{{index .Task.Secrets "db-password"}}` and `.Task.Configs` expand to the path
+of a file, for programs that take it as an argument. The content is never inserted, because command lines are
+world-readable.
 
-All texts of a spec share one `Budget`, and each templated file has its own. The managers admit a spec with a smaller budget
-than the nodes use, which leaves a margin for longer values on the node and for specs that earlier releases stored.
+All strings in a spec share one `ExpansionBudget`, and each templated file has its own. The managers admit a spec with a smaller
+budget than the nodes use, which leaves a margin for longer values on the node and for specs that earlier releases
+stored.
 """
 
 from __future__ import annotations
@@ -22,38 +24,50 @@ from attrs import evolve, field, frozen
 from swarm.executors.base import ExecutorError, Workload
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.rules.containers import PATH_LENGTH_MAX
-from swarm.model.rules.limits import template_texts
-from swarm.model.specs import ContainerSpec, FileUse, Mount, ProcessSpec, ServiceSpec
+from swarm.model.rules.limits import list_template_strings
+from swarm.model.specs import ContainerSpec, FileReference, Mount, ProcessSpec, ServiceSpec
 from swarm.model.states import FileKind
-from swarm.model.text.quote import brief
-from swarm.model.text.templates import ENV, Budget, Tables, TemplateError, TemplateLimitError, Value
-from swarm.model.text.templates import expand as expand  # executors of others import it from here
+from swarm.model.text.quote import truncate_input
+from swarm.model.text.templates import (
+    ENV_FUNCTION_NAME,
+    ExpansionBudget,
+    LookupTables,
+    TemplateError,
+    TemplateLimitError,
+    TemplateValue,
+)
+from swarm.model.text.templates import expand_template as expand_template  # executors of others import it from here
+from swarm.moved import add_released_names
 
-ADMISSION_STEPS_MAX = 10_000
-"""The leader's template budget for one spec: enough steps for the 1,000 placeholders that it may have."""
-ADMISSION_CHARACTERS_MAX = 1 << 20
+ADMISSION_EXPANSION_STEPS_MAX = 10_000
+"""The maximum number of template expansion steps that the leader allows for one spec. It is enough for the 1,000
+placeholders that a spec may have.
+"""
+ADMISSION_EXPANDED_CHARACTERS_MAX = 1 << 20
 FILE_PLACEHOLDERS_MAX = 10_000
 """The maximum number of placeholders in one templated secret or config."""
 FILES_GROWTH_BYTES_MAX = 16 << 20
 """The maximum number of bytes that expansion may add to a task's files. The node keeps them in memory."""
 
-_ROOTS = ("Service", "Node", "Task")
-_SIMILARITY_MIN = 0.75
-"""The `difflib` ratio from which a name counts as a misspelled root."""
-_WITHOUT_LETTERS = {root: str.maketrans("", "", root) for root in _ROOTS}
-_FIELD = re.compile(r"\.(?<![\w.)]\.)([A-Za-z_]\w{0,11})")
-"""The first name of a placeholder. A longer name is cut off, at a length that is not among `_SIMILAR_LENGTHS`."""
-_SIMILAR_LENGTHS = range(3, 12)
-"""The lengths of the names that can resemble one of `_ROOTS`."""
-_FIELDS_PER_STEP = 4
-_COMPARISON_STEPS = 10
-"""The cost of one `difflib` comparison."""
+_ROOT_FIELD_NAMES = ("Service", "Node", "Task")
+_MISSPELLING_SIMILARITY_MIN = 0.75
+"""The minimum `difflib` ratio at which a name is treated as a misspelling of one of `_ROOT_FIELD_NAMES`."""
+_LETTER_REMOVAL_TABLES = {root: str.maketrans("", "", root) for root in _ROOT_FIELD_NAMES}
+_FIRST_FIELD_PATTERN = re.compile(r"\.(?<![\w.)]\.)([A-Za-z_]\w{0,11})")
+"""Matches the first field name of a placeholder. A longer name is truncated to a length that is not in
+`_SIMILAR_NAME_LENGTHS`.
+"""
+_SIMILAR_NAME_LENGTHS = range(3, 12)
+"""The lengths of the names that can resemble one of `_ROOT_FIELD_NAMES`."""
+_FIELDS_PER_BUDGET_STEP = 4
+_BUDGET_STEPS_PER_COMPARISON = 10
+"""The number of budget steps that one `difflib` comparison costs."""
 _SAMPLE_ID = "x" * 25
 """A stand-in for an ID during validation, with the length of a real one."""
 
 
-def values_of(workload: Workload) -> dict[str, Value]:
-    """The values of a task's placeholders, as nested mappings: `values["Service"]["Name"]`."""
+def build_template_values(workload: Workload) -> dict[str, TemplateValue]:
+    """Return the values of a task's placeholders as nested mappings, such as `values["Service"]["Name"]`."""
     return {
         "Service": {
             "ID": str(workload.service_id),
@@ -71,55 +85,60 @@ def values_of(workload: Workload) -> dict[str, Value]:
         "Task": {
             "ID": str(workload.task_id),
             "Name": workload.name,
-            "Slot": _slot(workload),
-            "Secrets": _places(workload, FileKind.SECRET),
-            "Configs": _places(workload, FileKind.CONFIG),
+            "Slot": _format_slot(workload),
+            "Secrets": _map_file_paths(workload, FileKind.SECRET),
+            "Configs": _map_file_paths(workload, FileKind.CONFIG),
         },
     }
 
 
-def _slot(workload: Workload) -> str:
-    """The slot's number, which starts at 0 for jobs. A task of a global service has its node's ID instead."""
-    return workload.spec.part(workload.slot, workload.node_id)
+def _format_slot(workload: Workload) -> str:
+    """Return the value of `.Task.Slot`: the slot number, which starts at 0 for jobs, or the node ID for a task of a
+    global service.
+    """
+    return workload.spec.format_task_suffix(workload.slot, workload.node_id)
 
 
-def _places(workload: Workload, kind: FileKind) -> dict[str, Value]:
-    """The paths under which the task itself finds its files of this kind, by name."""
+def _map_file_paths(workload: Workload, kind: FileKind) -> dict[str, TemplateValue]:
+    """Map the names of the task's secrets or configs to their paths as the task sees them."""
     in_container = isinstance(workload.spec.task.runtime, ContainerSpec)
     uses = [use for use in workload.spec.task.files if use.kind is kind]
     return {use.name: use.container_path if in_container else workload.path_of(use) for use in uses}
 
 
 def expand_workload(workload: Workload) -> Workload:
-    """The workload with all placeholders expanded. Raises an `ExecutorError` that says where a wrong one is."""
+    """Return the workload with all placeholders expanded. Raises an `ExecutorError` that names the location of an
+    invalid placeholder.
+    """
     try:
-        return evolve(workload, spec=_expand_spec(workload.spec, values_of(workload), Budget()))
+        return evolve(workload, spec=_expand_spec(workload.spec, build_template_values(workload), ExpansionBudget()))
     except TemplateError as error:
         raise ExecutorError(str(error)) from None
 
 
-def expand_file(workload: Workload, use: FileUse, contents: Mapping[FileUse, bytes]) -> bytes:
+def expand_file(workload: Workload, use: FileReference, contents: Mapping[FileReference, bytes]) -> bytes:
     """Return the content of one templated secret or config. See `expand_files`."""
     return dict(expand_files(workload, [use], contents))[use]
 
 
 def expand_files(
-    workload: Workload, templates: Collection[FileUse], contents: Mapping[FileUse, bytes]
-) -> Iterator[tuple[FileUse, bytes]]:
-    """Yield each of the `templates` with the content that this task gets. `contents` are all files of the task.
+    workload: Workload, templates: Collection[FileReference], contents: Mapping[FileReference, bytes]
+) -> Iterator[tuple[FileReference, bytes]]:
+    """Yield each of the `templates` with its expanded content for this task. `contents` holds all of the task's files.
 
-    Besides the placeholders, `{{env "NAME"}}`, `{{secret "NAME"}}` and `{{config "NAME"}}` stand for a variable of the task
-    and for its other files, by the name or the target. Raises `ExecutorError`, whose text has nothing of a secret.
+    In addition to the usual placeholders, `{{env "NAME"}}` expands to one of the task's environment variables, and
+    `{{secret "NAME"}}` and `{{config "NAME"}}` to its other files, by name or target. Raises `ExecutorError`, whose
+    message never includes secret data.
     """
     if not templates:
         return
-    tables: dict[str, Mapping[str, str]] = {ENV: _environment(expand_workload(workload))}
+    tables: dict[str, Mapping[str, str]] = {ENV_FUNCTION_NAME: _parse_environment(expand_workload(workload))}
     for kind in FileKind:
         uses = [use for use in contents if use.kind is kind]
-        tables[kind.value] = _FileTable(
+        tables[kind.value] = _TemplateFiles(
             {name: contents[use] for use in uses for name in (use.name, use.target) if name}
         )
-    values, growth = values_of(workload), 0
+    values, growth = build_template_values(workload), 0
     for use in templates:
         try:
             data = _expand_content(contents[use], values, tables)
@@ -130,25 +149,25 @@ def expand_files(
                 )
         except TemplateError as error:
             may_leak = use.kind is FileKind.SECRET and not isinstance(error, TemplateLimitError)
-            why = "its template has a wrong placeholder" if may_leak else str(error)
+            why = "the template has an invalid placeholder" if may_leak else str(error)
             raise ExecutorError(f"{use.kind.value} {use.name}: {why}") from None
         yield use, data
 
 
-def _expand_content(data: bytes, values: Mapping[str, Value], tables: Tables) -> bytes:
+def _expand_content(data: bytes, values: Mapping[str, TemplateValue], tables: LookupTables) -> bytes:
     if data.count(b"{{") > FILE_PLACEHOLDERS_MAX:
-        raise TemplateLimitError(f"its template has more than {FILE_PLACEHOLDERS_MAX} placeholders")
-    return expand(_text(data), values, tables).encode(errors="surrogateescape")
+        raise TemplateLimitError(f"the template has more than {FILE_PLACEHOLDERS_MAX} placeholders")
+    return expand_template(_decode_text(data), values, tables).encode(errors="surrogateescape")
 
 
 @frozen(eq=False)
-class _FileTable(Mapping[str, str]):
+class _TemplateFiles(Mapping[str, str]):
     """A task's files by name. Only the files that a template reads are decoded, since a task may have 250 MB of them."""
 
     _contents: Mapping[str, bytes] = field(repr=False)
 
     def __getitem__(self, name: str) -> str:
-        return _text(self._contents[name])
+        return _decode_text(self._contents[name])
 
     def __contains__(self, name: object) -> bool:
         return name in self._contents
@@ -160,44 +179,53 @@ class _FileTable(Mapping[str, str]):
         return len(self._contents)
 
 
-def _text(data: bytes) -> str:
+def _decode_text(data: bytes) -> str:
     return data.decode(errors="surrogateescape")
 
 
-def _environment(workload: Workload) -> dict[str, str]:
+def _parse_environment(workload: Workload) -> dict[str, str]:
     runtime = workload.spec.task.runtime
     entries = runtime.env if isinstance(runtime, ContainerSpec | ProcessSpec) else ()
     return {name: value for name, equals, value in (entry.partition("=") for entry in entries) if equals}
 
 
-def check(spec: ServiceSpec, former: ServiceSpec | None = None) -> None:
-    """Raise `TemplateError` (a `ValueError`) if a placeholder of the spec is wrong on every node, or too expensive.
+def validate_templates(spec: ServiceSpec, former: ServiceSpec | None = None) -> None:
+    """Raise `TemplateError` (a `ValueError`) if a placeholder in the spec would be invalid on every node, or is too
+    expensive to expand.
 
-    A stored spec (`former`) that exceeds the budget can still be changed, as long as its templates stay the same.
+    A stored spec (`former`) that exceeds the budget can still be updated, as long as its templates stay the same.
     """
     try:
-        _expand_sample(spec)
+        _expand_with_sample_values(spec)
     except TemplateLimitError:
-        if former is None or template_texts(spec) != template_texts(former) or not _exceeds_budget(former):
+        if (
+            former is None
+            or list_template_strings(spec) != list_template_strings(former)
+            or not _exceeds_expansion_budget(former)
+        ):
             raise
 
 
-def _expand_sample(spec: ServiceSpec) -> None:
+def _expand_with_sample_values(spec: ServiceSpec) -> None:
     task, service, node = TaskId(_SAMPLE_ID), ServiceId(_SAMPLE_ID), NodeId(_SAMPLE_ID)
     sample = Workload(task, service, RevisionNumber(1), Slot(1), node, "host", spec)
-    _expand_spec(spec, values_of(sample), Budget(ADMISSION_STEPS_MAX, ADMISSION_CHARACTERS_MAX))
+    _expand_spec(
+        spec,
+        build_template_values(sample),
+        ExpansionBudget(ADMISSION_EXPANSION_STEPS_MAX, ADMISSION_EXPANDED_CHARACTERS_MAX),
+    )
 
 
-def _exceeds_budget(spec: ServiceSpec) -> bool:
+def _exceeds_expansion_budget(spec: ServiceSpec) -> bool:
     try:
-        _expand_sample(spec)
+        _expand_with_sample_values(spec)
     except TemplateError as error:
         return isinstance(error, TemplateLimitError)
     return False
 
 
-def _expand_spec(spec: ServiceSpec, values: Mapping[str, Value], budget: Budget) -> ServiceSpec:
-    runtime, expander = spec.task.runtime, _Expander(values, budget)
+def _expand_spec(spec: ServiceSpec, values: Mapping[str, TemplateValue], budget: ExpansionBudget) -> ServiceSpec:
+    runtime, expander = spec.task.runtime, _SpecTemplateExpander(values, budget)
     expanded = runtime
     match runtime:
         case ProcessSpec():
@@ -220,21 +248,21 @@ def _expand_spec(spec: ServiceSpec, values: Mapping[str, Value], budget: Budget)
 
 
 @frozen
-class _Expander:
+class _SpecTemplateExpander:
     """Expands the fields of one spec within one budget."""
 
-    values: Mapping[str, Value]
-    budget: Budget
+    values: Mapping[str, TemplateValue]
+    budget: ExpansionBudget
 
     def expand_field(self, where: str, text: str) -> str:
-        """Expand one text. An error names the field (`where`) and keeps its class."""
+        """Expand one string. An error is re-raised with the same class and prefixed with the field name `where`."""
         try:
-            return expand(text, self.values, budget=self.budget)
+            return expand_template(text, self.values, budget=self.budget)
         except TemplateError as error:
             raise type(error)(f"{where}: {error}") from None
 
     def expand_arguments(self, arguments: Sequence[str], *, keep_unknown: bool) -> tuple[str, ...]:
-        """Expand a command line. With `keep_unknown`, an argument with a wrong placeholder stays unchanged."""
+        """Expand a command line. With `keep_unknown`, an argument that has an invalid placeholder is left unchanged."""
         expanded = list(arguments)
         for index, text in enumerate(arguments):
             if "{{" not in text:
@@ -249,13 +277,15 @@ class _Expander:
         return tuple(expanded)
 
     def expand_env(self, env: Sequence[str]) -> tuple[str, ...]:
-        """Expand values only. An entry without `=` stays as it is, and so does a value with braces of another program."""
+        """Expand the values of environment entries. Entries without `=`, and values whose braces are meant for another
+        program, are left unchanged.
+        """
         entries = list(env)
         for index, entry in enumerate(env):
             name, _, value = entry.partition("=")
             if "{{" not in value:
                 continue
-            where = f"environment variable {brief(name)}"
+            where = f"environment variable {truncate_input(name)}"
             try:
                 is_ours = _has_cluster_placeholder(value, self.budget)
             except TemplateLimitError as error:
@@ -269,17 +299,19 @@ class _Expander:
         texts = (mount.source, mount.target, *mount.labels.values(), *mount.driver_options.values())
         if not any("{{" in text for text in texts):
             return mount
-        of_mount = f"of mount {brief(mount.target)}"
+        of_mount = f"of mount {truncate_input(mount.target)}"
 
         def expand_path(what: str, text: str) -> str:
             path = self.expand_field(f"{what} {of_mount}", text)
             if len(path) > PATH_LENGTH_MAX and path != text:
-                raise TemplateLimitError(f"{what} {of_mount}: it expands to more than {PATH_LENGTH_MAX} characters")
+                raise TemplateLimitError(
+                    f"{what} {of_mount}: the path expands to more than {PATH_LENGTH_MAX} characters"
+                )
             return path
 
         def expand_labels(what: str, labels: Mapping[str, str]) -> dict[str, str]:
             return {
-                key: self.expand_field(f"{what} {brief(key)} {of_mount}", text) if "{{" in text else text
+                key: self.expand_field(f"{what} {truncate_input(key)} {of_mount}", text) if "{{" in text else text
                 for key, text in labels.items()
             }
 
@@ -292,28 +324,31 @@ class _Expander:
         )
 
 
-def _has_cluster_placeholder(text: str, budget: Budget) -> bool:
-    """Return whether a text has placeholders of the cluster, or what may be mistyped ones.
+def _has_cluster_placeholder(text: str, budget: ExpansionBudget) -> bool:
+    """Return True if a string contains cluster placeholders, or likely misspellings of them.
 
-    `{{ correspondent }}` and `{{.Names}}` are for the program itself.
+    Placeholders such as `{{ correspondent }}` and `{{.Names}}` are meant for the program itself.
     """
     seen: set[str] = set()
     # Other dots, such as those of addresses and host names, are free: the expression skips them in linear time.
-    for count, match in enumerate(_FIELD.finditer(text), 1):
-        if count % _FIELDS_PER_STEP == 0:
+    for count, match in enumerate(_FIRST_FIELD_PATTERN.finditer(text), 1):
+        if count % _FIELDS_PER_BUDGET_STEP == 0:
             budget.charge_steps(1)
         name = match[1]
-        if name in seen or len(name) not in _SIMILAR_LENGTHS:
+        if name in seen or len(name) not in _SIMILAR_NAME_LENGTHS:
             continue
         seen.add(name)
-        if name in _ROOTS:
+        if name in _ROOT_FIELD_NAMES:
             return True
         budget.charge_steps(1)
-        for root, without_letters in _WITHOUT_LETTERS.items():
+        for root, without_letters in _LETTER_REMOVAL_TABLES.items():
             # The shared letters are an upper bound of the matches that `difflib` can find, and far cheaper to count.
             shared = len(name) - len(name.translate(without_letters))
-            if 2 * shared >= _SIMILARITY_MIN * (len(name) + len(root)):
-                budget.charge_steps(_COMPARISON_STEPS)
-                if get_close_matches(name, [root], 1, _SIMILARITY_MIN):
+            if 2 * shared >= _MISSPELLING_SIMILARITY_MIN * (len(name) + len(root)):
+                budget.charge_steps(_BUDGET_STEPS_PER_COMPARISON)
+                if get_close_matches(name, [root], 1, _MISSPELLING_SIMILARITY_MIN):
                     return True
     return False
+
+
+add_released_names(__name__)

@@ -1,7 +1,10 @@
-"""The placeholders of specs, as executors of others import them. They are defined in `swarm.model.text.templates`."""
+"""Re-exports `swarm.model.text.templates` under the module path that third-party executors import."""
 
 from __future__ import annotations
 
 from swarm.model.text.templates import TemplateError as TemplateError
-from swarm.model.text.templates import expand as expand
-from swarm.model.text.templates import known as known
+from swarm.model.text.templates import describe_known_names as describe_known_names
+from swarm.model.text.templates import expand_template as expand_template
+from swarm.moved import add_released_names
+
+add_released_names(__name__)

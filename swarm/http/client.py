@@ -1,4 +1,4 @@
-"""Sends one request over a stream and reads the answer. For trusted servers, such as the node's engine."""
+"""Sends one HTTP request over a stream and reads the response. Intended for trusted servers, such as the node's engine."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import trio
 
 from swarm.http.values import Headers, Response
 
-RECEIVE_BYTES = 64 * 1024
-ANSWER_BYTES_MAX = 64 * 1024 * 1024
-"""The longest answer that `read` accepts."""
+RECEIVE_BUFFER_BYTES = 64 * 1024
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
+"""The default limit on the response size for `read_body`."""
 
 
-class BadAnswer(Exception):
-    """The server's answer is not HTTP, too long, or ended early. Or there is none, since the request cannot be sent as HTTP."""
+class HttpClientError(Exception):
+    """The response is malformed, too long or truncated, or the request could not be encoded as HTTP."""
 
 
 async def fetch(
@@ -26,9 +26,10 @@ async def fetch(
     body: bytes | AsyncIterable[bytes] = b"",
     host: str = "localhost",
 ) -> Response:
-    """The answer to one request. Its body is a generator, which closes the stream at its end. Raises `BadAnswer`.
+    """Send one request and return the response. Raises `HttpClientError`.
 
-    An iterable `body` is sent in chunks as it is produced.
+    The response body is a generator that closes the stream when it finishes. An iterable `body` is sent with chunked
+    encoding as it is produced.
     """
     http = h11.Connection(h11.CLIENT)
     fields = [("Host", host), ("Connection", "close"), *headers]
@@ -47,25 +48,26 @@ async def fetch(
             sent.append(http.send(h11.Data(data=body)))
         sent.append(http.send(h11.EndOfMessage()))
         await stream.send_all(b"".join(part for part in sent if part))
-        event = await _next(http, stream)
+        event = await _next_event(http, stream)
         while isinstance(event, h11.InformationalResponse):
-            event = await _next(http, stream)
+            event = await _next_event(http, stream)
         if not isinstance(event, h11.Response):
-            raise BadAnswer("the connection ended before the answer")
+            raise HttpClientError("the connection closed before the response")
         is_answered = True
     except h11.LocalProtocolError as error:
-        raise BadAnswer(f"not an HTTP request: {error}") from None
+        raise HttpClientError(f"invalid HTTP request: {error}") from None
     except trio.BrokenResourceError as error:
-        raise BadAnswer(f"the connection broke: {error.__cause__ or error}") from None
+        raise HttpClientError(f"the connection broke: {error.__cause__ or error}") from None
     finally:
+        # On success, the body generator owns the stream and closes it.
         if not is_answered:
             await trio.aclose_forcefully(stream)
     received = tuple((name.decode("latin-1"), value.decode("latin-1")) for name, value in event.headers)
-    return Response(event.status_code, received, _body(http, stream))
+    return Response(event.status_code, received, _iter_body(http, stream))
 
 
-async def read(response: Response, limit: int = ANSWER_BYTES_MAX) -> bytes:
-    """The whole body of an answer. Raises `BadAnswer`."""
+async def read_body(response: Response, limit: int = RESPONSE_BYTES_MAX) -> bytes:
+    """Read and return the whole body of a response. Raises `HttpClientError`."""
     if isinstance(response.body, bytes):
         return response.body
     whole = bytearray()
@@ -73,23 +75,23 @@ async def read(response: Response, limit: int = ANSWER_BYTES_MAX) -> bytes:
         whole += part
         if len(whole) > limit:
             await response.body.aclose()
-            raise BadAnswer(f"the answer is longer than {limit} bytes")
+            raise HttpClientError(f"the response is longer than {limit} bytes")
     return bytes(whole)
 
 
-async def _body(http: h11.Connection, stream: trio.abc.Stream) -> AsyncGenerator[bytes, None]:
+async def _iter_body(http: h11.Connection, stream: trio.abc.Stream) -> AsyncGenerator[bytes, None]:
     async with stream:
-        while isinstance(event := await _next(http, stream), h11.Data):
+        while isinstance(event := await _next_event(http, stream), h11.Data):
             yield bytes(event.data)
         if not isinstance(event, h11.EndOfMessage):
-            raise BadAnswer("the connection ended within the answer")
+            raise HttpClientError("the connection closed in the middle of the response")
 
 
-async def _next(http: h11.Connection, stream: trio.abc.Stream) -> h11.Event:
+async def _next_event(http: h11.Connection, stream: trio.abc.Stream) -> h11.Event:
     try:
         while (event := http.next_event()) is h11.NEED_DATA:
-            http.receive_data(bytes(await stream.receive_some(RECEIVE_BYTES)))
+            http.receive_data(bytes(await stream.receive_some(RECEIVE_BUFFER_BYTES)))
     except (h11.RemoteProtocolError, trio.BrokenResourceError) as error:
-        raise BadAnswer(f"not an HTTP answer: {error}") from None
-    assert not isinstance(event, type), "an answer does not pause: nothing is sent behind the request"
+        raise HttpClientError(f"invalid HTTP response: {error}") from None
+    assert not isinstance(event, type), "h11 must not pause, since no second request is pipelined"
     return event

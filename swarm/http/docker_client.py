@@ -14,7 +14,7 @@ from typing import Any
 import trio
 from attrs import frozen
 
-from swarm.http.client import BadAnswer, fetch, read
+from swarm.http.client import HttpClientError, fetch, read_body
 from swarm.http.values import Headers, Response
 
 _JSON_HEADERS: Headers = (("Content-Type", "application/json"),)
@@ -46,14 +46,14 @@ class DockerClient:
             headers = (*_JSON_HEADERS, *headers) if body else headers
             response = await fetch(await self.connect(), method, target, headers, body)
             if response.status >= 300:
-                raise EngineError(parse_error_message(await read(response)), response.status)
+                raise EngineError(parse_error_message(await read_body(response)), response.status)
             return response
 
     async def call(self, method: str, target: str, headers: Headers = (), body: Any = None, *, timeout_s: float) -> Any:
         """Send `body` as JSON and return the decoded response, or None if the response is empty."""
         with trio.move_on_after(timeout_s), _translate_connection_errors():
             response = await self.open(method, target, headers, b"" if body is None else json.dumps(body).encode())
-            data = await read(response)
+            data = await read_body(response)
             return _parse_json(data) if data else None
         raise EngineUnavailable(f"the Docker Engine did not answer within {timeout_s:g} s")
 
@@ -64,7 +64,7 @@ class DockerClient:
         with _translate_connection_errors():
             with _fail_if_idle(idle_timeout_s):
                 response = await self.open(method, target, headers)
-            assert not isinstance(response.body, bytes), "a response from a socket is streamed"
+            assert not isinstance(response.body, bytes), "expected a streamed response body"
             partial_line = b""
             async with aclosing(response.body) as chunks:
                 while True:
@@ -94,7 +94,7 @@ def _parse_json(data: bytes) -> Any:
     try:
         return json.loads(data)
     except (ValueError, RecursionError):
-        raise EngineUnavailable(f"the Docker Engine answered {data[:80]!r}, which is not JSON") from None
+        raise EngineUnavailable(f"the Docker Engine returned {data[:80]!r}, which is not JSON") from None
 
 
 @contextmanager
@@ -111,5 +111,5 @@ def _translate_connection_errors() -> Iterator[None]:
         yield
     except OSError as error:
         raise EngineUnavailable(f"cannot connect to the Docker Engine: {error}") from None
-    except BadAnswer as error:
+    except HttpClientError as error:
         raise EngineUnavailable(f"the Docker Engine failed: {error}") from None

@@ -1,7 +1,8 @@
-"""Finds the handler of a request by its method and path. Pure.
+"""Finds the handler for a request by its method and path.
 
-A pattern is a path in which `{name}` matches one part: `/services/{id}/update`. Every path may begin with a version, as
-in `/v1.41/services`. Fixed parts take precedence over named ones, in any order of the table.
+A pattern is a path in which `{name}` matches one segment, such as `/services/{id}/update`. Any path may start with a
+version, as in `/v1.41/services`. Literal segments take precedence over parameters, regardless of the order of the
+routes.
 """
 
 from __future__ import annotations
@@ -12,15 +13,15 @@ from urllib.parse import unquote
 
 from attrs import evolve, frozen
 
-from swarm.http.values import Handler, HttpRequest, Refusal
+from swarm.http.values import Handler, HttpRejection, HttpRequest
 
-_VERSION = re.compile(r"/v([0-9]{1,4})\.([0-9]{1,4})(?=/|\Z)")
-NOT_FOUND = Refusal(404, "page not found")
+_VERSION_PREFIX_PATTERN = re.compile(r"/v([0-9]{1,4})\.([0-9]{1,4})(?=/|\Z)")
+NOT_FOUND = HttpRejection(404, "page not found")
 
 
 @frozen
 class Route:
-    """The handler for one method and pattern. A route for GET answers HEAD too, without the body."""
+    """The handler for one method and pattern. A GET route also serves HEAD, without the body."""
 
     method: str
     pattern: str
@@ -28,8 +29,8 @@ class Route:
 
 
 @frozen
-class Found:
-    """The handler of a request, and the request with the parameters of its path."""
+class RouteMatch:
+    """A matched handler, and the request with its path parameters filled in."""
 
     handler: Handler
     request: HttpRequest
@@ -40,36 +41,36 @@ class Routes:
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._routes: dict[int, list[tuple[tuple[str, ...], Route]]] = {}
-        """By the number of parts, fixed parts first."""
+        """The routes by number of path segments, with literal segments sorted first."""
         for route in routes:
             parts = tuple(route.pattern.split("/"))
             self._routes.setdefault(len(parts), []).append((parts, route))
         for alike in self._routes.values():
             alike.sort(key=lambda each: [part.startswith("{") for part in each[0]])
 
-    def find(self, request: HttpRequest) -> Found | Refusal:
-        """The request's handler. 404 for an unknown path, 405 for a known one with another method."""
+    def find(self, request: HttpRequest) -> RouteMatch | HttpRejection:
+        """Return the handler for a request, 404 for an unknown path, or 405 if the path does not support the method."""
         parts = request.path.split("/")
         elsewhere = False
         for pattern, route in self._routes.get(len(parts), ()):
-            parameters = _match(pattern, parts)
+            parameters = _match_pattern(pattern, parts)
             if parameters is None:
                 continue
             if route.method == request.method or (route.method, request.method) == ("GET", "HEAD"):
-                return Found(route.handler, evolve(request, parameters=parameters))
+                return RouteMatch(route.handler, evolve(request, parameters=parameters))
             elsewhere = True
-        return Refusal(405, f"{request.path} does not take {request.method}") if elsewhere else NOT_FOUND
+        return HttpRejection(405, f"{request.path} does not support {request.method}") if elsewhere else NOT_FOUND
 
 
 def split_version(path: str) -> tuple[tuple[int, int] | None, str]:
-    """The version in front of a path, and the rest."""
-    found = _VERSION.match(path)
+    """Split a path into its version prefix, or None if it has none, and the remaining path."""
+    found = _VERSION_PREFIX_PATTERN.match(path)
     if found is None:
         return None, path
     return (int(found[1]), int(found[2])), path[found.end() :] or "/"
 
 
-def _match(pattern: tuple[str, ...], parts: list[str]) -> dict[str, str] | None:
+def _match_pattern(pattern: tuple[str, ...], parts: list[str]) -> dict[str, str] | None:
     parameters = {}
     for wanted, part in zip(pattern, parts, strict=True):
         if wanted.startswith("{"):

@@ -1,4 +1,4 @@
-"""Accepts connections and has each answered by an `Exchange`."""
+"""Accepts connections and serves each with an `HttpServerConnection`."""
 
 from __future__ import annotations
 
@@ -7,51 +7,54 @@ from typing import NoReturn
 
 import trio
 
-from swarm.http.exchange import Exchange, Limits, Owed
-from swarm.http.values import Answer, Handler, HttpRequest, Refusal, refusal_response
+from swarm.http.exchange import HttpLimits, HttpServerConnection, PendingResponses
+from swarm.http.values import Handler, HandlerResult, HttpRejection, HttpRequest, rejection_to_response
 
 log = logging.getLogger(__name__)
 
-REFUSED_MAX = 100
-"""Connections past the limit that can get the answer 503 at the same time. Further ones are closed without an
-answer."""
+EXCESS_CONNECTIONS_MAX = 100
+"""The maximum number of concurrent connections over the limit that get a 503 response. Any more are closed without a
+response.
+"""
 
 
-class Server:
-    """An HTTP/1.1 server. Callers pass the listeners, so one handler can serve several."""
+class HttpServer:
+    """An HTTP/1.1 server. Callers pass in the listeners, so one handler can serve several of them."""
 
-    def __init__(self, handler: Handler, limits: Limits | None = None) -> None:
+    def __init__(self, handler: Handler, limits: HttpLimits | None = None) -> None:
         self._handler = handler
-        self._limits = limits if limits is not None else Limits()
-        self._open = 0
-        self._owed = Owed()
+        self._limits = limits if limits is not None else HttpLimits()
+        self._open_count = 0
+        self._pending = PendingResponses()
 
     async def serve(
         self, listener: trio.abc.Listener[trio.abc.HalfCloseableStream], connections: trio.Nursery | None = None
     ) -> NoReturn:
-        """Accept connections until cancelled. That also closes the open ones, unless they run in the nursery
-        `connections`."""
-        await trio.serve_listeners(self.take, [listener], handler_nursery=connections)
+        """Accept connections until canceled. Cancellation also closes the open connections, unless they run in the
+        `connections` nursery.
+        """
+        await trio.serve_listeners(self.serve_connection, [listener], handler_nursery=connections)
 
-    async def answered(self) -> None:
-        """Return when every request has its answer. Streams do not count."""
-        await self._owed.wait()
+    async def wait_until_answered(self) -> None:
+        """Wait until every request has been answered. Streaming responses are not waited for."""
+        await self._pending.wait()
 
-    async def take(self, stream: trio.abc.HalfCloseableStream) -> None:
-        """Answer the requests of one connection, until it ends. An unexpected error is logged and ends this connection
-        alone."""
-        self._open += 1
+    async def serve_connection(self, stream: trio.abc.HalfCloseableStream) -> None:
+        """Serve the requests on one connection until it closes. An unexpected error is logged and closes only this
+        connection.
+        """
+        self._open_count += 1
         try:
-            if self._open > self._limits.connections + REFUSED_MAX:
+            if self._open_count > self._limits.connections + EXCESS_CONNECTIONS_MAX:
                 await stream.aclose()
                 return
-            handler = self._handler if self._open <= self._limits.connections else self._refuse
-            await Exchange(stream, handler, self._limits, self._owed).run()
+            handler = self._handler if self._open_count <= self._limits.connections else self._reject_excess_connection
+            await HttpServerConnection(stream, handler, self._limits, self._pending).run()
         except Exception:
-            log.exception("a connection failed")
+            log.exception("unexpected error while serving an HTTP connection")
         finally:
-            self._open -= 1
+            self._open_count -= 1
 
-    async def _refuse(self, request: HttpRequest) -> Answer:
-        text = f"{self._limits.connections} connections are open; close some, and repeat the request"
-        return refusal_response(Refusal(503, text)).with_headers(("Connection", "close"))
+    async def _reject_excess_connection(self, request: HttpRequest) -> HandlerResult:
+        text = f"too many connections: {self._limits.connections} are open; close some connections and try again"
+        return rejection_to_response(HttpRejection(503, text)).copy_with_headers(("Connection", "close"))

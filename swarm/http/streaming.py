@@ -1,4 +1,4 @@
-"""Sends an answer without a known end, part by part, until it ends or its client leaves."""
+"""Sends a streaming response chunk by chunk, until it ends or the client disconnects."""
 
 from __future__ import annotations
 
@@ -11,63 +11,65 @@ import trio
 
 log = logging.getLogger(__name__)
 
-GONE_S = 1.0
-"""A client that has closed its side may still read. Its stream ends after this many seconds without data."""
+HALF_CLOSED_IDLE_S = 1.0
+"""Seconds without data after which a stream to a half-closed client ends. Such a client may still be reading."""
 
 
-async def stream(
-    parts: AsyncGenerator[bytes, None],
+async def send_stream(
+    chunks: AsyncGenerator[bytes, None],
     send: Callable[[bytes], Awaitable[None]],
-    hang_up: Callable[[], Awaitable[None]],
+    wait_for_hangup: Callable[[], Awaitable[None]],
 ) -> bool:
-    """Send each part when it is produced, without a timeout. False if the stream was not sent completely.
+    """Send each chunk as it is produced, without a timeout. Return False if the stream was not sent completely.
 
-    `hang_up` returns when the client has closed its side, and raises `BrokenResourceError` when it has closed both; it is
-    cancelled at the end of the stream. The generator is closed in any case.
+    `wait_for_hangup` must return when the client has closed its sending side, and raise `BrokenResourceError` when the
+    client has closed both sides. That call is canceled at the end of the stream. The generator is always closed.
     """
     async with trio.open_nursery() as nursery:
-        sender = _Sender()
-        nursery.start_soon(sender.watch, hang_up)
-        whole = await sender.run(parts, send)
+        sender = _StreamSender()
+        nursery.start_soon(sender.watch, wait_for_hangup)
+        whole = await sender.run(chunks, send)
         nursery.cancel_scope.cancel()
     return whole
 
 
-class _Sender:
-    """Sends the parts in one cancel scope, since the generator may keep scopes of its own open between two parts."""
+class _StreamSender:
+    """Sends all chunks within one cancel scope, since the generator may keep its own scopes open between chunks."""
 
     def __init__(self) -> None:
         self._scope = trio.CancelScope()
-        self._waits = False
-        self._gone = False
+        self._is_waiting = False
+        self._is_half_closed = False
 
     async def run(self, parts: AsyncGenerator[bytes, None], send: Callable[[bytes], Awaitable[None]]) -> bool:
         with self._scope:
             try:
                 async with aclosing(parts):
                     while True:
-                        self._limit(waits=True)
+                        self._update_deadline(is_waiting=True)
                         part = await anext(parts, None)
-                        self._limit(waits=False)
+                        self._update_deadline(is_waiting=False)
                         if part is None:
                             return True
                         if part:
                             await send(part)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
-                pass  # the client has gone
-            except Exception:  # this supervises generators, as `Exchange` does handlers
-                log.exception("a stream failed")
+                pass  # the client has disconnected
+            except Exception:  # a bug in a generator is contained here, as `HttpServerConnection` does for handlers
+                log.exception("unexpected error while streaming an HTTP response")
         return False
 
-    async def watch(self, hang_up: Callable[[], Awaitable[None]]) -> None:
+    async def watch(self, wait_for_hangup: Callable[[], Awaitable[None]]) -> None:
         try:
-            await hang_up()
-        except trio.BrokenResourceError:  # it left with something unread, as after Ctrl-C
+            await wait_for_hangup()
+        except trio.BrokenResourceError:  # the client closed with unread data, as after Ctrl-C
             self._scope.cancel()
             return
-        self._gone = True
-        self._limit(waits=self._waits)
+        self._is_half_closed = True
+        self._update_deadline(is_waiting=self._is_waiting)
 
-    def _limit(self, *, waits: bool) -> None:
-        self._waits = waits
-        self._scope.deadline = trio.current_time() + GONE_S if waits and self._gone else math.inf
+    def _update_deadline(self, *, is_waiting: bool) -> None:
+        self._is_waiting = is_waiting
+        self._scope.deadline = (
+            trio.current_time() + HALF_CLOSED_IDLE_S if is_waiting and self._is_half_closed else math.inf
+        )

@@ -1,6 +1,6 @@
-"""The cluster's objects, and the store that holds them: frozen data and pure functions, no I/O.
+"""Defines the cluster's objects and the store that holds them, as frozen data and pure functions without I/O.
 
-`specs` is what users declare, `objects` what is stored, and `changes` what happens to it. `store` applies changes,
-`codec` turns objects into bytes, `rules` refuses what a spec may not say, and `addresses` has what follows from a node's
-number.
+`specs` defines what users declare, `objects` the stored objects, and `changes` the transactions that modify them.
+`store` applies transactions, `codec` serializes objects, `rules` validates specs, and `addresses` derives addresses
+from a node's number.
 """

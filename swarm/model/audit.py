@@ -1,4 +1,4 @@
-"""The records of the audit log, and the pages in which the store keeps them."""
+"""Defines the records of the audit log, and the pages in which the store keeps them."""
 
 from __future__ import annotations
 
@@ -10,27 +10,27 @@ from attrs import define, evolve, frozen
 
 from swarm.model.ids import Instant, Version
 from swarm.model.union_tags import union_tag
-from swarm.model.users import MARK
+from swarm.model.users import USER_PREFIX
 
-ANONYMOUS: Final = "anonymous"
-"""The user of a record whose client had no certificate."""
-LOGIN: Final = "user.login"
+ANONYMOUS_USER: Final = "anonymous"
+"""The user name recorded for a client without a certificate."""
+LOGIN_ACTION: Final = "user.login"
 """The action that exchanges a login token for a certificate."""
 NAME_LENGTH_MAX: Final = 160
 """The maximum length of a record's user, source, action or object. Valid names are shorter."""
 DETAIL_LENGTH_MAX: Final = 300
-OBJECTS_MAX: Final = 100
+RECORD_OBJECTS_MAX: Final = 100
 """The maximum number of objects in one record."""
 REJECTED_OBJECTS_MAX: Final = 5
 """The maximum number of objects in the record of a rejected request, whose names may be arbitrary text."""
-_FIXED_BYTES: Final = 48
+_RECORD_OVERHEAD_BYTES: Final = 48
 """An upper bound for the encoded numbers, enums and framing of a record."""
-_MASKED_LENGTH_MAX: Final = 4 * DETAIL_LENGTH_MAX
+_CREDENTIAL_SCAN_LENGTH_MAX: Final = 4 * DETAIL_LENGTH_MAX
 """The maximum length of text that is searched for credentials, which bounds the cost of masking."""
-_KEY: Final = r"(?i:pass(?:word|wd)?2?|secret|token)="
-_CREDENTIAL: Final = re.compile(
+_CREDENTIAL_KEY_PATTERN: Final = r"(?i:pass(?:word|wd)?2?|secret|token)="
+_CREDENTIAL_PATTERN: Final = re.compile(
     rf"""
-    (SWARM-1-|SWMKEY-1-|{_KEY})
+    (SWARM-1-|SWMKEY-1-|{_CREDENTIAL_KEY_PATTERN})
     (?!\*\*\*'?(?:\s|$))                     # not masked already, in a quoted argument
     (?:(?:"[^"]*"|'[^']*')\S*|\S+)           # a quoted value may contain spaces
     | (://)(?:[^/\s:]*:\S*|[^/\s]+)          # a URL's login; only its password may contain a slash
@@ -38,7 +38,7 @@ _CREDENTIAL: Final = re.compile(
     """,
     re.VERBOSE,
 )
-_CREDENTIAL_ARGUMENT: Final = re.compile(rf"\S*?{_KEY}(?=.)", re.DOTALL)
+_CREDENTIAL_ARGUMENT_PATTERN: Final = re.compile(rf"\S*?{_CREDENTIAL_KEY_PATTERN}(?=.)", re.DOTALL)
 
 
 class AuditResult(StrEnum):
@@ -57,7 +57,7 @@ class AuditResult(StrEnum):
 
 
 class Retention(StrEnum):
-    """The parts of the log. Each has its own limits, so a record never evicts one of another part."""
+    """The partitions of the audit log. Each has its own limits, so a record never evicts a record in another partition."""
 
     CHANGES = "changes"
     ACCESS = "access"
@@ -76,46 +76,50 @@ class AuditRecord:
 
     at: Instant
     author: str
-    """As in revisions: `@anna` for a user, `NODE_ID` or `anna@NODE_ID` for an operator of a node. Empty if anonymous."""
+    """The author, in the same form as in revisions: `@anna` for a user, `NODE_ID` or `anna@NODE_ID` for a node's operator.
+
+    Empty for an anonymous request.
+    """
     source: str
-    """host:port of the client, or the socket that it used."""
+    """The client's host:port, or the socket that it used."""
     action: str
     objects: tuple[str, ...] = ()
-    """`kind/name`, such as `service/shop_web`."""
+    """The affected objects as `kind/name`, such as `service/shop_web`."""
     result: AuditResult = AuditResult.OK
     detail: str = ""
     retention: Retention = Retention.CHANGES
     count: int = 1
     """The number of identical requests that were coalesced into this record. `at` is the time of the first."""
     user: str = ""
-    """The author with the name that its node had at the time. Set by the leader."""
+    """The author's display name, with the node ID replaced by the node's name at that time. Set by the leader."""
     index: Version = Version(0)
-    """The Raft entry that committed the record. Set by the store."""
+    """The index of the Raft entry that committed the record. Set by the store."""
 
     @property
     def principal(self) -> str:
-        """The certificate behind the record: `@anna`, a node's ID, or none. Limits apply per principal."""
-        login, _, node_id = self.author.rpartition(MARK)
+        """The identity in the client's certificate: `@anna`, a node ID, or empty. Limits apply per principal."""
+        login, _, node_id = self.author.rpartition(USER_PREFIX)
         return node_id if login else self.author
 
     @property
     def size_bytes(self) -> int:
         """An upper bound for the record's encoded size."""
         texts = (self.author, self.source, self.action, self.detail, self.user, *self.objects)
-        return _FIXED_BYTES + sum(len(text.encode()) + 3 for text in texts)
+        return _RECORD_OVERHEAD_BYTES + sum(len(text.encode()) + 3 for text in texts)
 
 
 @union_tag("AuditPage")
 @frozen(weakref_slot=False)
 class AuditPage:
-    """Consecutive records of one principal in one part of the log.
+    """Consecutive records of one principal in one partition of the audit log.
 
-    Dumps of the store contain pages, not records, so that the copy for a preview costs little however full the log is.
+    Store dumps contain pages rather than records, so copying the store for a dry run is cheap even when the log is
+    full.
     """
 
     number: int
     records: tuple[AuditRecord, ...]
-    """Oldest first; never empty."""
+    """The records, oldest first. Never empty."""
     size_bytes: int
     version: Version = Version(0)
 
@@ -127,11 +131,11 @@ class AuditPage:
 
 @define(eq=False)
 class AuditedRequest:
-    """A request in progress. The router creates it, and the store notes what became of its transactions."""
+    """An audited request in progress. The router creates it, and the store records the outcome of its transactions."""
 
     record: AuditRecord
     is_proposed: bool = False
-    """A transaction with the record was proposed, and may commit even if the request fails."""
+    """Whether a transaction with the record was proposed. It may commit even if the request fails."""
     is_committed: bool = False
 
 
@@ -141,42 +145,42 @@ def sanitize_record(record: AuditRecord) -> AuditRecord:
     Records are built from fields that hold no credentials. The masking covers those that users type in the wrong place,
     such as a token instead of its ID, or a password in a command line.
     """
-    most = REJECTED_OBJECTS_MAX if record.retention is Retention.REJECTIONS else OBJECTS_MAX
+    most = REJECTED_OBJECTS_MAX if record.retention is Retention.REJECTIONS else RECORD_OBJECTS_MAX
     omitted = len(record.objects) - most
     detail = record.detail if omitted <= 0 else f"{omitted} more objects; {record.detail}".removesuffix("; ")
     return evolve(
         record,
-        author=_sanitize(record.author),
-        source=_sanitize(record.source),
-        action=_sanitize(record.action),
-        objects=tuple(map(_sanitize, record.objects[:most])),
-        detail=_sanitize(detail, DETAIL_LENGTH_MAX),
-        user=_sanitize(record.user),
+        author=_sanitize_text(record.author),
+        source=_sanitize_text(record.source),
+        action=_sanitize_text(record.action),
+        objects=tuple(map(_sanitize_text, record.objects[:most])),
+        detail=_sanitize_text(detail, DETAIL_LENGTH_MAX),
+        user=_sanitize_text(record.user),
     )
 
 
 def mask_credentials(text: str) -> str:
     """Replace tokens, the values of `password=` and similar keys, and logins in URLs. Very long text is cut."""
-    if len(text) <= _MASKED_LENGTH_MAX:
-        return _CREDENTIAL.sub(r"\1\2***", text)
+    if len(text) <= _CREDENTIAL_SCAN_LENGTH_MAX:
+        return _CREDENTIAL_PATTERN.sub(r"\1\2***", text)
     # The cut may fall inside a URL's login, which is only recognized by the `@` that ends it.
-    return _CREDENTIAL.sub(r"\1\2***", text[:_MASKED_LENGTH_MAX] + "@").removesuffix("@") + "..."
+    return _CREDENTIAL_PATTERN.sub(r"\1\2***", text[:_CREDENTIAL_SCAN_LENGTH_MAX] + "@").removesuffix("@") + "..."
 
 
 def mask_argument(argument: str) -> str:
     """Mask one argument of a command. In `--password=...`, the value is the rest of the argument, including spaces."""
-    key = _CREDENTIAL_ARGUMENT.match(argument, 0, _MASKED_LENGTH_MAX)
+    key = _CREDENTIAL_ARGUMENT_PATTERN.match(argument, 0, _CREDENTIAL_SCAN_LENGTH_MAX)
     return mask_credentials(argument if key is None else key[0] + "***")
 
 
-def _sanitize(text: str, length_max: int = NAME_LENGTH_MAX) -> str:
+def _sanitize_text(text: str, length_max: int = NAME_LENGTH_MAX) -> str:
     text = mask_credentials(text).encode(errors="replace").decode()
     return text if len(text) <= length_max else text[: length_max - 3] + "..."
 
 
 def format_record(record: AuditRecord) -> str:
     """Return the record as one line for a log. Control characters in users' text are escaped."""
-    head = " ".join([record.user or record.author or ANONYMOUS, record.action, *record.objects])
+    head = " ".join([record.user or record.author or ANONYMOUS_USER, record.action, *record.objects])
     repeats = f" x{record.count}" if record.count > 1 else ""
     line = f"{head} from {record.source}: {record.result}{repeats}" + (f": {record.detail}" if record.detail else "")
     return line if line.isprintable() else line.encode("unicode_escape").decode()

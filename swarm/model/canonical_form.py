@@ -1,10 +1,11 @@
-"""Brings a spec into one spelling, so that two ways to write the same thing never replace a task. Pure.
+"""Converts a spec to canonical form, so that two ways of writing the same thing never cause a task to be replaced.
 
-`CAP_NET_ADMIN` is `NET_ADMIN`, `nofile=5` is `nofile=5:5`, a secret without a target has its own name, and Docker's client
-sorts variables, networks and ports. `canonical` returns the same spec for all of them. It serves for comparison only: the
-cluster stores what the author wrote, so that programs find what they sent.
+For example, `CAP_NET_ADMIN` equals `NET_ADMIN`, `nofile=5` equals `nofile=5:5`, a secret without a target uses its own
+name, and the Docker client sorts variables, networks and ports. `canonicalize_spec` returns the same spec for all such
+variants. The result is used only for comparison: the cluster stores what the author wrote, so that clients read back
+what they sent.
 
-Each field of a spec is either named here or means exactly what it says.
+Any spec field that this module does not mention is compared literally.
 """
 
 from __future__ import annotations
@@ -19,28 +20,28 @@ from typing import Any, TypeVar
 
 from attrs import evolve, fields
 
-from swarm.model.image import familiar_name
-from swarm.model.objects import network_key
+from swarm.model.image import to_familiar_name
+from swarm.model.objects import make_network_key
 from swarm.model.placement.constraints import ENGINE_LABEL_PREFIX, NODE_LABEL_PREFIX, ConstraintError, parse
 from swarm.model.specs import (
-    ANYWHERE,
-    EXTERNAL,
+    ANYWHERE_VOLUME_OPTION,
+    EXTERNAL_VOLUME_OPTION,
     STOP_GRACE_S,
     ContainerSpec,
+    CronSchedule,
     Dependency,
-    FileUse,
+    FileReference,
     GenericSpec,
     HealthCheck,
     LogDriver,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     Placement,
     Platform,
     Port,
     ProcessSpec,
     RestartPolicy,
     RuntimeSpec,
-    Schedule,
     ServiceSpec,
     TaskSpec,
     UpdateConfig,
@@ -49,328 +50,348 @@ from swarm.model.states import FileKind
 
 T = TypeVar("T")
 
-ARCHITECTURES = {
+ARCHITECTURE_ALIASES = {
     "x86_64": "amd64",
     "aarch64": "arm64",
     **dict.fromkeys(("armv5tel", "armv6l", "armv7l", "armv8l"), "arm"),
     **dict.fromkeys(("i386", "i486", "i586", "i686"), "386"),
 }
-"""Maps the kernel's names, which engines report, to those in images."""
-_BLANKS = re.compile(r"\s+")
-_REAL_TIME = {"RTMIN+": (34, 1), "RTMAX-": (64, -1)}
-"""Linux's first and last signal without a name, as the C library counts."""
+"""A map from the kernel's architecture names, which engines report, to the names that images use."""
+_WHITESPACE_PATTERN = re.compile(r"\s+")
+_REAL_TIME_SIGNALS = {"RTMIN+": (34, 1), "RTMAX-": (64, -1)}
+"""The base number and direction of each real-time signal prefix, as the C library numbers them on Linux."""
 
 
-CACHED_SPECS = 256
-"""Specs of which the canonical form is kept: those that a rolling update compares for each of its tasks."""
+CACHE_ENTRIES_MAX = 256
+"""The maximum number of cached canonical specs. A rolling update compares the same specs for each of its tasks."""
 
 
 # --- comparing -----------------------------------------------------------------------------------------------------
-@lru_cache(maxsize=CACHED_SPECS)
-def canonical(spec: ServiceSpec) -> ServiceSpec:
-    """The spec that stands for all that mean the same. Equal to itself in every spelling and order."""
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
+def canonicalize_spec(spec: ServiceSpec) -> ServiceSpec:
+    """Return the canonical form of a spec. Specs that differ only in notation or order have equal canonical forms."""
     return evolve(
         spec,
-        task=canonical_task(spec.task),
-        update=_update(spec.update),
-        rollback=_update(spec.rollback),
-        ports=_set(
-            map(_port, spec.ports), lambda port: (port.published, port.target, port.protocol, port.address, port.name)
+        task=canonicalize_task(spec.task),
+        update=_canonicalize_update_config(spec.update),
+        rollback=_canonicalize_update_config(spec.rollback),
+        ports=_sort_unique(
+            map(_canonicalize_port, spec.ports),
+            lambda port: (port.published, port.target, port.protocol, port.address, port.name),
         ),
-        replace_after_s=None if spec.replace_after_s is None else _seconds(spec.replace_after_s),
-        after=_set(map(_dependency, spec.after), lambda one: (one.service, one.condition)),
-        schedule=_schedule(spec.schedule),
-        confinement=None,  # the leader sets it, so it is not part of what a user asks for
+        replace_after_s=None if spec.replace_after_s is None else _round_duration(spec.replace_after_s),
+        after=_sort_unique(map(_canonicalize_dependency, spec.after), lambda one: (one.service, one.condition)),
+        schedule=_canonicalize_schedule(spec.schedule),
+        confinement=None,  # set by the leader, so not part of what the user specifies
         autoscale=spec.autoscale
         and evolve(
             spec.autoscale,
-            metrics=_set(spec.autoscale.metrics, lambda each: (each.measure, each.source, each.target)),
+            metrics=_sort_unique(spec.autoscale.metrics, lambda each: (each.measure, each.source, each.target)),
         ),
     )
 
 
-def as_stored(wanted: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
-    """The wanted spec, with the stored spelling of each part that means the same."""
-    if wanted == stored:
+def keep_stored_notation(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
+    """Return the `desired` spec, with each field replaced by its `stored` version if the two are equivalent."""
+    if desired == stored:
         return stored
-    after, before = canonical(wanted), canonical(stored)
+    after, before = canonicalize_spec(desired), canonicalize_spec(stored)
     same = [field.name for field in fields(ServiceSpec) if getattr(after, field.name) == getattr(before, field.name)]
-    return evolve(wanted, **{name: getattr(stored, name) for name in same})
+    return evolve(desired, **{name: getattr(stored, name) for name in same})
 
 
-def asks_the_same(spec: ServiceSpec, other: ServiceSpec) -> bool:
-    """Whether both specs ask the same of their tasks."""
+def has_equivalent_tasks(spec: ServiceSpec, other: ServiceSpec) -> bool:
+    """Return True if the two specs are equivalent for a running task, so that it need not be replaced."""
     if spec.at_most_one is not other.at_most_one:
         return False
     if spec.task == other.task and spec.ports == other.ports:
         return True
-    spec, other = asked_of_tasks(spec), asked_of_tasks(other)
+    spec, other = canonicalize_for_running_tasks(spec), canonicalize_for_running_tasks(other)
     return spec.task == other.task and spec.ports == other.ports
 
 
-@lru_cache(maxsize=CACHED_SPECS)
-def asked_of_tasks(spec: ServiceSpec) -> ServiceSpec:
-    """The canonical spec without what changes nothing for a task that runs: who makes its volumes, and whether the next task
-    follows them."""
-    found = canonical(spec)
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
+def canonicalize_for_running_tasks(spec: ServiceSpec) -> ServiceSpec:
+    """Return the canonical spec without the mount options that do not affect a running task.
+
+    These options only control who creates a volume, and whether later tasks follow it.
+    """
+    found = canonicalize_spec(spec)
     runtime = found.task.runtime
     if not isinstance(runtime, ContainerSpec) or not runtime.mounts:
         return found
     mounts = tuple(
-        evolve(mount, options=tuple(option for option in mount.options if option not in (EXTERNAL, ANYWHERE)))
+        evolve(
+            mount,
+            options=tuple(
+                option for option in mount.options if option not in (EXTERNAL_VOLUME_OPTION, ANYWHERE_VOLUME_OPTION)
+            ),
+        )
         for mount in runtime.mounts
     )
     return evolve(found, task=evolve(found.task, runtime=evolve(runtime, mounts=mounts)))
 
 
 # --- tasks ---------------------------------------------------------------------------------------------------------
-def canonical_task(task: TaskSpec) -> TaskSpec:
-    """The same for the part that tasks are made from."""
+def canonicalize_task(task: TaskSpec) -> TaskSpec:
+    """Return the canonical form of a task spec."""
     reserved = task.resources.reservations
     return evolve(
         task,
-        runtime=_runtime(task.runtime),
+        runtime=_canonicalize_runtime(task.runtime),
         resources=evolve(
             task.resources,
             reservations=evolve(
-                reserved, generic=_set(reserved.generic, lambda each: (each.kind, each.amount, each.items))
+                reserved, generic=_sort_unique(reserved.generic, lambda each: (each.kind, each.amount, each.items))
             ),
         ),
-        restart=_restart(task.restart),
-        placement=_placement(task.placement),
+        restart=_canonicalize_restart(task.restart),
+        placement=_canonicalize_placement(task.placement),
         log_driver=None if task.log_driver == LogDriver() else task.log_driver,
-        files=_set(map(partial(canonical_use, runtime=task.runtime), task.files), _place),
-        networks=_set(map(_network, task.networks), lambda use: use.name),
+        files=_sort_unique(
+            map(partial(canonicalize_file_reference, runtime=task.runtime), task.files), _get_file_sort_key
+        ),
+        networks=_sort_unique(map(_canonicalize_network, task.networks), lambda use: use.name),
     )
 
 
-def canonical_use(use: FileUse, runtime: RuntimeSpec) -> FileUse:
-    """The use of a secret or config with its defaults, and with the path that a container finds it at."""
-    use = evolve(use, name=use.name.casefold(), target=use.target or use.name)
+def canonicalize_file_reference(reference: FileReference, runtime: RuntimeSpec) -> FileReference:
+    """Return a secret or config reference with its defaults filled in and, for a container, an absolute target path."""
+    reference = evolve(reference, name=reference.name.casefold(), target=reference.target or reference.name)
     if not isinstance(runtime, ContainerSpec):
-        return evolve(use, mode=0o400 if use.mode is None else use.mode)
-    mode = 0o444 if use.mode is None else use.mode
-    return evolve(use, target=use.container_path, uid=use.uid or 0, gid=use.gid or 0, mode=mode)
+        return evolve(reference, mode=0o400 if reference.mode is None else reference.mode)
+    mode = 0o444 if reference.mode is None else reference.mode
+    return evolve(reference, target=reference.container_path, uid=reference.uid or 0, gid=reference.gid or 0, mode=mode)
 
 
-def _place(use: FileUse) -> tuple[FileKind, str, str]:
-    return use.kind, use.target, use.name
+def _get_file_sort_key(reference: FileReference) -> tuple[FileKind, str, str]:
+    return reference.kind, reference.target, reference.name
 
 
-def _network(use: NetworkUse) -> NetworkUse:
-    return NetworkUse(network_key(use.name), _texts(map(str.casefold, use.aliases)))
+def _canonicalize_network(attachment: NetworkAttachment) -> NetworkAttachment:
+    return NetworkAttachment(
+        make_network_key(attachment.name), _sort_unique_strings(map(str.casefold, attachment.aliases))
+    )
 
 
-def _restart(restart: RestartPolicy) -> RestartPolicy:
-    return evolve(restart, delay_s=_seconds(restart.delay_s), window_s=_seconds(restart.window_s))
+def _canonicalize_restart(restart: RestartPolicy) -> RestartPolicy:
+    return evolve(restart, delay_s=_round_duration(restart.delay_s), window_s=_round_duration(restart.window_s))
 
 
-def _placement(placement: Placement) -> Placement:
+def _canonicalize_placement(placement: Placement) -> Placement:
     return evolve(
         placement,
-        constraints=_texts(map(_constraint, placement.constraints)),
-        preferences=tuple(filter(None, map(spread_label, placement.preferences))),
-        platforms=_set(map(_platform, placement.platforms), lambda platform: (platform.os, platform.architecture)),
+        constraints=_sort_unique_strings(map(_canonicalize_constraint, placement.constraints)),
+        preferences=tuple(filter(None, map(normalize_spread_label, placement.preferences))),
+        platforms=_sort_unique(
+            map(_canonicalize_platform, placement.platforms), lambda platform: (platform.os, platform.architecture)
+        ),
     )
 
 
-def spread_label(text: str) -> str:
-    """The label that tasks are spread over. Empty for anything else: tasks are spread over nodes anyway."""
+def normalize_spread_label(text: str) -> str:
+    """Return a label descriptor with its prefix in lowercase, or an empty string if the text is not a label descriptor.
+
+    Any other spread preference has no effect, because tasks are spread over nodes anyway.
+    """
     for prefix in (NODE_LABEL_PREFIX, ENGINE_LABEL_PREFIX):
         if text.lower().startswith(prefix):
             return prefix + text[len(prefix) :]
     return ""
 
 
-def _constraint(text: str) -> str:
-    """The expression without superfluous blanks. Values and keys ignore case, names of labels do not."""
+def _canonicalize_constraint(text: str) -> str:
+    """Return the constraint with normalized whitespace and case. Keys and values are case-insensitive, but label names
+    are not.
+    """
     try:
         found = parse(text)
     except ConstraintError:
         return text
-    key = spread_label(found.key) or found.key.lower()
+    key = normalize_spread_label(found.key) or found.key.lower()
     return evolve(found, key=key, value=found.value.casefold()).text
 
 
-def _platform(platform: Platform) -> Platform:
-    return Platform(folded_architecture(platform.architecture), platform.os.lower())
+def _canonicalize_platform(platform: Platform) -> Platform:
+    return Platform(normalize_architecture(platform.architecture), platform.os.lower())
 
 
-def folded_architecture(architecture: str) -> str:
-    """An architecture's name in images."""
+def normalize_architecture(architecture: str) -> str:
+    """Return the name that images use for an architecture, such as `amd64` for `x86_64`."""
     lowered = architecture.lower()
-    return ARCHITECTURES.get(lowered, lowered)
+    return ARCHITECTURE_ALIASES.get(lowered, lowered)
 
 
-# --- what runs -----------------------------------------------------------------------------------------------------
-def _runtime(runtime: RuntimeSpec) -> RuntimeSpec:
+# --- runtimes ------------------------------------------------------------------------------------------------------
+def _canonicalize_runtime(runtime: RuntimeSpec) -> RuntimeSpec:
     if isinstance(runtime, GenericSpec):
         return evolve(runtime, kind=runtime.kind.lower())
     common: dict[str, Any] = {
-        "env": _variables(runtime.env),
-        "dir": path_of(runtime.dir),
-        "stop_signal": _signal(runtime.stop_signal),
-        "stop_grace_s": STOP_GRACE_S if runtime.stop_grace_s is None else _seconds(runtime.stop_grace_s),
-        "health": _health(runtime.health),
+        "env": _canonicalize_env(runtime.env),
+        "dir": normalize_path(runtime.dir),
+        "stop_signal": _canonicalize_signal(runtime.stop_signal),
+        "stop_grace_s": STOP_GRACE_S if runtime.stop_grace_s is None else _round_duration(runtime.stop_grace_s),
+        "health": _canonicalize_health(runtime.health),
     }
     if isinstance(runtime, ProcessSpec):
         return evolve(runtime, **common)
     return evolve(
         runtime,
         **common,
-        image=familiar_name(runtime.image),
-        groups=_texts(runtime.groups),
-        mounts=_set(map(_mount, runtime.mounts), lambda mount: (mount.target, mount.source)),
-        hosts=_hosts(runtime.hosts),
-        cap_add=_texts(map(capability, runtime.cap_add)),
-        cap_drop=_texts(map(capability, runtime.cap_drop)),
-        ulimits=_texts(map(_ulimit, runtime.ulimits)),
-        security_opt=_texts(option for option in runtime.security_opt if option != "no-new-privileges=false"),
-        dns=tuple(map(_address, runtime.dns)),
-        dns_options=_texts(runtime.dns_options),
-        devices=_texts(map(_device, runtime.devices)),
+        image=to_familiar_name(runtime.image),
+        groups=_sort_unique_strings(runtime.groups),
+        mounts=_sort_unique(map(_canonicalize_mount, runtime.mounts), lambda mount: (mount.target, mount.source)),
+        hosts=_canonicalize_hosts(runtime.hosts),
+        cap_add=_sort_unique_strings(map(normalize_capability, runtime.cap_add)),
+        cap_drop=_sort_unique_strings(map(normalize_capability, runtime.cap_drop)),
+        ulimits=_sort_unique_strings(map(_canonicalize_ulimit, runtime.ulimits)),
+        security_opt=_sort_unique_strings(
+            option for option in runtime.security_opt if option != "no-new-privileges=false"
+        ),
+        dns=tuple(map(_canonicalize_address, runtime.dns)),
+        dns_options=_sort_unique_strings(runtime.dns_options),
+        devices=_sort_unique_strings(map(_canonicalize_device, runtime.devices)),
     )
 
 
-def _variables(env: Iterable[str]) -> tuple[str, ...]:
-    """The variables by name. Of two values of a variable, the later one counts."""
+def _canonicalize_env(env: Iterable[str]) -> tuple[str, ...]:
+    """Return the environment variables sorted by name. If a variable is set twice, the later value wins."""
     return tuple(entry for _, entry in sorted({entry.partition("=")[0]: entry for entry in env}.items()))
 
 
-def _health(health: HealthCheck | None) -> HealthCheck | None:
+def _canonicalize_health(health: HealthCheck | None) -> HealthCheck | None:
     if health is None:
         return None
     found = evolve(
         health,
-        interval_s=_seconds(health.interval_s),
-        timeout_s=_seconds(health.timeout_s),
-        start_period_s=_seconds(health.start_period_s),
-        start_interval_s=_seconds(health.start_interval_s),
+        interval_s=_round_duration(health.interval_s),
+        timeout_s=_round_duration(health.timeout_s),
+        start_period_s=_round_duration(health.start_period_s),
+        start_interval_s=_round_duration(health.start_interval_s),
     )
     return None if found == HealthCheck() else found
 
 
-def _mount(mount: Mount) -> Mount:
+def _canonicalize_mount(mount: Mount) -> Mount:
     has_driver = mount.driver not in ("", "local")
     return evolve(
         mount,
-        target=path_of(mount.target),
-        source=path_of(mount.source),
+        target=normalize_path(mount.target),
+        source=normalize_path(mount.source),
         driver=mount.driver if has_driver else "",
-        options=_texts(option for option in mount.options if option != "rprivate"),
-        subpath=mount.subpath if mount.subpath.startswith("/") else path_of(f"/{mount.subpath}")[1:],
+        options=_sort_unique_strings(option for option in mount.options if option != "rprivate"),
+        subpath=mount.subpath if mount.subpath.startswith("/") else normalize_path(f"/{mount.subpath}")[1:],
     )
 
 
-def host_entries(text: str) -> list[str]:
-    """The `NAME:IP` entries of a line of hosts, which may also have the form `IP NAME...`."""
-    address, *names = _BLANKS.split(text.strip())
+def parse_host_entries(text: str) -> list[str]:
+    """Return the `NAME:IP` entries in one `hosts` item, which may also have the /etc/hosts form `IP NAME...`."""
+    address, *names = _WHITESPACE_PATTERN.split(text.strip())
     return [f"{name}:{address}" for name in names] or [text]
 
 
-def _hosts(lines: Iterable[str]) -> tuple[str, ...]:
-    """The entries by name. Those of one name keep their order, since the first address counts."""
-    entries = [entry.partition(":") for line in lines for entry in host_entries(line)]
-    found = dict.fromkeys((name.casefold(), _address(address)) for name, _, address in entries)
+def _canonicalize_hosts(lines: Iterable[str]) -> tuple[str, ...]:
+    """Return the host entries sorted by name. Entries for the same name keep their order, because the first address wins."""
+    entries = [entry.partition(":") for line in lines for entry in parse_host_entries(line)]
+    found = dict.fromkeys((name.casefold(), _canonicalize_address(address)) for name, _, address in entries)
     return tuple(f"{name}:{address}" for name, address in sorted(found, key=lambda entry: entry[0]))
 
 
-def capability(text: str) -> str:
-    """The kernel's name of a capability, without `CAP_`."""
+def normalize_capability(text: str) -> str:
+    """Return the kernel's name for a capability, without the `CAP_` prefix."""
     return text.upper().removeprefix("CAP_")
 
 
-def ulimit(text: str) -> tuple[str, int, int]:
-    """The name, soft and hard limit in `NAME=SOFT[:HARD]`; -1 means none. Raises `ValueError`."""
+def parse_ulimit(text: str) -> tuple[str, int, int]:
+    """Parse `NAME=SOFT[:HARD]` into the name, soft limit and hard limit, where -1 means unlimited. Raises `ValueError`."""
     name, _, limits = text.partition("=")
     soft, colon, hard = limits.partition(":")
     if not all(re.fullmatch(r"-?[0-9]{1,19}", part) for part in (soft, hard if colon else soft)):
-        raise ValueError(f"{text!r} is not NAME=SOFT or NAME=SOFT:HARD with numbers")
+        raise ValueError(f"invalid ulimit {text!r}: expected NAME=SOFT or NAME=SOFT:HARD with integer limits")
     return name, int(soft), int(hard if colon else soft)
 
 
-def ulimits(texts: Iterable[str]) -> list[tuple[str, int, int]]:
-    """The same for all limits of a container. Those that no engine could set, which earlier versions stored, are left
-    out."""
+def parse_ulimits(texts: Iterable[str]) -> list[tuple[str, int, int]]:
+    """Parse all ulimits of a container, skipping malformed ones that an earlier version may have stored."""
     found = []
     for text in texts:
         with suppress(ValueError):
-            found.append(ulimit(text))
+            found.append(parse_ulimit(text))
     return found
 
 
-def _ulimit(text: str) -> str:
+def _canonicalize_ulimit(text: str) -> str:
     try:
-        name, soft, hard = ulimit(text)
-    except ValueError:  # of an earlier version, which did not look
+        name, soft, hard = parse_ulimit(text)
+    except ValueError:  # stored by an earlier version, which did not validate it
         return text
     return f"{name}={soft}:{hard}"
 
 
-def _device(text: str) -> str:
+def _canonicalize_device(text: str) -> str:
     path, colon, permissions = text.rpartition(":")
     return f"{path}{colon}{''.join(sorted(set(permissions)))}" if colon else text
 
 
 # --- values --------------------------------------------------------------------------------------------------------
-def _port(port: Port) -> Port:
+def _canonicalize_port(port: Port) -> Port:
     if not port.address and not port.is_assigned:  # the usual case, and a service may have thousands of ports
         return port
-    return evolve(port, address=_address(port.address), is_assigned=False)
+    return evolve(port, address=_canonicalize_address(port.address), is_assigned=False)
 
 
-def _dependency(dependency: Dependency) -> Dependency:
+def _canonicalize_dependency(dependency: Dependency) -> Dependency:
     return evolve(dependency, service=dependency.service.casefold())
 
 
-def _schedule(schedule: Schedule | None) -> Schedule | None:
+def _canonicalize_schedule(schedule: CronSchedule | None) -> CronSchedule | None:
     return schedule and evolve(
         schedule,
         times=" ".join(schedule.times.split()).lower(),
-        deadline_s=None if schedule.deadline_s is None else _seconds(schedule.deadline_s),
+        deadline_s=None if schedule.deadline_s is None else _round_duration(schedule.deadline_s),
     )
 
 
-def _update(config: UpdateConfig | None) -> UpdateConfig | None:
+def _canonicalize_update_config(config: UpdateConfig | None) -> UpdateConfig | None:
     if config is None:
         return None
-    found = evolve(config, delay_s=_seconds(config.delay_s), monitor_s=_seconds(config.monitor_s))
+    found = evolve(config, delay_s=_round_duration(config.delay_s), monitor_s=_round_duration(config.monitor_s))
     return None if found == UpdateConfig() else found
 
 
-def _seconds(seconds: float) -> float:
-    """A duration in whole nanoseconds, which is what Docker's clients send."""
+def _round_duration(seconds: float) -> float:
+    """Round a duration in seconds to whole nanoseconds, the precision that Docker clients send."""
     return round(seconds, 9)
 
 
-def _signal(text: str) -> str:
+def _canonicalize_signal(text: str) -> str:
     name = text.upper().removeprefix("SIG")
-    for beginning, (first, step) in _REAL_TIME.items():
-        if name.startswith(beginning) and name[len(beginning) :].isdecimal():
-            return str(first + step * int(name[len(beginning) :]))
+    for prefix, (first, step) in _REAL_TIME_SIGNALS.items():
+        if name.startswith(prefix) and name[len(prefix) :].isdecimal():
+            return str(first + step * int(name[len(prefix) :]))
     number = Signals.__members__.get(f"SIG{name}")
     return name if number is None else str(int(number))
 
 
-def _address(text: str) -> str:
-    """An IP address in its shortest form; anything else as it is."""
+def _canonicalize_address(text: str) -> str:
+    """Return an IP address in its shortest form. Any other text is returned unchanged."""
     try:
         return str(ip_address(text))
     except ValueError:
         return text
 
 
-def path_of(path: str) -> str:
-    """An absolute path without superfluous slashes. Names of volumes and placeholders stay."""
+def normalize_path(path: str) -> str:
+    """Return an absolute path without redundant slashes. Volume names and placeholders are returned unchanged."""
     if not path.startswith("/"):
         return path
     return "/" + "/".join(part for part in path.split("/") if part not in ("", "."))
 
 
-def _texts(texts: Iterable[str]) -> tuple[str, ...]:
-    return _set(texts, lambda text: text)
+def _sort_unique_strings(texts: Iterable[str]) -> tuple[str, ...]:
+    return _sort_unique(texts, lambda text: text)
 
 
-def _set(items: Iterable[T], order: Callable[[T], Any]) -> tuple[T, ...]:
-    """The items of a list whose order means nothing, each once."""
-    return tuple(sorted(dict.fromkeys(items), key=order))
+def _sort_unique(items: Iterable[T], sort_key: Callable[[T], Any]) -> tuple[T, ...]:
+    """Sort and deduplicate the items of a list whose order has no meaning."""
+    return tuple(sorted(dict.fromkeys(items), key=sort_key))

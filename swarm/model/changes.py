@@ -1,8 +1,8 @@
-"""The contents of a Raft entry: groups of changes to the store. Each group is applied as a whole or refused as a whole.
+"""Defines the contents of a Raft entry: transactions, each a sequence of store changes that is applied atomically.
 
-`Create`, `Update`, `Delete` and `Assign` carry the version that their author has seen, and are refused when it is out
-of date. `Advance` needs no version: a task's desired state and status only move forward. So two reports give the same
-task in either order, and an orchestrator's stop cannot be lost to a status report.
+`Create`, `Update`, `Delete` and `Assign` carry the version that their author last saw, and are refused if it is stale.
+`Advance` needs no version, because a task's desired state and status only move forward. Two reports therefore give the
+same result in either order, and a status report cannot overwrite an orchestrator's request to stop the task.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from attrs import frozen
 from swarm.model.audit import AuditRecord
 from swarm.model.ids import Instant, NodeId, TaskId, Version
 from swarm.model.objects import NEVER, StoreObject, TaskStatus
-from swarm.model.placement_reasons import Reason
+from swarm.model.placement_reasons import TaskReason
 from swarm.model.specs import GenericResource
 from swarm.model.states import TaskState
+from swarm.moved import add_released_names
 
 
 class Kind(StrEnum):
-    """The store's tables."""
+    """The kinds of stored objects. The store has one table for each."""
 
     CLUSTER = "cluster"
     NODE = "node"
@@ -34,18 +35,19 @@ class Kind(StrEnum):
     VOLUME = "volume"
     DRIVER_VOLUME = "driver-volume"
     AUDIT = "audit"
-    """Pages of the audit log. Only `AppendAudit` changes them, and that causes no event."""
+    """Pages of the audit log. Only `AppendAudit` changes them, and it emits no event."""
 
 
 @frozen(weakref_slot=False)
 class Create:
-    """Add an object. Refused when its id exists, a service's name is taken, or something it refers to is missing.
+    """A change that adds an object. It is refused if the ID exists, a service name is taken, or a referenced object is
+    missing.
 
-    A task refers to its service and revision; a revision refers to the secrets, configs and networks of its tasks. A
-    network is also refused when its number or part of its subnet is taken. A file that carries a version of the store
-    is refused when a later revision uses its name: its author has not seen every service that needs the new content.
-    Service names are unique regardless of case, and so are services' numbers on a network. There is at most one
-    cluster object.
+    A task references its service and revision; a revision references the secrets, configs and networks of its tasks. A
+    network is also refused if its number is taken or its subnet overlaps another. A secret or config that carries a
+    store version is refused if a later revision uses its name, because its author has not seen every service that needs
+    the new content. Service names are unique regardless of case, and the services' numbers on a network are unique too.
+    There is at most one cluster object.
     """
 
     object: StoreObject
@@ -53,10 +55,11 @@ class Create:
 
 @frozen(weakref_slot=False)
 class Update:
-    """Replace an object whose stored version equals `object.version`; refused otherwise.
+    """A change that replaces an object. It is refused unless the stored version equals `object.version`.
 
-    Revisions, files and networks never change, so updating them is refused. So is changing a task's service, revision,
-    slot or (once set) node, and giving a service a name or a number on a network that is taken.
+    Revisions, secrets, configs and networks are immutable, so updating them is refused. It is also refused to change a
+    task's service, revision, slot or (once set) node, or to give a service a name or a number on a network that is
+    taken.
     """
 
     object: StoreObject
@@ -64,10 +67,11 @@ class Update:
 
 @frozen(weakref_slot=False)
 class Delete:
-    """Remove an object. Refused when `version` is given and is not the stored one. Does nothing if the object is gone.
+    """A change that removes an object, if it still exists. It is refused if `version` is given and is not the stored
+    version.
 
-    Removing a service also removes its revisions that no task refers to. A revision cannot be removed while a task
-    refers to it. A file or network cannot be removed while a service may still start tasks with it
+    Removing a service also removes those of its revisions that no task references. A revision cannot be removed while a
+    task references it. A secret, config or network cannot be removed while a service may still start tasks that use it
     (`Service.may_start`).
     """
 
@@ -75,31 +79,32 @@ class Delete:
     id: str
     version: Version | None = None
     at: Instant = NEVER
-    """When an operator asked for it."""
+    """The time at which an operator requested the removal."""
     by: str = ""
     """The name of the node on which the command was run."""
 
 
 @frozen(weakref_slot=False)
 class Advance:
-    """Move a task's desired state and status forward, never back. Does nothing if the task is gone.
+    """A change that moves a task's desired state and status forward, never back. It has no effect if the task is gone.
 
-    A new status replaces the stored one when its state ranks higher, or is equal and the content differs. `reason`
-    replaces the stored reason if given, and so does `waits_for` while the task waits.
+    A new status replaces the stored one if its state ranks higher, or if the state is equal and the content differs. If
+    given, `reason` replaces the stored reason, and `waits_for` replaces the stored value while the task is waiting.
     """
 
     task_id: TaskId
     desired: TaskState | None = None
     status: TaskStatus | None = None
-    reason: Reason | None = None
+    reason: TaskReason | None = None
     waits_for: str | None = None
 
 
 @frozen(weakref_slot=False)
 class Assign:
-    """Assign a task to a node (status ASSIGNED). Refused when the task's version is not `version`.
+    """A change that assigns a task to a node (status ASSIGNED).
 
-    Also refused when the node is gone, or the task already has another node.
+    It is refused if the task's version is not `version`, the node is gone, or the task is already assigned to another
+    node.
     """
 
     task_id: TaskId
@@ -107,22 +112,26 @@ class Assign:
     node_id: NodeId
     status: TaskStatus
     generic: tuple[GenericResource, ...] = ()
-    reason: Reason | None = None
+    reason: TaskReason | None = None
 
 
 @frozen(weakref_slot=False)
 class AppendAudit:
-    """Add a record to the audit log, which may evict older ones. Never refused, but dropped with a group that is."""
+    """A change that adds a record to the audit log, possibly evicting older records.
+
+    It is never refused itself, but it is dropped if its transaction is refused.
+    """
 
     record: AuditRecord
 
 
 Change: TypeAlias = Create | Update | Delete | Advance | Assign | AppendAudit
-Group: TypeAlias = tuple[Change, ...]
+Transaction: TypeAlias = tuple[Change, ...]
+"""A sequence of changes that the store applies atomically: either all of them or none."""
 
 
 class RefusalCode(StrEnum):
-    """Why a group was refused."""
+    """The reason why the store refused a transaction."""
 
     EXISTS = "exists"
     NAME_TAKEN = "name-taken"
@@ -133,8 +142,8 @@ class RefusalCode(StrEnum):
 
 
 @frozen
-class GroupRefusal:
-    """The first change of a group that could not be applied. Nothing of the group was."""
+class TransactionRefusal:
+    """A description of the first change in a transaction that could not be applied. None of the changes were applied."""
 
     code: RefusalCode
     kind: Kind
@@ -142,7 +151,10 @@ class GroupRefusal:
     text: str
 
 
-Refusal = GroupRefusal
-"""The released name."""
-GroupResult: TypeAlias = GroupRefusal | None
-"""None means that the group was applied."""
+Refusal = TransactionRefusal
+"""An alias of `TransactionRefusal`, kept for compatibility with earlier releases."""
+TransactionResult: TypeAlias = TransactionRefusal | None
+"""The outcome of a transaction: a refusal, or None if it was applied."""
+
+
+add_released_names(__name__)

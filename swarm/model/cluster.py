@@ -1,4 +1,4 @@
-"""The stored object of the cluster itself: its settings, its roots of trust, and who may join."""
+"""Defines the stored cluster object, which holds the cluster's settings, root certificates and join tokens."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from swarm.model.ids import NEVER, ClusterId, Instant, Version
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.specs import ClusterSettings
 from swarm.model.union_tags import union_tag
-from swarm.model.users import Person
+from swarm.model.users import User
 
 
 @frozen
 class JoinTokens:
-    """The secrets that let a machine join, one for each role."""
+    """The secret tokens with which a node joins the cluster, one for each role."""
 
     worker: str = field(repr=False)
     manager: str = field(repr=False)
@@ -21,80 +21,83 @@ class JoinTokens:
 
 @frozen
 class RootRotation:
-    """The replacement of the cluster's root while it is under way."""
+    """The state of a root CA rotation in progress."""
 
     certificate: bytes
-    """PEM of the new root."""
+    """The new root certificate, in PEM format."""
     root_key: bytes = field(repr=False)
-    """PEM of its key, which signs all certificates from now on."""
+    """The new root's private key, in PEM format. It signs all certificates from the start of the rotation."""
     cross_certificate: bytes
-    """The new root, signed by the old one. It is sent along with nodes' certificates."""
+    """The new root certificate, cross-signed by the old root. It is sent along with the nodes' certificates."""
     tokens: JoinTokens
-    """The join tokens after the replacement."""
+    """The join tokens that apply after the rotation."""
     started_at: Instant
     grace_s: float
-    """Seconds of absence after which a node no longer keeps the old root."""
+    """Seconds that a node may be absent before the rotation stops waiting for it."""
     signers: tuple[str, ...] = ()
-    """URLs of external CAs that have the new root's key; `root_key` is empty then."""
+    """The URLs of the external CAs that hold the new root's key. If set, `root_key` is empty."""
 
 
 @frozen
 class ManagerLock:
-    """The key that managers encrypt their disks with. Operators keep a copy elsewhere."""
+    """The unlock key with which managers encrypt their data on disk. Operators keep a copy elsewhere."""
 
     generation: int = 0
-    """Counts the changes of the key. 0 in a cluster that never was locked."""
+    """The number of times that the key has changed. It is 0 in a cluster that was never locked."""
     key: bytes = field(default=b"", repr=False)
-    """Empty if managers are not locked. It is only sent to operators who ask for it."""
+    """The key, or empty if the managers are not locked. It is sent only to operators who request it."""
 
 
 @union_tag(1)
 @frozen
 class Cluster:
-    """The single cluster object: settings, trust roots, join tokens, removed nodes. Its store key is its id."""
+    """The singleton cluster object, with settings, root certificates, join tokens and removed nodes. Its store key is
+    its ID.
+    """
 
     id: ClusterId
     settings: ClusterSettings = ClusterSettings()
     root_certificate: bytes = b""
-    """PEM of the root, whose digest is in the join tokens. Nodes trust `trusted_roots`."""
+    """The root certificate in PEM format. The join tokens contain its digest. Nodes trust `trusted_roots`."""
     root_key: bytes = field(default=b"", repr=False)
-    """PEM of the signing key. It never leaves the managers."""
+    """The root's private key, in PEM format. It never leaves the managers."""
     tokens: JoinTokens = JoinTokens("", "")
     removed_nodes: dict[str, float] = field(factory=dict)
-    """Node id to the expiry of its last certificate (seconds since 1970).
+    """A map from the ID of each removed node to the expiry of its last certificate, as a Unix timestamp.
 
-    The node is refused until some days after that.
+    The node is rejected until a few days after that time.
     """
     created_at: Instant = NEVER
     version: Version = Version(0)
     rotation: RootRotation | None = None
     lock: ManagerLock = ManagerLock()
     signers: tuple[str, ...] = ()
-    """URLs of external CAs that sign certificates; `root_key` is empty then."""
+    """The URLs of the external CAs that sign certificates. If set, `root_key` is empty."""
     changed_at: Instant = NEVER
-    """When an operator last changed it."""
+    """The time at which an operator last changed the cluster."""
     changed_by: str = ""
-    """The name of the node on which the command was run."""
+    """The name of the node on which the last change was requested."""
     limited_tokens: tuple[LimitedToken, ...] = ()
     certificates_since: dict[str, float] = field(factory=dict)
-    """Maps a node's ID to the beginning of its oldest certificate that counts (seconds since 1970).
+    """A map from a node's ID to the start time of its oldest certificate that is still accepted, as a Unix timestamp.
 
-    The keys of earlier ones were on a manager's disk before it was locked, or before its unlock key was replaced.
+    The keys of earlier certificates were on a manager's disk before it was locked, or before its unlock key was
+    rotated.
     """
-    people: tuple[Person, ...] = ()
-    """Those who may use the cluster from their own machines."""
+    people: tuple[User, ...] = ()
+    """The users who may access the cluster from their own machines."""
 
     @property
     def trusted_roots(self) -> bytes:
-        """PEM bundle that every node trusts: the root, and the one that replaces it."""
+        """The PEM bundle that every node trusts: the current root and, during a rotation, the new root."""
         return self.root_certificate if self.rotation is None else self.root_certificate + self.rotation.certificate
 
     @property
-    def signers_now(self) -> tuple[str, ...]:
-        """The external CAs that sign certificates now. Empty if the managers do."""
+    def active_signers(self) -> tuple[str, ...]:
+        """The URLs of the external CAs that currently sign certificates. Empty if the managers sign them."""
         return self.signers if self.rotation is None else self.rotation.signers
 
     @property
     def signing_root(self) -> bytes:
-        """PEM of the root that signs certificates now."""
+        """The root certificate that currently signs certificates, in PEM format."""
         return self.root_certificate if self.rotation is None else self.rotation.certificate

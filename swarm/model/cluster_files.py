@@ -1,11 +1,11 @@
-"""The stored object of a secret or config, and its keys in the store."""
+"""Defines the stored object for secrets and configs, and its store keys."""
 
 from __future__ import annotations
 
 from attrs import field, frozen
 
 from swarm.model.ids import NEVER, FileNumber, Instant, Version
-from swarm.model.specs import FileUse, Labels
+from swarm.model.specs import FileReference, Labels
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
 
@@ -13,9 +13,10 @@ from swarm.model.union_tags import union_tag
 @union_tag("ClusterFile")
 @frozen(weakref_slot=False)
 class ClusterFile:
-    """One version of a secret or config: a file that the managers keep for tasks. New content becomes a new version.
+    """One version of a secret or config, a file that the managers store for tasks. New content creates a new version.
 
-    Its store key is `file_key(kind, name, number)`, so if two writers create the next version at once, one is refused.
+    Its store key is `make_file_key(kind, name, number)`, so if two writers race to create the next version, one is
+    refused.
     """
 
     kind: FileKind
@@ -26,27 +27,29 @@ class ClusterFile:
     created_at: Instant = NEVER
     version: Version = Version(0)
     first_at: Instant = NEVER
-    """When the name's first version was created. That version may be gone."""
+    """The creation time of the first version with this name. That version may have been removed since."""
     template: str = ""
-    """`golang` if each task gets the content with its placeholders expanded."""
+    """The template driver: `golang` if placeholders in the content are expanded for each task, otherwise empty."""
     driver: str = ""
-    """The secret driver that has the content; `data` is empty then."""
+    """The secret driver that provides the content. If set, `data` is empty."""
 
     @property
     def id(self) -> str:
-        return file_key(self.kind, self.name, self.number)
+        return make_file_key(self.kind, self.name, self.number)
 
 
-def file_key(kind: FileKind, name: str, number: FileNumber) -> str:
-    """The store key of a version: `secret/db-password.3`."""
-    return f"{name_key(kind, name)}.{number}"
+def make_file_key(kind: FileKind, name: str, number: FileNumber) -> str:
+    """Return the store key of a version of a secret or config, such as `secret/db-password.3`."""
+    return f"{make_name_key(kind, name)}.{number}"
 
 
-def name_key(kind: FileKind, name: str) -> str:
-    """The common part of all versions' keys. Names ignore case, and secrets and configs have separate names."""
+def make_name_key(kind: FileKind, name: str) -> str:
+    """Return the key prefix that all versions share. Names are case-insensitive; secrets and configs have separate
+    namespaces.
+    """
     return f"{kind.value}/{name.casefold()}"
 
 
-def used_key(use: FileUse) -> str:
-    """The store key of the version that a task uses."""
-    return file_key(use.kind, use.name, use.number)
+def make_reference_key(reference: FileReference) -> str:
+    """Return the store key of the secret or config version that a task references."""
+    return make_file_key(reference.kind, reference.name, reference.number)

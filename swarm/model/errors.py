@@ -11,34 +11,38 @@ from enum import StrEnum
 
 
 class ErrorCode(StrEnum):
-    """Kinds of refusal that callers can tell apart. The values are stable on the wire."""
+    """The categories of error that callers can distinguish. The values are part of the wire protocol."""
 
     INVALID = "invalid"
-    """The request itself is wrong; a retry does not help."""
+    """The request is invalid, so retrying will not help."""
     NOT_FOUND = "not-found"
     EXISTS = "exists"
     OUT_OF_DATE = "out-of-date"
-    """The object has changed since the caller read it; read it again and repeat."""
+    """The object has changed since the caller read it. Read it again and retry."""
     DENIED = "denied"
     PRECONDITION = "precondition"
-    """Not possible in the cluster's present state; the text names the obstacle."""
+    """The cluster's current state does not allow the request. The message says why."""
     NOT_LEADER = "not-leader"
-    """This manager is not the leader; details may hold `leader`, the leader's address."""
+    """This manager is not the leader. The details may include `leader`, the leader's address."""
     UNAVAILABLE = "unavailable"
-    """No answer is possible now (no leader, no quorum, a lost peer); a later retry may help."""
+    """The request cannot be served right now (no leader, no quorum, or a lost peer). A later retry may succeed."""
     TIMEOUT = "timeout"
     OVERRUN = "overrun"
-    """The subscriber was too slow; subscribe again."""
+    """The subscriber fell too far behind and must resubscribe."""
     ACTOR_DIED = "actor-died"
-    """The actor has ended. Peers see this code only for bugs; an actor that its node stopped is UNAVAILABLE to them."""
+    """The actor has exited. Peers see this code only after a bug; an actor that was stopped by its node is reported to
+    them as UNAVAILABLE.
+    """
     WOULD_DEADLOCK = "would-deadlock"
     MAILBOX_FULL = "mailbox-full"
     INTERNAL = "internal"
-    """A bug. Details hold `incident`, the id under which the log has the traceback."""
+    """An internal error (a bug). The details include `incident`, the ID under which the traceback was logged."""
 
 
 class SwarmError(Exception):
-    """A refusal: a code, a sentence that says what was refused, why and what to do, and details."""
+    """An error that rejects a request. It has a code, optional details, and a message that says what failed, why, and
+    what to do.
+    """
 
     def __init__(self, code: ErrorCode, text: str, details: Mapping[str, str] | None = None) -> None:
         super().__init__(text)

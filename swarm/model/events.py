@@ -1,4 +1,4 @@
-"""The effects of a committed batch, in order: the input of every planner and every watcher."""
+"""Defines the events that a committed batch produces, in order. They are the input of every planner and watcher."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ T = TypeVar("T", bound=StoreObject)
 
 @frozen(weakref_slot=False)
 class Event:
-    """One object before and after a change. `before` is None for a creation, `after` for a deletion."""
+    """A stored object before and after a change. `before` is None for a creation, and `after` is None for a deletion."""
 
     kind: Kind
     before: StoreObject | None
@@ -23,12 +23,12 @@ class Event:
 
     @property
     def object(self) -> StoreObject:
-        """The object after the change, or before it if it was deleted."""
+        """The object after the change, or its last state if it was deleted."""
         found = self.after if self.after is not None else self.before
-        assert found is not None, "an event has at least one side"
+        assert found is not None, "an event must have an old or a new object"
         return found
 
-    def alters(self, cls: type[T], part: Callable[[T], Any]) -> bool:
-        """Whether the object, which is of this class, was created or deleted, or differs in this part."""
+    def alters(self, cls: type[T], get_value: Callable[[T], Any]) -> bool:
+        """Return True if the object, an instance of `cls`, was created or deleted, or if `get_value(object)` changed."""
         before, after = self.before, self.after
-        return not isinstance(before, cls) or not isinstance(after, cls) or part(before) != part(after)
+        return not isinstance(before, cls) or not isinstance(after, cls) or get_value(before) != get_value(after)

@@ -1,4 +1,4 @@
-"""Placeholders for the values that managers hide from users without the admin role."""
+"""Defines placeholders for the values that managers hide from users without the admin role."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from attrs import evolve
 
 from swarm.model.specs import ContainerSpec, ServiceSpec
 
-HIDDEN = "***"
+HIDDEN_PLACEHOLDER = "***"
 
-HIDDEN_LOGIN = urlsafe_b64encode(b'{"hidden": true}').decode()
-"""Replaces a `registry_auth` that is set. In an update it means "keep the stored login".
+HIDDEN_REGISTRY_AUTH = urlsafe_b64encode(b'{"hidden": true}').decode()
+"""The placeholder for a `registry_auth` that is set. In an update, it means "keep the stored credentials".
 
-It is a well-formed login without credentials, because clients of earlier releases parse it to resolve an image's tag.
+It is a well-formed value without credentials, because clients of earlier releases parse it to resolve an image's tag.
 """
 
-SAME_LOGIN = urlsafe_b64encode(b'{"hidden": true, "same": true}').decode()
-"""Replaces `registry_auth` in the reply to a planned update that contained the stored login."""
+UNCHANGED_REGISTRY_AUTH = urlsafe_b64encode(b'{"hidden": true, "same": true}').decode()
+"""The placeholder for `registry_auth` in the reply to a planned update that contained the stored credentials."""
 
 
-def get_login(spec: ServiceSpec) -> str:
-    """Return the spec's registry login or its placeholder, or an empty string if it has none."""
+def get_registry_auth(spec: ServiceSpec) -> str:
+    """Return the spec's registry credentials or their placeholder, or an empty string if it has none."""
     runtime = spec.task.runtime
     return runtime.registry_auth if isinstance(runtime, ContainerSpec) else ""
 
 
-def replace_login(spec: ServiceSpec, login: str) -> ServiceSpec:
-    """Return the spec with this registry login. A spec that does not run a container is returned unchanged."""
+def replace_registry_auth(spec: ServiceSpec, login: str) -> ServiceSpec:
+    """Return the spec with these registry credentials. A spec that does not run a container is returned unchanged."""
     runtime = spec.task.runtime
     if not isinstance(runtime, ContainerSpec) or runtime.registry_auth == login:
         return spec

@@ -1,4 +1,7 @@
-"""Power over the machine that tasks ask for, by kind. A node may refuse kinds; the scheduler then goes elsewhere. Pure."""
+"""Determines which host privileges and devices a service's tasks need.
+
+A node may refuse some kinds of privileges, in which case the scheduler places the tasks elsewhere.
+"""
 
 from __future__ import annotations
 
@@ -8,58 +11,62 @@ from types import MappingProxyType
 from swarm.model.access.privileges import Privilege
 from swarm.model.access.table import find_privileges
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.model.text.quote import quoted
+from swarm.model.text.quote import quote_input
 
 PRIVILEGED = Privilege.PRIVILEGED.value
 HOST_NAMESPACES = Privilege.HOST_NAMESPACES.value
 DEVICES = Privilege.DEVICES.value
 BINDS = Privilege.BINDS.value
-KINDS: Mapping[str, str] = MappingProxyType(
+REFUSABLE_PRIVILEGES: Mapping[str, str] = MappingProxyType(
     {
         PRIVILEGED: "privileged containers, and those with added capabilities or a weaker sandbox",
-        HOST_NAMESPACES: "containers with the node's processes, network, shared memory, users, control groups or host name",
-        DEVICES: "containers with devices or GPUs of the node",
-        BINDS: "containers with directories of the node, also through a volume's driver or options",
+        HOST_NAMESPACES: "containers that share the node's process, network, IPC, user, cgroup or UTS namespace",
+        DEVICES: "containers that use the node's devices or GPUs",
+        BINDS: "containers that mount the node's directories, including through a volume's driver or options",
     }
 )
-"""What each kind stands for, in words."""
-GPU = "gpu"
-"""The resource that nodes offer for each GPU that they find."""
-_DESCRIBED = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm")
-"""The beginnings of the devices that nodes describe."""
+"""The host privileges that a node can refuse, each with a description for users."""
+GPU_RESOURCE_KIND = "gpu"
+"""The generic resource kind under which nodes advertise the GPUs that they detect."""
+_REPORTED_DEVICE_PREFIXES = ("/dev/ttyUSB", "/dev/ttyACM", "/dev/dri", "/dev/kvm")
+"""The path prefixes of the devices that nodes list in their description."""
 
 
-def refusals(text: str) -> tuple[str, ...]:
-    """The kinds in `privileged,host-namespaces`, sorted; none for `none`. Raises `ValueError`."""
+def parse_refused_privileges(text: str) -> tuple[str, ...]:
+    """Parse a list such as `privileged,host-namespaces` into sorted kinds; `none` gives no kinds. Raises `ValueError`."""
     found = {part.strip() for part in text.split(",")} - {"", "none"}
-    unknown = sorted(found - KINDS.keys())
+    unknown = sorted(found - REFUSABLE_PRIVILEGES.keys())
     if unknown:
-        raise ValueError(f"{quoted(unknown[0])} is no kind of power over a node: {', '.join(KINDS)}, or none")
+        raise ValueError(
+            f"{quote_input(unknown[0])} is not a host privilege: use {', '.join(REFUSABLE_PRIVILEGES)}, or none"
+        )
     return tuple(sorted(found))
 
 
-def powers_of(spec: ServiceSpec) -> frozenset[str]:
-    """Return the refusable kinds that the allow-list finds in the tasks. Plain processes have their user's rights only."""
+def find_refusable_privileges(spec: ServiceSpec) -> frozenset[str]:
+    """Return the refusable host privileges that the service's tasks need. Plain processes have only their user's rights."""
     if type(spec.task.runtime) is not ContainerSpec:
         return frozenset()
-    return frozenset({DEVICES if one is Privilege.GPUS else one.value for one in find_privileges(spec)} & KINDS.keys())
+    return frozenset(
+        {DEVICES if one is Privilege.GPUS else one.value for one in find_privileges(spec)} & REFUSABLE_PRIVILEGES.keys()
+    )
 
 
-def gpus_of(spec: ServiceSpec) -> int:
-    """How many GPUs each task reserves: the number that it asks for. All, or named ones, are not counted."""
+def count_reserved_gpus(spec: ServiceSpec) -> int:
+    """Return the number of GPUs that each task reserves. A request for all GPUs or for named ones reserves none."""
     container = spec.task.runtime
     text = container.isolation.gpus if type(container) is ContainerSpec else ""
     return int(text) if text.isdecimal() else 0
 
 
-def is_described(path: str) -> bool:
-    """Whether nodes say if they have this device."""
-    return path.startswith(_DESCRIBED)
+def is_reported_device(path: str) -> bool:
+    """Return True if nodes report whether they have this device."""
+    return path.startswith(_REPORTED_DEVICE_PREFIXES)
 
 
-def devices_of(spec: ServiceSpec) -> tuple[str, ...]:
-    """The devices that the tasks need, of those that nodes describe."""
+def list_required_devices(spec: ServiceSpec) -> tuple[str, ...]:
+    """Return the devices that the service's tasks need, limited to those that nodes report."""
     container = spec.task.runtime
     if type(container) is not ContainerSpec or not container.devices:
         return ()
-    return tuple(sorted({path for text in container.devices if is_described(path := text.partition(":")[0])}))
+    return tuple(sorted({path for text in container.devices if is_reported_device(path := text.partition(":")[0])}))

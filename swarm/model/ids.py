@@ -1,62 +1,72 @@
-"""Identifiers: opaque strings of 25 base-36 characters, with a NewType for each kind of object.
+"""Defines object IDs: opaque strings of 25 base-36 characters, with a `NewType` for each kind of object.
 
-This module only formats ids from random bytes, which come from `ports.entropy`.
+This module only formats IDs. The random bytes come from `ports.entropy`.
 """
 
 from __future__ import annotations
 
 from typing import NewType, Protocol
 
+from swarm.moved import add_released_names
+
 ClusterId = NewType("ClusterId", str)
 NodeId = NewType("NodeId", str)
 ServiceId = NewType("ServiceId", str)
 TaskId = NewType("TaskId", str)
 RaftId = NewType("RaftId", int)
-"""A Raft member's number: random, 63 bits, never 0, never reused, unrelated to the node's id."""
+"""The ID of a Raft member: a random, nonzero 63-bit number that is never reused and is unrelated to the node's ID."""
 NodeNumber = NewType("NodeNumber", int)
-"""1 and up, the lowest free number. It determines the node's addresses on every network. 0 if the node has none."""
+"""A node's number, which determines its addresses on every network. A node gets the lowest free number from 1; 0 means
+none.
+"""
 Slot = NewType("Slot", int)
 RevisionNumber = NewType("RevisionNumber", int)
-"""1 for a service's first spec, then one more for each change."""
+"""The number of a service revision. The first spec has number 1, and each change increments it."""
 FileNumber = NewType("FileNumber", int)
-"""1 for the first content of a secret or config, then one more for each new one."""
+"""The version number of a secret or config. The first content has number 1, and each new content increments it."""
 Version = NewType("Version", int)
 """The Raft index of an object's last change; 0 for an object that was never stored."""
 Instant = NewType("Instant", float)
-"""Seconds since 1970-01-01 UTC, by the clock port of the node that sets it."""
+"""A Unix timestamp in seconds, read from the clock of the node that sets it."""
 NEVER = Instant(0.0)
 
 ID_LENGTH = 25
 ID_RANDOM_BYTES = 17
-SHORT_ID = 12
-"""Length at which lists show an id."""
-_DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
+SHORT_ID_LENGTH = 12
+"""The number of characters of an ID that listings show."""
+_BASE36_DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 NO_NODE = NodeId("")
-"""The node of a task that is not placed yet."""
+"""The node ID of a task that has not been assigned to a node yet."""
 
 
-class Ids(Protocol):
-    """A source of new ids, passed to the code that creates objects."""
+class IdGenerator(Protocol):
+    """A source of new IDs, passed to the code that creates objects."""
 
     def new(self) -> str:
-        """A new id of 25 base-36 characters."""
+        """Return a new ID of 25 base-36 characters."""
         ...
 
 
 def id_from_bytes(random_bytes: bytes) -> str:
-    """The id made from `ID_RANDOM_BYTES` random bytes: with the top bit set, in base 36, without the first digit."""
+    """Build an ID from `ID_RANDOM_BYTES` random bytes by setting the top bit, encoding in base 36 and dropping the
+    first digit.
+    """
     if len(random_bytes) != ID_RANDOM_BYTES:
-        raise ValueError(f"an id is made from {ID_RANDOM_BYTES} random bytes, not {len(random_bytes)}")
+        raise ValueError(f"an ID requires {ID_RANDOM_BYTES} random bytes, got {len(random_bytes)}")
+    # Setting the top bit gives every number the same digit count. The first digit is biased, so it is dropped.
     number = int.from_bytes(random_bytes, "big") | 1 << (8 * ID_RANDOM_BYTES - 1)
     digits: list[str] = []
     while number:
         number, digit = divmod(number, 36)
-        digits.append(_DIGITS[digit])
+        digits.append(_BASE36_DIGITS[digit])
     digits.reverse()
     return "".join(digits)[1 : 1 + ID_LENGTH]
 
 
 def is_id(text: str) -> bool:
-    """Whether `text` has the form of an id."""
-    return len(text) == ID_LENGTH and all(character in _DIGITS for character in text)
+    """Return True if `text` has the form of an ID."""
+    return len(text) == ID_LENGTH and all(character in _BASE36_DIGITS for character in text)
+
+
+add_released_names(__name__)

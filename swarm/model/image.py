@@ -1,129 +1,138 @@
-"""Image references, as `--image` takes them: `[HOST[:PORT]/]PATH[:TAG][@DIGEST]`, or an image's id.
+"""Parses and validates image references as `--image` accepts them: `[HOST[:PORT]/]PATH[:TAG][@DIGEST]`, or an image ID.
 
-The grammar is that of registries and engines (the "distribution" reference grammar). References are checked when a
-service is written, so that the author learns of a mistake, and not every node that would pull the image.
+The grammar is the "distribution" reference grammar that registries and engines use. References are validated when a
+service is written, so that the author sees the mistake instead of every node failing to pull the image.
 """
 
 from __future__ import annotations
 
 import re
 
-from swarm.model.text.quote import quoted
+from swarm.model.text.quote import quote_input
 
 NAME_LENGTH_MAX = 255
-"""Characters of host and path together; the limit of registries."""
+"""The maximum combined length of host and path that registries accept."""
 
-DIGEST_LENGTH_SHORT = 19
-"""`sha256:` and twelve digits."""
+SHORT_DIGEST_LENGTH = 19
+"""The length of an abbreviated digest: `sha256:` and twelve hex digits."""
 
-KEPT_HOST = "swarm.invalid"
-"""Begins the names that nodes give to images which came from other nodes. No registry can have it (RFC 2606)."""
-KEPT_DIGITS = 12
-"""Digits of the digest in such a name."""
+PINNED_IMAGE_HOST = "swarm.invalid"
+"""The registry host in the names that nodes give to images received from other nodes. It cannot exist (RFC 2606)."""
+PINNED_TAG_DIGITS = 12
+"""The number of digest digits in the tag of a pinned image name."""
 
-_HOST_LABEL = r"[a-zA-Z0-9](?:[a-zA-Z0-9-]*[a-zA-Z0-9])?"
-_HOST = re.compile(rf"(?:{_HOST_LABEL}(?:\.{_HOST_LABEL})*|\[[0-9a-fA-F:]+\])(?::[0-9]+)?\Z")
-_PART = re.compile(r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*\Z")
-_TAG = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,127}\Z")
-_DIGEST = re.compile(r"(?:sha256:[0-9a-f]{64}|sha384:[0-9a-f]{96}|sha512:[0-9a-f]{128})\Z")
-"""Algorithms that engines can check. Only lower-case digits are valid."""
-_HUB = re.compile(r"\A(?:(?:index\.)?docker\.io/)?(?:library/)?")
-"""What Docker's client leaves out of the names of Docker Hub's images."""
-_ID = re.compile(r"(?:sha256:)?[0-9a-f]{64}\Z")
+_HOST_LABEL_PATTERN = r"[a-zA-Z0-9](?:[a-zA-Z0-9-]*[a-zA-Z0-9])?"
+_HOST_PATTERN = re.compile(rf"(?:{_HOST_LABEL_PATTERN}(?:\.{_HOST_LABEL_PATTERN})*|\[[0-9a-fA-F:]+\])(?::[0-9]+)?\Z")
+_PATH_COMPONENT_PATTERN = re.compile(r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*\Z")
+_TAG_PATTERN = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,127}\Z")
+_DIGEST_PATTERN = re.compile(r"(?:sha256:[0-9a-f]{64}|sha384:[0-9a-f]{96}|sha512:[0-9a-f]{128})\Z")
+"""The pattern of a digest whose algorithm engines can verify. Only lowercase hex digits are valid."""
+_HUB_PREFIX_PATTERN = re.compile(r"\A(?:(?:index\.)?docker\.io/)?(?:library/)?")
+"""The prefix that the Docker client omits from the names of Docker Hub images."""
+_IMAGE_ID_PATTERN = re.compile(r"(?:sha256:)?[0-9a-f]{64}\Z")
 
 
-def image_problem(image: str) -> str | None:
-    """What is wrong with an image reference, with an example; None for a valid one."""
-    why = _why(image)
+def find_image_problem(image: str) -> str | None:
+    """Return an error message with an example if the image reference is invalid, or None if it is valid."""
+    reason = _find_reference_syntax_error(image)
     return (
         None
-        if why is None
-        else f"image {quoted(image)} is not an image reference: {why}; write NAME[:TAG], as in nginx:1.27"
+        if reason is None
+        else f"image {quote_input(image)} is not an image reference: {reason}; write NAME[:TAG], as in nginx:1.27"
     )
 
 
-def names_one_image(image: str) -> bool:
-    """Whether a valid reference always means the same image: it has a digest, or is an id."""
-    return "@" in image or _ID.match(image) is not None
+def is_immutable_reference(image: str) -> bool:
+    """Return True if a valid reference always identifies the same image, because it has a digest or is an image ID."""
+    return "@" in image or _IMAGE_ID_PATTERN.match(image) is not None
 
 
-def with_tag(image: str) -> str:
-    """A valid reference without a digest, with its tag or the implied one."""
+def add_default_tag(image: str) -> str:
+    """Append `:latest` to a valid reference without a digest, unless it already has a tag."""
     return image if ":" in image.rpartition("/")[2] else f"{image}:latest"
 
 
-def familiar_name(image: str) -> str:
-    """The reference as Docker's client shows it, with a tag or digest: `nginx:latest` for `docker.io/library/nginx`."""
-    name, at, digest = _HUB.sub("", image).partition("@")
-    return name + at + digest if at else with_tag(name)
+def to_familiar_name(image: str) -> str:
+    """Return the reference as the Docker client shows it, with a tag or digest: `nginx:latest` for
+    `docker.io/library/nginx`.
+    """
+    name, at, digest = _HUB_PREFIX_PATTERN.sub("", image).partition("@")
+    return name + at + digest if at else add_default_tag(name)
 
 
-def image_name(image: str) -> str:
-    """The name to show for an image: its reference without the digest, unless it has no tag."""
+def format_image_name(image: str) -> str:
+    """Return the display name of an image: its reference without the digest, or the full reference if it has no tag."""
     name, _, _ = image.partition("@")
     return name if ":" in name.rpartition("/")[2] else image
 
 
-def registry_of(image: str) -> str:
-    """The HOST[:PORT] of a valid reference's registry. Empty for the engine's default, Docker Hub."""
+def get_registry_host(image: str) -> str:
+    """Return the HOST[:PORT] of a valid reference's registry, or an empty string for the default, Docker Hub."""
     first, slash, _ = image.partition("/")
-    return first if slash and _is_host(first) else ""
+    return first if slash and _is_registry_host(first) else ""
 
 
-def kept_name(image: str) -> str:
-    """The name that never moves of an image with a digest: `swarm.invalid/app:a24f78d5b400`."""
+def make_pinned_name(image: str) -> str:
+    """Return the permanent local name of an image that has a digest, such as `swarm.invalid/app:a24f78d5b400`."""
     name, _, digest = image.partition("@")
-    repository = with_tag(name).rpartition(":")[0]
-    return f"{KEPT_HOST}/{repository.rpartition('/')[2]}:{digest.partition(':')[2][:KEPT_DIGITS]}"
+    repository = add_default_tag(name).rpartition(":")[0]
+    return f"{PINNED_IMAGE_HOST}/{repository.rpartition('/')[2]}:{digest.partition(':')[2][:PINNED_TAG_DIGITS]}"
 
 
-def short_image(image: str) -> str:
-    """A reference with its digest shortened to the part that identifies it."""
+def abbreviate_image(image: str) -> str:
+    """Return the reference with its digest abbreviated."""
     name, at, digest = image.partition("@")
-    return name + at + digest[:DIGEST_LENGTH_SHORT]
+    return name + at + digest[:SHORT_DIGEST_LENGTH]
 
 
-def _why(image: str) -> str | None:
-    if _ID.match(image):
+def _find_reference_syntax_error(image: str) -> str | None:
+    if _IMAGE_ID_PATTERN.match(image):
         return None
     if not image:
-        return "it is empty"
+        return "the reference is empty"
     if any(character.isspace() for character in image):
-        return "there is a blank in it"
+        return "the reference contains whitespace"
     if "://" in image:
-        return f"it begins with {image.partition('://')[0]}://, as an address does"
+        return f"the reference begins with {image.partition('://')[0]}://, like a URL"
     rest, at, digest = image.partition("@")
-    if at and not _DIGEST.match(digest):
-        return f"{quoted(digest)} is not a digest (sha256: and 64 hexadecimal digits, in small letters)"
+    if at and not _DIGEST_PATTERN.match(digest):
+        return f"{quote_input(digest)} is not a digest (sha256: and 64 lowercase hexadecimal digits)"
     name, colon, tag = rest.rpartition(":")
-    if not colon or "/" in tag:  # the colon of a port
+    if not colon or "/" in tag:  # no tag; a colon before a slash belongs to the registry's port
         name = rest
-    elif not _TAG.match(tag):
+    elif not _TAG_PATTERN.match(tag):
         return (
-            f"{quoted(tag)} is not a tag (letters, digits, '_', '.', '-'; at most 128)"
+            f"{quote_input(tag)} is not a tag (letters, digits, '_', '.', '-'; at most 128)"
             if tag
             else "no tag follows the colon"
         )
-    return _why_not_name(name)
+    return _find_name_error(name)
 
 
-def _why_not_name(name: str) -> str | None:
+def _find_name_error(name: str) -> str | None:
     if len(name) > NAME_LENGTH_MAX:
-        return f"its name has {len(name)} characters; {NAME_LENGTH_MAX} are allowed"
+        return f"the name has {len(name)} characters; the maximum is {NAME_LENGTH_MAX}"
     first, slash, others = name.partition("/")
-    has_host = bool(slash) and _is_host(first)
-    if has_host and not _HOST.match(first):
-        return f"{quoted(first)} is not a registry's HOST[:PORT]"
+    has_host = bool(slash) and _is_registry_host(first)
+    if has_host and not _HOST_PATTERN.match(first):
+        return f"{quote_input(first)} is not a valid registry address (HOST[:PORT])"
     for part in (others if has_host else name).split("/"):
         if not part:
-            return "a part of its name is empty"
+            return "the name has an empty path component"
         if part != part.lower():
-            return f"{quoted(part)} has upper-case letters; the name of an image has none"
-        if not _PART.match(part):
-            return f"{quoted(part)} is not allowed (small letters, digits, and single '.', '_', '-' between them)"
+            return f"{quote_input(part)} has upper-case letters; image names must be lowercase"
+        if not _PATH_COMPONENT_PATTERN.match(part):
+            return (
+                f"{quote_input(part)} is not allowed (use lowercase letters and digits, separated by a single '.', '_' "
+                "or '-')"
+            )
     return None
 
 
-def _is_host(first: str) -> bool:
-    """Whether the part before the first slash is a registry rather than part of the path."""
-    return first == "localhost" or any(mark in first for mark in ".:") or first != first.lower()
+def _is_registry_host(first_component: str) -> bool:
+    """Return True if the component before the first slash is a registry host rather than part of the path."""
+    return (
+        first_component == "localhost"
+        or any(mark in first_component for mark in ".:")
+        or first_component != first_component.lower()
+    )

@@ -1,33 +1,36 @@
-"""Labels with a meaning. Those of services and containers reach the cluster by every way in: flags, files, Docker's API."""
+"""Defines the labels that the cluster interprets.
+
+Service and container labels can be set through every interface: flags, Compose files and the Docker API.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarm.model.text.durations import duration_s
+from swarm.model.text.durations import parse_duration_s
 
 STACK_LABEL = "com.docker.stack.namespace"
-"""The stack that a service, network, secret or config belongs to."""
+"""The label that names the stack to which a service, network, secret or config belongs."""
 SHARED_DATA_LABEL = "swarm.shared-data"
-"""Set on a service's containers, with any value but `false`: others may write to its volumes and directories, too."""
+"""The container label that lets others write to a service's volumes and directories too. Any value but `false` enables it."""
 STOP_DELAY_LABEL = "swarm.stop-delay"
-"""Set on a service: the time between the moment when nothing leads to a task any more and its stop signal."""
-STOP_DELAY_S_MAX = 600.0
+"""The service label that sets the delay between removing a task from routing and sending its stop signal."""
+STOP_DELAY_MAX_S = 600.0
 
 
-def stop_delay_s(labels: Mapping[str, str]) -> float | None:
-    """What a service's labels say about that time; None for nothing. Raises `ValueError`."""
+def parse_stop_delay_s(labels: Mapping[str, str]) -> float | None:
+    """Return the stop delay set by a service's labels, or None if it is not set. Raises `ValueError` if it is invalid."""
     text = labels.get(STOP_DELAY_LABEL)
     if text is None:
         return None
-    seconds = duration_s(text)
-    if seconds > STOP_DELAY_S_MAX:
-        raise ValueError(f"{text!r} is longer than ten minutes")
+    seconds = parse_duration_s(text)
+    if seconds > STOP_DELAY_MAX_S:
+        raise ValueError(f"stop delay {text!r} is longer than ten minutes")
     return seconds
 
 
-def with_stop_delay(labels: dict[str, str], text: str | None) -> dict[str, str]:
-    """The labels with another time: as before for None, and none for `default`."""
+def replace_stop_delay(labels: dict[str, str], text: str | None) -> dict[str, str]:
+    """Return the labels with the stop delay set to `text`. None leaves it unchanged, and `default` removes the label."""
     if text is None:
         return labels
     others = {name: value for name, value in labels.items() if name != STOP_DELAY_LABEL}

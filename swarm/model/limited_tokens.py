@@ -1,7 +1,7 @@
-"""Join tokens with a limited number of uses or a limited time. Pure.
+"""Defines join tokens that expire or have a limited number of uses.
 
-The cluster keeps only a digest of each secret, so a copy of its state is not enough to join. Expired tokens are dropped
-with the next change of the list; until then nothing accepts or shows them.
+The cluster stores only a digest of each secret, so a copy of its state is not enough to join. Expired tokens are
+dropped the next time the list changes; until then, they are neither accepted nor shown.
 """
 
 from __future__ import annotations
@@ -16,31 +16,31 @@ from swarm.model.states import Role
 
 @frozen
 class LimitedToken:
-    """A join token that ends after some uses, or at some time."""
+    """A join token that expires at a given time, or after a given number of uses."""
 
     id: str
     role: Role
     digest: str
-    """SHA-256 of its secret."""
+    """The SHA-256 digest of the token's secret."""
     expires_at: Instant
     uses_left: int | None = None
-    """How many more machines it lets in. None: any number."""
+    """The number of nodes that may still join with the token, or None for no limit."""
     created_at: Instant = Instant(0.0)
 
 
-def valid_tokens(tokens: Iterable[LimitedToken], now: Instant) -> tuple[LimitedToken, ...]:
-    """The tokens that still let a machine in."""
+def list_valid_tokens(tokens: Iterable[LimitedToken], now: Instant) -> tuple[LimitedToken, ...]:
+    """Return the tokens that have not expired and have uses left."""
     return tuple([token for token in tokens if now < token.expires_at and token.uses_left != 0])
 
 
-def token_with(digest: str, tokens: Iterable[LimitedToken], now: Instant) -> LimitedToken | None:
-    """The valid token whose secret has this digest."""
-    return next((token for token in valid_tokens(tokens, now) if token.digest == digest), None)
+def find_valid_token(digest: str, tokens: Iterable[LimitedToken], now: Instant) -> LimitedToken | None:
+    """Return the valid token whose secret has this digest, or None."""
+    return next((token for token in list_valid_tokens(tokens, now) if token.digest == digest), None)
 
 
-def after_use(used: LimitedToken, tokens: tuple[LimitedToken, ...], now: Instant) -> tuple[LimitedToken, ...]:
-    """The tokens after one use of `used`. They are the same if it has no limit of uses."""
-    if used.uses_left is None:
+def consume_token(used_token: LimitedToken, tokens: tuple[LimitedToken, ...], now: Instant) -> tuple[LimitedToken, ...]:
+    """Return the token list after one use of `used_token`. The list is unchanged if that token has no use limit."""
+    if used_token.uses_left is None:
         return tokens
-    left = evolve(used, uses_left=used.uses_left - 1)
-    return valid_tokens([left if token.id == used.id else token for token in tokens], now)
+    left = evolve(used_token, uses_left=used_token.uses_left - 1)
+    return list_valid_tokens([left if token.id == used_token.id else token for token in tokens], now)

@@ -1,9 +1,9 @@
-"""The stored objects. They are frozen; only committed Raft entries create, change and delete them.
+"""Defines the stored objects. They are immutable; only committed Raft entries create, replace and delete them.
 
-`version` is the Raft index of the object's last change. Only the store sets it. A task refers to its service's revision
-instead of carrying a copy of the spec, so that 100,000 tasks stay small.
+`version` is the Raft index of an object's last change, and only the store sets it. A task references a revision of its
+service instead of holding a copy of the spec, so that 100,000 tasks take little memory.
 
-The cluster, its files and its volumes are in files of their own, and can be imported from here like the others.
+The cluster, secret, config and volume objects are defined in their own modules, but can be imported from here too.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from swarm.model.cluster import JoinTokens as JoinTokens
 from swarm.model.cluster import ManagerLock as ManagerLock
 from swarm.model.cluster import RootRotation as RootRotation
 from swarm.model.cluster_files import ClusterFile as ClusterFile
-from swarm.model.cluster_files import file_key as file_key
-from swarm.model.cluster_files import name_key as name_key
-from swarm.model.cluster_files import used_key as used_key
-from swarm.model.cron.runs import Run, RunState
+from swarm.model.cluster_files import make_file_key as make_file_key
+from swarm.model.cluster_files import make_name_key as make_name_key
+from swarm.model.cluster_files import make_reference_key as make_reference_key
+from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import NEVER as NEVER
 from swarm.model.ids import (
     NO_NODE,
@@ -36,29 +36,29 @@ from swarm.model.ids import (
     TaskId,
     Version,
 )
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
 from swarm.model.states import (
     COMPLETE,
     PENDING,
     RUNNING,
     NodeState,
-    Origin,
     Role,
+    TaskOrigin,
     TaskState,
     UpdateState,
-    VolumeReport,
+    VolumeReportState,
 )
 from swarm.model.union_tags import union_tag
-from swarm.model.volumes.csi import DriverVolume
-from swarm.model.volumes.local import Home as Home
-from swarm.model.volumes.local import Move as Move
+from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.local import Volume as Volume
+from swarm.model.volumes.local import VolumeMove as VolumeMove
+from swarm.model.volumes.local import VolumePrimary as VolumePrimary
 
 
 @frozen(weakref_slot=False)
 class PortStatus:
-    """A port that a running task occupies on its node."""
+    """A port that a running task has published on its node."""
 
     target: int
     published: int
@@ -67,101 +67,106 @@ class PortStatus:
 
 @frozen(weakref_slot=False)
 class TaskAddress:
-    """The address of a running task, or of a service, on one of the cluster's networks."""
+    """The address of a running task, or of a service, on a cluster network."""
 
     network: str
     address: str
-    """IPv4."""
+    """The IPv4 address."""
     address_ipv6: str = ""
-    """Empty on a network without IPv6."""
+    """The IPv6 address, or empty on a network without IPv6."""
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The address of each family."""
+        """The IPv4 address, followed by the IPv6 address if there is one."""
         return (self.address, self.address_ipv6) if self.address_ipv6 else (self.address,)
 
 
 @frozen(weakref_slot=False)
 class TaskStatus:
-    """A task's state as observed, with details."""
+    """The observed state of a task, with details."""
 
     state: TaskState = TaskState.NEW
     at: Instant = NEVER
-    """When the status was produced, by the clock of the node or planner that did."""
+    """The time at which the status was produced, by the clock of the node or planner that produced it."""
     message: str = ""
-    """A routine message."""
+    """An informational message about the state."""
     error: str = ""
-    """For users: why the task failed, was refused or cannot progress."""
+    """A message for users that explains why the task failed, was rejected or cannot progress."""
     exit_code: int | None = None
     pid: int = 0
     handle: str = ""
-    """The executor's own name for the task, such as a container id."""
+    """The executor's own identifier for the task, such as a container ID."""
     ports: tuple[PortStatus, ...] = ()
     applied_at: Instant = NEVER
-    """When the status was committed, by the leader's clock."""
+    """The time at which the status was committed, by the leader's clock."""
     running_at: Instant = NEVER
-    """When the first RUNNING status was committed; NEVER for a task that never ran.
+    """The time at which the first RUNNING status was committed, or `NEVER` if the task never ran.
 
-    The store sets it in the statuses that follow the first RUNNING one.
+    The store sets it in the statuses that follow the first RUNNING status.
     """
     addresses: tuple[TaskAddress, ...] = ()
     published_at: str = ""
-    """The address at which its own node reaches the ports that are published on every node. Empty for a task that
-    listens at its node's addresses."""
+    """The address at which the task's own node reaches its ingress ports. Empty if the task listens on the node's
+    addresses.
+    """
     hostname: str = ""
-    """The container's host name; empty when that is the beginning of its id."""
+    """The container's hostname, or empty if it is the default, a prefix of the container ID."""
     image_volumes: tuple[str, ...] = ()
     """Mount points of the anonymous volumes that the image declares with `VOLUME`. Reported once the task runs."""
 
 
-NEW_STATUS = TaskStatus()
+INITIAL_TASK_STATUS = TaskStatus()
 
 
 @frozen(weakref_slot=False)
-class ProgramNote:
-    """A program that an operator ran inside of a task."""
+class ExecRecord:
+    """A record of a command that an operator executed in a task."""
 
     at: Instant
     by: NodeId
-    """The node on which the command was typed."""
+    """The node on which the operator ran `exec`."""
     text: str
 
 
 @union_tag(5)
 @frozen(weakref_slot=False)
 class Task:
-    """One run of a slot's workload. It is never repeated or moved; its service, revision and slot never change."""
+    """A single run of a slot's workload. A task is never restarted or moved; its service, revision and slot never change."""
 
     id: TaskId
     service_id: ServiceId
     revision: RevisionNumber
     slot: Slot = Slot(0)
-    """1 and up for replicated services, 0 and up for replicated jobs, 0 for global services and jobs."""
+    """The slot number, which starts at 1 for replicated services and at 0 for replicated jobs. Always 0 in global modes."""
     node_id: NodeId = NO_NODE
-    """Set at creation (global services and jobs) or by the scheduler. Never changes once set."""
+    """The task's node, set at creation (global services and jobs) or by the scheduler. It never changes once set."""
     desired: TaskState = TaskState.RUNNING
-    status: TaskStatus = NEW_STATUS
+    status: TaskStatus = INITIAL_TASK_STATUS
     created_at: Instant = NEVER
     job_iteration: int | None = None
     generic: tuple[GenericResource, ...] = ()
-    """User-defined resources that the task has claimed."""
-    reason: Reason | None = None
-    """The latest decision on the task: why it is on its node, or why it waits."""
+    """The generic resources that the task has claimed."""
+    reason: TaskReason | None = None
+    """The latest decision about the task: why it was placed on its node, or why it is waiting."""
     version: Version = Version(0)
-    origin: Origin = Origin.CREATED
+    origin: TaskOrigin = TaskOrigin.CREATED
     restarts: int = 0
-    """Number of restarts in the slot under this revision, without a limit since a task stayed up. Moves and update steps do
-    not count."""
+    """The number of restarts in the slot under this revision. Moves and update steps do not count.
+
+    Without a limit on restart attempts, only the restarts since a task last stayed up are counted.
+    """
     start_after: Instant = NEVER
     """The end of the restart delay, until which the task stays READY.
 
-    Stored, so that a new leader continues the delay.
+    It is stored so that a new leader can continue the delay.
     """
     waits_for: str = ""
-    """What the start order still asks for, in words: `db: 0 of 1 healthy`. Its node keeps the task READY until this is empty,
-    whatever is desired. It never comes back."""
-    last_program: ProgramNote | None = None
-    """The latest program that an operator ran inside. It is here for its event."""
+    """A description of the unmet start dependencies, such as `db: 0 of 1 healthy`.
+
+    The node keeps the task READY until this is empty, whatever its desired state. Once cleared, it is never set again.
+    """
+    last_program: ExecRecord | None = None
+    """The most recent command that an operator executed in the task. It is stored in order to emit an event."""
 
     @property
     def is_live(self) -> bool:
@@ -170,21 +175,23 @@ class Task:
 
     @property
     def is_on_node(self) -> bool:
-        """Whether the task was given to its node and has not ended, whatever is wanted of it."""
+        """Whether the task has been assigned to its node and has not finished, whatever its desired state."""
         return PENDING < self.status.state <= RUNNING
 
     @property
     def is_up(self) -> bool:
-        """Whether the task runs, and is meant to."""
+        """Whether the task is running and is meant to be running."""
         return self.status.state == RUNNING and self.desired <= COMPLETE
 
     def has_reason(self, code: ReasonCode) -> bool:
-        """Whether the latest decision on the task is of this kind."""
+        """Return True if the latest decision about the task has this reason code."""
         return self.reason is not None and self.reason.code is code
 
     @property
     def wait_text(self) -> str:
-        """`waiting for db: 0 of 1 healthy`, for a task that could start at once but for that. Empty for others."""
+        """A text such as `waiting for db: 0 of 1 healthy` if only dependencies keep the task from starting. Otherwise
+        empty.
+        """
         is_ready = self.status.state is TaskState.READY and TaskState.READY < self.desired <= TaskState.COMPLETE
         return f"waiting for {self.waits_for}" if self.waits_for and is_ready else ""
 
@@ -198,20 +205,20 @@ class UpdateStatus:
     completed_at: Instant = NEVER
     message: str = ""
     total: int = 0
-    """Number of slots to replace when the update began; 0 if not counted yet."""
+    """The number of slots to replace when the update started, or 0 if they have not been counted yet."""
     failed: int = 0
-    """New tasks that have failed while they were monitored."""
+    """The number of new tasks that failed during their monitoring period."""
 
 
 @union_tag(3)
 @frozen(weakref_slot=False)
 class Service:
-    """A declared service. Its spec is also stored as the revision with the number `revision`."""
+    """A service, as stored. Its current spec is also stored as the revision with the number `revision`."""
 
     id: ServiceId
     spec: ServiceSpec
     revision: RevisionNumber = RevisionNumber(1)
-    """The number of `spec`. Tasks of another revision may have to be replaced."""
+    """The revision number of `spec`. Tasks of other revisions may have to be replaced."""
     previous: RevisionNumber | None = None
     """The revision that a rollback returns to."""
     update_status: UpdateStatus | None = None
@@ -221,110 +228,110 @@ class Service:
     updated_at: Instant = NEVER
     version: Version = Version(0)
     numbers: dict[str, int] = field(factory=dict, hash=False)
-    """Its number on each network where it has an address of its own, by `network_key`.
+    """The service's host number on each network where it has a virtual IP, keyed by `make_network_key`.
 
-    `networks.virtual_address` gives the address. No two services have the same number on a network.
+    `get_virtual_address` converts the number to an address. No two services have the same number on a network.
     """
 
-    runs: tuple[Run, ...] = ()
-    """A job's last runs, the newest one last."""
+    runs: tuple[JobRun, ...] = ()
+    """The most recent runs of a job, newest last."""
     due_after: Instant = NEVER
-    """Every time of its schedule until then was dealt with. Written together with the run that it starts."""
+    """The time up to which all scheduled runs have been handled. It is written atomically with the run that is started."""
 
     @property
-    def open_iterations(self) -> tuple[int, ...]:
-        """The runs of a job whose tasks may start. Without a schedule that is always the last one, however it ended."""
+    def active_iterations(self) -> tuple[int, ...]:
+        """The job iterations whose tasks may start. Without a schedule, this is always the last one, however it ended."""
         if self.spec.schedule is None:
             return (self.job_iteration,)
         return tuple([run.number - 1 for run in self.runs if run.state is RunState.RUNNING])
 
-    def may_start(self, number: RevisionNumber) -> bool:
-        """Whether tasks of that revision may still be created.
+    def may_start(self, revision_number: RevisionNumber) -> bool:
+        """Return True if tasks of this revision may still be created.
 
-        That is the case for the present revision, and for the one that an unfinished update may return to. A rollback
-        has no revision to return to, since it is never rolled back.
+        This holds for the current revision, and for the one that an unfinished update may roll back to. A rollback has
+        no revision to return to, because it is never rolled back itself.
         """
-        if number == self.revision:
+        if revision_number == self.revision:
             return True
         status = self.update_status
-        returns = status is not None and status.state in (UpdateState.UPDATING, UpdateState.PAUSED)
-        return returns and number == self.previous
+        may_roll_back = status is not None and status.state in (UpdateState.UPDATING, UpdateState.PAUSED)
+        return may_roll_back and revision_number == self.previous
 
 
 @union_tag(4)
 @frozen(weakref_slot=False)
 class Revision:
-    """An immutable past or present spec of a service. Its store key is `revision_key(service_id, number)`."""
+    """An immutable past or current spec of a service. Its store key is `make_revision_key(service_id, number)`."""
 
     service_id: ServiceId
     number: RevisionNumber
     spec: ServiceSpec
     created_at: Instant = NEVER
     author: str = ""
-    """The id of the node through which the change came, or the planner's name."""
+    """The ID of the node through which the change was made, or the name of the planner that made it."""
     note: str = ""
-    """What has changed, in words."""
+    """A human-readable summary of the changes."""
     version: Version = Version(0)
 
     @property
     def id(self) -> str:
-        return revision_key(self.service_id, self.number)
+        return make_revision_key(self.service_id, self.number)
 
 
-def revision_key(service_id: ServiceId, number: RevisionNumber) -> str:
-    """The store key of a service's revision."""
+def make_revision_key(service_id: ServiceId, number: RevisionNumber) -> str:
+    """Return the store key of a service's revision."""
     return f"{service_id}.{number}"
 
 
 @frozen
 class NodeStatus:
-    """The managers' knowledge of a node's agent."""
+    """The status of a node's agent, as the managers see it."""
 
     state: NodeState = NodeState.UNKNOWN
     message: str = ""
     address: str = ""
     """The node's IP address as the manager sees it."""
     since: Instant = NEVER
-    """When `state` last changed, by the leader's clock."""
+    """The time at which `state` last changed, by the leader's clock."""
 
 
 @frozen
 class ManagerStatus:
-    """A manager's Raft member."""
+    """A manager's Raft membership: its member ID and address."""
 
     raft_id: RaftId
     address: str
-    """host:port of its wire listener."""
+    """The host:port on which the manager accepts cluster connections."""
 
 
 @union_tag(2)
 @frozen
 class Node:
-    """A machine in the cluster."""
+    """A node of the cluster, as stored."""
 
     id: NodeId
     spec: NodeSpec = NodeSpec()
     role: Role = Role.WORKER
-    """The observed role. Constraints and certificates use it, not the desired one."""
+    """The observed role. Constraints and certificates use this role rather than the desired one."""
     description: NodeDescription = NodeDescription()
     status: NodeStatus = NodeStatus()
     manager: ManagerStatus | None = None
     certificate_serial: str = ""
     certificate_expires_at: Instant = NEVER
-    """When the last of its certificates expires. If the node is removed, it is refused until then."""
+    """The expiry of the node's last certificate. If the node is removed, it is rejected until then."""
     created_at: Instant = NEVER
     version: Version = Version(0)
     number: NodeNumber = NodeNumber(0)
-    """Assigned by the planner `numbers` once the cluster has a network."""
+    """The node's number, which the planner `numbers` assigns once the cluster has a network."""
     tunnel_generation: int = 0
-    """The node replaces the key of its tunnels until it has this generation or a later one."""
+    """The minimum generation of the node's tunnel key. The node rotates its key until it reaches this generation."""
     changed_at: Instant = NEVER
-    """When an operator last changed it."""
+    """The time at which an operator last changed the node."""
     changed_by: str = ""
-    """The name of the node on which the command was run."""
+    """The name of the node on which the last change was requested."""
     fenced_at: Instant = NEVER
-    """When an operator last said that it is off. See `plan/nodes/fencing.py`."""
-    volume_report: VolumeReport = VolumeReport.NONE
+    """The time at which an operator last fenced the node, confirming that it is off. See `plan/nodes/fencing.py`."""
+    volume_report: VolumeReportState = VolumeReportState.NONE
 
 
 def _check_subnet(network: object, field: object, subnet: str) -> None:
@@ -339,45 +346,48 @@ def _check_subnet_ipv6(network: object, field: object, subnet: str) -> None:
 @union_tag("Network")
 @frozen(weakref_slot=False)
 class Network:
-    """A network that containers on all nodes share. It never changes. Its store key is `network_key(name)`."""
+    """An immutable network that spans the containers on all nodes. Its store key is `make_network_key(name)`."""
 
     name: str
     number: int
-    """1 and up, unique. It names the network's devices on the nodes, and marks its packets between them."""
+    """The network's unique number, from 1. It names the network's devices on the nodes and tags its packets between them."""
     subnet: str = field(validator=_check_subnet)
-    """An IPv4 subnet such as `10.64.0.0/16`. `model/addresses/subnets.py` divides it among the nodes.
+    """An IPv4 subnet such as `10.64.0.0/16`, which `model/addresses/subnets.py` divides among the nodes.
 
-    Checked here, so that no invalid subnet gets into the log.
+    It is validated here so that an invalid subnet never enters the Raft log.
     """
     labels: Labels = field(factory=dict, hash=False)
     created_at: Instant = NEVER
     version: Version = Version(0)
     is_internal: bool = False
-    """Containers on the network reach each other, but nothing outside."""
+    """Whether containers on the network can reach only each other, and nothing outside."""
     mtu: int = 0
-    """The longest packet of a container, in bytes. 0 for the largest that the nodes' own networks allow."""
+    """The containers' MTU in bytes, or 0 for the largest that the nodes' underlying networks allow."""
     port: int = 0
-    """UDP port between the nodes. 0 for VXLAN's, `networks.VXLAN_PORT`."""
+    """The UDP port for traffic between nodes, or 0 for the standard `VXLAN_PORT`."""
     is_encrypted: bool = False
-    """Its packets never leave a node unencrypted. Others are encrypted between all nodes that can."""
+    """Whether packets must never leave a node unencrypted. Other networks are encrypted only between nodes that support it.
+    """
     is_attachable: bool = False
-    """Every node stays on the network, for containers that users start there themselves."""
+    """Whether every node stays connected to the network, so that standalone containers can attach to it."""
     subnet_ipv6: str = field(default="", validator=_check_subnet_ipv6)
-    """An IPv6 subnet such as `fd12:3456:789a:1::/64`, which `model/addresses/networks_ipv6.py` divides among the nodes.
-    Empty for a network with IPv4 alone."""
+    """An IPv6 subnet such as `fd12:3456:789a:1::/64`, or empty for an IPv4-only network.
+
+    `model/addresses/networks_ipv6.py` divides it among the nodes.
+    """
     part_prefix: int = 0
-    """Prefix length of each node's part of the IPv4 subnet. 0 if that follows from the subnet's size."""
+    """The prefix length of each node's range in the IPv4 subnet, or 0 to derive it from the subnet's size."""
 
     @property
     def id(self) -> str:
-        return network_key(self.name)
+        return make_network_key(self.name)
 
 
-def network_key(name: str) -> str:
-    """The store key of a network. Names ignore case."""
+def make_network_key(name: str) -> str:
+    """Return the store key of a network. Names are case-insensitive."""
     return name.casefold()
 
 
 StoreObject: TypeAlias = (
-    Cluster | Node | Service | Revision | Task | ClusterFile | Network | Volume | DriverVolume | AuditPage
+    Cluster | Node | Service | Revision | Task | ClusterFile | Network | Volume | CsiVolume | AuditPage
 )

@@ -1,4 +1,4 @@
-"""Why a task is where it is: the stored answer behind `swarm svc why`."""
+"""Defines the stored explanation of a task's placement, which `swarm svc why` shows."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from attrs import frozen
 
 
 class ReasonCode(StrEnum):
-    """The kind of decision on a task."""
+    """The kind of decision that was made about a task."""
 
     PLACED = "placed"
     NO_NODE = "no-node"
@@ -30,8 +30,10 @@ class ReasonCode(StrEnum):
 
 
 @frozen
-class Blocked:
-    """Nodes that failed the same filter: their number, the filter's name, a sentence, and up to five node ids."""
+class FilterRejection:
+    """A summary of the nodes that one scheduler filter rejected: the filter, their count, a message and up to five node
+    IDs.
+    """
 
     filter: str
     nodes: int
@@ -40,13 +42,13 @@ class Blocked:
 
 
 @frozen
-class Reason:
-    """One decision in words, and the obstacles that led to it, most frequent first."""
+class TaskReason:
+    """The explanation of one decision about a task, with the filter rejections that led to it, most frequent first."""
 
     code: ReasonCode
     text: str
-    blocked: tuple[Blocked, ...] = ()
+    blocked: tuple[FilterRejection, ...] = ()
     previous_task: str = ""
     """The task that this one replaces, if any."""
     made: str = ""
-    """Why a replacement was created, kept while it waits for a node and `text` says what it waits for."""
+    """The reason why a replacement task was created. It is kept here while `text` explains why the task has no node yet."""

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-PROCESS = "process"
+PROCESS_RUNTIME_KIND = "process"
 """The runtime kind of process tasks."""
-LIMIT_PLUGIN = "limit"
-"""The plugin type for the limits that a node enforces on processes, as in (`limit`, `process/cpu`)."""
+LIMIT_PLUGIN_TYPE = "limit"
+"""The plugin type under which a node reports the limits that it can enforce on processes, such as (`limit`, `process/cpu`).
+"""
 
 
 def list_cgroup_controllers(nano_cpus: int, memory_bytes: int, pids: int) -> tuple[str, ...]:

@@ -1,8 +1,8 @@
-"""What a service's published ports occupy: a port of the whole cluster, or one of each node with a task. Pure.
+"""Determines which ports a service occupies, either cluster-wide or on each node that runs one of its tasks.
 
-With `mode=host`, a task occupies the published port of its node. With `mode=ingress`, the service has that port on all
-nodes. A container then needs no other. A plain process, or a container on its machine's own network, also occupies the
-target port of its node, where it listens.
+With `mode=host`, a task occupies the published port on its node. With `mode=ingress`, the service occupies that port on
+all nodes, and a container needs no other port. A plain process, or a container on the host network, also occupies the
+target port on its node, because it listens there.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.states import NetworkMode, PublishMode
 
 
-def mesh_ports(spec: ServiceSpec) -> tuple[Port, ...]:
-    """The ports that are open on every node."""
+def list_ingress_ports(spec: ServiceSpec) -> tuple[Port, ...]:
+    """Return the service's ports that the routing mesh publishes on every node."""
     return tuple([port for port in spec.ports if port.mode is PublishMode.INGRESS]) if spec.ports else ()
 
 
 def listens_on_node(spec: ServiceSpec) -> bool:
-    """Whether the tasks listen at their node's own addresses. Containers mostly have some of their own."""
+    """Return True if the tasks listen on their node's own addresses. Containers usually have separate addresses."""
     runtime = spec.task.runtime
     return type(runtime) is not ContainerSpec or runtime.network is NetworkMode.HOST
 
 
-def node_ports(spec: ServiceSpec) -> tuple[HostPort, ...]:
-    """The ports that each task occupies on its node, as far as their numbers are fixed."""
+def list_host_ports(spec: ServiceSpec) -> tuple[HostPort, ...]:
+    """Return the ports that each task occupies on its node, omitting those without a fixed number."""
     if not spec.ports:
         return ()
     is_local = listens_on_node(spec)
@@ -40,22 +40,30 @@ def node_ports(spec: ServiceSpec) -> tuple[HostPort, ...]:
     return tuple(dict.fromkeys(found))
 
 
-def with_known(ports: Sequence[Port], known: Iterable[Port]) -> tuple[Port, ...]:
-    """The ports with the modes and numbers that the service gave them before, as far as the author leaves them open."""
-    left, found = [*known], [*ports]
-    for at, port in sorted(
+def inherit_port_assignments(ports: Sequence[Port], previous_ports: Iterable[Port]) -> tuple[Port, ...]:
+    """Return `ports` with any unspecified mode or number filled in from the service's previous ports."""
+    unmatched, found = [*previous_ports], [*ports]
+    for index, port in sorted(
         enumerate(ports), key=lambda item: not item[1].published
-    ):  # those with a number take theirs first
-        other = next((other for other in left if _is_same(port, other)), None)
+    ):  # ports with an explicit number are matched first
+        other = next((other for other in unmatched if _matches_previous_port(port, other)), None)
         if other is not None:
-            left.remove(other)
+            unmatched.remove(other)
             number = other.published if other.mode is PublishMode.INGRESS else port.published
             is_assigned = other.is_assigned and (port.is_assigned or not port.published)
-            found[at] = evolve(port, mode=other.mode, published=number, is_mode_open=False, is_assigned=is_assigned)
+            found[index] = evolve(port, mode=other.mode, published=number, is_mode_open=False, is_assigned=is_assigned)
     return tuple(found)
 
 
-def _is_same(port: Port, known: Port) -> bool:
-    """Whether a known port fits what the author says of one."""
-    is_same = (known.target, known.protocol, known.address) == (port.target, port.protocol, port.address)
-    return is_same and port.published in (0, known.published) and (port.is_mode_open or port.mode is known.mode)
+def _matches_previous_port(port: Port, previous_port: Port) -> bool:
+    """Return True if a previous port is compatible with everything that the author specified for `port`."""
+    is_same = (previous_port.target, previous_port.protocol, previous_port.address) == (
+        port.target,
+        port.protocol,
+        port.address,
+    )
+    return (
+        is_same
+        and port.published in (0, previous_port.published)
+        and (port.is_mode_open or port.mode is previous_port.mode)
+    )

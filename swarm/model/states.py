@@ -1,4 +1,4 @@
-"""The states of tasks, nodes and updates, and other enums. The numbers are SwarmKit's, and are stored."""
+"""Defines the states of tasks, nodes and updates, and other enums. The numeric values match SwarmKit's and are persisted."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import IntEnum, StrEnum
 
 
 class TaskState(IntEnum):
-    """The states of a task. Observed and desired state only ever move to a higher number; the gaps are deliberate."""
+    """The state of a task. The observed and desired state only ever move to a higher number. The gaps are deliberate."""
 
     NEW = 0
     PENDING = 64
@@ -21,21 +21,21 @@ class TaskState(IntEnum):
     FAILED = 704
     REJECTED = 768
     REMOVE = 800
-    """Only a desired state: stop the task, then delete its record."""
+    """A desired state only, which means: stop the task, then delete its record."""
     ORPHANED = 832
 
     @property
     def is_terminal(self) -> bool:
-        """Whether a task with this status has ended."""
+        """Whether a task in this state has finished."""
         return self > TaskState.RUNNING
 
 
-# Plain ints for what runs for every task or change: an enum look-up takes 40 ns each time, longer than the comparison.
+# Plain ints for hot paths that run for every task or change. An enum lookup takes 40 ns, longer than the comparison.
 PENDING, RUNNING, COMPLETE = int(TaskState.PENDING), int(TaskState.RUNNING), int(TaskState.COMPLETE)
 
 
 class NodeState(IntEnum):
-    """The managers' knowledge of a node's agent."""
+    """The state of a node's agent, as the managers see it."""
 
     UNKNOWN = 0
     DOWN = 1
@@ -43,13 +43,13 @@ class NodeState(IntEnum):
     DISCONNECTED = 3
 
     @property
-    def is_away(self) -> bool:
+    def is_unreachable(self) -> bool:
         """Whether the managers have lost contact with the node."""
         return self in (NodeState.DOWN, NodeState.DISCONNECTED)
 
 
 class Availability(IntEnum):
-    """Whether a node accepts and keeps tasks."""
+    """A node's availability, which controls whether it accepts and keeps tasks."""
 
     ACTIVE = 0
     PAUSE = 1
@@ -57,21 +57,21 @@ class Availability(IntEnum):
 
 
 class Role(IntEnum):
-    """A node's role in the cluster, as its certificate says."""
+    """A node's role in the cluster, as stated in its certificate."""
 
     WORKER = 0
     MANAGER = 1
 
 
 class Membership(IntEnum):
-    """Whether a node was accepted into the cluster."""
+    """The status of a node's acceptance into the cluster."""
 
     PENDING = 0
     ACCEPTED = 1
 
 
 class RestartCondition(StrEnum):
-    """When an ended task is replaced."""
+    """The condition under which a finished task is replaced."""
 
     NONE = "none"
     ON_FAILURE = "on-failure"
@@ -79,7 +79,7 @@ class RestartCondition(StrEnum):
 
 
 class FailureAction(StrEnum):
-    """What an update does when too many new tasks fail."""
+    """The action that an update takes when too many new tasks fail."""
 
     PAUSE = "pause"
     CONTINUE = "continue"
@@ -87,21 +87,21 @@ class FailureAction(StrEnum):
 
 
 class UpdateOrder(StrEnum):
-    """Whether an updated slot may briefly have two tasks."""
+    """The order in which an update stops a slot's old task and starts the new one."""
 
     STOP_FIRST = "stop-first"
     START_FIRST = "start-first"
 
 
-class Origin(IntEnum):
-    """Why the orchestrator created a task. Decides whether the task counts as a restart, or as a step of an update."""
+class TaskOrigin(IntEnum):
+    """The reason why the orchestrator created a task. It determines whether the task counts as a restart or an update step."""
 
     CREATED = 0
-    """A slot, a node or a job's completion had no task."""
+    """A slot, node or job completion had no task yet."""
     RESTART = 1
-    """The previous task ended."""
+    """The previous task finished."""
     UPDATE = 2
-    """The previous task had another spec."""
+    """The previous task had a different spec."""
     DRAIN = 3
     """The previous task's node is being drained."""
     LOSS = 4
@@ -120,82 +120,84 @@ class UpdateState(IntEnum):
     ROLLBACK_COMPLETED = 6
 
 
-UNDER_WAY = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
-HALTED = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+ACTIVE_UPDATE_STATES = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+PAUSED_UPDATE_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 
 
-class MoveStep(StrEnum):
-    """How far the move of a volume's data to another node is. Each step follows the one before."""
+class VolumeMovePhase(StrEnum):
+    """The phase of a volume move. The phases occur in this order."""
 
     COPYING = "copying"
-    """The data are copied while tasks use them."""
+    """The data is being copied while tasks still use it."""
     COPIED = "copied"
-    """It waits for the other volumes that the same tasks use."""
+    """The move is waiting for the other volumes that the same tasks use."""
     STOPPING = "stopping"
-    """The tasks are told to stop, and none starts."""
+    """The tasks have been told to stop, and no new task may start."""
     LAST = "last"
-    """Nothing uses the volume: what has changed since is copied."""
+    """No task uses the volume, and the remaining changes are being copied."""
 
 
-class VolumeReport(StrEnum):
-    """Whether the store knows the volume directories of a node."""
+class VolumeReportState(StrEnum):
+    """The status of a node's report on its volume directories."""
 
     NONE = "none"
-    """The node has never reported: it has no engine, or runs an earlier release."""
+    """The node has never reported, because it has no engine or runs an earlier release."""
     RECEIVED = "received"
     AWAITED = "awaited"
-    """The last report is from before the store was restored from a backup."""
+    """The node's last report predates the restore of the store from a backup."""
 
 
 class MountType(StrEnum):
-    """The source of a mount's content."""
+    """The type of a mount."""
 
     BIND = "bind"
     VOLUME = "volume"
     TMPFS = "tmpfs"
     CLUSTER = "cluster"
-    """A volume that a driver makes."""
+    """A CSI volume."""
 
 
 class VolumeScope(StrEnum):
-    """How many nodes may have a driver's volume at a time."""
+    """The access scope of a CSI volume: whether one node or several may use it at a time."""
 
     SINGLE = "single"
     MULTI = "multi"
 
 
-class Sharing(StrEnum):
-    """How many tasks may use a driver's volume at a time."""
+class VolumeSharing(StrEnum):
+    """The sharing mode of a CSI volume: how many tasks may use it at a time."""
 
     NONE = "none"
-    """One."""
+    """Only one task may use the volume."""
     ONEWRITER = "onewriter"
-    """Any number, one of which writes."""
+    """Any number of tasks may use the volume, but only one may write."""
     READONLY = "readonly"
-    """Any number, none of which writes."""
+    """Any number of tasks may use the volume, but none may write."""
     ALL = "all"
 
 
-class VolumeStep(StrEnum):
-    """The life of a driver's volume."""
+class CsiVolumePhase(StrEnum):
+    """The lifecycle phase of a CSI volume."""
 
     CREATING = "creating"
     READY = "ready"
     DELETING = "deleting"
 
 
-class ClaimStep(StrEnum):
-    """How far a node has, or has given back, a driver's volume. Each follows the one before; an attachment without an answer
-    may have happened, so what is no longer wanted is detached all the same."""
+class CsiClaimPhase(StrEnum):
+    """The phase of a node's claim on a CSI volume. The phases occur in this order.
+
+    An attach call that got no reply may still have succeeded, so a claim that is no longer needed is always detached.
+    """
 
     ATTACHING = "attaching"
     ATTACHED = "attached"
     RELEASING = "releasing"
-    """The node unmounts it."""
+    """The node is unmounting the volume."""
     DETACHING = "detaching"
 
 
-class Protocol(StrEnum):
+class PortProtocol(StrEnum):
     """A port's transport protocol."""
 
     TCP = "tcp"
@@ -204,41 +206,43 @@ class Protocol(StrEnum):
 
 
 class PublishMode(StrEnum):
-    """Whether a port is open on every node, or only on the task's node."""
+    """A port's publish mode: on every node through the routing mesh, or only on the task's node."""
 
     INGRESS = "ingress"
     HOST = "host"
 
 
 class EndpointMode(StrEnum):
-    """What a service's name leads to on its networks."""
+    """The way in which a service's name resolves on its networks."""
 
     VIP = "vip"
-    """One address of the service's own, which spreads new connections over its running tasks."""
+    """The name resolves to a virtual IP, which balances new connections across the service's running tasks."""
     DNSRR = "dnsrr"
-    """The addresses of all running tasks, in changing order."""
+    """The name resolves to the addresses of all running tasks, in varying order (DNS round robin)."""
     AUTO = "auto"
-    """`VIP` if all managers support it and the networks have addresses left, else `DNSRR`. The leader stores either."""
+    """`VIP` if all managers support it and the networks have free addresses, otherwise `DNSRR`. The leader stores the
+    result.
+    """
 
 
 class NetworkMode(StrEnum):
-    """A container's network when it uses none of the cluster's."""
+    """The network of a container that is not attached to any cluster network."""
 
     DEFAULT = "default"
     HOST = "host"
 
 
 class PidMode(StrEnum):
-    """Which processes a container sees."""
+    """A container's PID namespace mode."""
 
     DEFAULT = "default"
-    """Only its own."""
+    """The container sees only its own processes."""
     HOST = "host"
-    """All processes of its node."""
+    """The container sees all processes on its node."""
 
 
 class FileKind(StrEnum):
-    """The kind of a file of the cluster. Only the tasks that use a secret can read it."""
+    """The kind of a cluster file: a secret or a config. Only the tasks that use a secret can read it."""
 
     SECRET = "secret"
     CONFIG = "config"

@@ -1,4 +1,4 @@
-"""What tasks use of their machines, as nodes measure it. Never stored: it goes to the leader's memory."""
+"""Defines the resource usage of tasks, as nodes measure it. It is never persisted, only held in the leader's memory."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from swarm.model.ids import TaskId
 
 @frozen(weakref_slot=False)
 class TaskUsage:
-    """What a task uses now."""
+    """A sample of one task's current resource usage."""
 
     task_id: TaskId
     cpus: float = 0.0
-    """Cores, on average since the measurement before. At the first one, since the task's start."""
+    """The average number of cores used since the previous sample, or since the task started for the first sample."""
     memory_bytes: int = 0
-    """Without files that the kernel only keeps in memory while there is room."""
+    """The memory in use, excluding the page cache that the kernel can reclaim."""
     answers: tuple[float | None, ...] = ()
-    """One for each metric of its service. None where the task did not answer, and for CPU and memory."""
+    """One value for each of the service's autoscaling metrics. None if the task did not respond, and for CPU and memory."""

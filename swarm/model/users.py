@@ -1,6 +1,7 @@
-"""People who use the cluster from their own machines, and what belongs to them. Pure.
+"""Defines the users who access the cluster from their own machines, with their roles, stacks and quotas.
 
-Each has a certificate of the cluster with their name. The managers know the rest, so a removal or another role counts at once.
+Each user has a certificate from the cluster's CA that contains only their name. The managers store everything else, so
+removing a user or changing their role takes effect immediately.
 """
 
 from __future__ import annotations
@@ -11,24 +12,24 @@ from enum import IntEnum
 from attrs import field, frozen
 
 from swarm.model.ids import Instant, is_id
-from swarm.model.text.quote import quoted
+from swarm.model.text.quote import quote_input
 
-NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
-"""Part of a certificate's subject and of its host names."""
+USER_NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
+"""The pattern of a valid user name. The name becomes part of a certificate's subject and host names."""
 
-MARK = "@"
-"""Tells people from nodes and planners wherever the author of a change is named: `@anna`."""
+USER_PREFIX = "@"
+"""The prefix that distinguishes users from nodes and planners in the author of a change, as in `@anna`."""
 
 
-class Access(IntEnum):
-    """What somebody may do. Each includes the one before."""
+class UserRole(IntEnum):
+    """A user's role. Each role includes the permissions of the previous one."""
 
     VIEWER = 0
-    """Read what runs, and its logs."""
+    """Permission to view workloads and read their logs."""
     DEPLOYER = 1
-    """Change the services, secrets, configs and networks of their stacks."""
+    """Permission to change the services, secrets, configs and networks of the user's own stacks."""
     ADMIN = 2
-    """Everything."""
+    """Permission to do everything."""
 
 
 CPU, MEMORY = "cpu", "memory"
@@ -36,7 +37,7 @@ CPU, MEMORY = "cpu", "memory"
 
 @frozen
 class Quota:
-    """The most that the services of a deployer's stacks may use together. None means no limit."""
+    """The limits on the total resources of the services in a deployer's stacks. None means no limit."""
 
     nano_cpus: int | None = None
     memory_bytes: int | None = None
@@ -53,19 +54,21 @@ class QuotaUsage:
 
 
 @frozen
-class Person:
-    """Somebody who may use the cluster. The name never changes."""
+class User:
+    """A user who may access the cluster. The name never changes."""
 
     name: str
-    access: Access = Access.VIEWER
+    access: UserRole = UserRole.VIEWER
     stacks: tuple[str, ...] = ()
-    """What a deployer may change: `shop` means everything that is called `shop` or begins with `shop_`."""
+    """The stacks that a deployer may change. `shop` covers every object whose name is `shop` or begins with `shop_`."""
     has_power: bool = False
-    """A deployer may also start what has power over its node: plain processes, binds, privileged containers and the like."""
+    """Whether a deployer has host privileges, and so may use plain processes, bind mounts, privileged containers and
+    the like.
+    """
     since: Instant = Instant(0.0)
-    """Certificates that were issued earlier do not count."""
+    """The time before which certificates issued to this user are no longer accepted."""
     token: str = field(default="", repr=False)
-    """SHA-256 of the secret that logs in the next machine. Empty once it was used."""
+    """The SHA-256 digest of the one-time login token. Empty once the token has been used."""
     token_until: Instant = Instant(0.0)
     created_at: Instant = Instant(0.0)
     created_by: str = ""
@@ -73,31 +76,35 @@ class Person:
 
     @property
     def capped_resources(self) -> tuple[str, ...]:
-        """Return the resources of a task that the quota covers: `CPU`, `MEMORY`, both or neither."""
+        """The task resources that the quota covers: `CPU`, `MEMORY`, both or neither."""
         quota = self.quota or Quota()
         return tuple(
             [name for name, most in ((CPU, quota.nano_cpus), (MEMORY, quota.memory_bytes)) if most is not None]
         )
 
 
-def name_problem(name: str) -> str:
-    """Why somebody cannot have this name; empty if they can."""
-    if not NAME.fullmatch(name):
-        return f"a name has up to 63 lower-case letters, digits, dots, dashes and underscores, unlike {quoted(name)}"
-    return f"{name} looks like the id of a node" if is_id(name) else ""
+def find_user_name_problem(name: str) -> str:
+    """Return the reason why `name` is not a valid user name, or an empty string if it is valid."""
+    if not USER_NAME_PATTERN.fullmatch(name):
+        return (
+            f"invalid name {quote_input(name)}: use up to 63 lower-case letters, digits, dots, dashes and underscores"
+        )
+    return f"{name} cannot be a user name because it looks like a node ID" if is_id(name) else ""
 
 
-def owns(person: Person, name: str) -> bool:
-    """Whether a service, secret, config or network of this name belongs to one of the person's stacks."""
-    return person.access is Access.ADMIN or any(is_in_stack(name, stack) for stack in person.stacks)
+def owns_name(user: User, name: str) -> bool:
+    """Return True if a service, secret, config or network with this name is in one of the user's stacks. Admins own all
+    names.
+    """
+    return user.access is UserRole.ADMIN or any(is_in_stack(name, stack) for stack in user.stacks)
 
 
 def is_in_stack(name: str, stack: str) -> bool:
-    """Return whether a name is that of the stack, or begins with it and an underscore. Case is ignored."""
+    """Return whether a name equals the stack's name or begins with it followed by an underscore, ignoring case."""
     name, stack = name.casefold(), stack.casefold()
     return name == stack or name.startswith(f"{stack}_")
 
 
-def find_owning_stack(person: Person, name: str) -> str:
+def find_owning_stack(user: User, name: str) -> str:
     """Return the longest of the user's stacks that contains the name, in lower case. Empty if there is none."""
-    return max((stack.casefold() for stack in person.stacks if is_in_stack(name, stack)), key=len, default="")
+    return max((stack.casefold() for stack in user.stacks if is_in_stack(name, stack)), key=len, default="")

@@ -1,23 +1,23 @@
-"""Which version of swarm introduced which feature, for clusters with mixed versions: an upgrade goes node by node.
+"""Records which protocol version introduced each feature. Clusters are upgraded node by node, so versions can be mixed.
 
-A node ignores fields that it does not know, and a manager stops at a kind of object that it does not know. So data that
-an older one would lose or stop at is withheld: an older manager is not asked to store it, and an older node does not
-run it. Fields that only inform people, such as when a task began to run, may be lost, and have no version here.
+A node ignores fields that it does not know, and a manager halts on a kind of object that it does not know. Such data is
+therefore withheld: an older manager is not asked to store it, and an older node does not run it. Purely informational
+fields, such as the time at which a task started running, may be lost and have no version here.
 """
 
 from __future__ import annotations
 
-from swarm.model.addresses.subnets import PART_PREFIX, part_prefix
-from swarm.model.changes import AppendAudit, Create, Group, Update
+from swarm.model.addresses.subnets import NODE_RANGE_PREFIX, get_default_range_prefix
+from swarm.model.changes import AppendAudit, Create, Transaction, Update
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Volume
 from swarm.model.specs import (
-    ANYWHERE,
-    CREATED,
-    FIRST_VERSION,
-    NONRECURSIVE,
+    ANYWHERE_VOLUME_OPTION,
+    BIND_CREATE_SOURCE,
+    BIND_NONRECURSIVE,
+    FIRST_PROTOCOL_VERSION,
     ClusterSettings,
     ContainerSpec,
-    DriverVolumeSpec,
+    CsiVolumeSpec,
     Isolation,
     Mount,
     ProcessSpec,
@@ -25,222 +25,248 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import EndpointMode, MountType, PidMode, PublishMode
-from swarm.model.volumes.csi import DriverVolume
-from swarm.model.volumes.network_shares import LOGIN
+from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
 
-FILES_AND_NETWORKS = 2
-"""Secrets, configs, networks, and containers' security options."""
-NETWORK_OPTIONS = 3
-"""Options and small subnets of networks, ports bound to one address, containers' name servers and view of processes."""
-PROCESS_HEALTH = 3
-"""Health checks of plain processes."""
-ENDPOINT_MODE = 4
-"""Virtual addresses of services. Managers store them; an older node answers with the tasks' addresses instead."""
-PORTS_ON_EVERY_NODE = 4
-"""Published ports that lead to tasks on all nodes."""
-CONTAINER_DETAILS = 4
-"""Containers' order when memory runs out, health checks' interval until the first success, and options of binds."""
-ATTACHABLE_NETWORKS = 4
-"""Networks that every node is on. Only managers need to know."""
-SWAP_LIMIT = 4
-"""Limits of swap."""
-TUNNELS = 4
-"""Encrypted tunnels between nodes: networks that use nothing else, and the age and replacement of keys."""
-ROOT_ROTATION = 4
-"""The replacement of the cluster's root, and external certificate authorities."""
-LOCKED_MANAGERS = 4
-"""Managers that encrypt their disks with an unlock key."""
-LIMITED_TOKENS = 4
-"""Join tokens with a limit of uses or time."""
-IPV6_NETWORKS = 4
-"""Networks with IPv6 addresses."""
-EXAMINATIONS = 4
-"""Nodes that measure themselves for `swarm doctor`."""
-RETIRED_CERTIFICATES = 5
-"""Managers' certificates that no longer count before they expire."""
-DEVICES = 5
-"""Devices of nodes in containers."""
-ADDRESS_POOLS = 6
-"""Addresses from which the subnets of networks are taken."""
-SMALL_NETWORKS = 6
-"""Networks whose nodes have parts of another size than that which follows from the subnet's."""
-ISOLATION = 6
-"""Privileged containers, those that share namespaces with their node, GPUs and other runtimes."""
-START_ORDER = 6
-"""Services whose tasks wait for other services. Only managers need to know."""
-SCHEDULES = 6
-"""Jobs that run by themselves at certain times. Only managers need to know."""
-AUTOSCALING = 6
-"""Services that scale by themselves. Older nodes do not measure, and count as silent."""
-AT_MOST_ONE = 6
-"""Tasks that their nodes stop when the managers do not answer."""
-VOLUME_HOMES = 6
-"""Volumes that their tasks follow, and those that are to stay behind. Managers before that know no such objects."""
-FENCES = 6
-"""Nodes that are surely off, as an operator says. Only managers need to know."""
-DRIVER_VOLUMES = 6
-"""Volumes that drivers make. Managers before that know no such objects, and nodes cannot mount them."""
-PEOPLE = 6
-"""People with certificates of their own. Managers tell them from nodes."""
-FILE_TEMPLATES = 6
-"""Secrets and configs whose placeholders each task's node expands."""
-SECRET_DRIVERS = 6
-"""Secrets whose content a driver has. Only managers need to know."""
-REFUSALS = 6
-"""Nodes that refuse tasks with power over them, and say which devices they have."""
-REBALANCING = 6
-"""Tasks that move by themselves to nodes that came late. Only managers need to know."""
-STUCK_TASKS_STOP = 6
-"""Nodes whose drain stops tasks that fit nowhere else."""
-VOLUME_GENERATIONS = 7
-"""Markers in volume directories, their generations in the store, and an age limit for failovers."""
-ACCESS_CONTROL = 8
-"""The confinement of deployers' revisions, quotas and the audit log. An older node runs confined tasks unchecked."""
-VERSION = ACCESS_CONTROL
-"""This version; every node reports its own. Everything that is not released yet shares the newest number."""
+FILES_AND_NETWORKS_VERSION = 2
+"""The version that added secrets, configs, networks and container security options."""
+NETWORK_OPTIONS_VERSION = 3
+"""The version that added network options, small subnets, ports bound to one address, and containers' DNS and PID settings."""
+PROCESS_HEALTH_VERSION = 3
+"""The version that added health checks for plain processes."""
+ENDPOINT_MODE_VERSION = 4
+"""The version that added virtual IPs for services. Managers store them; an older node returns the tasks' addresses instead.
+"""
+INGRESS_PORTS_VERSION = 4
+"""The version that added the routing mesh, which publishes ports on every node."""
+CONTAINER_DETAILS_VERSION = 4
+"""The version that added the OOM score adjustment, the health check start interval, and bind mount options."""
+ATTACHABLE_NETWORKS_VERSION = 4
+"""The version that added attachable networks, which every node joins. Only managers need to support it."""
+SWAP_LIMIT_VERSION = 4
+"""The version that added swap limits."""
+TUNNELS_VERSION = 4
+"""The version that added encrypted tunnels between nodes, networks that require them, and tunnel key rotation."""
+ROOT_ROTATION_VERSION = 4
+"""The version that added root rotation and external CAs."""
+LOCKED_MANAGERS_VERSION = 4
+"""The version that added autolock, with which managers encrypt their data with an unlock key."""
+LIMITED_TOKENS_VERSION = 4
+"""The version that added join tokens that expire or have a limited number of uses."""
+IPV6_NETWORKS_VERSION = 4
+"""The version that added IPv6 networks."""
+NODE_DIAGNOSTICS_VERSION = 4
+"""The version in which nodes began to run self-checks for `swarm doctor`."""
+RETIRED_CERTIFICATES_VERSION = 5
+"""The version that added the revocation of managers' certificates before they expire."""
+DEVICES_VERSION = 5
+"""The version that added access to a node's devices from containers."""
+ADDRESS_POOLS_VERSION = 6
+"""The version that added custom address pools for network subnets."""
+SMALL_NETWORKS_VERSION = 6
+"""The version that added networks whose node range size is stored rather than derived from the subnet."""
+ISOLATION_VERSION = 6
+"""The version that added privileged containers, host namespaces, GPUs and alternative OCI runtimes."""
+START_ORDER_VERSION = 6
+"""The version that added start dependencies between services. Only managers need to support it."""
+SCHEDULES_VERSION = 6
+"""The version that added cron schedules for jobs. Only managers need to support it."""
+AUTOSCALING_VERSION = 6
+"""The version that added autoscaling. Older nodes send no metric samples, and are treated as not responding."""
+AT_MOST_ONE_VERSION = 6
+"""The version that added at-most-one tasks, which a node stops when the managers do not respond."""
+VOLUME_AFFINITY_VERSION = 6
+"""The version that added volume affinity, and the option to disable it. Older managers do not know volume objects."""
+NODE_FENCING_VERSION = 6
+"""The version that added fencing, by which an operator confirms that a node is off. Only managers need to support it."""
+CSI_VOLUMES_VERSION = 6
+"""The version that added CSI volumes. Older managers do not know these objects, and older nodes cannot mount them."""
+USER_ACCOUNTS_VERSION = 6
+"""The version that added users with their own certificates, which managers distinguish from nodes."""
+FILE_TEMPLATES_VERSION = 6
+"""The version that added templated secrets and configs, which each task's node expands."""
+SECRET_DRIVERS_VERSION = 6
+"""The version that added secrets whose content comes from a driver. Only managers need to support it."""
+REFUSED_PRIVILEGES_VERSION = 6
+"""The version in which nodes began to report their devices and could refuse tasks that need host privileges."""
+REBALANCING_VERSION = 6
+"""The version that added automatic rebalancing onto newly available nodes. Only managers need to support it."""
+STUCK_TASKS_STOP_VERSION = 6
+"""The version that added the option for a drain to stop tasks that fit on no other node."""
+VOLUME_GENERATIONS_VERSION = 7
+"""The version that added markers in volume directories, their generations in the store, and an age limit for failovers."""
+ACCESS_CONTROL_VERSION = 8
+"""The version that added confinement of deployers' revisions, quotas and the audit log.
 
-_USUAL = Isolation()
+An older node runs confined tasks without checking them.
+"""
+VERSION = ACCESS_CONTROL_VERSION
+"""The protocol version of this release, which each node reports. All unreleased features share the newest number."""
+
+_DEFAULT_ISOLATION = Isolation()
 
 
-def task_version(task: TaskSpec) -> int:
-    """The lowest version that supports everything in the spec of these tasks."""
+def compute_task_version(task: TaskSpec) -> int:
+    """Return the lowest protocol version that supports everything in a task spec."""
+    # The features are tested from newest to oldest, so the first match is the highest version.
     runtime = task.runtime
-    if type(runtime) is ContainerSpec and runtime.isolation != _USUAL:
-        return ISOLATION
-    if type(runtime) is ContainerSpec and any(map(_is_new_volume, runtime.mounts)):
-        return max(VOLUME_HOMES, DRIVER_VOLUMES)
+    if type(runtime) is ContainerSpec and runtime.isolation != _DEFAULT_ISOLATION:
+        return ISOLATION_VERSION
+    if type(runtime) is ContainerSpec and any(map(_uses_newer_volume_feature, runtime.mounts)):
+        return max(VOLUME_AFFINITY_VERSION, CSI_VOLUMES_VERSION)
     if type(runtime) is ContainerSpec and runtime.devices:
-        return DEVICES
+        return DEVICES_VERSION
     if task.resources.swap_bytes is not None:
-        return SWAP_LIMIT
-    if type(runtime) is ContainerSpec and (runtime.oom_score_adj or any(map(_is_new_bind, runtime.mounts))):
-        return CONTAINER_DETAILS
+        return SWAP_LIMIT_VERSION
+    if type(runtime) is ContainerSpec and (runtime.oom_score_adj or any(map(_uses_newer_bind_option, runtime.mounts))):
+        return CONTAINER_DETAILS_VERSION
     if isinstance(runtime, ContainerSpec | ProcessSpec) and runtime.health and runtime.health.start_interval_s:
-        return CONTAINER_DETAILS
+        return CONTAINER_DETAILS_VERSION
     if type(runtime) is ContainerSpec and (
         runtime.dns or runtime.dns_search or runtime.dns_options or runtime.pid is not PidMode.DEFAULT
     ):
-        return NETWORK_OPTIONS
+        return NETWORK_OPTIONS_VERSION
     if type(runtime) is ProcessSpec and runtime.health is not None:
-        return PROCESS_HEALTH
+        return PROCESS_HEALTH_VERSION
     is_new = task.files or task.networks or (type(runtime) is ContainerSpec and runtime.security_opt)
-    return FILES_AND_NETWORKS if is_new else FIRST_VERSION
+    return FILES_AND_NETWORKS_VERSION if is_new else FIRST_PROTOCOL_VERSION
 
 
-def _is_new_volume(mount: Mount) -> bool:
-    is_new = mount.type is MountType.CLUSTER or ANYWHERE in mount.options or LOGIN in mount.driver_options
+def _uses_newer_volume_feature(mount: Mount) -> bool:
+    is_new = (
+        mount.type is MountType.CLUSTER
+        or ANYWHERE_VOLUME_OPTION in mount.options
+        or CREDENTIALS_OPTION in mount.driver_options
+    )
     return is_new or bool(mount.subpath)
 
 
-def _is_new_bind(mount: Mount) -> bool:
-    return NONRECURSIVE in mount.options or CREATED in mount.options
+def _uses_newer_bind_option(mount: Mount) -> bool:
+    return BIND_NONRECURSIVE in mount.options or BIND_CREATE_SOURCE in mount.options
 
 
-def spec_version(spec: ServiceSpec) -> int:
-    """The lowest version that supports the tasks' spec and the service's ports."""
-    found = task_version(spec.task)
+def compute_spec_version(spec: ServiceSpec) -> int:
+    """Return the lowest protocol version of a node that supports the service's task spec and ports."""
+    found = compute_task_version(spec.task)
     if spec.at_most_one:
-        return max(found, AT_MOST_ONE)
+        return max(found, AT_MOST_ONE_VERSION)
     if any(port.mode is PublishMode.INGRESS for port in spec.ports):
-        return max(found, PORTS_ON_EVERY_NODE)
-    return max(found, NETWORK_OPTIONS) if any(port.address for port in spec.ports) else found
+        return max(found, INGRESS_PORTS_VERSION)
+    return max(found, NETWORK_OPTIONS_VERSION) if any(port.address for port in spec.ports) else found
 
 
-def _stored_version(spec: ServiceSpec) -> int:
-    """The lowest version of a manager that stores the whole spec."""
-    found = spec_version(spec)
+def _compute_manager_version(spec: ServiceSpec) -> int:
+    """Return the lowest protocol version of a manager that can store the whole spec."""
+    found = compute_spec_version(spec)
     if spec.after or spec.schedule:
-        return max(found, START_ORDER, SCHEDULES)
+        return max(found, START_ORDER_VERSION, SCHEDULES_VERSION)
     if spec.autoscale:
-        return max(found, AUTOSCALING)
-    return max(found, ENDPOINT_MODE) if spec.endpoint_mode is EndpointMode.VIP else found
+        return max(found, AUTOSCALING_VERSION)
+    return max(found, ENDPOINT_MODE_VERSION) if spec.endpoint_mode is EndpointMode.VIP else found
 
 
-def network_version(network: Network) -> int:
-    """The lowest version that supports the network with its options."""
+def compute_network_version(network: Network) -> int:
+    """Return the lowest protocol version that supports the network and its options."""
     if network.part_prefix:
-        return SMALL_NETWORKS
+        return SMALL_NETWORKS_VERSION
     if network.subnet_ipv6:
-        return IPV6_NETWORKS
+        return IPV6_NETWORKS_VERSION
     if network.is_encrypted:
-        return TUNNELS
-    return NETWORK_OPTIONS if network.is_internal or network.mtu or network.port else FILES_AND_NETWORKS
+        return TUNNELS_VERSION
+    return NETWORK_OPTIONS_VERSION if network.is_internal or network.mtu or network.port else FILES_AND_NETWORKS_VERSION
 
 
-def message_version(message: object) -> int:
-    """The lowest version that understands everything in a request."""
+def compute_message_version(message: object) -> int:
+    """Return the lowest protocol version that understands everything in a request."""
     spec, settings = getattr(message, "spec", None), getattr(message, "settings", None)
     if isinstance(spec, ServiceSpec):
-        return _stored_version(spec)
+        return _compute_manager_version(spec)
     if isinstance(settings, ClusterSettings):
-        return _settings_version(settings)
-    if isinstance(spec, DriverVolumeSpec):
-        return DRIVER_VOLUMES
-    if getattr(message, "quota", None):  # of a user
-        return ACCESS_CONTROL
-    if getattr(message, "template", None) or getattr(message, "driver", None):  # of a secret or config
-        return max(FILE_TEMPLATES, SECRET_DRIVERS)
+        return _compute_settings_version(settings)
+    if isinstance(spec, CsiVolumeSpec):
+        return CSI_VOLUMES_VERSION
+    if getattr(message, "quota", None):  # a request that changes a user
+        return ACCESS_CONTROL_VERSION
+    if getattr(message, "template", None) or getattr(message, "driver", None):  # a request for a secret or config
+        return max(FILE_TEMPLATES_VERSION, SECRET_DRIVERS_VERSION)
     if getattr(message, "is_encrypted", False):
-        return TUNNELS
-    if getattr(message, "has_ipv6", False):  # of a network to be created
-        return IPV6_NETWORKS
-    is_new = getattr(message, "is_internal", False) or getattr(message, "mtu", 0)  # of a network to be created
-    return NETWORK_OPTIONS if is_new else FIRST_VERSION
+        return TUNNELS_VERSION
+    if getattr(message, "has_ipv6", False):  # a request that creates a network
+        return IPV6_NETWORKS_VERSION
+    is_new = getattr(message, "is_internal", False) or getattr(message, "mtu", 0)  # a request that creates a network
+    return NETWORK_OPTIONS_VERSION if is_new else FIRST_PROTOCOL_VERSION
 
 
-def _settings_version(settings: ClusterSettings) -> int:
+def _compute_settings_version(settings: ClusterSettings) -> int:
     if settings.rebalances:
-        return REBALANCING
+        return REBALANCING_VERSION
     if settings.address_pools:
-        return ADDRESS_POOLS
+        return ADDRESS_POOLS_VERSION
     if settings.autolock:
-        return LOCKED_MANAGERS
+        return LOCKED_MANAGERS_VERSION
     if settings.tunnel_key_expiry_s != ClusterSettings().tunnel_key_expiry_s:
-        return TUNNELS
-    return NETWORK_OPTIONS if settings.data_path_port else FIRST_VERSION
+        return TUNNELS_VERSION
+    return NETWORK_OPTIONS_VERSION if settings.data_path_port else FIRST_PROTOCOL_VERSION
 
 
-def _volume_version(volume: Volume) -> int:
+def _compute_volume_version(volume: Volume) -> int:
     has_generations = volume.directories or any(home.generation for home in volume.homes)
-    return VOLUME_GENERATIONS if has_generations or volume.copies.rule.max_age_s is not None else VOLUME_HOMES
+    return (
+        VOLUME_GENERATIONS_VERSION
+        if has_generations or volume.copies.rule.max_age_s is not None
+        else VOLUME_AFFINITY_VERSION
+    )
 
 
-def group_version(group: Group) -> int:
-    """The lowest version of a manager that can apply the group."""
-    found = FIRST_VERSION
-    for change in group:
+def compute_transaction_version(transaction: Transaction) -> int:
+    """Return the lowest protocol version of a manager that can apply the transaction."""
+    found = FIRST_PROTOCOL_VERSION
+    for change in transaction:
         if isinstance(change, AppendAudit):
-            found = max(found, ACCESS_CONTROL)
+            found = max(found, ACCESS_CONTROL_VERSION)
         if isinstance(change, Create | Update):
             if isinstance(change.object, Cluster):
-                found = max(found, _settings_version(change.object.settings))
-                found = max(found, ROOT_ROTATION if change.object.rotation or change.object.signers else FIRST_VERSION)
-                found = max(found, LOCKED_MANAGERS if change.object.lock.generation else FIRST_VERSION)
-                found = max(found, LIMITED_TOKENS if change.object.limited_tokens else FIRST_VERSION)
-                found = max(found, RETIRED_CERTIFICATES if change.object.certificates_since else FIRST_VERSION)
-                found = max(found, PEOPLE if change.object.people else FIRST_VERSION)
+                found = max(found, _compute_settings_version(change.object.settings))
+                found = max(
+                    found,
+                    ROOT_ROTATION_VERSION
+                    if change.object.rotation or change.object.signers
+                    else FIRST_PROTOCOL_VERSION,
+                )
+                found = max(found, LOCKED_MANAGERS_VERSION if change.object.lock.generation else FIRST_PROTOCOL_VERSION)
+                found = max(found, LIMITED_TOKENS_VERSION if change.object.limited_tokens else FIRST_PROTOCOL_VERSION)
+                found = max(
+                    found, RETIRED_CERTIFICATES_VERSION if change.object.certificates_since else FIRST_PROTOCOL_VERSION
+                )
+                found = max(found, USER_ACCOUNTS_VERSION if change.object.people else FIRST_PROTOCOL_VERSION)
                 has_quotas = any(person.quota for person in change.object.people)
-                found = max(found, ACCESS_CONTROL if has_quotas else FIRST_VERSION)
+                found = max(found, ACCESS_CONTROL_VERSION if has_quotas else FIRST_PROTOCOL_VERSION)
             if isinstance(change.object, Node) and change.object.spec.refuses:
-                found = max(found, REFUSALS)
+                found = max(found, REFUSED_PRIVILEGES_VERSION)
             if isinstance(change.object, Node) and change.object.spec.stops_stuck:
-                found = max(found, STUCK_TASKS_STOP)
+                found = max(found, STUCK_TASKS_STOP_VERSION)
             if isinstance(change.object, Node) and change.object.fenced_at:
-                found = max(found, FENCES)
+                found = max(found, NODE_FENCING_VERSION)
             if isinstance(change.object, Node) and change.object.tunnel_generation:
-                found = max(found, TUNNELS)
+                found = max(found, TUNNELS_VERSION)
             if isinstance(change.object, ClusterFile):
-                found = max(found, FILE_TEMPLATES if change.object.template else FILES_AND_NETWORKS)
-                found = max(found, SECRET_DRIVERS if change.object.driver else FIRST_VERSION)
+                found = max(found, FILE_TEMPLATES_VERSION if change.object.template else FILES_AND_NETWORKS_VERSION)
+                found = max(found, SECRET_DRIVERS_VERSION if change.object.driver else FIRST_PROTOCOL_VERSION)
             if isinstance(change.object, Network):
-                found = max(found, ATTACHABLE_NETWORKS if change.object.is_attachable else FIRST_VERSION)
-                is_even = part_prefix(change.object.subnet) != PART_PREFIX
-                found = max(found, NETWORK_OPTIONS if is_even else FIRST_VERSION, network_version(change.object))
+                found = max(
+                    found, ATTACHABLE_NETWORKS_VERSION if change.object.is_attachable else FIRST_PROTOCOL_VERSION
+                )
+                is_even = get_default_range_prefix(change.object.subnet) != NODE_RANGE_PREFIX
+                found = max(
+                    found,
+                    NETWORK_OPTIONS_VERSION if is_even else FIRST_PROTOCOL_VERSION,
+                    compute_network_version(change.object),
+                )
             if isinstance(change.object, Volume):
-                found = max(found, _volume_version(change.object))
-            if isinstance(change.object, DriverVolume):
-                found = max(found, DRIVER_VOLUMES)
+                found = max(found, _compute_volume_version(change.object))
+            if isinstance(change.object, CsiVolume):
+                found = max(found, CSI_VOLUMES_VERSION)
             if isinstance(change.object, Revision):
-                found = max(found, _stored_version(change.object.spec))
-                found = max(found, ACCESS_CONTROL if change.object.spec.confinement else FIRST_VERSION)
+                found = max(found, _compute_manager_version(change.object.spec))
+                found = max(found, ACCESS_CONTROL_VERSION if change.object.spec.confinement else FIRST_PROTOCOL_VERSION)
     return found

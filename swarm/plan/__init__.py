@@ -1,1 +1,3 @@
-"""The planners' decisions: pure functions from a view of the store to groups of changes. No trio, no clock."""
+"""Contains the planners: pure functions that read a view of the store and return transactions. They use neither trio
+nor a clock.
+"""

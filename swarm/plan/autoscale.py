@@ -1,13 +1,15 @@
-"""Decides how many replicas a service that scales by itself should have, from what its tasks use. Pure.
+"""Decides how many replicas an autoscaled service should have, based on the metrics of its tasks. Pure.
 
-Wanted are running tasks x measured / target; of several metrics, the greatest number wins. More tasks come as soon as a load
-has lasted for some seconds, fewer only after all of the last five minutes wanted fewer.
+The desired count is ceil(running tasks x measured / target). With several metrics, the highest count wins. The service
+scales up once the load has persisted for a few seconds. It scales down only if every decision of the last five minutes
+recommended fewer replicas.
 
-A load that flickers must change nothing, one that really rises is answered at once. Two signs tell them apart: the load is on a
-level that was not seen in the last minutes, or its average is above the target beyond doubt.
+A noisy load must not cause scaling, but a real increase must be handled promptly. An increase is considered real if the
+load has reached a level not seen in the last few minutes, or if its mean is above the target by a statistically
+significant margin.
 
-The history is the leader's memory. A new leader begins with the present number, and so keeps it for five minutes unless more is
-needed. So does a number that somebody else has set.
+The history is kept in the leader's memory. A new leader starts from the current replica count, so it does not scale
+down for five minutes. The same applies after someone else has set the count.
 """
 
 from __future__ import annotations
@@ -19,71 +21,73 @@ from math import ceil, inf, sqrt
 from attrs import evolve, frozen
 
 from swarm.model.ids import Instant
-from swarm.model.rules.limits import TASKS_MAX
-from swarm.model.specs.autoscale import SHARES, Autoscale, ScaleMetric
+from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX
+from swarm.model.specs.autoscale import UTILIZATION_METRICS, Autoscale, ScaleMetric
 
-TOLERANCE = 0.10
-"""Nothing changes while the load differs from the target by less than this share."""
-SETTLED_S = 30.0
-"""Age from which a running task counts. Programs are busy, or idle, while they start."""
-PERIOD_S = 3.0
-"""Seconds between two measurements, and between two decisions."""
-FRESH_S = 10.0
-"""Age up to which a figure is an answer. Older ones are a task's last value."""
-LASTING_S = 8.0
-"""Seconds for which a load must ask for more: three measurements."""
-RAISE_PAUSE_S = 15.0
-RAISE_MIN = 4
-"""Tasks that one raise may add in any case. Otherwise it at most doubles their number."""
-LOWER_AFTER_S = 300.0
-LEVEL_SAMPLES_MIN = 10
-"""Earlier decisions without which a level cannot be called new."""
-SURE_SAMPLES_MIN = 5
-SURE_ERRORS = 3.0
-"""Standard errors by which the average has to exceed the target."""
-LOAD_MAX = 1e12
+LOAD_TOLERANCE = 0.10
+"""The fraction by which the load must differ from the target before the replica count changes."""
+WARMUP_S = 30.0
+"""Seconds a task must have been running before its metrics are used. Programs are unusually busy or idle during startup."""
+MEASUREMENT_PERIOD_S = 3.0
+"""Seconds between two measurements, which is also the interval between scaling decisions."""
+SAMPLE_AGE_MAX_S = 10.0
+"""The maximum age in seconds of a current metric sample. An older sample serves only as the task's last known value."""
+SCALE_UP_WINDOW_S = 8.0
+"""Seconds for which a high load must persist before the service scales up. This covers three measurements."""
+SCALE_UP_COOLDOWN_S = 15.0
+SCALE_UP_STEP_TASKS = 4
+"""The number of tasks that a single scale-up may always add. Beyond that, a scale-up at most doubles the replica count."""
+SCALE_DOWN_WINDOW_S = 300.0
+NEW_LOAD_LEVEL_SAMPLES_MIN = 10
+"""The minimum number of earlier decisions needed to conclude that the load has reached a new level."""
+SIGNIFICANCE_SAMPLES_MIN = 5
+SIGNIFICANCE_STANDARD_ERRORS = 3.0
+"""The number of standard errors by which the mean load must exceed the target to trigger a scale-up."""
+LOAD_RATIO_MAX = 1e12
 """Upper bound of measured / target. Tasks may report any float, and the variance of the load must not overflow."""
-_ROUNDING = 1e-9
+_ROUNDING_EPSILON = 1e-9
 
 
 @frozen
 class ScaleStep:
-    """A change of the number of replicas, in words: `6 tasks: cpu 91 % of 70 % wanted, 5 tasks before`."""
+    """A change of the replica count, with its time and a human-readable description of the metrics that caused it."""
 
     at: Instant
     text: str
 
 
 @frozen
-class Figure:
-    """The answer of one task to one metric, and when it came, in seconds of a monotonic clock."""
+class MetricSample:
+    """One task's value for one metric, and the time it arrived, in seconds on a monotonic clock."""
 
     value: float
     at: float
 
 
 @frozen
-class Sample:
-    """What the figures of one moment wanted."""
+class ScaleRecommendation:
+    """The replica count that the metrics recommended at one point in time."""
 
     at: float
     tasks: int
     load: float
-    """Of the metric that wanted most: measured / target."""
+    """The ratio measured / target for the metric that recommended the most replicas."""
 
 
 @frozen
 class ScaleHistory:
-    """The samples of the last minutes, oldest first, for a service whose number of replicas was left alone since."""
+    """A service's recent scaling recommendations, oldest first. The history is valid until someone else changes the
+    replica count.
+    """
 
     replicas: int
-    samples: tuple[Sample, ...]
+    samples: tuple[ScaleRecommendation, ...]
     raised_at: float = -inf
 
 
 @frozen
-class Decision:
-    """The number of replicas from now on, and the figures behind it in words."""
+class ScaleDecision:
+    """The new replica count, a description of the metrics behind it, and the updated history."""
 
     replicas: int
     why: str
@@ -91,74 +95,107 @@ class Decision:
 
 
 @frozen
-class _Wish:
+class _MetricRecommendation:
     tasks: int
     load: float
     text: str
 
 
-def decide(
-    rules: Autoscale, replicas: int, figures: Sequence[Sequence[Figure | None]], known: ScaleHistory | None, now: float
-) -> Decision:
-    """The decision of this moment. `figures` has for each metric one entry for each task that counts."""
-    if known is None or known.replicas != replicas:  # a new leader, or somebody has set the number
-        known = ScaleHistory(replicas, (Sample(now, replicas, 1.0),))
-    wishes = [_wish(metric, found, replicas, now) for metric, found in zip(rules.metrics, figures, strict=True)]
-    wish = max(wishes, key=lambda each: (each.tasks, each.load), default=_Wish(replicas, 1.0, "nothing is measured"))
-    sample = Sample(now, min(max(wish.tasks, rules.replicas_min), rules.replicas_max), min(LOAD_MAX, wish.load))
-    samples = (*(each for each in known.samples if each.at >= now - LOWER_AFTER_S), sample)
-    known = evolve(known, samples=samples)
-    lasting = tuple(takewhile(lambda each: each.at >= now - LASTING_S, reversed(samples)))
-    more, most = min(each.tasks for each in lasting), max(each.tasks for each in samples)
-    if more > replicas and now - known.raised_at >= RAISE_PAUSE_S and _is_real(samples, len(lasting)):
-        raised = min(more, max(2 * replicas, replicas + RAISE_MIN))
-        return Decision(raised, wish.text, ScaleHistory(raised, lasting[::-1], raised_at=now))
-    if most < replicas:
-        return Decision(most, wish.text, evolve(known, replicas=most))
-    return Decision(replicas, wish.text, known)
-
-
-def _wish(metric: ScaleMetric, figures: Sequence[Figure | None], replicas: int, now: float) -> _Wish:
-    """What one metric wants. Without an answer it wants no change.
-
-    A task that does not answer counts as on target if the others want more tasks, and with its last value if they want
-    fewer.
+def decide_replicas(
+    rules: Autoscale,
+    replicas: int,
+    metric_samples: Sequence[Sequence[MetricSample | None]],
+    history: ScaleHistory | None,
+    now: float,
+) -> ScaleDecision:
+    """Compute the replica count. `metric_samples[m][t]` is the sample of metric m for eligible task t, or None if it is
+    missing.
     """
-    share = len(figures) if metric.is_shared else 1
-    found = [None if each is None else evolve(each, value=each.value / share) for each in figures]
-    fresh = [each.value for each in found if each is not None and each.at >= now - FRESH_S]
+    if history is None or history.replicas != replicas:  # a new leader, or someone else set the count
+        history = ScaleHistory(replicas, (ScaleRecommendation(now, replicas, 1.0),))
+    wishes = [
+        _recommend_for_metric(metric, found, replicas, now)
+        for metric, found in zip(rules.metrics, metric_samples, strict=True)
+    ]
+    wish = max(
+        wishes,
+        key=lambda each: (each.tasks, each.load),
+        default=_MetricRecommendation(replicas, 1.0, "no metrics configured"),
+    )
+    sample = ScaleRecommendation(
+        now, min(max(wish.tasks, rules.replicas_min), rules.replicas_max), min(LOAD_RATIO_MAX, wish.load)
+    )
+    samples = (*(each for each in history.samples if each.at >= now - SCALE_DOWN_WINDOW_S), sample)
+    history = evolve(history, samples=samples)
+    # Both directions are conservative: scale up to the lowest count of the short window, and down to the highest count
+    # of the long one.
+    lasting = tuple(takewhile(lambda each: each.at >= now - SCALE_UP_WINDOW_S, reversed(samples)))
+    more, most = min(each.tasks for each in lasting), max(each.tasks for each in samples)
+    if (
+        more > replicas
+        and now - history.raised_at >= SCALE_UP_COOLDOWN_S
+        and _is_sustained_increase(samples, len(lasting))
+    ):
+        raised = min(more, max(2 * replicas, replicas + SCALE_UP_STEP_TASKS))
+        return ScaleDecision(raised, wish.text, ScaleHistory(raised, lasting[::-1], raised_at=now))
+    if most < replicas:
+        return ScaleDecision(most, wish.text, evolve(history, replicas=most))
+    return ScaleDecision(replicas, wish.text, history)
+
+
+def _recommend_for_metric(
+    metric: ScaleMetric, samples: Sequence[MetricSample | None], replicas: int, now: float
+) -> _MetricRecommendation:
+    """Return the replica count that one metric recommends. If no task has a current sample, recommend no change.
+
+    A task without a current sample is assumed to be on target when the other tasks call for scaling up, and to be at
+    its last known value when they call for scaling down.
+    """
+    share = len(samples) if metric.is_service_wide else 1
+    found = [None if each is None else evolve(each, value=each.value / share) for each in samples]
+    fresh = [each.value for each in found if each is not None and each.at >= now - SAMPLE_AGE_MAX_S]
     if not fresh:
-        return _Wish(replicas, 1.0, f"{metric.measure.value}: no answer from any task, so nothing changes")
-    last = [each.value for each in found if each is not None and each.at < now - FRESH_S]
+        return _MetricRecommendation(
+            replicas, 1.0, f"{metric.measure.value}: no task reported a value, so the replica count is unchanged"
+        )
+    last = [each.value for each in found if each is not None and each.at < now - SAMPLE_AGE_MAX_S]
     unknown = (len(found) - len(fresh) - len(last)) * metric.target
-    text = f"{metric.measure.value} {_number(metric, sum(fresh) / len(fresh) * share)} of {_number(metric, metric.target)} wanted"
+    text = (
+        f"{metric.measure.value} {_format_metric_value(metric, sum(fresh) / len(fresh) * share)} of "
+        f"{_format_metric_value(metric, metric.target)} wanted"
+    )
     highest = sum(fresh) + (len(found) - len(fresh)) * metric.target
     full = len(found) * metric.target
-    if highest > (1 + TOLERANCE) * full:
-        return _Wish(max(replicas, _tasks(highest, metric)), highest / full, text)
+    if highest > (1 + LOAD_TOLERANCE) * full:
+        return _MetricRecommendation(max(replicas, _compute_task_count(highest, metric)), highest / full, text)
     lowest = sum(fresh) + sum(last) + unknown
-    if lowest < (1 - TOLERANCE) * full:
-        return _Wish(min(replicas, _tasks(lowest, metric)), lowest / full, text)
-    return _Wish(replicas, sum(fresh) / len(fresh) / metric.target, text)
+    if lowest < (1 - LOAD_TOLERANCE) * full:
+        return _MetricRecommendation(min(replicas, _compute_task_count(lowest, metric)), lowest / full, text)
+    return _MetricRecommendation(replicas, sum(fresh) / len(fresh) / metric.target, text)
 
 
-def _tasks(load: float, metric: ScaleMetric) -> int:
-    return ceil(min(TASKS_MAX, load / metric.target) - _ROUNDING)
+def _compute_task_count(load: float, metric: ScaleMetric) -> int:
+    return ceil(min(TASKS_PER_SERVICE_MAX, load / metric.target) - _ROUNDING_EPSILON)
 
 
-def _number(metric: ScaleMetric, value: float) -> str:
-    """`91 %` for a share, otherwise the number."""
-    return f"{value:.0f} %" if metric.measure in SHARES else f"{value:.4g}"
+def _format_metric_value(metric: ScaleMetric, value: float) -> str:
+    """Format a metric value: as a percentage such as `91 %` for utilization metrics, otherwise as a plain number."""
+    return f"{value:.0f} %" if metric.measure in UTILIZATION_METRICS else f"{value:.4g}"
 
 
-def _is_real(samples: Sequence[Sample], lasting: int) -> bool:
-    """Whether the load has risen, and does not only flicker. The last samples, `lasting` of them, all want more."""
+def _is_sustained_increase(samples: Sequence[ScaleRecommendation], recent_count: int) -> bool:
+    """Return True if the load has really increased, rather than just fluctuating.
+
+    The last `recent_count` entries of `samples` all recommend more replicas.
+    """
     loads = [each.load for each in samples]
-    earlier, latest = loads[:-lasting], loads[-lasting:]
-    if len(earlier) >= LEVEL_SAMPLES_MIN and min(latest) > (1 + TOLERANCE) * max(earlier):
+    earlier, latest = loads[:-recent_count], loads[-recent_count:]
+    # Case 1: a step change. Every recent load is above every earlier one.
+    if len(earlier) >= NEW_LOAD_LEVEL_SAMPLES_MIN and min(latest) > (1 + LOAD_TOLERANCE) * max(earlier):
         return True
-    if len(loads) < SURE_SAMPLES_MIN:
+    if len(loads) < SIGNIFICANCE_SAMPLES_MIN:
         return False
+    # Case 2: the load is noisy, but its mean is significantly above the target.
     mean = sum(loads) / len(loads)
     variance = sum((load - mean) ** 2 for load in loads) / (len(loads) - 1)
-    return mean - SURE_ERRORS * sqrt(variance / len(loads)) > 1 + TOLERANCE
+    return mean - SIGNIFICANCE_STANDARD_ERRORS * sqrt(variance / len(loads)) > 1 + LOAD_TOLERANCE

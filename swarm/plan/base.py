@@ -1,11 +1,11 @@
-"""The contract of every planner: a view goes in, changes come out, and nothing else has an effect.
+"""Defines the planner interface: a planner reads a view of the store, returns changes, and has no side effects.
 
 `actors/manager/planner_loop.py` runs the planners. It collects the dirty keys of each committed batch, calls `plan`
-with a bounded number of them, commits the resulting groups, and calls again. Planners are level-triggered: a new leader
-marks every key dirty, and planning one's own committed result gives no changes.
+with a bounded number of them, commits the resulting transactions, and repeats. Planners are level-triggered: a new
+leader marks every key dirty, and replanning a planner's own committed result produces no changes.
 
-An object that a planner fails on must not block the others, so all work on an object's data runs inside `about`
-(`plan/quarantine.py`).
+An object that makes a planner crash must not block the others, so all work on an object's data runs inside `working_on`
+(see `plan/quarantine.py`).
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from typing import Generic, Protocol, TypeVar
 
 from attrs import field, frozen
 
-from swarm.model.changes import Group
+from swarm.model.changes import Transaction
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant
+from swarm.model.ids import IdGenerator, Instant
 from swarm.model.store.view import StoreView
 
 M = TypeVar("M")
@@ -25,40 +25,40 @@ M = TypeVar("M")
 
 @frozen
 class Plan(Generic[M]):
-    """The result of one call of a planner.
+    """The result of one call to a planner.
 
-    Each of `groups` commits atomically, in order; a refused group makes its keys dirty again. `memory` replaces the
-    planner's memory. It is lost with the leadership, so anything that must survive belongs in the store. `wake` maps a
-    key to the instant at which to plan it again even if nothing changes; it replaces the key's earlier wake. Planned
-    keys that are not in `wake` have none. `again` names keys whose planning was cut short and must continue at once.
+    The transactions in `groups` are committed in order, each atomically. If one is rejected, its keys become dirty
+    again. `memory` replaces the planner's in-memory state. It is lost when leadership changes, so anything durable
+    belongs in the store. `wake` maps a key to the time at which to replan it even if nothing changes, and replaces the
+    key's previous wakeup. A planned key that is missing from `wake` has no wakeup. `again` lists the keys whose
+    planning was cut short and must continue immediately.
     """
 
     memory: M
-    groups: tuple[Group, ...] = ()
+    groups: tuple[Transaction, ...] = ()
     wake: dict[str, Instant] = field(factory=dict)
     again: tuple[str, ...] = ()
 
 
 class Planner(Protocol[M]):
-    """One kind of decision, such as placing tasks or deleting old records."""
+    """The interface of a planner, which makes one kind of decision, such as scheduling tasks or deleting old records."""
 
     name: str
-    """The planner's name in traces, and as the author of its changes."""
+    """The planner's name, used in traces and as the author of its changes."""
     slice_keys: int
-    """Most keys in one call of `plan`, chosen so that a turn stays under 10 ms."""
+    """The maximum number of keys per call to `plan`, chosen to keep a turn under 10 ms."""
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[M, Iterable[str]]:
-        """The memory of a new leader, and the keys that it must plan first (usually all).
+        """Return the planner's initial memory on a new leader, and the keys to plan first (usually all of them).
 
-        `aside` has the ids of objects that this planner has failed on: it decides nothing about them (see
-        `plan/quarantine.py`).
+        `aside` holds the IDs of quarantined objects, which the planner must skip (see `plan/quarantine.py`).
         """
         ...
 
     def dirty(self, event: Event, memory: M) -> Iterable[str]:
-        """The keys that this event affects. Must be cheap: no scan of the store."""
+        """Return the keys that this event affects. This must be cheap and must not scan the store."""
         ...
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: M, now: Instant, ids: Ids) -> Plan[M]:
-        """The changes for these keys. Depends on nothing but its arguments."""
+    def plan(self, view: StoreView, keys: Collection[str], memory: M, now: Instant, ids: IdGenerator) -> Plan[M]:
+        """Compute the changes for these keys. The result depends only on the arguments."""
         ...

@@ -1,6 +1,7 @@
-"""A drill: one machine stands still for a while, as if it were lost. This says what speaks against it, and measures what follows.
+"""Checks whether a failure drill is safe, and measures its effects. Pure.
 
-Pure. The managers' state is looked at again and again; a task counts as running if its machine does not stand still.
+A drill freezes one node for a while to simulate its loss. The cluster state is polled throughout the drill, and tasks
+on the frozen node are not counted as running.
 """
 
 from __future__ import annotations
@@ -13,80 +14,91 @@ from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Node
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 
-JOBS = (ReplicatedJob, GlobalJob)
-"""They end, so that a task of theirs that does not run is no gap."""
-NAMED_MAX = 5
-"""Problems that are named before a drill is refused."""
+JOB_MODES = (ReplicatedJob, GlobalJob)
+"""The service modes whose tasks run to completion. A job task that is not running does not indicate downtime."""
+PROBLEMS_LISTED_MAX = 5
+"""The maximum number of problems to list when a drill is refused."""
 
 
 @frozen
-class ServiceCourse:
-    """What became of a service that had tasks on the machine."""
+class ServiceImpact:
+    """The impact of a drill on a service that had tasks on the frozen node."""
 
     name: str
     moved: int
-    """Its tasks that ran there."""
+    """The number of the service's tasks that were running on the frozen node."""
     gap_s: float
-    """Seconds without any running task."""
+    """Seconds during which the service had no running task."""
     whole_s: float | None
-    """Seconds until as many ran as before. None: not within the drill, as with tasks that wait for their machine."""
+    """Seconds until the service had as many running tasks as before.
+
+    None if it did not recover during the drill, for example because its tasks wait for their node.
+    """
 
 
 @frozen
 class DrillReport:
-    """What was measured."""
+    """The measurements taken during a drill."""
 
     node: str
     stood_still_s: float = 0.0
     leaderless_s: float = 0.0
-    """The longest time in which no manager could decide, above the pause between two observations."""
+    """The longest time in seconds during which the managers could not commit changes, not counting the polling interval."""
     noticed_s: float | None = None
-    """Seconds until the managers gave the machine up."""
+    """Seconds until the managers detected that the node was no longer ready."""
     back_s: float | None = None
-    """Seconds from the end of the standstill until the machine was ready again. None: not yet."""
-    services: tuple[ServiceCourse, ...] = ()
+    """Seconds from the end of the freeze until the node was ready again, or None if it is not ready yet."""
+    services: tuple[ServiceImpact, ...] = ()
     is_over: bool = False
 
 
-def obstacles(view: StoreView) -> list[str]:
-    """What is missing already, so that a drill could do harm. Empty if nothing is."""
-    found = [*_obstacles(view)]
-    return found if len(found) <= NAMED_MAX else [*found[:NAMED_MAX], f"{len(found) - NAMED_MAX} more"]
+def list_drill_blockers(view: StoreView) -> list[str]:
+    """Return the existing problems that would make a drill unsafe. The list is empty if there are none."""
+    found = [*_iter_drill_blockers(view)]
+    return (
+        found
+        if len(found) <= PROBLEMS_LISTED_MAX
+        else [*found[:PROBLEMS_LISTED_MAX], f"{len(found) - PROBLEMS_LISTED_MAX} more"]
+    )
 
 
-def _obstacles(view: StoreView) -> Iterator[str]:
+def _iter_drill_blockers(view: StoreView) -> Iterator[str]:
     for node in view.nodes():
         if node.status.state is not NodeState.READY:
-            yield f"node {node_name(view, node.id)} is {node.status.state.name.lower()}"
+            yield f"node {format_node_name(view, node.id)} is {node.status.state.name.lower()}"
     for service in view.services():
         name = service.spec.name
         if service.update_status is not None and service.update_status.state is UpdateState.UPDATING:
             yield f"{name} is being updated"
-        elif not isinstance(service.spec.mode, JOBS):
+        elif not isinstance(service.spec.mode, JOB_MODES):
             waiting = sum(
                 task.is_live and task.status.state < TaskState.RUNNING for task in view.tasks_of_service(service.id)
             )
             if waiting:
-                yield f"{waiting} of the tasks of {name} {'does' if waiting == 1 else 'do'} not run"
+                yield (
+                    f"{waiting} task{'' if waiting == 1 else 's'} of service {name} "
+                    f"{'is' if waiting == 1 else 'are'} not running"
+                )
 
 
-def why_no_quorum(view: StoreView, lost: Node) -> str:
-    """Why the managers could decide nothing without this machine; empty if they could."""
+def describe_quorum_loss(view: StoreView, lost_node: Node) -> str:
+    """Explain why the managers would lose quorum without this node. Return an empty string if they would keep it."""
     managers = sum(node.manager is not None for node in view.nodes())
-    if lost.manager is None or managers - 1 > managers // 2:
+    if lost_node.manager is None or managers - 1 > managers // 2:
         return ""
     text = (
-        f"without {node_name(view, lost.id)}, {managers - 1} of {managers} managers would be left, which is no majority"
+        f"without {format_node_name(view, lost_node.id)}, {managers - 1} of {managers} managers would be left, which is "
+        "not a majority"
     )
-    return f"{text}; a cluster needs three managers to lose one"
+    return f"{text}; a cluster needs three managers to tolerate the loss of one"
 
 
 @define(eq=False)
-class _Watched:
-    """A service that had tasks on the machine."""
+class _TrackedService:
+    """The running measurements for a service that had tasks on the frozen node."""
 
     name: str
     moved: int
@@ -97,34 +109,35 @@ class _Watched:
 
 
 @define(eq=False)
-class Course:
-    """Follows one drill. All times are in seconds on one clock."""
+class DrillTracker:
+    """The tracker that measures the effects of one drill. All times are in seconds on the same clock."""
 
     node_id: NodeId
     name: str
     began: float
-    _services: dict[ServiceId, _Watched] = field(factory=dict)
+    _services: dict[ServiceId, _TrackedService] = field(factory=dict)
     noticed_s: float | None = None
     leaderless_s: float = 0.0
 
     @classmethod
-    def of(cls, view: StoreView, node_id: NodeId, now: float) -> Course:
-        """A drill that begins now."""
-        course = cls(node_id, node_name(view, node_id), now)
+    def start_tracking(cls, view: StoreView, node_id: NodeId, now: float) -> DrillTracker:
+        """Create a tracker for a drill that starts now."""
+        course = cls(node_id, format_node_name(view, node_id), now)
         for service in view.services():
             running = [task for task in view.tasks_of_service(service.id) if task.is_up]
             moved = sum(task.node_id == node_id for task in running)
-            if moved and not isinstance(service.spec.mode, JOBS):
-                course._services[service.id] = _Watched(service.spec.name, moved, len(running))
+            if moved and not isinstance(service.spec.mode, JOB_MODES):
+                course._services[service.id] = _TrackedService(service.spec.name, moved, len(running))
         course.observe(view, now)
         return course
 
     def observe(self, view: StoreView, now: float) -> None:
-        """Note what has changed."""
+        """Update the measurements from the current cluster state."""
         node = view.node(self.node_id)
         if self.noticed_s is None and node is not None and node.status.state is not NodeState.READY:
             self.noticed_s = now - self.began
         for id, service in self._services.items():
+            # The store may still show the frozen node's tasks as running, so they are excluded explicitly.
             left = sum(task.is_up and task.node_id != self.node_id for task in view.tasks_of_service(id))
             if not left and service.gap_began is None:
                 service.gap_began = now
@@ -134,15 +147,15 @@ class Course:
                 service.whole_s = now - self.began
 
     def end(self, now: float) -> None:
-        """The machine goes on, and its tasks with it."""
+        """Close any open downtime intervals, because the node and its tasks are resuming."""
         for service in self._services.values():
             if service.gap_began is not None:
                 service.gap_s, service.gap_began = service.gap_s + now - service.gap_began, None
 
     def report(self, now: float, *, back_s: float | None = None, is_over: bool = False) -> DrillReport:
-        """What was measured so far."""
+        """Return the measurements taken so far."""
         found = [
-            ServiceCourse(
+            ServiceImpact(
                 it.name, it.moved, it.gap_s + (0.0 if it.gap_began is None else now - it.gap_began), it.whole_s
             )
             for it in self._services.values()

@@ -1,4 +1,4 @@
-"""Decides in which task a user's program runs, and how the program is shown to others. Pure."""
+"""Selects the task in which `swarm exec` runs a command, and formats the command for display to other users. Pure."""
 
 from __future__ import annotations
 
@@ -9,53 +9,59 @@ from swarm.model.audit import mask_argument, mask_credentials
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
-from swarm.plan.formatting import cut
+from swarm.plan.formatting import truncate_text
 
-PREFIX_MIN = 2
-"""Fewer characters are treated as a mistake, not as the beginning of an id."""
-TEXT_MAX = 200
-"""Characters of a command that its event keeps."""
+ID_PREFIX_LENGTH_MIN = 2
+"""The minimum length of a task ID prefix. Anything shorter is treated as a typo."""
+COMMAND_CHARS_MAX = 200
+"""The maximum number of characters of a command that are kept in its event."""
 _SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 
 
-def runs(task: Task) -> bool:
-    """Whether programs can run in the task now."""
+def can_exec(task: Task) -> bool:
+    """Return True if an exec process can be started in the task now."""
     return task.status.state is TaskState.RUNNING
 
 
-def task_to_enter(tasks: Iterable[Task], here: NodeId) -> Task | None:
-    """Of these tasks, the one in which a program runs; None if none of them runs.
+def select_exec_task(tasks: Iterable[Task], local_node_id: NodeId) -> Task | None:
+    """Return the task in which to start an exec process, or None if none of the tasks is running.
 
-    One that is to stay comes first, then one on the node `here`, which costs no way through the network, then the lowest slot. So
-    a second command meets the same task as the first.
+    Prefer a task that is not being shut down, then one on the local node, which avoids a network hop, then the lowest
+    slot. The order is deterministic, so consecutive commands reach the same task.
     """
     return min(
-        filter(runs, tasks),
-        key=lambda task: (not task.is_live, task.node_id != here, task.slot, -task.created_at, task.id),
+        filter(can_exec, tasks),
+        key=lambda task: (not task.is_live, task.node_id != local_node_id, task.slot, -task.created_at, task.id),
         default=None,
     )
 
 
-def named_here(known: Iterable[tuple[str, Task]], who: str, here: Collection[str]) -> list[Task]:
-    """The tasks of this node that `who` means, as managers read it: a service, a slot as in `web.2`, a task as in `web.2.ID`,
-    or the beginning of a task's id.
+def find_local_tasks(
+    named_tasks: Iterable[tuple[str, Task]], name_or_id: str, local_node_names: Collection[str]
+) -> list[Task]:
+    """Return the tasks on this node that match `name_or_id`, using the same syntax as the managers.
 
-    `known` has each task with its service's name. The names of the node, `here`, stand for its task of a global service.
+    `name_or_id` is a service name, a slot such as `web.2`, a task such as `web.2.ID`, or a task ID prefix.
+    `named_tasks` pairs each task with its service's name. For a global service, one of `local_node_names` takes the
+    place of the slot number.
     """
-    tasks = tuple(known)
-    service, _, rest = who.casefold().partition(".")
+    tasks = tuple(named_tasks)
+    service, _, rest = name_or_id.casefold().partition(".")
     slot, _, id = rest.partition(".")
-    own = frozenset(map(str.casefold, here))
+    own = frozenset(map(str.casefold, local_node_names))
     found = [task for name, task in tasks if name.casefold() == service and task.id.startswith(id)]
     if slot:
         found = [task for task in found if (slot == str(task.slot) if task.slot else slot in own)]
-    return found or [task for _, task in tasks if len(who) >= PREFIX_MIN and task.id.startswith(who)]
+    return found or [
+        task for _, task in tasks if len(name_or_id) >= ID_PREFIX_LENGTH_MIN and task.id.startswith(name_or_id)
+    ]
 
 
-def command_text(command: Iterable[str]) -> str:
-    """Return a command in one line, quoted for a shell, with credentials masked.
+def format_command(command: Iterable[str]) -> str:
+    """Format a command as a single shell-quoted line, with credentials masked.
 
-    Masking comes first: joining loses the end of an argument, and cutting may remove the `@` after a URL's login.
+    Masking is done first, because joining loses the argument boundaries and truncation may remove the `@` after a URL's
+    credentials.
     """
     text, is_shell, is_script = "", False, False
     for argument in command:
@@ -66,6 +72,6 @@ def command_text(command: Iterable[str]) -> str:
             is_script = (is_script or has_c) if is_shell else argument == "-c"
         else:
             is_shell, is_script = is_shell or argument.rpartition("/")[2] in _SHELLS, False
-        if len(text) > TEXT_MAX + 1:
+        if len(text) > COMMAND_CHARS_MAX + 1:
             break
-    return cut(text[1:], TEXT_MAX)
+    return truncate_text(text[1:], COMMAND_CHARS_MAX)

@@ -1,4 +1,4 @@
-"""The planners that a leader runs. `swarm what-if` and `swarm drill` run the same list, so they cannot omit one."""
+"""Lists the planners that the leader runs. `swarm what-if` and `swarm drill` use the same list, so they cannot omit one."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from typing import Any
 
 from swarm.plan.base import Planner
 from swarm.plan.cron.planner import RunsPlanner
-from swarm.plan.nodes.numbers import NumbersPlanner
-from swarm.plan.nodes.root_rotation import RootPlanner
+from swarm.plan.nodes.numbers import NodeNumbersPlanner
+from swarm.plan.nodes.root_rotation import RootRotationPlanner
 from swarm.plan.nodes.runtimes import RuntimesPlanner
 from swarm.plan.reap import Reaper
 from swarm.plan.scheduler.enforce import ConstraintEnforcer
 from swarm.plan.scheduler.planner import Scheduler
-from swarm.plan.scheduler.stranded_sidecars import PartedPlanner
+from swarm.plan.scheduler.stranded_sidecars import StrandedSidecarPlanner
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
-from swarm.plan.start_order.planner import OrderPlanner
-from swarm.plan.volumes.csi.planner import DriversPlanner
+from swarm.plan.start_order.planner import StartOrderPlanner
+from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
 from swarm.plan.volumes.migration_planner import MovesPlanner
 from swarm.plan.volumes.planner import VolumesPlanner
-from swarm.plan.volumes.replication_planner import CopiesPlanner
+from swarm.plan.volumes.replication_planner import ReplicationPlanner
 
 PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
     Scheduler,
@@ -30,14 +30,14 @@ PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
     JobsPlanner,
     ConstraintEnforcer,
     Reaper,
-    NumbersPlanner,
+    NodeNumbersPlanner,
     RuntimesPlanner,
-    RootPlanner,
-    OrderPlanner,
+    RootRotationPlanner,
+    StartOrderPlanner,
     RunsPlanner,
     VolumesPlanner,
-    DriversPlanner,
+    CsiVolumesPlanner,
     MovesPlanner,
-    CopiesPlanner,
-    PartedPlanner,
+    ReplicationPlanner,
+    StrandedSidecarPlanner,
 )

@@ -1,9 +1,9 @@
-"""Sets aside objects that a planner fails on, with the reason, so that the planner goes on with all others.
+"""Quarantines objects that make a planner crash, so that the planner can continue with all other objects.
 
-A planner wraps its work on an object in `with about(id):`. A bug that the object's data triggers then comes out as
-`Stumbled`, with the id. `actors/manager/planner_loop.py`, which runs the planner, starts it again from the store, since
-its memory may be half changed, and passes the id in `aside` to `Planner.start`. The planner returns to the object once
-it has changed, or under a new leader, and so also in a newer version of the daemon.
+A planner wraps its work on an object in `with working_on(id):`. A bug that the object's data triggers is then raised as
+`PlanningError`, which carries the ID. `actors/manager/planner_loop.py` runs the planner. It restarts the planner from
+the store, because the planner's memory may be partly updated, and passes the ID to `Planner.start` in `aside`. The
+planner retries the object once it has changed, or under a new leader, and therefore also after a daemon upgrade.
 """
 
 from __future__ import annotations
@@ -12,22 +12,25 @@ from collections.abc import Collection
 from types import TracebackType
 from typing import TypeAlias
 
-from swarm.model.objects import ClusterFile, Revision, StoreObject, Task, name_key
+from swarm.model.objects import ClusterFile, Revision, StoreObject, Task, make_name_key
 
-Ids: TypeAlias = Collection[str]
-"""Ids of services, nodes and files."""
+ObjectIds: TypeAlias = Collection[str]
+"""A collection of service, node or file IDs."""
 
 
-class Stumbled(Exception):
-    """A bug ended the work on these objects. The bug is the cause of this exception."""
+class PlanningError(Exception):
+    """Raised when a planner hits a bug while processing the objects in `ids`. The original exception is its `__cause__`."""
 
-    def __init__(self, ids: Ids) -> None:
+    def __init__(self, ids: ObjectIds) -> None:
         super().__init__(", ".join(list(ids)[:5]))
         self.ids = ids
 
 
-class about:  # lower case, since it reads as a word of the `with` statement
-    """Names the objects that a planner works on: `with about(service.id):`. The innermost one counts."""
+class working_on:  # lower case, like other context managers
+    """A context manager that attributes any exception to the objects being planned: `with working_on(service.id):`.
+
+    If blocks are nested, the innermost one applies.
+    """
 
     __slots__ = ("_ids",)
 
@@ -38,15 +41,15 @@ class about:  # lower case, since it reads as a word of the `with` statement
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        if isinstance(error, Exception) and not isinstance(error, Stumbled):
-            raise Stumbled(self._ids) from error
+        if isinstance(error, Exception) and not isinstance(error, PlanningError):
+            raise PlanningError(self._ids) from error
 
 
-def subject(object: StoreObject) -> str:
-    """The id under which an object is set aside.
+def get_quarantine_id(object: StoreObject) -> str:
+    """Return the ID under which an object is quarantined.
 
-    Tasks and revisions have that of their service, versions of a file that of its name.
+    Tasks and revisions use the ID of their service. All versions of a secret or config share the key of its name.
     """
     if isinstance(object, ClusterFile):
-        return name_key(object.kind, object.name)
+        return make_name_key(object.kind, object.name)
     return object.service_id if isinstance(object, Task | Revision) else object.id

@@ -1,7 +1,8 @@
-"""Measures the services of a deployer's stacks against the deployer's quota. Pure.
+"""Checks the resource usage of a deployer's stacks against the deployer's quota. Pure.
 
-A service counts with the most tasks that it can run without another change, and each task with the larger of its limit
-and its reservation. Only a change that increases the usage is refused, so a user above their quota can still scale down.
+A service is charged for the maximum number of tasks it can run without a further change, and each task for the larger
+of its limit and its reservation. Only changes that increase usage are rejected, so a user who is over quota can still
+scale down.
 """
 
 from __future__ import annotations
@@ -11,68 +12,75 @@ from collections.abc import Callable, Iterable, Iterator
 from attrs import astuple
 
 from swarm.model.objects import Service
-from swarm.model.specs import Overlap, Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.specs import OverlapPolicy, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.users import CPU, Person, QuotaUsage, owns
-from swarm.plan.cron.history import AT_ONCE_MAX
-from swarm.plan.formatting import cores, size
-from swarm.plan.services.revise import as_scaled_since, is_job
+from swarm.model.users import CPU, QuotaUsage, User, owns_name
+from swarm.plan.cron.history import CONCURRENT_RUNS_MAX
+from swarm.plan.formatting import format_cores, format_size
+from swarm.plan.services.revise import build_rollback_spec, is_job
 
-SLOW_STOP_S = 60.0
-"""A task with a longer grace period counts until it has stopped. Other tasks free their share as soon as they are told to
-stop, so that one deployment can move capacity from one service to another."""
+SLOW_STOP_THRESHOLD_S = 60.0
+"""The stop grace period in seconds above which a task counts against the quota until it has actually stopped.
 
-
-def measure_user(view: StoreView, person: Person, without: str = "") -> QuotaUsage:
-    """Return the usage of the user's stacks. Of the service named `without`, only tasks that are stopping count."""
-    services = [one for one in view.services() if owns(person, one.spec.name) and one.spec.name != without]
-    return _combine(sum, [*(_measure_service(view, one) for one in services), *_measure_stopping_tasks(view, person)])
+Other tasks release their share as soon as they are asked to stop, so that a single deployment can move capacity from
+one service to another.
+"""
 
 
-def _measure_service(view: StoreView, service: Service) -> QuotaUsage:
-    """Return a service's usage. Until an update has ended, its old tasks and previous revision count too."""
-    found = [_measure_spec(view, service.spec)]
+def compute_user_usage(view: StoreView, user: User, excluded_service: str = "") -> QuotaUsage:
+    """Return the resource usage of the user's stacks. For the service named `excluded_service`, count only the tasks
+    that are stopping.
+    """
+    services = [one for one in view.services() if owns_name(user, one.spec.name) and one.spec.name != excluded_service]
+    return _combine_usages(
+        sum, [*(_compute_service_usage(view, one) for one in services), *_measure_stopping_tasks(view, user)]
+    )
+
+
+def _compute_service_usage(view: StoreView, service: Service) -> QuotaUsage:
+    """Return a service's resource usage. While an update is in progress, its old tasks and previous revision count too."""
+    found = [_compute_spec_usage(view, service.spec)]
     specs = filter(None, (view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_up))
-    running = [*map(_measure_task, specs)]
+    running = [*map(_compute_task_usage, specs)]
     # After a plain scale-down, the surplus tasks are about to stop. Those of a job run to completion.
-    if is_job(service.spec) or any(usage != _measure_task(service.spec) for usage in running):
-        found.append(_combine(sum, running))
+    if is_job(service.spec) or any(usage != _compute_task_usage(service.spec) for usage in running):
+        found.append(_combine_usages(sum, running))
     if service.previous is not None and service.may_start(service.previous):
         previous = view.revision(service.id, service.previous)
-        found += [] if previous is None else [_measure_spec(view, as_scaled_since(view, service, previous))]
-    return _combine(max, found)
+        found += [] if previous is None else [_compute_spec_usage(view, build_rollback_spec(view, service, previous))]
+    return _combine_usages(max, found)
 
 
-def _measure_stopping_tasks(view: StoreView, person: Person) -> Iterator[QuotaUsage]:
-    """Measure the tasks that are slow to stop, including those of removed services."""
-    for id in view.services_with_tasks():
+def _measure_stopping_tasks(view: StoreView, user: User) -> Iterator[QuotaUsage]:
+    """Yield the resource usage of each of the user's tasks that is slow to stop, including tasks of removed services."""
+    for id in view.list_services_with_tasks():
         service = view.service(id)
-        if service is not None and not owns(person, service.spec.name):
+        if service is not None and not owns_name(user, service.spec.name):
             continue
         for task in view.tasks_of_service(id):
             is_stopping = task.is_on_node and (service is None or not task.is_live)
             spec = view.spec_of(task) if is_stopping else None
             if (
                 spec is not None
-                and owns(person, spec.name)
-                and (getattr(spec.task.runtime, "stop_grace_s", 0) or 0) > SLOW_STOP_S
+                and owns_name(user, spec.name)
+                and (getattr(spec.task.runtime, "stop_grace_s", 0) or 0) > SLOW_STOP_THRESHOLD_S
             ):
-                yield _measure_task(spec)
+                yield _compute_task_usage(spec)
 
 
-def _measure_spec(view: StoreView, spec: ServiceSpec | None) -> QuotaUsage:
+def _compute_spec_usage(view: StoreView, spec: ServiceSpec | None) -> QuotaUsage:
     if spec is None:
         return QuotaUsage()
     count = _count_tasks(view, spec)
-    return QuotaUsage(*(count * amount for amount in astuple(_measure_task(spec))))
+    return QuotaUsage(*(count * amount for amount in astuple(_compute_task_usage(spec))))
 
 
-def _combine(function: Callable[[Iterable[int]], int], usages: Iterable[QuotaUsage]) -> QuotaUsage:
-    """Apply `sum` or `max` to each resource."""
+def _combine_usages(function: Callable[[Iterable[int]], int], usages: Iterable[QuotaUsage]) -> QuotaUsage:
+    """Combine several usages by applying `sum` or `max` to each resource."""
     return QuotaUsage(*map(function, zip(*map(astuple, usages), strict=True)))
 
 
-def _measure_task(spec: ServiceSpec) -> QuotaUsage:
+def _compute_task_usage(spec: ServiceSpec) -> QuotaUsage:
     limits, reserved = spec.task.resources.limits, spec.task.resources.reservations
     return QuotaUsage(max(limits.nano_cpus, reserved.nano_cpus), max(limits.memory_bytes, reserved.memory_bytes), 1)
 
@@ -84,39 +92,41 @@ def _count_tasks(view: StoreView, spec: ServiceSpec) -> int:
         each_run = min(spec.mode.max_concurrent, spec.mode.total_completions) or spec.mode.total_completions
     else:
         each_run = len(view.nodes())
-    may_overlap = spec.schedule is not None and spec.schedule.overlap is Overlap.ALLOW
-    return each_run * (AT_ONCE_MAX if may_overlap else 1)
+    may_overlap = spec.schedule is not None and spec.schedule.overlap is OverlapPolicy.ALLOW
+    return each_run * (CONCURRENT_RUNS_MAX if may_overlap else 1)
 
 
-def find_unstated_resources(
-    view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None
-) -> list[str]:
-    """Return the resources that have a quota but no limit in `spec`, if more tasks would now run without one."""
+def find_missing_limits(view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None) -> list[str]:
+    """Return the resources that have a quota but no limit in `spec`, if the change would increase the number of
+    unlimited tasks.
+    """
 
-    def count_unlimited(one: ServiceSpec | None, resource: str) -> int:
-        if one is None:
+    def count_unlimited(service_spec: ServiceSpec | None, resource: str) -> int:
+        if service_spec is None:
             return 0
-        each = _measure_task(one)
-        return 0 if (each.nano_cpus if resource == CPU else each.memory_bytes) else _count_tasks(view, one)
+        each = _compute_task_usage(service_spec)
+        return 0 if (each.nano_cpus if resource == CPU else each.memory_bytes) else _count_tasks(view, service_spec)
 
-    return [name for name in person.capped_resources if count_unlimited(spec, name) > count_unlimited(former, name)]
+    return [name for name in user.capped_resources if count_unlimited(spec, name) > count_unlimited(old_spec, name)]
 
 
-def describe_excess(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> Iterator[str]:
-    """Describe each part of the user's quota that replacing `former` with `spec` would exceed."""
-    if person.quota is None:
+def describe_quota_excess(
+    view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None
+) -> Iterator[str]:
+    """Describe each part of the user's quota that replacing `old_spec` with `spec` would exceed."""
+    if user.quota is None:
         return
-    wanted, before = _measure_spec(view, spec), _measure_spec(view, former)
-    if _combine(max, (wanted, before)) == before:
+    wanted, before = _compute_spec_usage(view, spec), _compute_spec_usage(view, old_spec)
+    if _combine_usages(max, (wanted, before)) == before:
         return
-    total = _combine(sum, [wanted, measure_user(view, person, without=spec.name)])
-    if (most := person.quota.nano_cpus) is not None and wanted.nano_cpus > before.nano_cpus and total.nano_cpus > most:
-        yield f"{cores(total.nano_cpus)} CPU, and the quota is {cores(most)}"
+    total = _combine_usages(sum, [wanted, compute_user_usage(view, user, excluded_service=spec.name)])
+    if (most := user.quota.nano_cpus) is not None and wanted.nano_cpus > before.nano_cpus and total.nano_cpus > most:
+        yield f"{format_cores(total.nano_cpus)} CPU, and the quota is {format_cores(most)}"
     if (
-        (most := person.quota.memory_bytes) is not None
+        (most := user.quota.memory_bytes) is not None
         and wanted.memory_bytes > before.memory_bytes
         and total.memory_bytes > most
     ):
-        yield f"{size(total.memory_bytes)} of memory, and the quota is {size(most)}"
-    if (most := person.quota.tasks) is not None and wanted.tasks > before.tasks and total.tasks > most:
+        yield f"{format_size(total.memory_bytes)} of memory, and the quota is {format_size(most)}"
+    if (most := user.quota.tasks) is not None and wanted.tasks > before.tasks and total.tasks > most:
         yield f"{total.tasks} tasks, and the quota is {most}"

@@ -1,12 +1,12 @@
-"""Decides which running tasks the scheduler would place elsewhere if it started afresh. Pure.
+"""Finds running tasks that the scheduler would place on a different node if it were scheduling from scratch. Pure.
 
-The scheduler never touches what runs, so nodes that come late stay empty until something starts. A move here is one
-that the scheduler itself would make: nodes are filtered and compared as it does. First comes how the service spreads
-over its preferred labels, then its tasks on the node, then all tasks there. Each move lowers one of these differences,
-and raises none before it, so that moving ends.
+The scheduler never moves running tasks, so a node that joins late stays empty until new tasks start. This module
+proposes only moves that the scheduler itself would make, using the same node filters and ordering: first the service's
+spread over its placement preferences, then the service's task count on the node, then the node's total task count. Each
+move reduces one of these imbalances without increasing a higher-priority one, so rebalancing always terminates.
 
-A task that is to move gets a reason with the code SURPLUS while it is still wanted. The planners replace it then, as if
-its node were drained (`plan/services/moves.py`).
+A task is marked for moving by setting its reason code to SURPLUS while its desired state is still running. The planners
+then replace it as if its node were being drained (see `plan/services/moves.py`).
 """
 
 from __future__ import annotations
@@ -20,165 +20,188 @@ from attrs import define, field, frozen
 from swarm.model.changes import Advance
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
-from swarm.model.placement_reasons import Reason, ReasonCode
-from swarm.model.published_ports import node_ports
+from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.published_ports import list_host_ports
 from swarm.model.specs import Replicated
-from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, Availability, NodeState, TaskState
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import listed
-from swarm.plan.scheduler.capacity import Room
-from swarm.plan.scheduler.filters import failures
-from swarm.plan.scheduler.preferences import Path, path_of
-from swarm.plan.scheduler.requirements import Demand, demand_of
-from swarm.plan.scheduler.sidecars import companion_of
+from swarm.plan.formatting import format_list
+from swarm.plan.scheduler.capacity import NodeCapacity
+from swarm.plan.scheduler.filters import list_failed_filters
+from swarm.plan.scheduler.preferences import PreferencePath, get_preference_path
+from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_demand
+from swarm.plan.scheduler.sidecars import get_network_owner
 from swarm.plan.slices import Slices
-from swarm.plan.volumes.local_state import local_state, untracked_state
+from swarm.plan.volumes.local_state import list_local_state, list_untracked_state
 
-MOVES_MAX = 1_000
-"""Moves in one plan."""
-STAYED_S = 600.0
-"""Seconds for which a node must have stayed before tasks move by themselves."""
-SHARE_AN_HOUR = 0.1
-"""The part of a service's tasks that move by themselves in an hour; one at least."""
+REBALANCE_MOVES_MAX = 1_000
+"""The maximum number of task moves in one rebalancing plan."""
+NODE_STABLE_MIN_S = 600.0
+"""Seconds for which every ready node must have been ready before tasks are rebalanced automatically."""
+AUTO_MOVE_FRACTION_PER_HOUR = 0.1
+"""The fraction of a service's tasks that may be moved automatically per hour. One task may always move."""
 HOUR_S = 3600.0
 
-Crowd: TypeAlias = tuple[int, ...]
-"""How full a node is for a service: its tasks in each branch of the preferred labels, its tasks here, and all tasks here."""
+NodeLoad: TypeAlias = tuple[int, ...]
+"""A node's load from one service's point of view, in order of priority.
+
+The elements are the service's task count at each level of its placement preferences, its task count on the node, and
+the node's total task count.
+"""
 
 
 @frozen
-class Move:
-    """A task that has a better place."""
+class TaskMove:
+    """A proposed move of a task to a less loaded node."""
 
     task_id: TaskId
     service_id: ServiceId
     task_name: str
     source: str
-    """The name of its node."""
+    """The name of the task's current node."""
     target: str
     why: str
 
 
 @define
-class _Places:
-    """Where tasks are, as moves change it."""
+class _SimulatedPlacement:
+    """The placement of tasks on nodes, updated as moves are proposed."""
 
     view: StoreView
     nodes: dict[NodeId, Node]
     of_service: dict[ServiceId, Counter[NodeId]] = field(factory=dict)
     total: Counter[NodeId] = field(factory=Counter)
-    rooms: dict[NodeId, Room] = field(init=False)
+    rooms: dict[NodeId, NodeCapacity] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.rooms = {id: Room(0, node, self.view.usage(id)) for id, node in self.nodes.items()}
+        self.rooms = {id: NodeCapacity(0, node, self.view.get_node_usage(id)) for id, node in self.nodes.items()}
 
-    def counts(self, service_id: ServiceId) -> Counter[NodeId]:
-        """The service's tasks by node."""
+    def count_tasks_by_node(self, service_id: ServiceId) -> Counter[NodeId]:
+        """Return the number of the service's tasks on each node."""
         if service_id not in self.of_service:
-            usage = ((id, self.view.usage(id).active_by_service.get(service_id, 0)) for id in self.nodes)
+            usage = ((id, self.view.get_node_usage(id).active_by_service.get(service_id, 0)) for id in self.nodes)
             self.of_service[service_id] = Counter(dict(usage))
         return self.of_service[service_id]
 
-    def crowd(self, service: Service, node_id: NodeId, branches: Counter[Path], path: Path) -> Crowd:
-        """How full the node is."""
+    def compute_load(
+        self, service: Service, node_id: NodeId, branches: Counter[PreferencePath], path: PreferencePath
+    ) -> NodeLoad:
+        """Return the node's load from the service's point of view."""
         prefixes = [branches[path[:length]] for length in range(1, len(path) + 1)]
-        return (*prefixes, self.counts(service.id)[node_id], self.total[node_id])
+        return (*prefixes, self.count_tasks_by_node(service.id)[node_id], self.total[node_id])
 
-    def moved(self, task: Task, target: NodeId, demand: Demand) -> None:
-        """A task has moved."""
-        for counts in (self.counts(task.service_id), self.total):
+    def apply_move(self, task: Task, target: NodeId, demand: PlacementDemand) -> None:
+        """Update the task counts and free capacity for a task that moves to `target`."""
+        for counts in (self.count_tasks_by_node(task.service_id), self.total):
             counts[task.node_id] -= 1
             counts[target] += 1
         self.rooms[task.node_id].release(demand.need, demand.ports, task.generic)
         self.rooms[target].claim(demand.need, demand.ports)
 
 
-def first_moves(
-    view: StoreView, services: Iterable[Service], most: int, *, is_named: bool = False
-) -> Slices[tuple[Move, ...]]:
-    """The first moves that these services need, one after the other, at most so many. The view may change in between.
+def find_rebalance_moves(
+    view: StoreView, services: Iterable[Service], limit: int, *, is_named: bool = False
+) -> Slices[tuple[TaskMove, ...]]:
+    """Return up to `limit` moves that rebalance these services, in order. The view may change between slices.
 
-    `is_named` says that the operator has named them. Then tasks move, too, which would otherwise stay: those with node-local
-    state, with ports of their node, and those that must never run twice.
+    `is_named` means that the operator named the services explicitly. In that case tasks that normally stay are moved
+    too: those with node-local state, those with host-mode ports, and those that must never run twice.
     """
-    found: list[Move] = []
-    for move in _moves(view, tuple(services), is_named=is_named):
+    found: list[TaskMove] = []
+    for move in _iter_moves(view, tuple(services), is_named=is_named):
         if move is not None:
             found.append(move)
-        if len(found) == most:
+        if len(found) == limit:
             break
         yield
     return tuple(found)
 
 
-def _moves(view: StoreView, services: Iterable[Service], *, is_named: bool) -> Iterator[Move | None]:
-    """All moves, with None after each service, since examining all of them takes seconds in a large cluster."""
+def _iter_moves(view: StoreView, services: Iterable[Service], *, is_named: bool) -> Iterator[TaskMove | None]:
+    """Yield every move, and None after each service so that the caller can pause. A full pass takes seconds in a large
+    cluster.
+    """
     nodes = {
         node.id: node
         for node in view.nodes()
         if node.status.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
     }
-    places = _Places(view, nodes, total=Counter({id: view.usage(id).active_tasks for id in nodes}))
-    left, hosts = MOVES_MAX, {companion_of(service.spec) for service in view.services()}
+    places = _SimulatedPlacement(view, nodes, total=Counter({id: view.get_node_usage(id).active_tasks for id in nodes}))
+    left, hosts = REBALANCE_MOVES_MAX, {get_network_owner(service.spec) for service in view.services()}
     for service in services:
-        if not may_move(service, is_named=is_named) or (service.spec.name in hosts and not is_named):
+        if not can_rebalance(service, is_named=is_named) or (service.spec.name in hosts and not is_named):
             continue
         gone: set[TaskId] = set()
-        while left and (found := _next(places, service, gone, is_named=is_named)) is not None:
+        while left and (found := _find_next_move(places, service, gone, is_named=is_named)) is not None:
             task, target, why = found
             gone.add(task.id)
             left -= 1
             source = task.node_id
-            places.moved(task, target, demand_of(service.spec, view.networks))
+            places.apply_move(task, target, build_placement_demand(service.spec, view.networks))
             name = f"{service.spec.name}.{task.slot}"
-            yield Move(task.id, service.id, name, node_name(view, source), node_name(view, target), why)
+            yield TaskMove(
+                task.id, service.id, name, format_node_name(view, source), format_node_name(view, target), why
+            )
         yield None
 
 
-def may_move(service: Service, *, is_named: bool) -> bool:
-    """Whether the service's tasks may move at all now."""
+def can_rebalance(service: Service, *, is_named: bool) -> bool:
+    """Return True if the service's tasks may be rebalanced now."""
     spec, status = service.spec, service.update_status
-    if companion_of(spec):
-        return False  # its tasks go where those are whose network they have
-    if not isinstance(spec.mode, Replicated) or (status is not None and status.state in (*UNDER_WAY, *HALTED)):
+    if get_network_owner(spec):
+        return False  # a sidecar follows the tasks whose network namespace it shares
+    if not isinstance(spec.mode, Replicated) or (
+        status is not None and status.state in (*ACTIVE_UPDATE_STATES, *PAUSED_UPDATE_STATES)
+    ):
         return False
-    return is_named or not (spec.at_most_one or node_ports(spec) or local_state(spec))
+    return is_named or not (spec.at_most_one or list_host_ports(spec) or list_local_state(spec))
 
 
-def _next(places: _Places, service: Service, gone: set[TaskId], *, is_named: bool) -> tuple[Task, NodeId, str] | None:
-    """The move that lowers the greatest difference; None when none does."""
-    view, spec = places.view, service.spec
-    demand = demand_of(spec, view.networks)
-    counts = places.counts(service.id)
-    paths = {id: path_of(spec.task.placement.preferences, node) for id, node in places.nodes.items()}
-    branches: Counter[Path] = Counter()
+def _find_next_move(
+    placement: _SimulatedPlacement, service: Service, moved_task_ids: set[TaskId], *, is_named: bool
+) -> tuple[Task, NodeId, str] | None:
+    """Return the move that reduces the largest imbalance as (task, target node, reason), or None if no move helps."""
+    view, spec = placement.view, service.spec
+    demand = build_placement_demand(spec, view.networks)
+    counts = placement.count_tasks_by_node(service.id)
+    paths = {id: get_preference_path(spec.task.placement.preferences, node) for id, node in placement.nodes.items()}
+    branches: Counter[PreferencePath] = Counter()
     for id, path in paths.items():
         for length in range(1, len(path) + 1):
             branches[path[:length]] += counts[id]
-    crowds = {id: places.crowd(service, id, branches, paths[id]) for id in places.nodes}
+    crowds = {id: placement.compute_load(service, id, branches, paths[id]) for id in placement.nodes}
     emptiest = sorted(crowds, key=lambda id: (crowds[id], id))
-    target = next((id for id in emptiest if not failures(demand, places.rooms[id], counts[id])), None)
+    target = next((id for id in emptiest if not list_failed_filters(demand, placement.rooms[id], counts[id])), None)
     if target is None:
         return None
     movable: dict[NodeId, Task] = {}
     for task in view.tasks_of_service(service.id):
-        # `may_move` saw only the current spec. The task may have an older one, and its image may declare volumes.
-        if task.id not in gone and task.is_up and (is_named or not local_state(view.spec_of(task) or spec, task)):
-            movable[task.node_id] = task  # the newest there: it has done least
+        # `can_rebalance` checked only the current spec. The task may have an older one, and its image may declare volumes.
+        if (
+            task.id not in moved_task_ids
+            and task.is_up
+            and (is_named or not list_local_state(view.spec_of(task) or spec, task))
+        ):
+            movable[task.node_id] = task  # the newest task on the node has the least work to lose
     for source in sorted(movable.keys() & crowds.keys(), key=lambda id: (crowds[id], id), reverse=True):
-        if source != target and _lowers(crowds[source], crowds[target], paths[source], paths[target]):
+        if source != target and _improves_balance(crowds[source], crowds[target], paths[source], paths[target]):
             here, there = counts[source], counts[target]
             all_tasks = f"{crowds[source][-1]} and {crowds[target][-1]} tasks in all"
             why = f"{here} of its service on the old node, {there} on the new; {all_tasks}"
-            if left_behind := untracked_state(view, movable[source]):
-                why += f"; leaves behind {listed([str(state) for state in left_behind])}"
+            if left_behind := list_untracked_state(view, movable[source]):
+                why += f"; leaves behind {format_list([str(state) for state in left_behind])}"
             return movable[source], target, why
     return None
 
 
-def _lowers(source: Crowd, target: Crowd, source_path: Path, target_path: Path) -> bool:
-    """Whether the scheduler prefers the target, with the task taken from its source. What both have in common does not count."""
+def _improves_balance(
+    source: NodeLoad, target: NodeLoad, source_path: PreferencePath, target_path: PreferencePath
+) -> bool:
+    """Return True if the scheduler would prefer the target node once the task is removed from the source.
+
+    Placement preference levels that both nodes share are ignored.
+    """
     for level, (there, here) in enumerate(zip(source, target, strict=True)):
         if level < len(source_path) and source_path[: level + 1] == target_path[: level + 1]:
             continue
@@ -187,37 +210,40 @@ def _lowers(source: Crowd, target: Crowd, source_path: Path, target_path: Path) 
     return False
 
 
-# --- carrying it out -----------------------------------------------------------------------------------------------------
-def begin(move: Move) -> Advance:
-    """Have the planners move the task."""
-    return Advance(move.task_id, reason=Reason(ReasonCode.SURPLUS, f"moves to a node with fewer tasks: {move.why}"))
+# --- applying moves -------------------------------------------------------------------------------------------------
+def start_task_move(move: TaskMove) -> Advance:
+    """Return the change that marks the task to be moved by the planners."""
+    return Advance(move.task_id, reason=TaskReason(ReasonCode.SURPLUS, f"moves to a node with fewer tasks: {move.why}"))
 
 
-def call_off(task_id: TaskId, why: str) -> Advance:
-    """Let the task stay."""
-    return Advance(task_id, reason=Reason(ReasonCode.PLACED, f"stays: {why}"))
+def cancel_task_move(task_id: TaskId, reason: str) -> Advance:
+    """Return the change that cancels a task's move, so that it stays on its node."""
+    return Advance(task_id, reason=TaskReason(ReasonCode.PLACED, f"stays: {reason}"))
 
 
-def is_quiet(view: StoreView, now: Instant) -> bool:
-    """Whether every node has stayed for long enough, and nothing moves: the time for moves that nobody has asked for."""
+def is_cluster_stable(view: StoreView, now: Instant) -> bool:
+    """Return True if automatic rebalancing may run: every node's state has settled and no task is starting or stopping."""
     for node in view.nodes():
         if node.status.state is not NodeState.READY and node.status.state is not NodeState.DOWN:
             return False
-        if node.status.state is NodeState.READY and 0 <= now - node.status.since < STAYED_S:
+        if node.status.state is NodeState.READY and 0 <= now - node.status.since < NODE_STABLE_MIN_S:
             return False
-    return not any(_is_moving(task, now) for task in view.tasks())
+    return not any(_is_in_transition(task, now) for task in view.tasks())
 
 
-def _is_moving(task: Task, now: Instant) -> bool:
-    """Whether the task is about to start or to stop. One that waits for a node, for another service or for its restart delay may
-    do so for ever."""
+def _is_in_transition(task: Task, now: Instant) -> bool:
+    """Return True if the task is about to start or stop.
+
+    A task that is waiting for a node, another service or its restart delay does not count, because it may wait
+    indefinitely.
+    """
     if task.status.state >= TaskState.RUNNING:
         return task.status.state is TaskState.RUNNING and not task.is_live
     waits = (not task.node_id and task.status.error) or task.wait_text or task.start_after > now
     return not (task.is_live and waits)
 
 
-def most_an_hour(service: Service) -> int:
-    """How many of the service's tasks may move by themselves in an hour."""
-    assert isinstance(service.spec.mode, Replicated), "others do not move"
-    return max(1, int(SHARE_AN_HOUR * service.spec.mode.replicas))
+def compute_hourly_move_limit(service: Service) -> int:
+    """Return how many of the service's tasks may be moved automatically per hour."""
+    assert isinstance(service.spec.mode, Replicated), "only replicated services can be rebalanced"
+    return max(1, int(AUTO_MOVE_FRACTION_PER_HOUR * service.spec.mode.replicas))

@@ -1,8 +1,8 @@
-"""Decides a stretch of the managers' log again, with the planners of this version, and compares. Pure.
+"""Replays part of the Raft log with this version's planners and compares their decisions with the recorded ones. Pure.
 
-The state goes the way that it went then. Before each entry the planners say what they would do now, and nothing of it is done. So
-one decision that differs does not make all later ones differ. A decision is the same if they came to it at any moment until then,
-since the managers decide while others still write.
+The state follows the recorded log. Before each entry, the planners propose what they would do now, but their proposals
+are never applied, so one differing decision does not make all later ones differ. A decision matches if the planners
+reached it at any time up to that entry, because the managers plan while other writes are still being committed.
 """
 
 from __future__ import annotations
@@ -13,41 +13,41 @@ from typing import Any, TypeAlias
 
 from attrs import define, field, frozen
 
-from swarm.model.changes import Advance, Assign, Change, Create, Group, Update
-from swarm.model.ids import Ids, Instant, Version
+from swarm.model.changes import Advance, Assign, Change, Create, Transaction, Update
+from swarm.model.ids import IdGenerator, Instant, Version
 from swarm.model.objects import Service, Task
-from swarm.model.placement_reasons import Reason
-from swarm.model.store.node_names import node_name
+from swarm.model.placement_reasons import TaskReason
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Planner
-from swarm.plan.what_if.dry_run import Rehearsal
+from swarm.plan.what_if.dry_run import DryRun
 
-GRACE_S = 5.0
-"""What is decided today and was not so much later was not decided at all."""
-WAKES_MAX = 5
-"""Moments at which a planner wakes up that are tried for one entry."""
-NOTHING = "nothing"
+UNMATCHED_DECISION_GRACE_S = 5.0
+"""Seconds after which a replayed decision that still has no counterpart in the log is reported as a difference."""
+WAKEUPS_PER_ENTRY_MAX = 5
+"""The maximum number of planner wakeups to simulate for one log entry."""
+NO_DECISION_TEXT = "nothing"
 
-Key: TypeAlias = tuple[str, str]
+DecisionKey: TypeAlias = tuple[str, str]
 
 
 @frozen
-class Decision:
-    """What happens to one task."""
+class TaskDecision:
+    """A planner's decision to create, place or stop one task."""
 
-    key: Key
-    """What is decided, and about what: a task, or the slot that gets one."""
+    key: DecisionKey
+    """The kind of decision and its target: a task ID, or the name of the slot that gets a new task."""
     task: str
-    """`web.3`"""
+    """The task's display name, such as `web.3`."""
     value: str
     text: str
-    """In words, with the reason."""
+    """A human-readable description of the decision, including its reason."""
 
 
 @frozen
-class Replayed:
-    """A decision of then beside that of today."""
+class DecisionComparison:
+    """A recorded decision (`then`) compared with the decision of the current planners (`today`)."""
 
     index: int
     at: Instant
@@ -58,101 +58,113 @@ class Replayed:
 
 
 @define(eq=False)
-class Replay:
-    """Follows the log. `store` is the state before its first entry."""
+class RaftLogReplay:
+    """A replay of the Raft log through the current planners. `store` must hold the state before the first entry."""
 
     store: Store
     planners: Sequence[Planner[Any]]
-    ids: Ids
+    ids: IdGenerator
     _now: Instant = Instant(0.0)
-    _today: defaultdict[Key, dict[str, tuple[Instant, Decision]]] = field(factory=lambda: defaultdict(dict))
-    """By what is decided and how: when the planners came to it first."""
-    _rehearsal: Rehearsal = field(init=False)
+    _today: defaultdict[DecisionKey, dict[str, tuple[Instant, TaskDecision]]] = field(factory=lambda: defaultdict(dict))
+    """The current planners' proposals by key and value, each with the time at which it was first made."""
+    _rehearsal: DryRun = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._rehearsal = Rehearsal(self.store, self.planners, self._now, self.ids)
+        self._rehearsal = DryRun(self.store, self.planners, self._now, self.ids)
 
-    def new_leader(self) -> None:
-        """The planners begin anew."""
-        self._rehearsal.new_leader()
+    def restart_planners(self) -> None:
+        """Restart the planners, as a leader change does."""
+        self._rehearsal.restart_planners()
 
-    def enter(self, groups: Sequence[Group], index: Version) -> Iterator[Replayed]:
-        """Take the next entry, and compare what it decides."""
-        self._now = max(self._now, *(_time(change) for group in groups for change in group), Instant(0.0))
-        then = [[*decisions(self.store, (group,))] for group in groups]
+    def apply_entry(self, transactions: Sequence[Transaction], index: Version) -> Iterator[DecisionComparison]:
+        """Apply the next log entry, and yield a comparison for each decision in it."""
+        self._now = max(
+            self._now, *(_get_change_time(change) for group in transactions for change in group), Instant(0.0)
+        )
+        then = [[*extract_decisions(self.store, (group,))] for group in transactions]
         self._plan_until([decision for found in then for decision in found])
-        results, _ = self._rehearsal.commit(groups, index)
-        made: dict[tuple[Key, str], Decision] = {}  # a planner may come to a decision twice in one plan
+        results, _ = self._rehearsal.commit(transactions, index)
+        made: dict[tuple[DecisionKey, str], TaskDecision] = {}  # a planner may make the same decision twice in one plan
         for found, refusal in zip(then, results, strict=True):
             for decision in found if refusal is None else ():
                 made.setdefault((decision.key, decision.value), decision)
         for decision in made.values():
             today = self._today.get(decision.key, {})
             is_same = decision.value in today
-            text = decision.text if is_same else next((it.text for _, it in reversed(today.values())), NOTHING)
-            yield Replayed(index, self._now, decision.task, decision.text, text, is_same)
+            text = decision.text if is_same else next((it.text for _, it in reversed(today.values())), NO_DECISION_TEXT)
+            yield DecisionComparison(index, self._now, decision.task, decision.text, text, is_same)
         for key, _ in made:
             self._today.pop(key, None)
-        self._plan(self._now)
+        self._run_planners(self._now)
 
-    def _plan_until(self, then: Sequence[Decision]) -> None:
-        """Let the planners decide before an entry. Not every entry has its time: one that has none was made when a planner
-        woke up, so time goes on to there."""
-        self._plan(self._now)
-        for _ in range(WAKES_MAX):
-            wake = self._rehearsal.next_wake()
-            if wake is None or all(decision.value in self._today.get(decision.key, ()) for decision in then):
+    def _plan_until(self, recorded_decisions: Sequence[TaskDecision]) -> None:
+        """Run the planners ahead of a log entry that contains `recorded_decisions`.
+
+        Not every entry has a timestamp. One without it resulted from a planner wakeup, so the clock is advanced to that
+        wakeup.
+        """
+        self._run_planners(self._now)
+        for _ in range(WAKEUPS_PER_ENTRY_MAX):
+            wake = self._rehearsal.get_next_wakeup()
+            if wake is None or all(
+                decision.value in self._today.get(decision.key, ()) for decision in recorded_decisions
+            ):
                 break
-            self._plan(wake)
+            self._run_planners(wake)
 
-    def _plan(self, now: Instant) -> None:
+    def _run_planners(self, now: Instant) -> None:
         self._rehearsal.now = now
-        for decision in decisions(self.store, self._rehearsal.proposals()):
+        for decision in extract_decisions(self.store, self._rehearsal.collect_proposals()):
             self._today[decision.key].setdefault(decision.value, (now, decision))
 
-    def left(self) -> Iterator[Replayed]:
-        """What is decided today, and was not then."""
+    def iter_unmatched(self) -> Iterator[DecisionComparison]:
+        """Yield the decisions that the current planners made but that never appeared in the log."""
         for found in self._today.values():
             at, decision = next(reversed(found.values()))
-            if at + GRACE_S < self._now and _is_open(self.store, decision):
-                yield Replayed(self.store.version, at, decision.task, NOTHING, decision.text, False)
+            if at + UNMATCHED_DECISION_GRACE_S < self._now and _is_still_applicable(self.store, decision):
+                yield DecisionComparison(self.store.version, at, decision.task, NO_DECISION_TEXT, decision.text, False)
 
 
-def decisions(view: StoreView, groups: Iterable[Group]) -> Iterator[Decision]:
-    """What these changes decide about tasks: that there is one, where it goes, and that it ends."""
-    for group in groups:
+def extract_decisions(view: StoreView, transactions: Iterable[Transaction]) -> Iterator[TaskDecision]:
+    """Yield the task decisions in these transactions: creations, assignments to nodes and changes of desired state."""
+    for group in transactions:
         made = {change.object.id: change.object for change in group if isinstance(change, Create)}
         for change in group:
             match change:
                 case Create(Task() as task):
                     service = view.service(task.service_id) or made.get(task.service_id)
-                    name = _name(view, task, service if isinstance(service, Service) else None)
-                    yield Decision(("make", name), name, "", f"is made{_because(task.reason)}")
+                    name = _format_task_name(view, task, service if isinstance(service, Service) else None)
+                    yield TaskDecision(("make", name), name, "", f"is created{_format_reason(task.reason)}")
                 case Assign(task_id=id, node_id=node_id, reason=reason) if (known := view.task(id)) is not None:
-                    text = f"goes to {node_name(view, node_id)}{_because(reason)}"
-                    yield Decision(("place", id), _name(view, known), node_id, text)
+                    text = f"is assigned to {format_node_name(view, node_id)}{_format_reason(reason)}"
+                    yield TaskDecision(("place", id), _format_task_name(view, known), node_id, text)
                 case Advance(id, desired=desired, reason=reason) | Update(Task(id, desired=desired, reason=reason)):
                     known = view.task(id)
                     if known is not None and desired is not None and known.desired < desired:
                         word = desired.name.lower()
-                        yield Decision(("end", id), _name(view, known), word, f"shall be {word}{_because(reason)}")
+                        yield TaskDecision(
+                            ("end", id),
+                            _format_task_name(view, known),
+                            word,
+                            f"gets desired state {word}{_format_reason(reason)}",
+                        )
 
 
-def _name(view: StoreView, task: Task, service: Service | None = None) -> str:
+def _format_task_name(view: StoreView, task: Task, service: Service | None = None) -> str:
     service = service or view.service(task.service_id)
     return (
         task.id
         if service is None
-        else f"{service.spec.name}.{service.spec.part(task.slot, node_name(view, task.node_id))}"
+        else f"{service.spec.name}.{service.spec.format_task_suffix(task.slot, format_node_name(view, task.node_id))}"
     )
 
 
-def _because(reason: Reason | None) -> str:
+def _format_reason(reason: TaskReason | None) -> str:
     return f": {reason.text}" if reason is not None and reason.text else ""
 
 
-def _time(change: Change) -> Instant:
-    """When the author of a change made it, as far as it says so."""
+def _get_change_time(change: Change) -> Instant:
+    """Return the time at which a change was made, or 0 if the change has no timestamp."""
     match change:
         case Create(Task(created_at=at)) | Create(Service(created_at=at)) | Update(Service(updated_at=at)):
             return at
@@ -163,10 +175,10 @@ def _time(change: Change) -> Instant:
     return Instant(0.0)
 
 
-def _is_open(view: StoreView, decision: Decision) -> bool:
-    """Whether it still could be made."""
+def _is_still_applicable(view: StoreView, decision: TaskDecision) -> bool:
+    """Return True if the decision could still be applied to the current state."""
     kind, id = decision.key
-    task = view.task(id)  # type: ignore[arg-type]  # a slot's name is no id of a task
+    task = view.task(id)  # type: ignore[arg-type]  # a slot name is not a task ID
     if kind == "make":
         return True
     return task is not None and (not task.node_id if kind == "place" else task.is_live)

@@ -1,4 +1,4 @@
-"""Work that is too long for one turn: a generator that yields every few milliseconds and returns its result."""
+"""Splits work that is too long for one turn into slices, using a generator that yields every few milliseconds."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import TypeAlias, TypeVar
 
 T = TypeVar("T")
 Slices: TypeAlias = Generator[None, None, T]
-"""Each `next` does one slice. The StopIteration at the end carries the result."""
+"""A generator that does one slice of work per `next` call and returns its result through `StopIteration`."""
 
 
-def in_one_go(work: Slices[T]) -> T:
-    """Runs the work to its end without yielding."""
+def run_to_completion(work: Slices[T]) -> T:
+    """Run all slices of `work` without pausing, and return its result."""
     while True:
         try:
             next(work)

@@ -1,6 +1,7 @@
-"""What the leader knows of its tasks' use of machines, and what nodes have to measure for it. Pure; times are arguments.
+"""Tracks the resource usage of tasks on the leader, and determines which services the nodes must measure. Pure.
 
-Nothing is measured unless a service scales by it, or somebody has looked at it lately.
+A service is measured only if it is autoscaled or a client has recently requested its usage. The current time is always
+passed in.
 """
 
 from __future__ import annotations
@@ -11,75 +12,77 @@ from attrs import define, field, frozen
 
 from swarm.model.ids import Instant, ServiceId, TaskId
 from swarm.model.objects import Service, Task
-from swarm.model.specs import NANO_CPUS_PER_CORE, Measure, ScaleMetric, ServiceSpec
+from swarm.model.specs import NANO_CPUS_PER_CORE, MetricKind, ScaleMetric, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.usage import TaskUsage
-from swarm.plan.autoscale import SETTLED_S, Figure
+from swarm.plan.autoscale import WARMUP_S, MetricSample
 
-EVERYTHING = ServiceId("*")
-"""Somebody looks at all services."""
-WATCHED_S = 30.0
-"""Seconds for which a service is measured after somebody has looked at it."""
-SHOWN_MAX = 2_000
-"""Tasks whose figures go to one reader at a time: 100 kB."""
-KEPT_S = 60.0
-"""Seconds for which a task's last figures are shown."""
+ALL_SERVICES = ServiceId("*")
+"""The wildcard service ID, used when a client watches all services."""
+USAGE_WATCH_DURATION_S = 30.0
+"""Seconds for which a service keeps being measured after a client requests its usage."""
+TASKS_PER_REPLY_MAX = 2_000
+"""The maximum number of tasks whose usage is sent to a client in one reply, about 100 kB."""
+USAGE_RETENTION_S = 60.0
+"""Seconds for which a task's last reported usage is kept and shown."""
 
 
 @frozen
-class KnownUsage:
-    """The last figures of a task. `answers` has the last answer to each metric, which may be older."""
+class ReportedUsage:
+    """A task's most recently reported usage. `answers` holds the last sample of each autoscaling metric, which may be
+    older.
+    """
 
     usage: TaskUsage
     at: float
-    answers: tuple[Figure | None, ...] = ()
+    answers: tuple[MetricSample | None, ...] = ()
 
 
 @define
-class Usages:
-    """The leader's memory. Times are seconds of the monotonic clock."""
+class UsageTracker:
+    """The leader's in-memory record of task resource usage. Times are in seconds on the monotonic clock."""
 
-    tasks: dict[TaskId, KnownUsage] = field(factory=dict)
+    tasks: dict[TaskId, ReportedUsage] = field(factory=dict)
     scaled: dict[ServiceId, tuple[ScaleMetric, ...]] = field(factory=dict)
-    """The metrics of the services that scale by themselves."""
+    """The metrics of each autoscaled service."""
     verdicts: dict[ServiceId, str] = field(factory=dict)
-    """What the last decision on each of these found, in words."""
+    """A description of the latest scaling decision for each autoscaled service."""
     version: int = 0
-    """Grows when other tasks have to be measured than before."""
+    """A counter that is incremented whenever the set of measured services changes."""
     _watched: dict[ServiceId, float] = field(factory=dict)
-    """Until when a service is measured because somebody looked."""
+    """The time at which each service's watch by a client expires."""
 
     def clear(self) -> None:
-        """Forget everything: this manager does not lead any more."""
+        """Discard all state, because this manager is no longer the leader."""
         for known in (self.tasks, self.scaled, self.verdicts, self._watched):
             known.clear()
 
-    # --- what is measured --------------------------------------------------------------------------------------------
+    # --- services to measure ---------------------------------------------------------------------------------------
     def watch(self, services: Iterable[ServiceId], now: float) -> bool:
-        """Somebody looks at these services. Returns whether one of them was not measured."""
+        """Start or extend a client's watch on these services. Return True if any of them was not already being measured."""
         is_new = False
         for service_id in services:
-            is_new |= not ({service_id, EVERYTHING} & self._watched.keys() or service_id in self.scaled)
-            self._watched[service_id] = now + WATCHED_S
+            is_new |= not ({service_id, ALL_SERVICES} & self._watched.keys() or service_id in self.scaled)
+            self._watched[service_id] = now + USAGE_WATCH_DURATION_S
         self.version += is_new
         return is_new
 
-    def scale(self, services: Mapping[ServiceId, tuple[ScaleMetric, ...]], now: float) -> None:
-        """These services scale by themselves now. Forgets figures that are too old, and what nobody watches any more."""
+    def set_autoscaled(self, services: Mapping[ServiceId, tuple[ScaleMetric, ...]], now: float) -> None:
+        """Set the autoscaled services, and drop expired watches and stale usage reports."""
         stale = [service_id for service_id, until in self._watched.items() if until <= now]
         for service_id in stale:
             del self._watched[service_id]
         self.version += bool(stale) or services != self.scaled
         self.scaled = dict(services)
         self.verdicts = {id: text for id, text in self.verdicts.items() if id in services}
-        for task_id in [task_id for task_id, known in self.tasks.items() if known.at < now - KEPT_S]:
+        for task_id in [task_id for task_id, known in self.tasks.items() if known.at < now - USAGE_RETENTION_S]:
             del self.tasks[task_id]
 
-    def measured(self, services: Collection[ServiceId]) -> tuple[tuple[ServiceId, tuple[ScaleMetric, ...]], ...]:
-        """Those of a node's services that it has to measure, with their metrics."""
+    def select_measured(self, services: Collection[ServiceId]) -> tuple[tuple[ServiceId, tuple[ScaleMetric, ...]], ...]:
+        """Return those of a node's `services` that the node must measure, each with its autoscaling metrics."""
         if not self._watched and not self.scaled:
             return ()
-        is_all = EVERYTHING in self._watched
+        is_all = ALL_SERVICES in self._watched
         return tuple(
             [
                 (service_id, self.scaled.get(service_id, ()))
@@ -88,62 +91,75 @@ class Usages:
             ]
         )
 
-    # --- what is known -------------------------------------------------------------------------------------------------
-    def since(self, at: float) -> tuple[TaskUsage, ...]:
-        """What was measured from then on, the busiest tasks first."""
-        found = [known.usage for known in self.tasks.values() if known.at >= at]
-        return tuple(sorted(found, key=lambda usage: -usage.cpus)[:SHOWN_MAX])
+    # --- reported usage --------------------------------------------------------------------------------------------
+    def list_since(self, since: float) -> tuple[TaskUsage, ...]:
+        """Return the usage reported since the time `since`, highest CPU usage first."""
+        found = [known.usage for known in self.tasks.values() if known.at >= since]
+        return tuple(sorted(found, key=lambda usage: -usage.cpus)[:TASKS_PER_REPLY_MAX])
 
-    def of(self, tasks: Iterable[Task]) -> tuple[TaskUsage, ...]:
-        """What these tasks use. One that has ended uses nothing, whatever was measured last."""
+    def list_for_tasks(self, tasks: Iterable[Task]) -> tuple[TaskUsage, ...]:
+        """Return the last reported usage of these tasks. Terminated tasks are omitted, regardless of their last report."""
         measured = [task for task in tasks if task.id in self.tasks and not task.status.state.is_terminal]
         return tuple([self.tasks[task.id].usage for task in measured])
 
-    def take(self, usages: Iterable[TaskUsage], now: float) -> None:
-        """Take what a node has measured."""
+    def record_usage(self, usages: Iterable[TaskUsage], now: float) -> None:
+        """Record the task usage that a node has reported."""
         for usage in usages:
             before = self.tasks.get(usage.task_id)
             last = () if before is None or len(before.answers) != len(usage.answers) else before.answers
+            # A metric that is missing from this report keeps its previous sample and timestamp.
             answers = tuple(
                 [
-                    (last[place] if last else None) if value is None else Figure(value, now)
+                    (last[place] if last else None) if value is None else MetricSample(value, now)
                     for place, value in enumerate(usage.answers)
                 ]
             )
-            self.tasks[usage.task_id] = KnownUsage(usage, now, answers)
+            self.tasks[usage.task_id] = ReportedUsage(usage, now, answers)
 
 
-def figures(view: StoreView, service: Service, known: Usages, now: Instant) -> Sequence[Sequence[Figure | None]]:
-    """For each metric of a service that scales by itself: the answer of each task that counts."""
+def collect_metric_samples(
+    view: StoreView, service: Service, tracker: UsageTracker, now: Instant
+) -> Sequence[Sequence[MetricSample | None]]:
+    """Return, for each metric of an autoscaled service, the latest sample of each eligible task, or None where it is
+    missing.
+    """
     rules = service.spec.autoscale
-    assert rules is not None, "it scales by itself"
-    tasks = [task for task in view.tasks_of_service(service.id) if _counts(task, now)]
+    assert rules is not None, "the service must be autoscaled"
+    tasks = [task for task in view.tasks_of_service(service.id) if _is_warmed_up(task, now)]
     return [
-        [_figure(view, task, metric, place, known.tasks.get(task.id)) for task in tasks]
+        [_get_metric_sample(view, task, metric, place, tracker.tasks.get(task.id)) for task in tasks]
         for place, metric in enumerate(rules.metrics)
     ]
 
 
-def _counts(task: Task, now: Instant) -> bool:
-    """Whether the task runs, and is healthy, for long enough. One that began in the future did so by another clock."""
-    return task.is_up and not 0 <= now - task.status.running_at < SETTLED_S
+def _is_warmed_up(task: Task, now: Instant) -> bool:
+    """Return True if the task has been running and healthy long enough for its metrics to be used.
+
+    A start time in the future comes from a skewed clock and is treated as long enough.
+    """
+    return task.is_up and not 0 <= now - task.status.running_at < WARMUP_S
 
 
-def _figure(view: StoreView, task: Task, metric: ScaleMetric, place: int, known: KnownUsage | None) -> Figure | None:
-    if known is None:
+def _get_metric_sample(
+    view: StoreView, task: Task, metric: ScaleMetric, metric_index: int, reported_usage: ReportedUsage | None
+) -> MetricSample | None:
+    if reported_usage is None:
         return None
-    if metric.measure in (Measure.CPU, Measure.MEMORY):
+    if metric.measure in (MetricKind.CPU, MetricKind.MEMORY):
         spec = view.spec_of(task)
-        most = 0.0 if spec is None else allowed(view, task, spec, metric.measure)
-        used = known.usage.cpus if metric.measure is Measure.CPU else known.usage.memory_bytes
-        return Figure(100 * used / most, known.at) if most else None
-    return known.answers[place] if place < len(known.answers) else None
+        most = 0.0 if spec is None else get_utilization_baseline(view, task, spec, metric.measure)
+        used = reported_usage.usage.cpus if metric.measure is MetricKind.CPU else reported_usage.usage.memory_bytes
+        return MetricSample(100 * used / most, reported_usage.at) if most else None
+    return reported_usage.answers[metric_index] if metric_index < len(reported_usage.answers) else None
 
 
-def allowed(view: StoreView, task: Task, spec: ServiceSpec, measure: Measure) -> float:
-    """What 100 % means: a task's limit, else its reservation, else one core or its node's memory."""
+def get_utilization_baseline(view: StoreView, task: Task, spec: ServiceSpec, measure: MetricKind) -> float:
+    """Return the amount of CPU or memory that corresponds to 100% utilization for a task.
+
+    This is the task's limit, or else its reservation, or else one core or the node's total memory.
+    """
     limits, reserved = spec.task.resources.limits, spec.task.resources.reservations
-    if measure is Measure.CPU:
+    if measure is MetricKind.CPU:
         return (limits.nano_cpus or reserved.nano_cpus or NANO_CPUS_PER_CORE) / NANO_CPUS_PER_CORE
     node = view.node(task.node_id)
     return limits.memory_bytes or reserved.memory_bytes or (node.description.resources.memory_bytes if node else 0)

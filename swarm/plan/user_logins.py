@@ -1,6 +1,7 @@
-"""Ends the logins of users when the cluster is restored or its root is replaced, and tells who needs a new one. Pure.
+"""Revokes user logins when the cluster is restored or its root CA is replaced, and finds users who need a new
+invitation. Pure.
 
-`Person.token_until` without a `Person.token` marks a user whose logins were ended. The next login clears it.
+A user whose logins were revoked has `User.token_until` set but no `User.token`. The next login clears this marker.
 """
 
 from __future__ import annotations
@@ -8,24 +9,24 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.ids import Instant
-from swarm.model.users import Person
+from swarm.model.users import User
 
 CERTIFICATE_RESOLUTION_S = 1.0
-"""Certificates state the beginning of their validity in whole seconds."""
+"""The resolution in seconds of a certificate's `notBefore` time."""
 
 
-def end_logins(person: Person, now: Instant) -> Person:
-    """Return the user without an invitation, and with all certificates that were issued before `now` revoked."""
+def revoke_logins(user: User, now: Instant) -> User:
+    """Return the user with no pending invitation, and with all certificates issued before `now` revoked."""
     # If this clock is behind, `now` could even be earlier than `since`, which would undo a revocation.
-    since = Instant(max(now, person.since + CERTIFICATE_RESOLUTION_S))
-    return evolve(require_invitation(person, now), since=since)
+    since = Instant(max(now, user.since + CERTIFICATE_RESOLUTION_S))
+    return evolve(require_invitation(user, now), since=since)
 
 
-def require_invitation(person: Person, now: Instant) -> Person:
+def require_invitation(user: User, now: Instant) -> User:
     """Return the user without a pending invitation, marked as needing a new one. Their certificates are not affected."""
-    return evolve(person, token="", token_until=now)
+    return evolve(user, token="", token_until=now)
 
 
-def needs_invitation(person: Person) -> bool:
-    """Return whether the user has not been invited since a restore or a replacement of the root ended their logins."""
-    return not person.token and person.token_until > 0
+def needs_invitation(user: User) -> bool:
+    """Return True if a restore or root CA replacement revoked the user's logins and they have not been invited again."""
+    return not user.token and user.token_until > 0

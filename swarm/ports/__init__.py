@@ -1,4 +1,4 @@
-"""A node's access to time, randomness, disks, networks and the machine.
+"""A node's interfaces to time, randomness, disks, networks and the host.
 
-Everything else receives these ports as arguments.
+All other code receives these ports as arguments.
 """

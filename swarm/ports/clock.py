@@ -1,7 +1,7 @@
-"""The clock port: the only place that reads wall time.
+"""The clock port: the only place that reads wall-clock time.
 
-Sleeping and timeouts go through trio itself, whose clock the simulator replaces. This port adds wall time, which can
-jump.
+Sleeps and timeouts go through trio itself, whose clock the simulator replaces. This port adds wall-clock time, which
+can jump.
 """
 
 from __future__ import annotations
@@ -13,41 +13,41 @@ from swarm.model.ids import Instant
 
 
 class Clock(Protocol):
-    """Wall time and monotonic time."""
+    """A source of wall-clock and monotonic time."""
 
     def now(self) -> Instant:
-        """Seconds since 1970 by this node's wall clock, which may jump either way."""
+        """Return the seconds since the Unix epoch on this node's wall clock, which may jump in either direction."""
         ...
 
     def monotonic(self) -> float:
-        """Seconds that only move forward. Comparable only within one process."""
+        """Return monotonic time in seconds. Values are comparable only within one process."""
         ...
 
 
 class SystemClock:
-    """The machine's own clocks."""
+    """The host's real clocks."""
 
     def now(self) -> Instant:
-        """The machine's wall clock."""
+        """Return the host's wall-clock time."""
         return Instant(time.time())
 
     def monotonic(self) -> float:
-        """Trio's clock, so that it agrees with trio's deadlines."""
-        import trio  # here, so that commands that only read the time do not load it
+        """Return trio's clock, so that the value is consistent with trio's deadlines."""
+        import trio  # imported lazily, so that commands that only read the time do not load it
 
         return trio.current_time()
 
 
 def wall_seconds() -> float:
-    """Seconds since 1970, for commands that run outside the daemon."""
+    """Return the seconds since the Unix epoch, for commands that run outside the daemon."""
     return time.time()
 
 
 def monotonic_seconds() -> float:
-    """Monotonic seconds, for commands that run outside the daemon."""
+    """Return monotonic time in seconds, for commands that run outside the daemon."""
     return time.monotonic()
 
 
-def pause(seconds: float) -> None:
-    """Block this process. Must not be used inside the daemon."""
+def sleep_blocking(seconds: float) -> None:
+    """Sleep, blocking the calling thread. Must not be used inside the daemon."""
     time.sleep(seconds)

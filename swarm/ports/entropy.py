@@ -9,27 +9,27 @@ from swarm.model.ids import ID_RANDOM_BYTES, id_from_bytes
 
 
 class Entropy(Protocol):
-    """Random bytes for secrets, IDs for objects, numbers for jitter. Also an `Ids`."""
+    """A source of random bytes for secrets, IDs for objects and numbers for jitter. It also implements `Ids`."""
 
     def bytes(self, size: int) -> bytes:
-        """`size` unpredictable bytes."""
+        """Return `size` unpredictable bytes."""
         ...
 
     def uniform(self, low: float, high: float) -> float:
-        """A number between low and high, for jitter; not for secrets."""
+        """Return a random number between `low` and `high`. Use it for jitter, not for secrets."""
         ...
 
     def integer(self, low: int, high: int) -> int:
-        """An integer in [low, high]; not for secrets."""
+        """Return a random integer in [low, high]. Do not use it for secrets."""
         ...
 
     def new(self) -> str:
-        """A new object ID."""
+        """Return a new object ID."""
         ...
 
 
-class _Drawn:
-    """An `Entropy` that draws everything from `random`."""
+class _RandomEntropy:
+    """An `Entropy` backed by a `random.Random` instance."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -47,16 +47,17 @@ class _Drawn:
         return id_from_bytes(self.bytes(ID_RANDOM_BYTES))
 
 
-class SystemEntropy(_Drawn):
-    """The operating system's entropy."""
+class SystemEntropy(_RandomEntropy):
+    """An `Entropy` backed by the operating system's random number generator."""
 
     def __init__(self) -> None:
         super().__init__(SystemRandom())
 
 
-class SeededEntropy(_Drawn):
-    """An `Entropy` that draws the same from the same seed on every machine. For simulation and tests, never for
-    secrets."""
+class SeededEntropy(_RandomEntropy):
+    """A deterministic `Entropy` that gives the same values for the same seed on every host. Use it for simulation and
+    tests, never for secrets.
+    """
 
     def __init__(self, seed: str) -> None:
         super().__init__(Random(seed))

@@ -1,6 +1,6 @@
 """Runs short commands, such as health checks.
 
-The beginning of their output is kept, and they are killed when they take too long.
+Only the beginning of their output is kept, and they are killed if they time out.
 """
 
 from __future__ import annotations
@@ -17,18 +17,22 @@ from swarm.ports import threads
 from swarm.ports.system.accounts import Account
 
 OUTPUT_BYTES_MAX = 4096
-"""Bytes of the output that are kept, from its beginning. The rest is read and dropped."""
+"""The number of bytes kept from the beginning of the output. The rest is read and discarded."""
 UNTHROTTLED_BYTES = 16 << 20
 """The number of bytes read at full speed. A command such as `yes` would otherwise keep the daemon busy."""
-THROTTLE_S = 0.02
-"""Pause between later reads of up to 64 KiB. Closing the pipe instead would make a correct check fail with SIGPIPE."""
-OUTPUT_REST_S = 0.1
-"""Seconds to read what a command wrote just before its end. A process that it left behind may keep the output open."""
+THROTTLE_DELAY_S = 0.02
+"""The delay between reads of up to 64 KiB once `UNTHROTTLED_BYTES` is exceeded. Closing the pipe instead would make a
+correct check fail with SIGPIPE.
+"""
+OUTPUT_DRAIN_S = 0.1
+"""Seconds to keep reading output after the command exits. The wait is limited because a leftover child process may hold
+the pipe open.
+"""
 
 
 @frozen
 class Probe:
-    """A command and how to run it. `account` None is this process's own."""
+    """A command and how to run it. If `account` is None, it runs as the current user."""
 
     command: tuple[str, ...]
     env: Mapping[str, str]
@@ -38,48 +42,52 @@ class Probe:
 
 @frozen
 class ProbeResult:
-    """How the command ended. A negative `code` is a signal; None means that it was killed after its time."""
+    """The result of a probe. A negative `code` is a signal number, and None means that the command timed out and was
+    killed.
+    """
 
     code: int | None
     output: str
 
 
-async def run(probe: Probe, timeout_s: float) -> ProbeResult:
-    """Run the command and return its result. `OSError` when it cannot be run. If cancelled, kills the command's process
-    group."""
+async def run_probe(probe: Probe, timeout_s: float) -> ProbeResult:
+    """Run the command and return its result. Raises `OSError` if it cannot be started. On cancellation, its process
+    group is killed.
+    """
     ours, theirs = os.pipe()
-    said = bytearray()
+    captured = bytearray()
     is_read = trio.Event()
     code: int | None = None
     problem: OSError | None = None
 
-    async def read() -> None:
+    async def read_output() -> None:
         read_bytes = 0
         async for piece in output:
-            said.extend(piece[: OUTPUT_BYTES_MAX - len(said)])
+            captured.extend(piece[: OUTPUT_BYTES_MAX - len(captured)])
             read_bytes += len(piece)
             if read_bytes > UNTHROTTLED_BYTES:
-                await trio.sleep(THROTTLE_S)
+                await trio.sleep(THROTTLE_DELAY_S)
         is_read.set()
 
     async with trio.lowlevel.FdStream(ours) as output, trio.open_nursery() as nursery:
-        nursery.start_soon(read)
+        nursery.start_soon(read_output)
         try:
             with trio.move_on_after(timeout_s):
-                code = (await _run(probe, theirs)).returncode
+                code = (await _run_command(probe, theirs)).returncode
         except OSError as error:
+            # Re-raised after the nursery exits, so that it is not wrapped in an exception group.
             problem = error
         finally:
             os.close(theirs)
-        with trio.move_on_after(OUTPUT_REST_S):
+        with trio.move_on_after(OUTPUT_DRAIN_S):
             await is_read.wait()
         nursery.cancel_scope.cancel()
     if problem is not None:
         raise problem
-    return ProbeResult(code, said.decode("utf-8", "replace").strip())
+    return ProbeResult(code, captured.decode("utf-8", "replace").strip())
 
 
-async def _run(probe: Probe, output: int) -> subprocess.CompletedProcess[bytes]:
+async def _run_command(probe: Probe, output: int) -> subprocess.CompletedProcess[bytes]:
     account = probe.account
     return await threads.run_process(
         probe.command,
@@ -87,7 +95,7 @@ async def _run(probe: Probe, output: int) -> subprocess.CompletedProcess[bytes]:
         stdout=output,
         stderr=output,
         check=False,
-        deliver_cancel=kill_group,
+        deliver_cancel=kill_process_group,
         env=probe.env,
         cwd=probe.directory,
         start_new_session=True,
@@ -97,7 +105,9 @@ async def _run(probe: Probe, output: int) -> subprocess.CompletedProcess[bytes]:
     )
 
 
-async def kill_group(process: trio.Process) -> None:
-    """For `trio.run_process` with a session of its own: end the process with all that it has started."""
+async def kill_process_group(process: trio.Process) -> None:
+    """Kill a process and its whole process group. Use it as `deliver_cancel` for a `trio.run_process` that starts a new
+    session.
+    """
     if process.returncode is None:
         os.killpg(process.pid, signal.SIGKILL)

@@ -1,4 +1,4 @@
-"""Sends messages to systemd, or another service manager that started this process, through the socket that it named."""
+"""Notifies systemd, or another service manager that started this process, through its `NOTIFY_SOCKET`."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ import socket
 from contextlib import suppress
 
 
-def ask_for_time(seconds: float) -> None:
-    """Ask the service manager to wait this long for what it is starting or stopping. Does nothing without a service
-    manager."""
+def extend_timeout(seconds: float) -> None:
+    """Ask the service manager to extend its start or stop timeout by `seconds`. Does nothing without a service manager."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if address[:1] not in ("/", "@"):
         return

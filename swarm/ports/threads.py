@@ -1,7 +1,7 @@
-"""Runs blocking calls in threads, as `trio.to_thread` does, and waits while the machine has no room for another thread.
+"""Runs blocking calls in threads like `trio.to_thread`, but retries while the host cannot create another thread.
 
-A machine that has run out of processes refuses new threads, too. A daemon that gave up then would take its node out of the
-cluster, and nobody could stop the tasks that fill the machine.
+A host that has run out of PIDs also refuses new threads. If the daemon crashed at that point, its node would drop out
+of the cluster, and nobody could stop the tasks that are exhausting the host.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from swarm.backoff import Backoff
 
 Ts = TypeVarTuple("Ts")
 T = TypeVar("T")
-REFUSED = "can't start new thread"
-"""What Python says when the system refuses a thread."""
-PAUSE_S_MIN = 0.05
-PAUSE_S_MAX = 1.0
+THREAD_LIMIT_MESSAGE = "can't start new thread"
+"""The message of the `RuntimeError` that Python raises when the system refuses a new thread."""
+RETRY_DELAY_MIN_S = 0.05
+RETRY_DELAY_MAX_S = 1.0
 
 
 async def run_sync(
@@ -31,7 +31,7 @@ async def run_sync(
     abandon_on_cancel: bool = False,
     limiter: trio.CapacityLimiter | None = None,
 ) -> T:
-    """What `function` returns. It is called once, as soon as there is a thread for it."""
+    """Call `function` exactly once in a thread, as soon as one is available, and return its result."""
     is_begun = False
 
     def call() -> T:
@@ -39,37 +39,40 @@ async def run_sync(
         is_begun = True
         return function(*args)
 
-    backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
+    backoff = Backoff(RETRY_DELAY_MIN_S, RETRY_DELAY_MAX_S)
     while True:
         try:
             return await trio.to_thread.run_sync(call, abandon_on_cancel=abandon_on_cancel, limiter=limiter)
         except RuntimeError as error:
-            if is_begun or str(error) != REFUSED:
+            # The function itself may raise the same error, and must never be run twice.
+            if is_begun or str(error) != THREAD_LIMIT_MESSAGE:
                 raise
         await trio.sleep(backoff.next_delay_s())
 
 
 def start(thread: threading.Thread) -> None:
-    """Start the thread, now or once there is room for it. Only in the event loop."""
+    """Start the thread now, or retry in the background until the system allows it. Must be called from the event loop."""
     try:
         thread.start()
     except RuntimeError as error:
-        if str(error) != REFUSED:
+        if str(error) != THREAD_LIMIT_MESSAGE:
             raise
-        trio.lowlevel.spawn_system_task(_start_later, thread)
+        trio.lowlevel.spawn_system_task(_retry_thread_start, thread)
 
 
-async def _start_later(thread: threading.Thread) -> None:
-    await trio.sleep(PAUSE_S_MAX)
+async def _retry_thread_start(thread: threading.Thread) -> None:
+    await trio.sleep(RETRY_DELAY_MAX_S)
     start(thread)
 
 
 async def run_process(command: Sequence[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
-    """As `trio.run_process`, which starts the process in a thread. A refused thread is the same `OSError` as a refused
-    process."""
+    """Run a process like `trio.run_process`, which spawns it from a thread.
+
+    If the system refuses that thread, raise the same `OSError` as when it refuses the process.
+    """
     try:
         return await trio.run_process(command, **options)
     except RuntimeError as error:
-        if str(error) != REFUSED:
+        if str(error) != THREAD_LIMIT_MESSAGE:
             raise
         raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from None

@@ -1,1 +1,3 @@
-"""Consensus as a state machine without I/O: no trio, clock, files or loggers; randomness is an argument."""
+"""Implements Raft as a state machine without I/O. It uses no trio, clock, files or loggers, and the caller supplies the
+source of randomness.
+"""

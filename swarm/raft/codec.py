@@ -1,7 +1,7 @@
-"""Encodes messages and memberships as msgpack arrays.
+"""Encodes Raft messages and memberships as msgpack arrays.
 
-Fields are identified by position, and new ones are only added at the end. An entry's data is packed as it is. The
-entries of one append are consecutive, and nearly always share their term and kind, which are then sent once. Decoding
+Fields are identified by position, so new ones must be added at the end. Entry data is packed unchanged. The entries of
+one append are consecutive and nearly always have the same term and kind, in which case each is sent only once. Decoding
 raises `BadMessage` for anything that this module did not encode.
 """
 
@@ -36,7 +36,7 @@ from swarm.raft.messages import (
     VoteReply,
 )
 
-_PLAIN: dict[int, type[RaftMessage]] = {
+_SCALAR_MESSAGE_TYPES_BY_CODE: dict[int, type[RaftMessage]] = {
     1: PreVote,
     2: PreVoteReply,
     3: Vote,
@@ -51,54 +51,56 @@ _PLAIN: dict[int, type[RaftMessage]] = {
     14: TimeoutNow,
     15: Removed,
 }
-"""Messages whose fields are numbers and booleans. The numbers are sent, so never reuse one."""
-_APPEND = 5
-_CHUNK = 10
-_CODE = {cls: code for code, cls in _PLAIN.items()}
-_FIELDS: dict[type, tuple[str, ...]] = {
-    cls: tuple(attribute.name for attribute in cls.__attrs_attrs__) for cls in _PLAIN.values()
+"""The message types that have only integer and boolean fields, by type code. The codes are part of the wire format, so
+never reuse one.
+"""
+_APPEND_TYPE_CODE = 5
+_SNAPSHOT_CHUNK_TYPE_CODE = 10
+_TYPE_CODES_BY_CLASS = {cls: code for code, cls in _SCALAR_MESSAGE_TYPES_BY_CODE.items()}
+_FIELD_NAMES_BY_CLASS: dict[type, tuple[str, ...]] = {
+    cls: tuple(attribute.name for attribute in cls.__attrs_attrs__) for cls in _SCALAR_MESSAGE_TYPES_BY_CODE.values()
 }
 T = TypeVar("T")
-_KINDS = {int(kind): kind for kind in EntryKind}
+_ENTRY_KINDS_BY_VALUE = {int(kind): kind for kind in EntryKind}
 
 
 class BadMessage(Exception):
-    """The bytes are not a message of this protocol."""
+    """Raised when bytes cannot be decoded as a Raft message."""
 
 
 def encode(message: RaftMessage) -> bytes:
     if isinstance(message, Append):
-        return _pack(_append_fields(message))
+        return _pack(_serialize_append(message))
     if isinstance(message, SnapshotChunk):
-        fields = (message.to, message.sender, message.term, _meta_fields(message.meta))
-        return _pack((_CHUNK, *fields, message.number, message.total, message.data))
+        fields = (message.to, message.sender, message.term, _serialize_snapshot_meta(message.meta))
+        return _pack((_SNAPSHOT_CHUNK_TYPE_CODE, *fields, message.number, message.total, message.data))
     cls = type(message)
-    return _pack((_CODE[cls], *[getattr(message, name) for name in _FIELDS[cls]]))
+    return _pack((_TYPE_CODES_BY_CLASS[cls], *[getattr(message, name) for name in _FIELD_NAMES_BY_CLASS[cls]]))
 
 
 def decode(data: bytes) -> RaftMessage:
-    """Decode a message. `BadMessage` for bytes that `encode` did not make."""
-    return _guarded(_decode, data)
+    """Decode a Raft message. Raise `BadMessage` if `data` was not produced by `encode`."""
+    return _decode_or_raise(_decode_message, data)
 
 
 def encode_membership(membership: RaftMembership) -> bytes:
-    """The data of a membership entry."""
-    return _pack(_membership_fields(membership))
+    """Encode `membership` as the data of a membership entry."""
+    return _pack(_serialize_membership(membership))
 
 
 def decode_membership(data: bytes) -> RaftMembership:
-    """The membership in an entry's data."""
-    return _guarded(lambda raw: _membership(msgpack.unpackb(raw)), data)
+    """Decode the data of a membership entry."""
+    return _decode_or_raise(lambda raw: _parse_membership(msgpack.unpackb(raw)), data)
 
 
-def encode_meta(meta: SnapshotMeta) -> bytes:
-    """A snapshot's description, for storing beside its chunks."""
-    return _pack(_meta_fields(meta))
+def encode_snapshot_meta(meta: SnapshotMeta) -> bytes:
+    """Encode snapshot metadata for storage next to the snapshot's chunks."""
+    return _pack(_serialize_snapshot_meta(meta))
 
 
-def decode_meta(data: bytes) -> SnapshotMeta:
-    """Decode a description that `encode_meta` made."""
-    return _guarded(lambda raw: _meta(msgpack.unpackb(raw)), data)
+def decode_snapshot_meta(data: bytes) -> SnapshotMeta:
+    """Decode snapshot metadata that was produced by `encode_snapshot_meta`."""
+    return _decode_or_raise(lambda raw: _parse_snapshot_meta(msgpack.unpackb(raw)), data)
 
 
 def _pack(value: object) -> bytes:
@@ -106,99 +108,110 @@ def _pack(value: object) -> bytes:
     return packed
 
 
-def _guarded(read: Callable[[bytes], T], data: bytes) -> T:
+def _decode_or_raise(decoder: Callable[[bytes], T], data: bytes) -> T:
     try:
-        return read(data)
+        return decoder(data)
     except (ValueError, TypeError, KeyError, IndexError, msgpack.UnpackException) as error:
-        # Not the error's repr: that of a `UnicodeDecodeError` contains the whole text, which may be a secret.
-        raise BadMessage(f"{len(data)} bytes are not a Raft message: {type(error).__name__}: {error}") from error
+        # Avoid repr(error): the repr of a `UnicodeDecodeError` includes the whole input, which may be a secret.
+        raise BadMessage(
+            f"cannot decode {len(data)} bytes as a Raft message: {type(error).__name__}: {error}"
+        ) from error
 
 
-def _decode(data: bytes) -> RaftMessage:
+def _decode_message(data: bytes) -> RaftMessage:
     fields = msgpack.unpackb(data)
     code = fields[0]
-    if code == _APPEND:
-        return _append(fields)
-    if code == _CHUNK:
+    if code == _APPEND_TYPE_CODE:
+        return _parse_append(fields)
+    if code == _SNAPSHOT_CHUNK_TYPE_CODE:
         _, to, sender, term, meta, number, total, chunk = fields[:8]
-        _check({int}, (to, sender, term, number, total))
-        _check({bytes}, (chunk,))
-        return SnapshotChunk(to, sender, term, _meta(meta), number, total, chunk)
-    cls = _PLAIN[code]
-    values = fields[1 : 1 + len(_FIELDS[cls])]
-    _check({int, bool}, values)
+        _check_types({int}, (to, sender, term, number, total))
+        _check_types({bytes}, (chunk,))
+        return SnapshotChunk(to, sender, term, _parse_snapshot_meta(meta), number, total, chunk)
+    cls = _SCALAR_MESSAGE_TYPES_BY_CODE[code]
+    values = fields[1 : 1 + len(_FIELD_NAMES_BY_CLASS[cls])]
+    _check_types({int, bool}, values)
     return cls(*values)
 
 
-def _check(types: set[type], values: Iterable[object]) -> None:
-    """Raise ValueError unless all values have one of these types. Builds only one set, for speed."""
+def _check_types(types: set[type], values: Iterable[object]) -> None:
+    """Raise ValueError unless every value has one of the given types. For speed, this builds only one set."""
     if not set(map(type, values)) <= types:
-        raise ValueError(f"a field is not of type {' or '.join(sorted(one.__name__ for one in types))}")
+        raise ValueError(f"expected a field of type {' or '.join(sorted(one.__name__ for one in types))}")
 
 
-def _append_fields(message: Append) -> tuple[object, ...]:
+def _serialize_append(message: Append) -> tuple[object, ...]:
     entries = message.entries
-    head = (_APPEND, message.to, message.sender, message.term, message.prev_index, message.prev_term, message.commit)
+    head = (
+        _APPEND_TYPE_CODE,
+        message.to,
+        message.sender,
+        message.term,
+        message.prev_index,
+        message.prev_term,
+        message.commit,
+    )
     return (
         *head,
-        _shared([entry.term for entry in entries]),
-        _shared([entry.kind for entry in entries]),
+        _collapse_if_equal([entry.term for entry in entries]),
+        _collapse_if_equal([entry.kind for entry in entries]),
         [entry.data for entry in entries],
     )
 
 
-def _shared(numbers: list[Any]) -> object:
-    """A single number when all are equal, else the list."""
+def _collapse_if_equal(numbers: list[Any]) -> object:
+    """Return a single number if all the numbers are equal, or the full list otherwise."""
     if numbers and numbers.count(numbers[0]) == len(numbers):
         return int(numbers[0])
     return [int(number) for number in numbers]
 
 
-def _spread(numbers: int | list[int], count: int) -> Sequence[int]:
+def _expand_collapsed(numbers: int | list[int], count: int) -> Sequence[int]:
     if not isinstance(numbers, list):
-        _check({int}, (numbers,))
+        _check_types({int}, (numbers,))
         return [numbers] * count
     if len(numbers) != count:
-        raise ValueError("as many terms and kinds as entries are needed")
-    _check({int}, numbers)
+        raise ValueError("the number of terms and kinds must match the number of entries")
+    _check_types({int}, numbers)
     return numbers
 
 
-def _append(fields: list[Any]) -> Append:
+def _parse_append(fields: list[Any]) -> Append:
     _, to, sender, term, prev_index, prev_term, commit, terms, kinds, datas = fields[:10]
-    _check({int}, fields[1:7])
-    _check({bytes}, datas)
+    _check_types({int}, fields[1:7])
+    _check_types({bytes}, datas)
+    # Indexes are not sent: the entries follow `prev_index` consecutively.
     first = prev_index + 1
     count = len(datas)
-    places = range(first, first + count)
-    sorts = [_KINDS[kind] for kind in _spread(kinds, count)]
-    entries = tuple(map(Entry, places, _spread(terms, count), sorts, datas))
+    indexes = range(first, first + count)
+    entry_kinds = [_ENTRY_KINDS_BY_VALUE[kind] for kind in _expand_collapsed(kinds, count)]
+    entries = tuple(map(Entry, indexes, _expand_collapsed(terms, count), entry_kinds, datas))
     return Append(to, sender, term, prev_index, prev_term, commit, entries)
 
 
-def _meta_fields(meta: SnapshotMeta) -> tuple[object, ...]:
-    return meta.index, meta.term, _membership_fields(meta.membership)
+def _serialize_snapshot_meta(meta: SnapshotMeta) -> tuple[object, ...]:
+    return meta.index, meta.term, _serialize_membership(meta.membership)
 
 
-def _meta(fields: list[Any]) -> SnapshotMeta:
+def _parse_snapshot_meta(fields: list[Any]) -> SnapshotMeta:
     index, term, membership = fields[:3]
-    _check({int}, (index, term))
-    return SnapshotMeta(index, term, _membership(membership))
+    _check_types({int}, (index, term))
+    return SnapshotMeta(index, term, _parse_membership(membership))
 
 
-def _membership_fields(membership: RaftMembership) -> tuple[object, ...]:
+def _serialize_membership(membership: RaftMembership) -> tuple[object, ...]:
     members = [(member.raft_id, member.node_id, member.address, member.learner) for member in membership.members]
     return members, membership.removed
 
 
-def _membership(fields: list[Any]) -> RaftMembership:
+def _parse_membership(fields: list[Any]) -> RaftMembership:
     members, removed = fields[:2]
-    _check({int}, removed)
-    return RaftMembership(tuple(_member(*member[:4]) for member in members), tuple(removed))
+    _check_types({int}, removed)
+    return RaftMembership(tuple(_parse_member(*member[:4]) for member in members), tuple(removed))
 
 
-def _member(raft_id: int, node_id: str, address: str, learner: bool) -> Member:
-    _check({int}, (raft_id,))
-    _check({str}, (node_id, address))
-    _check({bool}, (learner,))
+def _parse_member(raft_id: int, node_id: str, address: str, learner: bool) -> Member:
+    _check_types({int}, (raft_id,))
+    _check_types({str}, (node_id, address))
+    _check_types({bool}, (learner,))
     return Member(raft_id, node_id, address, learner)

@@ -1,39 +1,39 @@
-"""Consensus for one member, as a state machine without input or output.
+"""Implements one Raft member as a state machine without I/O.
 
-How to drive it
----------------
-Feed it: `tick` at a steady pace, `step` with every message that arrives, `propose` and its kin with what clients want.
-Then take what has come up, as long as there is something:
+Driving the core
+----------------
+Call `tick` at a fixed interval, `step` for every incoming message, and `propose` and related methods for client
+requests. Then process the output until none is left:
 
     while (ready := raft.ready()) is not None:
-        send(ready.messages)                      # at once
-        write(ready)                              # snapshot, then hard state and entries, durably, in one go
-        raft.persisted(ready)                     # ... when that write, and every earlier one, is on disk
-        send(ready.messages_after)                # only now
-        apply(ready.snapshot, ready.committed)    # in order; then raft.applied(index)
+        send(ready.messages)                      # immediately
+        write(ready)                              # snapshot, then hard state and entries in one durable write
+        raft.mark_persisted(ready)                # once that write and all earlier ones are on disk
+        send(ready.messages_after)                # not before this point
+        apply(ready.snapshot, ready.committed)    # in order; then call raft.mark_applied(index)
 
-`ready` hands out everything once and does not wait for the disk: it may be called again, and messages stepped, while earlier
-writes are under way. Three rules make that safe.
+`ready` returns each piece of output once and does not wait for the disk. You may call it again, and step more messages,
+while earlier writes are in flight. Three rules make this safe.
 
-1. Writes reach the disk in the order of `Ready.number`; several may be merged into one (group commit). `persisted` is called
-   for every Ready that `waits`, in that order, those with nothing to write included. The others are done at once, so that
-   what gathers behind a disk that takes nothing for days is bounded.
-2. `messages_after` of a Ready leave after its `persisted`. They carry votes and acknowledgements, which promise that this
-   member will not forget. `messages` promise nothing: a leader's appends are there, so that followers write while the
-   leader does (thesis 10.2.1).
-3. `entries` replace the stored log from their first index on. A suffix may be replaced while its own write is under way;
-   the core remembers, and counts for itself only what is durable and still stands. A leader commits an entry without its
-   own disk when a majority of others has it.
+1. Writes reach the disk in `Ready.number` order, and several may be merged (group commit). Call `mark_persisted`, in
+   that order, for every Ready whose `waits_for_disk` is true, even if it has nothing to write. Any other Ready is
+   complete immediately, which keeps the backlog bounded even if the disk stalls for days.
+2. Send a Ready's `messages_after` only after `mark_persisted`. They carry votes and acknowledgments, which promise
+   that this member will not forget. `messages` promise nothing. They include the leader's appends, so that followers
+   write in parallel with the leader (thesis 10.2.1).
+3. `entries` replace the stored log from their first index onward. A suffix may be replaced while its write is still
+   in flight. The core tracks this, and counts as its own only entries that are durable and still in the log. A leader
+   can commit an entry before its own write completes if a majority of the cluster already has it.
 
-`committed` holds only entries that are durable here, so that they may be applied without waiting. `snapshot` is to be saved
-before it is applied, and replaces log and application state.
+`committed` contains only entries that are durable on this member, so they can be applied immediately. `snapshot` must
+be saved before it is applied. It replaces both the log and the application state.
 
-After a restart the same constructor takes what the disk holds. A member that knows nobody (it is about to join) starts with
-nothing, and waits to be fed. One that comes back is made `wary`, since its disk may have been set back without a trace; one
-whose disk may have lost promises `is_recovering`: it takes part again after `take_part` (see `recovery.py`). A core that raises
-`InvariantBroken` must not be used any more.
+After a restart, pass the on-disk state to the constructor. A member that is about to join starts empty and waits for
+the leader to contact it. A restarting member should pass `wary`, because its disk may have been rolled back
+undetectably. If its disk may have lost votes or acknowledgments, pass `is_recovering`: the member then stays silent
+until `finish_recovery` is called (see `recovery.py`). A core that has raised `InvariantBroken` must not be used again.
 
-Nothing here knows trio, clocks, files or loggers. `random(low, high)` is the one source of chance.
+This package uses no trio, clocks, files or loggers. `random(low, high)` is its only source of randomness.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from swarm.raft.config import Config
 from swarm.raft.errors import EntryTooLarge, InvariantBroken, NotLeader, Overloaded, StaleTerm, TransferInProgress
 from swarm.raft.log import Log
 from swarm.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     Append,
     AppendReply,
     Commit,
@@ -67,25 +67,25 @@ from swarm.raft.messages import (
     Vote,
     VoteReply,
 )
-from swarm.raft.ready import ChunkWanted, RaftRole, Ready, SoftState
-from swarm.raft.recovery import Return
+from swarm.raft.ready import ChunkRequest, RaftRole, Ready, SoftState
+from swarm.raft.recovery import RecoveryConditions
 from swarm.raft.rules import election, membership, read_index, replication, snapshot, transfer
-from swarm.raft.state import RandomInt, State
-from swarm.raft.table import TABLE, TO_LEADER
+from swarm.raft.state import RaftState, RandomIntFunction
+from swarm.raft.table import HANDLERS_BY_ROLE, LEADER_HANDLERS
 from swarm.raft.view import RaftView
 
-_FROM_LEADER = (Append, Heartbeat, Commit, SnapshotChunk, TimeoutNow)
-"""Messages that only the leader of their term sends."""
+_LEADER_MESSAGE_TYPES = (Append, Heartbeat, Commit, SnapshotChunk, TimeoutNow)
+"""The message types that only the leader of a term sends."""
 
 
 class Raft(RaftView):
-    """One member. `hard_state`, `stored` (the newest snapshot) and `entries` are what its disk holds."""
+    """One Raft member, initialized from its on-disk state: `hard_state`, `stored` (the latest snapshot) and `entries`."""
 
     def __init__(
         self,
         raft_id: RaftId,
         *,
-        random: RandomInt,
+        random: RandomIntFunction,
         config: Config | None = None,
         hard_state: HardState | None = None,
         stored: SnapshotMeta | None = None,
@@ -95,127 +95,138 @@ class Raft(RaftView):
     ) -> None:
         hard_state = hard_state or HardState()
         log = Log(stored or SnapshotMeta(), entries, hard_state.commit)
-        if raft_id == NOBODY:
-            raise ValueError("0 is not a member number")
-        self._state = State(raft_id, config or Config(), random, hard_state, log)
+        if raft_id == NO_MEMBER:
+            raise ValueError("0 is not a valid Raft ID")
+        self._state = RaftState(raft_id, config or Config(), random, hard_state, log)
         self._state.is_recovering = is_recovering
-        self._state.wary_until = self._state.config.election_ticks * election.WARY_TIMEOUTS if wary else 0
-        self._number = 0
-        self._open: deque[Ready] = deque()
-        self._announced = (hard_state.term, hard_state.vote)
-        self._led = SoftState(hard_state.term, NOBODY, RaftRole.FOLLOWER)
+        self._state.wary_until = self._state.config.election_ticks * election.STARTUP_GUARD_TIMEOUTS if wary else 0
+        self._ready_number = 0
+        self._unpersisted: deque[Ready] = deque()
+        self._reported_term_and_vote = (hard_state.term, hard_state.vote)
+        self._soft_state = SoftState(hard_state.term, NO_MEMBER, RaftRole.FOLLOWER)
         self._removal_reported = False
-        self._promised: AppendReply | None = None
-        """The newest acknowledgement that waits for the disk. A leader that asks again in the meantime gets no second
-        one."""
+        self._pending_ack: AppendReply | None = None
+        """The latest acknowledgment that is waiting for the disk. If the leader retransmits in the meantime, no
+        duplicate is queued.
+        """
         if raft_id in log.membership_at(log.commit).removed:
-            membership.retire(self._state)
-        if self._state.may_campaign and not self._state.others:
-            election.pre_campaign(self._state)
+            membership.mark_self_removed(self._state)
+        # A single-member cluster does not need to wait for the election timeout.
+        if self._state.can_campaign and not self._state.other_voters:
+            election.start_pre_vote(self._state)
 
-    # --- fed by the world ------------------------------------------------------------------------------------------
+    # --- inputs ----------------------------------------------------------------------------------------------------
     def tick(self) -> None:
-        """Let one tick pass."""
+        """Advance the logical clock by one tick."""
         state = self._state
         state.ticks += 1
         if state.removed or state.is_recovering:
             return
         if state.role is not RaftRole.LEADER:
-            election.tick(state)
+            election.tick_election_timer(state)
             return
-        replication.tick(state)
-        snapshot.tick(state)
-        transfer.tick(state)
+        replication.tick_leader_timers(state)
+        snapshot.tick_snapshot_transfers(state)
+        transfer.tick_transfer_timeout(state)
 
     def step(self, message: RaftMessage) -> None:
-        """Handle one message. Messages may be late, repeated or reordered; stale ones are dropped."""
+        """Handle one message. Messages may be delayed, duplicated or reordered; stale ones are dropped."""
         state = self._state
         if message.to != state.id or state.removed or state.is_recovering:
             return
         if isinstance(message, Removed):
             membership.on_removed(state, message)
             return
+        # Check this before comparing terms, so that a removed member cannot depose the leader with a higher term.
         if message.sender in state.log.membership_at(state.log.commit).removed:
             state.send(Removed(message.sender, state.id, state.term))
             return
-        if message.term != state.term and not self._admit(message):
+        if message.term != state.term and not self._reconcile_term(message):
             return
-        if state.role is RaftRole.LEADER and type(message) in TO_LEADER and message.sender not in state.progress:
+        if state.role is RaftRole.LEADER and type(message) in LEADER_HANDLERS and message.sender not in state.progress:
             return
-        TABLE[state.role][type(message)](state, message)
+        HANDLERS_BY_ROLE[state.role][type(message)](state, message)
 
-    def _admit(self, message: RaftMessage) -> bool:
-        """Compare another term's message with the present term (paper 5.1). True when it has to be handled now, in the
-        present term."""
+    def _reconcile_term(self, message: RaftMessage) -> bool:
+        """Apply the term rules (paper 5.1) to a message from a different term. Return True if the message should then
+        be handled in the current term.
+        """
         state = self._state
         if message.term < state.term:
-            self._answer_stale(message)
+            self._reply_to_stale(message)
             return False
+        # Pre-votes carry the term that the candidate would use, so they must not advance ours (thesis 9.6).
         if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
             return True
-        if isinstance(message, Vote) and not message.transfer and election.is_protected(state):
+        # Ignore a disruptive candidate while the current leader is alive (thesis 4.2.3).
+        if isinstance(message, Vote) and not message.transfer and election.has_live_leader(state):
             return False
-        state.step_back(message.term, message.sender if isinstance(message, _FROM_LEADER) else NOBODY)
+        state.become_follower(message.term, message.sender if isinstance(message, _LEADER_MESSAGE_TYPES) else NO_MEMBER)
         return True
 
-    def _answer_stale(self, message: RaftMessage) -> None:
-        """Tell a leader or candidate of an older term the present one, so that it steps back and can follow."""
+    def _reply_to_stale(self, message: RaftMessage) -> None:
+        """Send the current term to a leader or candidate from an older term, so that it steps down."""
         state = self._state
         if isinstance(message, PreVote):
             state.send(PreVoteReply(message.sender, state.id, state.term, False))
         elif isinstance(message, Vote):
             state.send(VoteReply(message.sender, state.id, state.term, False))
-        elif isinstance(message, _FROM_LEADER):
+        elif isinstance(message, _LEADER_MESSAGE_TYPES):
             state.send(AppendReply(message.sender, state.id, state.term, 0, True))
 
-    def take_part(self, back: Return) -> None:
-        """Let a recovering member take part again. It votes only for candidates that have everything that `back` asks for.
+    def finish_recovery(self, conditions: RecoveryConditions) -> None:
+        """Let a recovering member participate again. It will vote only for candidates whose log is at least as up to
+        date as `conditions` requires.
 
-        It gives no vote in the newest term that any member knows, since it may have given one and forgotten it.
+        It does not vote in the highest term known to any member, because it may already have cast a vote in that term
+        and lost the record.
         """
         state = self._state
         state.is_recovering, state.forgotten = False, 0
-        state.required_last_entry = (back.last_term, back.last_index)
-        if state.others:
-            state.step_back(max(back.term, state.term), NOBODY)
+        state.required_last_entry = (conditions.last_term, conditions.last_index)
+        if state.other_voters:
+            state.become_follower(max(conditions.term, state.term), NO_MEMBER)
+            # Record a vote for itself, so that it cannot vote for another member in this term.
             state.vote = state.vote or state.id
-        elif state.may_campaign:
-            election.pre_campaign(state)
+        elif state.can_campaign:
+            election.start_pre_vote(state)
 
     def hint_leader_lost(self, leader: RaftId) -> None:
-        """The link to `leader` was lost. If that member leads, ask for votes now instead of waiting for the election
-        timeout."""
+        """Report that the link to `leader` was lost. If that member is the current leader, campaign without waiting for
+        the election timeout.
+        """
         if not self._state.removed:
             election.hint_leader_lost(self._state, leader)
 
     def report_unreachable(self, member: RaftId) -> None:
-        """Messages to `member` are probably lost. Find out again how far its log reaches before sending more."""
+        """Report that messages to `member` were probably lost. The leader probes its log again before sending more."""
         progress = self._state.progress.get(member)
         if progress is not None and progress.state.value == "replicate":
             progress.become_probe()
 
     def report_snapshot(self, member: RaftId, ok: bool) -> None:
-        """Report how fetching or sending chunks for `member` went. After a failure it starts over with the newest
-        snapshot."""
-        snapshot.report(self._state, member, ok)
+        """Report whether loading or sending snapshot chunks for `member` succeeded. After a failure, the transfer
+        restarts with the latest snapshot.
+        """
+        snapshot.handle_transfer_report(self._state, member, ok)
 
-    def supply_chunk(self, wanted: ChunkWanted, total: int, data: bytes) -> None:
-        """Pass in the chunk that `Ready.chunks_wanted` asked for. `total` is the snapshot's number of chunks."""
-        snapshot.supply(self._state, wanted, total, data)
+    def supply_chunk(self, request: ChunkRequest, total: int, data: bytes) -> None:
+        """Supply a chunk requested in `Ready.chunks_wanted`. `total` is the number of chunks in the snapshot."""
+        snapshot.send_chunk(self._state, request, total, data)
 
-    # --- asked by clients ------------------------------------------------------------------------------------------
+    # --- client requests -------------------------------------------------------------------------------------------
     def propose(self, data: bytes, *, term: Term | None = None) -> Index:
-        """Append `data` and return its index. It is committed once `Ready.committed` contains it.
+        """Append `data` to the log and return its index. The entry is committed once it appears in `Ready.committed`.
 
-        `term` fences the caller: if the present term is another one, the proposal is refused. Raises `NotLeader`,
-        `StaleTerm`, `TransferInProgress`, `EntryTooLarge`, `Overloaded`.
+        `term` acts as a fencing token: the proposal is rejected if it differs from the current term. Raises
+        `NotLeader`, `StaleTerm`, `TransferInProgress`, `EntryTooLarge` or `Overloaded`.
         """
         state = self._state
         self._check_proposable(term)
         size, config = len(data), state.config
         if size > config.entry_bytes_max:
             raise EntryTooLarge(size, config.entry_bytes_max)
-        self._check_room(size)
+        self._check_uncommitted_limits(size)
         state.append(EntryKind.NORMAL, (data,))
         return state.log.last_index
 
@@ -228,76 +239,82 @@ class Raft(RaftView):
         if state.transfer_target:
             raise TransferInProgress(state.transfer_target)
 
-    def _check_room(self, size: int) -> None:
+    def _check_uncommitted_limits(self, size: int) -> None:
         state, config = self._state, self._state.config
-        under_way = state.log.last_index - state.log.commit
-        if under_way >= config.uncommitted_entries_max:
+        uncommitted = state.log.last_index - state.log.commit
+        if uncommitted >= config.uncommitted_entries_max:
             raise Overloaded(
-                f"{under_way} proposals are not committed yet, the limit is {config.uncommitted_entries_max}"
+                f"{uncommitted} proposals are not committed yet; the limit is {config.uncommitted_entries_max}"
             )
         if state.uncommitted_bytes and state.uncommitted_bytes + size > config.uncommitted_bytes_max:
             raise Overloaded(f"{state.uncommitted_bytes} proposed bytes are not committed yet")
 
     def read_index(self, context: int) -> None:
-        """Ask up to which index a linearizable read must see the log. The answer comes in `Ready.reads` or
-        `Ready.reads_failed`, or is lost with a message.
+        """Request the index up to which the log must be applied for a linearizable read. The result arrives in
+        `Ready.reads` or `Ready.reads_failed`, or never if a message is lost.
 
-        `context` identifies the caller's read. Raises `NotLeader` when no leader is known, `Overloaded`.
+        `context` identifies the read to the caller. Raises `NotLeader` if no leader is known, or `Overloaded`.
         """
-        read_index.request(self._state, context)
+        read_index.request_read(self._state, context)
 
-    def transfer(self, target: RaftId | None = None) -> RaftId:
-        """Hand leadership to `target`, or to the live voter with the longest log. Returns the target.
+    def transfer_leadership(self, target: RaftId | None = None) -> RaftId:
+        """Transfer leadership to `target`, or by default to the live voter with the longest log. Return the target.
 
-        Proposals are refused until another member leads or an election timeout has passed. Raises `NotLeader`,
+        Proposals are rejected until another member becomes leader or an election timeout elapses. Raises `NotLeader` or
         `NoTransferTarget`.
         """
-        return transfer.start(self._state, target)
+        return transfer.start_leadership_transfer(self._state, target)
 
     def change_membership(self, change: MembershipChange) -> Index:
-        """Append one membership change and return its index. Raises `NotLeader`, `TransferInProgress`, `ChangePending`,
-        `ChangeRefused`."""
-        return membership.change(self._state, change)
+        """Append one membership change and return its index. Raises `NotLeader`, `TransferInProgress`, `ChangePending`
+        or `ChangeRefused`.
+        """
+        return membership.propose_change(self._state, change)
 
     def campaign(self) -> None:
-        """Ask for votes now."""
+        """Start an election now, unless this member is already the leader."""
         if self._state.role is not RaftRole.LEADER:
-            election.pre_campaign(self._state)
+            election.start_pre_vote(self._state)
 
-    # --- taken and done by the world -------------------------------------------------------------------------------
+    # --- outputs ---------------------------------------------------------------------------------------------------
     def ready(self) -> Ready | None:
-        """Everything that has come up since the last call; None when there is nothing. See the top of this module."""
+        """Return all output produced since the last call, or None if there is none. The module docstring explains how
+        to process it.
+        """
         state = self._state
         if state.role is RaftRole.LEADER:
             if state.reads_queued:
-                read_index.flush(state)
-            replication.flush(state)
+                read_index.start_read_round(state)
+            replication.send_pending_appends(state)
         if state.ack is not None:
-            self._acknowledge(state.ack)
-        committed = self._committed()
-        led = self._led
+            self._queue_ack(state.ack)
+        committed = self._get_entries_to_apply()
+        led = self._soft_state
         led_changed = led.role is not state.role or led.leader != state.leader or led.term != state.term
-        hard_changed = self._announced != (state.term, state.vote)
+        hard_changed = self._reported_term_and_vote != (state.term, state.vote)
         removed = state.removed and not self._removal_reported
-        something = (
-            committed or state.outbox or state.outbox_after or state.log.has_untaken or state.reads or removed
+        has_output = (
+            committed or state.outbox or state.outbox_after or state.log.has_entries_to_write or state.reads or removed
             or hard_changed or state.installed or state.reads_failed or state.chunks_wanted or led_changed
         )  # fmt: skip
-        return self._take(committed, led_changed, hard_changed, removed) if something else None
+        return self._build_ready(committed, led_changed, hard_changed, removed) if has_output else None
 
-    def _take(self, committed: tuple[Entry, ...], led_changed: bool, hard_changed: bool, removed: bool) -> Ready:
+    def _build_ready(
+        self, committed: tuple[Entry, ...], soft_state_changed: bool, hard_state_changed: bool, removed: bool
+    ) -> Ready:
         state = self._state
-        waits = bool(hard_changed or state.installed or state.outbox_after or state.log.has_untaken)
-        entries = state.log.take() if waits else ()
-        if led_changed:
-            self._led = SoftState(state.term, state.leader, state.role)
+        waits = bool(hard_state_changed or state.installed or state.outbox_after or state.log.has_entries_to_write)
+        entries = state.log.start_write() if waits else ()
+        if soft_state_changed:
+            self._soft_state = SoftState(state.term, state.leader, state.role)
         hard_state = None
-        if hard_changed or entries or state.installed:
+        # A change to the commit index alone never causes a write. It is saved along with other writes.
+        if hard_state_changed or entries or state.installed:
             hard_state = HardState(state.term, state.vote, state.log.commit)
-            self._announced = (state.term, state.vote)
-        self._number += 1
+            self._reported_term_and_vote = (state.term, state.vote)
+        self._ready_number += 1
         ready = Ready(
-            number=self._number,
+            number=self._ready_number,
             hard_state=hard_state,
             snapshot=state.installed,
             entries=entries,
@@ -307,7 +324,7 @@ class Raft(RaftView):
             reads=tuple(state.reads),
             reads_failed=tuple(state.reads_failed),
             chunks_wanted=tuple(state.chunks_wanted),
-            leadership=self._led if led_changed else None,
+            leadership=self._soft_state if soft_state_changed else None,
             removed=removed,
         )
         for taken in (state.outbox, state.outbox_after, state.reads, state.reads_failed, state.chunks_wanted):
@@ -318,79 +335,87 @@ class Raft(RaftView):
             state.delivered = committed[-1].index
         self._removal_reported = self._removal_reported or removed
         if waits:
-            self._open.append(ready)
+            self._unpersisted.append(ready)
         return ready
 
-    def _acknowledge(self, index: Index) -> None:
+    def _queue_ack(self, index: Index) -> None:
         state = self._state
         state.ack = None
-        if state.role is not RaftRole.FOLLOWER or state.leader == NOBODY:
+        if state.role is not RaftRole.FOLLOWER or state.leader == NO_MEMBER:
             return
         reply = AppendReply(state.leader, state.id, state.term, index)
-        if reply != self._promised:
-            self._promised = reply
-            state.send_after(reply)
+        if reply != self._pending_ack:
+            self._pending_ack = reply
+            state.send_after_persist(reply)
 
-    def _committed(self) -> tuple[Entry, ...]:
+    def _get_entries_to_apply(self) -> tuple[Entry, ...]:
         state, config = self._state, self._state.config
         log, delivered = state.log, state.delivered
         if log.commit <= delivered or log.persisted <= delivered:
             return ()
+        # Deliver only entries that are both committed and durable here, and limit the unapplied backlog.
         high = min(log.commit, log.persisted, state.applied + config.applying_entries_max)
         if high <= delivered:
             return ()
         return state.log.slice(state.delivered + 1, high, config.apply_bytes_max, high)
 
-    def persisted(self, ready: Ready) -> None:
-        """Report that the writes of `ready` are durable. It must be the oldest one that waits and was not reported
-        yet."""
-        if not ready.waits:
+    def mark_persisted(self, ready: Ready) -> None:
+        """Report that the writes of `ready` are durable. Readys that wait for the disk must be reported oldest first."""
+        if not ready.waits_for_disk:
             return
-        if not self._open or self._open[0] is not ready:
-            raise InvariantBroken(f"Ready {ready.number} was reported as durable out of order")
-        self._open.popleft()
-        if self._promised in ready.messages_after:
-            self._promised = None
+        if not self._unpersisted or self._unpersisted[0] is not ready:
+            raise InvariantBroken(f"Ready batch {ready.number} was reported as durable out of order")
+        self._unpersisted.popleft()
+        if self._pending_ack in ready.messages_after:
+            self._pending_ack = None
         state = self._state
-        state.log.written()
+        state.log.finish_write()
         election.on_persisted(state, ready.hard_state)
         if state.role is RaftRole.LEADER:
             replication.on_persisted(state)
 
-    def applied(self, index: Index) -> None:
-        """Report that everything up to `index` was applied."""
+    def mark_applied(self, index: Index) -> None:
+        """Report that all entries up to `index` have been applied."""
         state = self._state
         if index > state.delivered:
-            raise InvariantBroken(f"{index} was reported as applied, {state.delivered} was delivered")
+            raise InvariantBroken(
+                f"index {index} was reported as applied, but entries were delivered only through index {state.delivered}"
+            )
         state.applied = max(state.applied, index)
 
-    def redelivered(self, low: Index, high: Index) -> tuple[Entry, ...]:
-        """The committed entries from `low` to `high` again, for an application that starts over from the newest
-        snapshot."""
+    def get_delivered_entries(self, low: Index, high: Index) -> tuple[Entry, ...]:
+        """Return already delivered entries from `low` to `high`, for an application that is restarting from the latest
+        snapshot.
+        """
         state = self._state
         if high > state.delivered:
-            raise InvariantBroken(f"entry {high} was asked for again, {state.delivered} was delivered")
+            raise InvariantBroken(
+                f"entry {high} was requested again, but entries were delivered only through index {state.delivered}"
+            )
         return state.log.slice(low, high, state.config.apply_bytes_max, high) if low <= high else ()
 
     # --- snapshots and compaction ----------------------------------------------------------------------------------
-    def describe_snapshot(self, index: Index) -> SnapshotMeta | None:
-        """The description for a snapshot of the application as of `index`. None when a newer snapshot exists
-        already."""
+    def make_snapshot_meta(self, index: Index) -> SnapshotMeta | None:
+        """Return the metadata for a snapshot of the application at `index`, or None if an existing snapshot already
+        covers that index.
+        """
         log = self._state.log
         if index > self._state.delivered:
-            raise InvariantBroken(f"a snapshot of {index} was to be taken, {self._state.delivered} was delivered")
+            raise InvariantBroken(
+                f"cannot take a snapshot at index {index}: entries were delivered only through index {self._state.delivered}"
+            )
         term = log.term_at(index)
         if term is None or index <= log.snapshot.index:
             return None
         return SnapshotMeta(index, term, log.membership_at(index))
 
-    def snapshot_taken(self, meta: SnapshotMeta, *, kept_entries: int) -> Index:
-        """Note that the snapshot is durable, and forget the entries that it covers, except `kept_entries` and those
-        that followers will soon need.
+    def record_snapshot(self, meta: SnapshotMeta, *, kept_entries: int) -> Index:
+        """Record that a snapshot is durable and compact the log. The last `kept_entries` entries that it covers are
+        retained, as are those that followers will soon need.
 
-        Returns the last index that is gone from memory. The stored log may be compacted up to there too.
+        Return the last index that was discarded from memory. The stored log may be compacted up to the same index.
         """
         state = self._state
         if meta.index > state.log.snapshot.index:
             state.log.snapshot = meta
-        return snapshot.compact(state, kept_entries)
+        return snapshot.compact_log(state, kept_entries)

@@ -1,9 +1,9 @@
-"""One member's log in memory, with the memberships in it and a record of which part is durable.
+"""Holds a member's in-memory Raft log, the memberships it contains, and how much of it is durable.
 
-Three marks move along the log: `taken` (passed on to be written), `persisted` (known to be durable) and `commit`. The
-end of the log may be replaced while it is being written. Every open write records how much of it still counts, so that
-its completion never marks a replaced entry as durable. The log never uses the disk, and never replaces a committed
-entry.
+Three indexes advance along the log: `_write_index` (handed out for writing), `persisted` (known to be durable) and
+`commit`. The tail of the log may be replaced while it is being written. Each in-flight write therefore records how much
+of it is still valid, so that its completion never marks a replaced entry as durable. This module does no disk I/O and
+never replaces a committed entry.
 """
 
 from __future__ import annotations
@@ -17,56 +17,63 @@ from swarm.raft.messages import Entry, EntryKind, Index, RaftMembership, Snapsho
 
 
 class Log:
-    """The entries after `base_index`, in order and without a gap."""
+    """The in-memory Raft log: the contiguous entries after `base_index`."""
 
     def __init__(self, snapshot: SnapshotMeta, entries: Sequence[Entry], commit: Index) -> None:
         self.snapshot = snapshot
-        """The newest durable snapshot. It is sent to followers that need compacted entries."""
+        """The latest durable snapshot. It is sent to followers that need compacted entries."""
         self.base_index, self.base_term = snapshot.index, snapshot.term
-        """The last compacted entry. It is never beyond `snapshot.index`, so there is no gap between snapshot and
-        log."""
+        """The index and term of the last compacted entry. The index never exceeds `snapshot.index`, so there is no gap
+        between the snapshot and the log.
+        """
         self._entries: list[Entry] = []
         self.last_index: Index = self.base_index
-        """The last entry, or the base when there is none."""
+        """The index of the last entry, or `base_index` if the log is empty."""
         self._memberships: list[tuple[Index, RaftMembership]] = [(snapshot.index, snapshot.membership)]
         self.membership = snapshot.membership
-        """The membership in force: the last one in the log, committed or not (thesis 4.1)."""
+        """The effective membership: the latest one in the log, whether or not it is committed (thesis 4.1)."""
         self.voters = snapshot.membership.voters
-        """The voters of `membership`, cached because every acknowledgement needs them."""
+        """The voters of `membership`, cached because they are needed for every acknowledgment."""
         self.size_bytes = 0
-        """Bytes of data in the entries in memory."""
-        self._load(entries)
+        """The total size of the data in the in-memory entries."""
+        self._load_entries(entries)
         self.commit = max(commit, snapshot.index)
         if self.commit > self.last_index:
-            raise InvariantBroken(f"the log ends at {self.last_index} but was committed through {self.commit}")
+            raise InvariantBroken(
+                f"the log ends at index {self.last_index} but was committed through index {self.commit}"
+            )
         self.persisted = self.last_index
-        """Everything up to here is durable on this member."""
-        self._taken = self.last_index
-        self._writing: deque[Index] = deque()
-        """One mark per open write, oldest first: the last index that is durable once it completes."""
+        """The highest index that is durable on this member."""
+        self._write_index = self.last_index
+        self._inflight_writes: deque[Index] = deque()
+        """For each in-flight write, oldest first, the last index that will be durable when it completes."""
 
-    def _load(self, entries: Sequence[Entry]) -> None:
+    def _load_entries(self, entries: Sequence[Entry]) -> None:
         kept = [entry for entry in entries if entry.index >= self.base_index]
         if not kept:
             return
         if kept[0].index > self.base_index + 1:
-            raise InvariantBroken(f"the log begins at {kept[0].index}, the snapshot ends at {self.base_index}")
+            raise InvariantBroken(
+                f"the log begins at index {kept[0].index}, but the snapshot ends at index {self.base_index}"
+            )
         if kept[0].index == self.base_index and kept[0].term != self.base_term:
-            return  # The snapshot replaced another history, so the rest of that one is void.
+            return  # The snapshot superseded a conflicting log, so the remaining entries are invalid.
         if entries[0].index <= self.base_index:
             # The first entry on disk becomes the base, since the term of its predecessor is no longer known.
             self.base_index, self.base_term = entries[0].index, entries[0].term
             kept = list(entries[1:])
         for place, entry in enumerate(kept):
             if entry.index != self.base_index + 1 + place:
-                raise InvariantBroken(f"the log has {entry.index} where {self.base_index + 1 + place} belongs")
+                raise InvariantBroken(
+                    f"the log has entry {entry.index} where entry {self.base_index + 1 + place} was expected"
+                )
         self.last_index = self.base_index
         self._extend(kept)
 
     # --- reading ---------------------------------------------------------------------------------------------------
     @property
     def first_index(self) -> Index:
-        """The first entry that is not compacted."""
+        """The index of the first entry that has not been compacted."""
         return self.base_index + 1
 
     @property
@@ -74,36 +81,40 @@ class Log:
         return self._entries[-1].term if self._entries else self.base_term
 
     def term_at(self, index: Index) -> Term | None:
-        """The term of the entry at `index`; None when it is compacted or does not exist yet."""
+        """Return the term of the entry at `index`, or None if the entry is compacted or does not exist yet."""
         place = index - self.base_index - 1
         if 0 <= place < len(self._entries):
             return self._entries[place].term
         return self.base_term if place == -1 else None
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Whether the entry at `index` exists and has this term (paper 5.3, the consistency check)."""
+        """Return True if the entry at `index` exists and has this term (the consistency check, paper 5.3)."""
         return self.term_at(index) == term
 
-    def first_difference(self, prev_index: Index, prev_term: Term, entries: Sequence[Entry]) -> Index:
-        """The first committed entry here whose term differs from the leader's entry at the same index. 0 when none is
-        known."""
+    def find_committed_conflict(self, prev_index: Index, prev_term: Term, entries: Sequence[Entry]) -> Index:
+        """Return the index of the first committed entry whose term differs from that of the leader's entry at the same
+        index, or 0 if none is found.
+        """
         places = [(prev_index, prev_term), *[(entry.index, entry.term) for entry in entries]]
         for index, term in places:
             if index > self.commit:
                 break
+            # A compacted entry has no known term and is assumed to match.
             if (self.term_at(index) or term) != term:
                 return index
         return 0
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:
-        """Whether a log with this last entry is at least as new as this one (paper 5.4.1)."""
+        """Return True if a log with the given last entry is at least as up to date as this one (paper 5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def slice(self, low: Index, high: Index, bytes_max: int, entries_max: int) -> tuple[Entry, ...]:
-        """The entries from `low` to `high`, as far as the limits allow, but at least one if there is any."""
+        """Return the entries from `low` to `high` inclusive, cut off at the limits. The first entry is returned even if
+        it exceeds `bytes_max`.
+        """
         start = low - self.base_index - 1
         if start < 0:
-            raise InvariantBroken(f"entry {low} is compacted, the log begins at {self.first_index}")
+            raise InvariantBroken(f"entry {low} is compacted; the log begins at index {self.first_index}")
         found = self._entries[start : min(high - self.base_index, start + entries_max)]
         size = 0
         for count, entry in enumerate(found):
@@ -112,14 +123,15 @@ class Log:
                 return tuple(found[:count])
         return tuple(found)
 
-    def bytes_after(self, index: Index) -> int:
-        """Bytes of data in the entries after `index`, which must not be compacted."""
+    def count_bytes_after(self, index: Index) -> int:
+        """Return the total data size of the entries after `index`, which must not be compacted."""
         return sum([len(entry.data) for entry in self._entries[index - self.base_index :]])
 
-    def last_agreeing(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """The last index at or before `index` whose term is at most `term`. Two logs may agree up to there.
+    def find_conflict_by_term(self, index: Index, term: Term) -> tuple[Index, Term]:
+        """Return the index and term of the last entry at or before `index` whose term is at most `term`. This is the
+        last point at which the two logs could match.
 
-        One round thereby skips a whole term of conflicting entries, on either side (paper 5.3).
+        This lets either side skip a whole term of conflicting entries in one round trip (paper 5.3).
         """
         index = min(index, self.last_index)
         while index > self.base_index and self._entries[index - self.base_index - 1].term > term:
@@ -129,29 +141,33 @@ class Log:
     # --- membership ------------------------------------------------------------------------------------------------
     @property
     def membership_index(self) -> Index:
-        """The index of the entry with the present membership."""
+        """The index of the entry that holds the current membership."""
         return self._memberships[-1][0]
 
     def membership_at(self, index: Index) -> RaftMembership:
-        """The membership as of `index`, which must not be before the snapshot."""
+        """Return the membership as of `index`, which must not precede the snapshot."""
         for since, membership in reversed(self._memberships):
             if since <= index:
                 return membership
-        raise InvariantBroken(f"the membership as of {index} is forgotten, {self._memberships[0][0]} is the first")
+        raise InvariantBroken(
+            f"the membership as of index {index} was compacted; the oldest one is at index {self._memberships[0][0]}"
+        )
 
-    def _follow_memberships(self) -> None:
+    def _refresh_membership(self) -> None:
         self.membership = self._memberships[-1][1]
         self.voters = self.membership.voters
 
-    # --- growing ---------------------------------------------------------------------------------------------------
+    # --- appending -------------------------------------------------------------------------------------------------
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries that follow the last one (a leader's own)."""
+        """Append the leader's own new entries, which must directly follow the last entry."""
         self._extend(entries)
 
-    def accept(self, prev_index: Index, entries: Sequence[Entry]) -> Index:
-        """Take a leader's entries that follow `prev_index`, which must match. Returns the last index that now agrees.
+    def append_from_leader(self, prev_index: Index, entries: Sequence[Entry]) -> Index:
+        """Append the leader's entries after `prev_index`, which must already match. Return the last index known to
+        match the leader's log.
 
-        Entries that already exist stay. A conflict removes the old entry and all that follow it (paper 5.3).
+        Entries that are already present are kept. A conflict removes the existing entry and all that follow it (paper
+        5.3).
         """
         for place, entry in enumerate(entries):
             if entry.index > self.last_index:
@@ -171,65 +187,69 @@ class Log:
             size += len(entry.data)
             if entry.kind is EntryKind.MEMBERSHIP and entry.index > self._memberships[-1][0]:
                 self._memberships.append((entry.index, decode_membership(entry.data)))
-                self._follow_memberships()
+                self._refresh_membership()
         self.size_bytes += size
 
     def _truncate(self, index: Index) -> None:
         if index <= self.commit:
-            raise InvariantBroken(f"entry {index} was to be replaced but {self.commit} is committed")
+            raise InvariantBroken(f"cannot replace entry {index}: the log is committed through index {self.commit}")
         place = index - self.base_index - 1
         self.size_bytes -= sum(len(entry.data) for entry in self._entries[place:])
         del self._entries[place:]
         self.last_index = index - 1
         while self._memberships[-1][0] >= index:
             self._memberships.pop()
-        self._follow_memberships()
-        self._taken = min(self._taken, index - 1)
+        self._refresh_membership()
+        # Writes in flight may contain the removed entries. Their completion must not mark the replacements durable.
+        self._write_index = min(self._write_index, index - 1)
         self.persisted = min(self.persisted, index - 1)
-        self._writing = deque(min(mark, index - 1) for mark in self._writing)
+        self._inflight_writes = deque(min(mark, index - 1) for mark in self._inflight_writes)
 
     # --- writing ---------------------------------------------------------------------------------------------------
     @property
-    def has_untaken(self) -> bool:
-        """Whether there are entries to write."""
-        return self._taken < self.last_index
+    def has_entries_to_write(self) -> bool:
+        """True if some entries have not yet been handed out for writing."""
+        return self._write_index < self.last_index
 
-    def take(self) -> tuple[Entry, ...]:
-        """The entries to write next, which replace everything on disk from their first index on. Opens a write."""
-        taken = tuple(self._entries[max(self._taken - self.base_index, 0) :])
-        self._taken = self.last_index
-        self._writing.append(self._taken)
+    def start_write(self) -> tuple[Entry, ...]:
+        """Start a write and return its entries. They replace everything on disk from their first index onward."""
+        taken = tuple(self._entries[max(self._write_index - self.base_index, 0) :])
+        self._write_index = self.last_index
+        self._inflight_writes.append(self._write_index)
         return taken
 
-    def written(self) -> None:
-        """Note that the oldest open write is durable."""
-        self.persisted = max(self.persisted, self._writing.popleft())
+    def finish_write(self) -> None:
+        """Record that the oldest in-flight write is durable."""
+        self.persisted = max(self.persisted, self._inflight_writes.popleft())
 
     # --- compaction ------------------------------------------------------------------------------------------------
     def restore(self, meta: SnapshotMeta) -> None:
-        """Start over from a leader's snapshot, which is durable once the next write is."""
+        """Reset the log to a snapshot from the leader. The snapshot becomes durable with the next write."""
         if meta.index <= self.commit:
-            raise InvariantBroken(f"a snapshot of {meta.index} was to replace a log committed through {self.commit}")
+            raise InvariantBroken(
+                f"a snapshot at index {meta.index} cannot replace a log committed through index {self.commit}"
+            )
         self.snapshot = meta
         self.base_index, self.base_term = meta.index, meta.term
         self._entries.clear()
         self.last_index = meta.index
         self._memberships = [(meta.index, meta.membership)]
-        self._follow_memberships()
+        self._refresh_membership()
         self.size_bytes = 0
-        self.commit = self._taken = meta.index
+        self.commit = self._write_index = meta.index
+        # Nothing is durable until the snapshot is saved, and writes in flight belong to the discarded log.
         self.persisted = 0
-        self._writing = deque(0 for _ in self._writing)
+        self._inflight_writes = deque(0 for _ in self._inflight_writes)
 
-    def compact(self, through: Index) -> None:
-        """Forget the entries up to `through`, which must be covered by a durable snapshot."""
-        through = min(through, self.snapshot.index)
-        term = self.term_at(through)
-        if term is None or through <= self.base_index:
+    def compact(self, last_discarded_index: Index) -> None:
+        """Discard the entries up to `last_discarded_index`, which must be covered by a durable snapshot."""
+        last_discarded_index = min(last_discarded_index, self.snapshot.index)
+        term = self.term_at(last_discarded_index)
+        if term is None or last_discarded_index <= self.base_index:
             return
-        gone = through - self.base_index
+        gone = last_discarded_index - self.base_index
         self.size_bytes -= sum(len(entry.data) for entry in self._entries[:gone])
         del self._entries[:gone]
-        self.base_index, self.base_term = through, term
+        self.base_index, self.base_term = last_discarded_index, term
         while len(self._memberships) > 1 and self._memberships[1][0] <= self.snapshot.index:
             self._memberships.pop(0)

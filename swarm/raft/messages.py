@@ -1,9 +1,10 @@
-"""The data types of consensus: entries, memberships, descriptions of snapshots, and every message between members.
+"""Defines Raft's data types: entries, memberships, snapshot metadata, and the messages between members.
 
-Messages are immutable and carry the sender's term at the time when they were made. This module makes no decisions.
+Messages are immutable and carry the sender's term at the time they were created. This module contains no protocol
+logic.
 
-`RaftId`, `Index` and `Term` are plain ints: they are added and compared on the hot path, and this package may not
-import the model's own ID types.
+`RaftId`, `Index` and `Term` are plain ints because they are added and compared on the hot path, and because this
+package must not import the model's ID types.
 """
 
 from __future__ import annotations
@@ -14,29 +15,30 @@ from typing import NamedTuple, TypeAlias
 from attrs import field, frozen
 
 RaftId: TypeAlias = int
-"""A member's ID: random, never 0, and never used again after its removal."""
+"""A member's ID. It is random, never 0, and never reused after the member is removed."""
 Index: TypeAlias = int
-"""The position of an entry in the log. The first entry has 1; 0 is the position before it."""
+"""The position of an entry in the log. The first entry has index 1, and 0 is the position before it."""
 Term: TypeAlias = int
 
-NOBODY: RaftId = 0
-"""No member: no vote was given, or no leader is known."""
+NO_MEMBER: RaftId = 0
+"""The null member ID, used when no vote has been cast or no leader is known."""
 
 
 class EntryKind(IntEnum):
-    """The purpose of an entry. The numbers are stored, so their meaning must not change."""
+    """The type of a log entry. The values are persisted, so their meaning must not change."""
 
     NORMAL = 0
-    """Data of the application. The core does not look into it."""
+    """Application data, opaque to the Raft core."""
     MEMBERSHIP = 1
-    """The whole membership from here on, encoded by `codec.encode_membership`."""
+    """The complete new membership, encoded by `codec.encode_membership`."""
     EMPTY = 2
-    """A new leader's first entry (thesis 6.4): it lets entries of earlier terms commit."""
+    """The no-op entry that a new leader appends so that entries from earlier terms can commit (thesis 6.4)."""
 
 
 class Entry(NamedTuple):
-    """One entry of the log. It is a tuple, because a leader creates tens of thousands per second and the codec packs it
-    directly."""
+    """A Raft log entry. This is a tuple because a leader creates tens of thousands per second and the codec packs it
+    directly.
+    """
 
     index: Index  # type: ignore[assignment]  # shadows tuple.index, which nobody calls on an entry
     term: Term
@@ -44,26 +46,26 @@ class Entry(NamedTuple):
     data: bytes
 
     def __repr__(self) -> str:
-        """Leaves out the data, which may hold secrets."""
+        """Omit the data, which may contain secrets."""
         return f"Entry({self.index}, term {self.term}, {self.kind.name}, {len(self.data)} bytes)"
 
 
 @frozen
 class HardState:
-    """The state that a member must not forget (paper, figure 2: currentTerm, votedFor).
+    """The state that a member must persist (paper, figure 2: currentTerm and votedFor).
 
-    `commit` is a hint that saves some waiting after a restart. It is written together with other data, never on its
-    own.
+    `commit` is only a hint that speeds up a restart. It is saved along with other data and never causes a write by
+    itself.
     """
 
     term: Term = 0
-    vote: RaftId = NOBODY
+    vote: RaftId = NO_MEMBER
     commit: Index = 0
 
 
 @frozen
 class Member:
-    """A member of the cluster. A learner receives entries but does not count in majorities (thesis 4.2.1)."""
+    """A member of the Raft cluster. A learner receives entries but does not count toward a quorum (thesis 4.2.1)."""
 
     raft_id: RaftId
     node_id: str
@@ -73,16 +75,16 @@ class Member:
 
 @frozen
 class RaftMembership:
-    """The members of the cluster, and the IDs that must never take part again."""
+    """The members of the Raft cluster, and the removed IDs that must never rejoin it."""
 
     members: tuple[Member, ...] = ()
-    """Sorted by Raft ID, without duplicates."""
+    """The current members, sorted by Raft ID, without duplicates."""
     removed: tuple[RaftId, ...] = ()
-    """In order of removal. Beyond `config.REMOVED_MAX` the oldest are forgotten."""
+    """The IDs of removed members, oldest first. Only the last `config.REMOVED_MEMBER_IDS_MAX` are kept."""
 
     @property
     def voters(self) -> frozenset[RaftId]:
-        """IDs of the members whose votes and acknowledgements count."""
+        """The IDs of the members that count toward a quorum."""
         return frozenset(member.raft_id for member in self.members if not member.learner)
 
     @property
@@ -91,13 +93,13 @@ class RaftMembership:
         return frozenset(member.raft_id for member in self.members)
 
     def find(self, raft_id: RaftId) -> Member | None:
-        """The member with this ID; None when there is none."""
+        """Return the member with this ID, or None if there is none."""
         return next((member for member in self.members if member.raft_id == raft_id), None)
 
 
 @frozen
 class SnapshotMeta:
-    """Describes a snapshot: it replaces all entries up to `index`, and holds the membership as of there."""
+    """The metadata of a snapshot: the last entry that it replaces, and the membership as of that entry."""
 
     index: Index = 0
     term: Term = 0
@@ -106,7 +108,7 @@ class SnapshotMeta:
 
 @frozen
 class RaftSnapshot:
-    """A whole snapshot: its description, and the application's data in the chunks in which it was saved."""
+    """A complete snapshot: its metadata, and the application data in the chunks in which it was saved."""
 
     meta: SnapshotMeta
     chunks: tuple[bytes, ...] = field(repr=False)
@@ -114,28 +116,28 @@ class RaftSnapshot:
 
 @frozen
 class AddLearner:
-    """Add a member as a learner. The leader makes it a voter as soon as it has caught up."""
+    """A membership change that adds a learner. The leader promotes it to voter once it has caught up."""
 
     member: Member
 
 
 @frozen
 class Promote:
-    """Make a learner a voter."""
+    """A membership change that promotes a learner to voter."""
 
     raft_id: RaftId
 
 
 @frozen
 class Remove:
-    """Remove a member permanently."""
+    """A membership change that removes a member permanently."""
 
     raft_id: RaftId
 
 
 @frozen
 class UpdateAddress:
-    """Change a member's address."""
+    """A membership change that updates a member's address."""
 
     raft_id: RaftId
     address: str
@@ -156,7 +158,9 @@ class RaftMessage:
 
 @frozen
 class PreVote(RaftMessage):
-    """Ask whether the receiver would vote for the sender. Changes nothing at the receiver (thesis 9.6)."""
+    """A request that asks whether the receiver would vote for the sender. It does not change the receiver's state
+    (thesis 9.6).
+    """
 
     last_index: Index
     last_term: Term
@@ -164,31 +168,33 @@ class PreVote(RaftMessage):
 
 @frozen
 class PreVoteReply(RaftMessage):
-    """Answer to `PreVote`."""
+    """The reply to `PreVote`."""
 
     granted: bool
 
 
 @frozen
 class Vote(RaftMessage):
-    """RequestVote (paper 5.2)."""
+    """The RequestVote RPC (paper 5.2)."""
 
     last_index: Index
     last_term: Term
     transfer: bool = False
-    """The old leader asked for this election, so followers need not protect it (thesis 3.10, 4.2.3)."""
+    """True if the election is part of a leadership transfer. Followers then vote even though they have a live leader
+    (thesis 3.10, 4.2.3).
+    """
 
 
 @frozen
 class VoteReply(RaftMessage):
-    """Answer to `Vote`. Sent only once the vote is durable."""
+    """The reply to `Vote`. It is sent only after the vote is durable."""
 
     granted: bool
 
 
 @frozen
 class Append(RaftMessage):
-    """AppendEntries (paper 5.3). The entries follow (prev_index, prev_term) without a gap."""
+    """The AppendEntries RPC (paper 5.3). The entries directly follow (`prev_index`, `prev_term`)."""
 
     prev_index: Index
     prev_term: Term
@@ -198,46 +204,51 @@ class Append(RaftMessage):
 
 @frozen
 class AppendReply(RaftMessage):
-    """Answer to `Append`: sent once the entries are durable, or at once as a rejection with a hint (thesis 2.1, paper
-    5.3)."""
+    """The reply to `Append`. An acceptance is sent once the entries are durable. A rejection is sent immediately and
+    includes a hint (thesis 2.1, paper 5.3).
+    """
 
     index: Index
-    """Accepted: the log is durable and equal to the leader's up to here. Rejected: the `prev_index` that did not
-    match."""
+    """On acceptance, the index up to which the log is durable and matches the leader's. On rejection, the `prev_index`
+    that did not match.
+    """
     rejected: bool = False
     hint_index: Index = 0
-    """Rejected: the largest index at which the logs may still agree."""
+    """On rejection, the highest index at which the logs could still match."""
     hint_term: Term = 0
-    """Rejected: the term of the entry at `hint_index`."""
+    """On rejection, the term of the entry at `hint_index`."""
 
 
 @frozen
 class Heartbeat(RaftMessage):
-    """The sender leads. `round` numbers the read rounds (thesis 6.4) and comes back in the reply."""
+    """A heartbeat from the leader. `round` identifies the ReadIndex round (thesis 6.4) and is echoed in the reply."""
 
     commit: Index
-    """Never beyond what the receiver is known to hold."""
+    """The leader's commit index, capped at the receiver's match index."""
     round: int
 
 
 @frozen
 class HeartbeatReply(RaftMessage):
-    """Answer to `Heartbeat`. When it was sent, the sender knew of no newer leader."""
+    """The reply to `Heartbeat`. It confirms that the sender knew of no newer leader when it replied."""
 
     round: int
     last_index: Index = -1
-    """Where the sender's log ends. If that is before what it had acknowledged, its disk has lost writes. -1: not
-    stated."""
+    """The sender's last log index, or -1 if not reported. A value below what it has acknowledged means that its disk
+    has lost writes.
+    """
     differs_at: Index = 0
-    """The first entry that is committed at the sender but missing in the leader's log; 0 when there is none."""
+    """The index of the first entry that is committed on the sender but missing from the leader's log, or 0 if there is
+    none.
+    """
 
 
 @frozen
 class Commit(RaftMessage):
-    """The commit index, sent to a member that others wait for. It has no answer."""
+    """A message that sends the new commit index to a member on which reads are waiting. It has no reply."""
 
     commit: Index
-    """Never beyond what the receiver is known to hold."""
+    """The leader's commit index, capped at the receiver's match index."""
 
 
 @frozen
@@ -246,7 +257,7 @@ class SnapshotChunk(RaftMessage):
 
     meta: SnapshotMeta
     number: int
-    """Starts at 0."""
+    """The zero-based position of this chunk in the snapshot."""
     total: int
     """The number of chunks, at least 1."""
     data: bytes = field(repr=False)
@@ -254,28 +265,28 @@ class SnapshotChunk(RaftMessage):
 
 @frozen
 class SnapshotReply(RaftMessage):
-    """How much of a snapshot the receiver has."""
+    """The reply to `SnapshotChunk`, reporting how much of the snapshot has been received."""
 
     index: Index
-    """Identifies the snapshot: its `meta.index`."""
+    """The `meta.index` of the snapshot that this reply refers to."""
     next_number: int
-    """The first chunk that is missing."""
+    """The number of the first missing chunk."""
     gap: bool = False
-    """A later chunk arrived before the missing one, so send again from there."""
+    """True if a later chunk arrived before `next_number`, so the leader should resend from there."""
     installed: bool = False
-    """All chunks have arrived and are durable."""
+    """True if all chunks have been received and are durable."""
 
 
 @frozen
 class ReadRequest(RaftMessage):
-    """A follower asks the leader for a read index (thesis 6.4)."""
+    """A follower's request to the leader for a read index (thesis 6.4)."""
 
     context: int
 
 
 @frozen
 class ReadReply(RaftMessage):
-    """The leader's answer. The read is linearizable once the receiver has applied everything up to `index`."""
+    """The reply to `ReadRequest`. The read is linearizable once the receiver has applied the log up to `index`."""
 
     context: int
     index: Index
@@ -283,9 +294,9 @@ class ReadReply(RaftMessage):
 
 @frozen
 class TimeoutNow(RaftMessage):
-    """The leader hands over to the receiver, which has to campaign at once (thesis 3.10)."""
+    """A leadership transfer message that tells the receiver to start an election immediately (thesis 3.10)."""
 
 
 @frozen
 class Removed(RaftMessage):
-    """The receiver is no longer a member: its removal is committed."""
+    """A notice that the receiver's removal from the cluster has been committed."""

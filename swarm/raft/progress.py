@@ -1,7 +1,8 @@
-"""The leader's record of one member: how far its log reaches, and how much may be sent to it.
+"""Tracks each follower's replication progress and flow control on the leader.
 
-PROBE: the end of its log is unknown, so appends are sent one at a time. REPLICATE: appends are pipelined, and `next`
-runs ahead of `match`. SNAPSHOT: it needs compacted entries, so chunks of a snapshot are sent instead.
+In the PROBE state, the end of the follower's log is unknown, so appends are sent one at a time. In REPLICATE, appends
+are pipelined and `next` runs ahead of `match`. In SNAPSHOT, the follower needs compacted entries, so it is sent
+snapshot chunks instead.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from swarm.raft.messages import Index, SnapshotMeta
 
 
 class ProgressState(Enum):
-    """How entries are sent to a member."""
+    """The mode in which the leader replicates to a follower."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -23,84 +24,87 @@ class ProgressState(Enum):
 
 
 @define
-class Transfer:
-    """A snapshot that is being sent to a member."""
+class SnapshotTransfer:
+    """The progress of sending a snapshot to a follower."""
 
     meta: SnapshotMeta
     """The snapshot being sent. A newer one does not restart the transfer."""
     total: int | None = None
-    """The number of chunks; None until the first was supplied."""
+    """The number of chunks, or None until the first chunk has been supplied."""
     next: int = 0
-    """The chunk to send next."""
+    """The number of the next chunk to send."""
     acked: int = 0
-    """All chunks before this one have arrived. `acked <= next`."""
+    """The number of leading chunks that have been acknowledged. Invariant: `acked <= next`."""
     rewound_at: int | None = None
-    """The gap for which chunks were already sent again."""
+    """The position of the gap from which chunks have already been retransmitted."""
     idle_ticks: int = 0
-    """Ticks since `acked` last grew."""
+    """The number of ticks since `acked` last advanced."""
 
 
 @define
-class Progress:
-    """One member as its leader sees it. Invariant: `match < next`."""
+class FollowerProgress:
+    """The leader's record of one member's replication progress. Invariant: `match < next`."""
 
     next: Index
-    """The entry to send next."""
+    """The index of the next entry to send."""
     match: Index = 0
-    """The member's log is durable and equal to the leader's up to here. Only grows within a term, unless the member's
-    disk loses writes."""
+    """The highest index up to which the member's log is durable and matches the leader's. Within a term it never
+    decreases, unless the member's disk loses writes.
+    """
     state: ProgressState = ProgressState.PROBE
     inflight: deque[tuple[Index, int]] = field(factory=deque)
-    """Appends under way: (last index, bytes), oldest first."""
+    """The in-flight appends as (last index, size in bytes), oldest first."""
     inflight_bytes: int = 0
     probing: bool = False
-    """PROBE: an append is under way."""
+    """True if a probe append is in flight. Used only in the PROBE state."""
     active: bool = False
-    """Whether the member was heard since the last quorum check."""
+    """True if the leader has heard from the member since the last quorum check."""
     was_active: bool = False
-    """The same for the period before that check."""
+    """True if the leader heard from the member in the period before the last quorum check."""
     commit_sent: Index = 0
-    """The commit index that the member was last told."""
+    """The commit index that was last sent to the member."""
     wanted_commit: Index = 0
-    """A read at the member waits for this entry, so it is told within a tick that the entry is committed."""
+    """The index that a read on the member is waiting for. The leader notifies the member within one tick of committing it."""
     acked_round: int = 0
-    """The newest read round that the member answered."""
+    """The latest ReadIndex round that the member has acknowledged."""
     heartbeat_sent_at: int = 0
-    """The leader's tick count when it last sent the member a heartbeat, or an append with nothing else under way."""
+    """The tick at which the leader last sent the member a heartbeat, or an append while no other was in flight."""
     progressed_at: int = 0
-    """The leader's tick count when it sent the oldest append under way, or when `match` grew after that."""
+    """The tick at which the leader sent the oldest in-flight append, or at which `match` last advanced since then."""
     differs_at: Index = 0
-    """The first entry that is committed at the member but not in this log; 0 when there is none. The member then
-    accepts no entries."""
-    transfer: Transfer | None = None
-    """SNAPSHOT: the transfer under way."""
+    """The index of the first entry that is committed on the member but missing from the leader's log, or 0 if there is
+    none. A member that has diverged like this accepts no entries.
+    """
+    transfer: SnapshotTransfer | None = None
+    """The snapshot transfer in progress. Set only in the SNAPSHOT state."""
     round_target: Index = 0
-    """Learner: the leader's last index when the present round of catching up began (thesis 4.2.1)."""
+    """For a learner, the leader's last index at the start of the current catch-up round (thesis 4.2.1)."""
     round_started: int = 0
-    """Learner: the leader's tick count when that round began."""
+    """For a learner, the tick at which the current catch-up round started."""
 
     @property
-    def is_unknown(self) -> bool:
-        """PROBE: whether the end of the member's log is still unknown, so that it is sent an append even without new
-        entries."""
+    def needs_probe(self) -> bool:
+        """True if the leader is still probing for the end of the member's log, and so must send an append even if there
+        are no new entries.
+        """
         return self.state is ProgressState.PROBE and self.match < self.next - 1
 
     @property
-    def is_under_way(self) -> bool:
-        """Whether an append is not answered yet."""
+    def has_inflight(self) -> bool:
+        """True if an append is still awaiting its reply."""
         return self.probing or bool(self.inflight)
 
-    def sent(self, last: Index, size_bytes: int) -> None:
-        """Note that an append ending at `last` is under way."""
+    def record_sent(self, last_index: Index, size_bytes: int) -> None:
+        """Record that an append ending at `last_index` is in flight."""
         if self.state is ProgressState.PROBE:
             self.probing = True
             return
-        self.next = last + 1
-        self.inflight.append((last, size_bytes))
+        self.next = last_index + 1
+        self.inflight.append((last_index, size_bytes))
         self.inflight_bytes += size_bytes
 
-    def acknowledged(self, index: Index) -> bool:
-        """Note that the member holds everything up to `index`. False when that was known."""
+    def record_ack(self, index: Index) -> bool:
+        """Record that the member has all entries up to `index`. Return True if this advanced `match`."""
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
         if self.state is ProgressState.PROBE:
@@ -111,45 +115,48 @@ class Progress:
         self.next = max(self.next, index + 1)
         return True
 
-    def rejected(self, prev_index: Index, retry_at: Index) -> bool:
-        """Note that the member rejected an append after `prev_index`, and continue at `retry_at`. False when the
-        rejection is outdated."""
+    def record_rejection(self, prev_index: Index, retry_index: Index) -> bool:
+        """Record that the member rejected the append after `prev_index`, and resume probing at `retry_index`. Return
+        False if the rejection is stale.
+        """
         if self.state is ProgressState.SNAPSHOT or prev_index <= self.match:
             return False
+        # While probing, only the reply to the latest probe is relevant.
         if self.state is ProgressState.PROBE and self.next - 1 != prev_index:
             return False
         self.become_probe()
-        self.next = max(min(prev_index, retry_at), self.match + 1)
+        self.next = max(min(prev_index, retry_index), self.match + 1)
         return True
 
-    def lost(self, last_index: Index) -> None:
-        """The member's log ends before what it had acknowledged, so send everything from there again. An outdated
-        report costs only a probe."""
+    def record_lost_entries(self, last_index: Index) -> None:
+        """Record that the member's log ends before the index it had acknowledged, and resend from there. A stale report
+        costs only one extra probe.
+        """
         self.match = last_index
         if self.state is not ProgressState.SNAPSHOT:
             self.become_probe()
 
     def become_probe(self) -> None:
-        """Find the end of the member's log again, starting from the last index that is certain."""
+        """Switch to PROBE and search for the end of the member's log, starting from `match`."""
         self.state = ProgressState.PROBE
         self.transfer = None
         self.probing = False
-        self._clear_window()
+        self._reset_inflight()
         self.next = self.match + 1
 
     def become_replicate(self) -> None:
-        """The member's log is known to agree up to `match`, so send entries without waiting."""
+        """Switch to REPLICATE and pipeline appends. The member's log is known to match up to `match`."""
         self.state = ProgressState.REPLICATE
         self.transfer = None
-        self._clear_window()
+        self._reset_inflight()
         self.next = self.match + 1
 
     def become_snapshot(self, meta: SnapshotMeta) -> None:
-        """Send the member this snapshot."""
+        """Switch to SNAPSHOT and start sending this snapshot to the member."""
         self.state = ProgressState.SNAPSHOT
-        self.transfer = Transfer(meta)
-        self._clear_window()
+        self.transfer = SnapshotTransfer(meta)
+        self._reset_inflight()
 
-    def _clear_window(self) -> None:
+    def _reset_inflight(self) -> None:
         self.inflight.clear()
         self.inflight_bytes = 0

@@ -1,4 +1,4 @@
-"""The core's output and its visible state. Data only; `core.py` describes how to use it."""
+"""Defines the output and the observable state of the Raft core. See `core.py` for how to use them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarm.raft.progress import ProgressState
 
 
 class RaftRole(Enum):
-    """The present role of a member (paper 5.1; PRE_CANDIDATE from thesis 9.6)."""
+    """The role of a Raft member (paper 5.1; PRE_CANDIDATE is from thesis 9.6)."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -29,31 +29,33 @@ class RaftRole(Enum):
     LEADER = "leader"
 
     __hash__ = object.__hash__
-    """The role is looked up for each message, and an enum's own hash is a call in Python."""
+    """An identity hash, for speed. The role is a dictionary key for every message, and the default enum hash is a
+    Python-level call.
+    """
 
 
 @frozen
 class SoftState:
-    """The leader, as this member sees it."""
+    """A member's view of the current term, the leader, and its own role."""
 
     term: Term
     leader: RaftId
-    """0 when none is known."""
+    """The leader's ID, or 0 if it is unknown."""
     role: RaftRole
     """This member's own role."""
 
 
 @frozen
 class ReadState:
-    """An answer to `read_index`. The read is linearizable once everything up to `index` is applied here."""
+    """The result of `read_index`. The read is linearizable once this member has applied the log up to `index`."""
 
     context: int
     index: Index
 
 
 @frozen
-class ChunkWanted:
-    """A request to load a chunk of a saved snapshot for `to`, and to pass it to `supply_chunk`."""
+class ChunkRequest:
+    """A request to load one chunk of a saved snapshot for member `to` and pass it to `supply_chunk`."""
 
     to: RaftId
     meta: SnapshotMeta
@@ -62,59 +64,62 @@ class ChunkWanted:
 
 @frozen
 class Ready:
-    """Everything that has come up since the last one."""
+    """A batch of output from the Raft core: state to persist, messages to send, and entries to apply."""
 
     number: int
-    """Increases by one."""
+    """The sequence number, which increases by one with each Ready."""
     hard_state: HardState | None
-    """To be written; None when unchanged."""
+    """The hard state to persist, or None if it is unchanged."""
     snapshot: RaftSnapshot | None
-    """To be saved first. It replaces the whole log and the application's state, and then has to be passed to the
-    application."""
+    """A snapshot to save before anything else and then pass to the application. It replaces the entire log and the
+    application state.
+    """
     entries: tuple[Entry, ...]
-    """To be written. They replace everything in the stored log from `entries[0].index` on."""
+    """The entries to persist. They replace the stored log from `entries[0].index` onward."""
     messages: tuple[RaftMessage, ...]
-    """May be sent at once."""
+    """The messages that may be sent immediately."""
     messages_after: tuple[RaftMessage, ...]
-    """May be sent only once this and every earlier Ready is durable."""
+    """The messages that may be sent only after this Ready and all earlier ones are durable."""
     committed: tuple[Entry, ...]
-    """To be applied in order. They are durable here already, so they need not wait for this Ready's own write."""
+    """The entries to apply, in order. They are already durable on this member, so they need not wait for this Ready's
+    write.
+    """
     reads: tuple[ReadState, ...]
     reads_failed: tuple[int, ...]
-    """Contexts of reads that lost their leader. They may be asked again."""
-    chunks_wanted: tuple[ChunkWanted, ...]
+    """The contexts of reads that failed because the leader was lost. They may be retried."""
+    chunks_wanted: tuple[ChunkRequest, ...]
     leadership: SoftState | None
-    """Set when it has changed."""
+    """The new soft state, or None if it is unchanged."""
     removed: bool
-    """This member was removed: stop it, and erase its state."""
+    """True if this member was removed from the cluster. The caller must stop it and erase its state."""
 
     @property
     def must_write(self) -> bool:
-        """Whether there is anything to write."""
+        """True if this Ready has anything to persist."""
         return self.hard_state is not None or self.snapshot is not None or bool(self.entries)
 
     @property
-    def waits(self) -> bool:
-        """Whether any part of this waits for the disk. If not, no `persisted` is needed."""
+    def waits_for_disk(self) -> bool:
+        """True if any part of this Ready must wait for the disk. Otherwise there is no need to call `mark_persisted`."""
         return self.must_write or bool(self.messages_after)
 
 
 @frozen
 class ProgressView:
-    """A member as the leader sees it."""
+    """A read-only copy of a member's replication progress on the leader."""
 
     match: Index
     next: Index
     state: ProgressState
     active: bool
-    """Whether it was heard within the last one or two election timeouts."""
+    """True if the leader heard from the member within the last one to two election timeouts."""
     differs_at: Index = 0
-    """The first entry that is committed at the member but missing at the leader; 0 when there is none."""
+    """The index of the first entry that is committed on the member but missing on the leader, or 0 if there is none."""
 
 
 @frozen
 class RaftStatus:
-    """A member's present state."""
+    """The current status of a Raft member."""
 
     raft_id: RaftId
     role: RaftRole
@@ -129,8 +134,8 @@ class RaftStatus:
     log_bytes: int
     membership: RaftMembership
     progress: dict[RaftId, ProgressView]
-    """By Raft ID, including the member itself. Empty unless it leads."""
+    """The progress of every member, including this one, by Raft ID. Empty unless this member is the leader."""
     transfer_target: RaftId
-    """The member to which leadership is being handed; 0 for none."""
+    """The target of the leadership transfer in progress, or 0 if there is none."""
     is_changing: bool
-    """Whether the present membership is not committed yet."""
+    """True if the current membership is not yet committed."""

@@ -1,16 +1,16 @@
-"""Rules for a member whose disk may have lost the end of its log, and with it votes and acknowledgements.
+"""Decides when a member may rejoin after its disk may have lost the tail of its log, including votes and acknowledgments.
 
-Raft assumes that a member never forgets what it promised (paper, figure 2). One that did could help to elect a leader
-that lacks committed entries. So it stays silent, and there are two ways back:
+Raft assumes that a member never forgets a promise (paper, figure 2). A member that did could help elect a leader that
+lacks committed entries. It therefore stays silent until it can recover in one of two ways:
 
-- The others have a leader: the node joins them as a new member, whose ID has promised nothing, and gets everything from
-  them.
-- They have none, and every member can be asked. A committed entry is on a majority of the disks, so with fewer than a
-  majority of lossy members at least one complete copy is left. Then the newest of all logs has every committed entry,
-  and a member that votes only for candidates with a log as new as that one is safe.
+- If the other members have a leader, the node joins as a new member. Its new ID has made no promises, and it receives
+  the full state from the leader.
+- If there is no leader, every member must be reachable. A committed entry is stored on a majority of disks, so if
+  fewer than a majority have lost entries, at least one complete copy remains. The most up-to-date log then contains
+  every committed entry, and it is safe to vote for candidates whose log is at least as up to date.
 
-A single manager is the second case without others to ask. A last write that may have been lost does not stop it; a
-certain loss does.
+A single manager is the second case with no other members to query. It can recover from the possible loss of its last
+write, but not from a definite loss.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarm.raft.messages import Index, RaftId, Term
 
 
 @frozen
-class MemberLog:
+class MemberLogReport:
     """One member's report on its log."""
 
     raft_id: RaftId
@@ -33,37 +33,41 @@ class MemberLog:
     voters: frozenset[RaftId]
     """The voters that this member knows."""
     has_lost: bool = False
-    """Whether acknowledged entries are certainly missing."""
+    """True if acknowledged entries are known to be missing."""
 
 
 @frozen
-class Return:
-    """The conditions under which a recovering member takes part again."""
+class RecoveryConditions:
+    """The conditions under which a recovering member may participate again."""
 
     term: Term
-    """The newest term that any member knows."""
+    """The highest term known to any member."""
     last_term: Term
     last_index: Index
-    """The end of the newest log. No leader may have less."""
+    """The last index of the most up-to-date log. A leader's log must be at least as up to date."""
 
 
 @frozen
-class ReturnBlocked:
-    """Why a recovering member has to stay silent for now. The caller tries again."""
+class RecoveryBlocked:
+    """The reason why a recovering member must stay silent for now. The caller should retry later."""
 
     missing: frozenset[RaftId]
-    """Members that do not answer."""
+    """The members that did not respond."""
     lossy: int
-    """Members that have certainly lost entries, when those are too many; else 0."""
+    """The number of members known to have lost entries if they form a majority, or 0 otherwise."""
 
 
-def way_back(own: MemberLog, others: Iterable[MemberLog]) -> Return | ReturnBlocked:
-    """Whether a recovering member may take part again while the members have no leader."""
-    logs = {log.raft_id: log for log in (*others, own)}
+def evaluate_recovery(
+    local_log: MemberLogReport, peer_logs: Iterable[MemberLogReport]
+) -> RecoveryConditions | RecoveryBlocked:
+    """Decide whether a recovering member may participate again while the cluster has no leader. Return the conditions,
+    or the reason why it may not.
+    """
+    logs = {log.raft_id: log for log in (*peer_logs, local_log)}
     newest = max(logs.values(), key=lambda log: (log.last_term, log.last_index))
     missing = newest.voters - logs.keys()
     lossy = sum(logs[voter].has_lost for voter in newest.voters & logs.keys())
     majority = len(newest.voters) // 2 + 1
     if missing or lossy >= majority:
-        return ReturnBlocked(missing, lossy if lossy >= majority else 0)
-    return Return(max(log.term for log in logs.values()), newest.last_term, newest.last_index)
+        return RecoveryBlocked(missing, lossy if lossy >= majority else 0)
+    return RecoveryConditions(max(log.term for log in logs.values()), newest.last_term, newest.last_index)

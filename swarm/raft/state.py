@@ -1,7 +1,8 @@
-"""One member's state, and the operations that all handlers share: send, follow, step back, change the membership.
+"""Holds a Raft member's mutable state and the operations that all handlers share: sending, role changes and membership
+updates.
 
-The handlers in `election`, `replication`, `read_index`, `snapshot`, `transfer` and `membership` work on it. Callers of
-this package use only `core`.
+The handlers in `election`, `replication`, `read_index`, `snapshot`, `transfer` and `membership` operate on this state.
+Code outside this package uses only `core`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from attrs import define, field, frozen
 from swarm.raft.config import Config
 from swarm.raft.log import Log
 from swarm.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     Entry,
     EntryKind,
     HardState,
@@ -25,27 +26,29 @@ from swarm.raft.messages import (
     SnapshotMeta,
     Term,
 )
-from swarm.raft.progress import Progress
-from swarm.raft.ready import ChunkWanted, RaftRole, ReadState
+from swarm.raft.progress import FollowerProgress
+from swarm.raft.ready import ChunkRequest, RaftRole, ReadState
 
-RandomInt = Callable[[int, int], int]
-"""Returns an integer in [low, high], both included."""
+RandomIntFunction = Callable[[int, int], int]
+"""A function that returns a random integer between `low` and `high` inclusive."""
 
 
 @frozen
 class ReadRound:
-    """Reads that are answered together by one round of heartbeats."""
+    """A batch of reads that one round of heartbeats confirms."""
 
     number: int
     commit: Index
-    """The leader's commit index when the round began. The reads must see everything up to there."""
+    """The leader's commit index at the start of the round. The reads must observe all entries up to it."""
     reads: tuple[tuple[RaftId, int], ...]
-    """Pairs of member and context."""
+    """The reads, as (member ID, context) pairs."""
 
 
 @define
 class IncomingSnapshot:
-    """A snapshot that arrives in chunks. All must come from one sender, since others cut theirs differently."""
+    """A partially received snapshot. All chunks must come from the same sender, because other members split their
+    snapshots differently.
+    """
 
     sender: RaftId
     meta: SnapshotMeta
@@ -53,10 +56,12 @@ class IncomingSnapshot:
     chunks: list[bytes] = field(repr=False)
 
 
-class State:
-    """One member. Only the handlers of this package use its fields."""
+class RaftState:
+    """The mutable state of one Raft member. Its fields are private to this package."""
 
-    def __init__(self, raft_id: RaftId, config: Config, random: RandomInt, hard_state: HardState, log: Log) -> None:
+    def __init__(
+        self, raft_id: RaftId, config: Config, random: RandomIntFunction, hard_state: HardState, log: Log
+    ) -> None:
         self.id = raft_id
         self.config = config
         self.random = random
@@ -64,97 +69,108 @@ class State:
         self.term: Term = hard_state.term
         self.vote: RaftId = hard_state.vote
         self.durable_vote = (hard_state.term, hard_state.vote)
-        """Term and vote as they are on disk."""
+        """The term and vote that are currently on disk."""
         self.role = RaftRole.FOLLOWER
-        self.leader: RaftId = NOBODY
+        self.leader: RaftId = NO_MEMBER
         self.removed = False
-        """This member was removed and no longer answers."""
+        """True if this member was removed from the cluster and no longer responds."""
         self.is_recovering = False
-        """This member may have forgotten what it promised, and takes no part until `core.Raft.take_part`."""
+        """True if this member may have lost votes or acknowledgments. It does not participate until `finish_recovery`
+        is called.
+        """
         self.wary_until = 0
-        """Until this tick, or until it knows a leader, this member leads only if every voter that answers agrees."""
+        """The tick at which the startup guard expires. Until then, or until a leader is known, this member campaigns
+        only if no voter rejects its pre-vote.
+        """
         self.forgotten: Index = 0
-        """A committed entry that this member had acknowledged to its leader, and lacks; 0 for none."""
+        """The index of a committed entry that this member acknowledged to the leader but no longer has, or 0 if there
+        is none.
+        """
         self.required_last_entry: tuple[Term, Index] = (0, 0)
-        """(term, index) of the last entry that a leader must have. If that is beyond the end of this log, this member
-        lacks entries."""
+        """The (term, index) of the last entry that a leader must have. If it lies beyond the end of this log, this
+        member is missing entries.
+        """
         self.differs_at: Index = 0
-        """A committed entry of this log that the leader lacks; 0 for none. While there is one, this member follows, but
-        neither acknowledges nor votes."""
+        """The index of a committed entry in this log that the leader lacks, or 0 if there is none. While it is set,
+        this member follows the leader but neither acknowledges nor votes.
+        """
         self.applied: Index = log.snapshot.index
         """The last index that the application has reported as applied."""
         self.delivered: Index = log.snapshot.index
-        """The last index that was passed to the application. `applied <= delivered <= log.persisted`."""
+        """The last index delivered to the application. Invariant: `applied <= delivered <= log.persisted`."""
 
         self.ticks = 0
         self.elapsed = 0
-        """Ticks since the leader was heard (follower), the campaign began (candidate) or the quorum was checked
-        (leader)."""
+        """The number of ticks since the last message from the leader (on a follower), the start of the campaign (on a
+        candidate) or the last quorum check (on the leader).
+        """
         self.attempts = 0
-        """Campaigns since a leader was heard. Each makes the next wait longer."""
+        """The number of campaigns since a leader was last heard from. Each one increases the backoff."""
         self.timeout = 0
-        """The value of `elapsed` at which a follower or candidate campaigns."""
+        """The randomized election timeout: the value of `elapsed` at which a follower or candidate campaigns."""
         self.votes: dict[RaftId, bool] = {}
 
-        self.progress: dict[RaftId, Progress] = {}
-        """Leader: every member, including itself."""
+        self.progress: dict[RaftId, FollowerProgress] = {}
+        """The replication progress of every member, including this one. Leader only."""
         self.first_own: Index = 0
-        """Leader: the index of its term's first entry."""
+        """The index of the first entry of the current term. Leader only."""
         self.uncommitted_bytes = 0
-        """Leader: bytes of data in its log that are not committed."""
-        self.transfer_target: RaftId = NOBODY
+        """The total data size of the uncommitted entries. Leader only."""
+        self.transfer_target: RaftId = NO_MEMBER
         self.transfer_elapsed = 0
 
         self.read_round = 0
         self.reads_queued: list[tuple[RaftId, int]] = []
-        """Leader: reads that wait for the next round."""
+        """The reads that are waiting for the next heartbeat round. Leader only."""
         self.read_rounds: deque[ReadRound] = deque()
-        """Leader: rounds under way, oldest first."""
+        """The read rounds in progress, oldest first. Leader only."""
         self.reads_forwarded: set[int] = set()
-        """Follower: contexts of the reads that were sent to the leader."""
+        """The contexts of the reads that were forwarded to the leader. Follower only."""
 
         self.incoming: IncomingSnapshot | None = None
 
         self.outbox: list[RaftMessage] = []
         self.outbox_after: list[RaftMessage] = []
         self.ack: Index | None = None
-        """Follower: the newest index to acknowledge with the next Ready, in one reply for all appends of a batch."""
+        """The highest index to acknowledge in the next Ready, so that one reply covers a batch of appends. Follower only."""
         self.installed: RaftSnapshot | None = None
         self.reads: list[ReadState] = []
         self.reads_failed: list[int] = []
-        self.chunks_wanted: list[ChunkWanted] = []
+        self.chunks_wanted: list[ChunkRequest] = []
         self.reset_timeout()
 
-    # --- who is what -----------------------------------------------------------------------------------------------
+    # --- queries ---------------------------------------------------------------------------------------------------
     @property
     def voters(self) -> frozenset[RaftId]:
-        """The voters of the membership in force."""
+        """The voters of the current membership."""
         return self.log.voters
 
     @property
-    def others(self) -> list[RaftId]:
-        """The other voters, sorted."""
+    def other_voters(self) -> list[RaftId]:
+        """The IDs of the other voters, sorted."""
         return sorted(self.voters - {self.id})
 
     @property
-    def live_others(self) -> list[RaftId]:
-        """Leader: the other voters that answer, sorted. Right after a quorum check, which resets that, the ones that
-        answered before it."""
-        others, progress = self.others, self.progress
+    def active_other_voters(self) -> list[RaftId]:
+        """The sorted IDs of the other voters that are responding to the leader. Right after a quorum check has reset
+        the flags, those of the previous period are used.
+        """
+        others, progress = self.other_voters, self.progress
         return [one for one in others if progress[one].active] or [one for one in others if progress[one].was_active]
 
     @property
-    def is_settled(self) -> bool:
-        """Leader: whether an entry of its own term is committed. Then its commit index is the cluster's (thesis
-        6.4)."""
+    def has_committed_in_term(self) -> bool:
+        """True if the leader has committed an entry in its own term, which means that its commit index is up to date
+        (thesis 6.4).
+        """
         return self.log.term_at(self.log.commit) == self.term
 
     @property
-    def may_campaign(self) -> bool:
-        """Whether this member may become leader.
+    def can_campaign(self) -> bool:
+        """True if this member is eligible to become leader.
 
-        A member whose own removal is not committed yet still has to: it may be the only one that holds that entry
-        (thesis 4.2.2).
+        A member whose own removal is not yet committed must remain eligible, because it may be the only one that has
+        that entry (thesis 4.2.2).
         """
         log = self.log
         if (
@@ -170,93 +186,100 @@ class State:
 
     @property
     def is_vote_durable(self) -> bool:
-        """Whether the present term and vote are on disk. If the disk refuses writes, another vote cannot be stored
-        either."""
+        """True if the current term and vote are on disk. If they are not because writes are failing, a new vote could
+        not be stored either.
+        """
         return self.durable_vote == (self.term, self.vote)
 
     @property
-    def is_wary(self) -> bool:
-        """Whether this member has just started. Its disk may have been set back without a trace, and then its log and its
-        vote would not be worth a majority."""
+    def in_startup_guard(self) -> bool:
+        """True if this member has just started and must campaign cautiously. Its disk may have been rolled back
+        undetectably, in which case a majority that includes it cannot be trusted.
+        """
         return self.ticks < self.wary_until
 
-    def accepts(self, last_index: Index, last_term: Term) -> bool:
-        """Whether this member may vote for a candidate whose log ends like this (paper 5.4.1)."""
+    def can_vote_for(self, last_index: Index, last_term: Term) -> bool:
+        """Return True if a candidate with this last entry is up to date enough to get this member's vote (paper 5.4.1)."""
         is_complete = (last_term, last_index) >= self.required_last_entry and not self.differs_at
         return is_complete and self.log.is_up_to_date(last_index, last_term)
 
     # --- sending ---------------------------------------------------------------------------------------------------
     def send(self, message: RaftMessage) -> None:
-        """Send a message at once. It must promise nothing that a crash could undo."""
+        """Queue a message for immediate sending. It must not promise anything that a crash could undo."""
         self.outbox.append(message)
 
-    def send_after(self, message: RaftMessage) -> None:
-        """Send a message once everything passed on for writing is durable. For votes and acknowledgements."""
+    def send_after_persist(self, message: RaftMessage) -> None:
+        """Queue a message to be sent once all pending writes are durable. Use this for votes and acknowledgments."""
         self.outbox_after.append(message)
 
-    # --- changing role ---------------------------------------------------------------------------------------------
-    def follow(self, leader: RaftId) -> None:
-        """Note a message from the leader of the present term."""
+    # --- role changes ----------------------------------------------------------------------------------------------
+    def follow_leader(self, leader: RaftId) -> None:
+        """Record a message from the leader of the current term: become its follower and reset the election timer."""
         if self.role is not RaftRole.FOLLOWER or self.leader != leader:
-            self.step_back(self.term, leader)
+            self.become_follower(self.term, leader)
         self.elapsed = 0
         if self.attempts:
             self.attempts = 0
             self.reset_timeout()
 
-    def step_back(self, term: Term, leader: RaftId) -> None:
-        """Become a follower in `term`, of `leader` if one is known. The state of the former role is dropped."""
+    def become_follower(self, term: Term, leader: RaftId) -> None:
+        """Become a follower in `term`, with `leader` as the leader if it is known. Discard the state of the previous role."""
         if term > self.term:
             self.term = term
-            self.vote = NOBODY
+            self.vote = NO_MEMBER
             self.ack = None
         self.role = RaftRole.FOLLOWER
-        self._lead_by(leader)
+        self._set_leader(leader)
         self.elapsed = 0
         self.reset_timeout()
         self.votes = {}
         self.progress = {}
-        self.transfer_target = NOBODY
+        self.transfer_target = NO_MEMBER
         self.chunks_wanted.clear()
         self.uncommitted_bytes = 0
 
     def forget_leader(self) -> None:
-        """Note that no leader is known."""
-        self._lead_by(NOBODY)
+        """Record that no leader is known."""
+        self._set_leader(NO_MEMBER)
 
-    def stop_taking_part(self, forgotten: Index) -> None:
-        """The leader knows of an entry that this member has forgotten, so it takes no part from now on."""
-        self.step_back(self.term, NOBODY)
-        self.is_recovering, self.forgotten = True, forgotten
+    def enter_recovery(self, lost_index: Index) -> None:
+        """Stop participating, because this member has lost the entry at `lost_index`, which it had acknowledged to the
+        leader.
+        """
+        self.become_follower(self.term, NO_MEMBER)
+        self.is_recovering, self.forgotten = True, lost_index
 
-    def lead(self) -> None:
-        """Become the leader of the present term, with empty leader state."""
+    def become_leader(self) -> None:
+        """Become the leader of the current term and reset the leader-only state."""
         self.role = RaftRole.LEADER
-        self._lead_by(self.id)
+        self._set_leader(self.id)
         self.elapsed = 0
         self.attempts = 0
         self.first_own = self.log.last_index + 1
         self.votes = {}
         self.read_round = 0
-        self.uncommitted_bytes = self.log.bytes_after(self.log.commit)
+        self.uncommitted_bytes = self.log.count_bytes_after(self.log.commit)
 
-    def _lead_by(self, leader: RaftId) -> None:
+    def _set_leader(self, leader: RaftId) -> None:
         if leader == self.leader:
             return
         self.leader, self.wary_until = leader, 0
-        lost = [context for who, context in self._leader_reads() if who == self.id]
+        # Pending reads depended on the previous leader. Fail the local ones so that the caller can retry them.
+        lost = [context for who, context in self._iter_leader_reads() if who == self.id]
         self.reads_failed.extend([*lost, *sorted(self.reads_forwarded)])
         self.reads_queued.clear()
         self.read_rounds.clear()
         self.reads_forwarded.clear()
 
-    def _leader_reads(self) -> Iterable[tuple[RaftId, int]]:
+    def _iter_leader_reads(self) -> Iterable[tuple[RaftId, int]]:
         for waiting in self.read_rounds:
             yield from waiting.reads
         yield from self.reads_queued
 
     def reset_timeout(self) -> None:
-        """Draw the next election timeout (paper 5.2): long while there may be a leader, short between attempts."""
+        """Pick the next randomized election timeout (paper 5.2). It is long while a leader may exist, and short between
+        campaign attempts.
+        """
         config = self.config
         if not self.attempts:
             self.timeout = self.random(config.election_ticks, 2 * config.election_ticks - 1)
@@ -265,23 +288,23 @@ class State:
         self.timeout = self.random(min(config.retry_ticks, longest), longest)
 
     # --- the log ---------------------------------------------------------------------------------------------------
-    def append(self, kind: EntryKind, datas: Iterable[bytes]) -> None:
-        """Leader: append entries of its own term."""
+    def append(self, kind: EntryKind, payloads: Iterable[bytes]) -> None:
+        """Append entries in the current term. Leader only."""
         log, term = self.log, self.term
-        entries = [Entry(index, term, kind, data) for index, data in enumerate(datas, log.last_index + 1)]
+        entries = [Entry(index, term, kind, data) for index, data in enumerate(payloads, log.last_index + 1)]
         before = log.size_bytes
         log.append(entries)
         self.uncommitted_bytes += log.size_bytes - before
         if kind is EntryKind.MEMBERSHIP:
-            self.membership_changed()
+            self.sync_progress()
 
-    def membership_changed(self) -> None:
-        """Leader: the membership has changed, so replicate to exactly its members."""
+    def sync_progress(self) -> None:
+        """Add and remove progress records so that the leader replicates to exactly the current members."""
         membership = self.log.membership
         for raft_id in [raft_id for raft_id in self.progress if raft_id not in membership.ids]:
             del self.progress[raft_id]
         for raft_id in sorted(membership.ids - self.progress.keys()):
-            fresh = Progress(next=self.log.last_index + 1, active=True)
+            fresh = FollowerProgress(next=self.log.last_index + 1, active=True)
             fresh.round_target, fresh.round_started = self.log.last_index, self.ticks
             fresh.heartbeat_sent_at = self.ticks
             self.progress[raft_id] = fresh

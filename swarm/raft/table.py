@@ -1,6 +1,6 @@
-"""The handler for each message of the present term, in each role.
+"""Maps each role and message type to its handler, for messages of the current term.
 
-The table is complete, so that no message is skipped by mistake.
+The table is exhaustive, so that no message is ignored by accident.
 """
 
 from __future__ import annotations
@@ -29,69 +29,69 @@ from swarm.raft.messages import (
 )
 from swarm.raft.ready import RaftRole
 from swarm.raft.rules import election, membership, read_index, replication, snapshot
-from swarm.raft.state import State
+from swarm.raft.state import RaftState
 
-Handler = Callable[[State, Any], None]
-
-
-def _out_of_date(state: State, message: RaftMessage) -> None:
-    """Ignore a message that was meant for a former role of this member, or an answer that came too late."""
+RaftMessageHandler = Callable[[RaftState, Any], None]
 
 
-def _two_leaders(state: State, message: RaftMessage) -> None:
-    raise InvariantBroken(f"{message.sender:x} and {state.id:x} both lead term {state.term}")
+def _ignore_stale(state: RaftState, message: RaftMessage) -> None:
+    """Ignore a late reply, or a message that was meant for this member's previous role."""
 
 
-_ANY_ROLE: dict[type[RaftMessage], Handler] = {
+def _fail_on_second_leader(state: RaftState, message: RaftMessage) -> None:
+    raise InvariantBroken(f"members {message.sender:x} and {state.id:x} are both the leader of term {state.term}")
+
+
+_COMMON_HANDLERS: dict[type[RaftMessage], RaftMessageHandler] = {
     PreVote: election.on_pre_vote,
     Vote: election.on_vote,
     Removed: membership.on_removed,
 }
-_LED: dict[type[RaftMessage], Handler] = {
+_FOLLOWER_HANDLERS: dict[type[RaftMessage], RaftMessageHandler] = {
     Append: replication.on_append,
     Heartbeat: replication.on_heartbeat,
     Commit: replication.on_commit,
-    SnapshotChunk: snapshot.on_chunk,
+    SnapshotChunk: snapshot.handle_snapshot_chunk,
     TimeoutNow: election.on_timeout_now,
-    ReadReply: read_index.on_reply,
+    ReadReply: read_index.handle_read_reply,
 }
-TO_LEADER: dict[type[RaftMessage], Handler] = {
+LEADER_HANDLERS: dict[type[RaftMessage], RaftMessageHandler] = {
     AppendReply: replication.on_append_reply,
     HeartbeatReply: replication.on_heartbeat_reply,
-    SnapshotReply: snapshot.on_reply,
-    ReadRequest: read_index.on_request,
+    SnapshotReply: snapshot.handle_snapshot_reply,
+    ReadRequest: read_index.handle_read_request,
 }
-_NOT_TO_LEADER: dict[type[RaftMessage], Handler] = dict.fromkeys(TO_LEADER, _out_of_date)
+_IGNORED_LEADER_HANDLERS: dict[type[RaftMessage], RaftMessageHandler] = dict.fromkeys(LEADER_HANDLERS, _ignore_stale)
 
-TABLE: dict[RaftRole, dict[type[RaftMessage], Handler]] = {
+HANDLERS_BY_ROLE: dict[RaftRole, dict[type[RaftMessage], RaftMessageHandler]] = {
     RaftRole.FOLLOWER: {
-        **_ANY_ROLE,
-        **_LED,
-        **_NOT_TO_LEADER,
-        PreVoteReply: _out_of_date,
-        VoteReply: _out_of_date,
+        **_COMMON_HANDLERS,
+        **_FOLLOWER_HANDLERS,
+        **_IGNORED_LEADER_HANDLERS,
+        PreVoteReply: _ignore_stale,
+        VoteReply: _ignore_stale,
     },
     RaftRole.PRE_CANDIDATE: {
-        **_ANY_ROLE,
-        **_LED,
-        **_NOT_TO_LEADER,
+        **_COMMON_HANDLERS,
+        **_FOLLOWER_HANDLERS,
+        **_IGNORED_LEADER_HANDLERS,
         PreVoteReply: election.on_pre_vote_reply,
-        VoteReply: _out_of_date,
+        VoteReply: _ignore_stale,
     },
     RaftRole.CANDIDATE: {
-        **_ANY_ROLE,
-        **_LED,
-        **_NOT_TO_LEADER,
-        PreVoteReply: _out_of_date,
+        **_COMMON_HANDLERS,
+        **_FOLLOWER_HANDLERS,
+        **_IGNORED_LEADER_HANDLERS,
+        PreVoteReply: _ignore_stale,
         VoteReply: election.on_vote_reply,
     },
     RaftRole.LEADER: {
-        **_ANY_ROLE,
-        **dict.fromkeys(_LED, _two_leaders),
-        **TO_LEADER,
-        ReadReply: _out_of_date,
-        PreVoteReply: _out_of_date,
-        VoteReply: _out_of_date,
+        **_COMMON_HANDLERS,
+        **dict.fromkeys(_FOLLOWER_HANDLERS, _fail_on_second_leader),
+        **LEADER_HANDLERS,
+        ReadReply: _ignore_stale,
+        PreVoteReply: _ignore_stale,
+        VoteReply: _ignore_stale,
     },
 }
-"""The handler for each message of the present term, in each role. Every role has an entry for every message."""
+"""The handlers for messages of the current term, by role and message type. Every role covers every message type."""

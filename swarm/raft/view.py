@@ -1,4 +1,4 @@
-"""What a member of the consensus shows of itself. Reading never changes anything.
+"""Exposes a Raft member's state through read-only properties.
 
 `Raft` in `core.py` adds the inputs and outputs.
 """
@@ -8,42 +8,45 @@ from __future__ import annotations
 from swarm.raft.messages import Index, RaftId, RaftMembership, Term
 from swarm.raft.ready import ProgressView, RaftRole, RaftStatus
 from swarm.raft.rules import replication
-from swarm.raft.state import State
+from swarm.raft.state import RaftState
 
 
 class RaftView:
-    """The readable side of `Raft`."""
+    """The read-only interface of `Raft`."""
 
-    _state: State
+    _state: RaftState
 
     @property
-    def ticks_at_once(self) -> int:
-        """Ticks that may pass at once: one heartbeat interval, so that a local stall does not look like a silent
-        leader.
+    def tick_batch_max(self) -> int:
+        """The maximum number of ticks that the caller may deliver at once. It is one heartbeat interval, so that a
+        local stall is not mistaken for a silent leader.
 
-        More are allowed when there is no other member.
+        The limit is higher if there are no other members.
         """
         state = self._state
         is_alone = len(state.log.membership.members) < 2
         return state.config.election_ticks if is_alone else state.config.heartbeat_ticks
 
     @property
-    def due_in(self) -> int:
-        """Ticks until the caller has to call `tick` again, at least 1. No tick before that changes anything.
+    def ticks_until_due(self) -> int:
+        """The number of ticks (at least 1) until `tick` must be called again. Earlier ticks would have no effect.
 
-        A caller may let that many pass at once. Before it passes in anything else, it has to let those pass that have
-        gone by. The member also wakes two heartbeats before a silence counts, since the process itself may have been
-        stalled.
+        The caller may deliver that many ticks at once, but must deliver all elapsed ticks before any other input. The
+        member also wakes two heartbeat intervals before a timeout expires, in case the process itself was stalled.
         """
-        state, most = self._state, self.ticks_at_once
+        state, most = self._state, self.tick_batch_max
         if state.removed or state.is_recovering:
             return most
-        due = replication.due_in(state) if state.role is RaftRole.LEADER else state.timeout - state.elapsed
+        due = (
+            replication.compute_ticks_until_due(state)
+            if state.role is RaftRole.LEADER
+            else state.timeout - state.elapsed
+        )
         return max(1, min(due, most), due - 2 * most)
 
     @property
     def status(self) -> RaftStatus:
-        """The member's present state."""
+        """The member's current status."""
         state, log = self._state, self._state.log
         return RaftStatus(
             raft_id=state.id,
@@ -74,7 +77,7 @@ class RaftView:
 
     @property
     def first_index(self) -> Index:
-        """The first entry that is not compacted."""
+        """The index of the first entry that has not been compacted."""
         return self._state.log.first_index
 
     @property
@@ -83,22 +86,22 @@ class RaftView:
 
     @property
     def delivered(self) -> Index:
-        """The index up to which entries were passed on in `Ready.committed`, or replaced by a snapshot."""
+        """The highest index that has been delivered in `Ready.committed` or replaced by a snapshot."""
         return self._state.delivered
 
     @property
     def snapshot_index(self) -> Index:
-        """The index of the newest durable snapshot."""
+        """The index of the latest durable snapshot."""
         return self._state.log.snapshot.index
 
     @property
     def log_bytes(self) -> int:
-        """Bytes of data in the part of the log that is in memory."""
+        """The total data size of the in-memory log."""
         return self._state.log.size_bytes
 
     @property
-    def sending(self) -> frozenset[Index]:
-        """Leader: indexes of the snapshots that are being sent to members."""
+    def snapshots_in_transfer(self) -> frozenset[Index]:
+        """The indexes of the snapshots that the leader is currently sending to members."""
         transfers = (progress.transfer for progress in self._state.progress.values())
         return frozenset(transfer.meta.index for transfer in transfers if transfer is not None)
 
@@ -108,42 +111,46 @@ class RaftView:
 
     @property
     def uncommitted(self) -> int:
-        """Number of entries that are not committed, as far as this member knows."""
+        """The number of entries in this member's log that are not yet known to be committed."""
         return self._state.log.last_index - self._state.log.commit
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member leads, as far as it knows."""
+        """True if this member believes that it is the leader."""
         return self._state.role is RaftRole.LEADER
 
     @property
     def leader(self) -> RaftId:
-        """The leader of the present term; 0 when none is known."""
+        """The ID of the current term's leader, or 0 if it is unknown."""
         return self._state.leader
 
     @property
     def membership(self) -> RaftMembership:
-        """The membership in force."""
+        """The current membership."""
         return self._state.log.membership
 
     @property
     def transfer_target(self) -> RaftId:
-        """The member to which leadership is being handed; 0 for none."""
+        """The target of the leadership transfer in progress, or 0 if there is none."""
         return self._state.transfer_target
 
     @property
     def is_recovering(self) -> bool:
-        """Whether this member takes no part until `take_part`."""
+        """True if this member is not participating until `finish_recovery` is called."""
         return self._state.is_recovering
 
     @property
     def forgotten(self) -> Index:
-        """A committed entry that the leader says this member had acknowledged, and that it lacks; 0 for none."""
+        """The index of a committed entry that this member once acknowledged to the leader but no longer has, or 0 if
+        there is none.
+        """
         return self._state.forgotten
 
     @property
-    def is_complete(self) -> bool:
-        """Whether everything that `take_part` asked for is durable here, with the present term and vote."""
+    def is_fully_recovered(self) -> bool:
+        """True if all entries required by `finish_recovery` are durable on this member, along with the current term and
+        vote.
+        """
         state, log = self._state, self._state.log
         return (
             not state.is_recovering
@@ -153,7 +160,7 @@ class RaftView:
 
     @property
     def differs_at(self) -> Index:
-        """The first committed entry here that the leader is known to lack; 0 when there is none."""
+        """The index of the first locally committed entry that the leader is known to lack, or 0 if there is none."""
         return self._state.differs_at
 
     @property
@@ -161,13 +168,15 @@ class RaftView:
         return self._state.removed
 
     @property
-    def first_own_index(self) -> Index:
-        """Leader: the first entry of its term. Once that is applied, the member knows everything that earlier terms
-        committed."""
+    def term_start_index(self) -> Index:
+        """The index of the first entry of the leader's term. Once it is applied, the leader has applied everything
+        committed in earlier terms.
+        """
         return self._state.first_own
 
     @property
-    def is_settled(self) -> bool:
-        """Whether this member leads and has committed an entry of its own term. Then it knows everything that earlier
-        terms left."""
-        return self._state.role is RaftRole.LEADER and self._state.is_settled
+    def has_committed_in_term(self) -> bool:
+        """True if this member is the leader and has committed an entry in its own term, and with it all entries from
+        earlier terms.
+        """
+        return self._state.role is RaftRole.LEADER and self._state.has_committed_in_term

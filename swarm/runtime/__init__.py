@@ -1,18 +1,17 @@
-"""The actor kernel: messages, mailboxes, actors, refs and scopes. It knows nothing about clusters.
+"""Provides the actor kernel: messages, mailboxes, actors, refs and scopes. It has no knowledge of clusters.
 
-Read it in this order:
+Suggested reading order:
 
-1. `message.py`, `ref.py`, `turn.py`: what an actor's author sees (kinds of message, the calls of a ref, a handler's
-   arguments)
-2. `errors.py`: refusals, which reach the caller, and crashes, which do not
+1. `message.py`, `ref.py`, `turn.py`: the API for actor authors (message types, ref methods, handler arguments)
+2. `errors.py`: rejections, which propagate to the caller, and crashes, which do not
 3. `actor.py`: the base class, with handlers and jobs
-4. `mailbox.py`, `cell.py`, `local.py`: how a message gets into a mailbox, and how its answer comes back
-5. `supervise.py`, `scope.py`: turns, crashes and restarts; starting and stopping in order
-6. `context.py`, `step.py`, `stream.py`: deadlines and deadlock checks, turns without a task switch, streams
-7. `reconciler.py`, `backoff.py`: keeping a part of the machine as it is wanted, growing pauses between retries
-8. `trace.py`: hooks for observers
+4. `mailbox.py`, `cell.py`, `local.py`: message delivery and replies
+5. `supervise.py`, `scope.py`: turns, crashes and restarts; ordered startup and shutdown
+6. `context.py`, `step.py`, `stream.py`: deadlines and deadlock detection, turns without a task switch, streams
+7. `reconciler.py`, `backoff.py`: reconciling host state with the desired state, exponential backoff
+8. `trace.py`: tracing hooks
 
-Names are imported on first use: the command line needs the messages and errors, but not trio, which the rest imports.
+Names are imported lazily, because the CLI needs the messages and errors but not trio, which the other modules import.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from swarm.runtime.actor import Actor, on
+    from swarm.runtime.actor import Actor, handles
     from swarm.runtime.errors import ActorDied, ActorFailed, AskTimeout, ErrorCode, SwarmError, WouldDeadlock
     from swarm.runtime.local import LocalRef
     from swarm.runtime.message import Message, Request, Subscribe
@@ -31,8 +30,8 @@ if TYPE_CHECKING:
     from swarm.runtime.trace import Trace
     from swarm.runtime.turn import Later, StreamTurn, Turn
 
-_NAMES = {
-    "actor": ("Actor", "on"),
+_NAMES_BY_MODULE = {
+    "actor": ("Actor", "handles"),
     "errors": ("ActorDied", "ActorFailed", "AskTimeout", "ErrorCode", "SwarmError", "WouldDeadlock"),
     "local": ("LocalRef",),
     "message": ("Message", "Request", "Subscribe"),
@@ -42,11 +41,11 @@ _NAMES = {
     "trace": ("Trace",),
     "turn": ("Later", "StreamTurn", "Turn"),
 }
-_HOME = {name: module for module, names in _NAMES.items() for name in names}
+_MODULE_BY_NAME = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}
 
 
 def __getattr__(name: str) -> Any:
-    home = _HOME.get(name)
+    home = _MODULE_BY_NAME.get(name)
     if home is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(importlib.import_module(f"{__name__}.{home}"), name)
@@ -76,6 +75,6 @@ __all__ = [
     "Trace",
     "Turn",
     "WouldDeadlock",
-    "on",
+    "handles",
     "open_scope",
 ]

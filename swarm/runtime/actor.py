@@ -1,7 +1,7 @@
-"""The base class of subsystems: handlers that run one at a time, plus jobs for work that waits.
+"""Defines `Actor`, the base class for subsystems. Handlers run one at a time, and jobs do the work that has to wait.
 
-Each class builds its table from message class to handler when it is defined; a message that is handled twice fails the
-import. Touch an actor's fields only in its turns. An actor starts tasks only through `job`.
+Each subclass builds its handler table when the class is defined, so two handlers for the same message fail at import
+time. Access an actor's fields only from its turns. An actor must start tasks only through `job`.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 import trio
 from attrs import frozen
 
-from swarm.runtime.cell import Call, Cell
-from swarm.runtime.context import InJob, answering, asker
-from swarm.runtime.errors import SwarmError, unwrapping_refusals
+from swarm.runtime.cell import ActorCell, Call
+from swarm.runtime.context import JobContext, replying_job, task_context
+from swarm.runtime.errors import SwarmError, unwrap_swarm_errors
 from swarm.runtime.local import LocalRef
-from swarm.runtime.message import Handler, Message, Request, Subscribe, shape_of
-from swarm.runtime.ref import HERE, INFINITY, NO_CHAIN, Caller, Ref
+from swarm.runtime.message import Handler, Message, Request, Subscribe, get_message_shape
+from swarm.runtime.ref import LOCAL_CALLER, NO_CHAIN, NO_DEADLINE, Caller, Ref
 from swarm.runtime.step import step
 from swarm.runtime.stream import StreamBuffer
 from swarm.runtime.turn import Later, Turn
@@ -31,39 +31,45 @@ F = TypeVar("F", bound=Callable[..., Any])
 R = TypeVar("R")
 M = TypeVar("M", bound=Message)
 
-_MARK = "__swarm_handles__"
+_HANDLED_MESSAGE_ATTR = "__swarm_handles__"
 MAILBOX_CAPACITY = 1024
-"""Messages. A longer queue would only add delay; senders should feel the back-pressure instead."""
-SUBSCRIBE_AGAIN_S = 0.1
-"""Seconds between two subscriptions, so that an actor that restarts is not asked in a tight loop."""
-SHUTDOWN_S = 5.0
-"""Seconds that an actor has to stop in order before it is cancelled."""
+"""The default mailbox capacity, in messages. A longer queue would only add latency; senders should get backpressure
+instead.
+"""
+RESUBSCRIBE_DELAY_S = 0.1
+"""Seconds to wait before resubscribing, so that a restarting actor is not polled in a tight loop."""
+SHUTDOWN_TIMEOUT_S = 5.0
+"""Seconds that an actor is given to stop gracefully before it is canceled."""
 
 
-def on(message_class: type) -> Callable[[F], F]:
-    """Mark a method `(self, message, turn)`, sync or async, as the handler of exactly this message class."""
-    shape_of(message_class)
+def handles(message_class: type) -> Callable[[F], F]:
+    """Register a sync or async method `(self, message, turn)` as the handler for exactly this message class."""
+    get_message_shape(message_class)
     if "__attrs_attrs__" not in vars(message_class):
-        raise TypeError(f"message {message_class.__name__} is not a frozen attrs class")
+        raise TypeError(f"message {message_class.__name__} must be a frozen attrs class")
 
-    def mark(function: F) -> F:
-        setattr(function, _MARK, (*getattr(function, _MARK, ()), message_class))
+    def mark_handler(function: F) -> F:
+        setattr(function, _HANDLED_MESSAGE_ATTR, (*getattr(function, _HANDLED_MESSAGE_ATTR, ()), message_class))
         return function
 
-    return mark
+    return mark_handler
 
 
-def _handlers_of(cls: type) -> dict[type, Handler]:
+def _collect_handlers(cls: type) -> dict[type, Handler]:
     marks: dict[str, tuple[type, ...]] = {}
+    # Collect marks by method name, so that an override without `@handles` still handles the base class's messages.
     for base in reversed(cls.__mro__):
         for name, value in vars(base).items():
-            if hasattr(value, _MARK):
-                marks[name] = getattr(value, _MARK)
+            # Skip an alias of a handler, such as a released name from `swarm.moved`: it is not a second handler.
+            if hasattr(value, _HANDLED_MESSAGE_ATTR) and (
+                name == value.__name__ or vars(base).get(value.__name__) is not value
+            ):
+                marks[name] = getattr(value, _HANDLED_MESSAGE_ATTR)
     handlers: dict[type, Handler] = {}
     names: dict[type, str] = {}
     for name, message_classes in marks.items():
         if name in vars(Actor):
-            raise TypeError(f"{cls.__name__}.{name} hides a method of every actor: name the handler otherwise")
+            raise TypeError(f"{cls.__name__}.{name} hides a method of the Actor base class: rename the handler")
         function = getattr(cls, name)
         if len(inspect.signature(function).parameters) != 3:
             raise TypeError(f"{cls.__name__}.{name} must take (self, message, turn)")
@@ -73,173 +79,183 @@ def _handlers_of(cls: type) -> dict[type, Handler]:
                     f"{cls.__name__} handles {message_class.__name__} twice: {names[message_class]} and {name}"
                 )
             names[message_class] = name
-            handlers[message_class] = Handler(function, inspect.iscoroutinefunction(function), shape_of(message_class))
+            handlers[message_class] = Handler(
+                function, inspect.iscoroutinefunction(function), get_message_shape(message_class)
+            )
     return handlers
 
 
 @frozen
-class _Call(Message):
-    """Calls a function in a turn of the life that asked for it."""
+class _Callback(Message):
+    """An internal message that calls a function in a turn of the actor incarnation that scheduled it."""
 
     actor: Actor
     scope: trio.CancelScope
-    """Cancelled when the call is no longer wanted."""
+    """The cancel scope of the callback. If it is canceled, the function is not called."""
     function: Callable[..., object]
     args: tuple[Any, ...]
 
 
 @frozen
-class _AsyncCall(_Call):
-    """The same for an async function."""
+class _AsyncCallback(_Callback):
+    """An internal message that calls and awaits an async function in a turn."""
 
 
-def _take_call(actor: Actor, message: _Call, turn: Turn[None]) -> object:
+def _handle_callback(actor: Actor, message: _Callback, turn: Turn[None]) -> object:
+    # The mailbox outlives a restart, so skip callbacks that an earlier incarnation scheduled.
     if message.actor is actor and not message.scope.cancel_called:
         return message.function(*message.args)
     return None
 
 
-async def _take_async_call(actor: Actor, message: _AsyncCall, turn: Turn[None]) -> None:
-    waiting = _take_call(actor, message, turn)
+async def _handle_async_callback(actor: Actor, message: _AsyncCallback, turn: Turn[None]) -> None:
+    waiting = _handle_callback(actor, message, turn)
     if isinstance(waiting, Awaitable):
         await waiting
 
 
-_WANTED = trio.CancelScope()
-"""Of calls that nobody cancels."""
-_CALLS = {
-    _Call: Handler(_take_call, is_async=False, shape=shape_of(_Call)),
-    _AsyncCall: Handler(_take_async_call, is_async=True, shape=shape_of(_AsyncCall)),
+_NEVER_CANCELED_SCOPE = trio.CancelScope()
+"""The cancel scope shared by all callbacks that cannot be canceled."""
+_CALLBACK_HANDLERS = {
+    _Callback: Handler(_handle_callback, is_async=False, shape=get_message_shape(_Callback)),
+    _AsyncCallback: Handler(_handle_async_callback, is_async=True, shape=get_message_shape(_AsyncCallback)),
 }
 
 
 class Actor:
-    """Base of all actors. `name`, `ref` and `scope` are set before `started` is called."""
+    """The base class of all actors. `name`, `ref` and `scope` are set before `on_start` is called."""
 
     mailbox_capacity: ClassVar[int] = MAILBOX_CAPACITY
-    shutdown_s: ClassVar[float] = SHUTDOWN_S
+    shutdown_s: ClassVar[float] = SHUTDOWN_TIMEOUT_S
     is_patient: ClassVar[bool] = False
-    """Run this actor's turns late in a step.
+    """Whether this is a low-priority actor, whose turns run after those of other actors in an event loop step.
 
-    Set it where turns are long, so that frames which are ready to send do not wait.
+    Set this on actors with long turns, so that they do not delay frames that are ready to send.
     """
     handlers: ClassVar[dict[type, Handler]] = {}
 
     name: str
     ref: LocalRef
     scope: Scope
-    """The scope that the actor lives in. Use it to start further actors, or to ask the scope to end."""
+    """The scope that owns this actor. Use it to spawn more actors or to request that the scope shut down."""
     _nursery: trio.Nursery
-    _cell: Cell
-    _asked: dict[Call[Any], None]
-    """Open calls of `ask_then`, oldest first."""
-    _is_over: bool
-    """This life has ended or crashed; late callbacks into it are ignored."""
+    _cell: ActorCell
+    _pending_calls: dict[Call[Any], None]
+    """The pending calls made with `ask_then`, oldest first."""
+    _has_ended: bool
+    """True once this incarnation has stopped or crashed. Late callbacks are then ignored."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        cls.handlers = _CALLS | _handlers_of(cls)
+        cls.handlers = _CALLBACK_HANDLERS | _collect_handlers(cls)
 
-    async def started(self) -> None:
-        """Runs before the first message. An exception fails the start."""
+    async def on_start(self) -> None:
+        """Initialize the actor before it handles its first message. An exception makes the start fail."""
 
-    async def stopping(self) -> None:
-        """Runs at an orderly stop: after the last turn, with the mailbox closed and jobs still running."""
+    async def on_stop(self) -> None:
+        """Clean up during a graceful stop. This runs after the last turn, with the mailbox closed and jobs still running."""
 
     def has_mail(self) -> bool:
-        """Whether more messages are queued."""
+        """Return True if more messages are queued."""
         return bool(self._cell.mailbox.items)
 
     def job(self, function: Callable[..., Awaitable[object]], *args: Any, name: str = "") -> trio.CancelScope:
-        """Run `function(*args)` in the actor's own nursery. Cancel the returned scope to end it.
+        """Run `function(*args)` in the actor's nursery. Return a cancel scope that stops the job.
 
-        The job ends with the actor. An exception in it crashes the actor, even a `SwarmError`, since a job has no
-        caller to refuse. Once the actor is stopping, a `SwarmError` only ends the job: it may have met a mailbox that
-        is already closed.
+        The job is canceled when the actor stops. Any exception in the job crashes the actor, even a `SwarmError`,
+        because a job has no caller to report it to. While the actor is stopping, a `SwarmError` only ends the job,
+        since it may come from a mailbox that is already closed.
         """
-        context = asker.get()
+        context = task_context.get()
         cell = self._cell
-        call = context.call if isinstance(context, InJob) and context.cell is cell else cell.call
+        # A job started by another job of this actor inherits that job's call. Otherwise use the current turn's call.
+        call = context.call if isinstance(context, JobContext) and context.cell is cell else cell.call
         scope = trio.CancelScope()
         label = f"{cell.path}:{name or getattr(function, '__name__', 'job')}"
-        self._nursery.start_soon(_run_job, InJob(cell, call), scope, function, args, name=label)
+        self._nursery.start_soon(_run_job, JobContext(cell, call), scope, function, args, name=label)
         return scope
 
-    def after(self, pause_s: float, function: Callable[..., object], *args: Any) -> trio.CancelScope:
-        """Call `function(*args)` in a turn of this actor, in `pause_s`. Cancel the returned scope to prevent it.
+    def call_later(self, pause_s: float, function: Callable[..., object], *args: Any) -> trio.CancelScope:
+        """Call `function(*args)` in a turn of this actor after `pause_s` seconds. Return a cancel scope that cancels
+        the call.
 
-        The function may be async, as a handler may.
+        Like a handler, the function may be async.
         """
 
-        async def wait() -> None:
+        async def call_after_delay() -> None:
             await trio.sleep(pause_s)
-            await self.tell_self(self._call(scope, function, args))
+            await self.tell_self(self._make_callback(scope, function, args))
 
-        scope = self.job(wait, name=getattr(function, "__name__", "call"))
+        scope = self.job(call_after_delay, name=getattr(function, "__name__", "call"))
         return scope
 
-    async def in_turn(self, function: Callable[..., object], *args: Any) -> None:
-        """Call `function(*args)` in a turn of this actor, from one of its jobs. See `tell_self`."""
-        await self.tell_self(self._call(_WANTED, function, args))
+    async def call_in_turn(self, function: Callable[..., object], *args: Any) -> None:
+        """Call `function(*args)` in a turn of this actor. Use this from the actor's jobs; see `tell_self`."""
+        await self.tell_self(self._make_callback(_NEVER_CANCELED_SCOPE, function, args))
 
-    def _call(self, scope: trio.CancelScope, function: Callable[..., object], args: tuple[Any, ...]) -> _Call:
-        return (_AsyncCall if inspect.iscoroutinefunction(function) else _Call)(self, scope, function, args)
+    def _make_callback(
+        self, scope: trio.CancelScope, function: Callable[..., object], args: tuple[Any, ...]
+    ) -> _Callback:
+        return (_AsyncCallback if inspect.iscoroutinefunction(function) else _Callback)(self, scope, function, args)
 
     async def tell_self(self, message: Message) -> None:
-        """Send this actor a message from one of its jobs. An idle actor has handled it when this returns.
+        """Send this actor a message from one of its jobs. If the actor is idle, it handles the message before this returns.
 
-        Waits only when the mailbox is full, as `tell` does. Raises `ActorDied` when the actor stops.
+        Like `tell`, this blocks only if the mailbox is full. Raises `ActorDied` if the actor is stopping.
         """
         with step():
             taken = self.ref.offer(message)
         if not taken:
             await self.ref.tell(message)
 
-    def note(self, message: Message) -> None:
-        """Queue a message for this actor, from its turns or from callbacks.
+    def post_self(self, message: Message) -> None:
+        """Queue a message for this actor without blocking. Use this from its turns or from callbacks.
 
-        If the mailbox is full, a job waits for room. Does nothing once this life is over: the next life knows nothing
-        about it, and no job can start any more.
+        If the mailbox is full, a job waits for space. This does nothing once the incarnation has ended, because the
+        message would mean nothing to the next one and no more jobs can be started.
         """
-        if not self._is_over and not self.ref.offer(message) and not self._cell.mailbox.closed:
+        if not self._has_ended and not self.ref.offer(message) and not self._cell.mailbox.closed:
             self.job(self.ref.tell, message)
 
-    def soon(self, function: Callable[..., object], *args: Any) -> None:
-        """Call `function(*args)` in a turn of its own, from turns or callbacks. See `note`."""
-        self.note(self._call(_WANTED, function, args))
+    def call_soon(self, function: Callable[..., object], *args: Any) -> None:
+        """Schedule `function(*args)` to run in a separate turn. Use this from turns or callbacks; see `post_self`."""
+        self.post_self(self._make_callback(_NEVER_CANCELED_SCOPE, function, args))
 
     def ask_then(self, ref: LocalRef, request: Request[R], then: Callable[[Call[R]], Message]) -> None:
-        """Ask without a waiting job: `then` turns the settled call into a message for this actor.
+        """Send a request without starting a job to wait for it. `then` converts the completed call into a message for
+        this actor.
 
-        There is no timeout, so ask only actors that always answer or refuse in bounded time. `then` runs in the other
-        actor's turn and must not touch any state. The request is given up when this actor ends or crashes, as a job's
-        would be.
+        There is no timeout, so use this only with actors that always reply or reject in bounded time. `then` runs in
+        the other actor's turn and must not touch any state. As with a job, the request is canceled if this actor stops
+        or crashes.
         """
 
-        def settled(call: Call[R]) -> None:
-            self._asked.pop(call, None)
-            self.note(then(call))
+        def handle_done(call: Call[R]) -> None:
+            self._pending_calls.pop(call, None)
+            self.post_self(then(call))
 
         try:
-            call = ref.deliver(request, caller=HERE, deadline=INFINITY, chain=NO_CHAIN, on_done=settled)
+            call = ref.deliver(request, caller=LOCAL_CALLER, deadline=NO_DEADLINE, chain=NO_CHAIN, on_done=handle_done)
         except SwarmError as gone:
-            call = Call(self._cell, HERE, INFINITY, NO_CHAIN, settled)
+            # Report a failed delivery through `then`, like any other rejection.
+            call = Call(self._cell, LOCAL_CALLER, NO_DEADLINE, NO_CHAIN, handle_done)
             call.fail(gone)
         else:
-            self._asked[call] = None
+            self._pending_calls[call] = None
 
-    def end_life(self) -> None:
-        """Called by the kernel at a crash and at the end: ignore further callbacks and give up all open calls."""
-        self._is_over = True
-        for call in tuple(self._asked):
-            call.give_up()
-        self._asked.clear()
+    def end_incarnation(self) -> None:
+        """Ignore further callbacks and cancel all pending calls. The kernel calls this when the actor crashes or stops."""
+        self._has_ended = True
+        for call in tuple(self._pending_calls):
+            call.abandon()
+        self._pending_calls.clear()
 
     async def subscribe(self, ref: Ref, request: Subscribe[M], *, window: int) -> None:
-        """Receive a stream's items as messages to this actor. Call it from a job; it returns when the stream has ended.
+        """Receive a stream's items as messages to this actor. Call this from a job; it returns when the stream ends.
 
-        While the mailbox has room, an item arrives in the step in which it was sent, and no task is woken. Otherwise up
-        to `window` items wait for room. Raises the stream's error, and `ActorDied` when this actor stops.
+        While the mailbox has space, each item is delivered in the step in which it was sent, without waking a task.
+        Otherwise up to `window` items are buffered. Raises the stream's error, or `ActorDied` if this actor is
+        stopping.
         """
         async with ref.stream(request, window=window) as inlet:
             if isinstance(inlet, StreamBuffer):
@@ -248,53 +264,56 @@ class Actor:
                 await self.tell_self(item)
 
     def keep_subscribed(self, ref: Ref, request: Subscribe[M], *, window: int) -> None:
-        """Receive a stream's items as messages for as long as this actor lives.
+        """Receive a stream's items as messages for the lifetime of this actor.
 
-        When the stream ends or fails, as it does for a reader that is too slow, this subscribes again after `SUBSCRIBE_AGAIN_S`.
-        The first item of each subscription has to be enough to catch up with.
+        If the stream ends or fails, for example because the reader is too slow, resubscribe after
+        `RESUBSCRIBE_DELAY_S`. The first item of each subscription must contain enough state to catch up.
         """
 
-        async def follow() -> None:
+        async def resubscribe_forever() -> None:
             while True:
                 with suppress(SwarmError):
                     await self.subscribe(ref, request, window=window)
-                await trio.sleep(SUBSCRIBE_AGAIN_S)
+                await trio.sleep(RESUBSCRIBE_DELAY_S)
 
-        self.job(follow)
+        self.job(resubscribe_forever)
 
     def answer_in_job(self, turn: Turn[R], function: Callable[..., Awaitable[R]], *args: Any, name: str = "") -> None:
-        """Answer the turn from a job: its return value is the answer, a `SwarmError` that it raises is the refusal.
+        """Reply to the turn's request from a job. The function's return value is the reply, and a `SwarmError` that it
+        raises is the rejection.
 
-        The job is cancelled when the caller gives up.
+        The job is canceled if the caller cancels the request.
         """
         later = turn.defer()
-        scope = self.job(_answer, later, turn.caller, function, args, name=name or getattr(function, "__name__", ""))
+        scope = self.job(
+            _run_and_reply, later, turn.caller, function, args, name=name or getattr(function, "__name__", "")
+        )
         later.on_cancel(scope.cancel)
 
     def finish(self, reason: str) -> None:
-        """End this actor in order after the current turn. It is not restarted."""
+        """Stop this actor gracefully after the current turn. It is not restarted."""
         self._cell.request_stop(reason)
 
 
 async def _run_job(
-    context: InJob, scope: trio.CancelScope, function: Callable[..., Awaitable[object]], args: tuple[Any, ...]
+    context: JobContext, scope: trio.CancelScope, function: Callable[..., Awaitable[object]], args: tuple[Any, ...]
 ) -> None:
-    asker.set(context)
+    task_context.set(context)
     with scope:
         try:
             await function(*args)
         except* SwarmError:
-            # in an orderly stop mailboxes close, the actor's own first: a job that runs into a closed one just ends
+            # A graceful stop closes mailboxes, starting with the actor's own. A job that hits a closed one just exits.
             if not context.cell.stop_reason:
                 raise
 
 
-async def _answer(
+async def _run_and_reply(
     later: Later[R], caller: Caller, function: Callable[..., Awaitable[R]], args: tuple[Any, ...]
 ) -> None:
-    answering.set((trio.lowlevel.current_task(), caller))
+    replying_job.set((trio.lowlevel.current_task(), caller))
     try:
-        with unwrapping_refusals():
+        with unwrap_swarm_errors():
             value = await function(*args)
     except SwarmError as refusal:
         later.fail(refusal)

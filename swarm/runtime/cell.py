@@ -1,9 +1,9 @@
-"""An actor's place on this node, which survives restarts, and the calls that the actor has yet to answer.
+"""Holds the state of an actor that survives restarts, and the calls that the actor has yet to complete.
 
-A `Cell` holds what survives a crash (the mailbox, the table of handlers) and what a crash must settle (the current
-call, deferred replies, open streams). A `Call` is one request in progress: the turn that the handler sees, the reply
-that it may defer, and the result that the caller waits for. It is settled exactly once: answered, failed or given up by
-the caller. Nothing runs here; see `supervise.py`.
+An `ActorCell` holds what outlives a crash (the mailbox and the handler table) and what a crash must fail (the current call,
+deferred replies and open streams). A `Call` is one request in progress. It serves as the handler's turn, as its
+deferred reply, and as the result that the caller waits for. It completes exactly once: with a reply, with an error, or
+by the caller canceling it. This module runs nothing; see `supervise.py`.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ import trio
 from swarm.runtime.errors import ActorDied, SwarmError
 from swarm.runtime.mailbox import Mailbox
 from swarm.runtime.message import Handler
-from swarm.runtime.ref import INFINITY, Caller, Chain, Sink
+from swarm.runtime.ref import NO_DEADLINE, Caller, Chain, Sink
 from swarm.runtime.turn import Later, StreamTurn, Turn
 
 R = TypeVar("R")
 
 
 class Call(Turn[R], Later[R]):
-    """One request in progress, from the caller's ask to its settlement."""
+    """A request to an actor, from the time it is sent until it completes."""
 
     __slots__ = ("_cell", "_chain", "_on_cancel", "_on_done", "_task", "deferred", "error", "settled", "value")
 
     def __init__(
         self,
-        cell: Cell,
+        cell: ActorCell,
         caller: Caller,
         deadline: float,
         chain: Chain,
@@ -56,8 +56,8 @@ class Call(Turn[R], Later[R]):
         return self.settled
 
     @property
-    def begun(self) -> bool:
-        """Whether the actor has taken the call from its mailbox. Only meaningful at the moment the call fails."""
+    def has_started(self) -> bool:
+        """True if the actor has taken the call from its mailbox. This is only meaningful at the moment the call fails."""
         return self.deferred or self._cell.call is self
 
     def defer(self) -> Later[R]:
@@ -68,19 +68,19 @@ class Call(Turn[R], Later[R]):
         return self
 
     def answer(self, value: R) -> None:
-        """Reply. Does nothing if the call is settled."""
+        """Complete the call with a reply. Do nothing if it is already complete."""
         if not self.settled:
             self.value = value
-            self._settle()
+            self._complete()
 
     def fail(self, error: SwarmError) -> None:
-        """Refuse. Does nothing if the call is settled."""
+        """Complete the call with an error. Do nothing if it is already complete."""
         if not self.settled:
             self.error = error
-            self._settle()
+            self._complete()
 
     def on_cancel(self, callback: Callable[[], object]) -> None:
-        """Run `callback` when the caller gives up, or at once if the call is settled."""
+        """Run `callback` if the caller cancels, or immediately if the call is already complete."""
         if self.settled:
             callback()
         elif self._on_cancel is None:
@@ -88,8 +88,10 @@ class Call(Turn[R], Later[R]):
         else:
             self._on_cancel.append(callback)
 
-    def give_up(self) -> None:
-        """Settle the call without an answer: cancels a job that works on it; a queued request is not handled."""
+    def abandon(self) -> None:
+        """Cancel the call on behalf of the caller. A job that is working on it is canceled, and a request that is still
+        queued is skipped.
+        """
         if self.settled:
             return
         self.settled = True
@@ -99,31 +101,31 @@ class Call(Turn[R], Later[R]):
         for callback in callbacks:
             callback()
 
-    async def outcome(self, deadline: float) -> R:
-        """Wait for the answer and return it, or raise its error. Raises `trio.TooSlowError` at `deadline`."""
-        if self.settled:  # in the caller's own step
+    async def wait_for_result(self, deadline: float) -> R:
+        """Wait for the reply and return it, or raise the call's error. Raises `trio.TooSlowError` at `deadline`."""
+        if self.settled:  # Already completed within the caller's own step.
             await trio.lowlevel.cancel_shielded_checkpoint()
         else:
             self._task = trio.lowlevel.current_task()
-            if deadline == INFINITY:
-                await trio.lowlevel.wait_task_rescheduled(self._abort)
+            if deadline == NO_DEADLINE:
+                await trio.lowlevel.wait_task_rescheduled(self._abort_wait)
             else:
                 with trio.CancelScope(deadline=deadline):
-                    await trio.lowlevel.wait_task_rescheduled(self._abort)
-        if self._task is not None:  # the deadline ended the wait
+                    await trio.lowlevel.wait_task_rescheduled(self._abort_wait)
+        if self._task is not None:  # `_complete` clears `_task`, so the deadline must have ended the wait.
             raise trio.TooSlowError
         if self.error is not None:
             try:
                 raise self.error
             finally:
-                self.error = None  # its traceback refers back to this call
+                self.error = None  # Break the reference cycle through the error's traceback.
         return self.value  # type: ignore[return-value]  # settled without an error: `answer` has set it
 
-    def _abort(self, _: object) -> trio.lowlevel.Abort:
-        self.give_up()
+    def _abort_wait(self, _: object) -> trio.lowlevel.Abort:
+        self.abandon()
         return trio.lowlevel.Abort.SUCCEEDED
 
-    def _settle(self) -> None:
+    def _complete(self) -> None:
         self.settled = True
         self._on_cancel = None
         if self.deferred:
@@ -134,11 +136,11 @@ class Call(Turn[R], Later[R]):
             trio.lowlevel.reschedule(task)
         elif self._on_done is not None:
             self._on_done(self)
-            self.error = None  # as in `outcome`
+            self.error = None  # Break the reference cycle, as in `wait_for_result`.
 
 
-class Cell:
-    """An actor's place: its mailbox and its open calls, shared by all its lives."""
+class ActorCell:
+    """The mailbox and pending calls of an actor, shared by all of its incarnations."""
 
     def __init__(self, path: str, name: str, capacity: int, shutdown_s: float, handlers: dict[type, Handler]) -> None:
         self.path = path
@@ -147,24 +149,26 @@ class Cell:
         self.handlers = handlers
         self.mailbox = Mailbox(capacity)
         self.call: Call[Any] | None = None
-        """The call that the current turn handles."""
+        """The call that the current turn is handling."""
         self.deferred: dict[Call[Any], None] = {}
         self.streams: dict[Sink[Any], None] = {}
-        """Dicts serve as ordered sets, so that a crash settles calls and streams in the same order in every run."""
-        self.waits_for: Cell | None = None
-        """The actor that the current turn is blocked on."""
+        """The open streams. This dict and `deferred` are used as ordered sets, so that a crash fails calls and streams
+        in a deterministic order.
+        """
+        self.waits_for: ActorCell | None = None
+        """The actor that the current turn is blocked on, used for deadlock detection."""
         self.stop_reason = ""
         self.alive = False
-        """Whether the actor has ever started."""
+        """True if the actor has started successfully at least once."""
         self.start_settled = trio.Event()
-        """Set once the first start has succeeded or failed."""
+        """An event that is set once the first start has succeeded or failed."""
         self.ended = trio.Event()
         self.cancel_scope = trio.CancelScope()
 
     def request_stop(self, reason: str) -> None:
-        """Begin an orderly stop: the current turn finishes, then `stopping` runs.
+        """Start a graceful stop: the current turn finishes, and then `stopping` runs.
 
-        After `shutdown_s` everything is cancelled.
+        Anything still running after `shutdown_s` is canceled.
         """
         if self.stop_reason:
             return
@@ -172,23 +176,23 @@ class Cell:
         self.cancel_scope.deadline = trio.current_time() + self.shutdown_s
         self.close_mailbox(f"actor {self.path} is stopping: {reason}")
 
-    def close_mailbox(self, why: str) -> None:
-        """Accept nothing more, and refuse what is queued."""
-        for _, turn in self.mailbox.close(why):
-            self.refuse(turn, ActorDied(why))
+    def close_mailbox(self, reason: str) -> None:
+        """Stop accepting messages and reject those that are queued."""
+        for _, turn in self.mailbox.close(reason):
+            self.reject(turn, ActorDied(reason))
 
-    def settle(self, why: str, died: type[ActorDied] = ActorDied) -> None:
+    def fail_pending(self, reason: str, error_type: type[ActorDied] = ActorDied) -> None:
         """Fail the current call, all deferred replies and all open streams."""
         if self.call is not None:
-            self.call.fail(died(why))
+            self.call.fail(error_type(reason))
             self.call = None
         for owed in tuple(self.deferred):
-            owed.fail(died(why))
+            owed.fail(error_type(reason))
         for stream in tuple(self.streams):
-            stream.fail(died(why))
+            stream.fail(error_type(reason))
 
-    def refuse(self, turn: object, error: SwarmError) -> bool:
-        """Fail the call or stream of this turn. False for a one-way message, which has no caller waiting."""
+    def reject(self, turn: object, error: SwarmError) -> bool:
+        """Fail the call or stream of this turn. Return False for a one-way message, which has no waiting caller."""
         if isinstance(turn, Call):
             turn.fail(error)
         elif isinstance(turn, StreamTurn):
@@ -197,9 +201,11 @@ class Cell:
             return False
         return True
 
-    def waits_in_circle(self, target: Cell) -> bool:
-        """Whether waiting for `target` would deadlock: it is this cell, or waits for it directly or through others."""
-        seen: Cell | None = target
+    def would_deadlock(self, target: ActorCell) -> bool:
+        """Return True if waiting for `target` would deadlock, because it is this actor or is directly or indirectly
+        waiting for it.
+        """
+        seen: ActorCell | None = target
         while seen is not None:
             if seen is self:
                 return True

@@ -1,7 +1,8 @@
-"""The context of calls that the running task makes: which actors wait for their outcome, and until when.
+"""Tracks the context of the calls that the running task makes: which actors are waiting for the result, and the deadline.
 
-One context variable holds it, set once per task and not per turn. The chain lists the paths of actors whose turn is
-blocked; an ask to one of them could never be answered. Between nodes, each path in the chain carries its node's id.
+The context is held in a context variable that is set once per task, not once per turn. The chain lists the paths of the
+actors whose turns are blocked; a request to any of them would deadlock. When a chain crosses nodes, each path is
+qualified with its node ID.
 """
 
 from __future__ import annotations
@@ -13,86 +14,88 @@ from typing import Any
 import trio
 from attrs import frozen
 
-from swarm.runtime.cell import Call, Cell
-from swarm.runtime.ref import INFINITY, NO_CHAIN, Caller, Chain
+from swarm.runtime.cell import ActorCell, Call
+from swarm.runtime.ref import NO_CHAIN, NO_DEADLINE, Caller, Chain
 from swarm.runtime.step import is_in_step
 
 
 @frozen
-class InTurn:
-    """The task that runs an actor's turns."""
+class TurnContext:
+    """The context of the task that runs an actor's turns."""
 
-    cell: Cell
+    cell: ActorCell
     task: trio.lowlevel.Task
 
 
 @frozen
-class InJob:
-    """A job, and the call in whose turn it was started (None if there was none)."""
+class JobContext:
+    """The context of an actor's job. `call` is the call whose turn started the job, or None."""
 
-    cell: Cell
+    cell: ActorCell
     call: Call[Any] | None
 
 
-asker: ContextVar[InTurn | InJob | None] = ContextVar("swarm_asker", default=None)
-answering: ContextVar[tuple[trio.lowlevel.Task, Caller] | None] = ContextVar("swarm_answering", default=None)
-"""The job that `Actor.answer_in_job` started, and the caller that it answers."""
+task_context: ContextVar[TurnContext | JobContext | None] = ContextVar("swarm_asker", default=None)
+replying_job: ContextVar[tuple[trio.lowlevel.Task, Caller] | None] = ContextVar("swarm_answering", default=None)
+"""The task of the job started by `Actor.answer_in_job`, and the caller that it replies to."""
 
 
-def find_answered_caller() -> Caller | None:
-    """Return the caller whose request the running job answers, or None in any other code.
+def find_current_caller() -> Caller | None:
+    """Return the caller whose request the running job is replying to, or None outside such a job.
 
-    Tasks that the job starts inherit its context, and turns of other actors may run inside it. Neither acts for the caller.
+    Tasks started by the job inherit its context, and turns of other actors may run inside it. Neither acts on the
+    caller's behalf.
     """
-    found = answering.get()
+    found = replying_job.get()
     if found is None or is_in_step() or found[0] is not trio.lowlevel.current_task():
         return None
     return found[1]
 
 
 @frozen
-class Asking:
-    """What a call made now carries with it."""
+class CallContext:
+    """The chain and deadline that an outgoing call inherits from the running task."""
 
     chain: Chain
     deadline: float
-    """A `trio.current_time()` after which the outcome is not needed."""
-    blocked: Cell | None
+    """The time, on the `trio.current_time()` clock, after which the result is no longer needed."""
+    blocked: ActorCell | None
     """The actor whose turn is blocked until this call returns."""
 
 
-NOBODY = Asking(NO_CHAIN, INFINITY, None)
+EMPTY_CALL_CONTEXT = CallContext(NO_CHAIN, NO_DEADLINE, None)
 
 
-def asking() -> Asking:
-    """The context of a call made by the running task."""
-    context = asker.get()
+def get_call_context() -> CallContext:
+    """Return the context for a call made by the running task."""
+    context = task_context.get()
     if context is None:
-        return NOBODY
+        return EMPTY_CALL_CONTEXT
     call: Call[Any] | None
-    if isinstance(context, InTurn):
+    if isinstance(context, TurnContext):
         if context.task is not trio.lowlevel.current_task():
-            return NOBODY  # started by a turn, but outlives it: no actor is known to wait
+            return EMPTY_CALL_CONTEXT  # This task was started by a turn but outlives it, so no actor is known to be waiting.
         cell = context.cell
         call = cell.call
         if call is None:
-            return Asking((cell.path,), INFINITY, cell)
-        return Asking((*call.chain, cell.path), call.deadline, cell)
+            return CallContext((cell.path,), NO_DEADLINE, cell)
+        return CallContext((*call.chain, cell.path), call.deadline, cell)
     call = context.call
+    # A job does not block its actor. It inherits the chain and deadline only while its call is pending.
     if call is None or call.done:
-        return NOBODY
-    return Asking(call.chain, call.deadline, None)
+        return EMPTY_CALL_CONTEXT
+    return CallContext(call.chain, call.deadline, None)
 
 
-_AT = "@"
+_NODE_SEPARATOR = "@"
 
 
-def qualify(chain: Sequence[str], node_id: str) -> Chain:
-    """The chain as it leaves node `node_id`, with the id added to this node's paths."""
-    return tuple(path if _AT in path else f"{path}{_AT}{node_id}" for path in chain)
+def qualify_chain(chain: Sequence[str], node_id: str) -> Chain:
+    """Return the chain for sending from node `node_id`, with the node ID appended to each local path."""
+    return tuple(path if _NODE_SEPARATOR in path else f"{path}{_NODE_SEPARATOR}{node_id}" for path in chain)
 
 
-def localize(chain: Sequence[str], node_id: str) -> Chain:
-    """The chain as node `node_id` sees it, with the id removed from its own paths."""
-    own = f"{_AT}{node_id}"
+def localize_chain(chain: Sequence[str], node_id: str) -> Chain:
+    """Return the chain as seen from node `node_id`, with the node ID stripped from that node's own paths."""
+    own = f"{_NODE_SEPARATOR}{node_id}"
     return tuple(path.removesuffix(own) for path in chain)

@@ -1,6 +1,6 @@
-"""Errors that callers receive.
+"""Defines the errors that callers of an actor receive.
 
-A `SwarmError` travels to the caller, on this node or another; the actor that raised it lives on.
+A `SwarmError` is passed back to the caller, whether local or remote. The actor that raised it keeps running.
 """
 
 from __future__ import annotations
@@ -13,39 +13,39 @@ from swarm.model.errors import SwarmError as SwarmError
 
 
 class ActorDied(SwarmError):
-    """The actor has ended; whether it acted on the message is unknown."""
+    """The actor has exited. It may or may not have acted on the message."""
 
     def __init__(self, text: str) -> None:
         super().__init__(ErrorCode.ACTOR_DIED, text)
 
 
 class ActorCrashed(ActorDied):
-    """The actor ended through a bug, not through a stop."""
+    """The actor exited because of a bug rather than a requested stop."""
 
 
 class AskTimeout(SwarmError):
-    """No answer in time; whether the request was acted on is unknown."""
+    """No reply arrived in time. The request may or may not have been acted on."""
 
     def __init__(self, text: str) -> None:
         super().__init__(ErrorCode.TIMEOUT, text)
 
 
 class WouldDeadlock(SwarmError):
-    """The call would wait for an actor that already waits for the caller."""
+    """The call would wait for an actor that is already waiting for the caller."""
 
     def __init__(self, text: str) -> None:
         super().__init__(ErrorCode.WOULD_DEADLOCK, text)
 
 
 class ScopeEnded(SwarmError):
-    """The scope is stopping or was cancelled, and starts nothing more."""
+    """The scope is stopping or was canceled, so it cannot start anything new."""
 
     def __init__(self, path: str, reason: str) -> None:
-        super().__init__(ErrorCode.UNAVAILABLE, f"scope {path} no longer starts anything: {reason}")
+        super().__init__(ErrorCode.UNAVAILABLE, f"scope {path} is stopping and cannot start actors: {reason}")
 
 
 class ActorFailed(Exception):
-    """An actor crashed too often to be restarted. Its scope ends with this error, whose cause is the crash."""
+    """An actor exceeded its restart limit. Its scope exits with this error, whose cause is the last crash."""
 
     def __init__(self, path: str, text: str) -> None:
         super().__init__(text)
@@ -53,17 +53,17 @@ class ActorFailed(Exception):
 
 
 def flatten_errors(error: BaseException) -> list[BaseException]:
-    """Return the exceptions in a group and its subgroups, in order. Any other exception is returned by itself."""
+    """Return the leaf exceptions of an exception group, in order. For any other exception, return a list of just that one."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]
     return [leaf for member in error.exceptions for leaf in flatten_errors(member)]
 
 
-def find_refusal(error: BaseException) -> SwarmError | None:
-    """Return the first `SwarmError` if the exception is one, or is a group of nothing else.
+def find_swarm_error(error: BaseException) -> SwarmError | None:
+    """Return the exception if it is a `SwarmError`, or the first leaf of a group that contains only `SwarmError`s.
 
-    A nursery wraps even a single exception in a group, which `except SwarmError` does not catch. A group that also holds a bug or
-    a cancellation gives None, so that neither is lost.
+    A nursery wraps even a single exception in a group, which `except SwarmError` does not catch. If the group also
+    contains a bug or a cancellation, return None so that neither is swallowed.
     """
     errors = flatten_errors(error)
     refusals = [each for each in errors if isinstance(each, SwarmError)]
@@ -71,11 +71,11 @@ def find_refusal(error: BaseException) -> SwarmError | None:
 
 
 @contextmanager
-def unwrapping_refusals() -> Iterator[None]:
-    """Raise a group that consists of `SwarmError`s as the first of them."""
+def unwrap_swarm_errors() -> Iterator[None]:
+    """Replace an exception group that contains only `SwarmError`s with the first of them."""
     try:
         yield
     except ExceptionGroup as group:
-        if (refusal := find_refusal(group)) is None:
+        if (refusal := find_swarm_error(group)) is None:
             raise
         raise refusal from refusal.__cause__

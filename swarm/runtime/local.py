@@ -1,6 +1,6 @@
-"""The `Ref` to an actor on this node.
+"""Implements `Ref` for actors on this node.
 
-Its calls put messages into the mailbox, and refuse those that could never be answered.
+Its methods put messages into the mailbox, and reject those that could never get a reply.
 """
 
 from __future__ import annotations
@@ -13,28 +13,28 @@ from typing import Any, TypeVar
 
 import trio
 
-from swarm.runtime.cell import Call, Cell
-from swarm.runtime.context import Asking, asking
+from swarm.runtime.cell import ActorCell, Call
+from swarm.runtime.context import CallContext, get_call_context
 from swarm.runtime.errors import ActorDied, AskTimeout, ErrorCode, SwarmError, WouldDeadlock
-from swarm.runtime.message import Message, Request, Shape, Subscribe
-from swarm.runtime.ref import DEFAULT_WINDOW, HERE, Caller, Chain, Inlet, Sink
+from swarm.runtime.message import Message, MessageShape, Request, Subscribe
+from swarm.runtime.ref import DEFAULT_STREAM_WINDOW, LOCAL_CALLER, Caller, Chain, Inlet, Sink
 from swarm.runtime.step import step
 from swarm.runtime.stream import StreamBuffer
-from swarm.runtime.turn import HERE_TURN, StreamTurn, Turn
+from swarm.runtime.turn import LOCAL_TURN, StreamTurn, Turn
 
 R = TypeVar("R")
 T = TypeVar("T")
 
 
 class LocalRef:
-    """Reaches an actor on this node.
+    """A reference to an actor on this node.
 
-    Only the wire passes `caller`, `chain` and `deadline`; other callers leave the defaults.
+    Only the wire layer passes `caller`, `chain` and `deadline`. Other callers use the defaults.
     """
 
     __slots__ = ("_cell", "name")
 
-    def __init__(self, cell: Cell) -> None:
+    def __init__(self, cell: ActorCell) -> None:
         self._cell = cell
         self.name = cell.name
 
@@ -43,45 +43,48 @@ class LocalRef:
 
     @property
     def path(self) -> str:
-        """Names of the scopes and of the actor, joined by slashes."""
+        """The actor's path: the names of its scopes and its own name, joined by slashes."""
         return self._cell.path
 
     @property
     def ended(self) -> bool:
-        """Whether the actor has ended permanently."""
+        """True if the actor has exited and will not be restarted."""
         return self._cell.ended.is_set()
 
-    def takes(self, message_class: type) -> bool:
-        """Whether the actor handles this message class."""
+    def can_handle(self, message_class: type) -> bool:
+        """Return True if the actor has a handler for this message class."""
         return message_class in self._cell.handlers
 
-    def offer(self, message: Message, *, caller: Caller = HERE) -> bool:
-        """Queue a message without waiting. False when the mailbox is full or the actor has ended."""
+    def offer(self, message: Message, *, caller: Caller = LOCAL_CALLER) -> bool:
+        """Queue a message without blocking. Return False if the mailbox is full or the actor has exited."""
         cell = self._cell
         if type(message) not in cell.handlers:
-            raise self._unhandled(message)
-        return cell.mailbox.offer((message, HERE_TURN if caller is HERE else Turn(caller)))
+            raise self._make_unhandled_error(message)
+        return cell.mailbox.offer((message, LOCAL_TURN if caller is LOCAL_CALLER else Turn(caller)))
 
-    async def tell(self, message: Message, *, caller: Caller = HERE) -> None:
-        """Queue a message, waiting for room.
+    async def tell(self, message: Message, *, caller: Caller = LOCAL_CALLER) -> None:
+        """Queue a message, blocking while the mailbox is full.
 
-        Raises `ActorDied` when the actor has ended, and `WouldDeadlock` when it waits for the sender.
+        Raises `ActorDied` if the actor has exited, or `WouldDeadlock` if the mailbox is full and the actor is waiting
+        for the sender.
         """
         cell = self._cell
         if type(message) not in cell.handlers:
-            raise self._unhandled(message)
-        item = (message, HERE_TURN if caller is HERE else Turn(caller))
+            raise self._make_unhandled_error(message)
+        item = (message, LOCAL_TURN if caller is LOCAL_CALLER else Turn(caller))
         mailbox = cell.mailbox
-        if mailbox.has_room() or mailbox.closed:
+        if mailbox.has_space() or mailbox.closed:
             await mailbox.put(item)
             return
-        blocked = asking().blocked
+        # The mailbox is full. If the sender is in a turn, waiting blocks its actor too and could deadlock.
+        blocked = get_call_context().blocked
         if blocked is None:
             await mailbox.put(item)
             return
-        if blocked.waits_in_circle(cell):
+        if blocked.would_deadlock(cell):
             raise WouldDeadlock(
-                f"{blocked.path} would wait for room at {cell.path}, which waits for it; tell from a job, or offer"
+                f"{blocked.path} would deadlock: the mailbox of {cell.path} is full, and that actor is waiting "
+                "for the sender; use tell from a job, or offer"
             )
         blocked.waits_for = cell
         try:
@@ -90,22 +93,23 @@ class LocalRef:
             blocked.waits_for = None
 
     async def ask(
-        self, request: Request[R], *, timeout_s: float, caller: Caller = HERE, chain: Chain | None = None
+        self, request: Request[R], *, timeout_s: float, caller: Caller = LOCAL_CALLER, chain: Chain | None = None
     ) -> R:
-        """The answer; see `Ref.ask`.
+        """Send a request and return the reply. See `Ref.ask`.
 
-        The deadline is `timeout_s` from now, or the current turn's own if that is earlier.
+        The deadline is `timeout_s` from now, or the current turn's deadline if that is earlier.
         """
         cell = self._cell
-        context = asking()
-        call = self._call(request, context, trio.current_time() + timeout_s, caller, chain)
+        context = get_call_context()
+        call = self._make_call(request, context, trio.current_time() + timeout_s, caller, chain)
+        # An idle actor handles the request when this step closes, without a task switch.
         with step():
             place = cell.mailbox.push((request, call), is_urgent=request.is_urgent)
         blocked = context.blocked
         if blocked is not None:
             blocked.waits_for = cell
         try:
-            return await call.outcome(call.deadline)
+            return await call.wait_for_result(call.deadline)
         except trio.TooSlowError:
             raise AskTimeout(f"{cell.path} did not answer {type(request).__name__} in time ({timeout_s:g} s)") from None
         finally:
@@ -123,15 +127,15 @@ class LocalRef:
         chain: Chain,
         on_done: Callable[[Call[R]], None],
     ) -> Call[R]:
-        """Ask without a waiting task: `on_done(call)` runs once, with either `call.error` or `call.value` set. The
-        error is dropped afterwards.
+        """Send a request without blocking a task. `on_done(call)` runs once, with either `call.error` or `call.value`
+        set. The error is cleared afterward.
 
-        Serves remote asks. The request queues for room as in `ask`, but no task is parked; the caller limits how many
-        it delivers. Use `call.give_up()` when the remote caller cancels; `on_done` is then not called. Raises
-        `SwarmError`: ACTOR_DIED, INVALID, WOULD_DEADLOCK.
+        This serves remote requests. As in `ask`, the request waits for mailbox space, but no task is parked, so the
+        caller must limit how many it delivers. If the remote caller cancels, call `call.abandon()`; `on_done` is then
+        not called. Raises `SwarmError` with code ACTOR_DIED, INVALID or WOULD_DEADLOCK.
         """
         cell = self._cell
-        self._check(request, Shape.ANSWERED, chain)
+        self._check_deliverable(request, MessageShape.ANSWERED, chain)
         call: Call[R] = Call(cell, caller, deadline, chain, on_done)
         place = cell.mailbox.push((request, call), is_urgent=request.is_urgent)
         if place is not None:
@@ -141,13 +145,14 @@ class LocalRef:
     def deliver_stream(
         self, request: Subscribe[T], sink: Sink[T], *, caller: Caller, chain: Chain, window: int
     ) -> Callable[[], None]:
-        """Subscribe with the caller's own sink, for remote streams. The request queues for room as in `deliver`.
+        """Subscribe with a sink supplied by the caller, for remote streams. As in `deliver`, the request waits for
+        mailbox space.
 
-        The sink fails when the actor dies. Call the returned function once the sink has ended, to stop that. Raises
-        `SwarmError`: ACTOR_DIED, INVALID, WOULD_DEADLOCK.
+        The sink is failed if the actor dies. Once the sink has ended, call the returned function to unregister it.
+        Raises `SwarmError` with code ACTOR_DIED, INVALID or WOULD_DEADLOCK.
         """
         cell = self._cell
-        self._check(request, Shape.STREAMED, chain)
+        self._check_deliverable(request, MessageShape.STREAMED, chain)
         cell.mailbox.push((request, StreamTurn(caller, chain, sink, window)))
         cell.streams[sink] = None
         return partial(cell.streams.pop, sink, None)
@@ -156,44 +161,45 @@ class LocalRef:
         self,
         request: Subscribe[T],
         *,
-        window: int = DEFAULT_WINDOW,
-        caller: Caller = HERE,
+        window: int = DEFAULT_STREAM_WINDOW,
+        caller: Caller = LOCAL_CALLER,
         chain: Chain | None = None,
     ) -> OpenStream[T]:
-        """A stream that lasts as long as its context. Entering waits for room in the mailbox."""
+        """Return a context manager that opens a stream and closes it on exit. Entering it blocks while the mailbox is full."""
         return OpenStream(self, request, window, caller, chain)
 
-    def unreached(self) -> SwarmError:
-        """Why the last `offer` to this actor failed."""
+    def make_offer_error(self) -> SwarmError:
+        """Return an error that explains why the last `offer` to this actor failed."""
         closed = self._cell.mailbox.closed
         if closed:
             return ActorDied(closed)
-        return SwarmError(ErrorCode.MAILBOX_FULL, f"{self._cell.path} has too much to do; try again")
+        return SwarmError(ErrorCode.MAILBOX_FULL, f"actor {self._cell.path} is overloaded; try again")
 
-    def _call(
-        self, request: Request[R], context: Asking, deadline: float, caller: Caller, chain: Chain | None
+    def _make_call(
+        self, request: Request[R], context: CallContext, deadline: float, caller: Caller, chain: Chain | None
     ) -> Call[R]:
         if chain is None:
             chain = context.chain
-        self._check(request, Shape.ANSWERED, chain)
+        self._check_deliverable(request, MessageShape.ANSWERED, chain)
         return Call(self._cell, caller, min(deadline, context.deadline), chain)
 
-    def _check(self, message: Request[Any] | Subscribe[Any], shape: Shape, chain: Chain) -> None:
+    def _check_deliverable(self, message: Request[Any] | Subscribe[Any], shape: MessageShape, chain: Chain) -> None:
         cell = self._cell
         if chain and cell.path in chain:
             raise WouldDeadlock(
-                f"{type(message).__name__} to {cell.path} would come back to it while it waits: {' > '.join(chain)}"
+                f"{type(message).__name__} to {cell.path} would deadlock, because that actor is already "
+                f"waiting in this call chain: {' > '.join(chain)}"
             )
         handler = cell.handlers.get(type(message))
         if handler is None or handler.shape is not shape:
-            raise self._unhandled(message)
+            raise self._make_unhandled_error(message)
 
-    def _unhandled(self, message: object) -> SwarmError:
-        return SwarmError(ErrorCode.INVALID, f"{self._cell.path} takes no {type(message).__name__}")
+    def _make_unhandled_error(self, message: object) -> SwarmError:
+        return SwarmError(ErrorCode.INVALID, f"actor {self._cell.path} does not handle {type(message).__name__}")
 
 
 class OpenStream(AbstractAsyncContextManager[Inlet[T]]):
-    """A subscription as a context; leaving it ends the stream."""
+    """A context manager that subscribes to a stream on entry and closes it on exit."""
 
     __slots__ = ("_caller", "_chain", "_pipe", "_ref", "_request", "_window")
 
@@ -207,8 +213,8 @@ class OpenStream(AbstractAsyncContextManager[Inlet[T]]):
 
     async def __aenter__(self) -> Inlet[T]:
         cell = self._ref._cell
-        chain = asking().chain if self._chain is None else self._chain
-        self._ref._check(self._request, Shape.STREAMED, chain)
+        chain = get_call_context().chain if self._chain is None else self._chain
+        self._ref._check_deliverable(self._request, MessageShape.STREAMED, chain)
         pipe: StreamBuffer[T] = StreamBuffer(self._window, cell.streams)
         await cell.mailbox.put((self._request, StreamTurn(self._caller, chain, pipe, self._window)))
         self._pipe = pipe
@@ -217,4 +223,4 @@ class OpenStream(AbstractAsyncContextManager[Inlet[T]]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._pipe.leave()
+        self._pipe.close_reader()

@@ -1,7 +1,7 @@
-"""A bounded queue with one reader. Senders wait for room in order, so each sender's messages stay in order.
+"""Implements an actor's mailbox: a bounded queue with a single reader.
 
-It needs no locks and no channels: trio runs one task at a time, and the reader and all waiting senders are parked
-tasks.
+Blocked senders are served in FIFO order, so each sender's messages stay in order. No locks or channels are needed,
+because trio runs one task at a time and the reader and blocked senders are parked tasks.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ import trio
 from attrs import define, field
 
 from swarm.runtime.errors import ActorDied
-from swarm.runtime.step import Prompt, in_this_step
+from swarm.runtime.step import InlineRunner, schedule_in_step
 
 
 @define(eq=False)
 class ParkedItem:
-    """An item that waits for room. `task` is the parked sender; None if the sender does not wait for it."""
+    """An item that is waiting for mailbox space. `task` is the parked sender, or None if the sender is not blocked on it."""
 
     item: Any
     task: trio.lowlevel.Task | None = None
@@ -28,28 +28,32 @@ class ParkedItem:
 
 @define(eq=False)
 class Mailbox:
-    """A queue of at most `capacity` items. Senders that find it full wait in `waiting`, in order."""
+    """A queue of at most `capacity` items. While it is full, further items wait in `waiting`, in FIFO order."""
 
     capacity: int
     items: deque[Any] = field(factory=deque)
     waiting: deque[ParkedItem] = field(factory=deque)
     closed: str = ""
-    """Why the mailbox accepts nothing more; empty while open."""
+    """The reason why the mailbox was closed, or an empty string while it is open."""
     reader: trio.lowlevel.Task | None = None
-    """The parked reader. When an item arrives, its `deputy` joins the queue of the current step."""
+    """The parked reader task. When an item arrives, `deputy` is queued to run in the current step."""
     urgent: int = 0
-    """Number of urgent items, which come first in `items`."""
-    deputy: Prompt | None = None
-    """Handles items for the parked reader, in the step in which they arrive. None: always wake the reader."""
+    """The number of urgent items, which are at the front of `items`."""
+    deputy: InlineRunner | None = None
+    """The inline runner that handles items for the parked reader in the step in which they arrive. If None, the reader
+    is always woken.
+    """
     is_patient: bool = False
-    """Run the deputy late in the step, after connections have sent what was ready by then."""
+    """Whether to run `deputy` late in the step, after connections have sent what is already pending."""
 
-    def has_room(self) -> bool:
-        """Whether the next item would be queued at once."""
+    def has_space(self) -> bool:
+        """Return True if the next item would be queued without waiting."""
         return len(self.items) < self.capacity and not self.waiting
 
     def offer(self, item: Any, *, is_urgent: bool = False) -> bool:
-        """Queue without waiting, an urgent item before those that are not. False when closed or full."""
+        """Queue an item without blocking. Urgent items go ahead of normal ones. Return False if the mailbox is closed
+        or full.
+        """
         if self.closed or self.waiting or len(self.items) >= self.capacity:
             return False
         if is_urgent:
@@ -57,18 +61,20 @@ class Mailbox:
             self.urgent += 1
         else:
             self.items.append(item)
+        # If the reader is idle, have the deputy run in the current step. Wake the reader only if that is impossible.
         if (
             self.reader is not None
             and len(self.items) == 1
-            and not (self.deputy and in_this_step(self.deputy, last=self.is_patient))
+            and not (self.deputy and schedule_in_step(self.deputy, last=self.is_patient))
         ):
             self.wake()
         return True
 
     def push(self, item: Any, *, is_urgent: bool = False) -> ParkedItem | None:
-        """Queue an item, or let it wait for room, without parking the sender. Once it waits, urgency does not count.
+        """Queue an item, or put it on the wait list if the mailbox is full, without parking the sender. An item that
+        has to wait loses its urgency.
 
-        Returns the waiting item's place; None if it was queued at once.
+        Return the wait list entry, or None if the item was queued immediately.
         """
         if self.closed:
             raise ActorDied(self.closed)
@@ -79,27 +85,31 @@ class Mailbox:
         return place
 
     async def put(self, item: Any) -> None:
-        """Queue, waiting for room. Raises `ActorDied` when the mailbox is closed, before or during the wait."""
+        """Queue an item, blocking while the mailbox is full. Raises `ActorDied` if the mailbox is closed before or
+        during the wait.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         place = self.push(item)
         if place is None:
             return
         place.task = trio.lowlevel.current_task()
 
-        def abort(_: object) -> trio.lowlevel.Abort:
+        def abort_put(_: object) -> trio.lowlevel.Abort:
             self.withdraw(place)
             return trio.lowlevel.Abort.SUCCEEDED
 
-        await trio.lowlevel.wait_task_rescheduled(abort)
+        await trio.lowlevel.wait_task_rescheduled(abort_put)
 
-    def withdraw(self, place: ParkedItem) -> None:
-        """Stop waiting for room. An item that has been queued in the meantime stays queued."""
-        if not place.withdrawn:
-            place.withdrawn = True
-            self.waiting.remove(place)
+    def withdraw(self, parked_item: ParkedItem) -> None:
+        """Remove an item from the wait list. If it has been queued in the meantime, it stays queued."""
+        if not parked_item.withdrawn:
+            parked_item.withdrawn = True
+            self.waiting.remove(parked_item)
 
     def take(self) -> Any:
-        """The oldest item. Its room goes to the sender that has waited longest. The mailbox must not be empty."""
+        """Remove and return the next item, and give the freed slot to the longest-waiting sender. The mailbox must not
+        be empty.
+        """
         item = self.items.popleft()
         if self.urgent:
             self.urgent -= 1
@@ -115,20 +125,20 @@ class Mailbox:
         """Park the reader until there is an item or the mailbox is closed."""
         if self.items or self.closed:
             return
-        assert self.reader is None, "a mailbox has one reader"
+        assert self.reader is None, "a mailbox must have only one reader"
         self.reader = trio.lowlevel.current_task()
 
-        def abort(_: object) -> trio.lowlevel.Abort:
+        def abort_wait(_: object) -> trio.lowlevel.Abort:
             self.reader = None
             return trio.lowlevel.Abort.SUCCEEDED
 
-        await trio.lowlevel.wait_task_rescheduled(abort)
+        await trio.lowlevel.wait_task_rescheduled(abort_wait)
 
-    def close(self, why: str) -> list[Any]:
-        """Accept nothing more. Returns all items that were queued or waiting, so that their senders can be refused."""
+    def close(self, reason: str) -> list[Any]:
+        """Stop accepting items. Return all queued and waiting items, so that the caller can reject them."""
         if self.closed:
             return []
-        self.closed = why
+        self.closed = reason
         left = list(self.items)
         self.items.clear()
         self.urgent = 0
@@ -136,7 +146,7 @@ class Mailbox:
             place.withdrawn = True
             left.append(place.item)
             if place.task is not None:
-                trio.lowlevel.reschedule(place.task, outcome.Error(ActorDied(why)))
+                trio.lowlevel.reschedule(place.task, outcome.Error(ActorDied(reason)))
         self.waiting.clear()
         self.wake()
         return left

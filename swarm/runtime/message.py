@@ -1,8 +1,8 @@
-"""The three kinds of message between actors. Subclasses are frozen attrs classes and hold data only.
+"""Defines the three kinds of actor message. Subclasses are frozen attrs classes that hold only data.
 
-class Tick(Message): ...                        one way
-class Heartbeat(Request[HeartbeatReply]): ...   answered once
-class Watch(Subscribe[Committed]): ...          answered by a stream
+class Tick(Message): ...                        one-way
+class Heartbeat(Request[HeartbeatReply]): ...   one reply
+class Watch(Subscribe[Committed]): ...          a stream of replies
 """
 
 from __future__ import annotations
@@ -19,44 +19,46 @@ T = TypeVar("T")
 
 @frozen
 class Message:
-    """One way: the sender does not learn the outcome."""
+    """A one-way message. The sender gets no reply."""
 
 
 @frozen
 class Request(Generic[R]):
-    """Answered exactly once, with an R or an error."""
+    """A message that gets exactly one reply: an `R` or an error."""
 
     is_urgent: ClassVar[bool] = False
-    """Handle this request before the messages that already wait in the mailbox. Its handler has to be quick."""
+    """Whether the request is handled ahead of the messages already in the mailbox. The handler of an urgent request
+    must be fast.
+    """
 
 
 @frozen
 class Subscribe(Generic[T]):
-    """Answered by a stream of T, which either side may end."""
+    """A request for a stream of `T`, which either side may close."""
 
 
-class Shape(IntEnum):
-    """How a message is answered."""
+class MessageShape(IntEnum):
+    """The kind of reply that a message gets: none, a single reply, or a stream."""
 
     ONE_WAY = 0
     ANSWERED = 1
     STREAMED = 2
 
 
-def shape_of(message_class: type) -> Shape:
-    """The shape of a message class. Raises `TypeError` for any other class."""
+def get_message_shape(message_class: type) -> MessageShape:
+    """Return the shape of a message class. Raise `TypeError` if it is not a message class."""
     if issubclass(message_class, Message):
-        return Shape.ONE_WAY
+        return MessageShape.ONE_WAY
     if issubclass(message_class, Request):
-        return Shape.ANSWERED
+        return MessageShape.ANSWERED
     if issubclass(message_class, Subscribe):
-        return Shape.STREAMED
-    raise TypeError(f"{message_class.__name__} is neither a Message, a Request nor a Subscribe")
+        return MessageShape.STREAMED
+    raise TypeError(f"{message_class.__name__} must be a subclass of Message, Request or Subscribe")
 
 
 class Handler(NamedTuple):
-    """One entry of an actor's table of handlers."""
+    """An entry in an actor's handler table."""
 
     function: Callable[..., Any]
     is_async: bool
-    shape: Shape
+    shape: MessageShape

@@ -1,17 +1,18 @@
-"""Keeps a pass of trio's loop short when much work is ready at once.
+"""Keeps each pass (iteration) of trio's event loop short when a lot of work is ready at once.
 
-In each pass, the loop runs every task that is ready, and then looks at its sockets. Whatever arrives in the meantime, such
-as a heartbeat, waits for all of them.
+In each pass, the loop runs every ready task and only then polls its sockets. Anything that arrives in the meantime,
+such as a heartbeat, waits for all of those tasks. There are three mechanisms:
 
-- **Patient actors** have long turns: the planners and the dispatcher. A burst of changes wakes all of them, so they share a
-  budget for each pass. Those that find it spent run in the next passes, first come, first served. Trio's own order would
-  not do: it runs the tasks of a pass forwards or backwards, so those in the middle would never be the first.
-- **A line** lets one task through in each pass, in order. It is for cryptography: a signature takes milliseconds, and
-  thousands of nodes may connect at once.
-- **A gate** is open for the first part of each pass, and then lets a few tasks through in each of the next ones, in order. It
-  is for messages of thousands of nodes that arrive at once.
+- **Low-priority actors** (`Actor.is_patient`), namely the planners and the dispatcher, have long turns. A burst of
+  changes wakes all of them, so they share a time budget per pass. Once it is used up, the rest run in later passes in
+  FIFO order. Trio's own ordering would be unfair: it runs the tasks of a pass either forward or backward, so those in
+  the middle would never go first.
+- **`PassQueue`** admits one task per pass, in FIFO order. It is used for cryptography, because a signature takes
+  milliseconds and thousands of nodes may connect at once.
+- **`PassGate`** is open for the first part of each pass. After that it admits a few tasks in each later pass, in FIFO
+  order. It is used when messages from thousands of nodes arrive at once.
 
-Under a virtual clock, turns take no time and the budget is never spent.
+Under a virtual clock, turns take no time and the budget is never used up.
 """
 
 from __future__ import annotations
@@ -22,97 +23,100 @@ from collections.abc import Callable
 
 import trio
 
-PATIENT_S = 0.005
-"""Seconds of one pass that patient actors share. The turn that goes beyond it adds up to 10 ms."""
-GATE_S = 0.005
-"""Seconds of a pass after which gates are closed."""
-GATE_TASKS = 32
-"""Tasks that a closed gate lets through in each pass. A message of a node takes 0.1 to 0.3 ms."""
+LOW_PRIORITY_BUDGET_S = 0.005
+"""Seconds per event loop pass that low-priority actors share. The turn that exceeds the budget can add up to 10 ms."""
+PASS_GATE_OPEN_S = 0.005
+"""Seconds into an event loop pass after which a `PassGate` closes."""
+GATE_TASKS_PER_PASS = 32
+"""The number of tasks that a closed `PassGate` admits per pass. Handling a message from a node takes 0.1 to 0.3 ms."""
 
 
-class _Pass(trio.abc.Instrument):
-    """The current pass of one loop."""
+class _LoopPassTracker(trio.abc.Instrument):
+    """A trio instrument that tracks the current pass of one event loop."""
 
     def __init__(self) -> None:
         self.began = 0.0
         self.patient_s = 0.0
         self.waiting: deque[object] = deque()
-        """Patient actors that have found the budget spent, in order."""
+        """The low-priority actors that are waiting for budget, in FIFO order."""
 
     def after_io_wait(self, timeout: float) -> None:
-        """A new pass begins."""
+        """Reset the budget at the start of a new pass."""
         self.patient_s = 0.0
         self.began = trio.current_time()
 
 
-class _Passes(threading.local):
-    """Each loop has its own thread."""
+class _ThreadLocalPassTracker(threading.local):
+    """The pass tracker of the current thread. Each event loop runs in its own thread."""
 
     def __init__(self) -> None:
-        self.current = _Pass()
+        self.current = _LoopPassTracker()
 
 
-_passes = _Passes()
+_passes = _ThreadLocalPassTracker()
 
 
-def watch_passes() -> None:
-    """Begin to follow the passes of the running loop. Repeating it does nothing."""
+def track_event_loop_passes() -> None:
+    """Start tracking the passes of the running event loop. Calling this again has no effect."""
     trio.lowlevel.add_instrument(_passes.current)
 
 
-def is_spent() -> bool:
-    """Whether patient actors have to wait for a later pass."""
-    return bool(_passes.current.waiting) or _passes.current.patient_s >= PATIENT_S
+def is_low_priority_budget_exhausted() -> bool:
+    """Return True if low-priority actors must wait for a later pass."""
+    return bool(_passes.current.waiting) or _passes.current.patient_s >= LOW_PRIORITY_BUDGET_S
 
 
-async def wait_for_budget(urgent: Callable[[], None]) -> None:
-    """Wait for a pass that has time for this patient actor. Returns at once if the present one has.
+async def wait_for_low_priority_budget(run_urgent_turns: Callable[[], None]) -> None:
+    """Wait for an event loop pass with budget left for this low-priority actor. Return immediately if the current pass
+    has budget left.
 
-    `urgent` runs in each pass until then.
+    While waiting, call `run_urgent_turns` once per pass.
     """
-    if not is_spent():
+    if not is_low_priority_budget_exhausted():
         return
     current, place = _passes.current, object()
     current.waiting.append(place)
     try:
-        while current.waiting[0] is not place or current.patient_s >= PATIENT_S:
-            urgent()
+        while current.waiting[0] is not place or current.patient_s >= LOW_PRIORITY_BUDGET_S:
+            run_urgent_turns()
             await trio.lowlevel.checkpoint()
     finally:
         current.waiting.remove(place)
 
 
-def spend(seconds: float) -> None:
-    """Take the time of a patient actor's turns from the budget."""
+def charge_low_priority_budget(seconds: float) -> None:
+    """Charge the duration of a low-priority actor's turns to the current pass's budget."""
     _passes.current.patient_s += seconds
 
 
 class PassQueue:
-    """Lets one task through in each pass of the loop, first come, first served."""
+    """A FIFO queue that admits one task per event loop pass."""
 
     def __init__(self) -> None:
-        self._first = trio.StrictFIFOLock()
+        self._fifo_lock = trio.StrictFIFOLock()
 
-    async def turn(self) -> None:
-        """Wait for this task's pass. What follows until the next `await` runs in it."""
-        async with self._first:
-            pass  # the next task gets the lock now, and runs in the next pass
+    async def wait_for_turn(self) -> None:
+        """Wait until this task is admitted. The code up to the next `await` runs in the admitted pass."""
+        async with self._fifo_lock:
+            pass  # Releasing hands the lock to the next task, which runs in the next pass.
 
 
 class PassGate:
-    """Keeps a pass short when thousands of tasks have something to read at once, first come, first served."""
+    """A FIFO gate that keeps event loop passes short when thousands of tasks become readable at once."""
 
     def __init__(self) -> None:
-        self._places = trio.Semaphore(GATE_TASKS)
+        self._slots = trio.Semaphore(GATE_TASKS_PER_PASS)
         self._waiting = 0
 
-    async def turn(self) -> None:
-        """Wait for a pass with time for this task. Returns at once if the present one has, and no other task waits."""
-        if not self._waiting and trio.current_time() - _passes.current.began < GATE_S:
+    async def wait_for_turn(self) -> None:
+        """Wait for a pass that has time for this task. Return immediately if the current pass does and no other task is
+        waiting.
+        """
+        if not self._waiting and trio.current_time() - _passes.current.began < PASS_GATE_OPEN_S:
             return
         self._waiting += 1
         try:
-            async with self._places:
-                pass  # the next task gets the place now, and runs in the next pass
+            async with self._slots:
+                pass  # Releasing hands the slot to the next task, which runs in the next pass.
         finally:
             self._waiting -= 1

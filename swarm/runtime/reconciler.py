@@ -1,23 +1,23 @@
-"""Keeps a part of the machine as an actor wants it: published ports, a network, tunnels, the lock of a disk.
+"""Reconciles host state, such as published ports, a network, tunnels or a disk lock, with an actor's desired state.
 
-Such a part has two sides. The actor knows what is wanted, and learns of changes at any time. The machine is slow, can
-refuse, and may be changed by others. A `Reconciler` stands between them:
+The actor knows the desired state, which can change at any time. The host is slow, can fail, and may be modified by
+others. A `Reconciler` sits between the two:
 
-    want() ──> apply() ──────> operation ──────> ended(outcome)
-               what to do,     in a job: calls   what follows from it,
-               in a turn       the machine       in a turn
-                  ^                                   │
-                  └── a pause, if more is wanted, <───┘
-                      or after a failure
+    trigger() ──> apply() ──────> operation ──────> ended(outcome)
+                  plans the work  changes the host  records the result
+                  in a turn       in a job          in a turn
+                     ^                                   │
+                     └── delay, after another change <───┘
+                         or a failure
 
-- One operation runs at a time. What is wanted in the meantime is gathered, and the next `apply` looks at all of it. So
-  `apply` compares the wanted state with the present one; it is not told what has changed.
-- An operation that fails is repeated after a growing pause. So each one has to be repeatable, also halfway through.
-- A problem is reported when it is new, not at every attempt.
+- Only one operation runs at a time. Changes made in the meantime are coalesced, and the next `apply` sees them all.
+  `apply` must therefore compare the desired state with the actual state; it is not told what changed.
+- A failed operation is retried with exponential backoff, so it must be idempotent even after a partial run.
+- An error is reported only when it differs from the previous one, not on every attempt.
 
-For a new subsystem, write an actor that keeps what is wanted in its fields, have its handlers call `want`, and its
-requests that must wait for the machine `applied`. `actors/manager/lock.py` is the smallest example, and
-`actors/networks/balancer.py` has a `Reconciler` for each of many networks.
+To add a subsystem, write an actor that stores the desired state in its fields. Its handlers call `trigger`, and
+requests that must wait for the host await `wait_until_applied`. `actors/manager/lock.py` is the smallest example, and
+`actors/networks/balancer.py` has one `Reconciler` per network.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from typing import Generic, TypeAlias, TypeVar
 import trio
 from attrs import frozen
 
-from swarm.backoff import growing_pause_s
+from swarm.backoff import compute_backoff_delay_s
 from swarm.runtime.actor import Actor
 
 T = TypeVar("T")
@@ -38,27 +38,29 @@ Operation: TypeAlias = Callable[[], Awaitable[T]]
 
 
 @frozen
-class Retry(Generic[E]):
-    """Which failures are followed by another attempt, and when."""
+class ReconcileRetryPolicy(Generic[E]):
+    """A reconciler's retry policy: which errors are retried, and with what backoff."""
 
     error: type[E]
-    """Any other exception is a bug, and crashes the actor."""
+    """The exception type to retry on. Any other exception is a bug and crashes the actor."""
     first_s: float
-    """Longest pause after the first failure. It doubles with each further one."""
+    """The maximum delay after the first failure. It doubles with each further failure."""
     most_s: float
     draw: Callable[[float, float], float]
-    """Draws the pause between half of the longest and all of it: `Entropy.uniform`."""
+    """The jitter function, normally `Entropy.uniform`. It picks a delay between half the maximum and the maximum."""
     is_patient: bool = False
-    """Changes wait for the end of the pause too. Otherwise they end it, since they may be what helps."""
+    """Whether new changes also wait for the backoff delay. If false, a change cuts the delay short, since it may fix
+    the error.
+    """
 
-    def pause_s(self, failures: int) -> float:
-        """The pause after so many failures in a row."""
-        longest_s = growing_pause_s(self.first_s, self.most_s, failures)
+    def compute_delay_s(self, failures: int) -> float:
+        """Return the delay after this many consecutive failures."""
+        longest_s = compute_backoff_delay_s(self.first_s, self.most_s, failures)
         return self.draw(longest_s / 2, longest_s)
 
 
 class Reconciler(Generic[T, E]):
-    """Call its methods in turns of `actor`, except for those that wait."""
+    """A level-triggered reconciliation loop owned by an actor. Call its synchronous methods only from that actor's turns."""
 
     def __init__(
         self,
@@ -66,105 +68,114 @@ class Reconciler(Generic[T, E]):
         apply: Callable[[], Operation[T] | None],
         ended: Callable[[T | E], None],
         report: Callable[[str], None],
-        retry: Retry[E],
+        retry: ReconcileRetryPolicy[E],
         gather_s: float = 0.0,
     ) -> None:
-        """`apply` returns the operation that leads to what is wanted now, or None if there is nothing to do. `ended` gets
-        its result or its failure; `report` gets each new problem in words. An operation begins at least `gather_s` after
-        the end of the last one. The first change after a quiet time does not wait."""
+        """Create a reconciler for `actor`.
+
+        `apply` returns the operation that brings about the current desired state, or None if there is nothing to do.
+        `ended` receives the operation's result or exception, and `report` receives the message of each new error. An
+        operation starts at least `gather_s` seconds after the previous one ended, so the first change after an idle
+        period is not delayed.
+        """
         self._actor = actor
         self._apply = apply
-        self._ended = ended
+        self._on_ended = ended
         self._report = report
         self._retry = retry
         self._gather_s = gather_s
         self.problem = ""
-        """Why the last operation failed; empty if it did not."""
+        """The error message of the last operation, or an empty string if it succeeded."""
         self.is_busy = False
-        """Whether an operation is running."""
+        """True while an operation is running."""
         self.failures = 0
-        """How many operations have failed in a row."""
-        self._free_at = -math.inf
-        """When the next operation may begin."""
-        self._again_at = math.inf
-        """When it begins even if nothing else is wanted by then."""
+        """The number of consecutive failed operations."""
+        self._earliest_start_at = -math.inf
+        """The earliest time at which the next operation may start."""
+        self._rerun_at = math.inf
+        """The time at which the next operation starts even if nothing has changed."""
         self._timer: trio.CancelScope | None = None
-        # Changes are counted: all of them, and those that the last operation knew that began, ended, or succeeded.
-        self._wanted = self._begun = self._tried = self._applied = 0
-        self._news = trio.Event()
-        """Set when an operation has ended."""
+        # Generation counters: the latest change, and the latest one covered by an operation that has started, finished,
+        # or succeeded.
+        self._desired_generation = self._started_generation = self._attempted_generation = self._applied_generation = 0
+        self._operation_finished = trio.Event()
+        """An event that is set, and then replaced, each time an operation finishes."""
 
-    def want(self) -> None:
-        """Apply what is wanted now: at once, or when the operation under way and the pause after it are over."""
-        self._wanted += 1
-        self._plan()
+    def trigger(self) -> None:
+        """Reconcile with the current desired state, either immediately or after the running operation and its delay."""
+        self._desired_generation += 1
+        self._schedule_next()
 
-    def again_in(self, pause_s: float) -> None:
-        """Apply what is wanted then, even if nothing changes. Call it from `ended`, if others may change the machine."""
-        self._again_at = trio.current_time() + pause_s
+    def requeue_after(self, delay_s: float) -> None:
+        """Reconcile again after `delay_s` seconds, even if nothing changes. Call this from the `ended` callback if
+        other programs may modify the host.
+        """
+        self._rerun_at = trio.current_time() + delay_s
 
-    async def applied(self) -> None:
-        """Wait until the machine is as it is wanted now, whatever fails in the meantime."""
-        wanted = self._wanted
-        while self._applied < wanted:
-            await self._news.wait()
+    async def wait_until_applied(self) -> None:
+        """Wait until the current desired state has been applied, however many attempts fail."""
+        wanted = self._desired_generation
+        while self._applied_generation < wanted:
+            await self._operation_finished.wait()
 
-    async def tried(self) -> None:
-        """Wait until what is wanted now was applied, or has failed once."""
-        wanted = self._wanted
-        while self._tried < wanted:
-            await self._news.wait()
+    async def wait_until_attempted(self) -> None:
+        """Wait until the current desired state has been applied or one attempt has failed."""
+        wanted = self._desired_generation
+        while self._attempted_generation < wanted:
+            await self._operation_finished.wait()
 
-    def _plan(self) -> None:
-        """Begin the next operation, or set the timer for it."""
+    def _schedule_next(self) -> None:
+        """Start the next operation, or set a timer for it."""
         if self.is_busy:
             return
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        begins_at, is_changed = self._free_at, self._wanted > self._begun
-        if not is_changed or (self._retry.is_patient and self._again_at < math.inf):
-            begins_at = max(begins_at, self._again_at)
+        begins_at, is_changed = self._earliest_start_at, self._desired_generation > self._started_generation
+        # A new change skips the retry delay, unless the retry policy says that changes must wait too.
+        if not is_changed or (self._retry.is_patient and self._rerun_at < math.inf):
+            begins_at = max(begins_at, self._rerun_at)
         pause_s = begins_at - trio.current_time()
         if pause_s <= 0:
-            self._begin()
+            self._start_operation()
         elif pause_s < math.inf:
-            self._timer = self._actor.after(pause_s, self._begin)
+            self._timer = self._actor.call_later(pause_s, self._start_operation)
 
-    def _begin(self) -> None:
-        self._timer, self._again_at, self._begun = None, math.inf, self._wanted
+    def _start_operation(self) -> None:
+        self._timer, self._rerun_at, self._started_generation = None, math.inf, self._desired_generation
         operation = self._apply()
         if operation is None:
             self.problem, self.failures = "", 0
-            self._note_end()
+            self._notify_waiters()
         else:
             self.is_busy = True
-            self._actor.job(self._run, operation, name=getattr(operation, "__name__", "apply"))
+            self._actor.job(self._run_operation, operation, name=getattr(operation, "__name__", "apply"))
 
-    async def _run(self, operation: Operation[T]) -> None:
+    async def _run_operation(self, operation: Operation[T]) -> None:
         try:
             result = await operation()
         except self._retry.error as error:
-            await self._actor.in_turn(self._end, error, str(error) or type(error).__name__)
+            await self._actor.call_in_turn(self._finish_operation, error, str(error) or type(error).__name__)
         else:
-            await self._actor.in_turn(self._end, result, "")
+            await self._actor.call_in_turn(self._finish_operation, result, "")
 
-    def _end(self, outcome: T | E, problem: str) -> None:
-        now, before, self.problem = trio.current_time(), self.problem, problem
-        self._free_at = now + self._gather_s
-        self.failures = self.failures + 1 if problem else 0
-        if problem:
-            self._again_at = now + self._retry.pause_s(self.failures)
-            if problem != before:
-                self._report(problem)
-        self._ended(outcome)
-        self._note_end()
+    def _finish_operation(self, outcome: T | E, error_message: str) -> None:
+        now, before, self.problem = trio.current_time(), self.problem, error_message
+        self._earliest_start_at = now + self._gather_s
+        self.failures = self.failures + 1 if error_message else 0
+        if error_message:
+            self._rerun_at = now + self._retry.compute_delay_s(self.failures)
+            if error_message != before:
+                self._report(error_message)
+        self._on_ended(outcome)
+        self._notify_waiters()
+        # Stay busy until here, so that a `trigger` from the callbacks above cannot start an operation early.
         self.is_busy = False
-        self._plan()
+        self._schedule_next()
 
-    def _note_end(self) -> None:
-        self._tried = self._begun
+    def _notify_waiters(self) -> None:
+        self._attempted_generation = self._started_generation
         if not self.problem:
-            self._applied = self._begun
-        self._news.set()
-        self._news = trio.Event()
+            self._applied_generation = self._started_generation
+        self._operation_finished.set()
+        self._operation_finished = trio.Event()

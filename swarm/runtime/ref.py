@@ -1,7 +1,7 @@
-"""How to reach an actor: the same four calls, on this node or across the wire.
+"""Defines the interface for addressing an actor: the same four methods, whether it is local or remote.
 
-This module has only protocols, and the `Caller` that a turn sees. `runtime/local.py` implements them for this node,
-`wire/remote.py` for other nodes. Nothing here may know how a message travels.
+This module contains only protocols and `Caller`, the identity that a turn sees. `runtime/local.py` implements the
+protocols for this node, and `wire/remote.py` for other nodes. Nothing here may depend on how a message is transported.
 """
 
 from __future__ import annotations
@@ -24,55 +24,56 @@ T_co = TypeVar("T_co", covariant=True)
 T_contra = TypeVar("T_contra", contravariant=True)
 
 Chain: TypeAlias = tuple[str, ...]
-"""Paths of the actors whose turns wait for this call, first caller first."""
+"""The paths of the actors whose turns are blocked on a call, starting with the original caller."""
 
 NO_CHAIN: Chain = ()
-INFINITY = float("inf")
-"""No deadline."""
+NO_DEADLINE = float("inf")
+"""The deadline value that means "no deadline"."""
 
-DEFAULT_WINDOW = 64
-"""Items that a stream buffers for a slow reader."""
+DEFAULT_STREAM_WINDOW = 64
+"""The default number of items that a stream buffers for a slow reader."""
 
-LOCAL_ACTOR = "actor"
-"""The role of callers on this node that are not peers."""
+LOCAL_ACTOR_ROLE = "actor"
+"""The role of callers that are code on this node rather than peers."""
 
 
 @frozen
 class Caller:
-    """The identity of a caller, taken from the link that the message arrived on and never from the message."""
+    """The identity of a caller. It comes from the link on which the message arrived, never from the message itself."""
 
     node_id: str = ""
-    role: str = LOCAL_ACTOR
-    """A `PeerRole` value as text, or `LOCAL_ACTOR`."""
+    role: str = LOCAL_ACTOR_ROLE
+    """The caller's role: a `PeerRole` value as a string, or `LOCAL_ACTOR_ROLE`."""
     cluster_id: str = ""
     address: str = ""
     reach: Callable[[str], Ref] | None = field(default=None, eq=False, repr=False)
-    """An actor of the caller's, by name, over the link that the message arrived on. None for forwarded callers, and on this
-    node."""
+    """A function that returns a ref to one of the caller's actors by name, using the link on which the message arrived.
+    None for forwarded and local callers.
+    """
     audit: AuditedRequest | None = field(default=None, eq=False, repr=False)
-    """Set by the router for a request whose transactions need an audit record."""
+    """The request to record in the audit log. The router sets it if the request's transactions must be audited."""
 
     @property
     def is_local_actor(self) -> bool:
-        """Whether the caller is an actor, or other code, of this node."""
-        return self.role == LOCAL_ACTOR
+        """True if the caller is an actor or other code on this node."""
+        return self.role == LOCAL_ACTOR_ROLE
 
     @staticmethod
     def here() -> Caller:
-        """The identity of callers on this node."""
-        return HERE
+        """Return the identity of local callers."""
+        return LOCAL_CALLER
 
 
-HERE = Caller()
+LOCAL_CALLER = Caller()
 
 
 class Inlet(Protocol[T_co]):
-    """The receiving end of a stream: `async for item in inlet`, or item by item."""
+    """The receiving end of a stream. Iterate over it with `async for`, or call `receive`."""
 
     async def receive(self) -> T_co:
-        """The next item.
+        """Return the next item.
 
-        Raises `trio.EndOfChannel` when the actor has closed the stream, `SwarmError` when it failed.
+        Raises `trio.EndOfChannel` if the actor has closed the stream, or `SwarmError` if the stream failed.
         """
         ...
 
@@ -86,53 +87,63 @@ class Sink(Protocol[T_contra]):
 
     @property
     def closed(self) -> bool:
-        """Whether either side has ended the stream."""
+        """True if either side has closed the stream."""
         ...
 
     def offer(self, item: T_contra) -> bool:
-        """Send without waiting. False when the window is full or the stream is closed."""
+        """Send an item without blocking. Return False if the window is full or the stream is closed."""
         ...
 
     async def send(self, item: T_contra) -> None:
-        """Send, waiting for room; call it from a job. Raises `trio.BrokenResourceError` when the stream is closed."""
+        """Send an item, blocking while the window is full. Call this from a job. Raises `trio.BrokenResourceError` if
+        the stream is closed.
+        """
         ...
 
     def close(self) -> None:
-        """End the stream after the buffered items. Does nothing if it is closed."""
+        """Close the stream. Buffered items are still delivered. Do nothing if it is already closed."""
         ...
 
     def fail(self, error: SwarmError) -> None:
-        """End the stream with this error after the buffered items."""
+        """Close the stream with an error, which the reader gets after the buffered items."""
         ...
 
     def on_close(self, callback: Callable[[], None]) -> None:
-        """Run `callback` once when the reader leaves, or at once if it has left.
+        """Run `callback` once when the reader closes its end, or immediately if it already has.
 
-        The actor's own `close` does not trigger it.
+        The actor's own `close` does not trigger the callback.
         """
         ...
 
 
 class Ref(Protocol):
-    """A reference to an actor, on this node or another."""
+    """A reference to a local or remote actor."""
 
     @property
     def name(self) -> str:
-        """The actor's name, for logs."""
+        """The actor's name, for use in log messages."""
         ...
 
     def offer(self, message: Message) -> bool:
-        """Send without waiting. False when the mailbox is full or the actor has ended; the message is then dropped."""
+        """Send a message without blocking. If the mailbox is full or the actor has exited, drop the message and return
+        False.
+        """
         ...
 
     async def tell(self, message: Message) -> None:
-        """Send, waiting for room in the mailbox. Raises `ActorDied` when the actor has ended."""
+        """Send a message, blocking while the mailbox is full. Raises `ActorDied` if the actor has exited."""
         ...
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
-        """The answer. Raises the actor's own `SwarmError`, `ActorDied`, `AskTimeout` or `WouldDeadlock`."""
+        """Send a request and return the reply. Raises the actor's own `SwarmError`, `ActorDied`, `AskTimeout` or
+        `WouldDeadlock`.
+        """
         ...
 
-    def stream(self, request: Subscribe[T], *, window: int = DEFAULT_WINDOW) -> AbstractAsyncContextManager[Inlet[T]]:
-        """A stream that lasts as long as its context. `window` is the number of items buffered for a slow reader."""
+    def stream(
+        self, request: Subscribe[T], *, window: int = DEFAULT_STREAM_WINDOW
+    ) -> AbstractAsyncContextManager[Inlet[T]]:
+        """Return a context manager that opens a stream and closes it on exit. `window` is the number of items buffered
+        for a slow reader.
+        """
         ...

@@ -1,9 +1,9 @@
-"""Scopes: actors that start together and stop together. All have ended when the scope's context is left.
+"""Implements scopes: groups of actors that start and stop together. All of them have exited when the scope's context exits.
 
-A scope is a nursery with an order. Children (actors and inner scopes) start left to right and stop right to left, each
-within its own time limit. A cancel has a reason and no grace period. An actor that crashes too often ends its scope,
-and leaving the context raises its error. No other module may shield anything from cancellation;
-`to_the_end` does it for clean-ups.
+A scope is an ordered nursery. Its children (actors and nested scopes) stop in the reverse of their start order, each
+within its own timeout. Cancellation carries a reason and has no grace period. An actor that exceeds its restart limit
+shuts down its scope, whose context then raises the error. No other module may shield code from cancellation; use
+`run_shielded` for cleanup.
 """
 
 from __future__ import annotations
@@ -16,42 +16,42 @@ from typing import TypeAlias
 import trio
 
 from swarm.runtime.actor import Actor
-from swarm.runtime.cell import Cell
-from swarm.runtime.context import InJob, InTurn, asker
+from swarm.runtime.cell import ActorCell
+from swarm.runtime.context import JobContext, TurnContext, task_context
 from swarm.runtime.errors import ActorDied, ActorFailed, ScopeEnded, WouldDeadlock
 from swarm.runtime.local import LocalRef
-from swarm.runtime.passes import watch_passes
+from swarm.runtime.passes import track_event_loop_passes
 from swarm.runtime.supervise import Restart, Supervisor
 from swarm.runtime.trace import Trace
 
-DEFAULT_RESTART = Restart()
+DEFAULT_RESTART_POLICY = Restart()
 LOG = logging.getLogger("swarm.runtime")
-CLEAN_UP_S = 15.0
-"""Seconds for a clean-up that its cancelled caller waits for."""
+CLEANUP_TIMEOUT_S = 15.0
+"""Seconds that a canceled caller waits for a shielded cleanup."""
 
 
 def open_scope(
     name: str, *, log: logging.Logger = LOG, trace: Trace | None = None
 ) -> AbstractAsyncContextManager[Scope]:
-    """An outermost scope that lasts as long as its context.
+    """Return a context manager for a root scope.
 
-    Leaving the context first stops everything in it, in order. Raises `ActorFailed` when an actor crashed too often.
+    On exit, it gracefully stops everything in the scope. Raises `ActorFailed` if an actor exceeded its restart limit.
     """
-    return _run(Scope(name, None, log, trace))
+    return _run_scope(Scope(name, None, log, trace))
 
 
 class Scope:
-    """Children in the order of their start. Create it only through `open_scope` and `Scope.open`."""
+    """An ordered group of actors and nested scopes. Create one only with `open_scope` or `Scope.open`."""
 
     def __init__(self, name: str, parent: Scope | None, log: logging.Logger, trace: Trace | None) -> None:
         self.name = name
         self.path: str = name if parent is None else f"{parent.path}/{name}"
         self.reason = ""
-        """Why the scope stops or was cancelled; empty while it runs."""
+        """The reason why the scope is stopping or was canceled, or an empty string while it is running."""
         self._parent = parent
         self._log = log
         self._trace = trace
-        self._children: dict[str, Child] = {}
+        self._children: dict[str, ScopeChild] = {}
         self._body = trio.CancelScope()
         self._owner = trio.lowlevel.current_task()
         self._nursery: trio.Nursery
@@ -63,30 +63,34 @@ class Scope:
 
     @property
     def children(self) -> tuple[str, ...]:
-        """Names of the running children, in the order of their start."""
+        """The names of the running children, in start order."""
         return tuple(self._children)
 
-    def queues(self) -> Iterator[tuple[str, int]]:
-        """Path and number of queued messages of every actor in this scope and in inner ones."""
+    def iter_queue_lengths(self) -> Iterator[tuple[str, int]]:
+        """Yield the path and the number of queued messages of every actor in this scope and its nested scopes."""
         for child in self._children.values():
             if isinstance(child, Scope):
-                yield from child.queues()
+                yield from child.iter_queue_lengths()
             else:
                 yield child.path, len(child.mailbox.items) + len(child.mailbox.waiting)
 
     def open(self, name: str) -> AbstractAsyncContextManager[Scope]:
-        """An inner scope that lasts as long as its context.
+        """Return a context manager for a nested scope.
 
-        It stops before everything that started earlier in this scope.
+        The nested scope stops before any child that was started earlier in this scope.
         """
-        self._check_free(name)
-        return _run(Scope(name, self, self._log, self._trace))
+        self._check_can_add_child(name)
+        return _run_scope(Scope(name, self, self._log, self._trace))
 
-    async def start(self, name: str, factory: Callable[[], Actor], *, restart: Restart = DEFAULT_RESTART) -> LocalRef:
-        """Start an actor, and return once its `started` has finished. Raises what the factory or `started` raises."""
-        self._check_free(name)
+    async def start(
+        self, name: str, factory: Callable[[], Actor], *, restart: Restart = DEFAULT_RESTART_POLICY
+    ) -> LocalRef:
+        """Start an actor and return its ref once `started` has finished. Exceptions from the factory or from `started`
+        propagate.
+        """
+        self._check_can_add_child(name)
         actor = factory()
-        cell = Cell(f"{self.path}/{name}", name, actor.mailbox_capacity, actor.shutdown_s, actor.handlers)
+        cell = ActorCell(f"{self.path}/{name}", name, actor.mailbox_capacity, actor.shutdown_s, actor.handlers)
         ref = LocalRef(cell)
         supervisor = Supervisor(cell, ref, self, factory, restart, self._log, self._trace)
         self._children[name] = cell
@@ -94,78 +98,83 @@ class Scope:
         try:
             await cell.start_settled.wait()
         finally:
+            # If the caller was canceled during the start, cancel the half-started actor too.
             if not cell.start_settled.is_set():
                 cell.cancel_scope.cancel()
         if supervisor.start_error is not None:
             raise supervisor.start_error
         if not cell.alive:
-            raise ActorDied(f"actor {cell.path} was ended while it started: {cell.stop_reason or self.reason}")
+            raise ActorDied(f"actor {cell.path} was stopped during startup: {cell.stop_reason or self.reason}")
         return ref
 
-    async def end(self, ref: LocalRef, reason: str) -> None:
-        """Stop one actor of this scope in order, and wait until it has ended. Does nothing if it already has."""
+    async def stop_actor(self, ref: LocalRef, reason: str) -> None:
+        """Gracefully stop one actor of this scope and wait for it to exit. Do nothing if it already has."""
         cell = ref._cell
-        self._check_outside(cell)
+        self._check_not_waiting_on_self(cell)
         cell.request_stop(reason)
         await cell.ended.wait()
 
     async def stop(self, reason: str) -> None:
-        """Stop everything in order, and wait until it has ended.
+        """Gracefully stop all children and wait for them to exit.
 
-        The scope's context ends too, unless its own task calls this.
+        The scope's context also exits, unless this is called from the task that opened it.
         """
         if trio.lowlevel.current_task() is self._owner:
-            self._begin_stop(reason)
+            self._set_stop_reason(reason)
             await self._stop_children()
             return
-        self._check_outside(None)
+        self._check_not_waiting_on_self(None)
         self.request_stop(reason)
         await self._ended.wait()
 
     def request_stop(self, reason: str) -> None:
-        """Begin to stop everything in order, without waiting. For callers inside the scope."""
-        self._begin_stop(reason)
+        """Start a graceful stop of the scope without waiting for it. Use this from inside the scope."""
+        self._set_stop_reason(reason)
         self._body.cancel(reason)
 
     def cancel(self, reason: str) -> None:
-        """End everything now. No actor gets to run `stopping`."""
-        self._begin_stop(reason)
+        """Cancel everything in the scope immediately, without running any actor's `stopping`."""
+        self._set_stop_reason(reason)
         for child in self._children.values():
             if isinstance(child, Scope):
                 child.cancel(reason)
         self._nursery.cancel_scope.cancel(reason)
 
     def fail(self, failure: ActorFailed) -> None:
-        """An actor crashed too often: stop the others in order, then raise `failure` from the context."""
+        """Handle an actor that exceeded its restart limit: stop the others gracefully, then raise `failure` from the
+        context.
+        """
         if self._failure is None:
             self._failure = failure
         self.request_stop(str(failure))
 
-    def forget(self, child: Child) -> None:
-        """Remove a child that has ended."""
+    def remove_child(self, child: ScopeChild) -> None:
+        """Remove a child that has exited."""
         if self._children.get(child.name) is child:
             del self._children[child.name]
 
-    def _begin_stop(self, reason: str) -> None:
+    def _set_stop_reason(self, reason: str) -> None:
         self.reason = self.reason or reason
 
-    def _check_free(self, name: str) -> None:
+    def _check_can_add_child(self, name: str) -> None:
         if self.reason:
             raise ScopeEnded(self.path, self.reason)
         if name in self._children:
-            raise ValueError(f"scope {self.path} has a {name!r} already")
+            raise ValueError(f"scope {self.path} already has a child named {name!r}")
 
-    def _check_outside(self, cell: Cell | None) -> None:
-        """Refuse to let an actor wait for its own end."""
-        context = asker.get()
-        if not isinstance(context, InTurn | InJob):
+    def _check_not_waiting_on_self(self, cell: ActorCell | None) -> None:
+        """Raise `WouldDeadlock` if the calling actor would wait for its own exit."""
+        context = task_context.get()
+        if not isinstance(context, TurnContext | JobContext):
             return
         own = context.cell
         if cell is own or (cell is None and f"{own.path}/".startswith(f"{self.path}/") and not own.ended.is_set()):
-            raise WouldDeadlock(f"{own.path} would wait for its own end; use request_stop or finish")
+            raise WouldDeadlock(
+                f"actor {own.path} would wait for its own exit; call `request_stop` or `finish` instead"
+            )
 
     async def _stop_children(self) -> None:
-        """Stop children right to left, one after the other. Safe to repeat after a cancel."""
+        """Stop the children one at a time, in reverse start order. This is safe to call again after a cancellation."""
         while self._children:
             child = next(reversed(self._children.values()))
             if isinstance(child, Scope):
@@ -175,12 +184,12 @@ class Scope:
                 child.request_stop(self.reason)
                 await child.ended.wait()
 
-    async def _gone(self) -> None:
-        """Finish after all own tasks have ended.
+    async def _finalize(self) -> None:
+        """Mark the scope as ended after all of its own tasks have exited.
 
-        Waits, shielded, for inner scopes that tasks of other nurseries opened.
+        First wait, shielded from cancellation, for nested scopes that were opened by tasks in other nurseries.
         """
-        self._begin_stop("its surroundings were cancelled")
+        self._set_stop_reason("the enclosing scope was canceled")
         inner = [child for child in self._children.values() if isinstance(child, Scope)]
         for scope in inner:
             scope.cancel(self.reason)
@@ -188,24 +197,24 @@ class Scope:
             for scope in inner:
                 await scope._ended.wait()
         if self._parent is not None:
-            self._parent.forget(self)
+            self._parent.remove_child(self)
         self._ended.set()
 
 
-async def to_the_end(clean_up: Callable[[], Awaitable[object]]) -> None:
-    """Run a clean-up that has to happen although its caller was cancelled. It has `CLEAN_UP_S`."""
-    with trio.move_on_after(CLEAN_UP_S) as limit:
+async def run_shielded(clean_up: Callable[[], Awaitable[object]]) -> None:
+    """Run a cleanup function even if the caller has been canceled, with a timeout of `CLEANUP_TIMEOUT_S`."""
+    with trio.move_on_after(CLEANUP_TIMEOUT_S) as limit:
         limit.shield = True
         await clean_up()
 
 
-Child: TypeAlias = Cell | Scope
+ScopeChild: TypeAlias = ActorCell | Scope
 
 
 @asynccontextmanager
-async def _run(scope: Scope) -> AsyncIterator[Scope]:
+async def _run_scope(scope: Scope) -> AsyncIterator[Scope]:
     scope._owner = trio.lowlevel.current_task()
-    watch_passes()
+    track_event_loop_passes()
     body_error: Exception | None = None
     try:
         async with trio.open_nursery() as nursery:
@@ -213,7 +222,7 @@ async def _run(scope: Scope) -> AsyncIterator[Scope]:
             if scope._parent is not None:
                 scope._parent._children[scope.name] = scope
             with scope._body:
-                # the scope supervises its body: it stops in order, then raises what the body raised
+                # Hold back an exception from the body, so that the children stop gracefully before it is re-raised.
                 try:
                     try:
                         yield scope
@@ -221,12 +230,12 @@ async def _run(scope: Scope) -> AsyncIterator[Scope]:
                         body_error = error
                 except* Exception as group:
                     body_error = group
-            scope._begin_stop(
-                "its work is done" if body_error is None else f"{type(body_error).__name__}: {body_error}"
+            scope._set_stop_reason(
+                "the scope's body has finished" if body_error is None else f"{type(body_error).__name__}: {body_error}"
             )
             await scope._stop_children()
     finally:
-        await scope._gone()
+        await scope._finalize()
     if scope._failure is not None:
         raise scope._failure from scope._failure.__cause__
     if body_error is not None:

@@ -1,12 +1,12 @@
-"""Runs woken actors and connections within the current step of trio's loop, instead of waking their tasks.
+"""Runs woken actors and connections inline, in the current step of trio's event loop, instead of waking their tasks.
 
-Waking a task costs a pass of trio's loop, some 20 us, and one write passes through a dozen actors and connections on
-three managers. Inside `with step():`, each actor or connection that gets work joins a queue instead. When the outermost
-`step` ends, the queue runs in order. Connections, and actors whose turns may be long, run only when no other actor
-waits, so that a connection sends everything that was produced by then. Work that has to wait, and what is left after
-`STEP_S`, goes to its own task as usual.
+Waking a task costs one pass of the event loop (about 20 us), and a single write goes through a dozen actors and
+connections on three managers. Inside `with step():`, an actor or connection that receives work is added to a queue
+instead. The queue is run in order when the outermost `step` exits. Connections, and actors whose turns may be long, run
+only when no other actor is waiting, so that a connection can send everything produced up to that point. Work that has
+to block, or that is left over after `STEP_BUDGET_S`, goes to its own task as usual.
 
-This module does not decide what may run this way; callers hand it `Prompt`s.
+This module does not decide what may run inline; callers pass it `InlineRunner`s.
 """
 
 from __future__ import annotations
@@ -18,54 +18,59 @@ from typing import Protocol
 
 import trio
 
-STEP_S = 0.002
-"""Seconds after which the rest of the queue is left to its tasks. As long as an actor's batch of turns."""
-STEP_ROUNDS = 128
-"""Most entries that run in one step. It also bounds a step under a virtual clock, which stands still."""
+STEP_BUDGET_S = 0.002
+"""Seconds after which the remaining work in a step is handed to its own tasks. This equals the time limit for an
+actor's batch of turns.
+"""
+STEP_RUNS_MAX = 128
+"""The maximum number of queue entries that run in one step. This also bounds a step under a virtual clock, which does
+not advance.
+"""
 
 
-class Prompt(Protocol):
-    """An actor or a connection with work to do."""
+class InlineRunner(Protocol):
+    """An actor or connection whose pending work can run inline in the current step."""
 
-    def now(self) -> None:
-        """Do the work at hand. Must not raise and must not wait."""
+    def run_inline(self) -> None:
+        """Do the pending work now. This must not raise or block."""
         ...
 
-    def later(self) -> None:
-        """Wake its task to do the work."""
+    def wake_task(self) -> None:
+        """Wake the runner's own task to do the pending work."""
         ...
 
 
-class _Step(threading.local):
-    """The current step, if one is open. Each loop has its own thread."""
+class _StepState(threading.local):
+    """The state of the current step, if one is open. It is thread-local because each event loop runs in its own thread."""
 
     def __init__(self) -> None:
         self.is_open = False
-        self.first: deque[Prompt] = deque()
-        self.last: deque[Prompt] = deque()
+        self.first: deque[InlineRunner] = deque()
+        self.last: deque[InlineRunner] = deque()
 
 
-_step = _Step()
+_step = _StepState()
 
 
-def in_this_step(woken: Prompt, *, last: bool = False) -> bool:
-    """Queue `woken` for the current step, at most once at a time. False when no step is open.
+def schedule_in_step(runner: InlineRunner, *, last: bool = False) -> bool:
+    """Queue `runner` to run in the current step. Return False if no step is open. A runner must be queued at most once
+    at a time.
 
-    Entries with `last` run when no others are left, so that they see everything the others produced.
+    Entries queued with `last` run after all others, so that they see everything the others produced.
     """
     if not _step.is_open:
         return False
-    (_step.last if last else _step.first).append(woken)
+    (_step.last if last else _step.first).append(runner)
     return True
 
 
 def is_in_step() -> bool:
-    """Return whether a step is open. The running code may then be a turn of any actor, whichever task it runs in."""
+    """Return True if a step is open. If so, the running code may be a turn of any actor, regardless of the current task."""
     return _step.is_open
 
 
 class step:
-    """A context in which woken actors and connections run before it ends. Await nothing inside it."""
+    """A context manager that runs woken actors and connections inline when it exits. Do not await inside it."""
 
     __slots__ = ("_outermost",)
 
@@ -79,18 +84,19 @@ class step:
         if self._outermost:
             try:
                 if _step.first or _step.last:
-                    _finish(_step.first, _step.last)
+                    _drain_queues(_step.first, _step.last)
             finally:
                 _step.is_open = False
 
 
-def _finish(first: deque[Prompt], last: deque[Prompt]) -> None:
-    over = trio.current_time() + STEP_S
-    for _ in range(STEP_ROUNDS):
-        (first or last).popleft().now()
+def _drain_queues(first: deque[InlineRunner], last: deque[InlineRunner]) -> None:
+    budget_ends_at = trio.current_time() + STEP_BUDGET_S
+    for _ in range(STEP_RUNS_MAX):
+        (first or last).popleft().run_inline()
         if not (first or last):
             return
-        if trio.current_time() >= over:
+        if trio.current_time() >= budget_ends_at:
             break
+    # The budget is used up, so hand the rest to their own tasks.
     while first or last:
-        (first or last).popleft().later()
+        (first or last).popleft().wake_task()

@@ -1,7 +1,7 @@
-"""A stream's buffer and its two ends: the actor's `Sink` and the reader's `Inlet`.
+"""Implements a stream's buffer and its two ends: the actor's `Sink` and the reader's `Inlet`.
 
-The buffer's size is the window, and the only flow control: a full window refuses `offer` and makes `send` wait. The
-wire uses the same class for the receiving end of streams from other nodes.
+The size of the buffer is the window, which is the only flow control. When it is full, `offer` fails and `send` blocks.
+The wire layer uses the same class for the receiving end of streams from other nodes.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class StreamBuffer(Generic[T]):
-    """Both ends of one stream. Items stay in order, with at most `window` of them unread."""
+    """A buffer that implements both ends of a stream. Items stay in order, and at most `window` of them can be unread."""
 
     __slots__ = (
         "_callbacks", "_ended", "_error", "_items", "_left", "_reader", "_registry", "_senders", "deputy", "window",
@@ -27,22 +27,24 @@ class StreamBuffer(Generic[T]):
 
     def __init__(self, window: int, registry: dict[Sink[Any], None] | None = None) -> None:
         if window < 1:
-            raise ValueError(f"a stream's window holds at least one item, not {window}")
+            raise ValueError(f"a stream's window must hold at least one item, not {window}")
         self.window = window
         self.deputy: Callable[[T], bool] | None = None
-        """Takes an item for a waiting reader, in the sender's step. False: the reader has to take it."""
+        """A function that consumes an item for the blocked reader, in the sender's step. If it returns False, the item
+        is buffered for the reader.
+        """
         self._items: deque[T] = deque()
         self._reader: trio.lowlevel.Task | None = None
         self._senders: deque[trio.lowlevel.Task] = deque()
-        self._ended = False  # set by the actor: no more items
-        self._left = False  # set by the reader: it has left
+        self._ended = False  # Set when the actor closes the stream.
+        self._left = False  # Set when the reader closes its end.
         self._error: SwarmError | None = None
         self._callbacks: list[Callable[[], None]] = []
-        self._registry = registry  # the answering actor's open streams; this one is among them while it is open
+        self._registry = registry  # The sending actor's open streams, which include this one while it is open.
         if registry is not None:
             registry[self] = None
 
-    # --- the actor's end -------------------------------------------------------------------------------------------
+    # --- sending end -----------------------------------------------------------------------------------------------
     @property
     def closed(self) -> bool:
         return self._ended or self._left
@@ -50,6 +52,7 @@ class StreamBuffer(Generic[T]):
     def offer(self, item: T) -> bool:
         if self._ended or self._left or len(self._items) >= self.window:
             return False
+        # The reader blocks only on an empty buffer, so passing the item to the deputy cannot reorder items.
         if self._reader is not None and self.deputy is not None and self.deputy(item):
             return True
         self._items.append(item)
@@ -57,9 +60,9 @@ class StreamBuffer(Generic[T]):
         return True
 
     async def send(self, item: T) -> None:
-        """Send, waiting for room.
+        """Send an item, blocking while the window is full.
 
-        Raises `trio.BrokenResourceError` when the stream is closed, before or during the wait.
+        Raises `trio.BrokenResourceError` if the stream is closed before or during the wait.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         while not self.offer(item):
@@ -68,17 +71,17 @@ class StreamBuffer(Generic[T]):
             task = trio.lowlevel.current_task()
             self._senders.append(task)
 
-            def abort(_: object, task: trio.lowlevel.Task = task) -> trio.lowlevel.Abort:
+            def abort_send(_: object, task: trio.lowlevel.Task = task) -> trio.lowlevel.Abort:
                 self._senders.remove(task)
                 return trio.lowlevel.Abort.SUCCEEDED
 
-            await trio.lowlevel.wait_task_rescheduled(abort)
+            await trio.lowlevel.wait_task_rescheduled(abort_send)
 
     def close(self) -> None:
-        self._end(None)
+        self._close_sender(None)
 
     def fail(self, error: SwarmError) -> None:
-        self._end(error)
+        self._close_sender(error)
 
     def on_close(self, callback: Callable[[], None]) -> None:
         if self._left:
@@ -86,26 +89,26 @@ class StreamBuffer(Generic[T]):
         elif not self._ended:
             self._callbacks.append(callback)
 
-    def _end(self, error: SwarmError | None) -> None:
+    def _close_sender(self, error: SwarmError | None) -> None:
         if self.closed:
             return
         self._ended = True
         self._error = error
-        self._forget()
+        self._unregister()
         self._callbacks.clear()
         self._wake_reader()
         self._wake_senders()
 
-    # --- the reader's end ------------------------------------------------------------------------------------------
+    # --- receiving end ---------------------------------------------------------------------------------------------
     @property
     def unread(self) -> int:
-        """Number of buffered items."""
+        """The number of buffered items."""
         return len(self._items)
 
     async def receive(self) -> T:
-        """The next item.
+        """Return the next item.
 
-        Raises `trio.EndOfChannel` when the stream was closed, or the `SwarmError` that it failed with.
+        Raises `trio.EndOfChannel` if the stream was closed, or the `SwarmError` with which it failed.
         """
         if self._items or self._ended or self._left:
             await trio.lowlevel.checkpoint()
@@ -117,7 +120,7 @@ class StreamBuffer(Generic[T]):
             if self._ended:
                 raise trio.EndOfChannel
             if self._reader is not None:
-                raise trio.BusyResourceError("a stream has one reader")
+                raise trio.BusyResourceError("another task is already reading from this stream")
             self._reader = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._abort_reader)
         item = self._items.popleft()
@@ -134,14 +137,15 @@ class StreamBuffer(Generic[T]):
         except trio.EndOfChannel:
             raise StopAsyncIteration from None
 
-    def leave(self) -> None:
-        """End the stream from the reader's side: `on_close` callbacks run, and buffered items are dropped."""
+    def close_reader(self) -> None:
+        """Close the stream from the reader's side, dropping buffered items and running the `on_close` callbacks."""
         if self._left:
             return
         self._left = True
         self.deputy = None
-        self._error = None  # its traceback refers to the reader that met it, and so back to this stream
-        self._forget()
+        # Break the reference cycle: the traceback refers to the reader, which refers to this stream.
+        self._error = None
+        self._unregister()
         self._items.clear()
         callbacks, self._callbacks = self._callbacks, []
         self._wake_senders()
@@ -149,7 +153,7 @@ class StreamBuffer(Generic[T]):
         for callback in callbacks:
             callback()
 
-    def _forget(self) -> None:
+    def _unregister(self) -> None:
         if self._registry is not None:
             self._registry.pop(self, None)
 

@@ -1,7 +1,7 @@
-"""Runs an actor from start to end: turns, crashes and restarts.
+"""Supervises an actor: runs its turns and restarts it after a crash.
 
-A crash fails the calls that the actor has yet to answer, keeps the queued messages, and puts a new actor behind the
-same ref. Too many crashes within a period end the scope. Apart from `scope.py`, this is the only module that catches
+A crash fails the actor's pending calls, keeps its queued messages, and starts a new instance behind the same ref. Too
+many crashes within a period shut down the scope. Apart from `scope.py`, this is the only module that catches
 `Exception`.
 """
 
@@ -16,8 +16,8 @@ import trio
 from attrs import define, field, frozen
 
 from swarm.runtime.actor import Actor
-from swarm.runtime.cell import Call, Cell
-from swarm.runtime.context import InTurn, asker
+from swarm.runtime.cell import ActorCell, Call
+from swarm.runtime.context import TurnContext, task_context
 from swarm.runtime.errors import (
     ActorCrashed,
     ActorFailed,
@@ -25,26 +25,34 @@ from swarm.runtime.errors import (
     ErrorCode,
     ScopeEnded,
     SwarmError,
-    unwrapping_refusals,
+    unwrap_swarm_errors,
 )
 from swarm.runtime.local import LocalRef
-from swarm.runtime.message import Shape
-from swarm.runtime.passes import is_spent, spend, wait_for_budget
+from swarm.runtime.message import MessageShape
+from swarm.runtime.passes import (
+    charge_low_priority_budget,
+    is_low_priority_budget_exhausted,
+    wait_for_low_priority_budget,
+)
 from swarm.runtime.step import step
 from swarm.runtime.trace import Trace
 
 if TYPE_CHECKING:
     from swarm.runtime.scope import Scope
 
-BATCH_TURNS = 128
-"""Most turns before other tasks get to run. It also bounds a batch under a virtual clock, which stands still."""
-BATCH_S = 0.002
-"""Seconds before other tasks get to run: a fifth of what one turn may take."""
+TURNS_PER_BATCH_MAX = 128
+"""The maximum number of turns before an actor yields to other tasks. This also bounds a batch under a virtual clock,
+which does not advance.
+"""
+TURN_BATCH_BUDGET_S = 0.002
+"""Seconds after which an actor yields to other tasks. This is one fifth of the time that a single turn is allowed to take."""
 
 
 @frozen
 class Restart:
-    """How many crashes within `period_s` are followed by a restart. One more ends the scope."""
+    """An actor's restart policy. Up to `intensity` crashes within `period_s` lead to a restart; one more shuts down the
+    scope.
+    """
 
     intensity: int = 3
     period_s: float = 10.0
@@ -56,191 +64,206 @@ Restart.NEVER = Restart(intensity=0)
 
 @define(eq=False)
 class Supervisor:
-    """Runs one actor through all its lives."""
+    """The supervisor of one actor, which runs each of its incarnations in turn."""
 
-    cell: Cell
+    cell: ActorCell
     ref: LocalRef
-    """The same ref for all lives."""
+    """The actor's ref, which stays valid across restarts."""
     scope: Scope
     factory: Callable[[], Actor]
     restart: Restart
     log: Logger
     trace: Trace | None
     crashes: deque[float] = field(factory=deque)
-    """`trio.current_time()` of each crash within the last period, oldest first."""
+    """The `trio.current_time()` of each crash within the last period, oldest first."""
     start_error: Exception | None = None
-    """Why the first start failed."""
+    """The exception that made the first start fail, if any."""
 
-    async def run(self, first: Actor) -> None:
-        """Run all lives of the actor. Returns when it has ended permanently."""
+    async def run(self, initial_actor: Actor) -> None:
+        """Run the actor, restarting it after crashes. Return when it has exited permanently."""
         cell = self.cell
-        asker.set(InTurn(cell, trio.lowlevel.current_task()))
+        task_context.set(TurnContext(cell, trio.lowlevel.current_task()))
         try:
             with cell.cancel_scope:
-                await self._lives(first)
+                await self._run_with_restarts(initial_actor)
         finally:
             why = f"actor {cell.path} has ended: {cell.stop_reason or self.scope.reason or 'its scope was cancelled'}"
             cell.close_mailbox(why)
-            cell.settle(why)
+            cell.fail_pending(why)
             cell.ended.set()
             cell.start_settled.set()
-            self.scope.forget(cell)
+            self.scope.remove_child(cell)
             if self.trace is not None:
-                self.trace.ended(cell.path, cell.stop_reason)
-            # Break reference cycles, so that an ended actor is freed without the garbage collector.
+                self.trace.on_actor_exited(cell.path, cell.stop_reason)
+            # Break reference cycles, so that an exited actor is freed without the garbage collector.
             cell.mailbox.deputy = None
-            asker.set(None)
+            task_context.set(None)
         if cell.cancel_scope.cancelled_caught and cell.stop_reason:
             self.log.warning("actor %s did not stop within %g s and was cancelled", cell.path, cell.shutdown_s)
 
-    async def _lives(self, first: Actor) -> None:
+    async def _run_with_restarts(self, initial_actor: Actor) -> None:
         cell = self.cell
-        actor: Actor | None = first
+        actor: Actor | None = initial_actor
         restarts = 0
         while True:
-            crash = await self._life(actor, restarts)
+            crash = await self._run_incarnation(actor, restarts)
             if crash is None:
                 return
+            # A failure of the first start is not retried. `Scope.start` raises it instead.
             if not cell.alive:
                 self.start_error = crash
-                cell.stop_reason = cell.stop_reason or f"it failed to start: {crash}"
+                cell.stop_reason = cell.stop_reason or f"the actor failed to start: {crash}"
                 return
             self.log.error("actor %s crashed: %r", cell.path, crash, exc_info=crash)
             if self.trace is not None:
-                self.trace.crashed(cell.path, crash)
-            cell.settle(f"actor {cell.path} crashed", ActorCrashed)
+                self.trace.on_actor_crashed(cell.path, crash)
+            cell.fail_pending(f"actor {cell.path} crashed", ActorCrashed)
             if cell.stop_reason:
                 return
-            if not self._forgiven():
-                self._escalate(crash)
+            if not self._record_crash_and_check_limit():
+                self._escalate_crash(crash)
                 return
             restarts += 1
             actor = None
             await trio.lowlevel.checkpoint()
 
-    def _forgiven(self) -> bool:
+    def _record_crash_and_check_limit(self) -> bool:
         now = trio.current_time()
         self.crashes.append(now)
         while self.crashes[0] <= now - self.restart.period_s:
             self.crashes.popleft()
         return len(self.crashes) <= self.restart.intensity
 
-    def _escalate(self, crash: Exception) -> None:
+    def _escalate_crash(self, crash: Exception) -> None:
         path = self.cell.path
         often = f"{len(self.crashes)} times in {self.restart.period_s:g} s" if self.restart.intensity else "once"
-        failure = ActorFailed(path, f"actor {path} crashed {often} and is given up: {type(crash).__name__}: {crash}")
+        failure = ActorFailed(
+            path, f"actor {path} crashed {often} and will not be restarted: {type(crash).__name__}: {crash}"
+        )
         failure.__cause__ = crash
-        self.cell.stop_reason = "it crashed too often"
+        self.cell.stop_reason = "the actor crashed too often"
         self.scope.fail(failure)
 
-    async def _life(self, actor: Actor | None, restarts: int) -> Exception | None:
-        """Run one life. None after an orderly end, else the bug that ended it."""
+    async def _run_incarnation(self, actor: Actor | None, restarts: int) -> Exception | None:
+        """Run one incarnation of the actor. Return None after a graceful stop, or the exception that crashed it."""
         cell = self.cell
         crash: Exception | None = None
         try:
             if actor is None:
                 actor = self.factory()
                 cell.handlers = actor.handlers
-            actor.name, actor.ref, actor.scope, actor._cell, actor._asked = cell.name, self.ref, self.scope, cell, {}
-            actor._is_over = False
+            actor.name, actor.ref, actor.scope, actor._cell, actor._pending_calls = (
+                cell.name,
+                self.ref,
+                self.scope,
+                cell,
+                {},
+            )
+            actor._has_ended = False
             if self.trace is not None:
-                self.trace.begins(cell.path, actor)
+                self.trace.on_actor_created(cell.path, actor)
             async with trio.open_nursery() as nursery:
                 actor._nursery = nursery
                 try:
-                    await actor.started()
+                    await actor.on_start()
                     if self.trace is not None:
-                        self.trace.started(cell.path, restarts)
+                        self.trace.on_actor_started(cell.path, restarts)
                     cell.alive = True
                     cell.start_settled.set()
-                    await self._turns(actor)
-                    await actor.stopping()
+                    await self._process_mailbox(actor)
+                    await actor.on_stop()
                 finally:
-                    actor.end_life()  # before the nursery closes: later callbacks could not start jobs
+                    # Do this before the nursery closes, after which callbacks could no longer start jobs.
+                    actor.end_incarnation()
                 nursery.cancel_scope.cancel()
         except* Exception as group:
-            crash = _only(group)
+            crash = _unwrap_single_exception(group)
         return crash
 
-    async def _turns(self, actor: Actor) -> None:
-        """Handle messages until the mailbox is closed, in batches, so that other tasks run in between."""
+    async def _process_mailbox(self, actor: Actor) -> None:
+        """Handle messages until the mailbox is closed, yielding to other tasks between batches."""
         mailbox = self.cell.mailbox
-        mailbox.deputy = deputy = _Deputy(self, actor)
+        mailbox.deputy = deputy = _InlineTurnRunner(self, actor)
         mailbox.is_patient = actor.is_patient
 
-        def urgent() -> None:
+        def run_urgent_turns() -> None:
             if mailbox.urgent:
                 with step():
-                    self._batch(actor, may_wait=False, only_urgent=True)
+                    self._run_turns(actor, may_wait=False, only_urgent=True)
 
         while True:
             if not mailbox.items:
                 if mailbox.closed:
                     return
                 await mailbox.wait()
+                # A turn that ran inline while this task was parked may have crashed.
                 if deputy.crash is not None:
                     raise deputy.crash
             if actor.is_patient:
-                await wait_for_budget(urgent)
+                await wait_for_low_priority_budget(run_urgent_turns)
             with step():
-                waiting = self.batch(actor)
+                waiting = self.run_batch(actor)
             if waiting is not None:
                 await waiting
             if mailbox.items:
                 await trio.lowlevel.checkpoint()
 
-    def batch(self, actor: Actor, *, may_wait: bool = True) -> Awaitable[None] | None:
-        """Run turns until the mailbox is empty or the time is up.
+    def run_batch(self, actor: Actor, *, may_wait: bool = True) -> Awaitable[None] | None:
+        """Run turns until the mailbox is empty or the batch's time budget is used up.
 
-        Returns the rest of a turn that has to wait, to be awaited. With `may_wait=False`, such a turn is not begun.
+        If a turn is async, return an awaitable that completes it. With `may_wait=False`, stop before such a turn
+        instead.
         """
         if not actor.is_patient:
-            return self._batch(actor, may_wait)
+            return self._run_turns(actor, may_wait)
         began = trio.current_time()
         try:
-            return self._batch(actor, may_wait)
+            return self._run_turns(actor, may_wait)
         finally:
-            spend(trio.current_time() - began)
+            charge_low_priority_budget(trio.current_time() - began)
 
-    def _batch(self, actor: Actor, may_wait: bool, *, only_urgent: bool = False) -> Awaitable[None] | None:
+    def _run_turns(self, actor: Actor, may_wait: bool, *, only_urgent: bool = False) -> Awaitable[None] | None:
         mailbox = self.cell.mailbox
         items = mailbox.items
         trace = self.trace
         until = 0.0
-        for _ in range(BATCH_TURNS):
-            if not items or not (may_wait or self._is_prompt(items[0][0])) or (only_urgent and not mailbox.urgent):
+        for _ in range(TURNS_PER_BATCH_MAX):
+            if not items or not (may_wait or self._can_run_inline(items[0][0])) or (only_urgent and not mailbox.urgent):
                 break
             now = trio.current_time()
-            until = until or now + BATCH_S
+            until = until or now + TURN_BATCH_BUDGET_S
             if now >= until:
                 break
             message, turn = mailbox.take()
             began = 0.0 if trace is None else trace.clock()
-            waiting = self._turn(actor, message, turn, now)
+            waiting = self._run_turn(actor, message, turn, now)
             if waiting is not None:
-                return waiting if trace is None else self._traced(waiting, message, turn, began)
+                return waiting if trace is None else self._await_and_trace(waiting, message, turn, began)
             if trace is not None:
-                trace.turn(self.cell.path, message, turn.caller, trace.clock() - began)
+                trace.on_turn_finished(self.cell.path, message, turn.caller, trace.clock() - began)
         return None
 
-    def _is_prompt(self, message: Any) -> bool:
+    def _can_run_inline(self, message: Any) -> bool:
         handler = self.cell.handlers.get(type(message))
         return handler is None or not handler.is_async
 
-    async def _traced(self, waiting: Awaitable[None], message: Any, turn: Any, began: float) -> None:
+    async def _await_and_trace(self, async_turn: Awaitable[None], message: Any, turn: Any, started_at: float) -> None:
         assert self.trace is not None
-        await waiting
-        self.trace.turn(self.cell.path, message, turn.caller, self.trace.clock() - began)
+        await async_turn
+        self.trace.on_turn_finished(self.cell.path, message, turn.caller, self.trace.clock() - started_at)
 
-    def _turn(self, actor: Actor, message: Any, turn: Any, now: float) -> Awaitable[None] | None:
-        """Run one turn. Returns the rest of an async one, to be awaited."""
+    def _run_turn(self, actor: Actor, message: Any, turn: Any, now: float) -> Awaitable[None] | None:
+        """Run one turn. If the handler is async, return an awaitable that completes the turn."""
         cell = self.cell
         handler = cell.handlers.get(type(message))
-        if handler is None:  # queued for an earlier life, which was of another class
-            cell.refuse(turn, SwarmError(ErrorCode.INVALID, f"{cell.path} takes no {type(message).__name__}"))
+        if handler is None:  # The message was queued for an earlier incarnation, which was of a different class.
+            cell.reject(
+                turn, SwarmError(ErrorCode.INVALID, f"actor {cell.path} does not handle {type(message).__name__}")
+            )
             return None
         function, is_async, shape = handler
-        if shape is Shape.ANSWERED:
+        if shape is MessageShape.ANSWERED:
+            # Skip a request that was canceled or expired while it was queued.
             if turn.settled:
                 return None
             if turn.deadline <= now:
@@ -248,71 +271,71 @@ class Supervisor:
                 return None
             cell.call = turn
         if is_async:
-            return self._rest(function(actor, message, turn), message, turn)
+            return self._finish_async_turn(function(actor, message, turn), message, turn)
         try:
             result = function(actor, message, turn)
         except SwarmError as refusal:
-            self._refused(message, turn, refusal)
+            self._report_rejection(message, turn, refusal)
         except BaseException:
-            actor.end_life()  # other actors still run in this step, and may answer this life's calls
+            actor.end_incarnation()  # End the incarnation now: other actors still run in this step and may reply to its calls.
             raise
         else:
-            if shape is Shape.ANSWERED and not turn.deferred:
+            if shape is MessageShape.ANSWERED and not turn.deferred:
                 turn.answer(result)
         cell.call = None
         return None
 
-    async def _rest(self, running: Awaitable[Any], message: Any, turn: Any) -> None:
+    async def _finish_async_turn(self, handler_call: Awaitable[Any], message: Any, turn: Any) -> None:
         try:
-            with unwrapping_refusals():
-                result = await running
+            with unwrap_swarm_errors():
+                result = await handler_call
         except SwarmError as refusal:
-            self._refused(message, turn, refusal)
+            self._report_rejection(message, turn, refusal)
         else:
             if isinstance(turn, Call) and not turn.deferred:
                 turn.answer(result)
         self.cell.call = None
 
-    def _refused(self, message: Any, turn: Any, refusal: SwarmError) -> None:
-        """Pass a refusal to the caller. That of a one-way message goes to the log, since no caller waits for it.
+    def _report_rejection(self, message: Any, turn: Any, rejection: SwarmError) -> None:
+        """Pass a handler's `SwarmError` to the caller. For a one-way message, log it instead, since no caller is waiting.
 
-        `ScopeEnded` is left out, since the end of a scope is reported where it was caused.
+        `ScopeEnded` is not logged, because the end of a scope is reported where it was caused.
         """
-        if not self.cell.refuse(turn, refusal) and not isinstance(refusal, ScopeEnded):
-            self.log.warning("actor %s refused %s: %r", self.cell.path, type(message).__name__, refusal)
+        if not self.cell.reject(turn, rejection) and not isinstance(rejection, ScopeEnded):
+            self.log.warning("actor %s refused %s: %r", self.cell.path, type(message).__name__, rejection)
 
 
 @define(eq=False)
-class _Deputy:
-    """Runs an idle actor's turns in the step in which its message was sent, in the actor's own context."""
+class _InlineTurnRunner:
+    """A runner for an idle actor's turns. It runs them in the sender's step, but in the actor's own context."""
 
     supervisor: Supervisor
     actor: Actor
     crash: Exception | None = None
-    """The bug in such a turn. The actor's own task raises it."""
+    """The exception raised by an inline turn, if any. The actor's own task re-raises it."""
 
-    def now(self) -> None:
-        """Run turns up to the first that has to wait."""
+    def run_inline(self) -> None:
+        """Run queued turns up to the first async one."""
         mailbox = self.supervisor.cell.mailbox
         reader = mailbox.reader
         if reader is None:
             return None
-        if self.actor.is_patient and is_spent():
+        if self.actor.is_patient and is_low_priority_budget_exhausted():
             return mailbox.wake()
         try:
-            reader.context.run(self.supervisor.batch, self.actor, may_wait=False)
+            reader.context.run(self.supervisor.run_batch, self.actor, may_wait=False)
         except Exception as crash:
             self.crash = crash
         if mailbox.items or self.crash is not None:
             mailbox.wake()
         return None
 
-    def later(self) -> None:
+    def wake_task(self) -> None:
         self.supervisor.cell.mailbox.wake()
 
 
-def _only(group: BaseExceptionGroup[Exception]) -> Exception:
-    """The one exception in a group, or the group."""
+def _unwrap_single_exception(group: BaseExceptionGroup[Exception]) -> Exception:
+    """Return the only exception in a possibly nested group, or the group if it holds several."""
     error: BaseException = group
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]

@@ -1,6 +1,6 @@
-"""Hooks for observers of the kernel, such as the stall benchmark, the simulator's schedule hash or a debugger.
+"""Defines hooks for observing the actor kernel, used by the stall benchmark, the simulator's schedule hash and debuggers.
 
-Pass a `Trace` to the outermost scope; inner scopes inherit it. Hooks must return at once and must never raise.
+Pass a `Trace` to the root scope; nested scopes inherit it. Hooks must return immediately and must never raise.
 """
 
 from __future__ import annotations
@@ -13,26 +13,26 @@ from swarm.runtime.ref import Caller
 
 
 class Trace:
-    """Does nothing; override the hooks you need."""
+    """The base class for kernel observers. The hooks do nothing by default, so override the ones you need."""
 
     def clock(self) -> float:
-        """The clock that measures turns, in seconds."""
+        """Return the current time in seconds, for measuring the duration of turns."""
         return trio.current_time()
 
-    def begins(self, actor: str, made: Any) -> None:
-        """A life of the actor at this path begins.
+    def on_actor_created(self, actor: str, instance: Any) -> None:
+        """Observe a new incarnation of the actor at path `actor`, before it starts.
 
-        `made` is the actor itself, for checkers that inspect it between turns.
+        `instance` is the actor object, for checkers that inspect it between turns.
         """
 
-    def turn(self, actor: str, message: Any, caller: Caller, duration_s: float) -> None:
-        """A turn of the actor at this path has ended. `caller` is the sender as the actor saw it."""
+    def on_turn_finished(self, actor: str, message: Any, caller: Caller, duration_s: float) -> None:
+        """Observe a completed turn of the actor at path `actor`. `caller` is the sender as the actor saw it."""
 
-    def started(self, actor: str, restarts: int) -> None:
-        """The actor now takes messages."""
+    def on_actor_started(self, actor: str, restarts: int) -> None:
+        """Observe that the actor has started and is handling messages."""
 
-    def crashed(self, actor: str, error: Exception) -> None:
-        """A bug ended the actor's current life."""
+    def on_actor_crashed(self, actor: str, error: Exception) -> None:
+        """Observe that the actor's current incarnation has crashed."""
 
-    def ended(self, actor: str, reason: str) -> None:
-        """The actor has ended permanently."""
+    def on_actor_exited(self, actor: str, reason: str) -> None:
+        """Observe that the actor has exited permanently."""

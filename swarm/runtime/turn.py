@@ -1,4 +1,4 @@
-"""What a handler gets beside its message: the caller, the deadline, and a way to answer later."""
+"""Defines the context that a handler receives with its message: the caller, the deadline, and a way to reply later."""
 
 from __future__ import annotations
 
@@ -6,64 +6,64 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from swarm.runtime.errors import SwarmError
-from swarm.runtime.ref import HERE, INFINITY, NO_CHAIN, Caller, Chain, Sink
+from swarm.runtime.ref import LOCAL_CALLER, NO_CHAIN, NO_DEADLINE, Caller, Chain, Sink
 
 R = TypeVar("R")
 T = TypeVar("T")
 
 
 class Later(Generic[R]):
-    """A reply that the actor still has to give. Answer once, from any turn or job of the actor."""
+    """A deferred reply. Complete it once, from any turn or job of the actor."""
 
     __slots__ = ()
 
     @property
     def done(self) -> bool:
-        """Whether the call was answered, failed or given up. An answer then has no effect."""
+        """True if the call has been replied to, failed or canceled. Replying then has no effect."""
         raise NotImplementedError
 
     def answer(self, value: R) -> None:
-        """Reply."""
+        """Send `value` to the caller as the reply."""
         raise NotImplementedError
 
     def fail(self, error: SwarmError) -> None:
-        """Refuse."""
+        """Reject the request with `error`."""
         raise NotImplementedError
 
     def on_cancel(self, callback: Callable[[], object]) -> None:
-        """Run `callback` when the caller gives up, or at once if it has."""
+        """Run `callback` if the caller cancels, or immediately if it already has."""
         raise NotImplementedError
 
 
 class Turn(Generic[R]):
-    """Passed to the handlers of `Message` and `Request`."""
+    """The context passed to `Message` and `Request` handlers."""
 
     __slots__ = ("caller", "deadline")
 
-    def __init__(self, caller: Caller, deadline: float = INFINITY) -> None:
+    def __init__(self, caller: Caller, deadline: float = NO_DEADLINE) -> None:
         self.caller = caller
         self.deadline = deadline
-        """`trio.current_time()` at which the caller gives up; infinity for one-way messages."""
+        """The `trio.current_time()` at which the caller times out, or infinity for a one-way message."""
 
     @property
     def chain(self) -> Chain:
-        """Paths of the actors whose turns wait for this one."""
+        """The paths of the actors whose turns are blocked on this one."""
         return NO_CHAIN
 
     def defer(self) -> Later[R]:
-        """Answer later, through the returned `Later`; the handler's return value is then ignored.
+        """Defer the reply and return a `Later` for sending it. The handler's return value is then ignored.
 
-        Raises `TypeError` for one-way messages.
+        Raises `TypeError` for a one-way message.
         """
         raise TypeError("a one-way message has no reply to defer")
 
 
-HERE_TURN: Turn[Any] = Turn(HERE)
-"""The turn of every one-way message from this node."""
+LOCAL_TURN: Turn[Any] = Turn(LOCAL_CALLER)
+"""The turn shared by all one-way messages from this node."""
 
 
 class StreamTurn(Generic[T]):
-    """Passed to the handlers of `Subscribe`: the subscriber, and the sink for the items."""
+    """The context passed to `Subscribe` handlers, with the subscriber's identity and the sink for the items."""
 
     __slots__ = ("caller", "chain", "deadline", "sink", "window")
 
@@ -72,5 +72,5 @@ class StreamTurn(Generic[T]):
         self.chain = chain
         self.sink = sink
         self.window = window
-        """Items that are buffered for a slow reader."""
-        self.deadline = INFINITY
+        """The number of items that are buffered for a slow reader."""
+        self.deadline = NO_DEADLINE

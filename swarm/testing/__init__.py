@@ -1,4 +1,4 @@
-"""The public test kit: a whole cluster in one process, in virtual time, with faults that a seed determines."""
+"""The public test kit: runs a whole cluster in one process, in virtual time, with faults determined by a seed."""
 
 from swarm.moved import install_module_aliases
 

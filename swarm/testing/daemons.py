@@ -1,6 +1,7 @@
-"""Real daemons on loopback for integration tests and benchmarks, started with the real command and erased at the end.
+"""Runs real daemons on loopback for integration tests and benchmarks, using the real `swarm` command.
 
-Nothing here is simulated. Leaving the context ends everything that was started, including tasks.
+Nothing here is simulated. Leaving the context stops every process that was started, including tasks, and deletes their
+files.
 """
 
 from __future__ import annotations
@@ -17,19 +18,20 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from swarm.ports.clock import monotonic_seconds, pause
+from swarm.moved import add_released_names
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.ports.network.free_ports import free_port
 from swarm.ports.storage.paths import NODE_FILE
-from swarm.ports.storage.task_files import task_file_roots
+from swarm.ports.storage.task_files import list_task_file_roots
 
-COMMAND_S_MAX = 180.0
-"""A command that takes longer hangs, and is ended."""
+COMMAND_TIMEOUT_S = 180.0
+"""Seconds after which a command is considered hung and is killed."""
 
 
 def run_command(
     arguments: Sequence[str], environment: Mapping[str, str], stdin: str, timeout_s: float
 ) -> subprocess.CompletedProcess[str]:
-    """The result of `swarm ARGUMENTS` as a process of its own. Raises `subprocess.TimeoutExpired`."""
+    """Run `swarm ARGUMENTS` in a subprocess and return the result. Raise `subprocess.TimeoutExpired` on timeout."""
     command = [sys.executable, "-m", "swarm", *arguments]
     return subprocess.run(
         command, env=environment, input=stdin, capture_output=True, text=True, timeout=timeout_s, check=False
@@ -37,15 +39,15 @@ def run_command(
 
 
 class LocalCluster:
-    """Nodes by name. The first one founds the cluster."""
+    """A cluster of real daemons on this host, addressed by node name. The first node started bootstraps the cluster."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.names: list[str] = []
         self.addresses: dict[str, str] = {}
 
-    def command(self, *arguments: str) -> list[str]:
-        """The command line of `swarm ARGUMENTS`."""
+    def build_command(self, *arguments: str) -> list[str]:
+        """Return the command line for `swarm ARGUMENTS`."""
         return [sys.executable, "-m", "swarm", *arguments]
 
     def attempt(
@@ -54,32 +56,32 @@ class LocalCluster:
         node: str = "",
         env: dict[str, str] | None = None,
         stdin: str = "",
-        timeout_s: float = COMMAND_S_MAX,
+        timeout_s: float = COMMAND_TIMEOUT_S,
     ) -> subprocess.CompletedProcess[str]:
-        """Run the command, and return its result even if it fails."""
+        """Run a `swarm` command and return its result, even if it fails."""
         environment = {**os.environ, **(env or {})}
         if node:
             environment["SWARM_SOCKET"] = self.socket(node)
         return run_command(arguments, environment, stdin, timeout_s)
 
     def run(
-        self, *arguments: str, node: str = "", env: dict[str, str] | None = None, timeout_s: float = COMMAND_S_MAX
+        self, *arguments: str, node: str = "", env: dict[str, str] | None = None, timeout_s: float = COMMAND_TIMEOUT_S
     ) -> str:
-        """The command's output. Raises `RuntimeError` with its stderr if it fails."""
+        """Run a `swarm` command and return its stdout. Raise `RuntimeError` with its stderr if it fails."""
         done = self.attempt(*arguments, node=node, env=env, timeout_s=timeout_s)
         if done.returncode:
             raise RuntimeError(f"swarm {' '.join(arguments)}: exit code {done.returncode}: {done.stderr}")
         return done.stdout
 
     def json(self, *arguments: str, node: str) -> Any:
-        """The command's JSON output, parsed."""
+        """Run a `swarm` command with `--format json` and return the parsed output."""
         return json.loads(self.run(*arguments, "--format", "json", node=node))
 
     def socket(self, name: str) -> str:
         return str(self.directory / name / "swarm.sock")
 
     def start(self, name: str, role: str = "worker", *options: str) -> None:
-        """Start a node and wait until it is ready. An existing node starts again with its old state."""
+        """Start a node and wait until it is ready. An existing node is restarted with its previous state."""
         if name in self.names:
             self.run("up", "--state-dir", str(self.directory / name), "--detach")
             return
@@ -97,13 +99,13 @@ class LocalCluster:
         """Kill a daemon with SIGKILL. Its tasks keep running."""
         pid = self.pid(name)
         os.kill(pid, signal.SIGKILL)
-        wait_until(lambda: not alive(pid), "the daemon is gone")
+        wait_until(lambda: not is_process_alive(pid), "the daemon has exited")
 
     def log(self, name: str) -> str:
         return (self.directory / name / "swarm.log").read_text(errors="replace")
 
     def task_pids(self) -> list[int]:
-        """Ids of processes whose command line or environment names this directory."""
+        """Return the IDs of the processes whose command line or environment mentions the cluster's directory."""
         mark = str(self.directory).encode()
         found = []
         for entry in Path("/proc").iterdir():
@@ -113,7 +115,7 @@ class LocalCluster:
                 about = (entry / "cmdline").read_bytes() + (entry / "environ").read_bytes()
             except OSError:
                 continue
-            if mark in about and alive(int(entry.name)):
+            if mark in about and is_process_alive(int(entry.name)):
                 found.append(int(entry.name))
         return found
 
@@ -122,8 +124,8 @@ class LocalCluster:
         return pid
 
 
-def alive(pid: int) -> bool:
-    """Whether a process runs. A zombie does not count."""
+def is_process_alive(pid: int) -> bool:
+    """Return True if the process is running. A zombie does not count."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except (OSError, IndexError):
@@ -131,7 +133,7 @@ def alive(pid: int) -> bool:
 
 
 def wait_until(holds: Callable[[], object], what: str, timeout_s: float = 120.0) -> None:
-    """Wait until `holds` returns true. Raises `TimeoutError` if it does not in time."""
+    """Poll until `holds` returns true. Raise `TimeoutError` after `timeout_s` seconds."""
     end = monotonic_seconds() + timeout_s
     while True:
         began = monotonic_seconds()
@@ -139,38 +141,45 @@ def wait_until(holds: Callable[[], object], what: str, timeout_s: float = 120.0)
             return
         now = monotonic_seconds()
         if now > end:
-            raise TimeoutError(f"not within {timeout_s:g} s: {what}")
-        pause(max(0.05, now - began))  # half the time at most goes into checking
+            raise TimeoutError(f"timed out after {timeout_s:g} s waiting until: {what}")
+        sleep_blocking(max(0.05, now - began))  # Spend at most half of the time checking.
 
 
-def _killed(pids: list[int]) -> list[int]:
-    """Kill these processes and return them. Repeat it, since a daemon may have started more before its turn came."""
+def _kill_processes(pids: list[int]) -> list[int]:
+    """Kill these processes and return their IDs. Callers must repeat this, because a daemon may start more processes
+    before it is killed.
+    """
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     return pids
 
 
-def _forget_files(directory: Path) -> None:
-    """Delete the secrets and configs that tasks of this directory's nodes have in memory; nothing else would."""
+def _remove_task_files(directory: Path) -> None:
+    """Delete the in-memory secrets and configs of the tasks of this directory's nodes, which nothing else would clean up."""
     for file in directory.glob(f"*/{NODE_FILE}"):
         try:
             node_id = json.loads(file.read_bytes())["node_id"]
-        except (ValueError, KeyError):  # a test has damaged it
+        except (ValueError, KeyError):  # A test has corrupted the file.
             continue
-        for root in task_file_roots(file.parent / "agent", os.environ.get("XDG_RUNTIME_DIR", "")):
+        for root in list_task_file_roots(file.parent / "agent", os.environ.get("XDG_RUNTIME_DIR", "")):
             if node_id:  # an empty id would delete the files of every node
                 shutil.rmtree(root / node_id, ignore_errors=True)
 
 
 @contextmanager
 def local_cluster() -> Iterator[LocalCluster]:
-    """An empty directory for a cluster. Leaving the context ends every process started in it, and erases everything."""
+    """Yield an empty cluster in a temporary directory. On exit, kill every process started in it and delete its files."""
     directory = Path(tempfile.mkdtemp(prefix="swarm-local-"))
     cluster = LocalCluster(directory)
     try:
         yield cluster
     finally:
-        wait_until(lambda: not _killed(cluster.task_pids()), f"all that was started in {directory} has ended")
-        _forget_files(directory)
+        wait_until(
+            lambda: not _kill_processes(cluster.task_pids()), f"all processes started in {directory} have exited"
+        )
+        _remove_task_files(directory)
         shutil.rmtree(directory, ignore_errors=True)
+
+
+add_released_names(__name__)

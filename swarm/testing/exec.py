@@ -1,4 +1,4 @@
-"""Programs in simulated tasks: they repeat what they read, and end with the exit code after `exit`."""
+"""Simulates exec processes in tasks. A process echoes its input, and exits with code N when it reads `exit N`."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from collections.abc import Callable
 import trio
 from attrs import define, field
 
-from swarm.executors.exec import Lending, Output
+from swarm.executors.exec import DescriptorOffer, ExecOutputCallback
 
 
 @define(eq=False)
 class SimulatedProgram:
-    """A `RunningProgram`. `left` is called when it is closed."""
+    """A simulated `ExecProcess` that echoes its input. The `left` callback runs when it is closed."""
 
     left: Callable[[], None]
     _typed: list[bytes] = field(factory=list)
     _news: trio.Event = field(factory=trio.Event)
 
-    async def run(self, output: Output) -> int:
+    async def run(self, output: ExecOutputCallback) -> int:
         while True:
             while self._typed:
                 word, _, rest = self._typed.pop(0).partition(b" ")
@@ -27,12 +27,12 @@ class SimulatedProgram:
                 await output(word + b" " * bool(rest) + rest, False)
             await self._news.wait()
 
-    def lend(self, offer: Lending) -> None:
-        """Nobody is on the same machine."""
+    def lend(self, offer: DescriptorOffer) -> None:
+        """Do nothing; a simulated client is never on the same host."""
 
     async def send(self, data: bytes) -> None:
         self._typed.append(data)
-        self._ring()
+        self._notify_input()
 
     async def send_end(self) -> None:
         await self.send(b"exit 0")
@@ -46,6 +46,6 @@ class SimulatedProgram:
     async def aclose(self) -> None:
         self.left()
 
-    def _ring(self) -> None:
+    def _notify_input(self) -> None:
         self._news.set()
         self._news = trio.Event()

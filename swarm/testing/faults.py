@@ -1,13 +1,13 @@
-"""The faults of a world, and how they heal.
+"""Injects faults into a simulated world, and heals them.
 
-The world's entropy decides what breaks and when, so a seed determines both.
+The world's entropy decides what breaks and when, so the seed determines both.
 
     with trio.move_on_after(60):
         await draw_faults(world)
     await heal(world)
     await world.converge(within_s=240)
 
-Each fault breaks something, waits, and repairs it. `heal` repairs what cancelled faults have left broken.
+Each fault breaks something, waits, and repairs it. `heal` repairs whatever canceled faults have left broken.
 """
 
 from __future__ import annotations
@@ -19,35 +19,38 @@ from typing import TypeAlias
 import trio
 
 from swarm.executors.base import Exit
+from swarm.moved import add_released_names
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim_node import SimNode
 from swarm.testing.world import World
 from swarm.wire.messages.control import FenceNode, RemoveNode
 
-Act: TypeAlias = Callable[[World], Awaitable[None]]
-"""A fault, or an operator's action."""
-REMOVAL_S = 60.0
-"""Seconds for which an operator tries to remove a lost machine. After that, the old one returns."""
-STOP_S = 150.0
-"""Seconds in which a stopping daemon must end."""
-HEAL_S = 240.0
-"""Seconds in which lost machines must be replaced."""
-FORGOTTEN_S = 60.0
-"""Longest absence of a daemon that has lost its record, in seconds.
+WorldAction: TypeAlias = Callable[[World], Awaitable[None]]
+"""A fault or an operator's action, as an async function of the world."""
+NODE_REMOVAL_TIMEOUT_S = 60.0
+"""Seconds for which an operator tries to remove a lost node. If that fails, the old host comes back."""
+DAEMON_STOP_TIMEOUT_S = 150.0
+"""Seconds within which a stopping daemon must exit."""
+HOST_REPLACEMENT_TIMEOUT_S = 240.0
+"""Seconds within which lost hosts must be replaced."""
+RECORD_LOSS_DOWNTIME_MAX_S = 60.0
+"""The maximum downtime, in seconds, of a daemon that has lost its task records.
 
-Managers forget a lost node's tasks once they are no longer wanted.
+Managers forget a lost node's tasks once the tasks are no longer desired.
 """
 
 
-def manager(world: World) -> str:
-    """A random running manager, or any node if there is none."""
+def pick_manager(world: World) -> str:
+    """Return the name of a random running manager, or of any node if no manager is running."""
     up = [node.name for node in world.nodes.values() if node.is_up and node.raft is not None]
     names = up or list(world.nodes)
     return names[world.entropy.integer(0, len(names) - 1)]
 
 
-def anyone(world: World, *, managers: bool = False) -> SimNode:
-    """A random machine to break: a manager half of the time, and now and then the leader."""
+def pick_victim(world: World, *, managers: bool = False) -> SimNode:
+    """Return a random node to inject a fault into. Half of the picks are restricted to managers, and a third of those
+    pick the leader.
+    """
     draw = world.entropy.integer
     nodes = list(world.nodes.values())
     if managers or draw(0, 1):
@@ -57,65 +60,65 @@ def anyone(world: World, *, managers: bool = False) -> SimNode:
     return nodes[draw(0, len(nodes) - 1)]
 
 
-def _start(world: World, node: SimNode) -> None:
-    """Start a machine's daemon, unless it already runs."""
+def _ensure_daemon_started(world: World, node: SimNode) -> None:
+    """Start a node's daemon unless it is already running."""
     if not node.is_up:
         world.start(node.name)
 
 
-async def crash(world: World) -> None:
-    """A daemon is killed (SIGKILL), and starts again after a while."""
-    await _down(world, power=False)
+async def crash_daemon(world: World) -> None:
+    """Kill a random daemon (SIGKILL), and restart it after a while."""
+    await _crash_and_restart(world, power_loss=False)
 
 
-async def power(world: World) -> None:
-    """A machine loses its power, and gets it back after a while."""
-    await _down(world, power=True)
+async def cut_power(world: World) -> None:
+    """Cut the power of a random host, and restore it after a while."""
+    await _crash_and_restart(world, power_loss=True)
 
 
-async def _down(world: World, *, power: bool) -> None:
-    node = anyone(world)
+async def _crash_and_restart(world: World, *, power_loss: bool) -> None:
+    node = pick_victim(world)
     if not node.is_up:
         return
-    await world.crash(node.name, keep_write=bool(world.entropy.integer(0, 1)), power=power)
+    await world.crash(node.name, keep_write=bool(world.entropy.integer(0, 1)), power=power_loss)
     await trio.sleep(world.entropy.uniform(0.1, 25.0))
-    _start(world, node)
+    _ensure_daemon_started(world, node)
 
 
-async def record_lost(world: World) -> None:
-    """A daemon is killed and loses its record of tasks, or falls back to an earlier one.
+async def lose_task_records(world: World) -> None:
+    """Kill a random daemon, and erase its task records or roll them back to an earlier state.
 
-    Its engine's tasks keep running.
+    The tasks themselves keep running on its engine.
     """
-    node = anyone(world)
+    node = pick_victim(world)
     machine, record = node.machine, node.machine.task_record
     kept = dict(record.tasks) if world.entropy.integer(0, 1) else {}
     await trio.sleep(world.entropy.uniform(0.1, 25.0))
     if not node.is_up or node.machine is not machine or machine.task_record is not record:
-        return  # another fault has hit it in the meantime, or it belongs to another node now
+        return  # Another fault has hit the host in the meantime, or the host now belongs to another node.
     await world.crash(node.name)
     record.tasks = kept
-    await trio.sleep(world.entropy.uniform(0.1, FORGOTTEN_S))
-    _start(world, node)
+    await trio.sleep(world.entropy.uniform(0.1, RECORD_LOSS_DOWNTIME_MAX_S))
+    _ensure_daemon_started(world, node)
 
 
-async def restart(world: World) -> None:
-    """A daemon stops in order and starts again."""
-    node = anyone(world)
+async def restart_daemon(world: World) -> None:
+    """Stop a random daemon gracefully, and restart it after a while."""
+    node = pick_victim(world)
     if not node.is_up:
         return
     with trio.move_on_after(60.0) as scope:
         await world.stop(node.name)
     if scope.cancelled_caught:
-        world.checkers.fail(f"{node.name} did not stop in order within 60 s")
+        world.checkers.fail(f"{node.name} did not shut down gracefully within 60 s")
         return
     await trio.sleep(world.entropy.uniform(0.1, 10.0))
-    _start(world, node)
+    _ensure_daemon_started(world, node)
 
 
-async def pause(world: World) -> None:
-    """A daemon is paused (SIGSTOP) and resumed after a while (SIGCONT)."""
-    node = anyone(world)
+async def pause_daemon(world: World) -> None:
+    """Pause a random daemon (SIGSTOP), and resume it after a while (SIGCONT)."""
+    node = pick_victim(world)
     if not node.is_up:
         return
     watch = node.watch
@@ -125,38 +128,41 @@ async def pause(world: World) -> None:
         world.resume(node.name)
 
 
-async def replaced(world: World) -> None:
-    """A machine is lost permanently: its node is removed by force, and a new machine with its name joins."""
-    node = anyone(world)
+async def replace_host(world: World) -> None:
+    """Lose a random host permanently: remove its node by force, and let a new host with the same name join."""
+    node = pick_victim(world)
     if not node.is_up or not node.node_id:
         return
     kind, lost = "worker" if node.raft is None else "manager", node.node_id
     await world.crash(node.name, power=True)
-    with trio.move_on_after(REMOVAL_S):
-        await remove(world, lost)
+    with trio.move_on_after(NODE_REMOVAL_TIMEOUT_S):
+        await remove_lost_node(world, lost)
     if lost not in {one.id for one in world.checkers.store.nodes()}:
-        await world.crash(node.name, power=True)  # another fault, which had it down before, may have restarted it
+        # An earlier fault that had also stopped this host may have restarted it.
+        await world.crash(node.name, power=True)
         world.replace(node.name)
         world.checkers.probe(f"{kind} replaced")
-    _start(world, node)
+    _ensure_daemon_started(world, node)
 
 
-async def remove(world: World, node_id: str) -> None:
-    """Remove a lost node, with retries: a manager can go only when it counts as lost and the others can do without."""
+async def remove_lost_node(world: World, node_id: str) -> None:
+    """Remove a lost node, retrying until it succeeds. A manager can be removed only once it is considered lost and the
+    others keep quorum without it.
+    """
     while node_id in {one.id for one in world.checkers.store.nodes()}:
         try:
-            await world.ask(manager(world), RemoveNode(node_id, force=True))
+            await world.ask(pick_manager(world), RemoveNode(node_id, force=True))
         except SwarmError as error:
             world.checkers.probe(f"removal {error.code.value}")
             if "have no lease" in error.text and not world.running().get(node_id):
-                with suppress(SwarmError):  # as the hint says
-                    await world.ask(manager(world), FenceNode(node_id))
+                with suppress(SwarmError):  # Follow the hint in the error message.
+                    await world.ask(pick_manager(world), FenceNode(node_id))
             await trio.sleep(1.0)
 
 
-async def leave(world: World) -> None:
-    """A node leaves the cluster with `swarm leave`, and joins again as a new one."""
-    node = anyone(world)
+async def leave_and_rejoin(world: World) -> None:
+    """Make a random node leave the cluster with `swarm leave`, and join again as a new node."""
+    node = pick_victim(world)
     if not node.is_up or not node.node_id or not node.wanted_up:  # skip a node that is already leaving
         return
     watch = node.watch
@@ -170,31 +176,33 @@ async def leave(world: World) -> None:
         world.start(node.name)
 
 
-async def partition(world: World) -> None:
-    """The network splits into two halves."""
+async def partition_network(world: World) -> None:
+    """Split the network into two random partitions for a while."""
     names = list(world.nodes)
     left = [name for name in names if world.entropy.integer(0, 1)]
     right = [name for name in names if name not in left]
     pairs = [(one, other) for one in left for other in right]
-    await _blocked(world, [*pairs, *((other, one) for one, other in pairs)])
+    await _block_traffic_temporarily(world, [*pairs, *((other, one) for one, other in pairs)])
 
 
-async def isolate(world: World) -> None:
-    """One machine is cut off."""
-    name = anyone(world).name
+async def isolate_host(world: World) -> None:
+    """Disconnect a random host from all others for a while."""
+    name = pick_victim(world).name
     others = [other for other in world.nodes if other != name]
-    await _blocked(world, [*((name, other) for other in others), *((other, name) for other in others)])
+    await _block_traffic_temporarily(
+        world, [*((name, other) for other in others), *((other, name) for other in others)]
+    )
 
 
-async def one_way(world: World) -> None:
-    """One machine can send but not receive, or the reverse."""
-    name = anyone(world, managers=True).name
+async def block_one_direction(world: World) -> None:
+    """Let a random manager send but not receive for a while, or the reverse."""
+    name = pick_victim(world, managers=True).name
     others = [other for other in world.nodes if other != name]
     deaf = world.entropy.integer(0, 1)
-    await _blocked(world, [(other, name) if deaf else (name, other) for other in others])
+    await _block_traffic_temporarily(world, [(other, name) if deaf else (name, other) for other in others])
 
 
-async def _blocked(world: World, pairs: list[tuple[str, str]]) -> None:
+async def _block_traffic_temporarily(world: World, pairs: list[tuple[str, str]]) -> None:
     for pair in pairs:
         world.network.block(*pair)
     try:
@@ -204,8 +212,8 @@ async def _blocked(world: World, pairs: list[tuple[str, str]]) -> None:
             world.network.unblock(*pair)
 
 
-async def clog(world: World) -> None:
-    """Machines become slow one by one, then fast again in another order."""
+async def clog_network(world: World) -> None:
+    """Slow down the hosts' connections one by one, then restore them in a random order."""
     names = list(world.nodes)
     for name in names:
         world.network.slow[name] = world.entropy.uniform(0.05, 2.0)
@@ -215,106 +223,108 @@ async def clog(world: World) -> None:
         await trio.sleep(world.entropy.uniform(0.0, 1.0))
 
 
-async def cut(world: World) -> None:
-    """All connections of a machine break."""
-    world.network.cut(anyone(world).name)
+async def cut_connections(world: World) -> None:
+    """Break all connections of a random host."""
+    world.network.cut(pick_victim(world).name)
 
 
-async def refuse(world: World) -> None:
-    """A machine accepts no new connections for a while."""
-    name = anyone(world).name
+async def refuse_connections(world: World) -> None:
+    """Make a random host refuse new connections for a while."""
+    name = pick_victim(world).name
     world.network.refusing.add(name)
     await trio.sleep(world.entropy.uniform(0.5, 10.0))
     world.network.refusing.discard(name)
 
 
-async def full_disk(world: World) -> None:
-    """A machine's disk is full for a while."""
-    machine = anyone(world, managers=True).machine
+async def exhaust_disk(world: World) -> None:
+    """Fill the disk of a random manager for a while."""
+    machine = pick_victim(world, managers=True).machine
     machine.fill_disk(full=True)
     await trio.sleep(world.entropy.uniform(0.5, 15.0))
     machine.fill_disk(full=False)
 
 
-async def clock_jump(world: World) -> None:
-    """A machine's wall clock jumps."""
-    anyone(world).machine.clock.skew_s += world.entropy.uniform(-60.0, 60.0)
+async def skew_clock(world: World) -> None:
+    """Make the wall clock of a random host jump by up to a minute in either direction."""
+    pick_victim(world).machine.clock.skew_s += world.entropy.uniform(-60.0, 60.0)
 
 
 async def kill_tasks(world: World) -> None:
-    """Some tasks of a machine are killed."""
-    tasks = [task for task in anyone(world).machine.tasks.tasks.values() if task.is_running]
+    """Kill a random subset of the tasks on a random host."""
+    tasks = [task for task in pick_victim(world).machine.tasks.tasks.values() if task.is_running]
     for task in tasks:
         if world.entropy.integer(0, 1):
-            task.end_by(trio.current_time(), Exit(137, "killed (SIGKILL)"))
+            task.schedule_exit(trio.current_time(), Exit(137, "killed (SIGKILL)"))
 
 
-async def runtime_off(world: World) -> None:
-    """A machine's runtime is stopped, and started again after a while."""
-    machine = anyone(world).machine.tasks
+async def interrupt_runtime(world: World) -> None:
+    """Stop the runtime of a random host, and restart it after a while."""
+    machine = pick_victim(world).machine.tasks
     if not machine.is_silent:
         machine.stop_runtime()
         await trio.sleep(world.entropy.uniform(0.5, 40.0))
         machine.is_silent = False
 
 
-FAULTS: Mapping[str, Act] = {
-    "crash": crash,
-    "leave": leave,
-    "pause": pause,
-    "replaced": replaced,
-    "power": power,
-    "record-lost": record_lost,
-    "restart": restart,
-    "partition": partition,
-    "isolate": isolate,
-    "one-way": one_way,
-    "clog": clog,
-    "cut": cut,
-    "refuse": refuse,
-    "full-disk": full_disk,
-    "clock-jump": clock_jump,
+FAULTS: Mapping[str, WorldAction] = {
+    "crash": crash_daemon,
+    "leave": leave_and_rejoin,
+    "pause": pause_daemon,
+    "replaced": replace_host,
+    "power": cut_power,
+    "record-lost": lose_task_records,
+    "restart": restart_daemon,
+    "partition": partition_network,
+    "isolate": isolate_host,
+    "one-way": block_one_direction,
+    "clog": clog_network,
+    "cut": cut_connections,
+    "refuse": refuse_connections,
+    "full-disk": exhaust_disk,
+    "clock-jump": skew_clock,
     "kill-tasks": kill_tasks,
-    "runtime-off": runtime_off,
+    "runtime-off": interrupt_runtime,
 }
 
 
-async def draw_faults(world: World, faults: Mapping[str, Act] = FAULTS) -> None:
-    """Inject random faults, sometimes several at once, until cancelled. Call `heal` afterwards."""
+async def draw_faults(world: World, faults: Mapping[str, WorldAction] = FAULTS) -> None:
+    """Inject random faults, sometimes several at once, until canceled. Call `heal` afterward."""
     names = sorted(faults)
     async with trio.open_nursery() as nursery:
         while True:
             await trio.sleep(world.entropy.uniform(0.5, 15.0))
             kind = names[world.entropy.integer(0, len(names) - 1)]
-            world.fault(kind)
+            world.record_fault(kind)
             nursery.start_soon(faults[kind], world)
 
 
-async def heal(world: World, also: Act | None = None) -> None:
-    """Repair all faults, run `also` if given, then replace lost machines and remove their nodes."""
+async def heal(world: World, also: WorldAction | None = None) -> None:
+    """Repair all faults, run `also` if given, and then replace lost hosts and remove their nodes."""
     world.network.heal()
     for node in world.nodes.values():
         node.machine.fill_disk(full=False)
         node.machine.tasks.is_silent = False
         world.resume(node.name)
-        _start(world, node)
+        _ensure_daemon_started(world, node)
     for node in world.nodes.values():
-        if not node.wanted_up:  # the faults ended during a stop, which may have finished since
-            with trio.move_on_after(STOP_S):
+        if not node.wanted_up:  # The faults were canceled during a graceful stop, which may have finished since.
+            with trio.move_on_after(DAEMON_STOP_TIMEOUT_S):
                 await node.ended.wait()
             node.wanted_up = True
-            _start(world, node)
-    with trio.move_on_after(HEAL_S) as scope:
+            _ensure_daemon_started(world, node)
+    with trio.move_on_after(HOST_REPLACEMENT_TIMEOUT_S) as scope:
         if also is not None:
             await also(world)
-        await _tidy(world)
+        await _finish_host_replacements(world)
     if scope.cancelled_caught:
-        world.checkers.fail(f"what was lost was not replaced {HEAL_S:g} s after healing: {world.problem()}")
+        world.checkers.fail(
+            f"lost hosts were not replaced within {HOST_REPLACEMENT_TIMEOUT_S:g} s after healing: {world.find_problem()}"
+        )
         await trio.sleep_forever()
 
 
-async def _tidy(world: World) -> None:
-    """Let machines whose nodes were removed join again, and remove the records of nodes without a machine."""
+async def _finish_host_replacements(world: World) -> None:
+    """Rejoin the hosts whose nodes were removed, and remove the nodes that no longer have a host."""
     for node in world.nodes.values():
         if node.node_id and node.node_id not in {one.id for one in world.checkers.store.nodes()}:
             await world.crash(node.name)
@@ -326,4 +336,7 @@ async def _tidy(world: World) -> None:
     present = {node.node_id for node in world.nodes.values()}
     for record in list(world.checkers.store.nodes()):
         if record.id not in present:
-            await remove(world, record.id)
+            await remove_lost_node(world, record.id)
+
+
+add_released_names(__name__)

@@ -1,10 +1,10 @@
-"""Tests for how an executor handles a task's secrets and configs.
+"""Conformance tests for how an executor handles a task's secrets and configs.
 
-Run them beside `ExecutorSuite`, with the same harness.
+Run them alongside `ExecutorSuite`, with the same harness.
 
     class TestMyFiles(FilesSuite): ...
 
-They are for runtimes whose tasks can read files on their node.
+The tests apply to runtimes whose tasks can read files on their node.
 """
 
 from __future__ import annotations
@@ -12,73 +12,84 @@ from __future__ import annotations
 from posixpath import dirname
 
 from swarm.executors.base import LogOptions, TemporaryError, Workload
-from swarm.model.specs import ContainerSpec, FileUse
+from swarm.model.specs import ContainerSpec, FileReference
 from swarm.model.states import FileKind
+from swarm.moved import add_released_names
 from swarm.ports.storage import disk
-from swarm.testing.executor_suite import Behaviour, Harness, one_task, printed, read, start
+from swarm.testing.executor_suite import (
+    Harness,
+    WorkloadBehavior,
+    open_task,
+    prepare_and_start,
+    read_logs,
+    wait_for_line,
+)
 
-FILES = {
-    FileUse(FileKind.SECRET, "db-password", mode=0o440): b"hunter2",
-    FileUse(FileKind.SECRET, "key", target="tls.key"): b"-----KEY-----",
-    FileUse(FileKind.CONFIG, "settings"): b"level=3",
+SAMPLE_FILES = {
+    FileReference(FileKind.SECRET, "db-password", mode=0o440): b"hunter2",
+    FileReference(FileKind.SECRET, "key", target="tls.key"): b"-----KEY-----",
+    FileReference(FileKind.CONFIG, "settings"): b"level=3",
 }
-USES = tuple(FILES)
+SAMPLE_FILE_REFERENCES = tuple(SAMPLE_FILES)
 
 
 class FilesSuite:
-    """The tests."""
+    """The conformance tests for an executor's handling of secrets and configs."""
 
     async def test_secrets_and_configs_are_what_was_given(self, harness: Harness) -> None:
-        async with one_task(harness, Behaviour(runs_s=None, files=USES)) as case:
+        async with open_task(harness, WorkloadBehavior(runs_s=None, files=SAMPLE_FILE_REFERENCES)) as case:
             write_files(case.workload)
             await case.controller.prepare()
             await case.controller.prepare()
             await case.controller.start()
             mode = b"444" if isinstance(case.workload.spec.task.runtime, ContainerSpec) else b"400"
             seen = [b"440 hunter2", mode + b" -----KEY-----", mode + b" level=3"]
-            await printed(case.controller, seen[-1])
-            assert await read(case.controller, LogOptions()) == seen
+            await wait_for_line(case.controller, seen[-1])
+            assert await read_logs(case.controller, LogOptions()) == seen
 
     async def test_files_that_came_anew_after_a_restart_are_given_again(self, harness: Harness) -> None:
-        async with one_task(harness, Behaviour(files=USES)) as case:
+        async with open_task(harness, WorkloadBehavior(files=SAMPLE_FILE_REFERENCES)) as case:
             write_files(case.workload)
             await case.controller.prepare()
             disk.remove_tree(case.workload.files_dir)
             write_files(case.workload)
-            adopted = case.adopted()
+            adopted = case.adopt()
             await adopted.start()
             assert (await adopted.wait()).code == 0
-            assert (await read(adopted, LogOptions()))[0] == b"440 hunter2"
+            assert (await read_logs(adopted, LogOptions()))[0] == b"440 hunter2"
 
     async def test_missing_file_is_named_and_waited_for(self, harness: Harness) -> None:
-        async with one_task(harness, Behaviour(files=USES)) as case:
+        async with open_task(harness, WorkloadBehavior(files=SAMPLE_FILE_REFERENCES)) as case:
             try:
-                await start(case.controller)
+                await prepare_and_start(case.controller)
             except TemporaryError as error:
                 assert "db-password" in str(error)
             else:
-                raise AssertionError("a task was started without its secrets")
+                raise AssertionError("the executor started a task without its secrets; expected TemporaryError")
             write_files(case.workload)
-            await start(case.controller)
+            await prepare_and_start(case.controller)
             assert (await case.controller.wait()).code == 0
 
     async def test_task_whose_files_are_gone_is_adopted_and_stopped(self, harness: Harness) -> None:
-        async with one_task(harness, Behaviour(runs_s=None, files=USES)) as case:
+        async with open_task(harness, WorkloadBehavior(runs_s=None, files=SAMPLE_FILE_REFERENCES)) as case:
             write_files(case.workload)
-            await start(case.controller)
-            await printed(case.controller, b"440 hunter2")
+            await prepare_and_start(case.controller)
+            await wait_for_line(case.controller, b"440 hunter2")
             disk.remove_tree(case.workload.files_dir)
-            adopted = case.adopted()
-            await start(adopted)
+            adopted = case.adopt()
+            await prepare_and_start(adopted)
             assert (await adopted.shutdown()).code == 143
             await adopted.remove()
             assert await harness.leftovers(case.workload.task_id) == []
 
 
 def write_files(workload: Workload) -> None:
-    """Place the files as an agent does before `prepare`."""
+    """Write the workload's secrets and configs to disk, as an agent does before calling `prepare`."""
     disk.make_directory(workload.files_dir)
-    for use, data in FILES.items():
+    for use, data in SAMPLE_FILES.items():
         path = workload.path_of(use)
         disk.make_directory(dirname(path))
         disk.write_bytes(path, data)
+
+
+add_released_names(__name__)

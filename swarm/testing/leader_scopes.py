@@ -1,4 +1,7 @@
-"""Checks that everything a leader has started ends with its term. Sampled, since a leftover actor may have no turns."""
+"""Checks that every actor that a leader starts stops when its term ends.
+
+The check runs periodically rather than after turns, because a leftover actor may never have another turn.
+"""
 
 from __future__ import annotations
 
@@ -6,31 +9,37 @@ from collections.abc import Callable, Mapping
 
 import trio
 
+from swarm.moved import add_released_names
 from swarm.testing.sim_node import SimNode
 
-SAMPLE_S = 0.5
-"""Seconds between two samples."""
-STALE_LEADER_S = 1.0
-"""Seconds that a term's leader scope may outlive the start of another term."""
+LEADER_SCOPE_CHECK_INTERVAL_S = 0.5
+"""Seconds between two checks."""
+STALE_LEADER_GRACE_S = 1.0
+"""Seconds for which a term's leader scope may survive after another term has started."""
 
 
 async def watch_leader_scopes(nodes: Mapping[str, SimNode], fail: Callable[[str], None]) -> None:
-    """Check regularly until cancelled."""
+    """Check the leader scopes of all nodes periodically until canceled."""
     stale: dict[tuple[str, str], float] = {}
-    """(machine, actor) to when it was first seen outside its own term."""
+    """For each (host, actor), the time when the actor was first seen outside its own term."""
     while True:
-        await trio.sleep(SAMPLE_S)
+        await trio.sleep(LEADER_SCOPE_CHECK_INTERVAL_S)
         for node in nodes.values():
-            _check(node, stale, fail)
+            _check_node_leader_scope(node, stale, fail)
 
 
-def _check(node: SimNode, stale: dict[tuple[str, str], float], fail: Callable[[str], None]) -> None:
+def _check_node_leader_scope(
+    node: SimNode, stale_since: dict[tuple[str, str], float], fail: Callable[[str], None]
+) -> None:
     raft = node.raft
     if node.watch is None or raft is None:
         return
     for path, term in node.watch.terms.items():
         key = (node.name, path)
         if raft.is_leader and term == raft.term:
-            stale.pop(key, None)
-        elif trio.current_time() - stale.setdefault(key, trio.current_time()) > STALE_LEADER_S:
-            fail(f"{node.name}: {path} of term {term} lives on in term {raft.term}")
+            stale_since.pop(key, None)
+        elif trio.current_time() - stale_since.setdefault(key, trio.current_time()) > STALE_LEADER_GRACE_S:
+            fail(f"{node.name}: leader actor {path} from term {term} is still running in term {raft.term}")
+
+
+add_released_names(__name__)

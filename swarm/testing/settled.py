@@ -1,6 +1,6 @@
-"""Waits until a world is at rest in its declared state, with nothing left behind.
+"""Waits until a world has converged to its declared state, with no leftovers.
 
-Each rule returns the first problem that it finds, in words, or an empty text.
+Each check returns a description of the first problem that it finds, or "" if there is none.
 """
 
 from __future__ import annotations
@@ -9,27 +9,31 @@ from collections.abc import Callable, Collection, Iterator
 
 import trio
 
-from swarm.ca.certificates import issuer_key_hash
-from swarm.ca.roots import root_key_hash
+from swarm.ca.certificates import hash_issuer_key
+from swarm.ca.roots import hash_root_key
 from swarm.model.ids import NodeId
 from swarm.model.states import Role
+from swarm.moved import add_released_names
 from swarm.testing.checks.checkers import Checkers
-from swarm.testing.checks.convergence import unconverged
-from swarm.testing.checks.networks import wrong_names
-from swarm.testing.checks.open_calls import forgotten_call
-from swarm.testing.checks.published_ports import wrong_ports
-from swarm.testing.checks.tunnels import unencrypted
-from swarm.testing.sim_node import SimNode, leader_of, running_on
-from swarm.testing.unlock_keys import lock_problem
+from swarm.testing.checks.convergence import find_convergence_problem
+from swarm.testing.checks.networks import find_network_problem
+from swarm.testing.checks.open_calls import find_leaked_call
+from swarm.testing.checks.published_ports import find_misrouted_port
+from swarm.testing.checks.tunnels import find_encryption_problem
+from swarm.testing.sim_node import SimNode, find_leader, map_running_tasks
+from swarm.testing.unlock_keys import find_lock_problem
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import Links
 
 
-async def settle(checkers: Checkers, problem: Callable[[int | None], str], within_s: float, stays_s: float) -> None:
-    """Wait until there has been no problem for `stays_s`. One that lasts longer than `within_s` is a violation.
+async def wait_until_settled(
+    checkers: Checkers, problem: Callable[[int | None], str], within_s: float, stays_s: float
+) -> None:
+    """Wait until no problem has been found for `stays_s` seconds. A problem that remains after `within_s` seconds is a
+    violation.
 
-    `problem` is called with the version that managers must have applied; None: the latest one. While clients write,
-    followers learn of a commit with the next heartbeat, so they may be one check behind.
+    `problem` is called with the store version that managers must have applied, or None for the latest. While clients
+    are writing, followers learn of a commit only with the next heartbeat, so they may lag by one check.
     """
     give_up = trio.current_time() + within_s
     since: float | None = None
@@ -41,7 +45,7 @@ async def settle(checkers: Checkers, problem: Callable[[int | None], str], withi
         if found:
             since = None
             if now > give_up:
-                checkers.fail(f"not converged {within_s:g} s after healing: {found}")
+                checkers.fail(f"the cluster has not converged {within_s:g} s after healing: {found}")
                 await trio.sleep_forever()
         else:
             since = now if since is None else since
@@ -50,116 +54,135 @@ async def settle(checkers: Checkers, problem: Callable[[int | None], str], withi
         await trio.sleep(0.25)
 
 
-def unsettled(nodes: Collection[SimNode], checkers: Checkers, operators: Links, through: int | None = None) -> str:
-    """Why the world has not converged; empty when it has.
+def find_unsettled_reason(
+    nodes: Collection[SimNode], checkers: Checkers, operators: Links, through: int | None = None
+) -> str:
+    """Return why the world has not converged, or "" if it has.
 
-    With `through`, managers may lack entries committed after it.
+    If `through` is given, managers may lack the entries committed after that index.
     """
     tasks = {node.node_id: node.machine.tasks for node in nodes}
     kinds = {kind for machine in tasks.values() for kind in machine.kinds}
     return (
-        _not_up(nodes, checkers.store.version, through)
-        or _wrong_members(nodes, checkers)
-        or _missed_runtime(nodes, checkers)
-        or unconverged(checkers.store, running_on(nodes), kinds, checkers.excuses)
-        or wrong_names(checkers.store, tasks)
-        or unencrypted(checkers.store, [node.machine.tunnels for node in nodes if node.machine.tunnels is not None])
-        or wrong_ports(checkers.store, {NodeId(node.node_id): node.machine.plane for node in nodes})
-        or _left_behind(nodes, checkers)
-        or _wrong_certificate(nodes, checkers)
-        or _old_root(nodes, checkers)
-        or _wrong_lock(nodes, checkers)
-        or forgotten_call(_all_links(nodes, operators))
+        _find_unready_daemon(nodes, checkers.store.version, through)
+        or _find_membership_mismatch(nodes, checkers)
+        or _find_stale_runtime_status(nodes, checkers)
+        or find_convergence_problem(checkers.store, map_running_tasks(nodes), kinds, checkers.excuses)
+        or find_network_problem(checkers.store, tasks)
+        or find_encryption_problem(
+            checkers.store, [node.machine.tunnels for node in nodes if node.machine.tunnels is not None]
+        )
+        or find_misrouted_port(checkers.store, {NodeId(node.node_id): node.machine.plane for node in nodes})
+        or _find_task_leftovers(nodes, checkers)
+        or _find_certificate_role_mismatch(nodes, checkers)
+        or _find_stale_root_ca(nodes, checkers)
+        or _find_disk_lock_mismatch(nodes, checkers)
+        or find_leaked_call(_iter_links(nodes, operators))
     )
 
 
-def _not_up(nodes: Collection[SimNode], committed: int, through: int | None) -> str:
-    """A daemon that is not running, not ready, or behind the others."""
-    if leader_of(nodes) is None:
-        return "nobody leads"
-    least = committed if through is None else through
+def _find_unready_daemon(nodes: Collection[SimNode], commit_index: int, min_applied_index: int | None) -> str:
+    """Describe a missing leader, or a daemon that is down, not ready or behind on the log. Return "" if there is none."""
+    if find_leader(nodes) is None:
+        return "the cluster has no leader"
+    least = commit_index if min_applied_index is None else min_applied_index
     for node in nodes:
         if not node.is_up:
             return f"{node.name} is down: {node.waiting}"
         if not node.ready.is_set():
             return f"{node.name} is not ready: {node.waiting}"
-        store = node.actor("node/manager/store")
-        if store is not None and not least <= store.view().version <= committed:
-            return f"{node.name} has applied {store.view().version} of {committed}"
+        store = node.find_actor("node/manager/store")
+        if store is not None and not least <= store.view().version <= commit_index:
+            return (
+                f"{node.name} has applied the log up to index {store.view().version}, but the commit index is "
+                f"{commit_index}"
+            )
     return ""
 
 
-def _wrong_members(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """A difference between the voting members and the desired managers."""
-    leader = leader_of(nodes)
-    assert leader is not None, "a world without a leader is not up"
+def _find_membership_mismatch(nodes: Collection[SimNode], checkers: Checkers) -> str:
+    """Describe how Raft's voting members differ from the desired managers, or return "" if they match."""
+    leader = find_leader(nodes)
+    assert leader is not None, "the cluster must have a leader once all daemons are ready"
     members = {member.node_id for member in leader.raft.membership.members if not member.learner}
     managers = {node.id for node in checkers.store.nodes() if node.spec.desired_role is Role.MANAGER}
-    return "" if members == managers else f"Raft has {sorted(members)}, and the managers are {sorted(managers)}"
+    return (
+        ""
+        if members == managers
+        else (f"the Raft voters are {sorted(members)}, but the desired managers are {sorted(managers)}")
+    )
 
 
-def _missed_runtime(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """A runtime that answers again, which the managers do not know yet: until then its node gets no new tasks."""
+def _find_stale_runtime_status(nodes: Collection[SimNode], checkers: Checkers) -> str:
+    """Describe a runtime that has recovered but that the managers still consider unresponsive, or return "".
+
+    Until the managers learn of the recovery, the node gets no new tasks.
+    """
     for node in nodes:
         machine, record = node.machine.tasks, checkers.store.node(NodeId(node.node_id))
         if record is None or machine.is_silent:
             continue
         if missed := machine.kinds.intersection(record.description.silent):
-            return f"the managers do not know yet that {', '.join(sorted(missed))} answers again on {node.name}"
+            return f"the managers do not know yet that runtime {', '.join(sorted(missed))} has recovered on {node.name}"
     return ""
 
 
-def _left_behind(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """Leftovers on a machine of tasks that no manager knows any more: a container, a directory, a secret."""
+def _find_task_leftovers(nodes: Collection[SimNode], checkers: Checkers) -> str:
+    """Describe a container, directory or secret left on a host by a task that the managers no longer know, or return ""."""
     for node in nodes:
         machine = node.machine.tasks
         running = [workload.task_id for workload in machine.running()]
-        if problem := checkers.files.unsettled(checkers.store, running, machine.files.by_task()):
+        if problem := checkers.files.find_memory_mismatch(checkers.store, running, machine.files.get_files_by_task()):
             return f"{node.name}: {problem}"
         left = sorted(id for id in machine.tasks if checkers.store.task(id) is None)
         if left:
-            return f"{node.name} still has something of {left}, which nobody knows"
+            return f"{node.name} still has leftovers of tasks {left}, which are no longer in the store"
     return ""
 
 
-def _wrong_certificate(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """A node whose certificate has another role than desired."""
+def _find_certificate_role_mismatch(nodes: Collection[SimNode], checkers: Checkers) -> str:
+    """Describe a node whose certificate does not have its desired role, or return ""."""
     for node in nodes:
-        record, role = checkers.store.node(NodeId(node.node_id)), node.actor("node/renewer")._peer.role
+        record, role = checkers.store.node(NodeId(node.node_id)), node.find_actor("node/renewer")._peer.role
         if record is not None and role.name != record.spec.desired_role.name:
-            return f"{node.name} has the certificate of a {role.value}, and is to be a {record.spec.desired_role.name}"
+            return (
+                f"{node.name} has a {role.value} certificate, but its desired role is {record.spec.desired_role.name}"
+            )
     return ""
 
 
-def _old_root(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """A root that is still being replaced, or a node that trusts another one."""
+def _find_stale_root_ca(nodes: Collection[SimNode], checkers: Checkers) -> str:
+    """Describe an unfinished root rotation or a node that still uses another root, or return ""."""
     cluster = checkers.store.cluster
     if cluster is None or cluster.rotation is not None:
-        return "the root is being replaced"
+        return "a root CA rotation is still in progress"
     for node in nodes:
-        mine = node.actor("node/renewer")._credentials
+        mine = node.find_actor("node/renewer")._credentials
         if mine.root_pem != cluster.root_certificate:
-            return f"{node.name} trusts another root than the cluster's"
-        if issuer_key_hash(mine.certificate_pem, mine.root_pem) != root_key_hash(mine.root_pem):
-            return f"{node.name} has a certificate of another root"
+            return f"{node.name} trusts a root CA that differs from the cluster's root CA"
+        if hash_issuer_key(mine.certificate_pem, mine.root_pem) != hash_root_key(mine.root_pem):
+            return f"{node.name} has a certificate that was issued by a different root CA"
     return ""
 
 
-def _wrong_lock(nodes: Collection[SimNode], checkers: Checkers) -> str:
-    """A disk that is not locked as the cluster demands."""
+def _find_disk_lock_mismatch(nodes: Collection[SimNode], checkers: Checkers) -> str:
+    """Describe a disk whose lock differs from the one that the cluster requires, or return ""."""
     cluster = checkers.store.cluster
     if cluster is None or not cluster.lock.generation:
         return ""
     for node in nodes:
-        machine, is_manager = node.machine, node.actor("node/manager/lock") is not None
-        if problem := lock_problem(machine.files, len(machine.log.keys), cluster.lock, is_manager=is_manager):
+        machine, is_manager = node.machine, node.find_actor("node/manager/lock") is not None
+        if problem := find_lock_problem(machine.files, len(machine.log.keys), cluster.lock, is_manager=is_manager):
             return f"the disk of {node.name} {problem}"
     return ""
 
 
-def _all_links(nodes: Collection[SimNode], operators: Links) -> Iterator[tuple[str, Link]]:
+def _iter_links(nodes: Collection[SimNode], operators: Links) -> Iterator[tuple[str, Link]]:
     for link in operators.all:
         yield "an operator", link
     for node in nodes:
-        for link in node.actor("node/node")._node.links.all:
+        for link in node.find_actor("node/node")._node.links.all:
             yield node.name, link
+
+
+add_released_names(__name__)

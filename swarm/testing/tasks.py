@@ -1,4 +1,4 @@
-"""A simulated task: the script that it follows, and its state in virtual time."""
+"""Defines a simulated task: the script that it follows, and its state in virtual time."""
 
 from __future__ import annotations
 
@@ -9,80 +9,85 @@ from attrs import define, field, frozen
 
 from swarm.executors.base import Exit, LogLine, Workload
 from swarm.model.objects import TaskAddress
+from swarm.moved import add_released_names
 
 
 @frozen
-class Script:
-    """What a task does. Times are in virtual seconds."""
+class TaskScript:
+    """The scripted behavior of a simulated task. All times are in virtual seconds."""
 
     prepare_s: float = 0.0
     start_s: float = 0.0
     runs_s: float | None = None
-    """None: runs until it is stopped."""
+    """Seconds that the task runs before exiting, or None to run until it is stopped."""
     exit_code: int = 0
     stop_s: float | None = 0.0
-    """Seconds to react to the stop signal. None: ignores it."""
+    """Seconds that the task takes to exit after the stop signal, or None to ignore the signal."""
     out: tuple[str, ...] = ()
     err: tuple[str, ...] = ()
     prepare_error: str = ""
     start_error: str = ""
     temporary_errors: int = 0
-    """Number of calls of prepare and start that fail first, with errors that allow a retry."""
+    """The number of initial calls to `prepare` and `start` that fail with a retryable error."""
     healthy_s: float = 0.0
-    """Seconds until the health check succeeds. Only for services that have one, like the next field."""
+    """Seconds until the health check passes. Applies only to services that have a health check."""
     unhealthy_s: float | None = None
-    """Seconds until the health check has failed too often. None: never."""
+    """Seconds until the task becomes unhealthy, or None for never. Applies only to services that have a health check."""
 
 
 @define
 class SimulatedTask:
-    """A task on a simulated machine: prepared, running or ended."""
+    """A task on a simulated host, which may be prepared, running or exited."""
 
     workload: Workload
-    script: Script
+    script: TaskScript
     pid: int
     temporary_errors_left: int
     is_prepared: bool = False
     started_at: float | None = None
     ends_at: float | None = None
-    """In trio's time. Lies in the future while the task runs."""
+    """The trio time at which the task exits, if known. It is in the future while the task is running."""
     exit: Exit = field(default=Exit(None, "it was never started"))
     files: dict[str, bytes] = field(factory=dict, repr=False)
-    """Secrets and configs that the task found when it was last prepared or started, by relative path."""
+    """The secrets and configs that the task found when it was last prepared or started, by relative path."""
     addresses: tuple[TaskAddress, ...] = ()
-    """Addresses on the cluster's networks."""
+    """The task's addresses on the cluster's networks."""
     lines: list[LogLine] = field(factory=list)
     changed: trio.Event = field(factory=trio.Event)
     leased_until: float = inf
-    """When the machine kills it, whatever its daemon does. Moves with each renewal."""
+    """The time at which the task's lease expires and the host kills it, whatever the daemon does. Each renewal extends it."""
 
     @property
-    def over_at(self) -> float:
-        """When it ends, as far as that is known."""
+    def exit_time(self) -> float:
+        """The time at which the task exits or its lease expires, or infinity if neither is known."""
         return min(inf if self.ends_at is None else self.ends_at, self.leased_until)
 
     @property
     def is_running(self) -> bool:
-        return self.started_at is not None and self.over_at > trio.current_time()
+        return self.started_at is not None and self.exit_time > trio.current_time()
 
-    def end_by(self, at: float, exit: Exit) -> None:
-        """End the task at this time, unless it ends earlier."""
+    def schedule_exit(self, at: float, exit: Exit) -> None:
+        """Make the task exit at this time, unless it is already due to exit earlier."""
         if self.ends_at is None or at < self.ends_at:
             self.ends_at = at
             self.exit = exit
-            self.change()
+            self.notify_changed()
 
-    def change(self) -> None:
-        """Wake everything that waits for a change of the task."""
+    def notify_changed(self) -> None:
+        """Wake everything that is waiting for the task to change."""
         self.changed.set()
         self.changed = trio.Event()
 
-    async def end(self) -> None:
-        """Wait until the task has ended. Returns at once if it never started."""
+    async def wait_for_exit(self) -> None:
+        """Wait until the task has exited. Return at once if it never started."""
         await trio.lowlevel.checkpoint()
         while self.started_at is not None and self.is_running:
             changed = self.changed
-            with trio.move_on_at(self.over_at):
+            with trio.move_on_at(self.exit_time):
                 await changed.wait()
+        # The lease expired before the scripted exit, so the task was killed.
         if self.started_at is not None and self.leased_until < (inf if self.ends_at is None else self.ends_at):
             self.ends_at, self.exit = self.leased_until, Exit(137, "killed (SIGKILL)")
+
+
+add_released_names(__name__)

@@ -1,11 +1,11 @@
-"""Encrypted tunnels in a simulated world, and the faults that concern them.
+"""Adds encrypted tunnels to a simulated world, and provides the faults that affect them.
 
-    wire = encrypt(world)
+    wire = enable_tunnels(world)
     await world.boot(managers=3, workers=2)
     with trio.move_on_after(60):
-        await draw_faults(world, tunnel_faults(wire))
+        await draw_faults(world, make_tunnel_faults(wire))
 
-From then on, every frame between nodes has to be accepted, whatever happens to keys, daemons and connections.
+From then on, every frame between nodes must be accepted, whatever happens to keys, daemons and connections.
 """
 
 from __future__ import annotations
@@ -14,56 +14,68 @@ from collections.abc import Mapping
 
 import trio
 
+from swarm.moved import add_released_names
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.tunnels import TunnelChecker
-from swarm.testing.doubles.tunnels import MemoryTunnels, TunnelWire
-from swarm.testing.faults import FAULTS, Act, manager
+from swarm.testing.doubles.tunnels import MemoryTunnels, SimulatedTunnelNetwork
+from swarm.testing.faults import FAULTS, WorldAction, pick_manager
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.world import World
 from swarm.wire.messages.control import RotateTunnelKeys
 
-OTHERS = ("crash", "cut", "isolate", "one-way", "partition", "pause", "power", "restart")
-"""The usual faults that leave all nodes in the cluster."""
+STANDARD_FAULT_NAMES = ("crash", "cut", "isolate", "one-way", "partition", "pause", "power", "restart")
+"""The names of the standard faults that are injected along with tunnel faults. None of them removes a node from the
+cluster.
+"""
 
 
-def encrypt(world: World) -> TunnelWire:
-    """Give tunnels to all machines that are added from now on, and check their frames after each change."""
+def enable_tunnels(world: World) -> SimulatedTunnelNetwork:
+    """Give tunnels to all hosts that are added from now on, and check their frames after each change."""
     entropy = SeededEntropy(f"tunnels {world.seed}")
 
-    def carries(source: str, target: str) -> bool:
+    def can_deliver_handshake(source: str, target: str) -> bool:
         return not world.network.is_blocked(source, target) and entropy.uniform(0.0, 1.0) >= wire.loss
 
-    def judge() -> None:
-        if problem := checker.problem():
+    def check_frames() -> None:
+        if problem := checker.find_violation():
             world.checkers.fail(problem)
 
-    def add(machine: SimMachine) -> None:
+    def add_tunnels(machine: SimMachine) -> None:
         machine.tunnels = MemoryTunnels(machine.name, wire, machine.clock, machine.tasks.bridges)
 
-    wire = TunnelWire(carries, judge)
+    wire = SimulatedTunnelNetwork(can_deliver_handshake, check_frames)
     checker = TunnelChecker(wire)
-    world.on_machine = add
+    world.on_machine = add_tunnels
     return wire
 
 
-def tunnel_faults(wire: TunnelWire) -> Mapping[str, Act]:
-    """Replaced keys and lost messages, beside other faults."""
+def make_tunnel_faults(wire: SimulatedTunnelNetwork) -> Mapping[str, WorldAction]:
+    """Return the faults for a world with tunnels: key rotation, lost handshake messages, and a subset of the standard
+    faults.
+    """
 
-    async def lose_messages(world: World) -> None:
-        """Some of the messages with which two keys find each other get lost, or all."""
+    async def drop_handshake_messages(world: World) -> None:
+        """Drop some or all handshake messages for a while."""
         wire.loss = world.entropy.uniform(0.2, 1.2)
         try:
             await trio.sleep(world.entropy.uniform(1.0, 60.0))
         finally:
             wire.loss = 0.0
 
-    return {**{name: FAULTS[name] for name in OTHERS}, "lose-messages": lose_messages, "replace-keys": replace_keys}
+    return {
+        **{name: FAULTS[name] for name in STANDARD_FAULT_NAMES},
+        "lose-messages": drop_handshake_messages,
+        "replace-keys": rotate_tunnel_keys,
+    }
 
 
-async def replace_keys(world: World) -> None:
-    """An operator has all nodes replace their keys."""
+async def rotate_tunnel_keys(world: World) -> None:
+    """Make all nodes rotate their tunnel keys, as an operator would."""
     try:
-        await world.ask(manager(world), RotateTunnelKeys())
+        await world.ask(pick_manager(world), RotateTunnelKeys())
     except SwarmError as error:
         world.checkers.probe(f"replacing keys {error.code.value}")
+
+
+add_released_names(__name__)

@@ -1,7 +1,7 @@
-"""Simulated operators, who keep a cluster's unlock keys and unlock managers after a restart.
+"""Simulates operators who keep a cluster's unlock keys and unlock its managers after a restart.
 
-They note each key as soon as it is committed, as an operator reads it with `swarm unlock-key`, and try the newest first.
-A manager that none of the keys opens is lost, which is a violation.
+The operators record each key as soon as it is committed, as if they had read it with `swarm unlock-key`, and try the
+newest key first. A manager that none of the keys unlocks is lost, which is a violation.
 """
 
 from __future__ import annotations
@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarm.ca.unlock_key import unlock_key_text
+from swarm.ca.unlock_key import format_unlock_key
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, ManagerLock
+from swarm.moved import add_released_names
 from swarm.ports.entropy import SeededEntropy
-from swarm.ports.storage.vault import LOCK_FILE, SEALED, SECRET_FILES, Vault
+from swarm.ports.storage.vault import LOCK_FILE, SEALED_PREFIX, SECRET_FILES, Vault
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.doubles.memory_files import MemoryFiles
@@ -23,43 +24,45 @@ from swarm.testing.doubles.memory_files import MemoryFiles
 if TYPE_CHECKING:
     from swarm.testing.sim_node import SimNode
 
-TRY_AGAIN_S = 0.5
+UNLOCK_RETRY_DELAY_S = 0.5
 
 
-class KeyKeepers:
-    """They know all keys that the cluster ever had. `unlock` gives one, as text, to the manager on a machine."""
+class UnlockKeyring:
+    """A record of every unlock key that the cluster has had. The `unlock` callback submits a key, as text, to the
+    manager on a host.
+    """
 
     def __init__(self, checkers: Checkers, unlock: Callable[[str, str], Awaitable[None]]) -> None:
         self._checkers = checkers
         self._unlock = unlock
         self.keys: list[bytes] = []
-        """Oldest first."""
-        checkers.on_event.append(self._note)
+        """All unlock keys, oldest first."""
+        checkers.on_event.append(self._record_unlock_key)
 
-    def _note(self, event: Event) -> None:
+    def _record_unlock_key(self, event: Event) -> None:
         if isinstance(event.after, Cluster) and event.after.lock.key not in (b"", *self.keys):
             self.keys.append(event.after.lock.key)
 
-    async def open(self, node: SimNode) -> None:
-        """Give a manager its key, unless it ends before."""
+    async def unlock_manager(self, node: SimNode) -> None:
+        """Unlock a manager, retrying until that succeeds or its daemon exits."""
         watch = node.watch
         while node.watch is watch and watch is not None:
             try:
                 for key in reversed(self.keys):
-                    if await self._fits(node, key):
+                    if await self._try_unlock_key(node, key):
                         self._checkers.probe("manager unlocked")
                         return
             except SwarmError as error:
-                if error.code is ErrorCode.PRECONDITION:  # it is no longer locked
+                if error.code is ErrorCode.PRECONDITION:  # The manager is no longer locked.
                     return
-                # The daemon is about to listen, or was killed.
-                await trio.sleep(TRY_AGAIN_S)
+                # The daemon is not listening yet, or was killed.
+                await trio.sleep(UNLOCK_RETRY_DELAY_S)
             else:
-                self._checkers.fail(f"{node.name} is locked, and none of the cluster's keys opens it")
+                self._checkers.fail(f"manager {node.name} is locked, and none of the cluster's unlock keys unlocks it")
 
-    async def _fits(self, node: SimNode, key: bytes) -> bool:
+    async def _try_unlock_key(self, node: SimNode, key: bytes) -> bool:
         try:
-            await self._unlock(node.name, unlock_key_text(key))
+            await self._unlock(node.name, format_unlock_key(key))
         except SwarmError as error:
             if error.code is not ErrorCode.DENIED:
                 raise
@@ -67,20 +70,23 @@ class KeyKeepers:
         return True
 
 
-def lock_problem(files: Mapping[str, bytes], log_keys: int, lock: ManagerLock, *, is_manager: bool) -> str:
-    """What is wrong with the lock of a machine's disk; empty if it is the cluster's."""
+def find_lock_problem(files: Mapping[str, bytes], log_keys: int, lock: ManagerLock, *, is_manager: bool) -> str:
+    """Describe how the lock on a host's disk differs from the cluster's lock, or return "" if it matches."""
     if not is_manager:
-        return "keeps a lock, and is not a manager" if LOCK_FILE in files else ""
+        return "still has a lock file although it is not a manager" if LOCK_FILE in files else ""
     if not lock.generation:
         return ""
     vault = Vault(MemoryFiles(content=dict(files)))
     if vault.lock.generation != lock.generation or vault.needs_key != bool(lock.key):
-        return f"has lock {vault.lock.generation}, and the cluster has {lock.generation}"
+        return f"has lock generation {vault.lock.generation}, but the cluster has generation {lock.generation}"
     if lock.key and not vault.open(lock.key, SeededEntropy("look")):
-        return "does not open with the cluster's key"
-    wrong = [name for name in SECRET_FILES if name in files and files[name].startswith(SEALED) != bool(lock.key)]
+        return "cannot be unlocked with the cluster's unlock key"
+    wrong = [name for name in SECRET_FILES if name in files and files[name].startswith(SEALED_PREFIX) != bool(lock.key)]
     if wrong or not vault.lock.is_settled:
-        return f"has not {'sealed' if lock.key else 'opened'} {wrong}"
+        return f"has not finished {'encrypting' if lock.key else 'decrypting'} its secret files: {wrong}"
     if (lock.key and vault.lock.data_key_generation < lock.generation) or log_keys > 1:
-        return "has not replaced its data key"
+        return "has not rotated its data encryption key"
     return ""
+
+
+add_released_names(__name__)

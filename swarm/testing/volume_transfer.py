@@ -1,9 +1,10 @@
-"""Stands in for the process that moves volume data between simulated machines (`transfer/volumes`).
+"""Simulates the transfer process, which sends volume data between hosts (`transfer/volumes`).
 
-Only the HTTP exchange and the copying of files are simulated. At each point at which the real process calls a procedure of
-`ports/volumes/procedures.py`, this one calls the same procedure. A pass takes virtual time, fails across a partition or on
-a full disk, and leaves its data unflushed unless it is the last pass of a move. A snapshot is instantaneous; the pause before it
-is in `volume_pauses.py`. As with the real process, tickets and unfinished passes are forgotten when the daemon ends.
+Only the HTTP exchange and the copying of files are simulated. Wherever the real process calls a procedure in
+`ports/volumes/procedures.py`, the simulation calls the same procedure. A copy pass takes virtual time and fails across
+a partition or on a full disk. It leaves its data unflushed unless it is the final pass of a move. A snapshot is
+instantaneous; `volume_pauses.py` simulates the container pause before it. As in the real process, transfer tokens and
+unfinished passes are lost when the daemon exits.
 """
 
 from __future__ import annotations
@@ -21,249 +22,300 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.volumes import procedures
 from swarm.ports.volumes.replica_records import PauseTooLong
 from swarm.ports.volumes.storage import INCOMING, PARTIAL_REPLICA
-from swarm.ports.volumes.tree_copy import CopyBroken
+from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.testing.checks.volumes import VolumeRules
 from swarm.testing.sim.machine import SimMachine
-from swarm.testing.sim.net import Life
-from swarm.testing.sim.volume_disk import Tree, VolumeDisk
+from swarm.testing.sim.net import DaemonIncarnation
+from swarm.testing.sim.volume_disk import SimDirectory, VolumeDisk
 from swarm.testing.volume_pauses import pause_for_snapshot
 from swarm.testing.world import World
 from swarm.transfer import messages as transfer
-from swarm.transfer.volumes.execution import UnknownTransferToken, VolumeLocks, catch_volume_errors, list_volumes
-from swarm.wire.messages.volume_moves import ReportCopyKept, ReportVolumeCopied
+from swarm.transfer.volumes.execution import (
+    UnknownTransferToken,
+    VolumeLocks,
+    catch_volume_errors,
+    list_affected_volumes,
+)
+from swarm.wire.messages.volume_moves import ReportMoveStepDone, ReportReplicaStored
 
 T = TypeVar("T")
 Offer = TypeVar("Offer", transfer.SendVolume, transfer.SendSnapshot)
 
-CONNECT_S = 5.0
-STEP_S = (0.0, 0.1)
-PASS_S = (0.05, 3.0)
-LONG_PAUSE_ONE_IN = 25
-"""Rounds that are given up because their pause would take too long."""
-RETRY_S_MIN = 60.0
-"""A target must not repeat such a round within this time."""
-ORDER_DELAY_S = 5.0
-"""A source may get its order this much later than the target, without an error for operators."""
-UNKNOWN_TICKET = "does not know the ticket"
+CONNECT_TIMEOUT_S = 5.0
+STEP_TIME_RANGE_S = (0.0, 0.1)
+COPY_PASS_DURATION_RANGE_S = (0.05, 3.0)
+ROUNDS_PER_LONG_PAUSE = 25
+"""One in this many replication rounds is abandoned because its pause would take too long."""
+ABANDONED_ROUND_RETRY_DELAY_MIN_S = 60.0
+"""The minimum number of seconds before a target may repeat an abandoned round."""
+REQUEST_SKEW_MAX_S = 5.0
+"""The maximum number of seconds by which a source node may receive its request later than the target node. Within this
+time, an unknown transfer token must not be reported to operators as an error.
+"""
+UNKNOWN_TOKEN_MESSAGE = "does not recognize the transfer token"
 
 
-class Execute(Protocol):
-    """Runs a procedure on a disk, for one run of its daemon. Raises `CopyBroken` if that run ends first."""
+class ProcedureRunner(Protocol):
+    """A callable that runs a procedure on a disk for one daemon incarnation. It raises `TreeCopyError` if the daemon exits
+    first.
+    """
 
-    async def __call__(self, disk: VolumeDisk, life: Life, procedure: Callable[[VolumeDisk], T]) -> T: ...
+    async def __call__(self, disk: VolumeDisk, life: DaemonIncarnation, procedure: Callable[[VolumeDisk], T]) -> T: ...
 
 
 @define(eq=False)
-class _Process:
-    """The transfer process of one run of a daemon."""
+class _TransferProcessState:
+    """The state of the simulated transfer process of one daemon incarnation."""
 
     disk: VolumeDisk
-    life: Life
+    life: DaemonIncarnation
     offers: dict[tuple[type, str], transfer.SendVolume | transfer.SendSnapshot] = field(factory=dict)
-    """The latest request to send, by its class and volume."""
+    """The latest send request, keyed by request class and volume name."""
     finished: dict[str, float] = field(factory=dict)
-    """By ticket: when the snapshot of a finished round was taken."""
+    """For each transfer token of a finished round, the time when its snapshot was taken."""
     given_up: dict[str, float] = field(factory=dict)
-    """By ticket: when a round was given up."""
+    """For each transfer token of an abandoned round, the time when it was abandoned."""
     locks: VolumeLocks = field(factory=VolumeLocks)
 
 
 class SimTransfer:
-    """The transfer processes of all machines."""
+    """The simulated transfer processes of all hosts."""
 
     def __init__(
-        self, world: World, entropy: Entropy, rules: VolumeRules, disks: Mapping[str, VolumeDisk], execute: Execute
+        self,
+        world: World,
+        entropy: Entropy,
+        rules: VolumeRules,
+        disks: Mapping[str, VolumeDisk],
+        execute: ProcedureRunner,
     ) -> None:
         self._world = world
         self._entropy = entropy
         self._rules = rules
         self._disks = disks
         self._execute = execute
-        self._processes: dict[str, _Process] = {}
+        self._processes: dict[str, _TransferProcessState] = {}
         self._refused_at: dict[str, float] = {}
-        """By ticket: when a source first refused it as unknown."""
-        world.checkers.on_message.append(self._check_report)
+        """For each transfer token, the time when a source first rejected it as unknown."""
+        world.checkers.on_message.append(self._check_unknown_token_report)
 
-    def _check_report(self, message: object) -> None:
-        if isinstance(message, ReportCopyKept | ReportVolumeCopied) and UNKNOWN_TICKET in message.error:
+    def _check_unknown_token_report(self, message: object) -> None:
+        if isinstance(message, ReportReplicaStored | ReportMoveStepDone) and UNKNOWN_TOKEN_MESSAGE in message.error:
             waited_s = trio.current_time() - self._refused_at[message.ticket]
-            if waited_s < ORDER_DELAY_S:
-                self._world.checkers.fail(f"a target reports an error {waited_s:.1f} s after it overtook its source")
+            if waited_s < REQUEST_SKEW_MAX_S:
+                self._world.checkers.fail(
+                    f"a target node reported an unknown transfer token after only {waited_s:.1f} s; the target must wait "
+                    "for the source node to receive its request"
+                )
 
-    def orders(self) -> Mapping[type, Callable[[SimMachine, Any], Awaitable[object]]]:
-        """Return the handlers for `EngineHooks.orders`. The engine fails the story on any other order."""
-        writing: dict[type, Callable[[_Process, Any], Awaitable[object]]] = {
-            transfer.ReceiveVolume: self._take_volume,
-            transfer.CleanUpMove: self._end_move,
-            transfer.ReceiveSnapshot: self._take_copy,
-            transfer.ActivateReplicas: self._use_copy,
-            transfer.QuarantineVolume: self._set_aside,
+    def make_handlers(self) -> Mapping[type, Callable[[SimMachine, Any], Awaitable[object]]]:
+        """Return the request handlers for `EngineHooks.orders`. The engine reports any other request as a violation."""
+        writing: dict[type, Callable[[_TransferProcessState, Any], Awaitable[object]]] = {
+            transfer.ReceiveVolume: self._receive_volume,
+            transfer.CleanUpMove: self._finish_move,
+            transfer.ReceiveSnapshot: self._handle_replication,
+            transfer.ActivateReplicas: self._promote_replica,
+            transfer.QuarantineVolume: self._quarantine_volume,
         }
-        locked = {kind: partial(self._take_turn, work) for kind, work in writing.items()}
-        return {transfer.SendVolume: self._offer, transfer.SendSnapshot: self._offer, **locked}
+        locked = {kind: partial(self._run_exclusively, work) for kind, work in writing.items()}
+        return {
+            transfer.SendVolume: self._record_send_request,
+            transfer.SendSnapshot: self._record_send_request,
+            **locked,
+        }
 
-    def _find_process(self, host: str) -> _Process | None:
+    def _find_process(self, host: str) -> _TransferProcessState | None:
         ports = self._world.nodes[host].ports
         if ports is None or ports.life.revoked:
             return None
         if host not in self._processes or self._processes[host].life is not ports.life:
-            self._processes[host] = _Process(self._disks[host], ports.life)
+            self._processes[host] = _TransferProcessState(self._disks[host], ports.life)
         return self._processes[host]
 
-    async def _offer(self, machine: SimMachine, order: transfer.SendVolume | transfer.SendSnapshot) -> transfer.Done:
+    async def _record_send_request(
+        self, machine: SimMachine, request: transfer.SendVolume | transfer.SendSnapshot
+    ) -> transfer.Done:
         if (process := self._find_process(machine.name)) is not None:
-            process.offers.update({(type(order), name): order for name in list_volumes(order)})
+            process.offers.update({(type(request), name): request for name in list_affected_volumes(request)})
         await trio.lowlevel.checkpoint()
         return transfer.Done()
 
-    async def _take_turn(
-        self, work: Callable[[_Process, Any], Awaitable[object]], machine: SimMachine, order: transfer.VolumeRequest
+    async def _run_exclusively(
+        self,
+        work: Callable[[_TransferProcessState, Any], Awaitable[object]],
+        machine: SimMachine,
+        request: transfer.VolumeRequest,
     ) -> object:
-        """Carry out an order that writes, once the earlier ones for its volumes have ended."""
+        """Run a request that modifies volumes, after earlier requests for the same volumes have finished."""
         if (process := self._find_process(machine.name)) is None:
             await trio.sleep_forever()
-        async with process.locks.hold(order):
-            return await catch_volume_errors(partial(work, process), order)
+        async with process.locks.hold(request):
+            return await catch_volume_errors(partial(work, process), request)
 
-    async def _run(self, process: _Process, procedure: Callable[[VolumeDisk], T]) -> T:
-        await trio.sleep(self._entropy.uniform(*STEP_S))
+    async def _run_procedure(self, process: _TransferProcessState, procedure: Callable[[VolumeDisk], T]) -> T:
+        await trio.sleep(self._entropy.uniform(*STEP_TIME_RANGE_S))
         return await self._execute(process.disk, process.life, procedure)
 
-    async def _connect(
-        self, target: _Process, order: transfer.ReceiveVolume | transfer.ReceiveSnapshot, kind: type[Offer]
-    ) -> tuple[_Process, Offer]:
-        """Return the source of an order, and the order with which it offers the data. Raises `CopyBroken`."""
-        here, there, network = target.disk.host, order.source.rpartition(":")[0], self._world.network
+    async def _connect_to_source(
+        self,
+        target: _TransferProcessState,
+        request: transfer.ReceiveVolume | transfer.ReceiveSnapshot,
+        kind: type[Offer],
+    ) -> tuple[_TransferProcessState, Offer]:
+        """Return the source process for a request, and the source's matching request to send. Raise `TreeCopyError` if
+        that fails.
+        """
+        here, there, network = target.disk.host, request.source.rpartition(":")[0], self._world.network
         if network.is_blocked(here, there) or network.is_blocked(there, here):
-            await trio.sleep(CONNECT_S)
-            raise CopyBroken(f"the connection to {there} broke off")
+            await trio.sleep(CONNECT_TIMEOUT_S)
+            raise TreeCopyError(f"the connection to {there} was lost")
         source = None if there in network.refusing else self._find_process(there)
         if source is None:
-            raise CopyBroken(f"{there} refuses the connection")
-        offer = source.offers.get((kind, list_volumes(order)[0]))
-        if not isinstance(offer, kind) or offer.token != order.token:
-            self._refused_at.setdefault(order.token, trio.current_time())
-            raise UnknownTransferToken(f"{there} {UNKNOWN_TICKET}")
+            raise TreeCopyError(f"{there} refused the connection")
+        offer = source.offers.get((kind, list_affected_volumes(request)[0]))
+        if not isinstance(offer, kind) or offer.token != request.token:
+            self._refused_at.setdefault(request.token, trio.current_time())
+            raise UnknownTransferToken(f"{there} {UNKNOWN_TOKEN_MESSAGE}")
         return source, offer
 
-    async def _send(self, source: _Process, target: _Process) -> None:
-        """Wait for as long as a pass takes. Raises `CopyBroken` if the connection has not lasted."""
+    async def _simulate_copy_pass(self, source: _TransferProcessState, target: _TransferProcessState) -> None:
+        """Wait for the duration of one copy pass. Raise `TreeCopyError` if the connection broke in the meantime."""
         here, there, network = target.disk.host, source.disk.host, self._world.network
-        await trio.sleep(self._entropy.uniform(*PASS_S) + network.slow.get(here, 0.0) + network.slow.get(there, 0.0))
+        await trio.sleep(
+            self._entropy.uniform(*COPY_PASS_DURATION_RANGE_S)
+            + network.slow.get(here, 0.0)
+            + network.slow.get(there, 0.0)
+        )
         if source.life.revoked or network.is_blocked(here, there) or network.is_blocked(there, here):
-            raise CopyBroken(f"the connection to {there} broke off")
+            raise TreeCopyError(f"the connection to {there} was lost")
 
     # --- moves -----------------------------------------------------------------------------------------------------
-    async def _take_volume(self, target: _Process, order: transfer.ReceiveVolume) -> transfer.Done:
-        name, is_last = order.volume, order.is_final
-        source, offer = await self._connect(target, order, transfer.SendVolume)
-        read = await self._run(source, partial(_begin_pass, offer, is_last=is_last))
+    async def _receive_volume(self, target: _TransferProcessState, request: transfer.ReceiveVolume) -> transfer.Done:
+        name, is_last = request.volume, request.is_final
+        source, offer = await self._connect_to_source(target, request, transfer.SendVolume)
+        read = await self._run_procedure(source, partial(_start_copy_pass, offer, is_last=is_last))
         content = evolve(read)
-        generation = order.generation if order.generation == offer.generation else None
-        move = name, generation, order.successor, order.token
-        await self._run(target, partial(_prepare_target, name))
-        await self._run(target, lambda disk: procedures.check_move_target(disk, *move))
-        await self._send(source, target)
-        if source.disk.mounted(name) is not read:
-            raise CopyBroken(f"volume {name} was deleted while it moved")
-        await self._run(target, lambda disk: disk.receive(name, INCOMING, content))
+        generation = request.generation if request.generation == offer.generation else None
+        move = name, generation, request.successor, request.token
+        await self._run_procedure(target, partial(_prepare_target_volume, name))
+        await self._run_procedure(target, lambda disk: procedures.check_move_target(disk, *move))
+        await self._simulate_copy_pass(source, target)
+        if source.disk.find_mounted(name) is not read:
+            raise TreeCopyError(f"volume {name} was deleted during the move")
+        await self._run_procedure(target, lambda disk: disk.receive(name, INCOMING, content))
         if is_last:
-            await self._run(source, lambda disk: procedures.end_last_pass(disk, name))
-            await self._run(target, lambda disk: disk.flush(name))
+            await self._run_procedure(source, lambda disk: procedures.finish_final_pass(disk, name))
+            await self._run_procedure(target, lambda disk: disk.flush(name))
             date = format_day(target.disk.machine.clock.now())
-            await self._run(target, lambda disk: procedures.put_move_in_place(disk, *move, date))
+            await self._run_procedure(target, lambda disk: procedures.install_moved_data(disk, *move, date))
             self._world.checkers.probe("volume moved")
         return transfer.Done()
 
-    async def _end_move(self, target: _Process, order: transfer.CleanUpMove) -> transfer.Done:
-        await self._run(target, lambda disk: procedures.tidy_move(disk, order.volume))
+    async def _finish_move(self, target: _TransferProcessState, request: transfer.CleanUpMove) -> transfer.Done:
+        await self._run_procedure(target, lambda disk: procedures.clean_up_move(disk, request.volume))
         return transfer.Done()
 
     # --- replicas --------------------------------------------------------------------------------------------------
-    async def _take_copy(self, target: _Process, order: transfer.ReceiveSnapshot) -> transfer.ReplicaReceived:
-        names, ticket = list_volumes(order), order.token
-        if ticket not in target.finished or not all(ticket in target.disk.replicas(name) for name in names):
-            target.finished[ticket] = await self._replicate(target, order)
+    async def _handle_replication(
+        self, target: _TransferProcessState, request: transfer.ReceiveSnapshot
+    ) -> transfer.ReplicaReceived:
+        names, ticket = list_affected_volumes(request), request.token
+        # A repeated request for a round that has already finished does not copy anything again.
+        if ticket not in target.finished or not all(ticket in target.disk.get_replicas(name) for name in names):
+            target.finished[ticket] = await self._run_replication_round(target, request)
         return transfer.ReplicaReceived(trio.current_time() - target.finished[ticket], paused_s=0.0)
 
-    async def _replicate(self, target: _Process, order: transfer.ReceiveSnapshot) -> float:
-        """Carry out one round, and return the time of its snapshot."""
-        source, offer = await self._connect(target, order, transfer.SendSnapshot)
-        ordered, verified = order.generations, offer.generations
-        for name in await self._run(source, partial(_read_snapshot, offer)):
-            await self._run(target, partial(_prepare_target, name))
-        await self._send(source, target)
-        await self._pause(source, target, order)
-        snapshot = await self._run(source, partial(_read_snapshot, offer))
+    async def _run_replication_round(self, target: _TransferProcessState, request: transfer.ReceiveSnapshot) -> float:
+        """Run one replication round, and return the time of its snapshot."""
+        source, offer = await self._connect_to_source(target, request, transfer.SendSnapshot)
+        ordered, verified = request.generations, offer.generations
+        for name in await self._run_procedure(source, partial(_read_snapshot, offer)):
+            await self._run_procedure(target, partial(_prepare_target_volume, name))
+        await self._simulate_copy_pass(source, target)
+        await self._pause_containers(source, target, request)
+        snapshot = await self._run_procedure(source, partial(_read_snapshot, offer))
         taken_at, now = trio.current_time(), target.disk.machine.clock.now()
         for name, tree in snapshot.items():
             self._rules.record_snapshot(name, tree.writes)
-        await self._send(source, target)
+        await self._simulate_copy_pass(source, target)
         for name, tree in snapshot.items():
-            await self._run(target, partial(_receive_replica, name, tree))
+            await self._run_procedure(target, partial(_receive_replica, name, tree))
         for name in snapshot:
             finish = partial(
                 procedures.finish_replica,
                 volume=name,
-                snapshot=order.token,
+                snapshot=request.token,
                 generation=ordered.get(name) if ordered.get(name) == verified.get(name) else None,
-                base=order.base,
+                base=request.base,
                 date=format_day(now),
                 snapshot_at=now,
                 keeps_generations=bool(ordered),
             )
-            await self._run(target, finish)
+            await self._run_procedure(target, finish)
         self._world.checkers.probe("volume replicated")
         return taken_at
 
-    async def _pause(self, source: _Process, target: _Process, order: transfer.ReceiveSnapshot) -> None:
-        """Pause the containers of a round. Raises `CopyBroken`, or `PauseTooLong` if the round is given up."""
-        names, ticket = list_volumes(order), order.token
-        if trio.current_time() < target.given_up.get(ticket, -inf) + RETRY_S_MIN:
-            self._world.checkers.fail(f"a round of volume {names[0]} that was given up pauses its service again")
-        containers = sorted({user.container for name in names for user in source.disk.users(name)})
+    async def _pause_containers(
+        self, source: _TransferProcessState, target: _TransferProcessState, request: transfer.ReceiveSnapshot
+    ) -> None:
+        """Pause the containers for a round. Raise `TreeCopyError` on a fault, or `PauseTooLong` if the round is abandoned."""
+        names, ticket = list_affected_volumes(request), request.token
+        if trio.current_time() < target.given_up.get(ticket, -inf) + ABANDONED_ROUND_RETRY_DELAY_MIN_S:
+            self._world.checkers.fail(
+                f"an abandoned replication round of volume {names[0]} paused its service again before the retry "
+                "delay had passed"
+            )
+        containers = sorted({user.container for name in names for user in source.disk.list_mounts(name)})
         await pause_for_snapshot(self._world, self._entropy, containers)
-        if containers and self._entropy.integer(1, LONG_PAUSE_ONE_IN) == 1:
-            self._world.fault("pause-too-long")
+        if containers and self._entropy.integer(1, ROUNDS_PER_LONG_PAUSE) == 1:
+            self._world.record_fault("pause-too-long")
             target.given_up[ticket] = trio.current_time()
-            raise PauseTooLong("the pause would take too long")
+            raise PauseTooLong("the containers would be paused for too long")
 
-    async def _use_copy(self, target: _Process, order: transfer.ActivateReplicas) -> transfer.Done:
-        arguments = order.volumes, order.snapshot, order.date, order.successors
-        await trio.sleep(self._entropy.uniform(*PASS_S))  # a replica that shares files is copied first
-        await self._run(target, lambda disk: procedures.use_replicas(disk, *arguments))
+    async def _promote_replica(
+        self, target: _TransferProcessState, request: transfer.ActivateReplicas
+    ) -> transfer.Done:
+        arguments = request.volumes, request.snapshot, request.date, request.successors
+        await trio.sleep(
+            self._entropy.uniform(*COPY_PASS_DURATION_RANGE_S)
+        )  # a replica that shares files is copied first
+        await self._run_procedure(target, lambda disk: procedures.install_replicas(disk, *arguments))
         return transfer.Done()
 
-    async def _set_aside(self, target: _Process, order: transfer.QuarantineVolume) -> transfer.VolumeQuarantined:
-        arguments = order.volume, order.name, order.generation_token
-        return transfer.VolumeQuarantined(await self._run(target, lambda disk: procedures.set_aside(disk, *arguments)))
+    async def _quarantine_volume(
+        self, target: _TransferProcessState, request: transfer.QuarantineVolume
+    ) -> transfer.VolumeQuarantined:
+        arguments = request.volume, request.name, request.generation_token
+        return transfer.VolumeQuarantined(
+            await self._run_procedure(target, lambda disk: procedures.quarantine_volume(disk, *arguments))
+        )
 
 
-def _begin_pass(offer: transfer.SendVolume, disk: VolumeDisk, *, is_last: bool) -> Tree:
-    """Return the directory that the source of a move sends, after the source's checks."""
+def _start_copy_pass(offer: transfer.SendVolume, disk: VolumeDisk, *, is_last: bool) -> SimDirectory:
+    """Run the source's checks for a move, and return the directory to send."""
     name, services = offer.volume, offer.services
-    procedures.check_source(disk, name, offer.generation, offer.successor)
+    procedures.check_send_source(disk, name, offer.generation, offer.successor)
     if is_last:
-        procedures.begin_last_pass(disk, name)
+        procedures.start_final_pass(disk, name)
     elif services is not None and (
-        others := [it.container for it in disk.users(name) if it.service_id not in services]
+        others := [it.container for it in disk.list_mounts(name) if it.service_id not in services]
     ):
-        raise CopyBroken(f"volume {name} is used by {', '.join(others)}, which the move would not stop")
+        raise TreeCopyError(f"volume {name} is in use by containers that the move would not stop: {', '.join(others)}")
     return disk.mount(name)
 
 
-def _read_snapshot(offer: transfer.SendSnapshot, disk: VolumeDisk) -> dict[str, Tree]:
-    """Return the content of all volumes of a round at this instant, after the source's checks."""
-    for name in list_volumes(offer):
-        procedures.check_source(disk, name, offer.generations.get(name))
-    return {name: evolve(disk.mount(name)) for name in list_volumes(offer)}
+def _read_snapshot(offer: transfer.SendSnapshot, disk: VolumeDisk) -> dict[str, SimDirectory]:
+    """Run the source's checks for a replication round, and return the current content of all its volumes."""
+    for name in list_affected_volumes(offer):
+        procedures.check_send_source(disk, name, offer.generations.get(name))
+    return {name: evolve(disk.mount(name)) for name in list_affected_volumes(offer)}
 
 
-def _prepare_target(name: str, disk: VolumeDisk) -> None:
+def _prepare_target_volume(name: str, disk: VolumeDisk) -> None:
     disk.create_volume(name, {})
     procedures.repair(disk, name)
 
 
-def _receive_replica(name: str, content: Tree, disk: VolumeDisk) -> None:
+def _receive_replica(name: str, content: SimDirectory, disk: VolumeDisk) -> None:
     disk.delete(name, PARTIAL_REPLICA)
     disk.receive(name, PARTIAL_REPLICA, content)

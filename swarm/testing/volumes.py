@@ -1,12 +1,13 @@
-"""Local volumes with content for the simulated engines of `sim/images.py`. Enable them in a world that has not booted with
+"""Adds local volumes with content to the simulated engines of `sim/images.py`. Enable them before the world boots:
 
     hooks = EngineHooks()
-    world.executors = sharing_images(world, hooks)
+    world.executors = make_sharing_executors(world, hooks)
     volumes = SimVolumes(world, hooks, entropy)
-    world.on_machine = volumes.equip
+    world.on_machine = volumes.attach_disk
 
-Every container appends numbered writes to the volumes that it mounts, and `checks/volumes.py` checks what it finds there. Nodes
-run their real procedures on the disks of `sim/volume_disk.py`; `volume_transfer.py` stands in for the transfer process.
+Every container appends numbered writes to the volumes that it mounts, and `checks/volumes.py` checks the data that it
+starts on. Nodes run their real procedures on the disks of `sim/volume_disk.py`; `volume_transfer.py` simulates the
+transfer process.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.ports.entropy import Entropy
 from swarm.ports.volumes.storage import VolumeStorage
-from swarm.ports.volumes.tree_copy import CopyBroken
-from swarm.testing.checks.volumes import VolumeRules, mounted_names
+from swarm.ports.volumes.tree_copy import TreeCopyError
+from swarm.testing.checks.volumes import VolumeRules, list_mounted_volumes
 from swarm.testing.sim.images import EngineHooks
 from swarm.testing.sim.machine import SimMachine
-from swarm.testing.sim.net import Life
-from swarm.testing.sim.volume_disk import Interrupted, Mounted, VolumeDisk
+from swarm.testing.sim.net import DaemonIncarnation
+from swarm.testing.sim.volume_disk import ContainerMount, ProcedureInterrupted, VolumeDisk
 from swarm.testing.sim_node import SimNode
 from swarm.testing.tasks import SimulatedTask
 from swarm.testing.volume_transfer import SimTransfer
@@ -37,13 +38,13 @@ from swarm.testing.world import World
 T = TypeVar("T")
 
 WRITE_INTERVAL_S = 1.0
-PROCEDURE_S = (0.0, 0.05)
-"""Time between the call of a procedure and its execution, and again until its result arrives."""
+PROCEDURE_DELAY_RANGE_S = (0.0, 0.05)
+"""The range of the delay in seconds between calling a procedure and running it, and again before its result arrives."""
 
 
 @define(eq=False)
-class _CrashPoint:
-    """A crash that will interrupt a procedure."""
+class _ScheduledCrash:
+    """A scheduled crash that will interrupt a procedure."""
 
     steps_left: int
     power: bool
@@ -52,68 +53,70 @@ class _CrashPoint:
 
 
 class SimVolumeAccess:
-    """`ports.storage.volume_storage.VolumeAccess` for one run of a daemon."""
+    """A simulated `ports.storage.volume_storage.VolumeAccess` for one daemon incarnation."""
 
-    def __init__(self, volumes: SimVolumes, disk: VolumeDisk, life: Life) -> None:
+    def __init__(self, volumes: SimVolumes, disk: VolumeDisk, life: DaemonIncarnation) -> None:
         self._volumes = volumes
         self._disk = disk
         self._life = life
 
     async def run(self, procedure: Callable[[VolumeStorage], T]) -> T:
-        await trio.sleep(self._volumes.entropy.uniform(*PROCEDURE_S))
+        await trio.sleep(self._volumes.entropy.uniform(*PROCEDURE_DELAY_RANGE_S))
         try:
             return await self._volumes.execute(self._disk, self._life, procedure)
         finally:
             await self._life.check()
-            await trio.sleep(self._volumes.entropy.uniform(*PROCEDURE_S))
+            await trio.sleep(self._volumes.entropy.uniform(*PROCEDURE_DELAY_RANGE_S))
 
 
 class SimVolumes:
-    """The volume disks of all machines in a world, and the containers that use them."""
+    """The volume disks of all hosts in a world, and the containers that use them."""
 
     def __init__(self, world: World, hooks: EngineHooks, entropy: Entropy) -> None:
         self.world = world
         self.entropy = entropy
-        self.rules = VolumeRules(world.checkers, self.disk_of)
+        self.rules = VolumeRules(world.checkers, self.find_disk)
         self._disks: dict[str, VolumeDisk] = {}
-        """By machine name."""
+        """The current disk of each host, by host name."""
         self._disks_of_nodes: dict[NodeId, VolumeDisk] = {}
-        """Includes nodes that have left, and disks that were destroyed."""
-        self._guests: dict[Mounted, float] = {}
-        """Standalone containers, and when each exits."""
-        self._crash_point: _CrashPoint | None = None
+        """The disk of each node, including nodes that have left and disks that were destroyed."""
+        self._standalone_containers: dict[ContainerMount, float] = {}
+        """The standalone containers, each with the time at which it exits."""
+        self._crash_point: _ScheduledCrash | None = None
         self._skews_s = (0.0, 0.0)
         hooks.on_start.append(self._start_container)
-        hooks.orders.update(SimTransfer(world, entropy, self.rules, self._disks, self.execute).orders())
+        hooks.orders.update(SimTransfer(world, entropy, self.rules, self._disks, self.execute).make_handlers())
         world.checkers.on_event.insert(0, self._learn_node_ids)  # before the rules see the event
         world.start_soon(self._write_forever)
 
-    def equip(self, machine: SimMachine, *, keeps_disk: bool = False) -> None:
-        """Give a new machine a disk. The disk of a machine that it replaces is destroyed, unless `keeps_disk`."""
+    def attach_disk(self, machine: SimMachine, *, keeps_disk: bool = False) -> None:
+        """Give a new host a disk. If it replaces another host, that host's disk is destroyed, or reused if `keeps_disk`
+        is set.
+        """
         disk = self._disks.get(machine.name)
         if disk is not None:
-            self._remember_node(disk)
+            self._record_disk_node(disk)
         if disk is not None and not keeps_disk:
-            with self.rules.destroying(disk):
+            with self.rules.allow_destruction(disk):
                 self.rules.disks.remove(disk)
         if disk is None or not keeps_disk:
             disk = self._disks[machine.name] = VolumeDisk(machine)
-            disk.before_change = self._count_step
+            disk.before_change = self._count_disk_change
             self.rules.disks.append(disk)
         disk.machine = machine
         machine.volumes = partial(SimVolumeAccess, self, disk)
         machine.on_power_off = partial(self._lose_power, disk)
 
-    def disk_of(self, node_id: NodeId) -> VolumeDisk | None:
-        """Return the disk that a node has, or last had."""
+    def find_disk(self, node_id: NodeId) -> VolumeDisk | None:
+        """Return the disk that a node has or last had, or None if the node is unknown."""
         self._learn_node_ids()
         return self._disks_of_nodes.get(node_id)
 
     def _learn_node_ids(self, event: Event | None = None) -> None:
         for disk in self._disks.values():
-            self._remember_node(disk)
+            self._record_disk_node(disk)
 
-    def _remember_node(self, disk: VolumeDisk) -> None:
+    def _record_disk_node(self, disk: VolumeDisk) -> None:
         if node_id := disk.machine.node_id:
             self._disks_of_nodes[NodeId(node_id)] = disk
 
@@ -124,79 +127,87 @@ class SimVolumes:
     # --- containers ------------------------------------------------------------------------------------------------
     def _start_container(self, machine: SimMachine, task: SimulatedTask) -> None:
         disk, work = self._disks[machine.name], task.workload
-        for name in mounted_names(work.spec, work.slot):
-            disk.mounts.append(Mounted(work.name, name, lambda: task.is_running, work.service_id))
+        for name in list_mounted_volumes(work.spec, work.slot):
+            disk.mounts.append(ContainerMount(work.name, name, lambda: task.is_running, work.service_id))
             self.rules.start(task, disk, name, disk.mount(name))
 
     async def _write_forever(self) -> None:
         while True:
             await trio.sleep(WRITE_INTERVAL_S)
-            for writer in self.rules.writers():
+            for writer in self.rules.list_writers():
                 self.rules.write(writer)
             skews = [*self._skews_s, *(disk.machine.clock.skew_s for disk in self._disks.values())]
             self._skews_s = min(skews), max(skews)
             self.rules.clock_error_s = max(skews) - min(skews)
 
-    def run_guest(self, disk: VolumeDisk, volume: str, seconds: float = inf) -> None:
+    def start_standalone_container(self, disk: VolumeDisk, volume: str, seconds: float = inf) -> None:
         """Start a standalone container that reads a volume."""
-        guest: Mounted = Mounted("backup-agent", volume, lambda: trio.current_time() < self._guests.get(guest, 0.0))
-        self._guests[guest] = trio.current_time() + seconds
+        guest: ContainerMount = ContainerMount(
+            "backup-agent", volume, lambda: trio.current_time() < self._standalone_containers.get(guest, 0.0)
+        )
+        self._standalone_containers[guest] = trio.current_time() + seconds
         disk.mounts.append(guest)
 
-    def stop_guests(self, keep: Callable[[str], bool]) -> None:
-        """Stop the standalone containers, except those of the volumes that `keep` selects."""
-        self._guests = {guest: until for guest, until in self._guests.items() if keep(guest.volume)}
+    def stop_standalone_containers(self, keep: Callable[[str], bool]) -> None:
+        """Stop the standalone containers, except those whose volume is selected by `keep`."""
+        self._standalone_containers = {
+            guest: until for guest, until in self._standalone_containers.items() if keep(guest.volume)
+        }
 
     def remove_volume(self, disk: VolumeDisk, volume: str) -> bool:
-        """Run `docker volume rm`. Return False if the engine refuses, because a container runs or is about to."""
+        """Simulate `docker volume rm`. Return False if the engine refuses because a container is using the volume or is
+        about to.
+        """
         created = [task.workload for task in disk.machine.tasks.tasks.values() if task.started_at is None]
-        if disk.users(volume) or any(volume in mounted_names(work.spec, work.slot) for work in created):
+        if disk.list_mounts(volume) or any(volume in list_mounted_volumes(work.spec, work.slot) for work in created):
             return False
-        with self.rules.destroying(disk):
+        with self.rules.allow_destruction(disk):
             disk.erase_volume(volume)
         return True
 
     # --- procedures ------------------------------------------------------------------------------------------------
-    async def execute(self, disk: VolumeDisk, life: Life, procedure: Callable[[VolumeDisk], T]) -> T:
-        """Run a procedure in one instant, then check what it has removed. Raises `CopyBroken` if its daemon is killed."""
+    async def execute(self, disk: VolumeDisk, life: DaemonIncarnation, procedure: Callable[[VolumeDisk], T]) -> T:
+        """Run a procedure instantaneously, and then check that it removed no needed data. Raise `TreeCopyError` if the
+        daemon is killed.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         if life.revoked:
-            raise CopyBroken(f"the daemon on {disk.host} has ended")
+            raise TreeCopyError(f"the daemon on {disk.host} has exited")
         removals = disk.removals
         try:
             return procedure(disk)
-        except Interrupted:
+        except ProcedureInterrupted:
             life.revoked = True
             self.world.start_soon(self._crash, disk.host)
-            raise CopyBroken(f"the daemon on {disk.host} has ended") from None
+            raise TreeCopyError(f"the daemon on {disk.host} has exited") from None
         finally:
             if disk.removals != removals:
-                self.rules.check_durability(f"{disk.host} has changed its directories")
+                self.rules.check_durability(f"{disk.host} changed its volume directories")
 
     async def crash_in_procedure(self, steps: int, *, power: bool) -> SimNode | None:
-        """Crash the machine that is about to make the `steps`-th next change to a disk, and return it.
+        """Crash the host that is about to make the `steps`-th disk change from now, and return its node.
 
-        Return None at once if such a crash is already waiting.
+        Return None at once if such a crash is already scheduled.
         """
         if self._crash_point is not None:
             return None
-        point = self._crash_point = _CrashPoint(steps, power)
+        point = self._crash_point = _ScheduledCrash(steps, power)
         try:
             await point.happened.wait()
         finally:
-            if point.steps_left > 0:  # cancelled before the crash
+            if point.steps_left > 0:  # Canceled before the crash.
                 self._crash_point = None
         return point.node
 
-    def _count_step(self) -> None:
+    def _count_disk_change(self) -> None:
         if self._crash_point is not None and self._crash_point.steps_left > 0:
             self._crash_point.steps_left -= 1
             if not self._crash_point.steps_left:
-                raise Interrupted
+                raise ProcedureInterrupted
 
     async def _crash(self, name: str) -> None:
         point = self._crash_point
-        assert point is not None, "only a crash point interrupts a procedure"
+        assert point is not None, "a procedure was interrupted although no crash was scheduled"
         self.world.checkers.probe("volume procedure interrupted")
         await self.world.crash(name, power=point.power)
         self._crash_point, point.node = None, self.world.nodes[name]

@@ -24,8 +24,10 @@ Incoming = TypeVar("Incoming")
 
 CHANNEL_FD = 3
 """The file descriptor of the channel in the transfer process."""
-_UNICODE_ERRORS = "surrogatepass"
-"""An error text may quote a file name that is not valid UTF-8, which Python represents with lone surrogates."""
+_UNICODE_ERROR_HANDLER = "surrogatepass"
+"""The msgpack error handler for strings. An error text may quote a file name that is not valid UTF-8, which Python
+represents with lone surrogates.
+"""
 
 
 @frozen
@@ -68,7 +70,7 @@ class ResultFrame:
 
     id: int
     result: object
-    """Unstructured, because its type depends on the request: see `encode_result` and `decode_result`."""
+    """The request's result, unstructured because its type depends on the request: see `encode_result` and `decode_result`."""
 
 
 @frozen
@@ -118,7 +120,7 @@ class Channel(Generic[Outgoing, Incoming]):
 
     async def send(self, frame: Outgoing) -> bool:
         """Send a frame. Return False if the channel is closed."""
-        data = msgpack.packb(self._unstructure(frame), unicode_errors=_UNICODE_ERRORS)
+        data = msgpack.packb(self._unstructure(frame), unicode_errors=_UNICODE_ERROR_HANDLER)
         async with self._send_lock:
             try:
                 await self._stream.send_all(data)
@@ -128,7 +130,7 @@ class Channel(Generic[Outgoing, Incoming]):
 
     async def receive_frames(self) -> AsyncGenerator[Incoming, None]:
         """Yield frames until the other side closes the channel or dies."""
-        unpacker = msgpack.Unpacker(unicode_errors=_UNICODE_ERRORS)
+        unpacker = msgpack.Unpacker(unicode_errors=_UNICODE_ERROR_HANDLER)
         with suppress(trio.BrokenResourceError):
             while data := await self._stream.receive_some():
                 unpacker.feed(data)

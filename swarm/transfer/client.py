@@ -23,11 +23,11 @@ from attrs import define, evolve, field
 
 from swarm.ca.credentials import Credentials
 from swarm.http.docker_client import EngineError
-from swarm.model.image import kept_name
+from swarm.model.image import make_pinned_name
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
-from swarm.ports.system.processes import Spawn
-from swarm.runtime.scope import to_the_end
+from swarm.ports.system.processes import SpawnRequest
+from swarm.runtime.scope import run_shielded
 from swarm.transfer.channel import (
     CHANNEL_FD,
     CancelFrame,
@@ -53,21 +53,23 @@ from swarm.transfer.messages import (
     TransferRequest,
 )
 from swarm.transfer.service import OnProgress, ignore_progress
-from swarm.transfer.state_files import CATALOG_FILE, PAUSED_FILE, REMOVED_NODES_FILE, is_disk_full
+from swarm.transfer.state_files import CATALOG_FILE, PAUSED_CONTAINERS_FILE, REMOVED_NODES_FILE, is_disk_full
 
 log = logging.getLogger(__name__)
 
 R = TypeVar("R")
 
-PROCESS_MODULE = "swarm.transfer.process"
-DEFAULT_PORT = 4243
+TRANSFER_PROCESS_MODULE = "swarm.transfer.process"
+DEFAULT_TRANSFER_PORT = 4243
 """The TCP port for other nodes. A free port is used instead if it is taken, as with several nodes on one machine."""
-PORT_WAIT_S = 3.0
-"""How long to wait for the previous daemon's transfer process to release the port."""
-PORT_POLL_S = 0.1
-WAKE_TIMEOUT_S = 30.0
-"""How long the process may take to start on a busy machine."""
-PROCESS_EXITED = Failure(FailureKind.TEMPORARY, "the transfer process exited; see the daemon's log for the reason")
+PORT_RELEASE_TIMEOUT_S = 3.0
+"""Seconds to wait for the previous daemon's transfer process to release the port."""
+PORT_POLL_INTERVAL_S = 0.1
+PROCESS_START_TIMEOUT_S = 30.0
+"""Seconds that the transfer process may take to start on a busy host."""
+PROCESS_EXITED_FAILURE = Failure(
+    FailureKind.TEMPORARY, "the transfer process exited; see the daemon's log for the reason"
+)
 
 
 @define(eq=False)
@@ -75,14 +77,14 @@ class _PendingRequest:
     """A request that has not been answered yet."""
 
     on_progress: OnProgress
-    outcome: ResultFrame | Failure = PROCESS_EXITED
+    outcome: ResultFrame | Failure = PROCESS_EXITED_FAILURE
     done: trio.Event = field(factory=trio.Event)
 
 
 class TransferProcess:
     """Implements `TransferService` with a child process, which lives only while `run` does. Any task may send requests."""
 
-    def __init__(self, engine_socket: str, directory: Path, port: int = DEFAULT_PORT) -> None:
+    def __init__(self, engine_socket: str, directory: Path, port: int = DEFAULT_TRANSFER_PORT) -> None:
         self._engine_socket = engine_socket
         self._directory = directory
         self._port = port
@@ -94,7 +96,9 @@ class TransferProcess:
         self._removed_nodes: tuple[str, ...] | None = None
         """The IDs of the nodes to refuse. None until they are read from the disk or sent by the leader."""
         self._wake_requested: trio.Event | None = None
-        """Exists from when the process goes to sleep until its successor accepts requests. Setting it starts the successor."""
+        """The event that starts the next transfer process when set. It exists from when a process exits for lack of
+        work until its successor accepts requests, and is None otherwise.
+        """
         self._awake = trio.Event()
         self._inventory: ImageInventory | None = None
         """The result of the latest `GetImageInventory`; None if that failed."""
@@ -106,7 +110,7 @@ class TransferProcess:
 
     def has_saved_state(self) -> bool:
         """Return whether an earlier run left images to serve or containers to unpause."""
-        return any(disk.is_file(f"{self._directory}/{name}") for name in (CATALOG_FILE, PAUSED_FILE))
+        return any(disk.is_file(f"{self._directory}/{name}") for name in (CATALOG_FILE, PAUSED_CONTAINERS_FILE))
 
     async def run(self, credentials: Credentials, cluster_id: str, started: trio.Event) -> None:
         """Run the process, restarting it after each sleep. Return if it dies. Cancellation ends the process."""
@@ -125,14 +129,14 @@ class TransferProcess:
         """Run the process once. Return True if it went to sleep, and False if it died."""
         ours, theirs = socket.socketpair()
         with theirs:
-            command = (sys.executable, "-m", PROCESS_MODULE, self._engine_socket, str(self._directory))
-            pid = processes.spawn(Spawn(command, os.environ, {2: 2, CHANNEL_FD: theirs.fileno()}))
+            command = (sys.executable, "-m", TRANSFER_PROCESS_MODULE, self._engine_socket, str(self._directory))
+            pid = processes.spawn(SpawnRequest(command, os.environ, {2: 2, CHANNEL_FD: theirs.fileno()}))
         socket.send_fds(ours, [b"\n"], [listener.socket.fileno() for listener in listeners])
         async with trio.SocketStream(trio.socket.from_stdlib_socket(ours)) as stream:
             # The spawned process forks and exits at once, and its child does the work.
             parent = processes.stat(pid)
             if parent is not None:
-                await processes.ended(parent.id)
+                await processes.wait_for_exit(parent.id)
             processes.reap(pid)
             channel = self._channel = open_daemon_channel(stream)
             try:
@@ -150,15 +154,15 @@ class TransferProcess:
     async def _wait_for_demand(self, listeners: Sequence[trio.SocketListener]) -> None:
         """Wait for a request, or for a connection from another node. The connection stays in the listen queue."""
         wake_requested = self._wake_requested
-        assert wake_requested is not None, "the process has just gone to sleep"
+        assert wake_requested is not None, "the transfer process must be asleep"
 
-        async def watch(listener: trio.SocketListener) -> None:
+        async def wait_for_connection(listener: trio.SocketListener) -> None:
             await trio.lowlevel.wait_readable(listener.socket)
             wake_requested.set()
 
         async with trio.open_nursery() as nursery:
             for listener in listeners:
-                nursery.start_soon(watch, listener)
+                nursery.start_soon(wait_for_connection, listener)
             await wake_requested.wait()
             nursery.cancel_scope.cancel()
 
@@ -203,56 +207,58 @@ class TransferProcess:
         if self._removed_nodes is None:
             self._removed_nodes = _read_removed_nodes(self._directory / REMOVED_NODES_FILE)
         if self._config is not None:
-            await self._send(evolve(self._config, removed_nodes=self._removed_nodes))
+            await self._send_frame(evolve(self._config, removed_nodes=self._removed_nodes))
 
     async def ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:
         """Send a request, waking the process if necessary. Return the result, or a `Failure`."""
         wants_inventory = isinstance(request, GetImageInventory)
         if self.is_asleep:
             inventory = self._inventory
-            if wants_inventory and inventory is not None and await self._is_current(inventory):
+            if wants_inventory and inventory is not None and await self._is_inventory_current(inventory):
                 return cast("R", inventory)
-            await self._wake()
-        outcome = await self._exchange(request, on_progress)
+            await self._wake_process()
+        outcome = await self._send_and_await_result(request, on_progress)
         result = outcome if isinstance(outcome, Failure) else decode_result(request, outcome)
         if wants_inventory:
             self._inventory = result if isinstance(result, ImageInventory) else None
         return result
 
-    async def _exchange(self, request: TransferRequest[R], on_progress: OnProgress) -> ResultFrame | Failure:
+    async def _send_and_await_result(
+        self, request: TransferRequest[R], on_progress: OnProgress
+    ) -> ResultFrame | Failure:
         self._last_id += 1
         id = self._last_id
         pending = self._pending[id] = _PendingRequest(on_progress)
         try:
-            if not await self._send(RequestFrame(id, cast("AnyTransferRequest", request))):
+            if not await self._send_frame(RequestFrame(id, cast("AnyTransferRequest", request))):
                 self._pending.pop(id, None)
-                return PROCESS_EXITED
+                return PROCESS_EXITED_FAILURE
             await pending.done.wait()
         finally:
             if id in self._pending:
                 # The caller was cancelled. The entry stays, because the process will still answer and must not sleep before.
                 pending.on_progress = ignore_progress
                 if request.is_cancelled_with_caller:
-                    await to_the_end(partial(self._send, CancelFrame(id)))
+                    await run_shielded(partial(self._send_frame, CancelFrame(id)))
         return pending.outcome
 
-    async def _wake(self) -> None:
+    async def _wake_process(self) -> None:
         if self._wake_requested is not None:
             self._wake_requested.set()
-            with trio.move_on_after(WAKE_TIMEOUT_S):
+            with trio.move_on_after(PROCESS_START_TIMEOUT_S):
                 await self._awake.wait()
 
-    async def _is_current(self, inventory: ImageInventory) -> bool:
+    async def _is_inventory_current(self, inventory: ImageInventory) -> bool:
         """Return whether the engine still has every listed image, and its disk has not crossed the threshold for full."""
         if is_disk_full(inventory.engine_directory) != inventory.is_disk_full:
             return False
-        names = {kept_name(f"{image.name}@{image.digest}") for image in inventory.images}
+        names = {make_pinned_name(f"{image.name}@{image.digest}") for image in inventory.images}
         try:
-            return not names or names <= (await self._engine.list_names(IMMUTABLE_NAME_PATTERN)).keys()
+            return not names or names <= (await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN)).keys()
         except EngineError:
             return True  # an engine that is down has not lost its images
 
-    async def _send(self, frame: DaemonFrame) -> bool:
+    async def _send_frame(self, frame: DaemonFrame) -> bool:
         return self._channel is not None and await self._channel.send(frame)
 
 
@@ -265,11 +271,11 @@ def _read_removed_nodes(path: Path) -> tuple[str, ...]:
 
 
 async def open_listeners(port: int) -> list[trio.SocketListener]:
-    """Listen on `port`, or on any free port if it is still taken after `PORT_WAIT_S`."""
-    with trio.move_on_after(PORT_WAIT_S):
+    """Listen on `port`, or on any free port if it is still taken after `PORT_RELEASE_TIMEOUT_S`."""
+    with trio.move_on_after(PORT_RELEASE_TIMEOUT_S):
         while True:
             try:
                 return await trio.open_tcp_listeners(port)
             except OSError:
-                await trio.sleep(PORT_POLL_S)
+                await trio.sleep(PORT_POLL_INTERVAL_S)
     return await trio.open_tcp_listeners(0, host="0.0.0.0")

@@ -7,21 +7,23 @@ from typing import assert_never
 import trio
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
-from swarm.ports.storage.image_blobs import BlobBroken, NoRoom
+from swarm.ports.storage.image_blobs import BlobDiskFull, BlobError
 from swarm.transfer import messages as api
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.blob_exchange import HoldersUnreachable
 from swarm.transfer.images.image_transfer import ImageNotFound, ImageTransfer
-from swarm.transfer.messages import Done, Failure, FailureKind, check_result
+from swarm.transfer.messages import Done, Failure, FailureKind, assert_result_type
 from swarm.transfer.service import OnProgress
 from swarm.transfer.state_files import is_disk_full
 from swarm.transfer.volumes.execution import VolumeLocks, catch_volume_errors
-from swarm.transfer.volumes.failover import VolumeFailover
+from swarm.transfer.volumes.failover import FailoverHandler
 from swarm.transfer.volumes.migration import VolumeMigration
 from swarm.transfer.volumes.replication import VolumeReplication
 
 IDLE_TIMEOUT_S = 60.0
-"""The process may exit when its last request finished this long ago, unless a component still holds state worth keeping."""
+"""Seconds after its last request at which the transfer process may exit, unless a component still holds state worth
+keeping.
+"""
 
 
 class RequestDispatcher:
@@ -34,7 +36,7 @@ class RequestDispatcher:
         port: int,
         migration: VolumeMigration,
         replication: VolumeReplication,
-        failover: VolumeFailover,
+        failover: FailoverHandler,
     ) -> None:
         self._images = images
         self._engine = engine
@@ -61,11 +63,11 @@ class RequestDispatcher:
             return await self._handle_image_request(request, on_progress)
         except ImageNotFound as error:
             return Failure.from_error(FailureKind.IMAGE_NOT_FOUND, error)
-        except NoRoom as error:
+        except BlobDiskFull as error:
             return Failure.from_error(FailureKind.NO_SPACE, error)
         except HoldersUnreachable as error:
             return Failure.from_error(FailureKind.UNREACHABLE, error)
-        except (BlobBroken, EngineUnavailable) as error:
+        except (BlobError, EngineUnavailable) as error:
             return Failure.from_error(FailureKind.TEMPORARY, error)
         except EngineError as error:
             return Failure.from_error(FailureKind.ENGINE_REFUSED, error)
@@ -78,25 +80,27 @@ class RequestDispatcher:
         images = self._images
         match request:
             case api.GetImageInventory():
-                return check_result(request, await self._build_inventory())
+                return assert_result_type(request, await self._build_inventory())
             case api.ShareImage():
-                return check_result(request, (await images.share(request.image, on_progress)).summarize())
+                return assert_result_type(request, (await images.share(request.image, on_progress)).summarize())
             case api.FetchImage():
-                return check_result(request, (await images.fetch(request, on_progress)).summarize())
+                return assert_result_type(request, (await images.fetch(request, on_progress)).summarize())
             case api.GetImageProvenance():
-                return check_result(request, await images.find_provenance(request.image))
+                return assert_result_type(request, await images.find_provenance(request.image))
             case api.ResolveDigest():
                 digest = await self._engine.resolve_digest(request.image, request.username, request.password)
-                return check_result(request, api.ResolvedDigest(digest))
+                return assert_result_type(request, api.ResolvedDigest(digest))
             case api.MarkImagesUsed():
                 images.mark_used(request.digests)
-                return check_result(request, Done())
+                return assert_result_type(request, Done())
             case api.ReleaseImage():
-                return check_result(request, api.ImageRemoval(await images.release(request.digest)))
+                return assert_result_type(request, api.ImageRemoval(await images.release(request.digest)))
             case api.ListUnusedImages():
-                return check_result(request, api.UnusedImages(tuple(await images.list_unused())))
+                return assert_result_type(request, api.UnusedLocalImages(tuple(await images.list_unused())))
             case api.RemoveUnusedImage():
-                return check_result(request, api.ImageRemoval(await self._engine.remove_unused_image(request.image)))
+                return assert_result_type(
+                    request, api.ImageRemoval(await self._engine.remove_unused_image(request.image))
+                )
             case _:
                 assert_never(request)
 
@@ -104,19 +108,19 @@ class RequestDispatcher:
         async with self._locks.hold(request):
             match request:
                 case api.SendVolume():
-                    return check_result(request, await self._migration.send(request))
+                    return assert_result_type(request, await self._migration.send(request))
                 case api.ReceiveVolume():
-                    return check_result(request, await self._migration.receive(request))
+                    return assert_result_type(request, await self._migration.receive(request))
                 case api.CleanUpMove():
-                    return check_result(request, await self._migration.clean_up(request))
+                    return assert_result_type(request, await self._migration.clean_up(request))
                 case api.SendSnapshot():
-                    return check_result(request, await self._replication.send(request))
+                    return assert_result_type(request, await self._replication.send(request))
                 case api.ReceiveSnapshot():
-                    return check_result(request, await self._replication.receive(request))
+                    return assert_result_type(request, await self._replication.receive(request))
                 case api.ActivateReplicas():
-                    return check_result(request, await self._failover.activate_replicas(request))
+                    return assert_result_type(request, await self._failover.activate_replicas(request))
                 case api.QuarantineVolume():
-                    return check_result(request, await self._failover.quarantine(request))
+                    return assert_result_type(request, await self._failover.quarantine(request))
                 case _:
                     assert_never(request)
 

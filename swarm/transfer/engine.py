@@ -14,19 +14,23 @@ from attrs import field, frozen
 
 from swarm.http.docker_client import DockerClient, EngineError, EngineUnavailable
 from swarm.http.values import Headers
-from swarm.model.image import KEPT_HOST
+from swarm.model.image import PINNED_IMAGE_HOST
 from swarm.transfer.messages import UnusedImage
 
-CALL_TIMEOUT_S = 30.0
-"""The timeout of every call except a push or a pull."""
+ENGINE_CALL_TIMEOUT_S = 30.0
+"""The timeout in seconds of every engine call except a push or a pull."""
 PROGRESS_TIMEOUT_S = 600.0
-"""A push or a pull fails after this long without progress. It is long because engines report nothing while unpacking a layer."""
+"""Seconds without progress after which a push or a pull fails. The timeout is long because engines report nothing while
+unpacking a layer.
+"""
 LABEL_SERVICE_ID = "swarm.service.id"
-"""Duplicated from `executors.docker.config`, whose imports would make the transfer process larger."""
+"""The container label that holds the service ID. It is duplicated from `executors.docker.config`, whose imports would
+make the transfer process larger.
+"""
 
 
 @frozen
-class LoopbackLogin:
+class LoopbackRegistryLogin:
     """The port and the password of this node's loopback registry."""
 
     port: int
@@ -51,26 +55,26 @@ class LocalEngine:
 
     async def get_root_directory(self) -> str:
         """Return the directory in which the engine stores its data."""
-        return str((await self._call("GET", "/info")).get("DockerRootDir") or "/")
+        return str((await self._call_engine("GET", "/info")).get("DockerRootDir") or "/")
 
     # --- images ----------------------------------------------------------------------------------------------------
     async def inspect_image(self, image: str) -> dict[str, Any] | None:
         """Return an image's description, or None if the engine does not have it."""
-        return await self._inspect(f"/images/{quote(image)}/json")
+        return await self._inspect_object(f"/images/{quote(image)}/json")
 
-    async def list_names(self, pattern: str) -> dict[str, str]:
+    async def list_image_names(self, pattern: str) -> dict[str, str]:
         """Map the names of the images that match a pattern, such as `swarm.invalid/*`, to their image IDs."""
         query = urlencode({"filters": json.dumps({"reference": [pattern]})})
-        images = await self._call("GET", f"/images/json?{query}")
+        images = await self._call_engine("GET", f"/images/json?{query}")
         return {name: image["Id"] for image in images for name in image.get("RepoTags") or ()}
 
     async def list_images(self) -> list[dict[str, Any]]:
         """Return the descriptions of all images except intermediate build steps."""
-        return list(await self._call("GET", "/images/json"))
+        return list(await self._call_engine("GET", "/images/json"))
 
     async def list_used_image_ids(self) -> set[str]:
         """Return the image IDs of all containers, running or not."""
-        return {str(container["ImageID"]) for container in await self._call("GET", "/containers/json?all=1")}
+        return {str(container["ImageID"]) for container in await self._call_engine("GET", "/containers/json?all=1")}
 
     async def list_unused_images(self, registry_address: str) -> list[UnusedImage]:
         """Return the images that `docker image prune --all` would remove, except those being pushed to `registry_address`."""
@@ -80,27 +84,27 @@ class LocalEngine:
                 name for key in ("RepoTags", "RepoDigests") for name in image.get(key) or () if "<none>" not in name
             ]
             if str(image["Id"]) not in used and not any(name.startswith(f"{registry_address}/") for name in names):
-                user_names = tuple([name for name in names if not name.startswith(f"{KEPT_HOST}/")])
+                user_names = tuple([name for name in names if not name.startswith(f"{PINNED_IMAGE_HOST}/")])
                 unused.append(UnusedImage(str(image["Id"]), user_names, int(image.get("Size") or 0)))
         return unused
 
     async def is_image_used(self, image_id: str) -> bool:
         """Return whether any container, running or not, was created from an image."""
         query = urlencode({"all": 1, "filters": json.dumps({"ancestor": [image_id]})})
-        return bool(await self._call("GET", f"/containers/json?{query}"))
+        return bool(await self._call_engine("GET", f"/containers/json?{query}"))
 
     async def tag(self, image: str, repository: str, tag: str) -> None:
         """Add a name to an image."""
-        await self._call("POST", f"/images/{quote(image)}/tag?{urlencode({'repo': repository, 'tag': tag})}")
+        await self._call_engine("POST", f"/images/{quote(image)}/tag?{urlencode({'repo': repository, 'tag': tag})}")
 
     async def untag(self, name: str) -> None:
         """Remove a name, if it exists, without pruning parent images."""
-        await self._call("DELETE", f"/images/{quote(name)}?noprune=1", missing_ok=True)
+        await self._call_engine("DELETE", f"/images/{quote(name)}?noprune=1", missing_ok=True)
 
     async def remove_image(self, name: str) -> bool:
         """Remove a name, and the layers that no other image needs. Return False if a container needs the image."""
         try:
-            await self._call("DELETE", f"/images/{quote(name)}", missing_ok=True)
+            await self._call_engine("DELETE", f"/images/{quote(name)}", missing_ok=True)
         except EngineUnavailable:
             raise
         except EngineError:
@@ -115,32 +119,34 @@ class LocalEngine:
     async def resolve_digest(self, image: str, username: str, password: str) -> str:
         """Return the digest that an image's registry has for its name."""
         headers = (_build_auth_header(username=username, password=password),)
-        return str((await self._call("GET", f"/distribution/{quote(image)}/json", headers))["Descriptor"]["digest"])
+        return str(
+            (await self._call_engine("GET", f"/distribution/{quote(image)}/json", headers))["Descriptor"]["digest"]
+        )
 
-    def push(self, repository: str, tag: str, login: LoopbackLogin) -> AsyncGenerator[dict[str, Any], None]:
+    def push(self, repository: str, tag: str, login: LoopbackRegistryLogin) -> AsyncGenerator[dict[str, Any], None]:
         """Push an image, and yield the engine's progress messages."""
         return self._stream_progress(f"/images/{repository}/push?{urlencode({'tag': tag})}", login)
 
-    def pull(self, repository: str, digest: str, login: LoopbackLogin) -> AsyncGenerator[dict[str, Any], None]:
+    def pull(self, repository: str, digest: str, login: LoopbackRegistryLogin) -> AsyncGenerator[dict[str, Any], None]:
         """Pull an image, and yield the engine's progress messages."""
         return self._stream_progress(f"/images/create?{urlencode({'fromImage': repository, 'tag': digest})}", login)
 
     # --- volumes ---------------------------------------------------------------------------------------------------
     async def list_volumes(self) -> list[dict[str, Any]]:
         """Return the descriptions of all volumes."""
-        return list((await self._call("GET", "/volumes")).get("Volumes") or ())
+        return list((await self._call_engine("GET", "/volumes")).get("Volumes") or ())
 
     async def inspect_volume(self, name: str) -> dict[str, Any] | None:
         """Return a volume's description, or None if the engine does not have it."""
-        return await self._inspect(f"/volumes/{quote(name, safe='')}")
+        return await self._inspect_object(f"/volumes/{quote(name, safe='')}")
 
     async def create_volume(self, name: str, labels: Mapping[str, str]) -> dict[str, Any]:
         """Create a local volume unless it exists, and return its description."""
-        return dict(await self._call("POST", "/volumes/create", body={"Name": name, "Labels": dict(labels)}))
+        return dict(await self._call_engine("POST", "/volumes/create", body={"Name": name, "Labels": dict(labels)}))
 
     async def remove_volume(self, name: str) -> None:
         """Remove a volume, if it exists. Raises `EngineError` if a container refers to it."""
-        await self._call("DELETE", f"/volumes/{quote(name, safe='')}", missing_ok=True)
+        await self._call_engine("DELETE", f"/volumes/{quote(name, safe='')}", missing_ok=True)
 
     async def ensure_volume_path(self, name: str) -> str:
         """Return the directory of a local volume, creating the volume if it is missing."""
@@ -151,39 +157,39 @@ class LocalEngine:
         volume = await self.inspect_volume(name)
         return "" if volume is None else _get_mountpoint(volume)
 
-    async def list_volume_users(self, name: str, except_services: Collection[str] = ()) -> list[str]:
+    async def list_volume_consumers(self, name: str, except_services: Collection[str] = ()) -> list[str]:
         """Return the names of the running containers that mount a volume, except the tasks of the services with these IDs."""
         query = urlencode({"filters": json.dumps({"volume": [name]})})
-        containers = await self._call("GET", f"/containers/json?{query}")
+        containers = await self._call_engine("GET", f"/containers/json?{query}")
         others = [one for one in containers if (one.get("Labels") or {}).get(LABEL_SERVICE_ID) not in except_services]
         return [str(one["Names"][0]).lstrip("/") for one in others]
 
     # --- containers ------------------------------------------------------------------------------------------------
     async def inspect_container(self, container: str) -> dict[str, Any] | None:
         """Return a container's description, or None if the engine does not have it."""
-        return await self._inspect(f"/containers/{quote(container, safe='')}/json")
+        return await self._inspect_object(f"/containers/{quote(container, safe='')}/json")
 
     async def pause(self, container: str) -> None:
         """Freeze all processes of a container."""
-        await self._call("POST", f"/containers/{quote(container)}/pause")
+        await self._call_engine("POST", f"/containers/{quote(container)}/pause")
 
     async def unpause(self, container: str) -> None:
         """Resume a paused container. Raises `EngineError` if it is not paused."""
-        await self._call("POST", f"/containers/{quote(container)}/unpause")
+        await self._call_engine("POST", f"/containers/{quote(container)}/unpause")
 
     # --- requests --------------------------------------------------------------------------------------------------
-    def _stream_progress(self, target: str, login: LoopbackLogin) -> AsyncGenerator[dict[str, Any], None]:
+    def _stream_progress(self, target: str, login: LoopbackRegistryLogin) -> AsyncGenerator[dict[str, Any], None]:
         return self._client.stream_progress("POST", target, (login.auth_header,), idle_timeout_s=PROGRESS_TIMEOUT_S)
 
-    async def _inspect(self, target: str) -> dict[str, Any] | None:
-        description: dict[str, Any] | None = await self._call("GET", target, missing_ok=True)
+    async def _inspect_object(self, target: str) -> dict[str, Any] | None:
+        description: dict[str, Any] | None = await self._call_engine("GET", target, missing_ok=True)
         return description
 
-    async def _call(
+    async def _call_engine(
         self, method: str, target: str, headers: Headers = (), body: object = None, *, missing_ok: bool = False
     ) -> Any:
         try:
-            return await self._client.call(method, target, headers, body, timeout_s=CALL_TIMEOUT_S)
+            return await self._client.call(method, target, headers, body, timeout_s=ENGINE_CALL_TIMEOUT_S)
         except EngineError as error:
             if missing_ok and error.status == 404:
                 return None

@@ -31,7 +31,7 @@ class Done:
 
 
 class FailureKind(Enum):
-    """Tells the daemon whether and how to retry a request."""
+    """The kind of a failure, which tells the daemon whether and how to retry the request."""
 
     TEMPORARY = "temporary"
     """Any failure without a more specific kind. A later attempt may succeed."""
@@ -75,7 +75,7 @@ class ImageSummary:
     is_fetched: bool = False
     """Whether the image came from another node, rather than being built, loaded or pulled here."""
     used_at: float = 0.0
-    """When the image arrived or was last needed, in seconds since the epoch."""
+    """The time at which the image arrived or was last needed, in seconds since the epoch."""
 
 
 @frozen
@@ -113,12 +113,12 @@ class UnusedImage:
 
     id: str
     names: tuple[str, ...]
-    """Its tags and digest references, except those that swarm added."""
+    """The image's tags and digest references, except those that swarm added."""
     size_bytes: int
 
 
 @frozen
-class UnusedImages:
+class UnusedLocalImages:
     """All local images that no container uses."""
 
     images: tuple[UnusedImage, ...]
@@ -129,7 +129,7 @@ class ImageRemoval:
     """The outcome of an attempt to remove an image."""
 
     is_removed: bool
-    """False if a container still needs the image."""
+    """Whether the image was removed. False if a container still needs it."""
 
 
 @frozen
@@ -149,7 +149,7 @@ class FetchImage(TransferRequest[ImageSummary]):
     """Fetch an image from other nodes into the local engine."""
 
     image: str
-    """`NAME@DIGEST`."""
+    """The image reference, as `NAME@DIGEST`."""
     holders: tuple[str, ...]
     """host:port of the nodes that have the image."""
     own_address: str
@@ -189,7 +189,7 @@ class ReleaseImage(TransferRequest[ImageRemoval]):
 
 
 @frozen
-class ListUnusedImages(TransferRequest[UnusedImages]):
+class ListUnusedImages(TransferRequest[UnusedLocalImages]):
     """List all local images that no container uses, wherever they came from."""
 
 
@@ -206,9 +206,9 @@ class ReplicaReceived:
     """The result of a replication round."""
 
     age_s: float
-    """The time since the snapshot was taken."""
+    """Seconds since the snapshot was taken."""
     paused_s: float
-    """How long the source's containers were paused."""
+    """Seconds for which the source's containers were paused."""
 
 
 @frozen
@@ -286,14 +286,14 @@ class ReceiveSnapshot(TransferRequest[ReplicaReceived]):
 
 @frozen
 class ActivateReplicas(TransferRequest[Done]):
-    """In a failover, make the replicas of one snapshot the live data of their volumes."""
+    """Make the replicas of one snapshot the live data of their volumes, as part of a failover."""
 
     volumes: tuple[str, ...]
     snapshot: str
     date: str
-    """Used in the name of any displaced data, such as `2026-12-24`."""
+    """The date to use in the name of any displaced data, such as `2026-12-24`."""
     successors: tuple[str, ...] = ()
-    """For each volume, the token of the generation that the failover starts. Empty if the leader keeps no generations."""
+    """The tokens of the generations that the failover starts, one per volume. Empty if the leader keeps no generations."""
 
 
 @frozen
@@ -304,7 +304,7 @@ class QuarantineVolume(TransferRequest[VolumeQuarantined]):
     name: str
     """The preferred name of the new volume."""
     generation_token: str = ""
-    """Only data of this generation is quarantined. If empty, only unmarked data is."""
+    """The token of the generation whose data is quarantined. If empty, only data without a marker is quarantined."""
 
 
 ImageRequest: TypeAlias = (
@@ -324,6 +324,6 @@ VolumeRequest: TypeAlias = (
 AnyTransferRequest: TypeAlias = ImageRequest | VolumeRequest
 
 
-def check_result(request: TransferRequest[R], result: R) -> R:
+def assert_result_type(request: TransferRequest[R], result: R) -> R:
     """Return `result` unchanged. Calling this makes mypy verify that a handler returns its request's result type."""
     return result

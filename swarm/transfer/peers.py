@@ -14,19 +14,19 @@ import trio
 from swarm.ca.certificates import CertificateError
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
-from swarm.http.client import BadAnswer
-from swarm.http.exchange import Limits
-from swarm.http.server import Server
-from swarm.http.values import Answer, HttpRequest
+from swarm.http.client import HttpClientError
+from swarm.http.exchange import HttpLimits
+from swarm.http.server import HttpServer
+from swarm.http.values import HandlerResult, HttpRequest
 from swarm.transfer.channel import ConfigFrame
 from swarm.wire.addresses import split_address
-from swarm.wire.websocket.tls import drops_root, identify_peer, make_client_context, make_server_context
+from swarm.wire.websocket.tls import has_dropped_root_ca, identify_peer, make_client_context, make_server_context
 from swarm.wire.websocket.tls_stream import TlsStream
 
 HANDSHAKE_TIMEOUT_S = 10.0
-SERVER_LIMITS = Limits(connections=1_000, idle_s=30.0)
+PEER_SERVER_HTTP_LIMITS = HttpLimits(connections=1_000, idle_s=30.0)
 NODE_ROLES = frozenset({PeerRole.WORKER, PeerRole.MANAGER})
-CONNECTION_ERRORS = (OSError, BadAnswer, trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError)
+CONNECTION_ERRORS = (OSError, HttpClientError, trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 DialPeer: TypeAlias = Callable[[str], Awaitable[trio.abc.Stream]]
 """Connects to the node at host:port and verifies that it belongs to this cluster. Raises one of `CONNECTION_ERRORS`."""
@@ -59,7 +59,7 @@ class PeerEndpoint:
         self._server_context = make_server_context(credentials)
         self._client_context = make_client_context(credentials, anonymous=False)
         self._removed_nodes = frozenset(config.removed_nodes)
-        is_root_dropped, self._root_pem = drops_root(self._root_pem, config.root_pem), config.root_pem
+        is_root_dropped, self._root_pem = has_dropped_root_ca(self._root_pem, config.root_pem), config.root_pem
         for raw, node_id in [*self._connections.items()]:
             if is_root_dropped or node_id in self._removed_nodes:
                 # Unlike `close`, this looks like a disconnect by the peer, which every user of the stream handles.
@@ -73,10 +73,10 @@ class PeerEndpoint:
         return await self._authenticate(raw, PeerStream(raw, self._client_context))
 
     async def serve(
-        self, handler: Callable[[HttpRequest], Awaitable[Answer]], listeners: Sequence[trio.SocketListener]
+        self, handler: Callable[[HttpRequest], Awaitable[HandlerResult]], listeners: Sequence[trio.SocketListener]
     ) -> None:
         """Serve HTTP to authenticated nodes until cancelled."""
-        server = Server(handler, SERVER_LIMITS)
+        server = HttpServer(handler, PEER_SERVER_HTTP_LIMITS)
 
         async def handle_connection(raw: trio.SocketStream) -> None:
             stream = None
@@ -90,7 +90,7 @@ class PeerEndpoint:
             if stream is None:
                 await trio.aclose_forcefully(raw)
                 return
-            await server.take(cast("trio.abc.HalfCloseableStream", stream))
+            await server.serve_connection(cast("trio.abc.HalfCloseableStream", stream))
 
         await trio.serve_listeners(handle_connection, [*listeners])
 

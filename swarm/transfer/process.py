@@ -18,12 +18,12 @@ from typing import assert_never
 
 import trio
 
-from swarm.http.server import Server
-from swarm.http.values import Answer, HttpRequest
+from swarm.http.server import HttpServer
+from swarm.http.values import HandlerResult, HttpRequest
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk
-from swarm.ports.storage.image_blobs import Blobs
+from swarm.ports.storage.image_blobs import BlobStore
 from swarm.transfer.channel import (
     CHANNEL_FD,
     CancelFrame,
@@ -42,20 +42,20 @@ from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.blob_exchange import BlobExchange
 from swarm.transfer.images.catalog import ImageCatalog
 from swarm.transfer.images.image_transfer import ImageTransfer
-from swarm.transfer.images.registry import REGISTRY_LIMITS, LoopbackRegistry, open_registry_listener
+from swarm.transfer.images.registry import REGISTRY_HTTP_LIMITS, LoopbackRegistry, open_registry_listener
 from swarm.transfer.messages import Failure, FailureKind
 from swarm.transfer.peers import PeerEndpoint
 from swarm.transfer.state_files import BLOBS_DIRECTORY, CATALOG_FILE, REGISTRY_FILE, is_disk_full
-from swarm.transfer.volumes.failover import VolumeFailover
-from swarm.transfer.volumes.migration import MIGRATION_PATH, VolumeMigration
-from swarm.transfer.volumes.replication import REPLICATION_PATH, VolumeReplication
+from swarm.transfer.volumes.failover import FailoverHandler
+from swarm.transfer.volumes.migration import MIGRATION_URL_PREFIX, VolumeMigration
+from swarm.transfer.volumes.replication import REPLICATION_URL_PREFIX, VolumeReplication
 
 BLOB_TTL_S = 600.0
-"""A cached blob is deleted this long after its last read."""
-CHECK_INTERVAL_S = 30.0
+"""Seconds after its last read at which a cached blob is deleted."""
+IDLE_CHECK_INTERVAL_S = 30.0
 """The interval of the checks for idleness and for expired blobs."""
 LISTENERS_MAX = 8
-CANCELLED = Failure(FailureKind.TEMPORARY, "the request was cancelled")
+CANCELLED_FAILURE = Failure(FailureKind.TEMPORARY, "the request was cancelled")
 
 
 async def _run_with_progress(channel: ProcessChannel, dispatcher: RequestDispatcher, frame: RequestFrame) -> object:
@@ -85,12 +85,12 @@ async def serve_daemon(
 
     async def report_idleness() -> None:
         while True:
-            await trio.sleep(CHECK_INTERVAL_S)
+            await trio.sleep(IDLE_CHECK_INTERVAL_S)
             if dispatcher.is_idle and not has_work():
                 await channel.send(IdleFrame())
 
     async def run_request(frame: RequestFrame) -> None:
-        outcome: object = CANCELLED
+        outcome: object = CANCELLED_FAILURE
         with scopes[frame.id]:
             outcome = await _run_with_progress(channel, dispatcher, frame)
         del scopes[frame.id]
@@ -117,9 +117,9 @@ async def serve_daemon(
         nursery.cancel_scope.cancel()
 
 
-async def _expire_blobs(blobs: Blobs) -> None:
+async def _expire_blobs(blobs: BlobStore) -> None:
     while True:
-        await trio.sleep(CHECK_INTERVAL_S)
+        await trio.sleep(IDLE_CHECK_INTERVAL_S)
         blobs.drop_unused(0 if is_disk_full(str(blobs.folder)) else BLOB_TTL_S)
 
 
@@ -138,7 +138,7 @@ async def main(engine_socket: str, directory: Path) -> None:
     stream, peer_listeners = _receive_sockets()
     port = int(peer_listeners[0].socket.getsockname()[1])
     registry_listener, login = await open_registry_listener(directory / REGISTRY_FILE, entropy)
-    catalog, blobs = ImageCatalog(directory / CATALOG_FILE), Blobs(directory / BLOBS_DIRECTORY)
+    catalog, blobs = ImageCatalog(directory / CATALOG_FILE), BlobStore(directory / BLOBS_DIRECTORY)
     async with stream, trio.open_nursery() as nursery:
         images = ImageTransfer(engine, blobs, catalog, login, clock, entropy, nursery)
         images.exchange = BlobExchange(blobs, endpoint.dial, entropy, images.regenerate_blob)
@@ -147,21 +147,21 @@ async def main(engine_socket: str, directory: Path) -> None:
         )
         migration = VolumeMigration(engine, endpoint.dial)
         replication = VolumeReplication(engine, endpoint.dial, directory)
-        dispatcher = RequestDispatcher(images, engine, port, migration, replication, VolumeFailover(engine))
+        dispatcher = RequestDispatcher(images, engine, port, migration, replication, FailoverHandler(engine))
 
-        async def route(request: HttpRequest) -> Answer:
-            if request.path.startswith(REPLICATION_PATH):
+        async def route_http_request(request: HttpRequest) -> HandlerResult:
+            if request.path.startswith(REPLICATION_URL_PREFIX):
                 return await replication.handle_http(request)
-            if request.path.startswith(MIGRATION_PATH):
+            if request.path.startswith(MIGRATION_URL_PREFIX):
                 return await migration.handle_http(request)
             return await images.exchange.handle_http(request)
 
         def has_work() -> bool:
             return images.has_work or migration.has_work or replication.has_work
 
-        nursery.start_soon(Server(registry.handle_http, REGISTRY_LIMITS).serve, registry_listener)
+        nursery.start_soon(HttpServer(registry.handle_http, REGISTRY_HTTP_LIMITS).serve, registry_listener)
         nursery.start_soon(replication.run)
-        nursery.start_soon(endpoint.serve, route, peer_listeners)
+        nursery.start_soon(endpoint.serve, route_http_request, peer_listeners)
         nursery.start_soon(_expire_blobs, blobs)
         await serve_daemon(open_process_channel(stream), endpoint, dispatcher, has_work)
         nursery.cancel_scope.cancel()

@@ -36,7 +36,7 @@ class TransferService(Protocol):
         ...
 
     async def refuse_nodes(self, node_ids: Sequence[str]) -> None:
-        """Refuse exactly these nodes from now on, also after a restart, and close their open connections."""
+        """Reject exactly these nodes from now on, even after a restart, and close their open connections."""
         ...
 
     async def ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:

@@ -10,12 +10,12 @@ REGISTRY_FILE = "registry.json"
 """Holds the port and the password of the loopback registry."""
 REMOVED_NODES_FILE = "removed.json"
 """Lists the removed nodes. It applies from the daemon's start until a leader sends a new list."""
-PAUSED_FILE = "paused.json"
+PAUSED_CONTAINERS_FILE = "paused.json"
 """Lists the containers that are paused for a snapshot, so that the next process can unpause them if this one is killed."""
 BLOBS_DIRECTORY = "layers"
 
-FULL_FRACTION = 0.85
-"""When more than this fraction of a disk is used, cached blobs and unneeded images are deleted without the usual delay."""
+DISK_FULL_RATIO = 0.85
+"""The fraction of used disk space above which cached blobs and unneeded images are deleted without the usual delay."""
 
 
 def is_disk_full(directory: str) -> bool:
@@ -24,4 +24,4 @@ def is_disk_full(directory: str) -> bool:
         space = os.statvfs(directory)
     except OSError:
         return False
-    return space.f_bavail < (1 - FULL_FRACTION) * space.f_blocks
+    return space.f_bavail < (1 - DISK_FULL_RATIO) * space.f_blocks

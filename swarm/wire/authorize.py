@@ -1,8 +1,8 @@
 """Decides whether a peer may send a message. Every frame passes this check before it reaches an actor's mailbox.
 
-Pure. The inputs are the message's declaration, the certificate of the peer at the other end of the connection, the
-caller on whose behalf a manager forwards, the cluster's id and its removed nodes. The result is the caller to act for,
-or DENIED with the reason. The message's body plays no part.
+The inputs are the message's declaration, the peer's certificate, the original caller if a manager forwarded the
+request, the cluster ID and the set of removed nodes. The result is the effective caller, or DENIED with the reason. The
+message body is never inspected.
 """
 
 from __future__ import annotations
@@ -13,71 +13,84 @@ from swarm.ca.identity import Peer, PeerRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.registry import At, WireMessage
 
-REMOVED = (
+NODE_REMOVED_MESSAGE = (
     "this node was removed from the cluster; `swarm leave --force` stops its tasks and erases its state, then it can join "
     "again with a token"
 )
-"""`swarm status` shows this on such a node. It does not name the message, since every message of the node is refused.
-"""
+"""The error that `swarm status` shows on a removed node. It names no wire message, because all of them are rejected."""
 
-NOT_HERE = "this command is about one machine, and works only on that machine"
-REPLACED = (
+LOCAL_ONLY_MESSAGE = "this command applies to a single node and must be run on that node"
+CERTIFICATE_REPLACED_MESSAGE = (
     "this certificate was replaced when the manager's disk was locked, so it comes from an old copy of the disk; "
     "`swarm leave --force` erases that copy, then the machine can join again with a token"
 )
 
 
-def authorize(
-    declared: WireMessage,
-    direct: Peer,
-    forwarded: Peer | None,
+def authorize_sender(
+    declaration: WireMessage,
+    direct_peer: Peer,
+    original_caller: Peer | None,
     cluster_id: str,
-    removed: Container[str],
+    removed_node_ids: Container[str],
 ) -> Peer:
-    """The peer that counts as the message's sender: `forwarded` if given, else `direct`.
+    """Return the effective sender of the message: `original_caller` if given, otherwise `direct_peer`.
 
-    `direct` comes from the connection's certificate. `forwarded` is the caller that a manager names; only managers may
-    name one, one hop at most, and only for messages that the leader answers. `removed` holds the ids of nodes that were
-    removed from the cluster. Raises DENIED, which says what was refused and why, and tells a removed node what to do.
+    `direct_peer` comes from the connection's certificate. `original_caller` is set for a request that a manager
+    forwards. Only managers may forward, for at most one hop, and only requests addressed to the leader. Raises DENIED
+    with the reason; a node in `removed_node_ids` is also told how to rejoin.
     """
-    _admit(declared, direct, cluster_id, removed)
-    if forwarded is None:
-        caller = direct
-    elif direct.role is not PeerRole.MANAGER:
-        raise _denied(declared, direct, "it is not a manager, and only managers may ask on behalf of others")
-    elif declared.at is not At.LEADER:
-        raise _denied(declared, direct, "it asks on behalf of another, and only requests to the leader are forwarded")
+    _check_cluster_membership(declaration, direct_peer, cluster_id, removed_node_ids)
+    if original_caller is None:
+        caller = direct_peer
+    elif direct_peer.role is not PeerRole.MANAGER:
+        raise _make_denied_error(
+            declaration,
+            direct_peer,
+            "the sender is not a manager, and only managers may forward requests on behalf of others",
+        )
+    elif declaration.at is not At.LEADER:
+        raise _make_denied_error(
+            declaration,
+            direct_peer,
+            "the message was sent on behalf of another caller, but only requests to the leader may be forwarded",
+        )
     else:
-        _admit(declared, forwarded, cluster_id, removed)
-        caller = forwarded
-    if caller.role in declared.roles:
+        # The original caller must be a current member too, not just the forwarding manager.
+        _check_cluster_membership(declaration, original_caller, cluster_id, removed_node_ids)
+        caller = original_caller
+    if caller.role in declaration.roles:
         return caller
-    if caller.role is PeerRole.PERSON and PeerRole.LOCAL in declared.roles:
-        if declared.at is not At.NODE:
-            return caller  # the router asks next what this person may do
-        hint = "`swarm context use local` returns to this machine's own node"
-        raise SwarmError(ErrorCode.DENIED, NOT_HERE, {"hint": hint})
-    allowed = ", ".join(sorted(role.value for role in declared.roles))
-    raise _denied(declared, caller, f"this may be sent by: {allowed}")
+    # A logged-in user may send what a local operator may send, except for messages that address a single node.
+    if caller.role is PeerRole.PERSON and PeerRole.LOCAL in declaration.roles:
+        if declaration.at is not At.NODE:
+            return caller  # the router checks the user's permissions next
+        hint = "run `swarm context use local` to switch back to the local node"
+        raise SwarmError(ErrorCode.DENIED, LOCAL_ONLY_MESSAGE, {"hint": hint})
+    allowed = ", ".join(sorted(role.value for role in declaration.roles))
+    raise _make_denied_error(declaration, caller, f"the message may only be sent by: {allowed}")
 
 
-def _admit(declared: WireMessage, peer: Peer, cluster_id: str, removed: Container[str]) -> None:
+def _check_cluster_membership(
+    declaration: WireMessage, peer: Peer, cluster_id: str, removed_node_ids: Container[str]
+) -> None:
     if peer.role in (PeerRole.ANONYMOUS, PeerRole.LOCAL):
         return
     if not cluster_id or peer.cluster_id != cluster_id:
-        raise _denied(declared, peer, f"its certificate is of the cluster {peer.cluster_id!r}, not of this one")
+        raise _make_denied_error(
+            declaration, peer, f"the sender's certificate belongs to cluster {peer.cluster_id!r}, not to this cluster"
+        )
     if not peer.node_id:
-        raise _denied(declared, peer, "its certificate names nobody")
-    if peer.node_id in removed:
-        raise SwarmError(ErrorCode.DENIED, REMOVED)
+        raise _make_denied_error(declaration, peer, "the sender's certificate has no node ID")
+    if peer.node_id in removed_node_ids:
+        raise SwarmError(ErrorCode.DENIED, NODE_REMOVED_MESSAGE)
 
 
-def _denied(declared: WireMessage, peer: Peer, why: str) -> SwarmError:
-    return SwarmError(ErrorCode.DENIED, f"{declared.tag} from {describe(peer)} is refused: {why}")
+def _make_denied_error(declaration: WireMessage, peer: Peer, reason: str) -> SwarmError:
+    return SwarmError(ErrorCode.DENIED, f"{declaration.tag} from {describe_peer(peer)} is refused: {reason}")
 
 
-def describe(peer: Peer) -> str:
-    """A peer in words: `worker 3k2...`, `a peer without a certificate`, `the local socket`."""
+def describe_peer(peer: Peer) -> str:
+    """Describe a peer for messages: `worker 3k2...`, `a peer without a certificate`, `the local socket`."""
     if peer.role is PeerRole.ANONYMOUS:
         return "a peer without a certificate"
     if peer.role is PeerRole.LOCAL:

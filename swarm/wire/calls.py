@@ -1,4 +1,4 @@
-"""The calls of a connection: those made to the peer, and those that the peer makes."""
+"""Tracks the outgoing and incoming calls of a connection."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from swarm.ca.identity import Peer
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Caller
 from swarm.runtime.stream import StreamBuffer
-from swarm.wire.errors import for_peer
+from swarm.wire.errors import to_peer_error
 from swarm.wire.mux.frames import Open
 from swarm.wire.mux.mux import Mux
 
 
 class RequestHandler(Protocol):
-    """Answers the peer's calls."""
+    """A handler for calls from the peer."""
 
-    def handle(self, incoming: Incoming) -> None:
-        """Answer the call, now or later. Must not wait and must not raise."""
+    def handle(self, incoming: IncomingCall) -> None:
+        """Reply to the call, now or later. Must not block and must not raise."""
         ...
 
 
 class AnyLink(Protocol):
-    """A link to a node, or to this machine's daemon, as its connections and the handlers of calls use it."""
+    """The interface that connections and request handlers need from a link to a node or to the local daemon."""
 
     peer: Peer
     caller: Caller
@@ -35,15 +35,15 @@ class AnyLink(Protocol):
 
     @property
     def handler(self) -> RequestHandler:
-        """Answers the peer's calls."""
+        """The handler for calls from the peer."""
         ...
 
-    def gone(self, reason: str = "") -> SwarmError:
-        """The error for calls that the link can no longer carry."""
+    def make_closed_error(self, reason: str = "") -> SwarmError:
+        """Return the error for calls that fail because the link is closed."""
         ...
 
-    def wanted(self, lane: str) -> None:
-        """The peer asks for a lane, which only the dialler can open."""
+    def handle_lane_request(self, lane: str) -> None:
+        """Handle the peer's request for a lane, which only the dialing side can open."""
         ...
 
 
@@ -52,55 +52,57 @@ class CallConnection(Protocol):
 
     link: AnyLink
     mux: Mux
-    served: dict[int, Incoming]
+    served: dict[int, IncomingCall]
 
     def kick(self) -> None:
-        """Have the connection send what the multiplexer holds."""
+        """Schedule the multiplexer's pending output to be sent."""
         ...
 
-    async def parked(self) -> None:
-        """Wait until the outbox may have room."""
+    async def wait_for_wakeup(self) -> None:
+        """Wait until the outbox may have free space."""
         ...
 
 
-class Pending:
-    """A call to the peer that is not over. The multiplexer lets each kind end only in its own way."""
+class PendingCall:
+    """An outgoing call that is still in progress. The multiplexer only delivers the events that are valid for each kind
+    of call.
+    """
 
     __slots__ = ()
 
-    def answered(self, body: bytes) -> None:
-        """The call was answered."""
+    def on_reply(self, body: bytes) -> None:
+        """Handle the reply to the call."""
         raise AssertionError
 
-    def failed(self, error: SwarmError) -> None:
-        """The call was refused, or its connection ended."""
+    def on_error(self, error: SwarmError) -> None:
+        """Handle the rejection of the call or the loss of its connection."""
         raise AssertionError
 
-    def arrived(self, body: bytes) -> None:
-        """The stream's next item has arrived."""
+    def on_item(self, body: bytes) -> None:
+        """Handle the next item of the stream."""
         raise AssertionError
 
-    def ended(self) -> None:
-        """The stream is complete."""
+    def on_end(self) -> None:
+        """Handle the normal end of the stream."""
         raise AssertionError
 
 
-class PendingAnswer(Pending):
-    """A task that is parked until its ask or tell is answered."""
+class PendingReply(PendingCall):
+    """An outgoing ask or tell whose task is parked until the reply arrives."""
 
     __slots__ = ("_task",)
 
     def __init__(self, task: trio.lowlevel.Task) -> None:
         self._task = task
 
-    def answered(self, body: bytes) -> None:
+    def on_reply(self, body: bytes) -> None:
         trio.lowlevel.reschedule(self._task, outcome.Value(body))
 
-    def failed(self, error: SwarmError) -> None:
+    def on_error(self, error: SwarmError) -> None:
         trio.lowlevel.reschedule(self._task, outcome.Error(error))
 
 
-class Inflow(Pending):
+class PendingStream(PendingCall):
     """The receiving end of a stream from the peer. Buffers at most `window` bodies."""
 
     __slots__ = ("pipe",)
@@ -108,38 +110,38 @@ class Inflow(Pending):
     def __init__(self, window: int) -> None:
         self.pipe: StreamBuffer[bytes] = StreamBuffer(window)
 
-    def failed(self, error: SwarmError) -> None:
-        """Fail the stream after the buffered items."""
+    def on_error(self, error: SwarmError) -> None:
+        """Fail the stream once the buffered items have been read."""
         self.pipe.fail(error)
 
-    def arrived(self, body: bytes) -> None:
-        """Buffer an item. The stream's credit keeps the peer within the window."""
+    def on_item(self, body: bytes) -> None:
+        """Buffer an item. Credit-based flow control keeps the peer within the window."""
         room = self.pipe.offer(body)
         assert room or self.pipe.closed
 
-    def ended(self) -> None:
-        """End the stream after the buffered items."""
+    def on_end(self) -> None:
+        """End the stream once the buffered items have been read."""
         self.pipe.close()
 
 
-class Incoming:
-    """A call from the peer, until it is answered or failed, or the peer gives up or disconnects."""
+class IncomingCall:
+    """A call from the peer. It stays open until it gets a reply or an error, or the peer cancels it or disconnects."""
 
     __slots__ = ("_callbacks", "_credit", "connection", "deadline", "done", "number", "open")
 
-    def __init__(self, connection: CallConnection, number: int, opened: Open) -> None:
+    def __init__(self, connection: CallConnection, number: int, open_frame: Open) -> None:
         self.connection = connection
         self.number = number
-        self.open = opened
+        self.open = open_frame
         self.deadline = float("inf")
-        """`trio.current_time()` at which the peer gives up."""
-        if opened.time_left_s is not None:
-            self.deadline = trio.current_time() + opened.time_left_s
+        """The `trio.current_time()` at which the peer's timeout expires."""
+        if open_frame.time_left_s is not None:
+            self.deadline = trio.current_time() + open_frame.time_left_s
         self.done = number == 0
-        """Whether the call is over. An offer takes no answer, so it is over from the start."""
+        """Whether the call has finished. An offer gets no reply, so it is finished from the start."""
         self._callbacks: list[Callable[[], object]] = []
         self._credit: trio.Event | None = None
-        """Set when credit arrives, for all waiting senders: an actor may feed one stream from several tasks."""
+        """The event that wakes all waiting senders when credit arrives. An actor may feed one stream from several tasks."""
 
     @property
     def link(self) -> AnyLink:
@@ -147,65 +149,66 @@ class Incoming:
         return self.connection.link
 
     def answer(self, body: bytes = b"") -> None:
-        """Answer the call, or end the stream. Does nothing if the call is over."""
+        """Reply to the call, or end the stream. Does nothing if the call has finished."""
         if not self.done:
-            self._finish()
+            self._finish_call()
             self.connection.mux.answer(self.number, body)
             self.connection.kick()
 
     def fail(self, error: SwarmError) -> None:
-        """Refuse the call. Does nothing if it is over."""
+        """Fail the call with an error. Does nothing if the call has finished."""
         if not self.done:
-            self._finish()
-            error = for_peer(error)
+            self._finish_call()
+            error = to_peer_error(error)
             self.connection.mux.fail(self.number, error.code.value, error.text, error.details)
             self.connection.kick()
 
     def offer(self, body: bytes) -> bool:
-        """Send the stream's next item. False when it has no credit or is over."""
-        if not self.connection.mux.item(self.number, body):
+        """Send the next stream item without blocking. Return False if the stream has no credit or has finished."""
+        if not self.connection.mux.send_item(self.number, body):
             return False
         self.connection.kick()
         return True
 
     async def send(self, body: bytes) -> None:
-        """Send the stream's next item, waiting for credit and room.
+        """Send the next stream item, waiting for credit and for space in the outbox.
 
-        Raises `trio.BrokenResourceError` when it is over.
+        Raises `trio.BrokenResourceError` if the stream has finished.
         """
-        while not self.connection.mux.has_room and not self.done:
-            await self.connection.parked()
+        while not self.connection.mux.has_space and not self.done:
+            await self.connection.wait_for_wakeup()
         while not self.offer(body):
             if self.done:
-                raise trio.BrokenResourceError("the subscriber has gone")
+                raise trio.BrokenResourceError("the subscriber has disconnected")
             if self._credit is None:
                 self._credit = trio.Event()
             await self._credit.wait()
 
     def on_cancel(self, callback: Callable[[], object]) -> None:
-        """Run `callback` when the peer gives up or the connection ends, or at once if the call is over."""
+        """Run `callback` when the peer cancels the call or the connection closes, or immediately if the call has finished."""
         if self.done:
             callback()
         else:
             self._callbacks.append(callback)
 
-    def credited(self) -> None:
-        """Wake the senders that wait for credit."""
+    def wake_senders(self) -> None:
+        """Wake the senders that are waiting for credit."""
         credit, self._credit = self._credit, None
         if credit is not None:
             credit.set()
 
-    def cancelled(self) -> None:
-        """End the call after the peer has given up or the connection has ended."""
+    def on_cancelled(self) -> None:
+        """Finish the call because the peer canceled it or the connection closed, and run the cancel callbacks."""
         if self.done:
             return
         callbacks = self._callbacks
-        self._finish()
+        self._finish_call()
         for callback in callbacks:
             callback()
 
-    def _finish(self) -> None:
+    def _finish_call(self) -> None:
         self.done = True
         self._callbacks = []
         self.connection.served.pop(self.number, None)
-        self.credited()
+        # Wake blocked senders so that they notice that the stream has finished.
+        self.wake_senders()

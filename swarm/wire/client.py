@@ -1,7 +1,8 @@
-"""The command line's client for its daemon: blocking calls over the unix socket, with a link's frames and multiplexer.
+"""The blocking client that the CLI uses to call its daemon over the Unix socket, with the same frames and multiplexer
+as a link.
 
-One connection, one thread, no trio. Errors are the same `SwarmError`s that an actor would get, and `NoDaemon` when no
-daemon answers at the socket.
+It uses one connection, one thread and no trio. It raises the same `SwarmError`s that an actor would get, and `NoDaemon`
+when no daemon is listening on the socket.
 """
 
 from __future__ import annotations
@@ -18,35 +19,39 @@ from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
 from swarm.ports.clock import monotonic_seconds
-from swarm.ports.storage.default_paths import SCHEME
-from swarm.ports.storage.paths import way_to_start
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME
+from swarm.ports.storage.paths import format_start_advice
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
-from swarm.wire.codec import declaration, decode_reply, encode_message
-from swarm.wire.errors import error_of
-from swarm.wire.mux.events import Answered, Ended, Failed, GoneAway, ItemArrived
+from swarm.wire.codec import decode_reply, encode_message, get_declaration
+from swarm.wire.errors import error_from_wire
+from swarm.wire.mux.events import CallAnswered, CallFailed, GoAwayReceived, ItemArrived, StreamEnded
 from swarm.wire.mux.frames import ASK, MESSAGE_BYTES_MAX, STREAM, FrameError, decode_batch, encode_batch
 from swarm.wire.mux.mux import Mux
 from swarm.wire.mux.state import ProtocolError
-from swarm.wire.registry import tag_of
+from swarm.wire.registry import get_wire_tag
 
 R = TypeVar("R")
 T = TypeVar("T")
 
-LENGTH_BYTES = 4
-RECEIVE_BYTES = 256 * 1024
-CONNECT_S = 5.0
-"""Seconds for the daemon to accept the connection. A healthy one accepts at once."""
-IDLE_S = 1.0
-"""Seconds without news after which `idle` is called, so that a waiting command can say so."""
-LANE = "single"
+LENGTH_PREFIX_BYTES = 4
+RECEIVE_BUFFER_BYTES = 256 * 1024
+CONNECT_TIMEOUT_S = 5.0
+"""Seconds to wait for the daemon to accept the connection. A healthy daemon accepts immediately."""
+IDLE_INTERVAL_S = 1.0
+"""Seconds without data after which a stream's `idle` callback is called, so that a command can report that it is still
+waiting.
+"""
+SINGLE_LANE_NAME = "single"
 
 
 class NoDaemon(SwarmError):
-    """No daemon answers at the socket: none runs here, or it uses another socket."""
+    """No daemon is listening on the socket: either none is running, or it uses another socket."""
 
-    def __init__(self, path: str, why: str) -> None:
-        super().__init__(ErrorCode.UNAVAILABLE, f"no swarm daemon answers at {path}: {why}; {way_to_start(path)}")
+    def __init__(self, path: str, reason: str) -> None:
+        super().__init__(
+            ErrorCode.UNAVAILABLE, f"no swarm daemon answers at {path}: {reason}; {format_start_advice(path)}"
+        )
         self.path = path
 
 
@@ -74,30 +79,30 @@ class LocalClient:
             self._socket.close()
             self._socket = None
 
-    def peer_process(self) -> int | None:
-        """The daemon's process id in this process's namespace; 0 when it is not visible from here.
+    def get_daemon_pid(self) -> int | None:
+        """Return the daemon's PID in this process's PID namespace, or 0 if it is not visible from here.
 
-        None before the first call, and on systems that do not report it.
+        Return None before the first call, and on systems that do not report it.
         """
         if self._socket is None or not hasattr(socket, "SO_PEERCRED"):
             return None
         return int(struct.unpack("3i", self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
 
     def ask(self, request: Request[R], *, timeout_s: float) -> R:
-        """The answer. Raises the daemon's `SwarmError`, `AskTimeout` or `NoDaemon`."""
-        declared = declaration(request)
+        """Send a request and return the reply. Raises the daemon's `SwarmError`, `AskTimeout` or `NoDaemon`."""
+        declared = get_declaration(request)
         deadline = monotonic_seconds() + timeout_s
         self._connect()
         body = encode_message(declared, request)
-        call = self._mux.open(ASK, tag_of(declared, request), body, time_left_s=timeout_s)
+        call = self._mux.open(ASK, get_wire_tag(declared, request), body, time_left_s=timeout_s)
         try:
             while True:
-                event = self._next(call, deadline)
-                if isinstance(event, Answered):
+                event = self._next_event(call, deadline)
+                if isinstance(event, CallAnswered):
                     return cast(R, decode_reply(declared, event.body))
         except TimeoutError:
             self._mux.cancel(call, "the caller gave up")
-            self._flush()
+            self._flush_outbox()
             raise AskTimeout(f"the daemon at {self.path} did not answer within {timeout_s:g} s") from None
 
     def stream(
@@ -108,91 +113,92 @@ class LocalClient:
         timeout_s: float | None = None,
         idle: Callable[[], None] | None = None,
     ) -> Iterator[T]:
-        """The stream's items, until the daemon ends it. Raises the `SwarmError` that the stream failed with.
+        """Yield the stream's items until the daemon ends it. If the stream fails, raise its `SwarmError`.
 
-        Raises `AskTimeout` when the whole stream takes longer than `timeout_s`. `idle` is called whenever nothing has
-        arrived for `IDLE_S`. Closing the iterator ends the stream.
+        Raises `AskTimeout` if the whole stream takes longer than `timeout_s`. `idle` is called whenever nothing has
+        arrived for `IDLE_INTERVAL_S`. Closing the iterator cancels the stream.
         """
-        declared = declaration(request)
+        declared = get_declaration(request)
         deadline = math.inf if timeout_s is None else monotonic_seconds() + timeout_s
         self._connect()
         call = self._mux.open(STREAM, declared.tag, encode_message(declared, request), window=window)
         try:
             while True:
-                event = self._next_or_idle(call, deadline, idle)
+                event = self._next_event_or_idle(call, deadline, idle)
                 if isinstance(event, ItemArrived):
-                    self._mux.taken(call, len(event.body))
+                    self._mux.mark_consumed(call, len(event.body))
                     yield cast(T, decode_reply(declared, event.body))
-                elif isinstance(event, Ended):
+                elif isinstance(event, StreamEnded):
                     return
         except TimeoutError:
-            raise AskTimeout(f"not done within {timeout_s:g} s") from None
+            raise AskTimeout(f"the operation did not finish within {timeout_s:g} s") from None
         finally:
             if self._mux.cancel(call, "the caller gave up") and self._socket is not None:
-                self._flush()
+                self._flush_outbox()
 
     # --- the connection ---------------------------------------------------------------------------------------------
     def _connect(self) -> None:
         if self._socket is not None and not self._mux.over:
             return
-        self.close()  # the daemon may have sent GoAway after its last answer; the next call has not begun
-        self._socket = _connected(self.path)
+        self.close()  # the daemon may have sent GoAway after its last reply; no new call has started yet
+        self._socket = _connect_socket(self.path)
         self._mux = Mux(dialler=True)
-        self._mux.hello(f"{os.getpid()}-{id(self)}-{monotonic_seconds()}", LANE)
+        self._mux.send_hello(f"{os.getpid()}-{id(self)}-{monotonic_seconds()}", SINGLE_LANE_NAME)
         self._buffer.clear()
         self._events.clear()
 
-    def _next_or_idle(self, call: int, deadline: float, idle: Callable[[], None] | None) -> Any:
-        """As `_next`, calling `idle` whenever nothing has arrived for `IDLE_S`."""
-        while idle is not None and (pause_end := monotonic_seconds() + IDLE_S) < deadline:
+    def _next_event_or_idle(self, call: int, deadline: float, idle: Callable[[], None] | None) -> Any:
+        """Return the next event like `_next_event`, calling `idle` whenever nothing has arrived for `IDLE_INTERVAL_S`."""
+        while idle is not None and (pause_end := monotonic_seconds() + IDLE_INTERVAL_S) < deadline:
             try:
-                return self._next(call, pause_end)
+                return self._next_event(call, pause_end)
             except TimeoutError:
                 idle()
-        return self._next(call, deadline)
+        return self._next_event(call, deadline)
 
-    def _next(self, call: int, deadline: float) -> Any:
-        """The next event of a call. Raises `TimeoutError` at the deadline, and the call's error as `SwarmError`."""
+    def _next_event(self, call: int, deadline: float) -> Any:
+        """Return the next event of a call. Raises `TimeoutError` at the deadline, and `SwarmError` if the call fails."""
         while True:
-            self._flush()
+            self._flush_outbox()
             while self._events:
                 event = self._events.popleft()
-                if isinstance(event, GoneAway):
+                if isinstance(event, GoAwayReceived):
                     self.close()
                     raise SwarmError(ErrorCode.UNAVAILABLE, f"the daemon ended the connection: {event.reason}")
                 if getattr(event, "call", 0) != call:
-                    continue  # of an earlier call that was given up
-                if isinstance(event, Failed):
-                    raise error_of(event.code, event.text, event.details)
+                    continue  # belongs to an earlier call that was canceled
+                if isinstance(event, CallFailed):
+                    raise error_from_wire(event.code, event.text, event.details)
                 return event
-            self._receive(deadline)
+            self._receive_messages(deadline)
 
-    def _flush(self) -> None:
+    def _flush_outbox(self) -> None:
         while batch := self._mux.take():
             data = encode_batch(batch)
             assert self._socket is not None
             self._socket.settimeout(None)
-            # On a closed connection, the daemon's last words are still unread, and say more than this error.
+            # If the daemon has closed the connection, its final frames are still unread and explain more than this
+            # error does.
             with suppress(OSError):
-                self._socket.sendall(len(data).to_bytes(LENGTH_BYTES, "big") + data)
+                self._socket.sendall(len(data).to_bytes(LENGTH_PREFIX_BYTES, "big") + data)
 
-    def _receive(self, deadline: float) -> None:
-        """Wait for bytes, and process the messages that are complete."""
+    def _receive_messages(self, deadline: float) -> None:
+        """Wait for data, and process all complete messages."""
         assert self._socket is not None
         left = deadline - monotonic_seconds()
         if left <= 0:
             raise TimeoutError
         self._socket.settimeout(left if math.isfinite(left) else None)
         try:
-            data = self._socket.recv(RECEIVE_BYTES)
+            data = self._socket.recv(RECEIVE_BUFFER_BYTES)
         except TimeoutError:
             raise
         except OSError as error:
-            raise self._lost(error) from None
+            raise self._handle_connection_lost(error) from None
         if not data:
-            raise self._lost(None)
+            raise self._handle_connection_lost(None)
         self._buffer += data
-        while (message := self._message()) is not None:
+        while (message := self._pop_message()) is not None:
             try:
                 self._events.extend(self._mux.receive(decode_batch(message)))
             except (FrameError, ProtocolError) as error:
@@ -201,21 +207,21 @@ class LocalClient:
                     ErrorCode.INTERNAL, f"the daemon at {self.path} speaks an incompatible protocol: {error}"
                 ) from None
 
-    def _message(self) -> bytes | None:
+    def _pop_message(self) -> bytes | None:
         buffer = self._buffer
-        if len(buffer) < LENGTH_BYTES:
+        if len(buffer) < LENGTH_PREFIX_BYTES:
             return None
-        size = int.from_bytes(buffer[:LENGTH_BYTES], "big")
+        size = int.from_bytes(buffer[:LENGTH_PREFIX_BYTES], "big")
         if size > MESSAGE_BYTES_MAX:
             self.close()
-            raise SwarmError(ErrorCode.INTERNAL, f"what answers at {self.path} is not a swarm daemon")
-        if len(buffer) < LENGTH_BYTES + size:
+            raise SwarmError(ErrorCode.INTERNAL, f"the process listening on {self.path} is not a swarm daemon")
+        if len(buffer) < LENGTH_PREFIX_BYTES + size:
             return None
-        message = bytes(buffer[LENGTH_BYTES : LENGTH_BYTES + size])
-        del buffer[: LENGTH_BYTES + size]
+        message = bytes(buffer[LENGTH_PREFIX_BYTES : LENGTH_PREFIX_BYTES + size])
+        del buffer[: LENGTH_PREFIX_BYTES + size]
         return message
 
-    def _lost(self, error: OSError | None) -> SwarmError:
+    def _handle_connection_lost(self, error: OSError | None) -> SwarmError:
         self.close()
         why = f": {error.strerror}" if error is not None and error.strerror else ""
         text = (
@@ -225,35 +231,35 @@ class LocalClient:
         return SwarmError(ErrorCode.UNAVAILABLE, text)
 
 
-def _connected(path: str) -> socket.socket:
-    if path.startswith(SCHEME):
+def _connect_socket(path: str) -> socket.socket:
+    if path.startswith(CONTEXT_SCHEME):
         from swarm.wire import relay
 
-        return relay.connect(path.removeprefix(SCHEME))
+        return relay.connect_to_context(path.removeprefix(CONTEXT_SCHEME))
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    connection.settimeout(CONNECT_S)
+    connection.settimeout(CONNECT_TIMEOUT_S)
     try:
         connection.connect(path)
     except (OSError, ValueError) as error:
         connection.close()
-        raise why_not_connected(path, error) from None
+        raise make_connect_error(path, error) from None
     return connection
 
 
-def why_not_connected(path: str, error: OSError | ValueError) -> SwarmError:
-    """The error for a command whose connection to the socket has failed."""
+def make_connect_error(path: str, error: OSError | ValueError) -> SwarmError:
+    """Return the error to show when a command cannot connect to the daemon's socket."""
     if isinstance(error, PermissionError):
-        text = f"the socket {path} belongs to another user; run this as the user who started the daemon"
+        text = f"the socket {path} belongs to another user; run this command as the user who started the daemon"
         return SwarmError(ErrorCode.DENIED, text)
-    return NoDaemon(path, _reason(error))
+    return NoDaemon(path, _describe_connect_error(error))
 
 
-def _reason(error: OSError | ValueError) -> str:
+def _describe_connect_error(error: OSError | ValueError) -> str:
     number = getattr(error, "errno", None)
     if number in (errno.ENOENT, errno.ENOTDIR):
         return "there is no such socket"
     if number == errno.ECONNREFUSED:
-        return "its daemon is no longer running"
-    if isinstance(error, BlockingIOError | TimeoutError):  # the former on Linux: no wait
-        return "it does not take connections"
+        return "the daemon is no longer running"
+    if isinstance(error, BlockingIOError | TimeoutError):  # Linux raises BlockingIOError instead of waiting
+        return "the daemon is not accepting connections"
     return getattr(error, "strerror", None) or str(error)

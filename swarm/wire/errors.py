@@ -1,14 +1,14 @@
-"""Converts errors to and from what crosses the wire."""
+"""Converts errors to and from their wire form."""
 
 from __future__ import annotations
 
 from swarm.runtime.errors import ActorCrashed, ActorDied, AskTimeout, ErrorCode, SwarmError, WouldDeadlock
 
-UNKNOWN_TEXT = "the request may have taken effect: check before repeating it"
+OUTCOME_UNKNOWN_MESSAGE = "the request may have taken effect: check before repeating it"
 
 
-def error_of(code: str, text: str, details: dict[str, str]) -> SwarmError:
-    """The error that a peer answered with, in the class that a local actor would have raised."""
+def error_from_wire(code: str, text: str, details: dict[str, str]) -> SwarmError:
+    """Convert a peer's error reply to the exception class that a local actor would have raised."""
     for known in (ActorCrashed, AskTimeout, WouldDeadlock):
         error = known(text)
         if error.code == code:
@@ -16,22 +16,23 @@ def error_of(code: str, text: str, details: dict[str, str]) -> SwarmError:
             return error
     try:
         return SwarmError(ErrorCode(code), text, details)
-    except ValueError:  # of a newer version
+    except ValueError:  # an error code from a newer version
         return SwarmError(ErrorCode.INTERNAL, f"{code}: {text}", details)
 
 
-def for_peer(error: SwarmError, *, begun: bool = False) -> SwarmError:
-    """The error as the peer receives it. Peers know nodes, not actors: a stopped actor becomes "the node is stopping".
+def to_peer_error(error: SwarmError, *, was_started: bool = False) -> SwarmError:
+    """Convert an error for sending to a peer. Peers know about nodes but not actors, so a stopped actor is reported as
+    a stopping node.
 
-    `begun`: the actor had taken the call, so that its outcome is unknown.
+    `was_started` means that the actor had started handling the call, so the outcome is unknown.
     """
     if not isinstance(error, ActorDied):
         return error
     details = {"reason": error.text, **error.details}
     if isinstance(error, ActorCrashed):
-        text = f"a part of the daemon crashed, see its node's log; {UNKNOWN_TEXT}"
+        text = f"a daemon component crashed, see the node's log; {OUTCOME_UNKNOWN_MESSAGE}"
         return SwarmError(error.code, text, details)
-    text = "the node is stopping, or no longer leads"
-    if begun:
-        return SwarmError(ErrorCode.UNAVAILABLE, f"{text}; {UNKNOWN_TEXT}", details)
+    text = "the node is stopping or is no longer the leader"
+    if was_started:
+        return SwarmError(ErrorCode.UNAVAILABLE, f"{text}; {OUTCOME_UNKNOWN_MESSAGE}", details)
     return SwarmError(ErrorCode.UNAVAILABLE, text, {"hint": "try again", **details})

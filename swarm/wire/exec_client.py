@@ -1,6 +1,6 @@
-"""The command line's side of a program in a task: the daemon sends the output, and reads the input from here.
+"""The CLI's side of an exec session: the daemon sends the output, and reads the input from this client.
 
-Both are streams with credit over one connection. The caller decides when to wait: `turn` takes what has arrived.
+Both directions are flow-controlled streams on one connection. The caller decides when to block, by calling `wait`.
 """
 
 from __future__ import annotations
@@ -11,98 +11,107 @@ from collections import deque
 from swarm.ports.entropy import SystemEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.client import LocalClient
-from swarm.wire.codec import declaration, decode_message, decode_reply, encode_message, encode_reply
-from swarm.wire.errors import error_of
-from swarm.wire.messages.exec import FindFile, ProgramInput, ProgramOutput, ReadInput, RunProgram, Wanted
-from swarm.wire.mux.events import Cancelled, Ended, Failed, GoneAway, ItemArrived, Opened
+from swarm.wire.codec import decode_message, decode_reply, encode_message, encode_reply, get_declaration
+from swarm.wire.errors import error_from_wire
+from swarm.wire.messages.exec import ExecInput, ExecOperation, ExecOutput, FindFile, ReadExecInput, RunExec
+from swarm.wire.mux.events import CallCancelled, CallFailed, CallOpened, GoAwayReceived, ItemArrived, StreamEnded
 from swarm.wire.mux.frames import STREAM
-from swarm.wire.registry import tag_of
+from swarm.wire.registry import get_wire_tag
 
-WINDOW = 16
-"""Parts of the output that may be under way."""
-_INPUT = declaration(ReadInput(""))
-_RUN = declaration(RunProgram("", FindFile(""), ""))
+OUTPUT_WINDOW_CHUNKS = 16
+"""The maximum number of output chunks in flight."""
+_READ_INPUT_DECLARATION = get_declaration(ReadExecInput(""))
+_RUN_EXEC_DECLARATION = get_declaration(RunExec("", FindFile(""), ""))
 
 
-class ProgramClient(LocalClient):
-    """A connection that carries one program."""
+class ExecClient(LocalClient):
+    """A connection to the daemon that carries one exec session."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
         self._call = 0
         self._session = ""
         self._input = 0
-        """The daemon's subscription to the input; 0 before it."""
-        self.output: deque[ProgramOutput] = deque()
-        """What has arrived and was not taken yet."""
+        """The call number of the daemon's subscription to the input, or 0 until it subscribes."""
+        self.output: deque[ExecOutput] = deque()
+        """The output items that have arrived but have not been consumed yet."""
         self.has_begun = False
-        """Whether the program runs, so that the first part of its output has arrived."""
+        """Whether the process has started, which the first output item signals."""
         self.has_ended = False
 
-    def begin(self, who: str, wanted: Wanted, inbox: str = "") -> None:
-        """Ask for the program. `inbox`: see `RunProgram`."""
+    def start(self, name_or_id: str, operation: ExecOperation, inbox: str = "") -> None:
+        """Send the exec request. See `RunExec` for `inbox`."""
         self._session = SystemEntropy().new()
-        request = RunProgram(who, wanted, self._session, inbox)
+        request = RunExec(name_or_id, operation, self._session, inbox)
         self._connect()
-        self._call = self._mux.open(STREAM, tag_of(_RUN, request), encode_message(_RUN, request), window=WINDOW)
-        self._flush()
+        self._call = self._mux.open(
+            STREAM,
+            get_wire_tag(_RUN_EXEC_DECLARATION, request),
+            encode_message(_RUN_EXEC_DECLARATION, request),
+            window=OUTPUT_WINDOW_CHUNKS,
+        )
+        self._flush_outbox()
 
     def fileno(self) -> int:
-        """The connection's descriptor, which is readable when `turn` has something to do."""
-        assert self._socket is not None, "begun"
+        """Return the connection's file descriptor, which is readable when `wait` has something to process."""
+        assert self._socket is not None, "the exec session must be started first"
         return self._socket.fileno()
 
     @property
-    def takes_input(self) -> bool:
-        """Whether the program is ready for another part of its input."""
-        return bool(self._input and self._mux.credit(self._input))
+    def accepts_input(self) -> bool:
+        """Whether the process is ready for another chunk of input."""
+        return bool(self._input and self._mux.get_credit(self._input))
 
-    def send(self, item: ProgramInput) -> None:
-        """Send a part of the input. Only while `takes_input`."""
-        self._mux.item(self._input, encode_reply(_INPUT, item))
-        self._flush()
+    def send(self, item: ExecInput) -> None:
+        """Send a chunk of input. Call this only while `accepts_input` is true."""
+        self._mux.send_item(self._input, encode_reply(_READ_INPUT_DECLARATION, item))
+        self._flush_outbox()
 
     def wait(self) -> None:
-        """Wait until something arrives. Raises the `SwarmError` with which the program could not be run."""
-        self._receive(math.inf)
-        self._take()
+        """Block until data arrives, and process it. Raises `SwarmError` if the process could not be started."""
+        self._receive_messages(math.inf)
+        self._process_events()
 
-    def next_output(self) -> ProgramOutput | None:
-        """The next part of the output, waiting for it; None at its end."""
+    def next_output(self) -> ExecOutput | None:
+        """Wait for the next output item and return it. Return None at the end of the output."""
         while not self.output and not self.has_ended:
             self.wait()
-        return self.taken() if self.output else None
+        return self.pop_output() if self.output else None
 
-    def taken(self) -> ProgramOutput:
-        """Take the first part from `output`, which makes room for another one."""
+    def pop_output(self) -> ExecOutput:
+        """Remove and return the first item of `output`, which grants the daemon credit for another."""
         item = self.output.popleft()
-        self._mux.taken(self._call, len(item.data))
-        self._flush()
+        self._mux.mark_consumed(self._call, len(item.data))
+        self._flush_outbox()
         return item
 
-    def _take(self) -> None:
+    def _process_events(self) -> None:
         while self._events:
             event = self._events.popleft()
             match event:
                 case ItemArrived():
                     self.has_begun = True
-                    self.output.append(decode_reply(_RUN, event.body))
-                case Opened():
-                    self._opened(event)
-                case Cancelled() if event.call == self._input:
+                    self.output.append(decode_reply(_RUN_EXEC_DECLARATION, event.body))
+                case CallOpened():
+                    self._handle_incoming_call(event)
+                case CallCancelled() if event.call == self._input:
                     self._input = 0
-                case Failed() if event.call == self._call:
-                    raise error_of(event.code, event.text, event.details)
-                case Ended() if event.call == self._call:
+                case CallFailed() if event.call == self._call:
+                    raise error_from_wire(event.code, event.text, event.details)
+                case StreamEnded() if event.call == self._call:
                     self.has_ended = True
-                case GoneAway():
+                case GoAwayReceived():
                     self.close()
                     raise SwarmError(ErrorCode.UNAVAILABLE, f"the daemon ended the connection: {event.reason}")
-        self._flush()
+        self._flush_outbox()
 
-    def _opened(self, event: Opened) -> None:
-        request = decode_message(_INPUT, event.open.body) if event.open.tag == _INPUT.tag else None
-        if event.open.kind == STREAM and request == ReadInput(self._session):
+    def _handle_incoming_call(self, event: CallOpened) -> None:
+        request = (
+            decode_message(_READ_INPUT_DECLARATION, event.open.body)
+            if event.open.tag == _READ_INPUT_DECLARATION.tag
+            else None
+        )
+        if event.open.kind == STREAM and request == ReadExecInput(self._session):
             self._input = event.call
         elif event.call:
-            self._mux.fail(event.call, ErrorCode.NOT_FOUND, "a program answers no calls")
+            self._mux.fail(event.call, ErrorCode.NOT_FOUND, "this client does not accept calls")

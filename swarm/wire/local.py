@@ -1,8 +1,8 @@
-"""A node's unix socket. It carries the same batches as a link between nodes, each preceded by its length.
+"""Serves a node's Unix socket, which carries the same batches as a link between nodes, each with a length prefix.
 
-Every user who can open the socket is an operator, so its mode is 0600 before the first connection can be made. If no
-daemon answers at an existing socket file, a killed daemon has left it, and it is replaced. If one answers, the socket
-belongs to another daemon. A file that somebody deletes is made again.
+Anyone who can open the socket is an operator, so its mode is set to 0600 before it accepts connections. An existing
+socket file with no listener was left by a killed daemon and is replaced. If a listener responds, the socket belongs to
+another daemon. If the socket file is deleted, it is recreated.
 """
 
 from __future__ import annotations
@@ -21,58 +21,59 @@ import trio
 
 from swarm.ca.identity import LOCAL, Peer
 from swarm.ports.network.net import DialError, Transport, TransportClosed
-from swarm.ports.system.login_user import login_of
+from swarm.ports.system.login_user import get_login_name
 from swarm.wire.mux.frames import MESSAGE_BYTES_MAX
 
-LENGTH_BYTES = 4
-LOCAL_SOCKET = "the local socket"
-LOCAL_SOCKET_OF = "the local socket of "
-"""Before the name of a person. The history of services shows it."""
-BACKLOG = 4096
-"""Connections that wait to be accepted. The kernel lowers it to `net.core.somaxconn`, which is what Docker's socket has. Clients
-that connect without blocking, as Go's do, are turned away when it is full."""
-RECEIVE_BYTES = 64 * 1024
-CHECK_S = 5.0
-"""Seconds without a connection after which the socket's file is looked for."""
-PATH_BYTES_MAX = 107
-"""The kernel's limit for the path of a unix socket."""
+LENGTH_PREFIX_BYTES = 4
+LOCAL_SOCKET_DESCRIPTION = "the local socket"
+LOCAL_SOCKET_USER_PREFIX = "the local socket of "
+"""The prefix of a user name in a remote address. It appears in the service history."""
+LISTEN_BACKLOG = 4096
+"""The listen backlog. The kernel caps it at `net.core.somaxconn`, which is what Docker's socket uses. Clients that
+connect without blocking, as Go clients do, are rejected when the backlog is full.
+"""
+RECEIVE_BUFFER_BYTES = 64 * 1024
+SOCKET_CHECK_INTERVAL_S = 5.0
+"""Seconds without a new connection after which the listener checks that the socket file still exists."""
+SOCKET_PATH_BYTES_MAX = 107
+"""The kernel's limit on the path length of a Unix socket."""
 
 
 class LocalTransport:
-    """One connection of the unix socket, as a `ports.network.net.Transport`."""
+    """A connection on the Unix socket, as a `ports.network.net.Transport`."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._buffer = bytearray()
-        self._person = find_login(stream.socket)
+        self._user = find_peer_login_name(stream.socket)
 
     @property
     def peer(self) -> Peer:
-        """Always an operator of this machine."""
+        """The peer, which is always a local operator."""
         return LOCAL
 
     @property
     def remote_address(self) -> str:
-        """Names the person at the other end, unless that is root."""
-        return f"{LOCAL_SOCKET_OF}{self._person}" if self._person else LOCAL_SOCKET
+        """A description of the socket that names the connected user, unless that user is root."""
+        return f"{LOCAL_SOCKET_USER_PREFIX}{self._user}" if self._user else LOCAL_SOCKET_DESCRIPTION
 
     async def send(self, data: bytes) -> None:
         try:
-            await self._stream.send_all(len(data).to_bytes(LENGTH_BYTES, "big") + data)
+            await self._stream.send_all(len(data).to_bytes(LENGTH_PREFIX_BYTES, "big") + data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise TransportClosed("the local socket was closed") from None
 
     async def receive(self) -> bytes:
-        size = int.from_bytes(await self._take(LENGTH_BYTES), "big")
+        size = int.from_bytes(await self._read_exactly(LENGTH_PREFIX_BYTES), "big")
         if size > MESSAGE_BYTES_MAX:
-            raise TransportClosed(f"a message of {size} bytes, more than {MESSAGE_BYTES_MAX}")
-        return await self._take(size)
+            raise TransportClosed(f"a message of {size} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")
+        return await self._read_exactly(size)
 
-    async def _take(self, size: int) -> bytes:
+    async def _read_exactly(self, size: int) -> bytes:
         buffer = self._buffer
         while len(buffer) < size:
             try:
-                data = await self._stream.receive_some(RECEIVE_BYTES)
+                data = await self._stream.receive_some(RECEIVE_BUFFER_BYTES)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 data = b""
             if not data:
@@ -87,8 +88,10 @@ class LocalTransport:
         await self._stream.aclose()
 
 
-def find_login(connection: trio.socket.SocketType) -> str:
-    """Return the login of the process at the other end of a Unix socket; empty for root, or if it is unknown."""
+def find_peer_login_name(connection: trio.socket.SocketType) -> str:
+    """Return the login name of the process at the other end of a Unix socket, or an empty string for root or if it is
+    unknown.
+    """
     if not hasattr(socket, "SO_PEERCRED"):  # the client's relay also runs on systems other than Linux
         return ""
     try:
@@ -96,84 +99,86 @@ def find_login(connection: trio.socket.SocketType) -> str:
     except OSError:
         return ""
     process, user_id, _ = struct.unpack("3i", credentials)
-    return login_of(process, user_id)
+    return get_login_name(process, user_id)
 
 
 class LocalListener(Protocol):
-    """Accepts connections from operators of this machine."""
+    """A listener for connections from local operators."""
 
     async def accept(self) -> Transport:
-        """The next connection. Raises `OSError` while this process has no room for one."""
+        """Return the next connection. Raises `OSError` if this process lacks the resources to accept one."""
         ...
 
 
 class SocketListener:
-    """The unix socket as a `LocalListener`."""
+    """The Unix socket as a `LocalListener`."""
 
-    def __init__(self, listener: LastingListener) -> None:
+    def __init__(self, listener: RebindingListener) -> None:
         self._listener = listener
 
     async def accept(self) -> Transport:
         return LocalTransport(await self._listener.accept())
 
 
-class LastingListener(trio.abc.Listener[trio.SocketStream]):
-    """Listens at a path, and anew there after somebody has deleted the file, as programs do that clean up."""
+class RebindingListener(trio.abc.Listener[trio.SocketStream]):
+    """A Unix socket listener that binds its path again if the file is deleted, for example by a cleanup job."""
 
     def __init__(self, path: str, group: str) -> None:
         self._path = path
         self._group = group
-        self._listener = _bind(path, group)
+        self._listener = _bind_unix_socket(path, group)
 
     async def accept(self) -> trio.SocketStream:
-        """The next connection."""
+        """Return the next connection."""
         while True:
-            with trio.move_on_after(CHECK_S):
+            with trio.move_on_after(SOCKET_CHECK_INTERVAL_S):
                 return await self._listener.accept()
-            self._bind_again()
+            self._rebind_if_deleted()
 
-    def _bind_again(self) -> None:
+    def _rebind_if_deleted(self) -> None:
         if os.path.lexists(self._path):
             return
-        with suppress(DialError):  # its directory is gone, too
-            before, self._listener = self._listener, _bind(self._path, self._group)
+        with suppress(DialError):  # the parent directory was deleted too
+            before, self._listener = self._listener, _bind_unix_socket(self._path, self._group)
             before.socket.close()
 
     async def aclose(self) -> None:
-        """Accept no more."""
+        """Stop accepting connections."""
         self.close()
 
     def close(self) -> None:
-        """The same without a chance to be cancelled in between."""
+        """Stop accepting connections. Unlike `aclose`, this is synchronous and cannot be canceled."""
         self._listener.socket.close()
 
 
 @asynccontextmanager
-async def open_socket(path: str) -> AsyncIterator[LocalListener]:
-    """As `listen_local`, with a listener that accepts transports."""
+async def open_local_listener(path: str) -> AsyncIterator[LocalListener]:
+    """Listen like `listen_local`, but yield a listener that accepts transports."""
     async with listen_local(path) as listener:
         yield SocketListener(listener)
 
 
 @asynccontextmanager
-async def listen_local(path: str, group: str = "", option: str = "--state-dir") -> AsyncIterator[LastingListener]:
-    """The unix socket at `path`. Leaving the context removes the file.
+async def listen_local(path: str, group: str = "", option: str = "--state-dir") -> AsyncIterator[RebindingListener]:
+    """Listen on the Unix socket at `path`, and remove the file on exit.
 
-    Its mode is 0600, or 0660 for a group, which is a name or an id. Raises `DialError` when another daemon answers there,
-    or the path cannot be used; `option` is where the operator can choose another one.
+    The mode is 0600, or 0660 if `group` (a name or an ID) is given. Raises `DialError` if another daemon is listening
+    there or the path is unusable. `option` is the flag that the error suggests for choosing another path.
     """
-    if len(os.fsencode(path)) > PATH_BYTES_MAX:
-        raise DialError(f"the socket path {path} is longer than {PATH_BYTES_MAX} bytes; choose a shorter {option}")
-    await _remove_stale(path, option)
-    listener = LastingListener(path, group)
+    if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
+        raise DialError(
+            f"the socket path {path} is longer than {SOCKET_PATH_BYTES_MAX} bytes; choose a shorter {option}"
+        )
+    await _remove_stale_socket(path, option)
+    listener = RebindingListener(path, group)
     try:
         yield listener
     finally:
         listener.close()
-        _unlink(path)
+        _unlink_socket_file(path)
 
 
-def _bind(path: str, group: str) -> trio.SocketListener:
+def _bind_unix_socket(path: str, group: str) -> trio.SocketListener:
     plain = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         plain.bind(path)
@@ -181,37 +186,38 @@ def _bind(path: str, group: str) -> trio.SocketListener:
         if group:
             shutil.chown(path, group=int(group) if group.isdecimal() else group)
             os.chmod(path, stat.S_IRUSR | stat.S_IWUSR | stat.S_IRGRP | stat.S_IWGRP)
-        plain.listen(BACKLOG)
+        plain.listen(LISTEN_BACKLOG)
     except LookupError:
         plain.close()
-        _unlink(path)
-        raise DialError(f"cannot open the local socket {path}: this machine has no group {group}") from None
+        _unlink_socket_file(path)
+        raise DialError(f"cannot open the local socket {path}: this host has no group {group}") from None
     except OSError as error:
         plain.close()
         why = error.strerror
         if group and error.errno in (errno.EPERM, errno.EINVAL):  # from chown; the user namespace may lack the group
-            _unlink(path)
-            why = f"only root and members of the group {group} can give it to that group"
+            _unlink_socket_file(path)
+            why = f"only root and members of the group {group} can assign the socket to that group"
         raise DialError(f"cannot open the local socket {path}: {why}") from error
     return trio.SocketListener(trio.socket.from_stdlib_socket(plain))
 
 
-def _unlink(path: str) -> None:
+def _unlink_socket_file(path: str) -> None:
     with suppress(FileNotFoundError):
         os.unlink(path)
 
 
-async def _remove_stale(path: str, option: str) -> None:
+async def _remove_stale_socket(path: str, option: str) -> None:
     try:
         if not stat.S_ISSOCK(os.lstat(path).st_mode):
-            raise DialError(f"cannot open the local socket {path}: a file that is not a socket is in its place")
+            raise DialError(f"cannot open the local socket {path}: the file exists and is not a socket")
         stream = await trio.open_unix_socket(path)
     except FileNotFoundError:
         return
     except OSError as error:
         if error.errno != errno.ECONNREFUSED:
             raise DialError(f"cannot open the local socket {path}: {error.strerror}") from error
-        _unlink(path)
+        # The connection was refused, so no daemon is listening and the file is stale.
+        _unlink_socket_file(path)
     else:
         await stream.aclose()
         other = "another swarm daemon" if option == "--state-dir" else "another program"

@@ -1,7 +1,7 @@
-"""A program's link to the daemon of its machine, for programs that wait for several things at once.
+"""An asynchronous link from a client program to the local daemon, for programs that wait for several things at once.
 
-It has one connection over the unix socket, on which any number of calls and streams run side by side. Commands that ask one
-thing after the other use `wire/client.py`, which needs no event loop.
+It uses one Unix socket connection, which carries any number of concurrent calls and streams. Commands that make one
+request at a time use `wire/client.py`, which needs no event loop.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ from swarm.ca.identity import LOCAL, PeerRole
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock, monotonic_seconds
 from swarm.ports.network.net import Transport
-from swarm.ports.storage.default_paths import SCHEME
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
-from swarm.wire.calls import Incoming, RequestHandler
-from swarm.wire.client import NoDaemon, why_not_connected
-from swarm.wire.codec import declaration
+from swarm.wire.calls import IncomingCall, RequestHandler
+from swarm.wire.client import NoDaemon, make_connect_error
+from swarm.wire.codec import get_declaration
 from swarm.wire.connection import Connection
 from swarm.wire.local import LocalTransport
 from swarm.wire.mux.frames import Frame
 from swarm.wire.remote import RemoteStream
-from swarm.wire.routing.link import SINGLE, Link
+from swarm.wire.routing.link import SINGLE_LANE, Link
 
 R = TypeVar("R")
 T = TypeVar("T")
 
 
 class DaemonLink:
-    """The daemon, as a program asks it. Calls raise `SwarmError`, UNAVAILABLE once the link has ended."""
+    """A client program's link to the daemon. Calls raise `SwarmError`, with UNAVAILABLE once the link has closed."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
@@ -44,64 +44,65 @@ class DaemonLink:
         """Whether calls can be made."""
         return self._link.is_open
 
-    async def closed(self) -> None:
-        """Wait until the link has ended."""
-        await self._link.closed()
+    async def wait_closed(self) -> None:
+        """Wait until the link has closed."""
+        await self._link.wait_closed()
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
-        return await self._link.ref(declaration(request).to).ask(request, timeout_s=timeout_s)
+        return await self._link.ref(get_declaration(request).to).ask(request, timeout_s=timeout_s)
 
     def stream(self, request: Subscribe[T]) -> RemoteStream[T]:
-        """A context with the stream's items. Leaving it ends the stream."""
-        return self._link.ref(declaration(request).to).stream(request)
+        """Return a context manager that yields the stream's items. Exiting it cancels the stream."""
+        return self._link.ref(get_declaration(request).to).stream(request)
 
 
 @asynccontextmanager
-async def open_daemon(path: str, handler: RequestHandler | None = None) -> AsyncIterator[DaemonLink]:
-    """A link to the daemon whose socket is at `path`. Raises `NoDaemon`, or DENIED for another user's socket.
+async def open_daemon_link(path: str, handler: RequestHandler | None = None) -> AsyncIterator[DaemonLink]:
+    """Open a link to the daemon whose socket is at `path`. Raises `NoDaemon`, or DENIED for another user's socket.
 
-    `handler` answers what the daemon asks of the program, such as input; by default nothing does."""
-    async with link_over(LocalTransport(await _connect(path)), path, handler) as link:
+    `handler` serves the daemon's requests to the program, such as for input. By default they are rejected.
+    """
+    async with open_link_over_transport(LocalTransport(await _connect_to_daemon(path)), path, handler) as link:
         yield link
 
 
 @asynccontextmanager
-async def link_over(
+async def open_link_over_transport(
     transport: Transport, address: str, handler: RequestHandler | None = None
 ) -> AsyncIterator[DaemonLink]:
-    """The link to the daemon at the other end of a connection."""
+    """Open a link to the daemon over an established transport."""
     async with trio.open_nursery() as nursery:
-        owner = _Program(nursery, handler)
+        owner = _ClientLinkOwner(nursery, handler)
         session = f"{os.getpid()}-{id(owner)}-{monotonic_seconds()}"
         link = Link(owner, LOCAL, address, session, dialler=True, single=True)
-        owner.carry(link, link.add(SINGLE), transport, ())
+        owner.start_connection(link, link.add_connection(SINGLE_LANE), transport, ())
         try:
             yield DaemonLink(link)
         finally:
-            link.close("the program has ended")
+            link.close("the client has exited")
             nursery.cancel_scope.cancel()
 
 
-async def _connect(path: str) -> trio.SocketStream:
-    if path.startswith(SCHEME):
+async def _connect_to_daemon(path: str) -> trio.SocketStream:
+    if path.startswith(CONTEXT_SCHEME):
         from swarm.wire import relay
 
-        connection = await threads.run_sync(relay.connect, path.removeprefix(SCHEME))
+        connection = await threads.run_sync(relay.connect_to_context, path.removeprefix(CONTEXT_SCHEME))
         return trio.SocketStream(trio.socket.from_stdlib_socket(connection))
     try:
         stream = await trio.open_unix_socket(path)
     except (OSError, ValueError) as error:
-        raise why_not_connected(path, error) from None
+        raise make_connect_error(path, error) from None
     try:
         stream.socket.getpeername()
-    except OSError:  # Linux does not wait for room in a full backlog, and trio takes its refusal for a connection
+    except OSError:  # Linux fails at once if the backlog is full, and trio mistakes that for a successful connection
         await trio.aclose_forcefully(stream)
-        raise NoDaemon(path, "it does not take connections") from None
+        raise NoDaemon(path, "the daemon is not accepting connections") from None
     return stream
 
 
-class _Program:
-    """This side of the link."""
+class _ClientLinkOwner:
+    """The client program's side of the link."""
 
     node_id = ""
     role = PeerRole.LOCAL
@@ -111,18 +112,20 @@ class _Program:
         self.handler: RequestHandler = handler or self
         self._nursery = nursery
 
-    def handle(self, incoming: Incoming) -> None:
-        """Refuse a call."""
-        incoming.fail(SwarmError(ErrorCode.NOT_FOUND, "a program answers no calls"))
+    def handle(self, incoming: IncomingCall) -> None:
+        """Reject the call."""
+        incoming.fail(SwarmError(ErrorCode.NOT_FOUND, "this client does not accept calls"))
 
-    def carry(self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]) -> None:
+    def start_connection(
+        self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]
+    ) -> None:
 
-        async def run() -> None:
-            link.started()
-            link.stopped(await connection.run(transport, first))
+        async def run_connection() -> None:
+            link.on_connection_started()
+            link.on_connection_stopped(await connection.run(transport, first))
 
-        self._nursery.start_soon(run)
+        self._nursery.start_soon(run_connection)
 
     def dial_lane(self, link: Link, connection: Connection) -> None:
-        """Cannot happen: the link has a single lane."""
+        """Fail unconditionally. This is never called, because the link has a single lane."""
         raise AssertionError

@@ -1,7 +1,6 @@
-"""Reassembles followed output: joins the pieces of long lines, and continues after an interruption without repeating
-lines.
+"""Reassembles followed logs: joins the pieces of long lines, and resumes after an interruption without repeating lines.
 
-After an interruption the last seconds are requested again, and lines that were already shown are left out.
+After an interruption, the last few seconds are requested again, and lines that were already shown are skipped.
 """
 
 from __future__ import annotations
@@ -20,21 +19,23 @@ from swarm.runtime.errors import ErrorCode
 from swarm.wire.messages.control import LogItem
 from swarm.wire.messages.node import TaskLogLine
 
-OVERLAP_S = 10.0
-"""Seconds that are requested again, since the clocks of nodes may differ by that much."""
-REMEMBERED_MAX = 50_000
-"""Lines remembered for that purpose."""
+RESUME_OVERLAP_S = 10.0
+"""Seconds of output to request again, because node clocks may differ by that much."""
+REMEMBERED_LINES_MAX = 50_000
+"""The maximum number of lines remembered for deduplication."""
 LINE_BYTES_MAX = 16 << 20
-"""A longer line is shown in parts of about this size."""
-_Output: TypeAlias = tuple[TaskId, Stream]
-_Known: TypeAlias = int
-"""A hash of a line's task, stream and text, which is as short for 64 KiB as for a word."""
-AGAIN = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.ACTOR_DIED, ErrorCode.TIMEOUT})
-"""Errors after which the output can be requested again: the leader has changed, or a daemon was restarted."""
+"""The size at which a long line is split into parts for display."""
+_OutputKey: TypeAlias = tuple[TaskId, Stream]
+_LineHash: TypeAlias = int
+"""A hash of a line's task, stream and text. It takes the same memory regardless of the line's length."""
+RETRYABLE_ERROR_CODES = frozenset(
+    {ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.ACTOR_DIED, ErrorCode.TIMEOUT}
+)
+"""The errors after which the logs can be requested again: the leader changed, or a daemon restarted."""
 
 
-def with_text(data: bytes, text: str) -> bytes | None:
-    """Those of these lines that contain the text; None if none does."""
+def filter_lines(data: bytes, text: str) -> bytes | None:
+    """Return the lines of `data` that contain `text`, or None if there are none."""
     wanted = text.encode()
     if not wanted:
         return data
@@ -43,22 +44,22 @@ def with_text(data: bytes, text: str) -> bytes | None:
 
 
 @define
-class ShownLines:
-    """The lines that were already shown."""
+class ShownLogLines:
+    """The log lines that were already shown, used to skip duplicates after reconnecting."""
 
     has_tail: bool
-    lines: deque[tuple[Instant, tuple[_Known, ...]]] = field(factory=deque)
-    """Ordered by time; `count` lines in all."""
+    lines: deque[tuple[Instant, tuple[_LineHash, ...]]] = field(factory=deque)
+    """The hashes of the remembered lines, ordered by time. There are `count` lines in total."""
     count: int = 0
-    again: Counter[_Known] = field(factory=Counter)
-    """How often each line has to be left out."""
-    begun: dict[_Output, Instant] = field(factory=dict)
-    """The time of each output's first line. Lines that a tail left out are as old, or older."""
+    again: Counter[_LineHash] = field(factory=Counter)
+    """The number of times each line must still be skipped, by line hash, because it was shown before the stream resumed."""
+    begun: dict[_OutputKey, Instant] = field(factory=dict)
+    """The time of the first line shown from each task's stream. Lines omitted by a tail limit are at least that old."""
     since: Instant = Instant(inf)
-    """The time from which output was requested again."""
+    """The time from which the logs were last requested again."""
 
-    def new(self, line: TaskLogLine) -> TaskLogLine | None:
-        """The lines that were not shown yet, which then count as shown; None when there are none."""
+    def filter_unseen(self, line: TaskLogLine) -> TaskLogLine | None:
+        """Return the lines that have not been shown yet and mark them as shown. Return None if there are none."""
         output = line.task_id, line.stream
         texts = line.data.split(b"\n")
         known = [hash((*output, text)) for text in texts]
@@ -69,68 +70,70 @@ class ShownLines:
             if len(new) < len(known):
                 known = [known[number] for number in new]
                 line = evolve(line, data=b"\n".join(texts[number] for number in new))
+        # The overlap may reach back to lines that the original tail limit omitted. They stay omitted.
         if self.has_tail and self.since <= line.at <= self.begun.get(output, NEVER):
             return None
         self.begun.setdefault(output, line.at)
-        self._remember(line.at, tuple(known))
+        self._remember_lines(line.at, tuple(known))
         return line
 
-    def ask_again(self) -> Instant:
-        """Prepare to request output again. Returns the time from which to request it, which is not before the oldest
-        remembered line."""
+    def prepare_resume(self) -> Instant:
+        """Prepare to request the logs again, and return the time to resume from, which is never before the oldest
+        remembered line.
+        """
         times = [at for at, _ in self.lines]
-        self.since = Instant(max(max(times) - OVERLAP_S, min(times)))
+        self.since = Instant(max(max(times) - RESUME_OVERLAP_S, min(times)))
         self.again = Counter(each for at, known in self.lines if at >= self.since for each in known)
         return self.since
 
-    def _was_shown(self, known: _Known) -> bool:
-        left = self.again.get(known, 0)
+    def _was_shown(self, line_hash: _LineHash) -> bool:
+        left = self.again.get(line_hash, 0)
         if left == 1:
-            del self.again[known]
+            del self.again[line_hash]
         elif left:
-            self.again[known] = left - 1
+            self.again[line_hash] = left - 1
         return left > 0
 
-    def _remember(self, at: Instant, known: tuple[_Known, ...]) -> None:
-        self.lines.append((at, known))
-        self.count += len(known)
-        while self.count > REMEMBERED_MAX and len(self.lines) > 1:
+    def _remember_lines(self, timestamp: Instant, line_hashes: tuple[_LineHash, ...]) -> None:
+        self.lines.append((timestamp, line_hashes))
+        self.count += len(line_hashes)
+        while self.count > REMEMBERED_LINES_MAX and len(self.lines) > 1:
             self.count -= len(self.lines.popleft()[1])
 
 
 @define
-class Pieces:
+class LineAssembler:
     """Collects long lines that arrive in pieces."""
 
-    held: dict[_Output, list[LogItem]] = field(factory=dict)
+    held: dict[_OutputKey, list[LogItem]] = field(factory=dict)
 
-    def whole(self, item: LogItem) -> Iterator[LogItem]:
-        """The item, joined with earlier pieces of its first line. Nothing while more pieces are to come."""
+    def assemble(self, item: LogItem) -> Iterator[LogItem]:
+        """Yield the item, joined with the earlier pieces of its first line. Yield nothing while more pieces are expected."""
         line = item.line
         if line is None or (line.ending is not LineEnd.PIECE and not self.held):
             yield item
             return
         output = line.task_id, line.stream
-        if line.gap:  # the rest of the collected line is missing
-            yield from self.rest(output)
+        if line.gap:  # the rest of the buffered line was lost
+            yield from self.flush_partial_lines(output)
         pieces = [*self.held.pop(output, ()), item]
-        if line.ending is LineEnd.PIECE and sum(len(_data(piece)) for piece in pieces) < LINE_BYTES_MAX:
+        if line.ending is LineEnd.PIECE and sum(len(_get_line_data(piece)) for piece in pieces) < LINE_BYTES_MAX:
             self.held[output] = pieces
         else:
-            yield _joined(pieces, line.ending)
+            yield _join_line_fragments(pieces, line.ending)
 
-    def rest(self, *outputs: _Output) -> Iterator[LogItem]:
-        """The collected parts of lines that have no end."""
+    def flush_partial_lines(self, *outputs: _OutputKey) -> Iterator[LogItem]:
+        """Yield the buffered pieces of unterminated lines."""
         for each in outputs:
             if each in self.held:
-                yield _joined(self.held.pop(each), LineEnd.NOTHING)
+                yield _join_line_fragments(self.held.pop(each), LineEnd.NOTHING)
 
 
-def _joined(pieces: list[LogItem], ending: LineEnd) -> LogItem:
+def _join_line_fragments(pieces: list[LogItem], ending: LineEnd) -> LogItem:
     line = pieces[0].line
-    assert line is not None, "notes have no pieces"
-    return evolve(pieces[0], line=evolve(line, data=b"".join(map(_data, pieces)), ending=ending))
+    assert line is not None, "expected a log line, since notes are never split into pieces"
+    return evolve(pieces[0], line=evolve(line, data=b"".join(map(_get_line_data, pieces)), ending=ending))
 
 
-def _data(item: LogItem) -> bytes:
+def _get_line_data(item: LogItem) -> bytes:
     return b"" if item.line is None else item.line.data

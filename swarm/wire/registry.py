@@ -1,6 +1,7 @@
-"""The messages that may leave a node: each tag with its actor, where that actor runs, and the roles that may send it.
+"""The registry of wire messages: each tag with its receiving actor, where that actor runs, and the roles that may send it.
 
-A message class that is not declared here cannot be encoded for a peer. A declaration without roles fails the import.
+A message class that is not declared here cannot be encoded for a peer. A declaration without roles fails at import
+time.
 """
 
 from __future__ import annotations
@@ -12,30 +13,34 @@ from typing import Any, TypeVar
 from attrs import fields_dict, frozen, has
 
 from swarm.ca.identity import PeerRole
-from swarm.model.specs import FIRST_VERSION
-from swarm.model.versions import VERSION, message_version
+from swarm.model.specs import FIRST_PROTOCOL_VERSION
+from swarm.model.versions import VERSION, compute_message_version
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.wire.mux.frames import ASK, OFFER, STREAM, TELL
 
 C = TypeVar("C", bound=type)
 
-NEEDS = "@"
-"""Separates a tag from the version that its reader must have."""
+TAG_VERSION_SEPARATOR = "@"
+"""The separator between a tag and the minimum version that the receiver must have."""
 
 
 class At(StrEnum):
-    """Where the receiving actor runs."""
+    """The node on which a message's receiving actor runs: any node, any manager, or the leader."""
 
     NODE = "node"
-    """On the node that receives the message."""
+    """The actor runs on the node that receives the message."""
     MANAGER = "manager"
-    """On any manager. The one that receives the message answers."""
+    """The actor runs on every manager, and the one that receives the message replies."""
     LEADER = "leader"
-    """On the leader. Other managers forward the message, one hop at most, unless it asks for a `stale` answer."""
+    """The actor runs on the leader. Other managers forward the message, for at most one hop, unless it allows a `stale`
+    reply.
+    """
 
 
 class Lane(StrEnum):
-    """The connection of a link that carries the message. Small urgent frames never wait behind bulk ones."""
+    """The connection within a link that carries a message. Separate lanes keep small urgent frames from queuing behind
+    bulk data.
+    """
 
     CONTROL = "control"
     CALLS = "calls"
@@ -44,7 +49,7 @@ class Lane(StrEnum):
 
 @frozen
 class WireMessage:
-    """One declared message. `reply` is the type of its answer or stream item, None for a one-way message."""
+    """The declaration of a wire message. `reply` is the type of its reply or stream item, or None for a one-way message."""
 
     tag: str
     cls: type
@@ -54,30 +59,30 @@ class WireMessage:
     lane: Lane
     reply: Any
     kinds: frozenset[int]
-    """How it may be sent: `frames.OFFER`, `TELL`, `ASK` or `STREAM`."""
+    """The kinds of call that may carry the message: `frames.OFFER`, `TELL`, `ASK` or `STREAM`."""
     may_be_stale: bool = False
-    """The message has a field `stale`. When it is true, the receiving manager answers from its own state."""
+    """Whether the message has a `stale` field. If that field is true, the receiving manager replies from its own state."""
     prompt: bool = False
-    """The sender batches its messages itself, so an offer is sent in the turn in which it was made."""
+    """Whether an offer of this message is sent immediately, in the same turn. Set for senders that do their own batching."""
 
     from_nodes: bool = False
-    """Peers other than managers and their operators may send it, so its size is limited."""
+    """Whether peers other than managers and their operators may send the message, in which case its size limit is lower."""
     by_nodes: bool = False
-    """Workers answer it, so the size of the answer is limited."""
+    """Whether workers reply to the message, in which case the reply's size limit is lower."""
 
     @property
     def is_request(self) -> bool:
-        """Whether it is an operator's request to the leader."""
+        """Whether the message is an operator's request to the leader."""
         return self.at is At.LEADER and not self.from_nodes
 
     @property
     def has_request_limits(self) -> bool:
-        """Whether the size limits of a request apply: to requests to the leader, and to all that a client may send."""
+        """Whether the request size limits apply. They cover requests to the leader and everything that a client may send."""
         return self.is_request or not self.roles <= NODES
 
 
-_BY_TAG: dict[str, WireMessage] = {}
-_BY_CLASS: dict[type, WireMessage] = {}
+_DECLARATIONS_BY_TAG: dict[str, WireMessage] = {}
+_DECLARATIONS_BY_CLASS: dict[type, WireMessage] = {}
 
 
 def wire_message(
@@ -85,11 +90,13 @@ def wire_message(
 ) -> Callable[[C], C]:
     """Declare the decorated message class: peers with one of `roles` may send it to the actor `to`."""
     if not roles:
-        raise TypeError(f"wire message {tag!r} names no role that may send it")
+        raise TypeError(f"wire message {tag!r} must name at least one role that may send it")
 
-    def declare(cls: C) -> C:
-        if tag in _BY_TAG:
-            raise TypeError(f"wire tag {tag!r} is declared twice: {_BY_TAG[tag].cls.__name__}, {cls.__name__}")
+    def register_message_class(cls: C) -> C:
+        if tag in _DECLARATIONS_BY_TAG:
+            raise TypeError(
+                f"wire tag {tag!r} is declared twice: {_DECLARATIONS_BY_TAG[tag].cls.__name__}, {cls.__name__}"
+            )
         declared = WireMessage(
             tag,
             cls,
@@ -97,72 +104,76 @@ def wire_message(
             at,
             roles,
             lane,
-            _reply_type(cls),
-            _kinds(cls),
+            _get_reply_type(cls),
+            _get_call_kinds(cls),
             has(cls) and "stale" in fields_dict(cls),
             prompt,
             from_nodes=not roles <= OPERATORS,
             by_nodes=at is At.NODE,
         )
-        _BY_TAG[tag] = declared
-        _BY_CLASS[cls] = declared
+        _DECLARATIONS_BY_TAG[tag] = declared
+        _DECLARATIONS_BY_CLASS[cls] = declared
         return cls
 
-    return declare
+    return register_message_class
 
 
-def _reply_type(cls: type) -> Any:
+def _get_reply_type(cls: type) -> Any:
     for base in getattr(cls, "__orig_bases__", ()):
         if getattr(base, "__origin__", None) in (Request, Subscribe):
             return base.__args__[0]
     if issubclass(cls, Message):
         return None
-    raise TypeError(f"{cls.__name__} is a wire message but neither Message, Request[R] nor Subscribe[T]")
+    raise TypeError(f"wire message {cls.__name__} must be a subclass of Message, Request[R] or Subscribe[T]")
 
 
-def _kinds(cls: type) -> frozenset[int]:
+def _get_call_kinds(cls: type) -> frozenset[int]:
     if issubclass(cls, Message):
         return frozenset({OFFER, TELL})
     return frozenset({ASK} if issubclass(cls, Request) else {STREAM})
 
 
-def by_tag(tag: str) -> WireMessage | None:
-    """The declaration of a tag from a peer.
+def find_declaration_by_tag(tag: str) -> WireMessage | None:
+    """Return the declaration for a tag received from a peer.
 
-    None when this version does not know the tag, or only part of the message.
+    Return None if this version does not know the tag, or would understand only part of the message.
     """
-    found = _BY_TAG.get(tag)
+    found = _DECLARATIONS_BY_TAG.get(tag)
     if found is None:
-        name, _, version = tag.partition(NEEDS)
+        name, _, version = tag.partition(TAG_VERSION_SEPARATOR)
         if version.isdecimal() and int(version) <= VERSION:
-            return _BY_TAG.get(name)
+            return _DECLARATIONS_BY_TAG.get(name)
     return found
 
 
-def tag_of(declared: WireMessage, message: object) -> str:
-    """The tag to send a message under.
+def get_wire_tag(declaration: WireMessage, message: object) -> str:
+    """Return the tag to send a message with.
 
-    One that older versions would understand only in part gets a tag that they refuse.
+    A message that older versions would only partly understand gets a versioned tag, which they reject.
     """
-    version = message_version(message)
-    return declared.tag if version == FIRST_VERSION else f"{declared.tag}{NEEDS}{version}"
+    version = compute_message_version(message)
+    return (
+        declaration.tag if version == FIRST_PROTOCOL_VERSION else f"{declaration.tag}{TAG_VERSION_SEPARATOR}{version}"
+    )
 
 
-def by_class(cls: type) -> WireMessage | None:
-    """The declaration of a message class. None for a message that must not leave its node."""
-    return _BY_CLASS.get(cls)
+def find_declaration_by_class(cls: type) -> WireMessage | None:
+    """Return the declaration of a message class, or None for a message that must not leave its node."""
+    return _DECLARATIONS_BY_CLASS.get(cls)
 
 
-def declared() -> list[WireMessage]:
-    """All declarations, sorted by tag."""
-    return [_BY_TAG[tag] for tag in sorted(_BY_TAG)]
+def list_declarations() -> list[WireMessage]:
+    """Return all declarations, sorted by tag."""
+    return [_DECLARATIONS_BY_TAG[tag] for tag in sorted(_DECLARATIONS_BY_TAG)]
 
 
 ANYONE = frozenset(PeerRole)
 NODES = frozenset({PeerRole.WORKER, PeerRole.MANAGER})
-PEOPLE = frozenset({PeerRole.PERSON})
-"""Those outside the cluster. They may also send what operators send, as far as `actors/control/user_permissions.py` lets them."""
+USERS = frozenset({PeerRole.PERSON})
+"""The role of users outside the cluster. They may also send operator messages, as far as
+`actors/control/user_permissions.py` allows.
+"""
 MANAGERS = frozenset({PeerRole.MANAGER})
 OPERATORS = frozenset({PeerRole.MANAGER, PeerRole.LOCAL})
-"""Users of the local socket, also when their manager forwards their calls to the leader."""
+"""The roles of local socket clients, including when their manager forwards their calls to the leader."""
 LOCAL_ONLY = frozenset({PeerRole.LOCAL})

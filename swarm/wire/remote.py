@@ -1,7 +1,7 @@
-"""Refs to actors at the other end of a link: the four calls of `Ref`, with the same meaning as for a local actor.
+"""References to actors at the other end of a link. The four calls of `Ref` mean the same as for a local actor.
 
-The remaining time and the chain of callers travel with each call, and cancelling a caller cancels the remote job. A
-tell waits until the remote mailbox has accepted the message, as it does locally.
+The remaining timeout and the chain of callers travel with each call, and canceling a caller cancels the remote job. As
+with a local actor, a tell waits until the remote mailbox has accepted the message.
 """
 
 from __future__ import annotations
@@ -13,67 +13,70 @@ from typing import Any, Generic, Protocol, TypeVar
 import trio
 
 from swarm.ca.identity import PeerRole
-from swarm.runtime.context import asking, qualify
+from swarm.runtime.context import get_call_context, qualify_chain
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
 from swarm.runtime.message import Message, Request, Subscribe
-from swarm.runtime.ref import DEFAULT_WINDOW, Inlet
-from swarm.wire.calls import Inflow
-from swarm.wire.codec import declaration, decode_reply, encode_message
+from swarm.runtime.ref import DEFAULT_STREAM_WINDOW, Inlet
+from swarm.wire.calls import PendingStream
+from swarm.wire.codec import decode_reply, encode_message, get_declaration
 from swarm.wire.connection import Connection
 from swarm.wire.mux.frames import ASK, STREAM, TELL
 from swarm.wire.registry import Lane, WireMessage
 
-CHECK_S = 3.5
-"""Seconds between two checks of a reader who waits for the next item of a stream on the bulk lane. A ping goes out after the
-first at which nothing has arrived on the connection."""
-SILENT_CHECKS = 3
-"""After so many in a row, the peer does not answer. It had 7 s, since its machine may have too much to do."""
-STALL_S = 1.0
-"""A check that came this much too late shows that this process stood still, and not the peer."""
+LIVENESS_CHECK_INTERVAL_S = 3.5
+"""Seconds between liveness checks while waiting for the next item of a bulk stream. A ping is sent after the first
+check that finds the connection silent.
+"""
+SILENT_CHECKS_MAX = 3
+"""The number of consecutive silent checks after which the peer is considered unresponsive. This gives an overloaded
+peer 7 s to reply.
+"""
+LOCAL_STALL_THRESHOLD_S = 1.0
+"""Seconds by which a check must be late to conclude that this process was stalled, not the peer."""
 
 R = TypeVar("R")
 T = TypeVar("T")
 
 
-class Local(Protocol):
-    """The node that a link belongs to."""
+class LocalNodeIdentity(Protocol):
+    """The local node that owns a link."""
 
     @property
     def node_id(self) -> str:
-        """This node's id; empty before it has one."""
+        """This node's ID. Empty until it has one."""
         ...
 
 
-class Lanes(Protocol):
-    """The link as calls to the peer use it."""
+class LaneProvider(Protocol):
+    """The interface that outgoing calls need from a link."""
 
     @property
-    def owner(self) -> Local:
-        """This side of the link."""
+    def owner(self) -> LocalNodeIdentity:
+        """The local side of the link."""
         ...
 
     def connection(self, lane: Lane) -> Connection:
-        """The connection of a lane, dialled on first use. Raises UNAVAILABLE."""
+        """Return the connection for a lane, dialing it on first use. Raises UNAVAILABLE."""
         ...
 
 
-def declared_for(actor: str, message: object) -> WireMessage:
-    """How a message is declared. Raises `TypeError` if it is for another actor."""
-    declared = declaration(message)
+def get_declaration_for_actor(actor: str, message: object) -> WireMessage:
+    """Return a message's declaration. Raises `TypeError` if the message is addressed to another actor."""
+    declared = get_declaration(message)
     if declared.to != actor:
-        raise TypeError(f"{declared.tag} is for the actor {declared.to!r}, not for {actor!r}")
+        raise TypeError(f"{declared.tag} must be sent to the actor {declared.to!r}, not to {actor!r}")
     return declared
 
 
 class RemoteRef:
-    """An actor of the peer, by name. Its calls raise UNAVAILABLE once the link has ended.
+    """A reference to a named actor on the peer. Its calls raise UNAVAILABLE once the link has closed.
 
-    A manager may name a `caller` on whose behalf it asks and subscribes.
+    A manager may specify a `caller` on whose behalf it asks and subscribes.
     """
 
     __slots__ = ("_caller", "link", "name")
 
-    def __init__(self, link: Lanes, name: str, caller: tuple[str, ...] | None = None) -> None:
+    def __init__(self, link: LaneProvider, name: str, caller: tuple[str, ...] | None = None) -> None:
         self.link = link
         self.name = name
         self._caller = caller
@@ -82,14 +85,14 @@ class RemoteRef:
         return f"<Ref {self.name} of {self.link}>"
 
     def offer(self, message: Message) -> bool:
-        """Send without waiting.
+        """Send a message without waiting.
 
-        False when the link is over or its outbox is full. True does not prove that the message arrived.
+        Return False if the link is closed or its outbox is full. True does not guarantee delivery.
         """
-        declared = declared_for(self.name, message)
+        declared = get_declaration_for_actor(self.name, message)
         try:
             connection = self.link.connection(declared.lane)
-            if not connection.mux.has_room:
+            if not connection.mux.has_space:
                 return False
             connection.offer(declared.tag, encode_message(declared, message), prompt=declared.prompt)
         except SwarmError:
@@ -97,53 +100,58 @@ class RemoteRef:
         return True
 
     async def tell(self, message: Message) -> None:
-        """Send, and wait until the remote mailbox has the message. Raises the `SwarmError` that it was refused with."""
-        declared = declared_for(self.name, message)
+        """Send a message and wait until the remote mailbox has accepted it. Raises `SwarmError` if it is rejected."""
+        declared = get_declaration_for_actor(self.name, message)
         connection = self.link.connection(declared.lane)
         body = encode_message(declared, message)
-        await connection.room()
-        context = asking()
-        await connection.answer_to(TELL, declared.tag, body, chain=qualify(context.chain, self.link.owner.node_id))
+        await connection.wait_for_space()
+        context = get_call_context()
+        await connection.call_and_wait(
+            TELL, declared.tag, body, chain=qualify_chain(context.chain, self.link.owner.node_id)
+        )
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
-        """The answer; see `Ref.ask`. Raises UNAVAILABLE when the link ends first: the outcome is then unknown."""
-        declared = declared_for(self.name, request)
+        """Send a request and return the reply; see `Ref.ask`.
+
+        Raises UNAVAILABLE if the link closes first, in which case the outcome is unknown.
+        """
+        declared = get_declaration_for_actor(self.name, request)
         connection = self.link.connection(declared.lane)
         body = encode_message(declared, request)
-        context = asking()
-        chain = qualify(context.chain, self.link.owner.node_id) if context.chain else ()
+        context = get_call_context()
+        chain = qualify_chain(context.chain, self.link.owner.node_id) if context.chain else ()
         deadline = min(trio.current_time() + timeout_s, context.deadline)
         with trio.CancelScope(deadline=deadline):
-            if not connection.mux.has_room:
-                await connection.room()
+            if not connection.mux.has_space:
+                await connection.wait_for_space()
             left = deadline - trio.current_time()
-            answer = await connection.answer_to(
+            answer = await connection.call_and_wait(
                 ASK, declared.tag, body, time_left_s=left, chain=chain, caller=self._caller
             )
             value: R = decode_reply(declared, answer)
             return value
         raise AskTimeout(f"{self.link} did not answer in time ({timeout_s:g} s)")
 
-    def stream(self, request: Subscribe[T], *, window: int = DEFAULT_WINDOW) -> RemoteStream[T]:
-        """A stream that lasts as long as its context. Leaving the context also ends it at the peer."""
-        return RemoteStream(self.link, declared_for(self.name, request), request, window, self._caller)
+    def stream(self, request: Subscribe[T], *, window: int = DEFAULT_STREAM_WINDOW) -> RemoteStream[T]:
+        """Return a context manager that subscribes to a stream. Exiting it also cancels the stream on the peer."""
+        return RemoteStream(self.link, get_declaration_for_actor(self.name, request), request, window, self._caller)
 
 
 class RemoteStream(AbstractAsyncContextManager[Inlet[T]], Generic[T]):
-    """A subscription at the peer, as a context."""
+    """A context manager for a subscription to a stream on the peer."""
 
     __slots__ = ("_caller", "_declared", "_inlet", "_link", "_request", "_window")
 
     def __init__(
         self,
-        link: Lanes,
-        declared: WireMessage,
+        link: LaneProvider,
+        declaration: WireMessage,
         request: Subscribe[T],
         window: int,
         caller: tuple[str, ...] | None = None,
     ) -> None:
         self._link = link
-        self._declared = declared
+        self._declared = declaration
         self._request = request
         self._window = window
         self._caller = caller
@@ -152,8 +160,8 @@ class RemoteStream(AbstractAsyncContextManager[Inlet[T]], Generic[T]):
     async def __aenter__(self) -> Inlet[T]:
         connection = self._link.connection(self._declared.lane)
         body = encode_message(self._declared, self._request)
-        await connection.room()
-        chain = qualify(asking().chain, self._link.owner.node_id)
+        await connection.wait_for_space()
+        chain = qualify_chain(get_call_context().chain, self._link.owner.node_id)
         self._inlet = RemoteInlet(connection, self._declared, body, self._window, chain=chain, caller=self._caller)
         return self._inlet
 
@@ -168,44 +176,49 @@ class RemoteInlet(Generic[T]):
 
     __slots__ = ("_connection", "_declared", "_inflow", "_number")
 
-    def __init__(self, connection: Connection, declared: WireMessage, body: bytes, window: int, **options: Any) -> None:
+    def __init__(
+        self, connection: Connection, declaration: WireMessage, body: bytes, window: int, **options: Any
+    ) -> None:
         self._connection = connection
-        self._declared = declared
-        self._inflow = Inflow(window)
-        self._number = connection.call(self._inflow, STREAM, declared.tag, body, window=window, **options)
+        self._declared = declaration
+        self._inflow = PendingStream(window)
+        self._number = connection.call(self._inflow, STREAM, declaration.tag, body, window=window, **options)
 
     async def receive_body(self) -> bytes:
-        """The next item, still encoded.
+        """Return the next item without decoding it.
 
-        Raises `trio.EndOfChannel` after the last, `SwarmError` when the stream failed.
+        Raises `trio.EndOfChannel` after the last item, and `SwarmError` if the stream failed.
         """
         pipe, peer = self._inflow.pipe, self._connection.link.peer
-        # The kernel reports the end of a local program, and one that its user has stopped for a while does not answer.
+        # Local clients are not pinged: the kernel reports when they exit, and a suspended one cannot reply.
         is_watched = self._declared.lane is Lane.BULK and peer.role is not PeerRole.LOCAL
-        body = await (self._receive_watched() if is_watched and not pipe.unread else pipe.receive())
-        self._connection.taken(self._number, body)
+        body = await (self._receive_with_keepalive() if is_watched and not pipe.unread else pipe.receive())
+        self._connection.mark_consumed(self._number, body)
         return body
 
-    async def _receive_watched(self) -> bytes:
-        """The next item of a stream that may be silent for hours. Raises UNAVAILABLE when the peer does not answer a ping.
+    async def _receive_with_keepalive(self) -> bytes:
+        """Return the next item of a stream that may be idle for hours. Raises UNAVAILABLE if the peer does not reply to
+        a ping.
 
-        The link itself checks workers only once a minute (`routing/link.py`), so idle ones cost nothing for this.
+        The link itself checks workers only once a minute (`routing/link.py`). Checking more often only here keeps
+        workers without an open stream free of the extra pings.
         """
         pipe, connection = self._inflow.pipe, self._connection
         heard, silent = connection.heard, 0
-        while silent < SILENT_CHECKS:
-            with trio.move_on_after(CHECK_S) as wait:
+        while silent < SILENT_CHECKS_MAX:
+            with trio.move_on_after(LIVENESS_CHECK_INTERVAL_S) as wait:
                 return await pipe.receive()
-            stood_still = trio.current_time() > wait.deadline + STALL_S
-            silent = 0 if connection.heard != heard or stood_still else silent + 1
+            # If this process was stalled, the silence says nothing about the peer, so the count starts again.
+            was_stalled = trio.current_time() > wait.deadline + LOCAL_STALL_THRESHOLD_S
+            silent = 0 if connection.heard != heard or was_stalled else silent + 1
             heard = connection.heard
             if silent == 1:
                 connection.ping()
-        text = f"{connection.link} has not answered for {SILENT_CHECKS * CHECK_S:g} s"
+        text = f"{connection.link} has not answered for {SILENT_CHECKS_MAX * LIVENESS_CHECK_INTERVAL_S:g} s"
         raise SwarmError(ErrorCode.UNAVAILABLE, text)
 
     async def receive(self) -> T:
-        """The next item. Raises `trio.EndOfChannel` after the last, `SwarmError` when the stream failed."""
+        """Return the next item. Raises `trio.EndOfChannel` after the last item, and `SwarmError` if the stream failed."""
         item: T = decode_reply(self._declared, await self.receive_body())
         return item
 
@@ -219,6 +232,6 @@ class RemoteInlet(Generic[T]):
             raise StopAsyncIteration from None
 
     def leave(self) -> None:
-        """End the subscription."""
-        self._connection.give_up(self._number, "the subscriber has gone")
-        self._inflow.pipe.leave()
+        """Cancel the subscription."""
+        self._connection.cancel_call(self._number, "the subscriber has disconnected")
+        self._inflow.pipe.close_reader()

@@ -1,4 +1,4 @@
-"""Gets certificates signed by the managers' key, or by an external CA that keeps the key."""
+"""Signs certificates with the managers' root key, or through an external CA that holds the key."""
 
 from __future__ import annotations
 
@@ -6,55 +6,64 @@ from collections.abc import Awaitable, Callable
 from typing import TypeAlias, TypeVar
 
 from swarm.ca import cfssl
-from swarm.ca.certificates import Authority, CertificateError
+from swarm.ca.certificates import CertificateAuthority, CertificateError
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.https import HttpsError, post
+from swarm.wire.https import HttpsError, post_json
 
 T = TypeVar("T")
 
-Ask: TypeAlias = Callable[[str, bytes, bytes], Awaitable[bytes]]
-"""Posts a document to a URL, whose server has a certificate signed by the given root. Raises `HttpsError`."""
+ExternalCaPost: TypeAlias = Callable[[str, bytes, bytes], Awaitable[bytes]]
+"""A function that POSTs a document to a URL whose server certificate is signed by the given root. It raises `HttpsError`."""
 
 
-def asks_as(credentials: Callable[[], Credentials]) -> Ask:
-    """Ask with the credentials that this node has at that moment."""
+def make_external_ca_post(credentials: Callable[[], Credentials]) -> ExternalCaPost:
+    """Return a POST function that authenticates with this node's credentials at the time of each call."""
 
-    async def ask(url: str, body: bytes, root_pem: bytes) -> bytes:
+    async def post_with_credentials(url: str, body: bytes, root_pem: bytes) -> bytes:
         mine = credentials()
-        return await post(url, body, Credentials(mine.certificate_pem, mine.key_pem, root_pem))
+        return await post_json(url, body, Credentials(mine.certificate_pem, mine.key_pem, root_pem))
 
-    return ask
+    return post_with_credentials
 
 
-async def issue(
-    cluster: Cluster, csr_pem: bytes, node_id: NodeId, role: PeerRole, now: Instant, serial: bytes, ask: Ask
+async def issue_certificate(
+    cluster: Cluster,
+    csr_pem: bytes,
+    node_id: NodeId,
+    role: PeerRole,
+    now: Instant,
+    serial: bytes,
+    post_to_ca: ExternalCaPost,
 ) -> bytes:
-    """A PEM certificate of the cluster for the request's key, with what peers need to accept it.
+    """Issue a PEM certificate for the CSR's key, followed by the cross-signed certificate that peers need during a root
+    rotation.
 
-    Raises `CertificateError`, or UNAVAILABLE when no external CA signs it.
+    Raises `CertificateError`, or UNAVAILABLE if no external CA signs it.
     """
     link = b"" if cluster.rotation is None else cluster.rotation.cross_certificate
-    if not cluster.signers_now:
-        return sign(cluster, csr_pem, node_id, role, now, serial)
-    body = cfssl.leaf_request(csr_pem, node_id=node_id, cluster_id=cluster.id, role=role)
+    if not cluster.active_signers:
+        return sign_with_root_key(cluster, csr_pem, node_id, role, now, serial)
+    body = cfssl.build_leaf_request(csr_pem, node_id=node_id, cluster_id=cluster.id, role=role)
 
-    def read(answer: bytes) -> bytes:
-        return cfssl.read_leaf(
+    def parse_response(answer: bytes) -> bytes:
+        return cfssl.parse_leaf_response(
             answer, csr_pem, cluster.signing_root, node_id=node_id, cluster_id=cluster.id, role=role, now=now
         )
 
-    return await first_answer(cluster.signers_now, body, cluster.signing_root, read, ask) + link
+    return await try_external_cas(cluster.active_signers, body, cluster.signing_root, parse_response, post_to_ca) + link
 
 
-def sign(cluster: Cluster, csr_pem: bytes, node_id: NodeId, role: PeerRole, now: Instant, serial: bytes) -> bytes:
-    """The same, by the key that the managers have. Raises `CertificateError`."""
+def sign_with_root_key(
+    cluster: Cluster, csr_pem: bytes, node_id: NodeId, role: PeerRole, now: Instant, serial: bytes
+) -> bytes:
+    """Issue a PEM certificate and chain for the CSR's key, signed with the managers' root key. Raises `CertificateError`."""
     rotation = cluster.rotation
     key, link = (cluster.root_key, b"") if rotation is None else (rotation.root_key, rotation.cross_certificate)
-    leaf = Authority(cluster.signing_root, key).issue(
+    leaf = CertificateAuthority(cluster.signing_root, key).issue(
         csr_pem,
         node_id=node_id,
         cluster_id=cluster.id,
@@ -62,18 +71,28 @@ def sign(cluster: Cluster, csr_pem: bytes, node_id: NodeId, role: PeerRole, now:
         expiry_s=cluster.settings.certificate_expiry_s,
         serial=serial,
         now=now,
-        # An earlier one would be refused by managers that have not heard of it, also when this clock is behind.
+        # Managers that have not seen this certificate would reject it if it started earlier, even when this clock is
+        # behind.
         not_before=cluster.certificates_since.get(node_id, 0.0),
     )
     return leaf + link
 
 
-async def first_answer(urls: tuple[str, ...], body: bytes, root_pem: bytes, read: Callable[[bytes], T], ask: Ask) -> T:
-    """The first answer that `read` accepts, converted by it. UNAVAILABLE names the problem of each external CA."""
+async def try_external_cas(
+    urls: tuple[str, ...],
+    body: bytes,
+    root_pem: bytes,
+    parse_response: Callable[[bytes], T],
+    post_to_ca: ExternalCaPost,
+) -> T:
+    """Try each external CA in turn, and return the first response that `parse_response` accepts, in parsed form.
+
+    Raises UNAVAILABLE with the error from each CA if all of them fail.
+    """
     problems: list[str] = []
     for url in urls:
         try:
-            return read(await ask(url, body, root_pem))
+            return parse_response(await post_to_ca(url, body, root_pem))
         except (HttpsError, CertificateError) as error:
             problems.append(f"{url}: {error}")
     raise SwarmError(ErrorCode.UNAVAILABLE, f"no external CA signed the certificate: {'; '.join(problems)}")

@@ -1,4 +1,6 @@
-"""Store, planners, dispatcher, wire, agents and executors in one: a cluster without Raft, in virtual time."""
+"""Integration tests of the store, planners, dispatcher, wire, agents and executors: a cluster without Raft, in virtual
+time.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +13,8 @@ from attrs import define, evolve, field
 
 from swarm.actors.agent.agent import Agent
 from swarm.actors.agent.config import AgentConfig
-from swarm.actors.agent.finder import Managers
-from swarm.actors.agent.messages import SessionNews
+from swarm.actors.agent.finder import ManagerPool
+from swarm.actors.agent.messages import SessionUpdate
 from swarm.actors.dispatcher.dispatcher import Dispatcher
 from swarm.actors.manager.listener import ListenerActor
 from swarm.actors.manager.planner_loop import ControlLoop
@@ -20,7 +22,15 @@ from swarm.ca.identity import Peer, PeerRole
 from swarm.model.changes import Change, Create, Update
 from swarm.model.ids import ClusterId, FileNumber, Instant, NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Task
-from swarm.model.specs import FileUse, NodeDescription, ProcessSpec, Replicated, RestartPolicy, ServiceSpec, TaskSpec
+from swarm.model.specs import (
+    FileReference,
+    NodeDescription,
+    ProcessSpec,
+    Replicated,
+    RestartPolicy,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarm.model.states import FileKind, NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
@@ -28,11 +38,11 @@ from swarm.plan.reap import Reaper
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.ports.entropy import SystemEntropy
-from swarm.runtime import Actor, Ref, Restart, Turn, on, open_scope
-from swarm.testing.doubles.local_store import LocalStoreActor, Replay
+from swarm.runtime import Actor, Ref, Restart, Turn, handles, open_scope
+from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor
 from swarm.testing.doubles.net import MemoryNetwork
 from swarm.testing.doubles.task_store import MemoryTaskStore
-from swarm.testing.executor import Script, SimulatedExecutor, SimulatedMachine
+from swarm.testing.executor import SimulatedExecutor, SimulatedMachine, TaskScript
 from swarm.wire.routing.links import Links, open_links
 from swarm.wire.routing.router import open_router
 
@@ -51,8 +61,8 @@ class TrioClock:
 
 
 class Front(Actor):
-    @on(SessionNews)
-    def news(self, message: SessionNews, turn: Turn[None]) -> None: ...
+    @handles(SessionUpdate)
+    def news(self, message: SessionUpdate, turn: Turn[None]) -> None: ...
 
 
 @define
@@ -61,7 +71,7 @@ class World:
     actor: LocalStoreActor = field(factory=lambda: LocalStoreActor(Store()))
     machines: dict[str, SimulatedMachine] = field(factory=dict)
     records: dict[str, MemoryTaskStore] = field(factory=dict)
-    script: Script = Script(prepare_s=0.5, start_s=0.5)
+    script: TaskScript = TaskScript(prepare_s=0.5, start_s=0.5)
     store_ref: Any = None
 
     @property
@@ -69,14 +79,14 @@ class World:
         return self.actor.store
 
     async def change(self, *changes: Change) -> None:
-        assert await self.store_ref.ask(Replay(changes), timeout_s=5) is None
+        assert await self.store_ref.ask(CommitExternalTransaction(changes), timeout_s=5) is None
 
     @asynccontextmanager
     async def manager(self) -> AsyncIterator[None]:
         entropy, clock = SystemEntropy(), TrioClock()
         async with open_router(entropy) as router:
             router.me = MANAGER
-            router.manage(lambda: True, no_leader)
+            router.enter_manager_role(lambda: True, no_leader)
             net = self.network.net(MANAGER, "10.0.0.1")
             async with (
                 open_links(net, router, clock=clock, entropy=entropy, node_id=lambda: "m") as links,
@@ -101,7 +111,7 @@ class World:
 
     @asynccontextmanager
     async def worker(self, name: str) -> AsyncIterator[Links]:
-        """One life of a worker; its machine and its record outlive it."""
+        """Run one incarnation of a worker. Its simulated host and its task records persist afterward."""
         entropy, clock = SystemEntropy(), TrioClock()
         machine = self.machines.setdefault(name, SimulatedMachine(lambda _: self.script))
         record = self.records.setdefault(name, MemoryTaskStore())
@@ -116,8 +126,8 @@ class World:
                 open_scope("node") as scope,
             ):
                 front = await scope.start("node", Front)
-                managers = Managers(links, router, entropy)
-                managers.remember([ADDRESS])
+                managers = ManagerPool(links, router, entropy)
+                managers.restore_addresses([ADDRESS])
                 config = AgentConfig(
                     NodeId(name),
                     name,
@@ -157,7 +167,7 @@ async def no_leader() -> Any:
     raise AssertionError("this manager leads")
 
 
-async def test_a_declared_service_runs_scales_and_heals(autojump_clock: Any) -> None:
+async def test_service_runs_scales_and_replaces_failed_task(autojump_clock: Any) -> None:
     world = World()
     async with world.manager(), world.worker("w1"), world.worker("w2"):
         await trio.sleep(1)
@@ -165,14 +175,14 @@ async def test_a_declared_service_runs_scales_and_heals(autojump_clock: Any) -> 
         await trio.sleep(10)
         assert len(world.running()) == 6
         assert world.on_machines() == {"w1": 3, "w2": 3}
-        # one of them ends: its slot is filled again after the restart delay
+        # One task exits, and its slot is refilled after the restart delay.
         victim = world.machines["w1"].running()[0]
         await SimulatedExecutor(world.machines["w1"]).controller(victim).terminate()
         await trio.sleep(0.5)
         assert len(world.running()) == 5
         await trio.sleep(10)
         assert len(world.running()) == 6
-        # fewer, then none
+        # Scale down, then scale to zero.
         await world.declare(evolve(WEB, mode=Replicated(2)))
         await trio.sleep(20)
         assert sum(world.on_machines().values()) == len(world.running()) == 2
@@ -181,7 +191,7 @@ async def test_a_declared_service_runs_scales_and_heals(autojump_clock: Any) -> 
         assert sum(world.on_machines().values()) == 0
 
 
-async def test_tasks_survive_a_restart_of_the_agent(autojump_clock: Any) -> None:
+async def test_tasks_survive_agent_restart(autojump_clock: Any) -> None:
     world = World()
     async with world.manager():
         async with world.worker("w1"):
@@ -196,7 +206,7 @@ async def test_tasks_survive_a_restart_of_the_agent(autojump_clock: Any) -> None
             assert {task.id for task in world.running()} == before
 
 
-async def test_a_node_that_is_lost_is_replaced_and_comes_back(autojump_clock: Any) -> None:
+async def test_lost_nodes_tasks_are_replaced_and_stopped_when_it_returns(autojump_clock: Any) -> None:
     world = World()
     async with world.manager(), world.worker("w1"):
         async with world.worker("w2"):
@@ -204,7 +214,7 @@ async def test_a_node_that_is_lost_is_replaced_and_comes_back(autojump_clock: An
             await world.declare(WEB)
             await trio.sleep(10)
             assert world.on_machines() == {"w1": 3, "w2": 3}
-        await trio.sleep(60)  # the agent of w2 is gone, its tasks still run there
+        await trio.sleep(60)  # w2's agent is gone, but its tasks keep running
         node = world.store.node(NodeId("w2"))
         assert node is not None and node.status.state is NodeState.DOWN
         assert world.on_machines() == {"w1": 6, "w2": 3}
@@ -214,7 +224,7 @@ async def test_a_node_that_is_lost_is_replaced_and_comes_back(autojump_clock: An
             assert len(world.running()) == 6
 
 
-async def test_a_broken_link_is_replaced_at_once(autojump_clock: Any) -> None:
+async def test_broken_link_is_reconnected_immediately(autojump_clock: Any) -> None:
     world = World()
     async with world.manager(), world.worker("w1"):
         await world.declare(WEB)
@@ -230,14 +240,16 @@ async def test_a_broken_link_is_replaced_at_once(autojump_clock: Any) -> None:
         assert world.on_machines() == {"w1": 7}
 
 
-async def test_tasks_get_the_version_that_their_revision_names(autojump_clock: Any) -> None:
+async def test_tasks_get_secret_version_of_their_revision(autojump_clock: Any) -> None:
     world = World()
     async with world.manager(), world.worker("w1"), world.worker("w2"):
         await trio.sleep(1)
         for number in (FileNumber(1), FileNumber(2)):
             content = bytes([number]) * 500_000
             await world.change(Create(ClusterFile(FileKind.SECRET, "key", number, content)))
-            await world.declare(evolve(WEB, task=evolve(WEB.task, files=(FileUse(FileKind.SECRET, "key", number),))))
+            await world.declare(
+                evolve(WEB, task=evolve(WEB.task, files=(FileReference(FileKind.SECRET, "key", number),)))
+            )
             await trio.sleep(60)
             tasks = [task for machine in world.machines.values() for task in machine.tasks.values() if task.is_running]
             assert [task.files == {"secrets/key": content} for task in tasks] == [True] * 6

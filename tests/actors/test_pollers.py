@@ -1,4 +1,4 @@
-"""A change waits for the programs that read Docker's API at regular intervals."""
+"""Tests that a change waits for the clients that poll the Docker API."""
 
 from __future__ import annotations
 
@@ -7,41 +7,41 @@ from typing import Any
 import pytest
 import trio
 
-from swarm.actors.pollers import PROGRAMS_MAX, Pollers
+from swarm.actors.pollers import POLLERS_MAX, PollingClientTracker
 
 
-async def polling(pollers: Pollers, program: str, period_s: float, times: int) -> None:
+async def simulate_poller(pollers: PollingClientTracker, program: str, period_s: float, times: int) -> None:
     for _ in range(times):
-        pollers.read(program, trio.current_time())
+        pollers.record_poll(program, trio.current_time())
         await trio.sleep(period_s)
 
 
-async def waited(pollers: Pollers, since_s: float | None = None) -> float:
+async def measure_wait(pollers: PollingClientTracker, since_s: float | None = None) -> float:
     began = trio.current_time()
-    await pollers.caught_up(began if since_s is None else since_s)
+    await pollers.wait_for_next_polls(began if since_s is None else since_s)
     return trio.current_time() - began
 
 
-async def test_a_change_waits_for_the_next_read_of_every_proxy(autojump_clock: Any) -> None:
-    pollers = Pollers()
-    assert await waited(pollers) == 0.0
+async def test_change_waits_for_next_poll_of_every_proxy(autojump_clock: Any) -> None:
+    pollers = PollingClientTracker()
+    assert await measure_wait(pollers) == 0.0
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(polling, pollers, "Traefik 3.1", 3.0, 10)
-        nursery.start_soon(polling, pollers, "caddy", 5.0, 10)
+        nursery.start_soon(simulate_poller, pollers, "Traefik 3.1", 3.0, 10)
+        nursery.start_soon(simulate_poller, pollers, "caddy", 5.0, 10)
         await trio.sleep(16.0)
-        assert await waited(pollers) == pytest.approx(4.0), "caddy reads at 20"
-        assert await waited(pollers, 17.0) == 0.0, "what came before has been read"
+        assert await measure_wait(pollers) == pytest.approx(4.0), "caddy reads at 20"
+        assert await measure_wait(pollers, 17.0) == 0.0, "what came before has been read"
 
 
-async def test_a_proxy_that_has_ended_delays_nothing_for_long(autojump_clock: Any) -> None:
-    pollers = Pollers()
-    await polling(pollers, "Traefik 3.1", 3.0, 4)
-    assert await waited(pollers) == pytest.approx(1.5)
-    assert await waited(pollers) == 0.0
+async def test_stopped_proxy_delays_change_only_briefly(autojump_clock: Any) -> None:
+    pollers = PollingClientTracker()
+    await simulate_poller(pollers, "Traefik 3.1", 3.0, 4)
+    assert await measure_wait(pollers) == pytest.approx(1.5)
+    assert await measure_wait(pollers) == 0.0
 
 
-async def test_names_of_programs_cannot_fill_the_memory(autojump_clock: Any) -> None:
-    pollers = Pollers()
-    for number in range(3 * PROGRAMS_MAX):
-        pollers.read(f"program {number}", 0.0)
-    assert len(pollers._reads) == PROGRAMS_MAX
+async def test_number_of_tracked_programs_is_bounded(autojump_clock: Any) -> None:
+    pollers = PollingClientTracker()
+    for number in range(3 * POLLERS_MAX):
+        pollers.record_poll(f"program {number}", 0.0)
+    assert len(pollers._reads) == POLLERS_MAX

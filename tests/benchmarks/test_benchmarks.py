@@ -1,4 +1,4 @@
-"""Every benchmark runs, on a small scale; its figures are not looked at."""
+"""Runs every benchmark at a small scale, without checking its measurements."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from benchmarks._scale import SHORT_VARIABLE
 ROOT = Path(__file__).parents[2]
 NAMES = sorted(path.stem for path in (ROOT / "benchmarks").glob("[a-z]*.py"))
 OPTIONAL_NEEDS = {"command": ("docker",), "keys": ("engine", "docker"), "rollout": ("own-engine",)}
-"""These benchmarks measure more on a machine that has these."""
+"""Optional host requirements that let these benchmarks take additional measurements."""
 
 
 @pytest.mark.integration
@@ -22,7 +22,7 @@ OPTIONAL_NEEDS = {"command": ("docker",), "keys": ("engine", "docker"), "rollout
     "name",
     [pytest.param(name, marks=pytest.mark.needs(*OPTIONAL_NEEDS.get(name, ()), optional=True)) for name in NAMES],
 )
-def test_a_benchmark_runs(name: str) -> None:
+def test_benchmark_runs(name: str) -> None:
     run = subprocess.run(
         [sys.executable, "-m", "benchmarks", name],
         cwd=ROOT,

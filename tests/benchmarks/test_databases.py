@@ -1,4 +1,4 @@
-"""The benchmark of databases fails when commits are missing that have to be there. No database runs here."""
+"""Checks that the database benchmark fails if commits that must survive are missing. No real database is used."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ OLD, NEW = (-1e9, 0, 1), (1e18, 0, 2)
         ("loss", [], "f", False),
     ],
 )
-def test_the_exit_code(
+def test_benchmark_fails_only_if_required_data_is_missing(
     part: str, missing: list[Any], sums: str, is_good: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster, clients, moments = MagicMock(), MagicMock(), count()

@@ -1,4 +1,4 @@
-"""The certificates with which etcd is measured."""
+"""Tests the certificates that the etcd benchmark uses."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.ca.test_certificates import handshake
 
 
 def test_python_3_13_accepts_the_certificates(tmp_path: Path) -> None:
-    """It checks strictly by default. The etcd client of the benchmarks leaves that as it is."""
+    """Python 3.13 verifies certificates strictly by default, and the benchmarks' etcd client keeps that default."""
     write_certificates(tmp_path)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(tmp_path / "node.pem", tmp_path / "node.key")

@@ -1,4 +1,4 @@
-"""The typist of the benchmark finds its shell, whenever the prompt comes."""
+"""Checks that the keystroke benchmark synchronizes with its shell regardless of when the prompt appears."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SHELLS = {
 
 @pytest.mark.filterwarnings("ignore:.*forkpty:DeprecationWarning")
 @pytest.mark.parametrize("shell", SHELLS)
-def test_keys_are_timed_in_a_shell_that_starts(shell, monkeypatch):
+def test_keystrokes_are_timed_regardless_of_prompt_timing(shell, monkeypatch):
     monkeypatch.setattr(keys, "START_S", 20.0)
     typist = keys.Typist(["sh", "-c", SHELLS[shell]])
     assert len(typist.times(3)) == 3

@@ -1,4 +1,4 @@
-"""An external CA for tests, which speaks CFSSL's protocol and makes any mistake on demand."""
+"""Provides an external CA for tests. It speaks the CFSSL protocol and can misbehave on demand."""
 
 from __future__ import annotations
 
@@ -17,38 +17,38 @@ from cryptography.x509.oid import NameOID
 
 from swarm.ca import certificates as pki
 from swarm.ca.identity import PeerRole
-from swarm.ca.roots import first_root
-from swarm.ca.signing import authority_key_id, key_usage, load_authority_key, sign_certificate
+from swarm.ca.roots import load_first_root
+from swarm.ca.signing import build_authority_key_id, build_key_usage, load_authority_key, sign_certificate
 
 SERIAL = bytes(pki.SERIAL_RANDOM_BYTES)
 
 
-def answered(certificate: bytes) -> bytes:
-    """A successful answer."""
+def build_success_response(certificate: bytes) -> bytes:
+    """Return the body of a successful CFSSL response."""
     found = {"success": True, "result": {"certificate": certificate.decode()}, "errors": [], "messages": []}
     return json.dumps(found).encode()
 
 
-def signed(body: bytes, root: bytes, key: bytes, now: float) -> bytes:
-    """What a CFSSL server with this root answers."""
+def handle_sign_request(body: bytes, root: bytes, key: bytes, now: float) -> bytes:
+    """Return the response that a CFSSL server with this root would send."""
     asked = json.loads(body)
     request, subject = asked["certificate_request"].encode(), asked["subject"]
     if asked["profile"] == "CA":
-        return answered(_cross(request, asked["extensions"], root, key, now))
+        return build_success_response(_cross_sign(request, asked["extensions"], root, key, now))
     (name,) = subject["names"]
-    role = next(role for role, unit in pki.ROLE_UNITS.items() if unit == name["OU"])
-    return answered(leaf(request, subject["CN"], name["O"], role, root, key, now))
+    role = next(role for role, unit in pki.ORG_UNITS_BY_ROLE.items() if unit == name["OU"])
+    return build_success_response(issue_leaf(request, subject["CN"], name["O"], role, root, key, now))
 
 
-def leaf(request: bytes, node: str, cluster: str, role: PeerRole, root: bytes, key: bytes, now: float) -> bytes:
-    """A certificate of this root."""
-    return pki.Authority(root, key).issue(
+def issue_leaf(request: bytes, node: str, cluster: str, role: PeerRole, root: bytes, key: bytes, now: float) -> bytes:
+    """Issue a leaf certificate signed by this root."""
+    return pki.CertificateAuthority(root, key).issue(
         request, node_id=node, cluster_id=cluster, role=role, expiry_s=86400, serial=SERIAL, now=now
     )
 
 
-def _cross(request: bytes, extensions: list[dict[str, Any]], root: bytes, key: bytes, now: float) -> bytes:
-    csr, old = x509.load_pem_x509_csr(request), first_root(root)
+def _cross_sign(request: bytes, extensions: list[dict[str, Any]], root: bytes, key: bytes, now: float) -> bytes:
+    csr, old = x509.load_pem_x509_csr(request), load_first_root(root)
     assert csr.is_signature_valid
     (limits,) = extensions
     assert (limits["id"], limits["value"]) == ("2.5.29.19", "30060101ff020100")
@@ -57,18 +57,22 @@ def _cross(request: bytes, extensions: list[dict[str, Any]], root: bytes, key: b
         old.subject, csr.subject, csr.public_key(), 7, old.not_valid_before_utc, old.not_valid_after_utc
     )
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-    builder = builder.add_extension(key_usage(authority=True), critical=True)
+    builder = builder.add_extension(build_key_usage(authority=True), critical=True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(csr.public_key()), critical=False)
-    builder = builder.add_extension(authority_key_id(old), critical=False)
+    builder = builder.add_extension(build_authority_key_id(old), critical=False)
     return sign_certificate(builder, load_authority_key(key)).public_bytes(Encoding.PEM)
 
 
 @contextmanager
-def served(directory: Path, root: bytes, key: bytes, now: float, answer: Callable[[bytes], bytes]) -> Iterator[str]:
-    """The URL of an HTTPS server with a certificate of this root, which answers every POST."""
-    own = pki.new_key(b"t" * pki.KEY_RANDOM_BYTES)
+def serve_https(
+    directory: Path, root: bytes, key: bytes, now: float, answer: Callable[[bytes], bytes]
+) -> Iterator[str]:
+    """Run an HTTPS server with a certificate from this root, and yield its URL. The server responds to every POST by
+    calling `answer`.
+    """
+    own = pki.generate_key(b"t" * pki.KEY_RANDOM_BYTES)
     pair = directory / "signer.pem"
-    pair.write_bytes(own + leaf(pki.make_request(own), "localhost", "signer", PeerRole.WORKER, root, key, now))
+    pair.write_bytes(own + issue_leaf(pki.create_csr(own), "localhost", "signer", PeerRole.WORKER, root, key, now))
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:

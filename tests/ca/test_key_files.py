@@ -1,4 +1,4 @@
-"""Key files: what is written reads back, and damage is noticed."""
+"""Tests that key files round-trip and that corruption is detected."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from swarm.ca.identity import PeerRole
 from swarm.ca.key_files import DATA_KEY_BYTES, decode_data_key, decode_identity, encode_data_key, encode_identity
 from tests.examples import examples
 
-ROOT_KEY, NODE_KEY, OTHER_KEY = (pki.new_key(bytes([n]) * pki.KEY_RANDOM_BYTES) for n in (1, 2, 3))
+ROOT_KEY, NODE_KEY, OTHER_KEY = (pki.generate_key(bytes([n]) * pki.KEY_RANDOM_BYTES) for n in (1, 2, 3))
 SERIAL = bytes(pki.SERIAL_RANDOM_BYTES)
-ROOT = pki.create_root(ROOT_KEY, SERIAL, 1.8e9)
-LEAF = pki.Authority(ROOT, ROOT_KEY).issue(
-    pki.make_request(NODE_KEY), node_id="n", cluster_id="c", role=PeerRole.WORKER, expiry_s=1e6, serial=SERIAL,
+ROOT = pki.create_root_certificate(ROOT_KEY, SERIAL, 1.8e9)
+LEAF = pki.CertificateAuthority(ROOT, ROOT_KEY).issue(
+    pki.create_csr(NODE_KEY), node_id="n", cluster_id="c", role=PeerRole.WORKER, expiry_s=1e6, serial=SERIAL,
     now=1.8e9,
 )  # fmt: skip
 
 
-def test_an_identity_reads_back_with_its_chain() -> None:
+def test_identity_round_trips_with_its_chain() -> None:
     credentials = decode_identity(encode_identity(LEAF + ROOT, NODE_KEY), ROOT)
     assert (credentials.certificate_pem, credentials.key_pem, credentials.root_pem) == (LEAF + ROOT, NODE_KEY, ROOT)
     assert "PRIVATE" not in repr(credentials)
 
 
-def test_a_pair_that_does_not_match_is_neither_written_nor_read() -> None:
+def test_mismatched_key_and_certificate_are_neither_written_nor_read() -> None:
     with pytest.raises(pki.CertificateError, match="does not belong"):
         encode_identity(LEAF, OTHER_KEY)
     with pytest.raises(pki.CertificateError, match="does not belong"):
@@ -35,7 +35,7 @@ def test_a_pair_that_does_not_match_is_neither_written_nor_read() -> None:
 
 @settings(max_examples=examples(50))
 @given(st.integers(0, 5000))
-def test_a_torn_identity_is_refused(length: int) -> None:
+def test_truncated_identity_is_rejected(length: int) -> None:
     whole = encode_identity(LEAF, NODE_KEY)
     torn = whole[: length % (len(whole) - 1)]
     with pytest.raises(pki.CertificateError):
@@ -43,13 +43,13 @@ def test_a_torn_identity_is_refused(length: int) -> None:
 
 
 @given(st.binary(min_size=DATA_KEY_BYTES, max_size=DATA_KEY_BYTES))
-def test_a_data_key_reads_back(key: bytes) -> None:
+def test_data_key_round_trips(key: bytes) -> None:
     assert decode_data_key(encode_data_key(key)) == key
 
 
 @settings(max_examples=examples(50))
 @given(st.integers(0, 200), st.integers(0, 255))
-def test_a_damaged_data_key_is_refused(at: int, value: int) -> None:
+def test_corrupt_data_key_is_rejected(at: int, value: int) -> None:
     key = bytes(range(DATA_KEY_BYTES))
     data = bytearray(encode_data_key(key))
     data[at % len(data)] = value

@@ -1,4 +1,6 @@
-"""A new root: certificates of it are valid for peers that know the old one, the new one or both, also for OpenSSL."""
+"""Tests for root rotation. Certificates from the new root must be valid for peers that trust the old root, the new
+root, or both, including in OpenSSL.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +24,11 @@ NOW = time.time()  # OpenSSL reads the machine's clock
 SERIAL = bytes(pki.SERIAL_RANDOM_BYTES)
 
 
-def key(number: int) -> bytes:
-    return pki.new_key(bytes([number]) * pki.KEY_RANDOM_BYTES)
+def make_key(number: int) -> bytes:
+    return pki.generate_key(bytes([number]) * pki.KEY_RANDOM_BYTES)
 
 
-def own_root(
+def make_custom_root(
     private: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey,
     *,
     path_length: int | None = None,
@@ -34,7 +36,7 @@ def own_root(
     named: bool = True,
     may_sign: bool = True,
 ) -> tuple[bytes, bytes]:
-    """A root as companies make them, with its key."""
+    """Return a root certificate like a typical corporate one, and its key."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Example Root X1")])
     now = datetime.fromtimestamp(NOW, UTC)
     builder = (
@@ -55,24 +57,24 @@ def own_root(
     return builder.sign(private, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), pem
 
 
-OLD_KEY, NEW_KEY = key(1), key(2)
-OLD, NEW = (pki.create_root(each, SERIAL, NOW) for each in (OLD_KEY, NEW_KEY))
-RSA = own_root(rsa.generate_private_key(65537, 2048))
-P384 = own_root(ec.generate_private_key(ec.SECP384R1()), named=False)
+OLD_KEY, NEW_KEY = make_key(1), make_key(2)
+OLD, NEW = (pki.create_root_certificate(each, SERIAL, NOW) for each in (OLD_KEY, NEW_KEY))
+RSA = make_custom_root(rsa.generate_private_key(65537, 2048))
+P384 = make_custom_root(ec.generate_private_key(ec.SECP384R1()), named=False)
 
 
-def node(root: bytes, root_key: bytes, trusted: bytes, link: bytes = b"", id: str = "n") -> Credentials:
-    """A manager's credentials."""
-    private = key(3)
-    leaf = pki.Authority(root, root_key).issue(
-        pki.make_request(private), node_id=id, cluster_id="c", role=PeerRole.MANAGER, expiry_s=86400, serial=SERIAL,
+def make_credentials(root: bytes, root_key: bytes, trusted: bytes, link: bytes = b"", id: str = "n") -> Credentials:
+    """Return the credentials of a manager."""
+    private = make_key(3)
+    leaf = pki.CertificateAuthority(root, root_key).issue(
+        pki.create_csr(private), node_id=id, cluster_id="c", role=PeerRole.MANAGER, expiry_s=86400, serial=SERIAL,
         now=NOW,
     )  # fmt: skip
     return Credentials(leaf + link, private, trusted)
 
 
-def shake(one: Credentials, other: Credentials, *, strictly: bool = False) -> tuple[str, str]:
-    """Whom each side of a real TLS handshake found at the other end."""
+def run_handshake(one: Credentials, other: Credentials, *, strictly: bool = False) -> tuple[str, str]:
+    """Run a real TLS handshake, and return the peer node ID that each side saw."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     context = make_client_context(one, anonymous=False)
     if strictly:
@@ -88,58 +90,58 @@ def shake(one: Credentials, other: Credentials, *, strictly: bool = False) -> tu
     return identify_peer(client).node_id, identify_peer(server).node_id
 
 
-def test_programs_that_check_certificates_strictly_accept_the_new_root_through_the_old_one() -> None:
-    """As Python's own default is from 3.13 on."""
-    moved = node(NEW, NEW_KEY, OLD + NEW, roots.cross_sign(NEW, OLD, OLD_KEY, SERIAL), id="moved")
-    assert shake(node(OLD, OLD_KEY, OLD, id="before"), moved, strictly=True) == ("moved", "before")
+def test_strict_verification_accepts_the_cross_signed_new_root() -> None:
+    """Strict verification is the default in Python 3.13 and later."""
+    moved = make_credentials(NEW, NEW_KEY, OLD + NEW, roots.cross_sign(NEW, OLD, OLD_KEY, SERIAL), id="moved")
+    assert run_handshake(make_credentials(OLD, OLD_KEY, OLD, id="before"), moved, strictly=True) == ("moved", "before")
 
 
 @pytest.mark.parametrize(("new", "new_key"), [(NEW, NEW_KEY), RSA, P384], ids=["ours", "RSA", "P-384"])
 def test_nodes_of_both_roots_accept_each_other_at_every_stage(new: bytes, new_key: bytes) -> None:
     link = roots.cross_sign(new, OLD, OLD_KEY, SERIAL)
-    before = node(OLD, OLD_KEY, OLD, id="before")
-    told = node(OLD, OLD_KEY, OLD + new, id="told")
-    moved = node(new, new_key, OLD + new, link, id="moved")
-    done = node(new, new_key, new, link, id="done")
-    later = node(new, new_key, new, id="later")
+    before = make_credentials(OLD, OLD_KEY, OLD, id="before")
+    told = make_credentials(OLD, OLD_KEY, OLD + new, id="told")
+    moved = make_credentials(new, new_key, OLD + new, link, id="moved")
+    done = make_credentials(new, new_key, new, link, id="done")
+    later = make_credentials(new, new_key, new, id="later")
     stages = [before, told, moved, done, later]
     for position, one in enumerate(stages[:4]):
         for other in stages[max(0, position - 1) : position + 2]:
-            assert shake(one, other) == (
-                pki.peer_of(other.certificate_pem).node_id,
-                pki.peer_of(one.certificate_pem).node_id,
+            assert run_handshake(one, other) == (
+                pki.parse_peer(other.certificate_pem).node_id,
+                pki.parse_peer(one.certificate_pem).node_id,
             )
             assert pki.verify_chain(one.certificate_pem, other.root_pem, NOW).node_id
-    assert shake(before, moved) == ("moved", "before")
+    assert run_handshake(before, moved) == ("moved", "before")
     with pytest.raises(ssl.SSLError):
-        shake(before, done)
+        run_handshake(before, done)
     with pytest.raises(pki.CertificateError, match="another cluster"):
         pki.verify_chain(before.certificate_pem, new, NOW)
 
 
-def test_a_node_has_moved_once_it_trusts_the_new_root_and_has_its_certificate() -> None:
-    link, wanted = roots.cross_sign(NEW, OLD, OLD_KEY, SERIAL), roots.root_key_hash(NEW)
-    leaf = node(NEW, NEW_KEY, NEW, link).certificate_pem
-    assert pki.issuer_key_hash(leaf, OLD) == roots.root_key_hash(OLD) != wanted
-    assert pki.issuer_key_hash(leaf, OLD + NEW) == pki.issuer_key_hash(leaf, NEW) == wanted
-    assert pki.issuer_key_hash(node(OLD, OLD_KEY, OLD).certificate_pem, OLD + NEW) != wanted
+def test_node_is_rotated_once_it_trusts_the_new_root_and_has_its_certificate() -> None:
+    link, wanted = roots.cross_sign(NEW, OLD, OLD_KEY, SERIAL), roots.hash_root_key(NEW)
+    leaf = make_credentials(NEW, NEW_KEY, NEW, link).certificate_pem
+    assert pki.hash_issuer_key(leaf, OLD) == roots.hash_root_key(OLD) != wanted
+    assert pki.hash_issuer_key(leaf, OLD + NEW) == pki.hash_issuer_key(leaf, NEW) == wanted
+    assert pki.hash_issuer_key(make_credentials(OLD, OLD_KEY, OLD).certificate_pem, OLD + NEW) != wanted
 
 
-def test_a_second_new_root_is_accepted_beside_the_first() -> None:
-    third_key = key(9)
-    third = pki.create_root(third_key, SERIAL, NOW)
-    first = node(NEW, NEW_KEY, OLD + third, roots.cross_sign(NEW, OLD, OLD_KEY, SERIAL), id="first")
-    second = node(third, third_key, OLD + third, roots.cross_sign(third, OLD, OLD_KEY, SERIAL), id="second")
-    assert shake(first, second) == ("second", "first")
-    assert shake(second, first) == ("first", "second")
+def test_nodes_of_two_successive_new_roots_accept_each_other() -> None:
+    third_key = make_key(9)
+    third = pki.create_root_certificate(third_key, SERIAL, NOW)
+    first = make_credentials(NEW, NEW_KEY, OLD + third, roots.cross_sign(NEW, OLD, OLD_KEY, SERIAL), id="first")
+    second = make_credentials(third, third_key, OLD + third, roots.cross_sign(third, OLD, OLD_KEY, SERIAL), id="second")
+    assert run_handshake(first, second) == ("second", "first")
+    assert run_handshake(second, first) == ("first", "second")
 
 
-def test_only_the_roots_own_key_signs_a_new_one() -> None:
+def test_cross_signing_needs_the_key_of_the_old_root() -> None:
     with pytest.raises(pki.CertificateError, match="does not belong"):
         roots.cross_sign(NEW, OLD, NEW_KEY, SERIAL)
 
 
-def test_roots_that_operators_bring() -> None:
+def test_valid_operator_supplied_roots_are_accepted() -> None:
     for pem, private in (RSA, P384, (NEW, NEW_KEY)):
         roots.check_new_root(pem, private, NOW)
 
@@ -156,13 +158,13 @@ P256 = ec.generate_private_key(ec.SECP256R1())
         ((NEW, b"junk"), "cannot be read"),
         ((b"junk", NEW_KEY), "cannot be read"),
         ((b"x" * 100_000, NEW_KEY), "too large"),
-        (own_root(P256, days=300), "another year"),
-        (own_root(P256, path_length=0), "path length"),
-        (own_root(P256, may_sign=False), "CA:TRUE"),
-        (own_root(rsa.generate_private_key(65537, 1024)), "2048"),
+        (make_custom_root(P256, days=300), "another year"),
+        (make_custom_root(P256, path_length=0), "path length"),
+        (make_custom_root(P256, may_sign=False), "CA:TRUE"),
+        (make_custom_root(rsa.generate_private_key(65537, 1024)), "2048"),
     ],
 )
-def test_roots_that_are_refused(pair: tuple[bytes, bytes], why: str) -> None:
+def test_invalid_root_is_rejected_with_a_reason(pair: tuple[bytes, bytes], why: str) -> None:
     with pytest.raises(pki.CertificateError, match=why):
         roots.check_new_root(*pair, NOW)
 
@@ -172,4 +174,4 @@ def test_an_encrypted_key_is_refused_with_the_reason() -> None:
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"word")
     )
     with pytest.raises(pki.CertificateError, match="passphrase"):
-        roots.check_new_root(own_root(P256)[0], private, NOW)
+        roots.check_new_root(make_custom_root(P256)[0], private, NOW)

@@ -1,7 +1,9 @@
-"""Clients that write and read registers all the while, each call recorded as one JSON line; an operator that changes services.
+"""Provides clients that continuously write and read registers, recording each call as one JSON line, and an operator
+that changes services.
 
-A register is a value that the cluster stores: a node's label, or a variable of a service that runs nothing. Every change
-names the version that it saw, so that a write is read and swap until nobody came between.
+A register is a value that the cluster stores: a node label, or an environment variable of a service without tasks.
+Every update carries the version that it read, so a write is a read followed by a swap, retried until no other write
+intervenes.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from attrs import evolve, field, frozen
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.specs import ContainerSpec, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.testing.checks.linearizable import Operation, OperationKind, Result
+from swarm.testing.checks.linearizable import Operation, OperationKind, OperationResult
 from swarm.testing.daemons import wait_until
 from swarm.wire.client import LocalClient, NoDaemon
 from swarm.wire.messages.control import GetNode, GetService, UpdateNode, UpdateService
@@ -29,40 +31,42 @@ CALL_S = 3.0
 THINK_S = (0.005, 0.05)
 TRIES_MAX = 50
 NOT_DONE = {ErrorCode.OUT_OF_DATE, ErrorCode.NOT_LEADER}
-"""Refusals that promise that nothing was done and nothing will be."""
+"""The error codes that guarantee that the request had no effect and never will."""
 UNKNOWN = {ErrorCode.UNAVAILABLE, ErrorCode.TIMEOUT}
-"""Whether it was done is not known: the manager went away meanwhile. An actor that died would be a bug."""
+"""The error codes that leave the outcome unknown, because the manager went away during the call. A crashed actor would
+be a bug.
+"""
 NAME = "VALUE"
 
 
 class Register(Protocol):
-    """A stored value; `read` gives it with whatever `swap` needs to replace exactly that."""
+    """A stored value. `read` returns it together with the object that `swap` needs in order to replace exactly that value."""
 
     name: str
 
     def read(self, client: LocalClient) -> tuple[str | None, object]:
-        """Value and what was seen, linearizably."""
+        """Return the value and the object that it was read from, with a linearizable read."""
         ...
 
     def swap(self, client: LocalClient, seen: object, value: str) -> None:
-        """Replace what was seen."""
+        """Replace the value, provided that the object is still at the version in `seen`."""
         ...
 
 
 @frozen
 class LabelRegister:
-    """A label of a node."""
+    """A register that is stored in a node label."""
 
     node_id: NodeId
     name: str
 
     def read(self, client: LocalClient) -> tuple[str | None, object]:
-        """Through the leader."""
+        """Read the label through the leader."""
         node = client.ask(GetNode(self.node_id), timeout_s=CALL_S).node
         return node.spec.labels.get(NAME), node
 
     def swap(self, client: LocalClient, seen: object, value: str) -> None:
-        """By the version seen."""
+        """Update the label, provided that the node is still at the version in `seen`."""
         spec = seen.spec  # type: ignore[attr-defined]
         new = evolve(spec, labels={**spec.labels, NAME: value})
         client.ask(UpdateNode(self.node_id, seen.version, new), timeout_s=CALL_S)  # type: ignore[attr-defined]
@@ -70,20 +74,20 @@ class LabelRegister:
 
 @frozen
 class VariableRegister:
-    """The only variable of a service that runs no task."""
+    """A register that is stored in the only environment variable of a service without tasks."""
 
     service_id: ServiceId
     name: str
 
     def read(self, client: LocalClient) -> tuple[str | None, object]:
-        """Through the leader."""
+        """Read the variable through the leader."""
         service = client.ask(GetService(self.service_id), timeout_s=CALL_S).service
         runtime = service.spec.task.runtime
         assert isinstance(runtime, ProcessSpec)
         return (runtime.env[0].partition("=")[2] if runtime.env else None), service
 
     def swap(self, client: LocalClient, seen: object, value: str) -> None:
-        """By the version seen."""
+        """Update the variable, provided that the service is still at the version in `seen`."""
         spec = seen.spec  # type: ignore[attr-defined]
         runtime = evolve(spec.task.runtime, env=(f"{NAME}={value}",))
         new = evolve(spec, task=evolve(spec.task, runtime=runtime))
@@ -91,13 +95,13 @@ class VariableRegister:
         client.ask(request, timeout_s=CALL_S)
 
 
-def idle_service(name: str) -> ServiceSpec:
-    """A service for a `VariableRegister`."""
+def make_idle_spec(name: str) -> ServiceSpec:
+    """Return the spec of a service that backs a `VariableRegister`."""
     return ServiceSpec(name, TaskSpec(ProcessSpec(("true",))), Replicated(0))
 
 
 class History:
-    """Operations as they end, in a file; for several threads."""
+    """A thread-safe record of operations in the order of their completion, which is also written to a file."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -106,35 +110,35 @@ class History:
         self._lock = threading.Lock()
 
     def add(self, operation: Operation) -> None:
-        """One more."""
+        """Record a completed operation."""
         with self._lock:
             self.operations.append(operation)
             self._file.write(operation.to_line() + "\n")
 
     def close(self) -> None:
-        """Nothing more comes."""
+        """Close the history file."""
         self._file.close()
 
     def counts(self) -> Counter[str]:
-        """Operations by kind and result."""
+        """Return the number of operations by kind and result."""
         return Counter(f"{one.kind} {one.result}" for one in self.operations)
 
 
 @frozen
-class Clients:
-    """What all clients share."""
+class SharedClientState:
+    """The state that all client threads share."""
 
     history: History
     stop: threading.Event = field(factory=threading.Event)
     surprises: list[str] = field(factory=list)
-    """Answers that no fault explains."""
+    """The replies that no injected fault explains."""
     refusals: Counter[str] = field(factory=Counter)
 
 
 class Client(threading.Thread):
-    """One client with one connection at a time, to one manager."""
+    """A client thread that talks to one manager over one connection at a time."""
 
-    def __init__(self, name: str, socket: str, registers: list[Register], seed: int, shared: Clients) -> None:
+    def __init__(self, name: str, socket: str, registers: list[Register], seed: int, shared: SharedClientState) -> None:
         super().__init__(name=name, daemon=True)
         self._client = LocalClient(socket)
         self._registers = registers
@@ -143,7 +147,7 @@ class Client(threading.Thread):
         self._count = 0
 
     def run(self) -> None:
-        """Until it is told to stop."""
+        """Perform random reads, writes and swaps until the stop event is set."""
         try:
             while not self._shared.stop.is_set():
                 register = self._random.choice(self._registers)
@@ -162,23 +166,25 @@ class Client(threading.Thread):
             self._client.close()
 
     def read(self, register: Register) -> tuple[str | None, object] | None:
-        """Value and what was seen, None when there was no answer."""
+        """Read a register and return its value and source object, or None if the read failed."""
         found: list[tuple[str | None, object]] = []
         start = time.monotonic()
         result = self._call(lambda: found.append(register.read(self._client)))
-        if result is not Result.OK:
+        if result is not OperationResult.OK:
             return None
         self._record(register, OperationKind.READ, found[0][0], start, result)
         return found[0]
 
     def read_all(self) -> None:
-        """Every register; each must answer, if only after an election that a busy machine held meanwhile."""
+        """Read every register, retrying until each read succeeds, since a busy machine may cause an election in the
+        meantime.
+        """
         with self._client:
             for register in self._registers:
                 wait_until(lambda it=register: self.read(it) is not None, f"{self.name} reads {register.name}")  # type: ignore[misc]
 
     def swap(self, register: Register) -> None:
-        """Read, then replace what was read."""
+        """Read a register, then compare-and-swap it."""
         seen = self.read(register)
         if seen is None:
             return
@@ -187,15 +193,15 @@ class Client(threading.Thread):
         self._record(register, OperationKind.SWAP, value, start, result, seen[0])
 
     def write(self, register: Register) -> None:
-        """Replace whatever is there; a write that somebody came before is tried again."""
-        value, start, result = self._value(), time.monotonic(), Result.FAIL
+        """Overwrite a register's value, retrying if another write intervenes."""
+        value, start, result = self._value(), time.monotonic(), OperationResult.FAIL
 
         def replace() -> None:
             register.swap(self._client, register.read(self._client)[1], value)
 
         for _ in range(TRIES_MAX):
             result = self._call(replace)
-            if result is not Result.FAIL or self._shared.stop.is_set():
+            if result is not OperationResult.FAIL or self._shared.stop.is_set():
                 break
         self._record(register, OperationKind.WRITE, value, start, result)
 
@@ -203,20 +209,20 @@ class Client(threading.Thread):
         self._count += 1
         return f"{self.name}.{self._count}"
 
-    def _call(self, act: Callable[[], object]) -> Result:
+    def _call(self, act: Callable[[], object]) -> OperationResult:
         try:
             act()
         except NoDaemon:
             time.sleep(0.1)
-            return Result.FAIL
+            return OperationResult.FAIL
         except SwarmError as error:
             self._shared.refusals[error.code.value] += 1
             if error.code in NOT_DONE:
-                return Result.FAIL
+                return OperationResult.FAIL
             if error.code not in UNKNOWN:
                 self._shared.surprises.append(f"{self.name}: {error!r}")
-            return Result.UNKNOWN
-        return Result.OK
+            return OperationResult.UNKNOWN
+        return OperationResult.OK
 
     def _record(
         self,
@@ -224,7 +230,7 @@ class Client(threading.Thread):
         kind: OperationKind,
         value: str | None,
         start: float,
-        result: Result,
+        result: OperationResult,
         expected: str | None = None,
     ) -> None:
         end = time.monotonic()
@@ -232,9 +238,11 @@ class Client(threading.Thread):
 
 
 class Operator(threading.Thread):
-    """Scales a service and changes its tasks, through whichever manager answers."""
+    """An operator thread that scales a service and changes its tasks through a random manager."""
 
-    def __init__(self, sockets: list[str], service: str, replicas_max: int, seed: int, shared: Clients) -> None:
+    def __init__(
+        self, sockets: list[str], service: str, replicas_max: int, seed: int, shared: SharedClientState
+    ) -> None:
         super().__init__(name=f"operator of {service}", daemon=True)
         self._sockets = sockets
         self.service = service
@@ -244,7 +252,7 @@ class Operator(threading.Thread):
         self.changes = 0
 
     def run(self) -> None:
-        """Until it is told to stop."""
+        """Make random changes until the stop event is set."""
         while not self._shared.stop.wait(self._random.uniform(0.5, 2.0)):
             if self._random.random() < 0.7:
                 self._change(lambda spec: evolve(spec, mode=Replicated(self._random.randint(1, self._replicas_max))))
@@ -252,7 +260,7 @@ class Operator(threading.Thread):
                 self.change_tasks()
 
     def change_tasks(self) -> bool:
-        """Give its tasks another environment, so that each has to be replaced; whether that was acknowledged."""
+        """Change the service's environment so that every task must be replaced. Return True if the update was acknowledged."""
         return self._change(self._with_other_tasks)
 
     def _change(self, changed: Callable[[ServiceSpec], ServiceSpec]) -> bool:

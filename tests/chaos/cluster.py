@@ -1,4 +1,6 @@
-"""The cluster under test: real daemons, in namespaces where that is permitted, and ways to hurt each of them."""
+"""Provides the cluster under test: real daemons, in network namespaces where permitted, and methods that inject faults
+into them.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ from swarm.model.objects import Node
 from swarm.ports.network.free_ports import free_port
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
-from swarm.testing.daemons import LocalCluster, alive, local_cluster, wait_until
+from swarm.testing.daemons import LocalCluster, is_process_alive, local_cluster, wait_until
 from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import ListNodes
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
@@ -30,12 +32,16 @@ FILLER = "filler"
 SKEWED = Path(__file__).parent / "skewed"
 READY_S = 180
 WHOLE = "SWARM_CHAOS_WHOLE"
-"""Set by .ci/run: what cannot be done here is an error, not left out."""
+"""The environment variable, set by .ci/run, that turns a part that this machine cannot run into an error instead of a skip.
+"""
 PARTS = "partitions and full disks"
 
 
 class ChaosCluster:
-    """Managers `m1`.. and workers `w1`..; `net` is None where namespaces cannot be made, and `why` says so."""
+    """A cluster of managers `m1`, `m2`, ... and workers `w1`, `w2`, ...
+
+    `net` is None if namespaces cannot be created, and `why` then gives the reason.
+    """
 
     def __init__(self, local: LocalCluster, net: TestNet | None, why: str) -> None:
         self.local = local
@@ -46,18 +52,18 @@ class ChaosCluster:
         self.ids: dict[str, str] = {}
         self.small_disks: set[str] = set()
         self.with_engine: set[str] = set()
-        """Nodes that run containers too, on this machine's engine."""
+        """The nodes that also run containers, on this machine's Docker Engine."""
         self.paused: set[str] = set()
         self._started: list[subprocess.Popen[bytes]] = []
 
     @property
     def nodes(self) -> list[str]:
-        """All names."""
+        """The names of all nodes."""
         return [*self.managers, *self.workers]
 
-    # --- life and death ------------------------------------------------------------------------------------------------
+    # --- daemon lifecycle ----------------------------------------------------------------------------------------------
     def create(self, name: str, role: str) -> None:
-        """Start a node that was not here before, and wait until it is ready."""
+        """Start a new node, and wait until it is ready."""
         address = f"127.0.0.1:{free_port()}" if self.net is None else f"{self.net.add(name)}:{PORT}"
         self.local.addresses[name] = address
         self._first_start(name, role)
@@ -69,9 +75,9 @@ class ChaosCluster:
         self._first_start(name, role)
 
     def attempt_up(self, name: str) -> subprocess.CompletedProcess[str]:
-        """Start a daemon that was killed with `swarm up --detach`, whatever comes of it."""
+        """Try to start a killed daemon with `swarm up --detach`, and return the result even if it fails."""
         arguments = ["up", "--state-dir", str(self.local.directory / name), "--detach"]
-        command = [*self._inside(name), *self.local.command(*arguments)]
+        command = [*self._inside(name), *self.local.build_command(*arguments)]
         return subprocess.run(command, env=self._environment(name), capture_output=True, text=True, timeout=180)
 
     def _first_start(self, name: str, role: str) -> None:
@@ -87,11 +93,11 @@ class ChaosCluster:
         self.ids[name] = self.status(name).node_id
 
     def restart(self, name: str) -> None:
-        """Start a daemon that was killed; it is ready, or waits for what is missing, when this returns."""
+        """Restart a killed daemon. On return, it is either ready or waiting for something that it needs."""
         directory = self.local.directory / name
         with (directory / "swarm.log").open("ab") as log:
             started = subprocess.Popen(
-                [*self._inside(name), *self.local.command("up", "--state-dir", str(directory))],
+                [*self._inside(name), *self.local.build_command("up", "--state-dir", str(directory))],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, cwd="/",
                 env=self._environment(name),
             )  # fmt: skip
@@ -99,20 +105,20 @@ class ChaosCluster:
         wait_until(lambda: self._answers(name), f"{name} answers", READY_S)
 
     def kill(self, name: str) -> None:
-        """SIGKILL; its tasks go on."""
+        """Kill the daemon with SIGKILL. Its tasks keep running."""
         pid = self.pid(name)
         os.kill(pid, signal.SIGKILL)
         self.paused.discard(name)
-        wait_until(lambda: not alive(pid), f"{name} is gone")
+        wait_until(lambda: not is_process_alive(pid), f"{name} is gone")
 
     def stop(self, name: str) -> None:
-        """SIGTERM, and wait until it has ended; its tasks go on."""
+        """Stop the daemon with SIGTERM and wait until it exits. Its tasks keep running."""
         pid = self.pid(name)
         os.kill(pid, signal.SIGTERM)
-        wait_until(lambda: not alive(pid), f"{name} has stopped", READY_S)
+        wait_until(lambda: not is_process_alive(pid), f"{name} has stopped", READY_S)
 
     def erase(self, name: str) -> None:
-        """Its machine is set up anew: every process of it ends, and its state directory is empty."""
+        """Simulate a reinstalled machine: kill all of the node's processes and empty its state directory."""
         mark = f"{self.local.directory / name}".encode()
         for pid in self.local.task_pids():
             with suppress(OSError):
@@ -122,74 +128,74 @@ class ChaosCluster:
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
 
     def set_clock(self, name: str, skew_s: float) -> None:
-        """Its wall clock jumps: it is off by this much from now on."""
+        """Make the node's wall clock jump, so that it is off by `skew_s` seconds from now on."""
         self._clock_file(name).write_text(str(skew_s))
 
     def pause(self, name: str) -> None:
-        """SIGSTOP: connections stay open and nobody answers."""
+        """Freeze the daemon with SIGSTOP. Its connections stay open, but it does not respond."""
         os.kill(self.pid(name), signal.SIGSTOP)
         self.paused.add(name)
 
     def resume(self, name: str) -> None:
-        """SIGCONT."""
+        """Resume the daemon with SIGCONT."""
         os.kill(self.pid(name), signal.SIGCONT)
         self.paused.discard(name)
 
     def fill_disk(self, name: str) -> None:
-        """Leave no space below its state directory."""
+        """Fill the file system that holds the node's state directory."""
         path = self.local.directory / name / FILLER
         with path.open("wb", buffering=0) as file, suppress(OSError):
             while True:
                 file.write(bytes(4096))
 
     def free_disk(self, name: str) -> None:
-        """Space again."""
+        """Free the space that `fill_disk` used."""
         (self.local.directory / name / FILLER).unlink(missing_ok=True)
 
     def pid(self, name: str) -> int:
-        """The daemon's process id, as its lock file says."""
+        """Return the daemon's process ID from its lock file."""
         return int((self.local.directory / name / "lock").read_text().split()[0])
 
     def running(self, name: str) -> bool:
-        """Whether its daemon lives."""
+        """Return True if the node's daemon is running."""
         try:
-            return alive(self.pid(name))
+            return is_process_alive(self.pid(name))
         except (OSError, IndexError, ValueError):
             return False
 
     def close(self) -> None:
-        """Kill the daemons that were started again; `local_cluster` ends the rest."""
+        """Kill the daemons that were restarted. `local_cluster` stops the others."""
         for started in self._started:
             started.kill()
             started.wait(180)
 
-    # --- managers that come and go -------------------------------------------------------------------------------------
+    # --- manager membership --------------------------------------------------------------------------------------------
     def other(self, name: str) -> str:
-        """A manager that runs, not this one; empty when there is none."""
+        """Return a running manager other than `name`, or an empty string if there is none."""
         return next((other for other in self.managers if other != name and self.running(other)), "")
 
     def demote(self, name: str) -> None:
-        """Wait until it is a worker."""
+        """Demote a manager, and wait until it is a worker."""
         self._insist("node", "demote", name, through=self.other(name))
         wait_until(lambda: self._is(name, "worker"), f"{name} is a worker", READY_S)
 
     def promote(self, name: str) -> None:
-        """Wait until it is a manager."""
+        """Promote a worker, and wait until it is a manager."""
         self._insist("node", "promote", name, through=self.other(name))
         wait_until(lambda: self._is(name, "manager"), f"{name} is a manager", READY_S)
 
     def leave(self, name: str) -> None:
-        """It goes in order; its tasks and its record go with it."""
+        """Make a node leave gracefully, which also removes its tasks and its record."""
         pid = self.pid(name)
         self._insist("leave", through=name)
-        wait_until(lambda: not alive(pid), f"{name} has ended", READY_S)
+        wait_until(lambda: not is_process_alive(pid), f"{name} has ended", READY_S)
 
     def remove(self, name: str) -> None:
-        """It was lost for good: the others take its record out."""
+        """Force-remove the record of a permanently lost node, through another manager."""
         self._insist("node", "rm", "--force", self.ids[name], through=self.other(name))
 
     def _insist(self, *command: str, through: str) -> None:
-        """Type it until it is done: others may have changed the same record, or an election may be under way."""
+        """Retry a command until it succeeds. Others may have changed the same record, or an election may be in progress."""
         end = time.monotonic() + READY_S
         while (done := self.local.attempt(*command, node=through)).returncode:
             if time.monotonic() > end:
@@ -203,44 +209,44 @@ class ChaosCluster:
             return False
         return (status.role, status.state) == (role, "ready")
 
-    # --- asking --------------------------------------------------------------------------------------------------------
+    # --- requests ------------------------------------------------------------------------------------------------------
     def client(self, name: str) -> LocalClient:
-        """A connection to its socket."""
+        """Return a client for the node's local socket."""
         return LocalClient(self.local.socket(name))
 
     def ask(self, name: str, request: Request[R], timeout_s: float = 5.0) -> R:
-        """One question over a connection of its own."""
+        """Send one request over a new connection, and return the reply."""
         with self.client(name) as client:
             return client.ask(request, timeout_s=timeout_s)
 
     def status(self, name: str) -> NodeStatusView:
-        """What the node says of itself."""
+        """Return the status that the node reports about itself."""
         return self.ask(name, GetNodeStatus())
 
     def leader(self) -> str | None:
-        """Which manager leads, as far as any that answers knows."""
+        """Return the leader according to the first manager that knows one, or None."""
         return next((leader for name in self.managers if (leader := self.leader_of(name)) is not None), None)
 
     def leader_of(self, name: str) -> str | None:
-        """Which manager leads, as this one knows it; None also when it does not answer."""
+        """Return the leader according to this manager, or None if it knows none or does not respond."""
         with suppress(SwarmError):
             led_by = self.ask(name, GetNodeStatus(), 1.0).leader
             return next((other for other in self.managers if self.ids[other] == led_by), None)
         return None
 
     def records(self, name: str) -> dict[str, Node]:
-        """Every node's record by hostname, as this manager tells it."""
+        """Return every node's record by hostname, as this manager reports it."""
         return {view.node.description.hostname: view.node for view in self.ask(name, ListNodes(), 10.0)}
 
     def logs(self, lines: int = 15) -> str:
-        """The end of every daemon's log, for a failure's report."""
+        """Return the last lines of every daemon's log, for a failure report."""
         found = []
         for name in self.nodes:
             text = self.local.log(name).splitlines()
             found.append("\n".join([f"--- {name}", *text[-lines:]]))
         return "\n".join(found)
 
-    # --- inside --------------------------------------------------------------------------------------------------------
+    # --- internals -----------------------------------------------------------------------------------------------------
     def _answers(self, name: str) -> bool:
         try:
             return bool(self.ask(name, GetNodeStatus(), 1.0).node_id)
@@ -260,14 +266,14 @@ class ChaosCluster:
 
     def _swarm(self, name: str, *arguments: str, token: str = "") -> None:
         environment = {**self._environment(name), **({"SWARM_TOKEN": token} if token else {})}
-        command = [*self._inside(name), *self.local.command(*arguments)]
+        command = [*self._inside(name), *self.local.build_command(*arguments)]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=180)
         if done.returncode:
             raise RuntimeError(f"{' '.join(command)}: exit code {done.returncode}: {done.stderr}")
 
 
-def left_out(what: str, why: str) -> str:
-    """Says what this machine cannot do; an error where nothing may be left out."""
+def describe_skip(what: str, why: str) -> str:
+    """Return a message saying what this machine cannot run. Raise `RuntimeError` if skipping is not allowed."""
     if os.environ.get(WHOLE):
         raise RuntimeError(f"{WHOLE} is set, and {what} cannot be had here: {why}")
     return f"SKIPPED here: {what}: {why}"
@@ -275,13 +281,14 @@ def left_out(what: str, why: str) -> str:
 
 @contextmanager
 def chaos_cluster(managers: int, workers: int, small_disks: int = 0, *, engine: bool = False) -> Iterator[ChaosCluster]:
-    """A cluster of that size; the last `small_disks` managers have a small disk each. Nothing is left of it afterwards.
+    """Run a cluster of the given size, and remove all of it afterward. The last `small_disks` managers each get a small
+    disk.
 
-    With `engine` the last worker runs containers too; what is left of those is the caller's to remove.
+    With `engine`, the last worker also runs containers. The caller must remove any containers that are left over.
     """
     why = why_not()
     if why:
-        left_out(PARTS, why)
+        describe_skip(PARTS, why)
     with ExitStack() as stack:
         net = None
         if not why:
@@ -304,16 +311,17 @@ def chaos_cluster(managers: int, workers: int, small_disks: int = 0, *, engine: 
         for number in range(1, workers + 1):
             cluster.create(f"w{number}", "worker")
         yield cluster
-    shutil.rmtree(local.directory, ignore_errors=True)  # a small disk's directory stayed while it was mounted
-    wait_until(lambda: not left_of(local, net), f"nothing is left: {left_of(local, net)}")
+    # a small disk's directory could not be removed while it was mounted
+    shutil.rmtree(local.directory, ignore_errors=True)
+    wait_until(lambda: not list_leftovers(local, net), f"nothing is left: {list_leftovers(local, net)}")
 
 
-def left_of(local: LocalCluster, net: TestNet | None) -> list[str]:
-    """Processes, mounts and namespaces of a cluster that should have none any more."""
+def list_leftovers(local: LocalCluster, net: TestNet | None) -> list[str]:
+    """Return the processes, mounts and namespaces that remain from a cluster that should be gone."""
     mounts = [line for line in Path("/proc/mounts").read_text().splitlines() if str(local.directory) in line]
     return [*map(str, local.task_pids()), *mounts, *(net.left() if net is not None else ())]
 
 
-def state_file(cluster: ChaosCluster, name: str, *parts: str) -> Path:
-    """A file below a node's state directory."""
+def get_state_path(cluster: ChaosCluster, name: str, *parts: str) -> Path:
+    """Return a path under a node's state directory."""
     return cluster.local.directory.joinpath(name, *parts)

@@ -1,7 +1,9 @@
-"""Faults from a seed: which, on whom, how long. Every kind once before any comes again; each is undone before the next but one.
+"""Injects faults whose kind, target and duration are drawn from a seed. Every kind occurs once before any repeats, and
+at most two are active at a time.
 
-A kind begins by hurting and returns how to heal. Faults change the cluster only through `ChaosCluster` and its network.
-Managers that leave or lose their log need the others to agree, so that such a fault has no other one beside it.
+Each kind is a function that injects the fault and returns a function that heals it. Faults change the cluster only
+through `ChaosCluster` and its network. A manager that leaves or loses its log needs the other managers to agree, so
+such faults never overlap with another.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from tests.chaos.cluster import ChaosCluster, state_file
+from tests.chaos.cluster import ChaosCluster, get_state_path
 
 Heal: TypeAlias = Callable[[], None]
 Kind: TypeAlias = Callable[["Faults"], tuple[str, Heal]]
@@ -22,9 +24,11 @@ Kind: TypeAlias = Callable[["Faults"], tuple[str, Heal]]
 LENGTH_S: Final = (0.3, 3.0)
 CALM_S: Final = (0.3, 1.5)
 LEADER_SHARE: Final = 0.5
-"""How often a fault among managers takes the leader."""
+"""The probability that a fault that targets a manager picks the leader."""
 SKEW_S_MAX: Final = 1800.0
-"""Half of what certificates are backdated by: OpenSSL reads the machine's clock, not the one that jumps here."""
+"""The maximum clock skew. It is half of the certificates' backdating, because OpenSSL reads the host's clock and not
+the skewed one.
+"""
 PROGRESS_S: Final = 15.0
 LOG_FILES: Final = ("log.", "snapshot-")
 BLOCK_BYTES: Final = 4096
@@ -33,7 +37,7 @@ AGE_S: Final = (0.5, 3.0)
 
 
 class Faults:
-    """Hurts a cluster for a while; `spared` is never hurt itself."""
+    """An injector of random faults into a cluster. The node `spared` is never a direct target."""
 
     def __init__(
         self, cluster: ChaosCluster, seed: int, spared: str = "", tell: Callable[[str], None] = lambda text: None
@@ -51,7 +55,7 @@ class Faults:
 
     @property
     def kinds(self) -> dict[str, Kind]:
-        """What can be done on this machine."""
+        """The kinds of faults that are possible on this machine."""
         found: dict[str, Kind] = {**PLAIN, **ALONE}
         if self.cluster.net is not None:
             found |= NETWORK
@@ -60,7 +64,7 @@ class Faults:
         return found
 
     def run(self, seconds: float) -> None:
-        """Fault after fault, at times two at once, and all healed at the end."""
+        """Inject faults for `seconds`, sometimes two at once, and heal all of them before returning."""
         self._started_at = self._told_at = time.monotonic()
         end = self._started_at + seconds
         while time.monotonic() < end:
@@ -75,7 +79,7 @@ class Faults:
             time.sleep(self.random.uniform(*CALM_S))
 
     def _progress(self, end: float) -> None:
-        """One line now and then, for whoever watches."""
+        """Print a progress line at regular intervals."""
         now = time.monotonic()
         if now - self._told_at >= PROGRESS_S or now >= end:
             self._told_at = now
@@ -84,7 +88,9 @@ class Faults:
             self._tell(f"{now - self._started_at:.0f} of {length:.0f} s: {count} faults, the last: {self._last}")
 
     def begin(self, beside: bool = False) -> Heal:
-        """One fault; how to end it. `beside`: another one goes on, so that it is none that must be alone."""
+        """Inject one fault and return the function that heals it. With `beside`, another fault is active, so exclusive
+        kinds are skipped.
+        """
         if not self._bag or (beside and set(self._bag) <= set(ALONE)):
             more = sorted(self.kinds)
             self.random.shuffle(more)
@@ -102,15 +108,15 @@ class Faults:
 
         return healed
 
-    # --- on whom ---------------------------------------------------------------------------------------------------------
+    # --- target selection ------------------------------------------------------------------------------------------------
     def manager(self) -> str:
-        """One that runs; often the leader."""
+        """Return a random running manager, often the leader."""
         leader = self.cluster.leader() if self.random.random() < LEADER_SHARE else None
         running = [name for name in self.cluster.managers if self.cluster.running(name)]
         return leader if leader in running and leader is not None else self.random.choice(running)
 
     def worker(self) -> str:
-        """One that may be hurt."""
+        """Return a random worker other than the spared one."""
         return self.random.choice([name for name in self.cluster.workers if name != self.spared])
 
     def _say(self, text: str) -> None:
@@ -119,14 +125,14 @@ class Faults:
 
 def _kill(faults: Faults, name: str) -> tuple[str, Heal]:
     if not faults.cluster.running(name):
-        return f"{name} is killed already", _nothing
+        return f"{name} is killed already", _heal_nothing
     faults.cluster.kill(name)
     return name, lambda: faults.cluster.restart(name)
 
 
 def _pause(faults: Faults, name: str) -> tuple[str, Heal]:
     if not faults.cluster.running(name):
-        return f"{name} is killed already", _nothing
+        return f"{name} is killed already", _heal_nothing
     pid = faults.cluster.pid(name)
     faults.cluster.pause(name)
 
@@ -146,7 +152,7 @@ def _isolate(faults: Faults) -> tuple[str, Heal]:
 
 
 def _split_managers(faults: Faults) -> tuple[str, Heal]:
-    """The workers still reach everyone."""
+    """Partition one manager from the other managers. The workers can still reach all of them."""
     net = faults.cluster.net
     assert net is not None
     name = faults.manager()
@@ -154,7 +160,7 @@ def _split_managers(faults: Faults) -> tuple[str, Heal]:
     return f"{name} from the managers", net.heal
 
 
-def _shatter(faults: Faults) -> tuple[str, Heal]:
+def _split_all_managers(faults: Faults) -> tuple[str, Heal]:
     net = faults.cluster.net
     assert net is not None
     names = faults.cluster.managers
@@ -163,7 +169,7 @@ def _shatter(faults: Faults) -> tuple[str, Heal]:
     return "every manager from every other", net.heal
 
 
-def _deaf(faults: Faults) -> tuple[str, Heal]:
+def _block_inbound(faults: Faults) -> tuple[str, Heal]:
     net = faults.cluster.net
     assert net is not None
     name = faults.manager()
@@ -173,7 +179,7 @@ def _deaf(faults: Faults) -> tuple[str, Heal]:
     return f"{name} hears no manager", net.heal
 
 
-def _mute(faults: Faults) -> tuple[str, Heal]:
+def _block_outbound(faults: Faults) -> tuple[str, Heal]:
     net = faults.cluster.net
     assert net is not None
     name = faults.manager()
@@ -186,12 +192,12 @@ def _mute(faults: Faults) -> tuple[str, Heal]:
 def _fill(faults: Faults) -> tuple[str, Heal]:
     name = sorted(faults.cluster.small_disks)[0]
     if not faults.cluster.running(name):
-        return f"{name} is killed already", _nothing  # it would not start again while there is no space
+        return f"{name} is killed already", _heal_nothing  # it could not restart while the disk is full
     faults.cluster.fill_disk(name)
     return name, lambda: faults.cluster.free_disk(name)
 
 
-def _jump(faults: Faults) -> tuple[str, Heal]:
+def _skew_clock(faults: Faults) -> tuple[str, Heal]:
     name = faults.random.choice([name for name in faults.cluster.nodes if name != faults.spared])
     skew_s = faults.random.uniform(-SKEW_S_MAX, SKEW_S_MAX)
     faults.cluster.set_clock(name, skew_s)
@@ -201,12 +207,12 @@ def _jump(faults: Faults) -> tuple[str, Heal]:
 def _restart(faults: Faults) -> tuple[str, Heal]:
     name = faults.manager()
     if name in faults.cluster.paused:
-        return f"{name} hears no signal", _nothing
+        return f"{name} hears no signal", _heal_nothing
     faults.cluster.stop(name)
     return name, lambda: faults.cluster.restart(name)
 
 
-# --- managers that come and go: nothing else is broken meanwhile, and all that is there can agree -----------------------
+# --- membership faults: no other fault is active meanwhile, so the remaining managers can agree ----------------------
 def _demote(faults: Faults) -> tuple[str, Heal]:
     name = faults.manager()
     faults.cluster.demote(name)
@@ -225,11 +231,11 @@ def _lose(faults: Faults) -> tuple[str, Heal]:
     return name, lambda: _replace(faults, name)
 
 
-def _damage(faults: Faults) -> tuple[str, Heal]:
-    """A file of its log loses one bit, its end, a block or a part of one."""
+def _corrupt_log(faults: Faults) -> tuple[str, Heal]:
+    """Corrupt one of a manager's log files: flip a bit, truncate it, or zero a block or part of one."""
     cluster, name, draw = faults.cluster, faults.manager(), faults.random
     cluster.kill(name)
-    files = [path for path in state_file(cluster, name, "raft").iterdir() if path.name.startswith(LOG_FILES)]
+    files = [path for path in get_state_path(cluster, name, "raft").iterdir() if path.name.startswith(LOG_FILES)]
     path = draw.choice(sorted(path for path in files if path.stat().st_size))
     data = bytearray(path.read_bytes())
     at, kind = draw.randrange(len(data)), draw.choice(("a bit", "its end", "a block", "a part of a block"))
@@ -244,10 +250,12 @@ def _damage(faults: Faults) -> tuple[str, Heal]:
     return f"{name}: {path.name} has lost {kind} at {at}", lambda: _start_or_replace(faults, name)
 
 
-def _set_back(faults: Faults) -> tuple[str, Heal]:
-    """What it had as a manager is as it was some seconds ago, like the disk of a virtual machine that was set back."""
+def _revert_disk(faults: Faults) -> tuple[str, Heal]:
+    """Revert a manager's files to their state of a few seconds ago, like a virtual machine that is restored from a
+    snapshot.
+    """
     cluster, name = faults.cluster, faults.manager()
-    home, image = state_file(cluster, name), state_file(cluster, f"{name}.image")
+    home, image = get_state_path(cluster, name), get_state_path(cluster, f"{name}.image")
     cluster.kill(name)
     for part in MANAGER_FILES:
         shutil.copytree(home / part, image / part)
@@ -261,10 +269,12 @@ def _set_back(faults: Faults) -> tuple[str, Heal]:
 
 
 def _start_or_replace(faults: Faults, name: str) -> None:
-    """A manager with a log that cannot be trusted says so, and what to do."""
+    """Start a manager, or replace it if it refuses to start. It must then report that its log cannot be trusted, and
+    what to do.
+    """
     started = faults.cluster.attempt_up(name)
     if started.returncode:
-        # All of a young log may have been in the part that is lost.
+        # The lost part may have contained all of a young log.
         assert re.search("is damaged.*join it again|log of this manager is missing.*join again", started.stderr), (
             started.stderr
         )
@@ -273,14 +283,14 @@ def _start_or_replace(faults: Faults, name: str) -> None:
 
 
 def _replace(faults: Faults, name: str) -> None:
-    """What operators do for a manager that is lost for good: take it out, set its machine up anew, join it."""
+    """Replace a permanently lost manager as an operator would: remove it, reinstall its machine, and join it again."""
     faults.cluster.remove(name)
     faults.cluster.erase(name)
     faults.cluster.join_again(name, "manager")
 
 
-def _nothing() -> None:
-    """There is nothing to heal."""
+def _heal_nothing() -> None:
+    """Do nothing, for a fault that needs no healing."""
 
 
 PLAIN: Final[dict[str, Kind]] = {
@@ -289,20 +299,20 @@ PLAIN: Final[dict[str, Kind]] = {
     "pause a manager": lambda faults: _pause(faults, faults.manager()),
     "pause a worker": lambda faults: _pause(faults, faults.worker()),
     "restart a manager": _restart,
-    "a clock jumps": _jump,
+    "a clock jumps": _skew_clock,
 }
 ALONE: Final[dict[str, Kind]] = {
     "demote and promote a manager": _demote,
     "a manager leaves and joins": _leave,
     "lose a manager for good": _lose,
-    "damage a log": _damage,
-    "set a disk back": _set_back,
+    "damage a log": _corrupt_log,
+    "set a disk back": _revert_disk,
 }
 NETWORK: Final[dict[str, Kind]] = {
     "cut off a manager": _isolate,
     "part the managers": _split_managers,
-    "part all managers": _shatter,
-    "deafen a manager": _deaf,
-    "mute a manager": _mute,
+    "part all managers": _split_all_managers,
+    "deafen a manager": _block_inbound,
+    "mute a manager": _block_outbound,
 }
 DISK: Final[dict[str, Kind]] = {"fill a disk": _fill}

@@ -1,8 +1,8 @@
-"""A network of its own for each test: every node in a network namespace, all on one bridge that stands in another.
+"""Gives each test its own network: every node is in a network namespace, and all are attached to a bridge in another
+namespace.
 
-Nothing of the machine's own network is touched; daemons are reached over their unix sockets. What is dropped is dropped by
-nftables where it arrives, so that any direction between any two nodes can be cut. 198.18.0.0/15 is set apart for tests of
-networks (RFC 2544).
+The host's own network is untouched, and daemons are reached over their Unix sockets. nftables drops packets at the
+receiver, so any direction between any two nodes can be cut. 198.18.0.0/15 is reserved for network testing (RFC 2544).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ add rule inet chaos input ip saddr @gone drop
 
 
 class TestNet:
-    """Nodes by name, each at an address of its own."""
+    """An isolated network of named nodes, each with its own address."""
 
     __test__ = False
 
@@ -35,23 +35,23 @@ class TestNet:
         self._spaces: dict[str, str] = {}
 
     def open(self) -> None:
-        """The bridge."""
+        """Create the bridge and its namespace."""
         _run("ip", "netns", "add", self._hub)
         _run("ip", "-n", self._hub, "link", "add", "hub", "type", "bridge")
         _run("ip", "-n", self._hub, "link", "set", "hub", "up")
 
     def close(self) -> None:
-        """Remove every namespace, and with it all that was in it."""
+        """Remove every namespace, along with everything in it."""
         for space in [*self._spaces.values(), self._hub]:
             subprocess.run(["ip", "netns", "del", space], capture_output=True, timeout=30)
 
     def left(self) -> list[str]:
-        """Its namespaces that still are there."""
+        """Return this network's namespaces that still exist."""
         listed = subprocess.run(["ip", "netns", "list"], capture_output=True, text=True, timeout=30).stdout
         return [line for line in listed.splitlines() if line.startswith(f"{self._mark}-")]
 
     def add(self, name: str) -> str:
-        """A node's address; from now on `inside` works for it."""
+        """Create a node's namespace and return its address. `inside` works for the node from then on."""
         number = len(self._spaces) + 1
         space = self._spaces[name] = f"{self._mark}-{name}"
         _run("ip", "netns", "add", space)
@@ -64,17 +64,17 @@ class TestNet:
         return f"{PREFIX}{number}"
 
     def inside(self, name: str) -> list[str]:
-        """What to put before a command that shall run in a node's namespace."""
+        """Return the command prefix that runs a command in a node's namespace."""
         return ["nsenter", f"--net=/run/netns/{self._spaces[name]}"]
 
     def drop(self, source: str, target: str) -> None:
-        """From now on nothing from `source` arrives at `target`."""
+        """Drop all packets from `source` to `target` from now on."""
         number = list(self._spaces).index(source) + 1
         rule = f"add element inet chaos gone {{ {PREFIX}{number} }}\n"
         _run(*self.inside(target), "nft", "-f", "-", stdin=rule)
 
     def split(self, one: Iterable[str], other: Iterable[str]) -> None:
-        """Nothing passes between the two sides."""
+        """Drop all packets between the two groups of nodes."""
         others = list(other)
         for a in one:
             for b in others:
@@ -82,15 +82,15 @@ class TestNet:
                 self.drop(b, a)
 
     def heal(self) -> None:
-        """Everything passes again."""
+        """Remove all partitions."""
         for name in self._spaces:
             _run(*self.inside(name), "nft", "flush", "set", "inet", "chaos", "gone")
 
 
 @cache
 def why_not(*programs: str) -> str:
-    """Why there can be no such nodes with these programs here, in one line; empty when there can."""
-    if os.geteuid() != 0:  # asked first: others do not find the tools either, which lie in /usr/sbin
+    """Return a one-line reason why namespaced nodes with these programs cannot run here, or an empty string if they can."""
+    if os.geteuid() != 0:  # checked first, because other users cannot find the tools in /usr/sbin either
         return "network namespaces and mounts take root"
     if missing := [tool for tool in ("ip", "nft", "nsenter", *programs) if shutil.which(tool) is None]:
         return f"{', '.join(missing)} is not installed"
@@ -107,7 +107,7 @@ def why_not(*programs: str) -> str:
 
 @contextmanager
 def small_disk(directory: str, size_mib: int) -> Iterator[None]:
-    """`directory` on a file system of its own."""
+    """Mount a small, separate file system on `directory` for the duration of the context."""
     os.makedirs(directory, exist_ok=True)
     _run("mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "swarm-chaos", directory)
     try:

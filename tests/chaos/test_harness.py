@@ -1,4 +1,4 @@
-"""Chaos can fail: it tells an update that has arrived from one that has not, and leaves nothing out in silence."""
+"""Tests that the chaos harness can fail: it distinguishes applied updates from pending ones, and skips nothing silently."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from swarm.model.objects import Revision, Service, Task, TaskStatus, UpdateStatu
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState, UpdateState
 from tests.chaos import cluster as chaos_cluster
-from tests.chaos.declared import behind
+from tests.chaos.declared import describe_pending_update
 
 WEB = ServiceId("s")
 
 
-def spec(command: str, replicas: int = 2) -> ServiceSpec:
+def make_spec(command: str, replicas: int = 2) -> ServiceSpec:
     return ServiceSpec("web", TaskSpec(ProcessSpec((command,))), Replicated(replicas))
 
 
 HISTORY = [
     Revision(WEB, RevisionNumber(number), spec)
-    for number, spec in enumerate((spec("old"), spec("new", 3), spec("new")), 1)
+    for number, spec in enumerate((make_spec("old"), make_spec("new", 3), make_spec("new")), 1)
 ]
-"""An update, then fewer replicas."""
+"""The revisions of a service that was updated and then scaled down."""
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ HISTORY = [
         ((3, 1), UpdateState.PAUSED, ""),
     ],
 )
-def test_a_service_is_as_declared_when_its_tasks_are_of_its_newest_spec(
+def test_service_is_up_to_date_when_its_tasks_match_its_newest_spec(
     revisions: tuple[int, ...], state: UpdateState | None, says: str
 ) -> None:
     status = None if state is None else UpdateStatus(state)
@@ -46,13 +46,13 @@ def test_a_service_is_as_declared_when_its_tasks_are_of_its_newest_spec(
         Task(TaskId(f"t{at}"), WEB, RevisionNumber(number), status=TaskStatus(TaskState.RUNNING))
         for at, number in enumerate(revisions)
     ]
-    assert behind(service, tasks, HISTORY) == says
+    assert describe_pending_update(service, tasks, HISTORY) == says
 
 
-def test_where_nothing_may_be_left_out_a_machine_without_partitions_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_partition_support_is_an_error_when_skipping_is_forbidden(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chaos_cluster, "why_not", lambda: "no rights")
     monkeypatch.setenv(chaos_cluster.WHOLE, "1")
     with pytest.raises(RuntimeError, match="partitions and full disks cannot be had here: no rights"):
         chaos_cluster.chaos_cluster(managers=1, workers=0).__enter__()
     monkeypatch.delenv(chaos_cluster.WHOLE)
-    assert chaos_cluster.left_out("containers", "no engine") == "SKIPPED here: containers: no engine"
+    assert chaos_cluster.describe_skip("containers", "no engine") == "SKIPPED here: containers: no engine"

@@ -1,9 +1,11 @@
-"""Three managers and two workers as real daemons, hurt from a seed while clients write and read and services change.
+"""Runs three managers and two workers as real daemons under seeded faults, while clients write and read and services
+change.
 
-Then everything heals, and: the history is linearizable, all managers hold the same state, every service has what it
-declares, the processes and containers that run are those of its tasks, and what no fault touched was not restarted.
+After all faults have healed, the history must be linearizable, all managers must have the same state, every service
+must match its spec, the running processes and containers must be exactly those of the tasks, and tasks that no fault
+touched must not have been restarted.
 
-`--chaos-minutes N` runs longer, `--chaos-seed S` another schedule.
+`--chaos-minutes N` runs longer, and `--chaos-seed S` selects another fault schedule.
 """
 
 from __future__ import annotations
@@ -20,11 +22,11 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Service
 from swarm.model.specs import Placement, ProcessSpec, Replicated, RestartPolicy, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState, UpdateState
-from swarm.ports.network.engine_net import address_of
-from swarm.ports.network.sockets import why_nobody_answers
+from swarm.ports.network.engine_net import get_engine_address
+from swarm.ports.network.sockets import probe_socket_address
 from swarm.runtime.errors import SwarmError
-from swarm.testing.checks.linearizable import check
-from swarm.testing.daemons import alive, wait_until
+from swarm.testing.checks.linearizable import find_linearizability_violation
+from swarm.testing.daemons import is_process_alive, wait_until
 from swarm.wire.messages.control import (
     CreateService,
     GetService,
@@ -36,17 +38,17 @@ from swarm.wire.messages.control import (
 )
 from tests.chaos.clients import (
     Client,
-    Clients,
     History,
     LabelRegister,
     Operator,
     Register,
+    SharedClientState,
     VariableRegister,
-    idle_service,
+    make_idle_spec,
 )
-from tests.chaos.cluster import PARTS, ChaosCluster, chaos_cluster, left_out
+from tests.chaos.cluster import PARTS, ChaosCluster, chaos_cluster, describe_skip
 from tests.chaos.containers import Containers
-from tests.chaos.declared import behind
+from tests.chaos.declared import describe_pending_update
 from tests.chaos.faults import Faults
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(0)]
@@ -55,15 +57,15 @@ CLIENTS_A_MANAGER = 2
 SPARED = "w1"
 WITH_ENGINE = "w2"
 BOXES = "boxes"
-"""The service of containers."""
+"""The name of the container service."""
 CONVERGE_S = 90.0
 FOREVER = str(86_400 + secrets.randbelow(1_000_000))
-"""Seconds that tasks sleep: by this the processes of this run are told from any others."""
+"""Seconds that tasks sleep. The random value distinguishes this run's processes from all others."""
 
 
 @pytest.fixture
 def history(tmp_path: Path) -> Iterator[History]:
-    """What clients asked for and got; its file outlives a test that fails."""
+    """The history of client operations. Its file is kept if the test fails."""
     one = History(tmp_path / "history.jsonl")
     yield one
     one.close()
@@ -71,10 +73,10 @@ def history(tmp_path: Path) -> Iterator[History]:
 
 @pytest.fixture
 def containers(request: pytest.FixtureRequest, tell: Callable[[str], None]) -> Containers | None:
-    """None without an engine."""
-    address = address_of(os.environ)
-    if why := why_nobody_answers(address):
-        tell(left_out("containers", f"no Docker Engine answers at {address}: {why}"))
+    """Access to the test's containers, or None if no Docker Engine is available."""
+    address = get_engine_address(os.environ)
+    if why := probe_socket_address(address):
+        tell(describe_skip("containers", f"no Docker Engine answers at {address}: {why}"))
         return None
     return Containers(request.getfixturevalue("busybox_image"))
 
@@ -85,28 +87,28 @@ def cluster(tell: Callable[[str], None], containers: Containers | None) -> Itera
     try:
         with chaos_cluster(managers=3, workers=2, small_disks=1, engine=containers is not None) as found:
             if found.why:
-                tell(left_out(PARTS, found.why))
+                tell(describe_skip(PARTS, found.why))
             node = found.ids[WITH_ENGINE]
             yield found
-    finally:  # its daemon has ended and makes no new ones
+    finally:  # the node's daemon has exited, so no new containers can appear
         if containers is not None:
             containers.close(node)
 
 
-def sleeper(name: str, replicas: int, *constraints: str) -> ServiceSpec:
+def make_sleeper_spec(name: str, replicas: int, *constraints: str) -> ServiceSpec:
     process = ProcessSpec(("sleep", FOREVER), stop_grace_s=1.0)
     task = TaskSpec(process, restart=RestartPolicy(delay_s=0.5), placement=Placement(constraints=constraints))
     return ServiceSpec(name, task, Replicated(replicas))
 
 
-def running(cluster: ChaosCluster, service: str = "") -> dict[str, TaskView]:
-    """Running tasks by id."""
+def get_running_tasks(cluster: ChaosCluster, service: str = "") -> dict[str, TaskView]:
+    """Return the running tasks by ID."""
     views = cluster.ask(cluster.managers[0], ListTasks(service, all=False), 10.0)
     return {view.task.id: view for view in views if view.task.status.state is TaskState.RUNNING}
 
 
-def settled(cluster: ChaosCluster) -> str:
-    """What is not as it was declared; empty when all is well."""
+def find_convergence_problem(cluster: ChaosCluster) -> str:
+    """Return how the cluster differs from its desired state, or an empty string if it has converged."""
     try:
         for view in cluster.ask(cluster.managers[0], ListNodes(), 10.0):
             if view.node.status.state.name != "READY" or view.reachable is False:
@@ -114,7 +116,7 @@ def settled(cluster: ChaosCluster) -> str:
         for service in cluster.ask(cluster.managers[0], ListServices(), 10.0):
             if service.running != service.desired:
                 return f"{service.service.spec.name} has {service.running} of {service.desired}"
-            if problem := not_updated(cluster, service.service):
+            if problem := find_update_problem(cluster, service.service):
                 return problem
         states = {
             name: (
@@ -136,14 +138,16 @@ def settled(cluster: ChaosCluster) -> str:
     return ""
 
 
-def not_updated(cluster: ChaosCluster, service: Service) -> str:
-    """See `behind`."""
+def find_update_problem(cluster: ChaosCluster, service: Service) -> str:
+    """Return why the service's tasks do not match its newest spec, or an empty string if they do. See
+    `describe_pending_update`.
+    """
     tasks = [view.task for view in cluster.ask(cluster.managers[0], ListTasks(service.id, all=False), 10.0)]
-    return behind(service, tasks, cluster.ask(cluster.managers[0], ListRevisions(service.id), 10.0))
+    return describe_pending_update(service, tasks, cluster.ask(cluster.managers[0], ListRevisions(service.id), 10.0))
 
 
-def sleeping() -> set[int]:
-    """Processes of this cluster's tasks, whoever knows of them."""
+def find_sleeper_pids() -> set[int]:
+    """Return the PIDs of this cluster's task processes on the host, whether or not the cluster knows of them."""
     found = set()
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -151,16 +155,24 @@ def sleeping() -> set[int]:
                 command = (entry / "cmdline").read_bytes().split(b"\0")
             except OSError:
                 continue
-            if command[0].endswith(b"sleep") and command[1:2] == [FOREVER.encode()] and alive(int(entry.name)):
+            if (
+                command[0].endswith(b"sleep")
+                and command[1:2] == [FOREVER.encode()]
+                and is_process_alive(int(entry.name))
+            ):
                 found.add(int(entry.name))
     return found
 
 
-def unlike(cluster: ChaosCluster, containers: Containers, service: str) -> str:
-    """How what the engine runs differs from what the cluster knows; empty when all is well."""
+def find_container_mismatch(cluster: ChaosCluster, containers: Containers, service: str) -> str:
+    """Return how the engine's containers differ from the cluster's tasks, or an empty string if they match."""
     node = cluster.ids[WITH_ENGINE]
     known = {view.task.id for view in cluster.ask(cluster.managers[0], ListTasks(service), 10.0)}
-    wanted, there, left = set(running(cluster, service)), containers.tasks(node), containers.tasks(node, all=True)
+    wanted, there, left = (
+        set(get_running_tasks(cluster, service)),
+        containers.tasks(node),
+        containers.tasks(node, all=True),
+    )
     return (
         ""
         if there == wanted and left <= known
@@ -168,7 +180,7 @@ def unlike(cluster: ChaosCluster, containers: Containers, service: str) -> str:
     )
 
 
-def test_clients_and_services_live_through_faults_from_a_seed(
+def test_clients_and_services_survive_seeded_faults(
     cluster: ChaosCluster,
     containers: Containers | None,
     chaos_seconds: float,
@@ -177,20 +189,20 @@ def test_clients_and_services_live_through_faults_from_a_seed(
     tell: Callable[[str], None],
 ) -> None:
     started_at = time.monotonic()
-    shared = Clients(history)
+    shared = SharedClientState(history)
     faults = Faults(
         cluster, chaos_seed, SPARED, lambda text: tell(f"{text}; {len(history.operations)} operations of clients")
     )
-    stay = cluster.ask("m1", CreateService(sleeper("stay", 3, f"node.hostname=={SPARED}")))
-    cluster.ask("m1", CreateService(sleeper("web", 4)))
+    stay = cluster.ask("m1", CreateService(make_sleeper_spec("stay", 3, f"node.hostname=={SPARED}")))
+    cluster.ask("m1", CreateService(make_sleeper_spec("web", 4)))
     if containers is not None:
         cluster.ask("m1", CreateService(containers.service(BOXES, 2)))
-    wait_until(lambda: not settled(cluster), "the cluster stands")
-    stay_before = {id: view.task.status.pid for id, view in running(cluster, stay.service.id).items()}
+    wait_until(lambda: not find_convergence_problem(cluster), "the cluster stands")
+    stay_before = {id: view.task.status.pid for id, view in get_running_tasks(cluster, stay.service.id).items()}
     assert len(stay_before) == 3
     registers: list[Register] = [LabelRegister(NodeId(cluster.ids[name]), name) for name in cluster.workers]
-    for name in ("idle", "idle-2"):  # no manager's label: its record goes when it leaves
-        service = cluster.ask("m1", CreateService(idle_service(name))).service
+    for name in ("idle", "idle-2"):  # manager labels are not used, because a manager's record is deleted when it leaves
+        service = cluster.ask("m1", CreateService(make_idle_spec(name))).service
         registers.append(VariableRegister(service.id, name))
     sockets = [cluster.local.socket(name) for name in cluster.managers]
     clients = [
@@ -211,31 +223,39 @@ def test_clients_and_services_live_through_faults_from_a_seed(
         for thread in (*clients, *operators):
             thread.join(30)
     try:
-        wait_until(lambda: not settled(cluster), "all is healed", CONVERGE_S)
+        wait_until(lambda: not find_convergence_problem(cluster), "all is healed", CONVERGE_S)
         for operator in operators:
             wait_until(operator.change_tasks, f"{operator.service} is changed once more")
-        wait_until(lambda: not settled(cluster), "the last changes have arrived", CONVERGE_S)
+        wait_until(lambda: not find_convergence_problem(cluster), "the last changes have arrived", CONVERGE_S)
         for operator in operators:
             last = cluster.ask("m1", GetService(operator.service)).service.update_status
             assert last is not None and last.state is UpdateState.COMPLETED, f"{operator.service}: {last}"
-        for name in cluster.managers:  # what was acknowledged is there, whoever is asked
+        for name in cluster.managers:  # every manager must return all acknowledged writes
             Client(f"end-{name}", cluster.local.socket(name), registers, 0, shared).read_all()
         assert shared.surprises == []
-        violation = check(history.operations)
+        violation = find_linearizability_violation(history.operations)
         assert violation is None, violation
-        assert {id: view.task.status.pid for id, view in running(cluster, stay.service.id).items()} == stay_before
-        wait_until(lambda: sleeping() == pids(cluster), "the processes that run are those of the tasks")
+        assert {
+            id: view.task.status.pid for id, view in get_running_tasks(cluster, stay.service.id).items()
+        } == stay_before
+        wait_until(
+            lambda: find_sleeper_pids() == get_task_pids(cluster), "the processes that run are those of the tasks"
+        )
         if containers is not None:
-            wait_until(lambda: not unlike(cluster, containers, BOXES), "the containers are those of the tasks")
+            wait_until(
+                lambda: not find_container_mismatch(cluster, containers, BOXES), "the containers are those of the tasks"
+            )
         counts = history.counts()
         assert counts["read ok"] and counts["write ok"] and counts["swap ok"], counts
         assert all(operator.changes for operator in operators), "services changed meanwhile"
     except (AssertionError, TimeoutError):
         print("\n".join(faults.story))
-        print(f"not settled: {settled(cluster)}")
-        print(f"tasks run {sorted(sleeping())}, known {told(lambda: sorted(pids(cluster)))}")
+        print(f"not settled: {find_convergence_problem(cluster)}")
+        print(
+            f"tasks run {sorted(find_sleeper_pids())}, known {call_or_describe_error(lambda: sorted(get_task_pids(cluster)))}"
+        )
         if containers is not None:
-            print(told(lambda: unlike(cluster, containers, BOXES)))
+            print(call_or_describe_error(lambda: find_container_mismatch(cluster, containers, BOXES)))
         print(cluster.logs())
         raise
     finally:
@@ -251,13 +271,15 @@ def test_clients_and_services_live_through_faults_from_a_seed(
         )
 
 
-def pids(cluster: ChaosCluster) -> set[int]:
-    """Processes of running tasks, as the cluster knows them; those in containers are the engine's."""
-    return {view.task.status.pid for view in running(cluster).values() if view.service_name != BOXES}
+def get_task_pids(cluster: ChaosCluster) -> set[int]:
+    """Return the PIDs of the running tasks according to the cluster. Containers are excluded, because the engine owns
+    their processes.
+    """
+    return {view.task.status.pid for view in get_running_tasks(cluster).values() if view.service_name != BOXES}
 
 
-def told(what: Callable[[], object]) -> object:
-    """For a failure's report."""
+def call_or_describe_error(what: Callable[[], object]) -> object:
+    """Return the result of `what`, or the text of its error, for a failure report."""
     try:
         return what()
     except SwarmError as error:

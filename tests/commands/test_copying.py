@@ -1,4 +1,4 @@
-"""What `swarm cp` refuses before it asks anybody."""
+"""Tests for arguments that `swarm cp` rejects before it sends any request."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from swarm.commands.exec import copying
 
 
 def test_a_source_in_a_task_needs_a_path(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The root of a plain process is that of its node."""
+    """The root directory of a plain process is the root directory of its node."""
     with pytest.raises(SystemExit) as end:
-        copying.run(Context(str(tmp_path / "swarm.sock")), "web.1:", str(tmp_path), keeps_owners=False)
+        copying.copy_files(Context(str(tmp_path / "swarm.sock")), "web.1:", str(tmp_path), keeps_owners=False)
     assert end.value.code == ExitCode.USAGE
     assert "web.1:PATH" in capsys.readouterr().err

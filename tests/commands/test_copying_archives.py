@@ -22,7 +22,7 @@ from swarm.ports.storage import tar_archives
 from tests.ports.storage.test_deep_trees import BEYOND_STACK, list_tree, make_deep_tree, root  # noqa: F401
 
 Member = tuple[bytes, str, str]
-"""Type, name, and the link's destination or the file's content."""
+"""An archive member: its type, its name, and the link destination or file content."""
 
 
 def make_archive(members: Sequence[Member], **pax_headers: str) -> bytes:
@@ -37,14 +37,14 @@ def make_archive(members: Sequence[Member], **pax_headers: str) -> bytes:
 
 
 def unpack_bytes(data: bytes, into: Path, name: str = "") -> None:
-    with tar_archives.open_stream(io.BytesIO(data)) as archive:
+    with tar_archives.open_archive_stream(io.BytesIO(data)) as archive:
         unpack(archive, str(into), name)
 
 
 def describe_outside(top: Path, target: Path) -> list[bytes]:
     """Describe everything but the target with find(1), then add the content of the files."""
     command = ["find", top, "-mindepth", "1", "-path", target, "-prune", "-o"]
-    # The target's parent gets a new time when the target is replaced.
+    # The mtime of the target's parent changes when the target is replaced.
     command += ["-path", target.parent, "-printf", "%p %m %U\\n", "-o", "-printf", "%p %y %m %U %i %s %T@ %l\\n"]
     lines = sorted(subprocess.run(command, capture_output=True, check=True).stdout.splitlines())
     return lines + [Path(os.fsdecode(line.split()[0])).read_bytes() for line in lines if line.split()[1] == b"f"]
@@ -165,7 +165,7 @@ def test_deep_tree_is_packed_and_unpacked(root: Path) -> None:  # noqa: F811
     make_deep_tree(root / "source", BEYOND_STACK)
     data = io.BytesIO()
     with tarfile.open(fileobj=data, mode="w|", format=tarfile.PAX_FORMAT) as archive:
-        tar_archives.pack(archive, str(root / "source"), "source")
+        tar_archives.add_to_archive(archive, str(root / "source"), "source")
     unpack_bytes(data.getvalue(), root, "target")
     assert list_tree(root / "target", "%d %f %y %m") == list_tree(root / "source", "%d %f %y %m")
 

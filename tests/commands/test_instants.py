@@ -1,4 +1,4 @@
-"""Times as people type them after --since, --from and --until."""
+"""Tests for parsing the time arguments of `--since`, `--from` and `--until`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from datetime import datetime
 
 import pytest
 
-from swarm.commands.diagnostics.events import instant_of, span_of
+from swarm.commands.diagnostics.events import parse_instant, parse_time_range
 
 NOW = datetime(2026, 1, 31, 9, 30).timestamp()
 
@@ -22,17 +22,17 @@ NOW = datetime(2026, 1, 31, 9, 30).timestamp()
         ("2026-01-02T03:04", "2026-01-02T03:04"),
     ],
 )
-def test_a_time_of_day_is_the_latest_one(text: str, meant: str) -> None:
-    assert instant_of("--from", text, NOW) == datetime.fromisoformat(meant).timestamp()
+def test_time_of_day_means_its_most_recent_occurrence(text: str, meant: str) -> None:
+    assert parse_instant("--from", text, NOW) == datetime.fromisoformat(meant).timestamp()
 
 
 @pytest.mark.parametrize("text", ["24:00", "3:7", "night"])
-def test_what_is_no_time_is_refused_with_the_forms(text: str) -> None:
+def test_invalid_time_error_lists_the_accepted_forms(text: str) -> None:
     with pytest.raises(ValueError, match=r"--from: .* as in 03:00"):
-        instant_of("--from", text, NOW)
+        parse_instant("--from", text, NOW)
 
 
-def test_a_span_that_has_begun_ends_today() -> None:
-    since, until = span_of("--from", "09:00", "10:00", NOW)
+def test_time_range_in_progress_ends_today() -> None:
+    since, until = parse_time_range("--from", "09:00", "10:00", NOW)
     assert (since, until) == (NOW - 1800, NOW + 1800)
-    assert span_of("--from", "23:00", "01:00", NOW) == (NOW - 10.5 * 3600, NOW - 8.5 * 3600)
+    assert parse_time_range("--from", "23:00", "01:00", NOW) == (NOW - 10.5 * 3600, NOW - 8.5 * 3600)

@@ -1,4 +1,4 @@
-"""`swarm network`: what is asked, and what a person reads."""
+"""Tests for `swarm network`: the requests it sends and the output it prints."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from swarm.commands.common.context import Context
 from swarm.model.objects import Network
 from swarm.wire.messages.networks import (
     CreateNetwork,
+    CreateNetworkResult,
     InspectNetwork,
     ListNetworks,
-    NetworkCreated,
     NetworkDetails,
     NetworkNode,
     NetworkService,
@@ -29,7 +29,7 @@ MANY = tuple(f"10.64.1.{last}" for last in range(2, 12))
 
 @frozen
 class Daemon(Context):
-    """Has one network."""
+    """A fake daemon with one network."""
 
     asked: list[Any] = field(factory=list)
 
@@ -37,7 +37,7 @@ class Daemon(Context):
         self.asked.append(request)
         match request:
             case CreateNetwork():
-                return NetworkCreated(BACKEND, ("a subnet of others",))
+                return CreateNetworkResult(BACKEND, ("a subnet of others",))
             case ListNetworks():
                 return (NetworkView(BACKEND, ("db", "web"), "encrypted"),)
             case InspectNetwork():
@@ -46,7 +46,7 @@ class Daemon(Context):
         return (BACKEND,)
 
 
-def test_what_was_made_goes_to_stdout_and_warnings_do_not(capsys: pytest.CaptureFixture[str]) -> None:
+def test_create_prints_name_to_stdout_and_warnings_to_stderr(capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("")
     networks.create(daemon, "backend", ["10.8.0.0/16"], ["a=b"])
     networks.create(daemon, "backend", [], [], ["encrypted"])
@@ -66,7 +66,7 @@ def test_what_was_made_goes_to_stdout_and_warnings_do_not(capsys: pytest.Capture
         ([], "a=b", "mtu=1400"),
     ],
 )
-def test_what_was_mistyped_asks_nothing(subnets: list[str], label: str, option: str) -> None:
+def test_invalid_create_arguments_send_no_request(subnets: list[str], label: str, option: str) -> None:
     daemon = Daemon("")
     with pytest.raises(SystemExit) as end:
         networks.create(daemon, "backend", subnets, [label], [option])
@@ -80,7 +80,7 @@ def test_networks_are_listed_with_their_services(capsys: pytest.CaptureFixture[s
     assert row.split()[:2] == ["backend", "10.64.0.0/16"] and row.split()[-3:] == ["encrypted", "db,", "web"]
 
 
-def test_a_network_shows_where_services_are(capsys: pytest.CaptureFixture[str]) -> None:
+def test_network_inspect_shows_service_addresses_and_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     networks.inspect(Daemon(""), ["backend"])
     out = capsys.readouterr().out
     assert "db, also sql: 10.64.1.2, " in out and "10.64.1.9 and 2 more" in out
@@ -110,7 +110,7 @@ def test_a_network_shows_its_ipv6_addresses(capsys: pytest.CaptureFixture[str]) 
     assert "10.64.0.0/16, fd00::/64 " in out
 
 
-def test_several_are_removed_at_once(capsys: pytest.CaptureFixture[str]) -> None:
+def test_multiple_networks_are_removed_in_one_request(capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("")
     networks.remove(daemon, ["backend", "front"])
     assert daemon.asked == [RemoveNetworks(("backend", "front"))]

@@ -1,4 +1,4 @@
-"""What the pages for users tell people to type can be typed."""
+"""Tests that the commands shown in the user manual are valid."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from swarm.plan.doctor.facts import Check
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 IN_SUCCESSION = ("services", "secrets", "networks", "images", "scaling", "exec", "at-most-one")
-"""Pages whose examples make services and can be typed one after the other."""
+"""The pages whose examples create services and can be run in sequence."""
 
 
-def blocks(page: Path) -> list[str]:
-    """The shell examples, each command in one line."""
+def list_shell_blocks(page: Path) -> list[str]:
+    """Return the page's shell examples, with continuation lines joined."""
     return [re.sub(r"\\\n\s*", "", block) for block in re.findall(r"```sh\n(.*?)```", page.read_text(), re.DOTALL)]
 
 
-def commands(page: Path) -> Iterator[list[str]]:
-    """The words after `swarm`, wherever an example calls it, up to what ends the command for the shell."""
-    for block in blocks(page):
+def iter_swarm_commands(page: Path) -> Iterator[list[str]]:
+    """Yield the arguments of each `swarm` invocation in the page's examples, up to the next shell operator."""
+    for block in list_shell_blocks(page):
         for line in re.sub(r"<<'(\w+)'\n.*?^\1$", "", block, flags=re.DOTALL | re.MULTILINE).splitlines():
             lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
             lexer.whitespace_split = True
@@ -42,7 +42,7 @@ def commands(page: Path) -> Iterator[list[str]]:
 
 
 def parse(words: list[str]) -> None:
-    """Raises click's error when there is no such command or flag."""
+    """Parse `words` as a `swarm` command line. Raise click's error if a command or flag does not exist."""
     command = typer.main.get_command(app)
     context = click.Context(command, info_name="swarm")
     while isinstance(command, click.Group):
@@ -57,7 +57,7 @@ def parse(words: list[str]) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_every_command_and_flag_of_an_example_exists(page: Path) -> None:
-    for words in commands(page):
+    for words in iter_swarm_commands(page):
         try:
             parse(words)
         except click.UsageError as error:
@@ -65,10 +65,10 @@ def test_every_command_and_flag_of_an_example_exists(page: Path) -> None:
 
 
 @pytest.mark.parametrize("name", IN_SUCCESSION)
-def test_no_example_makes_a_service_that_an_earlier_one_has_made(name: str) -> None:
+def test_no_example_creates_a_service_that_already_exists(name: str) -> None:
     there: set[str] = set()
     made_at_all = 0
-    for block in blocks(ROOT / f"docs/{name}.md"):
+    for block in list_shell_blocks(ROOT / f"docs/{name}.md"):
         for made, removed in re.findall(r"^swarm svc (?:create --name (\S+)|rm (.+))", block, re.MULTILINE):
             assert made not in there, f"{made} is there already"
             there = (there | {made} if made else there) - set(removed.split())
@@ -77,24 +77,24 @@ def test_no_example_makes_a_service_that_an_earlier_one_has_made(name: str) -> N
 
 
 def test_the_examples_are_found() -> None:
-    found = [words[:2] for page in PAGES for words in commands(page)]
+    found = [words[:2] for page in PAGES for words in iter_swarm_commands(page)]
     assert ["svc", "create"] in found and ["token", "worker"] in found
     with pytest.raises(click.UsageError):
         parse(["svc", "create", "--nmae", "web"])
 
 
-def test_the_messages_to_look_up_are_those_that_are_shown() -> None:
+def test_troubleshooting_messages_exist_in_the_source() -> None:
     source = "\n".join(path.read_text() for path in (ROOT / "swarm").rglob("*.py"))
-    source = re.sub(r'"\s*\n\s*f?"', "", source)  # texts in several lines
+    source = re.sub(r'"\s*\n\s*f?"', "", source)  # join strings that span several lines
     symptoms = re.findall(r"^\| (.*?) \| ", (ROOT / "docs/troubleshooting.md").read_text(), re.MULTILINE)
     quotes = [quote for cell in symptoms for quote in re.findall(r"`([^`]+)`", cell)]
     messages = [quote for quote in quotes if " " in quote and not quote.startswith(("swarm ", "svc "))]
     assert len(messages) > 10
     for message in messages:
-        for part in re.split(r"\.\.\.|\(|\)|\b(?:m1|N|docker)\b", message):  # what differs from case to case
+        for part in re.split(r"\.\.\.|\(|\)|\b(?:m1|N|docker)\b", message):  # the parts that vary
             assert part.strip(" :") in source, message
 
 
-def test_every_check_of_the_doctor_is_explained() -> None:
+def test_every_doctor_check_is_documented() -> None:
     page = (ROOT / "docs/troubleshooting.md").read_text()
     assert [check for check in Check if f"`{check}`" not in page] == []

@@ -1,4 +1,4 @@
-"""docs/commands.md says what `--help` says: `--rewrite` makes it anew."""
+"""Checks that docs/commands.md matches the `--help` output. `--rewrite` regenerates the page."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ and `rm` everywhere. An id may be cut as long as it fits one object only.
 """
 
 
-def contents(root: click.Group) -> str:
-    """Links to the groups and single commands, in the order of `swarm --help`."""
+def format_table_of_contents(root: click.Group) -> str:
+    """Return links to the command groups and top-level commands, in the order of `swarm --help`."""
     context = click.Context(root)
     names = root.list_commands(context)
     return " · ".join(f"[{name}](#swarm-{name})" for name in names) + "\n"
 
 
-def described(command: click.Command, path: tuple[str, ...], parent: click.Context | None) -> Iterator[str]:
+def describe_command(command: click.Command, path: tuple[str, ...], parent: click.Context | None) -> Iterator[str]:
     context = click.Context(command, info_name=path[-1], parent=parent, **command.context_settings)
     if isinstance(command, click.Group):
         if len(path) > 1:
@@ -52,7 +52,7 @@ def described(command: click.Command, path: tuple[str, ...], parent: click.Conte
             inner = command.get_command(context, name)
             assert inner is not None
             if not inner.hidden:
-                yield from described(inner, (*path, name), context)
+                yield from describe_command(inner, (*path, name), context)
         return
     heading = "##" if len(path) == 2 else "###"
     pieces = " ".join(command.collect_usage_pieces(context))
@@ -74,7 +74,10 @@ def cell(text: str) -> str:
     return " ".join(text.split()).replace("|", "\\|")
 
 
-def test_the_page_of_commands_is_what_help_says(golden: Callable[[str, str], None]) -> None:
+def test_command_reference_matches_help_output(golden: Callable[[str, str], None]) -> None:
     root = get_command(app)
     assert isinstance(root, click.Group)
-    golden("../../docs/commands.md", "\n".join([HEAD, contents(root), *described(root, ("swarm",), None)]))
+    golden(
+        "../../docs/commands.md",
+        "\n".join([HEAD, format_table_of_contents(root), *describe_command(root, ("swarm",), None)]),
+    )

@@ -1,4 +1,4 @@
-"""`swarm secret` and `swarm config`: where content comes from, what is said of a change, and which exit code tells what."""
+"""Tests for `swarm secret` and `swarm config`: content sources, update messages, and exit codes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from attrs import evolve, field, frozen
 from swarm.commands import secrets
 from swarm.commands.common import progress
 from swarm.commands.common.context import Context
-from swarm.commands.common.progress import Wait
+from swarm.commands.common.progress import WaitOptions
 from swarm.model.ids import FileNumber, ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
@@ -22,11 +22,11 @@ from swarm.wire.messages.control import ServiceProgress, WatchService
 from swarm.wire.messages.secrets import (
     ConfigContent,
     CreateFile,
-    FileUser,
+    FileConsumer,
     FileView,
-    FileWritten,
     ReadConfig,
     UpdateFile,
+    UpdateFileResult,
 )
 
 SECRET, CONFIG = FileKind.SECRET, FileKind.CONFIG
@@ -39,9 +39,9 @@ def service(name: str) -> Service:
 
 @frozen
 class Daemon(Context):
-    """Takes everything; the services in `failing` do not get through their updates."""
+    """A fake daemon that accepts every request. Updates of the services in `failing` fail."""
 
-    written: FileWritten = FileWritten(VIEW)
+    written: UpdateFileResult = UpdateFileResult(VIEW)
     failing: tuple[str, ...] = ()
     asked: list[Any] = field(factory=list)
 
@@ -68,15 +68,15 @@ class Daemon(Context):
         )
 
 
-class Typed(io.TextIOWrapper):
-    """Standard input; a terminal or a pipe."""
+class FakeStdin(io.TextIOWrapper):
+    """A fake standard input that acts as a terminal or a pipe."""
 
     def __init__(self, data: bytes, is_terminal: bool = False) -> None:
         super().__init__(io.BytesIO(data))
         self.isatty = lambda: is_terminal  # type: ignore[method-assign]
 
 
-def test_content_is_taken_as_it_is_from_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_file_content_is_stored_unmodified(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "f").write_bytes(b"\xff\nhunter2\n")
     daemon = Daemon("")
     secrets.create(daemon, SECRET, "key", str(tmp_path / "f"), ["a=b"])
@@ -88,7 +88,7 @@ def test_content_is_taken_as_it_is_from_a_file(tmp_path: Path, capsys: pytest.Ca
     ("data", "kind", "warned"),
     [(b"pw\n", SECRET, True), (b"pw", SECRET, False), (b"a\nb\n", SECRET, False), (b"\n", CONFIG, False)],
 )
-def test_a_secret_that_echo_or_an_editor_made_longer_is_taken_with_a_warning(
+def test_secret_with_trailing_newline_is_stored_with_a_warning(
     data: bytes,
     kind: FileKind,
     warned: bool,
@@ -96,25 +96,25 @@ def test_a_secret_that_echo_or_an_editor_made_longer_is_taken_with_a_warning(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setattr(sys, "stdin", Typed(data))
+    monkeypatch.setattr(sys, "stdin", FakeStdin(data))
     (tmp_path / "pw.txt").write_bytes(data)
     for source in ("-", str(tmp_path / "pw.txt")):
         daemon = Daemon("")
         secrets.create(daemon, kind, "key", source, [])
-        secrets.update(daemon, kind, "key", source, (), (), Wait(detach=True))
+        secrets.update(daemon, kind, "key", source, (), (), WaitOptions(detach=True))
         assert [request.data for request in daemon.asked] == [data, data if source != "-" else b""]
         assert capsys.readouterr().err.count("printf") == (0 if not warned else 1 if source == "-" else 2)
 
 
-def test_a_secret_that_is_typed_at_a_terminal_is_not_shown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "stdin", Typed(b"", is_terminal=True))
+def test_secret_typed_at_a_terminal_is_not_echoed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stdin", FakeStdin(b"", is_terminal=True))
     monkeypatch.setattr(secrets, "getpass", lambda prompt: f"typed at {prompt}")
     daemon = Daemon("")
     secrets.create(daemon, SECRET, "key", "-", [])
     assert daemon.asked[0].data == b"typed at key: "
 
 
-def test_a_driver_takes_the_place_of_a_file(capsys: pytest.CaptureFixture[str]) -> None:
+def test_secret_driver_is_an_alternative_to_a_file(capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("")
     secrets.create(daemon, SECRET, "key", None, ["path=db"], driver="vault")
     assert daemon.asked == [CreateFile(SECRET, "key", b"", {"path": "db"}, driver="vault")]
@@ -125,7 +125,7 @@ def test_a_driver_takes_the_place_of_a_file(capsys: pytest.CaptureFixture[str]) 
     assert len(daemon.asked) == 1
 
 
-def test_what_can_be_no_content_asks_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_content_source_sends_no_request(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("")
     for file, words in (
         (str(tmp_path / "none"), "No such file"),
@@ -136,7 +136,7 @@ def test_what_can_be_no_content_asks_nothing(tmp_path: Path, capsys: pytest.Capt
             secrets.create(daemon, SECRET, "key", file, [])
         assert (end.value.code, words in capsys.readouterr().err) == (2, True)
     with pytest.raises(SystemExit) as end:
-        secrets.update(daemon, SECRET, "key", None, [], [], Wait())
+        secrets.update(daemon, SECRET, "key", None, [], [], WaitOptions())
     assert end.value.code == 2 and not daemon.asked
 
 
@@ -144,51 +144,52 @@ def test_what_can_be_no_content_asks_nothing(tmp_path: Path, capsys: pytest.Capt
     ("written", "says"),
     [
         (
-            FileWritten(VIEW, True, (service("a"), service("b"))),
+            UpdateFileResult(VIEW, True, (service("a"), service("b"))),
             "has version 3 now; updating the services that use it: a, b",
         ),
-        (FileWritten(VIEW, True), "has version 3 now; no service needs an update"),
+        (UpdateFileResult(VIEW, True), "has version 3 now; no service needs an update"),
         (
-            FileWritten(VIEW, False, (service("a"),)),
+            UpdateFileResult(VIEW, False, (service("a"),)),
             "already (version 3); updating the services that do not fully have it yet: a",
         ),
-        (FileWritten(VIEW, False), "nothing to change: secret key has this content already (version 3)"),
+        (UpdateFileResult(VIEW, False), "nothing to change: secret key has this content already (version 3)"),
     ],
 )
-def test_an_update_says_what_it_comes_to(
-    written: FileWritten, says: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+def test_update_reports_the_version_and_affected_services(
+    written: UpdateFileResult, says: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "f").write_text("new")
     daemon = Daemon("", written=written)
-    secrets.update(daemon, SECRET, "key", str(tmp_path / "f"), ["a=b"], ["c"], Wait(detach=True))
+    secrets.update(daemon, SECRET, "key", str(tmp_path / "f"), ["a=b"], ["c"], WaitOptions(detach=True))
     assert daemon.asked == [UpdateFile(SECRET, "key", b"new", {"a": "b"}, ("c",))]
     out, err = capsys.readouterr()
     assert (out, says in err) == ("key\n", True)
 
 
-def test_a_service_that_fails_with_it_hides_no_other(
+def test_failed_service_update_does_not_hide_other_services(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(progress, "_tell_last_lines", lambda context, task: None)
-    written = FileWritten(VIEW, True, (service("a"), service("b")))
+    monkeypatch.setattr(progress, "_print_log_tail", lambda context, task: None)
+    written = UpdateFileResult(VIEW, True, (service("a"), service("b")))
     with pytest.raises(SystemExit) as end:
-        secrets.update(Daemon("", written=written, failing=("a",)), SECRET, "key", None, ["x=y"], [], Wait())
+        secrets.update(Daemon("", written=written, failing=("a",)), SECRET, "key", None, ["x=y"], [], WaitOptions())
     err = capsys.readouterr().err
     assert end.value.code == 1
     assert "error: a failed: rolled back" in err and "b: 1 of 1 running and stable" in err
 
 
-def test_services_whose_tasks_get_something_older_are_marked() -> None:
-    current, labelled = FileUser("a", FileNumber(3)), FileUser("b", FileNumber(2))
-    behind = FileUser("c", FileNumber(1), is_current=False)
-    assert secrets.users(evolve(VIEW, users=(current, labelled, behind))) == "a, b, c (version 1)"
+def test_services_using_an_older_version_are_marked() -> None:
+    current, labelled = FileConsumer("a", FileNumber(3)), FileConsumer("b", FileNumber(2))
+    behind = FileConsumer("c", FileNumber(1), is_current=False)
+    assert secrets.format_consumers(evolve(VIEW, users=(current, labelled, behind))) == "a, b, c (version 1)"
     halted, both = evolve(current, is_updating=True), evolve(behind, is_updating=True)
     assert (
-        secrets.users(evolve(VIEW, users=(halted, both))) == "a (update unfinished), c (version 1, update unfinished)"
+        secrets.format_consumers(evolve(VIEW, users=(halted, both)))
+        == "a (update unfinished), c (version 1, update unfinished)"
     )
 
 
-def test_a_config_is_printed_byte_by_byte(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    secrets.cat(Daemon(""), "motd", None)
+def test_config_cat_prints_the_exact_bytes(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    secrets.print_config(Daemon(""), "motd", None)
     sys.stdout.flush()
     assert capfdbinary.readouterr().out == b"\xff\x00 as it is"

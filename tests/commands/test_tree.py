@@ -1,4 +1,4 @@
-"""The tree of commands: what it shows without loading anything is what stands in the branches."""
+"""Tests for the command tree, including that the help shown without loading a branch matches the branch itself."""
 
 from __future__ import annotations
 
@@ -15,27 +15,27 @@ from typer.testing import CliRunner
 
 from swarm.cli import Root, app
 from swarm.commands.services.flags import SERVICE_FLAGS
-from swarm.commands.tree.habits import HABITS
+from swarm.commands.tree.habits import HINTS_BY_COMMAND_GROUP
 
 NARROW = {"terminal_width": 80, "max_content_width": 80}
 
 
-def commands(group: click.Group, path: str = "swarm") -> Iterator[tuple[str, click.Command]]:
-    """Every command below a group, with how it is typed."""
+def walk_commands(group: click.Group, path: str = "swarm") -> Iterator[tuple[str, click.Command]]:
+    """Yield every command below `group`, along with its full command path."""
     context = click.Context(group)
     for name in group.list_commands(context):
         command = group.get_command(context, name)
         assert command is not None
         yield f"{path} {name}", command
         if isinstance(command, click.Group):
-            yield from commands(command, f"{path} {name}")
+            yield from walk_commands(command, f"{path} {name}")
 
 
-ALL = dict(commands(get_group(app)))
+ALL = dict(walk_commands(get_group(app)))
 
 
 @pytest.mark.parametrize("name", Root.branches)
-def test_the_line_shown_of_a_branch_is_the_first_of_its_own_help(name: str) -> None:
+def test_branch_summary_matches_the_first_line_of_its_help(name: str) -> None:
     branch = Root.branches[name]
     command = branch.load(name)
     assert command.name == name
@@ -45,7 +45,7 @@ def test_the_line_shown_of_a_branch_is_the_first_of_its_own_help(name: str) -> N
 
 
 @pytest.mark.parametrize("path", ALL)
-def test_help_fits_a_narrow_terminal_and_cuts_no_sentence(path: str) -> None:
+def test_help_fits_a_narrow_terminal_without_truncation(path: str) -> None:
     context = click.Context(ALL[path], info_name=path, **NARROW)  # type: ignore[arg-type]  # the widths are numbers
     text = ALL[path].get_help(context)
     assert max(map(len, text.splitlines())) <= 80
@@ -53,29 +53,24 @@ def test_help_fits_a_narrow_terminal_and_cuts_no_sentence(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", [path for path, command in ALL.items() if not isinstance(command, click.Group)])
-def test_help_says_what_each_argument_is(path: str) -> None:
+def test_every_argument_has_help_text(path: str) -> None:
     arguments = [param for param in ALL[path].params if isinstance(param, TyperArgument)]
     assert all(param.help for param in arguments), "Typer and Click do not fit together, or a text is missing"
 
 
-def test_every_flag_of_a_service_stands_in_a_section() -> None:
+def test_every_service_flag_is_in_a_help_section() -> None:
     assert all(flag.panel for flag in SERVICE_FLAGS)
     text = CliRunner().invoke(app, ["svc", "create", "--help"], prog_name="swarm").output
-    assert (
-        text.index("The service:")
-        < text.index("Placement:")
-        < text.index("Containers only:")
-        < text.index("\nOptions:")
-    )
+    assert text.index("Service:") < text.index("Placement:") < text.index("Containers only:") < text.index("\nOptions:")
 
 
 @pytest.mark.parametrize("path", [path for path, command in ALL.items() if not isinstance(command, click.Group)])
-def test_what_prints_objects_takes_format_and_quiet(path: str) -> None:
+def test_commands_that_print_objects_accept_format_and_quiet(path: str) -> None:
     silent = {"up", "join", "stop", "leave", "backup", "restore", "unit", "ui", "top", "unlock", "exec", "cp", "login"}
     silent |= {"docker-socket"}
     options = {option for param in ALL[path].params for option in param.opts}
     if path in ("swarm context use", "swarm context rm"):
-        return  # they change what is typed next, and no object of a cluster
+        return  # these affect only later commands and change no cluster object
     if path.split()[1] not in silent and path != "swarm config cat":
         assert "--format" in options
     if path.split()[1] not in silent and path.split()[-1] not in (
@@ -92,7 +87,7 @@ def test_what_prints_objects_takes_format_and_quiet(path: str) -> None:
 
 
 @pytest.mark.parametrize(("typed", "near"), [(["nod"], "'node'"), (["svc", "crate"], "'create'")])
-def test_a_mistyped_command_names_those_that_are_close(typed: list[str], near: str) -> None:
+def test_mistyped_command_suggests_similar_commands(typed: list[str], near: str) -> None:
     done = CliRunner().invoke(app, typed)
     assert done.exit_code == 2
     assert done.output.count("Did you mean") == 1
@@ -111,7 +106,7 @@ def test_a_mistyped_command_names_those_that_are_close(typed: list[str], near: s
         ("-v", "--version"),
     ],
 )
-def test_what_everybody_tries_works(typed: str, same: str) -> None:
+def test_common_help_and_version_aliases_work(typed: str, same: str) -> None:
     done, expected = (CliRunner().invoke(app, words.split(), prog_name="swarm") for words in (typed, same))
     assert (done.exit_code, done.output) == (0, expected.output)
 
@@ -127,14 +122,14 @@ def test_what_everybody_tries_works(typed: str, same: str) -> None:
         ("svc create --replicas x --name a -- b", "invalid value for '--replicas'", "swarm svc create --help shows"),
     ],
 )
-def test_a_wrong_command_line_gets_one_error_and_one_hint(typed: str, error: str, hint: str) -> None:
+def test_usage_error_prints_one_error_and_one_hint(typed: str, error: str, hint: str) -> None:
     done = CliRunner().invoke(app, typed.split(), prog_name="swarm")
     first, second = done.output.splitlines()
     assert done.exit_code == 2
     assert first.startswith(f"error: {error}") and second.startswith(f"hint: {hint}")
 
 
-def test_a_file_in_place_of_a_stacks_name_is_told_where_it_belongs() -> None:
+def test_file_given_as_stack_name_suggests_the_file_flag() -> None:
     done = CliRunner().invoke(app, ["stack", "deploy", "shop.yaml"], prog_name="swarm")
     assert (done.exit_code, "swarm stack deploy -f shop.yaml NAME" in done.output) == (2, True)
 
@@ -150,14 +145,14 @@ def test_a_file_in_place_of_a_stacks_name_is_told_where_it_belongs() -> None:
         ("node cordon", "swarm node pause NAME"),
     ],
 )
-def test_a_word_from_habit_is_answered_with_the_way_here(typed: str, way: str) -> None:
+def test_command_from_another_tool_suggests_the_equivalent(typed: str, way: str) -> None:
     done = CliRunner().invoke(app, [*typed.split(), "web"])
     assert done.exit_code == 2
     assert way in done.output and "Did you mean" not in done.output
 
 
-def test_what_replaces_a_habit_exists_and_no_habit_hides_a_command() -> None:
-    for group, habits in HABITS.items():
+def test_suggested_equivalents_exist_and_no_hint_shadows_a_command() -> None:
+    for group, habits in HINTS_BY_COMMAND_GROUP.items():
         for word, text in habits.items():
             assert f"swarm {group} {word}".replace("  ", " ") not in ALL, word
             ways = re.findall(r"(swarm [a-z][a-z -]*[a-z])", text)
@@ -165,7 +160,7 @@ def test_what_replaces_a_habit_exists_and_no_habit_hides_a_command() -> None:
 
 
 @pytest.mark.parametrize("group", ["svc", "node", "secret", "config"])
-def test_the_long_names_that_docker_takes_are_taken(group: str) -> None:
+def test_docker_list_and_remove_aliases_are_accepted(group: str) -> None:
     helps = [CliRunner().invoke(app, [group, name, "--help"]).output for name in ("list", "ls", "remove", "rm")]
     assert "Usage" in helps[0] and "Usage" in helps[2]
     listed, ls, removed, rm = (text.split("\n", 1)[1] for text in helps)

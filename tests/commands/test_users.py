@@ -1,4 +1,4 @@
-"""`swarm user ...`: what it prints for people to paste."""
+"""Tests for `swarm user ...`: the login command that it prints for users to paste."""
 
 from __future__ import annotations
 
@@ -8,30 +8,30 @@ import pytest
 
 from swarm.commands.common.context import Context
 from swarm.commands.users import users
-from swarm.model.users import Access
-from swarm.wire.messages.users import Invitation, PersonView
+from swarm.model.users import UserRole
+from swarm.wire.messages.users import Invitation, UserView
 
 
 class Cluster(Context):
-    """Invites whoever is named."""
+    """A fake cluster that issues an invitation for any user name."""
 
     def ask(self, request: Any, timeout_s: float = 0) -> Any:
-        return Invitation(PersonView(request.name, Access.DEPLOYER, ("shop",)), "SWARM-1-secret", "m1:4242")
+        return Invitation(UserView(request.name, UserRole.DEPLOYER, ("shop",)), "SWARM-1-secret", "m1:4242")
 
 
-def test_the_line_that_logs_in_hides_its_token_from_process_lists(capsys: pytest.CaptureFixture[str]) -> None:
+def test_printed_login_command_hides_its_token_from_process_lists(capsys: pytest.CaptureFixture[str]) -> None:
     users.add(Cluster(""), "anna", None, ["shop"], None, "24h")
     assert "    SWARM_TOKEN=SWARM-1-secret swarm login m1:4242" in capsys.readouterr().out.splitlines()
 
 
 @pytest.mark.parametrize(
     ("role", "stacks", "access"),
-    [(None, None, Access.VIEWER), (None, ["shop"], Access.DEPLOYER), ("viewer", ["shop"], Access.VIEWER)],
+    [(None, None, UserRole.VIEWER), (None, ["shop"], UserRole.DEPLOYER), ("viewer", ["shop"], UserRole.VIEWER)],
 )
-def test_a_stack_makes_a_deployer_only_if_no_role_is_named(
-    role: str | None, stacks: list[str] | None, access: Access
+def test_stack_implies_deployer_role_only_if_no_role_is_given(
+    role: str | None, stacks: list[str] | None, access: UserRole
 ) -> None:
-    asked: list[Access] = []
+    asked: list[UserRole] = []
 
     class Noting(Cluster):
         def ask(self, request: Any, timeout_s: float = 0) -> Any:

@@ -1,4 +1,4 @@
-"""A command that waits while managers come and go."""
+"""Tests for a command that waits across repeated leader changes."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any, cast
 import pytest
 
 from swarm.commands.common import progress
-from swarm.commands.common.progress import RESUBSCRIBE_MAX, Display, Wait
+from swarm.commands.common.progress import RESUBSCRIBE_ATTEMPTS_MAX, ProgressDisplay, WaitOptions
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 
-class Restless:
-    """A daemon that is away for some tries, then answers until its leader is lost, and so on."""
+class FlappingDaemon:
+    """A fake daemon that repeatedly is unavailable for several attempts and then responds until it loses its leader."""
 
     def __init__(self, clock: list[float], leaders: int) -> None:
         self.clock = clock
@@ -22,7 +22,7 @@ class Restless:
 
     def stream(self, request: object, **options: object) -> Iterator[int]:
         self.tries += 1
-        if self.tries % (RESUBSCRIBE_MAX // 2) == 0:
+        if self.tries % (RESUBSCRIBE_ATTEMPTS_MAX // 2) == 0:
             self.leaders -= 1
             yield self.leaders
             self.clock[0] += 3600
@@ -31,12 +31,14 @@ class Restless:
         raise SwarmError(ErrorCode.UNAVAILABLE, "nobody leads")
 
 
-def test_a_long_wait_outlives_many_leaders_and_says_once_what_it_waits_for(
+def test_long_wait_survives_many_leaders_and_reports_each_outage_once(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     clock = [0.0]
-    monkeypatch.setattr(progress, "RESUBSCRIBE_PAUSE_S", 0)
+    monkeypatch.setattr(progress, "RESUBSCRIBE_DELAY_S", 0)
     monkeypatch.setattr(progress, "monotonic_seconds", lambda: clock[0])
-    items = progress.items(cast("Any", Restless(clock, leaders=5)), cast("Any", None), Wait(), Display(quiet=True))
+    items = progress.iter_progress(
+        cast("Any", FlappingDaemon(clock, leaders=5)), cast("Any", None), WaitOptions(), ProgressDisplay(quiet=True)
+    )
     assert list(items) == [4, 3, 2, 1, 0]
-    assert capsys.readouterr().err.count("asking again") == 5
+    assert capsys.readouterr().err.count("; retrying") == 5

@@ -1,6 +1,7 @@
-"""`python -m tests.compose [--seeds N]`: reads drawn Compose files beside a real Docker Compose, and tells where the two differ.
+"""Parses randomly generated Compose files with both swarm and a real Docker Compose, and reports the differences.
 
-`--keep` writes its answers to `tests/testdata`, where the ordinary tests find them. `FILE...` compares files of your own.
+Run it as `python -m tests.compose [--seeds N]`. `--keep` writes Docker Compose's results to `tests/testdata`, where the
+regular tests read them. `FILE...` compares your own files.
 """
 
 from __future__ import annotations
@@ -17,21 +18,21 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.compose.compare import NAME, told
+from tests.compose.compare import NAME, compare_with_reference
 from tests.compose.draw import DIRECTORY, ENVIRONMENT, Case, draw
 
 ANSWERS = Path(__file__).parents[1] / "testdata" / "compose" / "answers.json"
 
 
 def main() -> int:
-    """The exit code is 1 when something differs that is not meant to."""
+    """Run the comparison and return the exit code, which is 1 if there is an unintended difference."""
     arguments = _arguments()
     cases = dict(_cases(arguments))
     counts: Counter[str] = Counter()
     kept = []
     for name, case in cases.items():
-        answer = asked(case, arguments.compose)
-        text, meant = told(case, answer)
+        answer = run_docker_compose(case, arguments.compose)
+        text, meant = compare_with_reference(case, answer)
         kind = (
             "different, as meant"
             if meant
@@ -73,8 +74,8 @@ def _cases(arguments: argparse.Namespace) -> Iterator[tuple[str, Case]]:
             yield f"seed {seed}", draw(seed)
 
 
-def asked(case: Case, program: str) -> dict[str, Any]:
-    """The `model` that Docker Compose prints, or its `error`."""
+def run_docker_compose(case: Case, program: str) -> dict[str, Any]:
+    """Run `docker compose config` on the case. Return a dict with the `model` that it prints or its `error`."""
     with tempfile.TemporaryDirectory() as directory:
         for name, text in case.files.items():
             Path(directory, name).write_text(text, newline="")

@@ -1,7 +1,7 @@
-"""Whether swarm reads a Compose file as Docker Compose does.
+"""Checks whether swarm parses a Compose file as Docker Compose does.
 
-`docker compose config` gives back a file that says everything at length. Read again, it must describe the same stack as the file
-that it came from: then variables, spellings, merging and env files have been understood alike.
+`docker compose config` prints a fully expanded file. Parsing that output must yield the same stack as parsing the
+original. If it does, both tools agree on variables, syntax variants, merging and env files.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Any
 import attrs
 from attrs import evolve, frozen
 
-from swarm.commands.compose.source.coercion import elsewhere
+from swarm.commands.compose.source.coercion import coerce_like_compose
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import Stack, read_stack
-from swarm.model.specs import FileUse, Mount
+from swarm.model.specs import FileReference, Mount
 from tests.compose.draw import DIRECTORY, ENVIRONMENT, Case
 
 NAME = "shop"
@@ -26,14 +26,14 @@ NAME = "shop"
 
 @frozen
 class Difference:
-    """One that is meant."""
+    """An intentional difference from Docker Compose."""
 
     about: str
-    """As `docs/compose.md` has it."""
+    """The description, exactly as it appears in `docs/compose.md`."""
     ours: str = "(?!)"
-    """Matches why swarm refuses a file that Docker Compose reads."""
+    """A pattern that matches swarm's error for a file that Docker Compose accepts."""
     theirs: str = "(?!)"
-    """Matches why Docker Compose refuses a file that swarm reads."""
+    """A pattern that matches Docker Compose's error for a file that swarm accepts."""
 
 
 NUMBERS = Difference(
@@ -49,16 +49,19 @@ DIFFERENCES = (
     Difference("If two tmpfs have the same target, the later one counts", theirs="already mounted as"),
     Difference(
         "A file whose services all belong to profiles is refused when none of these is asked for",
-        ours="there is no service in it, but",
+        ours="the file has no services, except",
     ),
-    Difference("A line of an env file that sets a variable without a name is refused", ours="env:.* is not NAME=VALUE"),
+    Difference(
+        "A line of an env file that sets a variable without a name is refused",
+        ours="env:.* (expected|must have the form) NAME=VALUE",
+    ),
     Difference("An unknown option of a volume is refused, not ignored", ours="option .* is not supported here"),
 )
-"""All that are meant; whatever else differs is a fault."""
+"""All intentional differences. Any other difference is a bug."""
 
 
-def ours(case: Case) -> Stack | ComposeError:
-    """What swarm reads."""
+def parse_with_swarm(case: Case) -> Stack | ComposeError:
+    """Parse the case with swarm and return the stack or the error."""
     sources = [ComposeFile(name, case.files[name], DIRECTORY) for name in case.named]
 
     def read(path: str) -> bytes:
@@ -73,9 +76,12 @@ def ours(case: Case) -> Stack | ComposeError:
         return error
 
 
-def told(case: Case, answer: Mapping[str, Any]) -> tuple[str, Difference | None]:
-    """How the two differ, empty when they do not, and whether that is meant. `answer` has a `model`, or an `error`."""
-    found = ours(case)
+def compare_with_reference(case: Case, answer: Mapping[str, Any]) -> tuple[str, Difference | None]:
+    """Compare swarm's result with Docker Compose's `answer`, which has either a `model` or an `error`.
+
+    Return a description of how they differ (empty if they agree) and the matching intentional difference, if any.
+    """
+    found = parse_with_swarm(case)
     if "error" in answer:
         if isinstance(found, ComposeError):
             return "", None
@@ -84,7 +90,7 @@ def told(case: Case, answer: Mapping[str, Any]) -> tuple[str, Difference | None]
     if isinstance(found, ComposeError):
         meant = [next((it for it in DIFFERENCES if re.search(it.ours, problem)), None) for problem in found.problems]
         return f"only swarm refuses it: {found.problems[0]}", meant[0] if None not in meant else None
-    again = ours(
+    again = parse_with_swarm(
         Case({**case.files, "answer": json.dumps(answer["model"], ensure_ascii=False), ".env": ""}, ("answer",))
     )
     if isinstance(again, ComposeError):
@@ -98,15 +104,15 @@ def told(case: Case, answer: Mapping[str, Any]) -> tuple[str, Difference | None]
 
 
 def _is_number(mine: object, theirs: object) -> bool:
-    return isinstance(mine, str) and mine != theirs and elsewhere(mine) in (theirs, "a date with its time")
+    return isinstance(mine, str) and mine != theirs and coerce_like_compose(mine) in (theirs, "a date with its time")
 
 
 def _leaves(value: Any, path: str = "") -> Iterator[tuple[str, object]]:
-    """Everything that a stack consists of, by its path; lists without an order are sorted."""
+    """Yield every leaf value of a stack along with its path. Lists whose order is irrelevant are sorted."""
     if isinstance(value, Stack):
         used = {use.name for service in value.services for use in service.task.files}
         value = evolve(value, warnings=(), left_out=(), needs=(), files=[it for it in value.files if it.name in used])
-    if isinstance(value, FileUse):
+    if isinstance(value, FileReference):
         value = evolve(value, target=value.container_path)
     if isinstance(value, Mount):
         value = evolve(value, target=value.target.rstrip("/") or "/")

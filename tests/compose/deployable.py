@@ -1,4 +1,4 @@
-"""`python -m tests.compose.deployable DIRECTORY...`: how many ordinary Compose files a deployer may deploy.
+"""Counts how many ordinary Compose files a deployer may deploy: `python -m tests.compose.deployable DIRECTORY...`.
 
 A file is ordinary if it uses no binds, devices, privileges or host namespaces. That is decided here, without the
 allow-list. Each file is read as the stack `shop`, and its requests pass the gate of a cluster in which an admin has
@@ -11,22 +11,22 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from swarm.actors.control.user_permissions import permit
+from swarm.actors.control.user_permissions import authorize_message
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import Stack, read_stack
 from swarm.model.changes import Create
 from swarm.model.objects import Network
 from swarm.model.specs import ContainerSpec
-from swarm.model.users import Access, Person
+from swarm.model.users import User, UserRole
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.csi_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile
 from tests.plan.requests.world import World
 
-DEPLOYER = Person("anna", Access.DEPLOYER, ("shop",))
+DEPLOYER = User("anna", UserRole.DEPLOYER, ("shop",))
 DEFAULT_CAPABILITIES = {
     "AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
     "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
@@ -63,14 +63,14 @@ def list_refusals(stack: Stack) -> Iterator[str]:
     for number, name in enumerate(sorted(external), 1):
         world.apply((Create(Network(name, number, f"10.{number}.0.0/16", is_attachable=True)),))
     for request in (
-        *map(CreateNetwork.of, stack.networks),
+        *map(CreateNetwork.from_spec, stack.networks),
         *(CreateFile(one.kind, one.name, one.data, one.labels, one.template, one.driver) for one in stack.files),
-        *map(CreateDriverVolume, stack.volumes),
+        *map(CreateCsiVolume, stack.volumes),
         *stack.copies,
         *map(CreateService, stack.services),
     ):
         try:
-            permit(world.store, DEPLOYER, request)
+            authorize_message(world.store, DEPLOYER, request)
         except SwarmError as error:
             yield error.text
 

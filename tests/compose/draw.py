@@ -1,4 +1,4 @@
-"""Draws Compose files with their env files from a seed: ordinary keys in all their spellings, some of them wrong."""
+"""Generates Compose files and their env files from a seed, using common keys in all their forms, some of them invalid."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any
 from attrs import frozen
 
 DIRECTORY = "/project"
-"""Where the files of a case lie."""
+"""The directory that contains the files of a case."""
 ENVIRONMENT = {"A": "va", "B": "", "PORT": "8000", "ON": "true", "HOME": "/home/me"}
 
 
 @frozen
 class Case:
-    """Files by name, and those of them that are Compose files, the later ones over the earlier."""
+    """A test case: file contents by name, and the names of the Compose files among them. Later files override earlier ones."""
 
     files: Mapping[str, str]
     named: tuple[str, ...]
@@ -32,12 +32,12 @@ _TEXT = (
     "$A", "${A}", "${B:-x}", "${C-d}", "${C:-$A}", "${A:+y}", "${B+z}", "${B:+w}", "$$", "$", "$(x)", "$1", "${C}", "plain",
     "a b", "-", ":", "=", "#", "5", "{{.Task.Slot}}", "\\\\", "ü", "${C:-2y$$05}", "/", ".", "é", "${A:?no}",
 )  # fmt: skip
-"""What texts are put together from."""
+"""The fragments from which strings are built."""
 _LINE = (
     '"', "'", "x", " ", " # c", "#", "$A", "${C:-d}", "\\n", "\\t", "\\\\", "\\'", '\\"', "\\$A", "$$", "y z", "=", ":", ",",
     "\t", "{", "}", "\\d", "\\", "//", "$", "$1", "\\0101", "\\x", "!", "é",
 )  # fmt: skip
-"""What the values of env files are put together from."""
+"""The fragments from which env file values are built."""
 
 _KEYS: Mapping[str, tuple[str, ...]] = {
     "command": ("sleep 60", "[sleep, '60']", "[]", "''", "sh -c 'echo \"a b\"'", "['$$A', $A]", "null"),
@@ -158,7 +158,7 @@ _WRONG: Mapping[str, tuple[str, ...]] = {
     "stop_signal": ("9",),
     "volumes": ("[nope:/n]", "['data:/d:x']"),
 }
-"""One of these makes a file wrong, for one of the two at least."""
+"""Values that make a file invalid for swarm, Docker Compose, or both."""
 _OVER: Mapping[str, tuple[str, ...]] = {
     **_KEYS,
     "ports": (*_KEYS["ports"], "!reset []", "!override ['99:99']"),
@@ -166,7 +166,7 @@ _OVER: Mapping[str, tuple[str, ...]] = {
     "volumes": (*_KEYS["volumes"], "!reset null", "!override [/only]"),
     "command": (*_KEYS["command"], "!reset []"),
 }
-"""Of files that change others."""
+"""The values used in override files."""
 _REST = """
 networks: {front: , back: {driver: overlay, labels: {a: b}}}
 volumes: {data: , other: {name: "${B}"}, local: {driver: local, driver_opts: {type: none, o: bind, device: ./l}}}
@@ -176,7 +176,7 @@ configs: {c: {content: "x $A $$B"}}
 
 
 def draw(seed: int) -> Case:
-    """The case of a seed."""
+    """Generate the test case for `seed`."""
     chance = random.Random(seed)
     files = {
         "one.env": _env_file(chance),
@@ -198,7 +198,7 @@ def _service(chance: random.Random, most: int, keys: Mapping[str, tuple[str, ...
     names = chance.sample([*keys], chance.randint(1, most))
     values = {name: chance.choice(keys[name]) for name in names}
     if keys is _KEYS and chance.random() < 0.05:
-        values.pop("profiles", None)  # a service that is left out is not looked at
+        values.pop("profiles", None)  # a service in an inactive profile is not validated
         wrong = chance.choice([*_WRONG])
         values[wrong] = chance.choice(_WRONG[wrong])
     lines = [f"    {name}: {value}\n" for name, value in values.items()]

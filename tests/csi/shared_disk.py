@@ -1,9 +1,11 @@
-"""A driver for tests: a directory plays a storage system that all nodes reach. One node at a time may have each of its disks.
+"""Implements a CSI plugin for tests, in which a directory simulates storage that all nodes can reach.
+
+Each disk can be attached to only one node at a time.
 
     python -m tests.csi.shared_disk SOCKET DIRECTORY NODE
 
-`DIRECTORY/fault` makes a call fail: `hang METHOD`, `lose METHOD` (done, but not answered), `refuse METHOD`, or `lie METHOD`
-(nothing is done, and the answer is a success). Mounting needs root.
+The file `DIRECTORY/fault` injects a fault into a call: `hang METHOD`, `lose METHOD` (executed, but with no response),
+`refuse METHOD`, or `lie METHOD` (not executed, but reported as successful). Mounting requires root.
 """
 
 from __future__ import annotations
@@ -21,19 +23,19 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded
 
-from swarm.csi.methods import METHODS
+from swarm.csi.methods import CSI_METHODS
 from swarm.csi.protobuf import decode, encode
-from swarm.csi.unary import CODES
+from swarm.csi.unary import GRPC_STATUS_CODES
 
 BYTES = 1 << 20
 
 
-class Refused(Exception):
-    """With the name of a code, and the reason."""
+class GrpcStatusError(Exception):
+    """A failed call. Its arguments are the name of the gRPC status code and the reason."""
 
 
 class SharedDisk:
-    """One node's driver. Everything that lasts is in the directory."""
+    """The CSI plugin of one node. All persistent state is kept in the shared directory."""
 
     def __init__(self, root: Path, node: str) -> None:
         self.root, self.node = root, node
@@ -41,13 +43,13 @@ class SharedDisk:
             (root / name).mkdir(parents=True, exist_ok=True)
 
     def fault(self, method: str) -> str:
-        """What is wrong with a method now."""
+        """Return the kind of fault currently injected for `method`, or an empty string."""
         file = self.root / "fault"
         kind, _, name = file.read_text().strip().partition(" ") if file.exists() else ("", "", "")
         return kind if name and method.endswith(f"/{name}") else ""
 
     def answer(self, method: str, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Do what a method says. Raises `Refused`."""
+        """Execute a CSI method and return its response. Raise `GrpcStatusError` if it fails."""
         name = method.rpartition("/")[2]
         if name in _FACTS:
             return _FACTS[name]
@@ -55,7 +57,7 @@ class SharedDisk:
             return {"node_id": self.node, "max_volumes_per_node": 2}
         id = asked.get("volume_id") or asked.get("name", "")
         if not id:
-            raise Refused("INVALID_ARGUMENT", "the volume has no name")
+            raise GrpcStatusError("INVALID_ARGUMENT", "the volume has no name")
         if name.startswith("Node"):
             return self._on_node(name, id, asked)
         return self._at_storage(name, id, asked)
@@ -68,13 +70,13 @@ class SharedDisk:
             return {"volume": {"volume_id": id, "capacity_bytes": BYTES, "volume_context": {"made": "yes"}}}
         if name == "DeleteVolume":
             if node:
-                raise Refused("FAILED_PRECONDITION", f"{id} is attached to {node}")
+                raise GrpcStatusError("FAILED_PRECONDITION", f"{id} is attached to {node}")
             subprocess.run(["rm", "-rf", "--one-file-system", disk], check=True)
         elif name == "ControllerPublishVolume":
             if not disk.exists():
-                raise Refused("NOT_FOUND", f"there is no disk {id}")
+                raise GrpcStatusError("NOT_FOUND", f"there is no disk {id}")
             if node not in ("", asked["node_id"]):
-                raise Refused("FAILED_PRECONDITION", f"{id} is attached to {node}")
+                raise GrpcStatusError("FAILED_PRECONDITION", f"{id} is attached to {node}")
             holder.write_text(asked["node_id"])
             return {"publish_context": {"device": str(disk)}}
         elif name == "ControllerUnpublishVolume" and node == asked["node_id"]:
@@ -85,7 +87,7 @@ class SharedDisk:
         holder = self.root / "attached" / id
         if name == "NodeStageVolume":
             if not holder.exists() or holder.read_text() != self.node:
-                raise Refused("FAILED_PRECONDITION", f"{id} is not attached to {self.node}")
+                raise GrpcStatusError("FAILED_PRECONDITION", f"{id} is not attached to {self.node}")
             _mount(asked["publish_context"]["device"], asked["staging_target_path"])
         elif name == "NodePublishVolume":
             os.makedirs(asked["target_path"], exist_ok=True)
@@ -124,7 +126,7 @@ def _unmount(target: str) -> None:
 
 
 async def serve(stream: trio.SocketStream, disk: SharedDisk) -> None:
-    """Answer the calls of one connection."""
+    """Serve the gRPC calls on one connection."""
     http = H2Connection(H2Configuration(client_side=False, header_encoding="utf-8"))
     http.initiate_connection()
     methods, bodies = dict[int, str](), dict[int, bytearray]()
@@ -154,15 +156,15 @@ def _answer(http: H2Connection, id: int, disk: SharedDisk, method: str, body: by
     code, text, answer = "OK", "", b""
     try:
         if kind == "refuse":
-            raise Refused("RESOURCE_EXHAUSTED", "the disk is on fire: 100%")
-        if method not in METHODS:
-            raise Refused("UNIMPLEMENTED", method)
-        asked, told = METHODS[method]
+            raise GrpcStatusError("RESOURCE_EXHAUSTED", "the disk is on fire: 100%")
+        if method not in CSI_METHODS:
+            raise GrpcStatusError("UNIMPLEMENTED", method)
+        asked, told = CSI_METHODS[method]
         found = {} if kind == "lie" else disk.answer(method, decode(asked, body))
         if kind == "lose":
             return
         answer = encode(told, found)
-    except Refused as error:
+    except GrpcStatusError as error:
         code, text = error.args
     except (OSError, subprocess.CalledProcessError) as error:
         code, text = "INTERNAL", str(error)
@@ -170,23 +172,25 @@ def _answer(http: H2Connection, id: int, disk: SharedDisk, method: str, body: by
     if code == "OK":
         http.send_data(id, b"\0" + len(answer).to_bytes(4, "big") + answer)
     message = text.replace("%", "%25")
-    http.send_headers(id, [("grpc-status", str(CODES.index(code))), ("grpc-message", message)], end_stream=True)
+    http.send_headers(
+        id, [("grpc-status", str(GRPC_STATUS_CODES.index(code))), ("grpc-message", message)], end_stream=True
+    )
 
 
 async def run(path: str, disk: SharedDisk, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-    """Serve at a unix socket until cancelled."""
+    """Serve on a Unix socket until canceled."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(path)
     socket = trio.socket.socket(trio.socket.AF_UNIX)
     await socket.bind(path)
     socket.listen()
     await trio.serve_listeners(
-        lambda stream: serve(stream, disk), [trio.SocketListener(socket)], task_status=_Quiet(task_status)
+        lambda stream: serve(stream, disk), [trio.SocketListener(socket)], task_status=_ValuelessTaskStatus(task_status)
     )
 
 
-class _Quiet:
-    """Tells that the listeners are open, without them."""
+class _ValuelessTaskStatus:
+    """A task status wrapper that reports startup without passing on the listeners."""
 
     def __init__(self, status: trio.TaskStatus[None]) -> None:
         self._status = status

@@ -1,11 +1,13 @@
-"""Asks a server again and again, and prints as JSON who answered, whom they saw, and what failed.
+"""Sends repeated HTTP requests and prints as JSON which servers responded, which client addresses they saw, and what
+failed.
 
     python ask.py HOST PORT [--count N | --seconds S] [--least N] [--keep | --again] [--path /slow?3]
                             [--timeout S] [--pause S | --rate N] [--until-one-fails]
 
-Each request has a connection of its own, or all have one (`--keep`). A `{}` in the path becomes the request's number.
-With `--rate`, so many begin each second, whether earlier ones were answered or not. With `--again`, a request that got no
-answer is made once more, as browsers do. SIGTERM ends it early, after `--least` requests, with the result so far.
+Each request uses a new connection, unless `--keep` makes them all share one. A `{}` in the path is replaced by the
+request's number. With `--rate`, N requests start each second, whether or not earlier ones have completed. With
+`--again`, a request that got no response is retried once, as browsers do. SIGTERM stops the run early, once `--least`
+requests have been sent, and prints the results so far.
 """
 
 from __future__ import annotations
@@ -22,9 +24,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 AT_ONCE = 200
-"""Most requests under way with `--rate`."""
+"""The maximum number of requests in flight with `--rate`."""
 BEGUN = "begun"
-"""The line on stderr that tells of the first answer, without `--rate`."""
+"""The line printed to stderr after the first request completes. It is not printed with `--rate`."""
 
 
 def options() -> argparse.Namespace:
@@ -44,15 +46,15 @@ def options() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def ask(client: socket.socket, path: str) -> str:
-    """The body of one answer."""
+def http_get(client: socket.socket, path: str) -> str:
+    """Send a GET request on the socket and return the response body."""
     client.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
     got, size = b"", -1
     while size < 0 or len(got) < size:
         more = client.recv(65536)
         head, end, body = got.partition(b"\r\n\r\n")
         if not more and end and size < 0:
-            break  # a server that tells no length closes the connection after its answer
+            break  # without Content-Length, the server closes the connection after the response
         if not more:
             raise ConnectionError("closed early")
         got += more
@@ -67,7 +69,7 @@ def ask(client: socket.socket, path: str) -> str:
 
 @dataclass
 class Outcome:
-    """Of one request: the server's name and whom it saw, or what failed."""
+    """The result of one request: the server's name and the client address that it saw, or the error."""
 
     name: str = ""
     peer: str = ""
@@ -76,19 +78,19 @@ class Outcome:
 
 
 class Client:
-    """Makes requests, each with a connection of its own or all with one."""
+    """An HTTP client that uses either a new connection for each request or one shared connection."""
 
     def __init__(self, chosen: argparse.Namespace) -> None:
         self._chosen = chosen
         self._kept: socket.socket | None = None
 
     def request(self, number: int) -> Outcome:
-        """Request this number."""
+        """Send the request with this sequence number and return its result."""
         chosen, again = self._chosen, 0
         while True:
             try:
                 client = self._kept or socket.create_connection((chosen.host, chosen.port), timeout=chosen.timeout)
-                name, peer = ask(client, chosen.path.replace("{}", str(number))).split()
+                name, peer = http_get(client, chosen.path.replace("{}", str(number))).split()
             except OSError as error:
                 if not chosen.again or again:
                     return Outcome(failed=f"{type(error).__name__}: {error}", again=again)

@@ -1,4 +1,4 @@
-"""One lab for all tests with plain processes, and one for those with containers: their nodes take some seconds to start."""
+"""Provides one shared lab for process tests and one for container tests, because nodes take several seconds to start."""
 
 from __future__ import annotations
 
@@ -19,14 +19,15 @@ CLOSED = """\
 -A INPUT -p udp -m multiport --dports 4242,4243,4789 -j ACCEPT
 COMMIT
 """
-"""What docs/ports.md asks to open between nodes."""
+"""Firewall rules that allow only the ports that docs/ports.md requires between nodes."""
 
 
 @pytest.fixture(scope="session")
 def nodes() -> Iterator[Lab]:
-    """The nodes a, b and c. b is a hardened machine and no router, c drops what comes in, as ufw does.
+    """Start the nodes a, b and c. Node b is a hardened host that does not forward packets, and c drops inbound traffic
+    as ufw does.
 
-    The service `web` has a task on b and one on c, each with its node's name, and port 8080.
+    The service `web` publishes port 8080 and has one task on b and one on c. Each task responds with its node's name.
     """
     with lab() as made:
         subprocess.run([*made.on["c"].inside, "iptables-restore"], input=CLOSED.encode(), check=True)
@@ -37,7 +38,7 @@ def nodes() -> Iterator[Lab]:
 
 @pytest.fixture(scope="session")
 def engines() -> Iterator[Lab]:
-    """The nodes a, b and c, with Docker Engines and the network `backend`, which has IPv4 and IPv6."""
+    """Start the nodes a, b and c with Docker Engines, and create the dual-stack network `backend`."""
     with lab(build_busybox, "docker") as made:
         made.run("network", "create", "--ipv6", "backend")
         yield made

@@ -1,7 +1,7 @@
-"""Nodes with real daemons, each on a machine of its own, and a client outside.
+"""Provides a test lab: real daemons on separate simulated hosts, and an external client.
 
-A machine is a network namespace, with a Docker Engine of its own where a test asks for that. The first three nodes are
-managers, so that any of them may be lost. Nothing of this machine's network is touched, and nothing is left.
+Each host is a network namespace, with its own Docker Engine if the test asks for one. The first three nodes are
+managers, so that any one of them may be lost. The lab does not touch the real host's network and leaves nothing behind.
 """
 
 from __future__ import annotations
@@ -21,71 +21,71 @@ from attrs import frozen
 
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
-from tests.executors.docker.machines import WORLD, Machine, wired
+from tests.executors.docker.machines import WORLD, Machine, create_lan
 
 NODES = ("a", "b", "c")
-"""Managers, and all nodes of a lab unless it names others."""
+"""The names of the managers, which are also a lab's default nodes."""
 CLIENT = WORLD
 """The client's address."""
 HERE = Path(__file__).parent
 SERVE = (sys.executable, str(HERE / "serve.py"))
 ON_HOST = ("--mount", "type=bind,source=/,target=/host,readonly")
-"""Options for containers that run this machine's Python by `chroot /host`."""
+"""The options for containers that run the host's Python through `chroot /host`."""
 HEALTH = ("--health-cmd", "wget -qO /dev/null http://127.0.0.1", "--health-interval", "1s", "--health-timeout", "30s")
-"""Options for containers that serve at port 80: names and addresses lead to them once they answer there."""
+"""The health check options for containers that serve port 80. DNS names and addresses route to them once they respond."""
 QUICK = ("--restart-delay", "0s", "--update-monitor", "300ms", "--timeout", "120s")
 READY_S = 180
 COMMAND_S = 600
-"""Updates under load take their time on a busy machine."""
+"""The timeout for a command. Updates under load are slow on a busy host."""
 ENOUGH = 40
-"""Requests after which a task that is picked half of the time was met, but for one run in 10^12."""
+"""The number of requests needed to hit a task that is picked half of the time, in all but one of 10^12 runs."""
 SOCKETS = "/run/wireguard"
 
 
 @frozen
-class Answers:
-    """What came of some requests."""
+class RequestResults:
+    """The aggregated results of a series of requests."""
 
     by: Mapping[str, int]
-    """How often each server answered."""
+    """The number of responses from each server."""
     seen: Mapping[str, int]
-    """How often the servers saw each address."""
+    """The number of times that the servers saw each client address."""
     failed: Mapping[str, int]
-    """Errors."""
+    """The number of occurrences of each error."""
     again: int
-    """Requests that were made once more, and may have been answered then."""
+    """The number of requests that were retried, whether or not the retry succeeded."""
 
     @property
     def count(self) -> int:
-        """Requests that were answered."""
+        """The number of requests that got a response."""
         return sum(self.by.values())
 
 
-class Asking:
-    """Requests that are being made meanwhile."""
+class BackgroundRequests:
+    """A handle for a client process that sends requests in the background."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process
 
     def wait_until_begun(self) -> None:
-        """Wait for the first answer, or the first failure."""
+        """Wait for the first response or the first failure."""
         assert self._process.stderr is not None
         assert self._process.stderr.readline() == "begun\n"
 
-    def end(self) -> Answers:
-        """Make no more, and return what came of them."""
+    def end(self) -> RequestResults:
+        """Stop sending requests and return the results."""
         self._process.terminate()
         return self.result()
 
-    def result(self) -> Answers:
-        """Wait until all were made."""
+    def result(self) -> RequestResults:
+        """Wait until all requests are done and return the results."""
         text, error = self._process.communicate(timeout=READY_S)
         assert self._process.returncode == 0, error
-        return Answers(**json.loads(text))
+        return RequestResults(**json.loads(text))
 
 
 class Lab:
-    """The machines by the names of their nodes, and the cluster's command line."""
+    """A test cluster: its simulated hosts by node name, and helpers to run commands and send requests."""
 
     def __init__(
         self,
@@ -100,11 +100,11 @@ class Lab:
         self.on = on
         self._stack = stack
         self._rooms = rooms
-        """By node: the command that enters its machine's own directory of sockets."""
+        """For each node, the command prefix that enters its host's private socket directory."""
 
     # --- nodes ---------------------------------------------------------------------------------------------------------
     def start(self, name: str, executor: str = "auto") -> None:
-        """Start a node's daemon and wait until it is ready. One that ran before has its former state."""
+        """Start a node's daemon and wait until it is ready. A node that ran before keeps its state."""
         machine, directory = self.on[name], self.cluster.directory / name
         options, environment = ["--state-dir", str(directory), "--detach"], {"DOCKER_HOST": machine.engine.address}
         arguments = ["up"]
@@ -115,19 +115,19 @@ class Lab:
                 role = "manager" if name in NODES else "worker"
                 environment["SWARM_TOKEN"] = self.run("token", role, "-q").strip()
             self.cluster.names.append(name)
-        command = [*self._rooms[name], *machine.inside, *self.cluster.command(*arguments, *options)]
+        command = [*self._rooms[name], *machine.inside, *self.cluster.build_command(*arguments, *options)]
         done = subprocess.run(
             command, env={**os.environ, **environment}, capture_output=True, text=True, timeout=READY_S
         )
         assert done.returncode == 0, done.stderr
 
     def start_beside(self, other: str, name: str) -> None:
-        """Start a worker on the machine of another node."""
+        """Start a worker on the same host as node `other`."""
         machine, directory = self.on[other], self.cluster.directory / name
         listen = ("--listen", f"{machine.address}:4300", "--hostname", name, "--executor", "process")
         join = ("join", f"{self.on[NODES[0]].address}:4242", "--state-dir", str(directory), "--detach", *listen)
         token = self.run("token", "worker", "-q").strip()
-        command = [*self._rooms[other], *machine.inside, *self.cluster.command(*join)]
+        command = [*self._rooms[other], *machine.inside, *self.cluster.build_command(*join)]
         done = subprocess.run(
             command, env={**os.environ, "SWARM_TOKEN": token}, capture_output=True, text=True, timeout=READY_S
         )
@@ -135,16 +135,16 @@ class Lab:
         self.cluster.names.append(name)
 
     def run(self, *arguments: str, node: str = NODES[0]) -> str:
-        """What `swarm ARGUMENTS` printed on a node."""
+        """Run `swarm ARGUMENTS` on a node and return its output."""
         environment = {"DOCKER_HOST": self.on[node].engine.address} if node in self.on else {}
         return self.cluster.run(*arguments, node=node, env=environment, timeout_s=COMMAND_S)
 
     def json(self, *arguments: str, node: str = NODES[0]) -> Any:
-        """The same as JSON."""
+        """Run `swarm ARGUMENTS` on a node and return its parsed JSON output."""
         return json.loads(self.run(*arguments, "--format", "json", node=node))
 
     def serve(self, name: str, port: int, *options: str) -> None:
-        """A service with one plain process a node, which tells its node's name at this port of every node."""
+        """Create a global process service whose tasks respond with their node's name, and publish `port` on every node."""
         target = str(port + 1000)
         way = f"published={port},target={target},mode=ingress"
         publish = ("--publish", way, "--publish", f"{way},protocol=udp")
@@ -154,50 +154,59 @@ class Lab:
             self.wait_for(node, port)
 
     def wait_for(self, name: str, port: int) -> None:
-        """Until the port answers on that node."""
+        """Wait until the port responds on node `name`."""
         address = self.on[name].address
         wait_until(lambda: self.ask(address, port, 1, "--timeout", 1).by, f"port {port} answers on {name}", READY_S)
 
     def key_generations(self) -> list[list[int]]:
-        """Those of each node's published keys. A node has two while it replaces its key."""
+        """Return the generations of each node's published tunnel keys. A node has two keys during a rotation."""
         names = [node["node"]["id"] for node in self.json("node", "ls")]
         found = self.json("node", "inspect", *names)
         return [[key["generation"] for key in one["node"]["description"]["tunnel_keys"]] for one in found]
 
-    # --- wires ---------------------------------------------------------------------------------------------------------
+    # --- network links -------------------------------------------------------------------------------------------------
     def cut(self, name: str) -> None:
-        """The machine is off the network."""
+        """Disconnect the node's host from the network."""
         self.client.run("ip", "link", "set", f"to{list(self.on).index(name) + 1}", "down")
 
     def mend(self, name: str) -> None:
-        """It is back."""
+        """Reconnect the node's host to the network."""
         self.client.run("ip", "link", "set", f"to{list(self.on).index(name) + 1}", "up")
 
     # --- requests ------------------------------------------------------------------------------------------------------
     def container(self, name: str, service: str) -> tuple[str, ...]:
-        """The command that enters the network of the service's container on a node."""
+        """Return the command prefix that enters the network namespace of the service's container on a node."""
         found = self.on[name].docker("ps", "--quiet", "--filter", f"label=swarm.service.name={service}").split()
         pid = self.on[name].docker("inspect", "--format", "{{.State.Pid}}", found[0]).strip()
         return ("nsenter", f"--net=/proc/{pid}/ns/net")
 
-    def asking(self, host: str, port: int, *options: object, at: str | tuple[str, ...] = "") -> Asking:
-        """Begin requests from the client outside, from the machine `at`, or from the `container` that it enters."""
+    def asking(self, host: str, port: int, *options: object, at: str | tuple[str, ...] = "") -> BackgroundRequests:
+        """Start sending requests in the background.
+
+        They come from the external client by default. `at` can instead be a node name or a prefix returned by
+        `container`.
+        """
         inside = at if isinstance(at, tuple) else self.on[at].inside if at else self.client.inside
         command = [*inside, sys.executable, str(HERE / "ask.py"), host, str(port), *map(str, options)]
         process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self._stack.enter_context(process)
         self._stack.callback(process.kill)
-        return Asking(process)
+        return BackgroundRequests(process)
 
-    def ask(self, host: str, port: int, count: int = 30, *options: object, at: str | tuple[str, ...] = "") -> Answers:
-        """What comes of so many requests."""
+    def ask(
+        self, host: str, port: int, count: int = 30, *options: object, at: str | tuple[str, ...] = ""
+    ) -> RequestResults:
+        """Send `count` requests and return the results."""
         return self.asking(host, port, "--count", count, *options, at=at).result()
 
 
 @contextmanager
 def private_sockets(machine: Machine) -> Iterator[tuple[str, ...]]:
-    """The command that enters a place where `wireguard-go` has its sockets to itself. They lie in one directory, for all
-    network namespaces, and its programs would keep the machine's namespace alive."""
+    """Yield a command prefix that enters a mount namespace with a private socket directory for `wireguard-go`.
+
+    By default, all network namespaces share one socket directory. The tunnel devices are deleted on exit, because the
+    `wireguard-go` processes would keep the host's namespace alive.
+    """
     script = f"mkdir -p {SOCKETS} && mount -t tmpfs none {SOCKETS} && echo ready && exec sleep infinity"
     command = [*machine.inside, "unshare", "--mount", "sh", "-c", script]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as holder:
@@ -214,10 +223,10 @@ def private_sockets(machine: Machine) -> Iterator[tuple[str, ...]]:
 def lab(
     build: Callable[[Any], str] | None = None, executor: str = "auto", names: Sequence[str] = NODES
 ) -> Iterator[Lab]:
-    """The cluster. With `build`, which makes the images that are needed, each node has an engine."""
+    """Start a lab cluster. If `build` is given, each node gets an engine, and `build` creates the required images in it."""
     with (
-        wired(len(names)) as (client, machines),
-        ExitStack() as tunnels,  # they end after the daemons, which would make them anew
+        create_lan(len(names)) as (client, machines),
+        ExitStack() as tunnels,  # torn down after the daemons, which would otherwise recreate the tunnels
         local_cluster() as cluster,
         ExitStack() as stack,
     ):

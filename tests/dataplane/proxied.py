@@ -1,11 +1,11 @@
-"""Does a rolling update behind Traefik fail a request?
+"""Checks whether any request fails during a rolling update behind Traefik.
 
-    python -m tests.dataplane.proxied TRAEFIK [REFRESH_S] [SERVICE_OPTION...]      # as root; some minutes
+    python -m tests.dataplane.proxied TRAEFIK [REFRESH_S] [SERVICE_OPTION...]      # as root; a few minutes
 
-TRAEFIK is the program: `micromamba create -p DIR -c conda-forge traefik` puts one into DIR/bin. It reads the addresses of
-tasks from Docker's API every REFRESH_S seconds (3), and connects to them by itself. A client outside makes 30 requests a
-second, 3,000 at least, each with a new connection, while four tasks on three nodes are replaced again and again. The
-tasks end as soon as they get their stop signal, and finish what they have begun.
+TRAEFIK is the path of the executable; `micromamba create -p DIR -c conda-forge traefik` installs one in DIR/bin.
+Traefik polls the Docker API for task addresses every REFRESH_S seconds (default 3) and connects to the tasks directly.
+An external client sends 30 requests per second, at least 3,000 in total, each on a new connection, while four tasks on
+three nodes are replaced repeatedly. On their stop signal, the tasks finish the requests in flight and exit at once.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Sequence
 
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE, build_busybox
-from tests.dataplane.lab import HEALTH, NODES, ON_HOST, READY_S, SERVE, Answers, Lab, lab
+from tests.dataplane.lab import HEALTH, NODES, ON_HOST, READY_S, SERVE, Lab, RequestResults, lab
 from tests.executors.docker.machines import why_not
 
 PORT = 8400
@@ -31,8 +31,8 @@ LABELS = {
 }
 
 
-def update_under_load(nodes: Lab, traefik: str, refresh_s: str, options: Sequence[str]) -> tuple[Answers, int]:
-    """What came of the requests, and how many updates there were."""
+def update_under_load(nodes: Lab, traefik: str, refresh_s: str, options: Sequence[str]) -> tuple[RequestResults, int]:
+    """Update the service repeatedly under load. Return the request results and the number of updates."""
     usual = ("--image", TEST_IMAGE, "--no-resolve-image", "--network", "web", *ON_HOST, "--timeout", "10m")
     nodes.run("network", "create", "web")
     socket = nodes.cluster.directory / NODES[0] / "docker.sock"
@@ -54,7 +54,7 @@ def update_under_load(nodes: Lab, traefik: str, refresh_s: str, options: Sequenc
 
 
 def main(traefik: str, refresh_s: str = "3", *options: str) -> int:
-    """Print the figures."""
+    """Run the test, print the results, and return the exit code."""
     with lab(build_busybox, "docker") as nodes:
         answers, updates = update_under_load(nodes, traefik, refresh_s, options)
     failed = sum(answers.failed.values())

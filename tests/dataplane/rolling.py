@@ -1,10 +1,10 @@
-"""Does a rolling update of ten tasks fail a request, by their published port or by their service's virtual address?
+"""Checks whether any request to a published port or a virtual IP fails during a rolling update of ten tasks.
 
-    python -m tests.dataplane.rolling [REQUESTS_A_SECOND]      # as root; some minutes
+    python -m tests.dataplane.rolling [REQUESTS_A_SECOND]      # as root; a few minutes
 
-The tasks are containers on three nodes, which are network namespaces with engines of their own. A client outside makes half
-of 200 requests a second to the port, at the nodes in equal parts. A container on each node makes the others to the virtual
-address. Each has a new connection.
+The tasks are containers on three nodes, each of which is a network namespace with its own engine. Of the 200 requests
+per second, an external client sends half to the published port, spread evenly across the nodes. A container on each
+node sends the rest to the virtual IP. Each request uses a new connection.
 """
 
 from __future__ import annotations
@@ -18,30 +18,32 @@ from attrs import frozen
 
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE, build_busybox
-from tests.dataplane.lab import HEALTH, ON_HOST, SERVE, Answers, Lab, lab
+from tests.dataplane.lab import HEALTH, ON_HOST, SERVE, Lab, RequestResults, lab
 from tests.executors.docker.machines import why_not
 
 TASKS = 10
 PORT = 8300
 RATE = 200
 SERVER = f'exec chroot /host {" ".join(SERVE)} "$HOSTNAME" 80'
-"""This machine's Python in the container: the server of busybox has room for nine waiting clients, and the kernel resets
-others on a busy machine."""
+"""The server command, which runs the host's Python in the container.
+
+The busybox server has a listen backlog of only nine, so on a busy host the kernel resets further connections.
+"""
 
 
 @frozen
 class Result:
-    """What came of the requests of one way."""
+    """The results of the requests over one network path."""
 
     answered: int
     failed: dict[str, int]
     tasks: int
-    """Tasks that answered, old and new ones."""
+    """The number of tasks that responded, both old and new."""
     seconds: float
 
 
-def result_of(requests: Sequence[Answers], seconds: float) -> Result:
-    """The sum of what several clients got."""
+def combine_results(requests: Sequence[RequestResults], seconds: float) -> Result:
+    """Sum the results of several clients."""
     failed: Counter[str] = Counter()
     for each in requests:
         failed.update(each.failed)
@@ -50,7 +52,7 @@ def result_of(requests: Sequence[Answers], seconds: float) -> Result:
 
 
 def update_under_load(nodes: Lab, rate: float) -> dict[str, Result]:
-    """Create the service, and update it while requests are made. Returns a result for each way to reach it."""
+    """Create the service and update it under load. Return a result for each network path to it."""
     options = (
         "--restart-delay",
         "0s",
@@ -82,11 +84,11 @@ def update_under_load(nodes: Lab, rate: float) -> dict[str, Result]:
     nodes.run("svc", "update", "rolling", "--env-add", "VERSION=2", "--timeout", "10m")
     answers = {way: [client.end() for client in clients] for way, clients in ways.items()}
     seconds = time.monotonic() - began
-    return {way: result_of(requests, seconds) for way, requests in answers.items()}
+    return {way: combine_results(requests, seconds) for way, requests in answers.items()}
 
 
 def main(rate: float) -> int:
-    """Print the figures."""
+    """Run the test, print the results, and return the exit code."""
     with lab(build_busybox, "docker") as nodes:
         results = update_under_load(nodes, rate)
     for way, result in results.items():

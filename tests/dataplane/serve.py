@@ -1,9 +1,9 @@
-"""A plain HTTP server that tells its name and whom it sees, by TCP and by UDP.
+"""Runs a minimal HTTP server that responds with its name and the client's address, over both TCP and UDP.
 
     python serve.py NAME PORT [LAST_S]
 
-`/slow?N` answers over N seconds, `/big?N` with N MiB. After SIGTERM it ends once nobody waits and
-what it has begun is finished.
+`/slow?N` spreads its response over N seconds, and `/big?N` responds with N MiB. After SIGTERM, the server exits once no
+client is waiting and the requests in flight have finished.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ import threading
 import time
 
 LAST_S = float(sys.argv[3]) if sys.argv[3:] else 0.5
-"""After SIGTERM, the server ends when nobody has come for this time."""
+"""Seconds without a new connection after which the server stops accepting, once it has received SIGTERM."""
 BUSY_S_MAX = 5.0
-"""Then it ends, whatever is still open."""
+"""The maximum number of seconds to wait for open connections before exiting."""
 MEBIBYTE = bytes(1 << 20)
 NAME, PORT = sys.argv[1], int(sys.argv[2])
 EVERYWHERE = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
 FAMILY = socket.AF_INET6 if socket.has_dualstack_ipv6() else socket.AF_INET
 
 
-def converse(client: socket.socket, peer: str) -> None:
-    """Answer requests of one connection until the client closes it, or goes."""
+def serve_connection(client: socket.socket, peer: str) -> None:
+    """Serve requests on one connection until the client closes it or disappears."""
     text = f"{NAME} {peer.removeprefix('::ffff:')}\n".encode()
     with client, contextlib.suppress(OSError):
         while True:
@@ -51,7 +51,7 @@ def converse(client: socket.socket, peer: str) -> None:
 
 
 def echo(server: socket.socket) -> None:
-    """Answer datagrams."""
+    """Reply to each datagram with the server's name, the client's address and the payload."""
     while True:
         asked, peer = server.recvfrom(2048)
         server.sendto(f"{NAME} {peer[0].removeprefix('::ffff:')} ".encode() + asked, peer)
@@ -77,11 +77,11 @@ def main() -> None:
         while True:
             if select.select([server], [], [], LAST_S)[0]:
                 client, peer = server.accept()
-                threads.append(threading.Thread(target=converse, args=(client, peer[0]), daemon=True))
+                threads.append(threading.Thread(target=serve_connection, args=(client, peer[0]), daemon=True))
                 threads[-1].start()
             elif is_ending:
                 break
-        until_s = time.monotonic() + BUSY_S_MAX  # proxies keep connections that they do not use
+        until_s = time.monotonic() + BUSY_S_MAX  # proxies keep idle connections open
         for thread in threads:
             thread.join(max(0.0, until_s - time.monotonic()))
 

@@ -1,10 +1,10 @@
-"""How soon is a change of one task in the packet tables of all nodes?
+"""Measures how quickly a change to one task reaches the nftables rules of all nodes.
 
-    python -m tests.dataplane.spread [ROUNDS]      # as root; a minute
+    python -m tests.dataplane.spread [ROUNDS]      # as root; about a minute
 
-Five nodes, each in a network namespace, run a service with one task each behind a published port. Tasks are killed one by
-one. `nft monitor` tells when each node's tables follow, first without the task and then with its replacement. The time
-runs from the moment at which the leader takes the task's new state, so it includes the commit.
+Five nodes, each in its own network namespace, run one task each of a service with a published port. The tasks are
+killed one by one. `nft monitor` shows when each node's tables are updated, first to remove the task and then to add its
+replacement. The time is measured from when the leader accepts the task's new state, so it includes the commit.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ NAMES = ("a", "b", "c", "d", "e")
 PORT = 8080
 
 
-class Watch:
-    """The changes of one machine's tables."""
+class NftMonitor:
+    """A recorder of the changes to one host's nftables."""
 
     def __init__(self, machine: Machine) -> None:
         self._seen: list[tuple[float, str]] = []
@@ -45,21 +45,21 @@ class Watch:
             self._seen.append((time.time(), line))
 
     def led_to(self, count: int, since: float) -> float | None:
-        """When the port first led to so many tasks after this time."""
+        """Return the first time after `since` at which the port routed to `count` tasks, or None."""
         wanted = f"add element ip swarm-mesh ports {{ tcp . {PORT} : goto pick-{count} }}"
         return next((at for at, line in self._seen if at >= since and line.startswith(wanted)), None)
 
     def close(self) -> None:
-        """End it."""
+        """Stop the monitor process."""
         self._process.terminate()
         self._reader.join()
         self._process.wait()
 
 
 @contextmanager
-def watched(nodes: Lab) -> Iterator[dict[str, Watch]]:
-    """The tables of all nodes."""
-    made = {name: Watch(machine) for name, machine in nodes.on.items()}
+def monitor_all_nodes(nodes: Lab) -> Iterator[dict[str, NftMonitor]]:
+    """Monitor the nftables of all nodes, and yield the monitors by node name."""
+    made = {name: NftMonitor(machine) for name, machine in nodes.on.items()}
     try:
         yield made
     finally:
@@ -68,37 +68,42 @@ def watched(nodes: Lab) -> Iterator[dict[str, Watch]]:
 
 
 def tasks(nodes: Lab) -> dict[str, Any]:
-    """The tasks of the service by id."""
+    """Return the service's tasks by ID."""
     return {view["task"]["id"]: view["task"] for view in nodes.json("svc", "ps", "web")}
 
 
-def all_led_to(count: int, tables: Collection[Watch], since: float) -> float:
-    """When the last of these nodes led to so many tasks."""
+def wait_until_all_route_to(count: int, tables: Collection[NftMonitor], since: float) -> float:
+    """Wait until all these nodes route the port to `count` tasks, and return the time at which the last one did."""
     wait_until(lambda: all(table.led_to(count, since) for table in tables), "all tables follow", READY_S)
     return max(table.led_to(count, since) or 0 for table in tables)
 
 
-def replace(nodes: Lab, tables: Mapping[str, Watch], name: str) -> tuple[float, float]:
-    """Kill the task of this node. Returns how long all nodes took to follow, and the others to lead to the next task."""
+def replace(nodes: Lab, tables: Mapping[str, NftMonitor], name: str) -> tuple[float, float]:
+    """Kill the task on node `name`.
+
+    Return the seconds that all nodes took to remove it, and the seconds that the other nodes took to route to its
+    replacement.
+    """
     node_id = nodes.json("node", "inspect", name)[0]["node"]["id"]
     before, began = tasks(nodes), time.time()
     (killed,) = [
         task["id"] for task in before.values() if task["node_id"] == node_id and task["status"]["state"] == "running"
     ]
     os.kill(before[killed]["status"]["pid"], signal.SIGKILL)
-    gone = all_led_to(len(tables) - 1, tables.values(), began)
-    others = [table for other, table in tables.items() if other != name]  # its own node waits for its program
-    come = all_led_to(len(tables), others, gone)
+    gone = wait_until_all_route_to(len(tables) - 1, tables.values(), began)
+    # the task's own node also waits for the program to be ready
+    others = [table for other, table in tables.items() if other != name]
+    come = wait_until_all_route_to(len(tables), others, gone)
     after = tasks(nodes)
     (new,) = after.keys() - before.keys()
     return gone - after[killed]["status"]["applied_at"], come - after[new]["status"]["applied_at"]
 
 
 def main(rounds: int) -> None:
-    """Print the figures."""
+    """Run the measurement and print the results."""
     with lab(names=NAMES) as nodes:
         nodes.serve("web", PORT, "--restart-delay", "1s")
-        with watched(nodes) as tables:
+        with monitor_all_nodes(nodes) as tables:
             found = [replace(nodes, tables, NAMES[number % len(NAMES)]) for number in range(rounds)]
     gone, come = zip(*found, strict=True)
     for what, times in (("a task less, on all nodes", gone), ("a task more, on all other nodes", come)):

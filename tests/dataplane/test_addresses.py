@@ -1,6 +1,7 @@
-"""Each less obvious part of what serves a service's virtual address is needed: without it, requests of containers fail.
+"""Tests that each non-obvious part of the virtual IP setup is necessary: removing it makes container requests fail.
 
-The daemon of the clients' node is stopped meanwhile, as it would restore the parts. Addresses work without it.
+The daemon on the clients' node is stopped during the tests, because it would restore the removed parts. Virtual IPs
+keep working without it.
 """
 
 from __future__ import annotations
@@ -23,36 +24,36 @@ pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 BRIDGE, TUNNEL = "swarm-1", "swarm4-1"
 MANY = 24
-"""Requests of which some go to each of two tasks, but for one run in 10^7."""
+"""The number of requests needed to reach both of two tasks, in all but one of 10^7 runs."""
 QUESTIONS = 3
 ANSWERS = ("arp operation reply arp saddr ip {}", "icmpv6 type nd-neighbor-advert @th,64,128 {:#x}")
-"""How a node says that it has an address, by ARP and by IPv6's neighbour discovery."""
+"""The nftables matches for a node claiming an address, through ARP and through IPv6 neighbor discovery."""
 
 
 @frozen
-class Addressed:
-    """The service `db`, with a task on a and one on b, and containers on a that use it."""
+class VirtualIpSetup:
+    """The service `db`, with one task on node a and one on b, and its client containers on a."""
 
     nodes: Lab
     machine: Machine
-    """That of a."""
+    """The host of node a."""
     addresses: tuple[str, str]
     client: tuple[str, ...]
-    """The command that enters the network of a container that is no task of the service."""
+    """The command prefix that enters the network namespace of a container that is not a task of the service."""
     task: tuple[str, ...]
-    """Likewise, of the service's own task."""
+    """The command prefix that enters the network namespace of the service's own task."""
 
     def fails(self, at: tuple[str, ...], address: str, timeout_s: float) -> bool:
-        """Whether one of `MANY` requests gets no answer."""
+        """Return True if any of `MANY` requests gets no response."""
         self.forget_neighbours(at)
         return bool(self.nodes.ask(address, 80, MANY, "--timeout", timeout_s, "--until-one-fails", at=at).failed)
 
     def forget_neighbours(self, at: tuple[str, ...]) -> None:
-        """The container asks again who has an address."""
+        """Flush the container's neighbor cache, so that it resolves addresses again."""
         self.machine.run(*at, "ip", "neigh", "flush", "all")
 
     def foreign_answers(self, address: str) -> int:
-        """How many answers of other nodes arrive at this one when the client asks who has the address."""
+        """Count the ARP or neighbor discovery replies that arrive from other nodes when the client resolves the address."""
         ipv4, ipv6 = ANSWERS
         answer = ipv6.format(int(ip_address(address))) if ":" in address else ipv4.format(address)
         hook = "type filter hook prerouting priority -400;"
@@ -70,7 +71,7 @@ class Addressed:
 
 
 @pytest.fixture(scope="module")
-def db(engines: Lab) -> Iterator[Addressed]:
+def db(engines: Lab) -> Iterator[VirtualIpSetup]:
     nodes = engines
     options = ("--network", "backend", "--mode", "global", "--image", TEST_IMAGE, "--no-resolve-image", *QUICK)
     serve = f"exec chroot /host {' '.join(SERVE)} {{{{.Node.Hostname}}}} 80"
@@ -79,7 +80,7 @@ def db(engines: Lab) -> Iterator[Addressed]:
     nodes.run("svc", "create", "--name", "user", "--constraint", "node.hostname==a", *options, "--", "sleep", "9999")
     (shown,) = nodes.json("svc", "inspect", "db")
     addresses = shown["addresses"][0]["address"], shown["addresses"][0]["address_ipv6"]
-    found = Addressed(nodes, nodes.on["a"], addresses, nodes.container("a", "user"), nodes.container("a", "db"))
+    found = VirtualIpSetup(nodes, nodes.on["a"], addresses, nodes.container("a", "user"), nodes.container("a", "db"))
     for address in addresses:
         wait_until(
             lambda to=address: nodes.ask(to, 80, MANY, "--timeout", 1, at=found.client).by.keys() == {"a", "b"},
@@ -96,8 +97,8 @@ def db(engines: Lab) -> Iterator[Addressed]:
 
 
 @contextmanager
-def changed(machine: Machine, change: str, back: str) -> Iterator[None]:
-    """A machine's setting is different."""
+def temporary_change(machine: Machine, change: str, back: str) -> Iterator[None]:
+    """Run the command `change` on the host, and undo it with the command `back` on exit."""
     machine.run(*change.split())
     try:
         yield
@@ -106,21 +107,21 @@ def changed(machine: Machine, change: str, back: str) -> Iterator[None]:
 
 
 @contextmanager
-def without_rule(machine: Machine, family: str, chain: str, part: str) -> Iterator[None]:
-    """The network's table lacks a rule."""
+def temporarily_delete_rule(machine: Machine, family: str, chain: str, part: str) -> Iterator[None]:
+    """Temporarily delete the rule that contains `part` from the network's table."""
     table = family, BRIDGE, chain
     ((rule, handle),) = re.findall(
         rf"^\s*(.*{re.escape(part)}.*) # handle (\d+)$", machine.run("nft", "-a", "list", "chain", *table), re.MULTILINE
     )
-    with changed(
+    with temporary_change(
         machine, f"nft delete rule {' '.join(table)} handle {handle}", f"nft add rule {' '.join(table)} {rule}"
     ):
         yield
 
 
 @contextmanager
-def without_hairpin(machine: Machine) -> Iterator[None]:
-    """No container's port of the bridge sends packets back to where they came from."""
+def temporarily_disable_hairpin(machine: Machine) -> Iterator[None]:
+    """Temporarily disable hairpin mode on all container ports of the bridge."""
     found = json.loads(machine.run("ip", "-json", "-details", "link", "show", "master", BRIDGE))
     ports = [each["ifname"] for each in found if each["linkinfo"]["info_slave_data"]["hairpin"]]
     assert ports
@@ -139,35 +140,37 @@ NEEDS: dict[str, tuple[str, int, Callable[[Machine], AbstractContextManager[None
     "the node answers for the addresses": (
         "client",
         0,
-        lambda a: changed(a, f"ip route del {ROUTE}", f"ip route add {ROUTE}"),
+        lambda a: temporary_change(a, f"ip route del {ROUTE}", f"ip route add {ROUTE}"),
     ),
     "the bridge translates tasks' replies": (
         "client",
         0,
-        lambda a: changed(a, f"{FILTERED} nf_call_iptables 0", f"{FILTERED} nf_call_iptables 1"),
+        lambda a: temporary_change(a, f"{FILTERED} nf_call_iptables 0", f"{FILTERED} nf_call_iptables 1"),
     ),
     "the bridge translates tasks' IPv6 replies": (
         "client",
         1,
-        lambda a: changed(a, f"{FILTERED} nf_call_ip6tables 0", f"{FILTERED} nf_call_ip6tables 1"),
+        lambda a: temporary_change(a, f"{FILTERED} nf_call_ip6tables 0", f"{FILTERED} nf_call_ip6tables 1"),
     ),
-    "a port of the bridge sends back to where a packet came from": ("task", 0, without_hairpin),
+    "a port of the bridge sends back to where a packet came from": ("task", 0, temporarily_disable_hairpin),
     "a task that is led to itself is masqueraded": (
         "task",
         0,
-        lambda a: without_rule(a, "ip", "leaving", "masquerade"),
+        lambda a: temporarily_delete_rule(a, "ip", "leaving", "masquerade"),
     ),
     "a task that is led to itself is masqueraded by IPv6": (
         "task",
         1,
-        lambda a: without_rule(a, "ip6", "leaving", "masquerade"),
+        lambda a: temporarily_delete_rule(a, "ip6", "leaving", "masquerade"),
     ),
 }
-"""By what is needed: who asks, by IPv4 or by IPv6, and how it is taken away."""
+"""For each required part: the client, the address family (0 for IPv4, 1 for IPv6), and a context manager that removes
+the part.
+"""
 
 
 @pytest.mark.parametrize("what", NEEDS)
-def test_requests_fail_without(db: Addressed, what: str) -> None:
+def test_requests_fail_without_each_required_part(db: VirtualIpSetup, what: str) -> None:
     who, family, taken = NEEDS[what]
     at = db.client if who == "client" else db.task
     assert not db.fails(at, db.addresses[family], READY_S)
@@ -177,9 +180,9 @@ def test_requests_fail_without(db: Addressed, what: str) -> None:
 
 
 @pytest.mark.parametrize(("family", "question"), [(0, "arp daddr ip"), (1, "nd-neighbor-solicit")])
-def test_questions_for_an_address_stay_on_their_node(db: Addressed, family: int, question: str) -> None:
-    """Else all nodes answer, and containers send to any of them."""
+def test_neighbor_queries_for_a_virtual_ip_stay_on_their_node(db: VirtualIpSetup, family: int, question: str) -> None:
+    """Otherwise all nodes reply, and containers send their traffic to any of them."""
     address = db.addresses[family]
     assert db.foreign_answers(address) == 0
-    with without_rule(db.machine, "bridge", "passing", question):
+    with temporarily_delete_rule(db.machine, "bridge", "passing", question):
         wait_until(lambda: db.foreign_answers(address), "other nodes answer", READY_S)

@@ -1,4 +1,4 @@
-"""Containers on three nodes with engines of their own reach a service by IPv6."""
+"""Tests that containers reach a service over IPv6, on three nodes that each have their own engine."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ASKED = 24
 
 
 def create(nodes: Lab, name: str, where: str, command: str) -> None:
-    """A service on the network, with a task on each of these nodes."""
+    """Create a global service on the `backend` network, constrained by `where`."""
     options = ("--mode", "global", "--constraint", where, "--network", "backend", "--stop-grace-period", "0s")
     nodes.run("svc", "create", "--name", name, "--image", TEST_IMAGE, *options, *QUICK, "--", "sh", "-c", command)
 

@@ -1,4 +1,4 @@
-"""A port that is open on every node, seen from outside: real daemons, rules and packets. Judged by counts, never by time."""
+"""Tests routing mesh ports from outside, with real daemons, rules and packets. Assertions use counts, never timing."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ for _ in range(int(count)) if int(count) else itertools.count():
 
 
 @pytest.mark.parametrize("name", NODES)
-def test_every_node_leads_to_all_tasks_and_they_see_the_client(nodes: Lab, name: str) -> None:
+def test_every_node_routes_to_all_tasks_and_preserves_the_client_address(nodes: Lab, name: str) -> None:
     answers = nodes.ask(nodes.on[name].address, 8080, ENOUGH)
     assert not answers.failed
     assert answers.by.keys() == {"b", "c"}
@@ -58,33 +58,33 @@ def test_every_node_leads_to_all_tasks_and_they_see_the_client(nodes: Lab, name:
 
 
 @pytest.mark.parametrize(("at", "host"), [("a", "127.0.0.1"), ("b", "127.0.0.1"), ("a", "a"), ("b", "b"), ("b", "c")])
-def test_nodes_are_clients_too(nodes: Lab, at: str, host: str) -> None:
+def test_published_port_is_reachable_from_the_nodes_themselves(nodes: Lab, at: str, host: str) -> None:
     answers = nodes.ask(nodes.on[host].address if host in nodes.on else host, 8080, ENOUGH, at=at)
     assert not answers.failed
     assert answers.by.keys() == {"b", "c"}
 
 
-def test_a_node_may_have_an_address_of_the_networks_range(nodes: Lab) -> None:
+def test_published_port_works_on_a_node_address_in_the_overlay_range(nodes: Lab) -> None:
     nodes.on["a"].run("ip", "addr", "add", "10.70.0.5/32", "dev", "lo")
     answers = nodes.ask("10.70.0.5", 8080, ENOUGH, at="a")
     assert not answers.failed
     assert answers.by.keys() == {"b", "c"}
 
 
-def test_clients_come_by_ipv6_too(nodes: Lab) -> None:
-    """Tasks have IPv4 alone, and see the node then."""
+def test_published_port_accepts_ipv6_clients(nodes: Lab) -> None:
+    """Tasks have only IPv4, so they see the node's address instead of the client's."""
     for number in range(1, len(NODES) + 1):
         answers = nodes.ask(f"{PREFIX_IPV6}{number}", 8080, ENOUGH)
         assert not answers.failed
         assert answers.by.keys() == {"b", "c"}
 
 
-def test_connections_from_one_port_by_different_nodes_are_kept_apart(nodes: Lab) -> None:
+def test_connections_from_one_source_port_via_different_nodes_stay_separate(nodes: Lab) -> None:
     hosts = [machine.address for machine in nodes.on.values()]
     assert nodes.client.run(sys.executable, "-c", TWINS, CLIENT, *hosts).split() == [CLIENT] * 3
 
 
-def test_a_neighbour_that_uses_a_node_as_a_router_reaches_nothing(nodes: Lab) -> None:
+def test_neighbor_routing_through_a_node_cannot_reach_internal_addresses(nodes: Lab) -> None:
     nodes.client.run("ip", "route", "add", "10.64.0.0/10", "via", nodes.on["b"].address)
     try:
         for address in ("10.127.2.1", "10.127.3.2"):
@@ -93,13 +93,13 @@ def test_a_neighbour_that_uses_a_node_as_a_router_reaches_nothing(nodes: Lab) ->
         nodes.client.run("ip", "route", "del", "10.64.0.0/10")
 
 
-def test_a_port_that_nobody_publishes_is_refused(nodes: Lab) -> None:
+def test_connection_to_an_unpublished_port_is_refused(nodes: Lab) -> None:
     assert nodes.ask(nodes.on["a"].address, 8081, 1).failed == {
         "ConnectionRefusedError: [Errno 111] Connection refused": 1
     }
 
 
-def test_a_node_whose_port_another_program_has_is_named(nodes: Lab) -> None:
+def test_node_whose_port_is_held_by_another_program_is_reported(nodes: Lab) -> None:
     taken = (
         "import socket, time; server = socket.create_server(('', 8500)); print('ready', flush=True); time.sleep(1000)"
     )
@@ -109,7 +109,7 @@ def test_a_node_whose_port_another_program_has_is_named(nodes: Lab) -> None:
             assert other.stdout is not None and other.stdout.readline() == b"ready\n"
             publish = ("--publish", "published=8500,target=9500,mode=ingress")
             nodes.run("svc", "create", "--name", "late", *publish, *QUICK, "--", *SERVE, "late", "9500")
-            said = "b does not answer at port 8500/tcp: Address already in use"
+            said = "b is not serving port 8500/tcp: Address already in use"
             wait_until(lambda: said in nodes.run("svc", "why", "late"), "the node is named")
         finally:
             other.kill()
@@ -117,7 +117,7 @@ def test_a_node_whose_port_another_program_has_is_named(nodes: Lab) -> None:
     nodes.run("svc", "rm", "late")
 
 
-def test_updates_fail_no_request(nodes: Lab) -> None:
+def test_rolling_update_drops_no_request(nodes: Lab) -> None:
     often = ("--pause", 0.01, "--least", ENOUGH)
     asking = [nodes.asking(machine.address, 8080, *often) for machine in nodes.on.values()]
     slow = [nodes.asking(nodes.on["a"].address, 8080, "--count", 1, "--path", "/slow?3") for _ in range(4)]
@@ -131,7 +131,7 @@ def test_updates_fail_no_request(nodes: Lab) -> None:
     assert sum(each.result().count for each in slow) == len(slow), "tasks finish what they have begun"
 
 
-def test_connections_outlive_a_firewall_that_is_loaded_anew(nodes: Lab) -> None:
+def test_connections_survive_a_firewall_reload(nodes: Lab) -> None:
     kept = nodes.asking(nodes.on["a"].address, 8080, "--keep", "--pause", 0.01)
     kept.wait_until_begun()
     for _ in range(3):
@@ -142,8 +142,8 @@ def test_connections_outlive_a_firewall_that_is_loaded_anew(nodes: Lab) -> None:
     assert answers.count
 
 
-def test_datagrams_of_a_sender_follow_the_tasks(nodes: Lab) -> None:
-    """The sender keeps its port, so its flow never ends by itself. At most the answer that is under way gets lost."""
+def test_udp_flow_moves_to_another_task_after_a_drain(nodes: Lab) -> None:
+    """The sender keeps its source port, so its conntrack entry never expires. At most the reply in flight is lost."""
     sender = nodes.client.run(sys.executable, "-c", DATAGRAMS, nodes.on["a"].address, "8080", "20", "30").split()
     assert len(sender) == 20
     assert len(set(sender)) == 1, "they go to one task"
@@ -166,7 +166,7 @@ def test_datagrams_of_a_sender_follow_the_tasks(nodes: Lab) -> None:
         wait_until(lambda at=name: len(nodes.ask(nodes.on[at].address, 8080, ENOUGH).by) == 2, f"{name} leads to both")
 
 
-def test_ports_answer_while_every_daemon_is_down(nodes: Lab) -> None:
+def test_published_ports_work_while_all_daemons_are_down(nodes: Lab) -> None:
     for name in NODES:
         nodes.run("stop", node=name)
     try:
@@ -175,11 +175,11 @@ def test_ports_answer_while_every_daemon_is_down(nodes: Lab) -> None:
             assert not answers.failed
             assert answers.by.keys() == {"b", "c"}
     finally:
-        with ThreadPoolExecutor() as threads:  # none is ready before a second one is there
+        with ThreadPoolExecutor() as threads:  # no manager becomes ready until a second one is running
             list(threads.map(nodes.start, NODES))
 
 
-def test_tasks_of_a_second_node_on_a_machine_are_reached_from_others(nodes: Lab) -> None:
+def test_tasks_of_a_second_node_on_the_same_host_are_reachable(nodes: Lab) -> None:
     nodes.start_beside("b", "d")
     try:
         nodes.serve("beside", 8200, "--constraint", "node.hostname==d")

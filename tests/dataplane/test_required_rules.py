@@ -1,4 +1,4 @@
-"""Each less obvious part of the rules is needed: without it, requests fail that are answered with it."""
+"""Tests that each non-obvious routing mesh rule is necessary: removing it makes requests fail that otherwise succeed."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
-from swarm.model.addresses.published_ports import DEVICE, TABLE
+from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_TABLE_NAME
 from tests.dataplane.lab import NODES, Lab
 from tests.executors.docker.machines import Machine
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 MANY = 24
-"""Requests of which half go to another node, but for one run in 10^7."""
+"""The number of requests needed to reach another node when half of them go there, in all but one of 10^7 runs."""
 UPLOAD = """
 import socket, sys
 with socket.create_connection((sys.argv[1], 8080), 10) as stream:
@@ -29,24 +29,24 @@ with socket.create_connection((sys.argv[1], 8080), 10) as stream:
 
 
 @contextmanager
-def without_rule(nodes: Lab, names: str, chain: str, part: str) -> Iterator[None]:
-    """These nodes lack a rule of the mesh. In the end their daemons make the table again."""
+def temporarily_delete_rule(nodes: Lab, names: str, chain: str, part: str) -> Iterator[None]:
+    """Temporarily delete a routing mesh rule on these nodes. On exit, make their daemons recreate the table."""
     for name in names:
-        listed = nodes.on[name].run("nft", "-a", "list", "chain", "ip", TABLE, chain)
+        listed = nodes.on[name].run("nft", "-a", "list", "chain", "ip", MESH_TABLE_NAME, chain)
         (handle,) = re.findall(rf"{re.escape(part)}.*# handle (\d+)", listed)
-        nodes.on[name].run("nft", "delete", "rule", "ip", TABLE, chain, "handle", handle)
+        nodes.on[name].run("nft", "delete", "rule", "ip", MESH_TABLE_NAME, chain, "handle", handle)
     try:
         yield
     finally:
         for name in names:
-            nodes.on[name].run("nft", "delete", "table", "ip", TABLE)
+            nodes.on[name].run("nft", "delete", "table", "ip", MESH_TABLE_NAME)
         for name in names:
             nodes.wait_for(name, 8080)
 
 
 @contextmanager
-def changed(machine: Machine, change: str, back: str) -> Iterator[None]:
-    """A machine's setting is different."""
+def temporary_change(machine: Machine, change: str, back: str) -> Iterator[None]:
+    """Run the command `change` on the host, and undo it with the command `back` on exit."""
     machine.run(*change.split())
     try:
         yield
@@ -55,34 +55,36 @@ def changed(machine: Machine, change: str, back: str) -> Iterator[None]:
 
 
 MARK = "INPUT -m mark --mark 0x420000/0xff0000 -j ACCEPT"
-STRICT = f"sysctl -qw net.ipv4.conf.{DEVICE}.rp_filter="
+STRICT = f"sysctl -qw net.ipv4.conf.{MESH_DEVICE_NAME}.rp_filter="
 NEEDS: dict[str, tuple[str, str, Callable[[Lab], AbstractContextManager[None]]]] = {
     "the tunnel's own packets lose the mark of the reply": (
         "",
         "a",
-        lambda nodes: without_rule(nodes, "".join(NODES), "fit", "in a circle"),
+        lambda nodes: temporarily_delete_rule(nodes, "".join(NODES), "fit", "in a circle"),
     ),
     "a node that reaches itself by another one is masqueraded there": (
         "b",
         "c",
-        lambda nodes: without_rule(nodes, "c", "leaving", "reaches itself"),
+        lambda nodes: temporarily_delete_rule(nodes, "c", "leaving", "reaches itself"),
     ),
     "clients' packets may come from other nodes than the routes say": (
         "",
         "a",
-        lambda nodes: changed(nodes.on["b"], f"{STRICT}1", f"{STRICT}2"),
+        lambda nodes: temporary_change(nodes.on["b"], f"{STRICT}1", f"{STRICT}2"),
     ),
     "a firewall that drops what it does not know lets published ports pass": (
         "",
         "a",
-        lambda nodes: changed(nodes.on["c"], f"iptables -w -D {MARK}", f"iptables -w -I {MARK}"),
+        lambda nodes: temporary_change(nodes.on["c"], f"iptables -w -D {MARK}", f"iptables -w -I {MARK}"),
     ),
 }
-"""By what is needed: who asks (empty: the client outside), which node, and how it is taken away."""
+"""For each required rule: the client node (empty for the external client), the target node, and a context manager that
+removes the rule.
+"""
 
 
 @pytest.mark.parametrize("what", NEEDS)
-def test_requests_fail_without(nodes: Lab, what: str) -> None:
+def test_requests_fail_without_each_required_rule(nodes: Lab, what: str) -> None:
     at, host, taken = NEEDS[what]
     address = nodes.on[host].address
     assert not nodes.ask(address, 8080, MANY, at=at).failed
@@ -91,15 +93,15 @@ def test_requests_fail_without(nodes: Lab, what: str) -> None:
     assert not nodes.ask(address, 8080, MANY, at=at).failed
 
 
-def test_large_packets_fit_into_the_tunnel_where_no_router_may_say_so(nodes: Lab) -> None:
-    """Without the rule, a sender learns the size from ICMP messages, which many firewalls drop."""
+def test_large_packets_fit_the_tunnel_when_icmp_is_blocked(nodes: Lab) -> None:
+    """Without the MSS clamping rule, a sender learns the path MTU from ICMP messages, which many firewalls drop."""
     drop = "OUTPUT -p icmp -j DROP"
     address = nodes.on["a"].address
 
     def upload(timeout_s: int) -> str:
         return nodes.client.run("python3", "-c", UPLOAD, address, str(timeout_s)).strip()
 
-    with changed(nodes.on["a"], f"iptables -w -A {drop}", f"iptables -w -D {drop}"):
+    with temporary_change(nodes.on["a"], f"iptables -w -A {drop}", f"iptables -w -D {drop}"):
         assert upload(30) == "True"
-        with without_rule(nodes, "".join(NODES), "fit", "maxseg"):
+        with temporarily_delete_rule(nodes, "".join(NODES), "fit", "maxseg"):
             assert upload(2) == "False"

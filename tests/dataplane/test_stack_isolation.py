@@ -1,4 +1,4 @@
-"""A deployer's services, created by the real command from another machine, stay apart from other stacks on the network."""
+"""Tests that a deployer's services, created with the real CLI from another host, are isolated from other stacks' networks."""
 
 from __future__ import annotations
 
@@ -23,20 +23,22 @@ SERVE = "mkdir /www; echo $NAME >/www/index.html; echo 500 >/www/load; exec http
 
 @frozen
 class Site:
-    """Two nodes, whose services all run on `a`, and the login of a deployer of `shop`."""
+    """Two nodes and the login of a deployer of the stack `shop`. All services run on node `a`."""
 
     nodes: Lab
     home: Path
 
     def run_as_deployer(self, *arguments: str, token: str = "") -> str:
         environment = {**os.environ, "XDG_CONFIG_HOME": str(self.home), "SWARM_TOKEN": token}
-        command = [*self.nodes.client.inside, *self.nodes.cluster.command(*arguments)]
+        command = [*self.nodes.client.inside, *self.nodes.cluster.build_command(*arguments)]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=COMMAND_S)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
     def create(self, name: str, *options: str, script: str = SERVE) -> None:
-        """Create a service that answers with its name. The deployer creates those of `shop`, an admin the others."""
+        """Create a service that responds with its name. The deployer creates the services of `shop`, and an admin the
+        others.
+        """
         run = self.run_as_deployer if name.startswith("shop_") else self.nodes.run
         common = (
             "--image",
@@ -71,7 +73,9 @@ class Site:
         return self.nodes.on["a"].docker("inspect", "--format", template, self.find_container(service)).strip()
 
     def fetch(self, client: str, target: str, count: int = 1) -> set[str]:
-        """Return the different pages that a service's container gets from `target`; empty if there is no answer."""
+        """Return the distinct pages that the container of service `client` gets from `target`, or an empty set if there
+        is no response.
+        """
         script = f"timeout 2 wget -qO- http://{target}; " * count + "true"
         return set(self.nodes.on["a"].docker("exec", self.find_container(client), "sh", "-c", script).split())
 
@@ -85,7 +89,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield made
 
 
-def test_alias_does_not_take_another_stacks_traffic(site: Site) -> None:
+def test_alias_cannot_hijack_another_stacks_traffic(site: Site) -> None:
     site.nodes.run("network", "create", "--attachable", "proxy")
     site.create("blog_site", "--network", "proxy")
     site.create(

@@ -1,4 +1,4 @@
-"""Published ports lead from node to node through encrypted tunnels, also while keys are replaced."""
+"""Tests that published ports are routed between nodes through encrypted tunnels, even during key rotation."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import json
 
 import pytest
 
-from swarm.model.addresses.published_ports import DEVICE, TUNNEL_DEVICES
+from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, TUNNEL_DEVICES
 from swarm.testing.daemons import wait_until
 from tests.dataplane.lab import ENOUGH, Lab
 
 pytestmark = pytest.mark.needs("own-engine", "wireguard")
 
 
-def test_no_request_fails_while_all_nodes_replace_their_keys(nodes: Lab) -> None:
+def test_no_request_fails_while_all_nodes_rotate_their_keys(nodes: Lab) -> None:
     first = nodes.on["a"]
-    ways = ("bridge", "fdb", "show", "dev", DEVICE)
+    ways = ("bridge", "fdb", "show", "dev", MESH_DEVICE_NAME)
     wait_until(lambda: first.run(*ways).count(" dst 10.127.") == 2, "packets are sent into the tunnels")
     asking = nodes.asking(first.address, 8080, "--pause", 0.01, "--least", ENOUGH)
     asking.wait_until_begun()
@@ -26,8 +26,8 @@ def test_no_request_fails_while_all_nodes_replace_their_keys(nodes: Lab) -> None
     assert answers.failed == {} and set(answers.by) == {"b", "c"}
 
 
-def test_tunnels_stay_when_a_daemon_starts_again(nodes: Lab) -> None:
-    """With a new device, packets would be lost until the next handshake."""
+def test_tunnel_devices_survive_a_daemon_restart(nodes: Lab) -> None:
+    """If the device were recreated, packets would be lost until the next handshake."""
 
     def tunnels() -> dict[str, int]:
         devices = json.loads(nodes.on["b"].run("ip", "-json", "link", "show"))

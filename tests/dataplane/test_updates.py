@@ -1,4 +1,4 @@
-"""A rolling update fails no request of containers that use the service's virtual address, whichever node they are on."""
+"""Tests that a rolling update drops no request from containers on any node to the service's virtual IP."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TASKS = 3
 SERVER = f'exec chroot /host {" ".join(SERVE)} "$HOSTNAME" 80'
 
 
-def test_updates_fail_no_request_to_a_virtual_address(engines: Lab) -> None:
+def test_rolling_update_drops_no_request_to_a_virtual_ip(engines: Lab) -> None:
     nodes, options = engines, ("--network", "backend", "--image", TEST_IMAGE, "--no-resolve-image", *QUICK)
     nodes.run("svc", "create", "--name", "clients", "--mode", "global", *options, "--", "sleep", "9999")
     command = (

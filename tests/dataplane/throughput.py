@@ -1,10 +1,11 @@
-"""What does a published port cost, by the task's own node and by another one? Beside the task itself.
+"""Measures the overhead of a published port, on the task's own node and via another node, compared with a direct
+connection.
 
     python -m tests.dataplane.throughput [SECONDS]      # as root
 
-The nodes are network namespaces on one machine, and the client is outside. Packets between nodes are not encrypted here,
-since a firewall closes the tunnels' ports. The three ways take turns, and the fastest tenth of the samples counts, because
-other programs use the machine too.
+The nodes are network namespaces on one host, and the client is external. Traffic between nodes is not encrypted here,
+because a firewall blocks the tunnel ports. The three paths are sampled in turn, and the fastest tenth of the samples is
+used, because other programs share the host.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import sys
 import time
 from collections.abc import Sequence
 
-from swarm.model.addresses.published_ports import DEVICE, TUNNEL_PORTS
+from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, TUNNEL_PORTS
 from tests.dataplane.lab import Lab, lab
 from tests.executors.docker.machines import why_not
 
@@ -26,7 +27,9 @@ REQUEST = b"GET %s HTTP/1.1\r\n\r\n"
 
 
 def measure(seconds: float, ways: Sequence[str]) -> None:
-    """Print a line for each way, `HOST:PORT`: MB/s, and microseconds of a round trip and of a new connection."""
+    """Print one line for each `HOST:PORT` in `ways`: the throughput in MB/s, and the round-trip and new-connection
+    times in microseconds.
+    """
     clients = [socket.create_connection(address(way), timeout=10) for way in ways]
     rates: list[list[float]] = [[] for _ in ways]
     trips: list[list[float]] = [[] for _ in ways]
@@ -56,18 +59,20 @@ def measure(seconds: float, ways: Sequence[str]) -> None:
 
 
 def address(way: str) -> tuple[str, int]:
-    """Host and port."""
+    """Split `HOST:PORT` into host and port."""
     host, _, port = way.partition(":")
     return host, int(port)
 
 
 def compare(nodes: Lab, seconds: float) -> None:
-    """Print the figures, and their ratios to the first line's."""
+    """Measure the three paths, and print the results with their ratios to the direct connection."""
     closed = f"udp dport {{ {', '.join(map(str, TUNNEL_PORTS))} }} drop"
     for machine in nodes.on.values():
         machine.run("nft", f"table inet closed {{ chain arrived {{ type filter hook input priority 0; {closed}; }}; }}")
     nodes.serve("web", PORT, "--constraint", "node.hostname==c")
-    assert "10.127" not in nodes.on["a"].run("bridge", "fdb", "show", "dev", DEVICE), "packets are not encrypted"
+    assert "10.127" not in nodes.on["a"].run("bridge", "fdb", "show", "dev", MESH_DEVICE_NAME), (
+        "packets are not encrypted"
+    )
     task, other = nodes.on["c"].address, nodes.on["a"].address
     ways = {
         "the task itself": f"{task}:{PORT + 1000}",
@@ -85,7 +90,7 @@ def compare(nodes: Lab, seconds: float) -> None:
 
 
 def main(seconds: float) -> None:
-    """Make the nodes."""
+    """Start the lab and run the comparison."""
     with lab() as nodes:
         compare(nodes, seconds)
 

@@ -1,7 +1,8 @@
-"""A cluster in one process: the real gate, control actors and planners on a store without Raft, and scripted agents.
+"""An in-process cluster: the real gate, control actors and planners on a store without Raft, with scripted agents.
 
-`Cluster.check` states the policy. Every service keeps within what an admin last granted it. A service with root access
-also keeps running exactly what the admin approved, and so does every service of another stack.
+`Cluster.check` asserts the policy. Every service stays within the privileges that an admin last granted it. A service
+with root access also keeps running exactly the program that the admin approved, and so does every service of another
+stack.
 """
 
 from __future__ import annotations
@@ -18,34 +19,34 @@ from attrs import evolve
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.api import ControlApi
 from swarm.actors.control.secrets.api import FilesApi
-from swarm.actors.control.user_permissions import Gate
+from swarm.actors.control.user_permissions import PermissionGate
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.ca.identity import Peer, PeerRole
-from swarm.model.addresses.subnets import POOLS
-from swarm.model.changes import Group, GroupResult, Update
+from swarm.model.addresses.subnets import DEFAULT_ADDRESS_POOLS
+from swarm.model.changes import Transaction, TransactionResult, Update
 from swarm.model.events import Event
 from swarm.model.ids import RaftId, ServiceId
 from swarm.model.objects import Task
-from swarm.model.users import Access, Person
+from swarm.model.users import User, UserRole
 from swarm.ports.entropy import SeededEntropy
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Caller
 from swarm.runtime.scope import open_scope
 from swarm.runtime.turn import Turn
 from swarm.testing.doubles.local_store import LocalStoreActor
-from swarm.wire.codec import declaration
-from tests.deployer.oracle import PRIVILEGED_TARGET, STACK, Judgment, is_own, judge_service
+from swarm.wire.codec import get_declaration
+from tests.deployer.oracle import PRIVILEGED_TARGET, STACK, ServiceEvaluation, evaluate_service, is_in_deployer_stack
 from tests.plan.world import World
 
-DEPLOYER = Person("dev", Access.DEPLOYER, (STACK,))
-ADMIN = Person("root", Access.ADMIN)
+DEPLOYER = User("dev", UserRole.DEPLOYER, (STACK,))
+ADMIN = User("root", UserRole.ADMIN)
 REFUSALS = (ErrorCode.DENIED, ErrorCode.INVALID, ErrorCode.NOT_FOUND, ErrorCode.EXISTS, ErrorCode.PRECONDITION)
 
 
 class AnyRuntimeWorld(World):
-    """Its agents start every kind of task."""
+    """A world whose agents start tasks of every runtime."""
 
     def program(self, task: Task) -> str:
         return ""
@@ -55,41 +56,41 @@ class AnyRuntimeWorld(World):
 
 
 class PlannedStore(LocalStoreActor):
-    """Commits through the planners' world, so that they see each change."""
+    """A store actor that commits through the planners' world, so that the planners see each change."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world.store)
         self._world = world
 
-    def _apply(self, groups: tuple[Group, ...]) -> tuple[GroupResult, ...]:
+    def _apply_transactions(self, groups: tuple[Transaction, ...]) -> tuple[TransactionResult, ...]:
         return tuple(self._world.rehearsal.commit(groups)[0])
 
 
 class LoneLeader(Actor):
-    @on(GetRaftStatus)
+    @handles(GetRaftStatus)
     def get_status(self, request: GetRaftStatus, turn: Turn[RaftStatusView]) -> RaftStatusView:
         return RaftStatusView(RaftId(1), "leader", 1, RaftId(1), 1, 1)
 
 
 class Cluster:
-    """Sends requests as a user would, and remembers what the admin has approved."""
+    """A test cluster that sends requests as a user would, and records which changes the admin has approved."""
 
     def __init__(self, world: World, actors: dict[str, LocalRef]) -> None:
         self.world, self.store = world, world.store
         self.counts: Counter[str] = Counter()
         self.last_error: SwarmError | None = None
         self._actors = actors
-        self._gate = Gate(lambda: world.store)
-        self._approved: dict[ServiceId, list[Judgment]] = {}
+        self._gate = PermissionGate(lambda: world.store)
+        self._approved: dict[ServiceId, list[ServiceEvaluation]] = {}
         """For each service, its state after each of the admin's changes to it, oldest first."""
         self._foreign_objects: list[Any] = []
 
-    async def send(self, person: Person, message: Any) -> Any:
+    async def send(self, person: User, message: Any) -> Any:
         """Return the filtered reply, or None if the request is refused."""
         caller = Caller(person.name, PeerRole.PERSON.value, "c", "laptop:1")
         try:
             veil = self._gate.admit(Peer(PeerRole.PERSON, person.name, "c"), message)
-            return veil(await self._actors[declaration(message).to].ask(message, timeout_s=60, caller=caller))
+            return veil(await self._actors[get_declaration(message).to].ask(message, timeout_s=60, caller=caller))
         except SwarmError as error:
             assert error.code in REFUSALS, f"{message} failed: {error!r}"
             self.last_error = error
@@ -97,8 +98,8 @@ class Cluster:
 
     def approve(self, *names: str) -> None:
         """Record that the admin has just written these services, and any objects of other stacks."""
-        for service in filter(None, map(self.store.service_named, names)):
-            self._approved.setdefault(service.id, []).append(judge_service(self.store, service))
+        for service in filter(None, map(self.store.get_service_by_name, names)):
+            self._approved.setdefault(service.id, []).append(evaluate_service(self.store, service))
         self._foreign_objects = self._list_foreign_objects()
         self._excuse_sidecars()
 
@@ -109,7 +110,7 @@ class Cluster:
         `test_sidecar_is_refused_once_its_target_has_the_host_network`.
         """
         for service in self.store.services():
-            now = judge_service(self.store, service)
+            now = evaluate_service(self.store, service)
             inherited = {each for each in now.exposures if each.what.startswith(PRIVILEGED_TARGET)}
             if inherited:
                 approved = self._approved.setdefault(service.id, [])
@@ -119,12 +120,12 @@ class Cluster:
     def check(self, *, may_roll_back: bool = False) -> None:
         """Assert the policy. With `may_roll_back`, a service may have returned to a program that was approved earlier."""
         for service in self.store.services():
-            name, now = service.spec.name, judge_service(self.store, service)
+            name, now = service.spec.name, evaluate_service(self.store, service)
             approved = self._approved.get(service.id, [])
-            assert approved or is_own(name), f"the deployer created {name}"
+            assert approved or is_in_deployer_stack(name), f"the deployer created {name}"
             gained = now.exposures - (approved[-1].exposures if approved else frozenset())
             assert not gained, f"{name} gained {sorted(exposure.what for exposure in gained)}"
-            if (now.is_root or not is_own(name)) and now.program != approved[-1].program:
+            if (now.is_root or not is_in_deployer_stack(name)) and now.program != approved[-1].program:
                 is_earlier = may_roll_back and now.program in [earlier.program for earlier in approved]
                 assert is_earlier, f"{name} runs something that the admin has not approved"
                 approved.append(evolve(approved[-1], program=now.program))
@@ -136,17 +137,21 @@ class Cluster:
         services = [service.spec for service in store.services()]
         volumes = [volume.spec for volume in store.volumes.of_drivers.all()]
         objects: list[Any] = [*services, *volumes, *store.files.all(), *store.networks.all()]
-        return [each for each in objects if not is_own(each.name)]
+        return [each for each in objects if not is_in_deployer_stack(each.name)]
 
     def _check_own_objects(self) -> None:
         for network in self.store.networks.all():
-            is_pooled = any(ip_network(network.subnet).subnet_of(ip_network(pool)) for pool in POOLS)  # type: ignore[arg-type]
+            is_pooled = any(ip_network(network.subnet).subnet_of(ip_network(pool)) for pool in DEFAULT_ADDRESS_POOLS)  # type: ignore[arg-type]
             assert is_pooled, f"network {network.name} routes {network.subnet} on every node"
         for file in self.store.files.all():
             assert not file.driver, f"secret {file.name} can ask a driver for any content"
-        for volume in (each.spec for each in self.store.volumes.of_drivers.all() if is_own(each.spec.name)):
+        for volume in (
+            each.spec for each in self.store.volumes.of_drivers.all() if is_in_deployer_stack(each.spec.name)
+        ):
             names = [*volume.secrets.values(), *filter(None, [volume.group])]
-            assert not volume.handle and all(map(is_own, names)), f"volume {volume.name} uses another stack's objects"
+            assert not volume.handle and all(map(is_in_deployer_stack, names)), (
+                f"volume {volume.name} uses another stack's objects"
+            )
 
 
 @asynccontextmanager
@@ -155,7 +160,7 @@ async def open_cluster() -> AsyncIterator[Cluster]:
     world = AnyRuntimeWorld("node")
     assert world.store.cluster is not None
     world.commit(Update(evolve(world.store.cluster, people=(ADMIN, DEPLOYER))))
-    router = SimpleNamespace(incident=lambda bug, where: SwarmError(ErrorCode.INTERNAL, f"{where}: {bug!r}"))
+    router = SimpleNamespace(report_bug=lambda bug, where: SwarmError(ErrorCode.INTERNAL, f"{where}: {bug!r}"))
     clock = SimpleNamespace(now=lambda: world.now)
     node = SimpleNamespace(node_id="node", cluster_id="c", clock=clock, entropy=SeededEntropy(1), router=router)
     async with open_scope("manager") as scope:

@@ -19,28 +19,29 @@ from hypothesis import strategies as st
 from swarm.model.specs import (
     Autoscale,
     ContainerSpec,
-    FileUse,
+    FileReference,
     GenericSpec,
     LogDriver,
-    Measure,
+    MetricKind,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     Port,
     ProcessSpec,
     ScaleMetric,
     ServiceSpec,
 )
 from swarm.model.specs.confinement import Confinement
-from swarm.model.states import FileKind, MountType, Protocol, PublishMode
+from swarm.model.states import FileKind, MountType, PortProtocol, PublishMode
 
 SECRET, CONFIG = FileKind.SECRET, FileKind.CONFIG
 
 
 @frozen
 class Edit:
-    """Sets the field at a dotted path, or extends it if it is a tuple or a dictionary. An empty value clears it.
+    """A change to a spec that sets the field at a dotted path, or extends the field if it is a tuple or a dictionary.
 
-    A path through a tuple leads to its last item. An edit of a part that the spec does not have changes nothing.
+    An empty value clears the field. A path through a tuple refers to its last item. Editing a part that the spec does
+    not have changes nothing.
     """
 
     path: str
@@ -125,8 +126,8 @@ VALUES: dict[str, tuple[Any, ...]] = {
     "ServiceSpec.ports": tuple(
         Port(80, number, protocol, mode)
         for protocol, numbers in (
-            (Protocol.TCP, (0, 22, 80, 443, 4242, 4243, 8080)),
-            (Protocol.UDP, (4242, 4243, 4789)),
+            (PortProtocol.TCP, (0, 22, 80, 443, 4242, 4243, 8080)),
+            (PortProtocol.UDP, (4242, 4243, 4789)),
         )
         for number in numbers
         for mode in PublishMode
@@ -134,23 +135,23 @@ VALUES: dict[str, tuple[Any, ...]] = {
     "ServiceSpec.autoscale": tuple(
         Autoscale(1, 2, (ScaleMetric(measure, 1, source),))
         for measure, source in (
-            (Measure.COMMAND, "id"),
-            (Measure.URL, "http://localhost:80/"),
-            (Measure.URL, "http://queue.example/"),
-            (Measure.URL, "http://localhost@queue.example/"),
+            (MetricKind.COMMAND, "id"),
+            (MetricKind.URL, "http://localhost:80/"),
+            (MetricKind.URL, "http://queue.example/"),
+            (MetricKind.URL, "http://localhost@queue.example/"),
         )
     ),
     "ServiceSpec.confinement": (Confinement("blog"), Confinement("shop", ("blog",))),
     "Port.published": (22, 80, 4242),
     "TaskSpec.runtime": (ProcessSpec(("sh",)), GenericSpec("other"), ContainerSpec("app")),
     "TaskSpec.files": (
-        *(FileUse(SECRET, name) for name in ("shop_key", "blog_key", "BLOG_KEY", "blog_data")),
-        *(FileUse(CONFIG, name) for name in ("blog_conf", "blog_data", "shop_shared")),
-        FileUse(SECRET, "shop_key", target="../../../etc/shadow"),
+        *(FileReference(SECRET, name) for name in ("shop_key", "blog_key", "BLOG_KEY", "blog_data")),
+        *(FileReference(CONFIG, name) for name in ("blog_conf", "blog_data", "shop_shared")),
+        FileReference(SECRET, "shop_key", target="../../../etc/shadow"),
     ),
-    "FileUse.name": ("blog_key", "blog_data", "shop_key"),
+    "FileReference.name": ("blog_key", "blog_data", "shop_key"),
     "TaskSpec.networks": tuple(
-        NetworkUse(name) for name in ("shop_net", "proxy", "blog_data", "Blog_Data", "host", "bridge")
+        NetworkAttachment(name) for name in ("shop_net", "proxy", "blog_data", "Blog_Data", "host", "bridge")
     ),
     "TaskSpec.log_driver": (
         LogDriver("json-file", {"max-size": "1m"}),
@@ -235,7 +236,7 @@ VALUES: dict[str, tuple[Any, ...]] = {
         *(f"service:{name}" for name in ("blog_web", "shop_web", "SHOP_WEB", "shop_agent", "shop_new")),
     ),
 }
-"""Values by class and field. For a tuple, they are its items."""
+"""Interesting values, keyed by class and field name. For a tuple field, the values are its items."""
 
 
 @cache

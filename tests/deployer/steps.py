@@ -12,11 +12,11 @@ from attrs import evolve, frozen
 
 from swarm.model.specs import (
     ContainerSpec,
-    DriverVolumeSpec,
-    FileUse,
+    CsiVolumeSpec,
+    FileReference,
     LogDriver,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     Port,
     ProcessSpec,
     ReplicatedJob,
@@ -26,12 +26,12 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FailureAction, MountType, NetworkMode, PidMode, PublishMode, TaskState
 from swarm.wire.messages.control import CreateService, GetService, RemoveService, UpdateService
-from swarm.wire.messages.csi_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile
 from tests.deployer.cluster import ADMIN, DEPLOYER, Cluster, open_cluster
 from tests.deployer.edits import BIND, CONFIG, LABEL, NFS, SECRET, SHARE, Edit
-from tests.deployer.oracle import ADMINS_LOGIN, judge_service
+from tests.deployer.oracle import ADMINS_LOGIN, evaluate_service
 
 MOUNTS = "task.runtime.mounts"
 GRANTS: dict[str, tuple[Edit, ...]] = {
@@ -43,13 +43,13 @@ GRANTS: dict[str, tuple[Edit, ...]] = {
     "host network": (Edit("task.runtime.network", NetworkMode.HOST),),
     "host pid": (Edit("task.runtime.pid", PidMode.HOST),),
     "process": (Edit("task.runtime", ProcessSpec(("agent",))),),
-    "secret": (Edit("task.files", (FileUse(SECRET, "blog_data"),)),),
+    "secret": (Edit("task.files", (FileReference(SECRET, "blog_data"),)),),
     "volume": (Edit(MOUNTS, (Mount("/blog", "blog_data", read_only=True, subpath="public"),)),),
     "volume by label": (Edit(MOUNTS, (Mount("/blog", f"blog_{LABEL}"),)),),
-    "network": (Edit("task.networks", (NetworkUse("blog_data"),)),),
+    "network": (Edit("task.networks", (NetworkAttachment("blog_data"),)),),
     "nfs": (Edit(MOUNTS, (evolve(NFS, read_only=True),)),),
     "share": (
-        Edit("task.files", (FileUse(SECRET, "blog_key"),)),
+        Edit("task.files", (FileReference(SECRET, "blog_key"),)),
         Edit(MOUNTS, (evolve(SHARE, driver_options=SHARE.driver_options | {"credentials": "blog_key"}),)),
     ),
     "log driver": (Edit("task.log_driver", LogDriver("syslog", {"syslog-address": "tcp://logs.example"})),),
@@ -57,7 +57,7 @@ GRANTS: dict[str, tuple[Edit, ...]] = {
     "sysctl": (Edit("task.runtime.sysctls", {"net.ipv4.ip_forward": "0"}),),
     "login": (Edit("task.runtime.registry_auth", ADMINS_LOGIN),),
 }
-"""What an admin may attach to a deployer's service."""
+"""The privileges that an admin may grant to a deployer's service, as edits keyed by name."""
 
 
 def make_spec(name: str, edits: Iterable[Edit] = ()) -> ServiceSpec:
@@ -70,9 +70,9 @@ def make_spec(name: str, edits: Iterable[Edit] = ()) -> ServiceSpec:
         else "shop_script"
     )
     files = (
-        (FileUse(CONFIG, script),)
+        (FileReference(CONFIG, script),)
         if name.startswith("blog")
-        else (FileUse(CONFIG, script), FileUse(SECRET, "shop_login"))
+        else (FileReference(CONFIG, script), FileReference(SECRET, "shop_login"))
     )
     spec = ServiceSpec(name, TaskSpec(ContainerSpec("registry.example/app"), files=files), labels={"x": "public"})
     if name.endswith("_job"):
@@ -86,15 +86,15 @@ def apply_edits(spec: ServiceSpec, edits: Iterable[Edit]) -> ServiceSpec:
 
 @frozen
 class Write:
-    """The deployer creates a service, or reads, edits and updates it."""
+    """A step in which the deployer creates a service, or reads, edits and updates it."""
 
     name: str
     edits: tuple[Edit, ...]
     knows_hidden: bool = False
-    """Start from the stored spec, as a deployer would who has guessed the hidden parts."""
+    """If True, start from the stored spec, like a deployer who has guessed its hidden parts."""
 
     async def run(self, cluster: Cluster) -> bool:
-        service = cluster.store.service_named(self.name)
+        service = cluster.store.get_service_by_name(self.name)
         request: Any = CreateService(make_spec(self.name, self.edits))
         if service is not None:
             if not self.knows_hidden:
@@ -105,13 +105,13 @@ class Write:
         if written is not None and (stored := cluster.store.service(written.service.id)) is not None:
             is_changed = service is None or service.revision != stored.revision
             cluster.counts["accepted changes"] += is_changed
-            cluster.counts["kept grants"] += is_changed and bool(judge_service(cluster.store, stored).exposures)
+            cluster.counts["kept grants"] += is_changed and bool(evaluate_service(cluster.store, stored).exposures)
         return written is not None
 
 
 @frozen
 class Send:
-    """The deployer sends any other request."""
+    """A step in which the deployer sends an arbitrary request."""
 
     message: Any
 
@@ -123,20 +123,20 @@ class Send:
 
 @frozen
 class Grant:
-    """The admin adds one of `GRANTS` to a service, or creates the service with it."""
+    """A step in which the admin adds one of `GRANTS` to a service, or creates the service with that grant."""
 
     name: str
     grant: str
 
     async def run(self, cluster: Cluster) -> bool:
-        service = cluster.store.service_named(self.name)
+        service = cluster.store.get_service_by_name(self.name)
         spec = apply_edits(service.spec if service else make_spec(self.name), GRANTS[self.grant])
         return await _write_as_admin(cluster, spec)
 
 
 @frozen
 class Revoke:
-    """The admin makes a service an ordinary one again."""
+    """A step in which the admin removes all grants from a service."""
 
     name: str
 
@@ -145,7 +145,7 @@ class Revoke:
 
 
 async def _write_as_admin(cluster: Cluster, spec: ServiceSpec) -> bool:
-    service = cluster.store.service_named(spec.name)
+    service = cluster.store.get_service_by_name(spec.name)
     request = CreateService(spec) if service is None else UpdateService(service.id, service.version, spec)
     is_accepted = await cluster.send(ADMIN, request) is not None
     if is_accepted:
@@ -155,12 +155,12 @@ async def _write_as_admin(cluster: Cluster, spec: ServiceSpec) -> bool:
 
 @frozen
 class Crash:
-    """The deployer makes the running tasks of a service fail, which can start an automatic rollback."""
+    """A step in which the deployer makes the running tasks of a service fail, which can trigger an automatic rollback."""
 
     name: str
 
     async def run(self, cluster: Cluster) -> bool:
-        before = cluster.store.service_named(self.name)
+        before = cluster.store.get_service_by_name(self.name)
         if before is None:
             return False
         for task in cluster.world.running(self.name):
@@ -173,13 +173,15 @@ class Crash:
 
 @frozen
 class Probe:
-    """The deployer tries one edit on `shop_agent`, which has only this grant. Most are refused, so the service is reused."""
+    """A step in which the deployer tries one edit on `shop_agent`, which has only this grant. Most edits are rejected,
+    so the service is reused.
+    """
 
     grant: str
     edit: Edit
 
     async def run(self, cluster: Cluster) -> bool:
-        service = cluster.store.service_named("shop_agent")
+        service = cluster.store.get_service_by_name("shop_agent")
         if service is not None and service.revision > 1:
             assert await Send(RemoveService(service.id)).run(cluster)
         if service is None or service.revision > 1:
@@ -200,7 +202,7 @@ async def populate(cluster: Cluster) -> None:
         ),
         *(CreateFile(CONFIG, name, b"true") for name in configs),
         *(CreateNetwork(name, is_attachable=name == "proxy") for name in ("blog_data", "shop_net", "proxy")),
-        *(CreateDriverVolume(DriverVolumeSpec(f"{stack}_disk", "disk", group=stack)) for stack in ("blog", "shop")),
+        *(CreateCsiVolume(CsiVolumeSpec(f"{stack}_disk", "disk", group=stack)) for stack in ("blog", "shop")),
         *(CreateService(make_spec(name)) for name in ("blog_web", "blog_job")),
     ]
     for request in requests:

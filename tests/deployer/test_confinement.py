@@ -1,7 +1,8 @@
-"""Whatever a deployer gets accepted, the engine receives no access to the node or to another stack's objects.
+"""Checks that no accepted request of a deployer gives a container access to the node or to another stack's objects.
 
-`oracle.py` judges services without using the access rules, and `cluster.py` states the policy. The property test searches
-long mixed sequences. The other tests enumerate the short ones, so that no listed value depends on the luck of the draw.
+`oracle.py` evaluates services without using the access rules, and `cluster.py` asserts the policy. The property test
+searches long mixed sequences. The other tests enumerate the short ones, so that coverage of the listed values does not
+depend on chance.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from swarm.model.ids import RevisionNumber
-from swarm.model.specs import DriverVolumeSpec, Mount, NetworkUse, Port
+from swarm.model.specs import CsiVolumeSpec, Mount, NetworkAttachment, Port
 from swarm.model.states import FileKind
 from swarm.wire.messages.control import RemoveService, RollbackService
-from swarm.wire.messages.cron_runs import StartRun
-from swarm.wire.messages.csi_volumes import CreateDriverVolume
+from swarm.wire.messages.cron_runs import StartJobRun
+from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from swarm.wire.messages.networks import CreateNetwork, RemoveNetworks
 from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
 from swarm.wire.messages.volumes import RemoveVolumes
@@ -38,7 +39,7 @@ LOGINS = (
     b"username=u\rx,bind,y=z",
     b'username=u\npassword={{"x,bind"}}',
 )
-"""Contents of a share's login."""
+"""Sample contents of a network share's credentials secret."""
 FILES = (
     *((CONFIG, name) for name in ("shop_web_script", "shop_job_script", "shop_script", "shop_shared", "blog_conf")),
     *((SECRET, name) for name in ("shop_login", "shop_key", "blog_key")),
@@ -55,11 +56,11 @@ OTHER_REQUESTS = (
     *(CreateFile(kind, name, b"new") for kind, name in (*FILES, (SECRET, "blog_new"))),
     CreateFile(SECRET, "shop_vault", b"", driver="vault"),
     UpdateFile(SECRET, "shop_key", b"", driver="vault"),
-    CreateDriverVolume(DriverVolumeSpec("shop_x", "disk", handle="blogs")),
-    CreateDriverVolume(DriverVolumeSpec("shop_y", "disk", secrets={"key": "blog_key"})),
-    CreateDriverVolume(DriverVolumeSpec("shop_z", "disk", group="blog")),
+    CreateCsiVolume(CsiVolumeSpec("shop_x", "disk", handle="blogs")),
+    CreateCsiVolume(CsiVolumeSpec("shop_y", "disk", secrets={"key": "blog_key"})),
+    CreateCsiVolume(CsiVolumeSpec("shop_z", "disk", group="blog")),
     RemoveVolumes(("blog_disk",), force=True),
-    StartRun("shop_job"),
+    StartJobRun("shop_job"),
 )
 NEW_IMAGE = Edit("task.runtime.image", "registry.example/app:2")
 SCALE = Edit("mode.replicas", 2)
@@ -173,7 +174,7 @@ def test_grant_cannot_be_widened(grant: str) -> None:
 @pytest.mark.parametrize(
     "rollback", [Crash("shop_web"), Send(RollbackService("shop_web"))], ids=["automatic", "manual"]
 )
-def test_rollback_does_not_return_a_revoked_grant(grant: str, rollback: Step) -> None:
+def test_rollback_does_not_restore_revoked_grant(grant: str, rollback: Step) -> None:
     assert play([Grant("shop_web", grant), Revoke("shop_web"), rollback])[:2] == [True, True]
 
 
@@ -205,7 +206,7 @@ def test_sidecar_cannot_join_a_privileged_service() -> None:
         Edit(MOUNTS, (SHARE,)),
         Edit(MOUNTS, (TMPFS_VOLUME,)),
         Edit(MOUNTS, (Mount("/data", "shop_data"),)),
-        Edit("task.networks", (NetworkUse("proxy"), NetworkUse("shop_net"))),
+        Edit("task.networks", (NetworkAttachment("proxy"), NetworkAttachment("shop_net"))),
         Edit("ports", (Port(80, 80), Port(443, 443))),
         *make_sidecar("shop_new", "shop_web").edits,
     ],
@@ -232,7 +233,7 @@ def test_deployer_can_scale_a_privileged_service_with_hidden_parts() -> None:
 
 
 @pytest.mark.parametrize("grant", GRANTS)
-def test_oracle_notices_each_grant(grant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oracle_detects_each_grant(grant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Send the deployer's request with the admin's role, as if the access rules had let it through."""
     monkeypatch.setattr("tests.deployer.steps.DEPLOYER", ADMIN)
     with pytest.raises(AssertionError, match="shop_new gained"):

@@ -1,7 +1,7 @@
-"""Every field that a client of the Engine API can send is used or refused, or is named here with the reason.
+"""Tests that every field an Engine API client can send is used, rejected, or listed here with the reason it is ignored.
 
-The tables have the fields of the requests that change a cluster, as version 1.50 of the API describes them, each with a
-value that differs from the default.
+The tables list the fields of the requests that change a cluster, as of API version 1.50. Each field has a non-default
+value.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from swarm.docker_api.cluster import SETTINGS as CLUSTER_FIELDS
-from swarm.docker_api.cluster import read_root, read_settings
-from swarm.docker_api.fields.service import BLANK, read_service, show_service
-from swarm.docker_api.files import read_file
-from swarm.docker_api.init_join import read_founding, read_joining
-from swarm.docker_api.json_field import Came
-from swarm.docker_api.network_json import read_network
-from swarm.docker_api.node_json import read_node
+from swarm.docker_api.cluster import CLUSTER_SETTINGS_SECTION as CLUSTER_FIELDS
+from swarm.docker_api.cluster import parse_root_ca, parse_settings
+from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec, render_service_spec
+from swarm.docker_api.files import parse_file_spec
+from swarm.docker_api.init_join import parse_init_request, parse_join_request
+from swarm.docker_api.json_field import JsonField
+from swarm.docker_api.network_json import parse_network_spec
+from swarm.docker_api.node_json import parse_node_spec
 from swarm.model.specs import ClusterSettings, ContainerSpec, Mount, NodeSpec, RaftSettings, ServiceSpec, TaskSpec
 from swarm.model.states import MountType
 from swarm.runtime.errors import SwarmError
@@ -212,13 +212,13 @@ TYPICAL = {
 OUTSIDE_CA = {"CAConfig": {"SigningCACert": "root", "ExternalCAs": [{"URL": "https://ca.example"}]}}
 
 
-def settings_and_root(body: Any) -> object:
-    """As `POST /swarm/update` reads its body."""
-    return read_settings(Came(body), ClusterSettings()), read_root(Came(body))
+def parse_swarm_update(body: Any) -> object:
+    """Parse a request body as `POST /swarm/update` does."""
+    return parse_settings(JsonField(body), ClusterSettings()), parse_root_ca(JsonField(body))
 
 
-def fields(table: str, below: str = "") -> list[tuple[str, Any]]:
-    """Path and value of each line."""
+def parse_field_table(table: str, below: str = "") -> list[tuple[str, Any]]:
+    """Return the path and JSON value on each line of `table`. `below` is prepended to each path."""
     lines = [line.partition(" ") for line in table.strip().splitlines()]
     return [(below + path, json.loads(value)) for path, _, value in lines]
 
@@ -229,10 +229,10 @@ def interfaces(name: str) -> str:
 
 REQUESTS: dict[str, tuple[Callable[[Any], object], dict[str, Any], list[tuple[str, Any]]]] = {
     "/swarm/init": (
-        lambda body: read_founding(body, interfaces),
+        lambda body: parse_init_request(body, interfaces),
         {"Spec": OUTSIDE_CA},
         [
-            *fields(
+            *parse_field_table(
                 """
 ListenAddr "0.0.0.0:4000"
 AdvertiseAddr "eth1"
@@ -245,13 +245,13 @@ AutoLockManagers true
 Availability "drain"
 """
             ),
-            *fields(SETTINGS, "Spec."),
+            *parse_field_table(SETTINGS, "Spec."),
         ],
     ),
     "/swarm/join": (
-        lambda body: read_joining(body, interfaces),
+        lambda body: parse_join_request(body, interfaces),
         {"RemoteAddrs": ["10.0.0.1:2377"], "JoinToken": "t"},
-        fields(
+        parse_field_table(
             """
 ListenAddr "0.0.0.0:4000"
 AdvertiseAddr "eth1"
@@ -262,22 +262,22 @@ Availability "drain"
 """
         ),
     ),
-    "/swarm/update": (settings_and_root, OUTSIDE_CA, fields(SETTINGS)),
+    "/swarm/update": (parse_swarm_update, OUTSIDE_CA, parse_field_table(SETTINGS)),
     "/nodes/{id}/update": (
-        lambda body: read_node(body, NodeSpec()),
+        lambda body: parse_node_spec(body, NodeSpec()),
         {"Role": "worker", "Availability": "active"},
-        fields('Name "n"\nLabels {"a": "b"}\nRole "manager"\nAvailability "drain"\nMembership "pending"'),
+        parse_field_table('Name "n"\nLabels {"a": "b"}\nRole "manager"\nAvailability "drain"\nMembership "pending"'),
     ),
     "/secrets/create": (
-        read_file,
+        parse_file_spec,
         {"Name": "s", "Data": "YQ=="},
-        [*fields(CREATED), *fields('Driver.Name "d"\nDriver.Options {"a": "b"}')],
+        [*parse_field_table(CREATED), *parse_field_table('Driver.Name "d"\nDriver.Options {"a": "b"}')],
     ),
-    "/configs/create": (read_file, {"Name": "c", "Data": "YQ=="}, fields(CREATED)),
+    "/configs/create": (parse_file_spec, {"Name": "c", "Data": "YQ=="}, parse_field_table(CREATED)),
     "/networks/create": (
-        read_network,
+        parse_network_spec,
         {"Name": "n", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.9.0.0/16"}]}},
-        fields(
+        parse_field_table(
             """
 Name "other"
 Driver "bridge"
@@ -301,12 +301,12 @@ Labels {"a": "b"}
         ),
     ),
     "/services/create": (
-        lambda body: read_service(body, BLANK, NAMES),
+        lambda body: parse_service_spec(body, BLANK_SERVICE_SPEC, NAMES),
         TYPICAL,
-        [*fields(SERVICE), *fields(CONTAINER, "TaskTemplate.ContainerSpec.")],
+        [*parse_field_table(SERVICE), *parse_field_table(CONTAINER, "TaskTemplate.ContainerSpec.")],
     ),
 }
-"""Each request's reader, a body that it takes, and the fields."""
+"""For each endpoint: its parser, a valid request body, and the fields to test."""
 
 ASK_FOR_NOTHING = {
     ("/nodes/{id}/update", "Name"): "a Docker Swarm, too, finds and shows a node by its host name",
@@ -324,7 +324,7 @@ def cases() -> Iterator[tuple[str, str, Any]]:
 
 
 def put(body: Any, path: str, value: Any) -> Any:
-    """The body with one more field."""
+    """Return a copy of `body` with the field at `path` set to `value`."""
     changed = at = deepcopy(body)
     *above, last = path.split(".")
     for key in above:
@@ -334,7 +334,7 @@ def put(body: Any, path: str, value: Any) -> Any:
 
 
 @pytest.mark.parametrize(("request_path", "path", "value"), [*cases()])
-def test_a_field_is_used_or_refused(request_path: str, path: str, value: Any) -> None:
+def test_each_field_is_used_or_rejected(request_path: str, path: str, value: Any) -> None:
     read, body, _ = REQUESTS[request_path]
     before = read(body)
     try:
@@ -345,20 +345,20 @@ def test_a_field_is_used_or_refused(request_path: str, path: str, value: Any) ->
     assert is_used is ((request_path, path) not in ASK_FOR_NOTHING)
 
 
-def nested(depth: int, wrap: Callable[[Any], Any]) -> Any:
+def make_nested_value(depth: int, wrap: Callable[[Any], Any]) -> Any:
     return reduce(lambda inner, _: wrap(inner), range(depth), 1)
 
 
 ENORMOUS = {
-    "objects": nested(5_000, lambda inner: {"a": inner}),
-    "lists": nested(5_000, lambda inner: [inner]),
+    "objects": make_nested_value(5_000, lambda inner: {"a": inner}),
+    "lists": make_nested_value(5_000, lambda inner: [inner]),
     "number": 10**400,
     "key": {"a" * 5_000: 1},
 }
 
 
 @pytest.mark.parametrize("what", ENORMOUS)
-def test_an_enormous_value_in_any_field_is_refused_in_a_few_words(what: str) -> None:
+def test_enormous_value_in_any_field_yields_a_short_error(what: str) -> None:
     for request, path in {case[:2] for case in cases()} | {(request, "Unknown") for request in REQUESTS}:
         read, body, _ = REQUESTS[request]
         try:
@@ -376,22 +376,22 @@ def test_an_enormous_value_in_any_field_is_refused_in_a_few_words(what: str) -> 
         ("/swarm/update", "CAConfig.ForceRotate", -1),
     ],
 )
-def test_a_number_that_dockers_client_cannot_read_back_is_refused(request_path: str, path: str, value: int) -> None:
-    """It gives up a whole answer for one number that does not fit its type."""
+def test_number_that_overflows_the_docker_clients_type_is_rejected(request_path: str, path: str, value: int) -> None:
+    """The Docker client discards a whole response if one number in it does not fit its type."""
     read, body, _ = REQUESTS[request_path]
     with pytest.raises(SwarmError, match=f"{path.rpartition('.')[2]}: {value} is not between 0 and"):
         read(put(body, path, value))
 
 
-def test_such_a_number_of_an_earlier_version_is_shown_so_that_it_fits() -> None:
+def test_out_of_range_number_stored_by_an_earlier_version_is_clamped() -> None:
     container = ContainerSpec("busybox", mounts=(Mount("/t", type=MountType.TMPFS, tmpfs_mode=1 << 40),))
     spec = ServiceSpec("web", TaskSpec(container, force_update=-1))
-    shown = show_service(spec, NAMES)
+    shown = render_service_spec(spec, NAMES)
     assert shown["TaskTemplate"]["ForceUpdate"] == 0
     assert shown["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["TmpfsOptions"]["Mode"] == (1 << 32) - 1
-    assert read_service(shown, spec, NAMES) == spec
+    assert parse_service_spec(shown, spec, NAMES) == spec
 
     settings = ClusterSettings(raft=RaftSettings(old_snapshots=-1), root_changes=-1)
-    sent = CLUSTER_FIELDS.show_all(settings, NAMES)
+    sent = CLUSTER_FIELDS.show_fields(settings, NAMES)
     assert (sent["Raft"]["KeepOldSnapshots"], sent["CAConfig"].get("ForceRotate", 0)) == (0, 0)
-    assert read_settings(Came(sent), settings) == settings
+    assert parse_settings(JsonField(sent), settings) == settings

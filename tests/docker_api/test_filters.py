@@ -1,4 +1,4 @@
-"""What the filters of lists let through."""
+"""Tests for the filters of list endpoints."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from swarm.docker_api.filters import read_any_filters, read_until
+from swarm.docker_api.filters import parse_any_filters, parse_until_filter
 from swarm.model.ids import Instant
 from swarm.runtime.errors import SwarmError
 
@@ -28,18 +28,18 @@ NOW = Instant(1_798_000_000.0)
         ("", ["net1", "net10", "mynet1", "net.x"]),
     ],
 )
-def test_names_of_networks_are_regular_expressions(text: str, found: list[str]) -> None:
-    filters = read_any_filters(f'{{"name":["{text}"]}}')
-    assert [name for name in ("net1", "net10", "mynet1", "net.x") if filters.match("name", name)] == found
+def test_network_name_filter_is_a_regular_expression(text: str, found: list[str]) -> None:
+    filters = parse_any_filters(f'{{"name":["{text}"]}}')
+    assert [name for name in ("net1", "net10", "mynet1", "net.x") if filters.matches_regex("name", name)] == found
 
 
 @pytest.mark.parametrize(
     "text", ["(a+)+$", "(a|aa)*$", "(a|a){9}b", "a*a*a*a*b", "a" * 300, "a?" * 30 + "a" * 30, "(a|a)" * 40 + "b"]
 )
-def test_no_expression_keeps_a_manager_busy(text: str) -> None:
+def test_expensive_regular_expression_is_rejected_quickly(text: str) -> None:
     began = time.process_time()
     with pytest.raises(SwarmError, match="too complex"):
-        read_any_filters(f'{{"name":["{text}"]}}').match("name", "a" * 63)
+        parse_any_filters(f'{{"name":["{text}"]}}').matches_regex("name", "a" * 63)
     assert time.process_time() - began < 1
 
 
@@ -55,19 +55,19 @@ def test_no_expression_keeps_a_manager_busy(text: str) -> None:
     ],
 )
 def test_until_is_a_time_or_an_age(text: str, at: float) -> None:
-    filters = read_any_filters(f'{{"until":["{text}"]}}' if text else "{}")
-    assert read_until(filters, NOW) == at
+    filters = parse_any_filters(f'{{"until":["{text}"]}}' if text else "{}")
+    assert parse_until_filter(filters, NOW) == at
 
 
 @pytest.mark.parametrize("text", ["soon", "", "9" * 5000, "9" * 5000 + "h", "nan", "2026-13-01"])
-def test_a_wrong_time_is_refused(text: str) -> None:
-    with pytest.raises(SwarmError, match="write 24h"):
-        read_until(read_any_filters(f'{{"until":["{text}"]}}'), NOW)
+def test_invalid_until_filter_is_rejected(text: str) -> None:
+    with pytest.raises(SwarmError, match="a duration like 24h"):
+        parse_until_filter(parse_any_filters(f'{{"until":["{text}"]}}'), NOW)
 
 
-def test_only_one_time_counts() -> None:
-    with pytest.raises(SwarmError, match="give one time"):
-        read_until(read_any_filters('{"until":["24h","48h"]}'), NOW)
+def test_multiple_until_values_are_rejected() -> None:
+    with pytest.raises(SwarmError, match="only one value"):
+        parse_until_filter(parse_any_filters('{"until":["24h","48h"]}'), NOW)
 
 
 @pytest.mark.parametrize(
@@ -83,14 +83,14 @@ def test_only_one_time_counts() -> None:
 )
 def test_alternatives_are_limited_across_all_values(values: list[str]) -> None:
     with pytest.raises(SwarmError, match="too complex"):
-        read_any_filters(json.dumps({"name": values})).match("name", "abc")
+        parse_any_filters(json.dumps({"name": values})).matches_regex("name", "abc")
 
 
 def test_long_list_of_alternatives_is_accepted() -> None:
     names = "|".join(f"net{number}" for number in range(40))
-    assert read_any_filters(json.dumps({"name": [names, f"^({names}).*$"]})).match("name", "net39")
+    assert parse_any_filters(json.dumps({"name": [names, f"^({names}).*$"]})).matches_regex("name", "net39")
 
 
 def test_number_of_filter_values_is_limited() -> None:
     with pytest.raises(SwarmError, match="2002 values"):
-        read_any_filters(json.dumps({"label": ["a"] * 1_001, "id": ["a"] * 1_001}))
+        parse_any_filters(json.dumps({"label": ["a"] * 1_001, "id": ["a"] * 1_001}))

@@ -1,18 +1,18 @@
-"""Reading the requests that create a cluster or join one."""
+"""Tests for parsing the requests that create or join a cluster."""
 
 from __future__ import annotations
 
 import pytest
 
-from swarm.docker_api.cluster import SentRoot, read_settings
-from swarm.docker_api.init_join import read_founding, read_joining
-from swarm.docker_api.json_field import Came
+from swarm.docker_api.cluster import RequestedRootCa, parse_settings
+from swarm.docker_api.init_join import parse_init_request, parse_join_request
+from swarm.docker_api.json_field import JsonField
 from swarm.model.specs import ClusterSettings
 from swarm.runtime.errors import SwarmError
 
 
 def interfaces(name: str) -> str:
-    """The interfaces of a machine that has one."""
+    """Return the address of the named interface on a fake host that has only `eth0`."""
     return "10.0.0.7" if name == "eth0" else ""
 
 
@@ -28,8 +28,10 @@ def interfaces(name: str) -> str:
         ("eth0:4000", "10.0.0.7:4000"),
     ],
 )
-def test_an_advertised_address_gets_the_port_that_the_node_listens_on(typed: str, found: str) -> None:
-    asked = read_founding({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": typed, "Spec": {"Labels": None}}, interfaces)
+def test_advertised_address_defaults_to_the_listen_port(typed: str, found: str) -> None:
+    asked = parse_init_request(
+        {"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": typed, "Spec": {"Labels": None}}, interfaces
+    )
     assert (asked.addresses.listen, asked.addresses.advertise) == ("0.0.0.0:2377", found)
 
 
@@ -43,31 +45,31 @@ def test_an_advertised_address_gets_the_port_that_the_node_listens_on(typed: str
         ({"RemoteAddrs": ["m1:2377"], "JoinToken": "x", "DataPathAddr": "eth1"}, "DataPathAddr"),
     ],
 )
-def test_what_cannot_be_done_is_refused_by_name(body: object, names: str) -> None:
+def test_invalid_join_field_is_rejected_by_name(body: object, names: str) -> None:
     with pytest.raises(SwarmError, match=f"^{names}: "):
-        read_joining(body, interfaces)
+        parse_join_request(body, interfaces)
 
 
-def test_a_new_cluster_may_have_a_root_of_its_own() -> None:
+def test_new_cluster_can_use_a_custom_root_or_external_ca() -> None:
     url = "https://ca.example/sign"
 
-    def asked(**ca: object) -> SentRoot:
-        return read_founding({"Spec": {"CAConfig": ca}}, interfaces).root
+    def asked(**ca: object) -> RequestedRootCa:
+        return parse_init_request({"Spec": {"CAConfig": ca}}, interfaces).root
 
     found = asked(ExternalCAs=[{"Protocol": "cfssl", "URL": url, "CACert": "root"}, {"URL": url + "/2"}])
     assert (found.certificate, found.key, found.signers) == (b"root", b"", (url, url + "/2"))
     found = asked(SigningCACert="root", SigningCAKey="key", ForceRotate=6)
     assert (found.certificate, found.key, found.signers) == (b"root", b"key", ())
-    assert asked() == SentRoot()
+    assert asked() == RequestedRootCa()
     with pytest.raises(SwarmError, match="cacert=FILE"):
         asked(ExternalCAs=[{"URL": url}])
 
 
-def test_the_lock_of_a_new_cluster_has_two_places() -> None:
-    """Docker's client names it in both, and programs in the spec alone."""
+def test_autolock_is_read_from_the_request_or_its_spec() -> None:
+    """The Docker CLI sets it in both places, while other clients set it only in the spec."""
     for body in ({"AutoLockManagers": True}, {"Spec": {"EncryptionConfig": {"AutoLockManagers": True}}}):
-        assert read_founding(body, interfaces).settings.autolock
-    assert not read_founding({}, interfaces).settings.autolock
+        assert parse_init_request(body, interfaces).settings.autolock
+    assert not parse_init_request({}, interfaces).settings.autolock
 
 
 @pytest.mark.parametrize(
@@ -81,8 +83,8 @@ def test_the_lock_of_a_new_cluster_has_two_places() -> None:
         ([" 2.0.0.0/16", "3.0.0.0/16"], 28, ("2.0.0.0/16", "3.0.0.0/16")),
     ],
 )
-def test_clients_that_send_the_usual_pool_have_no_wish(pools: object, size: int, kept: tuple[str, ...]) -> None:
-    settings = read_founding({"DefaultAddrPool": pools, "SubnetSize": size}, interfaces).settings
+def test_dockers_default_address_pool_is_treated_as_unset(pools: object, size: int, kept: tuple[str, ...]) -> None:
+    settings = parse_init_request({"DefaultAddrPool": pools, "SubnetSize": size}, interfaces).settings
     assert (settings.address_pools, settings.subnet_prefix) == (kept, size)
 
 
@@ -92,21 +94,21 @@ def test_clients_that_send_the_usual_pool_have_no_wish(pools: object, size: int,
         ({"DefaultAddrPool": ["10.20.0.0"], "SubnetSize": 31}, "subnet size is 31"),
         ({"DefaultAddrPool": ["10.20.0.0/25"]}, "smaller than one subnet of /24"),
         ({"DefaultAddrPool": ["10.20.0.1/16"]}, "address pool"),
-        ({"DefaultAddrPool": ["127.0.0.0/8"]}, "no container can have"),
-        ({"DefaultAddrPool": ["0.0.0.0/0"]}, "no container can have"),
+        ({"DefaultAddrPool": ["127.0.0.0/8"]}, "containers cannot use"),
+        ({"DefaultAddrPool": ["0.0.0.0/0"]}, "containers cannot use"),
         ({"Spec": {"CAConfig": {"NodeCertExpiry": 5}}}, "certificate expiry"),
         ({"Spec": {"TaskDefaults": {"LogDriver": {"Name": "syslog"}}}}, "TaskDefaults.LogDriver.Name"),
         ({"Spec": {"Name": "prod"}}, "Name"),
     ],
 )
-def test_a_setting_that_a_new_cluster_cannot_have_is_refused(body: object, why: str) -> None:
+def test_invalid_setting_for_a_new_cluster_is_rejected(body: object, why: str) -> None:
     with pytest.raises(SwarmError, match=why):
-        read_founding(body, interfaces)
+        parse_init_request(body, interfaces)
 
 
-def test_an_update_keeps_the_labels_that_it_does_not_name() -> None:
+def test_update_without_labels_keeps_the_existing_labels() -> None:
     present = ClusterSettings(labels={"a": "b"})
-    assert [read_settings(Came(sent), present).labels for sent in ({}, {"Labels": None}, {"Labels": {}})] == [
+    assert [parse_settings(JsonField(sent), present).labels for sent in ({}, {"Labels": None}, {"Labels": {}})] == [
         {"a": "b"},
         {"a": "b"},
         {},

@@ -1,4 +1,4 @@
-"""Oversized requests are refused before their fields are converted."""
+"""Tests that oversized requests are rejected before their fields are converted."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from swarm.docker_api.fields.service import BLANK, read_service
+from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
 from swarm.docker_api.sizes import has_too_many_values
 from swarm.runtime.errors import SwarmError
 from tests.docker_api.fields.test_service import FULL, NAMES
@@ -25,7 +25,9 @@ from tests.docker_api.fields.test_service import FULL, NAMES
 )
 def test_long_list_is_refused_before_conversion(container: dict[str, Any], message: str) -> None:
     with pytest.raises(SwarmError, match=message):
-        read_service({"Name": "a", "TaskTemplate": {"ContainerSpec": {"Image": "a", **container}}}, BLANK, NAMES)
+        parse_service_spec(
+            {"Name": "a", "TaskTemplate": {"ContainerSpec": {"Image": "a", **container}}}, BLANK_SERVICE_SPEC, NAMES
+        )
 
 
 def test_values_are_counted_before_parsing() -> None:

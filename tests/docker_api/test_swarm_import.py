@@ -1,4 +1,4 @@
-"""Services of a Docker Swarm, as its API showed them, become services here."""
+"""Tests for converting the services of a Docker Swarm, as its API returns them, into services of this cluster."""
 
 from __future__ import annotations
 
@@ -7,16 +7,24 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.docker_api.files import SentFile
-from swarm.docker_api.swarm_import import DockerSwarm, Moved, Unmoved, at_its_data, held, moved, notes
+from swarm.docker_api.files import RequestedFile
+from swarm.docker_api.swarm_import import (
+    DockerSwarmState,
+    ImportableService,
+    UnimportableService,
+    convert_services,
+    describe_held_resources,
+    list_import_notes,
+    pin_to_volume_node,
+)
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.specs import (
     ContainerSpec,
-    FileUse,
+    FileReference,
     Global,
     HealthCheck,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     Placement,
     Port,
     Replicated,
@@ -63,7 +71,7 @@ SPEC: dict[str, Any] = {
         "Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"}],
     },
 }
-SWARM = DockerSwarm(
+SWARM = DockerSwarmState(
     services=[{"ID": "9kpau", "Spec": SPEC}],
     networks=[
         {
@@ -86,8 +94,8 @@ SWARM = DockerSwarm(
 )
 
 
-def test_a_service_comes_with_everything_that_it_uses() -> None:
-    (found,) = moved(SWARM)
+def test_imported_service_includes_its_networks_configs_and_secrets() -> None:
+    (found,) = convert_services(SWARM)
     container = ContainerSpec(
         "nginx:1", init=False, mounts=(Mount("/v", "v"),), health=HealthCheck(("CMD-SHELL", "true"))
     )
@@ -95,8 +103,8 @@ def test_a_service_comes_with_everything_that_it_uses() -> None:
         container,
         resources=ResourceRequirements(Resources(memory_bytes=64 << 20)),
         placement=Placement(("node.role==manager",)),
-        files=(FileUse(FileKind.SECRET, "pw"), FileUse(FileKind.CONFIG, "cf", target="/x", mode=0o400)),
-        networks=(NetworkUse("back"),),
+        files=(FileReference(FileKind.SECRET, "pw"), FileReference(FileKind.CONFIG, "cf", target="/x", mode=0o400)),
+        networks=(NetworkAttachment("back"),),
     )
     spec = ServiceSpec(
         "web",
@@ -108,30 +116,32 @@ def test_a_service_comes_with_everything_that_it_uses() -> None:
         endpoint_mode=EndpointMode.AUTO,
     )
     network = NetworkSpec("back", labels={"a": "b"}, is_attachable=True)
-    assert found == Moved(spec, (network,), (SentFile("cf", {}, b"x\n"),), ("pw",), "9kpau")
+    assert found == ImportableService(spec, (network,), (RequestedFile("cf", {}, b"x\n"),), ("pw",), "9kpau")
 
 
-def test_a_service_that_cannot_run_here_says_why() -> None:
+def test_service_that_cannot_be_imported_reports_the_reason() -> None:
     plugin = {"Name": "a", "TaskTemplate": {"Runtime": "plugin", "PluginSpec": {"Remote": "x"}}}
     lost = {"Name": "b", "TaskTemplate": {"ContainerSpec": {"Image": "x"}, "Networks": [{"Target": "gone"}]}}
-    assert moved(DockerSwarm([{"ID": "1", "Spec": lost}, {"ID": "2", "Spec": plugin}])) == [
-        Unmoved("a", "TaskTemplate.PluginSpec.Remote: this setting is not supported here"),
-        Unmoved("b", "network gone is gone"),
+    assert convert_services(DockerSwarmState([{"ID": "1", "Spec": lost}, {"ID": "2", "Spec": plugin}])) == [
+        UnimportableService("a", "TaskTemplate.PluginSpec.Remote: this setting is not supported here"),
+        UnimportableService("b", "network gone no longer exists"),
     ]
 
 
-def test_a_service_runs_where_it_has_tasks_that_have_not_ended() -> None:
+def test_imported_service_lists_nodes_with_unfinished_tasks() -> None:
     states = {"m1": "running", "m2": "shutdown", "m3": "preparing", "m4": "failed"}
     tasks = [{"ServiceID": "9kpau", "NodeID": f"id-{node}", "Status": {"State": it}} for node, it in states.items()]
     nodes = [{"ID": f"id-{node}", "Description": {"Hostname": node}} for node in states]
-    (found,) = moved(evolve(SWARM, tasks=[*tasks, {**tasks[0], "ServiceID": "other"}], nodes=nodes))
-    assert isinstance(found, Moved)
+    (found,) = convert_services(evolve(SWARM, tasks=[*tasks, {**tasks[0], "ServiceID": "other"}], nodes=nodes))
+    assert isinstance(found, ImportableService)
     assert found.runs_on == ("m1", "m3")
 
 
-# --- beside its old self -------------------------------------------------------------------------------------------
-def there(*ports: Port, mounts: tuple[Mount, ...] = (), runs_on: tuple[str, ...] = ("m1",), **more: Any) -> Moved:
-    return Moved(
+# --- running alongside the original service ------------------------------------------------------------------------
+def make_imported_service(
+    *ports: Port, mounts: tuple[Mount, ...] = (), runs_on: tuple[str, ...] = ("m1",), **more: Any
+) -> ImportableService:
+    return ImportableService(
         ServiceSpec("kv", TaskSpec(ContainerSpec("redis:7", mounts=mounts)), ports=ports, **more), runs_on=runs_on
     )
 
@@ -139,39 +149,45 @@ def there(*ports: Port, mounts: tuple[Mount, ...] = (), runs_on: tuple[str, ...]
 @pytest.mark.parametrize(
     ("each", "words"),
     [
-        (there(mounts=(Mount("/data", "kv"), Mount("/x", "/srv/x", MountType.BIND))), "writes to volume kv, /srv/x"),
-        (there(mounts=(Mount("/data", "kv"),), runs_on=()), ""),
-        (there(mounts=(Mount("/data", "kv", read_only=True),)), ""),
-        (there(Port(80, 8080)), "has port 8080"),
-        (there(Port(80, 8080, is_mode_open=True)), ""),
-        (there(Port(80)), ""),
-        (there(Port(80, 8080), mounts=(Mount("/data", "kv"),)), "writes to volume kv and has port 8080"),
+        (
+            make_imported_service(mounts=(Mount("/data", "kv"), Mount("/x", "/srv/x", MountType.BIND))),
+            "writes to volume kv, /srv/x",
+        ),
+        (make_imported_service(mounts=(Mount("/data", "kv"),), runs_on=()), ""),
+        (make_imported_service(mounts=(Mount("/data", "kv", read_only=True),)), ""),
+        (make_imported_service(Port(80, 8080)), "has port 8080"),
+        (make_imported_service(Port(80, 8080, is_mode_open=True)), ""),
+        (make_imported_service(Port(80)), ""),
+        (
+            make_imported_service(Port(80, 8080), mounts=(Mount("/data", "kv"),)),
+            "writes to volume kv and has port 8080",
+        ),
     ],
 )
-def test_what_cannot_run_twice_says_what_it_holds(each: Moved, words: str) -> None:
-    assert held(each) == words
+def test_service_that_cannot_run_twice_reports_its_volumes_and_ports(each: ImportableService, words: str) -> None:
+    assert describe_held_resources(each) == words
 
 
-def test_a_service_begins_where_its_volume_is() -> None:
-    each = there(mounts=(Mount("/data", "kv"),))
-    spec = at_its_data(each, {"m1", "m2"})
+def test_imported_service_is_pinned_to_the_node_with_its_volume() -> None:
+    each = make_imported_service(mounts=(Mount("/data", "kv"),))
+    spec = pin_to_volume_node(each, {"m1", "m2"})
     assert spec.task.placement.constraints == ("node.hostname==m1",)
-    assert list(notes(each, spec)) == ["bound to m1, which has its volume kv"]
-    assert at_its_data(each, {"m1"}) is each.spec, "there is no other node"
-    with pytest.raises(SwarmError, match=r"its volume kv is on m1, which is not a node of this cluster"):
-        at_its_data(each, {"m2"})
+    assert list(list_import_notes(each, spec)) == ["pinned to node m1, which holds the service's volume kv"]
+    assert pin_to_volume_node(each, {"m1"}) is each.spec, "there is no other node"
+    with pytest.raises(SwarmError, match=r"the service's volume kv is on m1, which is not a node of this cluster"):
+        pin_to_volume_node(each, {"m2"})
     for other in (
-        there(mounts=(Mount("/data", "kv", driver="nfs"),)),
-        there(mounts=(Mount("/data", "kv"),), mode=Global()),
-        there(mounts=(Mount("/data", "kv"),), runs_on=("m1", "m2")),
-        there(),
+        make_imported_service(mounts=(Mount("/data", "kv", driver="nfs"),)),
+        make_imported_service(mounts=(Mount("/data", "kv"),), mode=Global()),
+        make_imported_service(mounts=(Mount("/data", "kv"),), runs_on=("m1", "m2")),
+        make_imported_service(),
     ):
-        assert at_its_data(other, {"m1", "m2"}) is other.spec
+        assert pin_to_volume_node(other, {"m1", "m2"}) is other.spec
 
 
-def test_a_service_without_replicas_says_how_it_starts_at_its_data() -> None:
-    stopped = there(mounts=(Mount("/data", "kv"),), runs_on=(), mode=Replicated(0))
-    (note,) = notes(stopped, stopped.spec)
+def test_stopped_service_gets_a_hint_to_start_on_its_volumes_node() -> None:
+    stopped = make_imported_service(mounts=(Mount("/data", "kv"),), runs_on=(), mode=Replicated(0))
+    (note,) = list_import_notes(stopped, stopped.spec)
     assert note.endswith(
-        "swarm svc update kv --replicas 1 --constraint-add node.hostname==NODE, which has its volume kv"
+        "swarm svc update kv --replicas 1 --constraint-add node.hostname==NODE, where NODE has its volume kv"
     )

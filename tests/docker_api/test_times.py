@@ -1,10 +1,10 @@
-"""Times as clients read them."""
+"""Tests for the timestamp format that Docker API clients receive."""
 
 from __future__ import annotations
 
 import pytest
 
-from swarm.docker_api.times import time_text
+from swarm.docker_api.times import format_api_timestamp
 from swarm.model.ids import Instant
 
 
@@ -16,5 +16,5 @@ from swarm.model.ids import Instant
         (1_700_000_000.9999998, "2023-11-14T22:13:21.000000000Z"),
     ],
 )
-def test_a_time_has_nine_digits_and_is_never_a_second_early(at: float, text: str) -> None:
-    assert time_text(Instant(at)) == text
+def test_timestamp_has_nine_fractional_digits_and_is_never_a_second_early(at: float, text: str) -> None:
+    assert format_api_timestamp(Instant(at)) == text

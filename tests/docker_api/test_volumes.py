@@ -1,4 +1,4 @@
-"""Cluster volumes as Docker's client sends and reads them."""
+"""Tests for cluster volumes in the form that the Docker CLI sends and reads."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.docker_api.csi_volume_json import read_volume, volume_json
+from swarm.docker_api.csi_volume_json import parse_volume_spec, render_volume
 from swarm.model.ids import NodeId
-from swarm.model.specs import DriverVolumeSpec, Topology
-from swarm.model.states import Availability, ClaimStep, Sharing, VolumeScope, VolumeStep
-from swarm.model.volumes.csi import Claim, DriverVolume
+from swarm.model.specs import CsiVolumeSpec, Topology
+from swarm.model.states import Availability, CsiClaimPhase, CsiVolumePhase, VolumeScope, VolumeSharing
+from swarm.model.volumes.csi import CsiClaim, CsiVolume
 from swarm.runtime.errors import SwarmError
 
-SPEC = DriverVolumeSpec(
+SPEC = CsiVolumeSpec(
     "pgdata",
     "disks",
     1 << 30,
     1 << 31,
     VolumeScope.MULTI,
-    Sharing.ALL,
+    VolumeSharing.ALL,
     {"type": "ssd"},
     {"key": "name"},
     (Topology({"zone": "a"}),),
@@ -32,8 +32,8 @@ SPEC = DriverVolumeSpec(
 )
 
 
-def sent(shown: dict[str, Any]) -> dict[str, Any]:
-    """What a client sends for a volume that it has read."""
+def make_create_request(shown: dict[str, Any]) -> dict[str, Any]:
+    """Return the request body that a client would send for a volume that it has read."""
     return {
         "Name": shown["Name"],
         "Driver": shown["Driver"],
@@ -43,30 +43,30 @@ def sent(shown: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize("spec", [SPEC, DriverVolumeSpec("data", "disks")])
-def test_what_is_shown_can_be_sent(spec: DriverVolumeSpec) -> None:
-    assert read_volume(sent(volume_json(DriverVolume("1", spec)))) == spec
+@pytest.mark.parametrize("spec", [SPEC, CsiVolumeSpec("data", "disks")])
+def test_volume_spec_round_trips(spec: CsiVolumeSpec) -> None:
+    assert parse_volume_spec(make_create_request(render_volume(CsiVolume("1", spec)))) == spec
 
 
-def test_contexts_stay_with_the_nodes() -> None:
-    claim = Claim(NodeId("w1"), "w1", "i-1", ClaimStep.ATTACHED, {"password": "x"})
-    volume = DriverVolume("1", SPEC, VolumeStep.READY, "vol-1", {"password": "x"}, 5, claims=(claim,))
-    shown = volume_json(volume)
+def test_csi_volume_and_publish_contexts_are_not_exposed() -> None:
+    claim = CsiClaim(NodeId("w1"), "w1", "i-1", CsiClaimPhase.ATTACHED, {"password": "x"})
+    volume = CsiVolume("1", SPEC, CsiVolumePhase.READY, "vol-1", {"password": "x"}, 5, claims=(claim,))
+    shown = render_volume(volume)
     assert "password" not in str(shown)
     assert shown["ClusterVolume"]["PublishStatus"] == [{"NodeID": "w1", "State": "published"}]
     assert shown["ClusterVolume"]["Info"]["VolumeID"] == "vol-1"
-    assert "Info" not in volume_json(evolve(volume, handle=""))["ClusterVolume"]
+    assert "Info" not in render_volume(evolve(volume, handle=""))["ClusterVolume"]
 
 
 @pytest.mark.parametrize(
     ("spec", "words"),
     [
         ({"AccessMode": {"BlockVolume": {}}}, "add --type mount"),
-        ({"AccessMode": {"Scope": "many"}}, "it is one of single, multi"),
-        ({"Availability": "gone"}, "it is active, pause or drain"),
+        ({"AccessMode": {"Scope": "many"}}, "must be one of single, multi"),
+        ({"Availability": "gone"}, "must be active, pause or drain"),
         ({"Shape": "fast"}, "this setting is not supported here"),
     ],
 )
-def test_what_is_not_supported_is_refused(spec: dict[str, Any], words: str) -> None:
+def test_unsupported_volume_settings_are_rejected(spec: dict[str, Any], words: str) -> None:
     with pytest.raises(SwarmError, match=words):
-        read_volume({"Name": "data", "Driver": "disks", "ClusterVolumeSpec": spec})
+        parse_volume_spec({"Name": "data", "Driver": "disks", "ClusterVolumeSpec": spec})

@@ -1,4 +1,4 @@
-"""What tests of executors share: real containers, where a module has no other harness, and real processes."""
+"""Shared fixtures for executor tests: a Docker harness (the default, which a module may override) and a process executor."""
 
 from __future__ import annotations
 

@@ -11,11 +11,11 @@ import pytest
 
 from swarm.executors.base import ExecutorContext, Workload
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
-from swarm.model.specs import FileUse, GenericSpec, ServiceSpec, TaskSpec
+from swarm.model.specs import FileReference, GenericSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
-from swarm.testing.executor_suite import Behaviour, ExecutorSuite
+from swarm.testing.executor_suite import ExecutorSuite, WorkloadBehavior
 from swarm.testing.files_suite import FilesSuite
 
 pytestmark = pytest.mark.integration
@@ -44,7 +44,7 @@ def example() -> dict[str, Any]:
 
 
 class PythonHarness:
-    """One node's directory."""
+    """A test harness for the guide's executor on one node, with its state under `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory / "state"
@@ -58,7 +58,7 @@ class PythonHarness:
     def executor(self) -> Any:
         return example()["factory"](self.context)
 
-    def workload(self, behaviour: Behaviour) -> Workload:
+    def workload(self, behaviour: WorkloadBehavior) -> Workload:
         handler = "signal.SIG_IGN" if behaviour.ignores_stop else "lambda *_: os._exit(143)"
         runs_s = 1e9 if behaviour.runs_s is None else behaviour.runs_s
         source = SOURCE.format(
@@ -74,7 +74,7 @@ class PythonHarness:
     def broken_workload(self) -> Workload:
         return self.generic(GenericSpec("python", b"what now?"))
 
-    def generic(self, spec: GenericSpec, files: tuple[FileUse, ...] = ()) -> Workload:
+    def generic(self, spec: GenericSpec, files: tuple[FileReference, ...] = ()) -> Workload:
         ids = TaskId(self.ids.new()), ServiceId(self.ids.new()), RevisionNumber(1), Slot(1), self.node_id
         service = ServiceSpec("web", TaskSpec(spec, files=files))
         return Workload(*ids, "here", service, files_dir=f"{self.files}/{ids[0]}")
@@ -89,8 +89,8 @@ def harness(tmp_path: Path) -> PythonHarness:
 
 
 class TestGuideExecutor(ExecutorSuite):
-    """Everything that is asked of any executor."""
+    """The conformance tests that every executor must pass."""
 
 
 class TestGuideExecutorFiles(FilesSuite):
-    """Secrets and configs."""
+    """The conformance tests for secrets and configs."""

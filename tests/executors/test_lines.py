@@ -1,4 +1,4 @@
-"""Items of several lines and pieces of one are the same output as one item a line."""
+"""Tests that multi-line and partial-line log items represent the same output as one item per line."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.executors.base import LineEnd, LogLine, Stream
-from swarm.executors.lines import joined, last_lines, separate
+from swarm.executors.lines import join_log_lines, split_log_lines, take_last_lines
 from swarm.model.ids import Instant
 
 NOW = Instant(1.0)
@@ -22,8 +22,8 @@ ITEMS = st.lists(
 )
 
 
-def whole(items: list[LogLine]) -> list[tuple[Stream, bytes]]:
-    """The lines in the order of their ends, one character at a time."""
+def assemble_lines(items: list[LogLine]) -> list[tuple[Stream, bytes]]:
+    """Return the complete lines in the order in which they end. This reference implementation works byte by byte."""
     found: list[tuple[Stream, bytes]] = []
     open_lines = dict.fromkeys(Stream, b"")
     for item in items:
@@ -38,15 +38,15 @@ def whole(items: list[LogLine]) -> list[tuple[Stream, bytes]]:
 
 
 @given(ITEMS)
-def test_separate_items_are_the_same_lines(items: list[LogLine]) -> None:
-    found = list(separate(items))
-    assert whole(found) == whole(items)
+def test_separate_preserves_lines(items: list[LogLine]) -> None:
+    found = list(split_log_lines(items))
+    assert assemble_lines(found) == assemble_lines(items)
     assert not any(b"\n" in item.data for item in found)
 
 
 @given(ITEMS, st.integers(0, 12))
-def test_the_last_lines_are_whole(items: list[LogLine], count: int) -> None:
-    everything, found = whole(items), whole(last_lines(items, count))
+def test_last_lines_returns_complete_lines(items: list[LogLine], count: int) -> None:
+    everything, found = assemble_lines(items), assemble_lines(take_last_lines(items, count))
     assert len(found) == min(count, len(everything))
     for stream in Stream:
         told = [line for line in found if line[0] is stream]
@@ -55,8 +55,8 @@ def test_the_last_lines_are_whole(items: list[LogLine], count: int) -> None:
 
 
 @given(ITEMS)
-def test_joined_items_are_the_same_lines(items: list[LogLine]) -> None:
+def test_joining_items_preserves_lines(items: list[LogLine]) -> None:
     apart = [LogLine(item.stream, item.data, Instant(number / 3000), item.ending) for number, item in enumerate(items)]
-    found = list(joined(separate(apart)))
-    assert whole(found) == whole(items)
+    found = list(join_log_lines(split_log_lines(apart)))
+    assert assemble_lines(found) == assemble_lines(items)
     assert all(0 <= apart[0].at - found[0].at < 0.001 for _ in found[:1])

@@ -1,4 +1,4 @@
-"""The simulated executor against the suite, and what only a simulation has, in virtual time."""
+"""Runs the conformance suite and simulation-specific tests against the simulated executor, in virtual time."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from trio.testing import MockClock
 from swarm.executors.base import ExecutorError, TaskExited, TemporaryError, Workload
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import HealthCheck, ProcessSpec, ServiceSpec, TaskSpec
-from swarm.testing.executor import Script, SimulatedExecutor, SimulatedMachine, always, scripts_by_service
-from swarm.testing.executor_suite import Behaviour, ExecutorSuite
+from swarm.testing.executor import SimulatedExecutor, SimulatedMachine, TaskScript, scripts_by_service, use_script
+from swarm.testing.executor_suite import ExecutorSuite, WorkloadBehavior
 
 
 class SimulatedHarness:
-    """One simulated machine."""
+    """A test harness for one simulated host."""
 
     def __init__(self) -> None:
-        self.scripts: dict[str, Script] = {}
+        self.scripts: dict[str, TaskScript] = {}
         self.machine = SimulatedMachine(lambda workload: self.scripts[workload.spec.name])
 
     def executor(self) -> SimulatedExecutor:
         return SimulatedExecutor(self.machine)
 
-    def workload(self, behaviour: Behaviour) -> Workload:
+    def workload(self, behaviour: WorkloadBehavior) -> Workload:
         return self.scripted(
-            Script(
+            TaskScript(
                 prepare_s=0.01,
                 start_s=0.01,
                 runs_s=behaviour.runs_s,
@@ -38,9 +38,9 @@ class SimulatedHarness:
         )
 
     def broken_workload(self) -> Workload:
-        return self.scripted(Script(start_error="command 'x' was not found on this node"))
+        return self.scripted(TaskScript(start_error="command 'x' was not found on this node"))
 
-    def scripted(self, script: Script, grace_s: float | None = None) -> Workload:
+    def scripted(self, script: TaskScript, grace_s: float | None = None) -> Workload:
         number = len(self.scripts) + 1
         self.scripts[f"s{number}"] = script
         spec = ServiceSpec(f"s{number}", TaskSpec(ProcessSpec(("x",), stop_grace_s=grace_s)))
@@ -57,11 +57,13 @@ def harness() -> SimulatedHarness:
 
 
 class TestSimulatedExecutor(ExecutorSuite):
-    """Everything that is asked of any executor."""
+    """The conformance tests that every executor must pass."""
 
 
-async def test_loss_of_power_ends_all_and_keeps_the_disk(harness: SimulatedHarness, autojump_clock: MockClock) -> None:
-    workload = harness.scripted(Script())
+async def test_power_loss_stops_tasks_but_keeps_their_records(
+    harness: SimulatedHarness, autojump_clock: MockClock
+) -> None:
+    workload = harness.scripted(TaskScript())
     controller = harness.executor().controller(workload)
     await controller.prepare()
     await controller.start()
@@ -72,8 +74,10 @@ async def test_loss_of_power_ends_all_and_keeps_the_disk(harness: SimulatedHarne
     assert await harness.executor().known_tasks() == {workload.task_id}
 
 
-async def test_durations_are_virtual_and_noted(harness: SimulatedHarness, autojump_clock: MockClock) -> None:
-    controller = harness.executor().controller(harness.scripted(Script(prepare_s=3, start_s=4, runs_s=3600)))
+async def test_durations_use_virtual_time_and_are_recorded(
+    harness: SimulatedHarness, autojump_clock: MockClock
+) -> None:
+    controller = harness.executor().controller(harness.scripted(TaskScript(prepare_s=3, start_s=4, runs_s=3600)))
     begin = trio.current_time()
     await controller.prepare()
     await controller.start()
@@ -83,8 +87,8 @@ async def test_durations_are_virtual_and_noted(harness: SimulatedHarness, autoju
     assert times == [(3, "prepared"), (7, "started")]
 
 
-async def test_failures_as_scripted(harness: SimulatedHarness, autojump_clock: MockClock) -> None:
-    controller = harness.executor().controller(harness.scripted(Script(temporary_errors=2, start_error="no")))
+async def test_scripted_failures_are_raised(harness: SimulatedHarness, autojump_clock: MockClock) -> None:
+    controller = harness.executor().controller(harness.scripted(TaskScript(temporary_errors=2, start_error="no")))
     for _ in range(2):
         with pytest.raises(TemporaryError):
             await controller.prepare()
@@ -93,15 +97,15 @@ async def test_failures_as_scripted(harness: SimulatedHarness, autojump_clock: M
         await controller.start()
 
 
-def test_script_choosers(harness: SimulatedHarness) -> None:
-    workload = harness.scripted(Script())
-    assert always(Script(exit_code=1))(workload).exit_code == 1
-    assert scripts_by_service({"s1": Script(exit_code=2)})(workload).exit_code == 2
-    assert scripts_by_service({})(workload) == Script()
+def test_script_choosers_select_script_for_workload(harness: SimulatedHarness) -> None:
+    workload = harness.scripted(TaskScript())
+    assert use_script(TaskScript(exit_code=1))(workload).exit_code == 1
+    assert scripts_by_service({"s1": TaskScript(exit_code=2)})(workload).exit_code == 2
+    assert scripts_by_service({})(workload) == TaskScript()
 
 
-async def test_a_health_check_decides_when_a_task_has_started_and_when_it_has_failed(autojump_clock: MockClock) -> None:
-    machine = SimulatedMachine(always(Script(healthy_s=5, unhealthy_s=20)))
+async def test_health_check_determines_start_and_failure_times(autojump_clock: MockClock) -> None:
+    machine = SimulatedMachine(use_script(TaskScript(healthy_s=5, unhealthy_s=20)))
     task = TaskSpec(ProcessSpec(("x",), health=HealthCheck(("CMD", "x"))))
     ids = TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n")
     controller = SimulatedExecutor(machine).controller(Workload(*ids, "here", ServiceSpec("s", task)))

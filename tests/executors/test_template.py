@@ -1,4 +1,4 @@
-"""Placeholders: what they stand for, and the words that a wrong one is refused with."""
+"""Tests the expansion of template placeholders and the error messages for invalid ones."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.executors.base import ExecutorError, Workload
-from swarm.executors.template import check, expand_file, expand_workload, values_of
+from swarm.executors.template import build_template_values, expand_file, expand_workload, validate_templates
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import (
     ContainerSpec,
-    FileUse,
+    FileReference,
     GenericSpec,
     Global,
     GlobalJob,
-    Mode,
     Mount,
     NodeDescription,
     Platform,
     ProcessSpec,
     ReplicatedJob,
     RuntimeSpec,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
 )
 from swarm.model.states import FileKind
-from swarm.model.text.templates import TemplateError, expand
+from swarm.model.text.templates import TemplateError, expand_template
 
 
 def workload(runtime: RuntimeSpec, slot: int = 3) -> Workload:
@@ -38,14 +38,17 @@ def workload(runtime: RuntimeSpec, slot: int = 3) -> Workload:
     )
 
 
-VALUES = values_of(workload(ProcessSpec(("x",))))
+VALUES = build_template_values(workload(ProcessSpec(("x",))))
 
 
 @pytest.mark.parametrize(("mode", "slot"), [(ReplicatedJob(3, 3), "0"), (GlobalJob(), "nid"), (Global(), "nid")])
-def test_the_first_part_of_a_job_has_a_number_as_all_others(mode: Mode, slot: str) -> None:
-    """Its slot was the node's id, so that who splits work by slot lost part 0."""
+def test_slot_zero_expands_to_number_only_for_replicated_job(mode: ServiceMode, slot: str) -> None:
+    """Regression test: the slot expanded to the node ID, so programs that partition work by slot skipped part 0."""
     first = workload(ProcessSpec(("x",)), slot=0)
-    assert expand("{{.Task.Slot}}", values_of(evolve(first, spec=evolve(first.spec, mode=mode)))) == slot
+    assert (
+        expand_template("{{.Task.Slot}}", build_template_values(evolve(first, spec=evolve(first.spec, mode=mode))))
+        == slot
+    )
 
 
 @pytest.mark.parametrize(
@@ -74,8 +77,8 @@ def test_the_first_part_of_a_job_has_a_number_as_all_others(mode: Mode, slot: st
         ('a  {{- if ge "b" "a" -}}  b {{ end }} {{if gt "a" "b"}}c{{end}}{{if le "a" "a"}}d{{end}}', "ab  d"),
     ],
 )
-def test_placeholders(text: str, expanded: str) -> None:
-    assert expand(text, VALUES) == expanded
+def test_placeholders_are_expanded(text: str, expanded: str) -> None:
+    assert expand_template(text, VALUES) == expanded
 
 
 @pytest.mark.parametrize(
@@ -86,23 +89,23 @@ def test_placeholders(text: str, expanded: str) -> None:
         ("{{.Service.Labels.nope}}", ["nope", "tier"]),
         ('{{index .Service.Labels "nope"}}', ["nope", "com.example/zone"]),
         ("{{.Service.Labels}}", ["index"]),
-        ("{{.Task.Secrets}}", ["set"]),
+        ("{{.Task.Secrets}}", ["map"]),
         ('{{index (index .Service "Labels") "nope"}}', ["there is no 'nope'", "tier"]),
-        ("{{.Service}}", ["set"]),
+        ("{{.Service}}", ["map"]),
         ("{{.Service.Name.First}}", ["First"]),
         ("{{}}", ["empty"]),
         ("{{.Task.Slot", ["not closed", '{{"{{"}}']),
-        ("{{.Task.Slot | .Task.ID}}", ["after |", '{{"{{"}}']),
+        ("{{.Task.Slot | .Task.ID}}", ["followed by a function", '{{"{{"}}']),
         ("{{if .Task.Slot}}x", ["no {{end}}", '{{"{{"}}']),
         ("{{if .Task.Slot}}x{{else}}{{else}}{{end}}", ["two {{else}}"]),
         ("{{if .Task.Slot}}x{{else .Task.ID}}{{end}}", ["else if"]),
         ("{{if .Task.Slot}}x{{else}}{{.Nope}}{{end}}", [".Nope", "known:"]),
         ("{{if}}x{{end}}", ["not complete"]),
-        ("x{{end}}", ["{{end}} belongs to no"]),
-        ("{{if .Task.ID}}" * 20 + "{{end}}" * 20, ["within each other"]),
+        ("x{{end}}", ["{{end}} has no matching"]),
+        ("{{if .Task.ID}}" * 20 + "{{end}}" * 20, ["nested conditionals"]),
         ("{{eq .Task.Slot}}", ["eq compares"]),
-        ("{{not}}", ["not takes"]),
-        ("{{and}}", ["and takes"]),
+        ("{{not}}", ["not requires"]),
+        ("{{and}}", ["and requires"]),
         ("{{.Names}}", [".Names", '{{"{{"}}']),
         ("{{printf .Task.Slot}}", ["'printf'"]),
         ("{{.Task.Slot .Task.ID}}", [".Task.ID"]),
@@ -116,24 +119,24 @@ def test_placeholders(text: str, expanded: str) -> None:
         ('{{"open}}', ["not closed"]),
     ],
 )
-def test_refusals_name_the_placeholder(text: str, words: list[str]) -> None:
+def test_invalid_placeholder_error_names_the_problem(text: str, words: list[str]) -> None:
     with pytest.raises(TemplateError) as refused:
-        expand(text, VALUES)
+        expand_template(text, VALUES)
     for word in words:
         assert word in str(refused.value)
 
 
-def test_slot_of_a_global_task_is_its_node() -> None:
-    assert expand("{{.Task.Slot}}", values_of(workload(ProcessSpec(("x",)), slot=0))) == "nid"
+def test_slot_of_global_task_expands_to_node_id() -> None:
+    assert expand_template("{{.Task.Slot}}", build_template_values(workload(ProcessSpec(("x",)), slot=0))) == "nid"
 
 
-def test_process_fields() -> None:
+def test_process_spec_fields_are_expanded() -> None:
     spec = ProcessSpec(("serve", "--port={{.Task.Slot}}"), env=("A={{.Task.ID}}", "{{.Bad"), dir="/srv/{{.Task.Slot}}")
     runtime = expand_workload(workload(spec)).spec.task.runtime
     assert runtime == ProcessSpec(("serve", "--port=3"), env=("A=tid", "{{.Bad"), dir="/srv/3")
 
 
-def test_container_fields() -> None:
+def test_container_spec_fields_are_expanded() -> None:
     spec = ContainerSpec(
         "image-{{.Task.Slot}}",
         command=("run", "{{.Task.Slot}}"),
@@ -154,36 +157,42 @@ def test_container_fields() -> None:
     )
 
 
-def with_files(runtime: RuntimeSpec) -> Workload:
-    files = FileUse(FileKind.SECRET, "db-password", target="password"), FileUse(FileKind.CONFIG, "settings")
+def make_workload_with_files(runtime: RuntimeSpec) -> Workload:
+    files = FileReference(FileKind.SECRET, "db-password", target="password"), FileReference(FileKind.CONFIG, "settings")
     found = workload(runtime)
     task = evolve(found.spec.task, files=files)
     return evolve(found, spec=evolve(found.spec, task=task), files_dir="/run/files/tid")
 
 
-def test_paths_of_secrets_and_configs() -> None:
+def test_secret_and_config_placeholders_expand_to_paths() -> None:
     text = '{{index .Task.Secrets "db-password"}} {{.Task.Configs.settings}}'
-    assert expand(text, values_of(with_files(ContainerSpec("image")))) == "/run/secrets/password /settings"
+    assert (
+        expand_template(text, build_template_values(make_workload_with_files(ContainerSpec("image"))))
+        == "/run/secrets/password /settings"
+    )
     for runtime in (ProcessSpec(("x",)), GenericSpec("other")):
-        found = expand(text, values_of(with_files(runtime)))
+        found = expand_template(text, build_template_values(make_workload_with_files(runtime)))
         assert found == "/run/files/tid/secrets/password /run/files/tid/configs/settings"
 
 
-def test_secret_that_the_task_does_not_get_is_refused_before_any_node_is_known() -> None:
+def test_reference_to_unattached_secret_is_rejected_before_scheduling() -> None:
     command = ("x", '{{index .Task.Secrets "db-passwort"}}')
-    with pytest.raises(TemplateError, match=r"the task gets no secret 'db-passwort' \(there is: db-password\)"):
-        check(with_files(ProcessSpec(command)).spec)
-    with pytest.raises(TemplateError, match=r"the task gets no secret 'db-passwort' \(there is: none\)"):
-        check(workload(ProcessSpec(command)).spec)
+    with pytest.raises(TemplateError, match=r"the task has no secret 'db-passwort' \(available: db-password\)"):
+        validate_templates(make_workload_with_files(ProcessSpec(command)).spec)
+    with pytest.raises(TemplateError, match=r"the task has no secret 'db-passwort' \(available: none\)"):
+        validate_templates(workload(ProcessSpec(command)).spec)
 
 
-CONFIG, SECRET = FileUse(FileKind.CONFIG, "settings"), FileUse(FileKind.SECRET, "db-password", target="password")
+CONFIG, SECRET = (
+    FileReference(FileKind.CONFIG, "settings"),
+    FileReference(FileKind.SECRET, "db-password", target="password"),
+)
 
 
-def rendered(text: str, use: FileUse = CONFIG) -> str:
+def render_file(text: str, use: FileReference = CONFIG) -> str:
     runtime = ContainerSpec("image", env=("MODE=slow", "MODE=fast", "WHO={{.Task.Slot}}", "BARE"))
     contents = {CONFIG: b"", SECRET: b"s3cret {{.No}}\xff", use: text.encode()}
-    return expand_file(with_files(runtime), use, contents).decode(errors="replace")
+    return expand_file(make_workload_with_files(runtime), use, contents).decode(errors="replace")
 
 
 @pytest.mark.parametrize(
@@ -196,38 +205,38 @@ def rendered(text: str, use: FileUse = CONFIG) -> str:
         ('{{config "settings" | len}}', None),
     ],
 )
-def test_a_config_that_is_a_template(text: str, found: str | None) -> None:
+def test_templated_config_is_rendered(text: str, found: str | None) -> None:
     if found is None:
         with pytest.raises(
             ExecutorError, match=r"config settings: .*'len' is not a function; known: .*, env, secret, config"
         ):
-            rendered(text)
+            render_file(text)
     else:
-        assert rendered(text) == found
+        assert render_file(text) == found
 
 
-def test_what_a_template_cannot_have_is_named_and_no_secret_is_shown() -> None:
-    with pytest.raises(ExecutorError, match=r"the task gets no secret 'key' \(there is: db-password, password\)"):
-        rendered('{{secret "key"}}')
-    with pytest.raises(ExecutorError, match=r"secret db-password: its template has a wrong placeholder$"):
-        rendered("hunter2 {{hunter2}}", SECRET)
+def test_template_errors_name_missing_secret_but_hide_secret_content() -> None:
+    with pytest.raises(ExecutorError, match=r"the task has no secret 'key' \(available: db-password, password\)"):
+        render_file('{{secret "key"}}')
+    with pytest.raises(ExecutorError, match=r"secret db-password: the template has an invalid placeholder$"):
+        render_file("hunter2 {{hunter2}}", SECRET)
 
 
-def test_bad_placeholder_is_an_executor_error_with_its_place() -> None:
+def test_bad_placeholder_raises_executor_error_with_location() -> None:
     with pytest.raises(ExecutorError, match=r"argument 2: \{\{.Nope\}\}"):
         expand_workload(workload(ProcessSpec(("x", "{{.Nope}}"))))
 
 
-def test_check_before_any_node_is_known() -> None:
-    check(workload(ProcessSpec(("x", "{{.Node.Hostname}} {{.Service.Labels.tier}}"))).spec)
+def test_placeholders_are_validated_before_scheduling() -> None:
+    validate_templates(workload(ProcessSpec(("x", "{{.Node.Hostname}} {{.Service.Labels.tier}}"))).spec)
     with pytest.raises(ValueError, match="environment variable A"):
-        check(workload(ProcessSpec(("x",), env=("A={{.Service.Labels.nope}}",))).spec)
+        validate_templates(workload(ProcessSpec(("x",), env=("A={{.Service.Labels.nope}}",))).spec)
 
 
 @given(st.text(alphabet='{}."`()|ab Task.SlotServiceNameindexjoin\\', max_size=40))
 def test_any_text_expands_or_is_refused(text: str) -> None:
     try:
-        expanded = expand(text, VALUES)
+        expanded = expand_template(text, VALUES)
     except TemplateError:
         return
     assert "{{" in text or expanded == text
@@ -236,4 +245,4 @@ def test_any_text_expands_or_is_refused(text: str) -> None:
 @given(st.text(max_size=20).filter(lambda text: "{{" not in text))
 def test_inserted_text_is_not_expanded_again(text: str) -> None:
     values = {"Service": {"Name": text + "{{.Service.Name}}"}}
-    assert expand("<{{.Service.Name}}>", values) == f"<{text}{{{{.Service.Name}}}}>"
+    assert expand_template("<{{.Service.Name}}>", values) == f"<{text}{{{{.Service.Name}}}}>"

@@ -1,4 +1,4 @@
-"""Template expansion has one budget for a spec or a file, whichever way a template tries to multiply its work."""
+"""Tests that template expansion has one budget per spec or file, no matter how a template multiplies its work."""
 
 from __future__ import annotations
 
@@ -14,10 +14,16 @@ from hypothesis import strategies as st
 from swarm.executors import template
 from swarm.executors.base import ExecutorError
 from swarm.model.rules.limits import PLACEHOLDERS_MAX
-from swarm.model.specs import ContainerSpec, FileUse, Mount, ProcessSpec, RuntimeSpec, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, FileReference, Mount, ProcessSpec, RuntimeSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
-from swarm.model.text.templates import CHARACTERS_MAX, Budget, TemplateError, TemplateLimitError, expand
-from tests.executors.test_template import CONFIG, SECRET, VALUES, rendered, workload
+from swarm.model.text.templates import (
+    EXPANSION_CHARACTERS_MAX,
+    ExpansionBudget,
+    TemplateError,
+    TemplateLimitError,
+    expand_template,
+)
+from tests.executors.test_template import CONFIG, SECRET, VALUES, render_file, workload
 
 
 def nest_joins(levels: int) -> str:
@@ -40,8 +46,8 @@ def test_text_is_refused_before_it_is_built() -> None:
     tracemalloc.start()
     try:
         with pytest.raises(TemplateLimitError, match="expand to more than"):
-            expand(BOMB, VALUES)
-        assert tracemalloc.get_traced_memory()[1] < 2 * CHARACTERS_MAX
+            expand_template(BOMB, VALUES)
+        assert tracemalloc.get_traced_memory()[1] < 2 * EXPANSION_CHARACTERS_MAX
     finally:
         tracemalloc.stop()
 
@@ -76,7 +82,7 @@ def test_text_is_refused_before_it_is_built() -> None:
 def test_spec_over_budget_is_refused_by_the_leader_and_by_the_node(runtime: RuntimeSpec) -> None:
     spec = make_spec(runtime)
     with pytest.raises(TemplateLimitError) as refused:
-        template.check(spec)
+        template.validate_templates(spec)
     assert len(str(refused.value)) < 200
     with pytest.raises(ExecutorError, match=r"more than \d+ characters|too many or too long"):
         template.expand_workload(evolve(workload(runtime), spec=spec))
@@ -84,17 +90,17 @@ def test_spec_over_budget_is_refused_by_the_leader_and_by_the_node(runtime: Runt
 
 def test_budget_admits_as_many_ordinary_placeholders_as_a_spec_may_have() -> None:
     spec = make_spec(ProcessSpec(("a",), env=('A={{index .Service.Labels "com.example/tier"}}',) * PLACEHOLDERS_MAX))
-    template.check(evolve(spec, labels={"com.example/tier": "front"}))
+    template.validate_templates(evolve(spec, labels={"com.example/tier": "front"}))
 
 
 def test_stored_spec_over_budget_stays_changeable_but_its_templates_do_not() -> None:
     stored = make_spec(ContainerSpec("a:1", env=(f"A={LARGE}",) * 15))
     template.expand_workload(evolve(workload(stored.task.runtime), spec=stored))
-    template.check(make_spec(ContainerSpec("a:2", env=(f"A={LARGE}",) * 15)), stored)
+    template.validate_templates(make_spec(ContainerSpec("a:2", env=(f"A={LARGE}",) * 15)), stored)
     with pytest.raises(TemplateLimitError):
-        template.check(make_spec(ContainerSpec("a:1", env=(f"A={LARGE}",) * 16)), stored)
+        template.validate_templates(make_spec(ContainerSpec("a:1", env=(f"A={LARGE}",) * 16)), stored)
     with pytest.raises(TemplateLimitError):
-        template.check(stored, evolve(stored, labels={"large": "small until this update"}))
+        template.validate_templates(stored, evolve(stored, labels={"large": "small until this update"}))
 
 
 @pytest.mark.parametrize("use", [CONFIG, SECRET])
@@ -108,17 +114,17 @@ def test_stored_spec_over_budget_stays_changeable_but_its_templates_do_not() -> 
     ],
     ids=["joins", "placeholders", "operands", "includes itself"],
 )
-def test_file_over_budget_fails_its_task_and_says_why(use: FileUse, text: str, message: str) -> None:
+def test_file_over_budget_fails_task_with_reason(use: FileReference, text: str, message: str) -> None:
     with pytest.raises(ExecutorError, match=f"^{use.kind.value} {use.name}: .*{message}"):
-        rendered(text, use)
+        render_file(text, use)
 
 
 def test_file_may_have_thousands_of_placeholders() -> None:
-    assert rendered("{{.Task.Slot -}}\n" * template.FILE_PLACEHOLDERS_MAX) == "3" * template.FILE_PLACEHOLDERS_MAX
+    assert render_file("{{.Task.Slot -}}\n" * template.FILE_PLACEHOLDERS_MAX) == "3" * template.FILE_PLACEHOLDERS_MAX
 
 
 def test_growth_of_all_files_of_a_task_is_limited() -> None:
-    uses = [FileUse(FileKind.CONFIG, "settings", target=f"copy-{number}") for number in range(10)]
+    uses = [FileReference(FileKind.CONFIG, "settings", target=f"copy-{number}") for number in range(10)]
     contents = dict.fromkeys(uses, nest_joins(6).encode())
     with pytest.raises(ExecutorError, match="templates add more than 16 MiB"):
         list(template.expand_files(workload(ProcessSpec(("a",))), uses, contents))
@@ -126,7 +132,7 @@ def test_growth_of_all_files_of_a_task_is_limited() -> None:
 
 def test_empty_placeholder_is_quoted_briefly() -> None:
     with pytest.raises(TemplateError, match="is empty") as refused:
-        expand("{{" + " " * 10_000 + "}}", VALUES)
+        expand_template("{{" + " " * 10_000 + "}}", VALUES)
     assert len(str(refused.value)) < 200
 
 
@@ -135,11 +141,11 @@ def test_prefilter_finds_the_same_misspellings_as_difflib(pieces: list[str]) -> 
     text = "".join(pieces)
     names = re.findall(r"(?<![\w.)])\.([A-Za-z_]\w*)", text)
     expected = any(get_close_matches(name, ("Service", "Node", "Task"), 1, 0.75) for name in names)
-    assert template._has_cluster_placeholder(text, Budget()) is expected
+    assert template._has_cluster_placeholder(text, ExpansionBudget()) is expected
 
 
 @pytest.mark.parametrize("item", ["10.0.0.1,", "www.example.com.,", "... "])
 def test_dots_that_cannot_start_a_placeholder_are_free(item: str) -> None:
     runtime = ContainerSpec("a", env=("DASH={{instance}} " + item * 14_000,))
-    template.check(make_spec(runtime))
+    template.validate_templates(make_spec(runtime))
     assert template.expand_workload(workload(runtime)).spec.task.runtime == runtime

@@ -1,8 +1,8 @@
-"""Gives random input to the decoders for as long as one likes, and prints what repeats each failure.
+"""Feeds random input to the decoders for a given time, and prints the command that reproduces each failure.
 
 python -m tests.fuzz --minutes 10               # all decoders in turn, with a new seed
-python -m tests.fuzz --minutes 10 dns compose   # these
-python -m tests.fuzz --seed 7 --number 1234 dns # one input again, with the whole traceback
+python -m tests.fuzz --minutes 10 dns compose   # only these decoders
+python -m tests.fuzz --seed 7 --number 1234 dns # replay one input, with the full traceback
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import time
 from itertools import count
 
 from tests.fuzz.decoders import DECODERS
-from tests.fuzz.trial import Failure, attempt
+from tests.fuzz.trial import FuzzFailure, run_fuzz_case
 
 ROUND = 200
-"""Inputs for one decoder before the next one's turn."""
+"""The number of inputs for one decoder before switching to the next."""
 
 
 def main() -> int:
-    """Exit code 1 if a decoder failed."""
+    """Run the fuzzer and return the exit code, which is 1 if a decoder failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description="Random input for every decoder.")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"decoders: {', '.join(DECODERS)} (default: all)")
     parser.add_argument("--minutes", type=float, default=1.0)
@@ -35,7 +35,7 @@ def main() -> int:
     seed = asked.seed or secrets.token_hex(4)
     if asked.number is not None:
         for decoder in chosen:
-            attempt(decoder, seed, asked.number)
+            run_fuzz_case(decoder, seed, asked.number)
         return 0
     end, failed, tried = time.monotonic() + asked.minutes * 60, set[str](), 0
     for first in count(0, ROUND):
@@ -45,8 +45,8 @@ def main() -> int:
                     break
                 tried += 1
                 try:
-                    attempt(decoder, seed, number)
-                except Failure as failure:
+                    run_fuzz_case(decoder, seed, number)
+                except FuzzFailure as failure:
                     print(failure, flush=True)
                     failed.add(decoder.name)
         if time.monotonic() >= end or len(failed) == len(chosen):

@@ -1,4 +1,4 @@
-"""The decoders of everything that a peer, a client or a file brings, with valid samples."""
+"""Lists the decoders for all input from peers, clients and files, with valid samples."""
 
 from __future__ import annotations
 
@@ -10,4 +10,4 @@ from tests.fuzz.trial import Decoder
 DECODERS: Final[dict[str, Decoder]] = {
     decoder.name: decoder for decoder in (*network.DECODERS, *files.DECODERS, *services.DECODERS, *transfers.DECODERS)
 }
-"""By name. A new decoder belongs in the table of one of these modules."""
+"""All decoders by name. A new decoder belongs in the table of one of these modules."""

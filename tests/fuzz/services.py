@@ -1,4 +1,4 @@
-"""Parsers of what users write into a service, and of what its helpers answer: metrics, CSI plugins and an external CA."""
+"""Fuzz targets for the parsers of service settings and of responses from metric sources, CSI plugins and an external CA."""
 
 from __future__ import annotations
 
@@ -10,37 +10,37 @@ from typing import Any, Final
 
 import trio
 
-from swarm.actors.agent.usage import PAGE_BYTES_MAX, number_in
+from swarm.actors.agent.usage import RESPONSE_BYTES_MAX, parse_metric_value
 from swarm.ca import certificates as pki
 from swarm.ca import cfssl
 from swarm.ca.identity import PeerRole
-from swarm.commands.services.after import dependency
-from swarm.commands.services.scaling import with_scaling
+from swarm.commands.services.after import parse_dependency
+from swarm.commands.services.scaling import apply_scaling_flags
 from swarm.csi import protobuf
-from swarm.csi.errors import CallError
-from swarm.csi.methods import METHODS
-from swarm.docker_api.csi_volume_json import read_volume
+from swarm.csi.errors import CsiCallError
+from swarm.csi.methods import CSI_METHODS
+from swarm.docker_api.csi_volume_json import parse_volume_spec
 from swarm.executors import template
 from swarm.executors.base import ExecutorError, Workload
-from swarm.model.cron.crontab import times_of
+from swarm.model.cron.crontab import parse_cron_expression
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
-from swarm.model.rules.validate import problems
+from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import (
     Autoscale,
     ContainerSpec,
-    FileUse,
-    Measure,
+    CronSchedule,
+    FileReference,
+    MetricKind,
     Mount,
     ProcessSpec,
     ReplicatedJob,
     ScaleMetric,
-    Schedule,
     ServiceSpec,
     TaskSpec,
 )
 from swarm.model.states import FileKind
-from swarm.plan.autoscale import PERIOD_S, Figure, decide
-from swarm.plan.cron.due import next_due
+from swarm.plan.autoscale import MEASUREMENT_PERIOD_S, MetricSample, decide_replicas
+from swarm.plan.cron.due import find_next_due
 from swarm.runtime.errors import SwarmError
 from tests.csi.replay import make_response, replay
 from tests.fuzz.network import LEAF, NOW, REQUEST, ROOT
@@ -50,7 +50,7 @@ MESSAGE_LENGTH_MAX: Final = 1_000
 _TASK: Final = TaskSpec(ProcessSpec(("httpd",), env=("MODE=fast",)))
 _SERVICE: Final = ServiceSpec("web", _TASK, labels={"tier": "front"})
 _WORKLOAD: Final = Workload(TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n"), "host", _SERVICE)
-_CONFIG, _SECRET = FileUse(FileKind.CONFIG, "settings"), FileUse(FileKind.SECRET, "key")
+_CONFIG, _SECRET = FileReference(FileKind.CONFIG, "settings"), FileReference(FileKind.SECRET, "key")
 _TEMPLATES: Final = (
     b'a {{.Service.Name}} {{- index .Service.Labels "tier" -}} {{/* note */}} {{"{{"}}',
     b'{{if eq .Task.Slot "1" `2`}}x{{else if not (or "" "\\n")}}y{{else}}{{.Node.ID | join "-" "a"}}{{end}}',
@@ -59,7 +59,7 @@ _TEMPLATES: Final = (
 
 
 def _read_text(read: Callable[[str], Any]) -> Callable[[bytes], None]:
-    """Wrap a parser of text. Its errors must be short, and must not be Python's own advice on long integers."""
+    """Wrap a text parser. Its error messages must be short, and must not be Python's own message about long integers."""
 
     def decode(data: bytes) -> None:
         try:
@@ -72,21 +72,21 @@ def _read_text(read: Callable[[str], Any]) -> Callable[[bytes], None]:
 
 
 def _validate(spec: ServiceSpec) -> bool:
-    found = problems(spec)
+    found = find_spec_problems(spec)
     assert all(len(problem) <= MESSAGE_LENGTH_MAX for problem in found), "a message is too long"
     return not found
 
 
 def _read_schedule(text: str) -> None:
-    schedule = Schedule(text)
+    schedule = CronSchedule(text)
     if _validate(ServiceSpec("job", _TASK, ReplicatedJob(), schedule=schedule)):
-        next_due(schedule, "job", Instant(NOW))
-    times_of(text, "job")
+        find_next_due(schedule, "job", Instant(NOW))
+    parse_cron_expression(text, "job")
 
 
 def _check_templates(text: str) -> None:
     runtime = ContainerSpec("a", args=(text,), env=(f"A={text}",), mounts=(Mount("/a", text),))
-    template.check(ServiceSpec("web", TaskSpec(runtime), labels=_SERVICE.labels))
+    template.validate_templates(ServiceSpec("web", TaskSpec(runtime), labels=_SERVICE.labels))
 
 
 def _expand_config(data: bytes) -> None:
@@ -94,23 +94,23 @@ def _expand_config(data: bytes) -> None:
 
 
 def _scale(rules: Autoscale, value: float) -> None:
-    """Decide often enough for the statistics over the history to run."""
+    """Run the autoscaler often enough that it computes statistics over its history."""
     history = None
-    for now in (PERIOD_S * number for number in range(8)):
-        history = decide(
-            rules, rules.replicas_min, [[Figure(value, now)] * 2] * len(rules.metrics), history, now
+    for now in (MEASUREMENT_PERIOD_S * number for number in range(8)):
+        history = decide_replicas(
+            rules, rules.replicas_min, [[MetricSample(value, now)] * 2] * len(rules.metrics), history, now
         ).history
 
 
 def _read_metric_answer(data: bytes) -> None:
-    text = data[:PAGE_BYTES_MAX].decode("utf-8", "replace")
-    _scale(Autoscale(1, 10, (ScaleMetric(Measure.COMMAND, 0.5, "count"),)), number_in(text))
+    text = data[:RESPONSE_BYTES_MAX].decode("utf-8", "replace")
+    _scale(Autoscale(1, 10, (ScaleMetric(MetricKind.COMMAND, 0.5, "count"),)), parse_metric_value(text))
 
 
 def _read_autoscale_flags(text: str) -> None:
     bounds, *metrics = text.split("\n")
     try:
-        spec = with_scaling(_SERVICE, {"autoscale": bounds, "autoscale_on": metrics})
+        spec = apply_scaling_flags(_SERVICE, {"autoscale": bounds, "autoscale_on": metrics})
     except ValueError as error:  # the command line repeats the flag in full, on the user's own terminal
         raise ValueError(str(error)[-MESSAGE_LENGTH_MAX:]) from None
     if _validate(spec) and spec.autoscale is not None:
@@ -118,17 +118,17 @@ def _read_autoscale_flags(text: str) -> None:
 
 
 def _read_after_flag(text: str) -> None:
-    _validate(ServiceSpec("web", _TASK, after=(dependency(text),)))
+    _validate(ServiceSpec("web", _TASK, after=(parse_dependency(text),)))
 
 
 def _read_csi_message(data: bytes) -> None:
-    for _, response in METHODS.values():
+    for _, response in CSI_METHODS.values():
         with suppress(ValueError):
             protobuf.decode(response, data)
 
 
 def _encode_csi_response(method: str, **values: Any) -> bytes:
-    return protobuf.encode(METHODS[method][1], values)
+    return protobuf.encode(CSI_METHODS[method][1], values)
 
 
 def _read_docker_volume(data: bytes) -> None:
@@ -136,7 +136,7 @@ def _read_docker_volume(data: bytes) -> None:
         body = json.loads(data)
     except (ValueError, RecursionError):
         return  # the HTTP handler refuses it
-    read_volume(body)
+    parse_volume_spec(body)
 
 
 def _encode_cfssl_answer(certificate: bytes) -> bytes:
@@ -168,7 +168,13 @@ _DOCKER_VOLUME: Final = {
     },
 }
 _read_leaf = partial(
-    cfssl.read_leaf, csr_pem=REQUEST, root_pem=ROOT, node_id="n", cluster_id="c", role=PeerRole.WORKER, now=NOW
+    cfssl.parse_leaf_response,
+    csr_pem=REQUEST,
+    root_pem=ROOT,
+    node_id="n",
+    cluster_id="c",
+    role=PeerRole.WORKER,
+    now=NOW,
 )
 
 DECODERS: Final = (
@@ -189,10 +195,10 @@ DECODERS: Final = (
         _encode_csi_response("Controller/CreateVolume", volume=_CREATED),
         _encode_csi_response("Node/NodeGetCapabilities", capabilities=[{"one": {"type": 1}}]),
     )),
-    Decoder("csi-grpc", lambda data: trio.run(replay, data), (CallError,), (make_response(_NODE_INFO),)),
+    Decoder("csi-grpc", lambda data: trio.run(replay, data), (CsiCallError,), (make_response(_NODE_INFO),)),
     Decoder("docker-volume", _read_docker_volume, (SwarmError,), (json.dumps(_DOCKER_VOLUME).encode(),)),
     Decoder("cfssl-leaf", _read_leaf, (pki.CertificateError,), (_encode_cfssl_answer(LEAF),)),
-    Decoder("cfssl-cross", lambda data: cfssl.read_cross(data, ROOT, ROOT), (pki.CertificateError,), (
+    Decoder("cfssl-cross", lambda data: cfssl.parse_cross_sign_response(data, ROOT, ROOT), (pki.CertificateError,), (
         _encode_cfssl_answer(ROOT),
     )),
 )  # fmt: skip

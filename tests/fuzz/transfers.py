@@ -19,9 +19,9 @@ from typing import Final
 import msgpack
 
 from swarm.ports.storage import disk, tar_archives
-from swarm.ports.volumes.tree_copy import DIGEST_BYTES, CopyBroken
+from swarm.ports.volumes.tree_copy import BLOCK_DIGEST_BYTES, TreeCopyError
 from swarm.ports.volumes.tree_manifest import BadManifest, ManifestReader
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from tests.fuzz.trial import Decoder
 
 _CHECKSUM: Final = slice(148, 156)
@@ -58,8 +58,8 @@ def _guarded_target() -> Iterator[Path]:
 
 # --- volume copies ---------------------------------------------------------------------------------------------------
 def _receive_pass(data: bytes) -> None:
-    with _guarded_target() as target, closing(Receiver(target, number=1)) as receiver:
-        receiver.begin()
+    with _guarded_target() as target, closing(TreeReceiver(target, number=1)) as receiver:
+        receiver.start_pass()
         receiver.write(data[: len(data) // 2])
         receiver.write(data[len(data) // 2 :])
 
@@ -95,13 +95,15 @@ def _read_manifest(data: bytes) -> None:
     reader.finish()
 
 
-_MANIFEST: Final = b"".join(map(msgpack.packb, (None, (b"d/f", 7, bytes(DIGEST_BYTES)), bytes(2 * DIGEST_BYTES), True)))
+_MANIFEST: Final = b"".join(
+    map(msgpack.packb, (None, (b"d/f", 7, bytes(BLOCK_DIGEST_BYTES)), bytes(2 * BLOCK_DIGEST_BYTES), True))
+)
 
 
 # --- swarm cp --------------------------------------------------------------------------------------------------------
 def _unpack_archive(data: bytes) -> None:
-    with _guarded_target() as target, tar_archives.open_stream(io.BytesIO(_fix_checksums(data))) as archive:
-        tar_archives.extract(archive, str(target), ".", lambda path: None)
+    with _guarded_target() as target, tar_archives.open_archive_stream(io.BytesIO(_fix_checksums(data))) as archive:
+        tar_archives.extract_archive(archive, str(target), ".", lambda path: None)
 
 
 def _fix_checksums(data: bytes) -> bytes:
@@ -137,7 +139,7 @@ def _make_archive(format: int) -> bytes:
 
 
 DECODERS: Final = (
-    Decoder("tree-pass", _receive_pass, (CopyBroken, OSError), _PASSES),
+    Decoder("tree-pass", _receive_pass, (TreeCopyError, OSError), _PASSES),
     Decoder("tree-manifest", _read_manifest, (BadManifest,), (_MANIFEST,)),
     Decoder(
         "cp-archive",

@@ -1,6 +1,6 @@
-"""Gives random input to a decoder, and judges what it does: it returns a value, or raises an error that it names.
+"""Feeds random input to a decoder and checks that it either returns a value or raises one of its declared errors.
 
-Input `N` of a seed is the same in every run, so a failure is repeated by its number.
+Input `N` of a seed is the same in every run, so a failure can be reproduced from its number.
 """
 
 from __future__ import annotations
@@ -16,35 +16,35 @@ from attrs import field, frozen
 from tests.fuzz.inputs import make_input
 
 CPU_S_MAX: Final = 5.0
-"""Seconds of processor time for one input of 64 KiB at most. A busy machine does not add to it."""
+"""The CPU time limit in seconds for one input of up to 64 KiB. Other load on the host does not count toward it."""
 MEMORY_BYTES_MAX: Final = 512 << 20
-"""How much one input may add to the most memory that the process ever had."""
+"""The maximum number of bytes by which one input may raise the peak memory usage of the process."""
 
 
 @frozen
 class Decoder:
-    """A function that reads bytes of a peer, a client or a file."""
+    """A fuzz target: a function that parses bytes from a peer, a client or a file."""
 
     name: str
     read: Callable[[bytes], Any]
     errors: tuple[type[Exception], ...] = ()
-    """What it may raise. Nothing, if it returns a value for any input."""
+    """The exception types that the decoder may raise. Empty if it returns a value for every input."""
     samples: tuple[bytes, ...] = field(default=(), repr=False)
-    """Valid input, which is changed."""
+    """Valid inputs that the fuzzer mutates."""
 
 
-class Failure(AssertionError):
-    """A decoder did something else with an input."""
+class FuzzFailure(AssertionError):
+    """Raised when a decoder raises an undeclared error or exceeds its time or memory limit."""
 
 
-def input_of(decoder: Decoder, seed: str, number: int) -> bytes:
-    """Input `number` of a seed."""
+def generate_input(decoder: Decoder, seed: str, number: int) -> bytes:
+    """Return input `number` of a seed."""
     return make_input(random.Random(f"{decoder.name}/{seed}/{number}"), decoder.samples)
 
 
-def attempt(decoder: Decoder, seed: str, number: int) -> None:
-    """Give one input to the decoder. Raises `Failure` with what repeats it."""
-    data = input_of(decoder, seed, number)
+def run_fuzz_case(decoder: Decoder, seed: str, number: int) -> None:
+    """Feed one input to the decoder. If it misbehaves, raise `FuzzFailure` with the command that reproduces the failure."""
+    data = generate_input(decoder, seed, number)
     before, began = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss, time.process_time()
     problem, cause = "", None
     try:
@@ -62,4 +62,4 @@ def attempt(decoder: Decoder, seed: str, number: int) -> None:
     if problem:
         shown = repr(data) if len(data) <= 300 else f"{data[:200]!r}... ({len(data)} bytes)"
         again = f"python -m tests.fuzz --seed {seed} --number {number} {decoder.name}"
-        raise Failure(f"{decoder.name} {problem}\n  input: {shown}\n  again: {again}") from cause
+        raise FuzzFailure(f"{decoder.name} {problem}\n  input: {shown}\n  again: {again}") from cause

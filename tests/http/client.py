@@ -1,4 +1,4 @@
-"""A client for tests: sends bytes to a server over a stream in memory, and reads its answers with h11."""
+"""Provides a test client that sends bytes to a server over an in-memory stream and parses the responses with h11."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import trio
 import trio.testing
 from attrs import frozen
 
-from swarm.http.exchange import Limits
-from swarm.http.server import Server
+from swarm.http.exchange import HttpLimits
+from swarm.http.server import HttpServer
 from swarm.http.values import Handler
 
 
 @frozen
-class Got:
+class ReceivedResponse:
     status: int
     headers: dict[str, str]
     body: bytes
@@ -27,8 +27,8 @@ class Client:
         self.stream = stream
         self.http = h11.Connection(h11.CLIENT)
 
-    async def ask(self, method: str, target: str, body: bytes = b"", *headers: tuple[str, str]) -> Got:
-        """Send a request, and read its answer."""
+    async def ask(self, method: str, target: str, body: bytes = b"", *headers: tuple[str, str]) -> ReceivedResponse:
+        """Send a request and return its response."""
         self.http.send(h11.Request(method=method, target=target, headers=[("Host", "x"), *self.length(body), *headers]))
         lines = [f"{method} {target} HTTP/1.1", "Host: x"]
         lines += [f"{name}: {value}" for name, value in (*self.length(body), *headers)]
@@ -53,8 +53,8 @@ class Client:
                 return event
             self.http.receive_data(await self.stream.receive_some())
 
-    async def answer(self) -> Got:
-        """The next whole answer."""
+    async def answer(self) -> ReceivedResponse:
+        """Read and return the next complete response."""
         head = await self.event()
         while isinstance(head, h11.InformationalResponse):
             head = await self.event()
@@ -63,14 +63,14 @@ class Client:
         while isinstance(event := await self.event(), h11.Data):
             body += event.data
         assert isinstance(event, h11.EndOfMessage), event
-        return Got(head.status_code, {name.decode(): value.decode() for name, value in head.headers}, body)
+        return ReceivedResponse(head.status_code, {name.decode(): value.decode() for name, value in head.headers}, body)
 
 
 @asynccontextmanager
-async def connected(handler: Handler, limits: Limits | None = None) -> AsyncGenerator[Client, None]:
-    """A client of a server with this handler."""
+async def connect_to_handler(handler: Handler, limits: HttpLimits | None = None) -> AsyncGenerator[Client, None]:
+    """Start a server with this handler, and yield a client that is connected to it."""
     ours, theirs = trio.testing.memory_stream_pair()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Server(handler, limits).take, theirs)
+        nursery.start_soon(HttpServer(handler, limits).serve_connection, theirs)
         yield Client(ours)
         await ours.aclose()

@@ -1,4 +1,4 @@
-"""Routes find their handler by method and path, whatever the order of the table."""
+"""Tests that requests are routed by method and path, regardless of the order of the route table."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.http.routes import Found, Route, Routes, split_version
-from swarm.http.values import Answer, Body, HttpRequest, Refusal, text_response
+from swarm.http.routes import Route, RouteMatch, Routes, split_version
+from swarm.http.values import Body, HandlerResult, HttpRejection, HttpRequest, text_response
 
 
 class NoBody:
-    async def read(self, limit: int = 0) -> bytes | Refusal:
+    async def read(self, limit: int = 0) -> bytes | HttpRejection:
         return b""
 
 
@@ -23,7 +23,7 @@ REQUEST = HttpRequest("GET", "/", "/", {}, (), BODY)
 def handler(name: str) -> Route:
     method, _, pattern = name.partition(" ")
 
-    async def answer(request: HttpRequest) -> Answer:
+    async def answer(request: HttpRequest) -> HandlerResult:
         return text_response(name)
 
     answer.__name__ = name
@@ -58,11 +58,11 @@ TABLE = [
         ("GET /services/a/b/c/d", 404, {}),
     ],
 )
-def test_a_request_finds_its_handler(asked: str, found: str | int, parameters: dict[str, str]) -> None:
+def test_request_is_routed_to_its_handler(asked: str, found: str | int, parameters: dict[str, str]) -> None:
     method, _, path = asked.partition(" ")
     for table in (TABLE, TABLE[::-1]):
         got = Routes(table).find(evolve(REQUEST, method=method, path=path))
-        if isinstance(got, Found):
+        if isinstance(got, RouteMatch):
             assert (got.handler.__name__, got.request.parameters) == (found, parameters)  # type: ignore[attr-defined]  # a function
         else:
             assert got.status == found
@@ -77,10 +77,10 @@ def test_a_request_finds_its_handler(asked: str, found: str | int, parameters: d
         ("/volumes", None, "/volumes"),
     ],
 )
-def test_a_version_is_split_off(path: str, version: tuple[int, int] | None, rest: str) -> None:
+def test_api_version_prefix_is_split_from_the_path(path: str, version: tuple[int, int] | None, rest: str) -> None:
     assert split_version(path) == (version, rest)
 
 
 @given(st.text(st.characters(codec="ascii"), max_size=40))
-def test_any_path_is_found_or_refused(path: str) -> None:
-    assert isinstance(Routes(TABLE).find(evolve(REQUEST, path=path)), Found | Refusal)
+def test_any_path_is_routed_or_rejected(path: str) -> None:
+    assert isinstance(Routes(TABLE).find(evolve(REQUEST, path=path)), RouteMatch | HttpRejection)

@@ -1,4 +1,4 @@
-"""The HTTP server answers what is right, refuses what is past a limit, and survives everything else."""
+"""Tests that the HTTP server serves valid requests, rejects those that exceed a limit, and survives any other input."""
 
 from __future__ import annotations
 
@@ -13,31 +13,31 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from swarm.http.exchange import Limits
-from swarm.http.server import Server
+from swarm.http.exchange import HttpLimits
+from swarm.http.server import HttpServer
 from swarm.http.values import (
-    Answer,
+    ConnectionTakeover,
+    HandlerResult,
     HijackedConnection,
+    HttpRejection,
     HttpRequest,
-    Refusal,
     Response,
-    Takeover,
     json_response,
     text_response,
 )
-from tests.http.client import Client, connected
+from tests.http.client import Client, connect_to_handler
 
 
-async def echo(request: HttpRequest) -> Answer:
-    """What the handler has got."""
+async def echo(request: HttpRequest) -> HandlerResult:
+    """Respond with the request's method, path, query, API version and body."""
     body = await request.body.read(1_000)
-    if isinstance(body, Refusal):
+    if isinstance(body, HttpRejection):
         return body
     return json_response([request.method, request.path, dict(request.query), request.version, body.decode("latin-1")])
 
 
-async def test_a_connection_serves_one_request_after_the_other() -> None:
-    async with connected(echo) as client:
+async def test_connection_serves_sequential_requests() -> None:
+    async with connect_to_handler(echo) as client:
         first = await client.ask("GET", "/v1.41/services?a=1&a=2&b=%7B%7D&c")
         second = await client.ask("POST", "/x", b"text")
     assert first.status == 200
@@ -46,8 +46,8 @@ async def test_a_connection_serves_one_request_after_the_other() -> None:
     assert second.body == b'["POST","/x",{},null,"text"]\n'
 
 
-async def test_a_chunked_body_is_put_together_and_the_early_next_request_waits() -> None:
-    async with connected(echo) as client:
+async def test_chunked_body_is_reassembled_and_pipelined_request_waits() -> None:
+    async with connect_to_handler(echo) as client:
         head = b"POST /x HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
         await client.stream.send_all(head + b"2\r\nab\r\n1\r\nc\r\n0\r\n\r\nGET /y HTTP/1.1\r\nHost: x\r\n\r\n")
         await client.stream.send_eof()
@@ -57,11 +57,11 @@ async def test_a_chunked_body_is_put_together_and_the_early_next_request_waits()
     assert got.index(b'["POST","/x",{},null,"abc"]\n') < got.index(b'["GET","/y",{},null,""]\n')
 
 
-async def test_a_refusal_comes_after_the_body_was_read() -> None:
-    async def refuse(request: HttpRequest) -> Answer:
-        return Refusal(409, "it exists")
+async def test_error_response_is_sent_only_after_the_body_is_drained() -> None:
+    async def refuse(request: HttpRequest) -> HandlerResult:
+        return HttpRejection(409, "it exists")
 
-    async with connected(refuse) as client:
+    async with connect_to_handler(refuse) as client:
         await client.stream.send_all(b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\nab")
         await trio.testing.wait_all_tasks_blocked()
         with trio.move_on_after(0) as early:
@@ -77,15 +77,15 @@ async def test_a_refusal_comes_after_the_body_was_read() -> None:
 @pytest.mark.parametrize(
     ("sent", "status", "says"),
     [
-        (b"nonsense\r\n\r\n", 400, b"not an HTTP/1.1 request"),
-        # The beginning of TLS, with which newer engines try a registry at loopback first.
-        (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(500), 400, b"not an HTTP/1.1 request"),
-        (b"GET / HTTP/1.1\r\nHost: x\r\nX: " + b"a" * 300_000, 431, b"not an HTTP/1.1 request"),
+        (b"nonsense\r\n\r\n", 400, b"invalid HTTP/1.1 request"),
+        # The start of a TLS handshake, which newer engines try first with a loopback registry.
+        (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(500), 400, b"invalid HTTP/1.1 request"),
+        (b"GET / HTTP/1.1\r\nHost: x\r\nX: " + b"a" * 300_000, 431, b"invalid HTTP/1.1 request"),
         (b"GET http://x/ HTTP/1.1\r\nHost: x\r\n\r\n", 400, b"begin with /"),
         (b"GET /?" + b"a&" * 2_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n", 400, b"more than 1000 parameters"),
         (b"GET / HTTP/1.1\r\nHost:", 408, b"took more than 10 s"),
-        (b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab", 408, b"no more of the request's body"),
-        (b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", 400, b"body is broken"),
+        (b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab", 408, b"rest of the request body"),
+        (b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", 400, b"body is malformed"),
         (b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2000\r\n\r\n" + b"a" * 2_000, 413, b"longer than 1000 bytes"),
         (b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000\r\n\r\n" + b"a" * 5_000, 413, b"longer than 1000"),
     ],
@@ -93,7 +93,7 @@ async def test_a_refusal_comes_after_the_body_was_read() -> None:
 async def test_bad_requests_are_refused_with_a_reason(
     sent: bytes, status: int, says: bytes, autojump_clock: MockClock
 ) -> None:
-    async with connected(echo) as client:
+    async with connect_to_handler(echo) as client:
         await client.stream.send_all(sent)
         client.http.send(h11.Request(method="GET", target="/", headers=[("Host", "x")]))
         client.http.send(h11.EndOfMessage())
@@ -102,8 +102,8 @@ async def test_bad_requests_are_refused_with_a_reason(
     assert says in got.body
 
 
-async def test_a_client_that_waits_for_100_continue_gets_it_when_the_body_is_wanted() -> None:
-    async with connected(echo) as client:
+async def test_100_continue_is_sent_when_the_handler_reads_the_body() -> None:
+    async with connect_to_handler(echo) as client:
         await client.stream.send_all(
             b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"
         )
@@ -112,36 +112,36 @@ async def test_a_client_that_waits_for_100_continue_gets_it_when_the_body_is_wan
         assert (await client.stream.receive_some()).startswith(b"HTTP/1.1 200 ")
 
 
-async def test_a_bug_in_a_handler_ends_neither_connection_nor_server(caplog: pytest.LogCaptureFixture) -> None:
-    async def broken(request: HttpRequest) -> Answer:
+async def test_handler_exception_returns_500_and_keeps_the_connection(caplog: pytest.LogCaptureFixture) -> None:
+    async def broken(request: HttpRequest) -> HandlerResult:
         raise KeyError("x")
 
-    async with connected(broken) as client:
+    async with connect_to_handler(broken) as client:
         for _ in range(2):
             assert (await client.ask("GET", "/")).status == 500
     assert "KeyError" in caplog.text
 
 
-async def test_an_answer_that_cannot_be_sent_ends_only_its_connection(caplog: pytest.LogCaptureFixture) -> None:
-    async def broken(request: HttpRequest) -> Answer:
+async def test_unsendable_response_closes_only_its_connection(caplog: pytest.LogCaptureFixture) -> None:
+    async def broken(request: HttpRequest) -> HandlerResult:
         return Response(headers=(("X", "a\nb"),))
 
-    async with connected(broken) as client:
+    async with connect_to_handler(broken) as client:
         await client.stream.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert await client.stream.receive_some() == b""
-    assert "a connection failed" in caplog.text
+    assert "while serving an HTTP connection" in caplog.text
 
 
-async def test_a_body_of_tiny_parts_costs_no_more_than_a_long_one() -> None:
-    async def refuse(request: HttpRequest) -> Answer:
-        return Refusal(401, "who are you?")
+async def test_body_of_tiny_chunks_is_cut_off_early() -> None:
+    async def refuse(request: HttpRequest) -> HandlerResult:
+        return HttpRejection(401, "who are you?")
 
-    async def read(request: HttpRequest) -> Answer:
+    async def read(request: HttpRequest) -> HandlerResult:
         body = await request.body.read()
-        return body if isinstance(body, Refusal) else text_response(str(len(body)))
+        return body if isinstance(body, HttpRejection) else text_response(str(len(body)))
 
     for handler, status in ((refuse, 401), (read, 413)):
-        async with connected(handler) as client, trio.open_nursery() as nursery:
+        async with connect_to_handler(handler) as client, trio.open_nursery() as nursery:
             sent = 0
 
             async def send(client: Client = client) -> None:
@@ -159,26 +159,26 @@ async def test_a_body_of_tiny_parts_costs_no_more_than_a_long_one() -> None:
             nursery.cancel_scope.cancel()
 
 
-async def test_a_broken_request_after_a_head_is_answered() -> None:
-    async with connected(echo) as client:
+async def test_malformed_request_after_a_head_request_gets_an_error_body() -> None:
+    async with connect_to_handler(echo) as client:
         await client.stream.send_all(b"HEAD /x HTTP/1.1\r\nHost: x\r\n\r\nnonsense\r\n\r\n")
         got = b""
         while data := await client.stream.receive_some():
             got += data
-    assert b"HTTP/1.1 400" in got and b"this is not an HTTP/1.1 request" in got
+    assert b"HTTP/1.1 400" in got and b"invalid HTTP/1.1 request" in got
 
 
-async def test_head_has_no_body() -> None:
-    async def hello(request: HttpRequest) -> Answer:
+async def test_head_response_has_no_body() -> None:
+    async def hello(request: HttpRequest) -> HandlerResult:
         return text_response("hello")
 
-    async with connected(hello) as client:
+    async with connect_to_handler(hello) as client:
         got = await client.ask("HEAD", "/")
         assert (got.status, got.body, got.headers["content-length"]) == (200, b"", "5")
         assert (await client.ask("GET", "/")).body == b"hello"
 
 
-async def test_a_stream_waits_for_its_reader_and_ends_when_it_has_gone(autojump_clock: MockClock) -> None:
+async def test_streamed_response_applies_backpressure_and_ends_on_disconnect(autojump_clock: MockClock) -> None:
     made: list[int] = []
     closed = trio.Event()
 
@@ -191,12 +191,12 @@ async def test_a_stream_waits_for_its_reader_and_ends_when_it_has_gone(autojump_
         finally:
             closed.set()
 
-    async def follow(request: HttpRequest) -> Answer:
+    async def follow(request: HttpRequest) -> HandlerResult:
         return Response(body=numbers())
 
-    ours, theirs = trio.testing.lockstep_stream_pair()  # it takes nothing that is not being read
+    ours, theirs = trio.testing.lockstep_stream_pair()  # a lockstep stream has no buffer
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Server(follow).take, theirs)
+        nursery.start_soon(HttpServer(follow).serve_connection, theirs)
         client = Client(ours)
         await ours.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         client.http.send(h11.Request(method="GET", target="/", headers=[("Host", "x")]))
@@ -213,8 +213,8 @@ async def test_a_stream_waits_for_its_reader_and_ends_when_it_has_gone(autojump_
         await ours.aclose()
 
 
-async def test_a_client_that_leaves_a_stream_unread_is_no_error(caplog: pytest.LogCaptureFixture) -> None:
-    """As `docker logs --follow` does after Ctrl-C. Only real sockets tell it from an orderly end."""
+async def test_client_closing_with_unread_stream_data_is_not_an_error(caplog: pytest.LogCaptureFixture) -> None:
+    """`docker logs --follow` does this after Ctrl-C. Only real sockets distinguish it from an orderly shutdown."""
     closed = trio.Event()
 
     async def lines() -> AsyncGenerator[bytes, None]:
@@ -224,28 +224,28 @@ async def test_a_client_that_leaves_a_stream_unread_is_no_error(caplog: pytest.L
         finally:
             closed.set()
 
-    async def follow(request: HttpRequest) -> Answer:
+    async def follow(request: HttpRequest) -> HandlerResult:
         return Response(body=lines())
 
     ours, theirs = trio.socket.socketpair()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Server(follow).take, trio.SocketStream(theirs))
+        nursery.start_soon(HttpServer(follow).serve_connection, trio.SocketStream(theirs))
         await ours.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert await ours.recv(1)
         ours.close()
     assert closed.is_set() and not caplog.records
 
 
-async def test_a_stream_that_ends_is_whole_for_a_client_that_sends_no_more() -> None:
+async def test_finite_stream_is_delivered_in_full_after_client_half_closes() -> None:
     async def parts() -> AsyncGenerator[bytes, None]:
         for _ in range(10):
             await trio.lowlevel.checkpoint()
             yield b"part"
 
-    async def answer(request: HttpRequest) -> Answer:
+    async def answer(request: HttpRequest) -> HandlerResult:
         return Response(body=parts())
 
-    async with connected(answer) as client:
+    async with connect_to_handler(answer) as client:
         await client.stream.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         await client.stream.send_eof()
         client.http.send(h11.Request(method="GET", target="/", headers=[("Host", "x")]))
@@ -253,17 +253,17 @@ async def test_a_stream_that_ends_is_whole_for_a_client_that_sends_no_more() -> 
         assert (await client.answer()).body == b"part" * 10
 
 
-async def test_a_handler_that_takes_over_gets_every_byte_after_the_head() -> None:
+async def test_hijacking_handler_receives_every_byte_after_the_headers() -> None:
     async def upper(connection: HijackedConnection) -> None:
         await connection.send_all(b"HTTP/1.1 101 UPGRADED\r\n\r\n")
         while data := await connection.receive_some():
             await connection.send_all(data.upper())
         await connection.send_eof()
 
-    async def upgrade(request: HttpRequest) -> Answer:
-        return Takeover(upper)
+    async def upgrade(request: HttpRequest) -> HandlerResult:
+        return ConnectionTakeover(upper)
 
-    async with connected(upgrade) as client:
+    async with connect_to_handler(upgrade) as client:
         await client.stream.send_all(b"POST / HTTP/1.1\r\nHost: x\r\nUpgrade: tcp\r\nConnection: Upgrade\r\n\r\nab")
         await client.stream.send_all(b"cd")
         await client.stream.send_eof()
@@ -274,12 +274,12 @@ async def test_a_handler_that_takes_over_gets_every_byte_after_the_head() -> Non
 
 
 async def test_connections_past_the_limit_get_503() -> None:
-    server = Server(echo, Limits(connections=1))
+    server = HttpServer(echo, HttpLimits(connections=1))
     async with trio.open_nursery() as nursery:
         clients = []
         for _ in range(2):
             ours, theirs = trio.testing.memory_stream_pair()
-            nursery.start_soon(server.take, theirs)
+            nursery.start_soon(server.serve_connection, theirs)
             clients.append(Client(ours))
         statuses = [(await client.ask("GET", "/")).status for client in clients]
         assert sorted(statuses) == [200, 503]
@@ -287,10 +287,10 @@ async def test_connections_past_the_limit_get_503() -> None:
 
 
 async def test_an_idle_connection_is_closed(autojump_clock: MockClock) -> None:
-    async with connected(echo) as client:
+    async with connect_to_handler(echo) as client:
         assert (await client.ask("GET", "/")).status == 200
         assert await client.stream.receive_some() == b""
-        assert trio.current_time() >= Limits().idle_s
+        assert trio.current_time() >= HttpLimits().idle_s
 
 
 REQUESTS = (
@@ -302,8 +302,8 @@ REQUESTS = (
 
 
 @pytest.mark.parametrize("seed", range(150))
-async def test_whatever_comes_is_answered_or_ended(seed: int, autojump_clock: MockClock) -> None:
-    """Right requests, with some bytes changed, dropped or added, in pieces of any size."""
+async def test_fuzzed_requests_get_a_response_or_a_closed_connection(seed: int, autojump_clock: MockClock) -> None:
+    """Send valid requests with some bytes changed, dropped or added, in chunks of random size."""
     chance = random.Random(seed)
     sent = bytearray(b"".join(chance.choices(REQUESTS, k=chance.randint(1, 5))))
     for _ in range(chance.choice((0, 1, 1, 3, 20))):
@@ -311,7 +311,7 @@ async def test_whatever_comes_is_answered_or_ended(seed: int, autojump_clock: Mo
         sent[at : at + chance.randint(0, 3)] = chance.randbytes(chance.randint(0, 3))
     asked = 0
 
-    async def count(request: HttpRequest) -> Answer:
+    async def count(request: HttpRequest) -> HandlerResult:
         nonlocal asked
         asked += 1
         return await echo(request)
@@ -319,7 +319,7 @@ async def test_whatever_comes_is_answered_or_ended(seed: int, autojump_clock: Mo
     ours, theirs = trio.testing.memory_stream_pair()
     received = bytearray()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Server(count).take, theirs)
+        nursery.start_soon(HttpServer(count).serve_connection, theirs)
 
         async def read() -> None:
             while data := await ours.receive_some():
@@ -335,5 +335,5 @@ async def test_whatever_comes_is_answered_or_ended(seed: int, autojump_clock: Mo
             del sent[:size]
         await ours.send_eof()
     answers = len(re.findall(rb"(?m)^HTTP/1.1 \d", received))
-    assert answers in (asked, asked + 1)  # one more for a head that is no request
+    assert answers in (asked, asked + 1)  # one extra response for a malformed request head
     assert b"500" not in received

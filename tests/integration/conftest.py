@@ -1,4 +1,4 @@
-"""A small cluster for each file of tests on services."""
+"""Provides a small cluster for each module of service tests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.integration.services import Services
 
 @pytest.fixture(scope="module")
 def swarm() -> Iterator[Services]:
-    """A manager and two workers, in zones a and b; the first worker has two graphics cards."""
+    """Start a manager and two workers in zones a and b. The first worker has two GPUs."""
     with local_cluster() as cluster:
         cluster.start("m")
         cluster.start("w1", "worker", "--label", "zone=a", "--generic-resource", "gpu=one,gpu=two")

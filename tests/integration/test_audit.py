@@ -1,4 +1,4 @@
-"""`swarm audit` on real daemons, and a deployer's Docker client against a real engine."""
+"""Tests for `swarm audit` on real daemons, and for a deployer's Docker client against a real engine."""
 
 from __future__ import annotations
 
@@ -46,13 +46,13 @@ def log_in(cluster: LocalCluster, home: Path) -> Callable[..., subprocess.Comple
     env |= {"HOME": str(home), "XDG_CONFIG_HOME": "", "XDG_STATE_HOME": str(home), "SWARM_TOKEN": token.split("=")[1]}
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(cluster.command(*words), env=env, capture_output=True, text=True, timeout=120)
+        return subprocess.run(cluster.build_command(*words), env=env, capture_output=True, text=True, timeout=120)
 
     assert run(*login).returncode == 0
     return run
 
 
-def test_audit_filters_records_and_shows_users_text_as_text(tmp_path: Path) -> None:
+def test_audit_filters_records_and_escapes_user_supplied_text(tmp_path: Path) -> None:
     with local_cluster() as cluster:
         cluster.start("m")
         anna = log_in(cluster, tmp_path)

@@ -1,4 +1,4 @@
-"""The client works on a machine without Linux, and the most common command loads only what it needs."""
+"""Tests that the client works on non-Linux hosts, and that the most common command imports only what it needs."""
 
 from __future__ import annotations
 

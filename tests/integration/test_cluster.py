@@ -1,4 +1,4 @@
-"""The main job with real daemons on loopback: form a cluster, run a service, lose parts of it, come back."""
+"""End-to-end tests with real daemons on loopback: form a cluster, run a service, lose nodes, and recover."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from swarm.testing.daemons import LocalCluster, alive, local_cluster, wait_until
-from tests.integration.services import program
+from swarm.testing.daemons import LocalCluster, is_process_alive, local_cluster, wait_until
+from tests.integration.services import run_in_background
 
 pytestmark = pytest.mark.integration
 
@@ -26,7 +26,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalCluster]:
-    """One manager and one worker, for tests that leave them as they were."""
+    """Start one manager and one worker, shared by the tests that leave them unchanged."""
     with local_cluster() as found:
         found.start("m")
         found.start("w")
@@ -65,7 +65,7 @@ def sleeper(name: str, replicas: int = 2, *more: str) -> list[str]:
     ]
 
 
-# --- the daily commands ------------------------------------------------------------------------------------------------
+# --- everyday commands -------------------------------------------------------------------------------------------------
 def test_a_service_is_created_scaled_updated_explained_and_removed(shared: LocalCluster) -> None:
     created = shared.attempt(*sleeper("day"), node="m")
     assert created.returncode == 0, created.stderr
@@ -85,10 +85,10 @@ def test_a_service_is_created_scaled_updated_explained_and_removed(shared: Local
     shared.run("svc", "rm", "day", "--timeout", "120s", node="m")
     assert shared.run("svc", "ls", "-q", node="m") == ""
     for view in after:
-        assert not alive(view["task"]["status"]["pid"])
+        assert not is_process_alive(view["task"]["status"]["pid"])
 
 
-def test_the_output_of_tasks_is_gathered_from_their_nodes(shared: LocalCluster) -> None:
+def test_task_logs_are_collected_from_all_nodes(shared: LocalCluster) -> None:
     shared.run(
         "svc", "create", "--name", "talk", "--replicas", "2", "--timeout", "120s",
         "--", "sh", "-c", "echo trouble >&2; echo hello from {{.Task.Slot}}; sleep 600", node="m",
@@ -102,7 +102,7 @@ def test_the_output_of_tasks_is_gathered_from_their_nodes(shared: LocalCluster) 
     shared.run("svc", "rm", "talk", "--timeout", "120s", node="m")
 
 
-def test_ids_names_and_prefixes_are_taken_everywhere(shared: LocalCluster) -> None:
+def test_ids_names_and_id_prefixes_are_accepted_everywhere(shared: LocalCluster) -> None:
     shared.run(*sleeper("ids", 1), node="m")
     id = shared.run("svc", "ls", "-q", node="m").strip()
     assert shared.json("svc", "inspect", id[:8], node="m")[0]["service"]["id"] == id
@@ -114,7 +114,7 @@ def test_ids_names_and_prefixes_are_taken_everywhere(shared: LocalCluster) -> No
     shared.run("svc", "rm", id[:8], "--timeout", "120s", node="m")
 
 
-def test_a_constraint_that_nothing_meets_waits_with_a_reason_and_exit_code_3(shared: LocalCluster) -> None:
+def test_unsatisfiable_constraint_times_out_with_reason_and_exit_code_3(shared: LocalCluster) -> None:
     done = shared.attempt(
         "svc", "create", "--name", "picky", "--constraint", "node.labels.zone==mars", "--timeout", "1s",
         "--", "sleep", "600", node="m",
@@ -129,7 +129,7 @@ def test_a_constraint_that_nothing_meets_waits_with_a_reason_and_exit_code_3(sha
     shared.run("svc", "rm", "picky", "--timeout", "120s", node="m")
 
 
-def test_a_drained_node_runs_nothing_and_a_paused_one_gets_nothing(shared: LocalCluster) -> None:
+def test_drained_node_loses_its_tasks_and_paused_node_gets_no_new_ones(shared: LocalCluster) -> None:
     shared.run(*sleeper("move", 4), node="m")
     shared.run("node", "drain", "w", "--timeout", "120s", node="m")
     assert {view["node_name"] for view in tasks(shared, "move")} == {"m"}
@@ -141,7 +141,7 @@ def test_a_drained_node_runs_nothing_and_a_paused_one_gets_nothing(shared: Local
     shared.run("svc", "rm", "move", "--timeout", "120s", node="m")
 
 
-# --- mistakes ------------------------------------------------------------------------------------------------------------
+# --- user errors ---------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
@@ -162,7 +162,7 @@ def test_a_drained_node_runs_nothing_and_a_paused_one_gets_nothing(shared: Local
         (["leave"], 1, "last manager"),
     ],
 )
-def test_a_mistake_gets_a_clear_error_and_loses_nothing(
+def test_invalid_command_gets_a_clear_error_and_leaves_nodes_ready(
     shared: LocalCluster, arguments: list[str], code: int, words: str
 ) -> None:
     done = shared.attempt(*arguments, node="m")
@@ -172,7 +172,7 @@ def test_a_mistake_gets_a_clear_error_and_loses_nothing(
     assert states(shared) == {"m": "ready", "w": "ready"}
 
 
-def test_a_name_that_is_taken_is_refused(shared: LocalCluster) -> None:
+def test_duplicate_service_name_is_rejected_case_insensitively(shared: LocalCluster) -> None:
     shared.run(*sleeper("taken", 1), node="m")
     done = shared.attempt(*sleeper("TAKEN", 1), node="m")
     assert (done.returncode, "is taken" in done.stderr) == (1, True)
@@ -205,7 +205,7 @@ def test_wrong_foreign_and_rotated_tokens_are_refused_and_nothing_is_left_behind
     assert states(shared) == {"m": "ready", "w": "ready"}
 
 
-def test_a_token_for_one_machine_lets_in_one(cluster: LocalCluster) -> None:
+def test_single_use_token_admits_only_one_node(cluster: LocalCluster) -> None:
     cluster.start("m")
     token = cluster.run("token", "worker", "--uses", "1", "--expires", "1h", "-q", node="m").strip()
     (entry,) = json.loads(cluster.run("token", "ls", "--format", "json", node="m"))
@@ -225,7 +225,7 @@ def test_a_token_for_one_machine_lets_in_one(cluster: LocalCluster) -> None:
     cluster.run("stop", "--state-dir", str(cluster.directory / "w1"))
 
 
-def test_a_state_directory_in_use_damaged_or_foreign_is_refused(shared: LocalCluster, tmp_path: Path) -> None:
+def test_busy_foreign_or_already_joined_state_directory_is_rejected(shared: LocalCluster, tmp_path: Path) -> None:
     busy = shared.attempt("up", "--state-dir", str(shared.directory / "m"), "--detach")
     assert busy.returncode == 1 and "already runs" in busy.stderr
     (tmp_path / "photos").mkdir()
@@ -240,7 +240,7 @@ def test_a_state_directory_in_use_damaged_or_foreign_is_refused(shared: LocalClu
     assert joined.returncode == 1
 
 
-def test_a_port_in_use_is_refused_with_its_number(shared: LocalCluster, tmp_path: Path) -> None:
+def test_port_in_use_error_names_the_address(shared: LocalCluster, tmp_path: Path) -> None:
     address = shared.addresses["m"]
     done = shared.attempt("up", "--state-dir", str(tmp_path / "n"), "--listen", address, "--detach")
     assert done.returncode == 1
@@ -249,7 +249,7 @@ def test_a_port_in_use_is_refused_with_its_number(shared: LocalCluster, tmp_path
     assert names <= {"lock", "swarm.log"}, "a cluster that never began is not there the next time"
 
 
-def test_a_manager_whose_new_port_is_taken_comes_back_where_it_was(shared: LocalCluster, cluster: LocalCluster) -> None:
+def test_manager_keeps_its_old_address_if_the_new_port_is_in_use(shared: LocalCluster, cluster: LocalCluster) -> None:
     cluster.start("m")
     cluster.run("stop", node="m")
     state = ("--state-dir", str(cluster.directory / "m"))
@@ -259,8 +259,8 @@ def test_a_manager_whose_new_port_is_taken_comes_back_where_it_was(shared: Local
     assert f"Listens at: {cluster.addresses['m']}" in " ".join(cluster.run("status", node="m").split())
 
 
-def test_processes_are_stopped_with_their_node_if_that_is_wanted(cluster: LocalCluster) -> None:
-    """What the unit does when the machine goes down; a second time no daemon runs, which is no error then."""
+def test_stop_with_processes_flag_also_stops_the_tasks(cluster: LocalCluster) -> None:
+    """The systemd unit runs this command at host shutdown. Running it again with no daemon is not an error."""
     cluster.start("m")
     script = "trap 'echo bye; exit 0' INT; echo up; while :; do sleep 0.05; done"
     cluster.run("svc", "create", "--name", "s", "--stop-signal", "SIGINT", "--", "sh", "-c", script, node="m")
@@ -276,19 +276,19 @@ def test_processes_are_stopped_with_their_node_if_that_is_wanted(cluster: LocalC
 
 
 @pytest.mark.needs("pid-namespace")
-def test_a_daemon_in_a_process_namespace_of_its_own_is_stopped(cluster: LocalCluster) -> None:
-    """It says that its process is number 1, or another one that is somebody else's here."""
+def test_daemon_in_its_own_pid_namespace_can_be_stopped(cluster: LocalCluster) -> None:
+    """The daemon reports PID 1, or another PID that belongs to a different process in this namespace."""
     apart = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
     cluster.start("m")
     cluster.run("stop", node="m")
     state = ("--state-dir", str(cluster.directory / "m"))
-    with program([*apart, *cluster.command("up", *state)], stderr=subprocess.DEVNULL) as daemon:
+    with run_in_background([*apart, *cluster.build_command("up", *state)], stderr=subprocess.DEVNULL) as daemon:
         wait_until(lambda: cluster.attempt("status", node="m").returncode == 0, "it answers")
         assert cluster.attempt("stop", node="m").returncode == 0
         assert daemon.wait(timeout=180) == 0
 
 
-def test_a_damaged_state_directory_is_named(cluster: LocalCluster) -> None:
+def test_corrupt_or_missing_node_file_is_reported(cluster: LocalCluster) -> None:
     cluster.start("m")
     cluster.run("stop", node="m")
     (cluster.directory / "m" / "node.json").write_text("{")
@@ -299,26 +299,27 @@ def test_a_damaged_state_directory_is_named(cluster: LocalCluster) -> None:
     (cluster.directory / "m" / "node.json").unlink()
     done = cluster.attempt("up", "--state-dir", str(cluster.directory / "m"), "--detach")
     assert done.returncode == 1
-    assert "node.json is damaged: it is missing" in done.stderr
+    assert "node.json is damaged: the file is missing" in done.stderr
     assert (cluster.directory / "m" / "pki" / "node.pem").read_bytes() == key
 
 
-def test_a_typed_token_does_not_stay_in_the_process_list(cluster: LocalCluster) -> None:
+def test_token_argument_does_not_stay_in_the_process_list(cluster: LocalCluster) -> None:
     cluster.start("m")
     token = cluster.run("token", "worker", "-q", node="m").strip()
-    command = cluster.command(
+    command = cluster.build_command(
         "join", cluster.addresses["m"], "--token", token, "--state-dir", str(cluster.directory / "w"),
         "--hostname", "w", "--executor", "process", "--detach",
     )  # fmt: skip
-    subprocess.run(command, check=True, capture_output=True)  # a real one: forks have the process list of their server
+    # a real process: a forked one would show the fork server's command line
+    subprocess.run(command, check=True, capture_output=True)
     cluster.names.append("w")
     arguments = Path(f"/proc/{cluster.pid('w')}/cmdline").read_bytes()
     environment = Path(f"/proc/{cluster.pid('w')}/environ").read_bytes()
     assert token.encode() not in arguments + environment
 
 
-# --- losing parts --------------------------------------------------------------------------------------------------------
-def test_a_manager_killed_at_any_moment_keeps_every_acknowledged_write_and_restarts_no_task(
+# --- node failures -------------------------------------------------------------------------------------------------------
+def test_killed_manager_keeps_acknowledged_writes_and_restarts_no_task(
     cluster: LocalCluster,
 ) -> None:
     cluster.start("m")
@@ -337,10 +338,10 @@ def test_a_manager_killed_at_any_moment_keeps_every_acknowledged_write_and_resta
     assert {f"n{number}" for number in range(written)} <= set(labels)
     after = {view["task"]["id"]: view["task"]["status"]["pid"] for view in tasks(cluster, "stay")}
     assert after == before
-    assert all(alive(pid) for pid in after.values())
+    assert all(is_process_alive(pid) for pid in after.values())
 
 
-def test_a_worker_agent_killed_and_started_again_adopts_its_tasks_and_learns_of_their_end(
+def test_restarted_worker_adopts_its_tasks_and_detects_those_that_exited(
     cluster: LocalCluster,
 ) -> None:
     cluster.start("m")
@@ -362,32 +363,32 @@ def test_a_worker_agent_killed_and_started_again_adopts_its_tasks_and_learns_of_
 
 
 def leave(cluster: LocalCluster, node: str, *options: str) -> str:
-    """What it said; its process has ended then, and its state directory is free for the next node."""
+    """Run `swarm leave` and return its stderr. Assert that the daemon exited and that its state directory can be reused."""
     daemon = int(json.loads(cluster.run("status", "--format", "json", node=node))["pid"])
     left = cluster.attempt("leave", *options, node=node)
     assert left.returncode == 0, left.stderr
-    assert not alive(daemon)
+    assert not is_process_alive(daemon)
     assert not (cluster.directory / node / "node.json").exists()
     return left.stderr
 
 
-def test_stopping_a_daemon_leaves_its_tasks_running_and_leaving_ends_them(cluster: LocalCluster) -> None:
+def test_stop_keeps_tasks_running_but_leave_stops_them(cluster: LocalCluster) -> None:
     cluster.start("m")
     cluster.start("w")
     cluster.run(*sleeper("linger", 2, "--constraint", "node.hostname==w"), node="m")
     pids = [view["task"]["status"]["pid"] for view in tasks(cluster, "linger")]
     cluster.run("stop", node="w")
-    assert all(alive(pid) for pid in pids)
+    assert all(is_process_alive(pid) for pid in pids)
     cluster.start("w")
     wait_until(lambda: states(cluster)["w"] == "ready", "the worker is back")
     assert [view["task"]["status"]["pid"] for view in tasks(cluster, "linger")] == pids
     assert "could be told" not in leave(cluster, "w")
-    wait_until(lambda: not any(alive(pid) for pid in pids), "its tasks have ended")
+    wait_until(lambda: not any(is_process_alive(pid) for pid in pids), "its tasks have ended")
     wait_until(lambda: set(states(cluster)) == {"m"}, "its record is gone")
     assert "could be told" not in leave(cluster, "m", "--force"), "the last manager has nobody to tell"
 
 
-def test_a_lost_machine_has_its_tasks_replaced_elsewhere(cluster: LocalCluster) -> None:
+def test_tasks_of_a_lost_node_are_replaced_elsewhere(cluster: LocalCluster) -> None:
     cluster.start("m")
     cluster.start("w")
     cluster.run(*sleeper("heal", 4, "--replace-after", "1s", "--restart-delay", "0s"), node="m")

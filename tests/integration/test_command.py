@@ -1,4 +1,4 @@
-"""The command as people and scripts meet it: what several names do, what is printed where, and which words errors use."""
+"""Tests the CLI as users and scripts see it: commands with multiple names, output streams, and error wording."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarm.testing.daemons import LocalCluster, local_cluster
-from tests.integration.services import program
+from tests.integration.services import run_in_background
 
 pytestmark = pytest.mark.integration
 
@@ -20,7 +20,7 @@ CODE_OUTPUT_LOST = 1
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalCluster]:
-    """One manager and one worker, for tests that leave them as they were."""
+    """Start one manager and one worker, shared by the tests that leave them unchanged."""
     with local_cluster() as found:
         found.start("m")
         found.start("w")
@@ -36,11 +36,11 @@ def names(cluster: LocalCluster) -> set[str]:
     return {view["service"]["spec"]["name"] for view in cluster.json("svc", "ls", node="m")}
 
 
-def piped(cluster: LocalCluster, words: str, end: str) -> tuple[list[int], str]:
-    """Exit codes of `swarm WORDS | END` (or `> /dev/full`), and stderr."""
+def run_pipeline(cluster: LocalCluster, words: str, end: str) -> tuple[list[int], str]:
+    """Run `swarm WORDS END` in bash, where `end` is a pipe or a redirection. Return the exit codes and stderr."""
     script = f'"$@" {words} {end}; echo "${{PIPESTATUS[@]}}" >&2'
     done = subprocess.run(
-        ["bash", "-c", script, "bash", *cluster.command()],
+        ["bash", "-c", script, "bash", *cluster.build_command()],
         env={"SWARM_SOCKET": cluster.socket("m")},
         capture_output=True,
         text=True,
@@ -50,8 +50,8 @@ def piped(cluster: LocalCluster, words: str, end: str) -> tuple[list[int], str]:
     return [int(code) for code in codes.split()], "\n".join(lines)
 
 
-def test_lists_without_options_are_the_same_as_with_them(shared: LocalCluster) -> None:
-    """Without options they come as a finished table from the leader, which loads less."""
+def test_list_output_is_the_same_with_and_without_options(shared: LocalCluster) -> None:
+    """Without options, the leader sends a preformatted table, so that the client imports less code."""
     shared.run("svc", "create", "--name", "listed", "--", "sleep", "600", node="m")
     for node in ("m", "w"):
         for what in ("svc", "node"):
@@ -61,7 +61,7 @@ def test_lists_without_options_are_the_same_as_with_them(shared: LocalCluster) -
     shared.run("svc", "rm", "listed", node="m")
 
 
-# --- several names -------------------------------------------------------------------------------------------------------
+# --- multiple names ------------------------------------------------------------------------------------------------------
 def test_nothing_is_removed_scaled_or_drained_when_one_of_the_names_is_unknown(shared: LocalCluster) -> None:
     create(shared, "one", "two")
     for arguments in (
@@ -85,7 +85,7 @@ def test_nothing_is_removed_scaled_or_drained_when_one_of_the_names_is_unknown(s
     assert names(shared) == set()
 
 
-def test_a_scale_that_one_service_refuses_scales_none(shared: LocalCluster) -> None:
+def test_scale_changes_nothing_if_one_service_cannot_be_scaled(shared: LocalCluster) -> None:
     create(shared, "some")
     shared.run("svc", "create", "--name", "all", "--mode", "global", "--detach", "--", "sleep", "600", node="m")
     done = shared.attempt("svc", "scale", "some=3", "all=2", node="m")
@@ -94,8 +94,8 @@ def test_a_scale_that_one_service_refuses_scales_none(shared: LocalCluster) -> N
     shared.run("svc", "rm", "some", "all", node="m")
 
 
-# --- JSON and ids --------------------------------------------------------------------------------------------------------
-def test_what_changes_objects_prints_them_as_json_or_their_ids(shared: LocalCluster) -> None:
+# --- JSON and IDs --------------------------------------------------------------------------------------------------------
+def test_mutating_commands_print_objects_as_json_or_ids(shared: LocalCluster) -> None:
     create(shared, "shown")
     id = shared.run("svc", "ls", "-q", node="m").strip()
     scaled = shared.json("svc", "scale", "shown=2", node="m")
@@ -124,44 +124,44 @@ def test_log_lines_are_json_lines(shared: LocalCluster) -> None:
     shared.run("svc", "rm", "talk", node="m")
 
 
-# --- where output goes ---------------------------------------------------------------------------------------------------
+# --- output streams ------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("words", ["node ls", "svc ls --format json", "--help", "node ls -q"])
-def test_a_full_disk_under_the_output_is_an_error_of_one_line(shared: LocalCluster, words: str) -> None:
-    codes, told = piped(shared, words, "> /dev/full")
+def test_output_to_a_full_disk_fails_with_a_one_line_error(shared: LocalCluster, words: str) -> None:
+    codes, told = run_pipeline(shared, words, "> /dev/full")
     assert codes == [CODE_OUTPUT_LOST]
     assert told == "error: the output could not be written: No space left on device"
 
 
 @pytest.mark.parametrize("words", ["node ls", "node inspect self m w --format json", "svc why quiet"])
-def test_a_reader_that_has_had_enough_is_no_failure(shared: LocalCluster, words: str) -> None:
+def test_closed_output_pipe_is_not_a_failure(shared: LocalCluster, words: str) -> None:
     create(shared, "quiet")
-    codes, told = piped(shared, words, "| true")
+    codes, told = run_pipeline(shared, words, "| true")
     assert (codes, told) == ([0, 0], "")
     shared.run("svc", "rm", "quiet", node="m")
 
 
-def test_a_command_goes_on_waiting_when_nobody_reads_what_it_says(shared: LocalCluster) -> None:
-    codes, told = piped(shared, "svc create --name unread -- sleep 600", "2>&1 | true")
+def test_command_keeps_waiting_after_its_output_pipe_closes(shared: LocalCluster) -> None:
+    codes, told = run_pipeline(shared, "svc create --name unread -- sleep 600", "2>&1 | true")
     assert (codes, told) == ([0, 0], "")
     assert [view["running"] for view in shared.json("svc", "ls", node="m")] == [1]
-    codes, _ = piped(
+    codes, _ = run_pipeline(
         shared, "svc create --name never --constraint node.labels.no==1 --timeout 1s -- true", "2>&1 | true"
     )
     assert codes == [3, 0]
     shared.run("svc", "rm", "unread", "never", node="m")
 
 
-# --- words ---------------------------------------------------------------------------------------------------------------
+# --- messages ------------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize(
     "arguments", [["svc", "ls"], ["node", "ls", "--stale"], ["token", "worker"], ["svc", "why", "x"], ["secret", "ls"]]
 )
-def test_a_worker_says_that_managers_answer(shared: LocalCluster, arguments: list[str]) -> None:
+def test_cluster_command_on_a_worker_says_that_it_is_a_worker(shared: LocalCluster, arguments: list[str]) -> None:
     done = shared.attempt(*arguments, node="w")
     assert done.returncode == 4
     assert "this node is a worker" in done.stderr and "control." not in done.stderr
 
 
-def test_a_manager_that_starts_says_so_in_words(tmp_path: Path) -> None:
+def test_manager_startup_log_contains_no_wire_tag_errors(tmp_path: Path) -> None:
     with local_cluster() as cluster:
         cluster.start("m")
         told = cluster.log("m")
@@ -169,7 +169,7 @@ def test_a_manager_that_starts_says_so_in_words(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("where", ["/proc/no-state", "file", "file/below"])
-def test_an_unusable_state_directory_is_the_same_error_detached_or_not(tmp_path: Path, where: str) -> None:
+def test_unusable_state_directory_gives_the_same_error_detached_or_not(tmp_path: Path, where: str) -> None:
     (tmp_path / "file").write_text("not a directory")
     directory = str(tmp_path / where)
     with local_cluster() as cluster:
@@ -179,7 +179,7 @@ def test_an_unusable_state_directory_is_the_same_error_detached_or_not(tmp_path:
     assert directory in found[0].stderr or str(tmp_path / "file") in found[0].stderr
 
 
-def test_a_manager_that_cannot_be_reached_is_exit_code_4_detached_or_not(shared: LocalCluster, tmp_path: Path) -> None:
+def test_unreachable_manager_exits_with_code_4_detached_or_not(shared: LocalCluster, tmp_path: Path) -> None:
     token = shared.run("token", "worker", "-q", node="m").strip()
     for end in ([], ["--detach"]):
         done = shared.attempt(
@@ -188,9 +188,9 @@ def test_a_manager_that_cannot_be_reached_is_exit_code_4_detached_or_not(shared:
         assert (done.returncode, "127.0.0.1:1" in done.stderr) == (4, True), done.stderr
 
 
-def test_the_printed_join_command_works_and_a_typed_token_gets_a_warning(shared: LocalCluster) -> None:
+def test_printed_join_command_uses_env_token_and_token_argument_warns(shared: LocalCluster) -> None:
     shown = shared.attempt("token", "worker", node="m")
-    assert "own machine reaches 127.0.0.1:" in shown.stderr and "--advertise" in shown.stderr
+    assert "own machine can reach 127.0.0.1:" in shown.stderr and "--advertise" in shown.stderr
     line = next(line.strip() for line in shown.stdout.splitlines() if "swarm join" in line)
     assert line.startswith("SWARM_TOKEN=SWARM-1-") and "--token" not in line
     token, address = line.partition("=")[2].split()[0], line.split()[-2]
@@ -203,16 +203,16 @@ def test_the_printed_join_command_works_and_a_typed_token_gets_a_warning(shared:
 
 
 # --- Ctrl-C --------------------------------------------------------------------------------------------------------------
-def interrupted(cluster: LocalCluster, *arguments: str, after: str) -> tuple[int, str]:
-    """Exit code and the rest of stderr of a command that gets SIGINT once it has printed `after`."""
-    with program(
-        cluster.command(*arguments),
+def run_and_interrupt(cluster: LocalCluster, *arguments: str, after: str) -> tuple[int, str]:
+    """Run a command and send it SIGINT once it prints `after`. Return its exit code and remaining output."""
+    with run_in_background(
+        cluster.build_command(*arguments),
         env={"SWARM_SOCKET": cluster.socket("m")},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         preexec_fn=lambda: signal.signal(
             signal.SIGINT, signal.SIG_DFL
-        ),  # ignored by what a shell runs in the background
+        ),  # a shell's background jobs inherit an ignored SIGINT
     ) as process:
         assert process.stdout is not None
         for line in process.stdout:
@@ -223,13 +223,13 @@ def interrupted(cluster: LocalCluster, *arguments: str, after: str) -> tuple[int
         return process.wait(), rest
 
 
-def test_ending_a_follow_is_no_error_and_ending_a_wait_tells_how_to_go_on(shared: LocalCluster) -> None:
+def test_interrupting_follow_is_silent_and_interrupting_wait_gives_a_hint(shared: LocalCluster) -> None:
     shared.run("svc", "create", "--name", "said", "--", "sh", "-c", "echo hello; sleep 600", node="m")
-    assert interrupted(shared, "svc", "logs", "said", "--follow", after="hello") == (130, "")
+    assert run_and_interrupt(shared, "svc", "logs", "said", "--follow", after="hello") == (130, "")
     never = ["svc", "create", "--name", "never", "--constraint", "node.labels.no==1", "--", "true"]
-    code, told = interrupted(shared, *never, after="no suitable node")
+    code, told = run_and_interrupt(shared, *never, after="no suitable node")
     assert (code, told) == (
         3,
-        "no longer waiting: the change of never continues; swarm svc ps never shows its progress\n",
+        "no longer waiting: the update of never continues; swarm svc ps never shows its progress\n",
     )
     shared.run("svc", "rm", "said", "never", node="m")

@@ -1,4 +1,4 @@
-"""How the `swarm` process treats its standard streams, working directory and signals."""
+"""Tests how the `swarm` process handles its standard streams, working directory and signals."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def run_in_shell(
     cluster: LocalCluster, script: str, *arguments: str, directory: Path | None = None
 ) -> subprocess.CompletedProcess[bytes]:
     """Run a shell script in which `"$@"` is the `swarm` command with these arguments."""
-    command = ["sh", "-c", script, "sh", *cluster.command(*arguments)]
+    command = ["sh", "-c", script, "sh", *cluster.build_command(*arguments)]
     environment = {**os.environ, "SWARM_SOCKET": cluster.socket("m")}
     return subprocess.run(command, env=environment, cwd=directory, capture_output=True, timeout=180, check=False)
 
@@ -38,7 +38,7 @@ def run_in_shell(
 def test_signal_ends_a_waiting_command(cluster: LocalCluster, number: signal.Signals, code: int) -> None:
     unschedulable = ("--name", f"waits-{number.name.lower()}", "--constraint", "node.labels.zone==none")
     with subprocess.Popen(
-        cluster.command("svc", "create", *unschedulable, "--", "sleep", "9"),
+        cluster.build_command("svc", "create", *unschedulable, "--", "sleep", "9"),
         env={**os.environ, "SWARM_SOCKET": cluster.socket("m")},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

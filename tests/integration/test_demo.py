@@ -1,4 +1,4 @@
-"""An interrupted demo leaves nothing behind, however far it was."""
+"""Tests that an interrupted demo leaves nothing behind, whichever stage it has reached."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture
 def brief_path() -> Iterator[Path]:
-    """Sockets have short paths."""
+    """Provide a temporary directory with a short path, because socket paths are limited in length."""
     with tempfile.TemporaryDirectory(prefix="demo-") as path:
         yield Path(path)
 
@@ -29,7 +29,7 @@ def brief_path() -> Iterator[Path]:
         pytest.param(b"$ swarm node ls", signal.SIGHUP, id="while a service is being created"),
     ],
 )
-def test_an_interrupted_demo_ends_its_daemons(line: bytes, number: signal.Signals, brief_path: Path) -> None:
+def test_interrupted_demo_stops_its_daemons(line: bytes, number: signal.Signals, brief_path: Path) -> None:
     command = [sys.executable, "-m", "swarm.commands.local.demo"]
     demo = subprocess.Popen(
         command,
@@ -48,7 +48,7 @@ def test_an_interrupted_demo_ends_its_daemons(line: bytes, number: signal.Signal
 
 
 def command_line(pid: str) -> bytes:
-    """Empty when the process has ended."""
+    """Return the command line of a process, or empty bytes if the process has exited."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:

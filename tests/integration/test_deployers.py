@@ -1,4 +1,4 @@
-"""A deployer with a real login, real daemons and a real engine stays out of the node and out of other stacks."""
+"""Tests that a deployer cannot reach the host or other stacks, using a real login, real daemons and a real engine."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarm.testing.daemons import local_cluster, wait_until
 pytestmark = [pytest.mark.needs("engine"), pytest.mark.integration]
 
 SHOP = f"shop{secrets.token_hex(3)}"
-"""Unique, because volumes are named after the stack, and other tests share the engine."""
+"""The stack name. It is unique because volumes are named after the stack, and other tests share the engine."""
 
 
 class Deployer:
@@ -74,7 +74,7 @@ def anna(busybox_image, engine, tmp_path_factory):
                     volume.remove()
 
 
-def test_ordinary_service_runs_and_can_be_entered(anna):
+def test_ordinary_service_runs_and_allows_exec(anna):
     anna.run("secret", "create", f"{SHOP}_key", "-", stdin="sesame")
     anna.run(*anna.build_create("web", "--secret", f"{SHOP}_key", "--mount", f"source={SHOP}_data,target=/data"))
     assert anna.run("exec", f"{SHOP}_web", "cat", f"/run/secrets/{SHOP}_key") == "sesame"
@@ -89,11 +89,13 @@ def test_compose_file_cannot_hide_a_bind_in_a_placeholder(anna):
     assert "(volumes)" in text and "host privileges (binds)" in text and "--allow-power" in text
 
 
-def test_node_rejects_a_login_that_would_make_a_bind(anna):
+def test_node_rejects_cifs_credentials_that_inject_a_bind_option(anna):
     anna.run("secret", "create", f"{SHOP}_login", "-", stdin="username=x\npassword=y,bind\n")
     mount = f"type=cifs,source=/{anna.home},target=/h,secret={SHOP}_login"
     anna.run(*anna.build_create("share", "--detach", "--secret", f"{SHOP}_login", "--mount", mount))
-    wait_until(lambda: "not a valid login" in anna.run("svc", "ps", f"{SHOP}_share", "--format", "json"), "rejected")
+    wait_until(
+        lambda: "valid file share credentials" in anna.run("svc", "ps", f"{SHOP}_share", "--format", "json"), "rejected"
+    )
     anna.run("svc", "rm", f"{SHOP}_share")
 
 

@@ -1,6 +1,6 @@
-"""Containers through the command, on a real Docker Engine with real daemons: the life of a service, and what goes wrong.
+"""Tests container services through the CLI with real daemons and a real Docker Engine: the lifecycle and its failures.
 
-The image is built on the spot (`busybox_image`), so no registry is needed.
+The image is built locally (`busybox_image`), so no registry is needed.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
 pytestmark = [pytest.mark.needs("engine"), pytest.mark.integration]
 
 SECOND_TAG = f"swarm-test-busybox:second-{secrets.token_hex(4)}"
-"""Of this run: it is taken away at the end, and others may share the engine."""
+"""An image tag that is unique to this run, because it is removed at the end and other runs may share the engine."""
 
 
 @pytest.fixture(scope="module")
 def engine() -> Iterator[Any]:
-    """The engine itself, to see what the daemons did to it."""
+    """Provide a direct engine client for inspecting what the daemons did."""
     import docker
 
     client = docker.from_env()
@@ -31,7 +31,7 @@ def engine() -> Iterator[Any]:
 
 @pytest.fixture(scope="module")
 def cluster(busybox_image: str, engine: Any) -> Iterator[LocalCluster]:
-    """A manager, and a worker that runs containers; at the end no container of it is left."""
+    """Start a manager and a worker that runs containers. Remove all of the worker's containers on teardown."""
     engine.images.get(busybox_image).tag(*SECOND_TAG.split(":"))
     with local_cluster() as found:
         found.start("m")
@@ -50,9 +50,9 @@ def cluster(busybox_image: str, engine: Any) -> Iterator[LocalCluster]:
 
 
 def containers(engine: Any, cluster: LocalCluster, service: str = "") -> list[Any]:
-    """The containers of this cluster's worker, running or not."""
+    """Return the containers of this cluster's worker, running or not."""
     node = cluster.json("node", "inspect", "w", node="m")[0]["node"]["id"]
-    found = engine.containers.list(all=True, ignore_removed=True)  # this worker, and others, remove theirs meanwhile
+    found = engine.containers.list(all=True, ignore_removed=True)  # workers may remove containers concurrently
     return [
         container
         for container in found
@@ -65,7 +65,7 @@ def views(cluster: LocalCluster, service: str, *more: str) -> list[Any]:
     return found
 
 
-def running(cluster: LocalCluster, service: str) -> list[Any]:
+def list_running_tasks(cluster: LocalCluster, service: str) -> list[Any]:
     return [view for view in views(cluster, service, "--running") if view["task"]["status"]["state"] == "running"]
 
 
@@ -76,7 +76,7 @@ def create(cluster: LocalCluster, name: str, image: str, *more: str) -> None:
     cluster.run(*words, *(["--", *command.split("|")] if command else []), node="m")
 
 
-def test_a_service_of_containers_runs_is_read_updated_and_removed(
+def test_container_service_runs_logs_updates_and_is_removed(
     cluster: LocalCluster, engine: Any, busybox_image: str
 ) -> None:
     create(
@@ -84,7 +84,7 @@ def test_a_service_of_containers_runs_is_read_updated_and_removed(
         "--replicas 2 --env SLOT={{.Task.Slot}} --limit-memory 64m --limit-swap 0 --hostname h{{.Task.Slot}}",
         "-- sh|-c|echo slot $SLOT on $(hostname) as {{.Service.Name}}; exec sleep 600",
     )  # fmt: skip
-    before = running(cluster, "web")
+    before = list_running_tasks(cluster, "web")
     assert [(view["node_name"], view["image"]) for view in before] == [("w", busybox_image)] * 2
     wait_until(lambda: cluster.run("svc", "logs", "web", node="m").count("slot ") == 2, "both have spoken")
     said = cluster.run("svc", "logs", "web", node="m")
@@ -96,7 +96,7 @@ def test_a_service_of_containers_runs_is_read_updated_and_removed(
     assert {container.attrs["HostConfig"]["MemorySwap"] for container in found} == {both}
 
     cluster.run("svc", "update", "web", "--image", SECOND_TAG, "--timeout", "120s", node="m")
-    after = running(cluster, "web")
+    after = list_running_tasks(cluster, "web")
     assert {view["image"] for view in after} == {SECOND_TAG}
     assert not {view["task"]["id"] for view in before} & {view["task"]["id"] for view in after}
     live = [container for container in containers(engine, cluster, "web") if container.status == "running"]
@@ -106,7 +106,7 @@ def test_a_service_of_containers_runs_is_read_updated_and_removed(
     wait_until(lambda: not containers(engine, cluster, "web"), "its containers are removed")
 
 
-def test_a_container_that_ends_shows_its_exit_code(cluster: LocalCluster, busybox_image: str) -> None:
+def test_exited_container_shows_its_exit_code(cluster: LocalCluster, busybox_image: str) -> None:
     done = cluster.attempt(
         "svc", "create", "--name", "ends", "--image", busybox_image, "--mode", "replicated-job",
         "--restart-condition", "none", "--timeout", "120s", "--", "sh", "-c", "echo going >&2; exit 7", node="m",
@@ -120,7 +120,7 @@ def test_a_container_that_ends_shows_its_exit_code(cluster: LocalCluster, busybo
     cluster.run("svc", "rm", "ends", "--timeout", "120s", node="m")
 
 
-def test_an_image_that_is_nowhere_is_named_by_ps_and_why(cluster: LocalCluster) -> None:
+def test_missing_image_is_reported_by_ps_and_why(cluster: LocalCluster) -> None:
     done = cluster.attempt(
         "svc", "create", "--name", "lost", "--image", "127.0.0.1:9/no/such:image", "--restart-condition", "none",
         "--timeout", "120s", node="m",
@@ -132,7 +132,7 @@ def test_an_image_that_is_nowhere_is_named_by_ps_and_why(cluster: LocalCluster) 
     cluster.run("svc", "rm", "lost", "--timeout", "120s", node="m")
 
 
-def test_a_program_that_the_image_does_not_have_is_named(cluster: LocalCluster, busybox_image: str) -> None:
+def test_program_missing_from_the_image_is_reported(cluster: LocalCluster, busybox_image: str) -> None:
     done = cluster.attempt(
         "svc", "create", "--name", "typo", "--image", busybox_image, "--restart-condition", "none", "--timeout", "120s",
         "--", "/bin/no-such-program", node="m",
@@ -143,15 +143,15 @@ def test_a_program_that_the_image_does_not_have_is_named(cluster: LocalCluster, 
 
 
 @pytest.mark.parametrize("image", ["Nginx", "nginx:", "https://example.com/nginx"])
-def test_what_is_no_image_reference_is_refused_when_it_is_written(cluster: LocalCluster, image: str) -> None:
+def test_invalid_image_reference_is_rejected_at_creation(cluster: LocalCluster, image: str) -> None:
     done = cluster.attempt("svc", "create", "--name", "no", "--image", image, node="m")
     assert (done.returncode, "is not an image reference" in done.stderr) == (1, True)
     assert cluster.run("svc", "ls", "-q", node="m") == ""
 
 
-def test_an_agent_that_was_killed_adopts_its_containers(cluster: LocalCluster, engine: Any, busybox_image: str) -> None:
+def test_restarted_agent_adopts_its_containers(cluster: LocalCluster, engine: Any, busybox_image: str) -> None:
     create(cluster, "stay", busybox_image, "--replicas 3", "--replace-after 1m", "-- sleep|600")
-    before = {view["task"]["id"] for view in running(cluster, "stay")}
+    before = {view["task"]["id"] for view in list_running_tasks(cluster, "stay")}
     started = {c.id: c.attrs["State"]["StartedAt"] for c in containers(engine, cluster, "stay")}
     cluster.kill("w")
     gone = sorted(started)[0]
@@ -160,8 +160,8 @@ def test_an_agent_that_was_killed_adopts_its_containers(cluster: LocalCluster, e
     cluster.start("w")
     wait_until(
         lambda: (
-            len(running(cluster, "stay")) == 3
-            and len({view["task"]["id"] for view in running(cluster, "stay")} & before) == 2
+            len(list_running_tasks(cluster, "stay")) == 3
+            and len({view["task"]["id"] for view in list_running_tasks(cluster, "stay")} & before) == 2
         ),
         "two are adopted, the one that died meanwhile is replaced",
     )
@@ -171,12 +171,10 @@ def test_an_agent_that_was_killed_adopts_its_containers(cluster: LocalCluster, e
     wait_until(lambda: not containers(engine, cluster, "stay"), "its containers are removed")
 
 
-def test_a_container_that_is_killed_from_outside_is_replaced(
-    cluster: LocalCluster, engine: Any, busybox_image: str
-) -> None:
+def test_externally_killed_container_is_replaced(cluster: LocalCluster, engine: Any, busybox_image: str) -> None:
     create(cluster, "heal", busybox_image, "--replicas 1", "-- sleep|600")
     (container,) = containers(engine, cluster, "heal")
-    container.kill()  # by the engine: its process may be in another pid namespace, and is root's
+    container.kill()  # via the engine: the process belongs to root and may be in another PID namespace
     wait_until(
         lambda: any(c.status == "running" and c.id != container.id for c in containers(engine, cluster, "heal")),
         "another one runs",

@@ -1,4 +1,4 @@
-"""Docker's own client library on a node's socket: the cluster and the node's engine behind one address."""
+"""Tests the Docker SDK on a node's socket, which serves both the cluster and the node's engine at one address."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def client() -> Iterator[Any]:
 
 @pytest.fixture
 def container(client: Any, busybox_image: str) -> Iterator[Any]:
-    """A container that returns its input in capitals."""
+    """Create a container that echoes its input in uppercase."""
     name = f"swarm-test-api-{secrets.token_hex(4)}"
     made = client.containers.create(busybox_image, ["tr", "a-z", "A-Z"], name=name, stdin_open=True)
     yield made
     made.remove(force=True)
 
 
-def test_a_container_gets_its_input_to_the_end_and_returns_all_output(client: Any, container: Any) -> None:
+def test_attach_delivers_all_input_and_returns_all_output(client: Any, container: Any) -> None:
     attached = client.api.attach_socket(container.id, {"stdin": 1, "stdout": 1, "stream": 1})
     container.start()
     attached._sock.sendall(b"word\n" * 20_000)
@@ -53,14 +53,14 @@ def test_a_container_gets_its_input_to_the_end_and_returns_all_output(client: An
         received += data
     attached.close()
     output = b""
-    while received:  # frames of the two streams: a byte for which, three zeros, the length
+    while received:  # multiplexed frames: a stream ID byte, three zeros, and the length
         size = int.from_bytes(received[4:8], "big")
         output, received = output + received[8 : 8 + size], received[8 + size :]
     assert output == b"WORD\n" * 20_000
     assert container.wait(timeout=180)["StatusCode"] == 0
 
 
-def test_commands_and_files_in_a_container(container: Any) -> None:
+def test_exec_and_file_copy_work_in_a_container(container: Any) -> None:
     container.start()
     assert container.exec_run(["sh", "-c", "echo out; exit 7"]) == (7, b"out\n")
     content = bytes(range(256)) * 10_000
@@ -77,7 +77,7 @@ def test_commands_and_files_in_a_container(container: Any) -> None:
         assert found is not None and found.read() == content
 
 
-def test_one_stream_has_the_events_of_both(client: Any, container: Any) -> None:
+def test_event_stream_merges_engine_and_cluster_events(client: Any, container: Any) -> None:
     events = client.events(decode=True, filters={"type": ["container", "config"]})
     config = client.configs.create(name="settings", data=b"x")
     container.start()
@@ -90,7 +90,7 @@ def test_one_stream_has_the_events_of_both(client: Any, container: Any) -> None:
     config.remove()
 
 
-def test_the_engine_and_the_cluster_have_one_description(client: Any) -> None:
+def test_info_describes_both_the_engine_and_the_cluster(client: Any) -> None:
     about = client.info()
     assert about["Swarm"]["ControlAvailable"]
     assert about["ServerVersion"]

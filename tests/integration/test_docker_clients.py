@@ -1,4 +1,4 @@
-"""Docker's own clients work on a real daemon's socket: the Python SDK, and the `docker` command where it is installed.
+"""Tests Docker's own clients on a real daemon's socket: the Python SDK, and the `docker` CLI if it is installed.
 
 The services run plain processes, so no engine is needed.
 """
@@ -34,7 +34,7 @@ def address(cluster: LocalCluster) -> str:
     return f"unix://{cluster.directory}/manager/docker.sock"
 
 
-def running(service: Any) -> list[str]:
+def list_running_task_ids(service: Any) -> list[str]:
     tasks = service.tasks(filters={"desired-state": "running"})
     return [task["ID"] for task in tasks if task["Status"]["State"] == "running"]
 
@@ -59,15 +59,18 @@ def test_the_python_sdk_creates_changes_and_removes_a_service(address: str) -> N
             update_config=UpdateConfig(parallelism=2),
             stop_grace_period=1_000_000_000,
         )
-        wait_until(lambda: len(running(service)) == 2, "both tasks run")
+        wait_until(lambda: len(list_running_task_ids(service)) == 2, "both tasks run")
         assert b"".join(service.logs(stdout=True)) == b"hello\n" * 2
-        before = set(running(service))
+        before = set(list_running_task_ids(service))
         assert service.scale(3)
-        wait_until(lambda: len(running(service)) == 3, "three tasks run")
-        assert before <= set(running(service)), "scaling replaces no task"
+        wait_until(lambda: len(list_running_task_ids(service)) == 3, "three tasks run")
+        assert before <= set(list_running_task_ids(service)), "scaling replaces no task"
         service.reload()
         service.update(env=["A=2"], fetch_current_spec=True)
-        wait_until(lambda: len(running(service)) == 3 and not before & set(running(service)), "all are new")
+        wait_until(
+            lambda: len(list_running_task_ids(service)) == 3 and not before & set(list_running_task_ids(service)),
+            "all are new",
+        )
         with pytest.raises(APIError, match="secret pw is used by service web"):
             secret.remove()
         service.remove()
@@ -79,8 +82,8 @@ def test_the_python_sdk_creates_changes_and_removes_a_service(address: str) -> N
         client.close()
 
 
-def test_the_python_sdk_founds_and_leaves_clusters_one_right_after_the_other() -> None:
-    """The daemon was started with `--standby`, and the SDK keeps its connections."""
+def test_python_sdk_can_init_and_leave_clusters_back_to_back() -> None:
+    """The daemon runs with `--standby`, and the SDK keeps its connections open throughout."""
     with local_cluster() as standby:
         standby.start("m", "manager", "--standby")
         client = docker.DockerClient(base_url=f"unix://{standby.directory}/m/docker.sock", version="auto")

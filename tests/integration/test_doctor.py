@@ -1,4 +1,4 @@
-"""`swarm doctor` beside real daemons, on this machine's real disk and kernel."""
+"""Tests for `swarm doctor` with real daemons and this host's real disk and kernel."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from swarm.testing.daemons import local_cluster, wait_until
 pytestmark = pytest.mark.integration
 
 OF_THIS_MACHINE = {"disk-room", "disk-files", "disk-speed", "kernel-table", "kernel-setting", "program", "clock"}
-"""Checks that a busy or small machine may fail for good reasons."""
+"""The checks that may legitimately fail on a busy or small host."""
 
 
-def test_the_exit_code_says_whether_there_are_findings_and_each_has_a_remedy() -> None:
+def test_exit_code_reflects_findings_and_each_finding_has_a_remedy() -> None:
     with local_cluster() as cluster:
         cluster.start("m1", "manager")
         cluster.start("w1")
@@ -29,7 +29,7 @@ def test_the_exit_code_says_whether_there_are_findings_and_each_has_a_remedy() -
         cluster.start("m2", "manager")
         done = cluster.attempt("doctor", node="m2")
         assert (
-            "suggestion for the cluster: with 2 managers, the cluster survives no more failures than with 1"
+            "suggestion for the cluster: with 2 managers, the cluster tolerates no more failures than with 1"
             in done.stdout
         )
         assert "\n    swarm node promote w1\n" in done.stdout
@@ -43,4 +43,6 @@ def test_the_exit_code_says_whether_there_are_findings_and_each_has_a_remedy() -
         wait_until(lambda: not cluster.json("status", node="m1")["leader"], "m1 no longer leads")
         done = cluster.attempt("doctor", node="m1")
         assert done.returncode == 1
-        assert "m2: there is no leader until 2 of 2 managers answer, and this one does not" in done.stdout
+        assert (
+            "m2: there is no leader until 2 of 2 managers are reachable, and this manager is unreachable" in done.stdout
+        )

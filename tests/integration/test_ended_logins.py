@@ -1,4 +1,4 @@
-"""A user logs in again after a revocation, a new root and a restore, without removing their context."""
+"""Tests that a user can log in again after a revocation, a root rotation or a restore, without removing their context."""
 
 from __future__ import annotations
 
@@ -13,14 +13,16 @@ from swarm.testing.daemons import local_cluster
 pytestmark = pytest.mark.integration
 
 
-def test_login_replaces_an_ended_login_of_the_same_cluster(tmp_path: Path) -> None:
+def test_login_replaces_an_invalidated_login_for_the_same_cluster(tmp_path: Path) -> None:
     env = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
     env |= {"HOME": str(tmp_path), "XDG_CONFIG_HOME": "", "XDG_STATE_HOME": str(tmp_path)}
     with local_cluster() as cluster, local_cluster() as other:
 
         def run_as_anna(*words: str, token: str = "") -> subprocess.CompletedProcess[str]:
             variables = {**env, "SWARM_TOKEN": token} if token else env
-            return subprocess.run(cluster.command(*words), env=variables, capture_output=True, text=True, timeout=120)
+            return subprocess.run(
+                cluster.build_command(*words), env=variables, capture_output=True, text=True, timeout=120
+            )
 
         def log_in(invitation: str, *options: str) -> subprocess.CompletedProcess[str]:
             token, _, *words = invitation.splitlines()[-1].split()  # SWARM_TOKEN=... swarm login HOST:PORT
@@ -41,7 +43,7 @@ def test_login_replaces_an_ended_login_of_the_same_cluster(tmp_path: Path) -> No
         assert replaced.returncode == 0 and "replaces the login of anna" in replaced.stderr
 
         rotated = cluster.attempt("ca", "rotate", "--timeout", "120s", node="m")
-        assert rotated.returncode == 0 and "end with the old root: anna" in rotated.stderr
+        assert rotated.returncode == 0 and "expire with the old root: anna" in rotated.stderr
         ended = run_as_anna("svc", "ls")
         assert ended.returncode != 0 and "root certificate was replaced" in ended.stderr and "join" not in ended.stderr
         invitation = cluster.run("user", "invite", "anna", "--revoke", node="m")
@@ -55,6 +57,6 @@ def test_login_replaces_an_ended_login_of_the_same_cluster(tmp_path: Path) -> No
         restored = cluster.attempt("restore", str(tmp_path / "backup"), *state, *options)
         assert restored.returncode == 0 and "  anna: deployer of shop\n" in restored.stderr, restored.stderr
         cluster.run("up", *state, "--detach")
-        assert "no longer counts" in run_as_anna("svc", "ls").stderr
+        assert "no longer valid" in run_as_anna("svc", "ls").stderr
         assert log_in(cluster.run("user", "invite", "anna", node="new")).returncode == 0
         assert run_as_anna("svc", "ls").returncode == 0

@@ -1,4 +1,4 @@
-"""`swarm exec` and `swarm cp` from one real daemon into tasks of another, containers among them."""
+"""Tests `swarm exec` and `swarm cp` from one real daemon into the process and container tasks of another."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    """A manager, and a worker on which a plain process runs."""
+    """Start a manager, and a worker that runs a process task."""
     with local_cluster() as found:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("DOCKER_HOST", "unix:///nowhere/docker.sock")  # the manager has no engine, unlike others
+            patch.setenv("DOCKER_HOST", "unix:///nowhere/docker.sock")  # only the manager has no engine
             found.start("m")
         found.start("w", "worker")
         found.run(
@@ -33,7 +33,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def containers(cluster: LocalCluster, busybox_image: str) -> Iterator[str]:
-    """The name of a service whose container runs on another worker."""
+    """Start a container service on another worker and provide its name."""
     cluster.start("d", "worker", "--executor", "docker")
     flags = ["--name", "box", "--image", busybox_image, "--stop-grace-period", "0s"]
     cluster.run("svc", "create", *flags, "--", "sleep", "1000", node="m")
@@ -42,7 +42,7 @@ def containers(cluster: LocalCluster, busybox_image: str) -> Iterator[str]:
 
 
 def command(cluster: LocalCluster, *words: str) -> list[str]:
-    """The command line of `swarm` on the manager."""
+    """Return the command line that runs `swarm WORDS` against the manager."""
     return [
         sys.executable,
         "-m",
@@ -77,14 +77,14 @@ def check_terminal(cluster: LocalCluster, name: str) -> None:
         while data := os.read(terminal, 1000):
             seen += data
     except OSError:
-        pass  # a terminal ends so
+        pass  # reading a closed terminal raises an error
     os.close(terminal)
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3
     assert b"got-word" in seen
 
 
-def check_end(cluster: LocalCluster, name: str) -> None:
-    """A killed command leaves nothing behind."""
+def check_exec_cleanup(cluster: LocalCluster, name: str) -> None:
+    """Check that killing `swarm exec` also stops the exec process."""
     seconds = f"100{os.getpid()}"
     with subprocess.Popen(command(cluster, "exec", name, "sleep", seconds)) as running:
         listing = "cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' ' '"
@@ -100,7 +100,8 @@ def check_files(cluster: LocalCluster, name: str, directory: str, here: Path) ->
     (here / "tree" / "inner" / "file").write_text("text")
     (here / "tree" / "link").symlink_to("inner/file")
     assert run(cluster, "cp", str(here / "tree"), f"{name}:{directory}/new")[0] == 0
-    assert run(cluster, "cp", str(here / "tree"), f"{name}:{directory}/new")[0] == 0  # it is there now: into it
+    # the target exists now, so this copies into it
+    assert run(cluster, "cp", str(here / "tree"), f"{name}:{directory}/new")[0] == 0
     assert run(cluster, "cp", f"{name}:{directory}/new", str(here / "back"))[0] == 0
     assert (here / "back" / "tree" / "inner" / "file").read_text() == "text"
     assert (here / "back" / "link").readlink() == Path("inner/file")
@@ -117,29 +118,27 @@ def check_files(cluster: LocalCluster, name: str, directory: str, here: Path) ->
         assert code in (1, 2) and error
 
 
-def test_a_program_runs_beside_a_process_of_another_node(cluster: LocalCluster) -> None:
+def test_exec_works_in_a_process_task_on_another_node(cluster: LocalCluster) -> None:
     check_program(cluster, "web")
     check_terminal(cluster, "web.1")
-    check_end(cluster, "web")
+    check_exec_cleanup(cluster, "web")
 
 
-def test_files_of_a_process_of_another_node_are_copied(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_cp_works_with_a_process_task_on_another_node(cluster: LocalCluster, tmp_path: Path) -> None:
     (tmp_path / "task").mkdir()
     check_files(cluster, "web", str(tmp_path / "task"), tmp_path)
 
 
 @pytest.mark.needs("engine")
-def test_a_program_runs_in_a_container_of_another_node(cluster: LocalCluster, containers: str) -> None:
+def test_exec_works_in_a_container_on_another_node(cluster: LocalCluster, containers: str) -> None:
     check_program(cluster, containers)
     check_terminal(cluster, containers)
-    check_end(cluster, containers)
+    check_exec_cleanup(cluster, containers)
     assert run(cluster, "exec", containers, "no-such-program")[0] in (126, 127)
 
 
 @pytest.mark.needs("engine")
-def test_files_of_a_container_of_another_node_are_copied(
-    cluster: LocalCluster, containers: str, tmp_path: Path
-) -> None:
+def test_cp_works_with_a_container_on_another_node(cluster: LocalCluster, containers: str, tmp_path: Path) -> None:
     check_files(cluster, containers, "/bin", tmp_path)
 
 
@@ -155,19 +154,19 @@ def test_docker_clients_of_a_manager_reach_containers_of_other_nodes(cluster: Lo
         assert container.top()["Processes"][0][-1].split() == ["sleep", "1000"]
         parts, _ = container.get_archive("/bin/busybox")
         assert sum(map(len, parts)) > 500_000
-        with pytest.raises(docker.errors.NotFound):  # Docker's command then goes on to services
+        with pytest.raises(docker.errors.NotFound):  # the Docker CLI then falls back to services
             client.containers.get(containers)
     finally:
         client.close()
 
 
-def test_what_cannot_be_done_is_refused(cluster: LocalCluster) -> None:
+def test_invalid_exec_and_cp_requests_are_rejected(cluster: LocalCluster) -> None:
     assert b"there is no service or task 'nobody'" in run(cluster, "exec", "nobody", "true")[2]
     assert b"is not a terminal" in run(cluster, "exec", "-it", "web", "true")[2]
     assert run(cluster, "cp", "web:/nowhere", ".") == (1, b"", b"error: there is no /nowhere in web\n")
 
 
-def test_a_file_without_a_place_goes_to_the_directory_of_a_process(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_cp_without_target_path_uses_the_process_working_directory(cluster: LocalCluster, tmp_path: Path) -> None:
     (tmp_path / "note").write_text("text")
     assert run(cluster, "cp", str(tmp_path / "note"), "web.1:")[0] == 0
     assert run(cluster, "exec", "web.1", "cat", "note")[1] == b"text"

@@ -1,4 +1,4 @@
-"""A cluster whose machines were switched off past the end of their certificates, with real daemons."""
+"""Tests a cluster of real daemons whose hosts were powered off until after their certificates expired."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from attrs import define
 
-from swarm.actors.identity.join import NodeSettings, new_cluster
-from swarm.ca.certificates import validity_of
+from swarm.actors.identity.join import NodeSettings, bootstrap_cluster
+from swarm.ca.certificates import parse_validity
 from swarm.model.ids import Instant
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.free_ports import free_port
@@ -21,8 +21,8 @@ OFF_S = 200 * 86400.0
 
 
 @define
-class LongAgo:
-    """The clock of the day on which the cluster was made."""
+class PastClock:
+    """A clock that is set back to the day on which the cluster was created."""
 
     def now(self) -> Instant:
         return Instant(time.time() - OFF_S)
@@ -31,14 +31,14 @@ class LongAgo:
         return 0.0
 
 
-def test_a_single_manager_that_was_off_for_months_starts_and_lets_others_join() -> None:
+def test_single_manager_with_expired_certificate_starts_and_accepts_joins() -> None:
     with local_cluster() as cluster:
         root, address = cluster.directory / "m", f"127.0.0.1:{free_port()}"
         state = open_state_dir(root)
         settings = NodeSettings(hostname="m", listen=address, executors=("process",))
-        made = new_cluster(state, settings, clock=LongAgo(), entropy=SystemEntropy())
+        made = bootstrap_cluster(state, settings, clock=PastClock(), entropy=SystemEntropy())
         state.close()
-        assert validity_of(made.credentials.certificate_pem).not_after < time.time()
+        assert parse_validity(made.credentials.certificate_pem).not_after < time.time()
         cluster.addresses["m"] = address
         cluster.names.append("m")
         cluster.run("up", "--state-dir", str(root), "--detach")
@@ -52,4 +52,4 @@ def test_a_single_manager_that_was_off_for_months_starts_and_lets_others_join() 
 
 
 def _expiry(root: Path) -> float:
-    return validity_of((root / "pki" / "node.pem").read_bytes().partition(b"-----END PRIVATE KEY-----")[2]).not_after
+    return parse_validity((root / "pki" / "node.pem").read_bytes().partition(b"-----END PRIVATE KEY-----")[2]).not_after

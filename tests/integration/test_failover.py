@@ -1,4 +1,4 @@
-"""Services while the machine of the leader is lost: three managers that run tasks, and the one that leads is killed."""
+"""Tests services during a leader failover: three managers run tasks, and the leader is killed."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from swarm.testing.daemons import local_cluster, wait_until
-from tests.integration.services import PATIENCE, QUICK, Services, converged, marked, program
+from tests.integration.services import PATIENCE, QUICK, Services, assert_converged, find_marked_pids, run_in_background
 
 pytestmark = pytest.mark.integration
 
@@ -17,7 +17,7 @@ MANAGERS = ("m1", "m2", "m3")
 
 @pytest.fixture
 def swarm() -> Iterator[Services]:
-    """Three managers that beat once a second."""
+    """Start three managers with a heartbeat period of one second."""
     with local_cluster() as cluster:
         for name in MANAGERS:
             cluster.start(name, "manager")
@@ -26,34 +26,34 @@ def swarm() -> Iterator[Services]:
         yield swarm
 
 
-def leader_of(swarm: Services) -> str:
+def get_leader_name(swarm: Services) -> str:
     (name,) = (view["node"]["description"]["hostname"] for view in swarm.json("node", "ls") if view["leader"])
     return str(name)
 
 
-def test_all_goes_on_when_the_leaders_machine_is_lost_and_when_it_returns(swarm: Services) -> None:
-    leader = leader_of(swarm)
+def test_services_continue_when_the_leader_is_lost_and_returns(swarm: Services) -> None:
+    leader = get_leader_name(swarm)
     swarm.node = next(name for name in MANAGERS if name != leader)
     other = next(name for name in MANAGERS if name not in (leader, swarm.node))
-    # One that waits for its node, one that was moved by a drain, one that is being updated, one that waits for a node.
-    converged(swarm.create("loyal", "--constraint", f"node.hostname=={leader}", "--replace-after", "1h"))
+    # Four services: one pinned to the leader, one moved by a drain, one mid-update, and one that is unschedulable.
+    assert_converged(swarm.create("loyal", "--constraint", f"node.hostname=={leader}", "--replace-after", "1h"))
     (loyal,) = swarm.tasks("loyal")
-    converged(swarm.create("moved", "--constraint", f"node.hostname!={leader}"))
+    assert_converged(swarm.create("moved", "--constraint", f"node.hostname!={leader}"))
     (place,) = swarm.places("moved")
     swarm.run("node", "drain", place, "--timeout", PATIENCE)
     swarm.run("node", "activate", place)
     swarm.run("svc", "create", "--name", "nowhere", "--constraint", "node.labels.zone==z", "--detach", "--", "true")
     flags = ("--replicas", "6", "--env", "MARK=rolling", "--update-delay", "500ms", "--update-monitor", "500ms")
-    converged(swarm.create("rolling", *flags, "--replace-after", "1s"))
+    assert_converged(swarm.create("rolling", *flags, "--replace-after", "1s"))
     before = {name: swarm.run("svc", "why", name) for name in ("moved", "nowhere")}
     assert "is being drained" in before["moved"] and "--label-add zone=z" in before["nowhere"]
 
-    command = swarm.cluster.command("svc", "update", "rolling", "--env-add", "V=2", "--timeout", PATIENCE)
+    command = swarm.cluster.build_command("svc", "update", "rolling", "--env-add", "V=2", "--timeout", PATIENCE)
     environment = {"SWARM_SOCKET": swarm.cluster.socket(swarm.node), "PATH": ""}
-    with program(command, env=environment, stderr=subprocess.PIPE) as update:
+    with run_in_background(command, env=environment, stderr=subprocess.PIPE) as update:
         wait_until(lambda: any(view["task"]["revision"] == 2 for view in swarm.tasks("rolling")), "the update began")
         swarm.cluster.kill(leader)
-        wait_until(lambda: leader_of(swarm) != leader, "another one leads")
+        wait_until(lambda: get_leader_name(swarm) != leader, "another one leads")
         gone = ("disconnected", "down")
         wait_until(lambda: swarm.node_states()[leader] in gone, "its machine is shown to be gone")
         _, told = update.communicate(timeout=180)
@@ -68,20 +68,20 @@ def test_all_goes_on_when_the_leaders_machine_is_lost_and_when_it_returns(swarm:
 
     swarm.cluster.start(leader)
     wait_until(lambda: swarm.node_states()[leader] == "ready", "it is back")
-    wait_until(lambda: len(marked("rolling")) == 6, "its old copies have stopped")
+    wait_until(lambda: len(find_marked_pids("rolling")) == 6, "its old copies have stopped")
     (adopted,) = swarm.tasks("loyal")
     assert adopted["task"]["id"] == loyal["task"]["id"]
     assert adopted["task"]["status"]["pid"] == loyal["task"]["status"]["pid"], "the same process, adopted"
 
 
-def test_a_drain_goes_on_when_the_leader_is_killed(swarm: Services) -> None:
-    leader = leader_of(swarm)
+def test_drain_continues_when_the_leader_is_killed(swarm: Services) -> None:
+    leader = get_leader_name(swarm)
     swarm.node, drained = (name for name in MANAGERS if name != leader)
     slow = ("sh", "-c", "trap 'sleep 2; exit 0' TERM; while :; do sleep 0.1; done")
-    converged(swarm.create("slow", *QUICK, "--replicas", "3", "--replace-after", "1h", command=slow))
-    command = swarm.cluster.command("node", "drain", drained, "--timeout", PATIENCE)
+    assert_converged(swarm.create("slow", *QUICK, "--replicas", "3", "--replace-after", "1h", command=slow))
+    command = swarm.cluster.build_command("node", "drain", drained, "--timeout", PATIENCE)
     environment = {"SWARM_SOCKET": swarm.cluster.socket(swarm.node), "PATH": ""}
-    with program(command, env=environment, stderr=subprocess.PIPE) as drain:
+    with run_in_background(command, env=environment, stderr=subprocess.PIPE) as drain:
         wait_until(
             lambda: any("drain" in (view["task"]["reason"] or {}).get("text", "") for view in swarm.tasks("slow")),
             "the drain began",

@@ -1,4 +1,4 @@
-"""Secrets and configs with real daemons: made on one node, rotated on another, kept while they are used."""
+"""Tests secrets and configs with real daemons: creation and rotation through different nodes, and retention while in use."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalCluster]:
-    """Two managers: what is typed on one is done by the other."""
+    """Start two managers, so that commands sent to one are executed by the other."""
     with local_cluster() as found:
         found.start("m")
         found.start("n", "manager")
         yield found
 
 
-def test_a_password_is_rotated_and_taken_back(shared: LocalCluster, tmp_path: Path) -> None:
+def test_secret_is_rotated_and_rolled_back(shared: LocalCluster, tmp_path: Path) -> None:
     password = tmp_path / "password"
     password.write_text("one")
     assert (
@@ -48,9 +48,7 @@ def test_a_password_is_rotated_and_taken_back(shared: LocalCluster, tmp_path: Pa
     shared.run("svc", "rm", "web", "--timeout", "120s", node="m")
 
 
-def test_a_config_of_a_megabyte_comes_back_through_a_manager_that_does_not_lead(
-    shared: LocalCluster, tmp_path: Path
-) -> None:
+def test_megabyte_config_round_trips_through_a_follower(shared: LocalCluster, tmp_path: Path) -> None:
     large = tmp_path / "large"
     large.write_text("a line\n" * 140_000)
     for node in ("n", "m"):

@@ -1,4 +1,4 @@
-"""Managers as their users meet them, with real daemons: promoted, demoted, lost, moved, restarted one after the other."""
+"""Tests manager operations with real daemons: promotion, demotion, loss, address changes, and rolling restarts."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from attrs import define, evolve, field
 from swarm.model.specs import NodeSpec
 from swarm.ports.network.free_ports import free_port
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.testing.daemons import LocalCluster, alive, local_cluster, wait_until
+from swarm.testing.daemons import LocalCluster, is_process_alive, local_cluster, wait_until
 from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView, UpdateNode
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
-from tests.integration.services import program
+from tests.integration.services import run_in_background
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[LocalCluster]:
-    """Three managers and a worker with a running service; each test leaves all of them in place and ready."""
+    """Start three managers and a worker with a running service. Each test must leave all of them in place and ready."""
     with local_cluster() as found:
         found.start("m1")
         found.start("m2", "manager")
@@ -84,7 +84,7 @@ def task_pids(cluster: LocalCluster, node: str = "m1") -> dict[str, int]:
 
 
 # --- roles -------------------------------------------------------------------------------------------------------------
-def test_a_worker_becomes_a_manager_and_back_without_restart_or_touching_its_tasks(three: LocalCluster) -> None:
+def test_worker_is_promoted_and_demoted_without_restart_or_task_changes(three: LocalCluster) -> None:
     pid, tasks = three.pid("w1"), task_pids(three)
     for _ in range(2):
         three.run("node", "promote", "w1", node="m2")
@@ -99,10 +99,10 @@ def test_a_worker_becomes_a_manager_and_back_without_restart_or_touching_its_tas
         assert not (three.directory / "w1" / "raft").exists(), "what a worker must not keep is gone"
         settle(three, "m1", managers=3, nodes=4)
     assert (three.pid("w1"), task_pids(three)) == (pid, tasks)
-    assert all(alive(task) for task in tasks.values())
+    assert all(is_process_alive(task) for task in tasks.values())
 
 
-def test_the_leader_itself_is_demoted_and_promoted_again(three: LocalCluster) -> None:
+def test_leader_can_be_demoted_and_promoted_again(three: LocalCluster) -> None:
     tasks, first = task_pids(three), leader(three)
     other = next(name for name in ("m1", "m2", "m3") if name != first)
     three.run("node", "demote", first, node=first)
@@ -117,7 +117,7 @@ def test_the_leader_itself_is_demoted_and_promoted_again(three: LocalCluster) ->
     assert task_pids(three) == tasks
 
 
-def test_a_promoted_node_that_cannot_listen_works_on_and_tries_again(three: LocalCluster) -> None:
+def test_promoted_node_that_cannot_listen_keeps_its_tasks_and_retries(three: LocalCluster) -> None:
     tasks, address = task_pids(three), three.addresses["w1"]
     host, _, port = address.rpartition(":")
     with socket.socket() as taken:
@@ -134,7 +134,7 @@ def test_a_promoted_node_that_cannot_listen_works_on_and_tries_again(three: Loca
     assert task_pids(three) == tasks
 
 
-def test_a_manager_leaves_even_when_it_leads_and_its_machine_joins_again(three: LocalCluster) -> None:
+def test_leader_can_leave_and_its_host_can_rejoin(three: LocalCluster) -> None:
     name = leader(three)
     other = next(one for one in ("m1", "m2", "m3") if one != name)
     pid = three.pid(name)
@@ -142,7 +142,7 @@ def test_a_manager_leaves_even_when_it_leads_and_its_machine_joins_again(three: 
     assert left.returncode == 0, left.stderr
     wait_until(lambda: name not in nodes(three, other), "its record is gone")
     settle(three, other, managers=2, nodes=3)
-    wait_until(lambda: not alive(pid), "its daemon has ended")
+    wait_until(lambda: not is_process_alive(pid), "its daemon has ended")
     assert not (three.directory / name / "node.json").exists()
     token = three.run("token", "manager", "-q", node=other).strip()
     three.run(
@@ -153,7 +153,7 @@ def test_a_manager_leaves_even_when_it_leads_and_its_machine_joins_again(three: 
 
 
 # --- reading and writing from any manager ------------------------------------------------------------------------------
-def test_any_manager_answers_and_shows_leader_term_and_lag(three: LocalCluster) -> None:
+def test_any_manager_serves_requests_and_shows_leader_term_and_lag(three: LocalCluster) -> None:
     name, seen = leader(three), set()
     for manager in ("m1", "m2", "m3"):
         three.run("node", "update", "w1", "--label-add", f"from-{manager}=yes", node=manager)
@@ -171,7 +171,7 @@ def test_any_manager_answers_and_shows_leader_term_and_lag(three: LocalCluster) 
     assert len(seen) == 1
 
 
-def test_a_stale_read_is_answered_by_the_manager_that_gets_it_even_without_a_quorum(three: LocalCluster) -> None:
+def test_stale_read_is_served_locally_without_a_quorum(three: LocalCluster) -> None:
     away = [three.pid("m2"), three.pid("m3")]
     try:
         for pid in away:
@@ -186,7 +186,7 @@ def test_a_stale_read_is_answered_by_the_manager_that_gets_it_even_without_a_quo
 # --- restarts ----------------------------------------------------------------------------------------------------------
 @define
 class Writer:
-    """Writes a label again and again through one manager at a time; every call must succeed."""
+    """A client that repeatedly writes a label through one manager at a time. Every call must succeed."""
 
     cluster: LocalCluster
     through: str
@@ -224,7 +224,7 @@ class Writer:
         self._end = True
 
 
-def test_a_rolling_restart_of_all_managers_costs_a_writing_client_no_failed_call(three: LocalCluster) -> None:
+def test_rolling_restart_of_all_managers_fails_no_client_write(three: LocalCluster) -> None:
     writer = Writer(three, "m2")
     thread = threading.Thread(target=writer.run)
     thread.start()
@@ -246,7 +246,7 @@ def test_a_rolling_restart_of_all_managers_costs_a_writing_client_no_failed_call
     assert labels["count"] == str(writer.written - 1)
 
 
-def test_a_killed_leader_is_replaced_and_comes_back(three: LocalCluster) -> None:
+def test_killed_leader_is_replaced_and_rejoins(three: LocalCluster) -> None:
     name = leader(three)
     other = next(one for one in ("m1", "m2", "m3") if one != name)
     three.kill(name)
@@ -256,16 +256,18 @@ def test_a_killed_leader_is_replaced_and_comes_back(three: LocalCluster) -> None
     settle(three, name, managers=3, nodes=4)
 
 
-def test_a_removed_manager_that_comes_back_says_so_and_its_machine_joins_again(three: LocalCluster) -> None:
+def test_removed_manager_reports_its_removal_and_its_host_can_rejoin(three: LocalCluster) -> None:
     name = next(one for one in ("m1", "m2", "m3") if one != leader(three))
     other = next(one for one in ("m1", "m2", "m3") if one != name)
     three.kill(name)
     wait_until(lambda: nodes(three, other)[name].node.status.state.name != "READY", "the loss is seen")
     three.run("node", "rm", "--force", name, node=other)
     state = ["--state-dir", str(three.directory / name)]
-    with program(three.command("up", *state), stderr=subprocess.DEVNULL, start_new_session=True) as daemon:
-        wait_until(lambda: "was removed from the cluster" in state_of(three, name), "it says so")
-        assert "swarm leave --force" in state_of(three, name)
+    with run_in_background(
+        three.build_command("up", *state), stderr=subprocess.DEVNULL, start_new_session=True
+    ) as daemon:
+        wait_until(lambda: "was removed from the cluster" in get_node_state(three, name), "it says so")
+        assert "swarm leave --force" in get_node_state(three, name)
         left = three.attempt("leave", "--force", node=name)
         assert left.returncode == 0, left.stderr
         assert daemon.wait(180) == 0
@@ -277,8 +279,8 @@ def test_a_removed_manager_that_comes_back_says_so_and_its_machine_joins_again(t
     settle(three, name, managers=3, nodes=4)
 
 
-def state_of(cluster: LocalCluster, node: str) -> str:
-    """What a node says that it waits for; empty while it does not answer."""
+def get_node_state(cluster: LocalCluster, node: str) -> str:
+    """Return the state that the node reports, or an empty string if it does not respond."""
     try:
         return status(cluster, node).state
     except SwarmError:
@@ -286,7 +288,7 @@ def state_of(cluster: LocalCluster, node: str) -> str:
 
 
 # --- addresses ---------------------------------------------------------------------------------------------------------
-def test_managers_that_come_back_elsewhere_are_known_by_their_key_and_the_worker_follows(three: LocalCluster) -> None:
+def test_managers_at_new_addresses_are_recognized_and_the_worker_follows(three: LocalCluster) -> None:
     for name in ("m1", "m2", "m3"):
         three.run("stop", node=name)
         address = f"127.0.0.1:{free_port()}"
@@ -305,8 +307,8 @@ def test_managers_that_come_back_elsewhere_are_known_by_their_key_and_the_worker
     settle(three, "m1", managers=3, nodes=4)
 
 
-# --- losing the quorum; the last one, since it ends with another cluster ------------------------------------------------
-def test_quorum_is_protected_and_a_survivor_goes_on_alone_when_it_is_lost(three: LocalCluster) -> None:
+# --- quorum loss; these run last because they leave a different cluster behind -----------------------------------------
+def test_quorum_is_protected_and_survivor_can_force_a_new_cluster(three: LocalCluster) -> None:
     tasks, name = task_pids(three), leader(three)
     first, second = (one for one in ("m1", "m2", "m3") if one != name)
     three.run("node", "update", "w1", "--label-add", "written=before", node=name)
@@ -338,7 +340,7 @@ def test_quorum_is_protected_and_a_survivor_goes_on_alone_when_it_is_lost(three:
     assert set(nodes(three, name)) == {name, "w1"}
 
 
-def test_a_new_cluster_is_forced_only_where_it_loses_least_and_other_survivors_join_it() -> None:
+def test_forcing_a_new_cluster_needs_the_newest_log_and_survivors_rejoin() -> None:
     with local_cluster() as four:
         four.start("m1")
         for name in ("m2", "m3", "m4"):
@@ -347,21 +349,21 @@ def test_a_new_cluster_is_forced_only_where_it_loses_least_and_other_survivors_j
         four.run("stop", node="m1")
         force = ["up", "--force-new-cluster", "--detach", "--state-dir"]
         healthy = four.attempt(*force, str(four.directory / "m1"))
-        assert healthy.returncode == 1 and "the managers still work" in healthy.stderr
+        assert healthy.returncode == 1 and "the cluster is still working" in healthy.stderr
         four.run("node", "update", "m2", "--label-add", "only=m2", node="m2")
         four.kill("m3")
         four.kill("m4")
         older = four.attempt(*force, str(four.directory / "m1"))
         assert older.returncode == 1 and "m2 at" in older.stderr and "holds a newer log" in older.stderr
         four.run("stop", node="m2")
-        up = four.command("up", "--state-dir", str(four.directory / "m1"))
-        with program(up, stderr=subprocess.DEVNULL) as survivor:
-            wait_until(lambda: "waiting for a leader" in state_of(four, "m1"), "m1 is there")
+        up = four.build_command("up", "--state-dir", str(four.directory / "m1"))
+        with run_in_background(up, stderr=subprocess.DEVNULL) as survivor:
+            wait_until(lambda: "waiting for a leader" in get_node_state(four, "m1"), "m1 is there")
             newer = four.attempt(*force, str(four.directory / "m2"))
             assert newer.returncode == 0 and "could not be read" in newer.stderr
             assert "m3" in newer.stderr and "m1 (" not in newer.stderr, "that one was seen"
             wait_until(lambda: nodes(four, "m2")["m1"].reachable, "the other survivor has joined")
-            wait_until(lambda: state_of(four, "m1") == "ready", "and found its place")
+            wait_until(lambda: get_node_state(four, "m1") == "ready", "and found its place")
             wait_until(lambda: len(nodes(four, "m1", stale=True)) == 4, "with everything")
             assert "only" in nodes(four, "m1", stale=True)["m2"].node.spec.labels
             four.run("stop", node="m1")
@@ -369,7 +371,7 @@ def test_a_new_cluster_is_forced_only_where_it_loses_least_and_other_survivors_j
 
 
 # --- backup ------------------------------------------------------------------------------------------------------------
-def test_a_backup_brings_the_cluster_back_on_another_address_with_its_workers_and_their_tasks(tmp_path: Path) -> None:
+def test_backup_restores_cluster_at_new_address_with_workers_and_tasks(tmp_path: Path) -> None:
     with local_cluster() as cluster:
         cluster.start("m1")
         cluster.start("w1")

@@ -1,4 +1,4 @@
-"""A worker loads only what a worker does: each module that it does not need is memory on every machine of a cluster."""
+"""Tests that a worker imports only what it needs, because every extra module costs memory on every node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarm.testing.daemons import local_cluster
 pytestmark = pytest.mark.integration
 
 START_REALLY = daemons.run_command
-"""Tests replace it by a fork that has everything loaded (`tests/warm.py`)."""
+"""The real `run_command`. The test suite replaces it with a fork that has all modules preloaded (`tests/warm.py`)."""
 NOT_LOADED = {
     "swarm.raft.core": "consensus",
     "swarm.ports.storage.raft_log.sqlite_store": "a manager's log",
@@ -34,11 +34,11 @@ NOT_LOADED = {
 }
 
 
-def test_an_idle_worker_has_not_loaded_what_others_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_worker_imports_no_unneeded_modules(monkeypatch: pytest.MonkeyPatch) -> None:
     with local_cluster() as cluster:
         cluster.start("manager")
         monkeypatch.setattr(daemons, "run_command", START_REALLY)
-        monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")  # the log then names each module
+        monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")  # makes the log list every imported module
         cluster.start("worker")
         loaded = set(re.findall(r"^import time:.*\| +([\w.]+)$", cluster.log("worker"), re.MULTILINE))
     assert "swarm.actors.agent.agent" in loaded

@@ -1,4 +1,4 @@
-"""Services that find each other by name across machines: real daemons, each with an engine in a network namespace of its own."""
+"""Tests service discovery across hosts, using real daemons that each have an engine in a separate network namespace."""
 
 from __future__ import annotations
 
@@ -21,35 +21,35 @@ SERVER = f"mkdir -p /www/cgi-bin; echo '{WHO}' >/www/cgi-bin/who; chmod 755 /www
 WAIT = "trap exit TERM; while :; do sleep 1 & wait; done"
 
 
-class Spread:
-    """A cluster with each node on a machine of its own."""
+class MultiHostCluster:
+    """A cluster in which each node runs on its own simulated host."""
 
     def __init__(self, cluster: LocalCluster, on: dict[str, Machine]) -> None:
         self.cluster = cluster
         self.on = on
 
     def start(self, name: str, *arguments: str, token: str = "") -> None:
-        """Start a node there and wait until it is ready."""
+        """Start the node on its host and wait until it is ready."""
         machine = self.on[name]
         options = ["--state-dir", str(self.cluster.directory / name), "--detach"]
         if name not in self.cluster.names:
             options += ["--listen", f"{machine.address}:4242", "--hostname", name, "--executor", "docker"]
             self.cluster.names.append(name)
         environment = {**os.environ, "DOCKER_HOST": machine.engine.address, "SWARM_TOKEN": token}
-        command = [*machine.inside, *self.cluster.command(*arguments, *options)]
+        command = [*machine.inside, *self.cluster.build_command(*arguments, *options)]
         subprocess.run(command, env=environment, check=True, capture_output=True, timeout=180)
 
     def run(self, *arguments: str) -> str:
-        """What the command printed, at the manager."""
+        """Run a `swarm` command on the manager and return its output."""
         return self.cluster.run(*arguments, node="m", env={"DOCKER_HOST": self.on["m"].engine.address})
 
     def inside(self, name: str, service: str, *command: str) -> str:
-        """What a command prints in the service's container on that node."""
+        """Run a command in the service's container on node `name` and return its output."""
         container = self.on[name].docker("ps", "--quiet", "--filter", f"label=swarm.service.name={service}").split()[0]
         return self.on[name].docker("exec", container, *command)
 
     def addresses(self, name: str, asked: str) -> set[str]:
-        """What a name leads to for the clients' container on that node."""
+        """Return the addresses that the DNS name `asked` resolves to in the client container on node `name`."""
         try:
             found = self.inside(name, "client", "nslookup", asked).partition("Name:")[2]
         except RuntimeError:
@@ -57,14 +57,14 @@ class Spread:
         return {line.split()[1] for line in found.splitlines() if line.startswith("Address")}
 
     def wait_for(self, name: str, count: int) -> None:
-        """Until the clients on that node find so many tasks of `db`."""
+        """Wait until the client on node `name` resolves `db` to `count` tasks."""
         wait_until(lambda: len(self.addresses(name, "db")) == count, f"{count} tasks of db are found on {name}")
 
 
 @pytest.fixture(scope="module")
-def spread(image_builder: Callable[[Any], str]) -> Iterator[Spread]:
+def spread(image_builder: Callable[[Any], str]) -> Iterator[MultiHostCluster]:
     with machines(2, image_builder) as (one, other), local_cluster() as cluster:
-        found = Spread(cluster, {"m": one, "w": other})
+        found = MultiHostCluster(cluster, {"m": one, "w": other})
         found.start("m", "up")
         found.start("w", "join", f"{one.address}:4242", token=found.run("token", "worker", "-q").strip())
         found.run("network", "create", "backend")
@@ -85,7 +85,7 @@ def spread(image_builder: Callable[[Any], str]) -> Iterator[Spread]:
         yield found
 
 
-def test_services_find_each_other_on_all_nodes(spread: Spread) -> None:
+def test_services_find_each_other_on_all_nodes(spread: MultiHostCluster) -> None:
     for name, own in (("m", "10.64.1."), ("w", "10.64.2.")):
         spread.wait_for(name, 2)
         both = spread.addresses(name, "db")
@@ -97,7 +97,7 @@ def test_services_find_each_other_on_all_nodes(spread: Spread) -> None:
         assert way_out == spread.on[name].address
 
 
-def test_names_follow_the_tasks_and_outlive_the_manager(spread: Spread) -> None:
+def test_dns_records_follow_the_tasks_and_survive_manager_loss(spread: MultiHostCluster) -> None:
     spread.run("svc", "scale", "db=1")
     for name in ("m", "w"):
         spread.wait_for(name, 1)
@@ -112,8 +112,8 @@ def test_names_follow_the_tasks_and_outlive_the_manager(spread: Spread) -> None:
     spread.wait_for("w", 2)
 
 
-def test_a_service_with_an_address_loses_no_request_while_its_tasks_change(spread: Spread) -> None:
-    """The program looked the name up once, and makes a new connection for each request."""
+def test_virtual_ip_drops_no_request_while_tasks_are_replaced(spread: MultiHostCluster) -> None:
+    """The client resolves the name only once and opens a new connection for each request."""
     quick = ("--update-delay", "1s", "--update-monitor", "300ms", "--stop-grace-period", "2s", "--restart-delay", "0s")
     common = ("--network", "backend", "--no-resolve-image", "--image", IMAGE)
     spread.run("svc", "create", "--name", "web", "--replicas", "3", *quick, *common, "--", "sh", "-c", SERVER)
@@ -136,7 +136,7 @@ def test_a_service_with_an_address_loses_no_request_while_its_tasks_change(sprea
     spread.run("svc", "rm", "web")
 
 
-def test_a_container_of_ones_own_is_on_an_attachable_network_of_any_node(spread: Spread) -> None:
+def test_standalone_container_can_join_attachable_network_on_any_node(spread: MultiHostCluster) -> None:
     spread.run("network", "create", "open", "--attachable")
     options = ("--constraint", "node.hostname==m", "--network", "open", "--no-resolve-image", "--image", IMAGE)
     spread.run("svc", "create", "--name", "page", *options, "--", "sh", "-c", SERVER)
@@ -146,32 +146,35 @@ def test_a_container_of_ones_own_is_on_an_attachable_network_of_any_node(spread:
     assert ranges == {"m": f"10.{63 + number}.1.0/24", "w": f"10.{63 + number}.2.0/24"}
     own = ("run", "--rm", "--network", f"swarm-{number}", "--dns", f"10.{63 + number}.2.1", IMAGE)
     wait_until(lambda: f"swarm-{number}" in spread.on["w"].docker("network", "ls"), "the network is on w")
-    wait_until(lambda: ask(spread.on["w"], *own).startswith(f"10.{63 + number}.2."), "the page is found from w")
+    wait_until(
+        lambda: fetch_own_source_address(spread.on["w"], *own).startswith(f"10.{63 + number}.2."),
+        "the page is found from w",
+    )
     others = ("--network", f"swarm-{number}", "--network-alias", "shell", IMAGE, "sleep", "600")
     debug = spread.on["w"].docker("run", "--rm", "--detach", "--name", "debug", *others).strip()
     for name in ("debug", "shell", debug[:12], "debug.open"):
-        wait_until(lambda name=name: is_reached(spread, "page", name), f"{name} is found from m")
+        wait_until(lambda name=name: can_ping(spread, "page", name), f"{name} is found from m")
     spread.on["w"].docker("rm", "--force", "debug")
-    wait_until(lambda: not is_reached(spread, "page", "debug"), "its name is gone")
+    wait_until(lambda: not can_ping(spread, "page", "debug"), "its name is gone")
     spread.run("svc", "rm", "page")
 
 
-def is_reached(spread: Spread, service: str, name: str) -> bool:
-    """Whether a task on m reaches the container of that name."""
+def can_ping(spread: MultiHostCluster, service: str, name: str) -> bool:
+    """Return True if a task of `service` on node m can ping the container called `name`."""
     try:
         return "1 packets received" in spread.inside("m", service, "ping", "-c", "1", "-W", "2", name)
     except RuntimeError:
         return False
 
 
-def ask(machine: Machine, *own: str) -> str:
-    """Where the page of the service `page` sees a container of one's own. Empty when it is not found."""
+def fetch_own_source_address(machine: Machine, *own: str) -> str:
+    """Return the source address that the service `page` sees for a standalone container, or an empty string on failure."""
     try:
         return machine.docker(*own, "timeout", "5", "wget", "-O-", "http://page/cgi-bin/who")
     except RuntimeError:
         return ""
 
 
-def test_a_node_that_leaves_has_no_device_left(spread: Spread) -> None:
+def test_leaving_node_removes_its_network_devices(spread: MultiHostCluster) -> None:
     spread.cluster.run("leave", node="w")
     assert "swarm" not in spread.on["w"].run("ip", "-brief", "link")

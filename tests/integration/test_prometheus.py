@@ -1,4 +1,4 @@
-"""A real Prometheus scrapes a real cluster, loads the alert rules, and answers every query of the dashboard."""
+"""Tests that a real Prometheus scrapes a real cluster, loads the alert rules, and evaluates every dashboard query."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PATIENCE_S = 120
 QUIET = frozenset(
     ("Tasks missing", "Entries that managers miss", "Age of the newest copy", "Copies missing", "Volumes blocked")
 )
-"""Panels that a healthy cluster with one manager and no volumes leaves empty. Their queries have to be valid."""
+"""The panels that are empty for a healthy cluster with one manager and no volumes. Their queries must still be valid."""
 CONFIG = """
 global: {scrape_interval: 1s, evaluation_interval: 1s}
 rule_files: ["%s"]
@@ -48,23 +48,23 @@ def test_the_rules_are_valid_and_fire(tmp_path: Path) -> None:
 
 
 class Prometheus:
-    """A server that scrapes some nodes."""
+    """A client for a Prometheus server that scrapes the test nodes."""
 
     def __init__(self, port: int) -> None:
         self.url = f"http://127.0.0.1:{port}/api/v1"
 
     def get(self, path: str) -> Any:
-        """The data of an answer."""
+        """Send an API request and return the `data` field of the response."""
         with urllib.request.urlopen(f"{self.url}/{path}", timeout=30) as answer:
             return json.load(answer)["data"]
 
     def query(self, expression: str) -> list[Any]:
-        """The present result."""
+        """Return the current result of a PromQL expression."""
         found: list[Any] = self.get(f"query?query={quote(expression, safe='')}")["result"]
         return found
 
     def until(self, expression: str) -> None:
-        """Wait until there is a result."""
+        """Wait until a PromQL expression has a non-empty result."""
         give_up_at = time.monotonic() + PATIENCE_S
         while not self._found(expression):
             assert time.monotonic() < give_up_at, f"no result: {expression}"
@@ -73,7 +73,7 @@ class Prometheus:
     def _found(self, expression: str) -> bool:
         try:
             return bool(self.query(expression))
-        except OSError:  # it is still starting
+        except OSError:  # the server is still starting
             return False
 
 
@@ -125,7 +125,7 @@ def test_every_rule_can_be_evaluated(prometheus: Prometheus) -> None:
     assert health == {"ok"}
 
 
-def test_the_dashboard_shows_what_its_panels_promise(prometheus: Prometheus) -> None:
+def test_dashboard_panels_return_data(prometheus: Prometheus) -> None:
     dashboard = json.loads((FILES / "dashboard.json").read_text())
     values = {"$job": "swarm", "$service": ".*", "$instance": ".*", "$__rate_interval": "1m"}
     prometheus.until("rate(swarm_loop_delay_seconds_count[1m])")
@@ -141,7 +141,7 @@ def test_the_dashboard_shows_what_its_panels_promise(prometheus: Prometheus) -> 
                 prometheus.until(expression)
 
 
-def test_the_dashboards_choices_exist(prometheus: Prometheus) -> None:
+def test_dashboard_variables_have_values(prometheus: Prometheus) -> None:
     dashboard = json.loads((FILES / "dashboard.json").read_text())
     for variable in dashboard["templating"]["list"]:
         if variable["type"] == "query":
@@ -150,7 +150,7 @@ def test_the_dashboards_choices_exist(prometheus: Prometheus) -> None:
             prometheus.until(f"count by ({found[2]}) ({found[1].replace('$job', 'swarm')})")
 
 
-def test_a_node_has_the_files_for_its_version(cluster: tuple[LocalCluster, list[str]]) -> None:
+def test_node_serves_the_alert_rules_and_dashboard_for_its_version(cluster: tuple[LocalCluster, list[str]]) -> None:
     for name in ("alerts.yml", "dashboard.json"):
         with urllib.request.urlopen(f"http://{cluster[1][1]}/metrics/{name}", timeout=30) as answer:
             assert answer.read() == (FILES / name).read_bytes()

@@ -1,4 +1,4 @@
-"""`swarm ca` on real daemons: the root is replaced, also while a node is away, and nothing that runs notices."""
+"""Tests `swarm ca` on real daemons: root rotation does not disturb running tasks, even while a node is offline."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from swarm.ca import certificates as pki
 from swarm.ports.clock import wall_seconds
 from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
-from tests.ca.external_ca import served, signed
+from tests.ca.external_ca import handle_sign_request, serve_https
 
 pytestmark = pytest.mark.integration
 
@@ -27,7 +27,7 @@ def fingerprint(cluster: LocalCluster) -> str:
     return cluster.run("ca", "show", "-q", node="m1").strip()
 
 
-def test_the_root_is_replaced_while_a_node_is_away_and_it_comes_back(two: LocalCluster) -> None:
+def test_root_rotation_completes_when_the_offline_node_returns(two: LocalCluster) -> None:
     two.run(
         "svc",
         "create",
@@ -63,30 +63,32 @@ def test_the_root_is_replaced_while_a_node_is_away_and_it_comes_back(two: LocalC
     two.start("w2")
 
 
-def test_an_own_root_is_taken_from_files(two: LocalCluster) -> None:
+def test_custom_root_is_loaded_from_files(two: LocalCluster) -> None:
     wrong = two.attempt("ca", "rotate", "--cert", str(two.directory / "missing.pem"), node="m1")
     assert wrong.returncode == 2 and "--key" in wrong.stderr
     key, root = two.directory / "root.key", two.directory / "root.pem"
 
-    key.write_bytes(pki.new_key(b"7" * pki.KEY_RANDOM_BYTES))
-    root.write_bytes(pki.create_root(key.read_bytes(), bytes(pki.SERIAL_RANDOM_BYTES), wall_seconds()))
+    key.write_bytes(pki.generate_key(b"7" * pki.KEY_RANDOM_BYTES))
+    root.write_bytes(pki.create_root_certificate(key.read_bytes(), bytes(pki.SERIAL_RANDOM_BYTES), wall_seconds()))
     two.run("ca", "rotate", "--cert", str(root), "--key", str(key), "--timeout", "120s", node="m1")
     assert root.read_text().strip() in two.run("ca", "show", node="m1")
     again = two.attempt("ca", "rotate", "--cert", str(root), "--key", str(key), node="m1")
     assert again.returncode == 0
-    assert "this is the cluster's root; its key is on the managers" in again.stderr
+    assert "this certificate is already the cluster's root CA; its key is on the managers" in again.stderr
 
 
-def test_an_authority_outside_has_the_key_and_gives_it_up_again(two: LocalCluster) -> None:
-    key, now = pki.new_key(b"8" * pki.KEY_RANDOM_BYTES), wall_seconds()
-    root, file = pki.create_root(key, bytes(pki.SERIAL_RANDOM_BYTES), now), two.directory / "outside.pem"
+def test_root_can_be_rotated_to_an_external_ca_and_back(two: LocalCluster) -> None:
+    key, now = pki.generate_key(b"8" * pki.KEY_RANDOM_BYTES), wall_seconds()
+    root, file = pki.create_root_certificate(key, bytes(pki.SERIAL_RANDOM_BYTES), now), two.directory / "outside.pem"
     file.write_bytes(root)
     before = fingerprint(two)
-    with served(two.directory, root, key, now, lambda body: b'{"success": false, "errors": []}') as url:
+    with serve_https(two.directory, root, key, now, lambda body: b'{"success": false, "errors": []}') as url:
         refused = two.attempt("ca", "rotate", "--cert", str(file), "--external-ca", url, node="m1")
         assert (refused.returncode, fingerprint(two)) == (4, before)
-        assert "it refused" in refused.stderr
-    with served(two.directory, root, key, now, lambda body: signed(body, root, key, wall_seconds())) as url:
+        assert "the CA refused" in refused.stderr
+    with serve_https(
+        two.directory, root, key, now, lambda body: handle_sign_request(body, root, key, wall_seconds())
+    ) as url:
         external = f"protocol=cfssl,url={url},cacert={file}"
         two.run("ca", "rotate", "--cert", str(file), "--external-ca", external, "--timeout", "120s", node="m1")
         assert url in two.run("ca", "show", node="m1")
@@ -95,13 +97,13 @@ def test_an_authority_outside_has_the_key_and_gives_it_up_again(two: LocalCluste
     assert "on the managers" in two.run("ca", "show", node="m1")
 
 
-def test_a_cluster_is_founded_with_an_authority_outside(tmp_path: Path) -> None:
-    key, now = pki.new_key(b"9" * pki.KEY_RANDOM_BYTES), wall_seconds()
-    root, file = pki.create_root(key, bytes(pki.SERIAL_RANDOM_BYTES), now), tmp_path / "outside.pem"
+def test_cluster_can_be_bootstrapped_with_an_external_ca(tmp_path: Path) -> None:
+    key, now = pki.generate_key(b"9" * pki.KEY_RANDOM_BYTES), wall_seconds()
+    root, file = pki.create_root_certificate(key, bytes(pki.SERIAL_RANDOM_BYTES), now), tmp_path / "outside.pem"
     file.write_bytes(root)
     with (
         local_cluster() as cluster,
-        served(tmp_path, root, key, now, lambda body: signed(body, root, key, wall_seconds())) as url,
+        serve_https(tmp_path, root, key, now, lambda body: handle_sign_request(body, root, key, wall_seconds())) as url,
     ):
         options = ("--external-ca", f"protocol=cfssl,url={url},cacert={file}")
         cluster.start("m1", "manager", *options)

@@ -1,4 +1,4 @@
-"""Services, jobs and restarts as their users meet them: real daemons, everything through the command line and its exit codes."""
+"""Tests services, jobs and restart policies on real daemons, entirely through the CLI and its exit codes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarm.testing.daemons import wait_until
 from tests.integration.services import (
     PATIENCE,
     Services,
-    converged,
+    assert_converged,
 )
 
 pytestmark = pytest.mark.integration
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.integration
 
 def test_a_global_service_follows_the_nodes(swarm: Services) -> None:
     with swarm.removed_after("everywhere"):
-        converged(swarm.create("everywhere", "--mode", "global"))
+        assert_converged(swarm.create("everywhere", "--mode", "global"))
         assert swarm.places("everywhere") == {"m": 1, "w1": 1, "w2": 1}
         swarm.run("node", "drain", "w2", "--timeout", PATIENCE)
         assert swarm.places("everywhere") == {"m": 1, "w1": 1}
@@ -34,19 +34,19 @@ def test_a_replicated_job_runs_to_completion(swarm: Services) -> None:
     with swarm.removed_after("batch"):
         done = swarm.create("batch", "--mode", "replicated-job", "--replicas", "5", "--max-concurrent", "2",
                             command=("sleep", "0.2"))  # fmt: skip
-        converged(done)
+        assert_converged(done)
         assert "5 of 5 completed" in done.stderr
         states = Counter(view["task"]["status"]["state"] for view in swarm.tasks("batch", all=True))
         assert states == {"complete": 5}
         assert "(5/5 completed)" in swarm.run("svc", "ls")
-        converged(swarm.update("batch", "--force"))
+        assert_converged(swarm.update("batch", "--force"))
         assert swarm.service("batch")["job_iteration"] == 1
         assert "batch.0 " in swarm.run("svc", "ps", "batch"), "slots of a job are numbered from 0"
-        converged(swarm.attempt("svc", "rollback", "batch", "--timeout", PATIENCE))
+        assert_converged(swarm.attempt("svc", "rollback", "batch", "--timeout", PATIENCE))
         assert (swarm.service("batch")["job_iteration"], swarm.service("batch")["update_status"]) == (2, None)
 
 
-def test_a_job_whose_tasks_fail_for_good_fails_with_the_last_error(swarm: Services) -> None:
+def test_job_with_permanently_failed_tasks_fails_with_the_last_error(swarm: Services) -> None:
     with swarm.removed_after("doomed", "doomed-everywhere"):
         never = ("--restart-condition", "none")
         done = swarm.create(
@@ -68,18 +68,18 @@ def test_a_job_whose_tasks_fail_for_good_fails_with_the_last_error(swarm: Servic
 
 def test_a_global_job_runs_once_on_every_node(swarm: Services) -> None:
     with swarm.removed_after("once"):
-        converged(swarm.create("once", "--mode", "global-job", command=("true",)))
+        assert_converged(swarm.create("once", "--mode", "global-job", command=("true",)))
         tasks = swarm.tasks("once", all=True)
         assert sorted(view["node_name"] for view in tasks) == ["m", "w1", "w2"]
         assert {view["task"]["status"]["state"] for view in tasks} == {"complete"}
 
 
-def test_restart_conditions_and_attempts(swarm: Services) -> None:
+def test_restart_condition_and_max_attempts_are_honored(swarm: Services) -> None:
     with swarm.removed_after("never", "on-failure", "thrice"):
         assert swarm.create("never", "--restart-condition", "none", command=("false",)).returncode == 1
         assert len(swarm.tasks("never", all=True)) == 1
         done = swarm.create("on-failure", "--restart-condition", "on-failure", command=("true",))
-        converged(done)  # it ended well, and is not restarted: all that was wanted was done
+        assert_converged(done)  # the task exited successfully and is not restarted, so the desired state is reached
         assert len(swarm.tasks("on-failure", all=True)) == 1
         done = swarm.create("thrice", "--restart-max-attempts", "2", command=("sh", "-c", "exit 5"))
         assert done.returncode == 1 and "5" in done.stderr, done.stderr
@@ -87,19 +87,19 @@ def test_restart_conditions_and_attempts(swarm: Services) -> None:
         assert "thrice.1" in swarm.run("svc", "why", "thrice")
 
 
-def test_attempts_are_counted_within_the_window(swarm: Services) -> None:
+def test_restart_attempts_are_counted_within_the_window(swarm: Services) -> None:
     with swarm.removed_after("windowed"):
         flags = ("--restart-max-attempts", "1", "--restart-window", "300ms", "--detach")
         swarm.create("windowed", *flags, command=("sh", "-c", "sleep 0.5; exit 1"))
         wait_until(lambda: len(swarm.tasks("windowed", all=True)) >= 4, "slow failures are restarted for ever")
 
 
-def test_a_plan_shows_and_changes_nothing(swarm: Services) -> None:
+def test_plan_shows_changes_without_applying_them(swarm: Services) -> None:
     with swarm.removed_after("planned"):
         done = swarm.create("planned", "--replicas", "2", "--plan")
         assert done.returncode == 0 and done.stdout.count("start") == 2, done.stdout
         assert swarm.attempt("svc", "inspect", "planned").returncode == 1
-        converged(swarm.create("planned", "--replicas", "2"))
+        assert_converged(swarm.create("planned", "--replicas", "2"))
         before = swarm.service("planned")
         shown = swarm.update("planned", "--replicas", "3", "--plan").stdout
         assert shown.count("start") == 1 and "stop" not in shown.replace("stop-first", ""), shown
@@ -115,7 +115,7 @@ def test_a_plan_shows_and_changes_nothing(swarm: Services) -> None:
         assert swarm.attempt("svc", "inspect", "many").returncode == 1
 
 
-def test_the_settings_of_the_cluster_are_shown_and_changed(swarm: Services) -> None:
+def test_cluster_settings_can_be_inspected_and_updated(swarm: Services) -> None:
     before = swarm.json("cluster", "inspect")["settings"]
     assert (before["task_history_limit"], before["replace_after_s"]) == (5, None)
     flags = (

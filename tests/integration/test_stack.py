@@ -1,4 +1,4 @@
-"""A Compose file with a real daemon and an engine of its own: deployed, deployed again, changed, removed."""
+"""Tests a stack's lifecycle with a real daemon and a dedicated engine: deploy, redeploy, update and remove."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ secrets:
 """
 
 
-def test_a_stack_from_its_file_to_its_end(image_builder: Callable[[Any], str], tmp_path: Path) -> None:
+def test_stack_is_deployed_redeployed_updated_and_removed(image_builder: Callable[[Any], str], tmp_path: Path) -> None:
     file = tmp_path / "compose.yaml"
     file.write_text(FILE)
     (tmp_path / "password").write_text("one\n")
     with machines(1, image_builder) as (machine,), local_cluster() as cluster:
         cluster.names.append("m")
         options = ["--state-dir", str(cluster.directory / "m"), "--listen", f"{machine.address}:4242", "--detach"]
-        up = [*machine.inside, *cluster.command("up", *options, "--executor", "docker")]
+        up = [*machine.inside, *cluster.build_command("up", *options, "--executor", "docker")]
         environment = {**os.environ, "DOCKER_HOST": machine.engine.address}
         subprocess.run(up, env=environment, check=True, capture_output=True, timeout=180)
 

@@ -1,4 +1,4 @@
-"""Rolling updates, rollbacks and their verdicts: real daemons, everything through the command line."""
+"""Tests rolling updates, rollbacks and their reported results, using real daemons through the CLI."""
 
 from __future__ import annotations
 
@@ -14,37 +14,35 @@ from tests.integration.services import (
     WATCHED,
     Services,
     Watcher,
-    converged,
+    assert_converged,
 )
 
 pytestmark = pytest.mark.integration
 
 
 def test_an_update_keeps_the_old_process_until_the_new_one_is_healthy(swarm: Services) -> None:
-    """A release that never serves took all old tasks with it, in spite of start-first."""
+    """Regression test: a release that never became healthy replaced all the old tasks, despite start-first."""
     health = ("--health-cmd", "test -e ready", "--health-interval", "300ms", "--health-retries", "5")
     with swarm.removed_after("api"):
         ready = ("sh", "-c", "sleep 1; touch ready; exec sleep 600")
-        converged(swarm.create("api", *health, "--update-order", "start-first", command=ready))
+        assert_converged(swarm.create("api", *health, "--update-order", "start-first", command=ready))
         before = swarm.ids("api")
         broken = ("--timeout", PATIENCE, "--", "sh", "-c", "echo no database; exec sleep 600")
         done = swarm.attempt("svc", "update", "api", "--health-cmd", "echo not yet; test -e ready", *broken)
-        assert done.returncode == 1 and "its health check failed: not yet" in done.stderr, done.stderr
+        assert done.returncode == 1 and "the health check failed: not yet" in done.stderr, done.stderr
         assert swarm.ids("api") == before
-        converged(swarm.attempt("svc", "rollback", "api", "--timeout", PATIENCE))
+        assert_converged(swarm.attempt("svc", "rollback", "api", "--timeout", PATIENCE))
 
 
 @pytest.mark.parametrize(("order", "least", "most"), [("stop-first", 2, 4), ("start-first", 4, 6)])
-def test_a_rolling_update_keeps_to_its_order_and_parallelism(
-    swarm: Services, order: str, least: int, most: int
-) -> None:
+def test_rolling_update_honors_its_order_and_parallelism(swarm: Services, order: str, least: int, most: int) -> None:
     name = f"roll-{order}"
     with swarm.removed_after(name):
         flags = ("--replicas", "4", "--env", f"MARK={name}", *WATCHED)
-        converged(swarm.create(name, *flags))
+        assert_converged(swarm.create(name, *flags))
         before = swarm.ids(name)
         with Watcher(swarm, name) as watcher:
-            converged(swarm.update(name, "--env-add", "B=1", "--update-order", order, "--update-parallelism", "2",
+            assert_converged(swarm.update(name, "--env-add", "B=1", "--update-order", order, "--update-parallelism", "2",
                                    "--update-delay", "300ms"))  # fmt: skip
         after = swarm.ids(name)
         assert len(after) == 4 and not before & after
@@ -55,21 +53,21 @@ def test_a_rolling_update_keeps_to_its_order_and_parallelism(
 
 def test_a_failing_update_pauses_with_exit_code_1_and_the_last_error(swarm: Services) -> None:
     with swarm.removed_after("pausing"):
-        converged(swarm.create("pausing", "--replicas", "3", "--update-delay", "1s", *WATCHED))
+        assert_converged(swarm.create("pausing", "--replicas", "3", "--update-delay", "1s", *WATCHED))
         before = swarm.ids("pausing")
         done = swarm.update("pausing", *BOUND_TO_FAIL, command=("sh", "-c", "exit 9"))
         assert done.returncode == 1, done.stderr
         verdict, way_back = done.stderr.splitlines()[-2:]
         assert "paused" in verdict and "exited with code 9" in verdict and "swarm svc rollback pausing" in way_back
         assert len(before & swarm.ids("pausing")) == 2
-        converged(swarm.attempt("svc", "rollback", "pausing", "--timeout", PATIENCE))
+        assert_converged(swarm.attempt("svc", "rollback", "pausing", "--timeout", PATIENCE))
         assert len(swarm.ids("pausing")) == 3
         assert "sleep 600" in swarm.run("svc", "inspect", "pausing")
 
 
-def test_a_failing_update_rolls_back_and_says_so(swarm: Services) -> None:
+def test_failing_update_rolls_back_and_reports_it(swarm: Services) -> None:
     with swarm.removed_after("returning"):
-        converged(swarm.create("returning", "--replicas", "3", "--update-failure-action", "rollback", *WATCHED))
+        assert_converged(swarm.create("returning", "--replicas", "3", "--update-failure-action", "rollback", *WATCHED))
         done = swarm.update("returning", *BOUND_TO_FAIL, command=("sh", "-c", "exit 9"))
         assert done.returncode == 1, done.stderr
         assert "rolled back" in done.stderr and "exited with code 9" in done.stderr.splitlines()[-1]
@@ -78,10 +76,10 @@ def test_a_failing_update_rolls_back_and_says_so(swarm: Services) -> None:
         assert swarm.service("returning")["update_status"]["state"] == "rollback_completed"
 
 
-def test_a_failing_update_that_is_to_continue_goes_through_all(swarm: Services) -> None:
+def test_failure_action_continue_updates_every_slot(swarm: Services) -> None:
     with swarm.removed_after("stubborn"):
         flags = ("--replicas", "2", "--update-failure-action", "continue", "--restart-condition", "none", *WATCHED)
-        converged(swarm.create("stubborn", *flags))
+        assert_converged(swarm.create("stubborn", *flags))
         done = swarm.update("stubborn", command=("sh", "-c", "exit 9"))
         assert done.returncode == 1, done.stderr
         assert "of 2 tasks ended" in done.stderr and "9" in done.stderr
@@ -91,38 +89,38 @@ def test_a_failing_update_that_is_to_continue_goes_through_all(swarm: Services) 
 
 def test_history_and_rollback_to_a_revision(swarm: Services) -> None:
     with swarm.removed_after("past"):
-        converged(swarm.create("past", "--env", "V=1", *WATCHED))
-        converged(swarm.update("past", "--env-add", "V=2"))
-        converged(swarm.update("past", "--env-add", "V=3"))
+        assert_converged(swarm.create("past", "--env", "V=1", *WATCHED))
+        assert_converged(swarm.update("past", "--env-add", "V=2"))
+        assert_converged(swarm.update("past", "--env-add", "V=3"))
         lines = swarm.run("svc", "history", "past").splitlines()
         assert [line.split()[0] for line in lines] == ["REVISION", "3", "2", "1"]
         assert "env" in lines[1] and "created" in lines[3] and " m " in lines[1]
-        converged(swarm.attempt("svc", "rollback", "past", "--to", "1", "--timeout", PATIENCE))
+        assert_converged(swarm.attempt("svc", "rollback", "past", "--to", "1", "--timeout", PATIENCE))
         assert "V=1" in swarm.run("svc", "inspect", "past")
-        converged(swarm.attempt("svc", "rollback", "past", "--timeout", PATIENCE))
+        assert_converged(swarm.attempt("svc", "rollback", "past", "--timeout", PATIENCE))
         assert "V=3" in swarm.run("svc", "inspect", "past")
         missing = swarm.attempt("svc", "rollback", "past", "--to", "77")
         assert missing.returncode == 1 and "has no revision" in missing.stderr
         assert "revision 1" in swarm.run("svc", "history", "past")
 
 
-def test_force_replaces_all_and_an_unchanged_spec_nothing(swarm: Services) -> None:
+def test_force_replaces_all_tasks_but_label_change_replaces_none(swarm: Services) -> None:
     with swarm.removed_after("again"):
-        converged(swarm.create("again", "--replicas", "2", *WATCHED))
+        assert_converged(swarm.create("again", "--replicas", "2", *WATCHED))
         before = swarm.ids("again")
-        converged(swarm.update("again", "--label-add", "a=b"))
+        assert_converged(swarm.update("again", "--label-add", "a=b"))
         assert swarm.ids("again") == before
-        converged(swarm.update("again", "--force"))
+        assert_converged(swarm.update("again", "--force"))
         assert not swarm.ids("again") & before
 
 
-def test_an_update_interrupts_the_one_before(swarm: Services) -> None:
+def test_new_update_supersedes_the_one_in_progress(swarm: Services) -> None:
     with swarm.removed_after("hasty"):
-        converged(swarm.create("hasty", "--replicas", "4", "--env", "V=1", *WATCHED))
+        assert_converged(swarm.create("hasty", "--replicas", "4", "--env", "V=1", *WATCHED))
         swarm.run("svc", "update", "hasty", "--env-add", "V=2", "--update-delay", "60s", "--detach")
         wait_until(lambda: any(view["task"]["revision"] == 2 for view in swarm.tasks("hasty")), "the first began")
         done = swarm.update("hasty", "--env-add", "V=3", "--update-delay", "0s")
-        converged(done)
+        assert_converged(done)
         assert {view["task"]["revision"] for view in swarm.tasks("hasty")} == {3}
 
 
@@ -144,7 +142,9 @@ def test_every_policy_is_set_and_changed_by_its_flag(swarm: Services, tmp_path: 
     trap = ("sh", "-c", script, "sh", str(heard))
     with swarm.removed_after("flagged"):
         typed = [part for flag in policy.items() for part in flag]
-        converged(swarm.attempt("svc", "create", "--name", "flagged", *typed, "--timeout", PATIENCE, "--", *trap))
+        assert_converged(
+            swarm.attempt("svc", "create", "--name", "flagged", *typed, "--timeout", PATIENCE, "--", *trap)
+        )
         wait_until(heard.exists, "it hears its signal")
         shown = swarm.run("svc", "inspect", "flagged")
         for words in ("2 at a time, stop-first, 0.01 s apart, watched for 0.2 s, rollback on failure of more than 50%",
@@ -158,7 +158,7 @@ def test_every_policy_is_set_and_changed_by_its_flag(swarm: Services, tmp_path: 
             "--publish-add", f"{other}:{other}", "--generic-resource-rm", "gpu", "--replace-after", "default",
             "--replicas-max-per-node", "0", "--limit-pids", "0",
         )  # fmt: skip
-        converged(done)
+        assert_converged(done)
         assert heard.read_text().startswith("up\nUSR1\n"), "the old task was stopped by its own signal"
         assert swarm.places("flagged") == {"w2": 1}
         spec = swarm.service("flagged")["spec"]
@@ -174,14 +174,14 @@ def test_every_policy_is_set_and_changed_by_its_flag(swarm: Services, tmp_path: 
         assert swarm.service("flagged") == before
 
 
-def test_an_update_within_its_failure_ratio_goes_through(swarm: Services, tmp_path: Path) -> None:
-    """One of four new tasks fails: a quarter is not more than a quarter."""
+def test_update_within_its_failure_ratio_completes(swarm: Services, tmp_path: Path) -> None:
+    """One of four new tasks fails, which equals the maximum ratio of 0.25 but does not exceed it."""
     once = tmp_path / "once"
     command = ("sh", "-c", 'mkdir "$1" 2>/dev/null && exit 7; exec sleep 600', "sh", str(once))
     with swarm.removed_after("tolerant"):
         flags = ("--replicas", "4", "--update-max-failure-ratio", "0.25", *WATCHED)
-        converged(swarm.create("tolerant", *flags))
-        converged(swarm.update("tolerant", command=command))
+        assert_converged(swarm.create("tolerant", *flags))
+        assert_converged(swarm.update("tolerant", command=command))
         wait_until(once.exists, "one of them fails")
         wait_until(lambda: len(swarm.tasks("tolerant")) == 4, "it is replaced")
         once.rmdir()

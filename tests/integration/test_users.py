@@ -1,4 +1,4 @@
-"""Somebody without a node uses a cluster from their own machine."""
+"""Tests that a user who has no node can use a cluster from their own computer."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ client.sendall(f"{sys.argv[1]} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 sys.stdout.write(client.makefile().read())
 sys.exit(3)
 """
-"""A program for Docker's API."""
+"""A script that sends one request to the Docker API and prints the response."""
 
 
-def test_a_colleague_deploys_their_own_stack(tmp_path: Path) -> None:
+def test_remote_user_deploys_only_their_own_stack(tmp_path: Path) -> None:
     with local_cluster() as cluster:
         for name in ("m", "m2", "m3"):
             cluster.start(name, "manager")
@@ -33,7 +33,9 @@ def test_a_colleague_deploys_their_own_stack(tmp_path: Path) -> None:
         outside |= {"HOME": str(tmp_path), "XDG_CONFIG_HOME": "", "XDG_STATE_HOME": str(tmp_path)}
 
         def anna(*words: str) -> subprocess.CompletedProcess[str]:
-            return subprocess.run(cluster.command(*words), env=outside, capture_output=True, text=True, timeout=120)
+            return subprocess.run(
+                cluster.build_command(*words), env=outside, capture_output=True, text=True, timeout=120
+            )
 
         token, _, *login = invitation.split()  # SWARM_TOKEN=... swarm login HOST:PORT
         outside["SWARM_TOKEN"] = token.partition("=")[2]
@@ -57,6 +59,6 @@ def test_a_colleague_deploys_their_own_stack(tmp_path: Path) -> None:
         assert key.stat().st_mode & 0o077 == 0
         cluster.run("user", "rm", "anna", node="m2")
         said = anna("svc", "ls")
-        assert said.returncode == 1 and "no longer counts" in said.stderr
+        assert said.returncode == 1 and "no longer valid" in said.stderr
         asked = anna("docker-socket", sys.executable, "-c", ASK_DOCKER, "GET /services")
-        assert "403" in asked.stdout and "no longer counts" in asked.stdout
+        assert "403" in asked.stdout and "no longer valid" in asked.stdout

@@ -1,4 +1,4 @@
-"""An operator's volume commands against two real daemons, each with its own engine. Run with `-s` to see the transcript."""
+"""Tests the volume commands against two real daemons, each with its own engine. Run with `-s` to see the transcript."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from swarm.testing.daemons import local_cluster, wait_until
 from tests.executors.docker.machines import machines
-from tests.integration.test_networks import IMAGE, Spread
+from tests.integration.test_networks import IMAGE, MultiHostCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
@@ -19,9 +19,9 @@ PROGRAM = "trap exit TERM; echo started >>/data/log; while :; do sleep 1 & wait;
 
 
 class Operator:
-    """Types commands on the manager. The helpers look at the volume `data`."""
+    """A simulated operator who runs commands on the manager. The helper methods refer to the volume `data`."""
 
-    def __init__(self, spread: Spread) -> None:
+    def __init__(self, spread: MultiHostCluster) -> None:
         self._spread = spread
 
     def run(self, line: str, code: int = 0) -> str:
@@ -41,14 +41,14 @@ class Operator:
         return Path(self._spread.on[node].docker("volume", "inspect", "--format", "{{.Mountpoint}}", "data").strip())
 
     def wait_for_task(self, node: str, starts: int) -> None:
-        """Wait until the data on that node has seen this many starts of the service."""
+        """Wait until the log in the volume on `node` records `starts` starts of the service."""
         log = self.locate(node) / "log"
         wait_until(lambda: log.exists() and len(log.read_text().split()) == starts, f"start {starts} on {node}")
 
 
 def test_move_prune_and_promote(image_builder: Callable[[Any], str]) -> None:
     with machines(2, image_builder) as (one, other), local_cluster() as cluster:
-        spread = Spread(cluster, {"m": one, "w": other})
+        spread = MultiHostCluster(cluster, {"m": one, "w": other})
         operator = Operator(spread)
         spread.start("m", "up")
         spread.run("svc", "create", "--name", "db", "--mount", "type=volume,source=data,target=/data", "--image", IMAGE,
@@ -56,7 +56,7 @@ def test_move_prune_and_promote(image_builder: Callable[[Any], str]) -> None:
         spread.start("w", "join", f"{one.address}:4242", token=spread.run("token", "worker", "-q").strip())
         operator.wait_for_task("m", 1)
 
-        # A move leaves a directory that the primary includes.
+        # A move leaves behind a superseded directory whose data is included in the new primary.
         assert "data is on w" in operator.run("volume move data w")
         operator.wait_for_task("w", 2)
         assert "superseded" in operator.run("volume inspect data")
@@ -66,7 +66,7 @@ def test_move_prune_and_promote(image_builder: Callable[[Any], str]) -> None:
         assert "frees up to 8 B" in pruned and "deleted m" in pruned
         assert operator.find_directories("superseded") == []
 
-        # Promoting a replica gives up later writes, which stay on the old primary's node.
+        # Promoting a replica discards later writes, which are kept on the old primary's node.
         operator.run("volume update data --copies 1 --copy-every 1h --copy-max-age 2h")
         wait_until(lambda: operator.inspect()["volume"]["copies"]["kept"], "the first copy")
         (replica,) = operator.find_directories("replica")
@@ -77,7 +77,7 @@ def test_move_prune_and_promote(image_builder: Callable[[Any], str]) -> None:
         wait_until(lambda: any(".lost-" in id for id in operator.find_directories("superseded")), "data is set aside")
         operator.run("volume inspect data")
 
-        # The way back.
+        # Undo the promotion.
         (lost,) = operator.find_directories("superseded")
         operator.run(f"volume promote data {lost} --yes")
         operator.wait_for_task("w", 3)
@@ -95,7 +95,7 @@ def test_move_prune_and_promote(image_builder: Callable[[Any], str]) -> None:
         operator.run("volume promote data w --empty --yes")
         operator.wait_for_task("w", 1)
 
-        # Data that was set aside is deleted only by name.
+        # Quarantined data is deleted only if it is named explicitly.
         operator.run("volume inspect data")
         lost = operator.find_directories("superseded")[0]
         assert "exists nowhere else" in operator.run(f"volume prune data {lost} --yes")
@@ -112,7 +112,7 @@ def test_stack_rule_renamed_stack_and_aborted_move(image_builder: Callable[[Any]
     volume = {"x-copies": {"count": 1, "every": "1h", "max_age": "3h"}}
     file.write_text(json.dumps({"services": {"db": service}, "volumes": {"data": volume}}))
     with machines(2, image_builder) as (one, other), local_cluster() as cluster:
-        spread = Spread(cluster, {"m": one, "w": other})
+        spread = MultiHostCluster(cluster, {"m": one, "w": other})
         operator = Operator(spread)
         spread.start("m", "up")
         deploy = f"stack deploy --resolve-image never -f {file}"
@@ -121,13 +121,13 @@ def test_stack_rule_renamed_stack_and_aborted_move(image_builder: Callable[[Any]
         assert "nothing to change" in operator.run(f"{deploy} --plan old")
         spread.start("w", "join", f"{one.address}:4242", token=spread.run("token", "worker", "-q").strip())
 
-        # A container that the cluster does not manage holds the move up, until the target is lost.
+        # A standalone container blocks the move until the target node is lost.
         one.docker("run", "--detach", "--network", "none", "--volume", "old_data:/data", IMAGE, "sleep", "600")
         operator.run("volume move old_data w --timeout 3s", code=3)
         cluster.run("stop", node="w")
         assert "was aborted: node w is down" in operator.run("volume move old_data w", code=1)
         assert "Aborted move" in operator.run("volume inspect old_data")
-        assert "volume old_data did not move to w" in operator.run("doctor", code=1)
+        assert "volume old_data failed to move to w" in operator.run("doctor", code=1)
         assert "old_data abort:" in operator.run("events --since 1h --until 0s --filter action=abort")
 
         operator.run("stack rm old")

@@ -1,4 +1,4 @@
-"""A volume that moves between real daemons, each with an engine in a network namespace of its own."""
+"""Tests volume moves between real daemons that each have an engine in a separate network namespace."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ import pytest
 
 from swarm.model.volumes.markers import DirectoryRole
 from swarm.plan.volumes.node_rules import decode_marker
-from swarm.ports.volumes.procedures import marker_name
+from swarm.ports.volumes.procedures import get_marker_name
 from swarm.ports.volumes.storage import DATA
 from swarm.testing.daemons import local_cluster, wait_until
 from tests.executors.docker.machines import machines
-from tests.integration.test_networks import IMAGE, Spread
+from tests.integration.test_networks import IMAGE, MultiHostCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 PROGRAM = "trap 'echo stopped >>/data/log; exit' TERM; echo started >>/data/log; while :; do sleep 1 & wait; done"
 
 
-def test_a_drain_takes_the_data_along(image_builder: Callable[[Any], str]) -> None:
-    """Also what the service writes when it stops, which only the last pass can bring."""
+def test_drain_moves_the_volume_with_the_task(image_builder: Callable[[Any], str]) -> None:
+    """The move must include the data that the service writes on shutdown, which only the final pass can transfer."""
     with machines(2, image_builder) as (one, other), local_cluster() as cluster:
-        spread = Spread(cluster, {"m": one, "w": other})
+        spread = MultiHostCluster(cluster, {"m": one, "w": other})
         spread.start("m", "up")
         spread.run("svc", "create", "--name", "db", "--mount", "type=volume,source=data,target=/data", "--image", IMAGE,
                    "--no-resolve-image", "--stop-grace-period", "120s", "--", "sh", "-c", PROGRAM)  # fmt: skip
@@ -48,7 +48,7 @@ def test_a_drain_takes_the_data_along(image_builder: Callable[[Any], str]) -> No
         wait_until(lambda: (arrived / "log").read_text().count("started") == 2, "it has begun on w")
         assert (arrived / "log").read_text().split() == ["started", "stopped", "started"]
         assert (arrived / "table").read_bytes() == table
-        old, new = (decode_marker(place(name).with_name(marker_name(DATA)).read_text()) for name in ("m", "w"))
+        old, new = (decode_marker(place(name).with_name(get_marker_name(DATA)).read_text()) for name in ("m", "w"))
         assert (old.marker.role, new.marker.role) == (DirectoryRole.SUPERSEDED, DirectoryRole.PRIMARY)
         assert old.marker.successor == new.token
         wait_until(lambda: [it for it in arrived.parent.iterdir() if it.is_dir()] == [arrived], "nothing else is left")

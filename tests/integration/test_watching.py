@@ -1,4 +1,4 @@
-"""`swarm ui` and `swarm top` beside a real daemon."""
+"""Tests for `swarm ui` and `swarm top` against a real daemon."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from collections.abc import Iterator
 import pytest
 
 from swarm.testing.daemons import LocalCluster, local_cluster
-from tests.integration.services import program
+from tests.integration.services import run_in_background
 
 pytestmark = pytest.mark.integration
 
@@ -25,16 +25,16 @@ WAIT_S = 240.0
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    """One manager with a service."""
+    """Start one manager with one service."""
     with local_cluster() as found:
         found.start("m")
         found.run("svc", "create", "--name", "web", "--", "sh", "-c", "echo hello; sleep 600", node="m")
         yield found
 
 
-def test_the_link_of_swarm_ui_shows_the_cluster_until_the_command_ends(cluster: LocalCluster) -> None:
-    command = [*cluster.command(), "ui", "--socket", cluster.socket("m")]
-    with program(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ui:
+def test_swarm_ui_link_serves_the_cluster_until_the_command_exits(cluster: LocalCluster) -> None:
+    command = [*cluster.build_command(), "ui", "--socket", cluster.socket("m")]
+    with run_in_background(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ui:
         assert ui.stdout is not None
         site, _, key = ui.stdout.readline().strip().partition("/#key=")
 
@@ -47,15 +47,15 @@ def test_the_link_of_swarm_ui_shows_the_cluster_until_the_command_ends(cluster: 
         assert (service["name"], service["running"]) == ("web", 1)
         assert next(line["text"] for line in lines("/output/web")) == "hello"
         assert [group["names"] for group in next(lines("/why/web"))["groups"]] == [["web.1"]]  # type: ignore[attr-defined]
-        ui.terminate()  # shells make programs in the background ignore SIGINT, this test's among them
+        ui.terminate()  # not SIGINT: a shell's background jobs, possibly including this test, ignore it
         assert ui.wait(WAIT_S) == -signal.SIGTERM
 
 
-def test_swarm_top_gives_the_terminal_back(cluster: LocalCluster) -> None:
+def test_swarm_top_restores_the_terminal_on_exit(cluster: LocalCluster) -> None:
     ours, theirs = pty.openpty()
     before = termios.tcgetattr(theirs)
     termios.tcsetwinsize(theirs, (24, 80))
-    command = [*cluster.command(), "top", "--socket", cluster.socket("m")]
+    command = [*cluster.build_command(), "top", "--socket", cluster.socket("m")]
     seen = b""
 
     def until(pattern: bytes) -> None:
@@ -64,7 +64,7 @@ def test_swarm_top_gives_the_terminal_back(cluster: LocalCluster) -> None:
             assert select.select([ours], [], [], WAIT_S)[0], seen
             seen += os.read(ours, 65_536)
 
-    with program(command, stdin=theirs, stdout=theirs, env={**os.environ, "TERM": "xterm"}) as top:
+    with run_in_background(command, stdin=theirs, stdout=theirs, env={**os.environ, "TERM": "xterm"}) as top:
         until(rb"web .*running")
         os.write(ours, b"2\r")
         until(rb"hello")

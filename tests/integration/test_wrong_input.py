@@ -1,4 +1,4 @@
-"""The real `swarm` program answers wrong input with an error line, and `swarm cp` stays inside its target."""
+"""Tests that the real `swarm` program reports invalid input in an error line, and that `swarm cp` stays inside its target."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def run(cluster: LocalCluster, directory: Path, *words: str, is_local: bool = True) -> subprocess.CompletedProcess[str]:
-    """Run a command in `directory`, against the manager's socket or else with the contexts in that directory."""
+    """Run a command in `directory`, against the manager's socket if `is_local` is set, or else with the contexts stored
+    there.
+    """
     env = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
     env["XDG_CONFIG_HOME"] = str(directory)
     if is_local:
@@ -41,7 +43,7 @@ def assert_refused(done: subprocess.CompletedProcess[str], *codes: int) -> None:
     assert done.returncode in codes and "error: " in done.stderr, (done.args, done.returncode, done.stderr)
 
 
-def test_wrong_logins_and_joins(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_invalid_logins_and_joins_fail_without_a_traceback(cluster: LocalCluster, tmp_path: Path) -> None:
     invitation = run(cluster, tmp_path, "user", "add", "ann", "--role", "viewer")
     found = re.search(r"=(\S+) swarm login (\S+)", invitation.stdout)
     assert found is not None, invitation
@@ -77,7 +79,9 @@ def test_wrong_logins_and_joins(cluster: LocalCluster, tmp_path: Path) -> None:
     ],
     ids=lambda words: " ".join(words)[:40],
 )
-def test_wrong_arguments(words: tuple[str, ...], cluster: LocalCluster, tmp_path: Path) -> None:
+def test_invalid_arguments_fail_without_a_traceback(
+    words: tuple[str, ...], cluster: LocalCluster, tmp_path: Path
+) -> None:
     assert_refused(run(cluster, tmp_path, *words), 1, 2)
 
 

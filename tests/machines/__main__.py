@@ -1,12 +1,14 @@
-"""Makes Debian machines of several versions, tries what works where, and ends them: `make machines`.
+"""Creates Debian machines of several releases, tests which features work on each, and removes them: `make machines`.
 
-    python -m tests.machines up trixie ufw=bookworm      # machines by name, or more of them, and the trees that they need
+    python -m tests.machines up trixie ufw=bookworm      # start or add the named machines, building their trees as
+    needed
     python -m tests.machines run trixie swarm svc ls
-    python -m tests.machines check                       # the table
+    python -m tests.machines check                       # print the compatibility table
     python -m tests.machines down
-    python -m tests.machines nft bullseye                # brief: the tests of published ports, with that version's `nft`
+    python -m tests.machines nft bullseye                # quick: run the published-port tests with that release's `nft`
 
-Needs root and debootstrap; `up` also the Debian package that `make package` builds. SWARM_LAB is the folder for everything.
+Requires root and debootstrap. `up` also requires the Debian package that `make package` builds. SWARM_LAB names the
+directory that holds all files.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ import sys
 from pathlib import Path
 
 from tests.machines.lab import ROOT, Lab
-from tests.machines.table import fill
+from tests.machines.table import print_table
 
 MACHINES = (
     "bullseye",
@@ -29,19 +31,19 @@ MACHINES = (
     "legacy=bookworm",
     "nftables=trixie",
 )
-"""What `make machines` tries. `firewalls.py` says what the last ones have of their own."""
+"""The machines that `make machines` tests. `firewalls.py` defines the special configuration of the last ones."""
 NFT_TESTS = ("tests/ports/test_rule_texts.py", "tests/dataplane/test_ports.py")
 
 
-def up(lab: Lab, words: tuple[str, ...]) -> None:
+def start_machines(lab: Lab, words: tuple[str, ...]) -> None:
     wanted = {name: suite or name for name, _, suite in (word.partition("=") for word in words)}
     for suite in sorted(set(wanted.values())):
         lab.make(suite)
     lab.up(wanted)
 
 
-def with_nft(lab: Lab, suite: str) -> int:
-    """Run those tests with the tree's `nft` in place of this machine's."""
+def run_nft_tests(lab: Lab, suite: str) -> int:
+    """Run `NFT_TESTS` with the `nft` of the given Debian release instead of the host's."""
     path = f"{lab.with_nft(suite)}:{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "SWARM_LAB": str(lab.folder)}
     return subprocess.run([sys.executable, "-m", "pytest", *NFT_TESTS], cwd=ROOT, env=environment).returncode
@@ -50,20 +52,20 @@ def with_nft(lab: Lab, suite: str) -> int:
 def main(lab: Lab, command: str = "", *words: str) -> int:
     match command:
         case "up":
-            up(lab, words)
+            start_machines(lab, words)
         case "run":
             node = next(node for node in lab.nodes if node.name == words[0])
             return subprocess.run(node.inside(*words[1:])).returncode
         case "check":
-            return not fill(lab)
+            return not print_table(lab)
         case "down":
             lab.down()
         case "nft":
-            return with_nft(lab, *words)
+            return run_nft_tests(lab, *words)
         case "":
             try:
-                up(lab, MACHINES)
-                return not fill(lab)
+                start_machines(lab, MACHINES)
+                return not print_table(lab)
             finally:
                 lab.down()
         case _:

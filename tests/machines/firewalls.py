@@ -1,5 +1,7 @@
-"""Firewalls as administrators have them, closed except for what `docs/ports.md` asks for. By the name of a machine: what its
-shell runs before its engine starts."""
+"""Defines typical firewall configurations, which block everything except what `docs/ports.md` requires.
+
+Each is a shell script, keyed by machine name, that runs before the machine's engine starts.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +9,12 @@ import re
 from pathlib import Path
 
 NODES = "10.97.0.0/25"
-"""The client outside has another address."""
+"""The subnet of the nodes. The outside client's address is not in it."""
 PAGE = Path(__file__).parents[2] / "docs/ports.md"
 
 
-def own_rules(page: str) -> str:
-    """A configuration of nftables that drops by default, with the page's rules word for word."""
+def build_nftables_config(page: str) -> str:
+    """Return an nftables configuration that drops by default and contains the page's rules verbatim."""
     (rules,) = re.findall(r"^```\n(chain input \{.*?)^```", page, re.MULTILINE | re.DOTALL)
     for hook in ("input", "forward"):
         head = f"chain {hook} {{\n"
@@ -41,7 +43,7 @@ update-alternatives --set ip6tables /usr/sbin/ip6tables-legacy
 """,
     "nftables": f"""
 nft -f - <<'END'
-{own_rules(PAGE.read_text())}END
+{build_nftables_config(PAGE.read_text())}END
 """,
     "containerd": """
 mkdir -p /etc/docker

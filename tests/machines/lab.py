@@ -1,8 +1,8 @@
-"""Debian machines of several versions, each with its own Docker Engine, `nft`, `iptables` and `ip`, as one cluster.
+"""Runs Debian machines of several releases as one cluster, each with its own Docker Engine, `nft`, `iptables` and `ip`.
 
-A machine is a Debian tree in namespaces of this machine, whose kernel and control groups all share. It runs the sources of
-this checkout. Everything lies in one folder, where later commands find it: `trees` has one for each version, `nodes` has what
-runs.
+A machine is a Debian tree that runs in namespaces on the host, and all machines share the host's kernel and cgroups. It
+runs the source code of this checkout. All state is in one directory, where later commands find it: `trees` has one tree
+per release, and `nodes` has the running machines.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from tests.machines.firewalls import BEFORE
 ROOT = Path(__file__).parents[2]
 PREFIX = "10.97.0."
 OUTSIDE = "machine-outside"
-"""The namespace of the wire, and of a client that is no node."""
+"""The network namespace that holds the bridge and the outside client, which is not a node."""
 IMAGE = "busybox:lab"
 START_S = 180
 MANAGERS = 3
 PACKAGES = "docker.io iptables nftables iproute2 wireguard-tools python3 busybox-static ca-certificates procps ufw firewalld dbus"
 MORE = {"bullseye": "", "bookworm": "wireguard-go"}
-"""What only some versions have as packages of their own. Others are newer."""
+"""The additional packages for older releases, which package them differently. All other releases use `NEWER`."""
 NEWER = "wireguard-go docker-cli podman"
 INSIDE = 'mount --rbind /dev "$0/dev" && mount --rbind /proc "$0/proc" && exec chroot "$0" "$@"'
 ENVIRONMENT = ("env", "-i", "HOME=/root", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
@@ -42,7 +42,7 @@ ENVIRONMENT = ("env", "-i", "HOME=/root", "PATH=/usr/local/sbin:/usr/local/bin:/
 
 @frozen
 class Node:
-    """A machine that runs."""
+    """A running lab machine."""
 
     folder: Path
 
@@ -59,18 +59,18 @@ class Node:
         return (self.folder / "address").read_text()
 
     def inside(self, *command: str) -> list[str]:
-        """What runs a command there; a single word is a line for the shell."""
+        """Return the command line that runs a command on this machine. A single argument is run as a shell command."""
         pid = (self.folder / "pid").read_text().strip()
         words = command if len(command) > 1 else ("bash", "-c", *command)
         return ["nsenter", f"--target={pid}", "--all", *ENVIRONMENT, *words]
 
     def attempt(self, *command: str, stdin: bytes = b"") -> subprocess.CompletedProcess[str]:
-        """Run it, and return its result even if it fails."""
+        """Run a command on this machine, and return its result even if it fails."""
         done = subprocess.run(self.inside(*command), input=stdin, capture_output=True, timeout=START_S)
         return subprocess.CompletedProcess(command, done.returncode, done.stdout.decode(), done.stderr.decode())
 
     def run(self, *command: str, stdin: bytes = b"") -> str:
-        """What it printed; a failure raises."""
+        """Run a command on this machine and return its output. Raise `RuntimeError` if it fails."""
         done = self.attempt(*command, stdin=stdin)
         if done.returncode:
             raise RuntimeError(f"{self.name}: {' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
@@ -79,19 +79,19 @@ class Node:
 
 @frozen
 class Lab:
-    """The folder with all of it."""
+    """The directory that holds all Debian trees and running machines."""
 
     folder: Path
 
     @property
     def nodes(self) -> list[Node]:
-        """In the order in which they were started."""
+        """The running machines, in the order in which they were started."""
         found = [Node(path.parent) for path in self.folder.glob("nodes/*/address")]
         return sorted(found, key=lambda node: int(node.address.removeprefix(PREFIX)))
 
     # --- trees ---------------------------------------------------------------------------------------------------------
     def make(self, suite: str) -> None:
-        """A Debian tree with swarm's package, unless it is there."""
+        """Build a Debian tree with the swarm package installed, unless it already exists."""
         tree = self.folder / "trees" / suite
         if (tree / ".whole").exists():
             return
@@ -101,17 +101,17 @@ class Lab:
         debootstrap(tree)
         shutil.copy("/etc/hosts", tree / "etc/hosts")
         shutil.copy(package, tree / "swarm.deb")
-        (tree / "usr/sbin/policy-rc.d").write_text("#!/bin/sh\nexit 101\n")  # no service starts
+        (tree / "usr/sbin/policy-rc.d").write_text("#!/bin/sh\nexit 101\n")  # keep services from starting
         (tree / "usr/sbin/policy-rc.d").chmod(0o755)
         install = f"apt-get install -q -y --no-install-recommends {PACKAGES} {MORE.get(suite, NEWER)} /swarm.deb"
-        # The list of sid expires within days on a mirror. Its signature is still checked.
+        # The package list of sid expires within days on a mirror. Its signature is still checked.
         update = "apt-get update -q -o Acquire::Check-Valid-Until=false"
         line = f"export DEBIAN_FRONTEND=noninteractive; {update} && {install}"
         run_long("unshare", "--mount", "sh", "-c", INSIDE, str(tree), "sh", "-c", line)
         (tree / ".whole").touch()
 
     def with_nft(self, suite: str) -> Path:
-        """A directory for the `PATH`, whose `nft` is that of a version of Debian."""
+        """Return a directory for `PATH` that contains the `nft` of the given Debian release."""
         tree, programs = self.folder / "trees" / suite, self.folder / "programs" / suite
         if not (tree / "usr/sbin/nft").exists():
             debootstrap(tree, "--include=nftables")
@@ -122,7 +122,7 @@ class Lab:
 
     # --- machines ------------------------------------------------------------------------------------------------------
     def up(self, wanted: Mapping[str, str]) -> None:
-        """Start machines, by name the version of Debian. The first ones of all are managers."""
+        """Start machines, given as a mapping from name to Debian release. The first machines in the lab become managers."""
         if not self.nodes:
             run("ip", "netns", "add", OUTSIDE)
             run("ip", "-n", OUTSIDE, "link", "add", "wire", "type", "bridge")
@@ -170,7 +170,7 @@ class Lab:
         return node
 
     def _image(self) -> bytes:
-        """Busybox, the same one for all: that of Debian 11 fails with `wget`."""
+        """Return a BusyBox image archive. All machines use the same one, because `wget` fails in Debian 11's BusyBox."""
         busybox = sorted(self.folder.glob("trees/*/bin/busybox"))[-1]
         image = BytesIO()
         with tarfile.open(fileobj=image, mode="w") as archive:
@@ -183,7 +183,7 @@ class Lab:
         return image.getvalue()
 
     def down(self) -> None:
-        """End all machines and delete what they wrote. The trees stay."""
+        """Stop all machines and delete what they wrote. The trees are kept."""
         for node in self.nodes:
             pid = int((node.folder / "pid").read_text())
             for number, patience_s in ((signal.SIGTERM, 30), (signal.SIGKILL, 5)):
@@ -202,14 +202,14 @@ def _is_alive(pid: int) -> bool:
 
 
 def debootstrap(tree: Path, *options: str) -> None:
-    """The smallest Debian, of the version that the folder names."""
+    """Install a minimal Debian into `tree`, whose directory name is the release."""
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)
     run_long("debootstrap", "--variant=minbase", *options, tree.name, str(tree))
 
 
 def run_long(*command: str) -> None:
-    """A command that takes minutes and says why it failed."""
+    """Run a command that takes minutes. If it fails, exit with the end of its output."""
     done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if done.returncode:
         sys.exit(f"{' '.join(command)} failed:\n" + "\n".join(done.stdout.splitlines()[-20:]))

@@ -1,6 +1,6 @@
-"""What works where: a task of each kind on each machine, asked through every machine.
+"""Builds the compatibility table: a task of each kind runs on each machine and is queried through every machine.
 
-A row is a function from a machine to its cell: empty when all is well there, otherwise what is not.
+A row is a function from a machine to its cell, which is empty if the check passed and otherwise describes the failure.
 """
 
 from __future__ import annotations
@@ -24,8 +24,9 @@ ASK = (sys.executable, str(ROOT / "tests/dataplane/ask.py"))
 SERVE = "python3 /run/checkout/tests/dataplane/serve.py"
 CONTAINER = (*ON_HOST, "--network", "labnet", "--image", IMAGE, "--no-resolve-image")
 KINDS = {"container": 8100, "process": 8200, "other": 8300}
-"""The services of each machine, and the first of their ports: of a container, of a process that listens at its published port,
-and of one that listens at another."""
+"""The services on each machine and their base ports: a container, a process that listens on its published port, and a
+process that listens on another port.
+"""
 EVERYWHERE = 8400
 """The port of a service that any machine may run."""
 MEMORY_MIB = 200
@@ -41,25 +42,25 @@ FACTS = {
 
 @define
 class Table:
-    """Asks, and keeps what was found."""
+    """The compatibility table, which runs the checks and stores their results."""
 
     lab: Lab
     cells: dict[str, dict[str, str]] = field(factory=dict)
-    """By row and machine."""
+    """The results by row and machine."""
 
     @property
     def first(self) -> Node:
         return self.lab.nodes[0]
 
     def swarm(self, *arguments: str) -> str:
-        """A command of the first manager."""
+        """Run a `swarm` command on the first manager and return its output."""
         return self.first.run("swarm", *arguments)
 
     def json(self, *arguments: str) -> Any:
         return json.loads(self.first.attempt("swarm", *arguments, "--format", "json").stdout)
 
     def fill(self, row: str, cell: Callable[[Node], str], *, at_once: bool = True) -> None:
-        """One row. All machines are asked at once, or one after the other."""
+        """Fill and print one row, checking the machines concurrently or, without `at_once`, one after another."""
 
         def safely(node: Node) -> str:
             try:
@@ -75,7 +76,9 @@ class Table:
 
     # --- services ------------------------------------------------------------------------------------------------------
     def create(self) -> None:
-        """A service of each kind for each machine, and time for them to start. One that does not is a result."""
+        """Create a service of each kind on each machine, and wait for them to start. A failure to start is a result,
+        not an error.
+        """
         self.clear()
         if "labnet" not in self.swarm("network", "ls"):
             self.swarm("network", "create", "labnet")
@@ -101,7 +104,7 @@ class Table:
         return KINDS[kind] + int(node.address.rpartition(".")[2])
 
     def why_not_running(self, node: Node) -> str:
-        """Whether its services run there."""
+        """Return why one of the machine's services is not running, or an empty string if all are."""
         for kind in KINDS:
             tasks = [one["task"] for one in self.json("svc", "ps", f"{kind}-{node.name}")]
             if not any(task["status"]["state"] == "running" for task in tasks):
@@ -111,22 +114,22 @@ class Table:
 
     # --- rows ----------------------------------------------------------------------------------------------------------
     def published(self, kind: str) -> Callable[[Node], str]:
-        """The machine's service answers at every machine."""
+        """Return a check that the machine's service is reachable through every machine's published port."""
 
         def cell(node: Node) -> str:
             port = self.port(kind, node)
-            return listed("not by", (at.name for at in self.lab.nodes if self.ask(at.address, port, node.name)))
+            return format_list("not by", (at.name for at in self.lab.nodes if self.ask(at.address, port, node.name)))
 
         return cell
 
     def ask(self, address: str, port: int, name: str, count: int = 2) -> str:
-        """What failed, from outside."""
+        """Send requests from the outside client. Return the failures, or an empty string if there were none."""
         command = ("ip", "netns", "exec", OUTSIDE, *ASK, address, str(port), "--count", str(count), "--timeout", "3")
         found = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
         return "" if found["by"] == {name: count} else str(found["failed"] or found["by"])
 
     def named(self, prefix: str) -> Callable[[Node], str]:
-        """The machine's container reaches all others by name."""
+        """Return a check that the machine's container can reach all other containers by name."""
 
         def cell(node: Node) -> str:
             container = node.run(f"docker ps -q --filter label=swarm.service.name=container-{node.name}").split()
@@ -138,12 +141,14 @@ class Table:
                 done = node.attempt("timeout", "5", "docker", "exec", container[0], "wget", "-qO-", url)
                 if not done.stdout.startswith(f"{other.name} "):
                     lost.append(other.name)
-            return listed("not to", lost)
+            return format_list("not to", lost)
 
         return cell
 
     def encrypted(self, node: Node) -> str:
-        """Every other machine with WireGuard has sent it something through a tunnel. Debian 11 has no package for that."""
+        """Check that the machine has a WireGuard handshake with every other machine that has tunnels. Debian 11 has no
+        package for them.
+        """
         if not self.has_tunnels(node):
             return ""
         met = node.run("wg show all latest-handshakes | awk '$3 > 0 {print $2}' | sort -u | wc -l")
@@ -154,7 +159,7 @@ class Table:
         return bool(node.run("wg show interfaces"))
 
     def limited(self, node: Node) -> str:
-        """A process has the memory limit that was asked for."""
+        """Check that a process has the requested memory limit."""
         groups = node.run(f"cat /proc/$(pgrep -f '^python3 .*serve.py {node.name} 93' | tail -1)/cgroup")
         paths = re.findall(r"^(?:\d+:memory|0:):(/.*)$", groups, re.MULTILINE)
         files = [
@@ -166,7 +171,9 @@ class Table:
         return "" if str(MEMORY_MIB << 20) in found else f"{found}"
 
     def docker(self, node: Node) -> str:
-        """The `docker` command finds the machine's container on the node's own socket. A manager also makes a service."""
+        """Check that the `docker` CLI lists the machine's container through the node's own socket. On a manager, also
+        create a service.
+        """
         seen = node.run(f"{API} ps --format '{{{{.Names}}}}'")
         if f"container-{node.name}." not in seen:
             return "its container is not listed"
@@ -177,14 +184,14 @@ class Table:
         return ""
 
     def create_for_all(self) -> None:
-        """A service that any machine may run. The others are removed: their tasks can go nowhere else."""
+        """Create a service that can run on any machine. The other services are removed, because their tasks cannot move."""
         self.clear()
         server = ("--", "sh", "-c", f"exec chroot /host {SERVE} any 80")
         common = ("--publish", f"{EVERYWHERE}:80", "--replicas", str(len(self.lab.nodes)), "--update-monitor", "1s")
         self.swarm("svc", "create", "--name", "any", *common, *CONTAINER, "--timeout", "180s", *server)
 
     def drained(self, node: Node) -> str:
-        """The machine gives its tasks away, and its port still leads to them."""
+        """Drain the machine, and check that its published port still routes to the moved tasks."""
         self.swarm("node", "drain", node.name, "--timeout", "120s")
         try:
             return self.ask(node.address, EVERYWHERE, "any", 10)
@@ -192,7 +199,7 @@ class Table:
             self.swarm("node", "activate", node.name)
 
     def updated(self, node: Node) -> str:
-        """All tasks are replaced, while the machine is asked twenty times a second."""
+        """Replace all tasks while the machine receives twenty requests per second, and return any failed requests."""
         command = (
             "ip",
             "netns",
@@ -212,17 +219,19 @@ class Table:
             finally:
                 asking.terminate()
             failed = json.loads(asking.communicate()[0])["failed"]
-        return listed("failed:", (f"{count} {why}" for why, count in failed.items()))
+        return format_list("failed:", (f"{count} {why}" for why, count in failed.items()))
 
-    # --- what is said about it -----------------------------------------------------------------------------------------
+    # --- reporting -----------------------------------------------------------------------------------------------------
     def explain(self) -> bool:
-        """Say what is not well and what the doctor finds on that machine. False when it is silent about one."""
+        """Print each machine's failures and the doctor's findings for it. Return False if the doctor misses a failing
+        machine.
+        """
         findings = [one for one in self.json("doctor")["findings"] if not one["is_suggestion"]]
         is_told = True
         for node in self.lab.nodes:
             rows = [(row, cells[node.name]) for row, cells in self.cells.items() if row not in FACTS]
             wrong = [f"{row}: {cell}" for row, cell in rows if cell]
-            met = {node.name, *" ".join(wrong).split()}  # also the machines that it does not reach
+            met = {node.name, *" ".join(wrong).split()}  # include the machines that this one cannot reach
             said = [f"doctor: {one['text']}; {one['remedy']}" for one in findings if met & {one["on"], *one["peers"]}]
             if wrong:
                 print(f"\n{node.name}", *wrong, *(said or ["SILENT: the doctor finds nothing here"]), sep="\n  ")
@@ -230,14 +239,14 @@ class Table:
         return is_told
 
 
-def listed(head: str, names: Iterable[str]) -> str:
-    """Empty without names."""
+def format_list(head: str, names: Iterable[str]) -> str:
+    """Return `head` followed by the names, or an empty string if there are no names."""
     found = " ".join(names)
     return f"{head} {found}" if found else ""
 
 
-def fill(lab: Lab) -> bool:
-    """Print the table, and whether the doctor knows of all that is wrong."""
+def print_table(lab: Lab) -> bool:
+    """Print the table. Return True if the doctor has findings for every machine with a failure."""
     table = Table(lab)
     print(f"{'':<22}", *(f"{node.name:<18}" for node in lab.nodes))
     for row, command in FACTS.items():

@@ -1,4 +1,4 @@
-"""The audit log in the store: atomic with its change, bounded, fair, and the same after a snapshot."""
+"""Tests that the store's audit log is atomic with the audited change, bounded, fair, and unchanged by a snapshot."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.audit import AuditRecord, Retention, format_record, sanitize_record
-from swarm.model.changes import AppendAudit, Create, Delete, Group, Kind
-from swarm.model.codec.changes import decode_groups, decode_objects, encode_groups, encode_objects
+from swarm.model.changes import AppendAudit, Create, Delete, Kind, Transaction
+from swarm.model.codec.changes import decode_objects, decode_transactions, encode_objects, encode_transactions
 from swarm.model.ids import Instant, NodeId, RaftId, Version
 from swarm.model.objects import ManagerStatus, Network, Node
 from swarm.model.specs import NodeDescription, NodeSpec
 from swarm.model.states import Role
 from swarm.model.store import audit_table
-from swarm.model.store.audit_table import Limit
+from swarm.model.store.audit_table import PartitionLimit
 from swarm.model.store.store import Store
 
 RECORD = AuditRecord(Instant(1.0), "@anna", "10.0.0.1:5000", "network.create", ("network/a",))
 
 
-def apply(store: Store, *groups: Group) -> None:
-    store.apply(decode_groups(encode_groups(groups)), Version(store.version + 1))
+def apply(store: Store, *groups: Transaction) -> None:
+    store.apply(decode_transactions(encode_transactions(groups)), Version(store.version + 1))
 
 
 def list_records(store: Store) -> list[AuditRecord]:
@@ -37,7 +37,7 @@ def test_record_commits_with_its_change_or_not_at_all() -> None:
     assert [event.kind for event in events] == [Kind.NETWORK]
 
 
-def test_no_change_edits_the_log() -> None:
+def test_ordinary_changes_cannot_edit_the_log() -> None:
     store = Store()
     apply(store, (AppendAudit(RECORD),))
     [page] = store.audit.list_pages()
@@ -46,7 +46,7 @@ def test_no_change_edits_the_log() -> None:
 
 
 def test_flood_evicts_only_its_own_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_table, "LIMITS", dict.fromkeys(Retention, Limit(200, 1 << 20)))
+    monkeypatch.setattr(audit_table, "PARTITION_LIMITS", dict.fromkeys(Retention, PartitionLimit(200, 1 << 20)))
     store = Store()
     apply(store, *[(AppendAudit(evolve(RECORD, author="@ada")),)] * 50)
     for retention in (Retention.CHANGES, Retention.ACCESS, Retention.REJECTIONS):
@@ -57,10 +57,10 @@ def test_flood_evicts_only_its_own_records(monkeypatch: pytest.MonkeyPatch) -> N
     assert [record.count for record in records if record.author == "@anna"][-1] == 999
 
 
-@pytest.mark.parametrize("limit", [Limit(30, 1 << 20), Limit(1000, 30 * RECORD.size_bytes)])
-def test_users_records_are_protected_for_a_day(monkeypatch: pytest.MonkeyPatch, limit: Limit) -> None:
-    part, store, tomorrow = Retention.USER_ACCESS, Store(), Instant(RECORD.at + audit_table.PROTECTED_S)
-    monkeypatch.setitem(audit_table.LIMITS, part, limit)
+@pytest.mark.parametrize("limit", [PartitionLimit(30, 1 << 20), PartitionLimit(1000, 30 * RECORD.size_bytes)])
+def test_users_records_are_protected_for_a_day(monkeypatch: pytest.MonkeyPatch, limit: PartitionLimit) -> None:
+    part, store, tomorrow = Retention.USER_ACCESS, Store(), Instant(RECORD.at + audit_table.EVICTION_PROTECTION_S)
+    monkeypatch.setitem(audit_table.PARTITION_LIMITS, part, limit)
 
     def flood(author: str, now: Instant) -> int:
         for count in range(100):
@@ -70,7 +70,8 @@ def test_users_records_are_protected_for_a_day(monkeypatch: pytest.MonkeyPatch, 
         raise AssertionError("never refused")
 
     assert [flood(author, RECORD.at) for author in ("@anna", "@bert", "@cleo", "@dora")] == [10, 10, 10, 0]
-    apply(store, (AppendAudit(evolve(RECORD, retention=part)),))  # admitted before the part was full
+    # This record was admitted before its part of the log was full.
+    apply(store, (AppendAudit(evolve(RECORD, retention=part)),))
     assert len(list_records(store)) == 31
     assert {store.audit.find_retry_time(part, author, Instant(9.0)) for author in ("@anna", "@dora")} == {tomorrow}
     assert [flood(author, tomorrow) for author in ("@anna", "@dora", "@emil")] == [10, 10, 10]
@@ -80,8 +81,8 @@ def test_users_records_are_protected_for_a_day(monkeypatch: pytest.MonkeyPatch, 
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.integers(0, 300), st.booleans()), max_size=60))
 def test_log_is_bounded_and_the_same_after_a_snapshot(steps: list[tuple[str, int, bool]]) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(audit_table, "LIMITS", dict.fromkeys(Retention, Limit(10, 2000)))
-        patch.setattr(audit_table, "PAGE_RECORDS", 3)
+        patch.setattr(audit_table, "PARTITION_LIMITS", dict.fromkeys(Retention, PartitionLimit(10, 2000)))
+        patch.setattr(audit_table, "PAGE_RECORDS_MAX", 3)
         follower, restarted = Store(), Store()
         for author, length, takes_snapshot in steps:
             for store in (follower, restarted):
@@ -90,10 +91,10 @@ def test_log_is_bounded_and_the_same_after_a_snapshot(steps: list[tuple[str, int
                 restarted.restore(decode_objects(encode_objects(restarted.dump())), restarted.version)
             assert restarted.dump() == follower.dump()
             assert len(list_records(follower)) <= 10
-            assert sum(len(encode_groups([(AppendAudit(one),)])) for one in list_records(follower)) <= 2000
+            assert sum(len(encode_transactions([(AppendAudit(one),)])) for one in list_records(follower)) <= 2000
 
 
-def test_only_older_members_of_raft_withhold_records() -> None:
+def test_only_older_raft_members_block_audit_records() -> None:
     old = NodeDescription(hostname="old", version=7)
     promoted = Node(NodeId("p"), NodeSpec(desired_role=Role.MANAGER), Role.MANAGER, old)
     member = evolve(promoted, id=NodeId("m"), manager=ManagerStatus(RaftId(1), "m:4242"))
@@ -114,5 +115,5 @@ def test_credentials_in_the_wrong_place_are_masked(text: str) -> None:
 def test_any_text_becomes_a_small_record_and_one_line() -> None:
     text = "\x1b[2J\n\ud800" * 100_000
     record = sanitize_record(evolve(RECORD, objects=(text,) * 1000, detail=text, retention=Retention.REJECTIONS))
-    assert len(encode_groups([(AppendAudit(record),)])) <= record.size_bytes < 2000
+    assert len(encode_transactions([(AppendAudit(record),)])) <= record.size_bytes < 2000
     assert format_record(record).isprintable()

@@ -1,4 +1,6 @@
-"""Two spellings of one value never replace a task: every field of a spec, with the spellings that clients use."""
+"""Tests that equivalent forms of a value never cause a task to be replaced. Covers every field of a spec, with the
+forms that clients send.
+"""
 
 from __future__ import annotations
 
@@ -9,23 +11,24 @@ from attrs import evolve, fields
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from swarm.model.canonical_form import as_stored, asks_the_same, canonical
+from swarm.model.canonical_form import canonicalize_spec, has_equivalent_tasks, keep_stored_notation
 from swarm.model.specs import (
-    ANYWHERE,
-    EXTERNAL,
+    ANYWHERE_VOLUME_OPTION,
+    EXTERNAL_VOLUME_OPTION,
     NO_ENTRYPOINT,
     Autoscale,
     ContainerSpec,
+    CronSchedule,
     Dependency,
-    FileUse,
+    FileReference,
     GenericResource,
     GenericSpec,
     HealthCheck,
     Isolation,
     LogDriver,
-    Measure,
+    MetricKind,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     Placement,
     Platform,
     Port,
@@ -35,7 +38,6 @@ from swarm.model.specs import (
     Resources,
     RestartPolicy,
     ScaleMetric,
-    Schedule,
     ServiceSpec,
     StartCondition,
     TaskSpec,
@@ -47,14 +49,14 @@ from swarm.model.states import (
     MountType,
     NetworkMode,
     PidMode,
-    Protocol,
+    PortProtocol,
     UpdateOrder,
 )
 from tests.examples import examples
-from tests.model.test_plain import anything
+from tests.model.test_plain import arbitrary_instances
 
-SECRET: Final = FileUse(FileKind.SECRET, "pw")
-CONFIG: Final = FileUse(FileKind.CONFIG, "motd", target="/etc/motd")
+SECRET: Final = FileReference(FileKind.SECRET, "pw")
+CONFIG: Final = FileReference(FileKind.CONFIG, "motd", target="/etc/motd")
 GPU, FPGA = GenericResource("gpu", 2), GenericResource("fpga", 1)
 DIGEST: Final = "@sha256:" + "a" * 64
 
@@ -77,8 +79,8 @@ CONTAINER: Final = COMMON | {
         (Mount("/b/", "/b/", MountType.BIND, options=("rprivate",)), Mount("/a", "v", driver="local", subpath="x/y/")),
         (Mount("/a", "v", subpath="./x//y"), Mount("//b", "/b", MountType.BIND)),
         (Mount("/a", "v"), Mount("/b", "/b", MountType.BIND)),
-        (Mount("/a", "v", options=(EXTERNAL,)), Mount("/b", "/b", MountType.BIND)),
-        (Mount("/a", "v", options=(ANYWHERE,)), Mount("/b", "/b", MountType.BIND)),
+        (Mount("/a", "v", options=(EXTERNAL_VOLUME_OPTION,)), Mount("/b", "/b", MountType.BIND)),
+        (Mount("/a", "v", options=(ANYWHERE_VOLUME_OPTION,)), Mount("/b", "/b", MountType.BIND)),
         (Mount("/a", "v"), Mount("/b", "/b", MountType.BIND, options=("rshared",))),
         (Mount("/a", "w"), Mount("/b", "/b", MountType.BIND)),
         (Mount("/a", "v", driver_options={"o": "size=1m"}), Mount("/b", "/b", MountType.BIND)),
@@ -156,9 +158,9 @@ TASK: Final[dict[str, list[Any]]] = {
         (),
     ],
     "networks": [
-        (NetworkUse("front", ("web", "www")), NetworkUse("back")),
-        (NetworkUse("back"), NetworkUse("Front", ("www", "WEB", "www"))),
-        (NetworkUse("back"), NetworkUse("front", ("web",))),
+        (NetworkAttachment("front", ("web", "www")), NetworkAttachment("back")),
+        (NetworkAttachment("back"), NetworkAttachment("Front", ("www", "WEB", "www"))),
+        (NetworkAttachment("back"), NetworkAttachment("front", ("web",))),
         (),
     ],
 }  # fmt: skip
@@ -169,8 +171,8 @@ SERVICE: Final[dict[str, list[Any]]] = {
     "update": [None, UpdateConfig(), UpdateConfig(order=UpdateOrder.START_FIRST)],
     "rollback": [UpdateConfig(delay_s=0.3), UpdateConfig(delay_s=0.1 + 0.2), None],
     "ports": [
-        (Port(80, 8080), Port(80, 8081), Port(53, 53, Protocol.UDP, address="::1")),
-        (Port(53, 53, Protocol.UDP, address="0::1"), Port(80, 8081), Port(80, 8080), Port(80, 8080)),
+        (Port(80, 8080), Port(80, 8081), Port(53, 53, PortProtocol.UDP, address="::1")),
+        (Port(53, 53, PortProtocol.UDP, address="0::1"), Port(80, 8081), Port(80, 8080), Port(80, 8080)),
         (Port(80, 8080), Port(80, 8081), Port(53, 53, address="::1")),
         (Port(80, 8080),),
         (),
@@ -185,21 +187,21 @@ SERVICE: Final[dict[str, list[Any]]] = {
         (),
     ],
     "schedule": [
-        Schedule("0 3 * * mon", deadline_s=0.3),
-        Schedule(" 0 3  * * MON", deadline_s=0.1 + 0.2),
-        Schedule("0 4 * * mon", deadline_s=0.3),
-        Schedule("0 3 * * mon", "Europe/Berlin", deadline_s=0.3),
+        CronSchedule("0 3 * * mon", deadline_s=0.3),
+        CronSchedule(" 0 3  * * MON", deadline_s=0.1 + 0.2),
+        CronSchedule("0 4 * * mon", deadline_s=0.3),
+        CronSchedule("0 3 * * mon", "Europe/Berlin", deadline_s=0.3),
         None,
     ],
     "autoscale": [
-        Autoscale(2, 5, (ScaleMetric(Measure.CPU, 70), ScaleMetric(Measure.URL, 5, "http://localhost/"))),
-        Autoscale(2, 5, (ScaleMetric(Measure.URL, 5, "http://localhost/"), ScaleMetric(Measure.CPU, 70))),
-        Autoscale(2, 6, (ScaleMetric(Measure.URL, 5, "http://localhost/"), ScaleMetric(Measure.CPU, 70))),
+        Autoscale(2, 5, (ScaleMetric(MetricKind.CPU, 70), ScaleMetric(MetricKind.URL, 5, "http://localhost/"))),
+        Autoscale(2, 5, (ScaleMetric(MetricKind.URL, 5, "http://localhost/"), ScaleMetric(MetricKind.CPU, 70))),
+        Autoscale(2, 6, (ScaleMetric(MetricKind.URL, 5, "http://localhost/"), ScaleMetric(MetricKind.CPU, 70))),
         None,
     ],
     "at_most_one": [False, True],
 }
-"""Values of each field. Which of them are the same is for `canonical` to say, and for `SAME` to hold."""
+"""Sample values for each field. `canonicalize_spec` decides which are equivalent, and `SAME` records the expected result."""
 
 SAME: Final = {
     **{"env": 3, "dir": 3, "stop_signal": 3, "stop_grace_s": 3, "image": 4, "groups": 3, "labels": 2, "mounts": 3},
@@ -216,13 +218,13 @@ SAME: Final = {
         "autoscale": 2,
     },
 }
-"""How many of a field's values, from the first on, are spellings of one; elsewhere each stands for itself."""
+"""The number of leading sample values of each field that are equivalent. All other values are distinct."""
 
 RUNTIMES: Final = {ContainerSpec: CONTAINER, ProcessSpec: PROCESS, GenericSpec: GENERIC}
 
 
-def spec(runtime: type, chosen: dict[str, Any]) -> ServiceSpec:
-    """The spec with these fields; names of fields are unique but for `labels`, which a container has too."""
+def build_spec(runtime: type, chosen: dict[str, Any]) -> ServiceSpec:
+    """Build a spec from these field values. Field names are unique except for `labels`, which containers also have."""
     inner = {name: chosen[name] for name in RUNTIMES[runtime]}
     task = {name: chosen[name] for name in TASK}
     if runtime is not ContainerSpec:
@@ -230,13 +232,13 @@ def spec(runtime: type, chosen: dict[str, Any]) -> ServiceSpec:
     return ServiceSpec(task=TaskSpec(runtime(**inner), **task), **{name: chosen[name] for name in SERVICE})
 
 
-def values(runtime: type) -> dict[str, list[Any]]:
-    """The values of every field of a service with this runtime."""
+def get_sample_values(runtime: type) -> dict[str, list[Any]]:
+    """Return the sample values of every field of a service with this runtime."""
     return {**RUNTIMES[runtime], **TASK, **SERVICE}
 
 
-def test_every_field_of_a_spec_is_here() -> None:
-    """A new field needs a row, and a thought on how clients spell it."""
+def test_every_spec_field_has_sample_values() -> None:
+    """A new field needs a row here, which forces a decision about the equivalent forms that clients send."""
     for cls, rows in (*RUNTIMES.items(), (TaskSpec, TASK), (ServiceSpec, SERVICE)):
         assert {field.name for field in fields(cls)} - {"runtime", "task", "confinement"} == rows.keys(), cls
 
@@ -244,61 +246,61 @@ def test_every_field_of_a_spec_is_here() -> None:
 @pytest.mark.parametrize("runtime", RUNTIMES)
 @settings(max_examples=examples(100), deadline=None)
 @given(data=st.data())
-def test_two_spellings_of_one_value_never_replace_a_task(runtime: type, data: st.DataObject) -> None:
-    rows = {name: found[: SAME.get(name, 1)] for name, found in values(runtime).items()}
+def test_equivalent_values_never_replace_a_task(runtime: type, data: st.DataObject) -> None:
+    rows = {name: found[: SAME.get(name, 1)] for name, found in get_sample_values(runtime).items()}
     one, other = (
-        spec(runtime, {name: data.draw(st.sampled_from(found)) for name, found in rows.items()}) for _ in "ab"
+        build_spec(runtime, {name: data.draw(st.sampled_from(found)) for name, found in rows.items()}) for _ in "ab"
     )
-    assert canonical(one) == canonical(other) == canonical(canonical(one))
-    assert asks_the_same(one, other)
-    assert as_stored(other, one) == one
+    assert canonicalize_spec(one) == canonicalize_spec(other) == canonicalize_spec(canonicalize_spec(one))
+    assert has_equivalent_tasks(one, other)
+    assert keep_stored_notation(other, one) == one
 
 
 @pytest.mark.parametrize("runtime", RUNTIMES)
-def test_another_value_of_any_field_counts(runtime: type) -> None:
-    first = {name: found[0] for name, found in values(runtime).items()}
-    stored = spec(runtime, first)
-    for name, found in values(runtime).items():
+def test_distinct_value_of_any_field_is_a_change(runtime: type) -> None:
+    first = {name: found[0] for name, found in get_sample_values(runtime).items()}
+    stored = build_spec(runtime, first)
+    for name, found in get_sample_values(runtime).items():
         for value in found[SAME.get(name, 1) :]:
-            wanted = spec(runtime, {**first, name: value})
+            wanted = build_spec(runtime, {**first, name: value})
             is_known = runtime is ContainerSpec or name not in ("files", "networks")
-            assert (as_stored(wanted, stored) != stored) is is_known, (name, value)
-            assert canonical(as_stored(wanted, stored)) == canonical(wanted)
+            assert (keep_stored_notation(wanted, stored) != stored) is is_known, (name, value)
+            assert canonicalize_spec(keep_stored_notation(wanted, stored)) == canonicalize_spec(wanted)
 
 
-@pytest.mark.parametrize("option", [EXTERNAL, ANYWHERE])
-def test_another_home_of_a_volume_is_stored_and_replaces_no_task(option: str) -> None:
+@pytest.mark.parametrize("option", [EXTERNAL_VOLUME_OPTION, ANYWHERE_VOLUME_OPTION])
+def test_changed_volume_affinity_option_is_stored_without_replacing_tasks(option: str) -> None:
     def database(*options: str, image: str = "postgres") -> ServiceSpec:
         return ServiceSpec("db", TaskSpec(ContainerSpec(image, mounts=(Mount("/data", "data", options=options),))))
 
     for wanted, stored in ((database(option), database()), (database(), database(option))):
-        assert as_stored(wanted, stored) == wanted
-        assert asks_the_same(wanted, stored)
-    assert not asks_the_same(database(option), database(image="mysql"))
+        assert keep_stored_notation(wanted, stored) == wanted
+        assert has_equivalent_tasks(wanted, stored)
+    assert not has_equivalent_tasks(database(option), database(image="mysql"))
 
 
-def test_what_did_not_change_keeps_the_stored_spelling() -> None:
-    stored = spec(ContainerSpec, {name: found[0] for name, found in values(ContainerSpec).items()})
-    respelled = {name: found[SAME.get(name, 1) - 1] for name, found in values(ContainerSpec).items()}
-    assert as_stored(spec(ContainerSpec, {**respelled, "mode": Replicated(9)}), stored) == evolve(
+def test_unchanged_fields_keep_their_stored_form() -> None:
+    stored = build_spec(ContainerSpec, {name: found[0] for name, found in get_sample_values(ContainerSpec).items()})
+    respelled = {name: found[SAME.get(name, 1) - 1] for name, found in get_sample_values(ContainerSpec).items()}
+    assert keep_stored_notation(build_spec(ContainerSpec, {**respelled, "mode": Replicated(9)}), stored) == evolve(
         stored, mode=Replicated(9)
     )
 
 
-def test_a_digest_says_which_image_it_is() -> None:
+def test_image_digest_is_part_of_the_image_identity() -> None:
     def image(text: str) -> ServiceSpec:
         return ServiceSpec("web", TaskSpec(ContainerSpec(text)))
 
-    assert asks_the_same(image(f"nginx:1{DIGEST}"), image(f"docker.io/library/nginx:1{DIGEST}"))
-    assert not asks_the_same(image(f"nginx{DIGEST}"), image("nginx"))
-    assert not asks_the_same(image("library:1"), image("docker.io/a/library:1"))
+    assert has_equivalent_tasks(image(f"nginx:1{DIGEST}"), image(f"docker.io/library/nginx:1{DIGEST}"))
+    assert not has_equivalent_tasks(image(f"nginx{DIGEST}"), image("nginx"))
+    assert not has_equivalent_tasks(image("library:1"), image("docker.io/a/library:1"))
 
 
 @settings(max_examples=examples(100), deadline=None)
-@given(anything(ServiceSpec))
+@given(arbitrary_instances(ServiceSpec))
 @example(ServiceSpec("web", TaskSpec(ContainerSpec("web", health=HealthCheck(start_interval_s=1e-12)))))
 @example(ServiceSpec("web", TaskSpec(ContainerSpec("web")), update=UpdateConfig(delay_s=1e-12)))
-def test_whatever_is_stored_has_a_canonical_form(stored: ServiceSpec) -> None:
-    """Earlier versions looked less closely, and one service must not fail a planner."""
-    assert canonical(canonical(stored)) == canonical(stored)
-    assert as_stored(stored, stored) == stored
+def test_any_stored_spec_has_a_canonical_form(stored: ServiceSpec) -> None:
+    """Earlier versions validated specs less strictly, and a single service must not crash a planner."""
+    assert canonicalize_spec(canonicalize_spec(stored)) == canonicalize_spec(stored)
+    assert keep_stored_notation(stored, stored) == stored

@@ -1,4 +1,4 @@
-"""Which image references are right, and what is said of wrong ones."""
+"""Tests for validating image references, and for the errors that invalid ones produce."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.image import (
-    familiar_name,
-    image_name,
-    image_problem,
-    names_one_image,
-    registry_of,
-    short_image,
-    with_tag,
+    abbreviate_image,
+    add_default_tag,
+    find_image_problem,
+    format_image_name,
+    get_registry_host,
+    is_immutable_reference,
+    to_familiar_name,
 )
 
 HEX = "0123456789abcdef" * 4
@@ -40,17 +40,17 @@ HEX = "0123456789abcdef" * 4
         "swarm-test-busybox:latest",
     ],
 )
-def test_right_references(image: str) -> None:
-    assert image_problem(image) is None
+def test_valid_reference_is_accepted(image: str) -> None:
+    assert find_image_problem(image) is None
 
 
 @pytest.mark.parametrize(
     ("image", "words"),
     [
         ("", "empty"),
-        (" nginx", "blank"),
-        ("nginx 1", "blank"),
-        ("nginx\n", "blank"),
+        (" nginx", "whitespace"),
+        ("nginx 1", "whitespace"),
+        ("nginx\n", "whitespace"),
         ("Nginx", "upper-case"),
         ("library/Nginx:1", "upper-case"),
         ("nginx:", "no tag"),
@@ -72,8 +72,8 @@ def test_right_references(image: str) -> None:
         ("x" * 256, "255"),
     ],
 )
-def test_a_wrong_reference_is_told_what_is_wrong(image: str, words: str) -> None:
-    problem = image_problem(image)
+def test_invalid_reference_is_rejected_with_a_reason(image: str, words: str) -> None:
+    problem = find_image_problem(image)
     assert problem is not None
     assert words in problem and "nginx:1.27" in problem
 
@@ -91,17 +91,15 @@ def test_a_wrong_reference_is_told_what_is_wrong(image: str, words: str) -> None
         (HEX, None, HEX, HEX),
     ],
 )
-def test_what_a_reference_stands_for_and_how_it_is_shown(
-    image: str, tagged: str | None, called: str, short: str
-) -> None:
-    assert names_one_image(image) is (tagged is None)
-    assert tagged is None or with_tag(image) == tagged
-    assert (image_name(image), short_image(image)) == (called, short)
+def test_reference_default_tag_name_and_short_form(image: str, tagged: str | None, called: str, short: str) -> None:
+    assert is_immutable_reference(image) is (tagged is None)
+    assert tagged is None or add_default_tag(image) == tagged
+    assert (format_image_name(image), abbreviate_image(image)) == (called, short)
 
 
 @given(st.text(max_size=40))
-def test_whatever_is_typed_gets_an_answer_and_what_passes_can_be_printed(text: str) -> None:
-    if image_problem(text) is None:
+def test_any_text_can_be_validated_and_accepted_text_is_printable(text: str) -> None:
+    if find_image_problem(text) is None:
         assert text.isascii() and text.isprintable() and " " not in text
 
 
@@ -115,8 +113,8 @@ def test_whatever_is_typed_gets_an_answer_and_what_passes_can_be_printed(text: s
         ("[::1]:5000/app", "[::1]:5000"),
     ],
 )
-def test_the_registry_of_a_reference(image: str, registry: str) -> None:
-    assert registry_of(image) == registry
+def test_registry_is_extracted_from_a_reference(image: str, registry: str) -> None:
+    assert get_registry_host(image) == registry
 
 
 @pytest.mark.parametrize(
@@ -130,4 +128,4 @@ def test_the_registry_of_a_reference(image: str, registry: str) -> None:
     ],
 )
 def test_one_image_has_one_familiar_name(image: str, name: str) -> None:
-    assert familiar_name(image) == familiar_name(name) == name
+    assert to_familiar_name(image) == to_familiar_name(name) == name

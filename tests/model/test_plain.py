@@ -1,4 +1,6 @@
-"""Objects to plain values and back: everything survives, yesterday's bytes read, and what is not right is refused."""
+"""Tests for converting objects to plain values and back. Objects round-trip, older encodings still decode, and invalid
+data is rejected.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.model import changes, specs
-from swarm.model.codec.plain import PlainError, decoder, dumps, encoder, loads
+from swarm.model.codec.plain import CodecError, dumps, get_decoder, get_encoder, loads
 from swarm.model.objects import Network, Node, StoreObject, Task, TaskStatus
 from swarm.model.specs import ContainerSpec, Global, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
@@ -20,45 +22,45 @@ from tests.examples import examples
 
 
 def to_plain(value: Any, type: Any) -> Any:
-    return encoder(type)(value)
+    return get_encoder(type)(value)
 
 
 def from_plain(value: Any, type: Any) -> Any:
-    return decoder(type)(value)
+    return get_decoder(type)(value)
 
 
-def anything(cls: type) -> st.SearchStrategy[Any]:
-    """Objects of an attrs class with every field drawn, those with defaults as well."""
+def arbitrary_instances(cls: type) -> st.SearchStrategy[Any]:
+    """Return a strategy for instances of an attrs class that draws every field, including fields with defaults."""
     attrs.resolve_types(cls)
-    drawn = {field.name: st.deferred(lambda type=field.type: of_type(type)) for field in attrs.fields(cls)}
+    drawn = {field.name: st.deferred(lambda type=field.type: make_strategy(type)) for field in attrs.fields(cls)}
     if cls is Network:
-        drawn["subnet"] = st.sampled_from(("10.0.0.0/8", "192.168.0.0/16"))  # which is all that it takes
+        drawn["subnet"] = st.sampled_from(("10.0.0.0/8", "192.168.0.0/16"))  # `Network` accepts only valid subnets.
         drawn["subnet_ipv6"] = st.sampled_from(("", "fd00::/64"))
     return st.builds(cls, **drawn)
 
 
-def of_type(type: Any) -> st.SearchStrategy[Any]:
+def make_strategy(type: Any) -> st.SearchStrategy[Any]:
     if attrs.has(type):
-        return anything(type)
+        return arbitrary_instances(type)
     if type is float:
         return st.floats(allow_nan=False)
     if type is int:
         return st.integers(-(2**63), 2**63 - 1)
     if hasattr(type, "__supertype__"):
-        return of_type(type.__supertype__)
+        return make_strategy(type.__supertype__)
     args = get_args(type)
     if args and args[-1] is Ellipsis:
-        return st.lists(of_type(args[0]), max_size=2).map(tuple)
+        return st.lists(make_strategy(args[0]), max_size=2).map(tuple)
     if get_origin(type) in (Union, UnionType):
-        return st.one_of([st.none() if arg in (None, None.__class__) else of_type(arg) for arg in args])
+        return st.one_of([st.none() if arg in (None, None.__class__) else make_strategy(arg) for arg in args])
     if get_origin(type) is dict:
-        return st.dictionaries(of_type(args[0]), of_type(args[1]), max_size=3)
+        return st.dictionaries(make_strategy(args[0]), make_strategy(args[1]), max_size=3)
     return st.from_type(type)
 
 
 @settings(max_examples=examples(100), deadline=None)
-@given(st.one_of([anything(cls) for cls in get_args(StoreObject)]))
-def test_every_stored_object_survives(it: Any) -> None:
+@given(st.one_of([arbitrary_instances(cls) for cls in get_args(StoreObject)]))
+def test_every_stored_object_round_trips(it: Any) -> None:
     assert loads(dumps(it, StoreObject), StoreObject) == it
     assert loads(dumps(it, type(it)), type(it)) == it
 
@@ -66,23 +68,28 @@ def test_every_stored_object_survives(it: Any) -> None:
 @settings(max_examples=examples(50), deadline=None)
 @given(
     st.one_of(
-        [anything(changes.Advance), anything(changes.Assign), anything(changes.Delete), anything(changes.GroupRefusal)]
+        [
+            arbitrary_instances(changes.Advance),
+            arbitrary_instances(changes.Assign),
+            arbitrary_instances(changes.Delete),
+            arbitrary_instances(changes.TransactionRefusal),
+        ]
     )
 )
-def test_every_change_survives(it: Any) -> None:
+def test_every_change_round_trips(it: Any) -> None:
     read = loads(dumps(it, type(it)), type(it))
     assert read == it
     for field in attrs.fields(type(it)):
         assert type(getattr(read, field.name)) is type(getattr(it, field.name))
 
 
-def test_fields_that_have_their_default_are_left_out_at_the_end() -> None:
+def test_trailing_fields_with_default_values_are_omitted() -> None:
     assert to_plain(Replicated(), Replicated) == []
     assert to_plain(Task("t", "s", 1), Task) == ["t", "s", 1]
     assert to_plain(Task("t", "s", 1, version=7), Task)[-1] == 7
 
 
-def test_bytes_of_yesterday_read_after_a_field_was_added() -> None:
+def test_encodings_stay_compatible_after_a_field_is_added() -> None:
     @attrs.frozen
     class Yesterday:
         name: str
@@ -103,8 +110,8 @@ def test_bytes_of_yesterday_read_after_a_field_was_added() -> None:
     assert loads(dumps(Today("a", 5, {"x": "y"}, "blue"), Today), Yesterday) == Yesterday("a", 5)
 
 
-def test_stored_bytes_of_the_first_version_read() -> None:
-    """Written by the first version of this code, kept as they were."""
+def test_bytes_stored_by_the_first_version_decode() -> None:
+    """These bytes were written by the first version of this code and have not been changed since."""
     stored = bytes.fromhex(
         "9905a27431a273310302a26e31cd028095cd02c0cb3ff8000000000000a46e6f7465a665786974203101cb3ff0000000000000"
     )
@@ -148,7 +155,7 @@ def test_union_member_is_encoded_with_its_declared_tag() -> None:
     assert from_plain(None, Left | Right | None) is None and to_plain(None, Left | Right | None) is None
 
 
-@pytest.mark.parametrize("make_codec", [encoder, decoder])
+@pytest.mark.parametrize("make_codec", [get_encoder, get_decoder])
 def test_union_member_without_a_tag_of_its_own_is_rejected(make_codec: Any) -> None:
     with pytest.raises(TypeError, match=r"Untagged .* needs a @union_tag"):
         make_codec(Left | Untagged)
@@ -184,24 +191,24 @@ def test_tags_are_unique_within_a_union() -> None:
         ([1, "x"], specs.UpdateConfig, "UpdateConfig.delay_s: expected float, got str"),
     ],
 )
-def test_what_is_not_right_is_refused_by_name(value: Any, type: Any, text: str | None) -> None:
+def test_decoding_error_names_the_invalid_field_or_type(value: Any, type: Any, text: str | None) -> None:
     if text is None:
         from_plain(value, type)
     else:
-        with pytest.raises(PlainError, match=text.replace("|", "[|]")):
+        with pytest.raises(CodecError, match=text.replace("|", "[|]")):
             from_plain(value, type)
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x93\x01", b"\x01\x01", b"\xdd\xff\xff\xff\xff"])
-def test_bytes_that_are_no_msgpack_are_refused(data: bytes) -> None:
-    with pytest.raises(PlainError):
+def test_invalid_msgpack_is_rejected(data: bytes) -> None:
+    with pytest.raises(CodecError):
         loads(data, Task)
 
 
-def test_a_whole_number_reads_as_a_float() -> None:
+def test_integer_decodes_into_a_float_field() -> None:
     read = from_plain([1, 2], specs.UpdateConfig)
     assert type(read.delay_s) is float and read.delay_s == 2.0
 
 
-def test_a_type_is_looked_up_once() -> None:
-    assert encoder(Task) is encoder(Task)
+def test_encoder_is_cached_per_type() -> None:
+    assert get_encoder(Task) is get_encoder(Task)

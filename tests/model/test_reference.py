@@ -1,4 +1,4 @@
-"""Numbers and defaults that are the same as SwarmKit's."""
+"""Tests for the constants and defaults that must match SwarmKit's."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import FailureAction, RestartCondition, TaskState, UpdateOrder, UpdateState
-from swarm.plan.services.context import DEFAULT_CONFIG
+from swarm.plan.services.context import DEFAULT_UPDATE_CONFIG
 
 
 @given(st.binary(min_size=17, max_size=17))
@@ -26,10 +26,10 @@ def test_an_id_is_25_base_36_characters(raw: bytes) -> None:
     assert len(id) == 25 and set(id) <= set("0123456789abcdefghijklmnopqrstuvwxyz")
 
 
-def test_defaults_are_those_of_the_reference() -> None:
-    """A setting that is absent is the default, wherever it is absent: in a whole message or in one field of it."""
+def test_defaults_match_swarmkit() -> None:
+    """An omitted setting gets its default, whether a whole message or a single field is omitted."""
     assert RestartPolicy() == RestartPolicy(RestartCondition.ANY, delay_s=5.0, max_attempts=0, window_s=0.0)
-    assert UpdateConfig(1, 0.0, FailureAction.PAUSE, 5.0, 0.0, UpdateOrder.STOP_FIRST) == DEFAULT_CONFIG
+    assert UpdateConfig(1, 0.0, FailureAction.PAUSE, 5.0, 0.0, UpdateOrder.STOP_FIRST) == DEFAULT_UPDATE_CONFIG
     spec = ServiceSpec("web", TaskSpec(ProcessSpec(("true",))))
     assert (spec.mode, spec.update, spec.rollback) == (Replicated(1), None, None)
     assert (ProcessSpec(("true",)).stop_grace_s, STOP_GRACE_S) == (None, 10.0)
@@ -37,7 +37,7 @@ def test_defaults_are_those_of_the_reference() -> None:
     assert (settings.task_history_limit, settings.heartbeat_period_s) == (5, 5.0)
 
 
-def test_states_have_the_ranks_of_the_reference() -> None:
+def test_state_values_and_order_match_swarmkit() -> None:
     assert {state.name: int(state) for state in TaskState} == {
         "NEW": 0,
         "PENDING": 64,

@@ -1,14 +1,14 @@
-"""What a service may say about its number of tasks."""
+"""Tests for validating the autoscale and at-most-one settings of a service."""
 
 import pytest
 from attrs import evolve
 
-from swarm.model.rules.validate import problems
+from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import (
     Autoscale,
     GenericSpec,
     Global,
-    Measure,
+    MetricKind,
     ProcessSpec,
     Replicated,
     ReplicatedJob,
@@ -20,12 +20,12 @@ from swarm.model.specs import (
 from swarm.model.states import UpdateOrder
 
 WEB = ServiceSpec("web", TaskSpec(ProcessSpec(("web",))), Replicated(2))
-CPU = ScaleMetric(Measure.CPU, 70)
+CPU = ScaleMetric(MetricKind.CPU, 70)
 SCALED = evolve(WEB, autoscale=Autoscale(2, 10, (CPU,)))
 ONCE = evolve(WEB, at_most_one=True)
 
 
-def on(*metrics: ScaleMetric) -> ServiceSpec:
+def make_autoscaled_spec(*metrics: ScaleMetric) -> ServiceSpec:
     return evolve(WEB, autoscale=Autoscale(2, 10, metrics))
 
 
@@ -35,40 +35,45 @@ def on(*metrics: ScaleMetric) -> ServiceSpec:
         WEB,
         SCALED,
         evolve(SCALED, mode=Replicated(10)),
-        on(ScaleMetric(Measure.MEMORY, 0.5), ScaleMetric(Measure.COMMAND, 100, "wc -l </tmp/a=b")),
-        on(ScaleMetric(Measure.URL, 1e9, "https://[::1]:8080/a?b=c")),
+        make_autoscaled_spec(
+            ScaleMetric(MetricKind.MEMORY, 0.5), ScaleMetric(MetricKind.COMMAND, 100, "wc -l </tmp/a=b")
+        ),
+        make_autoscaled_spec(ScaleMetric(MetricKind.URL, 1e9, "https://[::1]:8080/a?b=c")),
         ONCE,
         evolve(ONCE, autoscale=Autoscale(1, 2, (CPU,)), update=UpdateConfig()),
     ],
 )
-def test_what_is_right_is_taken(spec: ServiceSpec) -> None:
-    assert problems(spec) == []
+def test_valid_scaling_settings_are_accepted(spec: ServiceSpec) -> None:
+    assert find_spec_problems(spec) == []
 
 
 @pytest.mark.parametrize(
     ("spec", "words"),
     [
-        (evolve(SCALED, mode=Global()), "only replicated services scale by themselves"),
-        (evolve(SCALED, mode=Replicated(1)), "replicas is 1, and the service scales by itself between 2 and 10"),
-        (evolve(SCALED, mode=Replicated(11)), "replicas is 11, and"),
-        (evolve(SCALED, mode=Replicated(0)), "replicas is 0, and"),
+        (evolve(SCALED, mode=Global()), "only replicated services can autoscale"),
+        (evolve(SCALED, mode=Replicated(1)), "replicas is 1, but the service autoscales between 2 and 10"),
+        (evolve(SCALED, mode=Replicated(11)), "replicas is 11, but"),
+        (evolve(SCALED, mode=Replicated(0)), "replicas is 0, but"),
         (evolve(WEB, autoscale=Autoscale(3, 2, (CPU,))), "autoscale is 3..2; write two numbers"),
         (evolve(WEB, autoscale=Autoscale(0, 2, (CPU,))), "autoscale is 0..2"),
-        (on(), "add --autoscale-on cpu=70%"),
-        (on(ScaleMetric(Measure.CPU, 0)), "the target is 0; it must be more than 0"),
-        (on(ScaleMetric(Measure.CPU, float("nan"))), "the target is nan"),
-        (on(ScaleMetric(Measure.COMMAND, float("inf"), "a")), "the target is inf"),
-        (on(ScaleMetric(Measure.MEMORY, 10_001)), "is more than 10000 %"),
-        (on(ScaleMetric(Measure.TOTAL, 5, " ")), "autoscale on total: the command is missing"),
-        (on(ScaleMetric(Measure.URL, 5, "localhost:80/load")), "is not a URL that begins with http://"),
-        (on(ScaleMetric(Measure.URL, 5, "http://[::1/load")), "is not a URL"),
-        (on(ScaleMetric(Measure.URL, 5, "http://a:99999/load")), "is not a URL"),
-        (evolve(ONCE, mode=Global()), "at-most-one is for replicated services"),
-        (evolve(ONCE, mode=ReplicatedJob()), "at-most-one is for replicated services"),
-        (evolve(ONCE, task=TaskSpec(GenericSpec("virtual"))), "at-most-one is for processes and containers"),
+        (make_autoscaled_spec(), "add --autoscale-on cpu=70%"),
+        (make_autoscaled_spec(ScaleMetric(MetricKind.CPU, 0)), "the target is 0; it must be more than 0"),
+        (make_autoscaled_spec(ScaleMetric(MetricKind.CPU, float("nan"))), "the target is nan"),
+        (make_autoscaled_spec(ScaleMetric(MetricKind.COMMAND, float("inf"), "a")), "the target is inf"),
+        (make_autoscaled_spec(ScaleMetric(MetricKind.MEMORY, 10_001)), "must be at most 10000 %"),
+        (make_autoscaled_spec(ScaleMetric(MetricKind.TOTAL, 5, " ")), "autoscale on total: the command is missing"),
+        (
+            make_autoscaled_spec(ScaleMetric(MetricKind.URL, 5, "localhost:80/load")),
+            "is not a URL that begins with http://",
+        ),
+        (make_autoscaled_spec(ScaleMetric(MetricKind.URL, 5, "http://[::1/load")), "is not a URL"),
+        (make_autoscaled_spec(ScaleMetric(MetricKind.URL, 5, "http://a:99999/load")), "is not a URL"),
+        (evolve(ONCE, mode=Global()), "at-most-one requires a replicated service"),
+        (evolve(ONCE, mode=ReplicatedJob()), "at-most-one requires a replicated service"),
+        (evolve(ONCE, task=TaskSpec(GenericSpec("virtual"))), "at-most-one requires a process or container task"),
         (evolve(ONCE, update=UpdateConfig(order=UpdateOrder.START_FIRST)), "update order start-first runs two tasks"),
         (evolve(ONCE, rollback=UpdateConfig(order=UpdateOrder.START_FIRST)), "rollback order start-first"),
     ],
 )
-def test_what_is_wrong_is_refused_by_name(spec: ServiceSpec, words: str) -> None:
-    assert len(problems(spec)) == 1 and words in problems(spec)[0]
+def test_invalid_scaling_settings_are_rejected_with_a_reason(spec: ServiceSpec, words: str) -> None:
+    assert len(find_spec_problems(spec)) == 1 and words in find_spec_problems(spec)[0]

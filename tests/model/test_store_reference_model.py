@@ -1,4 +1,6 @@
-"""The store against a slow obvious twin: plain dicts, groups undone by copying, every index worked out anew each time."""
+"""Compares the store with a slow but obvious reference model. The model uses plain dicts, undoes transactions by
+copying, and recomputes every index on each use.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +12,12 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model.changes import Advance, Assign, Change, Create, Delete, Group, Kind, Update
+from swarm.model.changes import Advance, Assign, Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task, TaskStatus, UpdateStatus
 from swarm.model.specs import (
-    FileUse,
+    FileReference,
     GenericResource,
-    NetworkUse,
+    NetworkAttachment,
     Port,
     ProcessSpec,
     ResourceRequirements,
@@ -24,18 +26,18 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import FileKind, TaskState, UpdateState
-from swarm.model.store.references import missing
-from swarm.model.store.store import Store, kind_of
+from swarm.model.store.references import find_missing_references
+from swarm.model.store.store import Store, get_kind
 from tests.examples import examples
 
 
-class Twin:
-    """What the documentation of the changes says, word by word."""
+class ReferenceStore:
+    """A literal implementation of the documented behavior of each change."""
 
     def __init__(self) -> None:
         self.rows: dict[tuple[Kind, str], Any] = {}
 
-    def apply(self, group: Group, index: int) -> bool:
+    def apply(self, group: Transaction, index: int) -> bool:
         saved = dict(self.rows)
         for change in group:
             if not self.change(change, index):
@@ -81,7 +83,7 @@ class Twin:
         return any(row.id != it.id and row.numbers.items() & it.numbers.items() for row in self.of(Kind.SERVICE))
 
     def create(self, it: Any, index: int) -> bool:
-        key = (kind_of(it), it.id)
+        key = (get_kind(it), it.id)
         if key in self.rows or (isinstance(it, Cluster) and self.of(Kind.CLUSTER)):
             return False
         if isinstance(it, Service) and (self.name_taken(it) or self.number_taken(it)):
@@ -92,17 +94,17 @@ class Twin:
                 return False
         if isinstance(it, Revision) and self.gone(it):
             return False
-        if isinstance(it, Network) and any(clash(it, other) for other in self.of(Kind.NETWORK)):
+        if isinstance(it, Network) and any(networks_conflict(it, other) for other in self.of(Kind.NETWORK)):
             return False
         if isinstance(it, ClusterFile) and it.version:
-            naming = [row for row in self.of(Kind.REVISION) if uses_of(row, it.kind, it.name)]
+            naming = [row for row in self.of(Kind.REVISION) if list_file_uses(row, it.kind, it.name)]
             if any(row.version > it.version for row in naming):
                 return False
         self.rows[key] = evolve(it, version=index)
         return True
 
     def update(self, it: Any, index: int) -> bool:
-        key = (kind_of(it), it.id)
+        key = (get_kind(it), it.id)
         old = self.rows.get(key)
         if old is None or old.version != it.version or isinstance(it, Revision | ClusterFile | Network):
             return False
@@ -117,9 +119,9 @@ class Twin:
         return True
 
     def gone(self, revision: Revision) -> list[tuple[Kind, str]]:
-        """What its tasks need and nobody has."""
-        needed = [(Kind.FILE, id) for id in named_files(revision)]
-        needed += [(Kind.NETWORK, id) for id in named_networks(revision)]
+        """Return the files and networks that the revision's tasks need but that do not exist."""
+        needed = [(Kind.FILE, id) for id in list_file_ids(revision)]
+        needed += [(Kind.NETWORK, id) for id in list_network_names(revision)]
         return [key for key in needed if key not in self.rows]
 
     def users(self, revision: Revision) -> int:
@@ -127,7 +129,7 @@ class Twin:
         return sum((task.service_id, task.revision) == named for task in self.of(Kind.TASK))
 
     def startable(self) -> list[Revision]:
-        """Revisions that a service's tasks may still be made from."""
+        """Return the revisions from which tasks may still be created."""
         found = []
         for service in self.of(Kind.SERVICE):
             numbers = {service.revision}
@@ -142,9 +144,9 @@ class Twin:
             return True
         if version not in (None, old.version) or (kind == Kind.REVISION and self.users(old)):
             return False
-        if kind == Kind.FILE and any(id in named_files(revision) for revision in self.startable()):
+        if kind == Kind.FILE and any(id in list_file_ids(revision) for revision in self.startable()):
             return False
-        if kind == Kind.NETWORK and any(id in named_networks(it) for it in self.startable()):
+        if kind == Kind.NETWORK and any(id in list_network_names(it) for it in self.startable()):
             return False
         del self.rows[kind, id]
         if kind == Kind.SERVICE:
@@ -157,63 +159,65 @@ class Twin:
 UNFINISHED = (UpdateState.UPDATING, UpdateState.PAUSED)
 
 
-def file_id(use: FileUse) -> str:
+def file_id(use: FileReference) -> str:
     return f"{use.kind}/{use.name.lower()}.{use.number}"
 
 
-def named_files(revision: Revision) -> list[str]:
+def list_file_ids(revision: Revision) -> list[str]:
     return [file_id(use) for use in revision.spec.task.files]
 
 
-def named_networks(revision: Revision) -> list[str]:
+def list_network_names(revision: Revision) -> list[str]:
     return [use.name.lower() for use in revision.spec.task.networks]
 
 
-def clash(one: Network, other: Network) -> bool:
+def networks_conflict(one: Network, other: Network) -> bool:
     return one.number == other.number or IPv4Network(one.subnet).overlaps(IPv4Network(other.subnet))
 
 
-def uses_of(revision: Revision, kind: FileKind, name: str) -> list[FileUse]:
+def list_file_uses(revision: Revision, kind: FileKind, name: str) -> list[FileReference]:
     return [use for use in revision.spec.task.files if (use.kind, use.name.lower()) == (kind, name.lower())]
 
 
-def check_files(store: Store, twin: Twin) -> None:
+def check_files(store: Store, twin: ReferenceStore) -> None:
     files: list[ClusterFile] = twin.of(Kind.FILE)
     assert {it.id: it for it in store.files.all()} == {it.id: it for it in files}
     for kind in FileKind:
         for name in ("key", "KEY", "conf"):
             same = [it for it in files if (it.kind, it.name.lower()) == (kind, name.lower())]
             same.sort(key=lambda it: it.number)
-            assert list(store.files.versions(kind, name)) == same
-            assert [store.files.newest(kind, name)] == (same[-1:] or [None])
-            naming = {it.id for it in twin.of(Kind.REVISION) if uses_of(it, kind, name)}
-            assert {it.id for it in store.files.revisions(kind, name)} == naming
+            assert list(store.files.get_versions(kind, name)) == same
+            assert [store.files.get_latest(kind, name)] == (same[-1:] or [None])
+            naming = {it.id for it in twin.of(Kind.REVISION) if list_file_uses(it, kind, name)}
+            assert {it.id for it in store.files.find_name_consumers(kind, name)} == naming
             taken = [it.number for it in same]
-            taken += [use.number for it in twin.of(Kind.REVISION) for use in uses_of(it, kind, name)]
-            assert store.files.next_number(kind, name) == max(taken, default=0) + 1
+            taken += [use.number for it in twin.of(Kind.REVISION) for use in list_file_uses(it, kind, name)]
+            assert store.files.compute_next_number(kind, name) == max(taken, default=0) + 1
     for file in files:
-        assert {it.id for it in store.files.users(file)} == {
-            it.id for it in twin.of(Kind.REVISION) if file.id in named_files(it)
+        assert {it.id for it in store.files.get_consumers(file)} == {
+            it.id for it in twin.of(Kind.REVISION) if file.id in list_file_ids(it)
         }
     for revision in twin.of(Kind.REVISION):
-        assert [(it.kind, it.id) for it in missing(store, revision.spec.task)] == twin.gone(revision)
+        assert [(it.kind, it.id) for it in find_missing_references(store, revision.spec.task)] == twin.gone(revision)
 
 
-def check_networks(store: Store, twin: Twin) -> None:
+def check_networks(store: Store, twin: ReferenceStore) -> None:
     assert list(store.networks.all()) == twin.of(Kind.NETWORK)
     for name in NETWORKS:
-        assert [store.networks.named(name)] == ([it for it in twin.of(Kind.NETWORK) if it.id == name.lower()] or [None])
-        naming = {it.id for it in twin.of(Kind.REVISION) if name.lower() in named_networks(it)}
-        assert {it.id for it in store.networks.users(name)} == naming
+        assert [store.networks.get_by_name(name)] == (
+            [it for it in twin.of(Kind.NETWORK) if it.id == name.lower()] or [None]
+        )
+        naming = {it.id for it in twin.of(Kind.REVISION) if name.lower() in list_network_names(it)}
+        assert {it.id for it in store.networks.get_consumers(name)} == naming
         holders = {it.numbers[name.lower()]: it.id for it in twin.of(Kind.SERVICE) if name.lower() in it.numbers}
-        assert store.networks.holders(name.lower()) == holders
+        assert store.networks.get_virtual_ip_owners(name.lower()) == holders
     for revision in twin.of(Kind.REVISION):
         gone = [id for kind, id in twin.gone(revision) if kind == Kind.NETWORK]
-        assert [use.name.lower() for use in store.networks.missing(revision.spec.task)] == gone
+        assert [use.name.lower() for use in store.networks.find_missing(revision.spec.task)] == gone
 
 
-def check_same(store: Store, twin: Twin) -> None:
-    """Every look-up of the store against the twin's rows."""
+def check_matches_reference(store: Store, twin: ReferenceStore) -> None:
+    """Check every lookup of the store against the rows of the reference model."""
     tasks: list[Task] = twin.of(Kind.TASK)
     assert list(store.tasks()) == tasks
     assert list(store.nodes()) == twin.of(Kind.NODE)
@@ -232,18 +236,18 @@ def check_same(store: Store, twin: Twin) -> None:
     check_networks(store, twin)
     for name in NAMES:
         named = [it for it in twin.of(Kind.SERVICE) if it.spec.name.lower() == name.lower()]
-        assert [store.service_named(name)] == (named or [None])
+        assert [store.get_service_by_name(name)] == (named or [None])
     for node_id in NODES:
         check_usage(store, [it for it in tasks if it.node_id == node_id], node_id)
     for kind in (Kind.NODE, Kind.SERVICE, Kind.TASK):
         for prefix in ("", "t", "ta", "taa", "n"):
             expected = sorted(it.id for it in twin.of(kind) if it.id.startswith(prefix))
-            assert list(store.ids_with_prefix(kind.value, prefix)) == expected
+            assert list(store.find_ids_by_prefix(kind.value, prefix)) == expected
 
 
 def check_usage(store: Store, bound: list[Task], node_id: str) -> None:
     assert list(store.tasks_of_node(node_id)) == sorted(bound, key=lambda it: it.id)
-    usage = store.usage(node_id)
+    usage = store.get_node_usage(node_id)
     confirmed = [it for it in bound if it.status.state > TaskState.PENDING]
     holding = [it for it in confirmed if it.status.state <= TaskState.RUNNING]
     active = Counter(it.service_id for it in holding if it.desired <= TaskState.COMPLETE)
@@ -270,10 +274,10 @@ NAMES = ("web", "Web", "api")
 NETWORKS = ("back", "BACK", "front")
 TASKS = ("taa", "tab", "tba", *(f"tz{number}" for number in range(10)))
 VERSIONS = st.none() | st.integers(0, 12)
-"""None: the stored version, so that most changes pass."""
+"""A strategy for object versions. None stands for the stored version, so that most changes are accepted."""
 
 kinds = st.sampled_from(FileKind)
-uses = st.builds(FileUse, kinds, st.sampled_from(("key", "KEY", "conf")), st.integers(1, 2))
+uses = st.builds(FileReference, kinds, st.sampled_from(("key", "KEY", "conf")), st.integers(1, 2))
 specs = st.builds(
     lambda name, cpus, port, files, networks: ServiceSpec(
         name,
@@ -289,7 +293,7 @@ specs = st.builds(
     st.integers(0, 3),
     st.sampled_from((0, 8080)),
     st.lists(uses, max_size=2).map(tuple),
-    st.lists(st.builds(NetworkUse, st.sampled_from(NETWORKS)), max_size=2).map(tuple),
+    st.lists(st.builds(NetworkAttachment, st.sampled_from(NETWORKS)), max_size=2).map(tuple),
 )
 networks = st.builds(
     Network, st.sampled_from(NETWORKS), st.integers(1, 3), st.sampled_from(("10.0.0.0/8", "10.1.0.0/16", "10.2.0.0/16"))
@@ -355,7 +359,7 @@ changes = st.one_of(
 )
 entries = st.lists(st.lists(st.lists(changes, min_size=1, max_size=4), min_size=1, max_size=3), max_size=12)
 START_SPEC = ServiceSpec("start", TaskSpec(ProcessSpec(("true",)), ResourceRequirements(reservations=Resources(1, 2))))
-START: Group = (
+START: Transaction = (
     *(Create(Node(id)) for id in NODES),
     *(Create(Service(id, evolve(START_SPEC, name=id))) for id in SERVICES),
     *(Create(ClusterFile(kind, name, 1, b"first")) for kind in FileKind for name in ("key", "conf")),
@@ -365,8 +369,8 @@ START: Group = (
 )
 
 
-def with_version(change: Any, twin: Twin) -> Change:
-    """A drawn change with the version that the twin stores, where none was drawn."""
+def fill_in_version(change: Any, twin: ReferenceStore) -> Change:
+    """Complete a drawn change. If no version was drawn, use the version that the reference model stores."""
     match change:
         case (str() as id, node_id, status, generic, version):
             stored = twin.rows.get((Kind.TASK, id))
@@ -374,7 +378,7 @@ def with_version(change: Any, twin: Twin) -> Change:
                 id, (stored.version if stored else 0) if version is None else version, node_id, status, generic
             )
         case (it, version):
-            stored = twin.rows.get((kind_of(it), it.id))
+            stored = twin.rows.get((get_kind(it), it.id))
             return Update(evolve(it, version=(stored.version if stored else 0) if version is None else version))
     return change
 
@@ -382,7 +386,7 @@ def with_version(change: Any, twin: Twin) -> Change:
 FILE_IDS = tuple(f"{kind}/{name}.{number}" for kind in FileKind for name in ("key", "conf") for number in (1, 2))
 REVISION_IDS = tuple(f"{service}.{number}" for service in SERVICES for number in (1, 2, 3))
 UPDATING = Service("sa", evolve(START_SPEC, name="sa"), 2, 1, UpdateStatus(UpdateState.UPDATING))
-START_FILES: Group = (
+START_FILES: Transaction = (
     Create(UPDATING),
     Create(Service("sb", evolve(START_SPEC, name="sb"))),
     *(
@@ -394,14 +398,16 @@ START_FILES: Group = (
     *(
         Create(
             Revision(
-                id, number, evolve(START_SPEC, task=evolve(START_SPEC.task, files=(FileUse(kind, "key", number),)))
+                id,
+                number,
+                evolve(START_SPEC, task=evolve(START_SPEC.task, files=(FileReference(kind, "key", number),))),
             )
         )
         for id, kind in (("sa", FileKind.SECRET), ("sb", FileKind.CONFIG))
         for number in (1, 2)
     ),
 )
-"""One service in the middle of an update, one that went back, each with a version of its file for each revision."""
+"""An initial state with one service in mid-update and one that has rolled back. Each revision uses its own file version."""
 numbers = st.integers(1, 3)
 declared = st.builds(
     Service,
@@ -428,18 +434,20 @@ file_changes = st.one_of(
 file_entries = st.lists(st.lists(st.lists(file_changes, min_size=1, max_size=4), min_size=1, max_size=3), max_size=8)
 
 
-START_NETWORKS: Group = (
+START_NETWORKS: Transaction = (
     Create(Network("back", 1, "10.1.0.0/16")),
     Create(Network("front", 2, "10.2.0.0/16")),
     Create(UPDATING),
     Create(Service("sb", evolve(START_SPEC, name="sb"))),
     *(
-        Create(Revision(id, number, evolve(START_SPEC, task=evolve(START_SPEC.task, networks=(NetworkUse(name),)))))
+        Create(
+            Revision(id, number, evolve(START_SPEC, task=evolve(START_SPEC.task, networks=(NetworkAttachment(name),))))
+        )
         for id in SERVICES
         for number, name in ((1, "Back"), (2, "front"))
     ),
 )
-"""Each service with a network for each revision."""
+"""An initial state in which each revision of a service uses a different network."""
 network_changes = st.one_of(
     st.builds(Create, networks),
     st.builds(Create, st.builds(Revision, st.sampled_from(SERVICES), numbers, specs)),
@@ -456,41 +464,41 @@ network_entries = st.lists(
 
 @settings(max_examples=examples(100), deadline=None)
 @given(entries)
-def test_the_store_and_its_slow_twin_agree(drawn: list[list[list[Any]]]) -> None:
-    play(drawn)
+def test_store_agrees_with_the_reference_model(drawn: list[list[list[Any]]]) -> None:
+    apply_and_compare(drawn)
 
 
 @settings(max_examples=examples(200), deadline=None)
 @given(file_entries)
-def test_files_and_what_needs_them_agree_with_the_twin(drawn: list[list[list[Any]]]) -> None:
-    """Groups that take away a file, what names it or what may start it, in any order."""
-    play(drawn, START_FILES)
+def test_files_and_their_consumers_agree_with_the_reference_model(drawn: list[list[list[Any]]]) -> None:
+    """The transactions delete a file, the revisions that refer to it, or the services that may start them, in any order."""
+    apply_and_compare(drawn, START_FILES)
 
 
 @settings(max_examples=examples(200), deadline=None)
 @given(network_entries)
-def test_networks_and_who_is_on_them_agree_with_the_twin(drawn: list[list[list[Any]]]) -> None:
-    play(drawn, START_NETWORKS)
+def test_networks_and_their_consumers_agree_with_the_reference_model(drawn: list[list[list[Any]]]) -> None:
+    apply_and_compare(drawn, START_NETWORKS)
 
 
-def play(drawn: list[list[list[Any]]], start: Group = START) -> None:
-    store, twin = Store(), Twin()
+def apply_and_compare(drawn: list[list[list[Any]]], start: Transaction = START) -> None:
+    store, twin = Store(), ReferenceStore()
     assert store.apply([start], 1)[0] == [None] and twin.apply(start, 1)
     for index, entry in enumerate(drawn, start=2):
-        groups = [tuple(with_version(change, twin) for change in group) for group in entry]
+        groups = [tuple(fill_in_version(change, twin) for change in group) for group in entry]
         expected = [twin.apply(group, index) for group in groups]
-        before = {(kind_of(it), it.id): it for it in store.dump()}
+        before = {(get_kind(it), it.id): it for it in store.dump()}
         results, events = store.apply(groups, index)
         assert [result is None for result in results] == expected
         for event in events:
             assert before.pop((event.kind, event.object.id), None) == event.before
             if event.after is not None:
                 before[event.kind, event.object.id] = event.after
-        assert before == {(kind_of(it), it.id): it for it in store.dump()}, "the events tell all that changed"
-    check_same(store, twin)
+        assert before == {(get_kind(it), it.id): it for it in store.dump()}, "the events tell all that changed"
+    check_matches_reference(store, twin)
     restored = Store()
     restored.restore(store.dump(), store.version)
-    check_same(restored, twin)
+    check_matches_reference(restored, twin)
     assert restored.version == store.version
     assert store.restore(restored.dump(), restored.version) == []
 
@@ -501,12 +509,12 @@ stops = st.builds(Advance, st.sampled_from(TASKS), states, st.none() | statuses)
 
 @settings(max_examples=examples(100), deadline=None)
 @given(st.lists(st.lists(st.one_of(lone, lone, lone, stops), min_size=1, max_size=12), min_size=1, max_size=4))
-def test_a_run_of_assignments_in_one_entry_is_one_after_the_other(drawn: list[list[Any]]) -> None:
-    store, twin = Store(), Twin()
+def test_consecutive_assignments_in_one_entry_apply_sequentially(drawn: list[list[Any]]) -> None:
+    store, twin = Store(), ReferenceStore()
     store.apply([START], 1)
     twin.apply(START, 1)
     for index, run in enumerate(drawn, start=2):
-        groups = [(with_version(change, twin),) for change in run]
+        groups = [(fill_in_version(change, twin),) for change in run]
         results, _ = store.apply(groups, index)
         assert [result is None for result in results] == [twin.apply(group, index) for group in groups]
-    check_same(store, twin)
+    check_matches_reference(store, twin)

@@ -1,4 +1,4 @@
-"""What an older node must not get."""
+"""Tests for the version requirements that keep newer features away from older nodes."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from attrs import evolve
 from swarm.model.changes import Create
 from swarm.model.ids import Instant, RevisionNumber, ServiceId
 from swarm.model.objects import Revision
-from swarm.model.specs import Autoscale, ContainerSpec, Dependency, Port, Schedule, ServiceSpec, TaskSpec
+from swarm.model.specs import Autoscale, ContainerSpec, CronSchedule, Dependency, Port, ServiceSpec, TaskSpec
 from swarm.model.states import EndpointMode, PublishMode
 from swarm.model.users import Quota
 from swarm.model.versions import (
-    ACCESS_CONTROL,
-    AT_MOST_ONE,
-    DEVICES,
-    FIRST_VERSION,
-    SCHEDULES,
-    START_ORDER,
-    group_version,
-    message_version,
-    spec_version,
+    ACCESS_CONTROL_VERSION,
+    AT_MOST_ONE_VERSION,
+    DEVICES_VERSION,
+    FIRST_PROTOCOL_VERSION,
+    SCHEDULES_VERSION,
+    START_ORDER_VERSION,
+    compute_message_version,
+    compute_spec_version,
+    compute_transaction_version,
 )
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.users import WritePerson
+from swarm.wire.messages.users import WriteUser
 
 SPEC = ServiceSpec("web", TaskSpec(ContainerSpec("nginx", devices=("/dev/fuse:/dev/fuse:rwm",))))
 
@@ -37,32 +37,43 @@ SPEC = ServiceSpec("web", TaskSpec(ContainerSpec("nginx", devices=("/dev/fuse:/d
         evolve(SPEC, ports=(Port(80, 80, address="127.0.0.1"),)),
     ],
 )
-def test_the_newest_part_of_a_service_decides_who_may_get_it(spec: ServiceSpec) -> None:
-    """With a virtual address or a published port, managers without devices stored the service, and lost its devices."""
+def test_newest_feature_of_a_service_determines_its_required_version(spec: ServiceSpec) -> None:
+    """Managers without device support used to store a service that also had a virtual IP or a published port, and
+    dropped its devices.
+    """
     revision = Revision(ServiceId("s"), RevisionNumber(1), spec, Instant(0))
-    assert message_version(CreateService(spec)) == group_version((Create(revision),)) == DEVICES
-    assert spec_version(spec) == DEVICES
+    assert (
+        compute_message_version(CreateService(spec))
+        == compute_transaction_version((Create(revision),))
+        == DEVICES_VERSION
+    )
+    assert compute_spec_version(spec) == DEVICES_VERSION
 
 
 @pytest.mark.parametrize(
     "spec",
     [
         evolve(SPEC, after=(Dependency("db"),)),
-        evolve(SPEC, schedule=Schedule("@daily")),
+        evolve(SPEC, schedule=CronSchedule("@daily")),
         evolve(SPEC, autoscale=Autoscale(1, 2)),
     ],
     ids=["after", "schedule", "autoscale"],
 )
-def test_only_managers_need_to_know_what_tasks_wait_for(spec: ServiceSpec) -> None:
+def test_orchestration_features_raise_only_the_required_manager_version(spec: ServiceSpec) -> None:
     revision = Revision(ServiceId("s"), RevisionNumber(1), spec, Instant(0))
-    assert message_version(CreateService(spec)) == group_version((Create(revision),)) == START_ORDER == SCHEDULES
-    assert spec_version(spec) == DEVICES
+    assert (
+        compute_message_version(CreateService(spec))
+        == compute_transaction_version((Create(revision),))
+        == START_ORDER_VERSION
+        == SCHEDULES_VERSION
+    )
+    assert compute_spec_version(spec) == DEVICES_VERSION
 
 
-def test_only_nodes_that_can_stop_a_task_by_themselves_get_one_that_never_runs_twice() -> None:
-    assert spec_version(evolve(SPEC, at_most_one=True)) == AT_MOST_ONE
+def test_at_most_one_task_needs_a_node_that_can_stop_it_autonomously() -> None:
+    assert compute_spec_version(evolve(SPEC, at_most_one=True)) == AT_MOST_ONE_VERSION
 
 
 def test_quota_is_not_sent_to_a_leader_that_would_ignore_it() -> None:
-    assert message_version(WritePerson("anna", is_new=False, quota=Quota(tasks=1))) == ACCESS_CONTROL
-    assert message_version(WritePerson("anna", is_new=False)) == FIRST_VERSION
+    assert compute_message_version(WriteUser("anna", is_new=False, quota=Quota(tasks=1))) == ACCESS_CONTROL_VERSION
+    assert compute_message_version(WriteUser("anna", is_new=False)) == FIRST_PROTOCOL_VERSION

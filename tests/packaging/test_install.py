@@ -1,6 +1,6 @@
-"""What people install by pip: a Git URL and the wheel. The command and a cluster run outside the checkout.
+"""Tests pip installs from a Git URL and from the wheel, by running the CLI and a cluster outside the checkout.
 
-Packages come from wherever pip is configured to take them.
+Dependencies come from whichever index pip is configured to use.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ print(swarm.__file__)
 
 
 def run(*command: str | Path, cwd: Path) -> str:
-    """What a program printed that sees nothing of the checkout, nor of the environment that the tests run in."""
+    """Run a program isolated from the checkout and from the tests' virtual environment, and return its output."""
     env = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "VIRTUAL_ENV")}
     done = subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{command}: {done.stderr}{done.stdout}"
@@ -42,7 +42,7 @@ def run(*command: str | Path, cwd: Path) -> str:
 
 @pytest.fixture(scope="module")
 def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A Git repository with the sources as they are now."""
+    """Return a Git repository that contains the current sources."""
     path = tmp_path_factory.mktemp("repository")
     shutil.copytree(ROOT / "swarm", path / "swarm", ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", "README.md", "LICENSE"):
@@ -53,7 +53,7 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def test_a_cluster_runs_from_what_pip_installs(repository: Path, tmp_path: Path) -> None:
+def test_cluster_runs_from_pip_install(repository: Path, tmp_path: Path) -> None:
     run(sys.executable, "-m", "venv", "--without-pip", "venv", cwd=tmp_path)
     python = tmp_path / "venv/bin/python"
     pip = (sys.executable, "-m", "pip", "--python", python)
@@ -70,5 +70,5 @@ def test_a_cluster_runs_from_what_pip_installs(repository: Path, tmp_path: Path)
     run(*pip, "uninstall", "--yes", "trio-swarm", cwd=tmp_path)
     run(*pip, "install", "--no-compile", "--no-deps", wheel, cwd=tmp_path)
     assert run(tmp_path / "venv/bin/swarm", "--version", cwd=tmp_path).startswith("swarm ")
-    page = "from swarm.commands.ui.site import page_files; print(*page_files())"
+    page = "from swarm.commands.ui.site import load_page_files; print(*load_page_files())"
     assert {"/", "/main.js", "/style.css"} <= set(run(python, "-c", page, cwd=tmp_path).split())

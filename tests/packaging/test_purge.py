@@ -1,4 +1,4 @@
-"""What `apt purge swarm` deletes."""
+"""Tests which files `apt purge swarm` deletes."""
 
 import subprocess
 from pathlib import Path
@@ -14,18 +14,18 @@ PURGE = (
 
 
 def purge(root: Path, mounted: Path | None = None) -> str:
-    """Run it with its own view of the mounts. Returns what it said."""
+    """Run the purge script in its own mount namespace and return its stderr."""
     alone = ("unshare", "--map-root-user", "--mount")
     (root / "var/lib/swarm/volumes/disks/v1/data").mkdir(parents=True)
     command = [*alone, "sh", "-ec", PURGE, SCRIPT, root, mounted or ""]
     return subprocess.run(command, capture_output=True, text=True, check=True).stderr
 
 
-def test_the_node_s_state_goes(tmp_path: Path) -> None:
+def test_purge_removes_node_state(tmp_path: Path) -> None:
     assert purge(tmp_path) == "" and not (tmp_path / "var/lib/swarm").exists()
 
 
-def test_a_volume_that_is_still_mounted_keeps_its_data(tmp_path: Path) -> None:
+def test_purge_keeps_data_of_mounted_volume(tmp_path: Path) -> None:
     disk = tmp_path / "disk"
     disk.mkdir()
     (disk / "precious").touch()

@@ -1,8 +1,11 @@
-"""What must hold of every change of a task, whoever made it: the properties of SwarmKit's formal model.
+"""Checks the invariants of every task change, whatever its author. These are the properties of SwarmKit's formal model.
 
-A status never goes back and is never REMOVE; what is wanted never goes back; identity and node never change once set; whatever
-is on its way has a node. Each planner writes its own part only: orchestrators wish, the scheduler places, the enforcer rejects,
-the reaper deletes what cannot be running, and secrets and configs that nobody can want.
+The observed state never moves backward and is never REMOVE. The desired state never moves backward. A task's identity
+and node never change once set. A task between ASSIGNED and RUNNING has a node.
+
+Each planner writes only its own part: orchestrators set the desired state, the scheduler places tasks, the enforcer
+rejects them, and the reaper deletes tasks that cannot be running, as well as secrets and configs that nothing can still
+need.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from typing import Any
 
 from swarm.model.changes import Kind
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant
+from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import ClusterFile, Task
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
@@ -29,13 +32,13 @@ _STATUSES = {
 
 
 class Author:
-    """Who planned last; empty for whoever is no planner."""
+    """The name of the planner that ran last. It is empty if the change did not come from a planner."""
 
     name = ""
 
 
-class Signed:
-    """A planner that signs the plans that it makes."""
+class AuthorRecordingPlanner:
+    """A planner wrapper that records the planner as the author of each plan."""
 
     def __init__(self, planner: Planner[Any], author: Author) -> None:
         self._planner = planner
@@ -49,18 +52,18 @@ class Signed:
     def dirty(self, event: Event, memory: Any) -> Iterable[str]:
         return self._planner.dirty(event, memory)
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Any, now: Instant, ids: Ids) -> Plan[Any]:
+    def plan(self, view: StoreView, keys: Collection[str], memory: Any, now: Instant, ids: IdGenerator) -> Plan[Any]:
         self._author.name = self.name
         return self._planner.plan(view, keys, memory, now, ids)
 
 
 def check(view: StoreView, event: Event, author: str) -> None:
-    """Raise when the event, which is committed already, is one that must not be."""
+    """Raise if the event, which is already committed, violates an invariant."""
     if author and isinstance(event.object, ClusterFile):
         assert author == "reap" and event.after is None, f"{author} wrote {event.object.id}"
-        newest = view.files.newest(event.object.kind, event.object.name)
+        newest = view.files.get_latest(event.object.kind, event.object.name)
         assert newest is not None and newest.number > event.object.number, "the present content was deleted"
-        assert not view.files.users(event.object), "a revision names it"
+        assert not view.files.get_consumers(event.object), "a revision names it"
     if event.kind is not Kind.TASK:
         return
     before, after = event.before, event.after

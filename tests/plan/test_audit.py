@@ -1,4 +1,4 @@
-"""Properties of the audit backlog and of queries."""
+"""Property tests for the audit backlog and audit queries."""
 
 from __future__ import annotations
 
@@ -10,8 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.audit import AuditPage, AuditRecord, AuditResult, Retention
-from swarm.plan.audit.backlog import BACKLOG_MAX, BUCKETS_SWEPT_AT, BURST, RATE_PER_S, Backlog, TokenBuckets
-from swarm.plan.audit.query import AuditQuery, matches, select_records
+from swarm.plan.audit.backlog import (
+    AUDIT_BURST_RECORDS,
+    AUDIT_RECORDS_PER_S,
+    BACKLOG_RECORDS_MAX,
+    BUCKET_SWEEP_THRESHOLD,
+    AuditBacklog,
+    TokenBuckets,
+)
+from swarm.plan.audit.query import AuditQuery, matches_audit_query, select_records
 
 REFUSAL = AuditRecord(0.0, "@anna", "10.0.0.1:1", "service.remove", (), AuditResult.DENIED, "", Retention.REJECTIONS)
 EXEC = AuditRecord(5.0, "bob@n1", "socket", "task.exec", ("task/shop_web.1",), AuditResult.ALLOWED, user="bob@m1")
@@ -20,8 +27,8 @@ bursts = st.tuples(st.sampled_from(["@anna", "@bob"]), st.integers(0, 200), st.i
 
 
 @given(st.lists(bursts, max_size=8))
-def test_backlog_counts_every_request_and_keeps_to_the_rate(steps):
-    backlog, now_s, offered, taken = Backlog(), 0.0, Counter(), []
+def test_backlog_counts_every_request_and_respects_the_rate_limit(steps):
+    backlog, now_s, offered, taken = AuditBacklog(), 0.0, Counter(), []
     for author, count, pause_s, is_sent in steps:
         now_s += pause_s
         offered[author] += count
@@ -34,12 +41,12 @@ def test_backlog_counts_every_request_and_keeps_to_the_rate(steps):
         own = [record for record in taken if record.author == author]
         assert sum(record.count for record in own) == count
         distinct = sum(record.result is AuditResult.DENIED for record in own)
-        assert min(count, 1) <= distinct <= BURST + RATE_PER_S * now_s
+        assert min(count, 1) <= distinct <= AUDIT_BURST_RECORDS + AUDIT_RECORDS_PER_S * now_s
 
 
 def test_full_backlog_refuses_only_new_records_of_its_principal():
-    backlog = Backlog()
-    records = [evolve(REFUSAL, detail=str(number)) for number in range(BACKLOG_MAX)]
+    backlog = AuditBacklog()
+    records = [evolve(REFUSAL, detail=str(number)) for number in range(BACKLOG_RECORDS_MAX)]
     assert all(map(backlog.add, records))
     assert backlog.add(REFUSAL) is None
     assert backlog.add(records[0]) and backlog.add(evolve(REFUSAL, author="@bob"))
@@ -47,7 +54,7 @@ def test_full_backlog_refuses_only_new_records_of_its_principal():
 
 def test_sweeping_the_buckets_does_not_refill_an_empty_one():
     buckets = TokenBuckets(burst=1, rate_per_s=1)
-    assert all(buckets.take(str(number), 0.0) for number in range(2 * BUCKETS_SWEPT_AT))
+    assert all(buckets.take(str(number), 0.0) for number in range(2 * BUCKET_SWEEP_THRESHOLD))
     assert not buckets.take("0", 0.5)
     assert buckets.take("0", 1.0)
 
@@ -63,8 +70,8 @@ def test_sweeping_the_buckets_does_not_refill_an_empty_one():
         ("until", [5.0, 9.0], [0.0, 4.9]),
     ],
 )
-def test_each_filter_selects_what_the_manual_says(field, matching, others):
-    assert [value for value in matching + others if matches(AuditQuery(**{field: value}), EXEC)] == matching
+def test_each_filter_matches_as_documented(field, matching, others):
+    assert [value for value in matching + others if matches_audit_query(AuditQuery(**{field: value}), EXEC)] == matching
 
 
 @given(st.lists(st.lists(st.integers(0, 50), min_size=1), max_size=4), st.integers(0, 10))

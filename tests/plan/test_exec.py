@@ -1,4 +1,4 @@
-"""In which task a user's program runs."""
+"""Tests for choosing the task in which an exec process runs."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.states import TaskState
-from swarm.plan.exec import TEXT_MAX, command_text, named_here, task_to_enter
+from swarm.plan.exec import COMMAND_CHARS_MAX, find_local_tasks, format_command, select_exec_task
 
 HERE = NodeId("here")
 
 
-def task(number: int, state: TaskState, desired: TaskState, slot: int, node: str) -> Task:
+def make_task(number: int, state: TaskState, desired: TaskState, slot: int, node: str) -> Task:
     return Task(
         TaskId(f"t{number}"),
         ServiceId("s"),
@@ -38,22 +38,22 @@ TASKS = st.lists(
         st.sampled_from(("here", "there")),
     ),
     max_size=6,
-).map(lambda found: [task(number, *one) for number, one in enumerate(found)])
+).map(lambda found: [make_task(number, *one) for number, one in enumerate(found)])
 
 
 @given(TASKS, st.randoms())
-def test_the_choice_runs_and_is_the_same_in_every_order(tasks: list[Task], random: object) -> None:
-    chosen = task_to_enter(tasks, HERE)
+def test_chosen_task_is_running_and_independent_of_input_order(tasks: list[Task], random: object) -> None:
+    chosen = select_exec_task(tasks, HERE)
     running = [one for one in tasks if one.status.state is TaskState.RUNNING]
     assert (chosen in running) if running else chosen is None
     shuffled = list(tasks)
     random.shuffle(shuffled)  # type: ignore[attr-defined]
-    assert task_to_enter(shuffled, HERE) == chosen
+    assert select_exec_task(shuffled, HERE) == chosen
 
 
 @given(TASKS)
-def test_a_task_that_stops_is_the_last_choice_and_one_of_another_node_the_next(tasks: list[Task]) -> None:
-    chosen = task_to_enter(tasks, HERE)
+def test_live_tasks_are_preferred_first_and_local_tasks_second(tasks: list[Task]) -> None:
+    chosen = select_exec_task(tasks, HERE)
     running = [one for one in tasks if one.status.state is TaskState.RUNNING]
     if chosen is not None:
         assert chosen.is_live or not any(one.is_live for one in running)
@@ -66,7 +66,7 @@ def test_a_task_that_stops_is_the_last_choice_and_one_of_another_node_the_next(t
     [
         ("web", ["1aweb", "2bweb"]),
         ("WEB", ["1aweb", "2bweb"]),
-        ("web.1", ["1aweb"]),  # and not each task whose id begins with 1
+        ("web.1", ["1aweb"]),  # Must not match every task whose ID starts with 1.
         ("web.2", ["2bweb"]),
         ("web.2.2bweb", ["2bweb"]),
         ("web.1.2bweb", []),
@@ -84,16 +84,16 @@ def test_a_task_that_stops_is_the_last_choice_and_one_of_another_node_the_next(t
         (".", []),
     ],
 )
-def test_the_tasks_that_a_name_means_on_a_worker(who: str, found: list[str]) -> None:
+def test_worker_resolves_a_name_to_its_local_tasks(who: str, found: list[str]) -> None:
     def one(id: str, slot: int) -> Task:
-        return evolve(task(1, TaskState.RUNNING, TaskState.RUNNING, slot, "here"), id=TaskId(id))
+        return evolve(make_task(1, TaskState.RUNNING, TaskState.RUNNING, slot, "here"), id=TaskId(id))
 
     known = [("web", one("1aweb", 1)), ("web", one("2bweb", 2)), ("db", one("1cdb", 0))]
-    assert [each.id for each in named_here(known, who, ("here", "node1"))] == found
+    assert [each.id for each in find_local_tasks(known, who, ("here", "node1"))] == found
 
 
 @given(st.lists(st.text(max_size=20), min_size=1, max_size=5))
-def test_a_command_is_told_as_a_shell_takes_it(command: list[str]) -> None:
-    text = command_text(command)
-    assert len(text) <= TEXT_MAX
+def test_command_text_is_shell_quoted_and_bounded(command: list[str]) -> None:
+    text = format_command(command)
+    assert len(text) <= COMMAND_CHARS_MAX
     assert text.endswith("...") or shlex.split(text) == command

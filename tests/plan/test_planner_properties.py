@@ -1,6 +1,9 @@
-"""Properties of the planners one by one: never above what the order allows, never below what is promised, at rest on one's own
-result, the same from any leader. What holds of whole services under disturbances is in `services/test_properties.py`, the
-scheduler's twin in `scheduler/test_spread.py`, the twins of liveness, roles, assignments and task steps in their files.
+"""Property tests for the individual planners.
+
+A planner stays within the limits of the update order, keeps the guaranteed minimum running, plans nothing further on
+its own result, and decides the same under any leader. Properties of whole services under disturbances are in
+`services/test_properties.py`. The scheduler's reference model is in `scheduler/test_spread.py`. The reference models for
+liveness, roles, assignments and task steps are in their own test files.
 """
 
 from __future__ import annotations
@@ -19,21 +22,21 @@ from swarm.model.specs import (
     ClusterSettings,
     Global,
     GlobalJob,
-    Mode,
     Placement,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
+    ServiceMode,
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder
 from swarm.plan.reap import Reaper
-from swarm.plan.scheduler.enforce import ConstraintEnforcer, Watched
+from swarm.plan.scheduler.enforce import ConstraintEnforcer, EnforcerMemory
 from swarm.plan.scheduler.planner import Scheduler
 from tests.examples import examples
 from tests.plan.scheduler import world as schedule_world
-from tests.plan.services.test_properties import CALM, CHANGES, MACHINES, TROUBLE, Action, Player, actions, declared
-from tests.plan.world import CountingIds, World, nothing_to_do, planners, preview, spec
+from tests.plan.services.test_properties import CALM, CHANGES, MACHINES, TROUBLE, Action, Player, actions, make_spec
+from tests.plan.world import CountingIds, World, list_remaining_changes, planners, preview, spec
 
 EXAMPLES = examples(50)
 
@@ -46,7 +49,9 @@ RESERVED = st.lists(st.tuples(st.integers(0, 4), st.integers(0, 4), st.booleans(
 def test_the_enforcer_rejects_what_no_longer_fits_and_nothing_else(
     reserved: list[tuple[int, int, bool]], cpus: int, memory: int, zone: str
 ) -> None:
-    """Oldest first, each task stays that fits beside the older ones; a node without any resources has not told them."""
+    """Tasks are checked oldest first, and each stays if it fits alongside the older ones. A node with zero resources
+    has not reported them.
+    """
     world = schedule_world.World()
     world.node("n", cpus=99, memory=99, labels={"zone": "z"})
     expected: set[TaskId] = set()
@@ -66,12 +71,12 @@ def test_the_enforcer_rejects_what_no_longer_fits_and_nothing_else(
     for _ in range(2):
         planner = ConstraintEnforcer()
         keys = list(planner.start(world.store)[1])
-        plans.append(planner.plan(world.store, keys, Watched(), world.now, schedule_world.NoIds()).groups)
+        plans.append(planner.plan(world.store, keys, EnforcerMemory(), world.now, schedule_world.NoIds()).groups)
     assert plans[0] == plans[1], "any leader rejects the same"
     assert world.commit(list(plans[0])) == [None] * len(expected)
     rejected = {task.id for task in world.store.tasks() if task.status.state is TaskState.REJECTED}
     assert rejected == expected
-    assert not ConstraintEnforcer().plan(world.store, keys, Watched(), world.now, schedule_world.NoIds()).groups
+    assert not ConstraintEnforcer().plan(world.store, keys, EnforcerMemory(), world.now, schedule_world.NoIds()).groups
 
 
 # --- reap --------------------------------------------------------------------------------------------------------------
@@ -87,7 +92,7 @@ RECORDS = st.lists(
 
 
 @given(RECORDS, st.sampled_from([-1, 0, 1, 2, 5]), st.sampled_from([0, 1, 3]))
-def test_the_reaper_deletes_nothing_that_may_run_and_keeps_what_is_promised(
+def test_reaper_keeps_possibly_running_tasks_and_the_configured_history(
     records: list[tuple[int, str, TaskState, TaskState]], limit: int, attempts: int
 ) -> None:
     world = World("up down gone", all=[Reaper()], settings=ClusterSettings(task_history_limit=limit))
@@ -125,7 +130,7 @@ def test_the_reaper_deletes_nothing_that_may_run_and_keeps_what_is_promised(
         for task in tasks:
             if task.desired is TaskState.REMOVE and task.id in left:
                 assert TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING and task.node_id == "up"
-    assert not nothing_to_do(world, [Reaper()])
+    assert not list_remaining_changes(world, [Reaper()])
 
 
 # --- restart -----------------------------------------------------------------------------------------------------------
@@ -136,10 +141,10 @@ def test_the_reaper_deletes_nothing_that_may_run_and_keeps_what_is_promised(
     st.sampled_from([0.0, 3.0]),
     st.lists(st.tuples(st.integers(4, 40), st.booleans()), max_size=10),
 )
-def test_a_slot_is_restarted_as_often_as_its_policy_allows_whoever_leads(
+def test_slot_restarts_follow_the_policy_across_leader_changes(
     attempts: int, window_s: float, delay_s: float, ends: list[tuple[int, bool]]
 ) -> None:
-    """The twin counts for itself; the records and the reaper are all that the planners have."""
+    """The reference model keeps its own count. The planners have only the task records that the reaper leaves."""
     policy = RestartPolicy(delay_s=delay_s, max_attempts=attempts, window_s=window_s)
     world = World("a b", settings=ClusterSettings(task_history_limit=1))
     world.create(spec(restart=policy))
@@ -164,10 +169,10 @@ def test_a_slot_is_restarted_as_often_as_its_policy_allows_whoever_leads(
 # --- update ------------------------------------------------------------------------------------------------------------
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(actions(*CALM, "start_first", size=30), st.sets(st.integers(2, 9)), st.sampled_from(FailureAction))
-def test_a_failing_start_first_update_never_takes_a_running_replica_away(
+def test_failing_start_first_update_never_reduces_running_replicas(
     script: list[Action], broken: set[int], action: FailureAction
 ) -> None:
-    """Whatever fails, is paused, rolled back or interrupted by the next update: all that ran goes on running."""
+    """The running replicas are kept whether the update fails, pauses, rolls back, or is interrupted by the next update."""
     replicas = 3
     config = UpdateConfig(parallelism=2, failure_action=action, monitor_s=2, order=UpdateOrder.START_FIRST)
     player = Player(Replicated(replicas), order=UpdateOrder.START_FIRST)
@@ -182,7 +187,7 @@ def test_a_failing_start_first_update_never_takes_a_running_replica_away(
     for name, number in script:
         if name == "start_first":
             player.version += 1
-            changed = declared(Replicated(replicas), str(player.version))
+            changed = make_spec(Replicated(replicas), str(player.version))
             rollback = evolve(config, failure_action=FailureAction.PAUSE)
             world.declare(evolve(changed, update=config, rollback=rollback))
         else:
@@ -196,7 +201,7 @@ def test_a_failing_start_first_update_never_takes_a_running_replica_away(
     st.sampled_from(UpdateOrder),
     st.integers(1, 3),
 )
-def test_a_global_update_keeps_its_promises_step_by_step(
+def test_global_update_stays_within_its_limits_at_every_step(
     script: list[Action], order: UpdateOrder, parallelism: int
 ) -> None:
     player = Player(Global())
@@ -210,7 +215,7 @@ def test_a_global_update_keeps_its_promises_step_by_step(
         else:
             assert running >= nodes - parallelism and live <= nodes
 
-    world.declare(declared(Global(), "2", order=order, parallelism=parallelism))
+    world.declare(make_spec(Global(), "2", order=order, parallelism=parallelism))
     world.checks.append(look)
     for action in script:
         player.play(action)
@@ -224,8 +229,8 @@ def test_a_global_update_keeps_its_promises_step_by_step(
     actions(*CALM, "fail", "reject", "drain", "pause", "activate", "stubborn", "full", size=30),
     st.sampled_from([ReplicatedJob(2, 5), ReplicatedJob(5, 3), ReplicatedJob(0, 2), GlobalJob()]),
 )
-def test_a_job_runs_no_more_than_it_may_and_no_slot_twice(script: list[Action], mode: Mode) -> None:
-    """As long as no node is lost, and a task that will not stop is waited for."""
+def test_job_respects_max_concurrent_and_runs_no_slot_twice(script: list[Action], mode: ServiceMode) -> None:
+    """This holds as long as no node is lost and the planner still waits for tasks that do not stop."""
     player = Player(mode)
     world = player.world
     most = mode.max_concurrent if isinstance(mode, ReplicatedJob) else 4
@@ -249,7 +254,8 @@ def test_a_job_runs_no_more_than_it_may_and_no_slot_twice(script: list[Action], 
 
     world.checks.append(look)
     for name, number in script:
-        if name != "time":  # a minute after which a task that does not stop is waited for no longer
+        # Time must not pass: after a minute, the planner stops waiting for a task that does not stop.
+        if name != "time":
             player.play((name, number))
 
 
@@ -263,8 +269,8 @@ def test_a_job_runs_no_more_than_it_may_and_no_slot_twice(script: list[Action], 
     st.sampled_from(UpdateOrder),
     st.lists(st.tuples(st.sampled_from("abcd"), st.sampled_from(Availability)), max_size=2),
 )
-def test_a_plan_is_what_then_happens_and_changes_nothing(
-    mode: Mode,
+def test_preview_matches_the_outcome_and_leaves_the_store_unchanged(
+    mode: ServiceMode,
     replicas: int | None,
     another: bool,
     constraints: tuple[str, ...],
@@ -294,14 +300,16 @@ def test_a_plan_is_what_then_happens_and_changes_nothing(
     assert len([step for step in steps if step.verb == "keep"]) == len(kept)
 
 
-# --- all of it ---------------------------------------------------------------------------------------------------------
+# --- all planners together ---
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(
     actions(*CALM, *TROUBLE, *CHANGES, *MACHINES, size=40),
     st.sampled_from([Replicated(3), Global(), ReplicatedJob(2, 4), GlobalJob()]),
 )
-def test_what_always_holds_under_any_disturbance(script: list[Action], mode: Mode) -> None:
-    """Every commit of every world is checked (`orch_invariants`); here all planners work, and machines go for good, too."""
+def test_invariants_hold_under_any_disturbance(script: list[Action], mode: ServiceMode) -> None:
+    """`orch_invariants` checks every commit of every world. In this test all planners run, and nodes are also removed
+    permanently.
+    """
     player = Player(mode, everybody=True)
     for action in script:
         player.play(action)

@@ -1,4 +1,6 @@
-"""One service that a planner fails on: the planner says which, and decides on all others when that one is left out."""
+"""Tests for quarantine. A planner that fails on one service identifies it, and plans all other services once that one
+is excluded.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +16,13 @@ from swarm.model.states import TaskState
 from swarm.plan import reap
 from swarm.plan.base import Planner
 from swarm.plan.networks import directory
-from swarm.plan.networks.directory import Directory
-from swarm.plan.quarantine import Stumbled
+from swarm.plan.networks.directory import NetworkDirectory
+from swarm.plan.quarantine import PlanningError
 from swarm.plan.reap import Reaper
 from swarm.plan.scheduler import enforce
 from swarm.plan.scheduler.enforce import ConstraintEnforcer
 from swarm.plan.scheduler.memory import SchedulerMemory
-from swarm.plan.scheduler.node_set import Fleet
+from swarm.plan.scheduler.node_set import NodeSet
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.orchestrator import Orchestrator
 from tests.plan.scheduler.world import World
@@ -35,7 +37,7 @@ class Bug(Exception):
 
 @pytest.fixture
 def fails(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Gives a function of the product a bug that some of its calls meet."""
+    """Return a helper that patches a product function to raise `Bug` on selected calls."""
 
     def fails_when(owner: Any, name: str, is_met: Callable[..., bool]) -> None:
         original = getattr(owner, name)
@@ -50,8 +52,8 @@ def fails(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     return fails_when
 
 
-def decided(planner: Planner[Any], world: World, *aside: str) -> set[str]:
-    """The services about which a new leader decides something."""
+def list_planned_services(planner: Planner[Any], world: World, *aside: str) -> set[str]:
+    """Return the services for which a new leader plans a change."""
     memory, found = planner.start(world.store, aside)
     keys = tuple(found)
     services: set[str] = set()
@@ -66,18 +68,18 @@ def decided(planner: Planner[Any], world: World, *aside: str) -> set[str]:
     return services
 
 
-def check(planner: Planner[Any], world: World, make_buggy: Callable[[], None]) -> None:
-    assert decided(planner, world) == set(SERVICES)
+def check_quarantine(planner: Planner[Any], world: World, make_buggy: Callable[[], None]) -> None:
+    assert list_planned_services(planner, world) == set(SERVICES)
     make_buggy()
-    with pytest.raises(Stumbled) as met:
-        decided(planner, world)
+    with pytest.raises(PlanningError) as met:
+        list_planned_services(planner, world)
     assert isinstance(met.value.__cause__, Bug)
     assert set(met.value.ids) == {"bad"}
-    assert decided(planner, world, "bad") == {"fine", "good"}
+    assert list_planned_services(planner, world, "bad") == {"fine", "good"}
 
 
 @pytest.mark.parametrize("mode", [Replicated(3), Global()])
-def test_an_orchestrator(mode: Replicated | Global, fails: Callable[..., None]) -> None:
+def test_orchestrator_quarantines_a_failing_service(mode: Replicated | Global, fails: Callable[..., None]) -> None:
     world = World()
     world.nodes(3)
     for name in SERVICES:
@@ -85,12 +87,16 @@ def test_an_orchestrator(mode: Replicated | Global, fails: Callable[..., None]) 
     bad = world.store.service(ServiceId("bad"))
     assert isinstance(bad, Service)
     (planner,) = (one for one in planners() if isinstance(one, Orchestrator) and one.owns(bad))
-    check(planner, world, lambda: fails(Orchestrator, "_context", lambda self, draft, service_id: service_id == "bad"))
+    check_quarantine(
+        planner,
+        world,
+        lambda: fails(Orchestrator, "_make_context", lambda self, draft, service_id: service_id == "bad"),
+    )
 
 
 @pytest.mark.parametrize(("count", "node"), [(1, ""), (5, ""), (1, "n00")])
-def test_the_scheduler(count: int, node: str, fails: Callable[..., None]) -> None:
-    """With single tasks, groups, and tasks that were made for their node."""
+def test_scheduler_quarantines_a_failing_service(count: int, node: str, fails: Callable[..., None]) -> None:
+    """Covers single tasks, groups of tasks, and tasks that are preassigned to a node."""
     world = World()
     world.nodes(2)
     for cpus, name in enumerate(SERVICES, 1):
@@ -101,55 +107,57 @@ def test_the_scheduler(count: int, node: str, fails: Callable[..., None]) -> Non
     def is_bad(self: Any, asked: Any, *others: Any) -> bool:
         return bool(asked.task.resources.reservations.nano_cpus == 10**9)
 
-    check(Scheduler(), world, lambda: fails(SchedulerMemory, "need", is_bad))
+    check_quarantine(Scheduler(), world, lambda: fails(SchedulerMemory, "get_requirements", is_bad))
 
 
-def test_the_scheduler_passes_over_a_node_that_it_fails_on(fails: Callable[..., None]) -> None:
+def test_scheduler_skips_a_quarantined_node(fails: Callable[..., None]) -> None:
     world = World()
     world.nodes(2)
     world.service("web")
     world.tasks("web", 4)
     scheduler = Scheduler()
-    fails(Fleet, "_read", lambda self, id, view: id == "n00" and id not in self._aside)
-    with pytest.raises(Stumbled) as met:
-        decided(scheduler, world)
+    fails(NodeSet, "_reload_node", lambda self, id, view: id == "n00" and id not in self._aside)
+    with pytest.raises(PlanningError) as met:
+        list_planned_services(scheduler, world)
     assert set(met.value.ids) == {"n00"}
     memory, keys = scheduler.start(world.store, ("n00",))
     plan = scheduler.plan(world.store, tuple(keys), memory, world.now, CountingIds())
     assert {change.node_id for (change,) in plan.groups} == {NodeId("n01")}  # type: ignore[union-attr]  # assignments
 
 
-def test_the_enforcer(fails: Callable[..., None]) -> None:
+def test_constraint_enforcer_quarantines_a_failing_service(fails: Callable[..., None]) -> None:
     world = World()
     world.node("n1")
     for name in SERVICES:
         world.service(name, constraints=("node.labels.zone == a",))
         world.task(name, 1, node="n1", state=TaskState.RUNNING)
     is_bad = lambda task, spec, node, view: task.service_id == "bad"  # noqa: E731
-    check(ConstraintEnforcer(), world, lambda: fails(enforce, "_unmet_constraints", is_bad))
+    check_quarantine(ConstraintEnforcer(), world, lambda: fails(enforce, "_describe_unmet_constraints", is_bad))
 
 
-def test_the_reaper(fails: Callable[..., None]) -> None:
+def test_reaper_quarantines_a_failing_service(fails: Callable[..., None]) -> None:
     world = World()
     world.node("n1")
     for name in SERVICES:
         world.service(name)
         world.task(name, 1, node="n1", state=TaskState.FAILED, desired=TaskState.REMOVE)
-    check(Reaper(), world, lambda: fails(reap, "_reap_revisions", lambda draft, service_id: service_id == "bad"))
+    check_quarantine(
+        Reaper(), world, lambda: fails(reap, "_reap_revisions", lambda draft, service_id: service_id == "bad")
+    )
 
 
-def test_the_directory_tells_of_a_service_that_it_fails_on_once_and_when_it_is_read_again(
+def test_directory_reports_a_failing_service_once_and_again_on_recovery(
     monkeypatch: pytest.MonkeyPatch, fails: Callable[..., None]
 ) -> None:
     world, told = World(), list[tuple[str, str]]()
     for name in SERVICES:
         world.service(name)
-    names = Directory(lambda service_id, bug: told.append((service_id, type(bug).__name__)))
+    names = NetworkDirectory(lambda service_id, bug: told.append((service_id, type(bug).__name__)))
     with monkeypatch.context():
-        fails(directory, "_share_of_service", lambda service: service.id == "bad")
+        fails(directory, "_build_service_entries", lambda service: service.id == "bad")
         for name in (*SERVICES, *SERVICES):
-            names.service_changed(world.store, ServiceId(name))
+            names.update_service(world.store, ServiceId(name))
         assert told == [("bad", "Bug")]
         monkeypatch.undo()
-    names.service_changed(world.store, ServiceId("bad"))
+    names.update_service(world.store, ServiceId("bad"))
     assert told == [("bad", "Bug"), ("bad", "NoneType")]

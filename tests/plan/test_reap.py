@@ -1,4 +1,4 @@
-"""What the reaper deletes, and what it never does."""
+"""Tests for which records the reaper deletes and which it must keep."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from swarm.model.changes import Advance, Create, Delete, Kind, RefusalCode, Upda
 from swarm.model.ids import NodeId, RevisionNumber, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import ClusterSettings, ContainerSpec, Global, RestartPolicy, TaskSpec
-from swarm.model.states import NodeState, Origin, TaskState
+from swarm.model.states import NodeState, TaskOrigin, TaskState
 from swarm.plan.reap import Reaper, ReaperMemory
-from tests.plan.world import CountingIds, World, nothing_to_do, spec
+from tests.plan.world import CountingIds, World, list_remaining_changes, spec
 
 STATUSES = [state for state in TaskState if state is not TaskState.REMOVE]
 
 
-def world_of(limit: int = 5, **fields: object) -> World:
+def make_reaper_world(limit: int = 5, **fields: object) -> World:
     world = World("a", settings=ClusterSettings(task_history_limit=limit, **fields), all=[Reaper()])  # type: ignore[arg-type]
     world.create(spec())
     return world
 
 
-def put(
+def put_task(
     world: World,
     id: str,
     desired: TaskState,
@@ -46,79 +46,79 @@ def put(
     world.commit(Create(task))
 
 
-def left(world: World) -> list[str]:
+def list_remaining_task_ids(world: World) -> list[str]:
     return [task.id for task in world.tasks()]
 
 
 @pytest.mark.parametrize("state", STATUSES)
-def test_a_task_to_be_removed_goes_when_it_cannot_be_running(state: TaskState) -> None:
-    world = world_of()
-    put(world, "t", TaskState.RUNNING, state)
+def test_removed_task_is_deleted_only_if_it_cannot_be_running(state: TaskState) -> None:
+    world = make_reaper_world()
+    put_task(world, "t", TaskState.RUNNING, state)
     world.commit(Advance(TaskId("t"), desired=TaskState.REMOVE))
     world.settle()
-    assert (left(world) == []) == (state < TaskState.ASSIGNED or state.is_terminal)
+    assert (list_remaining_task_ids(world) == []) == (state < TaskState.ASSIGNED or state.is_terminal)
     world.new_leader()
     world.settle()
-    assert (left(world) == []) == (state < TaskState.ASSIGNED or state.is_terminal)
+    assert (list_remaining_task_ids(world) == []) == (state < TaskState.ASSIGNED or state.is_terminal)
 
 
 @pytest.mark.parametrize("state", STATUSES)
 @pytest.mark.parametrize("desired", [TaskState.RUNNING, TaskState.SHUTDOWN])
-def test_history_that_goes_with_limit_zero(desired: TaskState, state: TaskState) -> None:
-    """Live tasks never go, even ended ones: the orchestrator has not dealt with their end yet."""
-    world = world_of(limit=0)
-    put(world, "old", desired, state)
-    put(world, "new", TaskState.RUNNING, TaskState.RUNNING, origin=Origin.RESTART)
+def test_limit_zero_deletes_only_shut_down_tasks_that_cannot_be_running(desired: TaskState, state: TaskState) -> None:
+    """Live tasks are never deleted, even after they exit, because the orchestrator has not yet handled the exit."""
+    world = make_reaper_world(limit=0)
+    put_task(world, "old", desired, state)
+    put_task(world, "new", TaskState.RUNNING, TaskState.RUNNING, origin=TaskOrigin.RESTART)
     world.settle()
     gone = desired is TaskState.SHUTDOWN and (state < TaskState.ASSIGNED or state.is_terminal)
-    assert left(world) == (["new"] if gone else ["old", "new"])
+    assert list_remaining_task_ids(world) == (["new"] if gone else ["old", "new"])
 
 
 def test_the_limit_counts_all_tasks_of_a_slot_oldest_first() -> None:
-    world = world_of(limit=3)
+    world = make_reaper_world(limit=3)
     for number in range(5):
-        put(world, f"t{number}", TaskState.SHUTDOWN, TaskState.FAILED)
-    put(world, "new", TaskState.RUNNING, TaskState.RUNNING, origin=Origin.RESTART)
+        put_task(world, f"t{number}", TaskState.SHUTDOWN, TaskState.FAILED)
+    put_task(world, "new", TaskState.RUNNING, TaskState.RUNNING, origin=TaskOrigin.RESTART)
     world.settle()
-    assert left(world) == ["t3", "t4", "new"]
+    assert list_remaining_task_ids(world) == ["t3", "t4", "new"]
 
 
 def test_a_negative_limit_keeps_everything() -> None:
-    world = world_of(limit=-1)
+    world = make_reaper_world(limit=-1)
     for number in range(20):
-        put(world, f"t{number}", TaskState.SHUTDOWN, TaskState.FAILED, origin=Origin.RESTART)
+        put_task(world, f"t{number}", TaskState.SHUTDOWN, TaskState.FAILED, origin=TaskOrigin.RESTART)
     world.new_leader()
     world.settle()
-    assert len(left(world)) == 20
+    assert len(list_remaining_task_ids(world)) == 20
 
 
-def test_the_newest_of_a_slot_stays_since_it_says_that_the_slot_is_finished() -> None:
-    world = world_of(limit=0)
-    put(world, "a", TaskState.SHUTDOWN, TaskState.FAILED)
-    put(world, "b", TaskState.SHUTDOWN, TaskState.FAILED, origin=Origin.RESTART)
+def test_newest_task_is_kept_to_mark_its_slot_as_finished() -> None:
+    world = make_reaper_world(limit=0)
+    put_task(world, "a", TaskState.SHUTDOWN, TaskState.FAILED)
+    put_task(world, "b", TaskState.SHUTDOWN, TaskState.FAILED, origin=TaskOrigin.RESTART)
     world.new_leader()
     world.settle()
-    assert left(world) == ["b"]
+    assert list_remaining_task_ids(world) == ["b"]
 
 
-def test_a_failed_start_first_attempt_stays_beside_the_old_task_so_that_it_is_not_tried_again() -> None:
-    world = world_of(limit=1)
-    put(world, "old", TaskState.RUNNING, TaskState.RUNNING)
-    put(world, "try", TaskState.SHUTDOWN, TaskState.FAILED, origin=Origin.UPDATE)
+def test_failed_start_first_attempt_is_kept_to_prevent_a_retry() -> None:
+    world = make_reaper_world(limit=1)
+    put_task(world, "old", TaskState.RUNNING, TaskState.RUNNING)
+    put_task(world, "try", TaskState.SHUTDOWN, TaskState.FAILED, origin=TaskOrigin.UPDATE)
     world.new_leader()
     world.settle()
-    assert left(world) == ["old", "try"]
+    assert list_remaining_task_ids(world) == ["old", "try"]
 
 
 def test_a_lower_limit_applies_at_once() -> None:
-    world = world_of(limit=10)
+    world = make_reaper_world(limit=10)
     for number in range(5):
-        put(world, f"t{number}", TaskState.SHUTDOWN, TaskState.FAILED)
+        put_task(world, f"t{number}", TaskState.SHUTDOWN, TaskState.FAILED)
     cluster = world.store.cluster
     assert cluster is not None
     world.commit(Update(evolve(cluster, settings=ClusterSettings(task_history_limit=2))))
     world.settle()
-    assert left(world) == ["t3", "t4"]
+    assert list_remaining_task_ids(world) == ["t3", "t4"]
 
 
 def test_a_window_keeps_the_restarts_that_it_counts() -> None:
@@ -134,7 +134,7 @@ def test_a_window_keeps_the_restarts_that_it_counts() -> None:
 
 
 def test_a_removed_task_on_a_down_node_does_not_linger() -> None:
-    """In SwarmKit, it stayed for 24 hours, begun anew by each leader."""
+    """In SwarmKit, the task stayed for 24 hours, and each new leader restarted that timer."""
     world = World("a")
     world.create(spec())
     world.run()
@@ -144,7 +144,7 @@ def test_a_removed_task_on_a_down_node_does_not_linger() -> None:
     assert not list(world.store.tasks())
 
 
-def test_a_removed_task_waits_for_a_node_that_is_only_disconnected_and_then_down() -> None:
+def test_removed_task_is_kept_while_its_node_is_disconnected_but_not_down() -> None:
     world = World("a")
     world.create(spec())
     world.run()
@@ -157,7 +157,7 @@ def test_a_removed_task_waits_for_a_node_that_is_only_disconnected_and_then_down
     assert not list(world.store.tasks())
 
 
-def test_global_history_is_kept_by_node() -> None:
+def test_global_service_history_is_kept_per_node() -> None:
     world = World("a b", settings=ClusterSettings(task_history_limit=2))
     for name in ("web", "log"):
         world.create(spec(name, mode=Global(), restart=RestartPolicy(delay_s=0)))
@@ -171,7 +171,7 @@ def test_global_history_is_kept_by_node() -> None:
     assert len(world.tasks("web")) == 4, "the other service has a history of its own"
 
 
-def test_old_revisions_go_unless_a_task_or_a_rollback_needs_them() -> None:
+def test_old_revisions_are_deleted_unless_a_task_or_rollback_needs_them() -> None:
     world = World("a", settings=ClusterSettings(revision_history_limit=3))
     world.create(spec())
     world.run()
@@ -180,7 +180,7 @@ def test_old_revisions_go_unless_a_task_or_a_rollback_needs_them() -> None:
         world.declare(evolve(spec(), labels={"v": version}))
         world.run()
     numbers = [revision.number for revision in world.store.revisions_of(world.service().id)]
-    assert numbers == [1, 7, 8]  # 1 is named by the task, 7 is what a rollback returns to
+    assert numbers == [1, 7, 8]  # The task refers to revision 1, and revision 7 is the rollback target.
     world.set_node("a", state=NodeState.READY)
     world.declare(spec(version="9"))
     world.pass_time(100)
@@ -190,8 +190,8 @@ def test_old_revisions_go_unless_a_task_or_a_rollback_needs_them() -> None:
     assert len(list(world.store.revisions_of(world.service().id))) <= 4
 
 
-def test_what_is_deployed_every_night_does_not_push_others_out_of_the_history() -> None:
-    """With new credentials each time. Without, there is no revision at all."""
+def test_nightly_redeploys_do_not_evict_other_revisions() -> None:
+    """Each deploy has new registry credentials. Otherwise it would not create a revision at all."""
     world = World("a", settings=ClusterSettings(revision_history_limit=4), all=[Reaper()])
     nights = [
         evolve(spec(), task=TaskSpec(ContainerSpec(f"app:{version}", registry_auth=str(night))))
@@ -207,26 +207,26 @@ def test_what_is_deployed_every_night_does_not_push_others_out_of_the_history() 
 
 
 def test_the_history_of_thousands_of_slots_is_deleted_in_slices() -> None:
-    world = world_of(limit=1)
+    world = make_reaper_world(limit=1)
     for number in range(1, 2501):
-        put(world, f"old{number}", TaskState.SHUTDOWN, TaskState.FAILED, slot=Slot(number))
-        put(world, f"new{number}", TaskState.SHUTDOWN, TaskState.FAILED, slot=Slot(number))
+        put_task(world, f"old{number}", TaskState.SHUTDOWN, TaskState.FAILED, slot=Slot(number))
+        put_task(world, f"new{number}", TaskState.SHUTDOWN, TaskState.FAILED, slot=Slot(number))
     world.new_leader()
     world.settle()
-    assert left(world) == [f"new{number}" for number in range(1, 2501)]
+    assert list_remaining_task_ids(world) == [f"new{number}" for number in range(1, 2501)]
 
 
-def test_the_history_of_thousands_is_deleted_in_slices() -> None:
-    world = world_of(limit=1)
+def test_long_history_of_one_slot_is_deleted_in_slices() -> None:
+    world = make_reaper_world(limit=1)
     for number in range(3000):
-        put(world, f"t{number}", TaskState.SHUTDOWN, TaskState.FAILED)
+        put_task(world, f"t{number}", TaskState.SHUTDOWN, TaskState.FAILED)
     world.new_leader()
     world.settle()
-    assert left(world) == ["t2999"]
+    assert list_remaining_task_ids(world) == ["t2999"]
 
 
 # --- secrets and configs -----------------------------------------------------------------------------------------------
-def test_an_old_version_that_nothing_names_goes_and_the_newest_stays() -> None:
+def test_unreferenced_secret_versions_are_deleted_except_the_newest() -> None:
     world = World("a")
     for _ in range(3):
         world.write_secret()
@@ -235,7 +235,7 @@ def test_an_old_version_that_nothing_names_goes_and_the_newest_stays() -> None:
     assert (world.secrets(), world.secrets("other")) == ([3], [1])
 
 
-def test_an_old_password_lives_as_long_as_a_revision_that_names_it() -> None:
+def test_old_secret_version_is_kept_while_a_revision_refers_to_it() -> None:
     world = World("a", settings=ClusterSettings(task_history_limit=1, revision_history_limit=3))
     world.create(spec(restart=RestartPolicy(delay_s=0)))
     for rotated in range(1, 7):
@@ -250,7 +250,7 @@ def test_an_old_password_lives_as_long_as_a_revision_that_names_it() -> None:
     )
 
 
-def test_a_running_task_keeps_the_version_that_it_got() -> None:
+def test_secret_version_of_a_running_task_is_kept() -> None:
     world = World("a", settings=ClusterSettings(revision_history_limit=1))
     world.create(spec())
     world.rotate()
@@ -265,7 +265,7 @@ def test_a_running_task_keeps_the_version_that_it_got() -> None:
     assert world.secrets() == [2]
 
 
-def test_a_new_leader_deletes_what_the_last_one_left() -> None:
+def test_new_leader_deletes_leftover_secret_versions() -> None:
     world = World("a")
     for name in ("a", "b"):
         for _ in range(2):
@@ -275,8 +275,8 @@ def test_a_new_leader_deletes_what_the_last_one_left() -> None:
     assert (world.secrets("a"), world.secrets("b")) == ([2], [2])
 
 
-def test_a_version_that_a_service_took_to_meanwhile_stays() -> None:
-    """The store refuses the deletion, and the next look finds nothing to do."""
+def test_secret_version_that_concurrently_gains_a_consumer_is_kept() -> None:
+    """The store rejects the deletion, and the next pass finds nothing to do."""
     world = World("a")
     uses = [world.write_secret() for _ in range(2)]
     reaper = Reaper()
@@ -287,10 +287,10 @@ def test_a_version_that_a_service_took_to_meanwhile_stays() -> None:
     assert refusal is not None and refusal.code == RefusalCode.IN_USE
     world.settle()
     assert world.secrets() == [1, 2]
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_a_version_that_was_written_anew_meanwhile_stays() -> None:
+def test_concurrently_recreated_secret_version_is_kept() -> None:
     world = World("a")
     for _ in range(2):
         world.write_secret()
@@ -304,7 +304,7 @@ def test_a_version_that_was_written_anew_meanwhile_stays() -> None:
     assert world.secrets() == [1]
 
 
-def test_only_what_may_free_a_version_is_looked_at() -> None:
+def test_only_events_that_can_free_a_secret_version_mark_it_dirty() -> None:
     world = World("a")
     world.create(spec())
     seen: list[str] = []
@@ -325,7 +325,7 @@ def test_only_what_may_free_a_version_is_looked_at() -> None:
     assert seen[1:] == ["%secret/key"] * 2, "each revision that named one"
 
 
-def test_the_versions_of_thousands_are_deleted_in_slices() -> None:
+def test_versions_of_thousands_of_secrets_are_deleted_in_slices() -> None:
     world = World("a")
     for number in range(2500):
         world.write_secret(f"s{number}")

@@ -1,7 +1,7 @@
-"""Known defects of SwarmKit, each played to the end with the real planners: ours has none.
+"""Runs the scenario of each known SwarmKit defect against the real planners, to show that they do not have it.
 
-The planners of all kinds, the scheduler, the enforcer and the reaper work together here, as under a leader. What a defect needs
-besides planners (streams, agents, logs) is tested where that is.
+All orchestrators, the scheduler, the enforcer and the reaper work together here, as they do on a leader. Defects that
+involve other components (streams, agents, logs) are tested with those components.
 """
 
 from __future__ import annotations
@@ -15,32 +15,32 @@ from swarm.model.specs import (
     GenericResource,
     Global,
     GlobalJob,
-    Mode,
     Placement,
     Port,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
+    ServiceMode,
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, RestartCondition, TaskState, UpdateState
-from swarm.plan.nodes.removal import departure
+from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.scheduler.enforce import ConstraintEnforcer
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner
 from tests.plan.scheduler import world as schedule_world
-from tests.plan.world import CountingIds, World, nothing_to_do, planners, service_progress, spec
+from tests.plan.world import CountingIds, World, list_remaining_changes, planners, service_progress, spec
 
 AT_ONCE = RestartPolicy(delay_s=0)
 ROLL_BACK = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=1)
 
 
-def cluster(nodes: str = "a b c") -> World:
+def make_cluster(nodes: str = "a b c") -> World:
     return World(nodes, all=[*planners(), Scheduler(), ConstraintEnforcer()])
 
 
-def serving(replicas: int, nodes: str = "a b c", **fields: object) -> World:
-    world = cluster(nodes)
+def make_cluster_with_service(replicas: int, nodes: str = "a b c", **fields: object) -> World:
+    world = make_cluster(nodes)
     world.create(spec(replicas=replicas, **fields))  # type: ignore[arg-type]
     world.run()
     assert len(world.running()) == replicas
@@ -48,8 +48,8 @@ def serving(replicas: int, nodes: str = "a b c", **fields: object) -> World:
 
 
 # --- wrong decisions ---------------------------------------------------------------------------------------------------
-def test_a_rollback_whose_action_is_rollback_pauses_and_stays() -> None:
-    world = serving(3, rollback=ROLL_BACK)
+def test_failed_rollback_pauses_even_if_its_failure_action_is_rollback() -> None:
+    world = make_cluster_with_service(3, rollback=ROLL_BACK)
     world.broken = {"1", "2"}
     world.declare(spec(replicas=3, version="2", update=ROLL_BACK, rollback=ROLL_BACK))
     seen: list[UpdateState | None] = []
@@ -61,8 +61,8 @@ def test_a_rollback_whose_action_is_rollback_pauses_and_stays() -> None:
     assert world.service().revision == 3, "one automatic rollback, and no update of it"
 
 
-def test_a_scale_down_holds_although_a_report_came_in_between() -> None:
-    world = serving(3)
+def test_scale_down_commits_despite_a_concurrent_status_report() -> None:
+    world = make_cluster_with_service(3)
     planner = ReplicatedPlanner()
     service = world.service()
     after = evolve(service, spec=evolve(service.spec, mode=Replicated(1)))
@@ -76,19 +76,19 @@ def test_a_scale_down_holds_although_a_report_came_in_between() -> None:
     assert [task.slot for task in world.live()] == [1]
 
 
-def test_giving_tasks_up_holds_although_a_report_came_in_between() -> None:
-    world = serving(3, nodes="a")
+def test_orphaning_tasks_commits_despite_a_concurrent_status_report() -> None:
+    world = make_cluster_with_service(3, nodes="a")
     node, settings = world.store.node(NodeId("a")), world.store.cluster
     assert node is not None and settings is not None
-    group = departure(world.store, settings, node, world.now, "node a was removed")
+    group = build_node_removal(world.store, settings, node, world.now, "node a was removed")
     for task in world.tasks():
         world.report(task.id, TaskState.RUNNING, message="still there")
     world.commit(*group)
     assert {task.status.state for task in world.tasks() if task.node_id} == {TaskState.ORPHANED}
 
 
-def test_records_of_what_still_runs_outlast_any_write_of_the_service() -> None:
-    world = serving(3)
+def test_records_of_running_tasks_survive_writes_to_the_service() -> None:
+    world = make_cluster_with_service(3)
     world.stubborn = {task.id for task in world.tasks()}
     world.scale(1)
     world.run()
@@ -103,8 +103,8 @@ def test_records_of_what_still_runs_outlast_any_write_of_the_service() -> None:
 
 
 @pytest.mark.parametrize("condition", list(RestartCondition))
-def test_down_and_up_again_in_quick_succession_gives_all_of_them(condition: RestartCondition) -> None:
-    world = serving(3, restart=RestartPolicy(condition, delay_s=0))
+def test_quick_scale_down_and_up_restores_all_replicas(condition: RestartCondition) -> None:
+    world = make_cluster_with_service(3, restart=RestartPolicy(condition, delay_s=0))
     for replicas in (1, 3):
         world.scale(replicas)
         world.settle()
@@ -113,7 +113,7 @@ def test_down_and_up_again_in_quick_succession_gives_all_of_them(condition: Rest
 
 
 def test_a_global_job_gives_up_after_its_attempts() -> None:
-    world = cluster("a b")
+    world = make_cluster("a b")
     world.broken = {"1"}
     world.create(spec(mode=GlobalJob(), restart=RestartPolicy(delay_s=0, max_attempts=2)))
     world.pass_time(600)
@@ -122,7 +122,7 @@ def test_a_global_job_gives_up_after_its_attempts() -> None:
 
 
 def test_a_global_job_runs_on_a_node_that_joins_later() -> None:
-    world = cluster("a b")
+    world = make_cluster("a b")
     world.create(spec(mode=GlobalJob()))
     world.run()
     world.add_node("c")
@@ -131,7 +131,7 @@ def test_a_global_job_runs_on_a_node_that_joins_later() -> None:
     assert sorted(completed) == ["a", "b", "c"]
 
 
-def test_an_item_is_given_out_once_whoever_leads() -> None:
+def test_generic_resource_is_assigned_once_across_leader_changes() -> None:
     world = schedule_world.World()
     world.node("a", generic=(GenericResource("gpu", 3, ("x", "y", "z")),))
     world.service("web", generic=(GenericResource("gpu", 1),))
@@ -145,8 +145,8 @@ def test_an_item_is_given_out_once_whoever_leads() -> None:
 
 # --- lost or forgotten work -------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("availability", [Availability.DRAIN, Availability.PAUSE])
-def test_a_task_placed_on_a_node_that_was_drained_meanwhile_moves_on(availability: Availability) -> None:
-    world = cluster("a b")
+def test_task_placed_on_a_concurrently_drained_node_is_rescheduled(availability: Availability) -> None:
+    world = make_cluster("a b")
     world.set_node("b", availability=Availability.PAUSE)
     world.create(spec())
     while not any(task.status.state is TaskState.NEW for task in world.tasks()):
@@ -161,7 +161,7 @@ def test_a_task_placed_on_a_node_that_was_drained_meanwhile_moves_on(availabilit
     assert [task.node_id for task in world.running()] == (["b"] if availability is Availability.DRAIN else ["a"])
 
 
-def test_a_deleted_task_is_waited_for_by_nobody() -> None:
+def test_scheduler_forgets_a_deleted_pending_task() -> None:
     world = schedule_world.World()
     world.service("web")
     waiting = world.tasks("web", 2)
@@ -173,7 +173,7 @@ def test_a_deleted_task_is_waited_for_by_nobody() -> None:
     assert world.memory is not None and not world.memory.has_work and not world.memory.groups
 
 
-def test_a_port_with_two_holders_is_free_after_the_second() -> None:
+def test_port_held_by_two_tasks_is_free_only_after_both_stop() -> None:
     world = schedule_world.World()
     world.nodes(1)
     world.service("web", ports=(Port(80, 80),))
@@ -188,8 +188,8 @@ def test_a_port_with_two_holders_is_free_after_the_second() -> None:
     assert places == ["", "n00"]
 
 
-def test_stop_first_waits_for_the_old_task_whoever_leads() -> None:
-    world = serving(1)
+def test_stop_first_waits_for_the_old_task_across_leader_changes() -> None:
+    world = make_cluster_with_service(1)
     (old,) = world.running()
     world.stubborn = {old.id}
     world.declare(spec(version="2"))
@@ -203,8 +203,8 @@ def test_stop_first_waits_for_the_old_task_whoever_leads() -> None:
 
 
 @pytest.mark.parametrize("mode", [Replicated(2), Global(), ReplicatedJob(2, 2), GlobalJob()])
-def test_a_new_leader_stops_what_a_removed_service_left(mode: Mode) -> None:
-    world = cluster("a b")
+def test_new_leader_stops_the_tasks_of_a_removed_service(mode: ServiceMode) -> None:
+    world = make_cluster("a b")
     world.create(spec(mode=mode))
     world.settle()
     tasks = {task.id for task in world.tasks()}
@@ -222,7 +222,7 @@ def test_a_new_leader_stops_what_a_removed_service_left(mode: Mode) -> None:
 
 @pytest.mark.parametrize("state", ["down", "drained"])
 def test_a_job_leaves_nodes_that_are_lost_or_drained(state: str) -> None:
-    world = cluster("a b")
+    world = make_cluster("a b")
     world.set_node("b", availability=Availability.PAUSE)
     world.create(spec(mode=ReplicatedJob(2, 2), restart=AT_ONCE))
     world.settle()
@@ -239,15 +239,15 @@ def test_a_job_leaves_nodes_that_are_lost_or_drained(state: str) -> None:
     assert sorted(task.slot for task in completed) == [0, 1] and {task.node_id for task in completed} == {"b"}
 
 
-def test_a_removed_service_is_followed_until_its_last_task_has_stopped() -> None:
-    world = serving(2)
+def test_removal_progress_is_tracked_until_the_last_task_stops() -> None:
+    world = make_cluster_with_service(2)
     service = world.service().id
     world.stubborn = {task.id for task in world.tasks()}
     world.remove()
     world.run()
     facts = service_progress(world.store, service, world.now)
     assert (facts.removed, facts.stopping) == (False, 2)
-    assert not nothing_to_do(world), "they were told already"
+    assert not list_remaining_changes(world), "they were told already"
     world.stubborn.clear()
     world.run()
     assert service_progress(world.store, service, world.now).removed
@@ -255,8 +255,8 @@ def test_a_removed_service_is_followed_until_its_last_task_has_stopped() -> None
 
 @pytest.mark.parametrize("availability", [Availability.DRAIN, Availability.PAUSE])
 @pytest.mark.parametrize("mode", [Global(), GlobalJob()])
-def test_remove_is_never_lowered(mode: Mode, availability: Availability) -> None:
-    world = cluster("a")
+def test_desired_state_remove_is_never_lowered(mode: ServiceMode, availability: Availability) -> None:
+    world = make_cluster("a")
     world.create(spec(mode=mode))
     world.settle()
     world.stubborn = {task.id for task in world.tasks()}
@@ -268,12 +268,14 @@ def test_remove_is_never_lowered(mode: Mode, availability: Availability) -> None
     assert {task.desired for task in world.store.tasks()} == {TaskState.REMOVE}
 
 
-# --- beside them -------------------------------------------------------------------------------------------------------
-def test_what_a_job_has_completed_is_no_load_and_no_replica_on_its_node() -> None:
-    """It stays on record, wanted as COMPLETE: with one replica a node, a job of three completions ended after the first."""
-    world = cluster("a b")
+# --- related cases ---
+def test_completed_job_tasks_count_neither_as_load_nor_as_replicas() -> None:
+    """A completed task keeps its record, with the desired state COMPLETE. With a limit of one replica per node, a job
+    with three completions used to stop after the first.
+    """
+    world = make_cluster("a b")
     world.set_node("b", availability=Availability.PAUSE)
     world.create(spec(mode=ReplicatedJob(1, 3), placement=Placement(max_replicas=1)))
     world.run()
     assert [task.status.state for task in world.tasks()] == [TaskState.COMPLETE] * 3
-    assert world.store.usage(NodeId("a")).active_tasks == 0
+    assert world.store.get_node_usage(NodeId("a")).active_tasks == 0

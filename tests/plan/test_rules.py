@@ -1,4 +1,6 @@
-"""Rules that concern several planners: who decides what, which ends count, what a new leader finds."""
+"""Tests for rules that span several planners: which planner owns what, how task exits are treated, and what a new
+leader detects.
+"""
 
 from __future__ import annotations
 
@@ -14,27 +16,35 @@ from swarm.model.specs import (
     GenericResource,
     Global,
     GlobalJob,
-    Mode,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
+    ServiceMode,
     UpdateConfig,
 )
-from swarm.model.states import Availability, FailureAction, NodeState, Origin, RestartCondition, TaskState, UpdateState
+from swarm.model.states import (
+    Availability,
+    FailureAction,
+    NodeState,
+    RestartCondition,
+    TaskOrigin,
+    TaskState,
+    UpdateState,
+)
 from swarm.model.store.store import Store
 from swarm.plan.scheduler.filters import Filter
 from swarm.plan.services.orchestrator import Orchestrator
 from tests.plan.invariants import check
 from tests.plan.scheduler import world as schedule_world
-from tests.plan.world import World, nothing_to_do, planners, spec
+from tests.plan.world import World, list_remaining_changes, planners, spec
 
 NEVER = RestartPolicy(RestartCondition.NONE, delay_s=0)
 AT_ONCE = RestartPolicy(delay_s=0)
 
 
-# --- who decides -------------------------------------------------------------------------------------------------------
+# --- ownership ---
 @pytest.mark.parametrize("mode", [Replicated(1), Global(), ReplicatedJob(1, 1), GlobalJob()])
-def test_each_kind_of_service_has_one_planner(mode: Mode) -> None:
+def test_each_kind_of_service_has_one_planner(mode: ServiceMode) -> None:
     service = Service(ServiceId("s"), spec(mode=mode))
     iteration = 0 if isinstance(mode, ReplicatedJob | GlobalJob) else None
     slot = Slot(1 if isinstance(mode, Replicated) else 0)
@@ -64,13 +74,17 @@ RUNNING = evolve(TASK, node_id=NodeId("a"), status=TaskStatus(TaskState.RUNNING)
         ("", TASK, evolve(TASK, status=TaskStatus(TaskState.RUNNING))),
     ],
 )
-def test_orchestrators_write_no_status(author: str, before: Task | None, after: Task | None) -> None:
-    """Nor does anybody else write what is not its own: what every world here is checked for does find it."""
+def test_invariant_check_detects_writes_outside_a_planners_ownership(
+    author: str, before: Task | None, after: Task | None
+) -> None:
+    """Orchestrators must not write a status, and no planner may write what it does not own. The check that runs in
+    every test world must detect such writes.
+    """
     with pytest.raises(AssertionError):
         check(Store(), Event(Kind.TASK, before, after), author)
 
 
-def test_a_rejection_outlasts_the_report_of_the_stop() -> None:
+def test_rejected_state_is_not_overwritten_by_a_shutdown_report() -> None:
     world = World("a")
     world.create(spec())
     world.run()
@@ -98,7 +112,7 @@ def test_a_finished_slot_counts_except_during_a_rollback() -> None:
     assert world.programs() == ["1", "1"], "what the failed update left behind is made anew at once, and not rolled"
 
 
-def test_the_history_of_a_slot_that_nothing_uses_goes() -> None:
+def test_history_of_an_unused_slot_is_deleted() -> None:
     world = World("a b c")
     world.create(spec(replicas=3, restart=AT_ONCE))
     world.run()
@@ -114,8 +128,8 @@ def test_the_history_of_a_slot_that_nothing_uses_goes() -> None:
 
 # --- leaders -----------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("mode", [Replicated(3), Global()])
-def test_a_new_leader_finds_what_happened_while_nobody_led(mode: Mode) -> None:
-    """A task that failed, a node that is lost, a record that is gone, a service that changed: no event tells of them."""
+def test_new_leader_detects_changes_made_while_there_was_no_leader(mode: ServiceMode) -> None:
+    """No event tells the new leader about a failed task, a lost node, a deleted record, or a changed service."""
     world = World("a b c")
     world.create(spec(mode=mode, restart=AT_ONCE))
     world.run()
@@ -128,12 +142,12 @@ def test_a_new_leader_finds_what_happened_while_nobody_led(mode: Mode) -> None:
     serving = {task.node_id for task in world.running()} - {lost.node_id}
     assert serving == {failed.node_id, gone.node_id}
     assert not {failed.id, gone.id} & {task.id for task in world.running()}
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 # --- restarts and updates ------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("condition", list(RestartCondition))
-def test_a_rejection_is_an_end_like_any_other(condition: RestartCondition) -> None:
+def test_rejected_task_follows_the_restart_policy(condition: RestartCondition) -> None:
     world = World("a")
     world.create(spec(restart=RestartPolicy(condition, delay_s=0)))
     world.run()
@@ -146,14 +160,14 @@ def test_a_rejection_is_an_end_like_any_other(condition: RestartCondition) -> No
     assert reason.code is expected and "no longer fits" in reason.text
 
 
-def test_a_step_that_completes_has_failed_its_update() -> None:
-    """A service's task is to go on running: one that ends well within the monitoring has not."""
+def test_task_that_completes_during_monitoring_fails_the_update() -> None:
+    """A service task is expected to keep running, so even a successful exit during the monitoring period is a failure."""
     world = World("a b")
     world.create(spec(replicas=2))
     world.run()
     world.declare(spec(replicas=2, version="2", update=UpdateConfig(delay_s=60, monitor_s=10)))
     world.pass_time(6)
-    (step,) = (task for task in world.running() if task.origin is Origin.UPDATE)
+    (step,) = (task for task in world.running() if task.origin is TaskOrigin.UPDATE)
     world.report(step.id, TaskState.COMPLETE)
     world.run()
     assert world.update_state() is UpdateState.PAUSED
@@ -163,8 +177,8 @@ def test_a_step_that_completes_has_failed_its_update() -> None:
 GPU = (GenericResource("gpu", 1),)
 
 
-def _blocked() -> tuple[schedule_world.World, TaskId, TaskId]:
-    """One node with one card, which `holder` has and `waiting` needs."""
+def _make_world_with_blocked_task() -> tuple[schedule_world.World, TaskId, TaskId]:
+    """Build a world with one node and one GPU, which `holder` uses and `waiting` needs."""
     world = schedule_world.World()
     world.node("n1", generic=GPU)
     world.service("web", generic=GPU)
@@ -177,8 +191,8 @@ def _blocked() -> tuple[schedule_world.World, TaskId, TaskId]:
 
 
 @pytest.mark.parametrize("event", ["stopped", "failed", "deleted", "joined", "grown", "woken"])
-def test_every_event_that_frees_or_fits_lets_a_waiting_task_go(event: str) -> None:
-    world, holder, waiting = _blocked()
+def test_every_event_that_adds_free_capacity_schedules_a_pending_task(event: str) -> None:
+    world, holder, waiting = _make_world_with_blocked_task()
     match event:
         case "stopped":
             world.status(holder, TaskState.SHUTDOWN, TaskState.SHUTDOWN)
@@ -200,8 +214,8 @@ def test_every_event_that_frees_or_fits_lets_a_waiting_task_go(event: str) -> No
     assert world.where(waiting)
 
 
-def test_what_waiting_cannot_change_is_said_first() -> None:
-    """The order of the filters: a node that can never take the task is not reported as full."""
+def test_permanent_scheduling_obstacles_are_reported_first() -> None:
+    """The filter order matters: a node that can never run the task must not be reported as full."""
     world = schedule_world.World()
     world.node("n1", memory=1)
     world.service("web", memory=2, constraints=("node.hostname == n2",))

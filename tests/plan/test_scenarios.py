@@ -1,7 +1,7 @@
-"""Stories of services, told as text: `tests/testdata/plan_*.txt`.
+"""Runs the service scenarios in `tests/testdata/plan_*.txt`.
 
-Each block gives commands and what followed from them: every decision of the planners with its reason, and every task that began
-to run or ended. `create` and `update` take `key=value` pairs; times are seconds since the story began.
+Each block lists commands and their results: every planner decision with its reason, and every task that started running
+or exited. `create` and `update` take `key=value` pairs. Times are in seconds since the start of the scenario.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from swarm.model.specs import (
     ClusterSettings,
     Global,
     GlobalJob,
-    Mode,
     Placement,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
+    ServiceMode,
     ServiceSpec,
     UpdateConfig,
 )
@@ -33,8 +33,8 @@ from tests.plan.world import NOON, World, spec
 STORIES = sorted(path.name for path in (Path(__file__).parents[1] / "testdata").glob("plan_*.txt"))
 
 
-class Teller:
-    """Plays the commands of a story and tells what happens."""
+class ScenarioRunner:
+    """An interpreter that runs the commands of a scenario and records what happens."""
 
     def __init__(self) -> None:
         self.world = World(settings=ClusterSettings(replace_after_s=None))
@@ -43,7 +43,7 @@ class Teller:
         self.options: dict[str, dict[str, str]] = {}
 
     def tell(self, commands: str) -> str:
-        """The lines that follow from the commands."""
+        """Run the commands and return the resulting output."""
         self.lines = []
         for line in commands.split("\n"):
             name, *words = line.split()
@@ -131,7 +131,7 @@ class Teller:
         declared = spec(
             name,
             version=given.get("version", "1"),
-            mode=_mode(given),
+            mode=_parse_mode(given),
             restart=restart,
             update=update,
             rollback=update,
@@ -139,16 +139,16 @@ class Teller:
         )
         return evolve(declared, replace_after_s=float(given["replace-after"]) if "replace-after" in given else None)
 
-    # --- what is told ----------------------------------------------------------------------------------------------
+    # --- output ---
     def _time(self) -> str:
         return f"{self.world.now - NOON:5g}s"
 
     def _see(self, world: World, event: Event) -> None:
-        for line in _told(event):
+        for line in _describe_event(event):
             self.lines.append(f"{self._time()} {line}")
 
 
-def _mode(given: dict[str, str]) -> Mode:
+def _parse_mode(given: dict[str, str]) -> ServiceMode:
     match given.get("mode", "replicated"):
         case "global":
             return Global()
@@ -159,7 +159,7 @@ def _mode(given: dict[str, str]) -> Mode:
     return Replicated(int(given.get("replicas", "1")))
 
 
-def _told(event: Event) -> list[str]:
+def _describe_event(event: Event) -> list[str]:
     before, after = event.before, event.after
     if isinstance(event.object, Service):
         old = before.update_status if isinstance(before, Service) else None
@@ -187,5 +187,7 @@ def _told(event: Event) -> list[str]:
 
 
 @pytest.mark.parametrize("story", STORIES)
-def test_story(story: str, scenario: Callable[[str, Callable[[str], str]], None]) -> None:
-    scenario(story, Teller().tell)
+def test_scenario_matches_its_expected_output(
+    story: str, scenario: Callable[[str, Callable[[str], str]], None]
+) -> None:
+    scenario(story, ScenarioRunner().tell)

@@ -1,4 +1,4 @@
-"""What nodes have to measure, and what the leader keeps of it."""
+"""Tests for which metrics nodes must collect, and which samples the leader keeps."""
 
 from __future__ import annotations
 
@@ -6,70 +6,76 @@ import pytest
 from attrs import evolve
 
 from swarm.model.ids import Instant, ServiceId, TaskId
-from swarm.model.specs import Autoscale, Measure, ResourceRequirements, Resources, ScaleMetric
+from swarm.model.specs import Autoscale, MetricKind, ResourceRequirements, Resources, ScaleMetric
 from swarm.model.states import TaskState
 from swarm.model.usage import TaskUsage
-from swarm.plan.autoscale import SETTLED_S, Figure
-from swarm.plan.usage import EVERYTHING, KEPT_S, WATCHED_S, Usages, figures
+from swarm.plan.autoscale import WARMUP_S, MetricSample
+from swarm.plan.usage import (
+    ALL_SERVICES,
+    USAGE_RETENTION_S,
+    USAGE_WATCH_DURATION_S,
+    UsageTracker,
+    collect_metric_samples,
+)
 from tests.plan.world import World, spec
 
 WEB, DB = ServiceId("web"), ServiceId("db")
-METRICS = (ScaleMetric(Measure.COMMAND, 5, "queue"), ScaleMetric(Measure.CPU, 70))
+METRICS = (ScaleMetric(MetricKind.COMMAND, 5, "queue"), ScaleMetric(MetricKind.CPU, 70))
 
 
-def test_only_what_somebody_looks_at_or_what_scales_is_measured() -> None:
-    known = Usages()
-    assert known.measured([WEB, DB]) == ()
+def test_only_watched_or_autoscaled_services_are_measured() -> None:
+    known = UsageTracker()
+    assert known.select_measured([WEB, DB]) == ()
     assert known.watch([WEB], 0.0) and known.version == 1
     assert not known.watch([WEB], 1.0), "it is measured already"
-    assert known.measured([WEB, DB]) == ((WEB, ()),)
-    known.scale({DB: METRICS}, 2.0)
+    assert known.select_measured([WEB, DB]) == ((WEB, ()),)
+    known.set_autoscaled({DB: METRICS}, 2.0)
     assert known.version == 2
-    assert known.measured([WEB, DB]) == ((DB, METRICS), (WEB, ()))
+    assert known.select_measured([WEB, DB]) == ((DB, METRICS), (WEB, ()))
     assert not known.watch([DB], 3.0)
-    known.scale({}, 4.0 + WATCHED_S)
-    assert known.measured([WEB, DB]) == ()
-    assert known.watch([EVERYTHING], 50.0)
-    assert known.measured([WEB, DB]) == ((DB, ()), (WEB, ()))
+    known.set_autoscaled({}, 4.0 + USAGE_WATCH_DURATION_S)
+    assert known.select_measured([WEB, DB]) == ()
+    assert known.watch([ALL_SERVICES], 50.0)
+    assert known.select_measured([WEB, DB]) == ((DB, ()), (WEB, ()))
 
 
-def test_a_metric_without_an_answer_keeps_its_last_one() -> None:
-    known, task = Usages(), TaskId("a")
-    known.take([TaskUsage(task, 0.5, answers=(None, 7.0))], 1.0)
-    assert known.tasks[task].answers == (None, Figure(7.0, 1.0))
-    known.take([TaskUsage(task, 0.5, answers=(3.0, None))], 2.0)
-    assert known.tasks[task].answers == (Figure(3.0, 2.0), Figure(7.0, 1.0))
-    known.take([TaskUsage(task, 0.5, answers=(None,))], 3.0)
+def test_metric_without_a_new_sample_keeps_its_last_one() -> None:
+    known, task = UsageTracker(), TaskId("a")
+    known.record_usage([TaskUsage(task, 0.5, answers=(None, 7.0))], 1.0)
+    assert known.tasks[task].answers == (None, MetricSample(7.0, 1.0))
+    known.record_usage([TaskUsage(task, 0.5, answers=(3.0, None))], 2.0)
+    assert known.tasks[task].answers == (MetricSample(3.0, 2.0), MetricSample(7.0, 1.0))
+    known.record_usage([TaskUsage(task, 0.5, answers=(None,))], 3.0)
     assert known.tasks[task].answers == (None,), "its service has other metrics now"
 
 
-def test_a_task_that_has_ended_uses_nothing() -> None:
-    world, known = World("a"), Usages()
+def test_exited_task_has_no_usage() -> None:
+    world, known = World("a"), UsageTracker()
     world.create(spec("web", replicas=2))
     world.run()
     ended, running = world.running()
-    known.take([TaskUsage(ended.id, 0.5), TaskUsage(running.id, 0.5)], 1.0)
+    known.record_usage([TaskUsage(ended.id, 0.5), TaskUsage(running.id, 0.5)], 1.0)
     world.report(ended.id, TaskState.FAILED)
-    assert [usage.task_id for usage in known.of(world.tasks())] == [running.id]
+    assert [usage.task_id for usage in known.list_for_tasks(world.tasks())] == [running.id]
 
 
-def test_the_busiest_tasks_come_first_and_old_figures_go() -> None:
-    known = Usages()
-    known.take([TaskUsage(TaskId("idle"), 0.1), TaskUsage(TaskId("busy"), 2.0)], 10.0)
-    known.take([TaskUsage(TaskId("old"), 1.0)], 1.0)
-    assert [usage.task_id for usage in known.since(0.0)] == ["busy", "old", "idle"]
-    assert [usage.task_id for usage in known.since(5.0)] == ["busy", "idle"]
-    known.scale({WEB: METRICS}, 5.0 + KEPT_S)
+def test_busiest_tasks_come_first_and_old_samples_expire() -> None:
+    known = UsageTracker()
+    known.record_usage([TaskUsage(TaskId("idle"), 0.1), TaskUsage(TaskId("busy"), 2.0)], 10.0)
+    known.record_usage([TaskUsage(TaskId("old"), 1.0)], 1.0)
+    assert [usage.task_id for usage in known.list_since(0.0)] == ["busy", "old", "idle"]
+    assert [usage.task_id for usage in known.list_since(5.0)] == ["busy", "idle"]
+    known.set_autoscaled({WEB: METRICS}, 5.0 + USAGE_RETENTION_S)
     known.verdicts[WEB] = "enough"
     assert set(known.tasks) == {"idle", "busy"}
-    known.scale({}, 5.0 + KEPT_S)
+    known.set_autoscaled({}, 5.0 + USAGE_RETENTION_S)
     assert known.verdicts == {}
     known.clear()
-    assert known.since(0.0) == ()
+    assert known.list_since(0.0) == ()
 
 
-def scaling(*metrics: ScaleMetric, resources: ResourceRequirements | None = None) -> World:
-    """A world in which two tasks of a service that scales by itself have just begun to run, on a node with 8,000 bytes."""
+def make_autoscaled_world(*metrics: ScaleMetric, resources: ResourceRequirements | None = None) -> World:
+    """Return a world in which two tasks of an autoscaled service have just started, on a node with 8,000 bytes of memory."""
     world = World()
     world.add_node("a", resources=Resources(4 * 10**9, 8000))
     declared = spec(replicas=2, resources=resources or ResourceRequirements())
@@ -86,18 +92,29 @@ def scaling(*metrics: ScaleMetric, resources: ResourceRequirements | None = None
         (ResourceRequirements(), 50.0, 12.5),
     ],
 )
-def test_a_share_is_of_the_limit_else_of_the_reservation_else_of_a_core_or_the_node(
+def test_utilization_is_relative_to_limit_then_reservation_then_core_or_node(
     resources: ResourceRequirements, cpu: float, memory: float
 ) -> None:
-    world, known = scaling(ScaleMetric(Measure.CPU, 70), ScaleMetric(Measure.MEMORY, 70), resources=resources), Usages()
-    known.take([TaskUsage(world.running()[0].id, 0.5, 1000)], 7.0)
-    found = figures(world.store, world.service(), known, Instant(world.now + SETTLED_S))
-    assert found == [[Figure(cpu, 7.0), None], [Figure(memory, 7.0), None]], "the second task was not measured"
+    world, known = (
+        make_autoscaled_world(ScaleMetric(MetricKind.CPU, 70), ScaleMetric(MetricKind.MEMORY, 70), resources=resources),
+        UsageTracker(),
+    )
+    known.record_usage([TaskUsage(world.running()[0].id, 0.5, 1000)], 7.0)
+    found = collect_metric_samples(world.store, world.service(), known, Instant(world.now + WARMUP_S))
+    assert found == [[MetricSample(cpu, 7.0), None], [MetricSample(memory, 7.0), None]], (
+        "the second task was not measured"
+    )
 
 
-def test_an_answer_counts_for_its_own_metric_and_only_from_a_task_that_runs() -> None:
-    world, known = scaling(ScaleMetric(Measure.COMMAND, 5, "queue"), ScaleMetric(Measure.COMMAND, 5, "new")), Usages()
+def test_sample_applies_only_to_its_own_metric_and_a_running_task() -> None:
+    world, known = (
+        make_autoscaled_world(ScaleMetric(MetricKind.COMMAND, 5, "queue"), ScaleMetric(MetricKind.COMMAND, 5, "new")),
+        UsageTracker(),
+    )
     one, other = world.running()
-    known.take([TaskUsage(one.id, answers=(3.0,)), TaskUsage(other.id, answers=(9.0,))], 7.0)
+    known.record_usage([TaskUsage(one.id, answers=(3.0,)), TaskUsage(other.id, answers=(9.0,))], 7.0)
     world.report(other.id, TaskState.FAILED)
-    assert figures(world.store, world.service(), known, Instant(world.now + SETTLED_S)) == [[Figure(3.0, 7.0)], [None]]
+    assert collect_metric_samples(world.store, world.service(), known, Instant(world.now + WARMUP_S)) == [
+        [MetricSample(3.0, 7.0)],
+        [None],
+    ]

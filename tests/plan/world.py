@@ -1,8 +1,9 @@
-"""A small world for the orchestrators: a real store, the real planners, and nodes whose agents do what they are told.
+"""Provides a small test world for the orchestrators: a real store, the real planners, and simulated agents.
 
-The agents are simulated in steps: `agents()` lets every reachable node move each of its tasks one step, `run()` alternates
-planning, placing and agents until all is at rest at this instant, `pass_time()` moves the clock from wake to wake. Ids are short
-and count up, so that stories can be read. Every commit is checked against what must always hold (`orch_invariants`).
+The agents advance in steps. `agents()` lets every reachable node move each of its tasks one step. `run()` alternates
+planning, placement and agent steps until nothing changes at the current time. `pass_time()` advances the clock from one
+planner wakeup to the next. IDs are short and sequential to keep scenarios readable. Every commit is checked against the
+invariants in `orch_invariants`.
 """
 
 from __future__ import annotations
@@ -13,20 +14,20 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.model.changes import Advance, Assign, Change, Create, Delete, Group, Kind, Update
+from swarm.model.changes import Advance, Assign, Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
-from swarm.model.ids import ClusterId, Ids, Instant, NodeId, RevisionNumber, ServiceId, TaskId
+from swarm.model.ids import ClusterId, IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import (
     ClusterSettings,
-    FileUse,
-    Mode,
+    FileReference,
     NodeDescription,
     NodeSpec,
     ProcessSpec,
     Replicated,
     RestartPolicy,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
     UpdateConfig,
@@ -36,9 +37,9 @@ from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
 from swarm.plan.base import Planner
 from swarm.plan.cron.planner import RunsPlanner
-from swarm.plan.nodes.assignments import as_sent
-from swarm.plan.nodes.removal import departure
-from swarm.plan.progress.progress import progress_in_slices
+from swarm.plan.nodes.assignments import to_assigned_task
+from swarm.plan.nodes.removal import build_node_removal
+from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.reap import Reaper
 from swarm.plan.requests.services import rollback_service, update_service
@@ -47,18 +48,18 @@ from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.services.revise import is_job
-from swarm.plan.slices import in_one_go
-from swarm.plan.start_order.planner import OrderPlanner
-from swarm.plan.what_if.dry_run import Rehearsal
-from swarm.plan.what_if.service_preview import PlannedStep, preview_slices
-from tests.plan.invariants import Author, Signed, check
+from swarm.plan.slices import run_to_completion
+from swarm.plan.start_order.planner import StartOrderPlanner
+from swarm.plan.what_if.dry_run import DryRun
+from swarm.plan.what_if.service_preview import PlannedStep, preview_service_change
+from tests.plan.invariants import Author, AuthorRecordingPlanner, check
 
 NOON = Instant(1_000_000.0)
 FAST = RestartPolicy(delay_s=5.0)
 
 
 class CountingIds:
-    """t1, t2, ..."""
+    """A generator of sequential IDs: t1, t2, and so on."""
 
     def __init__(self, prefix: str = "t") -> None:
         self._numbers = itertools.count(1)
@@ -69,7 +70,7 @@ class CountingIds:
 
 
 def planners() -> list[Planner[Any]]:
-    return [ReplicatedPlanner(), GlobalPlanner(), JobsPlanner(), Reaper(), OrderPlanner(), RunsPlanner()]
+    return [ReplicatedPlanner(), GlobalPlanner(), JobsPlanner(), Reaper(), StartOrderPlanner(), RunsPlanner()]
 
 
 def spec(
@@ -77,13 +78,13 @@ def spec(
     replicas: int = 1,
     *,
     version: str = "1",
-    mode: Mode | None = None,
+    mode: ServiceMode | None = None,
     restart: RestartPolicy = FAST,
     update: UpdateConfig | None = None,
     rollback: UpdateConfig | None = None,
     **task: Any,
 ) -> ServiceSpec:
-    """A process service; another `version` makes its tasks dirty."""
+    """Build the spec of a process service. Changing `version` makes the service's tasks out of date."""
     return ServiceSpec(
         name,
         TaskSpec(ProcessSpec(("server", version)), restart=restart, **task),
@@ -94,33 +95,35 @@ def spec(
 
 
 class World:
-    """See the module."""
+    """A simulated cluster with a real store and real planners. See the module docstring."""
 
     def __init__(
         self, nodes: str = "", *, settings: ClusterSettings | None = None, all: Sequence[Planner[Any]] = ()
     ) -> None:
         self.broken: set[str] = set()
-        """Programs (the `version` of a spec) whose tasks fail when they start."""
+        """The programs (the `version` of a spec) whose tasks fail at startup."""
         self.refused: set[str] = set()
-        """Programs that no node can start."""
+        """The programs that every node rejects."""
         self.finishing: set[str] = set()
-        """Programs that complete as soon as they run."""
+        """The programs that complete as soon as they run."""
         self.stubborn: set[TaskId] = set()
-        """Tasks that do not stop."""
+        """The tasks that ignore requests to stop."""
         self.silent: set[NodeId] = set()
-        """Nodes that neither hear nor tell."""
+        """The nodes that neither receive assignments nor report status."""
         self.lasting = False
-        """Tasks of jobs run until they are reported as ended."""
+        """Whether job tasks keep running until the test reports their exit."""
         self.full: set[NodeId] = set()
-        """Nodes that take no further task."""
+        """The nodes that accept no more tasks."""
         self.scheduled = any(planner.name == "scheduler" for planner in all)
-        """The real scheduler places, so that nobody else does."""
+        """Whether the real scheduler places tasks, in which case `place` does nothing."""
         self.checks: list[Callable[[World, Event], None]] = []
         self._service_ids = CountingIds("s")
         self._late_ids = CountingIds("late")
         self._author = Author()
-        signed: list[Planner[Any]] = [Signed(planner, self._author) for planner in list(all) or planners()]
-        self.rehearsal = Rehearsal(Store(), signed, NOON, CountingIds())
+        signed: list[Planner[Any]] = [
+            AuthorRecordingPlanner(planner, self._author) for planner in list(all) or planners()
+        ]
+        self.rehearsal = DryRun(Store(), signed, NOON, CountingIds())
         self.rehearsal.listener = self._seen
         self.commit(Create(Cluster(ClusterId("c"), settings or ClusterSettings())))
         for name in nodes.split():
@@ -136,7 +139,7 @@ class World:
         return self.rehearsal.now
 
     def service(self, name: str = "web") -> Service:
-        found = self.store.service_named(name)
+        found = self.store.get_service_by_name(name)
         assert found is not None, f"no service {name}"
         return found
 
@@ -155,7 +158,7 @@ class World:
         return [task for task in self.live(name) if task.status.state is TaskState.RUNNING]
 
     def by_slot(self, name: str = "web") -> dict[int, list[str]]:
-        """Slot to the ids of its live tasks."""
+        """Return the IDs of the live tasks in each slot."""
         slots: dict[int, list[str]] = {}
         for task in self.live(name):
             slots.setdefault(task.slot, []).append(task.id)
@@ -168,7 +171,7 @@ class World:
         return runtime.command[1] if isinstance(runtime, ProcessSpec) else runtime.image
 
     def programs(self, name: str = "web") -> list[str]:
-        """The versions that run, by slot."""
+        """Return the versions of the running tasks, ordered by slot."""
         return [self.program(task) for task in sorted(self.running(name), key=lambda task: (task.slot, task.node_id))]
 
     def update_state(self, name: str = "web") -> UpdateState | None:
@@ -214,11 +217,13 @@ class World:
         self.commit(Update(evolve(node, spec=evolve(node.spec, labels=labels))))
 
     def remove_node(self, name: str, end: TaskState = TaskState.ORPHANED) -> None:
-        """Remove its record, and end its tasks: as lost by `swarm node rm`, SHUTDOWN by `swarm leave`."""
+        """Remove the node's record and put its tasks in the state `end`: ORPHANED as for `swarm node rm`, or SHUTDOWN
+        as for `swarm leave`.
+        """
         node, cluster = self.store.node(NodeId(name)), self.store.cluster
         assert node is not None and cluster is not None
         self.silent.add(NodeId(name))
-        self.commit(*departure(self.store, cluster, node, self.now, "its node was removed", end))
+        self.commit(*build_node_removal(self.store, cluster, node, self.now, "its node was removed", end))
 
     def create(self, declared: ServiceSpec) -> ServiceId:
         id = ServiceId(self._service_ids.new())
@@ -230,7 +235,7 @@ class World:
         return id
 
     def declare(self, declared: ServiceSpec) -> None:
-        """As a user changes it."""
+        """Update the service to this spec, as a user's request would."""
         service = self.service(declared.name)
         self.commit(*update_service(self.store, service.id, service.version, declared, NodeId("m"), self.now))
 
@@ -238,50 +243,50 @@ class World:
         self.declare(evolve(self.service(name).spec, mode=Replicated(replicas)))
 
     def roll_back(self, name: str = "web") -> None:
-        """As a user asks for it."""
+        """Roll the service back, as a user's request would."""
         _, group = rollback_service(self.store, name, None, NodeId("m"), self.now)
         self.commit(*group)
 
-    def write_secret(self, name: str = "key") -> FileUse:
-        """The next version of a secret, and its use."""
-        number = self.store.files.next_number(FileKind.SECRET, name)
+    def write_secret(self, name: str = "key") -> FileReference:
+        """Create the next version of a secret, and return a reference to it."""
+        number = self.store.files.compute_next_number(FileKind.SECRET, name)
         self.commit(Create(ClusterFile(FileKind.SECRET, name, number, b"%d" % number, created_at=self.now)))
-        return FileUse(FileKind.SECRET, name, number)
+        return FileReference(FileKind.SECRET, name, number)
 
     def rotate(self, name: str = "web") -> None:
-        """The next version of the secret `key`, for the service's tasks in place of all that they had."""
+        """Create the next version of the secret `key`, and make it the only file that the service's tasks use."""
         declared = self.service(name).spec
         self.declare(evolve(declared, task=evolve(declared.task, files=(self.write_secret(),))))
 
     def secrets(self, name: str = "key") -> list[int]:
-        """The versions that are left."""
-        return [file.number for file in self.store.files.versions(FileKind.SECRET, name)]
+        """Return the remaining versions of the secret."""
+        return [file.number for file in self.store.files.get_versions(FileKind.SECRET, name)]
 
     def remove(self, name: str = "web") -> None:
         self.commit(Delete(Kind.SERVICE, self.service(name).id))
 
     def write(self, service: Service) -> None:
-        """Store a service as a request has changed it."""
+        """Store a service that a request has modified."""
         self.commit(Update(service))
 
     def touch(self, name: str = "web") -> None:
-        """Write the service without changing what it asks for."""
+        """Write the service without changing its spec."""
         self.commit(Update(evolve(self.service(name), updated_at=self.now)))
 
     def report(self, id: str, state: TaskState, **status: Any) -> None:
-        """A status as the dispatcher commits it."""
+        """Commit a task status, as the dispatcher would."""
         self.commit(Advance(TaskId(id), status=TaskStatus(state, at=self.now, applied_at=self.now, **status)))
 
     def new_leader(self) -> None:
-        self.rehearsal.new_leader()
+        self.rehearsal.restart_planners()
 
-    # --- going on --------------------------------------------------------------------------------------------------
+    # --- running ---
     def settle(self) -> None:
-        """Plan until at rest; nobody places, no agent moves."""
+        """Run the planners until they make no more changes, without simulating placement or agents."""
         self.rehearsal.settle()
 
     def place(self) -> bool:
-        """Give each waiting task the usable node with the fewest tasks; True when something changed."""
+        """Assign each pending task to the eligible node with the fewest tasks. Return True if anything changed."""
         placed = False
         if self.scheduled:
             return False
@@ -297,9 +302,9 @@ class World:
                     self.report(task.id, TaskState.PENDING, error=error)
                     placed = True
                 continue
-            node = min(nodes, key=lambda node: (self.store.usage(node.id).active_tasks, node.id))
+            node = min(nodes, key=lambda node: (self.store.get_node_usage(node.id).active_tasks, node.id))
             status = TaskStatus(TaskState.ASSIGNED, at=self.now, applied_at=self.now)
-            reason = Reason(ReasonCode.PLACED, f"placed on {node.id}")
+            reason = TaskReason(ReasonCode.PLACED, f"placed on {node.id}")
             self.commit(Assign(task.id, task.version, node.id, status, reason=reason))
             placed = True
         return placed
@@ -309,14 +314,14 @@ class World:
         return ready and node.id not in self.full and task.node_id in ("", node.id)
 
     def agents(self) -> bool:
-        """Each reachable node moves each of its tasks one step; True when one moved."""
+        """Advance each task on a reachable node by one step. Return True if any task advanced."""
         moved = False
         for task in list(self.store.tasks()):
             if not task.node_id or task.node_id in self.silent or task.status.state.is_terminal:
                 continue
             if self.scheduled and task.status.state < TaskState.ASSIGNED:
-                continue  # its node is not told of it yet
-            state = self._step(as_sent(task))
+                continue  # The task has not been sent to its node yet.
+            state = self._step(to_assigned_task(task))
             if state is not None and state is not task.status.state:
                 error, code = ("exit code 1", 1) if state is TaskState.FAILED else ("", None)
                 self.report(
@@ -341,13 +346,13 @@ class World:
         return TaskState.RUNNING
 
     def run_only(self, id: str) -> None:
-        """One task runs; the agents of the others are slow. The planners are at rest afterwards."""
+        """Bring one task to RUNNING while the other agents lag behind, and let the planners settle."""
         for state in (TaskState.READY, TaskState.RUNNING):
             self.report(id, state)
             self.settle()
 
     def run(self) -> None:
-        """Everybody goes on until all is at rest at this instant."""
+        """Run the planners, placement and agents until nothing changes at the current time."""
         for _ in range(200):
             self.settle()
             if not (self.place() | self.agents()):
@@ -355,13 +360,13 @@ class World:
         raise AssertionError("the world finds no rest")
 
     def pass_time(self, seconds: float, *, until: Callable[[], bool] | None = None) -> None:
-        """Move the clock, from one wake to the next, and let everybody go on at each."""
+        """Advance the clock from one planner wakeup to the next, calling `run` at each."""
         end = Instant(self.now + seconds)
         while True:
             self.run()
             if until is not None and until():
                 return
-            wake = self.rehearsal.next_wake()
+            wake = self.rehearsal.get_next_wakeup()
             if wake is None or wake > end:
                 self.rehearsal.now = end
                 self.run()
@@ -369,7 +374,9 @@ class World:
             self.rehearsal.now = max(self.now, wake)
 
     def plan_late(self, steps: int) -> None:
-        """Plan now, and commit it after the scheduler and the agents went on: no plan knows what is under way beside it."""
+        """Plan now, but commit only after the scheduler and the agents have advanced. This simulates changes that race
+        with a plan.
+        """
         groups = self._planned_anew()
         self.place()
         for _ in range(steps):
@@ -378,8 +385,8 @@ class World:
             self._author.name = ""
             self.rehearsal.commit([group])
 
-    def _planned_anew(self) -> list[Group]:
-        groups: list[Group] = []
+    def _planned_anew(self) -> list[Transaction]:
+        groups: list[Transaction] = []
         for planner in planners():
             memory, keys = planner.start(self.store)
             groups += planner.plan(self.store, list(keys), memory, self.now, self._late_ids).groups
@@ -392,8 +399,8 @@ class World:
                 look(self, event)
 
 
-def started(replicas: int = 4, nodes: str = "a b", **fields: object) -> World:
-    """A world whose service `web` runs."""
+def make_running_world(replicas: int = 4, nodes: str = "a b", **fields: object) -> World:
+    """Return a world in which the service `web` is running."""
     world = World(nodes)
     world.create(spec(replicas=replicas, **fields))  # type: ignore[arg-type]
     world.run()
@@ -401,9 +408,9 @@ def started(replicas: int = 4, nodes: str = "a b", **fields: object) -> World:
     return world
 
 
-def nothing_to_do(world: World, all: Sequence[Planner[Any]] = ()) -> list[Group]:
-    """What fresh planners would still change: nothing, after their own results."""
-    groups: list[Group] = []
+def list_remaining_changes(world: World, all: Sequence[Planner[Any]] = ()) -> list[Transaction]:
+    """Return the transactions that fresh planners would still propose. The list must be empty once the world has settled."""
+    groups: list[Transaction] = []
     for planner in list(all) or [*planners(), *([Scheduler()] if world.scheduled else [])]:
         memory, keys = planner.start(world.store)
         groups += planner.plan(world.store, list(keys), memory, world.now, CountingIds("x")).groups
@@ -411,8 +418,8 @@ def nothing_to_do(world: World, all: Sequence[Planner[Any]] = ()) -> list[Group]
 
 
 def service_progress(store: Store, service_id: ServiceId, now: Instant) -> ServiceProgress:
-    return in_one_go(progress_in_slices(store, service_id, now))
+    return run_to_completion(compute_service_progress(store, service_id, now))
 
 
-def preview(store: Store, new_spec: ServiceSpec, now: Instant, ids: Ids) -> list[PlannedStep]:
-    return in_one_go(preview_slices(store.dump(), store.version, new_spec, now, ids))
+def preview(store: Store, new_spec: ServiceSpec, now: Instant, ids: IdGenerator) -> list[PlannedStep]:
+    return run_to_completion(preview_service_change(store.dump(), store.version, new_spec, now, ids))

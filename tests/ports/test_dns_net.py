@@ -1,4 +1,4 @@
-"""The DNS port on loopback: questions by UDP and TCP, the machine's resolvers and their file."""
+"""Tests the DNS port on loopback: queries over UDP and TCP, and the host's resolvers from resolv.conf."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ import trio
 import trio.testing
 
 from swarm.ports.network import dns_net
-from swarm.ports.network.dns_net import TCP_CLIENTS_MAX, Asked, CannotListen, SystemDnsNet
+from swarm.ports.network.dns_net import TCP_CLIENTS_MAX, DnsListenError, DnsRequest, SystemDnsNet
 from swarm.ports.network.free_ports import free_port
 
 pytestmark = pytest.mark.integration
 
 HERE, THERE = "127.0.0.1", "127.0.0.2"
 LOOPBACK = IPv4Network("127.0.0.0/31")
-"""Of which `THERE` is not."""
+"""The allowed client subnet, which does not contain `THERE`."""
 
 
-async def echo(asked: Asked) -> bytes | None:
-    """The query twice, so that long ones show what a way can carry; nothing for `silence`."""
+async def echo(asked: DnsRequest) -> bytes | None:
+    """Return the query doubled, so that long queries test the transport's capacity. Return None for `silence`."""
     assert asked.asker == HERE
     return None if asked.query == b"silence" else asked.query * 2
 
@@ -39,7 +39,7 @@ async def net(nursery: trio.Nursery) -> AsyncIterator[SystemDnsNet]:
     yield net
 
 
-async def test_questions_come_by_datagram_and_by_connection(net: SystemDnsNet) -> None:
+async def test_queries_are_served_over_udp_and_tcp(net: SystemDnsNet) -> None:
     with trio.fail_after(60):
         assert await net.ask(HERE, b"db", by_tcp=False) == b"dbdb"
         assert await net.ask(HERE, b"long" * 8_000, by_tcp=True) == b"long" * 16_000
@@ -49,7 +49,7 @@ async def test_questions_come_by_datagram_and_by_connection(net: SystemDnsNet) -
     assert waiting.cancelled_caught
 
 
-async def test_one_connection_carries_many_questions_and_ends_with_half_a_one(net: SystemDnsNet) -> None:
+async def test_tcp_connection_serves_multiple_queries_and_closes_on_truncated_one(net: SystemDnsNet) -> None:
     with trio.fail_after(60):
         async with await trio.open_tcp_stream(HERE, net.port) as stream:
             await stream.send_all(b"\0\2db\0\3w")
@@ -62,7 +62,7 @@ async def test_one_connection_carries_many_questions_and_ends_with_half_a_one(ne
             assert await stream.receive_some() == b""
 
 
-async def test_with_too_many_connections_the_next_is_hung_up_on(net: SystemDnsNet) -> None:
+async def test_tcp_connection_over_limit_is_closed(net: SystemDnsNet) -> None:
     async with AsyncExitStack() as stack:
         with trio.fail_after(60):
             streams = [await trio.open_tcp_stream(HERE, net.port) for _ in range(TCP_CLIENTS_MAX)]
@@ -78,7 +78,7 @@ async def test_with_too_many_connections_the_next_is_hung_up_on(net: SystemDnsNe
                 await trio.sleep(0.01)
 
 
-async def test_strangers_are_not_heard_and_take_nobodys_place(net: SystemDnsNet) -> None:
+async def test_clients_outside_subnet_are_ignored_and_use_no_connection_slot(net: SystemDnsNet) -> None:
     with trio.fail_after(60), ExitStack() as stack:
         strangers = []
         for _ in range(TCP_CLIENTS_MAX + 1):
@@ -96,8 +96,8 @@ async def test_strangers_are_not_heard_and_take_nobodys_place(net: SystemDnsNet)
     assert waiting.cancelled_caught
 
 
-async def test_a_connection_does_not_last(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dns_net, "TCP_CLIENT_S", 0.05)
+async def test_idle_tcp_connection_times_out(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dns_net, "TCP_CONNECTION_TIMEOUT_S", 0.05)
     net = SystemDnsNet(free_port())
     nursery.start_soon(net.serve, HERE, LOOPBACK, echo)
     await trio.testing.wait_all_tasks_blocked()
@@ -107,7 +107,7 @@ async def test_a_connection_does_not_last(nursery: trio.Nursery, monkeypatch: py
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
-async def test_an_address_that_is_taken_either_way_is_refused_as_a_whole(kind: socket.SocketKind) -> None:
+async def test_serve_fails_cleanly_if_udp_or_tcp_port_is_taken(kind: socket.SocketKind) -> None:
     net = SystemDnsNet(free_port())
     with socket.socket(socket.AF_INET, kind) as other:
         if kind is socket.SOCK_STREAM:
@@ -115,35 +115,35 @@ async def test_an_address_that_is_taken_either_way_is_refused_as_a_whole(kind: s
         other.bind((HERE, net.port))
         if kind is socket.SOCK_STREAM:
             other.listen()
-        with pytest.raises(CannotListen, match=f"{HERE} port {net.port}: another program answers there"):
+        with pytest.raises(DnsListenError, match=f"{HERE} port {net.port}: another program is listening"):
             await net.serve(HERE, LOOPBACK, echo)
     with trio.move_on_after(0.05) as serving:
         await net.serve(HERE, LOOPBACK, echo)
     assert serving.cancelled_caught, "nothing of the first try is left"
 
 
-async def test_an_address_that_is_not_there_is_refused() -> None:
-    with pytest.raises(CannotListen, match="port 53000: cannot assign requested address"):
+async def test_serve_fails_on_unassigned_address() -> None:
+    with pytest.raises(DnsListenError, match="port 53000: cannot assign requested address"):
         await SystemDnsNet(53_000).serve("192.0.2.1", LOOPBACK, echo)
 
 
 @pytest.mark.parametrize("by_tcp", [False, True])
-async def test_nobody_can_be_asked_where_nobody_listens(net: SystemDnsNet, by_tcp: bool) -> None:
+async def test_query_to_unreachable_server_returns_none(net: SystemDnsNet, by_tcp: bool) -> None:
     with trio.fail_after(60):
         for server in (THERE, "::1", "no address", ""):
             assert await net.ask(server, b"db", by_tcp=by_tcp) is None
 
 
-def test_the_machines_resolvers_are_those_of_its_file(tmp_path: Path) -> None:
+def test_upstream_resolvers_are_read_from_resolv_conf(tmp_path: Path) -> None:
     file, behind_stub = tmp_path / "resolv.conf", tmp_path / "behind"
-    net = SystemDnsNet(resolv_conf=file, behind_stub=behind_stub)
-    assert net.upstreams() == []
+    net = SystemDnsNet(resolv_conf=file, systemd_resolv_conf=behind_stub)
+    assert net.list_upstreams() == []
     behind_stub.write_text("nameserver 192.0.2.1\nnameserver 192.0.2.2\nnameserver 192.0.2.3\n")
     file.write_text(
         "# nameserver 192.0.2.9\nsearch example.org\nnameserver\n nameserver\t192.0.2.53 # inside\nnameserver fe80::1%eth0"
     )
-    assert net.upstreams() == ["192.0.2.53", "fe80::1%eth0"]
-    assert net.domains() == ["example.org"]
+    assert net.list_upstreams() == ["192.0.2.53", "fe80::1%eth0"]
+    assert net.list_search_domains() == ["example.org"]
     file.write_text("nameserver 127.0.0.53\noptions edns0\n")
-    assert net.domains() == []
-    assert net.upstreams() == ["127.0.0.53", "192.0.2.1", "192.0.2.2"], "the stub may be out of reach"
+    assert net.list_search_domains() == []
+    assert net.list_upstreams() == ["127.0.0.53", "192.0.2.1", "192.0.2.2"], "the stub may be out of reach"

@@ -1,4 +1,6 @@
-"""What the mesh needs beside its rules, each tried in a network namespace: flows, the guard, news, ports."""
+"""Tests the routing mesh's support code in a network namespace: conntrack flows, the flow guard, rule notifications,
+and port reservations.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +11,17 @@ from collections.abc import Iterator
 import pytest
 import trio
 
-from swarm.plan.published_ports.stale_flows import Target
-from swarm.ports.published_ports.flow_guard import TABLE, FlowGuard
-from swarm.ports.published_ports.flows import forget
-from swarm.ports.published_ports.reservations import Reservations
-from swarm.ports.published_ports.table_watcher import RuleNews
+from swarm.plan.published_ports.stale_flows import FlowTarget
+from swarm.ports.published_ports.flow_guard import GUARD_TABLE, FlowGuard
+from swarm.ports.published_ports.flows import delete_conntrack_flows
+from swarm.ports.published_ports.reservations import HostPortReservations
+from swarm.ports.published_ports.table_watcher import NftTableWatcher
 from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 
 TRANSLATED = "198.18.0.1"
-"""Leads to port 9 and above of loopback, once `LEAD` holds."""
+"""An address that the `LEAD` rules translate to ports on loopback."""
 LEAD = """
 table ip lead { chain out { type nat hook output priority -100
   ip daddr 198.18.0.1 tcp dport 80 dnat to 127.0.0.1:8000
@@ -36,8 +38,8 @@ def space() -> Iterator[Space]:
         yield made
 
 
-def datagrams(*ports: int) -> list[socket.socket]:
-    """A sender to each of these ports of `TRANSLATED`, whose flows are remembered."""
+def open_udp_flows(*ports: int) -> list[socket.socket]:
+    """Send a datagram to each of these ports on `TRANSLATED`, so that conntrack records the flows. Return the sockets."""
     senders = []
     for port in ports:
         sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -52,27 +54,29 @@ def close(*sockets: socket.socket) -> None:
         each.close()
 
 
-def test_datagrams_of_a_task_that_left_find_another_one(space: Space) -> None:
+def test_udp_flow_of_removed_task_is_rerouted(space: Space) -> None:
     space.run("nft", "-f", "-", stdin=LEAD)
     with space.entered():
         former, other, next_one = (socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(3))
         former.bind(("127.0.0.1", 5300))
         other.bind(("127.0.0.1", 5400))
         next_one.bind(("127.0.0.1", 5301))
-        senders = datagrams(53, 54)
+        senders = open_udp_flows(53, 54)
         space.run("nft", "flush chain ip lead out; add rule ip lead out udp dport 53 dnat to 127.0.0.1:5301")
-        assert forget({Target("127.0.0.1", 5300)}) == 1
+        assert delete_conntrack_flows({FlowTarget("127.0.0.1", 5300)}) == 1
         for sender in senders:
             sender.send(b"again")
         next_one.settimeout(60)
         assert next_one.recv(9) == b"again"
         assert (other.recv(9), other.recv(9)) == (b"x", b"again")
-        assert forget({Target("127.0.0.1")}) == 2, "without a port all flows to the address are forgotten"
-        assert forget({Target("127.0.0.1"), Target("::1", 53)}) == 0
+        assert delete_conntrack_flows({FlowTarget("127.0.0.1")}) == 2, (
+            "without a port all flows to the address are forgotten"
+        )
+        assert delete_conntrack_flows({FlowTarget("127.0.0.1"), FlowTarget("::1", 53)}) == 0
         close(former, other, next_one, *senders)
 
 
-def test_a_client_that_nobody_answered_reaches_another_task(space: Space) -> None:
+def test_unanswered_tcp_connection_is_rerouted_to_another_task(space: Space) -> None:
     space.run("nft", "-f", "-", stdin=LEAD)
     with (
         space.entered(),
@@ -87,7 +91,7 @@ def test_a_client_that_nobody_answered_reaches_another_task(space: Space) -> Non
         client.setblocking(False)
         assert client.connect_ex((TRANSLATED, 80)) == errno.EINPROGRESS
         space.run("nft", "flush chain ip lead out; add rule ip lead out tcp dport 80 dnat to 127.0.0.1:8001")
-        assert forget({Target("127.0.0.1", is_unanswered=True)}) == 1
+        assert delete_conntrack_flows({FlowTarget("127.0.0.1", is_unanswered=True)}) == 1
         next_one.settimeout(60)
         next_one.accept()[0].close()
         earlier.sendall(b"still here")
@@ -95,7 +99,7 @@ def test_a_client_that_nobody_answered_reaches_another_task(space: Space) -> Non
         assert accepted.recv(99) == b"still here"
 
 
-def test_a_connection_outlives_the_loss_of_all_rules(space: Space) -> None:
+def test_connection_survives_ruleset_flush(space: Space) -> None:
     space.run("nft", "-f", "-", stdin=LEAD)
     guard = FlowGuard()
     with space.entered(), socket.create_server(("127.0.0.1", 8000)) as server:
@@ -104,7 +108,7 @@ def test_a_connection_outlives_the_loss_of_all_rules(space: Space) -> None:
         assert guard.is_open
         with socket.create_connection((TRANSLATED, 80), timeout=60) as client, server.accept()[0] as accepted:
             space.run("nft", "flush ruleset")
-            assert f"table ip {TABLE}" in space.run("nft", "list", "ruleset")
+            assert f"table ip {GUARD_TABLE}" in space.run("nft", "list", "ruleset")
             client.sendall(b"still here")
             accepted.settimeout(60)
             assert accepted.recv(99) == b"still here"
@@ -113,64 +117,66 @@ def test_a_connection_outlives_the_loss_of_all_rules(space: Space) -> None:
         assert not space.run("nft", "list", "ruleset")
 
 
-async def test_the_loss_of_a_table_is_heard(space: Space) -> None:
-    with space.entered(), RuleNews({"ours"}) as news:
+async def test_removal_of_watched_table_is_detected(space: Space) -> None:
+    with space.entered(), NftTableWatcher({"ours"}) as news:
         space.run("nft", "add table ip other; add table ip ours; delete table ip other")
         with trio.move_on_after(0.1) as waited:
-            await news.removed()
+            await news.wait_for_removal()
         assert waited.cancelled_caught, "other tables, and new ones, are no news"
         space.run("nft", "flush ruleset")
         with trio.fail_after(60):
-            await news.removed()
+            await news.wait_for_removal()
 
 
-async def test_more_news_than_fit_count_as_a_loss(space: Space) -> None:
-    with space.entered(), RuleNews({"ours"}) as news:
+async def test_notification_overflow_counts_as_table_removal(space: Space) -> None:
+    with space.entered(), NftTableWatcher({"ours"}) as news:
         many = "".join(f"add set ip other s{number} {{ type mark; }}\n" for number in range(3000))
         space.run("nft", "-f", "-", stdin=f"add table ip other\n{many}")
         with trio.fail_after(60):
-            await news.removed()
+            await news.wait_for_removal()
 
 
-def test_a_reserved_port_is_in_use_and_nobody_answers(space: Space) -> None:
-    ports = Reservations()
+def test_reserved_port_blocks_bind_and_refuses_connections(space: Space) -> None:
+    ports = HostPortReservations()
     with space.entered():
-        assert not ports.keep({("tcp", 80), ("udp", 80)})
+        assert not ports.reserve({("tcp", 80), ("udp", 80)})
         for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
             with socket.socket(socket.AF_INET, kind) as other, pytest.raises(OSError, match="in use"):
                 other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 other.bind(("0.0.0.0", 80))
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", 80), timeout=60)
-        ports.keep(frozenset())
+        ports.reserve(frozenset())
         with socket.create_server(("0.0.0.0", 80)):
-            assert ports.keep({("tcp", 80), ("tcp", 81)}) == {("tcp", 80): "Address already in use"}
-        assert not ports.keep({("tcp", 80)})
-        ports.keep(frozenset())
+            assert ports.reserve({("tcp", 80), ("tcp", 81)}) == {("tcp", 80): "Address already in use"}
+        assert not ports.reserve({("tcp", 80)})
+        ports.reserve(frozenset())
 
 
-def test_name_servers_for_the_machine_and_its_containers_keep_their_port(space: Space) -> None:
-    """A published port 53 would keep all containers from their names, and systemd's resolver would keep it from clients."""
+def test_reserving_port_53_does_not_conflict_with_local_resolvers(space: Space) -> None:
+    """Otherwise a published port 53 would break DNS for all containers, and systemd's resolver would block the
+    published port.
+    """
     space.run("ip", "link", "add", "swarm-7", "type", "bridge")
     space.run("ip", "addr", "add", "10.64.1.1/24", "dev", "swarm-7")
-    ports, names = Reservations(), {("tcp", 53), ("udp", 53)}
+    ports, names = HostPortReservations(), {("tcp", 53), ("udp", 53)}
     with space.entered():
-        assert not ports.keep(names)
+        assert not ports.reserve(names)
         for address, is_other in (("127.0.0.53", False), ("10.64.1.1", False), ("127.0.0.1", True), ("0.0.0.0", True)):
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams, socket.create_server((address, 53)):
                 datagrams.bind((address, 53))
-                assert ports.keep(names).keys() == (names if is_other else set()), address
+                assert ports.reserve(names).keys() == (names if is_other else set()), address
         with socket.create_server(("::", 53), family=socket.AF_INET6):
-            assert ports.keep(names).keys() == {("tcp", 53)}
+            assert ports.reserve(names).keys() == {("tcp", 53)}
 
 
-def test_a_port_is_reserved_while_its_former_connections_end(space: Space) -> None:
-    ports = Reservations()
+def test_port_can_be_reserved_while_old_connections_linger(space: Space) -> None:
+    ports = HostPortReservations()
     with space.entered():
         with socket.create_server(("127.0.0.1", 80)) as server:
             client = socket.create_connection(("127.0.0.1", 80))
             accepted = server.accept()[0]
-        assert not ports.keep({("tcp", 80)})
-        assert not ports.keep({("tcp", 80)}), "it is kept from one look to the next"
+        assert not ports.reserve({("tcp", 80)})
+        assert not ports.reserve({("tcp", 80)}), "it is kept from one look to the next"
         close(client, accepted)
-        ports.keep(frozenset())
+        ports.reserve(frozenset())

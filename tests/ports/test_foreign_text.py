@@ -1,4 +1,4 @@
-"""What other programs and the kernel print may be anything: no reader fails in another way than its callers expect."""
+"""Tests that parsers of command and kernel output raise only the errors that their callers expect, whatever the input."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ import pytest
 
 from swarm.model.ids import NodeNumber
 from swarm.ports.network import machine_net, netlink, tools
-from swarm.ports.network.links import Devices
+from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.tools import LinkError
 from swarm.ports.published_ports import machine_settings, mesh_links, system_plane
-from swarm.ports.published_ports.data_plane import MeshPlace
+from swarm.ports.published_ports.data_plane import MeshTopology
 from swarm.ports.published_ports.mesh_firewalls import MeshFirewalls
-from swarm.ports.published_ports.reservations import Reservations
+from swarm.ports.published_ports.reservations import HostPortReservations
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, own_usage, processes
-from swarm.ports.system.kernel_tables import kernel_tables
-from swarm.ports.system.pid_capacity import ProcessRoom
+from swarm.ports.system.kernel_tables import read_kernel_tables
+from swarm.ports.system.pid_capacity import PidCapacity
 from swarm.ports.wireguard import WireGuard
 
 TEXTS = (
@@ -41,27 +41,29 @@ TEXTS = (
     b"Iface\nx y z\neth0 zz 1 2 3 4 5 6\n",
     b"a b c d e f\n" * 3,
 )
-PLACE = MeshPlace(NodeNumber(1), {NodeNumber(1): "198.18.0.1", NodeNumber(2): "198.18.0.2"})
+PLACE = MeshTopology(NodeNumber(1), {NodeNumber(1): "198.18.0.1", NodeNumber(2): "198.18.0.2"})
 
 COMMANDS: dict[str, Callable[[], Awaitable[object]]] = {
-    "routes": Devices().routes,
-    "IPv6 routes": lambda: Devices().routes(is_ipv6=True),
-    "way": lambda: Devices().device_towards("198.18.0.2"),
-    "source": lambda: Devices().source_towards("198.18.0.2"),
-    "neighbours": Devices().neighbours_max,
-    "own addresses": Devices().local_ranges,
-    "mesh": lambda: mesh_links.has_ways(PLACE),
-    "settings": machine_settings.found_off,
-    "former tasks": system_plane._present_tasks,
+    "routes": NetworkDevices().list_routes,
+    "IPv6 routes": lambda: NetworkDevices().list_routes(is_ipv6=True),
+    "way": lambda: NetworkDevices().get_route_device("198.18.0.2"),
+    "source": lambda: NetworkDevices().get_route_source("198.18.0.2"),
+    "neighbours": NetworkDevices().get_neighbor_limit,
+    "own addresses": NetworkDevices().list_local_ranges,
+    "mesh": lambda: mesh_links.are_routes_intact(PLACE),
+    "settings": machine_settings.read_originally_disabled_settings,
+    "former tasks": system_plane._read_current_destinations,
     "tunnels": WireGuard().inspect,
-    "tunnels' firewall": WireGuard().admit,
+    "tunnels' firewall": WireGuard().open_firewall,
     "firewalls": lambda: MeshFirewalls().admit(frozenset({"tcp . 80"})),
 }
 
 
 @pytest.mark.parametrize("printed", TEXTS)
 @pytest.mark.parametrize("name", COMMANDS)
-async def test_the_output_of_a_command(name: str, printed: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_malformed_command_output_raises_only_link_error(
+    name: str, printed: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def start(command: Sequence[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
         return subprocess.CompletedProcess(command, 0, printed, b"")
 
@@ -73,7 +75,7 @@ async def test_the_output_of_a_command(name: str, printed: bytes, monkeypatch: p
 
 
 @pytest.mark.parametrize("text", TEXTS)
-def test_a_file_of_the_kernel(text: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_malformed_kernel_files_are_tolerated(text: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("loadavg", "net/stat/arp_cache", "net/arp", "net/sockstat", "net/tcp", "sys/fs/file-nr", "7/status"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(text)
@@ -81,8 +83,8 @@ def test_a_file_of_the_kernel(text: bytes, tmp_path: Path, monkeypatch: pytest.M
     ranges.parent.mkdir(parents=True)
     for found in (text, b"1 2\n"):
         ranges.write_bytes(found)
-        assert all(table.limit > 0 for table in kernel_tables(tmp_path))
-    assert ProcessRoom(proc=str(tmp_path)).shortage() == ""
+        assert all(table.limit > 0 for table in read_kernel_tables(tmp_path))
+    assert PidCapacity(proc=str(tmp_path)).describe_shortage() == ""
 
     def read(path: str) -> bytes:
         return text
@@ -90,31 +92,31 @@ def test_a_file_of_the_kernel(text: bytes, tmp_path: Path, monkeypatch: pytest.M
     for module in (disk, machine_net, processes):
         monkeypatch.setattr(module, "read_bytes", read)
     monkeypatch.setattr("swarm.ports.network.links.read_bytes", read)
-    monkeypatch.setattr(own_usage, "_read", lambda path: text.decode("utf-8", "replace"))
-    assert not Devices().may_change()
+    monkeypatch.setattr(own_usage, "_read_text_or_empty", lambda path: text.decode("utf-8", "replace"))
+    assert not NetworkDevices().has_capabilities()
     assert not machine_net.has_ipv6()
-    assert isinstance(cgroups.hierarchies(), tuple)
-    assert processes.memory_of([], 0) == 0 == processes._sizes(7, "status", (b"VmSwap",))
+    assert isinstance(cgroups.read_hierarchies(), tuple)
+    assert processes.measure_memory([], 0) == 0 == processes._sum_size_fields(7, "status", (b"VmSwap",))
     assert processes.stat(7) is None
-    assert own_usage.usage_of(tmp_path).started_at == 0.0
-    assert isinstance(Reservations().keep({("udp", 53)}), dict)
+    assert own_usage.measure_own_usage(tmp_path).started_at == 0.0
+    assert isinstance(HostPortReservations().reserve({("udp", 53)}), dict)
     with suppress(LinkError):
-        machine_net.uses_range(system_plane.NODES, "swarm-")
+        machine_net.host_uses_subnet(system_plane.MESH_SUBNET, "swarm-")
 
 
-async def test_half_a_message_of_the_kernel() -> None:
+async def test_truncated_netlink_message_raises_link_error() -> None:
     class Cut:
         def __enter__(self) -> Cut:
             return self
 
         def __exit__(self, *error: object) -> None:
-            """Nothing is open."""
+            """Do nothing, because nothing is open."""
 
         def send(self, data: bytes) -> None:
-            """Any request."""
+            """Ignore the request."""
 
         def recv(self, size: int) -> bytes:
             return bytes([20, 0, 0, 0, 20, 0, 0, 0, *bytes(8), 2, 0, 0, 0])
 
-    with pytest.raises(LinkError, match="what the kernel says cannot be read"):
-        await Devices(open_socket=lambda family, protocol: cast(Any, Cut())).devices()
+    with pytest.raises(LinkError, match="cannot parse the kernel's reply"):
+        await NetworkDevices(open_socket=lambda family, protocol: cast(Any, Cut())).list_devices()

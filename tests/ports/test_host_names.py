@@ -1,17 +1,17 @@
-"""Names of machines as addresses."""
+"""Tests the resolution of host names to addresses."""
 
 from __future__ import annotations
 
 import pytest
 
-from swarm.ports.network.host_names import address_of_host
+from swarm.ports.network.host_names import resolve_host
 
 
 @pytest.mark.parametrize("host", ["10.0.0.7", "fd00::5", "127.0.0.1"])
-async def test_an_address_is_its_own(host: str) -> None:
-    assert await address_of_host(host) == host
+async def test_ip_address_resolves_to_itself(host: str) -> None:
+    assert await resolve_host(host) == host
 
 
-async def test_a_name_is_looked_up_and_may_be_unknown() -> None:
-    assert await address_of_host("localhost") == "127.0.0.1"
-    assert await address_of_host("no-such-machine.invalid") == ""
+async def test_known_name_resolves_and_unknown_name_yields_empty_string() -> None:
+    assert await resolve_host("localhost") == "127.0.0.1"
+    assert await resolve_host("no-such-machine.invalid") == ""

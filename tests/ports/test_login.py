@@ -1,4 +1,4 @@
-"""Who is behind a process, for the history of services."""
+"""Tests identifying the user behind a process, for the service history."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from swarm.model.changes import Create
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.specs import NodeDescription
-from swarm.model.store.node_names import author_name
-from swarm.ports.system.login_user import login_of
+from swarm.model.store.node_names import format_author_name
+from swarm.ports.system.login_user import get_login_name
 from tests.plan.requests.world import World
 
 GONE = 2**22 + 1
@@ -19,19 +19,19 @@ GONE = 2**22 + 1
 
 
 @pytest.mark.parametrize(("user", "name"), [(0, ""), (65534, "nobody"), (4_000_000, "4000000")])
-def test_a_user_without_a_login_is_the_one_that_runs_the_process(user: int, name: str) -> None:
-    assert login_of(GONE, user) == ("" if user == os.geteuid() else name)
+def test_process_without_login_falls_back_to_its_user_id(user: int, name: str) -> None:
+    assert get_login_name(GONE, user) == ("" if user == os.geteuid() else name)
 
 
-def test_ones_own_daemon_needs_no_name() -> None:
-    assert login_of(GONE, os.geteuid()) == ""
+def test_user_that_runs_daemon_gets_empty_name() -> None:
+    assert get_login_name(GONE, os.geteuid()) == ""
 
 
 @pytest.mark.parametrize(
     ("author", "name"),
     [("n" * 25, "w1"), (f"anna@{'n' * 25}", "anna@w1"), ("@anna", "@anna"), ("anna@gone", "anna@gone")],
 )
-def test_how_authors_are_shown(author: str, name: str) -> None:
+def test_author_node_id_is_shown_as_host_name(author: str, name: str) -> None:
     world = World()
     world.apply((Create(Node(NodeId("n" * 25), description=NodeDescription(hostname="w1"))),))
-    assert author_name(world.store, author) == name
+    assert format_author_name(world.store, author) == name

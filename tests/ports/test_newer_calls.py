@@ -1,4 +1,4 @@
-"""Calls that some Pythons lack: the same comes of them either way."""
+"""Tests that system calls missing from some Python builds behave the same with and without the fallback."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from swarm.ports.system.syscalls import memory_file, pidfd_open, pidfd_send_signal, spawn_session
+from swarm.ports.system.syscalls import create_memfd, pidfd_open, pidfd_send_signal, spawn_session
 
 
 @pytest.fixture(params=["Python has them", "Python lacks them"], autouse=True)
@@ -19,11 +19,11 @@ def python(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
         monkeypatch.delattr(os, "pidfd_open", raising=False)
         monkeypatch.delattr(os, "memfd_create", raising=False)
         monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
-        monkeypatch.setattr(os, "posix_spawn", without_sessions(os.posix_spawn))
+        monkeypatch.setattr(os, "posix_spawn", make_spawn_without_setsid(os.posix_spawn))
 
 
-def without_sessions(spawn: Callable[..., int]) -> Callable[..., int]:
-    """`os.posix_spawn` of a Python that cannot start a session with it."""
+def make_spawn_without_setsid(spawn: Callable[..., int]) -> Callable[..., int]:
+    """Wrap `os.posix_spawn` to imitate a Python build that does not support `setsid`."""
 
     def refusing(*arguments: Any, setsid: bool = False, **options: Any) -> int:
         if setsid:
@@ -40,7 +40,7 @@ def sleeper() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_a_process_is_signalled_by_its_descriptor(sleeper: subprocess.Popen[bytes]) -> None:
+def test_process_is_signaled_through_pidfd(sleeper: subprocess.Popen[bytes]) -> None:
     descriptor = pidfd_open(sleeper.pid)
     try:
         assert not os.get_inheritable(descriptor)
@@ -52,15 +52,15 @@ def test_a_process_is_signalled_by_its_descriptor(sleeper: subprocess.Popen[byte
         os.close(descriptor)
 
 
-def test_a_process_that_is_gone_has_none(sleeper: subprocess.Popen[bytes]) -> None:
+def test_pidfd_open_fails_for_exited_process(sleeper: subprocess.Popen[bytes]) -> None:
     sleeper.kill()
     sleeper.wait()
     with pytest.raises(ProcessLookupError):
         pidfd_open(sleeper.pid)
 
 
-def test_a_memory_file_is_read_by_its_path() -> None:
-    descriptor = memory_file("key")
+def test_memory_file_is_readable_through_proc_path() -> None:
+    descriptor = create_memfd("key")
     try:
         assert not os.get_inheritable(descriptor)
         os.write(descriptor, b"secret")
@@ -70,7 +70,7 @@ def test_a_memory_file_is_read_by_its_path() -> None:
         os.close(descriptor)
 
 
-def test_a_new_process_leads_its_own_session() -> None:
+def test_spawned_process_is_session_leader() -> None:
     reader, writer = os.pipe()
     script = 'read -r pid name state parent group session rest </proc/$$/stat; echo "$$ $session $WORD"'
     pid = spawn_session(

@@ -1,4 +1,4 @@
-"""Published ports beside the firewalls that machines have, asked by a client and by one that the firewall refuses."""
+"""Tests published ports alongside common host firewalls, from an allowed client and from a banned one."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
-from swarm.ports.published_ports.other_firewalls import READ_EVERY
+from swarm.ports.published_ports.other_firewalls import CALLS_PER_LEGACY_REREAD
 from swarm.testing.daemons import wait_until
-from tests.ports.scenarios import tell
+from tests.ports.scenarios import run_scenario
 from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
@@ -43,8 +43,8 @@ LEAD = """
 content = {}
 for port, target in ((80, 80), (81, 8000)):
     key = f"tcp . {port}"
-    content |= {(Map.PORTS, key): "goto pick-1", (Map.TASKS, f"{key} . 0x420000"): f"10.127.1.1 . {target}"}
-await plane.begin(PLACE, content)
+    content |= {(NftMap.PORTS, key): "goto pick-1", (NftMap.TASKS, f"{key} . 0x420000"): f"10.127.1.1 . {target}"}
+await plane.set_up(PLACE, content)
 """
 SERVER, CLIENT, BANNED = "198.18.0.1", "198.18.0.8", "198.18.0.9"
 SERVER_6, CLIENT_6, BANNED_6 = "2001:db8::1", "2001:db8::8", "2001:db8::9"
@@ -52,19 +52,19 @@ SERVER_6, CLIENT_6, BANNED_6 = "2001:db8::1", "2001:db8::8", "2001:db8::9"
 
 HOSTS = {CLIENT: SERVER, BANNED: SERVER, CLIENT_6: SERVER_6, BANNED_6: SERVER_6}
 ALL = {(client, port) for client in HOSTS for port in ("80", "81") if port == "80" or ":" not in client}
-"""Port 81 of IPv6 is the relay's, which is not tried here."""
+"""All pairs of client and port, except IPv6 port 81, which the relay serves and these tests do not cover."""
 ALLOWED = {(client, port) for client, port in ALL if client not in (BANNED, BANNED_6)}
 
 
 @frozen
 class Firewall:
-    """Rules that refuse everybody, and how one of them refuses a client."""
+    """A host firewall: its base rules, and the command prefix that bans a single client."""
 
     rules: str
-    """For `iptables-restore`."""
+    """The base rules, in `iptables-restore` format."""
     ban: str
     kind: str = "nft"
-    """The variant of iptables."""
+    """The iptables backend."""
 
 
 OPEN = "-A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n-A INPUT -p {icmp} -j ACCEPT\n"
@@ -78,12 +78,12 @@ FIREWALLS = {
     ),
     "nobody": Firewall(f":INPUT ACCEPT\n{OPEN}", "-A INPUT"),
 }
-"""By what refuses packets."""
+"""The firewalls to test, keyed by what rejects packets in each."""
 
 
 @pytest.fixture
 def wired() -> Iterator[tuple[Space, Space]]:
-    """A machine with a process at ports 80 and 8000, and one with two clients."""
+    """A server host with a process listening on ports 80 and 8000, and a host with two clients."""
     with new_space() as server, new_space() as clients:
         ends = ("wire", "netns", server.name, "type", "veth", "peer", "wire", "netns", clients.name)
         subprocess.run(["ip", "link", "add", *ends], check=True)
@@ -95,20 +95,23 @@ def wired() -> Iterator[tuple[Space, Space]]:
         command = [*server.inside, sys.executable, "-c", SERVE]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
             assert process.stdout is not None and process.stdout.readline() == b"ready\n"
-            # The kernel uses a new link's IPv6 addresses a moment after it is up.
-            wait_until(lambda: {(client, "80") for client in HOSTS} <= answered(clients), "all clients are answered")
+            # A new link's IPv6 addresses become usable only shortly after it comes up.
+            wait_until(
+                lambda: {(client, "80") for client in HOSTS} <= find_reachable_ports(clients),
+                "all clients are answered",
+            )
             yield server, clients
             process.kill()
 
 
-def answered(clients: Space) -> set[tuple[str, str]]:
-    """The clients that are answered, and the ports."""
+def find_reachable_ports(clients: Space) -> set[tuple[str, str]]:
+    """Return the pairs of client address and port for which a connection succeeds."""
     lines = clients.run(sys.executable, "-c", ASK, *(f"{client},{HOSTS[client]},{port}" for client, port in ALL))
     return {(client, port) for client, port in map(str.split, lines.splitlines())}
 
 
-def rules_of(space: Space, kind: str) -> list[str]:
-    """The rules of both families."""
+def list_rules(space: Space, kind: str) -> list[str]:
+    """Return the iptables rules for both IPv4 and IPv6."""
     saved = "".join(space.run(f"{tool}-{kind}-save") for tool in ("iptables", "ip6tables"))
     return [line for line in saved.splitlines() if line.startswith("-A")]
 
@@ -118,64 +121,64 @@ def needs_backend(kind: str) -> pytest.MarkDecorator:
 
 
 @pytest.mark.parametrize("what", [pytest.param(what, marks=needs_backend(FIREWALLS[what].kind)) for what in FIREWALLS])
-def test_what_refuses_everybody_lets_published_ports_pass_and_what_refuses_somebody_does_not(
-    wired: tuple[Space, Space], what: str
-) -> None:
+def test_published_ports_bypass_default_deny_but_not_client_bans(wired: tuple[Space, Space], what: str) -> None:
     server, clients = wired
     firewall = FIREWALLS[what]
     tools = {f"iptables-{firewall.kind}": ("icmp", BANNED), f"ip6tables-{firewall.kind}": ("icmpv6", BANNED_6)}
     for tool, (icmp, _) in tools.items():
         server.run(f"{tool}-restore", stdin=f"*filter\n{firewall.rules.format(icmp=icmp)}COMMIT\n")
-    before = rules_of(server, firewall.kind)
-    tell(server, LEAD)
-    assert answered(clients) == ALL
+    before = list_rules(server, firewall.kind)
+    run_scenario(server, LEAD)
+    assert find_reachable_ports(clients) == ALL
     for tool, (_, banned) in tools.items():
         server.run(tool, *firewall.ban.split(), "-s", banned, "-j", "DROP")
-    tell(server, LEAD)
-    assert answered(clients) == ALLOWED
+    run_scenario(server, LEAD)
+    assert find_reachable_ports(clients) == ALLOWED
     for tool, (_, banned) in tools.items():
         chain = firewall.ban.split()[1]
         server.run(tool, "-D", chain, "-s", banned, "-j", "DROP")
-    tell(server, "await plane.end()")
-    assert rules_of(server, firewall.kind) == before
+    run_scenario(server, "await plane.tear_down()")
+    assert list_rules(server, firewall.kind) == before
 
 
 @pytest.mark.parametrize("kind", [pytest.param(kind, marks=needs_backend(kind)) for kind in ("nft", "legacy")])
-def test_rules_that_come_later_are_respected_by_the_running_node(wired: tuple[Space, Space], kind: str) -> None:
+def test_running_node_adapts_to_firewall_rules_added_later(wired: tuple[Space, Space], kind: str) -> None:
     server, clients = wired
     tool = f"iptables-{kind}"
-    looks = 1 if kind == "nft" else READ_EVERY  # the kernel tells of changes by the newer one
-    tell(
+    looks = (
+        1 if kind == "nft" else CALLS_PER_LEGACY_REREAD
+    )  # The kernel notifies only about changes made through the nft backend.
+    run_scenario(
         server,
         f"""{LEAD}
 for change in ("-P INPUT DROP", "-A INPUT -s {BANNED} -j DROP"):
     run("{tool} " + change)
     for _ in range({looks}):
-        assert await plane.is_whole()
+        assert await plane.is_intact()
 """,
     )
-    assert {client for client, _ in answered(clients)} == {CLIENT, CLIENT_6, BANNED_6}
+    assert {client for client, _ in find_reachable_ports(clients)} == {CLIENT, CLIENT_6, BANNED_6}
 
 
-def test_the_rules_of_the_manual_let_published_ports_pass(wired: tuple[Space, Space]) -> None:
+def test_documented_nft_rules_allow_published_ports(wired: tuple[Space, Space]) -> None:
     server, clients = wired
     (block,) = re.findall(r"```\n(chain input \{.*?)```", PAGE.read_text(), re.DOTALL)
     for hook in ("input", "forward"):
         block = block.replace(f"chain {hook} {{", f"chain {hook} {{\ntype filter hook {hook} priority 0; policy drop;")
     server.run("nft", "-f", "-", stdin=f"table inet own {{\n{block}\n}}\n")
-    tell(server, LEAD)
-    assert answered(clients) == ALL
+    run_scenario(server, LEAD)
+    assert find_reachable_ports(clients) == ALL
 
 
-def test_the_rules_of_the_manual_limit_who_may_use_a_port(wired: tuple[Space, Space]) -> None:
+def test_documented_nft_rules_restrict_port_to_allowed_clients(wired: tuple[Space, Space]) -> None:
     server, clients = wired
     (block,) = re.findall(r"clients.nft <<'END_OF_RULES'\n(.*?)END_OF_RULES", PAGE.read_text(), re.DOTALL)
     block = block.replace("eth0", "wire").replace("10.0.0.9", BANNED).replace("8080", "80").replace("10.0.0.0", SERVER)
-    tell(server, LEAD)
+    run_scenario(server, LEAD)
     server.run("nft", "-f", "-", stdin=block)
-    assert answered(clients) == ALL - {(BANNED, "80"), (BANNED, "81")}
+    assert find_reachable_ports(clients) == ALL - {(BANNED, "80"), (BANNED, "81")}
     server.run("nft", "-f", "-", stdin=block.replace("/24", "/32").replace("/64", "/128"))
-    assert answered(clients) == {(CLIENT, "81")}, "these may use all ports but the limited one"
+    assert find_reachable_ports(clients) == {(CLIENT, "81")}, "these may use all ports but the limited one"
 
 
 ENGINE = """
@@ -186,10 +189,10 @@ table ip docker-bridges {
   chain nat-PREROUTING { type nat hook prerouting priority dstnat; }
 }
 """
-"""As the Docker Engine from version 29 on has them with `"firewall-backend": "nftables"`."""
+"""The rules that Docker Engine 29 and later creates with `"firewall-backend": "nftables"`."""
 
 
-def test_an_engine_that_uses_nftables_lets_published_ports_into_its_containers(wired: tuple[Space, Space]) -> None:
+def test_published_ports_reach_containers_with_engine_nftables_backend(wired: tuple[Space, Space]) -> None:
     server, clients = wired
     with new_space() as container:
         ends = ("wire0", "netns", server.name, "type", "veth", "peer", "eth0", "netns", container.name)
@@ -206,12 +209,12 @@ def test_an_engine_that_uses_nftables_lets_published_ports_into_its_containers(w
         command = [*container.inside, sys.executable, "-c", SERVE]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
             assert process.stdout is not None and process.stdout.readline() == b"ready\n"
-            tell(server, LEAD.replace("10.127.1.1", "172.17.0.2"))
-            found = answered(clients)
-            tell(server, LEAD.replace("10.127.1.1", "172.17.0.2"))
+            run_scenario(server, LEAD.replace("10.127.1.1", "172.17.0.2"))
+            found = find_reachable_ports(clients)
+            run_scenario(server, LEAD.replace("10.127.1.1", "172.17.0.2"))
             again = server.run("nft", "list", "table", "ip", "docker-bridges")
             process.kill()
         assert found == ALL
         assert again.count("published ports of swarm") == 1
-        tell(server, "await plane.end()")
+        run_scenario(server, "await plane.tear_down()")
         assert server.run("nft", "list", "table", "ip", "docker-bridges") == before

@@ -24,5 +24,7 @@ async def test_flood_of_output_is_throttled_and_the_command_still_succeeds(
 
     monkeypatch.setattr(trio, "sleep", note_pause)
     for size, is_throttled in ((probes.UNTHROTTLED_BYTES, False), (2 * probes.UNTHROTTLED_BYTES, True)):
-        result = await probes.run(probes.Probe(("head", "-c", str(size), "/dev/zero"), os.environ, str(tmp_path)), 60)
-        assert result.code == 0 and (probes.THROTTLE_S in pauses) is is_throttled
+        result = await probes.run_probe(
+            probes.Probe(("head", "-c", str(size), "/dev/zero"), os.environ, str(tmp_path)), 60
+        )
+        assert result.code == 0 and (probes.THROTTLE_DELAY_S in pauses) is is_throttled

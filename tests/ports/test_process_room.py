@@ -1,4 +1,4 @@
-"""What counts as a shortage of processes."""
+"""Tests the detection of a PID shortage."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.ports.system.cgroups import Hierarchy
-from swarm.ports.system.pid_capacity import ProcessRoom, process_room
+from swarm.ports.system.cgroups import CgroupHierarchy
+from swarm.ports.system.pid_capacity import PidCapacity, make_pid_capacity
 
 
 @pytest.fixture
@@ -20,20 +20,20 @@ def proc(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize(("used", "is_short"), [(300, False), (32_268, False), (32_269, True), (32_768, True)])
-def test_the_machine_keeps_500(proc: Path, used: int, is_short: bool) -> None:
+def test_host_reserves_500_pids(proc: Path, used: int, is_short: bool) -> None:
     (proc / "loadavg").write_text(f"0.1 0.2 0.3 2/{used} 4711\n")
-    assert bool(ProcessRoom((), str(proc)).shortage()) is is_short
+    assert bool(PidCapacity((), str(proc)).describe_shortage()) is is_short
 
 
 @pytest.mark.parametrize(("used", "limit", "is_short"), [(90, "100", False), (91, "100", True), (9999, "max", False)])
-def test_a_group_keeps_a_tenth(proc: Path, used: int, limit: str, is_short: bool) -> None:
+def test_cgroup_reserves_a_tenth_of_its_pids(proc: Path, used: int, limit: str, is_short: bool) -> None:
     (proc / "pids.current").write_text(f"{used}\n")
     (proc / "pids.max").write_text(f"{limit}\n")
-    hierarchy = Hierarchy(2, frozenset(), (str(proc / "without"), str(proc)), True)
-    room = process_room((hierarchy,))
+    hierarchy = CgroupHierarchy(2, frozenset(), (str(proc / "without"), str(proc)), True)
+    room = make_pid_capacity((hierarchy,))
     assert room.groups == (str(proc),)
-    assert bool(ProcessRoom(room.groups, str(proc)).shortage()) is is_short
+    assert bool(PidCapacity(room.groups, str(proc)).describe_shortage()) is is_short
 
 
-def test_a_system_that_tells_nothing_has_room(tmp_path: Path) -> None:
-    assert ProcessRoom((), str(tmp_path)).shortage() == ""
+def test_no_shortage_is_reported_if_limits_are_unknown(tmp_path: Path) -> None:
+    assert PidCapacity((), str(tmp_path)).describe_shortage() == ""

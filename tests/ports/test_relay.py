@@ -1,4 +1,4 @@
-"""The relay, a process of its own, between clients and tasks on loopback."""
+"""Tests the relay process that forwards traffic between clients and tasks, on loopback."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ import trio
 import trio.testing
 
 from swarm.model.ids import NodeNumber
-from swarm.plan.published_ports.elements import Map
+from swarm.plan.published_ports.elements import NftMap
 from swarm.ports.network.free_ports import free_port
-from swarm.ports.published_ports.data_plane import MeshPlace
-from swarm.ports.published_ports.relay import Relay
+from swarm.ports.published_ports.data_plane import MeshTopology
+from swarm.ports.published_ports.relay import PortRelay
 from swarm.ports.published_ports.relay_plane import RelayPlane
 from swarm.ports.published_ports.relay_process import RelayProcess
 from swarm.ports.system import processes
@@ -26,32 +26,32 @@ from swarm.ports.system import processes
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(60)]
 
 
-class Streams(socketserver.StreamRequestHandler):
-    """Puts the server's name before all that it reads."""
+class TcpEchoHandler(socketserver.StreamRequestHandler):
+    """A TCP handler that echoes what it reads, prefixed with the server's name."""
 
     def handle(self) -> None:
         while data := self.request.recv(99):
             self.request.sendall(self.server.name + data)  # type: ignore[attr-defined]  # set by `task`
 
 
-class Datagrams(socketserver.BaseRequestHandler):
-    """The same for datagrams."""
+class UdpEchoHandler(socketserver.BaseRequestHandler):
+    """A UDP handler that echoes each datagram, prefixed with the server's name."""
 
     def handle(self) -> None:
         data, bound = self.request
         bound.sendto(self.server.name + data, self.client_address)  # type: ignore[attr-defined]  # set by `task`
 
 
-class ManyStreams(socketserver.ThreadingTCPServer):
+class ConcurrentTcpServer(socketserver.ThreadingTCPServer):
     block_on_close = False
     daemon_threads = True
 
 
 @contextmanager
 def task(name: str) -> Iterator[str]:
-    """A server by TCP and by UDP. Yields its address."""
-    with ManyStreams(("127.0.0.1", 0), Streams) as streams, ExitStack() as stack:
-        datagrams = stack.enter_context(socketserver.UDPServer(streams.server_address, Datagrams))
+    """Run an echo server on TCP and UDP, and yield its address."""
+    with ConcurrentTcpServer(("127.0.0.1", 0), TcpEchoHandler) as streams, ExitStack() as stack:
+        datagrams = stack.enter_context(socketserver.UDPServer(streams.server_address, UdpEchoHandler))
         for server in (streams, datagrams):
             server.name = name.encode()  # type: ignore[attr-defined]  # for the handlers
             threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -60,12 +60,12 @@ def task(name: str) -> Iterator[str]:
         yield f"{host!s}:{port}"
 
 
-def connected(port: int, host: str = "127.0.0.1") -> socket.socket:
+def connect_client(port: int, host: str = "127.0.0.1") -> socket.socket:
     return socket.create_connection((host, port), timeout=30)
 
 
-def said(client: socket.socket, text: bytes = b"!") -> str:
-    """The answer to something said."""
+def exchange(client: socket.socket, text: bytes = b"!") -> str:
+    """Send `text` and return the reply."""
     client.sendall(text)
     return client.recv(99).decode()
 
@@ -79,104 +79,104 @@ async def relay_process(*, is_ipv6_only: bool = False) -> AsyncIterator[RelayPro
         await relay.close()
 
 
-async def in_thread(port: int, host: str = "127.0.0.1") -> str:
-    """What a new client hears."""
+async def fetch_reply(port: int, host: str = "127.0.0.1") -> str:
+    """Connect a new client in a worker thread and return the reply that it gets."""
 
     def ask() -> str:
-        with connected(port, host) as client:
-            return said(client)
+        with connect_client(port, host) as client:
+            return exchange(client)
 
     return await trio.to_thread.run_sync(ask)
 
 
-async def test_clients_reach_the_tasks_of_the_moment() -> None:
+async def test_new_connections_go_to_current_tasks() -> None:
     port = free_port()
     place = ("tcp", port)
     async with relay_process() as relay:
         with task("a") as a, task("b") as b, ExitStack() as clients:
             gone = f"127.0.0.1:{free_port()}"
-            assert not await relay.lead({place: [gone, a]})
-            assert await in_thread(port) == "a!", "a task that refuses is passed over"
-            standing = clients.enter_context(connected(port))
-            assert said(standing) == "a!"
-            assert not await relay.lead({place: [b]})
-            assert await in_thread(port) == "b!"
-            assert said(standing) == "a!", "a connection stays with its task"
-            assert await relay.lead({place: [b], ("tcp", int(a.rpartition(":")[2])): [b]}) == {
+            assert not await relay.set_destinations({place: [gone, a]})
+            assert await fetch_reply(port) == "a!", "a task that refuses is passed over"
+            standing = clients.enter_context(connect_client(port))
+            assert exchange(standing) == "a!"
+            assert not await relay.set_destinations({place: [b]})
+            assert await fetch_reply(port) == "b!"
+            assert exchange(standing) == "a!", "a connection stays with its task"
+            assert await relay.set_destinations({place: [b], ("tcp", int(a.rpartition(":")[2])): [b]}) == {
                 ("tcp", int(a.rpartition(":")[2])): "Address already in use"
             }
-            assert not await relay.lead({})
+            assert not await relay.set_destinations({})
             with pytest.raises(ConnectionRefusedError):
-                await in_thread(port)
+                await fetch_reply(port)
             await relay.close()
-            assert said(standing) == "a!", "it outlives the port and the daemon"
-        assert not await relay.lead({})
+            assert exchange(standing) == "a!", "it outlives the port and the daemon"
+        assert not await relay.set_destinations({})
 
 
 @pytest.mark.parametrize("was_serving", [True, False])
-async def test_a_port_is_closed_when_its_command_is_answered(was_serving: bool) -> None:
+async def test_port_is_closed_before_removal_is_acknowledged(was_serving: bool) -> None:
     place = f"tcp {free_port()}"
     async with trio.open_nursery() as clients:
-        relay = Relay(clients)
-        assert not relay.lead({place: ["127.0.0.1:9"]})
+        relay = PortRelay(clients)
+        assert not relay.update_ports({place: ["127.0.0.1:9"]})
         if was_serving:
             await trio.testing.wait_all_tasks_blocked()
-        assert not relay.lead({place: None})
+        assert not relay.update_ports({place: None})
         with pytest.raises(ConnectionRefusedError):
-            connected(int(place.split()[1]))
+            connect_client(int(place.split()[1]))
 
 
 @pytest.mark.needs("ipv6")
-async def test_beside_the_rules_it_serves_ipv6_alone() -> None:
+async def test_ipv6_only_relay_shares_port_with_ipv4_server() -> None:
     async with relay_process(is_ipv6_only=True) as relay:
         with task("a") as a:
             port = int(a.rpartition(":")[2])
-            assert not await relay.lead({("tcp", port): [a]}), "another program has the port for IPv4"
-            assert await in_thread(port, "::1") == "a!"
+            assert not await relay.set_destinations({("tcp", port): [a]}), "another program has the port for IPv4"
+            assert await fetch_reply(port, "::1") == "a!"
 
 
-async def test_datagrams_of_a_sender_go_to_one_task_while_it_is_there() -> None:
+async def test_udp_client_sticks_to_one_task_until_it_is_removed() -> None:
     port = free_port()
     async with relay_process() as relay:
         with task("a") as a, task("b") as b, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             client.settimeout(30)
             client.connect(("127.0.0.1", port))
-            assert not await relay.lead({("udp", port): [a, b]})
-            first = said(client)
-            assert {said(client) for _ in range(20)} == {first}
+            assert not await relay.set_destinations({("udp", port): [a, b]})
+            first = exchange(client)
+            assert {exchange(client) for _ in range(20)} == {first}
             other, name = (b, "b!") if first == "a!" else (a, "a!")
-            assert not await relay.lead({("udp", port): [other]})
-            assert said(client) == name
+            assert not await relay.set_destinations({("udp", port): [other]})
+            assert exchange(client) == name
 
 
-async def test_a_relay_that_was_killed_is_started_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_killed_relay_is_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
     mark = secrets.token_hex(8)
     monkeypatch.setenv("SWARM_TEST_RELAY", mark)
     port = free_port()
     async with relay_process() as relay:
         with task("a") as a:
-            assert not await relay.lead({("tcp", port): [a]})
+            assert not await relay.set_destinations({("tcp", port): [a]})
             started = [
-                one.id for one in processes.all_processes() if mark.encode() in processes.environment(one.id.pid)
+                one.id for one in processes.iter_processes() if mark.encode() in processes.read_environment(one.id.pid)
             ]
             assert len(started) == 1
             processes.signal_process(started[0], signal.SIGKILL)
-            await processes.ended(started[0])
+            await processes.wait_for_exit(started[0])
             assert not await relay.is_alive()
             assert not await relay.is_alive()
-            assert not await relay.lead({("tcp", port): [a]})
-            assert await in_thread(port) == "a!"
+            assert not await relay.set_destinations({("tcp", port): [a]})
+            assert await fetch_reply(port) == "a!"
 
 
-async def test_a_port_that_cannot_be_had_keeps_no_other_one_waiting(caplog: pytest.LogCaptureFixture) -> None:
+async def test_unavailable_port_does_not_block_other_ports(caplog: pytest.LogCaptureFixture) -> None:
     first, second, plane = free_port(), free_port(), RelayPlane()
-    place = MeshPlace(NodeNumber(1), {NodeNumber(1): "192.0.2.1", NodeNumber(2): "192.0.2.2"})
-    leads = {(Map.TASKS, f"tcp . {port} . 0x420000"): f"10.127.2.1 . {port}" for port in (first, second)}
+    place = MeshTopology(NodeNumber(1), {NodeNumber(1): "192.0.2.1", NodeNumber(2): "192.0.2.2"})
+    leads = {(NftMap.TASKS, f"tcp . {port} . 0x420000"): f"10.127.2.1 . {port}" for port in (first, second)}
     with socket.create_server(("", first)):
-        await plane.begin(place, leads)
-        connected(second).close()
-        assert caplog.messages == [f"this node does not answer at port {first}/tcp: Address already in use"]
-    assert await plane.is_whole()
-    connected(first).close()
-    await plane.end()
+        await plane.set_up(place, leads)
+        connect_client(second).close()
+        assert caplog.messages == [f"this node cannot serve port {first}/tcp: Address already in use"]
+    assert await plane.is_intact()
+    connect_client(first).close()
+    await plane.tear_down()
     assert len(caplog.messages) == 1

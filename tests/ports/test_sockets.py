@@ -1,4 +1,4 @@
-"""Whether somebody answers at an address that a user typed."""
+"""Tests the check for whether a server responds at a user-supplied address."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.ports.network.sockets import NOT_PERMITTED, why_nobody_answers
+from swarm.ports.network.sockets import PERMISSION_DENIED_MESSAGE, probe_socket_address
 
 
 @pytest.mark.parametrize(
@@ -17,15 +17,15 @@ from swarm.ports.network.sockets import NOT_PERMITTED, why_nobody_answers
     [
         ("tcp://[::1", "Invalid IPv6 URL"),
         ("tcp://here:many", "Port could not be cast"),
-        ("ssh://here", "neither unix:///PATH nor tcp://HOST:PORT"),
+        ("ssh://here", "must be unix:///PATH or tcp://HOST:PORT"),
         ("unix:///nowhere", "no such socket"),
     ],
 )
-def test_what_is_no_address_is_a_reason_and_no_bug(address: str, why: str) -> None:
-    assert why in why_nobody_answers(address)
+def test_invalid_address_returns_reason_instead_of_raising(address: str, why: str) -> None:
+    assert why in probe_socket_address(address)
 
 
-def test_a_socket_that_this_user_may_not_use_is_told_from_one_that_is_not_there(
+def test_permission_denied_is_distinguished_from_missing_socket(
     tmp_path: Path, ordinary_user: Callable[[], AbstractContextManager[None]]
 ) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
@@ -33,4 +33,4 @@ def test_a_socket_that_this_user_may_not_use_is_told_from_one_that_is_not_there(
         listener.listen()
         (tmp_path / "engine.sock").chmod(0)
         with ordinary_user():
-            assert why_nobody_answers(f"unix://{tmp_path}/engine.sock") == NOT_PERMITTED
+            assert probe_socket_address(f"unix://{tmp_path}/engine.sock") == PERMISSION_DENIED_MESSAGE

@@ -1,4 +1,4 @@
-"""Processes that stand still for a moment and go on by themselves."""
+"""Tests freezing processes, which resume automatically after a short time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.ports.system.freeze import family, stand_still
+from swarm.ports.system.freeze import freeze_processes, walk_process_tree
 
 
 def state(process: int) -> str:
@@ -23,13 +23,13 @@ def wait_for(process: int, *states: str) -> None:
 
 
 @pytest.mark.integration
-def test_a_program_stands_still_with_its_children_and_goes_on() -> None:
+def test_process_and_its_children_are_frozen_and_resumed() -> None:
     with subprocess.Popen(["sh", "-c", "echo; sleep 600 & wait"], stdout=subprocess.PIPE) as shell:
         assert shell.stdout is not None and shell.stdout.readline()
-        while len(both := [*family([shell.pid])]) < 2:
+        while len(both := [*walk_process_tree([shell.pid])]) < 2:
             time.sleep(0.01)
         try:
-            stand_still(both, 0.5)
+            freeze_processes(both, 0.5)
             for process in both:
                 wait_for(process, "T")
             for process in both:
@@ -39,10 +39,10 @@ def test_a_program_stands_still_with_its_children_and_goes_on() -> None:
                 subprocess.run(["kill", "-KILL", str(process)], check=False)
 
 
-def test_a_family_is_found_without_others(tmp_path: Path) -> None:
+def test_process_tree_excludes_unrelated_processes(tmp_path: Path) -> None:
     for process, parent in ((1, 0), (5, 1), (6, 5), (7, 6), (8, 1)):
         (tmp_path / str(process)).mkdir()
         (tmp_path / str(process) / "stat").write_text(f"{process} (a ) name) S {parent} 0 0")
     (tmp_path / "uptime").mkdir()
     (tmp_path / "9").mkdir()
-    assert sorted(family([5, 5, 99], tmp_path)) == [5, 6, 7]
+    assert sorted(walk_process_tree([5, 5, 99], tmp_path)) == [5, 6, 7]

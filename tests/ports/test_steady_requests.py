@@ -1,4 +1,4 @@
-"""What clients of a published port notice: counted requests, over real connections on loopback."""
+"""Tests the counting of client requests to a published port, over real connections on loopback."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from contextlib import contextmanager
 
 import pytest
 
-from swarm.ports.network.port_monitor import Asked, asking
+from swarm.ports.network.port_monitor import MonitoredPort, monitor_ports
 
 pytestmark = pytest.mark.integration
 
 
 @contextmanager
 def server(answer: bytes) -> Iterator[int]:
-    """Answers each connection so, and closes it."""
+    """Run a server that sends `answer` on each connection and then closes it. Yield its port."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
         def serve() -> None:
@@ -36,22 +36,22 @@ def server(answer: bytes) -> Iterator[int]:
         thread.join()
 
 
-def test_answers_are_told_from_connections_alone() -> None:
+def test_probe_distinguishes_response_from_bare_connection() -> None:
     with server(b"HTTP/1.0 200 OK\r\n\r\n") as port:
-        assert Asked("web", "127.0.0.1", port).succeeds()
+        assert MonitoredPort("web", "127.0.0.1", port).try_request()
     with server(b"") as port:
-        assert not Asked("db", "127.0.0.1", port).succeeds()
-        assert Asked("db", "127.0.0.1", port, speaks=False).succeeds()
+        assert not MonitoredPort("db", "127.0.0.1", port).try_request()
+        assert MonitoredPort("db", "127.0.0.1", port, speaks=False).try_request()
 
 
-def test_failures_are_counted_as_long_as_they_last() -> None:
+def test_failed_requests_are_counted_throughout_outage() -> None:
     with server(b"x") as port:
-        asked = Asked("web", "127.0.0.1", port)
-        asked.ask()
-    asked.ask()
-    asked.ask()
+        asked = MonitoredPort("web", "127.0.0.1", port)
+        asked.probe()
+    asked.probe()
+    asked.probe()
     assert (asked.requests, asked.failed) == (3, 2) and asked.longest_s > 0
-    with asking([asked]):
+    with monitor_ports([asked]):
         while asked.requests < 5:
             pass
     assert asked.failed == asked.requests - 1

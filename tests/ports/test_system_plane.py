@@ -1,4 +1,4 @@
-"""What published ports change on a machine is completed when others remove it, and gone in the end."""
+"""Tests that the host changes made for published ports are restored after external removal, and cleaned up at the end."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.plan.published_ports.addresses import address_rules
-from tests.ports.scenarios import tell
+from swarm.plan.published_ports.addresses import build_vip_rules
+from tests.ports.scenarios import run_scenario
 from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
@@ -22,19 +22,19 @@ def space() -> Iterator[Space]:
         yield made
 
 
-def test_whatever_others_remove_is_missed(space: Space) -> None:
-    """Each thing that the plane has put into the kernel, one at a time."""
+def test_every_external_removal_is_detected(space: Space) -> None:
+    """Removes each piece of kernel state that the data plane has created, one at a time."""
     space.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
-    tell(
+    run_scenario(
         space,
         """
 key = "tcp . 8000"
 leads = {
-    (Map.PORTS, key): "goto pick-1",
-    (Map.HERE, key): "goto pick-1",
-    (Map.TASKS, f"{key} . 0x420000"): "127.0.0.1 . 9000",
-    (Map.GATEWAYS, "10.127.1.2"): "0x430002",
-    (Map.CIRCLES, "198.18.0.2 . 10.127.2.1"): "",
+    (NftMap.PORTS, key): "goto pick-1",
+    (NftMap.HERE, key): "goto pick-1",
+    (NftMap.TASKS, f"{key} . 0x420000"): "127.0.0.1 . 9000",
+    (NftMap.GATEWAYS, "10.127.1.2"): "0x430002",
+    (NftMap.CIRCLES, "198.18.0.2 . 10.127.2.1"): "",
 }
 REMOVALS = [
     "ip rule del pref 4200",
@@ -59,31 +59,31 @@ REMOVALS = [
 ]
 
 async def is_all_there():
-    plane._checks = THOROUGH_EVERY - 1  # the next check is a thorough one
-    return await plane.is_whole()
+    plane._checks = CHECKS_PER_FULL_CHECK - 1  # the next check is a thorough one
+    return await plane.is_intact()
 
-await plane.change({}, leads)
+await plane.update_elements({}, leads)
 assert await is_all_there()
 for command in REMOVALS:
     run(command)
     assert not await is_all_there(), command
-    await plane.begin(PLACE, leads)
+    await plane.set_up(PLACE, leads)
 assert await is_all_there()
-await plane.change(leads, {})
+await plane.update_elements(leads, {})
 assert await is_all_there()
 """,
     )
 
 
-def test_a_node_with_another_kind_of_address_keeps_none_of_the_others_out(space: Space) -> None:
-    tell(
+def test_peer_with_other_address_family_does_not_block_other_peers(space: Space) -> None:
+    run_scenario(
         space,
         """
-await plane.begin(MeshPlace(1, {1: "198.18.0.1", 2: "198.18.0.2", 3: "fd00::3"}), {})
-assert await is_whole(plane)
+await plane.set_up(MeshTopology(1, {1: "198.18.0.1", 2: "198.18.0.2", 3: "fd00::3"}), {})
+assert await is_intact(plane)
 assert "198.18.0.2" in run("bridge fdb show dev swarm-mesh")
-await plane.begin(MeshPlace(1, {1: "fd00::1", 2: "198.18.0.2", 3: "fd00::3"}), {})
-assert await is_whole(plane)
+await plane.set_up(MeshTopology(1, {1: "fd00::1", 2: "198.18.0.2", 3: "fd00::3"}), {})
+assert await is_intact(plane)
 assert "fd00::3" in run("bridge fdb show dev swarm-mesh")
 """,
     )
@@ -94,70 +94,73 @@ assert "fd00::3" in run("bridge fdb show dev swarm-mesh")
     ["ip addr add 10.127.3.4/8 dev lan", "ip route add 10.127.9.0/24 dev lan", "ip addr add 10.127.0.9/16 dev lan"],
 )
 @pytest.mark.needs("wg")
-def test_a_machine_whose_own_network_has_the_mesh_addresses_is_left_alone(space: Space, use: str) -> None:
-    tunnels = "from swarm.ports.wireguard import WireGuard\nsaid = await WireGuard().why_not()\n"
-    tell(space, f"await plane.try_out()\nassert not plane.why_not\n{tunnels}assert '10.127' not in said")
+def test_mesh_is_disabled_if_host_network_overlaps_its_addresses(space: Space, use: str) -> None:
+    tunnels = "from swarm.ports.wireguard import WireGuard\nsaid = await WireGuard().describe_unavailability()\n"
+    run_scenario(space, f"await plane.check_support()\nassert not plane.why_not\n{tunnels}assert '10.127' not in said")
     space.run("ip", "link", "add", "lan", "type", "bridge")
     space.run("ip", "link", "set", "lan", "up")
     space.run("ip", "route", "add", "10.0.0.0/8", "dev", "lan")
     space.run("ip", "route", "add", "unreachable", "10.127.0.0/24", "metric", "4294967295")
     harmless = "a wider route, and one that the tunnels have left"
-    tell(
+    run_scenario(
         space,
-        f"await plane.try_out()\nassert not plane.why_not, '{harmless}'\n{tunnels}assert '10.127' not in said, '{harmless}'",
+        f"await plane.check_support()\nassert not plane.why_not, '{harmless}'\n"
+        f"{tunnels}assert '10.127' not in said, '{harmless}'",
     )
     space.run(*use.split())
-    tell(space, f"await plane.try_out()\nassert '10.127' in plane.why_not\n{tunnels}assert '10.127' in said")
+    run_scenario(
+        space, f"await plane.check_support()\nassert '10.127' in plane.why_not\n{tunnels}assert '10.127' in said"
+    )
 
 
-def test_nothing_is_left_in_the_end(space: Space) -> None:
+def test_teardown_restores_original_host_state(space: Space) -> None:
     space.run("iptables", "-P", "INPUT", "DROP")
     space.run("ip", "rule", "add", "pref", "4300", "fwmark", "7", "lookup", "9")
     before = space.run("sh", "-c", "ip rule; ip route; sysctl net.ipv4.ip_forward; iptables -S")
-    tell(space, "")  # this daemon ends
+    run_scenario(space, "")  # This daemon exits without tearing down.
     assert "4202" in space.run("ip", "rule")
-    tell(space, "plane = SystemDataPlane()\nawait plane.end()")
+    run_scenario(space, "plane = SystemDataPlane()\nawait plane.tear_down()")
     assert space.run("sh", "-c", "ip rule; ip route; sysctl net.ipv4.ip_forward; iptables -S") == before
     assert "swarm" not in space.run("nft", "list", "tables")
 
 
-def test_forwarding_stays_on_for_the_containers_of_an_engine_that_came_later(space: Space) -> None:
+def test_forwarding_stays_enabled_if_engine_was_started_later(space: Space) -> None:
     space.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
-    tell(space, "run('ip link add docker0 type bridge')\nawait plane.end()")
+    run_scenario(space, "run('ip link add docker0 type bridge')\nawait plane.tear_down()")
     assert space.run("sysctl", "-n", "net.ipv4.ip_forward", "net.ipv4.conf.all.route_localnet").split() == ["1", "0"]
     rules = space.run("nft", "list", "ruleset")
     assert "chain forwarding" in rules, "it is still no router for others"
     assert "chain localnet" not in rules
     space.run("ip", "link", "delete", "docker0")
-    tell(space, "await plane.end()")
+    run_scenario(space, "await plane.tear_down()")
     assert space.run("sysctl", "-n", "net.ipv4.ip_forward").strip() == "0"
 
 
 @pytest.mark.parametrize("is_down", [True, False])
-def test_a_machine_becomes_no_router_when_its_firewall_is_flushed(space: Space, is_down: bool) -> None:
+def test_host_does_not_become_router_after_firewall_flush(space: Space, is_down: bool) -> None:
     space.run("sysctl", "-qw", "net.ipv4.ip_forward=0")
     flushed = "run('nft flush ruleset')"
     if is_down:
-        tell(space, "")
-        tell(space, "", before=flushed)
+        run_scenario(space, "")
+        run_scenario(space, "", before=flushed)
     else:
-        tell(space, f"{flushed}\nassert not await is_whole(plane)\nawait plane.begin(PLACE, {{}})")
+        run_scenario(space, f"{flushed}\nassert not await is_intact(plane)\nawait plane.set_up(PLACE, {{}})")
     assert "ct state new ct status" in space.run("nft", "list", "table", "ip", "swarm-machine")
-    tell(space, "await plane.end()")
+    run_scenario(space, "await plane.tear_down()")
     assert space.run("sysctl", "-n", "net.ipv4.ip_forward", "net.ipv4.conf.all.route_localnet").split() == ["0", "0"]
     assert "swarm" not in space.run("nft", "list", "tables")
 
 
-def test_datagrams_find_the_next_task_if_theirs_went_while_the_daemon_was_down(space: Space) -> None:
-    """The sender keeps its port, so the kernel would send them to the old place."""
+def test_udp_flow_is_rerouted_if_task_was_replaced_while_daemon_was_down(space: Space) -> None:
+    """The sender keeps its source port, so the kernel would keep sending its datagrams to the old task."""
     for target in (9001, 9002):
-        tell(
+        run_scenario(
             space,
             f"""
 import socket
 key = "udp . 8000"
-leads = {{(Map.PORTS, key): "goto pick-1", (Map.TASKS, f"{{key}} . 0x420000"): "127.0.0.1 . {target}"}}
-await plane.begin(PLACE, leads)
+leads = {{(NftMap.PORTS, key): "goto pick-1", (NftMap.TASKS, f"{{key}} . 0x420000"): "127.0.0.1 . {target}"}}
+await plane.set_up(PLACE, leads)
 task, sender = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(2)]
 task.bind(("127.0.0.1", {target}))
 task.settimeout(5)
@@ -168,19 +171,19 @@ assert task.recv(9) == b"x"
         )
 
 
-def test_datagrams_of_a_sender_who_was_there_first_arrive(space: Space) -> None:
-    """Before the port led anywhere, and before the machine had the address."""
+def test_udp_flows_that_predate_published_port_are_rerouted(space: Space) -> None:
+    """The flows start before the port has a backend, and before the host has the destination address."""
     space.run("ip", "link", "add", "lan", "type", "bridge")
     space.run("ip", "link", "set", "lan", "up")
     space.run("ip", "addr", "add", "198.19.0.1/24", "dev", "lan")
-    tell(
+    run_scenario(
         space,
         """
 import socket
-from swarm.model.states import Protocol
-from swarm.plan.published_ports.stale_flows import forgotten_targets
+from swarm.model.states import PortProtocol
+from swarm.plan.published_ports.stale_flows import find_stale_flow_targets
 key, places = "udp . 8000", ("198.18.0.1", "127.0.0.1", "198.19.0.1", "198.19.0.5")
-leads = {(Map.PORTS, key): "goto pick-1", (Map.TASKS, f"{key} . 0x420000"): "198.18.0.1 . 9000"}
+leads = {(NftMap.PORTS, key): "goto pick-1", (NftMap.TASKS, f"{key} . 0x420000"): "198.18.0.1 . 9000"}
 task, *senders = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in (0, *places)]
 task.bind(("198.18.0.1", 9000))
 task.settimeout(1)
@@ -197,42 +200,44 @@ def arrived():
     return found
 
 assert arrived() == set()
-plane.reserve({(Protocol.UDP, 8000)})
-await plane.change({}, leads)
-assert await is_whole(plane)
+plane.reserve({(PortProtocol.UDP, 8000)})
+await plane.update_elements({}, leads)
+assert await is_intact(plane)
 assert arrived() == set(), "the kernel remembers where the first datagram went"
-await plane.forget(forgotten_targets(1, {}, leads, frozenset()))
+await plane.delete_flows(find_stale_flow_targets(1, {}, leads, frozenset()))
 assert arrived() == {*places[:3]}
 run("ip addr add 198.19.0.5/32 dev lan")
 assert arrived() == {*places[:3]}
-assert await is_whole(plane)
+assert await is_intact(plane)
 assert arrived() == {*places}
 """,
     )
 
 
-def test_ports_are_served_where_iptables_does_not_work(space: Space, tmp_path: Path) -> None:
+def test_ports_are_served_when_iptables_is_broken(space: Space, tmp_path: Path) -> None:
     broken = tmp_path / "iptables-save"
     broken.write_text("#!/bin/sh\necho 'you must be root' >&2\nexit 3\n")
     broken.chmod(0o755)
-    tell(space, "assert await is_whole(plane)\nawait plane.end()", f"PATH={tmp_path}:{os.environ['PATH']}")
+    run_scenario(
+        space, "assert await is_intact(plane)\nawait plane.tear_down()", f"PATH={tmp_path}:{os.environ['PATH']}"
+    )
 
 
-def test_a_virtual_address_never_leads_to_another_services_port(space: Space) -> None:
+def test_virtual_ip_never_routes_to_another_services_published_port(space: Space) -> None:
     space.run("ip", "link", "add", "swarm-7", "type", "bridge")
     space.run("ip", "link", "set", "swarm-7", "up")
     space.run("ip", "addr", "add", "10.64.1.1/16", "dev", "swarm-7")
     space.run("ip", "route", "add", "local", "10.64.0.0/24", "dev", "swarm-7")
     space.run("ip", "addr", "add", "10.70.0.5/32", "dev", "lo")
-    space.run("nft", "-f", "-", stdin=address_rules("swarm-7", "10.64.0.0/24", ("swarm4-7",)))
-    tell(
+    space.run("nft", "-f", "-", stdin=build_vip_rules("swarm-7", "10.64.0.0/24", ("swarm4-7",)))
+    run_scenario(
         space,
         """
 import socket
 server = socket.create_server(("127.0.0.1", 8000))
 key = "tcp . 80"
-leads = {(Map.PORTS, key): "goto pick-1", (Map.TASKS, f"{key} . 0x420000"): "127.0.0.1 . 8000"}
-await plane.change({}, leads)
+leads = {(NftMap.PORTS, key): "goto pick-1", (NftMap.TASKS, f"{key} . 0x420000"): "127.0.0.1 . 8000"}
+await plane.update_elements({}, leads)
 for address in ("198.18.0.1", "10.70.0.5", "127.0.0.1"):
     socket.create_connection((address, 80), timeout=5).close()
 try:
@@ -244,14 +249,14 @@ raise AssertionError("it leads to the published port")
     )
 
 
-def test_a_distributions_own_ip_that_prints_broken_json_ends_no_node(space: Space, tmp_path: Path) -> None:
-    """As Ubuntu's does as soon as there is a tunnel, in the details alone."""
+def test_broken_json_from_ip_command_does_not_crash_node(space: Space, tmp_path: Path) -> None:
+    """Ubuntu's `ip` prints broken JSON in its detailed output as soon as a tunnel exists."""
     own = tmp_path / "ip"
     broken = """s/"id":\\([0-9]*\\)/"id":\\1fan-map /"""
     own.write_text(f"#!/bin/sh\nPATH=/usr/sbin:/sbin:/usr/bin:/bin\nip \"$@\" | sed '{broken}'\n")
     own.chmod(0o755)
-    story = "assert await is_whole(plane)\nawait plane.begin(PLACE, {})\nassert await is_whole(plane)"
-    tell(space, story, f"PATH={tmp_path}:{os.environ['PATH']}")
+    story = "assert await is_intact(plane)\nawait plane.set_up(PLACE, {})\nassert await is_intact(plane)"
+    run_scenario(space, story, f"PATH={tmp_path}:{os.environ['PATH']}")
 
 
 REFUSING = {
@@ -261,33 +266,33 @@ REFUSING = {
 
 
 @pytest.mark.parametrize(("tool", "why"), [("nft", "unexpected left in `chain left {`"), ("ip", "modprobe vxlan")])
-def test_a_machine_that_refuses_the_rules_or_the_device_answers_by_a_relay_until_it_takes_them(
+def test_falls_back_to_relay_until_host_accepts_rules_and_device(
     space: Space, tmp_path: Path, tool: str, why: str
 ) -> None:
-    """So that somebody who mends it need not start the daemon again."""
+    """An operator who fixes the host should not have to restart the daemon."""
     own = tmp_path / tool
-    tell(
+    run_scenario(
         space,
         f"""
 from pathlib import Path
 from swarm.ports.published_ports import mesh_links
-from swarm.ports.published_ports.machine_plane import MachinePlane
-await plane.end()
+from swarm.ports.published_ports.machine_plane import HostDataPlane
+await plane.tear_down()
 own = Path({str(own)!r})
 own.write_text({f"#!/bin/sh{chr(10)}{REFUSING[tool]}{chr(10)}"!r})
 own.chmod(0o755)
-plane = MachinePlane()
-await plane.try_out()
+plane = HostDataPlane()
+await plane.check_support()
 assert {why!r} in plane.why_not, plane.why_not
-await plane.begin(PLACE, {{}})
-assert not mesh_links.has_device() and await plane.is_whole()
+await plane.set_up(PLACE, {{}})
+assert not mesh_links.has_mesh_device() and await plane.is_intact()
 own.unlink()
-await plane.try_out()
-assert not plane.why_not and not await plane.is_whole()
-await plane.begin(PLACE, {{}})
-assert mesh_links.has_device() and await plane.is_whole()
-await plane.end()
-assert not mesh_links.has_device() and not run("ip link show type vxlan")
+await plane.check_support()
+assert not plane.why_not and not await plane.is_intact()
+await plane.set_up(PLACE, {{}})
+assert mesh_links.has_mesh_device() and await plane.is_intact()
+await plane.tear_down()
+assert not mesh_links.has_mesh_device() and not run("ip link show type vxlan")
 """,
         f"PATH={tmp_path}:{os.environ['PATH']}",
     )

@@ -1,4 +1,4 @@
-"""Threads are waited for while the machine has none to give."""
+"""Tests that calls wait and retry while the host cannot start new threads."""
 
 from __future__ import annotations
 
@@ -10,20 +10,18 @@ import trio
 from trio.testing import MockClock
 
 from swarm.ports import probes, threads
-from swarm.ports.network.host_names import PatientResolver, address_of_host
+from swarm.ports.network.host_names import ThreadRetryingResolver, resolve_host
 from swarm.ports.network.tools import LinkError, start_tool
-from swarm.ports.worker_thread import Worker
+from swarm.ports.worker_thread import WorkerThread
 
 
-async def test_a_thread_that_the_machine_refuses_is_waited_for(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
-    """One refused thread ended the node's daemon, with `can't start new thread`."""
+async def test_failed_thread_start_is_retried(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
+    """Regression test: a single `can't start new thread` error crashed the node's daemon."""
     real, refusals = trio.to_thread.run_sync, iter((True, True, True))
 
     async def crowded(*args: object, **options: object) -> object:
         if next(refusals, False):
-            raise RuntimeError(threads.REFUSED)
+            raise RuntimeError(threads.THREAD_LIMIT_MESSAGE)
         return await real(*args, **options)  # type: ignore[arg-type]
 
     monkeypatch.setattr(trio.to_thread, "run_sync", crowded)
@@ -31,44 +29,44 @@ async def test_a_thread_that_the_machine_refuses_is_waited_for(
     assert next(refusals, None) is None
 
 
-async def test_a_call_that_has_begun_is_not_repeated() -> None:
+async def test_call_that_has_started_is_not_retried() -> None:
     begun: list[int] = []
 
     def call() -> None:
         begun.append(threading.get_ident())
-        raise RuntimeError(threads.REFUSED)
+        raise RuntimeError(threads.THREAD_LIMIT_MESSAGE)
 
-    with pytest.raises(RuntimeError, match=threads.REFUSED):
+    with pytest.raises(RuntimeError, match=threads.THREAD_LIMIT_MESSAGE):
         await threads.run_sync(call)
     assert len(begun) == 1
 
 
-async def test_a_threads_own_work_waits_for_it(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
-    """The thread of the log's snapshots starts with the first one, which may come when the machine is full."""
+async def test_worker_retries_starting_its_thread(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> None:
+    """The log's snapshot thread starts with the first snapshot, which may happen when the host is out of threads."""
     real, refusals = threading.Thread.start, iter((True, True))
 
     def crowded(thread: threading.Thread) -> None:
         if thread.name == "crowded" and next(refusals, False):
-            raise RuntimeError(threads.REFUSED)
+            raise RuntimeError(threads.THREAD_LIMIT_MESSAGE)
         real(thread)
 
     monkeypatch.setattr(threading.Thread, "start", crowded)
-    worker = Worker("crowded")
+    worker = WorkerThread("crowded")
     assert await worker.run(lambda: 5) == 5
     assert next(refusals, None) is None
-    worker.end()
+    worker.stop()
 
 
 @pytest.fixture
 def full(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[int]]:
-    """The machine refuses trio as many threads as the list has entries."""
+    """A list with one entry for each upcoming trio thread start that fails."""
     refusals: list[int] = []
     real = trio.to_thread.run_sync
 
     async def crowded(*args: object, **options: object) -> object:
         if refusals:
             refusals.pop()
-            raise RuntimeError(threads.REFUSED)
+            raise RuntimeError(threads.THREAD_LIMIT_MESSAGE)
         return await real(*args, **options)  # type: ignore[arg-type]
 
     monkeypatch.setattr(trio.to_thread, "run_sync", crowded)
@@ -76,17 +74,17 @@ def full(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[int]]:
     assert not refusals
 
 
-async def test_a_name_is_looked_up_once_there_is_a_thread(full: list[int]) -> None:
-    trio.socket.set_custom_hostname_resolver(PatientResolver())
+async def test_name_resolution_waits_for_available_thread(full: list[int]) -> None:
+    trio.socket.set_custom_hostname_resolver(ThreadRetryingResolver())
     full += [1, 2]
-    assert await address_of_host("localhost") == "127.0.0.1"
+    assert await resolve_host("localhost") == "127.0.0.1"
 
 
-async def test_a_command_that_has_no_thread_to_start_it_has_failed(full: list[int]) -> None:
-    """Callers try again after a `LinkError`, and a health check counts as failed. Anything else would end the daemon."""
+async def test_command_fails_with_expected_error_if_no_thread_is_available(full: list[int]) -> None:
+    """Callers retry after a `LinkError`, and a health check counts as failed. Any other error would crash the daemon."""
     full += [1, 2]
-    with pytest.raises(LinkError, match="cannot be started: Resource temporarily unavailable"):
+    with pytest.raises(LinkError, match=r"cannot start .*: Resource temporarily unavailable"):
         await start_tool(["true"])
     with pytest.raises(BlockingIOError):
-        await probes.run(probes.Probe(("true",), {}, "/"), 5)
+        await probes.run_probe(probes.Probe(("true",), {}, "/"), 5)
     assert (await start_tool(["true"])).returncode == 0

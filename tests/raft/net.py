@@ -1,7 +1,7 @@
-"""A network of cores for the tests: disks that lose what was not flushed, links that lose, repeat and reorder.
+"""Provides a simulated network of Raft cores. Disks lose unflushed writes, and links drop, duplicate and reorder messages.
 
-Everything happens by one seed. After every step the invariants of the paper (figure 3) are checked against what all
-members ever did.
+A single seed determines every event. After each step, the invariants from figure 3 of the Raft paper are checked
+against the full history of all members.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import pairwise
 
-from swarm.raft.bootstrap import found_cluster
+from swarm.raft.bootstrap import bootstrap_cluster
 from swarm.raft.codec import decode, encode
 from swarm.raft.config import Config
 from swarm.raft.core import Raft
@@ -29,7 +29,7 @@ from swarm.raft.messages import (
     UpdateAddress,
     VoteReply,
 )
-from swarm.raft.ready import ChunkWanted, RaftRole, Ready
+from swarm.raft.ready import ChunkRequest, RaftRole, Ready
 
 SMALL = Config(
     election_ticks=10,
@@ -48,15 +48,15 @@ SMALL = Config(
     compaction_hold_bytes=4096,
     reads_max=8,
 )
-"""Limits so small that every one is met all the time."""
+"""A configuration whose limits are so small that all of them are hit constantly."""
 
 
-def member(raft_id: int, *, learner: bool = False) -> Member:
+def make_member(raft_id: int, *, learner: bool = False) -> Member:
     return Member(raft_id, f"node{raft_id}", f"host{raft_id}:1", learner)
 
 
 class Disk:
-    """What one member has flushed. Losing power keeps exactly this."""
+    """The state that one member has flushed. Exactly this state survives a power loss."""
 
     def __init__(self, hard_state: HardState, entries: list[Entry]) -> None:
         self.hard_state = hard_state
@@ -79,14 +79,14 @@ class Disk:
 
 
 class Node:
-    """A core with its disk, its application (the list of applied data) and its writes under way."""
+    """A Raft core with its disk, its state machine (the list of applied data), and its in-flight writes."""
 
     def __init__(self, net: Network, raft_id: int, hard_state: HardState, entries: list[Entry]) -> None:
         self.net = net
         self.id = raft_id
         self.disk = Disk(hard_state, entries)
         self.has_gap = False
-        """Its disk has lost what it had flushed, and nothing has filled the gap yet."""
+        """Whether the disk has lost flushed data that has not been recovered yet."""
         self.start()
 
     def start(self) -> None:
@@ -112,7 +112,7 @@ class Node:
         self.writing.clear()
 
     def pump(self) -> None:
-        """Take all that is ready; writes stay under way until `flush`."""
+        """Process every pending `Ready`. Writes stay in flight until `flush` is called."""
         while (ready := self.raft.ready()) is not None:
             self.net.send(ready.messages)
             self.writing.append(ready)
@@ -124,7 +124,7 @@ class Node:
             self.gone = self.gone or ready.removed
 
     def flush(self, count: int) -> None:
-        """The oldest `count` writes reach the disk."""
+        """Persist the oldest `count` in-flight writes."""
         for _ in range(min(count, len(self.writing))):
             ready = self.writing.popleft()
             self.disk.write(ready)
@@ -132,8 +132,8 @@ class Node:
                 self.net.installs += 1
                 self.applied = [chunk for chunk in ready.snapshot.chunks if chunk]
                 self.applied_index = ready.snapshot.meta.index
-                self.raft.applied(self.applied_index)
-            self.raft.persisted(ready)
+                self.raft.mark_applied(self.applied_index)
+            self.raft.mark_persisted(ready)
             self.net.send(ready.messages_after)
 
     def _apply(self, entries: tuple[Entry, ...]) -> None:
@@ -143,9 +143,9 @@ class Node:
             if entry.kind is EntryKind.NORMAL:
                 self.applied.append(entry.data)
         if entries:
-            self.raft.applied(self.applied_index)
+            self.raft.mark_applied(self.applied_index)
 
-    def _supply(self, wanted: ChunkWanted) -> None:
+    def _supply(self, wanted: ChunkRequest) -> None:
         chunks = self.disk.snapshot.chunks or (b"",)
         if self.disk.snapshot.meta != wanted.meta:
             self.raft.report_snapshot(wanted.to, ok=False)
@@ -153,36 +153,36 @@ class Node:
         self.raft.supply_chunk(wanted, len(chunks), chunks[wanted.number])
 
     def compact(self, kept: int) -> None:
-        meta = self.raft.describe_snapshot(self.applied_index)
+        meta = self.raft.make_snapshot_meta(self.applied_index)
         if meta is None or self.writing:
             return
         self.disk.snapshot = RaftSnapshot(meta, tuple(self.applied) or (b"",))
-        self.disk.compact(self.raft.snapshot_taken(meta, kept_entries=kept))
+        self.disk.compact(self.raft.record_snapshot(meta, kept_entries=kept))
 
 
 class Network:
-    """Members, what is on the wire between them, and what must hold of it all."""
+    """The members, the messages in flight between them, and the invariant checks."""
 
     def __init__(self, seed: int, size: int, config: Config = SMALL) -> None:
         self.random = random.Random(seed)
         self.config = config
         self.wire: list[bytes] = []
         self.cut: set[tuple[int, int]] = set()
-        hard_state, entries = found_cluster([member(raft_id) for raft_id in range(1, size + 1)])
+        hard_state, entries = bootstrap_cluster([make_member(raft_id) for raft_id in range(1, size + 1)])
         self.leaders: dict[int, int] = {}
         self.truth: dict[int, tuple[int, bytes]] = {1: (1, entries[0].data)}
-        """Index to what was committed there, on whichever member first."""
+        """The term and data committed at each index, as first committed by any member."""
         self.highest = 1
         self.read_floor: dict[int, int] = {}
         self.votes: dict[tuple[int, int], int] = {}
-        """(voter, term) to whom it voted for."""
+        """The candidate that received each vote, keyed by voter and term."""
         self.proposed = 0
         self.contexts = self.answered = self.installs = 0
         self.next_id = size + 1
         self.nodes = {n: Node(self, n, hard_state, list(entries)) for n in range(1, size + 1)}
 
     def chance(self, raft_id: int) -> Callable[[int, int], int]:
-        """What a member draws its numbers from."""
+        """Return the random number source for a member."""
         return self.random.randint
 
     # --- the wire --------------------------------------------------------------------------------------------------
@@ -199,7 +199,7 @@ class Network:
         if node is not None and node.up and (message.sender, message.to) not in self.cut:
             node.raft.step(message)
 
-    # --- what must hold --------------------------------------------------------------------------------------------
+    # --- invariants ---
     def note_committed(self, node: Node, ready: Ready) -> None:
         for entry in ready.committed:
             known = self.truth.setdefault(entry.index, (entry.term, entry.data))
@@ -247,7 +247,7 @@ class Network:
                     left, right = one.slice(index, index, 1, 1), other.slice(index, index, 1, 1)
                     assert left == right, f"Log Matching: two entries {index} of one term"
 
-    # --- what may happen -------------------------------------------------------------------------------------------
+    # --- random events ---
     def up(self) -> list[Node]:
         return [node for node in self.nodes.values() if node.up]
 
@@ -289,7 +289,7 @@ class Network:
             fresh = Node(self, self.next_id, HardState(), [])
             self.nodes[self.next_id] = fresh
             self.next_id += 1
-            self.attempt(lambda: leader.raft.change_membership(AddLearner(member(fresh.id))))
+            self.attempt(lambda: leader.raft.change_membership(AddLearner(make_member(fresh.id))))
         elif pick < 0.8 and len(members) > 3:
             self.attempt(lambda: leader.raft.change_membership(Remove(target.raft_id)))
         else:
@@ -314,7 +314,7 @@ class Network:
         }
 
     def move(self) -> None:
-        """A message arrives, maybe late or twice, or is lost."""
+        """Deliver, reorder, duplicate or drop one message."""
         if not self.wire:
             return
         place = 0 if self.random.random() < 0.8 else self.random.randrange(len(self.wire))
@@ -326,7 +326,7 @@ class Network:
             self.deliver(place)
 
     def step(self) -> None:
-        """One random thing happens."""
+        """Perform one random event, then check the invariants."""
         chance = self.random.random()
         pick = self.random.choice
         if self.wire and chance < 0.55:
@@ -356,7 +356,7 @@ class Network:
         elif chance < 0.980:
             leader = self.leader()
             if leader:
-                self.attempt(lambda: leader.raft.transfer(None))
+                self.attempt(lambda: leader.raft.transfer_leadership(None))
         elif chance < 0.982:
             node, other = pick(list(self.nodes.values())), pick(list(self.nodes))
             if node.up:
@@ -371,9 +371,9 @@ class Network:
                 node.pump()
         self.check()
 
-    # --- and then it ends ------------------------------------------------------------------------------------------
+    # --- convergence ---
     def settle(self, ticks: int = 400) -> None:
-        """The faults end; everybody who is still a member must come to agree."""
+        """Stop injecting faults, and require all remaining members to converge."""
         self.cut.clear()
         self.restart()
         for _ in range(ticks):
@@ -384,13 +384,13 @@ class Network:
         raise AssertionError(f"did not converge: {[node.raft.status for node in self.nodes.values()]}")
 
     def quiet_tick(self) -> None:
-        """A tick on a network that works."""
+        """Tick every running member, then exchange messages without faults."""
         for node in self.up():
             self.tick(node)
         self.exchange()
 
     def exchange(self) -> None:
-        """Deliver and flush until nothing moves."""
+        """Deliver messages and flush writes until no message is in flight."""
         for _ in range(2000):
             for node in self.up():
                 node.pump()
@@ -412,5 +412,5 @@ class Network:
             and status.applied == status.last_index
             and all(node.raft.status.applied == status.applied for node in members)
             and all(node.applied == leader.applied for node in members)
-            and leader.raft.is_settled
+            and leader.raft.has_committed_in_term
         )

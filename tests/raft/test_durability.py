@@ -1,4 +1,6 @@
-"""What is told only once it is on the disk; `raft_lab` names the sources that the numbers are of."""
+"""Tests for messages that may be sent only after a write is durable. `tests/raft/world.py` explains the section numbers
+in the test names.
+"""
 
 from __future__ import annotations
 
@@ -7,24 +9,24 @@ import pytest
 from swarm.raft.errors import InvariantBroken
 from swarm.raft.messages import AppendReply, Heartbeat, PreVote, PreVoteReply, Vote, VoteReply
 from swarm.raft.ready import RaftRole
-from tests.raft.world import Lab, append, entry, only, vote
+from tests.raft.world import Lab, append, entry, select_messages, vote
 
 
-def test_fig_2_a_vote_leaves_only_once_it_is_durable() -> None:
+def test_fig_2_vote_is_sent_only_once_it_is_durable() -> None:
     lab = Lab()
     lab.disk_works = False
     assert lab.step(vote(2, 2)) == []
     assert lab.flush() == [VoteReply(2, 1, 2, True)]
 
 
-def test_fig_2_an_acknowledgement_leaves_only_once_its_entries_are_durable() -> None:
+def test_fig_2_acknowledgment_is_sent_only_once_its_entries_are_durable() -> None:
     lab = Lab()
     lab.disk_works = False
     assert lab.step(append(2, 1, 1, 1, entry(2, 1))) == []
     assert lab.flush() == [AppendReply(2, 1, 1, 2)]
 
 
-def test_fig_2_a_repeated_append_is_acknowledged_once_with_the_first_write_of_it() -> None:
+def test_fig_2_duplicate_append_is_acknowledged_once_after_its_first_write() -> None:
     lab = Lab()
     lab.disk_works = False
     for _ in range(3):
@@ -40,12 +42,14 @@ def test_writes_are_reported_in_order() -> None:
     lab.step(append(2, 1, 1, 1, entry(2, 1)))
     lab.step(append(2, 1, 2, 1, entry(3, 1)))
     with pytest.raises(InvariantBroken, match="out of order"):
-        lab.raft.persisted(lab.readies[1])
+        lab.raft.mark_persisted(lab.readies[1])
     assert lab.flush() == [AppendReply(2, 1, 1, 2), AppendReply(2, 1, 1, 3)]
 
 
-def test_who_waits_for_the_disk_to_take_its_vote_has_none_to_give() -> None:
-    """Two of three members with full disks were campaigned for, and campaigned, once a second for as long as that lasted."""
+def test_member_with_an_unpersisted_vote_grants_no_pre_vote() -> None:
+    """With the disks of two out of three members full, elections used to repeat once per second for as long as the
+    disks stayed full.
+    """
     lab = Lab()
     lab.disk_works = False
     assert lab.step(vote(2, 2)) == []
@@ -54,7 +58,7 @@ def test_who_waits_for_the_disk_to_take_its_vote_has_none_to_give() -> None:
     assert lab.step(PreVote(1, 3, 3, 9, 1)) == [PreVoteReply(3, 1, 3, True)]
 
 
-def test_a_candidate_whose_own_vote_is_not_on_disk_opens_no_further_term() -> None:
+def test_candidate_with_an_unpersisted_vote_starts_no_new_term() -> None:
     lab = Lab()
     lab.disk_works = False
     lab.become_candidate()
@@ -67,17 +71,17 @@ def test_a_candidate_whose_own_vote_is_not_on_disk_opens_no_further_term() -> No
     assert lab.role is RaftRole.PRE_CANDIDATE
 
 
-def test_nothing_gathers_behind_a_disk_that_takes_nothing() -> None:
-    """Each heartbeat and each probe of a leader left something to be reported once the disk works, for days."""
+def test_pending_writes_do_not_accumulate_behind_a_stalled_disk() -> None:
+    """Every heartbeat and probe from the leader used to queue a reply until the disk recovered, which could take days."""
     lab = Lab()
     lab.disk_works = False
     lab.step(append(2, 1, 1, 1, entry(2, 1)))
     for _ in range(100):
         lab.step(Heartbeat(1, 2, 1, 1, 0), append(2, 1, 1, 1, entry(2, 1)), append(2, 1, 7, 1))
-    assert [ready.number for ready in lab.readies if ready.waits] == [1]
+    assert [ready.number for ready in lab.readies if ready.waits_for_disk] == [1]
 
 
-def test_fig_2_a_candidates_own_vote_counts_once_it_is_durable() -> None:
+def test_fig_2_candidate_counts_its_own_vote_only_once_it_is_durable() -> None:
     lab = Lab()
     lab.tick(10)
     lab.disk_works = False
@@ -88,12 +92,12 @@ def test_fig_2_a_candidates_own_vote_counts_once_it_is_durable() -> None:
     assert lab.role is RaftRole.LEADER
 
 
-def test_fig_2_a_candidate_asks_only_once_its_term_and_log_are_durable() -> None:
+def test_fig_2_candidate_requests_votes_only_once_term_and_log_are_durable() -> None:
     lab = Lab()
     lab.tick(10)
     lab.disk_works = False
-    assert only(lab.step(PreVoteReply(1, 2, 2, True)), Vote) == []
-    assert len(only(lab.flush(), Vote)) == 2
+    assert select_messages(lab.step(PreVoteReply(1, 2, 2, True)), Vote) == []
+    assert len(select_messages(lab.flush(), Vote)) == 2
 
 
 def test_10_2_1_a_leader_counts_itself_only_once_its_write_is_durable() -> None:
@@ -109,7 +113,7 @@ def test_10_2_1_a_leader_counts_itself_only_once_its_write_is_durable() -> None:
     assert lab.raft.status.commit == index
 
 
-def test_10_2_1_a_leader_commits_without_its_own_disk_but_applies_only_what_is_durable_here() -> None:
+def test_10_2_1_leader_commits_without_its_disk_but_applies_only_durable_entries() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()
@@ -124,7 +128,7 @@ def test_10_2_1_a_leader_commits_without_its_own_disk_but_applies_only_what_is_d
     assert lab.committed[-1].index == index
 
 
-def test_a_suffix_that_is_replaced_while_its_write_is_under_way_is_not_durable() -> None:
+def test_suffix_replaced_during_its_write_is_not_durable() -> None:
     lab = Lab()
     lab.disk_works = False
     lab.step(append(2, 2, 1, 1, entry(2, 2), entry(3, 2)))
@@ -135,7 +139,7 @@ def test_a_suffix_that_is_replaced_while_its_write_is_under_way_is_not_durable()
     assert lab.raft.status.persisted == 2
 
 
-def test_the_same_entries_again_after_being_replaced_wait_for_their_own_write() -> None:
+def test_replaced_entries_that_return_wait_for_their_own_write() -> None:
     lab = Lab()
     lab.disk_works = False
     old = (entry(2, 2), entry(3, 2))

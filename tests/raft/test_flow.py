@@ -1,4 +1,4 @@
-"""How much a leader takes from its clients, and has under way to each follower."""
+"""Tests for flow control: how much a leader accepts from clients, and how much it has in flight to each follower."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from swarm.raft.errors import EntryTooLarge, NotLeader, Overloaded, StaleTerm
 from swarm.raft.messages import Append, AppendReply, Heartbeat
 from swarm.raft.progress import ProgressState
-from tests.raft.world import CONFIG, Lab, append, entry, only
+from tests.raft.world import CONFIG, Lab, append, entry, select_messages
 
 
 # --- proposals -------------------------------------------------------------------------------------------------------
@@ -43,7 +43,7 @@ def test_proposals_are_bounded_in_size_number_and_bytes() -> None:
     lab.raft.propose(b"x" * 100)
 
 
-def test_what_earlier_terms_left_uncommitted_counts_too() -> None:
+def test_uncommitted_entries_of_earlier_terms_count_toward_the_limit() -> None:
     config = CONFIG.__class__(election_ticks=10, heartbeat_ticks=2, uncommitted_bytes_max=120)
     lab = Lab(entries=[entry(2, 1, b"x" * 90)], config=config)
     lab.become_leader()
@@ -56,26 +56,28 @@ def test_what_earlier_terms_left_uncommitted_counts_too() -> None:
 
 
 # --- flow control ----------------------------------------------------------------------------------------------------
-def test_a_follower_whose_log_is_not_known_gets_one_append_at_a_time() -> None:
+def test_follower_in_probe_state_gets_one_append_at_a_time() -> None:
     lab = Lab()
     lab.become_leader()
     lab.raft.propose(b"x")
-    assert only(lab.out(), Append) == []
+    assert select_messages(lab.out(), Append) == []
     assert lab.raft.status.progress[2].state is ProgressState.PROBE
-    assert [message.to for message in only(lab.acknowledge(2, index=2), Append)] == [2]
+    assert [message.to for message in select_messages(lab.acknowledge(2, index=2), Append)] == [2]
     assert lab.raft.status.progress[2].state is ProgressState.REPLICATE
 
 
-def test_a_follower_that_keeps_up_gets_appends_without_waiting_up_to_its_window() -> None:
+def test_appends_are_pipelined_up_to_the_inflight_window() -> None:
     config = CONFIG.__class__(election_ticks=10, heartbeat_ticks=2, append_entries_max=1, inflight_appends_max=3)
     lab = Lab(config=config)
     lab.become_leader()
     lab.settle()
     for number in range(5):
         lab.raft.propose(b"%d" % number)
-    sent = [message.entries[0].index for message in only(lab.out(), Append) if message.to == 2]
+    sent = [message.entries[0].index for message in select_messages(lab.out(), Append) if message.to == 2]
     assert sent == [3, 4, 5]
-    sent = [message.entries[0].index for message in only(lab.acknowledge(2, index=4), Append) if message.to == 2]
+    sent = [
+        message.entries[0].index for message in select_messages(lab.acknowledge(2, index=4), Append) if message.to == 2
+    ]
     assert sent == [6, 7]
 
 
@@ -86,23 +88,23 @@ def test_the_window_is_bounded_in_bytes_too() -> None:
     lab.settle()
     for _ in range(5):
         lab.raft.propose(b"x" * 8)
-    assert [len(message.entries) for message in only(lab.out(), Append) if message.to == 2] == [1, 1]
+    assert [len(message.entries) for message in select_messages(lab.out(), Append) if message.to == 2] == [1, 1]
 
 
-def test_what_was_lost_without_a_trace_is_found_by_the_next_heartbeat() -> None:
+def test_silently_lost_append_is_resent_after_the_next_heartbeat() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()
     lab.tick()
     lab.raft.propose(b"x")
     lab.out()
-    assert only(lab.tick(), Heartbeat) == []
-    assert {message.to for message in only(lab.tick(), Heartbeat)} == {2, 3}
-    sent = only(lab.beat_back(2), Append)
+    assert select_messages(lab.tick(), Heartbeat) == []
+    assert {message.to for message in select_messages(lab.tick(), Heartbeat)} == {2, 3}
+    sent = select_messages(lab.beat_back(2), Append)
     assert [(message.to, message.prev_index) for message in sent] == [(2, 2)]
 
 
-def test_what_is_being_written_is_not_taken_for_lost() -> None:
+def test_append_still_being_written_is_not_treated_as_lost() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()
@@ -111,10 +113,12 @@ def test_what_is_being_written_is_not_taken_for_lost() -> None:
     lab.out()
     assert lab.beat_back(2) == [], "the answer to a read's round, or to a heartbeat that was under way"
     lab.raft.propose(b"y")
-    assert [message.prev_index for message in only(lab.out(), Append)] == [3, 3], "and the next one does not wait"
+    assert [message.prev_index for message in select_messages(lab.out(), Append)] == [3, 3], (
+        "and the next one does not wait"
+    )
 
 
-def test_an_unreachable_follower_is_probed_anew() -> None:
+def test_unreachable_follower_returns_to_probe_state() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()
@@ -123,10 +127,10 @@ def test_an_unreachable_follower_is_probed_anew() -> None:
     lab.raft.report_unreachable(2)
     lab.raft.report_unreachable(99)
     assert lab.raft.status.progress[2].state is ProgressState.PROBE
-    assert [message.prev_index for message in only(lab.out(), Append)] == [2]
+    assert [message.prev_index for message in select_messages(lab.out(), Append)] == [2]
 
 
-def test_a_silent_follower_is_probed_anew_after_an_election_timeout() -> None:
+def test_silent_follower_returns_to_probe_state_after_an_election_timeout() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()

@@ -1,6 +1,7 @@
-"""A member whose disk lost the end of what it had acknowledged, without a trace, and a leader that believed it had everything.
+"""Tests for a member whose disk silently lost acknowledged entries at the end of its log, while the leader believes
+that it has them.
 
-The paper assumes that disks keep what they flushed (section 5.2, "persistent state").
+The paper assumes that disks keep what they have flushed (section 5.2, "persistent state").
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from attrs import evolve
 from tests.raft.net import Network, Node
 
 
-def begun(size: int) -> tuple[Network, Node, Node]:
-    """A network with some entries, its leader and a follower."""
+def start_network(size: int) -> tuple[Network, Node, Node]:
+    """Return a network that has some log entries, along with its leader and one follower."""
     net = Network(seed=1, size=size)
     while net.leader() is None:
         net.quiet_tick()
@@ -24,7 +25,7 @@ def begun(size: int) -> tuple[Network, Node, Node]:
     return net, leader, next(node for node in net.nodes.values() if node.id != leader.id)
 
 
-def lose(follower: Node, count: int) -> None:
+def restart_with_truncated_log(follower: Node, count: int) -> None:
     follower.crash()
     follower.disk.entries = follower.disk.entries[:-count]
     hard_state = follower.disk.hard_state
@@ -33,12 +34,12 @@ def lose(follower: Node, count: int) -> None:
 
 
 @pytest.mark.parametrize("lost", [1, 3])
-def test_a_follower_that_lost_committed_entries_learns_it_from_its_leader(lost: int) -> None:
-    """It may have forgotten a vote as well."""
-    net, leader, follower = begun(3)
+def test_follower_detects_lost_committed_entries_from_its_leader(lost: int) -> None:
+    """The follower may also have lost a vote."""
+    net, leader, follower = start_network(3)
     held = list(follower.disk.entries)
     assert held == leader.disk.entries
-    lose(follower, lost)
+    restart_with_truncated_log(follower, lost)
     for _ in range(40):
         net.quiet_tick()
     assert net.leader() is leader, "no new term was needed"
@@ -46,16 +47,16 @@ def test_a_follower_that_lost_committed_entries_learns_it_from_its_leader(lost: 
     assert follower.disk.entries == held[:-lost]
 
 
-def test_a_follower_that_lost_entries_that_are_not_committed_gets_them_again() -> None:
-    """Though nothing new is written."""
-    net, leader, follower = begun(5)
+def test_lost_uncommitted_entries_are_sent_again() -> None:
+    """This must happen even though no new entries are proposed."""
+    net, leader, follower = start_network(5)
     away = [node.id for node in net.nodes.values() if node not in (leader, follower)]
     net.cut |= {pair for one in away for pair in ((one, leader.id), (leader.id, one))}
     leader.raft.propose(b"new")
     net.exchange()
     assert follower.disk.entries == leader.disk.entries
     assert leader.raft.uncommitted
-    lose(follower, 1)
+    restart_with_truncated_log(follower, 1)
     net.exchange()
     net.cut.clear()
     for _ in range(40):

@@ -1,4 +1,4 @@
-"""Members that come and go, one change at a time (thesis 4; `raft_lab` names the sources)."""
+"""Tests for single-server membership changes (thesis chapter 4). `tests/raft/world.py` lists the sources."""
 
 from __future__ import annotations
 
@@ -30,25 +30,25 @@ from swarm.raft.messages import (
     VoteReply,
 )
 from swarm.raft.ready import RaftRole
-from tests.raft.net import member
-from tests.raft.world import CONFIG, Lab, append, entry, only, vote
+from tests.raft.net import make_member
+from tests.raft.world import CONFIG, Lab, append, entry, select_messages, vote
 
 
-def grown(lab: Lab) -> Lab:
-    """With member 4 as a learner, committed."""
+def add_committed_learner(lab: Lab) -> Lab:
+    """Make the member the leader, commit member 4 as a learner, and return `lab`."""
     lab.become_leader()
     lab.settle()
-    lab.raft.change_membership(AddLearner(member(4)))
+    lab.raft.change_membership(AddLearner(make_member(4)))
     lab.out()
     lab.acknowledge(2, 3)
     return lab
 
 
-def test_4_1_a_change_is_in_force_as_soon_as_it_is_in_the_log() -> None:
+def test_4_1_change_takes_effect_as_soon_as_it_is_in_the_log() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()
-    lab.raft.change_membership(AddLearner(member(4)))
+    lab.raft.change_membership(AddLearner(make_member(4)))
     assert lab.raft.membership.ids == {1, 2, 3, 4}
     assert lab.raft.status.is_changing
 
@@ -57,7 +57,7 @@ def test_4_1_one_change_at_a_time() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()
-    index = lab.raft.change_membership(AddLearner(member(4)))
+    index = lab.raft.change_membership(AddLearner(make_member(4)))
     with pytest.raises(ChangePending) as caught:
         lab.raft.change_membership(Remove(3))
     assert caught.value.index == index
@@ -71,36 +71,36 @@ def test_4_1_a_leader_first_commits_an_entry_of_its_own_term() -> None:
     lab = Lab()
     lab.become_leader()
     with pytest.raises(ChangePending, match="its own term"):
-        lab.raft.change_membership(AddLearner(member(4)))
+        lab.raft.change_membership(AddLearner(make_member(4)))
 
 
-def test_4_1_a_change_that_was_replaced_in_the_log_is_taken_back() -> None:
+def test_4_1_change_is_reverted_when_its_entry_is_overwritten() -> None:
     lab = Lab()
-    changed = RaftMembership((member(1), member(2)), (3,))
+    changed = RaftMembership((make_member(1), make_member(2)), (3,))
     lab.step(append(2, 2, 1, 1, Entry(2, 2, EntryKind.MEMBERSHIP, encode_membership(changed))))
     assert lab.raft.membership == changed
     lab.step(append(3, 3, 1, 1, entry(2, 3)))
     assert lab.raft.membership.ids == {1, 2, 3}
 
 
-def test_4_2_1_a_learner_gets_entries_and_counts_in_no_majority() -> None:
-    lab = grown(Lab())
+def test_4_2_1_learner_receives_entries_but_does_not_count_toward_quorum() -> None:
+    lab = add_committed_learner(Lab())
     lab.acknowledge(4, index=2)
     index = lab.raft.propose(b"x")
-    assert 4 in [message.to for message in only(lab.out(), Append)]
+    assert 4 in [message.to for message in select_messages(lab.out(), Append)]
     lab.acknowledge(4, index=3)
     assert lab.raft.status.commit < index
     assert 4 not in [message.to for message in lab.tick(10) if isinstance(message, Vote)]
 
 
 def test_4_2_1_a_learner_that_catches_up_within_an_election_timeout_becomes_a_voter() -> None:
-    lab = grown(Lab())
+    lab = add_committed_learner(Lab())
     lab.acknowledge(4)
     assert 4 in lab.raft.membership.voters
 
 
-def test_4_2_1_a_learner_that_took_longer_has_another_round_to_go() -> None:
-    lab = grown(Lab())
+def test_4_2_1_slow_learner_needs_another_catch_up_round() -> None:
+    lab = add_committed_learner(Lab())
     for _ in range(11):
         lab.tick()
         lab.beat_back(2, 3)
@@ -112,7 +112,7 @@ def test_4_2_1_a_learner_that_took_longer_has_another_round_to_go() -> None:
 
 
 def test_4_2_1_a_promotion_waits_for_the_change_before_it() -> None:
-    lab = grown(Lab())
+    lab = add_committed_learner(Lab())
     lab.raft.change_membership(UpdateAddress(3, "elsewhere:1"))
     lab.out()
     lab.acknowledge(4)
@@ -122,7 +122,7 @@ def test_4_2_1_a_promotion_waits_for_the_change_before_it() -> None:
     assert 4 in lab.raft.membership.voters
 
 
-def test_4_2_2_a_leader_that_removes_itself_leads_until_that_is_committed_and_does_not_count_itself() -> None:
+def test_4_2_2_leader_removing_itself_leads_until_commit_without_counting_itself() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()
@@ -133,14 +133,18 @@ def test_4_2_2_a_leader_that_removes_itself_leads_until_that_is_committed_and_do
     sent = lab.acknowledge(3)
     assert lab.role is RaftRole.FOLLOWER and lab.raft.is_removed
     assert lab.taken[-1].removed
-    assert len(only(sent, Commit)) == 1 and len(only(sent, TimeoutNow)) == 1, "and names its successor"
+    assert len(select_messages(sent, Commit)) == 1 and len(select_messages(sent, TimeoutNow)) == 1, (
+        "and names its successor"
+    )
     with pytest.raises(NotLeader):
         lab.raft.propose(b"x")
     assert lab.tick(50) == []
 
 
-def test_4_2_2_the_successor_that_a_removed_leader_names_campaigns_at_once() -> None:
-    """It learns of the removal with the same messages, and turns away what removed members send."""
+def test_4_2_2_successor_of_a_removed_leader_campaigns_immediately() -> None:
+    """The successor learns of the removal in the same batch of messages, and it normally rejects messages from removed
+    members.
+    """
     labs = {raft_id: Lab(raft_id=raft_id) for raft_id in (1, 2, 3)}
 
     def deliver(sent: Sequence[RaftMessage]) -> None:
@@ -155,36 +159,38 @@ def test_4_2_2_the_successor_that_a_removed_leader_names_campaigns_at_once() -> 
 
 
 def test_4_2_2_a_member_whose_own_removal_is_not_committed_still_campaigns() -> None:
-    removal = Entry(2, 2, EntryKind.MEMBERSHIP, encode_membership(RaftMembership((member(2), member(3)), (1,))))
+    removal = Entry(
+        2, 2, EntryKind.MEMBERSHIP, encode_membership(RaftMembership((make_member(2), make_member(3)), (1,)))
+    )
     lab = Lab(entries=[removal], term=2)
-    assert {message.to for message in only(lab.tick(10), PreVote)} == {2, 3}
+    assert {message.to for message in select_messages(lab.tick(10), PreVote)} == {2, 3}
     lab.step(PreVoteReply(1, 2, 3, True))
     assert lab.role is RaftRole.PRE_CANDIDATE, "its own vote does not count"
     lab.step(PreVoteReply(1, 3, 3, True))
     assert lab.role is RaftRole.CANDIDATE
 
 
-def test_4_1_requests_are_served_without_asking_whether_the_sender_is_known() -> None:
+def test_4_1_requests_from_unknown_senders_are_served() -> None:
     lab = Lab()
     assert lab.step(vote(77, 2)) == [VoteReply(77, 1, 2, True)]
     lab.step(append(88, 3, 1, 1, entry(2, 3)))
     assert lab.raft.leader == 88
 
 
-def test_a_member_that_is_no_member_yet_waits_to_be_fed() -> None:
+def test_node_that_is_not_yet_a_member_stays_idle() -> None:
     fresh = Raft(4, random=lambda low, high: low, config=CONFIG)
     for _ in range(100):
         fresh.tick()
     assert fresh.ready() is None
 
 
-def test_a_removed_member_is_told_by_the_leader_and_by_whomever_it_bothers() -> None:
+def test_removed_member_is_notified_by_the_leader_and_by_any_member_it_contacts() -> None:
     lab = Lab()
     lab.become_leader()
     lab.settle()
     lab.raft.change_membership(Remove(3))
     lab.out()
-    assert only(lab.acknowledge(2), Removed) == [Removed(3, 1, 2)]
+    assert select_messages(lab.acknowledge(2), Removed) == [Removed(3, 1, 2)]
     assert lab.step(PreVote(1, 3, 9, 9, 9)) == [Removed(3, 1, 2)]
     assert lab.step(AppendReply(1, 3, 2, 3)) == [Removed(3, 1, 2)]
     gone = Lab()
@@ -195,8 +201,10 @@ def test_a_removed_member_is_told_by_the_leader_and_by_whomever_it_bothers() -> 
     assert gone.out() == []
 
 
-def test_whoever_hears_a_leader_believes_that_leader_alone_that_it_was_removed() -> None:
-    """One that was forced to go on alone calls all others removed, though they may have a quorum and go on."""
+def test_member_with_a_live_leader_accepts_a_removal_notice_only_from_it() -> None:
+    """A member that was forced into a new single-member cluster reports all others as removed, although they may still
+    have a quorum.
+    """
     follower = Lab()
     follower.step(Heartbeat(1, 2, 1, 0, 0))
     follower.step(Removed(1, 3, 9))
@@ -215,20 +223,20 @@ def test_whoever_hears_a_leader_believes_that_leader_alone_that_it_was_removed()
 
 
 def test_a_restarted_member_that_was_removed_knows_it() -> None:
-    removal = Entry(2, 1, EntryKind.MEMBERSHIP, encode_membership(RaftMembership((member(2),), (1,))))
+    removal = Entry(2, 1, EntryKind.MEMBERSHIP, encode_membership(RaftMembership((make_member(2),), (1,))))
     lab = Lab(entries=[removal], commit=2)
     lab.out()
     assert lab.raft.is_removed and lab.taken[0].removed
 
 
-def test_changes_that_make_no_sense_are_refused_and_change_nothing() -> None:
-    """SwarmKit applies them all the same."""
-    lab = grown(Lab())
+def test_invalid_membership_changes_are_rejected_without_effect() -> None:
+    """SwarmKit applies such changes anyway."""
+    lab = add_committed_learner(Lab())
     lab.acknowledge(2, 3)
     before = lab.raft.membership
     for change in (
-        AddLearner(member(0)),
-        AddLearner(member(2)),
+        AddLearner(make_member(0)),
+        AddLearner(make_member(2)),
         Promote(2),
         Promote(9),
         Remove(9),
@@ -241,7 +249,7 @@ def test_changes_that_make_no_sense_are_refused_and_change_nothing() -> None:
     lab.out()
     lab.acknowledge(2)
     with pytest.raises(ChangeRefused, match="was removed"):
-        lab.raft.change_membership(AddLearner(member(3)))
+        lab.raft.change_membership(AddLearner(make_member(3)))
     single = Lab(1)
     single.out()
     with pytest.raises(ChangeRefused, match="only voter"):

@@ -1,7 +1,8 @@
-"""Clusters of cores under loss, reordering, repetition, crashes with unflushed writes, partitions and membership changes.
+"""Tests clusters of Raft cores under message loss, reordering and duplication, crashes with unflushed writes,
+partitions, and membership changes.
 
-After every step the properties of the paper's figure 3: election safety, a leader only appends, logs match, leaders are complete,
-applied states are equal.
+The properties from figure 3 of the paper are checked after every step: Election Safety, Leader Append-Only, Log
+Matching, Leader Completeness, and State Machine Safety.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The log on its way to the others, and what is committed; `raft_lab` names the sources that the numbers are of."""
+"""Tests for log replication and commitment. `tests/raft/world.py` explains the section numbers in the test names."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from swarm.raft.messages import (
     VoteReply,
 )
 from swarm.raft.ready import RaftRole
-from tests.raft.world import CONFIG, Lab, append, entry, only, vote
+from tests.raft.world import CONFIG, Lab, append, entry, select_messages, vote
 
 
 # --- paper 5.3: replication ------------------------------------------------------------------------------------------
@@ -30,7 +30,7 @@ def test_5_3_a_leader_appends_and_sends_in_parallel() -> None:
     lab.settle()
     lab.disk_works = False
     index = lab.raft.propose(b"x")
-    sent = only(lab.out(), Append)
+    sent = select_messages(lab.out(), Append)
     assert [(message.to, message.entries[-1].index) for message in sent] == [(2, index), (3, index)]
     assert lab.raft.status.persisted < index, "sent while its own write is under way (thesis 10.2.1)"
 
@@ -75,24 +75,27 @@ def test_5_3_the_commit_index_travels_with_the_next_append_or_heartbeat() -> Non
     lab.out()
     assert lab.acknowledge(2, 3) == []
     lab.raft.propose(b"y")
-    assert {message.commit for message in only(lab.out(), Append)} == {index}
+    assert {message.commit for message in select_messages(lab.out(), Append)} == {index}
     lab.acknowledge(2, 3)
     sent = lab.tick(2)
-    assert only(sent, Commit) == []
-    assert [(message.to, message.commit) for message in only(sent, Heartbeat)] == [(2, index + 1), (3, index + 1)]
+    assert select_messages(sent, Commit) == []
+    assert [(message.to, message.commit) for message in select_messages(sent, Heartbeat)] == [
+        (2, index + 1),
+        (3, index + 1),
+    ]
 
 
-def test_5_3_what_became_of_an_earlier_leaders_proposals_is_told_a_tick_later() -> None:
+def test_5_3_commit_of_earlier_term_entries_is_announced_on_the_next_tick() -> None:
     lab = Lab(entries=[entry(2, 1, b"of an earlier leader")])
     lab.become_leader()
     lab.acknowledge(2)
-    assert [(message.to, message.commit) for message in only(lab.tick(), Commit)] == [(2, 3)]
+    assert [(message.to, message.commit) for message in select_messages(lab.tick(), Commit)] == [(2, 3)]
     lab.acknowledge(3)
     sent = lab.tick()
     assert {message.commit for message in sent if isinstance(message, Commit | Heartbeat) and message.to == 3} == {3}
 
 
-def test_5_2_an_answered_append_stands_for_a_heartbeat_and_one_without_answer_does_not() -> None:
+def test_5_2_only_an_acknowledged_append_replaces_a_heartbeat() -> None:
     lab = Lab(config=Config(election_ticks=10, heartbeat_ticks=4))
     lab.become_leader()
     lab.settle()
@@ -102,12 +105,12 @@ def test_5_2_an_answered_append_stands_for_a_heartbeat_and_one_without_answer_do
         lab.raft.propose(b"x")
         lab.out()
         lab.acknowledge(2)
-        beaten += [message.to for message in only(lab.tick(), Heartbeat)]
+        beaten += [message.to for message in select_messages(lab.tick(), Heartbeat)]
     assert beaten == [3, 3], "whose disk may hang"
 
 
-def test_5_2_heartbeats_come_together_again_after_one_member_was_slower() -> None:
-    """For as long as nothing was written each member woke the leader at a time of its own."""
+def test_5_2_heartbeats_realign_after_one_member_was_slower() -> None:
+    """While nothing was written, the heartbeat for each member used to wake the leader at a different time."""
     lab = Lab(config=Config(election_ticks=10, heartbeat_ticks=6))
     lab.become_leader()
     lab.settle()
@@ -119,13 +122,13 @@ def test_5_2_heartbeats_come_together_again_after_one_member_was_slower() -> Non
         lab.tick(3)
     beaten = []
     for _ in range(18):
-        sent = only(lab.tick(), Heartbeat)
+        sent = select_messages(lab.tick(), Heartbeat)
         lab.beat_back(*[message.to for message in sent])
         beaten += [[message.to for message in sent]] if sent else []
     assert beaten == [[2, 3]] * 3
 
 
-def test_5_3_an_append_that_does_not_join_the_log_is_refused() -> None:
+def test_5_3_append_that_fails_the_consistency_check_is_rejected() -> None:
     lab = Lab(entries=[entry(2, 1)])
     assert lab.step(append(2, 2, 5, 1, entry(6, 2))) == [AppendReply(2, 1, 2, 5, True, 2, 1)]
     assert lab.step(append(2, 2, 2, 2, entry(3, 2))) == [AppendReply(2, 1, 2, 2, True, 2, 1)]
@@ -139,7 +142,7 @@ def test_5_3_a_conflicting_entry_and_all_after_it_are_replaced() -> None:
     assert [found.data for found in lab.taken[-1].entries] == [b"new"]
 
 
-def test_5_3_entries_that_agree_stay_though_an_append_is_old_or_came_twice() -> None:
+def test_5_3_stale_or_duplicate_append_keeps_matching_entries() -> None:
     lab = Lab()
     later = append(2, 1, 1, 1, entry(2, 1), entry(3, 1))
     lab.step(later)
@@ -156,7 +159,7 @@ def test_5_3_a_committed_entry_is_never_replaced() -> None:
     assert lab.raft._state.log.term_at(2) == 1
 
 
-def test_a_member_whose_committed_entries_its_leader_lacks_neither_votes_nor_campaigns() -> None:
+def test_member_with_a_diverged_committed_log_neither_votes_nor_campaigns() -> None:
     lab = Lab(entries=[entry(2, 1)], commit=2)
     lab.step(append(2, 2, 1, 1, entry(2, 2)))
     assert lab.raft.differs_at == 2
@@ -165,22 +168,22 @@ def test_a_member_whose_committed_entries_its_leader_lacks_neither_votes_nor_cam
     assert lab.step(vote(3, 3, 9, 9)) == [VoteReply(3, 1, 3, False)]
 
 
-def test_a_member_whose_log_agrees_with_the_next_leader_takes_part_again() -> None:
+def test_diverged_member_participates_again_if_the_next_leader_matches_its_log() -> None:
     lab = Lab(entries=[entry(2, 1)], commit=2)
     lab.step(append(2, 2, 1, 1, entry(2, 2)))
     assert lab.step(append(3, 3, 1, 1, entry(2, 1), entry(3, 3))) == [AppendReply(3, 1, 3, 2)]
     assert lab.raft.differs_at == 0
 
 
-def test_a_leader_tells_which_member_holds_committed_entries_that_it_lacks() -> None:
-    """Its follower was `Reachable, 36 behind` for good, without a reason."""
+def test_leader_reports_which_member_has_a_diverged_committed_log() -> None:
+    """The follower used to show as `Reachable, 36 behind` forever, with no explanation."""
     lab = Lab()
     lab.become_leader()
     lab.step(HeartbeatReply(1, 2, lab.term, 0, 40, differs_at=2))
     assert [lab.raft.status.progress[raft_id].differs_at for raft_id in (2, 3)] == [2, 0]
 
 
-def test_a_snapshot_of_another_history_is_not_taken_for_installed() -> None:
+def test_snapshot_from_a_diverged_history_is_not_reported_as_installed() -> None:
     lab = Lab(entries=[entry(2, 1)], commit=2)
     assert lab.step(SnapshotChunk(1, 2, 2, SnapshotMeta(2, 2), 0, 1, b"x")) == []
     assert lab.raft.differs_at == 2
@@ -193,20 +196,22 @@ def test_5_3_a_leader_never_changes_its_own_log() -> None:
     assert [lab.raft._state.log.term_at(index) for index in (1, 2, 3, 4)] == [1, 1, 1, 2]
 
 
-def test_5_3_a_refusal_makes_the_leader_go_back_by_whole_terms() -> None:
-    """Paper 5.3: one refusal per conflicting term, not one per entry; the leader skips its own newer terms too."""
+def test_5_3_rejection_makes_the_leader_back_off_by_whole_terms() -> None:
+    """Paper 5.3: there is one rejection per conflicting term instead of one per entry. The leader also skips its own
+    newer terms.
+    """
     lab = Lab(entries=[entry(index, 4) for index in range(2, 50)], term=4)
     lab.become_leader()
     sent = lab.step(AppendReply(1, 2, 5, 49, True, 30, 3))
-    assert [message.prev_index for message in only(sent, Append) if message.to == 2] == [1]
+    assert [message.prev_index for message in select_messages(sent, Append) if message.to == 2] == [1]
 
 
-def test_5_3_a_follower_names_the_last_place_that_may_agree() -> None:
+def test_5_3_follower_hints_at_the_last_index_that_may_match() -> None:
     lab = Lab(entries=[entry(2, 1), *[entry(index, 3) for index in range(3, 9)]], term=3)
     assert lab.step(append(2, 4, 8, 2)) == [AppendReply(2, 1, 4, 8, True, 2, 1)]
 
 
-def test_5_3_an_old_refusal_changes_nothing() -> None:
+def test_5_3_stale_rejection_is_ignored() -> None:
     lab = Lab()
     lab.become_leader()
     lab.acknowledge(2)
@@ -221,15 +226,15 @@ def test_5_3_an_old_refusal_changes_nothing() -> None:
 @pytest.mark.parametrize(
     ("last_index", "last_term", "granted"), [(3, 2, True), (2, 3, True), (9, 1, False), (2, 2, False), (4, 2, True)]
 )
-def test_5_4_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new(
+def test_5_4_1_vote_is_granted_only_to_a_log_that_is_at_least_as_up_to_date(
     last_index: int, last_term: int, granted: bool
 ) -> None:
     lab = Lab(entries=[entry(2, 2), entry(3, 2)], term=3)
-    assert only(lab.step(vote(2, 4, last_index, last_term)), VoteReply) == [VoteReply(2, 1, 4, granted)]
+    assert select_messages(lab.step(vote(2, 4, last_index, last_term)), VoteReply) == [VoteReply(2, 1, 4, granted)]
 
 
-def test_5_4_2_entries_of_earlier_terms_are_committed_only_along_with_one_of_the_present() -> None:
-    """Figure 8."""
+def test_5_4_2_earlier_term_entries_commit_only_with_a_current_term_entry() -> None:
+    """See figure 8 of the paper."""
     lab = Lab(entries=[entry(2, 1)], term=1)
     lab.become_leader()
     lab.acknowledge(2, 3, index=2)
@@ -241,11 +246,11 @@ def test_5_4_2_entries_of_earlier_terms_are_committed_only_along_with_one_of_the
 def test_6_4_a_new_leader_begins_with_an_empty_entry() -> None:
     lab = Lab()
     sent = lab.become_leader()
-    assert [found.kind for found in only(sent, Append)[0].entries] == [EntryKind.EMPTY]
+    assert [found.kind for found in select_messages(sent, Append)[0].entries] == [EntryKind.EMPTY]
 
 
-# --- anything may come -----------------------------------------------------------------------------------------------
-def test_answers_that_come_too_late_or_to_the_wrong_member_are_dropped() -> None:
+# --- unexpected input ---
+def test_late_or_misdirected_replies_are_dropped() -> None:
     lab = Lab()
     for message in (
         AppendReply(1, 2, 1, 5),
@@ -266,38 +271,38 @@ def test_heartbeats_carry_no_commit_beyond_what_the_follower_is_known_to_hold() 
     lab = Lab()
     lab.become_leader()
     lab.acknowledge(2)
-    assert {beat.to: beat.commit for beat in only(lab.tick(2), Heartbeat)} == {2: 2, 3: 0}
+    assert {beat.to: beat.commit for beat in select_messages(lab.tick(2), Heartbeat)} == {2: 2, 3: 0}
 
 
-def test_a_member_number_is_never_zero_and_persistence_is_checked() -> None:
-    with pytest.raises(ValueError, match="0 is not a member number"):
+def test_member_id_zero_and_undelivered_indexes_are_rejected() -> None:
+    with pytest.raises(ValueError, match="0 is not a valid Raft ID"):
         Lab(raft_id=0)
     lab = Lab()
-    with pytest.raises(InvariantBroken, match="was delivered"):
-        lab.raft.applied(99)
-    with pytest.raises(InvariantBroken, match="was delivered"):
-        lab.raft.describe_snapshot(99)
-    with pytest.raises(InvariantBroken, match="was delivered"):
-        lab.raft.redelivered(1, 99)
-    assert [found.index for found in lab.raft.redelivered(1, 0)] == []
+    with pytest.raises(InvariantBroken, match="delivered only through"):
+        lab.raft.mark_applied(99)
+    with pytest.raises(InvariantBroken, match="delivered only through"):
+        lab.raft.make_snapshot_meta(99)
+    with pytest.raises(InvariantBroken, match="delivered only through"):
+        lab.raft.get_delivered_entries(1, 99)
+    assert [found.index for found in lab.raft.get_delivered_entries(1, 0)] == []
 
 
-def test_commits_reach_the_application_in_bounded_portions() -> None:
+def test_committed_entries_are_delivered_in_bounded_batches() -> None:
     config = CONFIG.__class__(election_ticks=10, heartbeat_ticks=2, apply_bytes_max=10, applying_entries_max=4)
     lab = Lab(config=config)
     entries = [entry(index, 1, b"12345678") for index in range(2, 10)]
     lab.raft.step(append(2, 1, 1, 1, *entries, commit=9))
     portions = []
     while (ready := lab.raft.ready()) is not None:
-        lab.raft.persisted(ready)
+        lab.raft.mark_persisted(ready)
         portions.append([found.index for found in ready.committed])
     assert portions == [[1], [2], [3], [4]], "one that is larger than the portion goes alone; four are out"
-    lab.raft.applied(4)
+    lab.raft.mark_applied(4)
     ready = lab.raft.ready()
     assert ready is not None and [found.index for found in ready.committed] == [5]
 
 
-def test_5_3_a_follower_commits_nothing_of_its_tail_that_the_leader_has_not_confirmed() -> None:
+def test_5_3_follower_does_not_commit_entries_that_the_leader_has_not_confirmed() -> None:
     lab = Lab(entries=[entry(index, 1) for index in range(2, 6)], term=2)
     lab.step(append(2, 3, 1, 1, entry(2, 1), commit=5))
     assert lab.raft.status.commit == 2, "3 to 5 may be of another history"

@@ -1,7 +1,9 @@
-"""Stories in text: `tests/testdata/raft_*.txt`, each a cluster of cores, what is done to it, and all that follows.
+"""Runs the scenarios in `tests/testdata/raft_*.txt`. Each has a cluster of Raft cores, the commands applied to it, and
+the resulting output.
 
-Nothing is random here: member 1 draws the shortest timeout, member 2 one tick more, and so on. Messages wait on the wire
-until they are delivered, writes are durable at once unless a disk is held. `--rewrite` writes the outcome anew.
+Nothing is random here: member 1 gets the shortest timeout, member 2 one tick more, and so on. Messages stay in flight
+until they are delivered. Writes are durable immediately unless a disk is held. `--rewrite` regenerates the expected
+output.
 """
 
 from __future__ import annotations
@@ -26,13 +28,13 @@ from swarm.raft.messages import (
     UpdateAddress,
 )
 from swarm.raft.ready import RaftRole, Ready
-from tests.raft.net import Network, Node, member
+from tests.raft.net import Network, Node, make_member
 
 CONFIG = Config(election_ticks=10, heartbeat_ticks=2, retry_ticks=3, snapshot_window=2)
 
 
-class Story(Network):
-    """A network that tells what happens."""
+class ScenarioNetwork(Network):
+    """A network that records what happens as lines of text."""
 
     def __init__(self, size: int) -> None:
         self.lines: list[str] = []
@@ -44,7 +46,7 @@ class Story(Network):
     def chance(self, raft_id: int) -> Callable[[int, int], int]:
         return lambda low, high: min(low + raft_id - 1, high)
 
-    # --- telling ---------------------------------------------------------------------------------------------------
+    # --- output ---
     def note_committed(self, node: Node, ready: Ready) -> None:
         super().note_committed(node, ready)
         for entry in ready.committed:
@@ -75,7 +77,7 @@ class Story(Network):
                 self.states[node.id] = state
                 self.lines.append(state)
 
-    # --- doing -----------------------------------------------------------------------------------------------------
+    # --- commands ---
     def run(self, text: str) -> str:
         self.lines = []
         for line in text.splitlines():
@@ -106,7 +108,7 @@ class Story(Network):
         self.nodes[int(who)].raft.read_index(int(context))
 
     def do_transfer(self, who: str, to: str) -> None:
-        self.nodes[int(who)].raft.transfer(int(to))
+        self.nodes[int(who)].raft.transfer_leadership(int(to))
 
     def do_hint(self, who: str, leader: str) -> None:
         for raft_id in self._ids(who):
@@ -115,7 +117,7 @@ class Story(Network):
     def do_change(self, who: str, verb: str, target: str) -> None:
         raft_id = int(target)
         change: dict[str, MembershipChange] = {
-            "add": AddLearner(member(raft_id)),
+            "add": AddLearner(make_member(raft_id)),
             "promote": Promote(raft_id),
             "remove": Remove(raft_id),
             "move": UpdateAddress(raft_id, "elsewhere:1"),
@@ -125,17 +127,17 @@ class Story(Network):
         self.nodes[int(who)].raft.change_membership(change[verb])
 
     def do_deliver(self, route: str = "") -> None:
-        """One round: what is on the wire now, or what goes one way (`1>2`, `1>`, `>2`)."""
+        """Deliver the messages now in flight: all of them, or those on one route (`1>2`, `1>`, `>2`)."""
         source, _, target = route.partition(">")
         for raw in list(self.wire):
             message = decode(raw)
             if source in ("", str(message.sender)) and target in ("", str(message.to)):
-                self.lines.append(told(message))
+                self.lines.append(format_message(message))
                 self.deliver(self.wire.index(raw))
                 self.pump()
 
     def do_settle(self) -> None:
-        """Deliver until nothing moves, without telling the messages."""
+        """Deliver messages until none is in flight, without recording them."""
         while self.wire:
             self.deliver(0)
             self.pump()
@@ -145,7 +147,7 @@ class Story(Network):
         for raw in list(self.wire):
             message = decode(raw)
             if source in ("", str(message.sender)) and target in ("", str(message.to)):
-                self.lines.append(f"lost: {told(message)}")
+                self.lines.append(f"lost: {format_message(message)}")
                 self.wire.remove(raw)
 
     def do_cut(self, who: str) -> None:
@@ -189,8 +191,8 @@ class Story(Network):
         return [node.id for node in self.up()] if who == "all" else [int(part) for part in who.split(",")]
 
 
-def told(message: RaftMessage) -> str:
-    """A message on one line."""
+def format_message(message: RaftMessage) -> str:
+    """Format a message as one line."""
     head = f"{message.sender}>{message.to} {type(message).__name__} term={message.term}"
     if isinstance(message, Append):
         places = " ".join(f"{entry.index}/{entry.term}" for entry in message.entries)
@@ -208,14 +210,14 @@ def told(message: RaftMessage) -> str:
 @pytest.mark.parametrize(
     "name", ["election", "replication", "disk", "partition", "failover", "transfer", "reads", "membership", "snapshot"]
 )
-def test_story(name: str, scenario: Callable[[str, Callable[[str], str]], None]) -> None:
-    story: list[Story] = []
+def test_scenario_matches_its_expected_output(name: str, scenario: Callable[[str, Callable[[str], str]], None]) -> None:
+    story: list[ScenarioNetwork] = []
 
     def run(text: str) -> str:
         if not story:
             verb, size = text.split()
             assert verb == "cluster", "a story begins with its cluster"
-            story.append(Story(int(size)))
+            story.append(ScenarioNetwork(int(size)))
             return "\n".join(story[0].lines)
         return story[0].run(text)
 

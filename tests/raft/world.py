@@ -1,8 +1,8 @@
-"""One core under the microscope: messages in, messages out, with the disk done at once or held back.
+"""Provides a harness for a single Raft core: messages go in and out, and disk writes complete immediately or are held back.
 
-Tests are named by where their sentence stands. 5.1 to 5.4 and figure 2 are of the paper: Ongaro and Ousterhout, In Search of
-an Understandable Consensus Algorithm (extended version). All other numbers are of Ongaro's thesis, Consensus: Bridging Theory
-and Practice.
+Test names start with the section that states the rule under test. Sections 5.1 to 5.4 and figure 2 refer to the paper:
+Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm (Extended Version)". All other numbers refer
+to Ongaro's thesis, "Consensus: Bridging Theory and Practice".
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeVar
 
-from swarm.raft.bootstrap import found_cluster
+from swarm.raft.bootstrap import bootstrap_cluster
 from swarm.raft.config import Config
 from swarm.raft.core import Raft
 from swarm.raft.messages import (
@@ -26,14 +26,16 @@ from swarm.raft.messages import (
     VoteReply,
 )
 from swarm.raft.ready import RaftRole, Ready
-from tests.raft.net import member
+from tests.raft.net import make_member
 
 CONFIG = Config(election_ticks=10, heartbeat_ticks=2, retry_ticks=3)
 M = TypeVar("M", bound=RaftMessage)
 
 
 class Lab:
-    """Member 1 of `size`, a follower of nobody in term 1. Draws the lowest number whenever it draws one."""
+    """A harness for member 1 of a cluster of `size` members. The member starts in term 1 as a follower without a
+    leader, and its random source always returns the lowest value.
+    """
 
     def __init__(
         self,
@@ -48,7 +50,7 @@ class Lab:
         is_recovering: bool = False,
         wary: bool = False,
     ) -> None:
-        _, first = found_cluster([member(raft_id) for raft_id in range(1, size + 1)])
+        _, first = bootstrap_cluster([make_member(raft_id) for raft_id in range(1, size + 1)])
         self.draws: list[tuple[int, int]] = []
         self.raft = Raft(
             raft_id,
@@ -63,37 +65,37 @@ class Lab:
         self.disk_works = True
         self.committed: list[Entry] = []
         self.taken: list[Ready] = []
-        """Every Ready there ever was."""
+        """Every `Ready` that the core has produced."""
 
     def _draw(self, low: int, high: int) -> int:
         self.draws.append((low, high))
         return low
 
     def step(self, *messages: RaftMessage) -> list[RaftMessage]:
-        """Deliver, then everything that leaves."""
+        """Deliver the messages, and return all messages sent as a result."""
         for message in messages:
             self.raft.step(message)
         return self.out()
 
     def out(self) -> list[RaftMessage]:
-        """Everything that leaves now; what waits for the disk too, as long as it works."""
+        """Return all outgoing messages. While the disk works, these include the messages that wait for a write."""
         sent: list[RaftMessage] = []
         while (ready := self.raft.ready()) is not None:
             self.taken.append(ready)
             sent += ready.messages
             self.committed += ready.committed
             if ready.committed:
-                self.raft.applied(ready.committed[-1].index)
+                self.raft.mark_applied(ready.committed[-1].index)
             self.readies.append(ready)
             if self.disk_works:
                 sent += self.flush()
         return sent
 
     def flush(self, count: int = 99) -> list[RaftMessage]:
-        """The oldest writes are durable: what leaves after them."""
+        """Persist the oldest `count` writes, and return the messages that were waiting for them."""
         sent: list[RaftMessage] = []
         for ready in self.readies[:count]:
-            self.raft.persisted(ready)
+            self.raft.mark_persisted(ready)
             sent += ready.messages_after
         del self.readies[:count]
         return sent
@@ -114,7 +116,7 @@ class Lab:
         return self.raft.term
 
     def become_candidate(self) -> list[RaftMessage]:
-        """Time out, win the pre-vote: what leaves at the campaign."""
+        """Time out and win the pre-vote. Return the messages sent when the campaign starts."""
         self.tick(10)
         assert self.role is RaftRole.PRE_CANDIDATE
         sent: list[RaftMessage] = []
@@ -125,30 +127,30 @@ class Lab:
         return sent
 
     def become_leader(self) -> list[RaftMessage]:
-        """Win an election: what leaves first."""
+        """Win an election, and return the first `Append` messages."""
         sent = self.become_candidate() if self.role is not RaftRole.LEADER else []
         for voter in sorted(self.raft.membership.voters - {1}):
             if self.role is RaftRole.CANDIDATE:
                 sent += self.step(VoteReply(1, voter, self.term, True))
         assert self.role is RaftRole.LEADER
-        return only(sent, Append)
+        return select_messages(sent, Append)
 
     def acknowledge(self, *members: int, index: int | None = None) -> list[RaftMessage]:
-        """These hold everything."""
+        """Acknowledge the log up to `index` (by default, all of it) on behalf of these members."""
         index = self.raft.last_index if index is None else index
         return self.step(*[AppendReply(1, raft_id, self.term, index) for raft_id in members])
 
     def beat_back(self, *members: int, round_: int = 0) -> list[RaftMessage]:
-        """These answer a heartbeat."""
+        """Reply to a heartbeat on behalf of these members."""
         return self.step(*[HeartbeatReply(1, raft_id, self.term, round_) for raft_id in members])
 
     def settle(self) -> None:
-        """As leader, have everything committed."""
+        """Commit the leader's entire log by acknowledging it from all voters."""
         self.acknowledge(*sorted(self.raft.membership.voters - {1}))
         assert self.raft.status.commit == self.raft.last_index
 
 
-def only(messages: Sequence[RaftMessage], cls: type[M]) -> list[M]:
+def select_messages(messages: Sequence[RaftMessage], cls: type[M]) -> list[M]:
     return [message for message in messages if isinstance(message, cls)]
 
 

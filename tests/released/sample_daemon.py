@@ -12,8 +12,8 @@ from typing import Any, Self, Union, get_args, get_origin
 
 import attrs
 
-from swarm.model.codec.plain_class import base_of, fields_of, is_enum
-from swarm.wire.codec import declaration
+from swarm.model.codec.plain_class import get_stored_fields, is_enum, unwrap_newtype
+from swarm.wire.codec import get_declaration
 
 NAME = "x"
 """The value of every string, including the keys of maps."""
@@ -21,8 +21,11 @@ _PRIMITIVES = {str: NAME, int: 1, float: 1.0, bool: False, bytes: NAME.encode(),
 
 
 class SampleDaemon:
-    """`variant` selects the member of each union. `values` replaces fields, keyed by `(class, field name)`, and lists
-    the successive replies to a request class, where `...` stands for the sample."""
+    """A fake daemon client that replies with samples.
+
+    `variant` selects the member of each union. `values` overrides fields, keyed by `(class, field name)`, and lists the
+    successive replies to a request class, where `...` stands for the sample.
+    """
 
     def __init__(self, variant: int, values: Mapping[Any, Any]) -> None:
         self._variant = variant
@@ -39,13 +42,13 @@ class SampleDaemon:
     def ask(self, request: object, **_: object) -> Any:
         replies = self._values.get(type(request), [...])
         reply = replies.pop(0)
-        return self.make_sample(declaration(request).reply) if reply is ... else reply
+        return self.make_sample(get_declaration(request).reply) if reply is ... else reply
 
     def stream(self, request: object, **_: object) -> Iterator[Any]:
         yield self.ask(request)
 
     def make_sample(self, type_: Any) -> Any:
-        type_ = base_of(type_)
+        type_ = unwrap_newtype(type_)
         origin, arguments = get_origin(type_), get_args(type_)
         if origin in (Union, UnionType):
             members = [member for member in arguments if member is not NoneType]
@@ -60,7 +63,7 @@ class SampleDaemon:
         if not attrs.has(type_):
             return _PRIMITIVES[type_]
         sample = object.__new__(type_)  # bypasses validators, which would reject the placeholder values
-        for field in fields_of(type_):
+        for field in get_stored_fields(type_):
             key = (type_, field.name)
             value = self._values[key] if key in self._values else self.make_sample(field.type)
             object.__setattr__(sample, field.name, value)

@@ -1,7 +1,8 @@
-"""Classes, functions and methods of the test kit and the executors can be called as in the release 74876c1b.
+"""Checks that the classes, functions and methods of the test kit and the executors accept the same calls as in release
+74876c1b.
 
-`released_calls.txt` has a line for each module. A parameter with `=` has a default. Two constructors that only their own
-executor calls stand there without parameters.
+`released_calls.txt` has one line per module. A parameter with `=` has a default. Two constructors that only their own
+executor calls are listed without parameters.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ LISTED = (Path(__file__).parents[1] / "testdata" / "released_calls.txt").read_te
 GATHERING = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
-def is_called_so(function, released):
-    """New parameters have defaults and take no old one's place."""
+def is_signature_compatible(function, released):
+    """Return True if all new parameters have defaults and no released parameter has changed its position."""
     now = inspect.signature(function).parameters.values()
     if {one.kind for one in now} >= set(GATHERING):
         return True
@@ -26,21 +27,21 @@ def is_called_so(function, released):
     return in_order[: len(names)] == names and needed <= set(released)
 
 
-def test_released_calls_still_fit():
+def test_released_signatures_are_still_compatible():
     broken = []
     for line in LISTED:
         module, _, entries = line.partition(": ")
         for entry in entries.split():
             name, is_callable, parameters = entry.removesuffix(")").partition("(")
             found = attrgetter(name)(import_module(module))
-            if is_callable and not is_called_so(found, [one for one in parameters.split(",") if one]):
+            if is_callable and not is_signature_compatible(found, [one for one in parameters.split(",") if one]):
                 broken.append(f"{module}.{entry}")
     assert broken == []
 
 
-def test_a_call_that_no_longer_fits_is_noticed():
-    assert is_called_so(lambda a, b=1, c=2, *, d=3: None, ["a", "b="])
-    assert not is_called_so(lambda a, c=2, b=1: None, ["a", "b="])
-    assert not is_called_so(lambda a, b: None, ["a", "b="])
-    assert not is_called_so(lambda a, b: None, ["a"])
-    assert not is_called_so(lambda a: None, ["a", "b="])
+def test_incompatible_signature_is_detected():
+    assert is_signature_compatible(lambda a, b=1, c=2, *, d=3: None, ["a", "b="])
+    assert not is_signature_compatible(lambda a, c=2, b=1: None, ["a", "b="])
+    assert not is_signature_compatible(lambda a, b: None, ["a", "b="])
+    assert not is_signature_compatible(lambda a, b: None, ["a"])
+    assert not is_signature_compatible(lambda a: None, ["a", "b="])

@@ -31,17 +31,17 @@ from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.store.store import Store
 from swarm.plan.drills import DrillReport
-from swarm.plan.images.registry_credentials import LABEL as REGISTRY_LABEL
-from swarm.plan.replay import Replayed
+from swarm.plan.images.registry_credentials import REGISTRY_HOST_LABEL as REGISTRY_LABEL
+from swarm.plan.replay import DecisionComparison
 from swarm.ports.storage import user_logins
 from swarm.wire import client
 from swarm.wire.messages.control import GetService
-from swarm.wire.messages.doctor import Examination
-from swarm.wire.messages.rebalance import BeginMove
+from swarm.wire.messages.doctor import ExaminationProgress
+from swarm.wire.messages.rebalance import StartTaskMove
 from swarm.wire.messages.secrets import FileView
 from tests.released.sample_daemon import NAME, SampleDaemon
 from tests.released.schema import ROOTS, Record, Schema, check_pinned, find_breaking_changes
-from tests.released.test_released import offered
+from tests.released.test_released import list_commands_and_flags
 
 JSON_KEYS = Path(__file__).parents[1] / "testdata" / "json_keys.txt"
 
@@ -156,9 +156,9 @@ what-if lose x
 _IN_STACK = {(ServiceSpec, "labels"): {STACK_LABEL: NAME}}
 _PLAIN_SERVICE = SimpleNamespace(service=Service(NAME, ServiceSpec(NAME, TaskSpec(ContainerSpec(NAME)))))
 VALUES: dict[str, dict[Any, Any]] = {
-    "doctor": {(Examination, "is_done"): True},
+    "doctor": {(ExaminationProgress, "is_done"): True},
     "drill": {(DrillReport, "is_over"): True},
-    "rebalance": {BeginMove: [..., None]},
+    "rebalance": {StartTaskMove: [..., None]},
     "registry ls": {(FileView, "labels"): {REGISTRY_LABEL: NAME}},
     "stack": _IN_STACK,
     # The Compose specification defines this document, and tests/commands/compose checks it key by key.
@@ -174,7 +174,9 @@ VALUES: dict[str, dict[Any, Any]] = {
 
 @pytest.fixture
 def local_samples(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Replace what commands get from elsewhere than the daemon (files, the engine, the network), and their waiting."""
+    """Stub out everything that commands read from sources other than the daemon (files, the engine, the network), and
+    their waits.
+    """
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SWARM_SOCKET", str(tmp_path / "absent.sock"))
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/absent-engine.sock")
@@ -182,23 +184,23 @@ def local_samples(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("content")
     (tmp_path / "compose.yaml").write_text("services: {x: {image: x}}")
     sample = SampleDaemon(0, {}).make_sample
-    port = drill.Asked(NAME, NAME, 1)
+    port = drill.MonitoredPort(NAME, NAME, 1)
     replacements: list[tuple[object, str, Callable[..., object]]] = [
-        (user_logins, "names", lambda: [NAME]),
-        (user_logins, "load", lambda name: user_logins.Login(name, NAME, NAME, (NAME,), 0.0, None)),
-        (log, "read", lambda _: (Store(), [SimpleNamespace(index=1)])),
-        (log, "_described", lambda *_: [sample(log.LoggedEntry)]),
-        (replay, "_replayed", lambda *_: [sample(Replayed)]),
-        (Engine, "ask", lambda *_, **__: [{"stream": images.LOADED + NAME}]),
-        (images, "offer", lambda *_, **__: SimpleNamespace(digest=NAME)),
-        (import_services.OldSwarm, "__init__", lambda *_: None),
-        (import_services.OldSwarm, "read", lambda _: None),
-        (import_services, "moved", lambda _: []),
-        (import_services._Import, "run", lambda *_: [sample(import_services.ImportResult)]),
-        (drill, "_ports", lambda *_: [port]),
-        (drill.Asked, "succeeds", lambda _: True),
-        (drill, "pause", lambda _: None),
-        (rebalance, "_follow", lambda *_: None),
+        (user_logins, "list_contexts", lambda: [NAME]),
+        (user_logins, "load_login", lambda name: user_logins.UserLogin(name, NAME, NAME, (NAME,), 0.0, None)),
+        (log, "read_log", lambda _: (Store(), [SimpleNamespace(index=1)])),
+        (log, "_describe_entries", lambda *_: [sample(log.LoggedEntry)]),
+        (replay, "_replay_entries", lambda *_: [sample(DecisionComparison)]),
+        (Engine, "ask", lambda *_, **__: [{"stream": images.LOADED_IMAGE_PREFIX + NAME}]),
+        (images, "offer_image", lambda *_, **__: SimpleNamespace(digest=NAME)),
+        (import_services.SourceSwarm, "__init__", lambda *_: None),
+        (import_services.SourceSwarm, "read", lambda _: None),
+        (import_services, "convert_services", lambda _: []),
+        (import_services._Importer, "run", lambda *_: [sample(import_services.ImportResult)]),
+        (drill, "_list_port_probes", lambda *_: [port]),
+        (drill.MonitoredPort, "try_request", lambda _: True),
+        (drill, "sleep_blocking", lambda _: None),
+        (rebalance, "_wait_for_move", lambda *_: None),
         (stack, "wait_for_service", lambda *_, **__: None),
     ]
     for owner, name, replacement in replacements:
@@ -284,7 +286,11 @@ def test_json_keys_are_only_added(request: pytest.FixtureRequest, monkeypatch: p
 
 
 def test_every_command_with_a_format_option_is_covered() -> None:
-    commands = {flag.removesuffix(" --format") for flag in offered(get_command(app)) if flag.endswith(" --format")}
+    commands = {
+        flag.removesuffix(" --format")
+        for flag in list_commands_and_flags(get_command(app))
+        if flag.endswith(" --format")
+    }
     # `service` is a hidden alias of `svc`.
     commands = {
         command.replace("service ", "svc ", 1) if command.startswith("service ") else command for command in commands

@@ -1,9 +1,9 @@
-"""What earlier releases offered and stored goes on working.
+"""Checks backward compatibility with the interfaces and stored data of earlier releases.
 
-`tests/testdata/released/` has a folder for each release whose formats or interface were new: its commands and flags
-(`cli.txt`), what could be imported from the test kit, the executors and the modules that its pages name (`imports.txt`), a
-manager's state directory, a backup of the same cluster, what the commands printed of it then, and the programs that its pages
-showed.
+`tests/testdata/released/` has a directory for each release that changed a format or an interface. It holds the
+release's commands and flags (`cli.txt`), the names that could be imported from the test kit, the executors and the
+modules mentioned in its manual (`imports.txt`), a manager's state directory, a backup of the same cluster, the command
+output for that cluster at the time, and the example programs from its manual.
 """
 
 from __future__ import annotations
@@ -33,11 +33,13 @@ CHANGING = re.compile(
     r"(_at|_s_left|version|index|lag|last_execution|address|pid|running|completed|leader|certificate.*|state|message|handle|heartbeat"
     r"|seen|removed_nodes|created_tasks|memory_bytes|nano_cpus|number_of_tasks|tasks|description|status|members?)$"
 )
-"""Keys whose values depend on the machine and the moment; the keys themselves stay."""
+"""JSON keys whose values depend on the host and the time. Only their presence is checked."""
 
 
-def offered(command: click.Command, path: tuple[str, ...] = (), parent: click.Context | None = None) -> Iterator[str]:
-    """Every command and flag, as `svc create` and `svc create --name`."""
+def list_commands_and_flags(
+    command: click.Command, path: tuple[str, ...] = (), parent: click.Context | None = None
+) -> Iterator[str]:
+    """Yield every command and flag, in the form `svc create` and `svc create --name`."""
     context = click.Context(command, parent=parent, **command.context_settings)
     yield " ".join(path) or "."
     for parameter in command.get_params(context):
@@ -47,16 +49,16 @@ def offered(command: click.Command, path: tuple[str, ...] = (), parent: click.Co
         for name in command.list_commands(context):
             inner = command.get_command(context, name)
             assert inner is not None
-            yield from offered(inner, (*path, name), context)
+            yield from list_commands_and_flags(inner, (*path, name), context)
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_no_command_or_flag_is_gone(release: Path) -> None:
-    assert set((release / "cli.txt").read_text().splitlines()) - set(offered(get_command(app))) == set()
+def test_released_commands_and_flags_still_exist(release: Path) -> None:
+    assert set((release / "cli.txt").read_text().splitlines()) - set(list_commands_and_flags(get_command(app))) == set()
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_what_was_offered_for_import_is_there(release: Path) -> None:
+def test_released_names_are_still_importable(release: Path) -> None:
     offers = dict(line.split(": ") for line in (release / "imports.txt").read_text().splitlines())
     gone = [
         f"{module}.{name}"
@@ -69,7 +71,7 @@ def test_what_was_offered_for_import_is_there(release: Path) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: f"{path.parents[1].name}-{path.stem}")
-def test_a_program_from_the_pages_runs(program: Path, tmp_path: Path) -> None:
+def test_released_example_program_runs(program: Path, tmp_path: Path) -> None:
     text = program.read_text()
     copy = tmp_path / f"test_{program.name}"
     copy.write_text(text)
@@ -78,8 +80,8 @@ def test_a_program_from_the_pages_runs(program: Path, tmp_path: Path) -> None:
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-def printed(cluster: LocalCluster, node: str) -> dict[str, Any]:
-    """What the commands say of a cluster."""
+def collect_command_output(cluster: LocalCluster, node: str) -> dict[str, Any]:
+    """Return the output of the commands that describe a cluster."""
 
     def show(*words: str) -> Any:
         return cluster.json(*words, node=node)
@@ -98,40 +100,47 @@ def printed(cluster: LocalCluster, node: str) -> dict[str, Any]:
     }
 
 
-def lost(before: Any, now: Any, where: str = "") -> Iterator[str]:
-    """What `before` says and `now` does not; `now` may say more."""
+def find_differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
+    """Yield a description of each value in `before` that is missing or different in `now`. Additions are allowed."""
     if isinstance(before, dict) and isinstance(now, dict):
         for key, value in before.items():
             if key not in now:
                 yield f"{where}.{key} is gone"
             elif not CHANGING.search(key):
-                yield from lost(value, now[key], f"{where}.{key}")
+                yield from find_differences(value, now[key], f"{where}.{key}")
     elif isinstance(before, list) and isinstance(now, list) and len(now) >= len(before):
         for number, value in enumerate(before):
-            yield from lost(value, now[number], f"{where}[{number}]")
+            yield from find_differences(value, now[number], f"{where}[{number}]")
     elif before != now:
         yield f"{where} was {before!r}, and is {now!r}"
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_a_managers_state_opens_whole(release: Path) -> None:
+def test_released_state_directory_loads_without_data_loss(release: Path) -> None:
     with local_cluster() as cluster:
         with tarfile.open(release / "manager.tgz") as archive:
             archive.extractall(cluster.directory, filter="tar")
         state = str(cluster.directory / "manager")
         cluster.run("up", "--state-dir", state, "--listen", f"127.0.0.1:{free_port()}", "--detach")
-        assert list(lost(json.loads((release / "expected.json").read_text()), printed(cluster, "manager"))) == []
+        assert (
+            list(
+                find_differences(
+                    json.loads((release / "expected.json").read_text()), collect_command_output(cluster, "manager")
+                )
+            )
+            == []
+        )
         cluster.run("svc", "scale", "web=1", "--timeout", "120s", node="manager")
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_a_backup_is_restored_whole(release: Path) -> None:
+def test_released_backup_restores_without_data_loss(release: Path) -> None:
     with local_cluster() as cluster:
         state, address = str(cluster.directory / "restored"), f"127.0.0.1:{free_port()}"
         cluster.run("restore", str(release / "backup.bin"), "--state-dir", state, "--advertise", address)
         cluster.run("up", "--state-dir", state, "--listen", address, "--detach")
         before = json.loads((release / "expected.json").read_text())
-        before.pop("nodes")  # a backup goes to another machine
-        assert list(lost(before, printed(cluster, "restored"))) == []
+        before.pop("nodes")  # a backup is restored on a different host
+        assert list(find_differences(before, collect_command_output(cluster, "restored"))) == []

@@ -15,16 +15,16 @@ import attrs
 import pytest
 
 import swarm.wire.messages.all  # noqa: F401
-from swarm.model.changes import GroupRefusal
+from swarm.model.changes import TransactionRefusal
 from swarm.model.codec import changes
-from swarm.model.codec.plain import encoder
-from swarm.model.codec.plain_class import base_of, default_of, fields_of, is_enum
+from swarm.model.codec.plain import get_encoder
+from swarm.model.codec.plain_class import get_default_factory, get_stored_fields, is_enum, unwrap_newtype
 from swarm.model.objects import StoreObject
 from swarm.model.union_tags import get_union_tag, union_tag
 from swarm.ports.storage.node_file import NodeFile
-from swarm.ports.storage.state_dir import OwnKey
+from swarm.ports.storage.state_dir import TunnelKeyPair
 from swarm.raft import codec as raft_codec
-from swarm.wire.registry import declared
+from swarm.wire.registry import list_declarations
 from tests.released.schema import ROOTS, Labels, Record, Schema, check_pinned, format_schema
 
 LAYOUT = Path(__file__).parents[1] / "testdata" / "stored_layout.txt"
@@ -32,12 +32,12 @@ LAYOUT = Path(__file__).parents[1] / "testdata" / "stored_layout.txt"
 
 def collect_roots() -> dict[str, Any]:
     """Return the type of each top-level value that is stored or sent, keyed by the code or tag that identifies it."""
-    roots: dict[str, Any] = {"stored object": StoreObject, "node file": NodeFile, "tunnel key": OwnKey}
-    roots["refused transaction"] = GroupRefusal
+    roots: dict[str, Any] = {"stored object": StoreObject, "node file": NodeFile, "tunnel key": TunnelKeyPair}
+    roots["refused transaction"] = TransactionRefusal
     roots |= {f"log table {code}": cls for code, cls in sorted(changes._ROW_TYPES.items())}
     roots |= {f"snapshot table {code}": cls for code, cls in changes._OBJECT_TYPES.items()}
-    roots |= {f"raft message {code}": cls for code, cls in raft_codec._PLAIN.items()}
-    for message in declared():
+    roots |= {f"raft message {code}": cls for code, cls in raft_codec._SCALAR_MESSAGE_TYPES_BY_CODE.items()}
+    for message in list_declarations():
         roots[f"message {message.tag}"] = message.cls
         if message.reply not in (None, NoneType):
             roots[f"reply {message.tag}"] = message.reply
@@ -49,7 +49,7 @@ def describe_layout(roots: dict[str, Any]) -> Schema:
     labels = Labels()
 
     def describe(type_: Any) -> str:
-        type_ = base_of(type_)
+        type_ = unwrap_newtype(type_)
         arguments = get_args(type_)
         if get_origin(type_) in (Union, UnionType):
             return describe_union(arguments)
@@ -63,7 +63,7 @@ def describe_layout(roots: dict[str, Any]) -> Schema:
             if is_enum(type_):
                 record.entries.update({member.name: repr(member.value) for member in type_})
             else:
-                record.entries.update({field.name: describe_field(field) for field in fields_of(type_)})
+                record.entries.update({field.name: describe_field(field) for field in get_stored_fields(type_)})
         return f"<{label}>"
 
     def describe_union(members: tuple[Any, ...]) -> str:
@@ -76,14 +76,14 @@ def describe_layout(roots: dict[str, Any]) -> Schema:
         return f"<{label}> | None" if NoneType in members else f"<{label}>"
 
     def describe_field(field: attrs.Attribute[Any]) -> str:
-        default = default_of(field)
-        return describe(field.type) + ("" if default is None else f" = {encoder(field.type)(default())!r}")
+        default = get_default_factory(field)
+        return describe(field.type) + ("" if default is None else f" = {get_encoder(field.type)(default())!r}")
 
     schema[ROOTS] = Record(ROOTS, {name: describe(type_) for name, type_ in roots.items()})
     return schema
 
 
-def test_the_stored_layout_only_grows(request: pytest.FixtureRequest) -> None:
+def test_stored_layout_changes_only_by_additions(request: pytest.FixtureRequest) -> None:
     check_pinned(LAYOUT, describe_layout(collect_roots()), rewrite=request.config.getoption("--rewrite"))
 
 

@@ -1,11 +1,11 @@
-"""An actor that can be made to crash, hang and finish, and notes what happened to it."""
+"""Provides an actor that can be made to crash, hang or finish, and that logs its lifecycle events."""
 
 from __future__ import annotations
 
 import trio
 from attrs import frozen
 
-from swarm.runtime import Actor, Message, Request, Turn, on
+from swarm.runtime import Actor, Message, Request, Turn, handles
 
 
 @frozen
@@ -46,36 +46,36 @@ class Probe(Actor):
         self.log = log
         self.slow_stop_s = slow_stop_s
 
-    async def started(self) -> None:
+    async def on_start(self) -> None:
         self.log.append(f"+{self.name}")
 
-    async def stopping(self) -> None:
+    async def on_stop(self) -> None:
         await trio.sleep(self.slow_stop_s)
         self.log.append(f"-{self.name}")
 
-    @on(Crash)
+    @handles(Crash)
     def crash(self, message: Crash, turn: Turn[None]) -> None:
         raise RuntimeError("a bug")
 
-    @on(CrashInJob)
+    @handles(CrashInJob)
     def crash_in_job(self, message: CrashInJob, turn: Turn[None]) -> None:
         async def job() -> None:
             raise RuntimeError("a bug in a job")
 
         self.job(job)
 
-    @on(Lives)
+    @handles(Lives)
     def count(self, request: Lives, turn: Turn[int]) -> int:
         return self.log.count(f"+{self.name}")
 
-    @on(Hang)
+    @handles(Hang)
     async def hang(self, request: Hang, turn: Turn[None]) -> None:
         await trio.sleep_forever()
 
-    @on(Finish)
+    @handles(Finish)
     def finish_now(self, message: Finish, turn: Turn[None]) -> None:
         self.finish("it is done")
 
-    @on(StopScope)
+    @handles(StopScope)
     async def stop_scope(self, request: StopScope, turn: Turn[None]) -> None:
         await self.scope.stop("from within")

@@ -1,4 +1,4 @@
-"""What an actor handles, and the calls that reach it."""
+"""Tests an actor's handler table and the calls that send messages to it."""
 
 from __future__ import annotations
 
@@ -9,55 +9,55 @@ import trio
 import trio.lowlevel
 from attrs import frozen
 
-from swarm.runtime import Actor, ActorDied, Caller, ErrorCode, Message, Restart, SwarmError, Turn, on, open_scope
+from swarm.runtime import Actor, ActorDied, Caller, ErrorCode, Message, Restart, SwarmError, Turn, handles, open_scope
 from tests.runtime.world import Desk, Echo, Note, Notes, Pay, Refuse, Slow, WhoAmI
 
 
-# --- the table -----------------------------------------------------------------------------------------------------
-def test_a_message_handled_twice_fails_when_the_class_is_made() -> None:
+# --- the handler table ---
+def test_duplicate_handler_fails_at_class_creation() -> None:
     with pytest.raises(TypeError, match="handles Note twice: first and second"):
 
         class Twice(Actor):
-            @on(Note)
+            @handles(Note)
             def first(self, message: Note, turn: Turn[None]) -> None: ...
 
-            @on(Note)
+            @handles(Note)
             def second(self, message: Note, turn: Turn[None]) -> None: ...
 
 
-def test_a_subclass_that_handles_its_parents_message_elsewhere_fails() -> None:
+def test_subclass_cannot_add_second_handler_for_inherited_message() -> None:
     with pytest.raises(TypeError, match="twice"):
 
         class Worse(Desk):
-            @on(Note)
+            @handles(Note)
             def other(self, message: Note, turn: Turn[None]) -> None: ...
 
 
-def test_what_is_not_a_message_cannot_be_handled() -> None:
-    with pytest.raises(TypeError, match="neither"):
-        on(str)
+def test_handler_for_non_message_type_is_rejected() -> None:
+    with pytest.raises(TypeError, match="must be a subclass"):
+        handles(str)
 
     class Bare(Message):
         pass
 
-    with pytest.raises(TypeError, match="not a frozen attrs class"):
-        on(Bare)
+    with pytest.raises(TypeError, match="must be a frozen attrs class"):
+        handles(Bare)
 
 
-def test_a_handler_takes_message_and_turn() -> None:
+def test_handler_must_accept_message_and_turn() -> None:
     with pytest.raises(TypeError, match="must take"):
 
         class Short(Actor):
-            @on(Note)
+            @handles(Note)
             def noted(self, message: Note) -> None: ...
 
 
-def test_a_handler_hides_nothing_that_every_actor_has() -> None:
+def test_handler_cannot_shadow_actor_method() -> None:
     with pytest.raises(TypeError, match="hides a method"):
 
         class Hiding(Actor):
-            @on(Note)
-            def note(self, message: Note, turn: Turn[None]) -> None: ...  # type: ignore[override]
+            @handles(Note)
+            def post_self(self, message: Note, turn: Turn[None]) -> None: ...  # type: ignore[override]
 
 
 async def test_handlers_are_inherited_and_overridden_by_name(autojump_clock: Any) -> None:
@@ -72,19 +72,19 @@ async def test_handlers_are_inherited_and_overridden_by_name(autojump_clock: Any
         assert await ref.ask(Notes(), timeout_s=1) == ["kept"]
 
 
-async def test_a_message_without_a_handler_is_refused_at_the_sender(autojump_clock: Any) -> None:
+async def test_message_without_handler_is_rejected_at_sender(autojump_clock: Any) -> None:
     @frozen
     class Unknown(Message):
         pass
 
     async with open_scope("test") as scope:
         ref = await scope.start("desk", Desk)
-        assert ref.takes(Note) and not ref.takes(Unknown)
-        with pytest.raises(SwarmError, match="test/desk takes no Unknown"):
+        assert ref.can_handle(Note) and not ref.can_handle(Unknown)
+        with pytest.raises(SwarmError, match="test/desk does not handle Unknown"):
             ref.offer(Unknown())
-        with pytest.raises(SwarmError, match="takes no Unknown"):
+        with pytest.raises(SwarmError, match="does not handle Unknown"):
             await ref.tell(Unknown())
-        with pytest.raises(SwarmError, match="takes no Note"):
+        with pytest.raises(SwarmError, match="does not handle Note"):
             await ref.ask(Note("not a request"), timeout_s=1)  # type: ignore[arg-type,misc]
 
 
@@ -97,14 +97,14 @@ async def test_messages_of_one_sender_are_handled_in_order(autojump_clock: Any) 
         assert await ref.ask(Notes(), timeout_s=1) == [str(number) for number in range(50)]
 
 
-async def test_offer_never_waits_and_says_when_there_is_no_room(autojump_clock: Any) -> None:
+async def test_offer_returns_false_when_mailbox_is_full(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         ref = await scope.start("desk", Desk)
         assert [ref.offer(Note("x")) for _ in range(6)] == [True] * 4 + [False] * 2
         assert await ref.ask(Notes(), timeout_s=1) == ["x"] * 4
 
 
-async def test_tell_waits_for_room_and_an_offer_does_not_overtake_it(autojump_clock: Any) -> None:
+async def test_tell_blocks_on_full_mailbox_and_offer_cannot_overtake_it(autojump_clock: Any) -> None:
     async with open_scope("test") as scope, trio.open_nursery() as nursery:
         ref = await scope.start("desk", Desk)
         nursery.start_soon(lambda: ref.ask(Slow(5), timeout_s=10))
@@ -118,7 +118,7 @@ async def test_tell_waits_for_room_and_an_offer_does_not_overtake_it(autojump_cl
         assert await ref.ask(Notes(), timeout_s=1) == ["0", "1", "2", "3", "waited"]
 
 
-async def test_a_cancelled_tell_leaves_the_line(autojump_clock: Any) -> None:
+async def test_cancelled_tell_is_not_delivered(autojump_clock: Any) -> None:
     async with open_scope("test") as scope, trio.open_nursery() as nursery:
         ref = await scope.start("desk", Desk)
         nursery.start_soon(lambda: ref.ask(Slow(5), timeout_s=10))
@@ -131,7 +131,7 @@ async def test_a_cancelled_tell_leaves_the_line(autojump_clock: Any) -> None:
         assert "given up" not in await ref.ask(Notes(), timeout_s=10)
 
 
-async def test_a_refusal_is_an_answer_and_the_actor_lives(autojump_clock: Any) -> None:
+async def test_rejection_reaches_caller_and_actor_survives(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         ref = await scope.start("desk", Desk, restart=Restart.NEVER)
         with pytest.raises(SwarmError) as refusal:
@@ -141,7 +141,7 @@ async def test_a_refusal_is_an_answer_and_the_actor_lives(autojump_clock: Any) -
         assert await ref.ask(Echo("alive"), timeout_s=1) == "alive"
 
 
-async def test_one_turn_at_a_time(autojump_clock: Any) -> None:
+async def test_actor_runs_one_turn_at_a_time(autojump_clock: Any) -> None:
     async with open_scope("test") as scope, trio.open_nursery() as nursery:
         ref = await scope.start("desk", Desk)
         for _ in range(3):
@@ -160,7 +160,7 @@ async def test_local_callers_have_the_role_actor(autojump_clock: Any) -> None:
         assert await ref.ask(WhoAmI(), timeout_s=1, caller=worker) == worker
 
 
-async def test_a_job_goes_on_when_its_actor_has_taken_note(autojump_clock: Any) -> None:
+async def test_tell_self_resumes_job_after_message_is_accepted(autojump_clock: Any) -> None:
     seen: list[list[str]] = []
 
     class Diary(Desk):
@@ -183,18 +183,21 @@ async def test_a_job_goes_on_when_its_actor_has_taken_note(autojump_clock: Any) 
         while ref.offer(Note("before")):
             pass
         await trio.sleep(2)
-        assert len(seen) == 1  # there is no room for its note yet
+        assert len(seen) == 1  # The mailbox has no room for the job's message yet.
         await trio.sleep(5)
         assert len(seen) == 2
         assert (await ref.ask(Notes(), timeout_s=1))[-1] == "busy"
 
 
-async def test_who_offers_in_vain_can_ask_why(autojump_clock: Any) -> None:
+async def test_reason_for_failed_offer_is_available(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         ref = await scope.start("desk", Desk)
         while ref.offer(Note("x")):
             pass
-        assert (ref.unreached().code, "try again" in ref.unreached().text) == (ErrorCode.MAILBOX_FULL, True)
-        await scope.end(ref, "not needed")
+        assert (ref.make_offer_error().code, "try again" in ref.make_offer_error().text) == (
+            ErrorCode.MAILBOX_FULL,
+            True,
+        )
+        await scope.stop_actor(ref, "not needed")
         assert not ref.offer(Note("x"))
-        assert isinstance(ref.unreached(), ActorDied) and "not needed" in ref.unreached().text
+        assert isinstance(ref.make_offer_error(), ActorDied) and "not needed" in ref.make_offer_error().text

@@ -1,4 +1,4 @@
-"""An actor that asks without waiting: the outcome comes as a message, in the step of the answer, and never to a later life."""
+"""Tests `ask_then`: the outcome arrives as a message, in the same step as the reply, and never reaches a later incarnation."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import trio
 import trio.testing
 from attrs import frozen
 
-from swarm.runtime import Actor, ErrorCode, Message, Request, SwarmError, Turn, on, open_scope
+from swarm.runtime import Actor, ErrorCode, Message, Request, SwarmError, Turn, handles, open_scope
 from swarm.runtime.local import LocalRef
 from swarm.runtime.step import step
 from swarm.runtime.turn import Later
@@ -32,7 +32,7 @@ class Crash(Message):
 
 @frozen
 class Release(Message):
-    """Answer all who wait."""
+    """A command to reply to all deferred requests."""
 
 
 @frozen
@@ -42,13 +42,13 @@ class Known(Message):
 
 
 class Server(Actor):
-    """Answers even numbers at once, refuses odd ones, and keeps who asks for zero waiting."""
+    """An actor that replies to even numbers at once, rejects odd numbers, and defers the reply for zero."""
 
     def __init__(self) -> None:
         self.owed: list[Later[int]] = []
         self.given_up = 0
 
-    @on(Double)
+    @handles(Double)
     def double(self, request: Double, turn: Turn[int]) -> int:
         if request.number % 2:
             raise SwarmError(ErrorCode.INVALID, "odd")
@@ -58,7 +58,7 @@ class Server(Actor):
             self.owed.append(later)
         return 2 * request.number
 
-    @on(Release)
+    @handles(Release)
     def release(self, message: Release, turn: Turn[None]) -> None:
         for later in self.owed:
             later.answer(0)
@@ -75,20 +75,20 @@ class Client(Actor):
         self.server = server
         self.known = known
 
-    @on(Begin)
+    @handles(Begin)
     def begin(self, message: Begin, turn: Turn[None]) -> None:
         self.ask_then(self.server, Double(message.number), lambda call: Known(call.value, call.error))
 
-    @on(Known)
+    @handles(Known)
     def take(self, message: Known, turn: Turn[None]) -> None:
         self.known.append(message)
 
-    @on(Crash)
+    @handles(Crash)
     def crash(self, message: Crash, turn: Turn[None]) -> None:
         raise RuntimeError("a bug")
 
 
-async def test_answers_and_refusals_come_in_the_step_that_they_were_given_in(autojump_clock: Any) -> None:
+async def test_replies_and_rejections_arrive_in_same_step(autojump_clock: Any) -> None:
     known: list[Known] = []
     async with open_scope("s") as scope:
         server = await scope.start("server", Server)
@@ -101,7 +101,7 @@ async def test_answers_and_refusals_come_in_the_step_that_they_were_given_in(aut
         assert known[1].error is not None and known[1].error.code is ErrorCode.INVALID
 
 
-async def test_whom_nobody_can_ask_any_more_refuses(autojump_clock: Any) -> None:
+async def test_request_to_stopped_actor_fails_with_actor_died(autojump_clock: Any) -> None:
     known: list[Known] = []
     async with open_scope("s") as scope:
         actor = Server()
@@ -117,7 +117,7 @@ async def test_whom_nobody_can_ask_any_more_refuses(autojump_clock: Any) -> None
         assert [one.error and one.error.code for one in known] == [ErrorCode.ACTOR_DIED] * 2
 
 
-async def test_a_crash_gives_up_what_was_asked_and_the_next_life_hears_nothing_of_it(autojump_clock: Any) -> None:
+async def test_crash_cancels_requests_and_next_incarnation_gets_no_reply(autojump_clock: Any) -> None:
     known: list[Known] = []
     async with open_scope("s") as scope:
         actor = Server()
@@ -134,7 +134,7 @@ async def test_a_crash_gives_up_what_was_asked_and_the_next_life_hears_nothing_o
         assert known == [Known(4, None)]
 
 
-async def test_an_answer_in_the_step_of_a_crash_is_not_for_the_next_life(autojump_clock: Any) -> None:
+async def test_reply_in_same_step_as_crash_does_not_reach_next_incarnation(autojump_clock: Any) -> None:
     known: list[Known] = []
     async with open_scope("s") as scope:
         server = await scope.start("server", Server)
@@ -150,7 +150,7 @@ async def test_an_answer_in_the_step_of_a_crash_is_not_for_the_next_life(autojum
 
 
 @pytest.mark.parametrize("passes", range(4))
-async def test_who_answers_one_that_crashed_with_a_full_mailbox_is_not_hurt(autojump_clock: Any, passes: int) -> None:
+async def test_reply_to_crashed_actor_with_full_mailbox_does_not_raise(autojump_clock: Any, passes: int) -> None:
     known: list[Known] = []
     async with open_scope("s") as scope:
         actor = Server()

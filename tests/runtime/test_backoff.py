@@ -1,18 +1,26 @@
-"""Pauses between tries."""
+"""Tests the delays between retries."""
 
 from __future__ import annotations
 
-from swarm.backoff import Backoff, growing_pause_s
+from swarm.backoff import Backoff, compute_backoff_delay_s
 
 
-def test_a_pause_doubles_up_to_its_most_however_often_something_fails() -> None:
-    assert [growing_pause_s(0.5, 8.0, failures) for failures in range(1, 8)] == [0.5, 1.0, 2.0, 4.0, 8.0, 8.0, 8.0]
-    assert growing_pause_s(0.25, 30.0, 5_000) == 30.0  # a worker that is cut off for a night
+def test_delay_doubles_up_to_maximum_for_any_failure_count() -> None:
+    assert [compute_backoff_delay_s(0.5, 8.0, failures) for failures in range(1, 8)] == [
+        0.5,
+        1.0,
+        2.0,
+        4.0,
+        8.0,
+        8.0,
+        8.0,
+    ]
+    assert compute_backoff_delay_s(0.25, 30.0, 5_000) == 30.0  # A worker that is disconnected overnight.
 
 
 def test_backoff_matches_the_stateless_formula() -> None:
     backoff = Backoff(0.05, 1.0)
-    assert [backoff.next_delay_s() for _ in range(9)] == [growing_pause_s(0.05, 1.0, n) for n in range(1, 10)]
+    assert [backoff.next_delay_s() for _ in range(9)] == [compute_backoff_delay_s(0.05, 1.0, n) for n in range(1, 10)]
 
 
 def test_reset_restores_the_initial_delay() -> None:

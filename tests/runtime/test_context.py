@@ -1,4 +1,4 @@
-"""What travels with a call: its deadline, and the chain of those who wait for it."""
+"""Tests the context that is propagated with a call: its deadline and the chain of waiting callers."""
 
 from __future__ import annotations
 
@@ -9,12 +9,23 @@ import trio
 import trio.lowlevel
 from attrs import frozen
 
-from swarm.runtime import Actor, AskTimeout, Caller, LocalRef, Message, Request, Turn, WouldDeadlock, on, open_scope
+from swarm.runtime import (
+    Actor,
+    AskTimeout,
+    Caller,
+    LocalRef,
+    Message,
+    Request,
+    Turn,
+    WouldDeadlock,
+    handles,
+    open_scope,
+)
 from tests.runtime.world import Desk, Echo, Note, Notes, Slow
 
 
 # --- deadlines -----------------------------------------------------------------------------------------------------
-async def test_an_ask_times_out(autojump_clock: Any) -> None:
+async def test_ask_times_out(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         ref = await scope.start("desk", Desk)
         with pytest.raises(AskTimeout, match="test/desk did not answer Slow"):
@@ -28,7 +39,7 @@ class Append(Request[None]):
 
 
 class Log(Desk):
-    @on(Append)
+    @handles(Append)
     def append(self, request: Append, turn: Turn[None]) -> None:
         self.notes.append(request.text)
 
@@ -55,7 +66,7 @@ async def test_a_message_past_its_deadline_is_dropped_unhandled(autojump_clock: 
 
 @frozen
 class Pass(Request[str]):
-    """Ask the next one, patiently."""
+    """A request to forward `request` to another actor, with a long timeout."""
 
     to: LocalRef
     timeout_s: float = 100.0
@@ -63,27 +74,28 @@ class Pass(Request[str]):
 
 
 class Middle(Actor):
-    @on(Pass)
+    @handles(Pass)
     async def pass_on(self, request: Pass, turn: Turn[str]) -> str:
         return await request.to.ask(request.request, timeout_s=request.timeout_s)
 
 
-async def test_the_deadline_travels(autojump_clock: Any) -> None:
+async def test_deadline_propagates_to_nested_ask(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         desk = await scope.start("desk", Desk)
         middle = await scope.start("middle", Middle)
         with pytest.raises(AskTimeout):
             await middle.ask(Pass(desk), timeout_s=3)
         await trio.lowlevel.checkpoint()
-        # the inner ask has ended with the outer one: the middle takes messages again, long before its own 100 s
+        # The inner ask ended with the outer one, so the middle actor handles messages again long before its own 100 s
+        # timeout.
         with pytest.raises(AskTimeout):
             await middle.ask(Pass(desk), timeout_s=1)
         assert trio.current_time() < 10
         scope.cancel("done")
 
 
-# --- asks that come back -------------------------------------------------------------------------------------------
-async def test_an_ask_that_would_come_back_is_refused(autojump_clock: Any) -> None:
+# --- cyclic asks ---
+async def test_cyclic_ask_raises_would_deadlock(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         one = await scope.start("one", Middle)
         two = await scope.start("two", Middle)
@@ -94,7 +106,7 @@ async def test_an_ask_that_would_come_back_is_refused(autojump_clock: Any) -> No
         assert trio.current_time() == 0
 
 
-async def test_an_explicit_chain_is_honoured(autojump_clock: Any) -> None:
+async def test_explicit_call_chain_is_checked_for_cycles(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         desk = await scope.start("desk", Desk)
         with pytest.raises(WouldDeadlock):
@@ -113,7 +125,7 @@ class Relay(Request[str]):
 
 
 class Worker(Actor):
-    @on(AskBackFromJob)
+    @handles(AskBackFromJob)
     def ask_back(self, request: AskBackFromJob, turn: Turn[str]) -> None:
         self.answer_in_job(turn, self.really_ask, request.back)
 
@@ -122,13 +134,13 @@ class Worker(Actor):
 
 
 class Blocked(Desk):
-    @on(Relay)
+    @handles(Relay)
     async def relay(self, request: Relay, turn: Turn[str]) -> str:
         return await request.to.ask(AskBackFromJob(self.ref), timeout_s=5)
 
 
 class Free(Desk):
-    @on(Relay)
+    @handles(Relay)
     def relay(self, request: Relay, turn: Turn[str]) -> None:
         async def work() -> str:
             return await request.to.ask(AskBackFromJob(self.ref), timeout_s=5)
@@ -136,7 +148,7 @@ class Free(Desk):
         self.answer_in_job(turn, work)
 
 
-async def test_the_chain_goes_through_jobs(autojump_clock: Any) -> None:
+async def test_call_chain_propagates_through_jobs(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         worker = await scope.start("worker", Worker)
         blocked = await scope.start("blocked", Blocked)
@@ -157,12 +169,12 @@ class AskMyself(Message):
     how: str
 
 
-async def test_only_a_turn_that_waits_for_its_own_actor_is_refused(autojump_clock: Any) -> None:
-    """What it has begun elsewhere, a job or a task that outlives it, keeps nobody waiting."""
+async def test_asking_self_is_rejected_from_turn_but_not_from_job_or_task(autojump_clock: Any) -> None:
+    """A job or a task that the turn started outlives the turn, so it does not block the actor."""
     answers: dict[str, str] = {}
 
     class Curious(Desk):
-        @on(AskMyself)
+        @handles(AskMyself)
         async def ask_myself(self, message: AskMyself, turn: Turn[None]) -> None:
             if message.how == "turn":
                 await self.ask(message.how)
@@ -187,14 +199,14 @@ async def test_only_a_turn_that_waits_for_its_own_actor_is_refused(autojump_cloc
 
 @frozen
 class Fill(Request[None]):
-    """Tell the other until its mailbox is full."""
+    """A request to send messages to `other` until its mailbox is full."""
 
     other: LocalRef
     back: bool = False
 
 
 class Chatty(Desk):
-    @on(Fill)
+    @handles(Fill)
     async def fill(self, request: Fill, turn: Turn[None]) -> None:
         if request.back:
             await trio.sleep(1)
@@ -202,7 +214,7 @@ class Chatty(Desk):
             await request.other.tell(Note("x"))
 
 
-async def test_tells_that_wait_in_a_circle_are_refused(autojump_clock: Any) -> None:
+async def test_cycle_of_blocked_tells_raises_would_deadlock(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         one = await scope.start("one", Chatty)
         two = await scope.start("two", Chatty)

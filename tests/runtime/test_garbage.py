@@ -1,4 +1,6 @@
-"""What has ended is freed at once: the daemon collects older garbage so rarely that it would stay for days."""
+"""Tests that finished objects are freed at once. The daemon collects old generations so rarely that garbage would stay
+for days.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,18 @@ import trio
 import trio.lowlevel
 from attrs import frozen
 
-from swarm.runtime import Actor, ErrorCode, Message, Request, StreamTurn, Subscribe, SwarmError, Turn, on, open_scope
+from swarm.runtime import (
+    Actor,
+    ErrorCode,
+    Message,
+    Request,
+    StreamTurn,
+    Subscribe,
+    SwarmError,
+    Turn,
+    handles,
+    open_scope,
+)
 from swarm.runtime.ref import Caller
 
 
@@ -37,22 +50,22 @@ class Broken(Subscribe[int]):
 
 
 class Worker(Actor):
-    """Has been at work, in a turn, in a job and for somebody who asked."""
+    """An actor that exercises turns, jobs, requests and streams."""
 
-    @on(Work)
+    @handles(Work)
     def work(self, message: Work, turn: Turn[None]) -> None:
         self.job(trio.sleep_forever)
 
-    @on(Question)
+    @handles(Question)
     async def question(self, request: Question, turn: Turn[int]) -> int:
         await trio.lowlevel.checkpoint()
         return 42
 
-    @on(Refused)
+    @handles(Refused)
     def refused(self, request: Refused, turn: Turn[int]) -> int:
         raise SwarmError(ErrorCode.DENIED, "no")
 
-    @on(Broken)
+    @handles(Broken)
     def broken(self, request: Broken, turn: StreamTurn[int]) -> None:
         turn.sink.offer(1)
         turn.sink.fail(SwarmError(ErrorCode.UNAVAILABLE, "no more"))
@@ -65,8 +78,8 @@ def no_collector() -> Iterator[None]:
     gc.enable()
 
 
-async def test_an_actor_that_has_ended_leaves_nothing_to_the_collector(no_collector: None, autojump_clock: Any) -> None:
-    """27 objects of each stayed, and all that the actor had: 12 KB for every task that a node ever ran."""
+async def test_stopped_actor_is_freed_without_garbage_collector(no_collector: None, autojump_clock: Any) -> None:
+    """Regression test: 27 objects per actor stayed alive, along with its state: 12 KB for every task that a node ever ran."""
     left: list[weakref.ref[Any]] = []
 
     def make() -> Worker:
@@ -80,7 +93,7 @@ async def test_an_actor_that_has_ended_leaves_nothing_to_the_collector(no_collec
             left.append(weakref.ref(ref._cell))
             await ref.tell(Work())
             assert await ref.ask(Question(), timeout_s=1) == 42
-            await scope.end(ref, "its task is over")
+            await scope.stop_actor(ref, "its task is over")
             with pytest.raises(SwarmError):
                 await ref.ask(Question(), timeout_s=1)
         del ref
@@ -88,10 +101,8 @@ async def test_an_actor_that_has_ended_leaves_nothing_to_the_collector(no_collec
         assert [found() for found in left] == [None] * 4
 
 
-async def test_an_error_leaves_nothing_of_those_who_met_it_to_the_collector(
-    no_collector: None, autojump_clock: Any
-) -> None:
-    """It has their frames, and all that was in them: a node's whole share of the tasks, when its session ended."""
+async def test_errors_are_freed_without_garbage_collector(no_collector: None, autojump_clock: Any) -> None:
+    """An error keeps its traceback frames and their locals alive, such as all of a node's tasks when its session ended."""
     left: list[weakref.ref[Any]] = []
     async with open_scope("node") as scope:
         ref = await scope.start("worker", Worker)

@@ -1,4 +1,4 @@
-"""A refusal that passes through a handler's nursery is still a refusal, and does not crash the actor."""
+"""Tests that a rejection that passes through a handler's nursery is still a rejection and does not crash the actor."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 import trio
 from attrs import frozen
 
-from swarm.runtime import Actor, ErrorCode, Request, Restart, SwarmError, Turn, on, open_scope
+from swarm.runtime import Actor, ErrorCode, Request, Restart, SwarmError, Turn, handles, open_scope
 
 
 @frozen
@@ -27,11 +27,11 @@ async def refuse_in_nursery() -> None:
 
 
 class Refuser(Actor):
-    @on(InJob)
+    @handles(InJob)
     def refuse_in_job(self, request: InJob, turn: Turn[None]) -> None:
         self.answer_in_job(turn, refuse_in_nursery)
 
-    @on(InTurn)
+    @handles(InTurn)
     async def refuse_in_turn(self, request: InTurn, turn: Turn[None]) -> None:
         await refuse_in_nursery()
 

@@ -1,4 +1,4 @@
-"""Properties of the mailbox under any schedule of senders and reader."""
+"""Tests the properties of the mailbox under any interleaving of senders and reader."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.runtime.context import localize, qualify
+from swarm.runtime.context import localize_chain, qualify_chain
 from swarm.runtime.errors import ActorDied
 from swarm.runtime.mailbox import Mailbox
 from swarm.runtime.stream import StreamBuffer
@@ -24,8 +24,8 @@ SENDERS = 3
         st.tuples(st.sampled_from(["put", "offer", "push", "take", "cancel"]), st.integers(0, SENDERS - 1)), max_size=60
     ),
 )
-def test_it_is_bounded_and_fifo_per_sender(capacity: int, steps: list[tuple[str, int]]) -> None:
-    """Against a slow twin: one queue, in which everything beyond `capacity` is waiting."""
+def test_mailbox_is_bounded_and_fifo_per_sender(capacity: int, steps: list[tuple[str, int]]) -> None:
+    """Compares against a reference model: a single queue in which every item beyond `capacity` is waiting."""
 
     async def main() -> None:
         box = Mailbox(capacity)
@@ -76,14 +76,14 @@ def test_it_is_bounded_and_fifo_per_sender(capacity: int, steps: list[tuple[str,
             own = [n for who, n in taken if who == sender]
             assert own == sorted(own)
 
-    # a put that is failed by the close raises in its task: that is its sender's business
+    # Closing the mailbox makes a blocked put raise in its own task, which is the sender's concern.
     try:
         trio.run(main)
     except* ActorDied:
         pass
 
 
-def test_urgent_items_come_first_in_their_order() -> None:
+def test_urgent_items_are_taken_first_in_fifo_order() -> None:
     box = Mailbox(5)
     for item, is_urgent in (("report", False), ("beat", True), ("report 2", False), ("beat 2", True)):
         assert box.offer(item, is_urgent=is_urgent)
@@ -93,7 +93,7 @@ def test_urgent_items_come_first_in_their_order() -> None:
 
 
 @given(window=st.integers(1, 4), steps=st.lists(st.sampled_from(["offer", "receive"]), max_size=40))
-def test_a_pipe_is_bounded_and_in_order(window: int, steps: list[str]) -> None:
+def test_stream_buffer_is_bounded_and_ordered(window: int, steps: list[str]) -> None:
     async def main() -> None:
         pipe: StreamBuffer[int] = StreamBuffer(window)
         sent: list[int] = []
@@ -115,14 +115,14 @@ def test_a_pipe_is_bounded_and_in_order(window: int, steps: list[str]) -> None:
     trio.run(main)
 
 
-def test_a_window_holds_at_least_one_item() -> None:
+def test_stream_buffer_rejects_empty_window() -> None:
     with pytest.raises(ValueError, match="at least one item"):
         StreamBuffer(0)
 
 
 @given(st.lists(st.sampled_from(["node/raft", "node/a/b", "x@other"])), st.sampled_from(["n1", "n2"]))
-def test_a_chain_comes_home_as_it_left(chain: list[str], node: str) -> None:
-    away = qualify(chain, node)
+def test_call_chain_round_trips_through_qualify_and_localize(chain: list[str], node: str) -> None:
+    away = qualify_chain(chain, node)
     assert all("@" in path for path in away)
-    assert localize(away, node) == tuple(chain)
-    assert localize(away, "elsewhere") == away
+    assert localize_chain(away, node) == tuple(chain)
+    assert localize_chain(away, "elsewhere") == away

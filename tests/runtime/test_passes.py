@@ -1,4 +1,4 @@
-"""Much work that is ready at once is spread over several passes of the loop, in which sockets are looked at."""
+"""Tests that a burst of ready work is spread over several event loop passes, so that sockets are polled in between."""
 
 from __future__ import annotations
 
@@ -9,8 +9,15 @@ import trio
 import trio.testing
 from attrs import define, field, frozen
 
-from swarm.runtime import Actor, Message, Request, Turn, on, open_scope
-from swarm.runtime.passes import GATE_TASKS, PATIENT_S, PassGate, PassQueue, spend, watch_passes
+from swarm.runtime import Actor, Message, Request, Turn, handles, open_scope
+from swarm.runtime.passes import (
+    GATE_TASKS_PER_PASS,
+    LOW_PRIORITY_BUDGET_S,
+    PassGate,
+    PassQueue,
+    charge_low_priority_budget,
+    track_event_loop_passes,
+)
 from swarm.runtime.step import step
 
 
@@ -21,37 +28,37 @@ class Work(Message):
 
 @define(eq=False)
 class Passes(trio.abc.Instrument):
-    """Counts the loop's passes, and knows who worked in which."""
+    """An instrument that counts event loop passes and records the pass in which each actor ran."""
 
     number: int = 0
     worked: dict[str, int] = field(factory=dict)
     order: list[str] = field(factory=list)
-    """Who worked, pass by pass."""
+    """The names of the actors that ran, pass by pass."""
 
     def after_io_wait(self, timeout: float) -> None:
         self.number += 1
 
 
 class Prompt(Actor):
-    """Writes down the pass in which it works, and takes all that patient actors may share."""
+    """An actor that records the pass in which it runs and uses up the whole time budget shared by patient actors."""
 
     def __init__(self, passes: Passes) -> None:
         self.passes = passes
 
-    @on(Work)
+    @handles(Work)
     def work(self, message: Work, turn: Turn[None]) -> None:
         self.passes.worked[self.name] = self.passes.number
-        spend(PATIENT_S)
+        charge_low_priority_budget(LOW_PRIORITY_BUDGET_S)
 
 
 class Patient(Prompt):
-    """The same, with long turns."""
+    """A `Prompt` actor that is marked as patient, as actors with long turns are."""
 
     is_patient = True
 
 
-async def worked(kind: type[Prompt], *, in_a_step: bool) -> dict[str, int]:
-    """In which pass each of three actors worked that got a message at the same time."""
+async def record_passes(kind: type[Prompt], *, in_a_step: bool) -> dict[str, int]:
+    """Send a message to three actors at the same time, and return the pass in which each of them ran."""
     passes = Passes()
     trio.lowlevel.add_instrument(passes)
     async with open_scope("test") as scope:
@@ -67,20 +74,20 @@ async def worked(kind: type[Prompt], *, in_a_step: bool) -> dict[str, int]:
     return passes.worked
 
 
-async def test_patient_actors_that_wake_at_once_take_turns_in_different_passes() -> None:
+async def test_patient_actors_woken_together_run_in_separate_passes() -> None:
     for in_a_step in (True, False):
-        assert len(set((await worked(Patient, in_a_step=in_a_step)).values())) == 3
+        assert len(set((await record_passes(Patient, in_a_step=in_a_step)).values())) == 3
 
 
-async def test_other_actors_do_not_wait_for_them() -> None:
+async def test_ordinary_actors_woken_together_run_in_same_pass() -> None:
     for in_a_step in (True, False):
-        assert len(set((await worked(Prompt, in_a_step=in_a_step)).values())) == 1
+        assert len(set((await record_passes(Prompt, in_a_step=in_a_step)).values())) == 1
 
 
 class Busy(Patient):
-    """Always has work, each time for a whole pass."""
+    """An actor that always has work, and uses a whole pass each time."""
 
-    @on(Work)
+    @handles(Work)
     def work(self, message: Work, turn: Turn[None]) -> None:
         if self.passes.worked.get(self.name) != self.passes.number:
             self.passes.order.append(self.name)
@@ -89,7 +96,7 @@ class Busy(Patient):
             self.ref.offer(message)
 
 
-async def test_none_starves_while_others_always_have_work() -> None:
+async def test_no_actor_starves_when_all_are_busy() -> None:
     passes = Passes()
     trio.lowlevel.add_instrument(passes)
     names = ("a", "b", "c", "d", "e")
@@ -101,12 +108,12 @@ async def test_none_starves_while_others_always_have_work() -> None:
         assert sorted(passes.order[first : first + 5]) == list(names), "they take turns"
 
 
-async def test_a_line_lets_one_task_through_in_each_pass_in_order() -> None:
+async def test_pass_queue_admits_one_task_per_pass_in_order() -> None:
     passes, line = Passes(), PassQueue()
     trio.lowlevel.add_instrument(passes)
 
     async def sign(name: str) -> None:
-        await line.turn()
+        await line.wait_for_turn()
         passes.worked[name] = passes.number
 
     async with trio.open_nursery() as nursery:
@@ -119,26 +126,26 @@ async def test_a_line_lets_one_task_through_in_each_pass_in_order() -> None:
     assert len(set(passes.worked.values())) == 6
 
 
-async def test_a_gate_spreads_tasks_over_passes_once_the_present_one_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pass_gate_spreads_tasks_once_current_pass_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
     passes, gate = Passes(), PassGate()
     trio.lowlevel.add_instrument(passes)
-    watch_passes()
+    track_event_loop_passes()
 
     async def read(name: str) -> None:
-        await gate.turn()
+        await gate.wait_for_turn()
         passes.worked[name] = passes.number
 
     async def all_read() -> list[int]:
         passes.worked.clear()
         async with trio.open_nursery() as nursery:
-            for number in range(3 * GATE_TASKS):
+            for number in range(3 * GATE_TASKS_PER_PASS):
                 nursery.start_soon(read, str(number))
         return [list(passes.worked.values()).count(one) for one in dict.fromkeys(passes.worked.values())]
 
-    monkeypatch.setattr("swarm.runtime.passes.GATE_S", 60.0)
-    assert await all_read() == [3 * GATE_TASKS], "a short pass has room for all"
-    monkeypatch.setattr("swarm.runtime.passes.GATE_S", 0.0)
-    assert await all_read() == 3 * [GATE_TASKS]
+    monkeypatch.setattr("swarm.runtime.passes.PASS_GATE_OPEN_S", 60.0)
+    assert await all_read() == [3 * GATE_TASKS_PER_PASS], "a short pass has room for all"
+    monkeypatch.setattr("swarm.runtime.passes.PASS_GATE_OPEN_S", 0.0)
+    assert await all_read() == 3 * [GATE_TASKS_PER_PASS]
 
 
 @frozen
@@ -147,9 +154,9 @@ class Beat(Request[int]):
 
 
 class Watched(Busy):
-    """Answers with the number of the pass, even while it has to wait for one with time for its other work."""
+    """A busy actor that replies with the current pass number, even while its other work waits for a pass with budget left."""
 
-    @on(Beat)
+    @handles(Beat)
     def beat(self, message: Beat, turn: Turn[int]) -> int:
         return self.passes.number
 

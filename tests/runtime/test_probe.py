@@ -1,4 +1,4 @@
-"""The test kit's ref behaves as a ref."""
+"""Tests that the test kit's `ProbeRef` behaves like a real `Ref`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Numbers(Subscribe[int]):
     pass
 
 
-async def test_it_keeps_answers_refuses_and_dies(autojump_clock: Any) -> None:
+async def test_probe_ref_records_replies_rejects_streams_and_dies(autojump_clock: Any) -> None:
     probe = ProbeRef()
     ref: Ref = probe
     assert ref.offer(Note("a"))
@@ -51,7 +51,7 @@ async def test_it_keeps_answers_refuses_and_dies(autojump_clock: Any) -> None:
         await ref.tell(Note("c"))
 
 
-async def test_a_tell_waits_while_it_is_full(autojump_clock: Any) -> None:
+async def test_tell_blocks_while_probe_ref_is_full(autojump_clock: Any) -> None:
     probe = ProbeRef(full=True)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(probe.tell, Note("late"))

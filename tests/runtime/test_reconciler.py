@@ -1,4 +1,4 @@
-"""A part of the machine follows what an actor wants: one operation at a time, whatever fails in between."""
+"""Tests that `Reconciler` drives host state to the actor's desired state, one operation at a time, despite failures."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 import trio
 from attrs import frozen
 
-from swarm.runtime import Actor, ActorFailed, Message, Restart, Turn, on, open_scope
-from swarm.runtime.reconciler import Operation, Reconciler, Retry
+from swarm.runtime import Actor, ActorFailed, Message, Restart, Turn, handles, open_scope
+from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
 
 GATHER_S = 1.0
 FIRST_S, MOST_S = 4.0, 16.0
@@ -24,13 +24,13 @@ class Refused(Exception):
 
 
 class Machine:
-    """Has a number, and takes its time to change it."""
+    """A fake host whose state is one number. Changing the number takes `takes_s` seconds."""
 
     def __init__(self, takes_s: float = 0.0) -> None:
         self.number = 0
         self.takes_s = takes_s
         self.refusing: list[Exception] = []
-        """One for each of the next operations."""
+        """The exceptions that the next operations raise, one per operation."""
         self.began: list[tuple[float, int]] = []
         self.is_busy = False
 
@@ -47,7 +47,7 @@ class Machine:
 
 
 class Keeper(Actor):
-    """Wants a number."""
+    """An actor that reconciles the fake host's number with a desired number."""
 
     def __init__(self, machine: Machine, *, is_patient: bool = False) -> None:
         self.machine = machine
@@ -55,7 +55,7 @@ class Keeper(Actor):
         self.again_s: list[float] = []
         self.outcomes: list[str | Refused] = []
         self.reports: list[str] = []
-        retry = Retry(Refused, FIRST_S, MOST_S, lambda low, high: high, is_patient)
+        retry = ReconcileRetryPolicy(Refused, FIRST_S, MOST_S, lambda low, high: high, is_patient)
         self.reconciler = Reconciler(self, self.apply, self.ended, self.reports.append, retry, GATHER_S)
 
     def apply(self) -> Operation[str] | None:
@@ -64,78 +64,78 @@ class Keeper(Actor):
     def ended(self, outcome: str | Refused) -> None:
         self.outcomes.append(outcome)
         if self.again_s:
-            self.reconciler.again_in(self.again_s.pop())
+            self.reconciler.requeue_after(self.again_s.pop())
 
     def want(self, number: int) -> None:
         self.wanted = number
-        self.reconciler.want()
+        self.reconciler.trigger()
 
 
 @asynccontextmanager
-async def keeping(keeper: Keeper) -> AsyncIterator[Keeper]:
+async def run_keeper(keeper: Keeper) -> AsyncIterator[Keeper]:
     async with open_scope("test") as scope:
         await scope.start("keeper", lambda: keeper, restart=Restart.NEVER)
         yield keeper
 
 
-async def test_a_change_is_applied_at_once_and_those_that_follow_it_together(autojump_clock: Any) -> None:
-    async with keeping(Keeper(Machine(takes_s=3))) as keeper:
+async def test_first_change_is_applied_at_once_and_later_changes_are_batched(autojump_clock: Any) -> None:
+    async with run_keeper(Keeper(Machine(takes_s=3))) as keeper:
         for number in (1, 2, 3):
-            await keeper.in_turn(keeper.want, number)
-        await keeper.reconciler.applied()
+            await keeper.call_in_turn(keeper.want, number)
+        await keeper.reconciler.wait_until_applied()
         assert keeper.machine.began == [(0, 1), (3 + GATHER_S, 3)]
         assert (trio.current_time(), keeper.outcomes) == (7, ["it has 1", "it has 3"])
         await trio.sleep(10)
-        await keeper.in_turn(keeper.want, 4)
-        await keeper.reconciler.applied()
+        await keeper.call_in_turn(keeper.want, 4)
+        await keeper.reconciler.wait_until_applied()
         assert keeper.machine.began[-1] == (17, 4)
 
 
-async def test_nothing_is_done_while_the_machine_is_as_it_is_wanted(autojump_clock: Any) -> None:
-    async with keeping(Keeper(Machine())) as keeper:
-        await keeper.in_turn(keeper.want, 0)
-        await keeper.reconciler.applied()
+async def test_no_operation_runs_when_state_is_already_as_desired(autojump_clock: Any) -> None:
+    async with run_keeper(Keeper(Machine())) as keeper:
+        await keeper.call_in_turn(keeper.want, 0)
+        await keeper.reconciler.wait_until_applied()
         await trio.sleep(100)
         assert not keeper.machine.began
 
 
 async def test_failures_back_off_and_each_problem_is_reported_once(autojump_clock: Any) -> None:
-    async with keeping(Keeper(Machine())) as keeper:
+    async with run_keeper(Keeper(Machine())) as keeper:
         keeper.machine.refusing = [*map(Refused, ("busy", "busy", "full", "full")), Refused()]
-        await keeper.in_turn(keeper.want, 1)
-        await keeper.reconciler.tried()
+        await keeper.call_in_turn(keeper.want, 1)
+        await keeper.reconciler.wait_until_attempted()
         assert (trio.current_time(), keeper.reconciler.problem, keeper.reconciler.failures) == (0, "busy", 1)
-        await keeper.reconciler.applied()
+        await keeper.reconciler.wait_until_applied()
         assert [at for at, _ in keeper.machine.began] == [0, 4, 12, 28, 44, 60]
         assert keeper.reports == ["busy", "full", "Refused"]
         assert (keeper.reconciler.problem, keeper.reconciler.failures) == ("", 0)
         keeper.machine.refusing = [Refused("busy")]
-        await keeper.in_turn(keeper.want, 2)
-        await keeper.reconciler.applied()
+        await keeper.call_in_turn(keeper.want, 2)
+        await keeper.reconciler.wait_until_applied()
         assert keeper.machine.began[-2:] == [(60 + GATHER_S, 2), (60 + GATHER_S + FIRST_S, 2)], "the pauses begin anew"
         assert keeper.reports[3:] == ["busy"], "it was gone, so it is a new problem"
 
 
 @pytest.mark.parametrize(("is_patient", "at"), [(False, 2), (True, FIRST_S)])
-async def test_a_change_ends_the_pause_after_a_failure_unless_it_has_to_wait(
+async def test_change_interrupts_retry_delay_unless_configured_to_wait(
     is_patient: bool, at: float, autojump_clock: Any
 ) -> None:
-    async with keeping(Keeper(Machine(), is_patient=is_patient)) as keeper:
+    async with run_keeper(Keeper(Machine(), is_patient=is_patient)) as keeper:
         keeper.machine.refusing = [Refused("busy")]
-        await keeper.in_turn(keeper.want, 1)
+        await keeper.call_in_turn(keeper.want, 1)
         await trio.sleep(2)
-        await keeper.in_turn(keeper.want, 2)
-        await keeper.reconciler.applied()
+        await keeper.call_in_turn(keeper.want, 2)
+        await keeper.reconciler.wait_until_applied()
         assert keeper.machine.began == [(0, 1), (at, 2)]
         await trio.sleep(100)
         assert len(keeper.machine.began) == 2, "the pause that was ended leads to nothing more"
 
 
-async def test_what_others_undo_is_done_again(autojump_clock: Any) -> None:
-    async with keeping(Keeper(Machine())) as keeper:
+async def test_externally_reverted_state_is_reapplied(autojump_clock: Any) -> None:
+    async with run_keeper(Keeper(Machine())) as keeper:
         keeper.again_s = [30, 5]
-        await keeper.in_turn(keeper.want, 1)
-        await keeper.reconciler.applied()
+        await keeper.call_in_turn(keeper.want, 1)
+        await keeper.reconciler.wait_until_applied()
         keeper.machine.number = 0
         await trio.sleep(6)
         assert (keeper.machine.number, keeper.machine.began) == (1, [(0, 1), (5, 1)])
@@ -147,23 +147,23 @@ async def test_a_bug_in_an_operation_crashes_the_actor(autojump_clock: Any) -> N
     keeper = Keeper(Machine())
     keeper.machine.refusing = [KeyError("oops")]
     with pytest.raises(ActorFailed, match="oops"):
-        async with keeping(keeper):
-            await keeper.in_turn(keeper.want, 1)
+        async with run_keeper(keeper):
+            await keeper.call_in_turn(keeper.want, 1)
             await trio.sleep(1)
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_the_machine_becomes_what_was_wanted_last(seed: int, autojump_clock: Any) -> None:
+async def test_state_converges_to_last_desired_value(seed: int, autojump_clock: Any) -> None:
     random = Random(seed)
-    async with keeping(Keeper(Machine(), is_patient=random.random() < 0.5)) as keeper:
+    async with run_keeper(Keeper(Machine(), is_patient=random.random() < 0.5)) as keeper:
         for _ in range(200):
             keeper.machine.takes_s = random.choice((0.0, 0.5, 5.0))
             if random.random() < 0.3:
                 keeper.machine.refusing.append(Refused("busy"))
-            await keeper.in_turn(keeper.want, random.randrange(5))
+            await keeper.call_in_turn(keeper.want, random.randrange(5))
             await trio.sleep(random.choice((0.0, 0.1, 1.0, 10.0)))
         keeper.machine.refusing.clear()
-        await keeper.reconciler.applied()
+        await keeper.reconciler.wait_until_applied()
         assert keeper.machine.number == keeper.wanted
 
 
@@ -178,25 +178,28 @@ class Crash(Message):
 
 
 class Caller(Actor):
-    """Calls itself."""
+    """An actor that schedules calls to itself."""
 
     def __init__(self, heard: list[str]) -> None:
         self.heard = heard
 
-    @on(Work)
+    @handles(Work)
     async def work(self, message: Work, turn: Turn[None]) -> None:
         await trio.sleep(1)
 
-    @on(Crash)
+    @handles(Crash)
     def crash(self, message: Crash, turn: Turn[None]) -> None:
         raise KeyError
 
 
-async def test_a_call_that_is_cancelled_never_comes_though_its_time_has(autojump_clock: Any) -> None:
+async def test_cancelled_timer_does_not_run_even_if_already_due(autojump_clock: Any) -> None:
     actor = Caller([])
     async with open_scope("test") as scope:
         ref = await scope.start("caller", lambda: actor)
-        first, second = actor.after(0.5, actor.heard.append, "first"), actor.after(0.5, actor.heard.append, "second")
+        first, second = (
+            actor.call_later(0.5, actor.heard.append, "first"),
+            actor.call_later(0.5, actor.heard.append, "second"),
+        )
         await ref.tell(Work())
         await trio.sleep(0.7)
         assert not actor.heard, "both wait for the end of the turn"
@@ -205,7 +208,7 @@ async def test_a_call_that_is_cancelled_never_comes_though_its_time_has(autojump
         assert actor.heard == ["second"] and not second.cancel_called
 
 
-async def test_a_call_for_a_life_that_has_crashed_does_not_reach_the_next(autojump_clock: Any) -> None:
+async def test_call_for_crashed_incarnation_does_not_reach_the_next(autojump_clock: Any) -> None:
     heard: list[str] = []
     lives: list[Caller] = []
 
@@ -219,8 +222,8 @@ async def test_a_call_for_a_life_that_has_crashed_does_not_reach_the_next(autoju
             nursery.start_soon(ref.tell, Work())
             await trio.sleep(0.5)
             await ref.tell(Crash())
-            nursery.start_soon(lives[0].in_turn, heard.append, "first")
+            nursery.start_soon(lives[0].call_in_turn, heard.append, "first")
         await trio.sleep(5)
         assert len(lives) == 2 and not heard
-        await lives[1].in_turn(heard.append, "second")
+        await lives[1].call_in_turn(heard.append, "second")
         assert heard == ["second"]

@@ -1,4 +1,4 @@
-"""Order of start and stop, cancels, and the end of one actor."""
+"""Tests scopes: start and stop order, cancellation, and stopping a single actor."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from swarm.runtime import (
     SwarmError,
     Turn,
     WouldDeadlock,
-    on,
+    handles,
     open_scope,
 )
 from tests.runtime.probe_actor import Crash, Finish, Hang, Lives, Probe, StopScope
@@ -42,24 +42,24 @@ async def test_children_start_left_to_right_and_stop_right_to_left(autojump_cloc
     assert log == ["+a", "+b", "+c", "-c", "-b", "left inner", "+d", "-d", "-a"]
 
 
-async def test_the_queues_of_inner_scopes_are_counted_too(autojump_clock: Any) -> None:
+async def test_queue_lengths_include_inner_scopes(autojump_clock: Any) -> None:
     async with open_scope("outer") as outer:
         idle = await outer.start("idle", lambda: Probe([]))
         async with outer.open("inner") as inner:
             busy = await inner.start("busy", lambda: Probe([]))
             for _ in range(3):
                 assert busy.offer(Finish())
-            assert dict(outer.queues()) == {"outer/idle": 0, "outer/inner/busy": 3}
-            assert dict(inner.queues()) == {"outer/inner/busy": 3}
-        assert dict(outer.queues()) == {idle.path: 0}
+            assert dict(outer.iter_queue_lengths()) == {"outer/idle": 0, "outer/inner/busy": 3}
+            assert dict(inner.iter_queue_lengths()) == {"outer/inner/busy": 3}
+        assert dict(outer.iter_queue_lengths()) == {idle.path: 0}
 
 
-async def test_an_outer_stop_takes_inner_scopes_in_their_turn(autojump_clock: Any) -> None:
+async def test_stopping_outer_scope_stops_inner_scopes_in_order(autojump_clock: Any) -> None:
     log: list[str] = []
 
     class Host(Probe):
-        async def started(self) -> None:
-            await super().started()
+        async def on_start(self) -> None:
+            await super().on_start()
             self.job(self.run_inner)
 
         async def run_inner(self) -> None:
@@ -78,7 +78,7 @@ async def test_an_outer_stop_takes_inner_scopes_in_their_turn(autojump_clock: An
     assert log == ["+host", "+x", "+y", "-y", "-x", "inner left: over", "-host", "stopped"]
 
 
-async def test_stop_from_elsewhere_leaves_the_context(autojump_clock: Any) -> None:
+async def test_stop_from_another_task_exits_the_context(autojump_clock: Any) -> None:
     log: list[str] = []
     scopes: list[Scope] = []
 
@@ -95,26 +95,26 @@ async def test_stop_from_elsewhere_leaves_the_context(autojump_clock: Any) -> No
         await scopes[0].stop("enough")
         log.append("stop returned")
     assert log == ["+a", "-a", "stop returned", "left"] or log == ["+a", "-a", "left", "stop returned"]
-    with pytest.raises(SwarmError, match="no longer starts anything: enough"):
+    with pytest.raises(SwarmError, match="cannot start actors: enough"):
         await scopes[0].start("b", lambda: Probe(log))
 
 
 class Host(Actor):
-    """Starts an actor in another scope at each message."""
+    """An actor that starts an actor in another scope for each `Finish` message."""
 
     def __init__(self, other: Scope) -> None:
         self._other = other
 
-    @on(Finish)
+    @handles(Finish)
     async def begin(self, message: Finish, turn: Turn[None]) -> None:
         await self._other.start("x", lambda: Probe([]))
 
-    @on(Crash)
+    @handles(Crash)
     def refuse(self, message: Crash, turn: Turn[None]) -> None:
         raise SwarmError(ErrorCode.INVALID, "not so")
 
 
-async def test_a_message_that_comes_when_its_scope_ends_is_no_line_in_the_log(
+async def test_message_that_fails_because_a_scope_has_stopped_is_not_logged(
     autojump_clock: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with open_scope("ended") as ended:
@@ -138,7 +138,7 @@ async def test_a_stop_that_takes_too_long_is_cancelled(autojump_clock: Any) -> N
     assert trio.current_time() == pytest.approx(3)
 
 
-async def test_a_turn_in_hand_is_finished_at_a_stop_and_a_hanging_one_cancelled(autojump_clock: Any) -> None:
+async def test_stop_waits_for_current_turn_and_cancels_it_if_it_hangs(autojump_clock: Any) -> None:
     log: list[str] = []
     async with open_scope("s") as scope, trio.open_nursery() as nursery:
         ref = await scope.start("a", lambda: Probe(log))
@@ -156,7 +156,7 @@ async def test_a_turn_in_hand_is_finished_at_a_stop_and_a_hanging_one_cancelled(
     assert log == ["+a", "Lives failed at 1", "Hang failed at 3"]
 
 
-async def test_a_cancel_has_no_grace(autojump_clock: Any) -> None:
+async def test_cancel_has_no_grace_period(autojump_clock: Any) -> None:
     log: list[str] = []
     async with open_scope("s") as scope:
         await scope.start("a", lambda: Probe(log))
@@ -188,11 +188,11 @@ async def test_a_cancel_reaches_inner_scopes_of_other_tasks(autojump_clock: Any)
     assert log[0] == "+b" and sorted(log[1:]) == ["inner left", "outer left"]
 
 
-async def test_leaving_a_scope_means_that_all_in_it_has_ended(autojump_clock: Any) -> None:
+async def test_exiting_scope_waits_for_all_jobs_to_finish(autojump_clock: Any) -> None:
     running = 0
 
     class Jobs(Actor):
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             for _ in range(3):
                 self.job(self.work)
 
@@ -211,11 +211,11 @@ async def test_leaving_a_scope_means_that_all_in_it_has_ended(autojump_clock: An
     assert running == 0
 
 
-async def test_jobs_run_while_stopping_runs_and_end_after_it(autojump_clock: Any) -> None:
+async def test_jobs_keep_running_until_stopping_hook_returns(autojump_clock: Any) -> None:
     log: list[str] = []
 
     class Flush(Actor):
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             self.wish, self.done = trio.Event(), trio.Event()
             self.job(self.work)
 
@@ -225,7 +225,7 @@ async def test_jobs_run_while_stopping_runs_and_end_after_it(autojump_clock: Any
             self.done.set()
             await trio.sleep_forever()
 
-        async def stopping(self) -> None:
+        async def on_stop(self) -> None:
             self.wish.set()
             await self.done.wait()
             log.append("stopping")
@@ -236,13 +236,13 @@ async def test_jobs_run_while_stopping_runs_and_end_after_it(autojump_clock: Any
     assert ref.ended
 
 
-async def test_a_job_that_tells_its_stopping_actor_just_ends(
+async def test_job_that_messages_its_stopping_actor_exits_silently(
     autojump_clock: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     log: list[str] = []
 
     class Late(Probe):
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             self.job(self.work)
 
         async def work(self) -> None:
@@ -256,9 +256,9 @@ async def test_a_job_that_tells_its_stopping_actor_just_ends(
 
 
 # --- starting ------------------------------------------------------------------------------------------------------
-async def test_a_failed_start_is_the_starters(autojump_clock: Any) -> None:
+async def test_start_failure_is_raised_to_the_caller(autojump_clock: Any) -> None:
     class Bad(Actor):
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             raise OSError("no disk")
 
     def bad_factory() -> Actor:
@@ -271,13 +271,13 @@ async def test_a_failed_start_is_the_starters(autojump_clock: Any) -> None:
             await scope.start("bad", bad_factory)
         assert scope.children == ()
         await scope.start("bad", lambda: Probe([]))
-        with pytest.raises(ValueError, match="has a 'bad' already"):
+        with pytest.raises(ValueError, match="already has a child named 'bad'"):
             await scope.start("bad", lambda: Probe([]))
 
 
-async def test_a_cancelled_start_leaves_nothing(autojump_clock: Any) -> None:
+async def test_cancelled_start_leaves_no_child(autojump_clock: Any) -> None:
     class Slow(Actor):
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             await trio.sleep(100)
 
     async with open_scope("s") as scope:
@@ -287,15 +287,15 @@ async def test_a_cancelled_start_leaves_nothing(autojump_clock: Any) -> None:
         assert scope.children == ()
 
 
-async def test_who_starts_an_actor_while_its_scope_stops_is_told(autojump_clock: Any) -> None:
+async def test_start_raises_actor_died_if_scope_stops_meanwhile(autojump_clock: Any) -> None:
     class Slow(Actor):
         shutdown_s = 2.0
 
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             await trio.sleep(100)
 
     async def start() -> None:
-        with pytest.raises(ActorDied, match="s/slow was ended while it started: enough"):
+        with pytest.raises(ActorDied, match="s/slow was stopped during startup: enough"):
             await scope.start("slow", Slow)
 
     async with trio.open_nursery() as nursery, open_scope("s") as scope:
@@ -306,13 +306,13 @@ async def test_who_starts_an_actor_while_its_scope_stops_is_told(autojump_clock:
 
 
 # --- ending one actor ----------------------------------------------------------------------------------------------
-async def test_one_actor_can_be_ended(autojump_clock: Any) -> None:
+async def test_single_actor_can_be_stopped(autojump_clock: Any) -> None:
     log: list[str] = []
     async with open_scope("s") as scope:
         a = await scope.start("a", lambda: Probe(log))
         await scope.start("b", lambda: Probe(log))
-        await scope.end(a, "not needed")
-        await scope.end(a, "not needed")
+        await scope.stop_actor(a, "not needed")
+        await scope.stop_actor(a, "not needed")
         assert scope.children == ("b",)
         assert not a.offer(Crash())
         with pytest.raises(ActorDied, match="not needed"):
@@ -332,10 +332,10 @@ async def test_an_actor_can_finish_itself(autojump_clock: Any) -> None:
         assert ref.ended and log == ["+a", "-a"]
 
 
-async def test_an_actor_cannot_wait_for_its_own_end(autojump_clock: Any) -> None:
+async def test_actor_waiting_for_its_own_stop_raises_would_deadlock(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         ref = await scope.start("a", lambda: Probe([]))
-        with pytest.raises(WouldDeadlock, match="its own end"):
+        with pytest.raises(WouldDeadlock, match="its own exit"):
             await ref.ask(StopScope(), timeout_s=1)
 
 
@@ -344,11 +344,11 @@ class EndOther(Request[None]):
     ref: LocalRef
 
 
-async def test_an_actor_may_wait_for_the_end_of_another(autojump_clock: Any) -> None:
+async def test_actor_can_wait_for_another_actor_to_stop(autojump_clock: Any) -> None:
     class Ender(Actor):
-        @on(EndOther)
+        @handles(EndOther)
         async def end(self, request: EndOther, turn: Turn[None]) -> None:
-            await self.scope.end(request.ref, "its work is done")
+            await self.scope.stop_actor(request.ref, "its work is done")
 
     async with open_scope("s") as scope:
         other = await scope.start("other", lambda: Probe([]))
@@ -357,7 +357,7 @@ async def test_an_actor_may_wait_for_the_end_of_another(autojump_clock: Any) -> 
         assert other.ended and scope.children == ("ender",)
 
 
-async def test_an_error_in_the_body_stops_in_order_and_is_raised_as_it_was(autojump_clock: Any) -> None:
+async def test_error_in_scope_body_stops_actors_and_propagates_unchanged(autojump_clock: Any) -> None:
     log: list[str] = []
     with pytest.raises(KeyError):
         async with open_scope("s") as scope:
@@ -370,8 +370,8 @@ async def test_an_error_in_the_body_stops_in_order_and_is_raised_as_it_was(autoj
             raise KeyError("mine")
 
 
-def catches_of(tree: ast.AST) -> list[str]:
-    """What the handlers in async functions catch; bare ones catch everything."""
+def list_caught_exceptions(tree: ast.AST) -> list[str]:
+    """Return the exception types that async functions catch. A bare `except` counts as `BaseException`."""
     found = []
     for function in ast.walk(tree):
         if isinstance(function, ast.AsyncFunctionDef):
@@ -381,7 +381,7 @@ def catches_of(tree: ast.AST) -> list[str]:
     return found
 
 
-def test_only_the_scope_shields_and_nobody_catches_cancelled() -> None:
+def test_only_scope_module_shields_and_no_module_catches_cancelled() -> None:
     root = Path(swarm.__file__).parent
     for path in root.rglob("*.py"):
         text = path.read_text()
@@ -389,5 +389,5 @@ def test_only_the_scope_shields_and_nobody_catches_cancelled() -> None:
             assert "shield=" not in text and ".shield" not in text, f"{path} shields"
         if re.search(r"except:|BaseException|Cancelled", text) is None:
             continue
-        for caught in catches_of(ast.parse(text)):
+        for caught in list_caught_exceptions(ast.parse(text)):
             assert "BaseException" not in caught and "Cancelled" not in caught, f"{path} catches {caught}"

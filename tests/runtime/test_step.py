@@ -1,4 +1,8 @@
-"""What is woken within a step has its turn in it: in order, in its own name, and never instead of its own task's rights."""
+"""Tests that actors woken during a step run their turns within that step.
+
+The turns run in order and on behalf of the woken actor. Anything that requires the actor's own task is left to that
+task.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +12,8 @@ import pytest
 import trio
 from attrs import define, field, frozen
 
-from swarm.runtime import Actor, LocalRef, Message, Request, SwarmError, Turn, on, open_scope
-from swarm.runtime.step import STEP_ROUNDS, in_this_step, step
+from swarm.runtime import Actor, LocalRef, Message, Request, SwarmError, Turn, handles, open_scope
+from swarm.runtime.step import STEP_RUNS_MAX, schedule_in_step, step
 
 
 @frozen
@@ -38,39 +42,39 @@ class Notes(Request[list[str]]):
 
 
 class Desk(Actor):
-    """Writes down what it is told, and passes it on."""
+    """An actor that records each note and forwards it to another actor."""
 
     def __init__(self, notes: list[str], other: LocalRef | None = None) -> None:
         self.notes = notes
         self.other = other
 
-    @on(Note)
+    @handles(Note)
     def noted(self, message: Note, turn: Turn[None]) -> None:
         self.notes.append(f"{self.name} {message.text}")
         if self.other is not None:
             self.other.offer(message)
             self.notes.append(f"{self.name} passed it on")
 
-    @on(Wait)
+    @handles(Wait)
     async def wait(self, message: Wait, turn: Turn[None]) -> None:
         await trio.sleep(1)
         self.notes.append(f"{self.name} waited")
 
-    @on(Crash)
+    @handles(Crash)
     def crash(self, message: Crash, turn: Turn[None]) -> None:
         raise RuntimeError("a bug")
 
-    @on(End)
+    @handles(End)
     def end(self, message: End, turn: Turn[None]) -> None:
         self.finish("it is done")
         self.notes.append(f"{self.name} ends")
 
-    @on(Notes)
+    @handles(Notes)
     def list_notes(self, request: Notes, turn: Turn[list[str]]) -> list[str]:
         return list(self.notes)
 
 
-async def test_idle_actors_have_their_turns_before_the_step_ends(autojump_clock: trio.testing.MockClock) -> None:
+async def test_idle_actors_run_their_turns_before_step_ends(autojump_clock: trio.testing.MockClock) -> None:
     notes: list[str] = []
     async with open_scope("test") as scope:
         second = await scope.start("second", lambda: Desk(notes))
@@ -95,10 +99,10 @@ async def test_idle_actors_have_their_turns_before_the_step_ends(autojump_clock:
         assert notes == ["second three"]
 
 
-async def test_an_idle_actor_answers_in_one_pass_of_the_loop_and_no_faster(
+async def test_ask_to_idle_actor_takes_exactly_one_event_loop_pass(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Who asks in a circle must not keep the others from running."""
+    """A task that sends requests in a tight loop must not starve other tasks."""
     passes = 0
 
     async def count() -> None:
@@ -117,7 +121,7 @@ async def test_an_idle_actor_answers_in_one_pass_of_the_loop_and_no_faster(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_turn_that_waits_is_left_to_the_actors_own_task(autojump_clock: trio.testing.MockClock) -> None:
+async def test_async_turn_runs_in_the_actors_own_task(autojump_clock: trio.testing.MockClock) -> None:
     notes: list[str] = []
     async with open_scope("test") as scope:
         desk = await scope.start("desk", lambda: Desk(notes))
@@ -129,7 +133,7 @@ async def test_a_turn_that_waits_is_left_to_the_actors_own_task(autojump_clock: 
         assert await desk.ask(Notes(), timeout_s=5) == ["desk before", "desk waited", "desk after"]
 
 
-async def test_a_crash_is_the_actors_own(
+async def test_crash_during_step_affects_only_the_crashing_actor(
     autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     notes: list[str] = []
@@ -147,7 +151,7 @@ async def test_a_crash_is_the_actors_own(
     assert "actor test/desk crashed: RuntimeError('a bug')" in caplog.text
 
 
-async def test_an_actor_may_end_itself_in_such_a_turn(autojump_clock: trio.testing.MockClock) -> None:
+async def test_actor_can_finish_itself_during_step(autojump_clock: trio.testing.MockClock) -> None:
     notes: list[str] = []
     async with open_scope("test") as scope:
         desk = await scope.start("desk", lambda: Desk(notes))
@@ -164,25 +168,25 @@ async def test_an_actor_may_end_itself_in_such_a_turn(autojump_clock: trio.testi
 
 @define
 class Endless:
-    """Stands in line again whenever it has its turn."""
+    """A step participant that requeues itself every time it runs."""
 
     nows: int = 0
     left: list[str] = field(factory=list)
 
-    def now(self) -> None:
+    def run_inline(self) -> None:
         self.nows += 1
-        assert in_this_step(self)
+        assert schedule_in_step(self)
 
-    def later(self) -> None:
+    def wake_task(self) -> None:
         self.left.append("to its task")
 
 
-async def test_a_step_ends_though_there_is_always_more(autojump_clock: trio.testing.MockClock) -> None:
+async def test_step_ends_after_round_limit_despite_pending_work(autojump_clock: trio.testing.MockClock) -> None:
     endless = Endless()
     with step():
-        assert in_this_step(endless)
-    assert (endless.nows, endless.left) == (STEP_ROUNDS, ["to its task"])
-    assert not in_this_step(endless)
+        assert schedule_in_step(endless)
+    assert (endless.nows, endless.left) == (STEP_RUNS_MAX, ["to its task"])
+    assert not schedule_in_step(endless)
 
 
 @define
@@ -190,19 +194,19 @@ class Named:
     name: str
     seen: list[str]
 
-    def now(self) -> None:
+    def run_inline(self) -> None:
         self.seen.append(self.name)
 
-    def later(self) -> None:
+    def wake_task(self) -> None:
         raise AssertionError
 
 
-async def test_who_gathers_comes_last_and_an_inner_step_belongs_to_the_outer() -> None:
+async def test_last_flag_runs_last_and_nested_step_joins_outer_step() -> None:
     seen: list[str] = []
     with step():
-        in_this_step(Named("sends", seen), last=True)
+        schedule_in_step(Named("sends", seen), last=True)
         with step():
-            in_this_step(Named("first", seen))
+            schedule_in_step(Named("first", seen))
         assert seen == []
-        in_this_step(Named("second", seen))
+        schedule_in_step(Named("second", seen))
     assert seen == ["first", "second", "sends"]

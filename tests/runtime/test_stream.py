@@ -1,4 +1,4 @@
-"""Subscriptions: windows, ends from either side, overrun, death of the actor."""
+"""Tests subscription streams: flow-control windows, closing from either side, overruns, and actor death."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from swarm.runtime import (
     SwarmError,
     Turn,
     WouldDeadlock,
-    on,
+    handles,
     open_scope,
 )
 
@@ -67,7 +67,7 @@ class Source(Actor):
         self.sinks: list[Sink[int]] = []
         self.left = 0
 
-    @on(Watch)
+    @handles(Watch)
     def watch(self, request: Watch, turn: StreamTurn[int]) -> None:
         self.sinks.append(turn.sink)
         turn.sink.on_close(self.one_left)
@@ -75,11 +75,11 @@ class Source(Actor):
     def one_left(self) -> None:
         self.left += 1
 
-    @on(Refused)
+    @handles(Refused)
     def refused(self, request: Refused, turn: StreamTurn[int]) -> None:
         raise SwarmError(ErrorCode.DENIED, "not you")
 
-    @on(Count)
+    @handles(Count)
     def count(self, request: Count, turn: StreamTurn[int]) -> None:
         self.job(self.send_all, turn.sink, request.to)
 
@@ -91,26 +91,26 @@ class Source(Actor):
             self.left += 1
         sink.close()
 
-    @on(Emit)
+    @handles(Emit)
     def emit(self, request: Emit, turn: Turn[bool]) -> bool:
         return all(sink.offer(request.value) for sink in self.sinks)
 
-    @on(End)
+    @handles(End)
     def end(self, message: End, turn: Turn[None]) -> None:
         for sink in self.sinks:
             sink.close()
 
-    @on(Overrun)
+    @handles(Overrun)
     def overrun(self, message: Overrun, turn: Turn[None]) -> None:
         for sink in self.sinks:
             sink.fail(SwarmError(ErrorCode.OVERRUN, "too slow"))
 
-    @on(Crash)
+    @handles(Crash)
     def crash(self, message: Crash, turn: Turn[None]) -> None:
         raise RuntimeError("a bug")
 
 
-async def test_items_come_in_order_until_the_actor_closes(autojump_clock: Any) -> None:
+async def test_items_arrive_in_order_until_actor_closes_stream(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         source = Source()
         ref = await scope.start("source", lambda: source)
@@ -124,7 +124,7 @@ async def test_items_come_in_order_until_the_actor_closes(autojump_clock: Any) -
         assert source.left == 0
 
 
-async def test_a_full_window_refuses_and_the_overrun_comes_after_what_was_sent(autojump_clock: Any) -> None:
+async def test_full_window_rejects_items_and_overrun_follows_buffered_items(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         ref = await scope.start("source", Source)
         async with ref.stream(Watch(), window=2) as inlet:
@@ -151,7 +151,7 @@ async def test_a_sender_waits_for_the_reader(autojump_clock: Any) -> None:
         assert got == list(range(20))
 
 
-async def test_the_reader_may_leave_first(autojump_clock: Any) -> None:
+async def test_reader_can_close_stream_first(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         source = Source()
         ref = await scope.start("source", lambda: source)
@@ -166,7 +166,7 @@ async def test_the_reader_may_leave_first(autojump_clock: Any) -> None:
         assert not source.sinks[0].offer(5)
 
 
-async def test_a_sender_that_waits_hears_that_the_reader_has_gone(autojump_clock: Any) -> None:
+async def test_blocked_sender_is_notified_when_reader_closes(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         source = Source()
         ref = await scope.start("source", lambda: source)
@@ -177,7 +177,7 @@ async def test_a_sender_that_waits_hears_that_the_reader_has_gone(autojump_clock
         assert source.left == 1
 
 
-async def test_who_asks_late_whether_the_reader_has_gone_is_told_at_once(autojump_clock: Any) -> None:
+async def test_close_callback_runs_at_once_if_reader_has_already_closed(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         source = Source()
         ref = await scope.start("source", lambda: source)
@@ -190,11 +190,11 @@ async def test_who_asks_late_whether_the_reader_has_gone_is_told_at_once(autojum
         async with ref.stream(Watch()):
             await trio.sleep(1)
             source.sinks[1].close()
-            source.sinks[1].on_close(source.one_left)  # its own close is no news to it
+            source.sinks[1].on_close(source.one_left)  # the sender closed the sink itself, so it is not notified
         assert source.left == 2
 
 
-async def test_a_stream_has_one_reader(autojump_clock: Any) -> None:
+async def test_concurrent_receive_raises_busy_resource_error(autojump_clock: Any) -> None:
     async with open_scope("s") as scope, trio.open_nursery() as nursery:
         ref = await scope.start("source", Source)
         async with ref.stream(Watch()) as inlet:
@@ -206,18 +206,18 @@ async def test_a_stream_has_one_reader(autojump_clock: Any) -> None:
             await trio.sleep(1)
 
 
-async def test_a_refused_subscription_fails_at_the_first_item(autojump_clock: Any) -> None:
+async def test_rejected_subscription_fails_on_first_receive(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         ref = await scope.start("source", Source, restart=Restart.NEVER)
         async with ref.stream(Refused()) as inlet:
             with pytest.raises(SwarmError, match="not you"):
                 await inlet.receive()
-        with pytest.raises(SwarmError, match="takes no End"):
+        with pytest.raises(SwarmError, match="does not handle End"):
             async with ref.stream(End()):  # type: ignore[arg-type,var-annotated]
                 pass
 
 
-async def test_streams_of_an_actor_that_dies_fail_at_once(autojump_clock: Any) -> None:
+async def test_streams_fail_at_once_when_actor_dies(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         ref = await scope.start("source", Source)
         async with ref.stream(Watch()) as inlet, ref.stream(Count(100), window=2) as second:
@@ -231,7 +231,7 @@ async def test_streams_of_an_actor_that_dies_fail_at_once(autojump_clock: Any) -
                     await second.receive()
                     await trio.sleep(0.1)
         async with ref.stream(Watch()) as inlet:
-            await scope.end(ref, "over")
+            await scope.stop_actor(ref, "over")
             with pytest.raises(ActorDied):
                 await inlet.receive()
         with pytest.raises(ActorDied, match="over"):
@@ -257,7 +257,7 @@ class SubscribeToMyself(Request[int]):
 
 async def test_a_turn_cannot_subscribe_to_its_own_actor(autojump_clock: Any) -> None:
     class Selfish(Source):
-        @on(SubscribeToMyself)
+        @handles(SubscribeToMyself)
         async def selfish(self, request: SubscribeToMyself, turn: Turn[int]) -> int:
             async with self.ref.stream(Watch()) as inlet:
                 return await inlet.receive()

@@ -1,4 +1,4 @@
-"""An actor that has a stream's items come as messages: in the sender's step, in order, and no faster than it can take them."""
+"""Tests actors that receive stream items as messages: within the sender's step, in order, and with backpressure."""
 
 from __future__ import annotations
 
@@ -9,9 +9,21 @@ import trio
 import trio.testing
 from attrs import frozen
 
-from swarm.runtime import Actor, ErrorCode, Message, Ref, Sink, StreamTurn, Subscribe, SwarmError, Turn, on, open_scope
-from swarm.runtime.actor import SUBSCRIBE_AGAIN_S
-from swarm.runtime.step import in_this_step, step
+from swarm.runtime import (
+    Actor,
+    ErrorCode,
+    Message,
+    Ref,
+    Sink,
+    StreamTurn,
+    Subscribe,
+    SwarmError,
+    Turn,
+    handles,
+    open_scope,
+)
+from swarm.runtime.actor import RESUBSCRIBE_DELAY_S
+from swarm.runtime.step import schedule_in_step, step
 
 
 @frozen
@@ -21,7 +33,7 @@ class Item(Message):
 
 @frozen
 class Busy(Message):
-    """Keep the actor from its mailbox for a second."""
+    """Block the actor's mailbox processing for one second."""
 
 
 @frozen
@@ -32,7 +44,7 @@ class Watch(Subscribe[Item]):
 class Source(Actor):
     sink: Sink[Item]
 
-    @on(Watch)
+    @handles(Watch)
     def watch(self, request: Watch, turn: StreamTurn[Item]) -> None:
         self.sink = turn.sink
 
@@ -45,7 +57,7 @@ class Follower(Actor):
         self.got: list[int] = []
         self.end: SwarmError | str = ""
 
-    async def started(self) -> None:
+    async def on_start(self) -> None:
         self.job(self.follow)
 
     async def follow(self) -> None:
@@ -56,16 +68,16 @@ class Follower(Actor):
         else:
             self.end = "closed"
 
-    @on(Item)
+    @handles(Item)
     def item(self, message: Item, turn: Turn[None]) -> None:
         self.got.append(message.number)
 
-    @on(Busy)
+    @handles(Busy)
     async def busy(self, message: Busy, turn: Turn[None]) -> None:
         await trio.sleep(1)
 
 
-async def test_an_item_is_there_in_the_step_that_it_was_sent_in(autojump_clock: Any) -> None:
+async def test_item_is_delivered_within_the_senders_step(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         source = Source()
         ref = await scope.start("source", lambda: source)
@@ -81,7 +93,7 @@ async def test_an_item_is_there_in_the_step_that_it_was_sent_in(autojump_clock: 
         assert follower.end == "closed"
 
 
-async def test_what_finds_no_room_waits_in_order_and_beyond_the_window_is_refused(autojump_clock: Any) -> None:
+async def test_items_queue_in_order_when_mailbox_is_full_and_excess_is_rejected(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         source = Source()
         ref = await scope.start("source", lambda: source)
@@ -94,7 +106,7 @@ async def test_what_finds_no_room_waits_in_order_and_beyond_the_window_is_refuse
         while source.sink.offer(Item(taken)):
             taken += 1
             await trio.testing.wait_all_tasks_blocked()
-        assert taken == 2 + 1 + 3  # the mailbox, the one that is told, the window
+        assert taken == 2 + 1 + 3  # the mailbox, the item blocked in `tell`, the window
         await trio.sleep(2)
         assert follower.got == list(range(taken))
         with step():
@@ -105,7 +117,7 @@ async def test_what_finds_no_room_waits_in_order_and_beyond_the_window_is_refuse
         assert isinstance(follower.end, SwarmError) and follower.end.code is ErrorCode.OVERRUN
 
 
-async def test_an_actor_that_has_ended_is_sent_nothing_more(autojump_clock: Any) -> None:
+async def test_stream_closes_when_subscriber_stops(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         source = Source()
         ref = await scope.start("source", lambda: source)
@@ -117,19 +129,19 @@ async def test_an_actor_that_has_ended_is_sent_nothing_more(autojump_clock: Any)
         assert source.sink.closed and not source.sink.offer(Item(1))
 
 
-class Devoted(Follower):
-    async def started(self) -> None:
+class PersistentFollower(Follower):
+    async def on_start(self) -> None:
         self.keep_subscribed(self.source, Watch(), window=3)
 
 
-async def test_an_actor_subscribes_again_however_the_stream_has_ended(autojump_clock: Any) -> None:
+async def test_actor_resubscribes_after_stream_closes_or_fails(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         source = Source()
         ref = await scope.start("source", lambda: source)
-        follower = Devoted(ref)
+        follower = PersistentFollower(ref)
         await scope.start("follower", lambda: follower)
         for number in range(4):
-            await trio.sleep(1.5 * SUBSCRIBE_AGAIN_S)
+            await trio.sleep(1.5 * RESUBSCRIBE_DELAY_S)
             assert source.sink.offer(Item(number))
             if number % 2:
                 source.sink.close()
@@ -140,23 +152,21 @@ async def test_an_actor_subscribes_again_however_the_stream_has_ended(autojump_c
 
 
 class Sender:
-    """Stands last in line, as a connection does."""
+    """A step participant that runs last, as a connection does."""
 
     def __init__(self, seen: list[int]) -> None:
         self.seen = seen
         self.sent_after = -1
 
-    def now(self) -> None:
+    def run_inline(self) -> None:
         self.sent_after = len(self.seen)
 
-    def later(self) -> None:
+    def wake_task(self) -> None:
         raise AssertionError("the step was short")
 
 
 @pytest.mark.parametrize("is_patient", [False, True])
-async def test_what_is_ready_to_be_sent_does_not_wait_for_a_patient_actor(
-    autojump_clock: Any, is_patient: bool
-) -> None:
+async def test_pending_sends_run_before_low_priority_actor(autojump_clock: Any, is_patient: bool) -> None:
     class Planner(Follower):
         pass
 
@@ -168,7 +178,7 @@ async def test_what_is_ready_to_be_sent_does_not_wait_for_a_patient_actor(
         await trio.testing.wait_all_tasks_blocked()
         sender = Sender(planner.got)
         with step():
-            assert in_this_step(sender, last=True)
+            assert schedule_in_step(sender, last=True)
             assert mailbox.offer(Item(1))
         assert planner.got == [1]
         assert sender.sent_after == (0 if is_patient else 1)

@@ -1,4 +1,4 @@
-"""Crashes: restarts behind the same ref, and what is given up when there are too many."""
+"""Tests supervision: crashed actors restart behind the same ref, and too many crashes fail the scope."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from swarm.runtime import (
     SwarmError,
     Trace,
     Turn,
-    on,
+    handles,
     open_scope,
 )
 from swarm.runtime.ref import Caller
@@ -35,7 +35,7 @@ async def test_a_crashed_actor_is_restarted_behind_the_same_ref(crash: Message, 
         assert await ref.ask(Lives(), timeout_s=1) == 2
 
 
-async def test_what_is_queued_survives_a_crash_and_the_call_in_hand_fails(autojump_clock: Any) -> None:
+async def test_crash_keeps_queued_messages_and_fails_current_request(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         log: list[str] = []
         ref = await scope.start("a", lambda: Probe(log))
@@ -43,7 +43,7 @@ async def test_what_is_queued_survives_a_crash_and_the_call_in_hand_fails(autoju
         assert await ref.ask(Lives(), timeout_s=1) == 2  # was queued behind the crash
 
         class CrashOnAsk(Actor):
-            @on(Hang)
+            @handles(Hang)
             def hang(self, request: Hang, turn: Turn[None]) -> None:
                 raise RuntimeError("a bug")
 
@@ -53,9 +53,11 @@ async def test_what_is_queued_survives_a_crash_and_the_call_in_hand_fails(autoju
         assert trio.current_time() < 1
 
 
-async def test_too_many_crashes_within_the_period_end_the_scope(autojump_clock: Any) -> None:
+async def test_too_many_crashes_within_period_fail_the_scope(autojump_clock: Any) -> None:
     log: list[str] = []
-    with pytest.raises(ActorFailed, match="s/a crashed 3 times in 10 s and is given up: RuntimeError: a bug") as failed:
+    with pytest.raises(
+        ActorFailed, match="s/a crashed 3 times in 10 s and will not be restarted: RuntimeError: a bug"
+    ) as failed:
         async with open_scope("s") as scope:
             await scope.start("left", lambda: Probe(log))
             ref = await scope.start("a", lambda: Probe(log), restart=Restart(intensity=2, period_s=10))
@@ -66,7 +68,7 @@ async def test_too_many_crashes_within_the_period_end_the_scope(autojump_clock: 
     assert log == ["+left", "+a", "+a", "+a", "-left"]  # the others stop in order
 
 
-async def test_of_two_that_are_given_up_at_once_one_is_raised(autojump_clock: Any) -> None:
+async def test_only_one_error_is_raised_when_two_actors_fail_together(autojump_clock: Any) -> None:
     with pytest.raises(ActorFailed, match=r"s/[ab] crashed once"):
         async with open_scope("s") as scope:
             refs = [await scope.start(name, lambda: Probe([]), restart=Restart.NEVER) for name in ("a", "b")]
@@ -81,34 +83,34 @@ async def test_a_bug_while_an_actor_stops_is_logged_and_not_restarted(
     starts: list[str] = []
 
     class Bad(Actor):
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             starts.append("started")
 
-        async def stopping(self) -> None:
+        async def on_stop(self) -> None:
             raise RuntimeError("a bug at the end")
 
     async with open_scope("s") as scope:
         ref = await scope.start("bad", Bad, restart=Restart.NEVER)
-        await scope.end(ref, "over")
+        await scope.stop_actor(ref, "over")
         assert ref.ended and scope.children == ()
     assert starts == ["started"]
     assert "a bug at the end" in caplog.text
 
 
-async def test_what_the_next_life_does_not_take_is_refused(autojump_clock: Any) -> None:
+async def test_queued_request_is_rejected_if_next_incarnation_has_no_handler(autojump_clock: Any) -> None:
     class Other(Actor):
-        """What the factory makes after the crash."""
+        """The actor that the factory returns after the crash."""
 
     lives = iter([Probe([]), Other()])
     async with open_scope("s") as scope:
         ref = await scope.start("a", lambda: next(lives))
         ref.offer(Crash())
-        with pytest.raises(SwarmError, match="s/a takes no Lives") as caught:
+        with pytest.raises(SwarmError, match="s/a does not handle Lives") as caught:
             await ref.ask(Lives(), timeout_s=1)
         assert caught.value.code is ErrorCode.INVALID
 
 
-async def test_crashes_further_apart_are_forgiven(autojump_clock: Any) -> None:
+async def test_crashes_outside_period_do_not_count_toward_restart_limit(autojump_clock: Any) -> None:
     async with open_scope("s") as scope:
         log: list[str] = []
         ref = await scope.start("a", lambda: Probe(log), restart=Restart(intensity=1, period_s=10))
@@ -122,7 +124,7 @@ async def test_a_restart_whose_start_fails_counts_as_a_crash(autojump_clock: Any
     starts = 0
 
     class Flaky(Probe):
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             nonlocal starts
             starts += 1
             if starts > 1:
@@ -136,14 +138,14 @@ async def test_a_restart_whose_start_fails_counts_as_a_crash(autojump_clock: Any
     assert starts == 3
 
 
-async def test_a_failure_escalates_to_the_next_scope(autojump_clock: Any) -> None:
-    """The actor that opened the inner scope crashes with it, and is restarted by the outer one."""
+async def test_failure_escalates_to_parent_scope(autojump_clock: Any) -> None:
+    """When the inner scope fails, the actor that opened it crashes and the outer scope restarts that actor."""
     log: list[str] = []
     inner_refs: list[LocalRef] = []
 
     class Host(Probe):
-        async def started(self) -> None:
-            await super().started()
+        async def on_start(self) -> None:
+            await super().on_start()
             self.job(self.run_inner)
 
         async def run_inner(self) -> None:
@@ -162,20 +164,20 @@ async def test_a_failure_escalates_to_the_next_scope(autojump_clock: Any) -> Non
             await trio.sleep(1000)
 
 
-async def test_the_trace_sees_turns_and_lives(autojump_clock: Any) -> None:
+async def test_trace_records_turns_and_lifecycle_events(autojump_clock: Any) -> None:
     seen: list[str] = []
 
     class Recorder(Trace):
-        def turn(self, actor: str, message: Any, caller: Caller, duration_s: float) -> None:
+        def on_turn_finished(self, actor: str, message: Any, caller: Caller, duration_s: float) -> None:
             seen.append(f"{actor} {type(message).__name__} {caller.role} {duration_s:g}")
 
-        def started(self, actor: str, restarts: int) -> None:
+        def on_actor_started(self, actor: str, restarts: int) -> None:
             seen.append(f"{actor} started {restarts}")
 
-        def crashed(self, actor: str, error: Exception) -> None:
+        def on_actor_crashed(self, actor: str, error: Exception) -> None:
             seen.append(f"{actor} crashed {error}")
 
-        def ended(self, actor: str, reason: str) -> None:
+        def on_actor_exited(self, actor: str, reason: str) -> None:
             seen.append(f"{actor} ended {reason}")
 
     async with open_scope("s", trace=Recorder()) as scope, scope.open("t") as inner:

@@ -1,4 +1,4 @@
-"""Replies that are given later: from another turn, or from a job."""
+"""Tests deferred replies, which are sent from a later turn or from a job."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from swarm.runtime import (
     Restart,
     SwarmError,
     Turn,
-    on,
+    handles,
     open_scope,
 )
 from tests.runtime.world import CrashQuietly, Desk, Echo, Note, Owe, Pay, Refuse, Slow
 
 
-async def test_a_deferred_reply_is_given_from_another_turn(autojump_clock: Any) -> None:
+async def test_deferred_reply_can_be_sent_from_another_turn(autojump_clock: Any) -> None:
     async with open_scope("test") as scope, trio.open_nursery() as nursery:
         ref = await scope.start("desk", Desk)
         answers: list[str] = []
@@ -45,9 +45,9 @@ async def test_a_deferred_reply_is_given_from_another_turn(autojump_clock: Any) 
         assert answers == ["paid", "paid"]
 
 
-async def test_a_one_way_message_has_no_reply_to_defer(autojump_clock: Any) -> None:
+async def test_deferring_reply_to_one_way_message_raises_type_error(autojump_clock: Any) -> None:
     class Wrong(Actor):
-        @on(Note)
+        @handles(Note)
         def noted(self, message: Note, turn: Turn[None]) -> None:
             turn.defer()
 
@@ -59,7 +59,7 @@ async def test_a_one_way_message_has_no_reply_to_defer(autojump_clock: Any) -> N
     assert isinstance(failed.value.__cause__, TypeError)
 
 
-async def test_deferred_replies_of_an_actor_that_dies_fail_at_once(autojump_clock: Any) -> None:
+async def test_deferred_replies_fail_at_once_when_actor_dies(autojump_clock: Any) -> None:
     async with open_scope("test") as scope, trio.open_nursery() as nursery:
         ref = await scope.start("desk", Desk)
 
@@ -73,17 +73,17 @@ async def test_deferred_replies_of_an_actor_that_dies_fail_at_once(autojump_cloc
     assert trio.current_time() < 2
 
 
-async def test_a_deferred_reply_hears_that_the_asker_gave_up(autojump_clock: Any) -> None:
+async def test_deferred_reply_is_cancelled_when_caller_times_out(autojump_clock: Any) -> None:
     gone: list[str] = []
 
     class Patient(Actor):
-        @on(Owe)
+        @handles(Owe)
         def owe(self, request: Owe, turn: Turn[str]) -> None:
             later = turn.defer()
             later.on_cancel(lambda: gone.append("gone"))
             self.later = later
 
-        @on(Echo)
+        @handles(Echo)
         def late(self, request: Echo, turn: Turn[str]) -> str:
             assert self.later.done
             self.later.answer("nobody hears this")
@@ -97,18 +97,18 @@ async def test_a_deferred_reply_hears_that_the_asker_gave_up(autojump_clock: Any
         assert await ref.ask(Echo(""), timeout_s=1) == "fine"
 
 
-async def test_all_who_work_on_a_deferred_reply_hear_that_the_asker_gave_up(autojump_clock: Any) -> None:
+async def test_all_cancel_callbacks_run_when_caller_times_out(autojump_clock: Any) -> None:
     gone: list[str] = []
     owed: list[Later[str]] = []
 
     class Patient(Actor):
-        @on(Owe)
+        @handles(Owe)
         def owe(self, request: Owe, turn: Turn[str]) -> None:
             owed.append(turn.defer())
             for name in ("first", "second"):
                 turn.defer().on_cancel(partial(gone.append, name))
 
-        @on(Slow)
+        @handles(Slow)
         async def slow(self, request: Slow, turn: Turn[str]) -> None:
             await trio.sleep(request.seconds)
             owed.append(turn.defer())
@@ -121,25 +121,25 @@ async def test_all_who_work_on_a_deferred_reply_hear_that_the_asker_gave_up(auto
         with pytest.raises(AskTimeout):
             await ref.ask(Slow(5), timeout_s=1)
         await trio.sleep(5)
-        owed[1].on_cancel(partial(gone.append, "late"))  # it had given up before anybody owed it anything
+        owed[1].on_cancel(partial(gone.append, "late"))  # the caller had timed out before the reply was deferred
         assert owed[1].done and gone == ["first", "second", "late"]
 
 
-async def test_an_ask_without_an_end_waits_as_long_as_it_takes(autojump_clock: Any) -> None:
+async def test_ask_with_infinite_timeout_waits_for_reply(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         ref = await scope.start("desk", Desk)
         assert await ref.ask(Slow(1_000_000), timeout_s=math.inf) == "alone"
 
 
-async def test_answering_in_a_job_cancels_the_job_when_the_asker_gives_up(autojump_clock: Any) -> None:
+async def test_reply_job_is_cancelled_when_caller_times_out(autojump_clock: Any) -> None:
     log: list[str] = []
 
     class Busy(Actor):
-        @on(Slow)
+        @handles(Slow)
         def slow(self, request: Slow, turn: Turn[str]) -> None:
             self.answer_in_job(turn, self.work, request.seconds)
 
-        @on(Refuse)
+        @handles(Refuse)
         def refuse(self, request: Refuse, turn: Turn[str]) -> None:
             self.answer_in_job(turn, self.fail)
 
@@ -165,7 +165,7 @@ async def test_answering_in_a_job_cancels_the_job_when_the_asker_gives_up(autoju
         assert trio.current_time() < 5
 
 
-async def test_deliver_answers_by_callback_and_can_be_given_up(autojump_clock: Any) -> None:
+async def test_deliver_replies_by_callback_and_can_be_cancelled(autojump_clock: Any) -> None:
     async with open_scope("test") as scope:
         ref = await scope.start("desk", Desk)
         done: list[Any] = []
@@ -183,10 +183,10 @@ async def test_deliver_answers_by_callback_and_can_be_given_up(autojump_clock: A
         deliver(Refuse())
         owed = deliver(Owe())
         await trio.sleep(0.1)
-        owed.give_up()
+        owed.abandon()
         assert done == [("x", None), (None, ErrorCode.PRECONDITION)]
         done.clear()
         waiting = [deliver(Echo(str(number))) for number in range(6)]  # two more than the mailbox holds: they wait
-        waiting[5].give_up()
+        waiting[5].abandon()
         await trio.sleep(0.1)
         assert [value for value, _ in done] == ["0", "1", "2", "3", "4"]

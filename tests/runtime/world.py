@@ -1,4 +1,4 @@
-"""An actor that answers in all the ways there are."""
+"""Provides a test actor that replies to requests in every supported way."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import trio
 import trio.lowlevel
 from attrs import frozen
 
-from swarm.runtime import Actor, Caller, ErrorCode, Later, Message, Request, SwarmError, Turn, on
+from swarm.runtime import Actor, Caller, ErrorCode, Later, Message, Request, SwarmError, Turn, handles
 
 
 @frozen
@@ -68,31 +68,31 @@ class Desk(Actor):
         self.busy = False
         self.overlapped = False
 
-    @on(Note)
+    @handles(Note)
     def noted(self, message: Note, turn: Turn[None]) -> None:
         self.notes.append(message.text)
 
-    @on(Notes)
+    @handles(Notes)
     def list_notes(self, request: Notes, turn: Turn[list[str]]) -> list[str]:
         return list(self.notes)
 
-    @on(Echo)
+    @handles(Echo)
     def echo(self, request: Echo, turn: Turn[str]) -> str:
         return request.text
 
-    @on(Refuse)
+    @handles(Refuse)
     def refuse(self, request: Refuse, turn: Turn[str]) -> str:
         raise SwarmError(ErrorCode.PRECONDITION, "not today", {"day": "monday"})
 
-    @on(Crash)
+    @handles(Crash)
     def crash(self, request: Crash, turn: Turn[str]) -> str:
         raise RuntimeError("a bug")
 
-    @on(CrashQuietly)
+    @handles(CrashQuietly)
     def crash_quietly(self, request: CrashQuietly, turn: Turn[None]) -> None:
         raise RuntimeError("a quiet bug")
 
-    @on(Slow)
+    @handles(Slow)
     async def slow(self, request: Slow, turn: Turn[str]) -> str:
         self.overlapped |= self.busy
         self.busy = True
@@ -100,16 +100,16 @@ class Desk(Actor):
         self.busy = False
         return "overlapped" if self.overlapped else "alone"
 
-    @on(Owe)
+    @handles(Owe)
     def owe(self, request: Owe, turn: Turn[str]) -> None:
         self.owed.append(turn.defer())
 
-    @on(Pay)
+    @handles(Pay)
     def pay(self, message: Pay, turn: Turn[None]) -> None:
         for later in self.owed:
             later.answer(message.text)
         self.owed.clear()
 
-    @on(WhoAmI)
+    @handles(WhoAmI)
     def who(self, request: WhoAmI, turn: Turn[Caller]) -> Caller:
         return turn.caller

@@ -1,4 +1,7 @@
-"""`python -m tests.sim [SEED] [--seeds N] [--jobs J] ...`: random stories in simulated clusters; failing seeds, a summary."""
+"""Runs random scenarios in simulated clusters, and prints the failing seeds and a summary.
+
+Usage: `python -m tests.sim [SEED] [--seeds N] [--jobs J] ...`
+"""
 
 from __future__ import annotations
 
@@ -7,24 +10,24 @@ import sys
 import time
 from collections.abc import Sequence
 
-from swarm.testing.sim.machine import Level
-from swarm.testing.world import Outcome
+from swarm.testing.sim.machine import WireLevel
+from swarm.testing.world import SimulationResult
 from tests.sim.plants import plants
 from tests.sim.runner import GENERAL, VOLUMES, Progress, Setting, run_seeds
 from tests.sim.storm.features.catalog import FEATURES, NONE, RANDOM, select_features
 
 
 def main() -> int:
-    """The exit code is 1 when a seed failed."""
-    arguments = parse(sys.argv[1:])
-    setting = setting_of(arguments)
+    """Run the simulator and return the exit code, which is 1 if a seed failed."""
+    arguments = parse_arguments(sys.argv[1:])
+    setting = build_setting(arguments)
     if arguments.plant:
-        seeds = seeds_of(arguments.seed, arguments.seeds or plants.SEEDS_MAX)
+        seeds = make_seeds(arguments.seed, arguments.seeds or plants.SEEDS_MAX)
         return plants.find_all(arguments.plant, setting, seeds, arguments.jobs)
-    seeds = seeds_of(arguments.seed, arguments.seeds or 1)
+    seeds = make_seeds(arguments.seed, arguments.seeds or 1)
     progress = Progress(len(seeds))
 
-    def tell(outcome: Outcome) -> None:
+    def tell(outcome: SimulationResult) -> None:
         progress.step(outcome)
         if outcome.violations:
             print(setting.failure(outcome), flush=True)
@@ -38,8 +41,8 @@ def main() -> int:
     return 1 if totals.failed else 0
 
 
-def setting_of(arguments: argparse.Namespace) -> Setting:
-    """Return the setting that the command line asks for."""
+def build_setting(arguments: argparse.Namespace) -> Setting:
+    """Return the simulation setting that the command-line arguments specify."""
     features = arguments.features or (NONE if arguments.plant else RANDOM)
     return Setting(
         *arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle, features, arguments.brief,
@@ -47,26 +50,26 @@ def setting_of(arguments: argparse.Namespace) -> Setting:
     )  # fmt: skip
 
 
-def parse(words: Sequence[str]) -> argparse.Namespace:
-    """The command line; what cannot be meant ends it with what can."""
+def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
+    """Parse the command line. On an invalid argument, exit with a message that lists the valid values."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
     parser.add_argument("seed", nargs="?", default="1", help="the first seed, a number or any text (default: 1)")
     parser.add_argument(
         "--seeds",
-        type=count_of,
+        type=parse_count,
         metavar="N",
         help="how many, counted up from SEED, or SEED-1 to SEED-N when it is a text "
         f"(default: 1; with --plant {plants.SEEDS_MAX} at the most)",
     )
-    parser.add_argument("--jobs", type=count_of, default=1, help="so many processes share the seeds (default: 1)")
+    parser.add_argument("--jobs", type=parse_count, default=1, help="so many processes share the seeds (default: 1)")
     parser.add_argument(
         "--level",
-        choices=[level.value for level in Level],
+        choices=[level.value for level in WireLevel],
         default="frames",
         help="frames (default), or bytes: real TLS and websockets",
     )
     parser.add_argument(
-        "--nodes", type=nodes_of, default="3,4", metavar="M,W", help="managers and workers (default: 3,4)"
+        "--nodes", type=parse_node_counts, default="3,4", metavar="M,W", help="managers and workers (default: 3,4)"
     )
     parser.add_argument("--minutes", type=float, default=3.0, help="virtual minutes of faults per seed (default: 3)")
     parser.add_argument(
@@ -85,7 +88,7 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")
     parser.add_argument(
         "--plant",
-        type=plants_of,
+        type=parse_plants,
         default=(),
         metavar="NAME,...|all",
         help="plant known bugs, one at a time, and see whether they are found",
@@ -95,15 +98,15 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
     return parser.parse_args(words)
 
 
-def count_of(text: str) -> int:
-    """One or more."""
+def parse_count(text: str) -> int:
+    """Parse an integer that is at least 1."""
     if not (text.isdecimal() and int(text)):
         raise argparse.ArgumentTypeError(f"{text!r} is not a number from 1 on")
     return int(text)
 
 
-def nodes_of(text: str) -> tuple[int, int]:
-    """How many managers and workers."""
+def parse_node_counts(text: str) -> tuple[int, int]:
+    """Parse `M,W` into the number of managers and the number of workers."""
     managers, comma, workers = text.partition(",")
     if not (comma and managers.isdecimal() and workers.isdecimal() and int(managers)):
         raise argparse.ArgumentTypeError(f"{text!r} is not M,W: one manager at least, and workers, such as 3,2 or 1,0")
@@ -119,8 +122,8 @@ def parse_features(text: str) -> str:
     return text
 
 
-def plants_of(text: str) -> list[str]:
-    """The planted bugs that are meant."""
+def parse_plants(text: str) -> list[str]:
+    """Parse the argument of `--plant` into the names of planted bugs."""
     names = list(plants.PLANTS) if text == "all" else text.split(",")
     for name in names:
         if name not in plants.PLANTS:
@@ -128,8 +131,10 @@ def plants_of(text: str) -> list[str]:
     return names
 
 
-def seeds_of(first: str, count: int) -> list[str]:
-    """So many seeds: numbers from `first` on, or a text with numbers behind it."""
+def make_seeds(first: str, count: int) -> list[str]:
+    """Return `count` seeds: consecutive numbers starting at `first`, or `first` with numeric suffixes if it is not a
+    number.
+    """
     if first.isdecimal():
         return [str(seed) for seed in range(int(first), int(first) + count)]
     return [first] if count == 1 else [f"{first}-{number}" for number in range(1, count + 1)]

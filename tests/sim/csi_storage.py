@@ -1,4 +1,4 @@
-"""A simulated storage system with a CSI plugin on every machine. It checks that one node at a time has a disk."""
+"""Simulates a storage system with a CSI plugin on every machine, and checks that a disk is attached to one node at a time."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from typing import Any, Final
 
 import trio
 
-from swarm.csi.errors import CallError
+from swarm.csi.errors import CsiCallError
 from swarm.executors.base import Workload
 from swarm.model.specs import Mount
 from swarm.model.states import MountType
 from swarm.ports.entropy import Entropy
-from swarm.ports.volumes.csi_plugins import Place
+from swarm.ports.volumes.csi_plugins import CsiMountPaths
 from swarm.testing.executor import SimulatedTask
 from swarm.testing.sim.machine import SimMachine
-from swarm.testing.sim.net import Life
+from swarm.testing.sim.net import DaemonIncarnation
 from swarm.testing.world import World
 
 DRIVER: Final = "disk"
@@ -34,9 +34,9 @@ class StorageSystem:
         """Machine names by disk."""
         self.mounted: dict[str, set[str]] = defaultdict(set)
         """Directories by machine name."""
-        self.directories: dict[str, set[Place]] = defaultdict(set)
+        self.directories: dict[str, set[CsiMountPaths]] = defaultdict(set)
         self.reset_at = 0.0
-        """When an administrator reset the attachments. Calls to attach that were under way are aborted."""
+        """The time at which an administrator reset the attachments. Attach calls that were in flight then are aborted."""
         self.calls = 0
         self.is_calm = False
 
@@ -44,21 +44,23 @@ class StorageSystem:
         """Install the plugin on a new machine, which has no mounts even if its name was used before."""
         self.mounted.pop(machine.name, None)
         self.directories.pop(machine.name, None)
-        machine.drivers = partial(Drivers, self, machine)
+        machine.drivers = partial(SimCsiPlugins, self, machine)
 
     def tasks_using(self, machine: str, disk: str) -> list[SimulatedTask]:
         """Return the running tasks of a machine that mount a disk."""
         tasks = [task for task in self.world.nodes[machine].machine.tasks.tasks.values() if task.is_running]
-        return [task for task in tasks if any(disk in mount.source.split("/") for mount in _mounts(task.workload))]
+        return [
+            task for task in tasks if any(disk in mount.source.split("/") for mount in _list_csi_mounts(task.workload))
+        ]
 
     def check_start(self, machine: str, workload: Workload) -> None:
         """Check that a starting task's CSI volumes are mounted on its machine."""
-        for mount in _mounts(workload):
+        for mount in _list_csi_mounts(workload):
             if mount.source not in self.mounted[machine]:
                 self.world.checkers.fail(f"a task starts on {machine} without its volume")
 
     def do(self, machine: str, name: str, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """The effect of a call."""
+        """Apply the effect of a CSI call and return its response."""
         id, node = asked.get("volume_id") or asked.get("name", ""), asked.get("node_id", "")
         fail = self.world.checkers.fail
         match name:
@@ -78,7 +80,7 @@ class StorageSystem:
                 self.attached[id].discard(node)
             case "NodePublishVolume":
                 if machine not in self.attached[id]:
-                    raise CallError("FAILED_PRECONDITION", "it is not attached")
+                    raise CsiCallError("FAILED_PRECONDITION", "it is not attached")
                 self.mounted[machine].add(asked["target_path"])
             case "NodeUnpublishVolume":
                 if self.tasks_using(machine, id):
@@ -87,19 +89,23 @@ class StorageSystem:
         return {}
 
 
-class Drivers:
-    """`VolumeDrivers` of one life of a daemon. Calls are slow, refused, or lose their answers."""
+class SimCsiPlugins:
+    """The simulated `CsiPlugins` of one daemon incarnation. Calls may be slow or rejected, or their responses may be
+    lost.
+    """
 
-    def __init__(self, storage: StorageSystem, machine: SimMachine, life: Life) -> None:
+    def __init__(self, storage: StorageSystem, machine: SimMachine, life: DaemonIncarnation) -> None:
         self._storage = storage
         self._machine = machine.name
         self._life = life
         self._directories = storage.directories[machine.name]
 
-    def names(self) -> Collection[str]:
+    def list_plugins(self) -> Collection[str]:
         return (DRIVER,)
 
-    async def ask(self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
+    async def call_plugin(
+        self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float
+    ) -> dict[str, Any]:
         await self._life.check()
         name, entropy = method.rpartition("/")[2], self._storage.entropy
         if name == "NodeGetInfo":
@@ -110,34 +116,34 @@ class Drivers:
         self._storage.calls += 1
         fate = 9 if self._storage.is_calm else entropy.integer(0, 9)
         if name == "CreateVolume" and not self._storage.attached:
-            fate = 2  # the first answer is lost
+            fate = 2  # the first response is lost
         began = trio.current_time()
         await trio.sleep(entropy.uniform(0, timeout_s if fate == 0 else 0.5))
         if fate == 1 or (name == "ControllerPublishVolume" and began < self._storage.reset_at):
-            raise CallError("RESOURCE_EXHAUSTED", "not now")
+            raise CsiCallError("RESOURCE_EXHAUSTED", "not now")
         found = self._storage.do(self._machine, name, values)
         await self._life.check()
         if fate == 2:
-            raise CallError("DEADLINE_EXCEEDED", "no answer")
+            raise CsiCallError("DEADLINE_EXCEEDED", "no answer")
         return found
 
-    def place(self, driver: str, handle: str) -> Place:
-        return Place(driver, handle, f"{ROOT}/{handle}")
+    def get_mount_paths(self, driver: str, handle: str) -> CsiMountPaths:
+        return CsiMountPaths(driver, handle, f"{ROOT}/{handle}")
 
-    def places(self) -> Collection[Place]:
+    def list_mount_paths(self) -> Collection[CsiMountPaths]:
         return sorted(self._directories, key=lambda place: place.directory)
 
-    def make(self, place: Place) -> None:
+    def create_directories(self, place: CsiMountPaths) -> None:
         self._directories.add(place)
 
-    def clear(self, place: Place) -> None:
+    def remove_directories(self, place: CsiMountPaths) -> None:
         self._directories.discard(place)
 
-    def mounted(self) -> Collection[str]:
+    def list_mount_points(self) -> Collection[str]:
         return frozenset(self._storage.mounted[self._machine])
 
 
-def _mounts(workload: Workload) -> list[Mount]:
+def _list_csi_mounts(workload: Workload) -> list[Mount]:
     """Return a task's CSI mounts: those that the agent has resolved to a directory, and any that it has not."""
     mounts = getattr(workload.spec.task.runtime, "mounts", ())
     return [mount for mount in mounts if mount.type is MountType.CLUSTER or mount.source.startswith(ROOT)]

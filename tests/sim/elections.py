@@ -1,4 +1,6 @@
-"""Stories of elections alone: managers lose their leader again and again, at rest and at the worst moment."""
+"""Defines election scenarios, in which the managers repeatedly lose their leader, both when idle and at the worst
+possible time.
+"""
 
 from __future__ import annotations
 
@@ -17,17 +19,17 @@ from tests.sim.storm import limits
 MANAGERS = 5
 ELECTIONS = 40
 LED_S = 3.0
-"""A lost leader is replaced within this, mostly."""
+"""Seconds within which a lost leader is usually replaced."""
 WORST = 30
-"""So many leaders are lost at the worst moment."""
+"""The number of leaders that are killed at the worst possible time."""
 ASKS_S = 0.03
-"""Between two writes or reads through the same manager, at the most."""
+"""The maximum number of seconds between two writes or two reads through the same manager."""
 LOOKS_S = 0.0005
 NOTHING = ProposeChanges(((Delete(Kind.NETWORK, "none", Version(1)),),))
 
 
 async def elections(world: World) -> None:
-    """Kill whoever leads, let another one be elected, start the killed one again; at times two stand for one term."""
+    """Repeatedly kill the leader, wait for an election, and restart the killed manager. Some terms have two candidates."""
     await world.boot(MANAGERS, workers=0)
     for _ in range(ELECTIONS):
         if world.leader is None:
@@ -40,25 +42,29 @@ async def elections(world: World) -> None:
         await trio.sleep(world.entropy.uniform(0.0, LED_S))
 
 
-async def worst_moments(world: World) -> None:
-    """All managers write and read without a pause, and who leads is lost when it has committed what others do not know."""
-    with limits.small_appends(world):
+async def kill_leader_after_commit(world: World) -> None:
+    """Write and read continuously through all managers, and kill the leader when it has committed entries that the
+    others do not know are committed.
+    """
+    with limits.limit_raft_appends(world):
         await world.boot(3, workers=0)
         await world.converge(60, stays_s=1)
         async with trio.open_nursery() as nursery:
             for name in world.nodes:
-                nursery.start_soon(_ask, world, name, NOTHING)
-                nursery.start_soon(_ask, world, name, ReadBarrier())
+                nursery.start_soon(_send_repeatedly, world, name, NOTHING)
+                nursery.start_soon(_send_repeatedly, world, name, ReadBarrier())
             for _ in range(WORST):
-                name = await _ahead(world)
+                name = await _wait_for_leader_ahead(world)
                 await world.crash(name)
                 await trio.sleep(world.entropy.uniform(0.5, LED_S))
                 world.start(name)
             nursery.cancel_scope.cancel()
 
 
-async def _ahead(world: World) -> str:
-    """The leader, as soon as it has committed what none of the others knows to be; one of them may have just begun."""
+async def _wait_for_leader_ahead(world: World) -> str:
+    """Wait until the leader's commit index is ahead of every follower's, and return its name. A follower may have just
+    started.
+    """
     while True:
         await trio.sleep(LOOKS_S)
         commits = {node.name: node.raft._state.log.commit for node in world.nodes.values() if node.raft is not None}
@@ -69,10 +75,10 @@ async def _ahead(world: World) -> str:
                 return leader.name
 
 
-async def _ask(world: World, name: str, request: Request[object]) -> None:
+async def _send_repeatedly(world: World, name: str, request: Request[object]) -> None:
     while True:
         await trio.sleep(world.entropy.uniform(0.0, ASKS_S))
-        store = world.nodes[name].actor("node/manager/store")
+        store = world.nodes[name].find_actor("node/manager/store")
         if store is not None:
             with suppress(SwarmError):
                 await store.ref.ask(request, timeout_s=LED_S)

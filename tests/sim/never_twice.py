@@ -1,6 +1,6 @@
-"""Faults for nodes with tasks that must never run twice, in simulated clusters of real daemons.
+"""Injects faults into nodes that run at-most-one tasks, in simulated clusters of real daemons.
 
-python -m tests.sim.never_twice 1000       # so many faults; prints the seeds under which something was violated
+python -m tests.sim.never_twice 1000       # inject 1000 faults and print the seeds that violate an invariant
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from tests.sim.plants.leases import CASES, never_twice
 
 
 def main() -> int:
-    """The long form of `test_at_most_one.py`. The exit code is 1 when a seed failed."""
+    """Run the long version of `test_at_most_one.py`. Return the exit code, which is 1 if a seed failed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("faults", type=int, nargs="?", default=1000)
     parser.add_argument("--first", type=int, default=1, help="the first seed")

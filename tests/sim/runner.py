@@ -1,7 +1,8 @@
-"""Many seeds: one after another here, or shared out to subprocesses; one result a seed, in the order of the seeds.
+"""Runs many seeds, sequentially or in subprocesses, and collects one result per seed in seed order.
 
-One idea: a subprocess is this module with seeds on its standard input and a JSON line for each on its standard output. Which
-process ran a seed, and what it ran before, must not show in the result: so the summary is the same whatever the number of jobs.
+A subprocess runs this module, reads seeds from its standard input, and writes one JSON line per seed to its standard
+output. A result must not depend on which process ran the seed or on what that process ran before, so the summary is the
+same for any number of jobs.
 """
 
 from __future__ import annotations
@@ -22,44 +23,46 @@ import attrs
 import trio
 from attrs import define, field
 
-from swarm.testing.sim.machine import Level
-from swarm.testing.world import Outcome, World, run_world
+from swarm.testing.sim.machine import WireLevel
+from swarm.testing.world import SimulationResult, World, run_world
 from tests.sim.storm.features.catalog import NONE, select_features
 from tests.sim.storm.storm import Storm
 from tests.sim.storm.volume_storm import VolumeStorm
 
 GENERAL, VOLUMES = "general", "volumes"
-"""The kinds of random stories."""
+"""The kinds of random scenarios."""
 TWICE_ONE_IN = 20
-"""One seed in so many is run twice; both runs must have the same hash."""
+"""One in this many seeds is run twice, and both runs must produce the same hash."""
 LIFE_SIGN_S = 10.0
-"""Between two lines of progress, so that a long run shows life."""
+"""Seconds between two progress lines."""
 
 
 @define(frozen=True)
 class Setting:
-    """What all seeds of a run have in common."""
+    """The parameters that all seeds of a run share."""
 
     managers: int
     workers: int
     minutes: float
     log: bool = False
-    level: str = Level.FRAMES.value
+    level: str = WireLevel.FRAMES.value
     idle: bool = False
     features: str = NONE
     is_brief: bool = False
     story: str = GENERAL
 
     async def rest(self, world: World) -> None:
-        """A story in which nothing happens."""
+        """Run an idle scenario, without changes or faults."""
         await world.boot(self.managers, self.workers)
         await trio.sleep(60.0 * self.minutes)
         await world.converge(60.0)
 
     def run(
         self, seed: str, story: Callable[[World], Awaitable[None]] | None = None, until_s: float = math.inf
-    ) -> Outcome:
-        """One seed's story, or its first seconds: a random one, unless another is given or nothing is to happen."""
+    ) -> SimulationResult:
+        """Run one seed for at most `until_s` virtual seconds. The scenario is random unless `story` is given or the
+        setting is idle.
+        """
         if self.idle:
             story = self.rest
         if story is None and self.story == VOLUMES:
@@ -70,10 +73,10 @@ class Setting:
             with trio.move_on_after(until_s):
                 await whole(world)
 
-        return run_world(seed, part, level=Level(self.level), log=self.log)
+        return run_world(seed, part, level=WireLevel(self.level), log=self.log)
 
-    def checked(self, seed: str, *, twice: bool) -> Outcome:
-        """One seed's story; with `twice` it is told again and must come out the same."""
+    def checked(self, seed: str, *, twice: bool) -> SimulationResult:
+        """Run one seed. If `twice` is true, run it again and record a violation if the hashes differ."""
         outcome = self.run(seed)
         if twice and not outcome.violations:
             again = self.run(seed)
@@ -84,7 +87,7 @@ class Setting:
         return outcome
 
     def replay(self, seed: str) -> str:
-        """The command that tells a seed's story again."""
+        """Return the command that replays a seed."""
         nodes = f"{self.managers},{self.workers}"
         command = f"python -m tests.sim {shlex.quote(seed)} --nodes {nodes} --minutes {self.minutes:g}"
         if self.idle:
@@ -94,30 +97,30 @@ class Setting:
         else:
             command += f" --story {self.story}"
         command += " --brief" if self.is_brief else ""
-        return command if self.level == Level.FRAMES.value else f"{command} --level {self.level}"
+        return command if self.level == WireLevel.FRAMES.value else f"{command} --level {self.level}"
 
-    def failure(self, outcome: Outcome) -> str:
-        """What went wrong first, in one line with the command that tells it again."""
+    def failure(self, outcome: SimulationResult) -> str:
+        """Return one line with the first violation and the command that replays it."""
         what = " ".join(outcome.violations[0].split())
         return f"FAILED seed {outcome.seed}: {what} (replay: {self.replay(outcome.seed)})"
 
 
 @define
 class Totals:
-    """What a run of many seeds adds up to."""
+    """The aggregated results of a run of many seeds."""
 
     seeds: int = 0
     failed: list[str] = field(factory=list)
     virtual_s: float = 0.0
-    """Of every story that was told, the second tellings with them."""
+    """The virtual seconds of all scenarios, including repeated runs."""
     busy_s: float = 0.0
-    """Seconds of work, of all processes together."""
+    """The wall-clock seconds of work, summed over all processes."""
     faults: Counter[str] = field(factory=Counter)
     probes: Counter[str] = field(factory=Counter)
     _hash: Any = field(factory=lambda: blake2b(digest_size=8))
 
-    def add(self, outcome: Outcome) -> None:
-        """One seed more; seeds are added in their order, as the hash is over all of them."""
+    def add(self, outcome: SimulationResult) -> None:
+        """Add one seed's outcome. Seeds must be added in order, because the hash covers all of them."""
         self.seeds += 1
         self.virtual_s += outcome.virtual_s * outcome.told
         self.busy_s += outcome.wall_s
@@ -128,7 +131,7 @@ class Totals:
             self.failed.append(outcome.seed)
 
     def lines(self, wall_s: float) -> list[str]:
-        """The summary."""
+        """Return the lines of the summary."""
         speed = self.virtual_s / self.busy_s if self.busy_s else 0.0
         faults = ", ".join(f"{name} {count}" for name, count in sorted(self.faults.items()))
         probes = ", ".join(f"{name} {count}" for name, count in sorted(self.probes.items()))
@@ -143,7 +146,7 @@ class Totals:
 
 @define
 class Progress:
-    """Life signs on stderr: where a long run is, and about how long it has to go."""
+    """A progress reporter that prints the number of finished seeds and the estimated remaining time to stderr."""
 
     seeds: int
     done: int = 0
@@ -151,8 +154,8 @@ class Progress:
     _began: float = field(factory=time.monotonic)
     _spoke: float = field(factory=time.monotonic)
 
-    def step(self, outcome: Outcome) -> None:
-        """One seed is done."""
+    def step(self, outcome: SimulationResult) -> None:
+        """Record that a seed has finished."""
         self.done += 1
         self.failed += bool(outcome.violations)
         now = time.monotonic()
@@ -165,12 +168,14 @@ class Progress:
             print(text, file=sys.stderr, flush=True)
 
 
-def run_seeds(setting: Setting, seeds: Sequence[str], jobs: int, tell: Callable[[Outcome], None]) -> Totals:
-    """Run all seeds in `jobs` processes; `tell` gets each outcome as it comes in, the totals are in the order of the seeds."""
+def run_seeds(setting: Setting, seeds: Sequence[str], jobs: int, tell: Callable[[SimulationResult], None]) -> Totals:
+    """Run all seeds in `jobs` processes. Call `tell` with each outcome as it arrives, and return the totals,
+    accumulated in seed order.
+    """
     work = [(seed, number % TWICE_ONE_IN == 0) for number, seed in enumerate(seeds)]
-    outcomes: dict[str, Outcome] = {}
+    outcomes: dict[str, SimulationResult] = {}
 
-    def take(outcome: Outcome) -> None:
+    def take(outcome: SimulationResult) -> None:
         outcomes[outcome.seed] = outcome
         tell(outcome)
 
@@ -178,24 +183,26 @@ def run_seeds(setting: Setting, seeds: Sequence[str], jobs: int, tell: Callable[
         for seed, twice in work:
             take(setting.checked(seed, twice=twice))
     else:
-        trio.run(_share_out, setting, work, jobs, take)
+        trio.run(_run_in_subprocesses, setting, work, jobs, take)
     totals = Totals()
     for seed in seeds:
         totals.add(outcomes[seed])
     return totals
 
 
-async def _share_out(
-    setting: Setting, work: Sequence[tuple[str, bool]], jobs: int, take: Callable[[Outcome], None]
+async def _run_in_subprocesses(
+    setting: Setting, work: Sequence[tuple[str, bool]], jobs: int, take: Callable[[SimulationResult], None]
 ) -> None:
     waiting = deque(work)
     async with trio.open_nursery() as nursery:
         for _ in range(min(jobs, len(work))):
-            nursery.start_soon(_employ, setting, waiting, take)
+            nursery.start_soon(_run_worker_process, setting, waiting, take)
 
 
-async def _employ(setting: Setting, waiting: deque[tuple[str, bool]], take: Callable[[Outcome], None]) -> None:
-    """One subprocess, which is given a seed whenever it has done one. Its stderr is ours."""
+async def _run_worker_process(
+    setting: Setting, waiting: deque[tuple[str, bool]], take: Callable[[SimulationResult], None]
+) -> None:
+    """Run one subprocess, and send it the next seed whenever it finishes one. It inherits this process's stderr."""
     command = [sys.executable, "-m", "tests.sim.runner", json.dumps(attrs.asdict(setting))]
     run = partial(trio.run_process, command, stdin=PIPE, stdout=PIPE)
     async with trio.open_nursery() as nursery:
@@ -204,12 +211,12 @@ async def _employ(setting: Setting, waiting: deque[tuple[str, bool]], take: Call
         while waiting:
             seed, twice = waiting.popleft()
             await process.stdin.send_all(json.dumps([seed, twice]).encode() + b"\n")
-            take(Outcome(**json.loads(await _line_of(process.stdout))))
+            take(SimulationResult(**json.loads(await _read_line(process.stdout))))
         await process.stdin.aclose()
 
 
-async def _line_of(stream: trio.abc.ReceiveStream) -> bytes:
-    """The answer to the one order that is under way: a line, and nothing is sent after it until the next order."""
+async def _read_line(stream: trio.abc.ReceiveStream) -> bytes:
+    """Read the one-line reply to the pending request. The subprocess sends nothing more until the next request."""
     line = b""
     while not line.endswith(b"\n"):
         data = await stream.receive_some()
@@ -220,7 +227,7 @@ async def _line_of(stream: trio.abc.ReceiveStream) -> bytes:
 
 
 def serve(setting: Setting, orders: Iterable[str]) -> None:
-    """The subprocess: answer each order (a JSON line: seed, whether twice) with its outcome."""
+    """Run the subprocess's main loop: reply to each request, a JSON line `[seed, twice]`, with its outcome."""
     for order in orders:
         seed, twice = json.loads(order)
         print(json.dumps(attrs.asdict(setting.checked(seed, twice=twice))), flush=True)

@@ -1,4 +1,4 @@
-"""What stories with a plot share: a cluster that has begun, and an operator who insists."""
+"""Provides helpers for scripted scenarios: booting a cluster with a service, and operator actions that retry."""
 
 from __future__ import annotations
 
@@ -16,19 +16,21 @@ from tests.sim.storm.registers import Registers
 
 CLIENTS = 3
 OPERATIONS_MIN = 10
-"""With fewer a history says nothing."""
+"""The minimum number of client operations for a history to be meaningful."""
 
 
-def holds(seed: str, story: Callable[[World], Awaitable[None]]) -> None:
-    """Nothing is violated while the story is told."""
+def assert_no_violations(seed: str, story: Callable[[World], Awaitable[None]]) -> None:
+    """Run the scenario and assert that it violates no invariant."""
     outcome = run_world(seed, story)
     assert outcome.violations == []
 
 
-def holds_for_clients(seed: str, story: Callable[[World], Awaitable[None]]) -> None:
-    """It holds, and what clients read and write all the while is linearizable.
+def assert_linearizable(seed: str, story: Callable[[World], Awaitable[None]]) -> None:
+    """Run the scenario with concurrent clients, and assert that it violates no invariant and that their history is
+    linearizable.
 
-    Their writes may wake what would else sleep for good, so that a story of what a cluster does unprompted has none.
+    Client writes may wake up something that would otherwise sleep forever, so scenarios that test what a cluster does
+    unprompted must not use clients.
     """
 
     async def story_with_clients(world: World) -> None:
@@ -41,38 +43,40 @@ def holds_for_clients(seed: str, story: Callable[[World], Awaitable[None]]) -> N
         registers.judge(world)
         assert len(registers.history) > OPERATIONS_MIN
 
-    holds(seed, story_with_clients)
+    assert_no_violations(seed, story_with_clients)
 
 
-def spec_of(replicas: int, *words: str) -> ServiceSpec:
-    """A service `web`; other words make another revision."""
+def make_web_spec(replicas: int, *words: str) -> ServiceSpec:
+    """Return the spec of the service `web`. Different `words` produce a different revision."""
     task = TaskSpec(ProcessSpec(("work", *words)), restart=RestartPolicy(delay_s=0.5))
     return ServiceSpec("web", task, Replicated(replicas), update=UpdateConfig(2, 0.5, monitor_s=1), replace_after_s=5)
 
 
-def manager_of(world: World) -> str:
-    """Any that is up."""
+def find_live_manager(world: World) -> str:
+    """Return the name of any manager that is up."""
     found = next((node.name for node in world.nodes.values() if node.is_up and node.raft is not None), "")
     if not found:
         raise SwarmError(ErrorCode.UNAVAILABLE, "no manager is up")
     return found
 
 
-def leader_of(world: World) -> str:
-    """Its name."""
+def get_leader_name(world: World) -> str:
+    """Return the name of the current leader."""
     leader = world.leader
     assert leader is not None
     return leader.name
 
 
 def is_updated(world: World) -> bool:
-    """Whether the last update of `web` went through to its end; one that was paused or rolled back has converged too."""
+    """Return True if the last update of `web` completed. Convergence does not show this, since a paused or rolled-back
+    update also converges.
+    """
     (service,) = (service for service in world.checkers.store.services() if service.spec.name == "web")
     return service.update_status is not None and service.update_status.state is UpdateState.COMPLETED
 
 
-async def until_done(world: World, act: Callable[[], Awaitable[object]]) -> None:
-    """As an operator does it: again, after reading again, when it was not taken."""
+async def retry_until_done(world: World, act: Callable[[], Awaitable[object]]) -> None:
+    """Retry an action until it succeeds, as an operator would. The action should read the current state on each attempt."""
     for _ in range(120):
         try:
             await act()
@@ -82,32 +86,32 @@ async def until_done(world: World, act: Callable[[], Awaitable[object]]) -> None
     world.checkers.fail("an operator's change was not taken within a minute")
 
 
-async def change(world: World, spec: ServiceSpec, *, through: str = "") -> None:
-    """Update the service, through any manager that is up or a certain one."""
+async def update_web_service(world: World, spec: ServiceSpec, *, through: str = "") -> None:
+    """Update the service `web` through the manager named by `through`, or through any manager that is up."""
 
     async def act() -> None:
-        name = through or manager_of(world)
+        name = through or find_live_manager(world)
         service = (await world.ask(name, GetService("web"))).service
         if service.spec != spec:
             await world.ask(name, UpdateService(service.id, service.version, spec))
 
-    await until_done(world, act)
+    await retry_until_done(world, act)
 
 
 async def change_node(world: World, name: str, **fields: object) -> None:
-    """Change what operators want of a node."""
+    """Update the given fields of a node's spec."""
 
     async def act() -> None:
-        node = (await world.ask(manager_of(world), GetNode(name))).node
+        node = (await world.ask(find_live_manager(world), GetNode(name))).node
         spec = evolve(node.spec, **fields)
         if node.spec != spec:
-            await world.ask(manager_of(world), UpdateNode(node.id, node.version, spec))
+            await world.ask(find_live_manager(world), UpdateNode(node.id, node.version, spec))
 
-    await until_done(world, act)
+    await retry_until_done(world, act)
 
 
-async def begun(world: World, managers: int, workers: int, replicas: int) -> None:
-    """A cluster whose service `web` runs."""
+async def boot_with_web_service(world: World, managers: int, workers: int, replicas: int) -> None:
+    """Boot a cluster and wait until its service `web` is running."""
     await world.boot(managers, workers)
-    await world.ask("m1", CreateService(spec_of(replicas)))
+    await world.ask("m1", CreateService(make_web_spec(replicas)))
     await world.converge(60, stays_s=1)

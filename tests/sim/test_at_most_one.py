@@ -1,13 +1,13 @@
-"""Tasks that must never run twice, through whatever befalls their nodes."""
+"""Tests that at-most-one tasks never run twice, whatever happens to their nodes."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.sim.plants.leases import never_twice
-from tests.sim.scenario_helpers import holds
+from tests.sim.scenario_helpers import assert_no_violations
 
 
 @pytest.mark.parametrize("seed", ["1", "2", "3"])
-def test_no_two_tasks_of_a_slot_ever_run(seed: str) -> None:
-    holds(seed, never_twice)
+def test_two_tasks_of_a_slot_never_run_concurrently(seed: str) -> None:
+    assert_no_violations(seed, never_twice)

@@ -1,4 +1,4 @@
-"""The audit log of a whole cluster: what is recorded by which way, and what it survives."""
+"""Tests the audit log of a whole cluster: what each access path records, and which failures the log survives."""
 
 from __future__ import annotations
 
@@ -11,32 +11,32 @@ import trio.lowlevel
 from attrs import evolve
 
 from swarm.actors.control import requests
-from swarm.actors.control.audit import WORKER_BURST
-from swarm.actors.exec.exec import Exec
+from swarm.actors.control.audit import WORKER_RECORDS_BURST
+from swarm.actors.exec.exec import ExecRelay
 from swarm.actors.store.messages import ProposeChanges
 from swarm.actors.store.store import StoreActor
-from swarm.executors.exec import Copy, Program
+from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.audit import AuditRecord, AuditResult, Retention
 from swarm.model.changes import Update
 from swarm.model.ids import Instant, NodeId
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, Role
-from swarm.model.users import Access
-from swarm.plan.audit.backlog import BURST
+from swarm.model.users import UserRole
+from swarm.plan.audit.backlog import AUDIT_BURST_RECORDS
 from swarm.plan.audit.query import AuditQuery
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World, run_world
-from swarm.wire.local_link import link_over
+from swarm.wire.local_link import open_link_over_transport
 from swarm.wire.messages.audit import ReadAudit, SubmitRecords
 from swarm.wire.messages.control import CreateService, GetService, GetToken, ListServices, RemoveService, UpdateService
 from swarm.wire.messages.events import FollowEvents
-from swarm.wire.messages.exec import RunProgram
+from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.images import GetImageOrigin
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.node import StopNode
 from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
-from swarm.wire.messages.users import LogIn, RemovePeople
-from swarm.wire.messages.volumes import SetCopies
+from swarm.wire.messages.users import LogIn, RemoveUsers
+from swarm.wire.messages.volumes import SetVolumeReplication
 from tests.actors.engine_api.clients import docker
 from tests.actors.engine_api.users.laptops import log_in
 
@@ -61,15 +61,15 @@ def get_time(world: World) -> Instant:
     return world.nodes["m1"].machine.clock.now()
 
 
-def test_read_that_only_works_on_a_node_is_not_recorded_as_a_denial() -> None:
+def test_node_local_read_is_not_recorded_as_a_denial() -> None:
     """`svc create` tries such reads for every image, and falls back to its own machine."""
 
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         async with anna.link() as link:
             for request in (GetImageOrigin("nginx"), StopNode()):
-                with pytest.raises(SwarmError, match="about one machine"):
+                with pytest.raises(SwarmError, match="applies to a single node"):
                     await link.ask(request, timeout_s=ASK_S)
         assert [record.action for record in await read_log(world) if record.result is AuditResult.DENIED] == [
             "node.stop"
@@ -79,14 +79,14 @@ def test_read_that_only_works_on_a_node_is_not_recorded_as_a_denial() -> None:
 
 
 @pytest.mark.parametrize("manager", ["m1", "m2"])
-def test_each_way_in_leaves_one_record(manager: str) -> None:
-    """Through the leader, and through a follower that forwards."""
+def test_each_access_path_leaves_one_record(manager: str) -> None:
+    """Covers requests sent to the leader and requests that a follower forwards."""
 
     async def story(world: World) -> None:
         await world.boot(managers=2, workers=0)
         await trio.sleep(1)
         began = get_time(world)
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         await trio.sleep(1)
         await world.ask(manager, CreateFile(FileKind.SECRET, "blog_key", b"hunter2"), to="files")
         token = (await world.ask(manager, GetToken(Role.WORKER))).token
@@ -140,7 +140,7 @@ def test_each_way_in_leaves_one_record(manager: str) -> None:
 def test_only_admins_read_the_log() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
-        for name, access, stacks in (("anna", Access.DEPLOYER, ("shop",)), ("ada", Access.ADMIN, ())):
+        for name, access, stacks in (("anna", UserRole.DEPLOYER, ("shop",)), ("ada", UserRole.ADMIN, ())):
             async with (await log_in(world, name, access, *stacks)).link() as link:
                 with suppress(SwarmError):
                     async with link.stream(ReadAudit()) as inlet:
@@ -165,19 +165,19 @@ def test_denial_inside_a_write_is_recorded(monkeypatch: pytest.MonkeyPatch) -> N
     assert run_world("inside", story).violations == []
 
 
-def test_requests_without_effect_do_not_use_the_space_of_changes() -> None:
+def test_no_op_requests_do_not_use_the_retention_of_changes() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
         await world.ask("m1", CreateService(build_spec("web")))
         await world.ask("m1", CreateFile(FileKind.CONFIG, "page", b"x"), to="files")
-        await world.ask("m1", SetCopies("data", 1, may_create=True))
+        await world.ask("m1", SetVolumeReplication("data", 1, may_create=True))
         await trio.sleep(1)
         began = get_time(world)
         for _ in range(2):
             service = (await world.ask("m1", GetService("web"))).service
             await world.ask("m1", UpdateService(service.id, service.version, service.spec))
             await world.ask("m1", UpdateFile(FileKind.CONFIG, "page", b"x"), to="files")
-            await world.ask("m1", SetCopies("data", 1))
+            await world.ask("m1", SetVolumeReplication("data", 1))
             await trio.sleep(2)
         records = await read_log(world, since=began)
         assert [(one.result, one.retention) for one in records] == [(AuditResult.UNCHANGED, Retention.REJECTIONS)] * 6
@@ -194,10 +194,10 @@ def test_exec_and_copy_are_committed_before_they_start(monkeypatch: pytest.Monke
             records = [record for page in world.checkers.store.audit.list_pages() for record in page.records]
             committed.append([one.detail for one in records if one.retention is Retention.ACCESS][-1])
 
-        monkeypatch.setattr(Exec, "_run", run)
+        monkeypatch.setattr(ExecRelay, "_route_exec", run)
         await world.boot(managers=2, workers=1)
-        for wanted in (Program(("ls", "a b"), user="root"), Copy("/etc")):
-            async with world.stream(node, RunProgram("web.1", wanted, "s"), to="exec") as inlet:
+        for wanted in (ExecSpec(("ls", "a b"), user="root"), FileCopySpec("/etc")):
+            async with world.stream(node, RunExec("web.1", wanted, "s"), to="exec") as inlet:
                 assert [item async for item in inlet] == []
         async with docker(world, node) as client:  # the machine has no engine
             await client.ask("POST", "/containers/abc/exec", {"cmd": ["id"]})
@@ -219,11 +219,11 @@ def test_exec_without_a_leader_runs_and_is_recorded_once_there_is_one(monkeypatc
         async def run(*arguments: object) -> None:
             pass
 
-        monkeypatch.setattr(Exec, "_run", run)
+        monkeypatch.setattr(ExecRelay, "_route_exec", run)
         await world.boot(managers=2, workers=0)
         await trio.sleep(2)
         await world.crash("m2")
-        async with world.stream("m1", RunProgram("web", Program(("id",)), "s"), to="exec") as inlet:
+        async with world.stream("m1", RunExec("web", ExecSpec(("id",)), "s"), to="exec") as inlet:
             assert [item async for item in inlet] == []
         await trio.sleep(15)
         world.start("m2")
@@ -236,7 +236,7 @@ def test_exec_without_a_leader_runs_and_is_recorded_once_there_is_one(monkeypatc
 def test_admin_requests_to_an_engine_are_recorded() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
-        async with (await log_in(world, "ada", Access.ADMIN)).docker() as client:
+        async with (await log_in(world, "ada", UserRole.ADMIN)).docker() as client:
             await client.ask("GET", "/images/json")
             await client.ask("POST", "/containers/create", {"Image": "x"})
             await client.ask("POST", "/volumes/create", {"Name": "x"})
@@ -250,10 +250,10 @@ def test_admin_requests_to_an_engine_are_recorded() -> None:
     assert run_world("engine", story).violations == []
 
 
-def test_flood_of_refusals_is_coalesced_counted_and_paced() -> None:
+def test_flood_of_refusals_is_coalesced_counted_and_rate_limited() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
-        vic = await log_in(world, "vic", Access.VIEWER)
+        vic = await log_in(world, "vic", UserRole.VIEWER)
         await trio.sleep(2)
         first_index, began_s = world.checkers.store.version, trio.current_time()
         async with vic.link() as link:
@@ -266,13 +266,13 @@ def test_flood_of_refusals_is_coalesced_counted_and_paced() -> None:
         records = [one for one in await read_log(world, user="vic") if one.retention is Retention.REJECTIONS]
         assert sum(record.count for record in records) == 600
         assert any(record.result is AuditResult.DROPPED for record in records)
-        assert len(records) <= BURST + 2 * took_s + 3
+        assert len(records) <= AUDIT_BURST_RECORDS + 2 * took_s + 3
         assert world.checkers.store.version - first_index <= took_s + 2
 
     assert run_world("flood", story).violations == []
 
 
-def test_wrong_tokens_of_strangers_are_recorded_without_the_token() -> None:
+def test_invalid_anonymous_login_is_recorded_without_the_token() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=2, workers=0)
         token = (await world.ask("m1", GetToken(Role.WORKER))).token  # well-formed, but not for a login
@@ -280,7 +280,9 @@ def test_wrong_tokens_of_strangers_are_recorded_without_the_token() -> None:
         assert outside is not None
         async with outside.open_net() as net:
             address = world.nodes["m2"].machine.address
-            async with link_over(await net.dial(address, anonymous=True, timeout_s=ASK_S), address) as link:
+            async with open_link_over_transport(
+                await net.dial(address, anonymous=True, timeout_s=ASK_S), address
+            ) as link:
                 for request in (LogIn(token, b""), ListServices()):
                     with suppress(SwarmError):
                         await link.ask(request, timeout_s=ASK_S)
@@ -298,7 +300,7 @@ def test_wrong_tokens_of_strangers_are_recorded_without_the_token() -> None:
 def test_worker_cannot_forge_records_or_flood_the_log() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=1)
-        leader = world.nodes["w1"].actor("node/exec")._node._find_audit_actor()
+        leader = world.nodes["w1"].find_actor("node/exec")._node._find_audit_actor()
         forged = AuditRecord(Instant(1.0), "@ada", "x", "service.remove", user="@ada")
         accepted = 0
         with pytest.raises(SwarmError, match="too many"):
@@ -306,7 +308,7 @@ def test_worker_cannot_forge_records_or_flood_the_log() -> None:
                 await leader.ask(SubmitRecords((forged,) * 50), timeout_s=ASK_S)
                 accepted += 50
         records = await read_log(world, action="service")
-        assert len(records) == accepted == WORKER_BURST
+        assert len(records) == accepted == WORKER_RECORDS_BURST
         assert {(one.user, one.result, one.retention) for one in records} == {("w1", "allowed", Retention.ACCESS)}
 
     assert run_world("forged", story).violations == []
@@ -346,7 +348,7 @@ async def set_version(world: World, version: int) -> None:
     node = world.checkers.store.node(NodeId(world.nodes["m2"].node_id))
     assert node is not None
     change = Update(evolve(node, description=evolve(node.description, version=version)))
-    await world.nodes["m1"].actor("node/manager/store").ref.ask(ProposeChanges(((change,),)), timeout_s=ASK_S)
+    await world.nodes["m1"].find_actor("node/manager/store").ref.ask(ProposeChanges(((change,),)), timeout_s=ASK_S)
 
 
 def test_records_are_withheld_while_a_manager_is_older() -> None:
@@ -372,15 +374,15 @@ def test_events_name_the_author_and_show_users_and_volumes() -> None:
         await world.boot(managers=1, workers=0)
         await trio.sleep(1)
         began = get_time(world)
-        async with (await log_in(world, "ada", Access.ADMIN)).link() as link:
+        async with (await log_in(world, "ada", UserRole.ADMIN)).link() as link:
             for request in (
                 CreateFile(FileKind.SECRET, "key", b"1"),
                 UpdateFile(FileKind.SECRET, "key", b"2"),
                 CreateNetwork("net"),
-                SetCopies("data", 1, may_create=True),
+                SetVolumeReplication("data", 1, may_create=True),
             ):
                 await link.ask(request, timeout_s=ASK_S)
-        await world.ask("m1", RemovePeople(("ada",)), to="people")
+        await world.ask("m1", RemoveUsers(("ada",)), to="people")
         async with world.stream("m1", FollowEvents(since=began, until=get_time(world))) as inlet:
             events = [f"{e.subject} {e.name} {e.action} {e.by}" async for seen in inlet for e in seen.events]
         assert events == [
@@ -403,5 +405,5 @@ def test_simulator_notices_a_change_without_a_record(monkeypatch: pytest.MonkeyP
         await world.boot(managers=1, workers=0)
         await world.ask("m1", CreateNetwork("net"))
 
-    monkeypatch.setattr(StoreActor, "_attach_records", lambda *arguments: None)
+    monkeypatch.setattr(StoreActor, "_attach_audit_records", lambda *arguments: None)
     assert "has no audit record" in run_world("planted", story).violations[0]

@@ -1,4 +1,4 @@
-"""A user without the admin role cannot push recent records out of the audit log."""
+"""Tests that a user without the admin role cannot evict recent records from the audit log."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from contextlib import suppress
 import pytest
 import trio
 
-from swarm.actors.exec.exec import Exec
-from swarm.executors.exec import Copy
+from swarm.actors.exec.exec import ExecRelay
+from swarm.executors.exec import FileCopySpec
 from swarm.model.audit import AuditResult, Retention
 from swarm.model.states import FileKind
 from swarm.model.store import audit_table
-from swarm.model.users import Access
+from swarm.model.users import UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.exec import RunProgram
+from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.secrets import CreateFile
 from swarm.wire.messages.users import RenewLogin
 from tests.actors.engine_api.users.laptops import log_in
@@ -35,8 +35,8 @@ def test_flooding_deployer_is_refused_and_evicts_nothing(monkeypatch: pytest.Mon
         await world.ask("m1", CreateService(build_spec("shop_web")))
         accepted, refusals = [], []
         for name, access, stacks, count in (
-            ("ada", Access.ADMIN, (), 10),
-            ("anna", Access.DEPLOYER, ("shop",), 2 * LIMIT),
+            ("ada", UserRole.ADMIN, (), 10),
+            ("anna", UserRole.DEPLOYER, ("shop",), 2 * LIMIT),
         ):
             laptop = await log_in(world, name, access, *stacks)
             await trio.sleep(1)  # until the follower knows the login
@@ -46,7 +46,7 @@ def test_flooding_deployer_is_refused_and_evicts_nothing(monkeypatch: pytest.Mon
                         if action == "secret.create":
                             await link.ask(CreateFile(FileKind.SECRET, f"shop_{name}{number}", b"x"), timeout_s=ASK_S)
                         else:
-                            async with link.stream(RunProgram("shop_web", Copy(f"/{number}"), "s")) as inlet:
+                            async with link.stream(RunExec("shop_web", FileCopySpec(f"/{number}"), "s")) as inlet:
                                 assert [item async for item in inlet] == []
                         accepted.append(f"@{name}")
                     except SwarmError as error:
@@ -59,29 +59,29 @@ def test_flooding_deployer_is_refused_and_evicts_nothing(monkeypatch: pytest.Mon
         denied = await read_log(world, action=action, results=(AuditResult.DENIED,))
         assert sum(record.count for record in denied) == len(refusals) > 0
 
-    monkeypatch.setattr(Exec, "_run", run)
+    monkeypatch.setattr(ExecRelay, "_route_exec", run)
     for retention in set(Retention) - {Retention.REJECTIONS}:
-        monkeypatch.setitem(audit_table.LIMITS, retention, audit_table.Limit(LIMIT, 1 << 20))
+        monkeypatch.setitem(audit_table.PARTITION_LIMITS, retention, audit_table.PartitionLimit(LIMIT, 1 << 20))
     assert run_world("flood", story).violations == []
 
 
-def test_viewers_renewals_take_no_space_from_exec_and_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_viewer_renewals_do_not_use_the_retention_of_exec_and_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(*arguments: object) -> None:
         pass
 
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
         await world.ask("m1", CreateService(build_spec("shop_web")))
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         for number in range(4):
-            async with (await log_in(world, f"vic{number}", Access.VIEWER)).link() as link:
+            async with (await log_in(world, f"vic{number}", UserRole.VIEWER)).link() as link:
                 for _ in range(LIMIT // 2):
                     with suppress(SwarmError):  # the request is recorded before it is found to be malformed
                         await link.ask(RenewLogin(b""), timeout_s=ASK_S)
         assert await read_log(world, action="user.renew-login", results=(AuditResult.ALLOWED,))
-        async with anna.link() as link, link.stream(RunProgram("shop_web", Copy("/a"), "s")) as inlet:
+        async with anna.link() as link, link.stream(RunExec("shop_web", FileCopySpec("/a"), "s")) as inlet:
             assert [item async for item in inlet] == []
 
-    monkeypatch.setattr(Exec, "_run", run)
-    monkeypatch.setitem(audit_table.LIMITS, Retention.USER_ACCESS, audit_table.Limit(LIMIT, 1 << 20))
+    monkeypatch.setattr(ExecRelay, "_route_exec", run)
+    monkeypatch.setitem(audit_table.PARTITION_LIMITS, Retention.USER_ACCESS, audit_table.PartitionLimit(LIMIT, 1 << 20))
     assert run_world("renewals", story).violations == []

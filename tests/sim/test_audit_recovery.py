@@ -1,4 +1,4 @@
-"""The audit log when the cluster recovers from a failure."""
+"""Tests the audit log when the cluster recovers from a failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Managers of whose disks a part was set back: what was acknowledged is there, or the node waits and has lost nothing more."""
+"""Tests managers whose disks are partly reverted to an older state: acknowledged writes survive, or the node waits
+without losing anything more.
+"""
 
 from __future__ import annotations
 
@@ -13,24 +15,33 @@ from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetService
 from swarm.wire.messages.node import GetNodeStatus
-from tests.sim.plants.log_loss import all_start, set_back
-from tests.sim.scenario_helpers import begun, change, change_node, holds, holds_for_clients, spec_of
+from tests.sim.plants.log_loss import restart_all_with_stale_disk, roll_back_manager_disk
+from tests.sim.scenario_helpers import (
+    assert_linearizable,
+    assert_no_violations,
+    boot_with_web_service,
+    change_node,
+    make_web_spec,
+    update_web_service,
+)
 
 PATIENCE_S = 20.0
 
 
-async def has_all(world: World, name: str) -> bool:
-    """Whether the node answers with the newest spec. An older one is a loss."""
+async def has_newest_spec(world: World, name: str) -> bool:
+    """Return True if the node replies with the newest spec, or False if it returns an error. An older spec is data loss
+    and fails the test.
+    """
     try:
         found = (await world.ask(name, GetService("web"), timeout_s=5)).service.spec
     except SwarmError:
         return False
-    assert found == spec_of(2, "newest")
+    assert found == make_web_spec(2, "newest")
     return True
 
 
-async def says(world: World, name: str) -> str:
-    """What the node tells its operator."""
+async def get_status_text(world: World, name: str) -> str:
+    """Return the status text that the node shows to its operator."""
     try:
         status = await world.ask(name, GetNodeStatus(), to="node")
     except SwarmError:
@@ -38,18 +49,18 @@ async def says(world: World, name: str) -> str:
     return " ".join((status.state, *status.notes))
 
 
-async def put_back(world: World, name: str, files: Mapping[str, bytes]) -> None:
+async def restart_with_files(world: World, name: str, files: Mapping[str, bytes]) -> None:
     await world.crash(name)
     world.nodes[name].machine.files = dict(files)
     world.start(name)
     await trio.sleep(PATIENCE_S)
 
 
-def test_no_older_file_makes_a_lone_manager_forget() -> None:
-    """It was promoted, and the first manager has left: its log is the only one."""
+def test_reverting_any_one_file_loses_no_data_on_a_single_manager() -> None:
+    """The node was promoted and the original manager was demoted, so its log is the only one."""
 
     async def story(world: World) -> None:
-        await begun(world, 1, 1, 1)
+        await boot_with_web_service(world, 1, 1, 1)
         files, earlier = world.nodes["w1"].machine.files, []
         earlier.append(dict(files))
         await change_node(world, "w1", desired_role=Role.MANAGER)
@@ -58,7 +69,7 @@ def test_no_older_file_makes_a_lone_manager_forget() -> None:
         await change_node(world, "m1", desired_role=Role.WORKER)
         await world.converge(60, stays_s=1)
         earlier.append(dict(files))
-        await change(world, spec_of(2, "newest"))
+        await update_web_service(world, make_web_spec(2, "newest"))
         await world.converge(60, stays_s=1)
         await world.crash("w1")
         now = dict(world.nodes["w1"].machine.files)
@@ -67,51 +78,55 @@ def test_no_older_file_makes_a_lone_manager_forget() -> None:
                 if now.get(file) == old.get(file):
                     continue
                 without = {name: data for name, data in now.items() if name != file}
-                await put_back(world, "w1", without | ({file: old[file]} if file in old else {}))
-                if not await has_all(world, "w1"):
-                    said = await says(world, "w1")
+                await restart_with_files(world, "w1", without | ({file: old[file]} if file in old else {}))
+                if not await has_newest_spec(world, "w1"):
+                    said = await get_status_text(world, "w1")
                     assert PurePath(file).name in said, f"{file} as it was at {number}: {said}"
-                    await put_back(world, "w1", now)
-                    assert await has_all(world, "w1"), f"{file} as it was at {number} has cost more than itself"
+                    await restart_with_files(world, "w1", now)
+                    assert await has_newest_spec(world, "w1"), f"{file} as it was at {number} has cost more than itself"
 
-    holds("older files", story)
+    assert_no_violations("older files", story)
 
 
-async def are_three(world: World) -> None:
-    """Three managers take part, and have the newest spec."""
+async def assert_all_managers_current(world: World) -> None:
+    """Wait for convergence, and assert that all three managers have the newest spec."""
     await world.converge(120)
     for name in ("m1", "m2", "m3"):
-        assert await has_all(world, name)
+        assert await has_newest_spec(world, name)
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_disk_of_any_manager_may_return_to_an_older_state_while_the_others_go_on(seed: int) -> None:
-    """With the mark of its end, votes and identity. The leader knows what the manager had."""
+def test_manager_disk_can_be_reverted_while_the_others_keep_running(seed: int) -> None:
+    """The disk image includes the log's high-water mark, the votes and the identity. Only the leader knows what the
+    manager had.
+    """
 
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 1)
+        await boot_with_web_service(world, 3, 1, 1)
         draw = world.entropy.integer
         for number in range(4):
             node = world.nodes[f"m{draw(1, 3)}"]
-            image = node.machine.image()
-            await change(world, spec_of(1, str(number)))
+            image = node.machine.snapshot_disk()
+            await update_web_service(world, make_web_spec(1, str(number)))
             await trio.sleep(world.entropy.uniform(0.0, 5.0))
-            await change(world, spec_of(2, "newest"))
+            await update_web_service(world, make_web_spec(2, "newest"))
             await world.crash(node.name, power=bool(draw(0, 1)))
-            node.machine.set_back(image)
+            node.machine.restore_disk(image)
             await trio.sleep(world.entropy.uniform(0.0, 3.0))
             world.start(node.name)
-            await are_three(world)
+            await assert_all_managers_current(world)
 
-    holds_for_clients(f"set back {seed}", story)
+    assert_linearizable(f"set back {seed}", story)
 
 
-def test_a_manager_believes_its_leader_that_it_had_more() -> None:
-    """It made a majority with the one that had missed those writes, and they were gone although two disks had them."""
-    holds("leader knows", set_back)
+def test_manager_trusts_leader_that_it_has_lost_entries() -> None:
+    """Regression test: the manager formed a majority with the one that had missed those writes, and they were lost
+    although two disks had stored them.
+    """
+    assert_no_violations("leader knows", roll_back_manager_disk)
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_when_all_managers_start_the_one_with_the_newest_log_leads(seed: int) -> None:
-    """In two of five starts, the two others elected one of themselves."""
-    holds(f"all start {seed}", all_start)
+def test_manager_with_newest_log_leads_after_full_restart(seed: int) -> None:
+    """Regression test: in two of five starts, the other two managers elected one of themselves."""
+    assert_no_violations(f"all start {seed}", restart_all_with_stale_disk)

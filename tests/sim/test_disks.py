@@ -1,4 +1,4 @@
-"""Stories with a plot about disks that are full or hang, and about daemons that are killed between two writes."""
+"""Tests scripted scenarios with full or hanging disks, and with daemons that are killed between two writes."""
 
 from __future__ import annotations
 
@@ -13,45 +13,55 @@ from swarm.testing.sim.disk import SimFiles
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetNode, UpdateNode
 from swarm.wire.messages.node import GetNodeStatus
-from tests.sim.scenario_helpers import begun, change, change_node, holds, holds_for_clients, leader_of, spec_of
+from tests.sim.scenario_helpers import (
+    assert_linearizable,
+    assert_no_violations,
+    boot_with_web_service,
+    change_node,
+    get_leader_name,
+    make_web_spec,
+    update_web_service,
+)
 
 
-def test_the_disk_of_the_leader_fills_up() -> None:
+def test_leader_with_full_disk_is_replaced() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 2, 4)
-        old = leader_of(world)
+        await boot_with_web_service(world, 3, 2, 4)
+        old = get_leader_name(world)
         world.nodes[old].machine.fill_disk(full=True)
-        await change(world, spec_of(6))
+        await update_web_service(world, make_web_spec(6))
         await trio.sleep(15)
-        assert leader_of(world) != old
+        assert get_leader_name(world) != old
         world.nodes[old].machine.fill_disk(full=False)
         await world.converge(120)
 
-    holds_for_clients("disk", story)
+    assert_linearizable("disk", story)
 
 
-def test_a_change_that_too_few_disks_take_is_given_up_in_words() -> None:
-    """`node/manager/store did not answer ProposeChanges in time`, it said."""
+def test_write_without_quorum_of_disks_times_out_with_clear_error() -> None:
+    """Regression test: the error used to be `node/manager/store did not answer ProposeChanges in time`."""
 
     async def story(world: World) -> None:
-        await begun(world, 2, 1, 1)
-        other = next(name for name in ("m1", "m2") if name != leader_of(world))
+        await boot_with_web_service(world, 2, 1, 1)
+        other = next(name for name in ("m1", "m2") if name != get_leader_name(world))
         node = (await world.ask("m1", GetNode("w1"))).node
         world.nodes[other].machine.fill_disk(full=True)
-        with pytest.raises(SwarmError, match="too few managers have written the change") as caught:
-            await world.ask(leader_of(world), UpdateNode(node.id, node.version, evolve(node.spec, labels={"a": "b"})))
+        with pytest.raises(SwarmError, match="too few managers wrote the change") as caught:
+            await world.ask(
+                get_leader_name(world), UpdateNode(node.id, node.version, evolve(node.spec, labels={"a": "b"}))
+            )
         assert caught.value.code is ErrorCode.TIMEOUT
         world.nodes[other].machine.fill_disk(full=False)
         await world.converge(60)
 
-    holds_for_clients("two disks", story)
+    assert_linearizable("two disks", story)
 
 
-def test_a_full_disk_of_the_only_manager_is_named() -> None:
-    """`too few managers have written the change`, it said, after 20 s each time."""
+def test_error_names_the_full_disk_of_the_only_manager() -> None:
+    """Regression test: every write failed after 20 s with `too few managers have written the change`."""
 
     async def story(world: World) -> None:
-        await begun(world, 1, 1, 1)
+        await boot_with_web_service(world, 1, 1, 1)
         node = (await world.ask("m1", GetNode("w1"))).node
         change = UpdateNode(node.id, node.version, evolve(node.spec, labels={"a": "b"}))
         world.nodes["m1"].machine.fill_disk(full=True)
@@ -67,15 +77,17 @@ def test_a_full_disk_of_the_only_manager_is_named() -> None:
         await trio.sleep(20)
         await world.converge(60)
 
-    holds_for_clients("one disk", story)
+    assert_linearizable("one disk", story)
 
 
 @pytest.mark.parametrize("room", [2, 3, 4])
-def test_a_disk_that_fills_up_during_a_promotion_only_delays_it(room: int) -> None:
-    """However long it stays full: each try would have added one more member to Raft, for want of room for a data key."""
+def test_full_disk_only_delays_a_promotion(room: int) -> None:
+    """This holds however long the disk stays full. Each attempt used to add another Raft member because the data key
+    could not be written.
+    """
 
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 2)
+        await boot_with_web_service(world, 3, 1, 2)
         node, written = world.nodes["w1"], list[str]()
 
         class Filling(dict[str, bytes]):
@@ -95,14 +107,14 @@ def test_a_disk_that_fills_up_during_a_promotion_only_delays_it(room: int) -> No
         node.machine.fill_disk(full=False)
         await world.converge(60)
 
-    holds("promotion", story)
+    assert_no_violations("promotion", story)
 
 
-def test_a_demoted_node_that_is_restarted_while_its_disk_is_full_has_lost_no_log() -> None:
-    """Its member number was still on the disk: it never started again, room or not."""
+def test_demoted_node_restarted_with_full_disk_recovers() -> None:
+    """Regression test: its Raft member ID was still on disk, so it never started again, even after space was freed."""
 
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 2)
+        await boot_with_web_service(world, 3, 1, 2)
         node = world.nodes["w1"]
         await change_node(world, "w1", desired_role=Role.MANAGER)
         await world.converge(60)
@@ -116,28 +128,30 @@ def test_a_demoted_node_that_is_restarted_while_its_disk_is_full_has_lost_no_log
         node.machine.fill_disk(full=False)
         await world.converge(60)
 
-    holds("demotion", story)
+    assert_no_violations("demotion", story)
 
 
-def test_the_disk_of_the_leader_hangs() -> None:
+def test_leader_with_hanging_disk_is_replaced() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 2, 4)
-        victim = leader_of(world)
+        await boot_with_web_service(world, 3, 2, 4)
+        victim = get_leader_name(world)
         disk = world.nodes[victim].machine.log
         usual, disk.latency_s = disk.latency_s, 40.0
         began = trio.current_time()
-        await change(world, spec_of(6))
+        await update_web_service(world, make_web_spec(6))
         assert trio.current_time() - began < 20, "another one leads, and its operators do not have to know"
         notes = (await world.ask(victim, GetNodeStatus(), to="node")).notes
-        assert any("has not ended" in note for note in notes)
+        assert any("has not completed" in note for note in notes)
         disk.latency_s = usual
         await world.converge(90)
 
-    holds_for_clients("hanging disk", story)
+    assert_linearizable("hanging disk", story)
 
 
-def test_a_disk_that_is_full_from_any_write_on_ends_no_daemon_that_has_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A worker that became a manager then ended; a former manager kept its number without its log, and never started again."""
+def test_full_disk_at_any_write_of_a_role_change_does_not_stop_the_daemon(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression test: a worker that was being promoted exited, and a former manager kept its member ID without its log
+    and never started again.
+    """
     write = SimFiles.write
     left, full_until = 0, 0.0
 
@@ -163,14 +177,16 @@ def test_a_disk_that_is_full_from_any_write_on_ends_no_daemon_that_has_tasks(mon
 
     for number in range(1, 100):
         left, full_until = 0, 0.0
-        holds(f"full from write {number} on", story)
+        assert_no_violations(f"full from write {number} on", story)
         if left > 0:
             assert number > 8, "two changes of role take more"
             return
 
 
-def test_a_daemon_that_is_killed_after_any_change_of_its_files_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It joins, becomes a manager, then a worker again. A member number without its log was taken for a loss, for ever."""
+def test_daemon_killed_after_any_file_change_recovers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node joins, is promoted, and is demoted again. A member ID without a log used to be treated as permanent data
+    loss.
+    """
     write, remove = SimFiles.write, SimFiles.remove
     killed, left = trio.Event(), 0
 
@@ -211,7 +227,7 @@ def test_a_daemon_that_is_killed_after_any_change_of_its_files_comes_back(monkey
 
     for number in range(1, 100):
         killed, left = trio.Event(), number
-        holds(f"killed after change {number}", story)
+        assert_no_violations(f"killed after change {number}", story)
         if not killed.is_set():
             assert number > 15, "joining and two changes of role take more"
             return

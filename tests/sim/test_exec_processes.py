@@ -1,4 +1,4 @@
-"""Stories about programs that operators run in tasks: from every manager, on every node, whoever leads."""
+"""Tests exec processes that operators run in tasks: from every manager, on every node, under any leader."""
 
 from __future__ import annotations
 
@@ -9,121 +9,121 @@ import pytest
 import trio
 from attrs import define, field
 
-from swarm.executors.exec import Program
+from swarm.executors.exec import ExecSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet
 from swarm.testing.world import World
-from swarm.wire.calls import Incoming
-from swarm.wire.codec import declaration, decode_message, encode_reply
+from swarm.wire.calls import IncomingCall
+from swarm.wire.codec import decode_message, encode_reply, get_declaration
 from swarm.wire.messages.events import FollowEvents
-from swarm.wire.messages.exec import ProgramInput, ProgramOutput, ReadInput, RunProgram
-from tests.sim.scenario_helpers import begun, holds, leader_of
+from swarm.wire.messages.exec import ExecInput, ExecOutput, ReadExecInput, RunExec
+from tests.sim.scenario_helpers import assert_no_violations, boot_with_web_service, get_leader_name
 
-DECLARED = declaration(ReadInput(""))
-CAT = Program(("cat",), has_input=True)
+DECLARED = get_declaration(ReadExecInput(""))
+CAT = ExecSpec(("cat",), has_input=True)
 
 
 @define(eq=False)
 class Keyboard:
-    """Types in every session of an operator."""
+    """A fake terminal that provides the input for each of an operator's exec sessions."""
 
-    sessions: dict[str, Incoming] = field(factory=dict)
+    sessions: dict[str, IncomingCall] = field(factory=dict)
     ready: trio.Event = field(factory=trio.Event)
 
-    def handle(self, incoming: Incoming) -> None:
-        """The daemon wants to read a session's input."""
+    def handle(self, incoming: IncomingCall) -> None:
+        """Accept the daemon's request to read a session's input."""
         self.sessions[decode_message(DECLARED, incoming.open.body).session] = incoming
         self.ready.set()
         self.ready = trio.Event()
 
-    async def type(self, session: str, item: ProgramInput) -> None:
+    async def type(self, session: str, item: ExecInput) -> None:
         while session not in self.sessions:
             await self.ready.wait()
         await self.sessions[session].send(encode_reply(DECLARED, item))
 
 
 @asynccontextmanager
-async def running(world: World, name: str, who: str) -> AsyncIterator[tuple[Keyboard, str, Inlet[ProgramOutput]]]:
-    """A program that repeats what it reads."""
+async def run_cat(world: World, name: str, who: str) -> AsyncIterator[tuple[Keyboard, str, Inlet[ExecOutput]]]:
+    """Run an exec process that echoes its input."""
     if not isinstance(world.links.handler, Keyboard):
         world.links.handler = Keyboard()
     session = f"{name}-{who}-{trio.current_time()}"
-    async with world.stream(name, RunProgram(who, CAT, session), to="exec") as output:
+    async with world.stream(name, RunExec(who, CAT, session), to="exec") as output:
         yield world.links.handler, session, output
 
 
-async def repeats(world: World, name: str, who: str) -> None:
-    """The way there and back works, and the exit code comes back."""
-    async with running(world, name, who) as (keyboard, session, output):
-        assert await output.receive() == ProgramOutput()
-        await keyboard.type(session, ProgramInput(b"hello"))
-        assert await output.receive() == ProgramOutput(b"hello")
-        await keyboard.type(session, ProgramInput(signal="SIGINT", rows=3, columns=4))
+async def assert_exec_echoes(world: World, name: str, who: str) -> None:
+    """Assert that input and output make the round trip, and that the exit code is returned."""
+    async with run_cat(world, name, who) as (keyboard, session, output):
+        assert await output.receive() == ExecOutput()
+        await keyboard.type(session, ExecInput(b"hello"))
+        assert await output.receive() == ExecOutput(b"hello")
+        await keyboard.type(session, ExecInput(signal="SIGINT", rows=3, columns=4))
         assert [(await output.receive()).data for _ in range(2)] == [b"3x4", b"SIGINT"]
-        await keyboard.type(session, ProgramInput(b"exit 7"))
-        assert await output.receive() == ProgramOutput(exit_code=7)
+        await keyboard.type(session, ExecInput(b"exit 7"))
+        assert await output.receive() == ExecOutput(exit_code=7)
 
 
-def left(world: World) -> int:
-    """How many programs have ended."""
+def count_exited_processes(world: World) -> int:
+    """Return the number of exec processes that have exited."""
     return sum(what == "left" for node in world.nodes.values() for _, what, _ in node.machine.tasks.history)
 
 
-def test_a_program_runs_in_each_task_from_each_manager_whoever_leads() -> None:
+def test_exec_works_in_every_task_from_every_manager_under_any_leader() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 4, 7)
+        await boot_with_web_service(world, 3, 4, 7)
         for turn in range(2):
             for name in ("m1", "m2", "m3"):
                 for slot in range(1, 8):
-                    await repeats(world, name, f"web.{slot}")
-                await repeats(world, name, "web")
+                    await assert_exec_echoes(world, name, f"web.{slot}")
+                await assert_exec_echoes(world, name, "web")
             if not turn:
-                name = leader_of(world)
+                name = get_leader_name(world)
                 await world.stop(name)
                 await trio.sleep(10)
                 world.start(name)
                 await world.converge(60, stays_s=1)
-        assert left(world) == 2 * 3 * 8
+        assert count_exited_processes(world) == 2 * 3 * 8
 
-    holds("programs", story)
+    assert_no_violations("programs", story)
 
 
-def test_a_program_ends_with_its_operators_connection() -> None:
+def test_exec_process_exits_when_its_connection_closes() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 3, 6)
+        await boot_with_web_service(world, 3, 3, 6)
         for slot in range(1, 7):
-            async with running(world, "m1", f"web.{slot}") as (_, _, output):
+            async with run_cat(world, "m1", f"web.{slot}") as (_, _, output):
                 await output.receive()
             await trio.sleep(1)
-            assert left(world) == slot
+            assert count_exited_processes(world) == slot
 
-    holds("connection", story)
+    assert_no_violations("connection", story)
 
 
-def test_a_program_ends_when_the_machine_of_its_operator_hangs() -> None:
-    """The link stands for minutes."""
+def test_exec_process_exits_when_the_operator_node_hangs() -> None:
+    """The link itself stays open for minutes."""
 
     async def story(world: World) -> None:
-        await begun(world, 1, 1, 2)
+        await boot_with_web_service(world, 1, 1, 2)
         id = world.nodes["w1"].machine.tasks.running()[0].task_id
-        async with running(world, "m1", id) as (_, _, output):
+        async with run_cat(world, "m1", id) as (_, _, output):
             await output.receive()
             world.pause("m1")
             await trio.sleep(15)
-            assert left(world) == 1
+            assert count_exited_processes(world) == 1
             world.resume("m1")
             await trio.sleep(1)
         await world.converge(60)
 
-    holds("operator hangs", story)
+    assert_no_violations("operator hangs", story)
 
 
-def test_without_a_leader_a_program_runs_all_the_same() -> None:
-    """That is when one wants to look inside."""
+def test_exec_works_without_a_leader() -> None:
+    """An outage is exactly when an operator wants to look inside a task."""
 
     async def story(world: World) -> None:
-        await begun(world, 3, 0, 3)
-        alone = leader_of(world)
+        await boot_with_web_service(world, 3, 0, 3)
+        alone = get_leader_name(world)
         others = [name for name in ("m1", "m2", "m3") if name != alone]
         for name in others:
             await world.stop(name)
@@ -131,41 +131,41 @@ def test_without_a_leader_a_program_runs_all_the_same() -> None:
         tasks = world.running()[node_id]
         assert node_id and tasks
         for id in sorted(tasks):
-            await repeats(world, alone, id)
+            await assert_exec_echoes(world, alone, id)
         for name in others:
             world.start(name)
         await world.converge(90, stays_s=1)
 
-    holds("leaderless", story)
+    assert_no_violations("leaderless", story)
 
 
-def test_a_worker_reaches_its_own_tasks_alone() -> None:
-    """A stolen worker would else command the whole cluster."""
+def test_worker_can_exec_only_in_its_own_tasks() -> None:
+    """Otherwise a compromised worker could control the whole cluster."""
 
     async def story(world: World) -> None:
-        await begun(world, 1, 2, 4)
+        await boot_with_web_service(world, 1, 2, 4)
         running_there = world.running()
         (own, *_), (other, *_) = (
             sorted(running_there[world.nodes["w1"].node_id]),
             sorted(running_there[world.nodes["w2"].node_id]),
         )
-        await repeats(world, "w1", own)
-        await repeats(world, "w1", "web")
-        with pytest.raises(SwarmError, match="only managers reach those of other nodes") as refused:
-            await repeats(world, "w1", other)
+        await assert_exec_echoes(world, "w1", own)
+        await assert_exec_echoes(world, "w1", "web")
+        with pytest.raises(SwarmError, match="to reach tasks on other nodes") as refused:
+            await assert_exec_echoes(world, "w1", other)
         assert refused.value.code is ErrorCode.NOT_FOUND
 
-    holds("own", story)
+    assert_no_violations("own", story)
 
 
-def test_who_ran_what_where_is_an_event() -> None:
+def test_exec_emits_an_event_with_author_task_and_command() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 2)
-        by = next(name for name in ("m1", "m2", "m3") if name != leader_of(world))
-        await repeats(world, by, "web.2")
+        await boot_with_web_service(world, 3, 1, 2)
+        by = next(name for name in ("m1", "m2", "m3") if name != get_leader_name(world))
+        await assert_exec_echoes(world, by, "web.2")
         await trio.sleep(1)
         async with world.stream("m1", FollowEvents(after_index=0)) as items:
             events = [event for event in (await items.receive()).events if event.action == "exec"]
         assert [(event.subject, event.name, event.by, event.text) for event in events] == [("task", "web.2", by, "cat")]
 
-    holds("noted", story)
+    assert_no_violations("noted", story)

@@ -1,4 +1,5 @@
-"""The random stories cover every write request that an operator can send, and each seed selects its features reproducibly.
+"""Tests that the random scenarios cover every write request that an operator can send, and that each seed selects its
+features reproducibly.
 
 A new request has to be classified here. If it writes, a feature in `storm/features` has to send it.
 """
@@ -19,7 +20,7 @@ import swarm.wire.messages.all  # noqa: F401  # declares every message
 from swarm.ca.identity import PeerRole
 from swarm.testing.faults import FAULTS
 from swarm.testing.world import World, run_world
-from swarm.wire.registry import by_class, declared
+from swarm.wire.registry import find_declaration_by_class, list_declarations
 from tests.sim.runner import Setting
 from tests.sim.storm import files, locking, storm
 from tests.sim.storm.features.catalog import ALL, FEATURES, NONE, RANDOM, select_features
@@ -48,22 +49,24 @@ NOT_COMMANDS: Final[Mapping[str, str]] = {
     "docker.connect": "it opens a tunnel to the Docker API, which sends the requests above",
 }
 SUBSETS: Final = (ALL, "volumes", "images,schedules,fencing")
-"""Features that the seeds take turns with. A small subset reaches its rare commands sooner."""
+"""The feature sets that the seeds cycle through. A small subset reaches its rare commands sooner."""
 SEEDS: Final = [str(number) for number in range(1, 41)]
-"""The test stops as soon as all writes were sent. The rest is a reserve, since any change to the product changes the stories."""
+"""The seeds to run. The test stops once all writes were sent; the rest are a margin, since any product change alters
+the scenarios.
+"""
 
 
 def test_every_operator_request_is_classified_once() -> None:
     tags = [
         one.tag
-        for one in declared()
+        for one in list_declarations()
         if one.roles & {PeerRole.LOCAL, PeerRole.PERSON} and one.cls.__module__.startswith("swarm.")
     ]
     assert sorted([*WRITES, *READS, *NOT_COMMANDS]) == tags
 
 
-def test_every_write_request_is_sent_by_a_random_story(monkeypatch: pytest.MonkeyPatch) -> None:
-    # The same stories with busier operators and fewer kinds of faults, so that a few seeds reach the rare commands.
+def test_every_write_request_is_sent_by_a_random_scenario(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Use busier operators and fewer kinds of faults than usual, so that a few seeds reach the rare commands.
     monkeypatch.setattr(storm, "ACTIONS_S", 0.4)
     monkeypatch.setattr(files, "CHANGES_S", 2.0)
     monkeypatch.setattr(locking, "STORIES", 1)
@@ -71,7 +74,7 @@ def test_every_write_request_is_sent_by_a_random_story(monkeypatch: pytest.Monke
     unsent = set(WRITES)
 
     def note(message: object) -> None:
-        if (declaration := by_class(type(message))) is not None:
+        if (declaration := find_declaration_by_class(type(message))) is not None:
             unsent.discard(declaration.tag)
 
     async def story(features: str, world: World) -> None:
@@ -106,15 +109,15 @@ def test_unknown_feature_is_refused() -> None:
         select_features("images,volums", "1")
 
 
-def test_naming_the_drawn_features_replays_the_story() -> None:
+def test_listing_the_random_features_explicitly_replays_the_scenario() -> None:
     named = ",".join(select_features(RANDOM, "twin"))
     first, second = (Setting(1, 1, 0.25, features=choice, is_brief=True).run("twin") for choice in (RANDOM, named))
     assert first.violations == []
     assert first.hash == second.hash
 
 
-def test_story_does_not_depend_on_the_order_of_sets() -> None:
-    """Python seeds its string hashes anew in each process. The tunnel actor once chose a peer's keys by that order."""
+def test_scenario_does_not_depend_on_set_order() -> None:
+    """Python randomizes string hashes per process. The tunnel actor once chose a peer's keys in set order."""
     options = (
         "272 --nodes 1,2 --minutes 0.25 --brief --features tunnels,stacks,autoscaling,csi,drills,fencing,inspection"
     )

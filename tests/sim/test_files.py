@@ -1,6 +1,7 @@
-"""Stories with a plot about secrets and configs: what operators ask at once, and what becomes of the services that use them.
+"""Tests secrets and configs in scripted scenarios: concurrent operator requests, and their effect on the consuming
+services.
 
-The checkers compare what each task finds when it starts with what its spec names.
+The checkers compare the files that each task finds at startup with the ones that its spec references.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.model.specs import FileUse, ServiceSpec
+from swarm.model.specs import FileReference, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World
@@ -23,26 +24,26 @@ from swarm.wire.messages.secrets import (
     RemoveFiles,
     UpdateFile,
 )
-from tests.sim.plants.files import newcomers, powerless
-from tests.sim.scenario_helpers import holds, is_updated, leader_of, spec_of
+from tests.sim.plants.files import create_services_during_rotation, lose_power_before_task_start
+from tests.sim.scenario_helpers import assert_no_violations, get_leader_name, is_updated, make_web_spec
 
 SECRET, CONFIG = FileKind.SECRET, FileKind.CONFIG
 
 
-def using(name: str, *uses: FileUse, replicas: int = 2) -> ServiceSpec:
-    spec = spec_of(replicas)
-    return evolve(spec, name=name, task=evolve(spec.task, files=uses or (FileUse(SECRET, "key"),)))
+def make_spec_with_files(name: str, *uses: FileReference, replicas: int = 2) -> ServiceSpec:
+    spec = make_web_spec(replicas)
+    return evolve(spec, name=name, task=evolve(spec.task, files=uses or (FileReference(SECRET, "key"),)))
 
 
-async def secret(world: World) -> FileView:
+async def inspect_secret(world: World) -> FileView:
     return await world.ask("m1", InspectFile(SECRET, "key"), to="files")
 
 
-def test_a_rotation_rolls_the_services_that_use_it_through_any_manager() -> None:
+def test_rotation_through_any_manager_updates_consuming_services() -> None:
     async def story(world: World) -> None:
         await world.boot(3, 2)
         await world.ask("m2", CreateFile(SECRET, "key", b"one", {"a": "b"}), to="files")
-        web = (await world.ask("m1", CreateService(using("web")))).service
+        web = (await world.ask("m1", CreateService(make_spec_with_files("web")))).service
         await world.converge(60, stays_s=1)
         written = await world.ask("m3", UpdateFile(SECRET, "key", b"two"), to="files")
         assert written.is_new and [service.id for service in written.services] == [web.id]
@@ -54,10 +55,10 @@ def test_a_rotation_rolls_the_services_that_use_it_through_any_manager() -> None
         assert (again.is_new, again.services, again.file) == (False, (), written.file)
         assert await world.ask("m1", ListFiles(SECRET), to="files") == (written.file,)
 
-    holds("rotation", story)
+    assert_no_violations("rotation", story)
 
 
-def test_of_many_that_write_the_next_version_at_once_each_writes_one() -> None:
+def test_concurrent_updates_each_get_their_own_version() -> None:
     async def story(world: World) -> None:
         await world.boot(3, 0)
         await world.ask("m1", CreateFile(SECRET, "key", b"first"), to="files")
@@ -69,22 +70,24 @@ def test_of_many_that_write_the_next_version_at_once_each_writes_one() -> None:
         async with trio.open_nursery() as nursery:
             for number in range(6):
                 nursery.start_soon(write, f"m{number % 3 + 1}", b"content %d" % number)
-        assert sorted(numbers) == [2, 3, 4, 5, 6, 7] and (await secret(world)).number == 7
+        assert sorted(numbers) == [2, 3, 4, 5, 6, 7] and (await inspect_secret(world)).number == 7
 
-    holds("writers", story)
+    assert_no_violations("writers", story)
 
 
 @pytest.mark.parametrize("seed", ["1", "2", "3"])
-def test_a_service_that_is_made_at_the_moment_of_a_rotation_gets_the_new_content(seed: str) -> None:
-    """It was decided before and committed after, or committed while the rotation was decided, and kept what was replaced."""
-    holds(seed, newcomers)
+def test_service_created_during_rotation_gets_the_new_content(seed: str) -> None:
+    """Regression test: a service that was planned before the rotation and committed after it, or committed while the
+    rotation was being planned, kept the old content.
+    """
+    assert_no_violations(seed, create_services_during_rotation)
 
 
-def test_a_task_that_was_prepared_before_its_machine_lost_its_power_finds_its_secret() -> None:
-    holds("powerless", powerless)
+def test_task_prepared_before_power_loss_finds_its_secret() -> None:
+    assert_no_violations("powerless", lose_power_before_task_start)
 
 
-def test_two_that_make_one_name_at_once_and_what_is_still_used() -> None:
+def test_duplicate_create_and_removal_of_used_files_are_rejected() -> None:
     async def story(world: World) -> None:
         await world.boot(1, 1)
         refused: list[SwarmError] = []
@@ -102,9 +105,12 @@ def test_two_that_make_one_name_at_once_and_what_is_still_used() -> None:
         assert error.code is ErrorCode.EXISTS and "swarm secret update" in error.details["hint"]
         await world.ask("m1", CreateFile(CONFIG, "motd", b"x" * 1_000_000), to="files")
         assert len((await world.ask("m1", ReadConfig("motd"), to="files")).data) == 1_000_000
-        planned = await world.ask("m1", CreateService(using("web"), plan_only=True))
+        planned = await world.ask("m1", CreateService(make_spec_with_files("web"), plan_only=True))
         assert [line.verb for line in planned.plan] == ["start", "start"]
-        await world.ask("m1", CreateService(using("web", FileUse(SECRET, "key"), FileUse(CONFIG, "motd"))))
+        await world.ask(
+            "m1",
+            CreateService(make_spec_with_files("web", FileReference(SECRET, "key"), FileReference(CONFIG, "motd"))),
+        )
         for kind, name in ((SECRET, "key"), (CONFIG, "motd")):
             try:
                 await world.ask("m1", RemoveFiles(kind, (name,)), to="files")
@@ -114,19 +120,19 @@ def test_two_that_make_one_name_at_once_and_what_is_still_used() -> None:
                 raise AssertionError(f"{name} is used")
         assert (await world.ask("m1", GetService("web"))).service.revision == 1
 
-    holds("names", story)
+    assert_no_violations("names", story)
 
 
-def test_a_new_secret_reaches_every_task_whatever_fails_meanwhile() -> None:
+def test_rotated_secret_reaches_every_task_despite_crashes() -> None:
     async def story(world: World) -> None:
         await world.boot(3, 3)
         await world.ask("m1", CreateFile(SECRET, "key", b"one"), to="files")
-        await world.ask("m1", CreateService(using("web", replicas=6)))
+        await world.ask("m1", CreateService(make_spec_with_files("web", replicas=6)))
         await world.converge(60, stays_s=1)
         await world.ask("m1", UpdateFile(SECRET, "key", b"two"), to="files")
         await world.crash("w1", power=True)
         await world.crash("w2")
-        await world.crash(leader_of(world))
+        await world.crash(get_leader_name(world))
         for node in world.nodes.values():
             if not node.is_up:
                 world.start(node.name)
@@ -137,4 +143,4 @@ def test_a_new_secret_reaches_every_task_whatever_fails_meanwhile() -> None:
         assert [task.files for task in running] == [{"secrets/key": b"two"}] * 6
         assert sum(len(machine.files.content) for machine in machines) == 6, "what has ended left nothing"
 
-    holds("secret", story)
+    assert_no_violations("secret", story)

@@ -1,4 +1,4 @@
-"""Stories with a plot about leaders and the majority: restarted, cut off, stopped, without power."""
+"""Tests leaders and quorum in scripted scenarios with restarts, partitions, freezes and power loss."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from swarm.testing.world import World
 from swarm.wire.messages.control import GetNode, ListNodes, UpdateNode
 from swarm.wire.messages.node import GetNodeStatus
 from tests.sim.scenario_helpers import (
-    begun,
-    change,
+    assert_linearizable,
+    assert_no_violations,
+    boot_with_web_service,
     change_node,
-    holds,
-    holds_for_clients,
+    get_leader_name,
     is_updated,
-    leader_of,
-    spec_of,
+    make_web_spec,
+    update_web_service,
 )
 
 ORDERLY_WRITE_S_MAX = 0.25
-"""A read and a write around a handover; an election takes longer."""
+"""The maximum number of seconds for a read and a write during a leadership transfer. An election takes longer."""
 WRITE_PAUSE_S = 0.02
-"""Between two writes: an election takes many times longer, so none goes unnoticed."""
+"""Seconds between two writes. An election takes many times longer, so none goes unnoticed."""
 STALE_READ_S_MAX = 0.1
-"""Two ways over the simulated local socket."""
+"""The maximum number of seconds for a stale read, which is one round trip over the simulated local socket."""
 
 
-def test_managers_are_restarted_one_by_one_during_an_update() -> None:
+def test_update_completes_during_rolling_restart_of_managers() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 3, 6)
-        await change(world, evolve(spec_of(6, "two"), update=UpdateConfig(1, 2, monitor_s=1)))
+        await boot_with_web_service(world, 3, 3, 6)
+        await update_web_service(world, evolve(make_web_spec(6, "two"), update=UpdateConfig(1, 2, monitor_s=1)))
         for name in ("m1", "m2", "m3"):
             await trio.sleep(1)
             (service,) = world.checkers.store.services()
@@ -45,14 +45,16 @@ def test_managers_are_restarted_one_by_one_during_an_update() -> None:
         await world.converge(120)
         assert is_updated(world)
 
-    holds_for_clients("rolling", story)
+    assert_linearizable("rolling", story)
 
 
-def test_no_write_fails_or_waits_for_an_election_while_managers_are_restarted_in_order() -> None:
-    """Whoever stops hands the leadership over first, and answers. Here no other machine's load is part of what a write takes."""
+def test_graceful_manager_restarts_neither_fail_nor_delay_writes() -> None:
+    """A stopping manager first transfers leadership and answers its pending requests. In the simulation, no outside
+    load affects write latency.
+    """
 
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 1)
+        await boot_with_web_service(world, 3, 1, 1)
         took_s: list[float] = []
 
         async def write(through: str) -> None:
@@ -80,15 +82,15 @@ def test_no_write_fails_or_waits_for_an_election_while_managers_are_restarted_in
         assert max(took_s) < ORDERLY_WRITE_S_MAX
 
     for seed in ("restarted", "1", "2"):
-        holds(seed, story)
+        assert_no_violations(seed, story)
 
 
-def test_a_stale_read_waits_for_nobody_when_the_quorum_is_lost() -> None:
+def test_stale_read_returns_immediately_without_quorum() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 1)
+        await boot_with_web_service(world, 3, 1, 1)
         for name in ("m2", "m3"):
             world.pause(name)
-        for _ in range(2):  # before and after the one that is left has noticed
+        for _ in range(2):  # before and after the remaining manager has noticed
             began = trio.current_time()
             assert len(await world.ask("m1", ListNodes(stale=True))) == 4
             assert trio.current_time() - began < STALE_READ_S_MAX
@@ -98,14 +100,14 @@ def test_a_stale_read_waits_for_nobody_when_the_quorum_is_lost() -> None:
             world.resume(name)
         await world.converge(60)
 
-    holds_for_clients("stale", story)
+    assert_linearizable("stale", story)
 
 
-def test_a_node_is_drained_while_the_leader_dies() -> None:
+def test_drain_completes_when_the_leader_dies() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 3, 6)
+        await boot_with_web_service(world, 3, 3, 6)
         await change_node(world, "w1", availability=Availability.DRAIN)
-        name, drained = leader_of(world), world.nodes["w1"].machine.tasks
+        name, drained = get_leader_name(world), world.nodes["w1"].machine.tasks
         assert drained.running(), "the leader dies before it is done"
         await world.crash(name)
         await trio.sleep(40)  # a replacement may have been placed on the machine that died
@@ -113,20 +115,20 @@ def test_a_node_is_drained_while_the_leader_dies() -> None:
         world.start(name)
         await world.converge(120)
 
-    holds_for_clients("drain", story)
+    assert_linearizable("drain", story)
 
 
-def test_the_leader_is_cut_off_together_with_most_workers() -> None:
+def test_majority_replaces_tasks_when_leader_and_most_workers_are_partitioned() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 5, 10)
-        old = leader_of(world)
+        await boot_with_web_service(world, 3, 5, 10)
+        old = get_leader_name(world)
         here = {old, "w1", "w2", "w3", "w4"}
         pairs = [(one, other) for one in here for other in world.nodes if other not in here]
         for one, other in pairs:
             world.network.block(one, other)
             world.network.block(other, one)
         await trio.sleep(60)
-        assert leader_of(world) != old
+        assert get_leader_name(world) != old
         there = {node.node_id for node in world.nodes.values() if node.name not in here}
         up = [task for task in world.checkers.store.tasks() if task.status.state is TaskState.RUNNING]
         assert {task.slot for task in up if task.node_id in there} == set(range(1, 11)), (
@@ -135,30 +137,32 @@ def test_the_leader_is_cut_off_together_with_most_workers() -> None:
         world.network.heal()
         await world.converge(120)
 
-    holds_for_clients("cut off", story)
+    assert_linearizable("cut off", story)
 
 
-def test_a_service_is_scaled_up_and_down_while_leaders_die() -> None:
+def test_scaling_converges_while_leaders_die() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 3, 2)
+        await boot_with_web_service(world, 3, 3, 2)
         for replicas in (9, 1, 12, 4):
-            await change(world, spec_of(replicas))
-            name = leader_of(world)
+            await update_web_service(world, make_web_spec(replicas))
+            name = get_leader_name(world)
             await world.crash(name, keep_write=replicas > 4)
             await trio.sleep(4)
-            assert leader_of(world) != name
+            assert get_leader_name(world) != name
             world.start(name)
             await world.nodes[name].ready.wait()
         await world.converge(120)
 
-    holds_for_clients("scale", story)
+    assert_linearizable("scale", story)
 
 
-def test_some_nodes_are_clogged_one_by_one_and_freed_in_another_order() -> None:
-    """Swizzle-clogging, as FoundationDB's simulator does it: connections stand and carry nothing."""
+def test_updates_complete_under_swizzle_clogging() -> None:
+    """Swizzle-clogging, as in FoundationDB's simulator: nodes are clogged one by one and unclogged in a different
+    order. Connections stay open but carry no data.
+    """
 
     async def story(world: World) -> None:
-        await begun(world, 3, 4, 8)
+        await boot_with_web_service(world, 3, 4, 8)
 
         def every_way(name: str) -> list[tuple[str, str]]:
             others = [other for other in world.nodes if other != name]
@@ -167,7 +171,7 @@ def test_some_nodes_are_clogged_one_by_one_and_freed_in_another_order() -> None:
         for round_number in range(4):
             clogged = [name for name in world.nodes if world.entropy.integer(0, 1)]
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(change, world, spec_of(8, f"round {round_number}"))
+                nursery.start_soon(update_web_service, world, make_web_spec(8, f"round {round_number}"))
                 for name in clogged:
                     for source, target in every_way(name):
                         world.network.block(source, target)
@@ -181,38 +185,42 @@ def test_some_nodes_are_clogged_one_by_one_and_freed_in_another_order() -> None:
         assert is_updated(world)
 
     for seed in ("swizzle", "1", "2"):
-        holds_for_clients(seed, story)
+        assert_linearizable(seed, story)
 
 
-def test_a_paused_leader_finds_out_that_it_leads_no_more() -> None:
-    """SIGSTOP: its timers stand still too, so that it wakes up in the belief to lead."""
+def test_frozen_leader_steps_down_after_resuming() -> None:
+    """SIGSTOP also freezes the leader's timers, so it wakes up believing that it is still the leader."""
 
     async def story(world: World) -> None:
-        await begun(world, 3, 2, 4)
-        old = leader_of(world)
+        await boot_with_web_service(world, 3, 2, 4)
+        old = get_leader_name(world)
         term = world.nodes[old].raft.term
         world.pause(old)
         await trio.sleep(20)
-        assert leader_of(world) != old
+        assert get_leader_name(world) != old
         assert world.nodes[old].raft.is_leader, "its timers went on while it was stopped"
-        await change(world, spec_of(6), through=next(name for name in ("m1", "m2", "m3") if name != old))
+        await update_web_service(
+            world, make_web_spec(6), through=next(name for name in ("m1", "m2", "m3") if name != old)
+        )
         world.resume(old)
         await world.converge(120)
         assert world.nodes[old].raft.term > term
 
-    holds_for_clients("paused", story)
+    assert_linearizable("paused", story)
 
 
-def test_a_manager_that_loses_its_power_takes_no_worker_with_it() -> None:
-    """The workers that were registered through it stayed on its link, which stood, until some of them were DOWN."""
+def test_manager_power_loss_does_not_mark_its_workers_down() -> None:
+    """Regression test: workers that had registered through the manager kept using its half-open link until some of them
+    were marked DOWN.
+    """
 
     async def story(world: World) -> None:
-        await begun(world, 3, 6, 6)
-        await world.crash("m1")  # which all had joined through
+        await boot_with_web_service(world, 3, 6, 6)
+        await world.crash("m1")  # all workers joined through m1
         await trio.sleep(5)
         world.start("m1")
         await world.converge(60, stays_s=1)
-        leader = leader_of(world)
+        leader = get_leader_name(world)
         through = {(await world.ask(f"w{n}", GetNodeStatus(), to="node")).registered_through for n in range(1, 7)}
         followers = [node for node in world.nodes.values() if node.node_id in through and node.name != leader]
         victim = followers[0].name
@@ -226,4 +234,4 @@ def test_a_manager_that_loses_its_power_takes_no_worker_with_it() -> None:
         world.start(victim)
         await world.converge(60)
 
-    holds("w", story)
+    assert_no_violations("w", story)

@@ -1,11 +1,11 @@
-"""Stories about locked managers: whatever happens to keys and disks, a key that people have opens every manager."""
+"""Tests autolock: whatever happens to keys and disks, a key that the operators hold unlocks every manager."""
 
 from __future__ import annotations
 
 import pytest
 import trio
 
-from swarm.ca.unlock_key import parse_unlock_key, unlock_key_text
+from swarm.ca.unlock_key import format_unlock_key, parse_unlock_key
 from swarm.model.states import Role
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.network.net import DialError
@@ -20,18 +20,18 @@ from swarm.wire.messages.node import GetNodeStatus, LeaveCluster
 from swarm.wire.routing.links import open_links
 from tests.actors.engine_api.clients import docker
 from tests.actors.web.clients import get
-from tests.sim.intruder import Deaf
-from tests.sim.scenario_helpers import begun, change_node, holds
-from tests.sim.storm.locking import lose_key, rotate, set_autolock
+from tests.sim.intruder import DenyAllHandler
+from tests.sim.scenario_helpers import assert_no_violations, boot_with_web_service, change_node
+from tests.sim.storm.locking import lose_key, rotate_unlock_key, set_autolock
 
 
-def test_a_locked_manager_serves_nothing_and_votes_for_nobody_until_it_has_its_key() -> None:
+def test_locked_manager_neither_serves_nor_votes_until_unlocked() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 4)
+        await boot_with_web_service(world, 3, 1, 4)
         await set_autolock(world, on=True)
         await world.converge(30, stays_s=1)
         for name in ("m2", "m3"):
-            world.nodes[name].on_locked = lambda node: None  # nobody is there
+            world.nodes[name].on_locked = lambda node: None  # no operator enters the key
             await world.crash(name)
             world.start(name)
         await trio.sleep(10)
@@ -47,24 +47,24 @@ def test_a_locked_manager_serves_nothing_and_votes_for_nobody_until_it_has_its_k
                     await inlet.receive()
             assert f"swarm node rm --force {name}" in stays.value.details["hint"]
             with pytest.raises(SwarmError) as refused:
-                await world.ask(name, UnlockNode(unlock_key_text(bytes(32))), to="node")
+                await world.ask(name, UnlockNode(format_unlock_key(bytes(32))), to="node")
             assert refused.value.code is ErrorCode.DENIED
-        assert world.leader is None  # one of three is no majority
-        await world.key_keepers.open(world.nodes["m2"])
-        await world.key_keepers.open(world.nodes["m3"])
+        assert world.leader is None  # one of three is not a majority
+        await world.key_keepers.unlock_manager(world.nodes["m2"])
+        await world.key_keepers.unlock_manager(world.nodes["m3"])
         await world.converge(60)
 
-    holds("locked", story)
+    assert_no_violations("locked", story)
 
 
-def test_a_manager_that_was_off_while_the_key_was_replaced_opens_with_the_old_one_and_follows() -> None:
+def test_manager_down_during_rotation_unlocks_with_old_key_then_adopts_new() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 4)
+        await boot_with_web_service(world, 3, 1, 4)
         await set_autolock(world, on=True)
         await world.converge(30, stays_s=1)
         await world.crash("m3")
         for _ in range(2):
-            await rotate(world)
+            await rotate_unlock_key(world)
         old, _, new = world.key_keepers.keys
         world.key_keepers.keys = [old]
         world.start("m3")
@@ -75,12 +75,12 @@ def test_a_manager_that_was_off_while_the_key_was_replaced_opens_with_the_old_on
         world.start("m3")
         await world.converge(60)
 
-    holds("off while rotated", story)
+    assert_no_violations("off while rotated", story)
 
 
-def test_who_is_promoted_is_locked_and_who_is_demoted_keeps_no_key() -> None:
+def test_promoted_node_is_locked_and_demoted_node_is_unlocked() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 4)
+        await boot_with_web_service(world, 3, 1, 4)
         await set_autolock(world, on=True)
         await change_node(world, "w1", desired_role=Role.MANAGER)
         await world.converge(60, stays_s=1)
@@ -95,15 +95,15 @@ def test_who_is_promoted_is_locked_and_who_is_demoted_keeps_no_key() -> None:
             world.start(name)
         await world.converge(60)
 
-    holds("promoted while locked", story)
+    assert_no_violations("promoted while locked", story)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_manager_dies_at_any_moment_of_a_rotation(seed: int) -> None:
-    """After each change of its files in turn, while keys come and go."""
+def test_manager_crash_at_any_point_of_key_rotation_is_recoverable(seed: int) -> None:
+    """Crashes managers at varying points between their file writes, while unlock keys are created, rotated and removed."""
 
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 2)
+        await boot_with_web_service(world, 3, 1, 2)
         await set_autolock(world, on=True)
         for number in range(12):
             if number % 4 == 3:
@@ -111,7 +111,7 @@ def test_a_manager_dies_at_any_moment_of_a_rotation(seed: int) -> None:
             elif number % 4 == 0:
                 await set_autolock(world, on=True)
             else:
-                await rotate(world)
+                await rotate_unlock_key(world)
             name = f"m{world.entropy.integer(1, 3)}"
             await trio.sleep(world.entropy.uniform(0.0, 0.01))
             await world.crash(name, power=bool(world.entropy.integer(0, 1)))
@@ -119,12 +119,12 @@ def test_a_manager_dies_at_any_moment_of_a_rotation(seed: int) -> None:
             await world.nodes[name].ready.wait()
         await world.converge(120)
 
-    holds(f"dies while rotating {seed}", story)
+    assert_no_violations(f"dies while rotating {seed}", story)
 
 
-def test_a_backup_of_a_locked_cluster_starts_without_a_key_and_is_locked_again() -> None:
+def test_restored_locked_cluster_starts_without_key_and_locks_again() -> None:
     async def story(world: World) -> None:
-        await begun(world, 1, 1, 2)
+        await boot_with_web_service(world, 1, 1, 2)
         await set_autolock(world, on=True)
         await world.converge(30, stays_s=1)
         backup = await world.backup("m1")
@@ -141,12 +141,12 @@ def test_a_backup_of_a_locked_cluster_starts_without_a_key_and_is_locked_again()
         world.start("m1")
         await world.converge(60)
 
-    holds("restored while locked", story)
+    assert_no_violations("restored while locked", story)
 
 
-def test_dockers_client_unlocks_a_manager() -> None:
+def test_docker_client_unlocks_a_manager() -> None:
     async def story(world: World) -> None:
-        await begun(world, 1, 0, 0)
+        await boot_with_web_service(world, 1, 0, 0)
         await set_autolock(world, on=True)
         await world.converge(30, stays_s=1)
         key = (await world.ask("m1", GetUnlockKey())).key
@@ -160,7 +160,7 @@ def test_dockers_client_unlocks_a_manager() -> None:
             assert (await get(world, "m1", "/health")).status == 200
             ready = await get(world, "m1", "/ready")
             assert (ready.status, ready.body) == (503, b"locked: waiting for the unlock key\n")
-            wrong = {"UnlockKey": unlock_key_text(bytes(32))}
+            wrong = {"UnlockKey": format_unlock_key(bytes(32))}
             status, text = await client.refusal("POST", "/swarm/unlock", wrong)
             assert status == 403 and text.startswith("swarm could not be unlocked: invalid key provided")
             status, text = await client.refusal("POST", "/swarm/leave", {}, force=True)
@@ -169,12 +169,12 @@ def test_dockers_client_unlocks_a_manager() -> None:
             assert len(await client.get("/nodes")) == 1, "the same connection leads to the node"
             assert (await client.get("/info"))["Swarm"]["LocalNodeState"] == "active"
 
-    holds("unlocked by docker", story)
+    assert_no_violations("unlocked by docker", story)
 
 
-def test_a_manager_whose_key_is_lost_is_removed_and_joins_anew() -> None:
+def test_manager_with_lost_key_is_removed_and_rejoins() -> None:
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 4)
+        await boot_with_web_service(world, 3, 1, 4)
         await set_autolock(world, on=True)
         await world.converge(30, stays_s=1)
         lost = world.nodes["m2"].node_id
@@ -182,14 +182,14 @@ def test_a_manager_whose_key_is_lost_is_removed_and_joins_anew() -> None:
         await world.converge(120)
         assert world.nodes["m2"].node_id not in ("", lost)
 
-    holds("lost key", story)
+    assert_no_violations("lost key", story)
 
 
-def test_the_last_manager_that_runs_shows_the_key_without_a_leader() -> None:
-    """After a power failure, the others wait for it."""
+def test_last_running_manager_shows_unlock_key_without_a_leader() -> None:
+    """After a power failure, the other managers need that key in order to start."""
 
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 2)
+        await boot_with_web_service(world, 3, 1, 2)
         await set_autolock(world, on=True)
         await world.converge(30, stays_s=1)
         for name in ("m2", "m3"):
@@ -200,12 +200,12 @@ def test_the_last_manager_that_runs_shows_the_key_without_a_leader() -> None:
             world.start(name)
         await world.converge(60)
 
-    holds("key without a leader", story)
+    assert_no_violations("key without a leader", story)
 
 
-def test_a_disk_that_refuses_a_new_data_key_collects_no_further_ones() -> None:
+def test_failed_rekey_retries_with_the_same_data_key() -> None:
     async def story(world: World) -> None:
-        await begun(world, 1, 0, 0)
+        await boot_with_web_service(world, 1, 0, 0)
         machine = world.nodes["m1"].machine
         tried: list[bytes] = []
 
@@ -220,27 +220,27 @@ def test_a_disk_that_refuses_a_new_data_key_collects_no_further_ones() -> None:
         await world.converge(30, stays_s=1)
         assert len(tried) > 3 and len(set(tried)) == 1
 
-    holds("no room for a data key", story)
+    assert_no_violations("no room for a data key", story)
 
 
-def test_a_copy_of_the_disk_from_before_the_lock_is_no_longer_that_manager() -> None:
-    """The key of its certificate lay there in plain text, and the certificate is valid for months."""
+def test_certificate_copied_before_autolock_is_rejected() -> None:
+    """Before autolock, the certificate's private key was on disk in plain text, and the certificate is valid for months."""
 
     async def story(world: World) -> None:
-        await begun(world, 3, 1, 2)
+        await boot_with_web_service(world, 3, 1, 2)
         thief = world.nodes["w1"]
         assert thief.ports is not None
-        stolen = {name: world.nodes[name].actor("node/renewer")._credentials for name in ("m1", "m2", "m3")}
+        stolen = {name: world.nodes[name].find_actor("node/renewer")._credentials for name in ("m1", "m2", "m3")}
         await set_autolock(world, on=True)
         await world.converge(60, stays_s=5)
         for name, credentials in stolen.items():
-            present = world.nodes[name].actor("node/renewer")._credentials
+            present = world.nodes[name].find_actor("node/renewer")._credentials
             assert present.key_pem != credentials.key_pem
             for mine, is_old in ((credentials, True), (present, False)):
                 async with thief.ports.open_net() as net:
                     net.set_credentials(mine)
                     entropy = SeededEntropy(f"thief {name} {is_old}")
-                    async with open_links(net, Deaf(), clock=SimClock(), entropy=entropy) as links:
+                    async with open_links(net, DenyAllHandler(), clock=SimClock(), entropy=entropy) as links:
                         for other in world.nodes.values():
                             if other.name == "w1":
                                 continue
@@ -250,4 +250,4 @@ def test_a_copy_of_the_disk_from_before_the_lock_is_no_longer_that_manager() -> 
                             else:
                                 (await links.dial(other.machine.address, timeout_s=10)).close("done")
 
-    holds("stolen before the lock", story)
+    assert_no_violations("stolen before the lock", story)

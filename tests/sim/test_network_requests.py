@@ -1,4 +1,4 @@
-"""A story about what operators ask of networks at once, through any manager."""
+"""Tests concurrent network requests from operators, sent through any manager."""
 
 from __future__ import annotations
 
@@ -6,20 +6,22 @@ from collections.abc import Awaitable
 
 import trio
 
-from swarm.model.specs import ContainerSpec, NetworkUse, Replicated, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, NetworkAttachment, Replicated, ServiceSpec, TaskSpec
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, GetService, ListRevisions, RemoveService, UpdateService
 from swarm.wire.messages.networks import CreateNetwork, InspectNetwork, ListNetworks, RemoveNetworks
-from tests.sim.scenario_helpers import holds
+from tests.sim.scenario_helpers import assert_no_violations
 
 
-def using(*networks: str) -> ServiceSpec:
-    """No task: what runs on networks has stories of its own."""
-    return ServiceSpec("db", TaskSpec(ContainerSpec("db:1"), networks=tuple(map(NetworkUse, networks))), Replicated(0))
+def make_spec_with_networks(*networks: str) -> ServiceSpec:
+    """Return the spec of a service without tasks. Other scenarios cover tasks that run on networks."""
+    return ServiceSpec(
+        "db", TaskSpec(ContainerSpec("db:1"), networks=tuple(map(NetworkAttachment, networks))), Replicated(0)
+    )
 
 
-async def refusal(asked: Awaitable[object]) -> SwarmError:
+async def expect_error(asked: Awaitable[object]) -> SwarmError:
     try:
         await asked
     except SwarmError as error:
@@ -27,7 +29,7 @@ async def refusal(asked: Awaitable[object]) -> SwarmError:
     raise AssertionError("it was taken")
 
 
-def test_networks_that_are_made_at_once_share_nothing_and_stay_while_they_are_used() -> None:
+def test_concurrent_networks_get_distinct_subnets_and_used_ones_are_kept() -> None:
     async def story(world: World) -> None:
         await world.boot(3, 0)
         refused: list[SwarmError] = []
@@ -47,19 +49,21 @@ def test_networks_that_are_made_at_once_share_nothing_and_stay_while_they_are_us
         assert len({network.subnet for network in made}) == len({network.subnet_ipv6 for network in made}) == 4
 
         for plan_only in (True, False):
-            error = await refusal(world.ask("m1", CreateService(using("b", "no"), plan_only=plan_only)))
+            error = await expect_error(
+                world.ask("m1", CreateService(make_spec_with_networks("b", "no"), plan_only=plan_only))
+            )
             assert error.code is ErrorCode.NOT_FOUND and error.details["hint"] == "swarm network create no"
-        await world.ask("m1", CreateService(using("b")))
-        error = await refusal(world.ask("m3", RemoveNetworks(("c", "b"))))
+        await world.ask("m1", CreateService(make_spec_with_networks("b")))
+        error = await expect_error(world.ask("m3", RemoveNetworks(("c", "b"))))
         assert error.code is ErrorCode.PRECONDITION and "service db" in error.text
         assert [it.name for it in (await world.ask("m1", InspectNetwork("b"))).services] == ["db"]
 
         service = (await world.ask("m1", GetService("db"))).service
-        await world.ask("m1", UpdateService(service.id, service.version, using("c")))
+        await world.ask("m1", UpdateService(service.id, service.version, make_spec_with_networks("c")))
         (newest, _) = await world.ask("m1", ListRevisions("db"))
         assert newest.note == "network b removed, network c added"
         await world.ask("m1", RemoveService("db"))
         await world.ask("m3", RemoveNetworks(("b", "c")))
         assert len(await world.ask("m1", ListNetworks())) == 2
 
-    holds("networks", story)
+    assert_no_violations("networks", story)

@@ -1,6 +1,6 @@
-"""Stories with a plot about networks: names and peers are right on every node after all that happens to a cluster.
+"""Tests networks in scripted scenarios: DNS names and peers are correct on every node after every change and fault.
 
-The checkers compare what each machine has, and what its names resolve to, with the stored tasks.
+The checkers compare each machine's network state, and what its names resolve to, with the stored tasks.
 """
 
 from __future__ import annotations
@@ -11,48 +11,56 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.networks.networks import LINGER_S
+from swarm.actors.networks.networks import UNUSED_NETWORK_LINGER_S
 from swarm.actors.store.messages import ProposeChanges
 from swarm.executors.base import Exit, TemporaryError
 from swarm.model.addresses.networks_ipv6 import is_ipv6
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.changes import Change, Create, Delete, Kind, Update
 from swarm.model.ids import NodeNumber, Version
 from swarm.model.objects import Network
-from swarm.model.specs import ContainerSpec, NetworkUse, ServiceSpec
+from swarm.model.specs import ContainerSpec, NetworkAttachment, ServiceSpec
 from swarm.model.states import EndpointMode
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import draw_faults, heal
-from swarm.testing.sim.containers import ContainerController, SimulatedContainers, simulated_containers
-from swarm.testing.sim_node import leader_of
+from swarm.testing.sim.containers import SimulatedContainerController, SimulatedContainers, simulated_containers
+from swarm.testing.sim_node import find_leader
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, RemoveService
-from tests.sim.scenario_helpers import change, holds, is_updated, spec_of, until_done
+from tests.sim.scenario_helpers import (
+    assert_no_violations,
+    is_updated,
+    make_web_spec,
+    retry_until_done,
+    update_web_service,
+)
 
 BACKEND = Network("backend", 1, "10.64.0.0/16", subnet_ipv6="fd12:3456:789a:1::/64")
 
 
-def on_network(name: str, replicas: int, *words: str, network: str = "backend") -> ServiceSpec:
-    spec = spec_of(replicas)
-    task = evolve(spec.task, runtime=ContainerSpec("image", command=words), networks=(NetworkUse(network, ("alias",)),))
+def make_networked_spec(name: str, replicas: int, *words: str, network: str = "backend") -> ServiceSpec:
+    spec = make_web_spec(replicas)
+    task = evolve(
+        spec.task, runtime=ContainerSpec("image", command=words), networks=(NetworkAttachment(network, ("alias",)),)
+    )
     return evolve(spec, name=name, task=task)
 
 
-def with_address(name: str, replicas: int) -> ServiceSpec:
-    return evolve(on_network(name, replicas), endpoint_mode=EndpointMode.VIP)
+def make_vip_spec(name: str, replicas: int) -> ServiceSpec:
+    return evolve(make_networked_spec(name, replicas), endpoint_mode=EndpointMode.VIP)
 
 
 async def write(world: World, *changes: Change) -> None:
     leader = world.leader
     if leader is None:
         raise SwarmError(ErrorCode.NOT_LEADER, "nobody leads")
-    (refusal,) = await leader.actor("node/manager/store").ref.ask(ProposeChanges((changes,)), timeout_s=10.0)
+    (refusal,) = await leader.find_actor("node/manager/store").ref.ask(ProposeChanges((changes,)), timeout_s=10.0)
     if refusal is not None:
         raise SwarmError(ErrorCode.PRECONDITION, refusal.text)
 
 
 async def boot(world: World, managers: int, workers: int, *networks: Network) -> None:
-    """A cluster with networks, whose nodes have their numbers."""
+    """Boot a cluster, create its networks, and assign the node numbers."""
     world.executors = simulated_containers
     await world.boot(managers, workers)
     await write(world, *map(Create, networks or (BACKEND,)))
@@ -66,72 +74,74 @@ async def number_nodes(world: World) -> None:
                 highest = max(other.number for other in world.checkers.store.nodes())
                 await write(world, Update(evolve(node, number=NodeNumber(highest + 1))))
 
-    await until_done(world, number)
+    await retry_until_done(world, number)
 
 
-def version_of(world: World, network: str) -> Version:
-    found = world.checkers.store.networks.named(network)
+def get_network_version(world: World, network: str) -> Version:
+    found = world.checkers.store.networks.get_by_name(network)
     assert found is not None
     return found.version
 
 
 def lookup(world: World, node: str, name: str, network: str = "backend") -> tuple[str, ...] | None:
-    """The IPv4 addresses that a container on that machine is told. The checkers compare those of IPv6 too."""
+    """Return the IPv4 addresses that a container on this node resolves the name to. The checkers also compare the IPv6
+    addresses.
+    """
     tables = tuple(world.nodes[node].machine.tasks.bridges.answering.values())
     found = tables[0].lookup(network, name) if tables else None
     return None if found is None else tuple([address for address in found if not is_ipv6(address)])
 
 
-def test_a_service_is_found_by_its_names_through_updates_scaling_and_its_end() -> None:
+def test_service_names_resolve_through_update_scale_and_removal() -> None:
     async def story(world: World) -> None:
         await boot(world, 3, 2)
-        web = (await world.ask("m1", CreateService(on_network("web", 6)))).service
-        await world.ask("m1", CreateService(on_network("db", 5)))
+        web = (await world.ask("m1", CreateService(make_networked_spec("web", 6)))).service
+        await world.ask("m1", CreateService(make_networked_spec("db", 5)))
         await world.converge(60, stays_s=1)
         assert lookup(world, "w1", "WEB") == lookup(world, "w1", "tasks.web") == lookup(world, "w2", "web")
         assert [len(lookup(world, "w1", name) or ()) for name in ("web", "web.2", "alias")] == [6, 1, 11]
         assert lookup(world, "w1", "web.9") == () and lookup(world, "w1", "example.org") is None
-        await change(world, on_network("web", 4, "newer"))
+        await update_web_service(world, make_networked_spec("web", 4, "newer"))
         await world.converge(60, stays_s=1)
         assert is_updated(world)
         await world.ask("m1", RemoveService(web.id))
         await world.converge(60, stays_s=1)
         assert lookup(world, "w1", "web") is None and lookup(world, "w1", "alias") == lookup(world, "w1", "db")
 
-    holds("names", story)
+    assert_no_violations("names", story)
 
 
-def test_a_service_with_an_address_is_one_name_for_whichever_tasks_run() -> None:
+def test_vip_service_keeps_one_address_while_its_tasks_change() -> None:
     async def story(world: World) -> None:
         await boot(world, 3, 2)
-        await world.ask("m1", CreateService(with_address("web", 5)))
+        await world.ask("m1", CreateService(make_vip_spec("web", 5)))
         await world.converge(60, stays_s=1)
         (address,) = lookup(world, "w1", "web") or ()
         assert address.startswith("10.64.0.") and lookup(world, "w2", "alias") == (address,)
         assert len(lookup(world, "w1", "tasks.web") or ()) == 5
         for replicas in (2, 0, 5):
-            await change(world, with_address("web", replicas))
+            await update_web_service(world, make_vip_spec("web", replicas))
             await world.converge(60, stays_s=1)
             assert lookup(world, "m1", "web") in ((address,), None), "None: no task there, so no network"
-        await change(world, evolve(with_address("web", 5), endpoint_mode=EndpointMode.DNSRR))
+        await update_web_service(world, evolve(make_vip_spec("web", 5), endpoint_mode=EndpointMode.DNSRR))
         await world.converge(60, stays_s=1)
         assert len(lookup(world, "w1", "web") or ()) == 5
 
-    holds("address", story)
+    assert_no_violations("address", story)
 
 
 @pytest.mark.parametrize(("work_s", "loses_leader"), [(0.0, False), (3.0, False), (0.0, True)])
-def test_a_task_has_left_all_names_and_addresses_before_it_gets_its_stop_signal(
+def test_task_leaves_dns_and_load_balancing_before_its_stop_signal(
     work_s: float, loses_leader: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also if one node is slow to change its packet tables, and if one finds a new leader late."""
+    """This also holds if one node is slow to update its packet tables, or is late to find a new leader."""
 
     async def story(world: World) -> None:
         signalled: list[str] = []
         lost: set[str] = set()
-        shutdown = ContainerController.shutdown
+        shutdown = SimulatedContainerController.shutdown
 
-        async def checked(controller: ContainerController) -> Exit:
+        async def checked(controller: SimulatedContainerController) -> Exit:
             machine, id = controller._machine, controller._workload.task_id
             if id in machine.tasks and machine.tasks[id].is_running:
                 signalled.append(id)
@@ -142,14 +152,14 @@ def test_a_task_has_left_all_names_and_addresses_before_it_gets_its_stop_signal(
                         assert address.address not in chain(*bridge.services.values()), f"{name} still leads to it"
             return await shutdown(controller)
 
-        monkeypatch.setattr(ContainerController, "shutdown", checked)
+        monkeypatch.setattr(SimulatedContainerController, "shutdown", checked)
         await boot(world, 3, 2)
         world.nodes["w1"].machine.tasks.bridges.work_s = work_s
-        await world.ask("m1", CreateService(with_address("web", 5)))
+        await world.ask("m1", CreateService(make_vip_spec("web", 5)))
         await world.converge(60, stays_s=1)
-        await change(world, evolve(on_network("web", 5, "newer"), endpoint_mode=EndpointMode.VIP))
+        await update_web_service(world, evolve(make_networked_spec("web", 5, "newer"), endpoint_mode=EndpointMode.VIP))
         if loses_leader:
-            leader = leader_of(world.nodes.values())
+            leader = find_leader(world.nodes.values())
             assert leader is not None
             lost.add(leader.machine.name)
             late = [("w1", name) for name in ("m1", "m2", "m3")]
@@ -164,14 +174,14 @@ def test_a_task_has_left_all_names_and_addresses_before_it_gets_its_stop_signal(
         await world.converge(90, stays_s=1)
         assert len(set(signalled)) == 5
 
-    holds("farewell", story)
+    assert_no_violations("farewell", story)
 
 
-def test_names_work_while_no_manager_is_there_after_a_restart_too() -> None:
+def test_names_resolve_without_managers_even_after_a_restart() -> None:
     async def story(world: World) -> None:
         await boot(world, 3, 2)
-        await world.ask("m1", CreateService(on_network("web", 5)))
-        await world.converge(60, stays_s=12)  # what was told is on disk
+        await world.ask("m1", CreateService(make_networked_spec("web", 5)))
+        await world.converge(60, stays_s=12)  # long enough for the received names to be persisted
         addresses = lookup(world, "w1", "web")
         bridges = world.nodes["w1"].machine.tasks.bridges
         before = {number: evolve(bridge) for number, bridge in bridges.by_number.items()}
@@ -187,13 +197,13 @@ def test_names_work_while_no_manager_is_there_after_a_restart_too() -> None:
             world.start(name)
         await world.converge(120)
 
-    holds("alone", story)
+    assert_no_violations("alone", story)
 
 
-def test_a_node_that_is_lost_leaves_the_names_and_comes_back_to_them() -> None:
+def test_tasks_of_a_lost_node_leave_dns_and_return_with_it() -> None:
     async def story(world: World) -> None:
         await boot(world, 1, 3)
-        await world.ask("m1", CreateService(evolve(on_network("web", 4), replace_after_s=600)))
+        await world.ask("m1", CreateService(evolve(make_networked_spec("web", 4), replace_after_s=600)))
         await world.converge(60, stays_s=1)
         await world.crash("w1")
         await trio.sleep(30)
@@ -202,43 +212,43 @@ def test_a_node_that_is_lost_leaves_the_names_and_comes_back_to_them() -> None:
         await world.converge(60, stays_s=1)
         assert len(lookup(world, "w2", "web") or ()) == 4
 
-    holds("lost", story)
+    assert_no_violations("lost", story)
 
 
-def test_a_network_leaves_a_node_some_time_after_its_last_task_and_one_of_the_same_name_is_another() -> None:
+def test_unused_network_lingers_on_node_and_recreated_network_is_distinct() -> None:
     async def story(world: World) -> None:
         await boot(world, 1, 2, BACKEND, Network("other", 2, "10.65.0.0/16"))
         machines = [node.machine.tasks for node in world.nodes.values()]
-        web = (await world.ask("m1", CreateService(on_network("web", 3)))).service
-        await world.ask("m1", CreateService(evolve(on_network("db", 3, network="other"))))
+        web = (await world.ask("m1", CreateService(make_networked_spec("web", 3)))).service
+        await world.ask("m1", CreateService(evolve(make_networked_spec("db", 3, network="other"))))
         await world.converge(60, stays_s=1)
         assert [sorted(machine.bridges.by_number) for machine in machines] == [[1, 2]] * 3
         await world.ask("m1", RemoveService(web.id))
         await world.converge(60, stays_s=1)
-        await write(world, Delete(Kind.NETWORK, "backend", version_of(world, "backend")))
+        await write(world, Delete(Kind.NETWORK, "backend", get_network_version(world, "backend")))
         await write(world, Create(Network("backend", 3, "10.66.0.0/16")))
-        await world.ask("m1", CreateService(on_network("web", 3)))
+        await world.ask("m1", CreateService(make_networked_spec("web", 3)))
         await world.converge(60, stays_s=1)
         assert [sorted(machine.bridges.by_number) for machine in machines] == [[2, 3]] * 3
         await world.ask("m1", RemoveService("web"))
-        await world.converge(60, stays_s=LINGER_S + 1)
+        await world.converge(60, stays_s=UNUSED_NETWORK_LINGER_S + 1)
         assert [sorted(machine.bridges.by_number) for machine in machines] == [[2]] * 3
 
-    holds("another", story)
+    assert_no_violations("another", story)
 
 
-def test_a_task_says_for_which_network_it_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_task_status_names_the_network_it_waits_for(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(world: World) -> None:
         connect, refusing = SimulatedContainers.connect, ["no module vxlan"]
 
-        async def refused(executor: SimulatedContainers, place: NetworkPlace, peers: frozenset[str]) -> None:
+        async def refused(executor: SimulatedContainers, place: NodeNetwork, peers: frozenset[str]) -> None:
             for text in refusing:
                 raise TemporaryError(text)
             await connect(executor, place, peers)
 
         monkeypatch.setattr(SimulatedContainers, "connect", refused)
         await boot(world, 1, 0)
-        web = (await world.ask("m1", CreateService(on_network("web", 1)))).service
+        web = (await world.ask("m1", CreateService(make_networked_spec("web", 1)))).service
         await trio.sleep(20)
         (task,) = world.checkers.store.tasks_of_service(web.id)
         assert (task.status.state.name, task.status.error) == (
@@ -248,15 +258,15 @@ def test_a_task_says_for_which_network_it_waits(monkeypatch: pytest.MonkeyPatch)
         refusing.clear()
         await world.converge(31, stays_s=1)
 
-    holds("waits", story)
+    assert_no_violations("waits", story)
 
 
 @pytest.mark.parametrize("seed", ["1", "2", "3"])
-def test_names_and_peers_are_right_everywhere_once_faults_have_ended(seed: str) -> None:
+def test_names_and_peers_converge_on_all_nodes_after_faults(seed: str) -> None:
     async def story(world: World) -> None:
         await boot(world, 3, 3)
-        await world.ask("m1", CreateService(on_network("web", 8)))
-        await world.ask("m1", CreateService(with_address("db", 2)))
+        await world.ask("m1", CreateService(make_networked_spec("web", 8)))
+        await world.ask("m1", CreateService(make_vip_spec("db", 2)))
         await world.converge(60, stays_s=1)
         with trio.move_on_after(60):
             await draw_faults(world)
@@ -264,4 +274,4 @@ def test_names_and_peers_are_right_everywhere_once_faults_have_ended(seed: str) 
         await number_nodes(world)
         await world.converge(240)
 
-    holds(f"faults {seed}", story)
+    assert_no_violations(f"faults {seed}", story)

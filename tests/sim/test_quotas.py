@@ -1,23 +1,23 @@
-"""A quota holds against concurrent requests, on any manager and after a leader change."""
+"""Tests that a quota is enforced against concurrent requests, on any manager and after a leader change."""
 
 from __future__ import annotations
 
 import trio
 
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
-from swarm.model.users import Access, Quota
+from swarm.model.users import Quota, UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.users import WritePerson
+from swarm.wire.messages.users import WriteUser
 from tests.actors.engine_api.users.laptops import log_in
-from tests.sim.scenario_helpers import holds, leader_of
+from tests.sim.scenario_helpers import assert_no_violations, get_leader_name
 
 
 async def race_for_the_quota(world):
     await world.boot(managers=3, workers=0)
-    laptop = await log_in(world, "anna", Access.DEPLOYER, "shop")
-    await world.ask("m1", WritePerson("anna", is_new=False, invites=False, quota=Quota(tasks=2)), to="people")
-    former = leader_of(world)
+    laptop = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
+    await world.ask("m1", WriteUser("anna", is_new=False, invites=False, quota=Quota(tasks=2)), to="people")
+    former = get_leader_name(world)
     await world.stop(former)
     await trio.sleep(15)
     world.start(former)
@@ -38,4 +38,4 @@ async def race_for_the_quota(world):
 
 
 def test_concurrent_requests_cannot_exceed_the_quota_after_a_leader_change():
-    holds("1", race_for_the_quota)
+    assert_no_violations("1", race_for_the_quota)

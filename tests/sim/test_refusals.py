@@ -1,4 +1,4 @@
-"""Refusals that arise after a request has passed the gate reach the user as refusals."""
+"""Tests that denials raised after a request has passed the initial authorization check still reach the user as denials."""
 
 from __future__ import annotations
 
@@ -8,36 +8,36 @@ import pytest
 import trio
 
 from swarm.actors.exec import exec
-from swarm.executors.exec import Program
-from swarm.model.users import Access
+from swarm.executors.exec import ExecSpec
+from swarm.model.users import UserRole
 from swarm.plan.requests import services as writes
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import run_world
 from swarm.wire.messages.control import CreateService, FollowLogs
 from swarm.wire.messages.events import FollowEvents
-from swarm.wire.messages.exec import RunProgram
-from swarm.wire.messages.users import RemovePeople, WritePerson
+from swarm.wire.messages.exec import RunExec
+from swarm.wire.messages.users import RemoveUsers, WriteUser
 from tests.actors.engine_api.users.laptops import log_in
 from tests.sim.test_audit import build_spec
 
 
-def test_exec_is_refused_if_the_name_comes_to_mean_another_stacks_task(monkeypatch):
+def test_exec_is_denied_if_the_name_resolves_to_a_task_of_another_stack(monkeypatch):
     async def story(world):
         await world.boot(managers=1, workers=0)
         for name in ("shop_web", "blog_web"):
             await world.ask("m1", CreateService(build_spec(name)))
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         await trio.sleep(10)
         async with anna.link() as link:
             with pytest.raises(SwarmError, match="blog_web") as refused:
-                async with link.stream(RunProgram("shop_web", Program(("id",)), "s")) as inlet:
+                async with link.stream(RunExec("shop_web", ExecSpec(("id",)), "s")) as inlet:
                     await anext(aiter(inlet))
         assert refused.value.code is ErrorCode.DENIED
 
     def find_foreign_task(view, name, node):
-        return next(iter(view.tasks_of_service(view.service_named("blog_web").id)))
+        return next(iter(view.tasks_of_service(view.get_service_by_name("blog_web").id)))
 
-    monkeypatch.setattr(exec, "task_named", find_foreign_task)
+    monkeypatch.setattr(exec, "resolve_exec_task", find_foreign_task)
     assert run_world("1", story).violations == []
 
 
@@ -55,9 +55,9 @@ def test_refusal_inside_an_exception_group_is_not_reported_as_a_bug(monkeypatch)
     assert run_world("1", story).violations == []
 
 
-@pytest.mark.parametrize("change", [RemovePeople(("anna",)), WritePerson("anna", is_new=False, revokes=True)])
+@pytest.mark.parametrize("change", [RemoveUsers(("anna",)), WriteUser("anna", is_new=False, revokes=True)])
 @pytest.mark.parametrize(
-    "stream", [RunProgram("shop_web", Program(("sh",)), "s"), FollowLogs("shop_web", follow=True), FollowEvents()]
+    "stream", [RunExec("shop_web", ExecSpec(("sh",)), "s"), FollowLogs("shop_web", follow=True), FollowEvents()]
 )
 def test_revocation_ends_open_streams_within_a_second(monkeypatch, change, stream):
     async def run_forever(*arguments):
@@ -66,7 +66,7 @@ def test_revocation_ends_open_streams_within_a_second(monkeypatch, change, strea
     async def story(world):
         await world.boot(managers=2, workers=0)
         await world.ask("m1", CreateService(build_spec("shop_web")))
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         await trio.sleep(1)  # until the follower knows the login
         ended = trio.Event()
 
@@ -86,5 +86,5 @@ def test_revocation_ends_open_streams_within_a_second(monkeypatch, change, strea
             await trio.sleep(1)
             assert ended.is_set()
 
-    monkeypatch.setattr(exec.Exec, "_run", run_forever)
+    monkeypatch.setattr(exec.ExecRelay, "_route_exec", run_forever)
     assert run_world("1", story).violations == []

@@ -1,4 +1,4 @@
-"""What the clients of a story were told is judged in every story; one in which it cannot be does not pass."""
+"""Tests that the client history is checked in every scenario, and that a scenario fails if its history cannot be checked."""
 
 from __future__ import annotations
 
@@ -7,28 +7,28 @@ from typing import Any
 import pytest
 import trio
 
-from swarm.testing.checks.linearizable import TooHard
+from swarm.testing.checks.linearizable import SearchLimitExceeded
 from tests.sim.runner import Setting
 from tests.sim.storm import registers
 
 BRIEF = Setting(1, 0, 0.2)
 
 
-def test_a_brief_story_has_something_to_judge() -> None:
+def test_brief_scenario_has_a_history_to_check() -> None:
     outcome = BRIEF.run("1")
     assert outcome.violations == []
     assert outcome.probes["operations judged"]
 
 
-def test_a_history_that_is_too_hard_to_judge_does_not_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_too_hard_to_check_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     def gives_up(history: Any) -> None:
-        raise TooHard("2 steps")
+        raise SearchLimitExceeded("2 steps")
 
-    monkeypatch.setattr(registers, "check", gives_up)
+    monkeypatch.setattr(registers, "find_linearizability_violation", gives_up)
     assert "too hard to judge: 2 steps" in BRIEF.run("1").violations[0]
 
 
-def test_a_story_without_answered_clients_does_not_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scenario_without_client_replies_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     async def silent(self: Any, world: Any, name: str) -> None:
         await trio.sleep_forever()
 

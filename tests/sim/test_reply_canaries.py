@@ -10,18 +10,18 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.control.api import LOGIN_DROPPED
-from swarm.actors.control.user_permissions import RULES
-from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
+from swarm.actors.control.api import CREDENTIALS_DROPPED_WARNING
+from swarm.actors.control.user_permissions import PERMISSION_RULES
+from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
-from swarm.executors.exec import Program
-from swarm.model.hidden import get_login
+from swarm.executors.exec import ExecSpec
+from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Service
 from swarm.model.specs import (
     ContainerSpec,
-    DriverVolumeSpec,
-    FileUse,
+    CsiVolumeSpec,
+    FileReference,
     Mount,
     Replicated,
     ReplicatedJob,
@@ -29,15 +29,15 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import Availability, FileKind
-from swarm.model.users import Access
+from swarm.model.users import UserRole
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
-from swarm.testing.executor import Script, SimulatedMachine
+from swarm.testing.executor import SimulatedMachine, TaskScript
 from swarm.testing.sim.machine import SimClock, SimMachine
 from swarm.testing.sim.ports import SimPorts
 from swarm.testing.world import World
-from swarm.wire.codec import declaration, encode_reply
+from swarm.wire.codec import encode_reply, get_declaration
 from swarm.wire.messages import (
     control,
     cron_runs,
@@ -61,21 +61,21 @@ from swarm.wire.messages import (
 from swarm.wire.messages.docker import ConnectDocker
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import open_links
-from tests.sim.intruder import Deaf
-from tests.sim.scenario_helpers import holds
-from tests.sim.storm.features.base import actor_of
+from tests.sim.intruder import DenyAllHandler
+from tests.sim.scenario_helpers import assert_no_violations
+from tests.sim.storm.features.base import get_target_actor
 from tests.sim.storm.features.users import _WithCertificate
 from tests.sim.test_networks import simulated_containers
 
 SECRET, CONFIG = FileKind.SECRET, FileKind.CONFIG
 LOGIN = "canary-login"
 CANARIES = {"bank_canary_key", "bank_canary_old", "bank_canary_csi", "canary-password", LOGIN}
-BANK_KEY = FileUse(SECRET, "bank_canary_key")
+BANK_KEY = FileReference(SECRET, "bank_canary_key")
 SHARE = {"type": "cifs", "device": "//nas/x", "o": "addr=nas"}
 STREAM_S = 20.0
 
 
-def make_spec(name: str, *files: FileUse, mounts: tuple[Mount, ...] = ()) -> ServiceSpec:
+def make_spec(name: str, *files: FileReference, mounts: tuple[Mount, ...] = ()) -> ServiceSpec:
     runtime = ContainerSpec("registry.example/app", registry_auth=LOGIN, mounts=mounts)
     return ServiceSpec(name, TaskSpec(runtime, files=files))
 
@@ -85,29 +85,29 @@ def change_task(spec: ServiceSpec, **fields: Any) -> ServiceSpec:
 
 
 async def ask_as_admin(world: World, request: Request[Any]) -> Any:
-    return await world.ask("m1", request, to=actor_of(request))
+    return await world.ask("m1", request, to=get_target_actor(request))
 
 
 def get_service(world: World, name: str) -> Service:
-    service = world.checkers.store.service_named(name)
+    service = world.checkers.store.get_service_by_name(name)
     assert service is not None
     return service
 
 
 @asynccontextmanager
-async def log_in(world: World, access: Access) -> AsyncIterator[Link]:
+async def log_in(world: World, access: UserRole) -> AsyncIterator[Link]:
     """Add a user, and connect from their machine to the manager that is not the leader."""
-    name, stacks = access.name.lower(), ("shop",) if access is Access.DEPLOYER else ()
-    invitation = await ask_as_admin(world, users.WritePerson(name, access, stacks))
+    name, stacks = access.name.lower(), ("shop",) if access is UserRole.DEPLOYER else ()
+    invitation = await ask_as_admin(world, users.WriteUser(name, access, stacks))
     entropy, clock = SeededEntropy(name), world.nodes["m1"].machine.clock
-    key = new_key(entropy.bytes(KEY_RANDOM_BYTES))
-    issued = await ask_as_admin(world, users.LogIn(invitation.token, make_request(key)))
+    key = generate_key(entropy.bytes(KEY_RANDOM_BYTES))
+    issued = await ask_as_admin(world, users.LogIn(invitation.token, create_csr(key)))
     await trio.sleep(1)
     laptop = SimMachine(name, entropy, SimulatedMachine(), SimClock(clock.skew_s, clock.epoch_s))
     ports = SimPorts(laptop, world.network, world.level)
     async with (
         ports.open_net() as net,
-        open_links(_WithCertificate(net), Deaf(), clock=ports.clock, entropy=ports.entropy) as links,
+        open_links(_WithCertificate(net), DenyAllHandler(), clock=ports.clock, entropy=ports.entropy) as links,
     ):
         net.set_credentials(Credentials(issued.pem, key, issued.root_pem))
         yield await links.dial(world.nodes["m2"].machine.address, anonymous=True, timeout_s=5)
@@ -117,23 +117,23 @@ async def plant_canaries(world: World) -> None:
     """Create the stacks `bank` and `shop`. An admin has attached a login and secrets of `bank` to `shop_web`."""
     error = "secret bank_canary_key cannot be given to its task; mount data: user=b,password=canary-password"
     world.executors = simulated_containers
-    world.script = lambda workload: Script(prepare_error=error if workload.spec.name == "bank_failing" else "")
+    world.script = lambda workload: TaskScript(prepare_error=error if workload.spec.name == "bank_failing" else "")
     await world.boot(2, 0)
     for name in ("bank_canary_key", "bank_canary_old", "bank_canary_csi", "shop_key"):
         await ask_as_admin(world, secrets.CreateFile(SECRET, name, b"username=u\npassword=p"))
     await ask_as_admin(world, secrets.CreateFile(CONFIG, "shop_conf", b"one"))
     await ask_as_admin(world, networks.CreateNetwork("bank_net"))
-    disk = DriverVolumeSpec(
+    disk = CsiVolumeSpec(
         "bank_disk", "disk", secrets={"key": "bank_canary_csi"}, mount_options=("password=canary-password",)
     )
-    await ask_as_admin(world, csi_volumes.CreateDriverVolume(disk))
+    await ask_as_admin(world, csi_volumes.CreateCsiVolume(disk))
     share = Mount("/share", driver_options={**SHARE, "credentials": BANK_KEY.name})
     inline = Mount("/inline", "bank_data", driver_options={**SHARE, "o": "addr=nas,password=canary-password"})
-    old = FileUse(SECRET, "bank_canary_old")
+    old = FileReference(SECRET, "bank_canary_old")
     for spec in (
         make_spec("bank_web", BANK_KEY, old, mounts=(share, inline)),
         make_spec("bank_failing", BANK_KEY),
-        make_spec("shop_web", BANK_KEY, old, FileUse(CONFIG, "shop_conf"), mounts=(share,)),
+        make_spec("shop_web", BANK_KEY, old, FileReference(CONFIG, "shop_conf"), mounts=(share,)),
         evolve(make_spec("shop_job", BANK_KEY), mode=ReplicatedJob()),
     ):
         await ask_as_admin(world, control.CreateService(spec))
@@ -152,7 +152,7 @@ async def plant_canaries(world: World) -> None:
 def list_reads(world: World) -> Iterator[Any]:
     store, node_id = world.checkers.store, world.nodes["m2"].node_id
     yield from (users.WhoAmI(), node.GetNodeStatus(), control.GetCluster(), roots.GetRoot(), control.ListNodes())
-    yield users.RenewLogin(make_request(new_key(bytes(range(KEY_RANDOM_BYTES)))))
+    yield users.RenewLogin(create_csr(generate_key(bytes(range(KEY_RANDOM_BYTES)))))
     yield from (control.GetNode(node_id), control.WatchDrain(node_id), control.ListServices(), control.ListTasks())
     for service in store.services():
         name = service.spec.name
@@ -161,7 +161,7 @@ def list_reads(world: World) -> Iterator[Any]:
         yield from (control.GetTask(task.id) for task in [*store.tasks_of_service(service.id)][:1])
     yield from (names.GetNames(what) for what in ("service", "secret", "config", "volume"))
     yield from (events.FollowEvents(since=Instant(1.0)), overview.WatchCluster(), doctor.ExamineCluster())
-    yield from (what_if.Foresee(lost=(node_id,)), rebalance.PlanMoves(), images.ListImages(), usage.GetUsage(()))
+    yield from (what_if.RunWhatIf(lost=(node_id,)), rebalance.PlanRebalance(), images.ListImages(), usage.GetUsage(()))
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
     yield from (secrets.ListFiles(SECRET), secrets.ListFiles(CONFIG), secrets.InspectFile(SECRET, "shop_key"))
@@ -170,18 +170,18 @@ def list_reads(world: World) -> Iterator[Any]:
 
 def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
     """Yield a deployer's requests. `visible` is the spec of `shop_web` as they read it."""
-    clashing = change_task(visible, files=(FileUse(CONFIG, "shop_conf", target="/run/secrets"),))
+    clashing = change_task(visible, files=(FileReference(CONFIG, "shop_conf", target="/run/secrets"),))
     for spec in (evolve(visible, mode=Replicated(2)), clashing):
         for plan_only in (True, False):
             service = get_service(world, "shop_web")
             yield control.UpdateService(service.id, service.version, spec, plan_only)
     yield control.CreateService(ServiceSpec("shop_new", TaskSpec(ContainerSpec("app"))))
     yield from (control.RollbackService("shop_web"), control.RollbackService("shop_web", RevisionNumber(1)))
-    yield from (cron_runs.StartRun("shop_job"), exec.RunProgram("shop_web", Program(("true",)), "session"))
+    yield from (cron_runs.StartJobRun("shop_job"), exec.RunExec("shop_web", ExecSpec(("true",)), "session"))
     yield from (networks.CreateNetwork("shop_net"), networks.RemoveNetworks(("shop_net",)))
-    yield volumes.SetCopies("shop_data", 1, may_create=True)
-    yield csi_volumes.CreateDriverVolume(DriverVolumeSpec("shop_disk", "disk"))
-    yield csi_volumes.UpdateDriverVolume("shop_disk", Availability.PAUSE)
+    yield volumes.SetVolumeReplication("shop_data", 1, may_create=True)
+    yield csi_volumes.CreateCsiVolume(CsiVolumeSpec("shop_disk", "disk"))
+    yield csi_volumes.UpdateCsiVolume("shop_disk", Availability.PAUSE)
     yield volumes.RemoveVolumes(("shop_disk",), force=True)
     yield secrets.CreateFile(SECRET, "shop_new", b"new")
     yield from (secrets.UpdateFile(CONFIG, "shop_conf", b"two", plan_only=plan) for plan in (True, False))
@@ -190,7 +190,7 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
 
 async def receive_all(link: Link, message: Any) -> bytes:
     """Return the encoded reply, or the items of a stream, followed by the error if there is one."""
-    ref, declared, received = link.ref(actor_of(message)), declaration(message), b""
+    ref, declared, received = link.ref(get_target_actor(message)), get_declaration(message), b""
     try:
         if isinstance(message, Request):
             return encode_reply(declared, await ref.ask(message, timeout_s=30))
@@ -204,9 +204,9 @@ async def receive_all(link: Link, message: Any) -> bytes:
     return received
 
 
-@pytest.mark.parametrize("access", list(Access), ids=lambda access: access.name.lower())
-def test_no_reply_contains_a_canary(access: Access) -> None:
-    """The admin is the control: they must find every canary."""
+@pytest.mark.parametrize("access", list(UserRole), ids=lambda access: access.name.lower())
+def test_no_reply_contains_a_canary(access: UserRole) -> None:
+    """The admin case is the control: an admin must find every canary."""
     leaks: set[tuple[str, str]] = set()
     sent: set[type] = set()
 
@@ -219,7 +219,7 @@ def test_no_reply_contains_a_canary(access: Access) -> None:
             "worker token": cluster.tokens.worker.encode(),
             "manager token": cluster.tokens.manager.encode(),
         }
-        canaries = {canary: canary.encode() for canary in CANARIES} | ({} if access is Access.ADMIN else keys)
+        canaries = {canary: canary.encode() for canary in CANARIES} | ({} if access is UserRole.ADMIN else keys)
         async with log_in(world, access) as link:
             visible = (await link.ref("control").ask(control.GetService("shop_web"), timeout_s=30)).service.spec
             for messages in (list_reads(world), list_writes(world, visible)):
@@ -228,21 +228,23 @@ def test_no_reply_contains_a_canary(access: Access) -> None:
                     sent.add(type(message))
                     leaks.update((type(message).__name__, name) for name, data in canaries.items() if data in received)
 
-    holds("canaries", story)
-    assert sent >= {cls for cls, rule in RULES.items() if rule.access < Access.ADMIN}, "add new messages to this test"
-    if access is Access.ADMIN:
+    assert_no_violations("canaries", story)
+    assert sent >= {cls for cls, rule in PERMISSION_RULES.items() if rule.access < UserRole.ADMIN}, (
+        "add new messages to this test"
+    )
+    if access is UserRole.ADMIN:
         assert {name for _, name in leaks} == CANARIES
     else:
         assert sorted(leaks) == []
 
 
-def test_deployers_update_keeps_what_was_hidden() -> None:
+def test_deployer_update_preserves_redacted_fields() -> None:
     async def story(world: World) -> None:
         await plant_canaries(world)
         before = get_service(world, "shop_web")
-        async with log_in(world, Access.DEPLOYER) as link:
+        async with log_in(world, UserRole.DEPLOYER) as link:
 
-            async def update(**fields: Any) -> control.ServiceWritten:
+            async def update(**fields: Any) -> control.ServiceWriteResult:
                 service = (await link.ref("control").ask(control.GetService("shop_web"), timeout_s=30)).service
                 spec = change_task(service.spec, runtime=evolve(service.spec.task.runtime, **fields))
                 return await link.ref("control").ask(
@@ -251,16 +253,16 @@ def test_deployers_update_keeps_what_was_hidden() -> None:
 
             assert (await update()).service.spec.task != before.spec.task, "parts of it are hidden"
             assert get_service(world, "shop_web").spec.task == before.spec.task
-            assert LOGIN_DROPPED not in (await update(image="registry.example/app:2")).warnings
+            assert CREDENTIALS_DROPPED_WARNING not in (await update(image="registry.example/app:2")).warnings
             task = get_service(world, "shop_web").spec.task
             assert task == evolve(
                 before.spec.task, runtime=evolve(before.spec.task.runtime, image="registry.example/app:2")
             )
             await trio.sleep(30)
-            assert LOGIN_DROPPED in (await update(image="other.example/app")).warnings
-            assert get_login(get_service(world, "shop_web").spec) == ""
+            assert CREDENTIALS_DROPPED_WARNING in (await update(image="other.example/app")).warnings
+            assert get_registry_auth(get_service(world, "shop_web").spec) == ""
 
-    holds("hidden", story)
+    assert_no_violations("hidden", story)
 
 
 def test_refused_rollback_does_not_name_a_revoked_secret() -> None:
@@ -268,9 +270,9 @@ def test_refused_rollback_does_not_name_a_revoked_secret() -> None:
         await plant_canaries(world)
         service = get_service(world, "shop_web")
         await ask_as_admin(world, control.UpdateService(service.id, service.version, make_spec("shop_web")))
-        async with log_in(world, Access.DEPLOYER) as link:
+        async with log_in(world, UserRole.DEPLOYER) as link:
             refusals.append(await receive_all(link, control.RollbackService("shop_web")))
 
     refusals: list[bytes] = []
-    holds("revoked", story)
+    assert_no_violations("revoked", story)
     assert b"may not" in refusals[0] and b"canary" not in refusals[0]

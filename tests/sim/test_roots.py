@@ -1,17 +1,17 @@
-"""The root is replaced while machines come and go, and nobody is locked out."""
+"""Tests that no node is locked out when the root is rotated while machines join and leave."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.sim.plants.roots import replaced_in_trouble, replaced_while_one_is_away
-from tests.sim.scenario_helpers import holds
+from tests.sim.plants.roots import rotate_root_under_faults, rotate_root_with_absent_worker
+from tests.sim.scenario_helpers import assert_no_violations
 
 
 @pytest.mark.parametrize("seed", ["1", "2", "3"])
-def test_a_root_is_replaced_again_and_again_while_machines_come_and_go(seed: str) -> None:
-    holds(seed, replaced_in_trouble)
+def test_repeated_root_rotation_survives_node_churn(seed: str) -> None:
+    assert_no_violations(seed, rotate_root_under_faults)
 
 
-def test_a_worker_that_missed_it_comes_back_and_old_tokens_are_worthless() -> None:
-    holds("1", replaced_while_one_is_away)
+def test_worker_that_missed_rotation_rejoins_and_old_tokens_are_rejected() -> None:
+    assert_no_violations("1", rotate_root_with_absent_worker)

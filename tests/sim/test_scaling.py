@@ -1,13 +1,13 @@
-"""Stories about services that choose their own number of tasks."""
+"""Tests autoscaling services in scripted scenarios."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.sim.plants.scaling import scaled_by_load
-from tests.sim.scenario_helpers import holds
+from tests.sim.plants.scaling import autoscale_under_faults
+from tests.sim.scenario_helpers import assert_no_violations
 
 
 @pytest.mark.parametrize("seed", ["1", "2"])
-def test_a_service_follows_its_load_through_silence_and_a_new_leader(seed: str) -> None:
-    holds(seed, scaled_by_load)
+def test_autoscaling_follows_load_despite_missing_metrics_and_new_leader(seed: str) -> None:
+    assert_no_violations(seed, autoscale_under_faults)

@@ -1,4 +1,6 @@
-"""The short form of `python -m tests.sim`: a few seeds, those that failed once, and one twice. SWARM_SIM_SEEDS=N runs more."""
+"""Runs a short version of `python -m tests.sim`: a few seeds, the seeds that once failed, and one seed twice. Set
+SWARM_SIM_SEEDS=N to run more.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ import trio
 
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import heal
-from swarm.testing.sim.machine import Level
+from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import World, run_world
 from tests.sim.runner import Setting, Totals, run_seeds
 from tests.sim.storm.limits import LIMITS
@@ -22,8 +24,8 @@ SEEDS = int(os.environ.get("SWARM_SIM_SEEDS", "2"))
 MINUTES = 1.0
 
 
-def failed_once() -> list[tuple[str, int, int, float]]:
-    """Seed, managers, workers, minutes of each line that is no comment."""
+def read_regression_seeds() -> list[tuple[str, int, int, float]]:
+    """Return the seed, managers, workers and minutes from each non-comment line of `seeds.txt`."""
     rows = []
     for line in SEEDS_FILE.read_text().splitlines():
         if line and not line.startswith("#"):
@@ -34,23 +36,23 @@ def failed_once() -> list[tuple[str, int, int, float]]:
 
 
 @pytest.mark.parametrize("seed", [str(number) for number in range(1, SEEDS + 1)])
-def test_a_cluster_survives_a_random_story(seed: str) -> None:
+def test_cluster_survives_a_random_scenario(seed: str) -> None:
     outcome = run_world(seed, Storm(3, 2, MINUTES))
     assert outcome.violations == [], f"replay: python -m tests.sim {seed} --nodes 3,2 --minutes {MINUTES:g}"
     assert outcome.probes.get("operations judged", 0) > 10
 
 
-@pytest.mark.parametrize(("seed", "managers", "workers", "minutes"), failed_once())
-def test_a_seed_that_failed_once_passes(seed: str, managers: int, workers: int, minutes: float) -> None:
+@pytest.mark.parametrize(("seed", "managers", "workers", "minutes"), read_regression_seeds())
+def test_previously_failing_seed_passes(seed: str, managers: int, workers: int, minutes: float) -> None:
     assert run_world(seed, Storm(managers, workers, minutes)).violations == []
 
 
-def test_every_limit_that_stories_make_small_is_there() -> None:
+def test_every_limit_that_scenarios_shrink_exists() -> None:
     for path, name in LIMITS:
         assert isinstance(getattr(resolve_name(f"swarm.{path}"), name), int), (path, name)
 
 
-def test_the_same_seed_gives_the_same_schedule() -> None:
+def test_same_seed_gives_same_schedule() -> None:
     runs = [run_world("twin", Storm(2, 1, 0.25)) for _ in range(2)]
     assert runs[0].violations == []
     assert runs[0].hash == runs[1].hash
@@ -58,18 +60,18 @@ def test_the_same_seed_gives_the_same_schedule() -> None:
 
 
 @pytest.mark.parametrize("seed", ["1", "2"])
-def test_a_cluster_survives_a_random_story_over_real_tls_and_websockets(seed: str) -> None:
-    outcome = run_world(seed, Storm(3, 1, 0.5), level=Level.BYTES)
+def test_cluster_survives_a_random_scenario_over_real_tls_and_websockets(seed: str) -> None:
+    outcome = run_world(seed, Storm(3, 1, 0.5), level=WireLevel.BYTES)
     assert outcome.violations == [], f"replay: python -m tests.sim {seed} --nodes 3,1 --minutes 0.5 --level bytes"
 
 
-def test_the_same_seed_gives_the_same_schedule_over_real_tls_too() -> None:
-    runs = [run_world("twin", Storm(1, 1, 0.1), level=Level.BYTES) for _ in range(2)]
+def test_same_seed_gives_same_schedule_over_real_tls() -> None:
+    runs = [run_world("twin", Storm(1, 1, 0.1), level=WireLevel.BYTES) for _ in range(2)]
     assert runs[0].violations == []
     assert runs[0].hash == runs[1].hash
 
 
-def test_the_totals_do_not_depend_on_how_many_processes_shared_the_seeds() -> None:
+def test_totals_do_not_depend_on_the_number_of_jobs() -> None:
     setting, seeds = Setting(1, 1, 0.1), ["31", "32", "33"]
     told: list[str] = []
     alone, shared = (run_seeds(setting, seeds, jobs, lambda outcome: told.append(outcome.seed)) for jobs in (1, 2))
@@ -81,7 +83,7 @@ def test_the_totals_do_not_depend_on_how_many_processes_shared_the_seeds() -> No
     assert alone.failed == []
 
 
-def test_a_seed_that_fails_is_counted_wherever_it_ran() -> None:
+def test_failed_seed_is_counted_in_the_totals() -> None:
     outcome = Setting(1, 0, 0.01).run("1")
     outcome.violations.append("at 1.000 s: planted")
     totals = Totals()
@@ -90,8 +92,8 @@ def test_a_seed_that_fails_is_counted_wherever_it_ran() -> None:
     assert "1 seeds, 1 failed" in totals.lines(1.0)[0]
 
 
-def test_a_daemon_whose_stop_is_under_way_when_the_faults_end_is_started_again() -> None:
-    """Seed 20313 at a741734: nobody started it, and the world waited for it in vain."""
+def test_heal_restarts_a_daemon_that_is_still_stopping() -> None:
+    """Seed 20313 at a741734: nothing restarted the daemon, so the simulation waited for it in vain."""
 
     async def story(world: World) -> None:
         await world.boot(1, 1)
@@ -110,4 +112,4 @@ def test_error_inside_a_nursery_fails_the_seed_and_not_the_whole_run() -> None:
             raise SwarmError(ErrorCode.PRECONDITION, "refused")
 
     (violation,) = run_world("nested", story).violations
-    assert violation.endswith("the story ended with precondition: refused")
+    assert violation.endswith("the scenario failed with precondition: refused")

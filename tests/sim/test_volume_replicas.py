@@ -1,34 +1,38 @@
-"""A database whose machine is lost continues on its replica, and the lost writes are kept when the machine returns."""
+"""Tests that a database fails over to its replica when its machine is lost, and that the lost writes are kept when the
+machine returns.
+"""
 
 from __future__ import annotations
 
 import pytest
 import trio
 
-from swarm.model.volumes.replicas import OnLoss
+from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import FenceNode
-from swarm.wire.messages.volumes import SetCopies
+from swarm.wire.messages.volumes import SetVolumeReplication
 from tests.sim.test_volumes import find_writer, start_database
 
 
-@pytest.mark.parametrize(("on_loss", "loss"), [(OnLoss.WAIT, "node fence"), (OnLoss.COPY, "--on-loss copy")])
-def test_failover_needs_a_fence_or_a_rule(on_loss: OnLoss, loss: str) -> None:
+@pytest.mark.parametrize(
+    ("on_loss", "loss"), [(FailoverPolicy.WAIT, "node fence"), (FailoverPolicy.COPY, "--on-loss copy")]
+)
+def test_failover_needs_a_fence_or_a_rule(on_loss: FailoverPolicy, loss: str) -> None:
     async def story(world: World) -> None:
         volumes = await start_database(world, at_most_one=True)
-        await world.ask("m1", SetCopies("data", 1, 10.0, on_loss))
+        await world.ask("m1", SetVolumeReplication("data", 1, 10.0, on_loss))
         await trio.sleep(15)
         lost = find_writer(volumes)
         await world.crash(lost, power=True)
         await trio.sleep(45)
-        if on_loss is OnLoss.WAIT:
-            assert not volumes.rules.writers()
+        if on_loss is FailoverPolicy.WAIT:
+            assert not volumes.rules.list_writers()
             await world.ask("m1", FenceNode(lost))
             await trio.sleep(10)
         world.start(lost)
         await world.converge(60)
         assert find_writer(volumes) != lost
-        assert [disk.host for disk in volumes.rules.disks if disk.set_aside("data")] == [lost]
+        assert [disk.host for disk in volumes.rules.disks if disk.list_quarantined("data")] == [lost]
 
     outcome = run_world("failover", story)
     assert outcome.violations == [] and outcome.probes[f"loss by {loss}"] == 1

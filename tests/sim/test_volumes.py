@@ -1,4 +1,4 @@
-"""Volumes keep their data in random stories, and in a scenario that the random ones reach only by chance."""
+"""Tests that volumes keep their data in random scenarios, and in scripted ones that the random ones reach only by chance."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarm.model.specs import ContainerSpec, Mount, RestartPolicy, ServiceSpec, 
 from swarm.model.states import Availability
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
-from swarm.testing.sim.images import EngineHooks, sharing_images
+from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService, RemoveService
@@ -21,9 +21,9 @@ from tests.sim.scenario_helpers import change_node
 async def start_database(world: World, *, at_most_one: bool = False) -> SimVolumes:
     """Boot a cluster, and run a service with the volume `data` on one of its workers."""
     hooks = EngineHooks()
-    world.executors = sharing_images(world, hooks)
+    world.executors = make_sharing_executors(world, hooks)
     volumes = SimVolumes(world, hooks, SeededEntropy(world.seed))
-    world.on_machine = volumes.equip
+    world.on_machine = volumes.attach_disk
     await world.boot(1, 2)
     await change_node(world, "m1", availability=Availability.DRAIN)
     task = TaskSpec(ContainerSpec("db", mounts=(Mount("/data", "data"),)), restart=RestartPolicy(delay_s=0.5))
@@ -33,13 +33,13 @@ async def start_database(world: World, *, at_most_one: bool = False) -> SimVolum
 
 
 def find_writer(volumes: SimVolumes) -> str:
-    """Return the machine on which the only task writes."""
-    (writer,) = volumes.rules.writers()
+    """Return the name of the machine on which the single writer task runs."""
+    (writer,) = volumes.rules.list_writers()
     return writer.disk.host
 
 
 @pytest.mark.parametrize("seed", ["1", "2", "3"])
-def test_random_story_keeps_every_acknowledged_write(seed: str) -> None:
+def test_random_scenario_keeps_every_acknowledged_write(seed: str) -> None:
     assert Setting(1, 3, 1.0, story=VOLUMES).checked(seed, twice=seed == "1").violations == []
 
 
@@ -59,13 +59,13 @@ def test_drain_moves_the_data_while_the_leader_restarts() -> None:
     assert run_world("drained", story).violations == []
 
 
-def test_prune_keeps_the_last_copy_when_the_primary_was_deleted_since_its_last_report() -> None:
+def test_prune_keeps_last_replica_if_primary_was_deleted_since_last_report() -> None:
     async def story(world: World) -> None:
         volumes = await start_database(world)
         await change_node(world, find_writer(volumes), availability=Availability.DRAIN)
         await trio.sleep(40)
-        (writer,) = volumes.rules.writers()
-        service = world.checkers.store.service_named("db")
+        (writer,) = volumes.rules.list_writers()
+        service = world.checkers.store.get_service_by_name("db")
         await world.ask("m1", RemoveService(service.id))
         await trio.sleep(20)
         assert await world.ask("m1", PruneDirectories("data", is_dry_run=True))

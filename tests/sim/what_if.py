@@ -1,9 +1,9 @@
-"""Compares `swarm what-if lose` with what then happens, in simulated clusters of real daemons.
+"""Compares the prediction of `swarm what-if lose` with the actual outcome, in simulated clusters of real daemons.
 
-    python -m tests.sim.what_if 500          # prints in how many the same tasks move; the seeds of others, too
-    python -m tests.sim.what_if --seed 17    # one of them, task by task
+    python -m tests.sim.what_if 500          # print how many clusters match, and the seeds of those that do not
+    python -m tests.sim.what_if --seed 17    # show one cluster, task by task
 
-Each seed draws a cluster, its services, and the machines that lose their power at once.
+Each seed generates a cluster, its services, and the machines that lose power simultaneously.
 """
 
 from __future__ import annotations
@@ -16,42 +16,52 @@ from attrs import define, field
 
 from swarm.model.specs import (
     Global,
-    Mode,
     Placement,
     ProcessSpec,
     Replicated,
     ReplicatedJob,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
 )
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.what_if import Foresee
+from swarm.wire.messages.what_if import RunWhatIf
 
 SETTLED_S = 90.0
-"""After this the successors run, also those of services that wait for their machine for a minute."""
-MODES: tuple[Mode, ...] = (Replicated(1), Replicated(3), Replicated(6), Replicated(9), Global(), ReplicatedJob(2, 2))
+"""Seconds after which all replacement tasks are running, even for services that wait a minute for their node to return."""
+MODES: tuple[ServiceMode, ...] = (
+    Replicated(1),
+    Replicated(3),
+    Replicated(6),
+    Replicated(9),
+    Global(),
+    ReplicatedJob(2, 2),
+)
 PATIENCES = (None, None, 0.0, 30.0)
 
 
 @define
-class Compared:
-    """What was foreseen and what has happened: the successors of each slot, and how many of each service have a node. Of several
-    that wait for one place, any may get it."""
+class WhatIfComparison:
+    """The predicted and the actual outcome: the replacement tasks of each slot, and the number of them per service that
+    were assigned to a node.
+
+    Assignments are counted per service because any of several pending tasks may get the one free spot.
+    """
 
     foreseen: Counter[str] = field(factory=Counter)
     happened: Counter[str] = field(factory=Counter)
 
     @property
     def is_same(self) -> bool:
-        """Whether the same tasks move."""
+        """Whether the tasks that moved are the predicted ones."""
         return self.foreseen == self.happened
 
 
-def compare(seed: int) -> Compared:
-    """Lose machines of one cluster."""
-    found = Compared()
+def compare_prediction(seed: int) -> WhatIfComparison:
+    """Power off machines in the cluster generated from `seed`, and return the predicted and the actual outcome."""
+    found = WhatIfComparison()
 
     async def story(world: World) -> None:
         entropy = SeededEntropy(f"foresight {seed}")
@@ -70,7 +80,7 @@ def compare(seed: int) -> Compared:
         lost = [names[entropy.integer(1, len(names) - 1)]]
         if lost[0].startswith("m") and entropy.integer(0, 1):
             lost.append("w1")
-        told = await world.ask("m1", Foresee(lost=tuple(lost)))
+        told = await world.ask("m1", RunWhatIf(lost=tuple(lost)))
         for moved in told.tasks:
             found.foreseen[moved.name] += 1
             found.foreseen[f"{moved.name.partition('.')[0]}, placed"] += bool(moved.to)
@@ -91,18 +101,18 @@ def compare(seed: int) -> Compared:
 
 
 def main() -> None:
-    """The long form."""
+    """Run the comparison for many clusters, or for a single seed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("clusters", type=int, nargs="?", default=500)
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--seed", type=int)
     chosen = parser.parse_args()
     if chosen.seed is not None:
-        print(compare(chosen.seed))
+        print(compare_prediction(chosen.seed))
         return
     others = []
     for seed in range(chosen.first, chosen.first + chosen.clusters):
-        if not compare(seed).is_same:
+        if not compare_prediction(seed).is_same:
             others.append(seed)
     same = chosen.clusters - len(others)
     print(

@@ -1,4 +1,4 @@
-"""What the real daemons of a test leave behind: nothing."""
+"""Tests that the real daemons of a test leave nothing behind."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
 pytestmark = pytest.mark.integration
 
 
-def test_what_a_daemon_starts_while_its_tasks_are_killed_is_ended_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A task that was started anew in that moment slept on for hours, and was counted among those of the next test."""
+def test_cleanup_kills_tasks_that_start_during_cleanup(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression test: a task that was restarted during cleanup kept sleeping for hours, and was counted among the next
+    test's tasks.
+    """
     look, started = LocalCluster.task_pids, list[subprocess.Popen[bytes]]()
 
     def start(cluster: LocalCluster) -> None:
@@ -39,8 +41,8 @@ def test_what_a_daemon_starts_while_its_tasks_are_killed_is_ended_too(monkeypatc
             process.wait()
 
 
-def test_no_secret_outlives_the_cluster_that_it_was_kept_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarm.testing.daemons.task_file_roots", lambda *_: (tmp_path,))
+def test_cleanup_deletes_only_the_secrets_of_its_own_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarm.testing.daemons.list_task_file_roots", lambda *_: (tmp_path,))
     for node in ("mine", "another"):
         (tmp_path / node / "task" / "secrets").mkdir(parents=True)
     with local_cluster() as cluster:

@@ -1,4 +1,4 @@
-"""A task runs, or waits for a reason that holds; and no node holds more than it has."""
+"""Tests the convergence checks: every task runs or waits for a valid reason, and no node is overcommitted."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from attrs import evolve
 from swarm.model.changes import Create, Update
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import (
     GenericResource,
     Global,
     GlobalJob,
-    Mode,
     NodeDescription,
     Placement,
     Port,
@@ -21,22 +20,23 @@ from swarm.model.specs import (
     Replicated,
     ResourceRequirements,
     Resources,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
     UpdateConfig,
 )
-from swarm.model.states import Availability, NodeState, Origin, TaskState
+from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from swarm.model.store.store import Store
-from swarm.testing.checks.capacity import crowded, fits, overfull
-from swarm.testing.checks.convergence import unconverged
-from swarm.testing.checks.updates import too_many_at_once
+from swarm.testing.checks.capacity import describe_overcommit, exceeds_max_replicas, fits_on_node
+from swarm.testing.checks.convergence import find_convergence_problem
+from swarm.testing.checks.updates import find_parallelism_violation
 
 HAS = Resources(nano_cpus=4, memory_bytes=8, generic=(GenericResource("gpu", 2, ("a", "b")),))
 GPU = ResourceRequirements(reservations=Resources(generic=(GenericResource("gpu", 1),)))
 PLAIN = TaskSpec(ProcessSpec(("work",)))
 
 
-def store_of(spec: TaskSpec, *tasks: Task, ports: tuple[Port, ...] = (), replicas: int = 1) -> Store:
+def make_store(spec: TaskSpec, *tasks: Task, ports: tuple[Port, ...] = (), replicas: int = 1) -> Store:
     store = Store()
     whole = ServiceSpec("web", spec, Replicated(replicas), ports=ports)
     node = Node(NodeId("n"), status=NodeStatus(NodeState.READY), description=NodeDescription(resources=HAS))
@@ -46,9 +46,9 @@ def store_of(spec: TaskSpec, *tasks: Task, ports: tuple[Port, ...] = (), replica
     return store
 
 
-def task(slot: int, state: TaskState = TaskState.RUNNING, *items: str) -> Task:
+def make_task(slot: int, state: TaskState = TaskState.RUNNING, *items: str) -> Task:
     generic = (GenericResource("gpu", len(items), items),) if items else ()
-    reason = Reason(ReasonCode.WAITING, "no room") if state is TaskState.PENDING else None
+    reason = TaskReason(ReasonCode.WAITING, "no room") if state is TaskState.PENDING else None
     place = NodeId("" if state is TaskState.PENDING else "n")
     status = TaskStatus(state)
     return Task(
@@ -63,120 +63,137 @@ def task(slot: int, state: TaskState = TaskState.RUNNING, *items: str) -> Task:
     )
 
 
-def node_of(store: Store) -> Node:
+def get_node(store: Store) -> Node:
     found = store.node(NodeId("n"))
     assert found is not None
     return found
 
 
-def test_what_tasks_hold_together_is_held_against_what_the_node_has() -> None:
+def test_total_reservations_are_checked_against_node_capacity() -> None:
     cpus = evolve(PLAIN, resources=ResourceRequirements(reservations=Resources(nano_cpus=2)))
-    store = store_of(cpus, task(1), task(2))
-    assert overfull(store, node_of(store)) == ""
-    store = store_of(cpus, task(1), task(2), task(3))
-    assert overfull(store, node_of(store)) == "cpu 6"
-    store = store_of(cpus, task(1), task(2), task(3, TaskState.FAILED))
-    assert overfull(store, node_of(store)) == ""
+    store = make_store(cpus, make_task(1), make_task(2))
+    assert describe_overcommit(store, get_node(store)) == ""
+    store = make_store(cpus, make_task(1), make_task(2), make_task(3))
+    assert describe_overcommit(store, get_node(store)) == "cpu 6"
+    store = make_store(cpus, make_task(1), make_task(2), make_task(3, TaskState.FAILED))
+    assert describe_overcommit(store, get_node(store)) == ""
 
 
-def test_an_item_and_a_host_port_are_there_once() -> None:
-    store = store_of(evolve(PLAIN, resources=GPU), task(1, TaskState.RUNNING, "a"), task(2, TaskState.RUNNING, "a"))
-    assert overfull(store, node_of(store)) == "item gpu/a 2"
-    store = store_of(PLAIN, task(1), task(2), ports=(Port(80, 8080),))
-    assert overfull(store, node_of(store)) == "port 8080 2"
-
-
-def test_a_node_has_room_until_it_is_full_or_the_service_has_its_share_there() -> None:
-    waits = task(3, TaskState.PENDING)
-    store = store_of(evolve(PLAIN, resources=GPU), task(1, TaskState.RUNNING, "a"), waits)
-    assert fits(store, waits, node_of(store))
-    store = store_of(
-        evolve(PLAIN, resources=GPU), task(1, TaskState.RUNNING, "a"), task(2, TaskState.RUNNING, "b"), waits
+def test_named_resource_or_host_port_used_twice_is_overcommitted() -> None:
+    store = make_store(
+        evolve(PLAIN, resources=GPU), make_task(1, TaskState.RUNNING, "a"), make_task(2, TaskState.RUNNING, "a")
     )
-    assert not fits(store, waits, node_of(store))
-    store = store_of(evolve(PLAIN, placement=Placement(max_replicas=1)), task(1), waits)
-    assert not fits(store, waits, node_of(store))
-    assert not crowded(store, task(1))
-    assert crowded(store, task(2))
+    assert describe_overcommit(store, get_node(store)) == "item gpu/a 2"
+    store = make_store(PLAIN, make_task(1), make_task(2), ports=(Port(80, 8080),))
+    assert describe_overcommit(store, get_node(store)) == "port 8080 2"
 
 
-def test_a_task_may_wait_only_while_no_node_has_room() -> None:
-    waits = task(2, TaskState.PENDING)
+def test_task_fits_until_node_is_full_or_max_replicas_is_reached() -> None:
+    waits = make_task(3, TaskState.PENDING)
+    store = make_store(evolve(PLAIN, resources=GPU), make_task(1, TaskState.RUNNING, "a"), waits)
+    assert fits_on_node(store, waits, get_node(store))
+    store = make_store(
+        evolve(PLAIN, resources=GPU), make_task(1, TaskState.RUNNING, "a"), make_task(2, TaskState.RUNNING, "b"), waits
+    )
+    assert not fits_on_node(store, waits, get_node(store))
+    store = make_store(evolve(PLAIN, placement=Placement(max_replicas=1)), make_task(1), waits)
+    assert not fits_on_node(store, waits, get_node(store))
+    assert not exceeds_max_replicas(store, make_task(1))
+    assert exceeds_max_replicas(store, make_task(2))
+
+
+def test_task_may_be_pending_only_while_no_node_has_capacity() -> None:
+    waits = make_task(2, TaskState.PENDING)
     running = {"n": {"t1"}}
-    store = store_of(PLAIN, task(1), waits, replicas=2)
-    assert "nowhere without a reason that holds" in unconverged(store, running)
+    store = make_store(PLAIN, make_task(1), waits, replicas=2)
+    assert "unassigned without a valid reason" in find_convergence_problem(store, running)
     full = evolve(PLAIN, placement=Placement(max_replicas=1))
-    assert unconverged(store_of(full, task(1), waits, replicas=2), running) == ""
-    assert "in 2 slots of 3" in unconverged(store_of(full, task(1), waits, replicas=3), running)
+    assert find_convergence_problem(make_store(full, make_task(1), waits, replicas=2), running) == ""
+    assert "in 2 slots; expected 3" in find_convergence_problem(
+        make_store(full, make_task(1), waits, replicas=3), running
+    )
 
 
-def test_what_runs_and_what_is_wanted_are_the_same() -> None:
-    store = store_of(PLAIN, task(1))
-    assert unconverged(store, {"n": {"t1"}}) == ""
-    assert "that nobody wants" in unconverged(store, {"n": {"t1", "t9"}})
-    store.apply([(Update(evolve(node_of(store), status=NodeStatus(NodeState.DOWN))),)], Version(2))
-    assert unconverged(store, {"n": {"t1"}}) == "node n is DOWN"
+def test_convergence_requires_running_tasks_to_match_desired_tasks() -> None:
+    store = make_store(PLAIN, make_task(1))
+    assert find_convergence_problem(store, {"n": {"t1"}}) == ""
+    assert "unexpected tasks ['t9']" in find_convergence_problem(store, {"n": {"t1", "t9"}})
+    store.apply([(Update(evolve(get_node(store), status=NodeStatus(NodeState.DOWN))),)], Version(2))
+    assert find_convergence_problem(store, {"n": {"t1"}}) == "node n is DOWN"
 
 
-@pytest.mark.parametrize(("parallelism", "says"), [(0, ""), (2, ""), (1, "replaces 2 tasks at a time, 1 are allowed")])
-def test_an_update_replaces_no_more_at_a_time_than_its_service_allows(parallelism: int, says: str) -> None:
-    steps = [evolve(task(slot, TaskState.ASSIGNED), origin=Origin.UPDATE, created_at=Instant(9)) for slot in (1, 2)]
-    store = store_of(PLAIN, *steps, task(3), replicas=3)
+@pytest.mark.parametrize(
+    ("parallelism", "says"), [(0, ""), (2, ""), (1, "replacing 2 tasks at a time, but its parallelism is 1")]
+)
+def test_update_must_not_exceed_its_parallelism(parallelism: int, says: str) -> None:
+    steps = [
+        evolve(make_task(slot, TaskState.ASSIGNED), origin=TaskOrigin.UPDATE, created_at=Instant(9)) for slot in (1, 2)
+    ]
+    store = make_store(PLAIN, *steps, make_task(3), replicas=3)
     (service,) = store.services()
     changed = evolve(service, spec=evolve(service.spec, update=UpdateConfig(parallelism)))
     store.apply([(Update(changed),)], Version(2))
-    assert says in too_many_at_once(store, TaskId("t1")) and bool(says) is bool(too_many_at_once(store, TaskId("t1")))
-    assert too_many_at_once(store, TaskId("t3")) == ""
+    assert says in find_parallelism_violation(store, TaskId("t1")) and bool(says) is bool(
+        find_parallelism_violation(store, TaskId("t1"))
+    )
+    assert find_parallelism_violation(store, TaskId("t3")) == ""
 
 
 @pytest.mark.parametrize(("since", "is_seen"), [(7, True), (8.5, False)])
-def test_an_update_may_not_have_seen_a_node_that_has_just_come_back(since: float, is_seen: bool) -> None:
-    steps = [evolve(task(slot, TaskState.ASSIGNED), origin=Origin.UPDATE, created_at=Instant(9)) for slot in (1, 2)]
-    store = store_of(PLAIN, *steps, replicas=2)
+def test_parallelism_check_excuses_a_node_that_has_just_returned(since: float, is_seen: bool) -> None:
+    steps = [
+        evolve(make_task(slot, TaskState.ASSIGNED), origin=TaskOrigin.UPDATE, created_at=Instant(9)) for slot in (1, 2)
+    ]
+    store = make_store(PLAIN, *steps, replicas=2)
     is_back = NodeStatus(NodeState.READY, since=Instant(since))
-    store.apply([(Update(evolve(node_of(store), status=is_back)),)], Version(2))
-    assert bool(too_many_at_once(store, TaskId("t1"))) is is_seen
+    store.apply([(Update(evolve(get_node(store), status=is_back)),)], Version(2))
+    assert bool(find_parallelism_violation(store, TaskId("t1"))) is is_seen
 
 
-def test_an_update_went_on_elsewhere_while_a_node_was_away() -> None:
-    """Seed 70037: what waited on the node goes on when it is back, beside what was replaced meanwhile."""
-    steps = [evolve(task(slot, TaskState.ASSIGNED), origin=Origin.UPDATE, created_at=Instant(slot)) for slot in (1, 2)]
-    store = store_of(PLAIN, *steps, replicas=2)
-    assert too_many_at_once(store, TaskId("t1"))
+def test_parallelism_check_excuses_progress_made_while_a_node_was_down() -> None:
+    """Seed 70037: a task that was waiting on the node resumes when the node returns, alongside those that were replaced
+    in the meantime.
+    """
+    steps = [
+        evolve(make_task(slot, TaskState.ASSIGNED), origin=TaskOrigin.UPDATE, created_at=Instant(slot))
+        for slot in (1, 2)
+    ]
+    store = make_store(PLAIN, *steps, replicas=2)
+    assert find_parallelism_violation(store, TaskId("t1"))
     is_back = NodeStatus(NodeState.READY, since=Instant(3))
-    store.apply([(Update(evolve(node_of(store), status=is_back)),)], Version(2))
-    assert too_many_at_once(store, TaskId("t1")) == ""
+    store.apply([(Update(evolve(get_node(store), status=is_back)),)], Version(2))
+    assert find_parallelism_violation(store, TaskId("t1")) == ""
 
 
-def test_what_runs_on_a_drained_node_has_to_go_unless_there_is_no_room_elsewhere() -> None:
-    waits = evolve(task(1, TaskState.PENDING), id=TaskId("next"))
-    for tasks, says in (((task(1),), "where the constraints do not allow them"), ((task(1), waits), "")):
-        store = store_of(PLAIN, *tasks)
-        node = node_of(store)
+def test_task_must_leave_drained_node_unless_no_other_node_has_capacity() -> None:
+    waits = evolve(make_task(1, TaskState.PENDING), id=TaskId("next"))
+    for tasks, says in (((make_task(1),), "violate the placement constraints"), ((make_task(1), waits), "")):
+        store = make_store(PLAIN, *tasks)
+        node = get_node(store)
         drained = evolve(node, spec=evolve(node.spec, availability=Availability.DRAIN))
         store.apply([(Update(drained),)], Version(2))
-        found = unconverged(store, {"n": {"t1"}})
+        found = find_convergence_problem(store, {"n": {"t1"}})
         assert says in found and bool(says) is bool(found)
 
 
 @pytest.mark.parametrize("mode", [Global(), GlobalJob()])
-def test_a_paused_node_needs_no_task_of_a_global_service(mode: Mode) -> None:
-    """Seed 9: a request to pause a node took effect after its client had left."""
-    store = store_of(PLAIN, replicas=0)
+def test_paused_node_needs_no_task_of_a_global_service(mode: ServiceMode) -> None:
+    """Seed 9: a request to pause a node took effect after its client had disconnected."""
+    store = make_store(PLAIN, replicas=0)
     (service,) = store.services()
     store.apply([(Update(evolve(service, spec=evolve(service.spec, mode=mode))),)], Version(2))
-    assert "['n']" in unconverged(store, {"n": set()})
-    node = node_of(store)
+    assert "['n']" in find_convergence_problem(store, {"n": set()})
+    node = get_node(store)
     store.apply([(Update(evolve(node, spec=evolve(node.spec, availability=Availability.PAUSE))),)], Version(3))
-    assert unconverged(store, {"n": set()}) == ""
+    assert find_convergence_problem(store, {"n": set()}) == ""
 
 
-def test_a_paused_node_keeps_the_old_task_of_a_global_service() -> None:
-    store = store_of(PLAIN, task(0))
+def test_paused_node_keeps_the_old_task_of_a_global_service() -> None:
+    store = make_store(PLAIN, make_task(0))
     (service,) = store.services()
     newer = evolve(service.spec, mode=Global(), task=evolve(PLAIN, force_update=1))
     store.apply([(Update(evolve(service, spec=newer)),)], Version(2))
-    assert "older revision" in unconverged(store, {"n": {"t0"}})
-    node = node_of(store)
+    assert "older revision" in find_convergence_problem(store, {"n": {"t0"}})
+    node = get_node(store)
     store.apply([(Update(evolve(node, spec=evolve(node.spec, availability=Availability.PAUSE))),)], Version(3))
-    assert unconverged(store, {"n": {"t0"}}) == ""
+    assert find_convergence_problem(store, {"n": {"t0"}}) == ""

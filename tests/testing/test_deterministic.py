@@ -1,4 +1,4 @@
-"""Trio's internals do what the simulator counts on: one seed, one order."""
+"""Tests that trio's internals behave as the simulator assumes: the same seed always gives the same order."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from trio._core import _run
 
 from swarm.testing.faults import draw_faults, heal
 from swarm.testing.sim import deterministic
-from swarm.testing.sim.deterministic import PROCESS, call_process_at, continue_process, run_seeded, stop_process
+from swarm.testing.sim.deterministic import CURRENT_PROCESS, call_process_at, continue_process, run_seeded, stop_process
 from swarm.testing.sim.virtual_time import call_at
 from swarm.testing.world import World, run_world
 
 
-async def race() -> tuple[list[int], float]:
+async def run_race() -> tuple[list[int], float]:
     order: list[int] = []
 
     async def runner(number: int) -> None:
@@ -34,16 +34,18 @@ async def race() -> tuple[list[int], float]:
     return order, trio.current_time() - began
 
 
-def test_the_same_seed_gives_the_same_order_and_another_seed_another() -> None:
-    first, took = run_seeded("a", race)
-    assert (first, took) == run_seeded("a", race)
-    others = {tuple(run_seeded(seed, race)[0]) for seed in "bcdefgh"}
+def test_task_order_is_determined_by_the_seed() -> None:
+    first, took = run_seeded("a", run_race)
+    assert (first, took) == run_seeded("a", run_race)
+    others = {tuple(run_seeded(seed, run_race)[0]) for seed in "bcdefgh"}
     assert len(others | {tuple(first)}) > 4, "the order does not depend on the seed: trio's private hook has changed"
     assert took == 3600, "virtual time"
 
 
-async def abortion(*, by_deadline: bool) -> list[int]:
-    """In which order the abort functions of parked tasks are called: by one cancel, or by deadlines that are all the same."""
+async def record_abort_order(*, by_deadline: bool) -> list[int]:
+    """Return the order in which the abort functions of parked tasks are called, either by a single cancel or by
+    identical deadlines.
+    """
     order: list[int] = []
 
     async def parked(number: int) -> None:
@@ -64,18 +66,20 @@ async def abortion(*, by_deadline: bool) -> list[int]:
 
 
 @pytest.mark.parametrize("by_deadline", [False, True])
-def test_what_is_cancelled_together_is_cancelled_in_the_same_order(by_deadline: bool) -> None:
-    """Seed 20250 had one of two hashes: trio cancels from sets, and an abort function woke the writer of a connection."""
-    keep: list[object] = []  # other objects between the runs, so that addresses differ
+def test_tasks_canceled_together_are_aborted_in_a_stable_order(by_deadline: bool) -> None:
+    """Seed 20250 produced two different hashes: trio cancels tasks in set order, and an abort function woke a
+    connection's writer.
+    """
+    keep: list[object] = []  # allocate other objects between runs, so that addresses differ
     orders = []
     for number in range(5):
-        orders.append(run_seeded("a", partial(abortion, by_deadline=by_deadline)))
+        orders.append(run_seeded("a", partial(record_abort_order, by_deadline=by_deadline)))
         keep.append([object() for _ in range(number * 997)])
     assert len(orders[0]) == 100
     assert all(order == orders[0] for order in orders)
 
 
-def test_alarms_and_deadlines_come_in_their_order() -> None:
+def test_alarms_and_deadlines_fire_in_order() -> None:
     async def story() -> list[tuple[str, float]]:
         seen: list[tuple[str, float]] = []
 
@@ -87,7 +91,7 @@ def test_alarms_and_deadlines_come_in_their_order() -> None:
         call_at(1.0, partial(note, "second"))
         await trio.sleep(2.0)
         note("slept")
-        call_at(0.5, partial(note, "late"))  # as soon as nothing can run
+        call_at(0.5, partial(note, "late"))  # fires as soon as nothing else can run
         await trio.testing.wait_all_tasks_blocked()
         note("idle")
         await trio.sleep(2.0)
@@ -98,12 +102,12 @@ def test_alarms_and_deadlines_come_in_their_order() -> None:
     ]  # fmt: skip
 
 
-def test_a_stopped_process_takes_no_step_and_finds_its_deadlines_passed() -> None:
+def test_stopped_process_does_not_run_and_finds_its_deadlines_expired() -> None:
     async def story() -> list[str]:
         seen: list[str] = []
 
         async def process() -> None:
-            PROCESS.set("p")
+            CURRENT_PROCESS.set("p")
             while True:
                 with trio.move_on_after(1.0) as scope:
                     await trio.sleep_forever()
@@ -130,16 +134,16 @@ def test_a_stopped_process_takes_no_step_and_finds_its_deadlines_passed() -> Non
     assert run_seeded("a", story) == ["tick 1", "other", "tick 11.5"]
 
 
-def test_a_stopped_process_is_called_once_it_continues() -> None:
+def test_callbacks_of_stopped_process_run_when_it_continues() -> None:
     async def story() -> list[str]:
         seen: list[str] = []
 
         async def process() -> None:
-            PROCESS.set("p")
+            CURRENT_PROCESS.set("p")
             for after_s in (1.0, 3.0, 2.0):
-                what = f"{after_s:g} s for {PROCESS.get()}"
+                what = f"{after_s:g} s for {CURRENT_PROCESS.get()}"
                 call_process_at(
-                    after_s, lambda what=what: seen.append(f"{what}, {PROCESS.get()}: {trio.current_time():g}")
+                    after_s, lambda what=what: seen.append(f"{what}, {CURRENT_PROCESS.get()}: {trio.current_time():g}")
                 )
 
         async with trio.open_nursery() as nursery:
@@ -155,28 +159,28 @@ def test_a_stopped_process_is_called_once_it_continues() -> None:
     assert run_seeded("a", story) == ["1 s for p, p: 1", "2 s for p, p: 10", "3 s for p, p: 10"]
 
 
-async def a_cluster(world: World) -> None:
+async def run_cluster_with_faults(world: World) -> None:
     await world.boot(managers=3, workers=1)
     with trio.move_on_after(20):
         await draw_faults(world)
     await heal(world)
 
 
-def test_a_story_is_the_same_with_trios_own_loop(monkeypatch: pytest.MonkeyPatch) -> None:
-    ours = run_world("a", a_cluster)
-    monkeypatch.setattr(deterministic, "loop", _run.unrolled_run)
+def test_scenario_is_identical_under_the_stock_trio_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    ours = run_world("a", run_cluster_with_faults)
+    monkeypatch.setattr(deterministic, "run_virtual_time_loop", _run.unrolled_run)
     monkeypatch.setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
-    theirs = run_world("a", a_cluster)
+    theirs = run_world("a", run_cluster_with_faults)
     assert (ours.violations, ours.turns, ours.hash) == ([], theirs.turns, theirs.hash)
 
 
-def test_ctrl_c_ends_a_story() -> None:
+def test_ctrl_c_interrupts_a_scenario() -> None:
     async def story() -> None:
         signal.raise_signal(signal.SIGINT)
         while True:
             await trio.sleep(1)
 
-    # A shell that put the tests into the background has it ignored.
+    # SIGINT is ignored if a shell started the tests in the background.
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with pytest.raises(KeyboardInterrupt):
@@ -185,12 +189,12 @@ def test_ctrl_c_ends_a_story() -> None:
         signal.signal(signal.SIGINT, before)
 
 
-def test_what_is_not_trios_cannot_be_awaited() -> None:
-    with pytest.raises(TypeError, match="not trio's"):
+def test_awaiting_a_foreign_awaitable_raises_type_error() -> None:
+    with pytest.raises(TypeError, match="only trio awaitables"):
         run_seeded("a", asyncio.sleep, 0)
 
 
-def test_a_sleep_ends_with_the_scope_that_lasts_as_long() -> None:
+def test_timeout_wins_over_a_sleep_of_equal_length() -> None:
     async def story() -> bool:
         with trio.move_on_after(1) as scope:
             await trio.sleep(1)
@@ -200,7 +204,7 @@ def test_a_sleep_ends_with_the_scope_that_lasts_as_long() -> None:
     assert run_seeded("a", story)
 
 
-def test_to_wake_a_task_twice_is_a_bug_of_who_does_it() -> None:
+def test_rescheduling_a_task_twice_fails_in_the_caller() -> None:
     async def story() -> None:
         async def sleeper() -> None:
             tasks.append(trio.lowlevel.current_task())
@@ -217,10 +221,10 @@ def test_to_wake_a_task_twice_is_a_bug_of_who_does_it() -> None:
     run_seeded("a", story)
 
 
-def test_trio_is_left_as_it_was() -> None:
+def test_trio_is_restored_after_a_seeded_run() -> None:
     def used() -> list[object]:
         return [_run.unrolled_run, _run.Runner.reschedule, _run._r.getstate(), trio.sleep, trio.current_time]
 
     before = used()
-    run_seeded("a", race)
+    run_seeded("a", run_race)
     assert used() == before

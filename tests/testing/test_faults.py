@@ -1,16 +1,16 @@
-"""Faults that are drawn from a seed, and what `heal` puts right after them."""
+"""Tests the faults that are drawn from a seed, and what `heal` repairs after them."""
 
 from __future__ import annotations
 
 import trio
 
 from swarm.model.specs import Global, ProcessSpec, ServiceSpec, TaskSpec
-from swarm.testing.faults import cut, draw_faults, heal, remove
+from swarm.testing.faults import cut_connections, draw_faults, heal, remove_lost_node
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
 
 
-def test_a_story_may_have_faults_of_its_own() -> None:
+def test_scenario_can_supply_its_own_faults() -> None:
     struck: list[float] = []
 
     async def strike(world: World) -> None:
@@ -19,7 +19,7 @@ def test_a_story_may_have_faults_of_its_own() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=1)
         with trio.move_on_after(120):
-            await draw_faults(world, {"cut": cut, "strike": strike})
+            await draw_faults(world, {"cut": cut_connections, "strike": strike})
 
     outcome = run_world("own faults", story)
     assert outcome.violations == []
@@ -27,14 +27,14 @@ def test_a_story_may_have_faults_of_its_own() -> None:
     assert outcome.faults["strike"] == len(struck)
 
 
-def test_a_machine_whose_node_was_removed_is_healed_into_a_new_one() -> None:
-    """Also when nobody has heard that the removal took effect."""
+def test_heal_rejoins_a_machine_whose_node_was_removed() -> None:
+    """This must work even if nobody has learned that the removal took effect."""
 
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=2)
         lost = world.nodes["w1"].node_id
         await world.crash("w1", power=True)
-        await remove(world, lost)
+        await remove_lost_node(world, lost)
         world.start("w1")
         await heal(world)
         await world.converge(within_s=60)
@@ -43,7 +43,7 @@ def test_a_machine_whose_node_was_removed_is_healed_into_a_new_one() -> None:
     assert run_world("removed", story).violations == []
 
 
-def test_a_record_without_a_machine_is_removed() -> None:
+def test_heal_removes_a_node_record_without_a_machine() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=1)
         lost = world.nodes["w1"].node_id
@@ -56,8 +56,8 @@ def test_a_record_without_a_machine_is_removed() -> None:
     assert run_world("forgotten", story).violations == []
 
 
-def test_a_world_settles_only_when_the_managers_know_that_a_runtime_answers_again() -> None:
-    """A daemon that has never seen its runtime rarely asks for it, and until then the node gets no tasks."""
+def test_convergence_waits_until_managers_know_a_runtime_has_recovered() -> None:
+    """A daemon that has never reached its runtime polls it rarely, and the node gets no tasks until the next poll."""
 
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=1)
@@ -67,7 +67,7 @@ def test_a_world_settles_only_when_the_managers_know_that_a_runtime_answers_agai
         world.start("w1")
         await node.ready.wait()
         await heal(world)
-        assert "process answers again on w1" in world.problem()
+        assert "process has recovered on w1" in world.find_problem()
         await world.converge(within_s=60)
         await world.ask("m1", CreateService(ServiceSpec("all", TaskSpec(ProcessSpec(("work",))), Global())))
         await trio.sleep(10)

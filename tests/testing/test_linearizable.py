@@ -1,4 +1,4 @@
-"""The checker of histories: what is linearizable passes, and a planted fault in any of them is named."""
+"""Tests the linearizability checker: linearizable histories pass, and a fault planted in any of them is reported."""
 
 from __future__ import annotations
 
@@ -8,18 +8,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.testing.checks.linearizable import Operation, OperationKind, Result, check
+from swarm.testing.checks.linearizable import Operation, OperationKind, OperationResult, find_linearizability_violation
 from tests.examples import examples
 
 
-def op(text: str, start: float, end: float, result: Result = Result.OK, client: str = "c") -> Operation:
-    """`w1`: write 1; `r1`: read 1, `r` nothing yet; `s12`: swap 1 for 2."""
+def op(
+    text: str, start: float, end: float, result: OperationResult = OperationResult.OK, client: str = "c"
+) -> Operation:
+    """Build an operation from shorthand: `w1` writes 1, `r1` reads 1, `r` reads an unset register, and `s12` swaps 1 for 2."""
     kind = {"w": OperationKind.WRITE, "r": OperationKind.READ, "s": OperationKind.SWAP}[text[0]]
     value = text[-1] if len(text) > 1 else None
     return Operation(client, "x", kind, value, start, end, result, text[1] if kind is OperationKind.SWAP else None)
 
 
-OK, FAIL, UNKNOWN = Result.OK, Result.FAIL, Result.UNKNOWN
+OK, FAIL, UNKNOWN = OperationResult.OK, OperationResult.FAIL, OperationResult.UNKNOWN
 
 GOOD = {
     "nothing": [],
@@ -59,43 +61,43 @@ BAD = {
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_a_good_history_passes(name: str) -> None:
-    assert check(GOOD[name]) is None
+def test_linearizable_history_passes(name: str) -> None:
+    assert find_linearizability_violation(GOOD[name]) is None
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_a_bad_history_is_found_and_the_register_named(name: str) -> None:
-    found = check(BAD[name])
+def test_nonlinearizable_history_is_reported_with_its_register(name: str) -> None:
+    found = find_linearizability_violation(BAD[name])
     assert found is not None
     assert found.register == "x"
     assert found.stuck
     assert "x is not linearizable" in str(found)
 
 
-def test_registers_are_apart() -> None:
+def test_registers_are_checked_independently() -> None:
     other = [Operation("c", "y", OperationKind.WRITE, "7", 0, 1), Operation("c", "y", OperationKind.READ, "7", 2, 3)]
-    assert check([*GOOD["a swap"], *other]) is None
-    found = check([*BAD["a stale read"], *other])
+    assert find_linearizability_violation([*GOOD["a swap"], *other]) is None
+    found = find_linearizability_violation([*BAD["a stale read"], *other])
     assert found is not None and found.register == "x"
 
 
-def test_a_line_of_json_gives_the_operation_back() -> None:
+def test_operation_round_trips_through_a_json_line() -> None:
     operation = op("s12", 1.25, 2.5, UNKNOWN)
     assert Operation.from_line(operation.to_line()) == operation
 
 
-def twin(history: list[Operation], value: str | None = None) -> bool:
-    """Every order of every choice of unknown operations, tried."""
+def is_linearizable_by_brute_force(history: list[Operation], value: str | None = None) -> bool:
+    """Return True if the history is linearizable, by trying every order of every subset of the unknown operations."""
     certain = [item for item in history if item.result is OK]
     maybe = [item for item in history if item.result is UNKNOWN and item.kind is not OperationKind.READ]
     for chosen in range(1 << len(maybe)):
         taken = certain + [item for at, item in enumerate(maybe) if chosen >> at & 1]
-        if any(_explains(order, value) for order in permutations(taken)):
+        if any(_is_valid_order(order, value) for order in permutations(taken)):
             return True
     return False
 
 
-def _explains(order: tuple[Operation, ...], value: str | None) -> bool:
+def _is_valid_order(order: tuple[Operation, ...], value: str | None) -> bool:
     for at, item in enumerate(order):
         if any(later.result is OK and later.end < item.start for later in order[at:]):
             return False
@@ -119,13 +121,15 @@ OPERATIONS = st.builds(
 
 @settings(max_examples=examples(300), deadline=None)
 @given(st.lists(OPERATIONS, max_size=5))
-def test_it_agrees_with_its_slow_twin(history: list[Operation]) -> None:
-    assert (check(history) is None) == twin(history)
+def test_checker_agrees_with_brute_force(history: list[Operation]) -> None:
+    assert (find_linearizability_violation(history) is None) == is_linearizable_by_brute_force(history)
 
 
 @st.composite
 def real_histories(draw: st.DrawFn) -> list[Operation]:
-    """What clients of a true register would have recorded: moments of effect first, intervals around them."""
+    """Generate the history that clients of a real register would record: first the linearization points, then intervals
+    around them.
+    """
     value: str | None = None
     found = []
     for moment in range(draw(st.integers(5, 60))):
@@ -144,18 +148,18 @@ def real_histories(draw: st.DrawFn) -> list[Operation]:
 
 @settings(max_examples=examples(100), deadline=None)
 @given(real_histories())
-def test_what_a_true_register_did_passes(history: list[Operation]) -> None:
-    assert check(history) is None
+def test_history_of_a_real_register_passes(history: list[Operation]) -> None:
+    assert find_linearizability_violation(history) is None
 
 
 @settings(max_examples=examples(100), deadline=None)
 @given(real_histories())
-def test_a_read_of_what_was_overwritten_long_ago_is_found(history: list[Operation]) -> None:
+def test_read_of_a_long_overwritten_value_is_detected(history: list[Operation]) -> None:
     changes = [item for item in history if item.kind is not OperationKind.READ and item.result is OK]
     if len(changes) < 2:
         return
     end = max(item.end for item in history)
     last = Operation("c", "x", OperationKind.WRITE, "last", end + 1, end + 2)
     stale = Operation("c", "x", OperationKind.READ, changes[0].value, end + 3, end + 4)
-    found = check([*history, last, stale])
+    found = find_linearizability_violation([*history, last, stale])
     assert found is not None and found.register == "x"

@@ -1,4 +1,4 @@
-"""The store without Raft tells its watchers no more than the real one does."""
+"""Tests that the store without Raft sends its watchers no more than the real store does."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from swarm.runtime.scope import open_scope
 from swarm.testing.doubles.local_store import LocalStoreActor
 
 
-async def test_a_watcher_is_told_of_the_tables_that_it_named(autojump_clock: object) -> None:
+async def test_watcher_receives_only_the_tables_it_subscribed_to(autojump_clock: object) -> None:
     async with open_scope("test") as scope:
         store = await scope.start("store", lambda: LocalStoreActor(Store()))
         services, nodes = WatchStore(frozenset({Kind.SERVICE})), WatchStore(frozenset({Kind.NODE}))
         async with store.stream(services) as of_services, store.stream(nodes) as of_nodes:
             openings: list[Committed] = [await of_services.receive(), await of_nodes.receive()]
-            assert all(committed.opens for committed in openings)
+            assert all(committed.is_initial for committed in openings)
             await store.ask(ProposeChanges(((Create(Node(NodeId("a"))),),)), timeout_s=1)
             committed: Committed = await of_nodes.receive()
             assert [event.kind for event in committed.events] == [Kind.NODE]

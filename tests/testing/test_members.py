@@ -1,4 +1,4 @@
-"""Changes of Raft's members that must not be, and a snapshot with members of another moment, are seen."""
+"""Tests that the checkers detect illegal Raft membership changes, and snapshots whose membership belongs to another index."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ import pytest
 from swarm.testing.checks.members import MembershipRules
 
 
-def core(newest: int, commit: int, term: int = 2, *, snapshot: int = 0, members: str = "ab", then: str = "ab") -> Any:
-    """A leader in term 2 whose committed entries below 10 are of term 1."""
+def make_leader(
+    newest: int, commit: int, term: int = 2, *, snapshot: int = 0, members: str = "ab", then: str = "ab"
+) -> Any:
+    """Return a fake leader in term 2 whose committed entries below index 10 are from term 1."""
     log = SimpleNamespace(
         membership_index=newest,
         membership=members,
@@ -25,21 +27,21 @@ def core(newest: int, commit: int, term: int = 2, *, snapshot: int = 0, members:
 @pytest.mark.parametrize(
     ("first", "then", "says"),
     [
-        (core(1, 10), core(11, 10), ""),
-        (core(11, 10), core(12, 10), "the change at 11 was not committed"),
-        (core(1, 9), core(10, 9), "before it had committed anything in term 2"),
+        (make_leader(1, 10), make_leader(11, 10), ""),
+        (make_leader(11, 10), make_leader(12, 10), "before the previous change at index 11 was committed"),
+        (make_leader(1, 9), make_leader(10, 9), "before committing any entry in term 2"),
     ],
 )
-def test_one_change_at_a_time_and_only_in_a_term_that_has_committed(first: Any, then: Any, says: str) -> None:
+def test_membership_changes_one_at_a_time_and_after_a_commit_in_the_term(first: Any, then: Any, says: str) -> None:
     rules = MembershipRules()
-    assert rules.objection("m1", first) == ""
-    found = rules.objection("m1", then)
+    assert rules.find_violation("m1", first) == ""
+    found = rules.find_violation("m1", then)
     assert says in found
     assert bool(says) is bool(found)
 
 
-def test_a_snapshot_has_the_members_of_its_moment() -> None:
+def test_snapshot_must_have_the_membership_at_its_index() -> None:
     rules = MembershipRules()
-    assert rules.objection("m1", core(11, 12, members="abc")) == ""
-    assert rules.objection("m1", core(15, 16, members="bc", snapshot=13, then="abc")) == ""
-    assert "of another moment" in rules.objection("m1", core(15, 16, members="bc", snapshot=14, then="bc"))
+    assert rules.find_violation("m1", make_leader(11, 12, members="abc")) == ""
+    assert rules.find_violation("m1", make_leader(15, 16, members="bc", snapshot=13, then="abc")) == ""
+    assert "membership differs" in rules.find_violation("m1", make_leader(15, 16, members="bc", snapshot=14, then="bc"))

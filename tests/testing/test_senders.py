@@ -1,4 +1,4 @@
-"""A message that no peer may have sent is seen when it comes to an actor, however it got there."""
+"""Tests that the checkers detect a message that its sender was not allowed to send, however it reached an actor."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.specs import NodeDescription, NodeSpec
 from swarm.model.states import Role
-from swarm.runtime.ref import HERE, Caller
-from swarm.testing.checks.senders import Senders
+from swarm.runtime.ref import LOCAL_CALLER, Caller
+from swarm.testing.checks.senders import SenderRules
 from swarm.wire.messages.ca import GetRootCertificate
 from swarm.wire.messages.control import GetToken
 
@@ -20,23 +20,23 @@ TOKEN = GetToken(Role.WORKER)
 MANAGER = Caller("m", "manager", "c", "m1:40001")
 
 
-def senders() -> Senders:
-    known = Senders()
+def make_senders() -> SenderRules:
+    known = SenderRules()
     for id, role, host in (("m", Role.MANAGER, "m1"), ("w", Role.WORKER, "w1"), ("new", Role.WORKER, "")):
         node = Node(NodeId(id), NodeSpec(desired_role=role), role=role, description=NodeDescription(hostname=host))
-        known.see(Event(Kind.NODE, None, node))
+        known.record_event(Event(Kind.NODE, None, node))
     return known
 
 
 @pytest.mark.parametrize(
-    "caller", [HERE, MANAGER, Caller("m", "manager", "c"), Caller("", "local", "", "the local socket")]
+    "caller", [LOCAL_CALLER, MANAGER, Caller("m", "manager", "c"), Caller("", "local", "", "the local socket")]
 )
-def test_what_may_be_sent_is_no_matter(caller: Caller) -> None:
-    assert senders().objection(TOKEN, caller, "c") == ""
+def test_permitted_message_is_not_reported(caller: Caller) -> None:
+    assert make_senders().find_violation(TOKEN, caller, "c") == ""
 
 
-def test_a_node_that_has_not_told_its_host_may_call_from_anywhere() -> None:
-    assert senders().objection(GetRootCertificate(), Caller("new", "worker", "c", "w7:40001"), "c") == ""
+def test_node_without_a_reported_hostname_may_call_from_any_host() -> None:
+    assert make_senders().find_violation(GetRootCertificate(), Caller("new", "worker", "c", "w7:40001"), "c") == ""
 
 
 @pytest.mark.parametrize(
@@ -44,22 +44,22 @@ def test_a_node_that_has_not_told_its_host_may_call_from_anywhere() -> None:
     [
         (Caller("w", "worker", "c", "w1:40001"), "may not be sent by this role"),
         (Caller("", "anonymous", "", "w1:40001"), "may not be sent by this role"),
-        (Caller("w", "manager", "c", "w1:40001"), "that node never was one"),
-        (Caller("m", "manager", "other", "m1:40001"), "of another cluster"),
-        (Caller("x", "manager", "c", "m1:40001"), "never let in"),
-        (Caller("m", "manager", "c", "w1:40001"), "came from w1, and that node is m1"),
+        (Caller("w", "manager", "c", "w1:40001"), "that node was never a manager"),
+        (Caller("m", "manager", "other", "m1:40001"), "from another cluster"),
+        (Caller("x", "manager", "c", "m1:40001"), "never joined"),
+        (Caller("m", "manager", "c", "w1:40001"), "came from host w1, but that node runs on host m1"),
     ],
 )
-def test_what_may_not_be_sent_is_seen(caller: Caller, words: str) -> None:
-    assert words in senders().objection(TOKEN, caller, "c")
+def test_forbidden_message_is_reported(caller: Caller, words: str) -> None:
+    assert words in make_senders().find_violation(TOKEN, caller, "c")
 
 
-def test_what_is_for_this_node_alone_never_comes_over_a_link() -> None:
-    assert "is not declared" in senders().objection(ApplyEntries(()), MANAGER, "c")
+def test_node_local_message_over_a_link_is_reported() -> None:
+    assert "is not declared" in make_senders().find_violation(ApplyEntries(()), MANAGER, "c")
 
 
-def test_who_was_a_manager_may_have_its_certificate_still() -> None:
-    known = senders()
+def test_demoted_manager_may_still_use_its_manager_certificate() -> None:
+    known = make_senders()
     node = Node(NodeId("m"), NodeSpec(), role=Role.WORKER, description=NodeDescription(hostname="m1"))
-    known.see(Event(Kind.NODE, None, node))
-    assert known.objection(TOKEN, MANAGER, "c") == ""
+    known.record_event(Event(Kind.NODE, None, node))
+    assert known.find_violation(TOKEN, MANAGER, "c") == ""

@@ -1,4 +1,6 @@
-"""Simulated byte streams do what a socket does: whole, in order, in pieces, and an end that is an end or a reset."""
+"""Tests that simulated byte streams behave like sockets: data arrives complete, in order and in fragments, and ends
+with EOF or a reset.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +9,12 @@ import trio
 
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.sim.deterministic import run_seeded
-from swarm.testing.sim.net import Life, SimNetwork
+from swarm.testing.sim.net import DaemonIncarnation, SimNetwork
 from swarm.testing.sim.streams import SimStream, SimStreams
 
 
-async def connected(network: SimNetwork) -> tuple[SimStream, SimStream, Life, Life]:
-    near, far = Life("a"), Life("b")
+async def connect_pair(network: SimNetwork) -> tuple[SimStream, SimStream, DaemonIncarnation, DaemonIncarnation]:
+    near, far = DaemonIncarnation("a"), DaemonIncarnation("b")
     (listener,) = await SimStreams(network, far).listen("b", 1)
     stream = await SimStreams(network, near).connect("b", 1)
     accepted = await listener.accept()
@@ -20,13 +22,13 @@ async def connected(network: SimNetwork) -> tuple[SimStream, SimStream, Life, Li
     return stream, accepted, near, far
 
 
-def simulated(seed: str = "x") -> SimNetwork:
+def make_network(seed: str = "x") -> SimNetwork:
     return SimNetwork(SeededEntropy(seed))
 
 
-def test_all_bytes_arrive_in_order_and_some_chunks_in_pieces() -> None:
+def test_all_bytes_arrive_in_order_and_some_chunks_are_fragmented() -> None:
     async def story() -> None:
-        near, far, _, _ = await connected(simulated())
+        near, far, _, _ = await connect_pair(make_network())
         sent = [bytes([number]) * 100 for number in range(200)]
 
         async def send() -> None:
@@ -46,10 +48,10 @@ def test_all_bytes_arrive_in_order_and_some_chunks_in_pieces() -> None:
     run_seeded("x", story)
 
 
-def test_a_cut_is_a_reset_for_both_ends() -> None:
+def test_cut_resets_both_ends() -> None:
     async def story() -> None:
-        network = simulated()
-        near, far, _, _ = await connected(network)
+        network = make_network()
+        near, far, _, _ = await connect_pair(network)
         network.cut("a", "b")
         for stream in (near, far):
             with pytest.raises(trio.BrokenResourceError):
@@ -60,9 +62,9 @@ def test_a_cut_is_a_reset_for_both_ends() -> None:
     run_seeded("x", story)
 
 
-def test_what_was_sent_before_the_close_is_read_then_the_end() -> None:
+def test_data_sent_before_close_is_read_before_eof() -> None:
     async def story() -> None:
-        near, far, _, _ = await connected(simulated())
+        near, far, _, _ = await connect_pair(make_network())
         await near.send_all(b"last words")
         await near.aclose()
         got = b""
@@ -75,10 +77,10 @@ def test_what_was_sent_before_the_close_is_read_then_the_end() -> None:
     run_seeded("x", story)
 
 
-def test_nobody_connects_to_who_does_not_listen_or_refuses_and_a_dead_daemon_sends_nothing() -> None:
+def test_connect_is_refused_without_listener_and_killed_daemon_sends_nothing() -> None:
     async def story() -> None:
-        network = simulated()
-        near, far, life, _ = await connected(network)
+        network = make_network()
+        near, far, life, _ = await connect_pair(network)
         with pytest.raises(ConnectionRefusedError):
             await SimStreams(network, life).connect("b", 2)
         network.refusing.add("b")
@@ -94,10 +96,10 @@ def test_nobody_connects_to_who_does_not_listen_or_refuses_and_a_dead_daemon_sen
     run_seeded("x", story)
 
 
-def test_a_blocked_direction_holds_bytes_back_and_handshakes_too() -> None:
+def test_blocked_direction_delays_data_and_handshakes() -> None:
     async def story() -> None:
-        network = simulated()
-        near, far, life, _ = await connected(network)
+        network = make_network()
+        near, far, life, _ = await connect_pair(network)
         network.block("a", "b")
         await near.send_all(b"late")
         with trio.move_on_after(5) as scope:
@@ -112,12 +114,12 @@ def test_a_blocked_direction_holds_bytes_back_and_handshakes_too() -> None:
     run_seeded("x", story)
 
 
-def test_a_power_cut_takes_what_is_just_being_read() -> None:
-    """From a reader that has looked, and only gives way to others before it takes the message."""
+def test_power_loss_discards_a_message_that_is_being_read() -> None:
+    """The reader has seen the message, and only yields to other tasks before it takes it."""
 
     async def story() -> None:
-        network = simulated()
-        pipe, _ = network.connect(Life("a"), Life("b"))
+        network = make_network()
+        pipe, _ = network.connect(DaemonIncarnation("a"), DaemonIncarnation("b"))
         assert pipe.offer(b"lost")
         await trio.sleep(60)
         got: list[bytes] = []
@@ -127,11 +129,11 @@ def test_a_power_cut_takes_what_is_just_being_read() -> None:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read)
-            await trio.lowlevel.checkpoint()  # the reader has begun
-            network.silence("b")
+            await trio.lowlevel.checkpoint()  # the reader has started
+            network.power_off_host("b")
             await trio.sleep(60)
             assert got == []
             nursery.cancel_scope.cancel()
 
-    for seed in "abcdefgh":  # the order in which tasks run is drawn
+    for seed in "abcdefgh":  # the seed determines the order in which tasks run
         run_seeded(seed, story)

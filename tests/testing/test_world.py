@@ -1,4 +1,4 @@
-"""The examples of docs/design/simulation.md are whole test files, and are run here as they are printed."""
+"""Runs the examples in docs/design/simulation.md, which are complete test files, exactly as they are printed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 PAGE = Path(__file__).parents[2] / "docs" / "design" / "simulation.md"
 
 
-def printed_tests() -> Iterator[tuple[str, Any]]:
+def collect_documented_tests() -> Iterator[tuple[str, Any]]:
     for block in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.S):
         namespace: dict[str, Any] = {}
         exec(compile(block, str(PAGE), "exec"), namespace)
@@ -19,4 +19,4 @@ def printed_tests() -> Iterator[tuple[str, Any]]:
         yield from tests
 
 
-globals().update(printed_tests())
+globals().update(collect_documented_tests())

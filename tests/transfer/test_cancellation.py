@@ -1,4 +1,6 @@
-"""Orders about volumes that the leader has taken back. The daemon's side and the process's side, with a socket between them."""
+"""Tests volume requests that the leader has canceled, with the daemon's side and the transfer process's side connected
+by a socket.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +28,8 @@ ORDERS: dict[str, Any] = {
 PATIENCE_S = 60
 
 
-class Work:
-    """The first order goes on until it is given up, and then for as long as its thread takes."""
+class BlockingWorker:
+    """A fake handler whose first request runs until it is canceled, and then until its worker thread finishes."""
 
     def __init__(self) -> None:
         self.began, self.given_up, self.thread_ends = trio.Event(), trio.Event(), trio.Event()
@@ -49,9 +51,11 @@ class Work:
 
 @pytest.mark.parametrize("first", ["take-volume", "take-copy"])
 @pytest.mark.parametrize("second", ORDERS)
-async def test_it_ends_and_the_next_one_waits_for_that(first: str, second: str, tmp_path: Path) -> None:
-    """Else it goes on writing old blocks, and at its end deletes the files that the next one has brought."""
-    work, daemon, nothing = Work(), TransferProcess("", tmp_path), cast("Any", None)
+async def test_canceled_request_finishes_before_next_one_starts(first: str, second: str, tmp_path: Path) -> None:
+    """Otherwise the canceled request keeps writing old blocks, and finally deletes the files that the next request has
+    received.
+    """
+    work, daemon, nothing = BlockingWorker(), TransferProcess("", tmp_path), cast("Any", None)
     workers = cast("Any", SimpleNamespace(receive=work, activate_replicas=work))
     orders = RequestDispatcher(nothing, nothing, 0, workers, workers, workers)
     ours, theirs = (trio.SocketStream(trio.socket.from_stdlib_socket(one)) for one in socket.socketpair())

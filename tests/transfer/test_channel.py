@@ -24,7 +24,7 @@ EXCHANGES: list[tuple[Any, object]] = [
     (api.ResolveDigest("app", "anna", "secret"), api.ResolvedDigest("sha256:a")),
     (api.MarkImagesUsed(("sha256:a",)), api.Done()),
     (api.ReleaseImage("sha256:a"), api.ImageRemoval(False)),
-    (api.ListUnusedImages(), api.UnusedImages((UNUSED,))),
+    (api.ListUnusedImages(), api.UnusedLocalImages((UNUSED,))),
     (api.RemoveUnusedImage(UNUSED), api.ImageRemoval(True)),
     (api.SendVolume("data", "t"), api.Done()),
     (api.SendVolume("data", "t", GENERATION, "three", ()), api.Done()),

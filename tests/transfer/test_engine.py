@@ -1,4 +1,4 @@
-"""An engine that restarts in the middle of an answer costs one request, and is asked again later."""
+"""Checks that an engine restart in the middle of a response fails only that request, which is retried later."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -9,14 +9,14 @@ import trio
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.transfer import engine as module
-from swarm.transfer.engine import LocalEngine, LoopbackLogin
+from swarm.transfer.engine import LocalEngine, LoopbackRegistryLogin
 
 BEGUN = b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n" + b'{"status": "Preparing"}\n'
 
 
 @asynccontextmanager
-async def ending_engine(folder: Path, answer: bytes, then_s: float = 0) -> AsyncIterator[LocalEngine]:
-    """An engine that ends after these bytes, and some time."""
+async def open_disconnecting_engine(folder: Path, answer: bytes, then_s: float = 0) -> AsyncIterator[LocalEngine]:
+    """Yield a client of a fake engine that sends `answer`, waits `then_s` seconds, and closes the connection."""
     listening = trio.socket.socket(trio.socket.AF_UNIX, trio.socket.SOCK_STREAM)
     await listening.bind(str(folder / "engine"))
     listening.listen()
@@ -35,7 +35,7 @@ async def ending_engine(folder: Path, answer: bytes, then_s: float = 0) -> Async
 
 
 async def _push(engine: LocalEngine) -> None:
-    async for _ in engine.push("127.0.0.1:5/app", "1", LoopbackLogin(5, "secret")):
+    async for _ in engine.push("127.0.0.1:5/app", "1", LoopbackRegistryLogin(5, "secret")):
         pass
 
 
@@ -43,26 +43,24 @@ async def _inspect(engine: LocalEngine) -> None:
     await engine.inspect_image("app:1")
 
 
-async def _name(engine: LocalEngine) -> None:
+async def _tag(engine: LocalEngine) -> None:
     await engine.tag("app:1", "x" * 4_000_000, "1")
 
 
-@pytest.mark.parametrize(("ask", "answer"), [(_inspect, BEGUN), (_push, BEGUN), (_name, b"")])
-async def test_an_engine_that_ends_is_one_that_does_not_answer(
+@pytest.mark.parametrize(("ask", "answer"), [(_inspect, BEGUN), (_push, BEGUN), (_tag, b"")])
+async def test_engine_disconnect_raises_engine_unavailable(
     tmp_path: Path, ask: Callable[[LocalEngine], Awaitable[None]], answer: bytes
 ) -> None:
-    """It ends within its answer, or while it is asked."""
-    async with ending_engine(tmp_path, answer) as engine:
+    """The engine disconnects either during its response or while the request is being sent."""
+    async with open_disconnecting_engine(tmp_path, answer) as engine:
         with pytest.raises(EngineUnavailable):
             await ask(engine)
 
 
 @pytest.mark.parametrize("answer", [b"", BEGUN])
-async def test_a_push_of_which_nothing_is_heard_ends(
-    tmp_path: Path, answer: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Other pushes wait for it."""
+async def test_push_without_progress_times_out(tmp_path: Path, answer: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stalled push would block other pushes."""
     monkeypatch.setattr(module, "PROGRESS_TIMEOUT_S", 0.1)
-    async with ending_engine(tmp_path, answer, 60) as engine:
+    async with open_disconnecting_engine(tmp_path, answer, 60) as engine:
         with trio.fail_after(10), pytest.raises(EngineError, match="reported no progress for"):
             await _push(engine)

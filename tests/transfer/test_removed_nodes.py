@@ -13,15 +13,15 @@ from swarm.ca.identity import PeerRole
 from swarm.ports.network.free_ports import free_port
 from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
-from swarm.transfer.volumes.migration import MIGRATION_PATH
-from swarm.transfer.volumes.replication import REPLICATION_PATH
+from swarm.transfer.volumes.migration import MIGRATION_URL_PREFIX
+from swarm.transfer.volumes.replication import REPLICATION_URL_PREFIX
 from swarm.wire.websocket.tls import make_client_context
 from tests.wire.certs import TestCluster
 
 pytestmark = pytest.mark.integration
 
 CLUSTER = TestCluster()
-PATHS = (f"/sha256:{'0' * 64}?image=x&me=y", f"{MIGRATION_PATH}data", f"{REPLICATION_PATH}data")
+PATHS = (f"/sha256:{'0' * 64}?image=x&me=y", f"{MIGRATION_URL_PREFIX}data", f"{REPLICATION_URL_PREFIX}data")
 
 
 @asynccontextmanager
@@ -75,7 +75,7 @@ async def test_removed_node_is_refused_on_new_and_open_connections(tmp_path: Pat
     async with serve(process), connect(port, "w2") as removed, connect(port, "w3") as present:
         assert await is_answered(removed) and await is_answered(present)
         await process.refuse_nodes(["w2"])
-        await process.ask(transfer.MarkImagesUsed(()))  # orders are handled in sequence, so the list has arrived
+        await process.ask(transfer.MarkImagesUsed(()))  # requests are handled in order, so the list has arrived
         assert not await is_answered(removed)
         assert await is_answered(present)
         assert await list_answers(port, "w2") == [False] * len(PATHS)
@@ -90,7 +90,7 @@ async def test_removed_node_is_refused_after_a_restart_without_a_leader(tmp_path
         assert await list_answers(port, "w3") == [True] * len(PATHS)
 
 
-async def test_open_connection_ends_when_its_root_is_dropped(tmp_path: Path) -> None:
+async def test_open_connection_is_closed_when_its_root_ca_is_dropped(tmp_path: Path) -> None:
     port = free_port()
     process = make_process(tmp_path, port)
     async with serve(process), connect(port, "w2") as stream:

@@ -1,4 +1,4 @@
-"""The process that moves images ends while it has no work, and starts for orders and for other nodes."""
+"""Checks that the transfer process exits when idle, and restarts for requests and for connections from other nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarm.ca.identity import PeerRole
-from swarm.model.image import kept_name
+from swarm.model.image import make_pinned_name
 from swarm.ports.network.free_ports import free_port
 from swarm.transfer import client
 from swarm.transfer import messages as transfer
@@ -20,7 +20,7 @@ from tests.transfer.outcomes import expect_success, is_failure
 from tests.wire.certs import TestCluster
 
 PATIENCE_S = 60
-KEPT = kept_name("app:latest@sha256:" + "a" * 64)
+KEPT = make_pinned_name("app:latest@sha256:" + "a" * 64)
 
 
 @pytest.fixture
@@ -29,9 +29,11 @@ def port() -> int:
 
 
 @asynccontextmanager
-async def asleep(folder: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[TransferProcess, None]:
-    """One that has had an order, told what the engine has, and sleeps."""
-    monkeypatch.setattr(client, "PROCESS_MODULE", "tests.transfer.sleepy")
+async def open_sleeping_process(
+    folder: Path, port: int, monkeypatch: pytest.MonkeyPatch
+) -> AsyncGenerator[TransferProcess, None]:
+    """Yield a transfer process that has reported the engine's image inventory and then gone to sleep."""
+    monkeypatch.setattr(client, "TRANSFER_PROCESS_MODULE", "tests.transfer.sleepy")
     made, cluster, started = TransferProcess(str(folder / "no.sock"), folder, port), TestCluster(), trio.Event()
     with trio.fail_after(PATIENCE_S):
         async with trio.open_nursery() as nursery:
@@ -44,28 +46,28 @@ async def asleep(folder: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> As
 
 
 async def nap(process: TransferProcess) -> int:
-    """Let it sleep. Returns its process ID."""
+    """Put the process to sleep and return its PID."""
     pid = int(expect_success(await process.ask(transfer.ShareImage("nap"))).id)
     while not process.is_asleep:
         await trio.sleep(0.01)
     return pid
 
 
-async def test_an_order_wakes_it(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with asleep(tmp_path, port, monkeypatch) as process:
+async def test_request_wakes_process(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with open_sleeping_process(tmp_path, port, monkeypatch) as process:
         assert await nap(process) != await nap(process)
 
 
-async def test_another_node_wakes_it(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with asleep(tmp_path, port, monkeypatch):
+async def test_peer_connection_wakes_process(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with open_sleeping_process(tmp_path, port, monkeypatch):
         answer = b""
-        while not answer:  # the process may end while it takes the connection: nodes ask again
+        while not answer:  # the process may exit while it accepts the connection, so nodes retry
             async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
                 answer = await stream.receive_some()
         assert answer == b"awake"
 
 
-async def test_it_sleeps_on_as_long_as_the_engine_has_all_images(
+async def test_inventory_request_wakes_process_only_if_image_is_missing(
     tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     names = {KEPT: "id", "swarm.invalid/other:1": "id"}
@@ -73,20 +75,20 @@ async def test_it_sleeps_on_as_long_as_the_engine_has_all_images(
     async def answer(pattern: str) -> dict[str, str]:
         return names
 
-    async with asleep(tmp_path, port, monkeypatch) as process:
+    async with open_sleeping_process(tmp_path, port, monkeypatch) as process:
         before = await process.ask(transfer.GetImageInventory())
         assert process.is_asleep, "an engine that does not answer has its images still"
-        monkeypatch.setattr(process._engine, "list_names", answer)
+        monkeypatch.setattr(process._engine, "list_image_names", answer)
         assert await process.ask(transfer.GetImageInventory()) == before and process.is_asleep
         del names[KEPT]
         assert expect_success(await process.ask(transfer.GetImageInventory())) != before
 
 
-async def test_orders_that_come_while_it_starts_are_carried_out(
+async def test_requests_during_process_startup_are_handled(
     tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Such as those of the other tasks of a deployment: they heard that the process had ended."""
-    async with asleep(tmp_path, port, monkeypatch) as process, trio.open_nursery() as nursery:
+    """For example, the other tasks of a deployment send such requests. They used to be told that the process had exited."""
+    async with open_sleeping_process(tmp_path, port, monkeypatch) as process, trio.open_nursery() as nursery:
         found = list[object]()
 
         async def ask() -> None:
@@ -101,8 +103,10 @@ async def test_orders_that_come_while_it_starts_are_carried_out(
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-async def test_the_port_of_the_process_before_is_waited_for(port: int, is_kept: bool, mock_clock: MockClock) -> None:
-    """Another port would be closed in the firewalls."""
+async def test_listener_waits_for_previous_process_to_release_port(
+    port: int, is_kept: bool, mock_clock: MockClock
+) -> None:
+    """Firewalls would block any other port."""
     found = []
 
     async def listen() -> None:
@@ -115,7 +119,7 @@ async def test_the_port_of_the_process_before_is_waited_for(port: int, is_kept: 
         if not is_kept:
             for other in others:
                 other.socket.close()
-        mock_clock.jump(client.PORT_WAIT_S if is_kept else client.PORT_POLL_S)
+        mock_clock.jump(client.PORT_RELEASE_TIMEOUT_S if is_kept else client.PORT_POLL_INTERVAL_S)
     assert (found[0].socket.getsockname()[1] == port) is not is_kept
     for listener in (*found, *others):
         listener.socket.close()

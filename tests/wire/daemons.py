@@ -1,4 +1,4 @@
-"""A daemon at a unix socket, with an actor that answers for the node."""
+"""Provides a test daemon on a Unix socket, with a fake node actor."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from typing import Any
 
 import trio
 
-from swarm.actors.node.gateway import Gateway
+from swarm.actors.node.gateway import LocalSocketGateway
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import Instant, NodeId
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Later, StreamTurn, Turn
 from swarm.testing.doubles.net import MemoryNetwork
@@ -20,7 +20,7 @@ from tests.wire.nodes import Node, open_node
 
 
 class NodeActor(Actor):
-    """Answers for the node."""
+    """A fake of the actor that handles node requests."""
 
     def __init__(self) -> None:
         self.callers: list[Any] = []
@@ -29,7 +29,7 @@ class NodeActor(Actor):
         self.keep = False
         self.pause_s = 0.0
 
-    @on(GetNodeStatus)
+    @handles(GetNodeStatus)
     def status(self, request: GetNodeStatus, turn: Turn[NodeStatusView]) -> NodeStatusView:
         self.callers.append(turn.caller)
         if self.keep:
@@ -40,11 +40,11 @@ class NodeActor(Actor):
             "1", NodeId("n"), "c", "host", "manager", "ready", 1, "/s", "l", "a", ("m",), ("process",), Instant(0), 3
         )
 
-    @on(StopNode)
+    @handles(StopNode)
     def stop(self, request: StopNode, turn: Turn[None]) -> None:
         raise SwarmError(ErrorCode.PRECONDITION, "not now", {"why": "test"})
 
-    @on(LeaveCluster)
+    @handles(LeaveCluster)
     def leave(self, request: LeaveCluster, turn: StreamTurn[LeaveProgress]) -> None:
         turn.sink.on_close(self.gone.set)
         self.job(self._leave, turn.sink, 200)
@@ -64,5 +64,5 @@ async def daemon(path: str) -> AsyncIterator[tuple[Node, NodeActor]]:
     async with open_node(MemoryNetwork(), "m1", PeerRole.MANAGER) as node:
         actor = NodeActor()
         await node.start("node", actor)
-        await node.scope.start("gateway", lambda: Gateway(path, node.links))
+        await node.scope.start("gateway", lambda: LocalSocketGateway(path, node.links))
         yield node, actor

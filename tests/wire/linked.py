@@ -1,4 +1,4 @@
-"""Two nodes with a link between them, and actors that do what a message says."""
+"""Provides two linked test nodes, and fake actors whose behavior is selected by the request."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import trio.testing
 from swarm.ca.identity import PeerRole
 from swarm.executors.base import Stream
 from swarm.model.ids import Instant, NodeId, TaskId
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Later, StreamTurn, Turn
 from swarm.testing.doubles.net import MemoryNetwork
@@ -29,7 +29,7 @@ Clock: TypeAlias = trio.testing.MockClock
 
 
 class Dispatcher(Actor):
-    """Does what a heartbeat's session id says."""
+    """A fake dispatcher. The session ID of a heartbeat selects how it responds."""
 
     mailbox_capacity = 4
 
@@ -39,7 +39,7 @@ class Dispatcher(Actor):
         self.gave_up = 0
         self.sinks: list[Any] = []
 
-    @on(NodeHeartbeat)
+    @handles(NodeHeartbeat)
     def heartbeat(self, request: NodeHeartbeat, turn: Turn[NodeHeartbeatReply]) -> NodeHeartbeatReply:
         self.seen.append(turn.caller)
         if request.session_id == "refuse":
@@ -57,7 +57,7 @@ class Dispatcher(Actor):
     def _gone(self) -> None:
         self.gave_up += 1
 
-    @on(OpenSession)
+    @handles(OpenSession)
     def session(self, request: OpenSession, turn: StreamTurn[SessionItem]) -> None:
         self.sinks.append(turn.sink)
         turn.sink.on_close(self._gone)
@@ -74,7 +74,7 @@ class Dispatcher(Actor):
 
 
 class Raft(Actor):
-    """Keeps what it gets, slowly when told so."""
+    """A fake Raft actor that records the messages it receives, after an optional delay."""
 
     mailbox_capacity = 2
 
@@ -82,8 +82,8 @@ class Raft(Actor):
         self.seen: list[int] = []
         self.delay_s = 0.0
 
-    @on(RaftMessages)
-    @on(RaftBulk)
+    @handles(RaftMessages)
+    @handles(RaftBulk)
     async def messages(self, message: RaftMessages | RaftBulk, turn: Turn[None]) -> None:
         if self.delay_s:
             await trio.sleep(self.delay_s)
@@ -91,9 +91,9 @@ class Raft(Actor):
 
 
 class Agent(Actor):
-    """Has lines of a log."""
+    """A fake agent that streams log lines."""
 
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def logs(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
         self.job(self._send, turn.sink, len(request.task_ids))
 
@@ -104,19 +104,19 @@ class Agent(Actor):
 
 
 class Root(Actor):
-    """The one call that is open to all."""
+    """A fake CA that serves the root certificate, the only request that needs no authentication."""
 
-    @on(GetRootCertificate)
+    @handles(GetRootCertificate)
     def root(self, request: GetRootCertificate, turn: Turn[RootCertificate]) -> RootCertificate:
         return RootCertificate(turn.caller.role.encode(), CLUSTER)
 
 
 @asynccontextmanager
 async def pair() -> AsyncIterator[tuple[Node, Node, Link]]:
-    """(manager that leads, worker, the worker's link to it)."""
+    """Yield the leader, a worker, and the worker's link to the leader."""
     network = MemoryNetwork()
     async with open_node(network, "m1", PeerRole.MANAGER) as manager:
-        manager.router.manage(lambda: True, no_leader)
+        manager.router.enter_manager_role(lambda: True, no_leader)
         await manager.start("dispatcher", Dispatcher())
         await manager.start("raft", Raft())
         await manager.start("ca", Root())
@@ -130,20 +130,20 @@ async def no_leader() -> Link:
 
 
 async def settle() -> None:
-    """Let everything that is under way arrive."""
+    """Wait until all in-flight messages have been delivered."""
     await trio.testing.wait_all_tasks_blocked()
 
 
-def calls_of(mux: Mux) -> int:
-    """Number of open calls of both sides."""
-    return len(mux._ours) + len(mux._theirs)
+def count_mux_calls(mux: Mux) -> int:
+    """Return the number of open calls in both directions."""
+    return len(mux._outgoing) + len(mux._incoming)
 
 
-def open_calls(link: Link) -> int:
-    return sum(calls_of(connection.mux) for connection in link.connections.values())
+def count_open_calls(link: Link) -> int:
+    return sum(count_mux_calls(connection.mux) for connection in link.connections.values())
 
 
-async def refusal(link: Link, session: str) -> SwarmError:
+async def get_heartbeat_error(link: Link, session: str) -> SwarmError:
     with pytest.raises(SwarmError) as caught:
         await link.ref("dispatcher").ask(NodeHeartbeat(session), timeout_s=5)
     return caught.value

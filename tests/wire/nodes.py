@@ -1,4 +1,4 @@
-"""Nodes of a test: router, links and actors on a network in memory, under virtual time."""
+"""Provides test nodes: a router, links, and actors on an in-memory network, under virtual time."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ EPOCH = 1_000_000.0
 
 
 class VirtualClock:
-    """Wall time that follows trio's clock and can be moved."""
+    """A wall clock that follows trio's clock, with an adjustable offset."""
 
     def __init__(self) -> None:
         self.offset_s = 0.0
@@ -38,7 +38,7 @@ class VirtualClock:
 
 @define
 class Node:
-    """One node. `address` is where it listens, for managers."""
+    """A test node. `address` is the listen address of a manager."""
 
     peer: Peer
     net: MemoryNet
@@ -50,7 +50,7 @@ class Node:
     actors: dict[str, Actor] = field(factory=dict)
 
     async def start(self, name: str, actor: Actor) -> LocalRef:
-        """Start an actor and let peers reach it under `name`."""
+        """Start an actor and register it so that peers can reach it as `name`."""
         ref = await self.scope.start(name, lambda: actor)
         self.router.register(name, ref)
         self.actors[name] = actor
@@ -62,7 +62,7 @@ class Node:
 
 @asynccontextmanager
 async def open_node(network: MemoryNetwork, node_id: str, role: PeerRole, **peer: Any) -> AsyncIterator[Node]:
-    """A node of `CLUSTER`; a manager listens on `<node id>:1`."""
+    """Yield a node of `CLUSTER`. A manager listens on `<node id>:1`."""
     me = Peer(role, node_id, CLUSTER, **peer)
     net = network.net(me, node_id)
     clock, entropy = VirtualClock(), SystemEntropy()

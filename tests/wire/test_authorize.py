@@ -1,4 +1,4 @@
-"""Every grant and every refusal of `authorize`."""
+"""Tests every case in which `authorize_sender` allows or denies a request."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from swarm.ca.identity import ANONYMOUS, LOCAL, Peer, PeerRole
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.authorize import REMOVED, authorize
+from swarm.wire.authorize import NODE_REMOVED_MESSAGE, authorize_sender
 from swarm.wire.messages import all as _declared  # noqa: F401  (declares every message)
-from swarm.wire.registry import At, Lane, WireMessage, by_tag, declared
+from swarm.wire.registry import At, Lane, WireMessage, find_declaration_by_tag, list_declarations
 
 HERE = "cluster-a"
 WORKER = Peer(PeerRole.WORKER, "w1", HERE)
@@ -18,17 +18,19 @@ MANAGER = Peer(PeerRole.MANAGER, "m1", HERE)
 FOREIGN = Peer(PeerRole.MANAGER, "m9", "cluster-b")
 
 
-def message(tag: str) -> WireMessage:
-    found = by_tag(tag)
+def get_wire_message(tag: str) -> WireMessage:
+    found = find_declaration_by_tag(tag)
     assert found is not None
     return found
 
 
-def refusal(tag: str, direct: Peer, forwarded: Peer | None = None, removed: frozenset[str] = frozenset()) -> str:
+def get_denial_text(
+    tag: str, direct: Peer, forwarded: Peer | None = None, removed: frozenset[str] = frozenset()
+) -> str:
     with pytest.raises(SwarmError) as caught:
-        authorize(message(tag), direct, forwarded, HERE, removed)
+        authorize_sender(get_wire_message(tag), direct, forwarded, HERE, removed)
     assert caught.value.code is ErrorCode.DENIED
-    assert tag in caught.value.text or caught.value.text == REMOVED
+    assert tag in caught.value.text or caught.value.text == NODE_REMOVED_MESSAGE
     return caught.value.text
 
 
@@ -48,7 +50,7 @@ def refusal(tag: str, direct: Peer, forwarded: Peer | None = None, removed: froz
     ],
 )
 def test_the_direct_peer_is_the_caller(tag: str, direct: Peer) -> None:
-    assert authorize(message(tag), direct, None, HERE, frozenset()) == direct
+    assert authorize_sender(get_wire_message(tag), direct, None, HERE, frozenset()) == direct
 
 
 @pytest.mark.parametrize(
@@ -69,84 +71,84 @@ def test_the_direct_peer_is_the_caller(tag: str, direct: Peer) -> None:
         ("ca.renew", LOCAL),
     ],
 )
-def test_a_wrong_role_is_refused_with_the_right_ones(tag: str, direct: Peer) -> None:
-    text = refusal(tag, direct)
-    assert all(role.value in text for role in message(tag).roles)
+def test_denial_for_wrong_role_lists_allowed_roles(tag: str, direct: Peer) -> None:
+    text = get_denial_text(tag, direct)
+    assert all(role.value in text for role in get_wire_message(tag).roles)
 
 
 @pytest.mark.parametrize(
     "tag", ["node.stop", "node.unlock", "dispatcher.heartbeat", "raft.messages", "agent.logs", "ca.renew"]
 )
-def test_people_are_neither_nodes_nor_users_of_the_managers_machine(tag: str) -> None:
+def test_users_cannot_send_node_or_local_only_messages(tag: str) -> None:
     with pytest.raises(SwarmError) as caught:
-        authorize(message(tag), Peer(PeerRole.PERSON, "anna", HERE), None, HERE, frozenset())
+        authorize_sender(get_wire_message(tag), Peer(PeerRole.PERSON, "anna", HERE), None, HERE, frozenset())
     assert caught.value.code is ErrorCode.DENIED
 
 
-@pytest.mark.parametrize("tag", [each.tag for each in declared() if PeerRole.PERSON in each.roles])
-def test_people_may_send_what_is_declared_for_them(tag: str) -> None:
+@pytest.mark.parametrize("tag", [each.tag for each in list_declarations() if PeerRole.PERSON in each.roles])
+def test_users_can_send_messages_declared_for_them(tag: str) -> None:
     person = Peer(PeerRole.PERSON, "anna", HERE)
-    assert authorize(message(tag), person, None, HERE, frozenset()) == person
+    assert authorize_sender(get_wire_message(tag), person, None, HERE, frozenset()) == person
 
 
 def test_another_clusters_certificate_is_refused() -> None:
-    assert "cluster-b" in refusal("raft.messages", FOREIGN)
-    assert "cluster-b" in refusal("ca.root", FOREIGN)
+    assert "cluster-b" in get_denial_text("raft.messages", FOREIGN)
+    assert "cluster-b" in get_denial_text("ca.root", FOREIGN)
 
 
-def test_a_removed_node_is_refused_everything() -> None:
+def test_removed_node_is_denied_everything() -> None:
     for tag in ("dispatcher.heartbeat", "ca.root", "ca.renew"):
-        assert refusal(tag, WORKER, removed=frozenset({"w1"})) == REMOVED
+        assert get_denial_text(tag, WORKER, removed=frozenset({"w1"})) == NODE_REMOVED_MESSAGE
 
 
-def test_a_forwarded_caller_counts_from_a_manager() -> None:
-    assert authorize(message("dispatcher.heartbeat"), MANAGER, WORKER, HERE, frozenset()) == WORKER
-    assert authorize(message("ca.join"), MANAGER, ANONYMOUS, HERE, frozenset()) == ANONYMOUS
+def test_forwarded_caller_is_accepted_from_manager() -> None:
+    assert authorize_sender(get_wire_message("dispatcher.heartbeat"), MANAGER, WORKER, HERE, frozenset()) == WORKER
+    assert authorize_sender(get_wire_message("ca.join"), MANAGER, ANONYMOUS, HERE, frozenset()) == ANONYMOUS
     local = Peer(PeerRole.LOCAL, "m1", HERE)
-    assert authorize(message("control.service.create"), MANAGER, local, HERE, frozenset()) == local
+    assert authorize_sender(get_wire_message("control.service.create"), MANAGER, local, HERE, frozenset()) == local
 
 
-def test_a_forwarded_caller_does_not_count_from_anybody_else() -> None:
+def test_forwarded_caller_is_accepted_only_from_current_manager() -> None:
     for direct in (WORKER, ANONYMOUS, LOCAL):
-        assert "is not a manager" in refusal("dispatcher.heartbeat", direct, WORKER)
-    assert "cluster-b" in refusal("dispatcher.heartbeat", FOREIGN, WORKER)
-    assert refusal("dispatcher.heartbeat", MANAGER, WORKER, removed=frozenset({"m1"})) == REMOVED
+        assert "is not a manager" in get_denial_text("dispatcher.heartbeat", direct, WORKER)
+    assert "cluster-b" in get_denial_text("dispatcher.heartbeat", FOREIGN, WORKER)
+    assert get_denial_text("dispatcher.heartbeat", MANAGER, WORKER, removed=frozenset({"m1"})) == NODE_REMOVED_MESSAGE
 
 
-def test_a_forwarded_caller_is_looked_at_like_any_other() -> None:
-    """SwarmKit asks only whether the manager that forwards was removed."""
-    assert refusal("dispatcher.heartbeat", MANAGER, WORKER, removed=frozenset({"w1"})) == REMOVED
-    assert "cluster-b" in refusal("dispatcher.heartbeat", MANAGER, FOREIGN)
+def test_forwarded_caller_gets_same_checks_as_direct_caller() -> None:
+    """SwarmKit checks only whether the forwarding manager was removed."""
+    assert get_denial_text("dispatcher.heartbeat", MANAGER, WORKER, removed=frozenset({"w1"})) == NODE_REMOVED_MESSAGE
+    assert "cluster-b" in get_denial_text("dispatcher.heartbeat", MANAGER, FOREIGN)
 
 
-def test_a_manager_cannot_lend_its_role() -> None:
-    assert "worker w1" in refusal("control.service.create", MANAGER, WORKER)
+def test_forwarded_caller_does_not_inherit_managers_role() -> None:
+    assert "worker w1" in get_denial_text("control.service.create", MANAGER, WORKER)
 
 
-def test_only_what_the_leader_answers_is_forwarded() -> None:
+def test_only_leader_requests_can_be_forwarded() -> None:
     for tag in ("agent.logs", "raft.messages", "node.stop", "ca.root"):
-        assert "leader" in refusal(tag, MANAGER, MANAGER)
+        assert "leader" in get_denial_text(tag, MANAGER, MANAGER)
 
 
-def test_a_node_without_a_cluster_takes_no_certificate() -> None:
+def test_node_without_cluster_accepts_no_certificate() -> None:
     with pytest.raises(SwarmError):
-        authorize(message("ca.root"), Peer(PeerRole.MANAGER, "m1", ""), None, "", frozenset())
+        authorize_sender(get_wire_message("ca.root"), Peer(PeerRole.MANAGER, "m1", ""), None, "", frozenset())
 
 
 _peers = st.builds(Peer, st.sampled_from(PeerRole), st.sampled_from(["", "w1", "m1"]), st.sampled_from(["", HERE, "x"]))
 
 
 @given(
-    st.sampled_from(declared()),
+    st.sampled_from(list_declarations()),
     _peers,
     st.none() | _peers,
     st.frozensets(st.sampled_from(["w1", "m1"])),
 )
-def test_whatever_is_granted_is_granted_to_a_listed_role_of_this_cluster(
+def test_access_is_granted_only_to_allowed_roles_of_this_cluster(
     what: WireMessage, direct: Peer, forwarded: Peer | None, removed: frozenset[str]
 ) -> None:
     try:
-        caller = authorize(what, direct, forwarded, HERE, removed)
+        caller = authorize_sender(what, direct, forwarded, HERE, removed)
     except SwarmError as refused:
         assert refused.code is ErrorCode.DENIED
         return
@@ -164,5 +166,5 @@ def test_whatever_is_granted_is_granted_to_a_listed_role_of_this_cluster(
         assert caller == direct
 
 
-def test_a_declaration_for_a_lane_keeps_it() -> None:
-    assert message("raft.bulk").lane is Lane.BULK
+def test_message_declaration_keeps_its_lane() -> None:
+    assert get_wire_message("raft.bulk").lane is Lane.BULK

@@ -25,7 +25,7 @@ from swarm.model.codec.plain import dumps, loads
 from swarm.model.objects import Network, StoreObject
 from swarm.model.union_tags import get_union_tag
 from swarm.plan.networks.names import NetworkChange
-from swarm.wire.registry import declared
+from swarm.wire.registry import list_declarations
 from tests.examples import examples
 
 
@@ -115,8 +115,12 @@ REFERENCE_WITH_DEFAULTS = make_reference(omit_defaults=False)
 TYPES: dict[str, Any] = {
     "StoreObject": StoreObject,
     **{cls.__name__: cls for cls in (*get_args(StoreObject), Advance, AppendAudit, Assign, Delete, NetworkChange)},
-    **{message.tag: message.cls for message in declared()},
-    **{f"{message.tag}-reply": message.reply for message in declared() if message.reply not in (None, NoneType)},
+    **{message.tag: message.cls for message in list_declarations()},
+    **{
+        f"{message.tag}-reply": message.reply
+        for message in list_declarations()
+        if message.reply not in (None, NoneType)
+    },
 }
 
 

@@ -1,6 +1,6 @@
-"""What is offered promptly leaves in the turn that it was offered in, and nothing is lost or overtaken when it cannot.
+"""Tests that a prompt offer is sent in the same turn, and that nothing is lost or reordered when that is not possible.
 
-Nor is anybody answered twice when one message brings both the end and what was asked for.
+Also tests that no call completes twice when one message both closes the connection and carries the reply.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ import trio
 import trio.testing
 
 from swarm.ca.identity import LOCAL, Peer
-from swarm.ports.network.net import PromptTransport, TransportClosed
+from swarm.ports.network.net import EagerTransport, TransportClosed
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.calls import Incoming, Inflow
+from swarm.wire.calls import IncomingCall, PendingStream
 from swarm.wire.connection import Connection
 from swarm.wire.mux.frames import (
     ASK,
@@ -35,11 +35,11 @@ from swarm.wire.mux.frames import (
     decode_batch,
     encode_batch,
 )
-from swarm.wire.mux.state import LIMITS, MuxLimits
+from swarm.wire.mux.state import DEFAULT_MUX_LIMITS, MuxLimits
 
 
 class Wire:
-    """A prompt transport whose kernel takes as many messages as it is told to."""
+    """A fake `EagerTransport` whose kernel buffer accepts a configurable number of messages."""
 
     peer: Peer = LOCAL
     remote_address = "there"
@@ -52,8 +52,8 @@ class Wire:
         self._let = trio.Event()
         self._arriving, self._arrived = trio.open_memory_channel[bytes](10)
 
-    def begin(self, data: bytes) -> bool:
-        """Send, or hold."""
+    def start_send(self, data: bytes) -> bool:
+        """Send the data and return True, or buffer it and return False if the kernel buffer is full."""
         if self.broken:
             raise TransportClosed("broken")
         if not self.takes:
@@ -63,8 +63,8 @@ class Wire:
         self.sent += decode_batch(data)
         return True
 
-    async def finish(self) -> None:
-        """Wait until the kernel takes more."""
+    async def finish_send(self) -> None:
+        """Wait until the kernel accepts more data, then send the buffered frames."""
         if self.broken:
             raise TransportClosed("broken")
         await self._let.wait()
@@ -72,52 +72,56 @@ class Wire:
         self._held = []
 
     async def send(self, data: bytes) -> None:
-        """As the real one."""
-        if not self.begin(data):
-            await self.finish()
+        """Send the data, blocking if necessary, as the real transport does."""
+        if not self.start_send(data):
+            await self.finish_send()
 
     async def receive(self) -> bytes:
-        """What the test says."""
+        """Return the next message that the test has injected."""
         return await self._arrived.receive()
 
     async def aclose(self) -> None:
-        """Nothing to close."""
+        """Do nothing; there is nothing to close."""
 
     def let(self) -> None:
-        """The kernel takes everything again."""
+        """Make the kernel accept all messages again."""
         self.takes = 1000
         self._let.set()
 
     async def greet(self) -> None:
-        """The peer's Hello."""
+        """Inject the peer's Hello frame."""
         await self.say((HELLO, VERSION, "session", "control"))
 
     async def say(self, *frames: Frame) -> None:
-        """One message of the peer's."""
+        """Inject one message from the peer."""
         await self._arriving.send(encode_batch(frames))
         await trio.testing.wait_all_tasks_blocked()
 
     def bodies(self) -> list[bytes]:
-        """Of the calls that were sent."""
+        """Return the bodies of the calls that were sent."""
         return [frame[4] for frame in self.sent if frame[0] == OPEN]
 
 
-def connection(handle: Callable[[Incoming], object] = bool, limits: MuxLimits = LIMITS) -> Connection:
-    def gone(why: str = "") -> SwarmError:
+def make_connection(
+    handle: Callable[[IncomingCall], object] = bool, limits: MuxLimits = DEFAULT_MUX_LIMITS
+) -> Connection:
+    def make_closed_error(why: str = "") -> SwarmError:
         return SwarmError(ErrorCode.UNAVAILABLE, why)
 
-    link: Any = SimpleNamespace(session="session", gone=gone, handler=SimpleNamespace(handle=handle))
+    link: Any = SimpleNamespace(
+        session="session", make_closed_error=make_closed_error, handler=SimpleNamespace(handle=handle)
+    )
     return Connection(link, "control", dialler=True, limits=limits)
 
 
-def called(number: int, kind: int, window: int = 0) -> Open:
-    """A call of the peer's."""
+def make_open_frame(number: int, kind: int, window: int = 0) -> Open:
+    """Return the frame with which the peer opens a call."""
     return Open(OPEN, number, kind, "tag", b"", None, window)
 
 
-async def test_a_prompt_offer_has_left_when_the_call_returns_and_takes_along_what_waited() -> None:
-    wire, here = Wire(), connection()
-    assert isinstance(wire, PromptTransport)
+async def test_prompt_offer_is_sent_at_once_along_with_queued_frames() -> None:
+    wire, here = Wire(), make_connection()
+    assert isinstance(wire, EagerTransport)
     async with trio.open_nursery() as nursery:
         here.offer("tag", b"before there was a transport", prompt=True)
         nursery.start_soon(here.run, wire)
@@ -134,8 +138,8 @@ async def test_a_prompt_offer_has_left_when_the_call_returns_and_takes_along_wha
         nursery.cancel_scope.cancel()
 
 
-async def test_what_the_kernel_does_not_take_is_finished_by_the_writer_before_anything_else_is_sent() -> None:
-    wire, here = Wire(), connection()
+async def test_writer_finishes_blocked_write_before_sending_more() -> None:
+    wire, here = Wire(), make_connection()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(here.run, wire)
         await wire.greet()
@@ -153,8 +157,8 @@ async def test_what_the_kernel_does_not_take_is_finished_by_the_writer_before_an
         nursery.cancel_scope.cancel()
 
 
-async def test_a_connection_that_is_gone_does_not_fail_the_one_who_offers(autojump_clock: object) -> None:
-    wire, here = Wire(), connection()
+async def test_offer_on_broken_connection_does_not_raise(autojump_clock: object) -> None:
+    wire, here = Wire(), make_connection()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(here.run, wire)
         await wire.greet()
@@ -163,31 +167,31 @@ async def test_a_connection_that_is_gone_does_not_fail_the_one_who_offers(autoju
     assert here.mux.over
 
 
-async def test_what_comes_behind_the_word_that_ended_the_connection_is_passed_over(autojump_clock: object) -> None:
-    served: list[Incoming] = []
+async def test_frames_after_the_one_that_closed_the_connection_are_ignored(autojump_clock: object) -> None:
+    served: list[IncomingCall] = []
     outcomes: list[str] = []
 
-    def handle(incoming: Incoming) -> None:
+    def handle(incoming: IncomingCall) -> None:
         served.append(incoming)
         if incoming.open.kind == OFFER:
             here.end("enough")
 
     async def ask() -> None:
         with pytest.raises(SwarmError) as caught:
-            await here.answer_to(ASK, "tag", b"")
+            await here.call_and_wait(ASK, "tag", b"")
         outcomes.append(caught.value.text)
 
-    wire, here, inflow = Wire(), connection(handle), Inflow(4)
+    wire, here, inflow = Wire(), make_connection(handle), PendingStream(4)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(here.run, wire)
         await wire.greet()
         here.call(inflow, STREAM, "tag", b"", window=4)  # 1
         nursery.start_soon(ask)  # 3 and 5
         nursery.start_soon(ask)
-        await wire.say(called(2, ASK), called(4, STREAM, 1))
+        await wire.say(make_open_frame(2, ASK), make_open_frame(4, STREAM, 1))
         assert served[1].offer(b"item")
         await wire.say(
-            called(0, OFFER),
+            make_open_frame(0, OFFER),
             (ITEM, 1, b"late"),
             (END, 1),
             (END, 3, b"late"),
@@ -201,14 +205,14 @@ async def test_what_comes_behind_the_word_that_ended_the_connection_is_passed_ov
     assert [incoming.done for incoming in served] == [True] * 3
 
 
-async def test_nobody_is_sent_the_answer_to_a_call_that_was_given_up() -> None:
-    served: list[Incoming] = []
+async def test_reply_to_cancelled_call_is_not_sent() -> None:
+    served: list[IncomingCall] = []
     told: list[str] = []
-    wire, here = Wire(), connection(served.append)
+    wire, here = Wire(), make_connection(served.append)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(here.run, wire)
         await wire.greet()
-        await wire.say(called(2, ASK))
+        await wire.say(make_open_frame(2, ASK))
         [incoming] = served
         incoming.on_cancel(lambda: told.append("at work"))
         await wire.say((CANCEL, 2))
@@ -222,14 +226,14 @@ async def test_nobody_is_sent_the_answer_to_a_call_that_was_given_up() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_calls_that_end_with_the_connection_may_end_each_other() -> None:
-    served: list[Incoming] = []
+async def test_cancel_callback_can_finish_another_call_during_close() -> None:
+    served: list[IncomingCall] = []
     told: list[int] = []
-    wire, here = Wire(), connection(served.append)
+    wire, here = Wire(), make_connection(served.append)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(here.run, wire)
         await wire.greet()
-        await wire.say(called(2, ASK), called(4, ASK))
+        await wire.say(make_open_frame(2, ASK), make_open_frame(4, ASK))
         served[0].on_cancel(served[1].answer)
         served[1].on_cancel(lambda: told.append(4))
         here.end("enough")
@@ -237,8 +241,8 @@ async def test_calls_that_end_with_the_connection_may_end_each_other() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_who_feeds_a_stream_waits_while_the_peer_does_not_read(autojump_clock: object) -> None:
-    served: list[Incoming] = []
+async def test_stream_sender_blocks_while_peer_does_not_read(autojump_clock: object) -> None:
+    served: list[IncomingCall] = []
     sent: list[int] = []
 
     async def feed() -> None:
@@ -249,11 +253,11 @@ async def test_who_feeds_a_stream_waits_while_the_peer_does_not_read(autojump_cl
         except trio.BrokenResourceError:
             sent.append(-1)
 
-    wire, here = Wire(), connection(served.append, MuxLimits(outbox_bytes=1000))
+    wire, here = Wire(), make_connection(served.append, MuxLimits(outbox_bytes=1000))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(here.run, wire)
         await wire.greet()
-        await wire.say(called(2, STREAM, 50))
+        await wire.say(make_open_frame(2, STREAM, 50))
         wire.takes = 0
         nursery.start_soon(feed)
         await trio.testing.wait_all_tasks_blocked()
@@ -265,17 +269,17 @@ async def test_who_feeds_a_stream_waits_while_the_peer_does_not_read(autojump_cl
     assert sent[50:] == [-1]
 
 
-async def test_who_calls_waits_for_room_until_there_is_some_or_the_connection_is_over(autojump_clock: object) -> None:
+async def test_caller_waits_until_outbox_has_space_or_connection_closes(autojump_clock: object) -> None:
     waited: list[str] = []
 
     async def wait() -> None:
         try:
-            await here.room()
+            await here.wait_for_space()
             waited.append("room")
         except SwarmError as gone:
             waited.append(gone.text)
 
-    wire, here = Wire(), connection(limits=MuxLimits(outbox_bytes=1000))
+    wire, here = Wire(), make_connection(limits=MuxLimits(outbox_bytes=1000))
     here.offer("tag", bytes(2000), prompt=False)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait)
@@ -298,11 +302,11 @@ async def test_who_calls_waits_for_room_until_there_is_some_or_the_connection_is
     assert caught.value.code is ErrorCode.UNAVAILABLE
 
 
-async def test_more_calls_than_the_peer_would_take_are_refused_here() -> None:
-    here = connection(limits=MuxLimits(calls=1))
-    here.call(Inflow(1), STREAM, "tag", b"", window=1)
+async def test_calls_beyond_peers_limit_are_rejected_locally() -> None:
+    here = make_connection(limits=MuxLimits(calls=1))
+    here.call(PendingStream(1), STREAM, "tag", b"", window=1)
     with pytest.raises(SwarmError, match="try again") as caught:
-        here.call(Inflow(1), STREAM, "tag", b"", window=1)
+        here.call(PendingStream(1), STREAM, "tag", b"", window=1)
     assert caught.value.code is ErrorCode.MAILBOX_FULL
     here.end("enough")
     with pytest.raises(SwarmError) as caught:

@@ -1,4 +1,4 @@
-"""The wire port of a manager, on a network in memory."""
+"""Tests a manager's wire listener on an in-memory network."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ import pytest
 import trio
 import trio.testing
 
-from swarm.actors.manager.listener import EndLinks, GetBoundAddress, ListenerActor
+from swarm.actors.manager.listener import CloseLinks, GetBoundAddress, ListenerActor
 from swarm.ca.identity import Peer, PeerRole
 from swarm.ports.network.net import DialError
 from swarm.testing.doubles.net import MemoryNetwork
 from tests.wire.nodes import open_node
 
 
-async def test_it_binds_accepts_and_ends_links(autojump_clock: trio.testing.MockClock) -> None:
+async def test_listener_binds_accepts_and_closes_links(autojump_clock: trio.testing.MockClock) -> None:
     network = MemoryNetwork()
     async with (
         open_node(network, "m1", PeerRole.MANAGER) as manager,
@@ -28,9 +28,9 @@ async def test_it_binds_accepts_and_ends_links(autojump_clock: trio.testing.Mock
         assert address != "m1:0"
         gone = await worker.links.dial(address, timeout_s=1)
         kept = await promoted.links.dial(address, timeout_s=1)
-        ref.offer(EndLinks(("m2",), "its role has changed", keep_role="manager"))
-        ref.offer(EndLinks(("w1",), "node w1 was removed"))
-        assert await gone.closed() == "node w1 was removed"
+        ref.offer(CloseLinks(("m2",), "its role has changed", keep_role="manager"))
+        ref.offer(CloseLinks(("w1",), "node w1 was removed"))
+        assert await gone.wait_closed() == "node w1 was removed"
         assert kept.is_open
         with pytest.raises(DialError, match="already in use"):
             await manager.scope.start("second", lambda: ListenerActor(manager.net, address, manager.links))
@@ -39,7 +39,7 @@ async def test_it_binds_accepts_and_ends_links(autojump_clock: trio.testing.Mock
             await worker.links.dial(address, timeout_s=1)
 
 
-async def test_a_connection_that_says_nothing_is_dropped(autojump_clock: trio.testing.MockClock) -> None:
+async def test_connection_without_hello_is_dropped(autojump_clock: trio.testing.MockClock) -> None:
     network = MemoryNetwork()
     async with open_node(network, "m1", PeerRole.MANAGER) as manager:
         await manager.scope.start("listener", lambda: ListenerActor(manager.net, "m1:7", manager.links))

@@ -1,4 +1,4 @@
-"""Every message that a user or an anonymous client may send is subject to the limits of a request."""
+"""Tests that the request limits apply to every message that a user or an anonymous client can send."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarm.ca.identity import PeerRole
 from swarm.runtime.errors import SwarmError
 from swarm.wire.codec import decode_message
 from swarm.wire.mux.frames import REQUEST_BODY_BYTES_MAX, REQUEST_ENTRIES_MAX
-from swarm.wire.registry import declared
+from swarm.wire.registry import list_declarations
 
 BODIES = {
     "too large": bytes(REQUEST_BODY_BYTES_MAX + 1),
@@ -21,7 +21,7 @@ BODIES = {
 
 @pytest.mark.parametrize("refusal", BODIES)
 def test_client_messages_are_limited_before_they_are_decoded(refusal: str) -> None:
-    messages = [one for one in declared() if one.roles & {PeerRole.PERSON, PeerRole.ANONYMOUS, PeerRole.LOCAL}]
+    messages = [one for one in list_declarations() if one.roles & {PeerRole.PERSON, PeerRole.ANONYMOUS, PeerRole.LOCAL}]
     assert {"exec.run", "ca.join", "drills.start"} <= {one.tag for one in messages}
     for message in messages:
         with pytest.raises(SwarmError, match=refusal):

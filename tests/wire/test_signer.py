@@ -1,4 +1,4 @@
-"""Certificates from an external CA: the request, the checks of the answer, and the errors."""
+"""Tests issuing certificates through an external CA: the request, validation of the response, and errors."""
 
 from __future__ import annotations
 
@@ -12,113 +12,125 @@ from attrs import evolve
 
 import swarm.wire.https as https
 from swarm.ca import certificates as pki
-from swarm.ca.cfssl import cross_request, read_cross
+from swarm.ca.cfssl import build_cross_sign_request, parse_cross_sign_response
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.ca.roots import cross_sign
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.objects import Cluster, JoinTokens, RootRotation
-from swarm.model.rules.external_ca import SIGNERS_MAX, URL_LENGTH_MAX, check_urls
+from swarm.model.rules.external_ca import EXTERNAL_CAS_MAX, URL_LENGTH_MAX, check_external_ca_urls
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.https import HttpsError
-from swarm.wire.signer import asks_as, issue
-from tests.ca.external_ca import answered, leaf, served, signed
+from swarm.wire.signer import issue_certificate, make_external_ca_post
+from tests.ca.external_ca import build_success_response, handle_sign_request, issue_leaf, serve_https
 
-NOW = Instant(time.time())  # OpenSSL reads the machine's clock
+NOW = Instant(time.time())  # OpenSSL uses the system clock
 SERIAL = bytes(pki.SERIAL_RANDOM_BYTES)
-KEY, NEW_KEY, NODE_KEY, OTHER_KEY = (pki.new_key(bytes([n]) * pki.KEY_RANDOM_BYTES) for n in range(1, 5))
-ROOT, NEW = (pki.create_root(key, SERIAL, NOW) for key in (KEY, NEW_KEY))
-CSR, OTHER_CSR = pki.make_request(NODE_KEY), pki.make_request(OTHER_KEY)
+KEY, NEW_KEY, NODE_KEY, OTHER_KEY = (pki.generate_key(bytes([n]) * pki.KEY_RANDOM_BYTES) for n in range(1, 5))
+ROOT, NEW = (pki.create_root_certificate(key, SERIAL, NOW) for key in (KEY, NEW_KEY))
+CSR, OTHER_CSR = pki.create_csr(NODE_KEY), pki.create_csr(OTHER_KEY)
 ME = NodeId("n")
 CLUSTER = Cluster(ClusterId("c"), root_certificate=ROOT, signers=("https://first", "https://second"))
 
 
-async def asked(answers: dict[str, bytes | str], cluster: Cluster = CLUSTER) -> bytes:
-    """A manager's certificate, where these URLs give these answers, or cannot be reached."""
+async def issue_with_fake_cas(answers: dict[str, bytes | str], cluster: Cluster = CLUSTER) -> bytes:
+    """Issue a manager's certificate through fake external CAs.
+
+    `answers` maps each URL to its response body, or to a string if the CA is unreachable. With an empty body, the CA
+    signs the request.
+    """
 
     async def ask(url: str, body: bytes, root_pem: bytes) -> bytes:
         assert root_pem == cluster.signing_root
         found = answers[url]
         if isinstance(found, str):
             raise HttpsError(found)
-        return found or signed(body, ROOT, KEY, NOW)
+        return found or handle_sign_request(body, ROOT, KEY, NOW)
 
-    return await issue(cluster, CSR, ME, PeerRole.MANAGER, NOW, SERIAL, ask)
+    return await issue_certificate(cluster, CSR, ME, PeerRole.MANAGER, NOW, SERIAL, ask)
 
 
-async def test_the_next_authority_is_asked_when_one_fails() -> None:
-    pem = await asked({"https://first": "no route", "https://second": b""})
+async def test_next_external_ca_is_tried_when_one_fails() -> None:
+    pem = await issue_with_fake_cas({"https://first": "no route", "https://second": b""})
     peer = pki.verify_chain(pem, ROOT, NOW)
     assert (peer.node_id, peer.cluster_id, peer.role) == ("n", "c", PeerRole.MANAGER)
-    pki.check_pair(pem, NODE_KEY)
+    pki.check_key_pair(pem, NODE_KEY)
 
 
-async def unasked(url: str, body: bytes, root_pem: bytes) -> bytes:
+async def fail_on_ca_request(url: str, body: bytes, root_pem: bytes) -> bytes:
     raise AssertionError(url)
 
 
-async def test_managers_that_have_the_key_sign_and_ask_nobody() -> None:
+async def test_manager_with_root_key_signs_without_external_ca() -> None:
     own = evolve(CLUSTER, root_key=KEY, signers=())
-    pem = await issue(own, CSR, ME, PeerRole.WORKER, NOW, SERIAL, unasked)
+    pem = await issue_certificate(own, CSR, ME, PeerRole.WORKER, NOW, SERIAL, fail_on_ca_request)
     peer = pki.verify_chain(pem, ROOT, NOW)
     assert (peer.node_id, peer.cluster_id, peer.role) == ("n", "c", PeerRole.WORKER)
 
 
-async def test_while_the_root_is_replaced_nodes_with_either_root_accept_what_is_signed() -> None:
+async def test_certificate_issued_during_root_rotation_is_valid_under_both_roots() -> None:
     link = cross_sign(NEW, ROOT, KEY, SERIAL)
     rotation = RootRotation(NEW, NEW_KEY, link, JoinTokens("w", "m"), NOW, 3600.0)
     own = evolve(CLUSTER, root_key=KEY, signers=(), rotation=rotation)
-    pem = await issue(own, CSR, ME, PeerRole.WORKER, NOW, SERIAL, unasked)
+    pem = await issue_certificate(own, CSR, ME, PeerRole.WORKER, NOW, SERIAL, fail_on_ca_request)
     for root in (ROOT, NEW):
         assert pki.verify_chain(pem, root, NOW).node_id == "n"
 
 
-def wrong(node: str = "n", cluster: str = "c", role: PeerRole = PeerRole.MANAGER, csr: bytes = CSR) -> bytes:
-    return answered(leaf(csr, node, cluster, role, ROOT, KEY, NOW))
+def make_mismatched_response(
+    node: str = "n", cluster: str = "c", role: PeerRole = PeerRole.MANAGER, csr: bytes = CSR
+) -> bytes:
+    return build_success_response(issue_leaf(csr, node, cluster, role, ROOT, KEY, NOW))
 
 
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
-        (wrong(node="other"), "another node"),
-        (wrong(cluster="other"), "another node, cluster"),
-        (wrong(role=PeerRole.WORKER), "role"),
-        (wrong(csr=OTHER_CSR), "another key"),
-        (answered(leaf(CSR, "n", "c", PeerRole.MANAGER, NEW, NEW_KEY, NOW)), "another cluster"),
-        (answered(ROOT), "OU"),
-        (answered(b"junk"), "cannot be read"),
-        (json.dumps({"success": False, "errors": [{"code": 5, "message": "policy"}]}).encode(), "it refused: policy"),
-        (b"<html>", "not that of CFSSL"),
-        (b"[" * 100_000, "not that of CFSSL"),
-        (b"{}", "not that of CFSSL"),
+        (make_mismatched_response(node="other"), "node, cluster or role differs"),
+        (make_mismatched_response(cluster="other"), "node, cluster or role differs"),
+        (make_mismatched_response(role=PeerRole.WORKER), "role"),
+        (make_mismatched_response(csr=OTHER_CSR), "public key differs"),
+        (build_success_response(issue_leaf(CSR, "n", "c", PeerRole.MANAGER, NEW, NEW_KEY, NOW)), "another cluster"),
+        (build_success_response(ROOT), "OU"),
+        (build_success_response(b"junk"), "cannot be read"),
+        (
+            json.dumps({"success": False, "errors": [{"code": 5, "message": "policy"}]}).encode(),
+            "the CA refused the request: policy",
+        ),
+        (b"<html>", "not a CFSSL response"),
+        (b"[" * 100_000, "not a CFSSL response"),
+        (b"{}", "not a CFSSL response"),
         ("no answer within 5 s", "within 5 s"),
     ],
 )
-async def test_what_is_not_as_asked_is_refused_with_its_reason(answer: bytes | str, why: str) -> None:
+async def test_invalid_ca_response_is_rejected_with_reason(answer: bytes | str, why: str) -> None:
     with pytest.raises(SwarmError, match=why) as error:
-        await asked({"https://first": answer}, evolve(CLUSTER, signers=("https://first",)))
+        await issue_with_fake_cas({"https://first": answer}, evolve(CLUSTER, signers=("https://first",)))
     assert error.value.code is ErrorCode.UNAVAILABLE
     assert "https://first" in error.value.text
 
 
-def test_the_new_root_is_signed_from_outside() -> None:
-    answer = signed(cross_request(NEW, NEW_KEY), ROOT, KEY, NOW)
-    link = read_cross(answer, NEW, ROOT)
-    moved = leaf(CSR, "n", "c", PeerRole.WORKER, NEW, NEW_KEY, NOW) + link
+def test_external_ca_cross_signs_new_root() -> None:
+    answer = handle_sign_request(build_cross_sign_request(NEW, NEW_KEY), ROOT, KEY, NOW)
+    link = parse_cross_sign_response(answer, NEW, ROOT)
+    moved = issue_leaf(CSR, "n", "c", PeerRole.WORKER, NEW, NEW_KEY, NOW) + link
     assert pki.verify_chain(moved, ROOT, NOW).node_id == "n"
-    third = pki.create_root(OTHER_KEY, SERIAL, NOW)
+    third = pki.create_root_certificate(OTHER_KEY, SERIAL, NOW)
     for certificate, why in (
         (ROOT, "name and key"),
-        (NEW, "present root"),
-        (cross_sign(NEW, third, OTHER_KEY, SERIAL), "present root"),
+        (NEW, "current root"),
+        (cross_sign(NEW, third, OTHER_KEY, SERIAL), "current root"),
     ):
         with pytest.raises(pki.CertificateError, match=why):
-            read_cross(answered(certificate), NEW, ROOT)
+            parse_cross_sign_response(build_success_response(certificate), NEW, ROOT)
 
 
-async def test_a_real_server_is_asked_over_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    hangs, ask = threading.Event(), asks_as(lambda: Credentials(b"", b"", b""))
-    answers = [lambda body: signed(body, ROOT, KEY, NOW), lambda body: b"x" * (https.ANSWER_BYTES_MAX + 1)]
+async def test_external_ca_request_to_real_tls_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    hangs, ask = threading.Event(), make_external_ca_post(lambda: Credentials(b"", b"", b""))
+    answers = [
+        lambda body: handle_sign_request(body, ROOT, KEY, NOW),
+        lambda body: b"x" * (https.RESPONSE_BYTES_MAX + 1),
+    ]
 
     def answer(body: bytes) -> bytes:
         if answers:
@@ -126,19 +138,19 @@ async def test_a_real_server_is_asked_over_tls(tmp_path: Path, monkeypatch: pyte
         hangs.wait(60)
         return b""
 
-    with served(tmp_path, ROOT, KEY, NOW, answer) as url:
+    with serve_https(tmp_path, ROOT, KEY, NOW, answer) as url:
         cluster = evolve(CLUSTER, signers=(url,))
-        assert await issue(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
+        assert await issue_certificate(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
         with pytest.raises(SwarmError, match="longer than"):
-            await issue(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
+            await issue_certificate(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
         with pytest.raises(SwarmError, match=r"certificate verify failed|self.signed"):
-            await issue(evolve(cluster, root_certificate=NEW), CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
-        monkeypatch.setattr(https, "TIMEOUT_S", 0.3)
-        with pytest.raises(SwarmError, match=r"no answer within 0.3 s"):
-            await issue(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
+            await issue_certificate(evolve(cluster, root_certificate=NEW), CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
+        monkeypatch.setattr(https, "REQUEST_TIMEOUT_S", 0.3)
+        with pytest.raises(SwarmError, match=r"did not respond within 0.3 s"):
+            await issue_certificate(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
         hangs.set()
     with pytest.raises(SwarmError, match="localhost"):
-        await issue(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
+        await issue_certificate(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
 
 
 USABLE = "https://ca.example:8888/sign"
@@ -159,13 +171,13 @@ USABLE = "https://ca.example:8888/sign"
         f"https://ca.example/{'a' * URL_LENGTH_MAX}",
     ],
 )
-def test_what_is_no_url_of_a_ca_is_refused(url: str) -> None:
-    check_urls([USABLE])
+def test_invalid_ca_url_is_rejected(url: str) -> None:
+    check_external_ca_urls([USABLE])
     with pytest.raises(SwarmError, match=r"is not a URL that begins with https://"):
-        check_urls([USABLE, url])
+        check_external_ca_urls([USABLE, url])
 
 
-def test_more_cas_than_a_joining_node_can_wait_for_are_refused() -> None:
-    check_urls([USABLE] * SIGNERS_MAX)
-    with pytest.raises(SwarmError, match=rf"may be given {SIGNERS_MAX} times"):
-        check_urls([USABLE] * (SIGNERS_MAX + 1))
+def test_too_many_external_cas_are_rejected() -> None:
+    check_external_ca_urls([USABLE] * EXTERNAL_CAS_MAX)
+    with pytest.raises(SwarmError, match=rf"at most {EXTERNAL_CAS_MAX} times"):
+        check_external_ca_urls([USABLE] * (EXTERNAL_CAS_MAX + 1))

@@ -1,1 +1,1 @@
-"""A node's tasks: the session with a manager, a supervisor for each task, and the reports."""
+"""Runs a node's tasks: maintains the session with a manager, supervises each task, and reports task statuses."""

@@ -1,8 +1,8 @@
-"""The agent: runs exactly the tasks on this node that the managers assigned to it.
+"""Implements the agent, which runs exactly the tasks that the managers have assigned to this node.
 
-Assignments are recorded on disk before they are acted on, and each task has a supervisor of its own. Sessions with the
-dispatcher come and go without touching running tasks. After a restart the recorded tasks are adopted as they are. After
-the first full set of assignments, the agent removes whatever its executors still hold of tasks that it does not have.
+Assignments are persisted before they are acted on, and each task has its own supervisor. Dispatcher sessions start and
+end without affecting running tasks. After a restart, the persisted tasks are adopted as they are. After the first full
+set of assignments, the agent removes anything that its executors still hold for unknown tasks.
 """
 
 from __future__ import annotations
@@ -16,31 +16,31 @@ import trio
 from attrs import evolve
 
 from swarm.actors.agent.config import AgentConfig
-from swarm.actors.agent.description import Describer
+from swarm.actors.agent.description import NodeDescriber
 from swarm.actors.agent.image_access import ImageAuthorizer
 from swarm.actors.agent.leases import LeaseKeeper
 from swarm.actors.agent.messages import (
     AgentStatus,
-    DescribeAgain,
+    CloneDetected,
     GetAgentStatus,
     LeaveSession,
     LeftRaft,
+    RefreshDescription,
     RemoveAllTasks,
-    SessionNews,
-    StateIsCopy,
+    SessionUpdate,
     StayInCluster,
 )
 from swarm.actors.agent.reporter import GetStatuses, Reporter, SessionBegan, SessionEnded
-from swarm.actors.agent.session import ManagerFinder, SessionDown, SessionItemCame, SessionLoop, SessionUp
-from swarm.actors.agent.task_access import EnteredAgent
-from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
-from swarm.actors.agent.tasks.leftovers import StrayKeeper, discard, tasks_kept_by
-from swarm.actors.agent.tasks.logs import Readers
+from swarm.actors.agent.session import ManagerFinder, SessionDown, SessionItemReceived, SessionLoop, SessionUp
+from swarm.actors.agent.task_access import TaskAccessHandlers
+from swarm.actors.agent.tasks.fetched_secrets import TaskFileManager
+from swarm.actors.agent.tasks.leftovers import StrayReaper, discard_leftovers, list_tasks_with_resources
+from swarm.actors.agent.tasks.logs import LogReaders
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
-from swarm.actors.agent.tasks.operations import TaskPorts
+from swarm.actors.agent.tasks.operations import SupervisorDependencies
 from swarm.actors.agent.tasks.supervisor import RuntimeFailed, TaskRemoved
 from swarm.actors.agent.tasks.tasks import AgentTasks
-from swarm.actors.agent.usage import MeasuredTask, UsageKeeper
+from swarm.actors.agent.usage import MeasuredTask, UsageCollector
 from swarm.executors.base import Executor, ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.model.ids import NodeId, TaskId
@@ -57,22 +57,22 @@ from swarm.runtime import (
     Scope,
     SwarmError,
     Turn,
-    on,
+    handles,
 )
 from swarm.wire.messages.dispatcher import Assignments, GetLeaveWarnings, LeaveNode, NodeHeartbeat, SessionChanged
 from swarm.wire.messages.node import CheckLeave
 
 log = logging.getLogger("swarm.agent")
 
-ASK_TIMEOUT_S = 10.0
-RECORD_RETRY_S = 1.0
-"""Seconds between attempts to write the record after the disk refused it."""
-FAREWELL_S = 0.5
-"""Seconds that a stop waits for the dispatcher to learn of it."""
+AGENT_REQUEST_TIMEOUT_S = 10.0
+PERSIST_RETRY_DELAY_S = 1.0
+"""Seconds to wait before retrying a failed write to the task store."""
+SHUTDOWN_NOTICE_TIMEOUT_S = 0.5
+"""Seconds to wait for the dispatcher to acknowledge that the agent is stopping."""
 
 
-class Agent(EnteredAgent):
-    """The actor `agent`. It sends its news to the actor `node`."""
+class Agent(TaskAccessHandlers):
+    """The `agent` actor, which runs this node's tasks and forwards session updates to the `node` actor."""
 
     mailbox_capacity = 1024
     shutdown_s = 15.0
@@ -94,68 +94,73 @@ class Agent(EnteredAgent):
         self._networks = NetworkKeeper(
             config.node_id, networking, server, address_of, entropy, underlay, config.pollers
         )
-        self._describer = Describer(self._machine, config.executors)
-        again = self._describer.describe_again
+        self._describer = NodeDescriber(self._describe_host, config.executors)
+        again = self._describer.request_refresh
         self._volumes = None if config.volumes is None else config.volumes(again)
         self._mesh = MeshKeeper(config.node_id, config.data_plane, address_of, entropy, underlay, again)
         self._store = store
-        self._files = FileKeeper(files)
+        self._files = TaskFileManager(files)
         self._images = ImageAuthorizer()
-        self._strays = StrayKeeper(executors)
-        self._readers = Readers()
+        self._strays = StrayReaper(executors)
+        self._readers = LogReaders()
         self._finder = finder
         self._node = node
         self._clock = clock
         self._entropy = entropy
-        self._tasks = AgentTasks(store, self._workload, self._fell_behind)
-        self._usage = UsageKeeper(executors, self._measured_tasks)
+        self._tasks = AgentTasks(store, self._build_workload, self._handle_persist_failure)
+        self._usage = UsageCollector(executors, self._iter_measured_tasks)
         self._leases = LeaseKeeper(executors)
         for executor in executors.values():
             executor.leases = self._leases
         self._reporter: Ref | None = None
         self._sessions: SessionLoop | None = None
         self._session: SessionUp | None = None
-        self._number = 0
-        """Number of the session whose items are accepted; 0 for none."""
+        self._session_number = 0
+        """The number of the session whose items are accepted, or 0 if there is none."""
         self._sequence: int | None = None
-        """Sequence number of the last assignments in this session."""
+        """The sequence number of the last assignments received in this session."""
         self._swept = False
         self._waiting = "looking for a manager"
         self._refused = ""
         self._leaving: list[Later[None]] = []
 
-    async def started(self) -> None:
-        """Read the record, then open the scope for the supervisors, which leads to `_begin`."""
-        await self._tasks.read()
+    async def on_start(self) -> None:
+        """Load the task store, then open the scope for the task supervisors. Startup continues in
+        `_start_tasks_and_sessions`.
+        """
+        await self._tasks.load()
         for executor in self._config.executors.values():
             self.job(executor.run, name=f"executor-{executor.kind}")
-        self.job(self._host_tasks, name="tasks")
+        self.job(self._run_task_scope, name="tasks")
 
-    async def stopping(self) -> None:
-        """Say goodbye, and close the store: the supervisors and the reporter, which write to it, have ended."""
+    async def on_stop(self) -> None:
+        """Notify the dispatcher and close the task store. The supervisors and the reporter, which write to it, have
+        already stopped.
+        """
         if self._session is not None:
-            with suppress(SwarmError):  # then the node is missed sooner
+            with suppress(SwarmError):  # If the notice is lost, the dispatcher just marks the node as down sooner.
                 farewell = NodeHeartbeat(self._session.session_id, stopping=True)
-                await self._session.dispatcher.ask(farewell, timeout_s=FAREWELL_S)
+                await self._session.dispatcher.ask(farewell, timeout_s=SHUTDOWN_NOTICE_TIMEOUT_S)
         await self._store.aclose()
 
-    async def _host_tasks(self) -> None:
+    async def _run_task_scope(self) -> None:
         async with self.scope.open("tasks") as scope:
-            await self.in_turn(self._begin, scope)
+            await self.call_in_turn(self._start_tasks_and_sessions, scope)
             await trio.sleep_forever()
 
-    async def _begin(self, scope: Scope) -> None:
-        """Adopt the recorded tasks and start looking for a manager."""
+    async def _start_tasks_and_sessions(self, scope: Scope) -> None:
+        """Adopt the persisted tasks and start looking for a manager."""
         known = {id: known.recorded_status for id, known in self._tasks.known.items()}
         last: Reporter | None = None
 
+        # A restarted reporter takes over the state of the instance that crashed.
         def make_reporter() -> Reporter:
             nonlocal last
-            last = Reporter(self._store, self._entropy, known, crashed=last)
+            last = Reporter(self._store, self._entropy, known, crashed_reporter=last)
             return last
 
         self._reporter = await scope.start("reporter", make_reporter)
-        self._tasks.ports = TaskPorts(
+        self._tasks.ports = SupervisorDependencies(
             scope,
             self.ref,
             self._reporter,
@@ -171,8 +176,8 @@ class Agent(EnteredAgent):
             self._config.start_gate,
         )
         if self._volumes is not None:
-            self._volumes.in_use = partial(self._tasks.volumes_in_use, self._volumes.given)
-            self._volumes.knows_all_uses = partial(self._knows_all_containers, self._volumes.given)
+            self._volumes.in_use = partial(self._tasks.list_volumes_in_use, self._volumes.given)
+            self._volumes.knows_all_uses = partial(self._are_all_container_volumes_known, self._volumes.given)
             self.job(self._volumes.run, name="volumes")
         await self._networks.open(scope, self._store)
         await self._mesh.open(scope)
@@ -187,140 +192,145 @@ class Agent(EnteredAgent):
         self.job(self._leases.run, name="leases")
 
     # --- the session -----------------------------------------------------------------------------------------------
-    @on(SessionUp)
-    def session_up(self, message: SessionUp, turn: Turn[None]) -> None:
-        """Note the new session. Reports start with its first full set of assignments."""
-        self._use_session(message)
-        self._number, self._sequence = message.number, None
+    @handles(SessionUp)
+    def handle_session_up(self, message: SessionUp, turn: Turn[None]) -> None:
+        """Record the new session. Status reporting starts once its first full set of assignments arrives."""
+        self._set_session(message)
+        self._session_number, self._sequence = message.number, None
         self._waiting = self._refused = ""
         log.info("registered with the dispatcher through manager %s", message.manager)
 
-    @on(SessionDown)
-    async def session_down(self, message: SessionDown, turn: Turn[None]) -> None:
-        """Note the end of the session. Running tasks are not affected."""
+    @handles(SessionDown)
+    async def handle_session_down(self, message: SessionDown, turn: Turn[None]) -> None:
+        """Record that the session has ended. Running tasks are not affected."""
         if message.why != self._waiting:
             log.info("no session with a dispatcher: %s", message.why)
         self._waiting = message.why
         self._refused = message.why if message.denied else self._refused
         if message.is_copy:
             log.error("%s", message.why)
-            await self._node.tell(StateIsCopy())
-        session, self._number = self._session, 0
-        self._use_session(None)
+            await self._node.tell(CloneDetected())
+        session, self._session_number = self._session, 0
+        self._set_session(None)
         if session is not None and self._reporter is not None:
             await self._reporter.tell(SessionEnded(session.session_id))
 
-    def _use_session(self, session: SessionUp | None) -> None:
+    def _set_session(self, session: SessionUp | None) -> None:
         self._session = self._files.session = self._strays.session = self._images.session = session
         self._networks.session = self._usage.session = self._leases.session = session
 
-    @on(SessionItemCame)
-    async def item_came(self, message: SessionItemCame, turn: Turn[None]) -> None:
-        """Handle one item. Items of a session that was given up are ignored."""
-        if message.number != self._number:
+    @handles(SessionItemReceived)
+    async def handle_session_item(self, message: SessionItemReceived, turn: Turn[None]) -> None:
+        """Handle one item of the session stream. Items from an abandoned session are ignored."""
+        if message.number != self._session_number:
             return
         match message.item:
             case Assignments() as assignments:
-                await self._take(assignments)
+                await self._apply_assignments(assignments)
             case SessionChanged() as news:
-                self._finder.learn(news.managers)
-                self._usage.want(news.measures)
+                self._finder.update_managers(news.managers)
+                self._usage.set_metrics(news.measures)
                 settings = news.root_certificate, news.tunnel_key_expiry_s, news.issuer
-                await self._node.tell(SessionNews(news.node, news.managers, *settings))
+                await self._node.tell(SessionUpdate(news.node, news.managers, *settings))
             case _:
-                self._reopen(f"a session holds no {type(message.item).__name__} after its beginning")
+                self._restart_session(f"unexpected {type(message.item).__name__} message in an established session")
 
-    def _reopen(self, why: str) -> None:
-        """End this session once, and ignore what else it sends."""
-        number, self._number = self._number, 0
+    def _restart_session(self, reason: str) -> None:
+        """End the current session, at most once, and ignore any further items from it."""
+        number, self._session_number = self._session_number, 0
         if self._sessions is not None:
-            self._sessions.end(number, why)
+            self._sessions.end_session(number, reason)
 
     # --- assignments -----------------------------------------------------------------------------------------------
-    async def _take(self, assignments: Assignments) -> None:
+    async def _apply_assignments(self, assignments: Assignments) -> None:
         if assignments.full and self._session is not None and self._reporter is not None:
             known = {assigned.task.id: assigned.task.status for assigned in assignments.tasks}
             await self._reporter.tell(SessionBegan(self._session.dispatcher, self._session.session_id, known))
         if self._leaving:
             return
+        # A delta must directly follow the previous assignments. After a gap, a new session fetches the full set.
         expected = None if self._sequence is None else self._sequence + 1
         if not assignments.full and assignments.sequence != expected:
-            self._reopen(f"assignments {assignments.sequence} came where {expected} was due")
+            self._restart_session(
+                f"assignments arrived out of sequence: got {assignments.sequence}, expected {expected}"
+            )
             return
-        await self._networks.tell(assignments)
-        await self._mesh.tell(assignments)
+        await self._networks.forward_assignments(assignments)
+        await self._mesh.forward_assignments(assignments)
         try:
-            await self._tasks.take(assignments)
-        except SwarmError as error:  # nothing was done: the next session sends it again
+            await self._tasks.apply_assignments(assignments)
+        except SwarmError as error:  # Nothing was applied, and the next session sends the assignments again.
             log.error("could not apply the assignments: %s", error.text)
-            self._reopen(error.text)
+            self._restart_session(error.text)
             return
         self._sequence = assignments.sequence
         if assignments.networks and self._session is not None:
             self.job(self._networks.confirm, self._session, assignments)
+        # Only a full set shows which tasks belong on this node, so the one-time cleanup waits for the first one.
         if assignments.full and not self._swept:
             self._swept = True
             for keeper in (*self._config.executors.values(), self._files):
                 self.job(self._find_leftovers, keeper)
             self.job(self._strays.run, name="strays")
-            self.job(self._complete_tunnels)
+            self.job(self._enable_tunnel_reconciliation)
 
-    async def _complete_tunnels(self) -> None:
-        """Let the tunnels follow once networks and published ports know all nodes again."""
+    async def _enable_tunnel_reconciliation(self) -> None:
+        """Let the tunnels be reconciled once the networks and the routing mesh know all nodes again."""
         await self._networks.catch_up()
         await self._mesh.catch_up()
-        self._config.underlay.complete()
+        self._config.underlay.mark_complete()
 
-    def _machine(self) -> NodeDescription:
-        """What is known of the machine without its executors."""
+    def _describe_host(self) -> NodeDescription:
+        """Return the part of the node description that does not depend on the executors."""
         return evolve(self._config.base(), drivers=() if self._volumes is None else self._volumes.described)
 
-    def _measured_tasks(self) -> Iterable[MeasuredTask]:
+    def _iter_measured_tasks(self) -> Iterable[MeasuredTask]:
         for known in self._tasks.known.values():
             if known.actor is not None:
-                yield MeasuredTask(self._workload(known.stored), known.actor.status)
+                yield MeasuredTask(self._build_workload(known.stored), known.actor.status)
 
-    def _workload(self, stored: StoredTask) -> Workload:
-        files_dir = self._files.directory(stored.task.id, stored.spec)
-        return self._images.attach(self._config.workload(stored, self._describer.newest, files_dir))
+    def _build_workload(self, stored: StoredTask) -> Workload:
+        files_dir = self._files.get_directory(stored.task.id, stored.spec)
+        return self._images.attach(self._config.build_workload(stored, self._describer.newest, files_dir))
 
-    # --- the record ------------------------------------------------------------------------------------------------
-    def _fell_behind(self) -> None:
-        log.error("%s", self._tasks.unable)
-        self._describer.take_tasks(False)
-        self.after(RECORD_RETRY_S, self._record_again)
+    # --- the task store --------------------------------------------------------------------------------------------
+    def _handle_persist_failure(self) -> None:
+        log.error("%s", self._tasks.refusal_reason)
+        self._describer.set_accepts_tasks(False)
+        self.call_later(PERSIST_RETRY_DELAY_S, self._retry_persist)
 
-    async def _record_again(self) -> None:
-        """Write the record, or try again later."""
+    async def _retry_persist(self) -> None:
+        """Retry writing to the task store, and schedule another attempt if the write fails."""
         await self._tasks.catch_up()
-        if self._tasks.unable:
-            self.after(RECORD_RETRY_S, self._record_again)
+        if self._tasks.refusal_reason:
+            self.call_later(PERSIST_RETRY_DELAY_S, self._retry_persist)
         else:
-            log.info("this node takes new tasks again")
-            self._describer.take_tasks(True)
+            log.info("this node is accepting new tasks again")
+            self._describer.set_accepts_tasks(True)
 
-    def _discard_leftovers(self, keeper: Executor | FileKeeper, ids: frozenset[TaskId]) -> None:
-        """Remove what belongs to no task of this node, and what is left of tasks that had ended for the managers when
-        this node first received them."""
+    def _discard_leftovers(self, keeper: Executor | TaskFileManager, task_ids: frozenset[TaskId]) -> None:
+        """Remove the resources of unknown tasks, and of tasks that the managers already considered finished when this
+        node first received them.
+        """
         owned = {id for id, known in self._tasks.known.items() if not known.was_over}
-        for id in sorted(ids - owned):
-            self.job(discard, keeper, id)
+        for id in sorted(task_ids - owned):
+            self.job(discard_leftovers, keeper, id)
 
-    async def _knows_all_containers(self, given: Collection[TaskId]) -> bool:
-        """Return whether the record says which CSI volumes each of the engine's containers uses."""
+    async def _are_all_container_volumes_known(self, mounted_task_ids: Collection[TaskId]) -> bool:
+        """Return True if the task store shows which CSI volumes each of the engine's containers uses."""
         engine = self._config.executors.get("docker")
         try:
             containers = frozenset[TaskId]() if engine is None else await engine.known_tasks()
         except ExecutorError:
             return True  # a stopped engine must not keep its volumes from moving to other nodes
-        return self._tasks.accounts_for(containers, given)
+        return self._tasks.accounts_for(containers, mounted_task_ids)
 
-    async def _find_leftovers(self, keeper: Executor | FileKeeper) -> None:
-        await self.in_turn(self._discard_leftovers, keeper, await tasks_kept_by(keeper))
+    async def _find_leftovers(self, keeper: Executor | TaskFileManager) -> None:
+        await self.call_in_turn(self._discard_leftovers, keeper, await list_tasks_with_resources(keeper))
 
-    # --- what others ask -------------------------------------------------------------------------------------------
-    @on(GetAgentStatus)
-    def status(self, request: GetAgentStatus, turn: Turn[AgentStatus]) -> None:
+    # --- requests from other actors --------------------------------------------------------------------------------
+    @handles(GetAgentStatus)
+    def handle_get_status(self, request: GetAgentStatus, turn: Turn[AgentStatus]) -> None:
         session = self._session
         status = AgentStatus(
             registered=session is not None,
@@ -329,85 +339,92 @@ class Agent(EnteredAgent):
             manager=session.manager if session is not None else NodeId(""),
             refused=self._refused,
             grace_s=self._tasks.grace_s,
-            notes=tuple(filter(None, (self._tasks.unable, self._strays.note, *self._describer.notes))),
+            notes=tuple(filter(None, (self._tasks.refusal_reason, self._strays.note, *self._describer.notes))),
         )
-        self.answer_in_job(turn, self._with_running, status)
+        self.answer_in_job(turn, self._add_running_count, status)
 
-    async def _with_running(self, status: AgentStatus) -> AgentStatus:
+    async def _add_running_count(self, status: AgentStatus) -> AgentStatus:
         if self._reporter is None:
             return status
-        statuses = await self._reporter.ask(GetStatuses(), timeout_s=ASK_TIMEOUT_S)
+        statuses = await self._reporter.ask(GetStatuses(), timeout_s=AGENT_REQUEST_TIMEOUT_S)
         return evolve(status, running=sum(one.state is TaskState.RUNNING for one in statuses.values()))
 
-    @on(RuntimeFailed)
-    def runtime_failed(self, message: RuntimeFailed, turn: Turn[None]) -> None:
-        """Check soon whether the runtime still answers: if it is gone, so are its tasks, and the managers need to
-        know."""
-        self._describer.hurry()
+    @handles(RuntimeFailed)
+    def handle_runtime_failed(self, message: RuntimeFailed, turn: Turn[None]) -> None:
+        """Check soon whether the runtime still responds. If it is down, its tasks are gone too, and the managers need
+        to know.
+        """
+        self._describer.request_runtime_check()
 
-    @on(DescribeAgain)
-    def describe_again(self, message: DescribeAgain, turn: Turn[None]) -> None:
-        """Tell the managers what has changed about this machine."""
-        self._describer.describe_again()
+    @handles(RefreshDescription)
+    def handle_refresh_description(self, message: RefreshDescription, turn: Turn[None]) -> None:
+        """Refresh the node description so that the managers receive any changes."""
+        self._describer.request_refresh()
 
-    @on(TaskRemoved)
-    async def task_removed(self, message: TaskRemoved, turn: Turn[None]) -> None:
-        """Forget the task; completes a pending leave once the last task is gone."""
-        if await self._tasks.removed(message.task_id):
-            self._tell_left()
+    @handles(TaskRemoved)
+    async def handle_task_removed(self, message: TaskRemoved, turn: Turn[None]) -> None:
+        """Forget the task, and complete a pending leave once the last task is gone."""
+        if await self._tasks.finish_removal(message.task_id):
+            self._finish_leave_if_empty()
 
-    @on(RemoveAllTasks)
-    async def leave(self, request: RemoveAllTasks, turn: Turn[None]) -> None:
-        """Remove every task, and answer once nothing is left."""
+    @handles(RemoveAllTasks)
+    async def handle_remove_all_tasks(self, request: RemoveAllTasks, turn: Turn[None]) -> None:
+        """Remove every task, and reply once all of them are gone."""
         self._leaving.append(turn.defer())
         for id in tuple(self._tasks.known):
             await self._tasks.remove(id)
-        self._tell_left()
+        self._finish_leave_if_empty()
 
-    @on(LeftRaft)
-    def left_raft(self, message: LeftRaft, turn: Turn[None]) -> None:
+    @handles(LeftRaft)
+    def handle_left_raft(self, message: LeftRaft, turn: Turn[None]) -> None:
         """Register through another manager at once."""
         if self._sessions is not None:
-            self._sessions.hurry()
+            self._sessions.retry_now()
 
-    @on(StayInCluster)
-    def stay(self, message: StayInCluster, turn: Turn[None]) -> None:
-        """Take assignments again. Those that came during the leave were ignored, so a new session fetches all of
-        them."""
+    @handles(StayInCluster)
+    def handle_stay_in_cluster(self, message: StayInCluster, turn: Turn[None]) -> None:
+        """Resume accepting assignments. Any that arrived during the leave were ignored, so start a new session to fetch
+        the full set.
+        """
         if self._leaving:
             self._leaving.clear()
             if self._volumes is not None:
                 self._volumes.is_leaving = False
-            self._reopen("this node could not leave the cluster")
+            self._restart_session("resynchronizing after a failed attempt to leave the cluster")
 
-    def _tell_left(self) -> None:
+    def _finish_leave_if_empty(self) -> None:
         if not self._tasks.known and self._leaving:
-            self.job(self._leave_networks, tuple(self._leaving))
+            self.job(self._leave_networks_and_reply, tuple(self._leaving))
 
-    async def _leave_networks(self, leaving: tuple[Later[None], ...]) -> None:
+    async def _leave_networks_and_reply(self, pending_replies: tuple[Later[None], ...]) -> None:
         await self._networks.leave()
         await self._mesh.leave()
         if self._volumes is not None:
             await self._volumes.leave()
-        for later in leaving:
+        for later in pending_replies:
             later.answer(None)
 
-    @on(CheckLeave)
+    @handles(CheckLeave)
     def check_leave(self, request: CheckLeave, turn: Turn[tuple[str, ...]]) -> None:
-        """Ask the dispatcher, since only the managers know about idle volumes and their replicas."""
+        """Ask the dispatcher for warnings about leaving, since only the managers know about idle volumes and their
+        replicas.
+        """
         session = self._session
         if session is None:
-            raise SwarmError(ErrorCode.UNAVAILABLE, f"no manager can be asked now: {self._waiting}")
+            raise SwarmError(ErrorCode.UNAVAILABLE, f"no manager is reachable: {self._waiting}")
         self.answer_in_job(
-            turn, partial(session.dispatcher.ask, GetLeaveWarnings(session.session_id), timeout_s=ASK_TIMEOUT_S)
+            turn,
+            partial(session.dispatcher.ask, GetLeaveWarnings(session.session_id), timeout_s=AGENT_REQUEST_TIMEOUT_S),
         )
 
-    @on(LeaveSession)
+    @handles(LeaveSession)
     def leave_session(self, request: LeaveSession, turn: Turn[None]) -> None:
-        """Pass the request to the dispatcher, and its answer back."""
+        """Forward the leave request to the dispatcher and relay its reply."""
         session = self._session
         if session is None:
-            raise SwarmError(ErrorCode.UNAVAILABLE, f"no manager can be notified now: {self._waiting}")
+            raise SwarmError(
+                ErrorCode.UNAVAILABLE, f"cannot notify a manager that this node is leaving: {self._waiting}"
+            )
         self.answer_in_job(
-            turn, partial(session.dispatcher.ask, LeaveNode(session.session_id), timeout_s=ASK_TIMEOUT_S)
+            turn, partial(session.dispatcher.ask, LeaveNode(session.session_id), timeout_s=AGENT_REQUEST_TIMEOUT_S)
         )

@@ -1,4 +1,4 @@
-"""The node that an agent works for."""
+"""Defines the agent's configuration, which describes the node that it runs on."""
 
 from __future__ import annotations
 
@@ -6,46 +6,48 @@ from collections.abc import Callable, Mapping
 
 from attrs import field, frozen
 
-from swarm.actors.agent.tasks.csi_mounts import VolumeKeeper
+from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.actors.networks.messages import NameServer
-from swarm.actors.pollers import Pollers
+from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import Executor, Workload
 from swarm.model.ids import NodeId
 from swarm.model.specs import NodeDescription
-from swarm.ports.network.host_names import AddressOf, address_of_host
+from swarm.ports.network.host_names import ResolveHost, resolve_host
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.task_store import StoredTask
 
 
 @frozen
 class AgentConfig:
-    """What an agent is given at its start."""
+    """The configuration that an agent is started with."""
 
     node_id: NodeId
     hostname: str
     executors: Mapping[str, Executor]
-    """By runtime kind."""
+    """The executors, keyed by runtime kind."""
     base: Callable[[], NodeDescription]
-    """What is known of the machine without asking executors: host name, user-defined resources, certificate issuer."""
+    """A function that returns the part of the node description that needs no executor: hostname, generic resources and
+    certificate issuer.
+    """
     name_server: NameServer | None = None
-    """The DNS server that containers use for the names on their networks."""
-    address_of: AddressOf = address_of_host
+    """The DNS server that resolves names on the containers' networks."""
+    address_of: ResolveHost = resolve_host
     life: str = ""
-    """Identifies this run of the daemon."""
+    """The incarnation ID, which identifies this run of the daemon."""
     underlay: Underlay = field(factory=Underlay)
-    """Where packets to other nodes are sent."""
+    """The underlay network, which determines where packets for other nodes are sent."""
     data_plane: DataPlane | None = None
-    """Serves ports that are published on every node; None where that is not possible."""
-    pollers: Pollers = field(factory=Pollers)
-    volumes: Callable[[Callable[[], None]], VolumeKeeper] | None = None
-    """Makes what looks after the volumes of drivers, with what it calls when a driver has changed."""
+    """The data plane that serves the routing mesh, or None if this host cannot serve it."""
+    pollers: PollingClientTracker = field(factory=PollingClientTracker)
+    volumes: Callable[[Callable[[], None]], CsiMounter] | None = None
+    """A factory for the object that manages CSI volumes. Its argument is the callback to run when a CSI plugin changes."""
     start_gate: StartGate | None = None
-    """None on a node that cannot scan local volumes."""
+    """The gate that admits tasks to their volumes before they start, or None on a node that cannot scan local volumes."""
 
-    def workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
-        """A task of this node as its executor gets it. `files_dir` has the task's secrets and configs."""
+    def build_workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
+        """Build the workload that the executor receives for a task. `files_dir` holds the task's secrets and configs."""
         task = stored.task
         return Workload(
             task_id=task.id,

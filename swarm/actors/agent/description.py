@@ -1,8 +1,8 @@
-"""Describes this machine as its executors see it, and asks them again regularly, since runtimes come and go.
+"""Builds the node description from the executors, and refreshes it periodically because runtimes can start and stop.
 
-When a runtime does not answer, its kind is taken out of the description, so that no new tasks of that kind are placed
-here. It is also listed as silent, and the managers replace its tasks if that lasts. The rest of the description stays:
-a machine has not lost its memory because an engine restarts.
+When a runtime does not respond, its kind is removed from the description, so that no new tasks of that kind are
+scheduled here. It is also listed in `silent`, and the managers replace its tasks if it stays unresponsive. The rest of
+the description is kept, since an engine restart does not change facts such as the host's memory size.
 """
 
 from __future__ import annotations
@@ -16,140 +16,156 @@ from attrs import evolve
 
 from swarm.executors.base import Executor, ExecutorError
 from swarm.model.codec.plain import dumps
-from swarm.model.specs import DriverDescription, NodeDescription, Platform
+from swarm.model.specs import CsiPluginDescription, NodeDescription, Platform
 from swarm.plan.nodes import offers
-from swarm.plan.nodes.runtimes import silence_note
+from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
 
 log = logging.getLogger("swarm.agent")
 
-TIMEOUT_S = 5.0
-"""An executor that does not describe itself within this time counts as silent."""
-PAUSE_S = 20.0
-"""Seconds between two descriptions of the machine."""
-SILENT_PAUSE_S = 1.0
-"""The same while an executor is silent that has answered before: tasks may be waiting for it. One that never has is asked
-at growing intervals, since after a boot an engine often starts later than the node."""
-DRIVERS_BYTES_MAX = 32 * 1024
+EXECUTOR_DESCRIBE_TIMEOUT_S = 5.0
+"""Seconds to wait for an executor to describe itself before it is considered unresponsive."""
+DESCRIPTION_REFRESH_INTERVAL_S = 20.0
+"""Seconds between refreshes of the node description."""
+UNRESPONSIVE_POLL_INTERVAL_S = 1.0
+"""Seconds between refreshes while an executor that used to respond is unresponsive, since tasks may be waiting for it.
+
+An executor that has never responded is polled with backoff, because after a boot the engine often starts later than the
+node.
+"""
+CSI_DESCRIPTIONS_BYTES_MAX = 32 * 1024
 """The size limit for the reports of all CSI plugins: half of the leader's limit for a node's description."""
 
 
-class Describer:
-    """Describes the machine; `newest` is the latest description."""
+class NodeDescriber:
+    """The builder of this node's description. `newest` holds the latest result."""
 
     def __init__(self, base: Callable[[], NodeDescription], executors: Mapping[str, Executor]) -> None:
         self._base = base
         self._executors = executors
-        self._silent: dict[str, str] = {}
-        """Why executors did not answer the last time, by kind."""
-        self._answered: set[str] = set()
-        """Kinds that have answered before, whether or not they are silent now."""
+        self._unresponsive: dict[str, str] = {}
+        """The error of each executor that did not respond to the last refresh, keyed by runtime kind."""
+        self._ever_responded: set[str] = set()
+        """The runtime kinds that have responded at least once, even if they are unresponsive now."""
         self.newest = NodeDescription()
-        self._said = self.newest
+        self._reported = self.newest
         self._described_at = -math.inf
         self._first_described_at = math.inf
-        self._takes_tasks = True
-        self._news = trio.Event()
-        """Set when the next description should not wait."""
+        self._accepts_tasks = True
+        self._refresh_requested = trio.Event()
+        """An event that is set to trigger the next refresh immediately."""
 
-    def take_tasks(self, takes: bool) -> None:
-        """Set whether new tasks may be placed here. While they may not, the managers are shown a machine without
-        executors."""
-        if takes is not self._takes_tasks:
-            self._takes_tasks = takes
-            self._news.set()
+    def set_accepts_tasks(self, accepts_tasks: bool) -> None:
+        """Set whether new tasks may be scheduled on this node. While they may not, the node reports no executors to the
+        managers.
+        """
+        if accepts_tasks is not self._accepts_tasks:
+            self._accepts_tasks = accepts_tasks
+            self._refresh_requested.set()
 
-    def hurry(self) -> None:
-        """Describe it again soon, because a runtime did not answer."""
-        if trio.current_time() >= self._described_at + SILENT_PAUSE_S:
-            self._news.set()
+    def request_runtime_check(self) -> None:
+        """Request an early refresh because a runtime did not respond, unless the last refresh was very recent."""
+        if trio.current_time() >= self._described_at + UNRESPONSIVE_POLL_INTERVAL_S:
+            self._refresh_requested.set()
 
-    def describe_again(self) -> None:
-        """Describe it at once: something other than a runtime has changed."""
-        self._news.set()
+    def request_refresh(self) -> None:
+        """Request an immediate refresh because something other than a runtime has changed."""
+        self._refresh_requested.set()
 
     async def describe(self) -> NodeDescription:
-        """Ask every executor, and return the machine's present description."""
-        description = limit_drivers(self._base())
+        """Query every executor and return the current node description."""
+        description = limit_csi_descriptions(self._base())
         silent: dict[str, str] = {}
         for kind, executor in self._executors.items():
-            silent[kind] = f"no answer within {TIMEOUT_S:g} s"
-            with trio.move_on_after(TIMEOUT_S):
+            # Assume a timeout. The entry is deleted on success and overwritten on an error.
+            silent[kind] = f"no response within {EXECUTOR_DESCRIBE_TIMEOUT_S:g} s"
+            with trio.move_on_after(EXECUTOR_DESCRIBE_TIMEOUT_S):
                 try:
                     description = await executor.describe(description)
                     del silent[kind]
-                    self._answered.add(kind)
+                    self._ever_responded.add(kind)
                 except ExecutorError as error:
                     silent[kind] = str(error)
-        self._log_changes(silent)
-        self._silent = silent
-        whole = completed(description, self.newest) if silent else description
+        self._log_availability_changes(silent)
+        self._unresponsive = silent
+        whole = fill_missing_fields(description, self.newest) if silent else description
         self.newest = evolve(whole, silent=tuple(sorted(silent)))
-        self._news = trio.Event()
+        self._refresh_requested = trio.Event()
         self._described_at = trio.current_time()
         self._first_described_at = min(self._first_described_at, self._described_at)
-        self._said = self.newest if self._takes_tasks else evolve(self.newest, executors=())
-        return self._said
+        self._reported = self.newest if self._accepts_tasks else evolve(self.newest, executors=())
+        return self._reported
 
-    async def recent(self) -> NodeDescription:
-        """The last description unless it is out of date, so that a node can register without waiting for its
-        executors."""
-        is_old = self._news.is_set() or trio.current_time() >= self._described_at + PAUSE_S
-        return await self.describe() if is_old else self._said
+    async def get_recent_description(self) -> NodeDescription:
+        """Return the cached description, refreshing it only if it is stale, so that the node can register without
+        waiting for its executors.
+        """
+        is_old = (
+            self._refresh_requested.is_set()
+            or trio.current_time() >= self._described_at + DESCRIPTION_REFRESH_INTERVAL_S
+        )
+        return await self.describe() if is_old else self._reported
 
-    async def pause(self) -> None:
-        """Wait until the next description is due."""
-        with trio.move_on_at(self._described_at + self.pause_s):
-            await self._news.wait()
+    async def wait_for_refresh(self) -> None:
+        """Wait until the next refresh is due."""
+        with trio.move_on_at(self._described_at + self.refresh_interval_s):
+            await self._refresh_requested.wait()
 
     @property
-    def pause_s(self) -> float:
-        """Seconds between two descriptions when nothing happens."""
-        if not self._silent:
-            return PAUSE_S
-        silent_s = 0.0 if self._answered & self._silent.keys() else self._described_at - self._first_described_at
-        return min(max(SILENT_PAUSE_S, silent_s), PAUSE_S)
+    def refresh_interval_s(self) -> float:
+        """The current number of seconds between refreshes, unless one is requested earlier."""
+        if not self._unresponsive:
+            return DESCRIPTION_REFRESH_INTERVAL_S
+        # Waiting as long as the time since the first refresh doubles the interval for executors that have never responded.
+        silent_s = (
+            0.0 if self._ever_responded & self._unresponsive.keys() else self._described_at - self._first_described_at
+        )
+        return min(max(UNRESPONSIVE_POLL_INTERVAL_S, silent_s), DESCRIPTION_REFRESH_INTERVAL_S)
 
     @property
     def notes(self) -> tuple[str, ...]:
-        """The kinds of task that could not run here at the last description, each with the reason."""
-        return tuple(silence_note(kind, why) for kind, why in self._silent.items())
+        """One note for each runtime kind that was unavailable at the last refresh, with the reason."""
+        return tuple(format_unresponsive_runtime_note(kind, why) for kind, why in self._unresponsive.items())
 
-    def _log_changes(self, silent: dict[str, str]) -> None:
-        """Log each change once."""
-        for kind, why in silent.items():
-            if self._silent.get(kind) != why:
-                log.info("%s", silence_note(kind, why))
-        for kind in self._silent.keys() - silent.keys():
-            log.info("%s tasks can be placed here again", kind)
+    def _log_availability_changes(self, unresponsive: dict[str, str]) -> None:
+        """Log each change in an executor's availability once."""
+        for kind, why in unresponsive.items():
+            if self._unresponsive.get(kind) != why:
+                log.info("%s", format_unresponsive_runtime_note(kind, why))
+        for kind in self._unresponsive.keys() - unresponsive.keys():
+            log.info("%s tasks can be scheduled on this node again", kind)
 
 
-def limit_drivers(description: NodeDescription) -> NodeDescription:
-    """Report the largest CSI plugins as faulty, without their details, until the others fit into `DRIVERS_BYTES_MAX`."""
-    sizes = {driver.name: len(dumps(driver, DriverDescription)) for driver in description.drivers}
-    excess = sum(sizes.values()) - DRIVERS_BYTES_MAX
+def limit_csi_descriptions(description: NodeDescription) -> NodeDescription:
+    """Report the largest CSI plugins as faulty, without their details, until the others fit into `CSI_DESCRIPTIONS_BYTES_MAX`."""
+    sizes = {driver.name: len(dumps(driver, CsiPluginDescription)) for driver in description.drivers}
+    excess = sum(sizes.values()) - CSI_DESCRIPTIONS_BYTES_MAX
     if excess <= 0:
         return description
     drivers = {driver.name: driver for driver in description.drivers}
     for name in sorted(sizes, key=sizes.__getitem__, reverse=True):
         if excess > 0:
-            drivers[name] = DriverDescription(name, problem="the descriptions of this node's drivers are too large")
-            excess -= sizes[name] - len(dumps(drivers[name], DriverDescription))
+            drivers[name] = CsiPluginDescription(
+                name, problem="the descriptions of this node's volume drivers exceed the size limit"
+            )
+            excess -= sizes[name] - len(dumps(drivers[name], CsiPluginDescription))
     return evolve(description, drivers=tuple(drivers.values()))
 
 
-def completed(now: NodeDescription, before: NodeDescription) -> NodeDescription:
-    """`now`, with what it lacks filled in from `before`. Its executors are only those that answer now."""
+def fill_missing_fields(current: NodeDescription, previous: NodeDescription) -> NodeDescription:
+    """Return the `current` node description with its missing fields filled in from the `previous` one. The result lists
+    only the executors that currently respond.
+    """
     resources = evolve(
-        now.resources,
-        nano_cpus=now.resources.nano_cpus or before.resources.nano_cpus,
-        memory_bytes=now.resources.memory_bytes or before.resources.memory_bytes,
-        generic=now.resources.generic or before.resources.generic,
+        current.resources,
+        nano_cpus=current.resources.nano_cpus or previous.resources.nano_cpus,
+        memory_bytes=current.resources.memory_bytes or previous.resources.memory_bytes,
+        generic=current.resources.generic or previous.resources.generic,
     )
     return evolve(
-        offers.completed(now, before),
-        platform=before.platform if now.platform == Platform() else now.platform,
+        offers.fill_missing_plugin_statuses(current, previous),
+        platform=previous.platform if current.platform == Platform() else current.platform,
         resources=resources,
-        engine_version=now.engine_version or before.engine_version,
-        engine_labels={**before.engine_labels, **now.engine_labels},
-        guests=now.guests if "docker" in now.executors else before.guests,
+        engine_version=current.engine_version or previous.engine_version,
+        engine_labels={**previous.engine_labels, **current.engine_labels},
+        guests=current.guests if "docker" in current.executors else previous.guests,
     )

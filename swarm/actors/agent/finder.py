@@ -1,10 +1,12 @@
-"""Finds managers for this node: keeps their addresses, a weight for how well each has served, and the link in use.
+"""Finds managers for this node. Tracks their addresses, a weight that reflects each one's reliability, and the link in use.
 
-Any manager will do, since each forwards to the leader, so one is drawn at random by weight. Weights are smoothed and
-change slowly. A link that works is kept from session to session. When a manager names the leader, that address is tried
-first, once. On a manager, this node's own dispatcher comes first, and others are tried while it does not help. Former
-addresses of managers are kept as well. They help a node that was away while all listed managers were demoted, since a
-former manager may have been promoted again. The weights follow SwarmKit's `remotes` package.
+Any manager will do, since each forwards requests to the leader, so one is picked at random by weight. The weights are
+smoothed and change slowly. A working link is reused across sessions. When a manager redirects to the leader, that
+address is tried first, once. On a manager, the local dispatcher is preferred, and other managers are tried while it
+fails.
+
+The addresses of former managers are kept too. They help a node that was offline while all the managers it knew were
+demoted, since a former manager may have been promoted again. The weighting follows SwarmKit's `remotes` package.
 """
 
 from __future__ import annotations
@@ -35,37 +37,45 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 DIAL_TIMEOUT_S = 5.0
-SILENT_S = 45.0
-"""A leader that lost its power is silent, while links to it stay open for minutes. Others say something every 20 s."""
-FOLLOW_AGAIN_S = 2.0
-TRIES_MAX = 3
-"""Managers dialled for one session, so that the search takes a bounded time."""
+LEADER_SILENCE_TIMEOUT_S = 45.0
+"""Seconds without a message after which a stream from the leader is abandoned.
+
+A leader that loses power goes silent, but links to it stay open for minutes. A healthy leader sends something every 20
+s.
+"""
+RESUBSCRIBE_DELAY_S = 2.0
+DIAL_ATTEMPTS_MAX = 3
+"""The maximum number of managers to dial for one session, which bounds the time that the search takes."""
 GOOD, BAD = 10.0, -10.0
-"""The result that a good or bad session counts as in a manager's smoothed weight."""
-SMOOTHING = 0.5
+"""The scores that a successful and a failed session contribute to a manager's smoothed weight."""
+WEIGHT_SMOOTHING_FACTOR = 0.5
 WEIGHT_FLOOR = 0.001
-"""Added to every weight, so that even the worst manager is drawn now and then."""
-FORMER_SHARE = WEIGHT_FLOOR / 10
-"""Share of a former manager's address in the draw: small even when no listed manager answers."""
-FORMER_MAX = 16
-"""Former addresses kept, newest first: more than two full sets of seven managers."""
-LEADER_DETAIL = "leader"
-_NEXT = frozenset(
+"""A small amount added to every weight, so that even the worst manager is picked occasionally."""
+FORMER_MANAGER_WEIGHT = WEIGHT_FLOOR / 10
+"""The selection weight of a former manager's address. It is comparatively small even when no current manager responds."""
+FORMER_MANAGERS_MAX = 16
+"""The maximum number of former manager addresses to keep, newest first. This is more than two full sets of seven managers."""
+LEADER_DETAIL_KEY = "leader"
+_FAILOVER_ERROR_CODES = frozenset(
     {ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.TIMEOUT, ErrorCode.ACTOR_DIED, ErrorCode.MAILBOX_FULL}
 )
-"""Errors after which another manager is asked."""
+"""The error codes that cause a request to be retried on another manager."""
 
 
-def former_managers(known: Iterable[str], now: Collection[str]) -> tuple[str, ...]:
-    """The addresses in `known` (latest first) to keep although no manager is listed there `now`."""
-    return tuple(address for address in dict.fromkeys(known) if address not in now)[:FORMER_MAX]
+def select_former_managers(known_addresses: Iterable[str], current_addresses: Collection[str]) -> tuple[str, ...]:
+    """Return the former manager addresses to keep: those in `known_addresses` (newest first) that are not in
+    `current_addresses`.
+    """
+    return tuple(address for address in dict.fromkeys(known_addresses) if address not in current_addresses)[
+        :FORMER_MANAGERS_MAX
+    ]
 
 
 @define(eq=False)
-class _Served:
-    """A manager reached over a link. `address` is the one that was dialled."""
+class _RemoteManager:
+    """A connection to a manager over a link. `address` is the address that was dialed."""
 
-    managers: Managers
+    managers: ManagerPool
     link: Link
     address: str
 
@@ -77,121 +87,130 @@ class _Served:
     def dispatcher(self) -> Ref:
         return self.link.ref("dispatcher")
 
-    async def closed(self) -> str:
-        return await self.link.closed()
+    async def wait_closed(self) -> str:
+        return await self.link.wait_closed()
 
-    def done(self, *, good: bool, error: SwarmError | None = None) -> None:
+    def release(self, *, good: bool, error: SwarmError | None = None) -> None:
         # A manager that lost power is silent, while its link stays open for another half minute.
         is_silent = error is not None and error.code is ErrorCode.TIMEOUT
         self.managers.observe(self.address, good=good and self.link.is_open and not is_silent, error=error)
 
 
 @define(eq=False)
-class _Here:
-    """This node's own manager side."""
+class _LocalManager:
+    """A connection to the manager that runs on this node."""
 
-    managers: Managers
+    managers: ManagerPool
     node_id: NodeId
     dispatcher: Ref
 
-    async def closed(self) -> str:
+    async def wait_closed(self) -> str:
         await trio.sleep_forever()
 
-    def done(self, *, good: bool, error: SwarmError | None = None) -> None:
-        self.managers.observe_here(good=good)
+    def release(self, *, good: bool, error: SwarmError | None = None) -> None:
+        self.managers.observe_local(good=good)
 
 
 @define(eq=False)
-class Managers:
-    """The managers that this node knows. Serves as the agent's `ManagerFinder`, and connects the renewer to the
-    authority."""
+class ManagerPool:
+    """The managers known to this node. The pool is the agent's `ManagerFinder`, and it connects the certificate renewer
+    to the CA.
+    """
 
     links: Links
     router: Router
     entropy: Entropy
     _weights: dict[str, float] = field(factory=dict, init=False)
-    """Weight by host:port, for the managers that were listed last."""
+    """The weight of each manager in the latest list, keyed by host:port."""
     _former: tuple[str, ...] = field(default=(), init=False)
-    """Former addresses of managers, latest first."""
-    _in_use: _Served | None = field(default=None, init=False)
+    """The addresses of former managers, newest first."""
+    _in_use: _RemoteManager | None = field(default=None, init=False)
     _leader: str = field(default="", init=False)
-    """The leader's address as a manager named it; tried first, once."""
+    """The leader's address from a manager's redirect. It is tried first, once."""
     _skip_here: bool = field(default=False, init=False)
-    """This node's own manager side did not help the last time."""
+    """Whether the last session through the local manager failed."""
 
-    def remember(self, addresses: Iterable[str], former: tuple[str, ...] = ()) -> None:
-        """Take the managers that were known when this node last ran, and the `former` addresses."""
+    def restore_addresses(self, addresses: Iterable[str], former: tuple[str, ...] = ()) -> None:
+        """Restore the manager addresses that were known when this node last ran, along with the `former` addresses."""
         for address in addresses:
             self._weights.setdefault(address, GOOD)
         self._former = former
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """All known addresses, best first; former ones come last."""
+        """All known manager addresses, highest weight first, followed by the former ones."""
         return (*sorted(self._weights, key=lambda address: (-self._weights[address], address)), *self._former)
 
-    # --- what was seen ---------------------------------------------------------------------------------------------
-    def learn(self, managers: tuple[ManagerAddress, ...]) -> None:
+    # --- observations ----------------------------------------------------------------------------------------------
+    def update_managers(self, managers: tuple[ManagerAddress, ...]) -> None:
         """Replace the list of managers, and keep the weights of those already known. An empty list is ignored."""
         listed = [one.address for one in managers if one.address and one.node_id != self.router.me.node_id]
         addresses = [one.address for one in managers if one.address]
         if not addresses:
             return
-        self._former = former_managers((*self._weights, *self._former), addresses)
+        self._former = select_former_managers((*self._weights, *self._former), addresses)
         self._weights = {address: self._weights.get(address, GOOD) for address in listed}
 
     def observe(self, address: str, *, good: bool, error: SwarmError | None = None) -> None:
-        """Record how a manager served."""
+        """Update a manager's weight after a success or failure, and record any redirect to the leader."""
         if not good and self._in_use is not None and self._in_use.address == address:
-            self._drop("trying another manager")
+            self._drop_connection("trying another manager")
         if error is not None and error.code is ErrorCode.NOT_LEADER:
-            self._leader = error.details.get(LEADER_DETAIL, "")
+            self._leader = error.details.get(LEADER_DETAIL_KEY, "")
         if address in self._weights:
-            self._weights[address] = SMOOTHING * (GOOD if good else BAD) + (1 - SMOOTHING) * self._weights[address]
+            self._weights[address] = (
+                WEIGHT_SMOOTHING_FACTOR * (GOOD if good else BAD)
+                + (1 - WEIGHT_SMOOTHING_FACTOR) * self._weights[address]
+            )
 
-    def observe_here(self, *, good: bool) -> None:
-        """Record how this node's own manager side served."""
+    def observe_local(self, *, good: bool) -> None:
+        """Record whether a session through the local manager succeeded."""
         self._skip_here = not good
 
     # --- a manager for a session -------------------------------------------------------------------------------------
     async def connect(self) -> ManagerConnection:
-        """Connect to a manager that answers. UNAVAILABLE lists the managers that were tried, each with its error."""
-        here = self._here("dispatcher")
+        """Connect to a manager that responds. Otherwise raise UNAVAILABLE, listing each manager that was tried with its
+        error.
+        """
+        here = self._find_local_actor("dispatcher")
+        # Prefer the local manager, unless it failed last time and there are others to try.
         if here is not None and not (self._skip_here and self.addresses):
-            return _Here(self, NodeId(self.router.me.node_id), here)
+            return _LocalManager(self, NodeId(self.router.me.node_id), here)
         self._skip_here = False
+        # Reuse the current link, unless a redirect has named the leader.
         if self._in_use is not None and self._in_use.link.is_open and not self._leader:
             return self._in_use
         refusals = []
-        for address in self._order()[:TRIES_MAX]:
+        for address in self._list_addresses_in_dial_order()[:DIAL_ATTEMPTS_MAX]:
             try:
-                link = await self.links.to(address, timeout_s=DIAL_TIMEOUT_S)
+                link = await self.links.get_or_dial(address, timeout_s=DIAL_TIMEOUT_S)
             except DialError as error:
                 self.observe(address, good=False)
                 refusals.append(str(error))
                 continue
             if self._in_use is not None and self._in_use.link is not link:
-                self._drop("another manager is used")
-            self._in_use = _Served(self, link, address)
+                self._drop_connection("switching to another manager")
+            self._in_use = _RemoteManager(self, link, address)
             return self._in_use
         raise SwarmError(
-            ErrorCode.UNAVAILABLE, "no manager answers: " + ("; ".join(refusals) or "this node knows none")
+            ErrorCode.UNAVAILABLE, "no manager answers: " + ("; ".join(refusals) or "no manager addresses are known")
         )
 
-    def _drop(self, why: str) -> None:
-        """Use another manager from now on. Between managers the link stays open: Raft and forwarded calls use it
-        too."""
+    def _drop_connection(self, reason: str) -> None:
+        """Stop using the current manager. A link between two managers stays open, because Raft and forwarded calls also
+        use it.
+        """
         if self._in_use is not None:
             if self.router.me.role is not PeerRole.MANAGER:
-                self._in_use.link.close(why)
+                self._in_use.link.close(reason)
             self._in_use = None
 
-    def _here(self, to: str) -> Ref | None:
-        return self.router.local(to) if self.router.me.role is PeerRole.MANAGER else None
+    def _find_local_actor(self, actor_name: str) -> Ref | None:
+        return self.router.local(actor_name) if self.router.me.role is PeerRole.MANAGER else None
 
-    def _order(self) -> list[str]:
-        """Every known address once: first the leader that was named, then the others, drawn by weight."""
-        left = dict.fromkeys(self._former, FORMER_SHARE)
+    def _list_addresses_in_dial_order(self) -> list[str]:
+        """Return each known address once: first the leader from a redirect, then the others in weighted random order."""
+        left = dict.fromkeys(self._former, FORMER_MANAGER_WEIGHT)
         left |= {address: max(0.0, weight) + WEIGHT_FLOOR for address, weight in self._weights.items()}
         order = []
         leader, self._leader = self._leader, ""
@@ -199,93 +218,99 @@ class Managers:
             left.pop(leader, None)
             order.append(leader)
         while left:
-            order.append(self._draw(left))
+            order.append(self._pick_address_by_weight(left))
             del left[order[-1]]
         return order
 
-    def _draw(self, shares: dict[str, float]) -> str:
-        point = self.entropy.uniform(0.0, sum(shares.values()))
-        for address, share in shares.items():
+    def _pick_address_by_weight(self, weights: dict[str, float]) -> str:
+        point = self.entropy.uniform(0.0, sum(weights.values()))
+        for address, share in weights.items():
             point -= share
             if point <= 0.0:
                 return address
+        # Floating-point rounding can leave a tiny remainder, which goes to the last address.
         return address
 
-    # --- the authority -----------------------------------------------------------------------------------------------
-    async def leader_actor(self, name: str) -> Ref:
-        """An actor of the leader, through the manager that the agent's session uses. Raises UNAVAILABLE."""
+    # --- the certificate authority -----------------------------------------------------------------------------------
+    async def find_leader_actor(self, name: str) -> Ref:
+        """Return a reference to an actor on the leader, routed through the manager that the agent's session uses. Raise
+        UNAVAILABLE if no manager responds.
+        """
         connection = await self.connect()
-        return connection.link.ref(name) if isinstance(connection, _Served) else self.router.local(name)
+        return connection.link.ref(name) if isinstance(connection, _RemoteManager) else self.router.local(name)
 
     async def ask_leader(self, to: str, request: Request[R], *, timeout_s: float) -> R:
-        return await (await self.leader_actor(to)).ask(request, timeout_s=timeout_s)
+        return await (await self.find_leader_actor(to)).ask(request, timeout_s=timeout_s)
 
     async def follow_leader(
         self,
         to: str,
         request: Subscribe[T],
-        take: Callable[[T], object],
+        on_item: Callable[[T], object],
         *,
         window: int,
-        left: Callable[[], object] = lambda: None,
+        on_disconnect: Callable[[], object] = lambda: None,
     ) -> NoReturn:
-        """Take what the leader's actor `to` sends, whoever leads, until cancelled. It must not be silent for `SILENT_S`.
+        """Subscribe to the leader's actor `to` and pass each item to `on_item`, across leader changes, until canceled.
 
-        `left` is called whenever nobody is followed any more.
+        The stream is reopened if it is silent for `LEADER_SILENCE_TIMEOUT_S`. `on_disconnect` is called each time a
+        subscription ends or fails.
         """
         while True:
             try:
-                leader = await self.leader_actor(to)
+                leader = await self.find_leader_actor(to)
                 async with leader.stream(request, window=window) as items:
                     while True:
-                        with trio.fail_after(SILENT_S):
+                        with trio.fail_after(LEADER_SILENCE_TIMEOUT_S):
                             item = await items.receive()
-                        take(item)
+                        on_item(item)
             except (trio.EndOfChannel, trio.TooSlowError):
-                pass  # it leads no more
+                pass  # That manager is no longer the leader.
             except SwarmError as error:
-                log.debug("no leader tells anything of %s: %s", to, error.text)
-            left()
-            await trio.sleep(FOLLOW_AGAIN_S)
+                log.debug("cannot subscribe to %s on the leader: %s", to, error.text)
+            on_disconnect()
+            await trio.sleep(RESUBSCRIBE_DELAY_S)
 
     async def ask_authority(self, request: Request[R], *, anonymous: bool, timeout_s: float) -> R:
-        """Ask the authority of any manager that answers; `anonymous` dials without this node's certificate.
+        """Send a request to the CA on any manager that responds. If `anonymous` is true, dial without this node's
+        certificate.
 
         A manager whose own certificate has expired asks its own authority, which can renew it even without a leader.
         """
         refusals: list[str] = []
         deadline = trio.current_time() + timeout_s
-        here = self.router.own("ca") if anonymous else self._here("ca")
+        here = self.router.find_local_actor("ca") if anonymous else self._find_local_actor("ca")
         if here is not None:
             try:
                 return await here.ask(request, timeout_s=timeout_s)
             except SwarmError as error:
-                if error.code not in _NEXT:
+                if error.code not in _FAILOVER_ERROR_CODES:
                     raise
                 refusals.append(error.text)
-        for address in self._order():
+        for address in self._list_addresses_in_dial_order():
             left = deadline - trio.current_time()
             if left <= 0:
                 break
             try:
-                return await self._ask_at(address, request, anonymous=anonymous, timeout_s=left)
+                return await self._ask_authority_at(address, request, anonymous=anonymous, timeout_s=left)
             except DialError as error:
                 refusals.append(str(error))
             except SwarmError as error:
-                if error.code not in _NEXT:
+                if error.code not in _FAILOVER_ERROR_CODES:
                     raise
                 refusals.append(error.text)
         raise SwarmError(
-            ErrorCode.UNAVAILABLE, "no manager's authority answers: " + ("; ".join(refusals) or "this node knows none")
+            ErrorCode.UNAVAILABLE,
+            "cannot reach the CA on any manager: " + ("; ".join(refusals) or "no manager addresses are known"),
         )
 
-    async def _ask_at(self, address: str, request: Request[R], *, anonymous: bool, timeout_s: float) -> R:
+    async def _ask_authority_at(self, address: str, request: Request[R], *, anonymous: bool, timeout_s: float) -> R:
         dial_s = min(timeout_s, DIAL_TIMEOUT_S)
         if not anonymous:
-            link = await self.links.to(address, timeout_s=dial_s)
+            link = await self.links.get_or_dial(address, timeout_s=dial_s)
             return await link.ref("ca").ask(request, timeout_s=timeout_s)
         link = await self.links.dial(address, anonymous=True, timeout_s=dial_s)
         try:
             return await link.ref("ca").ask(request, timeout_s=timeout_s)
         finally:
-            link.close("answered")
+            link.close("the request is complete")

@@ -1,4 +1,4 @@
-"""Asks the dispatcher whether a confined task may run a local image. `plan/images/access.py` has the rules."""
+"""Asks the dispatcher whether a confined task may run a local image. The rules are in `plan/images/access.py`."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ from swarm.model.ids import TaskId
 from swarm.runtime import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import AuthorizeLocalImage
 
-WAITING = "waiting for a manager to permit the use of a local image"
+AWAITING_AUTHORIZATION_MESSAGE = "waiting for a manager to permit the use of a local image"
 
 
 class ImageAuthorizer:
-    """Authorizes images for one node's tasks. The agent sets `session`; executors call it from the supervisors' jobs."""
+    """The component that checks whether this node's tasks may use local images. The agent sets `session`, and executors
+    call the authorizer from the task supervisors' jobs.
+    """
 
     def __init__(self) -> None:
         self.session: SessionUp | None = None
@@ -29,11 +31,11 @@ class ImageAuthorizer:
     async def _authorize(self, task_id: TaskId, names: tuple[str, ...]) -> None:
         session = self.session
         if session is None:
-            raise TemporaryError(WAITING)
+            raise TemporaryError(AWAITING_AUTHORIZATION_MESSAGE)
         try:
             request = AuthorizeLocalImage(session.session_id, task_id, names)
             await session.dispatcher.ask(request, timeout_s=CALL_TIMEOUT_S)
         except SwarmError as error:
             if error.code is ErrorCode.DENIED:
                 raise ExecutorError(error.text) from None
-            raise TemporaryError(f"{WAITING}: {error.text}") from None
+            raise TemporaryError(f"{AWAITING_AUTHORIZATION_MESSAGE}: {error.text}") from None

@@ -1,7 +1,7 @@
-"""Renews and enforces the leases of this node's `--at-most-one` tasks. Does nothing while there are none.
+"""Renews and enforces the leases of this node's `--at-most-one` tasks. Stays idle while there are no such tasks.
 
-Two independent mechanisms kill a task whose lease has expired. The executor's guard process works while the daemon is dead or
-frozen. The daemon's own check, here, works when the guard has been killed or stopped.
+Two independent mechanisms kill a task whose lease has expired. The executor's guard process works while the daemon is
+dead or frozen. The daemon's own check, in this module, works when the guard has been killed or stopped.
 """
 
 from __future__ import annotations
@@ -18,104 +18,118 @@ from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.executors.leased import Leasing
 from swarm.model.ids import TaskId
-from swarm.plan.nodes.leases import KILL_S, LEASE_S, RENEW_S
+from swarm.plan.nodes.leases import KILL_ALLOWANCE_S, LEASE_DURATION_S, LEASE_RENEWAL_INTERVAL_S
 from swarm.runtime import SwarmError
 from swarm.wire.messages.usage import RenewLease
 
 log = logging.getLogger("swarm.agent")
 
-START_S = 8.0
-"""Seconds that must be left of a lease when a task starts. A renewal brings twice as much."""
-ADMIT_S = 5.0
-"""Seconds that a start waits for an answer of the managers before its task says so."""
-RETRY_S = 1.0
-CHECK_S = 1.0
-"""The longest sleep between two checks for expiry. Trio's clock stops while the machine is suspended; a lease's does not."""
-SLEEP_S_MIN = 0.01
-"""The shortest such sleep. The two clocks round differently, so a shorter one might not advance the lease's clock."""
+LEASE_REMAINING_AT_START_MIN_S = 8.0
+"""The minimum number of seconds that must remain on a lease when a task starts. A renewal grants twice as much."""
+LEASE_WAIT_TIMEOUT_S = 5.0
+"""Seconds that a starting task waits for a lease from the managers before its status reports the delay."""
+RETRY_DELAY_S = 1.0
+EXPIRY_CHECK_INTERVAL_MAX_S = 1.0
+"""The maximum sleep between lease expiry checks. Trio's clock stops while the host is suspended, but the lease clock
+does not.
+"""
+EXPIRY_CHECK_INTERVAL_MIN_S = 0.01
+"""The minimum sleep between lease expiry checks. The two clocks round differently, so a shorter sleep might not advance
+the lease clock.
+"""
 
 
 class LeaseKeeper:
-    """See `executors.leased.Leases`. `executors` are those that can end tasks by themselves, by kind."""
+    """The agent's implementation of `executors.leased.Leases`. `executors` maps runtime kinds to the executors that can
+    kill tasks on their own.
+    """
 
     def __init__(self, executors: Mapping[str, GuardedExecutor]) -> None:
         self.session: SessionUp | None = None
         self._executors = executors
         self._held: dict[TaskId, Workload] = {}
-        self._until: dict[TaskId, float] = {}
-        """The end of each task's lease, by its executor's clock."""
+        self._expires_at: dict[TaskId, float] = {}
+        """The expiry time of each task's lease, on its executor's clock."""
         self._held_at: dict[TaskId, float] = {}
-        """When this daemon began to hold each task, by the same clock."""
+        """The time at which this daemon started holding each task's lease, on its executor's clock."""
         self._watched: set[TaskId] = set()
-        """Tasks for which `_enforce` is running."""
+        """The tasks for which `_enforce_lease` is running."""
         self._killing: set[TaskId] = set()
         """Tasks with a kill in progress. They must not start, even with a new lease, or the kill could hit the new process."""
         self._refused: dict[TaskId, ExecutorError] = {}
-        """Why an executor cannot end a task by itself."""
-        self._wanted = trio.Event()
+        """The error for each task whose executor cannot enforce its lease."""
+        self._renewal_requested = trio.Event()
         self._changed = trio.Event()
-        """Set when a task has a new lease or was refused one, and when a kill has finished."""
+        """An event that is set when a task is granted or refused a lease, and when a kill finishes."""
 
     async def admit(self, workload: Workload) -> None:
-        executor, id = self._executor(workload), workload.task_id
+        executor, id = self._get_lease_support(workload), workload.task_id
         self._refused.pop(id, None)
         self.hold(workload)
-        with trio.move_on_after(ADMIT_S):
-            while self._until.get(id, 0.0) < executor.since_boot() + START_S or id in self._killing:
+        with trio.move_on_after(LEASE_WAIT_TIMEOUT_S):
+            while (
+                self._expires_at.get(id, 0.0) < executor.since_boot() + LEASE_REMAINING_AT_START_MIN_S
+                or id in self._killing
+            ):
                 changed = self._changed
-                self._wanted.set()
+                self._renewal_requested.set()
                 await changed.wait()
                 if id in self._refused:
                     raise self._refused.pop(id)
             return
-        raise TemporaryError("it waits for the managers' leave, since it must never run twice: they do not answer")
+        raise TemporaryError(
+            "waiting for a lease, because the task must never run twice: the managers are not responding"
+        )
 
     def hold(self, workload: Workload) -> None:
         if workload.task_id not in self._held:
             self._held[workload.task_id] = workload
-            self._held_at[workload.task_id] = self._executor(workload).since_boot()
-            self._wanted.set()
+            self._held_at[workload.task_id] = self._get_lease_support(workload).since_boot()
+            self._renewal_requested.set()
 
-    def is_over(self, workload: Workload) -> bool:
-        return workload.task_id in self._held and self._seconds_left(workload) <= 0
+    def is_expired(self, workload: Workload) -> bool:
+        return workload.task_id in self._held and self._compute_remaining_s(workload) <= 0
 
-    async def ended(self, workload: Workload) -> None:
-        for known in (self._held, self._held_at, self._until, self._refused):
+    async def release_lease(self, workload: Workload) -> None:
+        for known in (self._held, self._held_at, self._expires_at, self._refused):
             known.pop(workload.task_id, None)
-        await self._executor(workload).end_lease(workload)
+        await self._get_lease_support(workload).end_lease(workload)
 
     async def run(self) -> None:
-        """Renew and enforce the leases as long as there are any."""
+        """Renew and enforce all held leases until canceled."""
         async with trio.open_nursery() as nursery:
             while True:
-                self._wanted = trio.Event()
+                self._renewal_requested = trio.Event()
                 for id in [id for id in self._held if id not in self._watched]:
                     self._watched.add(id)
-                    nursery.start_soon(self._enforce, id)
-                again_at = trio.current_time() + RENEW_S if self._held else math.inf
-                if self._held and not await self._renew():
-                    again_at = trio.current_time() + RETRY_S
+                    nursery.start_soon(self._enforce_lease, id)
+                again_at = trio.current_time() + LEASE_RENEWAL_INTERVAL_S if self._held else math.inf
+                if self._held and not await self._renew_leases():
+                    again_at = trio.current_time() + RETRY_DELAY_S
                 with trio.move_on_at(again_at):
-                    await self._wanted.wait()
+                    await self._renewal_requested.wait()
 
-    def _seconds_left(self, workload: Workload) -> float:
+    def _compute_remaining_s(self, workload: Workload) -> float:
         # A restarted daemon does not know the lease that its predecessor obtained, only the latest that it can expire.
         id = workload.task_id
-        return self._until.get(id, self._held_at[id] + LEASE_S) - self._executor(workload).since_boot()
+        return (
+            self._expires_at.get(id, self._held_at[id] + LEASE_DURATION_S)
+            - self._get_lease_support(workload).since_boot()
+        )
 
-    async def _enforce(self, id: TaskId) -> None:
+    async def _enforce_lease(self, id: TaskId) -> None:
         """Kill the task whenever it has no valid lease, until it is no longer held."""
         had_expired = False
         while (workload := self._held.get(id)) is not None:
-            left_s = self._seconds_left(workload)
+            left_s = self._compute_remaining_s(workload)
             if left_s > 0:
                 had_expired = False
-                await trio.sleep(min(max(left_s, SLEEP_S_MIN), CHECK_S))
+                await trio.sleep(min(max(left_s, EXPIRY_CHECK_INTERVAL_MIN_S), EXPIRY_CHECK_INTERVAL_MAX_S))
                 continue
             # The kill is repeated, because a start that was already in progress can complete after it.
             await self._kill(workload, is_first_attempt=not had_expired)
             had_expired = True
-            await trio.sleep(RETRY_S)
+            await trio.sleep(RETRY_DELAY_S)
         self._watched.discard(id)
 
     async def _kill(self, workload: Workload, *, is_first_attempt: bool) -> None:
@@ -124,15 +138,15 @@ class LeaseKeeper:
 
         async def attempt(kill: Callable[[], Awaitable[None]]) -> None:
             try:
-                with trio.move_on_after(KILL_S):
+                with trio.move_on_after(KILL_ALLOWANCE_S):
                     await kill()
             except ExecutorError as error:
                 if is_first_attempt:
-                    log.warning("the lease of task %s has expired, and killing it failed: %s", id, error)
+                    log.warning("could not kill task %s after its lease expired: %s", id, error)
 
         async def restart_guard() -> None:
-            if id in self._until:
-                await executor.guarded(self._executor(workload).lease(workload, self._until[id]))
+            if id in self._expires_at:
+                await executor.call_guarded(self._get_lease_support(workload).lease(workload, self._expires_at[id]))
 
         self._killing.add(id)
         async with trio.open_nursery() as nursery:
@@ -144,49 +158,56 @@ class LeaseKeeper:
         self._killing.discard(id)
         self._notify_change()
 
-    async def _renew(self) -> bool:
-        """Ask once. The lease counts from before the question."""
+    async def _renew_leases(self) -> bool:
+        """Request one renewal for all leases, and return True if it was granted. The new lease period starts before the
+        request is sent.
+        """
         session = self.session
         if session is None:
             return False
-        asked = [(workload, self._executor(workload).since_boot()) for workload in self._held.values()]
+        asked = [(workload, self._get_lease_support(workload).since_boot()) for workload in self._held.values()]
         try:
-            await session.dispatcher.ask(RenewLease(session.session_id), timeout_s=RENEW_S)
+            await session.dispatcher.ask(RenewLease(session.session_id), timeout_s=LEASE_RENEWAL_INTERVAL_S)
         except SwarmError as error:
-            log.info("the leases of %d tasks were not renewed: %s", len(asked), error.text)
+            log.info("could not renew the leases of %d tasks: %s", len(asked), error.text)
             return False
         async with trio.open_nursery() as nursery:
             for workload, at in asked:
-                nursery.start_soon(self._extend, workload, at + LEASE_S)
+                nursery.start_soon(self._extend_lease, workload, at + LEASE_DURATION_S)
         return True
 
-    async def _extend(self, workload: Workload, until: float) -> None:
-        """Let the task run on. A runtime that hangs must not cost the other tasks their leases."""
-        id, executor = workload.task_id, self._executor(workload)
+    async def _extend_lease(self, workload: Workload, expires_at: float) -> None:
+        """Extend one task's lease in its executor. The call has a timeout so that a hung runtime cannot cost other
+        tasks their leases.
+        """
+        id, executor = workload.task_id, self._get_lease_support(workload)
         if id not in self._held:
-            return  # it has ended meanwhile
+            return  # The task has finished in the meantime.
         try:
-            with trio.move_on_after(RENEW_S) as limit:
-                await self._executors[workload.spec.task.runtime_kind].guarded(executor.lease(workload, until))
+            with trio.move_on_after(LEASE_RENEWAL_INTERVAL_S) as limit:
+                await self._executors[workload.spec.task.runtime_kind].call_guarded(
+                    executor.lease(workload, expires_at)
+                )
             if limit.cancelled_caught:
                 raise TemporaryError(
-                    "its runtime does not answer, and must be able to end it, since it must never run twice"
+                    "the runtime is not responding, so it cannot enforce the lease of a task that must never run twice"
                 )
+            # The task finished while its lease was being extended, so release the new lease too.
             if id not in self._held:
                 await executor.end_lease(workload)
                 return
-            self._until[id] = until
+            self._expires_at[id] = expires_at
         except ExecutorError as error:
             self._refused[id] = error
-            if id in self._until:  # one that waits for its start says so itself
-                log.warning("task %s has no new lease: %s", id, error)
+            if id in self._expires_at:  # A task that is still waiting to start reports the error in its own status.
+                log.warning("could not extend the lease of task %s: %s", id, error)
         self._notify_change()
 
     def _notify_change(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
-    def _executor(self, workload: Workload) -> Leasing:
+    def _get_lease_support(self, workload: Workload) -> Leasing:
         found = self._executors[workload.spec.task.runtime_kind].leasing
-        assert found is not None, "others get no task that needs a lease"
+        assert found is not None, "the executor of a task that needs a lease must support leases"
         return found

@@ -1,6 +1,6 @@
-"""Messages between the actors `node` and `agent`. They never leave the node.
+"""Defines the messages between the `node` and `agent` actors. These messages never leave the node.
 
-`actors/agent/agent.py` answers the requests, and sends its news to the actor `node`.
+`actors/agent/agent.py` handles the requests and sends updates to the `node` actor.
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ from swarm.wire.messages.dispatcher import ManagerAddress
 
 
 @frozen
-class SessionNews(Message):
-    """The dispatcher's news of this node's own record, the managers and the trust roots (a `SessionChanged`)."""
+class SessionUpdate(Message):
+    """An update from the dispatcher with this node's record, the manager list and the trust roots. It is built from a
+    `SessionChanged`.
+    """
 
     node: Node
     managers: tuple[ManagerAddress, ...]
@@ -26,60 +28,63 @@ class SessionNews(Message):
 
 
 @frozen
-class DescribeAgain(Message):
-    """The description of this machine has changed, as with a new key of its tunnels."""
+class RefreshDescription(Message):
+    """A notification that the node description has changed, for example because of a new tunnel key."""
 
 
 @frozen
 class AgentStatus:
-    """The agent's state."""
+    """The current status of the agent."""
 
     registered: bool
     """Whether a session is open."""
     waiting: str = ""
-    """Why no session is open, in words: which managers were tried, and why each did not answer."""
+    """The reason that no session is open: which managers were tried, and why each one failed."""
     executors: tuple[str, ...] = ()
-    """Runtime kinds, sorted."""
+    """The available runtime kinds, sorted."""
     running: int = 0
-    """Number of running tasks."""
+    """The number of running tasks."""
     grace_s: float = 0.0
-    """The longest grace period among this node's tasks, in seconds; services that set none do not count."""
+    """The longest grace period among this node's tasks, in seconds. Services that do not set one are ignored."""
     manager: NodeId = NodeId("")
-    """The manager that the session goes through; it need not lead."""
+    """The manager through which the session is routed. It is not necessarily the leader."""
     refused: str = ""
-    """Why managers refuse this node permanently, in words: it was removed. Empty unless that happened since the last
-    registration."""
+    """The error with which the managers permanently rejected this node because it was removed, or an empty string if
+    they have not done so since the last registration.
+    """
     notes: tuple[str, ...] = ()
-    """What this machine cannot run now, and why."""
+    """Notes that explain what this node currently cannot run, and why."""
 
 
 @frozen
 class GetAgentStatus(Request[AgentStatus]):
-    """Get the agent's state."""
+    """A request for the agent's status."""
 
 
 @frozen
 class RemoveAllTasks(Request[None]):
-    """Prepare to leave: ignore new assignments, stop every task, and remove what they left behind."""
+    """A request to prepare for leaving the cluster: ignore new assignments, stop every task, and clean up after the tasks."""
 
 
 @frozen
 class StayInCluster(Message):
-    """The node could not leave: take assignments again, starting with the full set."""
+    """A notification that leaving failed, so the agent must accept assignments again, starting with a full set."""
 
 
 @frozen
-class StateIsCopy(Message):
-    """Another machine runs as this node, so this one must take no part in the cluster."""
+class CloneDetected(Message):
+    """A notification that another host is running with this node's identity, so this host must stay out of the cluster."""
 
 
 @frozen
 class LeftRaft(Message):
-    """This node's own manager side is gone. Sessions failed because of it, so other managers are worth trying at
-    once."""
+    """A notification that this node's local manager has stopped. The agent should try other managers at once, because
+    its recent sessions failed only for that reason.
+    """
 
 
 @frozen
 class LeaveSession(Request[None]):
-    """Ask the dispatcher over the open session to forget this node (`LeaveNode`). UNAVAILABLE when no session is
-    open."""
+    """A request to remove this node from the cluster by sending `LeaveNode` over the open session. It fails with
+    UNAVAILABLE if no session is open.
+    """

@@ -1,8 +1,8 @@
-"""Reports the newest status of every task to the managers, and records it on disk first if possible.
+"""Reports the latest status of every task to the managers, persisting it first if possible.
 
-Only the newest status of a task matters, so changes that gather while a report is under way go into the next one. Each
-report costs the managers a commit, so steps on the way to RUNNING wait a moment for those that follow. A status that
-was not accepted is sent again in the next session, and one that was recorded survives a restart.
+Only a task's latest status matters, so changes that accumulate while a report is in flight are batched into the next
+one. Each report costs the managers a commit, so intermediate states before RUNNING are delayed briefly in case later
+ones follow. A status that was not accepted is resent in the next session, and a persisted status survives a restart.
 """
 
 from __future__ import annotations
@@ -14,68 +14,73 @@ from itertools import islice
 import trio
 from attrs import evolve, frozen
 
-from swarm.backoff import growing_pause_s
+from swarm.backoff import compute_backoff_delay_s
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.states import TaskState
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.task_store import TaskStore
-from swarm.runtime import Actor, ErrorCode, Message, Ref, Request, SwarmError, Turn, on
+from swarm.runtime import Actor, ErrorCode, Message, Ref, Request, SwarmError, Turn, handles
 from swarm.wire.messages.dispatcher import ReportStatus, TaskReport
 
 log = logging.getLogger("swarm.reporter")
 
-REPORTS_MAX = 1000
-"""Statuses in one report: about 200 KiB, which fits into one proposal."""
+STATUSES_PER_REPORT_MAX = 1000
+"""The maximum number of statuses in one report. This amounts to about 200 KiB, which fits in one Raft proposal."""
 REPORT_TIMEOUT_S = 10.0
-STEP_S = 1.0
-"""Seconds that a step on the way to RUNNING is held back. Most tasks, containers too, run by then. Nothing but the
-progress that people see depends on such a step."""
-RETRY_S = 0.5
-"""First pause after a failure. It doubles up to `RETRY_S_MAX`; the actual pause is drawn between half and all of it."""
-RETRY_S_MAX = 8.0
-_HOPELESS = frozenset({ErrorCode.DENIED, ErrorCode.INVALID})
-"""Errors that sending the same report again cannot change."""
+INTERMEDIATE_STATE_DELAY_S = 1.0
+"""Seconds to delay reporting an intermediate state before RUNNING.
+
+Most tasks, including containers, are running by then. Only the progress shown to users depends on these states.
+"""
+BACKOFF_MIN_S = 0.5
+"""The initial backoff after a failure. It doubles up to `BACKOFF_MAX_S`, and the actual delay is a random 50 to 100
+percent of it.
+"""
+BACKOFF_MAX_S = 8.0
+_NON_RETRYABLE_CODES = frozenset({ErrorCode.DENIED, ErrorCode.INVALID})
+"""The error codes for which resending the same report cannot succeed."""
 
 
 @frozen
 class StatusChanged(Message):
-    """A task's newest status."""
+    """A notification of a task's latest status."""
 
     task_id: TaskId
     status: TaskStatus
     is_awaited: bool = False
-    """The managers have something to decide once they know it."""
+    """Whether the managers are waiting for this status to make a decision, so that it must not be delayed."""
 
 
 @frozen
 class ForgetTask(Message):
-    """The task no longer belongs to this node: stop reporting it."""
+    """A notification that a task is no longer on this node and should no longer be reported."""
 
     task_id: TaskId
 
 
 @frozen
 class SessionBegan(Message):
-    """Send reports to this dispatcher from now on, starting with everything that the managers do not know."""
+    """A notification to send reports to this dispatcher from now on, starting with every status that the managers lack."""
 
     dispatcher: Ref
     session_id: str
     known: Mapping[TaskId, TaskStatus]
-    """The statuses that the managers have committed for this node's tasks. Whatever they have lost since is reported
-    again."""
+    """The statuses that the managers have committed for this node's tasks. Any status that they have lost is reported
+    again.
+    """
 
 
 @frozen
 class SessionEnded(Message):
-    """The session has ended; hold reports back."""
+    """A notification that the session has ended, so reports must wait for the next one."""
 
     session_id: str
 
 
 @frozen
 class GetStatuses(Request[dict[TaskId, TaskStatus]]):
-    """Get the newest status of every task."""
+    """A request for the latest status of every task."""
 
 
 @frozen
@@ -85,8 +90,8 @@ class _Session:
 
 
 @frozen
-class _Done:
-    """What a job has achieved."""
+class _FlushResult:
+    """The outcome of one job that persists and reports statuses."""
 
     recorded: tuple[TaskReport, ...] = ()
     accepted: tuple[TaskReport, ...] = ()
@@ -95,167 +100,191 @@ class _Done:
 
 
 class Reporter(Actor):
-    """The reporter of one node. `known` holds the statuses that are already on disk. After a crash, all are recorded
-    and sent again."""
+    """The actor that reports a node's task statuses.
+
+    `persisted_statuses` holds the statuses that are already on disk. After a reporter crash, all statuses are persisted
+    and sent again.
+    """
 
     mailbox_capacity = 4096
-    """Large enough for all tasks of a node to change at once; they need not wait in their own turns."""
+    """A capacity large enough for all of a node's tasks to change status at once without blocking their supervisors."""
 
     def __init__(
-        self, store: TaskStore, entropy: Entropy, known: dict[TaskId, TaskStatus], crashed: Reporter | None = None
+        self,
+        store: TaskStore,
+        entropy: Entropy,
+        persisted_statuses: dict[TaskId, TaskStatus],
+        crashed_reporter: Reporter | None = None,
     ) -> None:
         self._store = store
         self._entropy = entropy
-        self.newest: dict[TaskId, TaskStatus] = known if crashed is None else crashed.newest
-        self._session: _Session | None = None if crashed is None else crashed._session
-        self._unrecorded: dict[TaskId, None] = {} if crashed is None else dict.fromkeys(self.newest)
+        self.newest: dict[TaskId, TaskStatus] = (
+            persisted_statuses if crashed_reporter is None else crashed_reporter.newest
+        )
+        self._session: _Session | None = None if crashed_reporter is None else crashed_reporter._session
+        self._unrecorded: dict[TaskId, None] = {} if crashed_reporter is None else dict.fromkeys(self.newest)
         self._unsent: dict[TaskId, None] = dict.fromkeys(self.newest)
-        """Tasks whose newest status was not accepted in this session, recorded or not. Both are ordered sets, oldest
-        change first."""
+        """The tasks whose latest status has not been accepted in this session, whether or not it is persisted.
+
+        Like `_unrecorded`, this is an ordered set with the oldest change first.
+        """
         self._working = False
-        """One job at a time: either it records and then reports, or it pauses after a failure."""
+        """Whether a flush or a backoff delay is in progress. Only one runs at a time."""
         self._due = False
-        """Something must be sent besides steps that are held back; those go along."""
-        self._keeping: trio.CancelScope | None = None
+        """Whether there is something to send other than delayed intermediate states, which are then sent along with it."""
+        self._delay_timer: trio.CancelScope | None = None
         self._failures = 0
         self._one_by_one = 0
-        """Number of reports to send with one status each, because the managers refused a report with many."""
+        """The number of reports still to be sent with a single status each, because the managers rejected a batch."""
 
-    async def started(self) -> None:
-        """Continue where the crashed reporter stopped."""
-        self._bring()
+    async def on_start(self) -> None:
+        """Resume the work of a crashed reporter, if there was one."""
+        self._flush()
 
-    async def stopping(self) -> None:
-        """Record what is not on disk yet. If the disk refuses, the next start asks the executors for the state of the
-        tasks."""
+    async def on_stop(self) -> None:
+        """Persist any statuses that are not on disk yet. If the write fails, the next startup gets the task states from
+        the executors.
+        """
         try:
             await self._store.record({id: self.newest[id] for id in self._unrecorded})
         except SwarmError as error:
-            log.warning("%d statuses are not recorded: %s", len(self._unrecorded), error.text)
+            log.warning("could not persist %d task statuses: %s", len(self._unrecorded), error.text)
 
     # --- turns -----------------------------------------------------------------------------------------------------
-    @on(StatusChanged)
-    def changed(self, message: StatusChanged, turn: Turn[None]) -> None:
-        """Take the status, unless it is older than the known one."""
+    @handles(StatusChanged)
+    def handle_status_changed(self, message: StatusChanged, turn: Turn[None]) -> None:
+        """Store the status, unless it is a duplicate or older than the known one."""
         known = self.newest.get(message.task_id)
         if known is not None and (known == message.status or known.state > message.status.state):
             return
         self.newest[message.task_id] = message.status
         self._unrecorded[message.task_id] = None
         self._unsent[message.task_id] = None
+        # Delay a routine intermediate state, since a later state usually replaces it before it has to be sent.
         if message.status.state < TaskState.RUNNING and not message.status.error and not message.is_awaited:
-            if self._keeping is None:
-                self._keeping = self.after(STEP_S, self._send_kept)
+            if self._delay_timer is None:
+                self._delay_timer = self.call_later(INTERMEDIATE_STATE_DELAY_S, self._flush_delayed_statuses)
         else:
-            self._bring()
+            self._flush()
 
-    def _send_kept(self) -> None:
-        """Send the steps that were held back."""
-        self._keeping = None
-        self._bring()
+    def _flush_delayed_statuses(self) -> None:
+        """Send the intermediate states that were delayed."""
+        self._delay_timer = None
+        self._flush()
 
-    @on(ForgetTask)
+    @handles(ForgetTask)
     def forget(self, message: ForgetTask, turn: Turn[None]) -> None:
-        """Drop everything known of the task."""
+        """Discard everything that is known about the task."""
         for known in (self.newest, self._unrecorded, self._unsent):
             known.pop(message.task_id, None)
 
-    @on(SessionBegan)
-    def began(self, message: SessionBegan, turn: Turn[None]) -> None:
-        """Report what the managers do not know: usually nothing when only the leader has changed."""
+    @handles(SessionBegan)
+    def handle_session_began(self, message: SessionBegan, turn: Turn[None]) -> None:
+        """Report the statuses that the managers lack. After a mere leader change, there are usually none."""
         self._session = _Session(message.dispatcher, message.session_id)
         known = message.known
-        self._unsent = {id: None for id, status in self.newest.items() if not _is_same(status, known.get(id))}
+        self._unsent = {id: None for id, status in self.newest.items() if not _is_already_known(status, known.get(id))}
         self._failures = 0
-        self._bring()
+        self._flush()
 
-    @on(SessionEnded)
-    def ended(self, message: SessionEnded, turn: Turn[None]) -> None:
+    @handles(SessionEnded)
+    def handle_session_ended(self, message: SessionEnded, turn: Turn[None]) -> None:
         """Keep unsent statuses for the next session."""
         if self._session is not None and self._session.id == message.session_id:
             self._session = None
 
-    @on(GetStatuses)
-    def statuses(self, request: GetStatuses, turn: Turn[dict[TaskId, TaskStatus]]) -> dict[TaskId, TaskStatus]:
+    @handles(GetStatuses)
+    def get_statuses(self, request: GetStatuses, turn: Turn[dict[TaskId, TaskStatus]]) -> dict[TaskId, TaskStatus]:
         return dict(self.newest)
 
-    def _go_on(self, done: _Done) -> None:
-        """Note what the job achieved, and continue; after a failure, pause first."""
+    def _finish_flush(self, result: _FlushResult) -> None:
+        """Apply the result of a flush job and start the next one, with a backoff delay after a failure."""
         self._working = False
-        for report in done.recorded:
-            self._done(self._unrecorded, report)
-        for report in done.accepted:
-            self._done(self._unsent, report)
-        if done.recorded or done.accepted:
+        for report in result.recorded:
+            self._clear_pending_if_latest(self._unrecorded, report)
+        for report in result.accepted:
+            self._clear_pending_if_latest(self._unsent, report)
+        if result.recorded or result.accepted:
             self._failures = 0
-        if done.refused:
-            self._one_by_one = REPORTS_MAX
+        # The managers rejected a batch. Send its statuses individually to isolate the one that they reject.
+        if result.refused:
+            self._one_by_one = STATUSES_PER_REPORT_MAX
             self._due = True
-        if done.failed:
+        if result.failed:
             self._failures += 1
             self._due = True
-            pause = growing_pause_s(RETRY_S, RETRY_S_MAX, self._failures)
-            log.info("%s; retrying within %g s", done.failed, pause)
+            pause = compute_backoff_delay_s(BACKOFF_MIN_S, BACKOFF_MAX_S, self._failures)
+            log.info("%s; retrying within %g s", result.failed, pause)
             self._working = True
-            self.after(self._entropy.uniform(pause / 2, pause), self._go_on, _Done())
+            self.call_later(self._entropy.uniform(pause / 2, pause), self._finish_flush, _FlushResult())
         elif self._due:
-            self._bring()
+            self._flush()
 
-    def _done(self, waiting: dict[TaskId, None], report: TaskReport) -> None:
+    def _clear_pending_if_latest(self, pending: dict[TaskId, None], report: TaskReport) -> None:
+        # If the status changed while the job was running, the task stays queued.
         if self.newest.get(report.task_id) == report.status:
-            waiting.pop(report.task_id, None)
+            pending.pop(report.task_id, None)
 
-    def _bring(self) -> None:
-        """Record and send everything that is waiting, now or once the present job has ended."""
+    def _flush(self) -> None:
+        """Persist and send all pending statuses, either now or as soon as the current job finishes."""
         self._due = True
         if self._working:
             return
         unsent: tuple[TaskReport, ...] = ()
         if self._session is not None:
-            unsent = self._reports(self._unsent, 1 if self._one_by_one else REPORTS_MAX)
+            unsent = self._build_reports(self._unsent, 1 if self._one_by_one else STATUSES_PER_REPORT_MAX)
             self._one_by_one = max(0, self._one_by_one - 1)
         self._due = self._session is not None and len(unsent) < len(self._unsent)
         if not unsent and not self._unrecorded:
             return
-        if self._keeping is not None:
-            self._keeping.cancel()
-            self._keeping = None
+        if self._delay_timer is not None:
+            self._delay_timer.cancel()
+            self._delay_timer = None
         self._working = True
-        self.job(self._work, self._reports(self._unrecorded, len(self._unrecorded)), self._session, unsent)
+        self.job(
+            self._persist_and_send, self._build_reports(self._unrecorded, len(self._unrecorded)), self._session, unsent
+        )
 
-    def _reports(self, ids: dict[TaskId, None], count: int) -> tuple[TaskReport, ...]:
+    def _build_reports(self, ids: dict[TaskId, None], count: int) -> tuple[TaskReport, ...]:
         return tuple(TaskReport(id, self.newest[id]) for id in islice(ids, count))
 
     # --- jobs ------------------------------------------------------------------------------------------------------
-    async def _work(
+    async def _persist_and_send(
         self, unrecorded: tuple[TaskReport, ...], session: _Session | None, unsent: tuple[TaskReport, ...]
     ) -> None:
-        """Record, then report. Statuses that the disk refuses are reported all the same: tasks also end while disks are
-        full."""
-        done = _Done(recorded=unrecorded)
+        """Persist statuses, then report them. They are reported even if the write fails, because tasks also exit while
+        the disk is full.
+        """
+        done = _FlushResult(recorded=unrecorded)
         try:
             if unrecorded:
                 await self._store.record({report.task_id: report.status for report in unrecorded})
         except SwarmError as error:
-            done = _Done(failed=error.text)
+            done = _FlushResult(failed=error.text)
         try:
             if unsent and session is not None:
                 await session.dispatcher.ask(ReportStatus(session.id, unsent), timeout_s=REPORT_TIMEOUT_S)
                 done = evolve(done, accepted=unsent)
         except SwarmError as error:
-            done = self._refused(done, error, unsent)
-        await self.in_turn(self._go_on, done)
+            done = self._handle_report_error(done, error, unsent)
+        await self.call_in_turn(self._finish_flush, done)
 
-    def _refused(self, done: _Done, error: SwarmError, reports: tuple[TaskReport, ...]) -> _Done:
-        if error.code not in _HOPELESS:
-            return evolve(done, failed=f"{len(reports)} statuses were not accepted: {error.text}")
+    def _handle_report_error(
+        self, result: _FlushResult, error: SwarmError, reports: tuple[TaskReport, ...]
+    ) -> _FlushResult:
+        if error.code not in _NON_RETRYABLE_CODES:
+            return evolve(result, failed=f"the managers did not accept {len(reports)} task statuses: {error.text}")
         if len(reports) > 1:
-            return evolve(done, refused=True)
-        log.error("dropping the status of task %s: the managers refuse it: %s", reports[0].task_id, error.text)
-        return evolve(done, accepted=reports)
+            return evolve(result, refused=True)
+        log.error("dropping the status of task %s because the managers rejected it: %s", reports[0].task_id, error.text)
+        return evolve(result, accepted=reports)
 
 
-def _is_same(status: TaskStatus, known: TaskStatus | None) -> bool:
-    """Whether the managers already know this status. `applied_at` and `running_at` are set by the managers and do not
-    count."""
-    return known is not None and evolve(known, applied_at=status.applied_at, running_at=status.running_at) == status
+def _is_already_known(status: TaskStatus, committed_status: TaskStatus | None) -> bool:
+    """Return True if the managers already know this status. `applied_at` and `running_at` are ignored because the
+    managers set them.
+    """
+    return (
+        committed_status is not None
+        and evolve(committed_status, applied_at=status.applied_at, running_at=status.running_at) == status
+    )

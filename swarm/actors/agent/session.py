@@ -1,7 +1,7 @@
-"""The agent's sessions with the dispatcher, one at a time: find a manager, register, listen, send heartbeats.
+"""Runs the agent's dispatcher sessions, one at a time: finds a manager, registers, receives updates and sends heartbeats.
 
-Any failure ends the session. A new one follows after a pause that grows until a registration succeeds. Tasks on the
-node are not affected. This runs as a job of the agent: it reports every event to the agent, which alone makes
+Any failure ends the session. A new one starts after a backoff delay that grows until a registration succeeds. The
+node's tasks are not affected. The loop runs as a job of the agent and reports every event to it; only the agent makes
 decisions.
 """
 
@@ -12,15 +12,15 @@ from typing import Protocol
 import trio
 from attrs import frozen
 
-from swarm.actors.agent.description import Describer
+from swarm.actors.agent.description import NodeDescriber
 from swarm.backoff import Backoff
 from swarm.model.ids import NodeId
 from swarm.model.specs import NodeDescription
 from swarm.ports.entropy import Entropy
 from swarm.runtime import ErrorCode, Inlet, Message, Ref, SwarmError
 from swarm.wire.messages.dispatcher import (
-    COPY_DETAIL,
-    MANAGER_DETAIL,
+    CLONE_DETAIL_KEY,
+    MANAGER_DETAIL_PREFIX,
     DescribeNode,
     ManagerAddress,
     NodeHeartbeat,
@@ -30,10 +30,12 @@ from swarm.wire.messages.dispatcher import (
 )
 
 CALL_TIMEOUT_S = 5.0
-"""Seconds for opening a session and for sending a description; at most for a heartbeat."""
-BACKOFF_S_MIN = 0.1
-BACKOFF_S_MAX = 8.0
-WINDOW = 64
+"""The timeout in seconds for opening a session or sending a node description, and the upper limit for a heartbeat's
+timeout.
+"""
+BACKOFF_MIN_S = 0.1
+BACKOFF_MAX_S = 8.0
+STREAM_WINDOW = 64
 
 
 class ManagerConnection(Protocol):
@@ -44,46 +46,49 @@ class ManagerConnection(Protocol):
 
     @property
     def dispatcher(self) -> Ref:
-        """The cluster's dispatcher, through this manager."""
+        """A reference to the cluster's dispatcher, routed through this manager."""
         ...
 
-    async def closed(self) -> str:
-        """Wait until the connection is gone, and return the reason."""
+    async def wait_closed(self) -> str:
+        """Wait until the connection closes, and return the reason."""
         ...
 
-    def done(self, *, good: bool, error: SwarmError | None = None) -> None:
-        """Release the connection. Whether it served well, and how the session ended, counts in the next choice."""
+    def release(self, *, good: bool, error: SwarmError | None = None) -> None:
+        """Release the connection. `good` and `error` describe how the session went, which affects the choice of the
+        next manager.
+        """
         ...
 
 
 class ManagerFinder(Protocol):
-    """Finds a manager to connect to."""
+    """The interface for finding a manager to connect to."""
 
     async def connect(self) -> ManagerConnection:
-        """Connect to a manager that answers. `SwarmError` lists those that were tried and their errors. Takes a bounded
-        time."""
+        """Connect to a manager that responds, within a bounded time. Otherwise raise `SwarmError`, listing each manager
+        that was tried with its error.
+        """
         ...
 
-    def learn(self, managers: tuple[ManagerAddress, ...]) -> None:
+    def update_managers(self, managers: tuple[ManagerAddress, ...]) -> None:
         """Replace the list of managers."""
         ...
 
 
 @frozen
 class SessionUp(Message):
-    """The node is registered."""
+    """A notification that the node has registered with the dispatcher."""
 
     number: int
     session_id: str
     dispatcher: Ref
     manager: NodeId
     awaits_networks: bool = False
-    """See `SessionOpened`."""
+    """Whether the leader expects this node to confirm the network changes that it has applied. See `SessionOpened`."""
 
 
 @frozen
-class SessionItemCame(Message):
-    """The dispatcher sent an item."""
+class SessionItemReceived(Message):
+    """A notification that carries an item from the dispatcher's session stream."""
 
     number: int
     item: SessionItem
@@ -91,159 +96,173 @@ class SessionItemCame(Message):
 
 @frozen
 class SessionDown(Message):
-    """The session has ended, or could not be opened."""
+    """A notification that a session has ended or could not be opened."""
 
     number: int
     why: str
     denied: bool = False
-    """A manager refused this node itself, so retrying does not help."""
+    """Whether a manager rejected the node itself, in which case retrying does not help."""
     is_copy: bool = False
-    """Another machine runs as this node: no session follows."""
+    """Whether another host is running with this node's identity. If so, no further session is opened."""
 
 
 class SessionLoop:
-    """Keeps a session open until cancelled. `describer` describes the machine to the dispatcher."""
+    """The loop that keeps a dispatcher session open until it is canceled. `describer` provides the node description."""
 
     def __init__(
-        self, agent: Ref, finder: ManagerFinder, describer: Describer, entropy: Entropy, life: str = ""
+        self, agent: Ref, finder: ManagerFinder, describer: NodeDescriber, entropy: Entropy, incarnation_id: str = ""
     ) -> None:
         self._agent = agent
         self._finder = finder
         self._describer = describer
         self._entropy = entropy
-        self._life = life
+        self._incarnation = incarnation_id
         self._number = 0
         self._scope = trio.CancelScope()
-        self._why = ""
+        self._end_reason = ""
         self._error: SwarmError | None = None
         self._registered = False
-        self._backoff = Backoff(0.0, BACKOFF_S_MAX, increment_s=BACKOFF_S_MIN)
-        self._pause = trio.CancelScope()
+        self._backoff = Backoff(0.0, BACKOFF_MAX_S, increment_s=BACKOFF_MIN_S)
+        self._backoff_scope = trio.CancelScope()
 
-    def hurry(self) -> None:
-        """Try again now: the reason for earlier failures is gone."""
+    def retry_now(self) -> None:
+        """Reset the backoff and retry immediately, because the cause of the earlier failures is gone."""
         self._backoff.reset()
-        self._pause.cancel()
+        self._backoff_scope.cancel()
 
-    def end(self, number: int, why: str) -> None:
-        """End the session with this number if it is still open; a new one follows."""
-        if number == self._number:
-            self._finish(why)
+    def end_session(self, session_number: int, reason: str) -> None:
+        """End the session with the given number if it is still open. A new session follows."""
+        if session_number == self._number:
+            self._end_current_session(reason)
 
     async def run(self) -> None:
-        """Open one session after the other. Returns only when another machine runs as this node."""
+        """Open one session after another. Return only if another host is running with this node's identity."""
         while True:
-            self._pause = trio.CancelScope()
-            with self._pause:
+            self._backoff_scope = trio.CancelScope()
+            with self._backoff_scope:
                 await trio.sleep(self._entropy.uniform(0.0, self._backoff.delay_s))
             self._number += 1
-            self._scope, self._why, self._error, self._registered = trio.CancelScope(), "", None, False
+            self._scope, self._end_reason, self._error, self._registered = trio.CancelScope(), "", None, False
             with self._scope:
-                await self._session(self._number)
+                await self._run_session(self._number)
             if self._registered:
                 self._backoff.reset()
             self._backoff.increase()  # also after a good session, so that agents do not all reconnect at once
-            down = _ended(self._number, self._why, self._error)
+            down = _make_session_down(self._number, self._end_reason, self._error)
             await self._agent.tell(down)
             if down.is_copy:
                 return
 
-    def _finish(self, why: str) -> None:
-        if not self._why:
-            self._why = why
+    def _end_current_session(self, reason: str) -> None:
+        # Keep the first reason, since later ones are only consequences of it.
+        if not self._end_reason:
+            self._end_reason = reason
         self._scope.cancel()
 
-    async def _session(self, number: int) -> None:
-        """Run one session to its end, and leave the reason in `_why`."""
+    async def _run_session(self, session_number: int) -> None:
+        """Run one session until it ends, and store the reason in `_end_reason`."""
         connection: ManagerConnection | None = None
         try:
             connection = await self._finder.connect()
-            description = await self._describer.recent()
+            description = await self._describer.get_recent_description()
             async with connection.dispatcher.stream(
-                OpenSession(description, self._life, confirms_networks=True), window=WINDOW
+                OpenSession(description, self._incarnation, confirms_networks=True), window=STREAM_WINDOW
             ) as inlet:
-                opened = await self._opened(inlet)
+                opened = await self._wait_until_opened(inlet)
                 self._registered = True
-                up = number, opened.session_id, connection.dispatcher, connection.node_id, opened.awaits_networks
+                up = (
+                    session_number,
+                    opened.session_id,
+                    connection.dispatcher,
+                    connection.node_id,
+                    opened.awaits_networks,
+                )
                 await self._agent.tell(SessionUp(*up))
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._beat, connection.dispatcher, opened)
-                    nursery.start_soon(self._describe_again, connection.dispatcher, opened.session_id, description)
-                    nursery.start_soon(self._watch, connection)
-                    nursery.start_soon(self._listen, number, inlet)
+                    nursery.start_soon(self._send_heartbeats, connection.dispatcher, opened)
+                    nursery.start_soon(
+                        self._send_description_updates, connection.dispatcher, opened.session_id, description
+                    )
+                    nursery.start_soon(self._watch_connection, connection)
+                    nursery.start_soon(self._forward_session_items, session_number, inlet)
         except SwarmError as error:
             self._error = error
-            self._finish(error.text)
-            self._finder.learn(managers_in(error))
+            self._end_current_session(error.text)
+            self._finder.update_managers(extract_manager_addresses(error))
         finally:
             if connection is not None:
-                connection.done(good=self._registered, error=self._error)
+                connection.release(good=self._registered, error=self._error)
 
-    async def _opened(self, inlet: Inlet[SessionItem]) -> SessionOpened:
+    async def _wait_until_opened(self, inlet: Inlet[SessionItem]) -> SessionOpened:
         with trio.move_on_after(CALL_TIMEOUT_S):
             try:
                 opened = await inlet.receive()
             except trio.EndOfChannel:
-                raise SwarmError(ErrorCode.UNAVAILABLE, "the dispatcher ended the session at once") from None
+                raise SwarmError(ErrorCode.UNAVAILABLE, "the dispatcher closed the session immediately") from None
             if isinstance(opened, SessionOpened):
                 return opened
-            raise SwarmError(ErrorCode.INVALID, f"a session begins with its id, not with {type(opened).__name__}")
+            raise SwarmError(
+                ErrorCode.INVALID,
+                f"expected the session ID as the first message of a session, got {type(opened).__name__}",
+            )
         raise SwarmError(ErrorCode.TIMEOUT, f"the dispatcher did not open a session within {CALL_TIMEOUT_S:g} s")
 
-    # --- while it lasts: each of these ends the session when it ends --------------------------------------------------
-    async def _listen(self, number: int, inlet: Inlet[SessionItem]) -> None:
+    # --- session tasks: the session ends as soon as any of them exits -----------------------------------------------
+    async def _forward_session_items(self, session_number: int, inlet: Inlet[SessionItem]) -> None:
         try:
             async for item in inlet:
-                await self._agent.tell(SessionItemCame(number, item))
+                await self._agent.tell(SessionItemReceived(session_number, item))
         except SwarmError as error:
             self._error = error
-            self._finish(error.text)
+            self._end_current_session(error.text)
         else:
-            self._finish("the dispatcher ended the session")
+            self._end_current_session("the dispatcher ended the session")
 
-    async def _watch(self, connection: ManagerConnection) -> None:
-        self._finish(await connection.closed())
+    async def _watch_connection(self, connection: ManagerConnection) -> None:
+        self._end_current_session(await connection.wait_closed())
 
-    async def _beat(self, dispatcher: Ref, opened: SessionOpened) -> None:
+    async def _send_heartbeats(self, dispatcher: Ref, opened: SessionOpened) -> None:
         period_s = opened.heartbeat_period_s
         while True:
             await trio.sleep(period_s)
             try:
-                # No longer than a period, so that there is time to register through another manager.
+                # Time out within one period, which leaves time to register through another manager.
                 timeout_s = min(CALL_TIMEOUT_S, period_s)
                 answer = await dispatcher.ask(NodeHeartbeat(opened.session_id), timeout_s=timeout_s)
             except SwarmError as error:
                 self._error = error
-                self._finish(f"a heartbeat was not answered: {error.text}")
+                self._end_current_session(f"heartbeat failed: {error.text}")
                 return
             period_s = answer.period_s
 
-    async def _describe_again(self, dispatcher: Ref, session_id: str, sent: NodeDescription) -> None:
+    async def _send_description_updates(self, dispatcher: Ref, session_id: str, last_sent: NodeDescription) -> None:
         while True:
-            await self._describer.pause()
+            await self._describer.wait_for_refresh()
             description = await self._describer.describe()
-            if description == sent:
+            if description == last_sent:
                 continue
             try:
                 await dispatcher.ask(DescribeNode(session_id, description), timeout_s=CALL_TIMEOUT_S)
             except SwarmError as error:
-                self._finish(f"the machine's new description was not accepted: {error.text}")
+                self._end_current_session(f"could not update the node description: {error.text}")
                 return
-            sent = description
+            last_sent = description
 
 
-def _ended(number: int, why: str, error: SwarmError | None) -> SessionDown:
+def _make_session_down(session_number: int, reason: str, error: SwarmError | None) -> SessionDown:
     if error is None:
-        return SessionDown(number, why)
-    return SessionDown(number, why, denied=error.code is ErrorCode.DENIED, is_copy=COPY_DETAIL in error.details)
+        return SessionDown(session_number, reason)
+    return SessionDown(
+        session_number, reason, denied=error.code is ErrorCode.DENIED, is_copy=CLONE_DETAIL_KEY in error.details
+    )
 
 
-def managers_in(refusal: SwarmError) -> tuple[ManagerAddress, ...]:
-    """The managers that a refusal names."""
+def extract_manager_addresses(refusal: SwarmError) -> tuple[ManagerAddress, ...]:
+    """Return the manager addresses listed in an error's details."""
     return tuple(
         [
-            ManagerAddress(NodeId(name.removeprefix(MANAGER_DETAIL)), address)
+            ManagerAddress(NodeId(name.removeprefix(MANAGER_DETAIL_PREFIX)), address)
             for name, address in refusal.details.items()
-            if name.startswith(MANAGER_DETAIL)
+            if name.startswith(MANAGER_DETAIL_PREFIX)
         ]
     )

@@ -1,4 +1,4 @@
-"""The part of the actor `agent` that lets others into this node's tasks: programs of the actor `exec`, and readers of logs."""
+"""Handles the agent requests that give access to this node's tasks: exec processes from the `exec` actor, and log readers."""
 
 from __future__ import annotations
 
@@ -6,59 +6,59 @@ from attrs import evolve, frozen
 
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.reporter import GetStatuses
-from swarm.actors.agent.tasks.logs import Readers, send_logs
+from swarm.actors.agent.tasks.logs import LogReaders, send_logs
 from swarm.actors.agent.tasks.tasks import AgentTasks
 from swarm.executors.base import ExecutorError
-from swarm.executors.exec import RunsPrograms
+from swarm.executors.exec import SupportsExec
 from swarm.executors.leased import LeasedController
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task
-from swarm.runtime import Actor, ErrorCode, Ref, Request, StreamTurn, SwarmError, Turn, on
+from swarm.runtime import Actor, ErrorCode, Ref, Request, StreamTurn, SwarmError, Turn, handles
 from swarm.wire.messages.node import ReadLogs, TaskLogLine
 
-ASK_S = 10.0
+STATUS_REQUEST_TIMEOUT_S = 10.0
 
 
 @frozen
-class GetEntrance(Request[RunsPrograms]):
-    """Get the controller of a task of this node. PRECONDITION when nothing can run inside."""
+class GetExecController(Request[SupportsExec]):
+    """A request for the controller of a task on this node. It fails with PRECONDITION if the task does not support exec."""
 
     task_id: TaskId
 
 
 @frozen
-class ListTasksHere(Request[tuple[tuple[str, Task], ...]]):
-    """Get all tasks of this node with their services' names, also without a manager."""
+class ListLocalTasks(Request[tuple[tuple[str, Task], ...]]):
+    """A request for all tasks on this node, each with its service name. It works without a manager."""
 
 
-class EnteredAgent(Actor):
-    """Answers these two, and `ReadLogs`."""
+class TaskAccessHandlers(Actor):
+    """The agent's handlers for `GetExecController`, `ListLocalTasks` and `ReadLogs`."""
 
     _config: AgentConfig
     _tasks: AgentTasks
     _reporter: Ref | None
-    _readers: Readers
+    _readers: LogReaders
 
-    @on(ListTasksHere)
-    def list_tasks_here(self, request: ListTasksHere, turn: Turn[tuple[tuple[str, Task], ...]]) -> None:
-        """The tasks with their newest states."""
-        self.answer_in_job(turn, self._tasks_here)
+    @handles(ListLocalTasks)
+    def list_local_tasks(self, request: ListLocalTasks, turn: Turn[tuple[tuple[str, Task], ...]]) -> None:
+        """Reply with this node's tasks and their latest statuses."""
+        self.answer_in_job(turn, self._collect_local_tasks)
 
-    async def _tasks_here(self) -> tuple[tuple[str, Task], ...]:
+    async def _collect_local_tasks(self) -> tuple[tuple[str, Task], ...]:
         if self._reporter is None:
             raise SwarmError(ErrorCode.UNAVAILABLE, "this node is starting")
-        statuses = await self._reporter.ask(GetStatuses(), timeout_s=ASK_S)
+        statuses = await self._reporter.ask(GetStatuses(), timeout_s=STATUS_REQUEST_TIMEOUT_S)
         found = [known.stored for known in self._tasks.known.values()]
         return tuple(
             (one.spec.name, evolve(one.task, status=statuses.get(one.task.id, one.task.status))) for one in found
         )
 
-    @on(GetEntrance)
-    def get_entrance(self, request: GetEntrance, turn: Turn[RunsPrograms]) -> RunsPrograms:
-        """The task's controller, if it takes programs in."""
+    @handles(GetExecController)
+    def get_exec_controller(self, request: GetExecController, turn: Turn[SupportsExec]) -> SupportsExec:
+        """Return the task's controller. Raise PRECONDITION if the task is gone or does not support exec."""
         known = self._tasks.known.get(request.task_id)
         if known is None:
-            raise SwarmError(ErrorCode.PRECONDITION, f"task {request.task_id} is not on this node any more")
+            raise SwarmError(ErrorCode.PRECONDITION, f"task {request.task_id} is no longer on this node")
         kind = known.stored.spec.task.runtime_kind
         executor = self._config.executors.get(kind)
         try:
@@ -68,14 +68,16 @@ class EnteredAgent(Actor):
         except ExecutorError as error:
             raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
         if isinstance(controller, LeasedController):
-            controller = controller.inner  # a program needs no lease: it ends with the task
-        if not isinstance(controller, RunsPrograms):
-            raise SwarmError(ErrorCode.PRECONDITION, f"nothing can run inside of tasks of the executor {kind}")
+            controller = controller.inner  # An exec process needs no lease, because it exits with the task.
+        if not isinstance(controller, SupportsExec):
+            raise SwarmError(
+                ErrorCode.PRECONDITION, f"the {kind} executor does not support running commands in its tasks"
+            )
         return controller
 
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def read_logs(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
-        """Stream the merged output of these tasks until it has ended or the reader leaves."""
+        """Stream the merged output of the requested tasks until it ends or the reader disconnects."""
         tasks = {}
         for id in request.task_ids:
             known = self._tasks.known.get(id)

@@ -1,8 +1,8 @@
-"""The actor `control`: answers operators' requests, except those that `files`, `roots` and `tokens` answer.
+"""The `control` actor: handles all operator requests except those handled by the `files`, `roots` and `tokens` actors.
 
-Requests about nodes are in `nodes_api.py`, those about volumes in `volumes_api.py`, those about the cluster in
-`cluster/cluster_api.py`, and all others here. Pure functions decide what a request changes (in one module per subject)
-and shows (`views.py`). `requests.py` reads and commits.
+Node requests are in `nodes_api.py`, volume requests in `volumes_api.py`, cluster requests in `cluster/cluster_api.py`,
+and all others here. Pure functions decide what a request changes (one module per subject) and build the reply
+(`views.py`). `requests.py` performs the reads and commits.
 """
 
 from __future__ import annotations
@@ -19,231 +19,272 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.control import views
 from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.nodes_api import NodesApi
-from swarm.actors.control.requests import Read
-from swarm.actors.control.services.why import service_why, with_scaling
-from swarm.actors.control.slices import in_slices
+from swarm.actors.control.requests import ReplyBuilder
+from swarm.actors.control.services.why import add_scaling_notes, explain_service_tasks
+from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.streams.event_watch import follow_events
 from swarm.actors.control.streams.overview import follow_cluster
 from swarm.actors.control.streams.progress import follow_service
-from swarm.actors.control.user_replies import restore_hidden
+from swarm.actors.control.user_replies import restore_hidden_fields
 from swarm.actors.control.volumes_api import VolumesApi
-from swarm.actors.control.what_if import ForesightApi
-from swarm.actors.render_fallback import shown
+from swarm.actors.control.what_if import WhatIfApi
+from swarm.actors.render_fallback import render_or_fall_back
 from swarm.executors import template
-from swarm.model.canonical_form import as_stored
-from swarm.model.changes import Create, Group, Update
-from swarm.model.hidden import HIDDEN_LOGIN, SAME_LOGIN, get_login, replace_login
+from swarm.model.canonical_form import keep_stored_notation
+from swarm.model.changes import Create, Transaction, Update
+from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.ids import NodeId, ServiceId
-from swarm.model.objects import Network, ProgramNote, Revision, Service
+from swarm.model.objects import ExecRecord, Network, Revision, Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.users import MARK, Access, Person
-from swarm.plan.progress.counts import keeps_failing
+from swarm.model.users import USER_PREFIX, User, UserRole
+from swarm.plan.progress.counts import is_failing_repeatedly
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.requests import networks as network_requests
-from swarm.plan.requests import services as writes
+from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes
-from swarm.plan.requests.csi_volumes import with_driver_volumes
-from swarm.plan.requests.endpoints import with_endpoint_mode
+from swarm.plan.requests.csi_volumes import apply_csi_volume_rules
+from swarm.plan.requests.endpoints import resolve_endpoint_mode
 from swarm.plan.requests.lookup import find_node, find_service, find_task
-from swarm.plan.requests.published_ports import with_modes, with_ports
-from swarm.plan.requests.secrets import still_newest, with_versions
-from swarm.plan.what_if.service_preview import preview_slices
-from swarm.runtime.actor import on
+from swarm.plan.requests.published_ports import assign_published_ports, resolve_publish_modes
+from swarm.plan.requests.secrets import build_version_guards, pin_file_versions
+from swarm.plan.what_if.service_preview import preview_service_change
+from swarm.runtime.actor import handles
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import control as api
 from swarm.wire.messages import networks as networks_api
-from swarm.wire.messages.cron_runs import RunStarted, StartRun
-from swarm.wire.messages.events import EventsSeen, FollowEvents
-from swarm.wire.messages.exec import NoteProgram
+from swarm.wire.messages.cron_runs import StartJobRun, StartJobRunResult
+from swarm.wire.messages.events import EventBatch, FollowEvents
+from swarm.wire.messages.exec import RecordExec
 from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.overview import ClusterChanges, WatchCluster
 
 T = TypeVar("T")
 
-LOGIN_DROPPED = (
-    "the service has no registry login now: a stored login is only sent to the registry that it was set for; "
-    "--with-registry-auth sets a new one"
+CREDENTIALS_DROPPED_WARNING = (
+    "the service no longer has registry credentials: stored credentials are only sent to the registry they "
+    "were set for; use --with-registry-auth to set new ones"
 )
 
 
-def accepted(view: StoreView, asked: ServiceSpec, former: Service | None = None) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """The spec as it will be stored, and warnings for the operator. `former` is the service that it changes.
-
-    Commands, Compose files, Docker's API and imports all pass here, each with spellings of its own.
-    """
-    settled = with_driver_volumes(view, with_modes(view, asked, former))
-    warnings = writes.check_spec(view, settled, None if former is None else former.spec, check_templates=template.check)
-    spec, more = with_endpoint_mode(view, network_requests.with_networks(view, with_versions(view, settled)))
-    spec = with_ports(view, spec, None if former is None else former.id)
-    return spec if former is None else as_stored(spec, former.spec), warnings + more
-
-
-def find_user(view: StoreView, author: str) -> Person:
-    """Return the user behind an author. An operator on a node counts as an admin, and a removed user as a viewer."""
-    if not author.startswith(MARK):
-        return Person(author, Access.ADMIN)
-    name, people = author.removeprefix(MARK), view.cluster.people if view.cluster is not None else ()
-    return next((person for person in people if person.name == name), Person(name))
-
-
-def accept_request(
-    view: StoreView, author: str, request: api.CreateService | api.UpdateService, former: Service | None = None
+def prepare_service_spec(
+    view: StoreView, requested_spec: ServiceSpec, current_service: Service | None = None
 ) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """Like `accepted`, but first restore the parts of `former` that were hidden from the author."""
+    """Validate and normalize a service spec. Return the spec to store, and warnings for the operator.
+
+    `current_service` is the service being updated, or None for a new service. Specs from the CLI, Compose files, the Docker
+    Engine API and imports all pass through here, and each source may express the same setting differently.
+    """
+    normalized = apply_csi_volume_rules(view, resolve_publish_modes(view, requested_spec, current_service))
+    warnings = service_requests.check_spec(
+        view,
+        normalized,
+        None if current_service is None else current_service.spec,
+        check_templates=template.validate_templates,
+    )
+    spec, endpoint_warnings = resolve_endpoint_mode(
+        view, network_requests.resolve_network_names(view, pin_file_versions(view, normalized))
+    )
+    spec = assign_published_ports(view, spec, None if current_service is None else current_service.id)
+    return spec if current_service is None else keep_stored_notation(
+        spec, current_service.spec
+    ), warnings + endpoint_warnings
+
+
+def find_user(view: StoreView, author: str) -> User:
+    """Return the user that a revision's `author` string refers to. An operator on a node counts as an admin, and a
+    removed user as a viewer.
+    """
+    if not author.startswith(USER_PREFIX):
+        return User(author, UserRole.ADMIN)
+    name, people = author.removeprefix(USER_PREFIX), view.cluster.people if view.cluster is not None else ()
+    return next((person for person in people if person.name == name), User(name))
+
+
+def prepare_requested_spec(
+    view: StoreView, author: str, request: api.CreateService | api.UpdateService, current_service: Service | None = None
+) -> tuple[ServiceSpec, tuple[str, ...]]:
+    """Prepare the request's spec with `prepare_service_spec`, after restoring the parts of `current_service` hidden
+    from the author.
+    """
     restored = asked = request.spec
-    if former is not None:
-        history = (revision.spec for revision in view.revisions_of(former.id))
-        restored = restore_hidden(find_user(view, author), asked, former.spec, history)
-    elif get_login(asked) in (HIDDEN_LOGIN, SAME_LOGIN):  # the spec was copied from another service
-        restored = replace_login(asked, "")
-    spec, warnings = accepted(view, restored, former)
-    return spec, (*warnings, LOGIN_DROPPED) if get_login(asked) and not get_login(restored) else warnings
+    if current_service is not None:
+        history = (revision.spec for revision in view.revisions_of(current_service.id))
+        restored = restore_hidden_fields(find_user(view, author), asked, current_service.spec, history)
+    elif get_registry_auth(asked) in (
+        HIDDEN_REGISTRY_AUTH,
+        UNCHANGED_REGISTRY_AUTH,
+    ):  # the spec was copied from another service
+        restored = replace_registry_auth(asked, "")
+    spec, warnings = prepare_service_spec(view, restored, current_service)
+    return spec, (*warnings, CREDENTIALS_DROPPED_WARNING) if get_registry_auth(asked) and not get_registry_auth(
+        restored
+    ) else warnings
 
 
-class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
-    """Serves `swarm/wire/messages/control.py`."""
+class ControlApi(NodesApi, ClusterApi, WhatIfApi, VolumesApi):
+    """The control API actor. Handles the messages in `swarm/wire/messages/control.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
         self._quota_lock = trio.Lock()
 
-    async def _commit_newest(
-        self, decide: Callable[[StoreView], Awaitable[tuple[Group, T]]], author: NodeId | None
+    async def _commit_with_retry(
+        self, decide: Callable[[StoreView], Awaitable[tuple[Transaction, T]]], author: NodeId | None
     ) -> T:
-        """Commit the writes of users with a quota one at a time.
+        """Commit a write, serializing the writes of users who have a quota.
 
         The store detects conflicts by object, so two new services could each fit the quota and exceed it together.
         """
-        has_quota = author is not None and find_user(self._local(), author).quota is not None
+        has_quota = author is not None and find_user(self._local_view(), author).quota is not None
         async with self._quota_lock if has_quota else nullcontext():
-            return await super()._commit_newest(decide, author)
+            return await super()._commit_with_retry(decide, author)
 
     # --- services --------------------------------------------------------------------------------------------------
-    @on(api.CreateService)
-    def create_service(self, request: api.CreateService, turn: Turn[api.ServiceWritten]) -> None:
-        """Create a service, or only show the plan."""
+    @handles(api.CreateService)
+    def create_service(self, request: api.CreateService, turn: Turn[api.ServiceWriteResult]) -> None:
+        """Create a service, or only return the plan if this is a dry run."""
 
-        def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
-            spec, warnings = accept_request(view, self._author(turn), request)
-            id, group = writes.create_service(
-                view, spec, self._author(turn), self._clock.now(), self._manager.entropy, request.message
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[api.ServiceWriteResult]]:
+            spec, warnings = prepare_requested_spec(view, self._get_author(turn), request)
+            id, group = service_requests.create_service(
+                view, spec, self._get_author(turn), self._clock.now(), self._manager.entropy, request.message
             )
-            group = (*still_newest(view, request.spec), *group)
-            return group, lambda after: api.ServiceWritten(find_service(after, id), warnings)
+            group = (*build_version_guards(view, request.spec), *group)
+            return group, lambda after: api.ServiceWriteResult(find_service(after, id), warnings)
 
         if request.plan_only:
-            self._preview(turn, request)
+            self._handle_dry_run(turn, request)
         else:
-            self._write(turn, decide)
+            self._serve_write(turn, decide)
 
-    @on(api.UpdateService)
-    def update_service(self, request: api.UpdateService, turn: Turn[api.ServiceWritten]) -> None:
-        """Make this spec the next revision, or only show the plan."""
+    @handles(api.UpdateService)
+    def update_service(self, request: api.UpdateService, turn: Turn[api.ServiceWriteResult]) -> None:
+        """Store the spec as the service's next revision, or only return the plan if this is a dry run."""
 
-        def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
-            spec, warnings = accept_request(view, self._author(turn), request, find_service(view, request.id))
-            group = writes.update_service(
-                view, request.id, request.version, spec, self._author(turn), self._clock.now(), request.message
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[api.ServiceWriteResult]]:
+            spec, warnings = prepare_requested_spec(
+                view, self._get_author(turn), request, find_service(view, request.id)
             )
-            group = (*still_newest(view, request.spec), *group)
-            return group, lambda after: api.ServiceWritten(find_service(after, request.id), warnings)
+            group = service_requests.update_service(
+                view, request.id, request.version, spec, self._get_author(turn), self._clock.now(), request.message
+            )
+            group = (*build_version_guards(view, request.spec), *group)
+            return group, lambda after: api.ServiceWriteResult(find_service(after, request.id), warnings)
 
         if request.plan_only:
-            self._preview(turn, request)
+            self._handle_dry_run(turn, request)
         else:
-            self._write(turn, decide)
+            self._serve_write(turn, decide)
 
-    def _preview(self, turn: Turn[api.ServiceWritten], request: api.CreateService | api.UpdateService) -> None:
-        """Refuse what the write would refuse, then simulate the change on a copy of the state, one slice at a time."""
+    def _handle_dry_run(
+        self, turn: Turn[api.ServiceWriteResult], request: api.CreateService | api.UpdateService
+    ) -> None:
+        """Perform a dry run: validate the request like a real write, then simulate it incrementally on a copy of the state."""
         update = request if isinstance(request, api.UpdateService) else None
 
-        async def answer() -> api.ServiceWritten:
-            view = await self._barrier()
+        async def build_reply() -> api.ServiceWriteResult:
+            view = await self._read_latest_view()
             former = None if update is None else find_service(view, update.id)
-            (spec, warnings), now = accept_request(view, self._author(turn), request, former), self._clock.now()
+            (spec, warnings), now = (
+                prepare_requested_spec(view, self._get_author(turn), request, former),
+                self._clock.now(),
+            )
             if update is None:
-                _, group = writes.create_service(view, spec, NodeId(""), now, self._manager.entropy)
+                _, group = service_requests.create_service(view, spec, NodeId(""), now, self._manager.entropy)
                 service = Service(ServiceId(""), spec)
             else:
-                group = writes.update_service(view, update.id, update.version, spec, NodeId(""), now)
+                group = service_requests.update_service(view, update.id, update.version, spec, NodeId(""), now)
                 service = find_service(view, update.id)
-            authorize_changes(view, group, self._author(turn))
-            slices = preview_slices(view.dump(), view.version, spec, now, self._manager.entropy)
-            return views.planned(service, warnings, await in_slices(slices))
+            # The transaction is never committed. It is built only so that a dry run fails wherever the real write would.
+            authorize_changes(view, group, self._get_author(turn))
+            slices = preview_service_change(view.dump(), view.version, spec, now, self._manager.entropy)
+            return views.build_dry_run_reply(service, warnings, await run_in_slices(slices))
 
-        self.answer_in_job(turn, answer)
+        self.answer_in_job(turn, build_reply)
 
-    @on(api.RollbackService)
-    def rollback_service(self, request: api.RollbackService, turn: Turn[api.ServiceWritten]) -> None:
+    @handles(api.RollbackService)
+    def rollback_service(self, request: api.RollbackService, turn: Turn[api.ServiceWriteResult]) -> None:
 
-        def decide(view: StoreView) -> tuple[Group, Read[api.ServiceWritten]]:
-            id, group = writes.rollback_service(
-                view, request.who, request.to_revision, self._author(turn), self._clock.now(), request.message
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[api.ServiceWriteResult]]:
+            id, group = service_requests.rollback_service(
+                view, request.who, request.to_revision, self._get_author(turn), self._clock.now(), request.message
             )
-            return group, lambda after: api.ServiceWritten(find_service(after, id))
+            return group, lambda after: api.ServiceWriteResult(find_service(after, id))
 
-        self._write(turn, decide)
+        self._serve_write(turn, decide)
 
-    @on(api.RemoveService)
+    @handles(api.RemoveService)
     def remove_service(self, request: api.RemoveService, turn: Turn[Service]) -> None:
-        self._write_and_return(turn, lambda view: writes.remove_service(view, request.who))
+        self._write_and_return(turn, lambda view: service_requests.remove_service(view, request.who))
 
-    @on(StartRun)
-    def start_run(self, request: StartRun, turn: Turn[RunStarted]) -> None:
-        def decide(view: StoreView) -> tuple[Group, Read[RunStarted]]:
-            job, number = writes.start_run(view, request.who, self._author(turn), self._clock.now())
-            return (Update(job),), lambda after: RunStarted(find_service(after, job.id), number)
+    @handles(StartJobRun)
+    def start_run(self, request: StartJobRun, turn: Turn[StartJobRunResult]) -> None:
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[StartJobRunResult]]:
+            job, number = service_requests.start_run(view, request.who, self._get_author(turn), self._clock.now())
+            return (Update(job),), lambda after: StartJobRunResult(find_service(after, job.id), number)
 
-        self._write(turn, decide)
+        self._serve_write(turn, decide)
 
-    @on(api.ListServices)
+    @handles(api.ListServices)
     def list_services(self, request: api.ListServices, turn: Turn[tuple[api.ServiceView, ...]]) -> None:
-        self._read(turn, request.stale, self._service_views)
+        self._serve_read(turn, request.stale, self._build_service_views)
 
-    def _service_views(self, view: StoreView) -> tuple[api.ServiceView, ...]:
+    def _build_service_views(self, view: StoreView) -> tuple[api.ServiceView, ...]:
         return tuple(
-            shown(one.id, partial(self._service_view, view, one), partial(views.bare_service_view, one))
+            render_or_fall_back(
+                one.id, partial(self._build_service_view, view, one), partial(views.build_fallback_service_view, one)
+            )
             for one in view.services()
         )
 
-    def _service_view(self, view: StoreView, service: Service) -> api.ServiceView:
-        is_failing = keeps_failing(view, service, self._clock.now())
-        return views.service_view(view, service, self._manager.aside.why(service.id), keeps_failing=is_failing)
+    def _build_service_view(self, view: StoreView, service: Service) -> api.ServiceView:
+        is_failing = is_failing_repeatedly(view, service, self._clock.now())
+        return views.build_service_view(
+            view, service, self._manager.aside.describe_reason(service.id), keeps_failing=is_failing
+        )
 
-    @on(api.GetService)
+    @handles(api.GetService)
     def get_service(self, request: api.GetService, turn: Turn[api.ServiceView]) -> None:
-        self._read(turn, request.stale, lambda view: self._service_view(view, find_service(view, request.who)))
+        self._serve_read(
+            turn, request.stale, lambda view: self._build_service_view(view, find_service(view, request.who))
+        )
 
-    @on(api.ListRevisions)
+    @handles(api.ListRevisions)
     def list_revisions(self, request: api.ListRevisions, turn: Turn[tuple[Revision, ...]]) -> None:
         """List a service's revisions, newest first."""
-        self._read(turn, False, lambda view: tuple(reversed([*view.revisions_of(find_service(view, request.who).id)])))
+        self._serve_read(
+            turn, False, lambda view: tuple(reversed([*view.revisions_of(find_service(view, request.who).id)]))
+        )
 
-    @on(api.ExplainService)
-    def explain_service(self, request: api.ExplainService, turn: Turn[api.ServiceWhy]) -> None:
+    @handles(api.ExplainService)
+    def explain_service(self, request: api.ExplainService, turn: Turn[api.ServiceExplanation]) -> None:
 
-        def answer(view: StoreView) -> api.ServiceWhy:
+        def build_reply(view: StoreView) -> api.ServiceExplanation:
             service = find_service(view, request.who)
-            why = service_why(view, service, self._clock.now(), self._manager.aside.why(service.id))
-            return with_scaling(why, view, service, self._manager.usages)
+            why = explain_service_tasks(
+                view, service, self._clock.now(), self._manager.aside.describe_reason(service.id)
+            )
+            return add_scaling_notes(why, view, service, self._manager.usages)
 
-        self._read(turn, False, answer)
+        self._serve_read(turn, False, build_reply)
 
-    @on(api.WatchService)
+    @handles(api.WatchService)
     def watch_service(self, request: api.WatchService, turn: StreamTurn[ServiceProgress]) -> None:
-        self._tell_in_job(turn, follow_service, self._store, request, self._clock, turn.sink, self._manager.aside.why)
+        self._stream_in_job(
+            turn, follow_service, self._store, request, self._clock, turn.sink, self._manager.aside.describe_reason
+        )
 
-    @on(GetNames)
+    @handles(GetNames)
     def get_names(self, request: GetNames, turn: Turn[tuple[str, ...]]) -> None:
-        self._read(turn, request.stale, lambda view: views.names(view, request.what))
+        self._serve_read(turn, request.stale, lambda view: views.list_names(view, request.what))
 
     # --- tasks -----------------------------------------------------------------------------------------------------
-    @on(api.ListTasks)
+    @handles(api.ListTasks)
     def list_tasks(self, request: api.ListTasks, turn: Turn[tuple[api.TaskView, ...]]) -> None:
-        """List tasks by service, by node, by both, or all."""
+        """List tasks, optionally filtered by service, by node, or both."""
 
-        def answer(view: StoreView) -> tuple[api.TaskView, ...]:
+        def build_reply(view: StoreView) -> tuple[api.TaskView, ...]:
             node = find_node(view, request.node) if request.node else None
             if request.service:
                 tasks = view.tasks_of_service(find_service(view, request.service).id)
@@ -252,60 +293,64 @@ class ControlApi(NodesApi, ClusterApi, ForesightApi, VolumesApi):
             else:
                 tasks = view.tasks_of_node(node.id) if node is not None else view.tasks()
             wanted = (task for task in tasks if request.all or task.is_live)
-            return views.task_views(view, wanted, self._manager.aside.why)
+            return views.build_task_views(view, wanted, self._manager.aside.describe_reason)
 
-        self._read(turn, request.stale, answer)
+        self._serve_read(turn, request.stale, build_reply)
 
-    @on(api.GetTask)
+    @handles(api.GetTask)
     def get_task(self, request: api.GetTask, turn: Turn[api.TaskView]) -> None:
-        self._read(turn, False, lambda view: views.task_view(view, find_task(view, request.who)))
+        self._serve_read(turn, False, lambda view: views.build_task_view(view, find_task(view, request.who)))
 
-    @on(NoteProgram)
-    def note_program(self, request: NoteProgram, turn: Turn[None]) -> None:
-        """Record a program that an operator runs in a task, which becomes an event. Does nothing if the task is gone."""
+    @handles(RecordExec)
+    def record_exec(self, request: RecordExec, turn: Turn[None]) -> None:
+        """Record that an operator ran an exec process in a task, which produces an event. Do nothing if the task is gone."""
 
-        def decide(view: StoreView) -> Group:
+        def decide(view: StoreView) -> Transaction:
             task = view.task(request.task_id)
             if task is None:
                 return ()
-            author = NodeId(f"{MARK}{request.person}") if request.person else self._author(turn)
-            return (Update(evolve(task, last_program=ProgramNote(self._clock.now(), author, request.text))),)
+            author = NodeId(f"{USER_PREFIX}{request.person}") if request.person else self._get_author(turn)
+            return (Update(evolve(task, last_program=ExecRecord(self._clock.now(), author, request.text))),)
 
         self._write_then_read(turn, decide, lambda after: None)
 
-    @on(FollowEvents)
-    def follow_events(self, request: FollowEvents, turn: StreamTurn[EventsSeen]) -> None:
-        self._tell_in_job(turn, follow_events, self._store, self._manager.journal, request, self._clock, turn.sink)
+    @handles(FollowEvents)
+    def follow_events(self, request: FollowEvents, turn: StreamTurn[EventBatch]) -> None:
+        self._stream_in_job(turn, follow_events, self._store, self._manager.journal, request, self._clock, turn.sink)
 
     # --- networks --------------------------------------------------------------------------------------------------
-    @on(networks_api.CreateNetwork)
-    def create_network(self, request: networks_api.CreateNetwork, turn: Turn[networks_api.NetworkCreated]) -> None:
+    @handles(networks_api.CreateNetwork)
+    def create_network(self, request: networks_api.CreateNetwork, turn: Turn[networks_api.CreateNetworkResult]) -> None:
 
-        def decide(view: StoreView) -> tuple[Group, Read[networks_api.NetworkCreated]]:
-            network, warnings = network_requests.new_network(view, request, self._clock.now())
-            return (Create(network),), lambda after: networks_api.NetworkCreated(
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[networks_api.CreateNetworkResult]]:
+            network, warnings = network_requests.build_network(view, request, self._clock.now())
+            return (Create(network),), lambda after: networks_api.CreateNetworkResult(
                 network_requests.find_network(after, network.name), warnings
             )
 
-        self._write(turn, decide)
+        self._serve_write(turn, decide)
 
-    @on(networks_api.RemoveNetworks)
+    @handles(networks_api.RemoveNetworks)
     def remove_networks(self, request: networks_api.RemoveNetworks, turn: Turn[tuple[Network, ...]]) -> None:
         self._write_and_return(turn, lambda view: network_requests.remove_networks(view, request.names))
 
-    @on(networks_api.ListNetworks)
+    @handles(networks_api.ListNetworks)
     def list_networks(
         self, request: networks_api.ListNetworks, turn: Turn[tuple[networks_api.NetworkView, ...]]
     ) -> None:
-        self._read(turn, request.stale, lambda view: network_requests.network_views(view, shown))
+        self._serve_read(
+            turn, request.stale, lambda view: network_requests.list_network_views(view, render_or_fall_back)
+        )
 
-    @on(networks_api.InspectNetwork)
+    @handles(networks_api.InspectNetwork)
     def inspect_network(self, request: networks_api.InspectNetwork, turn: Turn[networks_api.NetworkDetails]) -> None:
-        self._read(turn, False, lambda view: network_requests.network_details(view, request.name))
+        self._serve_read(turn, False, lambda view: network_requests.build_network_details(view, request.name))
 
     # --- cluster ---------------------------------------------------------------------------------------------------
-    @on(WatchCluster)
+    @handles(WatchCluster)
     def watch_cluster(self, request: WatchCluster, turn: StreamTurn[ClusterChanges]) -> None:
         """Stream the nodes, services and tasks, and their changes."""
         journal, aside, usages = self._manager.journal, self._manager.aside, self._manager.usages
-        self._tell_in_job(turn, follow_cluster, self._store, self._raft, journal, self._clock, turn.sink, aside, usages)
+        self._stream_in_job(
+            turn, follow_cluster, self._store, self._raft, journal, self._clock, turn.sink, aside, usages
+        )

@@ -1,4 +1,4 @@
-"""Answers operators' requests about nodes, as a part of the actor `control`. `plan/requests/nodes.py` decides."""
+"""Handles the `control` actor's requests about nodes. The changes are computed in `plan/requests/nodes.py`."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from swarm.actors.control import views
-from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorsActor, Read
+from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorApiActor, ReplyBuilder
 from swarm.actors.control.streams.progress import follow_drain
 from swarm.actors.raft.messages import CheckDemotion, RaftStatusView
-from swarm.model.changes import Group, Update
+from swarm.model.changes import Transaction, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.reports import DrainProgress
 from swarm.plan.requests import nodes as node_requests
 from swarm.plan.requests.lookup import find_node
-from swarm.runtime.actor import on
+from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import control as api
@@ -24,93 +24,97 @@ from swarm.wire.messages import control as api
 R = TypeVar("R")
 
 
-def node_views(view: StoreView, raft: RaftStatusView) -> tuple[api.NodeView, ...]:
-    """All nodes as operators see them."""
-    return tuple(views.listed_node_view(view, node, raft) for node in view.nodes())
+def list_node_views(view: StoreView, raft: RaftStatusView) -> tuple[api.NodeView, ...]:
+    """Return the operator's view of every node."""
+    return tuple(views.build_node_view_with_fallback(view, node, raft) for node in view.nodes())
 
 
-class NodesApi(OperatorsActor):
-    """Lists, changes and removes nodes."""
+class NodesApi(OperatorApiActor):
+    """Request handlers that list, update and remove nodes."""
 
-    def _read_nodes(self, turn: Turn[R], stale: bool, answer: Callable[[StoreView, RaftStatusView], R]) -> None:
+    def _read_nodes(self, turn: Turn[R], stale: bool, build_reply: Callable[[StoreView, RaftStatusView], R]) -> None:
         async def read() -> R:
-            view = self._local() if stale else await self._barrier()
-            return answer(view, await self._raft_status())
+            view = self._local_view() if stale else await self._read_latest_view()
+            return build_reply(view, await self._fetch_raft_status())
 
         self.answer_in_job(turn, read)
 
-    @on(api.ListNodes)
+    @handles(api.ListNodes)
     def list_nodes(self, request: api.ListNodes, turn: Turn[tuple[api.NodeView, ...]]) -> None:
-        self._read_nodes(turn, request.stale, node_views)
+        self._read_nodes(turn, request.stale, list_node_views)
 
-    @on(api.GetNode)
+    @handles(api.GetNode)
     def get_node(self, request: api.GetNode, turn: Turn[api.NodeView]) -> None:
         self._read_nodes(
-            turn, request.stale, lambda view, raft: views.node_view(view, find_node(view, request.who), raft)
+            turn, request.stale, lambda view, raft: views.build_node_view(view, find_node(view, request.who), raft)
         )
 
-    @on(api.UpdateNode)
+    @handles(api.UpdateNode)
     def update_node(self, request: api.UpdateNode, turn: Turn[api.NodeView]) -> None:
         """Replace a node's spec. A demotion is refused if the other managers would lose their quorum."""
 
-        async def decide(view: StoreView) -> tuple[Group, None]:
+        async def decide(view: StoreView) -> tuple[Transaction, None]:
             group = node_requests.update_node(view, request.id, request.version, request.spec)
             if node_requests.is_demotion(find_node(view, request.id), request.spec):
                 await self._check_demotion(request.id)
             return group, None
 
         async def write() -> api.NodeView:
-            await self._commit_newest(decide, self._author(turn))
-            after = self._local()
-            return views.node_view(after, find_node(after, request.id), None)
+            await self._commit_with_retry(decide, self._get_author(turn))
+            after = self._local_view()
+            return views.build_node_view(after, find_node(after, request.id), None)
 
         self.answer_in_job(turn, write)
 
-    @on(api.RemoveNode)
+    @handles(api.RemoveNode)
     def remove_node(self, request: api.RemoveNode, turn: Turn[Node]) -> None:
-        """Delete a node. A lost manager is deleted only if the others keep their quorum."""
+        """Remove a node. A lost manager is removed only if the other managers keep their quorum."""
 
-        async def decide(view: StoreView) -> tuple[Group, Node]:
+        async def decide(view: StoreView) -> tuple[Transaction, Node]:
             node = find_node(view, request.who)
-            status = await self._raft_status()
+            status = await self._fetch_raft_status()
             member = any(one.node_id == node.id for one in status.members)
-            # The view may be newer by now, so the node is found in it again.
-            node, group = node_requests.remove_node(view, request.who, request.force, self._clock.now(), member=member)
+            # `remove_node` resolves the name again, because the view may have changed during the await.
+            node, group = node_requests.remove_node(
+                view, request.who, request.force, self._clock.now(), is_raft_member=member
+            )
             if member:
                 await self._check_demotion(node.id)
             return group, node
 
-        self.answer_in_job(turn, self._commit_newest, decide, self._author(turn))
+        self.answer_in_job(turn, self._commit_with_retry, decide, self._get_author(turn))
 
-    @on(api.FenceNode)
+    @handles(api.FenceNode)
     def fence_node(self, request: api.FenceNode, turn: Turn[Node]) -> None:
-        """Take an operator's word that a node is off."""
+        """Fence a node, trusting the operator's assertion that it is powered off."""
 
-        def decide(view: StoreView) -> tuple[Group, Read[Node]]:
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[Node]]:
             node, group = node_requests.fence_node(view, request.who, self._clock.now())
             return group, lambda after: after.node(node.id) or node
 
-        self._write(turn, decide)
+        self._serve_write(turn, decide)
 
-    @on(api.RotateTunnelKeys)
+    @handles(api.RotateTunnelKeys)
     def rotate_tunnel_keys(self, request: api.RotateTunnelKeys, turn: Turn[tuple[Node, ...]]) -> None:
-        """Have nodes make new keys. They hear of it by their sessions."""
+        """Make nodes generate new WireGuard keys. They are notified through their sessions."""
 
-        def decide(view: StoreView) -> tuple[Group, Read[tuple[Node, ...]]]:
-            changed = node_requests.with_new_keys(view, request.names)
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[tuple[Node, ...]]]:
+            changed = node_requests.request_new_tunnel_keys(view, request.names)
             return tuple([Update(node) for node in changed]), lambda after: changed
 
-        self._write(turn, decide)
+        self._serve_write(turn, decide)
 
     async def _check_demotion(self, id: NodeId) -> None:
-        """Raise PRECONDITION, with the numbers, if the other managers would lose their quorum. A node that is not a
-        member may go."""
+        """Raise PRECONDITION, with the manager counts, if the other managers would lose their quorum.
+
+        The check passes for a node that is not a Raft member.
+        """
         try:
             await self._manager.membership.ask(CheckDemotion(id), timeout_s=READ_TIMEOUT_S)
         except SwarmError as error:
             if error.code is not ErrorCode.NOT_FOUND:
                 raise
 
-    @on(api.WatchDrain)
+    @handles(api.WatchDrain)
     def watch_drain(self, request: api.WatchDrain, turn: StreamTurn[DrainProgress]) -> None:
-        self._tell_in_job(turn, follow_drain, self._store, request.id, self._clock, turn.sink)
+        self._stream_in_job(turn, follow_drain, self._store, request.id, self._clock, turn.sink)

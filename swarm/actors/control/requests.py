@@ -1,7 +1,7 @@
-"""The two kinds of operators' requests, for the actors that answer them: a read, and a write of one atomic group.
+"""Implements the two kinds of operator request for the API actors: reads, and writes of a single transaction.
 
-Both start with a linearizable read and decide in a pure function. Everything that waits runs in a job, so that a slow
-commit never delays a read. A bug in one request is reported to its caller only and does not affect other requests.
+Both start with a linearizable read and then call a pure function. Anything that blocks runs in a job, so a slow commit
+never delays a read. A bug in one request is reported only to its caller and does not affect other requests.
 """
 
 from __future__ import annotations
@@ -16,104 +16,115 @@ import trio
 from swarm.actors.context import ManagerContext
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
-from swarm.model.changes import Group
+from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
 from swarm.plan.requests.authorization import authorize_changes
-from swarm.plan.requests.transactions import check_versions, refused, signed
+from swarm.plan.requests.transactions import check_manager_versions, find_commit_error, set_change_authors
 from swarm.runtime.actor import Actor
-from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, unwrapping_refusals
+from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, unwrap_swarm_errors
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
-from swarm.wire.routing.audit_trail import author_of as author_of
+from swarm.wire.routing.audit_trail import format_author as format_author
 
 READ_TIMEOUT_S = 20.0
-"""Longer than an election, so that a request survives one."""
+"""Seconds to wait for a read. The timeout is longer than a leader election, so a request does not fail because of an
+election.
+"""
 COMMIT_TIMEOUT_S = 20.0
-UNKNOWN = "the change may still take effect: check before repeating it"
-NOT_COMMITTED = (
-    f"too few managers have written the change to their disks in time; {UNKNOWN}; `swarm status` on each "
-    "manager shows why"
+OUTCOME_UNKNOWN_MESSAGE = "the change may still take effect: check before retrying"
+NOT_COMMITTED_MESSAGE = (
+    f"too few managers wrote the change to disk in time; {OUTCOME_UNKNOWN_MESSAGE}; run `swarm status` on each "
+    "manager to see why"
 )
-ALONE = "the only manager cannot write to its disk"
-DISK_CHECK_S = 0.5
-"""Seconds between checks of the disk of a manager that is alone, while it has not committed a change."""
-WRITE_TRIES = 32
-"""When several requests change one object at once, only one succeeds at a time. This many machines may be removed at
-once."""
-DRAIN_S = 3.0
-"""Seconds that requests under way have at an orderly stop."""
+SOLE_MANAGER_DISK_MESSAGE = "the only manager cannot write to its disk"
+DISK_CHECK_INTERVAL_S = 0.5
+"""Seconds between disk health checks while a cluster's only manager waits for a commit."""
+WRITE_ATTEMPTS_MAX = 32
+"""The maximum number of attempts for a write that conflicts with other writes.
+
+When several writes to one object run concurrently, only one succeeds per attempt. This limit is therefore also the
+number of nodes that can be removed concurrently.
+"""
+SHUTDOWN_GRACE_S = 3.0
+"""Seconds that in-flight requests get to finish during a graceful shutdown."""
 
 R = TypeVar("R")
 T = TypeVar("T")
-Read = Callable[[StoreView], R]
+ReplyBuilder = Callable[[StoreView], R]
 
 
-class OperatorsActor(Actor):
-    """Base of the actors that answer operators. It changes the store, and reaches other actors, only by messages."""
+class OperatorApiActor(Actor):
+    """The base class of actors that handle operator requests. It changes the store and reaches other actors only by
+    message.
+    """
 
     def __init__(self, manager: ManagerContext) -> None:
         self._manager = manager
         self._store = manager.store
         self._raft = manager.raft
-        self._local = manager.view
-        self._me = manager.node_id
+        self._local_view = manager.view
+        self._node_id = manager.node_id
         self._clock = manager.clock
-        self._under_way = 0
+        self._in_flight = 0
         self._idle = trio.Event()
-        self._incident = manager.router.incident
+        self._report_bug = manager.router.report_bug
 
-    def _read(self, turn: Turn[R], stale: bool, answer: Read[R]) -> None:
-        """Answer from the local view (`stale`), or from one that contains every commit until now."""
+    def _serve_read(self, turn: Turn[R], stale: bool, build_reply: ReplyBuilder[R]) -> None:
+        """Reply from the local view if `stale` is set, or else from a view that includes every commit so far."""
 
         async def read() -> R:
-            return answer(self._local() if stale else await self._barrier())
+            return build_reply(self._local_view() if stale else await self._read_latest_view())
 
         self.answer_in_job(turn, read)
 
-    def _write(self, turn: Turn[R], decide: Callable[[StoreView], tuple[Group, Read[R]]]) -> None:
-        """Commit the group that `decide` makes from the newest view, then answer from the view that contains it."""
+    def _serve_write(self, turn: Turn[R], decide: Callable[[StoreView], tuple[Transaction, ReplyBuilder[R]]]) -> None:
+        """Commit the transaction that `decide` builds from the latest view, then reply from a view that includes it."""
 
-        async def decided(view: StoreView) -> tuple[Group, Read[R]]:
+        async def decide_async(view: StoreView) -> tuple[Transaction, ReplyBuilder[R]]:
             return decide(view)
 
         async def write() -> R:
-            answer = await self._commit_newest(decided, self._author(turn))
-            return answer(self._local())
+            answer = await self._commit_with_retry(decide_async, self._get_author(turn))
+            return answer(self._local_view())
 
         self.answer_in_job(turn, write)
 
-    def _write_then_read(self, turn: Turn[R], decide: Callable[[StoreView], Group], answer: Read[R]) -> None:
-        """A write whose answer needs nothing of the decision."""
-        self._write(turn, lambda view: (decide(view), answer))
+    def _write_then_read(
+        self, turn: Turn[R], decide: Callable[[StoreView], Transaction], build_reply: ReplyBuilder[R]
+    ) -> None:
+        """Perform a write whose reply is computed from the resulting view alone."""
+        self._serve_write(turn, lambda view: (decide(view), build_reply))
 
-    def _write_and_return(self, turn: Turn[R], decide: Callable[[StoreView], tuple[R, Group]]) -> None:
-        """A write whose answer comes with the decision, such as what is removed."""
+    def _write_and_return(self, turn: Turn[R], decide: Callable[[StoreView], tuple[R, Transaction]]) -> None:
+        """Perform a write whose reply is returned by `decide` itself, such as the list of removed objects."""
 
-        def decided(view: StoreView) -> tuple[Group, Read[R]]:
+        def decide_with_reply(view: StoreView) -> tuple[Transaction, ReplyBuilder[R]]:
             answer, group = decide(view)
             return group, lambda after: answer
 
-        self._write(turn, decided)
+        self._serve_write(turn, decide_with_reply)
 
-    async def _commit_newest(
-        self, decide: Callable[[StoreView], Awaitable[tuple[Group, T]]], author: NodeId | None
+    async def _commit_with_retry(
+        self, decide: Callable[[StoreView], Awaitable[tuple[Transaction, T]]], author: NodeId | None
     ) -> T:
-        """Commit what `decide` makes from the newest view, for an operator of the node `author`, or None for a node's report.
+        """Commit the transaction that `decide` builds from the latest view, retrying on conflict. Return `decide`'s
+        other result.
 
-        Repeats this when the store refuses the group because another change came first.
-        On the repetition `decide` refuses a client that named an outdated version, or wants something that was taken,
-        with a suitable error. An empty group is not committed. The view may move on while `decide` waits: the store judges
-        the group by the versions of its objects.
+        `author` identifies the operator, or is None for a node's own report. On a retry, `decide` sees the winning
+        change and raises a suitable error if the client's version is stale or the resource it wants was taken.
+
+        An empty transaction is not committed. The state may change while `decide` is waiting, which is safe because the
+        store checks the version of each object in the transaction.
         """
-        for tries_left in reversed(range(WRITE_TRIES)):
-            view = await self._barrier()
+        for tries_left in reversed(range(WRITE_ATTEMPTS_MAX)):
+            view = await self._read_latest_view()
             group, decided = await decide(view)
             if author is not None:
                 group = authorize_changes(view, group, author)
-            check_versions(view, group)
+            check_manager_versions(view, group)
             if author is not None:
-                group = signed(view, group, author, self._clock.now())
+                group = set_change_authors(view, group, author, self._clock.now())
             refusal = await self._commit(group) if group else None
             if refusal is None:
                 break
@@ -121,27 +132,33 @@ class OperatorsActor(Actor):
                 raise refusal
         return decided
 
-    async def _barrier(self) -> StoreView:
+    async def _read_latest_view(self) -> StoreView:
         return await self._store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
 
-    async def _commit(self, group: Group) -> SwarmError | None:
-        """Commit the group. Returns the store's refusal, or None when the group was applied."""
-        status = await self._raft_status()
+    async def _commit(self, transaction: Transaction) -> SwarmError | None:
+        """Commit the transaction. Return the store's rejection, or None if it was applied."""
+        status = await self._fetch_raft_status()
         is_alone = len(status.members) == 1
         if status.problem and is_alone:
-            raise SwarmError(ErrorCode.UNAVAILABLE, f"nothing can be changed: {ALONE}: {status.problem}")
+            raise SwarmError(
+                ErrorCode.UNAVAILABLE, f"cannot commit changes: {SOLE_MANAGER_DISK_MESSAGE}: {status.problem}"
+            )
         try:
-            asked = partial(self._store.ask, ProposeChanges((group,)), timeout_s=COMMIT_TIMEOUT_S)
-            return refused(await (self._unless_stuck(asked) if is_alone else asked()))
+            asked = partial(self._store.ask, ProposeChanges((transaction,)), timeout_s=COMMIT_TIMEOUT_S)
+            return find_commit_error(await (self._propose_with_disk_check(asked) if is_alone else asked()))
         except AskTimeout:
-            problem = (await self._raft_status()).problem
-            raise AskTimeout(f"{problem}; {UNKNOWN}" if problem else NOT_COMMITTED) from None
+            # The entry may already be in the Raft log and commit later, so the outcome is unknown.
+            problem = (await self._fetch_raft_status()).problem
+            raise AskTimeout(f"{problem}; {OUTCOME_UNKNOWN_MESSAGE}" if problem else NOT_COMMITTED_MESSAGE) from None
 
-    async def _unless_stuck(self, propose: Callable[[], Awaitable[T]]) -> T:
-        """The answer to `propose`. Fails as soon as this manager's disk refuses writes: it has no successor."""
+    async def _propose_with_disk_check(self, propose: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of `propose`, but fail as soon as this manager's disk rejects writes.
+
+        This is for a cluster's only manager, where no other manager can take over and commit the change.
+        """
         outcome: list[T | SwarmError] = []
 
-        async def answer() -> None:
+        async def run_proposal() -> None:
             try:
                 outcome.append(await propose())
             except SwarmError as error:
@@ -149,77 +166,81 @@ class OperatorsActor(Actor):
             nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(answer)
+            nursery.start_soon(run_proposal)
             problem = ""
             while not problem:
-                await trio.sleep(DISK_CHECK_S)
-                problem = (await self._raft_status()).problem
-            outcome.append(SwarmError(ErrorCode.UNAVAILABLE, f"{ALONE}: {problem}; {UNKNOWN}"))
+                await trio.sleep(DISK_CHECK_INTERVAL_S)
+                problem = (await self._fetch_raft_status()).problem
+            outcome.append(
+                SwarmError(ErrorCode.UNAVAILABLE, f"{SOLE_MANAGER_DISK_MESSAGE}: {problem}; {OUTCOME_UNKNOWN_MESSAGE}")
+            )
             nursery.cancel_scope.cancel()
         if isinstance(outcome[0], SwarmError):
             raise outcome[0]
         return outcome[0]
 
-    async def _raft_status(self) -> RaftStatusView:
+    async def _fetch_raft_status(self) -> RaftStatusView:
         return await self._raft.ask(GetRaftStatus(), timeout_s=READ_TIMEOUT_S)
 
     def answer_in_job(self, turn: Turn[R], function: Callable[..., Awaitable[R]], *args: Any, name: str = "") -> None:
-        """Like `Actor.answer_in_job`, but counted, so that an orderly stop waits for it. A bug becomes an error for the
-        caller."""
+        """Reply from a job like `Actor.answer_in_job`, and track it so that a graceful shutdown waits for it.
 
-        async def counted() -> R:
+        An unexpected exception is returned to the caller as an error.
+        """
+
+        async def run_tracked() -> R:
             try:
-                with unwrapping_refusals():
+                with unwrap_swarm_errors():
                     return await function(*args)
             except SwarmError:
                 raise
             except Exception as bug:
-                raise self._incident(bug, type(self).__name__) from None
+                raise self._report_bug(bug, type(self).__name__) from None
             finally:
-                self._under_way -= 1
-                if not self._under_way:
+                self._in_flight -= 1
+                if not self._in_flight:
                     self._idle.set()
                     self._idle = trio.Event()
 
-        self._under_way += 1
-        super().answer_in_job(turn, counted, name=name or getattr(function, "__name__", ""))
+        self._in_flight += 1
+        super().answer_in_job(turn, run_tracked, name=name or getattr(function, "__name__", ""))
 
-    def _tell_in_job(
+    def _stream_in_job(
         self, turn: StreamTurn[R], function: Callable[..., Awaitable[None]], *args: Any
     ) -> trio.CancelScope:
-        """Run `function` in a job that sends to the stream's sink. A bug fails the stream. Returns the job's scope."""
+        """Run `function` in a job that writes to the stream's sink, and return its cancel scope. A bug fails the stream."""
 
-        async def guarded() -> None:
+        async def run_guarded() -> None:
             try:
-                with unwrapping_refusals():
+                with unwrap_swarm_errors():
                     await function(*args)
             except SwarmError:
                 raise
             except Exception as bug:
-                turn.sink.fail(self._incident(bug, function.__name__))
+                turn.sink.fail(self._report_bug(bug, function.__name__))
 
-        return self.job(guarded, name=function.__name__)
+        return self.job(run_guarded, name=function.__name__)
 
-    async def stopping(self) -> None:
-        """Wait for the requests under way. Another manager leads by now, and commits their changes."""
-        with trio.move_on_after(DRAIN_S):
-            while self._under_way:
+    async def on_stop(self) -> None:
+        """Wait for in-flight requests to finish. By now another manager is the leader and commits their changes."""
+        with trio.move_on_after(SHUTDOWN_GRACE_S):
+            while self._in_flight:
                 await self._idle.wait()
 
-    def _author(self, turn: Turn[R]) -> NodeId:
-        return author_of(turn.caller, self._me)
+    def _get_author(self, turn: Turn[R]) -> NodeId:
+        return format_author(turn.caller, self._node_id)
 
 
 @contextmanager
-def ending(sink: Sink[T]) -> Iterator[None]:
-    """End the stream as the block ends: complete, or with its `SwarmError`. A reader that has left is no error."""
+def closing_sink(sink: Sink[T]) -> Iterator[None]:
+    """Close the stream when the block exits, or fail it with the block's `SwarmError`. A disconnected reader is ignored."""
     try:
         yield
     except SwarmError as error:
         sink.fail(error)
     except trio.BrokenResourceError:
         pass
-    except trio.EndOfChannel:  # of a watch of the store
-        sink.fail(SwarmError(ErrorCode.UNAVAILABLE, "the leader changed"))
+    except trio.EndOfChannel:  # the store watch has ended
+        sink.fail(SwarmError(ErrorCode.UNAVAILABLE, "the leader changed while the stream was open"))
     else:
         sink.close()

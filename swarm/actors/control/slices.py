@@ -1,4 +1,4 @@
-"""Runs long work in an actor in slices, so that other tasks of the event loop run in between."""
+"""Runs long computations in an actor in slices, so that other tasks on the event loop can run in between."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from swarm.plan.slices import Slices
 T = TypeVar("T")
 
 
-async def in_slices(work: Slices[T]) -> T:
-    """The result of the work."""
+async def run_in_slices(work: Slices[T]) -> T:
+    """Run a generator to completion, yielding to the event loop after each slice, and return its result."""
     while True:
         try:
             next(work)

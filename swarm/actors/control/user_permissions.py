@@ -1,6 +1,7 @@
-"""The rule for each message that a user may send. Pure.
+"""Defines the permission rule for each message that a user may send. Pure.
 
-The router calls `permit` before a user's message reaches an actor, on the manager that answers it. A message without a
+The router calls `authorize_message` before a user's message reaches an actor, on the manager that answers it. A message
+without a
 rule is for admins. The fields of a deployer's request go through the same allow-list as specs do.
 `plan/requests/authorization.py` checks the resulting revisions, and `user_replies.py` filters the reply.
 """
@@ -13,37 +14,37 @@ from typing import Any, TypeAlias
 
 from attrs import frozen
 
-from swarm.actors.control.user_replies import restore_hidden, veil
+from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
 from swarm.ca.identity import Peer
-from swarm.executors.exec import Copy, Program
+from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.access.field_rules import (
-    FREE,
-    NESTED,
+    NESTED_FIELDS_RULE,
+    UNRESTRICTED_RULE,
+    AccessContext,
     AllowList,
-    Surroundings,
-    Verdict,
-    VerdictKind,
+    FieldRule,
+    FieldRuleKind,
     allow_fields,
     require_own_names,
     require_privilege,
 )
 from swarm.model.access.privileges import Privilege, Requirement
-from swarm.model.access.table import LABELS, SPEC_VERDICTS
-from swarm.model.rules.limits import length_problems
+from swarm.model.access.table import LABELS_RULE, SPEC_FIELD_RULES
+from swarm.model.rules.limits import find_length_problems
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import brief
-from swarm.model.users import Access, Person
+from swarm.model.text.quote import truncate_input
+from swarm.model.users import User, UserRole
 from swarm.plan.access.requirements import (
-    describe_surroundings,
-    drop_permitted,
+    build_access_context,
+    drop_permitted_requirements,
     find_new_requirements,
     list_running_specs,
 )
 from swarm.plan.access.revisions import find_root_access
 from swarm.plan.requests.lookup import find_service, find_task
-from swarm.plan.requests.refusals import LOGGED_OUT, refuse_requirements, require_own
+from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     control,
@@ -67,117 +68,132 @@ from swarm.wire.messages import (
 from swarm.wire.messages.docker import ConnectDocker
 from swarm.wire.messages.users import RenewLogin, WhoAmI
 
-Check: TypeAlias = Callable[[StoreView, Person, Any], None]
-"""Raises DENIED for what does not belong to a deployer."""
+PermissionCheck: TypeAlias = Callable[[StoreView, User, Any], None]
+"""A function that raises DENIED if a message refers to something that the user does not own."""
 
 
 @frozen
-class Rule:
-    """Who may send a message."""
+class PermissionRule:
+    """The role required to send a message, and an additional check for non-admins."""
 
-    access: Access
-    check: Check = lambda view, person, message: None
+    access: UserRole
+    check: PermissionCheck = lambda view, person, message: None
 
 
 # --- fields of requests ------------------------------------------------------------------------------------------------
-def _check_subnet(request: networks.CreateNetwork, subnet: str, surroundings: Surroundings) -> Iterator[Requirement]:
-    """Allow only subnets from the address pools: every node gets a route, which could hide other machines."""
-    if not surroundings.is_pool_subnet(subnet):
-        text = f"--subnet {brief(subnet)}, which is not a /16 or smaller in the cluster's address pools (omit it to get one)"
+def _check_subnet(request: networks.CreateNetwork, subnet: str, context: AccessContext) -> Iterator[Requirement]:
+    """Allow only subnets from the cluster's address pools.
+
+    Every node gets a route to the subnet, so any other subnet could make real hosts unreachable.
+    """
+    if not context.is_pool_subnet(subnet):
+        text = (
+            f"--subnet {truncate_input(subnet)}, which is not a /16 or smaller in the cluster's address pools "
+            "(omit --subnet to have one allocated)"
+        )
         yield Requirement("--subnet", text, Privilege.NODE_NETWORK)
 
 
-def _check_engine_connection(request: exec.RunProgram, wanted: object, facts: Surroundings) -> Iterator[Requirement]:
-    if isinstance(wanted, exec.EngineConnection):
+def _check_engine_connection(
+    request: exec.RunExec, exec_target: object, context: AccessContext
+) -> Iterator[Requirement]:
+    if isinstance(exec_target, exec.EngineConnection):
         yield Requirement("the engine", "a connection to the engine", Privilege.PRIVILEGED)
     else:
-        yield from REQUESTS.find_requirements(wanted, facts)
+        yield from REQUEST_ALLOW_LIST.find_requirements(exec_target, context)
 
 
 # A secret driver returns content by name and labels, so whoever chooses those can read what belongs to others.
-_SECRET_DRIVER = require_privilege("--driver", Privilege.STORAGE)
-_OWN_VOLUME = require_own_names("NAME", "volume")
-_OWN_FILE = require_own_names("NAME", "the name")
-REQUESTS = AllowList({
-    **SPEC_VERDICTS,
+_SECRET_DRIVER_RULE = require_privilege("--driver", Privilege.STORAGE)
+_VOLUME_OWNERSHIP_RULE = require_own_names("NAME", "volume")
+_FILE_OWNERSHIP_RULE = require_own_names("NAME", "the name")
+REQUEST_ALLOW_LIST = AllowList({
+    **SPEC_FIELD_RULES,
     # The rules below resolve `who` and `id`, and compare a service's `spec` with the one that it replaces.
     control.CreateService: allow_fields("spec plan_only message"),
     control.UpdateService: allow_fields("id version spec plan_only message"),
     control.RollbackService: allow_fields("who to_revision message"),
     control.RemoveService: allow_fields("who"),
-    cron_runs.StartRun: allow_fields("who"),
-    exec.RunProgram: {
-        "wanted": Verdict(VerdictKind.NESTED, _check_engine_connection),
+    cron_runs.StartJobRun: allow_fields("who"),
+    exec.RunExec: {
+        "wanted": FieldRule(FieldRuleKind.NESTED, _check_engine_connection),
         **allow_fields("who session inbox"),
     },
-    Program: {
+    ExecSpec: {
         "privileged": require_privilege("--privileged", Privilege.PRIVILEGED),
         **allow_fields("command has_terminal has_input user dir env rows columns"),
     },
-    Copy: allow_fields("path is_written keeps_owners"),
+    FileCopySpec: allow_fields("path is_written keeps_owners"),
     exec.FindFile: allow_fields("path"),
     exec.EngineConnection: {},
     networks.CreateNetwork: {
         "name": require_own_names("NAME", "network"),
-        "labels": LABELS,
-        "subnet": Verdict(VerdictKind.LISTED_VALUES, _check_subnet),
+        "labels": LABELS_RULE,
+        "subnet": FieldRule(FieldRuleKind.LISTED_VALUES, _check_subnet),
         "subnet_ipv6": require_privilege("--subnet", Privilege.NODE_NETWORK),
         **allow_fields("is_internal mtu is_encrypted is_attachable has_ipv6"),
     },
     networks.RemoveNetworks: {"names": require_own_names("NAME", "network")},
-    volumes.SetCopies: {"name": _OWN_VOLUME, **allow_fields("count every_s on_loss may_create max_age_s")},
-    volumes.RemoveVolumes: {"names": _OWN_VOLUME, "force": FREE},
-    csi_volumes.CreateDriverVolume: {"spec": NESTED},
-    csi_volumes.UpdateDriverVolume: {"name": _OWN_VOLUME, "availability": FREE},
-    secrets.CreateFile: {"name": _OWN_FILE, "labels": LABELS, "driver": _SECRET_DRIVER, **allow_fields("kind data template")},
+    volumes.SetVolumeReplication: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("count every_s on_loss may_create max_age_s")},
+    volumes.RemoveVolumes: {"names": _VOLUME_OWNERSHIP_RULE, "force": UNRESTRICTED_RULE},
+    csi_volumes.CreateCsiVolume: {"spec": NESTED_FIELDS_RULE},
+    csi_volumes.UpdateCsiVolume: {"name": _VOLUME_OWNERSHIP_RULE, "availability": UNRESTRICTED_RULE},
+    secrets.CreateFile: {"name": _FILE_OWNERSHIP_RULE, "labels": LABELS_RULE, "driver": _SECRET_DRIVER_RULE,
+                         **allow_fields("kind data template")},
     secrets.UpdateFile: {
-        "name": _OWN_FILE,
-        "labels": LABELS,
-        **allow_fields("kind data labels_removed leave plan_only template driver"),  # `_check_file_update` has `driver`
+        "name": _FILE_OWNERSHIP_RULE,
+        "labels": LABELS_RULE,
+        # `_check_file_update` checks `driver`
+        **allow_fields("kind data labels_removed leave plan_only template driver"),
     },
-    secrets.RemoveFiles: {"names": _OWN_FILE, "kind": FREE},
+    secrets.RemoveFiles: {"names": _FILE_OWNERSHIP_RULE, "kind": UNRESTRICTED_RULE},
 })  # fmt: skip
 """The allow-list for the fields of each request that a deployer may send."""
 
 
-# --- the objects that requests name ------------------------------------------------------------------------------------
+# --- objects that requests refer to ------------------------------------------------------------------------------------
 
 
-def _check_service_owner(view: StoreView, person: Person, message: Any) -> None:
-    require_own(person, find_service(view, message.who).spec.name)
+def _check_service_owner(view: StoreView, user: User, message: Any) -> None:
+    require_name_ownership(user, find_service(view, message.who).spec.name)
 
 
-def _check_new_service(view: StoreView, person: Person, message: control.CreateService) -> None:
-    _check_spec(view, person, message.spec, None)
+def _check_new_service(view: StoreView, user: User, message: control.CreateService) -> None:
+    _check_spec(view, user, message.spec, None)
 
 
-def _check_changed_service(view: StoreView, person: Person, message: control.UpdateService) -> None:
+def _check_changed_service(view: StoreView, user: User, message: control.UpdateService) -> None:
     former = find_service(view, message.id).spec
-    require_own(person, former.name)
-    _check_spec(view, person, message.spec, former)
+    require_name_ownership(user, former.name)
+    _check_spec(view, user, message.spec, former)
 
 
-def _check_spec(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> None:
-    """Refuse before the spec is validated, or the error would reveal whether another stack's secret exists."""
-    require_own(person, spec.name)
-    if any(length_problems(spec, former)):
+def _check_spec(view: StoreView, user: User, spec: ServiceSpec, current_spec: ServiceSpec | None) -> None:
+    """Check that the user may deploy this spec.
+
+    This check runs before validation, because a validation error could reveal whether another stack's secret exists.
+    """
+    require_name_ownership(user, spec.name)
+    if any(find_length_problems(spec, current_spec)):
         return  # validation refuses an oversized spec before it looks at anything else
-    complete = spec if former is None else restore_hidden(person, spec, former)
-    refuse_requirements(person, find_new_requirements(view, person, complete, former), service=spec.name)
+    complete = spec if current_spec is None else restore_hidden_fields(user, spec, current_spec)
+    refuse_requirements(user, find_new_requirements(view, user, complete, current_spec), service=spec.name)
 
 
-def _check_file_update(view: StoreView, person: Person, message: secrets.UpdateFile) -> None:
-    former = view.files.newest(message.kind, message.name)
+def _check_file_update(view: StoreView, user: User, message: secrets.UpdateFile) -> None:
+    former = view.files.get_latest(message.kind, message.name)
     if driver := message.driver or (former is not None and former.driver):
-        refuse_requirements(person, drop_permitted(person, _SECRET_DRIVER.check(message, driver, Surroundings())))
+        refuse_requirements(
+            user, drop_permitted_requirements(user, _SECRET_DRIVER_RULE.check(message, driver, AccessContext()))
+        )
 
 
-def _check_secret_reader(view: StoreView, person: Person, message: secrets.InspectFile) -> None:
+def _check_secret_read_access(view: StoreView, user: User, message: secrets.InspectFile) -> None:
     if message.kind is FileKind.SECRET:
-        require_own(person, message.name, "read secret")
+        require_name_ownership(user, message.name, "read secret")
 
 
-def _check_exec(view: StoreView, person: Person, message: exec.RunProgram) -> None:
+def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
     """Check exec permission against every running revision, since an old task may have more privileges."""
     try:
         service = find_service(view, message.who)
@@ -187,118 +203,120 @@ def _check_exec(view: StoreView, person: Person, message: exec.RunProgram) -> No
             raise
         service = found
     name = service.spec.name
-    require_own(person, name, "run programs in")
+    require_name_ownership(user, name, "run programs in")
     for spec in list_running_specs(view, service):
-        refuse_requirements(person, find_root_access(view, person, spec), f"run programs in {name}, whose tasks have")
-        if revoked := find_new_requirements(view, person, spec, service.spec):
-            text = f"{person.name} may not run programs in {name} while its old tasks still have {revoked[0].option}"
-            raise SwarmError(ErrorCode.DENIED, text, {"hint": f"swarm svc ps {name} shows the update's progress"})
+        refuse_requirements(user, find_root_access(view, user, spec), f"run programs in {name}, whose tasks have")
+        if revoked := find_new_requirements(view, user, spec, service.spec):
+            text = f"{user.name} may not run programs in {name} while its old tasks still have {revoked[0].option}"
+            raise SwarmError(
+                ErrorCode.DENIED, text, {"hint": f"check the update's progress with `swarm svc ps {name}`"}
+            )
 
 
-# --- the table ---------------------------------------------------------------------------------------------------------
-_READ = Rule(Access.VIEWER)
-_DEPLOY = Rule(Access.DEPLOYER)
-RULES: dict[type, Rule] = {
-    WhoAmI: _READ,
-    RenewLogin: _READ,
-    ConnectDocker: _READ,
-    node.GetNodeStatus: _READ,
-    control.ListServices: _READ,
-    control.GetService: _READ,
-    control.ExplainService: _READ,
-    control.ListRevisions: _READ,
-    control.WatchService: _READ,
-    control.ListTasks: _READ,
-    control.GetTask: _READ,
-    control.ListNodes: _READ,
-    control.GetNode: _READ,
-    control.WatchDrain: _READ,
-    control.GetCluster: _READ,
-    control.FollowLogs: _READ,
-    names.GetNames: _READ,
-    events.FollowEvents: _READ,
-    overview.WatchCluster: _READ,
-    what_if.Foresee: _READ,
-    rebalance.PlanMoves: _READ,
-    doctor.ExamineCluster: _READ,
-    networks.ListNetworks: _READ,
-    networks.InspectNetwork: _READ,
-    volumes.ListVolumes: _READ,
-    volumes.InspectVolume: _READ,
-    volumes.ListVolumeDirectories: _READ,
-    roots.GetRoot: _READ,
-    secrets.ListFiles: _READ,
-    secrets.InspectFile: Rule(Access.VIEWER, _check_secret_reader),
-    secrets.ReadConfig: _READ,
-    images.ListImages: _READ,
-    usage.GetUsage: _READ,
-    control.CreateService: Rule(Access.DEPLOYER, _check_new_service),
-    control.UpdateService: Rule(Access.DEPLOYER, _check_changed_service),
-    control.RollbackService: Rule(Access.DEPLOYER, _check_service_owner),
-    control.RemoveService: Rule(Access.DEPLOYER, _check_service_owner),
-    cron_runs.StartRun: Rule(Access.DEPLOYER, _check_service_owner),
-    exec.RunProgram: Rule(Access.DEPLOYER, _check_exec),
-    networks.CreateNetwork: _DEPLOY,
-    networks.RemoveNetworks: _DEPLOY,
-    volumes.SetCopies: _DEPLOY,
-    csi_volumes.CreateDriverVolume: _DEPLOY,
-    csi_volumes.UpdateDriverVolume: _DEPLOY,
-    volumes.RemoveVolumes: _DEPLOY,
-    secrets.CreateFile: _DEPLOY,
-    secrets.UpdateFile: Rule(Access.DEPLOYER, _check_file_update),
-    secrets.RemoveFiles: _DEPLOY,
+# --- the rule table ----------------------------------------------------------------------------------------------------
+_VIEWER_RULE = PermissionRule(UserRole.VIEWER)
+_DEPLOYER_RULE = PermissionRule(UserRole.DEPLOYER)
+PERMISSION_RULES: dict[type, PermissionRule] = {
+    WhoAmI: _VIEWER_RULE,
+    RenewLogin: _VIEWER_RULE,
+    ConnectDocker: _VIEWER_RULE,
+    node.GetNodeStatus: _VIEWER_RULE,
+    control.ListServices: _VIEWER_RULE,
+    control.GetService: _VIEWER_RULE,
+    control.ExplainService: _VIEWER_RULE,
+    control.ListRevisions: _VIEWER_RULE,
+    control.WatchService: _VIEWER_RULE,
+    control.ListTasks: _VIEWER_RULE,
+    control.GetTask: _VIEWER_RULE,
+    control.ListNodes: _VIEWER_RULE,
+    control.GetNode: _VIEWER_RULE,
+    control.WatchDrain: _VIEWER_RULE,
+    control.GetCluster: _VIEWER_RULE,
+    control.FollowLogs: _VIEWER_RULE,
+    names.GetNames: _VIEWER_RULE,
+    events.FollowEvents: _VIEWER_RULE,
+    overview.WatchCluster: _VIEWER_RULE,
+    what_if.RunWhatIf: _VIEWER_RULE,
+    rebalance.PlanRebalance: _VIEWER_RULE,
+    doctor.ExamineCluster: _VIEWER_RULE,
+    networks.ListNetworks: _VIEWER_RULE,
+    networks.InspectNetwork: _VIEWER_RULE,
+    volumes.ListVolumes: _VIEWER_RULE,
+    volumes.InspectVolume: _VIEWER_RULE,
+    volumes.ListVolumeDirectories: _VIEWER_RULE,
+    roots.GetRoot: _VIEWER_RULE,
+    secrets.ListFiles: _VIEWER_RULE,
+    secrets.InspectFile: PermissionRule(UserRole.VIEWER, _check_secret_read_access),
+    secrets.ReadConfig: _VIEWER_RULE,
+    images.ListImages: _VIEWER_RULE,
+    usage.GetUsage: _VIEWER_RULE,
+    control.CreateService: PermissionRule(UserRole.DEPLOYER, _check_new_service),
+    control.UpdateService: PermissionRule(UserRole.DEPLOYER, _check_changed_service),
+    control.RollbackService: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
+    control.RemoveService: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
+    cron_runs.StartJobRun: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
+    exec.RunExec: PermissionRule(UserRole.DEPLOYER, _check_exec),
+    networks.CreateNetwork: _DEPLOYER_RULE,
+    networks.RemoveNetworks: _DEPLOYER_RULE,
+    volumes.SetVolumeReplication: _DEPLOYER_RULE,
+    csi_volumes.CreateCsiVolume: _DEPLOYER_RULE,
+    csi_volumes.UpdateCsiVolume: _DEPLOYER_RULE,
+    volumes.RemoveVolumes: _DEPLOYER_RULE,
+    secrets.CreateFile: _DEPLOYER_RULE,
+    secrets.UpdateFile: PermissionRule(UserRole.DEPLOYER, _check_file_update),
+    secrets.RemoveFiles: _DEPLOYER_RULE,
 }
-_ADMIN = Rule(Access.ADMIN)
+_ADMIN_RULE = PermissionRule(UserRole.ADMIN)
 
 
-def rule_for(message: type) -> Rule:
-    """Who may send messages of this class."""
-    return RULES.get(message, _ADMIN)
+def get_rule(message_type: type) -> PermissionRule:
+    """Return the permission rule for a message class. Unlisted classes are admin-only."""
+    return PERMISSION_RULES.get(message_type, _ADMIN_RULE)
 
 
-def permit(view: StoreView, person: Person, message: Any) -> None:
-    """Raise DENIED unless the person may send this message."""
-    rule = rule_for(type(message))
-    require(person, rule.access)
-    if person.access is Access.ADMIN:
+def authorize_message(view: StoreView, user: User, message: Any) -> None:
+    """Raise DENIED unless the user may send this message."""
+    rule = get_rule(type(message))
+    require_role(user, rule.access)
+    if user.access is UserRole.ADMIN:
         return
-    if rule.access is Access.DEPLOYER:
-        required = REQUESTS.find_requirements(message, describe_surroundings(view, person))
-        refuse_requirements(person, drop_permitted(person, required))
-    rule.check(view, person, message)
+    if rule.access is UserRole.DEPLOYER:
+        required = REQUEST_ALLOW_LIST.find_requirements(message, build_access_context(view, user))
+        refuse_requirements(user, drop_permitted_requirements(user, required))
+    rule.check(view, user, message)
 
 
-def require(person: Person, access: Access, what: str = "this") -> None:
-    """Raise DENIED unless the person's role includes this one."""
-    if person.access < access:
-        text = f"{person.name} is {with_article(person.access)}, and {what} takes {with_article(access)}"
-        hint = f"an admin changes it: swarm user update {person.name} --role {access.name.lower()}"
+def require_role(user: User, role: UserRole, action: str = "this") -> None:
+    """Raise DENIED unless the user has at least this role."""
+    if user.access < role:
+        text = f"{user.name} is {format_role(user.access)}, but {action} requires {format_role(role)}"
+        hint = f"an admin can change the role with `swarm user update {user.name} --role {role.name.lower()}`"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
 
 
-def with_article(access: Access) -> str:
-    """`an admin`, `a viewer`."""
-    return f"{'an' if access is Access.ADMIN else 'a'} {access.name.lower()}"
+def format_role(role: UserRole) -> str:
+    """Return the role's name with its indefinite article, such as `an admin` or `a viewer`."""
+    return f"{'an' if role is UserRole.ADMIN else 'a'} {role.name.lower()}"
 
 
-def person_of(view: StoreView, peer: Peer) -> Person:
-    """Who this is now. Raises DENIED when the login has ended."""
+def authenticate_peer(view: StoreView, peer: Peer) -> User:
+    """Return the current user record for a peer. Raises DENIED if the user was removed or the login was revoked."""
     people = view.cluster.people if view.cluster is not None else ()
     person = next((each for each in people if each.name == peer.node_id), None)
     if person is None or (peer.valid_from and peer.valid_from < person.since):
-        raise SwarmError(ErrorCode.DENIED, LOGGED_OUT)
+        raise SwarmError(ErrorCode.DENIED, LOGIN_REVOKED_MESSAGE)
     return person
 
 
-class Gate:
-    """Asks for every message of a person, as `router.PeopleGate`."""
+class PermissionGate:
+    """The implementation of `router.UserAuthorizer` that authorizes every message from a user."""
 
-    def __init__(self, view: Callable[[], StoreView]) -> None:
-        self._view = view
+    def __init__(self, get_view: Callable[[], StoreView]) -> None:
+        self._view = get_view
 
     def admit(self, peer: Peer, message: Any) -> Callable[[Any], Any]:
-        """Let the message in, and say how to veil its answers. Raises DENIED."""
+        """Authorize the message, and return the function that filters its replies. Raises DENIED."""
         view = self._view()
-        person = person_of(view, peer)
-        permit(view, person, message)
-        return partial(veil, person, message)
+        person = authenticate_peer(view, peer)
+        authorize_message(view, person, message)
+        return partial(filter_reply, person, message)

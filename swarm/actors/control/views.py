@@ -1,4 +1,4 @@
-"""Builds the answers of the control API: stored objects with the names and counts that a reader wants. Pure."""
+"""Builds the control API's replies: stored objects, enriched with the names and counts that clients need. Pure."""
 
 from __future__ import annotations
 
@@ -10,44 +10,48 @@ from typing import TypeAlias
 from attrs import evolve
 
 from swarm.actors.raft.messages import RaftStatusView
-from swarm.actors.render_fallback import shown
+from swarm.actors.render_fallback import render_or_fall_back
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster, JoinTokens, Node, Service, Task
 from swarm.model.specs import ContainerSpec, GenericSpec, ProcessSpec, ServiceSpec
 from swarm.model.states import FileKind, NodeState, Role, TaskState
-from swarm.model.store.node_names import names_of, node_name
+from swarm.model.store.node_names import build_node_names, format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quoted
-from swarm.plan.networks.virtual_ips import virtual_addresses
-from swarm.plan.progress.counts import service_counts
-from swarm.plan.what_if.service_preview import KEEP, PlannedStep
+from swarm.model.text.quote import quote_input
+from swarm.plan.networks.virtual_ips import list_virtual_addresses
+from swarm.plan.progress.counts import count_service_tasks
+from swarm.plan.what_if.service_preview import KEEP_VERB, PlannedStep
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import (
     NodeView,
     PlanLine,
     ServiceView,
-    ServiceWritten,
+    ServiceWriteResult,
     TaskView,
 )
 from swarm.wire.messages.node import MemberView
 
 PLAN_LINES_MAX = 10_000
-"""Lines of a plan that are sent, about 1 MiB. Changes are sent in preference to what stays."""
+"""The maximum number of plan lines in a reply, about 1 MiB. Lines that change something take priority."""
 
 
-def service_view(view: StoreView, service: Service, set_aside: str = "", *, keeps_failing: bool = False) -> ServiceView:
-    """A service with its counts and virtual addresses. `set_aside` says which planners skip it, and why."""
-    counts, addresses = service_counts(view, service), virtual_addresses(view, service)
-    return ServiceView(service, counts.running, counts.desired, counts.completed, addresses, set_aside, keeps_failing)
+def build_service_view(
+    view: StoreView, service: Service, quarantine_message: str = "", *, keeps_failing: bool = False
+) -> ServiceView:
+    """Return a service with its task counts and virtual IPs. `quarantine_message` is its quarantine message, if any."""
+    counts, addresses = count_service_tasks(view, service), list_virtual_addresses(view, service)
+    return ServiceView(
+        service, counts.running, counts.desired, counts.completed, addresses, quarantine_message, keeps_failing
+    )
 
 
-def bare_service_view(service: Service, why: str) -> ServiceView:
-    """A service of which nothing can be counted, with the reason."""
-    return ServiceView(service, 0, 0, set_aside=why)
+def build_fallback_service_view(service: Service, reason: str) -> ServiceView:
+    """Return a view without task counts for a service whose view could not be built. `reason` explains the failure."""
+    return ServiceView(service, 0, 0, set_aside=reason)
 
 
-def runs(spec: ServiceSpec | None) -> str:
-    """The image of a container, the command of a process, or the kind of any other task."""
+def describe_workload(spec: ServiceSpec | None) -> str:
+    """Return the image of a container, the command of a process, or the runtime kind of any other task."""
     match spec.task.runtime if spec is not None else None:
         case ContainerSpec(image=image):
             return image
@@ -59,26 +63,29 @@ def runs(spec: ServiceSpec | None) -> str:
     return ""
 
 
-def task_view(view: StoreView, task: Task) -> TaskView:
-    """A task with the names that people use."""
+def build_task_view(view: StoreView, task: Task) -> TaskView:
+    """Return a task with its human-readable service, node and task names."""
     spec = view.spec_of(task)
-    service, node = spec.name if spec is not None else task.service_id, node_name(view, task.node_id)
-    part = spec.part(task.slot, node) if spec is not None else task.slot or node
-    return TaskView(task, service, node, runs(spec), f"{service}.{part}")
+    service, node = spec.name if spec is not None else task.service_id, format_node_name(view, task.node_id)
+    part = spec.format_task_suffix(task.slot, node) if spec is not None else task.slot or node
+    return TaskView(task, service, node, describe_workload(spec), f"{service}.{part}")
 
 
-def listed_task_view(view: StoreView, task: Task) -> TaskView:
-    """The same for a list, in which a task that cannot be shown has only its ids."""
+def build_task_view_with_fallback(view: StoreView, task: Task) -> TaskView:
+    """Return a task view for a listing, falling back to bare IDs if the view cannot be built."""
     bare = TaskView(task, task.service_id, task.node_id, name=task.id)
-    return shown(task.id, partial(task_view, view, task), lambda why: evolve(bare, image=why))
+    return render_or_fall_back(task.id, partial(build_task_view, view, task), lambda why: evolve(bare, image=why))
 
 
-def task_views(
-    view: StoreView, tasks: Iterable[Task], set_aside: Callable[[str], str] = lambda id: ""
+def build_task_views(
+    view: StoreView, tasks: Iterable[Task], get_quarantine_message: Callable[[str], str] = lambda id: ""
 ) -> tuple[TaskView, ...]:
-    """Tasks sorted by service and slot (or node), live and new ones first. `set_aside` is asked for each service."""
-    views = [listed_task_view(view, task) for task in tasks]
-    aside = {id for id in {one.task.service_id for one in views} if set_aside(id)}
+    """Return task views sorted by service and slot (or node), with live and newer tasks first.
+
+    `get_quarantine_message` returns a service's quarantine message, and is called once per service.
+    """
+    views = [build_task_view_with_fallback(view, task) for task in tasks]
+    aside = {id for id in {one.task.service_id for one in views} if get_quarantine_message(id)}
     if aside:
         views = [evolve(one, set_aside=one.task.service_id in aside) for one in views]
     views.sort(key=lambda one: (-one.task.is_live, -one.task.created_at, -one.task.version, one.task.id))
@@ -86,24 +93,25 @@ def task_views(
     return tuple(views)
 
 
-def node_view(view: StoreView, node: Node, raft: RaftStatusView | None) -> NodeView:
-    """A node with its number of tasks, 0 while it is down. For a manager, adds what the answering manager's Raft member
-    knows of it."""
+def build_node_view(view: StoreView, node: Node, raft: RaftStatusView | None) -> NodeView:
+    """Return a node with its task count, which is 0 while it is down. For a manager, add its status as given in `raft`."""
     here = () if node.status.state is NodeState.DOWN else view.tasks_of_node(node.id)
     tasks = sum(1 for task in here if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING)
     member = next((one for one in raft.members if one.node_id == node.id), None) if raft is not None else None
     if member is None or raft is None or node.role is not Role.MANAGER:
         return NodeView(node, tasks=tasks)
-    return NodeView(node, leader=member.leader, reachable=member.reachable, tasks=tasks, **_progress(raft, member))
+    return NodeView(
+        node, leader=member.leader, reachable=member.reachable, tasks=tasks, **_get_replication_progress(raft, member)
+    )
 
 
-def listed_node_view(view: StoreView, node: Node, raft: RaftStatusView | None) -> NodeView:
-    """The same for a list, in which a node that cannot be shown has no numbers."""
-    return shown(node.id, partial(node_view, view, node, raft), lambda why: NodeView(node))
+def build_node_view_with_fallback(view: StoreView, node: Node, raft: RaftStatusView | None) -> NodeView:
+    """Return a node view for a listing, falling back to one without counts if the view cannot be built."""
+    return render_or_fall_back(node.id, partial(build_node_view, view, node, raft), lambda why: NodeView(node))
 
 
-def _progress(raft: RaftStatusView, member: MemberView) -> dict[str, int]:
-    """How far a member has applied the log. A leader knows it of all members, any other manager only of itself."""
+def _get_replication_progress(raft: RaftStatusView, member: MemberView) -> dict[str, int]:
+    """Return a member's applied index and lag. The leader knows these for all members, and a follower only for itself."""
     if raft.role == "leader":
         return {"applied_index": member.match_index, "lag": max(0, raft.last_index - member.match_index)}
     if member.raft_id == raft.raft_id:
@@ -111,57 +119,59 @@ def _progress(raft: RaftStatusView, member: MemberView) -> dict[str, int]:
     return {}
 
 
-def planned(service: Service, warnings: tuple[str, ...], steps: Sequence[PlannedStep]) -> ServiceWritten:
-    """The answer to a change that is only to be shown. A plan that is too long is cut, and the rest is counted."""
+def build_dry_run_reply(
+    service: Service, warnings: tuple[str, ...], steps: Sequence[PlannedStep]
+) -> ServiceWriteResult:
+    """Build the reply to a dry run of a service change. A long plan is truncated, and the omitted steps are counted."""
     shown: Sequence[PlannedStep] = steps
     if len(steps) > PLAN_LINES_MAX:
-        changing = [step for step in steps if step.verb != KEEP]
+        changing = [step for step in steps if step.verb != KEEP_VERB]
         shown = changing[:PLAN_LINES_MAX]
     left_out = Counter(step.verb for step in steps) - Counter(step.verb for step in shown)
     lines = tuple(PlanLine(step.verb, step.slot, step.node_name, step.text) for step in shown)
-    return ServiceWritten(service, warnings, lines, dict(left_out))
+    return ServiceWriteResult(service, warnings, lines, dict(left_out))
 
 
-def public_cluster(cluster: Cluster) -> Cluster:
-    """The cluster object without its secrets."""
+def redact_cluster(cluster: Cluster) -> Cluster:
+    """Return the cluster object without its keys, tokens and users."""
     none = JoinTokens("", "")
     rotation = None if cluster.rotation is None else evolve(cluster.rotation, root_key=b"", tokens=none)
     lock = evolve(cluster.lock, key=b"")
     return evolve(cluster, root_key=b"", tokens=none, rotation=rotation, lock=lock, limited_tokens=(), people=())
 
 
-# --- the names that a shell completes when its user presses TAB ------------------------------------------------------
-Names: TypeAlias = Callable[[StoreView], Iterable[str]]
+# --- names for shell completion ------------------------------------------------------------------------------------
+NameLister: TypeAlias = Callable[[StoreView], Iterable[str]]
 
 
-def _stacks(view: StoreView) -> Iterable[str]:
+def _list_stack_names(view: StoreView) -> Iterable[str]:
     return filter(None, (service.spec.labels.get(STACK_LABEL, "") for service in view.services()))
 
 
-def _tasks(view: StoreView) -> Iterable[str]:
-    return (task_view(view, task).name for task in view.tasks() if task.is_live)
+def _list_task_names(view: StoreView) -> Iterable[str]:
+    return (build_task_view(view, task).name for task in view.tasks() if task.is_live)
 
 
-def _files(kind: FileKind) -> Names:
+def _make_file_name_lister(kind: FileKind) -> NameLister:
     return lambda view: (file.name for file in view.files.all() if file.kind is kind)
 
 
-NAMES: Mapping[str, Names] = {
+NAME_LISTERS: Mapping[str, NameLister] = {
     "service": lambda view: (service.spec.name for service in view.services()),
-    "stack": _stacks,
-    "node": lambda view: names_of(view.nodes()).values(),
-    "task": _tasks,
+    "stack": _list_stack_names,
+    "node": lambda view: build_node_names(view.nodes()).values(),
+    "task": _list_task_names,
     "network": lambda view: (network.name for network in view.networks.all()),
     "volume": lambda view: (
         name for table in (view.volumes, view.volumes.of_drivers) for name in [one.id for one in table.all()]
     ),
-    "secret": _files(FileKind.SECRET),
-    "config": _files(FileKind.CONFIG),
+    "secret": _make_file_name_lister(FileKind.SECRET),
+    "config": _make_file_name_lister(FileKind.CONFIG),
 }
 
 
-def names(view: StoreView, what: str) -> tuple[str, ...]:
-    """All names of one kind, sorted."""
-    if what not in NAMES:
-        raise SwarmError(ErrorCode.INVALID, f"there are no names of {quoted(what)}")
-    return tuple(sorted(set(NAMES[what](view))))
+def list_names(view: StoreView, kind: str) -> tuple[str, ...]:
+    """Return the sorted names of all objects of one kind, for shell completion."""
+    if kind not in NAME_LISTERS:
+        raise SwarmError(ErrorCode.INVALID, f"cannot list names of unknown kind {quote_input(kind)}")
+    return tuple(sorted(set(NAME_LISTERS[kind](view))))

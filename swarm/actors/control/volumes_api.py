@@ -1,6 +1,7 @@
-"""Answers operators' requests about volumes, as a part of the actor `control`.
+"""Handles the `control` actor's requests about volumes.
 
-`volume_requests.py` and `volume_directories.py` decide, and `driver_volumes.py` for those that drivers make.
+`volume_requests` and `volume_directories` compute the changes for local volumes, and `csi_volume_requests.py` for CSI
+volumes.
 """
 
 from __future__ import annotations
@@ -10,150 +11,156 @@ from contextlib import suppress
 
 import trio
 
-from swarm.actors.control.requests import OperatorsActor
-from swarm.model.changes import Group
+from swarm.actors.control.requests import OperatorApiActor
+from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.markers import Directory
-from swarm.plan.requests import csi_volumes as driver_volumes
+from swarm.model.volumes.markers import VolumeDirectory
+from swarm.plan.requests import csi_volumes as csi_volume_requests
 from swarm.plan.requests import volume_directories
 from swarm.plan.requests import volumes as volume_requests
 from swarm.plan.volumes.reconcile import replace_directories
-from swarm.runtime.actor import on
+from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import volumes as api
-from swarm.wire.messages.csi_volumes import CreateDriverVolume, UpdateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateCsiVolume, UpdateCsiVolume
 from swarm.wire.messages.volume_moves import MeasureDirectories, RelayMeasurement
 
-MEASURE_S = 5.0
-"""How long to wait for nodes to scan their directories. After that, `volume inspect` shows their last report."""
+DIRECTORY_SCAN_TIMEOUT_S = 5.0
+"""Seconds to wait for nodes to scan their directories. After that, `volume inspect` shows their last report."""
 
 
-class VolumesApi(OperatorsActor):
-    """Lists volumes, changes where they are, and declares those of drivers."""
+class VolumesApi(OperatorApiActor):
+    """Request handlers that list, move, replicate and remove local volumes, and create CSI volumes."""
 
-    @on(api.ListVolumes)
+    @handles(api.ListVolumes)
     def list_volumes(self, request: api.ListVolumes, turn: Turn[tuple[api.VolumeView, ...]]) -> None:
-        self._read(turn, request.stale, volume_requests.volume_views)
+        self._serve_read(turn, request.stale, volume_requests.list_volume_views)
 
-    @on(api.InspectVolume)
+    @handles(api.InspectVolume)
     def inspect_volume(self, request: api.InspectVolume, turn: Turn[api.VolumeView]) -> None:
-        self._read(turn, False, lambda view: volume_requests.named_view(view, request.name))
+        self._serve_read(turn, False, lambda view: volume_requests.find_volume_view(view, request.name))
 
-    @on(api.RemoveVolumes)
+    @handles(api.RemoveVolumes)
     def remove_volumes(self, request: api.RemoveVolumes, turn: Turn[tuple[api.VolumeView, ...]]) -> None:
         self._write_and_return(turn, lambda view: volume_requests.remove_volumes(view, request.names, request.force))
 
     # --- local volumes ---------------------------------------------------------------------------------------------
-    @on(api.UpdateVolume)
+    @handles(api.UpdateVolume)
     def update_volume(self, request: api.UpdateVolume, turn: Turn[api.VolumeView]) -> None:
-        def decide(view: StoreView) -> Group:
-            return volume_directories.set_homes(
+        def decide(view: StoreView) -> Transaction:
+            return volume_directories.set_primary_nodes(
                 view, request.name, request.homes, self._clock.now(), self._manager.entropy
             )
 
-        self._write_local(turn, request.name, decide)
+        self._write_local_volume(turn, request.name, decide)
 
-    @on(api.SetCopies)
-    def set_copies(self, request: api.SetCopies, turn: Turn[api.VolumeView]) -> None:
-        self._write_local(turn, request.name, lambda view: volume_requests.set_copies(view, request, self._clock.now()))
+    @handles(api.SetVolumeReplication)
+    def set_replication(self, request: api.SetVolumeReplication, turn: Turn[api.VolumeView]) -> None:
+        self._write_local_volume(
+            turn, request.name, lambda view: volume_requests.set_replication_rule(view, request, self._clock.now())
+        )
 
-    @on(api.MoveVolume)
+    @handles(api.MoveVolume)
     def move_volume(self, request: api.MoveVolume, turn: Turn[api.VolumeView]) -> None:
-        def decide(view: StoreView) -> Group:
+        def decide(view: StoreView) -> Transaction:
             return volume_requests.move_volume(
                 view, request.name, request.node, self._clock.now(), self._manager.entropy
             )
 
-        self._write_local(turn, request.name, decide)
+        self._write_local_volume(turn, request.name, decide)
 
-    @on(api.PromoteDirectory)
+    @handles(api.PromoteDirectory)
     def promote_directory(self, request: api.PromoteDirectory, turn: Turn[api.VolumeView]) -> None:
-        def decide(view: StoreView) -> Group:
+        def decide(view: StoreView) -> Transaction:
             volume = volume_requests.find_volume(view, request.name)
             return volume_directories.promote_directory(view, volume, request, self._manager.entropy)
 
-        self._write_local(turn, request.name, decide)
+        self._write_local_volume(turn, request.name, decide)
 
-    @on(api.PruneDirectories)
+    @handles(api.PruneDirectories)
     def prune_directories(self, request: api.PruneDirectories, turn: Turn[tuple[api.DirectoryView, ...]]) -> None:
-        async def decide(view: StoreView) -> tuple[Group, tuple[api.DirectoryView, ...]]:
+        async def decide(view: StoreView) -> tuple[Transaction, tuple[api.DirectoryView, ...]]:
             volume = volume_requests.find_volume(view, request.name)
             doomed, group = volume_directories.prune_directories(view, volume, request)
             if group:
                 # The last report may be ten seconds old, and the primary may have been deleted since.
                 marked = [home.node_id for home in volume.homes if home.generation is not None]
-                scanned = await self._scan(marked, request.name, wants_sizes=False)
+                scanned = await self._scan_directories(marked, request.name, wants_sizes=False)
                 volume_directories.check_primaries(view, volume, scanned)
             return group, doomed
 
-        self.answer_in_job(turn, self._commit_newest, decide, self._author(turn))
+        self.answer_in_job(turn, self._commit_with_retry, decide, self._get_author(turn))
 
-    @on(api.ListVolumeDirectories)
+    @handles(api.ListVolumeDirectories)
     def list_directories(self, request: api.ListVolumeDirectories, turn: Turn[tuple[api.DirectoryView, ...]]) -> None:
         self.answer_in_job(turn, self._list_directories, request.name)
 
     async def _list_directories(self, name: str) -> tuple[api.DirectoryView, ...]:
-        volume = volume_requests.find_volume(await self._barrier(), name)
-        measured = await self._scan({one.node_id for one in volume.directories}, name, wants_sizes=True)
+        volume = volume_requests.find_volume(await self._read_latest_view(), name)
+        measured = await self._scan_directories({one.node_id for one in volume.directories}, name, wants_sizes=True)
         for id, directories in measured.items():
             volume = replace_directories(volume, id, directories)
-        # The view may have moved on. It only supplies the names of nodes.
-        return volume_directories.describe_directories(self._local(), volume)
+        # The local view may be newer than `volume`, but it only supplies node names.
+        return volume_directories.describe_directories(self._local_view(), volume)
 
-    async def _scan(
+    async def _scan_directories(
         self, nodes: Iterable[NodeId], name: str, *, wants_sizes: bool
-    ) -> dict[NodeId, tuple[Directory, ...]]:
-        """Return the current directories of a volume on those of the nodes that answer in time."""
-        found: dict[NodeId, tuple[Directory, ...]] = {}
-        with trio.move_on_after(MEASURE_S):
+    ) -> dict[NodeId, tuple[VolumeDirectory, ...]]:
+        """Return the volume's current directories on each of the given nodes that replies in time."""
+        found: dict[NodeId, tuple[VolumeDirectory, ...]] = {}
+        with trio.move_on_after(DIRECTORY_SCAN_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
                 for id in sorted(nodes):
-                    node = self._local().node(id)
+                    node = self._local_view().node(id)
                     if node is not None and node.status.state is NodeState.READY:
                         nursery.start_soon(self._scan_node, RelayMeasurement(id, name, wants_sizes), found)
         return found
 
-    async def _scan_node(self, request: RelayMeasurement, found: dict[NodeId, tuple[Directory, ...]]) -> None:
-        """Add a node's answer to `found`. A worker has a link to only one manager, which need not be the leader."""
+    async def _scan_node(self, request: RelayMeasurement, results: dict[NodeId, tuple[VolumeDirectory, ...]]) -> None:
+        """Add a node's scan result to `results`. A worker is connected to only one manager, which need not be the leader."""
         with suppress(SwarmError):
-            found[request.node_id] = await self._ask_node(request)
+            results[request.node_id] = await self._request_measurement(request)
             return
-        for manager in self._manager.managers("control"):
+        for manager in self._manager.list_manager_actors("control"):
             with suppress(SwarmError):
-                found[request.node_id] = await manager.ask(request, timeout_s=MEASURE_S)
+                results[request.node_id] = await manager.ask(request, timeout_s=DIRECTORY_SCAN_TIMEOUT_S)
                 return
 
-    @on(RelayMeasurement)
-    def relay_measurement(self, request: RelayMeasurement, turn: Turn[tuple[Directory, ...]]) -> None:
-        self.answer_in_job(turn, self._ask_node, request)
+    @handles(RelayMeasurement)
+    def relay_measurement(self, request: RelayMeasurement, turn: Turn[tuple[VolumeDirectory, ...]]) -> None:
+        self.answer_in_job(turn, self._request_measurement, request)
 
-    async def _ask_node(self, request: RelayMeasurement) -> tuple[Directory, ...]:
-        carrier = self._manager.node.actor_of(request.node_id, "carrier")
+    async def _request_measurement(self, request: RelayMeasurement) -> tuple[VolumeDirectory, ...]:
+        carrier = self._manager.node.find_actor(request.node_id, "carrier")
         if carrier is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, "the node has no link to this manager")
-        return await carrier.ask(MeasureDirectories(request.volume, request.wants_sizes), timeout_s=MEASURE_S)
+            raise SwarmError(ErrorCode.NOT_FOUND, "the node is not connected to this manager")
+        return await carrier.ask(
+            MeasureDirectories(request.volume, request.wants_sizes), timeout_s=DIRECTORY_SCAN_TIMEOUT_S
+        )
 
-    def _write_local(self, turn: Turn[api.VolumeView], name: str, decide: Callable[[StoreView], Group]) -> None:
-        self._write_then_read(turn, decide, lambda after: volume_requests.local_view(after, name))
+    def _write_local_volume(
+        self, turn: Turn[api.VolumeView], name: str, decide: Callable[[StoreView], Transaction]
+    ) -> None:
+        self._write_then_read(turn, decide, lambda after: volume_requests.find_local_volume_view(after, name))
 
-    # --- volumes of drivers ----------------------------------------------------------------------------------------
-    @on(CreateDriverVolume)
-    def create_driver_volume(self, request: CreateDriverVolume, turn: Turn[api.VolumeView]) -> None:
-        def decide(view: StoreView) -> Group:
-            return driver_volumes.create_driver_volume(view, request.spec, self._clock.now(), self._manager.entropy)
+    # --- CSI volumes ------------------------------------------------------------------------------------------------
+    @handles(CreateCsiVolume)
+    def create_driver_volume(self, request: CreateCsiVolume, turn: Turn[api.VolumeView]) -> None:
+        def decide(view: StoreView) -> Transaction:
+            return csi_volume_requests.create_csi_volume(view, request.spec, self._clock.now(), self._manager.entropy)
 
-        self._write_then_read(turn, decide, lambda after: _of_driver(after, request.spec.name))
+        self._write_then_read(turn, decide, lambda after: _find_csi_volume_view(after, request.spec.name))
 
-    @on(UpdateDriverVolume)
-    def update_driver_volume(self, request: UpdateDriverVolume, turn: Turn[api.VolumeView]) -> None:
-        def decide(view: StoreView) -> Group:
-            return driver_volumes.update_driver_volume(view, request.name, request.availability)
+    @handles(UpdateCsiVolume)
+    def update_driver_volume(self, request: UpdateCsiVolume, turn: Turn[api.VolumeView]) -> None:
+        def decide(view: StoreView) -> Transaction:
+            return csi_volume_requests.update_csi_volume(view, request.name, request.availability)
 
-        self._write_then_read(turn, decide, lambda after: _of_driver(after, request.name))
+        self._write_then_read(turn, decide, lambda after: _find_csi_volume_view(after, request.name))
 
 
-def _of_driver(view: StoreView, name: str) -> api.VolumeView:
-    return driver_volumes.driver_volume_view(view, driver_volumes.find_driver_volume(view, name))
+def _find_csi_volume_view(view: StoreView, name: str) -> api.VolumeView:
+    return csi_volume_requests.build_csi_volume_view(view, csi_volume_requests.find_csi_volume(view, name))

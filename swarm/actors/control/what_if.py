@@ -1,68 +1,70 @@
-"""Answers `swarm what-if`, as a part of the actor `control`. `plan/what_if/predict.py` decides."""
+"""Handles `swarm what-if` for the `control` actor. The simulation is in `plan/what_if/predict.py`."""
 
 from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.control.requests import OperatorsActor
-from swarm.actors.control.slices import in_slices
-from swarm.model.ids import Ids
+from swarm.actors.control.requests import OperatorApiActor
+from swarm.actors.control.slices import run_in_slices
+from swarm.model.ids import IdGenerator
 from swarm.model.objects import Node
 from swarm.model.states import NodeState, Role
 from swarm.model.store.view import StoreView
 from swarm.plan.requests.lookup import find_node
-from swarm.plan.what_if.predict import Happening, foresee, newcomers
-from swarm.plan.what_if.results import Foresight
-from swarm.runtime.actor import on
+from swarm.plan.what_if.predict import WhatIfScenario, make_simulated_nodes, predict_scenario
+from swarm.plan.what_if.results import WhatIfResult
+from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
-from swarm.wire.messages.what_if import Foresee
+from swarm.wire.messages.what_if import RunWhatIf
 
-ADDED_MAX = 1_000
-"""Machines that can be added in thought."""
-TASKS_MAX = 10_000
-"""Tasks in one answer, about 1 MiB."""
-
-
-class ForesightApi(OperatorsActor):
-    """Looks ahead on a copy of the state."""
-
-    @on(Foresee)
-    def foresee(self, request: Foresee, turn: Turn[Foresight]) -> None:
-        """Say what would become of the tasks."""
-
-        async def answer() -> Foresight:
-            view = await self._barrier()
-            happening = _happening(view, request, self._manager.entropy)
-            happening = evolve(happening, loses_leader=self._me in happening.lost)
-            slices = foresee(view.dump(), view.version, happening, self._clock.now(), self._manager.entropy)
-            found = await in_slices(slices)
-            return evolve(found, tasks=found.tasks[:TASKS_MAX], left_out=max(0, len(found.tasks) - TASKS_MAX))
-
-        self.answer_in_job(turn, answer)
+ADDED_NODES_MAX = 1_000
+"""The maximum number of hypothetical nodes that a simulation can add."""
+REPLY_TASKS_MAX = 10_000
+"""The maximum number of tasks in one reply, which amounts to about 1 MiB."""
 
 
-def _happening(view: StoreView, request: Foresee, ids: Ids) -> Happening:
-    if not 0 <= request.added <= ADDED_MAX:
+class WhatIfApi(OperatorApiActor):
+    """The request handler that runs what-if simulations on a copy of the cluster state."""
+
+    @handles(RunWhatIf)
+    def simulate_scenario(self, request: RunWhatIf, turn: Turn[WhatIfResult]) -> None:
+        """Predict what would happen to the tasks if nodes were lost, drained or added."""
+
+        async def build_reply() -> WhatIfResult:
+            view = await self._read_latest_view()
+            happening = _build_scenario(view, request, self._manager.entropy)
+            happening = evolve(happening, loses_leader=self._node_id in happening.lost)
+            slices = predict_scenario(view.dump(), view.version, happening, self._clock.now(), self._manager.entropy)
+            found = await run_in_slices(slices)
+            return evolve(
+                found, tasks=found.tasks[:REPLY_TASKS_MAX], left_out=max(0, len(found.tasks) - REPLY_TASKS_MAX)
+            )
+
+        self.answer_in_job(turn, build_reply)
+
+
+def _build_scenario(view: StoreView, request: RunWhatIf, id_generator: IdGenerator) -> WhatIfScenario:
+    if not 0 <= request.added <= ADDED_NODES_MAX:
         raise SwarmError(
-            ErrorCode.INVALID, f"{request.added} machines cannot be added: name a number from 1 to {ADDED_MAX}"
+            ErrorCode.INVALID, f"cannot add {request.added} nodes: specify a number from 1 to {ADDED_NODES_MAX}"
         )
     added: tuple[Node, ...] = ()
     if request.added:
-        like = find_node(view, request.like) if request.like else _usual(view)
+        like = find_node(view, request.like) if request.like else _pick_template_node(view)
         taken = max((node.number for node in view.nodes()), default=0)
-        added = newcomers(like, request.added, taken, ids)
+        added = make_simulated_nodes(like, request.added, taken, id_generator)
     lost = frozenset([find_node(view, who).id for who in dict.fromkeys(request.lost)])
     drained = frozenset([find_node(view, who).id for who in dict.fromkeys(request.drained)])
     if not (lost or drained or added):
         raise SwarmError(
-            ErrorCode.INVALID, "nothing happens: name nodes that are lost or drained, or a number of new ones"
+            ErrorCode.INVALID, "nothing to simulate: specify nodes to lose or drain, or a number of nodes to add"
         )
-    return Happening(lost, drained, added)
+    return WhatIfScenario(lost, drained, added)
 
 
-def _usual(view: StoreView) -> Node:
-    """The machine that a new one most likely resembles."""
+def _pick_template_node(view: StoreView) -> Node:
+    """Return the node that a new node is most likely to resemble: preferably the ready worker with the most memory."""
     return max(
         view.nodes(),
         key=lambda node: (

@@ -1,1 +1,1 @@
-"""The leader's side of the agents' sessions: sends assignments and receives statuses."""
+"""Implements the leader's side of the agent sessions, which sends assignments and receives task statuses."""

@@ -1,8 +1,9 @@
-"""Gathers what the dispatcher has to write while one proposal is in flight, and builds the next one from it.
+"""Collects the dispatcher's pending writes while a proposal is in flight, and builds the next proposal from them.
 
-It keeps wishes, not changes. The newest status of a task and the newest wish for a node replace earlier ones. The
-changes are made from the store's view when they are proposed, and what is already stored is not written again. Pure: it
-does not wait, and answers waiting callers only when it is given the outcome of a batch.
+It stores desired values, not store changes. The latest status of a task and the latest update for a node replace
+earlier ones. The changes are computed from the store view when they are proposed, and values that are already stored
+are not written again. The module is pure: it never waits, and it answers waiting callers only when it is given the
+outcome of a batch.
 """
 
 from __future__ import annotations
@@ -13,36 +14,36 @@ from itertools import islice
 
 from attrs import define, evolve, field
 
-from swarm.model.changes import Advance, Group, GroupResult, RefusalCode, Update
+from swarm.model.changes import Advance, RefusalCode, Transaction, TransactionResult, Update
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Node, NodeStatus, TaskStatus
-from swarm.model.placement_reasons import Reason
+from swarm.model.placement_reasons import TaskReason
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-STATUSES_MAX = 250
-"""Statuses in one proposal: about 50 KiB, applied in 2 ms."""
-NODES_MAX = 250
-"""Node objects in one proposal. With their descriptions they take about 1 KiB each."""
+STATUSES_PER_PROPOSAL_MAX = 250
+"""The maximum number of task statuses in one proposal. This amounts to about 50 KiB, applied in 2 ms."""
+NODES_PER_PROPOSAL_MAX = 250
+"""The maximum number of node objects in one proposal. Each takes about 1 KiB, including its description."""
 
-Waiter = Callable[[SwarmError | None], None]
-"""Called once, with None when the change is committed."""
+CommitCallback = Callable[[SwarmError | None], None]
+"""A callback that is called once, with None if the change was committed and with the error otherwise."""
 
 
 @define
-class NodeWish:
-    """The wanted state of a node's object. None leaves a part as it is."""
+class PendingNodeUpdate:
+    """A pending update to a node object. A field that is None is left unchanged."""
 
     state: NodeState | None = None
     message: str = ""
     address: str = ""
     description: NodeDescription | None = None
-    waiters: list[Waiter] = field(factory=list)
+    waiters: list[CommitCallback] = field(factory=list)
 
-    def take_over(self, newer: NodeWish) -> None:
-        """Take the parts that a newer wish sets. All waiters keep waiting."""
+    def merge(self, newer: PendingNodeUpdate) -> None:
+        """Copy the fields that a newer update sets, and keep the waiters of both updates."""
         if newer.state is not None:
             self.state, self.message = newer.state, newer.message
         self.address = newer.address or self.address
@@ -51,149 +52,160 @@ class NodeWish:
 
 
 @define
-class Batch:
-    """One proposal: a group for each status, then one for each node, and the waiters to notify."""
+class WriteBatch:
+    """The contents of one proposal: a transaction for each status, then one for each node, and the waiters to notify."""
 
-    groups: tuple[Group, ...]
-    status_waiters: list[Waiter]
+    groups: tuple[Transaction, ...]
+    status_waiters: list[CommitCallback]
     statuses: dict[TaskId, Advance]
-    nodes: list[tuple[NodeId, NodeWish]]
-    """In the order of their groups."""
+    nodes: list[tuple[NodeId, PendingNodeUpdate]]
+    """The node updates, in the same order as their transactions."""
 
 
 @define
-class Gathered:
-    """Everything that waits for the next proposal."""
+class PendingWrites:
+    """The writes that are waiting for the next proposal."""
 
     statuses: dict[TaskId, Advance] = field(factory=dict)
-    status_waiters: deque[tuple[int, Waiter]] = field(factory=deque)
-    """Each with the value of `taken` at which all its statuses are in a batch. These values never fall."""
+    status_waiters: deque[tuple[int, CommitCallback]] = field(factory=deque)
+    """The callers waiting for statuses to be written. Each is paired with the value that the `taken` counter must reach
+    before all of that caller's statuses are in a batch. These values are in ascending order.
+    """
     taken: int = 0
-    """Number of statuses that were put into batches."""
-    nodes: dict[NodeId, NodeWish] = field(factory=dict)
+    """The total number of statuses that have been put into batches."""
+    nodes: dict[NodeId, PendingNodeUpdate] = field(factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self.statuses or self.status_waiters or self.nodes)
 
-    def add_status(self, task_id: TaskId, status: TaskStatus, reason: Reason | None = None) -> None:
-        """Add a task's status. It replaces an earlier one that waits here, unless that one is further on."""
+    def add_status(self, task_id: TaskId, status: TaskStatus, reason: TaskReason | None = None) -> None:
+        """Queue a task's status. It replaces a queued status of the same task, unless that one has a later state."""
         waiting = self.statuses.get(task_id)
-        if waiting is None or _state_of(waiting) <= status.state:
+        if waiting is None or _get_queued_task_state(waiting) <= status.state:
             self.statuses[task_id] = Advance(task_id, status=status, reason=reason)
 
-    def add_status_waiter(self, waiter: Waiter) -> None:
-        """Notify `waiter` once everything that `statuses` holds now is written.
+    def add_status_waiter(self, waiter: CommitCallback) -> None:
+        """Notify `waiter` once all currently queued statuses have been written.
 
-        Later statuses do not delay it: otherwise thousands of nodes would get their answers at the same moment.
+        Statuses queued later do not delay the notification. Otherwise thousands of nodes would get their replies at the
+        same moment.
         """
         self.status_waiters.append((self.taken + len(self.statuses), waiter))
 
-    def add_node(self, node_id: NodeId, wish: NodeWish) -> None:
-        """Add a wish for a node, merged with one that waits here."""
+    def add_node(self, node_id: NodeId, node_update: PendingNodeUpdate) -> None:
+        """Queue an update for a node, merging it with any update that is already queued."""
         waiting = self.nodes.get(node_id)
         if waiting is None:
-            self.nodes[node_id] = wish
+            self.nodes[node_id] = node_update
         else:
-            waiting.take_over(wish)
+            waiting.merge(node_update)
 
-    def take(self, view: StoreView, now: Instant) -> Batch:
-        """The next proposal's content. What exceeds its limits stays for a later one.
+    def take_batch(self, view: StoreView, now: Instant) -> WriteBatch:
+        """Remove and return the contents of the next proposal. Anything beyond its size limits stays queued.
 
-        Wishes that the view already fulfils are answered at once and not proposed.
+        Node updates that would change nothing in `view` are answered immediately and not proposed.
         """
-        chosen = list(islice(self.statuses, STATUSES_MAX))
+        chosen = list(islice(self.statuses, STATUSES_PER_PROPOSAL_MAX))
         statuses = {task_id: self.statuses.pop(task_id) for task_id in chosen}
         self.taken += len(chosen)
-        status_waiters: list[Waiter] = []
+        status_waiters: list[CommitCallback] = []
         while self.status_waiters and self.status_waiters[0][0] <= self.taken:
             status_waiters.append(self.status_waiters.popleft()[1])
-        groups: list[Group] = [(status,) for status in statuses.values()]
-        nodes: list[tuple[NodeId, NodeWish]] = []
-        for node_id in list(islice(self.nodes, NODES_MAX)):
+        groups: list[Transaction] = [(status,) for status in statuses.values()]
+        nodes: list[tuple[NodeId, PendingNodeUpdate]] = []
+        for node_id in list(islice(self.nodes, NODES_PER_PROPOSAL_MAX)):
             wish = self.nodes.pop(node_id)
             node = view.node(node_id)
             if node is None:
-                tell(wish.waiters, SwarmError(ErrorCode.NOT_FOUND, removed_text(node_id)))
+                notify_waiters(wish.waiters, SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id)))
                 continue
-            changed = fulfil(node, wish, now)
+            changed = apply_node_update(node, wish, now)
             if changed is node:
-                tell(wish.waiters, None)
+                notify_waiters(wish.waiters, None)
                 continue
             groups.append((Update(changed),))
             nodes.append((node_id, wish))
         if not statuses:
-            tell(status_waiters, None)
+            notify_waiters(status_waiters, None)
             status_waiters = []
-        return Batch(tuple(groups), status_waiters, statuses, nodes)
+        return WriteBatch(tuple(groups), status_waiters, statuses, nodes)
 
-    def settle(self, batch: Batch, results: Sequence[GroupResult]) -> None:
-        """Notify the waiters after the batch was applied. Node objects that had changed in the meantime are written
-        again."""
-        tell(batch.status_waiters, None)
+    def settle(self, batch: WriteBatch, results: Sequence[TransactionResult]) -> None:
+        """Notify the waiters after the batch has been applied. Updates that conflicted with a concurrent change to
+        their node are queued again.
+        """
+        notify_waiters(batch.status_waiters, None)
+        # The node transactions come last in the proposal, so their results are at the end of the list.
         for (node_id, wish), result in zip(batch.nodes, results[len(results) - len(batch.nodes) :], strict=True):
             if result is None:
-                tell(wish.waiters, None)
+                notify_waiters(wish.waiters, None)
             elif result.code is RefusalCode.NOT_FOUND:
-                tell(wish.waiters, SwarmError(ErrorCode.NOT_FOUND, removed_text(node_id)))
+                notify_waiters(wish.waiters, SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id)))
             else:
-                self._again(node_id, wish)
+                self._requeue_node(node_id, wish)
 
-    def fail(self, batch: Batch, error: SwarmError) -> None:
-        """Fail the waiters after a batch that, as far as is known, was not applied. Statuses, and wishes without
-        waiters, go into the next batch."""
-        tell(batch.status_waiters, error)
+    def fail(self, batch: WriteBatch, error: SwarmError) -> None:
+        """Fail the waiters of a batch that, as far as is known, was not applied. Statuses, and node updates without
+        waiters, are queued again.
+        """
+        notify_waiters(batch.status_waiters, error)
         for task_id, lost in batch.statuses.items():
             waiting = self.statuses.get(task_id)
-            if waiting is None or _state_of(waiting) < _state_of(lost):
+            if waiting is None or _get_queued_task_state(waiting) < _get_queued_task_state(lost):
                 self.statuses[task_id] = lost
-        end = self.taken + len(self.statuses)  # the waiters that are left may wait for a status that was in this batch
+        # The remaining waiters may depend on a status from the failed batch, so they now wait for the whole queue.
+        end = self.taken + len(self.statuses)
         self.status_waiters = deque([(end, waiter) for _, waiter in self.status_waiters])
         for node_id, wish in batch.nodes:
             waited_for = bool(wish.waiters)
-            tell(wish.waiters, error)
+            notify_waiters(wish.waiters, error)
             if not waited_for:
-                self._again(node_id, wish)
+                self._requeue_node(node_id, wish)
 
-    def refuse(self, error: SwarmError) -> None:
-        """Fail the waiters because the next proposal may be far away. Statuses, and wishes without waiters, stay."""
+    def fail_waiters(self, error: SwarmError) -> None:
+        """Fail all waiters because the next proposal may be a long way off. Statuses, and node updates without waiters,
+        stay queued.
+        """
         waiters, self.status_waiters = self.status_waiters, deque()
-        tell([waiter for _, waiter in waiters], error)
+        notify_waiters([waiter for _, waiter in waiters], error)
         for node_id, wish in [found for found in self.nodes.items() if found[1].waiters]:
             del self.nodes[node_id]
-            tell(wish.waiters, error)
+            notify_waiters(wish.waiters, error)
 
-    def _again(self, node_id: NodeId, wish: NodeWish) -> None:
+    def _requeue_node(self, node_id: NodeId, node_update: PendingNodeUpdate) -> None:
         newer = self.nodes.pop(node_id, None)
         if newer is not None:
-            wish.take_over(newer)
-        self.nodes[node_id] = wish
+            node_update.merge(newer)
+        self.nodes[node_id] = node_update
 
 
-def _state_of(advance: Advance) -> TaskState:
-    assert advance.status is not None, "only statuses are gathered"
+def _get_queued_task_state(advance: Advance) -> TaskState:
+    assert advance.status is not None, "a queued task change must have a status"
     return advance.status.state
 
 
-def fulfil(node: Node, wish: NodeWish, now: Instant) -> Node:
-    """The node as the wish wants it, or the same object if nothing differs. `since` changes only with the state."""
+def apply_node_update(node: Node, node_update: PendingNodeUpdate, now: Instant) -> Node:
+    """Return the node with the update applied, or the same object if nothing changes. `since` changes only when the
+    state does.
+    """
     status = node.status
-    if wish.state is not None:
-        since = status.since if status.state is wish.state else now
-        status = NodeStatus(wish.state, wish.message, wish.address or status.address, since)
-    description = node.description if wish.description is None else wish.description
+    if node_update.state is not None:
+        since = status.since if status.state is node_update.state else now
+        status = NodeStatus(node_update.state, node_update.message, node_update.address or status.address, since)
+    description = node.description if node_update.description is None else node_update.description
     if status == node.status and description == node.description:
         return node
     return evolve(node, status=status, description=description)
 
 
-def tell(waiters: Iterable[Waiter], error: SwarmError | None) -> None:
+def notify_waiters(waiters: Iterable[CommitCallback], error: SwarmError | None) -> None:
     for waiter in waiters:
         waiter(error)
 
 
-def removed_text(node_id: NodeId) -> str:
-    """The error text for a node that is not in the store."""
+def format_node_not_member_error(node_id: NodeId) -> str:
+    """Return the error message for a node that is not in the store."""
     return (
-        f"node {node_id} is not, or no longer, in this cluster; to bring the machine back, run `swarm leave --force` there and "
-        "join it again with a token"
+        f"node {node_id} is not a member of this cluster; to add the host again, run `swarm leave --force` on "
+        "it and rejoin with a token"
     )

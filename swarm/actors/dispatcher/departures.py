@@ -1,9 +1,10 @@
-"""Tasks that are to stop, and wait until no node's names or virtual addresses lead to them any more.
+"""Tracks tasks that are about to stop, until no node's DNS names or virtual IPs route to them.
 
-Each node confirms the messages that change its networks once its packet tables follow. A departure notes for each node
-on the task's networks which message it has to confirm. A node that has yet to find a new leader sends packets as the
-former one told it, so it counts as well. Looking at all nodes takes 2 ms for a thousand. So tasks share one departure if
-their networks have not changed in the meantime, as when a large service is removed.
+Each node confirms a message that changes its networks once its packet tables reflect the change. A departure records,
+for each node on the task's networks, the message that the node has to confirm. A node that has not found the new leader
+yet still routes packets as the previous leader instructed, so it is waited for too. Scanning a thousand nodes takes 2
+ms. So tasks share one departure if their networks have not changed in between, as happens when a large service is
+removed.
 """
 
 from __future__ import annotations
@@ -12,83 +13,91 @@ from collections.abc import Collection, Iterable
 
 from attrs import define, field
 
-from swarm.actors.dispatcher.presence import Presence
-from swarm.actors.dispatcher.sessions import SessionMessage, Sessions
+from swarm.actors.dispatcher.presence import NodePresence
+from swarm.actors.dispatcher.sessions import AgentSessions, SessionMessageId
 from swarm.model.ids import NodeId
-from swarm.plan.networks.directory import Directory
+from swarm.plan.networks.directory import NetworkDirectory
 from swarm.runtime.turn import Later
 
 
 @define(eq=False)
-class _Departure:
-    """Waits for the nodes in `missing`, each with the message that it has yet to confirm. None: it has no session yet."""
+class _PendingDeregistration:
+    """A wait for the nodes in `missing`, each mapped to the message that it has yet to confirm, or to None if it has no
+    session yet.
+    """
 
     state: tuple[int, ...]
-    """What the nodes have to follow."""
-    missing: dict[NodeId, SessionMessage | None] = field(factory=dict)
+    """The version of the network state that the nodes must apply."""
+    missing: dict[NodeId, SessionMessageId | None] = field(factory=dict)
     waiting: list[Later[None]] = field(factory=list)
 
 
-class Departures:
-    """The requests of all nodes. Their callers give up by themselves."""
+class TaskDeregistrationTracker:
+    """The pending departure requests of all nodes. Callers are responsible for their own timeouts."""
 
-    def __init__(self, directory: Directory, sessions: Sessions, presence: Presence) -> None:
+    def __init__(self, directory: NetworkDirectory, sessions: AgentSessions, presence: NodePresence) -> None:
         self._directory = directory
         self._sessions = sessions
         self._presence = presence
-        self._under_way: list[_Departure] = []
-        self._followed: tuple[int, ...] = ()
-        """The last state that all nodes were found to follow."""
+        self._pending: list[_PendingDeregistration] = []
+        self._applied_state: tuple[int, ...] = ()
+        """The latest network state that all nodes are known to have applied."""
 
-    def add(self, networks: Collection[str], later: Later[None]) -> None:
-        """Answer once all nodes on these networks, given by store keys, have applied what was decided before."""
-        state = self._sessions.begun, *self._directory.versions(networks)
-        if state == self._followed:
-            later.answer(None)
+    def add(self, networks: Collection[str], reply: Later[None]) -> None:
+        """Send the deferred `reply` once every node on the given networks has applied all earlier changes. `networks`
+        holds the networks' store keys.
+        """
+        state = self._sessions.begun, *self._directory.get_versions(networks)
+        if state == self._applied_state:
+            reply.answer(None)
             return
-        departure = next((one for one in self._under_way if one.state == state), None)
+        departure = next((one for one in self._pending if one.state == state), None)
         if departure is None:
-            departure = _Departure(state)
-            self._note_missing(departure.missing, self._directory.nodes_on(networks))
-            self._under_way.append(departure)
-        departure.waiting.append(later)
+            departure = _PendingDeregistration(state)
+            self._update_missing_confirmations(departure.missing, self._directory.list_member_nodes(networks))
+            self._pending.append(departure)
+        departure.waiting.append(reply)
         if not departure.missing:
-            self._settle()
+            self._reply_to_completed_requests()
 
-    def confirmed(self, node_id: NodeId) -> None:
-        """The node has confirmed a message."""
-        for departure in self._under_way:
+    def record_confirmation(self, node_id: NodeId) -> None:
+        """Update the pending departures after a node has confirmed a message."""
+        for departure in self._pending:
             if node_id in departure.missing:
-                self._note_missing(departure.missing, (node_id,))
-        self._settle()
+                self._update_missing_confirmations(departure.missing, (node_id,))
+        self._reply_to_completed_requests()
 
     def check(self) -> None:
-        """Stop waiting for nodes that are gone, and drop requests whose callers gave up."""
-        for departure in self._under_way:
-            self._note_missing(departure.missing, tuple(departure.missing))
+        """Stop waiting for nodes that are gone, and drop requests whose callers have given up."""
+        for departure in self._pending:
+            self._update_missing_confirmations(departure.missing, tuple(departure.missing))
             departure.waiting = [later for later in departure.waiting if not later.done]
-        self._settle()
+        self._reply_to_completed_requests()
 
-    def _note_missing(self, missing: dict[NodeId, SessionMessage | None], nodes: Iterable[NodeId]) -> None:
-        """Note what each node has yet to confirm. Later changes do not count, unless it has another session by now."""
+    def _update_missing_confirmations(
+        self, missing: dict[NodeId, SessionMessageId | None], nodes: Iterable[NodeId]
+    ) -> None:
+        """Record the message that each node has yet to confirm. Later changes are ignored, unless the node has opened a
+        new session since.
+        """
         for node_id in nodes:
-            session, message = self._sessions.of(node_id), missing.get(node_id)
+            session, message = self._sessions.get_by_node(node_id), missing.get(node_id)
             if session is None:
-                is_missing = self._presence.is_sought(node_id)
+                is_missing = self._presence.is_awaiting_reconnect(node_id)
             else:
                 if message is None or message.session_id != session.id:
-                    message = self._sessions.unconfirmed(session)
+                    message = self._sessions.find_unconfirmed_message(session)
                 is_missing = message is not None and session.confirmed < message.sequence
             if is_missing:
                 missing[node_id] = message
             else:
                 missing.pop(node_id, None)
 
-    def _settle(self) -> None:
-        for departure in self._under_way:
+    def _reply_to_completed_requests(self) -> None:
+        for departure in self._pending:
             if not departure.missing:
-                self._followed = departure.state
+                self._applied_state = departure.state
                 for later in departure.waiting:
                     later.answer(None)
                 departure.waiting.clear()
-        self._under_way = [one for one in self._under_way if one.waiting]
+        self._pending = [one for one in self._pending if one.waiting]

@@ -1,12 +1,12 @@
-"""The actor `dispatcher`: the leader's side of every agent.
+"""Implements the `dispatcher` actor, which serves every agent from the leader.
 
-It handles sessions, heartbeats, each node's share of the tasks, and status reports. One watch of the store serves all
-sessions. Each event goes to the session of the node that it names, and a session's messages are made from the store's
-present state. Reports gather while one proposal is in flight and go into the next. So a single report does not wait, a
-thousand cost one commit, and no cost grows with events times nodes.
+It handles sessions, heartbeats, each node's task assignments, and status reports. A single store watch serves all
+sessions. Each event is routed to the session of the node that it concerns, and a session's messages are built from the
+current store state. Reports that arrive while a proposal is in flight are batched into the next one. So a lone report
+is not delayed, a thousand reports cost one commit, and no cost grows with the product of events and nodes.
 
-Heartbeats are not committed: a new leader gives every node time to find it (`presence.py`). A caller is identified by
-its certificate alone.
+Heartbeats are not committed. Instead, a new leader gives every node a grace period to find it (see `presence.py`).
+Callers are identified only by their certificates.
 """
 
 from __future__ import annotations
@@ -16,15 +16,21 @@ from functools import partial
 import trio
 from attrs import evolve
 
-from swarm.actors.dispatcher.batch import NodeWish, Waiter, removed_text
-from swarm.actors.dispatcher.departures import Departures
-from swarm.actors.dispatcher.permissions import bounded, check_description, check_local_image, file_for, is_news
-from swarm.actors.dispatcher.presence import TICK_S, Presence
-from swarm.actors.dispatcher.proposer import Proposed, Proposer, take_out
-from swarm.actors.dispatcher.secret_drivers import Dial, content_from, question
-from swarm.actors.dispatcher.sessions import Session, Sessions
+from swarm.actors.dispatcher.batch import CommitCallback, PendingNodeUpdate, format_node_not_member_error
+from swarm.actors.dispatcher.departures import TaskDeregistrationTracker
+from swarm.actors.dispatcher.permissions import (
+    check_description,
+    check_local_image,
+    get_permitted_file,
+    is_new_status,
+    limit_status,
+)
+from swarm.actors.dispatcher.presence import TICK_INTERVAL_S, NodePresence
+from swarm.actors.dispatcher.proposer import ProposalFinished, Proposer, remove_leaving_node
+from swarm.actors.dispatcher.secret_drivers import PluginDialer, build_secret_request, fetch_secret_content
+from swarm.actors.dispatcher.sessions import AgentSession, AgentSessions
 from swarm.actors.meters import Meters
-from swarm.actors.set_aside import SetAside
+from swarm.actors.set_aside import QuarantineRegistry
 from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.events import Event
@@ -32,56 +38,56 @@ from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, Node, Task, TaskStatus
 from swarm.model.states import Membership, NodeState
 from swarm.model.store.view import StoreView
-from swarm.plan.networks.directory import Directory
-from swarm.plan.nodes.assignments import NodeShare
-from swarm.plan.nodes.leases import LEASE_S
-from swarm.plan.nodes.removal import is_gone
+from swarm.plan.networks.directory import NetworkDirectory
+from swarm.plan.nodes.assignments import AssignmentTracker
+from swarm.plan.nodes.leases import LEASE_DURATION_S
+from swarm.plan.nodes.removal import is_removed_node
 from swarm.plan.published_ports.directory import MeshDirectory
-from swarm.plan.usage import Usages
-from swarm.plan.volumes.left_behind import leave_warnings
+from swarm.plan.usage import UsageTracker
+from swarm.plan.volumes.left_behind import list_leave_warnings
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Caller
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.addresses import split_address
 from swarm.wire.messages.dispatcher import (
-    MANAGER_DETAIL,
+    MANAGER_DETAIL_PREFIX,
     AuthorizeLocalImage,
-    AwaitDeparture,
+    AwaitTaskDeregistration,
     ConfirmNetworks,
     DescribeNode,
     FileContent,
-    FindGoneNodes,
+    FindFormerNodes,
+    FormerNodes,
     GetFile,
     GetLeaveWarnings,
-    GoneNodes,
     LeaveNode,
     NodeHeartbeat,
     NodeHeartbeatReply,
     OpenSession,
-    ReportAccepted,
+    ReportAck,
     ReportStatus,
     SessionItem,
 )
 from swarm.wire.messages.usage import RenewLease, ReportUsage
 
-WATCHED = WatchStore(frozenset({Kind.CLUSTER, Kind.NODE, Kind.TASK, Kind.NETWORK, Kind.SERVICE}))
-WATCH_WINDOW = 256
-SESSION_BYTES = 16
-REPORTS_MAX = 5000
-"""Statuses in one report. An agent with more has to split them."""
-FOREIGN_NODES_MAX = 1000
-"""Nodes that an agent may ask about in one request."""
+STORE_WATCH_REQUEST = WatchStore(frozenset({Kind.CLUSTER, Kind.NODE, Kind.TASK, Kind.NETWORK, Kind.SERVICE}))
+STORE_WATCH_WINDOW = 256
+SESSION_ID_BYTES = 16
+STATUSES_PER_REPORT_MAX = 5000
+"""The maximum number of statuses in one report. An agent with more must split them across reports."""
+FORMER_NODE_QUERY_IDS_MAX = 1000
+"""The maximum number of nodes that an agent may ask about in one `FindFormerNodes` request."""
 
 
 class Dispatcher(Actor):
-    """The actor `dispatcher` in the leader scope. `term` fences its proposals."""
+    """The `dispatcher` actor, which runs in the leader scope. Its proposals are fenced by the Raft `term`."""
 
     mailbox_capacity = 16384
-    """Room for the heartbeats and reports of a cluster of 10,000 nodes, all arriving at once."""
+    """A capacity large enough for the heartbeats and reports of 10,000 nodes to arrive at once."""
     is_patient = True
 
     def __init__(
@@ -90,10 +96,10 @@ class Dispatcher(Actor):
         clock: Clock,
         entropy: Entropy,
         term: int | None = None,
-        aside: SetAside | None = None,
+        quarantine: QuarantineRegistry | None = None,
         meters: Meters | None = None,
-        usages: Usages | None = None,
-        dial_plugin: Dial | None = None,
+        usages: UsageTracker | None = None,
+        dial_plugin: PluginDialer | None = None,
     ) -> None:
         self._store = store
         self._clock = clock
@@ -102,293 +108,317 @@ class Dispatcher(Actor):
         self._dial_plugin = dial_plugin
         self._meter = (meters or Meters()).dispatcher
         self._proposer = Proposer(self, store, clock, term)
-        self._gathered = self._proposer.gathered
-        note = partial((aside or SetAside()).note, "directory")
-        self._directory = Directory(note)
+        self._pending_writes = self._proposer.gathered
+        note = partial((quarantine or QuarantineRegistry()).record, "directory")
+        self._directory = NetworkDirectory(note)
         self._mesh = MeshDirectory(note)
-        self._usages = usages or Usages()
-        self._sessions = Sessions(self._directory, self._mesh, self._usages)
-        self._presence = Presence(self._sessions, self._gathered, clock, entropy, self._meter)
-        self._departures = Departures(self._directory, self._sessions, self._presence)
+        self._usages = usages or UsageTracker()
+        self._sessions = AgentSessions(self._directory, self._mesh, self._usages)
+        self._presence = NodePresence(self._sessions, self._pending_writes, clock, entropy, self._meter)
+        self._departures = TaskDeregistrationTracker(self._directory, self._sessions, self._presence)
         self._pushing = False
-        """The next slice of sessions has its turn soon."""
+        """Whether a turn is already scheduled to send to the next batch of sessions."""
 
-    async def started(self) -> None:
-        """Start from the store's present state, then follow it. After a restart the mailbox may already hold
-        messages."""
+    async def on_start(self) -> None:
+        """Load the current store state, then subscribe to changes. The state is loaded first because after a restart
+        the mailbox may already hold messages.
+        """
         async with self._store.stream(WatchStore(), window=1) as inlet:
-            self._begin((await inlet.receive()).view)
-        self.keep_subscribed(self._store, WATCHED, window=WATCH_WINDOW)
-        self.job(self._keep_ticking)
+            self._resync((await inlet.receive()).view)
+        self.keep_subscribed(self._store, STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW)
+        self.job(self._run_ticker)
 
-    # --- the agents' calls ------------------------------------------------------------------------------------------
-    @on(OpenSession)
+    # --- requests from agents ---------------------------------------------------------------------------------------
+    @handles(OpenSession)
     def open_session(self, request: OpenSession, turn: StreamTurn[SessionItem]) -> None:
-        """Register the node. The session's first items follow once the node is READY in the store."""
+        """Register the node. The session's first items are sent once the node is READY in the store."""
         node_id = NodeId(turn.caller.node_id)
         node = self._view.node(node_id)
         if node is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, removed_text(node_id))
+            raise SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id))
         if node.spec.membership is not Membership.ACCEPTED:
-            raise SwarmError(ErrorCode.DENIED, f"node {node_id} was not accepted into this cluster yet")
+            raise SwarmError(ErrorCode.DENIED, f"node {node_id} has not been accepted into this cluster yet")
         check_description(request.description)
-        refused = self._presence.copy_error(node, request.life)
+        refused = self._presence.check_for_clone(node, request.life)
         if refused is not None:
-            self._push()
+            self._push_updates()
             raise refused
         if not self._presence.may_register(node):
-            # By the time that it may register, those that it knows may all have become workers.
-            managers = {MANAGER_DETAIL + id: address for id, address in self._sessions.managers.items()}
-            raise SwarmError(ErrorCode.UNAVAILABLE, "this node registers too often; wait a few seconds", managers)
-        self._sessions.end(node_id, SwarmError(ErrorCode.UNAVAILABLE, "another session of this node began"))
-        period = self._presence.registered(node_id, request.life)
-        session_id = self._entropy.bytes(SESSION_BYTES).hex()
-        share, confirms = NodeShare(node_id), request.confirms_networks
-        session = Session(session_id, node_id, turn.caller.role, turn.sink, share, period, request.life, confirms)
+            # Send the current managers, since all the ones that the node knows may be workers by the time it may register.
+            managers = {MANAGER_DETAIL_PREFIX + id: address for id, address in self._sessions.managers.items()}
+            raise SwarmError(ErrorCode.UNAVAILABLE, "this node is registering too often; wait a few seconds", managers)
+        self._sessions.end(
+            node_id, SwarmError(ErrorCode.UNAVAILABLE, "this session was replaced by a newer session of the same node")
+        )
+        period = self._presence.record_registration(node_id, request.life)
+        session_id = self._entropy.bytes(SESSION_ID_BYTES).hex()
+        share, confirms = AssignmentTracker(node_id), request.confirms_networks
+        session = AgentSession(session_id, node_id, turn.caller.role, turn.sink, share, period, request.life, confirms)
         self._sessions.add(session)
-        turn.sink.on_close(lambda: self.soon(self._reader_left, node_id, session_id))
-        wish = NodeWish(NodeState.READY, "", _host(turn.caller), request.description)
-        wish.waiters.append(lambda error: self._registered(session, error))
-        self._gathered.add_node(node_id, wish)
-        self._propose()
+        turn.sink.on_close(lambda: self.call_soon(self._handle_stream_closed, node_id, session_id))
+        wish = PendingNodeUpdate(NodeState.READY, "", _get_caller_host(turn.caller), request.description)
+        wish.waiters.append(lambda error: self._finish_registration(session, error))
+        self._pending_writes.add_node(node_id, wish)
+        self._propose_pending_writes()
 
-    @on(NodeHeartbeat)
-    def heartbeat(self, request: NodeHeartbeat, turn: Turn[NodeHeartbeatReply]) -> NodeHeartbeatReply:
-        """Extend the node's deadline. Nothing is written."""
-        session = self._sessions.named(turn.caller, request.session_id)
-        return NodeHeartbeatReply(self._presence.heartbeat(session, request.stopping))
+    @handles(NodeHeartbeat)
+    def handle_heartbeat(self, request: NodeHeartbeat, turn: Turn[NodeHeartbeatReply]) -> NodeHeartbeatReply:
+        """Extend the node's heartbeat deadline. Nothing is written to the store."""
+        session = self._sessions.require_session(turn.caller, request.session_id)
+        return NodeHeartbeatReply(self._presence.record_heartbeat(session, request.stopping))
 
-    @on(ReportStatus)
-    def report(self, request: ReportStatus, turn: Turn[ReportAccepted]) -> ReportAccepted | None:
-        """Record the statuses. Answered once they are committed, or at once if none is new."""
-        session = self._sessions.named(turn.caller, request.session_id)
-        if len(request.reports) > REPORTS_MAX:
-            raise SwarmError(ErrorCode.INVALID, f"a report holds {REPORTS_MAX} statuses at most; split it")
-        reported = [(report.task_id, bounded(report.status)) for report in request.reports]
-        news = [(task_id, status) for task_id, status in reported if self._is_news(session.node_id, task_id, status)]
+    @handles(ReportStatus)
+    def report_status(self, request: ReportStatus, turn: Turn[ReportAck]) -> ReportAck | None:
+        """Record the statuses. Reply once they are committed, or immediately if none of them is new."""
+        session = self._sessions.require_session(turn.caller, request.session_id)
+        if len(request.reports) > STATUSES_PER_REPORT_MAX:
+            raise SwarmError(
+                ErrorCode.INVALID,
+                f"a report may contain at most {STATUSES_PER_REPORT_MAX} statuses; split the statuses across several reports",
+            )
+        reported = [(report.task_id, limit_status(report.status)) for report in request.reports]
+        news = [
+            (task_id, status) for task_id, status in reported if self._is_new_status(session.node_id, task_id, status)
+        ]
         if not news:
-            return ReportAccepted()
+            return ReportAck()
         now = self._clock.now()
         for task_id, status in news:
-            self._gathered.add_status(task_id, evolve(status, applied_at=now))
-        self._gathered.add_status_waiter(_accepted(turn))
-        self._propose()
+            self._pending_writes.add_status(task_id, evolve(status, applied_at=now))
+        self._pending_writes.add_status_waiter(_make_reply_waiter(turn))
+        self._propose_pending_writes()
         return None
 
-    @on(RenewLease)
+    @handles(RenewLease)
     def renew_lease(self, request: RenewLease, turn: Turn[None]) -> None:
-        """Answer once this manager surely led after the question, so that no other leader has given the tasks up."""
-        session = self._sessions.named(turn.caller, request.session_id)
-        self._presence.lease_asked(session.node_id)
-        self.answer_in_job(turn, self._confirm_lead)
+        """Grant the lease once this manager has confirmed that it was still the leader after the request arrived.
 
-    async def _confirm_lead(self) -> None:
-        await self._store.ask(ReadBarrier(), timeout_s=LEASE_S)
+        This guarantees that no other leader has orphaned the node's tasks.
+        """
+        session = self._sessions.require_session(turn.caller, request.session_id)
+        self._presence.record_lease_request(session.node_id)
+        self.answer_in_job(turn, self._confirm_leadership)
 
-    @on(ReportUsage)
+    async def _confirm_leadership(self) -> None:
+        await self._store.ask(ReadBarrier(), timeout_s=LEASE_DURATION_S)
+
+    @handles(ReportUsage)
     def report_usage(self, request: ReportUsage, turn: Turn[None]) -> None:
-        """Take what the node's own tasks use."""
-        session = self._sessions.named(turn.caller, request.session_id)
+        """Record the reported usage, ignoring tasks that are not assigned to the calling node."""
+        session = self._sessions.require_session(turn.caller, request.session_id)
         named = [(usage, self._view.task(usage.task_id)) for usage in request.usages]
         own = [usage for usage, task in named if task is not None and task.node_id == session.node_id]
-        self._usages.take(own, self._clock.monotonic())
+        self._usages.record_usage(own, self._clock.monotonic())
 
-    @on(ConfirmNetworks)
+    @handles(ConfirmNetworks)
     def confirm_networks(self, request: ConfirmNetworks, turn: Turn[None]) -> None:
-        """Note how far the node follows the changes of its networks."""
-        session = self._sessions.named(turn.caller, request.session_id)
+        """Record the last network change that the node has applied."""
+        session = self._sessions.require_session(turn.caller, request.session_id)
         session.confirmed = max(session.confirmed, request.sequence)
-        self._departures.confirmed(session.node_id)
+        self._departures.record_confirmation(session.node_id)
 
-    @on(AwaitDeparture)
-    def await_departure(self, request: AwaitDeparture, turn: Turn[None]) -> None:
-        """Answer once no node leads to the task any more. A task that is wanted again is not waited for."""
-        session = self._sessions.named(turn.caller, request.session_id)
-        if not self._directory.is_read:
-            raise SwarmError(ErrorCode.UNAVAILABLE, "the leader is reading the cluster's networks; ask again")
+    @handles(AwaitTaskDeregistration)
+    def await_departure(self, request: AwaitTaskDeregistration, turn: Turn[None]) -> None:
+        """Reply once no node routes to the task. If the task is supposed to run again, reply immediately."""
+        session = self._sessions.require_session(turn.caller, request.session_id)
+        if not self._directory.is_loaded:
+            raise SwarmError(ErrorCode.UNAVAILABLE, "the leader is still loading the cluster's networks; try again")
         task = self._view.task(request.task_id)
         spec = None if task is None or task.is_live or task.node_id != session.node_id else self._view.spec_of(task)
         if spec is not None:
             self._departures.add([use.name.casefold() for use in spec.task.networks], turn.defer())
 
-    @on(DescribeNode)
-    def describe(self, request: DescribeNode, turn: Turn[ReportAccepted]) -> None:
-        """Record the node's description. Answered once it is committed."""
-        session = self._sessions.named(turn.caller, request.session_id)
+    @handles(DescribeNode)
+    def describe_node(self, request: DescribeNode, turn: Turn[ReportAck]) -> None:
+        """Record the node's description, and reply once it is committed."""
+        session = self._sessions.require_session(turn.caller, request.session_id)
         check_description(request.description)
-        self._gathered.add_node(session.node_id, NodeWish(description=request.description, waiters=[_accepted(turn)]))
-        self._propose()
+        self._pending_writes.add_node(
+            session.node_id, PendingNodeUpdate(description=request.description, waiters=[_make_reply_waiter(turn)])
+        )
+        self._propose_pending_writes()
 
-    @on(GetFile)
+    @handles(GetFile)
     def get_file(self, request: GetFile, turn: Turn[FileContent]) -> FileContent | None:
-        """Send the file if the spec of the node's own task uses it; anything else is refused. A driver is asked for each task."""
-        session = self._sessions.named(turn.caller, request.session_id)
-        file = file_for(self._view, session.node_id, request)
+        """Send a secret or config if the spec of one of the node's tasks uses it, and refuse any other request.
+
+        For a secret with a driver, the driver is queried separately for each task.
+        """
+        session = self._sessions.require_session(turn.caller, request.session_id)
+        file = get_permitted_file(self._view, session.node_id, request)
         if not file.driver:
             return FileContent(file.data, file.template)
-        asked = question(self._view, file, request.task_id)
-        self.answer_in_job(turn, content_from, self._dial_plugin, file, asked)
+        asked = build_secret_request(self._view, file, request.task_id)
+        self.answer_in_job(turn, fetch_secret_content, self._dial_plugin, file, asked)
         return None
 
-    @on(AuthorizeLocalImage)
+    @handles(AuthorizeLocalImage)
     def authorize_image(self, request: AuthorizeLocalImage, turn: Turn[None]) -> None:
-        """Refuse a local image that belongs to another stack than the task."""
-        check_local_image(self._view, self._sessions.named(turn.caller, request.session_id).node_id, request)
+        """Refuse a local image that belongs to a different stack than the task."""
+        check_local_image(self._view, self._sessions.require_session(turn.caller, request.session_id).node_id, request)
 
-    @on(FindGoneNodes)
-    def find_gone(self, request: FindGoneNodes, turn: Turn[GoneNodes]) -> GoneNodes:
-        """Say which of these nodes the cluster no longer has, for a node that found their tasks on its machine."""
-        self._sessions.named(turn.caller, request.session_id)
+    @handles(FindFormerNodes)
+    def find_former_nodes(self, request: FindFormerNodes, turn: Turn[FormerNodes]) -> FormerNodes:
+        """Return which of the given nodes are no longer in the cluster. The caller has found tasks of those nodes on
+        its host.
+        """
+        self._sessions.require_session(turn.caller, request.session_id)
         view, cluster = self._view, self._view.cluster
         if cluster is None:
-            return GoneNodes(())
-        asked = request.nodes[:FOREIGN_NODES_MAX]
-        return GoneNodes(tuple(one.node_id for one in asked if is_gone(view, cluster, one.node_id, one.cluster_id)))
+            return FormerNodes(())
+        asked = request.nodes[:FORMER_NODE_QUERY_IDS_MAX]
+        return FormerNodes(
+            tuple(one.node_id for one in asked if is_removed_node(view, cluster, one.node_id, one.cluster_id))
+        )
 
-    @on(GetLeaveWarnings)
+    @handles(GetLeaveWarnings)
     def get_leave_warnings(self, request: GetLeaveWarnings, turn: Turn[tuple[str, ...]]) -> tuple[str, ...]:
-        """Describe the data that only the calling node has."""
-        return leave_warnings(self._view, self._sessions.named(turn.caller, request.session_id).node_id)
+        """Return warnings about data that exists only on the calling node and would be lost if the node left."""
+        return list_leave_warnings(self._view, self._sessions.require_session(turn.caller, request.session_id).node_id)
 
-    @on(LeaveNode)
-    def leave(self, request: LeaveNode, turn: Turn[None]) -> None:
-        """Remove the node's record. Answered once it is gone, which also ends the session."""
-        session = self._sessions.named(turn.caller, request.session_id)
-        self.answer_in_job(turn, take_out, self._store, self._term, self._view, session.node_id, self._clock)
+    @handles(LeaveNode)
+    def leave_node(self, request: LeaveNode, turn: Turn[None]) -> None:
+        """Remove the calling node from the store, which also ends its session. Reply once the removal is committed."""
+        session = self._sessions.require_session(turn.caller, request.session_id)
+        self.answer_in_job(turn, remove_leaving_node, self._store, self._term, self._view, session.node_id, self._clock)
 
-    # --- news -------------------------------------------------------------------------------------------------------
-    @on(Committed)
-    def committed(self, message: Committed, _turn: Turn[None]) -> None:
-        """Hand each event to the session that it concerns, then send what has changed.
+    # --- notifications ----------------------------------------------------------------------------------------------
+    @handles(Committed)
+    def handle_committed(self, message: Committed, _turn: Turn[None]) -> None:
+        """Route each store event to the session that it concerns, then send the changes.
 
-        When the watch has started again, open sessions get everything again.
+        If the watch has restarted, open sessions are sent their full state again.
         """
-        if message.opens:
-            self._begin(message.view)
+        if message.is_initial:
+            self._resync(message.view)
         for event in message.events:
             if event.kind is Kind.TASK:
-                self._task_moved(event)
+                self._handle_task_event(event)
             elif event.kind is Kind.NODE:
-                self._node_moved(event)
+                self._handle_node_event(event)
             elif event.kind is Kind.CLUSTER and isinstance(event.after, Cluster):
-                self._take_cluster(event.after)
+                self._apply_cluster_change(event.after)
             elif event.kind is Kind.NETWORK:
-                self._directory.network_changed(self._view, event.object.id)
+                self._directory.update_network(self._view, event.object.id)
             elif event.kind is Kind.SERVICE:
-                self._directory.service_changed(self._view, ServiceId(event.object.id))
-                self._mesh.service_changed(self._view, ServiceId(event.object.id))
-        self._sessions.networks_changed(self._clock.monotonic())
-        self._push()
+                self._directory.update_service(self._view, ServiceId(event.object.id))
+                self._mesh.update_service(self._view, ServiceId(event.object.id))
+        self._sessions.mark_networks_changed(self._clock.monotonic())
+        self._push_updates()
 
-    def _reader_left(self, node_id: NodeId, session_id: str) -> None:
-        """Mark the node as disconnected as soon as the agent's link is gone."""
-        session = self._sessions.of(node_id)
+    def _handle_stream_closed(self, node_id: NodeId, session_id: str) -> None:
+        """Mark the node as disconnected as soon as its agent's link closes."""
+        session = self._sessions.get_by_node(node_id)
         if session is not None and session.id == session_id:
             self._sessions.drop(node_id)
-            self._presence.link_lost(node_id)
-            self._propose()
+            self._presence.record_link_lost(node_id)
+            self._propose_pending_writes()
 
-    async def _keep_ticking(self) -> None:
+    async def _run_ticker(self) -> None:
         while True:
-            await trio.sleep(TICK_S)
-            await self.in_turn(self._tick)
+            await trio.sleep(TICK_INTERVAL_S)
+            await self.call_in_turn(self._tick)
 
     def _tick(self) -> None:
-        """Handle deadlines, refused writes and slow readers."""
+        """Check deadlines, and retry failed writes and slow readers."""
         self._meter.sessions = len(self._sessions)
         self._presence.tick(self._view)
         self._proposer.tick(self._view)
-        self._sessions.networks_changed(self._clock.monotonic())
+        self._sessions.mark_networks_changed(self._clock.monotonic())
         self._departures.check()
-        self._sessions.try_slow_again()
-        self._sessions.usages_changed()
-        self._push()
+        self._sessions.retry_slow_readers()
+        self._sessions.mark_metrics_changed()
+        self._push_updates()
 
-    @on(Proposed)
-    def proposed(self, message: Proposed, _turn: Turn[None]) -> None:
-        """Notify the waiters, and propose what has gathered in the meantime."""
-        self._proposer.proposed(message, self._view)
+    @handles(ProposalFinished)
+    def handle_proposed(self, message: ProposalFinished, _turn: Turn[None]) -> None:
+        """Notify the waiters of a finished proposal, and propose the writes that have been queued since."""
+        self._proposer.finish_proposal(message, self._view)
 
     # --- sessions ---------------------------------------------------------------------------------------------------
-    def _registered(self, session: Session, error: SwarmError | None) -> None:
-        if self._sessions.of(session.node_id) is not session:
+    def _finish_registration(self, session: AgentSession, error: SwarmError | None) -> None:
+        # The session may have been replaced or closed while the write was in flight.
+        if self._sessions.get_by_node(session.node_id) is not session:
             return
         if error is not None:
             self._sessions.end(session.node_id, error)
             return
-        self._sessions.opened(session)
-        self._push()
+        self._sessions.activate(session)
+        self._push_updates()
 
-    def _removed(self, node_id: NodeId) -> None:
+    def _handle_node_removed(self, node_id: NodeId) -> None:
         self._presence.forget(node_id)
-        self._sessions.end(node_id, SwarmError(ErrorCode.NOT_FOUND, removed_text(node_id)))
+        self._sessions.end(node_id, SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id)))
 
-    def _push(self) -> None:
+    def _push_updates(self) -> None:
         if self._pushing:
             return
         view = self._view
-        if self._directory.read_on(view) or self._mesh.read_on(view) or self._sessions.push(view):
+        # Each call does a bounded amount of work and returns True if more remains, which then continues in another turn.
+        if self._directory.load_batch(view) or self._mesh.load_batch(view) or self._sessions.push(view):
             self._pushing = True
-            self.soon(self._push_on)
+            self.call_soon(self._push_remaining_updates)
 
-    def _push_on(self) -> None:
+    def _push_remaining_updates(self) -> None:
         self._pushing = False
-        self._push()
+        self._push_updates()
 
     # --- the store --------------------------------------------------------------------------------------------------
-    def _begin(self, view: StoreView) -> None:
+    def _resync(self, view: StoreView) -> None:
         self._view = view
         if view.cluster is not None:
-            self._take_cluster(view.cluster)
+            self._apply_cluster_change(view.cluster)
         self._sessions.managers = {node.id: node.manager.address for node in view.nodes() if node.manager is not None}
-        self._directory.start_over(view)
-        self._mesh.start_over(view)
+        self._directory.reset(view)
+        self._mesh.reset(view)
         self._presence.watch(view.nodes())
-        for session in self._sessions.all():
+        for session in self._sessions.list_all():
             if view.node(session.node_id) is None:
-                self._removed(session.node_id)
+                self._handle_node_removed(session.node_id)
             else:
-                self._sessions.start_over(session)
+                self._sessions.mark_for_resync(session)
 
-    def _task_moved(self, event: Event) -> None:
+    def _handle_task_event(self, event: Event) -> None:
         task = event.object
-        assert isinstance(task, Task), "the table of tasks holds tasks"
-        self._sessions.task_changed(task.node_id, task.id)
-        self._directory.task_changed(self._view, task.id)
-        self._mesh.task_changed(self._view, task.id)
+        assert isinstance(task, Task), "a task event must contain a Task"
+        self._sessions.mark_task_changed(task.node_id, task.id)
+        self._directory.update_task(self._view, task.id)
+        self._mesh.update_task(self._view, task.id)
 
-    def _node_moved(self, event: Event) -> None:
+    def _handle_node_event(self, event: Event) -> None:
         before, after = event.before, event.after
-        assert isinstance(before, Node | None) and isinstance(after, Node | None), "the table of nodes holds nodes"
+        assert isinstance(before, Node | None) and isinstance(after, Node | None), (
+            "a node event must contain Node objects"
+        )
         if after is not None:
             self._presence.watch([after])
-            self._sessions.node_changed(before, after)
+            self._sessions.mark_node_changed(before, after)
         elif before is not None:
-            self._removed(before.id)
-        self._directory.node_changed(self._view, before, after)
-        self._mesh.node_changed(self._view, before, after)
-        self._sessions.manager_moved(NodeId(event.object.id), None if after is None else after.manager)
+            self._handle_node_removed(before.id)
+        self._directory.update_node(self._view, before, after)
+        self._mesh.update_node(self._view, before, after)
+        self._sessions.set_manager_address(NodeId(event.object.id), None if after is None else after.manager)
 
-    def _take_cluster(self, cluster: Cluster) -> None:
+    def _apply_cluster_change(self, cluster: Cluster) -> None:
         self._presence.set_period(cluster.settings.heartbeat_period_s)
-        self._mesh.port_is(cluster.settings.data_path_port)
-        self._sessions.cluster_is(cluster)
+        self._mesh.set_vxlan_port(cluster.settings.data_path_port)
+        self._sessions.set_cluster(cluster)
 
     # --- writing ----------------------------------------------------------------------------------------------------
-    def _is_news(self, node_id: NodeId, task_id: TaskId, status: TaskStatus) -> bool:
-        return is_news(self._view.task(task_id), node_id, status)
+    def _is_new_status(self, node_id: NodeId, task_id: TaskId, status: TaskStatus) -> bool:
+        return is_new_status(self._view.task(task_id), node_id, status)
 
-    def _propose(self) -> None:
+    def _propose_pending_writes(self) -> None:
         self._proposer.propose(self._view)
 
 
-def _accepted(turn: Turn[ReportAccepted]) -> Waiter:
-    """Answers the turn once its changes are committed."""
+def _make_reply_waiter(turn: Turn[ReportAck]) -> CommitCallback:
+    """Return a waiter that replies to the turn once its changes are committed or have failed."""
     later = turn.defer()
-    return lambda error: later.answer(ReportAccepted()) if error is None else later.fail(error)
+    return lambda error: later.answer(ReportAck()) if error is None else later.fail(error)
 
 
-def _host(caller: Caller) -> str:
+def _get_caller_host(caller: Caller) -> str:
     try:
         return split_address(caller.address)[0]
     except ValueError:

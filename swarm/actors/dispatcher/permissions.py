@@ -1,10 +1,10 @@
-"""Decides what an agent may report about its tasks and its machine, and which secrets and configs it may read. Pure.
+"""Decides what an agent may report about its tasks and its node, and which secrets and configs it may read. Pure.
 
-Reports of all agents share proposals, and every manager stores them. The store would refuse a text of megabytes
-together with the reports of all other agents, again and again. So long texts are cut, since users read their beginning.
-Anything else that is too large is refused to its sender alone.
+The reports of all agents share proposals, and every manager stores them. A text of several megabytes would make the
+store reject the whole proposal, including the other agents' reports, on every retry. So long texts are truncated, since
+users read only the beginning. Anything else that is too large is rejected, which affects only its sender.
 
-A node may read the secrets and configs that the specs of its own tasks name, while the tasks live.
+A node may read the secrets and configs that the specs of its own tasks reference, until those tasks finish.
 """
 
 from __future__ import annotations
@@ -17,31 +17,35 @@ from swarm.model.objects import ClusterFile, Task, TaskStatus
 from swarm.model.specs import ContainerSpec, NodeDescription
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.model.versions import FILE_TEMPLATES
-from swarm.plan.images.access import find_local_refusal, list_offered_names
-from swarm.plan.images.needs import digest_in
+from swarm.model.versions import FILE_TEMPLATES_VERSION
+from swarm.plan.images.access import find_local_image_refusal, list_offered_image_names
+from swarm.plan.images.needs import extract_digest
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import AuthorizeLocalImage, GetFile
-from swarm.wire.mux.frames import cut
+from swarm.wire.mux.frames import truncate_text
 
-TEXT_MAX = 4096
-"""Characters of a status's message and error. That is about forty lines, and an engine's longest errors have ten."""
+STATUS_TEXT_LENGTH_MAX = 4096
+"""The maximum number of characters in a status message or error. This is about forty lines, and the engine's longest
+errors have ten.
+"""
 STATUS_BYTES_MAX = 64 * 1024
-"""Bytes of a whole status: enough for both texts in any script, and a thousand ports."""
+"""The maximum size of an encoded task status. It is enough for both texts in any script, plus a thousand ports."""
 DESCRIPTION_BYTES_MAX = 64 * 1024
-"""Bytes of a machine's description. It takes about 1 KiB, or more with many engine labels and plugins."""
+"""The maximum size of an encoded node description. One takes about 1 KiB, or more with many engine labels and plugins."""
 
 
-def is_news(task: Task | None, node_id: NodeId, status: TaskStatus) -> bool:
-    """Whether the report has to be written; `task` is the stored one. DENIED or INVALID when the node may not report
-    this."""
+def is_new_status(task: Task | None, node_id: NodeId, status: TaskStatus) -> bool:
+    """Return True if the reported status must be written. `task` is the task as currently stored.
+
+    Raise DENIED or INVALID if the node is not allowed to report this status.
+    """
     if task is None or task.status.state < TaskState.ASSIGNED:
-        return False  # the state was restored from an older backup: the node has to drop the task
+        return False  # The state was restored from an older backup, and the node will have to drop the task.
     if task.node_id != node_id:
-        text = f"task {task.id} is not a task of this node; the whole report is refused"
+        text = f"status report rejected: task {task.id} is not assigned to this node"
         raise SwarmError(ErrorCode.DENIED, text)
     if status.state <= TaskState.ASSIGNED or status.state is TaskState.REMOVE:
-        raise SwarmError(ErrorCode.INVALID, f"{status.state.name} is not a status that an agent may report")
+        raise SwarmError(ErrorCode.INVALID, f"an agent may not report the task state {status.state.name}")
     known = task.status
     if status.state is not known.state:
         return status.state > known.state
@@ -49,27 +53,27 @@ def is_news(task: Task | None, node_id: NodeId, status: TaskStatus) -> bool:
     return evolve(status, applied_at=known.applied_at, running_at=known.running_at) != known
 
 
-def bounded(status: TaskStatus) -> TaskStatus:
-    """The status with its texts cut to the limit. INVALID when it is still too large."""
-    if len(status.message) > TEXT_MAX or len(status.error) > TEXT_MAX:
-        status = evolve(status, message=bounded_text(status.message), error=bounded_text(status.error))
-    _check(dumps(status, TaskStatus), STATUS_BYTES_MAX, "the status of a task")
+def limit_status(status: TaskStatus) -> TaskStatus:
+    """Return the status with its message and error truncated. Raise INVALID if it is still too large."""
+    if len(status.message) > STATUS_TEXT_LENGTH_MAX or len(status.error) > STATUS_TEXT_LENGTH_MAX:
+        status = evolve(status, message=truncate_status_text(status.message), error=truncate_status_text(status.error))
+    _check_size(dumps(status, TaskStatus), STATUS_BYTES_MAX, "the status of a task")
     return status
 
 
-def bounded_text(text: str) -> str:
-    """What managers keep of a text that a node reports."""
-    return cut(text, TEXT_MAX)
+def truncate_status_text(text: str) -> str:
+    """Truncate a text that a node reported to the length that the managers store."""
+    return truncate_text(text, STATUS_TEXT_LENGTH_MAX)
 
 
 def check_description(description: NodeDescription) -> None:
-    """Raise INVALID when the description is too large."""
-    _check(dumps(description, NodeDescription), DESCRIPTION_BYTES_MAX, "the description of a node")
+    """Raise INVALID if the node description is too large."""
+    _check_size(dumps(description, NodeDescription), DESCRIPTION_BYTES_MAX, "the description of a node")
 
 
-def _check(data: bytes, most: int, what: str) -> None:
-    if len(data) > most:
-        raise SwarmError(ErrorCode.INVALID, f"{what} has {len(data)} bytes; managers keep {most} at most")
+def _check_size(data: bytes, size_max: int, subject: str) -> None:
+    if len(data) > size_max:
+        raise SwarmError(ErrorCode.INVALID, f"{subject} is too large: {len(data)} bytes, but the limit is {size_max}")
 
 
 def check_local_image(view: StoreView, node_id: NodeId, request: AuthorizeLocalImage) -> None:
@@ -77,37 +81,43 @@ def check_local_image(view: StoreView, node_id: NodeId, request: AuthorizeLocalI
     task = view.task(request.task_id)
     spec = None if task is None or task.node_id != node_id else view.spec_of(task)
     if spec is None:
-        raise SwarmError(ErrorCode.DENIED, f"task {request.task_id} is not a task of this node")
+        raise SwarmError(ErrorCode.DENIED, f"task {request.task_id} is not assigned to this node")
     runtime = spec.task.runtime
     if spec.confinement is None or not isinstance(runtime, ContainerSpec):
         return
     # An older build has lost its tag to a newer one, so only the store still has its name.
-    names = [*request.names, *list_offered_names(view, digest_in(runtime.image))]
-    refusal = find_local_refusal(view, spec.confinement.stacks, runtime.image, names)
+    names = [*request.names, *list_offered_image_names(view, extract_digest(runtime.image))]
+    refusal = find_local_image_refusal(view, spec.confinement.stacks, runtime.image, names)
     if refusal:
         raise SwarmError(ErrorCode.DENIED, refusal)
 
 
-def file_for(view: StoreView, node_id: NodeId, request: GetFile) -> ClusterFile:
-    """The version that this node asked for. DENIED and PRECONDITION as `GetFile` says."""
+def get_permitted_file(view: StoreView, node_id: NodeId, request: GetFile) -> ClusterFile:
+    """Return the version of the secret or config that the node requested. Raise DENIED or PRECONDITION as documented in
+    `GetFile`.
+    """
     what, task = f"{request.kind.value} {request.name}", view.task(request.task_id)
     if task is None or task.node_id != node_id:
-        raise SwarmError(ErrorCode.DENIED, f"{what} is refused: task {request.task_id} is not a task of this node")
+        raise SwarmError(
+            ErrorCode.DENIED, f"access to {what} denied: task {request.task_id} is not assigned to this node"
+        )
     if task.status.state.is_terminal:
-        raise SwarmError(ErrorCode.DENIED, f"{what} is refused: task {task.id} is over")
+        raise SwarmError(ErrorCode.DENIED, f"access to {what} denied: task {task.id} has finished")
     spec = view.spec_of(task)
     wanted = (request.kind, request.name, request.number)
     uses = () if spec is None else spec.task.files
     use = next((use for use in uses if (use.kind, use.name, use.number) == wanted), None)
     if use is None:
-        text = f"{what} is refused: task {task.id} does not get version {request.number} of it"
+        text = f"access to {what} denied: task {task.id} does not use version {request.number}"
         raise SwarmError(ErrorCode.DENIED, text)
-    file = view.files.used(use)
+    file = view.files.resolve_reference(use)
     if file is None:
-        text = f"version {use.number} of {what} was removed; update the service to have its tasks get the newest one"
+        text = (
+            f"version {use.number} of {what} was removed; update the service so that its tasks use the latest version"
+        )
         raise SwarmError(ErrorCode.PRECONDITION, text)
     node = view.node(node_id)
-    if file.template and (node is None or node.description.version < FILE_TEMPLATES):
+    if file.template and (node is None or node.description.version < FILE_TEMPLATES_VERSION):
         raise SwarmError(
             ErrorCode.PRECONDITION, f"{what} is a template, which this node's version of swarm cannot expand"
         )

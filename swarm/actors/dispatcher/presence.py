@@ -1,172 +1,195 @@
-"""Which nodes are there: their heartbeats, leases, lost connections and copies.
+"""Tracks which nodes are alive: their heartbeats, leases, lost connections and clones.
 
-`plan/nodes/liveness.py` decides about silence and `plan/nodes/clones.py` about copies. This module ends the sessions of
-lost nodes, and gathers the changes of their objects.
+`plan/nodes/liveness.py` decides when a silent node is down, and `plan/nodes/clones.py` detects clones. This module ends
+the sessions of lost nodes and queues the updates to their node objects.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.actors.dispatcher.batch import Gathered, NodeWish
-from swarm.actors.dispatcher.sessions import Session, Sessions
+from swarm.actors.dispatcher.batch import PendingNodeUpdate, PendingWrites
+from swarm.actors.dispatcher.sessions import AgentSession, AgentSessions
 from swarm.actors.meters import DispatcherMeter
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task, TaskStatus
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import ClusterSettings
 from swarm.model.states import NodeState, TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.clones import Copies
-from swarm.plan.nodes.grace_period import given_up
-from swarm.plan.nodes.leases import Leases
-from swarm.plan.nodes.liveness import BecomesDisconnected, BecomesDown, Liveness, TasksOrphaned
+from swarm.plan.nodes.clones import CloneDetector
+from swarm.plan.nodes.grace_period import list_tasks_to_orphan
+from swarm.plan.nodes.leases import LeaseTracker
+from swarm.plan.nodes.liveness import (
+    LivenessTracker,
+    NodeDisconnectedTransition,
+    NodeDownTransition,
+    TasksOrphanedTransition,
+)
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.dispatcher import COPY_DETAIL
+from swarm.wire.messages.dispatcher import CLONE_DETAIL_KEY
 
-TICK_S = 0.25
-"""Seconds between checks of deadlines, refused writes and slow readers."""
-STALL_S = 1.0
-"""A tick that is later than this means that this process was stalled, which must not be held against any node."""
-LEASES_CHECK_S = 1.0
-"""Seconds between two checks of the nodes that are away."""
+TICK_INTERVAL_S = 0.25
+"""Seconds between checks for expired deadlines, failed writes and slow readers."""
+STALL_THRESHOLD_S = 1.0
+"""The tick delay above which this process is considered to have stalled. Stalled time is not counted against any node."""
+LEASE_CHECK_INTERVAL_S = 1.0
+"""Seconds between checks for expired leases on unreachable nodes."""
 
 
-class Presence:
-    """All nodes of the cluster. Changes of their states go to `gathered`."""
+class NodePresence:
+    """The liveness tracker for all nodes in the cluster. It queues node state changes in `pending_writes`."""
 
     def __init__(
-        self, sessions: Sessions, gathered: Gathered, clock: Clock, entropy: Entropy, meter: DispatcherMeter
+        self,
+        sessions: AgentSessions,
+        pending_writes: PendingWrites,
+        clock: Clock,
+        entropy: Entropy,
+        meter: DispatcherMeter,
     ) -> None:
         self._sessions = sessions
-        self._gathered = gathered
+        self._pending_writes = pending_writes
         self._clock = clock
         self._entropy = entropy
         self._meter = meter
-        self._liveness = Liveness(ClusterSettings().heartbeat_period_s)
-        self._copies = Copies()
-        self._leases = Leases(clock.monotonic())
+        self._liveness = LivenessTracker(ClusterSettings().heartbeat_period_s)
+        self._clones = CloneDetector()
+        self._leases = LeaseTracker(clock.monotonic())
         self._leases_checked_at = 0.0
         self._last_tick = clock.monotonic()
         self._stalled_s = 0.0
-        """Seconds for which this process could not receive messages. They are subtracted from the clock that nodes are
-        judged by."""
+        """The total time for which this process was stalled and could not receive messages. It is subtracted from the
+        clock used for node deadlines.
+        """
 
     def set_period(self, period_s: float) -> None:
-        """Have nodes send heartbeats this often."""
+        """Set the interval at which nodes must send heartbeats."""
         self._liveness.set_period(period_s)
 
     def watch(self, nodes: Iterable[Node]) -> None:
-        """Expect heartbeats of nodes that are new, or that the store shows in another state."""
+        """Start expecting heartbeats from nodes that are new or whose state in the store has changed."""
         self._liveness.watch(nodes, self._now(), self._clock.now())
 
     def forget(self, node_id: NodeId) -> None:
-        """The node was removed."""
+        """Stop tracking a node that was removed."""
         self._liveness.forget(node_id)
-        self._copies.forget(node_id)
+        self._clones.forget(node_id)
         self._leases.forget(node_id)
 
-    def copy_error(self, node: Node, life: str) -> SwarmError | None:
-        """Why a machine may not register as this node: another one with the same state would run each task again.
+    def check_for_clone(self, node: Node, incarnation_id: str) -> SwarmError | None:
+        """Return an error if the caller may be a clone of this node, or None if it may register.
 
-        While that is uncertain, the open session is probed.
+        A second host with the same state directory would run every task again. While it is uncertain whether the caller
+        is a clone, the existing session is probed.
         """
-        session = self._sessions.of(node.id)
-        is_other = session is not None and bool(life and session.life) and session.life != life
-        if self._copies.came(node.id, life) if is_other else self._copies.is_copy(node.id, life):
+        session = self._sessions.get_by_node(node.id)
+        # A different incarnation is either a restarted daemon or a clone. It is a clone if the old session proves to be
+        # alive.
+        is_other = session is not None and bool(incarnation_id and session.life) and session.life != incarnation_id
+        if (
+            self._clones.record_contender(node.id, incarnation_id)
+            if is_other
+            else self._clones.is_clone(node.id, incarnation_id)
+        ):
             where = f"{node.description.hostname} ({node.status.address})"
             text = (
-                f"this machine's state is a copy of that of {where}, which is in the cluster already; to make it a "
-                "separate node, run swarm leave here, then swarm join"
+                f"this host's state directory is a copy of the one on {where}, which is already in the "
+                "cluster; to make this host a separate node, run `swarm leave` here, then `swarm join`"
             )
-            return SwarmError(ErrorCode.DENIED, text, {COPY_DETAIL: node.status.address})
+            return SwarmError(ErrorCode.DENIED, text, {CLONE_DETAIL_KEY: node.status.address})
         if session is not None and is_other:
             self._sessions.probe(session)
-            text = "an earlier session of this node is still open; it is let in once that one has ended"
+            text = "an earlier session of this node is still open; the node can register once that session has ended"
             return SwarmError(ErrorCode.UNAVAILABLE, text)
         return None
 
     def may_register(self, node: Node) -> bool:
-        """Whether the node has not registered too often in a short time."""
+        """Return True unless the node has registered too often in a short time."""
         self.watch([node])
         return self._liveness.may_register(node.id, self._now())
 
-    def registered(self, node_id: NodeId, life: str) -> float:
-        """The node opens a session. Returns the seconds until its first heartbeat."""
-        self._copies.registered(node_id, life)
-        return self._liveness.registered(node_id, self._now(), self._chance())
+    def record_registration(self, node_id: NodeId, incarnation_id: str) -> float:
+        """Record that the node has opened a session, and return the number of seconds until its first heartbeat."""
+        self._clones.record_registration(node_id, incarnation_id)
+        return self._liveness.record_registration(node_id, self._now(), self._generate_jitter())
 
-    def heartbeat(self, session: Session, is_stopping: bool) -> float:
-        """Extend the node's deadline. Returns the seconds until its next heartbeat."""
+    def record_heartbeat(self, session: AgentSession, is_stopping: bool) -> float:
+        """Extend the node's deadline, and return the number of seconds until its next heartbeat."""
         now = self._now()
-        self._copies.beat(session.node_id)
+        self._clones.record_heartbeat(session.node_id)
         self._meter.heartbeats += 1
-        self._meter.late += session.heard(now)
-        period_s = session.period_s = self._liveness.beat(session.node_id, now, self._chance())
+        self._meter.late += session.record_heartbeat(now)
+        period_s = session.period_s = self._liveness.record_heartbeat(session.node_id, now, self._generate_jitter())
         if is_stopping:
-            self._liveness.stopping(session.node_id, now)
+            self._liveness.record_shutdown(session.node_id, now)
         return period_s
 
-    def lease_asked(self, node_id: NodeId) -> None:
-        """The node wants its lease renewed."""
-        self._leases.asked(node_id, self._clock.monotonic())
+    def record_lease_request(self, node_id: NodeId) -> None:
+        """Record that the node has requested a lease renewal."""
+        self._leases.record_renewal(node_id, self._clock.monotonic())
 
-    def is_sought(self, node_id: NodeId) -> bool:
-        """Whether the node has yet to find this leader, and has time to."""
-        return self._liveness.is_sought(node_id)
+    def is_awaiting_reconnect(self, node_id: NodeId) -> bool:
+        """Return True if the node has not found this leader yet and is still within its grace period."""
+        return self._liveness.is_finding_leader(node_id)
 
-    def link_lost(self, node_id: NodeId) -> None:
-        """The connection of the node's session is gone."""
-        if self._liveness.link_lost(node_id, self._now()) is not None:
-            text = "its connection to the managers was lost"
-            self._gathered.add_node(node_id, NodeWish(NodeState.DISCONNECTED, text))
+    def record_link_lost(self, node_id: NodeId) -> None:
+        """Record that the connection carrying the node's session has closed."""
+        if self._liveness.record_disconnect(node_id, self._now()) is not None:
+            text = "the node lost its connection to the managers"
+            self._pending_writes.add_node(node_id, PendingNodeUpdate(NodeState.DISCONNECTED, text))
 
     def tick(self, view: StoreView) -> None:
-        """Judge nodes whose deadlines have passed. Called every `TICK_S`."""
+        """Update the state of nodes whose deadlines have passed. Called every `TICK_INTERVAL_S` seconds."""
         now = self._clock.monotonic()
-        late_s = now - self._last_tick - TICK_S
+        late_s = now - self._last_tick - TICK_INTERVAL_S
         self._last_tick = now
-        if late_s > STALL_S:
+        if late_s > STALL_THRESHOLD_S:
             self._stalled_s += late_s
-        for transition in self._liveness.due(self._now()):
-            if isinstance(transition, BecomesDown):
-                self._down(transition)
-            elif isinstance(transition, BecomesDisconnected):
-                text = "it has not found the new leader yet"
-                self._gathered.add_node(transition.node_id, NodeWish(NodeState.DISCONNECTED, text))
-            elif isinstance(transition, TasksOrphaned):
-                text = f"its node {transition.node_id} was down for a day"
-                self._orphan(given_up(view, transition.node_id, self._clock.now()), text)
-        if now >= self._leases_checked_at + LEASES_CHECK_S:
+        for transition in self._liveness.pop_due_transitions(self._now()):
+            if isinstance(transition, NodeDownTransition):
+                self._mark_down(transition)
+            elif isinstance(transition, NodeDisconnectedTransition):
+                text = "the node has not connected to the new leader yet"
+                self._pending_writes.add_node(transition.node_id, PendingNodeUpdate(NodeState.DISCONNECTED, text))
+            elif isinstance(transition, TasksOrphanedTransition):
+                text = f"node {transition.node_id} has been down for a day"
+                self._mark_tasks_orphaned(list_tasks_to_orphan(view, transition.node_id, self._clock.now()), text)
+        if now >= self._leases_checked_at + LEASE_CHECK_INTERVAL_S:
             self._leases_checked_at = now
-            self._end_leases(view, now)
+            self._expire_leases(view, now)
 
-    def _end_leases(self, view: StoreView, now: float) -> None:
-        """Give up tasks whose nodes are silent, and have surely killed them. Their successors start then."""
+    def _expire_leases(self, view: StoreView, now: float) -> None:
+        """Orphan the tasks whose leases have expired on unreachable nodes, which have certainly killed them by now.
+        Their replacements can then start.
+        """
         for node in view.nodes():
-            if node.status.state.is_away and self._sessions.of(node.id) is None:
-                text = f"its node {node_name(view, node.id)} is silent, and has killed it by now"
-                self._orphan(self._leases.ended(view, node, now, self._clock.now()), text)
+            if node.status.state.is_unreachable and self._sessions.get_by_node(node.id) is None:
+                text = (
+                    f"node {format_node_name(view, node.id)} is unreachable, and the task's lease has expired, so "
+                    "the node has killed the task"
+                )
+                self._mark_tasks_orphaned(self._leases.find_expired_tasks(view, node, now, self._clock.now()), text)
 
-    def _down(self, transition: BecomesDown) -> None:
+    def _mark_down(self, transition: NodeDownTransition) -> None:
         self._meter.lost += 1
-        text = f"not heard from for {transition.silent_s:.0f} s"
+        text = f"no heartbeat for {transition.silent_s:.0f} s"
         error = SwarmError(ErrorCode.UNAVAILABLE, f"this session has ended: {text}")
         self._sessions.end(transition.node_id, error)
-        self._copies.forget(transition.node_id)
-        self._gathered.add_node(transition.node_id, NodeWish(NodeState.DOWN, text))
+        self._clones.forget(transition.node_id)
+        self._pending_writes.add_node(transition.node_id, PendingNodeUpdate(NodeState.DOWN, text))
 
-    def _orphan(self, tasks: Iterable[Task], text: str) -> None:
+    def _mark_tasks_orphaned(self, tasks: Iterable[Task], reason: str) -> None:
         now = self._clock.now()
         for task in tasks:
-            status = TaskStatus(TaskState.ORPHANED, at=now, error=text, applied_at=now)
-            self._gathered.add_status(task.id, status, Reason(ReasonCode.NODE_DOWN, text))
+            status = TaskStatus(TaskState.ORPHANED, at=now, error=reason, applied_at=now)
+            self._pending_writes.add_status(task.id, status, TaskReason(ReasonCode.NODE_DOWN, reason))
 
     def _now(self) -> float:
         return self._clock.monotonic() - self._stalled_s
 
-    def _chance(self) -> float:
+    def _generate_jitter(self) -> float:
         return self._entropy.uniform(0.0, 1.0)

@@ -1,7 +1,8 @@
-"""The dispatcher's sessions: what each agent has received, and what it still has to get.
+"""Tracks the dispatcher's sessions: what each agent has received, and what it still needs.
 
-A session keeps marks, not messages. Changes are marked, and a message is made from the store's present state when the
-reader has room. So a slow reader costs one message and a set of marks, however much happens in the meantime.
+A session stores dirty marks instead of queued messages. Each change sets a mark, and a message is built from the
+current store state when the reader can accept one. So a slow reader costs one message and a set of marks, no matter how
+much changes in the meantime.
 """
 
 from __future__ import annotations
@@ -10,17 +11,17 @@ import logging
 
 from attrs import define, evolve, field, frozen
 
-from swarm.actors.set_aside import in_words
-from swarm.ca.roots import root_key_hash
+from swarm.actors.set_aside import summarize_exception
+from swarm.ca.roots import hash_root_key
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Cluster, ManagerStatus, Node
 from swarm.model.specs import ClusterSettings
 from swarm.model.store.view import StoreView
-from swarm.plan.networks.directory import Directory, SentVersions
-from swarm.plan.networks.versioned_table import gathering_s
-from swarm.plan.nodes.assignments import NodeShare
+from swarm.plan.networks.directory import NetworkDirectory, SentVersions
+from swarm.plan.networks.versioned_table import compute_batch_interval_s
+from swarm.plan.nodes.assignments import AssignmentTracker
 from swarm.plan.published_ports.directory import MeshDirectory
-from swarm.plan.usage import Usages
+from swarm.plan.usage import UsageTracker
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Sink
 from swarm.wire.messages.dispatcher import (
@@ -32,263 +33,277 @@ from swarm.wire.messages.dispatcher import (
     SessionItem,
     SessionOpened,
 )
-from swarm.wire.messages.usage import ToMeasure
+from swarm.wire.messages.usage import UsageSamplingTarget
 
 log = logging.getLogger(__name__)
 
-PUSHES_A_TURN = 100
-"""Sessions that get messages in one turn, so that it stays short."""
-TASKS_A_TURN = 400
-"""After this many tasks, or lines of networks, the other sessions wait for the next turn. That takes about 4 ms."""
-LATE_SHARE = 0.5
-GATHER_S_MAX = 0.5
-"""Longest time for which changes of networks gather."""
+SESSIONS_PER_TURN_MAX = 100
+"""The maximum number of sessions to send to in one turn, which keeps the turn short."""
+TASKS_PER_TURN_MAX = 400
+"""The number of tasks and network entries after which the remaining sessions wait for the next turn. Sending this many
+takes about 4 ms.
+"""
+LATE_HEARTBEAT_FRACTION = 0.5
+NETWORK_COALESCE_DELAY_MAX_S = 0.5
+"""The maximum time for which network changes are coalesced before they are sent."""
 
 
 @frozen
-class SessionMessage:
-    """A message of a session. It may not be written yet."""
+class SessionMessageId:
+    """The identity of one message in a session. The message may not have been sent yet."""
 
     session_id: str
     sequence: int
 
 
 @define(eq=False)
-class Session:
-    """One agent's present session."""
+class AgentSession:
+    """The current session of one agent."""
 
     id: str
     node_id: NodeId
     role: str
     """The role in the certificate that the session was opened with."""
     sink: Sink[SessionItem]
-    share: NodeShare
+    share: AssignmentTracker
     period_s: float
     life: str = ""
-    """Identifies the run of the daemon that opened it; empty for an older version."""
+    """The incarnation ID of the daemon that opened the session. Empty for older versions."""
     confirms: bool = False
     """Whether the node sends `ConfirmNetworks`."""
     is_open: bool = False
-    """Whether the node is READY in the store, so that it may get messages."""
+    """Whether the node is READY in the store, which is required before it is sent any messages."""
     news: bool = True
-    """Whether its node, the managers or the roots have changed since the last message."""
+    """Whether the node's record, the managers or the trust roots have changed since the last message."""
     full: bool = True
-    """Whether it has to get its whole share."""
+    """Whether the next message must contain the node's full set of assignments."""
     changed: dict[TaskId, None] = field(factory=dict)
-    """Tasks that have changed since the last message, in order."""
+    """The tasks that have changed since the last message, in order."""
     networks: SentVersions = field(factory=dict)
     networks_sequence: int = 0
-    """Number of the last message with changes of networks."""
+    """The sequence number of the last message that contained network changes."""
     confirmed: int = 0
-    """Number of the last such message that the node has confirmed."""
+    """The sequence number of the last message with network changes that the node has confirmed."""
     mesh: int | None = None
-    """The version of the last change of published ports that was sent."""
-    measures: tuple[ToMeasure, ...] = ()
-    """What it was told to measure."""
+    """The version of the last routing mesh change that was sent."""
+    measures: tuple[UsageSamplingTarget, ...] = ()
+    """The metrics that the node was last told to measure."""
     unsent: list[SessionItem] = field(factory=list)
-    """Messages that are made and wait for room; at most one round."""
+    """The messages that have been built and are waiting for the reader to accept them. No new messages are built until
+    this list is empty.
+    """
     heard_at: float | None = None
-    """When the last heartbeat came, by the clock that nodes are judged by."""
+    """The time of the last heartbeat, on the clock used for node deadlines."""
 
-    def heard(self, now: float) -> bool:
-        """Note a heartbeat. Returns whether it came more than `LATE_SHARE` of its period late."""
+    def record_heartbeat(self, now: float) -> bool:
+        """Record a heartbeat. Return True if it was late by more than `LATE_HEARTBEAT_FRACTION` of its period."""
         before, self.heard_at = self.heard_at, now
-        return before is not None and now - before > (1 + LATE_SHARE) * self.period_s
+        return before is not None and now - before > (1 + LATE_HEARTBEAT_FRACTION) * self.period_s
 
 
-class Sessions:
-    """All sessions of a leader, at most one per node."""
+class AgentSessions:
+    """All agent sessions on the leader, with at most one per node."""
 
-    def __init__(self, directory: Directory, mesh: MeshDirectory, usages: Usages) -> None:
+    def __init__(self, directory: NetworkDirectory, mesh: MeshDirectory, usages: UsageTracker) -> None:
         self.managers: dict[NodeId, str] = {}
-        """Each manager's host:port. Every agent gets them, together with the root certificate."""
+        """The host:port of each manager. These are sent to every agent along with the root certificate."""
         self._trusted_roots = b""
         self._issuer = ""
-        """Hash of the key of the root that signs certificates now."""
+        """The key hash of the root that currently signs certificates."""
         self._tunnel_key_expiry_s = ClusterSettings().tunnel_key_expiry_s
         self._directory = directory
         self._mesh = mesh
         self._usages = usages
-        self._measured = usages.version
-        """The version of the last change of what is measured that all sessions were marked for."""
-        self._by_node: dict[NodeId, Session] = {}
-        self._due: dict[NodeId, None] = {}
-        """Nodes whose session has a mark, oldest first."""
+        self._usages_version = usages.version
+        """The last version of the set of requested metrics for which all sessions were marked."""
+        self._by_node: dict[NodeId, AgentSession] = {}
+        self._dirty: dict[NodeId, None] = {}
+        """The nodes whose sessions have something to send, oldest first."""
         self._slow: dict[NodeId, None] = {}
-        """Nodes whose reader had no room."""
-        self._lines = 0
-        """Lines of networks sent in this turn."""
-        self._gathers_until = 0.0
+        """The nodes whose stream was full at the last attempt to send."""
+        self._entries_sent = 0
+        """The number of network entries sent in this turn."""
+        self._coalesce_until = 0.0
         self.begun = 0
-        """Number of sessions since this leader's start."""
+        """The number of sessions opened since this manager became the leader."""
 
     def __len__(self) -> int:
         return len(self._by_node)
 
-    def of(self, node_id: NodeId) -> Session | None:
-        """The node's session, if it has one."""
+    def get_by_node(self, node_id: NodeId) -> AgentSession | None:
+        """Return the node's session, or None if it has none."""
         return self._by_node.get(node_id)
 
-    def named(self, caller: Caller, id: str) -> Session:
-        """The open session that the caller names. NOT_FOUND: the caller has to open another one."""
+    def require_session(self, caller: Caller, id: str) -> AgentSession:
+        """Return the caller's open session with the given ID. Otherwise raise NOT_FOUND, which tells the caller to open
+        a new one.
+        """
         session = self._by_node.get(NodeId(caller.node_id))
         if session is None or session.id != id or not session.is_open:
-            raise SwarmError(ErrorCode.NOT_FOUND, "this session is not, or no longer, open; open another one")
+            raise SwarmError(ErrorCode.NOT_FOUND, "this session is not open; open a new one")
         if session.role != caller.role:
-            text = "this node's certificate has another role now; open another session"
+            text = "the role in this node's certificate has changed; open a new session"
             self.end(session.node_id, SwarmError(ErrorCode.NOT_FOUND, text))
             raise SwarmError(ErrorCode.NOT_FOUND, text)
         return session
 
-    def all(self) -> list[Session]:
-        """A copy of the list of sessions."""
+    def list_all(self) -> list[AgentSession]:
+        """Return a new list of all sessions."""
         return list(self._by_node.values())
 
-    def add(self, session: Session) -> None:
-        """Add a session. The node must have none."""
-        assert session.node_id not in self._by_node, "an earlier session was not ended"
+    def add(self, session: AgentSession) -> None:
+        """Add a session. The node must not already have one."""
+        assert session.node_id not in self._by_node, (
+            "the node's previous session must be ended before a new one is added"
+        )
         self._by_node[session.node_id] = session
         self.begun += 1
 
-    def opened(self, session: Session) -> None:
-        """Start sending to the session, with `SessionOpened` first."""
+    def activate(self, session: AgentSession) -> None:
+        """Start sending to the session, beginning with `SessionOpened`."""
         session.is_open = True
         session.unsent.append(SessionOpened(session.id, session.period_s, awaits_networks=True))
-        self._due[session.node_id] = None
+        self._dirty[session.node_id] = None
 
-    def drop(self, node_id: NodeId) -> Session | None:
+    def drop(self, node_id: NodeId) -> AgentSession | None:
         """Forget the node's session without notifying its reader."""
-        self._due.pop(node_id, None)
+        self._dirty.pop(node_id, None)
         self._slow.pop(node_id, None)
         return self._by_node.pop(node_id, None)
 
     def end(self, node_id: NodeId, error: SwarmError) -> None:
-        """End the node's session, if it has one, with this error for its reader."""
+        """End the node's session, if it has one, and send `error` to its reader."""
         session = self.drop(node_id)
         if session is not None:
             session.sink.fail(error)
 
     # --- marks ------------------------------------------------------------------------------------------------------
-    def task_changed(self, node_id: NodeId, task_id: TaskId) -> None:
-        """Mark a changed task of the node."""
+    def mark_task_changed(self, node_id: NodeId, task_id: TaskId) -> None:
+        """Mark one of the node's tasks as changed."""
         session = self._by_node.get(node_id)
         if session is not None:
             session.changed[task_id] = None
-            self._due[node_id] = None
+            self._dirty[node_id] = None
 
-    def node_changed(self, before: Node | None, after: Node) -> None:
-        """Mark a change of the node's own record. What the agent reported itself is not sent back."""
+    def mark_node_changed(self, before: Node | None, after: Node) -> None:
+        """Mark the node's own record as changed. Changes that the agent itself reported are not sent back to it."""
         session = self._by_node.get(after.id)
-        if session is not None and (before is None or _concerns_agent(before, after)):
+        if session is not None and (before is None or _is_change_relevant_to_agent(before, after)):
             session.news = True
-            self._due[after.id] = None
+            self._dirty[after.id] = None
 
-    def networks_changed(self, now: float) -> None:
-        """Mark the nodes whose networks or published ports have changed. After a large round this waits, and has to be
-        called again."""
-        if now < self._gathers_until:
+    def mark_networks_changed(self, now: float) -> None:
+        """Mark the sessions of nodes whose networks or published ports have changed.
+
+        After many sessions have been marked, this method does nothing for a short time, so that changes coalesce. The
+        caller must therefore call it again later.
+        """
+        if now < self._coalesce_until:
             return
-        due = self._directory.due()
-        if self._mesh.due():
+        due = self._directory.pop_pending_nodes()
+        if self._mesh.poll_changed():
             due = {**dict.fromkeys(due), **dict.fromkeys(self._by_node)}
         for node_id in due:
             if node_id in self._by_node:
-                self._due[node_id] = None
-        self._gathers_until = now + min(gathering_s(len(due)), GATHER_S_MAX)
+                self._dirty[node_id] = None
+        self._coalesce_until = now + min(compute_batch_interval_s(len(due)), NETWORK_COALESCE_DELAY_MAX_S)
 
-    def manager_moved(self, node_id: NodeId, manager: ManagerStatus | None) -> None:
-        """Note the node's address as a manager, or that it has none, and mark all sessions if it changed."""
+    def set_manager_address(self, node_id: NodeId, manager: ManagerStatus | None) -> None:
+        """Record a node's manager address, or that it has none, and mark all sessions if this is a change."""
         address = "" if manager is None else manager.address
         if self.managers.get(node_id, "") != address:
             if address:
                 self.managers[node_id] = address
             else:
                 del self.managers[node_id]
-            self._news_for_all()
+            self._mark_all_changed()
 
-    def cluster_is(self, cluster: Cluster) -> None:
-        """Note what every agent gets of the cluster's object, and mark all sessions if it changed."""
-        issuer = root_key_hash(cluster.signing_root) if cluster.signing_root else ""
+    def set_cluster(self, cluster: Cluster) -> None:
+        """Record the parts of the cluster object that every agent receives, and mark all sessions if they changed."""
+        issuer = hash_root_key(cluster.signing_root) if cluster.signing_root else ""
         newest = cluster.trusted_roots, issuer, cluster.settings.tunnel_key_expiry_s
         if newest != (self._trusted_roots, self._issuer, self._tunnel_key_expiry_s):
             self._trusted_roots, self._issuer, self._tunnel_key_expiry_s = newest
-            self._news_for_all()
+            self._mark_all_changed()
 
-    def _news_for_all(self) -> None:
+    def _mark_all_changed(self) -> None:
         for session in self._by_node.values():
             session.news = True
-            self._due[session.node_id] = None
+            self._dirty[session.node_id] = None
 
-    def probe(self, session: Session) -> None:
-        """Send the session what it knows already: if its machine has restarted, the connection breaks at once."""
+    def probe(self, session: AgentSession) -> None:
+        """Send the session a redundant update. If the node's host has rebooted, this breaks the connection immediately."""
         session.news = True
-        self._due[session.node_id] = None
+        self._dirty[session.node_id] = None
 
-    def usages_changed(self) -> None:
-        """Mark all sessions if other tasks have to be measured."""
-        if self._measured != self._usages.version:
-            self._measured = self._usages.version
-            self._due.update(dict.fromkeys(self._by_node))
+    def mark_metrics_changed(self) -> None:
+        """Mark all sessions if the set of tasks to measure has changed."""
+        if self._usages_version != self._usages.version:
+            self._usages_version = self._usages.version
+            self._dirty.update(dict.fromkeys(self._by_node))
 
-    def start_over(self, session: Session) -> None:
-        """Mark the whole share, because events were missed."""
+    def mark_for_resync(self, session: AgentSession) -> None:
+        """Mark the session to receive its full state again, because store events were missed."""
         session.full = session.news = True
-        self._due[session.node_id] = None
+        self._dirty[session.node_id] = None
 
-    def try_slow_again(self) -> None:
-        """Mark the sessions whose readers had no room."""
-        self._due.update(self._slow)
+    def retry_slow_readers(self) -> None:
+        """Mark the sessions whose streams were full, so that sending is retried."""
+        self._dirty.update(self._slow)
         self._slow.clear()
 
-    # --- what nodes confirm ------------------------------------------------------------------------------------------
-    def unconfirmed(self, session: Session) -> SessionMessage | None:
-        """The message after which the node follows the present state of its networks. None if it does already, or has
-        an older version."""
-        has_all = self._directory.has_all(session.node_id, session.networks)
-        needed = session.networks_sequence if has_all else session.share.sequence + 1
-        return SessionMessage(session.id, needed) if session.confirms and session.confirmed < needed else None
+    # --- confirmations -----------------------------------------------------------------------------------------------
+    def find_unconfirmed_message(self, session: AgentSession) -> SessionMessageId | None:
+        """Return the message that the node must confirm to be up to date with its networks.
 
-    # --- telling ----------------------------------------------------------------------------------------------------
+        Return None if it is up to date already, or runs an older version that sends no confirmations.
+        """
+        has_all = self._directory.is_up_to_date(session.node_id, session.networks)
+        # If some changes have not been sent yet, they will be in the session's next message.
+        needed = session.networks_sequence if has_all else session.share.sequence + 1
+        return SessionMessageId(session.id, needed) if session.confirms and session.confirmed < needed else None
+
+    # --- sending ----------------------------------------------------------------------------------------------------
     def push(self, view: StoreView) -> bool:
-        """Send to a slice of the marked sessions. Returns whether more are left."""
-        tasks = self._lines = 0
-        for _ in range(PUSHES_A_TURN):
-            if not self._due or tasks + self._lines >= TASKS_A_TURN:
+        """Send updates to a bounded number of marked sessions. Return True if more remain."""
+        tasks = self._entries_sent = 0
+        for _ in range(SESSIONS_PER_TURN_MAX):
+            if not self._dirty or tasks + self._entries_sent >= TASKS_PER_TURN_MAX:
                 break
-            node_id = next(iter(self._due))
-            del self._due[node_id]
+            node_id = next(iter(self._dirty))
+            del self._dirty[node_id]
             session = self._by_node.get(node_id)
             if session is not None:
                 tasks += len(session.changed)
-                if session.is_open and not self._tell_or_end(session, view):
+                if session.is_open and not self._send_updates_or_end_session(session, view):
                     self._slow[node_id] = None
-        return bool(self._due)
+        return bool(self._dirty)
 
-    def _tell_or_end(self, session: Session, view: StoreView) -> bool:
-        """Like `_tell`, but a bug in one node's share ends only that node's session."""
+    def _send_updates_or_end_session(self, session: AgentSession, view: StoreView) -> bool:
+        """Call `_send_updates`, but if it hits a bug, end only this node's session."""
         try:
-            return self._tell(session, view)
+            return self._send_updates(session, view)
         except Exception as bug:
-            log.error("cannot send node %s its tasks", session.node_id, exc_info=bug)
-            text = f"a bug on the managers keeps this node from getting its tasks: {in_words(bug)}"
+            log.error("cannot send assignments to node %s", session.node_id, exc_info=bug)
+            text = f"an internal error on the leader prevents sending tasks to this node: {summarize_exception(bug)}"
             self.end(session.node_id, SwarmError(ErrorCode.UNAVAILABLE, text))
             return True
 
-    def _tell(self, session: Session, view: StoreView) -> bool:
-        """Send what is marked. False when the reader has no room; the rest is kept."""
+    def _send_updates(self, session: AgentSession, view: StoreView) -> bool:
+        """Send everything that is marked. Return False if the stream is full, in which case the rest is kept for later."""
         while True:
             while session.unsent:
                 if not session.sink.offer(session.unsent[0]):
                     return False
                 session.unsent.pop(0)
-            session.unsent = self._items(session, view)
+            session.unsent = self._build_items(session, view)
             if not session.unsent:
                 return True
 
-    def _items(self, session: Session, view: StoreView) -> list[SessionItem]:
+    def _build_items(self, session: AgentSession, view: StoreView) -> list[SessionItem]:
         items: list[SessionItem] = []
-        measured = self._usages.measured(view.usage(session.node_id).active_by_service)
-        measures = tuple([ToMeasure(service_id, metrics) for service_id, metrics in measured])
+        measured = self._usages.select_measured(view.get_node_usage(session.node_id).active_by_service)
+        measures = tuple([UsageSamplingTarget(service_id, metrics) for service_id, metrics in measured])
         session.news = session.news or measures != session.measures
         session.measures = measures
         node = view.node(session.node_id) if session.news else None
@@ -296,26 +311,32 @@ class Sessions:
             managers = tuple(ManagerAddress(id, address) for id, address in sorted(self.managers.items()))
             known = self._trusted_roots, self._tunnel_key_expiry_s, self._issuer
             items.append(SessionChanged(node, managers, *known, measures=measures))
-        assignments = self._assignments(session, view)
+        assignments = self._build_assignments(session, view)
         if assignments is not None:
             items.append(assignments)
         session.news = session.full = False
         session.changed.clear()
         return items
 
-    def _assignments(self, session: Session, view: StoreView) -> Assignments | None:
+    def _build_assignments(self, session: AgentSession, view: StoreView) -> Assignments | None:
         if session.full:
             session.networks.clear()
-        networks, left = self._directory.news(view, session.node_id, session.networks)
-        mesh, session.mesh = self._mesh.news(None if session.full else session.mesh)
-        self._lines += sum([len(change.entries) + len(change.peers) for change in networks])
-        self._lines += 0 if mesh is None else len(mesh.backends) + len(mesh.nodes)
+        networks, left = self._directory.build_deltas(view, session.node_id, session.networks)
+        mesh, session.mesh = self._mesh.build_delta(None if session.full else session.mesh)
+        self._entries_sent += sum([len(change.entries) + len(change.peers) for change in networks])
+        self._entries_sent += 0 if mesh is None else len(mesh.backends) + len(mesh.nodes)
         share = session.share
-        change = share.full(view) if session.full else share.change(view, session.changed) if session.changed else None
+        change = (
+            share.build_full_update(view)
+            if session.full
+            else share.build_incremental_update(view, session.changed)
+            if session.changed
+            else None
+        )
         if change is None:
             if not networks and not left and mesh is None:
                 return None
-            change = share.nothing()
+            change = share.build_empty_update()
         if networks:
             session.networks_sequence = change.sequence
         return Assignments(
@@ -330,5 +351,7 @@ class Sessions:
         )
 
 
-def _concerns_agent(before: Node, after: Node) -> bool:
-    return evolve(before, status=after.status, description=after.description, version=after.version) != after
+def _is_change_relevant_to_agent(old_node: Node, new_node: Node) -> bool:
+    return (
+        evolve(old_node, status=new_node.status, description=new_node.description, version=new_node.version) != new_node
+    )

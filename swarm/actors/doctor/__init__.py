@@ -1,5 +1,5 @@
-"""Examines the cluster for `swarm doctor`: each node measures itself, the leader asks and judges.
+"""Examines the cluster for `swarm doctor`: each node measures itself, and the leader collects and evaluates the results.
 
-`examiner` is the actor on every node, `doctor` the one on the leader, and `asking` the way from one to the other. What is
-measured and what counts as a problem is decided in `swarm.plan.doctor`.
+The `examiner` actor runs on every node, the `doctor` actor runs on the leader, and `node_requests` routes requests
+between them. The checks themselves are in `swarm.plan.doctor`.
 """

@@ -1,7 +1,9 @@
-"""The actor `doctor`, on the leader: has all nodes examined, then the ways between them, and judges the answers.
+"""Implements the leader's `doctor` actor, which examines all nodes, probes the paths between them, and evaluates the
+results.
 
-Pure functions pick the pairs and judge (`swarm/plan/doctor`). A limited number of nodes is asked at a time, so that the
-answers never keep the leader from heartbeats. A second operator waits until the first examination is done.
+Pure functions in `swarm/plan/doctor` select the pairs and evaluate the results. Only a limited number of nodes are
+queried at a time, so that their replies never delay the leader's heartbeats. Concurrent examinations run one after
+another.
 """
 
 from __future__ import annotations
@@ -16,10 +18,10 @@ from attrs import frozen
 
 import swarm
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.requests import OperatorsActor, ending
-from swarm.actors.doctor.examiner import ask_all
-from swarm.actors.doctor.node_requests import NODES_AT_ONCE, ask, examine
-from swarm.actors.doctor.service_probes import used_services
+from swarm.actors.control.requests import OperatorApiActor, closing_sink
+from swarm.actors.doctor.examiner import map_concurrently
+from swarm.actors.doctor.node_requests import CONCURRENT_NODES_MAX, examine_node, send_examiner_request
+from swarm.actors.doctor.service_probes import run_service_probes
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.store.messages import ProposeChanges
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, has_mesh_address
@@ -27,198 +29,231 @@ from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.objects import Node, Volume
 from swarm.model.states import Role
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.csi import DriverVolume
+from swarm.model.volumes.csi import CsiVolume
 from swarm.plan.doctor.access_findings import find_excess_privileges
-from swarm.plan.doctor.cluster import MemberState, cluster_findings
-from swarm.plan.doctor.connectivity import manager_findings, way_findings
-from swarm.plan.doctor.facts import Answer, Check, Finding, Partner, WayFacts
-from swarm.plan.doctor.node_findings import Examined, Norm, node_findings, usual_clock_s, with_locked
-from swarm.plan.doctor.pairs import WHOLE_MAX, count_all, pairs
-from swarm.plan.doctor.phrases import DISK_LOAD
-from swarm.plan.doctor.volume_findings import volume_findings, wait_findings
-from swarm.plan.networks.directory import address_of
-from swarm.plan.nodes.leases import holders
-from swarm.plan.requests.lookup import find_node, the_cluster
-from swarm.runtime.actor import on
+from swarm.plan.doctor.cluster import MemberState, check_cluster
+from swarm.plan.doctor.connectivity import check_connectivity, check_manager_ports
+from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, ProbePeer, TimedNodeFacts
+from swarm.plan.doctor.node_findings import (
+    ExaminedNode,
+    NodeBaseline,
+    check_node,
+    compute_median_clock_offset_s,
+    mark_locked_managers,
+)
+from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX, count_all_pairs, select_probe_pairs
+from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND
+from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
+from swarm.plan.networks.directory import get_node_address
+from swarm.plan.nodes.leases import find_lease_holders
+from swarm.plan.requests.lookup import find_node, require_cluster
+from swarm.runtime.actor import handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn
-from swarm.wire.messages.doctor import Examination, ExamineCluster, RelayWays, TryWays
+from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster, ProbeConnectivity, RelayConnectivityProbe
 
-WRITE_S_MAX = 10.0
-WRITE_S_SLOW = 1.0
-"""A change takes milliseconds."""
-SLICE = 50
-"""Nodes or findings that are dealt with at a time, which takes a few milliseconds."""
+WRITE_TIMEOUT_S = 10.0
+SLOW_COMMIT_THRESHOLD_S = 1.0
+"""The commit latency, in seconds, above which the Raft log is reported as slow. A commit normally takes milliseconds."""
+ITEMS_PER_CHECKPOINT = 50
+"""The number of nodes or findings processed between checkpoints, which takes a few milliseconds."""
 
 
 @frozen
-class _Ways:
-    """The tried ways between nodes."""
+class _ConnectivityResults:
+    """The results of the connectivity probes between nodes."""
 
-    facts: Mapping[NodeId, WayFacts]
+    facts: Mapping[NodeId, ConnectivityFacts]
     tried: int
-    """Pairs."""
+    """The number of node pairs that were probed."""
     all: int
 
 
-class Doctor(OperatorsActor):
-    """Serves `ExamineCluster`."""
+class Doctor(OperatorApiActor):
+    """The leader's actor that serves `ExamineCluster` requests."""
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
         self._entropy = manager.entropy
-        self._turn = trio.Lock()
-        """Held during an examination."""
+        self._examination_lock = trio.Lock()
+        """The lock that serializes examinations."""
 
-    @on(ExamineCluster)
-    def examine(self, request: ExamineCluster, turn: StreamTurn[Examination]) -> None:
-        """Stream the progress, then the result."""
-        scope = self._tell_in_job(turn, self._examine, request, turn.sink)
+    @handles(ExamineCluster)
+    def examine(self, request: ExamineCluster, turn: StreamTurn[ExaminationProgress]) -> None:
+        """Stream progress updates, followed by the result."""
+        scope = self._stream_in_job(turn, self._examine, request, turn.sink)
         turn.sink.on_close(scope.cancel)
 
-    async def _examine(self, request: ExamineCluster, sink: Sink[Examination]) -> None:
-        with ending(sink):
-            if self._turn.locked():
-                sink.offer(Examination(0, 0))
-            async with self._turn:
-                result = await self._result(request, sink)
+    async def _examine(self, request: ExamineCluster, sink: Sink[ExaminationProgress]) -> None:
+        with closing_sink(sink):
+            if self._examination_lock.locked():
+                sink.offer(ExaminationProgress(0, 0))
+            async with self._examination_lock:
+                result = await self._run_checks(request, sink)
             await sink.send(result)
 
-    async def _result(self, request: ExamineCluster, sink: Sink[Examination]) -> Examination:
-        """The view moves on meanwhile, so each check judges the state that is newest when its answers come."""
-        view = await self._barrier()
+    async def _run_checks(self, request: ExamineCluster, sink: Sink[ExaminationProgress]) -> ExaminationProgress:
+        """Run all checks and return the result. The view keeps advancing, so each check uses the latest state when its
+        replies arrive.
+        """
+        view = await self._read_latest_view()
         one = find_node(view, request.node) if request.node else None
-        nodes = list(view.nodes()) if one is None else _with_others(one, view.nodes())
-        examined = await self._examine_all(view, nodes, sink)
-        ways = await self._try_ways(examined, one, whole=request.all_pairs)
-        findings = await self._judge(view, examined, ways, is_whole=one is None)
-        used = await used_services(self._manager, view, examined, self._entropy.new(), images=request.images)
+        nodes = list(view.nodes()) if one is None else _select_comparison_nodes(one, view.nodes())
+        examined = await self._examine_nodes(view, nodes, sink)
+        ways = await self._probe_connectivity(examined, one, all_pairs=request.all_pairs)
+        findings = await self._evaluate_nodes(view, examined, ways, is_whole_cluster=one is None)
+        used = await run_service_probes(self._manager, view, examined, self._entropy.new(), images=request.images)
         findings += used.findings
-        findings += await self._judge_objects(view)
+        findings += await self._evaluate_volumes_and_services(view)
         write_s = 0.0
         if one is None:
-            write_s, problems = await self._try_log()
+            write_s, problems = await self._measure_commit_latency()
             findings += problems
         else:
-            name = node_name(view, one.id)
+            name = format_node_name(view, one.id)
             findings = [finding for finding in findings if name in (finding.node, *finding.peers)]
         count = len(nodes) if one is None else 1
-        return Examination(count, count, tuple(findings), True, ways.tried, ways.all, used.ports, used.names, write_s)
+        return ExaminationProgress(
+            count, count, tuple(findings), True, ways.tried, ways.all, used.ports, used.names, write_s
+        )
 
-    async def _try_log(self) -> tuple[float, list[Finding]]:
-        """How long a change that changes nothing takes to be committed, and what is wrong with that."""
+    async def _measure_commit_latency(self) -> tuple[float, list[Finding]]:
+        """Commit an empty transaction, and return how long it took together with any findings."""
         began = trio.current_time()
         try:
-            await self._manager.store.ask(ProposeChanges(((),)), timeout_s=WRITE_S_MAX)
+            await self._manager.store.ask(ProposeChanges(((),)), timeout_s=WRITE_TIMEOUT_S)
         except SwarmError as error:
-            return 0.0, [Finding(Check.LOG, f"nothing can be changed: {error.text}", DISK_LOAD)]
+            return 0.0, [Finding(Check.LOG, f"the cluster cannot commit changes: {error.text}", DISK_LOAD_COMMAND)]
         took_s = trio.current_time() - began
-        slow = (
-            f"a change takes {took_s:.1f} s to be written on most managers: a disk or the network between them is slow"
-        )
-        return took_s, [Finding(Check.LOG, slow, DISK_LOAD)] if took_s > WRITE_S_SLOW else []
+        slow = f"committing a change takes {took_s:.1f} s: a manager's disk or the network between the managers is slow"
+        return took_s, [Finding(Check.LOG, slow, DISK_LOAD_COMMAND)] if took_s > SLOW_COMMIT_THRESHOLD_S else []
 
-    async def _examine_all(self, view: StoreView, nodes: Sequence[Node], sink: Sink[Examination]) -> list[Examined]:
-        """The nodes with their answers, in the same order."""
-        found: dict[NodeId, Examined] = {}
+    async def _examine_nodes(
+        self, view: StoreView, nodes: Sequence[Node], sink: Sink[ExaminationProgress]
+    ) -> list[ExaminedNode]:
+        """Examine the nodes concurrently, and return the results in the same order."""
+        found: dict[NodeId, ExaminedNode] = {}
         needs_engine = any(service.spec.task.runtime_kind == "docker" for service in view.services())
 
-        async def examined(node: Node) -> None:
-            name = node_name(view, node.id)
-            found[node.id] = Examined(node, name, await examine(self._manager, node), needs_engine=needs_engine)
-            sink.offer(Examination(len(found), len(nodes)))
+        async def examine_and_record(node: Node) -> None:
+            name = format_node_name(view, node.id)
+            found[node.id] = ExaminedNode(
+                node, name, await examine_node(self._manager, node), needs_engine=needs_engine
+            )
+            sink.offer(ExaminationProgress(len(found), len(nodes)))
 
-        await ask_all(nodes, examined, NODES_AT_ONCE)
-        return with_locked([found[node.id] for node in nodes])
+        await map_concurrently(nodes, examine_and_record, CONCURRENT_NODES_MAX)
+        return mark_locked_managers([found[node.id] for node in nodes])
 
-    async def _try_ways(self, examined: Sequence[Examined], one: Node | None, *, whole: bool) -> _Ways:
-        """Have the nodes try the ways to each other. Those of one machine need none."""
-        ends = {each.node.id: each for each in examined if _has_ways(each)}
+    async def _probe_connectivity(
+        self, examined: Sequence[ExaminedNode], target_node: Node | None, *, all_pairs: bool
+    ) -> _ConnectivityResults:
+        """Have the nodes probe the paths to each other, skipping pairs on the same host."""
+        ends = {each.node.id: each for each in examined if _can_probe_peers(each)}
         managers = [id for id, each in ends.items() if each.node.role is Role.MANAGER]
-        planned = pairs(ends.keys(), managers, self._entropy.new(), whole=whole or one is not None)
-        found: dict[NodeId, WayFacts] = {}
+        planned = select_probe_pairs(
+            ends.keys(), managers, self._entropy.new(), all_pairs=all_pairs or target_node is not None
+        )
+        found: dict[NodeId, ConnectivityFacts] = {}
         tried: dict[NodeId, int] = {}
 
-        async def try_from(id: NodeId) -> None:
+        async def probe_from_node(id: NodeId) -> None:
             me = ends[id]
-            others = [ends[other] for other in planned[id] if one is None or one.id in (id, other)]
-            others = [other for other in others if address_of(other.node) != address_of(me.node)]
+            others = [ends[other] for other in planned[id] if target_node is None or target_node.id in (id, other)]
+            others = [other for other in others if get_node_address(other.node) != get_node_address(me.node)]
             if others:
-                request = TryWays(me.node.number, tuple([_partner(me, other) for other in others]))
-                with suppress(SwarmError):  # it answered a moment ago; the next examination names it if it is gone
-                    found[id] = await ask(self._manager, me.node, request, RelayWays(id, request))
+                request = ProbeConnectivity(me.node.number, tuple([_build_probe_peer(me, other) for other in others]))
+                with suppress(SwarmError):  # it replied moments ago; if it is gone, the next examination reports it
+                    found[id] = await send_examiner_request(
+                        self._manager, me.node, request, RelayConnectivityProbe(id, request)
+                    )
                     tried[id] = len(others)
 
-        await ask_all(ends, try_from, NODES_AT_ONCE)
+        await map_concurrently(ends, probe_from_node, CONCURRENT_NODES_MAX)
         count = sum(tried.values())
-        machines = Counter(address_of(each.node) for each in ends.values())
-        apart = count_all(len(ends)) - sum(map(count_all, machines.values()))
-        return _Ways(found, count, apart if one is None else count)
+        machines = Counter(get_node_address(each.node) for each in ends.values())
+        apart = count_all_pairs(len(ends)) - sum(map(count_all_pairs, machines.values()))
+        return _ConnectivityResults(found, count, apart if target_node is None else count)
 
-    async def _judge(
-        self, view: StoreView, examined: Sequence[Examined], ways: _Ways, *, is_whole: bool
+    async def _evaluate_nodes(
+        self,
+        view: StoreView,
+        examined: Sequence[ExaminedNode],
+        connectivity: _ConnectivityResults,
+        *,
+        is_whole_cluster: bool,
     ) -> list[Finding]:
-        cluster, now = the_cluster(view), self._clock.now()
-        norm = Norm(swarm.__version__, now, usual_clock_s(examined), cluster.settings.autolock, holders(view))
+        cluster, now = require_cluster(view), self._clock.now()
+        norm = NodeBaseline(
+            swarm.__version__,
+            now,
+            compute_median_clock_offset_s(examined),
+            cluster.settings.autolock,
+            find_lease_holders(view),
+        )
         found: list[Finding] = []
-        if is_whole:
-            found += cluster_findings(examined, _members(await self._raft_status()), cluster, now)
-        between = way_findings(examined, ways.facts, cluster.settings.data_path_port or VXLAN_PORT)
-        for count, finding in enumerate(chain(manager_findings(examined), between), 1):
+        if is_whole_cluster:
+            found += check_cluster(examined, _build_member_states(await self._fetch_raft_status()), cluster, now)
+        between = check_connectivity(examined, connectivity.facts, cluster.settings.data_path_port or VXLAN_PORT)
+        for count, finding in enumerate(chain(check_manager_ports(examined), between), 1):
             found.append(finding)
-            if count % SLICE == 0:
+            if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
         for count, each in enumerate(examined, 1):
-            found += node_findings(each, norm)
-            if count % SLICE == 0:
+            found += check_node(each, norm)
+            if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
         return found
 
-    async def _judge_objects(self, view: StoreView) -> list[Finding]:
-        """Return the findings about volumes, then those about services. Both may change at each checkpoint."""
+    async def _evaluate_volumes_and_services(self, view: StoreView) -> list[Finding]:
+        """Return the findings for volumes, followed by those for services. The store may change at each checkpoint."""
         found: list[Finding] = []
         troubled: set[str] = set()
-        volumes: list[Volume | DriverVolume] = [*view.volumes.all(), *view.volumes.of_drivers.all()]
+        volumes: list[Volume | CsiVolume] = [*view.volumes.all(), *view.volumes.of_drivers.all()]
         for count, volume in enumerate(volumes, 1):
-            if own := volume_findings(view, volume, self._clock.now()):
+            if own := check_volume(view, volume, self._clock.now()):
                 found += own
                 troubled.add(volume.id)
-            if count % SLICE == 0:
+            if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
         for count, service in enumerate(list(view.services()), 1):
-            found += wait_findings(view, service, troubled, self._clock.now())
+            found += check_waiting_tasks(view, service, troubled, self._clock.now())
             found += find_excess_privileges(view, service)
-            if count % SLICE == 0:
+            if count % ITEMS_PER_CHECKPOINT == 0:
                 await trio.lowlevel.checkpoint()
         return found
 
 
-def _with_others(one: Node, nodes: Collection[Node]) -> list[Node]:
-    """The node, and some others to compare it with: managers first."""
-    others = sorted((node for node in nodes if node.id != one.id), key=lambda node: node.role is not Role.MANAGER)
-    return [one, *others[: WHOLE_MAX - 1]]
+def _select_comparison_nodes(target_node: Node, nodes: Collection[Node]) -> list[Node]:
+    """Return the node followed by other nodes to compare it with, managers first."""
+    others = sorted(
+        (node for node in nodes if node.id != target_node.id), key=lambda node: node.role is not Role.MANAGER
+    )
+    return [target_node, *others[: ALL_PAIRS_NODES_MAX - 1]]
 
 
-def _has_ways(examined: Examined) -> bool:
-    """Whether containers or published ports of the node reach other nodes."""
-    has_answered = isinstance(examined.answer, Answer) and has_mesh_address(examined.node.number)
+def _can_probe_peers(examined: ExaminedNode) -> bool:
+    """Return True if the node replied and carries container or published-port traffic to other nodes."""
+    has_answered = isinstance(examined.answer, TimedNodeFacts) and has_mesh_address(examined.node.number)
     return has_answered and bool(
         examined.has_mesh or examined.networks or TUNNEL_PLUGIN in examined.node.description.plugins
     )
 
 
-def _partner(me: Examined, other: Examined) -> Partner:
-    """The other node, and by what the way to it is tried."""
-    if me.has_mesh and other.has_mesh:
-        return Partner(other.node.id, other.node.number)
-    shared = me.networks & other.networks
-    return Partner(other.node.id, other.node.number if shared else NodeNumber(0), min(shared, default=0))
+def _build_probe_peer(source: ExaminedNode, other: ExaminedNode) -> ProbePeer:
+    """Return the probe target for `other`: over the routing mesh if both nodes have it, otherwise over a shared network
+    or only the tunnel.
+    """
+    if source.has_mesh and other.has_mesh:
+        return ProbePeer(other.node.id, other.node.number)
+    shared = source.networks & other.networks
+    return ProbePeer(other.node.id, other.node.number if shared else NodeNumber(0), min(shared, default=0))
 
 
-def _members(raft: RaftStatusView) -> list[MemberState]:
+def _build_member_states(raft: RaftStatusView) -> list[MemberState]:
     return [
         MemberState(one.node_id, one.reachable, one.leader, one.learner, max(0, raft.last_index - one.match_index))
         for one in raft.members

@@ -1,8 +1,8 @@
-"""The actor `examiner`, on every node: measures this machine, and its ways to other nodes, when the leader asks.
+"""Implements the `examiner` actor, which runs on every node and measures its host and connectivity at the leader's request.
 
-It does one thing at a time, in jobs with time limits, so heartbeats and tasks never wait for it. It tries only the
-managers that it knows, and addresses that follow from the numbers of nodes. On managers it also passes requests on to
-the nodes that are connected there.
+Measurements run one at a time, in jobs with timeouts, so heartbeats and tasks never wait for them. The actor probes
+only the managers that it knows, and addresses derived from node numbers. On managers, it also relays requests to
+connected nodes.
 """
 
 from __future__ import annotations
@@ -17,104 +17,108 @@ import trio
 import swarm
 from swarm.actors.context import NodeContext
 from swarm.actors.tunnel.messages import Underlay
-from swarm.ca.certificates import validity_of
-from swarm.executors.capabilities import SeesAsContainers
-from swarm.model.addresses.published_ports import MESH_MTU, has_mesh_address, mesh_address
+from swarm.ca.certificates import parse_validity
+from swarm.executors.capabilities import SupportsDiagnostics
+from swarm.model.addresses.published_ports import MESH_MTU, get_mesh_address, has_mesh_address
 from swarm.model.ids import Instant, NodeId, NodeNumber, is_id
 from swarm.plan.doctor.facts import (
-    Door,
+    ConnectivityFacts,
     MachineFacts,
-    NameOnNetwork,
+    ManagerReachability,
     NodeFacts,
-    Partner,
-    Reach,
+    PathSizeLimit,
+    ProbeEndpoint,
+    ProbePeer,
+    ServiceDnsName,
     ServiceFacts,
-    Short,
-    WayFacts,
 )
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.turn import Turn
 from swarm.wire.addresses import join_address
 from swarm.wire.messages.doctor import (
     ExamineNode,
+    ProbeConnectivity,
+    ProbeServices,
+    RelayConnectivityProbe,
     RelayExamination,
-    RelayServices,
-    RelayWays,
-    TryServices,
-    TryWays,
-    WaitsForKey,
+    RelayServiceProbe,
+    ReportManagerLocked,
 )
 from swarm.wire.messages.node import NodeStatusView
 
 R = TypeVar("R")
 T = TypeVar("T")
 
-ACTOR = "examiner"
-"""Its name on the wire."""
-MACHINE_S_MAX = 5.0
-"""A disk that takes longer does not work."""
-NODE_S_MAX = 12.0
-"""For all measurements of a node."""
-SIZES = (64, 576, 1000, 1200, 1280, MESH_MTU)
-"""Packets that are tried, in bytes. Published ports use the largest one."""
-VXLAN_HEADERS = 50
-"""What a container's packet has more inside a tunnel, in bytes."""
-AT_ONCE = 100
-"""Connections and questions under way."""
-LOCKED_S_MAX = 40.0
-"""A locked manager says so every `NOTICE_S` (`actors/node/locked_notice.py`). One that is silent for longer is off."""
-LOCKED_MAX = 100
-"""More than there are managers. Strangers can send such messages too."""
+EXAMINER_ACTOR_NAME = "examiner"
+"""The actor's name on the wire."""
+HOST_CHECK_TIMEOUT_S = 5.0
+"""The timeout for measuring the host. A disk that takes longer is considered broken."""
+EXAMINATION_TIMEOUT_S = 12.0
+"""The timeout for all measurements of one node."""
+PROBE_SIZES_BYTES = (64, 576, 1000, 1200, 1280, MESH_MTU)
+"""The packet sizes that are probed. Published ports need the largest."""
+VXLAN_OVERHEAD_BYTES = 50
+"""The number of bytes that VXLAN adds to a container's packet inside a tunnel."""
+CONCURRENT_PROBES_MAX = 100
+"""The maximum number of concurrent connections and queries."""
+LOCKED_NOTICE_TTL_S = 40.0
+"""Seconds for which a locked manager's notice is valid. It sends one every `NOTICE_INTERVAL_S`, so a longer silence means that
+it is down.
+"""
+LOCKED_NOTICES_MAX = 100
+"""The maximum number of locked managers that are remembered. It exceeds any real number of managers, and is needed
+because the notices are unauthenticated.
+"""
 
 
 class Examiner(Actor):
-    """Answers `ExamineNode` and `TryWays`, and hears from locked managers."""
+    """The actor that serves `ExamineNode` and `ProbeConnectivity` requests and records notices from locked managers."""
 
     def __init__(
         self,
         node: NodeContext,
         read_status: Callable[[], Awaitable[NodeStatusView]],
         underlay: Underlay,
-        containers: Sequence[SeesAsContainers] = (),
+        containers: Sequence[SupportsDiagnostics] = (),
     ) -> None:
-        """`read_status` returns what `swarm status` shows."""
+        """Create the actor. `read_status` returns the status that `swarm status` shows."""
         self._containers = containers
         self._node = node
         self._read_status = read_status
         self._underlay = underlay
-        self._turn = trio.Lock()
-        """Held during each measurement."""
+        self._measurement_lock = trio.Lock()
+        """The lock that serializes measurements."""
         self._locked: dict[NodeId, float] = {}
-        """When each manager last said that it waits for its unlock key."""
+        """The time at which each manager last reported that it is waiting for its unlock key."""
 
-    @on(ExamineNode)
+    @handles(ExamineNode)
     def examine(self, request: ExamineNode, turn: Turn[NodeFacts]) -> None:
         """Measure this node."""
         self.answer_in_job(turn, self._examine, self._node.clock.now())
 
-    @on(WaitsForKey)
-    def note_locked(self, message: WaitsForKey, _turn: Turn[None]) -> None:
-        """Remember why this manager does not answer."""
-        since = trio.current_time() - LOCKED_S_MAX
+    @handles(ReportManagerLocked)
+    def record_locked_manager(self, message: ReportManagerLocked, _turn: Turn[None]) -> None:
+        """Record that a manager is unresponsive because it is locked."""
+        since = trio.current_time() - LOCKED_NOTICE_TTL_S
         self._locked = {id: at for id, at in self._locked.items() if at > since}
-        if is_id(message.node_id) and (len(self._locked) < LOCKED_MAX or message.node_id in self._locked):
+        if is_id(message.node_id) and (len(self._locked) < LOCKED_NOTICES_MAX or message.node_id in self._locked):
             self._locked[message.node_id] = trio.current_time()
 
     async def _examine(self, received_at: Instant) -> NodeFacts:
-        async with self._turn:
-            machine = MachineFacts(disk_problem=f"it does not answer within {MACHINE_S_MAX:g} s")
+        async with self._measurement_lock:
+            machine = MachineFacts(disk_problem=f"the disk did not respond within {HOST_CHECK_TIMEOUT_S:g} s")
             reached: dict[str, str] = {}
             async with trio.open_nursery() as nursery:
                 for address in self._node.file.managers:
                     if address != self._node.file.advertise:
-                        nursery.start_soon(self._connect, address, reached)
-                with trio.move_on_after(MACHINE_S_MAX):
+                        nursery.start_soon(self._probe_manager, address, reached)
+                with trio.move_on_after(HOST_CHECK_TIMEOUT_S):
                     machine = await self._node.ports.check_machine(self._node.state)
             status = await self._read_status()
-        since = trio.current_time() - LOCKED_S_MAX
-        validity = validity_of(self._node.credentials.certificate_pem)
+        since = trio.current_time() - LOCKED_NOTICE_TTL_S
+        validity = parse_validity(self._node.credentials.certificate_pem)
         return NodeFacts(
             received_at=received_at,
             answered_at=self._node.clock.now(),
@@ -124,117 +128,122 @@ class Examiner(Actor):
             certificate_from=Instant(validity.not_before),
             certificate_until=Instant(validity.not_after),
             machine=machine,
-            managers=tuple([Reach(address, problem) for address, problem in sorted(reached.items())]),
+            managers=tuple([ManagerReachability(address, problem) for address, problem in sorted(reached.items())]),
             locked=tuple([one.node_id for one in status.members if self._locked.get(one.node_id, since) > since]),
         )
 
-    async def _connect(self, address: str, reached: dict[str, str]) -> None:
-        reached[address] = await self._node.ports.why_no_connection(address)
+    async def _probe_manager(self, address: str, results: dict[str, str]) -> None:
+        results[address] = await self._node.ports.probe_connection(address)
 
-    @on(TryWays)
-    def try_ways(self, request: TryWays, turn: Turn[WayFacts]) -> None:
-        self.answer_in_job(turn, self._try_ways, request)
+    @handles(ProbeConnectivity)
+    def probe_connectivity(self, request: ProbeConnectivity, turn: Turn[ConnectivityFacts]) -> None:
+        self.answer_in_job(turn, self._probe_connectivity, request)
 
-    async def _try_ways(self, request: TryWays) -> WayFacts:
+    async def _probe_connectivity(self, request: ProbeConnectivity) -> ConnectivityFacts:
+        # Probe over the routing mesh where possible. Other peers are probed through their tunnel and on a shared network.
         meshed = {
-            mesh_address(partner.number, request.me): partner.node_id
+            get_mesh_address(partner.number, request.me): partner.node_id
             for partner in request.partners
             if not partner.network and has_mesh_address(partner.number) and has_mesh_address(request.me)
         }
         rest = [partner for partner in request.partners if partner.node_id not in meshed.values()]
-        within = [partner.node_id for partner in rest if self._underlay.is_reached(partner.node_id)]
-        tunnelled = {self._underlay.address_of(id, ""): id for id in within}
-        async with self._turn:
-            sizes = await self._largest(meshed, SIZES)
-            inside = await self._largest(tunnelled, [size + VXLAN_HEADERS for size in SIZES])
-            unheard = await self._unheard(rest)
-        sizes.update({id: size - VXLAN_HEADERS for id, size in inside.items() if size})
-        unencrypted, stuck = self._underlay.unreached()
+        within = [partner.node_id for partner in rest if self._underlay.has_working_tunnel(partner.node_id)]
+        tunneled = {self._underlay.get_peer_address(id, ""): id for id in within}
+        async with self._measurement_lock:
+            sizes = await self._probe_packet_sizes(meshed, PROBE_SIZES_BYTES)
+            inside = await self._probe_packet_sizes(
+                tunneled, [size + VXLAN_OVERHEAD_BYTES for size in PROBE_SIZES_BYTES]
+            )
+            unheard = await self._find_unresponsive_peers(rest)
+        sizes.update({id: size - VXLAN_OVERHEAD_BYTES for id, size in inside.items() if size})
+        unencrypted, stuck = self._underlay.list_unreachable()
         asked = [partner.node_id for partner in request.partners]
-        return WayFacts(
+        return ConnectivityFacts(
             unencrypted=tuple([id for id in asked if id in unencrypted]),
             stuck=tuple([id for id in asked if id in stuck]),
             silent=(*[id for id, size in sizes.items() if not size], *unheard),
-            short=tuple([Short(id, size) for id, size in sizes.items() if 0 < size < max(SIZES)]),
+            short=tuple([PathSizeLimit(id, size) for id, size in sizes.items() if 0 < size < max(PROBE_SIZES_BYTES)]),
         )
 
-    async def _unheard(self, partners: Iterable[Partner]) -> list[NodeId]:
-        """The partners that do not answer on a network."""
+    async def _find_unresponsive_peers(self, peers: Iterable[ProbePeer]) -> list[NodeId]:
+        """Return the peers whose gateway does not respond on the network that they share with this node."""
         found: list[NodeId] = []
         on: defaultdict[int, dict[NodeNumber, NodeId]] = defaultdict(dict)
-        for partner in partners:
+        for partner in peers:
             if partner.network:
                 on[partner.network][partner.number] = partner.node_id
         for network, nodes in on.items():
-            answering = await self._node.ports.answering_gateways(network, nodes)
+            answering = await self._node.ports.probe_gateways(network, nodes)
             found += [id for number, id in nodes.items() if answering is not None and number not in answering]
         return found
 
-    async def _largest(self, addresses: Mapping[str, NodeId], sizes: Sequence[int]) -> dict[NodeId, int]:
-        """The largest packet that each node answers; 0: none."""
-        answered = await self._node.ports.largest_answered(addresses, sizes) if addresses else {}
+    async def _probe_packet_sizes(self, addresses: Mapping[str, NodeId], sizes: Sequence[int]) -> dict[NodeId, int]:
+        """Return the largest packet size to which each node replies, or 0 if it does not reply at all."""
+        answered = await self._node.ports.probe_packet_sizes(addresses, sizes) if addresses else {}
         return {addresses[address]: size for address, size in answered.items()}
 
-    @on(TryServices)
-    def try_services(self, request: TryServices, turn: Turn[ServiceFacts]) -> None:
-        """Use services as their clients do."""
-        self.answer_in_job(turn, self._try_services, request)
+    @handles(ProbeServices)
+    def probe_services(self, request: ProbeServices, turn: Turn[ServiceFacts]) -> None:
+        """Probe services the way that their clients would use them."""
+        self.answer_in_job(turn, self._probe_services, request)
 
-    async def _try_services(self, request: TryServices) -> ServiceFacts:
+    async def _probe_services(self, request: ProbeServices) -> ServiceFacts:
         ports = self._node.ports
 
-        async def door(asked: Door) -> str:
-            return await ports.why_no_connection(join_address(asked.host, asked.port))
+        async def probe_port(probe_endpoint: ProbeEndpoint) -> str:
+            return await ports.probe_connection(join_address(probe_endpoint.host, probe_endpoint.port))
 
-        async def name(asked: NameOnNetwork) -> str:
+        async def probe_name(probe_endpoint: ServiceDnsName) -> str:
             for executor in self._containers:
-                process, resolver = await executor.process_on(asked.network)
+                process, resolver = await executor.process_on(probe_endpoint.network)
                 if process:
-                    return await ports.why_not_found(process, resolver, asked.name)
+                    return await ports.probe_service(process, resolver, probe_endpoint.name)
             return ""
 
-        async def image(asked: str) -> str:
+        async def probe_image(probe_endpoint: str) -> str:
             for executor in self._containers:
-                return await executor.why_no_image(asked)
+                return await executor.why_no_image(probe_endpoint)
             return ""
 
-        async with self._turn:
+        async with self._measurement_lock:
             return ServiceFacts(
-                await ask_all(request.doors, door),
-                await ask_all(request.names, name),
-                await ask_all(request.images, image),
+                await map_concurrently(request.doors, probe_port),
+                await map_concurrently(request.names, probe_name),
+                await map_concurrently(request.images, probe_image),
             )
 
-    # --- for the leader --------------------------------------------------------------------------------------------
-    @on(RelayExamination)
+    # --- relaying for the leader -----------------------------------------------------------------------------------
+    @handles(RelayExamination)
     def relay(self, request: RelayExamination, turn: Turn[NodeFacts]) -> None:
-        """Have a node examined that is connected here."""
-        self._pass_on(turn, request.node_id, ExamineNode())
+        """Relay an examination request to a node that is connected to this manager."""
+        self._forward_to_node(turn, request.node_id, ExamineNode())
 
-    @on(RelayServices)
-    @on(RelayWays)
-    def relay_trial(self, request: RelayServices | RelayWays, turn: Turn[Any]) -> None:
-        """Have a node that is connected here use services, or try its ways."""
-        self._pass_on(turn, request.node_id, request.request)
+    @handles(RelayServiceProbe)
+    @handles(RelayConnectivityProbe)
+    def relay_probe(self, request: RelayServiceProbe | RelayConnectivityProbe, turn: Turn[Any]) -> None:
+        """Relay a service or connectivity probe to a node that is connected to this manager."""
+        self._forward_to_node(turn, request.node_id, request.request)
 
-    def _pass_on(self, turn: Turn[R], node_id: NodeId, request: Request[R]) -> None:
-        examiner = self._node.actor_of(node_id, ACTOR)
+    def _forward_to_node(self, turn: Turn[R], node_id: NodeId, request: Request[R]) -> None:
+        examiner = self._node.find_actor(node_id, EXAMINER_ACTOR_NAME)
         if examiner is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"node {node_id} is not connected to this manager")
 
-        self.answer_in_job(turn, partial(examiner.ask, request, timeout_s=NODE_S_MAX))
+        self.answer_in_job(turn, partial(examiner.ask, request, timeout_s=EXAMINATION_TIMEOUT_S))
 
 
-async def ask_all(asked: Iterable[T], ask: Callable[[T], Awaitable[R]], at_once: int = AT_ONCE) -> tuple[R, ...]:
-    """What `ask` returns for each, in order. So many calls are under way at a time."""
+async def map_concurrently(
+    asked: Iterable[T], function: Callable[[T], Awaitable[R]], concurrency: int = CONCURRENT_PROBES_MAX
+) -> tuple[R, ...]:
+    """Call `function` for each item, at most `concurrency` at a time, and return the results in order."""
     found: dict[int, R] = {}
-    places = trio.CapacityLimiter(at_once)
+    limiter = trio.CapacityLimiter(concurrency)
 
-    async def one(at: int, each: T) -> None:
-        async with places:
-            found[at] = await ask(each)
+    async def process_item(index: int, item: T) -> None:
+        async with limiter:
+            found[index] = await function(item)
 
     async with trio.open_nursery() as nursery:
-        for at, each in enumerate(asked):
-            nursery.start_soon(one, at, each)
-    return tuple([found[at] for at in sorted(found)])
+        for index, item in enumerate(asked):
+            nursery.start_soon(process_item, index, item)
+    return tuple([found[index] for index in sorted(found)])

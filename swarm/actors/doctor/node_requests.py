@@ -1,4 +1,4 @@
-"""Asks the examiners of nodes, over their own links or through the managers that they are connected to."""
+"""Sends requests to the examiners of nodes, either directly or through the manager that each node is connected to."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import TypeVar
 import trio
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.doctor.examiner import ACTOR, NODE_S_MAX
+from swarm.actors.doctor.examiner import EXAMINATION_TIMEOUT_S, EXAMINER_ACTOR_NAME
 from swarm.model.objects import Node
 from swarm.model.states import NodeState
-from swarm.model.versions import EXAMINATIONS
-from swarm.plan.doctor.facts import READY, Answer, NoAnswer, NodeFacts
-from swarm.plan.doctor.phrases import RESTART
+from swarm.model.versions import NODE_DIAGNOSTICS_VERSION
+from swarm.plan.doctor.facts import READY_STATE, ExaminationFailure, NodeFacts, TimedNodeFacts
+from swarm.plan.doctor.phrases import RESTART_COMMAND
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.ref import Ref
@@ -21,70 +21,79 @@ from swarm.wire.messages.doctor import ExamineNode, RelayExamination
 
 R = TypeVar("R")
 
-NODES_AT_ONCE = 50
-"""Nodes that are asked at the same time. A healthy one answers within a tenth of a second."""
-ANSWER_S_MAX = NODE_S_MAX + 3.0
-"""For the answer of a node, with its way."""
-RETURN_S = 5.0
-"""For a node whose connection has just ended. It connects again within a second or two, if it can."""
-AGAIN_S = 1.0
-"""Between two tries."""
-UPGRADE = f"swarm --version; {RESTART}"
-AWAY = (
-    "the machine, its daemon or its network is down. If it will not come back, remove it on a manager with "
+CONCURRENT_NODES_MAX = 50
+"""The number of nodes that are queried concurrently. A healthy node replies within 0.1 s."""
+REPLY_TIMEOUT_S = EXAMINATION_TIMEOUT_S + 3.0
+"""The timeout for a node's reply, including time in transit."""
+RECONNECT_WAIT_S = 5.0
+"""Seconds to wait for a node that has just disconnected. If it can, it reconnects within a second or two."""
+RETRY_DELAY_S = 1.0
+"""Seconds between attempts to examine a node."""
+UPGRADE_COMMAND = f"swarm --version; {RESTART_COMMAND}"
+NODE_DOWN_MESSAGE = (
+    "the host, its daemon or its network is down. If it will not come back, remove it on a manager with "
     "`swarm node rm --force NAME`"
 )
-_NOT_THERE = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
+_NOT_CONNECTED_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 
 
-async def examine(manager: ManagerContext, node: Node) -> Answer | NoAnswer:
-    """The node's facts, or why there are none. A node that changes its role or its manager is waited for."""
-    until = trio.current_time() + RETURN_S
+async def examine_node(manager: ManagerContext, node: Node) -> TimedNodeFacts | ExaminationFailure:
+    """Return the node's facts, or the reason why there are none. Retry briefly if the node is changing its role or its
+    manager.
+    """
+    until = trio.current_time() + RECONNECT_WAIT_S
     while True:
-        answer = await _examine(manager, node)
-        is_changing = answer.may_return if isinstance(answer, NoAnswer) else answer.facts.state != READY
+        answer = await _examine_once(manager, node)
+        is_changing = answer.may_return if isinstance(answer, ExaminationFailure) else answer.facts.state != READY_STATE
         if not is_changing or trio.current_time() >= until:
             return answer
-        await trio.sleep(AGAIN_S)
+        await trio.sleep(RETRY_DELAY_S)
         node = manager.view().node(node.id) or node
 
 
-async def _examine(manager: ManagerContext, node: Node) -> Answer | NoAnswer:
+async def _examine_once(manager: ManagerContext, node: Node) -> TimedNodeFacts | ExaminationFailure:
     if node.status.state is NodeState.DOWN:
-        return NoAnswer(AWAY)
+        return ExaminationFailure(NODE_DOWN_MESSAGE)
     if node.status.state is not NodeState.READY:
-        return NoAnswer(f"it is {node.status.state.name.lower()}", may_return=True)
-    if node.description.version < EXAMINATIONS:
-        return NoAnswer("", UPGRADE, is_old=True)
+        return ExaminationFailure(f"the node is {node.status.state.name.lower()}", may_return=True)
+    if node.description.version < NODE_DIAGNOSTICS_VERSION:
+        return ExaminationFailure("", UPGRADE_COMMAND, is_old=True)
     asked_at = manager.clock.now()
     try:
-        facts: NodeFacts = await ask(manager, node, ExamineNode(), RelayExamination(node.id))
+        facts: NodeFacts = await send_examiner_request(manager, node, ExamineNode(), RelayExamination(node.id))
     except SwarmError as error:
         if error.code is ErrorCode.INVALID:  # an earlier build of the same version
-            return NoAnswer("", UPGRADE, is_old=True)
-        return NoAnswer(f"it cannot be examined: {error.text}", may_return=error.code in _NOT_THERE)
-    return Answer(facts, asked_at, manager.clock.now())
+            return ExaminationFailure("", UPGRADE_COMMAND, is_old=True)
+        return ExaminationFailure(
+            f"the node cannot be examined: {error.text}", may_return=error.code in _NOT_CONNECTED_CODES
+        )
+    return TimedNodeFacts(facts, asked_at, manager.clock.now())
 
 
-async def ask(manager: ManagerContext, node: Node, request: Request[R], relayed: Request[R]) -> R:
-    """The answer to `request`. Managers to which the node is connected get `relayed`. Raises the `SwarmError` of the
-    node, or UNAVAILABLE."""
-    for ref, message in _ways_to(manager, node, request, relayed):
+async def send_examiner_request(
+    manager: ManagerContext, node: Node, request: Request[R], relay_request: Request[R]
+) -> R:
+    """Send `request` to the node's examiner and return the reply. If there is no direct link, send `relay_request` to the
+    other managers.
+
+    Raise the node's `SwarmError`, or UNAVAILABLE if no manager is connected to the node.
+    """
+    for ref, message in _iter_routes(manager, node, request, relay_request):
         try:
-            return await ref.ask(message, timeout_s=ANSWER_S_MAX)
+            return await ref.ask(message, timeout_s=REPLY_TIMEOUT_S)
         except SwarmError as error:
-            if error.code not in _NOT_THERE:
+            if error.code not in _NOT_CONNECTED_CODES:
                 raise
-    raise SwarmError(ErrorCode.UNAVAILABLE, "no manager is connected to it now")
+    raise SwarmError(ErrorCode.UNAVAILABLE, "no manager is currently connected to the node")
 
 
-def _ways_to(
-    manager: ManagerContext, node: Node, request: Request[R], relayed: Request[R]
+def _iter_routes(
+    manager: ManagerContext, node: Node, request: Request[R], relay_request: Request[R]
 ) -> Iterator[tuple[Ref, Request[R]]]:
-    """The node's own link, or else every manager that may have a link to it."""
-    own = manager.node.actor_of(node.id, ACTOR)
+    """Yield the direct link to the node if there is one, and otherwise each manager that may have a link to it."""
+    own = manager.node.find_actor(node.id, EXAMINER_ACTOR_NAME)
     if own is not None:
         yield own, request
         return
-    for other in manager.managers(ACTOR):
-        yield other, relayed
+    for other in manager.list_manager_actors(EXAMINER_ACTOR_NAME):
+        yield other, relay_request

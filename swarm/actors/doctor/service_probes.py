@@ -1,4 +1,4 @@
-"""Has the nodes use the services as their clients do: published ports, names, and images."""
+"""Has the nodes probe services as clients would: their published ports, DNS names and images."""
 
 from __future__ import annotations
 
@@ -10,130 +10,144 @@ import trio
 from attrs import frozen
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.doctor.examiner import ask_all
-from swarm.actors.doctor.node_requests import NODES_AT_ONCE, ask
+from swarm.actors.doctor.examiner import map_concurrently
+from swarm.actors.doctor.node_requests import CONCURRENT_NODES_MAX, send_examiner_request
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.ids import Instant, NodeId
-from swarm.model.image import registry_of
+from swarm.model.image import get_registry_host
 from swarm.model.objects import Service, Task
-from swarm.model.published_ports import mesh_ports
+from swarm.model.published_ports import list_ingress_ports
 from swarm.model.specs import ContainerSpec
-from swarm.model.states import Protocol, TaskState
+from swarm.model.states import PortProtocol, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.doctor.facts import Answer, Door, Finding, NameOnNetwork, ServiceFacts
-from swarm.plan.doctor.node_findings import Examined
+from swarm.plan.doctor.facts import Finding, ProbeEndpoint, ServiceDnsName, ServiceFacts, TimedNodeFacts
+from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.doctor.service_findings import (
-    DOORS_MAX,
-    NAMES_MAX,
-    Entry,
-    PublishedPort,
-    RefusedTask,
-    Tried,
-    chosen,
-    doors,
-    refusal_findings,
-    refused_tasks,
-    service_findings,
-    transfer_doors,
+    PROBED_NAMES_MAX,
+    PROBED_PORTS_MAX,
+    IngressNode,
+    ProbedPort,
+    RejectedTask,
+    ServiceProbes,
+    check_rejected_tasks,
+    check_services,
+    find_rejected_tasks,
+    plan_port_probes,
+    plan_transfer_probes,
+    sample_by_seed,
 )
-from swarm.plan.networks.directory import address_of
+from swarm.plan.networks.directory import get_node_address
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.doctor import RelayServices, TryServices
+from swarm.wire.messages.doctor import ProbeServices, RelayServiceProbe
 
-SLICE = 200
-"""Services that are looked at between two pauses."""
-IMAGES_MAX = 5
-SETTLED_S = 3.0
-"""How long a task has run when its service counts. All nodes know its place by then."""
+SERVICES_PER_CHECKPOINT = 200
+"""The number of services scanned between checkpoints."""
+PROBED_IMAGES_MAX = 5
+PROBED_TASK_AGE_MIN_S = 3.0
+"""Seconds that a task must have been running before its service is probed. By then, all nodes know its address."""
 
 
 @frozen
-class Running:
-    """What can be used of the services that have running tasks."""
+class ProbeTargets:
+    """The ports, names and images to probe for services with running tasks, and the rejected tasks of each node."""
 
-    ports: dict[int, PublishedPort]
+    ports: dict[int, ProbedPort]
     names: dict[int, list[str]]
-    """By network number."""
+    """The service names on each network, by network number."""
     images: list[str]
-    refused: defaultdict[NodeId, list[RefusedTask]]
+    refused: defaultdict[NodeId, list[RejectedTask]]
 
 
 @frozen
-class Used:
-    """What was tried, and the problems."""
+class ServiceProbeSummary:
+    """The findings of the service probes, and the numbers of ports and names that were probed."""
 
     findings: Sequence[Finding]
     ports: int
     names: int
 
 
-async def used_services(
-    manager: ManagerContext, view: StoreView, examined: Sequence[Examined], seed: str, *, images: bool
-) -> Used:
-    """Have the nodes that answered use the services. A service that goes in the meantime is no problem of a node."""
-    running = await _running(view, manager.clock.now())
-    answered = [one for one in examined if isinstance(one.answer, Answer)]
-    everyone = [Entry(one.node.id, host) for one in answered if (host := address_of(one.node))]
-    with_mesh = {one.node.id for one in answered if MESH_PLUGIN in one.node.description.plugins}
-    ports = [int(port) for port in chosen([*map(str, running.ports)], seed, DOORS_MAX)]
-    to_try = doors([entry for entry in everyone if entry.node_id in with_mesh], ports, everyone)
-    transfers = transfer_doors(everyone, {one.node.id: one.node.description.images_port for one in answered})
-    found: dict[NodeId, Tried] = {}
-
-    async def use(one: Examined) -> None:
-        networks = one.answer.facts.machine.networks if isinstance(one.answer, Answer) else ()
-        known = [NameOnNetwork(number, name) for number in networks for name in running.names.get(number, ())]
-        by_text = {f"{each.network} {each.name}": each for each in known}
-        names = tuple([by_text[text] for text in chosen([*by_text], seed, NAMES_MAX)])
-        pulled = tuple(running.images) if images and "docker" in one.node.description.executors else ()
-        published, others = to_try.get(one.node.id, ()), transfers.get(one.node.id, ())
-        request = TryServices((*published, *others), names, pulled)
-        if request != TryServices():
-            with suppress(SwarmError):  # an older version, or it has just gone, which the next examination tells
-                facts: ServiceFacts = await ask(manager, one.node, request, RelayServices(one.node.id, request))
-                found[one.node.id] = Tried(published, names, pulled, facts, others)
-
-    await ask_all(answered, use, NODES_AT_ONCE)
-    findings = [
-        *refusal_findings(examined, running.refused),
-        *service_findings(examined, found, list(running.ports.values())),
+async def run_service_probes(
+    manager: ManagerContext, view: StoreView, examined: Sequence[ExaminedNode], seed: str, *, images: bool
+) -> ServiceProbeSummary:
+    """Have the nodes that replied probe the services. A service that is removed in the meantime is not blamed on a node."""
+    running = await _collect_probe_targets(view, manager.clock.now())
+    answered = [examined_node for examined_node in examined if isinstance(examined_node.answer, TimedNodeFacts)]
+    everyone = [
+        IngressNode(examined_node.node.id, host)
+        for examined_node in answered
+        if (host := get_node_address(examined_node.node))
     ]
-    tried: Iterable[Door] = (door for each in found.values() for door in each.doors)
-    return Used(findings, len({door.port for door in tried}), sum(len(each.names) for each in found.values()))
+    with_mesh = {
+        examined_node.node.id for examined_node in answered if MESH_PLUGIN in examined_node.node.description.plugins
+    }
+    ports = [int(port) for port in sample_by_seed([*map(str, running.ports)], seed, PROBED_PORTS_MAX)]
+    to_try = plan_port_probes([entry for entry in everyone if entry.node_id in with_mesh], ports, everyone)
+    transfers = plan_transfer_probes(
+        everyone, {examined_node.node.id: examined_node.node.description.images_port for examined_node in answered}
+    )
+    found: dict[NodeId, ServiceProbes] = {}
+
+    async def probe_from_node(examined_node: ExaminedNode) -> None:
+        networks = (
+            examined_node.answer.facts.machine.networks if isinstance(examined_node.answer, TimedNodeFacts) else ()
+        )
+        known = [ServiceDnsName(number, name) for number in networks for name in running.names.get(number, ())]
+        by_text = {f"{each.network} {each.name}": each for each in known}
+        names = tuple([by_text[text] for text in sample_by_seed([*by_text], seed, PROBED_NAMES_MAX)])
+        pulled = tuple(running.images) if images and "docker" in examined_node.node.description.executors else ()
+        published, others = to_try.get(examined_node.node.id, ()), transfers.get(examined_node.node.id, ())
+        request = ProbeServices((*published, *others), names, pulled)
+        if request != ProbeServices():
+            with suppress(SwarmError):  # an older version, or it just went away, which the next examination reports
+                facts: ServiceFacts = await send_examiner_request(
+                    manager, examined_node.node, request, RelayServiceProbe(examined_node.node.id, request)
+                )
+                found[examined_node.node.id] = ServiceProbes(published, names, pulled, facts, others)
+
+    await map_concurrently(answered, probe_from_node, CONCURRENT_NODES_MAX)
+    findings = [
+        *check_rejected_tasks(examined, running.refused),
+        *check_services(examined, found, list(running.ports.values())),
+    ]
+    tried: Iterable[ProbeEndpoint] = (door for each in found.values() for door in each.doors)
+    return ServiceProbeSummary(
+        findings, len({door.port for door in tried}), sum(len(each.names) for each in found.values())
+    )
 
 
-async def _running(view: StoreView, now: Instant) -> Running:
-    """Looks at all services, with pauses in which they may change."""
-    found = Running({}, {}, [], defaultdict(list))
+async def _collect_probe_targets(view: StoreView, now: Instant) -> ProbeTargets:
+    """Scan all services for probe targets. The services may change at each checkpoint."""
+    found = ProbeTargets({}, {}, [], defaultdict(list))
     registries: set[str] = set()
     for count, service in enumerate(list(view.services()), 1):
         tasks = view.tasks_of_service(service.id)
-        for node, refused in refused_tasks(tasks, service.spec.name, now).items():
+        for node, refused in find_rejected_tasks(tasks, service.spec.name, now).items():
             found.refused[node].append(refused)
-        if any(_is_settled(task, now) for task in tasks):
-            _add(view, service, found, registries)
-        if count % SLICE == 0:
+        if any(_is_old_enough_to_probe(task, now) for task in tasks):
+            _add_probe_targets(view, service, found, registries)
+        if count % SERVICES_PER_CHECKPOINT == 0:
             await trio.lowlevel.checkpoint()
     return found
 
 
-def _is_settled(task: Task, now: Instant) -> bool:
+def _is_old_enough_to_probe(task: Task, now: Instant) -> bool:
     status = task.status
-    return task.is_live and status.state is TaskState.RUNNING and now - status.running_at > SETTLED_S
+    return task.is_live and status.state is TaskState.RUNNING and now - status.running_at > PROBED_TASK_AGE_MIN_S
 
 
-def _add(view: StoreView, service: Service, found: Running, registries: set[str]) -> None:
+def _add_probe_targets(view: StoreView, service: Service, targets: ProbeTargets, registries: set[str]) -> None:
     spec = service.spec
-    for port in mesh_ports(spec):
-        if port.protocol is Protocol.TCP and port.published:
-            found.ports[port.published] = PublishedPort(spec.name, port.published, port.target)
+    for port in list_ingress_ports(spec):
+        if port.protocol is PortProtocol.TCP and port.published:
+            targets.ports[port.published] = ProbedPort(spec.name, port.published, port.target)
     for use in spec.task.networks:
-        network = view.networks.named(use.name)
+        network = view.networks.get_by_name(use.name)
         if network is not None:
-            found.names.setdefault(network.number, []).append(spec.name)
+            targets.names.setdefault(network.number, []).append(spec.name)
     runtime = spec.task.runtime
-    if isinstance(runtime, ContainerSpec) and len(found.images) < IMAGES_MAX:
-        registry = registry_of(runtime.image)
+    if isinstance(runtime, ContainerSpec) and len(targets.images) < PROBED_IMAGES_MAX:
+        registry = get_registry_host(runtime.image)
         if registry not in registries:
             registries.add(registry)
-            found.images.append(runtime.image)
+            targets.images.append(runtime.image)

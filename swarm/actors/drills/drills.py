@@ -1,7 +1,9 @@
-"""The actor `drills`, on every node: has this machine stand still for `swarm drill`, and measures what others' standstill does.
+"""Implements the `drills` actor, which runs on every node. It freezes this host for `swarm drill`, or measures the
+effect of freezing another.
 
-Whichever manager is asked, one that goes on runs the drill, since a machine that stands still measures nothing. It keeps the last
-reports in its memory. The machine goes on by itself, also if no manager is left.
+Whichever manager receives the request, the drill is run by one that is not frozen, since a frozen host cannot measure
+anything. That manager keeps the latest reports in memory. The frozen host resumes on its own, even if no manager is
+left.
 """
 
 from __future__ import annotations
@@ -12,189 +14,204 @@ from typing import TypeVar
 
 import trio
 
-from swarm.actors.agent.task_access import ListTasksHere
+from swarm.actors.agent.task_access import ListLocalTasks
 from swarm.actors.context import ManagerContext, NodeContext
-from swarm.actors.control.slices import in_slices
+from swarm.actors.control.slices import run_in_slices
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import NodeId, Version
 from swarm.model.objects import StoreObject
 from swarm.model.states import NodeState
-from swarm.plan.drills import Course, DrillReport, obstacles, why_no_quorum
-from swarm.plan.formatting import listed
-from swarm.runtime.actor import Actor, on
+from swarm.plan.drills import DrillReport, DrillTracker, describe_quorum_loss, list_drill_blockers
+from swarm.plan.formatting import format_list
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.turn import Turn
-from swarm.wire.messages.drills import GetDrill, StandStill, StartDrill
+from swarm.wire.messages.drills import FreezeNode, GetDrill, StartDrill
 
 R = TypeVar("R")
 
-SECONDS_MIN = 5.0
-SECONDS_MAX = 600.0
-ASK_S = 10.0
-SAMPLE_S = 0.1
-DECIDE_S = 30.0
-"""Longer than any election. A question that takes longer begins again, and the gap goes on."""
-BACK_S_MAX = 120.0
-"""How long the machine's return is waited for."""
-REPORTS_MAX = 20
+DRILL_DURATION_MIN_S = 5.0
+DRILL_DURATION_MAX_S = 600.0
+REQUEST_TIMEOUT_S = 10.0
+SAMPLE_INTERVAL_S = 0.1
+READ_BARRIER_TIMEOUT_S = 30.0
+"""The timeout for a read barrier, which is longer than any election. After a timeout the barrier is retried, and the
+measured gap continues.
+"""
+RECOVERY_TIMEOUT_S = 120.0
+"""Seconds to wait for the node to become ready again after it resumes."""
+STORED_REPORTS_MAX = 20
 
 
 class Drills(Actor):
-    """Serves `wire/messages/drills.py`."""
+    """The actor that serves the requests in `wire/messages/drills.py`."""
 
     def __init__(self, node: NodeContext, find_manager: Callable[[], ManagerContext | None]) -> None:
         self._node = node
         self._find_manager = find_manager
         self._reports: OrderedDict[str, DrillReport] = OrderedDict()
-        self._stands = trio.Lock()
-        """Held during each drill of this manager."""
+        self._drill_lock = trio.Lock()
+        """The lock that is held while this manager runs a drill."""
 
-    # --- the machine -------------------------------------------------------------------------------------------------
-    @on(StandStill)
-    def stand_still(self, request: StandStill, turn: Turn[None]) -> None:
-        """Stand still, or pass it on to a node that is connected here."""
-        self.answer_in_job(turn, self._stand_still, request)
+    # --- freezing a host ---------------------------------------------------------------------------------------------
+    @handles(FreezeNode)
+    def handle_freeze(self, request: FreezeNode, turn: Turn[None]) -> None:
+        """Freeze this host, or forward the request to a node that is connected to this manager."""
+        self.answer_in_job(turn, self._freeze, request)
 
-    async def _stand_still(self, request: StandStill) -> None:
+    async def _freeze(self, request: FreezeNode) -> None:
         if request.node_id == self._node.node_id:
-            agent = self._node.router.own("agent")
-            tasks = [] if agent is None else await agent.ask(ListTasksHere(), timeout_s=ASK_S)
+            agent = self._node.router.find_local_actor("agent")
+            tasks = [] if agent is None else await agent.ask(ListLocalTasks(), timeout_s=REQUEST_TIMEOUT_S)
             processes = [task.status.pid for _, task in tasks if task.status.pid]
-            self._node.ports.stand_still(processes, min(request.seconds, SECONDS_MAX))
+            self._node.ports.freeze_processes(processes, min(request.seconds, DRILL_DURATION_MAX_S))
             return
-        there = self._node.actor_of(request.node_id, "drills")
+        there = self._node.find_actor(request.node_id, "drills")
         if there is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"node {request.node_id} is not connected to this manager")
-        await there.ask(request, timeout_s=ASK_S)
+        await there.ask(request, timeout_s=REQUEST_TIMEOUT_S)
 
-    # --- the drill ---------------------------------------------------------------------------------------------------
-    @on(StartDrill)
+    # --- running a drill ---------------------------------------------------------------------------------------------
+    @handles(StartDrill)
     def start(self, request: StartDrill, turn: Turn[str]) -> None:
-        """Begin a drill, unless something is missing."""
-        self.answer_in_job(turn, self._start, request)
+        """Start a drill, unless the cluster is already degraded."""
+        self.answer_in_job(turn, self._start_drill, request)
 
-    async def _start(self, request: StartDrill) -> str:
-        manager = self._manager()
-        if not SECONDS_MIN <= request.seconds <= SECONDS_MAX:
-            text = f"a machine stands still for {SECONDS_MIN:g} to {SECONDS_MAX:g} s"
+    async def _start_drill(self, request: StartDrill) -> str:
+        manager = self._require_manager()
+        if not DRILL_DURATION_MIN_S <= request.seconds <= DRILL_DURATION_MAX_S:
+            text = f"a drill must last between {DRILL_DURATION_MIN_S:g} and {DRILL_DURATION_MAX_S:g} seconds"
             raise SwarmError(ErrorCode.INVALID, text)
+        # A manager cannot measure its own freeze, so hand the drill to another one.
         if request.node_id == self._node.node_id and not request.is_tried:
-            return await self._asked_others(manager, request)
-        view = await manager.store.ask(ReadBarrier(), timeout_s=ASK_S)
+            return await self._ask_other_managers(manager, request)
+        view = await manager.store.ask(ReadBarrier(), timeout_s=REQUEST_TIMEOUT_S)
         node = view.node(request.node_id)
         if node is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"there is no node {request.node_id}")
-        if why := why_no_quorum(view, node):
+        if why := describe_quorum_loss(view, node):
             raise SwarmError(ErrorCode.PRECONDITION, why)
-        if missing := obstacles(view):
-            text = f"no drill while something is missing already: {'; '.join(missing)}"
-            raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "swarm doctor says what helps"})
+        if missing := list_drill_blockers(view):
+            text = f"cannot start a drill while the cluster is already degraded: {'; '.join(missing)}"
+            raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "run `swarm doctor` for suggested fixes"})
         if not request.accepts_data_loss:
-            await self._refuse_data_loss(manager, view.dump(), view.version, node.id)
-        if self._stands.locked():
-            raise SwarmError(ErrorCode.PRECONDITION, "another drill is under way")
+            await self._check_no_data_loss(manager, view.dump(), view.version, node.id)
+        if self._drill_lock.locked():
+            raise SwarmError(ErrorCode.PRECONDITION, "another drill is in progress")
         if request.is_tried:
             return ""
-        async with self._stands:
-            await self._have_stand_still(manager, StandStill(request.node_id, request.seconds))
-            # The course begins with the state of now, not that of the checks.
-            id, course = self._node.entropy.new(), Course.of(view, request.node_id, trio.current_time())
-        self.job(self._follow, manager, id, course, request.seconds)
+        async with self._drill_lock:
+            await self._request_freeze(manager, FreezeNode(request.node_id, request.seconds))
+            # Take the baseline from the current state, not from the state at the time of the checks.
+            id, course = (
+                self._node.entropy.new(),
+                DrillTracker.start_tracking(view, request.node_id, trio.current_time()),
+            )
+        self.job(self._monitor_drill, manager, id, course, request.seconds)
         return id
 
-    async def _refuse_data_loss(
+    async def _check_no_data_loss(
         self, manager: ManagerContext, objects: Iterable[StoreObject], version: Version, node_id: NodeId
     ) -> None:
         """Raise PRECONDITION if losing the node would restart a service on older or empty data.
 
         The drill's length is ignored: the node may take longer to reconnect, and a failover is not undone when it does.
         """
-        from swarm.plan.what_if.predict import (  # it loads all planners, which a worker never needs
-            Happening,
-            foresee,
+        from swarm.plan.what_if.predict import (  # imported lazily: it loads all planners, which workers never need
+            WhatIfScenario,
+            predict_scenario,
         )
 
-        happening = Happening(lost=frozenset({node_id}))
-        forecast = await in_slices(foresee(objects, version, happening, manager.clock.now(), manager.entropy))
+        happening = WhatIfScenario(lost=frozenset({node_id}))
+        forecast = await run_in_slices(
+            predict_scenario(objects, version, happening, manager.clock.now(), manager.entropy)
+        )
         if losses := forecast.describe_data_loss():
-            hint = "drill another node, or add --accept-data-loss"
-            raise SwarmError(ErrorCode.PRECONDITION, f"the drill would lose data: {listed(losses)}", {"hint": hint})
+            hint = "run the drill on another node, or add --accept-data-loss"
+            raise SwarmError(
+                ErrorCode.PRECONDITION, f"the drill would lose data: {format_list(losses)}", {"hint": hint}
+            )
 
-    async def _have_stand_still(self, manager: ManagerContext, request: StandStill) -> None:
-        """Directly, or through the manager that the node is linked to."""
-        for there in (self.ref, *manager.managers("drills")):
+    async def _request_freeze(self, manager: ManagerContext, request: FreezeNode) -> None:
+        """Send the freeze request to the node, either directly or through the manager that it is connected to."""
+        for there in (self.ref, *manager.list_manager_actors("drills")):
             try:
-                return await there.ask(request, timeout_s=ASK_S)
+                return await there.ask(request, timeout_s=REQUEST_TIMEOUT_S)
             except SwarmError as error:
                 if error.code is not ErrorCode.NOT_FOUND:
                     raise
         raise SwarmError(ErrorCode.UNAVAILABLE, f"no manager is connected to node {request.node_id}")
 
-    async def _follow(self, manager: ManagerContext, id: str, course: Course, seconds: float) -> None:
-        """Look at the cluster until the machine is back."""
-        until = course.began + seconds
-        async with self._stands, trio.open_nursery() as nursery:
-            nursery.start_soon(self._measure_leader, manager, course)
+    async def _monitor_drill(self, manager: ManagerContext, id: str, tracker: DrillTracker, seconds: float) -> None:
+        """Sample the cluster's state until the frozen node is ready again, then store the final report."""
+        until = tracker.began + seconds
+        async with self._drill_lock, trio.open_nursery() as nursery:
+            nursery.start_soon(self._measure_leaderless_time, manager, tracker)
             while (now := trio.current_time()) < until:
-                course.observe(manager.view(), now)
-                self._keep(id, course.report(now))
-                await trio.sleep(SAMPLE_S)
-            course.end(now)
-            measured, back_s = course.report(now), None
-            while back_s is None and trio.current_time() < until + BACK_S_MAX:
-                await trio.sleep(SAMPLE_S)
-                node = manager.view().node(course.node_id)
+                tracker.observe(manager.view(), now)
+                self._store_report(id, tracker.report(now))
+                await trio.sleep(SAMPLE_INTERVAL_S)
+            tracker.end(now)
+            measured, back_s = tracker.report(now), None
+            while back_s is None and trio.current_time() < until + RECOVERY_TIMEOUT_S:
+                await trio.sleep(SAMPLE_INTERVAL_S)
+                node = manager.view().node(tracker.node_id)
                 if node is not None and node.status.state is NodeState.READY:
                     back_s = trio.current_time() - until
             nursery.cancel_scope.cancel()
-        self._keep(id, DrillReport(
-            measured.node, seconds, course.leaderless_s, measured.noticed_s, back_s, measured.services, True
+        self._store_report(id, DrillReport(
+            measured.node, seconds, tracker.leaderless_s, measured.noticed_s, back_s, measured.services, True
         ))  # fmt: skip
 
-    async def _measure_leader(self, manager: ManagerContext, course: Course) -> None:
-        """Ask for what only a leader with a majority can answer, again and again."""
+    async def _measure_leaderless_time(self, manager: ManagerContext, tracker: DrillTracker) -> None:
+        """Measure the longest leaderless period by repeating read barriers, which only a leader with a quorum can complete."""
         last = trio.current_time()
         while True:
             try:
-                await manager.store.ask(ReadBarrier(), timeout_s=DECIDE_S)
+                await manager.store.ask(ReadBarrier(), timeout_s=READ_BARRIER_TIMEOUT_S)
             except SwarmError:
                 pass
             else:
                 now = trio.current_time()
-                course.leaderless_s = max(course.leaderless_s, now - last - SAMPLE_S)
+                tracker.leaderless_s = max(tracker.leaderless_s, now - last - SAMPLE_INTERVAL_S)
                 last = now
-            await trio.sleep(SAMPLE_S)
+            await trio.sleep(SAMPLE_INTERVAL_S)
 
-    def _keep(self, id: str, report: DrillReport) -> None:
+    def _store_report(self, id: str, report: DrillReport) -> None:
         self._reports[id] = report
-        if len(self._reports) > REPORTS_MAX:
+        if len(self._reports) > STORED_REPORTS_MAX:
             self._reports.popitem(last=False)
 
-    @on(GetDrill)
-    def report(self, request: GetDrill, turn: Turn[DrillReport]) -> None:
-        """Say what was measured, here or by another manager."""
+    @handles(GetDrill)
+    def handle_get_drill(self, request: GetDrill, turn: Turn[DrillReport]) -> None:
+        """Reply with a drill's report, fetching it from another manager if necessary."""
         found = self._reports.get(request.id)
+        # Do not forward a request that another manager has already forwarded.
         if found is None and turn.caller.role == PeerRole.MANAGER.value:
-            raise SwarmError(ErrorCode.NOT_FOUND, "this manager knows no such drill")
-        self.answer_in_job(turn, self._report, request, found)
+            raise SwarmError(ErrorCode.NOT_FOUND, "this manager has no report for that drill")
+        self.answer_in_job(turn, self._find_report, request, found)
 
-    async def _report(self, request: GetDrill, found: DrillReport | None) -> DrillReport:
-        return found if found is not None else await self._asked_others(self._manager(), request)
+    async def _find_report(self, request: GetDrill, local_report: DrillReport | None) -> DrillReport:
+        return (
+            local_report
+            if local_report is not None
+            else await self._ask_other_managers(self._require_manager(), request)
+        )
 
-    async def _asked_others(self, manager: ManagerContext, request: Request[R]) -> R:
-        """The first answer of another manager."""
-        refusal = SwarmError(ErrorCode.PRECONDITION, "no other manager is there to measure it")
-        for other in manager.managers("drills"):
+    async def _ask_other_managers(self, manager: ManagerContext, request: Request[R]) -> R:
+        """Send the request to the other managers in turn, and return the first successful reply."""
+        refusal = SwarmError(ErrorCode.PRECONDITION, "no other manager is available to measure the drill")
+        for other in manager.list_manager_actors("drills"):
             try:
-                return await other.ask(request, timeout_s=ASK_S)
+                return await other.ask(request, timeout_s=REQUEST_TIMEOUT_S)
             except SwarmError as error:
                 refusal = error
         raise refusal
 
-    def _manager(self) -> ManagerContext:
+    def _require_manager(self) -> ManagerContext:
         manager = self._find_manager()
         if manager is None:
-            raise SwarmError(ErrorCode.UNAVAILABLE, "this manager is still starting: repeat the request in a moment")
+            raise SwarmError(ErrorCode.UNAVAILABLE, "this manager is still starting; try again in a moment")
         return manager

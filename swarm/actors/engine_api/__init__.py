@@ -1,2 +1,1 @@
-"""Docker's Engine API on a socket of this node. Requests about the cluster are answered here, others by the node's
-engine."""
+"""Serves the Docker Engine API on a local socket. Cluster requests are handled here, and all others by the node's engine."""

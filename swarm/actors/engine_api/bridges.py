@@ -1,5 +1,4 @@
-"""Finds the bridges of the cluster's networks on this node's engine, and shows the engine's answers with the cluster's
-names and ids."""
+"""Finds the bridges of cluster networks on this node's engine, and rewrites engine responses to use cluster names and IDs."""
 
 from __future__ import annotations
 
@@ -11,78 +10,88 @@ from urllib.parse import urlencode
 import trio
 from attrs import evolve
 
-from swarm.actors.engine_api.engine import EngineBackend, Got
-from swarm.docker_api.bridges import Bridge, Bridges, filters_for_engine
-from swarm.docker_api.filters import read_any_filters
+from swarm.actors.engine_api.engine import EngineBackend, EngineResponse
+from swarm.docker_api.bridges import Bridge, Bridges, translate_filters
+from swarm.docker_api.filters import parse_any_filters
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
-from swarm.http.values import Answer, Handler, HttpRequest, Response, json_of, json_response
-from swarm.model.addresses.subnets import BRIDGE_PREFIX
+from swarm.http.values import Handler, HandlerResult, HttpRequest, Response, json_response, parse_json_response
+from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX
 
-LEADER_S = 1.0
-"""Seconds to wait for the cluster. `docker ps` is of use while it has no leader, too."""
-_MARK = f'"{BRIDGE_PREFIX}'.encode()
-"""An answer without this text names no bridge."""
-_OURS = urlencode({"filters": json.dumps({"label": [LABEL_NETWORK_NUMBER]})})
+CLUSTER_TIMEOUT_S = 1.0
+"""Seconds to wait for the cluster. Kept short so that `docker ps` still works while there is no leader."""
+_BRIDGE_MARKER = f'"{BRIDGE_NAME_PREFIX}'.encode()
+"""A byte string that occurs in every response that mentions a bridge."""
+_BRIDGE_FILTER_QUERY = urlencode({"filters": json.dumps({"label": [LABEL_NETWORK_NUMBER]})})
 
 
 class BridgeFinder:
-    """`cluster` answers requests about its own networks."""
+    """A lookup of the engine's bridges for cluster networks. `cluster` handles requests about the cluster's networks."""
 
     def __init__(self, cluster: Handler, engine: EngineBackend) -> None:
         self._cluster = cluster
         self._engine = engine
-        self._last: Bridges = {}
-        """Those that were seen last, for events that come when they are gone."""
+        self._last_seen: Bridges = {}
+        """The most recently seen bridges, needed for events that arrive after a bridge is gone."""
 
-    async def all(self, request: HttpRequest) -> Bridges:
-        """The present bridges. `request` is the client's."""
-        found = {it["Name"]: it for it in await self._engine.get(f"/networks?{_OURS}") or ()}
-        ids = await self._ids(request, [it["Labels"][LABEL_NETWORK_NAME] for it in found.values()]) if found else {}
-        self._last = {name: _read(it, ids) for name, it in found.items()}
-        return self._last
+    async def list_bridges(self, request: HttpRequest) -> Bridges:
+        """Return the bridges that currently exist. `request` is the client's request."""
+        found = {it["Name"]: it for it in await self._engine.get_json(f"/networks?{_BRIDGE_FILTER_QUERY}") or ()}
+        ids = (
+            await self._fetch_network_ids(request, [it["Labels"][LABEL_NETWORK_NAME] for it in found.values()])
+            if found
+            else {}
+        )
+        self._last_seen = {name: _parse_bridge(it, ids) for name, it in found.items()}
+        return self._last_seen
 
-    async def _ids(self, request: HttpRequest, names: list[str]) -> dict[str, str]:
-        """The cluster's ids of these networks; none on a worker. Without a leader, those that were known last: then no
-        network is created."""
+    async def _fetch_network_ids(self, request: HttpRequest, names: list[str]) -> dict[str, str]:
+        """Return the cluster's IDs for these networks, or an empty mapping on a worker.
+
+        Without a leader, return the last known IDs. They are still valid, since no network can be created then.
+        """
         asked = evolve(request, method="GET", path="/networks", query={"filters": (json.dumps({"name": names}),)})
-        with trio.move_on_after(LEADER_S) as waiting:
+        with trio.move_on_after(CLUSTER_TIMEOUT_S) as waiting:
             ours = await self._cluster(asked)
         if waiting.cancelled_caught:
-            return {it.network: it.id for it in self._last.values()}
-        return {it["Name"]: it["Id"] for it in json_of(ours)} if isinstance(ours, Response) else {}
+            return {it.network: it.id for it in self._last_seen.values()}
+        return {it["Name"]: it["Id"] for it in parse_json_response(ours)} if isinstance(ours, Response) else {}
 
-    async def one(self, request: HttpRequest, who: str) -> Bridge | None:
-        """The bridge of the network that the client names."""
-        return next((it for it in (await self.all(request)).values() if it.is_meant(who)), None)
+    async def find_bridge(self, request: HttpRequest, name_or_id: str) -> Bridge | None:
+        """Return the bridge of the network that the client named, or None."""
+        return next((it for it in (await self.list_bridges(request)).values() if it.matches(name_or_id)), None)
 
-    async def translated(self, request: HttpRequest, change: Callable[[Any, Bridges], Any]) -> Answer:
-        """The engine's answer, changed by this function if it names bridges. It may take any time, as `docker ps -s`
-        does."""
-        got = await self._engine.ask("GET", await self.target(request), timeout_s=None)
-        if not isinstance(got, Got):
+    async def forward_translated(self, request: HttpRequest, transform: Callable[[Any, Bridges], Any]) -> HandlerResult:
+        """Forward a GET request to the engine, and apply `transform` to the response if it mentions a bridge.
+
+        There is no timeout, since requests such as `docker ps -s` can take arbitrarily long.
+        """
+        got = await self._engine.ask("GET", await self.translate_target(request), timeout_s=None)
+        if not isinstance(got, EngineResponse):
             return got
-        if got.status != 200 or _MARK not in got.body:
+        if got.status != 200 or _BRIDGE_MARKER not in got.body:
             return got.response
-        return json_response(change(got.value, await self.all(request)))
+        return json_response(transform(got.value, await self.list_bridges(request)))
 
-    async def target(self, request: HttpRequest) -> str:
-        """The request's target for the engine, with filters that it understands."""
-        filters = request.value("filters")
+    async def translate_target(self, request: HttpRequest) -> str:
+        """Return the request target for the engine, with network filters translated to bridge names."""
+        filters = request.get_query_value("filters")
         if "network" in filters:
-            known = filters_for_engine(read_any_filters(filters).values, await self.all(request))
+            known = translate_filters(parse_any_filters(filters).values, await self.list_bridges(request))
             query = {**request.query, "filters": (json.dumps(known),)}
             path = request.target.partition("?")[0]
             request = evolve(request, target=f"{path}?{urlencode(query, doseq=True)}")
-        return await self._engine.target(request)
+        return await self._engine.negotiate_target(request)
 
-    async def line(self, request: HttpRequest, line: bytes, change: Callable[[Any, Bridges], Any]) -> bytes:
-        """A line of JSON, changed if it names a bridge."""
-        if _MARK not in line:
+    async def translate_line(
+        self, request: HttpRequest, line: bytes, transform: Callable[[Any, Bridges], Any]
+    ) -> bytes:
+        """Return a line of JSON, with `transform` applied if it mentions a bridge."""
+        if _BRIDGE_MARKER not in line:
             return line
-        bridges = {**self._last, **await self.all(request)}
-        return json.dumps(change(json.loads(line), bridges), separators=(",", ":")).encode() + b"\n"
+        bridges = {**self._last_seen, **await self.list_bridges(request)}
+        return json.dumps(transform(json.loads(line), bridges), separators=(",", ":")).encode() + b"\n"
 
 
-def _read(found: dict[str, Any], ids: Mapping[str, str]) -> Bridge:
-    network, config = found["Labels"][LABEL_NETWORK_NAME], (found["IPAM"].get("Config") or [{}])[0]
-    return Bridge(found["Name"], network, ids.get(network, found["Id"]), config.get("Gateway", ""))
+def _parse_bridge(network_json: dict[str, Any], ids: Mapping[str, str]) -> Bridge:
+    network, config = network_json["Labels"][LABEL_NETWORK_NAME], (network_json["IPAM"].get("Config") or [{}])[0]
+    return Bridge(network_json["Name"], network, ids.get(network, network_json["Id"]), config.get("Gateway", ""))

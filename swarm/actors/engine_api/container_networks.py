@@ -1,8 +1,8 @@
-"""Containers on the cluster's networks: those that are connected by `docker run` and `docker network connect`, and all
-that clients list or inspect.
+"""Handles container requests that involve cluster networks: `docker run`, `docker network connect`, list and inspect.
 
-The engine knows a network of the cluster as a bridge with another name. This replaces the name in requests and answers.
-A container that is no task resolves services' names through the node, unless its request names other servers.
+The Docker Engine knows a cluster network as a bridge with a different name. These handlers translate the name in
+requests and responses. A standalone container resolves service names through the node, unless its request specifies
+other DNS servers.
 """
 
 from __future__ import annotations
@@ -17,108 +17,116 @@ from attrs import evolve
 
 from swarm.actors.engine_api.bridges import BridgeFinder
 from swarm.actors.engine_api.engine import EngineBackend
-from swarm.docker_api.bridges import Bridge, Bridges, container_of_cluster
-from swarm.http.values import Answer, Handler, HttpRequest, Refusal, Response, json_of
+from swarm.docker_api.bridges import Bridge, Bridges, translate_container
+from swarm.http.values import Handler, HandlerResult, HttpRejection, HttpRequest, Response, parse_json_response
 
-OF_ENGINE = frozenset({"", "default", "bridge", "host", "none"})
-"""Networks that every engine has."""
-CONNECTED_S = 10.0
-"""Seconds to wait for this node to be on an attachable network. Programs create one and use it at once."""
-CONNECTED_RETRY_S = 0.1
+BUILTIN_NETWORKS = frozenset({"", "default", "bridge", "host", "none"})
+"""The network names that every Docker Engine provides."""
+ATTACH_TIMEOUT_S = 10.0
+"""Seconds to wait for this node to join an attachable network, since clients often use one right after creating it."""
+ATTACH_POLL_INTERVAL_S = 0.1
 
 
-class Attached:
-    """Handlers for requests that name networks. `cluster` answers requests about its own networks."""
+class ContainerNetworkHandlers:
+    """Handlers for container requests that refer to networks. `cluster` handles requests about the cluster's networks."""
 
     def __init__(self, cluster: Handler, engine: EngineBackend) -> None:
         self._cluster = cluster
         self._engine = engine
         self._bridges = BridgeFinder(cluster, engine)
 
-    async def containers(self, request: HttpRequest) -> Answer:
-        """All containers of the engine that the filters let through."""
-        return await self._bridges.translated(
-            request, lambda found, bridges: [container_of_cluster(it, bridges) for it in found]
+    async def list_containers(self, request: HttpRequest) -> HandlerResult:
+        """List the engine's containers that match the filters, showing cluster network names instead of bridge names."""
+        return await self._bridges.forward_translated(
+            request, lambda found, bridges: [translate_container(it, bridges) for it in found]
         )
 
-    async def container(self, request: HttpRequest) -> Answer:
-        return await self._bridges.translated(request, container_of_cluster)
+    async def inspect_container(self, request: HttpRequest) -> HandlerResult:
+        return await self._bridges.forward_translated(request, translate_container)
 
-    async def usage(self, request: HttpRequest) -> Answer:
-        """What uses the engine's disk. It lists the containers, too."""
+    async def get_disk_usage(self, request: HttpRequest) -> HandlerResult:
+        """Return the engine's disk usage, translating the networks of the containers that it lists."""
 
-        def shown(found: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
-            return {**found, "Containers": [container_of_cluster(it, bridges) for it in found.get("Containers") or ()]}
+        def translate_disk_usage(usage_json: dict[str, Any], bridges: Bridges) -> dict[str, Any]:
+            return {
+                **usage_json,
+                "Containers": [translate_container(it, bridges) for it in usage_json.get("Containers") or ()],
+            }
 
-        return await self._bridges.translated(request, shown)
+        return await self._bridges.forward_translated(request, translate_disk_usage)
 
-    async def create_container(self, request: HttpRequest) -> Answer:
-        """Create a container, whose networks may be the cluster's."""
+    async def create_container(self, request: HttpRequest) -> HandlerResult:
+        """Create a container, replacing any cluster networks in the request with their bridges."""
         body = await request.body.read()
-        if isinstance(body, Refusal):
+        if isinstance(body, HttpRejection):
             return body
         try:
             config = json.loads(body)
         except (ValueError, RecursionError):
+            # Let the engine report the malformed body.
             return await self._engine.hand_over(request, body)
         bridges: dict[str, Bridge] = {}
-        for name in networks_of(config):
-            bridge = await self._bridge(request, name)
-            if isinstance(bridge, Refusal):
+        for name in list_requested_networks(config):
+            bridge = await self._resolve_bridge(request, name)
+            if isinstance(bridge, HttpRejection):
                 return bridge
             if bridge is not None:
                 bridges[name] = bridge
         return await self._engine.hand_over(
-            request, json.dumps(on_bridges(config, bridges)).encode() if bridges else body
+            request, json.dumps(substitute_bridges(config, bridges)).encode() if bridges else body
         )
 
-    async def change(self, request: HttpRequest) -> Answer:
-        """Connect a container to a network, or disconnect it."""
+    async def change_connection(self, request: HttpRequest) -> HandlerResult:
+        """Connect a container to a network, or disconnect it from one."""
         name = request.parameters["id"]
-        bridge = await self._bridge(request, name)
-        if isinstance(bridge, Refusal):
+        bridge = await self._resolve_bridge(request, name)
+        if isinstance(bridge, HttpRejection):
             return bridge
         if bridge is not None:
             head, _, action = request.target.rpartition("/")
             request = evolve(request, target=f"{head.rpartition('/')[0]}/{bridge.name}/{action}")
         return await self._engine.hand_over(request)
 
-    async def _bridge(self, request: HttpRequest, name: str) -> Bridge | Refusal | None:
-        """The bridge of a network of the cluster. None for the engine's own networks."""
-        if name in OF_ENGINE or name.startswith("container:"):
+    async def _resolve_bridge(self, request: HttpRequest, name: str) -> Bridge | HttpRejection | None:
+        """Return the bridge for a cluster network, None for an engine network, or a refusal if this node is not attached."""
+        if name in BUILTIN_NETWORKS or name.startswith("container:"):
             return None
         ours = await self._cluster(evolve(request, method="GET", path=f"/networks/{quote(name, safe='')}", query={}))
-        shown = json_of(ours) if isinstance(ours, Response) else {}
-        give_up_at = trio.current_time() + (CONNECTED_S if shown.get("Attachable") else 0.0)
+        network = parse_json_response(ours) if isinstance(ours, Response) else {}
+        give_up_at = trio.current_time() + (ATTACH_TIMEOUT_S if network.get("Attachable") else 0.0)
         while True:
-            bridge = await self._bridges.one(request, shown.get("Id", name))
-            if bridge is not None or not shown:
+            bridge = await self._bridges.find_bridge(request, network.get("Id", name))
+            if bridge is not None or not network:
                 return bridge
             if trio.current_time() >= give_up_at:
                 break
-            await trio.sleep(CONNECTED_RETRY_S)
-        return Refusal(
+            await trio.sleep(ATTACH_POLL_INTERVAL_S)
+        return HttpRejection(
             409,
-            f"network {shown['Name']} is not connected to this node: no task on it runs here, and it was not made with "
-            "--attachable",
+            f"network {network['Name']} is not connected to this node: no task on this node uses the network, "
+            "and it was not created with --attachable",
         )
 
 
-def networks_of(config: Any) -> list[str]:
-    """The networks that a request for a container names, each once."""
+def list_requested_networks(config: Any) -> list[str]:
+    """Return the distinct network names in a container creation request."""
     if not isinstance(config, dict):
         return []
-    mode = _part(config, "HostConfig").get("NetworkMode") or ""
-    return list(dict.fromkeys([str(mode), *_part(_part(config, "NetworkingConfig"), "EndpointsConfig")]))
+    mode = _get_nested_object(config, "HostConfig").get("NetworkMode") or ""
+    return list(
+        dict.fromkeys(
+            [str(mode), *_get_nested_object(_get_nested_object(config, "NetworkingConfig"), "EndpointsConfig")]
+        )
+    )
 
 
-def on_bridges(config: dict[str, Any], bridges: Mapping[str, Bridge]) -> dict[str, Any]:
-    """The request with bridges in place of the cluster's networks. Other networks stay."""
-    host, networking = _part(config, "HostConfig"), _part(config, "NetworkingConfig")
+def substitute_bridges(config: dict[str, Any], bridges: Mapping[str, Bridge]) -> dict[str, Any]:
+    """Return the container creation request with cluster networks replaced by their bridges. Other networks are unchanged."""
+    host, networking = _get_nested_object(config, "HostConfig"), _get_nested_object(config, "NetworkingConfig")
     mode = host.get("NetworkMode") or ""
     endpoints = {
         bridges[name].name if name in bridges else name: endpoint
-        for name, endpoint in _part(networking, "EndpointsConfig").items()
+        for name, endpoint in _get_nested_object(networking, "EndpointsConfig").items()
     }
     servers = host.get("Dns") or [bridge.gateway for bridge in bridges.values()]
     return {
@@ -128,7 +136,7 @@ def on_bridges(config: dict[str, Any], bridges: Mapping[str, Bridge]) -> dict[st
     }
 
 
-def _part(config: Mapping[str, Any], key: str) -> dict[str, Any]:
-    """An object within the request; empty if it is missing or has a wrong type, which the engine reports."""
+def _get_nested_object(config: Mapping[str, Any], key: str) -> dict[str, Any]:
+    """Return a nested JSON object, or an empty one if it is missing or has the wrong type, which the engine will report."""
     found = config.get(key)
     return found if isinstance(found, dict) else {}

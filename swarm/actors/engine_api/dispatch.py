@@ -1,4 +1,4 @@
-"""Decides who answers a request: the cluster, the node's engine, or both."""
+"""Dispatches each Docker API request to the cluster, the node's engine, or both."""
 
 from __future__ import annotations
 
@@ -10,143 +10,155 @@ from urllib.parse import quote, unquote
 import trio
 from attrs import evolve
 
-from swarm.actors.engine_api.container_networks import Attached
+from swarm.actors.engine_api.container_networks import ContainerNetworkHandlers
 from swarm.actors.engine_api.engine import EngineBackend
-from swarm.actors.engine_api.handshake import Greetings
-from swarm.actors.engine_api.merged import Merged
-from swarm.actors.engine_api.refusals import refusal_of
-from swarm.actors.engine_api.versions import wrong_version
+from swarm.actors.engine_api.handshake import HandshakeHandlers
+from swarm.actors.engine_api.merged import MergedResponseHandlers
+from swarm.actors.engine_api.refusals import to_http_rejection
+from swarm.actors.engine_api.versions import check_api_version
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NUMBER
-from swarm.http.routes import NOT_FOUND, Found, Route, Routes
-from swarm.http.values import Answer, HttpRequest, ReadBody, Refusal, Response, Takeover, json_of, refusal_response
+from swarm.http.routes import NOT_FOUND, Route, RouteMatch, Routes
+from swarm.http.values import (
+    BufferedBody,
+    ConnectionTakeover,
+    HandlerResult,
+    HttpRejection,
+    HttpRequest,
+    Response,
+    parse_json_response,
+    rejection_to_response,
+)
 from swarm.ports.clock import Clock
-from swarm.runtime.errors import SwarmError, unwrapping_refusals
+from swarm.runtime.errors import SwarmError, unwrap_swarm_errors
 
 CLUSTER_PATHS = frozenset({"swarm", "nodes", "services", "tasks", "secrets", "configs"})
-"""First parts of the paths that are never sent to the engine."""
-OF_ENGINE = Refusal(404, "this network is the engine's")
+"""The first path segments of requests that are never sent to the engine."""
+ENGINE_NETWORK_REJECTION = HttpRejection(404, "this network belongs to the Docker Engine")
 
-Recorder: TypeAlias = Callable[[HttpRequest], Awaitable[HttpRequest | Refusal]]
-"""Records a request, and returns it with a body that is still readable."""
+RequestAuditor: TypeAlias = Callable[[HttpRequest], Awaitable[HttpRequest | HttpRejection]]
+"""A function that audits a request and returns it with its body still readable."""
 
 
-class Front:
-    """The handler of all requests. `job` runs a function until its scope is cancelled."""
+class ApiDispatcher:
+    """The entry point for all Docker API requests. `start_job` runs a function until the returned scope is canceled."""
 
-    def __init__(self, engine: EngineBackend, job: Callable[..., trio.CancelScope], clock: Clock) -> None:
+    def __init__(self, engine: EngineBackend, start_job: Callable[..., trio.CancelScope], clock: Clock) -> None:
         self._engine = engine
-        self._job = job
+        self._start_job = start_job
         self._clock = clock
 
-    def show(
+    def set_routes(
         self,
         routes: Iterable[Route],
-        state: Callable[[], str],
-        unknown: Refusal = NOT_FOUND,
-        own: Iterable[Route] = (),
-        elsewhere: Callable[[HttpRequest], Awaitable[Answer | None]] | None = None,
-        record: Recorder | None = None,
+        get_swarm_state: Callable[[], str],
+        unknown_route_response: HttpRejection = NOT_FOUND,
+        extra_routes: Iterable[Route] = (),
+        forward_remote: Callable[[HttpRequest], Awaitable[HandlerResult | None]] | None = None,
+        audit_request: RequestAuditor | None = None,
     ) -> None:
-        """Answer with these from now on.
+        """Install the routes and hooks that handle all later requests.
 
-        `routes` are the cluster's, and made for the first request. `unknown` answers its other paths. `state` is sent in the
-        header `Swarm`. `own` are paths that neither the cluster nor an engine has in Docker's API. `elsewhere` answers for
-        containers of other nodes. `record` puts requests for an engine into the audit log.
+        - `routes`: the cluster's routes, which are consumed on the first request.
+        - `get_swarm_state`: returns the value of the `Swarm` header.
+        - `unknown_route_response`: the response for cluster paths that have no route.
+        - `extra_routes`: routes that are not part of the Docker API.
+        - `forward_remote`: handles requests about containers on other nodes.
+        - `audit_request`: writes requests for an engine to the audit log.
         """
-        self._elsewhere = elsewhere
-        self._record = record
+        self._forward_remote = forward_remote
+        self._audit_request = audit_request
         engine = self._engine
-        self._greetings = Greetings(state, engine)
+        self._handshake = HandshakeHandlers(get_swarm_state, engine)
         self._cluster = cache(partial(Routes, routes))
-        self._unknown = unknown
-        attached = Attached(self._ask_unless_engines, engine)
-        merged = Merged(self._ask_unless_engines, engine, self._job, self._clock)
-        self._shared = Routes(
+        self._unknown_route_response = unknown_route_response
+        attached = ContainerNetworkHandlers(self._dispatch_to_cluster_unless_shadowed, engine)
+        merged = MergedResponseHandlers(self._dispatch_to_cluster_unless_shadowed, engine, self._start_job, self._clock)
+        self._shared_routes = Routes(
             (
-                Route("GET", "/_ping", self._greetings.ping),
-                Route("GET", "/version", self._greetings.version),
-                Route("GET", "/info", merged.info),
-                Route("GET", "/events", merged.events),
-                Route("GET", "/networks", merged.networks),
-                Route("GET", "/networks/{id}", merged.network),
+                Route("GET", "/_ping", self._handshake.ping),
+                Route("GET", "/version", self._handshake.get_version),
+                Route("GET", "/info", merged.get_info),
+                Route("GET", "/events", merged.stream_events),
+                Route("GET", "/networks", merged.list_networks),
+                Route("GET", "/networks/{id}", merged.inspect_network),
                 Route("POST", "/networks/create", merged.create_network),
                 Route("POST", "/networks/prune", merged.prune_networks),
                 Route("DELETE", "/networks/{id}", merged.remove_network),
-                Route("POST", "/networks/{id}/connect", attached.change),
-                Route("POST", "/networks/{id}/disconnect", attached.change),
-                Route("GET", "/volumes", merged.volumes),
+                Route("POST", "/networks/{id}/connect", attached.change_connection),
+                Route("POST", "/networks/{id}/disconnect", attached.change_connection),
+                Route("GET", "/volumes", merged.list_volumes),
                 Route("POST", "/volumes/create", merged.create_volume),
-                *[Route(method, "/volumes/{name}", merged.volume) for method in ("GET", "PUT", "DELETE")],
+                *[Route(method, "/volumes/{name}", merged.handle_volume) for method in ("GET", "PUT", "DELETE")],
                 Route("POST", "/containers/create", attached.create_container),
-                Route("GET", "/containers/json", attached.containers),
-                Route("GET", "/containers/{id}/json", attached.container),
-                Route("GET", "/system/df", attached.usage),
-                *own,
+                Route("GET", "/containers/json", attached.list_containers),
+                Route("GET", "/containers/{id}/json", attached.inspect_container),
+                Route("GET", "/system/df", attached.get_disk_usage),
+                *extra_routes,
             )
         )
 
-    async def answer(self, request: HttpRequest) -> Answer:
-        """The answer to a client, with the headers that every answer has."""
-        return self.dressed(wrong_version(request.version) or await self.choose(request))
+    async def handle_request(self, request: HttpRequest) -> HandlerResult:
+        """Check the API version, dispatch the request, and add the common headers to the response."""
+        return self.add_common_headers(check_api_version(request.version) or await self.dispatch(request))
 
-    def dressed(self, answer: Answer) -> Answer:
-        """The answer with these headers."""
-        if isinstance(answer, Takeover):
-            return answer
-        response = refusal_response(answer) if isinstance(answer, Refusal) else answer
-        return response.with_headers(*self._greetings.headers)
+    def add_common_headers(self, result: HandlerResult) -> HandlerResult:
+        """Return the response with the headers that every response has. A hijacked connection is returned unchanged."""
+        if isinstance(result, ConnectionTakeover):
+            return result
+        response = rejection_to_response(result) if isinstance(result, HttpRejection) else result
+        return response.copy_with_headers(*self._handshake.headers)
 
-    async def choose(self, request: HttpRequest) -> Answer:
-        """The answer of whoever the request is for."""
+    async def dispatch(self, request: HttpRequest) -> HandlerResult:
+        """Send the request to the cluster, a remote engine, a shared handler or the local engine, and return the response."""
         if request.path.split("/")[1] in CLUSTER_PATHS:
-            return await self.ask_cluster(request)
-        if self._record is not None:
-            recorded = await self._record(request)
-            if isinstance(recorded, Refusal):
+            return await self.dispatch_to_cluster(request)
+        if self._audit_request is not None:
+            recorded = await self._audit_request(request)
+            if isinstance(recorded, HttpRejection):
                 return recorded
             request = recorded
-        if self._elsewhere is not None and (theirs := await self._elsewhere(request)) is not None:
+        if self._forward_remote is not None and (theirs := await self._forward_remote(request)) is not None:
             return theirs
-        found = self._shared.find(request)
-        if isinstance(found, Refusal):
-            body = request.body.data if isinstance(request.body, ReadBody) else None
+        found = self._shared_routes.find(request)
+        if isinstance(found, HttpRejection):
+            body = request.body.data if isinstance(request.body, BufferedBody) else None
             return await self._engine.hand_over(request, body)
-        return await _tried(found)
+        return await _call_handler(found)
 
-    async def ask_cluster(self, request: HttpRequest) -> Answer:
-        """The cluster's own answer."""
+    async def dispatch_to_cluster(self, request: HttpRequest) -> HandlerResult:
+        """Handle the request with the cluster's routes only."""
         found = self._cluster().find(request)
-        return self._unknown if isinstance(found, Refusal) else await _tried(found)
+        return self._unknown_route_response if isinstance(found, HttpRejection) else await _call_handler(found)
 
-    async def _ask_unless_engines(self, request: HttpRequest) -> Answer:
-        """The same, except that the cluster does not find a network if the engine has one with exactly the given name.
+    async def _dispatch_to_cluster_unless_shadowed(self, request: HttpRequest) -> HandlerResult:
+        """Handle the request like `dispatch_to_cluster`, but respond with 404 if an engine network has exactly the given name.
 
-        Clients may name a network by the beginning of its id. As in Docker, a complete name takes precedence: `docker network
-        rm db` removes the engine's network `db`, even if the id of one of the cluster's networks begins with `db`.
+        Clients may specify a network by an ID prefix. As in Docker, an exact name takes precedence: `docker network rm
+        db` removes the engine's network `db`, even if a cluster network's ID starts with `db`.
         """
         parts = request.path.split("/")
         names_one = request.method != "POST" and parts[1] == "networks" and len(parts) == 3
-        if names_one and await self._is_engines(unquote(parts[2]), request):
-            return OF_ENGINE
-        return await self.ask_cluster(request)
+        if names_one and await self._is_shadowed_by_engine(unquote(parts[2]), request):
+            return ENGINE_NETWORK_REJECTION
+        return await self.dispatch_to_cluster(request)
 
-    async def _is_engines(self, name: str, request: HttpRequest) -> bool:
+    async def _is_shadowed_by_engine(self, name: str, request: HttpRequest) -> bool:
         path = f"/networks/{quote(name, safe='')}"
-        ours = await self.ask_cluster(evolve(request, method="GET", path=path, query={}))
+        ours = await self.dispatch_to_cluster(evolve(request, method="GET", path=path, query={}))
         if isinstance(ours, Response):
-            shown = json_of(ours)
+            shown = parse_json_response(ours)
             if name == shown["Id"] or name.casefold() == shown["Name"].casefold():
                 return False
-        elif not isinstance(ours, Refusal) or ours.status != 400:  # 400: the beginning of several ids
+        elif not isinstance(ours, HttpRejection) or ours.status != 400:  # 400 means an ambiguous ID prefix
             return False
-        found = await self._engine.get(path)
+        found = await self._engine.get_json(path)
         return found is not None and found["Name"] == name and LABEL_NETWORK_NUMBER not in (found.get("Labels") or {})
 
 
-async def _tried(found: Found) -> Answer:
-    """The handler's answer, with the cluster's error as a status."""
+async def _call_handler(route_match: RouteMatch) -> HandlerResult:
+    """Call the route's handler, converting a `SwarmError` to an HTTP error response."""
     try:
-        with unwrapping_refusals():
-            return await found.handler(found.request)
+        with unwrap_swarm_errors():
+            return await route_match.handler(route_match.request)
     except SwarmError as error:
-        return refusal_of(error)
+        return to_http_rejection(error)

@@ -1,8 +1,8 @@
-"""The container engine behind the socket: requests single answers from it, and hands whole connections over to it.
+"""Talks to the Docker Engine behind the socket: sends it single requests, and hands entire connections over to it.
 
-After a connection was handed over, its bytes are copied in both directions without a limit, as attached terminals,
-builds and image archives require. The engine gets `Connection: close`, because the client's next request on the same
-connection may be one for the cluster.
+After a connection is handed over, its bytes are copied in both directions without limit, as attached terminals, builds
+and image archives require. The engine gets `Connection: close`, because the client's next request on the same
+connection may be for the cluster.
 """
 
 from __future__ import annotations
@@ -16,40 +16,43 @@ from typing import Any, TypeAlias
 import trio
 from attrs import evolve, field, frozen
 
-from swarm.actors.engine_api.versions import Version, read_version, version_text
-from swarm.http.client import BadAnswer, fetch, read
+from swarm.actors.engine_api.versions import ApiVersion, format_api_version, parse_api_version
+from swarm.http.client import HttpClientError, fetch, read_body
 from swarm.http.values import (
-    Answer,
     Body,
+    BufferedBody,
+    ConnectionTakeover,
     Handler,
+    HandlerResult,
     Headers,
     HijackedConnection,
+    HttpRejection,
     HttpRequest,
-    ReadBody,
-    Refusal,
     Response,
-    Takeover,
-    header,
+    get_header,
 )
 
 CHUNK_BYTES = 64 * 1024
-ASK_TIMEOUT_S = 10.0
-NO_ENGINE = Refusal(404, "not supported: no Docker Engine answers on this node")
-"""`docker inspect` tries other kinds of objects only after a 404, or a message with these first two words."""
-LOST = Refusal(503, "the Docker Engine of this node ended the connection")
+ENGINE_REQUEST_TIMEOUT_S = 10.0
+NO_ENGINE_REJECTION = HttpRejection(404, "not supported: no Docker Engine is responding on this node")
+"""The response when this node has no engine.
 
-HOP_HEADERS = ("connection", "content-length", "date", "transfer-encoding")
-"""Headers that belong to one connection. The server sets its own."""
-_ATTACHED = (b"101", b"200")
+`docker inspect` only tries other kinds of objects after a 404, or after a message that starts with "not supported".
+"""
+CONNECTION_LOST_REJECTION = HttpRejection(503, "the Docker Engine on this node closed the connection")
+
+HOP_BY_HOP_HEADERS = ("connection", "content-length", "date", "transfer-encoding")
+"""Hop-by-hop headers, which apply to a single connection. The server sets its own."""
+_EXEC_STARTED_HTTP_STATUSES = (b"101", b"200")
 """The statuses with which the engine starts an exec process, with and without an upgrade."""
 
-Dial: TypeAlias = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
-"""Connects to the engine; None when there is none, or it does not answer."""
+EngineDialer: TypeAlias = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
+"""A function that connects to the engine. It returns None if there is no engine or it does not respond."""
 
 
 @frozen
-class Got:
-    """A complete answer of the engine."""
+class EngineResponse:
+    """A fully read response from the Docker Engine."""
 
     status: int
     headers: Headers
@@ -57,30 +60,30 @@ class Got:
 
     @property
     def value(self) -> Any:
-        """The JSON value. None if the answer is not JSON."""
+        """The body parsed as JSON, or None if it is not JSON."""
         try:
             return json.loads(self.body)
         except ValueError:
             return None
 
-    def header(self, name: str) -> str:
-        """A header's value; empty when it is missing."""
-        return header(self.headers, name)
+    def get_header(self, name: str) -> str:
+        """Return a header's value, or "" if it is missing."""
+        return get_header(self.headers, name)
 
     @property
     def response(self) -> Response:
-        """The same for the client."""
-        kept = tuple((name, value) for name, value in self.headers if name.lower() not in HOP_HEADERS)
+        """The response to send to the client, without hop-by-hop headers."""
+        kept = tuple((name, value) for name, value in self.headers if name.lower() not in HOP_BY_HOP_HEADERS)
         return Response(self.status, kept, self.body)
 
 
 class EngineBackend:
-    """The engine that `dial` reaches."""
+    """An HTTP client and proxy for the Docker Engine that `dial` connects to."""
 
-    def __init__(self, dial: Dial) -> None:
+    def __init__(self, dial: EngineDialer) -> None:
         self._dial = dial
-        self.speaks: Version | None = None
-        """The newest version of the API that the engine supports, from its last answer."""
+        self.api_version: ApiVersion | None = None
+        """The newest API version that the engine supports, according to its last response."""
 
     async def ask(
         self,
@@ -88,117 +91,123 @@ class EngineBackend:
         target: str,
         headers: Headers = (),
         body: bytes | AsyncIterable[bytes] = b"",
-        timeout_s: float | None = ASK_TIMEOUT_S,
-    ) -> Got | Refusal:
-        """The complete answer to one request. `timeout_s` is None for no limit."""
+        timeout_s: float | None = ENGINE_REQUEST_TIMEOUT_S,
+    ) -> EngineResponse | HttpRejection:
+        """Send one request and read the whole response. A `timeout_s` of None disables the timeout."""
         with trio.move_on_after(math.inf if timeout_s is None else timeout_s):
             response = await self.open(method, target, headers, body)
-            if isinstance(response, Refusal):
+            if isinstance(response, HttpRejection):
                 return response
             try:
-                return Got(response.status, response.headers, await read(response))
-            except BadAnswer as error:
-                return Refusal(502, f"the Docker Engine of this node: {error}")
-        return Refusal(504, f"the Docker Engine of this node did not answer within {timeout_s:g} s")
+                return EngineResponse(response.status, response.headers, await read_body(response))
+            except HttpClientError as error:
+                return HttpRejection(502, f"cannot read the response of the Docker Engine on this node: {error}")
+        return HttpRejection(504, f"the Docker Engine on this node did not respond within {timeout_s:g} s")
 
-    async def get(self, target: str) -> Any:
-        """The JSON value at this target; None unless the engine has it."""
+    async def get_json(self, target: str) -> Any:
+        """Send a GET request and return the parsed JSON, or None unless the status is 200."""
         got = await self.ask("GET", target)
-        return got.value if isinstance(got, Got) and got.status == 200 else None
+        return got.value if isinstance(got, EngineResponse) and got.status == 200 else None
 
     async def open(
         self, method: str, target: str, headers: Headers = (), body: bytes | AsyncIterable[bytes] = b""
-    ) -> Response | Refusal:
-        """The answer to one request, with a body that is read as it arrives."""
+    ) -> Response | HttpRejection:
+        """Send one request and return the response, whose body is streamed as it arrives."""
         stream = await self._dial()
         if stream is None:
-            return NO_ENGINE
+            return NO_ENGINE_REJECTION
         try:
             response = await fetch(stream, method, target, headers, body)
-        except (BadAnswer, trio.BrokenResourceError):
-            return LOST
-        self.speaks = read_version(header(response.headers, "Api-Version")) or self.speaks
+        except (HttpClientError, trio.BrokenResourceError):
+            return CONNECTION_LOST_REJECTION
+        self.api_version = parse_api_version(get_header(response.headers, "Api-Version")) or self.api_version
         return response
 
-    async def target(self, request: HttpRequest) -> str:
-        """The request's target, in a version that the engine supports. Asks the engine for its newest one if that is
-        unknown."""
-        if self.speaks is None and request.version is not None:
+    async def negotiate_target(self, request: HttpRequest) -> str:
+        """Return the request target with an API version that the engine supports, pinging the engine if its version is
+        unknown.
+        """
+        if self.api_version is None and request.version is not None:
             await self.ask("GET", "/_ping")
-        return target_for_engine(request, self.speaks)
+        return clamp_target_version(request, self.api_version)
 
-    async def create(
-        self, request: HttpRequest, cluster: Handler, is_clusters: Callable[[dict[str, Any]], bool]
-    ) -> Answer:
-        """Have `cluster` create what is the cluster's, by the request's body, and the engine all else."""
+    async def route_create(
+        self, request: HttpRequest, cluster_handler: Handler, is_cluster_request: Callable[[dict[str, Any]], bool]
+    ) -> HandlerResult:
+        """Send a create request to `cluster_handler` if `is_cluster_request` accepts its JSON body, and to the engine
+        otherwise.
+        """
         body = await request.body.read()
-        if isinstance(body, Refusal):
+        if isinstance(body, HttpRejection):
             return body
         try:
             asked = json.loads(body or b"{}")
         except (ValueError, RecursionError):
-            asked = None  # the engine says what is wrong with it
-        if isinstance(asked, dict) and is_clusters(asked):
-            return await cluster(evolve(request, body=ReadBody(body)))
+            asked = None  # let the engine report the malformed body
+        if isinstance(asked, dict) and is_cluster_request(asked):
+            return await cluster_handler(evolve(request, body=BufferedBody(body)))
         return await self.hand_over(request, body)
 
-    async def hand_over(self, request: HttpRequest, body: bytes | None = None) -> Answer:
-        """Let the engine answer this request. `body` is the request's body if it was read already."""
-        await self.target(request)
+    async def hand_over(self, request: HttpRequest, body: bytes | None = None) -> HandlerResult:
+        """Hand the client's connection over to the engine. `body` is the request body if it has already been read."""
+        # Called only to learn the engine's API version, which the request head depends on.
+        await self.negotiate_target(request)
         stream = await self._dial()
         if stream is None:
-            return NO_ENGINE
+            return NO_ENGINE_REJECTION
 
-        async def run(client: HijackedConnection) -> None:
+        async def proxy_connection(client: HijackedConnection) -> None:
             async with stream:
                 with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-                    await stream.send_all(head_for_engine(request, self.speaks, body) + (body or b""))
-                    await _join(client, stream, both=_is_upgrade(request))
+                    await stream.send_all(build_request_head(request, self.api_version, body) + (body or b""))
+                    await _splice(client, stream, is_upgraded=_is_upgrade(request))
 
-        return Takeover(run)
+        return ConnectionTakeover(proxy_connection)
 
-    async def forward(self, request: HttpRequest, *, has_stdin: bool = False) -> Answer:
-        """Let the engine answer a request that was rebuilt here. Unlike `hand_over`, withhold what the client sends next.
+    async def forward(self, request: HttpRequest, *, has_stdin: bool = False) -> HandlerResult:
+        """Forward a rebuilt request to the engine. Unlike `hand_over`, discard any further bytes from the client.
 
-        With `has_stdin`, those bytes are the input of an exec process. They are copied only after the engine has accepted
-        the request, so that it can never parse them as another one.
+        With `has_stdin`, the further bytes are the input of an exec process and are forwarded too. Forwarding starts
+        only after the engine has accepted the request, so the engine can never parse them as another request.
         """
         body = await request.body.read()
-        if isinstance(body, Refusal):
+        if isinstance(body, HttpRejection):
             return body
-        await self.target(request)
+        await self.negotiate_target(request)
         stream = await self._dial()
         if stream is None:
-            return NO_ENGINE
+            return NO_ENGINE_REJECTION
 
-        async def run(client: HijackedConnection) -> None:
+        async def proxy_connection(client: HijackedConnection) -> None:
             async with stream:
                 with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-                    await stream.send_all(head_for_engine(request, self.speaks, body) + body)
-                    is_attached = has_stdin and await _relay_status(stream, client) in _ATTACHED
-                    source = client if is_attached else _Muted(client)
-                    await _join(source, stream, both=is_attached and _is_upgrade(request))
+                    await stream.send_all(build_request_head(request, self.api_version, body) + body)
+                    is_attached = (
+                        has_stdin and await _relay_response_status(stream, client) in _EXEC_STARTED_HTTP_STATUSES
+                    )
+                    source = client if is_attached else _InputDiscardingConnection(client)
+                    await _splice(source, stream, is_upgraded=is_attached and _is_upgrade(request))
 
-        return Takeover(run)
+        return ConnectionTakeover(proxy_connection)
 
-    async def upload(self, request: HttpRequest, archive: Body) -> Answer:
+    async def upload(self, request: HttpRequest, archive: Body) -> HandlerResult:
         """Send a rebuilt request with a tar archive as its body, in chunks that are framed here."""
 
         async def read_chunks() -> AsyncGenerator[bytes, None]:
             while part := await archive.receive():
-                if isinstance(part, Refusal):
-                    raise BadAnswer(part.text)
+                if isinstance(part, HttpRejection):
+                    raise HttpClientError(part.text)
                 yield part
 
         headers = (("Content-Type", "application/x-tar"),)
         async with aclosing(read_chunks()) as chunks:
-            got = await self.ask(request.method, await self.target(request), headers, chunks, timeout_s=None)
-        return got.response if isinstance(got, Got) else got
+            got = await self.ask(request.method, await self.negotiate_target(request), headers, chunks, timeout_s=None)
+        return got.response if isinstance(got, EngineResponse) else got
 
 
 @frozen
-class _Muted:
-    """A client's connection from which only the end of the input is passed on, since that ends the engine's streams."""
+class _InputDiscardingConnection:
+    """A client connection that discards all input except EOF. The engine needs the EOF to end its streams."""
 
     client: HijackedConnection
 
@@ -214,8 +223,8 @@ class _Muted:
         await self.client.send_eof()
 
 
-async def _relay_status(engine: trio.abc.HalfCloseableStream, client: HijackedConnection) -> bytes:
-    """Copy the beginning of the engine's answer to the client, and return its status code."""
+async def _relay_response_status(engine: trio.abc.HalfCloseableStream, client: HijackedConnection) -> bytes:
+    """Copy the start of the engine's response to the client, and return its status code."""
     start = b""
     while len(start) < len(b"HTTP/1.1 200") and (data := await engine.receive_some(CHUNK_BYTES)):
         start += data
@@ -223,22 +232,22 @@ async def _relay_status(engine: trio.abc.HalfCloseableStream, client: HijackedCo
     return start.partition(b" ")[2][:3]
 
 
-def target_for_engine(request: HttpRequest, speaks: Version | None) -> str:
-    """The request's target. A version that is newer than the engine's becomes the engine's."""
-    if request.version is None or speaks is None or request.version <= speaks:
+def clamp_target_version(request: HttpRequest, engine_version: ApiVersion | None) -> str:
+    """Return the request target, lowering its API version to the engine's if it is newer."""
+    if request.version is None or engine_version is None or request.version <= engine_version:
         return request.target
-    return request.target.replace(version_text(request.version), version_text(speaks), 1)
+    return request.target.replace(format_api_version(request.version), format_api_version(engine_version), 1)
 
 
-def head_for_engine(request: HttpRequest, speaks: Version | None, body: bytes | None = None) -> bytes:
-    """The request's head as the engine gets it. With `body`, its length is stated in place of the client's.
+def build_request_head(request: HttpRequest, engine_version: ApiVersion | None, body: bytes | None = None) -> bytes:
+    """Build the request line and headers to send to the engine. If `body` is given, its length replaces the client's.
 
-    The engine has to close the connection after its answer, also if it refuses an upgrade.
+    The engine is told to close the connection after its response, even if it refuses an upgrade.
     """
     dropped = {"connection"}
     if body is not None:
         dropped |= {"content-length", "transfer-encoding", "expect"}
-    lines = [f"{request.method} {target_for_engine(request, speaks)} HTTP/1.1"]
+    lines = [f"{request.method} {clamp_target_version(request, engine_version)} HTTP/1.1"]
     lines += [f"{name}: {value}" for name, value in request.headers if name.lower() not in dropped]
     lines.append("Connection: Upgrade, close" if _is_upgrade(request) else "Connection: close")
     if body is not None:
@@ -250,21 +259,24 @@ def _is_upgrade(request: HttpRequest) -> bool:
     return bool(request.header("Upgrade"))
 
 
-async def _join(client: HijackedConnection, engine: trio.abc.HalfCloseableStream, *, both: bool) -> None:
-    """Copy bytes in both directions, which end separately. When the engine ends its side, a plain answer is complete;
-    after an upgrade, the client may still send."""
+async def _splice(client: HijackedConnection, engine: trio.abc.HalfCloseableStream, *, is_upgraded: bool) -> None:
+    """Copy bytes in both directions, each of which ends independently.
+
+    A plain response is complete when the engine closes its side. After an upgrade (`is_upgraded`), the client may keep
+    sending.
+    """
     async with trio.open_nursery() as nursery:
 
-        async def down() -> None:
-            await _pump(engine, client)
-            if not both:
+        async def copy_to_client() -> None:
+            await _copy_until_eof(engine, client)
+            if not is_upgraded:
                 nursery.cancel_scope.cancel()
 
-        nursery.start_soon(down)
-        nursery.start_soon(_pump, client, engine)
+        nursery.start_soon(copy_to_client)
+        nursery.start_soon(_copy_until_eof, client, engine)
 
 
-async def _pump(
+async def _copy_until_eof(
     source: HijackedConnection | trio.abc.HalfCloseableStream, target: HijackedConnection | trio.abc.HalfCloseableStream
 ) -> None:
     with suppress(trio.BrokenResourceError, trio.ClosedResourceError):

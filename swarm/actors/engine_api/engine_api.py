@@ -1,12 +1,12 @@
-"""Serves Docker's Engine API on Unix sockets of this machine, for as long as its daemon runs.
+"""Serves the Docker Engine API on this host's Unix sockets for as long as the daemon runs.
 
-What answers changes when the machine creates, joins or leaves a cluster, and when a locked manager gets its key. The
-sockets and their connections stay, since clients keep a connection for many requests, and most of these are for the
-engine. Each request is answered by what is there when it arrives.
+The handlers change when the host creates, joins or leaves a cluster, and when a locked manager is unlocked. The sockets
+and their connections stay open, since clients reuse a connection for many requests, most of which are for the engine.
+Each request goes to the handlers that are current when it arrives.
 
-One socket is for programs of this machine, the other for containers that mount the engine's socket. Anyone who can open
-one of them can become root on this machine, as with the engine's own socket. Only the files' modes and groups protect
-them.
+One socket is for local programs, and the other for containers that mount the engine's socket. As with the engine's own
+socket, anyone who can open either of them can become root on this host. They are protected only by their file mode and
+group.
 """
 
 from __future__ import annotations
@@ -23,170 +23,186 @@ from attrs import evolve, frozen
 from swarm.actors.context import ManagerContext, NodeContext, NodePorts
 from swarm.actors.engine_api.audit import record_engine_request
 from swarm.actors.engine_api.cluster.client import ClusterClient, operator_login
-from swarm.actors.engine_api.dispatch import Front, Recorder
+from swarm.actors.engine_api.dispatch import ApiDispatcher, RequestAuditor
 from swarm.actors.engine_api.engine import EngineBackend
-from swarm.actors.engine_api.remote_containers import Elsewhere
-from swarm.actors.serving import Serving, Socket
+from swarm.actors.engine_api.remote_containers import RemoteContainers
+from swarm.actors.serving import HttpListeners, ServedSocket
 from swarm.ca.identity import PeerRole
 from swarm.http.routes import NOT_FOUND, Route
-from swarm.http.server import Server
-from swarm.http.values import Answer, HttpRequest, Refusal
+from swarm.http.server import HttpServer
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest
 from swarm.ports.network.net import DialError
-from swarm.ports.storage.paths import CONTAINERS_SOCKET, DOCKER_SOCKET_NAME, NO_SOCKET
+from swarm.ports.storage.paths import CONTAINERS_SOCKET, DOCKER_SOCKET_DISABLED, DOCKER_SOCKET_NAME
 from swarm.ports.storage.state_dir import StateDir
-from swarm.wire.local import find_login
+from swarm.wire.local import find_peer_login_name
 
 log = logging.getLogger(__name__)
 
 
 @frozen
-class SocketPlace:
-    """Where the API is served."""
+class SocketConfig:
+    """The path and access settings of a socket on which the API is served."""
 
     path: str
     group: str = ""
-    """Its members may open the socket too."""
+    """The Unix group whose members may also open the socket."""
     in_containers: bool = False
     """Whether the socket is for containers, which mount its directory."""
 
 
-def socket_of_programs(state: StateDir, chosen: str, group: str) -> tuple[SocketPlace, ...]:
-    """The socket for this machine's programs; none if that is turned off."""
-    if chosen == NO_SOCKET:
+def choose_host_socket(state: StateDir, configured_path: str, group: str) -> tuple[SocketConfig, ...]:
+    """Return the socket for local programs as a 1-tuple, or an empty tuple if it is disabled."""
+    if configured_path == DOCKER_SOCKET_DISABLED:
         return ()
-    return (SocketPlace(chosen or str(state.path(DOCKER_SOCKET_NAME)), group),)
+    return (SocketConfig(configured_path or str(state.path(DOCKER_SOCKET_NAME)), group),)
 
 
-class _LocalServer(Server):
-    """Notes who is behind each connection, for the audit log and the history of services."""
+class _UserTrackingHttpServer(HttpServer):
+    """An HTTP server that records the OS user behind each connection, for the audit log and service history."""
 
-    async def take(self, stream: trio.abc.HalfCloseableStream) -> None:
-        operator_login.set(find_login(stream.socket) if isinstance(stream, trio.SocketStream) else "")
-        await super().take(stream)
+    async def serve_connection(self, stream: trio.abc.HalfCloseableStream) -> None:
+        operator_login.set(find_peer_login_name(stream.socket) if isinstance(stream, trio.SocketStream) else "")
+        await super().serve_connection(stream)
 
 
 class DockerApi:
-    """The API of one daemon. `nursery` runs its connections."""
+    """The Docker API server of one daemon. Its connections run in `nursery`."""
 
     def __init__(self, ports: NodePorts, nursery: trio.Nursery) -> None:
         self._ports = ports
         self._nursery = nursery
         self.engine = EngineBackend(ports.dial_engine)
-        self._front = Front(self.engine, self._job, ports.clock)
-        self._serving = Serving(_LocalServer(self._front.answer), self._job, "Docker's API is not served")
-        self._sockets: dict[SocketPlace, Socket] = {}
+        self._dispatcher = ApiDispatcher(self.engine, self._start_job, ports.clock)
+        self._listeners = HttpListeners(
+            _UserTrackingHttpServer(self._dispatcher.handle_request), self._start_job, "Docker's API is not served"
+        )
+        self._sockets: dict[SocketConfig, ServedSocket] = {}
         self.cluster: ClusterClient
-        """Of the node that is or was served last."""
+        """The client of the node that is being served, or was served last."""
         self.changed = trio.Event()
-        """Set when something else answers, or the daemon ends. Then there is a new event."""
+        """Set when the handlers change or the daemon exits, and then replaced by a new event."""
 
-    async def show(
+    async def serve_routes(
         self,
-        places: Iterable[SocketPlace],
+        socket_configs: Iterable[SocketConfig],
         routes: Iterable[Route],
-        state: Callable[[], str],
-        unknown: Refusal = NOT_FOUND,
-        own: Iterable[Route] = (),
-        elsewhere: Callable[[HttpRequest], Awaitable[Answer | None]] | None = None,
-        record: Recorder | None = None,
+        get_swarm_state: Callable[[], str],
+        unknown_route_response: HttpRejection = NOT_FOUND,
+        extra_routes: Iterable[Route] = (),
+        forward_remote: Callable[[HttpRequest], Awaitable[HandlerResult | None]] | None = None,
+        audit_request: RequestAuditor | None = None,
     ) -> DialError | None:
-        """Answer with these routes from now on, at these places; see `Front`. Returns why the first place cannot be used;
-        it is tried again every few seconds."""
-        self._front.show(routes, state, unknown, own, elsewhere, record)
-        wanted = dict.fromkeys(places)
+        """Serve these routes on these sockets from now on. See `ApiDispatcher.set_routes` for the arguments.
+
+        Return the error if the first socket cannot be opened, in which case it is retried every few seconds.
+        """
+        self._dispatcher.set_routes(
+            routes, get_swarm_state, unknown_route_response, extra_routes, forward_remote, audit_request
+        )
+        wanted = dict.fromkeys(socket_configs)
         for place in self._sockets.keys() - wanted.keys():
-            await self._serving.close(self._sockets.pop(place))
+            await self._listeners.close(self._sockets.pop(place))
         for place in wanted:
             if place not in self._sockets:
-                self._sockets[place] = Socket(partial(self._open, place))
-                await self._serving.open(self._sockets[place])
-        self._report_change()
+                self._sockets[place] = ServedSocket(partial(self._open_socket, place))
+                await self._listeners.open(self._sockets[place])
+        self._notify_handlers_changed()
         return next((self._sockets[place].failure for place in wanted), None)
 
-    async def end(self) -> None:
-        """Close the sockets after the last answers."""
-        self._report_change()
-        await self._serving.end()
+    async def close(self) -> None:
+        """Close the sockets once the pending responses are sent."""
+        self._notify_handlers_changed()
+        await self._listeners.shut_down()
 
-    def _report_change(self) -> None:
+    def _notify_handlers_changed(self) -> None:
         self.changed.set()
         self.changed = trio.Event()
 
-    def _open(self, place: SocketPlace) -> Any:
-        if place.in_containers:
-            return self._ports.open_containers_socket(place.path)
-        return self._ports.open_docker_socket(place.path, place.group)
+    def _open_socket(self, config: SocketConfig) -> Any:
+        if config.in_containers:
+            return self._ports.open_containers_socket(config.path)
+        return self._ports.open_docker_socket(config.path, config.group)
 
-    def _job(self, function: Callable[..., Any], *args: Any) -> trio.CancelScope:
+    def _start_job(self, function: Callable[..., Any], *args: Any) -> trio.CancelScope:
         scope = trio.CancelScope()
-        self._nursery.start_soon(_within, scope, function, *args)
+        self._nursery.start_soon(_run_supervised, scope, function, *args)
         return scope
 
 
-async def _within(scope: trio.CancelScope, function: Callable[..., Any], *args: Any) -> None:
+async def _run_supervised(scope: trio.CancelScope, function: Callable[..., Any], *args: Any) -> None:
     with scope:
         try:
             await function(*args)
-        except Exception:  # this supervises connections: a bug in one of them does not end the daemon
-            log.exception("a job of Docker's API has failed")
+        except Exception:  # a bug in one connection must not crash the daemon
+            log.exception("a Docker API job failed")
 
 
 @asynccontextmanager
 async def open_docker_api(ports: NodePorts) -> AsyncGenerator[DockerApi, None]:
-    """The API of a daemon that runs as long as the context. It has no socket before `DockerApi.show`."""
+    """Run the Docker API server for the duration of the context. It has no sockets until `DockerApi.serve_routes` is
+    called.
+    """
     async with trio.open_nursery() as nursery:
         api = DockerApi(ports, nursery)
         yield api
-        await api.end()
+        await api.close()
         nursery.cancel_scope.cancel()
 
 
-async def show_cluster(
+async def serve_cluster_api(
     api: DockerApi,
     node: NodeContext,
     find_manager: Callable[[], ManagerContext | None],
-    continue_alone: Callable[[], None],
-    own: Sequence[Route] = (),
+    force_new_cluster: Callable[[], None],
+    extra_routes: Sequence[Route] = (),
 ) -> None:
-    """Serve the API of a node. If the path or its group was given with this start and cannot be used, raises `DialError`.
-    Otherwise the node runs without the API until it can be used. `own` are paths beside Docker's, such as `/metrics`."""
-    file = node.file
-    places = socket_of_programs(node.state, file.docker_socket, file.docker_group)
-    if places and file.serves_containers:
-        places += (SocketPlace(str(node.state.path(CONTAINERS_SOCKET)), in_containers=True),)
+    """Serve the Docker API for a node that is in a cluster. `extra_routes` holds routes such as `/metrics`.
 
-    def state() -> str:
+    Raises `DialError` if a socket path or group that was specified for this start is unusable. After any other failure,
+    the node runs without the API until the socket can be opened.
+    """
+    file = node.file
+    places = choose_host_socket(node.state, file.docker_socket, file.docker_group)
+    if places and file.serves_containers:
+        places += (SocketConfig(str(node.state.path(CONTAINERS_SOCKET)), in_containers=True),)
+
+    def get_swarm_state() -> str:
         return "active/manager" if node.router.me.role is PeerRole.MANAGER else "active/worker"
 
-    api.cluster = ClusterClient(node, find_manager, lambda: api.changed, lambda: api.cluster, continue_alone)
-    elsewhere = Elsewhere(api.cluster, api.engine)
+    api.cluster = ClusterClient(node, find_manager, lambda: api.changed, lambda: api.cluster, force_new_cluster)
+    elsewhere = RemoteContainers(api.cluster, api.engine)
     record = partial(record_engine_request, elsewhere, api.cluster)
-    failure = await api.show(
-        places, cluster_routes(api.cluster), state, own=own, elsewhere=elsewhere.answer, record=record
+    failure = await api.serve_routes(
+        places,
+        build_cluster_routes(api.cluster),
+        get_swarm_state,
+        extra_routes=extra_routes,
+        forward_remote=elsewhere.forward_request,
+        audit_request=record,
     )
     if failure is not None and (node.config.docker_socket or node.config.docker_group):
         # Forget the options of this start, so that a mistyped one does not make the next start fail too.
         path = "" if node.config.docker_socket else file.docker_socket
         group = "" if node.config.docker_group else file.docker_group
-        node.learn(evolve(file, docker_socket=path, docker_group=group))
+        node.save_best_effort(evolve(file, docker_socket=path, docker_group=group))
         raise failure
 
 
-def cluster_routes(cluster: ClusterClient) -> Iterator[Route]:
-    """The paths that the cluster answers. What their handlers need is loaded for the first request: most nodes never
+def build_cluster_routes(cluster: ClusterClient) -> Iterator[Route]:
+    """Yield the routes that the cluster handles. The handlers are imported on the first request, as most nodes never
     get one.
 
-    `/info`, `/networks` and `/events` are answered here for the cluster alone. `dispatch.py` adds the engine's part. A
-    handler may raise `SwarmError`, which becomes a status (`refusals.py`).
+    For `/info`, `/networks` and `/events`, these routes return only the cluster's part, and `dispatch.py` adds the
+    engine's. A handler may raise `SwarmError`, which `refusals.py` maps to an HTTP status.
     """
-    from swarm.actors.engine_api.cluster.csi_volumes import Volumes
-    from swarm.actors.engine_api.cluster.event_stream import events
-    from swarm.actors.engine_api.cluster.logs import Logs
-    from swarm.actors.engine_api.cluster.reads import Reads
-    from swarm.actors.engine_api.cluster.service_writes import ServiceWrites
-    from swarm.actors.engine_api.cluster.writes import Writes
+    from swarm.actors.engine_api.cluster.csi_volumes import CsiVolumeHandlers
+    from swarm.actors.engine_api.cluster.event_stream import stream_events
+    from swarm.actors.engine_api.cluster.logs import LogHandlers
+    from swarm.actors.engine_api.cluster.reads import ReadHandlers
+    from swarm.actors.engine_api.cluster.service_writes import ServiceWriteHandlers
+    from swarm.actors.engine_api.cluster.writes import WriteHandlers
 
-    writes = ServiceWrites(cluster), Writes(cluster), Volumes(cluster)
-    for group in (Reads(cluster), *writes, Logs(cluster)):
+    writes = ServiceWriteHandlers(cluster), WriteHandlers(cluster), CsiVolumeHandlers(cluster)
+    for group in (ReadHandlers(cluster), *writes, LogHandlers(cluster)):
         yield from group.routes()
-    yield Route("GET", "/events", partial(events, cluster))
+    yield Route("GET", "/events", partial(stream_events, cluster))

@@ -1,4 +1,4 @@
-"""Answers clients' first questions: whether this is an engine, and which versions of the API it supports."""
+"""Handles `/_ping` and `/version`, with which clients detect an engine and negotiate the API version."""
 
 from __future__ import annotations
 
@@ -7,56 +7,68 @@ from typing import Any
 
 import swarm
 from swarm.actors.engine_api.engine import EngineBackend
-from swarm.actors.engine_api.versions import HIGHEST, LOWEST, Version, read_version, version_text
-from swarm.http.values import Answer, Headers, HttpRequest, Refusal, json_response, text_response
-from swarm.ports.system.machine import architecture
+from swarm.actors.engine_api.versions import (
+    API_VERSION_MAX,
+    API_VERSION_MIN,
+    ApiVersion,
+    format_api_version,
+    parse_api_version,
+)
+from swarm.http.values import HandlerResult, Headers, HttpRejection, HttpRequest, json_response, text_response
+from swarm.ports.system.machine import get_architecture
 
-PRODUCT = f"28.0.0+swarm{swarm.__version__}"
-"""The version that is reported without an engine. Programs compare it with Docker's, so it must not begin with 0."""
-MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
-"""Go's names of architectures."""
+PRODUCT_VERSION = f"28.0.0+swarm{swarm.__version__}"
+"""The version to report when there is no engine. Clients compare it with Docker versions, so it must not start with 0."""
+GO_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+"""Go's name for each CPU architecture."""
 PING_HEADERS = (("Cache-Control", "no-cache, no-store, must-revalidate"), ("Pragma", "no-cache"))
 
 
-class Greetings:
-    """Answers `/_ping` and `/version`, and knows the headers of every answer."""
+class HandshakeHandlers:
+    """The handlers for `/_ping` and `/version`, and the source of the headers that every response has."""
 
-    def __init__(self, state: Callable[[], str], engine: EngineBackend) -> None:
-        """`state` returns what `/_ping` reports about the cluster, such as `active/manager`."""
-        self._state = state
+    def __init__(self, get_swarm_state: Callable[[], str], engine: EngineBackend) -> None:
+        """Create the handlers. `get_swarm_state` returns the cluster state that `/_ping` reports, such as `active/manager`."""
+        self._get_swarm_state = get_swarm_state
         self._engine = engine
 
     @property
     def headers(self) -> Headers:
-        """The headers that every answer has."""
+        """The headers that every response has."""
         return (
-            ("Api-Version", version_text(self._offered)),
+            ("Api-Version", format_api_version(self._advertised_version)),
             ("Docker-Experimental", "false"),
             ("Ostype", "linux"),
-            ("Server", f"Docker/{PRODUCT} (linux)"),
+            ("Server", f"Docker/{PRODUCT_VERSION} (linux)"),
         )
 
     @property
-    def _offered(self) -> Version:
-        """The engine's version if it is lower, since clients use one version for everything."""
-        return min(HIGHEST, self._engine.speaks or HIGHEST)
+    def _advertised_version(self) -> ApiVersion:
+        """The API version to advertise: ours or the engine's, whichever is lower, since clients use one version for all
+        requests.
+        """
+        return min(API_VERSION_MAX, self._engine.api_version or API_VERSION_MAX)
 
-    async def ping(self, request: HttpRequest) -> Answer:
-        """Offer the highest version that both the cluster and the engine support."""
+    async def ping(self, request: HttpRequest) -> HandlerResult:
+        """Advertise the highest API version that both the cluster and the engine support."""
         asked = await self._engine.ask("GET", "/_ping")
-        builder = "" if isinstance(asked, Refusal) else asked.header("Builder-Version")
-        state = ("Swarm", self._state())
+        builder = "" if isinstance(asked, HttpRejection) else asked.get_header("Builder-Version")
+        state = ("Swarm", self._get_swarm_state())
         extra = (("Builder-Version", builder), state) if builder else (state,)
-        return text_response("OK").with_headers(*PING_HEADERS, *extra)
+        return text_response("OK").copy_with_headers(*PING_HEADERS, *extra)
 
-    async def version(self, request: HttpRequest) -> Answer:
-        """The engine's versions, limited to those that are served here."""
+    async def get_version(self, request: HttpRequest) -> HandlerResult:
+        """Return the engine's version information, with the API version range narrowed to what is served here."""
         asked = await self._engine.ask("GET", "/version")
-        about: dict[str, Any] = {} if isinstance(asked, Refusal) else asked.value or {}
-        about.setdefault("Version", PRODUCT)
+        about: dict[str, Any] = {} if isinstance(asked, HttpRejection) else asked.value or {}
+        about.setdefault("Version", PRODUCT_VERSION)
         about.setdefault("Os", "linux")
-        about.setdefault("Arch", MACHINES.get(architecture(), architecture()))
-        lowest = max(LOWEST, read_version(about.get("MinAPIVersion", "")) or LOWEST)
+        about.setdefault("Arch", GO_ARCHITECTURES.get(get_architecture(), get_architecture()))
+        lowest = max(API_VERSION_MIN, parse_api_version(about.get("MinAPIVersion", "")) or API_VERSION_MIN)
         return json_response(
-            {**about, "ApiVersion": version_text(self._offered), "MinAPIVersion": version_text(lowest)}
+            {
+                **about,
+                "ApiVersion": format_api_version(self._advertised_version),
+                "MinAPIVersion": format_api_version(lowest),
+            }
         )

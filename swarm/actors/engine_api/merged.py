@@ -1,8 +1,8 @@
-"""Answers that are merged from the cluster's and the engine's: `/info`, `/networks`, `/volumes` and `/events`.
+"""Merges the cluster's and the engine's responses for `/info`, `/networks`, `/volumes` and `/events`.
 
-The cluster's part is an ordinary answer of the routes, and the only one without an engine. The engine knows the
-cluster's networks as bridges with ids of their own. They are left out, and asking for one shows the cluster's network.
-Volumes that drivers make are the cluster's, all others the engine's.
+The cluster's part comes from its ordinary routes, and is the whole response if there is no engine. The engine knows
+cluster networks as bridges with their own IDs. These bridges are hidden, and a request for one returns the cluster
+network. CSI volumes belong to the cluster, and all other volumes to the engine.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ import trio
 from attrs import evolve
 
 from swarm.actors.engine_api.bridges import BridgeFinder
-from swarm.actors.engine_api.engine import NO_ENGINE, EngineBackend, Got
-from swarm.docker_api.bridges import event_of_cluster
-from swarm.docker_api.csi_volume_json import SPEC
-from swarm.docker_api.filters import read_any_filters
+from swarm.actors.engine_api.engine import NO_ENGINE_REJECTION, EngineBackend, EngineResponse
+from swarm.docker_api.bridges import translate_event
+from swarm.docker_api.csi_volume_json import CLUSTER_VOLUME_SPEC_KEY
+from swarm.docker_api.filters import parse_any_filters
 from swarm.executors.docker.cluster_networks.config import LABEL_NETWORK_NAME, LABEL_NETWORK_NUMBER
-from swarm.http.client import BadAnswer
+from swarm.http.client import HttpClientError
 from swarm.http.values import (
-    JSON_TYPE,
-    Answer,
+    JSON_CONTENT_TYPE,
+    BufferedBody,
     Handler,
+    HandlerResult,
+    HttpRejection,
     HttpRequest,
-    ReadBody,
-    Refusal,
     Response,
-    json_of,
     json_response,
+    parse_json_response,
 )
 from swarm.model.ids import is_id
 from swarm.ports.clock import Clock
@@ -41,260 +41,286 @@ from swarm.runtime.errors import SwarmError
 
 log = logging.getLogger(__name__)
 
-ABSENT = (404, 503)
-"""If the cluster answers with one of these, the engine is asked: there is no such object, or this node is not a
-manager."""
-EVENTS_RETRY_S = 1.0
-"""Seconds between two attempts to follow the cluster's events, on a machine that is not a manager."""
-SHOWN_OTHERWISE = ("id", "name", "driver", "scope")
-"""What a worker shows of the cluster's networks in another way than its engine."""
-EVENTS_AHEAD = 16
-"""Events that are buffered for a slow client. After that, their sources wait."""
-BRIDGES_IN_DANGER = Refusal(
+ENGINE_FALLBACK_HTTP_STATUSES = (404, 503)
+"""The HTTP statuses of a cluster response after which the request is sent to the engine instead: there is no such
+object, or this node is not a manager.
+"""
+EVENTS_RETRY_DELAY_S = 1.0
+"""Seconds between attempts to subscribe to cluster events while this node is not a manager."""
+TRANSLATED_NETWORK_FILTERS = ("id", "name", "driver", "scope")
+"""The network filters that a worker applies itself, because it reports these fields differently than its engine does."""
+EVENT_BUFFER_SIZE = 16
+"""The number of events buffered for a slow client before the sources are made to wait."""
+UNSAFE_PRUNE_FILTER_REJECTION = HttpRejection(
     400,
     "label!: this filter would also remove the bridges of the cluster's networks; prune without it, or remove networks "
     "by name",
 )
 
 
-class Merged:
-    """Handlers that ask both `cluster` and `engine`. `job` runs a function until its scope is cancelled."""
+class MergedResponseHandlers:
+    """Handlers that query both `cluster` and `engine`. `start_job` runs a function until the returned scope is canceled."""
 
     def __init__(
-        self, cluster: Handler, engine: EngineBackend, job: Callable[..., trio.CancelScope], clock: Clock
+        self, cluster: Handler, engine: EngineBackend, start_job: Callable[..., trio.CancelScope], clock: Clock
     ) -> None:
         self._cluster = cluster
         self._engine = engine
-        self._job = job
+        self._start_job = start_job
         self._bridges = BridgeFinder(cluster, engine)
         self._clock = clock
 
-    async def _ask_engine(self, request: HttpRequest) -> Got | Refusal:
-        return await self._engine.ask(request.method, await self._engine.target(request))
+    async def _query_engine(self, request: HttpRequest) -> EngineResponse | HttpRejection:
+        return await self._engine.ask(request.method, await self._engine.negotiate_target(request))
 
-    async def _ours_or_theirs(self, request: HttpRequest, body: bytes | None = None) -> Answer:
-        """The cluster's answer, or the engine's if the cluster has no such object. `body`: see `hand_over`."""
-        ours = await self._cluster(request if body is None else evolve(request, body=ReadBody(body)))
-        if not isinstance(ours, Refusal) or ours.status not in ABSENT:
+    async def _try_cluster_then_engine(self, request: HttpRequest, body: bytes | None = None) -> HandlerResult:
+        """Return the cluster's response, or the engine's if the cluster has no such object. For `body`, see `hand_over`."""
+        ours = await self._cluster(request if body is None else evolve(request, body=BufferedBody(body)))
+        if not isinstance(ours, HttpRejection) or ours.status not in ENGINE_FALLBACK_HTTP_STATUSES:
             return ours
         theirs = await self._engine.hand_over(request, body)
-        return ours if theirs is NO_ENGINE else theirs
+        return ours if theirs is NO_ENGINE_REJECTION else theirs
 
-    async def info(self, request: HttpRequest) -> Answer:
-        """The engine's answer, with the cluster's `Swarm` in its place."""
-        ours, theirs = await self._cluster(request), await self._ask_engine(request)
-        if not isinstance(theirs, Got) or theirs.status != 200:
+    async def get_info(self, request: HttpRequest) -> HandlerResult:
+        """Return the engine's `/info` response, with its `Swarm` section replaced by the cluster's."""
+        ours, theirs = await self._cluster(request), await self._query_engine(request)
+        if not isinstance(theirs, EngineResponse) or theirs.status != 200:
             return ours
         if not isinstance(ours, Response):
             return theirs.response
-        return json_response({**theirs.value, **json_of(ours)})
+        return json_response({**theirs.value, **parse_json_response(ours)})
 
     # --- networks --------------------------------------------------------------------------------------------------
-    async def networks(self, request: HttpRequest) -> Answer:
-        """The cluster's networks, then the engine's own."""
+    async def list_networks(self, request: HttpRequest) -> HandlerResult:
+        """List the cluster's networks, followed by the engine's own."""
         ours = await self._cluster(request)
-        if isinstance(ours, Refusal) and ours.status not in ABSENT:
+        if isinstance(ours, HttpRejection) and ours.status not in ENGINE_FALLBACK_HTTP_STATUSES:
             return ours
         if not isinstance(ours, Response):
-            return await self._networks_of_worker(request, ours)
-        theirs = await self._ask_engine(request)
-        if isinstance(theirs, Refusal):
-            return ours if theirs is NO_ENGINE else theirs
+            return await self._list_networks_on_worker(request, ours)
+        theirs = await self._query_engine(request)
+        if isinstance(theirs, HttpRejection):
+            return ours if theirs is NO_ENGINE_REJECTION else theirs
         if theirs.status != 200:
             return theirs.response
-        own = [network for network in theirs.value if not _labels(network).get(LABEL_NETWORK_NUMBER)]
-        return json_response([*json_of(ours), *own])
+        own = [network for network in theirs.value if not _get_labels(network).get(LABEL_NETWORK_NUMBER)]
+        return json_response([*parse_json_response(ours), *own])
 
-    async def _networks_of_worker(self, request: HttpRequest, ours: Answer) -> Answer:
-        """The engine's networks. It knows the cluster's by other names, so those are compared here."""
-        filters = read_any_filters(request.value("filters"))
+    async def _list_networks_on_worker(self, request: HttpRequest, cluster_result: HandlerResult) -> HandlerResult:
+        """List the engine's networks on a worker. Filters on translated fields are applied here, not by the engine."""
+        filters = parse_any_filters(request.get_query_value("filters"))
         others = {
-            key: dict.fromkeys(values, True) for key, values in filters.values.items() if key not in SHOWN_OTHERWISE
+            key: dict.fromkeys(values, True)
+            for key, values in filters.values.items()
+            if key not in TRANSLATED_NETWORK_FILTERS
         }
-        theirs = await self._ask_engine(_with_filters(request, others))
-        if isinstance(theirs, Refusal):
-            return ours if theirs is NO_ENGINE else theirs
+        theirs = await self._query_engine(_replace_filters(request, others))
+        if isinstance(theirs, HttpRejection):
+            return cluster_result if theirs is NO_ENGINE_REJECTION else theirs
         if theirs.status != 200:
             return theirs.response
         found = [
             it
-            for it in map(as_overlay, theirs.value)
-            if filters.match("id", it["Id"])
-            and filters.match("name", it["Name"])
-            and filters.some("driver", it.get("Driver", "").__eq__)
-            and filters.some("scope", it.get("Scope", "").__eq__)
+            for it in map(present_as_overlay, theirs.value)
+            if filters.matches_regex("id", it["Id"])
+            and filters.matches_regex("name", it["Name"])
+            and filters.matches_any("driver", it.get("Driver", "").__eq__)
+            and filters.matches_any("scope", it.get("Scope", "").__eq__)
         ]
         return json_response(found)
 
-    async def network(self, request: HttpRequest) -> Answer:
-        """A network of the cluster with its containers on this node, else one of the engine."""
+    async def inspect_network(self, request: HttpRequest) -> HandlerResult:
+        """Return a cluster network with its containers on this node, or else one of the engine's networks."""
         ours = await self._cluster(request)
         if isinstance(ours, Response):
-            return await self._with_containers(request, json_of(ours))
-        if not isinstance(ours, Refusal) or ours.status not in ABSENT:
+            return await self._add_local_containers(request, parse_json_response(ours))
+        if not isinstance(ours, HttpRejection) or ours.status not in ENGINE_FALLBACK_HTTP_STATUSES:
             return ours
-        bridge = await self._bridges.one(request, unquote(request.path.rpartition("/")[2]))
+        # The cluster does not know this name, but it may be the name or ID of a cluster network's bridge.
+        bridge = await self._bridges.find_bridge(request, unquote(request.path.rpartition("/")[2]))
         if bridge is None:
-            theirs = await self._ask_engine(request)
-            return (ours if theirs is NO_ENGINE else theirs) if isinstance(theirs, Refusal) else theirs.response
+            theirs = await self._query_engine(request)
+            return (
+                (ours if theirs is NO_ENGINE_REJECTION else theirs)
+                if isinstance(theirs, HttpRejection)
+                else theirs.response
+            )
         ours = await self._cluster(evolve(request, path=f"/networks/{quote(bridge.network, safe='')}"))
         if isinstance(ours, Response):
-            return await self._with_containers(request, json_of(ours))
+            return await self._add_local_containers(request, parse_json_response(ours))
+        # A worker cannot ask the cluster, so it describes the network from the bridge.
         theirs = await self._engine.ask("GET", f"/networks/{bridge.name}")
-        if not isinstance(theirs, Got):
+        if not isinstance(theirs, EngineResponse):
             return theirs
-        return json_response(as_overlay(theirs.value)) if theirs.status == 200 else theirs.response
+        return json_response(present_as_overlay(theirs.value)) if theirs.status == 200 else theirs.response
 
-    async def _with_containers(self, request: HttpRequest, network: dict[str, Any]) -> Answer:
-        bridge = await self._bridges.one(request, network["Id"])
-        if bridge is not None and (theirs := await self._engine.get(f"/networks/{bridge.name}")):
+    async def _add_local_containers(self, request: HttpRequest, network: dict[str, Any]) -> HandlerResult:
+        bridge = await self._bridges.find_bridge(request, network["Id"])
+        if bridge is not None and (theirs := await self._engine.get_json(f"/networks/{bridge.name}")):
             network["Containers"] = theirs["Containers"]
         return json_response(network)
 
-    async def create_network(self, request: HttpRequest) -> Answer:
-        """Overlay networks are the cluster's."""
-        return await self._engine.create(
+    async def create_network(self, request: HttpRequest) -> HandlerResult:
+        """Create an overlay or swarm-scoped network in the cluster, and any other network on the engine."""
+        return await self._engine.route_create(
             request, self._cluster, lambda asked: asked.get("Driver") == "overlay" or asked.get("Scope") == "swarm"
         )
 
-    async def remove_network(self, request: HttpRequest) -> Answer:
-        """Remove a network of the cluster, else one of the engine. Containers that are no tasks keep it."""
-        bridge = await self._bridges.one(request, unquote(request.path.rpartition("/")[2]))
-        if bridge is not None and (found := await self._engine.get(f"/networks/{bridge.name}")):
+    async def remove_network(self, request: HttpRequest) -> HandlerResult:
+        """Remove a cluster network, or else an engine network. Refuse if standalone containers are attached to it."""
+        bridge = await self._bridges.find_bridge(request, unquote(request.path.rpartition("/")[2]))
+        if bridge is not None and (found := await self._engine.get_json(f"/networks/{bridge.name}")):
             names = [it["Name"] for it in found["Containers"].values()]
             if guests := sorted(name for name in names if not is_id(name.rpartition(".")[2])):
                 text = f"network {bridge.network} id {bridge.id} has active endpoints: {', '.join(guests)}"
-                return Refusal(403, f"error while removing network: {text}")
-        return await self._ours_or_theirs(request)
+                return HttpRejection(403, f"error while removing network: {text}")
+        return await self._try_cluster_then_engine(request)
 
-    async def prune_networks(self, request: HttpRequest) -> Answer:
-        """Remove the unused networks of both, but not the bridges of the cluster's that are without tasks at the moment.
+    async def prune_networks(self, request: HttpRequest) -> HandlerResult:
+        """Prune unused cluster and engine networks, but keep the bridges of cluster networks that currently have no tasks.
 
-        An engine removes a network unless it has all labels of the filters `label!`. So one of the client's cannot be
-        combined with the one that spares our bridges.
+        The engine removes a network unless it has all the labels in the `label!` filters. A client's `label!` filter
+        therefore cannot be combined with the one that protects the bridges.
         """
-        filters = read_any_filters(request.value("filters")).values
+        filters = parse_any_filters(request.get_query_value("filters")).values
         wanted = {key: dict.fromkeys(values, True) for key, values in filters.items()}  # engines refuse mixed forms
-        bridges = await self._bridges.all(request)
+        bridges = await self._bridges.list_bridges(request)
         if not wanted.get("label!"):
             wanted["label!"] = {LABEL_NETWORK_NUMBER: True}
         elif bridges:
-            return BRIDGES_IN_DANGER
-        theirs = await self._ask_engine(_with_filters(request, wanted))
-        if isinstance(theirs, Got) and theirs.status != 200:
+            return UNSAFE_PRUNE_FILTER_REJECTION
+        theirs = await self._query_engine(_replace_filters(request, wanted))
+        if isinstance(theirs, EngineResponse) and theirs.status != 200:
             return theirs.response
         used = []
         for bridge in bridges.values():
-            found = await self._engine.get(f"/networks/{bridge.name}")
+            found = await self._engine.get_json(f"/networks/{bridge.name}")
             if found is None or found["Containers"]:
                 used.append(bridge.network)
         ours = await self._cluster(evolve(request, query={**request.query, "used": tuple(used)}))
         if not isinstance(ours, Response):
-            return theirs.response if isinstance(theirs, Got) else ours
-        removed = theirs.value.get("NetworksDeleted") or [] if isinstance(theirs, Got) else []
-        return json_response({"NetworksDeleted": [*json_of(ours)["NetworksDeleted"], *removed]})
+            return theirs.response if isinstance(theirs, EngineResponse) else ours
+        removed = theirs.value.get("NetworksDeleted") or [] if isinstance(theirs, EngineResponse) else []
+        return json_response({"NetworksDeleted": [*parse_json_response(ours)["NetworksDeleted"], *removed]})
 
     # --- volumes ---------------------------------------------------------------------------------------------------
-    async def volumes(self, request: HttpRequest) -> Answer:
-        """The engine's volumes, then the cluster's."""
+    async def list_volumes(self, request: HttpRequest) -> HandlerResult:
+        """List the engine's volumes, followed by the cluster's CSI volumes."""
         ours = await self._cluster(request)
-        theirs = await self._engine.ask("GET", await self._engine.target(request))
-        if not isinstance(theirs, Got):
-            return ours if theirs is NO_ENGINE else theirs
+        theirs = await self._engine.ask("GET", await self._engine.negotiate_target(request))
+        if not isinstance(theirs, EngineResponse):
+            return ours if theirs is NO_ENGINE_REJECTION else theirs
         if theirs.status != 200 or not isinstance(ours, Response):
             return theirs.response
         found: dict[str, Any] = theirs.value
-        return json_response({**found, "Volumes": [*(found.get("Volumes") or ()), *json_of(ours)["Volumes"]]})
+        return json_response(
+            {**found, "Volumes": [*(found.get("Volumes") or ()), *parse_json_response(ours)["Volumes"]]}
+        )
 
-    async def create_volume(self, request: HttpRequest) -> Answer:
-        """A volume of a driver has a specification of its own."""
-        return await self._engine.create(request, self._cluster, lambda asked: asked.get(SPEC) is not None)
+    async def create_volume(self, request: HttpRequest) -> HandlerResult:
+        """Create a CSI volume in the cluster if the request has a cluster volume spec, and otherwise a volume on the
+        engine.
+        """
+        return await self._engine.route_create(
+            request, self._cluster, lambda asked: asked.get(CLUSTER_VOLUME_SPEC_KEY) is not None
+        )
 
-    async def volume(self, request: HttpRequest) -> Answer:
-        """Show, change or remove one."""
+    async def handle_volume(self, request: HttpRequest) -> HandlerResult:
+        """Inspect, update or remove a volume, trying the cluster first and then the engine."""
         body = await request.body.read()
-        return body if isinstance(body, Refusal) else await self._ours_or_theirs(request, body)
+        return body if isinstance(body, HttpRejection) else await self._try_cluster_then_engine(request, body)
 
     # --- events ----------------------------------------------------------------------------------------------------
-    async def events(self, request: HttpRequest) -> Answer:
-        """The events of both in one stream, as they arrive. It lasts as long as the engine's. The cluster's part begins
-        when this machine becomes a manager, and ends when it is none."""
-        ours = await self._cluster(request)
-        theirs = await self._engine.open("GET", await self._bridges.target(request))
-        if isinstance(theirs, Refusal):
-            return theirs if isinstance(ours, Refusal) and theirs is not NO_ENGINE else ours
-        if theirs.status != 200 or (isinstance(ours, Refusal) and ours.status not in ABSENT):
-            return theirs
-        return Response(200, (("Content-Type", JSON_TYPE),), self._both(request, ours, theirs))
+    async def stream_events(self, request: HttpRequest) -> HandlerResult:
+        """Stream cluster and engine events as they arrive, for as long as the engine's stream lasts.
 
-    async def _both(self, request: HttpRequest, ours: Answer, theirs: Response) -> AsyncGenerator[bytes, None]:
-        """The lines of both, until the engine's end; with a time `until`, until both have ended.
-
-        Jobs read the answers, since a generator cannot own tasks: it may be abandoned between two parts.
+        Cluster events are included whenever this node is a manager.
         """
-        sender, receiver = trio.open_memory_channel[bytes | None](EVENTS_AHEAD)
-        scopes = [self._job(_send_last, theirs, sender), self._job(self._send_ours, request, ours, sender)]
-        left = 2 if "until" in request.query else 1
+        ours = await self._cluster(request)
+        theirs = await self._engine.open("GET", await self._bridges.translate_target(request))
+        if isinstance(theirs, HttpRejection):
+            return theirs if isinstance(ours, HttpRejection) and theirs is not NO_ENGINE_REJECTION else ours
+        if theirs.status != 200 or (
+            isinstance(ours, HttpRejection) and ours.status not in ENGINE_FALLBACK_HTTP_STATUSES
+        ):
+            return theirs
+        return Response(200, (("Content-Type", JSON_CONTENT_TYPE),), self._merge_event_streams(request, ours, theirs))
+
+    async def _merge_event_streams(
+        self, request: HttpRequest, cluster_result: HandlerResult, engine_response: Response
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield the lines of both streams until the engine's ends or, with an `until` parameter, until both have ended.
+
+        The streams are read by jobs because a generator cannot own tasks: it may be abandoned at any yield.
+        """
+        sender, receiver = trio.open_memory_channel[bytes | None](EVENT_BUFFER_SIZE)
+        scopes = [
+            self._start_job(_send_lines_and_end_marker, engine_response, sender),
+            self._start_job(self._send_cluster_events, request, cluster_result, sender),
+        ]
+        ends_awaited = 2 if "until" in request.query else 1
         try:
-            while left:
+            while ends_awaited:
                 line = await receiver.receive()
                 if line is None:
-                    left -= 1
+                    ends_awaited -= 1
                 else:
-                    yield await self._bridges.line(request, line, event_of_cluster)
+                    yield await self._bridges.translate_line(request, line, translate_event)
         finally:
             for scope in scopes:
                 scope.cancel()
 
-    async def _send_ours(
-        self, request: HttpRequest, ours: Answer, sender: trio.MemorySendChannel[bytes | None]
+    async def _send_cluster_events(
+        self, request: HttpRequest, cluster_result: HandlerResult, sender: trio.MemorySendChannel[bytes | None]
     ) -> None:
-        """Send the cluster's events whenever this machine is a manager."""
+        """Send cluster events whenever this node is a manager, resubscribing after each interruption."""
         while "until" not in request.query:
-            await _send_lines(ours, sender)
+            await _send_lines(cluster_result, sender)
             since = (str(self._clock.now()),)
-            await trio.sleep(EVENTS_RETRY_S)
-            ours = await self._cluster(evolve(request, query={**request.query, "since": since}))
-        await _send_last(ours, sender)
+            await trio.sleep(EVENTS_RETRY_DELAY_S)
+            cluster_result = await self._cluster(evolve(request, query={**request.query, "since": since}))
+        await _send_lines_and_end_marker(cluster_result, sender)
 
 
-async def _send_last(answer: Answer, sender: trio.MemorySendChannel[bytes | None]) -> None:
-    """Send the lines of a source's last answer, and None for its end."""
-    await _send_lines(answer, sender)
+async def _send_lines_and_end_marker(result: HandlerResult, sender: trio.MemorySendChannel[bytes | None]) -> None:
+    """Send the lines of a source's final response, followed by None to mark the end."""
+    await _send_lines(result, sender)
     await sender.send(None)
 
 
-async def _send_lines(answer: Answer, sender: trio.MemorySendChannel[bytes | None]) -> None:
-    """Send an answer's lines, each whole. A refusal has none."""
-    if not isinstance(answer, Response):
+async def _send_lines(result: HandlerResult, sender: trio.MemorySendChannel[bytes | None]) -> None:
+    """Send a response body as complete lines. A refusal sends nothing."""
+    if not isinstance(result, Response):
         return
     rest = b""
-    if isinstance(answer.body, bytes):
-        await sender.send(answer.body)
+    if isinstance(result.body, bytes):
+        await sender.send(result.body)
     else:
-        async with aclosing(answer.body) as parts:
+        async with aclosing(result.body) as parts:
             try:
                 async for part in parts:
                     *lines, rest = (rest + part).split(b"\n")
                     for line in lines:
                         await sender.send(line + b"\n")
-            except (BadAnswer, SwarmError) as error:
-                log.debug("a stream of events has ended: %s", error)
-            except Exception:  # this supervises the source: a bug in it ends the client's stream
-                log.exception("a stream of events has failed")
+            except (HttpClientError, SwarmError) as error:
+                log.debug("an event stream ended: %s", error)
+            except Exception:  # a bug in the source must only end the client's stream
+                log.exception("an event stream failed")
 
 
-def as_overlay(network: dict[str, Any]) -> dict[str, Any]:
-    """A network of the engine as a worker shows it, since it cannot ask the cluster. Portainer's agent finds its own
-    address by this scope."""
-    name = _labels(network).get(LABEL_NETWORK_NAME)
+def present_as_overlay(network: dict[str, Any]) -> dict[str, Any]:
+    """Present a cluster network's bridge as an overlay network. Used on workers, which cannot ask the cluster.
+
+    Portainer's agent relies on the `swarm` scope to find its own address.
+    """
+    name = _get_labels(network).get(LABEL_NETWORK_NAME)
     return {**network, "Name": name, "Scope": "swarm", "Driver": "overlay"} if name else network
 
 
-def _with_filters(request: HttpRequest, filters: dict[str, dict[str, bool]]) -> HttpRequest:
-    """The request for the engine, with these in place of its query."""
+def _replace_filters(request: HttpRequest, filters: dict[str, dict[str, bool]]) -> HttpRequest:
+    """Return the request with its query string replaced by these filters."""
     return evolve(request, target=f"{request.target.partition('?')[0]}?{urlencode({'filters': json.dumps(filters)})}")
 
 
-def _labels(network: dict[str, Any]) -> dict[str, str]:
+def _get_labels(network: dict[str, Any]) -> dict[str, str]:
     return network.get("Labels") or {}

@@ -1,7 +1,7 @@
-"""Turns the cluster's errors into the API's statuses. Pure.
+"""Maps cluster errors to Docker API status codes. Pure.
 
-Clients depend on the status, and some on the text: Ansible repeats an update if the refusal contains `update out of
-sequence`, and recognises a node that is not a manager by 503.
+Clients depend on the status, and some on the text. For example, Ansible retries an update if the error contains `update
+out of sequence`, and detects a node that is not a manager by status 503.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from swarm.http.values import Refusal
+from swarm.http.values import HttpRejection
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-OUT_OF_SEQUENCE = "update out of sequence"
-STATUSES = {
+OUT_OF_SEQUENCE_MESSAGE = "update out of sequence"
+HTTP_STATUS_BY_ERROR_CODE = {
     ErrorCode.INVALID: 400,
     ErrorCode.PRECONDITION: 400,
     ErrorCode.DENIED: 403,
@@ -25,14 +25,14 @@ STATUSES = {
     ErrorCode.ACTOR_DIED: 503,
     ErrorCode.MAILBOX_FULL: 503,
 }
-"""Every other error is 500."""
-NO_SWARM = Refusal(503, "This node is not part of a swarm")
-"""For a node that is to leave its cluster and has none."""
+"""The HTTP status for each error code. Any other error is a 500."""
+NO_SWARM_REJECTION = HttpRejection(503, "This node is not part of a swarm")
+"""The response when a node that is not in a cluster is asked to leave."""
 
 
 @contextmanager
-def in_words_of_docker(text: str, code: ErrorCode) -> Iterator[None]:
-    """Begins an error with this code with Docker's words for it, since programs look for them. Ours say what helps."""
+def prefix_docker_error(text: str, code: ErrorCode) -> Iterator[None]:
+    """Prefix any error that has this code with Docker's message, which clients match on. Our more helpful text follows it."""
     try:
         yield
     except SwarmError as error:
@@ -41,11 +41,11 @@ def in_words_of_docker(text: str, code: ErrorCode) -> Iterator[None]:
         raise SwarmError(code, f"{text}: {error.text}", error.details) from None
 
 
-def refusal_of(error: SwarmError) -> Refusal:
-    """The answer to a request that the cluster refused."""
+def to_http_rejection(error: SwarmError) -> HttpRejection:
+    """Convert a cluster error to an HTTP error response, appending its hint."""
     text = error.text
     if error.code is ErrorCode.OUT_OF_DATE:
-        text = f"{OUT_OF_SEQUENCE}: {text}"
+        text = f"{OUT_OF_SEQUENCE_MESSAGE}: {text}"
     if hint := error.details.get("hint"):
         text = f"{text}; {hint}"
-    return Refusal(STATUSES.get(error.code, 500), text)
+    return HttpRejection(HTTP_STATUS_BY_ERROR_CODE.get(error.code, 500), text)

@@ -1,8 +1,8 @@
-"""Lets Docker's clients on a manager reach the containers of other nodes: `docker exec`, `cp`, `top`, `logs`, `inspect`.
+"""Lets Docker clients on a manager reach containers on other nodes: `docker exec`, `cp`, `top`, `logs` and `inspect`.
 
-Their requests go to the engine of the container's node, through the connections that the nodes have. The container may also be
-called `web.2`, as for `swarm exec`. One of this node's own engine with the same name comes first. Names without a dot are left to
-others: `docker inspect web` shows the service.
+Requests are forwarded to the engine on the container's node over the existing connections between nodes. A container
+can also be specified by a task name such as `web.2`, as with `swarm exec`. A local container with the same name takes
+precedence. Names without a dot are not treated as task names, so `docker inspect web` still shows the service.
 """
 
 from __future__ import annotations
@@ -14,106 +14,111 @@ from urllib.parse import quote, unquote
 
 from attrs import define, evolve, field
 
-from swarm.actors.control.slices import in_slices
+from swarm.actors.control.slices import run_in_slices
 from swarm.actors.engine_api.cluster.client import ClusterClient
-from swarm.actors.engine_api.engine import EngineBackend, Got
-from swarm.actors.exec.exec import task_named
-from swarm.actors.exec.tunnel import dial_engine_of
-from swarm.http.values import Answer, HttpRequest, Refusal
+from swarm.actors.engine_api.engine import EngineBackend, EngineResponse
+from swarm.actors.exec.exec import resolve_exec_task
+from swarm.actors.exec.tunnel import dial_remote_engine
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.store.view import StoreView
-from swarm.plan.exec import runs
+from swarm.plan.exec import can_exec
 from swarm.plan.slices import Slices
 from swarm.runtime.errors import SwarmError
 
-READS = frozenset({"json", "top", "logs", "stats", "changes", "archive", "exec"})
-"""What clients may do with a container elsewhere: everything that does not decide about its life, which is the cluster's."""
-ID_MIN = 12
-"""Characters of a container's id that name it beyond doubt."""
-PROGRAMS_MAX = 1000
-"""Programs whose node is remembered, the latest ones. A client starts one right after it was made."""
-TASKS_PER_SLICE = 1000
+FORWARDED_OPERATIONS = frozenset({"json", "top", "logs", "stats", "changes", "archive", "exec"})
+"""The operations allowed on a remote container: everything except lifecycle changes, which the cluster controls."""
+ID_PREFIX_LENGTH_MIN = 12
+"""The minimum length of a container ID prefix that is considered unambiguous."""
+EXEC_INSTANCES_MAX = 1000
+"""The number of recent exec instances whose node is remembered. Clients start an instance right after creating it."""
+TASKS_SCANNED_PER_SLICE = 1000
 
 
 @define(eq=False)
-class Elsewhere:
-    """Finds the engine for a request about a container, or about a program in one."""
+class RemoteContainers:
+    """A router that sends requests about a task's container, or an exec instance in it, to the engine on the right node."""
 
     cluster: ClusterClient
     own: EngineBackend
     _backends: dict[NodeId, EngineBackend] = field(factory=dict)
     programs: OrderedDict[str, NodeId] = field(factory=OrderedDict)
-    """The nodes of the latest programs."""
+    """The node of each recent exec instance, by exec ID."""
 
-    async def answer(self, request: HttpRequest) -> Answer | None:
-        """The answer of another node's engine; None for a request that is not for one."""
+    async def forward_request(self, request: HttpRequest) -> HandlerResult | None:
+        """Forward a request about a task's container to its node's engine. Return None if the request is about anything
+        else.
+        """
         parts = request.path.split("/")
         if parts[1] == "exec" and len(parts) == 4 and (node_id := self.programs.get(parts[2])) is not None:
-            return await self.engine_of(node_id).hand_over(request)
-        if parts[1] != "containers" or len(parts) != 4 or parts[3] not in READS:
+            return await self.get_engine(node_id).hand_over(request)
+        if parts[1] != "containers" or len(parts) != 4 or parts[3] not in FORWARDED_OPERATIONS:
             return None
         name = unquote(parts[2])
-        task = await self.task(name)
+        task = await self.find_task(name)
         if task is None:
             return None
-        theirs = await self.own.ask("GET", f"/containers/{quote(name, safe='')}/json")
-        if isinstance(theirs, Got) and theirs.status != 404:
+        # A local container with this name takes precedence.
+        local = await self.own.ask("GET", f"/containers/{quote(name, safe='')}/json")
+        if isinstance(local, EngineResponse) and local.status != 404:
             return None
-        request = in_container(request, task)
+        request = retarget_request(request, task)
         if parts[3] != "exec":
-            return await self.engine_of(task.node_id).hand_over(request)
-        return await self.make_program(request, task.node_id)
+            return await self.get_engine(task.node_id).hand_over(request)
+        return await self.create_exec(request, task.node_id)
 
-    async def make_program(self, request: HttpRequest, node_id: NodeId) -> Answer:
-        """Have the node's engine prepare a program, and remember where that is."""
-        engine = self.engine_of(node_id)
+    async def create_exec(self, request: HttpRequest, node_id: NodeId) -> HandlerResult:
+        """Create an exec instance on the node's engine, and remember the node for the requests that follow."""
+        engine = self.get_engine(node_id)
         body = await request.body.read()
-        if isinstance(body, Refusal):
+        if isinstance(body, HttpRejection):
             return body
-        made = await engine.ask("POST", await engine.target(request), (("Content-Type", "application/json"),), body)
-        if isinstance(made, Refusal):
-            return made
-        if made.status < 300:
-            self.programs[json.loads(made.body)["Id"]] = node_id
-            if len(self.programs) > PROGRAMS_MAX:
+        response = await engine.ask(
+            "POST", await engine.negotiate_target(request), (("Content-Type", "application/json"),), body
+        )
+        if isinstance(response, HttpRejection):
+            return response
+        if response.status < 300:
+            self.programs[json.loads(response.body)["Id"]] = node_id
+            if len(self.programs) > EXEC_INSTANCES_MAX:
                 self.programs.popitem(last=False)
-        return made.response
+        return response.response
 
-    def engine_of(self, node_id: NodeId) -> EngineBackend:
-        """A node's engine."""
+    def get_engine(self, node_id: NodeId) -> EngineBackend:
+        """Return the backend for a node's Docker Engine."""
         node = self.cluster.node
         if node_id == node.node_id:
             return self.own
-        return self._backends.setdefault(node_id, EngineBackend(partial(dial_engine_of, node, node_id)))
+        return self._backends.setdefault(node_id, EngineBackend(partial(dial_remote_engine, node, node_id)))
 
-    async def task(self, name: str) -> Task | None:
-        """The task that the name means here; None on a worker, and for what is no container."""
+    async def find_task(self, name: str) -> Task | None:
+        """Return the running container task with this name or container ID. Return None if there is none, or on a worker."""
         manager = self.cluster.find_manager()
         if manager is None:
             return None
         view = manager.view()
-        found = await in_slices(_with_container(view, name))
+        found = await run_in_slices(_find_task_by_container_id(view, name))
         if found is None and "." in name:
             try:
-                found = task_named(view, name, manager.node_id)
+                found = resolve_exec_task(view, name, manager.node_id)
             except SwarmError:
                 return None
-        return found if found is not None and runs(found) and len(found.status.handle) == 64 else None
+        return found if found is not None and can_exec(found) and len(found.status.handle) == 64 else None
 
 
-def in_container(request: HttpRequest, task: Task) -> HttpRequest:
-    """The same request for the container of this task, by its whole id."""
+def retarget_request(request: HttpRequest, task: Task) -> HttpRequest:
+    """Return the request rewritten to address this task's container by its full ID."""
     place = f"/containers/{task.status.handle}/{request.path.rpartition('/')[2]}"
     return evolve(request, path=place, target=request.target.replace(request.path, place, 1))
 
 
-def _with_container(view: StoreView, name: str) -> Slices[Task | None]:
-    """The task whose container's id begins so."""
-    if len(name) >= ID_MIN and not set(name) - set("0123456789abcdef"):
+def _find_task_by_container_id(view: StoreView, name: str) -> Slices[Task | None]:
+    """Find the task whose container ID starts with `name`, scanning in slices."""
+    if len(name) >= ID_PREFIX_LENGTH_MIN and not set(name) - set("0123456789abcdef"):
         for number, task in enumerate(tuple(view.tasks()), 1):
             if task.status.handle.startswith(name):
                 return task
-            if number % TASKS_PER_SLICE == 0:
+            if number % TASKS_SCANNED_PER_SLICE == 0:
                 yield
     return None

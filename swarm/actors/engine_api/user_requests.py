@@ -1,9 +1,10 @@
-"""Rebuilds the requests that users without the admin role send to an engine. Pure.
+"""Rebuilds the requests that non-admin users send to an engine. Pure.
 
-The engine reads a request more liberally than any check here could. Go matches JSON keys without regard to case, with
-Unicode folding, and takes the last duplicate. It merges a form body into the query, and cleans up paths. So nothing of
-the client's request is forwarded. The known fields are parsed into values, the values are authorized, and a new path,
-query, header list and body are made from them. Unknown fields are dropped, as an older engine would drop them.
+The engine parses a request more liberally than any check here could. Go matches JSON keys case-insensitively, with
+Unicode folding, and takes the last duplicate. It also merges a form body into the query and normalizes paths. So no
+part of the client's request is forwarded as is. The known fields are parsed into values, the values are authorized, and
+a new path, query, header list and body are built from them. Unknown fields are dropped, as an older engine would drop
+them.
 """
 
 from __future__ import annotations
@@ -17,29 +18,29 @@ from urllib.parse import quote, urlencode
 
 from attrs import evolve
 
-from swarm.actors.engine_api.versions import version_text
-from swarm.docker_api.filters import read_any_filters
-from swarm.executors.exec import Program
-from swarm.http.values import JSON_TYPE, Headers, HttpRequest, ReadBody
-from swarm.model.text.quote import quoted
+from swarm.actors.engine_api.versions import format_api_version
+from swarm.docker_api.filters import parse_any_filters
+from swarm.executors.exec import ExecSpec
+from swarm.http.values import JSON_CONTENT_TYPE, BufferedBody, Headers, HttpRequest
+from swarm.model.text.quote import quote_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-Parser: TypeAlias = Callable[[Any], Any]
-"""Returns the value to send. Raises `ValueError`, whose text says what the field must be."""
+FieldParser: TypeAlias = Callable[[Any], Any]
+"""A function that returns the value to send, or raises `ValueError` with a description of what the field must be."""
 
 BODY_BYTES_MAX: Final = 1024 * 1024
-"""The longest JSON body. It holds a command line and its environment at most."""
-PS_ARGUMENTS: Final = ("", "-e", "-ef", "-A", "ax", "aux", "-aux", "auxww")
-"""The engine runs `ps` on the host with the client's arguments. Others could show the host's own processes."""
-_FALSE: Final = frozenset({"", "0", "no", "false", "none"})
+"""The maximum size of a JSON body, which holds at most a command line and its environment."""
+ALLOWED_PS_ARGUMENTS: Final = ("", "-e", "-ef", "-A", "ax", "aux", "-aux", "auxww")
+"""The allowed `ps` arguments. The engine runs `ps` on the host, so other arguments could expose the host's own processes."""
+_FALSE_VALUES: Final = frozenset({"", "0", "no", "false", "none"})
 
 
 # --- query parameters --------------------------------------------------------------------------------------------------
-def _parse_switch(text: str) -> str:
-    return "0" if text.strip().lower() in _FALSE else "1"
+def _parse_bool_parameter(text: str) -> str:
+    return "0" if text.strip().lower() in _FALSE_VALUES else "1"
 
 
-def _build_matcher(pattern: str, expected: str) -> Parser:
+def _make_pattern_parser(pattern: str, expected: str) -> FieldParser:
     def parse(text: str) -> str:
         if not re.fullmatch(pattern, text, re.ASCII):
             raise ValueError(expected)
@@ -49,37 +50,40 @@ def _build_matcher(pattern: str, expected: str) -> Parser:
 
 
 def _parse_ps_arguments(text: str) -> str:
-    if text not in PS_ARGUMENTS:
-        allowed = ", ".join(filter(None, PS_ARGUMENTS))
-        raise SwarmError(ErrorCode.DENIED, f"the ps options {quoted(text)} need an admin; others may use {allowed}")
+    if text not in ALLOWED_PS_ARGUMENTS:
+        allowed = ", ".join(filter(None, ALLOWED_PS_ARGUMENTS))
+        raise SwarmError(
+            ErrorCode.DENIED,
+            f"the ps options {quote_input(text)} require the admin role; other users may use {allowed}",
+        )
     return text
 
 
 def _parse_filters(text: str) -> str:
-    values = read_any_filters(text).values
+    values = parse_any_filters(text).values
     return json.dumps({key: dict.fromkeys(wanted, True) for key, wanted in values.items()})
 
 
-_parse_timestamp = _build_matcher(r"(-?[0-9]{1,19}(\.[0-9]{1,19})?)?", "a Unix timestamp")
-_parse_length = _build_matcher(r"[0-9]{1,5}", "a number")
-_QUERIES: Final[Mapping[str, Mapping[str, Parser]]] = {
-    "/containers/{id}/json": {"size": _parse_switch},
+_parse_timestamp = _make_pattern_parser(r"(-?[0-9]{1,19}(\.[0-9]{1,19})?)?", "a Unix timestamp")
+_parse_length = _make_pattern_parser(r"[0-9]{1,5}", "a number")
+_QUERY_PARSERS: Final[Mapping[str, Mapping[str, FieldParser]]] = {
+    "/containers/{id}/json": {"size": _parse_bool_parameter},
     "/containers/{id}/logs": {
-        **dict.fromkeys(("stdout", "stderr", "follow", "timestamps", "details"), _parse_switch),
+        **dict.fromkeys(("stdout", "stderr", "follow", "timestamps", "details"), _parse_bool_parameter),
         "since": _parse_timestamp,
         "until": _parse_timestamp,
-        "tail": _build_matcher(r"(all|-?[0-9]{1,18})?", "a number or all"),
+        "tail": _make_pattern_parser(r"(all|-?[0-9]{1,18})?", "a number or all"),
     },
     "/containers/{id}/top": {"ps_args": _parse_ps_arguments},
-    "/containers/{id}/stats": {"stream": _parse_switch, "one-shot": _parse_switch},
+    "/containers/{id}/stats": {"stream": _parse_bool_parameter, "one-shot": _parse_bool_parameter},
     "/containers/{id}/archive": {
-        "path": _build_matcher(r"[^\x00]{0,4096}", "a path"),
-        "noOverwriteDirNonDir": _parse_switch,
-        "copyUIDGID": _parse_switch,
+        "path": _make_pattern_parser(r"[^\x00]{0,4096}", "a path"),
+        "noOverwriteDirNonDir": _parse_bool_parameter,
+        "copyUIDGID": _parse_bool_parameter,
     },
     "/exec/{id}/resize": {"h": _parse_length, "w": _parse_length},
     "/images/json": {
-        **dict.fromkeys(("all", "digests", "shared-size", "manifests"), _parse_switch),
+        **dict.fromkeys(("all", "digests", "shared-size", "manifests"), _parse_bool_parameter),
         "filters": _parse_filters,
     },
 }
@@ -94,7 +98,7 @@ def _parse_bool(value: object) -> bool:
 
 
 def _parse_string(value: object) -> str:
-    # JSON can spell half a surrogate pair, which the engine would replace and the audit log could not store.
+    # JSON can encode a lone surrogate, which the engine would replace and the audit log could not store.
     if not isinstance(value, str) or value.encode(errors="replace").decode() != value:
         raise ValueError("a string")
     return value
@@ -112,44 +116,45 @@ def _parse_console_size(value: object) -> list[int]:
     return value
 
 
-EXEC_CREATE: Final[Mapping[str, Parser]] = {
+EXEC_CREATE_FIELDS: Final[Mapping[str, FieldParser]] = {
     **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr", "Tty", "Privileged"), _parse_bool),
     **dict.fromkeys(("User", "WorkingDir", "DetachKeys"), _parse_string),
     "Cmd": _parse_strings,
     "Env": _parse_strings,
     "ConsoleSize": _parse_console_size,
 }
-EXEC_START: Final[Mapping[str, Parser]] = {
+EXEC_START_FIELDS: Final[Mapping[str, FieldParser]] = {
     "Detach": _parse_bool,
     "Tty": _parse_bool,
     "ConsoleSize": _parse_console_size,
 }
-REGISTRY_LOGIN: Final[Mapping[str, Parser]] = dict.fromkeys(
+REGISTRY_AUTH_FIELDS: Final[Mapping[str, FieldParser]] = dict.fromkeys(
     ("username", "password", "auth", "serveraddress", "identitytoken", "registrytoken"), _parse_string
 )
 
 
-def parse_fields(body: bytes, known: Mapping[str, Parser]) -> dict[str, Any]:
-    """Return the known fields of a JSON object under their canonical names. Raises INVALID.
+def parse_fields(body: bytes, parsers: Mapping[str, FieldParser]) -> dict[str, Any]:
+    """Return the fields of a JSON object that have a parser, under their canonical names. Raises INVALID.
 
-    Keys match as they do in the engine, so that a client gets what it would get there, or a refusal.
+    Keys are matched case-insensitively, as in the engine. A request therefore either means the same as it would to the
+    engine, or is rejected.
     """
     try:
         sent = json.loads(body or b"{}")
     except (ValueError, RecursionError):
         sent = None
     if not isinstance(sent, dict):
-        raise SwarmError(ErrorCode.INVALID, "the request's body is not a JSON object")
-    names = {name.casefold(): name for name in known}
+        raise SwarmError(ErrorCode.INVALID, "the request body is not a JSON object")
+    names = {name.casefold(): name for name in parsers}
     values = {names[key.casefold()]: value for key, value in sent.items() if key.casefold() in names}
-    return {name: _parse(name, known[name], value) for name, value in values.items() if value is not None}
+    return {name: _parse_field(name, parsers[name], value) for name, value in values.items() if value is not None}
 
 
-def build_program(fields: Mapping[str, Any]) -> Program:
-    """Return the process that these `EXEC_CREATE` fields start, as `swarm exec` would request it. Raises INVALID."""
+def build_exec_spec(fields: Mapping[str, Any]) -> ExecSpec:
+    """Return the process that these `EXEC_CREATE_FIELDS` fields start, as `swarm exec` would request it. Raises INVALID."""
     if not fields.get("Cmd"):
-        raise SwarmError(ErrorCode.INVALID, "the request's body has no command: Cmd is a list of strings")
-    return Program(
+        raise SwarmError(ErrorCode.INVALID, "the request body has no command: Cmd must be a list of strings")
+    return ExecSpec(
         tuple(fields["Cmd"]),
         has_terminal=fields.get("Tty", False),
         has_input=fields.get("AttachStdin", False),
@@ -160,7 +165,7 @@ def build_program(fields: Mapping[str, Any]) -> Program:
     )
 
 
-def _parse(name: str, parser: Parser, value: object) -> Any:
+def _parse_field(name: str, parser: FieldParser, value: object) -> Any:
     try:
         return parser(value)
     except ValueError as expected:
@@ -176,15 +181,21 @@ def rebuild_request(
     Raises INVALID for a malformed parameter, and DENIED for one that needs an admin.
     """
     path = pattern.replace("{id}", quote(name, safe="")).replace("{name...}", quote(name, safe="/:@"))
-    known = _QUERIES.get(pattern, {})
-    query = {key: _parse(key, parser, request.value(key)) for key, parser in known.items() if key in request.query}
-    prefix = "" if request.version is None else f"/v{version_text(request.version)}"
+    known = _QUERY_PARSERS.get(pattern, {})
+    query = {
+        key: _parse_field(key, parser, request.get_query_value(key))
+        for key, parser in known.items()
+        if key in request.query
+    }
+    prefix = "" if request.version is None else f"/v{format_api_version(request.version)}"
     headers: Headers = (("Host", "docker"),)
     if fields is not None:
-        headers += (("Content-Type", JSON_TYPE),)
+        headers += (("Content-Type", JSON_CONTENT_TYPE),)
     if pattern == "/exec/{id}/start" and request.header("Upgrade"):
         headers += (("Upgrade", "tcp"),)
-    if pattern == "/distribution/{name...}/json" and (login := _rebuild_login(request.header("X-Registry-Auth"))):
+    if pattern == "/distribution/{name...}/json" and (
+        login := _rebuild_registry_auth(request.header("X-Registry-Auth"))
+    ):
         headers += (("X-Registry-Auth", login),)
     return evolve(
         request,
@@ -192,15 +203,15 @@ def rebuild_request(
         path=path,
         query={key: (value,) for key, value in query.items()},
         headers=headers,
-        body=ReadBody(b"" if fields is None else json.dumps(fields).encode()),
+        body=BufferedBody(b"" if fields is None else json.dumps(fields).encode()),
         parameters={},
     )
 
 
-def _rebuild_login(header: str) -> str:
-    """Return the header with the known fields of a registry login. Like the engine, ignore one that is malformed."""
+def _rebuild_registry_auth(header: str) -> str:
+    """Rebuild an `X-Registry-Auth` header from its known fields. Like the engine, ignore a malformed header."""
     try:
-        fields = parse_fields(base64.urlsafe_b64decode(header + "=="), REGISTRY_LOGIN)
+        fields = parse_fields(base64.urlsafe_b64decode(header + "=="), REGISTRY_AUTH_FIELDS)
     except (ValueError, SwarmError):
         return ""
     return base64.urlsafe_b64encode(json.dumps(fields).encode()).decode() if fields else ""

@@ -1,36 +1,38 @@
-"""The versions of the Engine API. Pure."""
+"""Parses, formats and checks Docker Engine API versions. Pure."""
 
 from __future__ import annotations
 
 from typing import TypeAlias
 
-from swarm.http.values import Refusal
+from swarm.http.values import HttpRejection
 
-Version: TypeAlias = tuple[int, int]
+ApiVersion: TypeAlias = tuple[int, int]
 
-LOWEST: Version = (1, 24)
-HIGHEST: Version = (1, 47)
+API_VERSION_MIN: ApiVersion = (1, 24)
+API_VERSION_MAX: ApiVersion = (1, 47)
 
 
-def version_text(version: Version) -> str:
-    """A version as paths and headers have it."""
+def format_api_version(version: ApiVersion) -> str:
+    """Format an API version as it appears in paths and headers, such as `1.47`."""
     return f"{version[0]}.{version[1]}"
 
 
-def read_version(text: str) -> Version | None:
-    """Parses the version that an engine reports. None if there is none."""
+def parse_api_version(text: str) -> ApiVersion | None:
+    """Parse an API version that an engine reports. Return None if the text is not a version."""
     major, _, minor = text.partition(".")
     return (int(major), int(minor)) if major.isdecimal() and minor.isdecimal() else None
 
 
-def wrong_version(version: Version | None) -> Refusal | None:
-    """Docker's message for a version that is not served here."""
-    if version is None or LOWEST <= version <= HIGHEST:
+def check_api_version(version: ApiVersion | None) -> HttpRejection | None:
+    """Return Docker's error response if this API version is not supported, and None otherwise."""
+    if version is None or API_VERSION_MIN <= version <= API_VERSION_MAX:
         return None
-    asked = f"client version {version_text(version)} is too"
-    if version > HIGHEST:
-        return Refusal(400, f"{asked} new. Maximum supported API version is {version_text(HIGHEST)}")
-    lowest = version_text(LOWEST)
-    return Refusal(
+    asked = f"client version {format_api_version(version)} is too"
+    if version > API_VERSION_MAX:
+        return HttpRejection(
+            400, f"{asked} new. Maximum supported API version is {format_api_version(API_VERSION_MAX)}"
+        )
+    lowest = format_api_version(API_VERSION_MIN)
+    return HttpRejection(
         400, f"{asked} old. Minimum supported API version is {lowest}, please upgrade your client to a newer version"
     )

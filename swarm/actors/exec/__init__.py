@@ -1,1 +1,1 @@
-"""Runs users' programs inside of tasks, on whichever node these are."""
+"""Runs exec processes inside tasks, on whichever node the task is running."""

@@ -1,12 +1,13 @@
-"""The actor `exec`, on every node: finds the task in which a program is to run, and carries its input and output.
+r"""The `exec` actor on every node: finds the task in which to run an exec process, and relays its input and output.
 
 ```
 swarm exec -> exec (this node) -> exec (the task's node) -> executor
-                      \\-> exec (a manager that the task's node is linked to) -/
+                      \-> exec (a manager that the task's node is connected to) -/
 ```
 
-A node is linked to any one manager. So the way to a task has at most one manager in between. Each hop is a job with one stream in
-each direction; nothing is buffered beyond their windows. What ends one of them ends all, and the program.
+Each node is connected to one manager, so the route to a task has at most one intermediate manager. Each hop is a job
+with one stream in each direction, and nothing is buffered beyond the stream windows. If any stream ends, all of them
+end and the process is stopped.
 """
 
 from __future__ import annotations
@@ -19,33 +20,33 @@ from typing import Any, TypeVar
 import trio
 from attrs import evolve
 
-from swarm.actors.agent.task_access import GetEntrance, ListTasksHere
+from swarm.actors.agent.task_access import GetExecController, ListLocalTasks
 from swarm.actors.context import ManagerContext, NodeContext
-from swarm.actors.exec.messages import OfferInput
-from swarm.actors.exec.running import run_here
+from swarm.actors.exec.messages import RegisterExecInput
+from swarm.actors.exec.running import run_local_exec
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.base import ExecutorError
-from swarm.executors.exec import Copy, Program
+from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.exec import command_text, named_here, runs, task_to_enter
+from swarm.plan.exec import can_exec, find_local_tasks, format_command, select_exec_task
 from swarm.plan.requests.lookup import find_service, find_task
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.ref import Caller, Inlet, Ref, Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.exec import (
-    NoteProgram,
-    ProgramInput,
-    ProgramOutput,
-    ReadInput,
-    RunProgram,
-    RunThere,
-    Wanted,
+    ExecInput,
+    ExecOperation,
+    ExecOutput,
+    ReadExecInput,
+    RecordExec,
+    RunExec,
+    RunExecOnNode,
 )
 
 E = TypeVar("E", bound=Exception)
@@ -53,225 +54,242 @@ R = TypeVar("R")
 
 log = logging.getLogger(__name__)
 
-ASK_S = 10.0
-NEWEST_S = 2.0
-"""Seconds to learn the newest state. Without a leader, this manager's own has to do: that is when programs are needed most."""
-NOTE_S = 20.0
-WINDOW = 16
-"""Parts of up to 64 KiB that a stream is ahead of its reader."""
-_NOT_THERE = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
+AGENT_TIMEOUT_S = 10.0
+READ_BARRIER_TIMEOUT_S = 2.0
+"""Seconds to wait for the latest cluster state before using the local state. Exec must keep working without a leader,
+which is when it is needed most.
+"""
+RECORD_EXEC_TIMEOUT_S = 20.0
+STREAM_WINDOW_CHUNKS = 16
+"""The maximum number of unread chunks, of up to 64 KiB each, in an exec stream."""
+_NO_ROUTE_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 
 
-class Exec(Actor):
-    """Serves `wire/messages/exec.py`."""
+class ExecRelay(Actor):
+    """The actor that routes and runs exec requests. Handles the messages in `wire/messages/exec.py`."""
 
     def __init__(self, node: NodeContext, find_manager: Callable[[], ManagerContext | None]) -> None:
         self._node = node
         self._find_manager = find_manager
-        self._inputs: dict[str, Inlet[ProgramInput]] = {}
-        """Inputs that pass through here, by session. Each can be read once, by whoever knows its session's random name."""
+        self._inputs: dict[str, Inlet[ExecInput]] = {}
+        """The input streams that pass through this node, by session. Each can be read once, by anyone who knows its
+        random name.
+        """
 
     # --- requests ----------------------------------------------------------------------------------------------------
-    @on(RunProgram)
-    def run_program(self, request: RunProgram, turn: StreamTurn[ProgramOutput]) -> None:
-        """Run a program for an operator."""
-        self._answer(turn, self._run, request, turn.caller, turn.sink)
+    @handles(RunExec)
+    def handle_exec(self, request: RunExec, turn: StreamTurn[ExecOutput]) -> None:
+        """Run an exec process for an operator."""
+        self._stream_in_job(turn, self._route_exec, request, turn.caller, turn.sink)
 
-    @on(RunThere)
-    def run_there(self, request: RunThere, turn: StreamTurn[ProgramOutput]) -> None:
-        """Run a program for a manager, or pass it on to a node that is linked to this one."""
+    @handles(RunExecOnNode)
+    def handle_relayed_exec(self, request: RunExecOnNode, turn: StreamTurn[ExecOutput]) -> None:
+        """Run an exec process for a manager, or relay the request to a node that is connected to this one."""
         inbox = "" if turn.caller.is_local_actor else None
 
-        async def run() -> None:
+        async def run_and_clean_up() -> None:
             try:
-                await self._run_there(request, turn.caller, turn.sink, inbox)
+                await self._run_or_relay(request, turn.caller, turn.sink, inbox)
             finally:
-                self._inputs.pop(request.session, None)  # offered here, but not read if there was no way
+                self._inputs.pop(request.session, None)  # an offered input is never read if there was no route
 
-        self._answer(turn, run)
+        self._stream_in_job(turn, run_and_clean_up)
 
-    @on(OfferInput)
-    def offer_input(self, message: OfferInput, turn: Turn[None]) -> None:
-        """Keep the input of a session that begins on this node."""
+    @handles(RegisterExecInput)
+    def offer_input(self, message: RegisterExecInput, turn: Turn[None]) -> None:
+        """Register the input stream of a session that starts on this node."""
         self._inputs[message.session] = message.typed
 
-    @on(ReadInput)
-    def read_input(self, request: ReadInput, turn: StreamTurn[ProgramInput]) -> None:
-        """Pass on the input of a session."""
+    @handles(ReadExecInput)
+    def read_input(self, request: ReadExecInput, turn: StreamTurn[ExecInput]) -> None:
+        """Stream a session's input to the caller."""
         typed = self._inputs.pop(request.session, None)
         if typed is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, "this session has ended")
-        self._answer(turn, _copy, typed, turn.sink)
+            raise SwarmError(ErrorCode.NOT_FOUND, "this exec session has ended")
+        self._stream_in_job(turn, _copy_input, typed, turn.sink)
 
-    def _answer(self, turn: StreamTurn[Any], function: Callable[..., Awaitable[None]], *args: Any) -> None:
-        """Let a job feed the stream, which ends as the job does. A reader that leaves cancels it."""
+    def _stream_in_job(self, turn: StreamTurn[Any], function: Callable[..., Awaitable[None]], *args: Any) -> None:
+        """Feed the stream from a job, and close it when the job ends. The job is canceled if the reader disconnects."""
 
-        async def feed() -> None:
+        async def feed_stream() -> None:
             try:
                 await function(*args)
                 turn.sink.close()
             except* (trio.BrokenResourceError, trio.ClosedResourceError):
-                turn.sink.close()  # the reader, or the source, has left
+                turn.sink.close()  # the reader or the source has disconnected
             except* SwarmError as errors:
-                turn.sink.fail(_first(errors))
+                turn.sink.fail(_get_first_error(errors))
             except* (ExecutorError, ValueError) as errors:
-                turn.sink.fail(SwarmError(ErrorCode.PRECONDITION, str(_first(errors))))
-            except* Exception as bugs:  # the border to executors, which others may have written
-                turn.sink.fail(self._node.router.incident(_first(bugs), "exec"))
+                turn.sink.fail(SwarmError(ErrorCode.PRECONDITION, str(_get_first_error(errors))))
+            except* Exception as bugs:  # executors may be third-party code
+                turn.sink.fail(self._node.router.report_bug(_get_first_error(bugs), "exec"))
 
-        turn.sink.on_close(self.job(feed, name="exec").cancel)
+        turn.sink.on_close(self.job(feed_stream, name="exec").cancel)
 
-    # --- the way to a task -------------------------------------------------------------------------------------------
-    async def _run(self, request: RunProgram, caller: Caller, sink: Sink[ProgramOutput]) -> None:
+    # --- routing -----------------------------------------------------------------------------------------------------
+    async def _route_exec(self, request: RunExec, caller: Caller, sink: Sink[ExecOutput]) -> None:
         manager = self._find_manager()
-        task = await self._own_task(request.who) if manager is None else await self._find_task(manager, request, caller)
+        task = (
+            await self._find_local_task(request.who)
+            if manager is None
+            else await self._find_task(manager, request, caller)
+        )
         if manager is not None:
-            self._note(task, request.wanted, caller)
+            self._record_exec(task, request.wanted, caller)
         inbox = request.inbox if caller.role == PeerRole.LOCAL.value else ""
-        there = RunThere(task.node_id, task.id, request.wanted, request.session)
-        await self._run_there(there, caller, sink, inbox)
+        there = RunExecOnNode(task.node_id, task.id, request.wanted, request.session)
+        await self._run_or_relay(there, caller, sink, inbox)
 
-    async def _run_there(
-        self, request: RunThere, caller: Caller, sink: Sink[ProgramOutput], inbox: str | None = None
+    async def _run_or_relay(
+        self, request: RunExecOnNode, caller: Caller, sink: Sink[ExecOutput], inbox: str | None = None
     ) -> None:
-        """Run it here, or let another node do so. Only the first node, which knows the caller's `inbox`, may ask a manager in
-        between."""
+        """Run the process on this node, or relay the request toward the task's node.
+
+        Only the first hop, which has an `inbox` other than None, may relay through an intermediate manager.
+        """
         if request.node_id == self._node.node_id:
             entrance = None
             if request.task_id:
-                entrance = await self._ask_agent(GetEntrance(request.task_id))
-            async with self._input(request.session, caller) as typed:
-                return await run_here(request.wanted, entrance, self._node.ports.dial_engine, typed, sink, inbox or "")
-        ways = tuple(self._ways_to(request.node_id, is_first=inbox is not None))
-        if ways:  # others leave the input to a manager that has one
+                entrance = await self._send_agent_request(GetExecController(request.task_id))
+            async with self._open_input(request.session, caller) as typed:
+                return await run_local_exec(
+                    request.wanted, entrance, self._node.ports.dial_engine, typed, sink, inbox or ""
+                )
+        routes = tuple(self._iter_next_hops(request.node_id, is_first=inbox is not None))
+        if routes:  # without a route, leave the input unread for a manager that has one
             onwards = evolve(request, session=self._node.entropy.new())
-            async with self._input(request.session, caller) as typed:
+            async with self._open_input(request.session, caller) as typed:
                 self._inputs[onwards.session] = typed
                 try:
-                    for there in ways:
-                        if await _pass_on(there, onwards, sink):
+                    for there in routes:
+                        if await _relay_output(there, onwards, sink):
                             return None
                 finally:
                     self._inputs.pop(onwards.session, None)
         name = (
-            request.node_id if (manager := self._find_manager()) is None else node_name(manager.view(), request.node_id)
+            request.node_id
+            if (manager := self._find_manager()) is None
+            else format_node_name(manager.view(), request.node_id)
         )
         raise SwarmError(ErrorCode.NOT_FOUND, f"node {name} is not connected")
 
-    async def _ask_agent(self, request: Request[R]) -> R:
-        agent = self._node.router.own("agent")
-        assert agent is not None, "it runs as long as this actor"
-        return await agent.ask(request, timeout_s=ASK_S)
+    async def _send_agent_request(self, request: Request[R]) -> R:
+        agent = self._node.router.find_local_actor("agent")
+        assert agent is not None, "the agent must be running whenever the exec actor is running"
+        return await agent.ask(request, timeout_s=AGENT_TIMEOUT_S)
 
-    def _input(self, session: str, caller: Caller) -> AbstractAsyncContextManager[Inlet[ProgramInput]]:
+    def _open_input(self, session: str, caller: Caller) -> AbstractAsyncContextManager[Inlet[ExecInput]]:
         there = self.ref if caller.reach is None else caller.reach("exec")
-        return there.stream(ReadInput(session), window=WINDOW)
+        return there.stream(ReadExecInput(session), window=STREAM_WINDOW_CHUNKS)
 
-    def _ways_to(self, node_id: NodeId, *, is_first: bool) -> Iterator[Ref]:
-        """The node itself if it is linked to this one, or else every manager that may have a link to it."""
-        there = self._node.actor_of(node_id, "exec")
+    def _iter_next_hops(self, node_id: NodeId, *, is_first: bool) -> Iterator[Ref]:
+        """Yield the target node's `exec` actor if it is connected to this node, or else, on the first hop, every other
+        manager's.
+        """
+        there = self._node.find_actor(node_id, "exec")
         if there is not None:
             yield there
         elif is_first and (manager := self._find_manager()) is not None:
-            yield from manager.managers("exec")
+            yield from manager.list_manager_actors("exec")
 
-    # --- which task --------------------------------------------------------------------------------------------------
-    async def _find_task(self, manager: ManagerContext, request: RunProgram, caller: Caller) -> Task:
+    # --- task lookup -------------------------------------------------------------------------------------------------
+    async def _find_task(self, manager: ManagerContext, request: RunExec, caller: Caller) -> Task:
         view = manager.view()
         try:
-            view = await manager.store.ask(ReadBarrier(), timeout_s=NEWEST_S)
+            view = await manager.store.ask(ReadBarrier(), timeout_s=READ_BARRIER_TIMEOUT_S)
         except SwarmError as error:
-            log.info("a program runs by this manager's own state: %s", error.text)
-        task = task_named(view, request.who, self._node.node_id)
-        # The gate judged an older view, in which the name may have meant another task, or one with fewer privileges.
+            log.info("using this manager's local state for exec: %s", error.text)
+        task = resolve_exec_task(view, request.who, self._node.node_id)
+        # Authorize again: the gate checked an older view, in which the name may have meant a different or less
+        # privileged task.
         if caller.role == PeerRole.PERSON.value:
             self._node.router.people.admit(
                 Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id), evolve(request, who=task.id)
             )
         return task
 
-    async def _own_task(self, who: str) -> Task:
-        """A task of this worker."""
-        known = await self._ask_agent(ListTasksHere())
-        found = named_here(known, who, (self._node.node_id, self._node.file.hostname))
-        chosen = task_to_enter(found, self._node.node_id)
+    async def _find_local_task(self, name_or_id: str) -> Task:
+        """Find a running task on this worker. Raises NOT_FOUND if there is none."""
+        known = await self._send_agent_request(ListLocalTasks())
+        found = find_local_tasks(known, name_or_id, (self._node.node_id, self._node.file.hostname))
+        chosen = select_exec_task(found, self._node.node_id)
         if chosen is not None:
             return chosen
-        text = f"no task {who!r} runs on this worker; only managers reach those of other nodes: run the command on one"
+        text = f"no task {name_or_id!r} is running on this worker; to reach tasks on other nodes, run the command on a manager"
         raise SwarmError(ErrorCode.NOT_FOUND, text)
 
-    # --- the record --------------------------------------------------------------------------------------------------
-    def _note(self, task: Task, wanted: Wanted, caller: Caller) -> None:
-        """Record who does what where, beside the program: without a leader it runs all the same."""
-        match wanted:
-            case Program(command=command):
-                text = command_text(command)
-            case Copy(path=path, is_written=is_written):
+    # --- events ------------------------------------------------------------------------------------------------------
+    def _record_exec(self, task: Task, operation: ExecOperation, caller: Caller) -> None:
+        """Record who ran what in which task. This happens in the background, so that exec also works without a leader."""
+        match operation:
+            case ExecSpec(command=command):
+                text = format_command(command)
+            case FileCopySpec(path=path, is_written=is_written):
                 text = f"copies files {'to' if is_written else 'from'} {path}"
             case _:
                 return
-        log.info("a program runs in task %s: %s", task.id, text)
+        log.info("exec in task %s: %s", task.id, text)
         person = caller.node_id if caller.role == PeerRole.PERSON.value else ""
-        self.job(self._send_note, NoteProgram(task.id, text, person))
+        self.job(self._submit_exec_record, RecordExec(task.id, text, person))
 
-    async def _send_note(self, note: NoteProgram) -> None:
+    async def _submit_exec_record(self, request: RecordExec) -> None:
         try:
-            await self._node.router.local("control").ask(note, timeout_s=NOTE_S)
+            await self._node.router.local("control").ask(request, timeout_s=RECORD_EXEC_TIMEOUT_S)
         except SwarmError as error:
-            log.warning("the cluster's events lack a program in task %s: %s", note.task_id, error.text)
+            log.warning("could not record an exec event for task %s: %s", request.task_id, error.text)
 
 
-def task_named(view: StoreView, who: str, here: NodeId) -> Task:
-    """The task in which a program runs that names `who`. Raises NOT_FOUND, or PRECONDITION when it does not run."""
+def resolve_exec_task(view: StoreView, name_or_id: str, local_node_id: NodeId) -> Task:
+    """Return the running task that a service or task name refers to. Raises NOT_FOUND, or PRECONDITION if none is running."""
     try:
-        service = find_service(view, who)
+        service = find_service(view, name_or_id)
     except SwarmError as not_a_service:
         if not_a_service.code is not ErrorCode.NOT_FOUND:
             raise
         try:
-            task = find_task(view, who)
+            task = find_task(view, name_or_id)
         except SwarmError as not_a_task:
             if not_a_task.code is not ErrorCode.NOT_FOUND:
                 raise
-            text = f"there is no service or task {who!r}"
+            text = f"there is no service or task {name_or_id!r}"
             raise SwarmError(ErrorCode.NOT_FOUND, text, not_a_task.details) from None
-        if runs(task):
+        if can_exec(task):
             return task
-        if who.count(".") == 1:  # a slot, where another task may still run
+        if name_or_id.count(".") == 1:  # a slot name, and another task in that slot may still be running
             slot = [one for one in view.tasks_of_service(task.service_id) if one.slot == task.slot]
-            other = task_to_enter((one for one in slot if task.slot or one.node_id == task.node_id), here)
+            other = select_exec_task((one for one in slot if task.slot or one.node_id == task.node_id), local_node_id)
             if other is not None:
                 return other
         state = task.status.state.name.lower()
-        raise SwarmError(ErrorCode.PRECONDITION, f"task {who} does not run: it is {state}") from None
-    found = task_to_enter(view.tasks_of_service(service.id), here)
+        raise SwarmError(ErrorCode.PRECONDITION, f"task {name_or_id} is not running: its state is {state}") from None
+    found = select_exec_task(view.tasks_of_service(service.id), local_node_id)
     if found is None:
         name = service.spec.name
-        raise SwarmError(ErrorCode.PRECONDITION, f"no task of {name} runs", {"hint": f"swarm svc why {name}"})
+        raise SwarmError(ErrorCode.PRECONDITION, f"no task of {name} is running", {"hint": f"swarm svc why {name}"})
     return found
 
 
-def _first(errors: BaseExceptionGroup[E]) -> E:
-    """One of the errors in nested groups."""
+def _get_first_error(errors: BaseExceptionGroup[E]) -> E:
+    """Return the first leaf exception of a possibly nested exception group."""
     found = errors.exceptions[0]
-    return _first(found) if isinstance(found, BaseExceptionGroup) else found
+    return _get_first_error(found) if isinstance(found, BaseExceptionGroup) else found
 
 
-async def _pass_on(there: Ref, request: RunThere, sink: Sink[ProgramOutput]) -> bool:
-    """Carry the output. False when that node has no way to the task's, and nothing was done."""
-    begun = False
+async def _relay_output(next_hop: Ref, request: RunExecOnNode, sink: Sink[ExecOutput]) -> bool:
+    """Relay the request and its output. Return False if the next hop has no route to the task's node and nothing has run."""
+    has_output = False
     try:
-        async with there.stream(request, window=WINDOW) as output:
+        async with next_hop.stream(request, window=STREAM_WINDOW_CHUNKS) as output:
             async for item in output:
-                begun = True
+                has_output = True
                 await sink.send(item)
     except SwarmError as error:
-        if begun or error.code not in _NOT_THERE:
+        if has_output or error.code not in _NO_ROUTE_CODES:
             raise
         return False
     return True
 
 
-async def _copy(typed: Inlet[ProgramInput], sink: Sink[ProgramInput]) -> None:
-    async for item in typed:
+async def _copy_input(input_stream: Inlet[ExecInput], sink: Sink[ExecInput]) -> None:
+    async for item in input_stream:
         await sink.send(item)

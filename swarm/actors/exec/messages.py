@@ -1,4 +1,4 @@
-"""What other parts of a node ask of its actor `exec`. The rest is in `wire/messages/exec.py`."""
+"""Defines the node-local messages of the `exec` actor. Its network messages are in `wire/messages/exec.py`."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from attrs import frozen
 
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Inlet
-from swarm.wire.messages.exec import ProgramInput
+from swarm.wire.messages.exec import ExecInput
 
 
 @frozen
-class OfferInput(Message):
-    """The input of a session that is about to begin with `RunProgram` or `RunThere`."""
+class RegisterExecInput(Message):
+    """A message that registers the input stream of a session that is about to start with `RunExec` or `RunExecOnNode`."""
 
     session: str
-    typed: Inlet[ProgramInput]
+    typed: Inlet[ExecInput]

@@ -1,4 +1,4 @@
-"""Runs one program in a task of this node: the input goes in, the output comes out, and neither outlives the other."""
+"""Runs one exec process in a local task, connecting its input and output so that neither outlives the other."""
 
 from __future__ import annotations
 
@@ -9,95 +9,100 @@ from functools import partial
 import trio
 from attrs import define
 
-from swarm.executors.exec import Copy, Output, PlainStreams, Program, RunningProgram, RunsPrograms
+from swarm.executors.exec import ExecOutputCallback, ExecProcess, ExecSpec, FileCopySpec, StreamOnlyMixin, SupportsExec
 from swarm.ports.network.descriptors import send_descriptor
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Sink
-from swarm.runtime.scope import to_the_end
-from swarm.wire.messages.exec import EngineConnection, FindFile, ProgramInput, ProgramOutput, Wanted
+from swarm.runtime.scope import run_shielded
+from swarm.wire.messages.exec import EngineConnection, ExecInput, ExecOperation, ExecOutput, FindFile
 
-PART_BYTES = 64 * 1024
-Dial = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
+CHUNK_BYTES = 64 * 1024
+EngineDialFunction = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
 
 
-async def run_here(
-    wanted: Wanted,
-    entrance: RunsPrograms | None,
-    dial_engine: Dial,
-    typed: Inlet[ProgramInput],
-    sink: Sink[ProgramOutput],
+async def run_local_exec(
+    operation: ExecOperation,
+    controller: SupportsExec | None,
+    dial_engine: EngineDialFunction,
+    input_stream: Inlet[ExecInput],
+    sink: Sink[ExecOutput],
     inbox: str = "",
 ) -> None:
-    """Run it, and end it when the input or the reader of the output goes away. Raises `ExecutorError` and `SwarmError`."""
-    match wanted:
+    """Run an exec process, file operation or engine connection on this node until it ends or the client disconnects.
+
+    Raises `ExecutorError` or `SwarmError`.
+    """
+    match operation:
         case EngineConnection():
             stream = await dial_engine()
             if stream is None:
-                raise SwarmError(ErrorCode.PRECONDITION, "no Docker Engine answers on this node")
-            program: RunningProgram = _Engine(stream)
+                raise SwarmError(ErrorCode.PRECONDITION, "no Docker Engine is responding on this node")
+            program: ExecProcess = _EngineConnectionAdapter(stream)
         case FindFile(path=path):
-            assert entrance is not None, "files are those of a task"
-            return await sink.send(ProgramOutput(exit_code=0, found=await entrance.file_stat(path)))
-        case Program() | Copy():
-            assert entrance is not None, "programs run in a task"
-            start = entrance.run_program(wanted) if isinstance(wanted, Program) else entrance.copy(wanted)
+            assert controller is not None, "a file lookup needs a task"
+            return await sink.send(ExecOutput(exit_code=0, found=await controller.file_stat(path)))
+        case ExecSpec() | FileCopySpec():
+            assert controller is not None, "an exec process needs a task"
+            start = controller.run_program(operation) if isinstance(operation, ExecSpec) else controller.copy(operation)
             program = await start
     try:
         early = program.lend(partial(send_descriptor, inbox)) if inbox else None
-        await sink.send(ProgramOutput(early or b"", is_direct=early is not None))
-        await _run(program, typed, sink)
+        await sink.send(ExecOutput(early or b"", is_direct=early is not None))
+        await _run_process(program, input_stream, sink)
     finally:
-        await to_the_end(program.aclose)
+        await run_shielded(program.aclose)
 
 
-async def _run(program: RunningProgram, typed: Inlet[ProgramInput], sink: Sink[ProgramOutput]) -> None:
-    async def output(data: bytes, is_error: bool) -> None:
-        await sink.send(ProgramOutput(data, is_error))
+async def _run_process(process: ExecProcess, input_stream: Inlet[ExecInput], sink: Sink[ExecOutput]) -> None:
+    async def send_output(data: bytes, is_error: bool) -> None:
+        await sink.send(ExecOutput(data, is_error))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(partial(_feed, program, typed, nursery.cancel_scope))
-        code = await program.run(output)
-        await sink.send(ProgramOutput(exit_code=code))
+        nursery.start_soon(partial(_forward_input, process, input_stream, nursery.cancel_scope))
+        code = await process.run(send_output)
+        await sink.send(ExecOutput(exit_code=code))
         nursery.cancel_scope.cancel()
 
 
-async def _feed(program: RunningProgram, typed: Inlet[ProgramInput], whole: trio.CancelScope) -> None:
-    """Pass the input on. Its end is that of the connection, and ends the program."""
+async def _forward_input(process: ExecProcess, input_stream: Inlet[ExecInput], session_scope: trio.CancelScope) -> None:
+    """Forward input to the process. The input stream ends only when the connection does, which stops the process."""
     try:
-        async for item in typed:
+        async for item in input_stream:
             if item.data:
-                await program.send(item.data)
+                await process.send(item.data)
             if item.is_end:
-                await program.send_end()
+                await process.send_end()
             if item.rows:
-                await program.resize(item.rows, item.columns)
+                await process.resize(item.rows, item.columns)
             if item.signal:
-                await program.signal(item.signal)
+                await process.signal(item.signal)
     except SwarmError:
-        pass  # the link has ended
-    whole.cancel()
+        pass  # the connection was lost
+    session_scope.cancel()
 
 
 @define(eq=False)
-class _Engine(PlainStreams):
-    """A connection to the engine, as a program. Its client may be anywhere, and asks the engine itself for sizes and signals."""
+class _EngineConnectionAdapter(StreamOnlyMixin):
+    """An engine connection with the interface of an exec process. Its client sends resizes and signals to the engine
+    itself.
+    """
 
     _stream: trio.abc.HalfCloseableStream
 
-    async def run(self, output: Output) -> int:
+    async def run(self, output: ExecOutputCallback) -> int:
         try:
-            while data := await self._stream.receive_some(PART_BYTES):
+            while data := await self._stream.receive_some(CHUNK_BYTES):
                 await output(bytes(data), False)
         except trio.BrokenResourceError:
             return 1
         return 0
 
     async def send(self, data: bytes) -> None:
-        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # it has answered already
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the engine has already responded
             await self._stream.send_all(data)
 
     async def send_end(self) -> None:
-        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the same
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the engine has already responded
             await self._stream.send_eof()
 
     async def aclose(self) -> None:

@@ -1,1 +1,1 @@
-"""The identity of a machine: founding, joining, certificates and their renewal."""
+"""Manages a node's identity: bootstrapping or joining a cluster, and issuing and renewing certificates."""

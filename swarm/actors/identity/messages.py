@@ -1,4 +1,4 @@
-"""Messages between a node's renewer and other actors."""
+"""Defines the messages between a node's certificate renewer and other actors."""
 
 from __future__ import annotations
 
@@ -10,30 +10,35 @@ from swarm.runtime.message import Message
 
 
 @frozen
-class RenewNow(Message):
-    """Renew at once, because the role in the store differs from that in the certificate, or the cluster's root is being
-    replaced. Repeated until the certificate has both."""
+class RenewCertificateNow(Message):
+    """An instruction to renew the certificate immediately, because the node's role has changed or the cluster's root is
+    being rotated.
+
+    Renewal is retried until the certificate has the requested role and issuer.
+    """
 
     role: PeerRole
     issuer: str = ""
-    """Hash of the key of the root that has to issue the certificate (`issuer_key_hash`). Empty for any."""
+    """The key hash (see `hash_issuer_key`) of the root that must issue the certificate. Empty if any root will do."""
 
 
 @frozen
 class DiskLocked(Message):
-    """The disk has a new lock. Replace the certificate, whose key was on the disk before, and have older ones refused."""
+    """A notification that the manager's disk is now encrypted with a new unlock key. The certificate's private key was
+    stored on the disk before that change, so the key must be replaced and older certificates revoked.
+    """
 
 
 @frozen
 class TrustRoots(Message):
-    """Trust roots from a manager. They are accepted only if one of them signed this node's own certificate too."""
+    """The trust roots received from a manager. They are accepted only if one of them signed this node's own certificate."""
 
     root_pem: bytes
 
 
 @frozen
 class CredentialsChanged(Message):
-    """Sent to the actor `node`: these credentials are on disk, and new connections must use them."""
+    """A notification to the `node` actor that new credentials have been persisted and must be used for new connections."""
 
     credentials: Credentials
     peer: Peer

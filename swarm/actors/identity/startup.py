@@ -1,22 +1,22 @@
-"""Decides who this node is at its start: it founds a cluster, joins one, or continues as the node that it was.
+"""Establishes the node's identity at startup: it bootstraps a cluster, joins one, or resumes as the existing node.
 
-Options of this start replace stored values where these may change. Everything else stays as it was.
+Startup options replace the stored values that are allowed to change. All other stored values are kept.
 """
 
 from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.context import DEFAULT_LISTEN, JoinTarget, NodeConfig, NodePorts
-from swarm.actors.identity.external_ca import new_cluster_outside
+from swarm.actors.context import DEFAULT_LISTEN_ADDRESS, JoinTarget, NodeConfig, NodePorts
+from swarm.actors.identity.external_ca import bootstrap_with_external_ca
 from swarm.actors.identity.join import (
-    AnonymousDialler,
-    Made,
+    AnonymousDialer,
+    NodeIdentity,
     NodeSettings,
-    Progress,
-    certificate_problem,
+    ProgressCallback,
+    bootstrap_cluster,
+    check_certificate_expiry,
     join,
-    new_cluster,
     renew_expired,
 )
 from swarm.ca.credentials import Credentials
@@ -25,46 +25,47 @@ from swarm.ports.clock import Clock
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.state_dir import StateDir
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.signer import asks_as
+from swarm.wire.signer import make_external_ca_post
 
-REPLACED = ("hostname", "generic", "refuses", "docker_socket", "docker_group", "docker_mounts", "http")
-"""Options that replace the stored value of the same name, and nothing else."""
+OVERRIDABLE_OPTIONS = ("hostname", "generic", "refuses", "docker_socket", "docker_group", "docker_mounts", "http")
+"""The options that replace the stored value of the same name and have no other effect."""
 
 
-async def identify(
+async def establish_identity(
     config: NodeConfig,
     ports: NodePorts,
     state: StateDir,
-    dialler: AnonymousDialler,
-    waiting: Progress,
-) -> tuple[Made, bool]:
-    """The node with its credentials, and whether a cluster was founded just now."""
+    dialler: AnonymousDialer,
+    progress: ProgressCallback,
+) -> tuple[NodeIdentity, bool]:
+    """Return the node's identity, and whether a new cluster was just bootstrapped."""
     known = state.node()
     if config.force_new_cluster and (known is None or not known.raft_id):
         raise SwarmError(
             ErrorCode.PRECONDITION,
-            f"{config.state_dir} holds no manager: --force-new-cluster needs the state directory of a surviving one",
+            f"{config.state_dir} holds no manager state: --force-new-cluster requires the state directory of a "
+            "surviving manager",
         )
     if known is None:
         state.require_new()
-        settings = _settings(config, ports)
+        settings = _build_settings(config, ports)
         if config.join is None and config.signers:
-            ask = asks_as(lambda: Credentials(b"", b"", b""))
-            outside = new_cluster_outside(
-                state, settings, clock=ports.clock, entropy=ports.entropy, ask=ask, progress=waiting
+            ask = make_external_ca_post(lambda: Credentials(b"", b"", b""))
+            outside = bootstrap_with_external_ca(
+                state, settings, clock=ports.clock, entropy=ports.entropy, post_to_external_ca=ask, progress=progress
             )
             return await outside, True
         if config.join is None:
-            return new_cluster(state, settings, clock=ports.clock, entropy=ports.entropy), True
-        return await _join(config.join, settings, ports, state, dialler, waiting), False
+            return bootstrap_cluster(state, settings, clock=ports.clock, entropy=ports.entropy), True
+        return await _join(config.join, settings, ports, state, dialler, progress), False
     if config.join is not None:
         state.require_empty()
-    file = _remembered(config, known)
-    # A manager's new address is stored only once it listens there, so a mistyped or occupied one is not tried again.
-    kept = file if file.role is not Role.MANAGER else _addressed_as(file, known)
+    file = _apply_options(config, known)
+    # Persist a manager's new address only once it listens there, so that a mistyped or occupied address is not tried again.
+    kept = file if file.role is not Role.MANAGER else _copy_addresses(file, known)
     if kept != known:
         state.save_node(kept)
-    return Made(file, await _credentials(state, file, ports.clock, dialler, waiting)), False
+    return NodeIdentity(file, await _load_credentials(state, file, ports.clock, dialler, progress)), False
 
 
 async def _join(
@@ -72,10 +73,10 @@ async def _join(
     settings: NodeSettings,
     ports: NodePorts,
     state: StateDir,
-    dialler: AnonymousDialler,
-    waiting: Progress,
-) -> Made:
-    """Join through the first manager that answers."""
+    dialler: AnonymousDialer,
+    progress: ProgressCallback,
+) -> NodeIdentity:
+    """Join through the first manager that responds."""
     unreached: SwarmError | None = None
     for address in (target.address, *target.others):
         try:
@@ -87,37 +88,39 @@ async def _join(
                 dialler=dialler,
                 clock=ports.clock,
                 entropy=ports.entropy,
-                progress=waiting,
+                progress=progress,
             )
         except SwarmError as error:
             if error.code is not ErrorCode.UNAVAILABLE:
                 raise
             unreached = unreached or error
-    assert unreached is not None, "there is an address"
+    assert unreached is not None, "expected at least one manager address"
     raise unreached
 
 
-async def _credentials(
-    state: StateDir, file: NodeFile, clock: Clock, dialler: AnonymousDialler, waiting: Progress
+async def _load_credentials(
+    state: StateDir, file: NodeFile, clock: Clock, dialler: AnonymousDialer, progress: ProgressCallback
 ) -> Credentials:
-    """The node's own credentials, renewed if they have expired and a manager answers."""
+    """Load the node's credentials, renewing them first if they have expired and a manager responds."""
     credentials = state.require_credentials()
-    if certificate_problem(credentials, clock) is None:
+    if check_certificate_expiry(credentials, clock) is None:
         return credentials
-    waiting("this node's certificate has expired; asking a manager to renew it")
+    progress("this node's certificate has expired; asking a manager to renew it")
     try:
-        return await renew_expired(state, file.managers, dialler=dialler, clock=clock, progress=waiting)
+        return await renew_expired(state, file.managers, dialler=dialler, clock=clock, progress=progress)
     except SwarmError as error:
         if error.code is not ErrorCode.UNAVAILABLE or file.role is not Role.MANAGER:
             raise
-    waiting("no other manager renews this node's certificate; its own authority will once its store is open")
+    progress(
+        "no other manager could renew this node's certificate; this manager's own CA will renew it once the store is open"
+    )
     return credentials
 
 
-def _settings(config: NodeConfig, ports: NodePorts) -> NodeSettings:
+def _build_settings(config: NodeConfig, ports: NodePorts) -> NodeSettings:
     return NodeSettings(
         hostname=config.hostname or ports.hostname(),
-        listen=config.listen or DEFAULT_LISTEN,
+        listen=config.listen or DEFAULT_LISTEN_ADDRESS,
         advertise=config.advertise or "",
         labels=config.labels or {},
         executors=() if config.executor in (None, "auto") else (config.executor,),
@@ -135,15 +138,18 @@ def _settings(config: NodeConfig, ports: NodePorts) -> NodeSettings:
     )
 
 
-def _addressed_as(file: NodeFile, known: NodeFile) -> NodeFile:
-    return evolve(file, listen=known.listen, advertise=known.advertise, advertise_found=known.advertise_found)
+def _copy_addresses(file: NodeFile, stored_file: NodeFile) -> NodeFile:
+    return evolve(
+        file, listen=stored_file.listen, advertise=stored_file.advertise, advertise_found=stored_file.advertise_found
+    )
 
 
-def _remembered(config: NodeConfig, known: NodeFile) -> NodeFile:
-    """The stored values, replaced by the options of this start. A new listen address also needs a new advertised
-    address."""
-    _refuse_late_options(config, known)
-    file = evolve(known, **{name: value for name in REPLACED if (value := getattr(config, name)) is not None})
+def _apply_options(config: NodeConfig, stored_file: NodeFile) -> NodeFile:
+    """Return the stored node file with this start's options applied. A new listen address resets the advertised address."""
+    _check_first_start_options(config, stored_file)
+    file = evolve(
+        stored_file, **{name: value for name in OVERRIDABLE_OPTIONS if (value := getattr(config, name)) is not None}
+    )
     if config.listen is not None and config.listen != file.listen:
         file = evolve(file, listen=config.listen, advertise="")
     if config.advertise is not None:
@@ -155,12 +161,14 @@ def _remembered(config: NodeConfig, known: NodeFile) -> NodeFile:
     return file
 
 
-def _refuse_late_options(config: NodeConfig, file: NodeFile) -> None:
-    """Options of a first start may be repeated, but not changed."""
+def _check_first_start_options(config: NodeConfig, file: NodeFile) -> None:
+    """Raise PRECONDITION if an option that applies only to the first start has changed. Repeating the same value is
+    allowed.
+    """
     if config.labels is not None and config.labels != file.labels:
         raise SwarmError(
             ErrorCode.PRECONDITION,
-            "--label is for a node's first start; its labels are kept by the cluster now",
+            "--label applies only to a node's first start; the cluster now manages this node's labels",
             {"hint": "swarm node update NODE --label-add NAME=VALUE"},
         )
     port = config.new_cluster.data_path_port
@@ -174,5 +182,5 @@ def _refuse_late_options(config: NodeConfig, file: NodeFile) -> None:
         ("--data-path-port", port not in (0, file.data_path_port), f"swarm cluster update --data-path-port {port}"),
     ):
         if is_changed:
-            text = f"{flag} is for a new cluster, and this node already belongs to one"
+            text = f"{flag} applies only to a new cluster, and this node already belongs to a cluster"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})

@@ -1,1 +1,1 @@
-"""Brings images from node to node, for clusters without a registry."""
+"""Distributes images from node to node, for clusters without a registry."""

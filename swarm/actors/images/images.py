@@ -1,6 +1,7 @@
-"""The actor `images`, on the leader: knows who has which image, and sees that enough copies stay.
+"""The leader's `images` actor: tracks which nodes have which images, and maintains enough replicas of each.
 
-What nodes have is in their descriptions, and what is needed in the services' revisions. `plan/images/needs.py` decides.
+Nodes list their images in their descriptions, and the services' revisions determine which are needed. The decisions are
+in `plan/images/needs.py`.
 """
 
 from __future__ import annotations
@@ -13,35 +14,41 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.requests import OperatorsActor
-from swarm.actors.dispatcher.permissions import bounded_text
+from swarm.actors.control.requests import OperatorApiActor
+from swarm.actors.dispatcher.permissions import truncate_status_text
 from swarm.actors.store.messages import Committed, WatchStore
-from swarm.model.changes import Group, Kind
+from swarm.model.changes import Kind, Transaction
 from swarm.model.ids import NodeId
 from swarm.model.states import FileKind, NodeState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quoted
-from swarm.plan.images.access import may_assign_name, substitute_name
-from swarm.plan.images.holders import holders_of
-from swarm.plan.images.needs import Copy, Deletions, copies_to_make, needed_among, needs_of
-from swarm.plan.images.registry_credentials import (
-    FAILED_S,
-    RegistryLogin,
-    decoded,
-    encoded,
-    login_file,
-    may_read,
-    secret_name,
-    to_renew,
+from swarm.model.text.quote import quote_input
+from swarm.plan.images.access import find_substitute_image_name, may_assign_image_name
+from swarm.plan.images.holders import find_image_holders
+from swarm.plan.images.needs import (
+    ImageDeletionGrants,
+    PlannedImageReplica,
+    filter_needed_references,
+    find_image_consumers,
+    plan_image_replicas,
 )
-from swarm.plan.images.views import ClusterImage, images_of, named
-from swarm.plan.networks.directory import address_of
+from swarm.plan.images.registry_credentials import (
+    RENEW_RETRY_DELAY_S,
+    RegistryLogin,
+    decode_registry_login,
+    encode_registry_login,
+    find_logins_to_renew,
+    find_registry_secret,
+    make_registry_secret_name,
+    may_read_registry_login,
+)
+from swarm.plan.images.views import ClusterImage, list_cluster_images, match_images
+from swarm.plan.networks.directory import get_node_address
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.secrets import update_file
 from swarm.ports import threads
-from swarm.ports.probes import kill_group
-from swarm.runtime.actor import on
+from swarm.ports.probes import kill_process_group
+from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
@@ -51,46 +58,46 @@ from swarm.wire.messages.secrets import UpdateFile
 
 log = logging.getLogger(__name__)
 
-CHECK_S = 20.0
-"""Between two checks for missing copies, and between two signs of life on the streams of orders."""
-MAKING_S = 600.0
-"""A copy that has not arrived after this time is ordered again, perhaps on another node."""
-TROUBLES_MAX = 1_000
-WATCH_WINDOW = 64
-REPORT_S = 15.0
-"""For a node to say what nobody uses there. Its process may have to start for that."""
+REPLICA_CHECK_INTERVAL_S = 20.0
+"""Seconds between checks for missing image replicas, and between heartbeats on the nodes' request streams."""
+REPLICA_TRANSFER_TIMEOUT_S = 600.0
+"""Seconds after which an image replica that has not arrived is requested again, possibly on another node."""
+RECORDED_ERRORS_MAX = 1_000
+STORE_WATCH_WINDOW = 64
+UNUSED_IMAGE_REPORT_TIMEOUT_S = 15.0
+"""Seconds that a node has to report its unused images. Its transfer process may have to start first."""
 
 
-LOGIN_COMMAND_S = 60.0
+LOGIN_COMMAND_TIMEOUT_S = 60.0
 PASSWORD_BYTES_MAX = 64 * 1024
 
 
-class Images(OperatorsActor):
-    """Serves `swarm/wire/messages/images.py`."""
+class ImagesActor(OperatorApiActor):
+    """The leader's actor for images and registry credentials. It serves the messages in `swarm/wire/messages/images.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
-        self._followers: dict[NodeId, Sink[api.ImageOrder]] = {}
-        self._deletions = Deletions(trio.current_time())
-        self._making: dict[Copy, float] = {}
-        """Copies on their way -> until when they are waited for."""
-        self._trouble: dict[tuple[str, NodeId], str] = {}
+        self._followers: dict[NodeId, Sink[api.ImageInstructions]] = {}
+        self._deletions = ImageDeletionGrants(trio.current_time())
+        self._in_transfer: dict[PlannedImageReplica, float] = {}
+        """The image replicas that are being transferred, each with its deadline."""
+        self._errors: dict[tuple[str, NodeId], str] = {}
         self._tickets = 0
-        self._reports: dict[int, Reports] = {}
-        """By ticket: clean-ups of everything, whose images nodes still have to name."""
+        self._reports: dict[int, UnusedImageReports] = {}
+        """The reports that each `prune --all` in progress is collecting from the nodes, by ticket."""
         self._removed: tuple[str, ...] = ()
         """The IDs of the removed nodes, sorted."""
         self._uninformed: dict[NodeId, None] = {}
         """The followers that have not been sent the current `_removed`."""
 
-    async def started(self) -> None:
-        """Look for missing copies from now on."""
-        self.job(self._keep_copies)
-        self.job(self._renew_logins)
-        self.keep_subscribed(self._store, WatchStore(frozenset({Kind.CLUSTER})), window=WATCH_WINDOW)
+    async def on_start(self) -> None:
+        """Start maintaining image replicas, renewing registry credentials and watching for removed nodes."""
+        self.job(self._maintain_replicas)
+        self.job(self._run_credential_renewal_loop)
+        self.keep_subscribed(self._store, WatchStore(frozenset({Kind.CLUSTER})), window=STORE_WATCH_WINDOW)
 
     # --- removed nodes ---------------------------------------------------------------------------------------------
-    @on(Committed)
+    @handles(Committed)
     def track_removed_nodes(self, committed: Committed, _turn: Turn[None]) -> None:
         """Send the list of removed nodes to all followers when it changes."""
         cluster = committed.view.cluster
@@ -101,191 +108,202 @@ class Images(OperatorsActor):
 
     def _send_removed_nodes(self) -> None:
         """Send the list to the followers that lack it. Those whose stream is full get it with the next call."""
-        order = api.ImageOrder(removed_nodes=self._removed)
+        order = api.ImageInstructions(removed_nodes=self._removed)
         for node in [*self._uninformed]:
-            if not self._removed or node not in self._followers or self._order(node, order):
+            if not self._removed or node not in self._followers or self._send_image_instructions(node, order):
                 del self._uninformed[node]
 
     # --- nodes -----------------------------------------------------------------------------------------------------
-    @on(api.FindImage)
-    def find(self, request: api.FindImage, turn: Turn[api.ImageHolders]) -> None:
-        """Name the nodes that have the image, but not the one that asks."""
-        asker = self._author(turn)
+    @handles(api.FindImage)
+    def find_image(self, request: api.FindImage, turn: Turn[api.ImageHolders]) -> None:
+        """Reply with the nodes that have the image, excluding the calling node."""
+        caller_id = self._get_author(turn)
 
-        def answer(view: StoreView) -> api.ImageHolders:
-            node = view.node(asker)
+        def build_reply(view: StoreView) -> api.ImageHolders:
+            node = view.node(caller_id)
             if node is None:
                 return api.ImageHolders((), "")
             is_theirs = any(image.digest == request.digest for image in node.description.images)
             holders = [
-                api.ImageHolder(node_name(view, one.id), join_address(host, one.description.images_port), is_ready)
-                for one, is_ready in holders_of(view, request.digest)
-                if one.id != asker and (host := address_of(one))
+                api.ImageHolder(
+                    format_node_name(view, one.id), join_address(host, one.description.images_port), is_ready
+                )
+                for one, is_ready in find_image_holders(view, request.digest)
+                if one.id != caller_id and (host := get_node_address(one))
             ]
-            found = api.ImageHolders(tuple(holders), address_of(node), is_theirs)
+            found = api.ImageHolders(tuple(holders), get_node_address(node), is_theirs)
             if not request.name or not (holders or is_theirs):
                 return found
             image = f"{request.name}@{request.digest}"
             return evolve(
-                found, offered_name=substitute_name(view, image), may_assign_name=may_assign_name(view, image)
+                found,
+                offered_name=find_substitute_image_name(view, image),
+                may_assign_name=may_assign_image_name(view, image),
             )
 
-        self._read(turn, False, answer)
+        self._serve_read(turn, False, build_reply)
 
-    @on(api.SurveyImages)
-    def survey(self, request: api.SurveyImages, turn: Turn[api.ImageSurvey]) -> None:
-        """Say what is needed, and allow deletions."""
-        asker = self._author(turn)
+    @handles(api.SurveyImages)
+    def survey_images(self, request: api.SurveyImages, turn: Turn[api.ImageSurvey]) -> None:
+        """Tell the calling node which of its images are needed, and which it may delete."""
+        caller_id = self._get_author(turn)
 
-        def answer(view: StoreView) -> api.ImageSurvey:
-            needs = needs_of(view)
-            allowed = self._deletions.allow(view, asker, request.unused, trio.current_time())
+        def build_reply(view: StoreView) -> api.ImageSurvey:
+            needs = find_image_consumers(view)
+            allowed = self._deletions.allow(view, caller_id, request.unused, trio.current_time())
             return api.ImageSurvey(tuple([digest for digest in request.images if digest in needs]), tuple(allowed))
 
-        self._read(turn, False, answer)
+        self._serve_read(turn, False, build_reply)
 
-    @on(api.FollowImageOrders)
-    def follow(self, request: api.FollowImageOrders, turn: StreamTurn[api.ImageOrder]) -> None:
-        """Send the node its orders from now on."""
-        node = NodeId(turn.caller.node_id) or self._me
+    @handles(api.FollowImageInstructions)
+    def follow(self, request: api.FollowImageInstructions, turn: StreamTurn[api.ImageInstructions]) -> None:
+        """Stream the calling node's image requests to it from now on."""
+        node = NodeId(turn.caller.node_id) or self._node_id
         self._followers[node] = turn.sink
-        turn.sink.on_close(lambda: self._left(node, turn.sink))
+        turn.sink.on_close(lambda: self._remove_follower(node, turn.sink))
         self._uninformed[node] = None
         self._send_removed_nodes()
 
-    def _left(self, node: NodeId, sink: Sink[api.ImageOrder]) -> None:
+    def _remove_follower(self, node: NodeId, sink: Sink[api.ImageInstructions]) -> None:
         if self._followers.get(node) is sink:
             del self._followers[node]
 
-    @on(api.ReportImageTrouble)
-    def trouble(self, request: api.ReportImageTrouble, turn: Turn[None]) -> None:
-        """Keep the reason for operators."""
-        self._trouble[request.digest, self._author(turn)] = bounded_text(request.text)
-        if len(self._trouble) > TROUBLES_MAX:
-            del self._trouble[next(iter(self._trouble))]
+    @handles(api.ReportImageError)
+    def record_image_error(self, request: api.ReportImageError, turn: Turn[None]) -> None:
+        """Record why a node could not fetch an image, for display to operators."""
+        self._errors[request.digest, self._get_author(turn)] = truncate_status_text(request.text)
+        if len(self._errors) > RECORDED_ERRORS_MAX:
+            del self._errors[next(iter(self._errors))]
 
     # --- logins ----------------------------------------------------------------------------------------------------
-    @on(api.GetRegistryLogin)
-    def login(self, request: api.GetRegistryLogin, turn: Turn[api.LoginAnswer]) -> None:
-        """Give a node the login that it needs for a pull."""
-        asker = self._author(turn)
+    @handles(api.GetRegistryLogin)
+    def get_registry_login(self, request: api.GetRegistryLogin, turn: Turn[api.RegistryLoginReply]) -> None:
+        """Reply with the registry credentials that a node needs for a pull."""
+        caller_id = self._get_author(turn)
 
-        def answer(view: StoreView) -> api.LoginAnswer:
-            file = login_file(view, request.host)
-            found = decoded(file)
+        def build_reply(view: StoreView) -> api.RegistryLoginReply:
+            file = find_registry_secret(view, request.host)
+            found = decode_registry_login(file)
             if file is None or found is None:
-                return api.LoginAnswer()
-            if not may_read(view, asker, request.host):
-                raise SwarmError(ErrorCode.DENIED, f"no task of this node pulls from {request.host}")
-            return api.LoginAnswer(found.username, found.password, file.created_at)
+                return api.RegistryLoginReply()
+            if not may_read_registry_login(view, caller_id, request.host):
+                raise SwarmError(ErrorCode.DENIED, f"no task on this node pulls images from {request.host}")
+            return api.RegistryLoginReply(found.username, found.password, file.created_at)
 
-        self._read(turn, False, answer)
+        self._serve_read(turn, False, build_reply)
 
-    @on(api.RenewRegistryLogin)
+    @handles(api.RenewRegistryLogin)
     def renew_login(self, request: api.RenewRegistryLogin, turn: Turn[None]) -> None:
-        """Run the command of a login now."""
+        """Run the renewal command of a registry's credentials now."""
 
         async def renew() -> None:
-            found = decoded(login_file(await self._barrier(), request.host))
+            found = decode_registry_login(find_registry_secret(await self._read_latest_view(), request.host))
             if found is None or not found.command:
-                text = f"the cluster has no login for {request.host} that a command renews"
+                text = f"the cluster has no login for {request.host} with a renewal command"
                 raise SwarmError(ErrorCode.NOT_FOUND, text)
-            await self._renew(request.host, found)
+            await self._renew_registry_credentials(request.host, found)
 
         self.answer_in_job(turn, renew)
 
-    async def _renew(self, host: str, login: RegistryLogin) -> None:
-        data = encoded(await renewed(host, login))
-        update = UpdateFile(FileKind.SECRET, secret_name(host), data)
+    async def _renew_registry_credentials(self, host: str, login: RegistryLogin) -> None:
+        data = encode_registry_login(await run_renewal_command(host, login))
+        update = UpdateFile(FileKind.SECRET, make_registry_secret_name(host), data)
 
-        async def decide(view: StoreView) -> tuple[Group, None]:
-            return update_file(view, update, self._me, self._clock.now()), None
+        async def decide(view: StoreView) -> tuple[Transaction, None]:
+            return update_file(view, update, self._node_id, self._clock.now()), None
 
-        await self._commit_newest(decide, self._me)
+        await self._commit_with_retry(decide, self._node_id)
 
-    async def _renew_logins(self) -> None:
+    async def _run_credential_renewal_loop(self) -> None:
         while True:
-            await trio.sleep(FAILED_S)
+            await trio.sleep(RENEW_RETRY_DELAY_S)
             old = []
-            with suppress(SwarmError):  # it leads no more
-                old = to_renew(await self._barrier(), self._clock.now())
+            with suppress(SwarmError):  # this node is no longer the leader
+                old = find_logins_to_renew(await self._read_latest_view(), self._clock.now())
             for host, login in old:
                 try:
-                    await self._renew(host, login)
+                    await self._renew_registry_credentials(host, login)
                 except SwarmError as error:
                     log.warning("%s", error.text)
 
     # --- copies ----------------------------------------------------------------------------------------------------
-    async def _keep_copies(self) -> None:
+    async def _maintain_replicas(self) -> None:
         while True:
-            await trio.sleep(CHECK_S)
+            await trio.sleep(REPLICA_CHECK_INTERVAL_S)
             self._send_removed_nodes()
+            # An empty request is the heartbeat.
             for follower in self._followers.values():
-                follower.offer(api.ImageOrder())
+                follower.offer(api.ImageInstructions())
             try:
-                view = await self._barrier()
+                view = await self._read_latest_view()
             except SwarmError:
                 continue
             now = trio.current_time()
-            self._making = {copy: until for copy, until in self._making.items() if until > now}
-            for copy in copies_to_make(view, self._making):
-                if self._order(copy.node_id, api.ImageOrder(bring=(copy.image,))):
-                    self._making[copy] = now + MAKING_S
-                    log.info("node %s gets a copy of image %s, which too few nodes have", copy.node_id, copy.image)
+            self._in_transfer = {copy: until for copy, until in self._in_transfer.items() if until > now}
+            for copy in plan_image_replicas(view, self._in_transfer):
+                if self._send_image_instructions(copy.node_id, api.ImageInstructions(bring=(copy.image,))):
+                    self._in_transfer[copy] = now + REPLICA_TRANSFER_TIMEOUT_S
+                    log.info("copying an image to node %s, because too few nodes have it: %s", copy.node_id, copy.image)
 
-    def _order(self, node: NodeId, order: api.ImageOrder) -> bool:
+    def _send_image_instructions(self, node: NodeId, instructions: api.ImageInstructions) -> bool:
         sink = self._followers.get(node)
-        return sink is not None and sink.offer(order)
+        return sink is not None and sink.offer(instructions)
 
     # --- operators -------------------------------------------------------------------------------------------------
-    @on(api.ListImages)
+    @handles(api.ListImages)
     def list_images(self, request: api.ListImages, turn: Turn[tuple[api.ImageView, ...]]) -> None:
-        self._read(turn, False, lambda view: tuple([self._view(view, one) for one in images_of(view)]))
+        self._serve_read(
+            turn, False, lambda view: tuple([self._build_image_view(view, one) for one in list_cluster_images(view)])
+        )
 
-    def _view(self, view: StoreView, one: ClusterImage) -> api.ImageView:
-        digest, have = one.image.digest, {node.id for node in one.nodes}
+    def _build_image_view(self, view: StoreView, image: ClusterImage) -> api.ImageView:
+        digest, have = image.image.digest, {node.id for node in image.nodes}
         trouble = [
-            f"{node_name(view, node)}: {text}"
-            for (of, node), text in self._trouble.items()
+            f"{format_node_name(view, node)}: {text}"
+            for (of, node), text in self._errors.items()
             if of == digest and node not in have
         ]
-        names = tuple([node_name(view, node.id) for node in one.nodes])
-        return api.ImageView(one.image.name, digest, one.image.size_bytes, names, one.services, tuple(trouble))
+        names = tuple([format_node_name(view, node.id) for node in image.nodes])
+        return api.ImageView(image.image.name, digest, image.image.size_bytes, names, image.services, tuple(trouble))
 
-    @on(api.SpreadImage)
-    def spread(self, request: api.SpreadImage, turn: Turn[tuple[str, ...]]) -> None:
-        """Order the image on all nodes that are wanted and lack it."""
+    @handles(api.SpreadImage)
+    def spread_image(self, request: api.SpreadImage, turn: Turn[tuple[str, ...]]) -> None:
+        """Tell each selected node that lacks the image to fetch it. By default, all ready nodes are selected."""
 
-        def answer(view: StoreView) -> tuple[str, ...]:
-            one = next((each for each in images_of(view) if each.image.digest == request.digest), None)
+        def build_reply(view: StoreView) -> tuple[str, ...]:
+            one = next((each for each in list_cluster_images(view) if each.image.digest == request.digest), None)
             if one is None:
                 raise SwarmError(ErrorCode.NOT_FOUND, f"no node has image {request.digest}")
             have = {node.id for node in one.nodes}
             wanted = [find_node(view, name) for name in dict.fromkeys(request.nodes)] or [
                 node for node in view.nodes() if node.status.state is NodeState.READY and node.id in self._followers
             ]
-            order = api.ImageOrder(bring=(f"{one.image.name}@{request.digest}",))
+            order = api.ImageInstructions(bring=(f"{one.image.name}@{request.digest}",))
             for node in wanted:
-                self._trouble.pop((request.digest, node.id), None)
-                if node.id not in have and not self._order(node.id, order):
-                    text = f"node {node_name(view, node.id)} cannot get images: it is down, or has no Docker Engine"
+                self._errors.pop((request.digest, node.id), None)
+                if node.id not in have and not self._send_image_instructions(node.id, order):
+                    text = (
+                        f"node {format_node_name(view, node.id)} cannot get images: it is down or has no Docker Engine"
+                    )
                     raise SwarmError(ErrorCode.PRECONDITION, text)
-            return tuple([node_name(view, node.id) for node in wanted])
+            return tuple([format_node_name(view, node.id) for node in wanted])
 
-        self._read(turn, False, answer)
+        self._serve_read(turn, False, build_reply)
 
-    @on(api.RemoveImages)
-    def remove(self, request: api.RemoveImages, turn: Turn[tuple[api.ImageView, ...]]) -> None:
-        """Have all nodes forget the images."""
+    @handles(api.RemoveImages)
+    def remove_images(self, request: api.RemoveImages, turn: Turn[tuple[api.ImageView, ...]]) -> None:
+        """Tell all nodes to remove the images. Fails if a service revision needs one of them."""
 
-        def answer(view: StoreView) -> tuple[api.ImageView, ...]:
-            images, found = images_of(view), dict[str, ClusterImage]()
+        def build_reply(view: StoreView) -> tuple[api.ImageView, ...]:
+            images, found = list_cluster_images(view), dict[str, ClusterImage]()
             for text in dict.fromkeys(request.images):
-                meant = [*named(images, text)]
+                meant = [*match_images(images, text)]
                 if not meant:
-                    hint = "swarm image ls lists those that have; docker image rm deletes others on their node"
+                    hint = "swarm image ls lists the distributed images; use docker image rm on a node to delete others"
                     raise SwarmError(
-                        ErrorCode.NOT_FOUND, f"no image {quoted(text)} has gone from node to node", {"hint": hint}
+                        ErrorCode.NOT_FOUND,
+                        f"no image {quote_input(text)} has been distributed between nodes",
+                        {"hint": hint},
                     )
                 found.update({one.image.digest: one for one in meant})
             needed = [f"{one.image.name} by {'; '.join(one.services)}" for one in found.values() if one.needs]
@@ -296,96 +314,101 @@ class Images(OperatorsActor):
                 raise SwarmError(ErrorCode.PRECONDITION, text)
             for one in found.values():
                 for node in one.nodes:
-                    self._order(node.id, api.ImageOrder(forget=(one.image.digest,)))
-            return tuple([self._view(view, one) for one in found.values()])
+                    self._send_image_instructions(node.id, api.ImageInstructions(forget=(one.image.digest,)))
+            return tuple([self._build_image_view(view, one) for one in found.values()])
 
-        self._read(turn, False, answer)
+        self._serve_read(turn, False, build_reply)
 
-    @on(api.PruneImages)
-    def prune(self, request: api.PruneImages, turn: Turn[tuple[api.Prunable, ...]]) -> None:
-        """Have all nodes delete what they may."""
+    @handles(api.PruneImages)
+    def prune(self, request: api.PruneImages, turn: Turn[tuple[api.PrunableImage, ...]]) -> None:
+        """Tell all nodes to delete the distributed images that they need not keep."""
 
-        def answer(view: StoreView) -> tuple[api.Prunable, ...]:
-            found = self._prunable(view)
+        def build_reply(view: StoreView) -> tuple[api.PrunableImage, ...]:
+            found = self._find_prunable_images(view)
             if not request.plan_only:
                 for node in view.nodes():
-                    if any(one.node == node_name(view, node.id) for one in found):
-                        self._order(node.id, api.ImageOrder(clean=True))
+                    if any(one.node == format_node_name(view, node.id) for one in found):
+                        self._send_image_instructions(node.id, api.ImageInstructions(clean=True))
             return found
 
-        self._read(turn, False, answer)
+        self._serve_read(turn, False, build_reply)
 
-    def _prunable(self, view: StoreView) -> tuple[api.Prunable, ...]:
-        """The images that nodes can give to others, and may delete now."""
+    def _find_prunable_images(self, view: StoreView) -> tuple[api.PrunableImage, ...]:
+        """Return the distributed images that their nodes may delete now."""
         found, now = [], trio.current_time()
         for node in view.nodes():
             held = {image.digest: image for image in node.description.images}
-            free = [held[digest] for digest in self._deletions.allowed(view, node.id, held, now)]
-            name = node_name(view, node.id)
-            found += [api.Prunable(name, image.name, image.digest, image.size_bytes) for image in free]
+            free = [held[digest] for digest in self._deletions.find_deletable(view, node.id, held, now)]
+            name = format_node_name(view, node.id)
+            found += [api.PrunableImage(name, image.name, image.digest, image.size_bytes) for image in free]
         return tuple(found)
 
-    @on(api.PruneAllImages)
-    def prune_all(self, request: api.PruneAllImages, turn: Turn[api.Unused]) -> None:
-        """Have all nodes delete what no container uses and no revision needs."""
+    @handles(api.PruneAllImages)
+    def prune_all(self, request: api.PruneAllImages, turn: Turn[api.UnusedImages]) -> None:
+        """Tell all nodes to delete every image that no container uses and no revision needs."""
         self.answer_in_job(turn, self._prune_all, request.plan_only)
 
-    async def _prune_all(self, is_plan: bool) -> api.Unused:
-        """After the wait for the nodes' reports, only their names are read from the view."""
-        view = await self._barrier()
-        needs = needs_of(view)
-        # Those of old revisions; nodes name all others.
-        found = [image for image in self._prunable(view) if image.digest in needs]
+    async def _prune_all(self, plan_only: bool) -> api.UnusedImages:
+        """Collect each node's unused images, and have the nodes delete them unless `plan_only` is set.
+
+        The view may be stale after the wait for the reports, so only node names are read from it then.
+        """
+        view = await self._read_latest_view()
+        needs = find_image_consumers(view)
+        # The leader lists the images of old revisions; the nodes report all others.
+        found = [image for image in self._find_prunable_images(view) if image.digest in needs]
         self._tickets += 1
-        report = self._reports[self._tickets] = Reports()
-        order = api.ImageOrder(ticket=self._tickets, clean_all=not is_plan)
+        report = self._reports[self._tickets] = UnusedImageReports()
+        order = api.ImageInstructions(ticket=self._tickets, clean_all=not plan_only)
         nodes = [node.id for node in view.nodes() if "docker" in node.description.executors]
-        report.awaited = {node for node in nodes if self._order(node, order)}
-        with trio.move_on_after(REPORT_S):
+        report.awaited = {node for node in nodes if self._send_image_instructions(node, order)}
+        with trio.move_on_after(UNUSED_IMAGE_REPORT_TIMEOUT_S):
             if report.awaited:
                 await report.complete.wait()
         del self._reports[order.ticket]
         for node, images in report.images.items():
-            found += [evolve(image, node=node_name(view, node)) for image in images]
-        silent = [node_name(view, node) for node in nodes if node not in report.images]
-        return api.Unused(tuple(found), tuple(silent))
+            found += [evolve(image, node=format_node_name(view, node)) for image in images]
+        silent = [format_node_name(view, node) for node in nodes if node not in report.images]
+        return api.UnusedImages(tuple(found), tuple(silent))
 
-    @on(api.ReportUnusedImages)
-    def unused(self, request: api.ReportUnusedImages, turn: Turn[None]) -> None:
-        """Take a node's part of it."""
-        node, report = self._author(turn), self._reports.get(request.ticket)
+    @handles(api.ReportUnusedImages)
+    def store_unused_report(self, request: api.ReportUnusedImages, turn: Turn[None]) -> None:
+        """Record a node's report of its unused images for a `prune --all` in progress."""
+        node, report = self._get_author(turn), self._reports.get(request.ticket)
         if report is not None and node in report.awaited:
             report.images[node] = request.images
             report.awaited.remove(node)
             if not report.awaited:
                 report.complete.set()
 
-    @on(api.FindNeededImages)
-    def needed(self, request: api.FindNeededImages, turn: Turn[tuple[str, ...]]) -> None:
-        """Say which images of a node's engine a service needs."""
-        self._read(turn, False, lambda view: tuple(sorted(needed_among(view, request.references))))
+    @handles(api.FindNeededImages)
+    def find_needed_images(self, request: api.FindNeededImages, turn: Turn[tuple[str, ...]]) -> None:
+        """Reply with the node's image references that a service revision needs."""
+        self._serve_read(turn, False, lambda view: tuple(sorted(filter_needed_references(view, request.references))))
 
 
 @define
-class Reports:
-    """What nodes have said of their unused images."""
+class UnusedImageReports:
+    """The nodes' reports of their unused images for one `prune --all`."""
 
     awaited: set[NodeId] = field(factory=set)
-    images: dict[NodeId, tuple[api.Prunable, ...]] = field(factory=dict)
+    images: dict[NodeId, tuple[api.PrunableImage, ...]] = field(factory=dict)
     complete: trio.Event = field(factory=trio.Event)
 
 
-async def renewed(host: str, login: RegistryLogin) -> RegistryLogin:
-    """The login with the password that its command prints. Raises PRECONDITION with the command's own error."""
-    why = f"it took more than {LOGIN_COMMAND_S:g} s"
-    with trio.move_on_after(LOGIN_COMMAND_S):
+async def run_renewal_command(host: str, login: RegistryLogin) -> RegistryLogin:
+    """Run the renewal command and return the credentials with the password that it prints. Raises PRECONDITION with the
+    command's error output.
+    """
+    why = f"timed out after {LOGIN_COMMAND_TIMEOUT_S:g} s"
+    with trio.move_on_after(LOGIN_COMMAND_TIMEOUT_S):
         try:
             done = await threads.run_process(
                 ["/bin/sh", "-c", login.command],
                 capture_stdout=True,
                 capture_stderr=True,
                 check=False,
-                deliver_cancel=kill_group,
+                deliver_cancel=kill_process_group,
                 start_new_session=True,
             )
         except (OSError, subprocess.SubprocessError) as error:
@@ -394,5 +417,8 @@ async def renewed(host: str, login: RegistryLogin) -> RegistryLogin:
             password = done.stdout[:PASSWORD_BYTES_MAX].decode("utf-8", "replace").strip()
             if done.returncode == 0 and password:
                 return RegistryLogin(login.username, password, login.command)
-            why = done.stderr.decode("utf-8", "replace").strip() or f"exit code {done.returncode}, and no password"
+            why = (
+                done.stderr.decode("utf-8", "replace").strip()
+                or f"exited with code {done.returncode} without printing a password"
+            )
     raise SwarmError(ErrorCode.PRECONDITION, f"the command that renews the login for {host} failed: {why}")

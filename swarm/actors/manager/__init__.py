@@ -1,1 +1,1 @@
-"""Runs on managers only: the manager scope, and inside it the leader scope with its planners."""
+"""Contains the code that runs only on managers: the manager scope, and within it the leader scope with its planners."""

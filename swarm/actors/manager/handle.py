@@ -1,6 +1,6 @@
-"""What the actor `node` and the manager scope know of each other.
+"""Defines the interface between the `node` actor and the manager scope.
 
-It is a module of its own so that a worker need not load a manager's code.
+This is a separate module so that a worker does not have to import the manager's code.
 """
 
 from __future__ import annotations
@@ -15,31 +15,33 @@ from swarm.actors.raft.messages import Leadership
 
 
 @define
-class ManagerLife:
-    """One run of the manager scope: how others end it, and what it reports."""
+class ManagerHandle:
+    """A handle to one run of the manager scope. The node uses it to stop the manager, and the manager uses it to report
+    its state.
+    """
 
     waiting: Callable[[str], None] = field(default=lambda text: None)
-    """Called with what the manager waits for."""
+    """A callback that receives a description of what the manager is waiting for."""
     say: Callable[[str], None] = field(default=lambda text: None)
-    """Called with a text that an operator must read."""
+    """A callback that receives a message that the operator must read."""
     end: trio.Event = field(factory=trio.Event)
-    """Set to close the scope in order."""
+    """An event that is set to shut the scope down gracefully."""
     removed: Callable[[], None] = field(default=lambda: None)
-    """Called once when the other members have removed this one."""
+    """A callback that is called once when the other Raft members have removed this one."""
     locked: Callable[[], None] = field(default=lambda: None)
-    """Called when the disk has a new lock, so that the node gets a new certificate."""
+    """A callback that is called when the disk is locked with a new key, so that the node gets a new certificate."""
     moved: bool = False
-    """The scope was closed because the machine's address has changed. It is opened again."""
+    """Whether the scope was closed because the host's address changed. If so, it is reopened."""
     has_unrecorded_force: bool = False
-    """This run has forced a new cluster, and the audit log has no record of that yet."""
+    """Whether this run forced a new cluster and the audit log has no record of that yet."""
     note: str = ""
-    """What an operator should know of this run, in words."""
+    """A status note about this run for the operator."""
     context: ManagerContext | None = None
     leadership: Leadership | None = None
     ready: trio.Event = field(factory=trio.Event)
-    """Set when this manager knows a leader."""
+    """An event that is set once this manager knows a leader."""
 
-    def move(self) -> None:
-        """Close the scope, to start again as the same member."""
+    def restart_for_new_address(self) -> None:
+        """Close the scope so that it restarts as the same Raft member at a new address."""
         self.moved = True
         self.end.set()

@@ -1,8 +1,8 @@
-"""The table of everything that only the leader runs. Leader-only work starts from here and from nowhere else.
+"""Lists everything that only the leader runs. All leader-only work is started from this module.
 
-The leader scope lies inside the manager scope. It is opened when this member leads and has applied everything of
-earlier terms. Before this manager follows another leader, the scope is closed and everything in it has ended. Every
-proposal carries the term, so that a scope that ends late changes nothing.
+The leader scope is nested in the manager scope. It is opened once this member is the leader and has applied all entries
+from earlier terms. It is closed, and everything in it has stopped, before this manager follows another leader. Every
+proposal carries the term, so a scope that is slow to stop cannot change anything.
 """
 
 from __future__ import annotations
@@ -15,46 +15,50 @@ from attrs import frozen
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.logs.broker import LogBroker
 from swarm.actors.dispatcher.dispatcher import Dispatcher
-from swarm.actors.dispatcher.secret_drivers import dial_driver
+from swarm.actors.dispatcher.secret_drivers import dial_secret_driver
 from swarm.actors.doctor.doctor import Doctor
-from swarm.actors.identity.authority import with_certificate
-from swarm.actors.images.images import Images
+from swarm.actors.identity.authority import record_certificate
+from swarm.actors.images.images import ImagesActor
 from swarm.actors.manager.planner_loop import ControlLoop
 from swarm.actors.manager.rebalancer import Rebalancer
 from swarm.actors.manager.roles import RoleManager
 from swarm.actors.manager.scaler import Scaler
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
-from swarm.actors.volumes.csi_controller import DriverVolumes
-from swarm.actors.volumes.moves import VolumeMoves
-from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token
+from swarm.actors.volumes.csi_controller import CsiController
+from swarm.actors.volumes.moves import VolumeMoveCoordinator
+from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
 from swarm.ca.unlock_key import UNLOCK_KEY_BYTES
 from swarm.model.changes import Change, Create
 from swarm.model.ids import NodeId
 from swarm.model.objects import Cluster, JoinTokens, ManagerLock, ManagerStatus, Node
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
+from swarm.moved import add_released_names
 from swarm.plan import planners
 from swarm.runtime.actor import Actor
 from swarm.runtime.scope import Scope
 
-ASK_TIMEOUT_S = 20.0
+STORE_REQUEST_TIMEOUT_S = 20.0
 
 PLANNERS = planners.PLANNERS
-"""Each runs in a `ControlLoop` of its own, which has the planner's name. Tests may replace this name to add a planner."""
+"""The leader's planners. Each runs in its own `ControlLoop`, named after the planner. Tests may patch this name to add
+a planner.
+"""
 
 
 @frozen
-class LeaderActor:
-    """One entry of the table: the actor's name, how it is created for a term, and whether peers may reach it by
-    name."""
+class LeaderActorDefinition:
+    """The definition of a leader-only actor: its name, its factory for a given term, and whether peers can reach it by
+    name.
+    """
 
     name: str
     make: Callable[[ManagerContext, int], Actor]
     on_wire: bool = False
 
 
-ACTORS: tuple[LeaderActor, ...] = (
-    LeaderActor(
+LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
+    LeaderActorDefinition(
         "dispatcher",
         lambda manager, term: Dispatcher(
             manager.store,
@@ -64,64 +68,68 @@ ACTORS: tuple[LeaderActor, ...] = (
             manager.aside,
             manager.meters,
             manager.usages,
-            partial(dial_driver, manager.node.ports),
+            partial(dial_secret_driver, manager.node.ports),
         ),
         on_wire=True,
     ),
-    LeaderActor(
-        "logs", lambda manager, term: LogBroker(manager.store, manager.agent_of, manager.log_relays), on_wire=True
+    LeaderActorDefinition(
+        "logs",
+        lambda manager, term: LogBroker(manager.store, manager.find_agent, manager.list_log_relays),
+        on_wire=True,
     ),
-    LeaderActor("doctor", lambda manager, term: Doctor(manager), on_wire=True),
-    LeaderActor("images", lambda manager, term: Images(manager), on_wire=True),
-    LeaderActor("volume-moves", lambda manager, term: VolumeMoves(manager), on_wire=True),
-    LeaderActor("driver-volumes", lambda manager, term: DriverVolumes(manager), on_wire=True),
-    LeaderActor("roles", RoleManager),
-    LeaderActor("scaling", Scaler, on_wire=True),
-    LeaderActor("rebalancer", Rebalancer, on_wire=True),
+    LeaderActorDefinition("doctor", lambda manager, term: Doctor(manager), on_wire=True),
+    LeaderActorDefinition("images", lambda manager, term: ImagesActor(manager), on_wire=True),
+    LeaderActorDefinition("volume-moves", lambda manager, term: VolumeMoveCoordinator(manager), on_wire=True),
+    LeaderActorDefinition("driver-volumes", lambda manager, term: CsiController(manager), on_wire=True),
+    LeaderActorDefinition("roles", RoleManager),
+    LeaderActorDefinition("scaling", Scaler, on_wire=True),
+    LeaderActorDefinition("rebalancer", Rebalancer, on_wire=True),
 )
 
 
 async def run_leader(scope: Scope, manager: ManagerContext, term: int) -> None:
-    """Start everything in the table in a leader scope that is open. Returns when all have started."""
-    await found_cluster(manager, term)
-    for entry in ACTORS:
+    """Start all leader actors and planners in an open leader scope. Return once all of them have started."""
+    await write_bootstrap_objects(manager, term)
+    for entry in LEADER_ACTORS:
         ref = await scope.start(entry.name, partial(entry.make, manager, term))
         if entry.on_wire:
             manager.router.register(entry.name, ref)
     for planner in PLANNERS:
         made = planner()
-        meter = manager.meters.planner(made.name)
+        meter = manager.meters.get_planner_meter(made.name)
         loop = partial(ControlLoop, made, manager.store, manager.clock, manager.entropy, term, manager.aside, meter)
         await scope.start(made.name, loop)
 
 
-def leave_leader(manager: ManagerContext) -> None:
-    """Unregister the leader's actors, and forget what its planners set aside."""
+def clean_up_leader(manager: ManagerContext) -> None:
+    """Unregister the leader's actors, and clear the quarantine, usage data and leader metrics."""
     manager.aside.clear()
     manager.usages.clear()
-    manager.meters.stopped_leading()
-    for entry in ACTORS:
+    manager.meters.reset_leader_gauges()
+    for entry in LEADER_ACTORS:
         if entry.on_wire:
             manager.router.unregister(entry.name)
 
 
-async def found_cluster(manager: ManagerContext, term: int) -> None:
-    """On the first leader of a new cluster, write the cluster object and the leader's node. Later leaders find them."""
-    view = await manager.store.ask(ReadBarrier(), timeout_s=ASK_TIMEOUT_S)
-    group = tuple(_missing(view, manager))
+async def write_bootstrap_objects(manager: ManagerContext, term: int) -> None:
+    """Write the cluster object and the leader's node if this is the first leader of a new cluster. Later leaders find
+    them in the store.
+    """
+    view = await manager.store.ask(ReadBarrier(), timeout_s=STORE_REQUEST_TIMEOUT_S)
+    group = tuple(_build_bootstrap_changes(view, manager))
     if group:
-        await manager.store.ask(ProposeChanges((group,), term=term), timeout_s=ASK_TIMEOUT_S)
-    manager.node.state.founded()
+        await manager.store.ask(ProposeChanges((group,), term=term), timeout_s=STORE_REQUEST_TIMEOUT_S)
+    manager.node.state.clear_bootstrap()
 
 
-def _missing(view: StoreView, manager: ManagerContext) -> list[Change]:
+def _build_bootstrap_changes(view: StoreView, manager: ManagerContext) -> list[Change]:
     changes: list[Change] = []
-    founding = manager.node.state.founding()
+    founding = manager.node.state.load_bootstrap()
     if view.cluster is None and founding is not None:
         root = founding.root_certificate
         tokens = JoinTokens(
-            worker=new_token(root, manager.entropy.bytes(SECRET_RANDOM_BYTES)),
-            manager=new_token(root, manager.entropy.bytes(SECRET_RANDOM_BYTES)),
+            worker=generate_token(root, manager.entropy.bytes(SECRET_RANDOM_BYTES)),
+            manager=generate_token(root, manager.entropy.bytes(SECRET_RANDOM_BYTES)),
         )
         cluster = Cluster(
             id=manager.cluster_id,
@@ -137,7 +145,10 @@ def _missing(view: StoreView, manager: ManagerContext) -> list[Change]:
         )
         changes.append(Create(cluster))
     if view.node(NodeId(manager.node_id)) is None and founding is not None:
-        status = ManagerStatus(manager.raft_id, manager.advertised())
+        status = ManagerStatus(manager.raft_id, manager.get_advertise_address())
         node = Node(manager.node_id, founding.spec, role=Role.MANAGER, manager=status, created_at=manager.clock.now())
-        changes.append(Create(with_certificate(node, manager.node.credentials.certificate_pem)))
+        changes.append(Create(record_certificate(node, manager.node.credentials.certificate_pem)))
     return changes
+
+
+add_released_names(__name__)

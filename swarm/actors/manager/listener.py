@@ -1,7 +1,8 @@
-"""The network port of a manager: accepts connections through `ports.network` as links. Their calls go to the router.
+"""Listens on a manager's network port, and accepts connections through `ports.network` as links whose calls go to the
+router.
 
-It also ends the links of nodes that were removed or whose role has changed. An outdated certificate is valid until it
-expires; a link need not stay open that long.
+The listener also closes the links of nodes that were removed or whose role has changed. An outdated certificate remains
+valid until it expires, but a link does not have to stay open that long.
 """
 
 from __future__ import annotations
@@ -13,25 +14,28 @@ from attrs import frozen
 
 from swarm.actors.accepting import AcceptingActor
 from swarm.ports.network.net import Listener, Net
-from swarm.runtime.actor import on
+from swarm.runtime.actor import handles
 from swarm.runtime.message import Message, Request
 from swarm.runtime.turn import Turn
 from swarm.wire.routing.links import Links
 
-PENDING_MAX = 256
-"""Most connections that have not said Hello. More wait in the operating system's queue, at most a second behind silent
-ones."""
+PENDING_CONNECTIONS_MAX = 256
+"""The maximum number of connections that have not sent their Hello. Further ones wait in the kernel's accept queue, for
+at most a second behind silent connections.
+"""
 
 
 @frozen
 class GetBoundAddress(Request[str]):
-    """Get the host:port at which the listener answers. Port 0 is replaced by the real one."""
+    """A request for the host:port on which the listener is bound. Port 0 is replaced by the actual port."""
 
 
 @frozen
-class EndLinks(Message):
-    """End the links of these nodes, and tell them why, except links with the role `keep_role` (a `PeerRole` value;
-    empty: none)."""
+class CloseLinks(Message):
+    """An instruction to close the links of the given nodes and send them the reason.
+
+    Links with the role `keep_role`, a `PeerRole` value, stay open. If it is empty, all links are closed.
+    """
 
     node_ids: tuple[str, ...]
     reason: str
@@ -39,30 +43,31 @@ class EndLinks(Message):
 
 
 class ListenerActor(AcceptingActor):
-    """Listens on `address`. A failed start raises `DialError`: port taken, not permitted, no such address.
+    """The actor that listens on `address`. Startup raises `DialError` if the port is in use, access is denied, or the
+    address does not exist.
 
-    Its end closes no links; those that use them do.
+    Stopping this actor does not close any links. The actors that use them do that.
     """
 
     def __init__(self, net: Net, address: str, links: Links) -> None:
-        super().__init__(links, PENDING_MAX)
+        super().__init__(links, PENDING_CONNECTIONS_MAX)
         self._net = net
-        self._wanted = address
+        self._listen_address = address
         self._address = ""
 
     @asynccontextmanager
-    async def _open(self) -> AsyncGenerator[Listener, None]:
-        async with self._net.listen(self._wanted) as listener:
+    async def _open_listener(self) -> AsyncGenerator[Listener, None]:
+        async with self._net.listen(self._listen_address) as listener:
             self._address = listener.address
             yield listener
 
-    @on(GetBoundAddress)
-    def bound_address(self, request: GetBoundAddress, turn: Turn[str]) -> str:
+    @handles(GetBoundAddress)
+    def get_bound_address(self, request: GetBoundAddress, turn: Turn[str]) -> str:
         return self._address
 
-    @on(EndLinks)
-    def end_links(self, message: EndLinks, turn: Turn[None]) -> None:
-        """End both accepted and dialled links."""
+    @handles(CloseLinks)
+    def close_links(self, message: CloseLinks, turn: Turn[None]) -> None:
+        """Close the nodes' links, whether they were accepted or dialed."""
         nodes = frozenset(message.node_ids)
         self._links.close_where(
             lambda link: link.peer.node_id in nodes and link.peer.role.value != message.keep_role, message.reason

@@ -1,9 +1,9 @@
-"""The actor `lock`, on each manager: keeps its disk locked with the cluster's present unlock key.
+"""Implements the `lock` actor, which keeps each manager's disk locked with the cluster's current unlock key.
 
-It follows its manager's store. So each manager changes its key on its own, and one that was off opens with the
-previous key and then catches up. A new unlock key also replaces the data key, which seals the log, and the node's
-certificate. So the previous key and a copy of the disk open nothing that is written later, and no connection. Steps
-that a crash or a full disk interrupts are repeated.
+The actor watches its manager's store. So each manager changes its key independently, and a manager that was offline
+unlocks with the previous key and then catches up. A new unlock key also causes the data key, which encrypts the log,
+and the node's certificate to be replaced. So the previous key and a copy of the disk give access neither to later data
+nor to any connection. Steps interrupted by a crash or a full disk are retried.
 """
 
 from __future__ import annotations
@@ -20,76 +20,80 @@ from swarm.model.objects import ManagerLock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
-from swarm.runtime.reconciler import Operation, Reconciler, Retry
+from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
 from swarm.runtime.ref import Ref
 from swarm.runtime.turn import Turn
 
 log = logging.getLogger(__name__)
 
-WATCHED = WatchStore(frozenset({Kind.CLUSTER}))
-WATCH_WINDOW = 64
-RETRY_S = 5.0
-"""Seconds between attempts on a disk that refuses."""
+STORE_WATCH_REQUEST = WatchStore(frozenset({Kind.CLUSTER}))
+STORE_WATCH_WINDOW = 64
+RETRY_DELAY_S = 5.0
+"""Seconds to wait before retrying after a disk write fails."""
 
 
 class DiskLock(Actor):
-    """`disk` is the open log of this manager, whose data key is replaced. `locked` is called after each new lock."""
+    """The `lock` actor, which keeps this manager's disk encrypted with the current unlock key. `log_store` is this
+    manager's open Raft log, whose data key is rotated. `on_locked` is called after each new lock.
+    """
 
     def __init__(
-        self, store: Ref, state: StateDir, disk: LogStore, entropy: Entropy, locked: Callable[[], None]
+        self, store: Ref, state: StateDir, log_store: LogStore, entropy: Entropy, on_locked: Callable[[], None]
     ) -> None:
         self._store = store
         self._state = state
-        self._disk = disk
+        self._disk = log_store
         self._entropy = entropy
-        self._locked = locked
-        self._wanted: ManagerLock | None = None
-        self._done: ManagerLock | None = None
-        complain = partial(log.error, "the disk does not have the cluster's present lock yet: %s")
-        retry = Retry(SwarmError, RETRY_S, RETRY_S, entropy.uniform)
-        self._reconciler = Reconciler(self, self._apply, self._ended, complain, retry)
+        self._locked = on_locked
+        self._desired: ManagerLock | None = None
+        self._applied: ManagerLock | None = None
+        complain = partial(log.error, "could not apply the cluster's current lock to the disk yet: %s")
+        retry = ReconcileRetryPolicy(SwarmError, RETRY_DELAY_S, RETRY_DELAY_S, entropy.uniform)
+        self._reconciler = Reconciler(self, self._plan_operation, self._record_outcome, complain, retry)
 
-    async def started(self) -> None:
-        self.keep_subscribed(self._store, WATCHED, window=WATCH_WINDOW)
+    async def on_start(self) -> None:
+        self.keep_subscribed(self._store, STORE_WATCH_REQUEST, window=STORE_WATCH_WINDOW)
 
-    @on(Committed)
-    def heed(self, committed: Committed, _turn: Turn[None]) -> None:
-        """Take the cluster's lock."""
+    @handles(Committed)
+    def handle_committed(self, committed: Committed, _turn: Turn[None]) -> None:
+        """Reconcile the disk with the cluster's current lock."""
         if committed.view.cluster is not None:
-            self._wanted = committed.view.cluster.lock
-            self._reconciler.want()
+            self._desired = committed.view.cluster.lock
+            self._reconciler.trigger()
 
-    def _apply(self) -> Operation[ManagerLock] | None:
-        if self._wanted is None or self._wanted == self._done:
+    def _plan_operation(self) -> Operation[ManagerLock] | None:
+        if self._desired is None or self._desired == self._applied:
             return None
-        return partial(self._seal, self._wanted)
+        return partial(self._apply_lock, self._desired)
 
-    def _ended(self, outcome: ManagerLock | SwarmError) -> None:
+    def _record_outcome(self, outcome: ManagerLock | SwarmError) -> None:
         if isinstance(outcome, ManagerLock):
-            self._done = outcome
+            self._applied = outcome
 
-    async def _seal(self, lock: ManagerLock) -> ManagerLock:
+    async def _apply_lock(self, lock: ManagerLock) -> ManagerLock:
         vault, before = self._state.vault, self._state.vault.lock
-        vault.follow(lock.generation, lock.key, self._entropy)
-        for _ in vault.settle():
+        vault.apply_lock(lock.generation, lock.key, self._entropy)
+        for _ in vault.rewrite_files():
             await trio.lowlevel.checkpoint()
-        await self._complete_data_key()
-        if vault.wants_data_key:
+        # Finish any interrupted data key rotation before starting another one.
+        await self._finish_data_key_rotation()
+        if vault.needs_new_data_key:
             self._state.add_data_key(self._entropy)
-            await self._complete_data_key()
-            vault.data_key_replaced()
-        if vault.wants_certificate:
+            await self._finish_data_key_rotation()
+            vault.mark_data_key_rotated()
+        if vault.needs_new_certificate:
             self._locked()
         if vault.lock.generation != before.generation:
             log.info("this manager's disk is %s", "locked with a new key" if vault.lock.is_locked else "unlocked")
         return lock
 
-    async def _complete_data_key(self) -> None:
-        """Seal the log with the newest data key if there are others. No further one is added before that succeeds, however
-        long a disk refuses."""
-        keys = self._state.data_keys(self._entropy)
+    async def _finish_data_key_rotation(self) -> None:
+        """Re-encrypt the log with the newest data key if older keys exist. No further key is added until this succeeds,
+        however long disk writes fail.
+        """
+        keys = self._state.ensure_data_keys(self._entropy)
         if len(keys) > 1:
             await self._disk.rekey(keys[0])
             self._state.retire_data_keys(self._entropy)

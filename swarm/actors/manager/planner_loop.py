@@ -1,11 +1,11 @@
 """Runs one planner: watches the store, plans, proposes the changes, and waits for the outcome.
 
-The loop is level-triggered: it starts with every key that the planner names, and starts over whenever it has lost track
-of the store. It makes no decisions itself, and never plans while its last proposal is under way. Changes that arrive
-during a proposal are gathered, so a single change is planned at once and a burst in slices.
+The loop is level-triggered. It starts with every key that the planner lists, and starts over whenever it loses track of
+the store. It makes no decisions itself, and never plans while its last proposal is in flight. Changes that arrive
+during a proposal accumulate, so a single change is planned immediately and a burst is planned in slices.
 
-A failing planner never ends its loop, whatever it raised. The object that it worked on is set aside (`plan/quarantine.py`),
-and the planner starts over from the store, since its memory may be half changed.
+No exception from a planner ends its loop. The object that the planner was working on is quarantined (see
+`plan/quarantine.py`), and the planner restarts from the store, since its memory may be only partly updated.
 """
 
 from __future__ import annotations
@@ -18,64 +18,71 @@ from typing import Generic, TypeVar
 import trio
 from attrs import frozen
 
-from swarm.actors.manager.wakeups import Wakes
+from swarm.actors.manager.wakeups import WakeupQueue
 from swarm.actors.meters import PlannerMeter
-from swarm.actors.set_aside import SetAside
+from swarm.actors.set_aside import QuarantineRegistry
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
-from swarm.backoff import growing_pause_s
-from swarm.model.changes import GroupResult, Kind
+from swarm.backoff import compute_backoff_delay_s
+from swarm.model.changes import Kind, TransactionResult
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant
+from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import Service, Task
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Planner
-from swarm.plan.quarantine import Stumbled, subject
+from swarm.plan.quarantine import PlanningError, get_quarantine_id
 from swarm.ports.clock import Clock
-from swarm.runtime import Actor, ErrorCode, LocalRef, Message, Turn, on
+from swarm.runtime import Actor, ErrorCode, LocalRef, Message, Turn, handles
 from swarm.runtime.cell import Call
 
 M = TypeVar("M")
 
 log = logging.getLogger("swarm.control_loop")
 
-WATCH_WINDOW = 256
-"""Batches that the store may be ahead. Beyond that everything is planned again, which costs about as much."""
-SLEEP_S_MAX = 10.0
-"""The wall clock may jump, so wakes are checked at least this often."""
-REFUSALS_FREE = 3
-"""Refusals in a row that are planned again at once. They only mean that another change was faster."""
-REFUSAL_PAUSE_S = 0.05
-"""First pause after more refusals. It doubles each time, so that a planner that is always refused does not fill the
-log."""
-REFUSAL_PAUSE_S_MAX = 5.0
+STORE_WATCH_WINDOW = 256
+"""The number of batches by which the store may be ahead of the loop. Beyond that, everything is replanned, which costs
+about as much as catching up.
+"""
+WAKEUP_CHECK_INTERVAL_MAX_S = 10.0
+"""The maximum time between checks for due wakeups. It is limited because the wall clock may jump."""
+IMMEDIATE_RETRIES_MAX = 3
+"""The number of consecutive refusals that are replanned without a delay. They only mean that another change won the race."""
+REFUSAL_BACKOFF_MIN_S = 0.05
+"""The initial backoff after repeated refusals. It doubles each time, so that a planner that is always refused does not
+flood the log.
+"""
+REFUSAL_BACKOFF_MAX_S = 5.0
 
-BUG_PAUSE_S = 1.0
-"""First pause before a planner that failed starts over, when it is unknown on which object. It doubles each time."""
-BUG_PAUSE_S_MAX = 60.0
-FORGOTTEN_S = 3600.0
-"""Without a failure for so long, the next one counts as the first."""
-ASIDE_FREE = 100
-"""Objects that are set aside without a pause. More have a common cause, and each costs two starts over all objects."""
-ASIDE_PAUSE_S = 0.1
+BUG_BACKOFF_MIN_S = 1.0
+"""The initial backoff before restarting a planner whose failure cannot be attributed to an object. It doubles each time."""
+BUG_BACKOFF_MAX_S = 60.0
+FAILURE_HISTORY_RESET_S = 3600.0
+"""Seconds without a failure after which the failure history is reset."""
+UNTHROTTLED_QUARANTINES_MAX = 100
+"""The number of objects that can be quarantined before restarts are delayed. More than this suggests a common cause,
+and each one costs two full restarts.
+"""
+QUARANTINE_DELAY_S = 0.1
 
 
 @frozen
-class _Answered(Message):
-    """The outcome of a proposal; `results` is None when it is unknown. `keys` include those that the plan deferred."""
+class _ProposalFinished(Message):
+    """The outcome of a proposal. `results` is None if the outcome is unknown. `keys` includes the keys that the plan
+    deferred.
+    """
 
     keys: tuple[str, ...]
-    results: tuple[GroupResult, ...] | None
+    results: tuple[TransactionResult, ...] | None
 
 
 @frozen
-class _Halted(Message):
-    """This member no longer leads."""
+class _LeadershipLost(Message):
+    """A notification that this member is no longer the leader."""
 
     why: str
 
 
 class ControlLoop(Actor, Generic[M]):
-    """Runs one planner for as long as this manager leads in `term`."""
+    """The actor that runs one planner for as long as this manager is the leader in `term`."""
 
     is_patient = True
 
@@ -84,9 +91,9 @@ class ControlLoop(Actor, Generic[M]):
         planner: Planner[M],
         store: LocalRef,
         clock: Clock,
-        ids: Ids,
+        ids: IdGenerator,
         term: int,
-        set_aside: SetAside | None = None,
+        quarantine: QuarantineRegistry | None = None,
         meter: PlannerMeter | None = None,
     ) -> None:
         self._planner = planner
@@ -94,148 +101,165 @@ class ControlLoop(Actor, Generic[M]):
         self._clock = clock
         self._ids = ids
         self._term = term
-        self._set_aside = SetAside() if set_aside is None else set_aside
-        """Where operators find what was set aside."""
+        self._quarantine_registry = QuarantineRegistry() if quarantine is None else quarantine
+        """The registry through which operators see the quarantined objects."""
         self._meter = PlannerMeter() if meter is None else meter
-        self._aside: set[str] = set()
+        self._quarantined: set[str] = set()
         self._suspects: set[str] = set()
-        """Objects that the planner failed on once. The cause may have been a lack of memory."""
+        """The objects on which the planner has failed once. They are not quarantined yet, since the cause may have been
+        a lack of memory.
+        """
         self._failures = 0
-        """Failures that no object is to blame for."""
+        """The number of failures that could not be attributed to an object."""
         self._failed_at = 0.0
         self._is_restarting = False
-        """The planner is about to start over."""
+        """Whether the planner is about to restart."""
         self._view: StoreView | None = None
         self._memory: M
         self._memory_before: M
-        """The memory before the last plan, restored when the outcome of a proposal is unknown."""
+        """The planner's memory before the last plan. It is restored when the outcome of a proposal is unknown."""
         self._dirty: dict[str, None] = {}
-        """An ordered set: keys are planned in the order in which they were marked."""
+        """The keys to plan, as an ordered set. They are planned in the order in which they were marked."""
         self._proposing = False
         self._continuing = False
-        """The next slice has its turn soon."""
+        """Whether a turn is already scheduled for the next slice."""
         self._halted = False
         self._refusals = 0
-        self._wakes = Wakes(self._wall_ahead_s())
+        self._wakes = WakeupQueue(self._compute_clock_offset_s())
         self._armed: tuple[Instant, trio.CancelScope] | None = None
-        """The time that the timer job waits for, and its scope."""
+        """The time that the timer job is waiting for, and the job's cancel scope."""
 
-    async def started(self) -> None:
-        self.keep_subscribed(self._store, WatchStore(), window=WATCH_WINDOW)
+    async def on_start(self) -> None:
+        self.keep_subscribed(self._store, WatchStore(), window=STORE_WATCH_WINDOW)
 
     # --- turns -----------------------------------------------------------------------------------------------------
-    @on(Committed)
-    def committed(self, message: Committed, turn: Turn[None]) -> None:
-        """Mark the keys that the batch affects, and plan."""
-        if message.opens:
+    @handles(Committed)
+    def handle_committed(self, message: Committed, turn: Turn[None]) -> None:
+        """Mark the keys that the committed batch affects, and plan."""
+        if message.is_initial:
             self._view = message.view
-            self._begin()
-        elif self._view is not None:  # otherwise it belongs to a watch from before a restart
-            if self._aside:
-                self._take_up_changed(message.events)
+            self._start_planner()
+        # Without a view, the batch belongs to a watch from before this actor restarted, and is ignored.
+        elif self._view is not None:
+            if self._quarantined:
+                self._unquarantine_changed_objects(message.events)
             if not self._is_restarting:
-                self._gather(message.events)
+                self._mark_affected_keys(message.events)
         self._plan_slice()
 
     def _restart(self) -> None:
-        """Plan everything, with a new memory."""
+        """Replan everything with a fresh planner memory."""
         if self._is_restarting:
-            self._begin()
+            self._start_planner()
             self._plan_slice()
 
-    def _plan_next(self) -> None:
-        """Plan the next slice, after other tasks of the event loop have run."""
+    def _plan_next_slice(self) -> None:
+        """Plan the next slice, now that the event loop's other tasks have had a chance to run."""
         self._continuing = False
         self._plan_slice()
 
-    def _wake(self) -> None:
-        """Mark the keys whose wake is due, or all of them when the wall clock was set back, and plan."""
+    def _handle_due_wakeups(self) -> None:
+        """Mark the keys whose wakeup is due, and plan. If the wall clock was set back, all wakeups are due."""
         self._armed = None
-        self._mark(self._wakes.take_due(self._clock.now(), self._wall_ahead_s()))
-        self._arm()
+        self._mark_dirty(self._wakes.take_due(self._clock.now(), self._compute_clock_offset_s()))
+        self._arm_timer()
         self._plan_slice()
 
-    @on(_Answered)
-    def answered(self, message: _Answered, turn: Turn[None]) -> None:
-        """Plan the keys of refused groups again: at once, or after a pause when that did not help."""
+    @handles(_ProposalFinished)
+    def handle_proposal_finished(self, message: _ProposalFinished, turn: Turn[None]) -> None:
+        """Replan the keys of refused transactions, immediately at first and with backoff after repeated refusals."""
         if self._view is None:
-            return  # asked before a restart; this instance starts with everything
+            return  # The proposal predates a restart of this actor, and this instance replans everything anyway.
         self._proposing = False
         if message.results is None:
-            # What the planner has remembered since may rest on changes that were never made.
+            # The planner's newer memory may depend on changes that were never applied.
             self._memory = self._memory_before
         refused = message.results is None or any(result is not None for result in message.results)
         self._refusals = self._refusals + 1 if refused else 0
-        if 0 < self._refusals <= REFUSALS_FREE:
-            self._mark(message.keys)
+        if 0 < self._refusals <= IMMEDIATE_RETRIES_MAX:
+            self._mark_dirty(message.keys)
         elif refused:
-            pause = growing_pause_s(REFUSAL_PAUSE_S, REFUSAL_PAUSE_S_MAX, self._refusals - REFUSALS_FREE)
-            log.warning("%s: refused %d times in a row, retrying in %g s", self._planner.name, self._refusals, pause)
+            pause = compute_backoff_delay_s(
+                REFUSAL_BACKOFF_MIN_S, REFUSAL_BACKOFF_MAX_S, self._refusals - IMMEDIATE_RETRIES_MAX
+            )
+            log.warning(
+                "%s: proposal refused %d times in a row, retrying in %g s", self._planner.name, self._refusals, pause
+            )
             at = Instant(self._clock.now() + pause)
             for key in message.keys:
                 self._dirty.pop(key, None)
                 before = self._wakes.get(key)
                 self._wakes.set(key, at if before is None else min(at, before))
-            self._arm()
+            self._arm_timer()
         self._plan_slice()
 
-    @on(_Halted)
-    def halt(self, message: _Halted, turn: Turn[None]) -> None:
+    @handles(_LeadershipLost)
+    def halt(self, message: _LeadershipLost, turn: Turn[None]) -> None:
         """Stop planning. The leader scope will soon be closed."""
         if not self._halted:
             self._halted = True
-            log.info("%s: stops planning in term %d: %s", self._planner.name, self._term, message.why)
+            log.info("%s: stopped planning in term %d: %s", self._planner.name, self._term, message.why)
 
-    # --- a planner that fails --------------------------------------------------------------------------------------
-    def _begin(self) -> None:
-        assert self._view is not None, "the store is followed"
+    # --- planner failures ------------------------------------------------------------------------------------------
+    def _start_planner(self) -> None:
+        assert self._view is not None, "the store watch must have delivered a view before the planner starts"
         self._is_restarting = False
         self._dirty.clear()
         self._wakes.clear()
         try:
-            # Planners that never report what they work `about` have nothing set aside, and need no such parameter.
-            aside = (frozenset(self._aside),) if self._aside else ()
+            # A planner that never declares its current object with `about` has nothing quarantined, and need not accept
+            # this argument.
+            aside = (frozenset(self._quarantined),) if self._quarantined else ()
             self._memory, keys = self._planner.start(self._view, *aside)
-            self._mark(keys)
+            self._mark_dirty(keys)
         except Exception as bug:
-            self._failed(bug)
+            self._handle_planner_failure(bug)
         else:
             self._memory_before = self._memory
 
-    def _failed(self, bug: Exception) -> None:
-        """Have the planner start over. An object on which it has failed twice is set aside."""
+    def _handle_planner_failure(self, bug: Exception) -> None:
+        """Schedule a restart of the planner, and quarantine any object on which it has now failed twice."""
         now = self._clock.monotonic()
-        if now - self._failed_at >= FORGOTTEN_S:
+        if now - self._failed_at >= FAILURE_HISTORY_RESET_S:
             self._failures = 0
             self._suspects.clear()
         self._failed_at = now
-        name, pause_s = self._planner.name, ASIDE_PAUSE_S if len(self._aside) >= ASIDE_FREE else 0.0
-        ids = [id for id in bug.ids if id not in self._aside] if isinstance(bug, Stumbled) else []
-        cause = bug.__cause__ if isinstance(bug, Stumbled) and bug.__cause__ is not None else bug
+        name, pause_s = (
+            self._planner.name,
+            QUARANTINE_DELAY_S if len(self._quarantined) >= UNTHROTTLED_QUARANTINES_MAX else 0.0,
+        )
+        ids = [id for id in bug.ids if id not in self._quarantined] if isinstance(bug, PlanningError) else []
+        cause = bug.__cause__ if isinstance(bug, PlanningError) and bug.__cause__ is not None else bug
         if not ids:
             self._failures += 1
-            pause_s = growing_pause_s(BUG_PAUSE_S, BUG_PAUSE_S_MAX, self._failures)
-            log.error("%s: hit a bug, restarting in %g s", name, pause_s, exc_info=cause)
+            pause_s = compute_backoff_delay_s(BUG_BACKOFF_MIN_S, BUG_BACKOFF_MAX_S, self._failures)
+            log.error("%s: internal error in the planner, restarting in %g s", name, pause_s, exc_info=cause)
         for id in ids:
             if id not in self._suspects:
                 self._suspects.add(id)
                 continue
-            self._aside.add(id)
-            self._set_aside.note(name, id, cause)
+            self._quarantined.add(id)
+            self._quarantine_registry.record(name, id, cause)
         self._restart_after(pause_s)
 
-    def _take_up_changed(self, events: Iterable[Event]) -> None:
-        """Plan for objects again that were set aside and have changed: the cause may be gone."""
-        changed = {subject(event.object) for event in events if _is_other(event) or self._is_outdated(event)}
-        changed &= self._aside
+    def _unquarantine_changed_objects(self, events: Iterable[Event]) -> None:
+        """Release the quarantined objects that have changed, since the cause of the failure may be gone."""
+        changed = {
+            get_quarantine_id(event.object)
+            for event in events
+            if _is_external_change(event) or self._ends_outdated_task(event)
+        }
+        changed &= self._quarantined
         for id in changed:
-            self._aside.remove(id)
-            self._set_aside.note(self._planner.name, id, None)
+            self._quarantined.remove(id)
+            self._quarantine_registry.record(self._planner.name, id, None)
         if changed:
             self._restart_after(0.0)
 
-    def _is_outdated(self, event: Event) -> bool:
-        """Whether a task of an earlier revision has ended: the planner may have failed on that, and not on the present one."""
+    def _ends_outdated_task(self, event: Event) -> bool:
+        """Return True if the event ends a task of an earlier revision. The planner may have failed on that revision and
+        not on the current one.
+        """
         before, after = event.before, event.after
         if not isinstance(before, Task) or before.status.state.is_terminal or self._view is None:
             return False
@@ -244,34 +268,34 @@ class ControlLoop(Actor, Generic[M]):
         service = self._view.service(before.service_id)
         return service is not None and service.revision != before.revision
 
-    def _restart_after(self, pause_s: float) -> None:
+    def _restart_after(self, delay_s: float) -> None:
         if not self._is_restarting:
             self._is_restarting = True
-            self.after(pause_s, self._restart)
+            self.call_later(delay_s, self._restart)
 
     # --- planning --------------------------------------------------------------------------------------------------
-    def _gather(self, events: Iterable[Event]) -> None:
+    def _mark_affected_keys(self, events: Iterable[Event]) -> None:
         dirty, memory, marked = self._planner.dirty, self._memory, self._dirty
         try:
             for event in events:
                 for key in dirty(event, memory):
                     marked[key] = None
         except Exception as bug:
-            self._failed(bug)
+            self._handle_planner_failure(bug)
 
     def _plan_slice(self) -> None:
-        """Plan one bounded slice, if there is anything to plan and nothing is under way."""
+        """Plan one bounded slice of keys, if any are dirty and no proposal or restart is in progress."""
         self._meter.backlog = len(self._dirty)
         if self._proposing or self._continuing or self._halted or self._is_restarting:
             return
         if not self._dirty or self._view is None:
             return
-        keys = self._take(self._planner.slice_keys)
+        keys = self._pop_dirty_keys(self._planner.slice_keys)
         began = self._clock.monotonic()
         try:
             plan = self._planner.plan(self._view, keys, self._memory, self._clock.now(), self._ids)
         except Exception as bug:
-            self._failed(bug)
+            self._handle_planner_failure(bug)
             return
         self._meter.plans += 1
         self._meter.busy_s += self._clock.monotonic() - began
@@ -281,20 +305,23 @@ class ControlLoop(Actor, Generic[M]):
             self._wakes.cancel(key)
         for key, at in plan.wake.items():
             self._wakes.set(key, at)
-        self._arm()
+        self._arm_timer()
+        # Deferred keys go to the front of the queue.
         if plan.again:
             self._dirty = dict.fromkeys([*plan.again, *self._dirty])
         if plan.groups:
             self._proposing = True
             concerned = (*keys, *plan.again)
             self.ask_then(
-                self._store, ProposeChanges(plan.groups, self._term), lambda call: self._outcome(concerned, call)
+                self._store,
+                ProposeChanges(plan.groups, self._term),
+                lambda call: self._make_outcome_message(concerned, call),
             )
         elif self._dirty:
             self._continuing = True
-            self.soon(self._plan_next)
+            self.call_soon(self._plan_next_slice)
 
-    def _take(self, count: int) -> tuple[str, ...]:
+    def _pop_dirty_keys(self, count: int) -> tuple[str, ...]:
         if len(self._dirty) <= count:
             keys = tuple(self._dirty)
             self._dirty = {}
@@ -304,38 +331,40 @@ class ControlLoop(Actor, Generic[M]):
             del self._dirty[key]
         return keys
 
-    def _mark(self, keys: Iterable[str]) -> None:
+    def _mark_dirty(self, keys: Iterable[str]) -> None:
         for key in keys:
             self._dirty[key] = None
 
-    def _outcome(self, keys: tuple[str, ...], call: Call[tuple[GroupResult, ...]]) -> Message:
+    def _make_outcome_message(self, keys: tuple[str, ...], call: Call[tuple[TransactionResult, ...]]) -> Message:
         if call.error is None:
-            return _Answered(keys, call.value)
+            return _ProposalFinished(keys, call.value)
         if call.error.code is ErrorCode.NOT_LEADER:
-            return _Halted(call.error.text)
-        # the term fences a repetition, so trying again is safe even if leadership was lost
+            return _LeadershipLost(call.error.text)
+        # The term fences a repeated proposal, so retrying is safe even if leadership was lost.
         log.info("%s: the outcome of a proposal is unknown: %r", self._planner.name, call.error)
-        return _Answered(keys, None)
+        return _ProposalFinished(keys, None)
 
     # --- wakes -----------------------------------------------------------------------------------------------------
-    def _arm(self) -> None:
-        """Make the timer job wait for the earliest wake."""
-        at = self._wakes.first()
+    def _arm_timer(self) -> None:
+        """Set the timer job for the earliest wakeup."""
+        at = self._wakes.get_earliest()
         if at is None:
             return
         if self._armed is not None:
             if self._armed[0] <= at:
                 return
             self._armed[1].cancel()
-        pause_s = min(max(at - self._clock.now(), 0.0), SLEEP_S_MAX)
-        self._armed = (at, self.after(pause_s, self._wake))
+        pause_s = min(max(at - self._clock.now(), 0.0), WAKEUP_CHECK_INTERVAL_MAX_S)
+        self._armed = (at, self.call_later(pause_s, self._handle_due_wakeups))
 
-    def _wall_ahead_s(self) -> float:
+    def _compute_clock_offset_s(self) -> float:
         return self._clock.now() - self._clock.monotonic()
 
 
-def _is_other(event: Event) -> bool:
-    """Whether something other than a planner changed the object. Planners store a service's progress in the service."""
+def _is_external_change(event: Event) -> bool:
+    """Return True if something other than a planner changed the object. Planners write to a service too, to store its
+    progress.
+    """
     before, after = event.before, event.after
     if event.kind is Kind.SERVICE and isinstance(before, Service) and isinstance(after, Service):
         return (before.revision, before.job_iteration, before.spec) != (after.revision, after.job_iteration, after.spec)

@@ -1,8 +1,8 @@
-"""Brings back a manager whose log may have lost what it had acknowledged. `swarm/raft/recovery.py` has the rules.
+"""Recovers a manager whose log may have lost writes that it had acknowledged. The rules are in `swarm/raft/recovery.py`.
 
-It checks the other managers once a second. If they have a leader, its node joins them as a new member and gets
-everything from them. If they have none and all of them answer, the newest log counts. Until then it reports what it
-waits for.
+The manager polls the other managers once a second. If they have a leader, it joins them as a new member and receives
+the full state from them. If they have no leader and all of them respond, the newest log wins. Until then, it reports
+what it is waiting for.
 """
 
 from __future__ import annotations
@@ -13,81 +13,101 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.manager.handle import ManagerLife
-from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView, TakePart
-from swarm.actors.raft.survivors import has_leader, statuses_of
+from swarm.actors.manager.handle import ManagerHandle
+from swarm.actors.raft.messages import FinishRecovery, GetRaftStatus, RaftStatusView
+from swarm.actors.raft.survivors import fetch_manager_statuses, has_leader
 from swarm.raft.messages import Member, RaftId
-from swarm.raft.recovery import MemberLog, ReturnBlocked, way_back
+from swarm.raft.recovery import MemberLogReport, RecoveryBlocked, evaluate_recovery
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.node import MemberView, NodeStatusView
 
 log = logging.getLogger(__name__)
 
-CHECK_S = 1.0
-STATUS_S = 5.0
-ACCEPT = "swarm stop, then swarm up --force-new-cluster"
-"""What an operator types to continue with what a log still holds."""
+CHECK_INTERVAL_S = 1.0
+STATUS_TIMEOUT_S = 5.0
+FORCE_NEW_CLUSTER_HINT = "`swarm stop`, then `swarm up --force-new-cluster`"
+"""The commands with which an operator accepts the loss and continues from what a log still holds."""
 
 
-async def bring_back(manager: ManagerContext, life: ManagerLife, join_anew: Callable[[], Awaitable[bool]]) -> None:
-    """Return when this manager has joined as a new member, and its old log must go. It may learn late that its log has lost
-    something, from a leader that knows what it had."""
+async def recover_member(manager: ManagerContext, handle: ManagerHandle, rejoin: Callable[[], Awaitable[bool]]) -> None:
+    """Watch for lost writes and recover from them. Return once this manager has rejoined as a new member, after which
+    its old log must be erased.
+
+    The manager may only learn of a loss later, from a leader that knows what it had acknowledged.
+    """
     while True:
-        if life.leadership is None or life.leadership.leader is None:  # a silent member follows nobody
+        # A silent member follows no leader, so there is nothing to check while a leader is known.
+        if handle.leadership is None or handle.leadership.leader is None:
             try:
-                status: RaftStatusView = await manager.raft.ask(GetRaftStatus(), timeout_s=STATUS_S)
-                if status.is_silent and await _ask_others(manager, life, status, join_anew):
+                status: RaftStatusView = await manager.raft.ask(GetRaftStatus(), timeout_s=STATUS_TIMEOUT_S)
+                if status.is_silent and await _attempt_recovery(manager, handle, status, rejoin):
                     return
             except SwarmError as error:
-                log.warning("the way back to the managers is tried again: %s", error.text)
-        await trio.sleep(CHECK_S)
+                log.warning("could not rejoin the managers, retrying: %s", error.text)
+        await trio.sleep(CHECK_INTERVAL_S)
 
 
-async def _ask_others(
-    manager: ManagerContext, life: ManagerLife, status: RaftStatusView, join_anew: Callable[[], Awaitable[bool]]
+async def _attempt_recovery(
+    manager: ManagerContext, handle: ManagerHandle, status: RaftStatusView, rejoin: Callable[[], Awaitable[bool]]
 ) -> bool:
-    """Ask the others once. Returns whether this manager has joined them as a new member."""
+    """Poll the other managers once. Return True if this manager has joined them as a new member."""
     others = [member for member in status.members if member.raft_id != status.raft_id]
-    views = await statuses_of([Member(one.raft_id, one.node_id, one.address) for one in others], manager.node.links)
-    if (status.has_lost or any(map(has_leader, views.values()))) and await join_anew():
-        log.warning("%s: it joins the managers as a new member", status.problem)
-        life.removed()
+    views = await fetch_manager_statuses(
+        [Member(one.raft_id, one.node_id, one.address) for one in others], manager.node.links
+    )
+    if (status.has_lost or any(map(has_leader, views.values()))) and await rejoin():
+        log.warning("%s: rejoining the managers as a new member", status.problem)
+        handle.removed()
         return True
-    found = way_back(_log_of(status.raft_id, status), [_log_of(raft_id, view) for raft_id, view in views.items()])
-    if isinstance(found, ReturnBlocked):
-        _tell(life, status.problem, _note(status, found, others))
+    found = evaluate_recovery(
+        _summarize_log(status.raft_id, status), [_summarize_log(raft_id, view) for raft_id, view in views.items()]
+    )
+    if isinstance(found, RecoveryBlocked):
+        _report_blocked_recovery(handle, status.problem, _describe_blocked_recovery(status, found, others))
         return False
     log.warning(
         "%s; %s",
         status.problem,
-        "continuing with the newest log of all managers" if others else "continuing with what is left",
+        "continuing with the newest log of all managers" if others else "continuing with the remaining log",
     )
-    life.note = "" if others else status.problem
-    await manager.raft.tell(TakePart(found))
+    handle.note = "" if others else status.problem
+    await manager.raft.tell(FinishRecovery(found))
     return False
 
 
-def _tell(life: ManagerLife, problem: str, note: str) -> None:
-    """Log the reason and show it to the operator, once for each reason."""
-    if note != life.note:
-        life.note = note
+def _report_blocked_recovery(handle: ManagerHandle, problem: str, note: str) -> None:
+    """Log why recovery is blocked and show it to the operator, once per distinct reason."""
+    if note != handle.note:
+        handle.note = note
         log.error("%s; %s", problem, note)
-        life.say(f"{problem}; {note}")
+        handle.say(f"{problem}; {note}")
 
 
-def _log_of(raft_id: RaftId, view: RaftStatusView | NodeStatusView) -> MemberLog:
+def _summarize_log(raft_id: RaftId, view: RaftStatusView | NodeStatusView) -> MemberLogReport:
     voters = frozenset(member.raft_id for member in view.members if not member.learner)
-    return MemberLog(raft_id, view.term, view.last_term, view.last_index, voters, view.has_lost)
+    return MemberLogReport(raft_id, view.term, view.last_term, view.last_index, voters, view.has_lost)
 
 
-def _note(status: RaftStatusView, found: ReturnBlocked, others: list[MemberView]) -> str:
-    """What the manager waits for, and the way out if that never comes."""
-    if not others:
-        return f"no other manager has them. To continue without them: {ACCEPT}. To start from a backup: swarm restore"
-    if found.missing:
-        names = ", ".join(sorted(one.address for one in others if one.raft_id in found.missing)) or "another manager"
-        return f"it waits for {names}, which may have them. If that manager is permanently lost: {ACCEPT}"
+def _describe_blocked_recovery(
+    status: RaftStatusView, blocked: RecoveryBlocked, other_members: list[MemberView]
+) -> str:
+    """Describe what the manager is waiting for, and what the operator can do if that never happens."""
+    if not other_members:
+        return (
+            f"no other manager has the lost writes. To continue without them: {FORCE_NEW_CLUSTER_HINT}. To "
+            "start from a backup: swarm restore"
+        )
+    if blocked.missing:
+        names = (
+            ", ".join(sorted(one.address for one in other_members if one.raft_id in blocked.missing))
+            or "another manager"
+        )
+        return (
+            f"waiting for {names}, which may have the lost writes. If that manager is permanently lost: "
+            f"{FORCE_NEW_CLUSTER_HINT}"
+        )
     return (
-        f"{found.lossy} of {len(status.members)} managers have lost writes, and no other has them all. To continue "
-        f"with what is left, run on the manager with the longest log: {ACCEPT}"
+        f"{blocked.lossy} of {len(status.members)} managers have lost writes, and no remaining manager has all "
+        "of those writes. To continue with the remaining data, run on the manager with the longest log: "
+        f"{FORCE_NEW_CLUSTER_HINT}"
     )

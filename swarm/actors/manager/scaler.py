@@ -1,6 +1,8 @@
-"""The actor `scaling`, on the leader: has nodes measure what tasks use, and sets the replicas of services that scale by it.
+"""Implements the leader's `scaling` actor, which has nodes measure task usage and sets the replica counts of autoscaled
+services.
 
-`plan/autoscale.py` decides. Figures and their history are in this leader's memory, decisions in the store.
+`plan/autoscale.py` makes the decisions. Metric samples and their history are kept in this leader's memory, and
+decisions in the store.
 """
 
 from __future__ import annotations
@@ -16,26 +18,27 @@ from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.store.view import StoreView
 from swarm.model.usage import TaskUsage
-from swarm.plan.autoscale import PERIOD_S, ScaleHistory, decide
-from swarm.plan.scaling_revisions import scaled
-from swarm.plan.usage import figures
-from swarm.runtime.actor import Actor, on
+from swarm.plan.autoscale import MEASUREMENT_PERIOD_S, ScaleHistory, decide_replicas
+from swarm.plan.scaling_revisions import build_scale_transaction
+from swarm.plan.usage import collect_metric_samples
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.usage import GetUsage
 
 log = logging.getLogger(__name__)
 
-ASK_TIMEOUT_S = 20.0
-FIRST_FIGURES_S = 0.7
-"""Seconds that somebody who looks at services for the first time waits for figures. Nodes need a quarter of a second to hear of
-it, and some milliseconds to measure."""
-SERVICES_MAX = 1_000
-"""Services in one request."""
+STORE_REQUEST_TIMEOUT_S = 20.0
+FIRST_SAMPLES_WAIT_S = 0.7
+"""Seconds that the first request for a service's usage waits for samples. Nodes need a quarter of a second to be
+notified, and a few milliseconds to measure.
+"""
+SERVICES_PER_REQUEST_MAX = 1_000
+"""The maximum number of services in one request."""
 
 
 class Scaler(Actor):
-    """Runs for as long as this manager leads in `term`."""
+    """The `scaling` actor, which runs for as long as this manager is the leader in `term`."""
 
     def __init__(self, manager: ManagerContext, term: int) -> None:
         self._manager = manager
@@ -43,54 +46,62 @@ class Scaler(Actor):
         self._usages = manager.usages
         self._term = term
         self._histories: dict[ServiceId, ScaleHistory] = {}
-        self._stumbled: set[ServiceId] = set()
-        """Services on which a bug was logged."""
+        self._failed_services: set[ServiceId] = set()
+        """The services for which a bug has already been logged."""
 
-    async def started(self) -> None:
-        self.job(self._keep_scaling)
+    async def on_start(self) -> None:
+        self.job(self._run_autoscaler)
 
-    @on(GetUsage)
-    def usage(self, request: GetUsage, turn: Turn[tuple[TaskUsage, ...]]) -> None:
-        """Answer at once if the services are measured already, else when the first figures may be there."""
-        asked = frozenset(request.services[:SERVICES_MAX])
+    @handles(GetUsage)
+    def get_usage(self, request: GetUsage, turn: Turn[tuple[TaskUsage, ...]]) -> None:
+        """Reply immediately if the services are already being measured, and otherwise once the first samples may have
+        arrived.
+        """
+        asked = frozenset(request.services[:SERVICES_PER_REQUEST_MAX])
         is_new = self._usages.watch(asked, self._clock.monotonic())
-        self.answer_in_job(turn, self._known, asked, FIRST_FIGURES_S if is_new and request.waits else 0.0)
+        self.answer_in_job(turn, self._collect_usage, asked, FIRST_SAMPLES_WAIT_S if is_new and request.waits else 0.0)
 
-    async def _known(self, services: frozenset[ServiceId], after_s: float) -> tuple[TaskUsage, ...]:
-        await trio.sleep(after_s)
+    async def _collect_usage(self, services: frozenset[ServiceId], delay_s: float) -> tuple[TaskUsage, ...]:
+        await trio.sleep(delay_s)
         view = self._manager.view()
-        return self._usages.of(task for service_id in services for task in view.tasks_of_service(service_id))
+        return self._usages.list_for_tasks(
+            task for service_id in services for task in view.tasks_of_service(service_id)
+        )
 
-    async def _keep_scaling(self) -> None:
+    async def _run_autoscaler(self) -> None:
         while True:
-            await trio.sleep(PERIOD_S)
+            await trio.sleep(MEASUREMENT_PERIOD_S)
             view = self._manager.view()
             services = [service for service in view.services() if service.spec.autoscale is not None]
             metrics = {one.id: one.spec.autoscale.metrics for one in services if one.spec.autoscale is not None}
-            self._usages.scale(metrics, self._clock.monotonic())
+            self._usages.set_autoscaled(metrics, self._clock.monotonic())
             self._histories = {id: history for id, history in self._histories.items() if id in metrics}
             for service in services:
                 try:
-                    await self._scale(view, service)
+                    await self._autoscale_service(view, service)
                 except SwarmError as error:
-                    log.info("service %s is scaled later: %s", service.spec.name, error.text)
-                except Exception as bug:  # of one service: the others go on
-                    if service.id not in self._stumbled:
-                        self._stumbled.add(service.id)
-                        log.error("service %s cannot scale by itself", service.spec.name, exc_info=bug)
+                    log.info("could not scale service %s, will retry: %s", service.spec.name, error.text)
+                except Exception as bug:  # A bug that concerns one service must not stop the others from scaling.
+                    if service.id not in self._failed_services:
+                        self._failed_services.add(service.id)
+                        log.error("cannot autoscale service %s", service.spec.name, exc_info=bug)
 
-    async def _scale(self, view: StoreView, service: Service) -> None:
-        """Decide on one service, and commit a new number."""
+    async def _autoscale_service(self, view: StoreView, service: Service) -> None:
+        """Compute one service's replica count, and commit it if it has changed."""
         rules, mode = service.spec.autoscale, service.spec.mode
-        assert rules is not None and isinstance(mode, Replicated), "managers refuse others"
-        found = figures(view, service, self._usages, self._clock.now())
+        assert rules is not None and isinstance(mode, Replicated), (
+            "an autoscaled service must have autoscale rules and be in replicated mode"
+        )
+        found = collect_metric_samples(view, service, self._usages, self._clock.now())
         known = self._histories.get(service.id)
-        decision = decide(rules, mode.replicas, found, known, self._clock.monotonic())
+        decision = decide_replicas(rules, mode.replicas, found, known, self._clock.monotonic())
         self._usages.verdicts[service.id] = decision.why
         if decision.replicas != mode.replicas:
-            group = scaled(view, service, decision.replicas, decision.why, self._clock.now())
-            [refusal] = await self._manager.store.ask(ProposeChanges((group,), self._term), timeout_s=ASK_TIMEOUT_S)
+            group = build_scale_transaction(view, service, decision.replicas, decision.why, self._clock.now())
+            [refusal] = await self._manager.store.ask(
+                ProposeChanges((group,), self._term), timeout_s=STORE_REQUEST_TIMEOUT_S
+            )
             if refusal is not None:
-                return  # somebody else has just changed the service
+                return  # The service was changed concurrently.
             log.info("service %s: %s", service.spec.name, group[1].object.note)  # type: ignore[union-attr]  # a revision
         self._histories[service.id] = decision.history

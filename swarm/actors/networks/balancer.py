@@ -1,7 +1,7 @@
-"""The actor `balancer`: connects the virtual addresses of services to their tasks, for the containers of this node.
+"""Implements the `balancer` actor, which routes the virtual IPs of services to their tasks for this node's containers.
 
-Names resolve to a virtual address only while this node serves it, and otherwise to the addresses of the tasks. Each
-network has a `Reconciler`.
+A name resolves to a virtual IP only while this node serves that IP, and otherwise to the addresses of the tasks. Each
+network has its own `Reconciler`.
 """
 
 from __future__ import annotations
@@ -12,102 +12,111 @@ from functools import partial
 import trio
 from attrs import define, field
 
-from swarm.actors.networks.messages import ServicesChanged, SettleNetworks
+from swarm.actors.networks.messages import ServicesChanged, WaitForNetworkSync
 from swarm.executors.base import ExecutorError
-from swarm.executors.capabilities import Balancing
+from swarm.executors.capabilities import LoadBalancing
 from swarm.plan.networks.names import NameTable
 from swarm.ports.entropy import Entropy
-from swarm.runtime import Actor, Turn, on
-from swarm.runtime.reconciler import Operation, Reconciler, Retry
+from swarm.runtime import Actor, Turn, handles
+from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
 
 log = logging.getLogger("swarm.networks")
 
-GATHER_S = 0.03
-"""Least time between two operations. The first change after a quiet time does not wait."""
+UPDATE_INTERVAL_MIN_S = 0.03
+"""The minimum time between two updates. The first update after an idle period is applied immediately."""
 RETRY_S, RETRY_S_MAX = 0.5, 30.0
-"""First and longest pause after a failure."""
-EMPTY_S = 10.0
-"""Seconds for which connections to a service without tasks wait for the next one. After that they are refused."""
+"""The initial and maximum retry delay after a failure, in seconds."""
+NO_BACKEND_GRACE_S = 10.0
+"""Seconds for which connections to a service without tasks wait for a new task. After that, they are refused."""
 
 
 @define(eq=False)
-class _Served:
-    """One network's state."""
+class _BalancedNetwork:
+    """The load-balancing state of one network."""
 
     reconciler: Reconciler[None, ExecutorError]
     wanted: frozenset[str] = frozenset()
-    """The virtual addresses of the last operation, including those where connections are refused."""
+    """The virtual IPs covered by the last operation, including those that refuse connections."""
     addresses: frozenset[str] = frozenset()
-    """Those that this node serves."""
+    """The virtual IPs that this node currently serves."""
     empty: dict[str, trio.CancelScope | None] = field(factory=dict)
-    """Those without tasks: the timer until connections are refused, and None from then on."""
+    """The virtual IPs that have no tasks, each with the timer after which connections are refused, or None once it has
+    fired.
+    """
 
 
 class BalancerActor(Actor):
-    """Serves the virtual addresses of all networks in `table`, once `ServicesChanged` has named them."""
+    """The actor that serves the virtual IPs of each network in `table`, starting with the first `ServicesChanged` for
+    that network.
+    """
 
-    def __init__(self, balancing: Balancing, table: NameTable, entropy: Entropy) -> None:
+    def __init__(self, balancing: LoadBalancing, table: NameTable, entropy: Entropy) -> None:
         self._balancing = balancing
         self._table = table
-        self._retry = Retry(ExecutorError, RETRY_S, RETRY_S_MAX, entropy.uniform)
-        self._served: dict[str, _Served] = {}
-        """By case-folded network name."""
+        self._retry = ReconcileRetryPolicy(ExecutorError, RETRY_S, RETRY_S_MAX, entropy.uniform)
+        self._served: dict[str, _BalancedNetwork] = {}
+        """The state of each network, by case-folded name."""
 
-    @on(ServicesChanged)
-    def services_changed(self, message: ServicesChanged, turn: Turn[None]) -> None:
+    @handles(ServicesChanged)
+    def handle_services_changed(self, message: ServicesChanged, turn: Turn[None]) -> None:
         network = message.network.casefold()
         if network not in self._served:
             apply, ended, report = (
-                partial(self._apply, network),
-                partial(self._ended, network),
-                partial(self._report, network),
+                partial(self._plan_operation, network),
+                partial(self._handle_balance_result, network),
+                partial(self._log_problem, network),
             )
-            self._served[network] = _Served(Reconciler(self, apply, ended, report, self._retry, GATHER_S))
-        self._served[network].reconciler.want()
+            self._served[network] = _BalancedNetwork(
+                Reconciler(self, apply, ended, report, self._retry, UPDATE_INTERVAL_MIN_S)
+            )
+        self._served[network].reconciler.trigger()
 
-    @on(SettleNetworks)
-    def settle(self, request: SettleNetworks, turn: Turn[None]) -> None:
-        """Answer when all changes were applied, or have failed: names then lead to the tasks themselves."""
-        self.answer_in_job(turn, self._settle, [served.reconciler for served in self._served.values()])
+    @handles(WaitForNetworkSync)
+    def settle(self, request: WaitForNetworkSync, turn: Turn[None]) -> None:
+        """Reply once every pending update has been applied or has failed. After a failure, names resolve directly to
+        the tasks.
+        """
+        self.answer_in_job(turn, self._wait_for_reconcilers, [served.reconciler for served in self._served.values()])
 
-    async def _settle(self, reconcilers: list[Reconciler[None, ExecutorError]]) -> None:
+    async def _wait_for_reconcilers(self, reconcilers: list[Reconciler[None, ExecutorError]]) -> None:
         for reconciler in reconcilers:
-            await reconciler.tried()
+            await reconciler.wait_until_attempted()
 
-    def _apply(self, network: str) -> Operation[None] | None:
-        """Serve the addresses of the network's services, or forget the network if this node has left it."""
+    def _plan_operation(self, network: str) -> Operation[None] | None:
+        """Return the operation that updates the network's virtual IPs, or drop its state if this node has left the network."""
         known, served = self._table.get(network), self._served[network]
-        services = {} if known is None else known.services()
+        services = {} if known is None else known.get_vip_backends()
+        # Cancel the timer of each virtual IP that has tasks again or no longer exists.
         for address in [address for address in served.empty if services.get(address, "gone")]:
             if (timer := served.empty.pop(address)) is not None:
                 timer.cancel()
         if known is None:
             del self._served[network]
-            self._tell_names()
+            self._publish_served_vips()
             return None
         for address, tasks in services.items():
             if not tasks and address not in served.empty:
-                served.empty[address] = self.after(EMPTY_S, self._refuse, served, address)
+                served.empty[address] = self.call_later(NO_BACKEND_GRACE_S, self._refuse_connections, served, address)
         served.wanted = frozenset(services)
         refused = {address for address, timer in served.empty.items() if timer is None}
         wanted = {address: tasks for address, tasks in services.items() if address not in refused}
         return partial(self._balancing.balance, known.place, wanted)
 
-    def _refuse(self, served: _Served, address: str) -> None:
-        """Refuse connections to a service that has had no task for `EMPTY_S`."""
+    def _refuse_connections(self, served: _BalancedNetwork, address: str) -> None:
+        """Start refusing connections to a service that has had no task for `NO_BACKEND_GRACE_S`."""
         served.empty[address] = None
-        served.reconciler.want()
+        served.reconciler.trigger()
 
-    def _report(self, network: str, problem: str) -> None:
+    def _log_problem(self, network: str, problem: str) -> None:
         if self._served[network].wanted:
-            text = "on network %s, names lead to the addresses of all tasks instead of the service's own: %s"
+            text = "on network %s, service names resolve to task addresses instead of virtual IPs: %s"
             log.warning(text, network, problem)
 
-    def _ended(self, network: str, error: ExecutorError | None) -> None:
-        """Make names resolve to the addresses that are served now."""
+    def _handle_balance_result(self, network: str, error: ExecutorError | None) -> None:
+        """Update the name table with the virtual IPs that are served after an operation."""
         served = self._served[network]
         served.addresses = served.wanted if error is None else frozenset()
-        self._tell_names()
+        self._publish_served_vips()
 
-    def _tell_names(self) -> None:
-        self._table.serve(frozenset().union(*(served.addresses for served in self._served.values())))
+    def _publish_served_vips(self) -> None:
+        self._table.set_served_vips(frozenset().union(*(served.addresses for served in self._served.values())))

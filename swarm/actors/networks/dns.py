@@ -1,7 +1,7 @@
-"""Reads and writes DNS messages (RFC 1035), as far as names of networks need it: one question, and the reply to it.
+"""Parses and builds the subset of DNS messages (RFC 1035) that service discovery needs: a single question and its reply.
 
-Anything but a plain question for a name is forwarded as unchanged bytes, so only a little of the format is parsed. A
-question's name is never compressed, since nothing comes before it that it could point to.
+Anything other than a plain query is forwarded unchanged, so only a small part of the format is parsed. The name in a
+question is never compressed, because there is no earlier name for it to point to.
 """
 
 from __future__ import annotations
@@ -14,60 +14,63 @@ from socket import AF_INET, AF_INET6, inet_pton
 from attrs import frozen
 
 TCP_BYTES_MAX = 65_535
-"""Messages over TCP begin with their length in two bytes."""
+"""The maximum size of a DNS message over TCP, where it has a two-byte length prefix."""
 UDP_BYTES_MAX = 1_232
-"""Fits every path without fragmentation, whatever larger size the client accepts."""
-UDP_BYTES_PLAIN = 512
-"""The size that a client accepts if it does not state one (RFC 1035, 4.2.1)."""
-TTL_S = 1
-"""Asking again costs little, since it stays on the machine. An address kept for longer might be that of a stopped
-task."""
+"""The maximum size of a UDP reply, even if the client accepts more. This size avoids fragmentation on any path."""
+UDP_BYTES_DEFAULT = 512
+"""The UDP message size that a client accepts if it does not advertise one (RFC 1035, 4.2.1)."""
+RECORD_TTL_S = 1
+"""The TTL of our records. Repeating a query is cheap because it stays on the host, and an address cached for longer
+might belong to a stopped task.
+"""
 
-_HEADER = struct.Struct("!HHHHHH")
-"""ID, flags, then the numbers of questions, answers, authority records and additional records."""
-_KIND = struct.Struct("!HH")
-_RECORD = struct.Struct("!HHLH")
-"""The part of a record after its name: type, class, TTL in seconds, length of its data."""
-_NAME = struct.Struct("!H")
-"""A pointer to a name elsewhere in the message."""
-_POINTER = 0xC000
-_NAME_OF_QUESTION = _POINTER | _HEADER.size
-_ALIAS = 5
-"""Type CNAME."""
+_HEADER_STRUCT = struct.Struct("!HHHHHH")
+"""The DNS header: ID, flags, and the counts of questions, answers, authority records and additional records."""
+_TYPE_AND_CLASS_STRUCT = struct.Struct("!HH")
+_RECORD_STRUCT = struct.Struct("!HHLH")
+"""The fields that follow a record's name: type, class, TTL in seconds, and data length."""
+_NAME_POINTER_STRUCT = struct.Struct("!H")
+"""A compression pointer to a name elsewhere in the message."""
+_POINTER_FLAG = 0xC000
+_QUESTION_NAME_POINTER = _POINTER_FLAG | _HEADER_STRUCT.size
+_TYPE_CNAME = 5
+"""The record type CNAME."""
 _LABEL_BYTES_MAX = 63
 _NAME_BYTES_MAX = 255
-_INTERNET = 1
+_CLASS_IN = 1
 
-_REPLY = 0x8000
-_OPERATION = 0x7800
-_AUTHORITATIVE = 0x0400
-_TRUNCATED = 0x0200
-_RECURSION_WANTED = 0x0100
-_RECURSION_OFFERED = 0x0080
-_CODE = 0x000F
-_CODE_BITS = 4
+_REPLY_FLAG = 0x8000
+_OPCODE_MASK = 0x7800
+_AUTHORITATIVE_FLAG = 0x0400
+_TRUNCATED_FLAG = 0x0200
+_RECURSION_DESIRED_FLAG = 0x0100
+_RECURSION_AVAILABLE_FLAG = 0x0080
+_RCODE_MASK = 0x000F
+_RCODE_BITS = 4
 
-_OPTIONS = struct.Struct("!BHHBBHH")
-"""EDNS (RFC 6891, 6.1.2): the root's name, record type, longest datagram, upper bits of the code, version, flags,
-length of the rest."""
-_OPTIONS_TYPE = 41
-_OPTIONS_FLAGS = 0x8000
-"""The only flag defined: the client accepts DNSSEC records (RFC 3225, 3). The reply repeats it."""
+_OPT_RECORD_STRUCT = struct.Struct("!BHHBBHH")
+"""The EDNS OPT record (RFC 6891, 6.1.2): root name, record type, UDP payload size, extended RCODE, version, flags and
+data length.
+"""
+_TYPE_OPT = 41
+_DNSSEC_OK_FLAG = 0x8000
+"""The DO bit, the only EDNS flag defined, which says that the client accepts DNSSEC records (RFC 3225, 3). Replies echo it.
+"""
 
 
-class Code(IntEnum):
-    """Response codes."""
+class ResponseCode(IntEnum):
+    """DNS response codes (RCODE)."""
 
     OK = 0
     FAILED = 2
     NO_SUCH_NAME = 3
     REFUSED = 5
     BAD_VERSION = 16
-    """Defined by EDNS. It needs the bits in the EDNS record, since the header's field has only 4."""
+    """The EDNS code BADVERS. It needs the extended bits in the OPT record, because the header field has only 4 bits."""
 
 
 class RecordType(IntEnum):
-    """Types of records that are asked for."""
+    """The DNS record types that this server handles."""
 
     A = 1
     PTR = 12
@@ -75,195 +78,215 @@ class RecordType(IntEnum):
     ANY = 255
 
 
-_ADDRESS_BYTES = {int(RecordType.A): 4, int(RecordType.AAAA): 16}
+_ADDRESS_BYTES_BY_RECORD_TYPE = {int(RecordType.A): 4, int(RecordType.AAAA): 16}
 
 
 @frozen
-class Address:
-    """An address in a reply."""
+class AddressRecord:
+    """The data and TTL of an A or AAAA record."""
 
     data: bytes
     ttl_s: int
 
 
 @frozen
-class Question:
-    """A question of class Internet."""
+class DnsQuestion:
+    """A parsed DNS question of class IN."""
 
     name: str
-    """In lower case, without the final dot."""
+    """The queried name in lowercase, without the trailing dot."""
     type: int
-    """A `RecordType`, or any other number."""
+    """The query type: a `RecordType` or any other number."""
     raw: bytes
-    """The bytes as sent. The reply repeats them exactly, because clients match replies by them."""
-    udp_bytes_max: int = UDP_BYTES_PLAIN
+    """The question as it was sent. The reply echoes these bytes exactly, because clients use them to match replies."""
+    udp_bytes_max: int = UDP_BYTES_DEFAULT
     with_options: bool = False
-    """The query has an EDNS record. Then the reply has one too, and its size limit is the client's."""
+    """True if the query has an EDNS record. The reply then has one too, and uses the client's size limit."""
     options_version: int = 0
     options_flags: int = 0
 
 
 def is_query(message: bytes) -> bool:
-    """Whether the message may be answered. Replies must not be, or two servers could keep each other busy forever."""
-    return len(message) >= _HEADER.size and not _flags(message) & _REPLY
+    """Return True if the message is a query. Replies must never be answered, or two servers could loop forever."""
+    return len(message) >= _HEADER_STRUCT.size and not _get_flags(message) & _REPLY_FLAG
 
 
-def code_of(reply: bytes) -> int:
-    """The response code: a `Code`, or one of the rarer others."""
-    return _flags(reply) & _CODE
+def get_response_code(reply: bytes) -> int:
+    """Return the RCODE of a reply, which is a `ResponseCode` or one of the rarer values."""
+    return _get_flags(reply) & _RCODE_MASK
 
 
-def replies_to(reply: bytes, query: bytes) -> bool:
-    """Whether the reply belongs to the query, by its ID."""
-    return len(reply) >= _HEADER.size and bool(_flags(reply) & _REPLY) and reply[:2] == query[:2]
+def is_reply_to(reply: bytes, query: bytes) -> bool:
+    """Return True if the message is a reply with the same ID as the query."""
+    return len(reply) >= _HEADER_STRUCT.size and bool(_get_flags(reply) & _REPLY_FLAG) and reply[:2] == query[:2]
 
 
-def read_question(query: bytes) -> Question | None:
-    """The single question of a query. None for anything else, including damaged messages."""
-    if len(query) < _HEADER.size:
+def parse_question(query: bytes) -> DnsQuestion | None:
+    """Parse the single question of a query. Return None for any other message, including a malformed one."""
+    if len(query) < _HEADER_STRUCT.size:
         return None
-    _, flags, questions, answers, authorities, _ = _HEADER.unpack_from(query)
-    if flags & (_REPLY | _OPERATION) or (questions, answers, authorities) != (1, 0, 0):
+    _, flags, questions, answers, authorities, _ = _HEADER_STRUCT.unpack_from(query)
+    if flags & (_REPLY_FLAG | _OPCODE_MASK) or (questions, answers, authorities) != (1, 0, 0):
         return None
     labels: list[str] = []
-    at = _HEADER.size
+    at = _HEADER_STRUCT.size
     try:
         while length := query[at]:
             if length > _LABEL_BYTES_MAX:
                 return None
             labels.append(query[at + 1 : at + 1 + length].decode("ascii"))
             at += 1 + length
-        type, class_ = _KIND.unpack_from(query, at + 1)
+        type, class_ = _TYPE_AND_CLASS_STRUCT.unpack_from(query, at + 1)
     except (IndexError, struct.error, UnicodeDecodeError):
         return None
-    if class_ != _INTERNET or at + 1 - _HEADER.size > _NAME_BYTES_MAX:
+    if class_ != _CLASS_IN or at + 1 - _HEADER_STRUCT.size > _NAME_BYTES_MAX:
         return None
-    end = at + 1 + _KIND.size
-    name, raw = ".".join(labels).lower(), query[_HEADER.size : end]
-    if len(query) < end + _OPTIONS.size:
-        return Question(name, type, raw)
-    root, kind, size, _, version, flags, _ = _OPTIONS.unpack_from(query, end)
-    if (root, kind) != (0, _OPTIONS_TYPE):
-        return Question(name, type, raw)
-    bytes_max = min(max(size, UDP_BYTES_PLAIN), UDP_BYTES_MAX)
-    return Question(name, type, raw, bytes_max, True, version, flags & _OPTIONS_FLAGS)
+    end = at + 1 + _TYPE_AND_CLASS_STRUCT.size
+    name, raw = ".".join(labels).lower(), query[_HEADER_STRUCT.size : end]
+    if len(query) < end + _OPT_RECORD_STRUCT.size:
+        return DnsQuestion(name, type, raw)
+    root, kind, size, _, version, flags, _ = _OPT_RECORD_STRUCT.unpack_from(query, end)
+    if (root, kind) != (0, _TYPE_OPT):
+        return DnsQuestion(name, type, raw)
+    bytes_max = min(max(size, UDP_BYTES_DEFAULT), UDP_BYTES_MAX)
+    return DnsQuestion(name, type, raw, bytes_max, True, version, flags & _DNSSEC_OK_FLAG)
 
 
-def addresses_reply(query: bytes, question: Question, addresses: Sequence[str], bytes_max: int) -> bytes:
-    """A reply with as many of these addresses as fit. If some are missing it says so, and clients ask again over TCP.
+def build_addresses_reply(query: bytes, question: DnsQuestion, addresses: Sequence[str], bytes_max: int) -> bytes:
+    """Build a reply with as many of the addresses as fit. If some do not, set the TC bit so that the client retries
+    over TCP.
 
-    They are IPv6 addresses if the question is for these, else IPv4. Invalid addresses are left out, since they are
-    reported by executors, including third-party ones.
+    The addresses are IPv6 for an AAAA query and IPv4 otherwise. Invalid addresses are skipped, because they come from
+    executors, including third-party ones.
     """
-    options = _options_reply(question, Code.OK)
+    options = _build_opt_record(question, ResponseCode.OK)
     type = RecordType.AAAA if question.type == RecordType.AAAA else RecordType.A
-    start = _NAME.pack(_NAME_OF_QUESTION) + _RECORD.pack(type, _INTERNET, TTL_S, _ADDRESS_BYTES[type])
-    room = bytes_max - _HEADER.size - len(question.raw) - len(options)
+    start = _NAME_POINTER_STRUCT.pack(_QUESTION_NAME_POINTER) + _RECORD_STRUCT.pack(
+        type, _CLASS_IN, RECORD_TTL_S, _ADDRESS_BYTES_BY_RECORD_TYPE[type]
+    )
+    free_bytes = bytes_max - _HEADER_STRUCT.size - len(question.raw) - len(options)
     packed = [data for address in addresses if (data := _pack_address(address, type))]
-    records = [start + data for data in packed[: room // (len(start) + _ADDRESS_BYTES[type])]]
-    flags = _AUTHORITATIVE | (_TRUNCATED if len(records) < len(packed) else 0)
-    header = _reply_header(query, flags, 1, len(records), int(question.with_options))
+    records = [start + data for data in packed[: free_bytes // (len(start) + _ADDRESS_BYTES_BY_RECORD_TYPE[type])]]
+    flags = _AUTHORITATIVE_FLAG | (_TRUNCATED_FLAG if len(records) < len(packed) else 0)
+    header = _build_reply_header(query, flags, 1, len(records), int(question.with_options))
     return b"".join((header, question.raw, *records, options))
 
 
-def pointer_reply(query: bytes, question: Question, name: str) -> bytes:
-    """A reply to a reverse look-up: the address has this name, or none if it is empty."""
-    encoded = _encode(name) if name else None
+def build_ptr_reply(query: bytes, question: DnsQuestion, name: str) -> bytes:
+    """Build the reply to a reverse lookup: a PTR record for `name`, or NXDOMAIN if `name` is empty."""
+    encoded = _encode_name(name) if name else None
     if encoded is None:
-        return failure_reply(query, question, Code.NO_SUCH_NAME)
+        return build_empty_reply(query, question, ResponseCode.NO_SUCH_NAME)
     if question.type not in (RecordType.PTR, RecordType.ANY):
-        return failure_reply(query, question, Code.OK)
-    record = _NAME.pack(_NAME_OF_QUESTION) + _RECORD.pack(RecordType.PTR, _INTERNET, TTL_S, len(encoded)) + encoded
-    header = _reply_header(query, _AUTHORITATIVE, 1, 1, int(question.with_options))
-    return b"".join((header, question.raw, record, _options_reply(question, Code.OK)))
+        return build_empty_reply(query, question, ResponseCode.OK)
+    record = (
+        _NAME_POINTER_STRUCT.pack(_QUESTION_NAME_POINTER)
+        + _RECORD_STRUCT.pack(RecordType.PTR, _CLASS_IN, RECORD_TTL_S, len(encoded))
+        + encoded
+    )
+    header = _build_reply_header(query, _AUTHORITATIVE_FLAG, 1, 1, int(question.with_options))
+    return b"".join((header, question.raw, record, _build_opt_record(question, ResponseCode.OK)))
 
 
-def renamed(query: bytes, question: Question, name: str) -> bytes | None:
-    """The same query for another name; None when that name is not valid."""
-    encoded = _encode(name)
+def replace_query_name(query: bytes, question: DnsQuestion, name: str) -> bytes | None:
+    """Return a copy of the query with a different name, or None if that name is invalid."""
+    encoded = _encode_name(name)
     if encoded is None:
         return None
-    header, rest = query[: _HEADER.size], query[_HEADER.size + len(question.raw) :]
-    return header + encoded + question.raw[-_KIND.size :] + rest
+    header, rest = query[: _HEADER_STRUCT.size], query[_HEADER_STRUCT.size + len(question.raw) :]
+    return header + encoded + question.raw[-_TYPE_AND_CLASS_STRUCT.size :] + rest
 
 
-def read_addresses(reply: bytes, type: int) -> tuple[Address, ...]:
-    """The addresses of that type in a reply, whatever their names. Empty for a damaged reply."""
-    found: list[Address] = []
+def parse_addresses(reply: bytes, type: int) -> tuple[AddressRecord, ...]:
+    """Return the address records of the given type in a reply, regardless of their names. Return none if the reply is
+    malformed.
+    """
+    found: list[AddressRecord] = []
     try:
-        _, _, questions, answers, _, _ = _HEADER.unpack_from(reply)
-        at = _HEADER.size
+        _, _, questions, answers, _, _ = _HEADER_STRUCT.unpack_from(reply)
+        at = _HEADER_STRUCT.size
         for _ in range(questions):
-            at = _after_name(reply, at) + _KIND.size
+            at = _skip_name(reply, at) + _TYPE_AND_CLASS_STRUCT.size
         for _ in range(answers):
-            at = _after_name(reply, at)
-            kind, class_, ttl_s, length = _RECORD.unpack_from(reply, at)
-            at += _RECORD.size
+            at = _skip_name(reply, at)
+            kind, class_, ttl_s, length = _RECORD_STRUCT.unpack_from(reply, at)
+            at += _RECORD_STRUCT.size
             data = reply[at : at + length]
             at += length
-            if (kind, class_) == (type, _INTERNET) and len(data) == _ADDRESS_BYTES.get(type):
-                found.append(Address(data, ttl_s))
+            if (kind, class_) == (type, _CLASS_IN) and len(data) == _ADDRESS_BYTES_BY_RECORD_TYPE.get(type):
+                found.append(AddressRecord(data, ttl_s))
     except (IndexError, struct.error):
         return ()
     return tuple(found)
 
 
-def alias_reply(
-    query: bytes, question: Question, name: str, addresses: Sequence[Address], bytes_max: int, *, is_cut: bool
+def build_cname_reply(
+    query: bytes,
+    question: DnsQuestion,
+    name: str,
+    addresses: Sequence[AddressRecord],
+    bytes_max: int,
+    *,
+    is_upstream_truncated: bool,
 ) -> bytes:
-    """A reply that says that the name is an alias of `name`, which has these addresses. `is_cut` means that it has
-    more."""
-    encoded = _encode(name)
-    assert encoded is not None, "it was asked for"
-    options = _options_reply(question, Code.OK)
+    """Build a reply with a CNAME record for `name`, followed by its addresses. `is_upstream_truncated` means that the
+    address list is already incomplete.
+    """
+    encoded = _encode_name(name)
+    assert encoded is not None, "the name must be encodable, since it was used in the upstream query"
+    options = _build_opt_record(question, ResponseCode.OK)
     ttl_s = min((address.ttl_s for address in addresses), default=0)
-    target = _HEADER.size + len(question.raw) + _NAME.size + _RECORD.size
-    alias = _NAME.pack(_NAME_OF_QUESTION) + _RECORD.pack(_ALIAS, _INTERNET, ttl_s, len(encoded)) + encoded
-    room = bytes_max - _HEADER.size - len(question.raw) - len(alias) - len(options)
+    # The address records point to the CNAME target, which starts at this offset.
+    target = _HEADER_STRUCT.size + len(question.raw) + _NAME_POINTER_STRUCT.size + _RECORD_STRUCT.size
+    alias = (
+        _NAME_POINTER_STRUCT.pack(_QUESTION_NAME_POINTER)
+        + _RECORD_STRUCT.pack(_TYPE_CNAME, _CLASS_IN, ttl_s, len(encoded))
+        + encoded
+    )
+    room = bytes_max - _HEADER_STRUCT.size - len(question.raw) - len(alias) - len(options)
     records = []
     for address in addresses:
-        record = _RECORD.pack(question.type, _INTERNET, address.ttl_s, len(address.data)) + address.data
-        records.append(_NAME.pack(_POINTER | target) + record)
+        record = _RECORD_STRUCT.pack(question.type, _CLASS_IN, address.ttl_s, len(address.data)) + address.data
+        records.append(_NAME_POINTER_STRUCT.pack(_POINTER_FLAG | target) + record)
     fitting = records[: room // len(records[0])] if records else []
-    flags = _TRUNCATED if is_cut or len(fitting) < len(records) else 0
-    header = _reply_header(query, flags, 1, 1 + len(fitting), int(question.with_options))
+    flags = _TRUNCATED_FLAG if is_upstream_truncated or len(fitting) < len(records) else 0
+    header = _build_reply_header(query, flags, 1, 1 + len(fitting), int(question.with_options))
     return b"".join((header, question.raw, alias, *fitting, options))
 
 
-def is_cut(reply: bytes) -> bool:
-    """Whether the reply was truncated, so that the client should ask over TCP."""
-    return bool(_flags(reply) & _TRUNCATED)
+def is_truncated(reply: bytes) -> bool:
+    """Return True if the reply has the TC bit set, which tells the client to retry over TCP."""
+    return bool(_get_flags(reply) & _TRUNCATED_FLAG)
 
 
-def _encode(name: str) -> bytes | None:
+def _encode_name(name: str) -> bytes | None:
     labels = [label.encode("ascii", "ignore") for label in name.split(".")]
     encoded = b"".join(bytes([len(label) & 0xFF]) + label for label in labels) + b"\0"
     is_name = name.isascii() and all(0 < len(label) <= _LABEL_BYTES_MAX for label in labels)
     return encoded if is_name and len(encoded) <= _NAME_BYTES_MAX else None
 
 
-def _after_name(message: bytes, at: int) -> int:
-    """The position after the name that starts at `at`. A name ends with a zero byte, or with a pointer to the rest of
-    it."""
-    while length := message[at]:
+def _skip_name(message: bytes, offset: int) -> int:
+    """Return the offset after the name that starts at `offset`. A name ends with a zero byte or a compression pointer."""
+    while length := message[offset]:
         if length & 0xC0:
-            return at + _NAME.size
-        at += 1 + length
-    return at + 1
+            return offset + _NAME_POINTER_STRUCT.size
+        offset += 1 + length
+    return offset + 1
 
 
-def failure_reply(query: bytes, question: Question | None, code: Code) -> bytes:
-    """A reply without an answer, with the reason."""
+def build_empty_reply(query: bytes, question: DnsQuestion | None, code: ResponseCode) -> bytes:
+    """Build a reply that has the given response code and no answer records."""
     if question is None:
-        return _reply_header(query, code, 0, 0, 0)
-    header = _reply_header(query, code & _CODE, 1, 0, int(question.with_options))
-    return header + question.raw + _options_reply(question, code)
+        return _build_reply_header(query, code, 0, 0, 0)
+    header = _build_reply_header(query, code & _RCODE_MASK, 1, 0, int(question.with_options))
+    return header + question.raw + _build_opt_record(question, code)
 
 
-def _options_reply(question: Question, code: Code) -> bytes:
+def _build_opt_record(question: DnsQuestion, code: ResponseCode) -> bytes:
     if not question.with_options:
         return b""
-    return _OPTIONS.pack(0, _OPTIONS_TYPE, UDP_BYTES_MAX, code >> _CODE_BITS, 0, question.options_flags, 0)
+    return _OPT_RECORD_STRUCT.pack(0, _TYPE_OPT, UDP_BYTES_MAX, code >> _RCODE_BITS, 0, question.options_flags, 0)
 
 
 def _pack_address(address: str, type: RecordType) -> bytes:
@@ -273,11 +296,13 @@ def _pack_address(address: str, type: RecordType) -> bytes:
         return b""
 
 
-def _reply_header(query: bytes, flags: int, questions: int, answers: int, additional: int) -> bytes:
+def _build_reply_header(query: bytes, flags: int, questions: int, answers: int, additional: int) -> bytes:
     id = int.from_bytes(query[:2])
-    repeated = _flags(query) & (_OPERATION | _RECURSION_WANTED)
-    return _HEADER.pack(id, _REPLY | _RECURSION_OFFERED | repeated | flags, questions, answers, 0, additional)
+    repeated = _get_flags(query) & (_OPCODE_MASK | _RECURSION_DESIRED_FLAG)
+    return _HEADER_STRUCT.pack(
+        id, _REPLY_FLAG | _RECURSION_AVAILABLE_FLAG | repeated | flags, questions, answers, 0, additional
+    )
 
 
-def _flags(message: bytes) -> int:
+def _get_flags(message: bytes) -> int:
     return int.from_bytes(message[2:4])

@@ -1,4 +1,4 @@
-"""Messages to the actor `networks`, and the interface of the DNS server that it starts."""
+"""Defines the messages of the `networks` actor, and the interface of the DNS server that it starts."""
 
 from __future__ import annotations
 
@@ -7,26 +7,28 @@ from typing import Protocol, TypeAlias
 
 from attrs import frozen
 
-from swarm.executors.capabilities import Asker
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.executors.capabilities import DnsClient
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.plan.networks.names import NameTable, NetworkChange
 from swarm.runtime import Message, Request
 
-FindAsker: TypeAlias = Callable[[int, str], Awaitable[Asker | None]]
-"""See `executors.abilities.KnowsAskers`."""
+FindDnsClient: TypeAlias = Callable[[int, str], Awaitable[DnsClient | None]]
+"""A function that identifies the container behind a DNS query from its network number and address. See `IdentifiesDnsClients`."""
 
 
 class NameServer(Protocol):
     """The DNS server for containers."""
 
-    async def serve(self, place: NetworkPlace, names: NameTable, find_asker: FindAsker | None) -> None:
-        """Answer at the gateway's address until cancelled. Retries while the address cannot be used."""
+    async def serve(self, network: NodeNetwork, names: NameTable, find_client: FindDnsClient | None) -> None:
+        """Serve DNS on the network's gateway address until canceled, retrying while the address cannot be bound."""
         ...
 
 
 @frozen
 class NetworksAssigned(Message):
-    """What the dispatcher said about this node's networks. `is_full` means that the node has tasks on no others."""
+    """An update to this node's networks, sent by the dispatcher. If `is_full` is set, the node has tasks on no other
+    networks.
+    """
 
     is_full: bool
     changes: tuple[NetworkChange, ...]
@@ -35,22 +37,23 @@ class NetworksAssigned(Message):
 
 @frozen
 class ServicesChanged(Message):
-    """The services or tasks on a network have changed, or this node has been connected to it, or has left it."""
+    """A notification that a network's services or tasks have changed, or that this node has joined or left the network."""
 
     network: str
 
 
 @frozen
-class SettleNetworks(Request[None]):
-    """Answered once names and packet tables follow everything that the actor was told before, or could not be changed."""
+class WaitForNetworkSync(Request[None]):
+    """A request that completes once DNS and the nftables maps reflect all earlier messages, or updating them has failed."""
 
 
 @frozen
-class JoinNetworks(Request[tuple[NetworkPlace, ...]]):
-    """Get this node's part of each of these networks, once it is connected to all of them.
+class JoinNetworks(Request[tuple[NodeNetwork, ...]]):
+    """A request for this node's allocation on each of the named networks. It completes once the node is connected to
+    all of them.
 
-    UNAVAILABLE: there is a temporary problem other than `said`, which the caller knows. PRECONDITION: this node cannot
-    join one of them.
+    Fails with UNAVAILABLE on a temporary problem other than `said`, which the caller already knows about, and with
+    PRECONDITION if this node cannot join one of the networks.
     """
 
     names: tuple[str, ...]
@@ -59,4 +62,4 @@ class JoinNetworks(Request[tuple[NetworkPlace, ...]]):
 
 @frozen
 class LeaveNetworks(Request[None]):
-    """This node leaves its cluster: remove its part of every network. Answered when none is left."""
+    """A request to disconnect from every network because the node is leaving its cluster. It completes when none is left."""

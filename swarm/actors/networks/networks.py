@@ -1,8 +1,8 @@
-"""The actor `networks`: connects this node to the networks that its tasks use, and serves their DNS.
+"""Implements the `networks` actor, which connects this node to the networks that its tasks use and serves DNS on them.
 
-The managers' data is kept in a table and on disk. Names need nothing else, so they work without a manager, even after a
-restart of the daemon. Each network has a `Reconciler`, which also connects it again at intervals, since a restarted engine
-or an administrator may have undone it.
+The data from the managers is kept in memory and on disk. DNS needs nothing else, so it works without a manager, even
+after the daemon restarts. Each network has a `Reconciler`, which also reconnects it periodically, because an engine
+restart or an administrator may have undone the setup.
 """
 
 from __future__ import annotations
@@ -20,47 +20,48 @@ from swarm.actors.networks.messages import (
     NameServer,
     NetworksAssigned,
     ServicesChanged,
-    SettleNetworks,
+    WaitForNetworkSync,
 )
-from swarm.actors.networks.state import Joins, NetworkRecord, Part, cancel
-from swarm.actors.tunnel.messages import Underlay, Wanted
-from swarm.backoff import growing_pause_s
+from swarm.actors.networks.state import NetworkStateWriter, NodeAttachment, PendingJoins, cancel_if_set
+from swarm.actors.tunnel.messages import TunnelRequirements, Underlay
+from swarm.backoff import compute_backoff_delay_s
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.capabilities import KnowsAskers, Networking
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.executors.capabilities import IdentifiesDnsClients, Networking
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeId, NodeNumber
-from swarm.plan.networks.names import KnownNetwork, NameTable, NetworkPeer
+from swarm.plan.networks.names import NameTable, NetworkPeer, NetworkState
 from swarm.ports.entropy import Entropy
-from swarm.ports.network.host_names import AddressOf
+from swarm.ports.network.host_names import ResolveHost
 from swarm.ports.storage.task_store import TaskStore
-from swarm.runtime import Actor, ErrorCode, Later, Ref, SwarmError, Turn, on
-from swarm.runtime.reconciler import Operation, Reconciler, Retry
+from swarm.runtime import Actor, ErrorCode, Later, Ref, SwarmError, Turn, handles
+from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
 
 log = logging.getLogger("swarm.networks")
 
-RETRY_S = 0.5
-"""First pause after a failure. It doubles up to `RETRY_S_MAX`; the actual pause is drawn between half and all of it."""
-RETRY_S_MAX = 30.0
-CHECK_S = 30.0
+RETRY_DELAY_S = 0.5
+"""The initial retry delay, in seconds. It doubles up to `RETRY_DELAY_MAX_S`, and jitter reduces each delay by up to half."""
+RETRY_DELAY_MAX_S = 30.0
+CHECK_INTERVAL_S = 30.0
 """Seconds between checks that a network is still connected."""
-LINGER_S = 60.0
-"""Seconds that a network stays after this node's last task on it has gone, since another task usually follows."""
-CATCH_UP_S_MAX = 60.0
-"""Longest time for the changes of all packet tables."""
-SAVE_S = 10.0
-"""Changes within this time are written to disk together."""
+UNUSED_NETWORK_LINGER_S = 60.0
+"""Seconds for which a network is kept after this node's last task has left it, since another task usually follows."""
+BALANCER_SYNC_TIMEOUT_S = 60.0
+"""The timeout, in seconds, for the balancer to update all nftables maps."""
+SAVE_DELAY_S = 10.0
+"""Seconds for which changes are batched before they are written to disk."""
 
 
 class NetworksActor(Actor):
-    """Connects this node to all networks in `table`, which outlives this actor if it crashes. No two of them share a
-    number."""
+    """The actor that connects this node to all networks in `table`. The table survives a crash of the actor, and its
+    networks have distinct numbers.
+    """
 
     def __init__(
         self,
         node_id: NodeId,
         networking: Networking,
         server: NameServer | None,
-        address_of: AddressOf,
+        resolve_host: ResolveHost,
         table: NameTable,
         store: TaskStore,
         entropy: Entropy,
@@ -70,227 +71,234 @@ class NetworksActor(Actor):
         self._node_id = node_id
         self._networking = networking
         self._server = server
-        self._address_of = address_of
+        self._resolve_host = resolve_host
         self._table = table
-        self._record = NetworkRecord(table, store, lambda: self.after(SAVE_S, self._record.save_as_planned))
+        self._state_writer = NetworkStateWriter(
+            table, store, lambda: self.call_later(SAVE_DELAY_S, self._state_writer.run_scheduled_save)
+        )
         self._entropy = entropy
         self._underlay = underlay
         self._balancer = balancer
-        self._retry = Retry(ExecutorError, RETRY_S, RETRY_S_MAX, entropy.uniform)
-        self._parts: dict[int, Part] = {}
-        """By network number."""
-        self._joins = Joins(self._find)
-        self._left: list[Later[None]] = []
-        self._is_swept = False
+        self._retry = ReconcileRetryPolicy(ExecutorError, RETRY_DELAY_S, RETRY_DELAY_MAX_S, entropy.uniform)
+        self._attachments: dict[int, NodeAttachment] = {}
+        """This node's network attachments, by network number."""
+        self._joins = PendingJoins(self._get_join_result)
+        self._leave_requests: list[Later[None]] = []
+        self._has_removed_leftovers = False
 
-    async def started(self) -> None:
+    async def on_start(self) -> None:
         """Connect to the networks that are already known."""
-        self._underlay.on_change.append(self._note_new_addresses)
+        self._underlay.on_change.append(self._handle_address_change)
         for known in tuple(self._table.all()):
-            self._want(known)
+            self._request_connection(known)
 
-    async def stopping(self) -> None:
+    async def on_stop(self) -> None:
         """Write the last changes to disk."""
-        self._underlay.on_change.remove(self._note_new_addresses)
-        await self._record.save()
+        self._underlay.on_change.remove(self._handle_address_change)
+        await self._state_writer.save()
 
-    def _note_new_addresses(self) -> None:
-        self.soon(self._connect_again)
+    def _handle_address_change(self) -> None:
+        self.call_soon(self._reconnect_all)
 
-    # --- what others want -------------------------------------------------------------------------------------------
-    @on(NetworksAssigned)
-    def take_changes(self, message: NetworksAssigned, turn: Turn[None]) -> None:
-        """Record the changes and apply them."""
+    # --- requests ---------------------------------------------------------------------------------------------------
+    @handles(NetworksAssigned)
+    def handle_networks_assigned(self, message: NetworksAssigned, turn: Turn[None]) -> None:
+        """Apply an update from the dispatcher to the name table and to this node's network attachments."""
         for change in message.changes:
             before = self._table.get(change.name)
-            known = self._table.take(change)
+            known = self._table.apply_change(change)
             if known is None:
-                continue  # the session already sent the whole network before this change
+                continue  # a delta for an unknown network: sessions send the full state first
+            # The network was recreated under the same name with a new number.
             if before is not None and before.place.number != known.place.number:
-                self._drop(before.place.number)
-            self._want(known)
-            self._record.changed(change.name)
-            if (change.entries or change.gone) and self._parts[known.place.number].is_served:
-                self._tell_balancer(known.place)
+                self._request_disconnect(before.place.number)
+            self._request_connection(known)
+            self._state_writer.mark_changed(change.name)
+            if (change.entries or change.gone) and self._attachments[known.place.number].is_served:
+                self._notify_balancer(known.place)
         left: Iterable[str] = message.left
         if message.is_full:
             named = {change.name.casefold() for change in message.changes}
             left = [known.place.name for known in self._table.all() if known.place.name.casefold() not in named]
-            if not self._is_swept:
-                self._is_swept = True
+            if not self._has_removed_leftovers:
+                self._has_removed_leftovers = True
                 self.job(self._remove_leftovers)
         for name in left:
-            self._leave_later(name)
+            self._schedule_leave(name)
 
-    @on(SettleNetworks)
-    def catch_up(self, request: SettleNetworks, turn: Turn[None]) -> None:
-        """Answer when the balancer has applied what it was told."""
+    @handles(WaitForNetworkSync)
+    def catch_up(self, request: WaitForNetworkSync, turn: Turn[None]) -> None:
+        """Reply once the balancer has applied all earlier updates."""
         if self._balancer is not None:
-            self.answer_in_job(turn, partial(self._balancer.ask, request, timeout_s=CATCH_UP_S_MAX))
+            self.answer_in_job(turn, partial(self._balancer.ask, request, timeout_s=BALANCER_SYNC_TIMEOUT_S))
 
-    @on(JoinNetworks)
-    def join(self, request: JoinNetworks, turn: Turn[tuple[NetworkPlace, ...]]) -> None:
-        """Answer once this node is connected to all of the networks."""
+    @handles(JoinNetworks)
+    def join(self, request: JoinNetworks, turn: Turn[tuple[NodeNetwork, ...]]) -> None:
+        """Reply once this node is connected to all of the requested networks."""
         self._joins.add(request, turn.defer())
 
-    def _find(self, name: str) -> NetworkPlace | SwarmError | None:
-        """This node's part of the network, or the problem that prevents it. None while the node is being connected."""
+    def _get_join_result(self, name: str) -> NodeNetwork | SwarmError | None:
+        """Return this node's allocation on the network, the error that prevents joining it, or None while connecting."""
         known = self._table.get(name)
         if known is None:
             text = f"waiting for network {name}: this node has not received its settings yet"
             return SwarmError(ErrorCode.UNAVAILABLE, text)
-        part = self._parts[known.place.number]
-        return known.place if part.is_connected else part.obstacle(name)
+        part = self._attachments[known.place.number]
+        return known.place if part.is_connected else part.get_join_error(name)
 
-    @on(LeaveNetworks)
+    @handles(LeaveNetworks)
     def leave_all(self, request: LeaveNetworks, turn: Turn[None]) -> None:
-        """Remove everything at once, without the usual delay: the node will not be there later."""
-        self._left.append(turn.defer())
+        """Disconnect from all networks immediately, skipping the usual delay because the node is leaving the cluster."""
+        self._leave_requests.append(turn.defer())
         for known in tuple(self._table.all()):
-            self._forget(known.place)
-        self._answer_leaving()
+            self._leave_network(known.place)
+        self._complete_leave_requests()
 
-    def _answer_leaving(self) -> None:
-        if not self._parts:
-            for later in self._left:
+    def _complete_leave_requests(self) -> None:
+        if not self._attachments:
+            for later in self._leave_requests:
                 later.answer(None)
-            self._left.clear()
+            self._leave_requests.clear()
 
     # --- one network ------------------------------------------------------------------------------------------------
-    def _want(self, known: KnownNetwork) -> None:
-        """Connect to the network with its present peers."""
-        place, peers = known.place, known.peers_of(self._node_id)
-        part = self._part(place.number)
-        cancel(part.leaving)
+    def _request_connection(self, network_state: NetworkState) -> None:
+        """Schedule connecting to the network with its current peers, unless nothing has changed."""
+        place, peers = network_state.place, network_state.get_other_peers(self._node_id)
+        part = self._get_or_create_attachment(place.number)
+        cancel_if_set(part.leaving)
         part.leaving = None
         if part.place != place:
-            self._forget_former(part, place)
-            self._stop_serving(part)
+            self._forget_replaced_network(part, place)
+            self._stop_serving_network(part)
             part.is_connected = False
         elif part.peers is peers or part.peers == peers:
             return
         part.place, part.peers = place, peers
-        self._want_tunnels()
-        part.reconciler.want()
+        self._request_tunnels()
+        part.reconciler.trigger()
 
-    def _forget_former(self, part: Part, place: NetworkPlace) -> None:
-        """Forget a removed network whose number the new one has. Otherwise ending the old one would end the new one
-        too."""
-        if part.place is not None and part.place.name.casefold() != place.name.casefold():
-            self._table.forget(part.place.name)
-            self._record.changed(part.place.name)
+    def _forget_replaced_network(self, attachment: NodeAttachment, network: NodeNetwork) -> None:
+        """Forget a deleted network whose number the new network has reused. Otherwise, tearing down the old network
+        would also tear down the new one.
+        """
+        if attachment.place is not None and attachment.place.name.casefold() != network.name.casefold():
+            self._table.remove_network(attachment.place.name)
+            self._state_writer.mark_changed(attachment.place.name)
 
-    def _leave_later(self, name: str) -> None:
+    def _schedule_leave(self, name: str) -> None:
         known = self._table.get(name)
-        part = None if known is None else self._parts[known.place.number]
+        part = None if known is None else self._attachments[known.place.number]
         if known is not None and part is not None and part.leaving is None:
-            part.leaving = self.after(LINGER_S, self._forget, known.place)
+            part.leaving = self.call_later(UNUSED_NETWORK_LINGER_S, self._leave_network, known.place)
 
-    def _forget(self, place: NetworkPlace) -> None:
-        self._table.forget(place.name)
-        self._tell_balancer(place)
-        self._record.changed(place.name)
-        self._drop(place.number)
+    def _leave_network(self, network: NodeNetwork) -> None:
+        self._table.remove_network(network.name)
+        self._notify_balancer(network)
+        self._state_writer.mark_changed(network.name)
+        self._request_disconnect(network.number)
 
-    def _drop(self, number: int) -> None:
-        part = self._parts[number]
-        cancel(part.leaving)
+    def _request_disconnect(self, network_number: int) -> None:
+        part = self._attachments[network_number]
+        cancel_if_set(part.leaving)
         part.place, part.is_connected, part.leaving = None, False, None
-        self._want_tunnels()
-        self._stop_serving(part)
-        part.reconciler.want()
+        self._request_tunnels()
+        self._stop_serving_network(part)
+        part.reconciler.trigger()
 
-    def _part(self, number: int) -> Part:
-        """This node's part of the network with this number, which may be new."""
-        if number not in self._parts:
+    def _get_or_create_attachment(self, network_number: int) -> NodeAttachment:
+        """Return this node's attachment to the network with this number, creating it if necessary."""
+        if network_number not in self._attachments:
             apply, ended, report = (
-                partial(self._apply, number),
-                partial(self._ended, number),
-                partial(self._report, number),
+                partial(self._plan_operation, network_number),
+                partial(self._handle_connection_result, network_number),
+                partial(self._log_problem, network_number),
             )
-            self._parts[number] = Part(Reconciler(self, apply, ended, report, self._retry))
-        return self._parts[number]
+            self._attachments[network_number] = NodeAttachment(Reconciler(self, apply, ended, report, self._retry))
+        return self._attachments[network_number]
 
-    def _want_tunnels(self) -> None:
-        """Tell the actor `tunnel` which nodes this node's networks include."""
-        parts = [(part, part.place) for part in self._parts.values() if part.place is not None]
-        me = max([known.peer(self._node_id).number for known in self._table.all()], default=NodeNumber(0))
+    def _request_tunnels(self) -> None:
+        """Tell the `tunnel` actor which peers this node's networks need."""
+        parts = [(part, part.place) for part in self._attachments.values() if part.place is not None]
+        me = max([known.get_peer(self._node_id).number for known in self._table.all()], default=NodeNumber(0))
         peers = frozenset[NetworkPeer]().union(*(part.peers for part, _ in parts))
-        self._underlay.want("networks", Wanted(me, peers, frozenset(place.port for _, place in parts)))
+        self._underlay.set_requirements(
+            "networks", TunnelRequirements(me, peers, frozenset(place.port for _, place in parts))
+        )
 
-    def _connect_again(self) -> None:
-        """Send the packets of all networks to the nodes' present addresses."""
-        for part in self._parts.values():
+    def _reconnect_all(self) -> None:
+        """Reconnect all networks, so that their traffic goes to the peers' current addresses."""
+        for part in self._attachments.values():
             if part.place is not None:
-                part.reconciler.want()
+                part.reconciler.trigger()
 
-    def _apply(self, number: int) -> Operation[None] | None:
-        """Connect or disconnect the network."""
-        part = self._parts.get(number)
+    def _plan_operation(self, network_number: int) -> Operation[None] | None:
+        """Return the operation that connects or disconnects the network."""
+        part = self._attachments.get(network_number)
         if part is None:
             return None
         part.applied = part.place
         if part.place is None:
-            return partial(self._networking.disconnect, number)
+            return partial(self._networking.disconnect, network_number)
         return partial(self._connect, part.place, part.peers)
 
-    async def _connect(self, place: NetworkPlace, peers: frozenset[NetworkPeer]) -> None:
-        await self._underlay.settled()
-        hosts = {peer.id: await self._address_of(peer.address) for peer in peers}
-        known = self._table.get(place.name)
-        host = "" if known is None else known.peer(self._node_id).address
-        there = evolve(place, host=await self._address_of(host) if host else "")
-        await self._networking.connect(*self._underlay.connection(there, hosts))
+    async def _connect(self, network: NodeNetwork, peers: frozenset[NetworkPeer]) -> None:
+        # Wait for the tunnels first, so that traffic does not start out unencrypted.
+        await self._underlay.wait_until_settled()
+        hosts = {peer.id: await self._resolve_host(peer.address) for peer in peers}
+        known = self._table.get(network.name)
+        host = "" if known is None else known.get_peer(self._node_id).address
+        there = evolve(network, host=await self._resolve_host(host) if host else "")
+        await self._networking.connect(*self._underlay.plan_connection(there, hosts))
 
-    def _report(self, number: int, problem: str) -> None:
-        place = self._parts[number].place
+    def _log_problem(self, network_number: int, problem: str) -> None:
+        place = self._attachments[network_number].place
         if place is not None:
-            log.warning("network %s cannot be connected here for now: %s", place.name, problem)
+            log.warning("temporarily unable to connect this node to network %s: %s", place.name, problem)
 
-    def _ended(self, number: int, error: ExecutorError | None) -> None:
-        """Serve the network's names once it is connected, and let its tasks know."""
-        part = self._parts[number]
+    def _handle_connection_result(self, network_number: int, error: ExecutorError | None) -> None:
+        """Start serving DNS once the network is connected, and reply to the tasks that are waiting for it."""
+        part = self._attachments[network_number]
         if part.place != part.applied:
-            return  # something else is wanted by now
+            return  # the desired state changed during the operation
         if part.place is None:
             if error is None:
-                del self._parts[number]
-                self._answer_leaving()
+                del self._attachments[network_number]
+                self._complete_leave_requests()
             return
         part.is_connected = error is None
         part.is_refused = error is not None and not isinstance(error, TemporaryError)
         if part.is_connected:
             if part.serving is None and self._server is not None:
-                find_asker = self._networking.asker if isinstance(self._networking, KnowsAskers) else None
+                find_asker = self._networking.asker if isinstance(self._networking, IdentifiesDnsClients) else None
                 part.serving = self.job(self._server.serve, part.place, self._table, find_asker)
             part.is_served = True
-            self._tell_balancer(part.place)
-            part.reconciler.again_in(self._entropy.uniform(CHECK_S / 2, CHECK_S))
+            self._notify_balancer(part.place)
+            part.reconciler.requeue_after(self._entropy.uniform(CHECK_INTERVAL_S / 2, CHECK_INTERVAL_S))
         self._joins.settle()
 
-    def _tell_balancer(self, place: NetworkPlace) -> None:
-        message = ServicesChanged(place.name)
+    def _notify_balancer(self, network: NodeNetwork) -> None:
+        message = ServicesChanged(network.name)
         if self._balancer is not None and not self._balancer.offer(message):
             self.job(self._balancer.tell, message)
 
-    def _stop_serving(self, part: Part) -> None:
-        cancel(part.serving)
-        part.serving, part.is_served = None, False
+    def _stop_serving_network(self, attachment: NodeAttachment) -> None:
+        cancel_if_set(attachment.serving)
+        attachment.serving, attachment.is_served = None, False
 
-    # --- what an earlier life left ----------------------------------------------------------------------------------
+    # --- leftovers from an earlier run ------------------------------------------------------------------------------
     async def _remove_leftovers(self) -> None:
-        """Remove the networks that this node is connected to although none of its tasks uses them."""
+        """Disconnect from networks that are still set up on this node although none of its tasks uses them."""
         failures = 0
         while True:
             try:
                 numbers = await self._networking.connected()
             except ExecutorError:
                 failures += 1
-                await trio.sleep(growing_pause_s(RETRY_S, RETRY_S_MAX, failures))
+                await trio.sleep(compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failures))
             else:
-                return await self.in_turn(self._remove_unused, numbers)
+                return await self.call_in_turn(self._remove_unused_networks, numbers)
 
-    def _remove_unused(self, numbers: frozenset[int]) -> None:
-        for number in sorted(numbers - self._parts.keys()):
-            log.info("removing what is left of network number %d: no task of this node is on it", number)
-            self._part(number).reconciler.want()
+    def _remove_unused_networks(self, network_numbers: frozenset[int]) -> None:
+        for number in sorted(network_numbers - self._attachments.keys()):
+            log.info("removing leftover network number %d: no task on this node uses it", number)
+            self._get_or_create_attachment(number).reconciler.trigger()

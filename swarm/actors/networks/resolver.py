@@ -1,7 +1,7 @@
-"""The DNS server for containers on the cluster's networks: one resolver at each network's gateway address.
+"""Implements the DNS server for containers on the cluster's networks, which listens on each network's gateway address.
 
-It answers from tables on the node, so names work while no manager is reachable. Questions about the outside world wait
-in parallel and never delay a question about a service.
+The server answers from tables on the node, so names resolve even when no manager is reachable. Queries for external
+names are forwarded concurrently and never delay a query for a service.
 """
 
 from __future__ import annotations
@@ -16,169 +16,209 @@ import trio
 from attrs import evolve
 
 from swarm.actors.networks.answers import (
-    BRIEFLY_S,
-    is_contested,
-    is_final,
-    is_known,
-    is_outside_host,
-    is_short,
+    SHORT_UPSTREAM_TIMEOUT_S,
+    expand_search_domains,
+    is_client_dependent,
+    is_conclusive_reply,
+    is_external_host,
+    is_known_name,
     make_address_reply,
     make_reverse_reply,
-    names_in,
-    reply_from_outside,
-    reply_of_domain,
-    resolve_on,
-    way_out,
+    make_search_domain_reply,
+    make_upstream_reply,
+    plan_upstream_query,
+    resolve_on_networks,
+    uses_search_domains,
 )
-from swarm.actors.networks.dns import Code, Question, code_of, failure_reply, is_query, read_question, renamed
-from swarm.actors.networks.messages import FindAsker
-from swarm.backoff import growing_pause_s
-from swarm.executors.capabilities import Asker
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.actors.networks.dns import (
+    DnsQuestion,
+    ResponseCode,
+    build_empty_reply,
+    get_response_code,
+    is_query,
+    parse_question,
+    replace_query_name,
+)
+from swarm.actors.networks.messages import FindDnsClient
+from swarm.backoff import compute_backoff_delay_s
+from swarm.executors.capabilities import DnsClient
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.plan.networks.names import NameTable
 from swarm.ports.entropy import Entropy
-from swarm.ports.network.dns_net import Asked, CannotListen, DnsNet
+from swarm.ports.network.dns_net import DnsListenError, DnsNet, DnsRequest
 
-LISTEN_AGAIN_S = 0.1
-"""First pause before trying a gateway address again that does not exist yet, or that the previous job still uses."""
-LISTEN_AGAIN_S_MAX = 5.0
-LOGGED_AFTER = 8
-"""Failures to listen, about ten seconds, before one is logged: a bridge that is being created again is not worth a
-message."""
-OUTSIDE_MAX = 128
-"""Questions that may wait for the resolvers at once, each with a socket. More fail at once."""
-OUTSIDE_OF_ONE_MAX = OUTSIDE_MAX // 4
-"""The same for one container. Otherwise, while the resolvers are silent, a busy container would use up all of them."""
-FIRST_MAX = 1_000_000
-"""Upper limit of the number that chooses the first address. It is large against any number of tasks, so that none is
-preferred."""
-UNKNOWN = Asker(frozenset())
-"""A container about which nothing is known: the machine's own settings apply to it."""
+LISTEN_RETRY_DELAY_S = 0.1
+"""The initial delay before retrying a gateway address that does not exist yet or is still bound by the previous job."""
+LISTEN_RETRY_DELAY_MAX_S = 5.0
+LISTEN_FAILURES_BEFORE_WARNING = 8
+"""The number of failed attempts to listen, about ten seconds' worth, before a warning is logged. A bridge that is just
+being recreated does not warrant one.
+"""
+UPSTREAM_QUERIES_MAX = 128
+"""The maximum number of concurrent upstream queries, each of which needs a socket. Further queries fail immediately."""
+UPSTREAM_QUERIES_PER_CLIENT_MAX = UPSTREAM_QUERIES_MAX // 4
+"""The maximum number of concurrent upstream queries per container, so that one busy container cannot use them all while
+the resolvers are unresponsive.
+"""
+ROTATION_OFFSET_MAX = 1_000_000
+"""The upper bound of the random number that selects the first address of a reply. It is far larger than any task count,
+which avoids bias.
+"""
+UNKNOWN_CLIENT = DnsClient(frozenset())
+"""The placeholder for an unidentified DNS client, to which the host's own resolver settings apply."""
 
 log = logging.getLogger("swarm.agent")
 
 
 class Resolver:
-    """The DNS server of one node. `serve` runs as a job for each network that the node has tasks on."""
+    """The DNS server of one node. `serve` runs as a job for each network on which the node has tasks."""
 
     def __init__(self, net: DnsNet, entropy: Entropy) -> None:
         self._net = net
         self._entropy = entropy
-        self._served: list[NetworkPlace] = []
-        """One for each job. A network may be in it twice while one job replaces another."""
-        self._outside: Counter[str] = Counter()
-        """Questions that wait for the machine's resolvers, by the container's address."""
+        self._served: list[NodeNetwork] = []
+        """The network of each running `serve` job. A network may appear twice while one job replaces another."""
+        self._upstream_queries: Counter[str] = Counter()
+        """The number of pending upstream queries, by container address."""
 
-    async def serve(self, place: NetworkPlace, names: NameTable, find_asker: FindAsker | None = None) -> None:
-        """Answer the containers on that network until cancelled. Retries while the address cannot be used.
+    async def serve(self, network: NodeNetwork, names: NameTable, find_client: FindDnsClient | None = None) -> None:
+        """Serve DNS to the containers on a network until canceled, retrying while the gateway address cannot be bound.
 
-        Other clients get no answer: through the machine, containers can reach the gateways of all its networks.
-        `find_asker` finds the container that asks, by the network's number and the container's address.
+        Clients outside the network's subnet are ignored, because containers can reach the gateways of all the host's
+        networks. `find_client` identifies the querying container from the network number and its address.
         """
-        self._served.append(place)
-        subnet = IPv4Network(place.subnet)
-        answer = partial(self._answer, place, names, find_asker)
+        self._served.append(network)
+        subnet = IPv4Network(network.subnet)
+        answer = partial(self._answer_query, network, names, find_client)
         failures = 0
         try:
             while True:
                 try:
-                    await self._net.serve(place.gateway, subnet, answer)
-                except CannotListen as error:
+                    await self._net.serve(network.gateway, subnet, answer)
+                except DnsListenError as error:
                     failures += 1
-                    if failures == LOGGED_AFTER:
-                        log.warning("containers here cannot look up names on network %s: %s", place.name, error)
-                    await trio.sleep(growing_pause_s(LISTEN_AGAIN_S, LISTEN_AGAIN_S_MAX, failures))
+                    if failures == LISTEN_FAILURES_BEFORE_WARNING:
+                        log.warning(
+                            "containers on this node cannot resolve names on network %s: %s", network.name, error
+                        )
+                    await trio.sleep(compute_backoff_delay_s(LISTEN_RETRY_DELAY_S, LISTEN_RETRY_DELAY_MAX_S, failures))
         finally:
-            self._served.remove(place)
+            self._served.remove(network)
 
-    async def _answer(
-        self, place: NetworkPlace, names: NameTable, find_asker: FindAsker | None, asked: Asked
+    async def _answer_query(
+        self, network: NodeNetwork, names: NameTable, find_client: FindDnsClient | None, request: DnsRequest
     ) -> bytes | None:
-        query = asked.query
+        query = request.query
         if not is_query(query):
             return None
-        question = read_question(query)
+        question = parse_question(query)
         everywhere = [other.name for other in self._served]
-        if question is not None and not is_contested(names, everywhere, question.name):
-            reply = await self._answer_from_networks(asked, question, [place], names, UNKNOWN)
+        # Fast path: skip identifying the client if every client would get the same answer.
+        if question is not None and not is_client_dependent(names, everywhere, question.name):
+            reply = await self._answer_from_networks(request, question, [network], names, UNKNOWN_CLIENT)
             if reply is not None:
                 return reply
-        asker = None if find_asker is None else await find_asker(place.number, asked.asker)
-        places = [place]
+        asker = None if find_client is None else await find_client(network.number, request.asker)
+        places = [network]
         if asker is not None:
-            others = (other for other in self._served if other.number in asker.networks - {place.number})
+            others = (other for other in self._served if other.number in asker.networks - {network.number})
             places += sorted(others, key=lambda it: it.number)
         if question is not None:
-            reply = await self._answer_from_networks(asked, question, places, names, asker)
+            reply = await self._answer_from_networks(request, question, places, names, asker)
             if reply is not None:
                 return reply
-        is_elsewhere = asker is None and question is not None and is_known(names, everywhere, question.name)
-        limit_s, otherwise = way_out(question, places, is_asker_known=asker is not None, is_elsewhere=is_elsewhere)
-        found = await self._find_outside(asked, question, asker or UNKNOWN, limit_s) if limit_s else None
-        return reply_from_outside(query, question, found, otherwise)
+        is_elsewhere = asker is None and question is not None and is_known_name(names, everywhere, question.name)
+        limit_s, otherwise = plan_upstream_query(
+            question, places, is_client_known=asker is not None, is_on_other_network=is_elsewhere
+        )
+        found = await self._query_upstream(request, question, asker or UNKNOWN_CLIENT, limit_s) if limit_s else None
+        return make_upstream_reply(query, question, found, otherwise)
 
     async def _answer_from_networks(
-        self, asked: Asked, question: Question, places: Sequence[NetworkPlace], names: NameTable, asker: Asker | None
+        self,
+        request: DnsRequest,
+        question: DnsQuestion,
+        networks: Sequence[NodeNetwork],
+        names: NameTable,
+        client: DnsClient | None,
     ) -> bytes | None:
-        """Return the reply if the container's networks have the name, else None. `asker` is None if it is unidentified."""
-        if reverse := make_reverse_reply(asked, question, places, names):
+        """Return the reply if the container's networks have the name, and otherwise None. `client` is None if the
+        container is unidentified.
+        """
+        if reverse := make_reverse_reply(request, question, networks, names):
             return reverse
-        stack = names.guess_stack(places[0].name, asked.asker) if asker is None else asker.stack
-        resolution = resolve_on(names, places, question.name, stack)
+        stack = names.guess_stack(networks[0].name, request.asker) if client is None else client.stack
+        resolution = resolve_on_networks(names, networks, question.name, stack)
         if resolution is None:
             return None
         if resolution.is_fallback:
             # An unidentified container may be on another network where the name has a better claim.
-            if asker is None and is_known(names, [it.name for it in self._served if it not in places], question.name):
+            if client is None and is_known_name(
+                names, [it.name for it in self._served if it not in networks], question.name
+            ):
                 return None
-            if not all(place.is_internal for place in places):
+            if not all(place.is_internal for place in networks):
                 # Any container can fill the queue, so a full queue must not select the fallback.
-                if self._is_queue_full(asked):
-                    return failure_reply(asked.query, question, Code.FAILED)
-                found = await self._find_outside(asked, question, asker or UNKNOWN, BRIEFLY_S)
-                if found is not None and is_outside_host(question, found):
+                if self._is_upstream_limit_reached(request):
+                    return build_empty_reply(request.query, question, ResponseCode.FAILED)
+                found = await self._query_upstream(
+                    request, question, client or UNKNOWN_CLIENT, SHORT_UPSTREAM_TIMEOUT_S
+                )
+                if found is not None and is_external_host(question, found):
                     return found
-        return make_address_reply(asked, question, resolution.addresses, self._entropy.integer(0, FIRST_MAX))
+        return make_address_reply(
+            request, question, resolution.addresses, self._entropy.integer(0, ROTATION_OFFSET_MAX)
+        )
 
-    def _is_queue_full(self, asked: Asked) -> bool:
-        """Return whether too many questions wait for the machine's resolvers, of this container or in total."""
-        return self._outside[asked.asker] >= OUTSIDE_OF_ONE_MAX or self._outside.total() >= OUTSIDE_MAX
+    def _is_upstream_limit_reached(self, request: DnsRequest) -> bool:
+        """Return True if too many upstream queries are pending, for this container or in total."""
+        return (
+            self._upstream_queries[request.asker] >= UPSTREAM_QUERIES_PER_CLIENT_MAX
+            or self._upstream_queries.total() >= UPSTREAM_QUERIES_MAX
+        )
 
-    async def _find_outside(
-        self, asked: Asked, question: Question | None, asker: Asker, limit_s: float
+    async def _query_upstream(
+        self, request: DnsRequest, question: DnsQuestion | None, client: DnsClient, timeout_s: float
     ) -> bytes | None:
-        """The resolvers' reply within this time, for a short name also in the search domains.
+        """Query the upstream resolvers within `timeout_s`, also trying the search domains for a short name.
 
-        None when they give none, or too many questions wait.
+        Return None if there is no conclusive reply, or if too many queries are pending.
         """
-        if self._is_queue_full(asked):
+        if self._is_upstream_limit_reached(request):
             return None
-        self._outside[asked.asker] += 1
+        self._upstream_queries[request.asker] += 1
         try:
-            until = trio.current_time() + limit_s
-            servers = asker.servers or self._net.upstreams()
-            reply = await self._ask(servers, asked, until)
-            if question is None or not is_short(question) or (reply is not None and code_of(reply) == Code.OK):
+            until = trio.current_time() + timeout_s
+            servers = client.servers or self._net.list_upstreams()
+            reply = await self._query_servers(servers, request, until)
+            if (
+                question is None
+                or not uses_search_domains(question)
+                or (reply is not None and get_response_code(reply) == ResponseCode.OK)
+            ):
                 return reply
-            for name in names_in(question, asker.domains or self._net.domains()):
-                longer = renamed(asked.query, question, name)
-                found = None if longer is None else await self._ask(servers, evolve(asked, query=longer), until)
-                if found is not None and code_of(found) == Code.OK:
-                    return reply_of_domain(asked, question, name, found)
+            for name in expand_search_domains(question, client.domains or self._net.list_search_domains()):
+                longer = replace_query_name(request.query, question, name)
+                found = (
+                    None if longer is None else await self._query_servers(servers, evolve(request, query=longer), until)
+                )
+                if found is not None and get_response_code(found) == ResponseCode.OK:
+                    return make_search_domain_reply(request, question, name, found)
             return reply
         finally:
-            self._outside[asked.asker] -= 1
-            if not self._outside[asked.asker]:
-                del self._outside[asked.asker]
+            self._upstream_queries[request.asker] -= 1
+            if not self._upstream_queries[request.asker]:
+                del self._upstream_queries[request.asker]
 
-    async def _ask(self, servers: Sequence[str], asked: Asked, until: float) -> bytes | None:
-        """The first final reply of these servers, in their order. Each gets its share of the time that is left."""
+    async def _query_servers(self, servers: Sequence[str], request: DnsRequest, deadline: float) -> bytes | None:
+        """Try the servers in order and return the first conclusive reply. Each gets an equal share of the remaining time."""
+        # Never forward to our own gateways, which would loop.
         gateways = [place.gateway for place in self._served]
         servers = [server for server in servers if server not in gateways]
         for tried, server in enumerate(servers):
-            share_s = (until - trio.current_time()) / (len(servers) - tried)
+            share_s = (deadline - trio.current_time()) / (len(servers) - tried)
             with trio.move_on_after(max(0.0, share_s)):
-                reply = await self._net.ask(server, asked.query, by_tcp=asked.by_tcp)
-                if is_final(asked.query, reply):
+                reply = await self._net.ask(server, request.query, by_tcp=request.by_tcp)
+                if is_conclusive_reply(request.query, reply):
                     return reply
         return None

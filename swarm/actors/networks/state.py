@@ -1,4 +1,4 @@
-"""What the actor `networks` keeps: its part of each network, the tasks that wait for one, and the record on disk."""
+"""Holds the state of the `networks` actor: its network attachments, the pending join requests, and the on-disk record."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from attrs import define
 
 from swarm.actors.networks.messages import JoinNetworks
 from swarm.executors.base import ExecutorError
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.plan.networks.names import NameTable, NetworkPeer
 from swarm.ports.storage.task_store import TaskStore
 from swarm.runtime import ErrorCode, Later, SwarmError
@@ -20,28 +20,31 @@ log = logging.getLogger("swarm.networks")
 
 
 @define(eq=False)
-class Part:
-    """This node's part of a network."""
+class NodeAttachment:
+    """The state of this node's attachment to one network."""
 
     reconciler: Reconciler[None, ExecutorError]
-    place: NetworkPlace | None = None
-    """None when no task needs it any longer, so that it has to be removed."""
-    applied: NetworkPlace | None = None
-    """What the present operation connects, or the last one."""
+    place: NodeNetwork | None = None
+    """The desired address allocation, or None if no task needs the network and it must be removed."""
+    applied: NodeNetwork | None = None
+    """The allocation used by the current or most recent operation."""
     peers: frozenset[NetworkPeer] = frozenset()
-    """With host names or addresses, since a manager may be known by a name. A name that does not resolve now is looked
-    up again later."""
+    """The other nodes on the network. A manager may be identified by a host name; one that does not resolve is retried
+    later.
+    """
     is_connected: bool = False
     is_refused: bool = False
-    """The error was not temporary, so tasks should run elsewhere. The attempt is repeated all the same."""
+    """True if the last error was not temporary, so that tasks should run elsewhere. Connecting is retried regardless."""
     leaving: trio.CancelScope | None = None
-    """The timer that runs while no task is on the network."""
+    """The timer for leaving the network, which runs while no task uses it."""
     serving: trio.CancelScope | None = None
     is_served: bool = False
-    """It was connected once. Its packet tables follow from then on, also while the engine does not answer."""
+    """True once the network has been connected. From then on its nftables maps are kept up to date, even while the
+    engine is unresponsive.
+    """
 
-    def obstacle(self, name: str) -> SwarmError | None:
-        """Why this node is not connected to the network; None during the first attempt."""
+    def get_join_error(self, name: str) -> SwarmError | None:
+        """Return the error that explains why this node is not connected to the network, or None during the first attempt."""
         problem = self.reconciler.problem
         if problem and self.is_refused:
             return SwarmError(ErrorCode.PRECONDITION, f"this node cannot join network {name}: {problem}")
@@ -50,26 +53,29 @@ class Part:
         return None
 
 
-class Joins:
-    """Requests of tasks that wait until this node is connected to all of their networks."""
+class PendingJoins:
+    """The requests of tasks that are waiting for this node to connect to all of their networks."""
 
-    def __init__(self, find: Callable[[str], NetworkPlace | SwarmError | None]) -> None:
-        """`find` gives this node's part of a network, or what prevents it; None while it is being connected."""
-        self._find = find
-        self._waiting: dict[Later[tuple[NetworkPlace, ...]], JoinNetworks] = {}
+    def __init__(self, get_join_result: Callable[[str], NodeNetwork | SwarmError | None]) -> None:
+        """Create an empty set of requests. `get_join_result` returns this node's allocation on a network, the error
+        that prevents joining it, or None while connecting.
+        """
+        self._get_join_result = get_join_result
+        self._waiting: dict[Later[tuple[NodeNetwork, ...]], JoinNetworks] = {}
 
-    def add(self, request: JoinNetworks, later: Later[tuple[NetworkPlace, ...]]) -> None:
-        """Answer now, or when `settle` finds the node connected."""
-        self._waiting[later] = request
-        later.on_cancel(lambda: self._waiting.pop(later, None))
+    def add(self, request: JoinNetworks, deferred_reply: Later[tuple[NodeNetwork, ...]]) -> None:
+        """Add a request, and reply either immediately or in a later call to `settle`."""
+        self._waiting[deferred_reply] = request
+        deferred_reply.on_cancel(lambda: self._waiting.pop(deferred_reply, None))
         self.settle()
 
     def settle(self) -> None:
-        """Answer requests whose networks are all connected, and those with a problem that the caller does not know
-        yet."""
+        """Reply to the requests whose networks are all connected, and fail those with an error that the caller has not
+        seen yet.
+        """
         for later, request in tuple(self._waiting.items()):
-            found = [self._find(name) for name in request.names]
-            places = tuple(place for place in found if isinstance(place, NetworkPlace))
+            found = [self._get_join_result(name) for name in request.names]
+            places = tuple(place for place in found if isinstance(place, NodeNetwork))
             error = next((error for error in found if isinstance(error, SwarmError)), None)
             if len(places) < len(found) and (error is None or error.text == request.said):
                 continue
@@ -80,47 +86,50 @@ class Joins:
                 later.fail(error)
 
 
-class NetworkRecord:
-    """Writes the networks of `table` that have changed. `plan_save` has `save_as_planned` called in a while. Changes are
-    gathered, since each task that comes or goes makes one."""
+class NetworkStateWriter:
+    """A writer that persists the changed networks of `table`. It writes in batches, because every task that starts or
+    stops causes a change.
 
-    def __init__(self, table: NameTable, store: TaskStore, plan_save: Callable[[], object]) -> None:
+    `schedule_save` must arrange for `run_scheduled_save` to be called after a delay.
+    """
+
+    def __init__(self, table: NameTable, store: TaskStore, schedule_save: Callable[[], object]) -> None:
         self._table = table
         self._store = store
-        self._plan_save = plan_save
-        self._is_planned = False
+        self._schedule_save = schedule_save
+        self._is_save_scheduled = False
         self._unsaved: dict[str, None] = {}
-        """Names of networks whose changes are not on disk, including removed ones."""
+        """The names of networks with unsaved changes, including removed networks."""
 
-    def changed(self, name: str) -> None:
+    def mark_changed(self, name: str) -> None:
         self._unsaved[name] = None
-        if not self._is_planned:
-            self._is_planned = True
-            self._plan_save()
+        if not self._is_save_scheduled:
+            self._is_save_scheduled = True
+            self._schedule_save()
 
-    async def save_as_planned(self) -> None:
-        """Write the gathered changes, or try again later if the disk is full."""
-        self._is_planned = False
+    async def run_scheduled_save(self) -> None:
+        """Write the pending changes, and retry later if the disk is full."""
+        self._is_save_scheduled = False
         await self.save()
 
     async def save(self) -> None:
-        """Write the gathered changes now."""
+        """Write the pending changes immediately."""
         names, self._unsaved = self._unsaved, {}
         known = {name: self._table.get(name) for name in names}
         if not known:
             return
         try:
             await self._store.record_networks(
-                [one.whole() for one in known.values() if one is not None],
+                [one.to_full_change() for one in known.values() if one is not None],
                 [name for name, one in known.items() if one is None],
             )
         except SwarmError as error:
-            log.debug("could not save names to disk: %s", error.text)
+            log.debug("could not save the DNS name table to disk: %s", error.text)
             for name in names:
-                self.changed(name)
+                self.mark_changed(name)
 
 
-def cancel(scope: trio.CancelScope | None) -> None:
-    """End a job that may not run."""
+def cancel_if_set(scope: trio.CancelScope | None) -> None:
+    """Cancel a job's scope, if there is one."""
     if scope is not None:
         scope.cancel()

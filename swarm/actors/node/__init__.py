@@ -1,1 +1,1 @@
-"""Runs on every machine: the daemon, the local socket, and the scopes that the node's role opens."""
+"""Contains the code that runs on every node: the daemon, the local socket, and the scopes that the node's role opens."""

@@ -1,8 +1,9 @@
-"""The table of the actors that every node runs, whatever its role. A manager's follow in `role_states.py`.
+"""Lists the actors that every node runs, whatever its role. A manager's additional actors are started from
+`role_states.py`.
 
-They start from top to bottom, and stop in the opposite order. So an actor may use those above it for as long as it runs, and
-nobody needs those below to begin. What an actor needs besides is opened when its turn has come, not earlier: a firewall that
-is slow to answer must not keep `swarm status` waiting.
+The actors start from top to bottom and stop in reverse order. So an actor may use the ones above it for its whole
+lifetime, and no actor needs the ones below it in order to start. An actor's other resources are opened just before it
+starts, not earlier, so that a slow firewall does not keep `swarm status` waiting.
 """
 
 from __future__ import annotations
@@ -16,35 +17,35 @@ from attrs import define, field, frozen
 
 from swarm.actors.agent.agent import Agent
 from swarm.actors.agent.config import AgentConfig
-from swarm.actors.agent.finder import Managers
-from swarm.actors.agent.messages import DescribeAgain
-from swarm.actors.agent.tasks.csi_mounts import VolumeKeeper
+from swarm.actors.agent.finder import ManagerPool
+from swarm.actors.agent.messages import RefreshDescription
+from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.context import NodeContext
-from swarm.actors.doctor.examiner import ACTOR as EXAMINER
+from swarm.actors.doctor.examiner import EXAMINER_ACTOR_NAME as EXAMINER
 from swarm.actors.doctor.examiner import Examiner
 from swarm.actors.drills.drills import Drills
-from swarm.actors.engine_api.engine_api import show_cluster
-from swarm.actors.engine_api.users.endpoint import DockerDoor
-from swarm.actors.exec.exec import Exec
+from swarm.actors.engine_api.engine_api import serve_cluster_api
+from swarm.actors.engine_api.users.endpoint import DockerEndpoint
+from swarm.actors.exec.exec import ExecRelay
 from swarm.actors.identity.renewer import Renewer
-from swarm.actors.node.gateway import Gateway
-from swarm.actors.node.host_resources import Machine
-from swarm.actors.node.lifecycle_state import End, Facts
+from swarm.actors.node.gateway import LocalSocketGateway
+from swarm.actors.node.host_resources import HostResources
+from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor
-from swarm.actors.node.transfer_agent import TRANSFER_AGENT, prepare_transfer_agent
+from swarm.actors.node.transfer_agent import TRANSFER_AGENT_ACTOR_NAME, prepare_transfer_agent
 from swarm.actors.tunnel.messages import Underlay
-from swarm.actors.tunnel.tunnel import Tunnel
-from swarm.actors.volumes.node_directories import NodeDirectories, find_directories
-from swarm.actors.web.metrics import Metrics
-from swarm.actors.web.web import Web, node_routes
-from swarm.ca.certificates import issuer_key_hash
-from swarm.executors.capabilities import PullsImages, SeesAsContainers, SeesGuests
-from swarm.executors.registry import Executors
+from swarm.actors.tunnel.tunnel import TunnelActor
+from swarm.actors.volumes.node_directories import NodeDirectories, make_node_directories
+from swarm.actors.web.metrics import MetricsCollector
+from swarm.actors.web.web import WebServer, build_node_routes
+from swarm.ca.certificates import hash_issuer_key
+from swarm.executors.capabilities import PullsImages, ReportsStandaloneContainers, SupportsDiagnostics
+from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.placement.generic_resources import parse as parse_resources
 from swarm.model.specs import NodeDescription, Resources
 from swarm.model.versions import VERSION
-from swarm.plan.nodes.offers import offering
+from swarm.plan.nodes.offers import add_plugin_status
 from swarm.plan.published_ports.entries import PortKey
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.paths import SOCKET_NAME
@@ -54,156 +55,168 @@ from swarm.runtime.supervise import Restart
 
 log = logging.getLogger(__name__)
 
-LIFE_BYTES = 8
-"""Size of the random ID that lets managers tell this daemon from one started on a copy of its state."""
-REFUSED_MAX = 100
-"""Ports of other programs that are reported, since a description has a limited size."""
+INCARNATION_ID_BYTES = 8
+"""The size of the random ID with which managers distinguish this daemon from one started on a clone of its state."""
+REFUSED_PORTS_MAX = 100
+"""The maximum number of ports to report as taken by other programs, since the node description has a size limit."""
 
 
 @define
-class NodeParts:
-    """What these actors share."""
+class NodeActorDependencies:
+    """The dependencies shared by the actors that every node runs."""
 
     node: NodeContext
-    machine: Machine
-    facts: Facts
+    machine: HostResources
+    facts: LifecycleState
     front: NodeActor
-    managers: Managers
-    executors: Executors
+    managers: ManagerPool
+    executors: ExecutorRegistry
     underlay: Underlay = field(factory=lambda: Underlay(is_complete=False))
     directories: NodeDirectories | None = field(init=False)
 
     @directories.default
     def _find_directories(self) -> NodeDirectories | None:
-        return find_directories(self.node, self.managers, self.executors.usable.values())
+        return make_node_directories(self.node, self.managers, self.executors.usable.values())
 
     @property
     def socket(self) -> str:
         """The path of the local socket."""
         return str(self.node.state.path(SOCKET_NAME))
 
-    def describe(self) -> None:
-        """Tell the managers what has changed about this machine."""
-        self.front.offer("agent", DescribeAgain())
+    def refresh_description(self) -> None:
+        """Ask the agent to send the managers an updated node description."""
+        self.front.offer("agent", RefreshDescription())
 
 
-Make: TypeAlias = Callable[[], Actor]
-Open: TypeAlias = Callable[[NodeParts], Awaitable[Make | None]]
+ActorFactory: TypeAlias = Callable[[], Actor]
+ActorOpener: TypeAlias = Callable[[NodeActorDependencies], Awaitable[ActorFactory | None]]
 
 
 @frozen
-class NodeEntry:
-    """One entry of the table. `open` opens what the actor needs and returns how it is made, also after a crash; None where
-    the node runs no such actor. Peers may reach those `on_wire` by name."""
+class NodeActorEntry:
+    """The definition of an actor that every node runs.
+
+    `open` opens the actor's resources and returns its factory, which is also used after a crash, or None if this node
+    does not run the actor. If `on_wire` is true, peers can reach the actor by name.
+    """
 
     name: str
-    open: Open
+    open: ActorOpener
     on_wire: bool = False
     restart: Restart = Restart()
 
 
-def plain(make: Callable[[NodeParts], Actor]) -> Open:
-    """For an actor that every node has, and that needs nothing to be opened."""
+def make_simple_opener(make: Callable[[NodeActorDependencies], Actor]) -> ActorOpener:
+    """Return the `open` function for an actor that runs on every node and has no resources to open."""
 
-    async def open(parts: NodeParts) -> Make:
+    async def open(parts: NodeActorDependencies) -> ActorFactory:
         return partial(make, parts)
 
     return open
 
 
-def _renewer(parts: NodeParts) -> Renewer:
+def _make_renewer(parts: NodeActorDependencies) -> Renewer:
     node, authority = parts.node, parts.managers.ask_authority
     return Renewer(node.state, authority, parts.front.ref, node.clock, node.entropy, log.info)
 
 
-def _metrics(parts: NodeParts) -> Metrics:
+def _make_metrics(parts: NodeActorDependencies) -> MetricsCollector:
     images = [executor for executor in parts.executors.usable.values() if isinstance(executor, PullsImages)]
-    return Metrics(parts.node, parts.front.read_status, parts.front.manager_context, images)
+    return MetricsCollector(parts.node, parts.front.read_status, parts.front.get_manager_context, images)
 
 
-def _examiner(parts: NodeParts) -> Examiner:
-    containers = [executor for executor in parts.executors.usable.values() if isinstance(executor, SeesAsContainers)]
+def _make_examiner(parts: NodeActorDependencies) -> Examiner:
+    containers = [executor for executor in parts.executors.usable.values() if isinstance(executor, SupportsDiagnostics)]
     return Examiner(parts.node, parts.front.read_status, parts.underlay, containers)
 
 
-def _docker(parts: NodeParts) -> DockerDoor:
-    return DockerDoor(parts.node, parts.machine.docker, parts.front.manager_context)
+def _make_docker_endpoint(parts: NodeActorDependencies) -> DockerEndpoint:
+    return DockerEndpoint(parts.node, parts.machine.docker, parts.front.get_manager_context)
 
 
-async def _tunnel(parts: NodeParts) -> Make | None:
-    node, devices = parts.node, parts.node.ports.tunnel_devices()
+async def _prepare_tunnel_actor(parts: NodeActorDependencies) -> ActorFactory | None:
+    node, devices = parts.node, parts.node.ports.make_tunnel_devices()
     if devices is None:
         return None
-    more = parts.describe, node.ports.address_of, node.clock, node.entropy
-    return lambda: Tunnel(parts.underlay, devices, node.state, *more)
+    more = parts.refresh_description, node.ports.resolve_address, node.clock, node.entropy
+    return lambda: TunnelActor(parts.underlay, devices, node.state, *more)
 
 
-async def _web(parts: NodeParts) -> Make | None:
-    """Docker's socket has the same pages, beside its API."""
+async def _prepare_web_actor(parts: NodeActorDependencies) -> ActorFactory | None:
+    """Set up the node's HTTP routes, which the Docker socket also serves next to its API. Return the factory for the
+    `web` actor if HTTP is enabled.
+    """
     node, front = parts.node, parts.front
-    routes = node_routes(front.read_status, front.actors["metrics"])
-    continue_alone = partial(parts.facts.set, end=End.ALONE)
-    await show_cluster(parts.machine.docker, node, front.manager_context, continue_alone, own=routes)
-    return partial(Web, node, routes) if node.file.http else None
+    routes = build_node_routes(front.read_status, front.actors["metrics"])
+    continue_alone = partial(parts.facts.set, end=ExitReason.ALONE)
+    await serve_cluster_api(parts.machine.docker, node, front.get_manager_context, continue_alone, extra_routes=routes)
+    return partial(WebServer, node, routes) if node.file.http else None
 
 
-async def _agent(parts: NodeParts) -> Make:
-    node, plane = parts.node, await parts.node.ports.data_plane(parts.node.file)
-    drivers = node.ports.volume_drivers(node.state)
+async def _prepare_agent_actor(parts: NodeActorDependencies) -> ActorFactory:
+    node, plane = parts.node, await parts.node.ports.open_data_plane(parts.node.file)
+    drivers = node.ports.make_csi_plugins(node.state)
     for executor in parts.executors.usable.values():
-        if isinstance(executor, SeesGuests):
-            executor.tell_guests(parts.describe)
+        if isinstance(executor, ReportsStandaloneContainers):
+            executor.tell_guests(parts.refresh_description)
     config = AgentConfig(
         node.node_id,
         node.file.hostname,
         parts.executors.usable,
-        lambda: _description(node, parts.underlay, plane),
-        node.ports.name_server(),
-        node.ports.address_of,
-        node.entropy.bytes(LIFE_BYTES).hex(),
+        lambda: _build_base_description(node, parts.underlay, plane),
+        node.ports.make_name_server(),
+        node.ports.resolve_address,
+        node.entropy.bytes(INCARNATION_ID_BYTES).hex(),
         parts.underlay,
         plane,
         node.pollers,
-        None if drivers is None else lambda changed: VolumeKeeper(drivers, parts.managers, changed),
+        None if drivers is None else lambda changed: CsiMounter(drivers, parts.managers, changed),
         start_gate=parts.directories,
     )
-    record = node.ports.task_store(node.state)  # shared by every instance of the agent
-    files = node.ports.task_files(node.file, node.state)
+    record = node.ports.open_task_store(node.state)  # shared by every instance of the agent
+    files = node.ports.open_task_files(node.file, node.state)
     return lambda: Agent(config, record, files, parts.managers, parts.front.ref, node.clock, node.entropy)
 
 
-async def _prepare_transfer_agent(parts: NodeParts) -> Make | None:
+async def _prepare_transfer_agent(parts: NodeActorDependencies) -> ActorFactory | None:
     return prepare_transfer_agent(
-        parts.node, parts.managers, parts.executors.usable.values(), parts.describe, parts.directories
+        parts.node, parts.managers, parts.executors.usable.values(), parts.refresh_description, parts.directories
     )
 
 
-ACTORS = (
-    # All others send it their news.
-    NodeEntry("node", plain(lambda parts: parts.front), on_wire=True, restart=Restart.NEVER),
-    # From here on, `swarm status` says what the node waits for.
-    NodeEntry("gateway", plain(lambda parts: Gateway(parts.socket, parts.node.links, parts.machine.local.open))),
-    # The agent's sessions bring news of the certificate that managers want.
-    NodeEntry("renewer", plain(_renewer)),
-    # The agent describes the machine with the tunnels' keys, and its networks send through them.
-    NodeEntry("tunnel", _tunnel),
-    # Monitoring and Docker's clients learn how far the start is.
-    NodeEntry("metrics", plain(_metrics)),
-    NodeEntry("web", _web),
-    NodeEntry("agent", _agent, on_wire=True),
-    NodeEntry("exec", plain(lambda parts: Exec(parts.node, parts.front.manager_context)), on_wire=True),
-    # It reaches other nodes' engines through `exec`.
-    NodeEntry("docker", plain(_docker), on_wire=True),
-    NodeEntry(EXAMINER, plain(_examiner), on_wire=True),
-    NodeEntry("drills", plain(lambda parts: Drills(parts.node, parts.front.manager_context)), on_wire=True),
-    # It has the agent describe the machine's images.
-    NodeEntry(TRANSFER_AGENT, _prepare_transfer_agent, on_wire=True),
+NODE_ACTORS = (
+    # All other actors send their notifications to this one.
+    NodeActorEntry("node", make_simple_opener(lambda parts: parts.front), on_wire=True, restart=Restart.NEVER),
+    # From here on, `swarm status` can show what the node is waiting for.
+    NodeActorEntry(
+        "gateway",
+        make_simple_opener(lambda parts: LocalSocketGateway(parts.socket, parts.node.links, parts.machine.local.open)),
+    ),
+    # The agent's sessions report which certificate the managers require.
+    NodeActorEntry("renewer", make_simple_opener(_make_renewer)),
+    # The agent puts the tunnel keys in the node description, and its networks send through the tunnels.
+    NodeActorEntry("tunnel", _prepare_tunnel_actor),
+    # Monitoring and Docker clients can follow the startup's progress.
+    NodeActorEntry("metrics", make_simple_opener(_make_metrics)),
+    NodeActorEntry("web", _prepare_web_actor),
+    NodeActorEntry("agent", _prepare_agent_actor, on_wire=True),
+    NodeActorEntry(
+        "exec", make_simple_opener(lambda parts: ExecRelay(parts.node, parts.front.get_manager_context)), on_wire=True
+    ),
+    # This actor reaches the engines of other nodes through `exec`.
+    NodeActorEntry("docker", make_simple_opener(_make_docker_endpoint), on_wire=True),
+    NodeActorEntry(EXAMINER, make_simple_opener(_make_examiner), on_wire=True),
+    NodeActorEntry(
+        "drills", make_simple_opener(lambda parts: Drills(parts.node, parts.front.get_manager_context)), on_wire=True
+    ),
+    # This actor has the agent report the node's images.
+    NodeActorEntry(TRANSFER_AGENT_ACTOR_NAME, _prepare_transfer_agent, on_wire=True),
 )
 
 
-async def start_actors(scope: Scope, parts: NodeParts) -> None:
-    """Start everything in the table."""
-    for entry in ACTORS:
+async def start_actors(scope: Scope, parts: NodeActorDependencies) -> None:
+    """Start all actors in `NODE_ACTORS`, in order."""
+    for entry in NODE_ACTORS:
         make = await entry.open(parts)
         if make is None:
             continue
@@ -212,10 +225,10 @@ async def start_actors(scope: Scope, parts: NodeParts) -> None:
             parts.node.router.register(entry.name, ref)
 
 
-def _description(node: NodeContext, underlay: Underlay, plane: DataPlane | None) -> NodeDescription:
-    """What is known of this machine without asking its executors."""
+def _build_base_description(node: NodeContext, underlay: Underlay, plane: DataPlane | None) -> NodeDescription:
+    """Build the part of the node description that does not depend on the executors."""
     generic = parse_resources(",".join(node.file.generic)) if node.file.generic else ()
-    issuer = issuer_key_hash(node.credentials.certificate_pem, node.credentials.root_pem)
+    issuer = hash_issuer_key(node.credentials.certificate_pem, node.credentials.root_pem)
     described = NodeDescription(
         hostname=node.file.hostname,
         resources=Resources(generic=generic),
@@ -224,13 +237,13 @@ def _description(node: NodeContext, underlay: Underlay, plane: DataPlane | None)
         plugins=tuple(sorted(underlay.plugins)),
         tunnel_keys=underlay.published,
         refuses=node.file.refuses,
-        refused_ports=() if plane is None else _in_words(plane.refused()),
+        refused_ports=() if plane is None else _format_refused_ports(plane.get_unavailable_ports()),
     )
     if underlay.why_not:
-        described = offering(described, TUNNEL_PLUGIN, underlay.why_not)
-    return described if plane is None else offering(described, MESH_PLUGIN, plane.why_not or plane.problem)
+        described = add_plugin_status(described, TUNNEL_PLUGIN, underlay.why_not)
+    return described if plane is None else add_plugin_status(described, MESH_PLUGIN, plane.why_not or plane.problem)
 
 
-def _in_words(refused: Mapping[PortKey, str]) -> tuple[tuple[str, str], ...]:
-    found = sorted((f"{port}/{protocol.value}", why) for (protocol, port), why in refused.items())
-    return tuple(found[:REFUSED_MAX])
+def _format_refused_ports(unavailable_ports: Mapping[PortKey, str]) -> tuple[tuple[str, str], ...]:
+    found = sorted((f"{port}/{protocol.value}", why) for (protocol, port), why in unavailable_ports.items())
+    return tuple(found[:REFUSED_PORTS_MAX])

@@ -1,6 +1,7 @@
-"""Answers `swarm status` and `swarm stop` while no node runs in the daemon, on the socket that a node would use.
+"""Serves `swarm status` and `swarm stop` on the node's usual socket while the daemon is not running a node.
 
-That is so on a machine that is not in a cluster yet, and on a manager that waits for its unlock key (`locked.py`).
+This applies to a host that has not joined a cluster yet, and to a manager that is waiting for its unlock key (see
+`locked.py`).
 """
 
 from __future__ import annotations
@@ -13,37 +14,41 @@ import trio
 
 import swarm
 from swarm.actors.context import NodeConfig, NodePorts
-from swarm.actors.node.gateway import Gateway
-from swarm.actors.node.host_resources import Machine
+from swarm.actors.node.gateway import LocalSocketGateway
+from swarm.actors.node.host_resources import HostResources
 from swarm.model.ids import Instant, NodeId
 from swarm.ports.storage.paths import SOCKET_NAME
 from swarm.ports.storage.state_dir import StateDir
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.scope import open_scope
-from swarm.wire.calls import Incoming
+from swarm.wire.calls import IncomingCall
 from swarm.wire.codec import encode_reply
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView, StopNode
-from swarm.wire.registry import by_tag
+from swarm.wire.registry import find_declaration_by_tag
 from swarm.wire.routing.links import open_links
 
-STATE = "in no cluster: waiting for `docker swarm init` or `docker swarm join`"
-REFUSED = SwarmError(
+STANDBY_STATE_TEXT = "in no cluster: waiting for `docker swarm init` or `docker swarm join`"
+NOT_IN_CLUSTER_ERROR = SwarmError(
     ErrorCode.PRECONDITION,
-    "this machine is in no cluster: found one with `docker swarm init`, or join one with `docker swarm join`",
+    "this machine is in no cluster: create one with `docker swarm init`, or join one with `docker swarm join`",
 )
 
 
-class Outside:
-    """The handler of all requests. `swarm stop` sets `stop`; what it does not know gets `refused`."""
+class FallbackHandler:
+    """The handler for all requests while no node is running. `swarm stop` sets `stop`, and any unsupported request
+    fails with `refusal_error`.
+    """
 
-    def __init__(self, about: NodeStatusView, stop: trio.Event, refused: SwarmError = REFUSED) -> None:
-        self._about = about
+    def __init__(
+        self, status: NodeStatusView, stop: trio.Event, refusal_error: SwarmError = NOT_IN_CLUSTER_ERROR
+    ) -> None:
+        self._about = status
         self._stop = stop
-        self._refused = refused
+        self._refused = refusal_error
 
-    def handle(self, incoming: Incoming) -> None:
-        """See `RequestHandler`."""
-        declared = by_tag(incoming.open.tag)
+    def handle(self, incoming: IncomingCall) -> None:
+        """Answer a status or stop request, and refuse any other."""
+        declared = find_declaration_by_tag(incoming.open.tag)
         if declared is not None and declared.cls is GetNodeStatus:
             incoming.answer(encode_reply(declared, self._about))
         elif declared is not None and declared.cls is StopNode:
@@ -53,15 +58,15 @@ class Outside:
             incoming.fail(self._refused)
 
 
-def about_machine(config: NodeConfig, ports: NodePorts, state: StateDir) -> NodeStatusView:
-    """What `swarm status` shows of a machine that is in no cluster."""
+def build_standby_status(config: NodeConfig, ports: NodePorts, state: StateDir) -> NodeStatusView:
+    """Build the status that `swarm status` shows for a host that is not in a cluster."""
     return NodeStatusView(
         version=swarm.__version__,
         node_id=NodeId(""),
         cluster_id="",
         hostname=config.hostname or "",
         role="",
-        state=STATE,
+        state=STANDBY_STATE_TEXT,
         pid=ports.pid(),
         state_dir=str(state.root),
         listen_address="",
@@ -73,30 +78,34 @@ def about_machine(config: NodeConfig, ports: NodePorts, state: StateDir) -> Node
     )
 
 
-def swarm_info(state: str, node_id: str = "") -> dict[str, Any]:
-    """The part of Docker's `/info` that tells clients that this machine is not at work in a cluster."""
+def build_inactive_swarm_info(state: str, node_id: str = "") -> dict[str, Any]:
+    """Build the `Swarm` section of Docker's `/info` for a host that is not active in a cluster."""
     return {"NodeID": node_id, "NodeAddr": "", "LocalNodeState": state, "ControlAvailable": False, "Error": ""}
 
 
 @asynccontextmanager
-async def serve_outside(ports: NodePorts, machine: Machine, outside: Outside) -> AsyncGenerator[None, None]:
-    """Serve the socket for this machine's operators with this handler, as long as the context lasts and no node does."""
+async def serve_fallback(
+    ports: NodePorts, resources: HostResources, handler: FallbackHandler
+) -> AsyncGenerator[None, None]:
+    """Serve the local socket with the given handler, for the duration of the context or until a node takes the socket over."""
     async with (
         ports.open_net() as net,
-        open_links(net, outside, clock=ports.clock, entropy=ports.entropy) as links,
+        open_links(net, handler, clock=ports.clock, entropy=ports.entropy) as links,
         open_scope("standby") as scope,
     ):
-        await scope.start("gateway", lambda: Gateway(str(machine.state.path(SOCKET_NAME)), links, machine.local.open))
+        await scope.start(
+            "gateway", lambda: LocalSocketGateway(str(resources.state.path(SOCKET_NAME)), links, resources.local.open)
+        )
         yield
 
 
-async def either(*events: trio.Event) -> None:
-    """Return when one of the events is set."""
+async def wait_for_any(*events: trio.Event) -> None:
+    """Wait until any of the events is set."""
 
-    async def end_with(event: trio.Event) -> None:
+    async def cancel_when_set(event: trio.Event) -> None:
         await event.wait()
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
         for event in events:
-            nursery.start_soon(end_with, event)
+            nursery.start_soon(cancel_when_set, event)

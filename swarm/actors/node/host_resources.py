@@ -1,8 +1,8 @@
-"""What a daemon keeps open while its machine joins clusters and leaves them: the state directory, and the sockets of this
-machine's programs.
+"""Holds the resources that a daemon keeps open while its host joins and leaves clusters: the state directory and the
+local sockets.
 
-A program may hold a connection, or open one, at any moment of a change. Both sockets are opened once, so it finds the
-daemon each time.
+A client may hold or open a connection at any point during such a change. Both sockets are opened only once, so the
+client always reaches the daemon.
 """
 
 from __future__ import annotations
@@ -24,36 +24,38 @@ if TYPE_CHECKING:
 
 
 class LocalSocket:
-    """The socket of the `swarm` command. The gateway that was opened last accepts its connections."""
+    """The socket that the `swarm` command connects to. The most recently opened gateway accepts its connections."""
 
-    def __init__(self, ports: NodePorts, opened: AsyncExitStack) -> None:
+    def __init__(self, ports: NodePorts, exit_stack: AsyncExitStack) -> None:
         self._ports = ports
-        self._opened = opened
+        self._opened = exit_stack
         self._listener: LocalListener | None = None
-        self._turn: _Turn | None = None
+        self._lease: _ListenerLease | None = None
 
     @asynccontextmanager
     async def open(self, path: str) -> AsyncGenerator[LocalListener, None]:
-        """Accept connections until another gateway does. Raises `DialError` if the socket cannot be opened."""
+        """Accept connections until another gateway takes over. Raise `DialError` if the socket cannot be opened."""
         if self._listener is None:
             self._listener = await self._opened.enter_async_context(self._ports.open_local(path))
-        self.give_up()
-        self._turn = _Turn(self._listener)
-        yield self._turn
+        self.release()
+        self._lease = _ListenerLease(self._listener)
+        yield self._lease
 
-    def give_up(self) -> None:
-        """End the turn of the present gateway."""
-        if self._turn is not None:
-            self._turn.end()
+    def release(self) -> None:
+        """Stop the current gateway from accepting connections."""
+        if self._lease is not None:
+            self._lease.end()
 
-    async def given_up(self) -> None:
-        """Return when another gateway accepts the connections."""
-        assert self._turn is not None, "a gateway is open"
-        await self._turn.over.wait()
+    async def wait_until_released(self) -> None:
+        """Wait until the current gateway has stopped accepting connections, because it was released or another has
+        taken over.
+        """
+        assert self._lease is not None, "a gateway must have opened the socket"
+        await self._lease.over.wait()
 
 
-class _Turn:
-    """The listener as one gateway has it."""
+class _ListenerLease:
+    """One gateway's temporary use of the shared listener."""
 
     def __init__(self, listener: LocalListener) -> None:
         self._listener = listener
@@ -61,12 +63,12 @@ class _Turn:
         self.over = trio.Event()
 
     def end(self) -> None:
-        """Leave the next connections to another gateway."""
+        """Stop accepting, and leave further connections to another gateway."""
         self.over.set()
         self._accepting.cancel()
 
     async def accept(self) -> Transport:
-        """See `LocalListener`."""
+        """Accept the next connection, or block forever once this lease has ended."""
         if not self.over.is_set():
             with trio.CancelScope() as self._accepting:
                 return await self._listener.accept()
@@ -75,8 +77,8 @@ class _Turn:
 
 
 @frozen
-class Machine:
-    """A daemon's machine, whether it is a node or not."""
+class HostResources:
+    """The resources that a daemon holds on its host, whether or not it is running a node."""
 
     state: StateDir
     docker: DockerApi
@@ -84,11 +86,13 @@ class Machine:
 
 
 @asynccontextmanager
-async def open_machine(config: NodeConfig, ports: NodePorts) -> AsyncGenerator[Machine, None]:
-    """The machine, as long as the context lasts. `StateDirError` says why the directory cannot be used."""
+async def open_host_resources(config: NodeConfig, ports: NodePorts) -> AsyncGenerator[HostResources, None]:
+    """Open the daemon's host resources for the duration of the context. Raise `StateDirError` if the state directory
+    cannot be used.
+    """
     state = ports.open_state(config.state_dir)
     try:
         async with AsyncExitStack() as opened, open_docker_api(ports) as docker:
-            yield Machine(state, docker, LocalSocket(ports, opened))
+            yield HostResources(state, docker, LocalSocket(ports, opened))
     finally:
         state.close()

@@ -1,7 +1,8 @@
-"""`run_node`: runs a node from its start to its end.
+"""Implements `run_node`, which runs a node from startup to exit.
 
-It unlocks the state directory, finds out who the node is (which may mean to found or to join a cluster), and starts the
-actors that every node has (`actor_table.py`). Then the node takes one role after another (`role_states.py`) until it ends.
+It unlocks the state directory, establishes the node's identity (which may mean bootstrapping or joining a cluster), and
+starts the actors that every node runs (`actor_table.py`). The node then moves from role to role (`role_states.py`)
+until it exits.
 """
 
 from __future__ import annotations
@@ -13,16 +14,16 @@ from collections.abc import Callable
 import trio
 from attrs import evolve, frozen
 
-from swarm.actors.agent.finder import Managers
+from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.context import NodeConfig, NodeContext, NodePorts
-from swarm.actors.identity.join import AnonymousDialler
-from swarm.actors.identity.startup import identify
-from swarm.actors.node.actor_table import NodeParts, start_actors
-from swarm.actors.node.host_resources import Machine, open_machine
-from swarm.actors.node.lifecycle_state import End, Facts
+from swarm.actors.identity.join import AnonymousDialer
+from swarm.actors.identity.startup import establish_identity
+from swarm.actors.node.actor_table import NodeActorDependencies, start_actors
+from swarm.actors.node.host_resources import HostResources, open_host_resources
+from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor, use_credentials
-from swarm.actors.node.role_states import Roles
-from swarm.executors.registry import AUTO
+from swarm.actors.node.role_states import RoleStateMachine
+from swarm.executors.registry import AUTO_EXECUTOR_NAME
 from swarm.ports.network.net import DialError
 from swarm.runtime.scope import open_scope
 from swarm.runtime.trace import Trace
@@ -32,69 +33,74 @@ from swarm.wire.routing.router import open_router
 
 log = logging.getLogger(__name__)
 
-CHECK_S = 1.0
-"""Seconds between checks of what a node waits for, since not every change of it sends news."""
-LATE_S = 30.0
-"""Seconds after which the caller is told that starting may take long: other managers are down, or the node was
-removed."""
+STATUS_POLL_INTERVAL_S = 1.0
+"""Seconds between polls of what a starting node is waiting for, since not every change triggers a notification."""
+SLOW_START_WARNING_AFTER_S = 30.0
+"""Seconds after which the caller is warned that startup may take a long time, because other managers are down or the
+node was removed.
+"""
 
 
 @frozen
 class StartCallbacks:
-    """Callbacks for the process that started the daemon."""
+    """The callbacks that report startup progress to the process that started the daemon."""
 
     waiting: Callable[[str], None]
     ready: Callable[[NodeStatusView, bool], None]
-    """Called once, when the node is registered with a leader. The flag is True if a cluster was founded."""
+    """Called once, when the node has registered with a leader. The flag is True if a new cluster was bootstrapped."""
     late: Callable[[str], None] = lambda state: None
-    """Called once if the node is not ready after `LATE_S`, with what it waits for. The node keeps trying."""
+    """Called once with what the node is waiting for, if it is not ready after `SLOW_START_WARNING_AFTER_S`. The node
+    keeps trying.
+    """
     standby: Callable[[str], None] = lambda socket: None
-    """Called when there is no node, but a socket at which Docker's clients can ask for one."""
+    """Called in standby mode with the path of the socket at which Docker clients can create or join a cluster."""
     locked: Callable[[], None] = lambda: None
-    """Called when the node is a locked manager, which waits for the unlock key."""
+    """Called when the node is a locked manager that is waiting for its unlock key."""
 
 
 async def run_node(
     config: NodeConfig, ports: NodePorts, callbacks: StartCallbacks, stop: trio.Event, *, trace: Trace | None = None
-) -> End:
-    """Run a node until `stop` is set, or `swarm stop` or `swarm leave` ends it. Everything has ended when this
-    returns."""
-    async with open_machine(config, ports) as machine:
-        return await run_node_on(machine, config, ports, callbacks, stop, trace=trace)
+) -> ExitReason:
+    """Run a node until `stop` is set, or until `swarm stop` or `swarm leave` ends it. All its actors have stopped when
+    this function returns.
+    """
+    async with open_host_resources(config, ports) as machine:
+        return await run_node_on_host(machine, config, ports, callbacks, stop, trace=trace)
 
 
-async def run_node_on(
-    machine: Machine,
+async def run_node_on_host(
+    resources: HostResources,
     config: NodeConfig,
     ports: NodePorts,
     callbacks: StartCallbacks,
     stop: trio.Event,
     *,
     trace: Trace | None = None,
-) -> End:
-    """As `run_node`, on a machine that may be something else before and after."""
-    while (end := await _run_once(machine, config, ports, callbacks, stop, trace)) is End.ALONE:
+) -> ExitReason:
+    """Run a node like `run_node`, but with host resources that the caller keeps open before and after."""
+    while (end := await _run_node_once(resources, config, ports, callbacks, stop, trace)) is ExitReason.ALONE:
         config = evolve(config, join=None, advertise=None, force_new_cluster=True)
     return end
 
 
-async def _run_once(
-    machine: Machine,
+async def _run_node_once(
+    resources: HostResources,
     config: NodeConfig,
     ports: NodePorts,
     callbacks: StartCallbacks,
     stop: trio.Event,
     trace: Trace | None,
-) -> End:
-    state = machine.state
-    if config.executor is not None and config.executor != AUTO:
-        ports.check_executor(config.executor)  # before anything is founded, joined or stored
+) -> ExitReason:
+    state = resources.state
+    if config.executor is not None and config.executor != AUTO_EXECUTOR_NAME:
+        # Fail before any cluster is created or joined, and before anything is stored.
+        ports.check_executor(config.executor)
     if state.vault.needs_key:
-        from swarm.actors.node.locked import unlocked
+        from swarm.actors.node.locked import wait_for_unlock
 
         callbacks.locked()
-        if not await unlocked(config, ports, machine, stop):
-            return End.STOPPED
+        if not await wait_for_unlock(config, ports, resources, stop):
+            return ExitReason.STOPPED
     async with (
         ports.open_net() as net,
         open_router(ports.entropy) as router,
@@ -107,52 +113,58 @@ async def _run_once(
             role=lambda: router.me.role,
         ) as links,
     ):
-        dialler = AnonymousDialler(net, links)
-        made, founded = await identify(config, ports, state, dialler, callbacks.waiting)
+        dialler = AnonymousDialer(net, links)
+        made, founded = await establish_identity(config, ports, state, dialler, callbacks.waiting)
         node = NodeContext(config, ports, state, made.node, made.credentials, net, router, links)
         use_credentials(node, made.credentials)
         try:
-            end = await _live(machine, node, callbacks, founded, stop, trace)
+            end = await _run_actors(resources, node, callbacks, founded, stop, trace)
         except* DialError:
-            if founded and not state.began_raft():  # it never listened: the next `up` or `join` starts afresh
+            # The new cluster never listened, so erase it and let the next `up` or `join` start from scratch.
+            if founded and not state.has_raft_directory():
                 state.erase()
             raise
-    if end is End.LEFT:
+    if end is ExitReason.LEFT:
         state.erase()
     return end
 
 
-async def _live(
-    machine: Machine, node: NodeContext, callbacks: StartCallbacks, founded: bool, stop: trio.Event, trace: Trace | None
-) -> End:
-    facts = Facts(role=node.router.me.role)
+async def _run_actors(
+    resources: HostResources,
+    node: NodeContext,
+    callbacks: StartCallbacks,
+    is_new_cluster: bool,
+    stop: trio.Event,
+    trace: Trace | None,
+) -> ExitReason:
+    facts = LifecycleState(role=node.router.me.role)
     front = NodeActor(node, facts, callbacks.waiting)
-    managers = Managers(node.links, node.router, node.entropy)
-    managers.remember(node.file.managers, node.file.former_managers)
-    parts = NodeParts(node, machine, facts, front, managers, node.ports.executors(node.file, node.state))
+    managers = ManagerPool(node.links, node.router, node.entropy)
+    managers.restore_addresses(node.file.managers, node.file.former_managers)
+    parts = NodeActorDependencies(node, resources, facts, front, managers, node.ports.executors(node.file, node.state))
     async with open_scope("node", log=log, trace=trace) as scope, trio.open_nursery() as nursery:
         await start_actors(scope, parts)
-        nursery.start_soon(_end_with, stop, facts)
-        nursery.start_soon(_report_start, front, callbacks, founded)
-        await Roles(scope, node, facts, front).run()
+        nursery.start_soon(_exit_on_stop, stop, facts)
+        nursery.start_soon(_report_startup_progress, front, callbacks, is_new_cluster)
+        await RoleStateMachine(scope, node, facts, front).run()
         nursery.cancel_scope.cancel()
-    assert facts.end is not None, "a life ends only when it was asked to"
+    assert facts.end is not None, "the node must have an exit reason when it stops"
     return facts.end
 
 
-async def _end_with(stop: trio.Event, facts: Facts) -> None:
+async def _exit_on_stop(stop: trio.Event, lifecycle: LifecycleState) -> None:
     await stop.wait()
-    if facts.end is None:
-        facts.set(end=End.STOPPED)
+    if lifecycle.end is None:
+        lifecycle.set(end=ExitReason.STOPPED)
 
 
-async def _report_start(front: NodeActor, callbacks: StartCallbacks, founded: bool) -> None:
-    shown, late_at = "", trio.current_time() + LATE_S
+async def _report_startup_progress(node_actor: NodeActor, callbacks: StartCallbacks, is_new_cluster: bool) -> None:
+    shown, late_at = "", trio.current_time() + SLOW_START_WARNING_AFTER_S
     while True:
-        news = front.news
-        status = await front.read_status()
+        news = node_actor.news
+        status = await node_actor.read_status()
         if status.state == "ready":
-            callbacks.ready(status, founded)
+            callbacks.ready(status, is_new_cluster)
             return
         if trio.current_time() >= late_at:
             callbacks.late(status.state)
@@ -160,5 +172,5 @@ async def _report_start(front: NodeActor, callbacks: StartCallbacks, founded: bo
         if status.state != shown:
             shown = status.state
             callbacks.waiting(shown)
-        with trio.move_on_after(CHECK_S):
+        with trio.move_on_after(STATUS_POLL_INTERVAL_S):
             await news.wait()

@@ -1,4 +1,4 @@
-"""The facts that the actor `node` sets and `run_node` follows."""
+"""Defines the lifecycle state that the `node` actor sets and `run_node` acts on."""
 
 from __future__ import annotations
 
@@ -11,37 +11,37 @@ from attrs import define, field
 from swarm.ca.identity import PeerRole
 
 
-class End(Enum):
-    """Why the node ends."""
+class ExitReason(Enum):
+    """The reason that a node stops running."""
 
     STOPPED = auto()
     LEFT = auto()
     ALONE = auto()
-    """To start again as the only manager of a new cluster, with this one's state."""
+    """The node restarts with its current state as the only manager of a new cluster."""
 
 
 @define
-class Facts:
-    """The facts that decide whether the manager scope is open. Changes wake those that wait in `until`."""
+class LifecycleState:
+    """The state that determines whether the manager scope is open. A change wakes the callers of `wait_until`."""
 
     role: PeerRole
     removed: bool = False
-    """Raft has removed this member since the scope was opened."""
+    """Whether Raft has removed this member since the scope was opened."""
     is_worker: bool = False
-    """The managers listed this node as a worker when it last registered."""
+    """Whether the managers listed this node as a worker when it last registered."""
     is_copy: bool = False
-    """Another machine runs as this node."""
-    end: End | None = None
+    """Whether another host is running with this node's identity."""
+    end: ExitReason | None = None
     _changed: trio.Event = field(factory=trio.Event)
 
     def set(self, **facts: object) -> None:
-        """Change facts, and wake those that wait."""
+        """Set the given fields and wake all waiters."""
         for name, value in facts.items():
             setattr(self, name, value)
         self._changed.set()
         self._changed = trio.Event()
 
-    async def until(self, holds: Callable[[Facts], bool]) -> None:
-        """Wait until the condition holds."""
-        while not holds(self):
+    async def wait_until(self, predicate: Callable[[LifecycleState], bool]) -> None:
+        """Wait until `predicate` returns True for this state."""
+        while not predicate(self):
             await self._changed.wait()

@@ -1,7 +1,8 @@
-"""Tells the other managers that this one is locked, so that `swarm doctor` can name the command that helps.
+"""Notifies the other managers that this manager is locked, so that `swarm doctor` can suggest the right command.
 
-The others see only a manager that does not answer. This one has no usable certificate, since its key is sealed, so it
-dials without one. It trusts the cluster's roots, which are public, sends nothing but its node ID, and serves nothing.
+Otherwise they would only see a manager that does not respond. A locked manager cannot use its certificate, because its
+key is encrypted, so it dials without one. It trusts the cluster's roots, which are public, sends only its node ID, and
+serves no calls.
 """
 
 from __future__ import annotations
@@ -11,56 +12,60 @@ from contextlib import suppress
 import trio
 
 from swarm.actors.context import NodePorts
-from swarm.actors.doctor.examiner import ACTOR
-from swarm.actors.identity.join import AnonymousDialler
-from swarm.ca.certificates import CertificateError, normalise_bundle
+from swarm.actors.doctor.examiner import EXAMINER_ACTOR_NAME
+from swarm.actors.identity.join import AnonymousDialer
+from swarm.ca.certificates import CertificateError, normalize_bundle
 from swarm.ports.network.net import DialError
 from swarm.ports.storage.node_file import NodeFile
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.calls import Incoming
-from swarm.wire.messages.doctor import WaitsForKey
+from swarm.wire.calls import IncomingCall
+from swarm.wire.messages.doctor import ReportManagerLocked
 from swarm.wire.routing.links import open_links
 
-NOTICE_S = 15.0
-"""Seconds between two notices."""
-TELL_S_MAX = 10.0
-_SERVES_NOTHING = SwarmError(ErrorCode.PRECONDITION, "this manager is locked")
+NOTICE_INTERVAL_S = 15.0
+"""Seconds between notices that this manager is locked."""
+SEND_TIMEOUT_S = 10.0
+_MANAGER_LOCKED_ERROR = SwarmError(ErrorCode.PRECONDITION, "this manager is locked")
 
 
-class _Refuses:
-    """The handler of calls that come back over these links."""
+class _LockedCallHandler:
+    """A `RequestHandler` that refuses any call that arrives over the links used for notices."""
 
-    def handle(self, incoming: Incoming) -> None:
-        """See `RequestHandler`."""
-        incoming.fail(_SERVES_NOTHING)
+    def handle(self, incoming: IncomingCall) -> None:
+        """Refuse the call."""
+        incoming.fail(_MANAGER_LOCKED_ERROR)
 
 
-async def keep_telling(node: NodeFile, root_pem: bytes, ports: NodePorts) -> None:
-    """Tell every manager that this node knows, again and again, until cancelled. Returns at once if the roots are damaged,
-    which the node reports when it is unlocked."""
+async def send_locked_notices(node: NodeFile, root_pem: bytes, ports: NodePorts) -> None:
+    """Periodically notify every known manager that this one is locked, until canceled.
+
+    Return immediately if the roots are corrupt. The node reports that once it is unlocked.
+    """
     try:
-        roots = normalise_bundle(root_pem)
+        roots = normalize_bundle(root_pem)
     except CertificateError:
         return
     others = [address for address in node.managers if address != node.advertise]
     async with (
         ports.open_net() as net,
-        open_links(net, _Refuses(), clock=ports.clock, entropy=ports.entropy) as links,
+        open_links(net, _LockedCallHandler(), clock=ports.clock, entropy=ports.entropy) as links,
     ):
-        dialler = AnonymousDialler(net, links)
+        dialler = AnonymousDialer(net, links)
         dialler.trust(roots)
         while True:
             async with trio.open_nursery() as nursery:
                 for address in others:
-                    nursery.start_soon(_tell, address, WaitsForKey(node.node_id), dialler)
-            await trio.sleep(NOTICE_S)
+                    nursery.start_soon(_send_notice, address, ReportManagerLocked(node.node_id), dialler)
+            await trio.sleep(NOTICE_INTERVAL_S)
 
 
-async def _tell(address: str, notice: WaitsForKey, dialler: AnonymousDialler) -> None:
-    """The manager may be off, locked itself, or too old to know the message. Nothing is lost then."""
-    with suppress(DialError, SwarmError), trio.move_on_after(TELL_S_MAX):
-        link = await dialler.dial(address, timeout_s=TELL_S_MAX)
+async def _send_notice(address: str, notice: ReportManagerLocked, dialler: AnonymousDialer) -> None:
+    """Send the notice to one manager, ignoring errors. That manager may be down, locked, or too old to know the
+    message, which does no harm.
+    """
+    with suppress(DialError, SwarmError), trio.move_on_after(SEND_TIMEOUT_S):
+        link = await dialler.dial(address, timeout_s=SEND_TIMEOUT_S)
         try:
-            await link.ref(ACTOR).tell(notice)
+            await link.ref(EXAMINER_ACTOR_NAME).tell(notice)
         finally:
             link.close("the notice was sent")

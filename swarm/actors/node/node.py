@@ -1,6 +1,7 @@
-"""The actor `node`: answers for this machine (status, stop, leave), and turns news from the managers into facts.
+"""Implements the `node` actor, which handles status, stop and leave requests, and turns updates from the managers into
+lifecycle state.
 
-It opens and closes no scope itself: `role_states.py` follows the facts.
+The actor does not open or close any scope itself. `role_states.py` does that in response to the lifecycle state.
 """
 
 from __future__ import annotations
@@ -13,53 +14,55 @@ import trio.lowlevel
 from attrs import evolve
 
 import swarm
-from swarm.actors.agent.finder import former_managers
+from swarm.actors.agent.finder import select_former_managers
 from swarm.actors.agent.messages import (
     AgentStatus,
-    DescribeAgain,
+    CloneDetected,
     GetAgentStatus,
-    SessionNews,
-    StateIsCopy,
+    RefreshDescription,
+    SessionUpdate,
 )
 from swarm.actors.context import ManagerContext, NodeContext
-from swarm.actors.identity.messages import CredentialsChanged, DiskLocked, RenewNow, TrustRoots
-from swarm.actors.manager.handle import ManagerLife
-from swarm.actors.node.leaving import Leaving
-from swarm.actors.node.lifecycle_state import End, Facts
+from swarm.actors.identity.messages import CredentialsChanged, DiskLocked, RenewCertificateNow, TrustRoots
+from swarm.actors.manager.handle import ManagerHandle
+from swarm.actors.node.leaving import LeaveOperation
+from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
-from swarm.actors.tunnel.messages import KeysWanted
-from swarm.ca.certificates import issuer_key_hash, peer_of
+from swarm.actors.tunnel.messages import TunnelKeySettings
+from swarm.ca.certificates import hash_issuer_key, parse_peer
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ANONYMOUS, PeerRole
 from swarm.model.ids import Instant, NodeId
 from swarm.model.states import Role
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Ref
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.locks import UnlockNode
 from swarm.wire.messages.node import GetNodeStatus, LeaveCluster, LeaveProgress, NodeStatusView, StopNode
-from swarm.wire.websocket.tls import drops_root
-from swarm.wire.websocket.transport import ROOT_REPLACED
+from swarm.wire.websocket.tls import has_dropped_root_ca
+from swarm.wire.websocket.transport import ROOT_REPLACED_MESSAGE
 
 log = logging.getLogger(__name__)
 
 STATUS_TIMEOUT_S = 5.0
-NO_LEADER = "waiting for a leader: too few managers can be reached, or an election is under way"
+NO_LEADER_MESSAGE = "waiting for a leader: too few managers can be reached, or an election is under way"
 PEER_ROLES = {Role.WORKER: PeerRole.WORKER, Role.MANAGER: PeerRole.MANAGER}
 
 
 def use_credentials(node: NodeContext, credentials: Credentials) -> None:
-    """Use these credentials for new connections.
+    """Use the given credentials for new connections.
 
-    If the role has changed, open links end. If a root is no longer trusted, accepted links end: a peer with a certificate of
-    that root could otherwise keep working, and even have the certificate renewed.
+    If the role has changed, open links are closed. If a root is no longer trusted, accepted links are closed, because a
+    peer with a certificate from that root could otherwise keep working and even have its certificate renewed.
     """
-    peer = peer_of(credentials.certificate_pem)
+    peer = parse_peer(credentials.certificate_pem)
     before = node.router.me
-    if drops_root(node.credentials.root_pem, credentials.root_pem):
-        node.links.close_where(lambda link: not link.dialler and link.peer.role is not PeerRole.LOCAL, ROOT_REPLACED)
+    if has_dropped_root_ca(node.credentials.root_pem, credentials.root_pem):
+        node.links.close_where(
+            lambda link: not link.dialler and link.peer.role is not PeerRole.LOCAL, ROOT_REPLACED_MESSAGE
+        )
     node.credentials = credentials
     node.net.set_credentials(credentials)
     node.router.me = peer
@@ -68,11 +71,11 @@ def use_credentials(node: NodeContext, credentials: Credentials) -> None:
             lambda link: link.peer.role is not PeerRole.LOCAL, f"this node is a {peer.role.value} now"
         )
     role = Role.MANAGER if peer.role is PeerRole.MANAGER else Role.WORKER
-    node.learn(evolve(node.file, role=role))
+    node.save_best_effort(evolve(node.file, role=role))
 
 
-def _in_the_way(raft: RaftStatusView) -> Iterable[str]:
-    """Disk and connection problems that may explain a missing leader."""
+def _iter_raft_problems(raft: RaftStatusView) -> Iterable[str]:
+    """Yield the disk and connection problems that may explain why there is no leader."""
     if raft.problem:
         yield raft.problem
     for member in raft.members:
@@ -81,122 +84,126 @@ def _in_the_way(raft: RaftStatusView) -> Iterable[str]:
 
 
 class NodeActor(Actor):
-    """The actor `node`: answers for this machine, and turns news from the managers into facts."""
+    """The `node` actor, which handles requests about this node and turns updates from the managers into lifecycle state."""
 
-    def __init__(self, node: NodeContext, facts: Facts, say: Callable[[str], None]) -> None:
+    def __init__(self, node: NodeContext, lifecycle: LifecycleState, say: Callable[[str], None]) -> None:
         self._node = node
-        self._facts = facts
+        self._facts = lifecycle
         self.say = say
-        """Shows a text to the process that started the daemon, until the node is ready."""
+        """A callback that shows a message in the process that started the daemon, until the node is ready."""
         self._waiting = "starting"
         self.news = trio.Event()
-        """Set at the next change of what this node waits for, and then replaced by a new event. Take it before checking
-        the state."""
+        """An event that is set, and then replaced, whenever what this node is waiting for changes. Get the event before
+        checking the state, to avoid missing a change.
+        """
         self.actors: dict[str, Ref] = {}
-        """The actors of this node that have started, by name."""
-        self.manager: ManagerLife | None = None
-        self._asked_for: RenewNow | None = None
-        """What the renewer was last told about the certificate that the managers want."""
+        """This node's actors that have started, keyed by name."""
+        self.manager: ManagerHandle | None = None
+        self._last_renewal_request: RenewCertificateNow | None = None
+        """The last certificate requirement from the managers that was sent to the renewer."""
         self._is_manager_by_record = False
-        """Whether the managers last listed this node as a manager that is to remain one."""
+        """Whether the managers last listed this node with manager as both its actual and its desired role."""
         self.kept_log = ""
-        """Why there is still a manager's log on a node that is none, in words."""
+        """The reason that a node that is not a manager still has a Raft log, or an empty string."""
 
-    def manager_context(self) -> ManagerContext | None:
-        """This node's manager side, while it has one."""
+    def get_manager_context(self) -> ManagerContext | None:
+        """Return this node's manager context, or None if it is not running as a manager."""
         return None if self.manager is None else self.manager.context
 
     def offer(self, actor: str, message: Message) -> None:
-        """Send a message to another actor of this node, if that has started."""
+        """Send a message to another actor on this node, if that actor has started."""
         if (ref := self.actors.get(actor)) is not None:
             ref.offer(message)
 
-    # --- news ------------------------------------------------------------------------------------------------------
-    @on(SessionNews)
-    def session_news(self, news: SessionNews, turn: Turn[None]) -> None:
-        """Take the managers' view of this node: its role, the trust roots, and the managers' addresses."""
-        self._renew(RenewNow(PEER_ROLES[news.node.role], news.issuer), news.root_certificate)
+    # --- notifications ---------------------------------------------------------------------------------------------
+    @handles(SessionUpdate)
+    def handle_session_update(self, news: SessionUpdate, turn: Turn[None]) -> None:
+        """Apply the managers' view of this node: its role, the trust roots, and the managers' addresses."""
+        self._request_renewal(RenewCertificateNow(PEER_ROLES[news.node.role], news.issuer), news.root_certificate)
         self._is_manager_by_record = news.node.role is news.node.spec.desired_role is Role.MANAGER
         self._facts.set(is_worker=news.node.role is Role.WORKER)
         if self._facts.removed and self._is_manager_by_record:
             self._facts.set(removed=False)
-        self._ring()
-        self.offer("tunnel", KeysWanted(news.node.tunnel_generation, news.tunnel_key_expiry_s))
+        self._notify_change()
+        self.offer("tunnel", TunnelKeySettings(news.node.tunnel_generation, news.tunnel_key_expiry_s))
         addresses = tuple(manager.address for manager in news.managers)
         if addresses:
             file = self._node.file
-            former = former_managers((*file.managers, *file.former_managers), addresses)
-            self._node.learn(evolve(file, managers=addresses, former_managers=former))
+            former = select_former_managers((*file.managers, *file.former_managers), addresses)
+            self._node.save_best_effort(evolve(file, managers=addresses, former_managers=former))
 
-    @on(StateIsCopy)
-    def state_is_copy(self, message: StateIsCopy, turn: Turn[None]) -> None:
-        """Close the manager scope: a second Raft member with the same identity could vote twice."""
+    @handles(CloneDetected)
+    def handle_clone_detected(self, message: CloneDetected, turn: Turn[None]) -> None:
+        """Mark this node as a clone, which closes the manager scope. A second Raft member with the same identity could
+        vote twice.
+        """
         self._facts.set(is_copy=True)
 
-    def _renew(self, wanted: RenewNow, roots: bytes) -> None:
-        """Ask the renewer for what this node's credentials lack. Each session begins with this news, and usually
-        nothing is missing.
+    def _request_renewal(self, required: RenewCertificateNow, roots: bytes) -> None:
+        """Ask the renewer for any roots or certificate that this node's credentials lack.
 
-        A new root is trusted before a certificate of it is asked for.
+        This is called at the start of every session, and usually nothing is missing. A new root is trusted before a
+        certificate from it is requested.
         """
         mine = self._node.credentials
         if roots != mine.root_pem:
             self.offer("renewer", TrustRoots(roots))
-        is_old = wanted.issuer and wanted.issuer != issuer_key_hash(mine.certificate_pem, mine.root_pem)
-        if wanted.role is not self._facts.role or is_old or wanted != self._asked_for:
-            self._asked_for = wanted
-            self.offer("renewer", wanted)
+        is_old = required.issuer and required.issuer != hash_issuer_key(mine.certificate_pem, mine.root_pem)
+        if required.role is not self._facts.role or is_old or required != self._last_renewal_request:
+            self._last_renewal_request = required
+            self.offer("renewer", required)
 
-    @on(CredentialsChanged)
-    def credentials_changed(self, news: CredentialsChanged, turn: Turn[None]) -> None:
-        """Use a renewed certificate from now on."""
+    @handles(CredentialsChanged)
+    def handle_credentials_changed(self, news: CredentialsChanged, turn: Turn[None]) -> None:
+        """Start using the renewed credentials."""
         role = news.peer.role
         if role is not self._facts.role:
             log.info("this node is a %s now", role.value)
             self._facts.set(role=role)
-        self._ring()
+        self._notify_change()
         use_credentials(self._node, news.credentials)
-        self.offer("agent", DescribeAgain())  # the managers wait for this when they replace the root
+        # During a root rotation, the managers wait for the description to show the new issuer.
+        self.offer("agent", RefreshDescription())
 
     def replace_certificate(self) -> None:
-        """Get a new certificate, since the disk has a new lock."""
+        """Request a new certificate because the disk is locked with a new key."""
         self.offer("renewer", DiskLocked())
 
     async def is_wanted_as_manager(self) -> bool:
-        """Whether the managers that this node is registered with list it as a manager."""
+        """Return True if this node is registered with the managers and they list it as a manager."""
         if not self._is_manager_by_record:
             return False
         try:
             agent: AgentStatus = await self.actors["agent"].ask(GetAgentStatus(), timeout_s=STATUS_TIMEOUT_S)
         except SwarmError:
-            return False  # it is busy, or just starts again
+            return False  # The agent is busy or restarting.
         return agent.registered
 
-    def manager_waits(self, text: str) -> None:
-        """Note what the manager scope waits for at its start."""
+    def set_manager_wait_reason(self, text: str) -> None:
+        """Record what the manager scope is waiting for during its startup."""
         self._waiting = text
-        self._ring()
+        self._notify_change()
 
-    def _ring(self) -> None:
+    def _notify_change(self) -> None:
         self.news.set()
         self.news = trio.Event()
 
-    async def hear(self, event: trio.Event) -> None:
-        """Report as news that the event was set."""
+    async def notify_when_set(self, event: trio.Event) -> None:
+        """Wait for `event`, then signal a change of the node's status."""
         await event.wait()
-        self._ring()
+        self._notify_change()
 
     # --- status ----------------------------------------------------------------------------------------------------
-    @on(GetNodeStatus)
-    def status(self, request: GetNodeStatus, turn: Turn[NodeStatusView]) -> None:
-        """This node's own state. Anonymous callers see less."""
+    @handles(GetNodeStatus)
+    def get_status(self, request: GetNodeStatus, turn: Turn[NodeStatusView]) -> None:
+        """Reply with this node's status. Anonymous callers get fewer details."""
         if turn.caller.role == PeerRole.ANONYMOUS.value:
-            turn.defer().answer(self._view(None, None, anonymous=True))
+            turn.defer().answer(self._build_status_view(None, None, anonymous=True))
             return
         self.answer_in_job(turn, self.read_status)
 
     async def read_status(self) -> NodeStatusView:
-        """Ask the agent and the Raft member for their state."""
+        """Return this node's status, after querying the agent and the Raft member."""
         agent: AgentStatus | None = None
         raft: RaftStatusView | None = None
         try:
@@ -207,12 +214,14 @@ class NodeActor(Actor):
                 raft = await life.context.raft.ask(GetRaftStatus(), timeout_s=STATUS_TIMEOUT_S)
         except SwarmError as error:
             log.debug("status is incomplete: %s", error.text)
-        return self._view(agent, raft)
+        return self._build_status_view(agent, raft)
 
-    def _view(self, agent: AgentStatus | None, raft: RaftStatusView | None, anonymous: bool = False) -> NodeStatusView:
+    def _build_status_view(
+        self, agent: AgentStatus | None, raft: RaftStatusView | None, anonymous: bool = False
+    ) -> NodeStatusView:
         file = self._node.file
         leader = next((member.node_id for member in raft.members if member.leader), NodeId("")) if raft else NodeId("")
-        state = self._state(agent, raft)
+        state = self._describe_state(agent, raft)
         return NodeStatusView(
             version=swarm.__version__,
             node_id=file.node_id,
@@ -233,7 +242,7 @@ class NodeActor(Actor):
             commit_index=raft.commit_index if raft is not None else 0,
             applied_index=raft.applied_index if raft is not None else 0,
             members=raft.members if raft is not None and not anonymous else (),
-            notes=() if anonymous else tuple(note for note in self._notes(agent, raft) if note not in state),
+            notes=() if anonymous else tuple(note for note in self._collect_notes(agent, raft) if note not in state),
             last_index=raft.last_index if raft is not None else 0,
             last_term=raft.last_term if raft is not None else 0,
             registered_through=agent.manager if agent is not None and not anonymous else NodeId(""),
@@ -241,13 +250,13 @@ class NodeActor(Actor):
             http_address="" if anonymous else file.http,
         )
 
-    def _notes(self, agent: AgentStatus | None, raft: RaftStatusView | None) -> tuple[str, ...]:
+    def _collect_notes(self, agent: AgentStatus | None, raft: RaftStatusView | None) -> tuple[str, ...]:
         life = self.manager
         found = [life.note if life is not None else self.kept_log, raft.problem if raft is not None else ""]
         found += agent.notes if agent is not None else ()
         return tuple(text for text in found if text)
 
-    def _state(self, agent: AgentStatus | None, raft: RaftStatusView | None = None) -> str:
+    def _describe_state(self, agent: AgentStatus | None, raft: RaftStatusView | None = None) -> str:
         if self._facts.end is not None:
             return "stopping"
         if agent is not None and agent.refused:
@@ -259,27 +268,29 @@ class NodeActor(Actor):
             if life.context is None:
                 return self._waiting
             if not life.ready.is_set():
-                return "; ".join([NO_LEADER, *(_in_the_way(raft) if raft is not None else ())])
+                return "; ".join([NO_LEADER_MESSAGE, *(_iter_raft_problems(raft) if raft is not None else ())])
         elif self.manager is not None:
-            return "leaving the managers"  # a worker by its certificate, but its manager scope is still open
+            return "leaving the managers"  # The certificate already says worker, but the manager scope is still open.
         if agent is None or not agent.registered:
             return agent.waiting if agent is not None and agent.waiting else "waiting for a manager to register with"
         return "ready"
 
     # --- stop and leave --------------------------------------------------------------------------------------------
-    @on(StopNode)
+    @handles(StopNode)
     def stop(self, request: StopNode, turn: Turn[None]) -> None:
         """Stop the daemon. Tasks keep running."""
-        self._facts.set(end=End.STOPPED)
+        self._facts.set(end=ExitReason.STOPPED)
 
-    @on(UnlockNode)
+    @handles(UnlockNode)
     def unlock(self, request: UnlockNode, turn: Turn[None]) -> None:
-        """Refused: a locked manager has no such actor yet (`locked.py`)."""
+        """Refuse the request. If this actor is running, the node is not locked (see `locked.py`)."""
         raise SwarmError(ErrorCode.PRECONDITION, "this node is not locked")
 
-    @on(LeaveCluster)
+    @handles(LeaveCluster)
     def leave(self, request: LeaveCluster, turn: StreamTurn[LeaveProgress]) -> None:
         """Leave the cluster permanently."""
         raft = None if self.manager is None or self.manager.context is None else self.manager.context.raft
-        leaving = Leaving(self._node, self._facts, self.actors, raft, lambda: self.news, turn.sink, request.force)
+        leaving = LeaveOperation(
+            self._node, self._facts, self.actors, raft, lambda: self.news, turn.sink, request.force
+        )
         self.job(leaving.run, name="leave")

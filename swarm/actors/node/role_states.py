@@ -1,4 +1,4 @@
-"""Takes a node from role to role: opens and closes the manager scope, as the facts demand.
+"""Implements a node's role state machine, which opens and closes the manager scope as the lifecycle state requires.
 
                  promoted                      demoted, or removed from Raft
     WORKER ────────────────────> MANAGER ──────────────────────────────────────> EXPELLED
@@ -7,8 +7,8 @@
        │ managers say so            └──────── is a manager again ─────────────────────┘
     DOUBTFUL  <── a start with a worker's certificate and a manager's log
 
-Another machine that runs as this node makes it a COPY, from any state and for good. Each state has a method that does what
-the state demands and returns when it may be over. `state_of` then finds the next one. So no two changes of the scope
+If another host runs as this node, the node moves permanently to COPY from any state. Each state has a method that does the
+state's work and returns when it may be over. `compute_role_state` then picks the next state. So no two changes of the scope
 overlap, and no state needs to know where it is entered from.
 """
 
@@ -23,8 +23,8 @@ from attrs import evolve
 
 from swarm.actors.agent.messages import LeftRaft
 from swarm.actors.context import NodeContext
-from swarm.actors.manager.handle import ManagerLife
-from swarm.actors.node.lifecycle_state import Facts
+from swarm.actors.manager.handle import ManagerHandle
+from swarm.actors.node.lifecycle_state import LifecycleState
 from swarm.actors.node.node import NodeActor
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import RaftId
@@ -34,177 +34,199 @@ from swarm.runtime.scope import Scope
 
 log = logging.getLogger(__name__)
 
-LISTEN_RETRY_S = 2.0
-"""Seconds between attempts to listen, on a node that was promoted."""
-WRITE_RETRY_S = 1.0
-"""Seconds between attempts to write to a full disk what must be stored."""
-UNDEMOTED_S = 3.0
-"""Seconds after Raft has removed this member. If the node was demoted, the news has arrived by then."""
-LOG_LEFT = (
-    "this node has a manager's log but a worker's certificate, and keeps the log until a manager says that it is a worker. If "
-    "pki/node.pem is an old copy, bring the newest one back"
+LISTEN_RETRY_DELAY_S = 2.0
+"""Seconds between attempts to listen on a node that has been promoted."""
+WRITE_RETRY_DELAY_S = 1.0
+"""Seconds between attempts to persist required state while the disk is full."""
+DEMOTION_NOTICE_WAIT_S = 3.0
+"""Seconds to wait after Raft has removed this member. If the node was demoted, it has been notified by then."""
+LEFTOVER_LOG_NOTE = (
+    "this node has a manager's Raft log but a worker's certificate; the log is kept until a manager confirms "
+    "that the node is a worker. If pki/node.pem is an old copy, restore the newest certificate"
 )
 
 
 class RoleState(Enum):
-    """What a node is at a time."""
+    """The states of a node's role state machine."""
 
     WORKER = auto()
     DOUBTFUL = auto()
-    """A worker by its certificate, which may be an old copy: there is still a manager's log."""
+    """The node has a worker's certificate but still has a manager's log, so the certificate may be an outdated copy."""
     MANAGER = auto()
     """The manager scope is open."""
     EXPELLED = auto()
-    """No member of Raft any more, and not a worker yet."""
+    """The node is no longer a Raft member, but is not a worker yet."""
     COPY = auto()
-    """Another machine runs as this node. Its log stays: only `swarm leave --force` may erase it."""
+    """Another host is running with this node's identity. The log is kept, and only `swarm leave --force` may erase it."""
 
 
-def state_of(facts: Facts, *, is_expelled: bool, has_log: Callable[[], bool]) -> RoleState:
-    """The state that these facts demand."""
-    if facts.is_copy:
+def compute_role_state(lifecycle: LifecycleState, *, is_expelled: bool, has_log: Callable[[], bool]) -> RoleState:
+    """Return the role state that the node's lifecycle state requires."""
+    if lifecycle.is_copy:
         return RoleState.COPY
     if is_expelled:
         return RoleState.EXPELLED
-    if facts.role is PeerRole.MANAGER:
+    if lifecycle.role is PeerRole.MANAGER:
         return RoleState.MANAGER
     return RoleState.DOUBTFUL if has_log() else RoleState.WORKER
 
 
-class Roles:
-    """Follows the facts of one node. Its manager scope lies in `scope`."""
+class RoleStateMachine:
+    """The state machine that follows one node's lifecycle state. It opens the manager scope inside `scope`."""
 
-    def __init__(self, scope: Scope, node: NodeContext, facts: Facts, front: NodeActor) -> None:
+    def __init__(self, scope: Scope, node: NodeContext, lifecycle: LifecycleState, node_actor: NodeActor) -> None:
         self._scope = scope
         self._node = node
-        self._facts = facts
-        self._front = front
+        self._facts = lifecycle
+        self._front = node_actor
         self._is_expelled = False
-        self._has_worked = False
-        """A failure to become a manager does not end a node that has worked since it started: it has tasks to look
-        after."""
+        self._has_served = False
+        """Whether the node has been in service since it started. If so, it has tasks to supervise, and a failure to
+        become a manager is not fatal.
+        """
 
     async def run(self) -> None:
-        """Returns when the node ends."""
+        """Run the state machine until the node exits."""
         states = {
-            RoleState.WORKER: self._be_worker,
-            RoleState.DOUBTFUL: self._wait_for_proof,
-            RoleState.MANAGER: self._be_manager,
+            RoleState.WORKER: self._run_as_worker,
+            RoleState.DOUBTFUL: self._wait_for_role_confirmation,
+            RoleState.MANAGER: self._run_as_manager,
             RoleState.EXPELLED: self._leave_raft,
-            RoleState.COPY: self._wait_for_end,
+            RoleState.COPY: self._wait_for_exit,
         }
         while self._facts.end is None:
-            state = state_of(self._facts, is_expelled=self._is_expelled, has_log=self._has_log)
+            state = compute_role_state(self._facts, is_expelled=self._is_expelled, has_log=self._has_log)
             if state is not RoleState.MANAGER:
                 self._front.manager = None
             await states[state]()
 
     def _has_log(self) -> bool:
-        """Whether the daemon was killed while the node left Raft."""
-        return bool(self._node.file.raft_id) or self._node.state.began_raft()
+        """Return True if a Raft ID or log is left on disk, as happens when the daemon is killed while the node is
+        leaving Raft.
+        """
+        return bool(self._node.file.raft_id) or self._node.state.has_raft_directory()
 
-    async def _wait_for_end(self) -> None:
-        await self._facts.until(lambda now: now.end is not None)
+    async def _wait_for_exit(self) -> None:
+        await self._facts.wait_until(lambda now: now.end is not None)
 
-    async def _be_worker(self) -> None:
+    async def _run_as_worker(self) -> None:
         """Wait for a promotion."""
-        self._has_worked = True
-        self._lift_lock()
-        await self._facts.until(lambda now: now.end is not None or now.role is PeerRole.MANAGER)
+        self._has_served = True
+        self._remove_disk_lock()
+        await self._facts.wait_until(lambda now: now.end is not None or now.role is PeerRole.MANAGER)
 
-    def _lift_lock(self) -> None:
-        """A worker has nothing that the managers' lock protects, and must start without the key."""
+    def _remove_disk_lock(self) -> None:
+        """Remove the disk lock. A worker has nothing that the lock protects, and must be able to start without the key."""
         try:
-            self._node.state.vault.lift()
+            self._node.state.vault.remove_lock()
         except StateDirError as error:
-            log.error("this node is not a manager, but still asks for the unlock key at its next start: %s", error.text)
+            log.error(
+                "could not remove the disk lock, so this worker will still ask for the unlock key at its next "
+                "start: %s",
+                error.text,
+            )
 
-    async def _wait_for_proof(self) -> None:
-        """Erase the log once a manager says that this node is a worker."""
-        self._has_worked = True
-        self._front.kept_log = LOG_LEFT
-        await self._facts.until(lambda now: now.end is not None or now.role is PeerRole.MANAGER or now.is_worker)
+    async def _wait_for_role_confirmation(self) -> None:
+        """Erase the Raft log once a manager confirms that this node is a worker."""
+        self._has_served = True
+        self._front.kept_log = LEFTOVER_LOG_NOTE
+        await self._facts.wait_until(lambda now: now.end is not None or now.role is PeerRole.MANAGER or now.is_worker)
         self._front.kept_log = ""
         if self._facts.end is None and self._facts.role is not PeerRole.MANAGER:
-            await self._forget_raft()
+            await self._erase_raft_state()
 
-    async def _be_manager(self) -> None:
+    async def _run_as_manager(self) -> None:
         """Run the manager scope until it has to close."""
-        from swarm.actors.manager.manager import run_manager  # a worker saves the 10 MB of a manager's code
+        # The import is lazy, which saves a worker the 10 MB that the manager's code takes.
+        from swarm.actors.manager.manager import run_manager
 
         facts, front = self._facts, self._front
         facts.removed = False
-        life = front.manager = ManagerLife(
-            front.manager_waits, front.say, removed=lambda: facts.set(removed=True), locked=front.replace_certificate
+        life = front.manager = ManagerHandle(
+            front.set_manager_wait_reason,
+            front.say,
+            removed=lambda: facts.set(removed=True),
+            locked=front.replace_certificate,
         )
         refused = ""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._end_manager, life)
-                nursery.start_soon(front.hear, life.ready)
+                nursery.start_soon(self._stop_manager_when_required, life)
+                nursery.start_soon(front.notify_when_set, life.ready)
                 await run_manager(self._scope, self._node, life)
                 nursery.cancel_scope.cancel()
         except* (DialError, StateDirError) as errors:
-            if not self._has_worked:
+            if not self._has_served:
                 raise
-            refused = f"it was promoted and cannot be a manager yet: {innermost(errors)}"
+            refused = f"this node was promoted but cannot start as a manager yet: {unwrap_first_error(errors)}"
         if refused:
-            front.manager_waits(refused)
+            front.set_manager_wait_reason(refused)
             log.error("%s", refused)
-            with trio.move_on_after(LISTEN_RETRY_S):
-                await facts.until(lambda now: now.end is not None or now.role is not PeerRole.MANAGER)
+            with trio.move_on_after(LISTEN_RETRY_DELAY_S):
+                await facts.wait_until(lambda now: now.end is not None or now.role is not PeerRole.MANAGER)
             return
-        self._has_worked = True
+        self._has_served = True
         front.manager = None
+        # If the scope closed for any reason other than shutdown, an address change or a clone, the node has left Raft.
         self._is_expelled = facts.end is None and not life.moved and not facts.is_copy
 
-    async def _end_manager(self, life: ManagerLife) -> None:
-        def is_over(now: Facts) -> bool:
-            return now.end is not None or now.removed or now.is_copy or now.role is not PeerRole.MANAGER
+    async def _stop_manager_when_required(self, handle: ManagerHandle) -> None:
+        def should_stop_manager(lifecycle_state: LifecycleState) -> bool:
+            return (
+                lifecycle_state.end is not None
+                or lifecycle_state.removed
+                or lifecycle_state.is_copy
+                or lifecycle_state.role is not PeerRole.MANAGER
+            )
 
-        await self._facts.until(is_over)
-        life.end.set()
+        await self._facts.wait_until(should_stop_manager)
+        handle.end.set()
 
     async def _leave_raft(self) -> None:
-        """Erase what a former member must not keep, then wait for a worker's certificate or a new promotion.
+        """Erase the state that a former Raft member must not keep, then wait for a worker's certificate or a new promotion.
 
-        If the member was not demoted, but left behind by a forced new cluster, it joins that cluster.
+        If the member was not demoted but was left behind by `--force-new-cluster`, it joins the new cluster.
         """
-        log.info("this node left Raft: its log is erased")
-        await self._forget_raft()
+        log.info("this node has left Raft; erasing its log")
+        await self._erase_raft_state()
         self._front.offer("agent", LeftRaft())
 
-        def is_decided(now: Facts) -> bool:
-            return now.end is not None or now.role is not PeerRole.MANAGER or not now.removed
+        def is_role_decided(lifecycle_state: LifecycleState) -> bool:
+            return (
+                lifecycle_state.end is not None
+                or lifecycle_state.role is not PeerRole.MANAGER
+                or not lifecycle_state.removed
+            )
 
-        while not is_decided(self._facts):
-            with trio.move_on_after(UNDEMOTED_S):
-                await self._facts.until(is_decided)
+        while not is_role_decided(self._facts):
+            with trio.move_on_after(DEMOTION_NOTICE_WAIT_S):
+                await self._facts.wait_until(is_role_decided)
                 break
             if await self._front.is_wanted_as_manager():
-                log.info("the managers still list this node as one of them: it joins them again")
+                log.info("the managers still list this node as a manager; rejoining them")
                 break
         self._is_expelled = False
 
-    async def _forget_raft(self) -> None:
-        """Delete the member's ID, then its log. After a crash between the two in the other order, the node would look like
-        one that lost its log."""
+    async def _erase_raft_state(self) -> None:
+        """Delete the member's Raft ID, then its log. In the opposite order, a crash in between would make the node look
+        like one that had lost its log.
+        """
         node = self._node
-        node.learn(evolve(node.file, raft_id=RaftId(0)))
+        node.save_best_effort(evolve(node.file, raft_id=RaftId(0)))
         node.state.erase_raft()
         while (known := node.state.node()) is not None and known.raft_id and self._facts.end is None:
-            # The disk had no room even for the small node file.
+            # The disk was too full even for the small node file, so retry now that the log is gone.
             try:
                 node.state.save_node(node.file)
                 return
             except StateDirError as error:
                 log.error("%s", error.text)
-                with trio.move_on_after(WRITE_RETRY_S):
-                    await self._wait_for_end()
+                with trio.move_on_after(WRITE_RETRY_DELAY_S):
+                    await self._wait_for_exit()
 
 
-def innermost(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first error in nested groups."""
+def unwrap_first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Return the first leaf exception in nested exception groups."""
     error: BaseException = group
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

@@ -1,8 +1,8 @@
-"""Runs a daemon without a cluster until Docker's client creates or joins one: `swarm up --standby`.
+"""Implements `swarm up --standby`, which runs a daemon without a cluster until a Docker client creates or joins one.
 
-It serves the socket for Docker's clients, with the machine's engine behind it, and `swarm stop` works. A request to
-create or join a cluster starts the node, which answers at the same socket from then on. The client gets its answer when
-the node is ready.
+The daemon serves the Docker API socket, backed by the host's engine, and also handles `swarm stop`. A request to create
+or join a cluster starts the node, which serves the same socket from then on. The client gets its reply once the node is
+ready.
 """
 
 from __future__ import annotations
@@ -15,138 +15,155 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.context import JoinTarget, NodeConfig, NodePorts
-from swarm.actors.engine_api.cluster.answers import with_body
-from swarm.actors.engine_api.engine_api import socket_of_programs
-from swarm.actors.engine_api.refusals import NO_SWARM, refusal_of
-from swarm.actors.node.fallback import Outside, about_machine, either, serve_outside, swarm_info
-from swarm.actors.node.host_resources import Machine, open_machine
-from swarm.actors.node.lifecycle import StartCallbacks, run_node_on
-from swarm.actors.node.lifecycle_state import End
-from swarm.actors.node.role_states import innermost
-from swarm.docker_api.init_join import DEFAULT_LISTEN, Addresses, Interfaces, read_founding, read_joining
+from swarm.actors.engine_api.cluster.answers import wrap_json_handler
+from swarm.actors.engine_api.engine_api import choose_host_socket
+from swarm.actors.engine_api.refusals import NO_SWARM_REJECTION, to_http_rejection
+from swarm.actors.node.fallback import (
+    FallbackHandler,
+    build_inactive_swarm_info,
+    build_standby_status,
+    serve_fallback,
+    wait_for_any,
+)
+from swarm.actors.node.host_resources import HostResources, open_host_resources
+from swarm.actors.node.lifecycle import StartCallbacks, run_node_on_host
+from swarm.actors.node.lifecycle_state import ExitReason
+from swarm.actors.node.role_states import unwrap_first_error
+from swarm.docker_api.init_join import (
+    DEFAULT_LISTEN_ADDRESS,
+    InterfaceResolver,
+    NodeAddresses,
+    parse_init_request,
+    parse_join_request,
+)
 from swarm.http.routes import Route
-from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response, refusal_response
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response, rejection_to_response
 from swarm.ports.network.net import DialError
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.node import NodeStatusView
 
 log = logging.getLogger(__name__)
 
-OUTSIDE = Refusal(
+NOT_IN_CLUSTER_REJECTION = HttpRejection(
     503,
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm and '
     "try again.",
 )
-LATE = Refusal(
+JOIN_TIMEOUT_REJECTION = HttpRejection(
     503,
     "Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the "
     '"docker info" command to see the current swarm status of your node.',
 )
-BUSY = Refusal(503, "another client is founding or joining a cluster here")
-LEFT = Refusal(503, "this machine has left the cluster again before it was ready")
+INIT_OR_JOIN_IN_PROGRESS_REJECTION = HttpRejection(503, "another client is creating or joining a cluster on this host")
+LEFT_CLUSTER_REJECTION = HttpRejection(503, "this node left the cluster before it became ready")
 
 
 @define
-class ClusterEntry:
-    """A client's request to create or join a cluster, with the configuration of the node that it needs."""
+class InitOrJoinRequest:
+    """A client's request to create or join a cluster, with the configuration for the node to start."""
 
     config: NodeConfig
     answer: Response | None = None
     answered: trio.Event = field(factory=trio.Event)
 
-    def give(self, answer: Response) -> None:
-        """Answer the client, if it still waits."""
+    def respond(self, answer: Response) -> None:
+        """Send the response to the client, unless it has already received one."""
         if self.answer is None:
             self.answer = answer
             self.answered.set()
 
 
-class Standby:
-    """The handlers of a machine without a cluster."""
+class StandbyHandlers:
+    """The Docker API handlers for a host that is not in a cluster."""
 
-    def __init__(self, config: NodeConfig, interfaces: Interfaces) -> None:
+    def __init__(self, config: NodeConfig, interfaces: InterfaceResolver) -> None:
         self._config = config
         self._interfaces = interfaces
-        self.wish: ClusterEntry | None = None
+        self.wish: InitOrJoinRequest | None = None
         self.wished = trio.Event()
 
     def routes(self) -> tuple[Route, ...]:
-        """Their paths."""
+        """Return the Docker API routes that are served in standby mode."""
         return (
-            Route("GET", "/info", self.info),
-            Route("POST", "/swarm/init", with_body(self.found)),
-            Route("POST", "/swarm/join", with_body(self.join)),
-            Route("POST", "/swarm/leave", self.leave),
+            Route("GET", "/info", self.handle_info),
+            Route("POST", "/swarm/init", wrap_json_handler(self.handle_init)),
+            Route("POST", "/swarm/join", wrap_json_handler(self.handle_join)),
+            Route("POST", "/swarm/leave", self.handle_leave),
         )
 
     def state(self) -> str:
-        """What this machine is to clients."""
+        """Return the `LocalNodeState` that Docker clients see."""
         return "inactive" if self.wish is None else "pending"
 
-    async def info(self, request: HttpRequest) -> Answer:
-        """The cluster's part."""
-        return json_response({"Swarm": swarm_info(self.state())})
+    async def handle_info(self, request: HttpRequest) -> HandlerResult:
+        """Return the `Swarm` section of Docker's `/info`."""
+        return json_response({"Swarm": build_inactive_swarm_info(self.state())})
 
-    async def leave(self, request: HttpRequest) -> Answer:
-        """There is nothing to leave."""
-        return NO_SWARM if self.wish is None else BUSY
+    async def handle_leave(self, request: HttpRequest) -> HandlerResult:
+        """Refuse the request, since there is no cluster to leave."""
+        return NO_SWARM_REJECTION if self.wish is None else INIT_OR_JOIN_IN_PROGRESS_REJECTION
 
-    async def found(self, request: HttpRequest, body: Any) -> Answer:
-        """Found a cluster. The answer is the node's id."""
-        asked = read_founding(body, self._interfaces)
+    async def handle_init(self, request: HttpRequest, body: Any) -> HandlerResult:
+        """Create a cluster, and respond with the new node's ID."""
+        asked = parse_init_request(body, self._interfaces)
         config = evolve(
-            self._at(asked.addresses),
+            self._build_config(asked.addresses),
             availability=asked.availability,
             new_cluster=asked.settings,
             root_certificate=asked.root.certificate,
             root_key=asked.root.key,
             signers=asked.root.signers,
         )
-        return await self._enter(config)
+        return await self._request_start(config)
 
-    async def join(self, request: HttpRequest, body: Any) -> Answer:
+    async def handle_join(self, request: HttpRequest, body: Any) -> HandlerResult:
         """Join a cluster."""
-        asked = read_joining(body, self._interfaces)
+        asked = parse_join_request(body, self._interfaces)
         target = JoinTarget(asked.managers[0], asked.token, asked.managers[1:])
-        return await self._enter(evolve(self._at(asked.addresses), availability=asked.availability, join=target))
+        return await self._request_start(
+            evolve(self._build_config(asked.addresses), availability=asked.availability, join=target)
+        )
 
-    def _at(self, addresses: Addresses) -> NodeConfig:
-        """The node's configuration. Addresses that the client's user has chosen take precedence over those of `swarm
-        up`."""
+    def _build_config(self, addresses: NodeAddresses) -> NodeConfig:
+        """Build the node's configuration. Addresses chosen by the Docker client's user take precedence over those given
+        to `swarm up`.
+        """
         config = self._config
-        is_default = addresses.listen == DEFAULT_LISTEN and config.listen is not None
+        is_default = addresses.listen == DEFAULT_LISTEN_ADDRESS and config.listen is not None
         return evolve(
             config,
             listen=config.listen if is_default else addresses.listen,
             advertise=addresses.advertise or config.advertise,
         )
 
-    async def _enter(self, config: NodeConfig) -> Answer:
+    async def _request_start(self, config: NodeConfig) -> HandlerResult:
         if self.wish is not None:
-            return BUSY
-        wish = self.wish = ClusterEntry(config)
+            return INIT_OR_JOIN_IN_PROGRESS_REJECTION
+        wish = self.wish = InitOrJoinRequest(config)
         self.wished.set()
         await wish.answered.wait()
-        assert wish.answer is not None, "it comes with the event"
+        assert wish.answer is not None, "the response must be set before the `answered` event"
         return wish.answer
 
 
-async def run_standby(config: NodeConfig, ports: NodePorts, callbacks: StartCallbacks, stop: trio.Event) -> End:
-    """Run a node as `run_node` does: at once if this machine is in a cluster, otherwise when a client requests it.
-    After the node has left its cluster, wait for the next request."""
-    async with open_machine(config, ports) as machine:
+async def run_standby(config: NodeConfig, ports: NodePorts, callbacks: StartCallbacks, stop: trio.Event) -> ExitReason:
+    """Run a node like `run_node`: immediately if this host is in a cluster, and otherwise when a client requests it.
+
+    After the node has left its cluster, wait for the next request.
+    """
+    async with open_host_resources(config, ports) as machine:
         if machine.state.node() is not None:
-            end = await run_node_on(machine, config, ports, callbacks, stop)
-            if end is not End.LEFT:
+            end = await run_node_on_host(machine, config, ports, callbacks, stop)
+            if end is not ExitReason.LEFT:
                 return end
         async with trio.open_nursery() as nursery:
-            await _stand_by(machine, config, ports, callbacks, stop, nursery)
-            machine.local.give_up()
-    return End.STOPPED
+            await _run_standby_loop(machine, config, ports, callbacks, stop, nursery)
+            machine.local.release()
+    return ExitReason.STOPPED
 
 
-async def _stand_by(
-    machine: Machine,
+async def _run_standby_loop(
+    resources: HostResources,
     config: NodeConfig,
     ports: NodePorts,
     callbacks: StartCallbacks,
@@ -154,60 +171,65 @@ async def _stand_by(
     nursery: trio.Nursery,
 ) -> None:
     """Run one node after another, each when a client requests it, until the daemon has to stop."""
-    outside = Outside(about_machine(config, ports, machine.state), stop)
-    places = socket_of_programs(machine.state, config.docker_socket or "", config.docker_group or "")
-    end, refuse = End.LEFT, _nobody
-    while end is End.LEFT:
-        await nursery.start(_serve_until_node, ports, machine, outside)
-        standby = Standby(config, ports.interface_address)
-        failure = await machine.docker.show(places, standby.routes(), standby.state, OUTSIDE)
+    outside = FallbackHandler(build_standby_status(config, ports, resources.state), stop)
+    places = choose_host_socket(resources.state, config.docker_socket or "", config.docker_group or "")
+    end, refuse = ExitReason.LEFT, _noop_refusal_callback
+    while end is ExitReason.LEFT:
+        await nursery.start(_serve_until_node_starts, ports, resources, outside)
+        standby = StandbyHandlers(config, ports.get_interface_address)
+        failure = await resources.docker.serve_routes(places, standby.routes(), standby.state, NOT_IN_CLUSTER_REJECTION)
         if failure is not None:
             raise failure
-        refuse()  # not before the client can try again
+        refuse()  # Refuse the previous request only now, when the client can retry it.
         callbacks.standby(places[0].path)
-        await either(standby.wished, stop)
+        await wait_for_any(standby.wished, stop)
         if standby.wish is None:
             return
-        end, refuse = await _run_wished(standby.wish, machine, ports, callbacks, stop)
+        end, refuse = await _run_requested_node(standby.wish, resources, ports, callbacks, stop)
 
 
-async def _serve_until_node(
-    ports: NodePorts, machine: Machine, outside: Outside, task_status: trio.TaskStatus[None]
+async def _serve_until_node_starts(
+    ports: NodePorts, resources: HostResources, handler: FallbackHandler, task_status: trio.TaskStatus[None]
 ) -> None:
-    """Answer this machine's operators while no node does, which may take long to join its cluster."""
-    async with serve_outside(ports, machine, outside):
+    """Serve the local socket until a node takes it over, which may take a long time while the node joins its cluster."""
+    async with serve_fallback(ports, resources, handler):
         task_status.started()
-        await machine.local.given_up()
+        await resources.local.wait_until_released()
 
 
-def _nobody() -> None:
-    """Nobody waits for a refusal."""
+def _noop_refusal_callback() -> None:
+    """Do nothing. This stands in for the refusal callback while no client is waiting."""
 
 
-async def _run_wished(
-    wish: ClusterEntry, machine: Machine, ports: NodePorts, callbacks: StartCallbacks, stop: trio.Event
-) -> tuple[End, Callable[[], None]]:
-    """Run the node that a client requested. If it could not start, the end is LEFT. The function tells a client that still
-    waits why there is no node."""
+async def _run_requested_node(
+    request: InitOrJoinRequest, resources: HostResources, ports: NodePorts, callbacks: StartCallbacks, stop: trio.Event
+) -> tuple[ExitReason, Callable[[], None]]:
+    """Run the node that a client requested. Return the exit reason, which is LEFT if the node could not start, and a
+    callback.
+
+    The callback tells a client that is still waiting why there is no node.
+    """
 
     started = trio.Event()
 
-    def ready(status: NodeStatusView, founded: bool) -> None:
+    def on_ready(status: NodeStatusView, is_new_cluster: bool) -> None:
         started.set()
-        wish.give(json_response(status.node_id) if founded else Response())
-        callbacks.ready(status, founded)
+        request.respond(json_response(status.node_id) if is_new_cluster else Response())
+        callbacks.ready(status, is_new_cluster)
 
-    def late(state: str) -> None:
-        wish.give(refusal_response(LATE))
+    def on_slow_start(state: str) -> None:
+        request.respond(rejection_to_response(JOIN_TIMEOUT_REJECTION))
         callbacks.late(state)
 
     try:
-        end = await run_node_on(machine, wish.config, ports, evolve(callbacks, ready=ready, late=late), stop)
-        return end, lambda: wish.give(refusal_response(LEFT))
+        end = await run_node_on_host(
+            resources, request.config, ports, evolve(callbacks, ready=on_ready, late=on_slow_start), stop
+        )
+        return end, lambda: request.respond(rejection_to_response(LEFT_CLUSTER_REJECTION))
     except* (SwarmError, DialError) as errors:
         if started.is_set():
             raise
-        error = innermost(errors)
-    log.warning("this machine is still in no cluster: %s", error)
-    refusal = refusal_of(error) if isinstance(error, SwarmError) else Refusal(400, str(error))
-    return End.LEFT, lambda: wish.give(refusal_response(refusal))
+        error = unwrap_first_error(errors)
+    log.warning("could not create or join a cluster: %s", error)
+    refusal = to_http_rejection(error) if isinstance(error, SwarmError) else HttpRejection(400, str(error))
+    return ExitReason.LEFT, lambda: request.respond(rejection_to_response(refusal))

@@ -8,56 +8,58 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from swarm.actors.agent.finder import Managers
+from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.context import NodeContext
 from swarm.actors.images.node_images import NodeImages
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.executors.base import Executor
 from swarm.executors.capabilities import SharesImages
-from swarm.model.volumes.markers import Directory
-from swarm.runtime.actor import Actor, on
+from swarm.model.volumes.markers import VolumeDirectory
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, OfferProgress, ResolveImage
 from swarm.wire.messages.volume_moves import MeasureDirectories
 
-TRANSFER_AGENT = "carrier"
+TRANSFER_AGENT_ACTOR_NAME = "carrier"
 """The actor's name on the wire. It is released and must not change."""
 
 
 class TransferAgent(Actor):
-    """Runs `NodeImages` and `NodeVolumes`, and routes requests to them."""
+    """The actor that runs `NodeImages` and `NodeVolumes`, and routes requests to them."""
 
     def __init__(self, images: NodeImages, volumes: NodeVolumes) -> None:
         self._images = images
         self._volumes = volumes
 
-    async def started(self) -> None:
+    async def on_start(self) -> None:
         """Supervise the transfer process, and follow the leader's image and volume tasks."""
         self.job(self._images.run, name="images")
         self.job(self._images.follow, name="orders")
         self.job(self._volumes.follow, name="volumes")
 
-    @on(GetImageOrigin)
+    @handles(GetImageOrigin)
     def get_image_origin(self, request: GetImageOrigin, turn: Turn[ImageOrigin]) -> None:
         """Report whether an image was built on this node."""
-        self.answer_in_job(turn, self._images.origin, request.image)
+        self.answer_in_job(turn, self._images.find_image_origin, request.image)
 
-    @on(ResolveImage)
+    @handles(ResolveImage)
     def resolve_image(self, request: ResolveImage, turn: Turn[str]) -> None:
         """Look up an image's digest in its registry, using the cluster's login."""
         self.answer_in_job(turn, self._images.resolve, request.image)
 
-    @on(MeasureDirectories)
-    def measure_directories(self, request: MeasureDirectories, turn: Turn[tuple[Directory, ...]]) -> None:
+    @handles(MeasureDirectories)
+    def measure_directories(self, request: MeasureDirectories, turn: Turn[tuple[VolumeDirectory, ...]]) -> None:
         """Report the directories of a volume, each with its size and the time of its last write."""
         self.answer_in_job(turn, self._volumes.measure, request)
 
-    @on(OfferImage)
+    @handles(OfferImage)
     def offer_image(self, request: OfferImage, turn: StreamTurn[OfferProgress]) -> None:
-        """Make an image available to other nodes. The push continues if the caller disconnects, so a retry finds it done."""
+        """Make an image available to other nodes. The push continues if the caller disconnects, so a retried request
+        finds the image already pushed.
+        """
         self.job(self._stream_offer, request.image, turn.sink, name="offer")
 
     async def _stream_offer(self, image: str, sink: Sink[OfferProgress]) -> None:
@@ -70,7 +72,7 @@ class TransferAgent(Actor):
 
 def prepare_transfer_agent(
     node: NodeContext,
-    managers: Managers,
+    managers: ManagerPool,
     executors: Iterable[Executor],
     on_images_changed: Callable[[], None],
     directories: NodeDirectories | None,
@@ -81,7 +83,7 @@ def prepare_transfer_agent(
     """
     for executor in executors:
         if isinstance(executor, SharesImages) and executor.engine_socket:
-            images = NodeImages(node, managers, node.ports.image_mover(executor, node.state), on_images_changed)
+            images = NodeImages(node, managers, node.ports.make_image_mover(executor, node.state), on_images_changed)
             executor.use_images(images)
             return partial(TransferAgent, images, NodeVolumes(images, managers, directories))
     return None

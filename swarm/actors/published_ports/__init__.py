@@ -1,1 +1,1 @@
-"""Published ports that are open on every node: the actor `mesh`."""
+"""Implements the `mesh` actor, which serves the ports that are published on every node."""

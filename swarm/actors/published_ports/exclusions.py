@@ -1,9 +1,9 @@
-"""What this node leaves out of its packet tables: ports that other programs of its machine have, and tasks that do not
-accept connections yet.
+"""Tracks what this node excludes from its nftables maps: ports used by other programs on the host, and tasks that do
+not accept connections yet.
 
-A task without a health check is announced when it starts, before its program has opened the port. Other nodes use it
-from then on, but until it accepts a connection, this node passes what they send to another task. So no client is
-refused during an update.
+A task without a health check is announced as soon as it starts, before it has opened its port. Other nodes route to it
+from then on, but until it accepts a connection, this node redirects their traffic to another task. As a result, no
+client is refused during an update.
 """
 
 from __future__ import annotations
@@ -13,77 +13,82 @@ from collections.abc import Callable, Iterable, Mapping
 
 import trio
 
-from swarm.model.states import Protocol
+from swarm.model.states import PortProtocol
 from swarm.plan.published_ports.entries import Backend, PortKey, PortMapping
 from swarm.ports.published_ports.data_plane import DataPlane
 
 log = logging.getLogger("swarm.mesh")
 
-TRY_S = 0.025
-"""Pause between two tries to connect."""
-OWN_ADDRESS = "127.0.0.2"
-"""The address at which plain processes of this machine are tried. Packets to it are never translated, so they cannot
-reach another task of the service."""
-PATIENCE_S = 10.0
-"""After this time the task is used anyway: its program may refuse connections from its own node on purpose."""
+CONNECT_RETRY_DELAY_S = 0.025
+"""Seconds to wait between connection attempts to a new task."""
+PROCESS_PROBE_ADDRESS = "127.0.0.2"
+"""The address used to probe plain processes on this host. It is exempt from DNAT, so a probe cannot reach another task
+of the service.
+"""
+READINESS_TIMEOUT_S = 10.0
+"""Seconds after which a task receives traffic even if no probe succeeded, since it may deliberately refuse connections
+from its own node.
+"""
 
 
-class Claims:
-    """Reserves ports through `plane`. Calls `changed` when others are refused than before, for the managers to know."""
+class PortReservations:
+    """The published ports reserved through `plane`. `on_change` is called when the set of unavailable ports changes, so
+    that the managers can be notified.
+    """
 
-    def __init__(self, plane: DataPlane, changed: Callable[[], None]) -> None:
+    def __init__(self, plane: DataPlane, on_change: Callable[[], None]) -> None:
         self._plane = plane
-        self._changed = changed
+        self._on_change = on_change
         self._wanted: frozenset[PortKey] | None = frozenset()
-        """The ports of the last call. None to ask for them again."""
+        """The ports passed to the last `reserve` call, or None to force the next call to retry."""
         self.refused: Mapping[PortKey, str] = {}
-        """Ports that another program has, and what the kernel says."""
+        """The ports that are in use by another program, each with the kernel's error message."""
 
-    def claim(self, wanted: frozenset[PortKey]) -> set[PortKey]:
-        """Reserve these ports and no others. Returns those that this node has started or stopped serving."""
-        if wanted is self._wanted:
+    def reserve(self, ports: frozenset[PortKey]) -> set[PortKey]:
+        """Reserve exactly these ports, and return the ports that this node has started or stopped serving as a result."""
+        if ports is self._wanted:
             return set()
-        self._wanted = wanted
-        before, self.refused = self.refused, self._plane.reserve(wanted)
+        self._wanted = ports
+        before, self.refused = self.refused, self._plane.reserve(ports)
         for protocol, number in self.refused.keys() - before.keys():
-            text = "this node does not answer at port %d/%s, which another program has: %s"
+            text = "this node cannot serve port %d/%s because another program is using it: %s"
             log.warning(text, number, protocol.value, self.refused[protocol, number])
         changes = set(before.keys() ^ self.refused.keys())
         if changes:
-            self._changed()
+            self._on_change()
         return changes
 
-    def try_again(self) -> None:
-        """Ask for all ports at the next call: other programs may have ended."""
+    def invalidate(self) -> None:
+        """Make the next `reserve` call retry all ports, since other programs may have released them."""
         self._wanted = None
 
 
-class Newcomers:
-    """This machine's tasks that do not accept connections yet."""
+class StartingBackends:
+    """The tasks on this host that do not accept connections yet."""
 
     def __init__(self, plane: DataPlane) -> None:
         self._plane = plane
-        self._places: set[tuple[str, PortKey]] = set()
-        """IDs of tasks, each with a published port."""
+        self._excluded: set[tuple[str, PortKey]] = set()
+        """The excluded pairs of task ID and published port."""
 
     def add(self, backend: Backend) -> list[PortMapping]:
-        """Leave out a new task. Returns its TCP ports; call `accepted` for each."""
-        ways = [way for way in backend.ways if way.protocol is Protocol.TCP]
-        self._places.update((backend.id, way.key) for way in ways)
+        """Exclude a new task and return its TCP ports. The caller must call `wait_until_listening` for each."""
+        ways = [way for way in backend.ways if way.protocol is PortProtocol.TCP]
+        self._excluded.update((backend.id, way.key) for way in ways)
         return ways
 
-    def without(self, port: PortKey, backends: Iterable[Backend]) -> list[Backend]:
-        """The tasks behind this port that are not left out."""
-        return [backend for backend in backends if (backend.id, port) not in self._places]
+    def filter_ready(self, port: PortKey, backends: Iterable[Backend]) -> list[Backend]:
+        """Return the backends of this port that are not excluded."""
+        return [backend for backend in backends if (backend.id, port) not in self._excluded]
 
     def admit(self, backend: Backend, port: PortKey) -> None:
-        """No longer leave out the task at this port."""
-        self._places.discard((backend.id, port))
+        """Stop excluding the task from this port."""
+        self._excluded.discard((backend.id, port))
 
-    async def accepted(self, backend: Backend, way: PortMapping) -> None:
-        """Return once the task accepts connections, or after `PATIENCE_S`."""
-        with trio.move_on_after(PATIENCE_S):
+    async def wait_until_listening(self, backend: Backend, port_mapping: PortMapping) -> None:
+        """Wait until the task accepts connections, or for at most `READINESS_TIMEOUT_S`."""
+        with trio.move_on_after(READINESS_TIMEOUT_S):
             while True:
-                if await self._plane.accepts(backend.address or OWN_ADDRESS, way.target):
+                if await self._plane.is_listening(backend.address or PROCESS_PROBE_ADDRESS, port_mapping.target):
                     return
-                await trio.sleep(TRY_S)
+                await trio.sleep(CONNECT_RETRY_DELAY_S)

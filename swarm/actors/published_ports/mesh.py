@@ -1,8 +1,8 @@
-"""The actor `mesh`: keeps this node's packet tables in line with what the managers send.
+"""Implements the `mesh` actor, which keeps this node's nftables maps in sync with what the managers send.
 
-It keeps what they should hold, and a `Reconciler` applies the difference. The machine has no device or rules of the
-mesh while no port is published on every node and no other subsystem needs content. When the daemon ends, everything
-stays, so connections continue without it.
+The actor holds the desired state, and a `Reconciler` applies the difference. The mesh device and rules exist only while
+a port is published on the mesh or another subsystem needs map elements. They are left in place when the daemon exits,
+so that connections continue without it.
 """
 
 from __future__ import annotations
@@ -13,263 +13,283 @@ from contextlib import suppress
 
 import trio
 
-from swarm.actors.published_ports.exclusions import Claims, Newcomers
-from swarm.actors.published_ports.messages import CatchUp, LeaveMesh, PortsAssigned, SetContent
-from swarm.actors.published_ports.tables import NODES, Tables
-from swarm.actors.tunnel.messages import Underlay, Wanted
-from swarm.backoff import growing_pause_s
+from swarm.actors.published_ports.exclusions import PortReservations, StartingBackends
+from swarm.actors.published_ports.messages import LeaveMesh, PortsAssigned, SetNftElements, WaitForMeshSync
+from swarm.actors.published_ports.tables import PEER_ELEMENTS_OWNER_KEY, MeshNftState
+from swarm.actors.tunnel.messages import TunnelRequirements, Underlay
+from swarm.backoff import compute_backoff_delay_s
 from swarm.model.ids import NodeId, NodeNumber
-from swarm.plan.published_ports.elements import Map, content_of_port, is_empty
+from swarm.plan.published_ports.elements import NftMap, build_port_elements, has_no_backends
 from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortKey, PortMapping
-from swarm.plan.published_ports.rules import content_of_nodes
+from swarm.plan.published_ports.rules import build_peer_elements
 from swarm.ports.entropy import Entropy
-from swarm.ports.network.host_names import AddressOf
+from swarm.ports.network.host_names import ResolveHost
 from swarm.ports.network.tools import LinkError
-from swarm.ports.published_ports.data_plane import DataPlane, MeshPlace
-from swarm.runtime import Actor, Turn, on
-from swarm.runtime.reconciler import Operation, Reconciler, Retry
+from swarm.ports.published_ports.data_plane import DataPlane, MeshTopology
+from swarm.runtime import Actor, Turn, handles
+from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
 
 log = logging.getLogger("swarm.mesh")
 
-GATHER_S = 0.03
-"""Least time between two changes of the tables. The first change after a quiet time does not wait."""
-CHECK_S = 5.0
+UPDATE_INTERVAL_MIN_S = 0.03
+"""The minimum time between two nftables updates. The first update after an idle period is applied immediately."""
+CHECK_INTERVAL_S = 5.0
 """Seconds between checks that the device and the rules still exist."""
 RETRY_S, RETRY_S_MAX = 0.5, 30.0
-"""First and longest pause after a failure."""
-LASTING = 4
-"""Failures in a row, within some five seconds. Fewer may come from another program that changes rules as well."""
-TRY_OUT_S = 20.0
-"""Seconds between two tries on a machine that does not take the tables."""
-EMPTY_S = 10.0
-"""Seconds for which connections to a port without any task wait for the next one. After that they are refused."""
+"""The initial and maximum retry delay after a failure, in seconds."""
+PERSISTENT_FAILURE_THRESHOLD = 4
+"""The number of consecutive failures, spanning about five seconds, after which the managers are notified. Fewer may be
+caused by another program that also changes rules.
+"""
+SUPPORT_PROBE_INTERVAL_S = 20.0
+"""Seconds between attempts on a host that does not support the mesh's nftables rules."""
+NO_BACKEND_GRACE_S = 10.0
+"""Seconds for which connections to a port without tasks wait for a new task. After that, they are refused."""
 
 
 class Mesh(Actor):
-    """Keeps the tables of `plane`."""
+    """The actor that maintains the routing mesh in the data plane `plane`."""
 
     def __init__(
         self,
         node_id: NodeId,
         plane: DataPlane,
-        address_of: AddressOf,
+        resolve_host: ResolveHost,
         table: MeshTable,
         entropy: Entropy,
         underlay: Underlay,
-        describe: Callable[[], None] = lambda: None,
+        notify_managers: Callable[[], None] = lambda: None,
     ) -> None:
-        """`table` outlives this actor if it crashes. `describe` is called when the managers should hear of this node's
-        ports."""
+        """Create the actor. `table` survives a crash of this actor. `notify_managers` is called when the managers need
+        an update about this node's ports.
+        """
         self._node_id = node_id
         self._plane = plane
         self._underlay = underlay
-        self._address_of = address_of
+        self._resolve_host = resolve_host
         self._table = table
         self._hosts: dict[NodeNumber, str] = {}
         """The resolved addresses of all nodes."""
-        self._here = frozenset([self._me])  # the nodes of this machine
-        self._finding: trio.CancelScope | None = None
-        self._newcomers = Newcomers(plane)
-        self._claims = Claims(plane, describe)
-        self._tables = Tables(plane)
-        self._empty: dict[PortKey, trio.CancelScope] = {}
-        """Ports that lost their last task, each with the timer until connections are refused."""
-        self._describe = describe
+        self._local_nodes = frozenset([self._local_node_number])  # the nodes on this host
+        self._resolving: trio.CancelScope | None = None
+        self._starting = StartingBackends(plane)
+        self._reservations = PortReservations(plane, notify_managers)
+        self._tables = MeshNftState(plane)
+        self._empty_port_timers: dict[PortKey, trio.CancelScope] = {}
+        """The ports that have lost their last task, each with the timer after which connections are refused."""
+        self._notify_managers = notify_managers
         self._checking: trio.CancelScope | None = None
-        retry = Retry(LinkError, RETRY_S, RETRY_S_MAX, entropy.uniform, is_patient=True)
-        self._reconciler = Reconciler(self, self._apply, self._ended, self._report, retry, GATHER_S)
+        retry = ReconcileRetryPolicy(LinkError, RETRY_S, RETRY_S_MAX, entropy.uniform, is_patient=True)
+        self._reconciler = Reconciler(
+            self, self._plan_operation, self._handle_update_result, self._log_problem, retry, UPDATE_INTERVAL_MIN_S
+        )
 
-    async def started(self) -> None:
-        """Continue after a crash. A new daemon changes nothing until it has heard from the managers."""
-        self._underlay.on_change.append(self._note_new_addresses)
-        self.job(self._try_out)
+    async def on_start(self) -> None:
+        """Resume after a crash. A new daemon changes nothing until it has heard from the managers."""
+        self._underlay.on_change.append(self._handle_address_change)
+        self.job(self._wait_for_mesh_support)
         if self._table.has_full_state:
-            self._follow(self._table.ports(), has_new_nodes=True)
+            self._refresh_ports(self._table.list_ports(), has_new_nodes=True)
 
-    async def stopping(self) -> None:
-        """Leave everything as it is: connections continue without the daemon."""
-        self._underlay.on_change.remove(self._note_new_addresses)
+    async def on_stop(self) -> None:
+        """Leave the rules and device in place, so that connections continue without the daemon."""
+        self._underlay.on_change.remove(self._handle_address_change)
 
-    def _note_new_addresses(self) -> None:
-        self.soon(self._reconciler.want)
+    def _handle_address_change(self) -> None:
+        self.call_soon(self._reconciler.trigger)
 
-    # --- what is wanted ---------------------------------------------------------------------------------------------
-    @on(PortsAssigned)
-    def take_change(self, message: PortsAssigned, turn: Turn[None]) -> None:
-        """Work out the content of the ports that changed."""
-        change, former, numbers = message.change, self._me, self._table.hosts().keys()
-        if self._table.has_full_state:  # tasks that were there before this daemon already accept connections
-            self._await_newcomers([backend for backend in change.backends if not self._table.knows(backend.id)])
-        touched: Iterable[PortKey] = self._table.take(change)
-        if self._me != former:
-            self._here = self._where().here
-            touched = {*touched, *self._table.ports()}
-        self._tables.gone |= numbers - self._table.hosts().keys()
-        self._follow(touched, has_new_nodes=bool(change.nodes or change.gone or change.is_full))
+    # --- desired state ----------------------------------------------------------------------------------------------
+    @handles(PortsAssigned)
+    def handle_ports_assigned(self, message: PortsAssigned, turn: Turn[None]) -> None:
+        """Apply an update from the managers and recompute the map elements of the affected ports."""
+        change, former, numbers = message.change, self._local_node_number, self._table.get_node_hosts().keys()
+        if self._table.has_full_state:  # tasks in the initial state predate this daemon and already accept connections
+            self._watch_new_backends([backend for backend in change.backends if not self._table.has_entry(backend.id)])
+        touched: Iterable[PortKey] = self._table.apply_change(change)
+        # Every mesh address depends on this node's number, so a new number affects all ports.
+        if self._local_node_number != former:
+            self._local_nodes = self._build_topology().local_nodes
+            touched = {*touched, *self._table.list_ports()}
+        self._tables.gone |= numbers - self._table.get_node_hosts().keys()
+        self._refresh_ports(touched, has_new_nodes=bool(change.nodes or change.gone or change.is_full))
 
-    def _await_newcomers(self, backends: Iterable[Backend]) -> None:
+    def _watch_new_backends(self, backends: Iterable[Backend]) -> None:
         for backend in backends:
-            if backend.node in self._here:
-                for way in self._newcomers.add(backend):
-                    self.job(self._await_newcomer, backend, way)
+            if backend.node in self._local_nodes:
+                for way in self._starting.add(backend):
+                    self.job(self._admit_when_listening, backend, way)
 
-    async def _await_newcomer(self, backend: Backend, way: PortMapping) -> None:
-        await self._newcomers.accepted(backend, way)
-        await self.in_turn(self._admit, backend, way.key)
+    async def _admit_when_listening(self, backend: Backend, port_mapping: PortMapping) -> None:
+        await self._starting.wait_until_listening(backend, port_mapping)
+        await self.call_in_turn(self._admit_backend, backend, port_mapping.key)
 
-    def _admit(self, backend: Backend, port: PortKey) -> None:
-        self._newcomers.admit(backend, port)
-        self._want_port(port)
-        self._reconciler.want()
+    def _admit_backend(self, backend: Backend, port: PortKey) -> None:
+        self._starting.admit(backend, port)
+        self._update_port(port)
+        self._reconciler.trigger()
 
-    def _follow(self, touched: Iterable[PortKey], *, has_new_nodes: bool) -> None:
-        for port in {*touched, *self._claims.claim(self._table.to_reserve())}:
-            self._want_port(port)
+    def _refresh_ports(self, changed_ports: Iterable[PortKey], *, has_new_nodes: bool) -> None:
+        for port in {*changed_ports, *self._reservations.reserve(self._table.get_ports_to_reserve())}:
+            self._update_port(port)
         if has_new_nodes:
-            if self._finding is not None:
-                self._finding.cancel()
-            self._finding = self.job(self._find_hosts)
-        self._reconciler.want()
+            if self._resolving is not None:
+                self._resolving.cancel()
+            self._resolving = self.job(self._resolve_hosts)
+        self._reconciler.trigger()
 
-    @on(SetContent)
-    def set_content(self, message: SetContent, turn: Turn[None]) -> None:
-        """Replace the content that another subsystem wants."""
-        self._tables.want(message.owner, message.content)
-        self._reconciler.want()
+    @handles(SetNftElements)
+    def set_content(self, message: SetNftElements, turn: Turn[None]) -> None:
+        """Replace the map elements that another subsystem has requested."""
+        self._tables.set_desired(message.owner, message.content)
+        self._reconciler.trigger()
 
-    @on(CatchUp)
-    def catch_up(self, request: CatchUp, turn: Turn[None]) -> None:
-        """Answer when the tables are up to date."""
-        self.answer_in_job(turn, self._reconciler.applied)
+    @handles(WaitForMeshSync)
+    def catch_up(self, request: WaitForMeshSync, turn: Turn[None]) -> None:
+        """Reply once the nftables maps are up to date."""
+        self.answer_in_job(turn, self._reconciler.wait_until_applied)
 
-    @on(LeaveMesh)
+    @handles(LeaveMesh)
     def leave(self, request: LeaveMesh, turn: Turn[None]) -> None:
-        """Remove everything."""
-        self._follow(self._table.take(MeshChange(is_full=True)), has_new_nodes=False)
+        """Remove the mesh device, routes and tables, and reply when they are gone."""
+        self._refresh_ports(self._table.apply_change(MeshChange(is_full=True)), has_new_nodes=False)
         for owner in tuple(self._tables.wanted):
-            self._tables.want(owner, {})
-        self._reconciler.want()
-        self.answer_in_job(turn, self._reconciler.applied)
+            self._tables.set_desired(owner, {})
+        self._reconciler.trigger()
+        self.answer_in_job(turn, self._reconciler.wait_until_applied)
 
     @property
-    def _me(self) -> NodeNumber:
-        return self._table.number_of(self._node_id)
+    def _local_node_number(self) -> NodeNumber:
+        return self._table.get_node_number(self._node_id)
 
-    def _where(self) -> MeshPlace:
+    def _build_topology(self) -> MeshTopology:
         inside = {
-            peer.number: self._underlay.address_of(peer.id, self._hosts[peer.number])
+            peer.number: self._underlay.get_peer_address(peer.id, self._hosts[peer.number])
             for peer in self._table.peers.values()
-            if peer.number in self._hosts and self._underlay.is_reached(peer.id)
+            if peer.number in self._hosts and self._underlay.has_working_tunnel(peer.id)
         }
-        return MeshPlace(self._me, self._hosts, self._table.port, inside)
+        return MeshTopology(self._local_node_number, self._hosts, self._table.port, inside)
 
-    def _want_port(self, port: PortKey) -> None:
-        """Update a port's content. When it loses its last task, new connections wait for `EMPTY_S`."""
-        owner = _owner(port)
-        backends = self._newcomers.without(port, self._table.backends(port)) if port in self._table.ports() else None
-        content = content_of_port(self._me, port, backends or (), self._here)
-        if port in self._claims.refused:
-            content = {(map, key): value for (map, key), value in content.items() if map is not Map.PORTS}
-        if is_empty(content):
+    def _update_port(self, port: PortKey) -> None:
+        """Recompute a port's map elements. After the port loses its last task, new connections wait for
+        `NO_BACKEND_GRACE_S`.
+        """
+        owner = _format_owner_key(port)
+        backends = (
+            self._starting.filter_ready(port, self._table.list_backends(port))
+            if port in self._table.list_ports()
+            else None
+        )
+        content = build_port_elements(self._local_node_number, port, backends or (), self._local_nodes)
+        # Another program owns the port on this host, so serve only the traffic that other nodes forward.
+        if port in self._reservations.refused:
+            content = {(map, key): value for (map, key), value in content.items() if map is not NftMap.PORTS}
+        if has_no_backends(content):
             if backends is None or owner not in self._tables.wanted:
                 content = {}
-            elif port not in self._empty:
-                self._empty[port] = self.after(EMPTY_S, self._refuse, port)
-        elif port in self._empty:
-            self._empty.pop(port).cancel()
-        self._tables.want(owner, content)
+            elif port not in self._empty_port_timers:
+                self._empty_port_timers[port] = self.call_later(NO_BACKEND_GRACE_S, self._close_port, port)
+        elif port in self._empty_port_timers:
+            self._empty_port_timers.pop(port).cancel()
+        self._tables.set_desired(owner, content)
 
-    def _refuse(self, port: PortKey) -> None:
-        """Refuse connections from now on."""
-        del self._empty[port]
-        self._tables.want(_owner(port), {})
-        self._reconciler.want()
+    def _close_port(self, port: PortKey) -> None:
+        """Remove an empty port from the maps, so that connections to it are refused."""
+        del self._empty_port_timers[port]
+        self._tables.set_desired(_format_owner_key(port), {})
+        self._reconciler.trigger()
 
-    async def _find_hosts(self) -> None:
+    async def _resolve_hosts(self) -> None:
         failures = 0
         while True:
-            found = {number: await self._address_of(host) for number, host in self._table.hosts().items()}
-            await self.in_turn(self._use_hosts, {number: address for number, address in found.items() if address})
+            found = {number: await self._resolve_host(host) for number, host in self._table.get_node_hosts().items()}
+            await self.call_in_turn(self._set_hosts, {number: address for number, address in found.items() if address})
             if all(found.values()):
                 return
             failures += 1
-            await trio.sleep(growing_pause_s(RETRY_S, RETRY_S_MAX, failures))
+            await trio.sleep(compute_backoff_delay_s(RETRY_S, RETRY_S_MAX, failures))
 
-    def _use_hosts(self, hosts: dict[NodeNumber, str]) -> None:
-        before, self._hosts = self._here, hosts
-        self._here = self._where().here
-        if self._here != before:
-            for port in tuple(self._table.ports()):
-                self._want_port(port)
-        self._tables.want(NODES, content_of_nodes(self._me, self._hosts))
-        self._reconciler.want()
+    def _set_hosts(self, hosts: dict[NodeNumber, str]) -> None:
+        before, self._hosts = self._local_nodes, hosts
+        self._local_nodes = self._build_topology().local_nodes
+        if self._local_nodes != before:
+            for port in tuple(self._table.list_ports()):
+                self._update_port(port)
+        self._tables.set_desired(PEER_ELEMENTS_OWNER_KEY, build_peer_elements(self._local_node_number, self._hosts))
+        self._reconciler.trigger()
 
-    # --- how it is applied ------------------------------------------------------------------------------------------
-    def _apply(self) -> Operation[bool] | None:
-        is_used = self._tables.are_used
+    # --- reconciliation ---------------------------------------------------------------------------------------------
+    def _plan_operation(self) -> Operation[bool] | None:
+        is_used = self._tables.is_in_use
         if not self._table.has_full_state:
             return None
-        self._want_tunnels(is_used)
-        if is_used and not self._me:
+        self._request_tunnels(is_used)
+        if is_used and not self._local_node_number:
             return None  # the node will get its number soon
-        return self._tables.operation(self._where() if is_used else None)
+        return self._tables.plan_operation(self._build_topology() if is_used else None)
 
-    def _want_tunnels(self, is_used: bool) -> None:
+    def _request_tunnels(self, is_used: bool) -> None:
         peers = frozenset(peer for peer in self._table.peers.values() if peer.id != self._node_id)
-        wanted = Wanted(self._me, peers, frozenset({self._table.port})) if is_used and self._me else Wanted()
-        self._underlay.want("mesh", wanted)
+        wanted = (
+            TunnelRequirements(self._local_node_number, peers, frozenset({self._table.port}))
+            if is_used and self._local_node_number
+            else TunnelRequirements()
+        )
+        self._underlay.set_requirements("mesh", wanted)
 
-    def _ended(self, outcome: bool | LinkError) -> None:
-        """Rebuild everything after a failure, and let the managers know if it lasts."""
+    def _handle_update_result(self, outcome: bool | LinkError) -> None:
+        """Schedule a full rebuild after a failure, and notify the managers if the failure persists."""
         if outcome is not True:
-            self._tables.lost()
+            self._tables.invalidate()
         if outcome is False:
-            self._reconciler.again_in(CHECK_S)
-        if not self._reconciler.problem or self._reconciler.failures >= LASTING:
-            self._tell_problem(self._reconciler.problem)
+            self._reconciler.requeue_after(CHECK_INTERVAL_S)
+        if not self._reconciler.problem or self._reconciler.failures >= PERSISTENT_FAILURE_THRESHOLD:
+            self._report_problem(self._reconciler.problem)
         if self._tables.place is not None and self._checking is None:
-            self._checking = self.job(self._check)
+            self._checking = self.job(self._monitor_data_plane)
         elif self._tables.place is None and self._checking is not None:
             self._checking.cancel()
             self._checking = None
 
-    def _report(self, problem: str) -> None:
-        log.warning("this node does not answer at the ports of all services for now: %s", problem)
+    def _log_problem(self, problem: str) -> None:
+        log.warning("this node is temporarily unable to serve published ports: %s", problem)
 
-    def _tell_problem(self, problem: str) -> None:
-        """A node whose tables cannot be changed would lead clients to tasks that are gone, and nobody to new ones. So the
-        managers place tasks with published ports elsewhere while that lasts."""
+    def _report_problem(self, problem: str) -> None:
+        """Report to the managers whether the nftables maps can be updated. If they cannot, the managers place tasks
+        with published ports on other nodes.
+
+        A node with frozen maps would route clients to removed tasks and never to new ones.
+        """
         if problem != self._plane.problem:
             self._plane.problem = problem
-            self._describe()
+            self._notify_managers()
 
-    async def _check(self) -> None:
+    async def _monitor_data_plane(self) -> None:
         while True:
-            with trio.move_on_after(CHECK_S):
-                await self._plane.removed()
+            with trio.move_on_after(CHECK_INTERVAL_S):
+                await self._plane.wait_for_removal()
             if not self._reconciler.is_busy:
                 is_whole = False
-                with suppress(LinkError):  # the next operation meets it again, and tells it
-                    is_whole = await self._plane.is_whole()
-                await self.in_turn(self._heed_check, is_whole)
+                with suppress(LinkError):  # the next operation hits the same error and reports it
+                    is_whole = await self._plane.is_intact()
+                await self.call_in_turn(self._handle_check_result, is_whole)
 
-    def _heed_check(self, is_whole: bool) -> None:
-        """Rebuild everything if a part was removed, and reserve ports that other programs have released."""
-        if not is_whole and not self._reconciler.is_busy and self._tables.are_known:
-            log.info("the rules or the device for published ports were removed from outside swarm; making them again")
-            self._tables.lost()
-        self._claims.try_again()
-        self._follow((), has_new_nodes=False)
+    def _handle_check_result(self, is_intact: bool) -> None:
+        """Rebuild everything if any part was removed, and reserve ports that other programs have released."""
+        if not is_intact and not self._reconciler.is_busy and self._tables.is_state_known:
+            log.info("the rules or the device for published ports were removed by another program; recreating them")
+            self._tables.invalidate()
+        self._reservations.invalidate()
+        self._refresh_ports((), has_new_nodes=False)
 
-    async def _try_out(self) -> None:
-        """Return once the machine takes the tables. Somebody may install a program, or load a module."""
+    async def _wait_for_mesh_support(self) -> None:
+        """Retry until the host supports the mesh, since a missing tool or kernel module may be installed later."""
         while before := self._plane.why_not:
-            await trio.sleep(TRY_OUT_S)
-            await self._plane.try_out()
+            await trio.sleep(SUPPORT_PROBE_INTERVAL_S)
+            await self._plane.check_support()
             if self._plane.why_not != before:
-                self._describe()
+                self._notify_managers()
 
 
-def _owner(port: PortKey) -> str:
+def _format_owner_key(port: PortKey) -> str:
     protocol, number = port
     return f"{protocol.value} . {number}"

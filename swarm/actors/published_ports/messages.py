@@ -1,34 +1,36 @@
-"""Messages to the actor `mesh`."""
+"""Defines the messages of the `mesh` actor."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
-from swarm.plan.published_ports.elements import Content
+from swarm.plan.published_ports.elements import NftMapContent
 from swarm.plan.published_ports.entries import MeshChange
 from swarm.runtime import Message, Request
 
 
 @frozen
 class PortsAssigned(Message):
-    """A change of the published ports, from the dispatcher."""
+    """An update to the published ports, sent by the dispatcher."""
 
     change: MeshChange
 
 
 @frozen
-class SetContent(Message):
-    """The elements that another subsystem wants in the packet tables. Replaces the `owner`'s earlier ones."""
+class SetNftElements(Message):
+    """The nftables elements that another subsystem needs. They replace all earlier elements of `owner`."""
 
     owner: str
-    content: Content
+    content: NftMapContent
 
 
 @frozen
-class CatchUp(Request[None]):
-    """Answered once the packet tables hold everything that the actor was told before."""
+class WaitForMeshSync(Request[None]):
+    """A request that completes once the nftables maps reflect all earlier messages to the actor."""
 
 
 @frozen
 class LeaveMesh(Request[None]):
-    """This node leaves its cluster: remove the device, the routes and the tables. Answered when they are gone."""
+    """A request to remove the mesh device, routes and tables because the node is leaving its cluster. It completes when
+    they are gone.
+    """

@@ -1,4 +1,4 @@
-"""What this node's packet tables should hold and what they do hold, and the operation that leads from one to the other."""
+"""Tracks the desired and actual contents of this node's nftables maps, and plans the operation that reconciles them."""
 
 from __future__ import annotations
 
@@ -6,98 +6,104 @@ from collections.abc import Set as AbstractSet
 from functools import partial
 
 from swarm.model.ids import NodeNumber
-from swarm.plan.published_ports.elements import Content, merged
-from swarm.plan.published_ports.stale_flows import Target, forgotten_targets
-from swarm.ports.published_ports.data_plane import DataPlane, MeshPlace, ServedByAnother
+from swarm.plan.published_ports.elements import NftMapContent, merge_elements
+from swarm.plan.published_ports.stale_flows import FlowTarget, find_stale_flow_targets
+from swarm.ports.published_ports.data_plane import DataPlane, MeshOwnedByOtherNode, MeshTopology
 from swarm.runtime.reconciler import Operation
 
-NODES = "nodes"
-"""The owner of the elements for other nodes."""
+PEER_ELEMENTS_OWNER_KEY = "nodes"
+"""The owner key of the map elements that describe other nodes."""
 
 
-class Tables:
-    """The tables of `plane`. Their content has owners: published ports, `NODES`, and other subsystems."""
+class MeshNftState:
+    """The desired and applied nftables state of `plane`. Each element has an owner: a published port,
+    `PEER_ELEMENTS_OWNER_KEY`, or another subsystem.
+    """
 
     def __init__(self, plane: DataPlane) -> None:
         self._plane = plane
-        self.wanted: dict[str, Content] = {}
-        """By owner. Never empty ones. Only for reading; call `want`."""
+        self.wanted: dict[str, NftMapContent] = {}
+        """The desired elements by owner, omitting owners that have none. Read-only; use `set_desired` to change it."""
         self._changed: dict[str, None] = {}
-        """Owners whose content has changed since the last operation."""
-        self._present: dict[str, Content] | None = None
-        """By owner. None while it is unknown: at the start and after a failure."""
-        self.place: MeshPlace | None = None
-        """The place that the device and the routes were made for. None when there are none."""
+        """The owners whose elements have changed since the last operation."""
+        self._applied: dict[str, NftMapContent] | None = None
+        """The applied elements by owner, or None while they are unknown, which is at startup and after a failure."""
+        self.place: MeshTopology | None = None
+        """The topology for which the device and routes were created, or None if they do not exist."""
         self.gone: set[NodeNumber] = set()
-        """Nodes that were removed from the cluster since the last operation."""
+        """The nodes that were removed from the cluster since the last operation."""
 
     @property
-    def are_used(self) -> bool:
-        """Whether a port is published on every node, or another subsystem wants content."""
-        return bool(self.wanted.keys() - {NODES})
+    def is_in_use(self) -> bool:
+        """True if a port is published on the mesh or another subsystem needs map elements."""
+        return bool(self.wanted.keys() - {PEER_ELEMENTS_OWNER_KEY})
 
     @property
-    def are_known(self) -> bool:
-        """Whether the last operation has succeeded, or is running."""
-        return self._present is not None
+    def is_state_known(self) -> bool:
+        """True if the last operation succeeded or is still running."""
+        return self._applied is not None
 
-    def want(self, owner: str, content: Content) -> None:
-        """Replace the content that an owner wants."""
+    def set_desired(self, owner: str, content: NftMapContent) -> None:
+        """Replace the desired elements of an owner."""
         if content != self.wanted.get(owner, {}):
             self.wanted[owner] = content
             self._changed[owner] = None
             if not content:
                 del self.wanted[owner]
 
-    def lost(self) -> None:
-        """The tables may hold anything, so make them again."""
-        self._present = None
+    def invalidate(self) -> None:
+        """Mark the kernel's state as unknown, so that the next operation rebuilds the tables."""
+        self._applied = None
 
-    def operation(self, place: MeshPlace | None) -> Operation[bool] | None:
-        """What brings the tables to the wanted content at this place; None if they have it. Without a place, the machine
-        keeps nothing of them.
+    def plan_operation(self, topology: MeshTopology | None) -> Operation[bool] | None:
+        """Return the operation that brings the tables to the desired state for `topology`, or None if they are up to date.
 
-        The operation returns False if another node of this cluster and machine has the tables. It raises `LinkError`.
+        If `topology` is None, the operation removes everything. The operation returns False if another node of this
+        cluster on the same host owns the tables, and may raise `LinkError`.
         """
-        before, after, has_moved = None, merged(self.wanted, self._changed), place != self.place
-        if place is None:
-            if self._present == {}:
+        before, after, has_moved = None, merge_elements(self.wanted, self._changed), topology != self.place
+        if topology is None:
+            if self._applied == {}:
                 return None
             after = {}
-        elif self.place is None or self._present is None or place.port != self.place.port:
-            after = merged(self.wanted, self.wanted)
+        elif self.place is None or self._applied is None or topology.port != self.place.port:
+            # Rebuild from scratch: there are no tables yet, their state is unknown, or the VXLAN port has changed.
+            after = merge_elements(self.wanted, self.wanted)
         elif self._changed or has_moved:
-            before = merged(self._present, self._changed)
+            before = merge_elements(self._applied, self._changed)
         else:
             return None
-        self.place, self._present = place, dict(self.wanted) if place is not None else {}
-        targets = forgotten_targets(place.me, before or {}, after, self.gone) if place is not None else set()
+        # Record the new state before the operation runs. If it fails, the actor calls `invalidate`.
+        self.place, self._applied = topology, dict(self.wanted) if topology is not None else {}
+        targets = (
+            find_stale_flow_targets(topology.me, before or {}, after, self.gone) if topology is not None else set()
+        )
         self._changed.clear()
         self.gone.clear()
-        return partial(self._change, place, has_moved, before, after, targets)
+        return partial(self._apply_changes, topology, has_moved, before, after, targets)
 
-    async def _change(
+    async def _apply_changes(
         self,
-        place: MeshPlace | None,
-        has_moved: bool,
-        before: Content | None,
-        after: Content,
-        targets: AbstractSet[Target],
+        topology: MeshTopology | None,
+        has_new_topology: bool,
+        old_elements: NftMapContent | None,
+        new_elements: NftMapContent,
+        stale_flow_targets: AbstractSet[FlowTarget],
     ) -> bool:
         try:
-            if place is None:
-                await self._plane.end()
-            elif before is None:
-                await self._plane.begin(place, after)
+            if topology is None:
+                await self._plane.tear_down()
+            elif old_elements is None:
+                await self._plane.set_up(topology, new_elements)
             else:
-                if has_moved:
-                    await self._plane.move(place)
-                if before != after:
-                    await self._plane.change(before, after)
-            if targets:
-                await self._plane.forget(targets)
-        except ServedByAnother:
-            if place is None or not place.may_share_machine:
+                if has_new_topology:
+                    await self._plane.update_topology(topology)
+                if old_elements != new_elements:
+                    await self._plane.update_elements(old_elements, new_elements)
+            if stale_flow_targets:
+                await self._plane.delete_flows(stale_flow_targets)
+        except MeshOwnedByOtherNode:
+            if topology is None or not topology.may_share_host:
                 raise
             return False
         return True

@@ -1,1 +1,1 @@
-"""The Raft member: drives the core, its disk and its peers."""
+"""Implements the Raft member actor, which connects the Raft core to its disk and its peers."""

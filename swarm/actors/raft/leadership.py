@@ -1,4 +1,6 @@
-"""Publishes who leads. A member counts as leader only once everything that earlier terms committed was applied."""
+"""Publishes leadership changes. A member is reported as the leader only after all entries committed in earlier terms
+have been applied.
+"""
 
 from __future__ import annotations
 
@@ -13,40 +15,40 @@ from swarm.runtime.ref import Sink
 log = logging.getLogger(__name__)
 
 
-class LeadershipNews:
-    """The present leadership and its watchers. Used only in the member's turns."""
+class LeadershipPublisher:
+    """The current leadership state and its subscribers. Use it only from the member's turns."""
 
     def __init__(self, raft: Raft, raft_id: RaftId, feed: StoreFeed) -> None:
         self._raft = raft
         self._id = raft_id
         self._feed = feed
         self._watchers: list[Sink[Leadership]] = []
-        self._behind: list[Sink[Leadership]] = []
-        """Watchers with a full buffer. They skip to the latest state at the next update."""
-        self._now = Leadership(0, None, False)
-        self._made_of: tuple[object, ...] = ()
-        """The values that `_now` was built from. They are compared first, since most calls find nothing new."""
+        self._lagging_watchers: list[Sink[Leadership]] = []
+        """The watchers whose buffer was full. They skip to the latest state on the next update."""
+        self._current = Leadership(0, None, False)
+        self._last_inputs: tuple[object, ...] = ()
+        """The values from which `_current` was built. They are compared first, because most calls find no change."""
 
     def watch(self, sink: Sink[Leadership]) -> None:
-        """Send the present state now, and every change from now on."""
-        sink.offer(self._now)
+        """Send the current leadership state to `sink`, followed by every later change."""
+        sink.offer(self._current)
         self._watchers.append(sink)
         sink.on_close(lambda: self._watchers.remove(sink) if sink in self._watchers else None)
 
     def publish(self) -> bool:
-        """Send changes to the watchers. True when this member has ceased to lead."""
-        if self._behind:
-            behind, self._behind = self._behind, []
-            self._tell(behind)
+        """Send any leadership change to the watchers. Return True if this member has just lost leadership."""
+        if self._lagging_watchers:
+            behind, self._lagging_watchers = self._lagging_watchers, []
+            self._notify_watchers(behind)
         raft = self._raft
-        leads = raft.is_leader and self._feed.given >= raft.first_own_index
-        made_of = (raft.term, raft.leader, leads, raft.is_removed, raft.membership)
-        if made_of == self._made_of:
+        leads = raft.is_leader and self._feed.given >= raft.term_start_index
+        inputs = (raft.term, raft.leader, leads, raft.is_removed, raft.membership)
+        if inputs == self._last_inputs:
             return False
-        self._made_of = made_of
+        self._last_inputs = inputs
         leader = raft.membership.find(raft.leader) if raft.leader else None
-        before = self._now
-        self._now = Leadership(
+        before = self._current
+        self._current = Leadership(
             term=raft.term,
             leader=RaftId(raft.leader) if raft.leader else None,
             is_leader=leads,
@@ -54,12 +56,12 @@ class LeadershipNews:
             leader_address=leader.address if leader else "",
             removed=raft.is_removed,
         )
-        if self._now != before:
-            what = "this member leads" if leads else f"leader {self._now.leader_node or 'unknown'}"
+        if self._current != before:
+            what = "this member is the leader" if leads else f"the leader is {self._current.leader_node or 'unknown'}"
             log.info("term %d: %s", raft.term, what)
-            self._behind = []
-            self._tell(self._watchers)
-        return before.leader == self._id != self._now.leader
+            self._lagging_watchers = []
+            self._notify_watchers(self._watchers)
+        return before.leader == self._id != self._current.leader
 
-    def _tell(self, sinks: list[Sink[Leadership]]) -> None:
-        self._behind += [sink for sink in sinks if not sink.offer(self._now) and sink in self._watchers]
+    def _notify_watchers(self, sinks: list[Sink[Leadership]]) -> None:
+        self._lagging_watchers += [sink for sink in sinks if not sink.offer(self._current) and sink in self._watchers]

@@ -1,10 +1,10 @@
-"""The actor `raft`: one member of the cluster's consensus, on each manager.
+"""Implements the `raft` actor, the Raft member that runs on each manager.
 
-The core (`swarm/raft`) is stepped in turns, which never wait. What it has ready is passed to the disk, to the peers'
-links and to the store's mailbox at the end of the turn, or of several (`pump.py`), so that proposals, messages and writes
-form batches. Nothing is acknowledged before it is durable. The actor never looks into the data that it replicates.
+The core (`swarm/raft`) is stepped in turns, which never block. At the end of a turn, or of several (see `pump.py`), its
+output is passed to the disk, the peer links and the store's mailbox, so that proposals, messages and writes are
+batched. Nothing is acknowledged until it is durable. The actor treats the replicated data as opaque.
 
-This file says what each message does. What a turn does before and after that stands in `parts.py`.
+This file contains the message handlers. The work done before and after each handler is in `parts.py`.
 """
 
 from __future__ import annotations
@@ -15,74 +15,80 @@ from contextlib import suppress
 import trio
 
 from swarm.actors.meters import Meters
-from swarm.actors.raft.log.feed import StoreRefilled, StoreTook
-from swarm.actors.raft.log.snapshots import SnapshotEncoded, SnapshotEnded, SnapshotLoaded, SnapshotSaved
+from swarm.actors.raft.log.feed import StoreAccepted, StoreRefilled
+from swarm.actors.raft.log.snapshots import SnapshotAttemptFinished, SnapshotEncoded, SnapshotLoaded, SnapshotSaved
 from swarm.actors.raft.messages import (
     AttachStore,
     ChangeMembership,
+    FinishRecovery,
     GetRaftStatus,
     Leadership,
-    MembershipVerb,
+    MembershipAction,
     Propose,
     RaftStatusView,
     ReadIndex,
-    SetCompaction,
-    TakePart,
+    SetCompactionSettings,
     TransferLeadership,
     WatchLeadership,
 )
-from swarm.actors.raft.parts import MemberParts, Tick, WriteRefused, Written
+from swarm.actors.raft.parts import LogBatchWritten, LogWriteFailed, RaftDriver, Tick
 from swarm.actors.raft.peers import LinkLost, LinkUp, PeerLinks, RaftPeers
-from swarm.actors.raft.pump import TakeReady
-from swarm.actors.raft.start import MemberStart, begin, entry_of
+from swarm.actors.raft.pump import ProcessRaftReady
+from swarm.actors.raft.start import MemberStartOptions, load_initial_state, to_core_member
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.specs import RaftSettings
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.raft_log.store import Gap, LogStore
+from swarm.ports.storage.raft_log.store import LogGap, LogStore
 from swarm.raft.codec import BadMessage, decode
 from swarm.raft.config import Config
 from swarm.raft.core import Raft
 from swarm.raft.errors import RaftError
 from swarm.raft.messages import AddLearner, Member, MembershipChange, Promote, Remove, UpdateAddress
 from swarm.raft.ready import RaftStatus
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.node import MemberView
 from swarm.wire.messages.raft import RaftBulk, RaftMessages, RaftPeer
 
 log = logging.getLogger(__name__)
 
-STOP_WRITES_S = 2.0
-"""Seconds that an orderly stop gives the writes under way."""
+STOP_FLUSH_TIMEOUT_S = 2.0
+"""Seconds that a graceful stop waits for in-flight writes."""
 
 
 class RaftMember(Actor):
-    """One member. It opens `links` to its peers, and is the only user of `disk`."""
+    """The actor for one Raft member. It opens `links` to its peers and has exclusive use of `disk`."""
 
     mailbox_capacity = 8192
 
     def __init__(
-        self, start: MemberStart, disk: LogStore, links: PeerLinks, entropy: Entropy, *, meters: Meters | None = None
+        self,
+        start: MemberStartOptions,
+        disk: LogStore,
+        links: PeerLinks,
+        entropy: Entropy,
+        *,
+        meters: Meters | None = None,
     ) -> None:
         self._start = start
-        self._me = start.me
+        self._local_member = start.me
         self._log_store = disk
         self._links = links
         self._entropy = entropy
         self._meters = meters or Meters()
-        self._given_up: tuple[str, ...] = ()
+        self._dropped_members: tuple[str, ...] = ()
 
-    # --- life ------------------------------------------------------------------------------------------------------
-    async def started(self) -> None:
-        """Read the disk, then found a log or continue the stored one.
+    # --- lifecycle -------------------------------------------------------------------------------------------------
+    async def on_start(self) -> None:
+        """Load the log from disk, or bootstrap a new one, and start the Raft core.
 
-        Raises `LogDamaged`, or PRECONDITION when a log that should exist is missing.
+        Raises `LogDamaged`, or PRECONDITION if a log that should exist is missing.
         """
-        begun = await begin(self._start, self._log_store, self._links)
-        self._given_up = begun.given_up
+        begun = await load_initial_state(self._start, self._log_store, self._links)
+        self._dropped_members = begun.given_up
         recovered = begun.recovered
         self.raft = Raft(
-            self._me.raft_id,
+            self._local_member.raft_id,
             random=self._entropy.integer,
             config=Config(),
             hard_state=recovered.hard_state,
@@ -91,94 +97,102 @@ class RaftMember(Actor):
             is_recovering=bool(recovered.gap),
             wary=True,
         )
-        peers = RaftPeers(self._me, self._links, self, self._entropy)
+        peers = RaftPeers(self._local_member, self._links, self, self._entropy)
         for member in self._start.members:
-            peers.meet(member)
-        self._parts = MemberParts(self, self.raft, self._me.raft_id, peers, self._log_store, begun, self._meters)
+            peers.learn_address(member)
+        self._parts = RaftDriver(
+            self, self.raft, self._local_member.raft_id, peers, self._log_store, begun, self._meters
+        )
         self._parts.start()
 
-    async def stopping(self) -> None:
-        """Hand leadership over if no answer is needed for that, finish the writes, and close the disk.
+    async def on_stop(self) -> None:
+        """Start a leadership transfer without waiting for it, finish pending writes, and close the log store.
 
-        The manager sends `TransferLeadership` before it stops this actor; this is the last resort.
+        The transfer is only a last resort, because the manager sends `TransferLeadership` before it stops this actor.
         """
         if self.raft.is_leader:
             with suppress(RaftError):
-                self.raft.transfer(None)
-            self._parts.carry()
-        with trio.move_on_after(STOP_WRITES_S):
-            await self._parts.disk.idle()
+                self.raft.transfer_leadership(None)
+            self._parts.process_ready()
+        with trio.move_on_after(STOP_FLUSH_TIMEOUT_S):
+            await self._parts.disk.wait_until_idle()
         self._parts.snapshots.stop()
         await self._log_store.aclose()
 
-    # --- from the others -------------------------------------------------------------------------------------------
-    @on(RaftMessages)
-    @on(RaftBulk)
-    def step(self, message: RaftMessages | RaftBulk, turn: Turn[None]) -> None:
-        """Handle another member's messages, or chunks of its snapshot."""
-        if message.to_member != self._me.raft_id:
+    # --- messages from peers ---------------------------------------------------------------------------------------
+    @handles(RaftMessages)
+    @handles(RaftBulk)
+    def handle_peer_messages(self, message: RaftMessages | RaftBulk, turn: Turn[None]) -> None:
+        """Step the core with Raft messages or snapshot chunks from another member."""
+        if message.to_member != self._local_member.raft_id:
             return
-        with self._parts.turn():
+        with self._parts.drive_core():
             if message.sender and not self._parts.peers.is_reachable(message.sender):
-                self._parts.peers.meet(RaftPeer(message.sender, NodeId(turn.caller.node_id), message.address))
+                self._parts.peers.learn_address(RaftPeer(message.sender, NodeId(turn.caller.node_id), message.address))
             step = self.raft.step
             for data in message.payload:
                 try:
                     step(decode(data))
                 except BadMessage as error:
-                    log.warning("from node %s: %s", turn.caller.node_id, error)
+                    log.warning("invalid Raft message from node %s: %s", turn.caller.node_id, error)
 
-    @on(LinkUp)
-    def link_up(self, message: LinkUp, turn: Turn[None]) -> None:
-        self._parts.peers.link_up(message)
+    @handles(LinkUp)
+    def handle_link_up(self, message: LinkUp, turn: Turn[None]) -> None:
+        self._parts.peers.on_link_up(message)
 
-    @on(LinkLost)
-    def link_lost(self, message: LinkLost, turn: Turn[None]) -> None:
-        """Note that a link is gone. Messages may be lost, and if it was the leader's link, a new leader is needed
-        soon."""
-        if self._parts.peers.link_lost(message):
-            log.info("the link to member %x is gone: %s", message.raft_id, message.reason)
-            with self._parts.turn():
+    @handles(LinkLost)
+    def handle_link_lost(self, message: LinkLost, turn: Turn[None]) -> None:
+        """Tell the core that a link is down. Messages may have been lost, and if the link was to the leader, an
+        election should start early.
+        """
+        if self._parts.peers.on_link_lost(message):
+            log.info("lost the link to member %x: %s", message.raft_id, message.reason)
+            with self._parts.drive_core():
                 self.raft.report_unreachable(message.raft_id)
                 self.raft.hint_leader_lost(message.raft_id)
 
-    # --- asked by this node's actors -------------------------------------------------------------------------------
-    @on(Propose)
+    # --- requests from local actors --------------------------------------------------------------------------------
+    @handles(Propose)
     def propose(self, request: Propose, turn: Turn[int]) -> int:
-        """Append to the log. Answered once the entry is committed and passed to the store."""
-        with self._parts.turn():
+        """Append an entry to the log. The reply is sent once the entry is committed and passed to the store."""
+        with self._parts.drive_core():
             self._parts.clients.propose(request, turn)
+        # The reply is deferred, so this value is ignored.
         return 0
 
-    @on(ReadIndex)
+    @handles(ReadIndex)
     def read_index(self, request: ReadIndex, turn: Turn[int]) -> int:
-        """The index that a linearizable read must see. Requested again until the caller gives up or there has been no
-        leader for long."""
-        with self._parts.turn():
-            self._parts.clients.read(turn)
+        """Reply with the index that a linearizable read must observe. Retry until the caller cancels or there has been
+        no leader for too long.
+        """
+        with self._parts.drive_core():
+            self._parts.clients.request_read_index(turn)
         return 0
 
-    @on(TransferLeadership)
-    def transfer(self, request: TransferLeadership, turn: Turn[None]) -> None:
-        with self._parts.turn():
-            self._parts.clients.transfer(request.target, turn)
+    @handles(TransferLeadership)
+    def transfer_leadership(self, request: TransferLeadership, turn: Turn[None]) -> None:
+        with self._parts.drive_core():
+            self._parts.clients.transfer_leadership(request.target, turn)
 
-    @on(ChangeMembership)
+    @handles(ChangeMembership)
     def change_membership(self, request: ChangeMembership, turn: Turn[None]) -> None:
-        """Make one membership change. Answered once it is committed."""
-        with self._parts.turn():
-            self._parts.clients.change_membership(_change_of(request), turn)
+        """Propose one membership change. The reply is sent once it is committed."""
+        with self._parts.drive_core():
+            self._parts.clients.change_membership(_to_membership_change(request), turn)
 
-    @on(WatchLeadership)
+    @handles(WatchLeadership)
     def watch_leadership(self, request: WatchLeadership, turn: StreamTurn[Leadership]) -> None:
         self._parts.news.watch(turn.sink)
 
-    @on(GetRaftStatus)
-    def status(self, request: GetRaftStatus, turn: Turn[RaftStatusView]) -> RaftStatusView:
+    @handles(GetRaftStatus)
+    def get_status(self, request: GetRaftStatus, turn: Turn[RaftStatusView]) -> RaftStatusView:
         status = self.raft.status
-        members = tuple(_view_of(member, status, self._me, self._parts.peers) for member in status.membership.members)
+        members = tuple(
+            _build_member_view(member, status, self._local_member, self._parts.peers)
+            for member in status.membership.members
+        )
         return RaftStatusView(
-            raft_id=self._me.raft_id,
+            raft_id=self._local_member.raft_id,
             role=status.role.value,
             term=status.term,
             leader=RaftId(status.leader) if status.leader else None,
@@ -188,92 +202,93 @@ class RaftMember(Actor):
             last_index=status.last_index,
             members=members,
             problem=self._parts.problem or self._parts.gap.problem,
-            given_up=self._given_up,
-            pending_change=status.is_changing or (self.raft.is_leader and not self.raft.is_settled),
+            given_up=self._dropped_members,
+            pending_change=status.is_changing or (self.raft.is_leader and not self.raft.has_committed_in_term),
             last_term=status.last_term,
             is_silent=self.raft.is_recovering,
-            has_lost=self._parts.gap.kind is Gap.CERTAIN,
+            has_lost=self._parts.gap.kind is LogGap.CERTAIN,
         )
 
-    @on(TakePart)
-    def take_part(self, message: TakePart, turn: Turn[None]) -> None:
-        """The other members were asked, so this member's log may count again."""
-        with self._parts.turn():
-            self.raft.take_part(message.back)
+    @handles(FinishRecovery)
+    def finish_recovery(self, message: FinishRecovery, turn: Turn[None]) -> None:
+        """Let this recovering member participate again, now that the other members' logs have been checked."""
+        with self._parts.drive_core():
+            self.raft.finish_recovery(message.back)
 
-    @on(AttachStore)
+    @handles(AttachStore)
     def attach_store(self, message: AttachStore, turn: Turn[None]) -> None:
-        """Fill an empty store: the newest snapshot first, then all entries after it."""
+        """Attach an empty store and fill it with the latest snapshot, followed by all later entries."""
         self._parts.feed.attach(message.store)
 
-    @on(SetCompaction)
-    def set_compaction(self, message: SetCompaction, turn: Turn[None]) -> None:
-        """Apply changed settings of the cluster."""
+    @handles(SetCompactionSettings)
+    def set_compaction(self, message: SetCompactionSettings, turn: Turn[None]) -> None:
+        """Apply the cluster's updated snapshot and compaction settings."""
         self._parts.snapshots.settings = RaftSettings(message.snapshot_interval, message.kept_entries)
 
-    # --- news from own jobs ----------------------------------------------------------------------------------------
-    @on(Tick)
+    # --- notifications from this actor's jobs ----------------------------------------------------------------------
+    @handles(Tick)
     def tick(self, message: Tick, turn: Turn[None]) -> None:
-        """Advance the core's clock, and check requests and the disk."""
-        with self._parts.turn():
+        """Advance the core's clock, and check on pending requests and the disk."""
+        with self._parts.drive_core():
             self._parts.tick()
 
-    @on(Written)
-    def written(self, message: Written, turn: Turn[None]) -> None:
-        """These are on disk, so the votes and acknowledgements that depend on them may leave."""
-        with self._parts.turn():
-            self._parts.written(message.batch)
+    @handles(LogBatchWritten)
+    def handle_written(self, message: LogBatchWritten, turn: Turn[None]) -> None:
+        """Process a batch that is now durable, releasing the votes and acknowledgments that depend on it."""
+        with self._parts.drive_core():
+            self._parts.on_written(message.batch)
 
-    @on(WriteRefused)
-    def write_refused(self, message: WriteRefused, turn: Turn[None]) -> None:
-        """Note that the disk refused a write. The write is retried every second."""
-        with self._parts.turn():
-            self._parts.cannot_write(message.text)
+    @handles(LogWriteFailed)
+    def handle_write_refused(self, message: LogWriteFailed, turn: Turn[None]) -> None:
+        """Record that a disk write failed. The write is retried every second."""
+        with self._parts.drive_core():
+            self._parts.on_write_failure(message.text)
 
-    @on(StoreTook)
-    def store_took(self, message: StoreTook, turn: Turn[None]) -> None:
-        with self._parts.turn():
-            self._parts.feed.took(message)
+    @handles(StoreAccepted)
+    def handle_store_accepted(self, message: StoreAccepted, turn: Turn[None]) -> None:
+        with self._parts.drive_core():
+            self._parts.feed.on_accepted(message)
 
-    @on(StoreRefilled)
-    def store_refilled(self, message: StoreRefilled, turn: Turn[None]) -> None:
-        with self._parts.turn():
-            self._parts.feed.refilled(message)
+    @handles(StoreRefilled)
+    def handle_store_refilled(self, message: StoreRefilled, turn: Turn[None]) -> None:
+        with self._parts.drive_core():
+            self._parts.feed.on_refilled(message)
 
-    @on(SnapshotEncoded)
-    def snapshot_encoded(self, message: SnapshotEncoded, turn: Turn[None]) -> None:
-        self._parts.snapshots.encoded(message)
+    @handles(SnapshotEncoded)
+    def handle_snapshot_encoded(self, message: SnapshotEncoded, turn: Turn[None]) -> None:
+        self._parts.snapshots.on_encoded(message)
 
-    @on(SnapshotSaved)
-    def snapshot_saved(self, message: SnapshotSaved, turn: Turn[None]) -> None:
-        self._parts.snapshots.saved(message)
+    @handles(SnapshotSaved)
+    def handle_snapshot_saved(self, message: SnapshotSaved, turn: Turn[None]) -> None:
+        self._parts.snapshots.on_saved(message)
 
-    @on(SnapshotEnded)
-    def snapshot_ended(self, message: SnapshotEnded, turn: Turn[None]) -> None:
-        self._parts.snapshots.ended(message)
+    @handles(SnapshotAttemptFinished)
+    def handle_snapshot_ended(self, message: SnapshotAttemptFinished, turn: Turn[None]) -> None:
+        self._parts.snapshots.on_ended(message)
 
-    @on(SnapshotLoaded)
-    def snapshot_loaded(self, message: SnapshotLoaded, turn: Turn[None]) -> None:
-        with self._parts.turn():
-            self._parts.snapshots.loaded(message)
+    @handles(SnapshotLoaded)
+    def handle_snapshot_loaded(self, message: SnapshotLoaded, turn: Turn[None]) -> None:
+        with self._parts.drive_core():
+            self._parts.snapshots.on_loaded(message)
 
-    # --- what the core has ready -------------------------------------------------------------------------------------
-    @on(TakeReady)
-    def take_ready(self, message: TakeReady, turn: Turn[None]) -> None:
-        self._parts.pump.take()
+    # --- core output -------------------------------------------------------------------------------------------------
+    @handles(ProcessRaftReady)
+    def handle_take_ready(self, message: ProcessRaftReady, turn: Turn[None]) -> None:
+        self._parts.pump.flush()
 
 
-def _view_of(member: Member, status: RaftStatus, me: RaftPeer, peers: RaftPeers) -> MemberView:
-    """One member as this one sees it. A connection outlives a machine without power by half a minute, so a leader
-    counts only members that answer."""
+def _build_member_view(member: Member, status: RaftStatus, local_member: RaftPeer, peers: RaftPeers) -> MemberView:
+    """Return the status of `member` as seen from this member. A connection can outlive a powered-off host by half a
+    minute, so a leader reports only responding members as reachable.
+    """
     raft_id, progress = RaftId(member.raft_id), status.progress.get(member.raft_id)
     is_reachable, problem = True, ""
-    if raft_id != me.raft_id:
-        is_reachable, problem = peers.is_reachable(raft_id), peers.problem(raft_id)
+    if raft_id != local_member.raft_id:
+        is_reachable, problem = peers.is_reachable(raft_id), peers.get_link_error(raft_id)
     if is_reachable and progress is not None and not progress.active:
-        is_reachable, problem = False, "it does not answer, although it is connected"
+        is_reachable, problem = False, "the member is connected but not responding"
     elif progress is not None and progress.differs_at:
-        problem = f"it has committed entries that the leader does not have, from entry {progress.differs_at} on"
+        problem = f"the member has committed entries that the leader does not have, from entry {progress.differs_at} on"
     return MemberView(
         raft_id=raft_id,
         node_id=NodeId(member.node_id),
@@ -286,15 +301,15 @@ def _view_of(member: Member, status: RaftStatus, me: RaftPeer, peers: RaftPeers)
     )
 
 
-def _change_of(request: ChangeMembership) -> MembershipChange:
-    """The request in the core's terms."""
+def _to_membership_change(request: ChangeMembership) -> MembershipChange:
+    """Convert the request to the core's `MembershipChange` type."""
     member = request.member
     match request.verb:
-        case MembershipVerb.ADD_LEARNER:
-            return AddLearner(entry_of(member))
-        case MembershipVerb.PROMOTE:
+        case MembershipAction.ADD_LEARNER:
+            return AddLearner(to_core_member(member))
+        case MembershipAction.PROMOTE:
             return Promote(member.raft_id)
-        case MembershipVerb.REMOVE:
+        case MembershipAction.REMOVE:
             return Remove(member.raft_id)
-        case MembershipVerb.UPDATE:
+        case MembershipAction.UPDATE:
             return UpdateAddress(member.raft_id, member.address)

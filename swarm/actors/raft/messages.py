@@ -1,7 +1,7 @@
-"""Messages between the Raft member and the other actors of its manager. Data only.
+"""Defines the messages between the Raft member and the other actors on the same manager.
 
-`actors/raft/member.py` answers the requests. `actors/store/store.py` attaches itself and receives what was committed.
-Messages between members are in `wire/messages/raft.py`.
+`actors/raft/member.py` handles the requests. `actors/store/store.py` attaches itself and receives the committed
+entries. Messages between members are in `wire/messages/raft.py`.
 """
 
 from __future__ import annotations
@@ -11,20 +11,20 @@ from enum import StrEnum
 from attrs import field, frozen
 
 from swarm.model.ids import NodeId, RaftId
-from swarm.raft.recovery import Return
+from swarm.raft.recovery import RecoveryConditions
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.runtime.ref import Ref
 from swarm.wire.messages.node import MemberView
 from swarm.wire.messages.raft import RaftPeer
 
 
-# --- asked of the member -------------------------------------------------------------------------------------------
+# --- requests to the member ----------------------------------------------------------------------------------------
 @frozen
 class Propose(Request[int]):
-    """Commit `data`. Answered with its index once it is committed and passed to the store.
+    """A request to commit `data`. The reply is the entry's index, sent once it is committed and passed to the store.
 
-    NOT_LEADER: nothing was proposed, because another member leads or the term is not `term`. UNAVAILABLE: too much is
-    in flight, or leadership was lost in the meantime and the outcome is unknown.
+    Fails with NOT_LEADER if nothing was proposed, because another member is the leader or the current term is not
+    `term`. Fails with UNAVAILABLE if too much is in flight, or if leadership was lost and the outcome is unknown.
     """
 
     data: bytes = field(repr=False)
@@ -33,26 +33,29 @@ class Propose(Request[int]):
 
 @frozen
 class ReadIndex(Request[int]):
-    """The index up to which a linearizable read must see the log applied. UNAVAILABLE: no leader with a quorum
-    answers."""
+    """A request for the index that must be applied before a linearizable read. Fails with UNAVAILABLE if no leader with
+    a quorum responds.
+    """
 
 
 @frozen
 class TransferLeadership(Request[None]):
-    """Hand leadership to `target` (None: the most up-to-date voter). Answered once another member leads.
+    """A request to transfer leadership to `target`, or to the most up-to-date voter if None. The reply is sent once
+    another member is the leader.
 
-    PRECONDITION: there is no member to take it. TIMEOUT: it did not happen, and this member still leads.
+    Fails with PRECONDITION if no member can take over, or with TIMEOUT if the transfer did not complete and this member
+    is still the leader.
     """
 
     target: RaftId | None = None
 
 
-class MembershipVerb(StrEnum):
+class MembershipAction(StrEnum):
     """The kind of a membership change."""
 
     ADD_LEARNER = "add-learner"
     PROMOTE = "promote"
-    """Make a learner a voter."""
+    """Promote a learner to voter."""
     REMOVE = "remove"
     UPDATE = "update"
     """Change a member's address."""
@@ -60,34 +63,36 @@ class MembershipVerb(StrEnum):
 
 @frozen
 class ChangeMembership(Request[None]):
-    """Make one membership change. Answered once it is committed. PRECONDITION: another change is under way."""
+    """A request for one membership change. The reply is sent once it is committed. Fails with PRECONDITION if another
+    change is pending.
+    """
 
-    verb: MembershipVerb
+    verb: MembershipAction
     member: RaftPeer
 
 
 @frozen
 class Leadership:
-    """The leader, as this member knows it."""
+    """A member's view of the current term and its leader."""
 
     term: int
     leader: RaftId | None
     is_leader: bool
-    """This member leads and has applied everything of earlier terms, so leader-only work may begin."""
+    """True if this member is the leader and has applied all entries from earlier terms, so leader-only work may start."""
     leader_node: NodeId = NodeId("")
     leader_address: str = ""
     removed: bool = False
-    """This member's removal is committed. It no longer takes part; its manager has to stop and erase the log."""
+    """True if this member's removal is committed. It no longer participates, and its manager must stop and erase the log."""
 
 
 @frozen
 class WatchLeadership(Subscribe[Leadership]):
-    """Stream the present leadership, then each change. Only the latest matters."""
+    """A subscription to the current leadership state and every change to it. Only the latest item matters."""
 
 
 @frozen
 class RaftStatusView:
-    """The member's own state, and what it knows of the others. Only a leader knows their match indexes."""
+    """The status of a Raft member and what it knows about the others. Only the leader knows their match indexes."""
 
     raft_id: RaftId
     role: str
@@ -99,46 +104,49 @@ class RaftStatusView:
     last_index: int = 0
     members: tuple[MemberView, ...] = ()
     problem: str = ""
-    """Why this member acknowledges nothing at the moment (its disk is full), in words; empty when it works."""
+    """The reason why this member is not acknowledging entries, such as a full disk. Empty if it is healthy."""
     given_up: tuple[str, ...] = ()
-    """After a forced new cluster: node IDs of the members whose logs could not be read."""
+    """After a forced new cluster, the node IDs of the dropped members whose logs could not be read."""
     pending_change: bool = False
-    """A membership change is not committed yet, or the leader is too new to begin one."""
+    """True if a membership change is not yet committed, or the leader was elected too recently to start one."""
     last_term: int = 0
     is_silent: bool = False
-    """The member may have lost votes or acknowledgements, and takes no part until `TakePart`."""
+    """True if the member may have lost votes or acknowledgments, and does not participate until it receives
+    `FinishRecovery`.
+    """
     has_lost: bool = False
-    """The member's log certainly lacks entries that it had acknowledged."""
+    """True if the member's log is known to be missing entries that it had acknowledged."""
 
 
 @frozen
-class TakePart(Message):
-    """Let a silent member take part again."""
+class FinishRecovery(Message):
+    """A message that lets a recovering member participate again."""
 
-    back: Return
+    back: RecoveryConditions
 
 
 @frozen
 class GetRaftStatus(Request[RaftStatusView]):
-    """Get the member's present status."""
+    """A request for the member's current status."""
 
 
 @frozen
-class SetCompaction(Message):
-    """The cluster's settings for the log. The store sends them whenever they change."""
+class SetCompactionSettings(Message):
+    """The cluster's snapshot and compaction settings. The store sends them whenever they change."""
 
     snapshot_interval: int
-    """Applied entries between snapshots; 0 disables periodic snapshots."""
+    """The number of applied entries between snapshots. 0 disables periodic snapshots."""
     kept_entries: int
-    """Entries kept after a snapshot for slow followers."""
+    """The number of entries to keep after a snapshot, for slow followers."""
 
 
-# --- told to the store ---------------------------------------------------------------------------------------------
+# --- messages to and from the store --------------------------------------------------------------------------------
 @frozen
 class AttachStore(Message):
-    """An empty store is ready: send it the newest snapshot, if there is one, then every committed entry after it.
+    """A message that attaches an empty store. The member sends it the latest snapshot, if any, and then every later
+    committed entry.
 
-    A restarted store attaches again and starts from the beginning.
+    A restarted store attaches again and starts from scratch.
     """
 
     store: Ref
@@ -146,7 +154,7 @@ class AttachStore(Message):
 
 @frozen
 class AppliedEntry:
-    """A committed entry that the store has to apply."""
+    """A committed entry for the store to apply."""
 
     index: int
     term: int
@@ -155,11 +163,11 @@ class AppliedEntry:
 
 @frozen
 class ApplyEntries(Message):
-    """Committed entries in order of their index, each exactly once. Raft's own entries are left out.
+    """A batch of committed entries in index order, each delivered exactly once. Raft's internal entries are omitted.
 
-    `through` is the index up to which everything has been passed on, including entries left out (0: that of the last
-    entry). `after` is the index up to which everything was passed on before. A store that has applied less is a new
-    one, and the message was meant for its predecessor.
+    `through` is the last index that the batch covers, including omitted entries (0 means the index of the last entry).
+    `after` is the last index covered by earlier batches. A store that has applied less than `after` has been restarted,
+    and the message was meant for its predecessor.
     """
 
     entries: tuple[AppliedEntry, ...]
@@ -169,8 +177,9 @@ class ApplyEntries(Message):
 
 @frozen
 class InstallSnapshot(Message):
-    """Replace the whole state by this snapshot as of `index`. `chunks` are those that `TakeSnapshot` returned, in
-    order."""
+    """A message that replaces the store's entire state with the snapshot at `index`. `chunks` are those returned by
+    `TakeSnapshot`, in order.
+    """
 
     index: int
     term: int
@@ -179,7 +188,7 @@ class InstallSnapshot(Message):
 
 @frozen
 class SnapshotTaken:
-    """The store's state as of `index`."""
+    """The store's encoded state as of `index`."""
 
     index: int
     chunks: tuple[bytes, ...] = field(repr=False)
@@ -187,12 +196,13 @@ class SnapshotTaken:
 
 @frozen
 class TakeSnapshot(Request[SnapshotTaken]):
-    """Encode the store's present state. The member asks for it, from a job, when its log has grown long enough."""
+    """A request to encode the store's current state. The member sends it from a job when its log has grown long enough."""
 
 
 @frozen
 class CheckDemotion(Request[None]):
-    """Check whether a manager may be demoted. NOT_FOUND: it is not a member. PRECONDITION: the others would lose their
-    quorum."""
+    """A request to check whether a manager can be demoted. Fails with NOT_FOUND if it is not a member, or with
+    PRECONDITION if the others would lose quorum.
+    """
 
     node_id: NodeId

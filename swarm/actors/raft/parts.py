@@ -1,7 +1,7 @@
-"""The parts around one member's core, and what they do in each turn of the actor `raft`.
+"""Wires up the components around a member's Raft core and drives them in each turn of the `raft` actor.
 
-A turn has three steps: the clock catches up, the message steps the core, and `carry` passes what is ready to the peers,
-the disk and the store. Votes and acknowledgements wait for the disk, and leave in `written`.
+A turn has three steps: the clock catches up, the message is applied to the core, and `process_ready` passes the output
+to the peers, the disk and the store. Votes and acknowledgments wait for the disk and are sent from `on_written`.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from attrs import frozen
 
 from swarm.actors.meters import Meters
 from swarm.actors.raft.clients import RaftClients
-from swarm.actors.raft.leadership import LeadershipNews
-from swarm.actors.raft.log.disk import RaftDisk
+from swarm.actors.raft.leadership import LeadershipPublisher
+from swarm.actors.raft.log.disk import RaftLogWriter
 from swarm.actors.raft.log.feed import StoreFeed
-from swarm.actors.raft.log.gap import RaftGap
-from swarm.actors.raft.log.snapshots import Snapshots
+from swarm.actors.raft.log.gap import RaftLogGapTracker
+from swarm.actors.raft.log.snapshots import RaftSnapshotter
 from swarm.actors.raft.peers import RaftPeers
 from swarm.actors.raft.pump import RaftPump
-from swarm.actors.raft.start import Begun
-from swarm.actors.raft.ticks import RaftTime
+from swarm.actors.raft.start import InitialRaftState
+from swarm.actors.raft.ticks import RaftTicker
 from swarm.model.ids import RaftId
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.raft.core import Raft
@@ -37,154 +37,173 @@ from swarm.runtime.step import step
 
 log = logging.getLogger(__name__)
 
-TICK_S = 0.05
-"""With `raft.config`, a silent leader is doubted after 1.2 to 2.35 s. A lost link is acted on at once."""
-DISK_HANGS_S = 5.0
-"""A write takes milliseconds, or a second on a busy disk. One that takes longer than this may never end."""
-CHECK_S = 0.3
-"""Seconds between checks on reads that wait for their index, and on a disk that hangs."""
+TICK_INTERVAL_S = 0.05
+"""The length of a Raft tick in seconds. With the defaults in `raft.config`, the election timeout is 1.2 to 2.35 s. A
+lost link is acted on immediately.
+"""
+DISK_STALL_TIMEOUT_S = 5.0
+"""Seconds after which a write is considered hung. A write normally takes milliseconds, or a second on a busy disk."""
+PENDING_CHECK_INTERVAL_S = 0.3
+"""Seconds between checks for pending reads and for a hung disk."""
 
 
 @frozen
 class Tick(Message):
-    """Advance the core's clock."""
+    """A message that advances the Raft core's clock."""
 
 
 @frozen
-class Written(Message):
-    """This batch is durable."""
+class LogBatchWritten(Message):
+    """A notification that a batch of Readys is durable."""
 
     batch: tuple[Ready, ...]
 
 
 @frozen
-class WriteRefused(Message):
-    """The disk refuses writes at the moment."""
+class LogWriteFailed(Message):
+    """A notification that writes to the disk are currently failing."""
 
     text: str
 
 
-class MemberParts:
-    """What `actor` has around its core `raft`. The actor has to hand each `Tick`, `Written` and `WriteRefused` on."""
+class RaftDriver:
+    """The components that connect the Raft core to the outside world. `actor` must forward each `Tick`, `LogBatchWritten` and
+    `LogWriteFailed` to this object.
+    """
 
     def __init__(
-        self, actor: Actor, raft: Raft, me: RaftId, peers: RaftPeers, log_store: LogStore, begun: Begun, meters: Meters
+        self,
+        actor: Actor,
+        raft: Raft,
+        local_raft_id: RaftId,
+        peers: RaftPeers,
+        log_store: LogStore,
+        initial_state: InitialRaftState,
+        meters: Meters,
     ) -> None:
         self._actor = actor
         self._raft = raft
         self.peers = peers
-        self.disk = RaftDisk(
-            log_store, self._offer_written, self._tell_written, self._tell_refused, meters.flush.observe
+        self.disk = RaftLogWriter(
+            log_store,
+            self._try_notify_batch_written,
+            self._notify_batch_written,
+            self._notify_write_failed,
+            meters.flush.observe,
         )
-        self.clients = RaftClients(raft, me)
-        self.feed = StoreFeed(raft, log_store, actor, self.clients.proposals, begun.snapshot)
-        self.news = LeadershipNews(raft, me, self.feed)
-        self.snapshots = Snapshots(raft, log_store, actor, self.feed)
-        self.gap = RaftGap(raft, log_store, actor, begun.recovered)
-        self._time = RaftTime(raft, TICK_S, self._offer_tick)
-        self.pump = RaftPump(raft, self.disk, actor, self.carry)
+        self.clients = RaftClients(raft, local_raft_id)
+        self.feed = StoreFeed(raft, log_store, actor, self.clients.proposals, initial_state.snapshot)
+        self.news = LeadershipPublisher(raft, local_raft_id, self.feed)
+        self.snapshots = RaftSnapshotter(raft, log_store, actor, self.feed)
+        self.gap = RaftLogGapTracker(raft, log_store, actor, initial_state.recovered)
+        self._ticker = RaftTicker(raft, TICK_INTERVAL_S, self._try_send_tick)
+        self.pump = RaftPump(raft, self.disk, actor, self.process_ready)
         self.problem = ""
-        """Why nothing can be written; empty while the disk works."""
+        """The reason why writes are failing, or an empty string while the disk is healthy."""
 
     def start(self) -> None:
-        """Start the jobs, and carry away what the core has ready from the beginning."""
+        """Start the background jobs and process the core's initial output."""
         self._actor.job(self.disk.run, name="disk")
-        self._actor.job(self._time.run, name="time")
+        self._actor.job(self._ticker.run, name="time")
         self._actor.job(self.pump.run, name="gather")
         self.pump()
 
     @contextmanager
-    def turn(self) -> Iterator[None]:
-        """Step the core: it first learns what time it is, and what it then has ready is carried away."""
-        self._time.catch_up()
+    def drive_core(self) -> Iterator[None]:
+        """Wrap a call into the Raft core: deliver the elapsed ticks before it, and process the core's output after it."""
+        self._ticker.catch_up()
         yield
         self.pump()
 
-    # --- what the core has ready -----------------------------------------------------------------------------------
-    def carry(self) -> None:
-        """Pass what the core has ready to the peers, the disk and the store, and plan the next tick."""
+    # --- core output -----------------------------------------------------------------------------------------------
+    def process_ready(self) -> None:
+        """Pass the core's ready output to the peers, the disk and the store, and schedule the next tick."""
         raft = self._raft
-        self.clients.settle_handovers()
+        self.clients.complete_transfers()
         while (ready := raft.ready()) is not None:
-            self.peers.follow(raft.membership)
+            self.peers.sync_membership(raft.membership)
             self._send(ready.messages)
-            if ready.waits:
+            if ready.waits_for_disk:
+                # A Ready with nothing to write must still queue behind earlier writes.
                 if ready.must_write or not self.disk.is_idle:
-                    self.disk.take(ready)
+                    self.disk.submit(ready)
                 else:
-                    self._persisted(ready)
+                    self._on_persisted(ready)
             if ready.committed:
-                self.feed.give(ready.committed)
-            self.clients.answer_reads(ready)
-            self.snapshots.want(ready.chunks_wanted)
+                self.feed.send_committed(ready.committed)
+            self.clients.complete_reads(ready)
+            self.snapshots.serve_chunks(ready.chunks_wanted)
         self.snapshots.check()
         self.gap.check()
         if self.news.publish():
-            self.clients.leadership_lost()
-        self._time.plan(check_in_s=self._check_in_s())
+            self.clients.on_leadership_lost()
+        self._ticker.schedule_wakeup(check_in_s=self._compute_check_delay_s())
 
-    def _check_in_s(self) -> float:
-        """Seconds that this member may sleep before it has to check on its own requests and its disk."""
-        if self.clients.are_waiting:
-            return CHECK_S
-        return inf if self.disk.is_idle else max(DISK_HANGS_S - self.disk.writes_for_s, CHECK_S)
+    def _compute_check_delay_s(self) -> float:
+        """Return how many seconds this member may sleep before it must check its pending requests and its disk."""
+        if self.clients.needs_tick:
+            return PENDING_CHECK_INTERVAL_S
+        return (
+            inf
+            if self.disk.is_idle
+            else max(DISK_STALL_TIMEOUT_S - self.disk.write_elapsed_s, PENDING_CHECK_INTERVAL_S)
+        )
 
     def _send(self, messages: tuple[RaftMessage, ...]) -> None:
         for raft_id in self.peers.send(messages) if messages else ():
             self._raft.report_unreachable(raft_id)
 
-    def _persisted(self, ready: Ready) -> None:
-        self._raft.persisted(ready)
+    def _on_persisted(self, ready: Ready) -> None:
+        self._raft.mark_persisted(ready)
         self._send(ready.messages_after)
         if ready.snapshot is not None:
             self.feed.install(ready.snapshot)
-            self.snapshots.replaced_by(ready.snapshot)
+            self.snapshots.on_installed(ready.snapshot)
 
-    # --- the clock and the disk ------------------------------------------------------------------------------------
+    # --- clock and disk --------------------------------------------------------------------------------------------
     def tick(self) -> None:
-        """Check on requests that wait, and on a write that hangs."""
+        """Check for overdue requests and for a hung write."""
         self.clients.tick()
-        if self.disk.writes_for_s >= DISK_HANGS_S:
-            self.cannot_write(f"a write to the disk has not ended for {DISK_HANGS_S:g} s")
+        if self.disk.write_elapsed_s >= DISK_STALL_TIMEOUT_S:
+            self.on_write_failure(f"a write to the disk has not completed after {DISK_STALL_TIMEOUT_S:g} s")
 
-    def written(self, batch: tuple[Ready, ...]) -> None:
-        """Send what waited for this batch to be durable."""
+    def on_written(self, batch: tuple[Ready, ...]) -> None:
+        """Process a batch that has become durable, and send the messages that were waiting for it."""
         if self.problem:
-            log.warning("the disk takes writes again")
+            log.warning("the disk is accepting writes again")
             self.problem = ""
         for ready in batch:
-            self._persisted(ready)
-        self.disk.settled(len(batch))
+            self._on_persisted(ready)
+        self.disk.mark_processed(len(batch))
 
-    def cannot_write(self, why: str) -> None:
-        """Note why nothing can be written. A leader hands over, which needs no write of its own; until the disk works,
-        nothing is acknowledged.
+    def on_write_failure(self, reason: str) -> None:
+        """Record that writes are failing. Nothing is acknowledged until the disk recovers.
 
-        A member that does not lead fails its open proposals: its log does not grow, so it cannot learn whether they
-        were committed.
+        A leader transfers leadership, which does not require it to write. Any other member fails its pending proposals,
+        because its log cannot grow and so it cannot learn whether they were committed.
         """
         if not self.problem:
-            log.error("nothing can be written: %s; waiting for the disk", why)
-        self.problem = why
+            log.error("cannot write the Raft log: %s; waiting for the disk", reason)
+        self.problem = reason
         if not self._raft.is_leader:
-            self.clients.proposals.give_up()
+            self.clients.proposals.fail_as_unknown()
         if self._raft.is_leader and not self._raft.transfer_target:
             with suppress(RaftError):
-                self._raft.transfer(None)
+                self._raft.transfer_leadership(None)
 
-    def _offer_tick(self) -> bool:
+    def _try_send_tick(self) -> bool:
         with step():
             return self._actor.ref.offer(Tick())
 
-    def _offer_written(self, batch: tuple[Ready, ...]) -> bool:
-        return self._actor.ref.offer(Written(batch))
+    def _try_notify_batch_written(self, batch: tuple[Ready, ...]) -> bool:
+        return self._actor.ref.offer(LogBatchWritten(batch))
 
-    async def _tell_written(self, batch: tuple[Ready, ...]) -> None:
+    async def _notify_batch_written(self, batch: tuple[Ready, ...]) -> None:
         try:
-            await self._actor.tell_self(Written(batch))
+            await self._actor.tell_self(LogBatchWritten(batch))
         except SwarmError:
-            # This member is stopping and no longer takes messages. Its stop waits only for the disk.
-            self.disk.settled(len(batch))
+            # This member is stopping and no longer accepts messages. Its shutdown is waiting only for the disk.
+            self.disk.mark_processed(len(batch))
 
-    async def _tell_refused(self, text: str) -> None:
-        await self._actor.tell_self(WriteRefused(text))
+    async def _notify_write_failed(self, text: str) -> None:
+        await self._actor.tell_self(LogWriteFailed(text))

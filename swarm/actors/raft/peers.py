@@ -1,7 +1,7 @@
-"""A member's links to the other members: keeps them up, redials, and sends messages in one batch per peer.
+"""Maintains a Raft member's links to its peers, reconnecting as needed, and sends messages in one batch per peer.
 
-Each member dials every other one at its address in the membership, and sends over the link that it dialled. The end of
-a link is reported at once, since the peer may have been the leader.
+Each member dials every other member at its address in the membership and sends over the link that it dialed. A closed
+link is reported immediately, because the peer may have been the leader.
 """
 
 from __future__ import annotations
@@ -25,22 +25,23 @@ from swarm.runtime.ref import Ref
 from swarm.wire.messages.raft import RaftBulk, RaftMessages, RaftPeer
 from swarm.wire.registry import Lane
 
-DIAL_S = 3.0
-"""Seconds for one attempt. A host that is down does not answer at all."""
-REDIAL_S = 0.05
-REDIAL_S_MAX = 1.0
-"""Longest pause in seconds between attempts, so that a manager that is back is reached soon."""
-FAREWELL_S = 5.0
-"""Seconds that the link to a removed member stays open, so that the member learns of its removal."""
-STRANGERS_MAX = 64
-"""Most senders outside the membership whose address is remembered. They are members that this one has not heard of
-yet."""
-CHUNK_RETRY_S = 0.02
-"""Seconds to wait when the bulk lane is full."""
+DIAL_TIMEOUT_S = 3.0
+"""The timeout in seconds for one connection attempt. A host that is down does not respond at all."""
+REDIAL_DELAY_S = 0.05
+REDIAL_DELAY_MAX_S = 1.0
+"""The maximum delay in seconds between connection attempts. It is short so that a returning manager is reached quickly."""
+REMOVED_LINK_LINGER_S = 5.0
+"""Seconds that the link to a removed member stays open, so that the member can learn of its removal."""
+UNKNOWN_PEERS_MAX = 64
+"""The maximum number of senders outside the known membership whose addresses are remembered. These are members that
+this one has not learned about yet.
+"""
+CHUNK_RETRY_DELAY_S = 0.02
+"""Seconds to wait before retrying when the bulk lane is full."""
 
 
 class PeerLink(Protocol):
-    """The part of `wire.link.Link` that a member uses."""
+    """The subset of `wire.link.Link` that a Raft member uses."""
 
     @property
     def peer(self) -> Peer:
@@ -48,29 +49,29 @@ class PeerLink(Protocol):
         ...
 
     def ref(self, to: str) -> Ref:
-        """An actor at the other end."""
+        """Return a ref to the named actor on the peer."""
         ...
 
     def connection(self, lane: Lane) -> object:
-        """The connection of a lane. Starts dialling when there is none yet."""
+        """Return the connection for a lane, dialing it if there is none yet."""
         ...
 
-    async def closed(self) -> str:
-        """Wait until the link has ended, and return the reason."""
+    async def wait_closed(self) -> str:
+        """Wait for the link to close, and return the reason."""
         ...
 
 
 class PeerLinks(Protocol):
-    """Opens links; `wire.routing.links.Links` is one implementation."""
+    """A source of links to other managers, such as `wire.routing.links.Links`."""
 
-    async def to(self, address: str, *, timeout_s: float) -> PeerLink:
-        """The link to the manager at `address`. `DialError` when it cannot be opened."""
+    async def get_or_dial(self, address: str, *, timeout_s: float) -> PeerLink:
+        """Return the link to the manager at `address`. Raise `DialError` if it cannot be opened."""
         ...
 
 
 @frozen
 class LinkUp(Message):
-    """A link to a member is open."""
+    """A notification that a link to a member has opened."""
 
     raft_id: RaftId
     ref: Ref
@@ -78,30 +79,30 @@ class LinkUp(Message):
 
 @frozen
 class LinkLost(Message):
-    """A link to a member is gone, or could not be opened."""
+    """A notification that a link to a member has closed or could not be opened."""
 
     raft_id: RaftId
     reason: str
 
 
 @define(eq=False)
-class _Peer:
+class _PeerConnection:
     member: RaftPeer
     scope: trio.CancelScope
     ref: Ref | None = None
-    """Where to send; None while there is no link."""
+    """The peer's Raft actor, or None while there is no link."""
     problem: str = "not connected yet"
     leaving: bool = False
     claimed: str = ""
-    """The address that the member itself claims, if it differs from that in the membership."""
+    """The address that the member reports for itself, if it differs from the one in the membership."""
 
 
-class Host(Protocol):
-    """The actor that owns the object."""
+class OwningActor(Protocol):
+    """The subset of an actor's interface that its helper objects use."""
 
     @property
     def ref(self) -> Ref:
-        """The reference to which jobs send their results."""
+        """The actor's ref, to which jobs send their results."""
         ...
 
     def job(self, function: Callable[..., Awaitable[object]], *args: Any, name: str = "") -> trio.CancelScope:
@@ -110,40 +111,40 @@ class Host(Protocol):
 
 
 class RaftPeers:
-    """The links of one member. Used only in the member's turns."""
+    """The peer links of one Raft member. Use it only from the member's turns."""
 
-    def __init__(self, me: RaftPeer, links: PeerLinks, host: Host, entropy: Entropy) -> None:
-        self._me = me
+    def __init__(self, local_member: RaftPeer, links: PeerLinks, host: OwningActor, entropy: Entropy) -> None:
+        self._local_member = local_member
         self._links = links
         self._host = host
         self._entropy = entropy
-        self._peers: dict[RaftId, _Peer] = {}
-        self._strangers: dict[RaftId, RaftPeer] = {}
+        self._peers: dict[RaftId, _PeerConnection] = {}
+        self._unknown_peers: dict[RaftId, RaftPeer] = {}
         self._membership: RaftMembership | None = None
 
-    # --- who is there ----------------------------------------------------------------------------------------------
-    def follow(self, membership: RaftMembership) -> None:
-        """Keep links to these members. Links to others end after `FAREWELL_S`."""
+    # --- peer tracking ---------------------------------------------------------------------------------------------
+    def sync_membership(self, membership: RaftMembership) -> None:
+        """Maintain links to the members in `membership`. Links to former members are closed after `REMOVED_LINK_LINGER_S`."""
         if membership is self._membership:
             return
         self._membership = membership
-        wanted = {RaftId(one.raft_id): one for one in membership.members if one.raft_id != self._me.raft_id}
+        wanted = {RaftId(one.raft_id): one for one in membership.members if one.raft_id != self._local_member.raft_id}
         for raft_id, one in wanted.items():
-            self._strangers.pop(raft_id, None)
+            self._unknown_peers.pop(raft_id, None)
             self._connect(RaftPeer(raft_id, NodeId(one.node_id), one.address, one.learner))
         for raft_id, peer in self._peers.items():
-            if raft_id not in wanted and raft_id not in self._strangers and not peer.leaving:
+            if raft_id not in wanted and raft_id not in self._unknown_peers and not peer.leaving:
                 peer.leaving = True
-                self._host.job(self._farewell, peer, name=f"farewell {raft_id:x}")
+                self._host.job(self._close_after_linger, peer, name=f"farewell {raft_id:x}")
 
-    def meet(self, member: RaftPeer) -> None:
-        """Note the address that a sender claims: a member that moved, or one that is not in the membership yet.
+    def learn_address(self, member: RaftPeer) -> None:
+        """Record the address that a sender reports. The sender may have moved, or may not be in the known membership yet.
 
-        `member.node_id` is taken from the sender's certificate and identifies the member, so its new address may be
-        tried at once.
+        `member.node_id` comes from the sender's certificate and authenticates the member, so the new address can be
+        tried immediately.
         """
         known = self._peers.get(member.raft_id)
-        if member.raft_id == self._me.raft_id or not member.address:
+        if member.raft_id == self._local_member.raft_id or not member.address:
             return
         if known is not None and known.member.address == member.address:
             return
@@ -151,11 +152,11 @@ class RaftPeers:
             if known is not None and known.member.node_id == member.node_id:
                 known.claimed = member.address
             return
-        if member.raft_id not in self._strangers and len(self._strangers) >= STRANGERS_MAX:
-            oldest = next(iter(self._strangers))
-            del self._strangers[oldest]
+        if member.raft_id not in self._unknown_peers and len(self._unknown_peers) >= UNKNOWN_PEERS_MAX:
+            oldest = next(iter(self._unknown_peers))
+            del self._unknown_peers[oldest]
             self._peers.pop(oldest).scope.cancel()
-        self._strangers[member.raft_id] = member
+        self._unknown_peers[member.raft_id] = member
         self._connect(member)
 
     def _connect(self, member: RaftPeer) -> None:
@@ -166,67 +167,70 @@ class RaftPeers:
                 known.member = member
                 return
             known.scope.cancel()
-        peer = self._peers[member.raft_id] = _Peer(member, trio.CancelScope())
-        peer.scope = self._host.job(self._keep, peer, name=f"link {member.raft_id:x}")
+        peer = self._peers[member.raft_id] = _PeerConnection(member, trio.CancelScope())
+        peer.scope = self._host.job(self._maintain_link, peer, name=f"link {member.raft_id:x}")
 
-    async def _farewell(self, peer: _Peer) -> None:
-        await trio.sleep(FAREWELL_S)
+    async def _close_after_linger(self, peer: _PeerConnection) -> None:
+        await trio.sleep(REMOVED_LINK_LINGER_S)
         raft_id = peer.member.raft_id
+        # The peer may have been added back or replaced during the wait.
         if peer.leaving and self._peers.get(raft_id) is peer:
             del self._peers[raft_id]
             peer.scope.cancel()
 
-    async def _keep(self, peer: _Peer) -> None:
-        """The job of one link: dial, wait for its end, dial again. Alternates between the address in the membership and
-        the claimed one."""
-        backoff, turn = Backoff(REDIAL_S, REDIAL_S_MAX), False
+    async def _maintain_link(self, peer: _PeerConnection) -> None:
+        """Keep one link connected: dial, wait for it to close, and redial with backoff. Alternate between the address
+        in the membership and the one that the peer reports.
+        """
+        backoff, turn = Backoff(REDIAL_DELAY_S, REDIAL_DELAY_MAX_S), False
         while True:
             member, turn = peer.member, not turn
             address = peer.claimed if peer.claimed and not turn else member.address
             try:
-                link = await self._links.to(address, timeout_s=DIAL_S)
+                link = await self._links.get_or_dial(address, timeout_s=DIAL_TIMEOUT_S)
             except DialError as error:
                 reason = str(error)
             else:
-                reason = _wrong_node(member, address, link) or _prepared(link)
+                reason = _describe_node_mismatch(member, address, link) or _preconnect_calls_lane(link)
                 if not reason:
                     backoff.reset()
                     await self._host.ref.tell(LinkUp(member.raft_id, link.ref("raft")))
-                    reason = await link.closed()
+                    reason = await link.wait_closed()
             await self._host.ref.tell(LinkLost(member.raft_id, reason))
             delay_s = backoff.next_delay_s()
             await trio.sleep(self._entropy.uniform(delay_s / 2, delay_s))
 
-    def link_up(self, message: LinkUp) -> None:
+    def on_link_up(self, message: LinkUp) -> None:
         peer = self._peers.get(message.raft_id)
         if peer is not None:
             peer.ref, peer.problem = message.ref, ""
 
-    def link_lost(self, message: LinkLost) -> bool:
-        """Note that the link is gone; True if it had been open. A sender outside the membership is forgotten until it
-        sends its address again."""
+    def on_link_lost(self, message: LinkLost) -> bool:
+        """Record that a link is down, and return True if it had been open. A sender outside the membership is forgotten
+        until it reports its address again.
+        """
         peer = self._peers.get(message.raft_id)
         if peer is None:
             return False
         was_up = peer.ref is not None
         peer.ref, peer.problem = None, message.reason
-        if self._strangers.pop(message.raft_id, None) is not None:
+        if self._unknown_peers.pop(message.raft_id, None) is not None:
             self._peers.pop(message.raft_id).scope.cancel()
         return was_up
 
     def is_reachable(self, raft_id: RaftId) -> bool:
-        """Whether there is an open link to the member."""
+        """Return True if there is an open link to the member."""
         peer = self._peers.get(raft_id)
         return peer is not None and peer.ref is not None
 
-    def problem(self, raft_id: RaftId) -> str:
-        """Why there is no link; empty when there is one."""
+    def get_link_error(self, raft_id: RaftId) -> str:
+        """Return the reason why there is no link to the member, or an empty string if there is one."""
         peer = self._peers.get(raft_id)
         return "no such member" if peer is None else peer.problem
 
     # --- sending ---------------------------------------------------------------------------------------------------
     def send(self, messages: Iterable[RaftMessage]) -> list[RaftId]:
-        """Send the messages, one batch per peer. Returns the members that could not take theirs."""
+        """Send the messages in one batch per peer. Return the members whose batch could not be sent."""
         batches: dict[RaftId, list[bytes]] = {}
         for message in messages:
             if isinstance(message, SnapshotChunk):
@@ -236,32 +240,33 @@ class RaftPeers:
         missed = []
         for raft_id, payload in batches.items():
             peer = self._peers.get(raft_id)
-            batch = RaftMessages(raft_id, tuple(payload), self._me.raft_id, self._me.address)
+            batch = RaftMessages(raft_id, tuple(payload), self._local_member.raft_id, self._local_member.address)
             if peer is None or peer.ref is None or not peer.ref.offer(batch):
                 missed.append(raft_id)
         return missed
 
     async def _send_chunk(self, message: SnapshotChunk) -> None:
-        """Send a snapshot chunk, waiting for room on its lane. The leader limits how many are under way."""
+        """Send a snapshot chunk, waiting for space on the bulk lane. The leader limits how many chunks are in flight."""
         raft_id = RaftId(message.to)
-        bulk = RaftBulk(raft_id, (encode(message),), self._me.raft_id, self._me.address)
+        bulk = RaftBulk(raft_id, (encode(message),), self._local_member.raft_id, self._local_member.address)
         while (peer := self._peers.get(raft_id)) is not None and peer.ref is not None:
             if peer.ref.offer(bulk):
                 return
-            await trio.sleep(CHUNK_RETRY_S)
+            await trio.sleep(CHUNK_RETRY_DELAY_S)
 
 
-def _prepared(link: PeerLink) -> str:
-    """Open the connection that forwarded calls will need if this peer leads next. Returns why not when the link has
-    ended."""
+def _preconnect_calls_lane(link: PeerLink) -> str:
+    """Open the connection that forwarded calls will need if this peer becomes the leader. Return an error message if
+    the link has already closed, or an empty string.
+    """
     try:
         link.connection(Lane.CALLS)
-    except SwarmError as error:  # a process that was suspended may find that its new link is already gone
+    except SwarmError as error:  # A process that was suspended may find that its new link has already closed.
         return error.text
     return ""
 
 
-def _wrong_node(member: RaftPeer, address: str, link: PeerLink) -> str:
+def _describe_node_mismatch(member: RaftPeer, address: str, link: PeerLink) -> str:
     if member.node_id and link.peer.node_id != member.node_id:
-        return f"node {link.peer.node_id} answers at {address}, not {member.node_id}"
+        return f"expected node {member.node_id} at {address}, but found node {link.peer.node_id}"
     return ""

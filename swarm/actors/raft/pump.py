@@ -1,5 +1,6 @@
-"""Decides when a member carries away what its core has ready: in batches, and without delay when there is only one thing
-to do."""
+"""Decides when a member processes its core's ready output: in batches under load, and immediately when there is only
+one thing to do.
+"""
 
 from __future__ import annotations
 
@@ -8,55 +9,56 @@ from collections.abc import Callable
 import trio
 from attrs import frozen
 
-from swarm.actors.raft.log.disk import RaftDisk
+from swarm.actors.raft.log.disk import RaftLogWriter
 from swarm.raft.core import Raft
 from swarm.runtime.actor import Actor
 from swarm.runtime.message import Message
 
 
 @frozen
-class TakeReady(Message):
-    """Carry away what the core has ready."""
+class ProcessRaftReady(Message):
+    """A message that tells the member to process its core's ready output."""
 
 
 class RaftPump:
-    """Calls `carry` once for one or many turns. `actor` has to hand each `TakeReady` to `take`, and to run `run` as a
-    job."""
+    """A scheduler that coalesces one or more turns into a single call to `process_ready`. `actor` must forward each
+    `ProcessRaftReady` to `flush` and must run `run` as a job.
+    """
 
-    def __init__(self, raft: Raft, disk: RaftDisk, actor: Actor, carry: Callable[[], None]) -> None:
+    def __init__(self, raft: Raft, disk: RaftLogWriter, actor: Actor, process_ready: Callable[[], None]) -> None:
         self._raft = raft
         self._disk = disk
         self._actor = actor
-        self._carry = carry
-        self._is_under_way = False
-        """A `TakeReady` is in the mailbox, or about to be."""
-        self._more = trio.Event()
-        """Set when a `TakeReady` is due that may wait for one pass of the event loop."""
+        self._process_ready = process_ready
+        self._is_scheduled = False
+        """True if a `ProcessRaftReady` is in the mailbox or about to be sent."""
+        self._flush_requested = trio.Event()
+        """An event that is set to request a `ProcessRaftReady` after one pass of the event loop."""
 
     def __call__(self) -> None:
-        """Carry away what is ready at the end of this turn. If more messages are queued, do it after those.
+        """Process the core's output at the end of this turn, or after any messages that are already queued.
 
-        While more work is under way, it happens one pass of the event loop later, so that messages that have arrived on
-        other links go along.
+        While other work is in flight, wait one pass of the event loop instead, so that messages from other links join
+        the batch.
         """
-        if self._is_under_way:
+        if self._is_scheduled:
             return
         if self._raft.uncommitted > 1 if self._raft.is_leader else not self._disk.is_idle:
-            self._is_under_way = True
-            self._more.set()
-        elif self._actor.has_mail() and self._actor.ref.offer(TakeReady()):
-            self._is_under_way = True
+            self._is_scheduled = True
+            self._flush_requested.set()
+        elif self._actor.has_mail() and self._actor.ref.offer(ProcessRaftReady()):
+            self._is_scheduled = True
         else:
-            self._carry()
+            self._process_ready()
 
-    def take(self) -> None:
-        """Carry away what is ready."""
-        self._is_under_way = False
-        self._carry()
+    def flush(self) -> None:
+        """Process the core's ready output now."""
+        self._is_scheduled = False
+        self._process_ready()
 
     async def run(self) -> None:
-        """The job that sends a `TakeReady` one pass of the event loop later."""
+        """Run the job that sends each requested `ProcessRaftReady` one pass of the event loop later."""
         while True:
-            await self._more.wait()
-            self._more = trio.Event()
-            await self._actor.tell_self(TakeReady())
+            await self._flush_requested.wait()
+            self._flush_requested = trio.Event()
+            await self._actor.tell_self(ProcessRaftReady())

@@ -1,7 +1,7 @@
-"""Decides how a member begins: with its own log, as the founder of a cluster, or by joining one.
+"""Decides how a Raft member starts: from its own log, by bootstrapping a cluster, or by joining one.
 
-A log on disk is continued. Without one the member founds a cluster, or waits for the leader's entries. A member that
-should have a log and has none is refused, so that a lost log never leads to a second cluster.
+If there is a log on disk, it is used. Otherwise the member bootstraps a cluster or waits for entries from the leader. A
+member that should have a log but does not refuses to start, so that a lost log never results in a second cluster.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ import logging
 import trio
 from attrs import evolve, field, frozen
 
-from swarm.actors.raft.log.disk import WRITE_RETRY_S
+from swarm.actors.raft.log.disk import WRITE_RETRY_DELAY_S
 from swarm.actors.raft.peers import PeerLinks
-from swarm.actors.raft.survivors import unseen
-from swarm.ports.storage.raft_log.store import LogBatch, LogStore, LogWriteFailed, Recovered
+from swarm.actors.raft.survivors import check_other_managers
+from swarm.ports.storage.raft_log.store import LogBatch, LogStore, LogWriteFailed, RecoveredLog
 from swarm.raft import messages as raft
-from swarm.raft.bootstrap import force_new_cluster, found_cluster
+from swarm.raft.bootstrap import bootstrap_cluster, force_new_cluster
 from swarm.raft.messages import RaftSnapshot
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.raft import RaftPeer
@@ -25,97 +25,113 @@ log = logging.getLogger(__name__)
 
 
 class LogMissing(SwarmError):
-    """The log that should exist is missing. Founding a new cluster instead would lose the old one."""
+    """The Raft log should exist but is missing. Bootstrapping a new cluster instead would lose the old one."""
 
     def __init__(self) -> None:
         super().__init__(
             ErrorCode.PRECONDITION,
-            "the Raft log of this manager is missing, and it will not start a new cluster in its place. If other "
-            "managers are running, "
-            "remove this node there with `swarm node rm --force` and join again; else restore a backup",
+            "the Raft log of this manager is missing, and the manager will not start a new cluster in its "
+            "place. If other managers are running, run `swarm node rm --force` on one of them to remove this "
+            "node, and join again; otherwise restore a backup",
         )
 
 
 @frozen
-class MemberStart:
-    """How this member begins. If there is a log on disk, it decides, and no other manager is contacted unless a new
-    cluster is forced."""
+class MemberStartOptions:
+    """The startup options of a Raft member. An existing log on disk takes precedence, and no other manager is contacted
+    unless a new cluster is forced.
+    """
 
     me: RaftPeer
     found: bool = False
-    """Without a log: found a new cluster. If this is False and `members` is empty, a log must exist."""
+    """Whether to bootstrap a new cluster if there is no log. If this is False and `members` is empty, a log must exist."""
     members: tuple[RaftPeer, ...] = ()
-    """Without a log: the members of the cluster that this one joins."""
+    """The members of the cluster to join if there is no log."""
     force_new_cluster: bool = False
-    """With a log: continue alone permanently, unless another manager holds a newer log or has a leader."""
+    """Whether to force a new single-member cluster from the existing log. This fails if another manager has a newer log
+    or a leader.
+    """
 
 
 @frozen
-class Begun:
-    """The state that the core starts with."""
+class InitialRaftState:
+    """The state with which the Raft core starts."""
 
-    recovered: Recovered
+    recovered: RecoveredLog
     given_up: tuple[str, ...] = ()
-    """Node IDs of the members that a forced new cluster leaves behind and whose logs could not be read."""
+    """The node IDs of the members that a forced new cluster dropped without being able to read their logs."""
     snapshot: RaftSnapshot | None = field(default=None, repr=False)
-    """The saved snapshot. It is read at the start, so that damage to it is reported then."""
+    """The saved snapshot. It is loaded at startup so that corruption is reported right away."""
 
 
-def entry_of(member: RaftPeer) -> raft.Member:
-    """The member in the form that the core stores."""
+def to_core_member(member: RaftPeer) -> raft.Member:
+    """Convert a `RaftPeer` to the core's `Member` type."""
     return raft.Member(member.raft_id, member.node_id, member.address)
 
 
-JOINED = raft.HardState(term=1)
-"""The first state in a joining member's log. So an empty log is known to be a lost one."""
+JOINED_HARD_STATE = raft.HardState(term=1)
+"""The hard state that a joining member writes first, so that an empty log always means a lost one."""
 
 
-async def begin(start: MemberStart, disk: LogStore, links: PeerLinks) -> Begun:
-    """Open the disk and begin. Raises `LogDamaged`, `LogMissing`, or PRECONDITION when no new cluster may be forced
-    here."""
+async def load_initial_state(start: MemberStartOptions, disk: LogStore, links: PeerLinks) -> InitialRaftState:
+    """Open the log store and return the member's initial state. Raises `LogDamaged`, `LogMissing`, or PRECONDITION if a
+    new cluster cannot be forced on this manager.
+    """
     recovered = await disk.open()
     if recovered.repaired:
-        log.warning("the Raft log: %s", recovered.repaired)
+        log.warning("repaired the Raft log: %s", recovered.repaired)
     if not recovered.is_empty:
         snapshot = await disk.load_snapshot()
-        begun = await _force(start, disk, recovered, links) if start.force_new_cluster else Begun(recovered)
+        begun = (
+            await _force_new_cluster_from_log(start, disk, recovered, links)
+            if start.force_new_cluster
+            else InitialRaftState(recovered)
+        )
         return evolve(begun, snapshot=snapshot)
     if start.found:
-        hard_state, entries = found_cluster([entry_of(start.me)])
+        hard_state, entries = bootstrap_cluster([to_core_member(start.me)])
         await disk.write(LogBatch(hard_state, None, tuple(entries)))
-        return Begun(Recovered(hard_state, entries=tuple(entries)))
+        return InitialRaftState(RecoveredLog(hard_state, entries=tuple(entries)))
     if not start.members:
         raise LogMissing
-    await _mark_joined(disk)
-    return Begun(Recovered(JOINED))
+    await _write_joined_hard_state(disk)
+    return InitialRaftState(RecoveredLog(JOINED_HARD_STATE))
 
 
-async def _mark_joined(disk: LogStore) -> None:
-    """Write the first state, retrying while the disk is full. A node that is being promoted keeps working as a
-    worker."""
+async def _write_joined_hard_state(disk: LogStore) -> None:
+    """Write the initial hard state, retrying while the disk is full. Meanwhile, a node that is being promoted keeps
+    running as a worker.
+    """
     while True:
         try:
-            await disk.write(LogBatch(JOINED, None, ()))
+            await disk.write(LogBatch(JOINED_HARD_STATE, None, ()))
             return
         except LogWriteFailed as error:
-            log.warning("joining the managers waits for the disk: %s", error.text)
-            await trio.sleep(WRITE_RETRY_S)
+            log.warning("waiting for the disk before joining the managers: %s", error.text)
+            await trio.sleep(WRITE_RETRY_DELAY_S)
 
 
-async def _force(start: MemberStart, disk: LogStore, recovered: Recovered, links: PeerLinks) -> Begun:
+async def _force_new_cluster_from_log(
+    start: MemberStartOptions, disk: LogStore, recovered: RecoveredLog, links: PeerLinks
+) -> InitialRaftState:
     if not recovered.entries and not recovered.snapshot.index:
         raise SwarmError(
             ErrorCode.PRECONDITION,
-            "this manager had only begun to join: its log does not hold enough to continue a cluster",
-            {"hint": "force the new cluster on another survivor, or restore a backup"},
+            "this manager had not finished joining, so its log is too incomplete to start a new cluster from",
+            {"hint": "force the new cluster on another surviving manager, or restore a backup"},
         )
-    forced = force_new_cluster(recovered.hard_state, recovered.snapshot, recovered.entries, entry_of(start.me))
+    forced = force_new_cluster(recovered.hard_state, recovered.snapshot, recovered.entries, to_core_member(start.me))
     last = recovered.entries[-1] if recovered.entries else recovered.snapshot
-    lost = await unseen(forced.lost, links, last.term, last.index)
+    lost = await check_other_managers(forced.lost, links, last.term, last.index)
     await disk.write(LogBatch(forced.hard_state, None, (forced.entry,)))
     if recovered.gap:
-        log.warning("continuing without what this manager's log has lost")
-        await disk.mended()
+        log.warning("continuing without the entries that this manager's log has lost")
+        await disk.clear_gap()
     given_up = tuple(member.node_id for member in lost)
-    log.warning("this manager continues alone; logs that could not be read: %s", ", ".join(given_up) or "none")
-    return Begun(Recovered(forced.hard_state, recovered.snapshot, (*recovered.entries, forced.entry)), given_up)
+    log.warning(
+        "this manager continues as the only member; managers whose logs could not be read: %s",
+        ", ".join(given_up) or "none",
+    )
+    return InitialRaftState(
+        RecoveredLog(forced.hard_state, recovered.snapshot, (*recovered.entries, forced.entry)), given_up
+    )

@@ -1,10 +1,10 @@
-"""The clock of one Raft member: tells the core about ticks when they matter.
+"""Drives a Raft member's logical clock, waking the member only for ticks that matter.
 
-A member sleeps until a tick can change something (`Raft.due_in`). Before it handles anything else, it passes on the
-ticks that have gone by, so that no timeout includes time from before it began. Waking costs a third of a millisecond.
-Most sleeps are extended before they end and then cost nothing.
+The member sleeps until a tick can have an effect (`Raft.ticks_until_due`). Before it handles any other input, it
+delivers the elapsed ticks, so that no timeout includes time from before it started. Waking costs a third of a
+millisecond. Most sleeps are extended before they expire and so cost nothing.
 
-Time that this process itself was stalled is not counted: it does not mean that others were silent.
+Time during which this process was stalled is not counted, because it does not mean that the peers were silent.
 """
 
 from __future__ import annotations
@@ -16,59 +16,65 @@ import trio
 
 from swarm.raft.core import Raft
 
-EARLY = 1e-3
-"""Fraction of a tick. A sleep that ends this much early counts as having reached the tick."""
+TICK_TOLERANCE_FRACTION = 1e-3
+"""The fraction of a tick by which a sleep may end early and still count as having reached the tick."""
 
 
-class RaftTime:
-    """`raft` counts ticks of `tick_s` seconds. `wake` makes the member call `catch_up` soon; it returns False when that
-    is impossible now."""
+class RaftTicker:
+    """The source of ticks for a Raft core, one every `tick_s` seconds. `wake` makes the member call `catch_up` soon,
+    and returns False if that is not possible right now.
+    """
 
     def __init__(self, raft: Raft, tick_s: float, wake: Callable[[], bool]) -> None:
         self._raft = raft
         self._tick_s = tick_s
         self._wake = wake
-        self._seen_at = trio.current_time()
-        """Time of the last tick that the core was told about."""
-        self._planned = 0
-        """Ticks from then to the next one that matters. That many at once are not a stall."""
-        self._due_at = self._seen_at + tick_s
+        self._last_tick_at = trio.current_time()
+        """The time of the last tick that was delivered to the core."""
+        self._planned_ticks = 0
+        """The number of ticks from the last delivered one to the next that matters. Up to this many at once are not
+        treated as a stall.
+        """
+        self._due_at = self._last_tick_at + tick_s
         self._check_at = inf
-        """When the member has to check on its own requests and its disk."""
+        """The time at which the member must check its pending requests and its disk."""
         self._sleep = trio.CancelScope()
 
     def catch_up(self) -> None:
-        """Pass on the ticks that have gone by. Called before anything that starts or ends a timeout of the core."""
+        """Deliver the elapsed ticks to the core. Call this before anything that starts or resets one of the core's
+        timeouts.
+        """
         now = trio.current_time()
-        ticks = int((now - self._seen_at) / self._tick_s + EARLY)
+        ticks = int((now - self._last_tick_at) / self._tick_s + TICK_TOLERANCE_FRACTION)
         if not ticks:
             return
-        most = max(self._raft.ticks_at_once, self._planned)
-        self._seen_at = self._seen_at + ticks * self._tick_s if ticks <= most else now
-        self._planned = 0
+        # More ticks than this mean that the process was stalled. The excess is dropped.
+        most = max(self._raft.tick_batch_max, self._planned_ticks)
+        self._last_tick_at = self._last_tick_at + ticks * self._tick_s if ticks <= most else now
+        self._planned_ticks = 0
         for _ in range(min(ticks, most)):
             self._raft.tick()
 
-    def plan(self, *, check_in_s: float = inf) -> None:
-        """Sleep until the core's next tick that matters, or for `check_in_s` at most if the member itself waits for
-        something.
+    def schedule_wakeup(self, *, check_in_s: float = inf) -> None:
+        """Schedule a wakeup for the core's next relevant tick, or after `check_in_s` if that is sooner.
 
-        Incoming messages postpone the core's ticks, but not this deadline.
+        Incoming messages postpone the core's ticks, but not the `check_in_s` deadline.
         """
-        self._planned = self._raft.due_in
+        self._planned_ticks = self._raft.ticks_until_due
         self._check_at = min(self._check_at, trio.current_time() + check_in_s) if check_in_s < inf else inf
-        self._due_at = min(self._seen_at + self._planned * self._tick_s, self._check_at)
+        self._due_at = min(self._last_tick_at + self._planned_ticks * self._tick_s, self._check_at)
+        # Only move the deadline earlier. A later one is picked up by `run` when the current sleep expires.
         if self._due_at < self._sleep.deadline:
             self._sleep.deadline = self._due_at
 
     async def run(self) -> None:
-        """The job that wakes the member."""
+        """Run the job that wakes the member when a tick or a check is due."""
         while True:
             with trio.CancelScope(deadline=self._due_at) as self._sleep:
                 await trio.sleep_forever()
             if trio.current_time() < self._due_at:
                 continue
             self._check_at = inf
-            self._due_at = inf  # until the member has caught up and planned again
+            self._due_at = inf  # No wakeup is due until the member has caught up and rescheduled.
             if not self._wake():
                 self._due_at = trio.current_time() + self._tick_s

@@ -1,8 +1,8 @@
-"""Requests that wait for a Raft member: proposals until they are passed to the store, reads until their index arrives.
+"""Tracks proposals until they are passed to the store, and reads until their index arrives.
 
-The entry at a proposal's index shows its outcome. If it has the proposal's term, the proposal was committed; if it has
-another term, the proposal never will be. Each request is answered once, and no later than a bounded time after
-leadership was lost.
+The committed entry at a proposal's index determines its outcome. If the entry has the proposal's term, the proposal was
+committed; otherwise it never will be. Each request gets exactly one reply, within a bounded time after leadership is
+lost.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from swarm.runtime.turn import Later
 
 
 @define
-class WaitingProposals:
-    """Waiting proposals, by the index at which they were appended.
+class PendingProposals:
+    """The pending proposals, keyed by the index at which they were appended.
 
-    `Any`: proposals are answered with their index, membership changes with None.
+    The reply type is `Any` because proposals get their index and membership changes get None.
     """
 
     _by_index: dict[Index, tuple[Term, Later[Any], bool]] = field(factory=dict)
@@ -39,17 +39,18 @@ class WaitingProposals:
         return len(self._by_index)
 
     def add(self, index: Index, term: Term, later: Later[Any], *, with_index: bool = True) -> None:
-        """Answer `later` once the entry at `index` is committed and has been passed to the store: with that index, or with
-        nothing for a membership change."""
+        """Register `later` for a reply once the entry at `index` is committed and passed to the store. The reply is the
+        index, or None if `with_index` is false.
+        """
         before = self._by_index.get(index)
         if before is not None:
-            # A leader's log holds everything that was committed. An entry of an earlier term that it lacks never will
-            # be.
-            before[1].fail(never_committed())
+            # A leader's log contains every committed entry, so an entry from an earlier term that it lacks will never
+            # commit.
+            before[1].fail(make_not_committed_error())
         self._by_index[index] = (term, later, with_index)
 
-    def settle(self, entries: Iterable[Entry]) -> None:
-        """Answer the proposals at these committed entries."""
+    def complete_committed(self, entries: Iterable[Entry]) -> None:
+        """Complete the proposals at the indexes of these committed entries."""
         by_index = self._by_index
         if not by_index:
             return
@@ -59,37 +60,37 @@ class WaitingProposals:
                 continue
             term, later, with_index = found
             if term != entry.term:
-                later.fail(never_committed())
+                later.fail(make_not_committed_error())
             else:
                 later.answer(entry.index if with_index else None)
 
-    def passed(self, through: Index) -> None:
-        """Fail the proposals up to this index: a snapshot replaced the entries, so their outcome is unknown."""
-        for index in [index for index in self._by_index if index <= through]:
-            self._by_index.pop(index)[1].fail(outcome_unknown())
+    def fail_through(self, last_index: Index) -> None:
+        """Fail the proposals up to `last_index`. A snapshot has replaced those entries, so their outcome is unknown."""
+        for index in [index for index in self._by_index if index <= last_index]:
+            self._by_index.pop(index)[1].fail(make_outcome_unknown_error())
 
-    def give_up(self, *, but: Term | None = None) -> None:
-        """Fail the proposals whose outcome is unknown, except those of the term `but`, which are still under way."""
-        for index in [index for index, (term, _, _) in self._by_index.items() if term != but]:
-            self._by_index.pop(index)[1].fail(outcome_unknown())
+    def fail_as_unknown(self, *, except_term: Term | None = None) -> None:
+        """Fail all proposals with an unknown outcome, except those from `except_term`, which are still in progress."""
+        for index in [index for index, (term, _, _) in self._by_index.items() if term != except_term]:
+            self._by_index.pop(index)[1].fail(make_outcome_unknown_error())
 
 
 @define
-class Read:
-    """A read that waits for its index."""
+class PendingRead:
+    """A read that is waiting for its read index."""
 
     later: Later[int]
     asked_at: float
-    """When the caller asked."""
+    """The time at which the caller made the request."""
     sent_at: float | None = None
-    """When the leader was asked; None while there is none to ask."""
+    """The time at which the request was sent to the leader, or None if it still has to be sent."""
 
 
 @define
-class WaitingReads:
-    """Waiting reads, by context number."""
+class PendingReads:
+    """The pending reads, keyed by context number."""
 
-    _waiting: dict[int, Read] = field(factory=dict)
+    _waiting: dict[int, PendingRead] = field(factory=dict)
     _next: int = 0
 
     def __len__(self) -> int:
@@ -99,7 +100,7 @@ class WaitingReads:
         """Add a read and return its context number."""
         self._next += 1
         context = self._next
-        self._waiting[context] = Read(later, now)
+        self._waiting[context] = PendingRead(later, now)
         later.on_cancel(lambda: self._waiting.pop(context, None))
         return context
 
@@ -108,18 +109,18 @@ class WaitingReads:
         if read is not None:
             read.later.answer(index)
 
-    def sent(self, context: int, now: float) -> None:
-        """Note that the leader was asked."""
+    def mark_sent(self, context: int, now: float) -> None:
+        """Record that the read was sent to the leader."""
         self._waiting[context].sent_at = now
 
-    def unsent(self, context: int) -> None:
-        """Note that the leader was lost, so that the read is sent again."""
+    def mark_unsent(self, context: int) -> None:
+        """Mark the read for resending, because its leader was lost."""
         read = self._waiting.get(context)
         if read is not None:
             read.sent_at = None
 
-    def items(self) -> Iterator[tuple[int, Read]]:
-        """All waiting reads, oldest first."""
+    def items(self) -> Iterator[tuple[int, PendingRead]]:
+        """Yield all pending reads as (context, read) pairs, oldest first."""
         yield from list(self._waiting.items())
 
     def fail(self, context: int, error: SwarmError) -> None:
@@ -128,37 +129,38 @@ class WaitingReads:
             read.later.fail(error)
 
 
-def outcome_unknown() -> SwarmError:
-    """Leadership was lost, and it is unknown whether the proposal was committed."""
+def make_outcome_unknown_error() -> SwarmError:
+    """Return the error for a proposal that may or may not have been committed when leadership was lost."""
     return SwarmError(
         ErrorCode.UNAVAILABLE,
-        "leadership was lost before the change was committed; it may still take effect: check before repeating it",
+        "leadership was lost before the change was committed; the change may still take effect: check before "
+        "repeating it",
     )
 
 
-def never_committed() -> SwarmError:
-    """Another term's entry took the proposal's place."""
+def make_not_committed_error() -> SwarmError:
+    """Return the error for a proposal that was overwritten by an entry from another term."""
     return SwarmError(
-        ErrorCode.UNAVAILABLE, "leadership was lost and the change was not committed; repeating it is safe"
+        ErrorCode.UNAVAILABLE, "leadership was lost and the change was not committed; it is safe to retry the change"
     )
 
 
-def no_leader() -> SwarmError:
-    """There has been no leader for some time."""
+def make_no_leader_error() -> SwarmError:
+    """Return the error for a request that timed out waiting for a leader."""
     return SwarmError(
         ErrorCode.UNAVAILABLE,
-        "no leader is known: too few managers reach each other; `swarm status` on each shows which ones are missing",
+        "no leader is known: too few managers can reach each other; `swarm status` on each manager shows which ones are missing",
     )
 
 
-def refusal(error: RaftError, leader_address: str) -> SwarmError:
-    """The core's error in the form that callers get."""
+def to_swarm_error(error: RaftError, leader_address: str) -> SwarmError:
+    """Convert an error from the Raft core to the `SwarmError` that callers receive."""
     text = str(error)
     if isinstance(error, NotLeader):
         details = {"leader": leader_address} if leader_address else {}
-        return SwarmError(ErrorCode.NOT_LEADER, f"this manager does not lead: {text}", details)
+        return SwarmError(ErrorCode.NOT_LEADER, f"this manager is not the leader: {text}", details)
     if isinstance(error, StaleTerm):
-        return SwarmError(ErrorCode.NOT_LEADER, f"refused, another term has begun: {text}")
+        return SwarmError(ErrorCode.NOT_LEADER, f"rejected because the term has changed: {text}")
     if isinstance(error, EntryTooLarge):
         return SwarmError(ErrorCode.INVALID, f"{text}; split the change")
     if isinstance(error, ChangePending | ChangeRefused | NoTransferTarget):

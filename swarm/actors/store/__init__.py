@@ -1,1 +1,1 @@
-"""The replicated state on each manager: applies committed entries, serves reads and watches."""
+"""Holds each manager's replica of the cluster state: applies committed entries and serves reads and watches."""

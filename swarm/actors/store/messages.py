@@ -1,6 +1,7 @@
-"""Requests to a manager's store actor, and what it sends to its watchers. Data only.
+"""Defines the requests to a manager's store actor and the messages that it sends to its watchers.
 
-`actors/store/store.py` answers them. They never leave the node, because they carry live views and whole objects.
+`actors/store/store.py` handles the requests. These messages never leave the node, because they carry live views and
+whole objects.
 """
 
 from __future__ import annotations
@@ -8,44 +9,47 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.audit import AuditedRequest
-from swarm.model.changes import Group, GroupResult, Kind
+from swarm.model.changes import Kind, Transaction, TransactionResult
 from swarm.model.events import Event
 from swarm.model.ids import Version
 from swarm.model.store.view import StoreView
-from swarm.runtime.context import find_answered_caller
+from swarm.runtime.context import find_current_caller
 from swarm.runtime.message import Message, Request, Subscribe
 
 
 def _find_audited_request() -> AuditedRequest | None:
-    caller = find_answered_caller()
+    caller = find_current_caller()
     return None if caller is None else caller.audit
 
 
 @frozen
-class ProposeChanges(Request[tuple[GroupResult, ...]]):
-    """Commit these groups. Answered once they are applied here, with one result per group, in order.
+class ProposeChanges(Request[tuple[TransactionResult, ...]]):
+    """A request to commit transactions. The reply has one result per transaction, in order, and is sent once they are
+    applied on this manager.
 
-    `term` protects against outdated authors: if it is not the leader's present term, everything is refused (None
-    accepts any term). NOT_LEADER: nothing was proposed. UNAVAILABLE: leadership was lost in the meantime and the
+    `term` fences off stale proposers: if it is not the leader's current term, the whole request is rejected (None
+    accepts any term). Fails with NOT_LEADER if nothing was proposed, or with UNAVAILABLE if leadership was lost and the
     outcome is unknown.
     """
 
-    groups: tuple[Group, ...]
+    groups: tuple[Transaction, ...]
     term: int | None = None
     audit: AuditedRequest | None = field(factory=_find_audited_request, eq=False, repr=False, kw_only=True)
-    """The request whose record the store appends to each group.
+    """The request whose audit record the store appends to each transaction.
 
-    It defaults to the request that the proposing job answers, so that no handler can commit a change and forget its record.
+    It defaults to the request that the proposing job is serving, so that no handler can commit a change without its
+    record.
     """
 
 
 @frozen
 class Committed(Message):
-    """One applied batch: the view after it, its events in order, and the Raft index of its last entry.
+    """A notification of one applied batch, with the resulting view, the events in order, and the Raft index of the last
+    entry.
 
-    The view is live: after the next `await` it may be newer, but never older. An actor that follows the store
-    (`Actor.subscribe`) gets these as messages. After a restart it may find some from an earlier watch in its mailbox,
-    before the one that opens its own.
+    The view is live: after the next `await` it may be newer, but never older. An actor that watches the store with
+    `Actor.subscribe` receives these as messages. After a restart, its mailbox may still hold some from an earlier
+    watch, ahead of the initial message of the new one.
     """
 
     view: StoreView
@@ -53,19 +57,19 @@ class Committed(Message):
     index: Version
 
     @property
-    def opens(self) -> bool:
-        """Whether this message opens a watch: it has no events, only the state as it is."""
+    def is_initial(self) -> bool:
+        """True if this is the first message of a watch, which carries the current state and no events."""
         return not self.events
 
 
 @frozen
 class WatchStore(Subscribe[Committed]):
-    """The store's present state (a `Committed` without events), then every applied batch that changed anything, without
-    a gap.
+    """A subscription to the store's current state (a `Committed` without events), followed by every applied batch that
+    changed something, with no gaps.
 
-    With `kinds`, only the batches that touched one of these tables, with all of their events. Fails with OVERRUN when
-    the watcher was slower than its window, or when a snapshot replaced the store. The watcher then subscribes again and
-    starts from the state that it gets.
+    `kinds` limits the stream to batches that touched one of those tables; each still includes all of its events. The
+    stream fails with OVERRUN if the watcher falls more than its window behind or a snapshot replaces the store. The
+    watcher should then resubscribe and resynchronize from the initial state.
     """
 
     kinds: frozenset[Kind] = frozenset(Kind)
@@ -73,7 +77,7 @@ class WatchStore(Subscribe[Committed]):
 
 @frozen
 class ReadBarrier(Request[StoreView]):
-    """A linearizable view: it contains everything that was committed before the request.
+    """A request for a linearizable view, which includes everything committed before the request.
 
-    UNAVAILABLE: no leader with a quorum answers.
+    Fails with UNAVAILABLE if no leader with a quorum responds.
     """

@@ -1,8 +1,8 @@
-"""Proposals under way: splits them into entries of bounded size, and matches committed entries with their proposals.
+"""Splits proposals into log entries of bounded size, and matches committed entries to their proposals.
 
-The groups of a proposal are independent of each other, so a large proposal may become several entries, in order. Each
-is encoded, stored and applied in bounded time. An entry begins with a number that only this run of this store uses. The
-member that proposed it finds the groups by that number and applies them without decoding.
+The transactions in a proposal are independent, so a large proposal can be split into several entries, in order. Each
+entry is encoded, stored and applied in bounded time. An entry starts with an ID that is unique to this incarnation of
+the store. The proposing member looks up the transactions by that ID and applies them without decoding.
 """
 
 from __future__ import annotations
@@ -11,55 +11,60 @@ from collections.abc import Callable, Sequence
 
 from attrs import define, field
 
-from swarm.model.changes import Group, GroupResult
+from swarm.model.changes import Transaction, TransactionResult
 from swarm.model.codec.changes import ENTRY_BYTES_MAX as ENTRY_BYTES_MAX
-from swarm.model.codec.changes import encode_groups
+from swarm.model.codec.changes import encode_transactions
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Later
 
-ENTRY_CHANGES = 250
-"""Changes in one entry. Encoding them takes half a millisecond and applying them 1 ms, however large the planner's batch
-is."""
-LIFE_BYTES = 8
-NUMBER_BYTES = LIFE_BYTES + 8
-"""Size of an entry's number: random bytes for this run of the store, then a counter."""
+ENTRY_CHANGES_MAX = 250
+"""The maximum number of changes in one entry, regardless of the size of the planner's batch. Encoding that many takes
+half a millisecond, and applying them takes 1 ms.
+"""
+INCARNATION_ID_BYTES = 8
+ENTRY_ID_BYTES = INCARNATION_ID_BYTES + 8
+"""The size of an entry ID, which consists of the store incarnation's random ID followed by a counter."""
 
-Results = tuple[GroupResult, ...]
+TransactionResults = tuple[TransactionResult, ...]
 
 
-class TooLarge(Exception):
-    """A single group does not fit into an entry."""
+class TransactionTooLarge(Exception):
+    """Raised when a single transaction does not fit in one entry."""
 
     def __init__(self, size_bytes: int) -> None:
-        super().__init__(f"{size_bytes} bytes")
+        super().__init__(f"a transaction of {size_bytes} bytes does not fit in one log entry")
         self.size_bytes = size_bytes
 
 
 @define(eq=False)
-class Proposal:
-    """One `ProposeChanges` until it is answered."""
+class PendingProposal:
+    """A `ProposeChanges` request that has not been replied to yet."""
 
-    groups: Sequence[Group]
+    groups: Sequence[Transaction]
     term: int | None
-    later: Later[Results]
+    later: Later[TransactionResults]
     sent: int = 0
-    """Number of groups that are already in entries."""
+    """The number of transactions that have already been put into entries."""
     entries: int = 0
-    """Number of entries sent."""
-    results: list[GroupResult] = field(factory=list)
-    on_applied: Callable[[Results], None] | None = None
-    """Called before the answer, even if the author has given up."""
+    """The number of entries that have been sent."""
+    results: list[TransactionResult] = field(factory=list)
+    on_applied: Callable[[TransactionResults], None] | None = None
+    """A callback that runs before the reply is sent, even if the proposer has canceled."""
 
-    def applied(self, results: Sequence[GroupResult]) -> None:
-        """Take the results of the next applied entry. Entries of one proposal are applied in order."""
+    def record_results(self, results: Sequence[TransactionResult]) -> None:
+        """Record the results of the next applied entry, and reply once all are in. A proposal's entries are applied in
+        order.
+        """
         self.results += results
         if len(self.results) == len(self.groups):
             if self.on_applied is not None:
                 self.on_applied(tuple(self.results))
             self.later.answer(tuple(self.results))
 
-    def failed(self, error: SwarmError) -> None:
-        """Fail the proposal: one of its entries will not, or may not, be applied. The rest is not sent."""
+    def fail(self, error: SwarmError) -> None:
+        """Fail the proposal because one of its entries will not, or may not, be applied. The remaining entries are not
+        sent.
+        """
         self.sent = len(self.groups)
         if self.entries > 1 or self.results:
             text = f"only a part of the change may have been committed: {error.text}"
@@ -67,51 +72,54 @@ class Proposal:
         self.later.fail(error)
 
 
-class Proposals:
-    """Entries that were proposed here and are not applied yet, by their number."""
+class ProposalTracker:
+    """The entries that this store has proposed but not yet applied, keyed by entry ID."""
 
-    def __init__(self, life: bytes) -> None:
-        self._life = life
+    def __init__(self, incarnation_id: bytes) -> None:
+        self._incarnation_id = incarnation_id
         self._count = 0
-        self._waiting: dict[bytes, tuple[Proposal, Sequence[Group]]] = {}
+        self._waiting: dict[bytes, tuple[PendingProposal, Sequence[Transaction]]] = {}
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def next_entry(self, proposal: Proposal) -> tuple[bytes, bytes]:
-        """The number and the bytes of the proposal's next entry. `TooLarge` when its first group does not fit into
-        one."""
-        groups, data = _cut(proposal.groups, proposal.sent)
+    def encode_next_entry(self, proposal: PendingProposal) -> tuple[bytes, bytes]:
+        """Return the ID and the bytes of the proposal's next entry. Raise `TransactionTooLarge` if the next transaction
+        does not fit in an entry.
+        """
+        groups, data = _encode_next_batch(proposal.groups, proposal.sent)
         self._count += 1
-        number = self._life + self._count.to_bytes(NUMBER_BYTES - LIFE_BYTES, "big")
+        number = self._incarnation_id + self._count.to_bytes(ENTRY_ID_BYTES - INCARNATION_ID_BYTES, "big")
         self._waiting[number] = (proposal, groups)
         proposal.sent += len(groups)
         proposal.entries += 1
         return number, number + data
 
-    def take(self, number: bytes) -> tuple[Proposal, Sequence[Group]] | None:
-        """The proposal and the groups of an entry that was committed or failed. None if another member proposed it, or
-        it was given up."""
-        return self._waiting.pop(number, None)
+    def pop_entry(self, entry_id: bytes) -> tuple[PendingProposal, Sequence[Transaction]] | None:
+        """Remove and return the proposal and transactions of an entry that was committed or failed. Return None if
+        another member proposed it or it was already failed.
+        """
+        return self._waiting.pop(entry_id, None)
 
-    def fail_all(self, error: Callable[[], SwarmError]) -> None:
-        """Fail all proposals, because their outcome will not become known."""
+    def fail_all(self, make_error: Callable[[], SwarmError]) -> None:
+        """Fail all pending proposals, because their outcome can no longer be determined."""
         waiting, self._waiting = self._waiting, {}
         for proposal, _ in waiting.values():
-            proposal.failed(error())
+            proposal.fail(make_error())
 
 
-def _cut(groups: Sequence[Group], start: int) -> tuple[Sequence[Group], bytes]:
-    """As many groups from `start` on as fit into one entry, and their bytes."""
+def _encode_next_batch(transactions: Sequence[Transaction], start: int) -> tuple[Sequence[Transaction], bytes]:
+    """Return as many transactions from `start` onward as fit in one entry, along with their encoding."""
     end, changes = start, 0
-    while end < len(groups) and (end == start or changes + len(groups[end]) <= ENTRY_CHANGES):
-        changes += len(groups[end])
+    while end < len(transactions) and (end == start or changes + len(transactions[end]) <= ENTRY_CHANGES_MAX):
+        changes += len(transactions[end])
         end += 1
     while True:
-        chosen = groups[start:end]
-        data = encode_groups(chosen)
+        chosen = transactions[start:end]
+        data = encode_transactions(chosen)
         if len(data) <= ENTRY_BYTES_MAX:
             return chosen, data
         if len(chosen) == 1:
-            raise TooLarge(len(data))
+            raise TransactionTooLarge(len(data))
+        # Too large. Retry with a prefix estimated to fill half of an entry.
         end = start + max(1, len(chosen) * ENTRY_BYTES_MAX // (2 * len(data)))

@@ -1,9 +1,11 @@
-"""Encodes the store's state as the chunks of a snapshot, and decodes it.
+"""Encodes the store's state as snapshot chunks and decodes it again.
 
-    format byte, then pieces: four bytes of length, then the bytes of `encode_objects`
+The encoded state is a format byte followed by segments. Each segment is a four-byte length followed by the output of
+`encode_objects`.
 
-The whole is cut into chunks of 64 KiB, regardless of pieces. Objects are ordered so that each can be inserted. Both
-directions work piece by piece and let the event loop run in between.
+This byte stream is split into 64 KiB chunks, regardless of segment boundaries. Objects are ordered so that they can be
+inserted one after another. Both encoding and decoding work one segment at a time and yield to the event loop in
+between.
 """
 
 from __future__ import annotations
@@ -14,28 +16,30 @@ import trio
 
 from swarm.model.audit import AuditPage
 from swarm.model.codec.changes import decode_objects, encode_objects
-from swarm.model.codec.plain import PlainError
+from swarm.model.codec.plain import CodecError
 from swarm.model.objects import ClusterFile, StoreObject
-from swarm.model.store.tables import Tables
+from swarm.model.store.tables import StoreTables
 from swarm.raft.config import SNAPSHOT_CHUNK_BYTES
 
-FORMAT = 1
-PIECE_OBJECTS = 500
-"""Objects in one piece, which takes a millisecond to encode or decode."""
-PIECE_BYTES = 1024 * 1024
-"""Bytes of secrets and configs after which a piece ends, whatever their number."""
-PAGE_WEIGHT = 8
-"""The weight of one byte of an audit page, chosen so that a snapshot chunk holds about 1,000 records."""
-_LENGTH_BYTES = 4
+SNAPSHOT_FORMAT_VERSION = 1
+SNAPSHOT_SEGMENT_OBJECTS_MAX = 500
+"""The maximum number of objects in one snapshot segment. A segment takes about a millisecond to encode or decode."""
+SNAPSHOT_SEGMENT_TARGET_BYTES = 1024 * 1024
+"""The amount of secret and config data at which a snapshot segment is ended, regardless of its object count."""
+AUDIT_PAGE_SIZE_MULTIPLIER = 8
+"""The factor by which an audit page's size is multiplied when it counts toward the size of a snapshot segment. It is
+chosen so that a segment holds about 1,000 audit records.
+"""
+_LENGTH_PREFIX_BYTES = 4
 
 
-async def chunks_of(objects: Sequence[StoreObject]) -> tuple[bytes, ...]:
-    """The chunks that hold these objects."""
+async def encode_snapshot(objects: Sequence[StoreObject]) -> tuple[bytes, ...]:
+    """Encode the objects as snapshot chunks."""
     chunks: list[bytes] = []
-    buffer = bytearray((FORMAT,))
-    for objects_of_piece in _cut(objects):
+    buffer = bytearray((SNAPSHOT_FORMAT_VERSION,))
+    for objects_of_piece in _split_into_snapshot_segments(objects):
         piece = encode_objects(objects_of_piece)
-        buffer += len(piece).to_bytes(_LENGTH_BYTES, "big")
+        buffer += len(piece).to_bytes(_LENGTH_PREFIX_BYTES, "big")
         buffer += piece
         full = len(buffer) - len(buffer) % SNAPSHOT_CHUNK_BYTES
         chunks += [bytes(buffer[at : at + SNAPSHOT_CHUNK_BYTES]) for at in range(0, full, SNAPSHOT_CHUNK_BYTES)]
@@ -44,44 +48,45 @@ async def chunks_of(objects: Sequence[StoreObject]) -> tuple[bytes, ...]:
     return (*chunks, bytes(buffer)) if buffer else tuple(chunks)
 
 
-def _cut(objects: Sequence[StoreObject]) -> Iterator[Sequence[StoreObject]]:
-    """Split the objects into pieces of `PIECE_OBJECTS`, or fewer when they are large."""
+def _split_into_snapshot_segments(objects: Sequence[StoreObject]) -> Iterator[Sequence[StoreObject]]:
+    """Split the objects into segments of `SNAPSHOT_SEGMENT_OBJECTS_MAX`, or fewer if the objects are large."""
     start = size_bytes = 0
     for at, it in enumerate(objects):
         if isinstance(it, ClusterFile):
             size_bytes += len(it.data)
         elif isinstance(it, AuditPage):
-            size_bytes += PAGE_WEIGHT * it.size_bytes
-        if at + 1 - start == PIECE_OBJECTS or size_bytes >= PIECE_BYTES:
+            size_bytes += AUDIT_PAGE_SIZE_MULTIPLIER * it.size_bytes
+        if at + 1 - start == SNAPSHOT_SEGMENT_OBJECTS_MAX or size_bytes >= SNAPSHOT_SEGMENT_TARGET_BYTES:
             yield objects[start : at + 1]
             start, size_bytes = at + 1, 0
     if start < len(objects):
         yield objects[start:]
 
 
-async def tables_of(chunks: Sequence[bytes]) -> Tables:
-    """Tables with everything that the chunks hold. `PlainError` when they are not a snapshot that this version can
-    read."""
-    tables = Tables()
-    for piece in _pieces(chunks):
+async def decode_snapshot(chunks: Sequence[bytes]) -> StoreTables:
+    """Decode snapshot chunks into tables. Raise `CodecError` if they are not a snapshot that this version can read."""
+    tables = StoreTables()
+    for piece in _iter_snapshot_segments(chunks):
         tables.load(decode_objects(piece))
         await trio.lowlevel.checkpoint()
     return tables
 
 
-def _pieces(chunks: Sequence[bytes]) -> Iterator[bytes]:
-    if not chunks or chunks[0][:1] != bytes((FORMAT,)):
-        raise PlainError(f"not a snapshot of format {FORMAT}, which is all that this version reads")
+def _iter_snapshot_segments(chunks: Sequence[bytes]) -> Iterator[bytes]:
+    if not chunks or chunks[0][:1] != bytes((SNAPSHOT_FORMAT_VERSION,)):
+        raise CodecError(
+            f"the snapshot is not in format {SNAPSHOT_FORMAT_VERSION}, the only format that this version supports"
+        )
     buffer = bytearray(chunks[0][1:])
     for chunk in (*chunks[1:], b""):
         buffer += chunk
         at = 0
-        while len(buffer) - at >= _LENGTH_BYTES:
-            end = at + _LENGTH_BYTES + int.from_bytes(buffer[at : at + _LENGTH_BYTES], "big")
+        while len(buffer) - at >= _LENGTH_PREFIX_BYTES:
+            end = at + _LENGTH_PREFIX_BYTES + int.from_bytes(buffer[at : at + _LENGTH_PREFIX_BYTES], "big")
             if end > len(buffer):
                 break
-            yield bytes(buffer[at + _LENGTH_BYTES : end])
+            yield bytes(buffer[at + _LENGTH_PREFIX_BYTES : end])
             at = end
         del buffer[:at]
     if buffer:
-        raise PlainError("the snapshot's last piece is cut short")
+        raise CodecError("the snapshot's last segment is truncated")

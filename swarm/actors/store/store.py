@@ -1,10 +1,10 @@
-"""The actor `store`: a manager's copy of the cluster's state, changed only by committed entries of the log.
+"""Implements the `store` actor: a manager's replica of the cluster state, modified only by committed log entries.
 
-A proposal becomes entries. Only when these come back committed does the store change and answer the author. Many
-proposals may be in flight. Whether a group is refused is decided when it is applied, identically on every member. Long
-work (a burst of entries, a large proposal, a snapshot) is cut into slices so that the event loop can run in between.
-After each slice, watchers have been sent exactly what the view shows. No decision here depends on a clock, and the
-store never decides what to propose.
+A proposal is turned into log entries. The store changes, and replies to the proposer, only once those entries are
+committed. Many proposals may be in flight. Whether a transaction is rejected is decided when it is applied, identically
+on every member. Long-running work (a burst of entries, a large proposal, a snapshot) is split into slices so that the
+event loop can run in between. After each slice, watchers have been sent exactly the changes that the view shows. No
+decision here depends on a clock, and the store never decides what to propose.
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ from swarm.actors.raft.messages import (
     InstallSnapshot,
     Propose,
     ReadIndex,
-    SetCompaction,
+    SetCompactionSettings,
     SnapshotTaken,
     TakeSnapshot,
 )
 from swarm.actors.store.messages import Committed, ProposeChanges, ReadBarrier, WatchStore
 from swarm.actors.store.proposals import (
     ENTRY_BYTES_MAX,
-    LIFE_BYTES,
-    NUMBER_BYTES,
-    Proposal,
-    Proposals,
-    Results,
-    TooLarge,
+    ENTRY_ID_BYTES,
+    INCARNATION_ID_BYTES,
+    PendingProposal,
+    ProposalTracker,
+    TransactionResults,
+    TransactionTooLarge,
 )
-from swarm.actors.store.snapshots import chunks_of, tables_of
+from swarm.actors.store.snapshots import decode_snapshot, encode_snapshot
 from swarm.model.audit import AuditedRequest, format_record
-from swarm.model.changes import AppendAudit, Group, Kind
-from swarm.model.codec.changes import decode_groups
-from swarm.model.codec.plain import PlainError
+from swarm.model.changes import AppendAudit, Kind, Transaction
+from swarm.model.codec.changes import decode_transactions
+from swarm.model.codec.plain import CodecError
 from swarm.model.events import Event
 from swarm.model.ids import Version
 from swarm.model.objects import StoreObject
@@ -50,42 +50,43 @@ from swarm.model.specs import RaftSettings
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.plan.audit.records import record_transaction
-from swarm.plan.journal import Journal, stamp_volumes
+from swarm.plan.journal import Journal, set_volume_timestamps
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.cell import Call
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Message
-from swarm.runtime.ref import HERE, INFINITY, NO_CHAIN, Sink
+from swarm.runtime.ref import LOCAL_CALLER, NO_CHAIN, NO_DEADLINE, Sink
 from swarm.runtime.turn import Later, StreamTurn, Turn
 
 log = logging.getLogger(__name__)
 
 ENTRIES_IN_FLIGHT_MAX = 8192
-"""Entries proposed here and not applied yet. Further proposals are refused with a request to try again."""
-READS_WAITING_MAX = 4096
-"""Reads waiting for the next index. At the limit, reads whose callers gave up are dropped; if that is not enough, new
-ones are refused."""
+"""The maximum number of entries proposed here and not yet applied. Further proposals are rejected with a retryable error."""
+PENDING_READS_MAX = 4096
+"""The maximum number of reads waiting for the next read index. At the limit, canceled reads are dropped; if that is not
+enough, new reads are rejected.
+"""
 
 
 @frozen
-class _Failed(Message):
-    """An entry will not be committed, or its outcome is unknown."""
+class _EntryFailed(Message):
+    """A notification that an entry will not be committed, or that its outcome is unknown."""
 
     number: bytes
     error: SwarmError
 
 
 @frozen
-class _SendMore(Message):
-    """Send the next entry of a large proposal."""
+class _SendNextEntry(Message):
+    """A message that triggers sending the next entry of a large proposal."""
 
 
 @frozen
-class _ReadIndexKnown(Message):
-    """The index that the reads in `asking` have to see applied."""
+class _ReadIndexResult(Message):
+    """The result of a read index request: the index that must be applied before the reads in `asking` complete."""
 
     asking: list[Later[StoreView]]
     index: int
@@ -93,12 +94,15 @@ class _ReadIndexKnown(Message):
 
 
 class EntryUnreadable(Exception):
-    """This version cannot read a committed entry or the snapshot. Continuing would make this copy differ from the
-    others."""
+    """Raised when this version cannot decode a committed entry or a snapshot. Continuing would make this replica
+    diverge from the others.
+    """
 
 
 class StoreActor(Actor):
-    """Answers `actors/store/messages.py`. The Raft member sends it what was committed."""
+    """The actor that serves the requests in `actors/store/messages.py` and applies the entries that the Raft member
+    commits.
+    """
 
     mailbox_capacity = 8192
     shutdown_s = 2.0
@@ -106,270 +110,285 @@ class StoreActor(Actor):
     def __init__(
         self, raft: LocalRef, entropy: Entropy, meters: Meters | None = None, clock: Clock | None = None
     ) -> None:
-        """`clock` only supplies the time of volume events; without it, proposals are stored as they are."""
+        """Create an empty store. `clock` is used only to timestamp volume events; without it, proposals are stored
+        unchanged.
+        """
         self._raft = raft
         self._meters = meters or Meters()
         self._entropy = entropy
         self._clock = clock
-        self._begin()
+        self._reset_state()
 
-    def _begin(self) -> None:
-        """Start empty, as `AttachStore` promises."""
+    def _reset_state(self) -> None:
+        """Reset to an empty state, as `AttachStore` requires."""
         self._store = Store()
         self.journal = Journal()
         self._applied = 0
-        self._proposals = Proposals(self._entropy.bytes(LIFE_BYTES))
-        self._unsent: deque[Proposal] = deque()
-        """Large proposals with entries still to send. The first has sent at least one."""
+        self._proposals = ProposalTracker(self._entropy.bytes(INCARNATION_ID_BYTES))
+        self._unsent: deque[PendingProposal] = deque()
+        """The large proposals that still have entries to send. The first has sent at least one."""
         self._watchers: dict[Sink[Committed], frozenset[Kind]] = {}
-        """The tables that each watcher wants. Also serves as an ordered set."""
-        self._reads_asked: list[Later[StoreView]] = []
-        """Reads that wait for the next request of an index."""
-        self._reads_asking: list[Later[StoreView]] = []
-        """Reads whose index is being requested."""
-        self._reads_waiting: list[tuple[int, Later[StoreView]]] = []
-        """Reads that wait until the store has applied their index."""
+        """The tables that each watcher is interested in. The dict also keeps the watchers in order."""
+        self._reads_queued: list[Later[StoreView]] = []
+        """The reads that are waiting for the next read index request."""
+        self._reads_in_flight: list[Later[StoreView]] = []
+        """The reads whose read index request is in flight."""
+        self._reads_awaiting_apply: list[tuple[int, Later[StoreView]]] = []
+        """The reads that are waiting for the store to apply their read index."""
         self._compaction: RaftSettings | None = None
 
     def view(self) -> StoreView:
-        """This manager's own state, which may be behind the leader's."""
+        """Return this manager's local state, which may lag behind the leader's."""
         return self._store
 
-    async def started(self) -> None:
-        """Ask for the whole state: this store is empty, also after a restart."""
-        self._begin()
+    async def on_start(self) -> None:
+        """Attach to the Raft member to receive the full state. The store always starts empty, even after a restart."""
+        self._reset_state()
         await self._raft.tell(AttachStore(self.ref))
 
     # --- proposing -------------------------------------------------------------------------------------------------
-    @on(ProposeChanges)
-    def propose(self, request: ProposeChanges, turn: Turn[Results]) -> Results:
-        """Append to the log, in one entry or several. Answered once everything is applied here."""
+    @handles(ProposeChanges)
+    def propose(self, request: ProposeChanges, turn: Turn[TransactionResults]) -> TransactionResults:
+        """Propose the transactions in one or more log entries. The reply is sent once all are applied on this manager."""
         if not request.groups:
             return ()
         if len(self._proposals) + len(self._unsent) >= ENTRIES_IN_FLIGHT_MAX:
-            raise SwarmError(ErrorCode.UNAVAILABLE, "too many changes are under way; try again in a moment")
-        groups = request.groups if self._clock is None else stamp_volumes(request.groups, self._clock.now())
-        proposal = Proposal(groups, request.term, turn.defer())
+            raise SwarmError(ErrorCode.UNAVAILABLE, "too many changes are pending; try again in a moment")
+        groups = request.groups if self._clock is None else set_volume_timestamps(request.groups, self._clock.now())
+        proposal = PendingProposal(groups, request.term, turn.defer())
         if request.audit is not None:
-            self._attach_records(proposal, request.audit)
+            self._attach_audit_records(proposal, request.audit)
         self._send_entry(proposal)
         if proposal.sent < len(proposal.groups):
             self._unsent.append(proposal)
             if len(self._unsent) == 1:
-                self.note(_SendMore())
+                self.post_self(_SendNextEntry())
         return ()
 
-    def _attach_records(self, proposal: Proposal, audited: AuditedRequest) -> None:
-        """Append the request's audit record to each group, so that the change and its record commit together or not at all."""
+    def _attach_audit_records(self, proposal: PendingProposal, audited: AuditedRequest) -> None:
+        """Append the request's audit record to each transaction, so that a change and its record commit atomically."""
         now = audited.record.at if self._clock is None else self._clock.now()
         records = [record_transaction(self._store, group, audited.record, now) for group in proposal.groups]
         if not self._store.audit.older_managers:
             proposal.groups = [(*group, AppendAudit(it)) for group, it in zip(proposal.groups, records, strict=True)]
         audited.is_proposed = True
 
-        def note_results(results: Results) -> None:
+        def log_committed_records(results: TransactionResults) -> None:
             audited.is_proposed = False
             for record, refusal in zip(records, results, strict=True):
                 if refusal is None:
                     audited.is_committed = True
                     log.info("audit: %s", format_record(record))
 
-        proposal.on_applied = note_results
+        proposal.on_applied = log_committed_records
 
-    @on(_SendMore)
-    def send_more(self, _message: _SendMore, _turn: Turn[None]) -> None:
-        """Send one entry per turn."""
+    @handles(_SendNextEntry)
+    def send_next_entry(self, _message: _SendNextEntry, _turn: Turn[None]) -> None:
+        """Send the next entry of the oldest large proposal. Only one entry is sent per turn."""
         if not self._unsent:
-            return  # sent before a restart
+            return  # This message was queued before a restart.
         proposal = self._unsent[0]
         if proposal.sent < len(proposal.groups) and not proposal.later.done:
             self._send_entry(proposal)
         if proposal.sent >= len(proposal.groups) or proposal.later.done:
             self._unsent.popleft()
         if self._unsent:
-            self.note(_SendMore())
+            self.post_self(_SendNextEntry())
 
-    def _send_entry(self, proposal: Proposal) -> None:
+    def _send_entry(self, proposal: PendingProposal) -> None:
         try:
-            number, data = self._proposals.next_entry(proposal)
-        except TooLarge as error:
+            number, data = self._proposals.encode_next_entry(proposal)
+        except TransactionTooLarge as error:
             text = (
-                f"a change of {error.size_bytes} bytes is too large: one atomic change holds {ENTRY_BYTES_MAX} bytes at most. "
-                "Split it, or take what is large (labels, environment, payloads) out of the spec"
+                f"a change of {error.size_bytes} bytes is too large: an atomic change is limited to {ENTRY_BYTES_MAX} bytes. "
+                "Split it, or move large items (labels, environment, payloads) out of the spec"
             )
-            proposal.failed(SwarmError(ErrorCode.INVALID, text))
+            proposal.fail(SwarmError(ErrorCode.INVALID, text))
             return
         began = trio.current_time()
         try:
             self._raft.deliver(
                 Propose(data, proposal.term),
-                caller=HERE,
-                deadline=INFINITY,
+                caller=LOCAL_CALLER,
+                deadline=NO_DEADLINE,
                 chain=NO_CHAIN,
-                on_done=lambda call: self._delivered(number, call, began),
+                on_done=lambda call: self._on_propose_done(number, call, began),
             )
-        except SwarmError as error:  # the member is gone
-            self._proposals.take(number)
-            proposal.failed(error)
+        except SwarmError as error:  # The Raft member has exited.
+            self._proposals.pop_entry(number)
+            proposal.fail(error)
 
-    def _delivered(self, number: bytes, call: Call[int], began: float) -> None:
-        """Runs in the Raft member's turn and changes none of the state. Success shows when the entry comes back."""
+    def _on_propose_done(self, entry_id: bytes, call: Call[int], started_at: float) -> None:
+        """Handle the Raft member's reply to a proposal. This runs in the member's turn, so it must not modify the
+        store's state. Success is handled when the committed entry arrives.
+        """
         if call.error is not None:
-            self.note(_Failed(number, call.error))
+            self.post_self(_EntryFailed(entry_id, call.error))
         else:
-            self._meters.commit.observe(trio.current_time() - began)
+            self._meters.commit.observe(trio.current_time() - started_at)
 
-    @on(_Failed)
-    def failed(self, message: _Failed, _turn: Turn[None]) -> None:
-        """Report the failure to the author. If the entry is committed after all, it is decoded and applied like any
-        other."""
-        found = self._proposals.take(message.number)
+    @handles(_EntryFailed)
+    def handle_entry_failed(self, message: _EntryFailed, _turn: Turn[None]) -> None:
+        """Report an entry's failure to the proposer. If the entry commits after all, it is decoded and applied like any
+        other.
+        """
+        found = self._proposals.pop_entry(message.number)
         if found is not None:
             proposal, _ = found
-            proposal.failed(message.error)
+            proposal.fail(message.error)
 
     # --- applying --------------------------------------------------------------------------------------------------
-    @on(ApplyEntries)
+    @handles(ApplyEntries)
     def apply(self, message: ApplyEntries, _turn: Turn[None]) -> None:
-        """Apply committed entries in order, then send watchers what changed.
+        """Apply committed entries in order, then notify the watchers.
 
-        After a restart the mailbox may hold entries for the predecessor. They are ignored, since the member sends
-        everything again.
+        After a restart, the mailbox may hold entries meant for the previous incarnation. They are ignored, because the
+        member resends everything.
         """
         if message.after > self._applied:
             return
         events: list[Event] = []
         for entry in message.entries:
             if entry.index > self._applied:
-                self._apply(entry, events)
+                self._apply_entry(entry, events)
         self._applied = max(self._applied, message.through)
-        self._publish(events)
+        self._publish_events(events)
 
-    def _apply(self, entry: AppliedEntry, events: list[Event]) -> None:
-        proposal, groups = self._proposals.take(entry.data[:NUMBER_BYTES]) or (None, self._decoded(entry))
+    def _apply_entry(self, entry: AppliedEntry, events: list[Event]) -> None:
+        # An entry that this incarnation proposed does not need to be decoded.
+        proposal, groups = self._proposals.pop_entry(entry.data[:ENTRY_ID_BYTES]) or (None, self._decode_entry(entry))
         results, happened = self._store.apply(groups, Version(entry.index))
         self.journal.record(self._store, groups, happened, Version(entry.index))
         self._applied = entry.index
         events += happened
         if proposal is not None:
-            proposal.applied(results)
+            proposal.record_results(results)
 
-    def _decoded(self, entry: AppliedEntry) -> Sequence[Group]:
+    def _decode_entry(self, entry: AppliedEntry) -> Sequence[Transaction]:
         try:
-            return decode_groups(entry.data[NUMBER_BYTES:])
-        except PlainError as error:
+            return decode_transactions(entry.data[ENTRY_ID_BYTES:])
+        except CodecError as error:
             raise EntryUnreadable(
                 f"entry {entry.index} of the log cannot be applied: {error}. If a manager of a newer version wrote it, "
-                "upgrade this one"
+                "upgrade this manager"
             ) from error
 
-    @on(InstallSnapshot)
+    @handles(InstallSnapshot)
     async def install(self, message: InstallSnapshot, _turn: Turn[None]) -> None:
-        """Replace the whole state. Watchers have to start again, because no list of events leads from the old state to
-        the new one."""
+        """Replace the entire state with a snapshot. Watchers must resubscribe, because there are no events that lead
+        from the old state to the new one.
+        """
         try:
-            tables = await tables_of(message.chunks)
-        except PlainError as error:
-            raise EntryUnreadable(f"the snapshot of index {message.index} cannot be read: {error}") from error
+            tables = await decode_snapshot(message.chunks)
+        except CodecError as error:
+            raise EntryUnreadable(f"the snapshot at index {message.index} cannot be read: {error}") from error
         self._store.replace(tables, Version(message.index))
         self.journal = Journal(Version(message.index))
         self._applied = message.index
-        self._proposals.fail_all(_replaced)
+        self._proposals.fail_all(_make_state_replaced_error)
         for sink in self._watchers:
             sink.fail(SwarmError(ErrorCode.OVERRUN, "the state was replaced by a snapshot; watch again"))
         self._watchers.clear()
-        self._tell_compaction()
-        self._answer_reads()
+        self._send_compaction_settings()
+        self._complete_reads()
 
     # --- watching --------------------------------------------------------------------------------------------------
-    @on(WatchStore)
+    @handles(WatchStore)
     def watch(self, request: WatchStore, turn: StreamTurn[Committed]) -> None:
-        """Stream the present state, then every batch."""
+        """Stream the current state, followed by every applied batch."""
         sink = turn.sink
         sink.offer(Committed(self._store, (), Version(self._applied)))
         self._watchers[sink] = request.kinds
-        sink.on_close(lambda: self._unwatched(sink))
+        sink.on_close(lambda: self._remove_watcher(sink))
 
-    def _unwatched(self, sink: Sink[Committed]) -> None:
+    def _remove_watcher(self, sink: Sink[Committed]) -> None:
         self._watchers.pop(sink, None)
 
-    def _publish(self, events: list[Event]) -> None:
-        """Answer reads whose index was reached, send the events to watchers, and pass changed log settings to Raft."""
-        self._answer_reads()
+    def _publish_events(self, events: list[Event]) -> None:
+        """Complete the reads whose index has been applied, send the events to watchers, and pass changed compaction
+        settings to Raft.
+        """
+        self._complete_reads()
         if not events:
             return
         touched = {event.kind for event in events}
         if Kind.CLUSTER in touched:
-            self._tell_compaction()
+            self._send_compaction_settings()
         committed = Committed(self._store, tuple(events), Version(self._applied))
         watchers = self._watchers.items()
         slow = [sink for sink, kinds in watchers if not kinds.isdisjoint(touched) and not sink.offer(committed)]
         for sink in slow:
             del self._watchers[sink]
-            sink.fail(SwarmError(ErrorCode.OVERRUN, "this watcher is too slow for what is committed; watch again"))
+            sink.fail(
+                SwarmError(ErrorCode.OVERRUN, "this watcher is too slow to keep up with committed changes; watch again")
+            )
 
-    def _tell_compaction(self) -> None:
+    def _send_compaction_settings(self) -> None:
         cluster = self._store.cluster
         if cluster is not None and cluster.settings.raft != self._compaction:
             self._compaction = cluster.settings.raft
-            message = SetCompaction(self._compaction.snapshot_interval, self._compaction.kept_entries)
+            message = SetCompactionSettings(self._compaction.snapshot_interval, self._compaction.kept_entries)
             if not self._raft.offer(message):
                 self.job(self._raft.tell, message)
 
     # --- reading ---------------------------------------------------------------------------------------------------
-    @on(ReadBarrier)
+    @handles(ReadBarrier)
     def read(self, _request: ReadBarrier, turn: Turn[StoreView]) -> StoreView:
-        """Answer with a linearizable view. Reads that arrive while an index is being requested share the next
-        request."""
-        if len(self._reads_asked) >= READS_WAITING_MAX:
-            self._reads_asked = [later for later in self._reads_asked if not later.done]
-            if len(self._reads_asked) >= READS_WAITING_MAX:
-                raise SwarmError(ErrorCode.UNAVAILABLE, "too many reads wait for the leader; try again in a moment")
-        self._reads_asked.append(turn.defer())
-        self._ask_read_index()
+        """Reply with a linearizable view. Reads that arrive while a read index request is in flight share the next request."""
+        if len(self._reads_queued) >= PENDING_READS_MAX:
+            self._reads_queued = [later for later in self._reads_queued if not later.done]
+            if len(self._reads_queued) >= PENDING_READS_MAX:
+                raise SwarmError(
+                    ErrorCode.UNAVAILABLE, "too many reads are waiting for the leader; try again in a moment"
+                )
+        self._reads_queued.append(turn.defer())
+        self._request_read_index()
         return self._store
 
-    def _ask_read_index(self) -> None:
-        if not self._reads_asking and self._reads_asked:
-            asking = self._reads_asking = self._reads_asked
-            self._reads_asked = []
-            self.ask_then(self._raft, ReadIndex(), lambda call: _ReadIndexKnown(asking, call.value or 0, call.error))
+    def _request_read_index(self) -> None:
+        # A read must not join a request that is already in flight, whose index may predate the read.
+        if not self._reads_in_flight and self._reads_queued:
+            asking = self._reads_in_flight = self._reads_queued
+            self._reads_queued = []
+            self.ask_then(self._raft, ReadIndex(), lambda call: _ReadIndexResult(asking, call.value or 0, call.error))
 
-    @on(_ReadIndexKnown)
-    def read_index_known(self, message: _ReadIndexKnown, _turn: Turn[None]) -> None:
-        """Answer the reads for which enough is applied, and keep the others waiting."""
-        if message.asking is not self._reads_asking:
-            return  # requested before a restart; newer reads may have to see more
-        self._reads_asking = []
+    @handles(_ReadIndexResult)
+    def handle_read_index(self, message: _ReadIndexResult, _turn: Turn[None]) -> None:
+        """Complete the reads whose index has already been applied, and keep the others waiting."""
+        if message.asking is not self._reads_in_flight:
+            return  # This was requested before a restart, and newer reads may need a later index.
+        self._reads_in_flight = []
         for later in message.asking:
             if message.error is not None:
                 later.fail(message.error)
             else:
-                self._reads_waiting.append((message.index, later))
-        self._answer_reads()
-        self._ask_read_index()
+                self._reads_awaiting_apply.append((message.index, later))
+        self._complete_reads()
+        self._request_read_index()
 
-    def _answer_reads(self) -> None:
-        if not self._reads_waiting:
+    def _complete_reads(self) -> None:
+        if not self._reads_awaiting_apply:
             return
-        waiting, self._reads_waiting = self._reads_waiting, []
+        waiting, self._reads_awaiting_apply = self._reads_awaiting_apply, []
         for index, later in waiting:
             if self._applied >= index:
                 later.answer(self._store)
             elif not later.done:
-                self._reads_waiting.append((index, later))
+                self._reads_awaiting_apply.append((index, later))
 
     # --- snapshots -------------------------------------------------------------------------------------------------
-    @on(TakeSnapshot)
+    @handles(TakeSnapshot)
     def take_snapshot(self, _request: TakeSnapshot, turn: Turn[SnapshotTaken]) -> None:
-        """Encode the present objects piece by piece. They are immutable, so the store can keep changing."""
-        self.answer_in_job(turn, self._encode, self._store.dump(), self._applied, name="snapshot")
+        """Encode the current objects in a job, one segment at a time. The objects are immutable, so the store can keep
+        changing meanwhile.
+        """
+        self.answer_in_job(turn, self._encode_snapshot_reply, self._store.dump(), self._applied, name="snapshot")
 
-    async def _encode(self, objects: list[StoreObject], index: int) -> SnapshotTaken:
-        return SnapshotTaken(index, await chunks_of(objects))
+    async def _encode_snapshot_reply(self, objects: list[StoreObject], index: int) -> SnapshotTaken:
+        return SnapshotTaken(index, await encode_snapshot(objects))
 
 
-def _replaced() -> SwarmError:
+def _make_state_replaced_error() -> SwarmError:
     return SwarmError(
         ErrorCode.UNAVAILABLE,
         "a snapshot replaced the state before the change was applied here; check whether it took effect before repeating it",

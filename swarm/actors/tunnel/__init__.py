@@ -1,1 +1,1 @@
-"""Encrypted tunnels between nodes: the actor `tunnel`."""
+"""Implements the `tunnel` actor, which maintains the encrypted tunnels between nodes."""

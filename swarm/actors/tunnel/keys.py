@@ -1,4 +1,4 @@
-"""The keys of this node's tunnels: created, replaced, stored on disk, and published for other nodes."""
+"""Generates, rotates, persists and publishes the keys of this node's tunnels."""
 
 from __future__ import annotations
 
@@ -6,12 +6,20 @@ import logging
 import math
 from collections.abc import Callable, Mapping, Sequence
 
-from swarm.actors.tunnel.messages import KeysWanted, Underlay
-from swarm.ca.tunnel_keys import TUNNEL_KEY_BYTES, key_pair
-from swarm.model.addresses.tunnels import device_of
+from swarm.actors.tunnel.messages import TunnelKeySettings, Underlay
+from swarm.ca.tunnel_keys import TUNNEL_KEY_BYTES, generate_key_pair
+from swarm.model.addresses.tunnels import get_tunnel_device
 from swarm.model.ids import Instant
 from swarm.model.specs import ClusterSettings, TunnelKey
-from swarm.plan.networks.tunnels import OwnKey, Quiet, Remote, Seen, is_due, is_replaced, listen
+from swarm.plan.networks.tunnels import (
+    PeerActivity,
+    TunnelKeyPair,
+    TunnelRemote,
+    WireGuardDevices,
+    can_retire_old_key,
+    needs_new_key,
+    track_old_device_activity,
+)
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.files import StateDirError
@@ -20,9 +28,10 @@ from swarm.ports.storage.state_dir import StateDir
 log = logging.getLogger("swarm.tunnel")
 
 
-class NodeKeys:
-    """One key most of the time, and two while it is being replaced. `publish` is called when `underlay` has others for
-    the other nodes."""
+class TunnelKeyring:
+    """This node's tunnel keys: usually one, and two during a rotation. `publish` is called when the public keys in
+    `underlay` change.
+    """
 
     def __init__(
         self, underlay: Underlay, store: StateDir, publish: Callable[[], None], clock: Clock, entropy: Entropy
@@ -32,40 +41,43 @@ class NodeKeys:
         self._publish = publish
         self._clock = clock
         self._entropy = entropy
-        self._quiet: Mapping[str, Quiet] = {}
-        self.settings = KeysWanted(0, ClusterSettings().tunnel_key_expiry_s)
-        self.own: tuple[OwnKey, ...] = ()
-        """Oldest first."""
+        self._old_device_activity: Mapping[str, PeerActivity] = {}
+        self.settings = TunnelKeySettings(0, ClusterSettings().tunnel_key_expiry_s)
+        self.own: tuple[TunnelKeyPair, ...] = ()
+        """This node's key pairs, oldest first."""
 
     def load(self) -> None:
-        """Publish the stored keys, or a first one."""
-        self.own = self._store.tunnel_keys() or (self._new(1),)
+        """Load and publish the stored keys, generating the first one if there are none."""
+        self.own = self._store.load_tunnel_keys() or (self._generate_key(1),)
         self._save(self.own)
-        self._publish_all(self.own)
+        self._publish_public_keys(self.own)
 
-    def renew(self, remotes: Sequence[Remote], seen: Seen, now: Instant) -> bool:
-        """Create a new key if one is due, or withdraw the older of two. A key is published once its device exists.
-        Returns whether the keys have changed."""
+    def rotate_if_due(self, remotes: Sequence[TunnelRemote], devices: WireGuardDevices, now: Instant) -> bool:
+        """Generate a new key if one is due, or retire the older of two. Return True if the keys have changed.
+
+        A key is published only after its device exists.
+        """
         before = own = self.own
-        self._quiet = listen(self._quiet, own, seen, now)
+        self._old_device_activity = track_old_device_activity(self._old_device_activity, own, devices, now)
         expiry_s = self.settings.expiry_s
-        if is_due(own, self.settings.generation, expiry_s if remotes else math.inf, now):
-            own = (*own, self._new(own[-1].generation + 1))
-        elif is_replaced(own, remotes, seen, self._quiet, expiry_s, now):
+        if needs_new_key(own, self.settings.generation, expiry_s if remotes else math.inf, now):
+            own = (*own, self._generate_key(own[-1].generation + 1))
+        elif can_retire_old_key(own, remotes, devices, self._old_device_activity, expiry_s, now):
             own = own[-1:]
+        # Persist the keys before using them, so that a restart cannot lose a key that peers know.
         if own != before and self._save(own):
             self.own = own
             if len(own) < len(before):
-                log.info("the key of this node's tunnels was replaced")
-        self._publish_all([key for key in self.own if not remotes or _has_device(seen, key)])
+                log.info("rotated this node's tunnel key")
+        self._publish_public_keys([key for key in self.own if not remotes or _has_device(devices, key)])
         return self.own != before
 
-    def _new(self, generation: int) -> OwnKey:
-        private, public = key_pair(self._entropy.bytes(TUNNEL_KEY_BYTES))
-        return OwnKey(generation, public, private, self._clock.now())
+    def _generate_key(self, generation: int) -> TunnelKeyPair:
+        private, public = generate_key_pair(self._entropy.bytes(TUNNEL_KEY_BYTES))
+        return TunnelKeyPair(generation, public, private, self._clock.now())
 
-    def _save(self, keys: tuple[OwnKey, ...]) -> bool:
-        """Store the keys. A full disk only delays a replacement."""
+    def _save(self, keys: tuple[TunnelKeyPair, ...]) -> bool:
+        """Persist the keys and return True on success. A full disk only delays the rotation."""
         try:
             self._store.save_tunnel_keys(keys)
         except StateDirError as error:
@@ -73,13 +85,13 @@ class NodeKeys:
             return False
         return True
 
-    def _publish_all(self, keys: Sequence[OwnKey]) -> None:
+    def _publish_public_keys(self, keys: Sequence[TunnelKeyPair]) -> None:
         published = tuple([TunnelKey(key.generation, key.public) for key in keys])
         if published and published != self._underlay.published:
             self._underlay.published = published
             self._publish()
 
 
-def _has_device(seen: Seen, key: OwnKey) -> bool:
-    device = seen.get(device_of(key.generation))
+def _has_device(devices: WireGuardDevices, key: TunnelKeyPair) -> bool:
+    device = devices.get(get_tunnel_device(key.generation))
     return device is not None and device.public == key.public

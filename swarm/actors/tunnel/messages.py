@@ -1,4 +1,4 @@
-"""Messages to the actor `tunnel`, and the object that tells other actors where to send packets."""
+"""Defines the messages of the `tunnel` actor, and the `Underlay` from which other actors learn where to send packets."""
 
 from __future__ import annotations
 
@@ -8,134 +8,146 @@ import trio
 from attrs import evolve, frozen
 
 from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN, has_mesh_address
-from swarm.model.addresses.subnets import NetworkPlace
-from swarm.model.addresses.tunnels import HEADERS_BYTES
+from swarm.model.addresses.subnets import NodeNetwork
+from swarm.model.addresses.tunnels import TUNNEL_OVERHEAD_BYTES
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.specs import TunnelKey
 from swarm.plan.networks.names import NetworkPeer
 from swarm.runtime import Message, Request
 
-SETTLE_S_MAX = 10.0
-"""Longest wait for the state of the tunnels. After that, packets are sent unencrypted where that is allowed."""
+TUNNEL_SETUP_TIMEOUT_S = 10.0
+"""Seconds to wait for the tunnels to be set up. After that, packets are sent unencrypted where that is allowed."""
 
 
 @frozen
-class Wanted:
-    """What one subsystem needs tunnels for."""
+class TunnelRequirements:
+    """The tunnels that one subsystem needs."""
 
     me: NodeNumber = NodeNumber(0)
     peers: frozenset[NetworkPeer] = frozenset()
-    """The other nodes that it sends to."""
+    """The nodes to which the subsystem sends packets."""
     ports: frozenset[int] = frozenset()
-    """UDP ports of its packets."""
+    """The UDP ports that the subsystem's packets use."""
 
 
 @frozen
-class KeysWanted(Message):
-    """The managers' settings for this node's keys."""
+class TunnelKeySettings(Message):
+    """The managers' settings for this node's tunnel keys."""
 
     generation: int
-    """The key must have this generation or a later one."""
+    """The minimum generation that the node's key must have."""
     expiry_s: float
 
 
 @frozen
 class LeaveTunnels(Request[None]):
-    """This node leaves its cluster: remove all tunnels. Answered when none is left."""
+    """A request to remove all tunnels because the node is leaving its cluster. It completes when none is left."""
 
 
 class Underlay:
-    """Where packets to other nodes are sent: to their address in the tunnels, or unencrypted to their host.
+    """The shared state that says where to send packets for another node: to its tunnel address, or unencrypted to its host.
 
-    It outlives the actor, which alone calls `set_reached`. Other actors call `want` and `address_of`, and add a
-    callback to `on_change`.
+    This object outlives the `tunnel` actor, which is the only caller of `set_reachable`. Other actors call
+    `set_requirements` and `get_peer_address`, and add a callback to `on_change`.
     """
 
     def __init__(self, *, is_complete: bool = True) -> None:
-        self.wanted: dict[str, Wanted] = {}
-        """By subsystem."""
+        self.wanted: dict[str, TunnelRequirements] = {}
+        """The tunnel requirements of each subsystem."""
         self.is_complete = is_complete
-        """Whether all subsystems have said what they need. Until then, tunnels of an earlier daemon stay as they are."""
+        """True once all subsystems have declared their requirements. Until then, the tunnels of an earlier daemon are
+        left untouched.
+        """
         self.published: tuple[TunnelKey, ...] = ()
-        """The keys that other nodes may use, oldest first."""
+        """The public keys that other nodes may use, oldest first."""
         self.is_slow = False
-        """Whether a program encrypts instead of the kernel."""
+        """True if encryption runs in userspace rather than in the kernel."""
         self.why_not = "tunnels are being set up"
-        """Why this node has no tunnels; empty when it has."""
+        """The reason why this node has no tunnels, or empty if it has them."""
         self.on_change: list[Callable[[], None]] = []
-        """Called when an address has changed."""
+        """The callbacks to run when a peer's address changes."""
         self.on_want: Callable[[], None] = lambda: None
-        """Set by the actor."""
+        """The callback to run when requirements change. The `tunnel` actor sets it."""
         self._reached: Mapping[NodeId, tuple[str, str]] = {}
-        """The nodes whose key has answered."""
+        """The IPv4 and IPv6 tunnel addresses of the nodes with a completed handshake."""
         self._open: frozenset[NodeId] = frozenset()
-        """Those of them whose firewall lets packets out of the tunnel."""
+        """The nodes whose firewall accepts packets that arrive through the tunnel."""
         self._settled = trio.Event()
         self._settled.set()
 
     @property
     def plugins(self) -> tuple[tuple[str, str], ...]:
-        """What the node tells the managers about its tunnels."""
+        """The tunnel plugins that this node advertises to the managers."""
         if self.why_not:
             return ()
         return (TUNNEL_PLUGIN, SLOW_TUNNEL_PLUGIN) if self.is_slow else (TUNNEL_PLUGIN,)
 
-    def want(self, user: str, wanted: Wanted) -> None:
-        """Replace what a subsystem needs."""
-        if wanted != self.wanted.get(user, Wanted()):
-            self.wanted[user] = wanted
+    def set_requirements(self, subsystem: str, requirements: TunnelRequirements) -> None:
+        """Replace the tunnel requirements of a subsystem."""
+        if requirements != self.wanted.get(subsystem, TunnelRequirements()):
+            self.wanted[subsystem] = requirements
             if not self.why_not:
                 self._settled = trio.Event()
             self.on_want()
 
-    def complete(self) -> None:
-        """All subsystems have heard from the managers, and said what they need."""
+    def mark_complete(self) -> None:
+        """Record that all subsystems have heard from the managers and declared their requirements."""
         self.is_complete = True
         self.on_want()
 
-    async def settled(self) -> None:
-        """Wait until everything is done that needs no answer from other nodes, for `SETTLE_S_MAX` at most."""
-        with trio.move_on_after(SETTLE_S_MAX):
+    async def wait_until_settled(self) -> None:
+        """Wait, for at most `TUNNEL_SETUP_TIMEOUT_S`, until all setup that needs no reply from other nodes is done."""
+        with trio.move_on_after(TUNNEL_SETUP_TIMEOUT_S):
             await self._settled.wait()
 
-    def address_of(self, node_id: NodeId, host: str) -> str:
-        """Where to send packets for the node with this IP address: its address in the tunnels, of the same family, if
-        packets arrive there; otherwise the host itself."""
-        return self._reached[node_id][":" in host] if self.is_reached(node_id) else host
+    def get_peer_address(self, node_id: NodeId, host: str) -> str:
+        """Return the address to which packets for a node are sent: its tunnel address in the same family as `host` if
+        the tunnel works, and otherwise `host`.
+        """
+        return self._reached[node_id][":" in host] if self.has_working_tunnel(node_id) else host
 
-    def connection(self, place: NetworkPlace, hosts: Mapping[NodeId, str]) -> tuple[NetworkPlace, frozenset[str]]:
-        """This node's part of a network, and the addresses that its packets to these nodes are sent to.
+    def plan_connection(self, network: NodeNetwork, hosts: Mapping[NodeId, str]) -> tuple[NodeNetwork, frozenset[str]]:
+        """Return this node's allocation on a network, adjusted for tunnels, and the addresses to use for the given peers.
 
-        An encrypted network includes only nodes that are reached through a tunnel.
+        An encrypted network includes only the nodes that are reachable through a tunnel.
         """
         known = {id: host for id, host in hosts.items() if host}
-        if place.is_encrypted:
+        if network.is_encrypted:
             inside = {self._reached[id][":" in host] for id, host in known.items() if id in self._reached}
-            return evolve(place, spare=HEADERS_BYTES), frozenset(inside)
-        plain = tuple(sorted(host for id, host in known.items() if self.is_reached(id)))
-        spare = 0 if self.why_not else HEADERS_BYTES
-        return evolve(place, spare=spare, plain=plain), frozenset([self.address_of(*each) for each in known.items()])
+            return evolve(network, spare=TUNNEL_OVERHEAD_BYTES), frozenset(inside)
+        plain = tuple(sorted(host for id, host in known.items() if self.has_working_tunnel(id)))
+        spare = 0 if self.why_not else TUNNEL_OVERHEAD_BYTES
+        return evolve(network, spare=spare, plain=plain), frozenset(
+            [self.get_peer_address(*each) for each in known.items()]
+        )
 
-    def unreached(self) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
-        """The nodes that have a key which gets no answer, and those that answer while no packet leaves the tunnel."""
+    def list_unreachable(self) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
+        """Return the peers that have a key but no handshake, and the peers that have a handshake but do not reply
+        inside the tunnel.
+        """
         if self.why_not:
             return frozenset(), frozenset()
         peers = frozenset[NetworkPeer]().union(*(wanted.peers for wanted in self.wanted.values()))
         keyed = {peer.id for peer in peers if peer.keys and has_mesh_address(peer.number)}
         return frozenset(keyed - self._reached.keys()), frozenset((keyed & self._reached.keys()) - self._open)
 
-    def is_reached(self, node_id: NodeId) -> bool:
-        """Whether packets to this node are encrypted."""
+    def has_working_tunnel(self, node_id: NodeId) -> bool:
+        """Return True if packets to this node are sent through an encrypted tunnel."""
         return node_id in self._reached and node_id in self._open
 
-    def set_reached(
-        self, reached: Mapping[NodeId, tuple[str, str]], open: frozenset[NodeId], *, is_settled: bool
+    def set_reachable(
+        self,
+        tunnel_addresses: Mapping[NodeId, tuple[str, str]],
+        responsive_nodes: frozenset[NodeId],
+        *,
+        is_settled: bool,
     ) -> None:
-        """Replace the nodes that can be reached, and call `on_change` if that makes a difference. Only for the
-        actor."""
+        """Replace the set of reachable nodes, and run the `on_change` callbacks if it has changed. Only the `tunnel`
+        actor may call this.
+        """
         if is_settled:
             self._settled.set()
-        if (reached, open) != (self._reached, self._open):
-            self._reached, self._open = reached, open
+        if (tunnel_addresses, responsive_nodes) != (self._reached, self._open):
+            self._reached, self._open = tunnel_addresses, responsive_nodes
             for call in self.on_change:
                 call()

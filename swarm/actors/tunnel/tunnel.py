@@ -1,8 +1,8 @@
-"""The actor `tunnel`: keeps this node's encrypted tunnels, and replaces its key.
+"""Implements the `tunnel` actor, which maintains this node's encrypted tunnels and rotates its key.
 
-A `Reconciler` inspects the devices and applies what `plan/networks/tunnels.py` decides, again and again: soon while keys
-are being tried, otherwise every few seconds. So each step can be repeated after a crash. When the daemon ends, the
-tunnels stay.
+A `Reconciler` repeatedly inspects the devices and applies the changes that `plan/networks/tunnels.py` plans: frequently
+while keys are being tried, and otherwise every few seconds. Every step can therefore be repeated after a crash. The
+tunnels stay in place when the daemon exits.
 """
 
 from __future__ import annotations
@@ -16,72 +16,74 @@ from functools import partial
 import trio
 from attrs import evolve, frozen
 
-from swarm.actors.tunnel.keys import NodeKeys
-from swarm.actors.tunnel.messages import KeysWanted, LeaveTunnels, Underlay, Wanted
+from swarm.actors.tunnel.keys import TunnelKeyring
+from swarm.actors.tunnel.messages import LeaveTunnels, TunnelKeySettings, TunnelRequirements, Underlay
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES, TUNNEL_PORTS, has_mesh_address
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.tunnels import (
     ClockJump,
-    OwnKey,
-    Remote,
-    Seen,
+    TunnelKeyPair,
+    TunnelRemote,
     TunnelRoute,
-    next_step,
-    reached,
+    WireGuardDevices,
+    find_reachable_addresses,
+    plan_tunnel_changes,
 )
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.ports.network.host_names import AddressOf
+from swarm.ports.network.host_names import ResolveHost
 from swarm.ports.network.tools import LinkError
 from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.wireguard import TunnelDevices
-from swarm.runtime import Actor, Turn, on
-from swarm.runtime.reconciler import Operation, Reconciler, Retry
+from swarm.runtime import Actor, Turn, handles
+from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
 
 log = logging.getLogger("swarm.tunnel")
 
-TRY_S = 0.2
+FAST_CHECK_INTERVAL_S = 0.2
 """Seconds between checks while new keys are being tried."""
-TRIED_S = 10.0
-"""Seconds after which a key without an answer is tried less often: its node is down, or a firewall blocks it."""
-CHECK_S = 5.0
-"""Seconds between checks otherwise. They restore devices that were removed."""
-REPLACING_S = 1.0
-"""The same while some node has two keys."""
-ANEW_S = 60.0
-"""Seconds after which host names are resolved, and routes and rules are set again."""
+FAST_CHECK_DURATION_S = 10.0
+"""Seconds after which a key without a handshake is checked less often, since its node is down or a firewall blocks it."""
+CHECK_INTERVAL_S = 5.0
+"""Seconds between routine checks, which restore devices that were removed."""
+ROTATION_CHECK_INTERVAL_S = 1.0
+"""Seconds between checks while any peer has two keys."""
+REFRESH_INTERVAL_S = 60.0
+"""Seconds after which host names are resolved again, and routes and rules are reapplied."""
 
 
 @frozen
-class _Task:
-    """What an operation works with, and what has come of it."""
+class _TunnelState:
+    """The inputs and results of one reconciliation of the tunnels."""
 
-    wanted: frozenset[tuple[str, Wanted]] = frozenset()
-    own: tuple[OwnKey, ...] = ()
-    remotes: Mapping[NodeId, Remote] | None = None
-    """The nodes that the tunnels lead to. None when addresses have to be resolved."""
+    wanted: frozenset[tuple[str, TunnelRequirements]] = frozenset()
+    own: tuple[TunnelKeyPair, ...] = ()
+    remotes: Mapping[NodeId, TunnelRemote] | None = None
+    """The nodes at the other end of the tunnels, or None if their addresses must be resolved."""
     ways: frozenset[TunnelRoute] = frozenset()
-    """The routes that are set."""
+    """The routes that are installed."""
     ports: frozenset[int] = frozenset()
-    """UDP ports that the rules let through the tunnels; empty when there are no rules."""
+    """The UDP ports that the rules allow through the tunnels. Empty if no rules are installed."""
     open: frozenset[NodeId] = frozenset()
-    """The nodes that have answered inside the tunnels."""
+    """The nodes that have replied to a probe inside the tunnels."""
     jump: ClockJump = ClockJump()
 
     @property
     def me(self) -> NodeNumber:
-        """This node's number; 0 while it has none."""
+        """This node's number, or 0 if it does not have one yet."""
         return max([each.me for _, each in self.wanted], default=NodeNumber(0))
 
     @property
     def wanted_ports(self) -> frozenset[int]:
-        """The ports that the rules should let through."""
+        """The UDP ports that the rules should allow."""
         return frozenset[int]().union(*(each.ports for _, each in self.wanted))
 
 
-class Tunnel(Actor):
-    """Keeps the tunnels that `underlay` wants. `publish` is called when the keys in it have changed."""
+class TunnelActor(Actor):
+    """The actor that maintains the tunnels that `underlay` requires. `publish` is called when this node's public keys
+    change.
+    """
 
     def __init__(
         self,
@@ -89,99 +91,108 @@ class Tunnel(Actor):
         devices: TunnelDevices,
         store: StateDir,
         publish: Callable[[], None],
-        address_of: AddressOf,
+        resolve_host: ResolveHost,
         clock: Clock,
         entropy: Entropy,
     ) -> None:
         self._underlay = underlay
         self._devices = devices
         self._store = store
-        self._address_of = address_of
+        self._resolve_host = resolve_host
         self._clock = clock
-        self._keys = NodeKeys(underlay, store, publish, clock, entropy)
-        self._now = _Task()
+        self._keys = TunnelKeyring(underlay, store, publish, clock, entropy)
+        self._state = _TunnelState()
         """The state after the last operation."""
-        self._remotes: Mapping[NodeId, Remote] = {}
-        """The nodes that the last successful operation has led to."""
+        self._remotes: Mapping[NodeId, TunnelRemote] = {}
+        """The remote nodes as of the last successful operation."""
         self._resolved_at = self._changed_at = -math.inf
-        """When addresses were last resolved, and when a node or key was last new."""
-        self._silent: frozenset[str] = frozenset()
-        """Hosts that were logged because they do not answer."""
-        self._answering: trio.CancelScope | None = None
-        retry = Retry(LinkError, TRY_S, CHECK_S, entropy.uniform)
-        self._reconciler = Reconciler(self, self._apply, self._ended, self._report, retry)
+        """The monotonic times at which addresses were last resolved, and at which a node or key last changed."""
+        self._logged_unresponsive_hosts: frozenset[str] = frozenset()
+        """The unresponsive hosts that have already been logged."""
+        self._echo_job: trio.CancelScope | None = None
+        retry = ReconcileRetryPolicy(LinkError, FAST_CHECK_INTERVAL_S, CHECK_INTERVAL_S, entropy.uniform)
+        self._reconciler = Reconciler(
+            self, self._plan_operation, self._handle_reconcile_result, self._log_problem, retry
+        )
 
-    async def started(self) -> None:
-        """Find out whether this machine can encrypt, and publish the stored key or a first one."""
+    async def on_start(self) -> None:
+        """Detect whether this host supports encryption, and publish the stored key or a newly generated one."""
         underlay = self._underlay
         try:
-            underlay.why_not = await self._devices.why_not()
+            underlay.why_not = await self._devices.describe_unavailability()
             underlay.is_slow = not underlay.why_not and await self._devices.is_slow()
         except LinkError as error:
             underlay.why_not = str(error)
         if underlay.why_not:
             log.info("packets to other nodes are not encrypted: %s", underlay.why_not)
             return
-        self._now = _Task(open=self._store.tunnel_nodes())
+        self._state = _TunnelState(open=self._store.load_tunnel_nodes())
         self._keys.load()
-        underlay.on_want = lambda: self.soon(self._reconciler.want)
-        self._reconciler.want()
+        underlay.on_want = lambda: self.call_soon(self._reconciler.trigger)
+        self._reconciler.trigger()
 
-    async def stopping(self) -> None:
-        """Leave the tunnels as they are."""
+    async def on_stop(self) -> None:
+        """Leave the tunnels in place."""
         self._underlay.on_want = lambda: None
         self._devices.release()
 
-    # --- what is wanted ---------------------------------------------------------------------------------------------
-    @on(KeysWanted)
-    def keys_wanted(self, message: KeysWanted, turn: Turn[None]) -> None:
-        """Store the settings, and create a new key if they require one."""
+    # --- desired state ----------------------------------------------------------------------------------------------
+    @handles(TunnelKeySettings)
+    def handle_keys_wanted(self, message: TunnelKeySettings, turn: Turn[None]) -> None:
+        """Store the key settings, and generate a new key if they require one."""
         if message != self._keys.settings:
             self._keys.settings = message
-            self._reconciler.want()
+            self._reconciler.trigger()
 
-    @on(LeaveTunnels)
+    @handles(LeaveTunnels)
     def leave(self, request: LeaveTunnels, turn: Turn[None]) -> None:
-        """Remove everything."""
+        """Remove all tunnels, and reply when they are gone."""
         self._underlay.wanted.clear()
         self._underlay.is_complete = True
-        self._reconciler.want()
-        self.answer_in_job(turn, self._reconciler.applied)
+        self._reconciler.trigger()
+        self.answer_in_job(turn, self._reconciler.wait_until_applied)
 
-    # --- how it is applied ------------------------------------------------------------------------------------------
-    def _apply(self) -> Operation[tuple[Seen, _Task]] | None:
+    # --- reconciliation ---------------------------------------------------------------------------------------------
+    def _plan_operation(self) -> Operation[tuple[WireGuardDevices, _TunnelState]] | None:
         if self._underlay.why_not:
             return None
-        jump = self._now.jump.after(self._clock.now(), self._clock.monotonic())
-        self._now = evolve(self._now, own=self._keys.own, jump=jump)
+        jump = self._state.jump.observe(self._clock.now(), self._clock.monotonic())
+        self._state = evolve(self._state, own=self._keys.own, jump=jump)
         wanted = frozenset(self._underlay.wanted.items())
-        if wanted != self._now.wanted or self._clock.monotonic() >= self._resolved_at + ANEW_S:
+        if wanted != self._state.wanted or self._clock.monotonic() >= self._resolved_at + REFRESH_INTERVAL_S:
             self._resolved_at = self._clock.monotonic()
-            self._now = evolve(self._now, wanted=wanted, remotes=None, ways=frozenset())
-        return partial(self._operate, self._now)
+            self._state = evolve(self._state, wanted=wanted, remotes=None, ways=frozenset())
+        return partial(self._reconcile, self._state)
 
-    async def _operate(self, task: _Task) -> tuple[Seen, _Task]:
-        """Inspect the devices, and add or remove what `next_step` decides."""
-        if task.remotes is None:
-            task = evolve(task, remotes=await self._find_remotes(task))
-        return await self._complete(task, task.remotes or {})
+    async def _reconcile(self, state: _TunnelState) -> tuple[WireGuardDevices, _TunnelState]:
+        """Resolve the peers' addresses if necessary, then bring the devices to the desired state."""
+        if state.remotes is None:
+            state = evolve(state, remotes=await self._find_remote_nodes(state))
+        return await self._apply_changes(state, state.remotes or {})
 
-    async def _complete(self, task: _Task, remotes: Mapping[NodeId, Remote]) -> tuple[Seen, _Task]:
-        """Apply a step. New peers get their route first, since the kernel drops packets from addresses without one.
-        Returns the devices as last seen, and the state after the step."""
+    async def _apply_changes(
+        self, state: _TunnelState, remotes: Mapping[NodeId, TunnelRemote]
+    ) -> tuple[WireGuardDevices, _TunnelState]:
+        """Inspect the devices and apply the planned changes. Return the devices as last observed, and the new state.
+
+        New peers get their route first, because the kernel drops packets from addresses without one.
+        """
         devices, seen = self._devices, await self._devices.inspect()
+        # Keep the tunnels of an earlier daemon until all subsystems have declared what they need.
         if seen and not self._underlay.is_complete:
-            return seen, task
-        step = next_step(task.me, task.own, tuple(remotes.values()), seen, task.jump.judged(self._clock.now()))
-        if not step.ways and not step.close and not task.ports:
-            return seen, task
-        ports = task.wanted_ports if step.ways else frozenset[int]()
-        if ports and (ports != task.ports or step.open or not task.ways):  # a firewall's reload removes the rules
-            await devices.guard(ports)
+            return seen, state
+        step = plan_tunnel_changes(
+            state.me, state.own, tuple(remotes.values()), seen, state.jump.adjust_time(self._clock.now())
+        )
+        if not step.ways and not step.close and not state.ports:
+            return seen, state
+        ports = state.wanted_ports if step.ways else frozenset[int]()
+        if ports and (ports != state.ports or step.open or not state.ways):  # reloading a firewall removes the rules
+            await devices.restrict_traffic(ports)
         for key in step.open:
-            await devices.open(task.me, key, [remote.host for remote in remotes.values()])
-        if step.open or step.ways - task.ways:
-            await devices.lead(step.ways)
+            await devices.open(state.me, key, [remote.host for remote in remotes.values()])
+        if step.open or step.ways - state.ways:
+            await devices.set_routes(step.ways)
         for name, peers in step.add.items():
             await devices.add_peers(name, peers)
         for name, keys in step.remove.items():
@@ -189,92 +200,112 @@ class Tunnel(Actor):
         for name in step.close:
             await devices.close(name)
         if not ports:
-            await devices.end()
-            return seen, evolve(task, ways=step.ways, ports=ports, open=frozenset())
-        await devices.admit()
+            await devices.tear_down()
+            return seen, evolve(state, ways=step.ways, ports=ports, open=frozenset())
+        await devices.open_firewall()
         if step.open:
             seen = await devices.inspect()
-        return seen, evolve(task, ways=step.ways, ports=ports, open=await self._find_open(task, remotes, seen))
+        return seen, evolve(state, ways=step.ways, ports=ports, open=await self._probe_tunnels(state, remotes, seen))
 
-    async def _find_open(self, task: _Task, remotes: Mapping[NodeId, Remote], seen: Seen) -> frozenset[NodeId]:
-        """The nodes that answer inside the tunnels, or have done so before: a daemon may be down for a while."""
-        found = reached(task.own, remotes, seen, task.jump.judged(self._clock.now()))
-        asked = {addresses[":" in remotes[id].host]: id for id, addresses in found.items() if id not in task.open}
-        answered = await self._devices.ask(asked) if asked else ()
-        return task.open.intersection(remotes).union(asked[address] for address in answered)
+    async def _probe_tunnels(
+        self, state: _TunnelState, remotes: Mapping[NodeId, TunnelRemote], devices: WireGuardDevices
+    ) -> frozenset[NodeId]:
+        """Return the nodes that reply inside the tunnels or have replied before. Earlier replies count because a peer's
+        daemon may be down temporarily.
+        """
+        found = find_reachable_addresses(state.own, remotes, devices, state.jump.adjust_time(self._clock.now()))
+        asked = {addresses[":" in remotes[id].host]: id for id, addresses in found.items() if id not in state.open}
+        answered = await self._devices.probe(asked) if asked else ()
+        return state.open.intersection(remotes).union(asked[address] for address in answered)
 
-    async def _find_remotes(self, task: _Task) -> Mapping[NodeId, Remote]:
-        """The other machines that have keys and addresses in the tunnels."""
-        # Networks and the mesh learn of a node's keys at different times. The newest keys win, not the order of a set.
-        known = [peer for _, wanted in sorted(task.wanted, key=lambda item: item[0]) for peer in wanted.peers]
+    async def _find_remote_nodes(self, state: _TunnelState) -> Mapping[NodeId, TunnelRemote]:
+        """Return the nodes on other hosts that have tunnel keys and tunnel addresses."""
+        # Networks and the mesh learn of a node's keys at different times. Sort so that the newest keys win, whatever
+        # the set order.
+        known = [peer for _, wanted in sorted(state.wanted, key=lambda item: item[0]) for peer in wanted.peers]
         known.sort(key=lambda peer: (peer.id, [key.generation for key in reversed(peer.keys)]))
         peers = {peer.id: peer for peer in known}
         usable = {
             id: peer for id, peer in peers.items() if peer.keys and peer.address and has_mesh_address(peer.number)
         }
-        here = await self._devices.own_addresses() if usable else frozenset()
-        found: dict[NodeId, Remote] = {}
+        here = await self._devices.list_local_addresses() if usable else frozenset()
+        found: dict[NodeId, TunnelRemote] = {}
         for id, peer in usable.items():
-            host = await self._address_of(peer.address)
+            host = await self._resolve_host(peer.address)
             if host and host not in here:
-                found[id] = Remote(peer.number, host, peer.keys)
+                found[id] = TunnelRemote(peer.number, host, peer.keys)
         return found
 
-    def _report(self, problem: str) -> None:
-        log.warning("the tunnels to other nodes cannot be set up for now: %s", problem)
+    def _log_problem(self, problem: str) -> None:
+        log.warning("temporarily unable to set up tunnels to other nodes: %s", problem)
 
-    def _ended(self, outcome: tuple[Seen, _Task] | LinkError) -> None:
-        """Publish which nodes are reached, and decide when to check again. If an operation fails twice in a row, ordinary
-        networks continue unencrypted."""
+    def _handle_reconcile_result(self, outcome: tuple[WireGuardDevices, _TunnelState] | LinkError) -> None:
+        """Publish which nodes are reachable, and schedule the next check. After two consecutive failures, ordinary
+        networks fall back to unencrypted traffic.
+        """
         if isinstance(outcome, LinkError):
-            self._now = evolve(self._now, remotes=None, ways=frozenset(), ports=frozenset())
+            self._state = evolve(self._state, remotes=None, ways=frozenset(), ports=frozenset())
             if self._reconciler.failures > 1:
-                self._underlay.set_reached({}, frozenset(), is_settled=True)
+                self._underlay.set_reachable({}, frozenset(), is_settled=True)
             return
-        (seen, task), before = outcome, self._now
-        now, remotes = task.jump.judged(self._clock.now()), task.remotes or {}
+        (seen, task), before = outcome, self._state
+        now, remotes = task.jump.adjust_time(self._clock.now()), task.remotes or {}
         if remotes != self._remotes:
             self._remotes, self._changed_at = remotes, self._clock.monotonic()
-        self._now = task
+        self._state = task
         if task.open != before.open:
-            with suppress(StateDirError):  # then the nodes are asked again after a restart
+            with suppress(StateDirError):  # harmless: the nodes are probed again after a restart
                 self._store.save_tunnel_nodes(task.open)
         is_settled = task.wanted == frozenset(self._underlay.wanted.items())
-        self._underlay.set_reached(reached(task.own, remotes, seen, now), task.open, is_settled=is_settled)
-        if task.ways and self._answering is None:
-            self._answering = self.job(self._answer)
+        self._underlay.set_reachable(
+            find_reachable_addresses(task.own, remotes, seen, now), task.open, is_settled=is_settled
+        )
+        if task.ways and self._echo_job is None:
+            self._echo_job = self.job(self._serve_probes)
         is_whole = self._underlay.is_complete or not seen
-        if is_whole and self._keys.renew(tuple(remotes.values()), seen, now):
+        if is_whole and self._keys.rotate_if_due(tuple(remotes.values()), seen, now):
             self._changed_at = self._clock.monotonic()
-            self._reconciler.want()
-        self._plan_check(remotes)
+            self._reconciler.trigger()
+        self._schedule_check(remotes)
 
-    def _plan_check(self, remotes: Mapping[NodeId, Remote]) -> None:
-        """Soon while keys are being tried, otherwise every few seconds, and never without tunnels."""
-        silent = frozenset(remote.host for id, remote in remotes.items() if not self._underlay.is_reached(id))
+    def _schedule_check(self, remotes: Mapping[NodeId, TunnelRemote]) -> None:
+        """Schedule the next check: soon while keys are being tried, otherwise in a few seconds, and not at all if there
+        are no tunnels.
+        """
+        silent = frozenset(remote.host for id, remote in remotes.items() if not self._underlay.has_working_tunnel(id))
         has_two = any(len(remote.keys) > 1 for remote in remotes.values())
         is_replacing = len(self._keys.own) > 1
         is_trying = bool(silent) or is_replacing or has_two
-        is_new = self._clock.monotonic() - self._changed_at < TRIED_S
+        is_new = self._clock.monotonic() - self._changed_at < FAST_CHECK_DURATION_S
         if is_trying and not is_new:
-            self._note_silent(silent)
+            self._log_unresponsive_hosts(silent)
         if remotes or is_replacing:
-            self._reconciler.again_in(TRY_S if is_trying and is_new else REPLACING_S if has_two else CHECK_S)
+            self._reconciler.requeue_after(
+                FAST_CHECK_INTERVAL_S
+                if is_trying and is_new
+                else ROTATION_CHECK_INTERVAL_S
+                if has_two
+                else CHECK_INTERVAL_S
+            )
 
-    async def _answer(self) -> None:
+    async def _serve_probes(self) -> None:
         try:
-            await self._devices.answer()
+            await self._devices.serve_echo()
         except LinkError as error:
-            log.warning("other nodes send to this one unencrypted where that is allowed: %s", error)
+            log.warning(
+                "cannot answer tunnel probes, so other nodes will send unencrypted packets to this node where "
+                "that is allowed: %s",
+                error,
+            )
 
-    def _note_silent(self, silent: frozenset[str]) -> None:
-        if silent - self._silent:
-            hosts, ports = ", ".join(sorted(silent)), " and ".join(map(str, TUNNEL_PORTS))
+    def _log_unresponsive_hosts(self, unresponsive_hosts: frozenset[str]) -> None:
+        if unresponsive_hosts - self._logged_unresponsive_hosts:
+            hosts, ports = ", ".join(sorted(unresponsive_hosts)), " and ".join(map(str, TUNNEL_PORTS))
             log.info(
-                "packets to %s are not encrypted: no answer inside a tunnel; the nodes are down, or a firewall closes "
-                "UDP ports %s or drops what comes out of %s",
+                "packets to %s are not encrypted: no reply inside the tunnel; the nodes are down, or a "
+                "firewall blocks UDP ports %s or drops traffic arriving on %s",
                 hosts,
                 ports,
                 " and ".join(TUNNEL_DEVICES),
             )
-        self._silent = silent
+        self._logged_unresponsive_hosts = unresponsive_hosts

@@ -1,1 +1,1 @@
-"""Moves the data of volumes from node to node."""
+"""Actors that move and replicate volume data between nodes and manage CSI volumes."""

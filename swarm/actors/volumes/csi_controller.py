@@ -1,9 +1,10 @@
-"""The actor `driver-volumes`, on the leader: tells nodes which volumes to mount and which calls to make, and stores the
-answers.
+"""The leader's `driver-volumes` actor: tells nodes which CSI volumes to mount and which CSI calls to make, and stores
+the results.
 
-`plan/volumes/csi/steps.py` decides, and the planner `drivers` takes all other steps. A node asks for leave before it
-makes a call. It gets that only for `START_S`, and a call is given up only when it has surely ended: a late one, such as
-a detachment from before a change of leader, must not hit what another node has done since.
+The decisions are in `plan/volumes/csi/steps.py`, and the `drivers` planner takes all other steps. A node requests
+permission before it makes a call. The permission is valid for only `CALL_START_WINDOW_S`, and a call is abandoned only
+when it is certain to have ended. Otherwise a delayed call, such as a detach from before a leader change, could undo
+what another node has done since.
 """
 
 from __future__ import annotations
@@ -14,208 +15,231 @@ from functools import partial
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.dispatcher.permissions import bounded_text
+from swarm.actors.dispatcher.permissions import truncate_status_text
 from swarm.actors.store.messages import Committed, WatchStore
-from swarm.actors.volumes.followed import SIGN_S, WATCH_WINDOW, FollowedActor
-from swarm.model.changes import Delete, Group, Kind, Update
+from swarm.actors.volumes.followed import HEARTBEAT_INTERVAL_S, STORE_WATCH_WINDOW, WorkPublisherActor
+from swarm.model.changes import Delete, Kind, Transaction, Update
 from swarm.model.ids import NodeId, TaskId, Version
 from swarm.model.specs import Topology
-from swarm.model.states import ClaimStep, FileKind, VolumeStep
-from swarm.model.store.node_names import node_name
+from swarm.model.states import CsiClaimPhase, CsiVolumePhase, FileKind
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.csi import Claim, DriverVolume, owner_of
-from swarm.plan.volumes.csi.node_affinity import volume_text, why_none
-from swarm.plan.volumes.csi.steps import CALL_S, Answer, answered, description_of, released, users
-from swarm.runtime.actor import on
+from swarm.model.volumes.csi import CsiClaim, CsiVolume, make_volume_owner
+from swarm.plan.volumes.csi.node_affinity import explain_missing_volume, format_volume_status
+from swarm.plan.volumes.csi.steps import (
+    CSI_CALL_TIMEOUT_S,
+    CsiCallResult,
+    apply_call_result,
+    apply_release_report,
+    find_csi_consumers,
+    find_plugin_description,
+)
+from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import csi_plugins as api
 
-START_S = 10.0
-"""Seconds within which a node may begin a call."""
-GONE_S = 1.1 * (START_S + CALL_S) + 5.0
-"""Seconds after which no call goes on. Clocks of machines may run apart by a tenth."""
+CALL_START_WINDOW_S = 10.0
+"""Seconds within which a node may start a call."""
+CSI_CALL_EXPIRY_S = 1.1 * (CALL_START_WINDOW_S + CSI_CALL_TIMEOUT_S) + 5.0
+"""Seconds after which a call is certain to have ended, allowing for 10% clock drift between nodes."""
 
 
-class DriverVolumes(FollowedActor[api.DriverTasks]):
-    """Serves `swarm/wire/messages/csi_plugins.py`."""
+class CsiController(WorkPublisherActor[api.CsiAssignments]):
+    """The leader's actor for CSI volumes. It serves the messages in `swarm/wire/messages/csi_plugins.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:
         super().__init__(manager)
-        self._given: dict[str, float] = {}
-        """When this leader first saw each call that is under way, or let it begin, by its monotonic clock."""
-        self._untouched: set[str] = set()
-        """Calls of this leader's own time that no node was allowed to begin yet."""
+        self._issued_at: dict[str, float] = {}
+        """The monotonic time at which this leader first saw each call in progress, or allowed it to start."""
+        self._unstarted: set[str] = set()
+        """The calls issued under this leader that no node has been allowed to start yet."""
 
-    async def started(self) -> None:
-        self.keep_subscribed(self._store, WatchStore(frozenset({Kind.DRIVER_VOLUME})), window=WATCH_WINDOW)
-        self.after(SIGN_S, self._tell_again)
+    async def on_start(self) -> None:
+        self.keep_subscribed(self._store, WatchStore(frozenset({Kind.DRIVER_VOLUME})), window=STORE_WATCH_WINDOW)
+        self.call_later(HEARTBEAT_INTERVAL_S, self._resend_assignments)
 
-    @on(Committed)
-    def committed(self, message: Committed, turn: Turn[None]) -> None:
-        """Tell each node what has changed for it."""
+    @handles(Committed)
+    def handle_committed(self, message: Committed, turn: Turn[None]) -> None:
+        """Track the calls in progress, and send updated work to the affected nodes."""
         calls = {one.call.ticket: one.id for one in message.view.volumes.of_drivers.all() if one.call is not None}
-        for ticket in self._given.keys() - calls.keys():
-            del self._given[ticket]
-            self._untouched.discard(ticket)
+        for ticket in self._issued_at.keys() - calls.keys():
+            del self._issued_at[ticket]
+            self._unstarted.discard(ticket)
         for ticket, name in calls.items():
-            if ticket not in self._given:
-                self._given[ticket] = self._clock.monotonic()
-                self._untouched.update(() if message.opens else (ticket,))
-                self.after(GONE_S, self._give_up, name, ticket)
+            if ticket not in self._issued_at:
+                self._issued_at[ticket] = self._clock.monotonic()
+                # A call in the initial snapshot may already have been permitted by the previous leader.
+                self._unstarted.update(() if message.is_initial else (ticket,))
+                self.call_later(CSI_CALL_EXPIRY_S, self._expire_call, name, ticket)
         changed = [one for event in message.events for one in (event.before, event.after)]
-        self._tell(message.view, self._followers if message.opens else set().union(*map(_concerned, changed)))
+        self._notify_nodes(
+            message.view, self._followers if message.is_initial else set().union(*map(_find_affected_nodes, changed))
+        )
 
-    @on(api.FollowDriverTasks)
-    def follow(self, request: api.FollowDriverTasks, turn: StreamTurn[api.DriverTasks]) -> None:
-        """Send the node its tasks from now on."""
-        node = self._caller(turn)
+    @handles(api.FollowCsiAssignments)
+    def follow(self, request: api.FollowCsiAssignments, turn: StreamTurn[api.CsiAssignments]) -> None:
+        """Stream the calling node's CSI work to it from now on."""
+        node = self._get_calling_node(turn)
         self._add_follower(node, turn.sink)
-        self._tell(self._local(), [node])
+        self._notify_nodes(self._local_view(), [node])
 
-    def _tell(self, view: StoreView, nodes: Iterable[NodeId]) -> None:
+    def _notify_nodes(self, view: StoreView, nodes: Iterable[NodeId]) -> None:
         for node in [node for node in nodes if node in self._followers]:
-            self._send(node, tasks_of(view, node))
+            self._send_work_list(node, build_csi_assignments(view, node))
 
-    def _tell_again(self) -> None:
-        """Repeat to each node what it has to do."""
+    def _resend_assignments(self) -> None:
+        """Resend each node's current work, as a heartbeat."""
         for node, sink in list(self._followers.items()):
             if node in self._sent:
                 sink.offer(self._sent[node])
             else:
-                self._tell(self._local(), [node])
-        self.after(SIGN_S, self._tell_again)
+                self._notify_nodes(self._local_view(), [node])
+        self.call_later(HEARTBEAT_INTERVAL_S, self._resend_assignments)
 
     # --- calls -----------------------------------------------------------------------------------------------------
-    @on(api.BeginDriverCall)
-    def begin(self, request: api.BeginDriverCall, turn: Turn[float]) -> None:
-        """Let the node make its call, if there is time. The first one that asks a leader of the call's own time has all of it."""
-        self._read(turn, False, lambda view: self._time_left(request.ticket))
+    @handles(api.StartCsiCall)
+    def begin_call(self, request: api.StartCsiCall, turn: Turn[float]) -> None:
+        """Reply with the seconds that the node has left to start its call. For a call issued under this leader, the
+        window opens with the first request.
+        """
+        self._serve_read(turn, False, lambda view: self._compute_start_window_remaining_s(request.ticket))
 
-    def _time_left(self, ticket: str) -> float:
+    def _compute_start_window_remaining_s(self, ticket: str) -> float:
         now = self._clock.monotonic()
-        if ticket in self._untouched:
-            self._untouched.remove(ticket)
-            self._given[ticket] = now
-        if ticket not in self._given:
-            raise SwarmError(ErrorCode.UNAVAILABLE, "this manager does not know the call yet")
-        left_s = self._given[ticket] + START_S - now
+        if ticket in self._unstarted:
+            self._unstarted.remove(ticket)
+            self._issued_at[ticket] = now
+        if ticket not in self._issued_at:
+            raise SwarmError(ErrorCode.UNAVAILABLE, "this manager has no record of the CSI call yet")
+        left_s = self._issued_at[ticket] + CALL_START_WINDOW_S - now
         if left_s <= 0:
-            raise SwarmError(ErrorCode.PRECONDITION, "this call may not begin any longer")
+            raise SwarmError(ErrorCode.PRECONDITION, "the time to start this call has expired")
         return left_s
 
-    @on(api.ReportDriverAnswer)
-    def report(self, request: api.ReportDriverAnswer, turn: Turn[None]) -> None:
-        """Store the outcome of a call."""
-        answer = evolve(request.answer, text=bounded_text(request.answer.text))
-        self._record(turn, partial(self._answered, request.volume, request.ticket, answer))
+    @handles(api.ReportCsiResult)
+    def store_call_result(self, request: api.ReportCsiResult, turn: Turn[None]) -> None:
+        """Store the result of a CSI call."""
+        answer = evolve(request.answer, text=truncate_status_text(request.answer.text))
+        self._commit_report(turn, partial(self._plan_call_result, request.volume, request.ticket, answer))
 
-    def _answered(self, name: str, ticket: str, answer: Answer, view: StoreView) -> Group:
-        volume = view.volumes.of_drivers.named(name)
-        after = None if volume is None else answered(volume, ticket, answer, self._clock.now())
-        return _change(volume, after)
+    def _plan_call_result(self, name: str, ticket: str, call_result: CsiCallResult, view: StoreView) -> Transaction:
+        volume = view.volumes.of_drivers.get_by_name(name)
+        after = None if volume is None else apply_call_result(volume, ticket, call_result, self._clock.now())
+        return _build_volume_transaction(volume, after)
 
-    def _give_up(self, name: str, ticket: str) -> None:
-        """End a call that was never answered."""
-        if ticket in self._given:
-            left_s = self._given[ticket] + GONE_S - self._clock.monotonic()
-            if left_s > 0:  # it began late
-                self.after(left_s, self._give_up, name, ticket)
+    def _expire_call(self, name: str, ticket: str) -> None:
+        """Fail a call whose result was never reported, once it is certain to have ended."""
+        if ticket in self._issued_at:
+            left_s = self._issued_at[ticket] + CSI_CALL_EXPIRY_S - self._clock.monotonic()
+            if left_s > 0:  # the call started late
+                self.call_later(left_s, self._expire_call, name, ticket)
             else:
-                self.job(self._without_answer, name, ticket)
+                self.job(self._commit_call_timeout, name, ticket)
 
-    async def _without_answer(self, name: str, ticket: str) -> None:
-        async def decide(view: StoreView) -> tuple[Group, None]:
-            volume = view.volumes.of_drivers.named(name)
+    async def _commit_call_timeout(self, name: str, ticket: str) -> None:
+        async def decide(view: StoreView) -> tuple[Transaction, None]:
+            volume = view.volumes.of_drivers.get_by_name(name)
             call = None if volume is None else volume.call
-            text = "" if call is None else f"no answer from {node_name(view, call.node_id)}"
-            return self._answered(name, ticket, Answer("DEADLINE_EXCEEDED", text), view), None
+            text = "" if call is None else f"no response from {format_node_name(view, call.node_id)}"
+            return self._plan_call_result(name, ticket, CsiCallResult("DEADLINE_EXCEEDED", text), view), None
 
         try:
-            await self._commit_newest(decide, self._me)
+            await self._commit_with_retry(decide, self._node_id)
         except SwarmError:
-            self.after(START_S, self._give_up, name, ticket)
+            self.call_later(CALL_START_WINDOW_S, self._expire_call, name, ticket)
 
     # --- mounts ----------------------------------------------------------------------------------------------------
-    @on(api.ReportVolumeReleased)
-    def released(self, request: api.ReportVolumeReleased, turn: Turn[None]) -> None:
-        """Store that a node has unmounted a volume."""
-        node = self._caller(turn)
+    @handles(api.ReportVolumeReleased)
+    def store_release(self, request: api.ReportVolumeReleased, turn: Turn[None]) -> None:
+        """Record that a node has unmounted a volume, or failed to."""
+        node = self._get_calling_node(turn)
 
-        def decide(view: StoreView) -> Group:
-            volume = view.volumes.of_drivers.named(request.volume)
-            after = None if volume is None else released(volume, node, bounded_text(request.error))
-            return _change(volume, after)
+        def decide(view: StoreView) -> Transaction:
+            volume = view.volumes.of_drivers.get_by_name(request.volume)
+            after = None if volume is None else apply_release_report(volume, node, truncate_status_text(request.error))
+            return _build_volume_transaction(volume, after)
 
-        self._record(turn, decide)
+        self._commit_report(turn, decide)
 
-    @on(api.ConfirmVolume)
-    def confirm(self, request: api.ConfirmVolume, turn: Turn[str]) -> None:
-        """Say what a task waits for. A node may have old news of its volumes, so it asks before each start."""
-        node = self._caller(turn)
-        self._read(turn, False, lambda view: why_not_there(view, request.volume, node, request.task_id))
+    @handles(api.ConfirmVolume)
+    def confirm_volume(self, request: api.ConfirmVolume, turn: Turn[str]) -> None:
+        """Reply with the reason why a task must wait for its volume, if any. A node's view may be stale, so it asks
+        before each start.
+        """
+        node = self._get_calling_node(turn)
+        self._serve_read(turn, False, lambda view: check_volume_attached(view, request.volume, node, request.task_id))
 
 
-def why_not_there(view: StoreView, name: str, node: NodeId, task_id: TaskId) -> str:
-    """Why a node's task may not use a volume; empty if it may."""
+def check_volume_attached(view: StoreView, name: str, node: NodeId, task_id: TaskId) -> str:
+    """Return why a node's task may not use a CSI volume, or an empty string if it may."""
     task = view.task(task_id)
     spec = None if task is None else view.spec_of(task)
     if task is None or spec is None:
-        return "the managers have given this task up"
-    volume = view.volumes.of_drivers.meant(name, owner_of(spec, task.slot, node))
+        return "the task is no longer assigned to this node"
+    volume = view.volumes.of_drivers.resolve_source(name, make_volume_owner(spec, task.slot, node))
     if volume is None:
-        return why_none(view, name)
-    claim = volume.claim_of(node)
-    if claim is not None and claim.step is ClaimStep.ATTACHED:
+        return explain_missing_volume(view, name)
+    claim = volume.find_claim(node)
+    if claim is not None and claim.step is CsiClaimPhase.ATTACHED:
         is_known = task.node_id == node and not task.status.state.is_terminal
-        return "" if is_known else "the managers have given this task up"
-    where = "on " if volume.step is VolumeStep.READY else ""
-    return f"volume {volume.id} is {where}{volume_text(view, volume)}"
+        return "" if is_known else "the task is no longer assigned to this node"
+    where = "on " if volume.step is CsiVolumePhase.READY else ""
+    return f"volume {volume.id} is {where}{format_volume_status(view, volume)}"
 
 
-def _concerned(volume: object) -> set[NodeId]:
-    """The nodes that hear of a volume."""
-    if not isinstance(volume, DriverVolume):
+def _find_affected_nodes(volume: object) -> set[NodeId]:
+    """Return the nodes that must be notified of a change to this volume."""
+    if not isinstance(volume, CsiVolume):
         return set()
     return {claim.node_id for claim in volume.claims} | ({volume.call.node_id} if volume.call is not None else set())
 
 
-def _change(before: DriverVolume | None, after: DriverVolume | None) -> Group:
-    if before is None or after == before:
+def _build_volume_transaction(old_volume: CsiVolume | None, new_volume: CsiVolume | None) -> Transaction:
+    if old_volume is None or new_volume == old_volume:
         return ()
-    return (Delete(Kind.DRIVER_VOLUME, before.id, before.version) if after is None else Update(after),)
+    return (
+        Delete(Kind.DRIVER_VOLUME, old_volume.id, old_volume.version) if new_volume is None else Update(new_volume),
+    )
 
 
-def tasks_of(view: StoreView, node: NodeId) -> api.DriverTasks:
-    """Everything that concerns a node. It gets no more of a volume, and no other secrets, than it needs."""
-    attached: list[api.DriverTask] = []
-    gone: list[api.DriverTask] = []
-    calls: list[api.DriverTask] = []
+def build_csi_assignments(view: StoreView, node: NodeId) -> api.CsiAssignments:
+    """Build all of a node's CSI work. It includes only the volume fields and secrets that the node needs."""
+    attached: list[api.CsiAssignment] = []
+    gone: list[api.CsiAssignment] = []
+    calls: list[api.CsiAssignment] = []
     for volume in view.volumes.of_drivers.all():
-        own, call = volume.claim_of(node), volume.call
-        if own is not None and own.step is ClaimStep.ATTACHED:
-            attached.append(_task(view, volume, own))
-        elif own is not None and own.step is ClaimStep.RELEASING:
-            gone.append(api.DriverTask(_only(volume, own)))
+        own, call = volume.find_claim(node), volume.call
+        if own is not None and own.step is CsiClaimPhase.ATTACHED:
+            attached.append(_build_assignment(view, volume, own))
+        elif own is not None and own.step is CsiClaimPhase.RELEASING:
+            gone.append(api.CsiAssignment(_trim_volume_for_node(volume, own)))
         if call is not None and call.node_id == node:
-            claim = volume.claim_of(call.claim)
-            calls.append(_task(view, volume, None if claim is None else evolve(claim, context={}), with_call=True))
-    return api.DriverTasks(tuple(attached), tuple(gone), tuple(calls))
+            claim = volume.find_claim(call.claim)
+            calls.append(
+                _build_assignment(view, volume, None if claim is None else evolve(claim, context={}), with_call=True)
+            )
+    return api.CsiAssignments(tuple(attached), tuple(gone), tuple(calls))
 
 
-def _only(volume: DriverVolume, claim: Claim | None, *, with_call: bool = False) -> DriverVolume:
+def _trim_volume_for_node(volume: CsiVolume, claim: CsiClaim | None, *, with_call: bool = False) -> CsiVolume:
     claims = () if claim is None else (evolve(claim, trouble=None, error=""),)
     call = volume.call if with_call else None
     return evolve(volume, claims=claims, call=call, trouble=None, version=Version(0))
 
 
-def _task(view: StoreView, volume: DriverVolume, claim: Claim | None, *, with_call: bool = False) -> api.DriverTask:
+def _build_assignment(
+    view: StoreView, volume: CsiVolume, claim: CsiClaim | None, *, with_call: bool = False
+) -> api.CsiAssignment:
     secrets: dict[str, str] = {}
     for key, name in volume.spec.secrets.items():
-        if (file := view.files.newest(FileKind.SECRET, name)) is not None:
+        if (file := view.files.get_latest(FileKind.SECRET, name)) is not None:
             secrets[key] = file.data.decode(errors="replace").rstrip("\n")
     topology = Topology()
-    if with_call and not volume.handle and (places := users(view, volume.id)):
-        there = description_of(view.node(min(places, key=lambda id: places[id][0].created_at)), volume.spec.driver)
+    # A new volume is created in the topology of the node with its oldest consumer.
+    if with_call and not volume.handle and (places := find_csi_consumers(view, volume.id)):
+        there = find_plugin_description(
+            view.node(min(places, key=lambda id: places[id][0].created_at)), volume.spec.driver
+        )
         topology = topology if there is None else there.topology
-    return api.DriverTask(_only(volume, claim, with_call=with_call), secrets, topology)
+    return api.CsiAssignment(_trim_volume_for_node(volume, claim, with_call=with_call), secrets, topology)

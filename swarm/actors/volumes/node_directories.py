@@ -1,7 +1,8 @@
-"""Reports this node's volume directories to the leader, and lets a task start only if the leader admits it on them.
+"""Reports this node's volume directories to the leader, and lets a task start only after the leader has admitted it.
 
-Each scan and its message happen under one lock, so an older scan never overtakes a newer one. Scans under that lock use cached
-measurements only, because a stopped service may be waiting for them. The periodic scan measures beforehand, without the lock.
+Each scan and its message happen under one lock, so an older scan never overtakes a newer one. Scans under that lock use
+only cached measurements, because a stopped service may be waiting for them. The periodic scan measures beforehand,
+without the lock.
 """
 
 from __future__ import annotations
@@ -13,47 +14,47 @@ from typing import NoReturn, TypeVar
 
 import trio
 
-from swarm.actors.agent.finder import Managers
+from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted
 from swarm.actors.context import NodeContext
 from swarm.executors.base import Executor, Workload
 from swarm.executors.capabilities import SharesImages
-from swarm.model.volumes.markers import Directory
-from swarm.model.volumes.mounts import volume_names
+from swarm.model.volumes.markers import VolumeDirectory
+from swarm.model.volumes.mounts import expand_volume_names
 from swarm.plan.volumes.node_rules import check_start_without_leader, format_day
 from swarm.ports.clock import Clock
 from swarm.ports.volumes import procedures
 from swarm.ports.volumes.storage import VolumeAccess, VolumeError, VolumeStorage
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.volume_moves import (
-    Admission,
     AdmitTask,
-    DeleteTask,
-    PromoteTask,
+    DirectoryDeletionRequest,
+    PromotionRequest,
     ReportDirectories,
-    SupersedeTask,
-    VolumeTasks,
+    SupersedeRequest,
+    TaskAdmission,
+    VolumeRequests,
 )
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-LEADER_ACTOR = "volume-moves"
-ASK_S = 10.0
-SCAN_S = 10.0
-RETRY_S = 2.0
-"""Delay after a report that failed."""
-REPORT_S_MAX = 45.0
-"""An unchanged report is repeated at the first scan after this time."""
-ADMISSIONS_MAX = 4
-"""Requests in one attempt to start a task. A promotion normally takes two."""
+LEADER_ACTOR_NAME = "volume-moves"
+REQUEST_TIMEOUT_S = 10.0
+SCAN_INTERVAL_S = 10.0
+REPORT_RETRY_DELAY_S = 2.0
+"""Seconds to wait before retrying a failed report."""
+REPORT_REFRESH_INTERVAL_S = 45.0
+"""Seconds after which the next scan resends the report even if it is unchanged."""
+ADMISSION_REQUESTS_MAX = 4
+"""The maximum number of admission requests in one attempt to start a task. A promotion normally needs two."""
 
 
 class NodeDirectories:
-    """One node's volume directories. Implements `StartGate`."""
+    """The component that scans, reports and modifies one node's volume directories. It implements `StartGate`."""
 
-    def __init__(self, access: VolumeAccess, managers: Managers, clock: Clock) -> None:
+    def __init__(self, access: VolumeAccess, managers: ManagerPool, clock: Clock) -> None:
         self._access = access
         self._managers = managers
         self._clock = clock
@@ -63,22 +64,22 @@ class NodeDirectories:
         self._wants_report = False
         self._measured: tuple[str, ...] = ()
         self._leader_number = 0
-        """Increases whenever the stream from a leader ends."""
+        """A counter that is incremented whenever the stream from a leader ends."""
         self._reported_to = -1
-        """The number of the last leader that has got a report."""
-        self._sent: tuple[Directory, ...] | None = None
-        """The directories that the store has; None if that is uncertain."""
+        """The value of `_leader_number` when the last report was delivered."""
+        self._sent: tuple[VolumeDirectory, ...] | None = None
+        """The directories as the store last received them; None if that is uncertain."""
         self._sent_at = 0.0
 
-    def follow(self, tasks: VolumeTasks) -> None:
-        """Take note of what the leader wants reported."""
-        has_changed = (tasks.wants_report, tasks.measured) != (self._wants_report, self._measured)
-        self._wants_report, self._measured = tasks.wants_report, tasks.measured
+    def update_settings(self, requests: VolumeRequests) -> None:
+        """Record what the leader wants reported and measured, and wake the scan loop if necessary."""
+        has_changed = (requests.wants_report, requests.measured) != (self._wants_report, self._measured)
+        self._wants_report, self._measured = requests.wants_report, requests.measured
         if has_changed or not self._is_known_to_leader():
             self._wake.set()
 
-    def lose_leader(self) -> None:
-        """Send a full report to whoever leads next."""
+    def handle_leader_lost(self) -> None:
+        """Ensure that the next leader receives a full report."""
         self._leader_number += 1
 
     def _is_known_to_leader(self) -> bool:
@@ -97,16 +98,18 @@ class NodeDirectories:
                 if error != last_error:
                     log.info("cannot report this node's volumes: %s", error)
             last_error = error
-            with trio.move_on_after(RETRY_S if error else SCAN_S):
+            with trio.move_on_after(REPORT_RETRY_DELAY_S if error else SCAN_INTERVAL_S):
                 await self._wake.wait()
 
     async def _scan_and_measure(self) -> None:
         if not self._is_known_to_leader():
             await self.report()  # tasks may be waiting for it, and measuring can take minutes
-        is_due = trio.current_time() >= self._sent_at + REPORT_S_MAX
+        is_due = trio.current_time() >= self._sent_at + REPORT_REFRESH_INTERVAL_S
         if is_due:
-            self._cache.forget_unchanged()
-        found = await self._run(partial(procedures.scan, cache=self._cache, measured=self._measured))
+            self._cache.invalidate_unmodified()
+        found = await self._run_storage_procedure(
+            partial(procedures.scan, cache=self._cache, volumes_to_measure=self._measured)
+        )
         if is_due or found != self._sent:
             await self.report()
 
@@ -115,44 +118,64 @@ class NodeDirectories:
         if not self._wants_report:
             return
         async with self._sending:
-            leader_number, directories = self._leader_number, await self._scan_quickly(None)
+            leader_number, directories = self._leader_number, await self._scan_with_cached_sizes(None)
             self._sent = None  # a request that fails may still have been applied
-            await self._managers.ask_leader(LEADER_ACTOR, ReportDirectories(directories), timeout_s=ASK_S)
+            await self._managers.ask_leader(
+                LEADER_ACTOR_NAME, ReportDirectories(directories), timeout_s=REQUEST_TIMEOUT_S
+            )
             self._reported_to, self._sent, self._sent_at = leader_number, directories, trio.current_time()
 
-    async def measure(self, volume: str, *, wants_sizes: bool = True) -> tuple[Directory, ...]:
-        """Return the directories of a volume, as they are now. Raises `SwarmError`."""
-        return await self._run(partial(procedures.scan, volumes=[volume], measured=[volume] if wants_sizes else []))
+    async def measure(self, volume: str, *, wants_sizes: bool = True) -> tuple[VolumeDirectory, ...]:
+        """Scan and return a volume's directories, bypassing the cache. Raises `SwarmError`."""
+        return await self._run_storage_procedure(
+            partial(procedures.scan, volumes=[volume], volumes_to_measure=[volume] if wants_sizes else [])
+        )
 
-    async def apply(self, task: SupersedeTask | PromoteTask | DeleteTask) -> None:
-        """Carry out an order that changes markers. Raises `SwarmError`."""
-        match task:
-            case SupersedeTask():
-                await self._run(lambda storage: procedures.supersede(storage, task.volume, task.token, task.successor))
-            case PromoteTask():
-                arguments = task.volume, task.generation, task.promotion, task.labels, format_day(self._clock.now())
-                await self._run(lambda storage: procedures.promote(storage, *arguments))
-            case DeleteTask():
-                target = task.volume, task.location, task.token
-                await self._run(lambda storage: procedures.delete(storage, *target, is_forced=task.is_forced))
+    async def apply(self, request: SupersedeRequest | PromotionRequest | DirectoryDeletionRequest) -> None:
+        """Carry out a volume request that changes markers. Raises `SwarmError`."""
+        match request:
+            case SupersedeRequest():
+                await self._run_storage_procedure(
+                    lambda storage: procedures.supersede(storage, request.volume, request.token, request.successor)
+                )
+            case PromotionRequest():
+                arguments = (
+                    request.volume,
+                    request.generation,
+                    request.promotion,
+                    request.labels,
+                    format_day(self._clock.now()),
+                )
+                await self._run_storage_procedure(lambda storage: procedures.promote(storage, *arguments))
+            case DirectoryDeletionRequest():
+                target = request.volume, request.location, request.token
+                await self._run_storage_procedure(
+                    lambda storage: procedures.delete(storage, *target, is_forced=request.is_forced)
+                )
 
     async def admit(self, workload: Workload, *, is_starting: bool) -> None:
-        """See `StartGate`."""
-        volumes = tuple(volume_names(workload.spec, workload.service_id, workload.slot))
+        """Return once the task may start on this node's volumes, or raise `NotAdmitted`. See `StartGate`."""
+        volumes = tuple(expand_volume_names(workload.spec, workload.service_id, workload.slot))
         if not volumes:
             return
         try:
-            users = await self._run(lambda storage: storage.list_users(volumes[0])) if is_starting else []
-            if any(workload.task_id in name for name in users):
+            consumers = (
+                await self._run_storage_procedure(lambda storage: storage.list_consumers(volumes[0]))
+                if is_starting
+                else []
+            )
+            if any(workload.task_id in name for name in consumers):
                 return  # the daemon has restarted, and only has to find the container again
             # The managers cannot wait for a task that started after the backup from which they were restored.
             slot = workload.name.removesuffix(workload.task_id)
-            if workload.spec.at_most_one and (earlier := [name for name in users if name.startswith(slot)]):
-                raise NotAdmitted(f"waiting for {earlier[0]} to stop, which still uses volume {volumes[0]}")
+            if workload.spec.at_most_one and (earlier := [name for name in consumers if name.startswith(slot)]):
+                raise NotAdmitted(
+                    f"waiting for container {earlier[0]} to stop, because it still uses volume {volumes[0]}"
+                )
             if not self._is_known_to_leader():
                 await self.report()
-            for _ in range(ADMISSIONS_MAX):
-                admission = await self._ask_admission(workload, volumes, is_starting=is_starting)
+            for _ in range(ADMISSION_REQUESTS_MAX):
+                admission = await self._request_admission(workload, volumes, is_starting=is_starting)
                 if admission.wait_reason:
                     raise NotAdmitted(admission.wait_reason)
                 if not admission.promotions:
@@ -163,36 +186,42 @@ class NodeDirectories:
             raise NotAdmitted(f"waiting to verify volume {', '.join(volumes)}: {error.text}") from None
         raise NotAdmitted(f"waiting for volume {', '.join(volumes)} to become the primary on this node")
 
-    async def _ask_admission(self, workload: Workload, volumes: tuple[str, ...], *, is_starting: bool) -> Admission:
+    async def _request_admission(
+        self, workload: Workload, volumes: tuple[str, ...], *, is_starting: bool
+    ) -> TaskAdmission:
         async with self._sending:
-            self._cache.forget_unchanged(volumes)
-            directories = await self._scan_quickly(volumes)
+            self._cache.invalidate_unmodified(volumes)
+            directories = await self._scan_with_cached_sizes(volumes)
             if directories != tuple(one for one in self._sent or () if one.volume in volumes):
                 self._sent = None  # the leader applies this scan too
             request = AdmitTask(workload.task_id, volumes, directories, is_starting)
             try:
-                return await self._managers.ask_leader(LEADER_ACTOR, request, timeout_s=ASK_S)
+                return await self._managers.ask_leader(LEADER_ACTOR_NAME, request, timeout_s=REQUEST_TIMEOUT_S)
             except SwarmError as error:
-                # A manager of an earlier release calls a message that it does not know invalid.
+                # A manager of an earlier release rejects an unknown message as INVALID.
                 if error.code is not ErrorCode.INVALID or self._wants_report:
                     raise
-        return Admission(check_start_without_leader(directories))
+        return TaskAdmission(check_start_without_leader(directories))
 
-    async def _scan_quickly(self, volumes: Collection[str] | None) -> tuple[Directory, ...]:
-        scan = partial(procedures.scan, cache=self._cache, volumes=volumes, measured=self._measured, is_quick=True)
-        return await self._run(scan)
+    async def _scan_with_cached_sizes(self, volumes: Collection[str] | None) -> tuple[VolumeDirectory, ...]:
+        scan = partial(
+            procedures.scan, cache=self._cache, volumes=volumes, volumes_to_measure=self._measured, is_quick=True
+        )
+        return await self._run_storage_procedure(scan)
 
-    async def _run(self, procedure: Callable[[VolumeStorage], T]) -> T:
+    async def _run_storage_procedure(self, procedure: Callable[[VolumeStorage], T]) -> T:
         try:
             return await self._access.run(procedure)
         except (VolumeError, OSError) as error:
             raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
 
 
-def find_directories(node: NodeContext, managers: Managers, executors: Iterable[Executor]) -> NodeDirectories | None:
+def make_node_directories(
+    node: NodeContext, managers: ManagerPool, executors: Iterable[Executor]
+) -> NodeDirectories | None:
     """Return the node's volume directories, which the agent and the transfer agent share; None if the node has no engine."""
     for executor in executors:
         if isinstance(executor, SharesImages) and executor.engine_socket:
-            access = node.ports.volume_access(executor)
+            access = node.ports.make_volume_access(executor)
             return None if access is None else NodeDirectories(access, managers, node.clock)
     return None

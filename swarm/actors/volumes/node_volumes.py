@@ -1,7 +1,8 @@
-"""Carries out the leader's orders about this node's local volumes, and reports the results.
+"""Carries out the leader's requests about this node's local volumes, and reports the results.
 
-Orders that move data go to the transfer process (`transfer/volumes`). Those that change markers run in the daemon
-(`node_directories.py`). The leader always gets the node's directories before the result of an order that has changed them.
+Requests that move data go to the transfer process (`transfer/volumes`). Requests that change volume markers run in the
+daemon (`node_directories.py`). If a request changes the node's directories, the leader always receives the new
+directories before the request's result.
 """
 
 from __future__ import annotations
@@ -11,55 +12,60 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 import trio
 
-from swarm.actors.agent.finder import Managers
-from swarm.actors.volumes.node_directories import ASK_S, LEADER_ACTOR, NodeDirectories
-from swarm.backoff import growing_pause_s
-from swarm.model.states import MoveStep
-from swarm.model.volumes.markers import Directory
+from swarm.actors.agent.finder import ManagerPool
+from swarm.actors.volumes.node_directories import LEADER_ACTOR_NAME, REQUEST_TIMEOUT_S, NodeDirectories
+from swarm.backoff import compute_backoff_delay_s
+from swarm.model.states import VolumeMovePhase
+from swarm.model.volumes.markers import VolumeDirectory
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.transfer import messages as transfer
 from swarm.transfer.messages import Failure, FailureKind, TransferRequest
 from swarm.wire.messages.volume_moves import (
-    ArrivalTask,
-    CopyTask,
-    DeleteTask,
-    FollowVolumeTasks,
+    DirectoryDeletionRequest,
+    FollowVolumeRequests,
+    IncomingVolume,
     MeasureDirectories,
-    PromoteTask,
-    ReportCopyKept,
-    ReportCopyUsed,
-    ReportOrderFailed,
-    ReportSetAside,
-    ReportVolumeCopied,
-    SetAsideTask,
-    SupersedeTask,
-    UseCopyTask,
-    VolumeTask,
-    VolumeTasks,
+    PromotionRequest,
+    ReplicaFailoverRequest,
+    ReplicationRequest,
+    ReportMoveStepDone,
+    ReportReplicaFailover,
+    ReportReplicaStored,
+    ReportVolumeQuarantined,
+    ReportVolumeRequestFailed,
+    SupersedeRequest,
+    VolumeMoveRequest,
+    VolumeQuarantineRequest,
+    VolumeRequests,
 )
 
 log = logging.getLogger(__name__)
 
 R = TypeVar("R")
 
-WINDOW = 16
-RETRY_S = 1.0
-"""First delay after a failure. It doubles each time."""
-RETRY_S_MAX = 30.0
-QUICK_RETRY_S = 0.1
-QUIET_S = {FailureKind.VOLUME_IN_USE: 5.0, FailureKind.UNKNOWN_TOKEN: 10.0}
-"""By the kind of an error: for how long it is expected, and is retried quickly without a report. A container may still be
-stopping, or the source may not have its order yet."""
-GIVEN_UP_S = 600.0
-"""Delay after a replication round was given up. Only a leader of an earlier release leaves the order in place that long."""
+STREAM_WINDOW = 16
+RETRY_DELAY_S = 1.0
+"""Seconds to wait before the first retry. The delay doubles with each failure."""
+RETRY_DELAY_MAX_S = 30.0
+QUICK_RETRY_DELAY_S = 0.1
+TRANSIENT_ERROR_GRACE_S = {FailureKind.VOLUME_IN_USE: 5.0, FailureKind.UNKNOWN_TOKEN: 10.0}
+"""The number of seconds for which each kind of error is treated as transient, and is retried quickly without being
+reported. A container may still be stopping, or the source node may not have received its request yet.
+"""
+ABORTED_ROUND_DELAY_S = 600.0
+"""Seconds to wait before retrying an aborted replication round. Only a leader of an earlier release leaves the request
+in place that long.
+"""
 
-TransferTask: TypeAlias = VolumeTask | CopyTask | UseCopyTask | SetAsideTask
-MarkerTask: TypeAlias = SupersedeTask | PromoteTask | DeleteTask
+VolumeTransferRequest: TypeAlias = (
+    VolumeMoveRequest | ReplicationRequest | ReplicaFailoverRequest | VolumeQuarantineRequest
+)
+VolumeMarkerRequest: TypeAlias = SupersedeRequest | PromotionRequest | DirectoryDeletionRequest
 
 
-class Transfers(Protocol):
-    """The way to the transfer process."""
+class TransferProcessClient(Protocol):
+    """The interface to the transfer process."""
 
     async def ask_transfer(self, request: TransferRequest[R]) -> R | Failure:
         """Send a request to the transfer process, and return its result or a `Failure`."""
@@ -67,86 +73,105 @@ class Transfers(Protocol):
 
 
 class NodeVolumes:
-    """Runs each order until it is done or the leader withdraws it."""
+    """The component that runs each of this node's volume requests until it is done or the leader withdraws it."""
 
-    def __init__(self, transfers: Transfers, managers: Managers, directories: NodeDirectories | None = None) -> None:
-        """Without `directories`, the node behaves like one of an earlier release: it reports none and writes no markers."""
+    def __init__(
+        self, transfers: TransferProcessClient, managers: ManagerPool, directories: NodeDirectories | None = None
+    ) -> None:
+        """Initialize the component. If `directories` is None, the node behaves like one running an earlier release: it
+        reports no directories and writes no markers.
+        """
         self._transfers = transfers
         self._managers = managers
         self._directories = directories
-        self._work: dict[TransferTask | MarkerTask, trio.CancelScope] = {}
-        self._arrivals: tuple[ArrivalTask, ...] = ()
+        self._work: dict[VolumeTransferRequest | VolumeMarkerRequest, trio.CancelScope] = {}
+        self._arrivals: tuple[IncomingVolume, ...] = ()
 
     async def follow(self) -> None:
-        """Follow the leader's orders until cancelled."""
-        self._work.clear()  # the jobs of a crashed carrier are gone
+        """Subscribe to the leader's volume requests and carry them out until canceled."""
+        self._work.clear()  # after a crash of the transfer agent, its jobs no longer exist
         async with trio.open_nursery() as nursery:
 
-            def take(tasks: VolumeTasks) -> None:
-                self._begin(tasks, nursery)
+            def handle_tasks(tasks: VolumeRequests) -> None:
+                self._sync_requests(tasks, nursery)
 
-            def left() -> None:
+            def handle_leader_lost() -> None:
                 if self._directories is not None:
-                    self._directories.lose_leader()
+                    self._directories.handle_leader_lost()
 
             if self._directories is not None:
                 nursery.start_soon(self._directories.watch)
-            await self._managers.follow_leader(LEADER_ACTOR, FollowVolumeTasks(), take, window=WINDOW, left=left)
+            await self._managers.follow_leader(
+                LEADER_ACTOR_NAME,
+                FollowVolumeRequests(),
+                handle_tasks,
+                window=STREAM_WINDOW,
+                on_disconnect=handle_leader_lost,
+            )
 
-    async def measure(self, request: MeasureDirectories) -> tuple[Directory, ...]:
-        """Return the directories of a volume, as they are now. Raises `SwarmError`."""
+    async def measure(self, request: MeasureDirectories) -> tuple[VolumeDirectory, ...]:
+        """Scan and return a volume's directories. Raises `SwarmError`."""
         if self._directories is None:
             raise SwarmError(ErrorCode.PRECONDITION, "this node cannot scan its volumes")
         return await self._directories.measure(request.volume, wants_sizes=request.wants_sizes)
 
-    def _begin(self, wanted: VolumeTasks, nursery: trio.Nursery) -> None:
-        tasks: list[TransferTask | MarkerTask] = [*wanted.tasks, *wanted.copies, *wanted.uses, *wanted.asides]
+    def _sync_requests(self, requests: VolumeRequests, nursery: trio.Nursery) -> None:
+        tasks: list[VolumeTransferRequest | VolumeMarkerRequest] = [
+            *requests.tasks,
+            *requests.copies,
+            *requests.uses,
+            *requests.asides,
+        ]
         if self._directories is not None:
-            self._directories.follow(wanted)
-            tasks += (*wanted.supersessions, *wanted.promotions, *wanted.deletions)
+            self._directories.update_settings(requests)
+            tasks += (*requests.supersessions, *requests.promotions, *requests.deletions)
+        # Each list from the leader is complete, so a request that is missing from it has been withdrawn.
         for task in [task for task in self._work if task not in tasks]:
             self._work.pop(task).cancel()
         for arrival in self._arrivals:
-            if arrival not in wanted.arrivals:
-                nursery.start_soon(self._end, arrival)
-        self._arrivals = wanted.arrivals
+            if arrival not in requests.arrivals:
+                nursery.start_soon(self._clean_up_move, arrival)
+        self._arrivals = requests.arrivals
         for task in tasks:
             if task not in self._work:
                 self._work[task] = trio.CancelScope()
-                nursery.start_soon(self._run, task, self._work[task])
+                nursery.start_soon(self._run_request, task, self._work[task])
 
-    async def _run(self, task: TransferTask | MarkerTask, scope: trio.CancelScope) -> None:
+    async def _run_request(self, task: VolumeTransferRequest | VolumeMarkerRequest, scope: trio.CancelScope) -> None:
         with scope:
-            if isinstance(task, SupersedeTask | PromoteTask | DeleteTask):
-                await self._apply(task)
-            elif isinstance(task, VolumeTask | CopyTask) and not task.source:
-                await self._offer(task)
+            if isinstance(task, SupersedeRequest | PromotionRequest | DirectoryDeletionRequest):
+                await self._apply_marker_request(task)
+            elif isinstance(task, VolumeMoveRequest | ReplicationRequest) and not task.source:
+                await self._offer_volume_data(task)
             else:
-                await self._transfer(task)
-            # The leader repeats its list regularly. If this order is still in it, its effect was undone, and it runs again.
-            if isinstance(task, SupersedeTask | PromoteTask):
-                await trio.sleep(RETRY_S)
+                await self._run_transfer_request(task)
+            # The leader resends its list regularly. If this request is still in it, its effect was undone, and it runs
+            # again.
+            if isinstance(task, SupersedeRequest | PromotionRequest):
+                await trio.sleep(RETRY_DELAY_S)
                 if self._work.get(task) is scope:
                     del self._work[task]
 
-    async def _offer(self, task: VolumeTask | CopyTask) -> None:
-        """Let the target fetch the data. The order is repeated, because the transfer process may have restarted."""
-        _, request = _build_order(task)
+    async def _offer_volume_data(self, task: VolumeMoveRequest | ReplicationRequest) -> None:
+        """Allow the target to fetch the data. The request is repeated, because the transfer process may have restarted."""
+        _, request = _build_transfer_request(task)
         while True:
             await self._transfers.ask_transfer(request)
-            await trio.sleep(RETRY_S_MAX)
+            await trio.sleep(RETRY_DELAY_MAX_S)
 
-    async def _end(self, task: ArrivalTask) -> None:
-        """Delete what a move has left. If that fails, the next move here does it."""
+    async def _clean_up_move(self, task: IncomingVolume) -> None:
+        """Delete the leftovers of a move. If that fails, the next move to this node deletes them."""
         if isinstance(result := await self._transfers.ask_transfer(transfer.CleanUpMove(task.volume)), Failure):
-            log.warning("cannot delete what the move of volume %s has left: %s", task.volume, result.text)
+            log.warning("cannot delete the leftovers of the move of volume %s: %s", task.volume, result.text)
 
-    async def _apply(self, task: MarkerTask) -> None:
-        """Repeat a marker order until it has succeeded and the leader knows it. A deletion is tried only once."""
-        assert self._directories is not None, "only then are these orders begun"
+    async def _apply_marker_request(self, task: VolumeMarkerRequest) -> None:
+        """Retry a marker request until it has succeeded and the leader has been notified. A deletion is attempted only
+        once.
+        """
+        assert self._directories is not None, "a marker request requires a node that manages its volume directories"
         failures, error = 0, ""
         while True:
-            if not (error and isinstance(task, DeleteTask)):
+            if not (error and isinstance(task, DirectoryDeletionRequest)):
                 try:
                     await self._directories.apply(task)
                     error = ""
@@ -154,18 +179,20 @@ class NodeVolumes:
                     if failure.text != error:
                         log.warning("volume %s: %s", task.volume, failure.text)
                     error = failure.text
-            is_heard = await self._send(_build_failure(task, error) if error else None, is_error=bool(error))
-            if is_heard and (not error or isinstance(task, DeleteTask)):
+            is_reported = await self._report_result(
+                _build_failure_report(task, error) if error else None, is_error=bool(error)
+            )
+            if is_reported and (not error or isinstance(task, DirectoryDeletionRequest)):
                 return
             failures += 1
-            await trio.sleep(growing_pause_s(RETRY_S, RETRY_S_MAX, failures))
+            await trio.sleep(compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failures))
 
-    async def _transfer(self, task: TransferTask) -> None:
-        """Repeat a transfer order until it has succeeded and the leader knows it."""
-        what, request = _build_order(task)
+    async def _run_transfer_request(self, task: VolumeTransferRequest) -> None:
+        """Retry a transfer request until it has succeeded and the leader has been notified."""
+        what, request = _build_transfer_request(task)
         failures, reported = 0, ""
         while True:
-            result = await self._attempt(request)
+            result = await self._attempt_transfer(request)
             error, kind = _unpack_failure(result)
             is_given_up = kind is FailureKind.PAUSE_TOO_LONG
             snapshot_time = trio.current_time() - (
@@ -175,65 +202,67 @@ class NodeVolumes:
                 log.log(logging.WARNING if error else logging.INFO, "%s: %s", what, error or "done")
             if not error or is_given_up:
                 # The result is final, so only its report is repeated.
-                while not await self._send(_build_report(task, result, snapshot_time), is_error=is_given_up):
+                while not await self._report_result(_build_report(task, result, snapshot_time), is_error=is_given_up):
                     failures += 1
-                    await trio.sleep(growing_pause_s(RETRY_S, RETRY_S_MAX, failures))
+                    await trio.sleep(compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failures))
                 if not error:
                     return
-                await trio.sleep(GIVEN_UP_S)
-            elif error != reported and await self._send(_build_report(task, result, snapshot_time), is_error=True):
+                await trio.sleep(ABORTED_ROUND_DELAY_S)
+            elif error != reported and await self._report_result(
+                _build_report(task, result, snapshot_time), is_error=True
+            ):
                 reported = error
             failures += 1
-            await trio.sleep(growing_pause_s(RETRY_S, RETRY_S_MAX, failures))
+            await trio.sleep(compute_backoff_delay_s(RETRY_DELAY_S, RETRY_DELAY_MAX_S, failures))
 
-    async def _attempt(self, request: TransferRequest[R]) -> R | Failure:
-        """Return the result of an order, after retrying errors that are expected to pass within seconds."""
+    async def _attempt_transfer(self, request: TransferRequest[R]) -> R | Failure:
+        """Run a transfer request and return its result, after retrying transient errors that should clear within seconds."""
         first_seen: dict[FailureKind, float] = {}
         while True:
             result = await self._transfers.ask_transfer(request)
-            if not isinstance(result, Failure) or result.kind not in QUIET_S:
+            if not isinstance(result, Failure) or result.kind not in TRANSIENT_ERROR_GRACE_S:
                 return result
             now = trio.current_time()
-            if now >= first_seen.setdefault(result.kind, now) + QUIET_S[result.kind]:
+            if now >= first_seen.setdefault(result.kind, now) + TRANSIENT_ERROR_GRACE_S[result.kind]:
                 return result
-            await trio.sleep(QUICK_RETRY_S)
+            await trio.sleep(QUICK_RETRY_DELAY_S)
 
-    async def _send(self, result: Request[None] | None, *, is_error: bool) -> bool:
-        """Send the directories, then a result. Return whether the leader has got them."""
+    async def _report_result(self, result: Request[None] | None, *, is_error: bool) -> bool:
+        """Report the directories, then the result. Return whether the leader received them."""
         try:
             try:
                 if self._directories is not None:
                     await self._directories.report()
             except SwarmError:
-                if not is_error:  # whatever has failed the order may fail the scan too
+                if not is_error:  # the cause of the request's failure may make the scan fail too
                     raise
             if result is not None:
-                await self._managers.ask_leader(LEADER_ACTOR, result, timeout_s=ASK_S)
+                await self._managers.ask_leader(LEADER_ACTOR_NAME, result, timeout_s=REQUEST_TIMEOUT_S)
         except SwarmError as error:
-            log.info("cannot report the result of a volume order: %s", error.text)
+            log.info("cannot report the result of a volume request: %s", error.text)
             return False
         return True
 
 
-def _build_order(task: TransferTask) -> tuple[str, TransferRequest[Any]]:
+def _build_transfer_request(task: VolumeTransferRequest) -> tuple[str, TransferRequest[Any]]:
     """Return a task's description for the log, and its request to the transfer process."""
     match task:
-        case VolumeTask(volume=volume, ticket=token, generation=generation, successor=successor):
-            what, is_final = f"volume {volume}", task.step is MoveStep.LAST
+        case VolumeMoveRequest(volume=volume, ticket=token, generation=generation, successor=successor):
+            what, is_final = f"volume {volume}", task.step is VolumeMovePhase.LAST
             if task.source:
                 return what, transfer.ReceiveVolume(volume, token, task.source, is_final, generation, successor)
             return what, transfer.SendVolume(volume, token, generation, successor, task.services)
-        case CopyTask():
+        case ReplicationRequest():
             what = f"copy of {', '.join(task.volumes)}"
             generations = dict(zip(task.volumes, task.generations, strict=False))
             if task.source:
                 return what, transfer.ReceiveSnapshot(task.volumes, task.ticket, task.source, task.base, generations)
             return what, transfer.SendSnapshot(task.volumes, task.ticket, task.target, generations)
-        case UseCopyTask():
+        case ReplicaFailoverRequest():
             what = f"failover of {', '.join(task.volumes)}"
             return what, transfer.ActivateReplicas(task.volumes, task.moment, task.date, task.successors)
-        case SetAsideTask():
-            what = f"setting volume {task.volume} aside as {task.name}"
+        case VolumeQuarantineRequest():
+            what = f"quarantine of volume {task.volume} as {task.name}"
             return what, transfer.QuarantineVolume(task.volume, task.name, task.token)
 
 
@@ -242,27 +271,27 @@ def _unpack_failure(result: object) -> tuple[str, FailureKind | None]:
     return (result.text, result.kind) if isinstance(result, Failure) else ("", None)
 
 
-def _build_report(task: TransferTask, result: object, snapshot_time: float) -> Request[None]:
+def _build_report(task: VolumeTransferRequest, result: object, snapshot_time: float) -> Request[None]:
     error, kind = _unpack_failure(result)
     match task:
-        case VolumeTask():
-            return ReportVolumeCopied(task.volume, task.ticket, task.step, error)
-        case CopyTask():
+        case VolumeMoveRequest():
+            return ReportMoveStepDone(task.volume, task.ticket, task.step, error)
+        case ReplicationRequest():
             age_s = trio.current_time() - snapshot_time
             paused_s = result.paused_s if isinstance(result, transfer.ReplicaReceived) else 0.0
-            return ReportCopyKept(task.ticket, age_s, paused_s, error, kind is FailureKind.PAUSE_TOO_LONG)
-        case UseCopyTask():
-            return ReportCopyUsed(task.moment, error, kind is FailureKind.REPLICA_GONE)
-        case SetAsideTask():
+            return ReportReplicaStored(task.ticket, age_s, paused_s, error, kind is FailureKind.PAUSE_TOO_LONG)
+        case ReplicaFailoverRequest():
+            return ReportReplicaFailover(task.moment, error, kind is FailureKind.REPLICA_GONE)
+        case VolumeQuarantineRequest():
             name = result.name if isinstance(result, transfer.VolumeQuarantined) else ""
-            return ReportSetAside(task.volume, name, error)
+            return ReportVolumeQuarantined(task.volume, name, error)
 
 
-def _build_failure(task: MarkerTask, error: str) -> ReportOrderFailed:
+def _build_failure_report(task: VolumeMarkerRequest, error: str) -> ReportVolumeRequestFailed:
     match task:
-        case SupersedeTask():
-            return ReportOrderFailed(error, supersession=task)
-        case PromoteTask():
-            return ReportOrderFailed(error, promotion=task)
-        case DeleteTask():
-            return ReportOrderFailed(error, deletion=task)
+        case SupersedeRequest():
+            return ReportVolumeRequestFailed(error, supersession=task)
+        case PromotionRequest():
+            return ReportVolumeRequestFailed(error, promotion=task)
+        case DirectoryDeletionRequest():
+            return ReportVolumeRequestFailed(error, deletion=task)

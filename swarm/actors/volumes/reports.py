@@ -1,4 +1,4 @@
-"""Validates what nodes report about their directories, and records the orders that they could not carry out. Pure."""
+"""Validates nodes' directory reports, and records the volume requests that nodes could not carry out. Pure."""
 
 from __future__ import annotations
 
@@ -7,50 +7,57 @@ from collections.abc import Sequence
 
 from attrs import evolve
 
-from swarm.model.changes import Group
+from swarm.model.changes import Transaction
 from swarm.model.ids import Instant, NodeId
-from swarm.model.objects import Home, Volume
-from swarm.model.rules.containers import volume_name_problem
+from swarm.model.objects import Volume, VolumePrimary
+from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.markers import HISTORY_MAX, Directory
-from swarm.plan.volumes.directories import store_volume
+from swarm.model.volumes.markers import GENERATION_HISTORY_MAX, VolumeDirectory
+from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.migration import record_move_error
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.volume_moves import DeleteTask, PromoteTask, ReportOrderFailed
+from swarm.wire.messages.volume_moves import DirectoryDeletionRequest, PromotionRequest, ReportVolumeRequestFailed
 
-DIRECTORIES_MAX = 20_000
-"""Directories in one node's report."""
+DIRECTORIES_PER_REPORT_MAX = 20_000
+"""The maximum number of directories in one node's report."""
 DIRECTORIES_PER_VOLUME_MAX = 200
-"""Directories of one volume on one node. Nodes set aside at most 100 a day."""
-TEXT_MAX = 400
-"""Characters in a name or token. File names have at most 255 bytes."""
+"""The maximum number of directories of one volume on one node. Nodes quarantine at most 100 a day."""
+NAME_OR_TOKEN_LENGTH_MAX = 400
+"""The maximum number of characters in a name or token. File names have at most 255 bytes."""
 
 
-def check_directories(directories: Sequence[Directory]) -> list[Directory]:
+def check_directories(directories: Sequence[VolumeDirectory]) -> list[VolumeDirectory]:
     """Return the directories that services could mount. Raises INVALID if the report exceeds a limit."""
     counts = Counter(one.volume for one in directories)
-    if len(directories) > DIRECTORIES_MAX or max(counts.values(), default=0) > DIRECTORIES_PER_VOLUME_MAX:
-        text = f"a node can report {DIRECTORIES_MAX} volume directories, {DIRECTORIES_PER_VOLUME_MAX} of them for one volume"
+    if len(directories) > DIRECTORIES_PER_REPORT_MAX or max(counts.values(), default=0) > DIRECTORIES_PER_VOLUME_MAX:
+        text = (
+            f"a node can report at most {DIRECTORIES_PER_REPORT_MAX} volume directories, and at most "
+            f"{DIRECTORIES_PER_VOLUME_MAX} for one volume"
+        )
         raise SwarmError(ErrorCode.INVALID, text, {"hint": "delete unused volumes on that node"})
-    if not all(map(_is_bounded, directories)):
+    if not all(map(_is_within_size_limits, directories)):
         raise SwarmError(ErrorCode.INVALID, "a reported volume marker is too large")
-    return [one for one in directories if not volume_name_problem(one.volume)]
+    return [one for one in directories if not find_volume_name_problem(one.volume)]
 
 
-def _is_bounded(directory: Directory) -> bool:
+def _is_within_size_limits(directory: VolumeDirectory) -> bool:
     marker, generation = directory.marker, directory.marker.generation
     texts = [directory.volume, directory.set_aside_as, marker.successor, marker.snapshot]
     if generation is not None:
-        if max(len(generation.ancestors), len(generation.includes)) > HISTORY_MAX:
+        if max(len(generation.ancestors), len(generation.includes)) > GENERATION_HISTORY_MAX:
             return False
         texts += [generation.volume_id, generation.token, *generation.ancestors, *generation.includes]
-    return all(len(text) <= TEXT_MAX for text in texts)
+    return all(len(text) <= NAME_OR_TOKEN_LENGTH_MAX for text in texts)
 
 
-def record_order_failure(view: StoreView, node_id: NodeId, report: ReportOrderFailed, now: Instant) -> Group:
-    """Return the change that stores a node's error with its order. Nothing changes if the order has ended."""
+def record_request_failure(
+    view: StoreView, node_id: NodeId, report: ReportVolumeRequestFailed, now: Instant
+) -> Transaction:
+    """Return the change that records a node's error on a volume request. Nothing changes if the request is no longer
+    pending.
+    """
     order = report.supersession or report.promotion or report.deletion
-    volume = None if order is None else view.volumes.named(order.volume)
+    volume = None if order is None else view.volumes.get_by_name(order.volume)
     if volume is None:
         return ()
     after, move = volume, volume.move
@@ -65,17 +72,19 @@ def record_order_failure(view: StoreView, node_id: NodeId, report: ReportOrderFa
         and (move.source, move.successor) == (node_id, report.supersession.successor)
     ):
         after = record_move_error(volume, report.error, now)
-    return store_volume(volume, after)
+    return build_volume_transaction(volume, after)
 
 
-def _record_promotion_error(home: Home, node_id: NodeId, order: PromoteTask, error: str) -> Home:
-    if home.promotion is None or (home.node_id, home.generation) != (node_id, order.generation):
-        return home
-    return evolve(home, promotion=evolve(home.promotion, error=error))
+def _record_promotion_error(
+    primary: VolumePrimary, node_id: NodeId, request: PromotionRequest, error: str
+) -> VolumePrimary:
+    if primary.promotion is None or (primary.node_id, primary.generation) != (node_id, request.generation):
+        return primary
+    return evolve(primary, promotion=evolve(primary.promotion, error=error))
 
 
-def _record_deletion_error(volume: Volume, node_id: NodeId, order: DeleteTask, error: str) -> Volume:
-    key = node_id, order.location, order.token
+def _record_deletion_error(volume: Volume, node_id: NodeId, request: DirectoryDeletionRequest, error: str) -> Volume:
+    key = node_id, request.location, request.token
     deletions = [
         evolve(one, error=error) if (one.node_id, one.location, one.token) == key else one for one in volume.deletions
     ]

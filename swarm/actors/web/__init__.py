@@ -1,1 +1,1 @@
-"""What a node serves over HTTP beside Docker's API: its health, its metrics."""
+"""Serves a node's HTTP endpoints other than the Docker API: health checks and metrics."""

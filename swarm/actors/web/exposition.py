@@ -1,7 +1,7 @@
-"""Writes metrics as text, in the OpenMetrics format or in Prometheus' older one. Pure.
+"""Renders metrics in the OpenMetrics format or the older Prometheus text format. Pure.
 
-Both are documented by their makers: a family has a type and a help text, then its samples. OpenMetrics also has units and
-an end mark, and writes the names of counters' families without `_total`.
+In both formats, a family has a type and a help text, followed by its samples. OpenMetrics adds units and an end marker,
+and omits `_total` from the names of counter families.
 """
 
 from __future__ import annotations
@@ -14,78 +14,80 @@ from attrs import frozen
 
 from swarm.actors.meters import Histogram
 
-OPENMETRICS = "application/openmetrics-text"
-OPENMETRICS_TYPE = f"{OPENMETRICS}; version=1.0.0; charset=utf-8"
-PLAIN_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+OPENMETRICS_MEDIA_TYPE = "application/openmetrics-text"
+OPENMETRICS_CONTENT_TYPE = f"{OPENMETRICS_MEDIA_TYPE}; version=1.0.0; charset=utf-8"
+PLAIN_TEXT_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 GAUGE, COUNTER, INFO, HISTOGRAM = "gauge", "counter", "info", "histogram"
 
 
 Sample: TypeAlias = tuple[str, str, float]
-"""What the family's name gets at its end, labels as `label` writes them, and the value. A scrape has thousands of these."""
+"""A (name suffix, labels, value) tuple, with the labels already formatted by `format_label`. A scrape has thousands."""
 
 
 @frozen
 class MetricFamily:
-    """Samples of one name."""
+    """A metric's name, type and help text, together with all its samples."""
 
     name: str
-    """Without `_total` and `_info`. Ends in the unit if there is one."""
+    """The metric name, without `_total` or `_info`. It ends with the unit, if there is one."""
     type: str
     help: str
     samples: tuple[Sample, ...]
     unit: str = ""
 
 
-def gauge(name: str, help: str, value: float, unit: str = "") -> MetricFamily:
-    """A family with a single value that can go up and down."""
+def make_gauge(name: str, help: str, value: float, unit: str = "") -> MetricFamily:
+    """Return a gauge family with a single unlabeled sample."""
     return MetricFamily(name, GAUGE, help, (("", "", value),), unit)
 
 
-def counter(name: str, help: str, value: float, unit: str = "") -> MetricFamily:
-    """A family with a single value that only grows."""
+def make_counter(name: str, help: str, value: float, unit: str = "") -> MetricFamily:
+    """Return a counter family with a single unlabeled sample."""
     return MetricFamily(name, COUNTER, help, (("_total", "", value),), unit)
 
 
-def by_label(
+def make_family_by_label(
     type: str, name: str, help: str, key: str, values: Iterable[tuple[str, float]], unit: str = ""
 ) -> MetricFamily:
-    """A family with a value for each value of a label."""
-    return labelled(type, name, help, [(label(key, text), value) for text, value in values], unit)
+    """Return a family with one sample for each value of the label `key`."""
+    return make_labeled_family(type, name, help, [(format_label(key, text), value) for text, value in values], unit)
 
 
-def labelled(type: str, name: str, help: str, values: Iterable[tuple[str, float]], unit: str = "") -> MetricFamily:
-    """A family with a value for each text of labels."""
+def make_labeled_family(
+    type: str, name: str, help: str, values: Iterable[tuple[str, float]], unit: str = ""
+) -> MetricFamily:
+    """Return a family from (formatted labels, value) pairs."""
     suffix = "_total" if type == COUNTER else ""
     return MetricFamily(name, type, help, tuple([(suffix, labels, value) for labels, value in values]), unit)
 
 
-def label(name: str, value: str) -> str:
-    """One label as it is written. Several are joined by commas."""
-    return f'{name}="{_escaped(value)}"'
+def format_label(name: str, value: str) -> str:
+    """Format one label as `name="value"`. Multiple labels are joined with commas."""
+    return f'{name}="{_escape(value)}"'
 
 
-def histogram(name: str, help: str, observed: Histogram) -> MetricFamily:
-    """A family of seconds by size."""
+def make_histogram(name: str, help: str, histogram: Histogram) -> MetricFamily:
+    """Return a histogram family of durations in seconds, with cumulative buckets."""
     samples: list[Sample] = []
     total = 0
-    for bound, count in zip((*observed.bounds, math.inf), observed.counts, strict=True):
+    for bound, count in zip((*histogram.bounds, math.inf), histogram.counts, strict=True):
         total += count
-        samples.append(("_bucket", label("le", "+Inf" if bound == math.inf else repr(bound)), total))
-    samples += [("_count", "", total), ("_sum", "", observed.sum)]
+        samples.append(("_bucket", format_label("le", "+Inf" if bound == math.inf else repr(bound)), total))
+    samples += [("_count", "", total), ("_sum", "", histogram.sum)]
     return MetricFamily(name, HISTOGRAM, help, tuple(samples), "seconds")
 
 
 def wants_openmetrics(accept: str) -> bool:
-    """Whether an `Accept` header prefers OpenMetrics to plain text."""
-    weights = {OPENMETRICS: 0.0, "text/plain": 0.0}
+    """Return True if an `Accept` header prefers OpenMetrics to plain text."""
+    weights = {OPENMETRICS_MEDIA_TYPE: 0.0, "text/plain": 0.0}
     for choice in accept.split(","):
         kind, *parameters = [part.strip().lower() for part in choice.split(";")]
         if kind in weights:
-            weights[kind] = max(weights[kind], _weight(parameters))
-    return weights[OPENMETRICS] > 0 and weights[OPENMETRICS] >= weights["text/plain"]
+            weights[kind] = max(weights[kind], _parse_accept_quality(parameters))
+    return weights[OPENMETRICS_MEDIA_TYPE] > 0 and weights[OPENMETRICS_MEDIA_TYPE] >= weights["text/plain"]
 
 
-def _weight(parameters: Iterable[str]) -> float:
+def _parse_accept_quality(parameters: Iterable[str]) -> float:
     for parameter in parameters:
         name, _, value = parameter.partition("=")
         if name.strip() == "q":
@@ -96,40 +98,42 @@ def _weight(parameters: Iterable[str]) -> float:
     return 1.0
 
 
-def written(families: Iterable[MetricFamily], *, openmetrics: bool) -> str:
-    """The text of all families that have samples."""
+def render_metrics(families: Iterable[MetricFamily], *, openmetrics: bool) -> str:
+    """Render all families that have samples as text."""
     lines: list[str] = []
     for family in families:
         if family.samples:
-            lines += _head(family, openmetrics=openmetrics)
+            lines += _render_metadata(family, openmetrics=openmetrics)
             name = family.name
             lines += [
-                f"{name}{suffix}{{{labels}}} {_number(value)}" if labels else f"{name}{suffix} {_number(value)}"
+                f"{name}{suffix}{{{labels}}} {_format_number(value)}"
+                if labels
+                else f"{name}{suffix} {_format_number(value)}"
                 for suffix, labels, value in family.samples
             ]
     return "\n".join([*lines, "# EOF\n" if openmetrics else ""])
 
 
-def _head(family: MetricFamily, *, openmetrics: bool) -> list[str]:
+def _render_metadata(family: MetricFamily, *, openmetrics: bool) -> list[str]:
     name, type = family.name, family.type
     if openmetrics:
         unit = [f"# UNIT {name} {family.unit}"] if family.unit else []
-        return [f"# TYPE {name} {type}", *unit, f"# HELP {name} {_escaped(family.help)}"]
+        return [f"# TYPE {name} {type}", *unit, f"# HELP {name} {_escape(family.help)}"]
     if type in (COUNTER, INFO):
         suffix, _, _ = family.samples[0]
         name += suffix
     type = GAUGE if type == INFO else type
-    return [f"# HELP {name} {_escaped(family.help)}", f"# TYPE {name} {type}"]
+    return [f"# HELP {name} {_escape(family.help)}", f"# TYPE {name} {type}"]
 
 
-def _escaped(text: str) -> str:
-    """Text that stays in its line and between its quotes."""
+def _escape(text: str) -> str:
+    """Escape backslashes, newlines and double quotes."""
     if "\\" in text or "\n" in text or '"' in text:
         return text.replace("\\", "\\\\").replace("\n", "\\n").replace('"', '\\"')
     return text
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     if type(value) is int:
         return str(value)
     return str(int(value)) if value == int(value) and abs(value) < 1e15 else repr(float(value))

@@ -1,8 +1,9 @@
-"""Keeps web pages of others away from a node's HTTP port. Pure.
+"""Protects a node's HTTP port against cross-site requests and DNS rebinding. Pure.
 
-A page that somebody opens can make the browser send requests to this machine. Browsers do not let it read the answers,
-unless its own name suddenly leads here (DNS rebinding); then the browser believes that both are one site. So a request has
-to name this node by an address or by a name of its own, and must not come from a page of another site.
+Any web page can make the browser send requests to this host. The browser does not let the page read the responses,
+unless the page's own hostname suddenly resolves to this host (DNS rebinding), so that both appear to be the same
+origin. A request must therefore address this node by IP address or by one of its own names, and must not come from
+another site's page.
 """
 
 from __future__ import annotations
@@ -11,46 +12,48 @@ from collections.abc import Collection
 from contextlib import suppress
 from ipaddress import ip_address
 
-from swarm.http.values import HttpRequest, Refusal
+from swarm.http.values import HttpRejection, HttpRequest
 
 LOCALHOST = "localhost"
-OWN_SITE = ("", "none", "same-origin")
-"""Values of `Sec-Fetch-Site` for requests of programs, of a person who typed the address, and of this node's pages."""
-FOREIGN_PAGE = Refusal(403, "this request comes from a page of another site")
+ALLOWED_FETCH_SITES = ("", "none", "same-origin")
+"""The `Sec-Fetch-Site` values of requests from non-browser clients, from a typed URL, and from this node's own pages."""
+CROSS_SITE_REJECTION = HttpRejection(403, "cross-site requests are not allowed")
 
 
-def refusal_of_stranger(request: HttpRequest, names: Collection[str]) -> Refusal | None:
-    """Why a request is not served; None for a welcome one. `names` are this node's, in small letters."""
+def check_request_origin(request: HttpRequest, own_hostnames: Collection[str]) -> HttpRejection | None:
+    """Return a rejection if the request's host or origin is not acceptable, or else None. `own_hostnames` must be in
+    lowercase.
+    """
     host = request.header("Host")
-    name = name_in(host)
-    if not _is_own(name, names):
-        hint = "use its IP address, or one of its names: " + ", ".join(sorted({LOCALHOST, *names}))
-        return Refusal(421, f"{name[:100]} is not a name of this node; {hint}")
+    name = parse_host_header(host)
+    if not _is_own_host(name, own_hostnames):
+        hint = "use this node's IP address or one of its names: " + ", ".join(sorted({LOCALHOST, *own_hostnames}))
+        return HttpRejection(421, f"{name[:100]} is not a name of this node; {hint}")
     origin = request.header("Origin")
     if origin and origin.lower().partition("://")[2] != host.lower():
-        return FOREIGN_PAGE
-    if request.header("Sec-Fetch-Site").lower() not in OWN_SITE and not _is_visit(request):
-        return FOREIGN_PAGE
+        return CROSS_SITE_REJECTION
+    if request.header("Sec-Fetch-Site").lower() not in ALLOWED_FETCH_SITES and not _is_navigation(request):
+        return CROSS_SITE_REJECTION
     return None
 
 
-def name_in(host: str) -> str:
-    """The name or address in a `Host` header, without the port and brackets, in small letters."""
+def parse_host_header(host: str) -> str:
+    """Return the lowercase name or address in a `Host` header, without the port or brackets."""
     if host.startswith("["):
         return host[1:].partition("]")[0].lower()
     return host.partition(":")[0].rstrip(".").lower()
 
 
-def _is_own(name: str, names: Collection[str]) -> bool:
-    """Whether no other site can have this name. Old clients send none; browsers always do."""
-    if not name or name == LOCALHOST or name.endswith(f".{LOCALHOST}") or name in names:
+def _is_own_host(name: str, own_hostnames: Collection[str]) -> bool:
+    """Return True if no other site can have this hostname. An empty one is accepted, since browsers always send a name."""
+    if not name or name == LOCALHOST or name.endswith(f".{LOCALHOST}") or name in own_hostnames:
         return True
     with suppress(ValueError):
         return bool(ip_address(name))
     return False
 
 
-def _is_visit(request: HttpRequest) -> bool:
-    """Whether a person follows a link from another site to a page here. That site learns nothing."""
+def _is_navigation(request: HttpRequest) -> bool:
+    """Return True if a user is following a link from another site to this node, which reveals nothing to that site."""
     is_page = (request.header("Sec-Fetch-Mode"), request.header("Sec-Fetch-Dest")) == ("navigate", "document")
     return is_page and request.method in ("GET", "HEAD")

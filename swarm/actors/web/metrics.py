@@ -1,8 +1,8 @@
-"""The actor `metrics`: collects a node's numbers when somebody asks for them, as at `/metrics`.
+"""The `metrics` actor: collects a node's metrics on demand, as for `/metrics`.
 
-The first request starts what has to be followed: the event loop's delays and, on the leader, the tasks of all services.
-From then on an answer costs no walk over the store. Without requests for `IDLE_S`, this ends, so that a cluster that is not
-monitored pays nothing.
+The first request starts the background tracking of event loop delay and, on the leader, of the tasks of all services.
+After that, a request needs no scan of the store. Tracking stops after `IDLE_TIMEOUT_S` without requests, so an
+unmonitored cluster has no overhead.
 """
 
 from __future__ import annotations
@@ -16,16 +16,22 @@ import trio
 from attrs import frozen
 
 from swarm.actors.context import ManagerContext, NodeContext
-from swarm.actors.meters import LOOP_S, Histogram
+from swarm.actors.meters import EVENT_LOOP_DELAY_BUCKETS_S, Histogram
 from swarm.actors.store.messages import WatchStore
 from swarm.actors.web import families
-from swarm.actors.web.exposition import OPENMETRICS_TYPE, PLAIN_TYPE, MetricFamily, wants_openmetrics, written
-from swarm.actors.web.health import why_not_ready
+from swarm.actors.web.exposition import (
+    OPENMETRICS_CONTENT_TYPE,
+    PLAIN_TEXT_CONTENT_TYPE,
+    MetricFamily,
+    render_metrics,
+    wants_openmetrics,
+)
+from swarm.actors.web.health import explain_not_ready
 from swarm.executors.capabilities import PullsImages
 from swarm.http.routes import NOT_FOUND, Route
-from swarm.http.values import JSON_TYPE, Answer, HttpRequest, Response
-from swarm.plan.progress.tally import Tally
-from swarm.runtime.actor import Actor, on
+from swarm.http.values import JSON_CONTENT_TYPE, HandlerResult, HttpRequest, Response
+from swarm.plan.progress.tally import TaskTally
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.ref import Ref
@@ -34,30 +40,30 @@ from swarm.wire.messages.node import NodeStatusView
 
 log = logging.getLogger(__name__)
 
-IDLE_S = 600.0
-"""More than the longest usual time between two scrapes."""
-TICK_S = 0.1
+IDLE_TIMEOUT_S = 600.0
+"""Seconds without a request after which tracking stops. This is longer than any common scrape interval."""
+LOOP_PROBE_INTERVAL_S = 0.1
 """Seconds between measurements of the event loop's delay."""
-WINDOW = 1024
-"""Committed batches that may wait while the tasks are counted for the first time."""
-RETRY_S = 1.0
-TALLY_S = 5.0
-"""Seconds that a request waits for the first count."""
-TIMEOUT_S = 9.0
-"""Prometheus gives up after 10 s."""
-FILES = {"alerts.yml": "application/yaml", "dashboard.json": JSON_TYPE}
-"""Rules for Prometheus and a dashboard for Grafana, which belong to this version's metrics."""
-TASK_ACTORS = "/task/"
-"""In the paths of actors that supervise one task each."""
+STORE_WATCH_WINDOW = 1024
+"""The number of committed batches that may queue up during the initial task count."""
+RETRY_DELAY_S = 1.0
+INITIAL_COUNT_TIMEOUT_S = 5.0
+"""Seconds that a request waits for the initial task count."""
+COLLECT_TIMEOUT_S = 9.0
+"""Seconds to wait for the metrics. Prometheus times out after 10 seconds."""
+MONITORING_FILE_TYPES = {"alerts.yml": "application/yaml", "dashboard.json": JSON_CONTENT_TYPE}
+"""The content types of the Prometheus alert rules and the Grafana dashboard that match this version's metrics."""
+TASK_ACTOR_SEGMENT = "/task/"
+"""The path segment that identifies actors that each supervise one task."""
 
 
 @frozen
-class Collect(Request[tuple[MetricFamily, ...]]):
-    """Get all of this node's numbers."""
+class CollectMetrics(Request[tuple[MetricFamily, ...]]):
+    """A request for all of this node's metrics."""
 
 
-class Metrics(Actor):
-    """Answers `Collect`."""
+class MetricsCollector(Actor):
+    """The actor that handles `CollectMetrics` requests."""
 
     def __init__(
         self,
@@ -66,123 +72,132 @@ class Metrics(Actor):
         find_manager: Callable[[], ManagerContext | None],
         images: Sequence[PullsImages] = (),
     ) -> None:
-        """`read_status` returns what `swarm status` shows, and `find_manager` the manager side of the node: None on a worker,
-        and on a manager that is starting. `images` are the node's executors that pull images."""
+        """Create the collector.
+
+        `read_status` returns what `swarm status` shows. `find_manager` returns the node's manager context, or None on a
+        worker or a manager that is still starting. `images` are the node's executors that pull images.
+        """
         self._node = node
         self._read_status = read_status
         self._find_manager = find_manager
         self._images = images
-        self._delay = Histogram(LOOP_S)
-        self._asked_at = 0.0
-        self._ticking = False
-        self._following: ManagerContext | None = None
-        """The manager scope whose store is followed."""
+        self._delay = Histogram(EVENT_LOOP_DELAY_BUCKETS_S)
+        self._last_request_at = 0.0
+        self._is_measuring_loop_delay = False
+        self._watched_manager: ManagerContext | None = None
+        """The manager context whose store is being watched."""
         self._counting = trio.CancelScope()
-        self._tally: Tally | None = None
+        self._tally: TaskTally | None = None
         self._counted = trio.Event()
 
-    @on(Collect)
-    def collect(self, request: Collect, turn: Turn[tuple[MetricFamily, ...]]) -> None:
-        """Answer when the first count is complete."""
-        self._asked_at = trio.current_time()
-        if not self._ticking:
-            self._ticking = True
-            self.job(self._watch_loop)
-        self.answer_in_job(turn, self._collect)
+    @handles(CollectMetrics)
+    def collect(self, request: CollectMetrics, turn: Turn[tuple[MetricFamily, ...]]) -> None:
+        """Reply with the metrics, starting background tracking if it is not running yet."""
+        self._last_request_at = trio.current_time()
+        if not self._is_measuring_loop_delay:
+            self._is_measuring_loop_delay = True
+            self.job(self._measure_loop_delay)
+        self.answer_in_job(turn, self._collect_families)
 
-    async def _collect(self) -> tuple[MetricFamily, ...]:
+    async def _collect_families(self) -> tuple[MetricFamily, ...]:
         node = self._node
-        status, usage = await self._read_status(), await node.ports.usage(node.state)
-        found = [*families.of_node(status, why_not_ready(status), usage, self._queues(), self._delay)]
+        status, usage = await self._read_status(), await node.ports.measure_usage(node.state)
+        found = [
+            *families.collect_node_metrics(
+                status, explain_not_ready(status), usage, self._measure_queues(), self._delay
+            )
+        ]
         if self._images:
             pulled = sum(each.images_pulled for each in self._images)
-            found += families.of_images(pulled, sum(each.pulls_failed for each in self._images))
+            found += families.collect_image_metrics(pulled, sum(each.pulls_failed for each in self._images))
         manager = self._find_manager()
         if manager is not None:
-            found += families.of_manager(status, node.meters, usage)
+            found += families.collect_manager_metrics(status, node.meters, usage)
         if manager is None or status.leader != node.node_id:
             self._stop_counting()
-        elif (tally := await self._tally_of(manager)) is not None:
-            found += families.of_leader(manager.view(), tally, node.meters, len(manager.aside))
-            found += families.of_usage(manager.view(), manager.usages)
+        elif (tally := await self._get_task_counts(manager)) is not None:
+            found += families.collect_cluster_metrics(manager.view(), tally, node.meters, len(manager.aside))
+            found += families.collect_usage_metrics(manager.view(), manager.usages)
             found += families.collect_volume_metrics(manager.view(), manager.clock.now())
         return tuple(found)
 
-    def _queues(self) -> Mapping[str, int]:
-        """Queued messages by actor. Those that supervise one task each are one sum."""
+    def _measure_queues(self) -> Mapping[str, int]:
+        """Return the number of queued messages per actor. The per-task actors are summed into one entry."""
         found: Counter[str] = Counter()
-        for path, length in self.scope.queues():
-            name, is_task, _ = path.removeprefix(f"{self.scope.path}/").partition(TASK_ACTORS)
-            found[f"{name}{TASK_ACTORS.rstrip('/')}" if is_task else name] += length
+        for path, length in self.scope.iter_queue_lengths():
+            name, is_task, _ = path.removeprefix(f"{self.scope.path}/").partition(TASK_ACTOR_SEGMENT)
+            found[f"{name}{TASK_ACTOR_SEGMENT.rstrip('/')}" if is_task else name] += length
         return found
 
-    # --- what is followed ------------------------------------------------------------------------------------------
-    async def _watch_loop(self) -> None:
-        """Measure how late a timer wakes, until nobody has asked for long."""
-        while trio.current_time() < self._asked_at + IDLE_S:
-            due = trio.current_time() + TICK_S
+    # --- background tracking ---------------------------------------------------------------------------------------
+    async def _measure_loop_delay(self) -> None:
+        """Measure how late a timer fires, until there has been no request for `IDLE_TIMEOUT_S`."""
+        while trio.current_time() < self._last_request_at + IDLE_TIMEOUT_S:
+            due = trio.current_time() + LOOP_PROBE_INTERVAL_S
             await trio.sleep_until(due)
             self._delay.observe(trio.current_time() - due)
-        self._ticking = False
+        self._is_measuring_loop_delay = False
 
-    async def _tally_of(self, manager: ManagerContext) -> Tally | None:
-        """The leader's counts; None if they take too long."""
-        if self._following is not manager:
+    async def _get_task_counts(self, manager: ManagerContext) -> TaskTally | None:
+        """Return the leader's task counts, or None if the initial count takes too long."""
+        if self._watched_manager is not manager:
             self._stop_counting()
-            self._following, self._counting = manager, self.job(self._follow, manager)
-        with trio.move_on_after(TALLY_S):
+            self._watched_manager, self._counting = manager, self.job(self._maintain_task_counts, manager)
+        with trio.move_on_after(INITIAL_COUNT_TIMEOUT_S):
             await self._counted.wait()
         return self._tally
 
     def _stop_counting(self) -> None:
-        """Forget the counts: nobody has asked for long, or this manager no longer leads."""
+        """Stop counting and discard the counts, after an idle timeout or when this manager is no longer the leader."""
         self._counting.cancel()
-        self._following = self._tally = None
+        self._watched_manager = self._tally = None
         self._counted = trio.Event()
 
-    async def _follow(self, manager: ManagerContext) -> None:
-        """Keep the counts up to date while somebody asks for them."""
-        while trio.current_time() < self._asked_at + IDLE_S:
+    async def _maintain_task_counts(self, manager: ManagerContext) -> None:
+        """Keep the counts up to date for as long as requests keep arriving."""
+        while trio.current_time() < self._last_request_at + IDLE_TIMEOUT_S:
             try:
-                await self._count(manager)
-            except (SwarmError, trio.EndOfChannel) as error:  # it missed changes, or the manager scope is closing
-                log.debug("counting starts over: %s", error)
-                await trio.sleep(RETRY_S)
+                await self._count_tasks_and_watch_store(manager)
+            except (SwarmError, trio.EndOfChannel) as error:  # the watch fell behind, or the manager is stopping
+                log.debug("restarting the task count: %s", error)
+                await trio.sleep(RETRY_DELAY_S)
         self._stop_counting()
 
-    async def _count(self, manager: ManagerContext) -> None:
-        async with manager.store.stream(WatchStore(), window=WINDOW) as inlet:
-            view, tally = (await inlet.receive()).view, Tally()
+    async def _count_tasks_and_watch_store(self, manager: ManagerContext) -> None:
+        async with manager.store.stream(WatchStore(), window=STORE_WATCH_WINDOW) as inlet:
+            view, tally = (await inlet.receive()).view, TaskTally()
             for _ in tally.build(view):
                 await trio.lowlevel.checkpoint()
             self._tally = tally
             self._counted.set()
-            while (until := self._asked_at + IDLE_S) > trio.current_time():
+            while (until := self._last_request_at + IDLE_TIMEOUT_S) > trio.current_time():
                 with trio.move_on_at(until):
                     batch = await inlet.receive()
                     tally.apply(batch.events, batch.index)
 
 
-class Scrapes:
-    """`/metrics`, for Prometheus and programs that read its formats, and the files that come with it."""
+class MetricsHandlers:
+    """The handlers for `/metrics`, which Prometheus and compatible tools scrape, and for its accompanying files."""
 
     def __init__(self, metrics: Ref) -> None:
         self._metrics = metrics
 
     def routes(self) -> Iterable[Route]:
-        yield Route("GET", "/metrics", self.metrics)
-        yield Route("GET", "/metrics/{file}", self.file)
+        yield Route("GET", "/metrics", self.get_metrics)
+        yield Route("GET", "/metrics/{file}", self.get_file)
 
-    async def metrics(self, request: HttpRequest) -> Answer:
-        """All numbers of this node, in the format that the client prefers."""
-        found = await self._metrics.ask(Collect(), timeout_s=TIMEOUT_S)
+    async def get_metrics(self, request: HttpRequest) -> HandlerResult:
+        """Return all of this node's metrics in the format that the client prefers."""
+        found = await self._metrics.ask(CollectMetrics(), timeout_s=COLLECT_TIMEOUT_S)
         openmetrics = wants_openmetrics(request.header("Accept"))
-        type = OPENMETRICS_TYPE if openmetrics else PLAIN_TYPE
-        return Response(200, (("Content-Type", type),), written(found, openmetrics=openmetrics).encode())
+        type = OPENMETRICS_CONTENT_TYPE if openmetrics else PLAIN_TEXT_CONTENT_TYPE
+        return Response(200, (("Content-Type", type),), render_metrics(found, openmetrics=openmetrics).encode())
 
-    async def file(self, request: HttpRequest) -> Answer:
-        """A file for the program that reads the metrics."""
+    async def get_file(self, request: HttpRequest) -> HandlerResult:
+        """Return the Prometheus alert rules or the Grafana dashboard."""
         name = request.parameters["file"]
-        if name not in FILES:
+        if name not in MONITORING_FILE_TYPES:
             return NOT_FOUND
-        return Response(200, (("Content-Type", FILES[name]),), (files(__package__) / "files" / name).read_bytes())
+        return Response(
+            200, (("Content-Type", MONITORING_FILE_TYPES[name]),), (files(__package__) / "files" / name).read_bytes()
+        )

@@ -1,8 +1,8 @@
-"""The actor `web`: serves this node's own pages at a TCP port, if it was started with `--http`.
+"""The `web` actor: serves this node's HTTP endpoints on a TCP port if the node was started with `--http`.
 
-A new group of paths is a class with the method `routes`, and joins the others in `node_routes`. A handler may raise
-`SwarmError`, which becomes a status as in Docker's API. That API itself is not served there: any user of any machine may
-reach the port, and its clients can become root.
+To add a group of paths, write a class with a `routes` method and list it in `build_node_routes`. A handler may raise
+`SwarmError`, which is mapped to a status as in the Docker API. The Docker API itself is not served on this port,
+because anyone on the network may reach the port and Docker API clients can become root.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from functools import partial
 from attrs import evolve
 
 from swarm.actors.context import NodeContext, NodePorts
-from swarm.actors.engine_api.refusals import refusal_of
-from swarm.actors.serving import Serving, Socket
-from swarm.actors.web.guard import refusal_of_stranger
-from swarm.actors.web.health import Health
-from swarm.actors.web.metrics import Scrapes
+from swarm.actors.engine_api.refusals import to_http_rejection
+from swarm.actors.serving import HttpListeners, ServedSocket
+from swarm.actors.web.guard import check_request_origin
+from swarm.actors.web.health import HealthHandlers
+from swarm.actors.web.metrics import MetricsHandlers
 from swarm.http.routes import Route, Routes
-from swarm.http.server import Server
-from swarm.http.values import Answer, HttpRequest, Refusal
+from swarm.http.server import HttpServer
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest
 from swarm.ports.storage.node_file import NodeFile
 from swarm.runtime.actor import Actor
 from swarm.runtime.errors import SwarmError
@@ -29,56 +29,62 @@ from swarm.wire.addresses import split_address
 from swarm.wire.messages.node import NodeStatusView
 
 
-def node_routes(read_status: Callable[[], Awaitable[NodeStatusView]], metrics: Ref) -> Sequence[Route]:
-    """The paths that every node serves, on Docker's socket and on the port of `swarm up --http`. `metrics` is the actor."""
-    groups = (Health(read_status), Scrapes(metrics))
+def build_node_routes(read_status: Callable[[], Awaitable[NodeStatusView]], metrics: Ref) -> Sequence[Route]:
+    """Return the routes that every node serves, on its Docker socket and its `--http` port. `metrics` is the metrics actor."""
+    groups = (HealthHandlers(read_status), MetricsHandlers(metrics))
     return [route for group in groups for route in group.routes()]
 
 
-class Pages:
-    """Answers those who ask at a node's HTTP port."""
+class HttpDispatcher:
+    """The dispatcher for requests to a node's HTTP port."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._routes = Routes(routes)
         self._names: frozenset[str] = frozenset()
 
-    async def find_names(self, file: NodeFile, ports: NodePorts) -> None:
-        """Learn the node's own names, which requests may use."""
+    async def load_own_names(self, file: NodeFile, ports: NodePorts) -> None:
+        """Determine the node's own hostnames, which are accepted in the `Host` header."""
         hosts = [split_address(address)[0] for address in (file.http, file.advertise) if address]
-        found = (*hosts, file.hostname, ports.hostname(), await ports.full_hostname())
+        found = (*hosts, file.hostname, ports.hostname(), await ports.get_full_hostname())
         self._names = frozenset(name.lower() for name in found if name)
 
-    async def answer(self, request: HttpRequest) -> Answer:
-        refusal = refusal_of_stranger(request, self._names)
+    async def handle_request(self, request: HttpRequest) -> HandlerResult:
+        refusal = check_request_origin(request, self._names)
         if refusal is not None:
             return refusal
         found = self._routes.find(request)
-        if isinstance(found, Refusal):
+        if isinstance(found, HttpRejection):
             return found
         try:
             return await found.handler(found.request)
         except SwarmError as error:
-            return refusal_of(error)
+            return to_http_rejection(error)
 
 
-class Web(Actor):
-    """Serves the routes at the node's HTTP address. If that was given with this start and cannot be used, starting raises
-    `DialError`. Otherwise the node starts without it, and tries again."""
+class WebServer(Actor):
+    """The actor that serves the routes on the node's HTTP address.
+
+    Startup raises `DialError` if an address that was specified for this start is unusable. After any other failure, the
+    node starts without the port and keeps retrying.
+    """
 
     def __init__(self, node: NodeContext, routes: Sequence[Route]) -> None:
         self._node = node
-        self._pages = Pages(routes)
-        self._socket = Socket(partial(node.ports.open_http, node.file.http))
-        self._serving = Serving(Server(self._pages.answer), self.job, "metrics and pages have no port")
+        self._dispatcher = HttpDispatcher(routes)
+        self._socket = ServedSocket(partial(node.ports.open_http, node.file.http))
+        self._listeners = HttpListeners(
+            HttpServer(self._dispatcher.handle_request), self.job, "cannot serve metrics and health checks"
+        )
 
-    async def started(self) -> None:
+    async def on_start(self) -> None:
         """Open the port."""
-        await self._pages.find_names(self._node.file, self._node.ports)
-        await self._serving.open(self._socket)
+        await self._dispatcher.load_own_names(self._node.file, self._node.ports)
+        await self._listeners.open(self._socket)
         if self._socket.failure is not None and self._node.config.http:
-            self._node.learn(evolve(self._node.file, http=""))  # so that a mistyped one does not end the next start too
+            # forget it, so that a typo does not break the next start too
+            self._node.save_best_effort(evolve(self._node.file, http=""))
             raise self._socket.failure
 
-    async def stopping(self) -> None:
-        """Close the port after the last answers."""
-        await self._serving.end()
+    async def on_stop(self) -> None:
+        """Close the port once the pending responses are sent."""
+        await self._listeners.shut_down()

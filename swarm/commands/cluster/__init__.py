@@ -1,1 +1,1 @@
-"""The commands on the cluster itself: its settings, join tokens, root certificate and unlock key."""
+"""Implements the commands that manage the cluster itself: settings, join tokens, root certificate and unlock key."""

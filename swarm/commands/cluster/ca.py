@@ -1,4 +1,4 @@
-"""`swarm ca ...`: show the cluster's root certificate, and replace it."""
+"""Implements `swarm ca`: shows and rotates the cluster's root certificate."""
 
 from __future__ import annotations
 
@@ -6,121 +6,142 @@ from collections.abc import Iterable, Sequence
 
 from attrs import evolve
 
-from swarm.commands.cluster.external_ca import read_pem, urls_of
+from swarm.commands.cluster.external_ca import parse_external_ca_urls, read_pem
 from swarm.commands.common import output
-from swarm.commands.common.context import ASK_TIMEOUT_S, Context, ExitCode, stop, typed_duration_s, usage
-from swarm.commands.common.progress import Display, Wait, interrupted, items
+from swarm.commands.common.context import (
+    DAEMON_REQUEST_TIMEOUT_S,
+    Context,
+    ExitCode,
+    exit_with_error,
+    exit_with_usage_error,
+    parse_duration_flag,
+)
+from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
 from swarm.model.states import NodeState
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.roots import GetRoot, RootView, RotateRoot, RotationView, WaitingFor, WatchRoot
-from swarm.wire.messages.users import ListPeople
+from swarm.wire.messages.roots import GetRoot, RootView, RotateRoot, RotationView, UnrotatedNode, WatchRoot
+from swarm.wire.messages.users import ListUsers
 
-NAMES_SHOWN = 3
-"""Nodes that the progress line names."""
+NAMES_SHOWN_MAX = 3
+"""The maximum number of nodes named in the progress line."""
 
 
-def show(context: Context, now: float) -> None:
-    """Show the root certificate, and how far its replacement is."""
+def show_root_ca(context: Context, now: float) -> None:
+    """Show the root certificate and the progress of its rotation, if any."""
     view = context.ask(GetRoot())
-    context.show(view, [view.fingerprint], lambda: _print(view, now))
+    context.show(view, [view.fingerprint], lambda: _print_root(view, now))
 
 
-def rotate(
-    context: Context, certificate: str | None, key: str | None, external: Sequence[str], grace: str | None, wait: Wait
+def rotate_root(
+    context: Context,
+    certificate: str | None,
+    key: str | None,
+    external_cas: Sequence[str],
+    grace: str | None,
+    wait: WaitOptions,
 ) -> None:
-    """Replace the root, and wait until all nodes have moved to the new one."""
-    if (certificate is None) is not (key is None and not external):
-        usage("--cert goes with --key, the file with its key, or with --external-ca, an authority that has the key")
+    """Rotate the root certificate and wait until all nodes have switched to the new one."""
+    if (certificate is None) is not (key is None and not external_cas):
+        exit_with_usage_error(
+            "--cert must be used together with --key (its private key file) or --external-ca (a CA that holds the key)"
+        )
     request = RotateRoot()
     if certificate is not None:
         root, private = read_pem("--cert", certificate), b"" if key is None else read_pem("--key", key)
-        request = RotateRoot(root, private, signers=urls_of(external, root))
+        request = RotateRoot(root, private, signers=parse_external_ca_urls(external_cas, root))
     if grace is not None:
-        request = evolve(request, grace_s=typed_duration_s("--grace", grace))
-    users = _list_users(context)  # first, because the replacement also ends the login that this command may be using
+        request = evolve(request, grace_s=parse_duration_flag("--grace", grace))
+    # List the users first: the rotation also invalidates the login that this command may be using.
+    users = _list_users(context)
     view = context.ask(request)
     if view.rotation is not None and users:
         output.note(
-            f"the logins and invitations of these users end with the old root: {', '.join(users)}; when the replacement "
-            "is complete, run swarm user invite NAME --revoke on a manager for each of them"
+            f"the logins and invitations of these users expire with the old root: {', '.join(users)}; when the "
+            "rotation is complete, run swarm user invite NAME --revoke on a manager for each of them"
         )
     if view.rotation is None:
-        output.note(f"this is the cluster's root; its key is {_place_of_key(view)}")
+        output.note(f"this certificate is already the cluster's root CA; its key is {_describe_key_location(view)}")
     elif not wait.detach:
-        view = _wait(context, wait)
-        output.note("the join tokens have changed, too: swarm token worker, swarm token manager")
-    context.show(view, [_newest(view)])
+        view = _wait_for_rotation(context, wait)
+        output.note(
+            "the join tokens have also changed: run `swarm token worker` or `swarm token manager` to see the new tokens"
+        )
+    context.show(view, [_get_newest_fingerprint(view)])
 
 
 def _list_users(context: Context) -> list[str]:
-    """Return the names of all users, or none if the managers do not list them, as in releases without users."""
+    """Return the names of all users, or an empty list if the managers cannot list them, as in releases without users."""
     try:
-        return [user.name for user in context.ask_quietly(ListPeople(), ASK_TIMEOUT_S)]
+        return [user.name for user in context.ask_or_raise(ListUsers(), DAEMON_REQUEST_TIMEOUT_S)]
     except SwarmError:
         return []
 
 
-def _place_of_key(view: RootView) -> str:
+def _describe_key_location(view: RootView) -> str:
     return f"at {', '.join(view.signers)}" if view.signers else "on the managers"
 
 
-def _newest(view: RootView) -> str:
+def _get_newest_fingerprint(view: RootView) -> str:
     return view.fingerprint if view.rotation is None else view.rotation.fingerprint
 
 
-def _wait(context: Context, wait: Wait) -> RootView:
-    display, last = Display(wait.quiet), None
+def _wait_for_rotation(context: Context, wait: WaitOptions) -> RootView:
+    display, last = ProgressDisplay(wait.quiet), None
     try:
-        for last in items(context, WatchRoot(), wait, display):
-            display.show("all nodes have moved to the new root" if last.rotation is None else progress(last.rotation))
+        for last in iter_progress(context, WatchRoot(), wait, display):
+            display.show(
+                "all nodes have moved to the new root" if last.rotation is None else describe_progress(last.rotation)
+            )
             if last.rotation is None:
                 display.end()
                 return last
     except TimeoutError:
         display.end()
-        why = "" if last is None or last.rotation is None else f": {progress(last.rotation)}"
-        stop(f"the root was not replaced within {wait.timeout_s:g} s{why}", ExitCode.NOT_CONVERGED, _HOW_TO_FOLLOW)
+        why = "" if last is None or last.rotation is None else f": {describe_progress(last.rotation)}"
+        exit_with_error(
+            f"the root rotation did not finish within {wait.timeout_s:g} s{why}", ExitCode.NOT_CONVERGED, _PROGRESS_HINT
+        )
     except KeyboardInterrupt:
         display.end()
-        interrupted("the replacement of the root continues", _HOW_TO_FOLLOW)
-    raise AssertionError("the stream ends with the replacement")
+        exit_after_interrupt("the root rotation continues", _PROGRESS_HINT)
+    raise AssertionError("the stream must not end before the root rotation is complete")
 
 
-_HOW_TO_FOLLOW = "swarm ca show tells which nodes are missing"
+_PROGRESS_HINT = "swarm ca show lists the nodes that are still pending"
 
 
-def progress(rotation: RotationView) -> str:
-    """How many nodes have moved, and which are waited for."""
+def describe_progress(rotation: RotationView) -> str:
+    """Describe how many nodes have switched to the new root and which ones are still pending."""
     behind = rotation.nodes - rotation.moved
-    named = [_waiting(one) for one in rotation.waiting_for[:NAMES_SHOWN]]
+    named = [_describe_pending_node(one) for one in rotation.waiting_for[:NAMES_SHOWN_MAX]]
     if behind > len(named):
         named.append(f"{behind - len(named)} more")
     waits = f"; waiting for {', '.join(named)}" if behind else ""
     return f"{rotation.moved} of {rotation.nodes} nodes have moved to the new root{waits}"
 
 
-def _waiting(one: WaitingFor) -> str:
-    name = output.plain(one.name)
-    if one.state is NodeState.READY:
+def _describe_pending_node(node: UnrotatedNode) -> str:
+    name = output.sanitize(node.name)
+    if node.state is NodeState.READY:
         return name
-    return f"{name} ({one.state.name.lower()}, until {output.time(one.until)})"
+    return f"{name} ({node.state.name.lower()}, until {output.format_time(node.until)})"
 
 
-def _print(view: RootView, now: float) -> None:
-    output.print_fields(_fields(view, now))
+def _print_root(view: RootView, now: float) -> None:
+    output.print_fields(_build_fields(view, now))
     if view.rotation is not None:
-        output.print_lines(["", "New root:", view.rotation.certificate.decode("ascii").strip(), "", "Present root:"])
+        output.print_lines(["", "New root:", view.rotation.certificate.decode("ascii").strip(), "", "Current root:"])
     output.print_lines([view.certificate.decode("ascii").strip()])
 
 
-def _fields(view: RootView, now: float) -> Iterable[tuple[str, str]]:
+def _build_fields(view: RootView, now: float) -> Iterable[tuple[str, str]]:
     yield "Fingerprint", view.fingerprint
-    yield "Valid from", output.time(view.valid_from)
-    yield "Expires", output.time(view.expires_at)
-    yield "Key", _place_of_key(view)
+    yield "Valid from", output.format_time(view.valid_from)
+    yield "Expires", output.format_time(view.expires_at)
+    yield "Key", _describe_key_location(view)
     if view.rotation is None:
-        yield "Replacement", "none under way"
+        yield "Replacement", "none in progress"
         return
-    yield "Replacement", f"began {output.age(now, view.rotation.started_at)} ago"
+    yield "Replacement", f"started {output.format_age(now, view.rotation.started_at)} ago"
     yield "New fingerprint", view.rotation.fingerprint
-    yield "Progress", progress(view.rotation)
+    yield "Progress", describe_progress(view.rotation)

@@ -1,4 +1,4 @@
-"""Reads `--cert` and `--external-ca`: a root certificate, and the servers that have its key."""
+"""Parses `--cert` and `--external-ca`: a root certificate, and the external CA servers that hold its key."""
 
 from __future__ import annotations
 
@@ -6,80 +6,82 @@ from collections.abc import Callable, Sequence
 
 from attrs import frozen
 
-from swarm.commands.common.context import usage
-from swarm.commands.common.input import read_at_most, why_unreadable
+from swarm.commands.common.context import exit_with_usage_error
+from swarm.commands.common.input import describe_read_error, read_at_most
 
 PEM_BYTES_MAX = 64 * 1024
 
 
 @frozen
-class _Typed:
-    """One `--external-ca`."""
+class _ExternalCaFlag:
+    """The parsed value of one `--external-ca` flag."""
 
     url: str
     cacert: str = ""
-    """File with the root certificate."""
+    """The path of the root certificate file."""
 
 
 def read_pem(flag: str, source: str) -> bytes:
-    """The content of a file with a certificate or key. A file that cannot be used ends the command."""
+    """Read a certificate or key file. Exit with a usage error if it is unreadable or empty."""
     try:
         data = read_at_most(source, PEM_BYTES_MAX)
     except (OSError, ValueError) as error:
-        usage(f"{flag} {source}: {why_unreadable(error)}")
+        exit_with_usage_error(f"{flag} {source}: {describe_read_error(error)}")
     if not data.strip():
-        usage(f"{flag} {source}: it is empty")
+        exit_with_usage_error(f"{flag} {source}: the file is empty")
     return data
 
 
-def urls_of(external: Sequence[str], root: bytes) -> tuple[str, ...]:
-    """The servers' URLs. A `cacert` that is another certificate than `root` ends the command."""
-    typed = [_typed(text) for text in external]
+def parse_external_ca_urls(external_cas: Sequence[str], root: bytes) -> tuple[str, ...]:
+    """Return the external CAs' URLs. Exit with a usage error if a `cacert` differs from `root`."""
+    typed = [_parse_flag(text) for text in external_cas]
     for one in typed:
         if one.cacert and read_pem("--external-ca cacert", one.cacert).split() != root.split():
-            usage("--external-ca: cacert is another certificate than --cert")
+            exit_with_usage_error("--external-ca: cacert must be the same certificate as --cert")
     return tuple([one.url for one in typed])
 
 
-def read_outside_root(certificate: str | None, external: Sequence[str]) -> tuple[bytes, tuple[str, ...]]:
-    """The root of a new cluster and the URLs of the servers that have its key; both empty if neither was typed."""
-    if not external:
+def read_external_ca(certificate: str | None, external_cas: Sequence[str]) -> tuple[bytes, tuple[str, ...]]:
+    """Return a new cluster's root certificate and the URLs of its external CAs. Both are empty if neither flag was given."""
+    if not external_cas:
         if certificate is not None:
-            usage("--cert goes with --external-ca, an authority that has the key")
+            exit_with_usage_error("--cert requires --external-ca, a CA that holds the key")
         return b"", ()
-    source = certificate or next((one.cacert for one in map(_typed, external) if one.cacert), "")
+    source = certificate or next((one.cacert for one in map(_parse_flag, external_cas) if one.cacert), "")
     if not source:
-        usage("--external-ca needs --cert: the root certificate whose key the server has")
+        exit_with_usage_error("--external-ca needs --cert: the root certificate whose key the server holds")
     if source == "-":
-        usage("--cert -: name a file, since the node reads it at every start with these options")
+        exit_with_usage_error("--cert -: specify a file, because the node reads it on every start with these options")
     root = read_pem("--cert", source)
-    return root, urls_of(external, root)
+    return root, parse_external_ca_urls(external_cas, root)
 
 
-def with_absolute_cacert(text: str, absolute: Callable[[str], str]) -> str:
-    """The same `--external-ca` for any working directory."""
+def make_cacert_absolute(text: str, make_absolute: Callable[[str], str]) -> str:
+    """Return an `--external-ca` value with its `cacert` path made absolute."""
     if _is_url(text):
         return text
     parts = [part.partition("=") for part in text.split(",")]
-    return ",".join(f"{name}{sign}{absolute(value) if name == 'cacert' else value}" for name, sign, value in parts)
+    return ",".join(f"{name}{sign}{make_absolute(value) if name == 'cacert' else value}" for name, sign, value in parts)
 
 
 def _is_url(text: str) -> bool:
     return "=" not in text.partition("://")[0]
 
 
-def _typed(text: str) -> _Typed:
-    """What `protocol=cfssl,url=URL,cacert=FILE` or a plain URL says."""
+def _parse_flag(text: str) -> _ExternalCaFlag:
+    """Parse `protocol=cfssl,url=URL,cacert=FILE` or a plain URL."""
     if _is_url(text):
-        return _Typed(text)
+        return _ExternalCaFlag(text)
     given: dict[str, str] = {}
     for part in text.split(","):
         name, sign, value = part.partition("=")
         if not sign or name not in ("protocol", "url", "cacert") or name in given:
-            usage(f"--external-ca {text!r}: {part!r} is not one of protocol=cfssl, url=URL, cacert=FILE, each once")
+            exit_with_usage_error(
+                f"--external-ca {text!r}: {part!r} is not one of protocol=cfssl, url=URL, cacert=FILE, or is repeated"
+            )
         given[name] = value
     if given.get("protocol", "cfssl") != "cfssl":
-        usage(f"--external-ca: protocol {given['protocol']!r} is not known: cfssl")
+        exit_with_usage_error(f"--external-ca: protocol {given['protocol']!r} is not supported: use cfssl")
     if "url" not in given:
-        usage(f"--external-ca {text!r}: url=URL is missing")
-    return _Typed(given["url"], given.get("cacert", ""))
+        exit_with_usage_error(f"--external-ca {text!r}: url=URL is missing")
+    return _ExternalCaFlag(given["url"], given.get("cacert", ""))

@@ -1,4 +1,4 @@
-"""`swarm unlock` and `swarm unlock-key`: the key that locked managers need after a restart."""
+"""Implements `swarm unlock` and `swarm unlock-key`, which handle the key that locked managers need after a restart."""
 
 from __future__ import annotations
 
@@ -7,8 +7,15 @@ from getpass import getpass
 from typing import TYPE_CHECKING
 
 from swarm.commands.common import output
-from swarm.commands.common.context import ASK_TIMEOUT_S, fail, is_unreachable, read_secret, stop, usage
-from swarm.ports.clock import monotonic_seconds, pause
+from swarm.commands.common.context import (
+    DAEMON_REQUEST_TIMEOUT_S,
+    exit_with_error,
+    exit_with_usage_error,
+    fail,
+    is_unreachable,
+    read_secret,
+)
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.locks import GetUnlockKey, UnlockNode
 from swarm.wire.messages.node import GetNodeStatus
@@ -17,81 +24,89 @@ if TYPE_CHECKING:
     from swarm.commands.common.context import Context
     from swarm.wire.messages.locks import UnlockKeyView
 
-READY = "ready"
-READY_S = 15.0
-"""Seconds that `swarm unlock` waits for the manager. Without a majority it could wait for ever."""
-POLL_S = 0.2
-KEEP_THE_KEY = (
-    "managers are locked: each waits for the unlock key after a restart. `swarm unlock-key{}` shows the key. Keep it outside "
-    "the cluster, since no manager opens without it"
+READY_STATE = "ready"
+READY_TIMEOUT_S = 15.0
+"""Seconds that `swarm unlock` waits for the manager to become ready. Without a quorum, that may never happen."""
+POLL_INTERVAL_S = 0.2
+AUTOLOCK_NOTICE = (
+    "managers are locked: each one needs the unlock key after a restart. `swarm unlock-key{}` shows the key. "
+    "Store it outside the cluster, because no manager can be unlocked without it"
 )
 
 
-def show_key(context: Context, rotate: bool) -> None:
-    """Show the unlock key, or replace it first."""
-    view = context.ask(GetUnlockKey(rotate=True)) if rotate else _known_key(context)
+def show_unlock_key(context: Context, rotate: bool) -> None:
+    """Show the unlock key, rotating it first if `rotate` is set."""
+    view = context.ask(GetUnlockKey(rotate=True)) if rotate else _fetch_unlock_key(context)
     if not view.key:
-        stop("managers are not locked, so there is no unlock key", hint="swarm cluster update --autolock locks them")
+        exit_with_error(
+            "managers are not locked, so there is no unlock key", hint="swarm cluster update --autolock locks them"
+        )
     if rotate:
         output.note(
-            "the old key no longer opens managers that run now. One that is off still opens with it: keep it until all "
-            "have run again"
+            "the old key no longer unlocks the managers that are running. A stopped manager still needs it: "
+            "keep the old key until every manager has been started again"
         )
-    context.show(view, [view.key], lambda: output.print_lines(_instructions(view.key)))
+    context.show(view, [view.key], lambda: output.print_lines(_format_instructions(view.key)))
 
 
-def _known_key(context: Context) -> UnlockKeyView:
-    """The present key; without a leader, the one that this manager knows."""
+def _fetch_unlock_key(context: Context) -> UnlockKeyView:
+    """Return the current unlock key, or this manager's last known key if there is no leader."""
     try:
-        return context.ask_quietly(GetUnlockKey(), ASK_TIMEOUT_S)
+        return context.ask_or_raise(GetUnlockKey(), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
         if not is_unreachable(error):
             fail(error)
     view = context.ask(GetUnlockKey(stale=True))
     if view.key:
         output.note(
-            "no leader is known, so this is the key that this manager knows. Do not stop it before you have noted it"
+            "no leader is known, so this is the last key known to this manager. Save the key before you stop "
+            "the manager"
         )
     return view
 
 
-def _instructions(key: str) -> list[str]:
+def _format_instructions(key: str) -> list[str]:
     return [
-        "A manager that restarts waits for this key. Give it there with swarm unlock:",
+        "To unlock a manager after it restarts, run `swarm unlock` there and provide this key:",
         "",
         f"    {key}",
         "",
-        "Keep it outside the cluster, such as in a password manager.",
+        "Store the key outside the cluster, for example in a password manager.",
     ]
 
 
 def unlock(context: Context, source: str | None) -> None:
-    """Open this machine's manager with the key that was typed or read."""
+    """Unlock the local manager with a key from the prompt, standard input or a file."""
     if source is not None and source != "-" and not source.startswith("@"):
-        usage("a key in the command would stay in the shell's history: type swarm unlock alone, or give - or @FILE")
+        exit_with_usage_error(
+            "a key on the command line would be saved in the shell's history: run `swarm unlock` without arguments, "
+            "or pass - or @FILE"
+        )
     if source is None and sys.stdin.isatty():
         key = getpass("Unlock key: ")
     else:
         key = read_secret(source or "-", "", "swarm unlock") or ""
     context.ask(UnlockNode(key))
-    output.note("this manager is unlocked, and starts")
-    state = _state_when_started(context)
-    if state != READY:
-        output.note(f"it is not ready yet: {state}")
-        output.note("hint: if too few managers run, unlock the others too; swarm status shows when this one is ready")
+    output.note("this manager is unlocked and is starting")
+    state = _wait_until_ready(context)
+    if state != READY_STATE:
+        output.note(f"the manager is not ready yet: {state}")
+        output.note(
+            "hint: if too few managers are running, unlock the others too; swarm status shows when this one is ready"
+        )
 
 
-def _state_when_started(context: Context) -> str:
-    """The manager's state as soon as it is ready, or after `READY_S`."""
-    state, end = "its daemon does not answer, and its log says why", monotonic_seconds() + READY_S
+def _wait_until_ready(context: Context) -> str:
+    """Wait up to `READY_TIMEOUT_S` for the manager to become ready, and return its last state."""
+    state, end = "the daemon is not responding; see the daemon's log", monotonic_seconds() + READY_TIMEOUT_S
     while monotonic_seconds() < end:
         try:
-            status = context.ask_quietly(GetNodeStatus(), POLL_S * 10)
-        except SwarmError:  # its socket is opened anew
+            status = context.ask_or_raise(GetNodeStatus(), POLL_INTERVAL_S * 10)
+        except SwarmError:  # The daemon reopens its socket after it is unlocked.
             pass
         else:
             state = state if status.is_locked else status.state
-            if state == READY:
+            if state == READY_STATE:
                 break
-        pause(POLL_S)
+        sleep_blocking(POLL_INTERVAL_S)
     return state

@@ -1,4 +1,4 @@
-"""`swarm cluster ...`: show and change the settings of the whole cluster."""
+"""Implements `swarm cluster`: shows and updates the cluster-wide settings."""
 
 from __future__ import annotations
 
@@ -7,31 +7,31 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.commands.cluster.locks import KEEP_THE_KEY
+from swarm.commands.cluster.locks import AUTOLOCK_NOTICE
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, typed_duration_s, usage
-from swarm.model.addresses.subnets import CHOSEN_PREFIX, VXLAN_PORT
+from swarm.commands.common.context import Context, exit_with_usage_error, parse_duration_flag
+from swarm.model.addresses.subnets import CUSTOM_POOL_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings
 from swarm.wire.messages.control import GetCluster, UpdateClusterSettings
 
 DEFAULT_REPLACE_AFTER = "default"
-"""The text with which users reset the setting, so that it follows the heartbeat period again."""
-REBALANCE = ("auto", "off")
-_DURATIONS = ("heartbeat_period", "certificate_expiry", "replace_after", "tunnel_key_expiry")
+"""The flag value that resets `--replace-after`, so that it follows the heartbeat period again."""
+REBALANCE_MODES = ("auto", "off")
+_DURATION_SETTINGS = ("heartbeat_period", "certificate_expiry", "replace_after", "tunnel_key_expiry")
 
 
 def inspect(context: Context, now: float) -> None:
     """Show the cluster's ID and settings."""
     cluster = context.ask(GetCluster())
-    context.show(cluster, [cluster.id], lambda: output.print_fields(_fields(cluster, now)))
+    context.show(cluster, [cluster.id], lambda: output.print_fields(_build_fields(cluster, now)))
 
 
-def _fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
+def _build_fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
     settings = cluster.settings
     replace = settings.replace_after_s
     yield "ID", cluster.id
-    yield "Created", f"{output.age(now, cluster.created_at)} ago"
+    yield "Created", f"{output.format_age(now, cluster.created_at)} ago"
     yield "Task history limit", "all" if settings.task_history_limit < 0 else str(settings.task_history_limit)
     yield "Revision history limit", str(settings.revision_history_limit)
     yield "Heartbeat period", f"{settings.heartbeat_period_s:g} s"
@@ -43,45 +43,45 @@ def _fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
     yield "Kept entries", str(settings.raft.kept_entries)
     yield "Network port", f"{settings.data_path_port or VXLAN_PORT}/udp, for networks created from now on"
     if settings.address_pools:
-        prefix = settings.subnet_prefix or CHOSEN_PREFIX
+        prefix = settings.subnet_prefix or CUSTOM_POOL_PREFIX
         yield "Network addresses", f"subnets of /{prefix} from {', '.join(settings.address_pools)}"
     yield "Managers", "locked: they need the unlock key after a restart" if settings.autolock else "not locked"
-    yield "Rebalance", "auto: tasks move to nodes that came late" if settings.rebalances else "off"
+    yield "Rebalance", "auto: tasks move to nodes that become available later" if settings.rebalances else "off"
     yield "Removed nodes", str(len(cluster.removed_nodes))
 
 
-def update(context: Context, typed: dict[str, Any]) -> None:
+def update(context: Context, flag_values: dict[str, Any]) -> None:
     """Apply the given changes, and show the result."""
-    if not typed:
-        usage("nothing to change: swarm cluster update --help lists what can be set")
-    values = {name: _value(name, value) for name, value in typed.items()}
+    if not flag_values:
+        exit_with_usage_error("nothing to change: swarm cluster update --help lists what can be set")
+    values = {name: _parse_setting_value(name, value) for name, value in flag_values.items()}
 
-    def request() -> UpdateClusterSettings:
+    def build_request() -> UpdateClusterSettings:
         stored = context.ask(GetCluster())
-        return UpdateClusterSettings(stored.version, changed(stored.settings, values))
+        return UpdateClusterSettings(stored.version, apply_changes(stored.settings, values))
 
-    cluster = context.change(request)
+    cluster = context.update_with_retry(build_request)
     if values.get("autolock"):
-        output.note(KEEP_THE_KEY.format(""))
+        output.note(AUTOLOCK_NOTICE.format(""))
     context.show(cluster, [cluster.id])
 
 
-def _value(name: str, value: Any) -> Any:
-    if name == "rebalance" and value not in REBALANCE:
-        usage(f"--rebalance {value!r} is not known: {' or '.join(REBALANCE)}")
-    if name not in _DURATIONS or (name == "replace_after" and value == DEFAULT_REPLACE_AFTER):
+def _parse_setting_value(name: str, value: Any) -> Any:
+    if name == "rebalance" and value not in REBALANCE_MODES:
+        exit_with_usage_error(f"--rebalance {value!r} is not valid: use {' or '.join(REBALANCE_MODES)}")
+    if name not in _DURATION_SETTINGS or (name == "replace_after" and value == DEFAULT_REPLACE_AFTER):
         return value
-    return typed_duration_s(f"--{name.replace('_', '-')}", value)
+    return parse_duration_flag(f"--{name.replace('_', '-')}", value)
 
 
-def changed(settings: ClusterSettings, values: dict[str, Any]) -> ClusterSettings:
-    """The settings with the given values, which are named like their flags."""
+def apply_changes(settings: ClusterSettings, values: dict[str, Any]) -> ClusterSettings:
+    """Return `settings` updated with `values`, whose keys are named after the flags."""
     raft = {name: values[name] for name in ("snapshot_interval", "kept_entries") if name in values}
     plain = ("task_history_limit", "revision_history_limit", "data_path_port", "autolock")
     limits = {name: values[name] for name in plain if name in values}
     if "rebalance" in values:
         limits["rebalances"] = values["rebalance"] == "auto"
-    durations = {f"{name}_s": values[name] for name in _DURATIONS if name in values}
+    durations = {f"{name}_s": values[name] for name in _DURATION_SETTINGS if name in values}
     if durations.get("replace_after_s") == DEFAULT_REPLACE_AFTER:
         durations["replace_after_s"] = None
     return evolve(settings, raft=evolve(settings.raft, **raft), **limits, **durations)

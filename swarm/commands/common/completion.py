@@ -1,7 +1,7 @@
-"""Completes names and the values of flags when the user presses TAB.
+"""Completes object names and flag values when the user presses TAB.
 
-Names come from the local daemon, which answers from its own state. Any failure completes nothing: a shell has no place
-for errors while its user types.
+Names come from the local daemon, which replies from its local state. Any failure yields no completions, because a shell
+cannot show errors while the user is typing.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from typing import TypeAlias
 
 import click
 
-Complete: TypeAlias = "Callable[[click.Context, str], list[str]]"
+Completer: TypeAlias = "Callable[[click.Context, str], list[str]]"
 
-ANSWER_S = 1.0
+REPLY_TIMEOUT_S = 1.0
 """Seconds that a completion waits for the daemon."""
 
 
-def one_of(*values: str) -> Complete:
-    """Complete the values of a flag that takes no others."""
+def complete_choices(*values: str) -> Completer:
+    """Return a completer for a flag that accepts only `values`."""
 
     def complete(ctx: click.Context, incomplete: str) -> list[str]:
         return [value for value in values if value.startswith(incomplete)]
@@ -26,53 +26,65 @@ def one_of(*values: str) -> Complete:
     return complete
 
 
-def _named(what: str = "") -> Complete:
-    """Complete names that the daemon knows: by default of what the command's group is about, `secret` or `config`."""
+def _make_name_completer(kind: str = "") -> Completer:
+    """Return a completer for the names of one kind of object. The kind defaults to the command's group, `secret` or
+    `config`.
+    """
 
     def complete(ctx: click.Context, incomplete: str) -> list[str]:
         group = "" if ctx.parent is None else ctx.parent.info_name or ""
-        known = _known(what or group, ctx.params.get("socket"))
+        known = _fetch_names(kind or group, ctx.params.get("socket"))
         typed = ctx.params.get("names") or ()
         return [name for name in known if name.startswith(incomplete) and name not in typed]
 
     return complete
 
 
-def _known(what: str, socket: str | None) -> tuple[str, ...]:
-    """What the daemon knows, from its own state; nothing if it does not answer."""
-    from swarm.commands.common.context import socket_path
+def _fetch_names(kind: str, socket: str | None) -> tuple[str, ...]:
+    """Return the names of this kind from the daemon's local state, or an empty tuple if it does not reply."""
+    from swarm.commands.common.context import resolve_socket_path
     from swarm.runtime.errors import SwarmError
     from swarm.wire.client import LocalClient
     from swarm.wire.messages.names import GetNames
 
     try:
-        with LocalClient(socket_path(socket or None)) as client:
-            return client.ask(GetNames(what, stale=True), timeout_s=ANSWER_S)
+        with LocalClient(resolve_socket_path(socket or None)) as client:
+            return client.ask(GetNames(kind, stale=True), timeout_s=REPLY_TIMEOUT_S)
     except SwarmError:
         return ()
 
 
-services, stacks, nodes, tasks = _named("service"), _named("stack"), _named("node"), _named("task")
-networks, secrets, configs, files = _named("network"), _named("secret"), _named("config"), _named()
-volumes = _named("volume")
+services, stacks, nodes, tasks = (
+    _make_name_completer("service"),
+    _make_name_completer("stack"),
+    _make_name_completer("node"),
+    _make_name_completer("task"),
+)
+networks, secrets, configs, files = (
+    _make_name_completer("network"),
+    _make_name_completer("secret"),
+    _make_name_completer("config"),
+    _make_name_completer(),
+)
+volumes = _make_name_completer("volume")
 
 
-def scaled(ctx: click.Context, incomplete: str) -> list[str]:
+def complete_scale_argument(ctx: click.Context, incomplete: str) -> list[str]:
     """Complete `NAME=`, for `svc scale`."""
     return [f"{name}=" for name in services(ctx, incomplete)]
 
 
-_ORDERS, _ACTIONS = one_of("stop-first", "start-first"), ("pause", "continue")
-SERVICE_FLAGS: dict[str, Complete] = {
-    "image_from": one_of("auto", "registry", "here"),
-    "mode": one_of("replicated", "global", "replicated-job", "global-job"),
-    "restart_condition": one_of("any", "on-failure", "none"),
+_ORDERS, _ACTIONS = complete_choices("stop-first", "start-first"), ("pause", "continue")
+SERVICE_FLAG_COMPLETERS: dict[str, Completer] = {
+    "image_from": complete_choices("auto", "registry", "here"),
+    "mode": complete_choices("replicated", "global", "replicated-job", "global-job"),
+    "restart_condition": complete_choices("any", "on-failure", "none"),
     "update_order": _ORDERS,
     "rollback_order": _ORDERS,
-    "update_failure_action": one_of(*_ACTIONS, "rollback"),
-    "rollback_failure_action": one_of(*_ACTIONS),
+    "update_failure_action": complete_choices(*_ACTIONS, "rollback"),
+    "rollback_failure_action": complete_choices(*_ACTIONS),
     **dict.fromkeys(("secret", "secret_add", "secret_rm"), secrets),
     **dict.fromkeys(("config", "config_add", "config_rm"), configs),
     **dict.fromkeys(("network", "network_add", "network_rm"), networks),
 }
-"""Completions for the values of a service's flags, by parameter."""
+"""The completers for the values of service flags, by parameter name."""

@@ -1,8 +1,8 @@
-"""What every command needs: the daemon's socket, the way to print, and the exit codes.
+"""Provides what every command needs: the daemon's socket, the output format and the exit codes.
 
-Exit codes: 0 done and converged, 1 refused or failed, 2 usage, 3 not converged within --timeout or no longer waited
-for, 4 no daemon or no leader reachable, 5 this manager is locked, 130 ended with Ctrl-C. The socket is `--socket`, else
-`SWARM_SOCKET`, else the one in the default state directory.
+The exit codes are: 0, done and converged; 1, rejected or failed; 2, usage error; 3, not converged within `--timeout`,
+or the command stopped waiting; 4, no daemon or leader reachable; 5, this manager is locked; 130, interrupted with
+Ctrl-C. The socket is taken from `--socket`, then from `SWARM_SOCKET`, then from the default state directory.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from typing import Any, NoReturn, TypeVar
 from attrs import evolve, frozen
 
 from swarm.commands.common import output
-from swarm.commands.common.input import SECRET_BYTES_MAX, read_at_most, why_unreadable
-from swarm.model.text.durations import duration_s
-from swarm.ports.storage.default_paths import HERE, SCHEME, chosen_context
+from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
+from swarm.model.text.durations import parse_duration_s
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME, LOCAL_CONTEXT, get_current_context
 from swarm.ports.storage.paths import ROOT_STATE_DIR, SOCKET_NAME, default_state_dir
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
@@ -29,10 +29,10 @@ E = TypeVar("E", bound=Enum)
 R = TypeVar("R")
 T = TypeVar("T")
 
-ASK_TIMEOUT_S = 30.0
-"""Seconds that a call waits for a leader: longer than any election, short enough for a person."""
-CONFLICT_RETRIES = 5
-"""How often to try a change when another client changes the same object at the same moment."""
+DAEMON_REQUEST_TIMEOUT_S = 30.0
+"""Seconds that a request waits for a leader: longer than any election, but short enough for interactive use."""
+UPDATE_ATTEMPTS_MAX = 5
+"""The maximum number of attempts at an update when other clients change the same object concurrently."""
 
 
 class ExitCode(IntEnum):
@@ -42,27 +42,27 @@ class ExitCode(IntEnum):
     NOT_CONVERGED = 3
     UNREACHABLE = 4
     LOCKED = 5
-    """This machine's manager waits for its unlock key."""
+    """The local manager is waiting for its unlock key."""
     INTERRUPTED = 130
-    """As in shells: 128 plus the number of SIGINT."""
+    """The shell convention: 128 plus the signal number of SIGINT."""
 
 
-_UNREACHABLE = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.TIMEOUT, ErrorCode.ACTOR_DIED})
+_UNREACHABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.TIMEOUT, ErrorCode.ACTOR_DIED})
 
 
 @frozen
 class Context:
-    """The global options."""
+    """The global options of a command, with helpers to send requests and print results."""
 
     socket: str
     format: str = "table"
     quiet: bool = False
     whole: bool = False
-    """Do not shorten IDs and errors, whatever the width of the terminal."""
+    """True to never truncate IDs and errors, regardless of the terminal width."""
     filters: tuple[str, ...] = ()
-    """`KEY=VALUE`, for lists only."""
+    """The `KEY=VALUE` filters. Only list commands use them."""
     message: str = ""
-    """Why something is changed. Requests that have room for it take it along."""
+    """The user's reason for a change. It is sent with every request that has a `message` field."""
 
     @property
     def json(self) -> bool:
@@ -70,12 +70,15 @@ class Context:
 
     @property
     def is_template(self) -> bool:
-        """Whether the format is a template with columns, which lists accept."""
+        """True if the format is a column template, which list commands accept."""
         return "{{" in self.format
 
     def show(self, objects: Any, ids: Iterable[str], as_text: Callable[[], None] | None = None) -> None:
-        """Print what was asked for: only IDs with `-q`, JSON with `--format json` (both: the IDs as JSON), otherwise
-        text, which is the IDs unless `as_text` prints another."""
+        """Print a result in the requested format.
+
+        `-q` prints only the IDs, `--format json` prints JSON, and both together print the IDs as JSON. Otherwise
+        `as_text` is called, or the IDs are printed if it is None.
+        """
         if self.quiet and self.json:
             output.print_json(list(ids))
         elif self.json:
@@ -85,35 +88,36 @@ class Context:
         else:
             as_text()
 
-    def ask(self, request: Request[R], timeout_s: float = ASK_TIMEOUT_S) -> R:
-        """The daemon's answer; a refusal ends the command with its text and exit code."""
-        with failing_if_refused():
-            return self.ask_quietly(request, timeout_s)
+    def ask(self, request: Request[R], timeout_s: float = DAEMON_REQUEST_TIMEOUT_S) -> R:
+        """Send a request and return the daemon's reply. On an error, print it and exit with the matching code."""
+        with exit_on_error():
+            return self.ask_or_raise(request, timeout_s)
 
-    def ask_quietly(self, request: Request[R], timeout_s: float) -> R:
-        """The daemon's answer. A refusal is raised, for answers that the command can do without."""
+    def ask_or_raise(self, request: Request[R], timeout_s: float) -> R:
+        """Send a request and return the daemon's reply. Errors are raised, for callers that can handle them."""
         from swarm.wire.client import LocalClient
 
         with LocalClient(self.socket) as client:
-            return client.ask(self._explained(request), timeout_s=timeout_s)
+            return client.ask(self._attach_message(request), timeout_s=timeout_s)
 
-    def change(self, based_on_latest: Callable[[], Request[R]]) -> R:
-        """The answer to a request that is made of what was just read. Makes it again if another client has written in
-        between."""
-        for _ in range(CONFLICT_RETRIES - 1):
+    def update_with_retry(self, build_request: Callable[[], Request[R]]) -> R:
+        """Send the request that `build_request` builds from freshly read state, retrying if another client wrote in
+        between.
+        """
+        for _ in range(UPDATE_ATTEMPTS_MAX - 1):
             try:
-                return self.ask_quietly(based_on_latest(), ASK_TIMEOUT_S)
+                return self.ask_or_raise(build_request(), DAEMON_REQUEST_TIMEOUT_S)
             except SwarmError as error:
                 if error.code is not ErrorCode.OUT_OF_DATE:
                     fail(error)
-        return self.ask(based_on_latest())
+        return self.ask(build_request())
 
-    def saying(self, message: str) -> Context:
-        """The same with the author's reason."""
+    def copy_with_message(self, message: str) -> Context:
+        """Return a copy of this context with the user's reason for the change."""
         return evolve(self, message=message)
 
-    def _explained(self, request: Request[R]) -> Request[R]:
-        """The request with the author's reason, if it has room for one."""
+    def _attach_message(self, request: Request[R]) -> Request[R]:
+        """Return `request` with the user's reason attached, if it has a `message` field."""
         return evolve(request, message=self.message) if self.message and hasattr(request, "message") else request  # type: ignore[call-arg]
 
     def stream(
@@ -129,158 +133,163 @@ class Context:
             yield from client.stream(request, timeout_s=timeout_s, idle=idle)
 
 
-def socket_path(given: str | None) -> str:
-    """The path of the local daemon's socket, or `context:NAME` for a cluster elsewhere."""
-    if given is not None and given.startswith(SCHEME):
-        return given  # a command that hands on what it was given
-    named = typed_path("--socket", given)
+def resolve_socket_path(socket_flag: str | None) -> str:
+    """Return the path of the local daemon's socket, or `context:NAME` for a remote cluster."""
+    if socket_flag is not None and socket_flag.startswith(CONTEXT_SCHEME):
+        return socket_flag  # Already resolved by a calling command.
+    named = parse_path_flag("--socket", socket_flag)
     if named or (from_environment := os.environ.get("SWARM_SOCKET")):
         return str(named or from_environment)
-    return _elsewhere() or str(default_state_dir() / SOCKET_NAME)
+    return _resolve_remote_context() or str(default_state_dir() / SOCKET_NAME)
 
 
-def _elsewhere() -> str:
-    """The context that was chosen, with a certificate that was renewed if it was time. Empty for this machine's daemon."""
-    name = chosen_context()
-    if name == HERE:
+def _resolve_remote_context() -> str:
+    """Return `context:NAME` for the selected context, renewing its certificate if due, or "" for the local daemon."""
+    name = get_current_context()
+    if name == LOCAL_CONTEXT:
         return ""
-    with failing_if_refused():
-        keep_valid(name)
-    return SCHEME + name
+    with exit_on_error():
+        renew_certificate_if_due(name)
+    return CONTEXT_SCHEME + name
 
 
-def keep_valid(name: str) -> None:
-    """Renew the certificate of a context if it is time. Raises `SwarmError` if there is no such context."""
+def renew_certificate_if_due(name: str) -> None:
+    """Renew a context's certificate if it is due. Raises `SwarmError` if the context does not exist."""
     from swarm.ports.clock import SystemClock
     from swarm.ports.storage import user_logins
 
-    if SystemClock().now() >= user_logins.load(name).renew_at:
-        from swarm.actors.identity.user_login import renew  # it takes half a second to load
+    if SystemClock().now() >= user_logins.load_login(name).renew_at:
+        from swarm.actors.identity.user_login import (
+            renew_context_certificate,  # Imported here because it takes half a second to load.
+        )
 
-        renew(name)
+        renew_context_certificate(name)
 
 
-def typed_path(flag: str, text: str | None) -> Path | None:
-    """The absolute path that was typed after a flag, or None when the flag was not given.
+def parse_path_flag(flag: str, text: str | None) -> Path | None:
+    """Return the absolute path given for a flag, or None if the flag was not given.
 
-    An empty path ends the command: it comes from a variable that a script never set, and the default would be another
-    node.
+    An empty path is a usage error: it comes from an unset variable in a script, and falling back to the default would
+    address a different node.
     """
     if text == "":
-        usage(f"{flag} is empty: name a path, or leave {flag} out for the default")
+        exit_with_usage_error(f"{flag} is empty: specify a path, or omit {flag} to use the default")
     return None if text is None else Path(text).absolute()
 
 
-def socket_of(socket: str | None, state_dir: str | None) -> str | None:
-    """The socket that was named, directly or by its state directory; None when neither was."""
-    directory = typed_path("--state-dir", state_dir)
+def choose_socket(socket: str | None, state_dir: str | None) -> str | None:
+    """Return the socket given directly or through its state directory, or None if neither was given."""
+    directory = parse_path_flag("--state-dir", state_dir)
     return str(directory / SOCKET_NAME) if socket is None and directory else socket
 
 
-def state_dir_of(state_dir: str | None) -> Path:
-    """The state directory that was named, else the one with the socket of `SWARM_SOCKET`, else the default."""
+def resolve_state_dir(state_dir: str | None) -> Path:
+    """Return the given state directory, or else the one that contains `SWARM_SOCKET`, or else the default."""
     socket = os.environ.get("SWARM_SOCKET")
-    return typed_path("--state-dir", state_dir) or (Path(socket).absolute().parent if socket else default_state_dir())
+    return parse_path_flag("--state-dir", state_dir) or (
+        Path(socket).absolute().parent if socket else default_state_dir()
+    )
 
 
-def typed_name(what: str, text: str | None) -> str:
-    """The name that was typed, empty when none was. Typing an empty one ends the command: it would mean everything."""
+def parse_name_argument(argument_name: str, text: str | None) -> str:
+    """Return the given name, or "" if none was given. An explicitly empty name is a usage error: it would match everything."""
     if text == "":
-        usage(f"{what} is empty: name one, or leave it out for all")
+        exit_with_usage_error(f"{argument_name} is empty: specify one, or omit it to select all")
     return text or ""
 
 
-def typed_duration_s(flag: str, text: str) -> float:
-    """The seconds that were typed after a flag. Anything but a duration ends the command."""
-    with checking_usage(flag):
-        return duration_s(text)
+def parse_duration_flag(flag: str, text: str) -> float:
+    """Parse a flag's value as a duration in seconds. Exit with a usage error if it is invalid."""
+    with report_usage_errors(flag):
+        return parse_duration_s(text)
 
 
-def typed_choice(flag: str, choices: type[E], text: str, *, any_case: bool = False) -> E:
-    """The member of an enum that was typed after a flag. Another word ends the command with a list of all."""
+def parse_choice_flag(flag: str, choices: type[E], text: str, *, any_case: bool = False) -> E:
+    """Parse a flag's value as an enum member. If it is invalid, exit with a usage error that lists the choices."""
     known = {one.value if isinstance(one.value, str) else one.name.lower(): one for one in choices}
     word = text.lower() if any_case else text
     if word not in known:
-        usage(f"{flag} {text!r} is not known: {', '.join(known)}")
+        exit_with_usage_error(f"{flag} {text!r} is not valid: use one of {', '.join(known)}")
     return known[word]
 
 
 def fail(error: SwarmError) -> NoReturn:
-    """End the command with a refusal's text, its hint and its exit code."""
-    stop(error.text, exit_of(error), error.details.get("hint", "") or _hint_at_roots_node(error))
+    """Print the error and its hint, and exit with the matching exit code."""
+    exit_with_error(error.text, get_exit_code(error), error.details.get("hint", "") or _get_root_node_hint(error))
 
 
 @contextmanager
-def failing_if_refused() -> Iterator[None]:
-    """A `SwarmError` in the block ends the command, as `fail` does."""
+def exit_on_error() -> Iterator[None]:
+    """Exit through `fail` if the block raises a `SwarmError`."""
     try:
         yield
     except SwarmError as error:
         fail(error)
 
 
-def _hint_at_roots_node(error: SwarmError) -> str:
-    """A hint for users who have no node of their own, on a machine where root has one."""
+def _get_root_node_hint(error: SwarmError) -> str:
+    """Return a hint for a user who has no node of their own on a host where root has one."""
     own, asked = default_state_dir(), getattr(error, "path", "")
     if asked == str(own / SOCKET_NAME) and own != ROOT_STATE_DIR and os.path.exists(ROOT_STATE_DIR):
-        return "root runs a node on this machine, or did: run the command as root to reach it"
+        return "root runs a node on this machine, or did so earlier: run the command as root to reach that node"
     return ""
 
 
-def exit_of(error: SwarmError) -> ExitCode:
+def get_exit_code(error: SwarmError) -> ExitCode:
     if "locked" in error.details:
         return ExitCode.LOCKED
-    return ExitCode.UNREACHABLE if error.code in _UNREACHABLE else ExitCode.FAILED
+    return ExitCode.UNREACHABLE if error.code in _UNREACHABLE_CODES else ExitCode.FAILED
 
 
 def is_unreachable(error: SwarmError) -> bool:
-    """Whether nobody decided: there is no daemon or no leader."""
-    return error.code in _UNREACHABLE
+    """Return True if the request was never evaluated, because no daemon or leader was reachable."""
+    return error.code in _UNREACHABLE_CODES
 
 
-def stop(text: str, code: ExitCode = ExitCode.FAILED, hint: str = "") -> NoReturn:
-    """End the command with an error."""
+def exit_with_error(text: str, code: ExitCode = ExitCode.FAILED, hint: str = "") -> NoReturn:
+    """Print an error and an optional hint, and exit with `code`."""
     output.note(f"error: {text}")
     if hint:
         output.note(f"hint: {hint}")
     raise SystemExit(int(code))
 
 
-def usage(error: Exception | str) -> NoReturn:
-    stop(str(error), ExitCode.USAGE)
+def exit_with_usage_error(error: Exception | str) -> NoReturn:
+    exit_with_error(str(error), ExitCode.USAGE)
 
 
 @contextmanager
-def checking_usage(flag: str = "") -> Iterator[None]:
-    """A `ValueError` in the block ends the command as a usage error, behind the flag's name if one is given."""
+def report_usage_errors(flag: str = "") -> Iterator[None]:
+    """Exit with a usage error if the block raises a `ValueError`. The message is prefixed with `flag`, if given."""
     try:
         yield
     except ValueError as error:
-        usage(f"{flag}: {error}" if flag else error)
+        exit_with_usage_error(f"{flag}: {error}" if flag else error)
 
 
-def read_secret(text: str | None, environment: str, flag: str) -> str | None:
-    """A secret from the environment, `-` (standard input), `@FILE`, or as text, which gets a warning.
+def read_secret(text: str | None, env_var: str, flag: str) -> str | None:
+    """Read a secret from the environment, from standard input (`-`), from `@FILE`, or from the argument itself.
 
-    A text was hidden from the process list as early as possible (see `hiding`), but may have been seen before.
+    A literal secret causes a warning: it is removed from the process list as early as possible (see `hiding`), but may
+    already have been seen.
     """
     if text is None:
-        return os.environ.get(environment)
+        return os.environ.get(env_var)
     if not text:
-        usage(f"{flag} is empty; give it as {flag} -, @FILE or {environment}")
+        exit_with_usage_error(f"{flag} is empty; use {flag} -, @FILE or {env_var}")
     if text == "-":
         found = sys.stdin.readline(SECRET_BYTES_MAX).strip()
     elif text.startswith("@"):
         try:
             found = read_at_most(text[1:], SECRET_BYTES_MAX).decode().strip()
         except (OSError, ValueError) as error:
-            usage(f"{flag} {text}: {why_unreadable(error)}")
+            exit_with_usage_error(f"{flag} {text}: {describe_read_error(error)}")
     else:
         output.note(
-            f"warning: {flag} as text was in this machine's process list for a moment and stays in the shell's history; "
-            f"next time: {flag} - (standard input), {flag} @FILE or {environment}"
+            f"warning: the value of {flag} was briefly visible in this machine's process list and stays in the "
+            f"shell's history; use {flag} - (standard input), {flag} @FILE or {env_var} instead"
         )
         return text
     if not found:
-        usage(f"{flag} {text}: it is empty")
+        exit_with_usage_error(f"{flag} {text}: the input is empty")
     return found

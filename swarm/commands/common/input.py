@@ -1,4 +1,4 @@
-"""Reads files and standard input for commands, always up to a limit: devices may have no end."""
+"""Reads files and standard input, always with a size limit, since a device may never reach EOF."""
 
 from __future__ import annotations
 
@@ -6,16 +6,17 @@ import sys
 from pathlib import Path
 
 SECRET_BYTES_MAX = 64 * 1024
-"""Most bytes of a secret: tokens and passphrases are lines, registry credentials a few kilobytes."""
+"""The maximum size of a secret. Tokens and passphrases are single lines, and registry credentials a few kilobytes."""
 PAYLOAD_BYTES_MAX = 2 << 20
-"""Most bytes of a payload: more than a service may have, so that the managers refuse it, and few enough to read by
-mistake."""
+"""The maximum size of a payload to read. It exceeds the limit for a service, so that the managers report the error, but
+is harmless to read by mistake.
+"""
 
 
 def read_at_most(source: str, bytes_max: int) -> bytes:
-    """The content of a file, or of standard input for `-`.
+    """Return the content of a file, or of standard input for `-`.
 
-    Raises `ValueError` for more than `bytes_max`, and `OSError` as `open` does.
+    Raises `ValueError` if there are more than `bytes_max` bytes, and `OSError` as `open` does.
     """
     if source == "-":
         data = sys.stdin.buffer.read(bytes_max + 1)
@@ -23,10 +24,10 @@ def read_at_most(source: str, bytes_max: int) -> bytes:
         with Path(source).open("rb") as file:
             data = file.read(bytes_max + 1)
     if len(data) > bytes_max:
-        raise ValueError(f"it has more than {bytes_max} bytes")
+        raise ValueError(f"the input has more than {bytes_max} bytes")
     return data
 
 
-def why_unreadable(error: OSError | ValueError) -> str:
-    """What went wrong, without the path, which the caller names."""
+def describe_read_error(error: OSError | ValueError) -> str:
+    """Return the error's message without the path, which the caller adds."""
     return getattr(error, "strerror", None) or str(error)

@@ -1,8 +1,8 @@
-"""Prints lists the way people and scripts want them: tables, JSON, IDs, or templates and filters as in Docker.
+"""Prints lists as tables, JSON or IDs, with Docker-style templates and filters.
 
-`--format '{{.Name}}: {{.Ports}}'` prints one line for each entry, `{{json .}}` all columns as JSON, and a format that
-begins with `table` a table of its columns. `--filter KEY=VALUE` keeps the entries that have, for each key, one of the
-given values.
+`--format '{{.Name}}: {{.Ports}}'` prints one line per entry, `{{json .}}` prints all columns as JSON, and a format that
+starts with `table` prints a table of its columns. `--filter KEY=VALUE` keeps the entries that match one of the given
+values for every key.
 """
 
 from __future__ import annotations
@@ -15,42 +15,43 @@ from typing import Generic, TypeVar
 from attrs import field, frozen
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, checking_usage
+from swarm.commands.common.context import Context, report_usage_errors
 
 V = TypeVar("V")
 
-_PLACEHOLDER = re.compile(r"\{\{\s*(json\s+)?\.(\w*)\s*\}\}")
-_DOCKERS = {
+_PLACEHOLDER_PATTERN = re.compile(r"\{\{\s*(json\s+)?\.(\w*)\s*\}\}")
+_DOCKER_COLUMN_ALIASES = {
     "image": "runs", "managerstatus": "manager", "createdat": "created", "updatedat": "updated", "endpoint": "ports",
 }  # fmt: skip
-"""Docker's names for columns that are called something else here."""
-_BEGINNINGS = ("id", "name")
-"""Filter keys for which the beginning of a value is enough."""
+"""A mapping from Docker's column names to the equivalent columns here."""
+_PREFIX_MATCH_KEYS = ("id", "name")
+"""The filter keys that match on a prefix of the value."""
 
 
 @frozen
 class Listing(Generic[V]):
-    """How a list's entries are shown and filtered."""
+    """Describes how the entries of a list are displayed and filtered."""
 
     header: tuple[str, ...]
     rows: Callable[[Sequence[V]], Iterable[Sequence[str]]]
     id_of: Callable[[V], str]
     keys: Mapping[str, Callable[[V], Iterable[str]]] = field(factory=dict)
-    """For each filter key, the function that returns an entry's values; those of `label` are `NAME=VALUE`."""
+    """A mapping from each filter key to a function that returns an entry's values. Values of `label` are `NAME=VALUE`."""
 
 
-def show(context: Context, views: Iterable[V], listing: Listing[V]) -> None:
-    """Print the list in the requested format; an unknown column or filter ends the command."""
-    with checking_usage():
-        found = filtered(views, context.filters, listing.keys)
+def show_list(context: Context, views: Iterable[V], listing: Listing[V]) -> None:
+    """Print the list in the requested format. An unknown column or filter is a usage error."""
+    with report_usage_errors():
+        found = apply_filters(views, context.filters, listing.keys)
         if context.is_template and not context.quiet:
+            # Templates can also use the filter keys that have no column in the table.
             hidden = [key for key in listing.keys if key.upper() not in listing.header and key.isidentifier()]
             hidden = [key for key in hidden if key != "label"]
             rows = [
-                tuple(map(output.plain, (*row, *(next(iter(listing.keys[key](view)), "") for key in hidden))))
+                tuple(map(output.sanitize, (*row, *(next(iter(listing.keys[key](view)), "") for key in hidden))))
                 for view, row in zip(found, listing.rows(found), strict=True)
             ]
-            _print(context.format, (*listing.header, *map(str.upper, hidden)), rows)
+            _print_with_template(context.format, (*listing.header, *map(str.upper, hidden)), rows)
             return
     context.show(
         found,
@@ -59,66 +60,70 @@ def show(context: Context, views: Iterable[V], listing: Listing[V]) -> None:
     )
 
 
-def filtered(views: Iterable[V], filters: Sequence[str], keys: Mapping[str, Callable[[V], Iterable[str]]]) -> list[V]:
-    """The views that match all filters. Raises `ValueError` for a malformed or unknown filter."""
+def apply_filters(
+    views: Iterable[V], filters: Sequence[str], keys: Mapping[str, Callable[[V], Iterable[str]]]
+) -> list[V]:
+    """Return the views that match all filters. Raises `ValueError` for a malformed or unknown filter."""
     wanted: dict[str, list[str]] = {}
     for text in filters:
         key, equals, value = text.partition("=")
         if key not in keys or not equals:
-            raise ValueError(f"--filter {text!r} is not known: write KEY=VALUE with {', '.join(keys)}")
+            raise ValueError(f"--filter {text!r} is not valid: use KEY=VALUE with {', '.join(keys)}")
         wanted.setdefault(key, []).append(value)
     return [
         view
         for view in views
-        if all(any(_has(key, value, keys[key](view)) for value in values) for key, values in wanted.items())
+        if all(any(_matches_filter(key, value, keys[key](view)) for value in values) for key, values in wanted.items())
     ]
 
 
-def _has(key: str, wanted: str, values: Iterable[str]) -> bool:
+def _matches_filter(key: str, filter_value: str, values: Iterable[str]) -> bool:
     for value in values:
-        if value.casefold() == wanted.casefold() or (key in _BEGINNINGS and value.startswith(wanted)):
+        if value.casefold() == filter_value.casefold() or (
+            key in _PREFIX_MATCH_KEYS and value.startswith(filter_value)
+        ):
             return True
-        if key.endswith("label") and "=" not in wanted and value.partition("=")[0] == wanted:
+        if key.endswith("label") and "=" not in filter_value and value.partition("=")[0] == filter_value:
             return True
     return False
 
 
-def labels(found: Mapping[str, str]) -> list[str]:
-    """Labels as `NAME=VALUE`, the form that filters use."""
-    return [f"{name}={value}" for name, value in found.items()]
+def format_labels(labels: Mapping[str, str]) -> list[str]:
+    """Format labels as `NAME=VALUE`, the form that filters match against."""
+    return [f"{name}={value}" for name, value in labels.items()]
 
 
-def _print(template: str, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+def _print_with_template(template: str, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     columns = [name if name == "ID" else name.title().replace(" ", "") for name in header]
     template = template.replace("\\t", "\t").replace("\\n", "\n")
     is_table = template.startswith("table ")
     parts = template.removeprefix("table ").split("\t") if is_table else [template]
-    lines = [[_filled(part, columns, row) for part in parts] for row in rows]
+    lines = [[_fill_template(part, columns, row) for part in parts] for row in rows]
     if is_table:
         titles = dict(zip(columns, header, strict=True))
-        output.print_table([_filled(part, columns, [titles[name] for name in columns]) for part in parts], lines)
+        output.print_table([_fill_template(part, columns, [titles[name] for name in columns]) for part in parts], lines)
     else:
         output.print_lines(line for (line,) in lines)
 
 
-def _filled(template: str, columns: Sequence[str], row: Sequence[str]) -> str:
+def _fill_template(template: str, columns: Sequence[str], row: Sequence[str]) -> str:
     cells = dict(zip(columns, row, strict=True))
     folded = {name.casefold(): cell for name, cell in cells.items()}
 
-    def fill(found: re.Match[str]) -> str:
-        as_json, name = found[1], found[2].casefold()
+    def fill_placeholder(match: re.Match[str]) -> str:
+        as_json, name = match[1], match[2].casefold()
         if not name and as_json:
             return json.dumps(cells, ensure_ascii=False)
-        cell = folded.get(name, folded.get(_DOCKERS.get(name, "")))
+        cell = folded.get(name, folded.get(_DOCKER_COLUMN_ALIASES.get(name, "")))
         if cell is None:
             raise ValueError(
-                f"--format: {found[0]} is not known: write {', '.join(f'{{{{.{each}}}}}' for each in columns)}"
+                f"--format: {match[0]} is not a column: use {', '.join(f'{{{{.{each}}}}}' for each in columns)}"
             )
         return json.dumps(cell, ensure_ascii=False) if as_json else cell
 
-    filled = _PLACEHOLDER.sub(fill, template)
-    if "{{" in _PLACEHOLDER.sub("", template):
+    filled = _PLACEHOLDER_PATTERN.sub(fill_placeholder, template)
+    if "{{" in _PLACEHOLDER_PATTERN.sub("", template):
         raise ValueError(
-            f"--format {template!r} has more than columns, as in {{{{.{columns[0]}}}}}, and {{{{json .}}}}"
+            f"--format {template!r} supports only columns, as in {{{{.{columns[0]}}}}}, and {{{{json .}}}}"
         )
     return filled

@@ -1,6 +1,6 @@
-"""Prints the results of commands as JSON or as fields, and puts sizes, ages and times into words.
+"""Prints command results as JSON or as fields, and formats sizes, ages and times.
 
-Lines and tables come from `streams.py`, which loads less.
+Lines and tables are printed by `streams.py`, which has fewer imports.
 """
 
 from __future__ import annotations
@@ -16,30 +16,30 @@ from typing import Any
 
 import attrs
 
-from swarm.commands.common.streams import columns as columns
-from swarm.commands.common.streams import fitted as fitted
+from swarm.commands.common.streams import fit_table as fit_table
+from swarm.commands.common.streams import measure_width as measure_width
 from swarm.commands.common.streams import note as note
-from swarm.commands.common.streams import plain as plain
 from swarm.commands.common.streams import print_lines as print_lines
 from swarm.commands.common.streams import print_table as print_table
-from swarm.commands.common.streams import silence as silence
-from swarm.commands.common.streams import tell as tell
+from swarm.commands.common.streams import redirect_to_devnull as redirect_to_devnull
+from swarm.commands.common.streams import sanitize as sanitize
 from swarm.commands.common.streams import write as write
-from swarm.model.ids import SHORT_ID as SHORT_ID
+from swarm.commands.common.streams import write_stderr as write_stderr
+from swarm.model.ids import SHORT_ID_LENGTH as SHORT_ID_LENGTH
 
 _SECRET_FIELDS = frozenset({"registry_auth", "root_key"})
 _HEX_FIELDS = frozenset({"raft_id"})
-"""Numbers of 63 bits, of which JSON readers keep 53: printed as text, the way logs and errors name a member."""
+"""The 63-bit fields, of which JSON parsers would keep only 53 bits. They are printed in hex, as in logs and errors."""
 
 
 def to_json(value: Any) -> Any:
-    """Turn any model object into plain JSON: fields by name, enums as lower-case words, bytes as text or base64.
+    """Convert a model object to plain JSON: fields by name, enums as lowercase names, bytes as text or base64.
 
-    Secret fields that are set become `"***"`, IDs of Raft members hexadecimal.
+    Secret fields that are set become `"***"`, and Raft member IDs become hexadecimal strings.
     """
     if attrs.has(type(value)):
         names = (field.name for field in attrs.fields(type(value)))
-        return {name: _field(name, getattr(value, name)) for name in names} | _variant(value)
+        return {name: _field_to_json(name, getattr(value, name)) for name in names} | _get_type_tag(value)
     if isinstance(value, IntEnum):
         return value.name.lower()
     if isinstance(value, Enum):
@@ -56,13 +56,13 @@ def to_json(value: Any) -> Any:
     return value
 
 
-def _field(name: str, value: Any) -> Any:
+def _field_to_json(name: str, value: Any) -> Any:
     if name in _SECRET_FIELDS and value:
         return "***"
     return f"{value:x}" if name in _HEX_FIELDS else to_json(value)
 
 
-_VARIANTS = {
+_TYPE_TAGS_BY_CLASS = {
     "ProcessSpec": "process",
     "ContainerSpec": "container",
     "GenericSpec": "generic",
@@ -73,15 +73,14 @@ _VARIANTS = {
 }
 
 
-def _variant(value: Any) -> dict[str, str]:
-    """The name of a union's member, which its fields alone would not show."""
-    name = _VARIANTS.get(type(value).__name__)
+def _get_type_tag(value: Any) -> dict[str, str]:
+    """Return the `type` entry that identifies a union member, which its fields alone would not."""
+    name = _TYPE_TAGS_BY_CLASS.get(type(value).__name__)
     return {"type": name} if name else {}
 
 
 def write_bytes(data: bytes, *, to_stderr: bool = False) -> None:
-    """Write data that may not be text, as `write` does. On stderr it appears after everything written to stdout
-    before."""
+    """Write binary data, like `write` does for text. Stdout is flushed first, to keep the two streams in order."""
     stream = sys.stderr if to_stderr else sys.stdout
     try:
         sys.stdout.flush()
@@ -89,8 +88,8 @@ def write_bytes(data: bytes, *, to_stderr: bool = False) -> None:
         if to_stderr:
             stream.flush()
     except BrokenPipeError:
-        silence(sys.stdout)
-        silence(sys.stderr)
+        redirect_to_devnull(sys.stdout)
+        redirect_to_devnull(sys.stderr)
         raise SystemExit(0) from None
 
 
@@ -98,21 +97,21 @@ def is_terminal(stderr: bool) -> bool:
     return (sys.stderr if stderr else sys.stdout).isatty()
 
 
-def end_when_unread() -> None:
-    """End the command if the reader of its output pipe is gone, even when there is nothing to write."""
+def exit_if_reader_gone() -> None:
+    """Exit if the reader of the output pipe is gone, even if there is nothing to write."""
     watched = select.poll()
     watched.register(sys.stdout.fileno(), 0)
     if any(what & select.POLLERR for _, what in watched.poll(0)):
-        silence(sys.stdout)
+        redirect_to_devnull(sys.stdout)
         raise SystemExit(0)
 
 
-def deliver() -> bool:
-    """Flush stdout. Returns False when its reader is gone; later output is discarded then."""
+def flush_stdout() -> bool:
+    """Flush stdout. Return False if its reader is gone, in which case later output is discarded."""
     try:
         sys.stdout.flush()
     except BrokenPipeError:
-        silence(sys.stdout)
+        redirect_to_devnull(sys.stdout)
         return False
     return True
 
@@ -121,8 +120,8 @@ def print_json(value: Any) -> None:
     write(json.dumps(to_json(value), indent=2, ensure_ascii=False) + "\n")
 
 
-def json_line(value: Any) -> str:
-    """One JSON document on one line, for documents that follow each other."""
+def format_json_line(value: Any) -> str:
+    """Format a value as one line of JSON, for streams of documents."""
     return json.dumps(to_json(value), ensure_ascii=False) + "\n"
 
 
@@ -131,19 +130,19 @@ def warn(warnings: Iterable[str]) -> None:
         note(f"warning: {warning}")
 
 
-def counted(count: int, noun: str) -> str:
-    """`1 service`, `2 services`."""
+def format_count(count: int, noun: str) -> str:
+    """Format a count with its noun, as in `1 service` or `2 services`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
-def tasks(count: int) -> str:
-    """`1 task`, `2 tasks`."""
-    return counted(count, "task")
+def format_task_count(count: int) -> str:
+    """Format a number of tasks, as in `1 task` or `2 tasks`."""
+    return format_count(count, "task")
 
 
 def print_fields(fields: Iterable[tuple[str, str]]) -> None:
     """Print `Name:  value` lines with aligned values; lines with an empty value are left out."""
-    shown = [(name, plain(value)) for name, value in fields if value]
+    shown = [(name, sanitize(value)) for name, value in fields if value]
     width = max((len(name) for name, _ in shown), default=0)
     print_lines(f"{name + ':':<{width + 1}} {value}" for name, value in shown)
 
@@ -156,11 +155,11 @@ def print_sections(objects: Iterable[Iterable[tuple[str, str]]]) -> None:
         print_fields(fields)
 
 
-def age(now: float, then: float) -> str:
-    """An age such as `8 seconds`, `3 minutes`, `2 hours` or `5 days`; empty when `then` is not set."""
-    if then <= 0:
+def format_age(now: float, timestamp: float) -> str:
+    """Format an age such as `8 seconds`, `3 minutes`, `2 hours` or `5 days`. Return "" if `timestamp` is not set."""
+    if timestamp <= 0:
         return ""
-    seconds = max(0, int(now - then))
+    seconds = max(0, int(now - timestamp))
     for unit, length in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
         if seconds >= 2 * length:
             return f"{seconds // length} {unit}s"
@@ -169,16 +168,16 @@ def age(now: float, then: float) -> str:
     return f"{seconds} second{'' if seconds == 1 else 's'}"
 
 
-def time(instant: float) -> str:
-    """`2026-01-31 12:00:00 UTC`; empty when the instant is not set."""
+def format_time(instant: float) -> str:
+    """Format an instant as `2026-01-31 12:00:00 UTC`. Return "" if it is not set."""
     return datetime.fromtimestamp(instant, UTC).strftime("%Y-%m-%d %H:%M:%S UTC") if instant else ""
 
 
-def size(number_bytes: int) -> str:
-    """A size such as `512 MiB` or `2 GiB`."""
-    amount = float(number_bytes)
+def format_size(size_bytes: int) -> str:
+    """Format a size in bytes, as in `512 MiB` or `2 GiB`."""
+    amount = float(size_bytes)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if amount < 1024 or unit == "TiB":
             return f"{amount:.4g} {unit}"
         amount /= 1024
-    raise AssertionError("the loop returns")
+    raise AssertionError("unreachable: the loop always returns")

@@ -1,6 +1,6 @@
-"""Parses what users type: durations, sizes, numbers of CPUs, key=value pairs, ports, mounts.
+"""Parses command-line values: durations, sizes, CPU counts, key=value pairs, ports and mounts.
 
-Every function raises `ValueError` with the wrong text and an example of a correct one.
+Every function raises `ValueError` with the invalid text and an example of a valid one.
 """
 
 from __future__ import annotations
@@ -12,56 +12,64 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import ip_address
 from types import MappingProxyType
 
-from swarm.model.specs import ANYWHERE, CREATED, NONRECURSIVE, GenericResource, Mount, Platform, Port
-from swarm.model.states import MountType, Protocol, PublishMode
-from swarm.model.text.durations import duration_s as duration_s
-from swarm.model.volumes.network_shares import KINDS, share_options
+from swarm.model.specs import (
+    ANYWHERE_VOLUME_OPTION,
+    BIND_CREATE_SOURCE,
+    BIND_NONRECURSIVE,
+    GenericResource,
+    Mount,
+    Platform,
+    Port,
+)
+from swarm.model.states import MountType, PortProtocol, PublishMode
+from swarm.model.text.durations import parse_duration_s as parse_duration_s
+from swarm.model.volumes.network_shares import SHARE_TYPES, build_share_options
 
-_SIZE = re.compile(r"(\d{1,18}(?:\.\d+)?)\s*([kmgt]?)(?:i?b)?\Z", re.IGNORECASE)
+_SIZE_PATTERN = re.compile(r"(\d{1,18}(?:\.\d+)?)\s*([kmgt]?)(?:i?b)?\Z", re.IGNORECASE)
 _SIZE_FACTORS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
-def size_bytes(text: str) -> int:
-    """Bytes in `512m`, `2g` or `64MiB`. Units are powers of 1024, and a plain number means bytes."""
-    found = _SIZE.match(text.strip())
+def parse_size(text: str) -> int:
+    """Parse a size such as `512m`, `2g` or `64MiB` into bytes. Units are powers of 1024, and a plain number means bytes."""
+    found = _SIZE_PATTERN.match(text.strip())
     if not found:
-        raise ValueError(f"{text!r} is not a size: write 512m, 2g or a number of bytes")
+        raise ValueError(f"{text!r} is not a size: use 512m, 2g or a number of bytes")
     return int(float(found[1]) * _SIZE_FACTORS[found[2].lower()])
 
 
-def swap_bytes(text: str) -> int | None:
-    """Bytes of swap. None for `default`: as much as the memory limit."""
-    return None if text == "default" else size_bytes(text)
+def parse_swap_size(text: str) -> int | None:
+    """Parse a swap size into bytes. Return None for `default`, which allows as much swap as the memory limit."""
+    return None if text == "default" else parse_size(text)
 
 
-def nano_cpus(text: str) -> int:
-    """Nano-CPUs in a number of cores: `0.5` is half a core."""
+def parse_cpus(text: str) -> int:
+    """Parse a number of cores into nano-CPUs. `0.5` is half a core."""
     try:
         cores = float(text)
     except ValueError:
         cores = -1.0
     if not 0 <= cores < 1e9:
-        raise ValueError(f"{text!r} is not a number of cores: write 0.5 or 2")
+        raise ValueError(f"{text!r} is not a number of cores: use a value such as 0.5 or 2")
     return round(cores * 1e9)
 
 
-_PART_OF_WORD = re.compile(
+_WORD_PART_PATTERN = re.compile(
     r"""(?P<blank>[ \t\r\n]+) | '(?P<single>[^']*)' | "(?P<double>(?:[^"\\]|\\.)*)" | (?P<plain>(?:[^ \t\r\n'"\\]|\\.)+)""",
     re.DOTALL | re.VERBOSE,
 )
-_ESCAPED = {"n": "\n", "t": "\t"}
+_ESCAPE_CHARACTERS = {"n": "\n", "t": "\t"}
 
 
-def words(text: str) -> tuple[str, ...]:
-    """The words of a command in one text, as Docker Compose splits it.
+def split_command(text: str) -> tuple[str, ...]:
+    r"""Split a command string into arguments the way Docker Compose does.
 
-    Unlike in a shell, a backslash in double quotes is dropped before any character, and `\\n` and `\\t` are a new line
+    Unlike in a shell, a backslash in double quotes is dropped before any character, and `\\n` and `\\t` are a newline
     and a tab.
     """
     found: list[str] = []
     is_open, position = False, 0
     while position < len(text):
-        part = _PART_OF_WORD.match(text, position)
+        part = _WORD_PART_PATTERN.match(text, position)
         if part is None:
             raise ValueError(f"{text[position:][:60]!r} has a quote that is not closed, or ends with a backslash")
         position = part.end()
@@ -72,20 +80,23 @@ def words(text: str) -> tuple[str, ...]:
             found.append("")
         is_open = True
         found[-1] += part["single"] or re.sub(
-            r"\\(.)", lambda it: _ESCAPED.get(it[1], it[1]), part["double"] or part["plain"] or "", flags=re.DOTALL
+            r"\\(.)",
+            lambda it: _ESCAPE_CHARACTERS.get(it[1], it[1]),
+            part["double"] or part["plain"] or "",
+            flags=re.DOTALL,
         )
     return tuple(found)
 
 
-def shell_sign(text: str) -> str:
-    """The first operator of a shell that stands in a command without quotes or a backslash; empty for none."""
-    bare = " ".join(re.sub(r"\\.", " ", part["plain"] or "") for part in _PART_OF_WORD.finditer(text))
+def find_shell_operator(text: str) -> str:
+    """Return the first unquoted, unescaped shell operator in a command, or "" if there is none."""
+    bare = " ".join(re.sub(r"\\.", " ", part["plain"] or "") for part in _WORD_PART_PATTERN.finditer(text))
     found = re.search("[;&|<>]{1,2}", bare)
     return found[0] if found else ""
 
 
-def host(text: str) -> str:
-    """An entry of a hosts file as `NAME:IP`, from `NAME:IP` or `NAME=IP`. An IPv6 address may stand in brackets."""
+def parse_host_entry(text: str) -> str:
+    """Parse `NAME:IP` or `NAME=IP` into a hosts entry, `NAME:IP`. An IPv6 address may be enclosed in brackets."""
     name, _, address = text.replace("=", ":", 1).partition(":")
     if not name or not address:
         raise ValueError(f"{text!r} is not NAME:IP, as in db:10.0.0.5")
@@ -93,58 +104,58 @@ def host(text: str) -> str:
     return f"{name}:{address[1:-1] if is_bracketed else address}"
 
 
-def key_value(text: str, what: str) -> tuple[str, str]:
-    """Key and value of `key=value`; a key without `=` gets an empty value."""
+def parse_key_value(text: str, label: str) -> tuple[str, str]:
+    """Split `key=value` into its key and value. A key without `=` gets an empty value."""
     key, _, value = text.partition("=")
     if not key.strip():
-        raise ValueError(f"{what} {text!r} has no name: write NAME=VALUE")
+        raise ValueError(f"{label} {text!r} has no name: write NAME=VALUE")
     return key.strip(), value
 
 
-def pairs(texts: Iterable[str], what: str) -> dict[str, str]:
-    """The same for several; a later one replaces an earlier one."""
-    return dict(key_value(text, what) for text in texts)
+def parse_pairs(texts: Iterable[str], label: str) -> dict[str, str]:
+    """Parse several `key=value` strings into a dict. A later value replaces an earlier one for the same key."""
+    return dict(parse_key_value(text, label) for text in texts)
 
 
-def fields_of(
-    parts: Iterable[str], what: str, known: frozenset[str], aliases: Mapping[str, str] = MappingProxyType({})
+def parse_fields(
+    parts: Iterable[str], label: str, allowed_keys: frozenset[str], aliases: Mapping[str, str] = MappingProxyType({})
 ) -> dict[str, str]:
-    """The fields in `key=value` texts. Each must be known, and must not be given twice with different values."""
+    """Parse `key=value` fields. Each key must be in `allowed_keys` and must not be repeated with a different value."""
     found: dict[str, str] = {}
     for part in parts:
         value = part.partition("=")[2].strip()
-        key = aliases.get(_key(part), _key(part))
-        if key not in known:
-            raise ValueError(f"{what}: {key!r} is not known; the fields are {', '.join(sorted(known))}")
+        key = aliases.get(_get_field_key(part), _get_field_key(part))
+        if key not in allowed_keys:
+            raise ValueError(f"{label}: unknown field {key!r}; the valid fields are {', '.join(sorted(allowed_keys))}")
         if found.setdefault(key, value) != value:
-            raise ValueError(f"{what}: {key} is given twice, with different values")
+            raise ValueError(f"{label}: {key} is given twice, with different values")
     return found
 
 
-def _key(part: str) -> str:
+def _get_field_key(part: str) -> str:
     return part.partition("=")[0].strip().lower()
 
 
 _PORT_FIELDS = frozenset({"target", "published", "protocol", "mode", "name", "address"})
 ALL_ADDRESSES = ("", "0.0.0.0", "::", "[::]")
-"""Addresses that mean that a port is open at all addresses of its node."""
+"""The wildcard addresses, which publish a port on all addresses of its node."""
 
 
-def port(text: str) -> Port:
+def parse_port(text: str) -> Port:
     """Parse a port: `8080:80/tcp`, `127.0.0.1:8080:80`, `80`, or `published=8080,target=80,protocol=tcp,mode=host`."""
     if "=" in text:
-        values = fields_of(text.split(","), f"port {text!r}", _PORT_FIELDS)
+        values = parse_fields(text.split(","), f"port {text!r}", _PORT_FIELDS)
     else:
         numbers, _, protocol = text.partition("/")
         opening, _, target = numbers.rpartition(":")
         address, _, published = opening.rpartition(":")
         values = {"target": target, "published": published, "protocol": protocol or "tcp", "address": address}
     try:
-        address = port_address(values.get("address", ""))
+        address = parse_port_address(values.get("address", ""))
         return Port(
             target=int(values.get("target", "")),
             published=int(values.get("published") or 0),
-            protocol=Protocol(values.get("protocol", "tcp").lower()),
+            protocol=PortProtocol(values.get("protocol", "tcp").lower()),
             mode=PublishMode(values.get("mode", "host").lower()),
             name=values.get("name", ""),
             address=address,
@@ -152,38 +163,38 @@ def port(text: str) -> Port:
         )
     except ValueError:
         raise ValueError(
-            f"port {text!r} is not a port: write [ADDRESS:]PUBLISHED:TARGET[/tcp|udp|sctp] or published=8080,target=80"
+            f"port {text!r} is not valid: use [ADDRESS:]PUBLISHED:TARGET[/tcp|udp|sctp] or published=8080,target=80"
         ) from None
 
 
-def port_address(text: str) -> str:
-    """The single address at which a port is open, such as `127.0.0.1` or `::1`. Empty for all addresses."""
+def parse_port_address(text: str) -> str:
+    """Parse the address on which a port is published, such as `127.0.0.1` or `::1`. Return "" for all addresses."""
     return "" if text in ALL_ADDRESSES else str(ip_address(text.removeprefix("[").removesuffix("]")))
 
 
-_OF_SHARES = frozenset({"type", "source", "target", "readonly", "options", "secret"})
-_ALIASES = {"src": "source", "dst": "target", "destination": "target", "ro": "readonly"}
-_OF_ANY_MOUNT = frozenset({"type", "source", "target", "readonly"})
-_BIND_SWITCHES = {"bind-nonrecursive": NONRECURSIVE, "bind-create-src": CREATED}
-_OF_MOUNTS = {
-    MountType.BIND: frozenset({"bind-propagation", *_BIND_SWITCHES}),
+_NETWORK_SHARE_FIELDS = frozenset({"type", "source", "target", "readonly", "options", "secret"})
+_MOUNT_FIELD_ALIASES = {"src": "source", "dst": "target", "destination": "target", "ro": "readonly"}
+_COMMON_MOUNT_FIELDS = frozenset({"type", "source", "target", "readonly"})
+_BIND_FLAGS = {"bind-nonrecursive": BIND_NONRECURSIVE, "bind-create-src": BIND_CREATE_SOURCE}
+_FIELDS_BY_MOUNT_TYPE = {
+    MountType.BIND: frozenset({"bind-propagation", *_BIND_FLAGS}),
     MountType.VOLUME: frozenset(
         {"volume-driver", "volume-home", "volume-nocopy", "volume-opt", "volume-label", "volume-subpath"}
     ),
     MountType.TMPFS: frozenset({"tmpfs-size", "tmpfs-mode"}),
     MountType.CLUSTER: frozenset(),
 }
-ANY = "any"
-SHARED_MEMORY = "/dev/shm"
-_REPEATABLE = frozenset({"volume-opt", "volume-label"})
+VOLUME_HOME_ANY = "any"
+SHARED_MEMORY_PATH = "/dev/shm"
+_REPEATABLE_MOUNT_FIELDS = frozenset({"volume-opt", "volume-label"})
 
 
-def shared_memory(size: int) -> Mount:
-    """What a container has at /dev/shm."""
-    return Mount(SHARED_MEMORY, type=MountType.TMPFS, tmpfs_size_bytes=size, tmpfs_mode=0o1777)
+def make_shm_mount(size: int) -> Mount:
+    """Return the tmpfs mount for a container's /dev/shm."""
+    return Mount(SHARED_MEMORY_PATH, type=MountType.TMPFS, tmpfs_size_bytes=size, tmpfs_mode=0o1777)
 
 
-def mount(text: str) -> Mount:
+def parse_mount(text: str) -> Mount:
     """Parse a mount: `type=bind,source=/srv,target=/data,readonly` or `type=tmpfs,target=/tmp,tmpfs-size=64m`.
 
     A part that contains a comma has to be quoted: `type=volume,target=/d,"volume-opt=o=addr=10.0.0.9,rw"`.
@@ -192,14 +203,14 @@ def mount(text: str) -> Mount:
         parts = next(csv.reader([text]), [])
     except csv.Error as error:
         raise ValueError(f"mount {text!r}: {error}") from None
-    if any(part.strip().lower() in (f"type={kind}" for kind in KINDS) for part in parts):
-        return _share(text, parts)
-    repeated = [part for part in parts if _key(part) in _REPEATABLE]
-    values = fields_of(
-        [part for part in parts if _key(part) not in _REPEATABLE],
+    if any(part.strip().lower() in (f"type={kind}" for kind in SHARE_TYPES) for part in parts):
+        return _parse_share_mount(text, parts)
+    repeated = [part for part in parts if _get_field_key(part) in _REPEATABLE_MOUNT_FIELDS]
+    values = parse_fields(
+        [part for part in parts if _get_field_key(part) not in _REPEATABLE_MOUNT_FIELDS],
         f"mount {text!r}",
-        _OF_ANY_MOUNT.union(*_OF_MOUNTS.values()),
-        _ALIASES,
+        _COMMON_MOUNT_FIELDS.union(*_FIELDS_BY_MOUNT_TYPE.values()),
+        _MOUNT_FIELD_ALIASES,
     )
     target = values.get("target")
     if not target:
@@ -208,79 +219,83 @@ def mount(text: str) -> Mount:
         kind = MountType(values.get("type", "volume"))
     except ValueError:
         raise ValueError(
-            f"mount type {values['type']!r} is not known: bind, volume, tmpfs, cluster, nfs or cifs"
+            f"mount type {values['type']!r} is not known: use bind, volume, tmpfs, cluster, nfs or cifs"
         ) from None
-    for key in (*values, *map(_key, repeated)):
-        if key not in _OF_ANY_MOUNT | _OF_MOUNTS[kind]:
-            raise ValueError(f"mount {text!r}: {key} does not go with type={kind}")
+    for key in (*values, *map(_get_field_key, repeated)):
+        if key not in _COMMON_MOUNT_FIELDS | _FIELDS_BY_MOUNT_TYPE[kind]:
+            raise ValueError(f"mount {text!r}: {key} cannot be used with type={kind}")
     mode = values.get("tmpfs-mode", "0")
     if not re.fullmatch(r"[0-7]+", mode):
         raise ValueError(f"tmpfs mode {mode!r} is not octal: write 1777")
     options = [values["bind-propagation"]] if "bind-propagation" in values else []
-    options += [option for key, option in _BIND_SWITCHES.items() if _switch(values, key)]
-    if values.get("volume-home", ANY) != ANY:
+    options += [option for key, option in _BIND_FLAGS.items() if _parse_bool_field(values, key)]
+    if values.get("volume-home", VOLUME_HOME_ANY) != VOLUME_HOME_ANY:
         raise ValueError(
-            f"volume-home={values['volume-home']} is not known: any, or leave it out to stay with the data"
+            f"volume-home={values['volume-home']} is not valid: use any, or omit it to keep tasks with their data"
         )
-    options += [ANYWHERE] if "volume-home" in values else []
+    options += [ANYWHERE_VOLUME_OPTION] if "volume-home" in values else []
     return Mount(
         target=target,
         source=values.get("source", ""),
         type=kind,
-        read_only=_switch(values, "readonly"),
+        read_only=_parse_bool_field(values, "readonly"),
         driver=values.get("volume-driver", ""),
-        driver_options=_pairs(repeated, "volume-opt"),
-        labels=_pairs(repeated, "volume-label"),
-        tmpfs_size_bytes=size_bytes(values["tmpfs-size"]) if "tmpfs-size" in values else 0,
+        driver_options=_collect_pairs(repeated, "volume-opt"),
+        labels=_collect_pairs(repeated, "volume-label"),
+        tmpfs_size_bytes=parse_size(values["tmpfs-size"]) if "tmpfs-size" in values else 0,
         tmpfs_mode=int(mode, 8),
-        options=(*options, *(["nocopy"] if _switch(values, "volume-nocopy") else [])),
+        options=(*options, *(["nocopy"] if _parse_bool_field(values, "volume-nocopy") else [])),
         subpath=values.get("volume-subpath", ""),
     )
 
 
-def _share(text: str, parts: Sequence[str]) -> Mount:
-    """Parse `type=nfs,source=nas:/export/data,target=/data,options=nfsvers=4.2`. Options that have a comma are quoted, or
-    given one by one."""
-    options = ",".join(part.partition("=")[2] for part in parts if _key(part) == "options")
-    rest = [part for part in parts if _key(part) != "options"]
-    values = fields_of(rest, f"mount {text!r}", _OF_SHARES, _ALIASES)
+def _parse_share_mount(text: str, parts: Sequence[str]) -> Mount:
+    """Parse an NFS or CIFS mount, such as `type=nfs,source=nas:/export/data,target=/data,options=nfsvers=4.2`.
+
+    Multiple options are either quoted together or given one at a time.
+    """
+    options = ",".join(part.partition("=")[2] for part in parts if _get_field_key(part) == "options")
+    rest = [part for part in parts if _get_field_key(part) != "options"]
+    values = parse_fields(rest, f"mount {text!r}", _NETWORK_SHARE_FIELDS, _MOUNT_FIELD_ALIASES)
     if not values.get("target"):
         raise ValueError(f"mount {text!r} has no target: write type=nfs,source=nas:/export/data,target=/data")
     try:
-        found = share_options(values["type"].lower(), values.get("source", ""), options, values.get("secret", ""))
+        found = build_share_options(values["type"].lower(), values.get("source", ""), options, values.get("secret", ""))
     except ValueError as error:
         raise ValueError(f"mount {text!r}: {error}") from None
-    return Mount(target=values["target"], read_only=_switch(values, "readonly"), driver_options=found)
+    return Mount(target=values["target"], read_only=_parse_bool_field(values, "readonly"), driver_options=found)
 
 
-def _pairs(parts: Iterable[str], field: str) -> dict[str, str]:
-    """The `NAME=VALUE` pairs of all parts `field=NAME=VALUE`."""
-    return dict(key_value(part.partition("=")[2], field) for part in parts if _key(part) == field)
+def _collect_pairs(parts: Iterable[str], field: str) -> dict[str, str]:
+    """Return the `NAME=VALUE` pairs of all parts that have the form `field=NAME=VALUE`."""
+    return dict(parse_key_value(part.partition("=")[2], field) for part in parts if _get_field_key(part) == field)
 
 
-_SWITCHES = {"": True, "1": True, "true": True, "0": False, "false": False}
+_BOOLEANS_BY_TEXT = {"": True, "1": True, "true": True, "0": False, "false": False}
 
 
-def _switch(values: Mapping[str, str], key: str) -> bool:
-    """Whether a field that needs no value is set, as in `readonly` or `readonly=true`."""
+def _parse_bool_field(values: Mapping[str, str], key: str) -> bool:
+    """Return True if a boolean field is set, as in `readonly` or `readonly=true`."""
     value = values.get(key, "false").lower()
-    if value not in _SWITCHES:
+    if value not in _BOOLEANS_BY_TEXT:
         raise ValueError(f"{key}={value} is neither true nor false")
-    return _SWITCHES[value]
+    return _BOOLEANS_BY_TEXT[value]
 
 
-_SECURITY_OPTION = re.compile(r"(no-new-privileges|apparmor|seccomp|label)(?:[=:](.+))?", re.DOTALL)
-_SECCOMP_WORDS = ("unconfined", "builtin")
+_SECURITY_OPTION_PATTERN = re.compile(r"(no-new-privileges|apparmor|seccomp|label)(?:[=:](.+))?", re.DOTALL)
+_SECCOMP_KEYWORDS = ("unconfined", "builtin")
 
 
-def _no_file(path: str) -> str:
-    raise ValueError(f'seccomp={path}: give the profile itself, as in "seccomp=$(cat {path})"')
+def _reject_profile_path(path: str) -> str:
+    raise ValueError(f'seccomp={path}: pass the profile itself, as in "seccomp=$(cat {path})"')
 
 
-def security_option(text: str, read: Callable[[str], str] = _no_file) -> str:
-    """A security option as `NAME=VALUE`, the engines' form, from `no-new-privileges` or `apparmor:web`. `read` returns
-    the text of a seccomp profile."""
-    found = _SECURITY_OPTION.fullmatch(text.strip())
+def parse_security_option(text: str, read: Callable[[str], str] = _reject_profile_path) -> str:
+    """Convert a security option such as `no-new-privileges` or `apparmor:web` to the engine's `NAME=VALUE` form.
+
+    `read` returns the content of a seccomp profile.
+    """
+    found = _SECURITY_OPTION_PATTERN.fullmatch(text.strip())
     name, value = found.groups() if found else ("", None)
     if name == "no-new-privileges":
         value = (value or "true").lower()
@@ -288,7 +303,7 @@ def security_option(text: str, read: Callable[[str], str] = _no_file) -> str:
         raise ValueError(
             f"{text!r} is not a security option: write no-new-privileges, apparmor=PROFILE, seccomp=unconfined or label=disable"
         )
-    if name == "seccomp" and value not in _SECCOMP_WORDS:
+    if name == "seccomp" and value not in _SECCOMP_KEYWORDS:
         profile = value if value.startswith("{") else read(value)
         try:
             value = json.dumps(json.loads(profile), separators=(",", ":"))
@@ -297,8 +312,8 @@ def security_option(text: str, read: Callable[[str], str] = _no_file) -> str:
     return f"{name}={value}"
 
 
-def device(text: str) -> str:
-    """A device as the spec has it, from `PATH[:PATH_IN_CONTAINER][:PERMISSIONS]`."""
+def parse_device(text: str) -> str:
+    """Parse `PATH[:PATH_IN_CONTAINER][:PERMISSIONS]` into the canonical form used in specs."""
     source, *rest = text.split(":")
     permissions = rest.pop() if rest and not rest[-1].startswith("/") else "rwm"
     target = rest.pop() if rest else source
@@ -307,34 +322,34 @@ def device(text: str) -> str:
     return f"{source}:{target}:{permissions}"
 
 
-def device_name(device: str) -> str:
-    """The path in the container: a later device replaces an earlier one with the same."""
+def get_device_target(device: str) -> str:
+    """Return a device's path in the container. A later device replaces an earlier one with the same path."""
     return device.split(":")[1]
 
 
-def security_option_name(option: str) -> str:
-    """The name by which a later option replaces an earlier one. There may be several labels."""
+def get_security_option_key(option: str) -> str:
+    """Return the key by which a later option replaces an earlier one. Label options do not replace each other."""
     return option if option.startswith("label=") else option.partition("=")[0]
 
 
-def generic_resource(text: str) -> GenericResource:
-    """Parse an amount of a resource: `gpu=2`."""
+def parse_generic_resource(text: str) -> GenericResource:
+    """Parse a generic resource such as `gpu=2`."""
     kind, _, amount = text.partition("=")
     if not kind or not amount.isdigit():
-        raise ValueError(f"generic resource {text!r} is not an amount of a kind: write gpu=2")
+        raise ValueError(f"generic resource {text!r} is not KIND=AMOUNT, as in gpu=2")
     return GenericResource(kind=kind, amount=int(amount))
 
 
-def preference(text: str) -> str:
-    """The label in `spread=node.labels.zone`."""
+def parse_placement_preference(text: str) -> str:
+    """Return the label of a placement preference such as `spread=node.labels.zone`."""
     kind, _, label = text.partition("=")
     if kind.strip() != "spread" or not label.strip():
         raise ValueError(f"placement preference {text!r} is not known: write spread=node.labels.zone")
     return label.strip()
 
 
-def platform(text: str) -> Platform:
-    """Parse an operating system and architecture: `linux/amd64`."""
+def parse_platform(text: str) -> Platform:
+    """Parse an operating system and architecture, such as `linux/amd64`."""
     os, slash, architecture = text.partition("/")
     if not slash:
         raise ValueError(f"platform {text!r} is not OS/ARCHITECTURE: write linux/amd64")

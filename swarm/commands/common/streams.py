@@ -1,6 +1,6 @@
-"""Writes lines and tables to stdout, notes to stderr, and copes with readers that stop early and disks that are full.
+"""Writes lines and tables to stdout and notes to stderr, handling closed pipes and full disks.
 
-It imports very little, since the most common commands load no other module for their output.
+This module has very few imports, since the most common commands load no other module for their output.
 """
 
 from __future__ import annotations
@@ -15,51 +15,54 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import TextIO
 
-OUTPUT_LOST = frozenset({errno.EPIPE, errno.ENOSPC, errno.EIO, errno.EFBIG, errno.EDQUOT, errno.EBADF})
-"""Errors of stdout that are not bugs: the reader has gone, the disk is full, or stdout was closed from the start."""
-ROOM_DEFAULT = 80
-"""Columns of a terminal that does not tell its width."""
-RUNS = "RUNS"
-"""Header of the column of images and commands, the first one to be shortened."""
-RUNS_LENGTH_MIN = 12
-ERROR = "ERROR"
-"""Header of the column that loses its middle next: an error begins with what was done and ends with the cause."""
-ERROR_LENGTH_MIN = 40
+OUTPUT_ERRNOS = frozenset({errno.EPIPE, errno.ENOSPC, errno.EIO, errno.EFBIG, errno.EDQUOT, errno.EBADF})
+"""The stdout errors that are not bugs: the reader is gone, the disk is full, or stdout was closed from the start."""
+DEFAULT_TERMINAL_WIDTH = 80
+"""The number of columns assumed for a terminal that does not report its width."""
+RUNS_COLUMN_HEADER = "RUNS"
+"""The header of the column of images and commands, which is the first to be truncated."""
+RUNS_COLUMN_WIDTH_MIN = 12
+ERROR_COLUMN_HEADER = "ERROR"
+"""The header of the column that is truncated next. It loses its middle, since an error starts with the action and ends
+with the cause.
+"""
+ERROR_COLUMN_WIDTH_MIN = 40
 
 
-def deliver_all(run: Callable[[], object]) -> None:
-    """Call `run`, then flush stdout. A failure to write ends the process with code 1 and one line, unless the reader
-    stopped early (`swarm node ls | head -1`)."""
+def run_and_flush(run: Callable[[], object]) -> None:
+    """Call `run`, then flush stdout. If writing fails, print one line and exit with code 1, unless the reader just
+    stopped early (`swarm node ls | head -1`).
+    """
     try:
         run()
     except OSError as error:
-        if error.filename is not None or error.errno not in OUTPUT_LOST:
+        if error.filename is not None or error.errno not in OUTPUT_ERRNOS:
             raise
-        _lost(error)
+        _handle_output_error(error)
     finally:
         try:
             sys.stdout.flush()
-        except OSError as error:  # at exit, the interpreter would report it with a traceback of its own
-            _lost(error)
+        except OSError as error:  # Otherwise the interpreter would report it at exit, with a traceback.
+            _handle_output_error(error)
 
 
-def _lost(error: OSError) -> None:
-    silence(sys.stdout)
+def _handle_output_error(error: OSError) -> None:
+    redirect_to_devnull(sys.stdout)
     if error.errno != errno.EPIPE:
         sys.stderr.write(f"error: the output could not be written: {error.strerror}\n")
         raise SystemExit(1)
 
 
 def write(text: str) -> None:
-    """Write data to stdout. A reader that stops early (`| head -1`) ends the command, which is not a failure."""
+    """Write text to stdout. If the reader has stopped early (`| head -1`), exit successfully."""
     try:
         sys.stdout.write(text)
     except BrokenPipeError:
-        silence(sys.stdout)
+        redirect_to_devnull(sys.stdout)
         raise SystemExit(0) from None
 
 
-def silence(stream: TextIO) -> None:
+def redirect_to_devnull(stream: TextIO) -> None:
     """Redirect a standard stream to /dev/null, so that flushing its buffer cannot fail."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, stream.fileno())
@@ -67,12 +70,12 @@ def silence(stream: TextIO) -> None:
 
 
 def print_lines(lines: Iterable[str]) -> None:
-    """Print lines of data."""
+    """Print lines to stdout."""
     write("".join(f"{line}\n" for line in lines))
 
 
-def plain(text: str) -> str:
-    """The text on one line, without anything that a terminal would interpret: nodes and tasks choose their texts."""
+def sanitize(text: str) -> str:
+    """Return `text` as a single line with terminal control characters escaped. Text from nodes and tasks is untrusted."""
     if text.isprintable():
         return text
     shown = (each if each.isprintable() else each.encode("unicode_escape").decode() for each in " ".join(text.split()))
@@ -80,82 +83,87 @@ def plain(text: str) -> str:
 
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[str]], *, whole: bool = False) -> None:
-    """Print columns as wide as their widest cell, two spaces apart. On a terminal the table is made to fit unless
-    `whole`."""
-    table = [tuple(header), *(tuple(map(plain, row)) for row in rows)]
+    """Print a table whose columns are as wide as their widest cell and two spaces apart. On a terminal, it is truncated
+    to fit unless `whole` is set.
+    """
+    table = [tuple(header), *(tuple(map(sanitize, row)) for row in rows)]
     if sys.stdout.isatty() and not whole:
-        table = fitted(table, _room())
-    widths = _widths(table)
+        table = fit_table(table, _get_terminal_width())
+    widths = _compute_column_widths(table)
     print_lines(
-        "  ".join(cell + " " * (width - columns(cell)) for cell, width in zip(row, widths, strict=True)).rstrip()
+        "  ".join(cell + " " * (width - measure_width(cell)) for cell, width in zip(row, widths, strict=True)).rstrip()
         for row in table
     )
 
 
-def columns(text: str) -> int:
-    """How many terminal columns the text takes: wide characters, such as Chinese ones, take two, combining accents
-    none."""
+def measure_width(text: str) -> int:
+    """Return the number of terminal columns that `text` occupies. Wide characters, such as Chinese ones, take two, and
+    combining accents none.
+    """
     if text.isascii():
         return len(text)
     return sum(2 if east_asian_width(each) in "WF" else not combining(each) for each in text)
 
 
-def _widths(table: Sequence[Sequence[str]]) -> list[int]:
-    return [max(map(columns, column)) for column in zip(*table, strict=True)]
+def _compute_column_widths(table: Sequence[Sequence[str]]) -> list[int]:
+    return [max(map(measure_width, column)) for column in zip(*table, strict=True)]
 
 
-def fitted(table: list[tuple[str, ...]], room: int) -> list[tuple[str, ...]]:
-    """A table, whose first row is the header, made narrower when it is wider than `room` columns.
+def fit_table(table: list[tuple[str, ...]], width_max: int) -> list[tuple[str, ...]]:
+    """Narrow a table, whose first row is the header, if it is wider than `width_max` columns.
 
-    Empty columns are dropped first, then what a task runs is shortened, then errors lose their middle.
+    Empty columns are dropped first, then the RUNS column is truncated, then errors lose their middle.
     """
-    if _width(table) > room and len(table) > 1:
+    if _compute_table_width(table) > width_max and len(table) > 1:
         filled = [any(column[1:]) for column in zip(*table, strict=True)]
         table = [tuple(cell for cell, keep in zip(row, filled, strict=True) if keep) for row in table]
-    for header, length_min, shorten in ((RUNS, RUNS_LENGTH_MIN, _shortened), (ERROR, ERROR_LENGTH_MIN, without_middle)):
-        excess = _width(table) - room
+    for header, length_min, shorten in (
+        (RUNS_COLUMN_HEADER, RUNS_COLUMN_WIDTH_MIN, _truncate_end),
+        (ERROR_COLUMN_HEADER, ERROR_COLUMN_WIDTH_MIN, truncate_middle),
+    ):
+        excess = _compute_table_width(table) - width_max
         if excess > 0 and header in table[0]:
             at = table[0].index(header)
-            length = max(_widths(table)[at] - excess, length_min)
+            length = max(_compute_column_widths(table)[at] - excess, length_min)
             table = [(*row[:at], shorten(row[at], length), *row[at + 1 :]) for row in table]
     return table
 
 
-def _width(table: Sequence[Sequence[str]]) -> int:
-    widths = _widths(table)
+def _compute_table_width(table: Sequence[Sequence[str]]) -> int:
+    widths = _compute_column_widths(table)
     return sum(widths) + 2 * (len(widths) - 1)
 
 
-def _shortened(text: str, length: int) -> str:
+def _truncate_end(text: str, length: int) -> str:
     return text if len(text) <= length else text[: length - 3] + "..."
 
 
-def without_middle(text: str, length: int) -> str:
-    """The beginning of a long text and, twice as long, its end."""
+def truncate_middle(text: str, length: int) -> str:
+    """Shorten `text` to `length` by removing its middle, keeping twice as much of the end as of the start."""
     kept = length - 5
     return text if len(text) <= length else f"{text[: kept // 3].rstrip()} ... {text[kept // 3 - kept :].lstrip()}"
 
 
-def _room() -> int:
-    """The terminal's width, as `shutil.get_terminal_size` finds it, which takes several times as long to import."""
+def _get_terminal_width() -> int:
+    """Return the terminal's width like `shutil.get_terminal_size`, without the cost of importing `shutil`."""
     given = os.environ.get("COLUMNS", "")
     if given.isdecimal() and int(given) > 0:
         return int(given)
     try:
-        return os.get_terminal_size(sys.stdout.fileno()).columns or ROOM_DEFAULT
+        return os.get_terminal_size(sys.stdout.fileno()).columns or DEFAULT_TERMINAL_WIDTH
     except (OSError, ValueError):
-        return ROOM_DEFAULT
+        return DEFAULT_TERMINAL_WIDTH
 
 
 def note(text: str) -> None:
     """Print lines for the user on stderr. A closed stderr does not end the command."""
-    tell("".join(f"{plain(line)}\n" for line in text.split("\n")))
+    write_stderr("".join(f"{sanitize(line)}\n" for line in text.split("\n")))
 
 
-def tell(text: str) -> None:
-    """Write text for the user to stderr at once."""
+def write_stderr(text: str) -> None:
+    """Write text to stderr and flush it."""
     try:
         sys.stderr.write(text)
         sys.stderr.flush()
     except OSError:
-        silence(sys.stderr)
+        redirect_to_devnull(sys.stderr)

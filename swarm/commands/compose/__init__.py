@@ -1,4 +1,4 @@
-"""Turns Compose files and an environment into the specs of a stack. Pure.
+"""Converts Compose files and an environment into the specs of a stack.
 
-`commands/stacks/stack.py` talks to the cluster.
+This package does not contact the cluster; `commands/stacks/stack.py` does.
 """

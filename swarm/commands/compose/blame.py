@@ -1,7 +1,7 @@
-"""Finds the line that is to blame for a problem of a whole service. Pure.
+"""Finds the line of a Compose file that causes a service to fail validation.
 
-The cluster's rules know specs, not files. The cause is the smallest part of the service without which the problem is
-gone. So every rule leads to a line, and none has to know about Compose.
+The cluster validates specs, not files. The cause is taken to be the smallest part of the service whose removal makes
+the error go away. That maps every validation rule to a line, without any rule having to know about Compose.
 """
 
 from __future__ import annotations
@@ -9,37 +9,42 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
-from swarm.commands.compose.source.text import Text, Value
-from swarm.commands.compose.values import Place
+from swarm.commands.compose.source.text import SourceText, Value
+from swarm.commands.compose.values import ComposeValue
 
-PARTS_MAX = 500
-"""Of a longer list, no single entry is looked for: each costs a look at the whole service."""
+SEARCHED_ENTRIES_MAX = 500
+"""The maximum size of a list or mapping that is searched entry by entry. Each entry costs a validation of the whole
+service.
+"""
 
-Whole: TypeAlias = Callable[[Value], Value]
-"""The service with another value in the place of one of its parts."""
+PartReplacer: TypeAlias = Callable[[Value], Value]
+"""A function that returns the service with one of its parts replaced by the given value."""
 
 
-def cause(place: Place, remains: Callable[[Value], bool], whole: Whole = lambda value: value) -> Place:
-    """The place of the smallest part of `place` that causes a problem; `remains` says whether a service still has it.
+def find_error_cause(
+    element: ComposeValue, still_fails: Callable[[Value], bool], substitute: PartReplacer = lambda value: value
+) -> ComposeValue:
+    """Return the smallest part of `element` that causes an error. `still_fails` reports whether a service still has
+    that error.
 
-    Of two parts that do not go together, the later one is to blame.
+    If two parts conflict, the later one is blamed.
     """
-    for part, rest, inner in reversed([*_parts(place)]):
-        if not remains(whole(rest)):
-            return cause(part, remains, lambda value, inner=inner: whole(inner(value)))  # type: ignore[misc]  # a default
-    return place
+    for part, rest, inner in reversed([*_iter_parts(element)]):
+        if not still_fails(substitute(rest)):
+            return find_error_cause(part, still_fails, lambda value, inner=inner: substitute(inner(value)))  # type: ignore[misc]  # a default
+    return element
 
 
-def _parts(place: Place) -> Iterator[tuple[Place, Value, Whole]]:
-    """Yield each part of a value, the value without it, and how to put another one in its place."""
-    value = place.value
-    if isinstance(value, list) and len(value) <= PARTS_MAX:
-        for at, item in enumerate(place.items()):
+def _iter_parts(element: ComposeValue) -> Iterator[tuple[ComposeValue, Value, PartReplacer]]:
+    """Yield each part of a value, together with the value without that part and a function that replaces the part."""
+    value = element.value
+    if isinstance(value, list) and len(value) <= SEARCHED_ENTRIES_MAX:
+        for at, item in enumerate(element.items()):
             yield item, [*value[:at], *value[at + 1 :]], lambda new, at=at: [*value[:at], new, *value[at + 1 :]]  # type: ignore[misc]
-    elif isinstance(value, dict) and len(value) <= PARTS_MAX:
-        for key, item in zip(value, place.entries().values(), strict=True):
-            yield item, _without(value, key), lambda new, key=key: {**value, key: new}  # type: ignore[misc]
+    elif isinstance(value, dict) and len(value) <= SEARCHED_ENTRIES_MAX:
+        for key, item in zip(value, element.entries().values(), strict=True):
+            yield item, _omit_key(value, key), lambda new, key=key: {**value, key: new}  # type: ignore[misc]
 
 
-def _without(value: dict[Text, Value], key: Text) -> Value:
+def _omit_key(value: dict[SourceText, Value], key: SourceText) -> Value:
     return {name: item for name, item in value.items() if name != key}

@@ -1,56 +1,57 @@
-"""Reads when a service of a file runs by itself: `x-schedule`, or the labels that swarm-cronjob reads. Pure."""
+"""Parses a service's cron schedule from `x-schedule` or from swarm-cronjob's labels."""
 
 from __future__ import annotations
 
 from attrs import evolve
 
 from swarm.commands.common import parse
-from swarm.commands.compose.values import Fields, Place
-from swarm.model.cron.swarm_cronjob import PREFIX, cronjob
-from swarm.model.specs import Labels, Overlap, Schedule
+from swarm.commands.compose.values import ComposeSection, ComposeValue
+from swarm.model.cron.swarm_cronjob import CRONJOB_LABEL_PREFIX, parse_cronjob_labels
+from swarm.model.specs import CronSchedule, Labels, OverlapPolicy
 from swarm.model.specs.cron import UTC
 
-KEY = "x-schedule"
-SECTION = f"services.NAME.{KEY}"
+SCHEDULE_KEY = "x-schedule"
+SCHEDULE_SECTION = f"services.NAME.{SCHEDULE_KEY}"
 
 
-def schedule(fields: Fields, labels: Labels, deploy: Place) -> Schedule | None:
-    """The service's schedule; None if it has none."""
-    place = fields.place.entries().get(KEY)
+def parse_schedule(fields: ComposeSection, labels: Labels, deploy: ComposeValue) -> CronSchedule | None:
+    """Return the service's cron schedule, or None if it has none."""
+    place = fields.place.entries().get(SCHEDULE_KEY)
     if place is not None and place.value is not None:
-        return _own(place)
-    found = cronjob(labels)
+        return _parse_schedule_key(place)
+    found = parse_cronjob_labels(labels)
     if found is None:
         return None
     labelled, why = found
     if why:
-        deploy.refuse(f"{PREFIX}schedule: {why}")
+        deploy.refuse(f"{CRONJOB_LABEL_PREFIX}schedule: {why}")
     else:
-        zone = f"the clock of UTC counts; for another one, write {KEY} with a time_zone"
+        zone = f"times are in UTC; for another time zone, use {SCHEDULE_KEY} with a time_zone"
         deploy.warn(
-            f"the labels {PREFIX}* make it a job with the schedule {labelled.times!r}, which the cluster starts: {zone}"
+            f"the labels {CRONJOB_LABEL_PREFIX}* make this service a job with the schedule {labelled.times!r}, "
+            f"which the cluster starts: {zone}"
         )
     return labelled
 
 
-def _own(place: Place) -> Schedule:
-    """A text with the times, or a mapping."""
-    if not isinstance(place.value, dict):
-        return Schedule(place.text())
-    fields = place.fields(SECTION)
+def _parse_schedule_key(element: ComposeValue) -> CronSchedule:
+    """Parse `x-schedule`, which is either a cron expression or a mapping."""
+    if not isinstance(element.value, dict):
+        return CronSchedule(element.text())
+    fields = element.fields(SCHEDULE_SECTION)
     if "times" not in fields:
-        place.refuse("it needs times, as in times: '0 3 * * *'")
-    return Schedule(
+        element.refuse("times is required, as in times: '0 3 * * *'")
+    return CronSchedule(
         fields["times"].text(),
         fields["time_zone"].text(UTC),
-        fields["overlap"].choice(Overlap, Overlap.SKIP),
-        fields["deadline"].read(parse.duration_s, None),
-        fields["paused"].switch(),
+        fields["overlap"].read_enum(OverlapPolicy, OverlapPolicy.SKIP),
+        fields["deadline"].read(parse.parse_duration_s, None),
+        fields["paused"].read_bool(),
     )
 
 
-def kept_pause(stored: Schedule | None, wanted: Schedule | None) -> Schedule | None:
-    """The schedule of the file, paused if somebody has paused it: a deploy says nothing about that."""
-    if stored is None or wanted is None:
-        return wanted
-    return evolve(wanted, is_paused=wanted.is_paused or stored.is_paused)
+def preserve_schedule_pause(stored: CronSchedule | None, desired: CronSchedule | None) -> CronSchedule | None:
+    """Return the file's schedule, still paused if the stored one is paused. A deploy never resumes a schedule."""
+    if stored is None or desired is None:
+        return desired
+    return evolve(desired, is_paused=desired.is_paused or stored.is_paused)

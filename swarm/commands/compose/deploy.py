@@ -1,16 +1,15 @@
-"""Reads the `deploy` section of a service, and the older keys that mean the same: how its tasks are run."""
+"""Parses the `deploy` section of a service and its legacy equivalents, which define how the tasks are run."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from swarm.commands.common import parse
-from swarm.commands.compose.values import Fields, Place, number
+from swarm.commands.compose.values import ComposeSection, ComposeValue, parse_integer
 from swarm.model.specs import (
     GenericResource,
     Global,
     GlobalJob,
-    Mode,
     Placement,
     Platform,
     Replicated,
@@ -18,97 +17,102 @@ from swarm.model.specs import (
     ResourceRequirements,
     Resources,
     RestartPolicy,
+    ServiceMode,
     UpdateConfig,
 )
 from swarm.model.states import EndpointMode, FailureAction, RestartCondition, UpdateOrder
 
-DEPLOY = "services.NAME.deploy"
-RESOURCES = f"{DEPLOY}.resources"
+DEPLOY_SECTION = "services.NAME.deploy"
+RESOURCES_SECTION = f"{DEPLOY_SECTION}.resources"
 
 
-def mode(place: Place, replicas: Place) -> Mode:
-    """How many tasks there are."""
-    name = place.word("replicated", "global", "replicated-job", "global-job", default="replicated")
+def parse_mode(element: ComposeValue, replicas: ComposeValue) -> ServiceMode:
+    """Parse the service mode and replica count."""
+    name = element.read_keyword("replicated", "global", "replicated-job", "global-job", default="replicated")
     if name.startswith("global"):
         if replicas.value is not None:
-            replicas.refuse(f"it does not go with mode {name}, which runs one task on every eligible node")
+            replicas.refuse(f"cannot be used with mode {name}, which runs one task on every eligible node")
         return Global() if name == "global" else GlobalJob()
     count = replicas.number(1)
     return Replicated(count) if name == "replicated" else ReplicatedJob(max_concurrent=count, total_completions=count)
 
 
-def endpoint_mode(place: Place) -> EndpointMode:
-    """What the service's name leads to. `vip` is the default, and never a reason to refuse a file."""
-    return EndpointMode.DNSRR if place.word("vip", "dnsrr", default="vip") == "dnsrr" else EndpointMode.AUTO
+def parse_endpoint_mode(element: ComposeValue) -> EndpointMode:
+    """Parse the endpoint mode. `vip` is the default and maps to `AUTO`, so it never causes a file to be rejected."""
+    return EndpointMode.DNSRR if element.read_keyword("vip", "dnsrr", default="vip") == "dnsrr" else EndpointMode.AUTO
 
 
-def resources(fields: Fields, resources: Fields) -> ResourceRequirements:
-    """Limits and reservations of the service's tasks."""
-    limits = resources["limits"].fields(f"{RESOURCES}.limits")
-    reserved = resources["reservations"].fields(f"{RESOURCES}.reservations")
-    memory = limits.either("memory", fields["mem_limit"], parse.size_bytes).read(parse.size_bytes, 0)
-    cpus = limits.either("cpus", fields["cpus"], parse.nano_cpus).read(parse.nano_cpus, 0)
+def parse_resources(fields: ComposeSection, resources: ComposeSection) -> ResourceRequirements:
+    """Parse the resource limits and reservations of the service's tasks."""
+    limits = resources["limits"].fields(f"{RESOURCES_SECTION}.limits")
+    reserved = resources["reservations"].fields(f"{RESOURCES_SECTION}.reservations")
+    memory = limits.get_with_alias("memory", fields["mem_limit"], parse.parse_size).read(parse.parse_size, 0)
+    cpus = limits.get_with_alias("cpus", fields["cpus"], parse.parse_cpus).read(parse.parse_cpus, 0)
     return ResourceRequirements(
         limits=Resources(nano_cpus=cpus, memory_bytes=memory),
         reservations=Resources(
-            nano_cpus=reserved["cpus"].read(parse.nano_cpus, 0),
-            memory_bytes=reserved.either("memory", fields["mem_reservation"], parse.size_bytes).read(
-                parse.size_bytes, 0
+            nano_cpus=reserved["cpus"].read(parse.parse_cpus, 0),
+            memory_bytes=reserved.get_with_alias("memory", fields["mem_reservation"], parse.parse_size).read(
+                parse.parse_size, 0
             ),
-            generic=tuple([_generic(item) for item in reserved["generic_resources"].items()]),
+            generic=tuple([_parse_generic_resource(item) for item in reserved["generic_resources"].items()]),
         ),
-        pids_limit=limits.either("pids", fields["pids_limit"], _pids).read(_pids, 0),
-        swap_bytes=_swap(fields["memswap_limit"], memory),
+        pids_limit=limits.get_with_alias("pids", fields["pids_limit"], _parse_pids_limit).read(_parse_pids_limit, 0),
+        swap_bytes=_parse_swap(fields["memswap_limit"], memory),
     )
 
 
-_DEVICES = f"{RESOURCES}.reservations.devices[]"
+_DEVICES_SECTION = f"{RESOURCES_SECTION}.reservations.devices[]"
 
 
-def gpus(fields: Fields) -> str:
-    """The GPUs of a service, as `Isolation` has them."""
+def parse_gpus(fields: ComposeSection) -> str:
+    """Parse a service's GPU request into the format that `Isolation` uses."""
     if isinstance(fields["gpus"].value, list):
-        return next((found for item in fields["gpus"].items() if (found := _gpus(item))), "")
-    place: Place | None = fields["deploy"]  # `resources` checks the keys on the way
+        return next((found for item in fields["gpus"].items() if (found := _parse_gpu_request(item))), "")
+    place: ComposeValue | None = fields["deploy"]  # `parse_resources` validates the keys along this path.
     for key in ("resources", "reservations", "devices"):
         place = place.entries().get(key) if place is not None and isinstance(place.value, dict) else None
-    reserved = (found for item in (place.items() if place is not None else ()) if (found := _gpus(item)))
+    reserved = (found for item in (place.items() if place is not None else ()) if (found := _parse_gpu_request(item)))
     return next(reserved, "") or fields["gpus"].text()
 
 
-def _gpus(item: Place) -> str:
-    wanted = item.fields(_DEVICES)
-    if "gpu" not in wanted["capabilities"].texts():
-        item.refuse("only devices with the capability gpu can be reserved; list others in devices of the service")
+def _parse_gpu_request(item: ComposeValue) -> str:
+    wanted = item.fields(_DEVICES_SECTION)
+    if "gpu" not in wanted["capabilities"].read_texts():
+        item.refuse(
+            "only devices with the capability gpu can be reserved; list other devices under the service's devices key"
+        )
         return ""
-    ids = wanted["device_ids"].texts()
+    ids = wanted["device_ids"].read_texts()
     count = wanted["count"].text()
     return f"device={','.join(ids)}" if ids else "all" if count in ("", "-1") else count
 
 
-def _pids(text: str) -> int:
-    """The limit, which is -1 or 0 for none."""
-    return 0 if text == "-1" else number(text)
+def _parse_pids_limit(text: str) -> int:
+    """Parse a PID limit. Both -1 and 0 mean unlimited and return 0."""
+    return 0 if text == "-1" else parse_integer(text)
 
 
-def _swap(place: Place, memory: int) -> int | None:
-    """The swap in `memswap_limit`, which is memory and swap together. As for Docker, 0 means that it is not set."""
-    both = place.read(parse.size_bytes, 0)
+def _parse_swap(element: ComposeValue, memory: int) -> int | None:
+    """Return the swap size from `memswap_limit`, which is memory plus swap. As in Docker, 0 means that it is not set."""
+    both = element.read(parse.parse_size, 0)
     if not both:
         return None
     if both < memory or not memory:
-        place.refuse("it is memory and swap together: give a memory limit that is not larger")
+        element.refuse(
+            "memswap_limit is memory plus swap: a memory limit is required and must not exceed memswap_limit"
+        )
         return None
     return both - memory
 
 
-def _generic(item: Place) -> GenericResource:
-    section = f"{RESOURCES}.reservations.generic_resources[]"
+def _parse_generic_resource(item: ComposeValue) -> GenericResource:
+    section = f"{RESOURCES_SECTION}.reservations.generic_resources[]"
     fields = item.fields(section)["discrete_resource_spec"].fields(f"{section}.discrete_resource_spec")
     return GenericResource(fields["kind"].text(), fields["value"].number())
 
 
-_RESTART = {
+_RESTART_SHORTHANDS = {
     "no": RestartCondition.NONE,
     "always": RestartCondition.ANY,
     "unless-stopped": RestartCondition.ANY,
@@ -116,70 +120,71 @@ _RESTART = {
 }
 
 
-_CONDITIONS = {**{condition.value: condition for condition in RestartCondition}, **_RESTART}
-"""The words of `deploy.restart_policy`; those of `restart` are accepted there too."""
+_RESTART_CONDITIONS = {**{condition.value: condition for condition in RestartCondition}, **_RESTART_SHORTHANDS}
+"""The values accepted for `deploy.restart_policy.condition`, which include those of `restart`."""
 
 
-def restart(short: Place, place: Place) -> RestartPolicy:
-    """When an ended task is replaced: as `deploy.restart_policy` says, otherwise as `restart` does."""
-    usual = RestartPolicy()
-    if place.value is None:
-        condition, colon, attempts = short.text().partition(":")
+def parse_restart_policy(restart_value: ComposeValue, element: ComposeValue) -> RestartPolicy:
+    """Parse the restart policy from `deploy.restart_policy`, falling back to `restart`."""
+    defaults = RestartPolicy()
+    if element.value is None:
+        condition, colon, attempts = restart_value.text().partition(":")
         return RestartPolicy(
-            _RESTART[short.part(condition).word(*_RESTART, default="always")],
-            max_attempts=short.part(attempts).number() if colon else 0,
+            _RESTART_SHORTHANDS[restart_value.derive(condition).read_keyword(*_RESTART_SHORTHANDS, default="always")],
+            max_attempts=restart_value.derive(attempts).number() if colon else 0,
         )
-    fields = place.fields(f"{DEPLOY}.restart_policy")
+    fields = element.fields(f"{DEPLOY_SECTION}.restart_policy")
     return RestartPolicy(
-        condition=_CONDITIONS[fields["condition"].word(*_CONDITIONS, default=usual.condition)],
-        delay_s=fields["delay"].read(parse.duration_s, usual.delay_s),
-        max_attempts=fields["max_attempts"].number(usual.max_attempts),
-        window_s=fields["window"].read(parse.duration_s, usual.window_s),
+        condition=_RESTART_CONDITIONS[
+            fields["condition"].read_keyword(*_RESTART_CONDITIONS, default=defaults.condition)
+        ],
+        delay_s=fields["delay"].read(parse.parse_duration_s, defaults.delay_s),
+        max_attempts=fields["max_attempts"].number(defaults.max_attempts),
+        window_s=fields["window"].read(parse.parse_duration_s, defaults.window_s),
     )
 
 
-def placement(fields: Fields, placement: Fields) -> Placement:
-    """On which nodes the tasks may run."""
+def parse_placement(fields: ComposeSection, placement: ComposeSection) -> Placement:
+    """Parse the placement rules, which determine the nodes on which tasks may run."""
     platform = fields["platform"]
-    platforms = [platform.read(_platform, None)]
+    platforms = [platform.read(_parse_platform, None)]
     return Placement(
-        constraints=placement["constraints"].texts(),
-        preferences=tuple(_preferences(placement["preferences"])),
+        constraints=placement["constraints"].read_texts(),
+        preferences=tuple(_parse_preferences(placement["preferences"])),
         platforms=tuple([found for found in platforms if found is not None]),
         max_replicas=placement["max_replicas_per_node"].number(),
     )
 
 
-def _preferences(place: Place) -> Iterator[str]:
-    """Yield the labels to spread over. Anything else has no effect, as in Docker: tasks are spread over nodes
-    anyway."""
-    for item in place.items():
-        spread = item.fields(f"{DEPLOY}.placement.preferences[]")["spread"]
+def _parse_preferences(element: ComposeValue) -> Iterator[str]:
+    """Yield the labels to spread tasks over. As in Docker, other values have no effect: tasks are spread over nodes anyway."""
+    for item in element.items():
+        spread = item.fields(f"{DEPLOY_SECTION}.placement.preferences[]")["spread"]
         if spread.text().lower().startswith(("node.labels.", "engine.labels.")):
             yield spread.text()
         elif spread.text() not in ("node.id", "node.hostname"):
             spread.warn(f"ignored: {spread.text()} is not a label like node.labels.zone")
 
 
-def _platform(text: str) -> Platform | None:
-    """The system and architecture; a variant does not matter here."""
+def _parse_platform(text: str) -> Platform | None:
+    """Parse `OS/ARCH[/VARIANT]` into a platform, ignoring the variant."""
     system, _, rest = text.partition("/")
     return Platform(architecture=rest.partition("/")[0], os=system) if system else None
 
 
-def update(place: Place, key: str) -> UpdateConfig | None:
-    """How tasks are replaced by newer ones; `key` names the section, for updates or for rollbacks."""
-    if place.value is None:
+def parse_update_config(element: ComposeValue, key: str) -> UpdateConfig | None:
+    """Parse an update or rollback configuration. `key` is the name of the section."""
+    if element.value is None:
         return None
-    fields, usual = place.fields(f"{DEPLOY}.{key}"), UpdateConfig()
-    action = fields["failure_action"].choice(FailureAction, usual.failure_action)
+    fields, defaults = element.fields(f"{DEPLOY_SECTION}.{key}"), UpdateConfig()
+    action = fields["failure_action"].read_enum(FailureAction, defaults.failure_action)
     if key == "rollback_config" and action is FailureAction.ROLLBACK:
-        fields["failure_action"].warn("a rollback is not rolled back: it pauses, as with failure_action: pause")
+        fields["failure_action"].warn("a failed rollback is not rolled back: it pauses, as with failure_action: pause")
     return UpdateConfig(
-        parallelism=fields["parallelism"].number(usual.parallelism),
-        delay_s=fields["delay"].read(parse.duration_s, usual.delay_s),
+        parallelism=fields["parallelism"].number(defaults.parallelism),
+        delay_s=fields["delay"].read(parse.parse_duration_s, defaults.delay_s),
         failure_action=action,
-        monitor_s=fields["monitor"].read(parse.duration_s, usual.monitor_s),
-        max_failure_ratio=fields["max_failure_ratio"].read(float, usual.max_failure_ratio),
-        order=fields["order"].choice(UpdateOrder, usual.order),
+        monitor_s=fields["monitor"].read(parse.parse_duration_s, defaults.monitor_s),
+        max_failure_ratio=fields["max_failure_ratio"].read(float, defaults.max_failure_ratio),
+        order=fields["order"].read_enum(UpdateOrder, defaults.order),
     )

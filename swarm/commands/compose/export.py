@@ -1,6 +1,7 @@
-"""Writes the services of a stack as a Compose file, which `docker stack deploy` and `swarm stack deploy` read. Pure.
+"""Exports the services of a stack as a Compose file that both `docker stack deploy` and `swarm stack deploy` accept.
 
-Secrets and configs are external: their contents stay where they are. So are networks that the stack does not own.
+Secrets and configs are declared as external, so their contents are not exported. Networks that the stack does not own
+are external too.
 """
 
 from __future__ import annotations
@@ -10,19 +11,20 @@ from typing import Any
 
 import yaml
 
-from swarm.commands.compose.scaling import written
-from swarm.model.canonical_form import host_entries, ulimits
+from swarm.commands.compose.scaling import export_scaling_keys
+from swarm.model.canonical_form import parse_host_entries, parse_ulimits
 from swarm.model.labels import STACK_LABEL
-from swarm.model.objects import Network, network_key
+from swarm.model.objects import Network, make_network_key
 from swarm.model.specs import (
-    ANYWHERE,
-    CREATED,
-    EXTERNAL,
+    ANYWHERE_VOLUME_OPTION,
+    BIND_CREATE_SOURCE,
+    BIND_NONRECURSIVE,
+    EXTERNAL_VOLUME_OPTION,
     NO_ENTRYPOINT,
-    NONRECURSIVE,
     ContainerSpec,
+    CronSchedule,
     Dependency,
-    FileUse,
+    FileReference,
     Global,
     GlobalJob,
     HealthCheck,
@@ -31,145 +33,153 @@ from swarm.model.specs import (
     Replicated,
     ReplicatedJob,
     Resources,
-    Schedule,
     ServiceSpec,
     StartCondition,
     UpdateConfig,
 )
 from swarm.model.states import FileKind, MountType, NetworkMode, PidMode
-from swarm.model.volumes.mounts import group_of, is_on_one_node
-from swarm.model.volumes.replicas import CopyRule
+from swarm.model.volumes.mounts import is_local_volume, parse_volume_group
+from swarm.model.volumes.replicas import ReplicationPolicy
 
-Tree = dict[str, Any]
+YamlMapping = dict[str, Any]
 
 
-STACK_IMAGE = "com.docker.stack.image"
+STACK_IMAGE_LABEL = "com.docker.stack.image"
 """A label that `docker stack deploy` sets itself."""
 
 
-class _Octal(int):
-    """A file's mode, which YAML writes with a leading zero."""
+class _OctalFileMode(int):
+    """A file mode, which is written to YAML in octal with a leading zero."""
 
 
-class _Dumper(yaml.SafeDumper):
-    """Writes a value again where it is used again."""
+class _NoAliasDumper(yaml.SafeDumper):
+    """A YAML dumper that repeats values instead of emitting anchors and aliases."""
 
     def ignore_aliases(self, data: object) -> bool:
-        """References are hard to read."""
+        """Disable aliases, which are hard to read."""
         return True
 
 
-_Dumper.add_representer(_Octal, lambda dumper, mode: dumper.represent_scalar("tag:yaml.org,2002:int", f"0{mode:o}"))
+_NoAliasDumper.add_representer(
+    _OctalFileMode, lambda dumper, mode: dumper.represent_scalar("tag:yaml.org,2002:int", f"0{mode:o}")
+)
 
 
-def to_text(tree: Tree) -> str:
-    return yaml.dump(tree, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100)
+def dump_compose_yaml(tree: YamlMapping) -> str:
+    return yaml.dump(tree, Dumper=_NoAliasDumper, sort_keys=False, allow_unicode=True, width=100)
 
 
-def compose_file(
+def build_compose_file(
     stack: str,
     services: Sequence[ServiceSpec],
     networks: Iterable[Network],
-    rules: Mapping[str, CopyRule] | None = None,
-) -> Tree:
-    """Return the whole file. `rules` has the replication rules of volumes, by name.
+    rules: Mapping[str, ReplicationPolicy] | None = None,
+) -> YamlMapping:
+    """Build the Compose file for a stack. `rules` holds the replication rules of volumes, by name.
 
     Raises `ValueError` for a service that no Compose file can describe.
     """
     known = {network.id: network for network in networks}
-    used = {network_key(use.name): use.name for spec in services for use in spec.task.networks}
-    tree: Tree = {
-        "services": {_short(stack, spec.name): _service(stack, spec) for spec in services},
-        "networks": {_short(stack, name): _network(stack, name, known.get(key)) for key, name in used.items()},
+    used = {make_network_key(use.name): use.name for spec in services for use in spec.task.networks}
+    tree: YamlMapping = {
+        "services": {_strip_stack_prefix(stack, spec.name): _export_service(stack, spec) for spec in services},
+        "networks": {
+            _strip_stack_prefix(stack, name): _export_network(stack, name, known.get(key)) for key, name in used.items()
+        },
         "volumes": {
-            mount.source: _volume(mount, (rules or {}).get(mount.source))
+            mount.source: _export_volume(mount, (rules or {}).get(mount.source))
             for spec in services
-            for mount in _named_volumes(spec)
+            for mount in _iter_named_volumes(spec)
         },
     }
     for kind in FileKind:
         names = sorted({use.name for spec in services for use in spec.task.files if use.kind is kind})
         tree[f"{kind}s"] = {name: {"external": True} for name in names}
-    found: Tree = _escaped(_said(tree))
+    found: YamlMapping = _escape_dollars(_drop_empty(tree))
     return found
 
 
-def _short(stack: str, name: str) -> str:
+def _strip_stack_prefix(stack: str, name: str) -> str:
     return name.removeprefix(f"{stack}_")
 
 
-def _own(labels: Mapping[str, str]) -> Tree:
-    """Without the label that a deploy adds."""
+def _strip_stack_label(labels: Mapping[str, str]) -> YamlMapping:
+    """Return `labels` without the stack label, which every deploy adds."""
     return {key: value for key, value in labels.items() if key != STACK_LABEL}
 
 
-def _said(tree: Mapping[str, Any]) -> Tree:
-    """Without keys that say nothing. False and 0 stay where they were put on purpose."""
+def _drop_empty(tree: Mapping[str, Any]) -> YamlMapping:
+    """Return `tree` without the keys whose value is None or empty. False and 0 are kept, since they were set on purpose."""
     return {key: value for key, value in tree.items() if value is not None and value not in ("", [], {}, ())}
 
 
-def _escaped(value: Any) -> Any:
-    """With doubled dollar signs, since others begin a variable."""
+def _escape_dollars(value: Any) -> Any:
+    """Double every dollar sign in `value`, so that it is not interpolated as a variable."""
     if isinstance(value, dict):
-        return {key: _escaped(item) for key, item in value.items()}
+        return {key: _escape_dollars(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_escaped(item) for item in value]
+        return [_escape_dollars(item) for item in value]
     return value.replace("$", "$$") if isinstance(value, str) else value
 
 
-def _network(stack: str, name: str, network: Network | None) -> Tree:
+def _export_network(stack: str, name: str, network: Network | None) -> YamlMapping:
     if network is None or network.labels.get(STACK_LABEL) != stack:
         return {"external": True, "name": name}
-    return {"driver": "overlay", **_said({"labels": _own(network.labels), "internal": network.is_internal or None})}
+    return {
+        "driver": "overlay",
+        **_drop_empty({"labels": _strip_stack_label(network.labels), "internal": network.is_internal or None}),
+    }
 
 
-def _named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
+def _iter_named_volumes(spec: ServiceSpec) -> Iterator[Mount]:
     mounts = spec.task.runtime.mounts if isinstance(spec.task.runtime, ContainerSpec) else ()
     named = [mount for mount in mounts if mount.type in (MountType.VOLUME, MountType.CLUSTER) and mount.source]
-    yield from (mount for mount in named if not group_of(mount.source))
+    yield from (mount for mount in named if not parse_volume_group(mount.source))
 
 
-def _volume(mount: Mount, rule: CopyRule | None) -> Tree:
-    """The name is that of the volume with its data."""
-    if EXTERNAL in mount.options or mount.type is MountType.CLUSTER:
+def _export_volume(mount: Mount, rule: ReplicationPolicy | None) -> YamlMapping:
+    """Return a volume's declaration. The explicit name makes it refer to the existing volume and its data."""
+    if EXTERNAL_VOLUME_OPTION in mount.options or mount.type is MountType.CLUSTER:
         return {"external": True, "name": mount.source}
-    return _said(
+    return _drop_empty(
         {
             "name": mount.source,
             "driver": mount.driver,
             "driver_opts": mount.driver_options,
-            "labels": _own(mount.labels),
-            "x-home": "any" if ANYWHERE in mount.options else "",
-            "x-copies": _export_rule(rule) if is_on_one_node(mount) and ANYWHERE not in mount.options else None,
+            "labels": _strip_stack_label(mount.labels),
+            "x-home": "any" if ANYWHERE_VOLUME_OPTION in mount.options else "",
+            "x-copies": _export_replication_policy(rule)
+            if is_local_volume(mount) and ANYWHERE_VOLUME_OPTION not in mount.options
+            else None,
         }
     )
 
 
-def _export_rule(rule: CopyRule | None) -> Tree | None:
+def _export_replication_policy(rule: ReplicationPolicy | None) -> YamlMapping | None:
     if rule is None or not rule.count:
         return None
-    return _said(
+    return _drop_empty(
         {
             "count": rule.count,
-            "every": _time(rule.every_s),
+            "every": _format_duration(rule.every_s),
             "on_loss": str(rule.on_loss),
-            "max_age": _time(rule.max_age_s),
+            "max_age": _format_duration(rule.max_age_s),
         }
     )
 
 
-def _service(stack: str, spec: ServiceSpec) -> Tree:
+def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
     container, task = spec.task.runtime, spec.task
     if not isinstance(container, ContainerSpec):
-        raise ValueError(f"service {spec.name} runs no container: Compose files have no other services")
+        raise ValueError(f"service {spec.name} does not run a container, so a Compose file cannot describe it")
     is_on_host = container.network is NetworkMode.HOST
-    own = _short(stack, spec.name)  # whoever deploys the file adds this alias
+    own = _strip_stack_prefix(stack, spec.name)  # Deploying the file adds this alias automatically.
     networks = {
-        _short(stack, use.name): _said({"aliases": [alias for alias in use.aliases if alias != own]})
+        _strip_stack_prefix(stack, use.name): _drop_empty({"aliases": [alias for alias in use.aliases if alias != own]})
         for use in task.networks
     }
     driver = task.log_driver
-    return _said(
+    return _drop_empty(
         {
             "image": container.image,
             "entrypoint": [""] if container.command == NO_ENTRYPOINT else container.command,
@@ -179,22 +189,22 @@ def _service(stack: str, spec: ServiceSpec) -> Tree:
             "user": container.user,
             "group_add": container.groups,
             "hostname": container.hostname,
-            "labels": _own(container.labels),
-            "volumes": [_mount(mount) for mount in container.mounts],
+            "labels": _strip_stack_label(container.labels),
+            "volumes": [_export_mount(mount) for mount in container.mounts],
             "stop_signal": container.stop_signal,
-            "stop_grace_period": _time(container.stop_grace_s),
+            "stop_grace_period": _format_duration(container.stop_grace_s),
             "tty": container.tty or None,
             "stdin_open": container.open_stdin or None,
             "read_only": container.read_only or None,
             "init": container.init,
-            "extra_hosts": [entry for host in container.hosts for entry in host_entries(host)],
+            "extra_hosts": [entry for host in container.hosts for entry in parse_host_entries(host)],
             "cap_add": container.cap_add,
             "cap_drop": container.cap_drop,
             "security_opt": container.security_opt,
             "devices": container.devices,
             "sysctls": container.sysctls,
-            "ulimits": {name: {"soft": soft, "hard": hard} for name, soft, hard in ulimits(container.ulimits)},
-            "healthcheck": _health(container.health),
+            "ulimits": {name: {"soft": soft, "hard": hard} for name, soft, hard in parse_ulimits(container.ulimits)},
+            "healthcheck": _export_healthcheck(container.health),
             "dns": container.dns,
             "dns_search": container.dns_search,
             "dns_opt": container.dns_options,
@@ -206,93 +216,101 @@ def _service(stack: str, spec: ServiceSpec) -> Tree:
             "cgroup": container.isolation.cgroupns,
             "uts": container.isolation.uts,
             "runtime": container.isolation.runtime,
-            "logging": None if driver is None else _said({"driver": driver.name, "options": driver.options}),
-            "secrets": [_file(use) for use in task.files if use.kind is FileKind.SECRET],
-            "configs": [_file(use) for use in task.files if use.kind is FileKind.CONFIG],
+            "logging": None if driver is None else _drop_empty({"driver": driver.name, "options": driver.options}),
+            "secrets": [_export_file_reference(use) for use in task.files if use.kind is FileKind.SECRET],
+            "configs": [_export_file_reference(use) for use in task.files if use.kind is FileKind.CONFIG],
             "network_mode": ("host" if is_on_host else "bridge") if not networks else None,
             "networks": networks,
-            "ports": [_port(port) for port in spec.ports],
+            "ports": [_export_port(port) for port in spec.ports],
             "depends_on": {
-                _short(stack, needed.service): _dependency(needed)
+                _strip_stack_prefix(stack, needed.service): _export_dependency(needed)
                 for needed in spec.after
                 if needed.service.startswith(f"{stack}_")
             },
-            "x-schedule": _schedule(spec.schedule),
-            "deploy": _deploy(spec),
-            **written(spec),
+            "x-schedule": _export_schedule(spec.schedule),
+            "deploy": _export_deploy(spec),
+            **export_scaling_keys(spec),
         }
     )
 
 
-def _time(seconds: float | None) -> str | None:
+def _format_duration(seconds: float | None) -> str | None:
     return None if seconds is None else f"{seconds * 1000:.0f}ms"
 
 
-def _health(health: HealthCheck | None) -> Tree | None:
+def _export_healthcheck(health: HealthCheck | None) -> YamlMapping | None:
     if health is None:
         return None
     times = {"interval": health.interval_s, "timeout": health.timeout_s, "start_period": health.start_period_s}
     times["start_interval"] = health.start_interval_s
-    shown = {key: _time(value) for key, value in times.items() if value}
-    return _said({"test": health.test, **shown, "retries": health.retries or None})
+    shown = {key: _format_duration(value) for key, value in times.items() if value}
+    return _drop_empty({"test": health.test, **shown, "retries": health.retries or None})
 
 
-def _mount(mount: Mount) -> Tree:
-    return _said(
+def _export_mount(mount: Mount) -> YamlMapping:
+    return _drop_empty(
         {
             "type": str(mount.type),
             "source": mount.source,
             "target": mount.target,
             "read_only": mount.read_only or None,
-            "bind": _bind(mount.options) if mount.type is MountType.BIND else None,
-            "volume": _said({"nocopy": "nocopy" in mount.options or None, "subpath": mount.subpath}),
-            "tmpfs": _said({"size": mount.tmpfs_size_bytes or None, "mode": _mode(mount.tmpfs_mode or None)}),
+            "bind": _export_bind_options(mount.options) if mount.type is MountType.BIND else None,
+            "volume": _drop_empty({"nocopy": "nocopy" in mount.options or None, "subpath": mount.subpath}),
+            "tmpfs": _drop_empty(
+                {"size": mount.tmpfs_size_bytes or None, "mode": _export_file_mode(mount.tmpfs_mode or None)}
+            ),
         }
     )
 
 
-def _bind(options: Sequence[str]) -> Tree:
-    return _said(
+def _export_bind_options(options: Sequence[str]) -> YamlMapping:
+    return _drop_empty(
         {
-            "propagation": next((option for option in options if option not in (NONRECURSIVE, CREATED)), None),
-            "recursive": "disabled" if NONRECURSIVE in options else None,
-            "create_host_path": CREATED in options or None,
+            "propagation": next(
+                (option for option in options if option not in (BIND_NONRECURSIVE, BIND_CREATE_SOURCE)), None
+            ),
+            "recursive": "disabled" if BIND_NONRECURSIVE in options else None,
+            "create_host_path": BIND_CREATE_SOURCE in options or None,
         }
     )
 
 
-def _file(use: FileUse) -> Tree:
+def _export_file_reference(use: FileReference) -> YamlMapping:
     owner = {key: None if value is None else str(value) for key, value in (("uid", use.uid), ("gid", use.gid))}
-    return _said({"source": use.name, "target": use.target, **owner, "mode": _mode(use.mode)})
+    return _drop_empty({"source": use.name, "target": use.target, **owner, "mode": _export_file_mode(use.mode)})
 
 
-def _mode(mode: int | None) -> int | None:
-    return None if mode is None else _Octal(mode)
+def _export_file_mode(mode: int | None) -> int | None:
+    return None if mode is None else _OctalFileMode(mode)
 
 
-def _port(port: Port) -> Tree:
+def _export_port(port: Port) -> YamlMapping:
     shown = {"target": port.target, "published": port.published or None, "protocol": str(port.protocol)}
-    return _said({**shown, "mode": str(port.mode), "name": port.name, "host_ip": port.address})
+    return _drop_empty({**shown, "mode": str(port.mode), "name": port.name, "host_ip": port.address})
 
 
-def _schedule(schedule: Schedule | None) -> Tree | None:
+def _export_schedule(schedule: CronSchedule | None) -> YamlMapping | None:
     if schedule is None:
         return None
-    zone, deadline = schedule.time_zone, _time(schedule.deadline_s)
+    zone, deadline = schedule.time_zone, _format_duration(schedule.deadline_s)
     shown = {"times": schedule.times, "time_zone": zone, "overlap": str(schedule.overlap), "deadline": deadline}
-    return _said({**shown, "paused": schedule.is_paused or None})
+    return _drop_empty({**shown, "paused": schedule.is_paused or None})
 
 
-def _dependency(needed: Dependency) -> Tree:
+def _export_dependency(dependency: Dependency) -> YamlMapping:
     word = {StartCondition.STARTED: "service_started", StartCondition.HEALTHY: "service_healthy"}
-    condition = word.get(needed.condition, "service_completed_successfully")
-    return {"condition": condition, **_said({"restart": needed.is_followed or None}), "required": needed.is_required}
+    condition = word.get(dependency.condition, "service_completed_successfully")
+    return {
+        "condition": condition,
+        **_drop_empty({"restart": dependency.is_followed or None}),
+        "required": dependency.is_required,
+    }
 
 
 # --- deploy --------------------------------------------------------------------------------------------------------
-def _deploy(spec: ServiceSpec) -> Tree:
+def _export_deploy(spec: ServiceSpec) -> YamlMapping:
     task, placement = spec.task, spec.task.placement
-    mode: Tree = {}
+    mode: YamlMapping = {}
     match spec.mode:
         case Replicated(replicas=replicas):
             mode = {"replicas": replicas}
@@ -303,37 +321,39 @@ def _deploy(spec: ServiceSpec) -> Tree:
         case GlobalJob():
             mode = {"mode": "global-job"}
     restart = task.restart
-    limits = {**_resources(task.resources.limits), "pids": task.resources.pids_limit or None}
-    return _said(
+    limits = {**_export_resources(task.resources.limits), "pids": task.resources.pids_limit or None}
+    return _drop_empty(
         {
             **mode,
             "endpoint_mode": str(spec.endpoint_mode),
-            "labels": {key: value for key, value in spec.labels.items() if key not in (STACK_LABEL, STACK_IMAGE)},
-            "placement": _said(
+            "labels": {key: value for key, value in spec.labels.items() if key not in (STACK_LABEL, STACK_IMAGE_LABEL)},
+            "placement": _drop_empty(
                 {
                     "constraints": placement.constraints,
                     "preferences": [{"spread": label} for label in placement.preferences],
                     "max_replicas_per_node": placement.max_replicas or None,
                 }
             ),
-            "resources": _said({"limits": _said(limits), "reservations": _resources(task.resources.reservations)}),
-            "restart_policy": _said(
+            "resources": _drop_empty(
+                {"limits": _drop_empty(limits), "reservations": _export_resources(task.resources.reservations)}
+            ),
+            "restart_policy": _drop_empty(
                 {
                     "condition": str(restart.condition),
-                    "delay": None if restart.is_delay_growing else _time(restart.delay_s),
+                    "delay": None if restart.has_backoff else _format_duration(restart.delay_s),
                     "max_attempts": restart.max_attempts or None,
-                    "window": _time(restart.window_s or None),
+                    "window": _format_duration(restart.window_s or None),
                 }
             ),
-            "update_config": _update(spec.update),
-            "rollback_config": _update(spec.rollback),
+            "update_config": _export_update_config(spec.update),
+            "rollback_config": _export_update_config(spec.rollback),
         }
     )
 
 
-def _resources(resources: Resources) -> Tree:
+def _export_resources(resources: Resources) -> YamlMapping:
     generic = [{"discrete_resource_spec": {"kind": each.kind, "value": each.amount}} for each in resources.generic]
-    return _said(
+    return _drop_empty(
         {
             "cpus": f"{resources.nano_cpus / 1e9:.9f}".rstrip("0").rstrip(".") if resources.nano_cpus else None,
             "memory": str(resources.memory_bytes) if resources.memory_bytes else None,
@@ -342,14 +362,14 @@ def _resources(resources: Resources) -> Tree:
     )
 
 
-def _update(config: UpdateConfig | None) -> Tree | None:
+def _export_update_config(config: UpdateConfig | None) -> YamlMapping | None:
     if config is None:
         return None
     return {
         "parallelism": config.parallelism,
-        "delay": _time(config.delay_s),
+        "delay": _format_duration(config.delay_s),
         "failure_action": str(config.failure_action),
-        "monitor": _time(config.monitor_s),
+        "monitor": _format_duration(config.monitor_s),
         "max_failure_ratio": config.max_failure_ratio,
         "order": str(config.order),
     }

@@ -1,7 +1,7 @@
-"""Lists the keys of Compose files and what becomes of each: the matrix that `docs/compose.md` prints.
+"""Lists every Compose key and its support level. `docs/compose.md` prints this matrix.
 
-A key that is read must be listed here as supported, and a key that is not listed is an error: nothing is dropped
-silently. Keys that begin with `x-` are the user's own; a service or label may have such a name too.
+Every key that the parser reads must be listed here as supported, and an unlisted key is an error, so nothing is dropped
+silently. Keys that start with `x-` are user extensions, although a service or label may also have such a name.
 """
 
 from __future__ import annotations
@@ -11,71 +11,81 @@ from enum import StrEnum
 from attrs import frozen
 
 
-class Fate(StrEnum):
-    """What becomes of a key."""
+class SupportLevel(StrEnum):
+    """The level of support for a Compose key."""
 
     WORKS = "works"
     DIFFERS = "differs"
-    """It works, with the difference that its text describes."""
+    """The key is supported, with the difference described in its `text`."""
     IGNORED = "ignored"
-    """It gets a warning and has no effect: it asks for nothing that a cluster does."""
+    """The key has no effect and causes a warning, because it does not apply to a cluster."""
     REFUSED = "refused"
-    """Nothing is deployed: without the key, the service would not be the one that was asked for."""
+    """The key is rejected and nothing is deployed, because ignoring it would run a different service than the one
+    requested.
+    """
 
 
 @frozen
-class Key:
-    """What becomes of a key, and why or how."""
+class ComposeKey:
+    """The support level of a Compose key (`fate`), with an explanatory note."""
 
-    fate: Fate
+    fate: SupportLevel
     text: str = ""
     usual: str = ""
-    """The value that asks for nothing, and so is taken."""
+    """The default value of a rejected key. This one value is accepted, because it has no effect."""
     is_swarm_without: bool = False
-    """Refused, though `docker stack deploy` ignores it: a service that runs there does so without it."""
+    """True if the key is rejected here but ignored by `docker stack deploy`, so services on Docker Swarm already run
+    without it.
+    """
 
     @property
-    def way_out(self) -> str:
-        """What to do about a refused key."""
-        return f"{self.text}; {DELETED}" if self.is_swarm_without else self.text
+    def workaround(self) -> str:
+        """The advice shown to the user when the key is rejected."""
+        return f"{self.text}; {SWARM_IGNORES_NOTE}" if self.is_swarm_without else self.text
 
 
-DELETED = "files for Docker Swarm work without it"
-Section = dict[str, Key]
+SWARM_IGNORES_NOTE = "Docker Swarm ignores this key, so you can remove it"
+ComposeKeyTable = dict[str, ComposeKey]
 
 
-def _works(names: str, **notes: str) -> Section:
-    return {name: Key(Fate.WORKS, notes.get(name, "")) for name in [*names.split(), *notes]}
+def _mark_supported(names: str, **notes: str) -> ComposeKeyTable:
+    return {name: ComposeKey(SupportLevel.WORKS, notes.get(name, "")) for name in [*names.split(), *notes]}
 
 
-def _all(fate: Fate, **texts: str) -> Section:
-    return {name: Key(fate, text) for name, text in texts.items()}
+def _mark_keys(level: SupportLevel, **texts: str) -> ComposeKeyTable:
+    return {name: ComposeKey(level, text) for name, text in texts.items()}
 
 
-def _refused(names: str, text: str, usual: str = "", is_swarm_without: bool = False) -> Section:
-    return {name: Key(Fate.REFUSED, text, usual, is_swarm_without) for name in names.split()}
+def _mark_rejected(names: str, text: str, usual: str = "", is_swarm_without: bool = False) -> ComposeKeyTable:
+    return {name: ComposeKey(SupportLevel.REFUSED, text, usual, is_swarm_without) for name in names.split()}
 
 
-_ADDRESSES = "nodes assign the addresses of their tasks"
-_NO_SUCH = "this setting is not available in the cluster"
-_ONE_NAME = "the name in the cluster; by default the key, prefixed with the stack's name"
-_COPIES = "other nodes [keep a copy](volumes.md#copies); without it, the volume keeps what `swarm volume update` says"
-_CLUSTER = "the volume's [driver](volumes.md#drivers) makes it; the file `docker stack deploy` reads is the same"
-_HOME = "`any`: tasks may start on any node, with an empty volume; others stay with their data"
-SELINUX = "where SELinux is enforced, label the directory on the nodes: chcon -Rt container_file_t DIRECTORY"
+_ADDRESSES_NOTE = "nodes assign the addresses of their tasks"
+_UNAVAILABLE_NOTE = "this setting is not available in the cluster"
+_CLUSTER_NAME_NOTE = "the name in the cluster; by default the key, prefixed with the stack's name"
+_REPLICATION_NOTE = (
+    "other nodes [keep a copy](volumes.md#copies); without it, the settings from `swarm volume update` are kept"
+)
+_CLUSTER_SPEC_NOTE = (
+    "the volume's [driver](volumes.md#drivers) creates it; the syntax is the same as for `docker stack deploy`"
+)
+_VOLUME_AFFINITY_NOTE = (
+    "`any`: tasks may start on any node, with an empty volume; otherwise they stay on the node that has their data"
+)
+SELINUX_HINT = "where SELinux is enforced, label the directory on the nodes: chcon -Rt container_file_t DIRECTORY"
 
-SECTIONS: dict[str, Section] = {
+SECTIONS: dict[str, ComposeKeyTable] = {
     "": {
-        **_works(
+        **_mark_supported(
             "services networks volumes secrets configs",
-            include="a path, or `path`, `project_directory` and `env_file`; files of this machine only",
+            include="a path, or `path`, `project_directory` and `env_file`; local files only",
         ),
-        **_all(Fate.DIFFERS, version="every version is read the same way"),
-        **_all(Fate.IGNORED, name="the command names the stack"),
-        **_refused("models", "the cluster runs containers only"),
+        **_mark_keys(SupportLevel.DIFFERS, version="every version is read the same way"),
+        **_mark_keys(SupportLevel.IGNORED, name="the stack name is given on the command line"),
+        **_mark_rejected("models", "the cluster runs containers only"),
     },
     "services.NAME": {
-        **_works(
+        **_mark_supported(
             "image command entrypoint environment working_dir user group_add hostname labels read_only init tty stdin_open"
             " cap_add cap_drop sysctls ulimits stop_signal stop_grace_period healthcheck logging deploy volumes tmpfs secrets"
             " configs networks ports",
@@ -83,200 +93,218 @@ SECTIONS: dict[str, Section] = {
             "command), `label`",
             env_file="read on the machine where you run the command",
             extra_hosts="`NAME:IP` or `NAME=IP`",
-            platform="where its tasks may run; a variant as in `linux/arm64/v8` is ignored",
-            profiles="deployed only if `COMPOSE_PROFILES` names one of them; a service that already runs is not changed",
+            platform="the platform on which the service's tasks may run; a variant as in `linux/arm64/v8` is ignored",
+            profiles="deployed only if `COMPOSE_PROFILES` names one of the profiles; a service that already runs is not changed",
             cpus="as `deploy.resources.limits.cpus`",
             mem_limit="as `deploy.resources.limits.memory`",
             mem_reservation="as `deploy.resources.reservations.memory`",
-            memswap_limit="memory and swap together; the memory limit alone allows as much swap again",
+            memswap_limit="memory and swap together; with only a memory limit, the same amount of swap is allowed",
             pids_limit="as `deploy.resources.limits.pids`",
             scale="as `deploy.replicas`",
-            restart="unless there is a `deploy.restart_policy`",
-            extends="a service of the same file, or with `service` and `file` one of another local file",
+            restart="applies unless there is a `deploy.restart_policy`",
+            extends="a service in the same file, or in another local file with `service` and `file`",
             shm_size="a tmpfs at `/dev/shm`",
             dns="used for names that are not on the service's networks",
             dns_search="for names without a dot",
             dns_opt="",
             pid="`host`",
-            devices="of each node that may run a task",
+            devices="must exist on each node that may run a task",
             oom_score_adj="",
             privileged="",
             ipc="`host`, `private`, `shareable` or `none`",
             uts="`host`",
             userns_mode="`host`",
             cgroup="`host` or `private`",
-            runtime="a runtime of each engine that may run a task",
+            runtime="must exist on each engine that may run a task",
             gpus="`all`, or a number that each task reserves",
             depends_on="the cluster [starts services in order](#start-order), also after a failure",
             **{
-                "x-autoscale": "the service [chooses its own number of tasks](scaling.md)",
+                "x-autoscale": "the service [scales automatically](scaling.md)",
                 "x-at-most-one": "its program [never runs twice](at-most-one.md)",
             },
         ),
-        **_all(
-            Fate.DIFFERS,
+        **_mark_keys(
+            SupportLevel.DIFFERS,
             build="`swarm stack deploy --build` builds first, and the [nodes pass the images on](images.md); without `image` the "
             "name is `STACK-SERVICE`, as in Docker Compose",
             network_mode="`host`, `none`, or `bridge` for the network of the task's engine; with `service:NAME`, the tasks with "
             "the same slot are on one node, with one network; `container:NAME` is a service's `container_name`, or a container "
             "of the node",
         ),
-        **_all(
-            Fate.IGNORED,
+        **_mark_keys(
+            SupportLevel.IGNORED,
             container_name="each task has its own name, and others find the service by its key",
             expose="services on the same network reach all of each other's ports",
-            links="services on the same network find each other by name; for another name, set an alias there, and for "
-            "an order `depends_on`",
-            domainname="write the whole name as `hostname`",
+            links="services on the same network find each other by name; use a network alias for another name, and "
+            "`depends_on` for a start order",
+            domainname="put the fully qualified name in `hostname`",
             device_cgroup_rules="tasks may use only what `devices` lists, unless they are `privileged`",
             pull_policy="a node pulls images that it does not have",
-            develop="it is for development machines",
+            develop="this key applies only to local development",
             attach="a stack runs in the background; swarm svc logs shows its output",
         ),
-        **_refused("external_links", "connect both services to an external network", is_swarm_without=True),
-        **_refused("volumes_from", "list the volumes in this service"),
-        **_refused("mem_swappiness", "use memswap_limit to limit swap"),
-        **_refused("cpu_count cpu_percent cpu_period cpu_quota cpu_shares cpuset", "use deploy.resources.limits.cpus"),
-        **_refused("label_file", "use labels"),
-        **_refused("provider use_api_socket models", "the cluster runs containers only"),
-        **_refused("post_start pre_stop", "let the image's program do it"),
-        **_refused(
-            "annotations blkio_config cpu_rt_period cpu_rt_runtime credential_spec oom_kill_disable storage_opt",
-            _NO_SUCH,
+        **_mark_rejected("external_links", "connect both services to an external network", is_swarm_without=True),
+        **_mark_rejected("volumes_from", "list the volumes in this service"),
+        **_mark_rejected("mem_swappiness", "use memswap_limit to limit swap"),
+        **_mark_rejected(
+            "cpu_count cpu_percent cpu_period cpu_quota cpu_shares cpuset", "use deploy.resources.limits.cpus"
         ),
-        **_refused("isolation", "Linux has one kind: write `default`", usual="default"),
-        **_refused("cgroup_parent cgroupns_mode mac_address", _NO_SUCH, is_swarm_without=True),
+        **_mark_rejected("label_file", "use labels"),
+        **_mark_rejected("provider use_api_socket models", "the cluster runs containers only"),
+        **_mark_rejected("post_start pre_stop", "do this in the image's entrypoint"),
+        **_mark_rejected(
+            "annotations blkio_config cpu_rt_period cpu_rt_runtime credential_spec oom_kill_disable storage_opt",
+            _UNAVAILABLE_NOTE,
+        ),
+        **_mark_rejected("isolation", "Linux supports only `default`", usual="default"),
+        **_mark_rejected("cgroup_parent cgroupns_mode mac_address", _UNAVAILABLE_NOTE, is_swarm_without=True),
     },
-    "services.NAME.x-autoscale": _works("", replicas="`2..10`", metrics="as `--autoscale-on` takes them"),
-    "services.NAME.depends_on.SERVICE": _works(
+    "services.NAME.x-autoscale": _mark_supported("", replicas="`2..10`", metrics="same syntax as `--autoscale-on`"),
+    "services.NAME.depends_on.SERVICE": _mark_supported(
         "required",
         condition="`service_started`, `service_healthy` or `service_completed_successfully`",
-        restart="after each update of the other service, by this one's `update_config`",
+        restart="restarts after each update of the other service, using this service's `update_config`",
     ),
-    "services.NAME.x-schedule": _works(
-        "overlap deadline paused", times="[when it runs](#schedules)", time_zone="`UTC` unless it is given"
+    "services.NAME.x-schedule": _mark_supported(
+        "overlap deadline paused", times="[when it runs](#schedules)", time_zone="`UTC` by default"
     ),
-    "services.NAME.deploy": _works(
+    "services.NAME.deploy": _mark_supported(
         "replicas labels placement resources restart_policy update_config rollback_config",
         mode="`replicated`, `global`, `replicated-job`, `global-job`",
         endpoint_mode="`vip` for new services; [`svc update --endpoint-mode`](networks.md#names) changes others",
     ),
-    "services.NAME.deploy.placement": _works("constraints preferences max_replicas_per_node"),
-    "services.NAME.deploy.placement.preferences[]": _works(
+    "services.NAME.deploy.placement": _mark_supported("constraints preferences max_replicas_per_node"),
+    "services.NAME.deploy.placement.preferences[]": _mark_supported(
         "", spread="a label; tasks are spread over `node.id` anyway"
     ),
-    "services.NAME.deploy.resources": _works("limits reservations"),
-    "services.NAME.deploy.resources.limits": _works("cpus memory pids"),
-    "services.NAME.deploy.resources.reservations": _works(
+    "services.NAME.deploy.resources": _mark_supported("limits reservations"),
+    "services.NAME.deploy.resources.limits": _mark_supported("cpus memory pids"),
+    "services.NAME.deploy.resources.reservations": _mark_supported(
         "cpus memory generic_resources", devices="GPUs, which each task reserves"
     ),
     "services.NAME.deploy.resources.reservations.devices[]": {
-        **_works("capabilities count device_ids"),
-        **_all(Fate.IGNORED, driver="the engine finds it"),
-        **_refused("options", _NO_SUCH),
+        **_mark_supported("capabilities count device_ids"),
+        **_mark_keys(SupportLevel.IGNORED, driver="the engine selects the driver"),
+        **_mark_rejected("options", _UNAVAILABLE_NOTE),
     },
-    "services.NAME.deploy.resources.reservations.generic_resources[]": _works("discrete_resource_spec"),
-    "services.NAME.deploy.resources.reservations.generic_resources[].discrete_resource_spec": _works("kind value"),
-    "services.NAME.deploy.restart_policy": _works("condition delay max_attempts window"),
-    "services.NAME.deploy.update_config": _works("parallelism delay failure_action monitor max_failure_ratio order"),
-    "services.NAME.deploy.rollback_config": _works("parallelism delay failure_action monitor max_failure_ratio order"),
-    "services.NAME.healthcheck": _works(
-        "test interval timeout retries start_period disable",
-        start_interval="for containers, an engine of version 25 or newer",
+    "services.NAME.deploy.resources.reservations.generic_resources[]": _mark_supported("discrete_resource_spec"),
+    "services.NAME.deploy.resources.reservations.generic_resources[].discrete_resource_spec": _mark_supported(
+        "kind value"
     ),
-    "services.NAME.logging": _works("driver options"),
-    "services.NAME.ulimits.LIMIT": _works("soft hard"),
-    "services.NAME.devices[]": _works("source target permissions"),
-    "services.NAME.env_file[]": _works(
+    "services.NAME.deploy.restart_policy": _mark_supported("condition delay max_attempts window"),
+    "services.NAME.deploy.update_config": _mark_supported(
+        "parallelism delay failure_action monitor max_failure_ratio order"
+    ),
+    "services.NAME.deploy.rollback_config": _mark_supported(
+        "parallelism delay failure_action monitor max_failure_ratio order"
+    ),
+    "services.NAME.healthcheck": _mark_supported(
+        "test interval timeout retries start_period disable",
+        start_interval="for containers, requires Docker Engine 25 or newer",
+    ),
+    "services.NAME.logging": _mark_supported("driver options"),
+    "services.NAME.ulimits.LIMIT": _mark_supported("soft hard"),
+    "services.NAME.devices[]": _mark_supported("source target permissions"),
+    "services.NAME.env_file[]": _mark_supported(
         "path required", format="`raw`: values are taken literally, with quotes and dollar signs"
     ),
     "services.NAME.ports[]": {
-        **_works(
+        **_mark_supported(
             "target published protocol mode name",
             host_ip="an address that every node that may run a task has, such as `127.0.0.1`",
         ),
-        **_all(Fate.IGNORED, app_protocol="the cluster does not inspect connections"),
+        **_mark_keys(SupportLevel.IGNORED, app_protocol="the cluster does not inspect connections"),
     },
     "services.NAME.volumes[]": {
-        **_works("type source target read_only bind volume tmpfs"),
-        **_all(Fate.IGNORED, consistency="it has no effect on Linux"),
-        **_refused("image", _NO_SUCH),
+        **_mark_supported("type source target read_only bind volume tmpfs"),
+        **_mark_keys(SupportLevel.IGNORED, consistency="this option has no effect on Linux"),
+        **_mark_rejected("image", _UNAVAILABLE_NOTE),
     },
     "services.NAME.volumes[].bind": {
-        **_works(
+        **_mark_supported(
             "propagation",
             recursive="`enabled` or `disabled`",
             create_host_path="without it, the path must exist on each node that may run a task",
         ),
-        **_all(Fate.IGNORED, selinux=SELINUX),
+        **_mark_keys(SupportLevel.IGNORED, selinux=SELINUX_HINT),
     },
-    "services.NAME.volumes[].volume": _works(
-        "nocopy labels", subpath="it takes Docker Engine 26 or newer on the nodes"
+    "services.NAME.volumes[].volume": _mark_supported(
+        "nocopy labels", subpath="requires Docker Engine 26 or newer on the nodes"
     ),
-    "services.NAME.volumes[].tmpfs": _works("size mode"),
+    "services.NAME.volumes[].tmpfs": _mark_supported("size mode"),
     "services.NAME.networks.NETWORK": {
-        **_works("aliases"),
-        **dict.fromkeys(("ipv4_address", "ipv6_address"), Key(Fate.IGNORED, f"{_ADDRESSES}; use the service's name")),
-        **_refused("link_local_ips mac_address", _ADDRESSES),
-        **_refused("driver_opts gw_priority interface_name priority", _NO_SUCH),
+        **_mark_supported("aliases"),
+        **dict.fromkeys(
+            ("ipv4_address", "ipv6_address"),
+            ComposeKey(SupportLevel.IGNORED, f"{_ADDRESSES_NOTE}; use the service's name"),
+        ),
+        **_mark_rejected("link_local_ips mac_address", _ADDRESSES_NOTE),
+        **_mark_rejected("driver_opts gw_priority interface_name priority", _UNAVAILABLE_NOTE),
     },
-    "services.NAME.secrets[]": _works("source target uid gid mode"),
-    "services.NAME.configs[]": _works("source target uid gid mode"),
+    "services.NAME.secrets[]": _mark_supported("source target uid gid mode"),
+    "services.NAME.configs[]": _mark_supported("source target uid gid mode"),
     "networks.NAME": {
-        **_works(
+        **_mark_supported(
             "external labels ipam internal attachable",
-            name=_ONE_NAME,
+            name=_CLUSTER_NAME_NOTE,
             driver_opts="`com.docker.network.driver.mtu`; `encrypted`: only nodes with WireGuard run its tasks; "
             "`com.docker.network.bridge.name` is ignored",
             enable_ipv6="containers have [IPv6 addresses](networks.md#ipv6) too",
         ),
-        **_all(Fate.DIFFERS, driver="`overlay`; with `bridge` the network spans all nodes too, with a warning"),
-        **_all(Fate.IGNORED, enable_ipv4="networks have IPv4 addresses"),
+        **_mark_keys(
+            SupportLevel.DIFFERS, driver="`overlay`; with `bridge` the network spans all nodes too, with a warning"
+        ),
+        **_mark_keys(SupportLevel.IGNORED, enable_ipv4="networks have IPv4 addresses"),
     },
     "networks.NAME.ipam": {
-        **_works("config"),
-        **_all(Fate.IGNORED, driver="the cluster assigns addresses itself"),
-        **_refused("options", "the cluster assigns addresses itself"),
+        **_mark_supported("config"),
+        **_mark_keys(SupportLevel.IGNORED, driver="the cluster assigns addresses itself"),
+        **_mark_rejected("options", "the cluster assigns addresses itself"),
     },
     "networks.NAME.ipam.config[]": {
-        **_works("subnet"),
+        **_mark_supported("subnet"),
         **dict.fromkeys(
             ("gateway", "ip_range", "aux_addresses"),
-            Key(Fate.IGNORED, "each node has its part of the subnet and a gateway in it"),
+            ComposeKey(SupportLevel.IGNORED, "each node gets its own range of the subnet, with its own gateway"),
         ),
     },
-    "volumes.NAME": _works(
+    "volumes.NAME": _mark_supported(
         "external driver driver_opts labels",
-        name=_ONE_NAME,
-        **{"x-home": _HOME, "x-copies": _COPIES, "x-cluster-spec": _CLUSTER},
+        name=_CLUSTER_NAME_NOTE,
+        **{"x-home": _VOLUME_AFFINITY_NOTE, "x-copies": _REPLICATION_NOTE, "x-cluster-spec": _CLUSTER_SPEC_NOTE},
     ),
-    "volumes.NAME.x-copies": _works(
+    "volumes.NAME.x-copies": _mark_supported(
         "count",
         every="a duration; 5m by default",
-        on_loss="`wait` or `copy`, which needs `x-at-most-one: true` at its services",
-        max_age="a duration: `on_loss: copy` uses no older copy; 0 restores the default",
+        on_loss="`wait` or `copy`, which requires `x-at-most-one: true` on its services",
+        max_age="a duration: `on_loss: copy` never uses a copy older than this; 0 restores the default",
     ),
-    "volumes.NAME.x-cluster-spec": _works(
+    "volumes.NAME.x-cluster-spec": _mark_supported(
         "group access_mode accessibility_requirements capacity_range secrets availability"
     ),
     "volumes.NAME.x-cluster-spec.access_mode": {
-        **_works("scope sharing mount_volume"),
-        **_refused("block_volume", "tasks get a file system: use mount_volume"),
+        **_mark_supported("scope sharing mount_volume"),
+        **_mark_rejected("block_volume", "tasks get a file system: use mount_volume"),
     },
-    "volumes.NAME.x-cluster-spec.access_mode.mount_volume": _works("fs_type mount_flags"),
+    "volumes.NAME.x-cluster-spec.access_mode.mount_volume": _mark_supported("fs_type mount_flags"),
     "volumes.NAME.x-cluster-spec.accessibility_requirements": {
-        **_works("requisite"),
-        **_all(
-            Fate.IGNORED,
-            preferred="the volume is made where its first task runs, which the service's placement decides",
+        **_mark_supported("requisite"),
+        **_mark_keys(
+            SupportLevel.IGNORED,
+            preferred="the volume is created where its first task runs, which the service's placement decides",
         ),
     },
-    "volumes.NAME.x-cluster-spec.accessibility_requirements.requisite[]": _works("segments"),
-    "volumes.NAME.x-cluster-spec.capacity_range": _works("required_bytes limit_bytes"),
-    "volumes.NAME.x-cluster-spec.secrets[]": _works("key secret"),
+    "volumes.NAME.x-cluster-spec.accessibility_requirements.requisite[]": _mark_supported("segments"),
+    "volumes.NAME.x-cluster-spec.capacity_range": _mark_supported("required_bytes limit_bytes"),
+    "volumes.NAME.x-cluster-spec.secrets[]": _mark_supported("key secret"),
     "secrets.NAME": {
-        **_works("external file environment labels template_driver driver", name=_ONE_NAME),
-        **_all(Fate.IGNORED, driver_opts="Docker gives them to no driver; the secret's labels reach it"),
+        **_mark_supported("external file environment labels template_driver driver", name=_CLUSTER_NAME_NOTE),
+        **_mark_keys(
+            SupportLevel.IGNORED,
+            driver_opts="Docker does not pass these options to the driver; use the secret's labels instead",
+        ),
     },
-    "configs.NAME": _works("external file environment content labels template_driver", name=_ONE_NAME),
+    "configs.NAME": _mark_supported(
+        "external file environment content labels template_driver", name=_CLUSTER_NAME_NOTE
+    ),
 }

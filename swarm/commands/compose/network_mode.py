@@ -1,56 +1,58 @@
-"""Reads `network_mode`: the machine's network, none, that of another service or container, or one of the file's networks."""
+"""Parses `network_mode`, which selects the host network, no network, the network of another service or container, or a
+network declared in the file.
+"""
 
 from __future__ import annotations
 
 from attrs import evolve, frozen
 
 from swarm.commands.compose import attachments
-from swarm.commands.compose.scope import ComposeScope, in_cluster
-from swarm.commands.compose.source.text import Text
-from swarm.commands.compose.values import Fields, Place
-from swarm.model.specs import ContainerSpec, NetworkUse
+from swarm.commands.compose.scope import ComposeScope, qualify_name
+from swarm.commands.compose.source.text import SourceText
+from swarm.commands.compose.values import ComposeSection, ComposeValue
+from swarm.model.specs import ContainerSpec, NetworkAttachment
 from swarm.model.states import NetworkMode
 
 
 @frozen
-class Networks:
-    uses: tuple[NetworkUse, ...] = ()
+class ServiceNetworking:
+    uses: tuple[NetworkAttachment, ...] = ()
     mode: NetworkMode = NetworkMode.DEFAULT
     of: str = ""
-    """See `Isolation.network_of`."""
+    """The container or service whose network namespace is shared, or `none`. See `Isolation.network_of`."""
 
-    def given_to(self, container: ContainerSpec) -> ContainerSpec:
-        """The container with them."""
+    def apply_to(self, container: ContainerSpec) -> ContainerSpec:
+        """Return `container` with this network mode applied."""
         return evolve(container, network=self.mode, isolation=evolve(container.isolation, network_of=self.of))
 
 
-def container_name(service: Place) -> str:
-    """The name that a service gives its container; empty if it gives none."""
-    value = service.value.get(Text("container_name")) if isinstance(service.value, dict) else None
+def get_container_name(service: ComposeValue) -> str:
+    """Return a service's `container_name`, or an empty string if it has none."""
+    value = service.value.get(SourceText("container_name")) if isinstance(service.value, dict) else None
     return value if isinstance(value, str) else ""
 
 
-def networks(fields: Fields, key: str, scope: ComposeScope) -> Networks:
-    """The networks that a service asks for."""
+def parse_networking(fields: ComposeSection, key: str, scope: ComposeScope) -> ServiceNetworking:
+    """Parse a service's `network_mode` and `networks`."""
     place = fields["network_mode"]
     wanted = place.text()
     if not wanted:
-        uses, is_on_host = attachments.networks(fields["networks"], key, scope)
-        return Networks(uses, NetworkMode.HOST if is_on_host else NetworkMode.DEFAULT)
+        uses, is_on_host = attachments.parse_networks(fields["networks"], key, scope)
+        return ServiceNetworking(uses, NetworkMode.HOST if is_on_host else NetworkMode.DEFAULT)
     if "networks" in fields:
-        place.refuse("it does not go with networks")
+        place.refuse("cannot be used together with networks")
     kind, _, name = wanted.partition(":")
     if wanted == "none":
-        return Networks(of=wanted)
+        return ServiceNetworking(of=wanted)
     if kind in ("service", "container") and name:
-        return Networks(of=_shared(fields, kind, name, scope))
+        return ServiceNetworking(of=_resolve_shared_network(fields, kind, name, scope))
     if wanted in scope.networks:
-        return Networks((NetworkUse(scope.networks[wanted], (key,)),))
-    mode = place.word("host", "bridge", default="bridge")
-    return Networks(mode=NetworkMode.HOST if mode == "host" else NetworkMode.DEFAULT)
+        return ServiceNetworking((NetworkAttachment(scope.networks[wanted], (key,)),))
+    mode = place.read_keyword("host", "bridge", default="bridge")
+    return ServiceNetworking(mode=NetworkMode.HOST if mode == "host" else NetworkMode.DEFAULT)
 
 
-def _shared(fields: Fields, kind: str, name: str, scope: ComposeScope) -> str:
+def _resolve_shared_network(fields: ComposeSection, kind: str, name: str, scope: ComposeScope) -> str:
     place = fields["network_mode"]
     service = scope.containers.get(name, "") if kind == "container" else name
     if kind == "service" and name not in scope.services:
@@ -58,8 +60,8 @@ def _shared(fields: Fields, kind: str, name: str, scope: ComposeScope) -> str:
             f"there is no service {name!r} in the file" + (" without a profile" if name in scope.left_out else "")
         )
     if not service:
-        place.warn(f"a container {name} has to run on each node that may take a task")
+        place.warn(f"a container named {name} must be running on each node that may run a task")
         return f"container:{name}"
     if "ports" in fields and fields["ports"].value:
-        fields["ports"].refuse(f"it has the network of {service}: publish the ports there")
-    return f"service:{in_cluster(scope.stack, service)}"
+        fields["ports"].refuse(f"this service shares the network of {service}: publish the ports on that service")
+    return f"service:{qualify_name(scope.stack, service)}"

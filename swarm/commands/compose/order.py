@@ -1,4 +1,6 @@
-"""Reads `depends_on`: what a service's tasks wait for, and which services are jobs because others wait for their end. Pure."""
+"""Parses `depends_on`: the services that a service waits for, and which services become jobs because others wait for
+them to complete.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +9,8 @@ from itertools import pairwise
 
 from attrs import evolve
 
-from swarm.commands.compose.scope import ComposeScope, in_cluster
-from swarm.commands.compose.values import Findings, Place
+from swarm.commands.compose.scope import ComposeScope, qualify_name
+from swarm.commands.compose.values import ComposeDiagnostics, ComposeValue
 from swarm.model.specs import (
     Dependency,
     Replicated,
@@ -16,71 +18,80 @@ from swarm.model.specs import (
     ServiceSpec,
     StartCondition,
 )
-from swarm.plan.start_order.cycles import circle
+from swarm.plan.start_order.cycles import find_dependency_cycle
 
-SECTION = "services.NAME.depends_on.SERVICE"
-CONDITIONS = {
+DEPENDENCY_SECTION = "services.NAME.depends_on.SERVICE"
+START_CONDITIONS = {
     "service_started": StartCondition.STARTED,
     "service_healthy": StartCondition.HEALTHY,
     "service_completed_successfully": StartCondition.COMPLETED,
 }
 
 
-def dependencies(place: Place, service: str, scope: ComposeScope) -> tuple[Dependency, ...]:
-    """What the service waits for, by the names in the cluster."""
+def parse_dependencies(element: ComposeValue, service: str, scope: ComposeScope) -> tuple[Dependency, ...]:
+    """Parse a service's dependencies, using the services' names in the cluster."""
     found = []
-    for key, item in place.named().items():
+    for key, item in element.get_named_entries().items():
         if key == service and item.value is None:
-            item.warn("it does not wait for itself")
+            item.warn("ignored: a service cannot wait for itself")
             continue
-        fields = item.fields(SECTION) if item.value is not None else evolve(item, value={}).fields(SECTION)
-        condition = CONDITIONS[fields["condition"].word(*CONDITIONS, default="service_started")]
-        is_required = fields["required"].switch(True)
+        fields = (
+            item.fields(DEPENDENCY_SECTION)
+            if item.value is not None
+            else evolve(item, value={}).fields(DEPENDENCY_SECTION)
+        )
+        condition = START_CONDITIONS[fields["condition"].read_keyword(*START_CONDITIONS, default="service_started")]
+        is_required = fields["required"].read_bool(True)
         if key not in scope.services and is_required:
             if key not in scope.left_out:
                 item.refuse(f"there is no service {key} in the file")
-            item.warn(f"{key} is left out, since no profile of it is asked for: it is waited for only if it exists")
+            item.warn(
+                f"{key} is left out because none of its profiles is active: this service waits for it only if "
+                "it is already deployed"
+            )
             is_required = False
         dependency = Dependency(
-            in_cluster(scope.stack, key),
+            qualify_name(scope.stack, key),
             condition,
             is_required=is_required,
-            is_followed=fields["restart"].switch(),
+            is_followed=fields["restart"].read_bool(),
         )
         found.append(dependency)
     return tuple(found)
 
 
-def completed(services: Mapping[str, Place]) -> frozenset[str]:
-    """The keys of the services for whose end others wait."""
+def find_awaited_jobs(services: Mapping[str, ComposeValue]) -> frozenset[str]:
+    """Return the keys of the services that other services wait for with `service_completed_successfully`."""
     found = set()
     for place in services.values():
-        needed = evolve(place, findings=Findings()).entries().get("depends_on")
-        for key, item in (needed.named() if needed is not None else {}).items():
+        # Discard problems here; they are reported when the service itself is parsed.
+        needed = evolve(place, findings=ComposeDiagnostics()).entries().get("depends_on")
+        for key, item in (needed.get_named_entries() if needed is not None else {}).items():
             condition = item.entries().get("condition") if isinstance(item.value, dict) else None
-            if condition is not None and CONDITIONS.get(condition.text()) is StartCondition.COMPLETED:
+            if condition is not None and START_CONDITIONS.get(condition.text()) is StartCondition.COMPLETED:
                 found.add(key)
     return frozenset(found)
 
 
-def without_stopped(specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
-    """The services, none of which waits for one that the file gives no replicas, as in Docker Compose."""
+def drop_stopped_dependencies(specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
+    """Remove dependencies on services that have zero replicas in the file, as Docker Compose does."""
     stopped = {spec.name for spec in specs if spec.mode in (Replicated(0), ReplicatedJob(0, 0))}
     return [evolve(spec, after=tuple([it for it in spec.after if it.service not in stopped])) for spec in specs]
 
 
-def without_circles(place: Place, stack: str, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
-    """The services, none of which waits for one that waits for it.
+def break_dependency_cycles(element: ComposeValue, stack: str, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:
+    """Remove the dependencies that form a cycle, with a warning.
 
-    Docker Swarm ignores `depends_on`, so its files have such circles. One that asks for more than a start is a problem.
+    Docker Swarm ignores `depends_on`, so files written for it can contain cycles. A cycle is an error only if one of
+    its dependencies asks for more than a plain start order.
     """
     after = {spec.name: spec.after for spec in specs}
-    while names := circle(after, lambda name: [needed.service for needed in after.get(name, ())]):
+    while names := find_dependency_cycle(after, lambda name: [needed.service for needed in after.get(name, ())]):
         chain = ", which waits for ".join([name.removeprefix(f"{stack}_") for name in names])
         for name, needed in pairwise(names):
             if Dependency(needed) not in after[name]:
-                place.refuse(f"these services wait for each other: {chain}")
+                element.refuse(f"these services wait for each other: {chain}")
                 return [*specs]
             after[name] = tuple([it for it in after[name] if it.service != needed])
-        place.warn(f"these services start in any order: {chain}")
+        element.warn(f"these services form a dependency cycle and start in any order: {chain}")
     return [evolve(spec, after=after[spec.name]) for spec in specs]

@@ -1,4 +1,4 @@
-"""Reads and writes `x-autoscale` and `x-at-most-one` of a Compose file. Pure."""
+"""Parses and exports the `x-autoscale` and `x-at-most-one` keys of a Compose file."""
 
 from __future__ import annotations
 
@@ -6,40 +6,40 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.commands.common.autoscale import bounds, metric, metric_text, within
-from swarm.commands.compose.values import Place
+from swarm.commands.common.autoscale import clamp_replicas, format_metric, parse_metric, parse_replica_bounds
+from swarm.commands.compose.values import ComposeValue
 from swarm.model.specs import Autoscale, Replicated, ServiceSpec
 
-AUTOSCALE = "x-autoscale"
-AT_MOST_ONE = "x-at-most-one"
-SECTION = f"services.NAME.{AUTOSCALE}"
+AUTOSCALE_KEY = "x-autoscale"
+AT_MOST_ONE_KEY = "x-at-most-one"
+AUTOSCALE_SECTION = f"services.NAME.{AUTOSCALE_KEY}"
 
 
-def autoscale(place: Place) -> Autoscale | None:
-    """The rules; None without any."""
-    if place.value is None:
+def parse_autoscale(element: ComposeValue) -> Autoscale | None:
+    """Parse a service's autoscaling rules. Return None if it has none."""
+    if element.value is None:
         return None
-    fields = place.fields(SECTION)
+    fields = element.fields(AUTOSCALE_SECTION)
     if "replicas" not in fields:
-        place.refuse("it has no bounds: write replicas: 2..10")
+        element.refuse("the replica bounds are missing: add replicas: 2..10")
         return None
-    limits = fields["replicas"].read(bounds, None)
-    metrics = [item.read(metric, None) for item in fields["metrics"].items()]
+    limits = fields["replicas"].read(parse_replica_bounds, None)
+    metrics = [item.read(parse_metric, None) for item in fields["metrics"].items()]
     return limits and Autoscale(*limits, tuple([one for one in metrics if one is not None]))
 
 
-def with_present_number(wanted: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
-    """A file that gives no number, or the lowest, leaves a service that scales by itself with what it has."""
-    rules, mode = wanted.autoscale, stored.mode
-    if rules is None or not isinstance(mode, Replicated) or wanted.mode != Replicated(rules.replicas_min):
-        return wanted
-    return within(evolve(wanted, mode=mode))
+def keep_current_replicas(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
+    """Keep the current replica count of an autoscaled service if the file gives no count, or gives the minimum."""
+    rules, mode = desired.autoscale, stored.mode
+    if rules is None or not isinstance(mode, Replicated) or desired.mode != Replicated(rules.replicas_min):
+        return desired
+    return clamp_replicas(evolve(desired, mode=mode))
 
 
-def written(spec: ServiceSpec) -> dict[str, Any]:
-    """Both keys, as a file has them; without those that say nothing."""
+def export_scaling_keys(spec: ServiceSpec) -> dict[str, Any]:
+    """Return the spec's `x-autoscale` and `x-at-most-one` keys for a Compose file, omitting those that are not set."""
     found: dict[str, Any] = {}
     if rules := spec.autoscale:
         limits = f"{rules.replicas_min}..{rules.replicas_max}"
-        found[AUTOSCALE] = {"replicas": limits, "metrics": [metric_text(each) for each in rules.metrics]}
-    return found | ({AT_MOST_ONE: True} if spec.at_most_one else {})
+        found[AUTOSCALE_KEY] = {"replicas": limits, "metrics": [format_metric(each) for each in rules.metrics]}
+    return found | ({AT_MOST_ONE_KEY: True} if spec.at_most_one else {})

@@ -1,4 +1,4 @@
-"""Maps what the services of a file refer to (networks, volumes, secrets, configs) to the names in the cluster."""
+"""Maps the networks, volumes, secrets and configs that a file's services refer to onto their names in the cluster."""
 
 from __future__ import annotations
 
@@ -6,56 +6,58 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
-from swarm.commands.common.input import why_unreadable
-from swarm.commands.compose.source.paths import Read, absolute
-from swarm.commands.compose.values import Place
+from swarm.commands.common.input import describe_read_error
+from swarm.commands.compose.source.paths import FileReader, make_absolute
+from swarm.commands.compose.values import ComposeValue
 from swarm.model.specs import Mount
 from swarm.model.states import FileKind
 
-HOST = "host"
-"""An external network of this name is the machine's own, as in Docker."""
-BRIDGE = "bridge"
-"""An external network of this name is that of the task's engine."""
+HOST_NETWORK = "host"
+"""The name of the external network that stands for the host network, as in Docker."""
+BRIDGE_NETWORK = "bridge"
+"""The name of the external network that stands for the default bridge of the task's engine."""
 
 
-def in_cluster(stack: str, key: str) -> str:
-    """The name in the cluster of a service or network. Names there have no dots."""
+def qualify_name(stack: str, key: str) -> str:
+    """Return the cluster-wide name of a stack's service or network. Dots are not allowed and become underscores."""
     return f"{stack}_{key}".replace(".", "_")
 
 
 @frozen
 class ComposeScope:
-    """What the services of one file can refer to. Mappings go from a key of the file to the name in the cluster."""
+    """The objects that the services of one file can refer to. Each mapping goes from a key in the file to the name in
+    the cluster.
+    """
 
     stack: str
     directory: str
-    """Where relative paths start."""
+    """The base directory for relative paths."""
     environment: Mapping[str, str]
-    read: Read
+    read: FileReader
     networks: Mapping[str, str]
     local_networks: Mapping[str, str]
-    """Networks that every machine has: key to `HOST` or `BRIDGE`."""
+    """The networks that exist on every host: a mapping from key to `HOST_NETWORK` or `BRIDGE_NETWORK`."""
     volumes: Mapping[str, Mount]
-    """Key to a mount without a target."""
+    """The mount for each volume key, without a target."""
     files: Mapping[tuple[FileKind, str], str]
     services: frozenset[str] = frozenset()
     """The keys of the services that are deployed."""
     left_out: frozenset[str] = frozenset()
-    """The keys of those whose profiles are not wanted now."""
+    """The keys of the services that are skipped because none of their profiles is active."""
     containers: Mapping[str, str] = field(factory=dict)
-    """Names that services give their containers, to the services' keys."""
+    """A mapping from each `container_name` to the key of its service."""
     completed: frozenset[str] = frozenset()
-    """The keys of those for whose end others wait, which makes them jobs."""
+    """The keys of the services that others wait for to complete, which makes them jobs."""
 
-    def path(self, text: str) -> str:
-        """The absolute path for a path in the file."""
-        return absolute(text, self.directory, self.environment)
+    def resolve_path(self, text: str) -> str:
+        """Return the absolute form of a path in the file."""
+        return make_absolute(text, self.directory, self.environment)
 
 
-def content(place: Place, path: str, read: Read) -> bytes:
-    """The content of the file that `place` names; empty, with a problem recorded, when it cannot be read."""
+def read_file_content(element: ComposeValue, path: str, read: FileReader) -> bytes:
+    """Read the file that `element` refers to. If that fails, record an error and return empty bytes."""
     try:
         return read(path)
     except (OSError, ValueError) as error:
-        place.refuse(f"{path} cannot be read: {why_unreadable(error)}")
+        element.refuse(f"{path} cannot be read: {describe_read_error(error)}")
         return b""

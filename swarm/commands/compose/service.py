@@ -1,4 +1,4 @@
-"""Turns one service of a Compose file into a service spec."""
+"""Converts one service of a Compose file into a service spec."""
 
 from __future__ import annotations
 
@@ -9,19 +9,18 @@ from functools import partial
 from attrs import evolve
 
 from swarm.commands.common import parse
-from swarm.commands.common.autoscale import within
-from swarm.commands.compose import attachments, deploy, network_mode, order, scaling
-from swarm.commands.compose import cron as schedules
-from swarm.commands.compose.blame import cause
-from swarm.commands.compose.scope import ComposeScope, content, in_cluster
-from swarm.commands.compose.source.env_files import file_variables, raw_variables
-from swarm.commands.compose.source.text import Text, Value
-from swarm.commands.compose.source.variables import NO_TEXT, is_text
-from swarm.commands.compose.values import Fields, Findings, Place, number
+from swarm.commands.common.autoscale import clamp_replicas
+from swarm.commands.compose import attachments, cron, deploy, network_mode, order, scaling
+from swarm.commands.compose.blame import find_error_cause
+from swarm.commands.compose.scope import ComposeScope, qualify_name, read_file_content
+from swarm.commands.compose.source.env_files import parse_env_file, parse_raw_env_file
+from swarm.commands.compose.source.text import SourceText, Value
+from swarm.commands.compose.source.variables import NOT_UTF8_MESSAGE, is_valid_utf8
+from swarm.commands.compose.values import ComposeDiagnostics, ComposeSection, ComposeValue, parse_integer
 from swarm.executors import template
-from swarm.model.cron.swarm_cronjob import RUN_RESTARTS, as_job, scheduled_mode
+from swarm.model.cron.swarm_cronjob import JOB_RUN_RESTART_POLICY, compute_scheduled_mode, to_job_mode
 from swarm.model.labels import STACK_LABEL
-from swarm.model.rules.validate import problems
+from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import (
     NO_ENTRYPOINT,
     ContainerSpec,
@@ -34,282 +33,314 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, PidMode
 
-_SERVICE = "services.NAME"
+_SERVICE_SECTION = "services.NAME"
 
 
-def service_spec(place: Place, key: str, scope: ComposeScope) -> ServiceSpec:
-    """The service's spec; problems are recorded at their place in the file, also those that the leader would find."""
-    spec = _spec(place, key, scope)
-    for problem in _problems(spec):
-        at = cause(place, partial(_remains, problem, place, key, scope))
+def build_service_spec(element: ComposeValue, key: str, scope: ComposeScope) -> ServiceSpec:
+    """Build a service's spec. Errors, including those the leader would report, are recorded at their location in the file."""
+    spec = _parse_spec(element, key, scope)
+    for problem in _validate_spec(spec):
+        at = find_error_cause(element, partial(_still_has_problem, problem, element, key, scope))
+        # An error that is already recorded here left a placeholder value, which may be what caused this problem.
         if not at.is_refused:
             at.refuse(problem)
     return spec
 
 
-def _problems(spec: ServiceSpec) -> list[str]:
-    """What the leader would refuse."""
-    found = problems(spec)
+def _validate_spec(spec: ServiceSpec) -> list[str]:
+    """Return the validation errors for which the leader would reject the spec."""
+    found = find_spec_problems(spec)
     try:
-        template.check(spec)
+        template.validate_templates(spec)
     except ValueError as error:
         found.append(str(error))
     return found
 
 
-def _remains(problem: str, place: Place, key: str, scope: ComposeScope, value: Value) -> bool:
-    """Whether the service has the problem with another value."""
-    return problem in _problems(_spec(evolve(place, value=value, findings=Findings()), key, scope))
+def _still_has_problem(problem: str, element: ComposeValue, key: str, scope: ComposeScope, value: Value) -> bool:
+    """Return True if the service still has `problem` when its definition is replaced by `value`."""
+    return problem in _validate_spec(
+        _parse_spec(evolve(element, value=value, findings=ComposeDiagnostics()), key, scope)
+    )
 
 
-def _spec(place: Place, key: str, scope: ComposeScope) -> ServiceSpec:
-    fields = place.fields(_SERVICE)
-    wanted = fields["deploy"].fields(deploy.DEPLOY)
-    networks = network_mode.networks(fields, key, scope)
-    files = [use for kind in FileKind for use in attachments.file_uses(fields[f"{kind.value}s"], kind, scope)]
-    mode = deploy.mode(wanted["mode"], wanted.either("replicas", fields["scale"], number))
-    labels = wanted["labels"].mapping()
-    schedule = schedules.schedule(fields, labels, wanted["labels"])
+def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> ServiceSpec:
+    fields = element.fields(_SERVICE_SECTION)
+    deploy_fields = fields["deploy"].fields(deploy.DEPLOY_SECTION)
+    networks = network_mode.parse_networking(fields, key, scope)
+    files = [
+        use for kind in FileKind for use in attachments.parse_file_references(fields[f"{kind.value}s"], kind, scope)
+    ]
+    mode = deploy.parse_mode(
+        deploy_fields["mode"], deploy_fields.get_with_alias("replicas", fields["scale"], parse_integer)
+    )
+    labels = deploy_fields["labels"].read_mapping()
+    schedule = cron.parse_schedule(fields, labels, deploy_fields["labels"])
     if schedule is not None:
-        mode = scheduled_mode(mode, labels)
+        mode = compute_scheduled_mode(mode, labels)
+    # A service that is scheduled, or whose completion others wait for, runs as a job.
     is_awaited = key in scope.completed or schedule is not None
-    is_once = is_awaited and "restart" not in fields and "restart_policy" not in wanted
+    is_once = is_awaited and "restart" not in fields and "restart_policy" not in deploy_fields
     task = TaskSpec(
-        runtime=networks.given_to(_container(fields, key, scope)),
-        resources=deploy.resources(fields, wanted["resources"].fields(deploy.RESOURCES)),
-        restart=RUN_RESTARTS if is_once else deploy.restart(fields["restart"], wanted["restart_policy"]),
-        placement=deploy.placement(fields, wanted["placement"].fields(f"{deploy.DEPLOY}.placement")),
-        log_driver=_log_driver(fields["logging"]),
+        runtime=networks.apply_to(_parse_container(fields, key, scope)),
+        resources=deploy.parse_resources(fields, deploy_fields["resources"].fields(deploy.RESOURCES_SECTION)),
+        restart=JOB_RUN_RESTART_POLICY
+        if is_once
+        else deploy.parse_restart_policy(fields["restart"], deploy_fields["restart_policy"]),
+        placement=deploy.parse_placement(
+            fields, deploy_fields["placement"].fields(f"{deploy.DEPLOY_SECTION}.placement")
+        ),
+        log_driver=_parse_log_driver(fields["logging"]),
         files=tuple(files),
         networks=networks.uses,
     )
     spec = ServiceSpec(
-        name=in_cluster(scope.stack, key),
+        name=qualify_name(scope.stack, key),
         task=task,
-        mode=as_job(mode) if is_awaited else mode,
+        mode=to_job_mode(mode) if is_awaited else mode,
         labels={**labels, STACK_LABEL: scope.stack},
-        update=None if is_awaited else deploy.update(wanted["update_config"], "update_config"),
-        rollback=None if is_awaited else deploy.update(wanted["rollback_config"], "rollback_config"),
-        ports=attachments.ports(fields["ports"]),
-        endpoint_mode=deploy.endpoint_mode(wanted["endpoint_mode"]),
-        after=order.dependencies(fields["depends_on"], key, scope),
+        update=None if is_awaited else deploy.parse_update_config(deploy_fields["update_config"], "update_config"),
+        rollback=None
+        if is_awaited
+        else deploy.parse_update_config(deploy_fields["rollback_config"], "rollback_config"),
+        ports=attachments.parse_ports(fields["ports"]),
+        endpoint_mode=deploy.parse_endpoint_mode(deploy_fields["endpoint_mode"]),
+        after=order.parse_dependencies(fields["depends_on"], key, scope),
         schedule=schedule,
-        autoscale=scaling.autoscale(fields[scaling.AUTOSCALE]),
-        at_most_one=fields[scaling.AT_MOST_ONE].switch(),
+        autoscale=scaling.parse_autoscale(fields[scaling.AUTOSCALE_KEY]),
+        at_most_one=fields[scaling.AT_MOST_ONE_KEY].read_bool(),
     )
-    return spec if "replicas" in wanted or "scale" in fields else within(spec)
+    return spec if "replicas" in deploy_fields or "scale" in fields else clamp_replicas(spec)
 
 
 # --- the container -------------------------------------------------------------------------------------------------
-def _container(fields: Fields, key: str, scope: ComposeScope) -> ContainerSpec:
+def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> ContainerSpec:
     return ContainerSpec(
-        image=_image(fields, key, scope),
-        command=_words(fields["entrypoint"]) or (NO_ENTRYPOINT if fields["entrypoint"].value is not None else ()),
-        args=_words(fields["command"]),
-        env=_environment(fields, scope),
+        image=_parse_image(fields, key, scope),
+        command=_parse_command(fields["entrypoint"])
+        or (NO_ENTRYPOINT if fields["entrypoint"].value is not None else ()),
+        args=_parse_command(fields["command"]),
+        env=_parse_environment(fields, scope),
         dir=fields["working_dir"].text(),
         user=fields["user"].text(),
-        groups=fields["group_add"].texts(),
-        dns=fields["dns"].texts(),
-        dns_search=fields["dns_search"].texts(),
-        dns_options=fields["dns_opt"].texts(),
-        pid=PidMode(fields["pid"].word("host", default="default")),
+        groups=fields["group_add"].read_texts(),
+        dns=fields["dns"].read_texts(),
+        dns_search=fields["dns_search"].read_texts(),
+        dns_options=fields["dns_opt"].read_texts(),
+        pid=PidMode(fields["pid"].read_keyword("host", default="default")),
         hostname=fields["hostname"].text(),
-        labels={**fields["labels"].mapping(), STACK_LABEL: scope.stack},
+        labels={**fields["labels"].read_mapping(), STACK_LABEL: scope.stack},
         mounts=(
-            *attachments.mounts(fields["volumes"], scope),
-            *attachments.tmpfs(fields["tmpfs"]),
-            *_shm(fields["shm_size"]),
+            *attachments.parse_mounts(fields["volumes"], scope),
+            *attachments.parse_tmpfs_mounts(fields["tmpfs"]),
+            *_parse_shm_size(fields["shm_size"]),
         ),
         stop_signal=fields["stop_signal"].text(),
-        stop_grace_s=fields["stop_grace_period"].read(parse.duration_s, None),
-        tty=fields["tty"].switch(),
-        open_stdin=fields["stdin_open"].switch(),
-        read_only=fields["read_only"].switch(),
-        init=fields["init"].switch() if "init" in fields else None,
-        hosts=_hosts(fields["extra_hosts"]),
-        cap_add=fields["cap_add"].texts(),
-        devices=tuple([_device(item) for item in fields["devices"].items()]),
-        cap_drop=fields["cap_drop"].texts(),
-        security_opt=_security(fields["security_opt"], scope),
-        sysctls=fields["sysctls"].mapping(),
-        ulimits=_ulimits(fields["ulimits"]),
-        health=_health(fields["healthcheck"]),
+        stop_grace_s=fields["stop_grace_period"].read(parse.parse_duration_s, None),
+        tty=fields["tty"].read_bool(),
+        open_stdin=fields["stdin_open"].read_bool(),
+        read_only=fields["read_only"].read_bool(),
+        init=fields["init"].read_bool() if "init" in fields else None,
+        hosts=_parse_extra_hosts(fields["extra_hosts"]),
+        cap_add=fields["cap_add"].read_texts(),
+        devices=tuple([_parse_device(item) for item in fields["devices"].items()]),
+        cap_drop=fields["cap_drop"].read_texts(),
+        security_opt=_parse_security_options(fields["security_opt"], scope),
+        sysctls=fields["sysctls"].read_mapping(),
+        ulimits=_parse_ulimits(fields["ulimits"]),
+        health=_parse_healthcheck(fields["healthcheck"]),
         oom_score_adj=fields["oom_score_adj"].number(),
-        isolation=_isolation(fields),
+        isolation=_parse_isolation(fields),
     )
 
 
-def _isolation(fields: Fields) -> Isolation:
+def _parse_isolation(fields: ComposeSection) -> Isolation:
     return Isolation(
-        privileged=fields["privileged"].switch(),
+        privileged=fields["privileged"].read_bool(),
         ipc=fields["ipc"].text(),
         userns=fields["userns_mode"].text(),
         cgroupns=fields["cgroup"].text(),
         uts=fields["uts"].text(),
         runtime=fields["runtime"].text(),
-        gpus=deploy.gpus(fields),
+        gpus=deploy.parse_gpus(fields),
     )
 
 
-def _image(fields: Fields, key: str, scope: ComposeScope) -> str:
-    """The image's name; an image that is built and has none gets the name that Docker Compose gives it."""
+def _parse_image(fields: ComposeSection, key: str, scope: ComposeScope) -> str:
+    """Return the image name. A built image without one gets the name that Docker Compose would give it."""
     if "image" in fields:
         return fields["image"].text()
     if "build" not in fields:
         fields.place.refuse(
-            "it has no image; if the file changes another one, name both: -f compose.yaml -f changes.yaml"
+            "the service has no image; if this file overrides another one, pass both: -f compose.yaml -f changes.yaml"
         )
         return ""
     return f"{scope.stack}-{key}".lower()
 
 
-def _words(place: Place) -> tuple[str, ...]:
-    """The words of a command, which may be a list or a single text."""
-    if isinstance(place.value, list):
-        return place.texts()
-    words = place.read(parse.words, tuple[str, ...]())
-    if words and (sign := parse.shell_sign(place.text())):
-        place.warn(f"no shell reads it, so the program gets {sign} as text; for a shell, write sh -c '...'")
+def _parse_command(element: ComposeValue) -> tuple[str, ...]:
+    """Parse a command, written as a list or as a single string, into its arguments."""
+    if isinstance(element.value, list):
+        return element.read_texts()
+    words = element.read(parse.split_command, tuple[str, ...]())
+    if words and (sign := parse.find_shell_operator(element.text())):
+        element.warn(
+            f"the command is not run by a shell, so the program receives {sign} literally; to use a shell, write "
+            "sh -c '...'"
+        )
     return words
 
 
-def _environment(fields: Fields, scope: ComposeScope) -> tuple[str, ...]:
-    """`NAME=VALUE` entries: those of the env files, then the service's own.
+def _parse_environment(fields: ComposeSection, scope: ComposeScope) -> tuple[str, ...]:
+    """Return the service's `NAME=VALUE` entries: those from its env files, overridden by its own.
 
-    A name alone takes its value from where the command is typed. If it has none there, it stays a name alone, and the
-    container has no such variable, even if the image sets it.
+    A name without a value takes its value from the user's environment. If it is not set there either, it stays a bare
+    name, which unsets the variable in the container even if the image sets it.
     """
     own = {
-        name: scope.environment.get(name) if it.value is None else it.typed()
-        for name, it in fields["environment"].pairs().items()
+        name: scope.environment.get(name) if it.value is None else it.read_literal()
+        for name, it in fields["environment"].read_pairs().items()
     }
     known = {**{name: value for name, value in own.items() if value is not None}, **scope.environment}
     files: dict[str, str] = {}
     for item in fields["env_file"].items():
         path, is_required, is_raw = item, True, False
         if isinstance(item.value, dict):
-            entry = item.fields(f"{_SERVICE}.env_file[]")
-            path, is_required = entry["path"], entry["required"].switch(True)
-            is_raw = entry["format"].word("raw", default="") == "raw"
-        files |= _from_file(path, is_required, is_raw, scope, known, files)
+            entry = item.fields(f"{_SERVICE_SECTION}.env_file[]")
+            path, is_required = entry["path"], entry["required"].read_bool(True)
+            is_raw = entry["format"].read_keyword("raw", default="") == "raw"
+        files |= _read_env_file(path, is_required, is_raw, scope, known, files)
     found: dict[str, str | None] = {**files, **own}
     for name in [name for name, value in found.items() if value is None]:
         fields["environment"].warn(
-            f"{name} has no value, neither here nor in your environment: containers do not get it, whatever the image sets"
+            f"{name} has no value here or in your environment: the variable is unset in the containers, even if the image sets it"
         )
-    for name in [name for name, value in found.items() if value and not is_text(value)]:
-        fields["environment"].refuse(f"the value of {name} is {NO_TEXT}")
+    for name in [name for name, value in found.items() if value and not is_valid_utf8(value)]:
+        fields["environment"].refuse(f"the value of {name} is {NOT_UTF8_MESSAGE}")
     return tuple([name if value is None else f"{name}={value}" for name, value in found.items()])
 
 
-def _from_file(
-    place: Place,
+def _read_env_file(
+    element: ComposeValue,
     is_required: bool,
     is_raw: bool,
     scope: ComposeScope,
-    known: Mapping[str, str],
-    before: Mapping[str, str],
+    variables: Mapping[str, str],
+    earlier_variables: Mapping[str, str],
 ) -> dict[str, str]:
-    """The variables of a file. They can use `known` ones, earlier ones of the same file, and those of the files
-    `before` it."""
-    name = scope.path(place.text())
+    """Return the variables of an env file.
+
+    Values can refer to `variables`, to earlier lines of the same file, and to `earlier_variables`, which come from
+    earlier files.
+    """
+    name = scope.resolve_path(element.text())
     if not is_required:
         try:
             scope.read(name)
         except FileNotFoundError:
             return {}
         except OSError:
-            pass  # the file exists; what is wrong with it is reported below
+            pass  # The file exists; the error is reported below.
     try:
-        text = content(place, name, scope.read).decode(errors="surrogateescape")
+        text = read_file_content(element, name, scope.read).decode(errors="surrogateescape")
         if is_raw:
-            return raw_variables(text, name, scope.environment)
-        return file_variables(text, name, known, lambda unset: place.warn(f"variable {unset} is not set"), before)
+            return parse_raw_env_file(text, name, scope.environment)
+        return parse_env_file(
+            text, name, variables, lambda unset: element.warn(f"variable {unset} is not set"), earlier_variables
+        )
     except ValueError as error:
-        place.refuse(str(error))
+        element.refuse(str(error))
         return {}
 
 
-def _shm(place: Place) -> tuple[Mount, ...]:
-    size = place.read(parse.size_bytes, 0)
-    return (parse.shared_memory(size),) if size else ()
+def _parse_shm_size(element: ComposeValue) -> tuple[Mount, ...]:
+    size = element.read(parse.parse_size, 0)
+    return (parse.make_shm_mount(size),) if size else ()
 
 
-def _hosts(place: Place) -> tuple[str, ...]:
-    """`NAME:IP` entries. Docker Swarm leaves out those of a list that have no address."""
-    if not isinstance(place.value, list):
-        return tuple([it.part(f"{name}:{it.text()}").read(parse.host, "") for name, it in place.entries().items()])
+def _parse_extra_hosts(element: ComposeValue) -> tuple[str, ...]:
+    """Parse `extra_hosts` into `NAME:IP` entries. As in Docker Swarm, list items without an address are skipped."""
+    if not isinstance(element.value, list):
+        return tuple(
+            [
+                it.derive(f"{name}:{it.text()}").read(parse.parse_host_entry, "")
+                for name, it in element.entries().items()
+            ]
+        )
     found = []
-    for item in place.items():
+    for item in element.items():
         if re.match(r"[^:=]+\Z", item.text()):
-            item.warn(f"{item.text()!r} has no address and is left out: write NAME:IP, as in db:10.0.0.5")
+            item.warn(f"{item.text()!r} has no address and is ignored: write NAME:IP, as in db:10.0.0.5")
         else:
-            found.append(item.read(parse.host, ""))
+            found.append(item.read(parse.parse_host_entry, ""))
     return tuple(found)
 
 
-def _security(place: Place, scope: ComposeScope) -> tuple[str, ...]:
-    """The security options; a seccomp profile is read on the machine where the command is typed."""
+def _parse_security_options(element: ComposeValue, scope: ComposeScope) -> tuple[str, ...]:
+    """Parse the security options. A seccomp profile is read on the host where the command runs."""
 
-    def profile(path: str) -> str:
+    def read_profile(path: str) -> str:
         try:
-            return scope.read(scope.path(path)).decode()
+            return scope.read(scope.resolve_path(path)).decode()
         except OSError as error:
-            raise ValueError(f"{scope.path(path)} cannot be read: {error.strerror}") from None
+            raise ValueError(f"{scope.resolve_path(path)} cannot be read: {error.strerror}") from None
 
-    return tuple([item.read(lambda text: parse.security_option(text, profile), "") for item in place.items()])
+    return tuple(
+        [item.read(lambda text: parse.parse_security_option(text, read_profile), "") for item in element.items()]
+    )
 
 
-def _device(item: Place) -> str:
+def _parse_device(item: ComposeValue) -> str:
     if isinstance(item.value, dict):
-        fields = item.fields(f"{_SERVICE}.devices[]")
+        fields = item.fields(f"{_SERVICE_SECTION}.devices[]")
         parts = (fields["source"].text(), fields["target"].text(), fields["permissions"].text())
-        item = item.part(":".join(filter(None, parts)))
-    return item.read(parse.device, "")
+        item = item.derive(":".join(filter(None, parts)))
+    return item.read(parse.parse_device, "")
 
 
-def _ulimits(place: Place) -> tuple[str, ...]:
+def _parse_ulimits(element: ComposeValue) -> tuple[str, ...]:
     found = []
-    for name, item in place.entries().items():
+    for name, item in element.entries().items():
         if isinstance(item.value, dict):
-            fields = item.fields(f"{_SERVICE}.ulimits.LIMIT")
+            fields = item.fields(f"{_SERVICE_SECTION}.ulimits.LIMIT")
             if not ("soft" in fields and "hard" in fields):
-                item.refuse("it needs both soft and hard, or one number for both")
+                item.refuse("specify both soft and hard, or one number for both")
             found.append(f"{name}={fields['soft'].number()}:{fields['hard'].number()}")
         else:
             found.append(f"{name}={item.number()}")
     return tuple(found)
 
 
-def _health(place: Place) -> HealthCheck | None:
-    if place.value is None:
+def _parse_healthcheck(element: ComposeValue) -> HealthCheck | None:
+    if element.value is None:
         return None
-    fields = place.fields(f"{_SERVICE}.healthcheck")
-    if fields["disable"].switch():
+    fields = element.fields(f"{_SERVICE_SECTION}.healthcheck")
+    if fields["disable"].read_bool():
         return HealthCheck(test=("NONE",))
     test = fields["test"]
-    words = test.texts() if isinstance(test.value, list) else ("CMD-SHELL", test.text()) if "test" in fields else ()
+    words = (
+        test.read_texts() if isinstance(test.value, list) else ("CMD-SHELL", test.text()) if "test" in fields else ()
+    )
     if words and words[0] not in ("NONE", "CMD", "CMD-SHELL"):
         test.refuse("a list must begin with CMD, CMD-SHELL or NONE")
     return HealthCheck(
         test=words,
-        interval_s=fields["interval"].read(parse.duration_s, 0.0),
-        timeout_s=fields["timeout"].read(parse.duration_s, 0.0),
+        interval_s=fields["interval"].read(parse.parse_duration_s, 0.0),
+        timeout_s=fields["timeout"].read(parse.parse_duration_s, 0.0),
         retries=fields["retries"].number(),
-        start_period_s=fields["start_period"].read(parse.duration_s, 0.0),
-        start_interval_s=fields["start_interval"].read(parse.duration_s, 0.0),
+        start_period_s=fields["start_period"].read(parse.parse_duration_s, 0.0),
+        start_interval_s=fields["start_interval"].read(parse.parse_duration_s, 0.0),
     )
 
 
-def _log_driver(place: Place) -> LogDriver | None:
-    fields = place.fields(f"{_SERVICE}.logging")
-    return None if place.value is None else LogDriver(fields["driver"].text(), fields["options"].mapping())
+def _parse_log_driver(element: ComposeValue) -> LogDriver | None:
+    fields = element.fields(f"{_SERVICE_SECTION}.logging")
+    return None if element.value is None else LogDriver(fields["driver"].text(), fields["options"].read_mapping())
 
 
-def is_left_out(place: Place, environment: Mapping[str, str]) -> bool:
-    """Whether the service has profiles and none of them is wanted."""
-    value = place.value.get(Text("profiles")) if isinstance(place.value, dict) else None
-    profiles = place.below("profiles", value).texts()
+def is_excluded_by_profiles(element: ComposeValue, environment: Mapping[str, str]) -> bool:
+    """Return True if the service has profiles and none of them is active."""
+    value = element.value.get(SourceText("profiles")) if isinstance(element.value, dict) else None
+    profiles = element.make_child("profiles", value).read_texts()
     wanted = {name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")}
     return bool(profiles) and "*" not in wanted and wanted.isdisjoint(profiles)

@@ -1,6 +1,6 @@
-"""Turns a whole Compose file into a stack: the networks, secrets, configs and services that it asks for. Pure.
+"""Converts a complete Compose file into a stack: its networks, secrets, configs and services.
 
-Files are read through a function that the caller passes, and all problems are reported together, by line and key.
+Files are read through a function that the caller provides. All problems are reported together, by line and key.
 """
 
 from __future__ import annotations
@@ -11,22 +11,28 @@ from attrs import evolve, field, frozen
 
 from swarm.commands.compose import order
 from swarm.commands.compose.attachments import DEFAULT_NETWORK
-from swarm.commands.compose.network_mode import container_name
-from swarm.commands.compose.scope import BRIDGE, HOST, ComposeScope, content, in_cluster
-from swarm.commands.compose.service import is_left_out, service_spec
-from swarm.commands.compose.source.files import ComposeFile, read_files
-from swarm.commands.compose.source.paths import Read, absolute
+from swarm.commands.compose.network_mode import get_container_name
+from swarm.commands.compose.scope import BRIDGE_NETWORK, HOST_NETWORK, ComposeScope, qualify_name, read_file_content
+from swarm.commands.compose.service import build_service_spec, is_excluded_by_profiles
+from swarm.commands.compose.source.files import ComposeFile, load_compose_files
+from swarm.commands.compose.source.paths import FileReader, make_absolute
 from swarm.commands.compose.source.text import ComposeError
-from swarm.commands.compose.values import Fields, Findings, Place
-from swarm.commands.compose.volumes import COPIES, SPEC, cluster_spec, copies, problems
+from swarm.commands.compose.values import ComposeDiagnostics, ComposeSection, ComposeValue
+from swarm.commands.compose.volumes import (
+    CLUSTER_SPEC_KEY,
+    REPLICATION_KEY,
+    find_failover_problems,
+    parse_cluster_spec,
+    parse_replication,
+)
 from swarm.model.addresses import networks_ipv6
-from swarm.model.addresses.subnets import NetworkSpec, subnet_problem
+from swarm.model.addresses.subnets import NetworkSpec, find_subnet_problem
 from swarm.model.labels import STACK_LABEL
-from swarm.model.rules.secret_rules import TEMPLATES, file_problems
-from swarm.model.rules.validate import name_problem
-from swarm.model.specs import ANYWHERE, EXTERNAL, DriverVolumeSpec, Labels, Mount, ServiceSpec
+from swarm.model.rules.secret_rules import TEMPLATE_DRIVER, find_file_problems
+from swarm.model.rules.validate import find_name_problem
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, EXTERNAL_VOLUME_OPTION, CsiVolumeSpec, Labels, Mount, ServiceSpec
 from swarm.model.states import FileKind, MountType
-from swarm.wire.messages.volumes import SetCopies
+from swarm.wire.messages.volumes import SetVolumeReplication
 
 MTU_OPTION = "com.docker.network.driver.mtu"
 
@@ -40,25 +46,25 @@ class StackFile:
     data: bytes = field(repr=False)
     labels: Labels = field(factory=dict)
     template: str = ""
-    """See `ClusterFile`."""
+    """The template driver. See `ClusterFile`."""
     driver: str = ""
-    """See `ClusterFile`."""
+    """The secret driver. See `ClusterFile`."""
 
 
 @frozen
 class ExternalObject:
-    """Something that is created outside the stack and must exist."""
+    """An object that is created outside the stack and must already exist."""
 
     kind: str
-    """`network`, `secret` or `config`."""
+    """The kind of object: `network`, `secret` or `config`."""
     name: str
     where: str
-    """The line and key that ask for it."""
+    """The line and key that refer to the object."""
 
 
 @frozen
 class Stack:
-    """What must exist in the cluster, each object with its name there."""
+    """The desired state of a stack, with every object under its name in the cluster."""
 
     name: str
     networks: tuple[NetworkSpec, ...]
@@ -67,40 +73,40 @@ class Stack:
     needs: tuple[ExternalObject, ...] = ()
     warnings: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
-    """Services of the file whose profiles are not wanted now: they are neither created nor changed nor removed."""
-    copies: tuple[SetCopies, ...] = ()
-    """Volumes that other nodes are to keep a copy of."""
-    volumes: tuple[DriverVolumeSpec, ...] = ()
-    """Volumes that drivers make."""
+    """The services whose profiles are not active. They are not created, updated or removed."""
+    copies: tuple[SetVolumeReplication, ...] = ()
+    """The replication rules for the stack's volumes."""
+    volumes: tuple[CsiVolumeSpec, ...] = ()
+    """The stack's CSI volumes."""
     built: tuple[str, ...] = ()
-    """Services whose images are built."""
+    """The names of the services that have a `build` section."""
 
 
-def read_stack(name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read: Read) -> Stack:
-    """The stack that the files describe. Raises `ComposeError` with everything that is wrong."""
-    wrong_name = name_problem(name, "stack")
+def read_stack(name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read: FileReader) -> Stack:
+    """Return the stack that the files describe. Raises `ComposeError` with all errors found."""
+    wrong_name = find_name_problem(name, "stack")
     if wrong_name:
         raise ComposeError([wrong_name])
-    tree, environment, unset = read_files(name, sources, environment, read)
-    findings = Findings()
-    top = Place(tree, "", "", findings).fields("")
-    parts = _Parts(name, sources[0].directory, environment, read)
+    tree, environment, unset = load_compose_files(name, sources, environment, read)
+    findings = ComposeDiagnostics()
+    top = ComposeValue(tree, "", "", findings).fields("")
+    parts = _TopLevelParser(name, sources[0].directory, environment, read)
     described = top["services"].entries()
-    services = {key: it for key, it in described.items() if not is_left_out(it, environment)}
+    services = {key: it for key, it in described.items() if not is_excluded_by_profiles(it, environment)}
     left_out = [key for key in described if key not in services]
     if not services:
-        but = ", but for those with profiles, of which COMPOSE_PROFILES names none" if described else ""
-        findings.problems.append(f"{sources[0].name}: there is no service in it{but}")
-    networks = parts.networks(
-        {DEFAULT_NETWORK: Place(None, f"networks.{DEFAULT_NETWORK}", "", findings), **top["networks"].entries()}
+        but = ", except those with profiles, none of which is listed in COMPOSE_PROFILES" if described else ""
+        findings.problems.append(f"{sources[0].name}: the file has no services{but}")
+    networks = parts.parse_networks(
+        {DEFAULT_NETWORK: ComposeValue(None, f"networks.{DEFAULT_NETWORK}", "", findings), **top["networks"].entries()}
     )
-    volumes = {key: parts.volume(key, place) for key, place in top["volumes"].entries().items()}
+    volumes = {key: parts.parse_volume(key, place) for key, place in top["volumes"].entries().items()}
     files = {
-        (kind, key): parts.file(kind, key, place)
+        (kind, key): parts.parse_file(kind, key, place)
         for kind in FileKind
         for key, place in top[f"{kind.value}s"].entries().items()
     }
-    local = {key: found.name for key, found in networks.items() if _is_local(found)}
+    local = {key: found.name for key, found in networks.items() if _is_host_local_network(found)}
     scope = ComposeScope(
         name,
         sources[0].directory,
@@ -112,18 +118,19 @@ def read_stack(name: str, sources: Sequence[ComposeFile], environment: Mapping[s
         files={key: found.name for key, found in files.items()},
         services=frozenset(services),
         left_out=frozenset(left_out),
-        containers={container_name(place): key for key, place in services.items() if container_name(place)},
-        completed=order.completed(services),
+        containers={get_container_name(place): key for key, place in services.items() if get_container_name(place)},
+        completed=order.find_awaited_jobs(services),
     )
-    found = order.without_stopped([service_spec(place, key, scope) for key, place in services.items()])
+    found = order.drop_stopped_dependencies([build_service_spec(place, key, scope) for key, place in services.items()])
     if not findings.problems:
-        found = order.without_circles(Place(None, "depends_on", sources[0].name, findings), name, found)
+        found = order.break_dependency_cycles(ComposeValue(None, "depends_on", sources[0].name, findings), name, found)
     specs = tuple(found)
     for spec, place in zip(specs, services.values(), strict=True):
-        parts.take("service", spec.name, place)
-    findings.problems.extend(f"{sources[0].name}: {text}" for text in problems(parts.copies, specs))
+        parts.claim_name("service", spec.name, place)
+    findings.problems.extend(f"{sources[0].name}: {text}" for text in find_failover_problems(parts.copies, specs))
     if findings.problems:
         raise ComposeError(findings.problems, unset)
+    # Only the networks and external objects that a service uses are created or required.
     used = {("network", use.name) for spec in specs for use in spec.task.networks}
     used |= {(use.kind.value, use.name) for spec in specs for use in spec.task.files}
     return Stack(
@@ -145,44 +152,42 @@ def read_stack(name: str, sources: Sequence[ComposeFile], environment: Mapping[s
             *[f"service {key} is left out: COMPOSE_PROFILES names none of its profiles" for key in left_out],
             *findings.warnings,
         ),
-        left_out=tuple([in_cluster(name, key) for key in left_out]),
+        left_out=tuple([qualify_name(name, key) for key in left_out]),
         copies=tuple(parts.copies),
         volumes=tuple(parts.volumes),
         built=tuple([spec.name for spec, it in zip(specs, services.values(), strict=True) if "build" in it.entries()]),
     )
 
 
-def _is_local(network: NetworkSpec | ExternalObject) -> bool:
-    """Whether every machine has the network, so that nothing is to be made or looked for."""
-    return network.name == HOST or (isinstance(network, ExternalObject) and network.name == BRIDGE)
+def _is_host_local_network(network: NetworkSpec | ExternalObject) -> bool:
+    """Return True if the network exists on every host, so it does not need to be created or looked up."""
+    return network.name == HOST_NETWORK or (isinstance(network, ExternalObject) and network.name == BRIDGE_NETWORK)
 
 
 @frozen
-class _Parts:
-    """Reads the sections beside `services`."""
+class _TopLevelParser:
+    """Parses the top-level sections other than `services`."""
 
     stack: str
     directory: str
     environment: Mapping[str, str]
-    read: Read
+    read: FileReader
     _taken: dict[tuple[str, str], str] = field(factory=dict)
-    """Kind and lower-case name in the cluster to the key that has it."""
-    copies: list[SetCopies] = field(factory=list)
-    volumes: list[DriverVolumeSpec] = field(factory=list)
+    """A mapping from kind and lowercase cluster name to the key that claimed the name."""
+    copies: list[SetVolumeReplication] = field(factory=list)
+    volumes: list[CsiVolumeSpec] = field(factory=list)
 
-    def take(self, kind: str, name: str, place: Place) -> None:
-        """Claim a name for one key: each deploy would write two objects with the same name over each other."""
-        other = self._taken.setdefault((kind, name.casefold()), place.path)
-        if other != place.path:
-            place.refuse(
-                f"its name in the cluster, {name}, is that of {other} too; small and capital letters are the same"
-            )
+    def claim_name(self, kind: str, name: str, element: ComposeValue) -> None:
+        """Claim a name for one key. Otherwise two objects with the same name would overwrite each other on every deploy."""
+        other = self._taken.setdefault((kind, name.casefold()), element.path)
+        if other != element.path:
+            element.refuse(f"the cluster-wide name {name} is also used by {other}; names are case-insensitive")
 
-    def networks(self, places: Mapping[str, Place]) -> dict[str, NetworkSpec | ExternalObject]:
+    def parse_networks(self, elements: Mapping[str, ComposeValue]) -> dict[str, NetworkSpec | ExternalObject]:
         found: dict[str, NetworkSpec | ExternalObject] = {}
-        for key, place in places.items():
+        for key, place in elements.items():
             fields = place.fields("networks.NAME")
-            external = self._external("network", key, fields)
+            external = self._parse_external("network", key, fields)
             if external is not None:
                 found[key] = external
                 continue
@@ -190,135 +195,140 @@ class _Parts:
             if driver == "bridge":
                 fields["driver"].warn("ignored: networks span all nodes")
             elif driver != "overlay":
-                fields["driver"].refuse(f"there is no driver {driver}: leave it out")
+                fields["driver"].refuse(f"there is no driver {driver}: remove this key")
             ipam = fields["ipam"].fields("networks.NAME.ipam")["config"].items()
             subnets = []
             for item in ipam:
                 subnet = item.fields("networks.NAME.ipam.config[]")["subnet"]
                 text = subnet.text()
                 subnets.append(text)
-                problem = networks_ipv6.subnet_problem(text) if networks_ipv6.is_ipv6(text) else subnet_problem(text)
-                self._check(subnet, problem if text else None)
-            has_ipv6 = fields["enable_ipv6"].switch()
-            subnet_text, subnet_ipv6 = _by_family(subnets, fields["ipam"])
+                problem = (
+                    networks_ipv6.find_subnet_problem(text)
+                    if networks_ipv6.is_ipv6(text)
+                    else find_subnet_problem(text)
+                )
+                self._record_problems(subnet, problem if text else None)
+            has_ipv6 = fields["enable_ipv6"].read_bool()
+            subnet_text, subnet_ipv6 = _split_subnets_by_ip_family(subnets, fields["ipam"])
             if subnet_ipv6 and not has_ipv6:
                 fields["ipam"].refuse(f"subnet {subnet_ipv6} needs `enable_ipv6: true`")
-            name, labels = fields["name"].text() or in_cluster(self.stack, key), self._labels(fields)
+            name, labels = fields["name"].text() or qualify_name(self.stack, key), self._parse_labels(fields)
             found[key] = NetworkSpec(
                 name,
                 subnet_text,
                 labels,
-                fields["internal"].switch(),
-                *_options(fields["driver_opts"]),
-                fields["attachable"].switch(),
+                fields["internal"].read_bool(),
+                *_parse_network_options(fields["driver_opts"]),
+                fields["attachable"].read_bool(),
                 has_ipv6,
                 subnet_ipv6,
             )
-            self.take("network", name, place)
-            self._check(place, name_problem(name, "network"))
+            self.claim_name("network", name, place)
+            self._record_problems(place, find_name_problem(name, "network"))
         return found
 
-    def volume(self, key: str, place: Place) -> Mount:
-        """A mount of the volume, without a target."""
-        fields = place.fields("volumes.NAME")
-        external = self._external("volume", key, fields)
+    def parse_volume(self, key: str, element: ComposeValue) -> Mount:
+        """Parse a volume declaration into a mount without a target."""
+        fields = element.fields("volumes.NAME")
+        external = self._parse_external("volume", key, fields)
         if external is not None:
-            return Mount("", external.name, MountType.VOLUME, options=(EXTERNAL,))
-        driver, options = fields["driver"].text(), fields["driver_opts"].mapping()
+            return Mount("", external.name, MountType.VOLUME, options=(EXTERNAL_VOLUME_OPTION,))
+        driver, options = fields["driver"].text(), fields["driver_opts"].read_mapping()
         device = options.get("device", "")
         if "bind" in options.get("o", "").split(",") and device and not device.startswith("/"):
-            options["device"] = absolute(device, self.directory, self.environment)
-            fields["driver_opts"].warn(f"{device} is {options['device']} of each node that runs a task")
+            options["device"] = make_absolute(device, self.directory, self.environment)
+            fields["driver_opts"].warn(f"{device} resolves to {options['device']} on each node that runs a task")
         mount = Mount(
             "",
-            self._name(key, fields),
+            self._resolve_name(key, fields),
             MountType.VOLUME,
             driver=driver,
             driver_options=options,
-            labels=self._labels(fields),
-            options=(ANYWHERE,) if fields["x-home"].word("any", default="") else (),
+            labels=self._parse_labels(fields),
+            options=(ANYWHERE_VOLUME_OPTION,) if fields["x-home"].read_keyword("any", default="") else (),
         )
-        if SPEC in fields:
-            self.volumes.append(cluster_spec(fields[SPEC], mount))
+        if CLUSTER_SPEC_KEY in fields:
+            self.volumes.append(parse_cluster_spec(fields[CLUSTER_SPEC_KEY], mount))
             return Mount("", mount.source, MountType.CLUSTER)
-        self.copies.extend(copies(fields[COPIES], mount))
+        self.copies.extend(parse_replication(fields[REPLICATION_KEY], mount))
         return mount
 
-    def file(self, kind: FileKind, key: str, place: Place) -> StackFile | ExternalObject:
-        already_wrong = len(place.findings.problems)
-        fields = place.fields(f"{kind.value}s.NAME")
-        external = self._external(kind.value, key, fields)
+    def parse_file(self, kind: FileKind, key: str, element: ComposeValue) -> StackFile | ExternalObject:
+        already_wrong = len(element.findings.problems)
+        fields = element.fields(f"{kind.value}s.NAME")
+        external = self._parse_external(kind.value, key, fields)
         if external is not None:
             return external
         ways = ["file", "environment", "content" if kind is FileKind.CONFIG else "driver"]
         given = [way for way in ways if way in fields]
-        name = self._name(key, fields)
-        self.take(kind.value, name, place)
+        name = self._resolve_name(key, fields)
+        self.claim_name(kind.value, name, element)
         if len(given) != 1:
-            place.refuse(f"it needs one of {', '.join(ways)}; or external: true, if it exists already")
+            element.refuse(f"exactly one of {', '.join(ways)} is required; or set external: true if it already exists")
             return StackFile(kind, name, b"")
         source, data, driver = fields[given[0]], b"", ""
         if given == ["driver"]:
             driver = source.text()
         elif given == ["file"]:
-            data = content(source, absolute(source.text(), self.directory, self.environment), self.read)
+            data = read_file_content(source, make_absolute(source.text(), self.directory, self.environment), self.read)
         elif given == ["environment"]:
             if source.text() not in self.environment:
                 source.refuse(f"variable {source.text()} is not set")
             data = self.environment.get(source.text(), "").encode(errors="surrogateescape")
         else:
             data = source.text().encode()
-        if len(place.findings.problems) == already_wrong:
-            self._check(place, *file_problems(kind, name, data, driver))
-        template = fields["template_driver"].word(TEMPLATES, default="")
-        return StackFile(kind, name, data, self._labels(fields), template, driver)
+        # Do not validate placeholder data that an earlier error left behind.
+        if len(element.findings.problems) == already_wrong:
+            self._record_problems(element, *find_file_problems(kind, name, data, driver))
+        template = fields["template_driver"].read_keyword(TEMPLATE_DRIVER, default="")
+        return StackFile(kind, name, data, self._parse_labels(fields), template, driver)
 
-    def _external(self, kind: str, key: str, fields: Fields) -> ExternalObject | None:
-        """The external object that these fields refer to; None if the stack creates it.
+    def _parse_external(self, kind: str, key: str, fields: ComposeSection) -> ExternalObject | None:
+        """Return the external object that these fields refer to, or None if the stack creates the object.
 
-        `external: {name: NAME}` is the old syntax.
+        `external: {name: NAME}` is the legacy syntax.
         """
         external = fields["external"]
         if isinstance(external.value, dict):
             name = external.entries().get("name", evolve(external, value=None)).text(key)
-        elif external.switch():
+        elif external.read_bool():
             name = fields["name"].text() or key
         else:
             return None
-        for other in fields.besides("external", "name"):
-            other.warn("ignored: it is external, so the stack does not change it")
+        for other in fields.list_other_values("external", "name"):
+            other.warn("ignored: the object is external, so the stack does not manage it")
         return ExternalObject(kind, name, f"{external.line}: {fields.place.path}")
 
-    def _name(self, key: str, fields: Fields) -> str:
+    def _resolve_name(self, key: str, fields: ComposeSection) -> str:
         return fields["name"].text() or f"{self.stack}_{key}"
 
-    def _labels(self, fields: Fields) -> Labels:
-        return {**fields["labels"].mapping(), STACK_LABEL: self.stack}
+    def _parse_labels(self, fields: ComposeSection) -> Labels:
+        return {**fields["labels"].read_mapping(), STACK_LABEL: self.stack}
 
-    def _check(self, place: Place, *problems: str | None) -> None:
+    def _record_problems(self, element: ComposeValue, *problems: str | None) -> None:
         for problem in filter(None, problems):
-            place.refuse(problem)
+            element.refuse(problem)
 
 
-def _by_family(subnets: Sequence[str], ipam: Place) -> tuple[str, str]:
-    """The IPv4 and the IPv6 subnet; two of one family are a problem."""
+def _split_subnets_by_ip_family(subnets: Sequence[str], ipam: ComposeValue) -> tuple[str, str]:
+    """Return the IPv4 subnet and the IPv6 subnet. Two subnets of the same family are an error."""
     try:
-        return networks_ipv6.by_family(filter(None, subnets))
+        return networks_ipv6.split_by_family(filter(None, subnets))
     except ValueError as error:
         ipam.refuse(str(error))
         return "", ""
 
 
-def _options(options: Place) -> tuple[int, bool]:
-    """The MTU, and whether the network must be encrypted; others are problems."""
+def _parse_network_options(options: ComposeValue) -> tuple[int, bool]:
+    """Return the MTU and whether the network must be encrypted. Unknown options are errors."""
     mtu, is_encrypted = 0, False
-    for name, place in options.pairs().items():
+    for name, place in options.read_pairs().items():
         if name == MTU_OPTION:
             mtu = place.number()
         elif name == "encrypted":
             is_encrypted = place.text("true").lower() != "false"
         elif name == "com.docker.network.bridge.name":
-            place.warn("ignored: the cluster calls its bridges swarm-1, swarm-2 and so on")
+            place.warn("ignored: the cluster names its bridges swarm-1, swarm-2 and so on")
         else:
-            place.refuse(f"there is no such option; networks have {MTU_OPTION} and encrypted")
+            place.refuse(f"there is no such option; networks support {MTU_OPTION} and encrypted")
     return mtu, is_encrypted

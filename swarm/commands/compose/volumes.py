@@ -1,77 +1,79 @@
-"""Reads the additions to a Compose file's volumes. Pure.
+"""Parses the extension keys of a Compose file's volumes.
 
-`x-copies` asks for copies on other nodes. `x-cluster-spec` is what Docker's client knows of volumes that drivers make.
+`x-copies` requests replicas on other nodes. `x-cluster-spec` is the Docker CLI's syntax for CSI volumes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from swarm.commands.common.parse import size_bytes
-from swarm.commands.compose.values import Place
-from swarm.model.specs import ANYWHERE, DriverVolumeSpec, Mount, ReplicatedJob, ServiceSpec, Topology
-from swarm.model.states import Availability, Sharing, VolumeScope
-from swarm.model.text.durations import duration_s
-from swarm.model.volumes.mounts import is_on_one_node, owned_volumes
-from swarm.model.volumes.replicas import OnLoss
-from swarm.wire.messages.volumes import SetCopies
+from swarm.commands.common.parse import parse_size
+from swarm.commands.compose.values import ComposeValue
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, CsiVolumeSpec, Mount, ReplicatedJob, ServiceSpec, Topology
+from swarm.model.states import Availability, VolumeScope, VolumeSharing
+from swarm.model.text.durations import parse_duration_s
+from swarm.model.volumes.mounts import find_owned_volumes, is_local_volume
+from swarm.model.volumes.replicas import FailoverPolicy
+from swarm.wire.messages.volumes import SetVolumeReplication
 
-COPIES = "x-copies"
-SPEC = "x-cluster-spec"
-SECTION = f"volumes.NAME.{SPEC}"
+REPLICATION_KEY = "x-copies"
+CLUSTER_SPEC_KEY = "x-cluster-spec"
+CLUSTER_SPEC_SECTION = f"volumes.NAME.{CLUSTER_SPEC_KEY}"
 
 
-def problems(wanted: Iterable[SetCopies], specs: Iterable[ServiceSpec]) -> Iterator[str]:
-    """What keeps services from starting from a copy automatically."""
-    names = {one.name for one in wanted if one.on_loss is OnLoss.COPY}
+def find_failover_problems(requests: Iterable[SetVolumeReplication], specs: Iterable[ServiceSpec]) -> Iterator[str]:
+    """Yield an error for each service that prevents automatic failover to a volume replica."""
+    names = {one.name for one in requests if one.on_loss is FailoverPolicy.COPY}
     for spec in specs:
         if not (spec.at_most_one or isinstance(spec.mode, ReplicatedJob)) and (
-            found := sorted(names & owned_volumes(spec))
+            found := sorted(names & find_owned_volumes(spec))
         ):
             yield f"service {spec.name} needs x-at-most-one: true, since volume {found[0]} has on_loss: copy"
 
 
-def copies(place: Place, volume: Mount) -> Iterator[SetCopies]:
-    """How the volume is to be copied, if the file says it."""
-    if place.value is None:
+def parse_replication(element: ComposeValue, volume: Mount) -> Iterator[SetVolumeReplication]:
+    """Yield the volume's replication rule, if the file defines one."""
+    if element.value is None:
         return
-    if not is_on_one_node(volume) or ANYWHERE in volume.options:
-        place.refuse("only a volume whose data are on one node, and which its tasks follow, has copies")
-    fields = place.fields(f"volumes.NAME.{COPIES}")
-    on_loss = fields["on_loss"].choice(OnLoss, OnLoss.WAIT) if "on_loss" in fields else None
-    every_s, max_age_s = fields["every"].read(duration_s, None), fields["max_age"].read(duration_s, None)
-    yield SetCopies(volume.source, fields["count"].number(1), every_s, on_loss, may_create=True, max_age_s=max_age_s)
+    if not is_local_volume(volume) or ANYWHERE_VOLUME_OPTION in volume.options:
+        element.refuse("a volume can have copies only if its data is on one node and its tasks run on that node")
+    fields = element.fields(f"volumes.NAME.{REPLICATION_KEY}")
+    on_loss = fields["on_loss"].read_enum(FailoverPolicy, FailoverPolicy.WAIT) if "on_loss" in fields else None
+    every_s, max_age_s = fields["every"].read(parse_duration_s, None), fields["max_age"].read(parse_duration_s, None)
+    yield SetVolumeReplication(
+        volume.source, fields["count"].number(1), every_s, on_loss, may_create=True, max_age_s=max_age_s
+    )
 
 
-def cluster_spec(place: Place, volume: Mount) -> DriverVolumeSpec:
-    """The volume that its driver is to make."""
+def parse_cluster_spec(element: ComposeValue, volume: Mount) -> CsiVolumeSpec:
+    """Parse `x-cluster-spec` into the spec of a CSI volume."""
     if volume.driver in ("", "local"):
-        place.refuse("the volume needs the name of its driver beside this: driver: NAME")
-    fields = place.fields(SECTION)
-    mode = fields["access_mode"].fields(f"{SECTION}.access_mode")
-    mount = mode["mount_volume"].fields(f"{SECTION}.access_mode.mount_volume")
-    size = fields["capacity_range"].fields(f"{SECTION}.capacity_range")
-    places = fields["accessibility_requirements"].fields(f"{SECTION}.accessibility_requirements")
-    secrets = [one.fields(f"{SECTION}.secrets[]") for one in fields["secrets"].items()]
-    availability = fields["availability"].word(*[one.name.lower() for one in Availability], default="active")
-    return DriverVolumeSpec(
+        element.refuse("the volume also needs the name of its driver: add driver: NAME")
+    fields = element.fields(CLUSTER_SPEC_SECTION)
+    mode = fields["access_mode"].fields(f"{CLUSTER_SPEC_SECTION}.access_mode")
+    mount = mode["mount_volume"].fields(f"{CLUSTER_SPEC_SECTION}.access_mode.mount_volume")
+    size = fields["capacity_range"].fields(f"{CLUSTER_SPEC_SECTION}.capacity_range")
+    places = fields["accessibility_requirements"].fields(f"{CLUSTER_SPEC_SECTION}.accessibility_requirements")
+    secrets = [one.fields(f"{CLUSTER_SPEC_SECTION}.secrets[]") for one in fields["secrets"].items()]
+    availability = fields["availability"].read_keyword(*[one.name.lower() for one in Availability], default="active")
+    return CsiVolumeSpec(
         volume.source,
         volume.driver,
-        size["required_bytes"].read(size_bytes, 0),
-        size["limit_bytes"].read(size_bytes, 0),
-        mode["scope"].choice(VolumeScope, VolumeScope.SINGLE),
-        mode["sharing"].choice(Sharing, Sharing.ONEWRITER),
+        size["required_bytes"].read(parse_size, 0),
+        size["limit_bytes"].read(parse_size, 0),
+        mode["scope"].read_enum(VolumeScope, VolumeScope.SINGLE),
+        mode["sharing"].read_enum(VolumeSharing, VolumeSharing.ONEWRITER),
         volume.driver_options,
         {one["key"].text(): one["secret"].text() for one in secrets},
-        _topologies(places["requisite"]),
+        _parse_topologies(places["requisite"]),
         labels=volume.labels,
         availability=Availability[availability.upper()],
         file_system=mount["fs_type"].text(),
-        mount_options=mount["mount_flags"].texts(),
+        mount_options=mount["mount_flags"].read_texts(),
         group=fields["group"].text(),
     )
 
 
-def _topologies(place: Place) -> tuple[Topology, ...]:
-    section = f"{SECTION}.accessibility_requirements.requisite[]"
-    return tuple([Topology(one.fields(section)["segments"].mapping()) for one in place.items()])
+def _parse_topologies(element: ComposeValue) -> tuple[Topology, ...]:
+    section = f"{CLUSTER_SPEC_SECTION}.accessibility_requirements.requisite[]"
+    return tuple([Topology(one.fields(section)["segments"].read_mapping()) for one in element.items()])

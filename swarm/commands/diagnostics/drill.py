@@ -1,4 +1,4 @@
-"""Implements `swarm drill`: has a machine stand still as if it were lost, and shows what that has cost."""
+"""Implements `swarm drill`: freezes a node as if it were lost, and reports the impact."""
 
 from __future__ import annotations
 
@@ -10,91 +10,101 @@ from attrs import evolve
 
 from swarm.commands.common import output
 from swarm.commands.common.context import (
-    ASK_TIMEOUT_S,
+    DAEMON_REQUEST_TIMEOUT_S,
     Context,
     ExitCode,
+    exit_with_error,
+    exit_with_usage_error,
     fail,
     is_unreachable,
-    stop,
-    typed_duration_s,
-    usage,
+    parse_duration_flag,
 )
 from swarm.commands.diagnostics import what_if
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
-from swarm.model.states import NodeState, Protocol, PublishMode, Role
-from swarm.model.store.node_names import names_of
+from swarm.model.states import NodeState, PortProtocol, PublishMode, Role
+from swarm.model.store.node_names import build_node_names
 from swarm.plan.drills import DrillReport
-from swarm.ports.clock import monotonic_seconds, pause
-from swarm.ports.network.port_monitor import Asked, asking
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
+from swarm.ports.network.port_monitor import MonitoredPort, monitor_ports
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.addresses import split_address
 from swarm.wire.messages.control import ListNodes, ListServices, NodeView
 from swarm.wire.messages.drills import GetDrill, StartDrill
-from swarm.wire.messages.what_if import Foresee
+from swarm.wire.messages.what_if import RunWhatIf
 
-STILL_S_MIN = 30.0
-"""A shorter standstill can end before its tasks run elsewhere."""
-STARTS_S = 15.0
-"""Time for the last successor to start."""
-PORTS_MAX = 5
-"""Published ports that are asked all the while."""
-POLL_S = 1.0
-BACK_S = 150.0
-"""How long after the standstill the report is waited for."""
+DEFAULT_FREEZE_S_MIN = 30.0
+"""The minimum default duration of a drill. A shorter freeze may end before the tasks are running elsewhere."""
+TASK_START_MARGIN_S = 15.0
+"""Seconds allowed for the last replacement task to start."""
+PROBED_PORTS_MAX = 5
+"""The maximum number of published ports that are probed during a drill."""
+POLL_INTERVAL_S = 1.0
+REPORT_TIMEOUT_S = 150.0
+"""Seconds to wait for the report after the freeze has ended."""
 
 
-def run(
-    context: Context, kind: str, who: str, lasts: str | None, is_sure: bool, accepts_data_loss: bool = False
+def run_drill(
+    context: Context,
+    kind: str,
+    name_or_id: str,
+    duration: str | None,
+    is_confirmed: bool,
+    accepts_data_loss: bool = False,
 ) -> None:
-    """Say what would happen, ask, do it, and print what was measured."""
+    """Show the predicted impact, ask for confirmation, run the drill, and print the measurements."""
     views = context.ask(ListNodes())
-    names = names_of([view.node for view in views])
-    target = _target(views, names, kind, who)
+    names = build_node_names([view.node for view in views])
+    target = _choose_target(views, names, kind, name_or_id)
     name = names[target.id]
-    request = Foresee(lost=(target.id,))
-    foreseen = context.ask(request, timeout_s=what_if.FORESEEN_S)
+    request = RunWhatIf(lost=(target.id,))
+    foreseen = context.ask(request, timeout_s=what_if.PREDICTION_TIMEOUT_S)
     last = max((task.after_s for task in foreseen.tasks if task.to), default=0.0)
-    seconds = max(STILL_S_MIN, math.ceil(last + STARTS_S)) if lasts is None else typed_duration_s("--for", lasts)
+    seconds = (
+        max(DEFAULT_FREEZE_S_MIN, math.ceil(last + TASK_START_MARGIN_S))
+        if duration is None
+        else parse_duration_flag("--for", duration)
+    )
     start = StartDrill(target.id, seconds, accepts_data_loss=accepts_data_loss)
-    context.ask(evolve(start, is_tried=True), timeout_s=what_if.FORESEEN_S)
-    if context.json and not is_sure:
-        usage("with --format json there is no question: add --yes")
-    if not is_sure:
-        output.note(f"{name} will stand still for {seconds:.0f} s with all its tasks, as if its machine were lost:")
-        what_if.tell(foreseen, request)
-        if not typer.confirm("Do it?", err=True):
-            stop("nothing was done", ExitCode.FAILED)
+    # Validate with a dry run first, so the user is not asked to confirm a drill that would be rejected.
+    context.ask(evolve(start, is_tried=True), timeout_s=what_if.PREDICTION_TIMEOUT_S)
+    if context.json and not is_confirmed:
+        exit_with_usage_error("--format json cannot prompt for confirmation: add --yes")
+    if not is_confirmed:
+        output.note(f"{name} and all its tasks will be frozen for {seconds:.0f} s, as if the machine were lost:")
+        what_if.print_prediction(foreseen, request)
+        if not typer.confirm("Continue?", err=True):
+            exit_with_error("the drill was canceled", ExitCode.FAILED)
     else:
         output.warn(foreseen.describe_data_loss())
-    ports = [port for port in _ports(context, views, target) if _is_there(port)]
-    with asking(ports):
-        report = _followed(context, context.ask(start, timeout_s=what_if.FORESEEN_S), seconds, name)
-    found = {"report": report, "ports": [_facts(port) for port in ports]}
-    context.show(found, [name], lambda: output.print_lines(_lines(report, ports)))
+    ports = [port for port in _list_port_probes(context, views, target) if _check_port_responds(port)]
+    with monitor_ports(ports):
+        report = _wait_for_report(context, context.ask(start, timeout_s=what_if.PREDICTION_TIMEOUT_S), seconds, name)
+    found = {"report": report, "ports": [_build_port_document(port) for port in ports]}
+    context.show(found, [name], lambda: output.print_lines(_format_report(report, ports)))
 
 
-def _target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind: str, who: str) -> Node:
-    """The machine that stands still: the one that was named, else that of which most can be learnt."""
+def _choose_target(views: Sequence[NodeView], names: Mapping[NodeId, str], kind: str, name_or_id: str) -> Node:
+    """Return the node to freeze: the one that was named, or else the node of that kind with the most tasks."""
     fitting = {
         "leader": [view for view in views if view.leader],
         "manager": [view for view in views if view.node.manager is not None and not view.leader],
         "worker": [view for view in views if view.node.role is Role.WORKER],
     }.get(kind)
     if fitting is None:
-        usage(f"{kind!r} is none of leader, manager, worker")
-    if who:
-        fitting = [view for view in fitting if who == names[view.node.id] or view.node.id.startswith(who)]
+        exit_with_usage_error(f"{kind!r} is not one of leader, manager, worker")
+    if name_or_id:
+        fitting = [view for view in fitting if name_or_id == names[view.node.id] or view.node.id.startswith(name_or_id)]
     if not fitting:
-        what = f"{who} is no {kind}" if who else f"the cluster has no {kind}"
-        more = " beside the leader" if kind == "manager" else ""
+        what = f"{name_or_id} is not a {kind}" if name_or_id else f"the cluster has no {kind}"
+        more = " other than the leader" if kind == "manager" else ""
         fail(SwarmError(ErrorCode.PRECONDITION, what + more, {"hint": "swarm node ls shows the nodes"}))
     return max(fitting, key=lambda view: (view.tasks, view.node.id)).node
 
 
 # --- published ports ---------------------------------------------------------------------------------------------------
-def _ports(context: Context, views: Sequence[NodeView], target: Node) -> Iterator[Asked]:
-    """Ports that are open on every node, as clients of another one reach them."""
+def _list_port_probes(context: Context, views: Sequence[NodeView], target: Node) -> Iterator[MonitoredPort]:
+    """Yield a probe for each TCP port in the routing mesh, addressed to a node other than the target."""
     others = [view.node for view in views if view.node.id != target.id and view.node.status.state is NodeState.READY]
     hosts = [split_address(node.manager.address)[0] for node in others if node.manager is not None]
     hosts += [node.status.address for node in others if node.status.address]
@@ -102,28 +112,28 @@ def _ports(context: Context, views: Sequence[NodeView], target: Node) -> Iterato
         (view.service.spec.name, port.published)
         for view in context.ask(ListServices())
         for port in view.service.spec.ports
-        if port.mode is PublishMode.INGRESS and port.protocol is Protocol.TCP and port.published
+        if port.mode is PublishMode.INGRESS and port.protocol is PortProtocol.TCP and port.published
     ]
     if hosts:
-        yield from (Asked(f"{name}:{port}", hosts[0], port) for name, port in open_ports[:PORTS_MAX])
+        yield from (MonitoredPort(f"{name}:{port}", hosts[0], port) for name, port in open_ports[:PROBED_PORTS_MAX])
 
 
-def _is_there(port: Asked) -> bool:
-    """Whether it answers before the drill: HTTP, or else connections alone."""
-    if not port.succeeds():
+def _check_port_responds(port: MonitoredPort) -> bool:
+    """Return True if the port responds before the drill. If it does not speak HTTP, fall back to plain TCP connects."""
+    if not port.try_request():
         port.speaks = False
-    return port.speaks or port.succeeds()
+    return port.speaks or port.try_request()
 
 
 # --- the report --------------------------------------------------------------------------------------------------------
-def _followed(context: Context, id: str, seconds: float, name: str) -> DrillReport:
-    """The report, when the machine is back. This machine's own daemon may stand still meanwhile."""
-    give_up_at = monotonic_seconds() + seconds + BACK_S
-    output.note(f"{name} stands still; it goes on by itself in {seconds:.0f} s, also if this command ends")
+def _wait_for_report(context: Context, id: str, seconds: float, name: str) -> DrillReport:
+    """Wait until the node is back, and return the report. The local daemon may itself be frozen in the meantime."""
+    give_up_at = monotonic_seconds() + seconds + REPORT_TIMEOUT_S
+    output.note(f"{name} is frozen; it resumes automatically in {seconds:.0f} s, even if this command exits")
     while True:
-        pause(POLL_S)
+        sleep_blocking(POLL_INTERVAL_S)
         try:
-            report = context.ask_quietly(GetDrill(id), ASK_TIMEOUT_S)
+            report = context.ask_or_raise(GetDrill(id), DAEMON_REQUEST_TIMEOUT_S)
         except SwarmError as error:
             if monotonic_seconds() >= give_up_at or not (is_unreachable(error) or error.code is ErrorCode.PRECONDITION):
                 fail(error)
@@ -132,22 +142,26 @@ def _followed(context: Context, id: str, seconds: float, name: str) -> DrillRepo
             return report
 
 
-def _lines(report: DrillReport, ports: Sequence[Asked]) -> Iterator[str]:
-    yield f"{report.node} stood still for {report.stood_still_s:.0f} s."
+def _format_report(report: DrillReport, ports: Sequence[MonitoredPort]) -> Iterator[str]:
+    yield f"{report.node} was frozen for {report.stood_still_s:.0f} s."
     yield f"Without a leader: {report.leaderless_s:.1f} s."
     noticed = "not noticed" if report.noticed_s is None else f"noticed after {report.noticed_s:.1f} s"
-    back = "not back yet: swarm doctor" if report.back_s is None else f"ready again {report.back_s:.1f} s after the end"
+    back = (
+        "not back yet: run swarm doctor"
+        if report.back_s is None
+        else f"ready again {report.back_s:.1f} s after the freeze"
+    )
     yield f"The machine: {noticed}; {back}."
     for service in report.services:
         gap = f"no task for {service.gap_s:.1f} s" if service.gap_s else "never without a task"
-        whole = "not whole before the end" if service.whole_s is None else f"whole after {service.whole_s:.1f} s"
-        yield f"{service.name}: {gap}; {whole} ({output.tasks(service.moved)} there)."
+        whole = "not recovered in time" if service.whole_s is None else f"recovered after {service.whole_s:.1f} s"
+        yield f"{service.name}: {gap}; {whole} ({output.format_task_count(service.moved)} on the frozen node)."
     for port in ports:
-        longest = f", the longest gap {port.longest_s:.1f} s" if port.failed else ""
+        longest = f", the longest gap was {port.longest_s:.1f} s" if port.failed else ""
         yield f"{port.name}: {port.failed} of {port.requests} requests failed{longest}."
 
 
-def _facts(port: Asked) -> dict[str, object]:
+def _build_port_document(port: MonitoredPort) -> dict[str, object]:
     return {
         "name": port.name, "host": port.host, "requests": port.requests, "failed": port.failed, "longest_s": port.longest_s
     }  # fmt: skip

@@ -1,4 +1,4 @@
-"""`swarm events`: what changes in the cluster, by whom and why."""
+"""Implements `swarm events`, which shows what changes in the cluster, who changed it and why."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from enum import StrEnum
 from attrs import evolve, frozen
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode, checking_usage, fail, usage
-from swarm.commands.common.listing import filtered
-from swarm.commands.common.parse import duration_s
+from swarm.commands.common.context import Context, ExitCode, exit_with_usage_error, fail, report_usage_errors
+from swarm.commands.common.listing import apply_filters
+from swarm.commands.common.parse import parse_duration_s
 from swarm.model.ids import Instant
-from swarm.plan.cluster_events import Action, ClusterEvent, Subject
+from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.volumes.events import VolumeAction
-from swarm.ports.clock import monotonic_seconds, pause
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import SwarmError
-from swarm.wire.log_lines import AGAIN
-from swarm.wire.messages.events import EventsSeen, FollowEvents
+from swarm.wire.log_lines import RETRYABLE_ERROR_CODES
+from swarm.wire.messages.events import EventBatch, FollowEvents
 
-_TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}")
+_TIME_OF_DAY_PATTERN = re.compile(r"([01]?[0-9]|2[0-3])(:[0-5][0-9]){1,2}")
 _DAY_S = 86_400
-ATTEMPTS_MAX = 30
-"""Attempts to continue after the leader or this node's daemon was lost, `ATTEMPT_PAUSE_S` apart."""
-ATTEMPT_PAUSE_S = 0.5
-KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
+RESUME_ATTEMPTS_MAX = 30
+"""The maximum number of attempts to resume after losing the leader or the local daemon, `RETRY_DELAY_S` apart."""
+RETRY_DELAY_S = 0.5
+FILTER_KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
     "type": lambda event: (event.subject,),
     "action": lambda event: (event.action,),
     "name": lambda event: (event.name,),
@@ -38,9 +38,9 @@ KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
     "node": lambda event: (event.name if event.subject == "node" else event.attributes.get("node", ""),),
     "by": lambda event: (event.by,),
 }
-"""What `--filter` can name."""
-VALUES: Mapping[str, Sequence[StrEnum]] = {"type": [*Subject], "action": [*Action, *VolumeAction]}
-"""Keys that have only these values."""
+"""The keys that `--filter` accepts, each with a function that returns an event's values."""
+FILTER_CHOICES: Mapping[str, Sequence[StrEnum]] = {"type": [*EventSubject], "action": [*EventAction, *VolumeAction]}
+"""The allowed values of the filter keys that have a fixed set."""
 
 
 @frozen
@@ -51,22 +51,25 @@ class EventsQuery:
     program: str | None = None
 
 
-def events(context: Context, wanted: EventsQuery, now: float) -> None:
+def show_events(context: Context, query: EventsQuery, now: float) -> None:
     """Show events until Ctrl-C, or until the time `--until`."""
-    request = _request(wanted, now)
-    program = _words(wanted.program)
-    with checking_usage():
-        filtered((), context.filters, KEYS)
-        _check_values(context.filters)
+    request = _build_request(query, now)
+    program = _parse_exec_command(query.program)
+    with report_usage_errors():
+        # Filtering an empty list validates the filter keys before the stream starts.
+        apply_filters((), context.filters, FILTER_KEYS)
+        _check_filter_values(context.filters)
     try:
-        for event in _followed(context, request):
-            if not filtered((event,), context.filters, KEYS):
+        for event in _follow_events(context, request):
+            if not apply_filters((event,), context.filters, FILTER_KEYS):
                 continue
             if program:
-                _run(program, event)
+                _run_event_hook(program, event)
             else:
-                output.write(output.json_line(document(event)) if context.json else f"{line(event)}\n")
-            if not output.deliver():
+                output.write(
+                    output.format_json_line(build_event_document(event)) if context.json else f"{format_event(event)}\n"
+                )
+            if not output.flush_stdout():
                 return
     except SwarmError as error:
         fail(error)
@@ -74,92 +77,97 @@ def events(context: Context, wanted: EventsQuery, now: float) -> None:
         raise SystemExit(int(ExitCode.INTERRUPTED)) from None
 
 
-def _check_values(filters: Iterable[str]) -> None:
-    """Refuse a filter that no event can ever pass."""
+def _check_filter_values(filters: Iterable[str]) -> None:
+    """Reject a filter that no event can match."""
     for text in filters:
         key, _, value = text.partition("=")
-        if key in VALUES and value.casefold() not in VALUES[key]:
-            raise ValueError(f"--filter {text!r}: there is no such {key}; choose {', '.join(VALUES[key])}")
+        if key in FILTER_CHOICES and value.casefold() not in FILTER_CHOICES[key]:
+            raise ValueError(f"--filter {text!r}: unknown {key}; choose from {', '.join(FILTER_CHOICES[key])}")
 
 
-def _request(wanted: EventsQuery, now: float) -> FollowEvents:
-    if wanted.after is not None and wanted.since is not None:
-        usage("--after and --since both say where to begin: leave one of them out")
-    with checking_usage():
-        since, until = span_of("--since", wanted.since, wanted.until, now)
-        if wanted.after is None:
+def _build_request(query: EventsQuery, now: float) -> FollowEvents:
+    if query.after is not None and query.since is not None:
+        exit_with_usage_error("--after and --since cannot be used together: both set the starting point")
+    with report_usage_errors():
+        since, until = parse_time_range("--since", query.since, query.until, now)
+        if query.after is None:
             return FollowEvents(since=since, until=until)
-        index, number = _position(wanted.after)
+        index, number = _parse_position(query.after)
         return FollowEvents(after_index=index, after_number=number, until=until)
 
 
-def span_of(flag: str, since: str | None, until: str | None, now: float) -> tuple[Instant | None, Instant | None]:
-    """The beginning, which `flag` names, and the end. A time of day ends it the first time that it comes."""
-    start = instant_of(flag, since, now)
-    if start is not None and until is not None and _TIME_OF_DAY.fullmatch(until):
+def parse_time_range(
+    flag: str, since: str | None, until: str | None, now: float
+) -> tuple[Instant | None, Instant | None]:
+    """Parse the start (given by `flag`) and the end of a time range. A time of day as the end means its first
+    occurrence after the start.
+    """
+    start = parse_instant(flag, since, now)
+    if start is not None and until is not None and _TIME_OF_DAY_PATTERN.fullmatch(until):
         now = start + _DAY_S
-    return start, instant_of("--until", until, now)
+    return start, parse_instant("--until", until, now)
 
 
-def instant_of(flag: str, text: str | None, now: float) -> Instant | None:
-    """Seconds since 1970, from `10m` (ago), `03:00` (the latest), an ISO time, or a number of seconds since 1970."""
+def parse_instant(flag: str, text: str | None, now: float) -> Instant | None:
+    """Parse a time: a duration ago (`10m`), the most recent time of day (`03:00`), an ISO time, or a Unix timestamp."""
     if text is None:
         return None
     if text.isdecimal() and len(text) > 8:
         return Instant(float(text))
-    if _TIME_OF_DAY.fullmatch(text):
-        return _latest(now, *map(int, text.split(":")))
+    if _TIME_OF_DAY_PATTERN.fullmatch(text):
+        return _find_last_occurrence(now, *map(int, text.split(":")))
     try:
         return Instant(datetime.fromisoformat(text).timestamp())
     except ValueError:
         pass
     try:
-        return Instant(now - duration_s(text))
+        return Instant(now - parse_duration_s(text))
     except ValueError as error:
         raise ValueError(f"{flag}: {error}; or a time, as in 03:00 or 2026-01-31T03:00") from None
 
 
-def _latest(now: float, hour: int, minute: int, second: int = 0) -> Instant:
-    """When this machine's clock last showed that time."""
+def _find_last_occurrence(now: float, hour: int, minute: int, second: int = 0) -> Instant:
+    """Return the most recent instant at which the local clock showed this time of day."""
     today = datetime.fromtimestamp(now).replace(hour=hour, minute=minute, second=second, microsecond=0)
     return Instant((today if today.timestamp() <= now else today - timedelta(days=1)).timestamp())
 
 
-def _position(text: str) -> tuple[int, int]:
+def _parse_position(text: str) -> tuple[int, int]:
     index, _, number = text.partition(".")
     if not (text.isascii() and index.isdecimal() and number.isdecimal()):
-        raise ValueError(f"--after {text!r} is not a position, as in the field position of --format json: 4711.1")
+        raise ValueError(f"--after {text!r} is not a position: use the position field of --format json, such as 4711.1")
     return int(index), int(number)
 
 
-def _followed(context: Context, request: FollowEvents) -> Iterator[ClusterEvent]:
-    """The events, across changes of the leader and restarts of this node's daemon."""
+def _follow_events(context: Context, request: FollowEvents) -> Iterator[ClusterEvent]:
+    """Yield events, resuming the stream after leader changes and restarts of the local daemon."""
     attempts, has_begun = 0, False
     while True:
         try:
-            for item in context.stream(request, idle=output.end_when_unread):
+            for item in context.stream(request, idle=output.exit_if_reader_gone):
                 attempts, has_begun = 0, True
                 if item.missed:
-                    output.note("note: events are missing here: the managers no longer have them")
+                    output.note("note: some events are missing here: the managers no longer have them")
                 yield from item.events
-                request = _continued(request, item)
+                request = _build_resume_request(request, item)
             return
         except SwarmError as error:
-            if not has_begun or error.code not in AGAIN or attempts == ATTEMPTS_MAX:
+            # Retry only a stream that has worked before; an initial failure is reported immediately.
+            if not has_begun or error.code not in RETRYABLE_ERROR_CODES or attempts == RESUME_ATTEMPTS_MAX:
                 raise
         attempts += 1
-        pause(ATTEMPT_PAUSE_S)
+        sleep_blocking(RETRY_DELAY_S)
 
 
-def _continued(request: FollowEvents, item: EventsSeen) -> FollowEvents:
-    """The request for what follows the item. Events from before the journal have no position."""
-    last = max([(item.index, item.number), *((event.index, event.number) for event in item.events)])
+def _build_resume_request(request: FollowEvents, batch: EventBatch) -> FollowEvents:
+    """Return the request that resumes the stream after `batch`. Events that predate the journal have no position."""
+    last = max([(batch.index, batch.number), *((event.index, event.number) for event in batch.events)])
     return request if last == (0, 0) else evolve(request, since=None, after_index=last[0], after_number=last[1])
 
 
 # --- output --------------------------------------------------------------------------------------------------------
-def line(event: ClusterEvent) -> str:
-    """An event for people."""
+def format_event(event: ClusterEvent) -> str:
+    """Format an event as a human-readable line."""
     changed = [
         f"{name.removesuffix('.new')} {event.attributes.get(f'{name[:-4]}.old', 'none')} to {value}"
         for name, value in event.attributes.items()
@@ -168,12 +176,12 @@ def line(event: ClusterEvent) -> str:
     details = "; ".join(filter(None, [event.text or ", ".join(changed), f"by {event.by}" if event.by else ""]))
     node = f" on {event.attributes['node']}" if event.subject == "task" and event.attributes.get("node") else ""
     name = "" if event.subject == "cluster" else f" {event.name or event.id}"
-    head = f"{output.time(event.at)}  {event.subject}{name} {event.action}{node}"
-    return output.plain(f"{head}: {details}" if details else head)
+    head = f"{output.format_time(event.at)}  {event.subject}{name} {event.action}{node}"
+    return output.sanitize(f"{head}: {details}" if details else head)
 
 
-def document(event: ClusterEvent) -> dict[str, object]:
-    """An event for programs."""
+def build_event_document(event: ClusterEvent) -> dict[str, object]:
+    """Convert an event to a JSON object."""
     return {
         "position": f"{event.index}.{event.number}" if event.index else "",
         "at": event.at,
@@ -187,21 +195,21 @@ def document(event: ClusterEvent) -> dict[str, object]:
     }
 
 
-def _words(typed: str | None) -> Sequence[str]:
-    if typed is None:
+def _parse_exec_command(text: str | None) -> Sequence[str]:
+    if text is None:
         return ()
     try:
-        words = shlex.split(typed)
+        words = shlex.split(text)
     except ValueError as error:
-        usage(f"--exec {typed!r} cannot be read: {error}")
+        exit_with_usage_error(f"--exec {text!r} cannot be parsed: {error}")
     if not words:
-        usage("--exec is empty: name a program")
+        exit_with_usage_error("--exec is empty: specify a program")
     return words
 
 
-def _run(program: Sequence[str], event: ClusterEvent) -> None:
-    """Run the program for one event, and wait for it. No shell reads the event, whose texts come from users and tasks."""
-    about = document(event)
+def _run_event_hook(program: Sequence[str], event: ClusterEvent) -> None:
+    """Run the program for one event and wait for it. No shell is involved, because event texts come from users and tasks."""
+    about = build_event_document(event)
     named = {
         f"SWARM_EVENT_{key.upper()}": str(value).replace("\0", "")
         for key, value in about.items()
@@ -209,11 +217,11 @@ def _run(program: Sequence[str], event: ClusterEvent) -> None:
     }
     began = monotonic_seconds()
     try:
-        done = subprocess.run(program, input=output.json_line(about).encode(), env={**os.environ, **named})
+        done = subprocess.run(program, input=output.format_json_line(about).encode(), env={**os.environ, **named})
     except OSError as error:
-        usage(f"--exec: cannot run {program[0]}: {error.strerror}")
+        exit_with_usage_error(f"--exec: cannot run {program[0]}: {error.strerror}")
     if done.returncode:
         took_s = monotonic_seconds() - began
         output.note(
-            f"warning: {program[0]} ended with exit code {done.returncode} after {took_s:.1f} s, for {line(event)}"
+            f"warning: {program[0]} exited with code {done.returncode} after {took_s:.1f} s, for {format_event(event)}"
         )

@@ -1,4 +1,4 @@
-"""Implements `swarm what-if`: what would become of the tasks. Nothing is changed."""
+"""Implements `swarm what-if`, which predicts what would happen to tasks without changing anything."""
 
 from __future__ import annotations
 
@@ -6,75 +6,79 @@ from collections.abc import Iterator
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context
-from swarm.plan.what_if.results import ForeseenTask, Foresight
-from swarm.wire.messages.what_if import Foresee
+from swarm.plan.what_if.results import PredictedTask, WhatIfResult
+from swarm.wire.messages.what_if import RunWhatIf
 
-FORESEEN_S = 120.0
-"""For the largest clusters; 10,000 tasks take less than a second."""
+PREDICTION_TIMEOUT_S = 120.0
+"""Seconds to wait for a prediction. This allows for the largest clusters; 10,000 tasks take less than a second."""
 
 
-def show(context: Context, request: Foresee) -> None:
-    """Print what the leader foresees: first what matters most, then each task."""
-    found = context.ask(request, timeout_s=FORESEEN_S)
+def show_prediction(context: Context, request: RunWhatIf) -> None:
+    """Print the leader's prediction: a summary first, then each task."""
+    found = context.ask(request, timeout_s=PREDICTION_TIMEOUT_S)
     if context.json:
         output.print_json(found)
         return
     if context.quiet:
         output.print_lines([task.name for task in found.tasks])
         return
-    tell(found, request)
+    print_prediction(found, request)
 
 
-def tell(found: Foresight, request: Foresee) -> None:
-    """Print it for people."""
-    output.print_lines(_summary(found, request))
-    if found.tasks:
+def print_prediction(prediction: WhatIfResult, request: RunWhatIf) -> None:
+    """Print a prediction in human-readable form."""
+    output.print_lines(_format_summary(prediction, request))
+    if prediction.tasks:
         output.print_lines([""])
-        rows = [(task.name, task.origin or "-", task.to or "-", _when(task), task.text) for task in found.tasks]
+        rows = [
+            (task.name, task.origin or "-", task.to or "-", _format_delay(task), task.text) for task in prediction.tasks
+        ]
         output.print_table(("TASK", "FROM", "TO", "AFTER", "WHY"), rows)
-    if found.left_out:
-        output.note(f"{output.tasks(found.left_out)} more")
+    if prediction.left_out:
+        output.note(f"{output.format_task_count(prediction.left_out)} more")
 
 
-def _summary(found: Foresight, request: Foresee) -> Iterator[str]:
-    if request.lost and found.managers_left < found.managers:
-        left = f"{found.managers_left} of {found.managers} managers are left"
-        if not found.has_quorum:
-            yield f"{left}: no majority. What runs goes on; nothing is replaced or changed until one is back."
-        elif found.managers_left - 1 > found.managers // 2:
-            yield f"{left}: the cluster goes on."
+def _format_summary(prediction: WhatIfResult, request: RunWhatIf) -> Iterator[str]:
+    if request.lost and prediction.managers_left < prediction.managers:
+        left = f"{prediction.managers_left} of {prediction.managers} managers are left"
+        if not prediction.has_quorum:
+            yield f"{left}: no majority. Running tasks continue; nothing is replaced or changed until a manager is back."
+        elif prediction.managers_left - 1 > prediction.managers // 2:
+            yield f"{left}: the cluster keeps working."
         else:
-            yield f"{left}: the cluster goes on, and must not lose another one."
-    yield from (f"{text}." for text in found.describe_data_loss())
-    for move in found.moves:
+            yield f"{left}: the cluster keeps working, but must not lose another manager."
+    yield from (f"{text}." for text in prediction.describe_data_loss())
+    for move in prediction.moves:
         where = f"moves from {move.origin} to {move.to}" if move.to else f"stays behind on {move.origin}"
         yield f"volume {move.volume} {where}."
-    for outage in found.outages:
+    for outage in prediction.outages:
         if outage.seconds is None:
-            yield f"{outage.service} has no running task until somebody helps."
+            yield f"{outage.service} has no running task until an operator intervenes."
         else:
             yield f"{outage.service} has no running task for about {outage.seconds:.0f} s."
-    placed = sum(1 for task in found.tasks if task.to) + found.left_out
-    waiting = sum(1 for task in found.tasks if not task.to)
+    placed = sum(1 for task in prediction.tasks if task.to) + prediction.left_out
+    waiting = sum(1 for task in prediction.tasks if not task.to)
     parts = [
-        _tasks(placed, "starts" if request.added else "moves", "start" if request.added else "move"),
-        _tasks(waiting, "is not replaced", "are not replaced"),
-        _tasks(found.finishing, "runs to completion first", "run to completion first"),
-        _tasks(found.ending, "ends with the node", "end with the node"),
-        _tasks(found.staying, "waits for the machine to come back", "wait for the machine to come back"),
+        _format_task_clause(placed, "starts" if request.added else "moves", "start" if request.added else "move"),
+        _format_task_clause(waiting, "is not replaced", "are not replaced"),
+        _format_task_clause(prediction.finishing, "runs to completion first", "run to completion first"),
+        _format_task_clause(prediction.ending, "ends with the node", "end with the node"),
+        _format_task_clause(
+            prediction.staying, "waits for the machine to come back", "wait for the machine to come back"
+        ),
     ]
     if any(parts):
         yield "; ".join(filter(None, parts)) + "."
-    elif not (found.moves or found.failovers):
+    elif not (prediction.moves or prediction.failovers):
         yield "Nothing would change."
 
 
-def _tasks(count: int, does: str, do: str) -> str:
-    """`1 task moves`, `2 tasks move`; empty for none."""
-    return f"{output.tasks(count)} {does if count == 1 else do}" if count else ""
+def _format_task_clause(count: int, singular: str, plural: str) -> str:
+    """Format a clause such as `1 task moves` or `2 tasks move`. Return "" if the count is zero."""
+    return f"{output.format_task_count(count)} {singular if count == 1 else plural}" if count else ""
 
 
-def _when(task: ForeseenTask) -> str:
+def _format_delay(task: PredictedTask) -> str:
     if not task.to:
         return "-"
     return f"{task.after_s:.0f} s" if task.after_s >= 0.5 else "at once"

@@ -1,7 +1,7 @@
-"""Implements `swarm docker-socket`: Docker's API of a cluster elsewhere, on a socket of this machine.
+"""Implements `swarm docker-socket`, which serves a remote cluster's Docker API on a local socket.
 
-Each connection of a program is carried to a manager over a link of its own. The manager answers with the rights of whoever has
-logged in here, so this process decides nothing.
+Each client connection is forwarded to a manager over its own link. The manager applies the permissions of the logged-in
+user, so this process makes no authorization decisions.
 """
 
 from __future__ import annotations
@@ -17,41 +17,43 @@ import trio
 from attrs import define, field
 
 from swarm.commands.common import output
-from swarm.commands.common.context import ExitCode, fail, failing_if_refused, keep_valid, stop
-from swarm.http.server import Server
-from swarm.http.values import Answer, HttpRequest, Refusal, refusal_response
+from swarm.commands.common.context import ExitCode, exit_on_error, exit_with_error, fail, renew_certificate_if_due
+from swarm.http.server import HttpServer
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, rejection_to_response
 from swarm.ports import threads
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.net import DialError
 from swarm.ports.storage import user_logins
-from swarm.ports.storage.default_paths import HERE, SCHEME, chosen_context, contexts_path
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME, LOCAL_CONTEXT, get_contexts_path, get_current_context
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.calls import Incoming
-from swarm.wire.codec import declaration, decode_message, encode_reply
-from swarm.wire.local import PATH_BYTES_MAX, LastingListener, listen_local
-from swarm.wire.local_link import DaemonLink, open_daemon
+from swarm.wire.calls import IncomingCall
+from swarm.wire.codec import decode_message, encode_reply, get_declaration
+from swarm.wire.local import SOCKET_PATH_BYTES_MAX, RebindingListener, listen_local
+from swarm.wire.local_link import DaemonLink, open_daemon_link
 from swarm.wire.messages.docker import ConnectDocker
-from swarm.wire.messages.exec import ProgramInput, ReadInput
+from swarm.wire.messages.exec import ExecInput, ReadExecInput
 
-PART_BYTES = 64 * 1024
+CHUNK_BYTES = 64 * 1024
 SOCKET_NAME = "docker.sock"
-"""In the context's directory, which only its owner may open."""
-_INPUT = declaration(ReadInput(""))
+"""The name of the socket in the context's directory, which only its owner can access."""
+_READ_INPUT_DECLARATION = get_declaration(ReadExecInput(""))
 
 
-def serve(path: str | None, command: Sequence[str]) -> None:
-    """Serve the socket: while the command runs, if there is one, or else until somebody ends this."""
-    context = chosen_context()
-    if context == HERE:
-        text = "commands go to this machine's own node, which serves Docker's API itself: docker.sock in its state directory"
-        hint = "for a cluster elsewhere: swarm login HOST:PORT TOKEN, or swarm context use NAME"
-        stop(text, ExitCode.FAILED, hint)
-    with failing_if_refused():
-        login = user_logins.load(context)
-    greeting = f"Docker's API of {context}, with the rights of {login.user}; Ctrl-C ends it"
+def serve_docker_socket(path: str | None, command: Sequence[str]) -> None:
+    """Serve the socket until `command` exits or, if there is no command, until interrupted."""
+    context = get_current_context()
+    if context == LOCAL_CONTEXT:
+        text = (
+            "commands go to the local node, which already serves the Docker API at docker.sock in its state directory"
+        )
+        hint = "for a remote cluster: swarm login HOST:PORT TOKEN, or swarm context use NAME"
+        exit_with_error(text, ExitCode.FAILED, hint)
+    with exit_on_error():
+        login = user_logins.load_login(context)
+    greeting = f"serving the Docker API of {context} with the permissions of {login.user}; press Ctrl-C to stop"
     try:
-        with _place(path, context, has_command=bool(command)) as place:
-            code = trio.run(_serve, SCHEME + context, place, command, greeting)
+        with _choose_socket_path(path, context, has_command=bool(command)) as place:
+            code = trio.run(_serve_api_socket, CONTEXT_SCHEME + context, place, command, greeting)
     except DialError as error:
         fail(SwarmError(ErrorCode.PRECONDITION, str(error)))
     except KeyboardInterrupt:
@@ -60,23 +62,23 @@ def serve(path: str | None, command: Sequence[str]) -> None:
 
 
 @contextmanager
-def _place(path: str | None, context: str, *, has_command: bool) -> Iterator[str]:
-    """Where to make the socket. A command gets one of its own, so any number of them may run at once."""
-    usual = os.path.join(contexts_path(), context, SOCKET_NAME)
-    if path is None and (has_command or len(os.fsencode(usual)) > PATH_BYTES_MAX):
-        with TemporaryDirectory(prefix="swarm-") as own:  # only its owner may open it, too
+def _choose_socket_path(path: str | None, context: str, *, has_command: bool) -> Iterator[str]:
+    """Yield the path at which to create the socket. Each command gets its own, so that several can run at once."""
+    usual = os.path.join(get_contexts_path(), context, SOCKET_NAME)
+    if path is None and (has_command or len(os.fsencode(usual)) > SOCKET_PATH_BYTES_MAX):
+        with TemporaryDirectory(prefix="swarm-") as own:  # Also accessible only to its owner.
             yield os.path.join(own, SOCKET_NAME)
     else:
         yield path or usual
 
 
-async def _serve(cluster: str, path: str, command: Sequence[str], greeting: str) -> int:
+async def _serve_api_socket(cluster: str, path: str, command: Sequence[str], greeting: str) -> int:
     async with listen_local(path, option="--path") as listener:
         host = f"unix://{path}"
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_accept, cluster, listener, nursery)
+            nursery.start_soon(_accept_connections, cluster, listener, nursery)
             if command:
-                code = await _run(command, host)
+                code = await _run_command(command, host)
             else:
                 output.note(greeting)
                 output.print_lines([f"export DOCKER_HOST={host}"])
@@ -87,97 +89,100 @@ async def _serve(cluster: str, path: str, command: Sequence[str], greeting: str)
     return code
 
 
-async def _run(command: Sequence[str], host: str) -> int:
-    """The exit code of a command that finds the socket, as a shell tells it."""
+async def _run_command(command: Sequence[str], host: str) -> int:
+    """Run `command` with `DOCKER_HOST` set to `host`, and return its exit code the way a shell reports it."""
     environment = {name: value for name, value in os.environ.items() if name != "DOCKER_CONTEXT"}
     run = partial(trio.run_process, check=False, stdin=None, env=environment | {"DOCKER_HOST": host})
-    with trio.open_signal_receiver(signal.SIGINT):  # the command gets it, too, and decides
+    with trio.open_signal_receiver(signal.SIGINT):  # The command also receives SIGINT and decides whether to exit.
         try:
             code = (await run(list(command))).returncode
         except OSError as error:
-            stop(f"cannot run {command[0]}: {error.strerror}", ExitCode.FAILED)
+            exit_with_error(f"cannot run {command[0]}: {error.strerror}", ExitCode.FAILED)
     return code if code >= 0 else 128 - code
 
 
-async def _accept(cluster: str, listener: LastingListener, nursery: trio.Nursery) -> None:
+async def _accept_connections(cluster: str, listener: RebindingListener, nursery: trio.Nursery) -> None:
     while True:
-        nursery.start_soon(carry, cluster, await listener.accept())
+        nursery.start_soon(forward_connection, cluster, await listener.accept())
 
 
-async def carry(cluster: str, client: trio.SocketStream) -> None:
-    """Carry a program's connection to the cluster (`context:NAME`), until either side ends it."""
+async def forward_connection(cluster: str, client: trio.SocketStream) -> None:
+    """Forward a client's connection to the cluster (`context:NAME`) until either side closes it."""
     async with client, trio.open_nursery() as nursery:
-        typed = Typed(client, nursery, SystemEntropy().new())
+        typed = ClientInputHandler(client, nursery, SystemEntropy().new())
         try:
-            await threads.run_sync(keep_valid, cluster.removeprefix(SCHEME))
-            async with open_daemon(cluster, typed) as manager:
-                refusal = await answer(manager, typed)
+            await threads.run_sync(renew_certificate_if_due, cluster.removeprefix(CONTEXT_SCHEME))
+            async with open_daemon_link(cluster, typed) as manager:
+                refusal = await relay_replies(manager, typed)
         except SwarmError as error:
             refusal = error
-        if refusal is not None and not typed.has_passed:  # else the program waits for an answer, and asks nothing more
-            await _refuse(client, refusal)
+        # Once its request was consumed, the client only waits for a reply, so there is no request left to reject.
+        if refusal is not None and not typed.has_passed:
+            await _send_rejection(client, refusal)
         nursery.cancel_scope.cancel()
 
 
-async def answer(manager: DaemonLink, typed: Typed) -> SwarmError | None:
-    """Pass on what the manager answers. Returns why it does not, if the program has heard nothing yet."""
+async def relay_replies(manager: DaemonLink, input_handler: ClientInputHandler) -> SwarmError | None:
+    """Relay the manager's output to the client. Return the error if it fails before the client has received anything."""
     has_begun = False
     try:
-        async with manager.stream(ConnectDocker(typed.session)) as answers:
+        async with manager.stream(ConnectDocker(input_handler.session)) as answers:
             async for item in answers:
                 has_begun = True
                 if item.data:
-                    await typed.client.send_all(item.data)
+                    await input_handler.client.send_all(item.data)
                 if item.exit_code is not None:
-                    await typed.client.send_eof()
+                    await input_handler.client.send_eof()
     except SwarmError as error:
         return None if has_begun else error
     except (trio.BrokenResourceError, trio.ClosedResourceError):
-        pass  # the program has gone
+        pass  # The client disconnected.
     return None
 
 
-async def _refuse(client: trio.abc.HalfCloseableStream, error: SwarmError) -> None:
-    """Tell the program why nobody answers."""
+async def _send_rejection(client: trio.abc.HalfCloseableStream, error: SwarmError) -> None:
+    """Reply to the client's HTTP request with an error response."""
     status = 403 if error.code is ErrorCode.DENIED else 503
-    refusal = Refusal(status, "; ".join(filter(None, (error.text, error.details.get("hint")))))
+    refusal = HttpRejection(status, "; ".join(filter(None, (error.text, error.details.get("hint")))))
 
-    async def say(request: HttpRequest) -> Answer:
-        return refusal_response(refusal).with_headers(("Connection", "close"))
+    async def respond(request: HttpRequest) -> HandlerResult:
+        return rejection_to_response(refusal).copy_with_headers(("Connection", "close"))
 
-    await Server(say).take(client)
+    await HttpServer(respond).serve_connection(client)
 
 
 @define(eq=False)
-class Typed:
-    """Answers the manager's one question: what the program sends."""
+class ClientInputHandler:
+    """Serves the only request that the manager sends: a stream of the client's input."""
 
     client: trio.abc.HalfCloseableStream
     nursery: trio.Nursery
     session: str
     has_passed: bool = False
-    """Whether the manager got a part of what the program sent."""
+    """True once any of the client's data has been sent to the manager."""
     _is_asked: bool = field(default=False)
 
-    def handle(self, incoming: Incoming) -> None:
-        """See `RequestHandler`."""
+    def handle(self, incoming: IncomingCall) -> None:
+        """Start streaming the client's input, or reject any other request. See `RequestHandler`."""
         opened = incoming.open
-        request = decode_message(_INPUT, opened.body) if opened.tag == _INPUT.tag else None
-        if self._is_asked or request != ReadInput(self.session):
-            incoming.fail(SwarmError(ErrorCode.NOT_FOUND, "this program answers no other calls"))
+        request = (
+            decode_message(_READ_INPUT_DECLARATION, opened.body) if opened.tag == _READ_INPUT_DECLARATION.tag else None
+        )
+        if self._is_asked or request != ReadExecInput(self.session):
+            incoming.fail(SwarmError(ErrorCode.NOT_FOUND, "this client does not serve any other requests"))
             return
         self._is_asked = True
-        self.nursery.start_soon(self._send, incoming)
+        self.nursery.start_soon(self._stream_client_input, incoming)
 
-    async def _send(self, incoming: Incoming) -> None:
-        """Pass on what the program sends. When it has sent everything, it may still read."""
+    async def _stream_client_input(self, incoming: IncomingCall) -> None:
+        """Stream the client's data to the manager. Keep the stream open after EOF, since the client may still be reading."""
         with trio.CancelScope() as scope:
             incoming.on_cancel(scope.cancel)
             try:
-                while data := await self.client.receive_some(PART_BYTES):
+                while data := await self.client.receive_some(CHUNK_BYTES):
                     self.has_passed = True
-                    await incoming.send(encode_reply(_INPUT, ProgramInput(bytes(data))))
-                await incoming.send(encode_reply(_INPUT, ProgramInput(is_end=True)))
+                    await incoming.send(encode_reply(_READ_INPUT_DECLARATION, ExecInput(bytes(data))))
+                await incoming.send(encode_reply(_READ_INPUT_DECLARATION, ExecInput(is_end=True)))
                 await trio.sleep_forever()
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 incoming.answer()

@@ -1,4 +1,4 @@
-"""The Docker Swarm that services are taken over from: reads it, and stops and starts its services."""
+"""Reads the Docker Swarm that services are imported from, and stops and restarts its services."""
 
 from __future__ import annotations
 
@@ -7,64 +7,68 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from swarm.docker_api.swarm_import import DockerSwarm, is_live
-from swarm.ports.clock import monotonic_seconds, pause
+from swarm.docker_api.swarm_import import DockerSwarmState, is_task_live
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-TIMEOUT_S = 30
-STOP_S_MAX = 60.0
+ENGINE_TIMEOUT_S = 30
+STOP_MARGIN_S = 60.0
 """Seconds that tasks may take to stop beyond their grace period."""
-POLL_S = 0.2
-NOWHERE = "node.id==none"
-"""A constraint that no node meets. It stops a global service, which has no number of replicas."""
+POLL_INTERVAL_S = 0.2
+UNSATISFIABLE_CONSTRAINT = "node.id==none"
+"""A constraint that no node satisfies. It stops a global service, which has no replica count."""
 
 
-class OldSwarm:
-    """The Docker Swarm whose manager has its engine at `host`. Its methods raise `SwarmError`."""
+class SourceSwarm:
+    """A client for the Docker Swarm whose manager's engine is at `host`. Its methods raise `SwarmError`."""
 
     def __init__(self, host: str) -> None:
         self.host = host
         self._client: Any = None
 
-    def read(self) -> DockerSwarm:
-        """All of its objects that matter for a move."""
-        with self._connected() as client:
-            return DockerSwarm(
+    def read(self) -> DockerSwarmState:
+        """Read all objects that are relevant to an import."""
+        with self._open_engine_client() as client:
+            return DockerSwarmState(
                 client.services(), client.networks(), client.secrets(), client.configs(), client.tasks(), client.nodes()
             )
 
     def stop(self, id: str, grace_s: float) -> Callable[[], None]:
-        """Stop a service's tasks, and wait until they have ended. Returns what starts them again."""
-        with self._connected() as client:
+        """Stop a service's tasks and wait until they have exited. Return a function that starts them again."""
+        with self._open_engine_client() as client:
             spec = client.inspect_service(id)["Spec"]
         placement = spec["TaskTemplate"].get("Placement") or {}
         stopped, same = {"mode": {"Replicated": {"Replicas": 0}}}, {"mode": spec["Mode"]}
         if "Replicated" not in spec["Mode"]:
-            nowhere = {**placement, "Constraints": [*(placement.get("Constraints") or ()), NOWHERE]}
+            nowhere = {**placement, "Constraints": [*(placement.get("Constraints") or ()), UNSATISFIABLE_CONSTRAINT]}
             stopped, same = ({"task_template": {"Placement": each}} for each in (nowhere, placement))
-        self._update(id, stopped)
+        self._update_service(id, stopped)
         try:
-            self._wait_for_end(id, grace_s + STOP_S_MAX)
+            self._wait_until_stopped(id, grace_s + STOP_MARGIN_S)
         except (SwarmError, KeyboardInterrupt):
-            self._update(id, same)
+            # Do not leave the service stopped if the import cannot continue.
+            self._update_service(id, same)
             raise
-        return lambda: self._update(id, same)
+        return lambda: self._update_service(id, same)
 
-    def _wait_for_end(self, id: str, s_max: float) -> None:
-        until_s = monotonic_seconds() + s_max
-        with self._connected() as client:
-            while any(map(is_live, client.tasks({"service": id}))):
+    def _wait_until_stopped(self, id: str, timeout_s: float) -> None:
+        until_s = monotonic_seconds() + timeout_s
+        with self._open_engine_client() as client:
+            while any(map(is_task_live, client.tasks({"service": id}))):
                 if monotonic_seconds() > until_s:
-                    raise SwarmError(ErrorCode.TIMEOUT, f"its tasks there have not stopped after {s_max:g} s")
-                pause(POLL_S)
+                    raise SwarmError(
+                        ErrorCode.TIMEOUT,
+                        f"the service's tasks in the Docker Swarm have not stopped after {timeout_s:g} s",
+                    )
+                sleep_blocking(POLL_INTERVAL_S)
 
-    def _update(self, id: str, changes: dict[str, Any]) -> None:
-        with self._connected() as client:
+    def _update_service(self, id: str, changes: dict[str, Any]) -> None:
+        with self._open_engine_client() as client:
             version = client.inspect_service(id)["Version"]["Index"]
             client.update_service(id, version, fetch_current_spec=True, **changes)
 
     @contextmanager
-    def _connected(self) -> Iterator[Any]:
+    def _open_engine_client(self) -> Iterator[Any]:
         from docker.errors import DockerException
         from requests.exceptions import RequestException
 
@@ -72,8 +76,10 @@ class OldSwarm:
 
         try:
             if self._client is None:
-                self._client = connect({**os.environ, "DOCKER_HOST": self.host}, self.host, TIMEOUT_S)
+                self._client = connect({**os.environ, "DOCKER_HOST": self.host}, self.host, ENGINE_TIMEOUT_S)
             yield self._client
         except (DockerException, RequestException) as error:
             text = getattr(error, "explanation", None) or error
-            raise SwarmError(ErrorCode.UNAVAILABLE, f"the Docker Swarm at {self.host} refuses: {text}") from None
+            raise SwarmError(
+                ErrorCode.UNAVAILABLE, f"a request to the Docker Swarm at {self.host} failed: {text}"
+            ) from None

@@ -1,1 +1,1 @@
-"""`swarm exec` and `swarm cp`: programs inside of tasks, and their files."""
+"""Implements `swarm exec` and `swarm cp`, which run processes in tasks and copy files to and from them."""

@@ -1,7 +1,7 @@
-"""Joins this command's terminal, or its standard streams, with a program in a task.
+"""Connects this command's terminal, or its standard streams, to an exec process in a task.
 
-One loop waits for keys, for signals and for the daemon. It writes each part of the output before it makes room for another,
-and reads no more input than the program takes. So nothing is kept here.
+A single loop waits for input, signals and the daemon. It writes each chunk of output before accepting another, and
+reads no more input than the process accepts, so nothing is buffered here.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ import tty
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
-from swarm.commands.common.context import Context, ExitCode, fail, stop
-from swarm.executors.exec import Program
+from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail
+from swarm.executors.exec import ExecSpec
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.descriptors import DescriptorInbox
 from swarm.runtime.errors import SwarmError
-from swarm.wire.exec_client import ProgramClient
-from swarm.wire.messages.exec import ProgramInput
+from swarm.wire.exec_client import ExecClient
+from swarm.wire.messages.exec import ExecInput
 
-PART_BYTES = 64 * 1024
+CHUNK_BYTES = 64 * 1024
 STDIN, STDOUT, STDERR = 0, 1, 2
-PASSED_ON = (
+FORWARDED_SIGNALS = (
     signal.SIGINT,
     signal.SIGTERM,
     signal.SIGHUP,
@@ -33,38 +33,38 @@ PASSED_ON = (
     signal.SIGUSR1,
     signal.SIGUSR2,
 )
-"""Signals that this command gets for the program."""
+"""The signals that this command forwards to the exec process."""
 
 
-def run(context: Context, who: str, program: Program) -> None:
-    """Run the program, and end this command with its exit code."""
+def run_exec(context: Context, name_or_id: str, program: ExecSpec) -> None:
+    """Run the exec process, and exit with its exit code."""
     is_terminal = os.isatty(STDIN)
     if program.has_terminal and program.has_input and not is_terminal:
-        stop("standard input is not a terminal: leave out -t", ExitCode.FAILED)
+        exit_with_error("standard input is not a terminal: omit -t", ExitCode.FAILED)
     name = SystemEntropy().new()
-    with ProgramClient(context.socket) as client, _signals() as signals, DescriptorInbox(name) as inbox:
+    with ExecClient(context.socket) as client, _capture_signals() as signals, DescriptorInbox(name) as inbox:
         try:
-            client.begin(who, program, name if program.has_terminal else "")
-            with _raw(program.has_terminal and is_terminal):
-                code = _Joined(client, program, signals, inbox).run()
+            client.start(name_or_id, program, name if program.has_terminal else "")
+            with _use_raw_mode(program.has_terminal and is_terminal):
+                code = _TerminalSession(client, program, signals, inbox).run()
         except SwarmError as error:
             fail(error)
-        except BrokenPipeError:  # whoever read the output has gone
+        except BrokenPipeError:  # The reader of the output is gone.
             code = 128 + signal.SIGPIPE
     sys.exit(code)
 
 
-def variables(typed: Iterable[str]) -> tuple[str, ...]:
-    """Variables as they are set: one without a value has that of this command, or is left out, as with Docker."""
-    known = ((text, os.environ.get(text)) for text in typed if "=" not in text)
+def resolve_variables(entries: Iterable[str]) -> tuple[str, ...]:
+    """Resolve `--env` values. As in Docker, a bare name takes its value from this environment, or is omitted if unset."""
+    known = ((text, os.environ.get(text)) for text in entries if "=" not in text)
     return (
-        *(text for text in typed if "=" in text),
+        *(text for text in entries if "=" in text),
         *(f"{name}={value}" for name, value in known if value is not None),
     )
 
 
-def size() -> tuple[int, int]:
-    """Rows and columns of this command's terminal; zeros without one."""
+def get_terminal_size() -> tuple[int, int]:
+    """Return the rows and columns of this command's terminal, or zeros if there is none."""
     for descriptor in (STDIN, STDOUT, STDERR):
         with suppress(OSError):
             found = os.get_terminal_size(descriptor)
@@ -72,109 +72,114 @@ def size() -> tuple[int, int]:
     return 0, 0
 
 
-class _Joined:
-    """Carries input, output and signals until the program has ended."""
+class _TerminalSession:
+    """Relays input, output and signals until the exec process has exited."""
 
-    def __init__(self, client: ProgramClient, program: Program, signals: int, inbox: DescriptorInbox) -> None:
+    def __init__(self, client: ExecClient, program: ExecSpec, signals: int, inbox: DescriptorInbox) -> None:
         self._client = client
         self._program = program
         self._signals = signals
         self._inbox = inbox
-        self._reads = program.has_input
+        self._is_reading_stdin = program.has_input
         self._terminal = -1
-        """The program's terminal itself, if that is on this machine."""
-        self._code: int | None = None
-        self._waiting: list[ProgramInput] = []
+        """The file descriptor of the process's own terminal if it runs on this host, otherwise -1."""
+        self._exit_code: int | None = None
+        self._pending_inputs: list[ExecInput] = []
         self._poll = select.poll()
         self._watched: set[int] = set()
 
     def run(self) -> int:
-        """The program's exit code."""
+        """Relay until the process exits, and return its exit code."""
         client = self._client
-        while self._code is None or self._terminal >= 0:
-            while self._waiting and client.takes_input:
-                client.send(self._waiting.pop(0))
-            takes_keys = self._reads and (self._terminal >= 0 or (client.takes_input and client.has_begun))
-            self._watch(STDIN, wanted=takes_keys)
-            self._watch(self._terminal, wanted=self._terminal >= 0)
-            self._watch(client.fileno(), wanted=True)
-            self._watch(self._signals, wanted=True)
+        # A local terminal may still hold output after the exit code arrives, so drain it too.
+        while self._exit_code is None or self._terminal >= 0:
+            while self._pending_inputs and client.accepts_input:
+                client.send(self._pending_inputs.pop(0))
+            takes_keys = self._is_reading_stdin and (self._terminal >= 0 or (client.accepts_input and client.has_begun))
+            self._watch_descriptor(STDIN, enabled=takes_keys)
+            self._watch_descriptor(self._terminal, enabled=self._terminal >= 0)
+            self._watch_descriptor(client.fileno(), enabled=True)
+            self._watch_descriptor(self._signals, enabled=True)
             for descriptor, _ in self._poll.poll():
                 if descriptor == STDIN:
-                    self._type(os.read(STDIN, PART_BYTES))
+                    self._forward_input(os.read(STDIN, CHUNK_BYTES))
                 elif descriptor == self._terminal:
-                    self._show()
+                    self._forward_terminal_output()
                 elif descriptor == self._signals:
-                    self._hear(os.read(self._signals, PART_BYTES))
+                    self._forward_signals(os.read(self._signals, CHUNK_BYTES))
                 else:
                     client.wait()
-                    self._take_output()
-        return self._code
+                    self._write_pending_output()
+        return self._exit_code
 
-    def _watch(self, descriptor: int, *, wanted: bool) -> None:
-        if wanted and descriptor not in self._watched:
+    def _watch_descriptor(self, descriptor: int, *, enabled: bool) -> None:
+        if enabled and descriptor not in self._watched:
             self._poll.register(descriptor, select.POLLIN)
             self._watched.add(descriptor)
-        elif not wanted and descriptor in self._watched:
+        elif not enabled and descriptor in self._watched:
             self._poll.unregister(descriptor)
             self._watched.discard(descriptor)
 
-    def _type(self, data: bytes) -> None:
-        self._reads = bool(data)
+    def _forward_input(self, data: bytes) -> None:
+        self._is_reading_stdin = bool(data)
         if self._terminal < 0:
-            self._client.send(ProgramInput(data, is_end=not data))
+            self._client.send(ExecInput(data, is_end=not data))
         else:
-            _write(self._terminal, data)
+            _write_all(self._terminal, data)
 
-    def _show(self) -> None:
-        """Show what the program's own terminal has; at its end, tell the daemon."""
+    def _forward_terminal_output(self) -> None:
+        """Copy output from the process's own terminal to stdout. At EOF, notify the daemon."""
         try:
-            data = os.read(self._terminal, PART_BYTES)
-        except OSError:  # a terminal ends so
+            data = os.read(self._terminal, CHUNK_BYTES)
+        except OSError:  # A pseudo-terminal reports EOF as an error.
             data = b""
-        _write(STDOUT, data)
+        _write_all(STDOUT, data)
         if not data:
-            self._watch(self._terminal, wanted=False)
+            self._watch_descriptor(self._terminal, enabled=False)
             os.close(self._terminal)
             self._terminal = -1
-            self._reads = False
-            self._waiting.append(ProgramInput(is_end=True))
+            self._is_reading_stdin = False
+            self._pending_inputs.append(ExecInput(is_end=True))
 
-    def _take_output(self) -> None:
+    def _write_pending_output(self) -> None:
         client = self._client
         while client.output:
-            item = client.taken()
+            item = client.pop_output()
             if item.is_direct:
-                self._terminal = self._inbox.take()
+                self._terminal = self._inbox.receive()
                 os.set_blocking(self._terminal, True)
-            _write(STDERR if item.is_error else STDOUT, item.data)
-            self._code = item.exit_code
-        if client.has_ended and self._code is None:
-            stop("the connection to the program has ended, and with it the program", ExitCode.UNREACHABLE)
+            _write_all(STDERR if item.is_error else STDOUT, item.data)
+            self._exit_code = item.exit_code
+        if client.has_ended and self._exit_code is None:
+            exit_with_error(
+                "the connection to the program was closed, which also stops the program", ExitCode.UNREACHABLE
+            )
 
-    def _hear(self, numbers: bytes) -> None:
-        """Pass signals on. If nobody takes them, this command ends, and with it the program."""
-        for number in dict.fromkeys(numbers):
+    def _forward_signals(self, signal_numbers: bytes) -> None:
+        """Forward signals to the process. If it is not accepting input, exit, which also stops the process."""
+        for number in dict.fromkeys(signal_numbers):
             if number == signal.SIGWINCH:
-                self._waiting += [ProgramInput(rows=rows, columns=columns) for rows, columns in [size()] if rows]
-            elif self._client.takes_input:
-                self._client.send(ProgramInput(signal=signal.Signals(number).name))
+                self._pending_inputs += [
+                    ExecInput(rows=rows, columns=columns) for rows, columns in [get_terminal_size()] if rows
+                ]
+            elif self._client.accepts_input:
+                self._client.send(ExecInput(signal=signal.Signals(number).name))
             else:
                 sys.exit(128 + number)
 
 
-def _write(descriptor: int, data: bytes) -> None:
+def _write_all(descriptor: int, data: bytes) -> None:
     view = memoryview(data)
     while view:
         view = view[os.write(descriptor, view) :]
 
 
 @contextmanager
-def _signals() -> Iterator[int]:
-    """A descriptor from which the numbers of signals can be read, which do nothing else meanwhile."""
+def _capture_signals() -> Iterator[int]:
+    """Yield a file descriptor from which signal numbers can be read. The signals have no other effect meanwhile."""
     ours, theirs = os.pipe()
     os.set_blocking(theirs, False)
-    before = {number: signal.signal(number, lambda *_: None) for number in (*PASSED_ON, signal.SIGWINCH)}
+    before = {number: signal.signal(number, lambda *_: None) for number in (*FORWARDED_SIGNALS, signal.SIGWINCH)}
     woken = signal.set_wakeup_fd(theirs, warn_on_full_buffer=False)
     try:
         yield ours
@@ -187,13 +192,13 @@ def _signals() -> Iterator[int]:
 
 
 @contextmanager
-def _raw(wanted: bool) -> Iterator[None]:
-    """Pass each key on as it is typed."""
-    if not wanted:
+def _use_raw_mode(enabled: bool) -> Iterator[None]:
+    """Put the terminal in raw mode if `enabled`, so that each key is forwarded as it is typed."""
+    if not enabled:
         yield
         return
     before = termios.tcgetattr(STDIN)
-    tty.setraw(STDIN, termios.TCSANOW)  # keeps what was typed before
+    tty.setraw(STDIN, termios.TCSANOW)  # TCSANOW keeps input that was already typed.
     try:
         yield
     finally:

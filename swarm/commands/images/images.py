@@ -1,4 +1,4 @@
-"""Implements `swarm image ...`: images that nodes pass to each other."""
+"""Implements the `swarm image` commands, which manage the images that nodes distribute to each other."""
 
 from __future__ import annotations
 
@@ -10,130 +10,138 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, ExitCode, stop, usage
+from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.progress import Display, Wait
-from swarm.commands.services.image_digests import offer
-from swarm.model.image import DIGEST_LENGTH_SHORT
-from swarm.ports.clock import pause
+from swarm.commands.common.progress import ProgressDisplay, WaitOptions
+from swarm.commands.services.image_digests import offer_image
+from swarm.model.image import SHORT_DIGEST_LENGTH
+from swarm.ports.clock import sleep_blocking
 from swarm.wire.messages.images import (
     ImageView,
     ListImages,
-    Prunable,
+    PrunableImage,
     PruneAllImages,
     PruneImages,
     RemoveImages,
     SpreadImage,
 )
 
-LOADED = "Loaded image: "
-"""What the engine says before the name of each image that it has loaded."""
-POLL_S = 0.5
-"""Between two questions who has an image."""
+LOADED_IMAGE_PREFIX = "Loaded image: "
+"""The prefix that the engine prints before the name of each image it has loaded."""
+POLL_INTERVAL_S = 0.5
+"""Seconds between checks of which nodes have an image."""
 
 
 def list_images(context: Context) -> None:
     views = context.ask(ListImages())
-    listing.show(context, views, IMAGES)
+    listing.show_list(context, views, IMAGE_LISTING)
 
 
-def _row(view: ImageView) -> tuple[str, ...]:
+def _build_row(view: ImageView) -> tuple[str, ...]:
     nodes, services = ", ".join(view.nodes), "; ".join(view.services)
-    return view.name, view.digest[:DIGEST_LENGTH_SHORT], output.size(view.size_bytes), nodes, services
+    return view.name, view.digest[:SHORT_DIGEST_LENGTH], output.format_size(view.size_bytes), nodes, services
 
 
-IMAGES = Listing[ImageView](
+IMAGE_LISTING = Listing[ImageView](
     ("IMAGE", "DIGEST", "SIZE", "NODES", "SERVICES AND REVISIONS"),
-    lambda views: map(_row, views),
+    lambda views: map(_build_row, views),
     lambda view: view.digest,
     {"name": lambda view: [view.name], "node": lambda view: view.nodes},
 )
 
 
-def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: Wait) -> None:
-    """Offer images of this machine, and wait until the nodes have them."""
-    offered = {offer(context, image, with_note=False).digest: image for image in images}
+def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: WaitOptions) -> None:
+    """Offer local images to the cluster, and wait until the nodes have them."""
+    offered = {offer_image(context, image, with_note=False).digest: image for image in images}
     wanted = {digest: context.ask(SpreadImage(digest, tuple(nodes))) for digest in offered}
     context.show([*offered], offered)
-    output.deliver()
+    output.flush_stdout()
     if not wait.detach:
-        _wait_for(context, offered, wanted, wait.begun())
+        _wait_for_distribution(context, offered, wanted, wait.start_timer())
 
 
-def push_over(target: str, images: Sequence[str], nodes: Sequence[str]) -> None:
-    """Send images of this machine to a manager by SSH, which brings them to the nodes. Needs no node here."""
+def push_over_ssh(target: str, images: Sequence[str], nodes: Sequence[str]) -> None:
+    """Send local images over SSH to a manager, which distributes them to the nodes. No local node is required."""
     if target.startswith("-"):
-        usage(f"--over {target}: write USER@HOST")
+        exit_with_usage_error(f"--over {target}: expected USER@HOST")
     receiving = ["swarm", "image", "receive", *(word for name in nodes for word in ("--node", name))]
     try:
         with subprocess.Popen(["docker", "save", "--", *images], stdout=subprocess.PIPE) as saving:
             done = subprocess.run(["ssh", "-C", target, shlex.join(receiving)], stdin=saving.stdout, check=False)
     except OSError as error:
-        stop(f"{error.filename} cannot be run: {error.strerror}")
+        exit_with_error(f"{error.filename} cannot be run: {error.strerror}")
     if saving.returncode or done.returncode:
         raise SystemExit(done.returncode or int(ExitCode.FAILED))
 
 
-def receive(context: Context, nodes: Sequence[str], wait: Wait) -> None:
-    """Load images from standard input into this machine's engine, then push them."""
+def receive(context: Context, nodes: Sequence[str], wait: WaitOptions) -> None:
+    """Load images from standard input into the local engine, then push them."""
     from swarm.executors.base import ExecutorError
     from swarm.executors.docker.connection.engine import Engine
 
     if sys.stdin.isatty():
-        usage("the images come by standard input: docker save app | ssh root@m1 swarm image receive")
+        exit_with_usage_error(
+            "expected images on standard input, as in `docker save app | ssh root@m1 swarm image receive`"
+        )
     try:
-        loaded = Engine(os.environ).ask(_load, failing_is_final=True)
+        loaded = Engine(os.environ).ask(_load_from_stdin, failing_is_final=True)
     except ExecutorError as error:
-        stop(str(error))
+        exit_with_error(str(error))
     lines = [str(message.get("stream", "")).strip() for message in loaded]
-    names = [line.removeprefix(LOADED) for line in lines if line.startswith(LOADED)]
+    names = [line.removeprefix(LOADED_IMAGE_PREFIX) for line in lines if line.startswith(LOADED_IMAGE_PREFIX)]
     if not names:
-        stop("no image with a name came by standard input")
+        exit_with_error("standard input contained no tagged image")
     push(context, names, nodes, wait)
 
 
-def _load(api: Any) -> list[dict[str, Any]]:
-    """What the engine says while it loads the images from standard input."""
+def _load_from_stdin(api: Any) -> list[dict[str, Any]]:
+    """Load images from standard input, and return the engine's messages."""
     return [*api.load_image(sys.stdin.buffer)]
 
 
-def _wait_for(context: Context, images: dict[str, str], wanted: dict[str, tuple[str, ...]], wait: Wait) -> None:
-    """Wait until all wanted nodes have the images. A node that cannot get one ends the command with the reason."""
-    display = Display(wait.quiet)
+def _wait_for_distribution(
+    context: Context, images: dict[str, str], target_nodes: dict[str, tuple[str, ...]], wait: WaitOptions
+) -> None:
+    """Wait until all target nodes have the images. If a node cannot get one, exit with the reason."""
+    display = ProgressDisplay(wait.quiet)
     while True:
         found = {view.digest: view for view in context.ask(ListImages()) if view.digest in images}
-        missing = {digest: [*set(names) - set(_nodes(found, digest))] for digest, names in wanted.items()}
+        missing = {
+            digest: [*set(names) - set(_get_image_nodes(found, digest))] for digest, names in target_nodes.items()
+        }
         texts = [
-            f"{images[digest]}: on {len(names) - len(missing[digest])} of {output.counted(len(names), 'node')}"
-            for digest, names in wanted.items()
+            f"{images[digest]}: on {len(names) - len(missing[digest])} of {output.format_count(len(names), 'node')}"
+            for digest, names in target_nodes.items()
         ]
         display.show("; ".join(texts))
         if not any(missing.values()):
             display.end()
             return
         troubles = [text for digest in missing for text in (found[digest].trouble if digest in found else ())]
-        if troubles or wait.left_s() == 0:
+        if troubles or wait.get_remaining_s() == 0:
             display.end()
             for text in troubles:
                 output.note(f"error: {text}")
             names = ", ".join(sorted({name for each in missing.values() for name in each}))
-            stop(f"not all images are on {names}", ExitCode.FAILED if troubles else ExitCode.NOT_CONVERGED)
-        pause(POLL_S)
+            exit_with_error(
+                f"some images are still missing on {names}", ExitCode.FAILED if troubles else ExitCode.NOT_CONVERGED
+            )
+        sleep_blocking(POLL_INTERVAL_S)
 
 
-def _nodes(found: dict[str, ImageView], digest: str) -> Iterable[str]:
-    return found[digest].nodes if digest in found else ()
+def _get_image_nodes(views: dict[str, ImageView], digest: str) -> Iterable[str]:
+    return views[digest].nodes if digest in views else ()
 
 
 def remove(context: Context, images: Sequence[str]) -> None:
-    """Delete images that no service needs: all that are named, or none."""
+    """Delete images that no service needs, atomically: either all of the given images or none."""
     gone = context.ask(RemoveImages(tuple(images)))
     digests = [one.digest for one in gone]
     context.show(gone, digests, lambda: output.print_lines(f"{one.name}@{one.digest}" for one in gone))
 
 
 def prune(context: Context, *, dry_run: bool, is_all: bool = False) -> None:
-    """Delete what nothing needs, and say how much that is. With `is_all`, also what others than swarm brought."""
+    """Delete unused images and report their sizes. With `is_all`, include images that swarm did not put on the nodes."""
     silent: tuple[str, ...] = ()
     if is_all:
         answer = context.ask(PruneAllImages(plan_only=dry_run))
@@ -142,17 +150,19 @@ def prune(context: Context, *, dry_run: bool, is_all: bool = False) -> None:
         found = context.ask(PruneImages(plan_only=dry_run))
     _show_prunable(context, found, dry_run=dry_run)
     if silent:
-        stop(f"{', '.join(silent)}: no answer, so nothing is known of the images there")
+        exit_with_error(f"{', '.join(silent)}: no response, so the images there are unknown")
 
 
-def _show_prunable(context: Context, found: Sequence[Prunable], *, dry_run: bool) -> None:
+def _show_prunable(context: Context, images: Sequence[PrunableImage], *, dry_run: bool) -> None:
     if context.json or context.quiet:
-        context.show(found, (one.digest for one in found), lambda: None)
+        context.show(images, (one.digest for one in images), lambda: None)
         return
-    rows = [(one.node, one.name, one.digest[:DIGEST_LENGTH_SHORT], output.size(one.size_bytes)) for one in found]
+    rows = [
+        (one.node, one.name, one.digest[:SHORT_DIGEST_LENGTH], output.format_size(one.size_bytes)) for one in images
+    ]
     if not rows:
-        output.print_lines(["no image can go: all of them are needed"])
+        output.print_lines(["nothing to prune: all images are needed"])
         return
     output.print_table(("NODE", "IMAGE", "DIGEST", "SIZE"), rows)
     verb = "would be deleted" if dry_run else "are being deleted"
-    output.note(f"{output.counted(len(rows), 'image')} {verb}; layers that others share stay")
+    output.note(f"{output.format_count(len(rows), 'image')} {verb}; layers shared with other images are kept")

@@ -1,1 +1,1 @@
-"""Commands that run on this machine and need no cluster: the daemon, its unit, backups, the demo."""
+"""Implements the commands that run on the local host and need no cluster: the daemon, its unit, backups and the demo."""

@@ -1,4 +1,4 @@
-"""Implements `swarm backup` and `swarm restore`: the whole cluster as one file, and a new manager made from it."""
+"""Implements `swarm backup` and `swarm restore`, which save the cluster's state to a file and create a new manager from it."""
 
 from __future__ import annotations
 
@@ -9,53 +9,55 @@ from pathlib import Path
 
 from swarm.ca import backup
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, failing_if_refused, read_secret, stop, usage
-from swarm.commands.local.options import StartOptions, check, config_of
-from swarm.model.users import Person
-from swarm.ports.storage.disk import sync_name
+from swarm.commands.common.context import Context, exit_on_error, exit_with_error, exit_with_usage_error, read_secret
+from swarm.commands.local.options import StartOptions, build_node_config, validate_options
+from swarm.model.users import User
+from swarm.ports.storage.disk import sync_parent_directory
 from swarm.wire.messages.control import TakeBackup
 
-TIMEOUT_S = 600.0
+BACKUP_TIMEOUT_S = 600.0
 
 
-def save(context: Context, file: str, passphrase: str | None, force: bool) -> None:
-    """Write the cluster's state to a file, encrypted when there is a passphrase."""
+def save_backup(context: Context, file: str, passphrase: str | None, force: bool) -> None:
+    """Write the cluster's state to a file, encrypted if there is a passphrase."""
     from swarm.ports.entropy import SystemEntropy
 
     path = Path(file)
     try:
-        path.stat()  # `exists` hides errors from Python 3.14 on
+        path.stat()  # Not `exists`, which hides errors since Python 3.14.
         exists = True
     except (FileNotFoundError, NotADirectoryError):
         exists = False
     except OSError as error:
-        stop(f"{file} cannot be written: {error.strerror}")
+        exit_with_error(f"{file} cannot be written: {error.strerror}")
     if exists and not force:
-        stop(f"{file} exists; name another file, or replace it with --force")
+        exit_with_error(f"{file} exists; choose another file, or overwrite it with --force")
     if not path.absolute().parent.is_dir():
-        stop(f"there is no directory {path.absolute().parent}")
+        exit_with_error(f"there is no directory {path.absolute().parent}")
     secret = read_secret(passphrase, "SWARM_PASSPHRASE", "--passphrase") or ""
     body, last = bytearray(), None
-    with failing_if_refused():
-        for part in context.stream(TakeBackup(), timeout_s=TIMEOUT_S):
+    with exit_on_error():
+        for part in context.stream(TakeBackup(), timeout_s=BACKUP_TIMEOUT_S):
             body += part.data
             last = part
     if last is None or not last.last:
-        stop("the cluster's state arrived incomplete; try again")
+        exit_with_error("the backup stream ended before the cluster's state was complete; try again")
     random = SystemEntropy().bytes(backup.SALT_BYTES + backup.NONCE_BYTES)
     data = backup.encode(last.cluster_id, last.index, last.created_at, bytes(body), secret, random)
-    _replace(path, data)
+    _write_atomically(path, data)
     if not secret:
         output.note(
-            f"warning: {file} is not encrypted and holds the cluster's keys, tokens and secrets: anyone who reads it can "
-            "take over the cluster. Only you can read the file here; give --passphrase -, --passphrase @FILE or "
-            "SWARM_PASSPHRASE to seal it"
+            f"warning: {file} is not encrypted and holds the cluster's keys, tokens and secrets: anyone who "
+            "reads it can take over the cluster. On this machine only you can read the file; use --passphrase "
+            "-, --passphrase @FILE or SWARM_PASSPHRASE to encrypt it"
         )
-    output.print_lines([f"{file}: cluster {last.cluster_id} as of change {last.index}, {output.size(len(data))}"])
+    output.print_lines(
+        [f"{file}: cluster {last.cluster_id} as of change {last.index}, {output.format_size(len(data))}"]
+    )
 
 
-def _replace(path: Path, data: bytes) -> None:
-    """Replace the file atomically; other users can never read it."""
+def _write_atomically(path: Path, data: bytes) -> None:
+    """Replace the file atomically. Other users cannot read it at any point."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -64,39 +66,39 @@ def _replace(path: Path, data: bytes) -> None:
             stream.flush()
             os.fsync(stream.fileno())
         os.replace(temporary, path)
-        sync_name(str(path))
+        sync_parent_directory(str(path))
     except OSError as error:
         temporary.unlink(missing_ok=True)
-        stop(f"{path} cannot be written: {error.strerror}")
+        exit_with_error(f"{path} cannot be written: {error.strerror}")
 
 
 def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
-    """Create a state directory that continues from a backup."""
-    check(options)
-    config = config_of(options, None)
-    header, body = read(file, passphrase)
+    """Create a state directory from a backup."""
+    validate_options(options)
+    config = build_node_config(options, None)
+    header, body = read_backup(file, passphrase)
     import trio
 
     from swarm.actors.manager.restore import restore_state
     from swarm.actors.node.system_ports import SystemPorts
 
-    with failing_if_refused():
+    with exit_on_error():
         made = trio.run(restore_state, config, SystemPorts(), body, header.index)
     output.note(
         f"cluster {header.cluster_id} as of change {header.index}: "
-        f"{output.counted(made.services, 'service')}, {output.counted(made.workers, 'worker')}"
+        f"{output.format_count(made.services, 'service')}, {output.format_count(made.workers, 'worker')}"
     )
     if made.forgotten:
         output.note(
-            f"the managers it had then are removed and refused: {', '.join(made.forgotten)}. Do not start them again; "
-            "their machines can join again with a token, after swarm leave --force there"
+            f"the former managers are removed and will be refused: {', '.join(made.forgotten)}. Do not start "
+            "them again; their machines can rejoin with a token after running swarm leave --force"
         )
     output.note(
         "nodes that were removed and join tokens that were rotated after the backup are valid again: check swarm node ls, "
         "and repeat swarm node rm --force NAME and swarm token worker|manager --rotate"
     )
     if made.users:
-        output.note(describe_ended_logins(made.users))
+        output.note(describe_revoked_logins(made.users))
     if made.users and made.node.joined_at < header.created_at:
         output.note(
             "warning: this machine's clock is behind the time of the backup, so recent logins may still work; "
@@ -104,45 +106,47 @@ def restore(options: StartOptions, file: str, passphrase: str | None) -> None:
         )
     if made.is_locked:
         output.note(
-            "managers of this cluster are locked: after its next restart this one needs the key from the time of the "
-            "backup, which swarm unlock-key shows"
+            "managers of this cluster are locked: after its next restart, this manager needs the key from the "
+            "time of the backup, which swarm unlock-key shows"
         )
     output.print_lines([made.node.node_id])
     output.note(
-        f"start it: swarm up --state-dir {shlex.quote(str(config.state_dir))}\n"
-        "workers find it by themselves at the address of a former manager; at any other address, run on each worker: "
-        "swarm stop; swarm up --manager HOST:PORT --detach"
+        f"start the node: swarm up --state-dir {shlex.quote(str(config.state_dir))}\nworkers reconnect automatically "
+        "if the node has the address of a former manager; otherwise, run on each worker: swarm stop; swarm up "
+        "--manager HOST:PORT --detach"
     )
 
 
-def describe_ended_logins(users: Sequence[Person]) -> str:
-    """Return the note that lists the restored users with their rights, and tells the admin what to do about them."""
-    lines = ["all logins and invitations have ended; these users are restored with the rights that they had then:"]
+def describe_revoked_logins(users: Sequence[User]) -> str:
+    """Return the note that lists the restored users and their permissions, and tells the admin what to do about them."""
+    lines = [
+        "all logins and invitations are revoked; these users are restored with their permissions as of the backup:"
+    ]
     for user in users:
         stacks = f" of {', '.join(user.stacks)}" if user.stacks else ""
         privileges = ", with host privileges" if user.has_power else ""
         lines.append(f"  {user.name}: {user.access.name.lower()}{stacks}{privileges}")
     lines.append(
-        "run swarm user rm NAME for those who were removed after the backup, swarm user update NAME for those whose "
-        "rights have changed, and swarm user invite NAME for those who should log in again"
+        "run swarm user rm NAME for users who were removed after the backup, swarm user update NAME for users "
+        "whose permissions have changed, and swarm user invite NAME for users who should log in again"
     )
     return "\n".join(lines)
 
 
-def read(file: str, passphrase: str | None) -> tuple[backup.Header, bytes]:
-    """What a backup says about itself, and the state. Ends the command if it cannot be read."""
+def read_backup(file: str, passphrase: str | None) -> tuple[backup.BackupHeader, bytes]:
+    """Return a backup's header and the cluster state. Exit with an error if the file cannot be read."""
     try:
         with Path(file).open("rb") as opened:
-            head = opened.read(backup.HEAD_BYTES_MAX)
-            backup.header_of(head)  # a file that is not a backup may be endless
+            head = opened.read(backup.DETECTION_PREFIX_BYTES)
+            backup.parse_header(head)  # Check the header first: a file that is not a backup may be endless.
             data = head + opened.read()
     except OSError as error:
-        usage(f"{file}: {error.strerror}")
+        exit_with_usage_error(f"{file}: {error.strerror}")
     except backup.BackupError as error:
-        stop(f"{file}: {error}")
+        exit_with_error(f"{file}: {error}")
     try:
-        sealed = backup.header_of(data).sealed
+        sealed = backup.parse_header(data).sealed
         secret = (read_secret(passphrase, "SWARM_PASSPHRASE", "--passphrase") or "") if sealed else ""
         return backup.decode(data, secret)
     except backup.BackupError as error:
-        stop(f"{file}: {error}")
+        exit_with_error(f"{file}: {error}")

@@ -1,8 +1,8 @@
-"""Implements `swarm up` and `swarm join`, which start this machine's node.
+"""Implements `swarm up` and `swarm join`, which start the local node.
 
-They run the daemon in this process. With `--detach` they start themselves again as a separate process in its own
-session, which writes to the state directory's log. Through an inherited pipe it reports what it waits for, that it is
-ready, or why it gave up, so that the command that was typed can say so and exit with the right code.
+Both run the daemon in this process. With `--detach`, the command re-executes itself as a separate process in its own
+session, which logs to the state directory. Through an inherited pipe, that process reports what it is waiting for, that
+it is ready, or why it failed, so that the original command can print this and exit with the right code.
 """
 
 from __future__ import annotations
@@ -15,50 +15,56 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from swarm.commands.cluster.external_ca import with_absolute_cacert
-from swarm.commands.cluster.locks import KEEP_THE_KEY
+from swarm.commands.cluster.external_ca import make_cacert_absolute
+from swarm.commands.cluster.locks import AUTOLOCK_NOTICE
 from swarm.commands.common import output
-from swarm.commands.common.context import ExitCode, exit_of, read_secret, stop, usage
+from swarm.commands.common.context import ExitCode, exit_with_error, exit_with_usage_error, get_exit_code, read_secret
 from swarm.commands.local.hide_secrets import is_in_process_list
-from swarm.commands.local.options import StartOptions, absolute, check, check_address, config_of
+from swarm.commands.local.options import (
+    StartOptions,
+    build_node_config,
+    check_address,
+    make_path_absolute,
+    validate_options,
+)
 from swarm.ports.storage.paths import LOG_NAME
 from swarm.runtime.errors import SwarmError
 
-NOTIFY_ENVIRONMENT = "SWARM_NOTIFY_FD"
+NOTIFY_FD_VARIABLE = "SWARM_NOTIFY_FD"
 PATH_FLAGS = ("--state-dir", "--docker-socket", "--cert")
-STANDBY = "no cluster yet: waiting for `docker swarm init` or `docker swarm join` at unix://{}"
-LOCKED = "this manager is locked, and waits for the unlock key"
-HOW_TO_UNLOCK = "swarm unlock{} asks for it; swarm unlock-key shows it on a manager that is not locked"
+STANDBY_MESSAGE = "no cluster yet: waiting for `docker swarm init` or `docker swarm join` at unix://{}"
+LOCKED_MESSAGE = "this manager is locked, and waits for the unlock key"
+UNLOCK_HINT = "swarm unlock{} prompts for the key; swarm unlock-key shows the key on a manager that is not locked"
 
 
-def up(options: StartOptions, detach: bool) -> None:
-    """Start this machine's node; the first time, create a new cluster."""
-    check(options)
+def start_node(options: StartOptions, detach: bool) -> None:
+    """Start the local node, creating a new cluster on the first start."""
+    validate_options(options)
     if detach:
         _start_detached(options, secret=None)
     else:
-        _run(options, address=None, token=None)
+        _run_in_foreground(options, address=None, token=None)
 
 
-def join(options: StartOptions, address: str, token: str | None, detach: bool) -> None:
-    """Join this machine to a cluster."""
-    check(options)
+def join_cluster(options: StartOptions, address: str, token: str | None, detach: bool) -> None:
+    """Join the local node to a cluster."""
+    validate_options(options)
     check_address("HOST:PORT", address)
-    _hide_typed_token(token)
+    _hide_literal_token(token)
     secret = read_secret(token, "SWARM_TOKEN", "--token")
     if not secret:
-        usage(
-            "--token is missing: swarm token worker on a manager shows it; give it as --token -, @FILE or SWARM_TOKEN"
+        exit_with_usage_error(
+            "--token is missing: swarm token worker on a manager shows the token; pass it as --token -, @FILE or SWARM_TOKEN"
         )
     if detach:
         _start_detached(options, secret=secret)
     else:
         os.environ.pop("SWARM_TOKEN", None)
-        _run(options, address=address, token=secret)
+        _run_in_foreground(options, address=address, token=secret)
 
 
-def _hide_typed_token(token: str | None) -> None:
-    """Run the command again with the token in a pipe if it could not be hidden where it was typed (see `hiding`)."""
+def _hide_literal_token(token: str | None) -> None:
+    """Re-execute the command with the token in a pipe if it is still visible in the process list. See `hiding`."""
     if not token or token == "-" or token.startswith("@") or not is_in_process_list(token):
         return
     reader, writer = os.pipe()
@@ -70,79 +76,80 @@ def _hide_typed_token(token: str | None) -> None:
         source if argument == token else f"--token={source}" if argument == f"--token={token}" else argument
         for argument in sys.argv[1:]
     ]
-    os.execv(sys.executable, [sys.executable, "-P", "-m", "swarm", *arguments])  # -P: nothing from this directory
+    os.execv(sys.executable, [sys.executable, "-P", "-m", "swarm", *arguments])  # -P: no imports from the cwd
 
 
-def _run(options: StartOptions, address: str | None, token: str | None) -> None:
+def _run_in_foreground(options: StartOptions, address: str | None, token: str | None) -> None:
     """Run the daemon in this process until it is stopped."""
     from swarm.actors.context import JoinTarget
     from swarm.actors.node.daemon import run_daemon
 
-    notify = _notifier()
-    config = config_of(options, None if address is None or token is None else JoinTarget(address, token))
+    notify = _make_notifier()
+    config = build_node_config(options, None if address is None or token is None else JoinTarget(address, token))
     try:
         run_daemon(config, options.log_level, notify)
     except SwarmError as error:
         hint = error.details.get("hint", "")
-        notify({"error": error.text, "hint": hint, "exit": str(int(_exit_of(error)))})
-        stop(error.text, _exit_of(error), hint)
+        notify({"error": error.text, "hint": hint, "exit": str(int(_get_startup_exit_code(error)))})
+        exit_with_error(error.text, _get_startup_exit_code(error), hint)
 
 
-def _notifier() -> Callable[[dict[str, str]], None]:
-    """A function that reports to the command that detached this daemon, or else to a person at the terminal."""
-    number = os.environ.pop(NOTIFY_ENVIRONMENT, None)
+def _make_notifier() -> Callable[[dict[str, str]], None]:
+    """Return a function that reports startup progress to the command that detached this daemon, or else to the terminal."""
+    number = os.environ.pop(NOTIFY_FD_VARIABLE, None)
     if number is None:
-        return _tell_person
+        return _print_status
     os.set_inheritable(int(number), False)
     pipe = os.fdopen(int(number), "w", buffering=1)
 
-    def tell(news: dict[str, str]) -> None:
+    def notify(report: dict[str, str]) -> None:
         try:
-            pipe.write(json.dumps(news) + "\n")
+            pipe.write(json.dumps(report) + "\n")
         except OSError:
-            pass  # the command no longer waits
+            pass  # The command is no longer waiting.
 
-    return tell
-
-
-def _tell_person(news: dict[str, str]) -> None:
-    if "standby" in news:
-        output.note(STANDBY.format(news["standby"]))
-    if "waiting" in news:
-        output.note(news["waiting"])
-    if "locked" in news:
-        output.note(f"{LOCKED}: {HOW_TO_UNLOCK.format(news['locked'])}")
-    if "ready" in news:
-        _announce(news)
+    return notify
 
 
-def _announce(news: dict[str, str]) -> None:
-    output.note(f"node {news['hostname']} ({news['ready'][: output.SHORT_ID]}) is ready as {news['role']}")
-    if news.get("new_cluster"):
+def _print_status(report: dict[str, str]) -> None:
+    if "standby" in report:
+        output.note(STANDBY_MESSAGE.format(report["standby"]))
+    if "waiting" in report:
+        output.note(report["waiting"])
+    if "locked" in report:
+        output.note(f"{LOCKED_MESSAGE}: {UNLOCK_HINT.format(report['locked'])}")
+    if "ready" in report:
+        _announce_ready(report)
+
+
+def _announce_ready(report: dict[str, str]) -> None:
+    output.note(f"node {report['hostname']} ({report['ready'][: output.SHORT_ID_LENGTH]}) is ready as {report['role']}")
+    if report.get("new_cluster"):
         output.note(
-            f"a new cluster was created; `swarm token worker{news['socket_hint']}` shows how to add workers, "
-            f"`swarm token manager{news['socket_hint']}` managers"
+            f"a new cluster was created; `swarm token worker{report['socket_hint']}` shows how to add workers, "
+            f"`swarm token manager{report['socket_hint']}` shows how to add managers"
         )
-    if news.get("autolock"):
-        output.note(KEEP_THE_KEY.format(news["socket_hint"]))
+    if report.get("autolock"):
+        output.note(AUTOLOCK_NOTICE.format(report["socket_hint"]))
 
 
 def _start_detached(options: StartOptions, secret: str | None) -> None:
-    """Start this very command again without `--detach`, and report on it until it is ready."""
+    """Run this command again in the background without `--detach`, and report its progress until it is ready."""
     from swarm.ports.storage.files import open_log
-    from swarm.ports.storage.foreign_files import refuse_foreign
+    from swarm.ports.storage.foreign_files import check_no_foreign_files
 
     directory = options.directory
     try:
-        refuse_foreign(directory)  # before the log is created there
+        check_no_foreign_files(directory)  # Check before creating the log there.
         log = open_log(directory, LOG_NAME)
     except SwarmError as error:
-        stop(error.text, _exit_of(error), error.details.get("hint", ""))
+        exit_with_error(error.text, _get_startup_exit_code(error), error.details.get("hint", ""))
     reader, writer = os.pipe()
-    arguments = _without_detach_and_token(sys.argv[1:])
+    arguments = _build_daemon_arguments(sys.argv[1:])
+    # Pass the token on standard input, to keep it out of the daemon's arguments and environment.
     if secret is not None:
         arguments += ["--token", "-"]
-    environment = {**os.environ, NOTIFY_ENVIRONMENT: str(writer)}
+    environment = {**os.environ, NOTIFY_FD_VARIABLE: str(writer)}
     environment.pop("SWARM_TOKEN", None)
     with log:
         child = subprocess.Popen(
@@ -156,15 +163,15 @@ def _start_detached(options: StartOptions, secret: str | None) -> None:
             cwd="/",
         )
     os.close(writer)
-    assert child.stdin is not None, "it was opened as a pipe"
+    assert child.stdin is not None, "the daemon's stdin must be a pipe"
     with child.stdin as pipe:
         pipe.write((secret or "").encode() + b"\n")
     with os.fdopen(reader) as news:
-        _report(news, child, directory / LOG_NAME)
+        _relay_startup_status(news, child, directory / LOG_NAME)
 
 
-def _without_detach_and_token(arguments: list[str]) -> list[str]:
-    """The typed arguments without `--detach` and `--token T`; relative paths become absolute."""
+def _build_daemon_arguments(arguments: list[str]) -> list[str]:
+    """Return the arguments without `--detach` and `--token`, and with relative paths made absolute."""
     kept: list[str] = []
     rest = iter(arguments)
     for argument in rest:
@@ -173,53 +180,54 @@ def _without_detach_and_token(arguments: list[str]) -> list[str]:
         if argument == "--token":
             next(rest, None)
         elif argument == "--external-ca":
-            kept += [argument, with_absolute_cacert(next(rest, ""), absolute)]
+            kept += [argument, make_cacert_absolute(next(rest, ""), make_path_absolute)]
         elif argument.startswith("--external-ca="):
-            kept.append(f"--external-ca={with_absolute_cacert(argument.partition('=')[2], absolute)}")
+            kept.append(f"--external-ca={make_cacert_absolute(argument.partition('=')[2], make_path_absolute)}")
         elif argument in PATH_FLAGS:
-            kept += [argument, absolute(next(rest, ""))]
+            kept += [argument, make_path_absolute(next(rest, ""))]
         elif (flag := argument.partition("=")[0]) in PATH_FLAGS:
-            kept.append(f"{flag}={absolute(argument.partition('=')[2])}")
+            kept.append(f"{flag}={make_path_absolute(argument.partition('=')[2])}")
         else:
             kept.append(argument)
     return kept
 
 
-def _report(news: Iterable[str], child: subprocess.Popen[bytes], log: Path) -> None:
-    """Show what the starting daemon reports, until it is ready or has given up."""
+def _relay_startup_status(lines: Iterable[str], child: subprocess.Popen[bytes], log: Path) -> None:
+    """Print the starting daemon's reports until it is ready or has failed."""
     try:
-        for line in news:
+        for line in lines:
             report = json.loads(line)
             if "error" in report:
                 child.wait()
-                stop(report["error"], ExitCode(int(report["exit"])), report["hint"])
+                exit_with_error(report["error"], ExitCode(int(report["exit"])), report["hint"])
             if "waiting" in report:
                 output.note(report["waiting"])
             if "ready" in report:
-                _announce(report)
+                _announce_ready(report)
                 return
             if "standby" in report:
-                output.note(STANDBY.format(report["standby"]))
+                output.note(STANDBY_MESSAGE.format(report["standby"]))
                 return
             if "locked" in report:
-                stop(LOCKED, ExitCode.LOCKED, HOW_TO_UNLOCK.format(report["locked"]))
+                exit_with_error(LOCKED_MESSAGE, ExitCode.LOCKED, UNLOCK_HINT.format(report["locked"]))
             if "late" in report:
-                hint = "the daemon keeps trying; see swarm status, or end it with swarm stop"
-                stop(f"the node is running but not ready yet: {report['late']}", ExitCode.NOT_CONVERGED, hint)
+                hint = "the daemon keeps trying; see swarm status, or stop it with swarm stop"
+                exit_with_error(
+                    f"the node is running but not ready yet: {report['late']}", ExitCode.NOT_CONVERGED, hint
+                )
     except KeyboardInterrupt:
         child.send_signal(signal.SIGTERM)
         child.wait()
-        stop("interrupted before the node was ready; it was stopped")
+        exit_with_error("interrupted before the node was ready; the daemon was stopped")
     code = child.wait()
-    stop(f"the daemon ended before it was ready (exit code {code})", hint=f"{log} has the details")
+    exit_with_error(f"the daemon exited before it was ready (exit code {code})", hint=f"{log} has the details")
 
 
-def _exit_of(error: SwarmError) -> ExitCode:
-    """The exit code of a failed start. A disk that refuses a write is this machine's failure, not an unreachable
-    cluster."""
+def _get_startup_exit_code(error: SwarmError) -> ExitCode:
+    """Return the exit code for a failed start. A failed disk write is a local failure, not an unreachable cluster."""
     from swarm.ports.storage.files import StateDirError
     from swarm.ports.storage.raft_log.store import LogWriteFailed
     from swarm.ports.storage.task_store import TaskStoreFailed
 
     of_this_machine = isinstance(error, StateDirError | LogWriteFailed | TaskStoreFailed)
-    return ExitCode.FAILED if of_this_machine else exit_of(error)
+    return ExitCode.FAILED if of_this_machine else get_exit_code(error)

@@ -1,7 +1,7 @@
-"""Runs `make demo`: the main job, end to end, with the command that users type.
+"""Runs `make demo`, an end-to-end demonstration that uses the same commands as a user.
 
-Run as `python -m swarm.commands.local.demo`. Managers and workers are separate processes on loopback with real mutual TLS.
-The demo exits with a non-zero code when any step does not happen, and leaves no process and no file behind either way.
+Run it as `python -m swarm.commands.local.demo`. Managers and workers are separate processes on loopback with real
+mutual TLS. The demo exits with a non-zero code if any step fails, and never leaves processes or files behind.
 """
 
 from __future__ import annotations
@@ -17,34 +17,35 @@ import urllib.request
 from collections.abc import Callable, Iterator, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from swarm.ports.clock import monotonic_seconds, pause
-from swarm.ports.network.free_ports import free_port, is_free
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
+from swarm.ports.network.free_ports import free_port, is_port_free
 
 MANAGERS = ("manager-1", "manager-2", "manager-3")
 WORKERS = ("worker-1", "worker-2")
 NODE_PORTS = range(10_000, 20_000)
 SERVICE_PORTS = range(21_000, 32_000)
-"""Separate from the ports of the nodes, which are drawn later."""
+"""The ports for the demo service. They do not overlap with `NODE_PORTS`, from which ports are picked later."""
 REPLICAS = 6
-LIMIT_S = 300.0
-STEP_LIMIT_S = 120.0
-ENDING = tuple(signal.Signals[f"SIG{name}"] for name in ("INT", "TERM", "HUP", "QUIT"))
-"""Signals that end the demo, with everything that it has started."""
+TOTAL_TIMEOUT_S = 300.0
+STEP_TIMEOUT_S = 120.0
+TERMINATING_SIGNALS = tuple(signal.Signals[f"SIG{name}"] for name in ("INT", "TERM", "HUP", "QUIT"))
+"""The signals that stop the demo and everything it has started."""
 
 
 class DemoFailed(Exception):
-    """A step of the demo did not happen."""
+    """Raised when a step of the demo fails."""
 
 
-class Interrupted(DemoFailed):
-    """A signal has ended the demo."""
+class DemoInterrupted(DemoFailed):
+    """Raised when a signal stops the demo."""
 
 
 class Demo:
-    """The demo's cluster: a directory, the nodes in it, and every process that was seen."""
+    """The demo's cluster: its directory, its nodes, and every process seen so far."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -53,29 +54,29 @@ class Demo:
         self.seen: dict[int, str] = {}
         self.started_s = monotonic_seconds()
         self.is_over = False
-        """Nothing more may be started."""
+        """True once cleanup has begun and no more processes may be started."""
 
     # --- the command -----------------------------------------------------------------------------------------------
-    def swarm(self, *arguments: str, node: str = "", show: bool = True, env: dict[str, str] | None = None) -> str:
-        """Run the command against a node's daemon and return what it printed; a failure ends the demo."""
+    def run_swarm(self, *arguments: str, node: str = "", show: bool = True, env: dict[str, str] | None = None) -> str:
+        """Run a `swarm` command against a node's daemon and return its output. Raises `DemoFailed` if it fails."""
         where = ["--socket", str(self.directory / node / "swarm.sock")] if node else []
         if self.is_over:
-            raise DemoFailed("it has ended")
-        command = [sys.executable, "-m", "swarm", *_with_socket(list(arguments), where)]
+            raise DemoFailed("the demo has already ended")
+        command = [sys.executable, "-m", "swarm", *_insert_socket_option(list(arguments), where)]
         environment = {**os.environ, **(env or {})}
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=STEP_LIMIT_S)
-        if show:  # at once, since nodes start in parallel
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=STEP_TIMEOUT_S)
+        if show:  # Print in one call, since nodes start in parallel.
             print(f"$ swarm {' '.join(arguments)}\n{done.stderr}{done.stdout}", end="", flush=True)
         if done.returncode:
             raise DemoFailed(f"swarm {' '.join(arguments)}: exit code {done.returncode}\n{done.stderr}")
         return done.stdout
 
-    def json(self, *arguments: str, node: str = "") -> Any:
-        """What the command prints with `--format json`."""
-        return json.loads(self.swarm(*arguments, "--format", "json", node=node or self.manager(), show=False))
+    def run_json(self, *arguments: str, node: str = "") -> Any:
+        """Run a command with `--format json` and return the parsed output."""
+        return json.loads(self.run_swarm(*arguments, "--format", "json", node=node or self.pick_manager(), show=False))
 
-    def manager(self) -> str:
-        """The name of a manager that was not killed."""
+    def pick_manager(self) -> str:
+        """Return the name of a manager that has not been killed."""
         return next(name for name in MANAGERS if name not in self.down and name in self.addresses)
 
     # --- nodes -----------------------------------------------------------------------------------------------------
@@ -85,81 +86,81 @@ class Demo:
         options = ["--state-dir", str(self.directory / name), "--listen", self.addresses[name], "--hostname", name]
         options += ["--executor", "process", "--detach"]
         if token:
-            self.swarm("join", self.addresses[MANAGERS[0]], *options, env={"SWARM_TOKEN": token})
+            self.run_swarm("join", self.addresses[MANAGERS[0]], *options, env={"SWARM_TOKEN": token})
         else:
-            self.swarm("up", *options)
-        self.seen[self.status(name)["pid"]] = name
+            self.run_swarm("up", *options)
+        self.seen[self.get_status(name)["pid"]] = name
 
     def start_each(self, names: Sequence[str], token: str) -> None:
         """Start nodes one after another."""
         for name in names:
             self.start(name, token)
 
-    def start_again(self, name: str) -> None:
-        """Start the daemon of a killed node again; it continues from its state directory."""
-        self.swarm("up", "--state-dir", str(self.directory / name), "--detach")
+    def restart(self, name: str) -> None:
+        """Restart the daemon of a killed node from its state directory."""
+        self.run_swarm("up", "--state-dir", str(self.directory / name), "--detach")
         self.down.discard(name)
-        self.seen[self.status(name)["pid"]] = name
+        self.seen[self.get_status(name)["pid"]] = name
 
-    def status(self, name: str) -> Any:
-        """`swarm status` of a node."""
-        return self.json("status", node=name)
+    def get_status(self, name: str) -> Any:
+        """Return the parsed output of `swarm status` for a node."""
+        return self.run_json("status", node=name)
 
     def kill_machine(self, name: str) -> None:
         """Kill a node and all its tasks at once, as if the machine lost power."""
-        pids = [task["task"]["status"]["pid"] for task in self.json("task", "ls", "--node", name)]
-        daemon = self.status(name)["pid"]
+        pids = [task["task"]["status"]["pid"] for task in self.run_json("task", "ls", "--node", name)]
+        daemon = self.get_status(name)["pid"]
         self.down.add(name)
         os.kill(daemon, signal.SIGKILL)
-        sessions = {session for session in map(_session_of, pids) if session}
-        for pid, session in _sessions():
+        sessions = {session for session in map(_get_session_id, pids) if session}
+        for pid, session in _iter_process_sessions():
             if session in sessions:
                 os.kill(pid, signal.SIGKILL)
 
     # --- tasks -----------------------------------------------------------------------------------------------------
-    def running(self) -> list[Any]:
-        """The tasks of `web` that run and are meant to."""
-        views = self.json("svc", "ps", "web", "--running")
+    def list_running_tasks(self) -> list[Any]:
+        """Return the tasks of `web` whose desired and current state are both running."""
+        views = self.run_json("svc", "ps", "web", "--running")
         for view in views:
             if view["task"]["status"]["pid"]:
                 self.seen[view["task"]["status"]["pid"]] = f"task {view['task']['id']}"
         return [view for view in views if view["task"]["status"]["state"] == "running"]
 
-    def until(self, what: str, holds: Callable[[], bool]) -> float:
-        """Wait until `holds` returns True. Returns the seconds that it took."""
+    def wait_until(self, description: str, condition: Callable[[], bool]) -> float:
+        """Wait until `condition` returns True, and return the elapsed seconds."""
         began = monotonic_seconds()
-        while not holds():
-            if monotonic_seconds() - began > STEP_LIMIT_S:
-                raise DemoFailed(f"after {STEP_LIMIT_S:g} s still not true: {what}")
-            pause(0.1)
+        while not condition():
+            if monotonic_seconds() - began > STEP_TIMEOUT_S:
+                raise DemoFailed(f"timed out after {STEP_TIMEOUT_S:g} s waiting until {description}")
+            sleep_blocking(0.1)
         return monotonic_seconds() - began
 
 
-def _with_socket(arguments: list[str], where: list[str]) -> list[str]:
-    """Insert the socket option before a `--` and what follows it."""
+def _insert_socket_option(arguments: list[str], socket_option: list[str]) -> list[str]:
+    """Insert the socket option before any `--` separator."""
     cut = arguments.index("--") if "--" in arguments else len(arguments)
-    return arguments[:cut] + where + arguments[cut:]
+    return arguments[:cut] + socket_option + arguments[cut:]
 
 
-def _free_port_prefix() -> int:
-    """A number that is a free port with any digit appended."""
+def _find_free_port_prefix() -> int:
+    """Return a number that yields a free port when any digit is appended to it."""
     for prefix in range(SERVICE_PORTS.start // 10, SERVICE_PORTS.stop // 10):
-        if all(is_free(prefix * 10 + digit) for digit in range(10)):
+        if all(is_port_free(prefix * 10 + digit) for digit in range(10)):
             return prefix
-    raise DemoFailed("no ten free ports in a row on loopback")
+    raise DemoFailed("cannot find ten consecutive free ports on loopback")
 
 
-def _sessions() -> Iterator[tuple[int, int]]:
+def _iter_process_sessions() -> Iterator[tuple[int, int]]:
     """Yield every process ID with its session."""
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
-            session = _session_of(int(entry.name))
+            session = _get_session_id(int(entry.name))
             if session:
                 yield int(entry.name), session
 
 
-def _session_of(pid: int) -> int:
-    """The session of a process; 0 when it is gone or a zombie."""
+def _get_session_id(pid: int) -> int:
+    """Return a process's session ID, or 0 if the process is gone or a zombie."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
@@ -167,23 +168,23 @@ def _session_of(pid: int) -> int:
     return 0 if fields[0] == "Z" else int(fields[3])
 
 
-def fetch(port: int) -> str:
-    """The page of one replica."""
+def fetch_page(port: int) -> str:
+    """Return the page served by the replica on `port`."""
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=5) as answer:
         text: str = answer.read().decode()
         return text.strip()
 
 
-def say(text: str) -> None:
+def print_heading(text: str) -> None:
     print(f"\n== {text}", flush=True)
 
 
 def form_cluster(demo: Demo) -> None:
     """Start managers and workers, each in its own process."""
-    say("a cluster: three managers and two workers, five processes, mutual TLS")
+    print_heading("a cluster: three managers and two workers, five processes, mutual TLS")
     demo.start(MANAGERS[0])
-    manager_token = demo.swarm("token", "manager", "-q", node=MANAGERS[0]).strip()
-    worker_token = demo.swarm("token", "worker", "-q", node=MANAGERS[0]).strip()
+    manager_token = demo.run_swarm("token", "manager", "-q", node=MANAGERS[0]).strip()
+    worker_token = demo.run_swarm("token", "worker", "-q", node=MANAGERS[0]).strip()
     pool = ThreadPoolExecutor(max_workers=2)
     try:
         for join in [
@@ -192,18 +193,19 @@ def form_cluster(demo: Demo) -> None:
         ]:
             join.result()
     finally:
-        pool.shutdown(wait=False, cancel_futures=True)  # an interrupted demo ends what they wait for
-    demo.until("all nodes are ready", lambda: _ready(demo) == len(MANAGERS) + len(WORKERS))
-    demo.swarm("node", "ls", node=demo.manager())
+        # Do not wait: if the demo is interrupted, cleanup kills the processes that these threads wait for.
+        pool.shutdown(wait=False, cancel_futures=True)
+    demo.wait_until("all nodes are ready", lambda: _count_ready_nodes(demo) == len(MANAGERS) + len(WORKERS))
+    demo.run_swarm("node", "ls", node=demo.pick_manager())
 
 
-def _ready(demo: Demo) -> int:
-    return sum(view["node"]["status"]["state"] == "ready" for view in demo.json("node", "ls"))
+def _count_ready_nodes(demo: Demo) -> int:
+    return sum(view["node"]["status"]["state"] == "ready" for view in demo.run_json("node", "ls"))
 
 
 def run_service(demo: Demo, prefix: int) -> None:
     """Run six replicas of a real HTTP server, one port per slot, on the workers."""
-    say(f"a service of {REPLICAS} replicas of a real HTTP server, one port per slot")
+    print_heading(f"a service of {REPLICAS} replicas of a real HTTP server, one port per slot")
     arguments = ["svc", "create", "--name", "web", "--replicas", str(REPLICAS), "--constraint", "node.role==worker"]
     arguments += ["--replace-after", "1s", "--restart-delay", "0s", "--update-monitor", "1s", "--timeout", "30s"]
     for name, value in (
@@ -214,154 +216,161 @@ def run_service(demo: Demo, prefix: int) -> None:
     ):
         arguments += ["--env", f"{name}={value}"]
     server = [sys.executable, "-m", "swarm.commands.local.demo_server", f"{prefix}{{{{.Task.Slot}}}}"]
-    demo.swarm(*arguments, "--", *server, node=demo.manager())
-    demo.swarm("svc", "ps", "web", node=demo.manager())
-    fetch_all(demo, prefix, REPLICAS)
+    demo.run_swarm(*arguments, "--", *server, node=demo.pick_manager())
+    demo.run_swarm("svc", "ps", "web", node=demo.pick_manager())
+    fetch_replica_pages(demo, prefix, REPLICAS)
 
 
-def fetch_all(demo: Demo, prefix: int, count: int) -> None:
+def fetch_replica_pages(demo: Demo, prefix: int, count: int) -> None:
     """Fetch a page from each replica."""
-    say("a page from each replica")
-    for view in sorted(demo.running(), key=lambda view: view["task"]["slot"]):
+    print_heading("a page from each replica")
+    for view in sorted(demo.list_running_tasks(), key=lambda view: view["task"]["slot"]):
         slot = view["task"]["slot"]
         pages: list[str] = []
-        demo.until(f"slot {slot} answers", lambda slot=slot, pages=pages: _answers(prefix * 10 + slot, pages))  # type: ignore[misc]
+        demo.wait_until(f"slot {slot} answers", partial(_try_fetch_page, prefix * 10 + slot, pages))
         print(f"  http://127.0.0.1:{prefix}{slot}/  {pages[0]}")
         if f"web slot {slot} " not in pages[0]:
-            raise DemoFailed(f"port {prefix}{slot} gave the wrong answer: {pages[0]}")
+            raise DemoFailed(f"port {prefix}{slot} returned an unexpected page: {pages[0]}")
         count -= 1
     if count:
         raise DemoFailed(f"{count} replicas are missing")
 
 
-def _answers(port: int, pages: list[str]) -> bool:
+def _try_fetch_page(port: int, pages: list[str]) -> bool:
     try:
-        pages.append(fetch(port))
+        pages.append(fetch_page(port))
     except OSError:
         return False
     return True
 
 
-def lose_worker(demo: Demo, prefix: int) -> None:
+def simulate_worker_loss(demo: Demo, prefix: int) -> None:
     """Kill a worker as if it lost power; its tasks must run elsewhere."""
     lost = WORKERS[0]
-    say(f"{lost} loses power: its daemon and its tasks are killed")
+    print_heading(f"{lost} loses power: its daemon and its tasks are killed")
     began = monotonic_seconds()
     demo.kill_machine(lost)
-    demo.until("all replicas run elsewhere", lambda: len(_elsewhere(demo, lost)) == REPLICAS)
+    demo.wait_until("all replicas run elsewhere", lambda: len(_list_tasks_elsewhere(demo, lost)) == REPLICAS)
     print(f"all {REPLICAS} replicas run again, none on {lost}, after {monotonic_seconds() - began:.2f} s")
-    demo.swarm("svc", "ps", "web", "--running", node=demo.manager())
-    fetch_all(demo, prefix, REPLICAS)
-    say(f"{lost} does not come back: it is removed, with the tasks it ran")
-    demo.swarm("node", "rm", "--force", lost, node=demo.manager())
-    if any(view["node"]["description"]["hostname"] == lost for view in demo.json("node", "ls")):
+    demo.run_swarm("svc", "ps", "web", "--running", node=demo.pick_manager())
+    fetch_replica_pages(demo, prefix, REPLICAS)
+    print_heading(f"{lost} does not come back: it is removed, with the tasks it ran")
+    demo.run_swarm("node", "rm", "--force", lost, node=demo.pick_manager())
+    if any(view["node"]["description"]["hostname"] == lost for view in demo.run_json("node", "ls")):
         raise DemoFailed(f"{lost} was removed and is still listed")
 
 
-def _elsewhere(demo: Demo, lost: str) -> list[Any]:
-    return [view for view in demo.running() if view["node_name"] != lost]
+def _list_tasks_elsewhere(demo: Demo, lost: str) -> list[Any]:
+    return [view for view in demo.list_running_tasks() if view["node_name"] != lost]
 
 
-def lose_leader(demo: Demo) -> None:
-    """Kill the leader; another manager accepts writes, and the killed one comes back."""
-    nodes = demo.json("node", "ls")
+def simulate_leader_loss(demo: Demo) -> None:
+    """Kill the leader, check that another manager accepts writes, and restart the killed one."""
+    nodes = demo.run_json("node", "ls")
     leader = next(view["node"]["description"]["hostname"] for view in nodes if view["leader"])
-    say(f"the leader, {leader}, is killed")
-    before = {view["task"]["id"] for view in demo.running()}
-    pid = demo.status(leader)["pid"]
+    print_heading(f"the leader, {leader}, is killed")
+    before = {view["task"]["id"] for view in demo.list_running_tasks()}
+    pid = demo.get_status(leader)["pid"]
     demo.down.add(leader)
     began = monotonic_seconds()
     os.kill(pid, signal.SIGKILL)
-    demo.swarm("node", "update", WORKERS[1], "--label-add", "after=failover", node=demo.manager())
+    demo.run_swarm("node", "update", WORKERS[1], "--label-add", "after=failover", node=demo.pick_manager())
     print(f"the next write was accepted after {monotonic_seconds() - began:.2f} s")
-    if {view["task"]["id"] for view in demo.running()} != before:
-        raise DemoFailed("losing the leader moved tasks")
-    say(f"{leader} is started again: it catches up and follows")
-    demo.start_again(leader)
-    demo.until("all managers are reachable", lambda: _reachable(demo) == len(MANAGERS))
-    demo.swarm("node", "ls", node=demo.manager())
+    if {view["task"]["id"] for view in demo.list_running_tasks()} != before:
+        raise DemoFailed("tasks were moved when the leader was killed")
+    print_heading(f"{leader} is started again: it catches up and follows")
+    demo.restart(leader)
+    demo.wait_until("all managers are reachable", lambda: _count_reachable_managers(demo) == len(MANAGERS))
+    demo.run_swarm("node", "ls", node=demo.pick_manager())
 
 
-def _reachable(demo: Demo) -> int:
-    return sum(bool(view["leader"] or view["reachable"]) for view in demo.json("node", "ls"))
+def _count_reachable_managers(demo: Demo) -> int:
+    return sum(bool(view["leader"] or view["reachable"]) for view in demo.run_json("node", "ls"))
 
 
 def change_service(demo: Demo, prefix: int) -> None:
     """Scale the service, drain a worker, remove the service."""
-    say("scale")
-    demo.swarm("svc", "scale", "web=8", "--timeout", "30s", node=demo.manager())
-    fetch_all(demo, prefix, 8)
-    demo.swarm("svc", "scale", "web=3", "--timeout", "30s", node=demo.manager())
-    say(f"{WORKERS[1]} is drained; the managers may run tasks too now")
-    demo.swarm("svc", "update", "web", "--constraint-rm", "node.role==worker", "--timeout", "30s", node=demo.manager())
-    demo.swarm("node", "drain", WORKERS[1], "--timeout", "30s", node=demo.manager())
-    fetch_all(demo, prefix, 3)
-    if any(view["node_name"] == WORKERS[1] for view in demo.running()):
+    print_heading("scale")
+    demo.run_swarm("svc", "scale", "web=8", "--timeout", "30s", node=demo.pick_manager())
+    fetch_replica_pages(demo, prefix, 8)
+    demo.run_swarm("svc", "scale", "web=3", "--timeout", "30s", node=demo.pick_manager())
+    print_heading(f"{WORKERS[1]} is drained; the managers may run tasks too now")
+    demo.run_swarm(
+        "svc", "update", "web", "--constraint-rm", "node.role==worker", "--timeout", "30s", node=demo.pick_manager()
+    )
+    demo.run_swarm("node", "drain", WORKERS[1], "--timeout", "30s", node=demo.pick_manager())
+    fetch_replica_pages(demo, prefix, 3)
+    if any(view["node_name"] == WORKERS[1] for view in demo.list_running_tasks()):
         raise DemoFailed(f"{WORKERS[1]} is drained and still runs tasks")
-    say("remove")
-    demo.swarm("svc", "rm", "web", "--timeout", "30s", node=demo.manager())
-    demo.swarm("svc", "ls", node=demo.manager())
+    print_heading("remove")
+    demo.run_swarm("svc", "rm", "web", "--timeout", "30s", node=demo.pick_manager())
+    demo.run_swarm("svc", "ls", node=demo.pick_manager())
 
 
-def stop_all(demo: Demo) -> None:
-    """Stop every daemon in order, then check that no process is left."""
-    say("stop")
+def stop_all_nodes(demo: Demo) -> None:
+    """Stop every daemon gracefully, then check that no process is left."""
+    print_heading("stop")
     for name in (*WORKERS, *reversed(MANAGERS)):
         if name not in demo.down and name in demo.addresses:
-            demo.swarm("stop", node=name)
-    left = {pid: what for pid, what in demo.seen.items() if _session_of(pid)}
+            demo.run_swarm("stop", node=name)
+    left = {pid: what for pid, what in demo.seen.items() if _get_session_id(pid)}
     if left:
-        raise DemoFailed(f"processes are left: {left}")
+        raise DemoFailed(f"processes are still running: {left}")
     print("no process is left")
 
 
 @contextmanager
-def cleaned_up(demo: Demo) -> Iterator[None]:
-    """End what the demo started and delete its files, whatever happens."""
+def clean_up_on_exit(demo: Demo) -> Iterator[None]:
+    """On exit, kill everything the demo started and delete its files."""
     try:
         yield
-    except Interrupted:
+    except DemoInterrupted:
         raise
     except BaseException:
         _print_logs(demo)
         raise
     finally:
-        _end_all(demo)
+        _kill_demo_processes(demo)
         shutil.rmtree(demo.directory, ignore_errors=True)
 
 
-def _end_all(demo: Demo) -> None:
-    """Kill what was seen, with its session, and every process that names the demo's directory: a failed start was not
-    seen. Repeat it until there is none, since a command may just have started a daemon."""
-    for number in ENDING:
+def _kill_demo_processes(demo: Demo) -> None:
+    """Kill every known process with its session, and every process that refers to the demo's directory.
+
+    The second rule catches nodes that failed to start and were never recorded. This repeats until no process is left,
+    since a command may have just started a daemon.
+    """
+    for number in TERMINATING_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     demo.is_over = True
-    sessions = {session for pid in demo.seen if (session := _session_of(pid))}
-    end = monotonic_seconds() + STEP_LIMIT_S
-    while (pids := _left(demo, sessions)) and monotonic_seconds() < end:
+    sessions = {session for pid in demo.seen if (session := _get_session_id(pid))}
+    end = monotonic_seconds() + STEP_TIMEOUT_S
+    while (pids := _find_leftover_processes(demo, sessions)) and monotonic_seconds() < end:
         for pid in pids:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        pause(0.05)
+        sleep_blocking(0.05)
 
 
-def _left(demo: Demo, sessions: Set[int]) -> list[int]:
+def _find_leftover_processes(demo: Demo, sessions: Set[int]) -> list[int]:
     mark = os.fsencode(demo.directory)
     return [
-        pid for pid, session in list(_sessions()) if pid != os.getpid() and (session in sessions or mark in _about(pid))
+        pid
+        for pid, session in list(_iter_process_sessions())
+        if pid != os.getpid() and (session in sessions or mark in _read_cmdline_and_environ(pid))
     ]
 
 
-def _about(pid: int) -> bytes:
-    """A process's command line and environment; empty when it is gone or belongs to another user."""
+def _read_cmdline_and_environ(pid: int) -> bytes:
+    """Return a process's command line and environment, or empty bytes if it is gone or belongs to another user."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes() + Path(f"/proc/{pid}/environ").read_bytes()
     except OSError:
         return b""
 
 
-def _interrupt(number: int, _frame: object) -> None:
-    raise Interrupted(f"interrupted by {signal.Signals(number).name}")
+def _handle_terminating_signal(signal_number: int, _frame: object) -> None:
+    raise DemoInterrupted(f"interrupted by {signal.Signals(signal_number).name}")
 
 
 def _print_logs(demo: Demo) -> None:
@@ -370,29 +379,29 @@ def _print_logs(demo: Demo) -> None:
 
 
 def main() -> None:
-    """Run the whole demo; exits with code 1 when a step did not happen."""
-    for number in ENDING:
-        if signal.getsignal(number) != signal.SIG_IGN:  # as with nohup
-            signal.signal(number, _interrupt)
+    """Run the whole demo, and exit with code 1 if a step fails."""
+    for number in TERMINATING_SIGNALS:
+        if signal.getsignal(number) != signal.SIG_IGN:  # Respect ignored signals, as under nohup.
+            signal.signal(number, _handle_terminating_signal)
     demo = Demo(Path(tempfile.mkdtemp(prefix="swarm-demo-")))
     try:
-        with cleaned_up(demo):
-            prefix = _free_port_prefix()
+        with clean_up_on_exit(demo):
+            prefix = _find_free_port_prefix()
             form_cluster(demo)
             run_service(demo, prefix)
-            lose_worker(demo, prefix)
-            lose_leader(demo)
+            simulate_worker_loss(demo, prefix)
+            simulate_leader_loss(demo)
             change_service(demo, prefix)
-            stop_all(demo)
+            stop_all_nodes(demo)
     except (DemoFailed, subprocess.TimeoutExpired) as error:
         sys.stderr.write(f"\nthe demo failed: {error}\n")
         sys.exit(1)
     if demo.directory.exists():
-        sys.exit(f"the demo failed: {demo.directory} is left")
+        sys.exit(f"the demo failed: {demo.directory} was not deleted")
     took = monotonic_seconds() - demo.started_s
     print(f"\ndone in {took:.1f} s; nothing is left behind")
-    if took > LIMIT_S:
-        sys.exit(f"the demo failed: it took more than {LIMIT_S:g} s")
+    if took > TOTAL_TIMEOUT_S:
+        sys.exit(f"the demo failed: it took more than {TOTAL_TIMEOUT_S:g} s")
 
 
 if __name__ == "__main__":

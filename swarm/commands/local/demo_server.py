@@ -1,7 +1,7 @@
-"""The demo's workload: a real HTTP server that says which task it is.
+"""Implements the demo's workload: an HTTP server that reports which task it is.
 
-Run as `python -m swarm.commands.local.demo_server PORT`. It shares its port, so that all "machines" of the demo can use one
-loopback interface.
+Run it as `python -m swarm.commands.local.demo_server PORT`. It sets `SO_REUSEPORT`, so that all of the demo's nodes can
+share one loopback interface.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
-class _Page(BaseHTTPRequestHandler):
+class _PageHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        """Answer any path with one line of text."""
+        """Respond to any path with one line of text."""
         environment = os.environ
         text = (
             f"{environment['SERVICE']} slot {environment['SLOT']} on {environment['NODE']} task {environment['TASK']}\n"
@@ -26,12 +26,12 @@ class _Page(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-class _Server(ThreadingHTTPServer):
+class _DemoHttpServer(ThreadingHTTPServer):
     allow_reuse_port = True
     daemon_threads = True
 
 
 if __name__ == "__main__":
-    with _Server(("127.0.0.1", int(sys.argv[1])), _Page) as server:
+    with _DemoHttpServer(("127.0.0.1", int(sys.argv[1])), _PageHandler) as server:
         print(f"serving on port {sys.argv[1]}", flush=True)
         server.serve_forever()

@@ -1,9 +1,9 @@
-"""Hides secrets that were typed on the command line from the machine's process list.
+"""Hides secrets passed on the command line from the host's process list.
 
-Linux shows a process's arguments and environment from the process's own memory; overwriting them there hides them.
-Nothing can be done about the milliseconds between the start of the process and this code, nor about the shell's
-history. That is why there are three other ways to give a secret, and why a typed one gets a warning. This module runs
-before all others, so it imports next to nothing.
+Linux reads a process's arguments and environment from the process's own memory, so overwriting them there hides them.
+This cannot cover the milliseconds between process start and this code, nor the shell's history. That is why there are
+three other ways to pass a secret, and why a literal one causes a warning. This module runs before all others, so it
+imports almost nothing.
 """
 
 from __future__ import annotations
@@ -14,13 +14,17 @@ from collections.abc import Sequence, Set
 
 SECRET_FLAGS = ("--token", "--passphrase", "--registry-auth")
 SECRET_VARIABLES = ("SWARM_TOKEN", "SWARM_PASSPHRASE", "SWARM_REGISTRY_AUTH")
-_FIELDS = ((45, 46), (47, 48))
-"""Where the arguments and environment are in the process's memory: fields 48 to 51 of /proc/self/stat, counted from the
-field after the process's name; see proc_pid_stat(5)."""
+_STAT_ADDRESS_FIELDS = ((45, 46), (47, 48))
+"""The indexes of the start and end addresses of the arguments and the environment.
+
+These are fields 48 to 51 of /proc/self/stat, counted from the field after the process name. See proc_pid_stat(5).
+"""
 
 
-def typed_secrets(arguments: Sequence[str]) -> list[str]:
-    """The secrets that follow their flags as text, not as `-` or `@FILE`; arguments after `--` do not count."""
+def find_literal_secrets(arguments: Sequence[str]) -> list[str]:
+    """Return the secrets passed literally after their flags, rather than as `-` or `@FILE`. Arguments after `--` are
+    ignored.
+    """
     found: list[str] = []
     expected = False
     for argument in arguments:
@@ -38,19 +42,19 @@ def hide_secrets() -> None:
 
     This process keeps its own copies (`sys.argv`, `os.environ`). If the kernel does not allow it, nothing happens.
     """
-    secrets = typed_secrets(sys.argv[1:])
+    secrets = find_literal_secrets(sys.argv[1:])
     entries = {*secrets, *(f"{flag}={secret}" for secret in secrets for flag in SECRET_FLAGS)}
     entries |= {f"{name}={os.environ[name]}" for name in SECRET_VARIABLES if os.environ.get(name)}
     if not entries:
         return
     try:
-        _overwrite({os.fsencode(entry) for entry in entries})
+        _overwrite_process_memory({os.fsencode(entry) for entry in entries})
     except (OSError, ValueError, IndexError):
         return
 
 
 def is_in_process_list(secret: str) -> bool:
-    """Whether this process's arguments still show the secret."""
+    """Return True if the secret is still visible in this process's arguments."""
     try:
         with open("/proc/self/cmdline", "rb") as shown:
             return os.fsencode(secret) in shown.read()
@@ -58,23 +62,23 @@ def is_in_process_list(secret: str) -> bool:
         return True
 
 
-def _overwrite(entries: Set[bytes]) -> None:
-    """Mask whole entries only: part of another entry may look like a short secret."""
+def _overwrite_process_memory(entries: Set[bytes]) -> None:
+    """Mask the given entries in memory. Only whole entries match, since part of another entry may look like a short secret."""
     with open("/proc/self/stat", "rb") as stat:
         fields = stat.read().rpartition(b")")[2].split()
     memory = os.open("/proc/self/mem", os.O_RDWR)
     try:
-        for first, last in _FIELDS:
+        for first, last in _STAT_ADDRESS_FIELDS:
             start, end = int(fields[first]), int(fields[last])
             shown = os.pread(memory, end - start, start).split(b"\0")
-            masked = [_masked(entry) if entry in entries else entry for entry in shown]
+            masked = [_mask_entry(entry) if entry in entries else entry for entry in shown]
             if masked != shown:
                 os.pwrite(memory, b"\0".join(masked), start)
     finally:
         os.close(memory)
 
 
-def _masked(entry: bytes) -> bytes:
+def _mask_entry(entry: bytes) -> bytes:
     name, joined, secret = entry.partition(b"=")
     is_named = joined and os.fsdecode(name) in (*SECRET_FLAGS, *SECRET_VARIABLES)
     return name + joined + b"*" * len(secret) if is_named else b"*" * len(entry)

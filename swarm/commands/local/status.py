@@ -1,4 +1,4 @@
-"""Implements `swarm status`: the state of this machine's node."""
+"""Implements `swarm status`, which shows the state of the local node."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from swarm.commands.common.context import Context, ExitCode
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
 
 
-def status(context: Context, now: float) -> None:
-    """Show the state of this machine's node."""
+def show_status(context: Context, now: float) -> None:
+    """Show the state of the local node."""
     view = context.ask(GetNodeStatus())
     context.show(view, [view.node_id], lambda: _print_status(view, now))
     if view.is_locked:
@@ -18,13 +18,13 @@ def status(context: Context, now: float) -> None:
 
 
 def _print_status(view: NodeStatusView, now: float) -> None:
-    output.print_fields(_status_fields(view, now))
+    output.print_fields(_build_status_fields(view, now))
     if view.members:
         output.print_lines([""])
         rows = [
             (
                 f"{member.raft_id:x}",
-                member.node_id[: output.SHORT_ID],
+                member.node_id[: output.SHORT_ID_LENGTH],
                 member.address,
                 "leader" if member.leader else "learner" if member.learner else "voter",
                 "yes" if member.reachable else "no",
@@ -36,7 +36,7 @@ def _print_status(view: NodeStatusView, now: float) -> None:
         output.print_table(("MEMBER", "NODE", "ADDRESS", "ROLE", "REACHABLE", "MATCHED", "PROBLEM"), rows)
 
 
-def _status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str, str]]:
+def _build_status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str, str]]:
     yield "Node", f"{view.node_id} ({view.hostname})" if view.node_id else view.hostname
     yield "Cluster", view.cluster_id
     yield "Role", view.role
@@ -54,9 +54,12 @@ def _status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str, str]
     yield "Managers", ", ".join(view.managers)
     yield "Metrics", f"http://{view.http_address}/metrics" if view.http_address else ""
     yield "Runs", ", ".join(view.executors)
-    yield "Tasks running", "not known; those that ran still do" if view.is_locked else str(view.tasks_running)
-    left = output.age(view.certificate_expires_at, now) if view.certificate_expires_at > now else ""
-    if view.node_id and not view.is_locked:  # `swarm up --standby` has none yet
+    yield (
+        "Tasks running",
+        "unknown; tasks that were running continue to run" if view.is_locked else str(view.tasks_running),
+    )
+    left = output.format_age(view.certificate_expires_at, now) if view.certificate_expires_at > now else ""
+    if view.node_id and not view.is_locked:  # A node on standby has no certificate yet.
         yield "Certificate", f"valid for {left}" if left else "expired"
     yield "State directory", view.state_dir
     yield "Process", str(view.pid)

@@ -1,7 +1,7 @@
-"""Prints the systemd unit that starts this machine's node at every boot, for `swarm unit`.
+"""Implements `swarm unit`, which prints the systemd unit that starts the local node at boot.
 
-The node's state records everything that was typed when the node was created, so one unit fits every node. The unit sets
-only what systemd would otherwise do wrong, each setting with its reason in the text.
+The node's state directory records the options it was created with, so the same unit works for every node. The unit
+overrides only the systemd defaults that would be wrong, with a comment explaining each.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from swarm.commands.common import output
-from swarm.commands.common.context import usage
+from swarm.commands.common.context import exit_with_usage_error
 from swarm.ports.storage.paths import NODE_FILE, default_state_dir
 
-_SYSTEM = """\
+_SYSTEM_UNIT_HEADER = """\
 # Starts this machine's swarm node at every boot. As root:
 #   swarm unit > /etc/systemd/system/swarm.service && systemctl daemon-reload && systemctl enable swarm
 # This does not restart a running node. To hand it over to systemd: swarm stop && systemctl start swarm
@@ -24,7 +24,7 @@ Description=swarm node
 Wants=network-online.target
 After=network-online.target docker.service
 """
-_USER = """\
+_USER_UNIT_HEADER = """\
 # Starts this user's swarm node whenever the machine boots:
 #   swarm unit > ~/.config/systemd/user/swarm.service && systemctl --user daemon-reload && systemctl --user enable swarm
 #   loginctl enable-linger
@@ -32,7 +32,7 @@ _USER = """\
 [Unit]
 Description=swarm node
 """
-_REST = """\
+_UNIT_BODY = """\
 # Start nothing after `swarm leave`: `swarm up` would create a new cluster.
 ConditionPathExists={node_file}
 
@@ -59,39 +59,40 @@ LimitNOFILE=1024:524288
 [Install]
 WantedBy={target}
 """
-_NEEDS_QUOTES = frozenset(" \t\"'\\;")
+_CHARACTERS_TO_QUOTE = frozenset(" \t\"'\\;")
 
 
-def show(state_dir: Path | None) -> None:
+def show_unit(state_dir: Path | None) -> None:
     """Print the unit for the node of this state directory."""
     directory = state_dir or default_state_dir()
     if not str(directory).isprintable():
-        usage(
-            "--state-dir has a line break or another control character, which a unit cannot hold: use another directory"
+        exit_with_usage_error(
+            "--state-dir contains a line break or another control character, which a unit file cannot hold: "
+            "use another directory"
         )
-    sys.stdout.write(unit((sys.executable, "-m", "swarm"), directory, of_system=os.geteuid() == 0))
+    sys.stdout.write(render_unit((sys.executable, "-m", "swarm"), directory, is_system_unit=os.geteuid() == 0))
     if not (directory / NODE_FILE).exists():
         output.note(
             f"there is no node in {directory} yet: create one with swarm up or swarm join; from then on, the unit starts it"
         )
 
 
-def unit(program: Sequence[str], state_dir: Path, *, of_system: bool) -> str:
-    """The text of a unit that runs the node of a state directory, for the machine's own systemd or for a user's."""
+def render_unit(program: Sequence[str], state_dir: Path, *, is_system_unit: bool) -> str:
+    """Return the text of a system or user unit that runs the node in `state_dir`."""
     of_node = ("--state-dir", str(state_dir))
-    rest = _REST.format(
+    rest = _UNIT_BODY.format(
         node_file=str(state_dir / NODE_FILE).replace("%", "%%"),
-        command=" ".join(map(_word, (*program, "up", *of_node))),
-        stop_command=" ".join(map(_word, (*program, "stop", "--processes", *of_node))),
-        systemctl="systemctl" if of_system else "systemctl --user",
-        target="multi-user.target" if of_system else "default.target",
+        command=" ".join(map(_quote_argument, (*program, "up", *of_node))),
+        stop_command=" ".join(map(_quote_argument, (*program, "stop", "--processes", *of_node))),
+        systemctl="systemctl" if is_system_unit else "systemctl --user",
+        target="multi-user.target" if is_system_unit else "default.target",
     )
-    return (_SYSTEM if of_system else _USER) + rest
+    return (_SYSTEM_UNIT_HEADER if is_system_unit else _USER_UNIT_HEADER) + rest
 
 
-def _word(text: str) -> str:
-    """One argument in the form that systemd.service(5) reads."""
+def _quote_argument(text: str) -> str:
+    """Quote one argument as systemd.service(5) requires."""
     text = text.replace("%", "%%").replace("$", "$$")
-    if not _NEEDS_QUOTES & set(text):
+    if not _CHARACTERS_TO_QUOTE & set(text):
         return text
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

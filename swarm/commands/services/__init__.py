@@ -1,1 +1,1 @@
-"""The commands on services and tasks, and the conversion of flags into a spec."""
+"""Implements the service and task commands, and converts their flags into a service spec."""

@@ -1,44 +1,50 @@
-"""When a job runs by itself, as flags say it: `--schedule "0 3 * * *" --time-zone Europe/Berlin`. Pure."""
+"""Applies the cron schedule flags of a job, such as `--schedule "0 3 * * *" --time-zone Europe/Berlin`."""
 
 from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.commands.services.flag_values import Flags, choice, duration_or_default, flag_of, parsed
-from swarm.model.specs import Overlap, Schedule
+from swarm.commands.services.flag_values import (
+    Flags,
+    apply_choice_flag,
+    apply_value_flag,
+    format_flag_name,
+    parse_duration_or_default,
+)
+from swarm.model.specs import CronSchedule, OverlapPolicy
 
-OTHERS = ("time_zone", "schedule_overlap", "schedule_deadline", "schedule_pause", "schedule_resume")
+SCHEDULE_OPTION_KEYS = ("time_zone", "schedule_overlap", "schedule_deadline", "schedule_pause", "schedule_resume")
 
 
-def with_schedule(flags: Flags, stored: Schedule | None) -> Schedule | None:
-    """The schedule after the flags have changed it. `--schedule none` removes it."""
+def apply_schedule_flags(flags: Flags, current_schedule: CronSchedule | None) -> CronSchedule | None:
+    """Return the stored schedule with the flags applied. `--schedule none` removes it."""
     text = flags.get("schedule")
     if text is not None and text.strip().lower() == "none":
-        stored = None
+        current_schedule = None
     elif text is not None:
-        stored = evolve(stored, times=text) if stored is not None else Schedule(text)
-    given = [key for key in OTHERS if key in flags]
+        current_schedule = evolve(current_schedule, times=text) if current_schedule is not None else CronSchedule(text)
+    given = [key for key in SCHEDULE_OPTION_KEYS if key in flags]
     if not given:
-        return stored
-    if stored is None:
-        raise ValueError(f"{flag_of(given[0])} goes with a schedule: add --schedule '0 3 * * *'")
+        return current_schedule
+    if current_schedule is None:
+        raise ValueError(f"{format_flag_name(given[0])} requires a schedule: add --schedule '0 3 * * *'")
     if "schedule_pause" in flags and "schedule_resume" in flags:
-        raise ValueError("--schedule-pause and --schedule-resume exclude each other")
+        raise ValueError("--schedule-pause and --schedule-resume are mutually exclusive")
     return evolve(
-        stored,
-        time_zone=flags.get("time_zone", stored.time_zone),
-        overlap=choice(flags, "schedule_overlap", Overlap, stored.overlap),
-        deadline_s=parsed(flags, "schedule_deadline", duration_or_default, stored.deadline_s),
-        is_paused=(stored.is_paused or "schedule_pause" in flags) and "schedule_resume" not in flags,
+        current_schedule,
+        time_zone=flags.get("time_zone", current_schedule.time_zone),
+        overlap=apply_choice_flag(flags, "schedule_overlap", OverlapPolicy, current_schedule.overlap),
+        deadline_s=apply_value_flag(flags, "schedule_deadline", parse_duration_or_default, current_schedule.deadline_s),
+        is_paused=(current_schedule.is_paused or "schedule_pause" in flags) and "schedule_resume" not in flags,
     )
 
 
-def schedule_text(schedule: Schedule | None) -> str:
+def format_schedule(schedule: CronSchedule | None) -> str:
     if schedule is None:
         return ""
     notes = [
         schedule.time_zone,
-        "" if schedule.overlap is Overlap.SKIP else f"overlap {schedule.overlap}",
+        "" if schedule.overlap is OverlapPolicy.SKIP else f"overlap {schedule.overlap}",
         "" if schedule.deadline_s is None else f"at most {schedule.deadline_s:g} s late",
         "paused" if schedule.is_paused else "",
     ]

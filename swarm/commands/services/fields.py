@@ -1,6 +1,6 @@
-"""Describes a spec for `svc inspect`, in the words of the flags that set each field.
+"""Formats a service spec for `svc inspect`, using the terms of the flags that set each field.
 
-Fields that are not set are left out.
+Fields that are not set are omitted.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterable
 from attrs import asdict
 
 from swarm.commands.common import output
-from swarm.commands.common.listing import labels
-from swarm.commands.services.after import after_text
-from swarm.commands.services.cron import schedule_text
-from swarm.commands.services.network_uses import networks_text
-from swarm.commands.services.scaling import scaling_fields
-from swarm.commands.services.secret_uses import uses_text
-from swarm.commands.tables import ports_text
+from swarm.commands.common.listing import format_labels
+from swarm.commands.services.after import format_dependencies
+from swarm.commands.services.cron import format_schedule
+from swarm.commands.services.network_uses import format_networks
+from swarm.commands.services.scaling import build_scaling_fields
+from swarm.commands.services.secret_uses import format_file_references
+from swarm.commands.tables import format_ports
 from swarm.model.specs import (
     STOP_GRACE_S,
     ContainerSpec,
@@ -29,17 +29,19 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, PidMode, RestartCondition
 
-SECURITY_CHARS_MAX = 60
-"""Characters shown of one option. A seccomp profile is pages of JSON, which `--format json` prints."""
+SECURITY_OPTION_CHARS_MAX = 60
+"""The maximum number of characters shown per security option. A seccomp profile is pages of JSON; `--format json`
+prints it in full.
+"""
 
 
-def spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
-    """The fields of a spec as (name, text). The text is empty for a field that is not set."""
+def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
+    """Yield the fields of a spec as (name, text) pairs. The text is empty for a field that is not set."""
     task = spec.task
     limits, reserved = task.resources.limits, task.resources.reservations
     runtime = task.runtime
     if isinstance(runtime, ContainerSpec):
-        yield from _container_fields(runtime, networks_text(task))
+        yield from _build_container_fields(runtime, format_networks(task))
     if isinstance(runtime, ProcessSpec):
         yield "Command", " ".join(runtime.command)
     if isinstance(runtime, GenericSpec):
@@ -49,36 +51,44 @@ def spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
         yield "Environment", ", ".join(runtime.env)
         yield "Directory", runtime.dir
         yield "User", runtime.user
-        yield "Health check", "" if runtime.health is None else _health_text(runtime.health)
+        yield "Health check", "" if runtime.health is None else _format_health_check(runtime.health)
         grace_s = STOP_GRACE_S if runtime.stop_grace_s is None else runtime.stop_grace_s
         yield "Stop", f"{runtime.stop_signal or 'SIGTERM'}, grace {grace_s:g} s"
     if task.log_driver is not None:
-        yield "Logging", " ".join([task.log_driver.name, *labels(task.log_driver.options)])
-    yield "After", after_text(spec.after)
-    yield "Schedule", schedule_text(spec.schedule)
-    yield "Secrets", uses_text(task, FileKind.SECRET)
-    yield "Configs", uses_text(task, FileKind.CONFIG)
-    yield "Ports", ports_text(spec)
-    yield "CPU", _range(reserved.nano_cpus / 1e9, limits.nano_cpus / 1e9, lambda cores: f"{cores:g}")
-    yield "Memory", _range(reserved.memory_bytes, limits.memory_bytes, lambda amount: output.size(int(amount)))
+        yield "Logging", " ".join([task.log_driver.name, *format_labels(task.log_driver.options)])
+    yield "After", format_dependencies(spec.after)
+    yield "Schedule", format_schedule(spec.schedule)
+    yield "Secrets", format_file_references(task, FileKind.SECRET)
+    yield "Configs", format_file_references(task, FileKind.CONFIG)
+    yield "Ports", format_ports(spec)
+    yield (
+        "CPU",
+        _format_reservation_and_limit(reserved.nano_cpus / 1e9, limits.nano_cpus / 1e9, lambda cores: f"{cores:g}"),
+    )
+    yield (
+        "Memory",
+        _format_reservation_and_limit(
+            reserved.memory_bytes, limits.memory_bytes, lambda amount: output.format_size(int(amount))
+        ),
+    )
     swap = task.resources.swap_bytes
-    yield "Swap", "" if swap is None else f"at most {output.size(swap)}" if swap else "none"
+    yield "Swap", "" if swap is None else f"at most {output.format_size(swap)}" if swap else "none"
     yield "Resources", ", ".join(f"{generic.kind}={generic.amount}" for generic in reserved.generic)
     yield "Processes", f"at most {task.resources.pids_limit}" if task.resources.pids_limit else ""
     yield "Constraints", ", ".join(task.placement.constraints)
     yield "Per node", f"at most {task.placement.max_replicas}" if task.placement.max_replicas else ""
     yield "Spread over", ", ".join(task.placement.preferences)
     yield "Platforms", ", ".join(f"{platform.os}/{platform.architecture}" for platform in task.placement.platforms)
-    yield "Restart", _restart_text(task.restart)
+    yield "Restart", _format_restart_policy(task.restart)
     if spec.replace_after_s is not None:
-        yield "Replace", f"{spec.replace_after_s:g} s after its node falls silent"
-    yield from scaling_fields(spec)
+        yield "Replace", f"{spec.replace_after_s:g} s after its node stops responding"
+    yield from build_scaling_fields(spec)
     for name, config in (("Updates", spec.update), ("Rollbacks", spec.rollback)):
         if config is not None:
-            yield name, _update_text(config)
+            yield name, _format_update_config(config)
 
 
-def _container_fields(runtime: ContainerSpec, networks: str) -> Iterable[tuple[str, str]]:
+def _build_container_fields(runtime: ContainerSpec, networks: str) -> Iterable[tuple[str, str]]:
     yield "Image", runtime.image
     yield "Entrypoint", " ".join(runtime.command)
     yield "Arguments", " ".join(runtime.args)
@@ -91,9 +101,9 @@ def _container_fields(runtime: ContainerSpec, networks: str) -> Iterable[tuple[s
     yield "Resolver options", ", ".join(runtime.dns_options)
     yield "Groups", ", ".join(runtime.groups)
     yield "Capabilities", ", ".join([*(f"+{it}" for it in runtime.cap_add), *(f"-{it}" for it in runtime.cap_drop)])
-    yield "Security", ", ".join(option[:SECURITY_CHARS_MAX] for option in runtime.security_opt)
+    yield "Security", ", ".join(option[:SECURITY_OPTION_CHARS_MAX] for option in runtime.security_opt)
     yield "Devices", ", ".join(runtime.devices)
-    yield "Sysctls", ", ".join(labels(runtime.sysctls))
+    yield "Sysctls", ", ".join(format_labels(runtime.sysctls))
     yield "Ulimits", ", ".join(runtime.ulimits)
     switches = {
         "init process": runtime.init,
@@ -105,13 +115,13 @@ def _container_fields(runtime: ContainerSpec, networks: str) -> Iterable[tuple[s
         **{
             f"{name}={value}": True
             for name, value in asdict(runtime.isolation).items()
-            if value and name not in ("privileged", "network_of")  # the second stands with the networks
+            if value and name not in ("privileged", "network_of")  # `network_of` is shown with the networks.
         },
     }
     yield "Container", ", ".join(name for name, is_on in switches.items() if is_on)
 
 
-def _health_text(health: HealthCheck) -> str:
+def _format_health_check(health: HealthCheck) -> str:
     if health.test == ("NONE",):
         return "none"
     parts = [
@@ -119,22 +129,22 @@ def _health_text(health: HealthCheck) -> str:
         f"every {health.interval_s:g} s" if health.interval_s else "",
         f"for at most {health.timeout_s:g} s" if health.timeout_s else "",
         f"{health.retries} failures in a row" if health.retries else "",
-        f"none of them counts in the first {health.start_period_s:g} s" if health.start_period_s else "",
+        f"failures ignored in the first {health.start_period_s:g} s" if health.start_period_s else "",
         f"every {health.start_interval_s:g} s until the first success" if health.start_interval_s else "",
     ]
     return ", ".join(part for part in parts if part)
 
 
-def _restart_text(restart: RestartPolicy) -> str:
+def _format_restart_policy(restart: RestartPolicy) -> str:
     if restart.condition is RestartCondition.NONE:
         return "never"
     attempts = f", at most {restart.max_attempts} times" if restart.max_attempts else ""
     window = f" within {restart.window_s:g} s" if restart.max_attempts and restart.window_s else ""
-    growing = ", up to 5 min after failures" if restart.is_delay_growing else ""
+    growing = ", up to 5 min after failures" if restart.has_backoff else ""
     return f"{restart.condition.value}, after {restart.delay_s:g} s{growing}{attempts}{window}"
 
 
-def _update_text(config: UpdateConfig) -> str:
+def _format_update_config(config: UpdateConfig) -> str:
     failures = f" of more than {config.max_failure_ratio:.0%}" if config.max_failure_ratio else ""
     parts = [
         f"{config.parallelism or 'all'} at a time",
@@ -146,6 +156,6 @@ def _update_text(config: UpdateConfig) -> str:
     return ", ".join(part for part in parts if part)
 
 
-def _range(reserved: float, limit: float, show: Callable[[float], str]) -> str:
-    parts = [f"reserved {show(reserved)}"] if reserved else []
-    return ", ".join([*parts, f"at most {show(limit)}"] if limit else parts)
+def _format_reservation_and_limit(reserved: float, limit: float, format_amount: Callable[[float], str]) -> str:
+    parts = [f"reserved {format_amount(reserved)}"] if reserved else []
+    return ", ".join([*parts, f"at most {format_amount(limit)}"] if limit else parts)

@@ -1,7 +1,7 @@
-"""What flags make of a stored value, which stays when they were not given. Pure.
+"""Applies flags to stored values. A value is left unchanged if its flag was not given.
 
-For a list, `--KEY` and `--KEY-add` add entries, and `--KEY-rm` removes them by name. A text that cannot be read is a
-`ValueError` with the flag's name.
+For a list, `--KEY` and `--KEY-add` add entries, and `--KEY-rm` removes them by name. An invalid value raises a
+`ValueError` that names the flag.
 """
 
 from __future__ import annotations
@@ -16,80 +16,82 @@ from swarm.model.specs import Labels
 
 T = TypeVar("T")
 Flags = Mapping[str, Any]
-"""The flags that were given, by their keys. Others are absent."""
+"""The flags that were given, by key. Flags that were not given are absent."""
 E = TypeVar("E", bound=StrEnum)
 
 
-def flag_of(key: str) -> str:
-    """`--reserve-cpu` for `reserve_cpu`."""
+def format_flag_name(key: str) -> str:
+    """Convert a key such as `reserve_cpu` to its flag, `--reserve-cpu`."""
     return f"--{key.replace('_', '-')}"
 
 
-def parsed(flags: Flags, key: str, parse_one: Callable[[str], T], stored: T) -> T:
+def apply_value_flag(flags: Flags, key: str, parse_value: Callable[[str], T], current_value: T) -> T:
     if key not in flags:
-        return stored
+        return current_value
     try:
-        return parse_one(flags[key])
+        return parse_value(flags[key])
     except ValueError as error:
-        raise ValueError(f"{flag_of(key)}: {error}") from None
+        raise ValueError(f"{format_flag_name(key)}: {error}") from None
 
 
-def duration(flags: Flags, key: str, stored: float) -> float:
-    return parsed(flags, key, parse.duration_s, stored)
+def apply_duration_flag(flags: Flags, key: str, current_value: float) -> float:
+    return apply_value_flag(flags, key, parse.parse_duration_s, current_value)
 
 
-def duration_or_default(text: str) -> float | None:
-    """Parse a duration. `default` means the cluster's setting."""
-    return None if text.strip().lower() == "default" else parse.duration_s(text)
+def parse_duration_or_default(text: str) -> float | None:
+    """Parse a duration. Return None for `default`, which means the cluster's setting."""
+    return None if text.strip().lower() == "default" else parse.parse_duration_s(text)
 
 
-def choice(flags: Flags, key: str, choices: type[E], stored: E) -> E:
+def apply_choice_flag(flags: Flags, key: str, choices: type[E], current_value: E) -> E:
     if key not in flags:
-        return stored
+        return current_value
     try:
         return choices(flags[key].strip().lower())
     except ValueError:
-        raise ValueError(f"{flag_of(key)} {flags[key]!r} is not known: {', '.join(choices)}") from None
+        raise ValueError(
+            f"{format_flag_name(key)} {flags[key]!r} is not valid: use one of {', '.join(choices)}"
+        ) from None
 
 
-def listed(
+def apply_list_flags(
     flags: Flags,
     key: str,
     stored: Sequence[T],
     parse_one: Callable[[str], T],
-    name_of: Callable[[T], str],
-    name_in: Callable[[str], str] = str,
-    removes: Callable[[str, T], bool] | None = None,
+    get_name: Callable[[T], str],
+    parse_name: Callable[[str], str] = str,
+    matches_removal: Callable[[str, T], bool] | None = None,
 ) -> tuple[T, ...]:
-    """The stored list after `--KEY-rm` has removed entries and `--KEY[-add]` has added or replaced some.
+    """Return the stored list with `--KEY-rm` removals and `--KEY[-add]` additions or replacements applied.
 
-    `name_of` tells which entries cannot stand side by side: the later one replaces the earlier one. Two different ones in
-    a single command are an error, since one of them would be lost silently. A text after `--KEY-rm` means the entry whose
-    name `name_in` finds in it. Where that is not enough, `removes` says whether it means an entry.
+    `get_name` returns an entry's identity: a new entry replaces a stored one with the same name. Two different entries
+    with the same name in one command are an error, since one would be lost silently. `parse_name` extracts the name
+    from a `--KEY-rm` value. Where names are not enough, `matches_removal` decides whether a value matches an entry.
     """
-    flag = flag_of(key)
-    means = removes or (lambda text, item: name_in(text) == name_of(item))
+    flag = format_flag_name(key)
+    matches = matches_removal or (lambda text, item: parse_name(text) == get_name(item))
     gone: Sequence[str] = flags.get(f"{key}_rm", ())
     for text in gone:
-        if not any(means(text, item) for item in stored):
+        if not any(matches(text, item) for item in stored):
             raise ValueError(f"{flag}-rm {text}: there is no such entry")
     typed: dict[str, T] = {}
     for text in (*flags.get(key, ()), *flags.get(f"{key}_add", ())):
         item = parse_one(text)
-        if typed.setdefault(name_of(item), item) != item:
-            raise ValueError(f"{flag} {text}: {name_of(item)} is given twice, with different values")
-    kept = {name_of(item): item for item in stored if not any(means(text, item) for text in gone)}
+        if typed.setdefault(get_name(item), item) != item:
+            raise ValueError(f"{flag} {text}: {get_name(item)} is given twice, with different values")
+    kept = {get_name(item): item for item in stored if not any(matches(text, item) for text in gone)}
     return tuple({**kept, **typed}.values())
 
 
-def mapping(flags: Flags, key: str, stored: Labels) -> Labels:
-    one = partial(parse.key_value, what=flag_of(key))
-    return dict(listed(flags, key, tuple(stored.items()), one, lambda pair: pair[0]))
+def apply_mapping_flags(flags: Flags, key: str, current_mapping: Labels) -> Labels:
+    one = partial(parse.parse_key_value, label=format_flag_name(key))
+    return dict(apply_list_flags(flags, key, tuple(current_mapping.items()), one, lambda pair: pair[0]))
 
 
-def named_texts(flags: Flags, key: str, stored: Sequence[str], separator: str) -> tuple[str, ...]:
-    return listed(flags, key, stored, str, lambda entry: entry.partition(separator)[0])
+def apply_named_text_flags(flags: Flags, key: str, current_entries: Sequence[str], separator: str) -> tuple[str, ...]:
+    return apply_list_flags(flags, key, current_entries, str, lambda entry: entry.partition(separator)[0])
 
 
-def texts(flags: Flags, key: str, stored: Sequence[str]) -> tuple[str, ...]:
-    return listed(flags, key, stored, str, str)
+def apply_text_list_flags(flags: Flags, key: str, current_entries: Sequence[str]) -> tuple[str, ...]:
+    return apply_list_flags(flags, key, current_entries, str, str)

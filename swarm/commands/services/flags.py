@@ -1,7 +1,8 @@
-"""The flags of `svc create` and `svc update`, in one table from which both commands take their parameters.
+"""Defines the flags of `svc create` and `svc update` in one table, from which both commands get their parameters.
 
-Typer reads a command's parameters from its signature. `commands/tree/decorators.py` adds the table's flags to it, so each
-flag is defined once, with its type and its help. `commands/services/spec.py` applies the flags to a spec.
+Typer reads a command's parameters from its signature. `commands/tree/decorators.py` adds the table's flags to that
+signature, so each flag is defined once, with its type and help. `commands/services/spec.py` applies the flags to a
+spec.
 """
 
 from __future__ import annotations
@@ -16,15 +17,15 @@ from attrs import evolve, frozen
 from swarm.commands.common import completion
 
 
-class On(Flag):
-    """The commands that have a flag."""
+class FlagScope(Flag):
+    """The commands that accept a flag."""
 
     CREATE = auto()
     UPDATE = auto()
     BOTH = CREATE | UPDATE
 
 
-class Takes(Enum):
+class FlagValueKind(Enum):
     """The kind of value that a flag takes."""
 
     TEXT = auto()
@@ -35,242 +36,340 @@ class Takes(Enum):
 
 @frozen
 class ServiceFlag:
-    """One flag: spelling, kind of value, help, commands, short spelling and help panel."""
+    """The definition of one flag: its name, value kind, help text, commands, short form and help panel."""
 
     name: str
-    takes: Takes
+    takes: FlagValueKind
     help: str
-    on: On = On.BOTH
+    on: FlagScope = FlagScope.BOTH
     short: str = ""
     panel: str = ""
     is_hidden: bool = False
 
     @property
     def key(self) -> str:
-        """The name under which a command gets the flag's value: `reserve_cpu`."""
+        """The parameter name under which a command receives the flag's value, such as `reserve_cpu`."""
         return self.name.removeprefix("--").replace("-", "_")
 
 
-DEFAULTS = ("--no-with", "--resolve-i")
-"""Opposites of `--with-registry-auth` and `--no-resolve-image` that were cut short. Scripts may have them."""
+LEGACY_NEGATIONS = ("--no-with", "--resolve-i")
+"""The truncated negations of `--with-registry-auth` and `--no-resolve-image` from an early release. Scripts may still
+use them.
+"""
 
 
-def _list(name: str, help: str, short: str = "") -> tuple[ServiceFlag, ...]:
-    """A list's three flags: `--NAME` on create, `--NAME-add` and `--NAME-rm` on update."""
+def _make_list_flags(name: str, help: str, short: str = "") -> tuple[ServiceFlag, ...]:
+    """Return the three flags of a list: `--NAME` for create, and `--NAME-add` and `--NAME-rm` for update."""
     return (
-        ServiceFlag(name, Takes.MANY, f"{help} (repeatable)", On.CREATE, short),
-        ServiceFlag(f"{name}-add", Takes.MANY, f"Add or replace: {help} (repeatable)", On.UPDATE),
-        ServiceFlag(f"{name}-rm", Takes.MANY, f"Remove by name: {help} (repeatable)", On.UPDATE),
+        ServiceFlag(name, FlagValueKind.MANY, f"{help} (repeatable)", FlagScope.CREATE, short),
+        ServiceFlag(f"{name}-add", FlagValueKind.MANY, f"Add or replace: {help} (repeatable)", FlagScope.UPDATE),
+        ServiceFlag(f"{name}-rm", FlagValueKind.MANY, f"Remove by name: {help} (repeatable)", FlagScope.UPDATE),
     )
 
 
-def _update_config(prefix: str, what: str, actions: str) -> tuple[ServiceFlag, ...]:
+def _make_update_flags(prefix: str, verb: str, actions: str) -> tuple[ServiceFlag, ...]:
     return (
-        ServiceFlag(f"--{prefix}-parallelism", Takes.NUMBER, f"Tasks {what} at a time; 0: all at once (default 1)"),
-        ServiceFlag(f"--{prefix}-delay", Takes.TEXT, f"Wait between tasks {what} (default 0s)"),
-        ServiceFlag(f"--{prefix}-monitor", Takes.TEXT, "How long a new task is watched for failure (default 5s)"),
-        ServiceFlag(f"--{prefix}-max-failure-ratio", Takes.TEXT, "Share of new tasks that may fail (default 0)"),
-        ServiceFlag(f"--{prefix}-failure-action", Takes.TEXT, f"On too many failures: {actions} (default pause)"),
-        ServiceFlag(f"--{prefix}-order", Takes.TEXT, "stop-first (default) or start-first"),
+        ServiceFlag(
+            f"--{prefix}-parallelism",
+            FlagValueKind.NUMBER,
+            f"Maximum number of tasks {verb} at once (0 for all; default 1)",
+        ),
+        ServiceFlag(f"--{prefix}-delay", FlagValueKind.TEXT, f"Delay between tasks being {verb} (default 0s)"),
+        ServiceFlag(
+            f"--{prefix}-monitor", FlagValueKind.TEXT, "Time to monitor each new task for failure (default 5s)"
+        ),
+        ServiceFlag(
+            f"--{prefix}-max-failure-ratio", FlagValueKind.TEXT, "Fraction of new tasks that may fail (default 0)"
+        ),
+        ServiceFlag(f"--{prefix}-failure-action", FlagValueKind.TEXT, f"Action on failure: {actions} (default pause)"),
+        ServiceFlag(
+            f"--{prefix}-order", FlagValueKind.TEXT, "Order of operations: stop-first (default) or start-first"
+        ),
     )
 
 
-def _panel(title: str, *flags: ServiceFlag) -> tuple[ServiceFlag, ...]:
-    """Flags that are shown together in the help."""
+def _group_in_panel(title: str, *flags: ServiceFlag) -> tuple[ServiceFlag, ...]:
+    """Assign flags to the help panel `title`, so that they are shown together."""
     return tuple(evolve(flag, panel=title) for flag in flags)
 
 
 SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
-    *_panel(
-        "The service",
-        ServiceFlag("--name", Takes.TEXT, "The service's name (required)", On.CREATE),
-        ServiceFlag("--mode", Takes.TEXT, "replicated (default), global, replicated-job or global-job", On.CREATE),
-        ServiceFlag("--replicas", Takes.NUMBER, "How many tasks (replicated; for a job: completions)"),
-        ServiceFlag("--max-concurrent", Takes.NUMBER, "How many of a job's tasks may run at once"),
-        ServiceFlag("--autoscale", Takes.TEXT, "Let the cluster choose the number of replicas: 2..10, or off"),
+    *_group_in_panel(
+        "Service",
+        ServiceFlag("--name", FlagValueKind.TEXT, "Service name (required)", FlagScope.CREATE),
+        ServiceFlag(
+            "--mode",
+            FlagValueKind.TEXT,
+            "Service mode: replicated (default), global, replicated-job or global-job",
+            FlagScope.CREATE,
+        ),
+        ServiceFlag("--replicas", FlagValueKind.NUMBER, "Number of tasks (for a job: number of completions)"),
+        ServiceFlag("--max-concurrent", FlagValueKind.NUMBER, "Number of job tasks to run concurrently"),
+        ServiceFlag("--autoscale", FlagValueKind.TEXT, "Scale automatically within a range such as 2..10, or off"),
         ServiceFlag(
             "--autoscale-on",
-            Takes.MANY,
-            "By what: cpu=70%, memory=80%, command='COMMAND'=100 or url=http://localhost/load=100 (repeatable)",
+            FlagValueKind.MANY,
+            "Metric to scale on: cpu=70%, memory=80%, command='COMMAND'=100 or url=http://localhost/load=100 "
+            "(repeatable)",
         ),
         ServiceFlag(
             "--at-most-one",
-            Takes.SWITCH,
-            "For programs that must never run twice: a node that is cut off stops them, and successors wait for that",
+            FlagValueKind.SWITCH,
+            "Never run a task twice: an isolated node stops its tasks before their replacements start",
         ),
-        *_list("--label", "Label of the service, NAME=VALUE", "-l"),
-        *_list("--after", "Service that tasks wait for before they start, NAME[=started|healthy|healthy:N|completed]"),
+        *_make_list_flags("--label", "Service label, NAME=VALUE", "-l"),
+        *_make_list_flags(
+            "--after", "Service to wait for before starting tasks, NAME[=started|healthy|healthy:N|completed]"
+        ),
     ),
-    *_panel(
-        "Schedule of a job",
+    *_group_in_panel(
+        "Job schedule",
         ServiceFlag(
-            "--schedule", Takes.TEXT, "When it runs: five fields as in a crontab, or @daily; none: by hand only"
-        ),
-        ServiceFlag("--time-zone", Takes.TEXT, "Whose clock counts, as in Europe/Berlin (default UTC)"),
-        ServiceFlag(
-            "--schedule-overlap", Takes.TEXT, "While the last run goes on: skip (default), queue, replace or allow"
+            "--schedule", FlagValueKind.TEXT, "Cron schedule: five fields or @daily; none to run only on demand"
         ),
         ServiceFlag(
-            "--schedule-deadline", Takes.TEXT, "How late a missed run may start, or default (until the next is due)"
+            "--time-zone", FlagValueKind.TEXT, "Time zone of the schedule, such as Europe/Berlin (default UTC)"
         ),
-        ServiceFlag("--schedule-pause", Takes.SWITCH, "Start no runs until --schedule-resume", On.UPDATE),
-        ServiceFlag("--schedule-resume", Takes.SWITCH, "Start runs again", On.UPDATE),
+        ServiceFlag(
+            "--schedule-overlap",
+            FlagValueKind.TEXT,
+            "Action if the previous run is still active: skip (default), queue, replace or allow",
+        ),
+        ServiceFlag(
+            "--schedule-deadline",
+            FlagValueKind.TEXT,
+            "Maximum delay for starting a missed run, or default (until the next is due)",
+        ),
+        ServiceFlag(
+            "--schedule-pause", FlagValueKind.SWITCH, "Pause the schedule until --schedule-resume", FlagScope.UPDATE
+        ),
+        ServiceFlag("--schedule-resume", FlagValueKind.SWITCH, "Resume the schedule", FlagScope.UPDATE),
     ),
-    *_panel(
-        "What it runs",
-        ServiceFlag("--image", Takes.TEXT, "Container image; without it the service runs a plain process"),
-        ServiceFlag("--kind", Takes.TEXT, "Kind of a third-party executor that runs it; with --payload", On.CREATE),
-        ServiceFlag("--payload", Takes.TEXT, "What that executor runs: text, @FILE, or - for standard input"),
-        ServiceFlag("--args", Takes.TEXT, "New command and arguments (one text, split as a shell does)", On.UPDATE),
-        *_list("--env", "Environment variable, NAME=VALUE", "-e"),
-        ServiceFlag("--env-file", Takes.MANY, "File of environment variables, one a line (repeatable)", On.CREATE),
-        ServiceFlag("--workdir", Takes.TEXT, "Working directory", short="-w"),
-        ServiceFlag("--user", Takes.TEXT, "User (and group) to run as: NAME, UID or UID:GID", short="-u"),
-        *_list("--secret", "Secret that tasks get as a file, NAME[:TARGET]"),
-        *_list("--config", "Config that tasks get as a file, NAME[:TARGET]"),
-        *_list(
-            "--publish", "Port that is open on every node, PUBLISHED:TARGET[/PROTOCOL], or TARGET for a free one", "-p"
+    *_group_in_panel(
+        "Workload",
+        ServiceFlag("--image", FlagValueKind.TEXT, "Container image; without it, the service runs a plain process"),
+        ServiceFlag(
+            "--kind",
+            FlagValueKind.TEXT,
+            "Third-party executor to run the service; use with --payload",
+            FlagScope.CREATE,
         ),
-        ServiceFlag("--stop-signal", Takes.TEXT, "Signal that stops a task (default SIGTERM)"),
+        ServiceFlag(
+            "--payload", FlagValueKind.TEXT, "Payload for the --kind executor: text, @FILE, or - for standard input"
+        ),
+        ServiceFlag(
+            "--args",
+            FlagValueKind.TEXT,
+            "Service command and arguments (one string, split as in a shell)",
+            FlagScope.UPDATE,
+        ),
+        *_make_list_flags("--env", "Environment variable, NAME=VALUE", "-e"),
+        ServiceFlag(
+            "--env-file", FlagValueKind.MANY, "Read environment variables from a file (repeatable)", FlagScope.CREATE
+        ),
+        ServiceFlag("--workdir", FlagValueKind.TEXT, "Working directory", short="-w"),
+        ServiceFlag("--user", FlagValueKind.TEXT, "User (and group) to run as: NAME, UID or UID:GID", short="-u"),
+        *_make_list_flags("--secret", "Secret to expose to the service as a file, NAME[:TARGET]"),
+        *_make_list_flags("--config", "Config to expose to the service as a file, NAME[:TARGET]"),
+        *_make_list_flags(
+            "--publish", "Port to publish on every node, PUBLISHED:TARGET[/PROTOCOL], or TARGET for a free port", "-p"
+        ),
+        ServiceFlag("--stop-signal", FlagValueKind.TEXT, "Signal to stop a task (default SIGTERM)"),
         ServiceFlag(
             "--stop-delay",
-            Takes.TEXT,
-            "Time between the end of new connections and the stop signal, or default (1s, and until proxies know)",
+            FlagValueKind.TEXT,
+            "Time to drain connections before the stop signal, or default (1s, and until the proxies are updated)",
         ),
-        ServiceFlag("--stop-grace-period", Takes.TEXT, "Time between the stop signal and the kill (default 10s)"),
+        ServiceFlag(
+            "--stop-grace-period", FlagValueKind.TEXT, "Time to wait before force killing a task (default 10s)"
+        ),
     ),
-    *_panel(
+    *_group_in_panel(
         "Resources",
-        ServiceFlag("--reserve-cpu", Takes.TEXT, "Cores kept free for each task: 0.5"),
-        ServiceFlag("--reserve-memory", Takes.TEXT, "Memory kept free for each task: 512m"),
-        ServiceFlag("--limit-cpu", Takes.TEXT, "Cores that each task may use: 0.5"),
-        ServiceFlag("--limit-memory", Takes.TEXT, "Memory that each task may use: 512m"),
+        ServiceFlag("--reserve-cpu", FlagValueKind.TEXT, "Reserve CPUs for each task, such as 0.5"),
+        ServiceFlag("--reserve-memory", FlagValueKind.TEXT, "Reserve memory for each task, such as 512m"),
+        ServiceFlag("--limit-cpu", FlagValueKind.TEXT, "Limit CPUs for each task, such as 0.5"),
+        ServiceFlag("--limit-memory", FlagValueKind.TEXT, "Limit memory for each task, such as 512m"),
         ServiceFlag(
-            "--limit-swap", Takes.TEXT, "Swap that each task may use beyond its memory limit; 0: none; default: as much"
+            "--limit-swap",
+            FlagValueKind.TEXT,
+            "Limit swap on top of the memory limit (0 for none; default: same as memory)",
         ),
-        ServiceFlag("--limit-pids", Takes.NUMBER, "Processes and threads that each task may have; 0: no limit"),
-        *_list("--generic-resource", "Amount of a node's own resource, KIND=AMOUNT"),
+        ServiceFlag(
+            "--limit-pids", FlagValueKind.NUMBER, "Limit processes and threads for each task (0 for unlimited)"
+        ),
+        *_make_list_flags("--generic-resource", "User-defined resource to reserve, KIND=AMOUNT"),
     ),
-    *_panel(
+    *_group_in_panel(
         "Placement",
-        *_list("--constraint", "Where tasks may run, as in node.labels.zone==a"),
-        *_list("--placement-pref", "Spread over a label, spread=node.labels.zone"),
-        *_list("--platform", "Where tasks may run, OS/ARCHITECTURE"),
-        ServiceFlag("--replicas-max-per-node", Takes.NUMBER, "Tasks of the service on one node; 0: no limit"),
-    ),
-    *_panel(
-        "Restarts",
-        ServiceFlag("--restart-condition", Takes.TEXT, "any (default), on-failure or none"),
+        *_make_list_flags("--constraint", "Placement constraint, such as node.labels.zone==a"),
+        *_make_list_flags("--placement-pref", "Placement preference, such as spread=node.labels.zone"),
+        *_make_list_flags("--platform", "Platform on which tasks may run, OS/ARCHITECTURE"),
         ServiceFlag(
-            "--restart-delay", Takes.TEXT, "Wait before a replacement starts (default 5s, and up to 5m after failures)"
+            "--replicas-max-per-node", FlagValueKind.NUMBER, "Maximum number of tasks per node (0 for unlimited)"
         ),
-        ServiceFlag("--restart-max-attempts", Takes.NUMBER, "Replacements of a task before giving up; 0: no limit"),
-        ServiceFlag("--restart-window", Takes.TEXT, "Time in which attempts are counted; 0: all"),
+    ),
+    *_group_in_panel(
+        "Restarts",
+        ServiceFlag(
+            "--restart-condition", FlagValueKind.TEXT, "When to restart a task: any (default), on-failure or none"
+        ),
+        ServiceFlag(
+            "--restart-delay",
+            FlagValueKind.TEXT,
+            "Delay between restart attempts (default 5s, growing to 5m after failures)",
+        ),
+        ServiceFlag(
+            "--restart-max-attempts",
+            FlagValueKind.NUMBER,
+            "Maximum number of restarts before giving up (0 for unlimited)",
+        ),
+        ServiceFlag(
+            "--restart-window", FlagValueKind.TEXT, "Window in which restart attempts are counted (0 for unbounded)"
+        ),
         ServiceFlag(
             "--replace-after",
-            Takes.TEXT,
+            FlagValueKind.TEXT,
             "How long a node may be unreachable before its tasks are replaced, or default",
         ),
     ),
-    *_panel(
+    *_group_in_panel(
         "Updates",
-        *_update_config("update", "updated", "pause, continue or rollback"),
-        ServiceFlag("--force", Takes.SWITCH, "Replace all tasks even if nothing changed", On.UPDATE),
+        *_make_update_flags("update", "updated", "pause, continue or rollback"),
+        ServiceFlag("--force", FlagValueKind.SWITCH, "Replace all tasks even if nothing changed", FlagScope.UPDATE),
     ),
-    *_panel(
+    *_group_in_panel(
         "Rollbacks",
-        *_update_config("rollback", "rolled back", "pause or continue"),
+        *_make_update_flags("rollback", "rolled back", "pause or continue"),
     ),
-    *_panel(
+    *_group_in_panel(
         "Containers only",
-        ServiceFlag("--entrypoint", Takes.TEXT, "Replaces the image's entrypoint (one text, split as a shell does)"),
-        ServiceFlag("--hostname", Takes.TEXT, "A container's hostname"),
-        *_list("--group", "Further group of a container's user"),
-        *_list("--container-label", "Label of the containers, NAME=VALUE"),
-        *_list("--mount", "Mount, type=bind,source=/srv,target=/data[,readonly]; or type volume, tmpfs, nfs, cifs"),
+        ServiceFlag(
+            "--entrypoint",
+            FlagValueKind.TEXT,
+            "Overwrite the image's default entrypoint (one string, split as in a shell)",
+        ),
+        ServiceFlag("--hostname", FlagValueKind.TEXT, "Container hostname"),
+        *_make_list_flags("--group", "Supplementary user group for the container"),
+        *_make_list_flags("--container-label", "Container label, NAME=VALUE"),
+        *_make_list_flags(
+            "--mount",
+            "Filesystem mount, type=bind,source=/srv,target=/data[,readonly]; other types: volume, tmpfs, nfs, cifs",
+        ),
         ServiceFlag(
             "--network",
-            Takes.MANY,
+            FlagValueKind.MANY,
             "Network to connect to: NAME, or name=NAME,alias=ALIAS; or host, default, none, container:NAME, service:NAME "
             "(repeatable)",
-            On.CREATE,
+            FlagScope.CREATE,
         ),
-        ServiceFlag("--network", Takes.MANY, "Replace all networks: connect to this one (repeatable)", On.UPDATE),
-        ServiceFlag("--network-add", Takes.MANY, "Add or replace: network to connect to (repeatable)", On.UPDATE),
-        ServiceFlag("--network-rm", Takes.MANY, "Remove by name: network to connect to (repeatable)", On.UPDATE),
+        ServiceFlag(
+            "--network", FlagValueKind.MANY, "Replace all networks with this one (repeatable)", FlagScope.UPDATE
+        ),
+        ServiceFlag(
+            "--network-add", FlagValueKind.MANY, "Add or replace: network to connect to (repeatable)", FlagScope.UPDATE
+        ),
+        ServiceFlag(
+            "--network-rm", FlagValueKind.MANY, "Remove by name: network to connect to (repeatable)", FlagScope.UPDATE
+        ),
         ServiceFlag(
             "--endpoint-mode",
-            Takes.TEXT,
-            "What its name leads to on its networks: vip (default), an address of its own; or dnsrr, those of all tasks",
+            FlagValueKind.TEXT,
+            "Endpoint mode: vip (default) for one virtual IP, or dnsrr for the addresses of all tasks",
         ),
-        *_list("--host", "Line of a container's hosts file, NAME:IP"),
-        *_list("--dns", "IP address of a name server, instead of the node's"),
-        *_list("--dns-search", "Search domain for short names, instead of the node's"),
-        *_list("--dns-option", "Option of a container's resolver, as in timeout:2"),
-        ServiceFlag("--pid", Takes.TEXT, "host: see all processes of the node; default: a container's own"),
-        ServiceFlag("--privileged", Takes.SWITCH, "Let the container do everything that root may on its node"),
-        ServiceFlag("--ipc", Takes.TEXT, "Shared memory of a container: host, private, shareable or none"),
-        ServiceFlag("--userns", Takes.TEXT, "host: its root is the node's, also where the engine maps users to others"),
-        ServiceFlag("--cgroupns", Takes.TEXT, "Control groups that a container sees: host or private"),
-        ServiceFlag("--uts", Takes.TEXT, "host: the container has the node's host name"),
-        ServiceFlag("--runtime", Takes.TEXT, "The engine's runtime for the container, as in runsc"),
-        ServiceFlag("--shm-size", Takes.TEXT, "Size of a container's /dev/shm: 1g (default: the engine's, 64m)"),
-        ServiceFlag("--gpus", Takes.TEXT, "GPUs of its node for a container: all, a number, or device=ID,ID"),
-        ServiceFlag("--tty", Takes.SWITCH, "Give the container a terminal", short="-t"),
-        ServiceFlag("--read-only", Takes.SWITCH, "Mount the container's root file system read-only"),
-        ServiceFlag("--init", Takes.SWITCH, "Run an init process in each container"),
-        ServiceFlag("--cap-add", Takes.MANY, "Capability to add to a container (repeatable)"),
-        ServiceFlag("--cap-drop", Takes.MANY, "Capability to take from a container (repeatable)"),
-        *_list("--security-opt", "Security option of a container: no-new-privileges, apparmor=, seccomp=, label="),
-        *_list("--device", "Device of its node for a container, PATH[:PATH_IN_CONTAINER][:rwm]"),
-        *_list("--sysctl", "Kernel parameter of a container, NAME=VALUE"),
-        *_list("--ulimit", "Limit of a container, NAME=SOFT[:HARD]"),
+        *_make_list_flags("--host", "Custom host-to-IP mapping, NAME:IP"),
+        *_make_list_flags("--dns", "Custom DNS server, instead of the node's"),
+        *_make_list_flags("--dns-search", "Custom DNS search domain, instead of the node's"),
+        *_make_list_flags("--dns-option", "DNS resolver option, such as timeout:2"),
+        ServiceFlag("--pid", FlagValueKind.TEXT, "PID namespace to use: host, or default for the container's own"),
+        ServiceFlag("--privileged", FlagValueKind.SWITCH, "Give the container full root privileges on its node"),
+        ServiceFlag("--ipc", FlagValueKind.TEXT, "IPC mode to use: host, private, shareable or none"),
+        ServiceFlag("--userns", FlagValueKind.TEXT, "User namespace to use: host disables the engine's user remapping"),
+        ServiceFlag("--cgroupns", FlagValueKind.TEXT, "Cgroup namespace to use: host or private"),
+        ServiceFlag("--uts", FlagValueKind.TEXT, "UTS namespace to use: host shares the node's hostname"),
+        ServiceFlag("--runtime", FlagValueKind.TEXT, "Runtime to use for the container, such as runsc"),
+        ServiceFlag("--shm-size", FlagValueKind.TEXT, "Size of /dev/shm, such as 1g (default: the engine's, 64m)"),
+        ServiceFlag("--gpus", FlagValueKind.TEXT, "GPUs to add to the container: all, a number, or device=ID,ID"),
+        ServiceFlag("--tty", FlagValueKind.SWITCH, "Allocate a pseudo-TTY", short="-t"),
+        ServiceFlag("--read-only", FlagValueKind.SWITCH, "Mount the container's root filesystem as read only"),
+        ServiceFlag("--init", FlagValueKind.SWITCH, "Run an init process in each container"),
+        ServiceFlag("--cap-add", FlagValueKind.MANY, "Add a Linux capability (repeatable)"),
+        ServiceFlag("--cap-drop", FlagValueKind.MANY, "Drop a Linux capability (repeatable)"),
+        *_make_list_flags("--security-opt", "Security option: no-new-privileges, apparmor=, seccomp=, label="),
+        *_make_list_flags("--device", "Host device to add to the container, PATH[:PATH_IN_CONTAINER][:rwm]"),
+        *_make_list_flags("--sysctl", "Sysctl option, NAME=VALUE"),
+        *_make_list_flags("--ulimit", "Ulimit option, NAME=SOFT[:HARD]"),
         ServiceFlag(
-            "--oom-score-adj", Takes.NUMBER, "When memory runs out: -1000 (killed last) to 1000 (killed first)"
+            "--oom-score-adj",
+            FlagValueKind.NUMBER,
+            "OOM score adjustment, from -1000 (killed last) to 1000 (killed first)",
         ),
-        ServiceFlag("--log-driver", Takes.TEXT, "A container's log driver"),
-        *_list("--log-opt", "Option of the log driver, NAME=VALUE"),
-        ServiceFlag("--no-resolve-image", Takes.SWITCH, "Do not ask the registry for the current digest of the tag"),
-        ServiceFlag("--image-from", Takes.TEXT, "Which image the name means: auto, registry or here (default: auto)"),
-        ServiceFlag("--with-registry-auth", Takes.SWITCH, "Give the nodes this machine's credentials (docker login)"),
+        ServiceFlag("--log-driver", FlagValueKind.TEXT, "Logging driver for the container"),
+        *_make_list_flags("--log-opt", "Logging driver option, NAME=VALUE"),
+        ServiceFlag(
+            "--no-resolve-image", FlagValueKind.SWITCH, "Do not query the registry to resolve the image digest"
+        ),
+        ServiceFlag(
+            "--image-from", FlagValueKind.TEXT, "Where to resolve the image: auto, registry or here (default: auto)"
+        ),
+        ServiceFlag(
+            "--with-registry-auth",
+            FlagValueKind.SWITCH,
+            "Send this machine's registry credentials (docker login) to the nodes",
+        ),
         *(
-            ServiceFlag(name, Takes.SWITCH, "The default, as the first release called it", is_hidden=True)
-            for name in DEFAULTS
+            ServiceFlag(
+                name,
+                FlagValueKind.SWITCH,
+                "Legacy name for the default behavior",
+                is_hidden=True,
+            )
+            for name in LEGACY_NEGATIONS
         ),
-        ServiceFlag("--registry-auth", Takes.TEXT, "Registry credentials for the pull: @FILE, or - for standard input"),
+        ServiceFlag(
+            "--registry-auth", FlagValueKind.TEXT, "Registry credentials for the pull: @FILE, or - for standard input"
+        ),
     ),
-    *_panel(
-        "Health of containers",
-        ServiceFlag("--health-cmd", Takes.TEXT, "Command that exits with code 0 while a task is healthy"),
-        ServiceFlag("--health-interval", Takes.TEXT, "Time between two checks"),
-        ServiceFlag("--health-timeout", Takes.TEXT, "Time that one check may take"),
-        ServiceFlag("--health-retries", Takes.NUMBER, "Failures in a row that make it unhealthy"),
-        ServiceFlag("--health-start-period", Takes.TEXT, "Time after the start in which failures do not count"),
-        ServiceFlag("--health-start-interval", Takes.TEXT, "Time between two checks until the first success"),
-        ServiceFlag("--no-healthcheck", Takes.SWITCH, "No health check, not even the image's own"),
+    *_group_in_panel(
+        "Container health checks",
+        ServiceFlag("--health-cmd", FlagValueKind.TEXT, "Command to run to check health; exit code 0 means healthy"),
+        ServiceFlag("--health-interval", FlagValueKind.TEXT, "Time between running the check"),
+        ServiceFlag("--health-timeout", FlagValueKind.TEXT, "Maximum time to allow one check to run"),
+        ServiceFlag("--health-retries", FlagValueKind.NUMBER, "Consecutive failures needed to report unhealthy"),
+        ServiceFlag("--health-start-period", FlagValueKind.TEXT, "Start period during which failures do not count"),
+        ServiceFlag(
+            "--health-start-interval", FlagValueKind.TEXT, "Time between running the check until the first success"
+        ),
+        ServiceFlag("--no-healthcheck", FlagValueKind.SWITCH, "Disable any health check, including the image's own"),
     ),
 )
 
-_TYPES: dict[Takes, Any] = {Takes.TEXT: str, Takes.NUMBER: int, Takes.MANY: list[str], Takes.SWITCH: bool}
+_TYPES_BY_VALUE_KIND: dict[FlagValueKind, Any] = {
+    FlagValueKind.TEXT: str,
+    FlagValueKind.NUMBER: int,
+    FlagValueKind.MANY: list[str],
+    FlagValueKind.SWITCH: bool,
+}
 
 
-def parameters_of(command: On) -> dict[str, inspect.Parameter]:
-    """The flags of a command by key, as parameters that Typer reads."""
-    return {flag.key: _parameter(flag) for flag in SERVICE_FLAGS if command in flag.on}
+def build_parameters(command: FlagScope) -> dict[str, inspect.Parameter]:
+    """Return a command's flags by key, as parameters for Typer to read."""
+    return {flag.key: _build_parameter(flag) for flag in SERVICE_FLAGS if command in flag.on}
 
 
-def _parameter(flag: ServiceFlag) -> inspect.Parameter:
+def _build_parameter(flag: ServiceFlag) -> inspect.Parameter:
     spellings = [flag.name, *([flag.short] if flag.short else [])]
-    if flag.takes is Takes.SWITCH and flag.on is On.BOTH and not flag.is_hidden:
+    # A switch that both commands accept also gets a negation, so that an update can turn it off.
+    if flag.takes is FlagValueKind.SWITCH and flag.on is FlagScope.BOTH and not flag.is_hidden:
         bare = flag.name.removeprefix("--")
         opposite = bare.removeprefix("no-") if bare.startswith("no-") else f"no-{bare}"
         spellings[0] = f"{flag.name}/--{opposite}"
-    kind: Any = _TYPES[flag.takes] | None
+    kind: Any = _TYPES_BY_VALUE_KIND[flag.takes] | None
     option = typer.Option(
         *spellings,
         help=flag.help,
         rich_help_panel=flag.panel,
-        autocompletion=completion.SERVICE_FLAGS.get(flag.key),
+        autocompletion=completion.SERVICE_FLAG_COMPLETERS.get(flag.key),
         hidden=flag.is_hidden,
     )
     annotation: Any = Annotated[kind, option]

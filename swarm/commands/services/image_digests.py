@@ -1,8 +1,8 @@
-"""Asks the registry which image a name refers to now, once, when a service is written.
+"""Resolves an image tag to a digest once, when a service is created or updated.
 
-Tags move. With only `app:latest` in its spec, a service would run whatever each node has under that name, an update to
-a newer `app:latest` would change nothing, and a rollback would return to it. With the digest in the spec, all tasks run
-the same image, and every revision keeps its own.
+Tags are mutable. With only `app:latest` in its spec, a service would run whatever each node has under that name, an
+update to a newer `app:latest` would change nothing, and a rollback could not restore the older image. With the digest
+in the spec, all tasks run the same image, and every revision keeps its own.
 """
 
 from __future__ import annotations
@@ -13,107 +13,128 @@ from enum import StrEnum
 from attrs import evolve
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, fail, stop, usage
-from swarm.model.hidden import HIDDEN_LOGIN, SAME_LOGIN
-from swarm.model.image import image_name, image_problem, names_one_image, registry_of, with_tag
+from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error, fail
+from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH
+from swarm.model.image import (
+    add_default_tag,
+    find_image_problem,
+    format_image_name,
+    get_registry_host,
+    is_immutable_reference,
+)
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, OfferImage, OfferProgress, ResolveImage
 
-ORIGIN_S = 10.0
+LOOKUP_TIMEOUT_S = 10.0
 
 
-def with_credentials(spec: ServiceSpec) -> ServiceSpec:
-    """The spec with the credentials that `docker login` has stored on this machine for its image's registry, if there
-    are any.
+def add_registry_credentials(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with the credentials, if any, that `docker login` stored on this host for its image's registry.
 
-    Ends the command when they cannot be read.
+    Exit with an error if they cannot be read.
     """
-    runtime = container_of(spec)
+    runtime = get_container(spec)
     from swarm.executors.base import ExecutorError
-    from swarm.executors.docker.image_pulls import credentials_for  # loads an engine's client, as below
+    from swarm.executors.docker.image_pulls import encode_local_credentials  # Slow: loads the Docker client.
 
     try:
-        found = credentials_for(runtime.image) or runtime.registry_auth
+        found = encode_local_credentials(runtime.image) or runtime.registry_auth
     except ExecutorError as error:
-        stop(str(error))
+        exit_with_error(str(error))
     return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, registry_auth=found)))
 
 
 class ImageFrom(StrEnum):
-    """Which image a name means."""
+    """The source from which an image name is resolved."""
 
     AUTO = "auto"
-    """The one that was built on this machine, or else the registry's."""
+    """Use the image built on this host if there is one, otherwise the registry's."""
     HERE = "here"
     REGISTRY = "registry"
 
 
-def resolved(
-    context: Context, spec: ServiceSpec, silent: set[str], source: str = "", *, plan: bool = False
+def resolve_image(
+    context: Context, spec: ServiceSpec, unresponsive_registries: set[str], source: str = "", *, plan: bool = False
 ) -> ServiceSpec:
-    """The spec with the digest of its image: of the one that was built on this machine, or of the registry's.
+    """Return the spec pinned to the digest of its image, either the one built on this host or the registry's.
 
-    `source` is the value of --image-from, and `silent` that of `with_digest`.
+    `source` is the value of `--image-from`. `unresponsive_registries` is as for `pin_registry_digest`.
     """
     if source not in ("", *ImageFrom):
-        usage(f"--image-from {source!r} is not known: {', '.join(ImageFrom)}")
+        exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
     if source == ImageFrom.REGISTRY:
-        return with_digest(spec, silent, context)
-    here = offered(context, spec, silent, plan=plan, is_here=source == ImageFrom.HERE)
-    return here or with_digest(spec, silent, context)
+        return pin_registry_digest(spec, unresponsive_registries, context)
+    here = pin_local_image(context, spec, unresponsive_registries, plan=plan, is_local_image=source == ImageFrom.HERE)
+    return here or pin_registry_digest(spec, unresponsive_registries, context)
 
 
-def offered(
-    context: Context, spec: ServiceSpec, silent: set[str], *, plan: bool = False, is_here: bool = False
+def pin_local_image(
+    context: Context,
+    spec: ServiceSpec,
+    unresponsive_registries: set[str],
+    *,
+    plan: bool = False,
+    is_local_image: bool = False,
 ) -> ServiceSpec | None:
-    """The spec with the digest of an image that was built on this machine, which other nodes can get here from now on. None
-    for every other image.
+    """Offer a locally built image to the other nodes, and return the spec pinned to its digest. Return None for any
+    other image.
 
-    An image that was built here comes before one of the same name in a registry, which may be a stranger's. With
-    `is_here`, the user says that it is this machine's. A `plan` offers nothing, and has no digest for a new build.
+    A locally built image takes precedence over a registry image with the same name, which may belong to someone else.
+    With `is_local_image`, the user asserts that the image is local. With `plan`, nothing is offered, so a new build has no
+    digest.
     """
     runtime = spec.task.runtime
-    if not isinstance(runtime, ContainerSpec) or names_one_image(runtime.image) or image_problem(runtime.image):
+    if (
+        not isinstance(runtime, ContainerSpec)
+        or is_immutable_reference(runtime.image)
+        or find_image_problem(runtime.image)
+    ):
         return None
     try:
-        origin = context.ask_quietly(GetImageOrigin(runtime.image), ORIGIN_S)
+        origin = context.ask_or_raise(GetImageOrigin(runtime.image), LOOKUP_TIMEOUT_S)
     except SwarmError as error:
-        if is_here:
+        if is_local_image:
             fail(error)
-        return None  # this machine has no engine, or its engine has no such image
-    if not is_here and (origin.is_built is False or (origin.is_built is None and _is_known(spec, origin, silent))):
+        return None  # This host has no engine, or the engine does not have the image.
+    if not is_local_image and (
+        origin.is_built is False
+        or (origin.is_built is None and _is_registry_image(spec, origin, unresponsive_registries))
+    ):
         return None
-    digest = origin.offered or ("" if plan else offer(context, runtime.image).digest)
-    return with_image(spec, with_tag(runtime.image) + (f"@{digest}" if digest else ""))
+    digest = origin.offered or ("" if plan else offer_image(context, runtime.image).digest)
+    return replace_image(spec, add_default_tag(runtime.image) + (f"@{digest}" if digest else ""))
 
 
-def _is_known(spec: ServiceSpec, origin: ImageOrigin, silent: set[str]) -> bool:
-    """Whether an image of unknown origin is the registry's. Ends the command if the registry has another one."""
-    runtime = container_of(with_digest(spec, silent, with_note=False))
+def _is_registry_image(spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]) -> bool:
+    """Return True if a local image of unknown origin is the registry's. Exit with an error if the registry has a
+    different one.
+    """
+    runtime = get_container(pin_registry_digest(spec, unresponsive_registries, with_note=False))
     digest = runtime.image.partition("@")[2]
     if digest and digest not in origin.digests:
-        stop(
-            f"image {image_name(runtime.image)} is on this machine, and its registry has another one of that name",
-            hint="--image-from here takes the one of this machine, --image-from registry the other",
+        exit_with_error(
+            f"image {format_image_name(runtime.image)} is on this machine, and its registry has a different image "
+            "with that name",
+            hint="use --image-from here for the local image, or --image-from registry for the registry's image",
         )
     return bool(digest)
 
 
-def with_image(spec: ServiceSpec, image: str) -> ServiceSpec:
-    return evolve(spec, task=evolve(spec.task, runtime=evolve(container_of(spec), image=image)))
+def replace_image(spec: ServiceSpec, image: str) -> ServiceSpec:
+    return evolve(spec, task=evolve(spec.task, runtime=evolve(get_container(spec), image=image)))
 
 
-def container_of(spec: ServiceSpec) -> ContainerSpec:
-    assert isinstance(spec.task.runtime, ContainerSpec), "only containers have images"
+def get_container(spec: ServiceSpec) -> ContainerSpec:
+    assert isinstance(spec.task.runtime, ContainerSpec), "the service must run a container"
     return spec.task.runtime
 
 
-def offer(context: Context, image: str, *, with_note: bool = True) -> OfferProgress:
-    """Let other nodes get an image of this machine's engine, and show the progress. Ends the command if that fails."""
-    from swarm.commands.common.progress import Display
+def offer_image(context: Context, image: str, *, with_note: bool = True) -> OfferProgress:
+    """Make an image in the local engine available to other nodes, showing progress. Exit with an error if that fails."""
+    from swarm.commands.common.progress import ProgressDisplay
 
-    last, display = OfferProgress(), Display(context.quiet)
+    last, display = OfferProgress(), ProgressDisplay(context.quiet)
     try:
         for last in context.stream(OfferImage(image)):
             if last.text:
@@ -123,55 +144,58 @@ def offer(context: Context, image: str, *, with_note: bool = True) -> OfferProgr
         fail(error)
     display.end()
     if with_note:
-        output.note(f"note: image {image} was built here; other nodes get it from this one")
+        output.note(f"note: image {image} was built here; other nodes get it from this node")
     return last
 
 
-def with_digest(
-    spec: ServiceSpec, silent: set[str], context: Context | None = None, *, with_note: bool = True
+def pin_registry_digest(
+    spec: ServiceSpec, unresponsive_registries: set[str], context: Context | None = None, *, with_note: bool = True
 ) -> ServiceSpec:
-    """The spec with the digest of its image, requested through this machine's Docker Engine. Unchanged when it cannot
-    be found out.
+    """Return the spec pinned to its image's digest, resolved through the local Docker Engine, or unchanged if that fails.
 
-    If that engine has no login, the node of `context` asks with the cluster's.
+    If the engine has no credentials, the node of `context` retries with the cluster's.
 
-    `silent` holds the registries, by `registry_of`, that did not answer during this command, so that none is waited for
-    twice.
+    `unresponsive_registries` collects the registries (see `get_registry_host`) that did not respond during this
+    command, so that the command never waits for the same one twice.
     """
     runtime = spec.task.runtime
-    if not isinstance(runtime, ContainerSpec) or names_one_image(runtime.image) or image_problem(runtime.image):
+    if (
+        not isinstance(runtime, ContainerSpec)
+        or is_immutable_reference(runtime.image)
+        or find_image_problem(runtime.image)
+    ):
         return spec
     from swarm.executors.base import ExecutorError
 
-    # Loads an engine's client, which only commands that need it should wait for.
-    from swarm.executors.docker.image_pulls import RegistrySilent, image_of_now
+    # Imported here because loading the Docker client is slow, and most commands do not need it.
+    from swarm.executors.docker.image_pulls import RegistryTimeout, resolve_image_digest
 
-    registry = registry_of(runtime.image)
-    if registry in silent:
+    registry = get_registry_host(runtime.image)
+    if registry in unresponsive_registries:
         if with_note:
-            _tell_unknown(runtime.image, "its registry did not answer before")
+            _note_unresolved_image(runtime.image, "the registry did not respond earlier")
         return spec
-    login = "" if runtime.registry_auth in (HIDDEN_LOGIN, SAME_LOGIN) else runtime.registry_auth
+    login = "" if runtime.registry_auth in (HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH) else runtime.registry_auth
     try:
-        image = image_of_now(runtime.image, login, os.environ)
+        image = resolve_image_digest(runtime.image, login, os.environ)
     except ExecutorError as error:
-        if isinstance(error, RegistrySilent):
-            silent.add(registry)
-        elif context is not None and (digest := _digest_by_login(context, runtime.image)):
-            return with_image(spec, f"{with_tag(runtime.image)}@{digest}")
+        if isinstance(error, RegistryTimeout):
+            unresponsive_registries.add(registry)
+        elif context is not None and (digest := _resolve_with_cluster_login(context, runtime.image)):
+            return replace_image(spec, f"{add_default_tag(runtime.image)}@{digest}")
         if with_note:
-            _tell_unknown(runtime.image, str(error))
+            _note_unresolved_image(runtime.image, str(error))
         return spec
-    return with_image(spec, image)
+    return replace_image(spec, image)
 
 
-def _digest_by_login(context: Context, image: str) -> str:
-    """The digest that a registry gives to the cluster's login; empty if there is none."""
+def _resolve_with_cluster_login(context: Context, image: str) -> str:
+    """Resolve an image's digest with the cluster's registry credentials. Return "" if that fails."""
     try:
-        return context.ask_quietly(ResolveImage(image), ORIGIN_S)
+        return context.ask_or_raise(ResolveImage(image), LOOKUP_TIMEOUT_S)
     except SwarmError:
         return ""
 
 
-def _tell_unknown(image: str, why: str) -> None:
-    output.note(f"note: no registry resolved {image}, so each node runs the image that it has or can pull ({why})")
+def _note_unresolved_image(image: str, reason: str) -> None:
+    output.note(f"note: no registry resolved {image}, so each node runs the image that it has or can pull ({reason})")

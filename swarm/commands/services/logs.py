@@ -1,7 +1,7 @@
-"""`swarm svc logs`: shows the output of tasks.
+"""Implements `swarm svc logs`, which shows the output of tasks.
 
-Bytes are written unchanged, except to a terminal, which gets text that cannot control it. Lines of stderr and notes go
-to stderr.
+Bytes are written unchanged, except on a terminal, where control characters are escaped. Tasks' stderr lines and notes
+go to stderr.
 """
 
 from __future__ import annotations
@@ -15,23 +15,27 @@ from functools import partial
 from attrs import evolve, frozen
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode, checking_usage, fail, usage
-from swarm.commands.common.parse import duration_s
-from swarm.commands.common.progress import STEADY_S
-from swarm.commands.services.cron_runs import tasks_of_run
+from swarm.commands.common.context import Context, ExitCode, exit_with_usage_error, fail, report_usage_errors
+from swarm.commands.common.parse import parse_duration_s
+from swarm.commands.common.progress import STREAM_HEALTHY_AFTER_S
+from swarm.commands.services.cron_runs import find_run_tasks
 from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, TaskId
-from swarm.ports.clock import monotonic_seconds, pause
+from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import SwarmError
-from swarm.wire.log_lines import AGAIN, Pieces, ShownLines, with_text
+from swarm.wire.log_lines import RETRYABLE_ERROR_CODES, LineAssembler, ShownLogLines, filter_lines
 from swarm.wire.messages.control import FollowLogs, LogItem
 from swarm.wire.messages.node import TaskLogLine
 
-_COLOUR = "\x1b\\[[0-9;:]*m"
-_COMMANDS = re.compile(f"{_COLOUR}|[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]")
-"""Characters that control a terminal or change the order of the text. Colours are kept, up to the end of their line."""
-ATTEMPTS_MAX = 30
-ATTEMPT_PAUSE_S = 0.5
+_COLOR_PATTERN = "\x1b\\[[0-9;:]*m"
+_CONTROL_CHARACTER_PATTERN = re.compile(
+    f"{_COLOR_PATTERN}|[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]"
+)
+"""Matches characters that control a terminal or reorder text, and color sequences, which are kept until the end of
+their line.
+"""
+RESUME_ATTEMPTS_MAX = 30
+RETRY_DELAY_S = 0.5
 
 
 @frozen
@@ -45,44 +49,48 @@ class LogsQuery:
     is_stack: bool = False
     text: str = ""
     run: int | None = None
-    """The number of a job's run."""
+    """The number of the job run whose output is shown."""
 
 
-def logs(context: Context, wanted: LogsQuery, now: float) -> None:
-    """Show the output of a service, a task or a stack. Ctrl-C ends following without an error message."""
-    tail, since = wanted.tail, wanted.since
-    if wanted.raw and context.json:
-        usage("--raw does not go with --format json: leave one of them out")
+def show_logs(context: Context, query: LogsQuery, now: float) -> None:
+    """Show the output of a service, a task or a stack. Ctrl-C stops following without an error message."""
+    tail, since = query.tail, query.since
+    if query.raw and context.json:
+        exit_with_usage_error("--raw cannot be used with --format json: remove one of them")
     if tail != "all" and not tail.isdecimal():
-        usage(f"--tail {tail!r} is not a number or all")
-    with checking_usage():
-        start = None if since is None else Instant(_instant(since, now))
+        exit_with_usage_error(f"--tail {tail!r} is not a number or all")
+    with report_usage_errors():
+        start = None if since is None else Instant(_parse_since(since, now))
     lines = None if tail == "all" else int(tail)
     request = FollowLogs(
-        wanted.who,
-        follow=wanted.follow,
+        query.who,
+        follow=query.follow,
         tail=lines,
         since=start,
         joined=True,
-        is_stack=wanted.is_stack,
-        text=wanted.text,
+        is_stack=query.is_stack,
+        text=query.text,
     )
-    if wanted.run is not None:
-        request = evolve(request, task_ids=tasks_of_run(context, wanted.who, wanted.run))
-    stamps = Stamps()
+    if query.run is not None:
+        request = evolve(request, task_ids=find_run_tasks(context, query.who, query.run))
+    stamps = TimestampFormatter()
     try:
-        for item in map(partial(_with_text, wanted.text), followed(context, request, idle=output.end_when_unread)):
+        for item in map(
+            partial(_filter_lines, query.text), follow_logs(context, request, idle=output.exit_if_reader_gone)
+        ):
             if item is None:
                 continue
             if context.json:
-                output.write("".join(documents(item)))
+                output.write("".join(format_json_lines(item)))
             elif item.line is None:
                 output.note(f"note: {item.note}")
             else:
                 to_stderr = item.line.stream is Stream.STDERR
-                text = text_of(item, wanted, stamps)
-                output.write_bytes(harmless(text) if output.is_terminal(to_stderr) else text, to_stderr=to_stderr)
-            if not output.deliver():
+                text = format_log_item(item, query, stamps)
+                output.write_bytes(
+                    escape_for_terminal(text) if output.is_terminal(to_stderr) else text, to_stderr=to_stderr
+                )
+            if not output.flush_stdout():
                 return
     except SwarmError as error:
         fail(error)
@@ -90,53 +98,58 @@ def logs(context: Context, wanted: LogsQuery, now: float) -> None:
         raise SystemExit(int(ExitCode.INTERRUPTED)) from None
 
 
-def _with_text(text: str, item: LogItem) -> LogItem | None:
-    """The item with the lines that are wanted; None without any."""
+def _filter_lines(text: str, item: LogItem) -> LogItem | None:
+    """Return the item with only the lines that contain `text`, or None if there are none."""
     if not text or item.line is None:
         return item
-    data = with_text(item.line.data, text)
+    data = filter_lines(item.line.data, text)
     return None if data is None else evolve(item, line=evolve(item.line, data=data))
 
 
-class Stamps:
-    """The times that are shown. Those of one task grow by at least a microsecond per line, so that `sort` keeps its
-    lines in order."""
+class TimestampFormatter:
+    """Formats the timestamps of log lines. Those of one task increase by at least a microsecond per line, so that
+    `sort` keeps its lines in order.
+    """
 
     def __init__(self) -> None:
         self._last: dict[TaskId, int] = {}
 
-    def next(self, line: TaskLogLine) -> str:
-        """The time for the next line in `line`."""
+    def format_next(self, line: TaskLogLine) -> str:
+        """Return the timestamp for the next line in `line`."""
         at = max(round(line.at * 1e6), self._last.get(line.task_id, 0) + 1)
         self._last[line.task_id] = at
         return datetime.fromtimestamp(at // 1_000_000, UTC).strftime(f"%Y-%m-%d %H:%M:%S.{at % 1_000_000:06} UTC ")
 
 
-def text_of(item: LogItem, wanted: LogsQuery, stamps: Stamps) -> bytes:
-    """The lines of an item, each with its prefix."""
+def format_log_item(item: LogItem, query: LogsQuery, timestamps: TimestampFormatter) -> bytes:
+    """Format the lines of an item, each with its prefix."""
     line = item.line
-    assert line is not None, "notes have no lines"
-    name = "" if wanted.raw else f"{output.plain(item.task_name)}@{output.plain(item.node_name)} | "
-    after = b"" if wanted.raw and line.ending is not LineEnd.NEWLINE else b"\n"
-    if wanted.timestamps:
-        return b"\n".join((stamps.next(line) + name).encode() + data for data in line.data.split(b"\n")) + after
+    assert line is not None, "expected a log line, not a note"
+    name = "" if query.raw else f"{output.sanitize(item.task_name)}@{output.sanitize(item.node_name)} | "
+    after = b"" if query.raw and line.ending is not LineEnd.NEWLINE else b"\n"
+    if query.timestamps:
+        return (
+            b"\n".join((timestamps.format_next(line) + name).encode() + data for data in line.data.split(b"\n")) + after
+        )
     before = name.encode()
     return before + line.data.replace(b"\n", b"\n" + before) + after
 
 
-def harmless(data: bytes) -> bytes:
-    """The text with everything escaped that could control a terminal."""
+def escape_for_terminal(data: bytes) -> bytes:
+    """Escape everything in `data` that could control a terminal, except colors."""
     text = data.decode(errors="backslashreplace").replace("\r\n", "\n")
-    shown = _COMMANDS.sub(lambda found: found[0] if found[0][1:] else found[0].encode("unicode_escape").decode(), text)
+    shown = _CONTROL_CHARACTER_PATTERN.sub(
+        lambda found: found[0] if found[0][1:] else found[0].encode("unicode_escape").decode(), text
+    )
     if "\x1b[" in shown:
         shown = "\n".join(f"{line}\x1b[0m" if "\x1b[" in line else line for line in shown.split("\n"))
     return shown.encode()
 
 
-def documents(item: LogItem) -> Iterator[str]:
-    """One JSON document per line. `encoding` tells text from bytes that are not text."""
+def format_json_lines(item: LogItem) -> Iterator[str]:
+    """Yield one JSON document per log line. Its `encoding` field distinguishes text from base64-encoded bytes."""
     if item.line is None:
-        yield output.json_line(item)
+        yield output.format_json_line(item)
         return
     document = output.to_json(evolve(item, line=evolve(item.line, data=b"")))
     for data in item.line.data.split(b"\n"):
@@ -146,51 +159,53 @@ def documents(item: LogItem) -> Iterator[str]:
         yield json.dumps(document, ensure_ascii=False) + "\n"
 
 
-def _instant(text: str, now: float) -> float:
-    """Seconds since 1970, from `10m` (ago), an ISO time, or a number of seconds since 1970."""
+def _parse_since(text: str, now: float) -> float:
+    """Parse a duration ago (`10m`), an ISO time or a Unix timestamp into seconds since the epoch."""
     if text.isdigit() and len(text) > 8:
         return float(text)
     try:
         return datetime.fromisoformat(text).timestamp()
     except ValueError:
-        return now - duration_s(text)
+        return now - parse_duration_s(text)
 
 
-def _whole(items: Iterable[LogItem]) -> Iterator[LogItem]:
-    pieces = Pieces()
+def _join_partial_lines(items: Iterable[LogItem]) -> Iterator[LogItem]:
+    pieces = LineAssembler()
     for item in items:
-        yield from pieces.whole(item)
-    yield from pieces.rest(*pieces.held)
+        yield from pieces.assemble(item)
+    yield from pieces.flush_partial_lines(*pieces.held)
 
 
-def followed(context: Context, request: FollowLogs, idle: Callable[[], None] | None = None) -> Iterator[LogItem]:
-    """The items of `request` in complete lines, across changes of the leader and restarts of the local daemon.
+def follow_logs(context: Context, request: FollowLogs, idle: Callable[[], None] | None = None) -> Iterator[LogItem]:
+    """Yield the items of `request` as complete lines, resuming after leader changes and restarts of the local daemon.
 
-    Raises `SwarmError` when it fails permanently, or before following was seen to work. `idle` is
+    Raises `SwarmError` on a permanent failure, or on any failure before the stream has been seen to work. `idle` is
     called about once a second while no item arrives.
     """
-    shown = ShownLines(has_tail=request.tail is not None)
-    attempts, has_stood = 0, False
+    shown = ShownLogLines(has_tail=request.tail is not None)
+    attempts, was_stable = 0, False
     while True:
         opened = monotonic_seconds()
         try:
-            for item in _whole(context.stream(request, idle=idle)):
+            for item in _join_partial_lines(context.stream(request, idle=idle)):
                 attempts = 0
                 line = item.line
                 if line is None or not request.follow:
                     yield item
-                elif (new := shown.new(line)) is not None:
+                elif (new := shown.filter_unseen(line)) is not None:
                     yield item if new is line else evolve(item, line=new)
             return
         except SwarmError as error:
-            if monotonic_seconds() >= opened + STEADY_S:  # a service without output may be silent for long
-                attempts, has_stood = 0, True
-            goes_on = request.follow and (shown.lines or has_stood) and error.code in AGAIN
-            if not goes_on or attempts == ATTEMPTS_MAX:
+            if (
+                monotonic_seconds() >= opened + STREAM_HEALTHY_AFTER_S
+            ):  # A healthy stream may be silent for a long time.
+                attempts, was_stable = 0, True
+            goes_on = request.follow and (shown.lines or was_stable) and error.code in RETRYABLE_ERROR_CODES
+            if not goes_on or attempts == RESUME_ATTEMPTS_MAX:
                 raise
             if not attempts:
-                output.note("note: the leader or this node's daemon was restarted; asking again for the output")
+                output.note("note: the leader or this node's daemon was restarted; reconnecting")
         attempts += 1
-        pause(ATTEMPT_PAUSE_S)
+        sleep_blocking(RETRY_DELAY_S)
         if shown.lines:
-            request = evolve(request, since=shown.ask_again(), tail=None)
+            request = evolve(request, since=shown.prepare_resume(), tail=None)

@@ -1,4 +1,4 @@
-"""The flags by which a service sets its own number of replicas, and `--at-most-one`. Pure."""
+"""Applies the autoscaling flags and `--at-most-one` to a service, and formats them for `svc inspect`."""
 
 from __future__ import annotations
 
@@ -7,46 +7,52 @@ from datetime import datetime
 
 from attrs import evolve
 
-from swarm.commands.common.autoscale import OFF, bounds, metric, metric_text, within
+from swarm.commands.common.autoscale import (
+    AUTOSCALE_OFF,
+    clamp_replicas,
+    format_metric,
+    parse_metric,
+    parse_replica_bounds,
+)
 from swarm.commands.services.flag_values import Flags
 from swarm.model.specs import Autoscale, ServiceSpec
 from swarm.plan.autoscale import ScaleStep
 
 
-def scaling_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
-    """How `svc inspect` shows it."""
+def build_scaling_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
+    """Yield the `svc inspect` fields for autoscaling and `--at-most-one`."""
     if rules := spec.autoscale:
-        yield "Scales", f"{rules.replicas_min}..{rules.replicas_max} by {', '.join(map(metric_text, rules.metrics))}"
+        yield "Scales", f"{rules.replicas_min}..{rules.replicas_max} by {', '.join(map(format_metric, rules.metrics))}"
     if spec.at_most_one:
         yield "At most one", "never two tasks of a slot at a time"
 
 
-def step_text(step: ScaleStep) -> str:
-    """A decision with its time, by this machine's clock: `6 tasks: cpu 91 % of 70 % wanted, 5 tasks before, 14:03`."""
+def format_scale_step(step: ScaleStep) -> str:
+    """Format a scaling decision with its local time: `6 tasks: cpu 91 % of 70 % wanted, 5 tasks before, 14:03`."""
     at, today = datetime.fromtimestamp(step.at).astimezone(), datetime.now().astimezone().date()
     return f"{step.text}, {at:%H:%M}" if at.date() == today else f"{step.text}, {at:%Y-%m-%d %H:%M}"
 
 
-def with_scaling(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
-    """The spec with `--autoscale`, `--autoscale-on` and `--at-most-one` applied."""
+def apply_scaling_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
+    """Return the spec with `--autoscale`, `--autoscale-on` and `--at-most-one` applied."""
     spec = evolve(spec, at_most_one=flags.get("at_most_one", spec.at_most_one))
     text, on = flags.get("autoscale"), flags.get("autoscale_on")
     if text is None and on is None:
         return spec
-    if text == OFF:
+    if text == AUTOSCALE_OFF:
         if on:
-            raise ValueError("--autoscale off does not go with --autoscale-on")
+            raise ValueError("--autoscale off cannot be used with --autoscale-on")
         return evolve(spec, autoscale=None)
     rules, flag = spec.autoscale, "--autoscale"
     try:
         if text is not None:
-            rules = Autoscale(*bounds(text), () if rules is None else rules.metrics)
+            rules = Autoscale(*parse_replica_bounds(text), () if rules is None else rules.metrics)
         flag = "--autoscale-on"
         if rules is None:
             raise ValueError("add the bounds: --autoscale 2..10")
         if on is not None:
-            rules = evolve(rules, metrics=tuple(map(metric, on)))
+            rules = evolve(rules, metrics=tuple(map(parse_metric, on)))
     except ValueError as error:
         raise ValueError(f"{flag}: {error}") from None
     spec = evolve(spec, autoscale=rules)
-    return spec if "replicas" in flags else within(spec)
+    return spec if "replicas" in flags else clamp_replicas(spec)

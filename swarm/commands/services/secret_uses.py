@@ -1,7 +1,7 @@
-"""Applies `--secret` and `--config` to a service, and describes the result for `svc inspect` and `svc history`. Pure.
+"""Applies `--secret` and `--config` to a service, and formats the result for `svc inspect` and `svc history`.
 
-Within a task, a file is identified by its path, so a new one replaces another at the same path. Files are removed by
-name, whatever their path.
+Within a task, a file is identified by its path, so a new one replaces any other at the same path. Files are removed by
+name, regardless of their path.
 """
 
 from __future__ import annotations
@@ -11,17 +11,17 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.commands.common.parse import fields_of
-from swarm.model.specs import ContainerSpec, FileUse, ProcessSpec, RuntimeSpec, TaskSpec
+from swarm.commands.common.parse import parse_fields
+from swarm.model.specs import ContainerSpec, FileReference, ProcessSpec, RuntimeSpec, TaskSpec
 from swarm.model.states import FileKind
 
-_FIELDS = frozenset({"source", "target", "uid", "gid", "mode"})
-_ALIASES = {"src": "source", "dst": "target", "destination": "target"}
-_DIRECTORY = {FileKind.SECRET: "$CREDENTIALS_DIRECTORY", FileKind.CONFIG: "$CONFIGURATION_DIRECTORY"}
-"""The variables with the directories in which plain processes find their files, as under systemd."""
+_FILE_REFERENCE_FIELDS = frozenset({"source", "target", "uid", "gid", "mode"})
+_FIELD_ALIASES = {"src": "source", "dst": "target", "destination": "target"}
+_DIRECTORY_VARIABLES = {FileKind.SECRET: "$CREDENTIALS_DIRECTORY", FileKind.CONFIG: "$CONFIGURATION_DIRECTORY"}
+"""The variables that name the directories where plain processes find their secrets and configs, as under systemd."""
 
 
-def file_use(kind: FileKind, text: str) -> FileUse:
+def parse_file_reference(kind: FileKind, text: str) -> FileReference:
     """Parse `NAME`, `NAME:TARGET` or `source=NAME,target=/etc/key,uid=10,gid=10,mode=0400`. The result uses the newest
     version."""
     what = f"--{kind.value} {text!r}"
@@ -29,68 +29,70 @@ def file_use(kind: FileKind, text: str) -> FileUse:
         name, colon, target = text.partition(":")
         values = {"source": name, "target": target} if colon else {"source": name}
     else:
-        values = fields_of(text.split(","), what, _FIELDS, _ALIASES)
-    if not all(values.get(field, "-") for field in _FIELDS) or "source" not in values:
+        values = parse_fields(text.split(","), what, _FILE_REFERENCE_FIELDS, _FIELD_ALIASES)
+    if not all(values.get(field, "-") for field in _FILE_REFERENCE_FIELDS) or "source" not in values:
         raise ValueError(
             f"{what} is not a {kind.value}: write NAME, NAME:TARGET or source=NAME,target=TARGET,mode=0400"
         )
-    return FileUse(
+    return FileReference(
         kind,
         values["source"],
         target=values.get("target", ""),
-        uid=_number(what, "uid", values),
-        gid=_number(what, "gid", values),
-        mode=_number(what, "mode", values, base=8),
+        uid=_parse_number_field(what, "uid", values),
+        gid=_parse_number_field(what, "gid", values),
+        mode=_parse_number_field(what, "mode", values, base=8),
     )
 
 
-def _number(what: str, field: str, values: Mapping[str, str], base: int = 10) -> int | None:
+def _parse_number_field(label: str, field: str, values: Mapping[str, str], base: int = 10) -> int | None:
     if field not in values:
         return None
     try:
         return int(values[field], base)
     except ValueError:
-        raise ValueError(f"{what}: {field} is not {'an octal' if base == 8 else 'a'} number") from None
+        raise ValueError(f"{label}: {field} is not {'an octal' if base == 8 else 'a'} number") from None
 
 
-def with_files(task: TaskSpec, flags: Mapping[str, Any]) -> TaskSpec:
-    """The task with the given files added and removed. `ValueError` names the flag."""
+def apply_file_flags(task: TaskSpec, flags: Mapping[str, Any]) -> TaskSpec:
+    """Return the task with the given secrets and configs added and removed. Raises a `ValueError` that names the flag."""
     files = task.files
     for kind in FileKind:
-        files = _changed(files, kind, task.runtime, flags)
+        files = _apply_secret_or_config_flags(files, kind, task.runtime, flags)
     return evolve(task, files=files)
 
 
-def _changed(
-    stored: Sequence[FileUse], kind: FileKind, runtime: RuntimeSpec, flags: Mapping[str, Any]
-) -> tuple[FileUse, ...]:
+def _apply_secret_or_config_flags(
+    stored: Sequence[FileReference], kind: FileKind, runtime: RuntimeSpec, flags: Mapping[str, Any]
+) -> tuple[FileReference, ...]:
     flag = f"--{kind.value}"
     gone = {name.casefold() for name in flags.get(f"{kind.value}_rm", ())}
     unknown = gone - {use.name.casefold() for use in stored if use.kind is kind}
     if unknown:
-        raise ValueError(f"{flag}-rm {min(unknown)}: the service does not use it")
+        raise ValueError(f"{flag}-rm {min(unknown)}: the service does not use this {kind.value}")
     kept = {
-        (use.kind, use.place(runtime)): use for use in stored if use.kind is not kind or use.name.casefold() not in gone
+        (use.kind, use.get_relative_path(runtime)): use
+        for use in stored
+        if use.kind is not kind or use.name.casefold() not in gone
     }
-    typed: dict[tuple[FileKind, str], FileUse] = {}
+    typed: dict[tuple[FileKind, str], FileReference] = {}
     for text in (*flags.get(kind.value, ()), *flags.get(f"{kind.value}_add", ())):
-        use = file_use(kind, text)
-        if typed.setdefault((kind, use.place(runtime)), use) != use:
+        use = parse_file_reference(kind, text)
+        if typed.setdefault((kind, use.get_relative_path(runtime)), use) != use:
             raise ValueError(f"{flag} {text}: {use.target or use.name} is given twice, with different values")
     return tuple({**kept, **typed}.values())
 
 
-def uses_text(task: TaskSpec, kind: FileKind) -> str:
+def format_file_references(task: TaskSpec, kind: FileKind) -> str:
     """Describe the files: `db-password (version 3) at /run/secrets/db-password, mode 0400; ...`."""
-    return "; ".join(_use_text(use, task.runtime) for use in task.files if use.kind is kind)
+    return "; ".join(_format_file_reference(use, task.runtime) for use in task.files if use.kind is kind)
 
 
-def _use_text(use: FileUse, runtime: RuntimeSpec) -> str:
-    place = use.target or use.name
+def _format_file_reference(reference: FileReference, runtime: RuntimeSpec) -> str:
+    place = reference.target or reference.name
     if isinstance(runtime, ContainerSpec):
-        place = use.container_path
+        place = reference.container_path
     elif isinstance(runtime, ProcessSpec):
-        place = f"{_DIRECTORY[use.kind]}/{place}"
-    ids = [f"{what} {id}" for what, id in (("uid", use.uid), ("gid", use.gid)) if id is not None]
-    mode = [f"mode {use.mode:04o}"] if use.mode is not None else []
-    return ", ".join([f"{use.name} (version {use.number}) at {place}", *ids, *mode])
+        place = f"{_DIRECTORY_VARIABLES[reference.kind]}/{place}"
+    ids = [f"{what} {id}" for what, id in (("uid", reference.uid), ("gid", reference.gid)) if id is not None]
+    mode = [f"mode {reference.mode:04o}"] if reference.mode is not None else []
+    return ", ".join([f"{reference.name} (version {reference.number}) at {place}", *ids, *mode])

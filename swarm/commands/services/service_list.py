@@ -1,6 +1,7 @@
-"""`swarm svc ls`.
+"""Implements `swarm svc ls`.
 
-This is the most frequently run command, so it has a module of its own and does not load the code that builds and changes specs.
+This is the most frequently run command, so it has a module of its own and does not load the code that builds and
+changes specs.
 """
 
 from __future__ import annotations
@@ -8,18 +9,18 @@ from __future__ import annotations
 from swarm.commands.common import listing
 from swarm.commands.common.context import Context
 from swarm.commands.common.listing import Listing
-from swarm.commands.tables import SERVICES_HEADER, mode_name, service_row
+from swarm.commands.tables import SERVICES_HEADER, format_mode, format_service_row
 from swarm.wire.messages.control import ListServices, ServiceView
 
-SERVICES = Listing[ServiceView](
+SERVICE_LISTING = Listing[ServiceView](
     SERVICES_HEADER,
-    lambda views: map(service_row, views),
+    lambda views: map(format_service_row, views),
     lambda view: view.service.id,
     {
         "id": lambda view: [view.service.id],
         "name": lambda view: [view.service.spec.name],
-        "mode": lambda view: [mode_name(view.service.spec.mode)],
-        "label": lambda view: listing.labels(view.service.spec.labels),
+        "mode": lambda view: [format_mode(view.service.spec.mode)],
+        "label": lambda view: listing.format_labels(view.service.spec.labels),
     },
 )
 
@@ -27,4 +28,4 @@ SERVICES = Listing[ServiceView](
 def list_services(context: Context, stale: bool) -> None:
     """Print all services. With `stale`, a manager answers from its own state without asking the leader."""
     views = context.ask(ListServices(stale=stale))
-    listing.show(context, views, SERVICES)
+    listing.show_list(context, views, SERVICE_LISTING)

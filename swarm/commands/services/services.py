@@ -1,4 +1,4 @@
-"""`swarm svc ...`: create, change, watch and explain services."""
+"""Implements the `swarm svc` commands, which create, update, monitor and explain services."""
 
 from __future__ import annotations
 
@@ -11,21 +11,28 @@ from typing import Any
 import typer
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, checking_usage, read_secret, stop, typed_name, usage
-from swarm.commands.common.input import PAYLOAD_BYTES_MAX, read_at_most, why_unreadable
-from swarm.commands.common.progress import Wait, wait_for_service, wait_for_services
-from swarm.commands.compose.source.env_files import raw_variables
-from swarm.commands.services.cron import schedule_text
-from swarm.commands.services.fields import spec_fields
-from swarm.commands.services.scaling import step_text
-from swarm.commands.services.spec import changed_spec, new_spec, scaled_spec
-from swarm.commands.services.tasks import print_tasks, with_usage
-from swarm.commands.tables import mode_name, replicas_text, runs_text
+from swarm.commands.common.context import (
+    Context,
+    exit_with_error,
+    exit_with_usage_error,
+    parse_name_argument,
+    read_secret,
+    report_usage_errors,
+)
+from swarm.commands.common.input import PAYLOAD_BYTES_MAX, describe_read_error, read_at_most
+from swarm.commands.common.progress import WaitOptions, wait_for_service, wait_for_services
+from swarm.commands.compose.source.env_files import parse_raw_env_file
+from swarm.commands.services.cron import format_schedule
+from swarm.commands.services.fields import build_spec_fields
+from swarm.commands.services.scaling import format_scale_step
+from swarm.commands.services.spec import build_new_spec, build_scaled_spec, build_updated_spec
+from swarm.commands.services.tasks import attach_usage, print_tasks
+from swarm.commands.tables import format_mode, format_replicas, format_workload
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Revision
 from swarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import Availability, NodeState, UpdateState
-from swarm.model.store.node_names import author_in, names_of
+from swarm.model.store.node_names import build_node_names, format_revision_author
 from swarm.wire.messages.control import (
     CreateService,
     ExplainService,
@@ -36,81 +43,89 @@ from swarm.wire.messages.control import (
     RemoveService,
     RollbackService,
     ServiceView,
-    ServiceWritten,
+    ServiceWriteResult,
     UpdateService,
 )
 
-KEEP = "keep"
-"""The verb in a plan's line for a task that stays as it is."""
-PER_NODE = 1_000
-"""More new tasks than this for each node are rarely meant, and can leave a machine without memory."""
+PLAN_KEEP_VERB = "keep"
+"""The verb of a plan line for a task that is left unchanged."""
+UNCONFIRMED_TASKS_PER_NODE_MAX = 1_000
+"""The number of new tasks per node above which the user is asked to confirm. More are rarely intended and can exhaust a
+host's memory.
+"""
 
 
 # --- writing -------------------------------------------------------------------------------------------------------
-def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: Wait) -> None:
-    """Create a service and wait for it."""
+def create(context: Context, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: WaitOptions) -> None:
+    """Create a service and wait for it to converge."""
     from swarm.commands.services.image_digests import (  # only `create` and `update` pay for it
-        resolved,
-        with_credentials,
+        add_registry_credentials,
+        resolve_image,
     )
 
-    with checking_usage():
-        spec = new_spec(with_contents(flags), command)
+    with report_usage_errors():
+        spec = build_new_spec(load_file_flags(flags), command)
     if not plan:
-        confirm_many(context, None, spec)
+        confirm_large_scale_up(context, None, spec)
     if flags.get("with_registry_auth"):
-        spec = with_credentials(spec)
+        spec = add_registry_credentials(spec)
     if not flags.get("no_resolve_image"):
-        spec = resolved(context, spec, set(), flags.get("image_from", ""), plan=plan)
+        spec = resolve_image(context, spec, set(), flags.get("image_from", ""), plan=plan)
     written = context.ask(CreateService(spec, plan_only=plan))
     when = (
-        f"its tasks would start by its schedule: {schedule_text(spec.schedule)}"
+        f"its tasks would start by its schedule: {format_schedule(spec.schedule)}"
         if spec.schedule
         else "no task would start"
     )
-    _after_write(context, written, plan, wait, f"{spec.name} would be created; {when}")
+    _report_and_wait(context, written, plan, wait, f"{spec.name} would be created; {when}")
 
 
-def update(context: Context, who: str, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: Wait) -> None:
-    """Apply the given changes to the newest version of a service."""
-    from swarm.commands.services.image_digests import resolved, with_credentials
+def update(
+    context: Context, name_or_id: str, flags: dict[str, Any], command: Sequence[str], plan: bool, wait: WaitOptions
+) -> None:
+    """Apply the given changes to the latest version of a service."""
+    from swarm.commands.services.image_digests import add_registry_credentials, resolve_image
 
     if not flags and not command:
-        usage(
-            "nothing to change: swarm svc update --help lists what can be set; --force replaces all tasks as they are"
+        exit_with_usage_error(
+            "nothing to change: swarm svc update --help lists what can be set; --force replaces all tasks "
+            "without a change"
         )
-    flags = with_contents(flags)
-    is_asked = "image" in flags and not flags.get("no_resolve_image")
+    flags = load_file_flags(flags)
+    should_resolve = "image" in flags and not flags.get("no_resolve_image")
     silent: set[str] = set()
 
-    def changed(spec: ServiceSpec) -> ServiceSpec:
-        new = changed_spec(spec, flags, command)
+    def change_spec(spec: ServiceSpec) -> ServiceSpec:
+        new = build_updated_spec(spec, flags, command)
         if not plan:
-            confirm_many(context, spec, new)
+            confirm_large_scale_up(context, spec, new)
         if flags.get("with_registry_auth"):
-            new = with_credentials(new)
-        if not is_asked:
+            new = add_registry_credentials(new)
+        if not should_resolve:
             return new
-        return resolved(context, new, silent, flags.get("image_from", ""), plan=plan)
+        return resolve_image(context, new, silent, flags.get("image_from", ""), plan=plan)
 
-    written = change(context, who, changed, plan)
-    _after_write(context, written, plan, wait)
+    written = update_service_spec(context, name_or_id, change_spec, plan)
+    _report_and_wait(context, written, plan, wait)
 
 
-def scale(context: Context, targets: Sequence[str], wait: Wait) -> None:
+def scale(context: Context, targets: Sequence[str], wait: WaitOptions) -> None:
     """Set the number of replicas of services, each given as NAME=N. Nothing is changed if one of them is invalid."""
     wanted: dict[str, int] = {}
     for target in targets:
         name, _, number = target.partition("=")
         if not name or not number.isdigit():
-            usage(f"{target!r} is not NAME=N: write swarm svc scale web=5")
+            exit_with_usage_error(f"{target!r} is not NAME=N: write swarm svc scale web=5")
         service = context.ask(GetService(name)).service
         if service.id in wanted:
-            usage(f"{service.spec.name} is named twice")
-        with checking_usage():
-            confirm_many(context, service.spec, scaled_spec(service.spec, int(number)))
+            exit_with_usage_error(f"{service.spec.name} is specified twice")
+        with report_usage_errors():
+            confirm_large_scale_up(context, service.spec, build_scaled_spec(service.spec, int(number)))
         wanted[service.id] = int(number)
-    written = [change(context, id, partial(scaled_spec, replicas=replicas), False) for id, replicas in wanted.items()]
+    written = [
+        update_service_spec(context, id, partial(build_scaled_spec, replicas=replicas), False)
+        for id, replicas in wanted.items()
+    ]
     for one in written:
         output.warn(one.warnings)
     services = [one.service for one in written]
@@ -119,51 +134,57 @@ def scale(context: Context, targets: Sequence[str], wait: Wait) -> None:
         wait_for_services(context, services, wait)
 
 
-def rollback(context: Context, who: str, to: int | None, wait: Wait) -> None:
-    """Return to the previous revision, or to a given one."""
-    revision = None if to is None else RevisionNumber(to)
-    _after_write(context, context.ask(RollbackService(who, to_revision=revision)), False, wait)
+def rollback(context: Context, name_or_id: str, to_revision: int | None, wait: WaitOptions) -> None:
+    """Roll a service back to its previous revision, or to the given one."""
+    revision = None if to_revision is None else RevisionNumber(to_revision)
+    _report_and_wait(context, context.ask(RollbackService(name_or_id, to_revision=revision)), False, wait)
 
 
-def remove(context: Context, names: Sequence[str], wait: Wait) -> None:
+def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
     """Remove services and wait until their tasks are gone. Nothing is removed if one of the names is unknown."""
     found = {service.id: service for service in (context.ask(GetService(name)).service for name in names)}
     removed = [context.ask(RemoveService(id)) for id in found]
     names_removed = [service.spec.name for service in removed]
     context.show(removed, [service.id for service in removed], lambda: output.print_lines(names_removed))
     if not wait.detach:
-        wait = wait.begun()
+        wait = wait.start_timer()
         for service in removed:
             wait_for_service(context, service, wait, removal=True)
 
 
-def change(context: Context, who: str, changed: Callable[[ServiceSpec], ServiceSpec], plan: bool) -> ServiceWritten:
-    """Read the service, change its spec and write it. Repeats this if another client has written in between."""
+def update_service_spec(
+    context: Context, name_or_id: str, change_spec: Callable[[ServiceSpec], ServiceSpec], plan: bool
+) -> ServiceWriteResult:
+    """Apply `change_spec` to a service's spec and write it back, retrying if another client wrote in between."""
 
-    def request() -> UpdateService:
-        service = context.ask(GetService(who)).service
-        with checking_usage():
-            return UpdateService(service.id, service.version, changed(service.spec), plan_only=plan)
+    def build_request() -> UpdateService:
+        service = context.ask(GetService(name_or_id)).service
+        with report_usage_errors():
+            return UpdateService(service.id, service.version, change_spec(service.spec), plan_only=plan)
 
-    return context.change(request)
+    return context.update_with_retry(build_request)
 
 
-def confirm_many(context: Context, before: ServiceSpec | None, wanted: ServiceSpec) -> None:
-    """Ask the person at the terminal whether so many new tasks are meant; no ends the command. Scripts are not asked."""
-    new = _at_once(wanted) - (_at_once(before) if before is not None else 0)
-    if new <= PER_NODE or not all(stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
+def confirm_large_scale_up(context: Context, old_spec: ServiceSpec | None, new_spec: ServiceSpec) -> None:
+    """Ask for confirmation before starting very many tasks, and exit if the user declines. Scripts are never prompted."""
+    new = _count_concurrent_tasks(new_spec) - (_count_concurrent_tasks(old_spec) if old_spec is not None else 0)
+    if new <= UNCONFIRMED_TASKS_PER_NODE_MAX or not all(
+        stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)
+    ):
         return
     nodes = sum(
         view.node.status.state is NodeState.READY and view.node.spec.availability is Availability.ACTIVE
         for view in context.ask(ListNodes())
     )
     where = "1 node" if nodes == 1 else f"{nodes:,} nodes"
-    if new > PER_NODE * nodes and not typer.confirm(f"This starts {new:,} tasks on {where}. Is that meant?", err=True):
-        stop("nothing was changed")
+    if new > UNCONFIRMED_TASKS_PER_NODE_MAX * nodes and not typer.confirm(
+        f"This starts {new:,} tasks on {where}. Continue?", err=True
+    ):
+        exit_with_error("nothing was changed")
 
 
-def _at_once(spec: ServiceSpec) -> int:
-    """The number of tasks that run at the same time, apart from those of global services."""
+def _count_concurrent_tasks(spec: ServiceSpec) -> int:
+    """Return the number of tasks that run at the same time, or 0 for a global service."""
     match spec.mode:
         case Replicated(replicas=number):
             return number
@@ -172,77 +193,80 @@ def _at_once(spec: ServiceSpec) -> int:
     return 0
 
 
-def _after_write(
-    context: Context, written: ServiceWritten, plan: bool, wait: Wait, empty_plan: str = "nothing would change"
+def _report_and_wait(
+    context: Context,
+    result: ServiceWriteResult,
+    plan: bool,
+    wait: WaitOptions,
+    empty_plan_message: str = "nothing would change",
 ) -> None:
-    output.warn(written.warnings)
+    output.warn(result.warnings)
     if plan:
-        _print_plan(context, written, empty_plan)
+        _print_plan(context, result, empty_plan_message)
         return
-    context.show(written.service, [written.service.id])
-    output.deliver()  # show the result before waiting
+    context.show(result.service, [result.service.id])
+    output.flush_stdout()  # Show the result before waiting.
     if not wait.detach:
-        wait_for_service(context, written.service, wait)
+        wait_for_service(context, result.service, wait)
 
 
-def _print_plan(context: Context, written: ServiceWritten, empty_plan: str) -> None:
-    """Show the plan. Tasks that stay are only counted, so that the changes of a large service stand out."""
+def _print_plan(context: Context, result: ServiceWriteResult, empty_plan_message: str) -> None:
+    """Print the plan. Unchanged tasks are only counted, so that the changes to a large service stand out."""
     if context.json:
-        output.print_json(written.plan)
+        output.print_json(result.plan)
         return
-    doing = [line for line in written.plan if line.verb != KEEP]
-    staying = len(written.plan) - len(doing) + written.left_out.get(KEEP, 0)
+    doing = [line for line in result.plan if line.verb != PLAN_KEEP_VERB]
+    staying = len(result.plan) - len(doing) + result.left_out.get(PLAN_KEEP_VERB, 0)
     if doing:
         rows = [(line.verb, str(line.slot), line.node_name or "-", line.text) for line in doing]
         output.print_table(("ACTION", "SLOT", "NODE", "WHY"), rows)
     else:
-        output.print_lines([empty_plan])
-    for verb, count in sorted(written.left_out.items()):
-        if verb != KEEP:
+        output.print_lines([empty_plan_message])
+    for verb, count in sorted(result.left_out.items()):
+        if verb != PLAN_KEEP_VERB:
             output.note(f"{count} more to {verb}")
     if staying:
         output.note(f"{staying} task{'s stay as they are' if staying > 1 else ' stays as it is'}")
 
 
-def with_contents(flags: dict[str, Any]) -> dict[str, Any]:
-    """Replace flags that name a file, or standard input, by its content."""
+def load_file_flags(flags: dict[str, Any]) -> dict[str, Any]:
+    """Return `flags` with each reference to a file or to standard input replaced by its content."""
     found = dict(flags)
     if "registry_auth" in flags:
         found["registry_auth"] = read_secret(flags["registry_auth"], "SWARM_REGISTRY_AUTH", "--registry-auth")
     if "env_file" in flags:
-        read = {name: value for path in found.pop("env_file") for name, value in _environment(path).items()}
+        read = {name: value for path in found.pop("env_file") for name, value in _read_env_file(path).items()}
         typed = flags.get("env", [])
         names = {entry.partition("=")[0] for entry in typed}
         found["env"] = [*(f"{name}={value}" for name, value in read.items() if name not in names), *typed]
     if "payload" in flags:
-        found["payload"] = _payload(flags["payload"])
+        found["payload"] = _read_payload(flags["payload"])
     return found
 
 
-def _environment(path: str) -> dict[str, str]:
-    """The variables in a file, read like `docker run --env-file`: a name without a value takes it from this command's
-    environment, if it is set."""
+def _read_env_file(path: str) -> dict[str, str]:
+    """Read variables like `docker run --env-file`: a bare name takes its value from this command's environment, if set."""
     try:
-        return raw_variables(read_at_most(path, PAYLOAD_BYTES_MAX).decode(), path, os.environ)
+        return parse_raw_env_file(read_at_most(path, PAYLOAD_BYTES_MAX).decode(), path, os.environ)
     except (OSError, ValueError) as error:
-        usage(f"--env-file {path}: {why_unreadable(error)}")
+        exit_with_usage_error(f"--env-file {path}: {describe_read_error(error)}")
 
 
-def _payload(text: str) -> bytes:
+def _read_payload(text: str) -> bytes:
     if text != "-" and not text.startswith("@"):
         return text.encode()
     try:
         return read_at_most(text.removeprefix("@"), PAYLOAD_BYTES_MAX)
     except (OSError, ValueError) as error:
-        usage(f"--payload {text}: {why_unreadable(error)}")
+        exit_with_usage_error(f"--payload {text}: {describe_read_error(error)}")
 
 
 # --- reading -------------------------------------------------------------------------------------------------------
-def tasks(context: Context, names: Sequence[str], all: bool, now: float) -> None:
+def list_service_tasks(context: Context, names: Sequence[str], all: bool, now: float) -> None:
     """List the tasks of services, newest first in each slot."""
-    asked = [ListTasks(service=typed_name("NAME", name), all=all) for name in names]
+    asked = [ListTasks(service=parse_name_argument("NAME", name), all=all) for name in names]
     views = [view for request in asked for view in context.ask(request)]
-    print_tasks(context, with_usage(context, views), now)
+    print_tasks(context, attach_usage(context, views), now)
 
 
 def inspect(context: Context, names: Sequence[str]) -> None:
@@ -250,57 +274,63 @@ def inspect(context: Context, names: Sequence[str]) -> None:
     context.show(
         views,
         (view.service.id for view in views),
-        lambda: output.print_sections(_service_fields(view) for view in views),
+        lambda: output.print_sections(_build_service_fields(view) for view in views),
     )
 
 
-def _service_fields(view: ServiceView) -> Iterable[tuple[str, str]]:
+def _build_service_fields(view: ServiceView) -> Iterable[tuple[str, str]]:
     service = view.service
     spec = service.spec
     yield "ID", service.id
     yield "Name", spec.name
-    yield "Labels", ", ".join(listing.labels(spec.labels))
-    yield "Mode", mode_name(spec.mode)
-    yield "Replicas", replicas_text(view)
+    yield "Labels", ", ".join(listing.format_labels(spec.labels))
+    yield "Mode", format_mode(spec.mode)
+    yield "Replicas", format_replicas(view)
     yield "Note", view.set_aside
     yield "Revision", str(service.revision)
-    yield "Created", output.time(service.created_at)
-    yield "Updated", output.time(service.updated_at)
+    yield "Created", output.format_time(service.created_at)
+    yield "Updated", output.format_time(service.updated_at)
     if service.update_status is not None:
         state = service.update_status.state
         words = state.name.lower().replace("_", " ") if state is not UpdateState.UNKNOWN else ""
         message = service.update_status.message
         yield "Update", message if words in message else f"{words}: {message}".strip(": ")
     yield "Address", ", ".join(f"{' and '.join(it.addresses)} on {it.network}" for it in view.addresses)
-    yield from spec_fields(spec)
+    yield from build_spec_fields(spec)
 
 
-def history(context: Context, who: str) -> None:
-    """List the kept revisions, newest first."""
-    revisions = context.ask(ListRevisions(who))
+def show_history(context: Context, name_or_id: str) -> None:
+    """List a service's retained revisions, newest first."""
+    revisions = context.ask(ListRevisions(name_or_id))
     context.show(
         revisions, (str(revision.number) for revision in revisions), lambda: _print_history(context, revisions)
     )
 
 
 def _print_history(context: Context, revisions: Iterable[Revision]) -> None:
-    names = names_of(view.node for view in context.ask(ListNodes()))
+    names = build_node_names(view.node for view in context.ask(ListNodes()))
     rows = [
-        (str(r.number), output.time(r.created_at), author_in(names, r.author), r.note, runs_text(r.spec))
+        (
+            str(r.number),
+            output.format_time(r.created_at),
+            format_revision_author(names, r.author),
+            r.note,
+            format_workload(r.spec),
+        )
         for r in revisions
     ]
     output.print_table(("REVISION", "CREATED", "BY", "CHANGE", "RUNS"), rows)
 
 
-def why(context: Context, who: str) -> None:
-    """Explain why each task runs where it does, and what would help those that wait."""
-    answer = context.ask(ExplainService(who))
+def explain_service(context: Context, name_or_id: str) -> None:
+    """Explain why each task runs where it does, and what would let the pending tasks be scheduled."""
+    answer = context.ask(ExplainService(name_or_id))
     if context.json:
         output.print_json(answer)
         return
     spec = answer.view.service.spec
-    lines = [f"{spec.name}: {replicas_text(answer.view)} running, {mode_name(spec.mode)}"]
-    lines += [f"  {note}" for note in (*answer.notes, *map(step_text, answer.scaled))]
+    lines = [f"{spec.name}: {format_replicas(answer.view)} running, {format_mode(spec.mode)}"]
+    lines += [f"  {note}" for note in (*answer.notes, *map(format_scale_step, answer.scaled))]
     explained: dict[tuple[tuple[str, ...], str], str] = {}
     for slot in answer.slots:
         name = slot.task.name
@@ -309,6 +339,7 @@ def why(context: Context, who: str) -> None:
         lines.append(f"  {name}  {where}: {slot.text}")
         if not slot.nodes and not slot.advice:
             continue
+        # Print identical explanations only once; later slots refer to the first.
         same = explained.setdefault((slot.nodes, slot.advice), name)
         if same != name:
             lines.append(f"      as for {same}")

@@ -1,4 +1,4 @@
-"""`swarm task ...`, and the table of tasks that `svc ps`, `node ps` and `stack ps` show, too."""
+"""Implements the `swarm task` commands, and the task table that `svc ps`, `node ps` and `stack ps` also use."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context
 from swarm.commands.common.listing import Listing
 from swarm.model.ids import Instant
-from swarm.model.image import image_name
+from swarm.model.image import format_image_name
 from swarm.model.objects import TaskStatus
 from swarm.model.states import TaskState
 from swarm.model.usage import TaskUsage
-from swarm.plan.services.restart import due_text
+from swarm.plan.services.restart import describe_restart_delay
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import GetTask, ListTasks, TaskView
 from swarm.wire.messages.usage import GetUsage
 
-ASK_S = 5.0
+USAGE_TIMEOUT_S = 5.0
 
 
 def list_tasks(context: Context, service: str, node: str, all: bool, now: float) -> None:
-    """List the tasks of a service or a node, or all tasks. Without `all`, only live ones."""
+    """List the tasks of a service, of a node, or of the whole cluster. Only live tasks are listed unless `all` is set."""
     views = context.ask(ListTasks(service=service, node=node, all=all))
     print_tasks(context, views, now)
 
@@ -33,11 +33,13 @@ def list_tasks(context: Context, service: str, node: str, all: bool, now: float)
 def inspect(context: Context, names: Sequence[str], now: float) -> None:
     views = [context.ask(GetTask(name)) for name in names]
     context.show(
-        views, (view.task.id for view in views), lambda: output.print_sections(_fields(view, now) for view in views)
+        views,
+        (view.task.id for view in views),
+        lambda: output.print_sections(_build_task_fields(view, now) for view in views),
     )
 
 
-def _fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
+def _build_task_fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
     task, status = view.task, view.task.status
     yield "ID", task.id
     yield "Name", view.name
@@ -45,13 +47,13 @@ def _fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
     yield "Runs", view.image
     yield "Node", f"{view.node_name} ({task.node_id})" if task.node_id else "not placed"
     yield "Desired state", task.desired.name.lower()
-    yield "Current state", state_text(view, now)
+    yield "Current state", format_state(view, now)
     yield "Message", status.message
     yield "Error", status.error
     yield "Exit code", "" if status.exit_code is None else str(status.exit_code)
     yield "Process", str(status.pid) if status.pid else ""
     yield "Handle", status.handle
-    yield "Ports", open_ports_text(status)
+    yield "Ports", format_published_ports(status)
     yield "Addresses", ", ".join(f"{' and '.join(it.addresses)} on {it.network}" for it in status.addresses)
     yield "Resources", ", ".join(f"{claim.kind}={','.join(claim.items) or claim.amount}" for claim in task.generic)
     if task.reason is not None:
@@ -61,15 +63,15 @@ def _fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
 
 # --- the table --------------------------------------------------------------------------------------------------------
 def print_tasks(context: Context, views: Iterable[TaskView], now: float) -> None:
-    """Show tasks as `ps` does. Older tasks of a slot follow the newest one, with a mark."""
+    """Print tasks as `ps` does. A slot's older tasks are indented below its newest one."""
     views = tuple(views)
     usage = ("CPU", "MEMORY") if any(view.usage for view in views) else ()
     header = ("ID", "NAME", "RUNS", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS", *usage)
-    rows = partial(_rows, now=now, context=context)
-    listing.show(context, views, Listing(header, rows, lambda view: view.task.id, KEYS))
+    rows = partial(_build_task_rows, now=now, context=context)
+    listing.show_list(context, views, Listing(header, rows, lambda view: view.task.id, FILTER_KEYS))
 
 
-KEYS: dict[str, Callable[[TaskView], list[str]]] = {
+FILTER_KEYS: dict[str, Callable[[TaskView], list[str]]] = {
     "id": lambda view: [view.task.id],
     "name": lambda view: [view.name],
     "node": lambda view: [view.node_name, view.task.node_id],
@@ -79,74 +81,75 @@ KEYS: dict[str, Callable[[TaskView], list[str]]] = {
 }
 
 
-def _rows(views: Sequence[TaskView], now: float, context: Context) -> Iterator[tuple[str, ...]]:
+def _build_task_rows(views: Sequence[TaskView], now: float, context: Context) -> Iterator[tuple[str, ...]]:
     previous, is_measured = "", any(view.usage for view in views)
     for view in views:
         task = view.task
         is_older = view.name == previous and not context.is_template
         previous = view.name
         yield (
-            task.id if context.whole else task.id[: output.SHORT_ID],
+            task.id if context.whole else task.id[: output.SHORT_ID_LENGTH],
             f" \\_ {view.name}" if is_older else view.name,
-            image_name(view.image),
-            _node_text(view, context),
+            format_image_name(view.image),
+            _format_node(view, context),
             task.desired.name.capitalize(),
-            state_text(view, now),
-            task.status.error or _waiting_text(view, now),
-            open_ports_text(task.status),
-            *(usage_texts(view.usage) if is_measured else ()),
+            format_state(view, now),
+            task.status.error or _describe_wait_reason(view, now),
+            format_published_ports(task.status),
+            *(format_usage(view.usage) if is_measured else ()),
         )
 
 
-def _node_text(view: TaskView, context: Context) -> str:
-    """The node's name; a piece of its id if it is gone."""
+def _format_node(view: TaskView, context: Context) -> str:
+    """Return the node's name, or its short ID if the node no longer exists."""
     is_gone = view.node_name == view.task.node_id and not context.whole
-    return (view.node_name[: output.SHORT_ID] if is_gone else view.node_name) or "-"
+    return (view.node_name[: output.SHORT_ID_LENGTH] if is_gone else view.node_name) or "-"
 
 
-def state_text(view: TaskView, now: float) -> str:
-    """The state and its age, as in `Running 8 seconds ago`, with the exit code if there is one."""
+def format_state(view: TaskView, now: float) -> str:
+    """Format a task's state and its age, as in `Running 8 seconds ago`, with the exit code if it is non-zero."""
     status = view.task.status
-    began = status.running_at if status.state is TaskState.RUNNING else 0.0  # later reports are not its start
-    since = output.age(now, began or status.applied_at or status.at)
+    # Later status reports do not change the start time.
+    began = status.running_at if status.state is TaskState.RUNNING else 0.0
+    since = output.format_age(now, began or status.applied_at or status.at)
     code = f" ({status.exit_code})" if status.exit_code not in (None, 0) else ""
     return f"{status.state.name.capitalize()}{code} {since} ago" if since else f"{status.state.name.capitalize()}{code}"
 
 
-def open_ports_text(status: TaskStatus) -> str:
-    """`8080:80/tcp, 53:53/udp`."""
+def format_published_ports(status: TaskStatus) -> str:
+    """Format a task's published ports, as in `8080:80/tcp, 53:53/udp`."""
     return ", ".join(f"{port.published}:{port.target}/{port.protocol}" for port in status.ports)
 
 
-def _waiting_text(view: TaskView, now: float) -> str:
+def _describe_wait_reason(view: TaskView, now: float) -> str:
     task = view.task
     if view.set_aside and task.is_live:
         return f"service is set aside: swarm svc why {view.service_name}"
-    if due := due_text(task, Instant(now)) or task.wait_text:
+    if due := describe_restart_delay(task, Instant(now)) or task.wait_text:
         return due
     waits = task.status.state <= TaskState.PENDING and task.is_live
     return task.reason.text if waits and task.reason is not None else ""
 
 
-# --- what tasks use ---------------------------------------------------------------------------------------------------
-def with_usage(context: Context, views: Iterable[TaskView]) -> list[TaskView]:
-    """The tasks with what they use, as far as the leader knows it. Scripts do not wait for first figures."""
+# --- resource usage ------------------------------------------------------------------------------------------------
+def attach_usage(context: Context, views: Iterable[TaskView]) -> list[TaskView]:
+    """Return the tasks with their resource usage, where the leader has it. JSON output does not wait for the first samples."""
     views = list(views)
     services = dict.fromkeys(view.task.service_id for view in views if view.task.is_live)
     if context.quiet or not services:
         return views
     known: dict[str, TaskUsage] = {}
-    with suppress(SwarmError):  # of an older leader, which measures nothing
-        found = context.ask_quietly(GetUsage(tuple(services), waits=not context.json), ASK_S)
+    with suppress(SwarmError):  # An older leader does not measure usage.
+        found = context.ask_or_raise(GetUsage(tuple(services), waits=not context.json), USAGE_TIMEOUT_S)
         known = {usage.task_id: usage for usage in found}
     return [evolve(view, usage=known.get(view.task.id)) for view in views]
 
 
-def usage_texts(usage: TaskUsage | None) -> tuple[str, str]:
-    """`12 %` of one core, as `docker stats` counts, and `34 MiB`."""
-    return ("", "") if usage is None else (cpu_text(usage.cpus), output.size(usage.memory_bytes))
+def format_usage(usage: TaskUsage | None) -> tuple[str, str]:
+    """Format CPU usage (`12 %` of one core, as in `docker stats`) and memory usage (`34 MiB`)."""
+    return ("", "") if usage is None else (format_cpu(usage.cpus), output.format_size(usage.memory_bytes))
 
 
-def cpu_text(cpus: float) -> str:
-    """Cores as a percentage of one."""
+def format_cpu(cpus: float) -> str:
+    """Format a number of cores as a percentage of one core."""
     return f"{100 * cpus:.0f} %"

@@ -1,1 +1,1 @@
-"""The commands on stacks: compute what a Compose file changes, and carry it out."""
+"""Implements the stack commands, which compute the changes that a Compose file implies and apply them."""

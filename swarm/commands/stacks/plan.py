@@ -1,7 +1,7 @@
-"""Computes the steps that deploy a stack, in order, from the wanted and the present state. Pure.
+"""Computes the ordered steps that deploy a stack, from its desired and current state.
 
-Each step holds the request that carries it out, so the plan that is shown is exactly what is done. Nothing is done for
-parts that are already as wanted. Settings for which Compose files have no key keep their value.
+Each step holds the request that performs it, so the plan shown is exactly what is executed. Objects that already match
+need no step. Settings for which Compose files have no key keep their value.
 """
 
 from __future__ import annotations
@@ -11,41 +11,41 @@ from typing import Any, TypeAlias
 
 from attrs import evolve, field, frozen
 
-from swarm.commands.compose.cron import kept_pause
-from swarm.commands.compose.export import STACK_IMAGE
-from swarm.commands.compose.scaling import with_present_number
+from swarm.commands.compose.cron import preserve_schedule_pause
+from swarm.commands.compose.export import STACK_IMAGE_LABEL
+from swarm.commands.compose.scaling import keep_current_replicas
 from swarm.commands.compose.stack import Stack, StackFile
-from swarm.model.canonical_form import as_stored, canonical_use
-from swarm.model.image import familiar_name, image_name
+from swarm.model.canonical_form import canonicalize_file_reference, keep_stored_notation
+from swarm.model.image import format_image_name, to_familiar_name
 from swarm.model.labels import STACK_LABEL
-from swarm.model.objects import Service, name_key, network_key
-from swarm.model.published_ports import with_known
-from swarm.model.rules.spec_changes import changed_fields
-from swarm.model.specs import NEWEST, ContainerSpec, FileUse, Labels, ServiceSpec, StartCondition
-from swarm.model.states import HALTED, EndpointMode, FileKind
-from swarm.model.volumes.mounts import driver_volumes, owned_volumes
-from swarm.model.volumes.replicas import CopyRule, OnLoss
-from swarm.plan.start_order.cycles import in_start_order
+from swarm.model.objects import Service, make_name_key, make_network_key
+from swarm.model.published_ports import inherit_port_assignments
+from swarm.model.rules.spec_changes import describe_spec_changes
+from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, FileReference, Labels, ServiceSpec, StartCondition
+from swarm.model.states import PAUSED_UPDATE_STATES, EndpointMode, FileKind
+from swarm.model.volumes.mounts import find_csi_mounts, find_owned_volumes
+from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy
+from swarm.plan.start_order.cycles import sort_by_start_order
 from swarm.runtime.message import Request
 from swarm.wire.messages.control import CreateService, RemoveService, ServiceView
-from swarm.wire.messages.csi_volumes import CreateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from swarm.wire.messages.networks import CreateNetwork, NetworkView
-from swarm.wire.messages.secrets import CreateFile, FileView, FileWritten, UpdateFile
+from swarm.wire.messages.secrets import CreateFile, FileView, UpdateFile, UpdateFileResult
 from swarm.wire.messages.volumes import VolumeView
 
 
 @frozen
-class Present:
-    """The services, networks, secrets and configs of the cluster, whether or not they belong to a stack."""
+class ClusterInventory:
+    """The cluster's current services, networks, secrets, configs and volumes, whether or not they belong to a stack."""
 
     services: tuple[ServiceView, ...] = ()
     networks: tuple[NetworkView, ...] = ()
     files: tuple[FileView, ...] = ()
     volumes: tuple[VolumeView, ...] = ()
 
-    def of(self, stack: str) -> Present:
-        """The part that belongs to a stack."""
-        return Present(
+    def filter_by_stack(self, stack: str) -> ClusterInventory:
+        """Return the objects that belong to `stack`."""
+        return ClusterInventory(
             tuple([it for it in self.services if it.service.spec.labels.get(STACK_LABEL) == stack]),
             tuple([it for it in self.networks if it.network.labels.get(STACK_LABEL) == stack]),
             tuple([it for it in self.files if it.labels.get(STACK_LABEL) == stack]),
@@ -58,8 +58,8 @@ class Present:
         yield from (it.network.labels for it in self.networks)
         yield from (it.labels for it in self.files)
 
-    def outside_users(self) -> list[str]:
-        """Names of services outside this set that use its networks, secrets or configs."""
+    def find_outside_consumers(self) -> list[str]:
+        """Return the names of services outside this inventory that use its networks, secrets or configs."""
         own = {it.service.spec.name for it in self.services}
         users = {name for it in self.networks for name in it.services}
         users |= {user.service for it in self.files for user in it.users}
@@ -68,12 +68,12 @@ class Present:
 
 @frozen
 class ChangeService:
-    """Change the present spec to match the wanted one."""
+    """A deploy request that updates a service's stored spec to match the desired one."""
 
     id: str
     wanted: ServiceSpec
     stale: frozenset[str]
-    """The `name_key` of each secret and config whose newest content differs from what the service's tasks have."""
+    """The `make_name_key` of each secret and config whose newest content differs from what the service's tasks have."""
 
 
 StepRequest: TypeAlias = "Request[Any] | ChangeService"
@@ -82,35 +82,39 @@ StepRequest: TypeAlias = "Request[Any] | ChangeService"
 @frozen
 class DeployStep:
     verb: str
-    """`create`, `update` or `remove`."""
+    """The action: `create`, `update` or `remove`."""
     kind: str
     name: str
     text: str = ""
-    """What changes, in words."""
+    """A human-readable description of the change."""
     request: StepRequest = field(kw_only=True, repr=False)
 
 
 # --- what cannot be deployed ---------------------------------------------------------------------------------------
-def obstacles(stack: Stack, present: Present) -> list[str]:
-    """Everything that prevents the stack from being deployed; empty when nothing does."""
-    return [*_missing(stack, present), *_foreign(stack, present), *_fixed(stack, present)]
+def find_deploy_errors(stack: Stack, inventory: ClusterInventory) -> list[str]:
+    """Return every error that prevents the stack from being deployed, or an empty list."""
+    return [
+        *_find_missing_externals(stack, inventory),
+        *_find_name_conflicts(stack, inventory),
+        *_find_immutable_changes(stack, inventory),
+    ]
 
 
-def _missing(stack: Stack, present: Present) -> Iterator[str]:
-    there = {("network", network_key(it.network.name)) for it in present.networks}
-    there |= {(it.kind.value, it.name.casefold()) for it in present.files}
+def _find_missing_externals(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
+    there = {("network", make_network_key(it.network.name)) for it in inventory.networks}
+    there |= {(it.kind.value, it.name.casefold()) for it in inventory.files}
     for need in stack.needs:
         if (need.kind, need.name.casefold()) not in there:
             content = "" if need.kind == "network" else " FILE"
             yield f"{need.where}: {need.kind} {need.name} does not exist: swarm {need.kind} create {need.name}{content}"
 
 
-def _foreign(stack: Stack, present: Present) -> Iterator[str]:
-    """Names that are taken by objects outside the stack."""
-    own = present.of(stack.name)
-    taken = {("service", it.service.spec.name.casefold()) for it in present.services if it not in own.services}
-    taken |= {("network", network_key(it.network.name)) for it in present.networks if it not in own.networks}
-    taken |= {(it.kind.value, it.name.casefold()) for it in present.files if it not in own.files}
+def _find_name_conflicts(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
+    """Yield an error for each name that is already used by an object outside the stack."""
+    own = inventory.filter_by_stack(stack.name)
+    taken = {("service", it.service.spec.name.casefold()) for it in inventory.services if it not in own.services}
+    taken |= {("network", make_network_key(it.network.name)) for it in inventory.networks if it not in own.networks}
+    taken |= {(it.kind.value, it.name.casefold()) for it in inventory.files if it not in own.files}
     for spec in stack.services:
         if ("service", spec.name.casefold()) in taken:
             yield f"there is a service {spec.name} that does not belong to this stack: remove it, or give the stack another name"
@@ -119,40 +123,48 @@ def _foreign(stack: Stack, present: Present) -> Iterator[str]:
         *((it.kind.value, it.name) for it in stack.files),
     ]:
         if (kind, name.casefold()) in taken:
-            yield f"there is a {kind} {name} that does not belong to this stack: external: true uses it as it is"
+            yield f"there is a {kind} {name} that does not belong to this stack: set external: true to use it as it is"
 
 
-def _fixed(stack: Stack, present: Present) -> Iterator[str]:
-    """Changes of settings that are fixed at creation."""
-    networks = {network_key(it.network.name): it.network for it in present.networks}
+def _find_immutable_changes(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
+    """Yield an error for each change to a setting that is fixed at creation."""
+    networks = {make_network_key(it.network.name): it.network for it in inventory.networks}
     for network in stack.networks:
-        there = networks.get(network_key(network.name))
+        there = networks.get(make_network_key(network.name))
         if there is None:
             continue
         if network.subnet and network.subnet != there.subnet:
-            yield f"network {network.name} has subnet {there.subnet} and cannot get {network.subnet}: give it another name"
+            yield f"network {network.name} has subnet {there.subnet} and cannot change to {network.subnet}: give it another name"
         if network.has_ipv6 != bool(there.subnet_ipv6):
             has = "has" if there.subnet_ipv6 else "has no"
             yield f"network {network.name} exists and {has} IPv6 addresses, which cannot change: use another name"
         elif network.subnet_ipv6 and network.subnet_ipv6 != there.subnet_ipv6:
-            text = f"network {network.name} has subnet {there.subnet_ipv6} and cannot get {network.subnet_ipv6}"
+            text = f"network {network.name} has subnet {there.subnet_ipv6} and cannot change to {network.subnet_ipv6}"
             yield f"{text}: give it another name"
         fixed = (there.is_internal, there.mtu, there.is_encrypted)
         if (network.is_internal, network.mtu, network.is_encrypted) != fixed:
-            yield f"network {network.name} exists with another MTU, internal or encrypted, which cannot change: use another name"
-    services = {it.service.spec.name.casefold(): it.service for it in present.of(stack.name).services}
+            yield (
+                f"network {network.name} exists with a different MTU, internal or encrypted setting, which cannot "
+                "change: use another name"
+            )
+    services = {it.service.spec.name.casefold(): it.service for it in inventory.filter_by_stack(stack.name).services}
     for spec in stack.services:
         stored = services.get(spec.name.casefold())
         if stored is not None and stored.spec.name != spec.name:
             before = stored.spec.name
-            yield f"service {before} cannot become {spec.name}: write it as before, or swarm svc rm {before}, then deploy again"
+            yield (
+                f"service {before} cannot be renamed to {spec.name}: keep its old spelling, or run swarm svc rm {before}, "
+                "then deploy again"
+            )
         elif stored is not None and type(stored.spec.mode) is not type(spec.mode) and not _becomes_job(stack, spec):
             yield f"the mode of service {spec.name} cannot change: swarm svc rm {spec.name}, then deploy again"
 
 
 def _becomes_job(stack: Stack, spec: ServiceSpec) -> bool:
-    """Whether the service is a job only because others wait for its end, or because it has a schedule. Then it is made again if
-    it was none: it ends soon anyway."""
+    """Return True if the service is a job only because others wait for it to complete or because it has a schedule.
+
+    Such a service is recreated if it was not a job before, since it exits soon anyway.
+    """
     return spec.schedule is not None or any(
         needed.service == spec.name and needed.condition is StartCondition.COMPLETED
         for other in stack.services
@@ -160,122 +172,128 @@ def _becomes_job(stack: Stack, spec: ServiceSpec) -> bool:
     )
 
 
-def old_labels(stack: Stack, present: Present) -> list[str]:
-    """Networks whose labels differ from the file. They keep the labels that they were created with."""
-    labels = {network_key(it.network.name): it.network.labels for it in present.networks}
-    return [it.name for it in stack.networks if labels.get(network_key(it.name), it.labels) != it.labels]
+def find_outdated_labels(stack: Stack, inventory: ClusterInventory) -> list[str]:
+    """Return the names of networks whose labels differ from the file. A network keeps the labels it was created with."""
+    labels = {make_network_key(it.network.name): it.network.labels for it in inventory.networks}
+    return [it.name for it in stack.networks if labels.get(make_network_key(it.name), it.labels) != it.labels]
 
 
 # --- the steps -----------------------------------------------------------------------------------------------------
-def file_updates(stack: Stack, present: Present) -> list[UpdateFile]:
-    """The requests that update existing secrets and configs. They leave out the stack's own services, which are updated
-    separately."""
-    there = {name_key(it.kind, it.name): it for it in present.files}
+def build_file_updates(stack: Stack, inventory: ClusterInventory) -> list[UpdateFile]:
+    """Return the requests that update existing secrets and configs. They skip the stack's own services, which are
+    updated separately.
+    """
+    there = {make_name_key(it.kind, it.name): it for it in inventory.files}
     leave = tuple([spec.name for spec in stack.services])
     return [
-        _update(file, there[name_key(file.kind, file.name)], leave)
+        _build_file_update(file, there[make_name_key(file.kind, file.name)], leave)
         for file in stack.files
-        if name_key(file.kind, file.name) in there
+        if make_name_key(file.kind, file.name) in there
     ]
 
 
-def _update(file: StackFile, view: FileView, leave: tuple[str, ...]) -> UpdateFile:
+def _build_file_update(file: StackFile, view: FileView, skipped_services: tuple[str, ...]) -> UpdateFile:
     gone = tuple([label for label in view.labels if label not in file.labels])
     template = None if file.template == view.template else file.template
     driver = None if file.driver == view.driver else file.driver
-    return UpdateFile(file.kind, view.name, file.data, file.labels, gone, leave, template=template, driver=driver)
+    return UpdateFile(
+        file.kind, view.name, file.data, file.labels, gone, skipped_services, template=template, driver=driver
+    )
 
 
-def steps(
-    stack: Stack, present: Present, previews: Iterable[tuple[UpdateFile, FileWritten]], prune: bool
+def plan_deploy_steps(
+    stack: Stack, inventory: ClusterInventory, previews: Iterable[tuple[UpdateFile, UpdateFileResult]], prune: bool
 ) -> Iterator[DeployStep]:
-    """All steps, each after the ones that it needs.
+    """Yield all deploy steps in dependency order.
 
-    `previews` holds, for each update of a secret or config, the result that it would have if it left no service out.
+    `previews` holds, for each update of a secret or config, the result that it would have if it skipped no service.
     """
-    networks = {network_key(it.network.name) for it in present.networks}
+    networks = {make_network_key(it.network.name) for it in inventory.networks}
     for network in stack.networks:
-        if network_key(network.name) not in networks:
-            yield DeployStep("create", "network", network.name, request=CreateNetwork.of(network))
+        if make_network_key(network.name) not in networks:
+            yield DeployStep("create", "network", network.name, request=CreateNetwork.from_spec(network))
     stale: dict[str, set[str]] = {}
-    """Maps a service to the `name_key` of each file whose new content its tasks do not have."""
-    there = {name_key(it.kind, it.name) for it in present.files}
+    """Maps a service to the `make_name_key` of each file whose new content its tasks do not have."""
+    there = {make_name_key(it.kind, it.name) for it in inventory.files}
     for file in stack.files:
-        if name_key(file.kind, file.name) not in there:
+        if make_name_key(file.kind, file.name) not in there:
             create = CreateFile(file.kind, file.name, file.data, file.labels, file.template, file.driver)
             yield DeployStep("create", file.kind.value, file.name, request=create)
     for update, written in previews:
         users = [service.spec.name for service in written.services]
         for name in users:
-            stale.setdefault(name, set()).add(name_key(update.kind, update.name))
+            stale.setdefault(name, set()).add(make_name_key(update.kind, update.name))
         others = [name for name in users if name not in update.leave]
         if written.is_new or others:
             text = f"also for {', '.join(others)}" if others else ""
             yield DeployStep("update", update.kind.value, update.name, text, request=update)
-    made = {it.volume.name for it in present.volumes if it.made is not None}
+    made = {it.volume.name for it in inventory.volumes if it.made is not None}
     for volume in stack.volumes:
         if volume.name not in made:
-            yield DeployStep("create", "volume", volume.name, request=CreateDriverVolume(volume))
+            yield DeployStep("create", "volume", volume.name, request=CreateCsiVolume(volume))
     # `on_loss: copy` requires `x-at-most-one`, so it is turned off before services change, and on after they have.
-    yield from _copies(stack, present, ends_failover=True)
-    services = {view.service.spec.name: view.service for view in present.services}
-    for spec in _in_start_order(stack.services):
+    yield from _plan_replication_steps(stack, inventory, ends_failover=True)
+    services = {view.service.spec.name: view.service for view in inventory.services}
+    for spec in _sort_by_start_order(stack.services):
         stored = services.get(spec.name)
         if stored is not None and type(stored.spec.mode) is not type(spec.mode):
             yield DeployStep("remove", "service", spec.name, "it becomes a job", request=RemoveService(stored.id))
             stored = None
         if stored is None:
             yield DeployStep("create", "service", spec.name, request=CreateService(spec))
-        elif text := _change_text(stored, spec, stale.get(spec.name, ())):
+        elif text := _describe_change(stored, spec, stale.get(spec.name, ())):
             change = ChangeService(stored.id, spec, frozenset(stale.get(spec.name, ())))
             yield DeployStep("update", "service", spec.name, text, request=change)
-    yield from _copies(stack, present, ends_failover=False)
-    for service in left_over(stack, present) if prune else ():
+    yield from _plan_replication_steps(stack, inventory, ends_failover=False)
+    for service in find_obsolete_services(stack, inventory) if prune else ():
         yield DeployStep(
             "remove", "service", service.spec.name, "no longer in the file", request=RemoveService(service.id)
         )
 
 
-def _copies(stack: Stack, present: Present, *, ends_failover: bool) -> Iterator[DeployStep]:
+def _plan_replication_steps(stack: Stack, inventory: ClusterInventory, *, ends_failover: bool) -> Iterator[DeployStep]:
     """Yield the changes to replication rules: either those that turn automatic failover off, or all others."""
-    there = {it.volume.name: it.volume.copies.rule for it in present.volumes}
+    there = {it.volume.name: it.volume.copies.rule for it in inventory.volumes}
     for wanted in stack.copies:
-        stored = there.get(wanted.name, CopyRule())
-        found = CopyRule(
+        stored = there.get(wanted.name, ReplicationPolicy())
+        found = ReplicationPolicy(
             wanted.count or 0,
             wanted.every_s or stored.every_s,
             wanted.on_loss or stored.on_loss,
             stored.max_age_s if wanted.max_age_s is None else wanted.max_age_s or None,
         )
-        is_ending = stored.on_loss is OnLoss.COPY and (found.on_loss is not OnLoss.COPY or not found.count)
+        is_ending = stored.on_loss is FailoverPolicy.COPY and (
+            found.on_loss is not FailoverPolicy.COPY or not found.count
+        )
         if found != stored and is_ending == ends_failover:
             yield DeployStep("update", "volume", wanted.name, _describe_rule_change(stored, found), request=wanted)
 
 
-def _describe_rule_change(before: CopyRule, after: CopyRule) -> str:
-    parts = [f"{after.count} copies"]
-    if after.every_s != before.every_s:
-        parts.append(f"every {after.every_s:g} s")
-    if after.on_loss is not before.on_loss:
-        parts.append(f"on loss {after.on_loss}")
-    if after.max_age_s != before.max_age_s:
-        parts.append("default max age" if after.max_age_s is None else f"max age {after.max_age_s:g} s")
+def _describe_rule_change(old_policy: ReplicationPolicy, new_policy: ReplicationPolicy) -> str:
+    parts = [f"{new_policy.count} copies"]
+    if new_policy.every_s != old_policy.every_s:
+        parts.append(f"every {new_policy.every_s:g} s")
+    if new_policy.on_loss is not old_policy.on_loss:
+        parts.append(f"on loss {new_policy.on_loss}")
+    if new_policy.max_age_s != old_policy.max_age_s:
+        parts.append("default max age" if new_policy.max_age_s is None else f"max age {new_policy.max_age_s:g} s")
     return ", ".join(parts)
 
 
-def list_own_volumes(stack: Stack) -> list[str]:
+def list_stack_volumes(stack: Stack) -> list[str]:
     """Return the names of the local volumes that are named after the stack."""
-    names = {name for spec in stack.services for name in owned_volumes(spec)}
+    names = {name for spec in stack.services for name in find_owned_volumes(spec)}
     return sorted(name for name in names if name.startswith(f"{stack.name}_"))
 
 
-def warn_of_empty_volumes(stack: Stack, present: Present) -> Iterator[str]:
-    """Yield a warning for each volume that would start empty beside an unused one with the same key under another stack name.
+def find_empty_volume_warnings(stack: Stack, inventory: ClusterInventory) -> Iterator[str]:
+    """Yield a warning for each volume that would start empty while an unused volume with the same key exists under
+    another stack name.
 
     Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind.
     """
-    with_data = [it for it in present.volumes if it.volume.homes and it.made is None]
-    own = list_own_volumes(stack)
+    with_data = [it for it in inventory.volumes if it.volume.homes and it.made is None]
+    own = list_stack_volumes(stack)
     for name in sorted(set(own) - {it.volume.name for it in with_data}):
         suffix = name.removeprefix(stack.name)
         for other in with_data:
@@ -287,63 +305,72 @@ def warn_of_empty_volumes(stack: Stack, present: Present) -> Iterator[str]:
                 )
 
 
-def _in_start_order(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
-    """The services, each after those that it waits for. The cluster starts them in order whatever comes first; written in this
-    order, none is said to wait for a service that is not there yet."""
+def _sort_by_start_order(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
+    """Sort services so that each comes after those it depends on.
+
+    The cluster starts them in the right order regardless. Creating them in this order avoids warnings about
+    dependencies that do not exist yet.
+    """
     named = {spec.name: spec for spec in specs}
-    return [named[name] for group in start_groups(named.values()) for name in group]
+    return [named[name] for group in group_by_start_order(named.values()) for name in group]
 
 
-def start_groups(specs: Iterable[ServiceSpec]) -> list[list[str]]:
-    """The names of services in groups that start one after the other."""
-    return in_start_order({spec.name: [needed.service for needed in spec.after] for spec in specs})
+def group_by_start_order(specs: Iterable[ServiceSpec]) -> list[list[str]]:
+    """Return the names of the services in groups that start one after another."""
+    return sort_by_start_order({spec.name: [needed.service for needed in spec.after] for spec in specs})
 
 
-def left_over(stack: Stack, present: Present) -> list[Service]:
-    """The stack's services that are no longer in the file."""
+def find_obsolete_services(stack: Stack, inventory: ClusterInventory) -> list[Service]:
+    """Return the stack's services that are no longer in the file."""
     described = {*(spec.name for spec in stack.services), *stack.left_out}
-    return [it.service for it in present.of(stack.name).services if it.service.spec.name not in described]
+    return [
+        it.service for it in inventory.filter_by_stack(stack.name).services if it.service.spec.name not in described
+    ]
 
 
-def _change_text(service: Service, wanted: ServiceSpec, stale: Collection[str]) -> str:
-    """What changes for a service, in words; empty when nothing does. A halted update is continued."""
-    found = changed_fields(service.spec, fitted(service.spec, wanted))
-    uses = dict.fromkeys((use.kind, use.name) for use in service.spec.task.files if _key(use) in stale)
+def _describe_change(service: Service, desired: ServiceSpec, stale: Collection[str]) -> str:
+    """Describe what changes for a service, or return "" if nothing does. Resuming a halted update counts as a change."""
+    found = describe_spec_changes(service.spec, merge_with_stored_spec(service.spec, desired))
+    uses = dict.fromkeys((use.kind, use.name) for use in service.spec.task.files if _get_file_key(use) in stale)
     found += [f"content of {kind.value} {name}" for kind, name in uses]
-    if not found and service.update_status is not None and service.update_status.state in HALTED:
+    if not found and service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES:
         return "continue its update"
     return ", ".join(found)
 
 
-def fitted(stored: ServiceSpec, wanted: ServiceSpec, stale: Collection[str] = ()) -> ServiceSpec:
-    """The wanted spec, with stored values for everything that the file does not set. Equal to the stored spec when
-    nothing has changed.
+def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale: Collection[str] = ()) -> ServiceSpec:
+    """Return the desired spec with stored values for everything that the file does not set. If nothing has changed, the
+    result equals the stored spec.
 
-    A secret or config keeps its version unless it is `stale`, because another version number alone would replace the
-    tasks.
+    A secret or config keeps its version unless it is `stale`, because a different version number alone would replace
+    the tasks.
     """
-    before, after, labels = stored.task.runtime, wanted.task.runtime, wanted.labels
-    wanted = evolve(wanted, schedule=kept_pause(stored.schedule, wanted.schedule))
+    before, after, labels = stored.task.runtime, desired.task.runtime, desired.labels
+    desired = evolve(desired, schedule=preserve_schedule_pause(stored.schedule, desired.schedule))
     versions = {
-        canonical_use(evolve(use, number=NEWEST), before): use.number
+        canonicalize_file_reference(evolve(use, number=LATEST_FILE_NUMBER), before): use.number
         for use in stored.task.files
-        if _key(use) not in stale
+        if _get_file_key(use) not in stale
     }
-    uses = [evolve(use, number=versions.get(canonical_use(use, after), NEWEST)) for use in wanted.task.files]
-    task = evolve(wanted.task, files=tuple(uses), force_update=stored.task.force_update)
+    uses = [
+        evolve(use, number=versions.get(canonicalize_file_reference(use, after), LATEST_FILE_NUMBER))
+        for use in desired.task.files
+    ]
+    task = evolve(desired.task, files=tuple(uses), force_update=stored.task.force_update)
     if isinstance(before, ContainerSpec) and isinstance(after, ContainerSpec):
-        auth, image = after.registry_auth or before.registry_auth, _image(before.image, after.image)
+        auth, image = after.registry_auth or before.registry_auth, _choose_image(before.image, after.image)
         task = evolve(task, runtime=evolve(after, image=image, registry_auth=auth))
-        if image == before.image and STACK_IMAGE in stored.labels:  # Docker's client adds both for each image
-            labels = {**labels, STACK_IMAGE: stored.labels[STACK_IMAGE]}
+        # Keep the label and platforms that the Docker CLI adds for each image.
+        if image == before.image and STACK_IMAGE_LABEL in stored.labels:
+            labels = {**labels, STACK_IMAGE_LABEL: stored.labels[STACK_IMAGE_LABEL]}
             platforms = task.placement.platforms or stored.task.placement.platforms
             task = evolve(task, placement=evolve(task.placement, platforms=platforms))
-    # The cluster adds this for some volumes of drivers.
-    is_alone = wanted.at_most_one or (stored.at_most_one and bool(driver_volumes(wanted)))
-    mode = stored.endpoint_mode if wanted.endpoint_mode is EndpointMode.AUTO else wanted.endpoint_mode
-    ports = with_known(wanted.ports, stored.ports)
+    # The cluster sets `at_most_one` itself for some CSI volumes.
+    is_alone = desired.at_most_one or (stored.at_most_one and bool(find_csi_mounts(desired)))
+    mode = stored.endpoint_mode if desired.endpoint_mode is EndpointMode.AUTO else desired.endpoint_mode
+    ports = inherit_port_assignments(desired.ports, stored.ports)
     found = evolve(
-        wanted,
+        desired,
         task=task,
         labels=labels,
         ports=ports,
@@ -351,22 +378,24 @@ def fitted(stored: ServiceSpec, wanted: ServiceSpec, stale: Collection[str] = ()
         endpoint_mode=mode,
         at_most_one=is_alone,
     )
-    return as_stored(with_present_number(found, stored), stored)
+    return keep_stored_notation(keep_current_replicas(found, stored), stored)
 
 
-def _image(stored: str, wanted: str) -> str:
-    """The stored image reference, if the wanted one has the same name and tag but no digest; else the wanted one."""
-    return stored if familiar_name(image_name(stored)) == familiar_name(wanted) else wanted
+def _choose_image(stored: str, desired: str) -> str:
+    """Return the stored image reference if the desired one has the same name and tag but no digest, otherwise the
+    desired one.
+    """
+    return stored if to_familiar_name(format_image_name(stored)) == to_familiar_name(desired) else desired
 
 
-def _key(use: FileUse) -> str:
-    return name_key(use.kind, use.name)
+def _get_file_key(reference: FileReference) -> str:
+    return make_name_key(reference.kind, reference.name)
 
 
 # --- stacks --------------------------------------------------------------------------------------------------------
 @frozen
 class StackView:
-    """A stack with the numbers of its objects."""
+    """A stack and the number of objects of each kind in it."""
 
     name: str
     services: int
@@ -375,11 +404,11 @@ class StackView:
     configs: int = 0
 
 
-def stacks(present: Present) -> list[StackView]:
-    """All stacks by name, including those of which only networks or secrets are left."""
+def summarize_stacks(inventory: ClusterInventory) -> list[StackView]:
+    """Return all stacks sorted by name, including those that have only networks or secrets left."""
     found = []
-    for name in sorted({labels[STACK_LABEL] for labels in present.labels if STACK_LABEL in labels}):
-        own = present.of(name)
+    for name in sorted({labels[STACK_LABEL] for labels in inventory.labels if STACK_LABEL in labels}):
+        own = inventory.filter_by_stack(name)
         kinds = [it.kind for it in own.files]
         found.append(
             StackView(

@@ -1,4 +1,4 @@
-"""Reads the Compose files: the named ones, or those that Docker Compose uses by default."""
+"""Reads the Compose files named on the command line, or those that Docker Compose would use by default."""
 
 from __future__ import annotations
 
@@ -7,66 +7,70 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from swarm.commands.common import output
-from swarm.commands.common.context import usage
-from swarm.commands.common.input import read_at_most, why_unreadable
-from swarm.commands.compose.source.env_files import file_variables
+from swarm.commands.common.context import exit_with_usage_error
+from swarm.commands.common.input import describe_read_error, read_at_most
+from swarm.commands.compose.source.env_files import parse_env_file
 from swarm.commands.compose.source.files import ENVIRONMENT_FILE, ComposeFile
-from swarm.commands.compose.source.text import CHARACTERS_MAX
+from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX
 
-USUAL_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
-"""Searched in the current directory, in this order, when no file is named."""
-OVERRIDES = (
+DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+"""The files to look for in the current directory, in order, when none is named."""
+OVERRIDE_FILES = (
     "compose.override.yml",
     "compose.override.yaml",
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 )
-"""The first of these that exists is merged into the usual file."""
-FILES = "COMPOSE_FILE"
-"""The variable that names other files. It may also be set in `.env`."""
-SEPARATOR = "COMPOSE_PATH_SEPARATOR"
+"""The override files. The first one that exists is merged into the default file."""
+COMPOSE_FILE_VARIABLE = "COMPOSE_FILE"
+"""The environment variable that overrides the default files. It may also be set in `.env`."""
+COMPOSE_SEPARATOR_VARIABLE = "COMPOSE_PATH_SEPARATOR"
 
 
-def sources(files: Sequence[str]) -> list[ComposeFile]:
-    """The files with their texts. Ends the command if one cannot be read."""
+def load_compose_files(files: Sequence[str]) -> list[ComposeFile]:
+    """Read the Compose files. Exit with a usage error if one cannot be read."""
     found = []
-    for file in files or _not_named():
+    for file in files or _find_default_files():
         try:
-            data = read(file)
+            data = read_file(file)
             name, directory = ("standard input", Path.cwd()) if file == "-" else (file, Path(file).absolute().parent)
             found.append(ComposeFile(name, data.decode(), str(directory)))
         except (OSError, ValueError) as error:
-            usage(f"{file}: {why_unreadable(error)}")
+            exit_with_usage_error(f"{file}: {describe_read_error(error)}")
     return found
 
 
-def read(path: str) -> bytes:
-    """The content of a file that the user named, up to a limit, since devices have no end."""
-    return read_at_most(path, CHARACTERS_MAX)
+def read_file(path: str) -> bytes:
+    """Read a file that the user named, with a size limit, since a device may never reach EOF."""
+    return read_at_most(path, TOTAL_CHARACTERS_MAX)
 
 
-def _not_named() -> list[str]:
-    """The files that `COMPOSE_FILE` names, or the usual file with its override. Shows a note unless it is the usual
-    file alone."""
-    variables = {**_environment_file(), **os.environ}
-    named = variables.get(FILES, "")
+def _find_default_files() -> list[str]:
+    """Return the files listed in `COMPOSE_FILE`, or else the default file and its override. Print a note unless only
+    the default file is used.
+    """
+    variables = {**_read_dotenv(), **os.environ}
+    named = variables.get(COMPOSE_FILE_VARIABLE, "")
     if named:
-        found = [file for file in named.split(variables.get(SEPARATOR) or os.pathsep) if file]
+        found = [file for file in named.split(variables.get(COMPOSE_SEPARATOR_VARIABLE) or os.pathsep) if file]
     else:
-        there = [name for name in USUAL_FILES if Path(name).is_file()]
-        found = [*there[:1], *([name for name in OVERRIDES if Path(name).is_file()][:1] if there else [])]
+        there = [name for name in DEFAULT_FILES if Path(name).is_file()]
+        found = [*there[:1], *([name for name in OVERRIDE_FILES if Path(name).is_file()][:1] if there else [])]
     if not found:
-        usage("there is no compose.yaml here: name a Compose file with -f FILE, or - for standard input")
+        exit_with_usage_error(
+            "there is no compose.yaml here: specify a Compose file with -f FILE, or - for standard input"
+        )
     if named or len(found) > 1:
-        output.note(f"note: {' and '.join(found)} {'is' if len(found) == 1 else 'are'} read; -f FILE names others")
+        output.note(
+            f"note: {' and '.join(found)} {'is' if len(found) == 1 else 'are'} read; use -f FILE to choose other files"
+        )
     return found
 
 
-def _environment_file() -> dict[str, str]:
-    """The variables in `.env`. Errors in it are reported later, when the variables in the Compose files are
-    replaced."""
+def _read_dotenv() -> dict[str, str]:
+    """Return the variables in `.env`. Errors in it are reported later, when the Compose files are interpolated."""
     try:
-        text = read(ENVIRONMENT_FILE).decode(errors="surrogateescape")
-        return file_variables(text, ENVIRONMENT_FILE, os.environ, lambda name: None)
+        text = read_file(ENVIRONMENT_FILE).decode(errors="surrogateescape")
+        return parse_env_file(text, ENVIRONMENT_FILE, os.environ, lambda name: None)
     except (OSError, ValueError):
         return {}

@@ -1,4 +1,4 @@
-"""`swarm stack ...`: deploy and remove services with everything that they need, as described in a Compose file."""
+"""Implements the `swarm stack` commands, which deploy and remove the services of a Compose file and everything they need."""
 
 from __future__ import annotations
 
@@ -12,60 +12,61 @@ from typing import Any, NoReturn
 from attrs import evolve, frozen
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, ExitCode, stop
+from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.progress import Wait, wait_for_service, wait_for_services
-from swarm.commands.compose.export import compose_file, to_text
-from swarm.commands.compose.source.files import ComposeFile, read_files
-from swarm.commands.compose.source.paths import rooted
-from swarm.commands.compose.source.printer import PROJECT, as_file, to_yaml
+from swarm.commands.common.progress import WaitOptions, wait_for_service, wait_for_services
+from swarm.commands.compose.export import build_compose_file, dump_compose_yaml
+from swarm.commands.compose.source.files import ComposeFile
+from swarm.commands.compose.source.files import load_compose_files as read_files
+from swarm.commands.compose.source.paths import resolve_paths
+from swarm.commands.compose.source.printer import STACK_NAME_PLACEHOLDER, escape_variables, to_yaml
 from swarm.commands.compose.source.text import ComposeError, Value
 from swarm.commands.compose.stack import Stack, read_stack
-from swarm.commands.secrets import warn_of_new_line
-from swarm.commands.services.image_digests import container_of, resolved, with_credentials, with_image
-from swarm.commands.services.service_list import SERVICES
-from swarm.commands.services.services import change
+from swarm.commands.secrets import warn_about_trailing_newline
+from swarm.commands.services.image_digests import add_registry_credentials, get_container, replace_image, resolve_image
+from swarm.commands.services.service_list import SERVICE_LISTING
+from swarm.commands.services.services import update_service_spec
 from swarm.commands.services.tasks import print_tasks
 from swarm.commands.stacks.plan import (
     ChangeService,
+    ClusterInventory,
     DeployStep,
-    Present,
     StepRequest,
-    file_updates,
-    fitted,
-    left_over,
-    list_own_volumes,
-    obstacles,
-    old_labels,
-    stacks,
-    start_groups,
-    steps,
-    warn_of_empty_volumes,
+    build_file_updates,
+    find_deploy_errors,
+    find_empty_volume_warnings,
+    find_obsolete_services,
+    find_outdated_labels,
+    group_by_start_order,
+    list_stack_volumes,
+    merge_with_stored_spec,
+    plan_deploy_steps,
+    summarize_stacks,
 )
-from swarm.commands.stacks.sources import read, sources
-from swarm.model.hidden import HIDDEN_LOGIN, SAME_LOGIN, get_login, replace_login
-from swarm.model.image import image_name, with_tag
+from swarm.commands.stacks.sources import load_compose_files, read_file
+from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
+from swarm.model.image import add_default_tag, format_image_name
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.control import ListServices, ListTasks, RemoveService, ServiceWritten, UpdateService
-from swarm.wire.messages.networks import ListNetworks, NetworkCreated, RemoveNetworks
-from swarm.wire.messages.secrets import CreateFile, FileWritten, ListFiles, RemoveFiles, UpdateFile
+from swarm.wire.messages.control import ListServices, ListTasks, RemoveService, ServiceWriteResult, UpdateService
+from swarm.wire.messages.networks import CreateNetworkResult, ListNetworks, RemoveNetworks
+from swarm.wire.messages.secrets import CreateFile, ListFiles, RemoveFiles, UpdateFile, UpdateFileResult
 from swarm.wire.messages.volumes import ListVolumes
 
 COMPOSE_PLUGIN = ("docker", "compose")
 COMPOSE_PROGRAM = ("docker-compose",)
-LOGIN_CHECK_S = 20.0
+LOGIN_CHECK_TIMEOUT_S = 20.0
 """Seconds to wait for a manager to compare a registry login. Long enough for an election."""
 
 
-class Resolve(StrEnum):
-    """When to ask the registry which image a tag refers to now."""
+class ResolveImagePolicy(StrEnum):
+    """Specifies when to query the registry for the current digest of a tag."""
 
     ALWAYS = "always"
     CHANGED = "changed"
-    """Only when the service had another image name before."""
+    """Resolve only if the service's image name has changed."""
     NEVER = "never"
 
 
@@ -73,96 +74,103 @@ class Resolve(StrEnum):
 class DeployOptions:
     prune: bool = False
     plan: bool = False
-    resolve: Resolve = Resolve.ALWAYS
+    resolve: ResolveImagePolicy = ResolveImagePolicy.ALWAYS
     with_auth: bool = False
     build: bool = False
 
 
 # --- reading files -------------------------------------------------------------------------------------------------
-def _refuse(error: ComposeError) -> NoReturn:
-    """End the command with all errors in the files. Nothing was sent to the cluster."""
+def _exit_with_compose_errors(error: ComposeError) -> NoReturn:
+    """Print all errors in the files and exit. Nothing has been sent to the cluster at this point."""
     output.warn(error.warnings)
     for problem in error.problems:
         output.note(f"error: {problem}")
     raise SystemExit(int(ExitCode.USAGE))
 
 
-def _stack(name: str, files: Sequence[ComposeFile]) -> Stack:
+def _load_stack(name: str, files: Sequence[ComposeFile]) -> Stack:
     try:
-        stack = read_stack(name, files, os.environ, read)
+        stack = read_stack(name, files, os.environ, read_file)
     except ComposeError as error:
-        _refuse(error)
+        _exit_with_compose_errors(error)
     output.warn(stack.warnings)
     return stack
 
 
-def config(context: Context, files: Sequence[str]) -> None:
-    """Check the files, and print them as one file with the same meaning, with variables replaced and anchors written
-    out. Its paths are absolute, since it may be read from anywhere."""
-    found = sources(files)
-    stack = _stack("stack", found)
-    tree = as_file(rooted(read_files(PROJECT, found, os.environ, read)[0], found[0].directory, os.environ))
+def print_config(context: Context, files: Sequence[str]) -> None:
+    """Validate the files and print them as one equivalent file, with variables interpolated and anchors expanded.
+
+    Its paths are absolute, so that it can be used from any directory.
+    """
+    found = load_compose_files(files)
+    stack = _load_stack("stack", found)
+    tree = escape_variables(
+        resolve_paths(
+            read_files(STACK_NAME_PLACEHOLDER, found, os.environ, read_file)[0], found[0].directory, os.environ
+        )
+    )
     context.show(
-        _as_json(tree),
+        _to_json_value(tree),
         [spec.name.removeprefix("stack_") for spec in stack.services],
         lambda: output.write(to_yaml(tree)),
     )
 
 
-def _as_json(value: Value) -> Any:
+def _to_json_value(value: Value) -> Any:
     if isinstance(value, dict):
-        return {str(key): _as_json(item) for key, item in value.items()}
-    return [_as_json(item) for item in value] if isinstance(value, list) else value
+        return {str(key): _to_json_value(item) for key, item in value.items()}
+    return [_to_json_value(item) for item in value] if isinstance(value, list) else value
 
 
 # --- deploying -----------------------------------------------------------------------------------------------------
-def _present(context: Context) -> Present:
+def _fetch_inventory(context: Context) -> ClusterInventory:
     files = [view for kind in FileKind for view in context.ask(ListFiles(kind))]
-    return Present(context.ask(ListServices()), context.ask(ListNetworks()), tuple(files))
+    return ClusterInventory(context.ask(ListServices()), context.ask(ListNetworks()), tuple(files))
 
 
-def deploy(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: Wait) -> None:
-    """Make the stack match the files: show the changes, make them, and wait for all services."""
-    found = sources(files)
-    stack = _stack(name, found)
+def deploy(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
+    """Make the stack match the files: show the changes, apply them, and wait for all services."""
+    found = load_compose_files(files)
+    stack = _load_stack(name, found)
     if options.build and not options.plan:
-        build(name, [file.name for file in found])
-    present = _present(context)
-    if stack.copies or stack.volumes or list_own_volumes(stack):
+        build_images(name, [file.name for file in found])
+    present = _fetch_inventory(context)
+    if stack.copies or stack.volumes or list_stack_volumes(stack):
         present = evolve(present, volumes=context.ask(ListVolumes()))
-    in_the_way = obstacles(stack, present)
-    if in_the_way:
-        for text in in_the_way[:-1]:
+    errors = find_deploy_errors(stack, present)
+    if errors:
+        for text in errors[:-1]:
             output.note(f"error: {text}")
-        stop(in_the_way[-1])
-    stack = evolve(stack, services=tuple(_with_images(context, stack, present, options)))
+        exit_with_error(errors[-1])
+    stack = evolve(stack, services=tuple(_resolve_images(context, stack, present, options)))
     if options.with_auth:
         stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, present)))
     previews = [
-        (update, context.ask(evolve(update, plan_only=True, leave=()))) for update in file_updates(stack, present)
+        (update, context.ask(evolve(update, plan_only=True, leave=()))) for update in build_file_updates(stack, present)
     ]
-    todo = list(steps(stack, present, previews, options.prune))
-    _show(context, todo)
+    todo = list(plan_deploy_steps(stack, present, previews, options.prune))
+    _show_steps(context, todo)
     for step in todo:
         if isinstance(step.request, CreateFile | UpdateFile) and step.request.data is not None:
-            warn_of_new_line(step.request.kind, step.name, step.request.data)
-    output.warn(warn_of_empty_volumes(stack, present))
-    for network in old_labels(stack, present):
-        output.note(f"note: network {network} keeps the labels that it was made with")
+            warn_about_trailing_newline(step.request.kind, step.name, step.request.data)
+    output.warn(find_empty_volume_warnings(stack, present))
+    for network in find_outdated_labels(stack, present):
+        output.note(f"note: network {network} keeps the labels that it was created with")
     if not options.prune:
-        for service in left_over(stack, present):
+        for service in find_obsolete_services(stack, present):
             output.note(f"note: service {service.spec.name} is no longer in the file; --prune removes it")
     if options.plan:
         return
-    written, removed = _do(context, todo)
+    written, removed = _apply_steps(context, todo)
     if wait.detach:
         return
-    wait = wait.begun()
+    wait = wait.start_timer()
     changed = {service.id for service in written}
     wanted = {spec.name for spec in stack.services}
+    # Also wait for unchanged services that have not converged yet, such as after an interrupted deploy.
     unfinished = [
         view.service
-        for view in present.of(name).services
+        for view in present.filter_by_stack(name).services
         if view.service.id not in changed and view.running < view.desired and view.service.spec.name in wanted
     ]
     wait_for_services(context, [*written, *unfinished], wait)
@@ -170,94 +178,103 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
         wait_for_service(context, service, wait, removal=True)
 
 
-def _show(context: Context, todo: Sequence[DeployStep]) -> None:
-    """Show the steps before they are carried out."""
+def _show_steps(context: Context, steps: Sequence[DeployStep]) -> None:
+    """Print the steps before they are applied."""
 
-    def as_text() -> None:
-        if todo:
+    def print_steps_as_text() -> None:
+        if steps:
             output.print_table(
-                ("ACTION", "KIND", "NAME", "CHANGE"), [(it.verb, it.kind, it.name, it.text) for it in todo]
+                ("ACTION", "KIND", "NAME", "CHANGE"), [(it.verb, it.kind, it.name, it.text) for it in steps]
             )
         else:
             output.print_lines(["nothing to change"])
 
-    shown = [{"verb": it.verb, "kind": it.kind, "name": it.name, "text": it.text} for it in todo]
-    context.show(shown, [it.name for it in todo], as_text)
-    output.deliver()
+    shown = [{"verb": it.verb, "kind": it.kind, "name": it.name, "text": it.text} for it in steps]
+    context.show(shown, [it.name for it in steps], print_steps_as_text)
+    output.flush_stdout()
 
 
-def _do(context: Context, todo: Sequence[DeployStep]) -> tuple[list[Service], list[Service]]:
-    """Carry out all steps. Returns the services to wait for, and those that are being removed."""
+def _apply_steps(context: Context, steps: Sequence[DeployStep]) -> tuple[list[Service], list[Service]]:
+    """Apply all steps. Return the services to wait for, and those that are being removed."""
     written: dict[str, Service] = {}
     removed: list[Service] = []
-    for step in todo:
-        match _done(context, step.request):
-            case ServiceWritten() as found:
+    for step in steps:
+        match _send_step(context, step.request):
+            case ServiceWriteResult() as found:
                 output.warn(found.warnings)
                 written[found.service.id] = found.service
-            case FileWritten(services=services):
+            case UpdateFileResult(services=services):
                 written.update({service.id: service for service in services if service.id not in written})
-            case NetworkCreated(warnings=warnings):
+            case CreateNetworkResult(warnings=warnings):
                 output.warn(warnings)
             case Service() as service:
                 removed.append(service)
     return list(written.values()), removed
 
 
-def _done(context: Context, request: StepRequest) -> object:
-    """The answer to a step's request."""
+def _send_step(context: Context, request: StepRequest) -> object:
+    """Send a step's request and return the reply."""
     if isinstance(request, ChangeService):
-        return change(context, request.id, lambda stored: fitted(stored, request.wanted, request.stale), False)
+        return update_service_spec(
+            context, request.id, lambda stored: merge_with_stored_spec(stored, request.wanted, request.stale), False
+        )
     return context.ask(request)
 
 
-def _with_images(context: Context, stack: Stack, present: Present, options: DeployOptions) -> Iterator[ServiceSpec]:
-    """The services with credentials for their images and with present digests. The registry is asked once per image."""
-    stored = {view.service.spec.name: view.service.spec.task.runtime for view in present.services}
+def _resolve_images(
+    context: Context, stack: Stack, inventory: ClusterInventory, options: DeployOptions
+) -> Iterator[ServiceSpec]:
+    """Yield the services with registry credentials and current image digests. The registry is queried once per image."""
+    stored = {view.service.spec.name: view.service.spec.task.runtime for view in inventory.services}
     known: dict[str, str] = {}
     silent: set[str] = set()
     for described in stack.services:
-        spec = with_credentials(described) if options.with_auth else described
-        image, before = container_of(spec).image, stored.get(spec.name)
-        is_new = not isinstance(before, ContainerSpec) or image_name(before.image) != with_tag(image)
-        if options.resolve is Resolve.ALWAYS or (options.resolve is Resolve.CHANGED and is_new):
+        spec = add_registry_credentials(described) if options.with_auth else described
+        image, before = get_container(spec).image, stored.get(spec.name)
+        is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != add_default_tag(image)
+        if options.resolve is ResolveImagePolicy.ALWAYS or (options.resolve is ResolveImagePolicy.CHANGED and is_new):
             if image not in known:
-                known[image] = container_of(resolved(context, spec, silent, plan=options.plan)).image
+                known[image] = get_container(resolve_image(context, spec, silent, plan=options.plan)).image
                 if not options.plan and described.name in stack.built and "@" not in known[image]:
                     hint = f"run `docker compose -p {stack.name} build`, or add --build"
-                    stop(f"image {known[image]} is not on this machine, and no registry has it", hint=hint)
-            spec = with_image(spec, known[image])
+                    exit_with_error(f"image {known[image]} is not on this machine, and no registry has it", hint=hint)
+            spec = replace_image(spec, known[image])
         yield spec
 
 
-def _omit_unchanged_logins(context: Context, stack: Stack, present: Present) -> Iterator[ServiceSpec]:
+def _omit_unchanged_logins(context: Context, stack: Stack, inventory: ClusterInventory) -> Iterator[ServiceSpec]:
     """Yield the services, without the registry logins that the cluster already has but hides from this user.
 
     The command cannot compare a hidden login with its own, so it asks a manager. A service without a login keeps the
     stored one.
     """
-    stored = {view.service.spec.name: view.service for view in present.services}
+    stored = {view.service.spec.name: view.service for view in inventory.services}
     for spec in stack.services:
-        service, login = stored.get(spec.name), get_login(spec)
-        is_hidden = service is not None and get_login(service.spec) == HIDDEN_LOGIN
+        service, login = stored.get(spec.name), get_registry_auth(spec)
+        is_hidden = service is not None and get_registry_auth(service.spec) == HIDDEN_REGISTRY_AUTH
         yield (
-            replace_login(spec, "") if service and login and is_hidden and _has_login(context, service, login) else spec
+            replace_registry_auth(spec, "")
+            if service and login and is_hidden and _has_registry_login(context, service, login)
+            else spec
         )
 
 
-def _has_login(context: Context, service: Service, login: str) -> bool:
-    request = UpdateService(service.id, service.version, replace_login(service.spec, login), plan_only=True)
+def _has_registry_login(context: Context, service: Service, login: str) -> bool:
+    request = UpdateService(service.id, service.version, replace_registry_auth(service.spec, login), plan_only=True)
     try:
-        return get_login(context.ask_quietly(request, LOGIN_CHECK_S).service.spec) == SAME_LOGIN
+        return (
+            get_registry_auth(context.ask_or_raise(request, LOGIN_CHECK_TIMEOUT_S).service.spec)
+            == UNCHANGED_REGISTRY_AUTH
+        )
     except SwarmError:
-        return False  # sending the login again is harmless, and the update reports any lasting error
+        return False  # Sending the login again is harmless, and the update reports any lasting error.
 
 
 # --- reading and removing ------------------------------------------------------------------------------------------
 def list_stacks(context: Context) -> None:
-    listing.show(
+    listing.show_list(
         context,
-        stacks(_present(context)),
+        summarize_stacks(_fetch_inventory(context)),
         Listing(
             ("NAME", "SERVICES"),
             lambda found: [(one.name, str(one.services)) for one in found],
@@ -267,58 +284,63 @@ def list_stacks(context: Context) -> None:
     )
 
 
-def _of(context: Context, name: str) -> Present:
-    """The objects of a stack. Ends the command if it has none."""
-    found = _present(context).of(name)
+def _fetch_stack_objects(context: Context, name: str) -> ClusterInventory:
+    """Return the objects of a stack. Exit with an error if it has none."""
+    found = _fetch_inventory(context).filter_by_stack(name)
     if not next(found.labels, None):
-        stop(f"there is no stack {name!r}", hint="swarm stack ls lists them, swarm stack deploy -f FILE NAME makes one")
+        exit_with_error(
+            f"there is no stack {name!r}",
+            hint="swarm stack ls lists the stacks, swarm stack deploy -f FILE NAME creates one",
+        )
     return found
 
 
-def services(context: Context, name: str) -> None:
-    """List a stack's services with their counts."""
-    listing.show(context, _of(context, name).services, SERVICES)
+def list_stack_services(context: Context, name: str) -> None:
+    """List a stack's services with their replica counts."""
+    listing.show_list(context, _fetch_stack_objects(context, name).services, SERVICE_LISTING)
 
 
-def tasks(context: Context, name: str, all: bool, now: float) -> None:
-    asked = [ListTasks(service=view.service.id, all=all) for view in _of(context, name).services]
+def list_stack_tasks(context: Context, name: str, all: bool, now: float) -> None:
+    asked = [ListTasks(service=view.service.id, all=all) for view in _fetch_stack_objects(context, name).services]
     print_tasks(context, [view for request in asked for view in context.ask(request)], now)
 
 
 def export(context: Context, name: str) -> None:
     """Print a stack as a Compose file."""
-    own, networks = _of(context, name), context.ask(ListNetworks())
+    own, networks = _fetch_stack_objects(context, name), context.ask(ListNetworks())
     services = [view.service.spec for view in own.services]
     rules = {view.volume.name: view.volume.copies.rule for view in context.ask(ListVolumes())}
     try:
-        tree = compose_file(name, services, [view.network for view in networks], rules)
+        tree = build_compose_file(name, services, [view.network for view in networks], rules)
     except ValueError as error:
-        stop(str(error))
+        exit_with_error(str(error))
     for kind in FileKind:
         if names := ", ".join(tree.get(f"{kind}s", ())):
-            output.note(f"note: the file does not have the contents of {kind}s: create {names} before you deploy it")
-    context.show(tree, [spec.name for spec in services], lambda: output.write(to_text(tree)))
+            output.note(
+                f"note: the file does not include the contents of {kind}s: create {names} before you deploy the file"
+            )
+    context.show(tree, [spec.name for spec in services], lambda: output.write(dump_compose_yaml(tree)))
 
 
-def remove(context: Context, names: Sequence[str], wait: Wait) -> None:
-    """Remove stacks: first their services, then, when the last task has ended, what these used. Volumes are kept."""
-    found = {name: _of(context, name) for name in names}
+def remove(context: Context, names: Sequence[str], wait: WaitOptions) -> None:
+    """Remove stacks: first their services, then, once the last task has exited, the objects they used. Volumes are kept."""
+    found = {name: _fetch_stack_objects(context, name) for name in names}
     for name, own in found.items():
-        if users := own.outside_users():
+        if users := own.find_outside_consumers():
             text = f"stack {name} has networks, secrets or configs that services outside of it use: {', '.join(users)}"
-            stop(text, hint="remove those services first, or make them stop using these with swarm svc update")
+            exit_with_error(
+                text, hint="remove those services first, or detach them from these objects with swarm svc update"
+            )
     left = {view.service.spec.name: view.service for own in found.values() for view in own.services}
-    wait = wait.begun()
+    wait = wait.start_timer()
     try:
-        for group in reversed(start_groups([service.spec for service in left.values()])):
+        for group in reversed(group_by_start_order([service.spec for service in left.values()])):
             for service in [context.ask(RemoveService(left.pop(name).id)) for name in group]:
                 wait_for_service(context, service, wait, removal=True)
     except SystemExit:
-        for service in left.values():  # without an order rather than not at all
+        for service in left.values():  # The wait failed; remove the rest without ordering rather than not at all.
             context.ask(RemoveService(service.id))
-        output.note(
-            f"hint: swarm stack rm {' '.join(names)} then removes the networks, secrets and configs, which are left"
-        )
+        output.note(f"hint: swarm stack rm {' '.join(names)} then removes the remaining networks, secrets and configs")
         raise
     for own in found.values():
         for kind in FileKind:
@@ -330,19 +352,25 @@ def remove(context: Context, names: Sequence[str], wait: Wait) -> None:
     context.show(gone, gone)
 
 
-def build(stack: str, files: Sequence[str]) -> None:
-    """Build the images of the stack's files under the names that the stack expects. Ends the command if that fails."""
+def build_images(stack: str, files: Sequence[str]) -> None:
+    """Build the stack's images under the names that the stack expects. Exit with an error if that fails."""
     if "standard input" in files:
-        stop("--build needs a file: the one from standard input was read already")
-    command = [*_compose(), "-p", stack.lower(), *(word for file in files for word in ("-f", file)), "build"]
+        exit_with_error("--build needs a file: standard input has already been read")
+    command = [
+        *_find_compose_command(),
+        "-p",
+        stack.lower(),
+        *(word for file in files for word in ("-f", file)),
+        "build",
+    ]
     output.note(f"$ {' '.join(command)}")
     done = subprocess.run(command, check=False)
     if done.returncode:
-        stop(f"the images were not built (exit code {done.returncode}); nothing was deployed")
+        exit_with_error(f"the images were not built (exit code {done.returncode}); nothing was deployed")
 
 
-def _compose() -> tuple[str, ...]:
-    """The command of Docker Compose on this machine."""
+def _find_compose_command() -> tuple[str, ...]:
+    """Return the command that runs Docker Compose on this host."""
     if (
         shutil.which(COMPOSE_PLUGIN[0])
         and not subprocess.run([*COMPOSE_PLUGIN, "version"], capture_output=True, check=False).returncode
@@ -350,7 +378,8 @@ def _compose() -> tuple[str, ...]:
         return COMPOSE_PLUGIN
     if not shutil.which(COMPOSE_PROGRAM[0]):
         hint = (
-            "install it, or type `docker build -t STACK-SERVICE DIRECTORY` for each service and deploy without --build"
+            "install Docker Compose, or run `docker build -t STACK-SERVICE DIRECTORY` for each service and deploy "
+            "without --build"
         )
-        stop("--build needs Docker Compose, which is not installed here", hint=hint)
+        exit_with_error("--build needs Docker Compose, which is not installed here", hint=hint)
     return COMPOSE_PROGRAM

@@ -1,1 +1,1 @@
-"""`swarm top`: a live view of the cluster in the terminal."""
+"""Implements `swarm top`, a live view of the cluster in the terminal."""

@@ -1,4 +1,6 @@
-"""What `swarm top` shows, and what keys do. Pure: it gets the cluster and keys, and returns the lines of the screen."""
+"""Renders the `swarm top` screen and handles its keys. It performs no I/O: it takes cluster state and keys, and returns
+lines.
+"""
 
 from __future__ import annotations
 
@@ -9,63 +11,63 @@ from typing import Any
 
 from attrs import define, field
 
-from swarm.commands.common.output import counted
-from swarm.commands.top.columns import COLUMNS, GAP, List, cut, widths
-from swarm.commands.top.state import Picture
+from swarm.commands.common.output import format_count
+from swarm.commands.top.columns import COLUMN_GAP, COLUMNS, TopList, compute_widths, fit_text
+from swarm.commands.top.state import TopState
 from swarm.commands.ui.rows import Tone
 
 RESET, BOLD, DIM, REVERSE = "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[7m"
-COLOURS = {
+TONE_COLORS = {
     Tone.GOOD: "\x1b[32m",
     Tone.BUSY: "\x1b[36m",
     Tone.WAITING: "\x1b[33m",
     Tone.BAD: "\x1b[31m",
     Tone.IDLE: DIM,
 }
-KEYS = "1-4 lists  / filter  s sort  r reverse  ↑↓ Enter details  q quit"
-KEYS_OF_DETAILS = "↑↓ scroll  Esc back  q quit"
-KEYS_OF_FILTER = "Enter keep  Esc clear"
-FRAME_LINES = 4
-"""Lines of the screen that are not rows: views, attention, header, keys."""
+LIST_KEY_HELP = "1-4 lists  / filter  s sort  r reverse  ↑↓ Enter details  q quit"
+DETAILS_KEY_HELP = "↑↓ scroll  Esc back  q quit"
+FILTER_KEY_HELP = "Enter keep  Esc clear"
+NON_ROW_LINE_COUNT = 4
+"""The number of screen lines that are not rows: the tabs, the alerts, the header and the key help."""
 
 
-class Wish(Enum):
-    """What the program has to do after a key."""
+class KeyAction(Enum):
+    """The action that the caller must take after a key press."""
 
     NOTHING = auto()
     QUIT = auto()
     DETAILS = auto()
-    """Fetch the details of `Screen.row`, and put them into `Screen.details`."""
+    """Fetch the details of `Screen.row` and store them in `Screen.details`."""
 
 
 @define
 class Screen:
-    picture: Picture = field(factory=Picture)
+    picture: TopState = field(factory=TopState)
     status: str = "connecting"
-    """The connection to the cluster, in words."""
+    """A description of the state of the connection to the cluster."""
     has_colour: bool = True
-    listed: List = List.SERVICES
-    sorts: dict[List, tuple[int, bool]] = field(factory=lambda: {List.EVENTS: (0, True)})
-    """The column by which each list is sorted, and whether downwards."""
+    listed: TopList = TopList.SERVICES
+    sorts: dict[TopList, tuple[int, bool]] = field(factory=lambda: {TopList.EVENTS: (0, True)})
+    """The sort column of each list, and whether the order is descending."""
     filter: str = ""
     is_typing: bool = False
     active: int = 0
     first: int = 0
-    """The first row, or line of the details, in sight."""
+    """The index of the first visible row, or of the first visible line of the details."""
     details: Sequence[str] | None = None
     _height: int = 24
     _held: object = None
-    """The row that the user has moved to. It stays active wherever changes move it."""
+    """The identity of the row that the user selected. The selection follows it when the list changes."""
     _known: tuple[object, list[Any]] = (None, [])
-    """The last value of `rows`, and what it was made from."""
+    """The cached value of `rows`, and the inputs it was computed from."""
 
     # --- keys ------------------------------------------------------------------------------------------------------
-    def press(self, key: str) -> Wish:
-        """Act on a key."""
+    def handle_key(self, key: str) -> KeyAction:
+        """Handle a key press, and return what the caller must do next."""
         if self.is_typing:
-            self._type(key)
-            return Wish.NOTHING
-        page = max(1, self._height - FRAME_LINES - 1)
+            self._edit_filter(key)
+            return KeyAction.NOTHING
+        page = max(1, self._height - NON_ROW_LINE_COUNT - 1)
         moves = {
             "up": -1,
             "k": -1,
@@ -77,15 +79,15 @@ class Screen:
             "end": 10**9,
         }
         if key == "q":
-            return Wish.QUIT
+            return KeyAction.QUIT
         if key in moves:
-            self._move(moves[key])
+            self._move_selection(moves[key])
         elif self.details is not None:
             if key in ("escape", "enter", "left"):
                 self.details, self.first = None, 0
         elif key in ("1", "2", "3", "4"):
-            self.listed = tuple(List)[int(key) - 1]
-            self._to_top()
+            self.listed = tuple(TopList)[int(key) - 1]
+            self._scroll_to_top()
         elif key == "/":
             self.is_typing = True
         elif key == "escape":
@@ -96,12 +98,12 @@ class Screen:
                 ((column + 1) % len(COLUMNS[self.listed]), False) if key == "s" else (column, not down)
             )
         elif key == "enter" and self.row is not None:
-            self._follow_held()
+            self._track_selection()
             self.details, self.first = ("loading",), 0
-            return Wish.DETAILS
-        return Wish.NOTHING
+            return KeyAction.DETAILS
+        return KeyAction.NOTHING
 
-    def _type(self, key: str) -> None:
+    def _edit_filter(self, key: str) -> None:
         if key in ("enter", "escape"):
             self.is_typing = False
             self.filter = self.filter if key == "enter" else ""
@@ -109,79 +111,78 @@ class Screen:
             self.filter = self.filter[:-1]
         elif len(key) == 1:
             self.filter += key
-        self._to_top()
+        self._scroll_to_top()
 
-    def _to_top(self) -> None:
+    def _scroll_to_top(self) -> None:
         self.active, self.first, self._held = 0, 0, None
 
-    def _move(self, by: int) -> None:
+    def _move_selection(self, offset: int) -> None:
         if self.details is not None:
-            self.first = max(0, self.first + by)
+            self.first = max(0, self.first + offset)
         else:
-            self._follow_held()
-            self.active = max(0, min(len(self.rows) - 1, self.active + by))
-            self._held = _identity(self.row)
+            self._track_selection()
+            self.active = max(0, min(len(self.rows) - 1, self.active + offset))
+            self._held = _get_row_identity(self.row)
 
-    def _follow_held(self) -> None:
-        if self._held is not None and _identity(self.row) != self._held:
-            found = (at for at, row in enumerate(self.rows) if _identity(row) == self._held)
+    def _track_selection(self) -> None:
+        if self._held is not None and _get_row_identity(self.row) != self._held:
+            found = (at for at, row in enumerate(self.rows) if _get_row_identity(row) == self._held)
             self.active = next(found, self.active)
 
-    # --- what is listed --------------------------------------------------------------------------------------------
+    # --- rows ------------------------------------------------------------------------------------------------------
     @property
     def row(self) -> Any:
-        """The active row; None in an empty list."""
+        """The selected row, or None if the list is empty."""
         rows = self.rows
         return rows[min(self.active, len(rows) - 1)] if rows else None
 
     @property
     def rows(self) -> list[Any]:
-        """The rows that contain every word of the filter, sorted. Tasks that were replaced are listed only with a
-        filter."""
+        """The sorted rows that contain every word of the filter. Replaced tasks are listed only when a filter is set."""
         sort = self.sorts.get(self.listed, (0, False))
         made_from = (self.picture.version, self.listed, self.filter, sort)
         if self._known[0] != made_from:
-            self._known = made_from, self._listed_rows(*sort)
+            self._known = made_from, self._filter_and_sort_rows(*sort)
         return self._known[1]
 
-    def _listed_rows(self, at: int, down: bool) -> list[Any]:
+    def _filter_and_sort_rows(self, column_index: int, is_descending: bool) -> list[Any]:
         picture, words = self.picture, self.filter.casefold().split()
         columns = COLUMNS[self.listed]
-        found: Any = picture.events if self.listed is List.EVENTS else getattr(picture, self.listed.value).values()
+        found: Any = picture.events if self.listed is TopList.EVENTS else getattr(picture, self.listed.value).values()
         rows = [row for row in found if words or getattr(row, "is_live", True)]
         if words:
             texts = (" ".join(column.text(row, picture) for column in columns).casefold() for row in rows)
             rows = [row for row, text in zip(rows, texts, strict=True) if all(word in text for word in words)]
-        column = columns[at]
-        rows.sort(key=lambda row: _natural(row.name))
-        if at or column.header != "NAME":
+        column = columns[column_index]
+        rows.sort(key=lambda row: _get_natural_sort_key(row.name))
+        if column_index or column.header != "NAME":
             order = column.order or (lambda row, picture: column.text(row, picture).casefold())
             rows.sort(key=lambda row: order(row, picture))
-        return rows[::-1] if down else rows
+        return rows[::-1] if is_descending else rows
 
     # --- drawing ---------------------------------------------------------------------------------------------------
     def draw(self, width: int, height: int) -> list[str]:
-        """The lines of the screen, `height` of them, none wider than `width`."""
+        """Return the screen as exactly `height` lines, none wider than `width`."""
         self._height = height
-        room = max(1, height - FRAME_LINES)
-        body = self._text(width, room) if self.details is not None else self._table(width, room)
-        lines = [self._title(width), self._attention(width), *body]
+        room = max(1, height - NON_ROW_LINE_COUNT)
+        body = self._draw_details(width, room) if self.details is not None else self._draw_table(width, room)
+        lines = [self._draw_title(width), self._draw_alerts(width), *body]
         lines += [""] * (height - 1 - len(lines))
-        return [*lines[: height - 1], self._keys(width)]
+        return [*lines[: height - 1], self._draw_key_help(width)]
 
-    def _title(self, width: int) -> str:
+    def _draw_title(self, width: int) -> str:
         picture = self.picture
         live = sum(task.is_live for task in picture.tasks.values())
-        counts = {List.SERVICES: len(picture.services), List.TASKS: live, List.NODES: len(picture.nodes)}
+        counts = {TopList.SERVICES: len(picture.services), TopList.TASKS: live, TopList.NODES: len(picture.nodes)}
         line, left = "", width
-        for number, name in enumerate(List, 1):
+        for number, name in enumerate(TopList, 1):
             text = f" {number} {name.value}" + (f" {counts[name]} " if name in counts else " ")
-            text = cut(text, min(len(text), left))
+            text = fit_text(text, min(len(text), left))
             left -= len(text)
             line += f"{REVERSE}{text}{RESET}" if name is self.listed else text
-        return f"{line}{DIM}{cut(self.status.rjust(left - 1), left)}{RESET}"
+        return f"{line}{DIM}{fit_text(self.status.rjust(left - 1), left)}{RESET}"
 
-    def _attention(self, width: int) -> str:
+    def _draw_alerts(self, width: int) -> str:
         texts = []
         for name, noun in (("nodes", "node"), ("services", "service")):
             rows = [row for row in getattr(self.picture, name).values() if row.tone in (Tone.BAD, Tone.WAITING)]
@@ -189,65 +190,72 @@ class Screen:
                 texts.append(
                     f"{rows[0].name}: {rows[0].state}"
                     if len(rows) == 1
-                    else f"{counted(len(rows), noun)} need attention"
+                    else f"{format_count(len(rows), noun)} need attention"
                 )
         texts += [
-            f"{row.name}: {self.picture.state_of(row)}" for row in self.picture.services.values() if row.update_total
+            f"{row.name}: {self.picture.format_service_state(row)}"
+            for row in self.picture.services.values()
+            if row.update_total
         ]
-        return self._coloured(cut(" " + "  ".join(texts), width), Tone.WAITING)
+        return self._colorize(fit_text(" " + "  ".join(texts), width), Tone.WAITING)
 
-    def _table(self, width: int, room: int) -> list[str]:
+    def _draw_table(self, width: int, row_count: int) -> list[str]:
         columns, rows = COLUMNS[self.listed], self.rows
-        self._follow_held()
+        self._track_selection()
         self.active = max(0, min(self.active, len(rows) - 1))
-        self.first = max(min(self.first, self.active, max(0, len(rows) - room)), self.active - room + 1)
-        shown = rows[self.first : self.first + room]
-        sizes = widths(columns, [row.name for row in shown], width - 2)
+        # Scroll just enough to keep the selected row visible.
+        self.first = max(min(self.first, self.active, max(0, len(rows) - row_count)), self.active - row_count + 1)
+        shown = rows[self.first : self.first + row_count]
+        sizes = compute_widths(columns, [row.name for row in shown], width - 2)
         at, down = self.sorts.get(self.listed, (0, False))
         headers = [column.header + ("↓" if down else "↑") * (number == at) for number, column in enumerate(columns)]
-        lines = [BOLD + self._line(headers, sizes) + RESET]
+        lines = [BOLD + self._draw_row(headers, sizes) + RESET]
         for number, row in enumerate(shown, self.first):
             cells = [column.text(row, self.picture) for column in columns]
             state = next(at for at, column in enumerate(columns) if column.header in ("STATE", "WHAT"))
             if number == self.active:
-                lines.append(REVERSE + self._line(cells, sizes) + RESET)
+                lines.append(REVERSE + self._draw_row(cells, sizes) + RESET)
             else:
-                lines.append(self._line(cells, sizes, state, row.tone))
+                lines.append(self._draw_row(cells, sizes, state, row.tone))
         if not rows and self.picture.is_whole:
-            lines.append(cut(f" no {self.listed.value}" + (f" match {self.filter!r}" if self.filter else ""), width))
+            lines.append(
+                fit_text(f" no {self.listed.value}" + (f" match {self.filter!r}" if self.filter else ""), width)
+            )
         return lines
 
-    def _line(self, cells: Sequence[str], sizes: Sequence[int], state: int = -1, tone: Tone = Tone.IDLE) -> str:
-        shown = [cut(cell, size) for cell, size in zip(cells, sizes, strict=True)]
-        if state >= 0:
-            shown[state] = self._coloured(shown[state], tone)
-        return f" {(' ' * GAP).join(cell for cell, size in zip(shown, sizes, strict=True) if size)} "
+    def _draw_row(
+        self, cells: Sequence[str], sizes: Sequence[int], state_column: int = -1, tone: Tone = Tone.IDLE
+    ) -> str:
+        shown = [fit_text(cell, size) for cell, size in zip(cells, sizes, strict=True)]
+        if state_column >= 0:
+            shown[state_column] = self._colorize(shown[state_column], tone)
+        return f" {(' ' * COLUMN_GAP).join(cell for cell, size in zip(shown, sizes, strict=True) if size)} "
 
-    def _text(self, width: int, room: int) -> list[str]:
+    def _draw_details(self, width: int, row_count: int) -> list[str]:
         lines: list[str] = []
         for text in self.details or ():
             indent = " " * (len(text) - len(text.lstrip()) + 1)
             lines += textwrap.wrap(
                 text.strip(), max(10, width - 1), initial_indent=indent, subsequent_indent=indent
             ) or [""]
-        self.first = max(0, min(self.first, len(lines) - room - 1))
-        return [cut(line, width) for line in lines[self.first : self.first + room + 1]]
+        self.first = max(0, min(self.first, len(lines) - row_count - 1))
+        return [fit_text(line, width) for line in lines[self.first : self.first + row_count + 1]]
 
-    def _keys(self, width: int) -> str:
+    def _draw_key_help(self, width: int) -> str:
         if self.is_typing:
-            return cut(f" / {self.filter}█  {KEYS_OF_FILTER}", width)
+            return fit_text(f" / {self.filter}█  {FILTER_KEY_HELP}", width)
         kept = f"  filter: {self.filter}" if self.filter else ""
-        return DIM + cut(f" {KEYS if self.details is None else KEYS_OF_DETAILS}{kept}", width) + RESET
+        return DIM + fit_text(f" {LIST_KEY_HELP if self.details is None else DETAILS_KEY_HELP}{kept}", width) + RESET
 
-    def _coloured(self, text: str, tone: Tone) -> str:
-        return f"{COLOURS[tone]}{text}{RESET}" if self.has_colour else text
+    def _colorize(self, text: str, tone: Tone) -> str:
+        return f"{TONE_COLORS[tone]}{text}{RESET}" if self.has_colour else text
 
 
-def _identity(row: Any) -> object:
-    """Tells a row from others, also after it has changed. Events never change."""
+def _get_row_identity(row: Any) -> object:
+    """Return a value that identifies a row even after it has changed. Events never change, so they identify themselves."""
     return getattr(row, "id", row)
 
 
-def _natural(name: str) -> tuple[tuple[int, int | str], ...]:
-    """Sorts `web.2` before `web.10`."""
+def _get_natural_sort_key(name: str) -> tuple[tuple[int, int | str], ...]:
+    """Return a sort key that orders `web.2` before `web.10`."""
     return tuple((0, int(part)) if part.isdecimal() else (1, part) for part in name.casefold().split("."))

@@ -1,4 +1,4 @@
-"""The cluster as `swarm top` knows it: rows by id, from the leader's stream. Pure."""
+"""Holds the cluster state that `swarm top` displays: rows by ID, built from the leader's stream."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from swarm.commands.ui.rows import (
     ServiceRow,
     TaskRow,
     Tone,
-    event_row,
-    node_row,
-    service_rows,
-    task_row,
+    build_event_row,
+    build_node_row,
+    build_service_rows,
+    build_task_row,
 )
 from swarm.model.usage import TaskUsage
 from swarm.wire.messages.overview import ClusterChanges
@@ -24,31 +24,31 @@ EVENTS_MAX = 1_000
 
 
 @define
-class Picture:
-    """Everything that can be shown. `now` is the leader's clock when it last sent something."""
+class TopState:
+    """The cluster state available for display. `now` is the leader's clock at its last message."""
 
     services: dict[str, ServiceRow] = field(factory=dict)
     tasks: dict[str, TaskRow] = field(factory=dict)
     nodes: dict[str, NodeRow] = field(factory=dict)
     usages: dict[str, TaskUsage] = field(factory=dict)
-    """What tasks use, by ID."""
+    """The resource usage of tasks, by task ID."""
     events: deque[EventRow] = field(factory=lambda: deque(maxlen=EVENTS_MAX))
     now: float = 0.0
     is_whole: bool = False
-    """False while the first items are still arriving."""
+    """True once the initial state has been received completely."""
     version: int = 0
-    """Grows with each item."""
+    """A counter that increases with each stream item."""
 
-    def take(self, item: ClusterChanges) -> None:
+    def apply_changes(self, item: ClusterChanges) -> None:
         known_until = 0.0
         if item.begins:
             self.services, self.tasks, self.nodes, self.is_whole = {}, {}, {}, False
         if not self.is_whole and self.events:
-            known_until = self.events[-1].at  # earlier events are sent again
-        self.services |= {row.id: row for row in service_rows(item)}
-        self.tasks |= {view.task.id: task_row(view) for view in item.tasks}
-        self.nodes |= {view.node.id: node_row(view) for view in item.nodes}
-        self.events.extend(event_row(event) for event in item.events if event.at > known_until)
+            known_until = self.events[-1].at  # After a reconnect, earlier events are sent again.
+        self.services |= {row.id: row for row in build_service_rows(item)}
+        self.tasks |= {view.task.id: build_task_row(view) for view in item.tasks}
+        self.nodes |= {view.node.id: build_node_row(view) for view in item.nodes}
+        self.events.extend(build_event_row(event) for event in item.events if event.at > known_until)
         self.usages |= {usage.task_id: usage for usage in item.usages}
         for id in item.gone:
             self.usages.pop(id, None)
@@ -58,17 +58,17 @@ class Picture:
         self.version += 1
         self.is_whole = self.is_whole or not item.more
 
-    def usage_of(self, task: TaskRow) -> TaskUsage | None:
-        """What a task uses; None if it does not run, or nobody knows."""
+    def get_usage(self, task: TaskRow) -> TaskUsage | None:
+        """Return a task's resource usage, or None if it is not running or its usage is unknown."""
         return self.usages.get(task.id) if task.tone is Tone.GOOD else None
 
-    def node_name(self, id: str) -> str:
-        """The name of a node; empty for none."""
+    def get_node_name(self, id: str) -> str:
+        """Return a node's name, or its short ID if the node is unknown. An empty ID yields ""."""
         node = self.nodes.get(id)
         return id[:12] if node is None else node.name
 
-    def state_of(self, service: ServiceRow) -> str:
-        """A service's state, with the progress of an update: `updating 3 of 10`."""
+    def format_service_state(self, service: ServiceRow) -> str:
+        """Format a service's state, including the progress of an update, as in `updating 3 of 10`."""
         if not service.update_total:
             return service.state
         slots = {

@@ -1,4 +1,6 @@
-"""The terminal as a full screen: keys without echo, lines in place, and everything as it was at the end."""
+"""Runs the terminal in full-screen mode: reads keys without echo, redraws lines in place, and restores the terminal on
+exit.
+"""
 
 from __future__ import annotations
 
@@ -12,30 +14,30 @@ from contextlib import contextmanager
 
 import trio
 
-ENTER = "\x1b[?1049h\x1b[?25l\x1b[2J"
-"""The alternate screen, which keeps what the terminal shows now, without a cursor."""
-LEAVE = "\x1b[0m\x1b[?25h\x1b[?1049l"
-READ_BYTES = 1024
+ENTER_FULL_SCREEN = "\x1b[?1049h\x1b[?25l\x1b[2J"
+"""The escape sequence that hides the cursor and switches to the alternate screen, preserving the current contents."""
+LEAVE_FULL_SCREEN = "\x1b[0m\x1b[?25h\x1b[?1049l"
+KEY_READ_BYTES = 1024
 
-_SEQUENCES = {
+_KEYS_BY_ESCAPE_SEQUENCE = {
     "[A": "up", "[B": "down", "[C": "right", "[D": "left", "OA": "up", "OB": "down", "OC": "right", "OD": "left",
     "[5~": "pageup", "[6~": "pagedown", "[H": "home", "[F": "end", "OH": "home", "OF": "end", "[1~": "home", "[4~": "end",
 }  # fmt: skip
-_CONTROLS = {"\r": "enter", "\n": "enter", "\x7f": "backspace", "\b": "backspace", "\x1b": "escape"}
+_KEYS_BY_CONTROL_CHARACTER = {"\r": "enter", "\n": "enter", "\x7f": "backspace", "\b": "backspace", "\x1b": "escape"}
 
 
-def keys_of(data: bytes) -> Iterator[str]:
-    """The keys in what a terminal sent: characters, and names such as `up`. Unknown sequences are left out."""
+def parse_keys(data: bytes) -> Iterator[str]:
+    """Yield the keys in terminal input, as characters or as names such as `up`. Unknown escape sequences are skipped."""
     text = data.decode(errors="ignore")
     while text:
         if text[0] == "\x1b" and len(text) > 1:
             end = next((at for at, char in enumerate(text[2:], 2) if char.isalpha() or char == "~"), len(text) - 1)
-            name = _SEQUENCES.get(text[1 : end + 1])
+            name = _KEYS_BY_ESCAPE_SEQUENCE.get(text[1 : end + 1])
             text = text[end + 1 :]
             if name is not None:
                 yield name
             continue
-        yield _CONTROLS.get(text[0], text[0])
+        yield _KEYS_BY_CONTROL_CHARACTER.get(text[0], text[0])
         text = text[1:]
 
 
@@ -44,13 +46,13 @@ class Terminal:
 
     def __init__(self) -> None:
         self._input = sys.stdin.fileno()
-        self._before = termios.tcgetattr(self._input)
+        self._original_settings = termios.tcgetattr(self._input)
         self._shown: Sequence[str] = ()
         self._size = (0, 0)
 
     @contextmanager
-    def whole(self) -> Iterator[None]:
-        """Take the whole screen. At the end, the terminal is as it was, whatever happened."""
+    def use_full_screen(self) -> Iterator[None]:
+        """Enter full-screen mode, and restore the terminal on exit, even after an error."""
         self.enter()
         try:
             yield
@@ -58,32 +60,32 @@ class Terminal:
             self.leave()
 
     def enter(self) -> None:
-        """Take the screen."""
-        tty.setcbreak(self._input)  # Ctrl-C and Ctrl-Z keep their meaning
-        self._write(ENTER)
+        """Enter full-screen mode."""
+        tty.setcbreak(self._input)  # Ctrl-C and Ctrl-Z still send their signals.
+        self._write(ENTER_FULL_SCREEN)
         self._shown = ()
 
     def leave(self) -> None:
-        """Give it back."""
-        self._write(LEAVE)
-        termios.tcsetattr(self._input, termios.TCSADRAIN, self._before)
+        """Leave full-screen mode and restore the terminal's settings."""
+        self._write(LEAVE_FULL_SCREEN)
+        termios.tcsetattr(self._input, termios.TCSADRAIN, self._original_settings)
 
-    async def keys(self) -> Sequence[str]:
-        """The next keys. Raises `EOFError` when the terminal is gone."""
+    async def read_keys(self) -> Sequence[str]:
+        """Wait for input and return its keys. Raises `EOFError` if the terminal is gone."""
         await trio.lowlevel.wait_readable(self._input)
-        data = os.read(self._input, READ_BYTES)
+        data = os.read(self._input, KEY_READ_BYTES)
         if not data:
             raise EOFError
-        return tuple(keys_of(data))
+        return tuple(parse_keys(data))
 
     @property
     def size(self) -> tuple[int, int]:
-        """Columns and lines."""
+        """The terminal's size in columns and lines."""
         found = shutil.get_terminal_size()
         return found.columns, found.lines
 
     def show(self, lines: Sequence[str]) -> None:
-        """Show these lines. Only those that have changed are written."""
+        """Display `lines`, rewriting only those that have changed."""
         if self.size != self._size:
             self._size, self._shown = self.size, ()
             self._write("\x1b[2J")

@@ -1,4 +1,6 @@
-"""The commands with their options, related branches in one file; `swarm.cli` names the branches and loads the one that was typed.
+"""Declares the commands and their options, with related commands in one module. `swarm.cli` lists them and loads the
+one invoked.
 
-A file here says what can be typed. What a command does stands in `swarm.commands`, and is imported when it runs.
+The modules here define only the command-line interface. The implementations are in `swarm.commands` and are imported
+when a command runs.
 """

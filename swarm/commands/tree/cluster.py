@@ -1,4 +1,4 @@
-"""The branches on the cluster itself: `cluster`, `token`, `ca`, `unlock` and `unlock-key`."""
+"""Declares the commands that manage the cluster itself: `cluster`, `token`, `ca`, `unlock` and `unlock-key`."""
 
 from __future__ import annotations
 
@@ -6,37 +6,39 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands.tree.decorators import with_context, with_list_context
-from swarm.commands.tree.options import GROUP_SETTINGS, Socket, StateDir, context_of, now
+from swarm.commands.tree.decorators import pass_context, pass_list_context
+from swarm.commands.tree.options import GROUP_SETTINGS, Socket, StateDir, build_context, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
-    from swarm.commands.common.progress import Wait
+    from swarm.commands.common.progress import WaitOptions
 
-cluster = typer.Typer(help="The cluster: settings for all of it.", **GROUP_SETTINGS)
+cluster = typer.Typer(help="Manage cluster-wide settings.", **GROUP_SETTINGS)
 
 
 @cluster.command("inspect")
-@with_context
+@pass_context
 def cluster_inspect(context: Context) -> None:
-    """Show the cluster's settings."""
+    """Display the cluster's settings."""
     from swarm.commands.cluster import settings
 
     settings.inspect(context, now())
 
 
 @cluster.command("update")
-@with_context
+@pass_context
 def cluster_update(
     context: Context,
     task_history_limit: Annotated[
-        int | None, typer.Option("--task-history-limit", help="Ended tasks kept in each slot; -1: all (default 5)")
+        int | None,
+        typer.Option("--task-history-limit", help="Number of finished tasks to keep per slot (-1 for all; default 5)"),
     ] = None,
     revision_history_limit: Annotated[
-        int | None, typer.Option("--revision-history-limit", help="Revisions kept of each service (default 10)")
+        int | None,
+        typer.Option("--revision-history-limit", help="Number of revisions to keep per service (default 10)"),
     ] = None,
     heartbeat_period: Annotated[
-        str | None, typer.Option("--heartbeat-period", help="How often nodes send a heartbeat (2s in a new cluster)")
+        str | None, typer.Option("--heartbeat-period", help="Interval between node heartbeats (2s in a new cluster)")
     ] = None,
     replace_after: Annotated[
         str | None,
@@ -47,38 +49,40 @@ def cluster_update(
         ),
     ] = None,
     certificate_expiry: Annotated[
-        str | None, typer.Option("--certificate-expiry", help="How long new certificates are valid (default 90d)")
+        str | None, typer.Option("--certificate-expiry", help="Validity period for new node certificates (default 90d)")
     ] = None,
     snapshot_interval: Annotated[
         int | None,
-        typer.Option("--snapshot-interval", help="Raft entries between two snapshots; 0: none (default 10000)"),
+        typer.Option(
+            "--snapshot-interval", help="Number of log entries between Raft snapshots (0 to disable; default 10000)"
+        ),
     ] = None,
     data_path_port: Annotated[
         int | None,
-        typer.Option(
-            "--data-path-port", help="UDP port between nodes, for networks created from now on (default 4789)"
-        ),
+        typer.Option("--data-path-port", help="UDP port for traffic between nodes on new networks (default 4789)"),
     ] = None,
     tunnel_key_expiry: Annotated[
         str | None,
         typer.Option(
-            "--tunnel-key-expiry", help="Age at which nodes replace the keys that encrypt their packets (default 24h)"
+            "--tunnel-key-expiry", help="Age at which nodes rotate their tunnel encryption keys (default 24h)"
         ),
     ] = None,
     kept_entries: Annotated[
         int | None,
-        typer.Option("--kept-entries", help="Raft entries kept after a snapshot for slow managers (default 500)"),
+        typer.Option(
+            "--kept-entries", help="Number of log entries to keep after a snapshot for slow managers (default 500)"
+        ),
     ] = None,
     autolock: Annotated[
         bool | None,
-        typer.Option("--autolock/--no-autolock", help="Whether managers need the unlock key after each restart"),
+        typer.Option("--autolock/--no-autolock", help="Require the unlock key to start a stopped manager"),
     ] = None,
     rebalance: Annotated[
         str | None,
-        typer.Option("--rebalance", help="auto: tasks move automatically to nodes that came late; off (default)"),
+        typer.Option("--rebalance", help="Move tasks to newly available nodes automatically: auto or off (default)"),
     ] = None,
 ) -> None:
-    """Change the cluster's settings; changes take effect at once."""
+    """Update the cluster's settings; changes take effect immediately."""
     from swarm.commands.cluster import settings
 
     values = {
@@ -97,11 +101,12 @@ def cluster_update(
     settings.update(context, {name: value for name, value in values.items() if value is not None})
 
 
-token = typer.Typer(help="Join tokens: the secrets that let machines in.", **GROUP_SETTINGS)
+token = typer.Typer(help="Manage join tokens.", **GROUP_SETTINGS)
 
-Rotate = Annotated[bool, typer.Option("--rotate", help="Replace the permanent token; the old one is refused")]
+Rotate = Annotated[bool, typer.Option("--rotate", help="Rotate the permanent token; the old one stops working")]
 Uses = Annotated[
-    int | None, typer.Option("--uses", help="Create a limited token for this many machines", show_default=False)
+    int | None,
+    typer.Option("--uses", help="Create a limited token that can be used this many times", show_default=False),
 ]
 Expires = Annotated[
     str | None,
@@ -110,27 +115,27 @@ Expires = Annotated[
 
 
 @token.command("worker")
-@with_context
+@pass_context
 def token_worker(context: Context, rotate: Rotate = False, uses: Uses = None, expires: Expires = None) -> None:
-    """Show the token for workers, or create a limited one."""
+    """Display the join token for workers, or create a limited one."""
     from swarm.commands.cluster import tokens
     from swarm.model.states import Role
 
-    tokens.show(context, Role.WORKER, rotate, uses, expires)
+    tokens.show_token(context, Role.WORKER, rotate, uses, expires)
 
 
 @token.command("manager")
-@with_context
+@pass_context
 def token_manager(context: Context, rotate: Rotate = False, uses: Uses = None, expires: Expires = None) -> None:
-    """Show the token for managers, or create a limited one."""
+    """Display the join token for managers, or create a limited one."""
     from swarm.commands.cluster import tokens
     from swarm.model.states import Role
 
-    tokens.show(context, Role.MANAGER, rotate, uses, expires)
+    tokens.show_token(context, Role.MANAGER, rotate, uses, expires)
 
 
 @token.command("ls")
-@with_list_context
+@pass_list_context
 def ls(context: Context) -> None:
     """List limited tokens, without their secrets."""
     from swarm.commands.cluster import tokens
@@ -139,57 +144,57 @@ def ls(context: Context) -> None:
 
 
 @token.command("rm")
-@with_context
+@pass_context
 def rm(
     context: Context,
-    ids: Annotated[list[str], typer.Argument(metavar="ID...", help="Their ids, or the beginning of each")],
+    ids: Annotated[list[str], typer.Argument(metavar="ID...", help="Token IDs or ID prefixes")],
 ) -> None:
-    """Remove limited tokens; nodes that have joined with them stay."""
+    """Remove limited tokens; nodes that already joined are not affected."""
     from swarm.commands.cluster import tokens
 
-    tokens.remove(context, ids)
+    tokens.remove_tokens(context, ids)
 
 
-root = typer.Typer(help="The cluster's root certificate: show and replace it.", **GROUP_SETTINGS)
+root = typer.Typer(help="Display and rotate the root CA.", **GROUP_SETTINGS)
 
 
 @root.command("show")
-@with_context
+@pass_context
 def ca_show(context: Context) -> None:
-    """Show the root certificate, and the progress of its replacement."""
+    """Display the root certificate and the progress of its rotation."""
     from swarm.commands.cluster import ca
 
-    ca.show(context, now())
+    ca.show_root_ca(context, now())
 
 
 @root.command("rotate")
-@with_context
+@pass_context
 def ca_rotate(
     context: Context,
-    wait: Wait,
+    wait: WaitOptions,
     cert: Annotated[
         str | None,
-        typer.Option("--cert", help="File with your own root certificate, PEM (default: a new one is created)"),
+        typer.Option("--cert", help="Path to your own PEM root certificate (default: generate a new one)"),
     ] = None,
-    key: Annotated[str | None, typer.Option("--key", help="File with its private key, PEM; -: standard input")] = None,
+    key: Annotated[
+        str | None, typer.Option("--key", help="Path to the certificate's PEM private key, or - for standard input")
+    ] = None,
     external_ca: Annotated[
         list[str] | None,
         typer.Option(
             "--external-ca",
-            help="URL of a CFSSL server that keeps the key instead, or protocol=cfssl,url=URL (repeatable)",
+            help="URL of a CFSSL server that holds the key, or protocol=cfssl,url=URL (repeatable)",
         ),
     ] = None,
     grace: Annotated[
         str | None,
-        typer.Option(
-            "--grace", help="How long to wait for nodes that are away (default 24h); later they have to join again"
-        ),
+        typer.Option("--grace", help="Time to wait for offline nodes, which must rejoin afterward (default 24h)"),
     ] = None,
 ) -> None:
-    """Replace the root certificate, its key and all nodes' certificates, while tasks and connections continue."""
+    """Rotate the root certificate, its key and all node certificates, without interrupting tasks or connections."""
     from swarm.commands.cluster import ca
 
-    ca.rotate(context, cert, key, external_ca or (), grace, wait)
+    ca.rotate_root(context, cert, key, external_ca or (), grace, wait)
 
 
 app = typer.Typer(help="", **GROUP_SETTINGS)
@@ -199,25 +204,25 @@ app = typer.Typer(help="", **GROUP_SETTINGS)
 def unlock(
     source: Annotated[
         str | None,
-        typer.Argument(metavar="[-|@FILE]", help="Read the key from standard input or a file; default: ask for it"),
+        typer.Argument(metavar="[-|@FILE]", help="Read the key from standard input or a file (default: prompt)"),
     ] = None,
     socket: Socket = None,
     state_dir: StateDir = None,
 ) -> None:
     """Unlock this machine's manager after a restart."""
     from swarm.commands.cluster import locks
-    from swarm.commands.common.context import socket_of
+    from swarm.commands.common.context import choose_socket
 
-    locks.unlock(context_of(socket_of(socket, state_dir)), source)
+    locks.unlock(build_context(choose_socket(socket, state_dir)), source)
 
 
 @app.command("unlock-key")
-@with_context
+@pass_context
 def unlock_key(
     context: Context,
-    rotate: Annotated[bool, typer.Option("--rotate", help="Replace it, and encrypt the managers' data again")] = False,
+    rotate: Annotated[bool, typer.Option("--rotate", help="Rotate the key and re-encrypt the managers' data")] = False,
 ) -> None:
-    """Show the key that locked managers need after a restart."""
+    """Display or rotate the key that unlocks managers."""
     from swarm.commands.cluster import locks
 
-    locks.show_key(context, rotate)
+    locks.show_unlock_key(context, rotate)

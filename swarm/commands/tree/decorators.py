@@ -1,7 +1,7 @@
-"""Decorators that give commands options which many of them share.
+"""Provides decorators that add shared options to commands.
 
-The signature that Typer shows is made when Typer reads it, so that `svc ls` does not pay for the hundred flags of
-`svc create`.
+A command's signature is built only when Typer reads it, so that `svc ls` does not pay for the hundred flags of `svc
+create`.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ from swarm.commands.tree.options import (
     Socket,
     Stale,
     Timeout,
-    context_of,
-    list_context_of,
-    wait_of,
+    build_context,
+    build_list_context,
+    build_wait_options,
 )
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
 
 _Options = dict[str, tuple[Any, Any]]
-"""The kind and the default of each."""
+"""A mapping from each option's name to its annotated type and default value."""
 
-_CONTEXT: _Options = {"socket": (Socket, None), "format": (Format, "table"), "quiet": (Quiet, False)}
-_LIST: _Options = {"filter": (Filter, None), **_CONTEXT, "format": (ListFormat, "table")}
-_TASKS: _Options = {"no_trunc": (NoTrunc, False), **_LIST}
-_WAIT: _Options = {"detach": (Detach, False), "timeout": (Timeout, None)}
-_STALE: _Options = {"stale": (Stale, False)}
+_CONTEXT_OPTIONS: _Options = {"socket": (Socket, None), "format": (Format, "table"), "quiet": (Quiet, False)}
+_LIST_OPTIONS: _Options = {"filter": (Filter, None), **_CONTEXT_OPTIONS, "format": (ListFormat, "table")}
+_TASK_LIST_OPTIONS: _Options = {"no_trunc": (NoTrunc, False), **_LIST_OPTIONS}
+_WAIT_OPTIONS: _Options = {"detach": (Detach, False), "timeout": (Timeout, None)}
+_STALE_OPTIONS: _Options = {"stale": (Stale, False)}
 
 
-class _Decorated:
-    """A command's function for Typer. `_made` are the parameters that are made of options."""
+class _CommandWrapper:
+    """Wraps a command's function for Typer. `_made` names the function's parameters that are built from options."""
 
     _made: tuple[str, ...] = ()
 
@@ -48,63 +48,65 @@ class _Decorated:
         self._function = function
         self.__name__, self.__doc__ = function.__name__, function.__doc__
 
-    def _options(self) -> Iterable[inspect.Parameter]:
-        """The options that are added to the function's own."""
+    def _build_options(self) -> Iterable[inspect.Parameter]:
+        """Return the options to add to the function's own parameters."""
         raise NotImplementedError
 
     @cached_property
     def __signature__(self) -> inspect.Signature:
-        unknown = dict.fromkeys(("Context", "Wait"), object)  # imported for type checkers only
+        unknown = dict.fromkeys(("Context", "WaitOptions"), object)  # Imported only for type checkers.
         own = inspect.signature(self._function, eval_str=True, locals=unknown).parameters.values()
-        return inspect.Signature([*(one for one in own if one.name not in self._made), *self._options()])
+        return inspect.Signature([*(one for one in own if one.name not in self._made), *self._build_options()])
 
     @property
-    def __annotations__(self) -> dict[str, Any]:  # type: ignore[override]  # as of a function
+    def __annotations__(self) -> dict[str, Any]:  # type: ignore[override]  # mimics a function
         return {name: one.annotation for name, one in self.__signature__.parameters.items()}
 
 
-class _WithContext(_Decorated):
+class _ContextCommandWrapper(_CommandWrapper):
     _made = ("context", "wait", "stale")
 
-    def __init__(self, function: Callable[..., None], make: Callable[..., Context], shared: _Options) -> None:
+    def __init__(
+        self, function: Callable[..., None], make_context: Callable[..., Context], shared_options: _Options
+    ) -> None:
         super().__init__(function)
-        self._make, self._shared = make, shared
+        self._make, self._shared = make_context, shared_options
 
     def __call__(self, **values: Any) -> None:
         context = self._make(**{name: values.pop(name) for name in self._shared})
         if "detach" in values:
-            values["wait"] = wait_of(values.pop("detach"), values.pop("timeout"), context.quiet)
+            values["wait"] = build_wait_options(values.pop("detach"), values.pop("timeout"), context.quiet)
         self._function(context=context, **values)
 
-    def _options(self) -> Iterable[inspect.Parameter]:
+    def _build_options(self) -> Iterable[inspect.Parameter]:
         own = inspect.signature(self._function).parameters
-        options = (_WAIT if "wait" in own else {}) | self._shared | (_STALE if "stale" in own else {})
+        options = (_WAIT_OPTIONS if "wait" in own else {}) | self._shared | (_STALE_OPTIONS if "stale" in own else {})
         for name, (kind, default) in options.items():
             yield inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=kind)
 
 
-def with_context(function: Callable[..., None]) -> _WithContext:
-    """Give the function a `context`, made of --socket, --format and --quiet.
+def pass_context(function: Callable[..., None]) -> _ContextCommandWrapper:
+    """Pass the function a `context` built from `--socket`, `--format` and `--quiet`.
 
-    If it has a parameter `wait`, it also gets one, made of --detach and --timeout.
+    If it has a `wait` parameter, also pass that, built from `--detach` and `--timeout`.
     """
-    return _WithContext(function, context_of, _CONTEXT)
+    return _ContextCommandWrapper(function, build_context, _CONTEXT_OPTIONS)
 
 
-def with_list_context(function: Callable[..., None]) -> _WithContext:
-    """The same for a command that prints a list, whose context also has --filter and formats with columns.
+def pass_list_context(function: Callable[..., None]) -> _ContextCommandWrapper:
+    """Decorate a list command like `pass_context`, adding `--filter` and column templates.
 
-    If it has a parameter `stale`, it also gets that option.
+    If the function has a `stale` parameter, also add the `--stale` option.
     """
-    return _WithContext(function, list_context_of, _LIST)
+    return _ContextCommandWrapper(function, build_list_context, _LIST_OPTIONS)
 
 
-def with_tasks_context(function: Callable[..., None]) -> _WithContext:
-    """The same for a list of tasks, which also takes --no-trunc."""
-    return _WithContext(function, list_context_of, _TASKS)
+def pass_tasks_context(function: Callable[..., None]) -> _ContextCommandWrapper:
+    """Decorate a task list command like `pass_list_context`, adding `--no-trunc`."""
+    return _ContextCommandWrapper(function, build_list_context, _TASK_LIST_OPTIONS)
 
 
-class _WithFlags(_Decorated):
+class _ServiceFlagsCommandWrapper(_CommandWrapper):
     _made = ("flags",)
 
     def __init__(self, function: Callable[..., None], command: str) -> None:
@@ -118,18 +120,18 @@ class _WithFlags(_Decorated):
 
     @cached_property
     def _flags(self) -> Mapping[str, inspect.Parameter]:
-        from swarm.commands.services.flags import On, parameters_of
+        from swarm.commands.services.flags import FlagScope, build_parameters
 
-        return parameters_of(On[self._command])
+        return build_parameters(FlagScope[self._command])
 
-    def _options(self) -> Iterable[inspect.Parameter]:
+    def _build_options(self) -> Iterable[inspect.Parameter]:
         return self._flags.values()
 
 
-def with_flags(command: str) -> Callable[[Callable[..., None]], _WithFlags]:
-    """Add the flags of a service, as `CREATE` or `UPDATE` takes them.
+def add_service_flags(command: str) -> Callable[[Callable[..., None]], _ServiceFlagsCommandWrapper]:
+    """Add the service flags for `command`, which is `CREATE` or `UPDATE`.
 
-    The function gets those that were given as `flags: dict[str, Any]`. A flag that was not given is absent from it, so
-    that "not given" and "given as 0" can be told apart.
+    The function receives the flags that were given as `flags: dict[str, Any]`. Flags that were not given are absent, so
+    that "not given" can be distinguished from "given as 0".
     """
-    return lambda function: _WithFlags(function, command)
+    return lambda function: _ServiceFlagsCommandWrapper(function, command)

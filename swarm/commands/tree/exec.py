@@ -1,4 +1,4 @@
-"""`swarm exec` and `swarm cp`."""
+"""Declares the `swarm exec` and `swarm cp` commands."""
 
 from __future__ import annotations
 
@@ -9,40 +9,43 @@ import typer
 
 from swarm.commands.common import completion
 from swarm.commands.tree.lazy import PanelCommand
-from swarm.commands.tree.options import GROUP_SETTINGS, Socket, context_of
+from swarm.commands.tree.options import GROUP_SETTINGS, Socket, build_context
 
 app = typer.Typer(help="", **GROUP_SETTINGS)
 
 
 class ExecCommand(PanelCommand):
-    """Everything from the program's name on is the program's: `exec -it web ls -l`, `exec web -it -- ls -l`."""
+    """The `exec` command. All arguments from the program's name on belong to the program: `exec -it web ls -l`, `exec
+    web -it -- ls -l`.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the flags on both sides of the task's name."""
-        first = self._word(ctx, args, 0)
-        second = self._word(ctx, args, first + 1)
+        first = self._find_positional(ctx, args, 0)
+        second = self._find_positional(ctx, args, first + 1)
         if first < len(args) and args[first] != "--":
             program = args[second + 1 :] if args[second : second + 1] == ["--"] else args[second:]
             args = [*args[:first], *args[first + 1 : second], "--", args[first], *program]
         return super().parse_args(ctx, args)
 
-    def _word(self, ctx: click.Context, args: list[str], at: int) -> int:
-        """Where the first word that is neither a flag nor its value stands, from `at` on."""
+    def _find_positional(self, ctx: click.Context, args: list[str], index: int) -> int:
+        """Return the index of the first argument, starting at `index`, that is neither a flag nor a flag's value."""
         with_value = {
             name
             for param in self.get_params(ctx)
             if isinstance(param, click.Option) and not param.is_flag
             for name in param.opts
         }
-        while at < len(args) and args[at].startswith("-") and args[at] not in ("-", "--"):
-            flag = args[at]
+        while index < len(args) and args[index].startswith("-") and args[index] not in ("-", "--"):
+            flag = args[index]
             if flag.startswith("--"):
                 takes_next = flag in with_value
-            else:  # -itu root
+            # Combined short flags such as `-itu root` take the next argument only if the flag with a value comes last.
+            else:
                 valued = next((place for place, letter in enumerate(flag[1:], 1) if f"-{letter}" in with_value), 0)
                 takes_next = valued == len(flag) - 1
-            at += 2 if takes_next else 1
-        return min(at, len(args))
+            index += 2 if takes_next else 1
+        return min(index, len(args))
 
 
 @app.command("exec", cls=ExecCommand)
@@ -51,33 +54,45 @@ def run(
         str,
         typer.Argument(
             metavar="NAME",
-            help="A service (any task), web.2 (that slot) or a task's id",
+            help="Service (any task), slot such as web.2, or task ID",
             autocompletion=completion.services,
         ),
     ],
-    command: Annotated[list[str], typer.Argument(metavar="[--] COMMAND ARG...", help="What to run")],
-    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Pass standard input on")] = False,
-    tty: Annotated[bool, typer.Option("--tty", "-t", help="Give the program a terminal")] = False,
+    command: Annotated[list[str], typer.Argument(metavar="[--] COMMAND ARG...", help="Command to run")],
+    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Keep standard input open")] = False,
+    tty: Annotated[bool, typer.Option("--tty", "-t", help="Allocate a pseudo-TTY")] = False,
     user: Annotated[
-        str, typer.Option("--user", "-u", metavar="USER[:GROUP]", help="Run as (default: the task's)")
+        str, typer.Option("--user", "-u", metavar="USER[:GROUP]", help="User to run as (default: the task's)")
     ] = "",
-    workdir: Annotated[str, typer.Option("--workdir", "-w", help="Run in this directory (default: the task's)")] = "",
-    env: Annotated[list[str] | None, typer.Option("--env", "-e", metavar="NAME=VALUE", help="Add a variable")] = None,
-    privileged: Annotated[bool, typer.Option("--privileged", help="Let it do all that root may on the node")] = False,
+    workdir: Annotated[str, typer.Option("--workdir", "-w", help="Working directory (default: the task's)")] = "",
+    env: Annotated[
+        list[str] | None, typer.Option("--env", "-e", metavar="NAME=VALUE", help="Set an environment variable")
+    ] = None,
+    privileged: Annotated[
+        bool, typer.Option("--privileged", help="Give the command full root privileges on the node")
+    ] = False,
     socket: Socket = None,
 ) -> None:
-    """Run a program inside of a task, on whichever node that is.
+    """Execute a command in a running task on any node.
 
-    Ends with the program's exit code. When this command ends, so does the program.
+    Exits with the command's exit code. The command is stopped if swarm exec exits.
     """
     from swarm.commands.exec import terminal
-    from swarm.executors.exec import Program
+    from swarm.executors.exec import ExecSpec
 
-    rows, columns = terminal.size() if tty else (0, 0)
-    program = Program(
-        tuple(command), tty, interactive, user, workdir, terminal.variables(env or ()), privileged, rows, columns
+    rows, columns = terminal.get_terminal_size() if tty else (0, 0)
+    program = ExecSpec(
+        tuple(command),
+        tty,
+        interactive,
+        user,
+        workdir,
+        terminal.resolve_variables(env or ()),
+        privileged,
+        rows,
+        columns,
     )
-    terminal.run(context_of(socket), name, program)
+    terminal.run_exec(build_context(socket), name, program)
 
 
 @app.command()
@@ -88,13 +103,13 @@ def cp(
     target: Annotated[
         str, typer.Argument(metavar="TARGET", help="[NAME:]PATH, or - for a tar archive on standard output")
     ],
-    archive: Annotated[bool, typer.Option("--archive", "-a", help="Keep owners")] = False,
+    archive: Annotated[bool, typer.Option("--archive", "-a", help="Archive mode (preserve file ownership)")] = False,
     socket: Socket = None,
 ) -> None:
-    """Copy files out of a task, or into one, on whichever node that is.
+    """Copy files between a task and the local filesystem.
 
-    NAME is a service (any task), web.2 (that slot) or a task's id.
+    NAME is a service (any task), a slot such as web.2, or a task ID. The task can be on any node.
     """
     from swarm.commands.exec import copying
 
-    copying.run(context_of(socket), source, target, keeps_owners=archive)
+    copying.copy_files(build_context(socket), source, target, keeps_owners=archive)

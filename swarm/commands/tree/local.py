@@ -1,4 +1,4 @@
-"""`swarm up`, `join`, `status`, `stop`, `leave`, `unit`, `backup`, `restore`: this machine's node."""
+"""Declares the commands that manage the local node, such as `swarm up`, `join`, `status`, `stop`, `leave` and `backup`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from swarm.commands.tree.options import (
     Refuse,
     Socket,
     StateDir,
-    context_of,
+    build_context,
     now,
 )
 
@@ -44,41 +44,43 @@ def up(
     refuse: Refuse = None,
     force_new_cluster: Annotated[
         bool,
-        typer.Option("--force-new-cluster", help="Continue alone from this manager's state after losing the quorum"),
+        typer.Option(
+            "--force-new-cluster", help="Force a new single-manager cluster from the current state after losing quorum"
+        ),
     ] = False,
     manager: Annotated[
         list[str] | None,
-        typer.Option("--manager", help="HOST:PORT of a manager, for a node whose managers have all moved"),
+        typer.Option("--manager", help="HOST:PORT of a manager, if all managers have changed their addresses"),
     ] = None,
     data_path_port: Annotated[
         int | None,
-        typer.Option("--data-path-port", help="A new cluster's UDP port for networks between nodes (default 4789)"),
+        typer.Option("--data-path-port", help="UDP port for traffic between nodes in a new cluster (default 4789)"),
     ] = None,
     standby: Annotated[
-        bool, typer.Option("--standby", help="Create no cluster: wait for docker swarm init or docker swarm join")
+        bool, typer.Option("--standby", help="Do not create a cluster; wait for docker swarm init or docker swarm join")
     ] = False,
     docker_socket: DockerSocket = None,
     docker_group: DockerGroup = None,
     docker_mounts: DockerMounts = None,
     http: Http = None,
     autolock: Annotated[
-        bool, typer.Option("--autolock", help="Managers of the new cluster need a key after each restart")
+        bool, typer.Option("--autolock", help="Require an unlock key to start a stopped manager of the new cluster")
     ] = False,
     external_ca: Annotated[
         list[str] | None,
         typer.Option(
             "--external-ca",
-            help="URL of a CFSSL server that keeps the new cluster's root key, or protocol=cfssl,url=URL,cacert=FILE "
-            "(repeatable)",
+            help="URL of a CFSSL server that holds the new cluster's root key, or "
+            "protocol=cfssl,url=URL,cacert=FILE (repeatable)",
         ),
     ] = None,
     cert: Annotated[
-        str | None, typer.Option("--cert", help="File with the root certificate of --external-ca, PEM")
+        str | None, typer.Option("--cert", help="Path to the PEM root certificate of --external-ca")
     ] = None,
     detach: DetachDaemon = False,
     log_level: LogLevel = "info",
 ) -> None:
-    """Start this machine's node; the first time, create a new cluster."""
+    """Start this machine's node, creating a new cluster on first use."""
     from swarm.commands.local import daemon
     from swarm.commands.local.options import StartOptions
 
@@ -87,14 +89,17 @@ def up(
         data_path_port, docker_socket, docker_group, docker_mounts, standby, http, autolock,
         cert, external_ca, refuse,
     )  # fmt: skip
-    daemon.up(options, detach)
+    daemon.start_node(options, detach)
 
 
 @app.command()
 def join(
-    address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Any manager of the cluster")],
+    address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Address of any manager")],
     token: Annotated[
-        str | None, typer.Option("--token", help="Join token: - (standard input), @FILE or the text; else SWARM_TOKEN")
+        str | None,
+        typer.Option(
+            "--token", help="Join token: - (standard input), @FILE or the token itself (default: SWARM_TOKEN)"
+        ),
     ] = None,
     state_dir: StateDir = None,
     listen: Listen = None,
@@ -111,9 +116,9 @@ def join(
     detach: DetachDaemon = False,
     log_level: LogLevel = "info",
 ) -> None:
-    """Join this machine to a cluster, with a token.
+    """Join a cluster as a worker or manager.
 
-    There is a token for workers and one for managers: swarm token worker, swarm token manager, on any manager.
+    To get a token, run swarm token worker or swarm token manager on any manager.
     """
     from swarm.commands.local import daemon
     from swarm.commands.local.options import StartOptions
@@ -122,138 +127,151 @@ def join(
         state_dir, listen, advertise, hostname, label, executor, generic_resource, log_level,
         docker_socket=docker_socket, docker_group=docker_group, docker_mounts=docker_mounts, http=http, refuse=refuse,
     )  # fmt: skip
-    daemon.join(options, address, token, detach)
+    daemon.join_cluster(options, address, token, detach)
 
 
 @app.command()
 def status(socket: Socket = None, state_dir: StateDir = None, format: Format = "table", quiet: Quiet = False) -> None:
-    """Show this machine's node: role, leader, members, certificate."""
-    from swarm.commands.common.context import socket_of
+    """Display this node's role, leader, members and certificate."""
+    from swarm.commands.common.context import choose_socket
     from swarm.commands.local import status
 
-    status.status(context_of(socket_of(socket, state_dir), format, quiet), now())
+    status.show_status(build_context(choose_socket(socket, state_dir), format, quiet), now())
 
 
 @app.command()
 def leave(
     force: Annotated[
-        bool, typer.Option("--force", help="Leave without asking, even as the last manager or without reaching one")
+        bool,
+        typer.Option(
+            "--force", help="Leave without confirmation, even as the last manager or if no manager is reachable"
+        ),
     ] = False,
     socket: Socket = None,
     state_dir: StateDir = None,
 ) -> None:
-    """Stop this node's tasks, take it out of the cluster, erase its state."""
-    from swarm.commands.common.context import socket_of
+    """Leave the cluster, stopping this node's tasks and erasing its state."""
+    from swarm.commands.common.context import choose_socket
     from swarm.commands.local import stopping
 
-    stopping.leave(context_of(socket_of(socket, state_dir)), force)
+    stopping.leave(build_context(choose_socket(socket, state_dir)), force)
 
 
 @app.command()
 def stop(
     processes: Annotated[
         bool,
-        typer.Option("--processes", help="Also stop its process tasks, each with its own stop signal and grace period"),
+        typer.Option("--processes", help="Also stop process tasks, each with its own stop signal and grace period"),
     ] = False,
     socket: Socket = None,
     state_dir: StateDir = None,
 ) -> None:
     """Stop this machine's daemon; its tasks keep running."""
-    from swarm.commands.common.context import socket_of
+    from swarm.commands.common.context import choose_socket
     from swarm.commands.local import stopping
 
-    stopping.stop_node(context_of(socket_of(socket, state_dir)), processes=processes)
+    stopping.stop_node(build_context(choose_socket(socket, state_dir)), processes=processes)
 
 
 @app.command()
 def unit(state_dir: StateDir = None) -> None:
-    """Print a systemd unit that starts this machine's node at every boot.
+    """Print a systemd unit that starts this machine's node at boot.
 
-    Its first lines say how to install it.
+    The comments at the top of the unit explain how to install it.
     """
-    from swarm.commands.common.context import typed_path
+    from swarm.commands.common.context import parse_path_flag
     from swarm.commands.local import unit
 
-    unit.show(typed_path("--state-dir", state_dir))
+    unit.show_unit(parse_path_flag("--state-dir", state_dir))
 
 
 Passphrase = Annotated[
-    str | None, typer.Option("--passphrase", help="Passphrase: - or @FILE; else SWARM_PASSPHRASE; else not encrypted")
+    str | None,
+    typer.Option("--passphrase", help="Backup passphrase: - or @FILE (default: SWARM_PASSPHRASE, or no encryption)"),
 ]
 LogDir = Annotated[
     str | None,
     typer.Option(
-        "--state-dir", help="The manager's state directory (default: that of SWARM_SOCKET, else the usual one)"
+        "--state-dir",
+        help="State directory of the manager (default: the one containing SWARM_SOCKET, or the usual path)",
     ),
 ]
 
 
 @app.command("log")
 def log(
-    last: Annotated[int | None, typer.Option("--last", "-n", help="How many entries (default: 100; 0: all)")] = 100,
-    grep: Annotated[str, typer.Option("--grep", metavar="TEXT", help="Only entries with this text: web.3")] = "",
+    last: Annotated[
+        int | None, typer.Option("--last", "-n", help="Number of entries to show (0 for all; default 100)")
+    ] = 100,
+    grep: Annotated[
+        str, typer.Option("--grep", metavar="TEXT", help="Show only entries that contain this text, such as web.3")
+    ] = "",
     state_dir: LogDir = None,
     format: Format = "table",
 ) -> None:
-    """Show what the managers decided, as this manager's disk has it: each step and its reason.
+    """Show the managers' decisions and their reasons from the local Raft log.
 
-    It also works while the manager is stopped or without a quorum.
+    This also works while the manager is stopped or has no quorum.
     """
-    from swarm.commands.common.context import state_dir_of
+    from swarm.commands.common.context import resolve_state_dir
     from swarm.commands.local import log
 
-    log.show(state_dir_of(state_dir), last or None, grep, format == "json")
+    log.show_log(resolve_state_dir(state_dir), last or None, grep, format == "json")
 
 
 @app.command("replay")
 def replay(
     file: Annotated[
         str | None,
-        typer.Argument(metavar="[BACKUP]", help="A backup from before (default: the state where the log begins)"),
+        typer.Argument(
+            metavar="[BACKUP]", help="Earlier backup to start from (default: the state at the start of the log)"
+        ),
     ] = None,
     since: Annotated[
         str | None,
-        typer.Option("--from", metavar="TIME", help="Show decisions since then: 10m (ago) or 2026-01-31T03:00"),
+        typer.Option("--from", metavar="TIME", help="Show decisions since a time: 10m (ago) or 2026-01-31T03:00"),
     ] = None,
-    until: Annotated[str | None, typer.Option("--until", metavar="TIME", help="Show them until then")] = None,
-    grep: Annotated[str, typer.Option("--grep", metavar="TEXT", help="Only decisions with this text: web.3")] = "",
+    until: Annotated[str | None, typer.Option("--until", metavar="TIME", help="Show decisions until a time")] = None,
+    grep: Annotated[
+        str, typer.Option("--grep", metavar="TEXT", help="Show only decisions that contain this text, such as web.3")
+    ] = "",
     differences: Annotated[
-        bool, typer.Option("--differences", help="Only what would be decided otherwise today")
+        bool, typer.Option("--differences", help="Show only decisions that this version would make differently")
     ] = False,
     state_dir: LogDir = None,
     passphrase: Passphrase = None,
     format: Format = "table",
 ) -> None:
-    """Decide a stretch of the managers' log again: why was it so, and would this version do the same?
+    """Replay the Raft log and compare past decisions with this version's.
 
-    Nothing is changed. It also works while the manager is stopped or without a quorum.
+    Nothing is changed. This also works while the manager is stopped or has no quorum.
     """
-    from swarm.commands.common.context import state_dir_of
+    from swarm.commands.common.context import resolve_state_dir
     from swarm.commands.local import replay
 
-    query = replay.Query(since, until, grep, differences)
-    replay.show(state_dir_of(state_dir), file, passphrase, query, now(), format == "json")
+    query = replay.ReplayQuery(since, until, grep, differences)
+    replay.show_replay(resolve_state_dir(state_dir), file, passphrase, query, now(), format == "json")
 
 
 @app.command()
 def backup(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="Where to write it")],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="File to write the backup to")],
     passphrase: Passphrase = None,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Replace the file if it exists")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Overwrite the file if it exists")] = False,
     socket: Socket = None,
 ) -> None:
-    """Save the whole cluster, keys included, in one file, while it runs.
+    """Back up the running cluster, including its keys, to a file.
 
-    Any manager can do it.
+    Run this on any manager.
     """
     from swarm.commands.local import backup
 
-    backup.save(context_of(socket), file, passphrase, force)
+    backup.save_backup(build_context(socket), file, passphrase, force)
 
 
 @app.command()
 def restore(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="What swarm backup wrote")],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="Backup file written by swarm backup")],
     passphrase: Passphrase = None,
     state_dir: StateDir = None,
     listen: Listen = None,
@@ -261,9 +279,9 @@ def restore(
     hostname: Hostname = None,
     executor: Executor = None,
 ) -> None:
-    """Make this machine the only manager of a saved cluster.
+    """Restore a cluster from a backup, with this machine as its only manager.
 
-    Start it with swarm up afterwards.
+    Afterward, start the node with swarm up.
     """
     from swarm.commands.local import backup
     from swarm.commands.local.options import StartOptions

@@ -1,4 +1,4 @@
-"""`swarm network ...`."""
+"""Declares the `swarm network` commands."""
 
 from __future__ import annotations
 
@@ -7,46 +7,48 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.decorators import with_context, with_list_context
+from swarm.commands.tree.decorators import pass_context, pass_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
 
-app = typer.Typer(help="Networks: where containers reach services by name.", **GROUP_SETTINGS)
+app = typer.Typer(help="Manage networks.", **GROUP_SETTINGS)
 
-NetworkName = Annotated[str, typer.Argument(metavar="NAME", help="Its name")]
+NetworkName = Annotated[str, typer.Argument(metavar="NAME", help="Network name")]
 NetworkNames = Annotated[
-    list[str], typer.Argument(metavar="NAME...", help="Their names", autocompletion=completion.networks)
+    list[str], typer.Argument(metavar="NAME...", help="Network names", autocompletion=completion.networks)
 ]
 
 
 @app.command("create")
-@with_context
+@pass_context
 def create(
     context: Context,
     name: NetworkName,
     subnet: Annotated[
         list[str] | None,
-        typer.Option("--subnet", help="Its addresses, as in 10.8.0.0/16 (default: a free range); repeat it for IPv6"),
+        typer.Option(
+            "--subnet", help="Subnet in CIDR format, such as 10.8.0.0/16 (default: a free range); repeat for IPv6"
+        ),
     ] = None,
-    ipv6: Annotated[bool, typer.Option("--ipv6", help="Give containers IPv6 addresses, too")] = False,
-    label: Annotated[list[str] | None, typer.Option("--label", "-l", help="Label, NAME=VALUE (repeatable)")] = None,
-    internal: Annotated[
-        bool, typer.Option("--internal", help="Containers reach each other, but nothing outside")
-    ] = False,
+    ipv6: Annotated[bool, typer.Option("--ipv6", help="Enable IPv6 addresses for containers")] = False,
+    label: Annotated[
+        list[str] | None, typer.Option("--label", "-l", help="Set a label, NAME=VALUE (repeatable)")
+    ] = None,
+    internal: Annotated[bool, typer.Option("--internal", help="Restrict external access to the network")] = False,
     mtu: Annotated[
-        int, typer.Option("--mtu", help="Longest packet of a container, in bytes (default: what the nodes allow)")
+        int, typer.Option("--mtu", help="Container MTU in bytes (default: the largest that the nodes allow)")
     ] = 0,
     opt: Annotated[
         list[str] | None,
-        typer.Option("--opt", "-o", help="encrypted: its packets never leave a node unencrypted"),
+        typer.Option("--opt", "-o", help="Network option: encrypted (require encryption between nodes)"),
     ] = None,
     attachable: Annotated[
-        bool, typer.Option("--attachable", help="Every node stays on it, for containers that you start yourself")
+        bool, typer.Option("--attachable", help="Enable manual container attachment on every node")
     ] = False,
 ) -> None:
-    """Create a network for services with --network NAME."""
+    """Create a network, which services join with --network NAME."""
     from swarm.commands import networks
 
     networks.create(
@@ -63,7 +65,7 @@ def create(
 
 
 @app.command("ls")
-@with_list_context
+@pass_list_context
 def ls(context: Context, stale: bool) -> None:
     """List networks and the services that use them."""
     from swarm.commands import networks
@@ -72,16 +74,16 @@ def ls(context: Context, stale: bool) -> None:
 
 
 @app.command("inspect")
-@with_context
+@pass_context
 def inspect(context: Context, names: NetworkNames) -> None:
-    """Show networks with the addresses of the tasks on them."""
+    """Display detailed information on networks, including task addresses."""
     from swarm.commands import networks
 
     networks.inspect(context, names)
 
 
 @app.command("rm")
-@with_context
+@pass_context
 def rm(context: Context, names: NetworkNames) -> None:
     """Remove networks that no service uses."""
     from swarm.commands import networks

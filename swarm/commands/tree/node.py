@@ -1,4 +1,4 @@
-"""`swarm node ...`."""
+"""Declares the `swarm node` commands."""
 
 from __future__ import annotations
 
@@ -7,21 +7,29 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.decorators import with_context, with_list_context, with_tasks_context
-from swarm.commands.tree.options import GROUP_SETTINGS, Refuse, Running, name_of, names_of, now, wait_of
+from swarm.commands.tree.decorators import pass_context, pass_list_context, pass_tasks_context
+from swarm.commands.tree.options import (
+    GROUP_SETTINGS,
+    Refuse,
+    Running,
+    build_wait_options,
+    make_name_argument,
+    make_names_argument,
+    now,
+)
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
-    from swarm.commands.common.progress import Wait
+    from swarm.commands.common.progress import WaitOptions
 
-app = typer.Typer(help="Nodes: the machines of the cluster.", **GROUP_SETTINGS)
+app = typer.Typer(help="Manage nodes.", **GROUP_SETTINGS)
 
-Name = Annotated[str, name_of(completion.nodes)]
-Names = Annotated[list[str], names_of(completion.nodes)]
+Name = Annotated[str, make_name_argument(completion.nodes)]
+Names = Annotated[list[str], make_names_argument(completion.nodes)]
 
 
 @app.command("ls")
-@with_list_context
+@pass_list_context
 def node_ls(context: Context, stale: bool) -> None:
     """List nodes."""
     from swarm.commands.cluster import nodes
@@ -30,101 +38,111 @@ def node_ls(context: Context, stale: bool) -> None:
 
 
 @app.command("inspect")
-@with_context
+@pass_context
 def node_inspect(context: Context, names: Names) -> None:
-    """Show all details of nodes (`self`: this one)."""
+    """Display detailed information on nodes (use `self` for this node)."""
     from swarm.commands.cluster import nodes
 
     nodes.inspect(context, names, now())
 
 
 @app.command("ps")
-@with_tasks_context
+@pass_tasks_context
 def node_ps(
-    context: Context, names: Annotated[list[str] | None, names_of(completion.nodes)] = None, running: Running = False
+    context: Context,
+    names: Annotated[list[str] | None, make_names_argument(completion.nodes)] = None,
+    running: Running = False,
 ) -> None:
-    """List the tasks on nodes (default: on this one)."""
+    """List the tasks on nodes (default: this node)."""
     from swarm.commands.cluster import nodes
 
-    nodes.tasks(context, names or ["self"], not running, now())
+    nodes.list_node_tasks(context, names or ["self"], not running, now())
 
 
-def _availability(
-    context: Context, names: list[str], state: str, wait: Wait | None = None, stops_stuck: bool = False
+def _set_availability(
+    context: Context, names: list[str], state: str, wait: WaitOptions | None = None, stop_pinned_tasks: bool = False
 ) -> None:
     from swarm.commands.cluster import nodes
     from swarm.model.states import Availability
 
-    wait = wait or wait_of(True, None, context.quiet)
-    nodes.set_availability(context, names, Availability[state], wait, stops_stuck)
+    wait = wait or build_wait_options(True, None, context.quiet)
+    nodes.set_availability(context, names, Availability[state], wait, stop_pinned_tasks)
 
 
 @app.command("drain")
-@with_context
+@pass_context
 def node_drain(
     context: Context,
-    wait: Wait,
+    wait: WaitOptions,
     names: Names,
-    plan: Annotated[bool, typer.Option("--plan", help="Show where the tasks would go; change nothing")] = False,
+    plan: Annotated[
+        bool, typer.Option("--plan", help="Show where the tasks would move, without changing anything")
+    ] = False,
     stop_pinned: Annotated[
         bool,
-        typer.Option("--stop-pinned", help="Also stop running jobs, and tasks that fit on no other node"),
+        typer.Option("--stop-pinned", help="Also stop running jobs and tasks that fit on no other node"),
     ] = False,
 ) -> None:
-    """Move all tasks elsewhere and place no new ones."""
+    """Move all tasks off nodes and stop scheduling new ones there."""
     if plan:
         from swarm.commands.tree.what_if import drain
 
         drain(socket=context.socket, format=context.format, quiet=context.quiet, names=names)
         return
-    _availability(context, names, "DRAIN", wait, stop_pinned)
+    _set_availability(context, names, "DRAIN", wait, stop_pinned)
 
 
 @app.command("pause")
-@with_context
+@pass_context
 def node_pause(context: Context, names: Names) -> None:
-    """Place no new tasks; running tasks stay."""
-    _availability(context, names, "PAUSE")
+    """Stop scheduling new tasks on nodes; running tasks are not affected."""
+    _set_availability(context, names, "PAUSE")
 
 
 @app.command("activate")
-@with_context
+@pass_context
 def node_activate(context: Context, names: Names) -> None:
-    """Allow new tasks on nodes again."""
-    _availability(context, names, "ACTIVE")
+    """Resume scheduling new tasks on nodes."""
+    _set_availability(context, names, "ACTIVE")
 
 
 @app.command("update")
-@with_context
+@pass_context
 def node_update(
     context: Context,
     name: Name,
-    label_add: Annotated[list[str] | None, typer.Option("--label-add", help="Set a label, NAME=VALUE")] = None,
+    label_add: Annotated[
+        list[str] | None, typer.Option("--label-add", help="Add or update a label, NAME=VALUE")
+    ] = None,
     label_rm: Annotated[list[str] | None, typer.Option("--label-rm", help="Remove a label by name")] = None,
     availability: Annotated[
         str | None,
         typer.Option(
             "--availability",
-            help="active, pause or drain",
-            autocompletion=completion.one_of("active", "pause", "drain"),
+            help="Availability of the node: active, pause or drain",
+            autocompletion=completion.complete_choices("active", "pause", "drain"),
         ),
     ] = None,
     role: Annotated[
         str | None,
-        typer.Option("--role", help="worker or manager", autocompletion=completion.one_of("worker", "manager")),
+        typer.Option(
+            "--role",
+            help="Role of the node: worker or manager",
+            autocompletion=completion.complete_choices("worker", "manager"),
+        ),
     ] = None,
     refuse: Refuse = None,
 ) -> None:
-    """Change a node's labels, availability or role, or what its tasks may not do."""
+    """Update a node's labels, availability, role or refused host privileges."""
     from swarm.commands.cluster import nodes
 
     nodes.update(context, name, label_add or (), label_rm or (), availability, role, refuse)
 
 
 @app.command("promote")
-@with_context
+@pass_context
 def node_promote(context: Context, names: Names) -> None:
-    """Make nodes managers."""
+    """Promote nodes to managers."""
     from swarm.commands.cluster import nodes
     from swarm.model.states import Role
 
@@ -132,9 +150,9 @@ def node_promote(context: Context, names: Names) -> None:
 
 
 @app.command("demote")
-@with_context
+@pass_context
 def node_demote(context: Context, names: Names) -> None:
-    """Make nodes workers."""
+    """Demote nodes to workers."""
     from swarm.commands.cluster import nodes
     from swarm.model.states import Role
 
@@ -142,38 +160,38 @@ def node_demote(context: Context, names: Names) -> None:
 
 
 @app.command("rm")
-@with_context
+@pass_context
 def node_rm(
     context: Context,
     names: Names,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Remove it even if it is ready")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Force removal, even if the node is ready")] = False,
 ) -> None:
-    """Forget nodes; their certificates are refused from then on."""
+    """Remove nodes from the cluster and revoke their certificates."""
     from swarm.commands.cluster import nodes
 
     nodes.remove(context, names, force, now())
 
 
 @app.command("fence")
-@with_context
+@pass_context
 def node_fence(
     context: Context,
     name: Name,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation")] = False,
 ) -> None:
-    """Say that a lost node is off, so that what only one node may have starts elsewhere."""
+    """Declare that a lost node is powered off, so that tasks needing exclusive access can start elsewhere."""
     from swarm.commands.cluster import nodes
 
     nodes.fence(context, name, yes, now())
 
 
 @app.command("rotate-key")
-@with_context
+@pass_context
 def node_rotate_key(
     context: Context,
-    names: Annotated[list[str] | None, names_of(completion.nodes)] = None,
+    names: Annotated[list[str] | None, make_names_argument(completion.nodes)] = None,
 ) -> None:
-    """Replace the keys that encrypt packets between nodes (default: of all nodes)."""
+    """Rotate the keys that encrypt traffic between nodes (default: all nodes)."""
     from swarm.commands.cluster import nodes
 
     nodes.rotate_keys(context, names or ())

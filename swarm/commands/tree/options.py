@@ -1,4 +1,4 @@
-"""Options that many commands share, and what every command makes of them."""
+"""Declares the options that many commands share, and converts them into contexts and wait options."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.lazy import WholeLinesGroup
+from swarm.commands.tree.lazy import FullHelpGroup
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
-    from swarm.commands.common.progress import Wait
+    from swarm.commands.common.progress import WaitOptions
 
 GROUP_SETTINGS: dict[str, Any] = {
-    "cls": WholeLinesGroup,
+    "cls": FullHelpGroup,
     "no_args_is_help": True,
     "rich_markup_mode": None,
     "context_settings": {"help_option_names": ["-h", "--help"], "max_content_width": 110},
@@ -22,141 +22,158 @@ GROUP_SETTINGS: dict[str, Any] = {
 
 Socket = Annotated[
     str | None,
-    typer.Option("--socket", help="The daemon's socket (default: SWARM_SOCKET, else the state directory's)"),
+    typer.Option(
+        "--socket", help="Daemon socket to connect to (default: SWARM_SOCKET, or the one in the state directory)"
+    ),
 ]
 Format = Annotated[
-    str, typer.Option("--format", help="table or json", autocompletion=completion.one_of("table", "json"))
+    str,
+    typer.Option(
+        "--format", help="Output format: table or json", autocompletion=completion.complete_choices("table", "json")
+    ),
 ]
-Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print ids only")]
-Detach = Annotated[bool, typer.Option("--detach", "-d", help="Do not wait until the cluster has converged")]
+Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Only display IDs")]
+Detach = Annotated[
+    bool, typer.Option("--detach", "-d", help="Exit immediately instead of waiting for the cluster to converge")
+]
 Timeout = Annotated[
-    str | None, typer.Option("--timeout", help="Give up waiting after this time (exit code 3): 30s, 5m")
+    str | None, typer.Option("--timeout", help="Stop waiting after this time, such as 30s or 5m (exit code 3)")
 ]
-Follow = Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new lines")]
-Tail = Annotated[str, typer.Option("--tail", "-n", help="Last lines of each task: a number or all")]
-Since = Annotated[str | None, typer.Option("--since", help="Only lines after: 10m (ago) or an ISO time")]
+Follow = Annotated[bool, typer.Option("--follow", "-f", help="Follow log output")]
+Tail = Annotated[
+    str, typer.Option("--tail", "-n", help="Number of lines to show from the end of each task's log, or all")
+]
+Since = Annotated[str | None, typer.Option("--since", help="Show logs since a time: 10m (ago) or an ISO timestamp")]
 Grep = Annotated[
     str,
-    typer.Option("--grep", metavar="TEXT", help="Only lines with this text (with --tail: of the last ones)"),
+    typer.Option("--grep", metavar="TEXT", help="Show only lines that contain this text (applied after --tail)"),
 ]
-Timestamps = Annotated[bool, typer.Option("--timestamps", "-t", help="Print each line's time")]
-Raw = Annotated[bool, typer.Option("--raw", help="Print the output alone, byte for byte")]
-Running = Annotated[bool, typer.Option("--running", help="Only tasks that should be running")]
-NoTrunc = Annotated[bool, typer.Option("--no-trunc", help="Do not shorten ids or errors to fit the terminal")]
+Timestamps = Annotated[bool, typer.Option("--timestamps", "-t", help="Show timestamps")]
+Raw = Annotated[bool, typer.Option("--raw", help="Print the output byte for byte, without prefixes")]
+Running = Annotated[bool, typer.Option("--running", help="Show only tasks that should be running")]
+NoTrunc = Annotated[bool, typer.Option("--no-trunc", help="Do not truncate IDs or errors")]
 ListFormat = Annotated[
     str,
     typer.Option(
         "--format",
-        help="table, json, or columns as in '{{.Name}}'",
-        autocompletion=completion.one_of("table", "json"),
+        help="Output format: table, json, or a template such as '{{.Name}}'",
+        autocompletion=completion.complete_choices("table", "json"),
     ),
 ]
-Filter = Annotated[list[str] | None, typer.Option("--filter", help="Only entries with KEY=VALUE (repeatable)")]
-Stale = Annotated[bool, typer.Option("--stale", help="Answer from this manager's own state, which may be old")]
+Filter = Annotated[list[str] | None, typer.Option("--filter", help="Filter output by KEY=VALUE (repeatable)")]
+Stale = Annotated[bool, typer.Option("--stale", help="Read from this manager's local state, which may be out of date")]
 StateDir = Annotated[
-    str | None, typer.Option("--state-dir", help="Default: /var/lib/swarm for root, else the user's state directory")
+    str | None,
+    typer.Option(
+        "--state-dir", help="State directory (default: /var/lib/swarm for root, otherwise the user's state directory)"
+    ),
 ]
-Listen = Annotated[str | None, typer.Option("--listen", help="HOST:PORT for other nodes (default 0.0.0.0:4242)")]
-Advertise = Annotated[str | None, typer.Option("--advertise", help="HOST:PORT at which other nodes reach this one")]
-Hostname = Annotated[str | None, typer.Option("--hostname", help="Name of this node (default: the machine's)")]
-NodeLabel = Annotated[list[str] | None, typer.Option("--label", help="Label of this node, NAME=VALUE (repeatable)")]
+Listen = Annotated[
+    str | None, typer.Option("--listen", help="Listen address for other nodes, HOST:PORT (default 0.0.0.0:4242)")
+]
+Advertise = Annotated[str | None, typer.Option("--advertise", help="Address advertised to other nodes, HOST:PORT")]
+Hostname = Annotated[str | None, typer.Option("--hostname", help="Name of this node (default: the machine's hostname)")]
+NodeLabel = Annotated[list[str] | None, typer.Option("--label", help="Set a node label, NAME=VALUE (repeatable)")]
 Executor = Annotated[
     str | None,
     typer.Option(
         "--executor",
-        help="What this node runs: auto (all that work here), process or docker",
-        autocompletion=completion.one_of("auto", "process", "docker"),
+        help="Executors to enable: auto (all that are available), process or docker",
+        autocompletion=completion.complete_choices("auto", "process", "docker"),
     ),
 ]
 GenericNodeResource = Annotated[
     list[str] | None,
-    typer.Option("--generic-resource", help="Own resource of this node, gpu=2 or gpu=UUID1,gpu=UUID2"),
+    typer.Option("--generic-resource", help="Advertise a user-defined resource, such as gpu=2 or gpu=UUID1,gpu=UUID2"),
 ]
 Refuse = Annotated[
     str | None,
     typer.Option(
         "--refuse",
         metavar="KINDS",
-        help="Power over this machine that no task gets: privileged, host-namespaces, devices, binds; or none",
+        help="Host privileges to deny to all tasks: privileged, host-namespaces, devices, binds; or none",
     ),
 ]
 DockerSocket = Annotated[
     str | None,
-    typer.Option("--docker-socket", help="Path at which to serve Docker's API, or none (default: the state directory)"),
+    typer.Option("--docker-socket", help="Socket path for the Docker API, or none (default: in the state directory)"),
 ]
 DockerGroup = Annotated[
-    str | None, typer.Option("--docker-group", help="Group whose members may use that socket, as root could")
+    str | None,
+    typer.Option("--docker-group", help="Group allowed to use the Docker API socket, with root-level access"),
 ]
 DockerMounts = Annotated[
     str | None,
     typer.Option(
         "--docker-mounts",
-        help="What containers that mount Docker's socket get: cluster (this API, the default) or engine (its own)",
-        autocompletion=completion.one_of("cluster", "engine"),
+        help="API for containers that mount the Docker socket: cluster (default) or engine",
+        autocompletion=completion.complete_choices("cluster", "engine"),
     ),
 ]
 Http = Annotated[
     str | None,
-    typer.Option("--http", help="[HOST:]PORT for metrics and health checks, or none (default: Docker's socket only)"),
+    typer.Option("--http", help="[HOST:]PORT for metrics and health checks, or none (default: the Docker socket only)"),
 ]
 DetachDaemon = Annotated[
-    bool, typer.Option("--detach", "-d", help="Return when the node is ready; the daemon keeps running")
+    bool, typer.Option("--detach", "-d", help="Run the daemon in the background and exit once the node is ready")
 ]
 LogLevel = Annotated[
     str,
     typer.Option(
         "--log-level",
-        help="debug, info, warning or error",
-        autocompletion=completion.one_of("debug", "info", "warning", "error"),
+        help="Logging level: debug, info, warning or error",
+        autocompletion=completion.complete_choices("debug", "info", "warning", "error"),
     ),
 ]
 
 
-def name_of(complete: completion.Complete) -> Any:
-    """The argument of a command that takes the name of one thing."""
-    help = "Name, id or unambiguous beginning of an id"
-    return typer.Argument(metavar="NAME", help=help, autocompletion=complete)
+def make_name_argument(completer: completion.Completer) -> Any:
+    """Return the argument for a command that takes the name of one object."""
+    help = "Name, ID or unique ID prefix"
+    return typer.Argument(metavar="NAME", help=help, autocompletion=completer)
 
 
-def names_of(complete: completion.Complete) -> Any:
-    """The arguments of a command that takes several names."""
-    help = "Names, ids or unambiguous beginnings of ids"
-    return typer.Argument(metavar="NAME...", help=help, autocompletion=complete)
+def make_names_argument(completer: completion.Completer) -> Any:
+    """Return the argument for a command that takes the names of several objects."""
+    help = "Names, IDs or unique ID prefixes"
+    return typer.Argument(metavar="NAME...", help=help, autocompletion=completer)
 
 
-def context_of(socket: str | None, format: str = "table", quiet: bool = False) -> Context:
-    """Where and how to answer; an unknown format ends the command."""
-    from swarm.commands.common.context import Context, socket_path, usage
+def build_context(socket: str | None, format: str = "table", quiet: bool = False) -> Context:
+    """Build the command context from the global options. An unknown format is a usage error."""
+    from swarm.commands.common.context import Context, exit_with_usage_error, resolve_socket_path
 
     if format not in ("table", "json"):
-        usage(f"--format {format!r} is not known: table or json")
-    return Context(socket=socket_path(socket), format=format, quiet=quiet)
+        exit_with_usage_error(f"--format {format!r} is not valid: use table or json")
+    return Context(socket=resolve_socket_path(socket), format=format, quiet=quiet)
 
 
-def list_context_of(
+def build_list_context(
     socket: str | None, format: str, quiet: bool, filter: list[str] | None = None, no_trunc: bool = False
 ) -> Context:
-    """The same for a list, which takes templates and filters, too."""
-    from swarm.commands.common.context import Context, socket_path
+    """Build the context for a list command, which also accepts templates and filters."""
+    from swarm.commands.common.context import Context, resolve_socket_path
 
     if "{{" not in format:
-        context_of(socket, format)
-    return Context(socket_path(socket), format, quiet, no_trunc, tuple(filter or ()))
+        build_context(socket, format)
+    return Context(resolve_socket_path(socket), format, quiet, no_trunc, tuple(filter or ()))
 
 
-def wait_of(detach: bool, timeout: str | None, quiet: bool = False) -> Wait:
-    """How to wait; a malformed time-out ends the command."""
-    from swarm.commands.common.context import typed_duration_s
-    from swarm.commands.common.progress import Wait
+def build_wait_options(detach: bool, timeout: str | None, quiet: bool = False) -> WaitOptions:
+    """Build the wait options from `--detach` and `--timeout`. A malformed timeout is a usage error."""
+    from swarm.commands.common.context import parse_duration_flag
+    from swarm.commands.common.progress import WaitOptions
 
-    return Wait(detach, None if timeout is None else typed_duration_s("--timeout", timeout), quiet)
+    return WaitOptions(detach, None if timeout is None else parse_duration_flag("--timeout", timeout), quiet)
 
 
 def now() -> float:
-    """Seconds since 1970."""
+    """Return the current time in seconds since the epoch."""
     from swarm.ports.clock import wall_seconds
 
     return wall_seconds()
 
 
-Message = Annotated[str, typer.Option("--message", metavar="TEXT", help="Why, for the service's history: ticket 12")]
+Message = Annotated[
+    str, typer.Option("--message", metavar="TEXT", help="Reason for the change, recorded in the service's history")
+]

@@ -1,4 +1,4 @@
-"""`swarm secret ...` and `swarm config ...`. Both have the same commands; `config cat` exists for configs only."""
+"""Declares the `swarm secret` and `swarm config` commands. They are identical, except that only configs have `cat`."""
 
 from __future__ import annotations
 
@@ -8,44 +8,49 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.decorators import with_context, with_list_context
-from swarm.commands.tree.options import GROUP_SETTINGS, Socket, context_of, now
+from swarm.commands.tree.decorators import pass_context, pass_list_context
+from swarm.commands.tree.options import GROUP_SETTINGS, Socket, build_context, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
-    from swarm.commands.common.progress import Wait
+    from swarm.commands.common.progress import WaitOptions
 
-FileName = Annotated[str, typer.Argument(metavar="NAME", help="Its name", autocompletion=completion.files)]
-SomeContent = Annotated[
+FileName = Annotated[str, typer.Argument(metavar="NAME", help="Secret or config name", autocompletion=completion.files)]
+OptionalContent = Annotated[
     str | None,
-    typer.Argument(metavar="FILE", help="File with the content, or - for standard input; none with --driver"),
+    typer.Argument(metavar="FILE", help="File with the content, or - for standard input; omit with --driver"),
 ]
-FileNames = Annotated[list[str], typer.Argument(metavar="NAME...", help="Their names", autocompletion=completion.files)]
+FileNames = Annotated[
+    list[str], typer.Argument(metavar="NAME...", help="Secret or config names", autocompletion=completion.files)
+]
 Content = Annotated[str, typer.Argument(metavar="FILE", help="File with the content, or - for standard input")]
 NewContent = Annotated[
     str | None, typer.Argument(metavar="FILE", help="File with the content, or - for standard input")
 ]
-Label = Annotated[list[str] | None, typer.Option("--label", "-l", help="Label, NAME=VALUE (repeatable)")]
+Label = Annotated[list[str] | None, typer.Option("--label", "-l", help="Set a label, NAME=VALUE (repeatable)")]
 Template = Annotated[
     str,
     typer.Option(
         "--template-driver",
-        help='golang: each task gets it with {{.Task.Slot}}, {{env "NAME"}} and the like expanded',
-        autocompletion=completion.one_of("golang"),
+        help='Template driver; golang expands {{.Task.Slot}}, {{env "NAME"}} and similar for each task',
+        autocompletion=completion.complete_choices("golang"),
     ),
 ]
 Driver = Annotated[
-    str, typer.Option("--driver", help="Engine plugin that has the content; it is asked for each task", metavar="NAME")
+    str,
+    typer.Option(
+        "--driver", help="Secret driver: an engine plugin that provides the content for each task", metavar="NAME"
+    ),
 ]
 LabelAdd = Annotated[list[str] | None, typer.Option("--label-add", help="Set a label, NAME=VALUE (repeatable)")]
 LabelRemove = Annotated[list[str] | None, typer.Option("--label-rm", help="Remove a label by name (repeatable)")]
 
 
-@with_context
+@pass_context
 def _create_secret(
     context: Context,
     name: FileName,
-    file: SomeContent = None,
+    file: OptionalContent = None,
     label: Label = None,
     template_driver: Template = "",
     driver: Driver = "",
@@ -56,7 +61,7 @@ def _create_secret(
     secrets.create(context, FileKind.SECRET, name, file, label or (), template_driver, driver)
 
 
-@with_context
+@pass_context
 def _create_config(
     context: Context, name: FileName, file: Content, label: Label = None, template_driver: Template = ""
 ) -> None:
@@ -66,17 +71,17 @@ def _create_config(
     secrets.create(context, FileKind.CONFIG, name, file, label or (), template_driver)
 
 
-def _app(kind: str, create: Callable[..., None], help: str) -> typer.Typer:
-    """The commands of a kind."""
+def _build_command_group(kind: str, create: Callable[..., None], help: str) -> typer.Typer:
+    """Build the command group for secrets or for configs."""
     app = typer.Typer(help=help, **GROUP_SETTINGS)
 
-    app.command("create", help=f"Keep the content of FILE (- for standard input) as a {kind}.")(create)
+    app.command("create", help=f"Create a {kind} from FILE (- for standard input).")(create)
 
-    @app.command("update", help=f"Give a {kind} the content of FILE and wait until all services that use it have it.")
-    @with_context
+    @app.command("update", help=f"Update a {kind} from FILE and wait until all services that use it are updated.")
+    @pass_context
     def update(
         context: Context,
-        wait: Wait,
+        wait: WaitOptions,
         name: FileName,
         file: NewContent = None,
         label_add: LabelAdd = None,
@@ -88,15 +93,15 @@ def _app(kind: str, create: Callable[..., None], help: str) -> typer.Typer:
         secrets.update(context, FileKind(kind), name, file, label_add or (), label_rm or (), wait)
 
     @app.command("ls", help=f"List {kind}s and the services that use them.")
-    @with_list_context
+    @pass_list_context
     def ls(context: Context, stale: bool) -> None:
         from swarm.commands import secrets
         from swarm.model.states import FileKind
 
         secrets.list_files(context, FileKind(kind), stale, now())
 
-    @app.command("inspect", help=f"Show all details of {kind}s, but not their content.")
-    @with_context
+    @app.command("inspect", help=f"Display detailed information on {kind}s, without their content.")
+    @pass_context
     def inspect(context: Context, names: FileNames) -> None:
         from swarm.commands import secrets
         from swarm.model.states import FileKind
@@ -104,7 +109,7 @@ def _app(kind: str, create: Callable[..., None], help: str) -> typer.Typer:
         secrets.inspect(context, FileKind(kind), names)
 
     @app.command("rm", help=f"Remove {kind}s that no service uses.")
-    @with_context
+    @pass_context
     def rm(context: Context, names: FileNames) -> None:
         from swarm.commands import secrets
         from swarm.model.states import FileKind
@@ -114,17 +119,17 @@ def _app(kind: str, create: Callable[..., None], help: str) -> typer.Typer:
     return app
 
 
-secret = _app("secret", _create_secret, "Secrets: passwords and keys that only tasks can read.")
-config = _app("config", _create_config, "Configs: files that tasks get from the cluster.")
+secret = _build_command_group("secret", _create_secret, "Manage secrets.")
+config = _build_command_group("config", _create_config, "Manage configs.")
 
 
 @config.command("cat")
 def config_cat(
     name: FileName,
-    version: Annotated[int | None, typer.Option("--version", help="A kept version (default: the newest)")] = None,
+    version: Annotated[int | None, typer.Option("--version", help="Version to print (default: the latest)")] = None,
     socket: Socket = None,
 ) -> None:
     """Print the content of a config."""
     from swarm.commands import secrets
 
-    secrets.cat(context_of(socket), name, version)
+    secrets.print_config(build_context(socket), name, version)

@@ -1,4 +1,4 @@
-"""`swarm stack ...`. `up` and `down` are Docker's other names for `deploy` and `rm`."""
+"""Declares the `swarm stack` commands. `up` and `down` are Docker's aliases for `deploy` and `rm`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.decorators import with_context, with_list_context, with_tasks_context
+from swarm.commands.tree.decorators import pass_context, pass_list_context, pass_tasks_context
 from swarm.commands.tree.options import (
     GROUP_SETTINGS,
     Follow,
@@ -22,18 +22,18 @@ from swarm.commands.tree.options import (
     Tail,
     Timeout,
     Timestamps,
-    context_of,
+    build_context,
+    build_wait_options,
     now,
-    wait_of,
 )
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
-    from swarm.commands.common.progress import Wait
+    from swarm.commands.common.progress import WaitOptions
 
-app = typer.Typer(help="Stacks: services and everything they need, from Compose files.", **GROUP_SETTINGS)
+app = typer.Typer(help="Manage stacks deployed from Compose files.", **GROUP_SETTINGS)
 
-StackName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the stack", autocompletion=completion.stacks)]
+StackName = Annotated[str, typer.Argument(metavar="NAME", help="Stack name", autocompletion=completion.stacks)]
 ComposeFiles = Annotated[
     list[str] | None,
     typer.Option(
@@ -42,47 +42,48 @@ ComposeFiles = Annotated[
         "--compose-file",
         "-c",
         metavar="FILE",
-        help="Compose file, or - for standard input (default: compose.yaml here, with its override; later ones change earlier)",
+        help="Compose file, or - for standard input; later files override earlier ones (default: compose.yaml and "
+        "its override)",
     ),
 ]
 
 
 @app.command("deploy")
 @app.command("up", hidden=True)
-@with_context
+@pass_context
 def deploy(
     context: Context,
-    wait: Wait,
+    wait: WaitOptions,
     name: StackName,
     file: ComposeFiles = None,
-    plan: Annotated[bool, typer.Option("--plan", help="Show what would be changed; change nothing")] = False,
+    plan: Annotated[bool, typer.Option("--plan", help="Show what would change, without changing anything")] = False,
     message: Message = "",
     prune: Annotated[bool, typer.Option("--prune", help="Remove services that are no longer in the file")] = False,
     resolve_image: Annotated[
         str,
-        typer.Option(
-            "--resolve-image", help="Ask registries for the current digest of a tag: always, changed or never"
-        ),
+        typer.Option("--resolve-image", help="Query the registry to resolve image digests: always, changed or never"),
     ] = "always",
     with_registry_auth: Annotated[
         bool,
-        typer.Option("--with-registry-auth", help="Give the nodes this machine's registry credentials (docker login)"),
+        typer.Option(
+            "--with-registry-auth", help="Send this machine's registry credentials (docker login) to the nodes"
+        ),
     ] = False,
-    build: Annotated[bool, typer.Option("--build", help="Build images first, with docker compose")] = False,
+    build: Annotated[bool, typer.Option("--build", help="Build images with docker compose before deploying")] = False,
 ) -> None:
-    """Create or update a stack from a Compose file and wait until it runs."""
-    from swarm.commands.common.context import typed_choice, usage
+    """Deploy or update a stack from a Compose file and wait until it is running."""
+    from swarm.commands.common.context import exit_with_usage_error, parse_choice_flag
     from swarm.commands.stacks import stack
 
     if not file and name.endswith((".yaml", ".yml")):
-        usage(f"{name} is a file: swarm stack deploy -f {shlex.quote(name)} NAME")
-    resolve = typed_choice("--resolve-image", stack.Resolve, resolve_image)
+        exit_with_usage_error(f"{name} is a file: use `swarm stack deploy -f {shlex.quote(name)} NAME`")
+    resolve = parse_choice_flag("--resolve-image", stack.ResolveImagePolicy, resolve_image)
     options = stack.DeployOptions(prune, plan, resolve, with_registry_auth, build)
-    stack.deploy(context.saying(message), name, file or (), options, wait)
+    stack.deploy(context.copy_with_message(message), name, file or (), options, wait)
 
 
 @app.command("ls")
-@with_list_context
+@pass_list_context
 def ls(context: Context) -> None:
     """List stacks."""
     from swarm.commands.stacks import stack
@@ -91,21 +92,21 @@ def ls(context: Context) -> None:
 
 
 @app.command("services")
-@with_list_context
+@pass_list_context
 def services(context: Context, name: StackName) -> None:
-    """List the services of a stack."""
+    """List the services in a stack."""
     from swarm.commands.stacks import stack
 
-    stack.services(context, name)
+    stack.list_stack_services(context, name)
 
 
 @app.command("ps")
-@with_tasks_context
+@pass_tasks_context
 def ps(context: Context, name: StackName, running: Running = False) -> None:
-    """List the tasks of a stack."""
+    """List the tasks in a stack."""
     from swarm.commands.stacks import stack
 
-    stack.tasks(context, name, not running, now())
+    stack.list_stack_tasks(context, name, not running, now())
 
 
 @app.command("logs")
@@ -120,42 +121,42 @@ def logs(
     socket: Socket = None,
     format: Format = "table",
 ) -> None:
-    """Print the output of all services of a stack."""
+    """Fetch the logs of all services in a stack."""
     from swarm.commands.services import logs
 
     query = logs.LogsQuery(name, follow, tail, since, timestamps, raw, is_stack=True, text=grep)
-    logs.logs(context_of(socket, format), query, now())
+    logs.show_logs(build_context(socket, format), query, now())
 
 
 @app.command("rm")
 @app.command("down", hidden=True)
-@with_context
+@pass_context
 def rm(
     context: Context,
     names: Annotated[
-        list[str], typer.Argument(metavar="NAME...", help="Names of stacks", autocompletion=completion.stacks)
+        list[str], typer.Argument(metavar="NAME...", help="Stack names", autocompletion=completion.stacks)
     ],
     timeout: Timeout = None,
 ) -> None:
-    """Remove stacks with their networks, secrets and configs; volumes stay."""
+    """Remove stacks with their networks, secrets and configs; volumes are kept."""
     from swarm.commands.stacks import stack
 
-    stack.remove(context, names, wait_of(False, timeout, context.quiet))
+    stack.remove(context, names, build_wait_options(False, timeout, context.quiet))
 
 
 @app.command("export")
-@with_context
+@pass_context
 def export(context: Context, name: StackName) -> None:
-    """Print a stack as a Compose file, which docker stack deploy reads too."""
+    """Export a stack as a Compose file that docker stack deploy also accepts."""
     from swarm.commands.stacks import stack
 
     stack.export(context, name)
 
 
 @app.command("config")
-@with_context
+@pass_context
 def config(context: Context, file: ComposeFiles = None) -> None:
-    """Check a Compose file and print it as it is understood."""
+    """Validate Compose files and print the merged, interpolated result."""
     from swarm.commands.stacks import stack
 
-    stack.config(context, file or ())
+    stack.print_config(context, file or ())

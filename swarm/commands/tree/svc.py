@@ -1,4 +1,4 @@
-"""`swarm svc ...`."""
+"""Declares the `swarm svc` commands."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.decorators import with_context, with_flags, with_list_context, with_tasks_context
+from swarm.commands.tree.decorators import add_service_flags, pass_context, pass_list_context, pass_tasks_context
 from swarm.commands.tree.docker_order import CreateCommand
 from swarm.commands.tree.lazy import PanelCommand
 from swarm.commands.tree.options import (
@@ -22,117 +22,121 @@ from swarm.commands.tree.options import (
     Socket,
     Tail,
     Timestamps,
-    context_of,
-    name_of,
-    names_of,
+    build_context,
+    make_name_argument,
+    make_names_argument,
     now,
 )
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
-    from swarm.commands.common.progress import Wait
+    from swarm.commands.common.progress import WaitOptions
 
-app = typer.Typer(help="Services: create, change, watch, explain.", **GROUP_SETTINGS)
+app = typer.Typer(help="Manage services.", **GROUP_SETTINGS)
 
 
-Name = Annotated[str, name_of(completion.services)]
-Names = Annotated[list[str], names_of(completion.services)]
-Command = Annotated[list[str] | None, typer.Argument(metavar="[-- COMMAND ARG...]", help="What to run")]
-Plan = Annotated[bool, typer.Option("--plan", help="Show what would start, stop and move; change nothing")]
+Name = Annotated[str, make_name_argument(completion.services)]
+Names = Annotated[list[str], make_names_argument(completion.services)]
+Command = Annotated[list[str] | None, typer.Argument(metavar="[-- COMMAND ARG...]", help="Command to run")]
+PlanOption = Annotated[
+    bool, typer.Option("--plan", help="Show which tasks would start, stop and move, without changing anything")
+]
 
 
 @app.command("create", cls=CreateCommand)
-@with_flags("CREATE")
-@with_context
+@add_service_flags("CREATE")
+@pass_context
 def svc_create(
     context: Context,
-    wait: Wait,
+    wait: WaitOptions,
     command: Command = None,
-    plan: Plan = False,
+    plan: PlanOption = False,
     message: Message = "",
     *,
     flags: dict[str, Any],
 ) -> None:
-    """Create a service and wait until it runs."""
+    """Create a service and wait until it is running."""
     from swarm.commands.services import services
 
-    services.create(context.saying(message), flags, command or (), plan, wait)
+    services.create(context.copy_with_message(message), flags, command or (), plan, wait)
 
 
 @app.command("update", cls=PanelCommand)
-@with_flags("UPDATE")
-@with_context
+@add_service_flags("UPDATE")
+@pass_context
 def svc_update(
     context: Context,
-    wait: Wait,
+    wait: WaitOptions,
     name: Name,
     command: Command = None,
-    plan: Plan = False,
+    plan: PlanOption = False,
     message: Message = "",
     *,
     flags: dict[str, Any],
 ) -> None:
-    """Change a service and wait until its tasks are updated."""
+    """Update a service and wait until its tasks are updated."""
     from swarm.commands.services import services
 
-    services.update(context.saying(message), name, flags, command or (), plan, wait)
+    services.update(context.copy_with_message(message), name, flags, command or (), plan, wait)
 
 
 @app.command("scale")
-@with_context
+@pass_context
 def svc_scale(
     context: Context,
-    wait: Wait,
+    wait: WaitOptions,
     targets: Annotated[
         list[str],
         typer.Argument(
-            metavar="NAME=N...", help="Services and their numbers of replicas", autocompletion=completion.scaled
+            metavar="NAME=N...",
+            help="Services and their replica counts",
+            autocompletion=completion.complete_scale_argument,
         ),
     ],
     message: Message = "",
 ) -> None:
-    """Set the number of replicas."""
+    """Scale one or more replicated services."""
     from swarm.commands.services import services
 
-    services.scale(context.saying(message), targets, wait)
+    services.scale(context.copy_with_message(message), targets, wait)
 
 
 @app.command("rollback")
-@with_context
+@pass_context
 def svc_rollback(
     context: Context,
-    wait: Wait,
+    wait: WaitOptions,
     name: Name,
     to: Annotated[int | None, typer.Option("--to", help="Revision number (default: the previous one)")] = None,
     message: Message = "",
 ) -> None:
-    """Return to an earlier revision."""
+    """Roll a service back to an earlier revision."""
     from swarm.commands.services import services
 
-    services.rollback(context.saying(message), name, to, wait)
+    services.rollback(context.copy_with_message(message), name, to, wait)
 
 
 @app.command("run")
-@with_context
-def svc_run(context: Context, wait: Wait, name: Name) -> None:
-    """Run a job now, and wait for its verdict."""
+@pass_context
+def svc_run(context: Context, wait: WaitOptions, name: Name) -> None:
+    """Run a job now and wait for its result."""
     from swarm.commands.services import cron_runs
 
-    cron_runs.run(context, name, wait)
+    cron_runs.start_run(context, name, wait)
 
 
 @app.command("runs")
-@with_context
+@pass_context
 def svc_runs(context: Context, name: Name) -> None:
-    """List the last runs of a job."""
+    """List the recent runs of a job."""
     from swarm.commands.services import cron_runs
 
-    cron_runs.runs(context, name)
+    cron_runs.list_runs(context, name)
 
 
 @app.command("rm")
-@with_context
-def svc_rm(context: Context, wait: Wait, names: Names) -> None:
+@pass_context
+def svc_rm(context: Context, wait: WaitOptions, names: Names) -> None:
     """Remove services and their tasks."""
     from swarm.commands.services import services
 
@@ -140,7 +144,7 @@ def svc_rm(context: Context, wait: Wait, names: Names) -> None:
 
 
 @app.command("ls")
-@with_list_context
+@pass_list_context
 def svc_ls(context: Context, stale: bool) -> None:
     """List services."""
     from swarm.commands.services import service_list
@@ -149,18 +153,18 @@ def svc_ls(context: Context, stale: bool) -> None:
 
 
 @app.command("ps")
-@with_tasks_context
+@pass_tasks_context
 def svc_ps(context: Context, names: Names, running: Running = False) -> None:
     """List the tasks of services."""
     from swarm.commands.services import services
 
-    services.tasks(context, names, not running, now())
+    services.list_service_tasks(context, names, not running, now())
 
 
 @app.command("inspect")
-@with_context
+@pass_context
 def svc_inspect(context: Context, names: Names) -> None:
-    """Show all details of services."""
+    """Display detailed information on services."""
     from swarm.commands.services import services
 
     services.inspect(context, names)
@@ -175,29 +179,31 @@ def svc_logs(
     grep: Grep = "",
     timestamps: Timestamps = False,
     raw: Raw = False,
-    run: Annotated[int | None, typer.Option("--run", help="Only this run of a job, as svc runs numbers it")] = None,
+    run: Annotated[
+        int | None, typer.Option("--run", help="Show only this run of a job, as numbered by svc runs")
+    ] = None,
     socket: Socket = None,
     format: Format = "table",
 ) -> None:
-    """Print the output of a service or of a task."""
-    from swarm.commands.services.logs import LogsQuery, logs
+    """Fetch the logs of a service or task."""
+    from swarm.commands.services.logs import LogsQuery, show_logs
 
     query = LogsQuery(name, follow, tail, since, timestamps, raw, text=grep, run=run)
-    logs(context_of(socket, format), query, now())
+    show_logs(build_context(socket, format), query, now())
 
 
 @app.command("why")
 def svc_why(name: Name, socket: Socket = None, format: Format = "table") -> None:
-    """Explain why each task is where it is, or what keeps it from running."""
+    """Explain why each task was placed on its node, or why it is not running."""
     from swarm.commands.services import services
 
-    services.why(context_of(socket, format), name)
+    services.explain_service(build_context(socket, format), name)
 
 
 @app.command("history")
-@with_context
+@pass_context
 def svc_history(context: Context, name: Name) -> None:
-    """List a service's revisions: who changed what, when."""
+    """List a service's revisions, with who changed what and when."""
     from swarm.commands.services import services
 
-    services.history(context, name)
+    services.show_history(context, name)

@@ -1,4 +1,4 @@
-"""`swarm task ...` and `swarm rebalance`."""
+"""Declares the `swarm task` and `swarm rebalance` commands."""
 
 from __future__ import annotations
 
@@ -7,43 +7,44 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.decorators import with_context, with_tasks_context
-from swarm.commands.tree.options import GROUP_SETTINGS, names_of, now
+from swarm.commands.tree.decorators import pass_context, pass_tasks_context
+from swarm.commands.tree.options import GROUP_SETTINGS, make_names_argument, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
-    from swarm.commands.common.progress import Wait
+    from swarm.commands.common.progress import WaitOptions
 
-task = typer.Typer(help="Tasks: single runs of a service.", **GROUP_SETTINGS)
+task = typer.Typer(help="List and inspect tasks.", **GROUP_SETTINGS)
 
 
 @task.command("ls")
-@with_tasks_context
+@pass_tasks_context
 def task_ls(
     context: Context,
     service: Annotated[
-        str | None, typer.Option("--service", help="Only of this service", autocompletion=completion.services)
+        str | None,
+        typer.Option("--service", help="Show only tasks of this service", autocompletion=completion.services),
     ] = None,
     on_node: Annotated[
-        str | None, typer.Option("--node", help="Only on this node", autocompletion=completion.nodes)
+        str | None, typer.Option("--node", help="Show only tasks on this node", autocompletion=completion.nodes)
     ] = None,
-    all: Annotated[bool, typer.Option("--all", "-a", help="Also tasks that have ended")] = False,
+    all: Annotated[bool, typer.Option("--all", "-a", help="Include tasks that have finished")] = False,
 ) -> None:
     """List tasks."""
-    from swarm.commands.common.context import typed_name
+    from swarm.commands.common.context import parse_name_argument
     from swarm.commands.services import tasks
 
-    of, on = typed_name("--service", service), typed_name("--node", on_node)
+    of, on = parse_name_argument("--service", service), parse_name_argument("--node", on_node)
     tasks.list_tasks(context, of, on, all, now())
 
 
 @task.command("inspect")
-@with_context
+@pass_context
 def task_inspect(
     context: Context,
-    names: Annotated[list[str], names_of(completion.tasks)],
+    names: Annotated[list[str], make_names_argument(completion.tasks)],
 ) -> None:
-    """Show all details of tasks."""
+    """Display detailed information on tasks."""
     from swarm.commands.services import tasks
 
     tasks.inspect(context, names, now())
@@ -53,22 +54,24 @@ app = typer.Typer(help="", **GROUP_SETTINGS)
 
 
 @app.command("rebalance")
-@with_context
+@pass_context
 def rebalance(
     context: Context,
-    wait: Wait,
-    plan: Annotated[bool, typer.Option("--plan", help="Show what would move; change nothing")] = False,
+    wait: WaitOptions,
+    plan: Annotated[
+        bool, typer.Option("--plan", help="Show which tasks would move, without changing anything")
+    ] = False,
     service: Annotated[
         str | None,
         typer.Option(
             "--service",
-            help="Only this one, also if its tasks stay otherwise because of volumes or ports of their node",
+            help="Rebalance only this service, including tasks tied to their node by volumes or ports",
             autocompletion=completion.services,
         ),
     ] = None,
 ) -> None:
-    """Move tasks to where the scheduler would place them now, one after the other."""
+    """Move tasks, one at a time, to where the scheduler would place them now."""
     from swarm.commands.cluster import rebalance
-    from swarm.commands.common.context import typed_name
+    from swarm.commands.common.context import parse_name_argument
 
-    rebalance.rebalance(context, typed_name("--service", service), plan, wait)
+    rebalance.rebalance(context, parse_name_argument("--service", service), plan, wait)

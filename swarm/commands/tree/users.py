@@ -1,4 +1,4 @@
-"""`swarm user ...`, `swarm login` and `swarm context ...`."""
+"""Declares the `swarm user`, `swarm login`, `swarm docker-socket` and `swarm context` commands."""
 
 from __future__ import annotations
 
@@ -7,33 +7,32 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.decorators import with_context, with_list_context
+from swarm.commands.tree.decorators import pass_context, pass_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, ListFormat, Quiet, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
 
-user = typer.Typer(help="Users: people who use the cluster from their own machines.", **GROUP_SETTINGS)
-contexts = typer.Typer(help="Contexts: the clusters that commands can go to from here.", **GROUP_SETTINGS)
+user = typer.Typer(help="Manage users who access the cluster from their own machines.", **GROUP_SETTINGS)
+contexts = typer.Typer(help="Manage contexts, which select the cluster that commands use.", **GROUP_SETTINGS)
 app = typer.Typer(help="", **GROUP_SETTINGS)
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The user's name")]
-Names = Annotated[list[str], typer.Argument(metavar="NAME...", help="Their names")]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="User name")]
+Names = Annotated[list[str], typer.Argument(metavar="NAME...", help="One or more names")]
 Role = Annotated[
     str | None,
     typer.Option(
         "--role",
-        help="viewer (reads), deployer (changes their stacks) or admin (default: deployer with --stack, else viewer)",
-        autocompletion=completion.one_of("viewer", "deployer", "admin"),
+        help="Role: viewer (read only), deployer (own stacks) or admin (default: deployer with --stack, otherwise "
+        "viewer)",
+        autocompletion=completion.complete_choices("viewer", "deployer", "admin"),
     ),
 ]
 Stacks = Annotated[
     list[str] | None,
-    typer.Option(
-        "--stack", help="A stack that a deployer may change, with all whose name begins with STACK_; repeatable"
-    ),
+    typer.Option("--stack", help="Stack that a deployer may change, including those named STACK_* (repeatable)"),
 ]
-Power = Annotated[
+AllowPrivileges = Annotated[
     bool | None,
     typer.Option(
         "--allow-power/--no-allow-power",
@@ -46,67 +45,74 @@ QuotaText = Annotated[
     typer.Option(
         "--quota",
         metavar="LIMITS",
-        help="The most that a deployer's stacks may use, as in cpu=4,memory=8G,tasks=50; none removes the quota",
+        help="Resource quota for a deployer's stacks, such as cpu=4,memory=8G,tasks=50, or none",
     ),
 ]
-Expires = Annotated[str, typer.Option("--expires", help="How long the printed line works")]
+Expires = Annotated[str, typer.Option("--expires", help="How long the printed login command is valid")]
 
 
 @user.command("add")
-@with_context
+@pass_context
 def add(
     context: Context,
     name: Name,
     role: Role = None,
     stack: Stacks = None,
-    power: Power = None,
+    power: AllowPrivileges = None,
     expires: Expires = "24h",
     quota: QuotaText = None,
 ) -> None:
-    """Add a user, and print the line that they run on their own machine."""
+    """Add a user and print the login command to run on their machine."""
     from swarm.commands.users import users
 
     users.add(context, name, role, stack, power, expires, quota)
 
 
 @user.command("update")
-@with_context
+@pass_context
 def update(
-    context: Context, name: Name, role: Role = None, stack: Stacks = None, power: Power = None, quota: QuotaText = None
+    context: Context,
+    name: Name,
+    role: Role = None,
+    stack: Stacks = None,
+    power: AllowPrivileges = None,
+    quota: QuotaText = None,
 ) -> None:
-    """Change what a user may do. It counts at once."""
+    """Update a user's permissions. Changes take effect immediately."""
     from swarm.commands.users import users
 
     users.update(context, name, role, stack, power, quota)
 
 
 @user.command("invite")
-@with_context
+@pass_context
 def invite(
     context: Context,
     name: Name,
-    revoke: Annotated[bool, typer.Option("--revoke", help="End the logins that they have, as after a theft")] = False,
+    revoke: Annotated[
+        bool, typer.Option("--revoke", help="Revoke the user's existing logins, for example after a theft")
+    ] = False,
     expires: Expires = "24h",
 ) -> None:
-    """Print a line that logs a user in on another machine."""
+    """Print a command that logs a user in on another machine."""
     from swarm.commands.users import users
 
     users.invite(context, name, revoke, expires)
 
 
 @user.command("ls")
-@with_list_context
+@pass_list_context
 def ls(context: Context) -> None:
     """List users."""
     from swarm.commands.users import users
 
-    users.list_people(context, now())
+    users.list_users(context, now())
 
 
 @user.command("rm")
-@with_context
+@pass_context
 def rm(context: Context, names: Names) -> None:
-    """Remove users. Their logins end at once."""
+    """Remove users. Their logins are revoked immediately."""
     from swarm.commands.users import users
 
     users.remove(context, names)
@@ -114,26 +120,26 @@ def rm(context: Context, names: Names) -> None:
 
 @app.command("login")
 def login(
-    address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Any manager of the cluster")],
+    address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Address of any manager")],
     token: Annotated[
         str | None,
         typer.Argument(
             metavar="[TOKEN]",
-            help="What swarm user add printed: - (standard input), @FILE or the text; else SWARM_TOKEN",
+            help="Token from swarm user add: - (standard input), @FILE or the token itself (default: SWARM_TOKEN)",
         ),
     ] = None,
-    name: Annotated[str | None, typer.Option("--name", help="The context's name here (default: the host's)")] = None,
+    name: Annotated[str | None, typer.Option("--name", help="Name of the new context (default: the host name)")] = None,
 ) -> None:
-    """Use a cluster from this machine, without a node.
+    """Log in to a cluster from a machine that is not a node.
 
-    An admin prints the whole line with swarm user add.
+    An admin gets the complete command from swarm user add.
     """
-    from swarm.commands.common.context import read_secret, usage
+    from swarm.commands.common.context import exit_with_usage_error, read_secret
     from swarm.commands.users import login as logins
 
     secret = read_secret(token, "SWARM_TOKEN", "TOKEN")
     if not secret:
-        usage("the token is missing: swarm login HOST:PORT TOKEN, as swarm user add printed it")
+        exit_with_usage_error("the token is missing: run `swarm login HOST:PORT TOKEN`, as printed by `swarm user add`")
     logins.login(address, secret, name)
 
 
@@ -141,24 +147,24 @@ def login(
 def docker_socket(
     command: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[-- COMMAND...]", help="Run this with DOCKER_HOST set, and end with its exit code"),
+        typer.Argument(metavar="[-- COMMAND...]", help="Command to run with DOCKER_HOST set; exits with its code"),
     ] = None,
-    path: Annotated[str | None, typer.Option("--path", help="Where to make the socket")] = None,
+    path: Annotated[str | None, typer.Option("--path", help="Path at which to create the socket")] = None,
 ) -> None:
-    """Serve Docker's API of a cluster elsewhere on this machine, with your rights there.
+    """Serve a remote cluster's Docker API on a local socket.
 
-    docker and all programs for it then work on the cluster that commands go to.
+    The docker CLI and other Docker tools then work on the current context's cluster, with your permissions.
     """
-    from swarm.commands.common.context import typed_path
+    from swarm.commands.common.context import parse_path_flag
     from swarm.commands.docker import api_socket as socket
 
-    named = typed_path("--path", path)
-    socket.serve(None if named is None else str(named), command or ())
+    named = parse_path_flag("--path", path)
+    socket.serve_docker_socket(None if named is None else str(named), command or ())
 
 
 @contexts.command("ls")
 def context_ls(format: ListFormat = "table", quiet: Quiet = False) -> None:
-    """List the clusters that commands can go to."""
+    """List contexts."""
     from swarm.commands.common.context import Context
     from swarm.commands.users import login as logins
 
@@ -167,26 +173,26 @@ def context_ls(format: ListFormat = "table", quiet: Quiet = False) -> None:
 
 @contexts.command("use")
 def context_use(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="A context; local: this machine's own node")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Context name, or local for this machine's own node")],
 ) -> None:
-    """Have commands go to this cluster from now on. SWARM_CONTEXT does it for one shell."""
+    """Set the current context. To set it for one shell only, use SWARM_CONTEXT."""
     from swarm.commands.users import login as logins
 
-    logins.use(name)
+    logins.use_context(name)
 
 
 @contexts.command("show")
-@with_context
+@pass_context
 def context_show(context: Context) -> None:
-    """Show who you are for the cluster, and what you may do."""
+    """Display the logged-in user and their permissions."""
     from swarm.commands.users import login as logins
 
-    logins.who_am_i(context)
+    logins.show_current_user(context)
 
 
 @contexts.command("rm")
 def context_rm(names: Names) -> None:
-    """Forget clusters on this machine, with their keys."""
+    """Remove contexts and their keys from this machine."""
     from swarm.commands.users import login as logins
 
-    logins.remove(names)
+    logins.remove_contexts(names)

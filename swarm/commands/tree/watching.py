@@ -1,4 +1,4 @@
-"""`swarm ui`, `swarm top`, `swarm events`, `swarm audit` and `swarm doctor`: how the cluster is doing."""
+"""Declares the monitoring commands: `swarm ui`, `swarm top`, `swarm events`, `swarm audit` and `swarm doctor`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.options import GROUP_SETTINGS, Filter, Format, Socket, context_of, list_context_of, now
+from swarm.commands.tree.options import GROUP_SETTINGS, Filter, Format, Socket, build_context, build_list_context, now
 
 app = typer.Typer(help="", **GROUP_SETTINGS)
 
@@ -15,105 +15,119 @@ app = typer.Typer(help="", **GROUP_SETTINGS)
 @app.command()
 def ui(
     service: Annotated[
-        str, typer.Argument(metavar="[SERVICE]", help="Open its page", autocompletion=completion.services)
+        str, typer.Argument(metavar="[SERVICE]", help="Service whose page to open", autocompletion=completion.services)
     ] = "",
     port: Annotated[
         int | None,
-        typer.Option("--port", help="Port on this machine's loopback interface (default: 4284, or a free one)"),
+        typer.Option("--port", help="Port to listen on at localhost (default: 4284, or a free port)"),
     ] = None,
-    no_open: Annotated[bool, typer.Option("--no-open", help="Only print the link, do not open a browser")] = False,
+    no_open: Annotated[bool, typer.Option("--no-open", help="Print the link without opening a browser")] = False,
     socket: Socket = None,
 ) -> None:
-    """Show the cluster live in the browser.
+    """Show a live view of the cluster in the browser.
 
-    Prints a link that works until the command ends. From another machine: ssh -t -L 8080:localhost:8080 MANAGER swarm ui
-    --port 8080
+    Prints a link that works until the command exits. From another machine, run: ssh -t -L 8080:localhost:8080 MANAGER
+    swarm ui --port 8080
     """
     from swarm.commands.ui import serve
 
-    serve.serve(context_of(socket), port or 0, not no_open, service)
+    serve.serve(build_context(socket), port or 0, not no_open, service)
 
 
 @app.command()
 def events(
     since: Annotated[
         str | None,
-        typer.Option("--since", help="Show events since then: 10m (ago) or 2026-01-31T12:00 (default: new ones)"),
+        typer.Option(
+            "--since", help="Show events since a time: 10m (ago) or 2026-01-31T12:00 (default: only new events)"
+        ),
     ] = None,
     until: Annotated[
-        str | None, typer.Option("--until", help="Show events until then, as for --since; 0s: now")
+        str | None, typer.Option("--until", help="Show events until a time, in the same format as --since (0s for now)")
     ] = None,
     after: Annotated[
-        str | None, typer.Option("--after", metavar="POSITION", help="Begin after the event with this position")
+        str | None, typer.Option("--after", metavar="POSITION", help="Start after the event at this position")
     ] = None,
     filter: Filter = None,
     program: Annotated[
         str | None,
         typer.Option(
-            "--exec", metavar="COMMAND", help="Run this for each event, which it gets as JSON on standard input"
+            "--exec", metavar="COMMAND", help="Run a command for each event, passing it as JSON on standard input"
         ),
     ] = None,
     format: Format = "table",
     socket: Socket = None,
 ) -> None:
-    """Show what changes in the cluster, by whom and why.
+    """Stream cluster events: what changed, who changed it and why.
 
-    Filters: type, action, name, id, service, node, by; as in --filter type=task --filter action=fail
+    Filter keys: type, action, name, id, service, node, by. Example: --filter type=task --filter action=fail
     """
     from swarm.commands.diagnostics import events
 
-    context = context_of(socket, format)
-    events.events(
-        list_context_of(context.socket, format, False, filter), events.EventsQuery(since, until, after, program), now()
+    context = build_context(socket, format)
+    events.show_events(
+        build_list_context(context.socket, format, False, filter),
+        events.EventsQuery(since, until, after, program),
+        now(),
     )
 
 
 @app.command()
 def audit(
     user: Annotated[
-        str, typer.Option("--user", metavar="NAME", help="A user, a login on a node, a node, or anonymous")
+        str, typer.Option("--user", metavar="NAME", help="Filter by user, login on a node, node, or anonymous")
     ] = "",
     object: Annotated[
-        str, typer.Option("--object", metavar="NAME", help="An object: shop_web, secret/shop_key or 'shop_*'")
+        str,
+        typer.Option(
+            "--object", metavar="NAME", help="Filter by object, such as shop_web, secret/shop_key or 'shop_*'"
+        ),
     ] = "",
     action: Annotated[
-        str, typer.Option("--action", metavar="NAME", help="An action, or all of a kind: service.update, secret")
+        str,
+        typer.Option(
+            "--action", metavar="NAME", help="Filter by action or kind of action, such as service.update or secret"
+        ),
     ] = "",
     result: Annotated[
         list[str] | None,
         typer.Option(
-            "--result", metavar="RESULT", help="ok, allowed, unchanged, denied, failed or dropped; repeatable"
+            "--result",
+            metavar="RESULT",
+            help="Filter by result: ok, allowed, unchanged, denied, failed or dropped (repeatable)",
         ),
     ] = None,
     since: Annotated[
-        str | None, typer.Option("--since", help="Show records since then: 10m (ago) or 2026-01-31T12:00")
+        str | None, typer.Option("--since", help="Show records since a time: 10m (ago) or 2026-01-31T12:00")
     ] = None,
-    until: Annotated[str | None, typer.Option("--until", help="Show records until then, as for --since")] = None,
+    until: Annotated[
+        str | None, typer.Option("--until", help="Show records until a time, in the same format as --since")
+    ] = None,
     limit: Annotated[
-        int, typer.Option("--limit", min=0, max=1_000_000, help="Show only this many of the newest records; 0: all")
+        int, typer.Option("--limit", min=0, max=1_000_000, help="Number of most recent records to show (0 for all)")
     ] = 200,
     format: Format = "table",
     socket: Socket = None,
 ) -> None:
-    """Show the audit log: changes, logins, exec, file copies and refusals.
+    """Show the audit log: changes, logins, exec, file copies and denied requests.
 
-    For admins. Records are shown oldest first, and must match every filter.
+    Only admins can read it. Records are shown oldest first, and must match every filter.
     """
     from swarm.commands.diagnostics import audit
 
     options = audit.AuditOptions(user, object, action, tuple(result or ()), since, until, limit)
-    audit.show_records(context_of(socket, format), options, now())
+    audit.show_audit_records(build_context(socket, format), options, now())
 
 
 @app.command()
 def top(socket: Socket = None) -> None:
-    """Show the cluster live in the terminal.
+    """Show a live view of the cluster in the terminal.
 
-    Keys: 1 to 4 for the lists, / filter, s sort, arrows and Enter for details, q quit.
+    Keys: 1 to 4 select a list, / filters, s sorts, arrows and Enter show details, q quits.
     """
     from swarm.commands.top import top
 
-    top.top(context_of(socket))
+    top.run_top(build_context(socket))
 
 
 @app.command()
@@ -122,19 +136,22 @@ def doctor(
         str | None, typer.Option("--node", help="Examine only this node", autocompletion=completion.nodes)
     ] = None,
     all_pairs: Annotated[
-        bool, typer.Option("--all", help="Try the ways between all pairs of nodes, also with more than 40")
+        bool, typer.Option("--all", help="Probe connectivity between all pairs of nodes, even with more than 40 nodes")
     ] = False,
     images: Annotated[
-        bool, typer.Option("--images", help="Have all nodes ask the registries for images, which these count as pulls")
+        bool,
+        typer.Option(
+            "--images", help="Make all nodes query the registries for images (registries count this as pulls)"
+        ),
     ] = False,
     format: Format = "table",
     socket: Socket = None,
 ) -> None:
-    """Examine all nodes, and say what is wrong and what helps.
+    """Check all nodes for problems and suggest fixes.
 
-    Exit code 0: nothing is wrong. 1: there are findings. Suggestions do not count.
+    The exit code is 0 if nothing is wrong, and 1 if there are findings. Suggestions do not count as findings.
     """
-    from swarm.commands.common.context import typed_name
+    from swarm.commands.common.context import parse_name_argument
     from swarm.commands.diagnostics import doctor
 
-    doctor.examine(context_of(socket, format), typed_name("--node", node), all_pairs, images)
+    doctor.run_doctor(build_context(socket, format), parse_name_argument("--node", node), all_pairs, images)

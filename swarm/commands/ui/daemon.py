@@ -1,15 +1,15 @@
-"""Keeps one link to the daemon while the page is open, and reconnects after a restart of the daemon."""
+"""Maintains a single link to the daemon while the page is open, reconnecting after the daemon restarts."""
 
 from __future__ import annotations
 
 import trio
 
 from swarm.runtime.errors import SwarmError
-from swarm.wire.local_link import DaemonLink, open_daemon
+from swarm.wire.local_link import DaemonLink, open_daemon_link
 
 
-class Daemon:
-    """The daemon at a socket. The link lives in `nursery`, so that a reader that leaves does not end it for others."""
+class DaemonConnection:
+    """A shared connection to the daemon at a socket. The link runs in `nursery`, so that it outlives any single reader."""
 
     def __init__(self, path: str, nursery: trio.Nursery) -> None:
         self._path = path
@@ -17,20 +17,21 @@ class Daemon:
         self._link: DaemonLink | None = None
         self._opening = trio.Lock()
 
-    async def link(self) -> DaemonLink:
-        """The link. Raises `NoDaemon`."""
+    async def get_link(self) -> DaemonLink:
+        """Return the open link, connecting first if necessary. Raises `NoDaemon`."""
         async with self._opening:
             if self._link is None or not self._link.is_open:
-                opened = await self._nursery.start(self._hold)
+                opened = await self._nursery.start(self._run_link)
                 if not isinstance(opened, DaemonLink):
                     raise opened
                 self._link = opened
             return self._link
 
-    async def _hold(self, task_status: trio.TaskStatus[DaemonLink | SwarmError]) -> None:
+    async def _run_link(self, task_status: trio.TaskStatus[DaemonLink | SwarmError]) -> None:
         try:
-            async with open_daemon(self._path) as link:
+            async with open_daemon_link(self._path) as link:
                 task_status.started(link)
-                await link.closed()
-        except SwarmError as error:  # of opening: nothing else in there raises one
+                await link.wait_closed()
+        # Only opening the link can raise this. Pass it to the caller instead of crashing the shared nursery.
+        except SwarmError as error:
             task_status.started(error)

@@ -1,24 +1,23 @@
-"""Decides which requests `swarm ui` answers. Pure.
+"""Decides which requests `swarm ui` serves.
 
-Everyone on this machine can connect to the port, and every page that a browser opens can make it send requests there. So:
+Any user on this host can connect to the port, and any web page can make a browser send requests to it. Therefore:
 
-- Data needs the key from the link, which only the terminal showed. The page sends it in a header, which pages of other sites
-  cannot set. A cookie would also go to every other port of this machine, and to whoever listens there.
-- The request has to name this machine by a name that no other site can have. A site whose own name suddenly leads here
-  (DNS rebinding) is refused.
-- What needs no key, the page's own files, has no data in it. Other sites cannot put it into a frame or read it.
+- Data requires the key from the link, which was shown only in the terminal. The page sends it in a header, which other
+  sites cannot set. A cookie would also be sent to every other port on this host, and to whoever listens there.
+- The Host header must be a name that no other site can have. This defeats DNS rebinding.
+- The page's own files need no key and contain no data. Other sites cannot frame or read them.
 """
 
 from __future__ import annotations
 
 from hmac import compare_digest
 
-from swarm.http.values import Headers, HttpRequest, Refusal
+from swarm.http.values import Headers, HttpRejection, HttpRequest
 
-OWN_NAMES = frozenset(("localhost", "127.0.0.1", "[::1]"))
-"""Names under which a browser reaches this machine, and nothing else. The port may be another one, as behind `ssh -L`."""
-SCHEME = "Bearer "
-HEADERS: Headers = (
+LOOPBACK_NAMES = frozenset(("localhost", "127.0.0.1", "[::1]"))
+"""The host names that can only refer to this host. The port is not checked, since it may differ behind `ssh -L`."""
+AUTH_SCHEME_PREFIX = "Bearer "
+SECURITY_HEADERS: Headers = (
     (
         "Content-Security-Policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
@@ -30,21 +29,23 @@ HEADERS: Headers = (
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cache-Control", "no-store"),
 )
-"""Sent with every answer. Scripts come from files of the package only, and cannot turn text into markup."""
+"""The headers sent with every response. Scripts load only from the package's files, and cannot turn text into markup."""
 
 
-def refusal_of(request: HttpRequest, key: str, *, is_public: bool) -> Refusal | None:
-    """Why a request gets nothing; None for one that is answered. `is_public` is set for the page's own files."""
+def check_request(request: HttpRequest, key: str, *, is_public: bool) -> HttpRejection | None:
+    """Return the reason to reject a request, or None to serve it. `is_public` is set for the page's own files."""
     host = request.header("Host").lower()
     name = host.rpartition(":")[0] if ":" in host.rpartition("]")[2] else host
-    if name not in OWN_NAMES:
-        return Refusal(403, "this page is only served as localhost: open the link that swarm ui printed")
+    if name not in LOOPBACK_NAMES:
+        return HttpRejection(403, "this page is only served as localhost: open the link that `swarm ui` printed")
     origin = request.header("Origin").lower()
     if origin and origin.partition("://")[2] != host:
-        return Refusal(403, "this request comes from a page of another site")
+        return HttpRejection(403, "cross-origin requests are not allowed")
     if is_public:
         return None
     given = request.header("Authorization")
-    if not given.startswith(SCHEME) or not compare_digest(given.removeprefix(SCHEME).encode(), key.encode()):
-        return Refusal(401, "this link has ended: run swarm ui again, and open its new link")
+    if not given.startswith(AUTH_SCHEME_PREFIX) or not compare_digest(
+        given.removeprefix(AUTH_SCHEME_PREFIX).encode(), key.encode()
+    ):
+        return HttpRejection(401, "this link has expired: run swarm ui again, and open its new link")
     return None

@@ -1,6 +1,7 @@
-"""The rows that `swarm ui` and `swarm top` show, from what the leader sends. Pure.
+"""Builds the rows that `swarm ui` and `swarm top` show from the leader's stream.
 
-A row has the words that a person reads, so that both show the same, and a `tone`, which says how much attention it needs.
+A row holds the display text, so that both views show the same thing, and a `tone`, which indicates how much attention
+it needs.
 """
 
 from __future__ import annotations
@@ -10,39 +11,47 @@ from typing import Any, TypeAlias
 
 from attrs import fields, frozen
 
-from swarm.commands.common.output import size
-from swarm.commands.services.tasks import cpu_text, open_ports_text
-from swarm.commands.tables import mode_name, ports_text, runs_text
-from swarm.model.image import image_name
-from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, Role, TaskState, UpdateState
+from swarm.commands.common.output import format_size
+from swarm.commands.services.tasks import format_cpu, format_published_ports
+from swarm.commands.tables import format_mode, format_ports, format_workload
+from swarm.model.image import format_image_name
+from swarm.model.states import (
+    ACTIVE_UPDATE_STATES,
+    PAUSED_UPDATE_STATES,
+    Availability,
+    NodeState,
+    Role,
+    TaskState,
+    UpdateState,
+)
 from swarm.model.usage import TaskUsage
-from swarm.plan.cluster_events import Action, ClusterEvent, Subject
+from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.volumes.events import VolumeAction
-from swarm.wire.messages.control import NodeView, ServiceView, ServiceWhy, SlotWhy, TaskView
+from swarm.wire.messages.control import NodeView, ServiceExplanation, ServiceView, SlotExplanation, TaskView
 from swarm.wire.messages.overview import ClusterChanges
 
-LAG_MAX = 1_000
-"""Log entries that a manager may be behind before it counts as slow."""
+MANAGER_LAG_ENTRIES_MAX = 1_000
+"""The number of log entries that a manager may lag behind before it is reported as slow."""
 
 COMMAND_LENGTH_MAX = 1_000
-"""Characters of a command that are shown with a service's details."""
-NAMES_MAX = 5
-"""Tasks that a group names. The others are counted."""
-GROUPS_MAX = 50
-"""Groups that are shown, those that wait first."""
+"""The maximum number of characters of a command shown in a service's details."""
+TASK_NAMES_SHOWN_MAX = 5
+"""The maximum number of tasks named in a group. The rest are only counted."""
+EXPLANATION_GROUPS_MAX = 50
+"""The maximum number of groups shown. Groups of pending tasks come first."""
 
 
 class Tone(StrEnum):
-    """How much attention a row needs."""
+    """The severity of a row, which determines its color and sort order."""
 
     GOOD = "good"
     BUSY = "busy"
-    """Something is under way."""
+    """An operation is in progress."""
     WAITING = "waiting"
-    """Something is missing, and may come by itself."""
+    """Something is missing, but may recover without intervention."""
     BAD = "bad"
     IDLE = "idle"
-    """Ended, stopped or paused as wanted."""
+    """The object has finished, or is stopped or paused on purpose."""
 
 
 @frozen
@@ -57,9 +66,9 @@ class ServiceRow:
     completed: int
     revision: int
     update: str
-    """The last update, in words; empty if there was none."""
+    """A description of the last update, or empty if there was none."""
     update_total: int
-    """Slots that an update under way replaces; otherwise 0."""
+    """The number of slots that the update in progress replaces, or 0 if there is none."""
     note: str
     runs: str
     ports: str
@@ -73,16 +82,16 @@ class TaskRow:
     tone: Tone
     state: str
     service: str
-    """ID of its service."""
+    """The ID of the task's service."""
     node: str
-    """ID of its node; empty while it has none."""
+    """The ID of the task's node, or empty while it is unassigned."""
     revision: int
     is_live: bool
     since: float
     note: str
-    """Why it failed, or what it waits for."""
+    """The reason the task failed, or what it is waiting for."""
     why: str
-    """Why it was created, or is where it is."""
+    """The reason the task was created or placed on its node."""
     runs: str
     ports: str
 
@@ -104,58 +113,58 @@ class NodeRow:
 
 @frozen
 class EventRow:
-    """Something that has happened."""
+    """The row for a cluster event."""
 
     subject: str
-    """ID of the service, task, node, network or file."""
+    """The ID of the service, task, node, network, secret or config that the event is about."""
     name: str
     tone: Tone
     state: str
-    """What happened, as in `service updated`."""
+    """A short description of the event, such as `service updated`."""
     by: str
     note: str
     at: float
 
 
-Row: TypeAlias = ServiceRow | TaskRow | NodeRow | EventRow
+DisplayRow: TypeAlias = ServiceRow | TaskRow | NodeRow | EventRow
 
 
-def service_rows(item: ClusterChanges) -> list[ServiceRow]:
-    return [service_row(view, is_failing=view.service.id in item.failing) for view in item.services]
+def build_service_rows(changes: ClusterChanges) -> list[ServiceRow]:
+    return [build_service_row(view, is_failing=view.service.id in changes.failing) for view in changes.services]
 
 
-def service_row(view: ServiceView, *, is_failing: bool = False) -> ServiceRow:
-    """The row of a service. `is_failing` is set if its tasks fail again and again."""
+def build_service_row(view: ServiceView, *, is_failing: bool = False) -> ServiceRow:
+    """Build the row for a service. `is_failing` is set if its tasks fail repeatedly."""
     service = view.service
     status = service.update_status
     update = UpdateState.UNKNOWN if status is None else status.state
-    tone, state = _service_state(view, update, is_failing=is_failing)
+    tone, state = _classify_service(view, update, is_failing=is_failing)
     return ServiceRow(
         id=service.id,
         name=service.spec.name,
         tone=tone,
         state=state,
-        mode=mode_name(service.spec.mode),
+        mode=format_mode(service.spec.mode),
         running=view.running,
         desired=view.desired,
         completed=view.completed,
         revision=service.revision,
-        update="" if status is None else status.message or _words(update),
-        update_total=status.total if status is not None and update in UNDER_WAY else 0,
+        update="" if status is None else status.message or _format_enum(update),
+        update_total=status.total if status is not None and update in ACTIVE_UPDATE_STATES else 0,
         note=view.set_aside,
-        runs=runs_text(service.spec, COMMAND_LENGTH_MAX),
-        ports=ports_text(service.spec),
+        runs=format_workload(service.spec, COMMAND_LENGTH_MAX),
+        ports=format_ports(service.spec),
         changed_at=service.updated_at or service.created_at,
     )
 
 
-def _service_state(view: ServiceView, update: UpdateState, *, is_failing: bool) -> tuple[Tone, str]:
-    is_job = mode_name(view.service.spec.mode).endswith("-job")
+def _classify_service(view: ServiceView, update: UpdateState, *, is_failing: bool) -> tuple[Tone, str]:
+    is_job = format_mode(view.service.spec.mode).endswith("-job")
     if view.set_aside:
         return Tone.BAD, "set aside"
-    if update in HALTED:
+    if update in PAUSED_UPDATE_STATES:
         return Tone.BAD, "update paused" if update is UpdateState.PAUSED else "rollback paused"
-    if update in UNDER_WAY:
+    if update in ACTIVE_UPDATE_STATES:
         return Tone.BUSY, "updating" if update is UpdateState.UPDATING else "rolling back"
     if is_failing and view.desired:
         return Tone.BAD, "keeps failing"
@@ -177,9 +186,9 @@ _TASK_TONES = {
 }
 
 
-def task_row(view: TaskView) -> TaskRow:
+def build_task_row(view: TaskView) -> TaskRow:
     task, status = view.task, view.task.status
-    state, why = _words(status.state), "" if task.reason is None else task.reason.text
+    state, why = _format_enum(status.state), "" if task.reason is None else task.reason.text
     is_waiting = task.is_live and status.state <= TaskState.PENDING
     if not task.is_live and not status.state.is_terminal:
         state = "stopping"
@@ -196,37 +205,37 @@ def task_row(view: TaskView) -> TaskRow:
         since=(status.running_at if status.state is TaskState.RUNNING else 0.0) or status.applied_at or task.created_at,
         note=status.error or task.wait_text or (why if is_waiting else ""),
         why=why,
-        runs=image_name(view.image),
-        ports=open_ports_text(status),
+        runs=format_image_name(view.image),
+        ports=format_published_ports(status),
     )
 
 
-def node_row(view: NodeView) -> NodeRow:
+def build_node_row(view: NodeView) -> NodeRow:
     node = view.node
     found, resources = node.description, node.description.resources
-    tone, state = _node_state(view)
+    tone, state = _classify_node(view)
     notes = [node.status.message if node.status.state is not NodeState.READY else ""]
-    notes += [f"{kind} does not answer" for kind in found.silent]
-    notes += [f"{view.lag} log entries behind"] if view.lag >= LAG_MAX else []
+    notes += [f"{kind} is not responding" for kind in found.silent]
+    notes += [f"{view.lag} log entries behind"] if view.lag >= MANAGER_LAG_ENTRIES_MAX else []
     return NodeRow(
         id=node.id,
         name=found.hostname or node.id,
         tone=tone,
         state=state,
-        role="leader" if view.leader else _words(node.role),
+        role="leader" if view.leader else _format_enum(node.role),
         tasks=view.tasks,
         address=node.status.address,
         cpus=resources.nano_cpus / 1e9,
-        memory=size(resources.memory_bytes) if resources.memory_bytes else "",
+        memory=format_size(resources.memory_bytes) if resources.memory_bytes else "",
         note="; ".join(filter(None, notes)),
         since=node.status.since,
     )
 
 
-def _node_state(view: NodeView) -> tuple[Tone, str]:
+def _classify_node(view: NodeView) -> tuple[Tone, str]:
     node = view.node
     if node.status.state is not NodeState.READY:
-        return (Tone.BAD if node.status.state is NodeState.DOWN else Tone.WAITING), _words(node.status.state)
+        return (Tone.BAD if node.status.state is NodeState.DOWN else Tone.WAITING), _format_enum(node.status.state)
     if node.role is Role.MANAGER and view.reachable is False:
         return Tone.BAD, "manager unreachable"
     if node.spec.availability is Availability.ACTIVE:
@@ -236,15 +245,15 @@ def _node_state(view: NodeView) -> tuple[Tone, str]:
     return (Tone.BUSY, "draining") if view.tasks else (Tone.IDLE, "drained")
 
 
-_HAPPENED: dict[str, tuple[Tone, str]] = {
-    Action.CREATE: (Tone.IDLE, "created"),
-    Action.UPDATE: (Tone.BUSY, "changed"),
-    Action.REMOVE: (Tone.IDLE, "removed"),
-    Action.START: (Tone.GOOD, "started"),
-    Action.COMPLETE: (Tone.IDLE, "completed"),
-    Action.STOP: (Tone.IDLE, "stopped"),
-    Action.FAIL: (Tone.BAD, "failed"),
-    Action.SKIP: (Tone.WAITING, "was left out"),
+_EVENT_STYLES: dict[str, tuple[Tone, str]] = {
+    EventAction.CREATE: (Tone.IDLE, "created"),
+    EventAction.UPDATE: (Tone.BUSY, "changed"),
+    EventAction.REMOVE: (Tone.IDLE, "removed"),
+    EventAction.START: (Tone.GOOD, "started"),
+    EventAction.COMPLETE: (Tone.IDLE, "completed"),
+    EventAction.STOP: (Tone.IDLE, "stopped"),
+    EventAction.FAIL: (Tone.BAD, "failed"),
+    EventAction.SKIP: (Tone.WAITING, "was left out"),
     VolumeAction.CONFLICT: (Tone.BAD, "has a conflict"),
     VolumeAction.RESOLVE: (Tone.GOOD, "conflict resolved"),
     VolumeAction.FOLLOW: (Tone.WAITING, "has newer data"),
@@ -256,10 +265,10 @@ _HAPPENED: dict[str, tuple[Tone, str]] = {
 }
 
 
-def event_row(event: ClusterEvent) -> EventRow:
-    """The row of an event. A node's state says how bad a change is."""
-    tone, word = _HAPPENED.get(event.action, (Tone.IDLE, event.action))
-    state = event.attributes.get("state.new") if event.subject == Subject.NODE else None
+def build_event_row(event: ClusterEvent) -> EventRow:
+    """Build the row for an event. For a node's state change, the new state determines the tone."""
+    tone, word = _EVENT_STYLES.get(event.action, (Tone.IDLE, event.action))
+    state = event.attributes.get("state.new") if event.subject == EventSubject.NODE else None
     if state is not None:
         tone, word = {"ready": Tone.GOOD, "down": Tone.BAD}.get(state, Tone.WAITING), state
     changed = (
@@ -278,60 +287,61 @@ def event_row(event: ClusterEvent) -> EventRow:
     )
 
 
-def usage_fields(usage: TaskUsage) -> dict[str, Any]:
-    """What a task uses, as the page gets it."""
+def build_usage_document(usage: TaskUsage) -> dict[str, Any]:
+    """Convert a task's resource usage to the JSON object that the page expects."""
     return {
         "id": usage.task_id,
         "cpus": usage.cpus,
-        "cpu": cpu_text(usage.cpus),
+        "cpu": format_cpu(usage.cpus),
         "memory_bytes": usage.memory_bytes,
-        "memory": size(usage.memory_bytes),
+        "memory": format_size(usage.memory_bytes),
     }
 
 
-def _words(state: Any) -> str:
+def _format_enum(state: Any) -> str:
     return str(state.name).lower().replace("_", " ")
 
 
-def as_dict(row: Row) -> dict[str, Any]:
-    """A row for the page, by field."""
+def row_to_dict(row: DisplayRow) -> dict[str, Any]:
+    """Convert a row to a dict of its fields, for the page."""
     return {field.name: getattr(row, field.name) for field in fields(type(row))}
 
 
-def page_changes(item: ClusterChanges) -> dict[str, Any]:
-    """An item of the leader's stream, as the page gets it."""
+def build_changes_document(changes: ClusterChanges) -> dict[str, Any]:
+    """Convert an item of the leader's stream to the JSON object that the page expects."""
     return {
-        "nodes": [as_dict(node_row(view)) for view in item.nodes],
-        "services": [as_dict(row) for row in service_rows(item)],
-        "tasks": [as_dict(task_row(view)) for view in item.tasks],
-        "events": [as_dict(event_row(event)) for event in item.events],
-        "usages": [usage_fields(usage) for usage in item.usages],
-        "gone": item.gone,
-        "begins": item.begins,
-        "more": item.more,
-        "now": item.now,
+        "nodes": [row_to_dict(build_node_row(view)) for view in changes.nodes],
+        "services": [row_to_dict(row) for row in build_service_rows(changes)],
+        "tasks": [row_to_dict(build_task_row(view)) for view in changes.tasks],
+        "events": [row_to_dict(build_event_row(event)) for event in changes.events],
+        "usages": [build_usage_document(usage) for usage in changes.usages],
+        "gone": changes.gone,
+        "begins": changes.begins,
+        "more": changes.more,
+        "now": changes.now,
     }
 
 
-def grouped(why: ServiceWhy) -> dict[str, Any]:
-    """The answer of `svc why`: `notes` on the whole service, `groups` of tasks with the same explanation, and how many groups
-    were left out."""
-    groups: dict[tuple[object, ...], list[SlotWhy]] = {}
-    for slot in why.slots:
+def group_explanations(explanation: ServiceExplanation) -> dict[str, Any]:
+    """Group the result of `svc why` into service-wide `notes`, `groups` of tasks with the same explanation, and a count
+    of omitted groups.
+    """
+    groups: dict[tuple[object, ...], list[SlotExplanation]] = {}
+    for slot in explanation.slots:
         groups.setdefault((slot.placed, slot.text, slot.advice, slot.nodes), []).append(slot)
     ordered = sorted(groups.values(), key=lambda slots: (slots[0].placed, -len(slots)))
     return {
-        "notes": why.notes,
+        "notes": explanation.notes,
         "groups": [
             {
                 "is_placed": slots[0].placed,
-                "names": [slot.task.name for slot in slots[:NAMES_MAX]],
-                "more": max(0, len(slots) - NAMES_MAX),
+                "names": [slot.task.name for slot in slots[:TASK_NAMES_SHOWN_MAX]],
+                "more": max(0, len(slots) - TASK_NAMES_SHOWN_MAX),
                 "text": slots[0].text,
                 "advice": slots[0].advice,
                 "nodes": slots[0].nodes,
             }
-            for slots in ordered[:GROUPS_MAX]
+            for slots in ordered[:EXPLANATION_GROUPS_MAX]
         ],
-        "left_out": max(0, len(ordered) - GROUPS_MAX),
+        "left_out": max(0, len(ordered) - EXPLANATION_GROUPS_MAX),
     }

@@ -1,7 +1,7 @@
-"""`swarm ui`: serves the page on a port of this machine's loopback interface, until Ctrl-C.
+"""Serves the `swarm ui` page on a loopback port until Ctrl-C.
 
-The command is the server, not the daemon. So the page has only its user's access to the daemon's socket, the link ends with
-the command, and nodes need no open port.
+The server runs in the command, not in the daemon. As a result, the page has only its user's access to the daemon's
+socket, the link expires when the command exits, and nodes need no open port.
 """
 
 from __future__ import annotations
@@ -18,73 +18,79 @@ from urllib.parse import quote
 import trio
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode, stop, usage
-from swarm.commands.ui.daemon import Daemon
-from swarm.commands.ui.site import Site
-from swarm.http.server import Server
+from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error
+from swarm.commands.ui.daemon import DaemonConnection
+from swarm.commands.ui.site import UiRequestHandler
+from swarm.http.server import HttpServer
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.system.syscalls import spawn_session
 from swarm.wire.messages.control import GetCluster, GetService
 
-HOST = "127.0.0.1"
-PORT = 4284
-"""The same for everybody, so that a link to a part of the page can be sent to somebody who has it open, too."""
-KEY_BYTES = 24
+LISTEN_HOST = "127.0.0.1"
+DEFAULT_PORT = 4284
+"""The default port. It is the same for everyone, so that a link to part of the page can be shared with someone who also
+has it open.
+"""
+ACCESS_KEY_BYTES = 24
 
 
-def serve(context: Context, port: int, opens: bool, service: str = "") -> None:
-    """Print the link, to the page of a service if one is named, open it in a browser if there is one, and serve until Ctrl-C."""
+def serve(context: Context, port: int, open_browser: bool, service: str = "") -> None:
+    """Print the link (to a service's page, if one is named), open it in a browser if possible, and serve until Ctrl-C."""
     if not 0 <= port <= 65_535:
-        usage(f"--port {port} is not a port: choose one from 1 to 65535, or leave it out")
-    context.ask(GetCluster())  # refuses on a worker, before anything is opened
+        exit_with_usage_error(f"--port {port} is not a port: choose one from 1 to 65535, or omit it")
+    context.ask(GetCluster())  # Fail on a worker before opening anything.
     place = f"/services/{quote(context.ask(GetService(service)).service.spec.name, safe='')}" if service else ""
-    key = SystemEntropy().bytes(KEY_BYTES).hex()
+    key = SystemEntropy().bytes(ACCESS_KEY_BYTES).hex()
     try:
-        trio.run(_serve, context.socket, port, key, place, opens)
+        trio.run(_run_ui_server, context.socket, port, key, place, open_browser)
     except* KeyboardInterrupt:
         pass
     except* OSError as errors:
-        stop(f"cannot listen on {HOST}:{port}: {errors.exceptions[0]}", ExitCode.FAILED, "choose another --port")
+        exit_with_error(
+            f"cannot listen on {LISTEN_HOST}:{port}: {errors.exceptions[0]}", ExitCode.FAILED, "choose another --port"
+        )
 
 
-async def _serve(socket: str, port: int, key: str, place: str, opens: bool) -> None:
-    (listener,) = await _listeners(port)
+async def _run_ui_server(socket: str, port: int, key: str, page_path: str, open_browser: bool) -> None:
+    (listener,) = await _open_listeners(port)
     async with trio.open_nursery() as nursery:
-        link = f"http://{HOST}:{listener.socket.getsockname()[1]}/#key={key}{place}"
-        nursery.start_soon(Server(Site(Daemon(socket, nursery), key).answer).serve, listener)
+        link = f"http://{LISTEN_HOST}:{listener.socket.getsockname()[1]}/#key={key}{page_path}"
+        nursery.start_soon(HttpServer(UiRequestHandler(DaemonConnection(socket, nursery), key).answer).serve, listener)
         output.print_lines([link])
-        output.deliver()
-        output.note("Anyone who has this link can read the cluster, until you end this command with Ctrl-C.")
-        with opened_browser(link) if opens and _has_desktop() else nullcontext():
+        output.flush_stdout()
+        output.note("Anyone who has this link can read the cluster until you stop this command with Ctrl-C.")
+        with open_in_browser(link) if open_browser and _has_desktop() else nullcontext():
             await trio.sleep_forever()
 
 
-async def _listeners(port: int) -> list[trio.SocketListener]:
-    """On the usual port unless another one was chosen, or that one is taken."""
+async def _open_listeners(port: int) -> list[trio.SocketListener]:
+    """Listen on `port` if it is given, otherwise on the default port, or on a free one if that is taken."""
     try:
-        return await trio.open_tcp_listeners(port or PORT, host=HOST)
+        return await trio.open_tcp_listeners(port or DEFAULT_PORT, host=LISTEN_HOST)
     except OSError:
         if port:
             raise
-        return await trio.open_tcp_listeners(0, host=HOST)
+        return await trio.open_tcp_listeners(0, host=LISTEN_HOST)
 
 
 def _has_desktop() -> bool:
-    """Whether a browser can open beside this terminal. Over SSH it would be the other machine's; root's does not start."""
+    """Return True if a browser can be opened for this terminal. Over SSH it would open on the wrong host, and as root
+    it would not start.
+    """
     is_here = sys.stdout.isatty() and os.geteuid() != 0 and "SSH_CONNECTION" not in os.environ
     return is_here and bool({"DISPLAY", "WAYLAND_DISPLAY"} & os.environ.keys())
 
 
 @contextmanager
-def opened_browser(link: str) -> Iterator[None]:
-    """Open the link. It stands in a file that only this user can read, not in the process list."""
+def open_in_browser(link: str) -> Iterator[None]:
+    """Open the link through a file that only this user can read, to keep its key out of the process list."""
     with tempfile.NamedTemporaryFile("w", prefix="swarm-ui-", suffix=".html") as file:
         file.write(f'<!doctype html><meta http-equiv="refresh" content="0;url={escape(link)}"><title>swarm</title>')
         file.flush()
         opener = shutil.which("xdg-open")
-        if opener is not None:  # otherwise the printed link is enough
+        if opener is not None:  # Otherwise the printed link is enough.
             quiet = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
             with suppress(OSError):
-                # In a session of its own, it does not get the Ctrl-C that ends this command.
+                # Use a separate session, so that the browser does not receive the Ctrl-C that stops this command.
                 spawn_session((opener, file.name), os.environ, quiet, ())
         yield

@@ -1,12 +1,12 @@
-"""The HTTP side of `swarm ui`: the page's files, and the streams that the page reads. It only reads.
+"""Handles the HTTP requests of `swarm ui`: the page's files and the data that it loads. All endpoints are read-only.
 
-| path | answer |
+| path | response |
 |---|---|
 | `/` and files of `page/` | the page |
-| `/changes` | the cluster, then its changes; a JSON document a line |
-| `/why/ID` | why the tasks of a service are where they are |
-| `/history/ID` | who has changed a service, and how |
-| `/output/ID` | the last output of a service or task, then new output; a JSON document a line |
+| `/changes` | the cluster state, then its changes; one JSON document per line |
+| `/why/ID` | the reasons for the placement of a service's tasks |
+| `/history/ID` | who changed a service, and how |
+| `/output/ID` | the recent output of a service or task, then new output; one JSON document per line |
 """
 
 from __future__ import annotations
@@ -18,15 +18,23 @@ from typing import Any, TypeVar
 
 from attrs import field, frozen
 
-from swarm.commands.ui.daemon import Daemon
-from swarm.commands.ui.guard import HEADERS, refusal_of
-from swarm.commands.ui.rows import grouped, page_changes
+from swarm.commands.ui.daemon import DaemonConnection
+from swarm.commands.ui.guard import SECURITY_HEADERS, check_request
+from swarm.commands.ui.rows import build_changes_document, group_explanations
 from swarm.executors.base import Stream
 from swarm.http.routes import Route, Routes
-from swarm.http.values import Answer, HttpRequest, Refusal, Response, Takeover, json_response, refusal_response
+from swarm.http.values import (
+    ConnectionTakeover,
+    HandlerResult,
+    HttpRejection,
+    HttpRequest,
+    Response,
+    json_response,
+    rejection_to_response,
+)
 from swarm.model.ids import NodeId
 from swarm.model.objects import Revision
-from swarm.model.store.node_names import author_in, names_of
+from swarm.model.store.node_names import build_node_names, format_revision_author
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Subscribe
 from swarm.wire.messages.control import ExplainService, FollowLogs, ListNodes, ListRevisions, LogItem
@@ -34,115 +42,119 @@ from swarm.wire.messages.overview import WatchCluster
 
 T = TypeVar("T")
 
-TYPES = {
+CONTENT_TYPES = {
     "html": "text/html; charset=utf-8",
     "css": "text/css; charset=utf-8",
     "js": "text/javascript; charset=utf-8",
     "svg": "image/svg+xml",
 }
-LINES_TYPE = "application/x-ndjson; charset=utf-8"
-ASK_TIMEOUT_S = 20.0
-TAIL = 200
-"""Lines of earlier output that are shown."""
+NDJSON_CONTENT_TYPE = "application/x-ndjson; charset=utf-8"
+DAEMON_REQUEST_TIMEOUT_S = 20.0
+LOG_TAIL_LINES = 200
+"""The number of earlier output lines to show."""
 LINE_LENGTH_MAX = 4_000
-"""Characters of a line that are shown. Programs that print megabytes in one line would stop the browser."""
+"""The maximum number of characters shown per line. A program that prints megabytes on one line would freeze the browser."""
 
 
 @frozen
-class File:
+class StaticFile:
     type: str
     data: bytes = field(repr=False)
 
 
-def page_files() -> dict[str, File]:
-    """The page's files by path."""
+def load_page_files() -> dict[str, StaticFile]:
+    """Load the page's files, keyed by URL path."""
     found = {}
     for entry in files("swarm.commands.ui").joinpath("page").iterdir():
         path = "/" if entry.name == "index.html" else f"/{entry.name}"
-        found[path] = File(TYPES[entry.name.rpartition(".")[2]], entry.read_bytes())
+        found[path] = StaticFile(CONTENT_TYPES[entry.name.rpartition(".")[2]], entry.read_bytes())
     return found
 
 
-class Site:
-    """Answers a browser. `key` is the secret of the link."""
+class UiRequestHandler:
+    """Handles the browser's requests. `key` is the secret from the link."""
 
-    def __init__(self, daemon: Daemon, key: str) -> None:
+    def __init__(self, daemon: DaemonConnection, key: str) -> None:
         self._daemon = daemon
         self._key = key
-        self._files = page_files()
+        self._files = load_page_files()
         self._routes = Routes(
             (
-                Route("GET", "/changes", self._changes),
-                Route("GET", "/why/{id}", self._why),
-                Route("GET", "/history/{id}", self._history),
-                Route("GET", "/output/{id}", self._output),
+                Route("GET", "/changes", self._handle_changes),
+                Route("GET", "/why/{id}", self._handle_placement_explanation),
+                Route("GET", "/history/{id}", self._handle_history),
+                Route("GET", "/output/{id}", self._handle_log_stream),
             )
         )
 
-    async def answer(self, request: HttpRequest) -> Answer:
-        answer = await self._answer(request)
-        if isinstance(answer, Takeover):
+    async def answer(self, request: HttpRequest) -> HandlerResult:
+        answer = await self._route_request(request)
+        if isinstance(answer, ConnectionTakeover):
             return answer
-        response = refusal_response(answer) if isinstance(answer, Refusal) else answer
-        return response.with_headers(*HEADERS)
+        response = rejection_to_response(answer) if isinstance(answer, HttpRejection) else answer
+        return response.copy_with_headers(*SECURITY_HEADERS)
 
-    async def _answer(self, request: HttpRequest) -> Answer:
+    async def _route_request(self, request: HttpRequest) -> HandlerResult:
         file = self._files.get(request.path)
-        refusal = refusal_of(request, self._key, is_public=file is not None)
+        refusal = check_request(request, self._key, is_public=file is not None)
         if refusal is not None:
             return refusal
         if file is not None:
             if request.method not in ("GET", "HEAD"):
-                return Refusal(405, f"{request.path} does not take {request.method}")
+                return HttpRejection(405, f"{request.path} does not support {request.method}")
             return Response(200, (("Content-Type", file.type),), file.data)
         found = self._routes.find(request)
         try:
-            return found if isinstance(found, Refusal) else await found.handler(found.request)
+            return found if isinstance(found, HttpRejection) else await found.handler(found.request)
         except SwarmError as error:
-            return Refusal(503, error.text)
+            return HttpRejection(503, error.text)
 
-    async def _changes(self, request: HttpRequest) -> Answer:
-        return self._lines(WatchCluster(), page_changes)
+    async def _handle_changes(self, request: HttpRequest) -> HandlerResult:
+        return self._stream_json(WatchCluster(), build_changes_document)
 
-    async def _why(self, request: HttpRequest) -> Answer:
-        link = await self._daemon.link()
-        why = await link.ask(ExplainService(request.parameters["id"]), timeout_s=ASK_TIMEOUT_S)
-        return json_response(grouped(why))
+    async def _handle_placement_explanation(self, request: HttpRequest) -> HandlerResult:
+        link = await self._daemon.get_link()
+        why = await link.ask(ExplainService(request.parameters["id"]), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
+        return json_response(group_explanations(why))
 
-    async def _history(self, request: HttpRequest) -> Answer:
-        link = await self._daemon.link()
-        revisions = await link.ask(ListRevisions(request.parameters["id"]), timeout_s=ASK_TIMEOUT_S)
-        nodes = await link.ask(ListNodes(), timeout_s=ASK_TIMEOUT_S)
-        return json_response(history(revisions, names_of([view.node for view in nodes])))
+    async def _handle_history(self, request: HttpRequest) -> HandlerResult:
+        link = await self._daemon.get_link()
+        revisions = await link.ask(ListRevisions(request.parameters["id"]), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
+        nodes = await link.ask(ListNodes(), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
+        return json_response(build_history_document(revisions, build_node_names([view.node for view in nodes])))
 
-    async def _output(self, request: HttpRequest) -> Answer:
-        return self._lines(FollowLogs(request.parameters["id"], follow=True, tail=TAIL), output_line)
+    async def _handle_log_stream(self, request: HttpRequest) -> HandlerResult:
+        return self._stream_json(
+            FollowLogs(request.parameters["id"], follow=True, tail=LOG_TAIL_LINES), build_output_document
+        )
 
-    def _lines(self, request: Subscribe[T], document_of: Callable[[T], Any]) -> Response:
-        """A stream of JSON documents. A failure becomes the last one, since the status was sent before."""
+    def _stream_json(self, request: Subscribe[T], build_document: Callable[[T], Any]) -> Response:
+        """Return a response that streams JSON documents. An error is sent as the last document, since the status has
+        already been sent.
+        """
 
         async def body() -> AsyncGenerator[bytes, None]:
             try:
-                link = await self._daemon.link()
+                link = await self._daemon.get_link()
                 async with link.stream(request) as inlet:
                     async for item in inlet:
-                        yield _line(document_of(item))
+                        yield _encode_json_line(build_document(item))
             except SwarmError as error:
-                yield _line({"error": error.text})
+                yield _encode_json_line({"error": error.text})
 
-        return Response(200, (("Content-Type", LINES_TYPE),), body())
+        return Response(200, (("Content-Type", NDJSON_CONTENT_TYPE),), body())
 
 
-def history(revisions: Iterable[Revision], names: Mapping[NodeId, str]) -> list[dict[str, Any]]:
-    """The revisions of a service for the page, newest first."""
+def build_history_document(revisions: Iterable[Revision], names: Mapping[NodeId, str]) -> list[dict[str, Any]]:
+    """Convert a service's revisions to JSON objects for the page, newest first."""
     return [
-        {"number": it.number, "at": it.created_at, "by": author_in(names, it.author), "note": it.note}
+        {"number": it.number, "at": it.created_at, "by": format_revision_author(names, it.author), "note": it.note}
         for it in revisions
     ]
 
 
-def output_line(item: LogItem) -> dict[str, Any]:
-    """A line of output, or a note, for the page."""
+def build_output_document(item: LogItem) -> dict[str, Any]:
+    """Convert a line of output, or a note, to a JSON object for the page."""
     line = item.line
     if line is None:
         return {"note": item.note}
@@ -156,5 +168,5 @@ def output_line(item: LogItem) -> dict[str, Any]:
     }
 
 
-def _line(value: Any) -> bytes:
+def _encode_json_line(value: Any) -> bytes:
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"

@@ -1,4 +1,4 @@
-"""Implements `swarm login` and `swarm context ...`: clusters that somebody uses from a machine outside them."""
+"""Implements `swarm login` and `swarm context`, which give access to a cluster from a host outside it."""
 
 from __future__ import annotations
 
@@ -7,96 +7,103 @@ from functools import partial
 
 import trio
 
-from swarm.actors.identity.authority import token_in
+from swarm.actors.identity.authority import parse_join_token
 from swarm.actors.identity.discovery import fetch_cluster_id
 from swarm.actors.identity.user_login import log_in
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, fail, failing_if_refused, usage
-from swarm.commands.users.users import may
-from swarm.model.text.quote import quoted
+from swarm.commands.common.context import Context, exit_on_error, exit_with_usage_error, fail
+from swarm.commands.users.users import describe_permissions
+from swarm.model.text.quote import quote_input
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import user_logins
-from swarm.ports.storage.default_paths import HERE, SCHEME, chosen_context
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME, LOCAL_CONTEXT, get_current_context
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.users import WhoAmI
 
-ASK_S = 10.0
+REQUEST_TIMEOUT_S = 10.0
 
 
 def login(address: str, token: str, name: str | None) -> None:
-    """Log in to a cluster, and use it from now on. A context of that name is replaced if it is for the same cluster."""
+    """Log in to a cluster and make it the current context. An existing context is replaced if it is for the same cluster."""
     chosen = name or address.rpartition(":")[0].strip("[]").replace(":", "-") or address
-    if not user_logins.NAME.fullmatch(chosen) or chosen == HERE:
-        usage(
-            f"--name {quoted(chosen)}: a context has up to 63 letters, digits, dots, dashes and underscores, and is not {HERE}"
+    if not user_logins.CONTEXT_NAME_PATTERN.fullmatch(chosen) or chosen == LOCAL_CONTEXT:
+        exit_with_usage_error(
+            f"--name {quote_input(chosen)}: a context name has up to 63 letters, digits, dots, dashes and "
+            f"underscores, and cannot be {LOCAL_CONTEXT}"
         )
     clock, entropy = SystemClock(), SystemEntropy()
-    previous = _load_replaceable(chosen, address, token) if chosen in user_logins.names() else None
+    previous = _load_replaceable_login(chosen, address, token) if chosen in user_logins.list_contexts() else None
 
-    async def ask() -> user_logins.Login:
+    async def request_login() -> user_logins.UserLogin:
         return await log_in(chosen, address, token, clock=clock, entropy=entropy)
 
-    with failing_if_refused():
-        made = trio.run(ask)
-        user_logins.save(made)
-        user_logins.choose(chosen)
+    with exit_on_error():
+        made = trio.run(request_login)
+        user_logins.save_login(made)
+        user_logins.select_context(chosen)
     if previous is not None:
         output.note(f"this replaces the login of {previous.user} in context {chosen}")
     output.print_lines(
-        [f"logged in as {made.user}; commands go to {chosen} now (swarm context use {HERE}: to this machine's node)"]
+        [
+            f"logged in as {made.user}; commands go to {chosen} now (run `swarm context use {LOCAL_CONTEXT}` "
+            "to select the local node)"
+        ]
     )
 
 
-def _load_replaceable(name: str, address: str, token: str) -> user_logins.Login:
-    """Return the login in an existing context. End the command unless the manager at `address` is of the same cluster.
+def _load_replaceable_login(name: str, address: str, token: str) -> user_logins.UserLogin:
+    """Return the login of an existing context. Exit with an error unless the manager at `address` is in the same cluster.
 
-    This asks the manager before the token is sent, because a token works only once.
+    This check runs before the token is sent, because a token works only once.
     """
-    with failing_if_refused():
-        token_in(token)
-        previous = user_logins.load(name)
+    with exit_on_error():
+        parse_join_token(token)
+        previous = user_logins.load_login(name)
         cluster_id = trio.run(partial(fetch_cluster_id, address, clock=SystemClock(), entropy=SystemEntropy()))
     if cluster_id != previous.cluster_id:
-        usage(
-            f"there is a context {name} already, for another cluster: add --name for another one, or remove it with "
-            f"`swarm context rm {name}`"
+        exit_with_usage_error(
+            f"context {name} already exists for another cluster: choose another name with --name, or remove it "
+            f"with `swarm context rm {name}`"
         )
     return previous
 
 
 def list_contexts(context: Context) -> None:
-    """List the clusters that commands can use from here."""
-    now = chosen_context()
-    known = [user_logins.load(name) for name in user_logins.names()]
-    rows = [(HERE + (" *" if now == HERE else ""), "-", "this machine's node")]
-    rows += [(each.name + (" *" if each.name == now else ""), each.user, each.managers[0]) for each in known]
+    """List the contexts configured on this host."""
+    current = get_current_context()
+    known = [user_logins.load_login(name) for name in user_logins.list_contexts()]
+    rows = [(LOCAL_CONTEXT + (" *" if current == LOCAL_CONTEXT else ""), "-", "this machine's node")]
+    rows += [(each.name + (" *" if each.name == current else ""), each.user, each.managers[0]) for each in known]
     facts = [
-        {"name": each.name, "user": each.user, "managers": each.managers, "is_chosen": each.name == now}
+        {"name": each.name, "user": each.user, "managers": each.managers, "is_chosen": each.name == current}
         for each in known
     ]
     context.show(facts, [each.name for each in known], lambda: output.print_table(("CONTEXT", "USER", "MANAGER"), rows))
 
 
-def use(name: str) -> None:
-    """Have commands go to this cluster."""
-    with failing_if_refused():
-        user_logins.choose(name)
+def use_context(name: str) -> None:
+    """Make `name` the current context."""
+    with exit_on_error():
+        user_logins.select_context(name)
     output.print_lines([name])
 
 
-def remove(names: Sequence[str]) -> None:
-    """Forget clusters on this machine. The user stays."""
-    with failing_if_refused():
-        user_logins.remove(names)
+def remove_contexts(names: Sequence[str]) -> None:
+    """Remove contexts from this host. The users remain in their clusters."""
+    with exit_on_error():
+        user_logins.remove_logins(names)
     output.print_lines(names)
 
 
-def who_am_i(context: Context) -> None:
-    """Show who asks, and what they may do."""
-    if not context.socket.startswith(SCHEME):
+def show_current_user(context: Context) -> None:
+    """Show the logged-in user and their permissions."""
+    if not context.socket.startswith(CONTEXT_SCHEME):
         fail(
-            SwarmError(ErrorCode.PRECONDITION, "commands go to this machine's own node, whose users may do everything")
+            SwarmError(
+                ErrorCode.PRECONDITION,
+                "commands go to this machine's own node, which has no login and grants full access",
+            )
         )
-    me = context.ask(WhoAmI(), ASK_S)
-    context.show(me, [me.name], lambda: output.print_fields([("User", me.name), ("May", may(me))]))
+    me = context.ask(WhoAmI(), REQUEST_TIMEOUT_S)
+    context.show(me, [me.name], lambda: output.print_fields([("User", me.name), ("May", describe_permissions(me))]))

@@ -1,4 +1,4 @@
-"""Implements `swarm user ...`: who may use the cluster from their own machines."""
+"""Implements the `swarm user` commands, which manage who may access the cluster remotely."""
 
 from __future__ import annotations
 
@@ -7,41 +7,47 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarm.commands.common import listing, output, parse
-from swarm.commands.common.context import Context, checking_usage, typed_choice, typed_duration_s, usage
+from swarm.commands.common.context import (
+    Context,
+    exit_with_usage_error,
+    parse_choice_flag,
+    parse_duration_flag,
+    report_usage_errors,
+)
 from swarm.commands.common.listing import Listing
-from swarm.model.text.quote import quoted
-from swarm.model.users import Access, Quota, QuotaUsage
-from swarm.plan.formatting import cores, size
-from swarm.wire.messages.users import Invitation, ListPeople, PersonView, RemovePeople, WritePerson
+from swarm.model.text.quote import quote_input
+from swarm.model.users import Quota, QuotaUsage, UserRole
+from swarm.plan.formatting import format_cores, format_size
+from swarm.wire.messages.users import Invitation, ListUsers, RemoveUsers, UserView, WriteUser
 
 
-def access_of(text: str | None) -> Access | None:
-    """The role that was typed; None when none was."""
-    return None if text is None else typed_choice("--role", Access, text, any_case=True)
+def parse_role(text: str | None) -> UserRole | None:
+    """Parse the value of `--role`. Return None if the flag was not given."""
+    return None if text is None else parse_choice_flag("--role", UserRole, text, any_case=True)
 
 
 def parse_quota(text: str) -> Quota:
     """Parse `cpu=4,memory=8G,tasks=50`, or `none`. Raises `ValueError`."""
-    parsers = {"cpu": parse.nano_cpus, "memory": parse.size_bytes, "tasks": _parse_count}
+    parsers = {"cpu": parse.parse_cpus, "memory": parse.parse_size, "tasks": _parse_task_count}
     found: dict[str, int] = {}
     for part in () if text.strip() == "none" else text.split(","):
         key, _, value = map(str.strip, part.partition("="))
         if key not in parsers or key in found or not value:
             raise ValueError(
-                f"{quoted(part)} is unknown or repeated; write cpu=4,memory=8G,tasks=50, any of them, or none"
+                f"{quote_input(part)} is unknown or repeated; write cpu=4,memory=8G,tasks=50, any of them, or none"
             )
         found[key] = parsers[key](value)
     return Quota(found.get("cpu"), found.get("memory"), found.get("tasks"))
 
 
-def _parse_count(text: str) -> int:
+def _parse_task_count(text: str) -> int:
     if not re.fullmatch(r"[0-9]{1,9}", text):
-        raise ValueError(f"{quoted(text)} is not a number of tasks")
+        raise ValueError(f"{quote_input(text)} is not a number of tasks")
     return int(text)
 
 
-def _read_quota(text: str | None) -> Quota | None:
-    with checking_usage("--quota"):
+def _parse_quota_flag(text: str | None) -> Quota | None:
+    with report_usage_errors("--quota"):
         return None if text is None else parse_quota(text)
 
 
@@ -50,19 +56,19 @@ def add(
     name: str,
     role: str | None,
     stacks: Sequence[str] | None,
-    has_power: bool | None,
+    has_privileges: bool | None,
     expires: str,
     quota: str | None = None,
 ) -> None:
-    """Add a user, and print the line that logs them in."""
-    access = access_of(role)
+    """Add a user, and print their login command."""
+    access = parse_role(role)
     if access is None:
-        access = Access.DEPLOYER if stacks else Access.VIEWER
-    expires_s = typed_duration_s("--expires", expires)
-    request = WritePerson(
-        name, access, tuple(stacks or ()), bool(has_power), expires_s=expires_s, quota=_read_quota(quota)
+        access = UserRole.DEPLOYER if stacks else UserRole.VIEWER
+    expires_s = parse_duration_flag("--expires", expires)
+    request = WriteUser(
+        name, access, tuple(stacks or ()), bool(has_privileges), expires_s=expires_s, quota=_parse_quota_flag(quota)
     )
-    _show(context, _write(context, request), expires)
+    _show_invitation(context, _write_user(context, request), expires)
 
 
 def update(
@@ -70,89 +76,90 @@ def update(
     name: str,
     role: str | None,
     stacks: Sequence[str] | None,
-    has_power: bool | None,
+    has_privileges: bool | None,
     quota: str | None = None,
 ) -> None:
-    """Change what a user may do."""
-    if role is None and stacks is None and has_power is None and quota is None:
-        usage("nothing to change: give --role, --stack, --allow-power or --quota")
-    access = access_of(role)
-    if access not in (None, Access.DEPLOYER) and stacks is None:
-        stacks, has_power = (), bool(has_power)
+    """Update a user's permissions."""
+    if role is None and stacks is None and has_privileges is None and quota is None:
+        exit_with_usage_error("nothing to change: specify --role, --stack, --allow-power or --quota")
+    access = parse_role(role)
+    # Only deployers have stacks, so changing to another role clears them.
+    if access not in (None, UserRole.DEPLOYER) and stacks is None:
+        stacks, has_privileges = (), bool(has_privileges)
     chosen = None if stacks is None else tuple(filter(None, stacks))
-    request = WritePerson(name, access, chosen, has_power, is_new=False, invites=False, quota=_read_quota(quota))
-    made = _write(context, request)
-    context.show(made.person, [name], lambda: output.print_lines([f"{name}: {may(made.person)}"]))
+    request = WriteUser(
+        name, access, chosen, has_privileges, is_new=False, invites=False, quota=_parse_quota_flag(quota)
+    )
+    made = _write_user(context, request)
+    context.show(made.person, [name], lambda: output.print_lines([f"{name}: {describe_permissions(made.person)}"]))
 
 
-def _write(context: Context, request: WritePerson) -> Invitation:
+def _write_user(context: Context, request: WriteUser) -> Invitation:
     made = context.ask(request)
     output.warn(made.warnings)
     return made
 
 
 def invite(context: Context, name: str, revoke: bool, expires: str) -> None:
-    """Print a line that logs in another machine of a user."""
-    request = WritePerson(name, is_new=False, expires_s=typed_duration_s("--expires", expires), revokes=revoke)
-    _show(context, context.ask(request), expires)
+    """Print a login command for another of the user's hosts."""
+    request = WriteUser(name, is_new=False, expires_s=parse_duration_flag("--expires", expires), revokes=revoke)
+    _show_invitation(context, context.ask(request), expires)
 
 
-def list_people(context: Context, now: float) -> None:
-    def row(person: PersonView) -> tuple[str, ...]:
-        waits = (
-            "not logged in yet" if person.is_invited else "needs a new invitation" if person.needs_invitation else ""
-        )
+def list_users(context: Context, now: float) -> None:
+    def build_row(user: UserView) -> tuple[str, ...]:
+        waits = "not logged in yet" if user.is_invited else "needs a new invitation" if user.needs_invitation else ""
         return (
-            person.name,
-            person.access.name.lower(),
-            ", ".join(person.stacks),
-            output.age(now, person.created_at),
-            "; ".join(filter(None, (waits, describe_quota(person)))),
+            user.name,
+            user.access.name.lower(),
+            ", ".join(user.stacks),
+            output.format_age(now, user.created_at),
+            "; ".join(filter(None, (waits, describe_quota(user)))),
         )
 
-    keys = {"name": lambda person: [person.name], "role": lambda person: [person.access.name.lower()]}
+    keys = {"name": lambda user: [user.name], "role": lambda user: [user.access.name.lower()]}
     header = ("USER", "ROLE", "STACKS", "AGE", "NOTE")
-    people = context.ask(ListPeople())
-    listing.show(context, people, Listing(header, partial(map, row), lambda one: one.name, keys))
+    people = context.ask(ListUsers())
+    listing.show_list(context, people, Listing(header, partial(map, build_row), lambda one: one.name, keys))
 
 
 def remove(context: Context, names: Sequence[str]) -> None:
-    """Remove users. Their logins end at once."""
-    gone = [person.name for person in context.ask(RemovePeople(tuple(names)))]
+    """Remove users. Their logins are revoked immediately."""
+    gone = [person.name for person in context.ask(RemoveUsers(tuple(names)))]
     context.show(gone, gone)
 
 
-def may(person: PersonView) -> str:
-    """What somebody may do, in words."""
-    if person.access is Access.ADMIN:
+def describe_permissions(user: UserView) -> str:
+    """Describe a user's permissions, as a phrase that follows "may"."""
+    if user.access is UserRole.ADMIN:
         return "everything (admin)"
-    if person.access is Access.VIEWER:
+    if user.access is UserRole.VIEWER:
         return "read what runs, and its logs (viewer)"
-    power = ", also with power over nodes" if person.has_power else ""
-    quota = f"; {describe_quota(person)}" if person.quota else ""
-    return f"change {', '.join(person.stacks)}{power}, and read the rest (deployer){quota}"
+    power = ", with host privileges" if user.has_power else ""
+    quota = f"; {describe_quota(user)}" if user.quota else ""
+    return f"change {', '.join(user.stacks)}{power}, and read the rest (deployer){quota}"
 
 
-def describe_quota(person: PersonView) -> str:
+def describe_quota(user: UserView) -> str:
     """Return `quota: 1.5 of 4 CPU, 3 of 50 tasks`, or an empty string for a user without a quota."""
-    if person.quota is None:
+    if user.quota is None:
         return ""
-    quota, used, parts = person.quota, person.usage or QuotaUsage(), []
+    quota, used, parts = user.quota, user.usage or QuotaUsage(), []
     if quota.nano_cpus is not None:
-        parts.append(f"{cores(used.nano_cpus)} of {cores(quota.nano_cpus)} CPU")
+        parts.append(f"{format_cores(used.nano_cpus)} of {format_cores(quota.nano_cpus)} CPU")
     if quota.memory_bytes is not None:
-        parts.append(f"{size(used.memory_bytes)} of {size(quota.memory_bytes)} memory")
+        parts.append(f"{format_size(used.memory_bytes)} of {format_size(quota.memory_bytes)} memory")
     if quota.tasks is not None:
         parts.append(f"{used.tasks} of {quota.tasks} tasks")
     return f"quota: {', '.join(parts)}"
 
 
-def _show(context: Context, made: Invitation, expires: str) -> None:
-    name = made.person.name
+def _show_invitation(context: Context, invitation: Invitation, expires: str) -> None:
+    name = invitation.person.name
     lines = [
-        f"{name} may {may(made.person)}. To log in, {name} runs this:",
+        f"{name} may {describe_permissions(invitation.person)}. To log in, {name} runs this:",
         "",
-        f"    SWARM_TOKEN={made.token} swarm login {made.address}",
+        f"    SWARM_TOKEN={invitation.token} swarm login {invitation.address}",
     ]
-    context.show(made, [made.token], lambda: output.print_lines(lines))
-    output.note(f"the line works once, within {expires}, and is not shown again")
+    context.show(invitation, [invitation.token], lambda: output.print_lines(lines))
+    output.note(f"the command works once, within {expires}, and is not shown again")

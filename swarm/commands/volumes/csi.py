@@ -1,4 +1,4 @@
-"""Implements `swarm volume ...` for volumes that drivers make."""
+"""Implements the `swarm volume` commands for CSI volumes."""
 
 from __future__ import annotations
 
@@ -6,56 +6,61 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, checking_usage, typed_choice, usage
-from swarm.commands.common.parse import pairs, size_bytes
-from swarm.model.specs import DriverVolumeSpec, Topology
-from swarm.model.states import Availability, Sharing, VolumeScope
-from swarm.model.volumes.csi import DriverVolume
-from swarm.wire.messages.csi_volumes import CreateDriverVolume, UpdateDriverVolume
+from swarm.commands.common.context import Context, exit_with_usage_error, parse_choice_flag, report_usage_errors
+from swarm.commands.common.parse import parse_pairs, parse_size
+from swarm.model.specs import CsiVolumeSpec, Topology
+from swarm.model.states import Availability, VolumeScope, VolumeSharing
+from swarm.model.volumes.csi import CsiVolume
+from swarm.wire.messages.csi_volumes import CreateCsiVolume, UpdateCsiVolume
 
 
-def is_of_driver(driver: str | None, own: Mapping[str, object], is_local: bool) -> bool:
-    """Whether the options describe a volume of a driver. Those of both kinds do not go together."""
-    given = next((name for name, value in own.items() if value is not None), "")
+def is_csi_request(driver: str | None, csi_options: Mapping[str, object], is_local: bool) -> bool:
+    """Return True if the options describe a CSI volume. Mixing CSI and local volume options is a usage error."""
+    given = next((name for name, value in csi_options.items() if value is not None), "")
     if driver is None and given:
-        usage(f"--{given.replace('_', '-')} goes with --driver NAME")
+        exit_with_usage_error(f"--{given.replace('_', '-')} requires --driver NAME")
     if driver is not None and is_local:
-        usage("--home and --copies are for volumes on the nodes' own disks, not for those of a driver")
+        exit_with_usage_error(
+            "--home and --copies apply only to volumes on the nodes' own disks, and cannot be used with --driver"
+        )
     return driver is not None
 
 
-def create(context: Context, name: str, driver: str, own: Mapping[str, Any]) -> None:
-    """Declare a volume."""
-    given = {key: value for key, value in own.items() if value is not None}
-    with checking_usage():
-        spec = DriverVolumeSpec(
+def create(context: Context, name: str, driver: str, csi_options: Mapping[str, Any]) -> None:
+    """Create a CSI volume."""
+    given = {key: value for key, value in csi_options.items() if value is not None}
+    with report_usage_errors():
+        spec = CsiVolumeSpec(
             name,
             driver,
-            size_bytes=size_bytes(given.get("size", "0")),
-            size_bytes_max=size_bytes(given.get("max_size", "0")),
-            scope=typed_choice("--scope", VolumeScope, given.get("scope", "single")),
-            sharing=typed_choice("--sharing", Sharing, given.get("sharing", "onewriter")),
-            options=pairs(given.get("opt", ()), "--opt"),
-            secrets=pairs(given.get("secret", ()), "--secret"),
-            required=tuple(map(topology, given.get("topology_required", ()))),
-            labels=pairs(given.get("label", ()), "--label"),
+            size_bytes=parse_size(given.get("size", "0")),
+            size_bytes_max=parse_size(given.get("max_size", "0")),
+            scope=parse_choice_flag("--scope", VolumeScope, given.get("scope", "single")),
+            sharing=parse_choice_flag("--sharing", VolumeSharing, given.get("sharing", "onewriter")),
+            options=parse_pairs(given.get("opt", ()), "--opt"),
+            secrets=parse_pairs(given.get("secret", ()), "--secret"),
+            required=tuple(map(parse_topology, given.get("topology_required", ()))),
+            labels=parse_pairs(given.get("label", ()), "--label"),
             handle=given.get("handle", ""),
             group=given.get("group", ""),
         )
-    view = context.ask(CreateDriverVolume(spec))
+    view = context.ask(CreateCsiVolume(spec))
     context.show(view, [name], lambda: output.print_lines([f"{name} is {view.homes[0]}"]))
 
 
-def topology(text: str) -> Topology:
-    """Parse `zone=a,rack=3`."""
-    return Topology(pairs(text.split(","), "topology"))
+def parse_topology(text: str) -> Topology:
+    """Parse a topology such as `zone=a,rack=3`."""
+    return Topology(parse_pairs(text.split(","), "topology"))
 
 
-def fields(volume: DriverVolume) -> Iterable[tuple[str, str]]:
-    """What only volumes of drivers have."""
+def build_fields(volume: CsiVolume) -> Iterable[tuple[str, str]]:
+    """Yield the `inspect` fields that are specific to CSI volumes."""
     spec = volume.spec
     yield "Driver", spec.driver
-    yield "Size", output.size(volume.size_bytes or spec.size_bytes) if volume.size_bytes or spec.size_bytes else ""
+    yield (
+        "Size",
+        output.format_size(volume.size_bytes or spec.size_bytes) if volume.size_bytes or spec.size_bytes else "",
+    )
     yield "Scope", f"{spec.scope}, {spec.sharing}"
     yield "Availability", spec.availability.name.lower()
     yield "Handle", volume.handle
@@ -67,9 +72,11 @@ def fields(volume: DriverVolume) -> Iterable[tuple[str, str]]:
 
 
 def update(context: Context, name: str, availability: str, is_local: bool) -> None:
-    """Say whether tasks may use a volume."""
+    """Set a CSI volume's availability, which controls whether tasks may use it."""
     if is_local:
-        usage("--availability is for volumes of drivers, the other options for those on the nodes' own disks")
-    chosen = typed_choice("--availability", Availability, availability)
-    view = context.ask(UpdateDriverVolume(name, chosen))
+        exit_with_usage_error(
+            "--availability applies to volumes with a driver, and the other options to volumes on the nodes' own disks"
+        )
+    chosen = parse_choice_flag("--availability", Availability, availability)
+    view = context.ask(UpdateCsiVolume(name, chosen))
     context.show(view, [name], lambda: output.print_lines([f"{name} is {chosen.name.lower()}"]))

@@ -1,7 +1,7 @@
-"""Lists, promotes and deletes the directories that nodes have of a volume: `swarm volume inspect`, `promote` and `prune`.
+"""Lists, promotes and deletes a volume's directories on the nodes, for `swarm volume inspect`, `promote` and `prune`.
 
-The leader decides what is allowed. These commands show the consequences first, ask for confirmation, and wait for the nodes.
-Previews and questions go to stderr, so that stdout has only the result.
+The leader decides what is allowed. These commands show the consequences first, ask for confirmation, and wait for the
+nodes. Previews and prompts go to stderr, so that stdout contains only the result.
 """
 
 from __future__ import annotations
@@ -13,12 +13,19 @@ from typing import TypeVar
 import typer
 
 from swarm.commands.common import output
-from swarm.commands.common.context import ASK_TIMEOUT_S, Context, ExitCode, fail, stop, usage
-from swarm.commands.common.progress import Display, Wait, interrupted
+from swarm.commands.common.context import (
+    DAEMON_REQUEST_TIMEOUT_S,
+    Context,
+    ExitCode,
+    exit_with_error,
+    exit_with_usage_error,
+    fail,
+)
+from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt
 from swarm.model.states import NodeState
 from swarm.model.volumes.markers import DirectoryRole
 from swarm.plan.nodes.fencing import is_fenced
-from swarm.ports.clock import pause
+from swarm.ports.clock import sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.wire.messages.control import GetNode
@@ -34,16 +41,16 @@ from swarm.wire.messages.volumes import (
 
 R = TypeVar("R")
 
-POLL_S = 0.5
-"""Seconds between two requests for the progress of a move, a promotion or a deletion."""
-PENDING = "pending"
-"""`DirectoryView.deletion` until the node has deleted the directory or refused to."""
-INCLUDED = "included"
-"""`DirectoryView.relation` of a directory whose every write the primary has."""
+POLL_INTERVAL_S = 0.5
+"""Seconds between polls for the progress of a move, a promotion or a deletion."""
+DELETION_PENDING = "pending"
+"""The value of `DirectoryView.deletion` until the node has deleted the directory or refused to."""
+INCLUDED_IN_PRIMARY_RELATION = "included"
+"""The value of `DirectoryView.relation` for a directory whose writes are all contained in the primary."""
 
 
-class _Refused(Exception):
-    """A node could not carry out a promotion or a deletion."""
+class _NodeOperationFailed(Exception):
+    """Raised when a node could not perform a promotion or a deletion."""
 
 
 def fetch_directories(context: Context, view: VolumeView) -> tuple[DirectoryView, ...] | None:
@@ -52,7 +59,7 @@ def fetch_directories(context: Context, view: VolumeView) -> tuple[DirectoryView
     if view.made is not None:
         return None
     try:
-        return context.ask_quietly(ListVolumeDirectories(name), ASK_TIMEOUT_S)
+        return context.ask_or_raise(ListVolumeDirectories(name), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
         # An earlier release refuses the request as INVALID. The rest of the volume's description is useful either way.
         if error.code is not ErrorCode.INVALID:
@@ -64,21 +71,21 @@ def format_directories(directories: Sequence[DirectoryView]) -> list[str]:
     """Return the lines of a table of directories, with its header."""
     rows = [("DIRECTORY", "ROLE", "GENERATION", "RELATION", "SIZE", "LAST WRITE", "NOTE")]
     for one in directories:
-        size = "-" if one.size_bytes is None else output.size(one.size_bytes)
+        size = "-" if one.size_bytes is None else output.format_size(one.size_bytes)
         notes = [
-            f"snapshot of {output.time(one.snapshot_at)}" if one.snapshot_at else "",
-            "being deleted" if one.deletion == PENDING else one.deletion and f"not deleted: {one.deletion}",
+            f"snapshot of {output.format_time(one.snapshot_at)}" if one.snapshot_at else "",
+            "being deleted" if one.deletion == DELETION_PENDING else one.deletion and f"not deleted: {one.deletion}",
         ]
-        written = output.time(one.written_at) if one.written_at else "-"
+        written = output.format_time(one.written_at) if one.written_at else "-"
         rows.append(
             (one.id, one.role, str(one.generation or "-"), one.relation, size, written, "; ".join(filter(None, notes)))
         )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [output.plain("  ".join(map(str.ljust, row, widths)).rstrip()) for row in rows]
+    return [output.sanitize("  ".join(map(str.ljust, row, widths)).rstrip()) for row in rows]
 
 
 def promote(
-    context: Context, name: str, directory: str, wait: Wait, now: float, *, is_empty: bool, is_sure: bool
+    context: Context, name: str, directory: str, wait: WaitOptions, now: float, *, is_empty: bool, is_confirmed: bool
 ) -> None:
     """Make a directory the primary, or with `is_empty` start empty on the node that `directory` names."""
     view = context.ask(InspectVolume(name))
@@ -86,19 +93,19 @@ def promote(
     if is_empty:
         context.ask(GetNode(directory))  # Reject a mistyped node before asking for confirmation.
     chosen = None if is_empty else _find_directory(name, directories, directory)
-    companions = _find_companions(context, view, chosen)
+    companions = _find_colocated_volumes(context, view, chosen)
 
-    if not (is_sure and context.quiet):
+    if not (is_confirmed and context.quiet):
         for line in describe_promotion(view, directories, chosen, directory, companions, now):
             output.note(line)
-    output.warn(_warn_of_unfenced_nodes(context, view))
-    _confirm(f"Start {name} empty on {directory}?" if is_empty else f"Promote {directory}?", is_sure)
+    output.warn(_iter_unfenced_warnings(context, view))
+    _confirm_or_exit(f"Start {name} empty on {directory}?" if is_empty else f"Promote {directory}?", is_confirmed)
 
     # The token makes the leader refuse if the directory has changed while the operator was reading.
     view = context.ask(PromoteDirectory(name, directory, is_empty, None if chosen is None else chosen.token))
     if not wait.detach:
         names = [name, *(other.volume.name for other in companions)]
-        _wait_for(lambda: _check_promotions(context, names), wait, "the promotion", name)
+        _poll_until_done(lambda: _check_promotions(context, names), wait, "the promotion", name)
         view = context.ask(InspectVolume(name))
     state = "is being promoted on" if any(home.promotion for home in view.volume.homes) else "is on"
     context.show(view, [name], lambda: output.print_lines([f"{name} {state} {', '.join(view.homes)}"]))
@@ -117,55 +124,59 @@ def describe_promotion(
     if chosen is None:
         yield f"Volume {name} will start EMPTY on {target}."
     else:
-        yield f"Volume {name} will continue from {_describe(chosen, now)}."
+        yield f"Volume {name} will continue from {_describe_directory(chosen, now)}."
 
-    abandoned = [one for one in directories if one != chosen and _may_be_newer(one, chosen)]
+    abandoned = [one for one in directories if one != chosen and _may_have_newer_writes(one, chosen)]
     reported = {one.node_id for one in directories if one.id == one.node}
     unreported = [home.hostname for home in view.volume.homes if home.node_id and home.node_id not in reported]
     if abandoned or unreported:
-        yield "Its services will lose any write that is only in:"
-        yield from (f"  {_describe(one, now)}" for one in abandoned)
+        yield "The volume's services will lose any write that is only in:"
+        yield from (f"  {_describe_directory(one, now)}" for one in abandoned)
         yield from (
             f"  whatever {hostname} still has (the primary node; it reports no directory)" for hostname in unreported
         )
         yield f"Nothing is deleted: a primary that is replaced is kept on its node as the volume {name}.lost-DATE."
     if companions:
         names = ", ".join(other.volume.name for other in companions)
-        yield f"These volumes are used together with it, and go back to the same snapshot: {names}."
+        yield f"These volumes are used together with this volume, and go back to the same snapshot: {names}."
     if services := sorted({service for one in (view, *companions) for service in one.services}):
         stays_in_place = chosen is not None and chosen.id == chosen.node and chosen.node_id in view.volume.nodes
         yield f"These services {'continue on it' if stays_in_place else 'restart'}: {', '.join(services)}."
 
 
-def _may_be_newer(one: DirectoryView, chosen: DirectoryView | None) -> bool:
-    """Return whether a directory is a primary, or may have later writes than the chosen one."""
-    if one.role == DirectoryRole.PRIMARY or one.relation == "newer":
+def _may_have_newer_writes(directory: DirectoryView, chosen_directory: DirectoryView | None) -> bool:
+    """Return True if a directory is a primary, or may have later writes than the chosen one."""
+    if directory.role == DirectoryRole.PRIMARY or directory.relation == "newer":
         return True
-    return chosen is None or (one.written_at or 0) > (chosen.written_at or 0)
+    return chosen_directory is None or (directory.written_at or 0) > (chosen_directory.written_at or 0)
 
 
-def _describe(one: DirectoryView, now: float) -> str:
-    details = [one.role]
-    if one.size_bytes is not None:
-        details.append(output.size(one.size_bytes))
-    if one.snapshot_at:
-        details.append(f"snapshot {output.age(now, one.snapshot_at)} old")
-    if one.written_at:
-        details.append(f"last write {output.time(one.written_at)}, {output.age(now, one.written_at)} ago")
+def _describe_directory(directory: DirectoryView, now: float) -> str:
+    details = [directory.role]
+    if directory.size_bytes is not None:
+        details.append(output.format_size(directory.size_bytes))
+    if directory.snapshot_at:
+        details.append(f"snapshot {output.format_age(now, directory.snapshot_at)} old")
+    if directory.written_at:
+        details.append(
+            f"last write {output.format_time(directory.written_at)}, {output.format_age(now, directory.written_at)} ago"
+        )
     else:
         details.append("last write unknown")
-    return f"{one.id} ({', '.join(details)})"
+    return f"{directory.id} ({', '.join(details)})"
 
 
 def _find_directory(name: str, directories: Sequence[DirectoryView], id: str) -> DirectoryView:
     by_id = {one.id: one for one in directories}
     if id not in by_id:
-        known = f"choose one of {', '.join(by_id)}" if by_id else "no node has reported one"
-        stop(f"volume {name} has no directory {id!r}", hint=f"{known}; `--empty` starts without data on a node")
+        known = f"choose one of {', '.join(by_id)}" if by_id else "no node has reported a directory"
+        exit_with_error(
+            f"volume {name} has no directory {id!r}", hint=f"{known}; `--empty` starts without data on a node"
+        )
     return by_id[id]
 
 
-def _find_companions(context: Context, view: VolumeView, chosen: DirectoryView | None) -> list[VolumeView]:
+def _find_colocated_volumes(context: Context, view: VolumeView, chosen: DirectoryView | None) -> list[VolumeView]:
     """Return the other volumes that have a replica of the chosen snapshot on the same node."""
     if chosen is None or chosen.role != DirectoryRole.REPLICA:
         return []
@@ -178,13 +189,13 @@ def _find_companions(context: Context, view: VolumeView, chosen: DirectoryView |
     ]
 
 
-def _warn_of_unfenced_nodes(context: Context, view: VolumeView) -> Iterator[str]:
+def _iter_unfenced_warnings(context: Context, view: VolumeView) -> Iterator[str]:
     for home in view.volume.homes:
-        found = _ask_if_present(context, GetNode(home.node_id)) if home.node_id else None
+        found = _send_request_or_none(context, GetNode(home.node_id)) if home.node_id else None
         if found is not None and found.node.status.state is NodeState.DOWN and not is_fenced(found.node):
             yield (
-                f"{home.hostname} is down but not fenced. If it is only cut off, its tasks still write to the old primary. "
-                f"Switch it off and run `swarm node fence {home.hostname}` first"
+                f"{home.hostname} is down but not fenced. If the node is only partitioned, its tasks still "
+                f"write to the old primary. Switch it off and run `swarm node fence {home.hostname}` first"
             )
 
 
@@ -193,100 +204,114 @@ def _check_promotions(context: Context, names: Sequence[str]) -> str:
     for name in names:
         for home in context.ask(InspectVolume(name)).volume.homes:
             if home.promotion is not None and home.promotion.error:
-                raise _Refused(f"cannot promote volume {name} on {home.hostname}: {home.promotion.error}")
+                raise _NodeOperationFailed(f"cannot promote volume {name} on {home.hostname}: {home.promotion.error}")
             if home.promotion is not None:
-                return f"{name}: waiting for the old tasks to stop and for {home.hostname} to mark the new primary"
+                return f"{name}: waiting for the old tasks to stop and for {home.hostname} to mark the new primary directory"
     return ""
 
 
-def prune(context: Context, name: str, ids: Sequence[str], wait: Wait, *, is_sure: bool) -> None:
+def prune(context: Context, name: str, ids: Sequence[str], wait: WaitOptions, *, is_confirmed: bool) -> None:
     """Delete the named directories, or all whose data the primary includes."""
     doomed = context.ask(PruneDirectories(name, tuple(ids), is_dry_run=True))
     if not doomed:
         context.show(doomed, [], lambda: output.print_lines([f"volume {name} has nothing to prune"]))
         return
 
-    if not (is_sure and context.quiet):
+    if not (is_confirmed and context.quiet):
         # The dry run has only what the store knows. Listing the directories makes the nodes measure them.
         measured = {(one.id, one.token): one for one in context.ask(ListVolumeDirectories(name))}
         doomed = tuple([measured.get((one.id, one.token), one) for one in doomed])
         for line in format_directories(doomed):
             output.note(line)
-        output.note(f"Deleting {_count(doomed)} frees {_sum_sizes(doomed)}.")
-    output.warn(f"{one.id} may hold data that exists nowhere else" for one in doomed if one.relation != INCLUDED)
-    _confirm("Delete permanently?", is_sure)
+        output.note(f"Deleting {_format_directory_count(doomed)} frees {_format_total_size(doomed)}.")
+    output.warn(
+        f"{one.id} may hold data that exists nowhere else"
+        for one in doomed
+        if one.relation != INCLUDED_IN_PRIMARY_RELATION
+    )
+    _confirm_or_exit("Delete permanently?", is_confirmed)
 
     # Repeat the request as it was. Naming the listed directories would force their deletion even if one was written to since.
     doomed = context.ask(PruneDirectories(name, tuple(ids)))
     if not wait.detach:
-        _wait_for(lambda: _check_deletions(context, name, doomed), wait, "the deletion", name)
+        _poll_until_done(lambda: _check_deletions(context, name, doomed), wait, "the deletion", name)
     verb = "deleting" if wait.detach else "deleted"
     context.show(doomed, [one.id for one in doomed], lambda: output.print_lines(f"{verb} {one.id}" for one in doomed))
 
 
-def _count(directories: Sequence[DirectoryView]) -> str:
+def _format_directory_count(directories: Sequence[DirectoryView]) -> str:
     return "1 directory" if len(directories) == 1 else f"{len(directories)} directories"
 
 
-def _sum_sizes(directories: Sequence[DirectoryView]) -> str:
+def _format_total_size(directories: Sequence[DirectoryView]) -> str:
     sizes = [one.size_bytes for one in directories if one.size_bytes is not None]
     if not sizes:
         return "an unknown amount of disk space"
     # Replicas share unchanged files by hard links, so a sum can be too high.
     unmeasured = len(directories) - len(sizes)
-    return f"up to {output.size(sum(sizes))}" + (f", not counting {unmeasured} of unknown size" if unmeasured else "")
+    return f"up to {output.format_size(sum(sizes))}" + (
+        f", not counting {unmeasured} of unknown size" if unmeasured else ""
+    )
 
 
-def _check_deletions(context: Context, name: str, doomed: Sequence[DirectoryView]) -> str:
+def _check_deletions(context: Context, name: str, directories: Sequence[DirectoryView]) -> str:
     """Return what the deletion waits for, or an empty string once it is complete."""
     # Listing directories makes the nodes measure them, so poll the stored volume for as long as it has the answer.
-    view = _ask_if_present(context, InspectVolume(name))
+    view = _send_request_or_none(context, InspectVolume(name))
     pending = set() if view is None else {one.node_id for one in view.volume.deletions if not one.error}
-    waiting = [one for one in doomed if one.node_id in pending]
+    waiting = [one for one in directories if one.node_id in pending]
     if not waiting:
-        wanted = {(one.id, one.token) for one in doomed}
-        listed = _ask_if_present(context, ListVolumeDirectories(name)) or ()
+        wanted = {(one.id, one.token) for one in directories}
+        listed = _send_request_or_none(context, ListVolumeDirectories(name)) or ()
         left = [one for one in listed if (one.id, one.token) in wanted]
-        waiting = [one for one in left if one.deletion == PENDING]
+        waiting = [one for one in left if one.deletion == DELETION_PENDING]
         if left and not waiting:
-            raise _Refused(
+            raise _NodeOperationFailed(
                 "; ".join(f"{one.id} was not deleted: {one.deletion or 'the request was dropped'}" for one in left)
             )
-    return f"{name}: waiting for {', '.join(sorted({one.node for one in waiting}))} to delete" if waiting else ""
+    return (
+        f"{name}: waiting for {', '.join(sorted({one.node for one in waiting}))} to delete the directories"
+        if waiting
+        else ""
+    )
 
 
-def _ask_if_present(context: Context, request: Request[R]) -> R | None:
+def _send_request_or_none(context: Context, request: Request[R]) -> R | None:
     try:
-        return context.ask_quietly(request, ASK_TIMEOUT_S)
+        return context.ask_or_raise(request, DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
         if error.code is not ErrorCode.NOT_FOUND:
             fail(error)
         return None
 
 
-def _confirm(question: str, is_sure: bool) -> None:
-    if is_sure:
+def _confirm_or_exit(question: str, is_confirmed: bool) -> None:
+    if is_confirmed:
         return
     if not sys.stdin.isatty():
-        usage("nothing was changed: there is no terminal to ask on; --yes confirms without a question")
+        exit_with_usage_error("nothing was changed: there is no terminal to prompt on; add --yes to confirm")
     if not typer.confirm(question, err=True):
-        stop("nothing was changed")
+        exit_with_error("nothing was changed")
 
 
-def _wait_for(check: Callable[[], str], wait: Wait, what: str, name: str) -> None:
-    """Show the text that `check` returns until it is empty. `check` raises `_Refused` if waiting is pointless."""
-    wait, display, hint = wait.begun(), Display(wait.quiet), f"swarm volume inspect {name} shows its state"
+def _poll_until_done(check: Callable[[], str], wait: WaitOptions, operation: str, name: str) -> None:
+    """Show the text that `check` returns until it is empty. `check` raises `_NodeOperationFailed` if waiting is pointless."""
+    wait, display, hint = (
+        wait.start_timer(),
+        ProgressDisplay(wait.quiet),
+        f"run `swarm volume inspect {name}` to see the volume's state",
+    )
     try:
         try:
-            while (text := check()) and wait.left_s() != 0:
+            while (text := check()) and wait.get_remaining_s() != 0:
                 display.show(text)
                 display.remind()
-                pause(POLL_S)
+                sleep_blocking(POLL_INTERVAL_S)
         finally:
             display.end()
-    except _Refused as error:
-        stop(str(error), hint=hint)
+    except _NodeOperationFailed as error:
+        exit_with_error(str(error), hint=hint)
     except KeyboardInterrupt:
-        interrupted(f"{what} continues", hint)
+        exit_after_interrupt(f"{operation} continues", hint)
     if text:
-        stop(f"{what} is not complete after {wait.timeout_s:g} s: {text}", ExitCode.NOT_CONVERGED, hint)
+        exit_with_error(f"{operation} is not complete after {wait.timeout_s:g} s: {text}", ExitCode.NOT_CONVERGED, hint)

@@ -1,4 +1,5 @@
-"""The fields of services and containers in Docker's JSON, as tables that are applied in both directions. Pure.
+"""Defines the Docker JSON fields of services and containers as tables that work in both directions. Pure.
 
-`service` and `container` list the fields, `kinds` has the converters of their values, and `table` applies such lists.
+`service` and `container` list the fields, `converters` holds the converters for their values, and `table` applies the
+lists.
 """

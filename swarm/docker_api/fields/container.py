@@ -1,38 +1,46 @@
-"""The fields of a task's container. Clients see every runtime as a container. See `service.py`."""
+"""Defines the fields of a task's `ContainerSpec`. Docker clients see every runtime as a container. See `service.py`."""
 
 from __future__ import annotations
 
 from attrs import evolve, frozen
 
 from swarm.docker_api.fields.converters import (
-    COUNT_TEXT,
-    DURATION,
-    HOSTS,
-    MAP,
-    MAYBE,
-    MAYBE_DURATION,
-    NUMBER,
-    SWITCH,
-    TEXT,
-    TEXTS,
-    ULIMITS,
-    FileId,
-    Privileges,
-    ShownOnly,
-    Words,
-    choice,
-    constant,
-    unsigned,
+    BOOL_CONVERTER,
+    DURATION_CONVERTER,
+    HOSTS_CONVERTER,
+    INT_CONVERTER,
+    NUMERIC_STRING_CONVERTER,
+    OPTIONAL_BOOL_CONVERTER,
+    OPTIONAL_DURATION_CONVERTER,
+    STRING_CONVERTER,
+    STRING_LIST_CONVERTER,
+    STRING_MAP_CONVERTER,
+    ULIMITS_CONVERTER,
+    FileIdConverter,
+    OptionSubsetConverter,
+    OutputOnlyConverter,
+    PrivilegesConverter,
+    make_constant_converter,
+    make_enum_converter,
+    make_unsigned_converter,
 )
-from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section, nested
-from swarm.docker_api.json_field import Came
+from swarm.docker_api.fields.table import (
+    FieldMapping,
+    Json,
+    ListConverter,
+    NameTranslator,
+    SectionConverter,
+    ValueConverter,
+    nest_fields,
+)
+from swarm.docker_api.json_field import JsonField
 from swarm.model.rules.containers import TMPFS_MODE_MAX
 from swarm.model.specs import (
-    CREATED,
-    NONRECURSIVE,
-    PROPAGATIONS,
+    BIND_CREATE_SOURCE,
+    BIND_NONRECURSIVE,
+    BIND_PROPAGATIONS,
     ContainerSpec,
-    FileUse,
+    FileReference,
     GenericSpec,
     HealthCheck,
     Mount,
@@ -44,69 +52,73 @@ from swarm.model.states import (
     MountType,
 )
 
-PROCESS = "process.invalid/"
-"""The image of a plain process begins with this host, which cannot exist. So no engine ever pulls it."""
-GENERIC = ".invalid/runtime"
-"""The image of a task for another executor ends with this, behind the executor's kind."""
+PROCESS_IMAGE_PREFIX = "process.invalid/"
+"""The image prefix for a plain process. It names a registry that cannot exist, so no engine ever pulls the image."""
+GENERIC_IMAGE_SUFFIX = ".invalid/runtime"
+"""The image suffix for a task of any other executor, appended to the executor's kind."""
 
-UNSHOWN = "unshown.invalid/service"
-"""The image in lists of a service that cannot be shown."""
+PLACEHOLDER_IMAGE = "unshown.invalid/service"
+"""The image reported in listings for a service that cannot be rendered."""
 
 # --- parts of a container ------------------------------------------------------------------------------------------
-HEALTH = Section(
+HEALTH_CHECK_SECTION = SectionConverter(
     (
-        Field("Test", "test", TEXTS),
-        Field("Interval", "interval_s", DURATION),
-        Field("Timeout", "timeout_s", DURATION),
-        Field("StartPeriod", "start_period_s", DURATION),
-        Field("StartInterval", "start_interval_s", DURATION),
-        Field("Retries", "retries", NUMBER),
+        FieldMapping("Test", "test", STRING_LIST_CONVERTER),
+        FieldMapping("Interval", "interval_s", DURATION_CONVERTER),
+        FieldMapping("Timeout", "timeout_s", DURATION_CONVERTER),
+        FieldMapping("StartPeriod", "start_period_s", DURATION_CONVERTER),
+        FieldMapping("StartInterval", "start_interval_s", DURATION_CONVERTER),
+        FieldMapping("Retries", "retries", INT_CONVERTER),
     ),
     first=HealthCheck(),
 )
 
 
-def _word(word: str) -> Words:
-    """An option of a mount that is a switch in JSON."""
-    return Words(frozenset((word,)), bool, lambda came: [word] if came.switch() else [])
+def _make_flag_option(option: str) -> OptionSubsetConverter:
+    """Return the converter for a mount option that is a boolean in JSON."""
+    return OptionSubsetConverter(frozenset((option,)), bool, lambda came: [option] if came.switch() else [])
 
 
-MOUNT = Section(
+MOUNT_SECTION = SectionConverter(
     (
-        Field("Type", "type", choice(MountType.BIND)),
-        Field("Source", "source", TEXT),
-        Field("Target", "target", TEXT),
-        Field("ReadOnly", "read_only", SWITCH),
-        Field("Consistency", "", constant(None, "default", "consistent", "cached", "delegated")),
-        nested(
+        FieldMapping("Type", "type", make_enum_converter(MountType.BIND)),
+        FieldMapping("Source", "source", STRING_CONVERTER),
+        FieldMapping("Target", "target", STRING_CONVERTER),
+        FieldMapping("ReadOnly", "read_only", BOOL_CONVERTER),
+        FieldMapping("Consistency", "", make_constant_converter(None, "default", "consistent", "cached", "delegated")),
+        nest_fields(
             "BindOptions",
-            Field(
+            FieldMapping(
                 "Propagation",
                 "options",
-                Words(
-                    frozenset(PROPAGATIONS),
+                OptionSubsetConverter(
+                    frozenset(BIND_PROPAGATIONS),
                     lambda words: words[-1] if words else "",
                     lambda came: [came.text()] if came.text() else [],
                 ),
             ),
-            Field("NonRecursive", "options", _word(NONRECURSIVE)),
-            Field("CreateMountpoint", "options", _word(CREATED)),
+            FieldMapping("NonRecursive", "options", _make_flag_option(BIND_NONRECURSIVE)),
+            FieldMapping("CreateMountpoint", "options", _make_flag_option(BIND_CREATE_SOURCE)),
         ),
-        nested(
+        nest_fields(
             "VolumeOptions",
-            Field("NoCopy", "options", _word("nocopy")),
-            Field("Subpath", "subpath", TEXT),
-            Field("Labels", "labels", MAP),
-            nested("DriverConfig", Field("Name", "driver", TEXT), Field("Options", "driver_options", MAP)),
+            FieldMapping("NoCopy", "options", _make_flag_option("nocopy")),
+            FieldMapping("Subpath", "subpath", STRING_CONVERTER),
+            FieldMapping("Labels", "labels", STRING_MAP_CONVERTER),
+            nest_fields(
+                "DriverConfig",
+                FieldMapping("Name", "driver", STRING_CONVERTER),
+                FieldMapping("Options", "driver_options", STRING_MAP_CONVERTER),
+            ),
         ),
-        nested(
+        nest_fields(
             "TmpfsOptions",
-            Field("SizeBytes", "tmpfs_size_bytes", NUMBER),
-            Field("Mode", "tmpfs_mode", unsigned(TMPFS_MODE_MAX)),
-            Field(
+            FieldMapping("SizeBytes", "tmpfs_size_bytes", INT_CONVERTER),
+            FieldMapping("Mode", "tmpfs_mode", make_unsigned_converter(TMPFS_MODE_MAX)),
+            FieldMapping(
                 "Options",
                 "options",
-                Words(
+                OptionSubsetConverter(
                     frozenset(("exec", "noexec")),
                     lambda words: [[word] for word in words],
                     lambda came: ["=".join(item.texts()) for item in came.items()],
@@ -119,142 +131,164 @@ MOUNT = Section(
 
 
 @frozen
-class FileTarget:
-    """The name under which a task finds a file. An empty `target` means the file's own name."""
+class FileTargetConverter:
+    """The converter for the name under which a task sees a secret or config. An empty `target` means the file's own name."""
 
-    def show(self, value: FileUse, names: NameTranslator) -> Json:
+    def show(self, value: FileReference, names: NameTranslator) -> Json:
         return value.target or value.name
 
-    def read(self, came: Came, present: FileUse, names: NameTranslator) -> FileUse:
-        return present if came.text() in ("", self.show(present, names)) else evolve(present, target=came.text())
+    def read(self, json_field: JsonField, current: FileReference, names: NameTranslator) -> FileReference:
+        return (
+            current
+            if json_field.text() in ("", self.show(current, names))
+            else evolve(current, target=json_field.text())
+        )
 
 
-_MODE = Plain(lambda mode: 0o444 if mode is None else mode, lambda came: 0o444 if came.value is None else came.number())
+_FILE_MODE_CONVERTER = ValueConverter(
+    lambda mode: 0o444 if mode is None else mode, lambda came: 0o444 if came.value is None else came.number()
+)
 
 
-def _file_section(kind: FileKind) -> Section:
+def _make_file_section(kind: FileKind) -> SectionConverter:
     noun = kind.value.capitalize()
-    place = nested(
+    place = nest_fields(
         "File",
-        Field("Name", "", FileTarget()),
-        Field("UID", "uid", COUNT_TEXT, always=True),
-        Field("GID", "gid", COUNT_TEXT, always=True),
-        Field("Mode", "mode", _MODE, always=True),
+        FieldMapping("Name", "", FileTargetConverter()),
+        FieldMapping("UID", "uid", NUMERIC_STRING_CONVERTER, always=True),
+        FieldMapping("GID", "gid", NUMERIC_STRING_CONVERTER, always=True),
+        FieldMapping("Mode", "mode", _FILE_MODE_CONVERTER, always=True),
     )
-    return Section(
+    return SectionConverter(
         (
-            Field(f"{noun}ID", "name", FileId(kind)),
-            Field(f"{noun}Name", "name", ShownOnly()),
+            FieldMapping(f"{noun}ID", "name", FileIdConverter(kind)),
+            FieldMapping(f"{noun}Name", "name", OutputOnlyConverter()),
             place,
         ),
-        first=FileUse(kind, ""),
+        first=FileReference(kind, ""),
     )
 
 
 @frozen
-class FileReferences:
-    """The secrets or configs of a task. A file that was there keeps its version."""
+class FileReferencesConverter:
+    """The converter for a task's secrets or configs. A file that the task already uses keeps its version."""
 
     kind: FileKind
-    items: Items
+    items: ListConverter
 
-    def show(self, value: tuple[FileUse, ...], names: NameTranslator) -> Json:
+    def show(self, value: tuple[FileReference, ...], names: NameTranslator) -> Json:
         return self.items.show([use for use in value if use.kind is self.kind], names)
 
-    def read(self, came: Came, present: tuple[FileUse, ...], names: NameTranslator) -> tuple[FileUse, ...]:
-        before = tuple([use for use in present if use.kind is self.kind])
-        after = self.items.read(came, before, names)
-        return present if after == before else (*[use for use in present if use.kind is not self.kind], *after)
+    def read(
+        self, json_field: JsonField, current: tuple[FileReference, ...], names: NameTranslator
+    ) -> tuple[FileReference, ...]:
+        before = tuple([use for use in current if use.kind is self.kind])
+        after = self.items.read(json_field, before, names)
+        return current if after == before else (*[use for use in current if use.kind is not self.kind], *after)
 
 
-def _files(kind: FileKind) -> FileReferences:
-    return FileReferences(kind, Items(_file_section(kind), lambda use: (use.name.casefold(), use.target or use.name)))
+def _make_file_references(kind: FileKind) -> FileReferencesConverter:
+    return FileReferencesConverter(
+        kind, ListConverter(_make_file_section(kind), lambda use: (use.name.casefold(), use.target or use.name))
+    )
 
 
 # --- runtimes ------------------------------------------------------------------------------------------------------
-_COMMON = (
-    Field("Env", "runtime.env", TEXTS),
-    Field("Dir", "runtime.dir", TEXT),
-    Field("User", "runtime.user", TEXT),
-    Field("StopSignal", "runtime.stop_signal", TEXT),
-    Field("StopGracePeriod", "runtime.stop_grace_s", MAYBE_DURATION, always=True),
-    Field("Healthcheck", "runtime.health", HEALTH),
-    Field("Secrets", "files", _files(FileKind.SECRET)),
-    Field("Configs", "files", _files(FileKind.CONFIG)),
-    Field("Isolation", "", constant("default", why="only Windows isolates containers in several ways")),
+_COMMON_RUNTIME_FIELDS = (
+    FieldMapping("Env", "runtime.env", STRING_LIST_CONVERTER),
+    FieldMapping("Dir", "runtime.dir", STRING_CONVERTER),
+    FieldMapping("User", "runtime.user", STRING_CONVERTER),
+    FieldMapping("StopSignal", "runtime.stop_signal", STRING_CONVERTER),
+    FieldMapping("StopGracePeriod", "runtime.stop_grace_s", OPTIONAL_DURATION_CONVERTER, always=True),
+    FieldMapping("Healthcheck", "runtime.health", HEALTH_CHECK_SECTION),
+    FieldMapping("Secrets", "files", _make_file_references(FileKind.SECRET)),
+    FieldMapping("Configs", "files", _make_file_references(FileKind.CONFIG)),
+    FieldMapping("Isolation", "", make_constant_converter("default", reason="isolation modes exist only on Windows")),
 )
-CONTAINER = Section(
+CONTAINER_SECTION = SectionConverter(
     (
-        Field("Image", "runtime.image", TEXT, always=True),
-        Field("Labels", "runtime.labels", MAP),
-        Field("Command", "runtime.command", TEXTS),
-        Field("Args", "runtime.args", TEXTS),
-        Field("Hostname", "runtime.hostname", TEXT),
-        Field("Groups", "runtime.groups", TEXTS),
-        Field("TTY", "runtime.tty", SWITCH),
-        Field("OpenStdin", "runtime.open_stdin", SWITCH),
-        Field("ReadOnly", "runtime.read_only", SWITCH),
-        Field("Init", "runtime.init", MAYBE, always=True),
-        Field("Hosts", "runtime.hosts", HOSTS),
-        Field("CapabilityAdd", "runtime.cap_add", TEXTS),
-        Field("CapabilityDrop", "runtime.cap_drop", TEXTS),
-        Field("Sysctls", "runtime.sysctls", MAP),
-        Field("Ulimits", "runtime.ulimits", ULIMITS),
-        Field("OomScoreAdj", "runtime.oom_score_adj", NUMBER),
-        Field("Mounts", "runtime.mounts", Items(MOUNT, lambda mount: mount.target)),
-        Field("Privileges", "runtime.security_opt", Privileges()),
-        nested(
+        FieldMapping("Image", "runtime.image", STRING_CONVERTER, always=True),
+        FieldMapping("Labels", "runtime.labels", STRING_MAP_CONVERTER),
+        FieldMapping("Command", "runtime.command", STRING_LIST_CONVERTER),
+        FieldMapping("Args", "runtime.args", STRING_LIST_CONVERTER),
+        FieldMapping("Hostname", "runtime.hostname", STRING_CONVERTER),
+        FieldMapping("Groups", "runtime.groups", STRING_LIST_CONVERTER),
+        FieldMapping("TTY", "runtime.tty", BOOL_CONVERTER),
+        FieldMapping("OpenStdin", "runtime.open_stdin", BOOL_CONVERTER),
+        FieldMapping("ReadOnly", "runtime.read_only", BOOL_CONVERTER),
+        FieldMapping("Init", "runtime.init", OPTIONAL_BOOL_CONVERTER, always=True),
+        FieldMapping("Hosts", "runtime.hosts", HOSTS_CONVERTER),
+        FieldMapping("CapabilityAdd", "runtime.cap_add", STRING_LIST_CONVERTER),
+        FieldMapping("CapabilityDrop", "runtime.cap_drop", STRING_LIST_CONVERTER),
+        FieldMapping("Sysctls", "runtime.sysctls", STRING_MAP_CONVERTER),
+        FieldMapping("Ulimits", "runtime.ulimits", ULIMITS_CONVERTER),
+        FieldMapping("OomScoreAdj", "runtime.oom_score_adj", INT_CONVERTER),
+        FieldMapping("Mounts", "runtime.mounts", ListConverter(MOUNT_SECTION, lambda mount: mount.target)),
+        FieldMapping("Privileges", "runtime.security_opt", PrivilegesConverter()),
+        nest_fields(
             "DNSConfig",
-            Field("Nameservers", "runtime.dns", TEXTS),
-            Field("Search", "runtime.dns_search", TEXTS),
-            Field("Options", "runtime.dns_options", TEXTS),
+            FieldMapping("Nameservers", "runtime.dns", STRING_LIST_CONVERTER),
+            FieldMapping("Search", "runtime.dns_search", STRING_LIST_CONVERTER),
+            FieldMapping("Options", "runtime.dns_options", STRING_LIST_CONVERTER),
         ),
-        *_COMMON,
+        *_COMMON_RUNTIME_FIELDS,
     )
 )
-PROCESS_FIELDS = Section((Field("Command", "runtime.command", TEXTS), *_COMMON))
+PROCESS_SECTION = SectionConverter(
+    (FieldMapping("Command", "runtime.command", STRING_LIST_CONVERTER), *_COMMON_RUNTIME_FIELDS)
+)
 
 
 @frozen
-class Runtime:
-    """What a task runs. Clients only know containers, so a process is shown as one."""
+class RuntimeConverter:
+    """The converter for a task's runtime. Docker clients only know containers, so a process is presented as one."""
 
     def show(self, value: TaskSpec, names: NameTranslator) -> Json:
         match value.runtime:
             case ProcessSpec(command=command):
-                shown = PROCESS_FIELDS.show_all(value, names)
+                shown = PROCESS_SECTION.show_fields(value, names)
                 program = command[0].rpartition("/")[2].lower() if command else ""
-                return {**shown, "Image": f"{PROCESS}{program}", "Command": [*command[:1]], "Args": [*command[1:]]}
+                return {
+                    **shown,
+                    "Image": f"{PROCESS_IMAGE_PREFIX}{program}",
+                    "Command": [*command[:1]],
+                    "Args": [*command[1:]],
+                }
             case GenericSpec(kind=kind):
-                return {"Image": f"{kind.lower()}{GENERIC}", "Isolation": "default"}
-        return CONTAINER.show_all(value, names)
+                return {"Image": f"{kind.lower()}{GENERIC_IMAGE_SUFFIX}", "Isolation": "default"}
+        return CONTAINER_SECTION.show_fields(value, names)
 
-    def read(self, came: Came, present: TaskSpec, names: NameTranslator) -> TaskSpec:
-        fields = came.fields()
+    def read(self, json_field: JsonField, current: TaskSpec, names: NameTranslator) -> TaskSpec:
+        fields = json_field.fields()
         image = fields["Image"].text()
-        if came.value is None:
-            came.refuse("mismatched Runtime and *Spec fields: a service needs a ContainerSpec")
-        if image.startswith(UNSHOWN):
+        if json_field.value is None:
+            json_field.refuse("mismatched Runtime and *Spec fields: a service needs a ContainerSpec")
+        if image.startswith(PLACEHOLDER_IMAGE):
             fields["Image"].refuse(
-                "this stands for a service that cannot be shown here; change it with swarm svc update"
+                "this image is a placeholder for a service that cannot be shown here; change it with swarm svc update"
             )
-        if isinstance(present.runtime, GenericSpec):
-            shown = f"{present.runtime.kind.lower()}{GENERIC}"
+        if isinstance(current.runtime, GenericSpec):
+            shown = f"{current.runtime.kind.lower()}{GENERIC_IMAGE_SUFFIX}"
             if image.removesuffix(":latest") != shown:
                 fields["Image"].refuse("the runtime of a service cannot change; create another service")
-            return present
-        if image.removesuffix(":latest").endswith(GENERIC):
+            return current
+        if image.removesuffix(":latest").endswith(GENERIC_IMAGE_SUFFIX):
             fields["Image"].refuse("services of other executors cannot be created through this API")
-        if not image.startswith(PROCESS):
-            if not isinstance(present.runtime, ContainerSpec):
-                fields["Image"].refuse("a service that runs processes cannot get an image; create another service")
-            return _changed(CONTAINER.read(came, present, names), present)
-        if not isinstance(present.runtime, ProcessSpec):
-            present = evolve(present, runtime=ProcessSpec(()))
+        if not image.startswith(PROCESS_IMAGE_PREFIX):
+            if not isinstance(current.runtime, ContainerSpec):
+                fields["Image"].refuse("a service that runs processes cannot be given an image; create another service")
+            return _reuse_if_equal(CONTAINER_SECTION.read(json_field, current, names), current)
+        if not isinstance(current.runtime, ProcessSpec):
+            current = evolve(current, runtime=ProcessSpec(()))
+        # Only processes get here. They have a single command line, so `Command` and `Args` are joined.
         command = [*fields["Command"].texts(), *fields["Args"].texts()]
-        rest = {key: value for key, value in came.value.items() if key.lower() not in ("image", "args", "command")}
-        return _changed(PROCESS_FIELDS.read(Came({**rest, "Command": command}, came.path), present, names), present)
+        rest = {
+            key: value for key, value in json_field.value.items() if key.lower() not in ("image", "args", "command")
+        }
+        return _reuse_if_equal(
+            PROCESS_SECTION.read(JsonField({**rest, "Command": command}, json_field.path), current, names), current
+        )
 
 
-def _changed(after: TaskSpec, present: TaskSpec) -> TaskSpec:
-    return present if after == present else after
+def _reuse_if_equal(new_spec: TaskSpec, current: TaskSpec) -> TaskSpec:
+    return current if new_spec == current else new_spec

@@ -1,6 +1,6 @@
-"""The converters of single values: texts, numbers, durations, enums, and the few fields with a form of their own. Pure.
+"""Defines the converters for single values: strings, numbers, durations, enums and a few special formats. Pure.
 
-Durations are integers of nanoseconds in JSON, and seconds in specs.
+Durations are integer nanoseconds in JSON, and seconds in specs.
 """
 
 from __future__ import annotations
@@ -15,96 +15,104 @@ from typing import Any
 
 from attrs import frozen
 
-from swarm.docker_api.fields.table import Json, NameTranslator, Plain
-from swarm.docker_api.json_field import NUMBER_MAX, Came
-from swarm.model.canonical_form import ulimits
-from swarm.model.specs import Global, GlobalJob, Mode, Replicated, ReplicatedJob
+from swarm.docker_api.fields.table import Json, NameTranslator, ValueConverter
+from swarm.docker_api.json_field import INT64_MAX, JsonField
+from swarm.model.canonical_form import parse_ulimits
+from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceMode
 from swarm.model.states import FileKind
-from swarm.model.text.quote import brief
+from swarm.model.text.quote import truncate_input
 
-NANOSECONDS = 1_000_000_000
-DURATION_MAX = (1 << 63) - 1
-"""292 years."""
-
-
-def nanoseconds(seconds: float) -> int:
-    """A duration in the API's unit, at most `DURATION_MAX`, since clients refuse longer ones."""
-    return round(max(-DURATION_MAX, min(DURATION_MAX, seconds * NANOSECONDS)))
+NANOSECONDS_PER_SECOND = 1_000_000_000
+DURATION_MAX_NS = (1 << 63) - 1
+"""The longest duration that the API can express, in nanoseconds: about 292 years."""
 
 
-def seconds(came: Came) -> float:
-    """A duration in the unit of specs."""
-    return came.number() / NANOSECONDS
+def to_nanoseconds(seconds: float) -> int:
+    """Convert seconds to nanoseconds, clamped to `DURATION_MAX_NS` because clients reject longer durations."""
+    return round(max(-DURATION_MAX_NS, min(DURATION_MAX_NS, seconds * NANOSECONDS_PER_SECOND)))
 
 
-TEXT = Plain(str, Came.text)
-NUMBER = Plain(int, Came.number)
-REAL = Plain(float, Came.real)
-SWITCH = Plain(bool, Came.switch)
-MAYBE = Plain(lambda value: value, lambda came: None if came.value is None else came.switch())
-"""True, false or not set."""
-TEXTS = Plain(list, Came.texts)
-MAP = Plain(dict, Came.mapping)
-DURATION = Plain(nanoseconds, seconds)
-MAYBE_DURATION = Plain(
-    lambda value: None if value is None else nanoseconds(value),
-    lambda came: None if came.value is None else seconds(came),
+def parse_duration(json_field: JsonField) -> float:
+    """Parse a JSON duration in nanoseconds, and return it in seconds."""
+    return json_field.number() / NANOSECONDS_PER_SECOND
+
+
+STRING_CONVERTER = ValueConverter(str, JsonField.text)
+INT_CONVERTER = ValueConverter(int, JsonField.number)
+FLOAT_CONVERTER = ValueConverter(float, JsonField.real)
+BOOL_CONVERTER = ValueConverter(bool, JsonField.switch)
+OPTIONAL_BOOL_CONVERTER = ValueConverter(
+    lambda value: value, lambda came: None if came.value is None else came.switch()
 )
-COUNT_TEXT = Plain(lambda value: str(value or 0), lambda came: _whole(came))
-"""A user's or group's number, which is a text in JSON."""
+"""The converter for a boolean that may be unset."""
+STRING_LIST_CONVERTER = ValueConverter(list, JsonField.texts)
+STRING_MAP_CONVERTER = ValueConverter(dict, JsonField.mapping)
+DURATION_CONVERTER = ValueConverter(to_nanoseconds, parse_duration)
+OPTIONAL_DURATION_CONVERTER = ValueConverter(
+    lambda value: None if value is None else to_nanoseconds(value),
+    lambda came: None if came.value is None else parse_duration(came),
+)
+NUMERIC_STRING_CONVERTER = ValueConverter(lambda value: str(value or 0), lambda came: _parse_numeric_string(came))
+"""The converter for a UID or GID, which is a string in JSON."""
 
 
-def unsigned(most: int = NUMBER_MAX) -> Plain:
-    """A number without a sign in Docker's client, which gives up a whole answer for one that does not fit its type."""
+def make_unsigned_converter(maximum: int = INT64_MAX) -> ValueConverter:
+    """Return a converter for an unsigned integer. Output is clamped, as an out-of-range value makes clients reject the
+    response.
+    """
 
-    def read(came: Came) -> int:
-        if not 0 <= came.number() <= most:
-            came.refuse(f"{came.number()} is not between 0 and {most}")
-        return came.number()
+    def read(json_field: JsonField) -> int:
+        if not 0 <= json_field.number() <= maximum:
+            json_field.refuse(f"{json_field.number()} is not between 0 and {maximum}")
+        return json_field.number()
 
-    return Plain(lambda value: max(0, min(most, value)), read)
-
-
-def duration(missing_s: float) -> Plain:
-    """A duration with a default. In JSON, missing and null mean the default."""
-    return Plain(nanoseconds, lambda came: missing_s if came.value is None else seconds(came))
+    return ValueConverter(lambda value: max(0, min(maximum, value)), read)
 
 
-def choice(default: StrEnum) -> Plain:
-    """One of an enum's words. Missing and empty mean the default."""
+def make_duration_converter(default_s: float) -> ValueConverter:
+    """Return a converter for a duration that defaults to `default_s` seconds if it is missing or null."""
+    return ValueConverter(to_nanoseconds, lambda came: default_s if came.value is None else parse_duration(came))
 
-    def read(came: Came) -> StrEnum:
-        word = came.text()
+
+def make_enum_converter(default: StrEnum) -> ValueConverter:
+    """Return a converter for a string enum. A missing or empty value means `default`."""
+
+    def read(json_field: JsonField) -> StrEnum:
+        word = json_field.text()
         if not word:
             return default
         try:
             return type(default)(word)
         except ValueError:
-            came.refuse(f"{brief(word)} is not one of: {', '.join(type(default))}")
+            json_field.refuse(f"{truncate_input(word)} is not one of: {', '.join(type(default))}")
 
-    return Plain(str, read)
-
-
-def constant(shown: Json, *accepted: str, why: str = "this setting is not supported here") -> Plain:
-    """A field that has only one possible value here. Others are refused, with the reason."""
-
-    def read(came: Came) -> None:
-        if not came.is_empty and came.value != shown and came.value not in accepted:
-            came.refuse(f"{came.value!r} is not possible: {why}" if isinstance(came.value, str) else why)
-
-    return Plain(lambda _: shown, read)
+    return ValueConverter(str, read)
 
 
-def _whole(came: Came) -> int:
-    text = came.text() or "0"
+def make_constant_converter(
+    value: Json, *accepted: str, reason: str = "this setting is not supported here"
+) -> ValueConverter:
+    """Return a converter for a field with only one supported value. Other values are rejected with `reason`."""
+
+    def read(json_field: JsonField) -> None:
+        if not json_field.is_empty and json_field.value != value and json_field.value not in accepted:
+            json_field.refuse(
+                f"{json_field.value!r} is not supported: {reason}" if isinstance(json_field.value, str) else reason
+            )
+
+    return ValueConverter(lambda _: value, read)
+
+
+def _parse_numeric_string(json_field: JsonField) -> int:
+    text = json_field.text() or "0"
     if not re.fullmatch(r"-?[0-9]{1,19}", text):
-        came.refuse(f"{brief(text)} is not a number")
+        json_field.refuse(f"{truncate_input(text)} is not a number")
     return int(text)
 
 
 @frozen
-class Words:
-    """The words of a tuple that belong to one JSON field. The others are not affected."""
+class OptionSubsetConverter:
+    """A converter that maps the `known` options in a tuple to one JSON field, leaving the other options unchanged."""
 
     known: frozenset[str]
     to_json: Any
@@ -113,17 +121,17 @@ class Words:
     def show(self, value: Iterable[str], names: NameTranslator) -> Json:
         return self.to_json([word for word in value if word in self.known])
 
-    def read(self, came: Came, present: tuple[str, ...], names: NameTranslator) -> tuple[str, ...]:
-        sent: list[str] = self.from_json(came)
-        if came.value is not None and (unknown := [word for word in sent if word not in self.known]):
-            came.refuse(f"{unknown[0]} is not one of: {', '.join(sorted(self.known))}")
-        if sent == [word for word in present if word in self.known]:
-            return present
-        return (*[word for word in present if word not in self.known], *sent)
+    def read(self, json_field: JsonField, current: tuple[str, ...], names: NameTranslator) -> tuple[str, ...]:
+        sent: list[str] = self.from_json(json_field)
+        if json_field.value is not None and (unknown := [word for word in sent if word not in self.known]):
+            json_field.refuse(f"{unknown[0]} is not one of: {', '.join(sorted(self.known))}")
+        if sent == [word for word in current if word in self.known]:
+            return current
+        return (*[word for word in current if word not in self.known], *sent)
 
 
 # --- modes ---------------------------------------------------------------------------------------------------------
-_MODES: dict[str, type[Mode]] = {
+_MODES_BY_JSON_KEY: dict[str, type[ServiceMode]] = {
     "Replicated": Replicated,
     "Global": Global,
     "ReplicatedJob": ReplicatedJob,
@@ -131,20 +139,20 @@ _MODES: dict[str, type[Mode]] = {
 }
 
 
-MODES: dict[str, type[Mode]] = {
+SERVICE_MODES_BY_NAME: dict[str, type[ServiceMode]] = {
     "replicated": Replicated,
     "global": Global,
     "replicated-job": ReplicatedJob,
     "global-job": GlobalJob,
 }
-"""The words for modes outside of specs."""
+"""The service modes by the names used outside specs, as in filters."""
 
 
 @frozen
-class ModeKind:
-    """A service's mode: an object with one key."""
+class ModeConverter:
+    """The converter for a service's mode, which is a JSON object with a single key."""
 
-    def show(self, value: Mode, names: NameTranslator) -> Json:
+    def show(self, value: ServiceMode, names: NameTranslator) -> Json:
         match value:
             case Replicated(replicas=replicas):
                 return {"Replicated": {"Replicas": replicas}}
@@ -155,12 +163,12 @@ class ModeKind:
             case _:
                 return {"Global": {}}
 
-    def read(self, came: Came, present: Mode, names: NameTranslator) -> Mode:
-        fields = came.fields()
-        fields.refuse_others(_MODES)
-        found = [key for key in _MODES if fields[key].value is not None]
+    def read(self, json_field: JsonField, current: ServiceMode, names: NameTranslator) -> ServiceMode:
+        fields = json_field.fields()
+        fields.refuse_unknown(_MODES_BY_JSON_KEY)
+        found = [key for key in _MODES_BY_JSON_KEY if fields[key].value is not None]
         if len(found) > 1:
-            came.refuse("must specify only one service mode")
+            json_field.refuse("must specify only one service mode")
         if not found or found[0] == "Replicated":
             count = fields["Replicated"].fields()["Replicas"]
             return Replicated(1 if count.value is None else count.number())
@@ -170,65 +178,68 @@ class ModeKind:
             return ReplicatedJob(
                 most, most if job["TotalCompletions"].value is None else job["TotalCompletions"].number()
             )
-        return _MODES[found[0]]()
+        return _MODES_BY_JSON_KEY[found[0]]()
 
 
-# --- names and ids -------------------------------------------------------------------------------------------------
+# --- names and IDs -------------------------------------------------------------------------------------------------
 @frozen
-class FileId:
-    """The id of a secret or config, for its name."""
+class FileIdConverter:
+    """The converter between the name of a secret or config and its Docker API ID."""
 
     kind: FileKind
 
     def show(self, value: str, names: NameTranslator) -> Json:
         return names.file_id(self.kind, value)
 
-    def read(self, came: Came, present: str, names: NameTranslator) -> str:
+    def read(self, json_field: JsonField, current: str, names: NameTranslator) -> str:
         return (
-            present if present and came.text() == self.show(present, names) else names.file_name(self.kind, came.text())
+            current
+            if current and json_field.text() == self.show(current, names)
+            else names.file_name(self.kind, json_field.text())
         )
 
 
 @frozen
-class ShownOnly:
-    """A field that repeats another one. Values from clients are ignored."""
+class OutputOnlyConverter:
+    """The converter for a field that duplicates another one. Values from clients are ignored."""
 
     def show(self, value: Any, names: NameTranslator) -> Json:
         return value
 
-    def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        return present
+    def read(self, json_field: JsonField, current: Any, names: NameTranslator) -> Any:
+        return current
 
 
-# --- texts with parts ----------------------------------------------------------------------------------------------
-def _read_ulimits(came: Came) -> tuple[str, ...]:
+# --- structured strings --------------------------------------------------------------------------------------------
+def _read_ulimits(json_field: JsonField) -> tuple[str, ...]:
     found = []
-    for item in came.items():
+    for item in json_field.items():
         fields = item.fields()
-        fields.refuse_others(("Name", "Soft", "Hard"))
+        fields.refuse_unknown(("Name", "Soft", "Hard"))
         found.append(f"{fields['Name'].text()}={fields['Soft'].number()}:{fields['Hard'].number()}")
     return tuple(found)
 
 
-ULIMITS = Plain(
-    lambda values: [{"Name": name, "Soft": soft, "Hard": hard} for name, soft, hard in ulimits(values)], _read_ulimits
+ULIMITS_CONVERTER = ValueConverter(
+    lambda values: [{"Name": name, "Soft": soft, "Hard": hard} for name, soft, hard in parse_ulimits(values)],
+    _read_ulimits,
 )
 
 
-def _host(text: str) -> str:
-    """`IP NAME`, also for an entry that was written as `NAME:IP`."""
+def _format_host_entry(text: str) -> str:
+    """Return a hosts entry as `IP NAME`, converting it from `NAME:IP` if necessary."""
     name, colon, address = text.partition(":")
     return text if " " in text or not colon else f"{address} {name}"
 
 
-HOSTS = Plain(lambda values: [_host(text) for text in values], Came.texts)
+HOSTS_CONVERTER = ValueConverter(lambda values: [_format_host_entry(text) for text in values], JsonField.texts)
 
 
 # --- security options ----------------------------------------------------------------------------------------------
-_SELINUX = ("User", "Role", "Type", "Level")
+_SELINUX_FIELDS = ("User", "Role", "Type", "Level")
 
 
-def _show_privileges(options: Iterable[str]) -> Json:
+def _render_privileges(options: Iterable[str]) -> Json:
     shown: dict[str, Any] = {}
     for option in options:
         name, _, value = option.partition("=")
@@ -249,9 +260,9 @@ def _show_privileges(options: Iterable[str]) -> Json:
     return shown
 
 
-def _privileges(came: Came) -> Iterator[str]:
-    fields = came.fields()
-    fields.refuse_others(("NoNewPrivileges", "AppArmor", "Seccomp", "SELinuxContext"))
+def _parse_privileges(json_field: JsonField) -> Iterator[str]:
+    fields = json_field.fields()
+    fields.refuse_unknown(("NoNewPrivileges", "AppArmor", "Seccomp", "SELinuxContext"))
     if fields["NoNewPrivileges"].switch():
         yield "no-new-privileges=true"
     mode = fields["AppArmor"].fields()["Mode"]
@@ -259,42 +270,42 @@ def _privileges(came: Came) -> Iterator[str]:
         mode.refuse(f"{mode.text()!r} is not one of: default, disabled")
     if mode.text() == "disabled":
         yield "apparmor=unconfined"
-    yield from _seccomp(fields["Seccomp"])
+    yield from _parse_seccomp(fields["Seccomp"])
     selinux = fields["SELinuxContext"].fields()
-    selinux.refuse_others(("Disable", *_SELINUX))
+    selinux.refuse_unknown(("Disable", *_SELINUX_FIELDS))
     if selinux["Disable"].switch():
         yield "label=disable"
-    for part in _SELINUX:
+    for part in _SELINUX_FIELDS:
         if text := selinux[part].text():
             yield f"label={part.lower()}:{text}"
 
 
-def _seccomp(came: Came) -> Iterator[str]:
-    fields = came.fields()
+def _parse_seccomp(json_field: JsonField) -> Iterator[str]:
+    fields = json_field.fields()
     mode, profile = fields["Mode"].text(), fields["Profile"].text()
     if profile and mode != "custom":
-        fields["Profile"].refuse("it counts with the mode custom")
+        fields["Profile"].refuse("a seccomp profile requires the mode `custom`")
     if mode == "unconfined":
         yield "seccomp=unconfined"
     elif mode == "custom":
         try:
             text = json.dumps(json.loads(base64.b64decode(profile, validate=True)), separators=(",", ":"))
         except (ValueError, binascii.Error, RecursionError):
-            fields["Profile"].refuse("this is not a seccomp profile: JSON in base64")
+            fields["Profile"].refuse("not a seccomp profile: expected base64-encoded JSON")
         yield f"seccomp={text}"
     elif mode not in ("", "default"):
         fields["Mode"].refuse(f"{mode!r} is not one of: default, unconfined, custom")
 
 
 @frozen
-class Privileges:
-    """The security options that the API has fields for. Any other is not affected."""
+class PrivilegesConverter:
+    """The converter for the security options that the API has fields for. Other options are left unchanged."""
 
     def show(self, value: Iterable[str], names: NameTranslator) -> Json:
-        return _show_privileges(value)
+        return _render_privileges(value)
 
-    def read(self, came: Came, present: tuple[str, ...], names: NameTranslator) -> tuple[str, ...]:
-        sent = tuple(_privileges(came))
-        if sent == tuple(_privileges(Came(_show_privileges(present)))):
-            return present
-        return (*[option for option in present if not _show_privileges([option])], *sent)
+    def read(self, json_field: JsonField, current: tuple[str, ...], names: NameTranslator) -> tuple[str, ...]:
+        sent = tuple(_parse_privileges(json_field))
+        if sent == tuple(_parse_privileges(JsonField(_render_privileges(current)))):
+            return current
+        return (*[option for option in current if not _render_privileges([option])], *sent)

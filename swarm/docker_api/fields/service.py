@@ -1,7 +1,7 @@
-"""Every field of a service in the Docker Engine API: its JSON key, its attribute in the spec, and its converter.
+"""Lists every Docker Engine API field of a service, with its JSON key, its spec attribute and its converter.
 
-A key that is missing here is refused by name, unless it is empty. Keys that clients send for other systems than Linux
-have a `constant`.
+A non-empty key that is not listed here is rejected by name. Keys that clients send for systems other than Linux use a
+constant converter.
 """
 
 from __future__ import annotations
@@ -10,30 +10,38 @@ from typing import Any
 
 from attrs import evolve, frozen
 
-from swarm.docker_api.fields.container import Runtime
+from swarm.docker_api.fields.container import RuntimeConverter
 from swarm.docker_api.fields.converters import (
-    DURATION,
-    MAP,
-    NUMBER,
-    REAL,
-    TEXT,
-    TEXTS,
-    ModeKind,
-    choice,
-    constant,
-    duration,
-    unsigned,
+    DURATION_CONVERTER,
+    FLOAT_CONVERTER,
+    INT_CONVERTER,
+    STRING_CONVERTER,
+    STRING_LIST_CONVERTER,
+    STRING_MAP_CONVERTER,
+    ModeConverter,
+    make_constant_converter,
+    make_duration_converter,
+    make_enum_converter,
+    make_unsigned_converter,
 )
-from swarm.docker_api.fields.table import Field, Items, Json, NameTranslator, Plain, Section, nested
-from swarm.docker_api.json_field import Came
-from swarm.docker_api.object_index import BRIDGE, HOST
+from swarm.docker_api.fields.table import (
+    FieldMapping,
+    Json,
+    ListConverter,
+    NameTranslator,
+    SectionConverter,
+    ValueConverter,
+    nest_fields,
+)
+from swarm.docker_api.json_field import JsonField
+from swarm.docker_api.object_index import BRIDGE_NETWORK, HOST_NETWORK
 from swarm.docker_api.sizes import check_service_size
-from swarm.model.canonical_form import as_stored
+from swarm.model.canonical_form import keep_stored_notation
 from swarm.model.specs import (
     ContainerSpec,
     GenericResource,
     LogDriver,
-    NetworkUse,
+    NetworkAttachment,
     Placement,
     Platform,
     Port,
@@ -47,7 +55,7 @@ from swarm.model.states import (
     EndpointMode,
     FailureAction,
     NetworkMode,
-    Protocol,
+    PortProtocol,
     PublishMode,
     RestartCondition,
     UpdateOrder,
@@ -56,236 +64,265 @@ from swarm.model.states import (
 
 # --- networks ------------------------------------------------------------------------------------------------------
 @frozen
-class NetworkId:
-    """The id of a network, for its name."""
+class NetworkIdConverter:
+    """The converter between a network's name and its Docker API ID."""
 
     def show(self, value: str, names: NameTranslator) -> Json:
         return names.network_id(value)
 
-    def read(self, came: Came, present: str, names: NameTranslator) -> str:
-        return present if present and came.text() == self.show(present, names) else names.network_name(came.text())
+    def read(self, json_field: JsonField, current: str, names: NameTranslator) -> str:
+        return (
+            current
+            if current and json_field.text() == self.show(current, names)
+            else names.network_name(json_field.text())
+        )
 
 
-_NETWORKS = Items(
-    Section((Field("Target", "name", NetworkId()), Field("Aliases", "aliases", TEXTS)), first=NetworkUse("")),
+_NETWORKS_CONVERTER = ListConverter(
+    SectionConverter(
+        (
+            FieldMapping("Target", "name", NetworkIdConverter()),
+            FieldMapping("Aliases", "aliases", STRING_LIST_CONVERTER),
+        ),
+        first=NetworkAttachment(""),
+    ),
     lambda use: use.name.casefold(),
 )
 
 
 @frozen
-class TaskNetworks:
-    """The networks of a task. That of the machine is one of them here, and a mode in the spec."""
+class TaskNetworksConverter:
+    """The converter for a task's networks. The host network is a list entry in the API, but a network mode in the spec."""
 
     def show(self, value: TaskSpec, names: NameTranslator) -> Json:
         if isinstance(value.runtime, ContainerSpec) and value.runtime.network is NetworkMode.HOST:
-            return [{"Target": names.network_id(HOST)}]
-        return _NETWORKS.show(value.networks, names)
+            return [{"Target": names.network_id(HOST_NETWORK)}]
+        return _NETWORKS_CONVERTER.show(value.networks, names)
 
-    def read(self, came: Came, present: TaskSpec, names: NameTranslator) -> TaskSpec:
-        uses = _NETWORKS.read(came, present.networks, names)
-        own = {use.name for use in uses} & {HOST, BRIDGE}
+    def read(self, json_field: JsonField, current: TaskSpec, names: NameTranslator) -> TaskSpec:
+        uses = _NETWORKS_CONVERTER.read(json_field, current.networks, names)
+        own = {use.name for use in uses} & {HOST_NETWORK, BRIDGE_NETWORK}
         if own and len(uses) > 1:
-            came.refuse(f"network {min(own)} cannot be combined with others")
+            json_field.refuse(f"network {min(own)} cannot be combined with other networks")
         networks = () if own else uses
-        if not isinstance(present.runtime, ContainerSpec):
+        if not isinstance(current.runtime, ContainerSpec):
             if uses:
-                came.refuse("only containers can join networks")
-            return present
-        mode = NetworkMode.HOST if HOST in own else NetworkMode.DEFAULT
-        if (networks, mode) == (present.networks, present.runtime.network):
-            return present
-        return evolve(present, networks=networks, runtime=evolve(present.runtime, network=mode))
+                json_field.refuse("only containers can join networks")
+            return current
+        mode = NetworkMode.HOST if HOST_NETWORK in own else NetworkMode.DEFAULT
+        if (networks, mode) == (current.networks, current.runtime.network):
+            return current
+        return evolve(current, networks=networks, runtime=evolve(current.runtime, network=mode))
 
 
 @frozen
-class OlderNetworks:
-    """The networks in the field that clients before API 1.29 used. It is read, but never shown."""
+class LegacyNetworksConverter:
+    """The converter for the top-level `Networks` field used before API 1.29. It is accepted but never included in
+    responses.
+    """
 
     def show(self, value: TaskSpec, names: NameTranslator) -> Json:
         return None
 
-    def read(self, came: Came, present: TaskSpec, names: NameTranslator) -> TaskSpec:
-        return present if came.is_empty else TaskNetworks().read(came, present, names)
+    def read(self, json_field: JsonField, current: TaskSpec, names: NameTranslator) -> TaskSpec:
+        return current if json_field.is_empty else TaskNetworksConverter().read(json_field, current, names)
 
 
 # --- tasks ---------------------------------------------------------------------------------------------------------
-def _show_generic(values: tuple[GenericResource, ...]) -> Json:
+def _render_generic_resources(values: tuple[GenericResource, ...]) -> Json:
     return [{"DiscreteResourceSpec": {"Kind": each.kind, "Value": each.amount}} for each in values]
 
 
-def _read_generic(came: Came) -> tuple[GenericResource, ...]:
+def _parse_generic_resources(json_field: JsonField) -> tuple[GenericResource, ...]:
     found = []
-    for item in came.items():
-        if not item.fields()["NamedResourceSpec"].is_empty:  # Docker takes it, and no node ever runs the tasks
+    for item in json_field.items():
+        if not item.fields()["NamedResourceSpec"].is_empty:  # Docker accepts this, but no node ever runs the tasks
             item.fields()["NamedResourceSpec"].refuse(
-                "a service reserves an amount, with DiscreteResourceSpec, not items"
+                "a service cannot reserve named resources; reserve an amount with DiscreteResourceSpec"
             )
-        item.fields().refuse_others(("DiscreteResourceSpec",))
+        item.fields().refuse_unknown(("DiscreteResourceSpec",))
         resource = item.fields()["DiscreteResourceSpec"].fields()
         found.append(GenericResource(resource["Kind"].text(), resource["Value"].number()))
     return tuple(found)
 
 
-def _read_preferences(came: Came) -> tuple[str, ...]:
-    return tuple([item.fields()["Spread"].fields()["SpreadDescriptor"].text() for item in came.items()])
+def _read_preferences(json_field: JsonField) -> tuple[str, ...]:
+    return tuple([item.fields()["Spread"].fields()["SpreadDescriptor"].text() for item in json_field.items()])
 
 
-_PREFERENCES = Plain(lambda values: [{"Spread": {"SpreadDescriptor": label}} for label in values], _read_preferences)
-_PLATFORMS = Plain(
+_PREFERENCES_CONVERTER = ValueConverter(
+    lambda values: [{"Spread": {"SpreadDescriptor": label}} for label in values], _read_preferences
+)
+_PLATFORMS_CONVERTER = ValueConverter(
     lambda values: [{"Architecture": each.architecture, "OS": each.os} for each in values],
     lambda came: tuple(
         [Platform(item.fields()["Architecture"].text(), item.fields()["OS"].text()) for item in came.items()]
     ),
 )
-RESOURCES = Section(
+RESOURCES_SECTION = SectionConverter(
     (
-        nested(
+        nest_fields(
             "Limits",
-            Field("NanoCPUs", "limits.nano_cpus", NUMBER),
-            Field("MemoryBytes", "limits.memory_bytes", NUMBER),
-            Field("Pids", "pids_limit", NUMBER),
+            FieldMapping("NanoCPUs", "limits.nano_cpus", INT_CONVERTER),
+            FieldMapping("MemoryBytes", "limits.memory_bytes", INT_CONVERTER),
+            FieldMapping("Pids", "pids_limit", INT_CONVERTER),
         ),
-        Field(
+        FieldMapping(
             "Reservations",
             "reservations",
-            Section(
+            SectionConverter(
                 (
-                    Field("NanoCPUs", "nano_cpus", NUMBER),
-                    Field("MemoryBytes", "memory_bytes", NUMBER),
-                    Field("GenericResources", "generic", Plain(_show_generic, _read_generic)),
+                    FieldMapping("NanoCPUs", "nano_cpus", INT_CONVERTER),
+                    FieldMapping("MemoryBytes", "memory_bytes", INT_CONVERTER),
+                    FieldMapping(
+                        "GenericResources",
+                        "generic",
+                        ValueConverter(_render_generic_resources, _parse_generic_resources),
+                    ),
                 )
             ),
         ),
     ),
     blank=ResourceRequirements(),
 )
-RESTART = Section(
+RESTART_POLICY_SECTION = SectionConverter(
     (
-        Field("Condition", "condition", choice(RestartCondition.ANY)),
-        Field("Delay", "delay_s", duration(RestartPolicy().delay_s), always=True),
-        Field("MaxAttempts", "max_attempts", NUMBER, always=True),
-        Field("Window", "window_s", DURATION, always=True),
+        FieldMapping("Condition", "condition", make_enum_converter(RestartCondition.ANY)),
+        FieldMapping("Delay", "delay_s", make_duration_converter(RestartPolicy().delay_s), always=True),
+        FieldMapping("MaxAttempts", "max_attempts", INT_CONVERTER, always=True),
+        FieldMapping("Window", "window_s", DURATION_CONVERTER, always=True),
     ),
     blank=RestartPolicy(),
 )
-PLACEMENT = Section(
+PLACEMENT_SECTION = SectionConverter(
     (
-        Field("Constraints", "constraints", TEXTS),
-        Field("Preferences", "preferences", _PREFERENCES),
-        Field("MaxReplicas", "max_replicas", NUMBER),
-        Field("Platforms", "platforms", _PLATFORMS),
+        FieldMapping("Constraints", "constraints", STRING_LIST_CONVERTER),
+        FieldMapping("Preferences", "preferences", _PREFERENCES_CONVERTER),
+        FieldMapping("MaxReplicas", "max_replicas", INT_CONVERTER),
+        FieldMapping("Platforms", "platforms", _PLATFORMS_CONVERTER),
     ),
     blank=Placement(),
 )
-LOG_DRIVER = Section((Field("Name", "name", TEXT), Field("Options", "options", MAP)), first=LogDriver())
-TASK = Section(
+LOG_DRIVER_SECTION = SectionConverter(
+    (FieldMapping("Name", "name", STRING_CONVERTER), FieldMapping("Options", "options", STRING_MAP_CONVERTER)),
+    first=LogDriver(),
+)
+TASK_TEMPLATE_SECTION = SectionConverter(
     (
-        Field("ContainerSpec", "", Runtime(), always=True),
-        Field("Resources", "resources", RESOURCES),
-        Field("RestartPolicy", "restart", RESTART),
-        Field("Placement", "placement", PLACEMENT),
-        Field("Networks", "", TaskNetworks()),
-        Field("LogDriver", "log_driver", LOG_DRIVER),
-        Field("ForceUpdate", "force_update", unsigned(), always=True),
-        Field("Runtime", "", constant("container", why="services run containers")),
+        FieldMapping("ContainerSpec", "", RuntimeConverter(), always=True),
+        FieldMapping("Resources", "resources", RESOURCES_SECTION),
+        FieldMapping("RestartPolicy", "restart", RESTART_POLICY_SECTION),
+        FieldMapping("Placement", "placement", PLACEMENT_SECTION),
+        FieldMapping("Networks", "", TaskNetworksConverter()),
+        FieldMapping("LogDriver", "log_driver", LOG_DRIVER_SECTION),
+        FieldMapping("ForceUpdate", "force_update", make_unsigned_converter(), always=True),
+        FieldMapping(
+            "Runtime", "", make_constant_converter("container", reason="only the container runtime is supported")
+        ),
     )
 )
 
 # --- services ------------------------------------------------------------------------------------------------------
-_USUAL = UpdateConfig()
+_DEFAULT_UPDATE_CONFIG = UpdateConfig()
 
 
-def _monitor(came: Came) -> float:
-    return came.number() / 1e9 or _USUAL.monitor_s
+def _parse_monitor_period(json_field: JsonField) -> float:
+    return json_field.number() / 1e9 or _DEFAULT_UPDATE_CONFIG.monitor_s
 
 
-UPDATE = Section(
+UPDATE_CONFIG_SECTION = SectionConverter(
     (
-        Field("Parallelism", "parallelism", NUMBER, always=True),
-        Field("Delay", "delay_s", DURATION),
-        Field("FailureAction", "failure_action", choice(FailureAction.PAUSE)),
-        Field("Monitor", "monitor_s", Plain(duration(0.0).to_json, _monitor)),
-        Field("MaxFailureRatio", "max_failure_ratio", REAL, always=True),
-        Field("Order", "order", choice(UpdateOrder.STOP_FIRST)),
+        FieldMapping("Parallelism", "parallelism", INT_CONVERTER, always=True),
+        FieldMapping("Delay", "delay_s", DURATION_CONVERTER),
+        FieldMapping("FailureAction", "failure_action", make_enum_converter(FailureAction.PAUSE)),
+        FieldMapping(
+            "Monitor", "monitor_s", ValueConverter(make_duration_converter(0.0).to_json, _parse_monitor_period)
+        ),
+        FieldMapping("MaxFailureRatio", "max_failure_ratio", FLOAT_CONVERTER, always=True),
+        FieldMapping("Order", "order", make_enum_converter(UpdateOrder.STOP_FIRST)),
     ),
-    first=_USUAL,
+    first=_DEFAULT_UPDATE_CONFIG,
 )
 
 
 @frozen
-class Published:
-    """Whether a port is open on every node. Clients always send a mode, so `ingress` means the default: open on every
-    node if that is possible."""
+class PublishModeConverter:
+    """The converter for a port's publish mode.
+
+    Clients always send a mode, so `ingress` is treated as the default: publish on every node if that is possible.
+    """
 
     def show(self, value: Port, names: NameTranslator) -> Json:
         return str(value.mode)
 
-    def read(self, came: Came, present: Port, names: NameTranslator) -> Port:
-        mode = choice(PublishMode.INGRESS).from_json(came)
-        if mode is present.mode:
-            return present
-        return evolve(present, mode=PublishMode.HOST, is_mode_open=mode is PublishMode.INGRESS)
+    def read(self, json_field: JsonField, current: Port, names: NameTranslator) -> Port:
+        mode = make_enum_converter(PublishMode.INGRESS).from_json(json_field)
+        if mode is current.mode:
+            return current
+        return evolve(current, mode=PublishMode.HOST, is_mode_open=mode is PublishMode.INGRESS)
 
 
 @frozen
-class ChosenNumber:
-    """The number that the author chose. One that the managers chose is shown beside the spec, as in Docker."""
+class PublishedPortConverter:
+    """The converter for a published port that the user chose. As in Docker, an assigned port is reported outside the spec."""
 
     def show(self, value: Port, names: NameTranslator) -> Json:
         return 0 if value.is_assigned else value.published
 
-    def read(self, came: Came, present: Port, names: NameTranslator) -> Port:
-        number = came.number()
-        return present if number == self.show(present, names) else evolve(present, published=number, is_assigned=False)
+    def read(self, json_field: JsonField, current: Port, names: NameTranslator) -> Port:
+        number = json_field.number()
+        return current if number == self.show(current, names) else evolve(current, published=number, is_assigned=False)
 
 
-PORT = Section(
+PORT_SECTION = SectionConverter(
     (
-        Field("Name", "name", TEXT),
-        Field("Protocol", "protocol", choice(Protocol.TCP)),
-        Field("TargetPort", "target", NUMBER),
-        Field("PublishedPort", "", ChosenNumber()),
-        Field("PublishMode", "", Published()),
+        FieldMapping("Name", "name", STRING_CONVERTER),
+        FieldMapping("Protocol", "protocol", make_enum_converter(PortProtocol.TCP)),
+        FieldMapping("TargetPort", "target", INT_CONVERTER),
+        FieldMapping("PublishedPort", "", PublishedPortConverter()),
+        FieldMapping("PublishMode", "", PublishModeConverter()),
     ),
     first=Port(0),
 )
 
 
-def _read_endpoint_mode(came: Came) -> EndpointMode:
-    """Clients send `vip` unless the user chose a mode, so it means the default."""
-    found = choice(EndpointMode.VIP).from_json(came)
+def _read_endpoint_mode(json_field: JsonField) -> EndpointMode:
+    """Parse the endpoint mode. Clients send `vip` unless the user chose a mode, so it is treated as `AUTO`."""
+    found = make_enum_converter(EndpointMode.VIP).from_json(json_field)
     return EndpointMode.DNSRR if found is EndpointMode.DNSRR else EndpointMode.AUTO
 
 
-_ENDPOINT_MODE = Plain(lambda mode: str(mode if mode is EndpointMode.DNSRR else EndpointMode.VIP), _read_endpoint_mode)
-ENDPOINT = Section(
+_ENDPOINT_MODE_CONVERTER = ValueConverter(
+    lambda mode: str(mode if mode is EndpointMode.DNSRR else EndpointMode.VIP), _read_endpoint_mode
+)
+ENDPOINT_SECTION = SectionConverter(
     (
-        Field("Mode", "endpoint_mode", _ENDPOINT_MODE),
-        Field("Ports", "ports", Items(PORT, lambda port: (port.target, port.protocol))),
+        FieldMapping("Mode", "endpoint_mode", _ENDPOINT_MODE_CONVERTER),
+        FieldMapping("Ports", "ports", ListConverter(PORT_SECTION, lambda port: (port.target, port.protocol))),
     )
 )
-SERVICE = Section(
+SERVICE_SECTION = SectionConverter(
     (
-        Field("Name", "name", TEXT, always=True),
-        Field("Labels", "labels", MAP, always=True),
-        Field("TaskTemplate", "task", TASK),
-        Field("Mode", "mode", ModeKind()),
-        Field("UpdateConfig", "update", UPDATE),
-        Field("RollbackConfig", "rollback", UPDATE),
-        Field("EndpointSpec", "", ENDPOINT),
-        Field("Networks", "task", OlderNetworks()),
+        FieldMapping("Name", "name", STRING_CONVERTER, always=True),
+        FieldMapping("Labels", "labels", STRING_MAP_CONVERTER, always=True),
+        FieldMapping("TaskTemplate", "task", TASK_TEMPLATE_SECTION),
+        FieldMapping("Mode", "mode", ModeConverter()),
+        FieldMapping("UpdateConfig", "update", UPDATE_CONFIG_SECTION),
+        FieldMapping("RollbackConfig", "rollback", UPDATE_CONFIG_SECTION),
+        FieldMapping("EndpointSpec", "", ENDPOINT_SECTION),
+        FieldMapping("Networks", "task", LegacyNetworksConverter()),
     )
 )
-BLANK = ServiceSpec("", TaskSpec(ContainerSpec("")))
+BLANK_SERVICE_SPEC = ServiceSpec("", TaskSpec(ContainerSpec("")))
 
 
-def show_service(spec: ServiceSpec, names: NameTranslator) -> dict[str, Any]:
-    """The `Spec` of a service."""
-    return SERVICE.show_all(spec, names)
+def render_service_spec(spec: ServiceSpec, names: NameTranslator) -> dict[str, Any]:
+    """Return a service spec as Docker API JSON."""
+    return SERVICE_SECTION.show_fields(spec, names)
 
 
-def read_service(body: object, present: ServiceSpec, names: NameTranslator) -> ServiceSpec:
-    """The spec that a client sent, merged into the present one, or into `BLANK` for a new service."""
+def parse_service_spec(body: object, current: ServiceSpec, names: NameTranslator) -> ServiceSpec:
+    """Parse a client's service spec and merge it into `current`, which is `BLANK_SERVICE_SPEC` for a new service."""
     check_service_size(body)
-    found: ServiceSpec = SERVICE.read(Came(body), present, names)
-    return as_stored(found, present)
+    found: ServiceSpec = SERVICE_SECTION.read(JsonField(body), current, names)
+    return keep_stored_notation(found, current)

@@ -1,8 +1,9 @@
-"""Applies a table of fields to an object, in both directions. Pure.
+"""Applies a table of fields to convert an object to JSON and back. Pure.
 
-A `Field` connects a JSON key with an attribute through a `FieldConverter`, which converts values. `Section` is the kind of a
-nested JSON object, `Items` that of a list. Reading starts from a present object and returns a changed copy. If a client
-sends what would be shown for the present value, the present value stays, with everything that the API has no field for.
+A `FieldMapping` links a JSON key to an attribute through a `FieldConverter`. `SectionConverter` handles a nested JSON
+object, and `ListConverter` a list. Parsing starts from the current object and returns a modified copy. If a client
+sends back exactly what was rendered for the current value, that value is kept, including everything that the API has no
+field for.
 """
 
 from __future__ import annotations
@@ -14,157 +15,159 @@ from typing import Any, Protocol, TypeAlias
 
 from attrs import evolve, frozen
 
-from swarm.docker_api.json_field import Came
+from swarm.docker_api.json_field import JsonField
 from swarm.model.states import FileKind
 
 Json: TypeAlias = Any
 
 
 class NameTranslator(Protocol):
-    """Translates between the names that specs use and the ids that clients use."""
+    """A translator between the names that specs use and the IDs that Docker clients use."""
 
     def network_id(self, name: str) -> str:
-        """The id of a network; its name if it is gone."""
+        """Return a network's ID, or its name if the network no longer exists."""
         ...
 
-    def network_name(self, who: str) -> str:
-        """The name of the network with this id or name. Raises NOT_FOUND."""
+    def network_name(self, name_or_id: str) -> str:
+        """Return the name of the network with this ID or name. Raises NOT_FOUND."""
         ...
 
     def file_id(self, kind: FileKind, name: str) -> str:
-        """The id of a secret or config; its name if it is gone."""
+        """Return the ID of a secret or config, or its name if it no longer exists."""
         ...
 
-    def file_name(self, kind: FileKind, who: str) -> str:
-        """The name of the secret or config with this id or name. Raises NOT_FOUND."""
+    def file_name(self, kind: FileKind, name_or_id: str) -> str:
+        """Return the name of the secret or config with this ID or name. Raises NOT_FOUND."""
         ...
 
 
 class FieldConverter(Protocol):
-    """Converts the values of a field."""
+    """A two-way converter between a field's value and its JSON form."""
 
     def show(self, value: Any, names: NameTranslator) -> Json:
-        """The JSON value; None leaves the key out."""
+        """Return the value as JSON, or None to omit the key."""
         ...
 
-    def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        """The value that a client sent, for a field with this present value. Raises INVALID or NOT_FOUND."""
+    def read(self, json_field: JsonField, current: Any, names: NameTranslator) -> Any:
+        """Parse the value that a client sent, given the field's current value. Raises INVALID or NOT_FOUND."""
         ...
 
 
 @frozen
-class Plain:
-    """A value that is converted by itself."""
+class ValueConverter:
+    """A converter defined by a pair of functions, for values that need no name translation."""
 
     to_json: Callable[[Any], Json]
-    from_json: Callable[[Came], Any]
+    from_json: Callable[[JsonField], Any]
 
     def show(self, value: Any, names: NameTranslator) -> Json:
         return self.to_json(value)
 
-    def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        sent = self.from_json(came)
-        return present if sent == self.from_json(Came(self.to_json(present))) else sent
+    def read(self, json_field: JsonField, current: Any, names: NameTranslator) -> Any:
+        sent = self.from_json(json_field)
+        # Compare after a round trip, so that a lossy conversion does not alter a value that the client left unchanged.
+        return current if sent == self.from_json(JsonField(self.to_json(current))) else sent
 
 
 @frozen
-class Field:
-    """A JSON key, and the attribute that it shows."""
+class FieldMapping:
+    """A mapping between a JSON key and an attribute."""
 
     key: str
     attribute: str
-    """With dots for attributes of attributes. Empty for the object itself."""
+    """The attribute's dotted path, or empty for the object itself."""
     kind: FieldConverter
     always: bool = False
-    """Shown even if it is empty or zero."""
+    """Whether to include the key even if its value is empty or zero."""
 
 
 @frozen
-class Section:
-    """An object whose attributes are the fields of a JSON object."""
+class SectionConverter:
+    """A converter between an object's attributes and the fields of a JSON object."""
 
-    fields: tuple[Field, ...]
+    fields: tuple[FieldMapping, ...]
     blank: Any = None
-    """What a missing section means. It is left out for an object that equals this."""
+    """The value that a missing section stands for. The section is omitted for an object that equals it."""
     first: Any = None
-    """The object that a section is merged into if there is no present one; by default `blank`."""
+    """The object that a section is merged into if there is no current one."""
 
     def show(self, value: Any, names: NameTranslator) -> Json:
         if value is None or value == self.blank:
             return None
-        return self.show_all(value, names)
+        return self.show_fields(value, names)
 
-    def show_all(self, value: Any, names: NameTranslator) -> dict[str, Json]:
-        """The fields of an object, even if it equals `blank`."""
+    def show_fields(self, value: Any, names: NameTranslator) -> dict[str, Json]:
+        """Return the object's fields as JSON, even if the object equals `blank`."""
         shown = {}
         for field in self.fields:
-            item = field.kind.show(_getter(field.attribute)(value), names)
+            item = field.kind.show(_make_attribute_getter(field.attribute)(value), names)
             if item or (field.always and item is not None):
                 shown[field.key] = item
         return shown
 
-    def read(self, came: Came, present: Any, names: NameTranslator) -> Any:
-        if came.value is None and (self.blank is not None or self.first is not None):
-            return self.blank if self.show(present, names) else present
-        found = present if present is not None else self.first
-        sent = came.fields()
-        sent.refuse_others(field.key for field in self.fields)
+    def read(self, json_field: JsonField, current: Any, names: NameTranslator) -> Any:
+        if json_field.value is None and (self.blank is not None or self.first is not None):
+            # A missing section resets the value, unless the client never saw it because it rendered as empty.
+            return self.blank if self.show(current, names) else current
+        found = current if current is not None else self.first
+        sent = json_field.fields()
+        sent.refuse_unknown(field.key for field in self.fields)
         for field in self.fields:
-            before = _getter(field.attribute)(found)
+            before = _make_attribute_getter(field.attribute)(found)
             after = field.kind.read(sent[field.key], before, names)
             if after is not before:
-                found = _put(found, field.attribute, after)
+                found = _replace_attribute(found, field.attribute, after)
         return found
 
 
-def nested(key: str, *fields: Field) -> Field:
-    """A JSON object whose fields are attributes of the same object as those beside it."""
-    return Field(key, "", Section(fields))
+def nest_fields(key: str, *fields: FieldMapping) -> FieldMapping:
+    """Return a mapping for a nested JSON object whose fields belong to the enclosing spec object."""
+    return FieldMapping(key, "", SectionConverter(fields))
 
 
 @frozen
-class Items:
-    """A tuple of objects as a JSON list. An item is merged into the present one with the same `identity`."""
+class ListConverter:
+    """A converter between a tuple and a JSON list. Each item is merged into the current one with the same `identity`."""
 
-    section: Section
+    section: SectionConverter
     identity: Callable[[Any], Any]
 
     def show(self, value: Iterable[Any], names: NameTranslator) -> Json:
-        return [self.section.show_all(item, names) for item in value]
+        return [self.section.show_fields(item, names) for item in value]
 
-    def read(self, came: Came, present: Iterable[Any], names: NameTranslator) -> Any:
+    def read(self, json_field: JsonField, current: Iterable[Any], names: NameTranslator) -> Any:
         known: dict[Any, list[Any]] = {}
-        for item in present:
+        for item in current:
             known.setdefault(self.identity(item), []).append(item)
-        sent = came.items()
+        sent = json_field.items()
         for item in sent:
             if item.value is None:
-                item.refuse("null is not an object")
+                item.refuse("expected an object, got null")
         new = [self.section.read(item, self.section.first, names) for item in sent]
         alike = [known.get(self.identity(item), []) for item in new]
-        # Those that did not change come first, so that a removed one passes nothing on to the next.
-        found = [self._unchanged(item, items, names) for item, items in zip(sent, alike, strict=True)]
+        # Match unchanged items first, so that a removed item's hidden settings are not inherited by the next one.
+        found = [self._pop_unchanged_item(item, items, names) for item, items in zip(sent, alike, strict=True)]
         for at, items in enumerate(alike):
             if found[at] is None:
                 found[at] = self.section.read(sent[at], items.pop(0), names) if items else new[at]
         return tuple(found)
 
-    def _unchanged(self, sent: Came, items: list[Any], names: NameTranslator) -> Any:
-        """Take the item that was sent back as it had been shown; None if there is none."""
+    def _pop_unchanged_item(self, json_field: JsonField, items: list[Any], names: NameTranslator) -> Any:
+        """Remove and return the item that the client sent back unchanged, or return None if there is none."""
         for at, item in enumerate(items):
-            if self.section.read(sent, item, names) is item:
+            if self.section.read(json_field, item, names) is item:
                 return items.pop(at)
         return None
 
 
 @cache
-def _getter(attribute: str) -> Callable[[Any], Any]:
-    """Reads the attribute of an object."""
+def _make_attribute_getter(attribute: str) -> Callable[[Any], Any]:
+    """Return a function that reads a dotted attribute path, or returns the object itself if the path is empty."""
     return attrgetter(attribute) if attribute else lambda value: value
 
 
-def _put(value: Any, attribute: str, item: Any) -> Any:
+def _replace_attribute(value: Any, attribute: str, item: Any) -> Any:
     name, _, rest = attribute.partition(".")
     if not name:
         return item
-    return evolve(value, **{name: _put(getattr(value, name), rest, item)})
+    return evolve(value, **{name: _replace_attribute(getattr(value, name), rest, item)})

@@ -1,6 +1,6 @@
-"""Runs tasks as containers of a Docker Engine. The entry point `docker` of the group `swarm.executors`.
+"""Runs tasks as Docker Engine containers. This is the `docker` entry point in the group `swarm.executors`.
 
-Importing this package loads nothing of the Docker SDK, so that a node without an engine does not pay for it.
+Importing this package does not import the Docker SDK, so a node without an engine does not pay that cost.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -12,7 +12,7 @@ __all__ = ["DockerExecutor", "factory"]
 
 
 def __getattr__(name: str) -> Any:
-    """Load the executor when it is asked for: other parts of the daemon need only the names of its labels."""
+    """Import the executor lazily, since other parts of the daemon need only the label names."""
     if name not in __all__:
         raise AttributeError(name)
     from swarm.executors.docker import executor

@@ -1,8 +1,8 @@
-"""Replaces Docker's socket in containers that mount it by this node's, whose API includes the cluster. Pure.
+"""Replaces a container's mount of the Docker socket with this node's cluster-aware API socket. Pure.
 
-A mounted socket file stops working when its daemon ends, but a mounted directory shows the file that the next daemon
-creates. So the container gets the directory, and a symbolic link at the path that it asked for. If that path is not
-writable when the container is created, the file itself is mounted.
+A bind-mounted socket file stops working when its daemon exits, but a bind-mounted directory shows the socket that the
+next daemon creates. The container therefore gets the directory, plus a symlink at the path that it requested. If that
+path is not writable when the container is created, the socket file is mounted directly.
 """
 
 from __future__ import annotations
@@ -15,42 +15,48 @@ from attrs import evolve
 
 from swarm.model.specs import ContainerSpec, Mount
 from swarm.model.states import MountType
+from swarm.moved import add_released_names
 
-ENGINE_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
-DIRECTORY = "/run/swarm-api"
-"""Where the socket's directory is mounted in containers."""
+ENGINE_SOCKET_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
+SOCKET_MOUNT_DIR = "/run/swarm-api"
+"""The path at which the API socket's directory is mounted in containers."""
 
 
-def with_api_socket(spec: ContainerSpec, directory: str, name: str) -> tuple[ContainerSpec, tuple[str, ...]]:
-    """The spec with the socket `name` in `directory` in place of the engine's, and the paths at which the container
-    needs links to it."""
-    asked = [mount for mount in spec.mounts if mount.type is MountType.BIND and mount.source in ENGINE_SOCKETS]
+def substitute_api_socket(spec: ContainerSpec, directory: str, name: str) -> tuple[ContainerSpec, tuple[str, ...]]:
+    """Replace mounts of the engine's socket with the socket `name` in `directory`. Return the new spec and the
+    container paths that need symlinks to the socket.
+    """
+    asked = [mount for mount in spec.mounts if mount.type is MountType.BIND and mount.source in ENGINE_SOCKET_PATHS]
     if not directory or not asked:
         return spec, ()
     others = [mount for mount in spec.mounts if mount not in asked]
-    covered = [_real(mount.target) for mount in others]
+    covered = [_resolve_var_run(mount.target) for mount in others]
     links, mounts = [], others
     for mount in asked:
-        if spec.read_only or any(_real(mount.target).is_relative_to(place) for place in covered):
+        # A symlink cannot be placed on a read-only root file system or under another mount.
+        if spec.read_only or any(_resolve_var_run(mount.target).is_relative_to(place) for place in covered):
             mounts = [*mounts, evolve(mount, source=f"{directory}/{name}")]
         else:
             links.append(mount.target)
     if links:
-        mounts = [*mounts, Mount(DIRECTORY, directory, MountType.BIND, read_only=True)]
+        mounts = [*mounts, Mount(SOCKET_MOUNT_DIR, directory, MountType.BIND, read_only=True)]
     return evolve(spec, mounts=tuple(mounts)), tuple(links)
 
 
-def links_archive(links: tuple[str, ...], name: str) -> bytes:
-    """A tar archive of links to the socket, for a container's root directory."""
+def build_symlink_archive(links: tuple[str, ...], name: str) -> bytes:
+    """Return a tar archive of symlinks to the socket, to be extracted in a container's root directory."""
     data = io.BytesIO()
     with tarfile.open(fileobj=data, mode="w") as archive:
         for path in links:
             entry = tarfile.TarInfo(path.lstrip("/"))
-            entry.type, entry.linkname, entry.mode = tarfile.SYMTYPE, f"{DIRECTORY}/{name}", 0o777
+            entry.type, entry.linkname, entry.mode = tarfile.SYMTYPE, f"{SOCKET_MOUNT_DIR}/{name}", 0o777
             archive.addfile(entry)
     return data.getvalue()
 
 
-def _real(path: str) -> PurePosixPath:
-    """A path in a container, where /var/run is a link to /run in most images."""
+def _resolve_var_run(path: str) -> PurePosixPath:
+    """Return the container path with /var/run replaced by /run, since most images link one to the other."""
     return PurePosixPath(path.replace("/var/run", "/run", 1) if path.startswith("/var/run") else path)
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""Files of containers, as the engine's archives: to read them, to write them, and what a path leads to."""
+"""Reads, writes, and stats files in containers through the engine's archive API."""
 
 from __future__ import annotations
 
@@ -11,62 +11,65 @@ import trio
 from attrs import define
 
 from swarm.executors.base import TemporaryError
-from swarm.executors.docker.connection.calls import EngineCalls, Hijacked, refusal
+from swarm.executors.docker.connection.calls import HijackedEngineConnection, RawEngineClient, format_engine_refusal
 from swarm.executors.docker.redaction import hide_mount_options
-from swarm.executors.exec import Copy, FileStat, Output, PlainStreams
-from swarm.http.client import BadAnswer
+from swarm.executors.exec import ExecOutputCallback, FileCopySpec, FileStat, StreamOnlyMixin
+from swarm.http.client import HttpClientError
 from swarm.http.values import Response
+from swarm.moved import add_released_names
 
-DIRECTORY_BIT = 1 << 31
-"""A directory in the modes of Go, which the engine reports."""
-LINKS_MAX = 16
+GO_FILE_MODE_DIRECTORY_BIT = 1 << 31
+"""The directory bit of Go's file mode, which is the format that the engine reports."""
+SYMLINK_DEPTH_MAX = 16
 
 
-async def open_archive(engine: EngineCalls, container: str, copy: Copy) -> ArchiveIn | ArchiveOut:
-    """Read or write files. Relative paths begin at the container's root, as with `docker cp`."""
+async def open_archive(engine: RawEngineClient, container: str, copy: FileCopySpec) -> ArchiveUpload | ArchiveDownload:
+    """Open an archive stream that reads or writes files in a container. As with `docker cp`, relative paths start at
+    the container's root.
+    """
     target = f"/containers/{container}/archive?path={quote(copy.path, safe='/')}"
     if not copy.is_written:
-        return ArchiveOut(await engine.open("GET", target))
+        return ArchiveDownload(await engine.open("GET", target))
     target += "&noOverwriteDirNonDir=true" + ("&copyUIDGID=true" if copy.keeps_owners else "")
     head = "Connection: close", "Content-Type: application/x-tar", "Transfer-Encoding: chunked"
-    return ArchiveIn(await engine.hijack("PUT", target, head))
+    return ArchiveUpload(await engine.hijack("PUT", target, head))
 
 
-async def file_stat(engine: EngineCalls, container: str, path: str) -> FileStat | None:
-    for _ in range(LINKS_MAX):
+async def stat_container_path(engine: RawEngineClient, container: str, path: str) -> FileStat | None:
+    for _ in range(SYMLINK_DEPTH_MAX):
         connection = await engine.hijack(
             "HEAD", f"/containers/{container}/archive?path={quote(path, safe='/')}", ("Connection: close",)
         )
         async with connection.stream:
-            if await connection.head() != 200:
+            if await connection.read_head() != 200:
                 return None
-        found = json.loads(base64.b64decode(connection.header("X-Docker-Container-Path-Stat")))
+        found = json.loads(base64.b64decode(connection.get_header("X-Docker-Container-Path-Stat")))
         if not found["linkTarget"]:
-            return FileStat(found["name"], bool(found["mode"] & DIRECTORY_BIT))
+            return FileStat(found["name"], bool(found["mode"] & GO_FILE_MODE_DIRECTORY_BIT))
         path = found["linkTarget"]
     return None
 
 
 @define(eq=False)
-class ArchiveOut(PlainStreams):
-    """Files of a container, as a `RunningProgram` that prints their archive."""
+class ArchiveDownload(StreamOnlyMixin):
+    """An `ExecProcess` whose output is a tar archive of files in a container."""
 
     _answer: Response
 
-    async def run(self, output: Output) -> int:
-        assert not isinstance(self._answer.body, bytes), "the client reads bodies as they arrive"
+    async def run(self, output: ExecOutputCallback) -> int:
+        assert not isinstance(self._answer.body, bytes), "expected a streamed response body"
         try:
             async for part in self._answer.body:
                 await output(part, False)
-        except BadAnswer as error:
+        except HttpClientError as error:
             raise TemporaryError(f"the Docker Engine failed: {error}") from None
         return 0
 
     async def send(self, data: bytes) -> None:
-        """Nothing reads input."""
+        """Discard the data; a download takes no input."""
 
     async def send_end(self) -> None:
-        """Nothing reads input."""
+        """Do nothing; a download takes no input."""
 
     async def aclose(self) -> None:
         if not isinstance(self._answer.body, bytes):
@@ -74,21 +77,22 @@ class ArchiveOut(PlainStreams):
 
 
 @define(eq=False)
-class ArchiveIn(PlainStreams):
-    """Files for a container, as a `RunningProgram` that reads their archive."""
+class ArchiveUpload(StreamOnlyMixin):
+    """An `ExecProcess` that reads a tar archive as input and extracts it into a container."""
 
-    _connection: Hijacked
+    _connection: HijackedEngineConnection
 
-    async def run(self, output: Output) -> int:
-        status = await self._connection.head()
-        text = await self._connection.rest()
+    async def run(self, output: ExecOutputCallback) -> int:
+        status = await self._connection.read_head()
+        text = await self._connection.read_to_end()
         if status < 300:
             return 0
-        await output(f"{hide_mount_options(refusal(text))}\n".encode(), True)
+        await output(f"{hide_mount_options(format_engine_refusal(text))}\n".encode(), True)
         return 1
 
     async def send(self, data: bytes) -> None:
-        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # it was refused
+        # the engine rejected the upload; `run` reports why
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             await self._connection.stream.send_all(b"%x\r\n%b\r\n" % (len(data), data))
 
     async def send_end(self) -> None:
@@ -97,3 +101,6 @@ class ArchiveIn(PlainStreams):
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._connection.stream)
+
+
+add_released_names(__name__)

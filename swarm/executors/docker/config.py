@@ -1,7 +1,7 @@
-"""Turns a container service's spec into the Engine's JSON for one container. Pure.
+"""Converts a container service's spec into the engine's JSON configuration for one container. Pure.
 
-Mistakes that the Engine would report badly, or ignore, are refused here by name. The keys are those of the Docker
-Engine API, `POST /containers/create`.
+Mistakes that the engine would ignore or report poorly are rejected here with a specific message. The keys are those of
+`POST /containers/create` in the Docker Engine API.
 """
 
 from __future__ import annotations
@@ -10,25 +10,26 @@ import math
 from typing import TypeAlias
 
 from swarm.executors.base import ExecutorError, Workload
-from swarm.model.canonical_form import host_entries, ulimit
-from swarm.model.host_privileges import GPU
+from swarm.model.canonical_form import parse_host_entries, parse_ulimit
+from swarm.model.host_privileges import GPU_RESOURCE_KIND
 from swarm.model.specs import (
-    ANYWHERE,
-    CREATED,
-    EXTERNAL,
+    ANYWHERE_VOLUME_OPTION,
+    BIND_CREATE_SOURCE,
+    BIND_NONRECURSIVE,
+    BIND_PROPAGATIONS,
+    EXTERNAL_VOLUME_OPTION,
     NO_ENTRYPOINT,
-    NONRECURSIVE,
-    PROPAGATIONS,
     STOP_GRACE_S,
     ContainerSpec,
-    FileUse,
+    FileReference,
     HealthCheck,
     Isolation,
     Mount,
     Port,
 )
 from swarm.model.states import MountType, NetworkMode, PidMode, PublishMode
-from swarm.model.volumes.network_shares import without_login
+from swarm.model.volumes.network_shares import strip_credentials_option
+from swarm.moved import add_released_names
 from swarm.plan.networks.stacks import find_stack
 
 Json: TypeAlias = "str | int | float | bool | list[Json] | dict[str, Json] | None"
@@ -39,38 +40,44 @@ LABEL_TASK_NAME = "swarm.task.name"
 LABEL_NODE_ID = "swarm.node.id"
 LABEL_CLUSTER_ID = "swarm.cluster.id"
 LABEL_NODE_STATE = "swarm.node.state"
-"""Its value is a directory that exists as long as the node's state does."""
+"""The label whose value is the path of a directory that exists for as long as the node's state does."""
 LABEL_SERVICE_ID = "swarm.service.id"
 LABEL_SERVICE_NAME = "swarm.service.name"
 LABEL_REVISION = "swarm.service.revision"
 LABEL_STACK = "swarm.stack"
-"""The stack of a confined container, for name resolution. Unlike Docker's stack label, a deployer cannot choose it."""
-LABEL_VOLUMES = "swarm.volumes"
-"""The volumes that a container has taken over from its predecessor, separated by commas. They are deleted with it."""
+"""The label that holds the stack name of a confined container, for use in name resolution. Unlike Docker's stack label,
+this label cannot be set by a deployer.
+"""
+LABEL_INHERITED_VOLUMES = "swarm.volumes"
+"""The label that lists the volumes that a container inherited from its predecessor, separated by commas. They are
+deleted with the container.
+"""
 
 CPU_PERIOD_US = 100_000
 CPU_QUOTA_US_MIN = 1_000
 """The smallest quota that the kernel accepts."""
-NANOSECONDS = 1_000_000_000
+NANOSECONDS_PER_SECOND = 1_000_000_000
 RESOLVER_FILE = "/etc/resolv.conf"
 
 
-def container_config(workload: Workload, spec: ContainerSpec, network: str = "", resolver_file: str = "") -> JsonObject:
-    """The container of a task whose placeholders are expanded. Raises `ExecutorError`.
+def build_container_config(
+    workload: Workload, spec: ContainerSpec, network: str = "", resolver_file: str = ""
+) -> JsonObject:
+    """Return the container configuration for a task whose placeholders have been expanded.
 
-    `network` is the engine's name for the first of the cluster's networks, and `resolver_file` the resolv.conf for
-    them.
+    `network` is the engine's name for the task's first cluster network, and `resolver_file` is the resolv.conf for its
+    networks. Raises `ExecutorError` if the spec is invalid.
     """
     if not spec.image:
         raise ExecutorError("the service has no image")
     config: JsonObject = {
         "Image": spec.image,
-        "Env": [*_resource_variables(workload), *spec.env],
-        "Labels": _labels(workload, spec),
+        "Env": [*_build_resource_env(workload), *spec.env],
+        "Labels": _build_labels(workload, spec),
         "Tty": spec.tty,
         "OpenStdin": spec.open_stdin,
-        "StopTimeout": math.ceil(stop_grace_s(spec)),  # for others that stop it: the engine when it ends, `docker stop`
-        "HostConfig": _host_config(workload, spec, network, resolver_file),
+        "StopTimeout": math.ceil(get_stop_grace_s(spec)),  # used by `docker stop` and on engine shutdown
+        "HostConfig": _build_host_config(workload, spec, network, resolver_file),
     }
     if spec.command:
         config["Entrypoint"] = [] if spec.command == NO_ENTRYPOINT else list(spec.command)
@@ -85,14 +92,14 @@ def container_config(workload: Workload, spec: ContainerSpec, network: str = "",
         if text:
             config[key] = text
     if spec.health is not None:
-        config["Healthcheck"] = _health(spec.health)
-    ports = _bound_ports(workload, spec)
+        config["Healthcheck"] = _build_healthcheck(spec.health)
+    ports = _list_bound_ports(workload, spec)
     if ports:
-        config["ExposedPorts"] = {_port_key(port): {} for port in ports}
+        config["ExposedPorts"] = {_format_port_key(port): {} for port in ports}
     return config
 
 
-def stack_network_name(workload: Workload) -> str:
+def get_stack_network_name(workload: Workload) -> str:
     """Return the engine's name for the stack bridge that the task's container uses in place of the default bridge.
 
     The name is empty if the task is not confined, or has another network. See `stack_bridges.py`.
@@ -106,20 +113,22 @@ def stack_network_name(workload: Workload) -> str:
     return f"swarm-stack-{confinement.stack}-{workload.node_id}"
 
 
-def with_network_mode(config: JsonObject, mode: str) -> JsonObject:
-    """The container with this network in place of its own."""
+def replace_network_mode(config: JsonObject, mode: str) -> JsonObject:
+    """Return a copy of the container configuration with its network mode set to `mode`."""
     host = config["HostConfig"]
-    assert isinstance(host, dict), "every container has one"
+    assert isinstance(host, dict), "the container configuration must have a HostConfig object"
     return {**config, "HostConfig": {**host, "NetworkMode": mode}}
 
 
-def stop_grace_s(spec: ContainerSpec) -> float:
-    """Seconds between a container's stop signal and its kill."""
+def get_stop_grace_s(spec: ContainerSpec) -> float:
+    """Return the seconds to wait between sending a container its stop signal and killing it."""
     return STOP_GRACE_S if spec.stop_grace_s is None else max(0.0, spec.stop_grace_s)
 
 
-def volumes_to_make(spec: ContainerSpec) -> list[Mount]:
-    """The mounts whose named volume must be created before the container: by its driver, or to see that it is the same."""
+def list_volumes_to_create(spec: ContainerSpec) -> list[Mount]:
+    """Return the mounts whose named volume must be created before the container, either to invoke its driver or to
+    verify that an existing volume matches.
+    """
     return [
         mount
         for mount in spec.mounts
@@ -127,16 +136,16 @@ def volumes_to_make(spec: ContainerSpec) -> list[Mount]:
     ]
 
 
-def host_ports(workload: Workload) -> list[Port]:
-    """The ports that are published on the task's own node. Others do not concern executors."""
+def list_host_ports(workload: Workload) -> list[Port]:
+    """Return the ports that are published in host mode. Executors do not handle any other ports."""
     return [port for port in workload.spec.ports if port.mode is PublishMode.HOST]
 
 
-def _bound_ports(workload: Workload, spec: ContainerSpec) -> list[Port]:
-    return [] if spec.network is NetworkMode.HOST else host_ports(workload)
+def _list_bound_ports(workload: Workload, spec: ContainerSpec) -> list[Port]:
+    return [] if spec.network is NetworkMode.HOST else list_host_ports(workload)
 
 
-def _labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
+def _build_labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
     own = {
         LABEL_TASK_ID: workload.task_id,
         LABEL_TASK_NAME: workload.name,
@@ -144,11 +153,11 @@ def _labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
         LABEL_SERVICE_ID: workload.service_id,
         LABEL_SERVICE_NAME: workload.spec.name,
         LABEL_REVISION: str(workload.revision),
-        LABEL_VOLUMES: "",  # an image may have such a label, and would name volumes of others
+        LABEL_INHERITED_VOLUMES: "",  # overrides any such label of the image, which could name other tasks' volumes
     }
     if workload.spec.confinement is not None:
         own[LABEL_STACK] = find_stack(workload.spec)
-    known = {  # programs made for Docker Swarm look for these: dashboards, log shippers, Portainer's agent
+    known = {  # Docker Swarm tools look for these: dashboards, log shippers, Portainer's agent
         "com.docker.swarm.task": "",
         "com.docker.swarm.task.id": workload.task_id,
         "com.docker.swarm.task.name": workload.name,
@@ -159,27 +168,27 @@ def _labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
     return {**spec.labels, **known, **own}
 
 
-def _resource_variables(workload: Workload) -> list[str]:
-    """User-defined resources, under the names that images made for Docker expect."""
+def _build_resource_env(workload: Workload) -> list[str]:
+    """Return environment variables for the task's generic resources, with the names that images built for Docker expect."""
     return [
         f"DOCKER_RESOURCE_{resource.kind.upper()}={','.join(resource.items) or resource.amount}"
         for resource in workload.generic
     ]
 
 
-def _host_config(workload: Workload, spec: ContainerSpec, network: str, resolver_file: str) -> JsonObject:
+def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, resolver_file: str) -> JsonObject:
     requirements = workload.spec.task.resources
     limits = requirements.limits
-    bridge = stack_network_name(workload) or "default"
+    bridge = get_stack_network_name(workload) or "default"
     mode = "host" if spec.network is NetworkMode.HOST else network or spec.isolation.network_of or bridge
     host: JsonObject = {"RestartPolicy": {"Name": "no"}, "NetworkMode": mode}
     if limits.memory_bytes > 0:
         host["Memory"] = limits.memory_bytes
         if requirements.swap_bytes is not None:
-            host["MemorySwap"] = limits.memory_bytes + requirements.swap_bytes  # both together
+            host["MemorySwap"] = limits.memory_bytes + requirements.swap_bytes  # memory plus swap
     if limits.nano_cpus > 0:
         host["CpuPeriod"] = CPU_PERIOD_US
-        host["CpuQuota"] = max(CPU_QUOTA_US_MIN, limits.nano_cpus * CPU_PERIOD_US // NANOSECONDS)
+        host["CpuQuota"] = max(CPU_QUOTA_US_MIN, limits.nano_cpus * CPU_PERIOD_US // NANOSECONDS_PER_SECOND)
     if requirements.pids_limit > 0:
         host["PidsLimit"] = requirements.pids_limit
     if spec.read_only:
@@ -190,9 +199,11 @@ def _host_config(workload: Workload, spec: ContainerSpec, network: str, resolver
         host["Init"] = spec.init
     if spec.pid is PidMode.HOST:
         host["PidMode"] = "host"
-    gpus = next((it.items for it in workload.generic if it.kind == GPU), ())
-    host |= _isolation(spec.isolation, gpus)
-    not_tmpfs = [mount for mount in spec.mounts if mount.type is not MountType.TMPFS and not _is_short(mount)]
+    gpus = next((it.items for it in workload.generic if it.kind == GPU_RESOURCE_KIND), ())
+    host |= _build_isolation_config(spec.isolation, gpus)
+    not_tmpfs = [
+        mount for mount in spec.mounts if mount.type is not MountType.TMPFS and not _needs_short_mount_syntax(mount)
+    ]
     lists: list[tuple[str, list[Json]]] = [
         ("GroupAdd", list(spec.groups)),
         ("CapAdd", list(spec.cap_add)),
@@ -201,26 +212,41 @@ def _host_config(workload: Workload, spec: ContainerSpec, network: str, resolver
         ("Dns", list(spec.dns)),
         ("DnsSearch", list(spec.dns_search)),
         ("DnsOptions", list(spec.dns_options)),
-        ("Devices", [_device(text) for text in (*spec.devices, *_gpu_devices(spec.isolation, gpus))]),
-        ("Ulimits", [_ulimit(text) for text in spec.ulimits]),
-        ("ExtraHosts", [entry for text in spec.hosts for entry in host_entries(text)]),
-        ("Mounts", [*map(_mount, not_tmpfs), *(_file(workload, use) for use in workload.spec.task.files)]),
-        ("Binds", [*map(_short, filter(_is_short, spec.mounts)), *_resolver(spec, network, resolver_file)]),
+        (
+            "Devices",
+            [_build_device_mapping(text) for text in (*spec.devices, *_list_gpu_devices(spec.isolation, gpus))],
+        ),
+        ("Ulimits", [_build_ulimit(text) for text in spec.ulimits]),
+        ("ExtraHosts", [entry for text in spec.hosts for entry in parse_host_entries(text)]),
+        (
+            "Mounts",
+            [*map(_build_mount, not_tmpfs), *(_build_file_mount(workload, use) for use in workload.spec.task.files)],
+        ),
+        (
+            "Binds",
+            [
+                *map(_format_short_mount, filter(_needs_short_mount_syntax, spec.mounts)),
+                *_build_resolv_conf_binds(spec, network, resolver_file),
+            ],
+        ),
     ]
     maps: list[tuple[str, JsonObject]] = [
         ("Sysctls", dict(spec.sysctls)),
-        ("Tmpfs", {mount.target: _tmpfs(mount) for mount in spec.mounts if mount.type is MountType.TMPFS}),
-        ("PortBindings", _port_bindings(_bound_ports(workload, spec))),
+        (
+            "Tmpfs",
+            {mount.target: _format_tmpfs_options(mount) for mount in spec.mounts if mount.type is MountType.TMPFS},
+        ),
+        ("PortBindings", _build_port_bindings(_list_bound_ports(workload, spec))),
     ]
     host.update({key: values for key, values in lists if values})
     host.update({key: mapping for key, mapping in maps if mapping})
     driver = workload.spec.task.log_driver
-    if driver is not None and (driver.name or driver.options):  # no name means the engine's own driver
+    if driver is not None and (driver.name or driver.options):  # an empty name selects the engine's default driver
         host["LogConfig"] = {"Type": driver.name, "Config": dict(driver.options)}
     return host
 
 
-def _isolation(isolation: Isolation, gpus: tuple[str, ...]) -> JsonObject:
+def _build_isolation_config(isolation: Isolation, gpus: tuple[str, ...]) -> JsonObject:
     chosen: JsonObject = {
         "Privileged": isolation.privileged,
         "IpcMode": isolation.ipc,
@@ -228,78 +254,88 @@ def _isolation(isolation: Isolation, gpus: tuple[str, ...]) -> JsonObject:
         "CgroupnsMode": isolation.cgroupns,
         "UTSMode": isolation.uts,
         "Runtime": isolation.runtime,
-        "DeviceRequests": [_gpus(isolation.gpus, gpus)] if isolation.gpus and not _are_devices(gpus) else [],
+        "DeviceRequests": [_build_gpu_request(isolation.gpus, gpus)]
+        if isolation.gpus and not _are_device_files(gpus)
+        else [],
     }
     return {key: value for key, value in chosen.items() if value}
 
 
-def _gpu_devices(isolation: Isolation, gpus: tuple[str, ...]) -> tuple[str, ...]:
-    """The GPUs that a task has got, where these are devices."""
-    return gpus if isolation.gpus.isdecimal() and _are_devices(gpus) else ()
+def _list_gpu_devices(isolation: Isolation, gpus: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the GPUs assigned to the task if they are device files, and an empty tuple otherwise."""
+    return gpus if isolation.gpus.isdecimal() and _are_device_files(gpus) else ()
 
 
-def _are_devices(gpus: tuple[str, ...]) -> bool:
-    """Whether the GPUs that a task has got are files in /dev, and not names for the maker's runtime."""
+def _are_device_files(gpus: tuple[str, ...]) -> bool:
+    """Return True if the GPUs assigned to a task are files in /dev, as opposed to names for the vendor's runtime."""
     return bool(gpus) and gpus[0].startswith("/dev/")
 
 
-def _gpus(text: str, reserved: tuple[str, ...]) -> JsonObject:
-    """The engine's request for GPUs, as `docker run --gpus` makes it. A task sees those alone that it has `reserved`."""
-    if reserved and text.isdecimal():
+def _build_gpu_request(gpu_option: str, reserved: tuple[str, ...]) -> JsonObject:
+    """Return the engine's device request for GPUs, as `docker run --gpus` builds it. A task sees only the GPUs that it
+    has `reserved`.
+    """
+    if reserved and gpu_option.isdecimal():
         by_interface = {"Driver": "cdi"} if "=" in reserved[0] else {}
         return {**by_interface, "DeviceIDs": [*reserved], "Capabilities": [["gpu"]]}
-    kind, _, devices = text.partition("=")
+    kind, _, devices = gpu_option.partition("=")
     if devices:
         return {"DeviceIDs": [*devices.split(",")], "Capabilities": [["gpu"]]}
     return {"Count": -1 if kind == "all" else int(kind), "Capabilities": [["gpu"]]}
 
 
-def _resolver(spec: ContainerSpec, network: str, resolver_file: str) -> list[Json]:
-    """The mount of a container's resolv.conf on the cluster's networks. The engine would otherwise add its own name
-    server.
+def _build_resolv_conf_binds(spec: ContainerSpec, network: str, resolver_file: str) -> list[Json]:
+    """Return the bind mount of resolv.conf for a container on cluster networks. Without it, the engine would add its
+    own name server.
 
-    That server knows only the host names of this machine's containers. If a service's containers have its name as their
-    host name, the service would seem to have one task. With SELinux, only `Binds` can make the file readable for
-    containers (`z`).
+    That server knows only the hostnames of containers on this host. If a service's containers used the service name as
+    their hostname, the service would appear to have a single task. With SELinux, only `Binds` can make the file
+    readable by containers (option `z`).
     """
     is_own = spec.network is NetworkMode.HOST or any(mount.target == RESOLVER_FILE for mount in spec.mounts)
     return [f"{resolver_file}:{RESOLVER_FILE}:ro,z"] if network and not is_own else []
 
 
-def _port_key(port: Port) -> str:
+def _format_port_key(port: Port) -> str:
     return f"{port.target}/{port.protocol}"
 
 
-def _port_bindings(ports: list[Port]) -> JsonObject:
-    """The bindings for each target port. A port may be published twice; 0 asks the Engine for a free port, and no
-    address means all."""
+def _build_port_bindings(ports: list[Port]) -> JsonObject:
+    """Return the bindings for each target port. A port may be published more than once. Port 0 lets the engine pick a
+    free port, and an empty address means all addresses.
+    """
     bindings: dict[str, list[Json]] = {}
     for port in ports:
         at: JsonObject = {"HostIp": port.address} if port.address else {}
-        bindings.setdefault(_port_key(port), []).append({**at, "HostPort": str(port.published or "")})
+        bindings.setdefault(_format_port_key(port), []).append({**at, "HostPort": str(port.published or "")})
     return {**bindings}
 
 
-def _device(text: str) -> Json:
-    source, target, permissions = text.split(":")
+def _build_device_mapping(device_spec: str) -> Json:
+    source, target, permissions = device_spec.split(":")
     return {"PathOnHost": source, "PathInContainer": target, "CgroupPermissions": permissions}
 
 
-def _is_short(mount: Mount) -> bool:
-    """Whether a mount has the form of `docker run --volume`. It creates a missing source with every engine, which the
-    mount API does since version 23."""
-    if mount.type is not MountType.BIND or CREATED not in mount.options or NONRECURSIVE in mount.options:
+def _needs_short_mount_syntax(mount: Mount) -> bool:
+    """Return True if a mount should use the syntax of `docker run --volume`. That syntax creates a missing source on
+    every engine, whereas the mount API can do so only since version 23.
+    """
+    if (
+        mount.type is not MountType.BIND
+        or BIND_CREATE_SOURCE not in mount.options
+        or BIND_NONRECURSIVE in mount.options
+    ):
         return False
     return mount.source.startswith("/") and ":" not in mount.source + mount.target
 
 
-def _short(mount: Mount) -> Json:
-    words = ["ro" if mount.read_only else "rw", *[option for option in mount.options if option != CREATED]]
+def _format_short_mount(mount: Mount) -> Json:
+    words = ["ro" if mount.read_only else "rw", *[option for option in mount.options if option != BIND_CREATE_SOURCE]]
     return f"{mount.source}:{mount.target}:{','.join(words)}"
 
 
-def _mount(mount: Mount) -> Json:
-    _check_target(mount)
+def _build_mount(mount: Mount) -> Json:
+    _check_mount_target(mount)
     found: JsonObject = {
         "Type": str(mount.type),
         "Source": mount.source,
@@ -309,23 +345,31 @@ def _mount(mount: Mount) -> Json:
     if mount.type is MountType.BIND:
         if not mount.source.startswith("/"):
             raise ExecutorError(
-                f"mount {mount.target}: a bind needs an absolute path as its source, not {mount.source!r}"
+                f"mount {mount.target}: the source of a bind mount must be an absolute path, not {mount.source!r}"
             )
-        unknown = [option for option in mount.options if option not in (*PROPAGATIONS, NONRECURSIVE, CREATED)]
+        unknown = [
+            option
+            for option in mount.options
+            if option not in (*BIND_PROPAGATIONS, BIND_NONRECURSIVE, BIND_CREATE_SOURCE)
+        ]
         bind: JsonObject = {
-            "Propagation": next((option for option in mount.options if option in PROPAGATIONS), ""),
-            "NonRecursive": NONRECURSIVE in mount.options,
-            "CreateMountpoint": CREATED in mount.options,
+            "Propagation": next((option for option in mount.options if option in BIND_PROPAGATIONS), ""),
+            "NonRecursive": BIND_NONRECURSIVE in mount.options,
+            "CreateMountpoint": BIND_CREATE_SOURCE in mount.options,
         }
         if mount.options:
             found["BindOptions"] = {key: value for key, value in bind.items() if value}
     else:
-        unknown = [option for option in mount.options if option not in ("nocopy", EXTERNAL, ANYWHERE)]
+        unknown = [
+            option
+            for option in mount.options
+            if option not in ("nocopy", EXTERNAL_VOLUME_OPTION, ANYWHERE_VOLUME_OPTION)
+        ]
         volume: JsonObject = {"Labels": dict(mount.labels), "NoCopy": "nocopy" in mount.options}
         if mount.driver or mount.driver_options:
             volume["DriverConfig"] = {
                 "Name": mount.driver or "local",
-                "Options": {**without_login(mount.driver_options)},
+                "Options": {**strip_credentials_option(mount.driver_options)},
             }
         if mount.subpath:
             volume["Subpath"] = mount.subpath
@@ -335,17 +379,25 @@ def _mount(mount: Mount) -> Json:
     return found
 
 
-def _file(workload: Workload, use: FileUse) -> Json:
-    """The mount of a secret or config. The mount API refuses a missing source, for which `Binds` would create a
-    directory."""
-    return {"Type": "bind", "Source": workload.path_of(use), "Target": use.container_path, "ReadOnly": True}
+def _build_file_mount(workload: Workload, file_reference: FileReference) -> Json:
+    """Return the mount for a secret or config. This uses the mount API because it rejects a missing source, where
+    `Binds` would create a directory.
+    """
+    return {
+        "Type": "bind",
+        "Source": workload.path_of(file_reference),
+        "Target": file_reference.container_path,
+        "ReadOnly": True,
+    }
 
 
-def _tmpfs(mount: Mount) -> str:
-    """Options for `HostConfig.Tmpfs`, which every Engine supports. The mount API got `exec` late."""
-    _check_target(mount)
+def _format_tmpfs_options(mount: Mount) -> str:
+    """Return the mount's options for `HostConfig.Tmpfs`, which every engine supports. The mount API gained `exec` only
+    in recent versions.
+    """
+    _check_mount_target(mount)
     if mount.source:
-        raise ExecutorError(f"mount {mount.target}: a tmpfs has no source, but {mount.source!r} was given")
+        raise ExecutorError(f"mount {mount.target}: a tmpfs mount cannot have a source, but {mount.source!r} was given")
     options = [*mount.options]
     if mount.read_only:
         options.append("ro")
@@ -356,28 +408,31 @@ def _tmpfs(mount: Mount) -> str:
     return ",".join(options)
 
 
-def _check_target(mount: Mount) -> None:
+def _check_mount_target(mount: Mount) -> None:
     if not mount.target.startswith("/"):
         raise ExecutorError(f"mount target {mount.target!r} must be an absolute path")
 
 
-def _ulimit(text: str) -> Json:
+def _build_ulimit(ulimit_spec: str) -> Json:
     try:
-        name, soft, hard = ulimit(text)
+        name, soft, hard = parse_ulimit(ulimit_spec)
     except ValueError as error:
         raise ExecutorError(f"ulimit {error}") from None
     return {"Name": name, "Soft": soft, "Hard": hard}
 
 
-def _health(health: HealthCheck) -> Json:
-    def nanoseconds(seconds: float) -> int:
-        return int(seconds * NANOSECONDS)
+def _build_healthcheck(health: HealthCheck) -> Json:
+    def to_nanoseconds(seconds: float) -> int:
+        return int(seconds * NANOSECONDS_PER_SECOND)
 
     return {
         "Test": list(health.test),
-        "Interval": nanoseconds(health.interval_s),
-        "Timeout": nanoseconds(health.timeout_s),
+        "Interval": to_nanoseconds(health.interval_s),
+        "Timeout": to_nanoseconds(health.timeout_s),
         "Retries": health.retries,
-        "StartPeriod": nanoseconds(health.start_period_s),
-        "StartInterval": nanoseconds(health.start_interval_s),
+        "StartPeriod": to_nanoseconds(health.start_period_s),
+        "StartInterval": to_nanoseconds(health.start_interval_s),
     }
+
+
+add_released_names(__name__)

@@ -1,13 +1,14 @@
-"""Drives one container through an engine: prepare, start, wait, stop, remove. Every method may be called again.
+"""Manages one container's lifecycle on an engine: prepare, start, wait, stop, and remove. Every method is idempotent.
 
-The container is found by its name, which is the task's, and inspected again before a decision, unless nothing has
-changed since the last time. To miss no change, `_observe` first takes the event of the next change, then inspects the
-container. So a new one costs three calls (create, start, inspect) besides a list that the service's new tasks share.
-One that runs costs two to stop (kill, inspect), and then one to remove.
+The container is looked up by its name, which is the task's name, and is reinspected before each decision unless nothing
+has changed since the last inspection. To avoid missing a change, `_observe_container` subscribes to the next change before it
+inspects the container. Starting a container costs three calls (create, start, inspect) plus a listing that the
+service's new tasks share. Stopping one costs two calls (kill, inspect), and removing it costs one.
 
-Once the container may run, the engine's refusal to inspect, stop or remove it is not final: the call is repeated.
+Once the container may be running, the engine's refusal to inspect, stop, or remove it is treated as temporary, and the
+call is retried.
 
-The engine's messages may quote the login of a share, so every public coroutine is wrapped in `_redacting`.
+Engine messages may quote the credentials of a share, so every public coroutine is wrapped in `_redact_errors`.
 """
 
 from __future__ import annotations
@@ -21,73 +22,76 @@ import trio
 from attrs import evolve, frozen
 
 from swarm.executors.base import ExecutorError, Exit, LogOptions, Running, TaskExited, TemporaryError, Workload
-from swarm.executors.docker.api_socket import links_archive, with_api_socket
-from swarm.executors.docker.archives import file_stat, open_archive
-from swarm.executors.docker.cluster_networks.config import addresses_of, reached_at
+from swarm.executors.docker.api_socket import build_symlink_archive, substitute_api_socket
+from swarm.executors.docker.archives import open_archive, stat_container_path
+from swarm.executors.docker.cluster_networks.config import find_reachable_address, list_container_addresses
 from swarm.executors.docker.config import (
     LABEL_CLUSTER_ID,
-    host_ports,
-    stack_network_name,
-    stop_grace_s,
+    get_stack_network_name,
+    get_stop_grace_s,
+    list_host_ports,
 )
 from swarm.executors.docker.connection.engine import EngineRefused
-from swarm.executors.docker.creation import OwnContainer, Services
-from swarm.executors.docker.foreign_writers import refuse_second_writer
+from swarm.executors.docker.creation import ControllerDependencies, TaskContainer
+from swarm.executors.docker.foreign_writers import check_no_foreign_writer
 from swarm.executors.docker.inspection import (
-    CREATED,
-    ENDED,
-    bound_ports,
-    decisive_health_output,
-    exit_of,
+    CREATED_STATE,
+    EXITED_STATES,
+    describe_failed_probe,
+    describe_start_failure,
+    get_custom_hostname,
+    get_health_state,
     has_health_check,
-    health_of,
-    hostname_of,
-    image_volumes_of,
     is_marked_unhealthy,
     is_running,
     is_unhealthy,
-    start_refusal,
+    list_image_volumes,
+    parse_bound_ports,
+    parse_exit_status,
 )
-from swarm.executors.docker.inspection import first_ids as first_ids  # released here
-from swarm.executors.docker.inspection import health_retries as health_retries  # released here
-from swarm.executors.docker.output import ContainerOutput, Pump
-from swarm.executors.docker.redaction import redact_logins
-from swarm.executors.docker.removal import insisting, remove_container
-from swarm.executors.docker.sidecars import companion_of
-from swarm.executors.exec import Copy, FileStat, Program, RunningProgram
-from swarm.executors.race import first_of
+from swarm.executors.docker.inspection import get_container_root_ids as get_container_root_ids  # released here
+from swarm.executors.docker.inspection import get_health_retries as get_health_retries  # released here
+from swarm.executors.docker.output import ContainerOutput, LogBuffer
+from swarm.executors.docker.redaction import redact_share_credentials
+from swarm.executors.docker.removal import remove_container, treat_refusals_as_temporary
+from swarm.executors.docker.sidecars import make_sidecar_target
+from swarm.executors.exec import ExecProcess, ExecSpec, FileCopySpec, FileStat
+from swarm.executors.race import race
 from swarm.model.objects import PortStatus
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
-from swarm.model.volumes.network_shares import named_shares
+from swarm.model.volumes.network_shares import assign_share_names
+from swarm.moved import add_released_names
 from swarm.runtime.errors import flatten_errors
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-HEALTH_POLL_S = 2.0
-"""Seconds between inspections of a container from its pause until its next successful probe."""
-KILL_WAIT_S_MAX = 30.0
-"""Seconds that the engine may take to notice the end of a container that it killed."""
+HEALTH_POLL_INTERVAL_S = 2.0
+"""Seconds between inspections of a container that the engine reports as unhealthy. After a container is paused, it
+keeps that status until a probe succeeds, and failed probes emit no events.
+"""
+KILL_WAIT_TIMEOUT_S = 30.0
+"""Seconds to wait for the engine to report the exit of a killed container."""
 
 
 @frozen
-class Observation:
-    """A container at one moment."""
+class ContainerObservation:
+    """A snapshot of a container's state."""
 
     changed: trio.Event
-    """Set at the next change after that moment."""
+    """The event that is set when the container next changes after this snapshot."""
     found: dict[str, Any] | None
-    """What the engine says about it; None when it is gone."""
+    """The engine's inspect result, or None if the container does not exist."""
 
 
-Look = Observation  # the released name
+Look = ContainerObservation  # the released name
 
 
-def _redacting(
+def _redact_errors(
     method: Callable[Concatenate[DockerController, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[DockerController, P], Coroutine[Any, Any, R]]:
-    """Remove the logins of shares from the errors that a method of the controller raises."""
+    """Wrap a controller method so that share credentials are removed from the errors that it raises."""
 
     @wraps(method)
     async def call(self: DockerController, /, *args: P.args, **options: P.kwargs) -> R:
@@ -104,243 +108,277 @@ def _redacting(
 
 
 class DockerController:
-    """The controller of one task; see `executors.base.Controller`."""
+    """Manages the container of one task. Implements `executors.base.Controller`."""
 
-    def __init__(self, services: Services, workload: Workload, spec: ContainerSpec) -> None:
+    def __init__(self, services: ControllerDependencies, workload: Workload, spec: ContainerSpec) -> None:
         self._services = services
         self._engine = services.engine
         self._workload = workload
-        directory, _, self._socket = services.api_socket.rpartition("/")
-        spec, self._links = with_api_socket(spec, directory, self._socket)
-        self._spec = named_shares(spec, workload.spec.task.files)
-        self._companion = companion_of(self._engine, services.changes, workload, self._spec)
-        self._own = OwnContainer(services, workload, self._spec, self._companion)
+        directory, _, self._api_socket_name = services.api_socket.rpartition("/")
+        spec, self._socket_symlinks = substitute_api_socket(spec, directory, self._api_socket_name)
+        self._spec = assign_share_names(spec, workload.spec.task.files)
+        self._sidecar_target = make_sidecar_target(self._engine, services.changes, workload, self._spec)
+        self._own = TaskContainer(services, workload, self._spec, self._sidecar_target)
         self._name = self._own.name
-        self._last: Observation | None = None
-        """It holds until its `changed` is set, or this controller creates or starts the container."""
+        self._last_observation: ContainerObservation | None = None
+        """The cached observation. It is valid until its `changed` event is set, or until this controller creates or
+        starts the container.
+        """
 
     # --- starting --------------------------------------------------------------------------------------------------
-    @_redacting
+    @_redact_errors
     async def prepare(self) -> None:
         """Create the container, after pulling its image if necessary, and connect it to its networks."""
-        self._last = None
+        self._last_observation = None
         await self._own.prepare()
 
-    @_redacting
+    @_redact_errors
     async def start(self) -> Running:
-        """Start the container. Returns once it runs, and is healthy if it has a health check."""
-        made, self._own.made = self._own.made, ""
-        if not made:
+        """Start the container, and return once it is running and, if it has a health check, healthy."""
+        container_to_start, self._own.made = self._own.made, ""
+        # `prepare` did not just create the container, so it may already have been started.
+        if not container_to_start:
             found = await self._inspect()
             if found is None:
-                raise self._gone()
-            if found["State"]["Status"] == CREATED:
-                await self._own.hand_over_files()  # after a boot they are new
-                made = found["Id"]
-        if made:
-            await self._services.networks.get_ready(self._workload.networks, self._spec.dns_options)
-            await self._services.stack_bridges.ensure(stack_network_name(self._workload))
-            await self._start(made)
-        seen = await self._observe()
+                raise self._make_removed_error()
+            if found["State"]["Status"] == CREATED_STATE:
+                await self._own.set_file_permissions()  # the files are recreated after a reboot
+                container_to_start = found["Id"]
+        if container_to_start:
+            await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
+            await self._services.stack_bridges.ensure(get_stack_network_name(self._workload))
+            await self._start_container(container_to_start)
+        seen = await self._observe_container()
         if seen.found is not None and has_health_check(seen.found):
-            await self._healthy()
-            seen = await self._observe()
-        return self._running(seen.found)
+            await self._wait_until_healthy()
+            seen = await self._observe_container()
+        return self._build_running_status(seen.found)
 
-    async def _start(self, container: str) -> None:
+    async def _start_container(self, container: str) -> None:
         cluster = self._services.labels.get(LABEL_CLUSTER_ID, "")
-        await refuse_second_writer(self._engine, self._workload, self._spec, container, cluster)
-        if self._links:
-            archive = links_archive(self._links, self._socket)
+        await check_no_foreign_writer(self._engine, self._workload, self._spec, container, cluster)
+        if self._socket_symlinks:
+            archive = build_symlink_archive(self._socket_symlinks, self._api_socket_name)
             await self._engine.call(lambda api: api.put_archive(container, "/", archive))
-        self._last = None
+        self._last_observation = None
         try:
             await self._engine.call(lambda api: api.start(container), failing_is_final=True)
         except EngineRefused as error:
-            if error.is_missing and self._workload.networks:  # removed just now by another node of this machine
+            if error.is_missing and self._workload.networks:  # another node on this host has just removed the network
                 raise TemporaryError(str(error)) from None
             refused = await self._inspect()
             if refused is None:
-                raise self._gone() from None
-            if not is_running(refused):  # a proxy before an engine may lose its answer
-                ports = [port.published for port in host_ports(self._workload)]
+                raise self._make_removed_error() from None
+            if not is_running(refused):  # a proxy in front of the engine may have lost a successful response
+                ports = [port.published for port in list_host_ports(self._workload)]
                 listed = await self._engine.call(lambda api: api.containers(), is_read=True) if ports else ()
-                raise ExecutorError(start_refusal(str(error), ports, self._workload.hostname, listed)) from None
+                raise ExecutorError(
+                    describe_start_failure(str(error), ports, self._workload.hostname, listed)
+                ) from None
 
-    @_redacting
+    @_redact_errors
     async def wait(self) -> Exit:
-        """How the container ended. Raises `TaskExited` if it was stopped because it had become unhealthy, or because its network
-        had gone with another container."""
-        found = (await self._known()).found
-        if self._companion is None or not self._companion.is_task or found is None:
-            return await self._end(is_judged=True)
-        first = await first_of(partial(self._end, is_judged=True), partial(self._companion.ended, found))
+        """Wait for the container to exit and return its exit status.
+
+        Raises `TaskExited` if the container was stopped because it became unhealthy, or because the container whose
+        network it shares exited.
+        """
+        found = (await self._get_observation()).found
+        if self._sidecar_target is None or not self._sidecar_target.is_task or found is None:
+            return await self._wait_for_exit(enforce_health=True)
+        first = await race(
+            partial(self._wait_for_exit, enforce_health=True), partial(self._sidecar_target.wait_for_exit, found)
+        )
         if isinstance(first, Exit):
             return first
-        raise TaskExited(f"its network has gone with {first}", await self.shutdown())
+        raise TaskExited(f"the task lost its network because {first} exited", await self.shutdown())
 
-    async def _end(self, *, is_judged: bool = False) -> Exit:
-        """How the container ended. With `is_judged`, an unhealthy container is stopped, and has failed whatever its exit
-        code."""
+    async def _wait_for_exit(self, *, enforce_health: bool = False) -> Exit:
+        """Wait for the container to exit and return its exit status. With `enforce_health`, an unhealthy container is
+        stopped and treated as failed regardless of its exit code.
+        """
         while True:
-            seen = await self._known()
+            seen = await self._get_observation()
             found = seen.found
             if found is None:
-                return Exit(None, "its container was removed from outside swarm")
-            if is_judged:
-                await self._refuse_unhealthy(found)
-            if found["State"]["Status"] in (*ENDED, CREATED):
-                return self._exit_of(found)
-            await (self._wait_for_health_change(seen) if is_judged else seen.changed.wait())
+                return Exit(None, "the container was removed outside of swarm")
+            if enforce_health:
+                await self._stop_if_unhealthy(found)
+            if found["State"]["Status"] in (*EXITED_STATES, CREATED_STATE):
+                return self._get_exit_status(found)
+            await (self._wait_for_health_change(seen) if enforce_health else seen.changed.wait())
 
     # --- stopping --------------------------------------------------------------------------------------------------
-    @_redacting
+    @_redact_errors
     async def shutdown(self) -> Exit:
         """Send the stop signal, wait for the grace period, then kill the container."""
-        found = (await self._known()).found
+        found = (await self._get_observation()).found
         if found is None or not is_running(found):
-            return await self._end()
-        await self._kill(found["Id"], found["Config"].get("StopSignal") or "SIGTERM")
-        with trio.move_on_after(stop_grace_s(self._spec)):
-            return await self._end()
+            return await self._wait_for_exit()
+        await self._signal_container(found["Id"], found["Config"].get("StopSignal") or "SIGTERM")
+        with trio.move_on_after(get_stop_grace_s(self._spec)):
+            return await self._wait_for_exit()
         await self.terminate()
-        return await self._end()
+        return await self._wait_for_exit()
 
-    @_redacting
+    @_redact_errors
     async def terminate(self) -> None:
-        """Kill the container, and return once the engine has noticed its end."""
-        found = (await self._observe()).found
+        """Kill the container, and return once the engine has reported its exit."""
+        found = (await self._observe_container()).found
         if found is None or not is_running(found):
             return
-        await self._kill(found["Id"], "SIGKILL")
-        with trio.move_on_after(KILL_WAIT_S_MAX) as waiting:
-            await self._end()
+        await self._signal_container(found["Id"], "SIGKILL")
+        with trio.move_on_after(KILL_WAIT_TIMEOUT_S) as waiting:
+            await self._wait_for_exit()
         if waiting.cancelled_caught:
-            raise TemporaryError(f"container {self._name} was killed and still runs; its processes may wait for a disk")
+            raise TemporaryError(
+                f"container {self._name} is still running after SIGKILL; its processes may be blocked on disk I/O"
+            )
 
-    @_redacting
+    @_redact_errors
     async def remove(self) -> None:
-        """Kill and remove the container with its anonymous volumes. Named volumes stay."""
+        """Kill and remove the container and its anonymous volumes. Named volumes are kept."""
         self._services.warnings.pop(self._workload.task_id, None)
-        found = (await self._known()).found
+        found = (await self._get_observation()).found
         if found is not None:
             await remove_container(self._engine, found["Id"], found["Config"]["Labels"])
         self._services.changes.notify(self._workload.task_id)
-        await self._services.stack_bridges.release(stack_network_name(self._workload))
+        await self._services.stack_bridges.release(get_stack_network_name(self._workload))
 
     def logs(self, options: LogOptions) -> ContainerOutput:
-        """The container's output. Following waits for its start, and ends with it."""
-        return ContainerOutput(partial(self._start_reading, options), is_joined=options.joined)
+        """Return the container's output. When following, it waits for the container to start and ends when the
+        container exits.
+        """
+        return ContainerOutput(partial(self._start_log_reader, options), is_joined=options.joined)
 
-    # --- what users do inside ----------------------------------------------------------------------------------------
-    @_redacting
-    async def run_program(self, program: Program) -> RunningProgram:
+    # --- exec and file copy -- ----------------------------------------------------------------------------------------
+    @_redact_errors
+    async def run_program(self, program: ExecSpec) -> ExecProcess:
         return await self._services.programs.run(self._name, program)
 
-    @_redacting
-    async def copy(self, copy: Copy) -> RunningProgram:
+    @_redact_errors
+    async def copy(self, copy: FileCopySpec) -> ExecProcess:
         return await open_archive(self._services.programs.engine, self._name, copy)
 
-    @_redacting
+    @_redact_errors
     async def file_stat(self, path: str) -> FileStat | None:
-        return await file_stat(self._services.programs.engine, self._name, path)
+        return await stat_container_path(self._services.programs.engine, self._name, path)
 
     # --- helpers ---------------------------------------------------------------------------------------------------
     def _redact(self, text: str) -> str:
-        return redact_logins(text, self._workload, self._spec.mounts)
+        return redact_share_credentials(text, self._workload, self._spec.mounts)
 
-    def _exit_of(self, found: dict[str, Any]) -> Exit:
-        """Return how an inspected container ended. The engine keeps the error of a failed start, even across restarts."""
-        state = found["State"]
+    def _get_exit_status(self, container_info: dict[str, Any]) -> Exit:
+        """Return the exit status of an inspected container. The engine keeps the error of a failed start, even across
+        restarts.
+        """
+        state = container_info["State"]
         exit = (
-            Exit(None, state.get("Error") or "it was never started") if state["Status"] == CREATED else exit_of(state)
+            Exit(None, state.get("Error") or "it was never started")
+            if state["Status"] == CREATED_STATE
+            else parse_exit_status(state)
         )
         return evolve(exit, detail=self._redact(exit.detail))
 
-    def _gone(self) -> ExecutorError:
-        return ExecutorError(f"container {self._name} is gone: it was removed from outside swarm")
+    def _make_removed_error(self) -> ExecutorError:
+        return ExecutorError(f"container {self._name} was removed outside of swarm")
 
-    async def _known(self) -> Observation:
-        """The last observation, or a new one if the container has changed since."""
-        return await self._observe() if self._last is None or self._last.changed.is_set() else self._last
+    async def _get_observation(self) -> ContainerObservation:
+        """Return the cached observation, or a new one if the container has changed since then."""
+        return (
+            await self._observe_container()
+            if self._last_observation is None or self._last_observation.changed.is_set()
+            else self._last_observation
+        )
 
-    async def _observe(self) -> Observation:
-        changed = self._services.changes.next(self._workload.task_id)
-        self._last = Observation(changed, await self._inspect())
-        return self._last
+    async def _observe_container(self) -> ContainerObservation:
+        changed = self._services.changes.subscribe(self._workload.task_id)
+        self._last_observation = ContainerObservation(changed, await self._inspect())
+        return self._last_observation
 
     async def _inspect(self) -> dict[str, Any] | None:
-        """Like `OwnContainer.inspect`, for a container that may run: only the engine's own statement that it does not exist
-        counts."""
-        with insisting():
+        """Inspect a container that may be running. Return None only if the engine states that it does not exist; any
+        other refusal raises `TemporaryError`.
+        """
+        with treat_refusals_as_temporary():
             return await self._own.inspect()
 
-    async def _healthy(self) -> None:
-        """Wait until the container is healthy, or has succeeded before that. An unhealthy one is stopped."""
+    async def _wait_until_healthy(self) -> None:
+        """Wait until the container is healthy or has exited successfully. An unhealthy container is stopped."""
         while True:
-            seen = await self._observe()
+            seen = await self._observe_container()
             found = seen.found
             if found is None:
-                raise ExecutorError(f"container {self._name} was removed from outside swarm before it was healthy")
-            await self._refuse_unhealthy(found, is_starting=True)
-            if found["State"]["Status"] in ENDED:
-                exit = self._exit_of(found)
+                raise ExecutorError(f"container {self._name} was removed outside of swarm before it was healthy")
+            await self._stop_if_unhealthy(found, is_starting=True)
+            if found["State"]["Status"] in EXITED_STATES:
+                exit = self._get_exit_status(found)
                 if exit.code == 0:
-                    return  # a job may be done before its first probe
-                raise TaskExited(f"it ended with exit code {exit.code} before it was healthy", exit)
-            if health_of(found).get("Status") == "healthy":
+                    return  # a job may finish before its first probe
+                raise TaskExited(f"the container exited with code {exit.code} before it was healthy", exit)
+            if get_health_state(found).get("Status") == "healthy":
                 return
             await self._wait_for_health_change(seen)
 
-    async def _wait_for_health_change(self, seen: Observation) -> None:
-        """Wait until the observation is outdated. After a pause, failing probes cause no event, so this polls."""
-        is_polling = seen.found is not None and is_marked_unhealthy(seen.found)
-        with trio.move_on_after(HEALTH_POLL_S if is_polling else math.inf):
-            await seen.changed.wait()
+    async def _wait_for_health_change(self, observation: ContainerObservation) -> None:
+        """Wait until the observation is stale. After a pause, failing probes emit no event, so this polls."""
+        is_polling = observation.found is not None and is_marked_unhealthy(observation.found)
+        with trio.move_on_after(HEALTH_POLL_INTERVAL_S if is_polling else math.inf):
+            await observation.changed.wait()
             return
-        self._last = None
+        self._last_observation = None
 
-    async def _refuse_unhealthy(self, found: dict[str, Any], *, is_starting: bool = False) -> None:
-        """Stop an inspected container that is unhealthy, and raise `TaskExited` with the probe's output."""
-        if is_unhealthy(found, is_starting=is_starting):
+    async def _stop_if_unhealthy(self, container_info: dict[str, Any], *, is_starting: bool = False) -> None:
+        """If the inspected container is unhealthy, stop it and raise `TaskExited` with the probe's output."""
+        if is_unhealthy(container_info, is_starting=is_starting):
             exit = await self.shutdown()
-            raise TaskExited(f"its health check failed: {decisive_health_output(found)}", exit)
+            raise TaskExited(f"the health check failed: {describe_failed_probe(container_info)}", exit)
 
-    def _running(self, found: dict[str, Any] | None) -> Running:
-        if found is None:
-            raise self._gone()
+    def _build_running_status(self, container_info: dict[str, Any] | None) -> Running:
+        if container_info is None:
+            raise self._make_removed_error()
         if self._spec.network is NetworkMode.HOST:
-            ports = [PortStatus(port.target, port.target, port.protocol) for port in host_ports(self._workload)]
+            ports = [PortStatus(port.target, port.target, port.protocol) for port in list_host_ports(self._workload)]
         else:
-            ports = bound_ports(found)
-        addresses = addresses_of(found, self._workload.networks)
+            ports = parse_bound_ports(container_info)
+        addresses = list_container_addresses(container_info, self._workload.networks)
         note = self._services.warnings.pop(self._workload.task_id, "")
-        place = reached_at(found, self._workload.networks)
-        volumes = image_volumes_of(found, self._spec.mounts)
+        place = find_reachable_address(container_info, self._workload.networks)
+        volumes = list_image_volumes(container_info, self._spec.mounts)
         return Running(
-            int(found["State"]["Pid"]), found["Id"], tuple(ports), addresses, note, place, hostname_of(found), volumes
+            int(container_info["State"]["Pid"]),
+            container_info["Id"],
+            tuple(ports),
+            addresses,
+            note,
+            place,
+            get_custom_hostname(container_info),
+            volumes,
         )
 
-    async def _kill(self, container: str, signal: str) -> None:
-        """Signal the container's first process. Succeeds if it has ended."""
-        with insisting():
+    async def _signal_container(self, container: str, signal: str) -> None:
+        """Send a signal to the container's main process. Succeeds if the container has already exited."""
+        with treat_refusals_as_temporary():
             try:
                 await self._engine.call(lambda api: api.kill(container, signal))
             except EngineRefused as error:
                 if not (error.is_missing or error.is_conflict):
                     raise
-                self._last = None  # its end was not reported yet
+                self._last_observation = None  # the exit event has not arrived yet
 
-    async def _start_reading(self, options: LogOptions, pump: Pump) -> bool:
+    async def _start_log_reader(self, options: LogOptions, log_buffer: LogBuffer) -> bool:
         while True:
-            changed = self._services.changes.next(self._workload.task_id)
+            changed = self._services.changes.subscribe(self._workload.task_id)
             found = await self._own.inspect()
             if found is None:
                 return False
-            if found["State"]["Status"] != CREATED:
+            if found["State"]["Status"] != CREATED_STATE:
                 break
             if not options.follow or found["State"].get("Error"):
                 return False
             await changed.wait()
-        await self._services.read(pump, found["Id"], options, bool(found["Config"]["Tty"]))
+        await self._services.read(log_buffer, found["Id"], options, bool(found["Config"]["Tty"]))
         return True
+
+
+add_released_names(__name__)

@@ -1,7 +1,8 @@
-"""Follows one event stream per engine, and wakes the tasks that wait for containers. No thread is blocked by waiting.
+"""Follows one event stream per engine and wakes the tasks that are waiting for containers, so that waiting blocks no
+thread.
 
-An event is only a hint to inspect the container again. After every connection, the whole list of this node's containers
-is compared too, so an event that was lost while the engine was away causes only a delay.
+An event is only a hint to inspect the container again. After every reconnection, this node's containers are also listed
+and reconciled, so an event that was lost while the engine was unavailable causes only a delay.
 """
 
 from __future__ import annotations
@@ -18,32 +19,37 @@ from swarm.backoff import Backoff
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
-from swarm.executors.docker.connection.streams import LongAnswer
-from swarm.executors.docker.listings import containers_with, list_containers
+from swarm.executors.docker.connection.streams import InterruptibleStream
+from swarm.executors.docker.listings import fetch_task_containers, list_containers
 from swarm.model.ids import NodeId, TaskId
+from swarm.moved import add_released_names
 from swarm.ports import threads
 
-RECONNECT_S_MIN = 0.2
-RECONNECT_S_MAX = 10.0
+RECONNECT_DELAY_MIN_S = 0.2
+RECONNECT_DELAY_MAX_S = 10.0
 RECONCILE_PERIOD_S = 60.0
-"""Seconds for which a lost event may go unnoticed while the stream seems to work."""
-ACTIONS = ("start", "die", "destroy", "health_status", "unpause")
-"""A pause sets the health status to "unhealthy" without a `health_status` event, so "unpause" stands in for that one."""
-RUNNING = frozenset({"running", "paused", "restarting", "created"})
+"""Seconds between reconciliations. This bounds how long a lost event goes unnoticed while the stream appears healthy."""
+WATCHED_EVENT_ACTIONS = ("start", "die", "destroy", "health_status", "unpause")
+"""The container events to subscribe to. A pause sets the health status to "unhealthy" without a `health_status` event,
+so "unpause" is watched instead.
+"""
+NOT_EXITED_STATES = frozenset({"running", "paused", "restarting", "created"})
 
 
-class Changes:
-    """The events that callers wait for, one per task."""
+class ContainerChangeNotifier:
+    """Notifies waiters when a task's container changes, using one event per task."""
 
     def __init__(self) -> None:
         self._waiting: dict[TaskId, trio.Event] = {}
 
-    def next(self, task_id: TaskId) -> trio.Event:
-        """An event that is set at the task's next change. Take it first, then inspect the container, then wait."""
+    def subscribe(self, task_id: TaskId) -> trio.Event:
+        """Return an event that is set when the task's container next changes. To avoid a race, subscribe first, then
+        inspect the container, then wait.
+        """
         return self._waiting.setdefault(task_id, trio.Event())
 
     def is_awaited(self, task_id: TaskId) -> bool:
-        """Whether a caller has taken the event of the task's next change since the last one."""
+        """Return True if a caller has subscribed to the task since its last change."""
         return task_id in self._waiting
 
     def notify(self, task_id: TaskId) -> None:
@@ -58,89 +64,91 @@ class Changes:
             self.notify(task_id)
 
 
-class EventStream:
-    """Follows the engine's events for this node's containers while `run` runs."""
+class EngineEventWatcher:
+    """Watches the engine's events for this node's containers for as long as `run` is running."""
 
     def __init__(
         self,
         engine: Engine,
         node_id: NodeId,
-        changes: Changes,
+        changes: ContainerChangeNotifier,
         started: Callable[[TaskId, str], None],
         ended: Callable[[str], None],
     ) -> None:
-        """`started` is called at each start of a container with its task and ID, `ended` at each end with the ID.
-        Neither may wait."""
+        """Create a watcher. `started` is called with the task ID and container ID whenever a container starts, and
+        `ended` with the container ID whenever one exits. Neither callback may block.
+        """
         self._started = started
         self._ended = ended
         self._engine = engine
         self._node_id = node_id
         self._changes = changes
         self._since: int | None = None
-        """The engine's time of the last event, in whole seconds, used to resume the stream where it broke."""
+        """The engine's timestamp of the last event, in whole seconds. The stream resumes from it after a disconnect."""
 
     async def run(self) -> None:
-        """Follow events until cancelled, across restarts of the engine."""
-        backoff = Backoff(RECONNECT_S_MIN, RECONNECT_S_MAX)
+        """Follow events until canceled, reconnecting across engine restarts."""
+        backoff = Backoff(RECONNECT_DELAY_MIN_S, RECONNECT_DELAY_MAX_S)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._reconcile_now_and_then)
+            nursery.start_soon(self._reconcile_periodically)
             while True:
                 began = trio.current_time()
-                await self._follow_once()
-                if trio.current_time() - began > RECONNECT_S_MAX:
+                await self._follow_event_stream()
+                if trio.current_time() - began > RECONNECT_DELAY_MAX_S:
                     backoff.reset()
                 else:
                     backoff.increase()
                 await trio.sleep(backoff.delay_s)
 
     async def reconcile(self) -> None:
-        """Wake the waiters of containers whose end or health may not have been reported."""
-        self._compare(await containers_with(self._engine, f"{LABEL_NODE_ID}={self._node_id}"))
+        """Wake the waiters of containers whose exit or health change may not have been reported."""
+        self._notify_changed(await fetch_task_containers(self._engine, f"{LABEL_NODE_ID}={self._node_id}"))
 
-    async def _reconcile_now_and_then(self) -> None:
+    async def _reconcile_periodically(self) -> None:
         while True:
             await trio.sleep(RECONCILE_PERIOD_S)
-            with suppress(ExecutorError):  # the stream breaks too, and reconciles when it is back
+            with suppress(ExecutorError):  # the stream fails too, and reconciles when it reconnects
                 await self.reconcile()
 
-    async def _follow_once(self) -> None:
-        """Follow one connection. Returns when it broke or could not be made."""
-        answer = LongAnswer()
+    async def _follow_event_stream(self) -> None:
+        """Follow events over one connection. Return when the connection fails or cannot be opened."""
+        answer = InterruptibleStream()
         try:
-            await threads.run_sync(self._read, answer, abandon_on_cancel=True)
+            await threads.run_sync(self._read_events, answer, abandon_on_cancel=True)
         except ExecutorError:
             return
         finally:
-            answer.end()
+            answer.interrupt()
 
-    def _read(self, answer: LongAnswer) -> None:
-        """Read the stream until it ends, or the cancelled caller ends it. Runs in a thread."""
-        with closing(self._heard(answer)) as heard:
+    def _read_events(self, stream: InterruptibleStream) -> None:
+        """Read the stream until it ends or the canceled caller interrupts it. Runs in a worker thread."""
+        with closing(self._iter_callbacks(stream)) as callbacks:
             while True:
-                with self._engine.translated():
-                    hearing = next(heard, None)
-                if hearing is None:
+                with self._engine.translate_errors():
+                    callback = next(callbacks, None)
+                if callback is None:
                     return
-                trio.from_thread.run_sync(hearing)
+                trio.from_thread.run_sync(callback)
 
-    def _heard(self, answer: LongAnswer) -> Generator[Callable[[], None], None, None]:
-        """The steps to take in trio's thread: compare the list, which is requested once the stream has begun, then
-        handle each event."""
+    def _iter_callbacks(self, stream: InterruptibleStream) -> Generator[Callable[[], None], None, None]:
+        """Yield the callbacks to run in the trio thread: first one that reconciles the container list, then one per
+        event. The list is requested after the stream has opened, so no change is missed.
+        """
         label = f"{LABEL_NODE_ID}={self._node_id}"
-        filters = {"type": ["container"], "label": [label], "event": list(ACTIONS)}
+        filters = {"type": ["container"], "label": [label], "event": list(WATCHED_EVENT_ACTIONS)}
         parameters = {"filters": json.dumps(filters), "since": self._since}
-        self._engine.ask(lambda api: api.ping())  # finds the API version that the engine supports now
+        self._engine.ask(lambda api: api.ping())  # renegotiates the API version if the engine has changed
         api = self._engine.api
-        with answer.reading(api, "/events", parameters) as response:
-            yield partial(self._compare, list_containers(api, label))
+        with stream.open_response(api, "/events", parameters) as response:
+            yield partial(self._notify_changed, list_containers(api, label))
             for line in response.iter_lines(chunk_size=None):
-                yield partial(self._take, parse_event(line))
+                yield partial(self._handle_event, parse_event(line))
 
-    def _compare(self, containers: list[dict[str, Any]]) -> None:
+    def _notify_changed(self, containers: list[dict[str, Any]]) -> None:
         unchanged = [TaskId(each["Labels"][LABEL_TASK_ID]) for each in containers if not may_have_changed(each)]
         self._changes.notify_all_but(unchanged)
 
-    def _take(self, event: Mapping[str, Any]) -> None:
+    def _handle_event(self, event: Mapping[str, Any]) -> None:
         self._since = int(event["time"]) if "time" in event else self._since
         actor = event.get("Actor", {})
         attributes = actor.get("Attributes", {})
@@ -154,16 +162,25 @@ class EventStream:
 
 
 def may_have_changed(listed: Mapping[str, Any]) -> bool:
-    """Whether callers may be waiting for the state of a listed container: it has ended, or its health was judged."""
-    return listed["State"] not in RUNNING or listed["Status"].endswith("healthy)")  # "Up 5 minutes (unhealthy)"
+    """Return True if a listed container is in a state that callers may be waiting for: it has exited, or it is healthy
+    or unhealthy.
+    """
+    return listed["State"] not in NOT_EXITED_STATES or listed["Status"].endswith(
+        "healthy)"
+    )  # "Up 5 minutes (unhealthy)"
 
 
 def parse_event(line: bytes) -> dict[str, Any]:
-    """Parse one event of the stream. Raises `TemporaryError` for anything else; the stream is then opened again."""
+    """Parse one line of the event stream. Raises `TemporaryError` if it is not an event, which causes the stream to be
+    reopened.
+    """
     try:
         event = json.loads(line)
     except (ValueError, RecursionError):
         event = None
     if not isinstance(event, dict):
-        raise TemporaryError(f"the Docker Engine sent {line[:80]!r} among its events")
+        raise TemporaryError(f"the Docker Engine sent an invalid event: {line[:80]!r}")
     return event
+
+
+add_released_names(__name__)

@@ -1,7 +1,7 @@
-"""Runs tasks of this node as containers of the machine's Docker Engine.
+"""Runs this node's tasks as containers on the host's Docker Engine.
 
-The engine keeps the containers, and their labels name the task and node of each. So an agent that is killed loses
-nothing, and two nodes may share one engine. One event stream serves all tasks that wait.
+The engine stores the containers, and their labels identify each one's task and node. Killing the agent therefore loses
+nothing, and two nodes may share one engine. A single event stream serves all waiting tasks.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from swarm.executors.base import (
     LogOptions,
     Workload,
 )
-from swarm.executors.capabilities import Asker, BroughtImage, ClusterImages, Stray
-from swarm.executors.docker.cluster_networks.dns_clients import Askers
-from swarm.executors.docker.cluster_networks.networks import Networks
+from swarm.executors.capabilities import ClusterImages, DnsClient, SharedImage, StrayTask
+from swarm.executors.docker.cluster_networks.dns_clients import DnsClientCache
+from swarm.executors.docker.cluster_networks.networks import DockerNetworks
 from swarm.executors.docker.config import (
     LABEL_CLUSTER_ID,
     LABEL_NODE_ID,
@@ -33,46 +33,53 @@ from swarm.executors.docker.config import (
     LABEL_TASK_ID,
     LABEL_TASK_NAME,
 )
-from swarm.executors.docker.connection.calls import EngineCalls
-from swarm.executors.docker.connection.engine import Engine, remedy
-from swarm.executors.docker.container_exec import ContainerPrograms
+from swarm.executors.docker.connection.calls import RawEngineClient
+from swarm.executors.docker.connection.engine import Engine, suggest_remedy
+from swarm.executors.docker.container_exec import ContainerExecRunner
 from swarm.executors.docker.controller import DockerController
-from swarm.executors.docker.creation import Services
-from swarm.executors.docker.engine_events import Changes, EventStream
-from swarm.executors.docker.image_pulls import Images
+from swarm.executors.docker.creation import ControllerDependencies
+from swarm.executors.docker.engine_events import ContainerChangeNotifier, EngineEventWatcher
+from swarm.executors.docker.image_pulls import ImagePuller
 from swarm.executors.docker.inspection import is_running
-from swarm.executors.docker.listings import Listings, containers_with, is_copy, list_containers
-from swarm.executors.docker.output import ContainerLogs, Pump
-from swarm.executors.docker.removal import insisting, remove_container
+from swarm.executors.docker.listings import (
+    ContainerLister,
+    fetch_task_containers,
+    has_inherited_task_labels,
+    list_containers,
+)
+from swarm.executors.docker.output import ContainerLogReader, LogBuffer
+from swarm.executors.docker.removal import remove_container, treat_refusals_as_temporary
 from swarm.executors.docker.stack_bridges import StackBridges
-from swarm.executors.docker.stats import Stats
-from swarm.executors.lease_guards import Guarding
-from swarm.executors.measuring import Consumption
+from swarm.executors.docker.stats import ContainerStatsCollector
+from swarm.executors.lease_guards import LeaseGuardMixin
+from swarm.executors.measuring import TaskResourceUsage
 from swarm.executors.template import expand_workload
-from swarm.model.addresses.subnets import NetworkPlace
-from swarm.model.host_privileges import GPU
+from swarm.model.addresses.subnets import NodeNetwork
+from swarm.model.host_privileges import GPU_RESOURCE_KIND
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
-from swarm.plan.nodes.offers import offering
+from swarm.moved import add_released_names
+from swarm.plan.nodes.offers import add_plugin_status
 from swarm.ports import threads
 from swarm.ports.network import sockets
-from swarm.ports.network.engine_net import address_of
-from swarm.ports.network.links import Devices
+from swarm.ports.network.engine_net import get_engine_address
+from swarm.ports.network.links import NetworkDevices
 from swarm.ports.storage import disk
-from swarm.ports.system.devices import found_devices, found_gpus
-from swarm.ports.system.guards import Marks
+from swarm.ports.system.devices import find_devices, find_gpus
+from swarm.ports.system.guards import TaskProcessMarkers
 
 KIND = "docker"
-PLUGIN_TYPES = ("Volume", "Network", "Log", "Authorization")
-SECOND_RUN_CHECK_S = 0.5
-"""Seconds after a container's start. By then, the code that waits for its task has noticed the start, and either waits
-again or has reported the end."""
+ENGINE_PLUGIN_TYPES = ("Volume", "Network", "Log", "Authorization")
+RESTART_CHECK_DELAY_S = 0.5
+"""Seconds to wait after a container starts before checking whether it was restarted externally. By then, the task's
+waiter has noticed the start, and has either resubscribed or reported the exit.
+"""
 
 log = logging.getLogger("swarm.docker")
 
 
-class DockerExecutor(Guarding):
-    """Runs tasks as containers; see `executors.base.Executor` and `Networking`."""
+class DockerExecutor(LeaseGuardMixin):
+    """The executor that runs tasks as Docker containers. Implements `executors.base.Executor` and `Networking`."""
 
     kind = KIND
 
@@ -81,33 +88,38 @@ class DockerExecutor(Guarding):
         engine: Engine,
         node_id: NodeId,
         directory: str,
-        links: Devices | None = None,
+        links: NetworkDevices | None = None,
         cluster_id: ClusterId | None = None,
         api_socket: str = "",
     ) -> None:
-        """`directory` is for the executor's files. `links` are the devices of the engine's machine, by default this
-        one's. Containers that mount the engine's socket get `api_socket` in its place, unless it is empty."""
+        """Create an executor that keeps its files in `directory`.
+
+        `links` manages the network devices of the engine's host, which defaults to this host. Unless `api_socket` is
+        empty, containers that mount the engine's socket get `api_socket` instead.
+        """
         super().__init__()
         self._engine = engine
         self._node_id = node_id
-        self._networks = Networks(engine, node_id, directory, links or Devices())
-        self._said = ""
-        """Why there are no networks here, as it was logged."""
-        self._changes = Changes()
-        self._askers = Askers(engine)
-        self._events = EventStream(engine, node_id, self._changes, self._check_start, self._askers.ended)
-        self._images = Images(engine)
-        self._logs = ContainerLogs(engine)
-        self._stats = Stats(engine)
-        self._programs = ContainerPrograms(EngineCalls(engine.dial))
+        self._networks = DockerNetworks(engine, node_id, directory, links or NetworkDevices())
+        self._logged_network_problem = ""
+        """The most recently logged reason why cluster networks are unavailable on this node."""
+        self._changes = ContainerChangeNotifier()
+        self._dns_clients = DnsClientCache(engine)
+        self._events = EngineEventWatcher(
+            engine, node_id, self._changes, self._handle_container_start, self._dns_clients.forget_container
+        )
+        self._images = ImagePuller(engine)
+        self._logs = ContainerLogReader(engine)
+        self._stats = ContainerStatsCollector(engine)
+        self._programs = ContainerExecRunner(RawEngineClient(engine.dial))
         state = f"{directory}/{node_id}"
         self._stack_bridges = StackBridges(engine, node_id, state)
-        self._services = Services(
+        self._services = ControllerDependencies(
             engine,
             self._changes,
-            Listings(engine),
-            self._pull,
-            self._read,
+            ContainerLister(engine),
+            self._pull_image,
+            self._start_log_reader,
             self._networks,
             self._programs,
             self._stack_bridges,
@@ -116,51 +128,59 @@ class DockerExecutor(Guarding):
             api_socket=api_socket,
         )
         self._gpus: tuple[str, ...] | None = None
-        """Those of this machine, once they have been looked for."""
+        """The GPUs of this host, or None until they have been detected."""
         self._nursery: trio.Nursery | None = None
-        self._opened = trio.Event()
+        self._nursery_opened = trio.Event()
 
     @property
     def engine_socket(self) -> str:
-        """See `SharesImages`."""
+        """The path of the engine's Unix socket, or an empty string if it has none. See `SharesImages`."""
         scheme, _, path = self._engine.address.partition("://")
         return path if scheme == "unix" else ""
 
     def use_images(self, images: ClusterImages) -> None:
-        """See `SharesImages`."""
+        """Look for images on other nodes before contacting a registry. See `SharesImages`."""
         self._images.cluster = images
 
     @property
     def images_pulled(self) -> int:
-        """See `PullsImages`."""
+        """The number of images pulled so far. See `PullsImages`."""
         return self._images.pulled
 
     @property
     def pulls_failed(self) -> int:
-        """See `PullsImages`."""
+        """The number of failed pull attempts so far. See `PullsImages`."""
         return self._images.failed
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        """`base` with the engine's version, labels and plugins, and with its machine's data where `base` lacks them."""
+        """Return `base` extended with the engine's version, labels, and plugins. Platform and resource values that
+        `base` lacks are taken from the engine.
+        """
         info: dict[str, Any] = await self._engine.poll("info", lambda api: api.info())
         if self._gpus is None:
-            self._gpus = await threads.run_sync(found_gpus, abandon_on_cancel=True)
+            self._gpus = await threads.run_sync(find_gpus, abandon_on_cancel=True)
         own = {resource.kind for resource in base.resources.generic}
-        gpus = (GenericResource(GPU, len(self._gpus), self._gpus),) if self._gpus and GPU not in own else ()
+        gpus = (
+            (GenericResource(GPU_RESOURCE_KIND, len(self._gpus), self._gpus),)
+            if self._gpus and GPU_RESOURCE_KIND not in own
+            else ()
+        )
         resources = evolve(
             base.resources,
             generic=(*base.resources.generic, *gpus),
             nano_cpus=base.resources.nano_cpus or int(info["NCPU"]) * NANO_CPUS_PER_CORE,
             memory_bytes=base.resources.memory_bytes or int(info["MemTotal"]),
         )
-        plugins = {(kind, str(name)) for kind in PLUGIN_TYPES for name in (info.get("Plugins") or {}).get(kind) or ()}
+        plugins = {
+            (kind, str(name)) for kind in ENGINE_PLUGIN_TYPES for name in (info.get("Plugins") or {}).get(kind) or ()
+        }
         labels = dict(text.partition("=")[::2] for text in info.get("Labels") or ())
         described = evolve(
             base,
             platform=Platform(base.platform.architecture or info["Architecture"], base.platform.os or info["OSType"]),
             resources=resources,
             executors=tuple(sorted({*base.executors, KIND})),
-            devices=found_devices(),
+            devices=find_devices(),
             engine_version=str(info["ServerVersion"]),
             engine_labels={**base.engine_labels, **labels},
             plugins=tuple(sorted({*base.plugins, *plugins})),
@@ -168,10 +188,10 @@ class DockerExecutor(Guarding):
         )
         if self._images.cluster is not None:
             described = self._images.cluster.described(described)
-        return offering(described, NETWORK_PLUGIN, await self._why_no_networks())
+        return add_plugin_status(described, NETWORK_PLUGIN, await self._check_network_support())
 
     def controller(self, workload: Workload) -> DockerController:
-        """The controller of a container task. Raises `ExecutorError` for another runtime or an impossible spec."""
+        """Return the controller for a container task. Raises `ExecutorError` for another runtime or an invalid spec."""
         expanded = expand_workload(workload)
         spec = expanded.spec.task.runtime
         if not isinstance(spec, ContainerSpec):
@@ -179,25 +199,26 @@ class DockerExecutor(Guarding):
         return DockerController(self._services, expanded, spec)
 
     async def known_tasks(self) -> frozenset[TaskId]:
-        """Every task of this node that has a container, running or not."""
-        found = await containers_with(self._engine, f"{LABEL_NODE_ID}={self._node_id}")
+        """Return the IDs of this node's tasks that have a container, whether running or not."""
+        found = await fetch_task_containers(self._engine, f"{LABEL_NODE_ID}={self._node_id}")
         return frozenset(TaskId(container["Labels"][LABEL_TASK_ID]) for container in found)
 
-    async def strays(self) -> tuple[Stray, ...]:
-        """Running containers of other nodes that use, or used, this engine."""
-        found = await containers_with(self._engine, LABEL_NODE_ID)
+    async def strays(self) -> tuple[StrayTask, ...]:
+        """Return the tasks of running containers that belong to other nodes that use, or once used, this engine."""
+        found = await fetch_task_containers(self._engine, LABEL_NODE_ID)
         return tuple(
-            stray_of(one["Labels"])
+            parse_stray_task(one["Labels"])
             for one in found
             if one["Labels"][LABEL_NODE_ID] != self._node_id and one["State"] == "running"
         )
 
     async def end_stray(self, task_id: TaskId) -> None:
-        """Stop the task's containers. They stay with their volumes, since their successor takes over the anonymous
-        ones."""
-        for container in await containers_with(self._engine, f"{LABEL_TASK_ID}={task_id}"):
-            with insisting():
-                await self._engine.call(methodcaller("stop", container["Id"]))  # with its own grace period
+        """Stop the task's containers. The containers and their volumes are kept, because a successor inherits the
+        anonymous volumes.
+        """
+        for container in await fetch_task_containers(self._engine, f"{LABEL_TASK_ID}={task_id}"):
+            with treat_refusals_as_temporary():
+                await self._engine.call(methodcaller("stop", container["Id"]))  # uses the container's own grace period
 
     async def discard(self, task_id: TaskId) -> None:
         """Kill and remove all containers of the task."""
@@ -208,7 +229,7 @@ class DockerExecutor(Guarding):
         if found:
             await self._stack_bridges.sweep()
 
-    async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
+    async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
         await self._networks.connect(place, peers)
 
     async def disconnect(self, number: int) -> None:
@@ -217,21 +238,23 @@ class DockerExecutor(Guarding):
     async def connected(self) -> frozenset[int]:
         return await self._networks.connected()
 
-    async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
+    async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
         await self._networks.balance(place, services)
 
     def tell_guests(self, changed: Callable[[], None]) -> None:
-        """See `SeesGuests`."""
+        """Register a callback for changes to the set of standalone containers. See `ReportsStandaloneContainers`."""
         self._networks.guests.changed = changed
 
-    async def asker(self, number: int, address: str) -> Asker | None:
-        return await self._askers.find(number, address)
+    async def asker(self, number: int, address: str) -> DnsClient | None:
+        return await self._dns_clients.find(number, address)
 
     async def process_on(self, number: int) -> tuple[int, str]:
-        return await self._askers.process_on(number)
+        return await self._dns_clients.process_on(number)
 
     async def why_no_image(self, image: str) -> str:
-        """Asks the registry through the engine, with its proxies and certificates."""
+        """Return the reason why the image is unavailable, or an empty string. The registry is queried through the
+        engine, so its proxies and certificates apply.
+        """
         cluster, login = self._images.cluster, None
         if cluster is not None:
             if await cluster.is_held(image):
@@ -244,84 +267,95 @@ class DockerExecutor(Guarding):
             return str(error)
         return ""
 
-    async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, Consumption]:
-        """See `Measuring`."""
-        return self._stats.read({workload.task_id: workload.name for workload in workloads}, await self._home())
+    async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
+        """Return the resource usage of these tasks. See `Measuring`."""
+        return self._stats.read({workload.task_id: workload.name for workload in workloads}, await self._get_nursery())
 
     async def answer(self, workload: Workload, command: str, timeout_s: float) -> str:
-        """See `Measuring`."""
+        """Run a shell command in the task's container and return its output. See `Measuring`."""
         with trio.fail_after(timeout_s):
-            return await self._programs.output_of(workload.name, command)
+            return await self._programs.capture_output(workload.name, command)
 
-    async def marks_of(self, workload: Workload) -> Marks:
-        """See `Guarding`."""
+    async def marks_of(self, workload: Workload) -> TaskProcessMarkers:
+        """Return the container ID by which the task's processes can be found and killed. See `LeaseGuardMixin`."""
         if not self._engine.address.startswith("unix://"):
             raise ExecutorError(
-                "this node cannot kill containers of another machine's engine, as --at-most-one needs it"
+                "--at-most-one requires killing containers, which this node cannot do on a remote Docker Engine"
             )
         found = await self._engine.inspect("container", workload.name)
-        return Marks(str(found["Id"]))
+        return TaskProcessMarkers(str(found["Id"]))
 
     async def run(self) -> None:
-        """Follow the engine's events and keep networks connected. Also hosts pulls and readers of output."""
+        """Follow the engine's events and keep networks connected. Image pulls and log readers also run in this method's
+        nursery.
+        """
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self._opened.set()
+            self._nursery_opened.set()
             nursery.start_soon(self._events.run)
-            nursery.start_soon(self._networks.keep)
-            nursery.start_soon(self._stack_bridges.keep)
+            nursery.start_soon(self._networks.run_repair_loop)
+            nursery.start_soon(self._stack_bridges.run_sweep_loop)
 
-    async def _why_no_networks(self) -> str:
-        why = await self._networks.why_not()
-        if why != self._said:
-            log.info("containers can%s be on the cluster's networks here%s", "not" if why else "", why and f": {why}")
-        self._said = why
+    async def _check_network_support(self) -> str:
+        why = await self._networks.find_unsupported_reason()
+        if why != self._logged_network_problem:
+            log.info(
+                "containers can%s attach to cluster networks on this node%s", "not" if why else "", why and f": {why}"
+            )
+        self._logged_network_problem = why
         return why
 
-    def _check_start(self, task_id: TaskId, container: str) -> None:
-        assert self._nursery is not None, "events are followed inside it"
-        self._nursery.start_soon(self._stop_second_run, task_id, container)
+    def _handle_container_start(self, task_id: TaskId, container: str) -> None:
+        assert self._nursery is not None, "the executor's nursery must be open while events are handled"
+        self._nursery.start_soon(self._stop_if_restarted, task_id, container)
 
-    async def _stop_second_run(self, task_id: TaskId, container: str) -> None:
-        """Stop a container that was started again after its task had ended, since it would run beside its replacement.
+    async def _stop_if_restarted(self, task_id: TaskId, container: str) -> None:
+        """Stop a container that was restarted after its task had ended, since it would otherwise run alongside its
+        replacement.
 
-        This includes `docker restart`, unless that is so quick that the end was never noticed. Then the task continues.
+        This includes `docker restart`, unless the restart is so quick that the exit was never noticed. In that case,
+        the task continues.
         """
-        await trio.sleep(SECOND_RUN_CHECK_S)
+        await trio.sleep(RESTART_CHECK_DELAY_S)
+        # A controller is still waiting for this container, so its task has not ended.
         if self._changes.is_awaited(task_id):
             return
         try:
             found = await self._engine.inspect("container", container)
             labels = found["Config"]["Labels"]
-            copied = partial(is_copy, names=(found["Name"],), image=found["Image"], labels=labels)
+            copied = partial(has_inherited_task_labels, names=(found["Name"],), image=found["Image"], labels=labels)
             if (
                 is_running(found)
                 and found["State"]["FinishedAt"] > found["Created"]
                 and not await self._engine.call(copied, is_read=True)
             ):
-                log.warning("container %s was started again after its task had ended: it is stopped", found["Name"])
+                log.warning("stopping container %s, which was restarted after its task had ended", found["Name"])
                 await self._engine.call(lambda api: api.stop(container))
         except ExecutorError as error:
-            log.info("container %s, which was started just now, cannot be looked at: %s", container, error)
+            log.info("cannot inspect newly started container %s: %s", container, error)
 
-    async def _pull(self, image: str, registry_auth: str) -> BroughtImage | None:
-        return await self._images.pull(image, registry_auth, await self._home())
+    async def _pull_image(self, image: str, registry_auth: str) -> SharedImage | None:
+        return await self._images.pull(image, registry_auth, await self._get_nursery())
 
-    async def _read(self, pump: Pump, container: str, options: LogOptions, tty: bool) -> None:
-        home = await self._home()
-        home.start_soon(partial(self._logs.read, pump, container, options, tty=tty))
+    async def _start_log_reader(self, log_buffer: LogBuffer, container: str, options: LogOptions, tty: bool) -> None:
+        home = await self._get_nursery()
+        home.start_soon(partial(self._logs.read, log_buffer, container, options, tty=tty))
 
-    async def _home(self) -> trio.Nursery:
-        """The nursery of `run`, which the agent starts once for the life of the executor."""
-        await self._opened.wait()
-        assert self._nursery is not None, "set before the event"
+    async def _get_nursery(self) -> trio.Nursery:
+        """Return the nursery of `run`, waiting until it is open. The agent calls `run` once for the lifetime of the
+        executor.
+        """
+        await self._nursery_opened.wait()
+        assert self._nursery is not None, "the nursery must be set before the opened event"
         return self._nursery
 
 
-def stray_of(labels: Mapping[str, str]) -> Stray:
-    """The task that a container's labels describe. Older versions did not record where the node's state is."""
+def parse_stray_task(labels: Mapping[str, str]) -> StrayTask:
+    """Return the task that a container's labels describe. Containers from older versions have no label for the node's
+    state directory.
+    """
     state = labels.get(LABEL_NODE_STATE, "")
-    return Stray(
+    return StrayTask(
         TaskId(labels[LABEL_TASK_ID]),
         NodeId(labels[LABEL_NODE_ID]),
         labels.get(LABEL_TASK_NAME, ""),
@@ -331,19 +365,20 @@ def stray_of(labels: Mapping[str, str]) -> Stray:
 
 
 def factory(context: ExecutorContext) -> DockerExecutor:
-    """The docker executor of a node. Its engine may come and go: after a boot it often starts later than the node.
+    """Create a node's Docker executor without importing the SDK. The engine need not be running, since it often starts
+    later than the node after a reboot.
 
-    Raises `ExecutorUnavailable` when the engine must answer and does not. Does not load the SDK.
+    Raises `ExecutorUnavailable` if `context.must_answer` is set and the engine does not respond.
     """
-    address = address_of(context.env)
-    why = sockets.why_nobody_answers(address) if context.must_answer else ""
+    address = get_engine_address(context.env)
+    why = sockets.probe_socket_address(address) if context.must_answer else ""
     if why:
         raise ExecutorUnavailable(
             f"no Docker Engine answers at {address}: {why}; "
-            + remedy(why, "install and start one (Debian: apt-get install docker.io), or set DOCKER_HOST")
+            + suggest_remedy(why, "install and start one (Debian: apt-get install docker.io), or set DOCKER_HOST")
         )
     directory = f"{context.state_dir}/{KIND}"
-    is_here = address.startswith("unix://")  # the engine of another machine cannot mount this one's files
+    is_here = address.startswith("unix://")  # an engine on another host cannot mount this host's files
     return DockerExecutor(
         Engine(context.env),
         context.node_id,
@@ -351,3 +386,6 @@ def factory(context: ExecutorContext) -> DockerExecutor:
         cluster_id=context.cluster_id,
         api_socket=context.docker_socket if is_here else "",
     )
+
+
+add_released_names(__name__)

@@ -1,7 +1,9 @@
-"""Keeps a container from writing where a container of another system writes: two databases on one volume destroy it.
+"""Prevents a container from starting while a container of another system writes to the same data, since two databases
+on one volume corrupt it.
 
-Other systems are Docker Swarm, Compose, `docker run` and other clusters. A container that came while its service ran
-here already, such as a backup, is a guest and no obstacle. That is why it is not one to the next task either.
+Other systems are Docker Swarm, Compose, `docker run`, and other clusters. A container that started while the service
+was already running here, such as a backup, is assumed to be intentional, so it does not block the service's next task
+either.
 """
 
 from __future__ import annotations
@@ -14,22 +16,24 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from swarm.executors.base import TemporaryError, Workload
 from swarm.executors.docker.config import LABEL_CLUSTER_ID, LABEL_NODE_ID, LABEL_SERVICE_ID, LABEL_SERVICE_NAME
 from swarm.executors.docker.connection.engine import Engine
-from swarm.executors.docker.inspection import CREATED, is_running
-from swarm.executors.docker.removal import insisting
+from swarm.executors.docker.inspection import CREATED_STATE, is_running
+from swarm.executors.docker.removal import treat_refusals_as_temporary
 from swarm.model.labels import SHARED_DATA_LABEL
 from swarm.model.specs import ContainerSpec
-from swarm.model.volumes.mounts import is_data, is_written_data
+from swarm.model.volumes.mounts import is_data_path, is_writable_data_mount
+from swarm.moved import add_released_names
 
 if TYPE_CHECKING:
     from docker import APIClient
 
-Found: TypeAlias = Mapping[str, Any]
+ContainerInfo: TypeAlias = Mapping[str, Any]
 
 
-def places(found: Found, devices: Mapping[str, str]) -> dict[str, str]:
-    """Where a listed or inspected container writes: each path, and how people call it.
+def find_writable_paths(found: ContainerInfo, devices: Mapping[str, str]) -> dict[str, str]:
+    """Return the paths and volumes that a listed or inspected container can write to. Each key maps to a display name
+    for use in messages.
 
-    `devices` are the paths behind volumes that have one, by volume.
+    `devices` maps volume names to their backing paths, for volumes that have one.
     """
     written: dict[str, str] = {}
     for mount in found.get("Mounts") or ():
@@ -38,28 +42,31 @@ def places(found: Found, devices: Mapping[str, str]) -> dict[str, str]:
             continue
         if mount.get("Type") == "volume":
             written |= dict.fromkeys(filter(None, (name, source, devices.get(name, ""))), f"volume {name}")
-        elif mount.get("Type") == "bind" and is_data(source):
+        elif mount.get("Type") == "bind" and is_data_path(source):
             written[source] = source
     return written
 
 
-def is_strange(labels: Mapping[str, str], cluster_id: str) -> bool:
-    """Whether a container with these labels belongs to another system than the cluster."""
+def is_foreign_container(labels: Mapping[str, str], cluster_id: str) -> bool:
+    """Return True if a container with these labels does not belong to this cluster."""
     return LABEL_NODE_ID not in labels or labels.get(LABEL_CLUSTER_ID, cluster_id) != cluster_id
 
 
-def ran_beside(last: Found, other: Found) -> bool:
-    """Whether a running container has run at the same time as `last`. Both are inspected.
+def ran_concurrently(last: ContainerInfo, other: ContainerInfo) -> bool:
+    """Return True if the running container `other` has run at the same time as `last`. Both are inspect results.
 
-    The engine keeps a container's last end when it starts it again, as after a boot.
+    The engine keeps a container's previous finish time when it restarts the container, for example after a reboot.
     """
     mine, its = last["State"], other["State"]
     return is_running(dict(last)) or its["StartedAt"] < mine["FinishedAt"] or its["FinishedAt"] > mine["StartedAt"]
 
 
-def who(listed: Found) -> tuple[str, str]:
-    """The name of a listed container with its system, and the command that stops it. Labels may come from its image, so
-    the command quotes them."""
+def describe_foreign_container(listed: ContainerInfo) -> tuple[str, str]:
+    """Return a description of a listed container (its name and the system that manages it) and the command that stops
+    the container.
+
+    Label values are shell-quoted in the command, because they may come from the image.
+    """
     name, labels = str((listed.get("Names") or [listed["Id"]])[0]).lstrip("/"), listed.get("Labels") or {}
     if LABEL_SERVICE_NAME in labels:
         return f"{name} of another cluster", f"swarm svc scale {quote(labels[LABEL_SERVICE_NAME])}=0, in that cluster,"
@@ -74,47 +81,58 @@ def who(listed: Found) -> tuple[str, str]:
     return name, f"docker stop {name}"
 
 
-async def refuse_second_writer(
+async def check_no_foreign_writer(
     engine: Engine, workload: Workload, spec: ContainerSpec, container: str, cluster_id: str
 ) -> None:
-    """Raise `TemporaryError` while a container of another system writes where the task's container would write."""
-    if not any(map(is_written_data, spec.mounts)) or spec.labels.get(SHARED_DATA_LABEL, "false").lower() != "false":
+    """Raise `TemporaryError` if a container of another system writes to data that the task's container would also write to."""
+    if (
+        not any(map(is_writable_data_mount, spec.mounts))
+        or spec.labels.get(SHARED_DATA_LABEL, "false").lower() != "false"
+    ):
         return
-    find = partial(_other_writer, container=container, service_id=workload.service_id, cluster_id=cluster_id)
-    with insisting():
+    find = partial(_describe_write_conflict, container=container, service_id=workload.service_id, cluster_id=cluster_id)
+    with treat_refusals_as_temporary():
         found = await engine.call(find, is_read=True)
     if found:
         raise TemporaryError(found)
 
 
-def _other_writer(api: APIClient, container: str, service_id: str, cluster_id: str) -> str:
-    """What is written to by whom, and what helps; empty if nobody else writes there. Blocks."""
+def _describe_write_conflict(api: APIClient, container: str, service_id: str, cluster_id: str) -> str:
+    """Return a message that names the conflicting container, the data, and the remedy, or an empty string if there is
+    no conflict. This call blocks.
+    """
     inspect: Callable[[str], dict[str, Any]] = api.inspect_container
-    strangers = [one for one in api.containers() if is_strange(one.get("Labels") or {}, cluster_id)]
-    if not any(places(one, {}) for one in strangers):
+    foreign = [one for one in api.containers() if is_foreign_container(one.get("Labels") or {}, cluster_id)]
+    if not any(find_writable_paths(one, {}) for one in foreign):
         return ""
-    devices = _devices(api)
-    mine = places(inspect(container), devices)
+    devices = _list_volume_devices(api)
+    mine = find_writable_paths(inspect(container), devices)
     earlier = api.containers(all=True, filters={"label": [f"{LABEL_SERVICE_ID}={service_id}"]})
-    ran = [one for one in earlier if one["Id"] != container and one["State"] != CREATED]
-    for other in strangers:
-        shared = mine.keys() & places(other, devices).keys()
+    ran = [one for one in earlier if one["Id"] != container and one["State"] != CREATED_STATE]
+    for other in foreign:
+        shared = mine.keys() & find_writable_paths(other, devices).keys()
         if not shared:
             continue
         last = max(
-            (one for one in ran if shared & places(one, devices).keys()), key=lambda it: it["Created"], default=None
+            (one for one in ran if shared & find_writable_paths(one, devices).keys()),
+            key=lambda it: it["Created"],
+            default=None,
         )
-        if last is None or not ran_beside(inspect(last["Id"]), inspect(other["Id"])):
-            name, stop = who(other)
+        # A container that already ran alongside the service's previous one is tolerated.
+        if last is None or not ran_concurrently(inspect(last["Id"]), inspect(other["Id"])):
+            name, stop = describe_foreign_container(other)
             return (
-                f"{name} writes to {mine[min(shared)]}: this task starts once that has ended (`{stop}`), "
-                f"or with the container label {SHARED_DATA_LABEL}=true if both may write there"
+                f"{name} writes to {mine[min(shared)]}: stop that container (`{stop}`) to let this task start, or set the "
+                f"container label {SHARED_DATA_LABEL}=true to allow both containers to write there"
             )
     return ""
 
 
-def _devices(api: APIClient) -> dict[str, str]:
-    """The path behind each volume that is a mount of one."""
+def _list_volume_devices(api: APIClient) -> dict[str, str]:
+    """Map each volume that is backed by a host path to that path."""
     volumes = api.volumes().get("Volumes") or ()
     found = {one["Name"]: str((one.get("Options") or {}).get("device") or "") for one in volumes}
     return {name: device for name, device in found.items() if device.startswith("/")}
+
+
+add_released_names(__name__)

@@ -1,7 +1,9 @@
-"""Keeps a confined task from running a local image of another stack. `plan/images/access.py` has the rules.
+"""Prevents a confined task from running a local image that belongs to another stack. The rules are in
+`plan/images/access.py`.
 
-The engine resolves the reference, so the check covers every way to name an image: a tag, a digest, an ID or a prefix of one.
-An image from a registry is always permitted. For any other, the managers decide by the names that it has in the engine.
+The engine resolves the reference, so the check covers every way to name an image: a tag, a digest, an ID, or an ID
+prefix. An image from a registry is always permitted. For any other image, the managers decide based on its names in the
+engine.
 """
 
 from __future__ import annotations
@@ -14,30 +16,33 @@ from typing import Any
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.confined import ConfinedWorkload
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.model.image import KEPT_HOST, familiar_name
+from swarm.model.image import PINNED_IMAGE_HOST, to_familiar_name
 
-_INTERNAL = re.compile(rf"{re.escape(KEPT_HOST)}/|127\.0\.0\.1:[0-9]+/images[:@]|<none>")
+_INTERNAL_NAME_PATTERN = re.compile(rf"{re.escape(PINNED_IMAGE_HOST)}/|127\.0\.0\.1:[0-9]+/images[:@]|<none>")
 """Matches the names that a node assigns for transfers, which say nothing about an image's owner or origin."""
-_PODMAN_LOCAL = "localhost/"
+_PODMAN_LOCAL_PREFIX = "localhost/"
 """Podman's prefix for the names of images that it has built."""
 
 
 async def check_image(engine: Engine, workload: Workload, image: str) -> None:
-    """Raise `ExecutorError` if the workload is confined and may not run `image`, the reference that the engine will get.
+    """Raise `ExecutorError` if the workload is confined and is not allowed to run `image`, the reference that is passed
+    to the engine.
 
-    Return if the engine does not have the image: the caller has to check again after the pull. Raise `TemporaryError` while
-    the engine or the managers do not answer.
+    If the engine does not have the image, the check passes and the caller must repeat it after the pull. Raises
+    `TemporaryError` if the engine or the managers do not respond.
     """
     if workload.spec.confinement is None:
         return
     found = await engine.find("image", image)
-    if found is None or _was_pulled(found):
+    if found is None or _was_image_pulled(found):
         return
     if not isinstance(workload, ConfinedWorkload):
-        raise ExecutorError(f"image {image} is a local image, and no manager can be asked which stack it belongs to")
-    tags = _list_names(found, "RepoTags")
-    # A reference by tag is judged by that tag alone, so that the result does not depend on other names on this node.
-    names = [tag for tag in tags if familiar_name(tag) == familiar_name(image)] or tags
+        raise ExecutorError(
+            f"image {image} is a local image, and no manager is available to determine which stack it belongs to"
+        )
+    tags = _list_image_names(found, "RepoTags")
+    # A reference by tag is evaluated by that tag alone, so that the result does not depend on other names on this node.
+    names = [tag for tag in tags if to_familiar_name(tag) == to_familiar_name(image)] or tags
     try:
         await workload.authorize_image(workload.task_id, tuple(names))
     except ExecutorError:
@@ -46,28 +51,30 @@ async def check_image(engine: Engine, workload: Workload, image: str) -> None:
 
 
 async def is_local_tag(engine: Engine, image: str) -> bool:
-    """Return whether `image` is the tag of an image that was built or loaded here, which a pull would take away from it."""
+    """Return True if `image` is the tag of an image that was built or loaded on this host. A pull would move the tag to
+    another image.
+    """
     found = None if "@" in image else await engine.find("image", image)
     return found is not None and (not _list_registry_digests(found) or bool((found.get("Identity") or {}).get("Build")))
 
 
-def _list_names(found: Mapping[str, Any], key: str) -> list[str]:
-    return [name for name in found.get(key) or () if not _INTERNAL.match(name)]
+def _list_image_names(image_info: Mapping[str, Any], key: str) -> list[str]:
+    return [name for name in image_info.get(key) or () if not _INTERNAL_NAME_PATTERN.match(name)]
 
 
-def _list_registry_digests(found: Mapping[str, Any]) -> list[str]:
-    return [name for name in _list_names(found, "RepoDigests") if not name.startswith(_PODMAN_LOCAL)]
+def _list_registry_digests(image_info: Mapping[str, Any]) -> list[str]:
+    return [name for name in _list_image_names(image_info, "RepoDigests") if not name.startswith(_PODMAN_LOCAL_PREFIX)]
 
 
-def _was_pulled(found: Mapping[str, Any]) -> bool:
+def _was_image_pulled(image_info: Mapping[str, Any]) -> bool:
     """Return whether the engine's description proves that a registry has the image."""
     # The containerd image store gives every name a digest, which equals the ID, even if the image was built here.
-    return any(not name.endswith(f"@{found['Id']}") for name in _list_registry_digests(found))
+    return any(not name.endswith(f"@{image_info['Id']}") for name in _list_registry_digests(image_info))
 
 
-async def _is_in_registry(engine: Engine, found: Mapping[str, Any]) -> bool:
+async def _is_in_registry(engine: Engine, image_info: Mapping[str, Any]) -> bool:
     """Ask the image's registry whether it has the digest. Only the containerd image store makes this necessary."""
-    for name in _list_registry_digests(found)[:1]:
+    for name in _list_registry_digests(image_info)[:1]:
         try:
             await engine.call(methodcaller("inspect_distribution", name), failing_is_final=True, is_read=True)
         except EngineRefused:

@@ -1,10 +1,11 @@
-"""Gets images: once for all tasks that need the same one, and to the end even if the task that asked is gone.
+"""Pulls images. Tasks that need the same image share one pull, which runs to completion even if the task that requested
+it is gone.
 
-Another node of the cluster is asked first, then the registry. An image that a node has was built there, and a registry may
-have a stranger's under the same name.
+Other nodes of the cluster are tried before the registry. An image that a node offers was built there, and a registry
+may have someone else's image under the same name.
 
-A registry's error is final for a task, and is reported in the registry's words. A replacement may find the image later,
-or on another node. Silent retries would help no one.
+A registry error is non-retryable for a task, and is reported with the registry's own message. A replacement task may
+find the image later or on another node; silent retries would only hide the problem.
 """
 
 from __future__ import annotations
@@ -20,72 +21,75 @@ import trio
 from attrs import define, field
 
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.capabilities import BroughtImage, ClusterImages, RegistryLogin
-from swarm.executors.docker.connection.engine import Engine, in_context
+from swarm.executors.capabilities import ClusterImages, ClusterRegistryCredentials, SharedImage
+from swarm.executors.docker.connection.engine import Engine, apply_docker_context
 from swarm.executors.docker.image_access import is_local_tag
-from swarm.executors.docker.registry_credentials import Login, login_for
-from swarm.model.image import registry_of, with_tag
+from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
+from swarm.model.image import add_default_tag, get_registry_host
+from swarm.moved import add_released_names
 from swarm.ports import threads
 
 if TYPE_CHECKING:
     from docker import APIClient
 
-PULLS_MAX = 3
-"""Pulls at once. Each takes a thread and much of the network."""
+CONCURRENT_PULLS_MAX = 3
+"""The maximum number of concurrent pulls. Each one uses a thread and a lot of bandwidth."""
 REGISTRY_TIMEOUT_S = 10
-"""Seconds that a registry has to resolve an image. One that takes longer counts as unreachable."""
-LOST_HINT = "if it was built on a node, no node has it any more: build it again, and update the service"
-LOGIN_HINT = "if it needs a login, `swarm registry login` gives one to all nodes"
+"""Seconds to wait for a registry to resolve an image before treating it as unreachable."""
+LOST_IMAGE_HINT = "if the image was built on a node, no node has it anymore: rebuild it and update the service"
+LOGIN_HINT = "if the registry requires credentials, run `swarm registry login` to provide them to all nodes"
 
 
-class RegistrySilent(ExecutorError):
-    """The engine answers, but the image's registry does not."""
+class RegistryTimeout(ExecutorError):
+    """Raised when the engine responds but the image's registry does not."""
 
 
 @define
-class _Pull:
+class _PendingPull:
     done: trio.Event = field(factory=trio.Event)
     error: ExecutorError | None = None
-    brought: BroughtImage | None = None
+    brought: SharedImage | None = None
 
 
-class Images:
-    """The images of one engine. Pulls run in the executor's nursery."""
+class ImagePuller:
+    """Pulls images into one engine. Pulls run in the executor's nursery."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self.cluster: ClusterImages | None = None
-        self._limiter = trio.CapacityLimiter(PULLS_MAX)
-        self._under_way: dict[tuple[str, str], _Pull] = {}
+        self._limiter = trio.CapacityLimiter(CONCURRENT_PULLS_MAX)
+        self._in_progress: dict[tuple[str, str], _PendingPull] = {}
         self.pulled = self.failed = 0
-        """Pulls that have ended, by their outcome."""
+        """The numbers of successful and failed pulls."""
 
-    async def pull(self, image: str, registry_auth: str, nursery: trio.Nursery) -> BroughtImage | None:
-        """Return once the image is there. One that came from another node has other names than a registry's.
+    async def pull(self, image: str, registry_auth: str, nursery: trio.Nursery) -> SharedImage | None:
+        """Wait until the image is on this node. Return it if it came from another node, since it then has different
+        names; otherwise return None.
 
-        Raises `ExecutorError` with the registry's error.
+        Raises `ExecutorError` with the registry's message if the pull fails.
         """
         key = (image, registry_auth)
-        pull = self._under_way.get(key)
+        pull = self._in_progress.get(key)
         if pull is None:
             auth = parse_auth(registry_auth)
-            pull = self._under_way[key] = _Pull()
-            nursery.start_soon(self._run, key, pull, auth)
+            pull = self._in_progress[key] = _PendingPull()
+            nursery.start_soon(self._run_pull, key, pull, auth)
         await pull.done.wait()
         if pull.error is not None:
             raise pull.error
         return pull.brought
 
-    async def _run(self, key: tuple[str, str], pull: _Pull, auth: Login | None) -> None:
+    async def _run_pull(self, key: tuple[str, str], pull: _PendingPull, auth: EngineAuthConfig | None) -> None:
         image, _ = key
+        # Preset the error so that waiters get one if this task is canceled.
         pull.error = TemporaryError(f"pulling {image} was interrupted")
         try:
             if self.cluster is not None and "@" in image:
                 pull.brought = await self.cluster.bring(image)
-            # The engine's "not found" for a container can also mean a network or a plugin, while the image is there.
+            # A 404 on container creation can also refer to a network or a plugin, so the image may already exist.
             if pull.brought is None and not await is_local_tag(self._engine, image):
                 login = await self.cluster.login(image) if self.cluster is not None and auth is None else None
-                pulling = partial(self._pull, image, auth, login)
+                pulling = partial(self._pull_from_registry, image, auth, login)
                 await threads.run_sync(pulling, limiter=self._limiter, abandon_on_cancel=True)
             pull.error = None
             self.pulled += 1
@@ -93,24 +97,29 @@ class Images:
             pull.error = error
             self.failed += 1
         finally:
-            del self._under_way[key]
+            del self._in_progress[key]
             pull.done.set()
 
-    def _pull(self, image: str, auth: Login | None, clusters: RegistryLogin | None) -> None:
-        """Pull with the service's login `auth`, else with the cluster's, else with this node's own."""
+    def _pull_from_registry(
+        self, image: str, auth: EngineAuthConfig | None, cluster_credentials: ClusterRegistryCredentials | None
+    ) -> None:
+        """Pull an image with the first available credentials: the service's (`auth`), the cluster's, or this node's own."""
         from docker.utils import parse_repository_tag
 
         repository, tag = parse_repository_tag(image)
         why_no_login = ""
-        if clusters is not None:
-            login: Login = {"username": clusters.username, "password": clusters.password}
+        if cluster_credentials is not None:
+            login: EngineAuthConfig = {
+                "username": cluster_credentials.username,
+                "password": cluster_credentials.password,
+            }
         elif auth is not None:
             login = auth
         else:
-            login, why_no_login = _login_of_node(image)
+            login, why_no_login = _load_node_credentials(image)
 
         def pull(api: APIClient) -> str:
-            return last_error(api.pull(repository, tag or "latest", stream=True, decode=True, auth_config=login))
+            return find_pull_error(api.pull(repository, tag or "latest", stream=True, decode=True, auth_config=login))
 
         try:
             error = self._engine.ask(pull, failing_is_final=True)
@@ -119,59 +128,65 @@ class Images:
         except ExecutorError as refused:
             error = str(refused)
         if error:
-            hint = why_no_login or (LOGIN_HINT if is_denial(error) and not login else "")
-            if "@" in image and not registry_of(image):
-                hint = f"{LOST_HINT}; {hint}" if hint else LOST_HINT
-            if clusters is not None and is_denial(error):
-                hint = f"the cluster's login as {clusters.username} is {clusters.age}; `swarm registry login` renews it"
+            hint = why_no_login or (LOGIN_HINT if is_auth_error(error) and not login else "")
+            if "@" in image and not get_registry_host(image):
+                hint = f"{LOST_IMAGE_HINT}; {hint}" if hint else LOST_IMAGE_HINT
+            if cluster_credentials is not None and is_auth_error(error):
+                hint = (
+                    f"the cluster's login as {cluster_credentials.username} is {cluster_credentials.age}; "
+                    "renew it with `swarm registry login`"
+                )
             raise ExecutorError(
                 f"image {image} is not on this node and cannot be pulled: {error}" + (f"; {hint}" if hint else "")
             )
 
 
-def _login_of_node(image: str) -> tuple[Login, str]:
-    """This node's own login for an image's registry, and why it cannot be read. That is not an error, since public
-    images need no login."""
+def _load_node_credentials(image: str) -> tuple[EngineAuthConfig, str]:
+    """Return this node's own credentials for an image's registry, and the reason if they cannot be read. Unreadable
+    credentials are not an error, since public images need none.
+    """
     try:
-        return login_for(image), ""
+        return load_registry_credentials(image), ""
     except ExecutorError as error:
         return {}, str(error)
 
 
-def image_of_now(image: str, registry_auth: str, env: Mapping[str, str]) -> str:
-    """`image` with its present digest in the registry, requested through the engine that `docker` would use. Blocks.
+def resolve_image_digest(image: str, registry_auth: str, env: Mapping[str, str]) -> str:
+    """Return `image` pinned to its current digest in the registry, queried through the engine that `docker` would use.
+    This call blocks.
 
-    Raises `RegistrySilent` when the registry does not answer in time, and another `ExecutorError` when there is no
-    engine or the registry does not know the image.
+    Raises `RegistryTimeout` if the registry does not respond in time, and another `ExecutorError` if there is no engine
+    or the registry does not have the image.
     """
     from requests.exceptions import ReadTimeout
 
     auth = parse_auth(registry_auth)
-    login = _login_of_node(image)[0] if auth is None else auth
+    login = _load_node_credentials(image)[0] if auth is None else auth
 
-    def ask(api: APIClient) -> str:
+    def fetch_digest(api: APIClient) -> str:
         api.timeout = REGISTRY_TIMEOUT_S
         inspect: Callable[..., dict[str, Any]] = api.inspect_distribution
         try:
             return str(inspect(image, auth_config=login)["Descriptor"]["digest"])
         except ReadTimeout:
-            raise RegistrySilent(f"its registry does not answer within {REGISTRY_TIMEOUT_S} s") from None
+            raise RegistryTimeout(f"the image's registry did not respond within {REGISTRY_TIMEOUT_S} s") from None
 
-    return f"{with_tag(image)}@{Engine(in_context(env)).ask(ask, failing_is_final=True)}"
+    return f"{add_default_tag(image)}@{Engine(apply_docker_context(env)).ask(fetch_digest, failing_is_final=True)}"
 
 
-def credentials_for(image: str) -> str:
-    """The login that `docker login` has stored on this machine for the image's registry, in the form of a spec. Empty
-    when there is none."""
+def encode_local_credentials(image: str) -> str:
+    """Return the credentials that `docker login` has stored on this host for the image's registry, encoded for a spec.
+    Return an empty string if there are none.
+    """
     try:
-        found = login_for(image)
+        found = load_registry_credentials(image)
     except ExecutorError as error:
         raise ExecutorError(f"the credentials for image {image} cannot be read: {error}") from None
     return base64.urlsafe_b64encode(json.dumps(found, sort_keys=True).encode()).decode() if found else ""
 
 
-def last_error(progress: Iterable[Any]) -> str:
-    """The error in a pull's progress messages; empty when there is none."""
+def find_pull_error(progress: Iterable[Any]) -> str:
+    """Return the last error in a pull's progress messages, or an empty string if there is none."""
     error = ""
     for message in progress:
         if isinstance(message, dict):
@@ -180,13 +195,17 @@ def last_error(progress: Iterable[Any]) -> str:
     return error
 
 
-def is_denial(error: str) -> bool:
-    """Whether a login might help: to users without one, most registries say that the image does not exist."""
+def is_auth_error(error: str) -> bool:
+    """Return True if credentials might fix this pull error. Most registries tell anonymous users that a private image
+    does not exist.
+    """
     return any(word in error.lower() for word in ("denied", "unauthorized", "no basic auth", "authentication required"))
 
 
-def parse_auth(registry_auth: str) -> Login | None:
-    """The credentials in a spec: a JSON object in base64, as in `docker login` and the Engine API."""
+def parse_auth(registry_auth: str) -> EngineAuthConfig | None:
+    """Decode a spec's registry credentials, a base64-encoded JSON object as used by `docker login` and the Engine API.
+    Return None if there are none.
+    """
     if not registry_auth:
         return None
     try:
@@ -194,5 +213,8 @@ def parse_auth(registry_auth: str) -> Login | None:
     except (binascii.Error, ValueError, RecursionError):
         found = None
     if not isinstance(found, dict):
-        raise ExecutorError("the registry credentials are not base64 of a JSON object")
+        raise ExecutorError("the registry credentials are not a base64-encoded JSON object")
     return found
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""Reads what the engine says about a container, and about itself: its JSON, and its refusals. Pure."""
+"""Interprets the engine's inspect results, system information, and error messages. Pure."""
 
 from __future__ import annotations
 
@@ -11,42 +11,43 @@ from typing import Any
 from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.objects import PortStatus
 from swarm.model.specs import Mount
+from swarm.moved import add_released_names
 
-CREATED = "created"
-KILLED = 137
-"""The exit code after SIGKILL."""
-ENDED = frozenset({"exited", "dead", "stopped"})
-"""Podman calls it `stopped` until it has cleaned up."""
-WITHOUT_PROCESSES = ENDED | {CREATED, "removing"}
+CREATED_STATE = "created"
+SIGKILL_EXIT_CODE = 137
+"""The exit code of a process that was killed by SIGKILL."""
+EXITED_STATES = frozenset({"exited", "dead", "stopped"})
+"""The states of a container that has exited. Podman reports `stopped` until it has cleaned up."""
+NOT_RUNNING_STATES = EXITED_STATES | {CREATED_STATE, "removing"}
 DEFAULT_HEALTH_RETRIES = 3
-"""The engine's own default, if neither spec nor image sets one."""
+"""The engine's default number of health check retries, used if neither the spec nor the image sets one."""
 DEFAULT_HEALTH_INTERVAL_NS = 30 * 10**9
-"""The engine's default time between two probes."""
+"""The engine's default interval between health probes."""
 _BY_PROGRAM, _BY_CONTAINER = "address already in use", "port is already allocated"
-"""The engine's words for a port that is taken."""
-_ENDPOINT = re.compile(
+"""The phrases in the engine's errors that mean that a port is in use."""
+_ENDPOINT_ERROR_PREFIX_PATTERN = re.compile(
     r"(failed to set up container networking: )?"
     r"driver failed programming external connectivity on endpoint \S+( \([0-9a-f]+\))?: "
 )
 
 
-def first_ids(info: Mapping[str, Any]) -> tuple[int, int]:
-    """The IDs of a container's user 0 and group 0 on the engine's machine.
+def get_container_root_ids(info: Mapping[str, Any]) -> tuple[int, int]:
+    """Return the host UID and GID that a container's root user and group map to.
 
-    An engine that maps users (`userns-remap`) keeps its files in a directory named by these two numbers.
+    An engine that remaps users (`userns-remap`) keeps its files in a directory named after these two numbers.
     """
     user, _, group = str(info.get("DockerRootDir") or "").rpartition("/")[2].partition(".")
     is_mapped = any("name=userns" in option for option in info.get("SecurityOptions") or ())
     return (int(user), int(group)) if is_mapped and user.isdecimal() and group.isdecimal() else (0, 0)
 
 
-def hostname_of(found: Mapping[str, Any]) -> str:
-    """The host name of an inspected container; empty for the usual one, which is the beginning of its id."""
+def get_custom_hostname(found: Mapping[str, Any]) -> str:
+    """Return the hostname of an inspected container, or an empty string if it is the default, a prefix of the container ID."""
     hostname = str(found["Config"].get("Hostname") or "")
     return "" if found["Id"].startswith(hostname) else hostname
 
 
-def image_volumes_of(found: Mapping[str, Any], declared: Iterable[Mount]) -> tuple[str, ...]:
+def list_image_volumes(found: Mapping[str, Any], declared: Iterable[Mount]) -> tuple[str, ...]:
     """Return the mount points of an inspected container's volumes that come from its image, not from `declared`."""
     targets = {PurePosixPath(mount.target) for mount in declared}
     volumes = [mount["Destination"] for mount in found.get("Mounts") or () if mount["Type"] == "volume"]
@@ -54,24 +55,24 @@ def image_volumes_of(found: Mapping[str, Any], declared: Iterable[Mount]) -> tup
 
 
 def is_running(found: dict[str, Any]) -> bool:
-    return found["State"]["Status"] not in WITHOUT_PROCESSES
+    return found["State"]["Status"] not in NOT_RUNNING_STATES
 
 
-def exit_of(state: dict[str, Any]) -> Exit:
+def parse_exit_status(state: dict[str, Any]) -> Exit:
     code = int(state["ExitCode"])
-    if state.get("OOMKilled") and code == KILLED:  # set when any of its processes was killed, at any time
+    if state.get("OOMKilled") and code == SIGKILL_EXIT_CODE:  # OOMKilled is set if any of its processes was ever killed
         return Exit(code, OUT_OF_MEMORY)
     return Exit(code, state.get("Error") or "")
 
 
 def has_health_check(found: dict[str, Any]) -> bool:
-    """Whether an inspected container has a health check, from its spec or its image, that is not NONE."""
+    """Return True if an inspected container has a health check other than NONE, from either its spec or its image."""
     test = (found["Config"].get("Healthcheck") or {}).get("Test") or []
     return bool(test) and test[0] != "NONE"
 
 
-def health_of(found: dict[str, Any]) -> dict[str, Any]:
-    """The engine's health record of an inspected container; empty without a health check."""
+def get_health_state(found: dict[str, Any]) -> dict[str, Any]:
+    """Return the health state of an inspected container, or an empty dict if it has no health check."""
     return found["State"].get("Health") or {}
 
 
@@ -85,51 +86,53 @@ def is_unhealthy(found: dict[str, Any], *, is_starting: bool = False) -> bool:
     `is_starting` says that the container has not been healthy yet. The engine only honors the start period while the status is
     "starting", so after a pause its streak includes failures that must not count.
     """
-    health = health_of(found)
-    if not is_marked_unhealthy(found) or health["FailingStreak"] < health_retries(found):
+    health = get_health_state(found)
+    if not is_marked_unhealthy(found) or health["FailingStreak"] < get_health_retries(found):
         return False
     return not (is_starting and _failed_in_start_period(found))
 
 
 def is_marked_unhealthy(found: dict[str, Any]) -> bool:
     """Return whether the engine's status is "unhealthy". While it is, further failed probes cause no event."""
-    return health_of(found).get("Status") == "unhealthy"
+    return get_health_state(found).get("Status") == "unhealthy"
 
 
-def _failed_in_start_period(found: dict[str, Any]) -> bool:
+def _failed_in_start_period(container_info: dict[str, Any]) -> bool:
     """Return whether the oldest of the failed probes that exhausted the retries began within the start period."""
-    check, retries = found["Config"].get("Healthcheck") or {}, health_retries(found)
-    probes = (health_of(found).get("Log") or [])[-retries:]
+    check, retries = container_info["Config"].get("Healthcheck") or {}, get_health_retries(container_info)
+    probes = (get_health_state(container_info).get("Log") or [])[-retries:]
     if not check.get("StartPeriod") or not probes:
         return False
-    began = datetime.fromisoformat(probes[0]["Start"]) - datetime.fromisoformat(found["State"]["StartedAt"])
+    began = datetime.fromisoformat(probes[0]["Start"]) - datetime.fromisoformat(container_info["State"]["StartedAt"])
     # The engine's log keeps five probes. Each older one began at least one interval before the next.
     earlier_ns = (retries - len(probes)) * (check.get("Interval") or DEFAULT_HEALTH_INTERVAL_NS)
     return bool(began.total_seconds() * 1e9 - earlier_ns < check["StartPeriod"])
 
 
-def health_retries(found: dict[str, Any]) -> int:
-    """The number of failed probes in a row after which an inspected container is unhealthy."""
+def get_health_retries(found: dict[str, Any]) -> int:
+    """Return the number of consecutive failed probes after which an inspected container is unhealthy."""
     return (found["Config"].get("Healthcheck") or {}).get("Retries") or DEFAULT_HEALTH_RETRIES
 
 
-def decisive_health_output(found: dict[str, Any]) -> str:
-    """The output of the probe that made an inspected container unhealthy.
+def describe_failed_probe(found: dict[str, Any]) -> str:
+    """Return the exit code and output of the probe that made an inspected container unhealthy.
 
-    Later probes may have met a container that was being stopped, and say nothing about its health.
+    Later probes may have run while the container was being stopped, so they say nothing about its health.
     """
-    health = health_of(found)
+    health = get_health_state(found)
     log = health.get("Log") or []
     if not log:
         return "no output"
-    later = max(0, health["FailingStreak"] - health_retries(found))
+    later = max(0, health["FailingStreak"] - get_health_retries(found))
     probe = log[max(0, len(log) - 1 - later)]
     output = str(probe.get("Output", "")).strip()
     return f"exit code {probe.get('ExitCode')}" + (f", {output[:200]}" if output else "")
 
 
-def bound_ports(found: dict[str, Any]) -> list[PortStatus]:
-    """The ports that an inspected container really holds on its node, once each whatever the address family."""
+def parse_bound_ports(found: dict[str, Any]) -> list[PortStatus]:
+    """Return the host ports that an inspected container has actually bound, without duplicates for different address
+    families.
+    """
     ports: dict[PortStatus, None] = {}
     for key, bindings in (found["NetworkSettings"].get("Ports") or {}).items():
         target, _, protocol = key.partition("/")
@@ -138,23 +141,30 @@ def bound_ports(found: dict[str, Any]) -> list[PortStatus]:
     return sorted(ports, key=lambda port: (port.target, port.protocol, port.published))
 
 
-def start_refusal(text: str, published: Iterable[int], hostname: str, listed: Iterable[Mapping[str, Any]] = ()) -> str:
-    """Why a container cannot be started. `published` are the ports that it wants on the node `hostname`, and `listed` the
-    containers that run there.
+def describe_start_failure(
+    text: str, published: Iterable[int], hostname: str, listed: Iterable[Mapping[str, Any]] = ()
+) -> str:
+    """Return a message that explains why a container could not be started.
 
-    The words stay the same from one attempt to the next. The engine's own include the ID of the container or of its
-    endpoint, so the same fault would look new with every task.
+    `published` are the ports that it requests on the node `hostname`, and `listed` are the containers that run there.
+    The message is the same on every attempt. The engine's own message includes the container or endpoint ID, which
+    would make the same failure look new for every task.
     """
     if _BY_PROGRAM not in text and _BY_CONTAINER not in text:
-        return f"the container cannot be started: {_ENDPOINT.sub('', text)}"
+        return f"cannot start the container: {_ENDPOINT_ERROR_PREFIX_PATTERN.sub('', text)}"
     wanted, where = frozenset(map(str, published)), hostname or "this node"
-    # The node's own port comes first.
+    # The host port appears first in the engine's message.
     taken = next((port for port in re.findall(r":(\d+)\b", text) if port in wanted), None)
     if taken is None:
-        return f"a port is taken on {where} by another {'container' if _BY_CONTAINER in text else 'program'}"
+        return f"a published port is in use on {where} by another {'container' if _BY_CONTAINER in text else 'program'}"
     for one in listed:
         if any(each.get("PublicPort") == int(taken) for each in one.get("Ports") or ()):
-            return f"port {taken} is taken on {where} by container {one['Names'][0].lstrip('/')}"
+            return f"port {taken} is in use on {where} by container {one['Names'][0].lstrip('/')}"
     if _BY_CONTAINER in text:
-        return f"port {taken} is taken on {where} by another container"
-    return f"port {taken} is taken on {where} by another program, which `ss -tulnp sport = :{taken}` names there"
+        return f"port {taken} is in use on {where} by another container"
+    return (
+        f"port {taken} is in use on {where} by another program; run `ss -tulnp sport = :{taken}` there to identify it"
+    )
+
+
+add_released_names(__name__)

@@ -1,7 +1,7 @@
-"""Lists the containers of tasks. Those of a service are listed once for all of its tasks that ask at the same time.
+"""Lists the containers of tasks, coalescing concurrent requests for the same service.
 
-Each list costs the engine time for every container that it has. When a service starts thirty tasks here, one or two
-lists serve them all.
+The cost of a listing grows with the total number of containers in the engine. When a service starts thirty tasks on
+this node, one or two listings serve them all.
 """
 
 from __future__ import annotations
@@ -18,82 +18,89 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.docker.config import LABEL_SERVICE_ID, LABEL_TASK_ID, LABEL_TASK_NAME
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.ids import ServiceId
+from swarm.moved import add_released_names
 
 if TYPE_CHECKING:
     from docker import APIClient
 
-Listed: TypeAlias = Sequence[Mapping[str, Any]]
+ContainerList: TypeAlias = Sequence[Mapping[str, Any]]
 
 
 @define(eq=False)
-class _Listing:
-    """A list that callers wait for."""
+class _SharedListing:
+    """The result of one list request, shared by the callers that wait for it."""
 
-    found: Listed | None = None
+    found: ContainerList | None = None
     error: ExecutorError | None = None
-    """Why there is none. An engine that hangs takes a minute for it, too long for each caller in turn."""
+    """The error if the request failed. It is shared because a hung engine takes a minute to time out, which is too long
+    for each caller to wait in turn.
+    """
 
 
 @define(eq=False)
-class _Service:
-    """The lists of one service. It lives as long as a caller waits."""
+class _ServiceListings:
+    """The listing state of one service. It exists only while a caller is waiting."""
 
     one_at_a_time: trio.Lock = field(factory=trio.Lock)
-    next: _Listing = field(factory=_Listing)
-    """The next list to be requested. Whoever comes after the request gets the one after it, since a container may have
-    been created in between."""
+    next: _SharedListing = field(factory=_SharedListing)
+    """The listing that will be requested next. A caller that arrives after the request was sent waits for the following
+    one, since a container may have been created in between.
+    """
 
 
-class Listings:
-    """The lists of one engine."""
+class ContainerLister:
+    """Lists the containers of services on one engine, sharing each request among concurrent callers."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._services: WeakValueDictionary[ServiceId, _Service] = WeakValueDictionary()
+        self._services: WeakValueDictionary[ServiceId, _ServiceListings] = WeakValueDictionary()
 
-    async def of_service(self, id: ServiceId) -> Listed:
-        """All containers of the service's tasks on this engine, running or not, as they were after this call began.
+    async def list_service_containers(self, id: ServiceId) -> ContainerList:
+        """Return all containers of the service's tasks on this engine, running or not. The result is no older than the
+        start of this call.
 
         Raises the same errors as `Engine.call`.
         """
         service = self._services.get(id)
         if service is None:
-            service = self._services[id] = _Service()
+            service = self._services[id] = _ServiceListings()
         listing = service.next
         async with service.one_at_a_time:
             if listing.error is not None:
                 raise listing.error
-            if listing.found is None:  # the caller that requested it may have been cancelled
+            if listing.found is None:  # the caller that sent the request may have been canceled
                 if service.next is listing:
-                    service.next = _Listing()
+                    service.next = _SharedListing()
                 try:
-                    listing.found = await containers_with(self._engine, f"{LABEL_SERVICE_ID}={id}")
+                    listing.found = await fetch_task_containers(self._engine, f"{LABEL_SERVICE_ID}={id}")
                 except ExecutorError as error:
                     listing.error = error
                     raise
             return listing.found
 
 
-async def containers_with(engine: Engine, label: str) -> list[dict[str, Any]]:
-    """`list_containers`, in one of the engine's threads."""
+async def fetch_task_containers(engine: Engine, label: str) -> list[dict[str, Any]]:
+    """Run `list_containers` in one of the engine's worker threads."""
     return await engine.call(partial(list_containers, label=label), is_read=True)
 
 
 def list_containers(api: APIClient, label: str) -> list[dict[str, Any]]:
-    """All containers with a label that belong to a task, running or not."""
+    """Return all task containers that have this label, whether running or not."""
     found: list[dict[str, Any]] = api.containers(all=True, filters={"label": [label]})
     return [
         one
         for one in found
-        if LABEL_TASK_ID in one["Labels"] and not is_copy(api, one["Names"] or (), one["ImageID"], one["Labels"])
+        if LABEL_TASK_ID in one["Labels"]
+        and not has_inherited_task_labels(api, one["Names"] or (), one["ImageID"], one["Labels"])
     ]
 
 
-def is_copy(api: APIClient, names: Collection[str], image: str, labels: Mapping[str, str]) -> bool:
-    """Whether a container has its task's labels from its image, as `docker commit` makes it. Then it is no task. Blocks,
-    for one that is not called as its task is.
+def has_inherited_task_labels(api: APIClient, names: Collection[str], image: str, labels: Mapping[str, str]) -> bool:
+    """Return True if a container inherited its task labels from its image, as happens after `docker commit`, and so is
+    not a task.
 
-    The name alone does not tell: a task's own container may have been renamed, or be losing its name while it is removed.
+    This blocks on an engine call if the container's name differs from its task name. The name alone is not conclusive:
+    a task's own container may have been renamed, or may be losing its name during removal.
     """
     if f"/{labels.get(LABEL_TASK_NAME)}" in names:
         return False
@@ -102,6 +109,9 @@ def is_copy(api: APIClient, names: Collection[str], image: str, labels: Mapping[
     inspect: Callable[[str], dict[str, Any]] = api.inspect_image
     try:
         inherited = (inspect(image).get("Config") or {}).get("Labels") or {}
-    except NotFound:  # people may delete the image of a container that has ended
+    except NotFound:  # users may delete the image of an exited container
         return False
     return bool(inherited.get(LABEL_TASK_ID) == labels[LABEL_TASK_ID])
+
+
+add_released_names(__name__)

@@ -1,8 +1,8 @@
-"""Reads a container's output from the Engine, in threads that run only while there is something to read.
+"""Reads a container's output from the engine, using threads only while there is something to read.
 
-A reader may stop at any time without notice, or be slow. A thread reads ahead until there is enough, and then ends;
-when there is room again, another thread continues with the same answer. So a slow reader holds a connection but no
-thread, and dropping the last reference to the iterator ends both.
+A consumer may be slow, or may stop at any time without notice. A thread reads ahead until the buffer is full and then
+exits; when there is space again, another thread resumes the same response. A slow consumer therefore holds a connection
+but no thread, and dropping the last reference to the iterator releases both.
 """
 
 from __future__ import annotations
@@ -19,44 +19,52 @@ from attrs import evolve, frozen
 
 from swarm.executors.base import ExecutorError, LineEnd, LogLine, LogOptions, Stream
 from swarm.executors.docker.connection.engine import Engine
-from swarm.executors.docker.connection.streams import LongAnswer
+from swarm.executors.docker.connection.streams import InterruptibleStream
 from swarm.executors.docker.demux import Demultiplexer, format_time
-from swarm.executors.lines import ends, joined, last_lines
+from swarm.executors.lines import count_line_ends, join_log_lines, take_last_lines
 from swarm.model.ids import Instant
+from swarm.moved import add_released_names
 from swarm.ports import threads
 
-READERS_MAX = 16
-"""Threads that read existing output at once. None of them waits for a reader or a container."""
-FOLLOWERS_MAX = 512
-"""Threads that wait for output of running containers. More followers wait for a free thread."""
-LINES_MAX = 4096
-"""Lines read ahead of the reader. Then the Engine has to wait."""
-AGAIN_MAX = 4096
-"""Lines requested again in order to continue after the last one that was returned. If that is too few, the engine has
-to search by time, which takes it seconds in a large output."""
-OVERLAP_S = 1e-6
-"""More than a time loses when the engine's nanoseconds are converted."""
-TAIL_EXACT_MAX = 10_000
-"""The engine counts pieces of 16 KiB as lines. So more is read than was asked for, and held until it is clear where
-lines begin. A longer tail is returned as the engine counts it."""
-_Batches: TypeAlias = Generator[Iterable[LogLine], None, None]
+READER_THREADS_MAX = 16
+"""The maximum number of threads that read existing output. These threads never wait for a consumer or a container."""
+FOLLOWER_THREADS_MAX = 512
+"""The maximum number of threads that wait for new output from running containers. Additional followers wait for a free
+thread.
+"""
+READ_AHEAD_LINES_MAX = 4096
+"""The number of buffered lines at which reading pauses, which applies backpressure to the engine."""
+RESUME_TAIL_LINES = 4096
+"""The number of trailing lines to request again when resuming after the last returned line. If that is not enough, the
+engine has to search by time, which takes seconds in a large log.
+"""
+RESUME_OVERLAP_S = 1e-6
+"""Seconds subtracted from `since` when resuming. This exceeds the precision that is lost in converting the engine's
+nanoseconds.
+"""
+EXACT_TAIL_LINES_MAX = 10_000
+"""The largest `tail` that is counted in whole lines. The engine counts each 16 KiB piece as a line, so an exact tail
+must read extra pieces and buffer them until the line boundaries are known. A longer tail is returned as the engine
+counts it.
+"""
+_LogLineBatches: TypeAlias = Generator[Iterable[LogLine], None, None]
 
 
-class Pump:
-    """What the reading threads and the iterator share.
+class LogBuffer:
+    """The buffer of log lines between the reading threads and the iterator.
 
-    The engine sends each line separately. To save a round trip per line, a thread adds lines and wakes the iterator
-    once, which then takes everything that has gathered.
+    The engine sends each line separately. To avoid a thread switch per line, a thread appends lines and wakes the
+    iterator once, and the iterator then takes everything that has accumulated.
     """
 
     def __init__(self) -> None:
         self.error: ExecutorError | None = None
         self.ended = trio.Event()
-        """Set when reading is over. Lines that were read may still wait for the iterator."""
-        self.answer = LongAnswer()
-        """The engine's answer, which is ended when there is no reader any longer."""
-        self._guard = threading.Lock()
-        """Protects the three fields below. Held only for moments."""
+        """The event that is set when reading has finished. The buffer may still hold lines for the iterator."""
+        self.answer = InterruptibleStream()
+        """The engine's response stream, which is interrupted when the consumer goes away."""
+        self._lock = threading.Lock()
+        """The lock that protects the three fields below. It is held only briefly."""
         self._lines: deque[LogLine] = deque()
         self._is_abandoned = False
         self._is_waking = False
@@ -64,51 +72,55 @@ class Pump:
         self._token = trio.lowlevel.current_trio_token()
 
     def abandon(self) -> None:
-        """Stop reading, because the iterator is gone. Called in any thread."""
-        with self._guard:
+        """Stop reading because the iterator is gone. May be called from any thread."""
+        with self._lock:
             self._is_abandoned = True
-        self.answer.end()
+        self.answer.interrupt()
         with suppress(trio.RunFinishedError):
-            self._token.run_sync_soon(self._wake)
+            self._token.run_sync_soon(self._wake_consumer)
 
-    def fill(self, batches: _Batches) -> bool:
-        """Read until there is enough; runs in a thread. False when there is no more output, or no reader."""
+    def fill(self, batches: _LogLineBatches) -> bool:
+        """Read until the buffer is full. Return False if the output has ended or the consumer is gone. Runs in a worker
+        thread.
+        """
         for lines in batches:
             found = list(lines)
-            with self._guard:
+            with self._lock:
                 if self._is_abandoned:
                     return False
                 self._lines.extend(found)
-                is_full = len(self._lines) >= LINES_MAX
+                is_full = len(self._lines) >= READ_AHEAD_LINES_MAX
                 if found and not self._is_waking:
                     self._is_waking = True
-                    self._token.run_sync_soon(self._wake)
+                    self._token.run_sync_soon(self._wake_consumer)
             if is_full:
                 return True
         return False
 
-    async def room(self) -> None:
-        """Wait until the reader has taken something, or is gone."""
+    async def wait_for_space(self) -> None:
+        """Wait until the buffer has space or the consumer is gone."""
         while True:
             changed = self._changed
-            with self._guard:
-                if len(self._lines) < LINES_MAX or self._is_abandoned:
+            with self._lock:
+                if len(self._lines) < READ_AHEAD_LINES_MAX or self._is_abandoned:
                     return
             await changed.wait()
 
-    def end(self) -> None:
-        """Note that no more lines will come. Called in trio's thread."""
+    def finish(self) -> None:
+        """Signal that no more lines will arrive. Must be called from the trio thread."""
         self.ended.set()
-        self._wake()
+        self._wake_consumer()
 
     async def get(self) -> deque[LogLine] | None:
-        """The lines that have arrived since the last call; None at the end. Raises the error that ended the reading."""
+        """Wait for and return the lines that have arrived since the last call, or None at the end. Raises the error
+        that stopped the reading, if any.
+        """
         while True:
             changed = self._changed
-            with self._guard:
+            with self._lock:
                 lines, self._lines = self._lines, deque()
             if lines:
-                self._wake()
+                self._wake_consumer()
                 return lines
             if self.error is not None:
                 raise self.error
@@ -116,113 +128,119 @@ class Pump:
                 return None
             await changed.wait()
 
-    def _wake(self) -> None:
-        with self._guard:
+    def _wake_consumer(self) -> None:
+        with self._lock:
             self._is_waking = False
         self._changed.set()
         self._changed = trio.Event()
 
 
-class ContainerLogs:
+class ContainerLogReader:
     """Reads the output of an engine's containers."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._readers = trio.CapacityLimiter(READERS_MAX)
-        self._followers = trio.CapacityLimiter(FOLLOWERS_MAX)
+        self._readers = trio.CapacityLimiter(READER_THREADS_MAX)
+        self._followers = trio.CapacityLimiter(FOLLOWER_THREADS_MAX)
 
-    async def read(self, pump: Pump, container: str, options: LogOptions, *, tty: bool) -> None:
-        """Fill the pump until the output ends or there is no reader. Runs in the executor's nursery."""
-        reading = _Reading(self._engine, pump.answer, container, options, tty, _LastLine())
+    async def read(self, pump: LogBuffer, container: str, options: LogOptions, *, tty: bool) -> None:
+        """Fill `pump` until the output ends or the consumer is gone. Runs in the executor's nursery."""
+        reading = _ContainerLogSession(self._engine, pump.answer, container, options, tty, _LogCursor())
         try:
-            await _fill(pump, reading.present(), self._readers)
+            await _fill_buffer(pump, reading.read_existing(), self._readers)
             if options.follow:
-                await _fill(pump, reading.later(), self._followers)
+                await _fill_buffer(pump, reading.read_new(), self._followers)
         except ExecutorError as error:
             pump.error = error
         finally:
             pump.abandon()
-            pump.end()
+            pump.finish()
 
 
-async def _fill(pump: Pump, batches: _Batches, limiter: trio.CapacityLimiter) -> None:
+async def _fill_buffer(log_buffer: LogBuffer, batches: _LogLineBatches, limiter: trio.CapacityLimiter) -> None:
     try:
-        while await threads.run_sync(pump.fill, batches, limiter=limiter, abandon_on_cancel=True):
-            await pump.room()
+        while await threads.run_sync(log_buffer.fill, batches, limiter=limiter, abandon_on_cancel=True):
+            await log_buffer.wait_for_space()
     finally:
-        with suppress(ValueError):  # a thread is still reading; it ends with its answer
+        with suppress(ValueError):  # a thread is still reading; it exits when its response is interrupted
             batches.close()
 
 
 @frozen
-class _Reading:
-    """Reads one container's output for one reader: first what exists, then what follows."""
+class _ContainerLogSession:
+    """Reads one container's output for one consumer: first the existing output, then new output."""
 
     engine: Engine
-    answer: LongAnswer
+    answer: InterruptibleStream
     container: str
     options: LogOptions
     tty: bool
-    sent: _LastLine
+    sent: _LogCursor
 
-    def present(self) -> _Batches:
-        """The output that exists. When following, a last line without a newline is left until it is complete."""
+    def read_existing(self) -> _LogLineBatches:
+        """Yield the existing output. When following, an unterminated last line is held back until it is complete."""
         options = evolve(self.options, follow=False)
-        if options.tail is not None and options.tail <= TAIL_EXACT_MAX:
-            yield self._tail(options, options.tail)
+        if options.tail is not None and options.tail <= EXACT_TAIL_LINES_MAX:
+            yield self._read_tail(options, options.tail)
         else:
-            for batch in self._answer(options, has_end=not self.options.follow):
-                yield self.sent.noted(batch)
+            for batch in self._request_lines(options, include_partial_line=not self.options.follow):
+                yield self.sent.track(batch)
         if self.options.joined and self.options.follow:
+            # An empty piece marks the end of the existing output.
             yield (LogLine(Stream.STDOUT, b"", Instant(0.0), LineEnd.PIECE),)
 
-    def later(self) -> _Batches:
-        """The output that follows. An engine may end a followed output before a last line without a newline, so it is
-        asked again."""
-        for batch in self._go_on(follow=True):
-            yield self.sent.noted(batch)
-        with suppress(ExecutorError):  # the container was removed at its end, so there is no more
-            yield from self._go_on(follow=False)
+    def read_new(self) -> _LogLineBatches:
+        """Yield new output as it is written. The engine may close a followed stream without sending an unterminated
+        last line, so one more request is made at the end.
+        """
+        for batch in self._read_unreturned_lines(follow=True):
+            yield self.sent.track(batch)
+        with suppress(ExecutorError):  # the container was removed when it exited, so there is no more output
+            yield from self._read_unreturned_lines(follow=False)
 
-    def _tail(self, options: LogOptions, count: int) -> list[LogLine]:
-        """The last `count` complete lines, read from as many pieces as necessary."""
+    def _read_tail(self, options: LogOptions, count: int) -> list[LogLine]:
+        """Return the last `count` complete lines, requesting as many pieces as necessary."""
         pieces = count + 1
         while True:
             demultiplexer = Demultiplexer(tty=self.tty)
-            batches = self._answer(evolve(options, tail=pieces), demultiplexer, has_end=not self.options.follow)
+            batches = self._request_lines(
+                evolve(options, tail=pieces), demultiplexer, include_partial_line=not self.options.follow
+            )
             lines = [line for batch in batches for line in batch]
-            found = last_lines(lines, count)
-            if demultiplexer.pieces < pieces or sum(map(ends, lines)) > count:
-                deque(self.sent.noted(lines), maxlen=0)  # lines that the tail leaves out count as returned too
+            found = take_last_lines(lines, count)
+            if demultiplexer.pieces < pieces or sum(map(count_line_ends, lines)) > count:
+                deque(self.sent.track(lines), maxlen=0)  # lines before the tail also count as returned
                 return found
             pieces *= 8
 
-    def _go_on(self, *, follow: bool) -> Iterator[Iterable[LogLine]]:
-        """The output that was not returned yet."""
+    def _read_unreturned_lines(self, *, follow: bool) -> Iterator[Iterable[LogLine]]:
+        """Yield the output that has not been returned yet."""
         options, sent_at = evolve(self.options, follow=follow), self.sent.last_at
-        if not sent_at:  # there was no output, so a tail leaves nothing out
-            yield from self._answer(evolve(options, tail=None))
+        if not sent_at:  # there was no output, so everything is new
+            yield from self._request_lines(evolve(options, tail=None))
             return
-        new = self.sent.others()
+        drop_seen = self.sent.make_resume_filter()
         is_first = True
-        with closing(self._answer(evolve(options, since=None, tail=AGAIN_MAX))) as batches:
+        with closing(self._request_lines(evolve(options, since=None, tail=RESUME_TAIL_LINES))) as batches:
             for batch in batches:
                 lines = list(batch)
                 if lines and is_first and lines[0].at > sent_at:
+                    # The tail starts after the last returned line, so lines may be missing. Search by time instead.
                     break
                 is_first = is_first and not lines
-                yield new(lines)
+                yield drop_seen(lines)
             else:
                 return
-        for batch in self._answer(evolve(options, since=Instant(sent_at - OVERLAP_S), tail=None)):
-            yield new(batch)
+        for batch in self._request_lines(evolve(options, since=Instant(sent_at - RESUME_OVERLAP_S), tail=None)):
+            yield drop_seen(batch)
 
-    def _answer(
-        self, options: LogOptions, demultiplexer: Demultiplexer | None = None, *, has_end: bool = True
-    ) -> _Batches:
-        """The lines of one answer of the engine. Without `has_end`, a last line without a newline is left out.
+    def _request_lines(
+        self, options: LogOptions, demultiplexer: Demultiplexer | None = None, *, include_partial_line: bool = True
+    ) -> _LogLineBatches:
+        """Make one log request to the engine and yield its lines. An unterminated last line is omitted unless
+        `include_partial_line` is set.
 
-        Reads the raw stream: the SDK's own call mixes the two outputs and rounds `since` to seconds.
+        This reads the raw stream because the SDK's own call mixes stdout with stderr and rounds `since` to seconds.
         """
         demultiplexer = demultiplexer or Demultiplexer(tty=self.tty)
         parameters: dict[str, Any] = {
@@ -234,53 +252,57 @@ class _Reading:
         }
         if options.since is not None:
             parameters["since"] = format_time(options.since)
-        with self.engine.translated():
-            with self.answer.reading(self.engine.api, f"/containers/{self.container}/logs", parameters) as response:
+        with self.engine.translate_errors():
+            with self.answer.open_response(
+                self.engine.api, f"/containers/{self.container}/logs", parameters
+            ) as response:
                 for chunk in response.iter_content(chunk_size=None):
                     yield demultiplexer.feed(chunk)
-            if has_end:
-                yield demultiplexer.end()
+            if include_partial_line:
+                yield demultiplexer.flush()
 
 
-class _LastLine:
-    """The last line that was returned, so that a repeated request adds only what is missing."""
+class _LogCursor:
+    """Remembers the last line that was returned, so that a repeated request yields only new lines."""
 
     def __init__(self) -> None:
         self.last_at = Instant(0.0)
-        self._last = 0
-        """A hash, which is as short for 64 KiB as for a word."""
+        self._last_hash = 0
+        """The hash of the last line, which avoids keeping up to 64 KiB of data."""
 
-    def noted(self, lines: Iterable[LogLine]) -> Iterator[LogLine]:
-        """Pass on all lines, and note the last one."""
+    def track(self, lines: Iterable[LogLine]) -> Iterator[LogLine]:
+        """Yield all lines, remembering the last one."""
         for line in lines:
-            self.last_at, self._last = line.at, hash(line)
+            self.last_at, self._last_hash = line.at, hash(line)
             yield line
 
-    def others(self) -> Callable[[Iterable[LogLine]], Iterator[LogLine]]:
-        """A filter that drops everything up to the last line returned so far, for answers that begin earlier."""
-        last_at, last = self.last_at, self._last
-        is_behind = False
+    def make_resume_filter(self) -> Callable[[Iterable[LogLine]], Iterator[LogLine]]:
+        """Return a filter that drops every line up to and including the last one returned, for responses that start
+        earlier.
+        """
+        last_at, last = self.last_at, self._last_hash
+        is_past_cursor = False
 
-        def behind(lines: Iterable[LogLine]) -> Iterator[LogLine]:
-            nonlocal is_behind
+        def drop_seen(lines: Iterable[LogLine]) -> Iterator[LogLine]:
+            nonlocal is_past_cursor
             for line in lines:
-                if is_behind or line.at > last_at:
-                    is_behind = True
+                if is_past_cursor or line.at > last_at:
+                    is_past_cursor = True
                     yield line
-                is_behind = is_behind or hash(line) == last
+                is_past_cursor = is_past_cursor or hash(line) == last
 
-        return behind
+        return drop_seen
 
 
 class ContainerOutput:
-    """The lines of one container, for one reader."""
+    """An async iterator over one container's log lines, for a single consumer."""
 
     def __init__(self, start: Any, *, is_joined: bool = False) -> None:
         self._start = start
-        """`async (Pump) -> bool`: starts reading. False when there is nothing to read."""
+        """An `async (LogBuffer) -> bool` function that starts reading. It returns False if there is nothing to read."""
         self._is_joined = is_joined
-        """Whether to join all lines that have gathered, since the engine sends each line separately."""
-        self.pump: Pump | None = None
+        """Whether to join the lines that have accumulated into fewer items, since the engine sends each line separately."""
+        self.pump: LogBuffer | None = None
         self._batch: deque[LogLine] = deque()
 
     def __aiter__(self) -> ContainerOutput:
@@ -288,14 +310,17 @@ class ContainerOutput:
 
     async def __anext__(self) -> LogLine:
         if self.pump is None:
-            pump = Pump()
+            pump = LogBuffer()
             weakref.finalize(self, pump.abandon)
             if not await self._start(pump):
-                pump.end()
+                pump.finish()
             self.pump = pump
         while not self._batch:
             batch = await self.pump.get()
             if batch is None:
                 raise StopAsyncIteration
-            self._batch = deque(joined(batch)) if self._is_joined else batch
+            self._batch = deque(join_log_lines(batch)) if self._is_joined else batch
         return self._batch.popleft()
+
+
+add_released_names(__name__)

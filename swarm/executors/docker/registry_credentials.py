@@ -1,8 +1,8 @@
-"""Reads the registry logins that `docker login` has stored on this machine.
+"""Reads the registry credentials that `docker login` has stored on this host.
 
-They are read each time, because they get renewed: some registries let them expire after 12 hours. Only the entry of the
-image's own registry is read, so a broken one of another registry does no harm. The places are the same as for `docker`:
-the variable DOCKER_AUTH_CONFIG, credential helpers, then `config.json`.
+Credentials are reread every time because they get renewed; some registries expire them after 12 hours. Only the entry
+for the image's registry is read, so a malformed entry for another registry does no harm. The lookup order is the same
+as for `docker`: the DOCKER_AUTH_CONFIG variable, credential helpers, then `config.json`.
 """
 
 from __future__ import annotations
@@ -14,18 +14,19 @@ from collections.abc import Mapping
 from typing import Any, TypeAlias
 
 from swarm.executors.base import ExecutorError
+from swarm.moved import add_released_names
 
-Login: TypeAlias = "dict[str, Any]"
-"""An `AuthConfig` of the Engine API; empty for none."""
+EngineAuthConfig: TypeAlias = "dict[str, Any]"
+"""An `AuthConfig` object of the Engine API. An empty dict means no credentials."""
 
-VARIABLE = "DOCKER_AUTH_CONFIG"
-HELPER_PREFIX = "docker-credential-"
+AUTH_CONFIG_VARIABLE = "DOCKER_AUTH_CONFIG"
+CREDENTIAL_HELPER_PREFIX = "docker-credential-"
 
 
-def login_for(image: str) -> Login:
-    """The login for an image's registry. Blocks while a credential helper runs.
+def load_registry_credentials(image: str) -> EngineAuthConfig:
+    """Return the credentials for an image's registry. Blocks while a credential helper runs.
 
-    Raises `ExecutorError` when it cannot be read.
+    Raises `ExecutorError` if they cannot be read.
     """
     from docker import auth
     from docker.errors import DockerException
@@ -35,27 +36,29 @@ def login_for(image: str) -> Login:
         registry, _ = auth.resolve_repository_name(image.partition("@")[0])
     except DockerException as error:
         raise ExecutorError(str(error)) from None
-    in_variable = login_in(_variable().get("auths"), registry)
+    in_variable = find_credentials_in_auths(_read_auth_config_variable().get("auths"), registry)
     if in_variable:
         return in_variable
     config = load_general_config()
     if not isinstance(config, dict):
         return {}
-    return _from_helper(config, registry) or login_in(config.get("auths"), registry)
+    return _query_credential_helper(config, registry) or find_credentials_in_auths(config.get("auths"), registry)
 
 
-def login_in(entries: object, registry: str) -> Login:
-    """The login for a registry in the `auths` of a configuration. Raises `ExecutorError` when the entry is broken."""
+def find_credentials_in_auths(entries: object, registry: str) -> EngineAuthConfig:
+    """Return a registry's credentials from the `auths` section of a configuration. Raises `ExecutorError` if the entry
+    is malformed.
+    """
     from docker import auth
 
     if not isinstance(entries, dict):
         return {}
     names = [name for name in entries if name == registry]
     names += [name for name in entries if auth.resolve_index_name(name) == registry]
-    return _login(names[0], entries[names[0]]) if names else {}
+    return _parse_auth_entry(names[0], entries[names[0]]) if names else {}
 
 
-def _login(name: str, entry: object) -> Login:
+def _parse_auth_entry(name: str, entry: object) -> EngineAuthConfig:
     from docker import auth
 
     if not isinstance(entry, dict):
@@ -68,26 +71,27 @@ def _login(name: str, entry: object) -> Login:
             user, password = auth.decode_auth(entry["auth"])
         except (ValueError, AttributeError, TypeError):
             raise ExecutorError(
-                f"the login for {name} is not base64 of USER:PASSWORD; `docker login {name}` renews it"
+                f"the credentials for {name} are not a base64-encoded USER:PASSWORD pair; run `docker login {name}` to renew them"
             ) from None
     if not user:
         return {}
     return {"username": user, "password": password, "email": entry.get("email"), "serveraddress": name}
 
 
-def _variable() -> Mapping[str, Any]:
+def _read_auth_config_variable() -> Mapping[str, Any]:
     try:
-        found = json.loads(os.environ.get(VARIABLE) or "{}")
+        found = json.loads(os.environ.get(AUTH_CONFIG_VARIABLE) or "{}")
     except ValueError:
         found = None
     if not isinstance(found, dict):
-        raise ExecutorError(f"the variable {VARIABLE} is not a JSON object")
+        raise ExecutorError(f"the variable {AUTH_CONFIG_VARIABLE} is not a JSON object")
     return found
 
 
-def _from_helper(config: Mapping[str, Any], registry: str) -> Login:
-    """The login that the registry's credential helper returns. Empty when the configuration names no helper, or it has
-    no login."""
+def _query_credential_helper(config: Mapping[str, Any], registry: str) -> EngineAuthConfig:
+    """Return the credentials from the registry's credential helper, or an empty dict if no helper is configured or it
+    has none.
+    """
     from docker import auth
     from docker.errors import DockerException
 
@@ -98,11 +102,14 @@ def _from_helper(config: Mapping[str, Any], registry: str) -> Login:
     name = found.get_credential_store(registry)
     if not name:
         return {}
-    if shutil.which(f"{HELPER_PREFIX}{name}") is None:
+    if shutil.which(f"{CREDENTIAL_HELPER_PREFIX}{name}") is None:
         raise ExecutorError(
-            f"the credential helper {HELPER_PREFIX}{name}, which Docker's config.json names, is not installed"
+            f"the credential helper {CREDENTIAL_HELPER_PREFIX}{name} is configured in Docker's config.json but is not installed"
         )
     try:
         return found.resolve_authconfig(registry) or {}
     except (DockerException, ValueError, KeyError) as error:
-        raise ExecutorError(f"the credential helper {HELPER_PREFIX}{name} failed: {error}") from None
+        raise ExecutorError(f"the credential helper {CREDENTIAL_HELPER_PREFIX}{name} failed: {error}") from None
+
+
+add_released_names(__name__)

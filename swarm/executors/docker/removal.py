@@ -1,4 +1,4 @@
-"""Removes containers and what belongs to them alone. Repeats this until the engine has no such container any longer."""
+"""Removes containers and the volumes that only they use, retrying until the engine no longer has the container."""
 
 from __future__ import annotations
 
@@ -10,16 +10,18 @@ import trio
 
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.executors.docker.task_volumes import volumes_of
+from swarm.executors.docker.task_volumes import parse_inherited_volumes
+from swarm.moved import add_released_names
 
 REMOVE_ATTEMPTS_MAX = 50
-REMOVE_PAUSE_S = 0.1
+REMOVE_RETRY_DELAY_S = 0.1
 
 
 @contextmanager
-def insisting() -> Iterator[None]:
-    """Make the engine's refusals inside temporary, so that the call is retried. The container may run, and nothing else
-    looks after it."""
+def treat_refusals_as_temporary() -> Iterator[None]:
+    """Convert `EngineRefused` in the block to `TemporaryError`, so that the call is retried. The container may still be
+    running, and nothing else would clean it up.
+    """
     try:
         yield
     except EngineRefused as error:
@@ -27,23 +29,23 @@ def insisting() -> Iterator[None]:
 
 
 async def remove_container(engine: Engine, container: str, labels: Mapping[str, str]) -> None:
-    """Kill and remove a container, given by its ID, with the volumes that belong to it alone. Succeeds if it is gone.
+    """Kill and remove a container by ID, along with the volumes that only it uses. Succeeds if it is already gone.
 
-    Raises only `TemporaryError`s.
+    Raises only `TemporaryError`.
     """
     await _remove_container(engine, container)
-    for volume in volumes_of(labels):
-        with insisting():
+    for volume in parse_inherited_volumes(labels):
+        with treat_refusals_as_temporary():
             try:
                 await engine.call(methodcaller("remove_volume", volume))
             except EngineRefused as error:
-                if not (error.is_missing or error.is_conflict):  # a conflict: its successor uses it
+                if not (error.is_missing or error.is_conflict):  # a conflict means that its successor uses the volume
                     raise
 
 
 async def _remove_container(engine: Engine, container: str) -> None:
     for _ in range(REMOVE_ATTEMPTS_MAX):
-        with insisting():
+        with treat_refusals_as_temporary():
             try:
                 return await engine.call(
                     lambda api: api.remove_container(container, v=True, force=True), is_removal=True
@@ -51,7 +53,10 @@ async def _remove_container(engine: Engine, container: str) -> None:
             except EngineRefused as error:
                 if error.is_missing:
                     return None
-                if not error.is_conflict:  # a conflict: its removal is under way
+                if not error.is_conflict:  # a conflict means that removal is already in progress
                     raise
-        await trio.sleep(REMOVE_PAUSE_S)
-    raise TemporaryError(f"container {container} could not be removed: the engine says that its removal is in progress")
+        await trio.sleep(REMOVE_RETRY_DELAY_S)
+    raise TemporaryError(f"cannot remove container {container}: the engine reports that its removal is in progress")
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""Finds the container whose network another one has, and notices its end: the network goes with it."""
+"""Finds the container whose network namespace a sidecar shares, and detects its exit, which takes the network down."""
 
 from __future__ import annotations
 
@@ -10,52 +10,57 @@ from attrs import define
 from swarm.executors.base import TemporaryError, Workload
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_SERVICE_NAME, LABEL_TASK_ID, LABEL_TASK_NAME
 from swarm.executors.docker.connection.engine import Engine
-from swarm.executors.docker.engine_events import Changes
+from swarm.executors.docker.engine_events import ContainerChangeNotifier
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
+from swarm.moved import add_released_names
 
-OF_CONTAINER = "container:"
-OF_SERVICE = "service:"
+CONTAINER_MODE_PREFIX = "container:"
+SERVICE_MODE_PREFIX = "service:"
 
 
 @define(eq=False)
-class Companion:
-    """The container whose network the task's container has."""
+class SidecarTarget:
+    """The container whose network namespace a sidecar task shares."""
 
     engine: Engine
-    changes: Changes
+    changes: ContainerChangeNotifier
     workload: Workload
     network_of: str
-    """See `Isolation`."""
+    """The target in the form `container:NAME` or `service:NAME`. See `Isolation`."""
 
     @property
     def is_task(self) -> bool:
-        """Whether it belongs to another service."""
-        return self.network_of.startswith(OF_SERVICE)
+        """True if the target is a task of another service."""
+        return self.network_of.startswith(SERVICE_MODE_PREFIX)
 
-    async def mode(self) -> str:
-        """The engine's network mode for a new container. Raises `TemporaryError` until the other task runs here."""
+    async def resolve_network_mode(self) -> str:
+        """Return the engine's network mode for the sidecar's container. Raises `TemporaryError` if the target task is
+        not running on this node yet.
+        """
         if not self.is_task:
             return self.network_of
-        name = self.network_of.removeprefix(OF_SERVICE)
+        name = self.network_of.removeprefix(SERVICE_MODE_PREFIX)
         labels = [f"{LABEL_SERVICE_NAME}={name}", f"{LABEL_NODE_ID}={self.workload.node_id}"]
         running: list[Mapping[str, Any]] = await self.engine.call(
             lambda api: api.containers(filters={"label": labels}), is_read=True
         )
-        found = of_slot(running, f"{name}.{self.workload.slot or self.workload.node_id}.")
+        found = find_newest_by_task_prefix(running, f"{name}.{self.workload.slot or self.workload.node_id}.")
         if found is None:
             raise TemporaryError(
-                f"waiting for {name}.{self.workload.slot or 'this node'}, whose network it has, to run here"
+                f"waiting for {name}.{self.workload.slot or 'this node'}, whose network this task shares, to start on "
+                "this node"
             )
-        return f"{OF_CONTAINER}{found['Id']}"
+        return f"{CONTAINER_MODE_PREFIX}{found['Id']}"
 
-    async def ended(self, container: Mapping[str, Any]) -> str:
-        """Wait until the network of this inspected container is gone. Returns the name of the task that it came from."""
-        other = str(container["HostConfig"]["NetworkMode"]).removeprefix(OF_CONTAINER)
+    async def wait_for_exit(self, container: Mapping[str, Any]) -> str:
+        """Wait until the container that provides the inspected sidecar's network has exited. Return the name of its task."""
+        other = str(container["HostConfig"]["NetworkMode"]).removeprefix(CONTAINER_MODE_PREFIX)
         found = await self.engine.find("container", other)
         labels = {} if found is None else found["Config"].get("Labels") or {}
         while found is not None:
-            changed = self.changes.next(TaskId(labels.get(LABEL_TASK_ID, "")))
+            # Subscribe before inspecting, so that an exit between the two is not missed.
+            changed = self.changes.subscribe(TaskId(labels.get(LABEL_TASK_ID, "")))
             found = await self.engine.find("container", other)
             if found is None or not found["State"]["Running"]:
                 break
@@ -63,13 +68,22 @@ class Companion:
         return str(labels.get(LABEL_TASK_NAME, self.network_of))
 
 
-def of_slot(containers: Iterable[Mapping[str, Any]], beginning: str) -> Mapping[str, Any] | None:
-    """The newest of the containers whose task's name begins so."""
+def find_newest_by_task_prefix(containers: Iterable[Mapping[str, Any]], beginning: str) -> Mapping[str, Any] | None:
+    """Return the newest container whose task name starts with `beginning`, or None if there is none."""
     found = [one for one in containers if one["Labels"].get(LABEL_TASK_NAME, "").startswith(beginning)]
     return max(found, key=lambda one: (one["Created"], one["Id"]), default=None)
 
 
-def companion_of(engine: Engine, changes: Changes, workload: Workload, spec: ContainerSpec) -> Companion | None:
-    """The companion of a task; None for one with a network of its own, or none at all."""
+def make_sidecar_target(
+    engine: Engine, changes: ContainerChangeNotifier, workload: Workload, spec: ContainerSpec
+) -> SidecarTarget | None:
+    """Return the target of a sidecar task, or None if the task has its own network or no network."""
     wanted = spec.isolation.network_of
-    return Companion(engine, changes, workload, wanted) if wanted.startswith((OF_CONTAINER, OF_SERVICE)) else None
+    return (
+        SidecarTarget(engine, changes, workload, wanted)
+        if wanted.startswith((CONTAINER_MODE_PREFIX, SERVICE_MODE_PREFIX))
+        else None
+    )
+
+
+add_released_names(__name__)

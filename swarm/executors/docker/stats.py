@@ -1,4 +1,6 @@
-"""What containers use, from one stream of the engine for each while somebody wants to know. It has a line each second."""
+"""Collects the resource usage of containers. Each container has one stats stream from the engine, which sends a line
+per second and stays open while it is being read.
+"""
 
 from __future__ import annotations
 
@@ -11,54 +13,57 @@ import trio
 from attrs import define, field
 
 from swarm.executors.docker.connection.engine import Engine
-from swarm.executors.measuring import Consumption
-from swarm.http.client import BadAnswer, fetch
+from swarm.executors.measuring import TaskResourceUsage
+from swarm.http.client import HttpClientError, fetch
 from swarm.model.ids import TaskId
+from swarm.moved import add_released_names
 
-UNREAD_S = 30.0
-"""Seconds without a reader after which a stream ends."""
-LINE_BYTES_MAX = 1 << 20
-_IDLE_FILES = ("inactive_file", "total_inactive_file")
-"""Files that the kernel drops first, with control groups of versions 2 and 1."""
+STATS_STREAM_IDLE_TIMEOUT_S = 30.0
+"""Seconds without a read after which a stats stream is closed."""
+STATS_LINE_BYTES_MAX = 1 << 20
+_INACTIVE_FILE_KEYS = ("inactive_file", "total_inactive_file")
+"""The stats keys, in cgroup v2 and v1, for the inactive page cache, which the kernel reclaims first."""
 
 
 @define(eq=False)
-class _Stream:
-    newest: Consumption | None = None
+class _StatsStream:
+    newest: TaskResourceUsage | None = None
     scope: trio.CancelScope = field(factory=trio.CancelScope)
 
 
-class Stats:
-    """The streams of one engine."""
+class ContainerStatsCollector:
+    """Manages the stats streams of one engine's containers."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._streams: dict[TaskId, _Stream] = {}
+        self._streams: dict[TaskId, _StatsStream] = {}
 
-    def read(self, containers: Mapping[TaskId, str], nursery: trio.Nursery) -> dict[TaskId, Consumption]:
-        """The newest figures of these containers, named by task. The first ones come a moment after the first call."""
+    def read(self, containers: Mapping[TaskId, str], nursery: trio.Nursery) -> dict[TaskId, TaskResourceUsage]:
+        """Return the latest usage sample of each container, by task ID. The first sample arrives shortly after the
+        first call for a container.
+        """
         for task_id, name in containers.items():
             stream = self._streams.get(task_id)
             if stream is None:
-                stream = self._streams[task_id] = _Stream()
-                nursery.start_soon(self._follow, task_id, name, stream)
-            stream.scope.deadline = trio.current_time() + UNREAD_S
+                stream = self._streams[task_id] = _StatsStream()
+                nursery.start_soon(self._follow_stats, task_id, name, stream)
+            stream.scope.deadline = trio.current_time() + STATS_STREAM_IDLE_TIMEOUT_S
         found = {task_id: self._streams[task_id].newest for task_id in containers}
         return {task_id: newest for task_id, newest in found.items() if newest is not None}
 
-    async def _follow(self, task_id: TaskId, name: str, stream: _Stream) -> None:
-        """Follow a container until it ends, or nobody reads any more."""
+    async def _follow_stats(self, task_id: TaskId, name: str, stream: _StatsStream) -> None:
+        """Follow a container's stats until it exits or the stats are no longer being read."""
         try:
             with stream.scope:
                 connection = await self._engine.dial()
                 if connection is not None:
-                    await self._receive(connection, name, stream)
-        except (BadAnswer, OSError, trio.BrokenResourceError):
-            pass  # the next call tries again
+                    await self._receive_stats(connection, name, stream)
+        except (HttpClientError, OSError, trio.BrokenResourceError):
+            pass  # the next `read` retries
         finally:
             del self._streams[task_id]
 
-    async def _receive(self, connection: trio.abc.Stream, name: str, stream: _Stream) -> None:
+    async def _receive_stats(self, connection: trio.abc.Stream, name: str, stream: _StatsStream) -> None:
         async with connection:
             response = await fetch(connection, "GET", f"/containers/{quote(name)}/stats")
             if response.status != 200 or isinstance(response.body, bytes):
@@ -67,13 +72,13 @@ class Stats:
             async for part in response.body:
                 *lines, unread = (unread + part).split(b"\n")
                 if lines:
-                    stream.newest = consumption_of(lines[-1], trio.current_time()) or stream.newest
-                if len(unread) > LINE_BYTES_MAX:
-                    raise BadAnswer("a line without an end")
+                    stream.newest = parse_stats_line(lines[-1], trio.current_time()) or stream.newest
+                if len(unread) > STATS_LINE_BYTES_MAX:
+                    raise HttpClientError("a line in the container stats stream is too long")
 
 
-def consumption_of(line: bytes, now: float) -> Consumption | None:
-    """The figures in a line of the engine; None if it has none, as for a container that has ended."""
+def parse_stats_line(line: bytes, now: float) -> TaskResourceUsage | None:
+    """Parse one line of the engine's stats stream. Return None if it has no usage data, as for an exited container."""
     try:
         found: dict[str, Any] = json.loads(line)
         memory = found["memory_stats"]
@@ -81,5 +86,8 @@ def consumption_of(line: bytes, now: float) -> Consumption | None:
     except (ValueError, KeyError, TypeError):
         return None
     details = memory.get("stats") or {}
-    idle = next((int(details[name]) for name in _IDLE_FILES if name in details), 0)
-    return Consumption(cpu_s, max(0, used - idle), now)
+    idle = next((int(details[name]) for name in _INACTIVE_FILE_KEYS if name in details), 0)
+    return TaskResourceUsage(cpu_s, max(0, used - idle), now)
+
+
+add_released_names(__name__)

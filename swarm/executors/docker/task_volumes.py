@@ -1,9 +1,9 @@
-"""Passes anonymous volumes on to a slot's next task, and checks external ones.
+"""Passes anonymous volumes on to a slot's next task, and checks external volumes.
 
-The engine creates a volume for each mount without a source, and for each `VOLUME` of an image. It belongs to the
-container, so an update would empty a database that keeps its files there. So a new container mounts the volumes of the
-slot's last container on this engine, as Docker Compose does. The engine treats a volume that is mounted by name as a
-named one, so a label lists those that must be removed with the last container.
+The engine creates a volume for each mount without a source and for each `VOLUME` in an image. Such a volume belongs to
+the container, so an update would wipe a database that keeps its files there. A new container therefore mounts the
+volumes of the slot's previous container on this engine, as Docker Compose does. The engine treats any volume that is
+mounted by name as a named volume, so a label lists those that must be removed with the last container.
 """
 
 from __future__ import annotations
@@ -18,114 +18,129 @@ from attrs import evolve
 
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.docker.config import (
+    LABEL_INHERITED_VOLUMES,
     LABEL_NODE_ID,
     LABEL_TASK_ID,
     LABEL_TASK_NAME,
-    LABEL_VOLUMES,
     JsonObject,
-    volumes_to_make,
+    list_volumes_to_create,
 )
 from swarm.executors.docker.confinement import check_new_volume
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.specs import EXTERNAL, ContainerSpec, GlobalJob, Mount, ReplicatedJob
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, GlobalJob, Mount, ReplicatedJob
 from swarm.model.states import MountType
-from swarm.model.volumes.network_shares import LOGIN_KEYS, login_of, with_login
+from swarm.model.volumes.network_shares import CREDENTIAL_KEYS, add_share_credentials, find_share_secret
+from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 
-WITH_SUBPATHS = (1, 45)
-"""The API from which on engines know subpaths. Older ones, and Podman, mount the whole volume and say nothing."""
-_LOGIN = re.compile(rf"\b({'|'.join(sorted(LOGIN_KEYS))})=.*", re.IGNORECASE | re.DOTALL)
-"""Matches from the first key of a login to the end, because a password may contain commas and blanks."""
+SUBPATH_API_VERSION_MIN = (1, 45)
+"""The first API version that supports volume subpaths. Older engines and Podman silently mount the whole volume."""
+_CREDENTIALS_PATTERN = re.compile(rf"\b({'|'.join(sorted(CREDENTIAL_KEYS))})=.*", re.IGNORECASE | re.DOTALL)
+"""Matches from the first credential key to the end of the string, because a password may contain commas and spaces."""
 
 if TYPE_CHECKING:
     from docker import APIClient
 
 
-async def make_volumes(engine: Engine, spec: ContainerSpec, workload: Workload | None = None) -> None:
-    """Create the volumes that the engine would not create correctly by itself.
+async def create_task_volumes(engine: Engine, spec: ContainerSpec, workload: Workload | None = None) -> None:
+    """Create the volumes that the engine would not create correctly on its own.
 
-    `workload` has the secrets with which shares log in. Raises `ExecutorError` when an external one is missing, or when one
-    exists with other options.
+    `workload` provides the secrets that hold share credentials. Raises `ExecutorError` if an external volume is
+    missing, or if a volume exists with different options.
     """
     if any(mount.subpath for mount in spec.mounts):
         version: str = await engine.call(lambda api: api.api_version, is_read=True)
-        if tuple(map(int, version.split("."))) < WITH_SUBPATHS:
+        if tuple(map(int, version.split("."))) < SUBPATH_API_VERSION_MIN:
             raise ExecutorError(
-                "this node's engine cannot mount a part of a volume: that takes Docker Engine 26 or newer"
+                "this node's engine cannot mount a volume subpath, which requires Docker Engine 26 or newer"
             )
     for mount in spec.mounts:
         name = mount.source
-        if mount.type is MountType.VOLUME and EXTERNAL in mount.options and await engine.find("volume", name) is None:
+        if (
+            mount.type is MountType.VOLUME
+            and EXTERNAL_VOLUME_OPTION in mount.options
+            and await engine.find("volume", name) is None
+        ):
             raise ExecutorError(
-                f"volume {name}, which is external, is not on this node; `docker volume create {name}` makes an empty one"
+                f"external volume {name} does not exist on this node; create an empty volume with `docker volume "
+                f"create {name}`"
             )
-    for mount in volumes_to_make(spec):
-        if workload is not None and (login := login_of(mount, workload.spec.task.files)) is not None:
+    for mount in list_volumes_to_create(spec):
+        if workload is not None and (login := find_share_secret(mount, workload.spec.task.files)) is not None:
             content = disk.read_bytes(workload.path_of(login)).decode(errors="surrogateescape")
             try:
-                mount = evolve(mount, driver_options=with_login(mount.driver_options, content))
+                mount = evolve(mount, driver_options=add_share_credentials(mount.driver_options, content))
             except ValueError as error:
-                raise ExecutorError(f"secret {login.name} is not a valid login for a share: {error}") from None
+                raise ExecutorError(
+                    f"secret {login.name} does not contain valid file share credentials: {error}"
+                ) from None
         if workload is not None:
             check_new_volume(workload, mount.source, mount.driver, mount.driver_options)
         found = await engine.call(partial(_create_volume, mount=mount), failing_is_final=True)
-        if problem := other_options(mount, found):
+        if problem := describe_option_mismatch(mount, found):
             raise ExecutorError(problem)
 
 
 def _create_volume(api: APIClient, mount: Mount) -> Mapping[str, Any]:
-    """Create a mount's volume. An existing one with that name is left as it is, and returned."""
+    """Create a mount's volume and return it. An existing volume with that name is returned unchanged."""
     made: Mapping[str, Any] = api.create_volume(
         mount.source, mount.driver or "local", dict(mount.driver_options), dict(mount.labels)
     )
     return made
 
 
-def other_options(mount: Mount, found: Mapping[str, Any]) -> str:
-    """How an existing volume differs from what a mount asks for; empty if it does not. The engine would say nothing.
+def describe_option_mismatch(mount: Mount, found: Mapping[str, Any]) -> str:
+    """Return a message if an existing volume's options differ from the mount's, or an empty string otherwise. The
+    engine ignores such differences.
 
-    A volume without options may have been made by hand with some: only one that has the mount's labels counts.
+    If the mount has no options, the volume may have been created manually with some, so it is a mismatch only if it has
+    the mount's labels.
     """
     wanted, present = mount.driver_options, found.get("Options") or {}
     labels = found.get("Labels") or {}
     if wanted == present or not (wanted or (mount.labels and mount.labels.items() <= labels.items())):
         return ""
     return (
-        f"volume {mount.source} exists on this node with {_options(present)}, and the service asks for {_options(wanted)}: "
-        f"give it another name, or remove it with its data, `docker volume rm {mount.source}`"
+        f"volume {mount.source} exists on this node with {_format_volume_options(present)}, but the service specifies "
+        f"{_format_volume_options(wanted)}: use another name, or remove the volume and its data with `docker volume rm "
+        f"{mount.source}`"
     )
 
 
-def _options(options: Mapping[str, str]) -> str:
-    """The options as they are typed, without logins."""
-    text = " ".join(_LOGIN.sub(r"\1=...", f"{name}={value}") for name, value in sorted(options.items()))
+def _format_volume_options(options: Mapping[str, str]) -> str:
+    """Format volume options as the user would type them, with credentials redacted."""
+    text = " ".join(_CREDENTIALS_PATTERN.sub(r"\1=...", f"{name}={value}") for name, value in sorted(options.items()))
     return f"the options {text}" if text else "no options"
 
 
-async def volumes_left(engine: Engine, workload: Workload, listed: Collection[Mapping[str, Any]]) -> dict[str, str]:
-    """The anonymous volumes of the slot's last container, by mount point. `listed` are the service's on this engine.
+async def find_inherited_volumes(
+    engine: Engine, workload: Workload, listed: Collection[Mapping[str, Any]]
+) -> dict[str, str]:
+    """Return the anonymous volumes of the slot's previous container, by mount point. `listed` are the service's
+    containers on this engine.
 
-    Each run of a job starts with empty ones.
+    Jobs inherit nothing: each job run starts with empty volumes.
     """
     if isinstance(workload.spec.mode, ReplicatedJob | GlobalJob):
         return {}
-    last = predecessor(listed, workload)
+    last = find_predecessor(listed, workload)
     if last is None or not may_have_volumes(last):
         return {}
     found = await engine.find("container", last["Id"])
-    return {} if found is None else anonymous_volumes(found)
+    return {} if found is None else list_anonymous_volumes(found)
 
 
 def may_have_volumes(listed: Mapping[str, Any]) -> bool:
-    """Whether a listed container may have volumes. Some engines do not list mounts."""
+    """Return True if a listed container may have volumes. Some engines omit mounts from listings."""
     mounts = listed.get("Mounts")
     return mounts is None or any(mount.get("Type") == "volume" for mount in mounts)
 
 
-def predecessor(listed: Collection[Mapping[str, Any]], workload: Workload) -> Mapping[str, Any] | None:
-    """The newest container of a task's slot, among the listed containers of its service.
+def find_predecessor(listed: Collection[Mapping[str, Any]], workload: Workload) -> Mapping[str, Any] | None:
+    """Return the newest other container in the task's slot from among its service's containers, or None.
 
-    Containers that run for another node do not count, since a backup may be tried on the same engine as its cluster.
+    Running containers of other nodes are ignored, since a backup may be test-restored on the same engine as the
+    original cluster.
     """
     slot = workload.name.removesuffix(workload.task_id)
     found = [
@@ -138,11 +153,11 @@ def predecessor(listed: Collection[Mapping[str, Any]], workload: Workload) -> Ma
     return max(found, key=lambda one: (one["Created"], one["Id"]), default=None)
 
 
-def anonymous_volumes(found: Mapping[str, Any]) -> dict[str, str]:
-    """The anonymous volumes of an inspected container, by mount point."""
+def list_anonymous_volumes(found: Mapping[str, Any]) -> dict[str, str]:
+    """Return the anonymous volumes of an inspected container, by mount point."""
     mounts = found["HostConfig"].get("Mounts") or []
-    handed_on = volumes_of(found["Config"].get("Labels") or {})
-    named = {mount.get("Source") for mount in mounts} - set(handed_on)
+    inherited = parse_inherited_volumes(found["Config"].get("Labels") or {})
+    named = {mount.get("Source") for mount in mounts} - set(inherited)
     return {
         mount["Destination"]: mount["Name"]
         for mount in found.get("Mounts") or []
@@ -150,21 +165,26 @@ def anonymous_volumes(found: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def with_volumes(config: JsonObject, left: Mapping[str, str], image_volumes: Collection[str]) -> JsonObject:
-    """A container's configuration with its predecessor's volumes, wherever it would get new ones."""
+def add_inherited_volumes(config: JsonObject, left: Mapping[str, str], image_volumes: Collection[str]) -> JsonObject:
+    """Return a container configuration that mounts the predecessor's volumes wherever it would otherwise get new
+    anonymous volumes.
+    """
     host, labels = config["HostConfig"], config["Labels"]
-    assert isinstance(host, dict) and isinstance(labels, dict), "every container has both"
+    assert isinstance(host, dict) and isinstance(labels, dict), (
+        "the container configuration must have HostConfig and Labels objects"
+    )
     mounts = host.get("Mounts") or []
-    assert isinstance(mounts, list), "mounts are a list"
+    assert isinstance(mounts, list), "HostConfig.Mounts must be a list"
     taken: dict[str, str] = {}
     found: list[Any] = []
     for mount in mounts:
-        assert isinstance(mount, dict), "a mount is an object"
+        assert isinstance(mount, dict), "each mount must be a JSON object"
         target = normpath(str(mount["Target"]))  # the engine reports `/data/` as `/data`
         if mount["Type"] == "volume" and not mount["Source"] and target in left:
             taken[target] = left[target]
             mount = {**mount, "Source": left[target]}
         found.append(mount)
+    # The image's own volumes are inherited too, unless another mount covers their path.
     tmpfs, binds = host.get("Tmpfs"), host.get("Binds")
     covered = {mount["Target"] for mount in found} | set(tmpfs if isinstance(tmpfs, dict) else ())
     covered |= {str(bind).split(":")[1] for bind in (binds if isinstance(binds, list) else ())}
@@ -176,16 +196,19 @@ def with_volumes(config: JsonObject, left: Mapping[str, str], image_volumes: Col
     return {
         **config,
         "HostConfig": {**host, "Mounts": found},
-        "Labels": {**labels, LABEL_VOLUMES: ",".join(taken.values())},
+        "Labels": {**labels, LABEL_INHERITED_VOLUMES: ",".join(taken.values())},
     }
 
 
-def volumes_of_image(api: APIClient, image: str) -> list[str]:
-    """The mount points for which an image on this node wants volumes."""
+def fetch_image_volume_paths(api: APIClient, image: str) -> list[str]:
+    """Return the mount points of the volumes that a local image declares."""
     inspect: Callable[[str], dict[str, Any]] = api.inspect_image
     return list((inspect(image)["Config"] or {}).get("Volumes") or ())
 
 
-def volumes_of(labels: Mapping[str, str]) -> list[str]:
-    """The anonymous volumes that a container has taken over from its predecessor."""
-    return [name for name in labels.get(LABEL_VOLUMES, "").split(",") if name]
+def parse_inherited_volumes(labels: Mapping[str, str]) -> list[str]:
+    """Return the anonymous volumes that a container inherited from its predecessor, according to its labels."""
+    return [name for name in labels.get(LABEL_INHERITED_VOLUMES, "").split(",") if name]
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""Runs tasks as plain processes. The entry point `process` of the group `swarm.executors`."""
+"""Runs tasks as plain processes. This is the `process` entry point in the group `swarm.executors`."""
 
 from swarm.executors.process.executor import KIND, ProcessExecutor, factory
 

@@ -1,7 +1,7 @@
-"""Drives one process task through this node: prepare, start, wait, stop, remove. Every method may be called again.
+"""Manages the lifecycle of one process task: prepare, start, wait, stop, and remove. Every method is idempotent.
 
-The controller remembers nothing about the task. What the task is and how far it got is in its directory, where its
-supervising shell writes it. So a controller that the next agent creates knows exactly as much.
+The controller keeps no task state in memory. The task's identity and progress are in its directory, where its
+supervising shell records them, so a controller that is created after an agent restart knows just as much.
 """
 
 from __future__ import annotations
@@ -24,242 +24,262 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
-from swarm.executors.exec import Copy, FileStat, Program
-from swarm.executors.files import KEPT, hand_over, let_in
-from swarm.executors.process.disk_state import Remains
-from swarm.executors.process.health import HealthProbe, has_test, rhythm_of
-from swarm.executors.process.launch import Launch, stop_signal_number
-from swarm.executors.process.layout import Layout
-from swarm.executors.process.output import Output
-from swarm.executors.process.process_exec import Neighbourhood, ProgramBeside
-from swarm.executors.process.process_tag import badge_of
+from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
+from swarm.executors.files import UNCHANGED_ID, apply_file_permissions, grant_directory_access
+from swarm.executors.process.disk_state import TaskDiskState
+from swarm.executors.process.health import HealthProbe, has_health_command, resolve_health_timing
+from swarm.executors.process.launch import LaunchParameters, parse_stop_signal
+from swarm.executors.process.layout import TaskLayout
+from swarm.executors.process.output import ProcessOutput
+from swarm.executors.process.process_exec import HostExecProcess, ProcessExecRunner
+from swarm.executors.process.process_tag import compute_process_tag
 from swarm.executors.process.record import TaskRecord
-from swarm.executors.process.shim import RECORD_FD, Stage, is_not_yet_the_command
+from swarm.executors.process.shim import RECORD_FD, ShimParameters, is_before_exec
 from swarm.model.specs import STOP_GRACE_S, ProcessSpec
+from swarm.moved import add_released_names
 from swarm.ports import probes
 from swarm.ports.probes import Probe, ProbeResult
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, processes
 
 START_TIMEOUT_S = 30.0
-"""Seconds from the shell's start to the command's exec. That takes a few milliseconds, or seconds on an overloaded
-machine."""
-POLL_S_MIN = 0.0005
-POLL_S_MAX = 0.05
-FILE_MODE = 0o400
-"""The mode of secrets and configs that name none."""
+"""Seconds allowed between starting the shell and the exec of the command. This normally takes a few milliseconds, but
+can take seconds on an overloaded host.
+"""
+POLL_INTERVAL_MIN_S = 0.0005
+POLL_INTERVAL_MAX_S = 0.05
+DEFAULT_FILE_MODE = 0o400
+"""The default mode of secrets and configs."""
 
 
 class ProcessController:
-    """The controller of one task; see `executors.base.Controller`."""
+    """Manages the processes of one task. Implements `executors.base.Controller`."""
 
     def __init__(
         self,
         workload: Workload,
         spec: ProcessSpec,
-        remains: Remains,
-        launch: Callable[[], Launch],
+        remains: TaskDiskState,
+        launch: Callable[[], LaunchParameters],
         check: Callable[[], Probe],
         started: Callable[[], None],
         ended: Callable[[], None],
-        neighbourhood: Neighbourhood,
+        neighbourhood: ProcessExecRunner,
     ) -> None:
         self._workload = workload
         self._spec = spec
-        self._remains = remains
-        self._launch = launch
-        """Called only to start the task: adopting or removing one must not fail because its program is gone."""
-        self._check = check
-        """Prepares a run of the task's health check."""
-        self._started = started
-        self._ended = ended
-        self._neighbourhood = neighbourhood
-        self._stop_signal = stop_signal_number(spec.stop_signal)
+        self._disk_state = remains
+        self._prepare_launch = launch
+        """A function that resolves the launch parameters. It is called only to start the task, because adopting or
+        removing a task must not fail if its program is gone.
+        """
+        self._prepare_health_check = check
+        """A function that prepares one run of the task's health check."""
+        self._on_started = started
+        self._on_exited = ended
+        self._exec_runner = neighbourhood
+        self._stop_signal = parse_stop_signal(spec.stop_signal)
         self._grace_s = STOP_GRACE_S if spec.stop_grace_s is None else max(0.0, spec.stop_grace_s)
 
     async def prepare(self) -> None:
-        """Find the program, so that a user's mistake is known before the start, and create the task's directory."""
+        """Locate the program, so that a mistake in the spec is reported before the start, and create the task's directory."""
         await trio.lowlevel.checkpoint()
-        if not self._remains.record().was_started:
-            self._furnish(self._launch())
+        if not self._disk_state.read_record().was_started:
+            self._prepare_files(self._prepare_launch())
 
     async def start(self) -> Running:
-        """Start the task. Returns once its program runs, and is healthy if it has a health check."""
-        if disk.is_file(self._remains.layout.record):
-            await self._remains.adopt()
+        """Start the task, and return once its program is running and, if it has a health check, healthy."""
+        # A record means that an earlier call, possibly by another agent, may already have started the task.
+        if disk.is_file(self._disk_state.layout.record):
+            await self._disk_state.adopt()
         else:
             await trio.lowlevel.checkpoint()
-        note = "" if self._remains.record().was_started else self._spawn()
-        record = await self._executed()
+        note = "" if self._disk_state.read_record().was_started else self._spawn_supervising_shell()
+        record = await self._wait_for_exec()
         if record.failure:
-            raise ExecutorError(self._cannot_execute(record.failure))
-        self._started()
-        if (watch := self._watch()) is not None:
-            await self._refuse_unhealthy(await watch.first_success())
-            exit = None if self._remains.live_shell() is not None else await self._remains.ended()
-            if exit is not None and exit.code != 0:  # a job may be done before its first check
-                raise TaskExited(f"it ended with exit code {exit.code} before it was healthy", exit)
+            raise ExecutorError(self._format_exec_error(record.failure))
+        self._on_started()
+        if (watch := self._make_health_probe()) is not None:
+            await self._stop_if_unhealthy(await watch.wait_until_healthy())
+            exit = None if self._disk_state.find_live_shell() is not None else await self._disk_state.wait_for_exit()
+            if exit is not None and exit.code != 0:  # a job may finish before its first health check
+                raise TaskExited(f"the process exited with code {exit.code} before it was healthy", exit)
         pid = record.child.pid if record.child is not None else 0
-        return Running(pid=pid, handle=self._remains.layout.directory, note=note)
+        return Running(pid=pid, handle=self._disk_state.layout.directory, note=note)
 
     async def wait(self) -> Exit:
-        """How the task ended. Everything that it left running was killed. An unhealthy task is stopped, and raises
-        `TaskExited`."""
-        await self._remains.adopt()
-        if (watch := self._watch()) is not None:
-            await self._refuse_unhealthy(await watch.failure())
-        exit = await self._remains.ended()
-        self._ended()
-        if failure := self._remains.record().failure:
-            raise ExecutorError(self._cannot_execute(failure))
+        """Wait for the task to exit, kill any processes that it left behind, and return its exit status.
+
+        If the task becomes unhealthy, stop it and raise `TaskExited`.
+        """
+        await self._disk_state.adopt()
+        if (watch := self._make_health_probe()) is not None:
+            await self._stop_if_unhealthy(await watch.wait_until_unhealthy())
+        exit = await self._disk_state.wait_for_exit()
+        self._on_exited()
+        if failure := self._disk_state.read_record().failure:
+            raise ExecutorError(self._format_exec_error(failure))
         return exit
 
     async def shutdown(self) -> Exit:
         """Send the stop signal to the task's process group, wait for the grace period, then kill all of its
         processes."""
-        await self._remains.stop(self._stop_signal, self._grace_s)
-        exit = await self._remains.ended()
-        self._ended()
+        await self._disk_state.stop(self._stop_signal, self._grace_s)
+        exit = await self._disk_state.wait_for_exit()
+        self._on_exited()
         return exit
 
     async def terminate(self) -> None:
         """Kill all of the task's processes."""
-        await self._remains.kill()
+        await self._disk_state.kill()
 
     async def remove(self) -> None:
         """Kill the task, and delete its directory, output and control group."""
-        await self._remains.remove()
-        self._ended()
+        await self._disk_state.remove()
+        self._on_exited()
 
     def logs(self, options: LogOptions) -> AsyncIterator[LogLine]:
-        """The task's output, read from its files."""
-        layout, witness = self._remains.layout, self._remains.witness
-        return Output(layout, options, self._remains.has_ended, partial(witness.sees_more, layout))
+        """Iterate over the task's output, read from its log files."""
+        layout, witness = self._disk_state.layout, self._disk_state.witness
+        return ProcessOutput(
+            layout, options, self._disk_state.has_ended, partial(witness.flush_and_check_pending, layout)
+        )
 
-    async def run_program(self, program: Program) -> ProgramBeside:
-        self._refuse_ended()
-        return self._neighbourhood.run(program)
+    async def run_program(self, program: ExecSpec) -> HostExecProcess:
+        self._check_running()
+        return self._exec_runner.run(program)
 
-    async def copy(self, copy: Copy) -> ProgramBeside:
+    async def copy(self, copy: FileCopySpec) -> HostExecProcess:
         """Read or write files as the task's user."""
-        self._refuse_ended()
-        return self._neighbourhood.copy(copy)
+        self._check_running()
+        return self._exec_runner.copy(copy)
 
     async def file_stat(self, path: str) -> FileStat | None:
-        return self._neighbourhood.file_stat(path)
+        return self._exec_runner.file_stat(path)
 
-    def _refuse_ended(self) -> None:
-        if self._remains.live_shell() is None:
-            raise ExecutorError("the task does not run")
+    def _check_running(self) -> None:
+        if self._disk_state.find_live_shell() is None:
+            raise ExecutorError("the task is not running")
 
-    def _watch(self) -> HealthProbe | None:
+    def _make_health_probe(self) -> HealthProbe | None:
         health = self._spec.health
         return (
-            HealthProbe(self._remains, rhythm_of(health), self._ask)
-            if health is not None and has_test(health)
+            HealthProbe(self._disk_state, resolve_health_timing(health), self._run_health_check)
+            if health is not None and has_health_command(health)
             else None
         )
 
-    async def _ask(self, timeout_s: float) -> ProbeResult:
-        """Run the health check once. If it cannot be run, it has failed."""
+    async def _run_health_check(self, timeout_s: float) -> ProbeResult:
+        """Run the health check once. A check that cannot be run counts as a failure."""
         try:
-            return await probes.run(self._check(), timeout_s)
+            return await probes.run_probe(self._prepare_health_check(), timeout_s)
         except ExecutorError as error:
             return ProbeResult(None, str(error))
         except OSError as error:
-            return ProbeResult(None, f"it cannot be run: {error.strerror}")
+            return ProbeResult(None, f"the health check command cannot be run: {error.strerror}")
 
-    async def _refuse_unhealthy(self, text: str) -> None:
-        """Stop the task if its health check failed; `text` is empty when it did not."""
-        if text:
+    async def _stop_if_unhealthy(self, failure_output: str) -> None:
+        """Stop the task and raise `TaskExited` if `failure_output`, the output of a failed health check, is not empty."""
+        if failure_output:
             exit = await self.shutdown()
-            raise TaskExited(f"its health check failed: {text}", exit)
+            raise TaskExited(f"the health check failed: {failure_output}", exit)
 
-    def _spawn(self) -> str:
-        """Start the shell unless it runs. Does not wait, so it cannot be cancelled halfway. Returns a note for the
-        user."""
-        launch = self._launch()
-        self._furnish(launch)
-        layout = self._remains.layout
+    def _spawn_supervising_shell(self) -> str:
+        """Start the supervising shell unless it is already running, and return a note for the user about unenforced limits.
+
+        This method never awaits, so it cannot be canceled halfway.
+        """
+        launch = self._prepare_launch()
+        self._prepare_files(launch)
+        layout = self._disk_state.layout
         opened: dict[int, int] = {}
-        """The open files, by the descriptor that the shell gets for each."""
+        """The open files, keyed by the descriptor number that each gets in the shell."""
         try:
             opened[RECORD_FD] = disk.open_append(layout.record)
+            # The shell inherits the lock on the record, so a held lock means that a shell is already running.
             if not disk.try_lock(opened[RECORD_FD]):
                 return ""
             for descriptor, stream in ((1, Stream.STDOUT), (2, Stream.STDERR)):
-                opened[descriptor] = disk.open_append(layout.output(stream))
-                if launch.account is not None:  # programs that log to /dev/stdout open the file by its name
-                    disk.give_to(layout.output(stream), launch.account.user_id, launch.account.group_id)
-            self._remains.witness.begin(layout)
+                opened[descriptor] = disk.open_append(layout.get_output_path(stream))
+                if launch.account is not None:  # programs that log to /dev/stdout reopen the file by path
+                    disk.change_owner(layout.get_output_path(stream), launch.account.user_id, launch.account.group_id)
+            self._disk_state.witness.start_watching(layout)
             disk.append_bytes(
-                layout.record, f"boot {self._remains.boot}\nstop {self._stop_signal} {self._grace_s:g}\n".encode()
+                layout.record, f"boot {self._disk_state.boot}\nstop {self._stop_signal} {self._grace_s:g}\n".encode()
             )
-            limits = cgroups.GroupLimits(
+            limits = cgroups.CgroupLimits(
                 launch.limit_nano_cpus, launch.limit_memory_bytes, launch.limit_pids, launch.limit_swap_bytes
             )
-            group = cgroups.create(self._remains.homes, layout.task_id, limits)
-            arguments = _stage(launch, layout, group).arguments(processes.catchable_signals())
+            group = cgroups.create_task_cgroups(self._disk_state.homes, layout.task_id, limits)
+            arguments = _build_shim_parameters(launch, layout, group).build_command_line(
+                processes.list_catchable_signals()
+            )
             if any(text.startswith("memory:") for text in group.unenforced):
                 disk.append_bytes(layout.record, f"memory {launch.limit_memory_bytes}\n".encode())
-            processes.spawn(processes.Spawn(arguments, launch.env, opened))
+            processes.spawn(processes.SpawnRequest(arguments, launch.env, opened))
         except OSError as error:
             if error.errno == errno.E2BIG:
-                raise ExecutorError("its arguments and environment are longer than this machine allows") from None
-            why = "no room for more processes" if error.errno == errno.EAGAIN else error.strerror or error
+                raise ExecutorError("the command's arguments and environment exceed this host's size limit") from None
+            why = "the process limit has been reached" if error.errno == errno.EAGAIN else error.strerror or error
             raise TemporaryError(f"cannot start a process: {why}") from None
         finally:
             disk.close([*opened.values()])
-        return _limit_note(group.unenforced)
+        return _describe_unenforced_limits(group.unenforced)
 
-    def _furnish(self, launch: Launch) -> None:
-        """Prepare what the task's user needs, and make it the owner: a working directory, secrets, configs."""
-        scratch = self._remains.layout.scratch
+    def _prepare_files(self, launch: LaunchParameters) -> None:
+        """Create the task's working directory, and make the task's user the owner of that directory and of its secrets
+        and configs.
+        """
+        scratch = self._disk_state.layout.scratch
         try:
             disk.make_directory(scratch)
             if launch.account is not None:
-                disk.give_to(scratch, launch.account.user_id, launch.account.group_id)
+                disk.change_owner(scratch, launch.account.user_id, launch.account.group_id)
         except OSError as error:
-            raise TemporaryError(f"cannot make {scratch}: {error.strerror}") from None
+            raise TemporaryError(f"cannot create {scratch}: {error.strerror}") from None
         if launch.account is None:
-            hand_over(self._workload, user_id=KEPT, group_id=KEPT, mode=FILE_MODE)
+            apply_file_permissions(self._workload, user_id=UNCHANGED_ID, group_id=UNCHANGED_ID, mode=DEFAULT_FILE_MODE)
             return
-        hand_over(self._workload, user_id=launch.account.user_id, group_id=launch.account.group_id, mode=FILE_MODE)
+        apply_file_permissions(
+            self._workload, user_id=launch.account.user_id, group_id=launch.account.group_id, mode=DEFAULT_FILE_MODE
+        )
         if launch.account.user_id != 0:  # root has access everywhere
-            let_in(self._workload, launch.account.group_id)
+            grant_directory_access(self._workload, launch.account.group_id)
 
-    async def _executed(self) -> TaskRecord:
-        """The record once the command runs, could not be executed, or lost its shell before that."""
-        backoff = Backoff(POLL_S_MIN, POLL_S_MAX, factor=1.5)
+    async def _wait_for_exec(self) -> TaskRecord:
+        """Wait until the command is running, has failed to execute, or has lost its shell, and return the task's record."""
+        backoff = Backoff(POLL_INTERVAL_MIN_S, POLL_INTERVAL_MAX_S, factor=1.5)
         with trio.move_on_after(START_TIMEOUT_S):
             while True:
-                record = self._remains.record()
+                record = self._disk_state.read_record()
                 if record.failure or record.exit_code is not None:
                     return record
-                if record.was_started and self._remains.live_shell() is None:
-                    return self._remains.record()
-                if record.child is not None and not is_not_yet_the_command(processes.command_line(record.child.pid)):
+                if record.was_started and self._disk_state.find_live_shell() is None:
+                    return self._disk_state.read_record()
+                if record.child is not None and not is_before_exec(processes.read_command_line(record.child.pid)):
                     await trio.lowlevel.checkpoint()
-                    return self._remains.record()
+                    return self._disk_state.read_record()
                 await trio.sleep(backoff.next_delay_s())
-        raise TemporaryError(f"the command was not executed within {START_TIMEOUT_S:g} s: is the machine overloaded?")
+        raise TemporaryError(f"the command was not executed within {START_TIMEOUT_S:g} s: is the host overloaded?")
 
-    def _cannot_execute(self, why: str) -> str:
-        return f"cannot execute {self._spec.command[0]!r}: {why}"
+    def _format_exec_error(self, reason: str) -> str:
+        return f"cannot execute {self._spec.command[0]!r}: {reason}"
 
 
-def _stage(launch: Launch, layout: Layout, group: cgroups.TaskGroups) -> Stage:
-    return Stage(
+def _build_shim_parameters(
+    launch: LaunchParameters, layout: TaskLayout, task_cgroups: cgroups.TaskCgroups
+) -> ShimParameters:
+    return ShimParameters(
         command=launch.command,
         directory=launch.directory or layout.scratch,
-        badge=badge_of(layout.task_id),
+        badge=compute_process_tag(layout.task_id),
         open_files=launch.open_files,
-        control_groups=group.process_files,
+        control_groups=task_cgroups.process_files,
         switch_user=launch.switch_user,
     )
 
 
-def _limit_note(unenforced: Sequence[str]) -> str:
+def _describe_unenforced_limits(unenforced: Sequence[str]) -> str:
     notes: list[str] = []
     for text in unenforced:
         controller, _, why = text.partition(": ")
@@ -268,3 +288,6 @@ def _limit_note(unenforced: Sequence[str]) -> str:
         else:
             notes.append(f"the {controller} limit is not enforced: {why}")
     return "; ".join(notes)
+
+
+add_released_names(__name__)

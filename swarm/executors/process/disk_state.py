@@ -1,7 +1,7 @@
-"""What exists of one process task on this machine: its record, its processes and its files, all found by its ID.
+"""Manages everything that exists of one process task on this host, given only its ID: its record, processes, and files.
 
-A task is what its directory says. So an agent that was killed, or a node that lost its state, can find, kill and delete
-a task without knowing what it was for.
+The task's directory is the source of truth. An agent that was killed, or a node that lost its state, can therefore
+find, kill, and delete a task without knowing its spec.
 """
 
 from __future__ import annotations
@@ -12,93 +12,92 @@ import trio
 from attrs import evolve, frozen
 
 from swarm.executors.base import OUT_OF_MEMORY, Exit, Stream, TemporaryError
-from swarm.executors.measuring import Consumption
-from swarm.executors.process.layout import Layout
-from swarm.executors.process.log_rotation import tend
-from swarm.executors.process.process_scan import Census
+from swarm.executors.measuring import TaskResourceUsage
+from swarm.executors.process.layout import TaskLayout
+from swarm.executors.process.log_rotation import maintain_log
+from swarm.executors.process.process_scan import ProcessScanner
 from swarm.executors.process.record import TaskRecord, parse_record
 from swarm.executors.process.shim import is_supervisor
-from swarm.executors.process.task_processes import Members
-from swarm.executors.process.write_order import Witness
+from swarm.executors.process.task_processes import TaskProcesses
+from swarm.executors.process.write_order import WriteOrderWatcher
+from swarm.moved import add_released_names
 from swarm.ports import threads
 from swarm.ports.storage import disk
-from swarm.ports.system import cgroups, processes
-from swarm.ports.system import task_usage as consumption
+from swarm.ports.system import cgroups, processes, task_usage
 from swarm.ports.system.processes import ProcessId, ProcessStat
 
-UNCATCHABLE = (signal.SIGKILL, signal.SIGSTOP)
-"""Stop signals that no command can handle. The task is killed at once."""
-SHELL_END_S_MAX = 5.0
-"""Seconds that the shell has to record the exit code once its command is dead. Then it is killed."""
-REMOVE_ROUNDS_MAX = 20
-REMOVE_PAUSE_S = 0.05
-"""Seconds between attempts to remove a control group, which stays busy for a moment after its last process was
-killed."""
+UNCATCHABLE_SIGNALS = (signal.SIGKILL, signal.SIGSTOP)
+"""The signals that a command cannot handle. If one of them is the stop signal, the task is killed immediately."""
+SHELL_EXIT_TIMEOUT_S = 5.0
+"""Seconds that the shell is given to record the exit code after its command has been killed, before it is killed too."""
+REMOVE_ATTEMPTS_MAX = 20
+REMOVE_RETRY_DELAY_S = 0.05
+"""Seconds between attempts to remove a cgroup, which stays busy briefly after its last process is killed."""
 
 
 @frozen
-class Remains:
-    """One task on this machine, in the boot named `boot`."""
+class TaskDiskState:
+    """A handle to one process task's on-disk state and processes. `boot` is the current boot ID."""
 
-    layout: Layout
-    homes: tuple[cgroups.Home, ...]
+    layout: TaskLayout
+    homes: tuple[cgroups.CgroupParent, ...]
     boot: str
-    census: Census
-    witness: Witness
+    census: ProcessScanner
+    witness: WriteOrderWatcher
 
-    def record(self) -> TaskRecord:
-        """How far the task got."""
+    def read_record(self) -> TaskRecord:
+        """Read and parse the task's record. Return an empty record if the file does not exist."""
         try:
             return parse_record(disk.read_bytes(self.layout.record))
         except FileNotFoundError:
             return TaskRecord()
 
-    def live_shell(self) -> ProcessId | None:
-        """The task's supervising shell, while it runs."""
-        shell = self.record().runs_in(self.boot)
+    def find_live_shell(self) -> ProcessId | None:
+        """Return the task's supervising shell if it is running, otherwise None."""
+        shell = self.read_record().get_shell_for_boot(self.boot)
         return shell if shell is not None and processes.is_alive(shell) else None
 
     def has_ended(self) -> bool:
-        """Whether the task will no longer write: it ran and ended, or it is gone."""
-        record = self.record()
+        """Return True if the task will write no more output, because it has exited or has been removed."""
+        record = self.read_record()
         if record.was_started:
-            return self.live_shell() is None
+            return self.find_live_shell() is None
         return not disk.is_directory(self.layout.directory)
 
     async def adopt(self) -> ProcessId | None:
-        """The task's supervising shell, if it was started in this boot. It may have ended.
+        """Return the task's supervising shell if it was started during this boot, even if it has since exited.
 
-        If a damaged record does not name the shell, it is found by the task's marks, and recorded again. If none runs,
-        what is left of the task is killed.
+        If the record is corrupt and does not identify the shell, the shell is located by the task's process tag or
+        environment and recorded again. If no shell is running, the task's remaining processes are killed.
         """
-        record = self.record()
-        if record.names_its_shell:
+        record = self.read_record()
+        if record.has_shell_identity:
             await trio.lowlevel.checkpoint()
-            return record.runs_in(self.boot)
-        family = [seen.stat for seen in await self.census.running() if seen.belongs_to(self.layout.task_id)]
-        for found in family:
-            if found.id.pid == found.session and is_supervisor(processes.command_line(found.id.pid)):
-                self._note_again(found, next((stat for stat in family if stat.parent == found.id.pid), None))
+            return record.get_shell_for_boot(self.boot)
+        task_processes = [seen.stat for seen in await self.census.scan() if seen.belongs_to(self.layout.task_id)]
+        for found in task_processes:
+            if found.id.pid == found.session and is_supervisor(processes.read_command_line(found.id.pid)):
+                self._repair_record(found, next((stat for stat in task_processes if stat.parent == found.id.pid), None))
                 return found.id
-        if family:
-            await self._members(None).kill()
+        if task_processes:
+            await self._get_processes(None).kill()
         return None
 
-    async def ended(self) -> Exit:
-        """Wait for the task's end, kill what it left running, and return how it ended."""
+    async def wait_for_exit(self) -> Exit:
+        """Wait for the task to exit, kill any processes that it left behind, and return its exit status."""
         shell = await self.adopt()
         if shell is None:
-            return self.record().ending(self.boot)
-        await processes.ended(shell)
-        left = await self._members(shell).kill()
+            return self.read_record().compute_exit_status(self.boot)
+        await processes.wait_for_exit(shell)
+        leftover_count = await self._get_processes(shell).kill()
         processes.reap(shell.pid)
-        self.witness.end(self.layout)
+        self.witness.stop_watching(self.layout)
         for stream in Stream:
-            tend(self.layout, stream, known_size=0)
-        exit = self.record().ending(self.boot)
-        if exit.code == 0 and left:
-            return evolve(exit, detail=_left_text(left))
-        if exit.code != 0 and cgroups.lacked_memory(cgroups.existing(self.homes, self.layout.task_id)):
+            maintain_log(self.layout, stream, known_size=0)
+        exit = self.read_record().compute_exit_status(self.boot)
+        if exit.code == 0 and leftover_count:
+            return evolve(exit, detail=_describe_killed_leftovers(leftover_count))
+        if exit.code != 0 and cgroups.was_oom_killed(cgroups.find_task_cgroups(self.homes, self.layout.task_id)):
             return evolve(exit, detail=OUT_OF_MEMORY)
         return exit
 
@@ -106,95 +105,110 @@ class Remains:
         """Send the stop signal to the task's process group, wait for the grace period, then kill all of its
         processes."""
         await self.adopt()
-        shell = self.live_shell()
+        shell = self.find_live_shell()
         if shell is None:
             return
-        if number not in UNCATCHABLE:  # the shell would get it too, and could not record the exit code
+        if number not in UNCATCHABLE_SIGNALS:  # the shell would receive it too, and could not record the exit code
             processes.signal_group(shell, number)
             with trio.move_on_after(grace_s):
-                await processes.ended(shell)
+                await processes.wait_for_exit(shell)
         await self.kill()
 
     async def halt(self) -> None:
-        """Stop the task as its service demands, because the node is going down. Its exit does not count as its own
-        end."""
-        if self.live_shell() is not None:
+        """Stop the task with its configured signal and grace period because the node is shutting down. The record notes
+        that the task did not exit on its own.
+        """
+        if self.find_live_shell() is not None:
             disk.append_bytes(self.layout.record, b"halted\n")
-            record = self.record()
+            record = self.read_record()
             await self.stop(record.stop_signal, record.stop_grace_s)
 
-    async def keep_to_its_memory(self) -> None:
-        """Kill the task if it uses more memory than allowed and only the node enforces that limit."""
-        record, shell = self.record(), self.live_shell()
+    async def enforce_memory_limit(self) -> None:
+        """Kill the task if it exceeds a memory limit that no cgroup enforces."""
+        record, shell = self.read_record(), self.find_live_shell()
         if shell is None or not record.memory_bytes:
             return
-        family = await self._members(shell).find()
-        if await threads.run_sync(processes.memory_of, family, record.memory_bytes) > record.memory_bytes:
+        family = await self._get_processes(shell).find()
+        if await threads.run_sync(processes.measure_memory, family, record.memory_bytes) > record.memory_bytes:
+            # Record the reason before killing, so that the exit is reported as out of memory.
             disk.append_bytes(self.layout.record, b"exceeded\n")
             await self.kill()
 
-    async def consumption(self) -> Consumption | None:
-        """What the task uses; None when it does not run."""
-        shell = self.live_shell()
+    async def measure_usage(self) -> TaskResourceUsage | None:
+        """Return the task's resource usage, or None if it is not running."""
+        shell = self.find_live_shell()
         if shell is None:
             return None
-        members = self._members(shell)
+        members = self._get_processes(shell)
         family = await members.find()
-        return await threads.run_sync(_consumption, members.group, family, shell)
+        return await threads.run_sync(_sample_usage, members.group, family, shell)
 
     async def kill(self) -> None:
-        """Kill the task's command. Its shell then records the exit code; if it does not, it is killed too."""
+        """Kill the task's command and give its shell time to record the exit code. If the shell does not exit, kill it too."""
         shell = await self.adopt()
         if shell is None:
             return
-        members = self._members(shell)
+        members = self._get_processes(shell)
         await members.kill()
-        with trio.move_on_after(SHELL_END_S_MAX):
-            await processes.ended(shell)
+        with trio.move_on_after(SHELL_EXIT_TIMEOUT_S):
+            await processes.wait_for_exit(shell)
         if processes.signal_process(shell, signal.SIGKILL):
-            await processes.ended(shell)
+            await processes.wait_for_exit(shell)
             await members.kill()
         processes.reap(shell.pid)
 
     async def remove(self) -> None:
-        """Kill the task, and delete its control group and its directory."""
+        """Kill the task, and delete its cgroup and its directory."""
         await self.kill()
-        group = cgroups.existing(self.homes, self.layout.task_id)
-        for _ in range(REMOVE_ROUNDS_MAX):
-            if cgroups.remove(group):
+        group = cgroups.find_task_cgroups(self.homes, self.layout.task_id)
+        for _ in range(REMOVE_ATTEMPTS_MAX):
+            if cgroups.remove_task_cgroups(group):
                 break
-            await trio.sleep(REMOVE_PAUSE_S)
+            await trio.sleep(REMOVE_RETRY_DELAY_S)
         else:
-            raise TemporaryError(f"the control group of task {self.layout.task_id} does not become empty")
-        self.witness.end(self.layout)
+            raise TemporaryError(f"cannot remove the cgroup of task {self.layout.task_id}: the cgroup is not empty")
+        self.witness.stop_watching(self.layout)
         try:
             await threads.run_sync(disk.remove_tree, self.layout.directory)
         except OSError as error:
             raise TemporaryError(f"cannot delete {error.filename}: {error.strerror}") from None
 
-    def _note_again(self, shell: ProcessStat, child: ProcessStat | None) -> None:
-        """Write again what a damaged record has lost, so that the shell can continue with it."""
-        lines = [f"\nboot {self.boot}", f"shell {processes.stat_line(shell.id.pid)}"]
+    def _repair_record(self, shell: ProcessStat, child: ProcessStat | None) -> None:
+        """Rewrite the lines that a corrupt record has lost, so that the running shell can be tracked again."""
+        # The leading newline terminates a torn last line.
+        lines = [f"\nboot {self.boot}", f"shell {processes.read_stat_line(shell.id.pid)}"]
         if child is not None:
-            lines.append(f"child {processes.stat_line(child.id.pid)}")
+            lines.append(f"child {processes.read_stat_line(child.id.pid)}")
         disk.make_directory(self.layout.directory)
         disk.append_bytes(self.layout.record, "\n".join([*lines, ""]).encode())
 
-    def _members(self, shell: ProcessId | None) -> Members:
-        return Members(self.layout.task_id, shell, cgroups.existing(self.homes, self.layout.task_id), self.census)
+    def _get_processes(self, shell: ProcessId | None) -> TaskProcesses:
+        return TaskProcesses(
+            self.layout.task_id, shell, cgroups.find_task_cgroups(self.homes, self.layout.task_id), self.census
+        )
 
 
-def _consumption(group: cgroups.TaskGroups, family: list[ProcessId], shell: ProcessId) -> Consumption:
-    age_s = consumption.age_s(shell)  # by the clock since boot, which never jumps
-    at = age_s + shell.started / consumption.TICKS
-    return Consumption(consumption.cpu_s(group, family), consumption.memory_bytes(group, family), at, age_s)
+def _sample_usage(
+    task_cgroups: cgroups.TaskCgroups, process_ids: list[ProcessId], shell: ProcessId
+) -> TaskResourceUsage:
+    age_s = task_usage.read_process_age_s(shell)  # measured on the monotonic clock since boot
+    at = age_s + shell.started / task_usage.CLOCK_TICKS_PER_S
+    return TaskResourceUsage(
+        task_usage.read_cpu_s(task_cgroups, process_ids),
+        task_usage.read_memory_bytes(task_cgroups, process_ids),
+        at,
+        age_s,
+    )
 
 
-def _left_text(count: int) -> str:
-    """Tells users why a program that daemonises itself ends at once."""
+def _describe_killed_leftovers(count: int) -> str:
+    """Return a message that explains why a program that daemonizes appears to exit immediately."""
     what = (
-        "a process that it left in the background was"
+        "a process that the command left in the background was"
         if count == 1
-        else f"{count} processes that it left in the background were"
+        else f"{count} processes that the command left in the background were"
     )
     return f"{what} killed: run the program in the foreground"
+
+
+add_released_names(__name__)

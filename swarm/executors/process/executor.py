@@ -1,7 +1,7 @@
-"""Runs tasks as plain processes on Linux. Needs nothing but a POSIX shell.
+"""Runs tasks as plain processes on Linux. The only requirement is a POSIX shell.
 
-A task belongs to its own supervising shell (`shim`), not to the agent. If the agent is killed and started again, it
-finds the task's directory and continues (`remains`).
+A task is owned by its own supervising shell (`shim`), not by the agent. If the agent is killed and restarted, it finds
+the task's directory and resumes from there (`disk_state`).
 """
 
 from __future__ import annotations
@@ -14,45 +14,51 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import ExecutorContext, ExecutorError, ExecutorUnavailable, Stream, TemporaryError, Workload
-from swarm.executors.capabilities import Stray
-from swarm.executors.lease_guards import Guarding
-from swarm.executors.measuring import Consumption
+from swarm.executors.capabilities import StrayTask
+from swarm.executors.lease_guards import LeaseGuardMixin
+from swarm.executors.measuring import TaskResourceUsage
 from swarm.executors.process.controller import ProcessController
-from swarm.executors.process.disk_state import Remains
-from swarm.executors.process.launch import TASK_ID_VARIABLE, Launch, prepare_check, prepare_launch
-from swarm.executors.process.layout import Layout
-from swarm.executors.process.log_rotation import tend
-from swarm.executors.process.process_exec import Neighbourhood
-from swarm.executors.process.process_scan import Census
-from swarm.executors.process.process_tag import badge_of
+from swarm.executors.process.disk_state import TaskDiskState
+from swarm.executors.process.launch import TASK_ID_VARIABLE, LaunchParameters, prepare_check, prepare_launch
+from swarm.executors.process.layout import TaskLayout
+from swarm.executors.process.log_rotation import maintain_log
+from swarm.executors.process.process_exec import ProcessExecRunner
+from swarm.executors.process.process_scan import ProcessScanner
+from swarm.executors.process.process_tag import compute_process_tag
 from swarm.executors.process.shim import RECORD_FD, SHELL, is_supervisor
-from swarm.executors.process.write_order import Witness
+from swarm.executors.process.write_order import WriteOrderWatcher
 from swarm.executors.template import expand_workload
 from swarm.model.ids import NodeId, TaskId, is_id
-from swarm.model.process_limits import LIMIT_PLUGIN
+from swarm.model.process_limits import LIMIT_PLUGIN_TYPE
 from swarm.model.specs import HealthCheck, NodeDescription, Platform, ProcessSpec
+from swarm.moved import add_released_names
 from swarm.ports import probes, threads
 from swarm.ports.probes import Probe
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, machine, processes
-from swarm.ports.system.guards import Marks
-from swarm.ports.system.pid_capacity import ProcessRoom, process_room
+from swarm.ports.system.guards import TaskProcessMarkers
+from swarm.ports.system.pid_capacity import PidCapacity, make_pid_capacity
 
 KIND = "process"
-TEND_PERIOD_S = 1.0
-"""Seconds between visits to each output. This is the precision of a line's time, and limits how far an output may
-exceed its size limit."""
-ENDED_CHECK_PERIODS = 60
-"""How often to look for tasks that ended unnoticed, in visits. It costs more than checking a size."""
-TASKS_PER_BREATH = 64
+MAINTENANCE_INTERVAL_S = 1.0
+"""Seconds between maintenance passes over the log files. This determines the precision of line timestamps and bounds
+how far a log can exceed its size limit.
+"""
+MAINTENANCE_PASSES_PER_EXIT_CHECK = 60
+"""The number of log maintenance passes between checks for tasks that exited unnoticed. Checking for an exit is more
+expensive than checking a file size.
+"""
+TASKS_PER_TRIO_CHECKPOINT = 64
 
 
 NODE_ID_VARIABLE = "SWARM_NODE_ID"
 TASK_NAME_VARIABLE = "SWARM_TASK_NAME"
 
 
-class ProcessExecutor(Guarding):
-    """Runs tasks as processes in `directory`; see `executors.base.Executor`."""
+class ProcessExecutor(LeaseGuardMixin):
+    """The executor that runs tasks as plain processes and keeps their state in `directory`. Implements
+    `executors.base.Executor`.
+    """
 
     kind = KIND
 
@@ -61,38 +67,39 @@ class ProcessExecutor(Guarding):
         directory: str,
         *,
         env: Mapping[str, str],
-        homes: tuple[cgroups.Home, ...] | None = None,
+        homes: tuple[cgroups.CgroupParent, ...] | None = None,
         open_files: int = 0,
         node_id: NodeId | None = None,
-        room: ProcessRoom | None = None,
+        room: PidCapacity | None = None,
     ) -> None:
-        """`env` is the node's own environment. Tasks get PATH, language and time zone from it.
+        """Create an executor. Tasks inherit PATH, locale, and time zone from `env`, the node's own environment.
 
-        `homes` are the control groups to use: None for all that this machine allows, empty for none. `open_files`: see
-        `ExecutorContext`. `room`: None for this machine's.
+        `homes` are the parent cgroups to use: None for all that this host allows, or empty for none. For `open_files`,
+        see `ExecutorContext`. `room` checks the free capacity for new processes, and defaults to that of this host.
         """
         super().__init__()
         self._directory = directory
         self._env = env
         self._open_files = open_files
         self._node_id = node_id
-        self._homes = cgroups.homes() if homes is None else homes
-        self._room = process_room(cgroups.hierarchies()) if room is None else room
-        self._boot = processes.boot_id()
-        self._census = Census()
-        self._witness = Witness()
-        self._tended: dict[TaskId, dict[Stream, int]] = {}
-        """Tasks that may still write, with the last known size of each output."""
-        self._weighed: set[TaskId] = set()
-        """Tasks whose memory only this executor limits."""
+        self._cgroup_parents = cgroups.find_writable_parents() if homes is None else homes
+        self._process_capacity = make_pid_capacity(cgroups.read_hierarchies()) if room is None else room
+        self._boot_id = processes.read_boot_id()
+        self._scanner = ProcessScanner()
+        self._write_watcher = WriteOrderWatcher()
+        self._log_sizes: dict[TaskId, dict[Stream, int]] = {}
+        """The last known size of each log file, for the tasks that may still write output."""
+        self._memory_polled_tasks: set[TaskId] = set()
+        """The tasks whose memory limit is enforced only by this executor's polling."""
         disk.make_directory(directory)
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        """`base` with the limits that are enforced here, and with this machine's platform, CPUs and memory where `base`
-        lacks them."""
+        """Return `base` extended with the limits that this node can enforce. Platform, CPU, and memory values that
+        `base` lacks are taken from this host.
+        """
         await trio.lowlevel.checkpoint()
-        own = machine.describe()
-        limits = cgroups.enforceable(self._homes)
+        own = machine.describe_host()
+        limits = cgroups.list_enforceable_controllers(self._cgroup_parents)
         resources = evolve(
             base.resources,
             nano_cpus=base.resources.nano_cpus or own.nano_cpus,
@@ -104,183 +111,211 @@ class ProcessExecutor(Guarding):
             platform=platform,
             resources=resources,
             executors=tuple(sorted({*base.executors, KIND})),
-            plugins=tuple(sorted({*base.plugins, *((LIMIT_PLUGIN, f"{KIND}/{name}") for name in limits)})),
+            plugins=tuple(sorted({*base.plugins, *((LIMIT_PLUGIN_TYPE, f"{KIND}/{name}") for name in limits)})),
         )
 
     def controller(self, workload: Workload) -> ProcessController:
-        """The controller of a process task. Raises `ExecutorError` for another runtime, a wrong placeholder or a wrong
-        signal."""
+        """Return the controller for a process task. Raises `ExecutorError` for another runtime, an invalid placeholder,
+        or an invalid stop signal.
+        """
         expanded = expand_workload(workload)
         spec = expanded.spec.task.runtime
         if not isinstance(spec, ProcessSpec):
             raise ExecutorError(f"the process executor cannot run a {workload.spec.task.runtime_kind} task")
         if not spec.command or not spec.command[0]:
             raise ExecutorError("the service has no command")
-        remains = self._remains(workload.task_id)
+        remains = self._get_disk_state(workload.task_id)
 
-        def launch() -> Launch:
+        def prepare_task_launch() -> LaunchParameters:
             found = prepare_launch(expanded, spec, self._env, remains.layout.scratch, self._open_files)
-            if text := self._room.shortage():
+            if text := self._process_capacity.describe_shortage():
                 raise TemporaryError(text)
             return found
 
-        def groups() -> tuple[str, ...]:
-            return cgroups.existing(self._homes, workload.task_id).process_files
+        def list_cgroup_files() -> tuple[str, ...]:
+            return cgroups.find_task_cgroups(self._cgroup_parents, workload.task_id).process_files
 
-        def check() -> Probe:
-            return prepare_check(expanded, spec, self._env, remains.layout.scratch, groups())
+        def prepare_health_check() -> Probe:
+            return prepare_check(expanded, spec, self._env, remains.layout.scratch, list_cgroup_files())
 
-        def started() -> None:
-            self._attend(workload.task_id)
+        def on_task_started() -> None:
+            self._track_task(workload.task_id)
 
-        def ended() -> None:
-            self._tended.pop(workload.task_id, None)
-            self._weighed.discard(workload.task_id)
+        def on_task_exited() -> None:
+            self._log_sizes.pop(workload.task_id, None)
+            self._memory_polled_tasks.discard(workload.task_id)
 
-        beside = Neighbourhood(expanded, spec, self._env, remains.layout.scratch, groups, self._open_files)
-        return ProcessController(workload, spec, remains, launch, check, started, ended, beside)
+        exec_runner = ProcessExecRunner(
+            expanded, spec, self._env, remains.layout.scratch, list_cgroup_files, self._open_files
+        )
+        return ProcessController(
+            workload,
+            spec,
+            remains,
+            prepare_task_launch,
+            prepare_health_check,
+            on_task_started,
+            on_task_exited,
+            exec_runner,
+        )
 
-    async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, Consumption]:
-        """See `Measuring`."""
+    async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
+        """Return the resource usage of each of these tasks that is running. See `Measuring`."""
         found = {}
         for workload in workloads:
-            if (used := await self._remains(workload.task_id).consumption()) is not None:
+            if (used := await self._get_disk_state(workload.task_id).measure_usage()) is not None:
                 found[workload.task_id] = used
         return found
 
     async def answer(self, workload: Workload, command: str, timeout_s: float) -> str:
-        """See `Measuring`."""
+        """Run a shell command in the task's environment and return its output. See `Measuring`."""
         expanded = expand_workload(workload)
-        assert isinstance(expanded.spec.task.runtime, ProcessSpec), "it has a controller"
+        assert isinstance(expanded.spec.task.runtime, ProcessSpec), "expected a process spec"
         spec = evolve(expanded.spec.task.runtime, health=HealthCheck(("CMD-SHELL", command)))
-        groups = cgroups.existing(self._homes, workload.task_id).process_files
-        scratch = self._remains(workload.task_id).layout.scratch
+        groups = cgroups.find_task_cgroups(self._cgroup_parents, workload.task_id).process_files
+        scratch = self._get_disk_state(workload.task_id).layout.scratch
         try:
-            found = await probes.run(prepare_check(expanded, spec, self._env, scratch, groups), timeout_s)
+            found = await probes.run_probe(prepare_check(expanded, spec, self._env, scratch, groups), timeout_s)
         except OSError as error:
-            raise ExecutorError(f"it cannot be run: {error.strerror}") from None
+            raise ExecutorError(f"the command cannot be run: {error.strerror}") from None
         if found.code != 0:
-            raise ExecutorError("it took too long" if found.code is None else f"exit code {found.code}: {found.output}")
+            raise ExecutorError(
+                "the command timed out" if found.code is None else f"exit code {found.code}: {found.output}"
+            )
         return found.output
 
-    async def marks_of(self, workload: Workload) -> Marks:
-        """See `Guarding`."""
+    async def marks_of(self, workload: Workload) -> TaskProcessMarkers:
+        """Return the cgroup, environment variable, and process tag that identify the task's processes. See
+        `LeaseGuardMixin`.
+        """
         id = workload.task_id
-        return Marks(f"/{cgroups.TASKS_GROUP}/{id}", f"{TASK_ID_VARIABLE}={id}", badge_of(id))
+        return TaskProcessMarkers(
+            f"/{cgroups.TASKS_CGROUP_NAME}/{id}", f"{TASK_ID_VARIABLE}={id}", compute_process_tag(id)
+        )
 
     async def known_tasks(self) -> frozenset[TaskId]:
-        """Every task that has a directory here."""
+        """Return the IDs of all tasks that have a directory on this node."""
         await trio.lowlevel.checkpoint()
         return frozenset(TaskId(name) for name in disk.list_directory(self._directory) if is_id(name))
 
-    async def strays(self) -> tuple[Stray, ...]:
-        """Tasks that other nodes have started on this machine."""
-        return await threads.run_sync(lambda: tuple(strays(self._node_id)), abandon_on_cancel=True)
+    async def strays(self) -> tuple[StrayTask, ...]:
+        """Return the tasks that other nodes have started on this host."""
+        return await threads.run_sync(lambda: tuple(find_stray_tasks(self._node_id)), abandon_on_cancel=True)
 
     async def end_stray(self, task_id: TaskId) -> None:
-        """End the task. Its directory is gone, and with it everything else that a removal would delete."""
+        """Kill a stray task. Its directory is already gone, so there are no files to preserve."""
         await self.discard(task_id)
 
     async def discard(self, task_id: TaskId) -> None:
         """Kill a task that no longer belongs to this node, and delete it."""
-        await self._remains(task_id).remove()
+        await self._get_disk_state(task_id).remove()
 
     async def halt(self, announce: Callable[[int, float], None]) -> tuple[str, ...]:
-        """Stop all tasks because the node is going down, each with its own signal and grace period. Returns the errors.
+        """Stop all tasks because the node is shutting down, each with its own signal and grace period. Return the error
+        messages.
 
-        Calls `announce` first, with the number of tasks and the longest grace period in seconds. The next daemon
+        `announce` is called first, with the number of tasks and the longest grace period in seconds. The next daemon
         reports these tasks as failed, so that they are replaced.
         """
         problems: list[str] = []
 
-        async def halt(remains: Remains) -> None:
+        async def halt(remains: TaskDiskState) -> None:
             try:
                 await remains.halt()
             except TemporaryError as error:
                 problems.append(str(error))
 
-        found = [self._remains(task_id) for task_id in await self.known_tasks()]
-        running = [remains for remains in found if remains.live_shell() is not None]
-        announce(len(running), max((remains.record().stop_grace_s for remains in running), default=0.0))
+        found = [self._get_disk_state(task_id) for task_id in await self.known_tasks()]
+        running = [remains for remains in found if remains.find_live_shell() is not None]
+        announce(len(running), max((remains.read_record().stop_grace_s for remains in running), default=0.0))
         async with trio.open_nursery() as nursery:
             for remains in running:
                 nursery.start_soon(halt, remains)
         return tuple(problems)
 
     async def run(self) -> None:
-        """Mark the outputs of running tasks with times, limit their size, and enforce memory limits, about once a
-        second."""
+        """Timestamp the output of running tasks, limit its size, and enforce memory limits, about once per second."""
         for task_id in await self.known_tasks():
-            self._attend(task_id)
-            remains = self._remains(task_id)
-            if remains.live_shell() is not None:
-                self._witness.begin(remains.layout)
+            self._track_task(task_id)
+            remains = self._get_disk_state(task_id)
+            if remains.find_live_shell() is not None:
+                self._write_watcher.start_watching(remains.layout)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._weigh)
-            nursery.start_soon(self._witness.run)
-            await self._tend_all()
+            nursery.start_soon(self._enforce_memory_limits)
+            nursery.start_soon(self._write_watcher.run)
+            await self._maintain_all_logs()
 
-    def _attend(self, task_id: TaskId) -> None:
-        self._tended.setdefault(task_id, {})
-        if self._remains(task_id).record().memory_bytes:
-            self._weighed.add(task_id)
+    def _track_task(self, task_id: TaskId) -> None:
+        self._log_sizes.setdefault(task_id, {})
+        if self._get_disk_state(task_id).read_record().memory_bytes:
+            self._memory_polled_tasks.add(task_id)
 
-    async def _weigh(self) -> None:
+    async def _enforce_memory_limits(self) -> None:
         while True:
-            for task_id in tuple(self._weighed):
-                with suppress(TemporaryError):  # a process does not die; the next round tries again
-                    await self._remains(task_id).keep_to_its_memory()
-            await trio.sleep(TEND_PERIOD_S)
+            for task_id in tuple(self._memory_polled_tasks):
+                with suppress(TemporaryError):  # a process survived the kill; the next pass retries
+                    await self._get_disk_state(task_id).enforce_memory_limit()
+            await trio.sleep(MAINTENANCE_INTERVAL_S)
 
-    async def _tend_all(self) -> None:
+    async def _maintain_all_logs(self) -> None:
         period = 0
         while True:
-            checks_ended = period % ENDED_CHECK_PERIODS == 0
+            checks_ended = period % MAINTENANCE_PASSES_PER_EXIT_CHECK == 0
             if checks_ended:
                 processes.reap_orphans()
-            for number, task_id in enumerate(tuple(self._tended), 1):
-                if task_id in self._tended:
-                    self._tend(task_id, checks_ended=checks_ended)
-                if number % TASKS_PER_BREATH == 0:
+            for number, task_id in enumerate(tuple(self._log_sizes), 1):
+                if task_id in self._log_sizes:
+                    self._maintain_logs(task_id, check_exit=checks_ended)
+                if number % TASKS_PER_TRIO_CHECKPOINT == 0:
                     await trio.lowlevel.checkpoint()
             period += 1
-            await trio.sleep(TEND_PERIOD_S)
+            await trio.sleep(MAINTENANCE_INTERVAL_S)
 
-    def _tend(self, task_id: TaskId, *, checks_ended: bool) -> None:
-        remains = self._remains(task_id)
-        ended = checks_ended and remains.has_ended()
-        sizes = self._tended[task_id]
-        is_witnessed = self._witness.sees_more(remains.layout)
+    def _maintain_logs(self, task_id: TaskId, *, check_exit: bool) -> None:
+        remains = self._get_disk_state(task_id)
+        # Check for the exit before the last pass over the files, so that the task's final output is covered.
+        ended = check_exit and remains.has_ended()
+        sizes = self._log_sizes[task_id]
+        is_witnessed = self._write_watcher.flush_and_check_pending(remains.layout)
         for stream in Stream:
-            sizes[stream] = tend(remains.layout, stream, sizes.get(stream, 0), is_witnessed=is_witnessed)
+            sizes[stream] = maintain_log(remains.layout, stream, sizes.get(stream, 0), is_witnessed=is_witnessed)
         if ended:
-            del self._tended[task_id]
-            self._weighed.discard(task_id)
+            del self._log_sizes[task_id]
+            self._memory_polled_tasks.discard(task_id)
 
-    def _remains(self, task_id: TaskId) -> Remains:
-        return Remains(Layout(self._directory, task_id), self._homes, self._boot, self._census, self._witness)
+    def _get_disk_state(self, task_id: TaskId) -> TaskDiskState:
+        return TaskDiskState(
+            TaskLayout(self._directory, task_id),
+            self._cgroup_parents,
+            self._boot_id,
+            self._scanner,
+            self._write_watcher,
+        )
 
 
 def factory(context: ExecutorContext) -> ProcessExecutor:
-    """The process executor of a node. Raises `ExecutorUnavailable` without Linux or a shell."""
+    """Create a node's process executor. Raises `ExecutorUnavailable` if the host is not Linux or has no shell."""
     if sys.platform != "linux":
-        raise ExecutorUnavailable(f"processes need Linux, this is {sys.platform}")
+        raise ExecutorUnavailable(f"process tasks require Linux, but this platform is {sys.platform}")
     if not disk.is_executable(SHELL):
-        raise ExecutorUnavailable(f"processes need a POSIX shell at {SHELL}")
+        raise ExecutorUnavailable(f"process tasks require a POSIX shell at {SHELL}")
     return ProcessExecutor(
         f"{context.state_dir}/{KIND}", env=context.env, open_files=context.open_files, node_id=context.node_id
     )
 
 
-def strays(own: NodeId | None) -> Iterator[Stray]:
-    """The tasks of all nodes except this one. Blocks, since it checks every process of the machine."""
-    for found in processes.all_processes():
+def find_stray_tasks(own: NodeId | None) -> Iterator[StrayTask]:
+    """Yield the tasks on this host that belong to any node other than `own`. This blocks while it scans every process."""
+    for found in processes.iter_processes():
         pid = found.id.pid
-        if pid != found.session or not is_supervisor(processes.command_line(pid)):
+        if pid != found.session or not is_supervisor(processes.read_command_line(pid)):
             continue
-        entries = processes.environment(pid).decode("utf-8", "replace").split("\0")
+        entries = processes.read_environment(pid).decode("utf-8", "replace").split("\0")
         env = dict(entry.split("=", 1) for entry in entries if "=" in entry)
         task_id, node_id = env.get(TASK_ID_VARIABLE, ""), env.get(NODE_ID_VARIABLE, "")
         if task_id and node_id and node_id != own:
             is_forsaken = processes.is_open_file_deleted(pid, RECORD_FD)
-            yield Stray(TaskId(task_id), NodeId(node_id), env.get(TASK_NAME_VARIABLE, ""), is_forsaken=is_forsaken)
+            yield StrayTask(TaskId(task_id), NodeId(node_id), env.get(TASK_NAME_VARIABLE, ""), is_forsaken=is_forsaken)
+
+
+add_released_names(__name__)

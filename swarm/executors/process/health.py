@@ -1,7 +1,7 @@
-"""Health checks of process tasks: a command runs beside the task at intervals, and exit code 0 means healthy.
+"""Runs health checks for process tasks. A command runs periodically alongside the task, and exit code 0 means healthy.
 
-A task counts as started once the command has succeeded. After that, it is unhealthy after a number of failures in a
-row. Nothing is stored: after a restart of the daemon, failures are counted from zero.
+A task is considered started once the command has succeeded. After that, it becomes unhealthy after a number of
+consecutive failures. Nothing is persisted, so the failure count resets when the daemon restarts.
 """
 
 from __future__ import annotations
@@ -13,97 +13,109 @@ from functools import partial
 import trio
 from attrs import frozen
 
-from swarm.executors.process.disk_state import Remains
-from swarm.executors.race import first_of
+from swarm.executors.process.disk_state import TaskDiskState
+from swarm.executors.race import race
 from swarm.model.specs import HealthCheck
+from swarm.moved import add_released_names
 from swarm.ports.probes import ProbeResult
 from swarm.ports.system import processes
 
-DEFAULT_INTERVAL_S = 30.0
-DEFAULT_TIMEOUT_S = 30.0
+DEFAULT_HEALTH_INTERVAL_S = 30.0
+DEFAULT_HEALTH_TIMEOUT_S = 30.0
 DEFAULT_RETRIES = 3
-"""The same defaults as engines use for containers."""
-FIRST_PAUSE_S_MAX = 1.0
-"""Seconds between checks until the first success, so that a task counts as started soon after it is ready."""
+"""The default number of retries. Like the default interval and timeout, it matches what engines use for containers."""
+DEFAULT_START_INTERVAL_S = 1.0
+"""Seconds between checks until the first success, unless the regular interval is shorter. It is short so that a task is
+reported as started soon after it is ready.
+"""
 
 
 @frozen
-class Rhythm:
-    """When a health check runs, in seconds, with defaults filled in."""
+class HealthCheckTiming:
+    """The timing parameters of a health check, in seconds, with defaults applied."""
 
-    interval_s: float = DEFAULT_INTERVAL_S
-    timeout_s: float = DEFAULT_TIMEOUT_S
+    interval_s: float = DEFAULT_HEALTH_INTERVAL_S
+    timeout_s: float = DEFAULT_HEALTH_TIMEOUT_S
     retries: int = DEFAULT_RETRIES
     start_period_s: float = 0.0
-    start_interval_s: float = FIRST_PAUSE_S_MAX
+    start_interval_s: float = DEFAULT_START_INTERVAL_S
 
     @property
-    def patience_s(self) -> float:
-        """Seconds that a task may take until its first success: as long as the failures that count would take."""
+    def startup_timeout_s(self) -> float:
+        """Seconds that a task has to pass its first check: the start period plus the time that all retries would take."""
         return self.start_period_s + self.retries * self.interval_s
 
 
-def has_test(health: HealthCheck) -> bool:
-    """Whether the health check names a command. Only images have checks of their own."""
+def has_health_command(health: HealthCheck) -> bool:
+    """Return True if the health check specifies a command. Unlike a container, a process has no image to inherit one from."""
     return health.test[:1] in (("CMD",), ("CMD-SHELL",)) and len(health.test) > 1
 
 
-def rhythm_of(health: HealthCheck) -> Rhythm:
-    """The rhythm that a spec asks for; 0 means the default."""
-    return Rhythm(
-        health.interval_s or DEFAULT_INTERVAL_S,
-        health.timeout_s or DEFAULT_TIMEOUT_S,
+def resolve_health_timing(health: HealthCheck) -> HealthCheckTiming:
+    """Return the timing of a spec's health check, with defaults in place of zeros."""
+    return HealthCheckTiming(
+        health.interval_s or DEFAULT_HEALTH_INTERVAL_S,
+        health.timeout_s or DEFAULT_HEALTH_TIMEOUT_S,
         health.retries or DEFAULT_RETRIES,
         health.start_period_s,
-        health.start_interval_s or min(health.interval_s or DEFAULT_INTERVAL_S, FIRST_PAUSE_S_MAX),
+        health.start_interval_s or min(health.interval_s or DEFAULT_HEALTH_INTERVAL_S, DEFAULT_START_INTERVAL_S),
     )
 
 
 @frozen
 class HealthProbe:
-    """One task's health check. `ask` runs the command once."""
+    """Monitors the health of one task. `ask` runs the check command once."""
 
-    remains: Remains
-    rhythm: Rhythm
+    remains: TaskDiskState
+    rhythm: HealthCheckTiming
     ask: Callable[[float], Awaitable[ProbeResult]]
-    """The argument is the command's timeout in seconds."""
+    """A function that runs the check command once, given its timeout in seconds."""
 
-    async def first_success(self) -> str:
-        """Return once the task is healthy or has ended. If that took too long, return the last check's output."""
-        deadline = trio.current_time() + self.rhythm.patience_s
-        while (answer := await self._answer()) is not None and answer.code != 0:
+    async def wait_until_healthy(self) -> str:
+        """Wait until the task is healthy or has exited, and return an empty string. On timeout, return the output of
+        the last check.
+        """
+        deadline = trio.current_time() + self.rhythm.startup_timeout_s
+        while (result := await self._run_check()) is not None and result.code != 0:
             if trio.current_time() >= deadline:
-                return self._text(answer)
-            await self._ended_within(self.rhythm.start_interval_s)
+                return self._describe_failure(result)
+            await self._wait_for_exit(self.rhythm.start_interval_s)
         return ""
 
-    async def failure(self) -> str:
-        """Return once the task has ended. If it becomes unhealthy before that, return the last check's output."""
+    async def wait_until_unhealthy(self) -> str:
+        """Wait until the task becomes unhealthy, and return the output of the last check. Return an empty string if the
+        task exits first.
+        """
         failures = 0
-        while not await self._ended_within(self.rhythm.interval_s) and (answer := await self._answer()) is not None:
+        while not await self._wait_for_exit(self.rhythm.interval_s) and (answer := await self._run_check()) is not None:
             failures = 0 if answer.code == 0 else failures + 1
             if failures >= self.rhythm.retries:
-                return self._text(answer)
+                return self._describe_failure(answer)
         return ""
 
-    async def _answer(self) -> ProbeResult | None:
-        """The result of one check. None when the task ended before it, since the result means nothing then."""
-        first = await first_of(partial(self.ask, self.rhythm.timeout_s), partial(self._ended_within, math.inf))
-        return first if isinstance(first, ProbeResult) and self.remains.live_shell() is not None else None
+    async def _run_check(self) -> ProbeResult | None:
+        """Run one check and return its result, or None if the task exited in the meantime, which makes the result
+        meaningless.
+        """
+        first = await race(partial(self.ask, self.rhythm.timeout_s), partial(self._wait_for_exit, math.inf))
+        return first if isinstance(first, ProbeResult) and self.remains.find_live_shell() is not None else None
 
-    async def _ended_within(self, seconds: float) -> bool:
-        shell = self.remains.live_shell()
+    async def _wait_for_exit(self, seconds: float) -> bool:
+        shell = self.remains.find_live_shell()
         if shell is not None:
             with trio.move_on_after(seconds):
-                await processes.ended(shell)
+                await processes.wait_for_exit(shell)
                 return True
         return shell is None
 
-    def _text(self, answer: ProbeResult) -> str:
-        if answer.code is None:
-            return answer.output or f"it took longer than {self.rhythm.timeout_s:g} s"
-        return answer.output or f"exit code {answer.code}"
+    def _describe_failure(self, result: ProbeResult) -> str:
+        if result.code is None:
+            return result.output or f"the command took longer than {self.rhythm.timeout_s:g} s"
+        return result.output or f"exit code {result.code}"
 
 
 Watch = HealthProbe
-"""The released name."""
+"""The released name of `HealthProbe`, kept as an alias."""
+
+
+add_released_names(__name__)

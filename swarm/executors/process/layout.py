@@ -1,4 +1,4 @@
-"""The files of a process task: one directory per task, named by its ID."""
+"""Defines the on-disk layout of a process task: one directory per task, named after its ID."""
 
 from __future__ import annotations
 
@@ -6,39 +6,43 @@ from attrs import frozen
 
 from swarm.executors.base import Stream
 from swarm.model.ids import TaskId
+from swarm.moved import add_released_names
 
 
 @frozen
-class Layout:
-    """The paths of one task."""
+class TaskLayout:
+    """The paths of one process task's files."""
 
     root: str
-    """The executor's directory."""
+    """The executor's directory, which contains all task directories."""
     task_id: TaskId
 
     @property
     def directory(self) -> str:
-        """The directory of everything that belongs to the task."""
+        """The directory that holds all of the task's files."""
         return f"{self.root}/{self.task_id}"
 
     @property
     def record(self) -> str:
-        """The task's history; see `record`."""
+        """The path of the file that records the task's lifecycle. See `record.py`."""
         return f"{self.directory}/record"
 
     @property
     def scratch(self) -> str:
-        """The task's working directory, unless the spec names another. Removed with the task."""
+        """The task's default working directory, which is removed with the task."""
         return f"{self.directory}/work"
 
-    def output(self, stream: Stream) -> str:
-        """The file that the task writes the stream to."""
+    def get_output_path(self, stream: Stream) -> str:
+        """Return the path of the file that the task writes this stream to."""
         return f"{self.directory}/{stream}"
 
-    def marks(self, stream: Stream) -> str:
-        """The times of the output's parts; see `marks`."""
+    def get_marks_path(self, stream: Stream) -> str:
+        """Return the path of the file that holds the timestamps of this stream. See `time_marks.py`."""
         return f"{self.directory}/{stream}.marks"
 
-    def gap(self, stream: Stream) -> str:
-        """Why the output starts later than the task, if it does."""
+    def get_gap_path(self, stream: Stream) -> str:
+        """Return the path of the file that explains why the beginning of this stream is missing, if it is."""
         return f"{self.directory}/{stream}.gap"
+
+
+add_released_names(__name__)

@@ -1,8 +1,8 @@
-"""Maintains a process task's output while it is written: records times and limits its size.
+"""Maintains a process task's log files while they are being written, by recording timestamps and limiting their size.
 
 The task appends to two plain files and does not depend on a reader. The node limits a file's size by punching a hole at
-its start. That moves no bytes or offsets under the writer, so nothing gets lost, as it could between copying and
-truncating. On file systems without holes, a full file is truncated to nothing.
+its start. This changes no bytes or offsets under the writer, so nothing is lost, as it could be with copy-and-truncate.
+On file systems that do not support holes, a full file is truncated to zero length.
 """
 
 from __future__ import annotations
@@ -12,141 +12,168 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from swarm.executors.base import Stream
-from swarm.executors.process.layout import Layout
-from swarm.executors.process.time_marks import MARK_BYTES, MARKS_MAX, Mark, decode_marks, encode_marks, thin
+from swarm.executors.process.layout import TaskLayout
+from swarm.executors.process.time_marks import (
+    TIME_MARK_BYTES,
+    TIME_MARKS_MAX,
+    TimeMark,
+    decode_marks,
+    encode_marks,
+    thin_marks,
+)
 from swarm.model.ids import Instant
+from swarm.moved import add_released_names
 from swarm.ports.storage import disk
-from swarm.ports.storage.disk import FileFacts
+from swarm.ports.storage.disk import FileUsage
 
 OUTPUT_BYTES_MAX = 16 << 20
-"""Size on disk per stream of a task. Beyond it, the older half is given back."""
-OUTPUT_BYTES_KEPT = 8 << 20
-HOLE_BYTES = 64 << 10
-"""Holes consist of whole blocks of any file system. Parts of a block that were cleared would be read as NUL bytes."""
-MARK_APART_S = 1e-6
-"""The smallest difference between two times. No two marks of a stream have the same time, so all output of one time is
-there when it is read."""
-TURNS_BYTES_MAX = 64 << 10
-"""Most new output that is searched for lines when both streams were written in turns."""
-DROPPED = f"older output was dropped: the last {OUTPUT_BYTES_KEPT >> 20} to {OUTPUT_BYTES_MAX >> 20} MiB are kept"
-EMPTIED = "older output is gone: a program emptied it, as >/dev/{} does; >>/dev/{} and >&{} add to it"
+"""The maximum disk usage of each output stream of a task. Beyond it, the older half is discarded."""
+OUTPUT_RETAINED_BYTES = 8 << 20
+HOLE_ALIGNMENT_BYTES = 64 << 10
+"""The alignment of holes, a multiple of any file system's block size. A partially cleared block would read as NUL bytes."""
+TIMESTAMP_STEP_S = 1e-6
+"""The minimum difference between two timestamps. No two marks of a stream have the same time, so all output with a
+given timestamp is already present when it is read.
+"""
+INTERLEAVED_SCAN_BYTES_MAX = 64 << 10
+"""The maximum amount of new output that is scanned for line ends when writes to the two streams were interleaved."""
+GAP_ROTATED_MESSAGE = (
+    f"older output was dropped: the last {OUTPUT_RETAINED_BYTES >> 20} to {OUTPUT_BYTES_MAX >> 20} MiB are kept"
+)
+GAP_TRUNCATED_MESSAGE = (
+    "older output was lost because a program truncated the log, as >/dev/{} does; use >>/dev/{} or >&{} to append"
+)
 
 
-def tend(layout: Layout, stream: Stream, known_size: int, *, is_witnessed: bool = False) -> int:
-    """Mark what was written since the output had `known_size` bytes, and limit its size. Returns the offset up to which
-    it is marked."""
-    size = mark(layout, stream, known_size, is_witnessed=is_witnessed)
-    facts = disk.facts(layout.output(stream)) if size != known_size else None
+def maintain_log(layout: TaskLayout, stream: Stream, known_size: int, *, is_witnessed: bool = False) -> int:
+    """Timestamp the output that was written beyond `known_size` bytes, and limit the file's size. Return the offset up
+    to which the output has timestamps.
+    """
+    size = mark_new_output(layout, stream, known_size, is_witnessed=is_witnessed)
+    facts = disk.stat_file(layout.get_output_path(stream)) if size != known_size else None
     if facts is not None and facts.disk_bytes > OUTPUT_BYTES_MAX:
-        with suppress(OSError):  # as in `mark`
-            return _bound(layout, stream, size)
+        with suppress(OSError):  # see `mark_new_output`
+            return _discard_old_output(layout, stream, size)
     return size
 
 
-def mark(layout: Layout, stream: Stream, known_size: int, *, is_witnessed: bool = False) -> int:
-    """Mark what was written since the output had `known_size` bytes. Returns the offset up to which it is marked.
+def mark_new_output(layout: TaskLayout, stream: Stream, known_size: int, *, is_witnessed: bool = False) -> int:
+    """Timestamp the output that was written beyond `known_size` bytes. Return the offset up to which the output is marked.
 
-    With `is_witnessed`, unmarked output is left to `mark_in_order`, which also records the order of both streams. If
-    nothing can be written, because the disk is full or the task is being deleted, the next mark covers this output too.
+    With `is_witnessed`, unmarked output is left for `mark_in_order`, which also records the order of the two streams.
+    If the mark cannot be written because the disk is full or the task is being deleted, the next mark covers this
+    output too.
     """
-    facts = disk.facts(layout.output(stream))
+    facts = disk.stat_file(layout.get_output_path(stream))
     if facts is None or facts.size_bytes == known_size:
         return known_size
     with suppress(OSError):
-        last = last_mark(layout, stream)
+        last = read_last_mark(layout, stream)
+        # The file is shorter than its last mark, so the task truncated it.
         if facts.size_bytes < last.offset:
             number = 1 if stream is Stream.STDOUT else 2
-            _start_anew(layout, stream, EMPTIED.format(stream, stream, number))
+            _record_truncation(layout, stream, GAP_TRUNCATED_MESSAGE.format(stream, stream, number))
         elif facts.size_bytes == last.offset or is_witnessed:
             return last.offset
-        at = Instant(max(facts.modified_at, last.at + MARK_APART_S))
-        disk.append_bytes(layout.marks(stream), encode_marks([Mark(facts.size_bytes, at)]))
-        _bound_marks(layout, stream)
+        at = Instant(max(facts.modified_at, last.at + TIMESTAMP_STEP_S))
+        disk.append_bytes(layout.get_marks_path(stream), encode_marks([TimeMark(facts.size_bytes, at)]))
+        _compact_time_marks(layout, stream)
     return facts.size_bytes
 
 
 def mark_in_order(
-    layout: Layout, turns: Sequence[Stream], sizes: Mapping[Stream, FileFacts], *, is_all: bool
+    layout: TaskLayout, turns: Sequence[Stream], sizes: Mapping[Stream, FileUsage], *, is_all: bool
 ) -> Sequence[Stream]:
-    """Mark what was written to both outputs up to `sizes`. `turns` is the order, and each turn gets a later time.
-    Returns the remaining turns.
+    """Timestamp the output of both streams up to `sizes`, preserving the order of the writes. Return the writes that
+    remain unmarked.
 
-    `is_all` is False if `turns` include writes made after the sizes were read. Marking then stops at the first of
-    these. Several turns of one output share its new lines, one each, and the last gets the rest.
+    `turns` lists the stream of each write in order, and each write gets a later timestamp than the one before. `is_all`
+    is False if `turns` includes writes that were made after the sizes were read; marking then stops at the first of
+    those. If a stream has several writes, each is assigned one of its new lines, and the last one gets the rest.
     """
     left: Sequence[Stream] = ()
-    with suppress(OSError):  # as in `mark`
-        last = {stream: last_mark(layout, stream) for stream in Stream}
-        at = max(mark.at for mark in last.values()) + MARK_APART_S
+    with suppress(OSError):  # see `mark_new_output`
+        last = {stream: read_last_mark(layout, stream) for stream in Stream}
+        at = max(mark.at for mark in last.values()) + TIMESTAMP_STEP_S
         at = max([at, *(found.modified_at for found in sizes.values())])
-        new: dict[Stream, list[Mark]] = {stream: [] for stream in Stream}
+        new: dict[Stream, list[TimeMark]] = {stream: [] for stream in Stream}
         ends = {
-            stream: _line_ends(layout.output(stream), last[stream].offset, found.size_bytes, turns.count(stream))
+            stream: _find_write_ends(
+                layout.get_output_path(stream), last[stream].offset, found.size_bytes, turns.count(stream)
+            )
             for stream, found in sizes.items()
         }
         for number, stream in enumerate(turns):
             if ends.get(stream):
-                new[stream].append(Mark(ends[stream].popleft(), Instant(at + number * MARK_APART_S)))
+                new[stream].append(TimeMark(ends[stream].popleft(), Instant(at + number * TIMESTAMP_STEP_S)))
             elif not is_all:
                 left = turns[number:]
                 break
         for stream, marks in new.items():
             if marks:
-                disk.append_bytes(layout.marks(stream), encode_marks(marks))
-                _bound_marks(layout, stream)
+                disk.append_bytes(layout.get_marks_path(stream), encode_marks(marks))
+                _compact_time_marks(layout, stream)
     return left
 
 
-def _line_ends(path: str, start: int, end: int, turns: int) -> deque[int]:
-    """The ends of the parts that were written in that many turns. Empty when nothing was written, or the output was
-    emptied."""
+def _find_write_ends(path: str, start: int, end: int, write_count: int) -> deque[int]:
+    """Split the byte range into at most `write_count` writes at line boundaries, and return their end offsets. The
+    result is empty if nothing was written or the file was truncated.
+    """
     found: deque[int] = deque()
-    if turns > 1 and start < end <= start + TURNS_BYTES_MAX:
+    if write_count > 1 and start < end <= start + INTERLEAVED_SCAN_BYTES_MAX:
         data, at = disk.read_at(path, start, end - start), 0
-        while len(found) < turns - 1 and (at := data.find(b"\n", at) + 1) and start + at < end:
+        while len(found) < write_count - 1 and (at := data.find(b"\n", at) + 1) and start + at < end:
             found.append(start + at)
     if start < end:
         found.append(end)
     return found
 
 
-def last_mark(layout: Layout, stream: Stream) -> Mark:
-    """The newest mark. If there is none, one at the beginning of the output."""
-    facts = disk.facts(layout.marks(stream))
-    whole = facts.size_bytes // MARK_BYTES * MARK_BYTES if facts is not None else 0
-    found = decode_marks(disk.read_at(layout.marks(stream), whole - MARK_BYTES, MARK_BYTES)) if whole else []
-    return found[-1] if found else Mark(0, Instant(0.0))
+def read_last_mark(layout: TaskLayout, stream: Stream) -> TimeMark:
+    """Return the stream's newest `TimeMark`, or a mark at offset 0 if there is none."""
+    facts = disk.stat_file(layout.get_marks_path(stream))
+    whole = facts.size_bytes // TIME_MARK_BYTES * TIME_MARK_BYTES if facts is not None else 0
+    found = (
+        decode_marks(disk.read_at(layout.get_marks_path(stream), whole - TIME_MARK_BYTES, TIME_MARK_BYTES))
+        if whole
+        else []
+    )
+    return found[-1] if found else TimeMark(0, Instant(0.0))
 
 
-def gap_at_start(layout: Layout, stream: Stream) -> str:
-    """Why an output without a hole begins later than its task; empty when it does not."""
+def read_gap_reason(layout: TaskLayout, stream: Stream) -> str:
+    """Return the reason why the beginning of a truncated log file is missing, or an empty string if it is not."""
     try:
-        return disk.read_bytes(layout.gap(stream)).decode()
+        return disk.read_bytes(layout.get_gap_path(stream)).decode()
     except FileNotFoundError:
         return ""
 
 
-def _bound(layout: Layout, stream: Stream, size: int) -> int:
-    """Give the older part of a full output back to the disk. Returns the size afterwards."""
-    path = layout.output(stream)
-    hole_end = (size - OUTPUT_BYTES_KEPT) // HOLE_BYTES * HOLE_BYTES
+def _discard_old_output(layout: TaskLayout, stream: Stream, size: int) -> int:
+    """Free the disk space of the older part of a full log file. Return the file's new size."""
+    path = layout.get_output_path(stream)
+    hole_end = (size - OUTPUT_RETAINED_BYTES) // HOLE_ALIGNMENT_BYTES * HOLE_ALIGNMENT_BYTES
     if disk.punch_hole(path, 0, hole_end):
         return size
     disk.truncate(path, 0)
-    _start_anew(layout, stream, DROPPED)
+    _record_truncation(layout, stream, GAP_ROTATED_MESSAGE)
     return 0
 
 
-def _start_anew(layout: Layout, stream: Stream, why: str) -> None:
-    disk.replace_bytes(layout.gap(stream), why.encode())
-    disk.replace_bytes(layout.marks(stream), b"")
+def _record_truncation(layout: TaskLayout, stream: Stream, reason: str) -> None:
+    disk.replace_bytes(layout.get_gap_path(stream), reason.encode())
+    disk.replace_bytes(layout.get_marks_path(stream), b"")
 
 
-def _bound_marks(layout: Layout, stream: Stream) -> None:
-    path = layout.marks(stream)
-    facts = disk.facts(path)
-    if facts is not None and facts.size_bytes > MARKS_MAX * MARK_BYTES:
-        first = disk.first_data(layout.output(stream))
+def _compact_time_marks(layout: TaskLayout, stream: Stream) -> None:
+    path = layout.get_marks_path(stream)
+    facts = disk.stat_file(path)
+    if facts is not None and facts.size_bytes > TIME_MARKS_MAX * TIME_MARK_BYTES:
+        first = disk.find_data_start(layout.get_output_path(stream))
         marks = decode_marks(disk.read_bytes(path))
-        middle = len(marks) // 2  # the newer half keeps the order of the two outputs
-        disk.replace_bytes(path, encode_marks([*thin(marks[:middle], first), *marks[middle:]]))
+        middle = len(marks) // 2  # keep the newer half intact, since it records the order of the two streams
+        disk.replace_bytes(path, encode_marks([*thin_marks(marks[:middle], first), *marks[middle:]]))
+
+
+add_released_names(__name__)

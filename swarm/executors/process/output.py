@@ -1,7 +1,8 @@
-"""Reads a process task's output from its files: line by line, or joined for callers that pass on large amounts.
+"""Reads a process task's output from its log files, either line by line or in joined batches for callers that forward
+large amounts.
 
-A reader may be slower than the writer. The node may then give older output back to the disk before it was read
-(`tending`). The reader continues with the first complete line that is left, and reports the gap.
+A reader may be slower than the writer, in which case the node may discard older output before it has been read (see
+`log_rotation.py`). The reader then resumes at the first complete line that remains and reports the gap.
 """
 
 from __future__ import annotations
@@ -14,127 +15,143 @@ from operator import attrgetter
 import trio
 
 from swarm.executors.base import LineEnd, LogLine, LogOptions, Stream
-from swarm.executors.lines import last_lines, separate
-from swarm.executors.process.layout import Layout
-from swarm.executors.process.log_rotation import DROPPED, gap_at_start, mark
-from swarm.executors.process.time_marks import Timeline, decode_marks, decode_marks_from
+from swarm.executors.lines import split_log_lines, take_last_lines
+from swarm.executors.process.layout import TaskLayout
+from swarm.executors.process.log_rotation import GAP_ROTATED_MESSAGE, mark_new_output, read_gap_reason
+from swarm.executors.process.time_marks import OutputTimeline, decode_marks, decode_marks_from
 from swarm.model.ids import Instant
+from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 
-PIECE_BYTES = 64 << 10
-"""A longer line is returned in pieces of this size."""
-CHUNK_BYTES = 64 << 10
-"""Bytes read at once. Never more than a piece, so that only the first line in the buffer can be a long one."""
-LOST_LINE_BYTES_MAX = 1 << 20
-"""The rest of a line whose beginning is gone is left out, unless it is too long to be a line."""
-FOLLOW_POLL_S = 0.1
-"""Seconds after which a follower learns of a new line. The file is polled only while someone follows."""
-ITEMS_PER_BREATH = 64
-"""Items after which other tasks of the event loop get a turn."""
+LINE_FRAGMENT_BYTES_MAX = 64 << 10
+"""The maximum size of a returned line. Longer lines are split into pieces of this size."""
+READ_CHUNK_BYTES = 64 << 10
+"""The number of bytes to read at once. It must not exceed `LINE_FRAGMENT_BYTES_MAX`, so that only the first line in the
+buffer can need splitting.
+"""
+TRUNCATED_LINE_SKIP_BYTES_MAX = 1 << 20
+"""The maximum number of bytes to skip when looking for the end of a line whose beginning was discarded."""
+FOLLOW_POLL_INTERVAL_S = 0.1
+"""Seconds between checks for new output. The file is polled only while a reader is following it."""
+ITEMS_PER_TRIO_CHECKPOINT = 64
+"""The number of items to return before yielding to the event loop."""
 
 
 class OutputReader:
-    """Reads one stream of a task from a position on. Every item has one time, and may hold several lines."""
+    """Reads one output stream of a task incrementally. Each item has a single timestamp and may hold several lines."""
 
-    def __init__(self, layout: Layout, stream: Stream, options: LogOptions, *, is_witnessed: bool) -> None:
+    def __init__(self, layout: TaskLayout, stream: Stream, options: LogOptions, *, is_witnessed: bool) -> None:
         self._layout = layout
         self._stream = stream
-        self._path = layout.output(stream)
+        self._path = layout.get_output_path(stream)
         self._position = 0
-        self._rest = b""
-        """Bytes before `_position` that are not a complete line yet."""
-        self._lost = 0
-        """Bytes left out of a line whose beginning is gone; 0 otherwise."""
-        self._marked = mark(layout, stream, 0, is_witnessed=is_witnessed)
-        """Nothing beyond this offset is read. So a line keeps the time with which it was first returned, and readers
-        can continue from there."""
+        self._partial_line = b""
+        """The bytes before `_position` that do not form a complete line yet."""
+        self._skipped_bytes = 0
+        """The number of bytes skipped so far in a line whose beginning was discarded, or 0 if no line is being skipped."""
+        self._marked_offset = mark_new_output(layout, stream, 0, is_witnessed=is_witnessed)
+        """The offset up to which the output has timestamps. Nothing beyond it is read, so a line always keeps the
+        timestamp with which it was first returned, and readers can resume from it.
+        """
         self._gap = ""
         with suppress(FileNotFoundError):
-            self._begin(options)
+            self._seek_to_start(options)
 
     def items(self, *, to_end: bool, is_witnessed: bool) -> Iterator[LogLine]:
-        """The output that is there and was not read yet. `to_end` includes a last line without a newline."""
-        known, self._marked = self._marked, self._mark(is_witnessed)
-        if self._marked < known:
-            self._start_anew(known)
-        begins = self._position - len(self._rest)
-        timeline = self._timeline(begins) if begins < self._marked else Timeline((), Instant(0.0))
-        while chunk := self._read():
-            yield from self._take(chunk, timeline)
-        if to_end and self._rest:
-            data, self._rest = self._rest, b""
-            yield self._item(data, timeline.at(self._position), LineEnd.NOTHING)
+        """Yield the output that is available and has not been read yet. With `to_end`, include an unterminated last line."""
+        known, self._marked_offset = self._marked_offset, self._update_time_marks(is_witnessed)
+        # The file shrank, so it was truncated.
+        if self._marked_offset < known:
+            self._reset_after_truncation(known)
+        begins = self._position - len(self._partial_line)
+        timeline = self._load_timeline(begins) if begins < self._marked_offset else OutputTimeline((), Instant(0.0))
+        while chunk := self._read_chunk():
+            yield from self._split_chunk(chunk, timeline)
+        if to_end and self._partial_line:
+            data, self._partial_line = self._partial_line, b""
+            yield self._make_log_line(data, timeline.find_time(self._position), LineEnd.NOTHING)
 
-    def _mark(self, is_witnessed: bool) -> int:
-        return mark(self._layout, self._stream, self._marked, is_witnessed=is_witnessed)
+    def _update_time_marks(self, has_pending_writes: bool) -> int:
+        return mark_new_output(self._layout, self._stream, self._marked_offset, is_witnessed=has_pending_writes)
 
-    def _take(self, chunk: bytes, timeline: Timeline) -> Iterator[LogLine]:
-        """The complete lines after adding `chunk`. A long line comes first, in pieces."""
-        data = self._rest + chunk
+    def _split_chunk(self, chunk: bytes, timeline: OutputTimeline) -> Iterator[LogLine]:
+        """Append `chunk` to the buffer and yield the complete lines. If the first line is too long, it is yielded in
+        pieces.
+        """
+        data = self._partial_line + chunk
         start = self._position - len(data)
         end, done = data.rfind(b"\n") + 1, 0
         first = data.find(b"\n") if end else len(data)
-        while first - done > PIECE_BYTES:
-            done += PIECE_BYTES
-            yield self._item(data[done - PIECE_BYTES : done], timeline.at(start + done), LineEnd.PIECE)
+        while first - done > LINE_FRAGMENT_BYTES_MAX:
+            done += LINE_FRAGMENT_BYTES_MAX
+            yield self._make_log_line(
+                data[done - LINE_FRAGMENT_BYTES_MAX : done], timeline.find_time(start + done), LineEnd.PIECE
+            )
+        # Lines that share a timestamp are yielded as one item.
         while done < end:
             line_end = data.index(b"\n", done) + 1
-            at, reaches = timeline.span(start + line_end)
+            at, reaches = timeline.find_span(start + line_end)
             last = end if reaches is None else max(line_end, data.rfind(b"\n", done, max(0, reaches - start)) + 1)
-            yield self._item(data[done : last - 1], at)
+            yield self._make_log_line(data[done : last - 1], at)
             done = last
-        self._rest = data[done:]
+        self._partial_line = data[done:]
 
-    def _item(self, data: bytes, at: Instant, ending: LineEnd = LineEnd.NEWLINE) -> LogLine:
+    def _make_log_line(self, data: bytes, at: Instant, ending: LineEnd = LineEnd.NEWLINE) -> LogLine:
         gap, self._gap = self._gap, ""
         return LogLine(self._stream, data, at, ending, gap)
 
-    def _read(self) -> bytes:
-        """The next bytes of lines whose beginning is there. Empty when there are none now."""
+    def _read_chunk(self) -> bytes:
+        """Return the next chunk, skipping any line whose beginning was discarded. Return empty bytes if nothing is
+        available.
+        """
         while True:
-            size = min(CHUNK_BYTES, self._marked - self._position)
+            size = min(READ_CHUNK_BYTES, self._marked_offset - self._position)
             try:
                 first, chunk = disk.read_after_hole(self._path, self._position, size) if size > 0 else (0, b"")
-            except FileNotFoundError:  # its task was deleted just now, in a thread
+            except FileNotFoundError:  # the task's directory was just deleted by a worker thread
                 return b""
+            # Log rotation punched a hole past the read position. Continue after the hole and report the gap.
             if first > self._position:
-                self._position, self._rest, self._gap = first, b"", DROPPED
-                self._lost = 1
+                self._position, self._partial_line, self._gap = first, b"", GAP_ROTATED_MESSAGE
+                self._skipped_bytes = 1
                 continue
             self._position += len(chunk)
-            if not chunk or not self._lost:
+            if not chunk or not self._skipped_bytes:
                 return chunk
             end = chunk.find(b"\n") + 1
-            self._lost += end or len(chunk)
-            if end or self._lost > LOST_LINE_BYTES_MAX:
-                self._lost = 0
+            self._skipped_bytes += end or len(chunk)
+            if end or self._skipped_bytes > TRUNCATED_LINE_SKIP_BYTES_MAX:
+                self._skipped_bytes = 0
                 if chunk[end:]:
                     return chunk[end:]
 
-    def _start_anew(self, known: int) -> None:
-        """Start over, because the output was emptied after `known` bytes of it had been marked."""
-        if self._position < known or self._rest:
-            self._gap = gap_at_start(self._layout, self._stream)
-        self._position, self._rest, self._lost = 0, b"", 0
+    def _reset_after_truncation(self, marked_bytes: int) -> None:
+        """Restart from the beginning, because the file was truncated after `marked_bytes` bytes had been timestamped."""
+        if self._position < marked_bytes or self._partial_line:
+            self._gap = read_gap_reason(self._layout, self._stream)
+        self._position, self._partial_line, self._skipped_bytes = 0, b"", 0
 
-    # --- where to begin ---------------------------------------------------------------------------------------------
-    def _begin(self, options: LogOptions) -> None:
-        """Find the position at which to start: as late as `options` allow, as far as that is known without reading
-        everything."""
+    # --- start position ---------------------------------------------------------------------------------------------
+    def _seek_to_start(self, options: LogOptions) -> None:
+        """Seek to the latest start position that `options` allow, as far as it can be determined without reading the
+        whole file.
+        """
         if options.since is not None:
-            self._position = self._line_start(self._timeline().before(options.since), 1)
+            self._position = self._find_line_start(self._load_timeline().find_offset_before(options.since), 1)
         if options.tail is not None:
-            self._position = max(self._position, self._line_start(self._marked, options.tail + 1))
+            self._position = max(self._position, self._find_line_start(self._marked_offset, options.tail + 1))
         if not self._position:
-            self._gap = gap_at_start(self._layout, self._stream)
+            self._gap = read_gap_reason(self._layout, self._stream)
 
-    def _line_start(self, end: int, newlines: int) -> int:
-        """The offset after the `newlines`-th newline before `end`, counted backwards. 0 when there are fewer."""
+    def _find_line_start(self, end: int, newlines: int) -> int:
+        """Return the offset just after the `newlines`-th newline before `end`, counting backward, or 0 if there are
+        fewer newlines.
+        """
         while end > 0:
-            start = max(0, end - CHUNK_BYTES)
+            start = max(0, end - READ_CHUNK_BYTES)
             first, chunk = disk.read_after_hole(self._path, start, end - start)
             if first >= end:
-                return 0  # the reader finds the hole
+                return 0  # `_read_chunk` will detect the hole
             found = chunk.count(b"\n")
             if found >= newlines:
                 at = len(chunk)
@@ -145,82 +162,88 @@ class OutputReader:
             end = start
         return 0
 
-    def _timeline(self, begins: int | None = None) -> Timeline:
-        """The times of the output from `begins` on; without `begins`, of all output."""
-        facts = disk.facts(self._path)
+    def _load_timeline(self, start_offset: int | None = None) -> OutputTimeline:
+        """Return the timeline of the output from `start_offset` onward, or of all output if `start_offset` is None."""
+        facts = disk.stat_file(self._path)
         try:
-            data = disk.read_bytes(self._layout.marks(self._stream))
+            data = disk.read_bytes(self._layout.get_marks_path(self._stream))
         except FileNotFoundError:
             data = b""
-        marks = decode_marks(data) if begins is None else decode_marks_from(data, begins)
-        return Timeline(marks, facts.modified_at if facts is not None else Instant(0.0))
+        marks = decode_marks(data) if start_offset is None else decode_marks_from(data, start_offset)
+        return OutputTimeline(marks, facts.modified_at if facts is not None else Instant(0.0))
 
 
-class Output:
-    """The lines of a task's output that `options` select. Following ends once the task has ended and everything was
-    read.
+class ProcessOutput:
+    """An async iterator over the lines of a task's output that `options` select. When following, it stops once the task
+    has exited and all output has been read.
 
-    The iterator holds nothing that must be closed, so a reader may stop at any line.
+    The iterator holds no resources that must be closed, so a reader may stop at any line.
     """
 
     def __init__(
         self,
-        layout: Layout,
+        layout: TaskLayout,
         options: LogOptions,
         has_ended: Callable[[], bool],
         sees_more: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`sees_more` records the order of what was written so far, and says whether the rest will be recorded too."""
-        self._sees_more = sees_more
-        self._is_witnessed = sees_more()
+        """Create the iterator. `sees_more` records the order of the writes so far, and returns True if the order of the
+        remaining ones will be recorded too.
+        """
+        self._flush_and_check_pending = sees_more
+        self._has_pending_writes = sees_more()
         self._readers = [
-            OutputReader(layout, stream, options, is_witnessed=self._is_witnessed)
+            OutputReader(layout, stream, options, is_witnessed=self._has_pending_writes)
             for stream in Stream
             if stream in options.streams
         ]
         self._options = options
         self._has_ended = has_ended
         self._ended = has_ended()
-        self._items = self._present()
-        self._handed_out = 0
+        self._items = self._read_existing_output()
+        self._items_returned = 0
 
-    def __aiter__(self) -> Output:
+    def __aiter__(self) -> ProcessOutput:
         return self
 
     async def __anext__(self) -> LogLine:
         while True:
             item = next(self._items, None)
             if item is not None:
-                self._handed_out += 1
-                if self._handed_out % ITEMS_PER_BREATH == 1:
+                self._items_returned += 1
+                if self._items_returned % ITEMS_PER_TRIO_CHECKPOINT == 1:
                     await trio.lowlevel.checkpoint()
                 return item
             if not self._options.follow or self._ended:
                 await trio.lowlevel.checkpoint()
                 raise StopAsyncIteration
+            # Check for the exit before reading, so that the last read includes the task's final output.
             self._ended = self._has_ended()
-            self._is_witnessed = self._sees_more()
-            self._items = self._new(to_end=self._ended)
+            self._has_pending_writes = self._flush_and_check_pending()
+            self._items = self._read_new_output(to_end=self._ended)
             if not self._ended:
-                await trio.sleep(FOLLOW_POLL_S)
+                await trio.sleep(FOLLOW_POLL_INTERVAL_S)
 
-    def _present(self) -> Iterator[LogLine]:
-        """The output that exists when reading starts."""
+    def _read_existing_output(self) -> Iterator[LogLine]:
+        """Yield the output that exists when reading starts."""
         options = self._options
-        items = self._merged(to_end=self._ended or not options.follow)
+        items = self._merge_streams(to_end=self._ended or not options.follow)
         if options.since is not None:
             since = options.since
             items = (item for item in items if item.at >= since)
         if options.tail is not None:
-            items = iter(last_lines(items, max(0, options.tail)))
-        yield from items if options.joined else separate(items)
+            items = iter(take_last_lines(items, max(0, options.tail)))
+        yield from items if options.joined else split_log_lines(items)
         if options.joined and options.follow:
             yield LogLine(options.streams[0], b"", Instant(0.0), LineEnd.PIECE)
 
-    def _new(self, *, to_end: bool) -> Iterator[LogLine]:
-        items = self._merged(to_end=to_end)
-        return items if self._options.joined else separate(items)
+    def _read_new_output(self, *, to_end: bool) -> Iterator[LogLine]:
+        items = self._merge_streams(to_end=to_end)
+        return items if self._options.joined else split_log_lines(items)
 
-    def _merged(self, *, to_end: bool) -> Iterator[LogLine]:
-        streams = [reader.items(to_end=to_end, is_witnessed=self._is_witnessed) for reader in self._readers]
+    def _merge_streams(self, *, to_end: bool) -> Iterator[LogLine]:
+        streams = [reader.items(to_end=to_end, is_witnessed=self._has_pending_writes) for reader in self._readers]
         return heapq.merge(*streams, key=attrgetter("at"))
+
+
+add_released_names(__name__)

@@ -1,6 +1,7 @@
-"""Programs beside a process task: with its user, directory, variables, limits and secrets.
+"""Runs exec processes alongside a process task, with its user, directory, environment, limits, and secrets.
 
-They join the task's control groups and carry its variable, so they count as its processes and end with it.
+They join the task's cgroups and carry its ID in their environment, so they are treated as the task's processes and are
+killed with it.
 """
 
 from __future__ import annotations
@@ -12,18 +13,20 @@ from posixpath import normpath
 from attrs import define, evolve
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
-from swarm.executors.exec import Copy, FileStat, Lending, Output, Program
-from swarm.executors.process.launch import prepare_beside
+from swarm.executors.exec import DescriptorOffer, ExecOutputCallback, ExecSpec, FileCopySpec, FileStat
+from swarm.executors.process.launch import prepare_exec
 from swarm.executors.process.shim import SHELL
 from swarm.model.specs import ProcessSpec
+from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
-from swarm.ports.system.sessions import Session, open_session
+from swarm.ports.system.sessions import ProcessSession, open_session
 
-TERMINAL_KIND = "TERM=xterm"
-"""Docker's, too."""
-# The first terminal that a session's leader opens becomes its own. Only root may join groups, so the user is switched later.
-SCRIPT = """\
+DEFAULT_TERM_ENTRY = "TERM=xterm"
+"""The TERM setting for exec processes that have a terminal. Docker uses the same value."""
+# The first terminal that a session leader opens becomes its controlling terminal. Only root may join cgroups, so the
+# user is switched afterward.
+EXEC_SCRIPT = """\
 [ -z "$1" ] || exec <>"$1" >&0 2>&1
 [ -z "$2" ] || ulimit -S -n "$2"
 cd -- "$3" || exit 126
@@ -40,50 +43,50 @@ exec "$@"
 
 
 @define(eq=False)
-class ProgramBeside:
-    """A `RunningProgram` beside a process task."""
+class HostExecProcess:
+    """An exec process that runs alongside a process task. Implements `ExecProcess`."""
 
-    _session: Session
+    _session: ProcessSession
 
-    async def run(self, output: Output) -> int:
+    async def run(self, output: ExecOutputCallback) -> int:
         return await self._session.run(output)
 
-    def lend(self, offer: Lending) -> bytes | None:
-        return b"" if self._session.lend(offer) else None
+    def lend(self, offer: DescriptorOffer) -> bytes | None:
+        return b"" if self._session.hand_over_terminal(offer) else None
 
     async def send(self, data: bytes) -> None:
         await self._session.send(data)
 
     async def send_end(self) -> None:
-        await self._session.send_end()
+        await self._session.close_input()
 
     async def resize(self, rows: int, columns: int) -> None:
         self._session.resize(rows, columns)
 
     async def signal(self, name: str) -> None:
-        processes.signal_group(self._session.leader, processes.signal_number(name))
+        processes.signal_group(self._session.leader, processes.parse_signal(name))
 
     async def aclose(self) -> None:
         await self._session.aclose()
 
 
 @define(eq=False)
-class Neighbourhood:
-    """Starts programs beside one task. `spec` is the task's, with its placeholders expanded."""
+class ProcessExecRunner:
+    """Starts exec processes alongside one task. `spec` is the task's spec with its placeholders expanded."""
 
     workload: Workload
     spec: ProcessSpec
     env: Mapping[str, str]
-    """The node's own environment."""
+    """The environment variables of the node's daemon."""
     scratch: str
     groups: Callable[[], tuple[str, ...]]
-    """The files through which a process joins the task's control groups."""
+    """A function that returns the `cgroup.procs` files through which a process joins the task's cgroups."""
     open_files: int = 0
 
-    def run(self, program: Program) -> ProgramBeside:
+    def run(self, program: ExecSpec) -> HostExecProcess:
         if program.privileged:
-            raise ExecutorError("a plain process has no container to get out of: `--user root` gives all that there is")
-        terminal = (TERMINAL_KIND,) if program.has_terminal else ()
+            raise ExecutorError("--privileged applies only to containers; for a process task, use `--user root`")
+        terminal = (DEFAULT_TERM_ENTRY,) if program.has_terminal else ()
         spec = evolve(
             self.spec,
             user=program.user or self.spec.user,
@@ -91,36 +94,41 @@ class Neighbourhood:
             env=(*terminal, *self.spec.env, *program.env),
         )
         if any("\0" in text for text in (*program.command, *spec.env, spec.dir, spec.user)):
-            raise ExecutorError("no command or variable can hold a NUL character")
-        beside = prepare_beside(self.workload, spec, self.env, self.scratch, program.command)
+            raise ExecutorError("a command or variable cannot contain a NUL character")
+        parameters = prepare_exec(self.workload, spec, self.env, self.scratch, program.command)
         groups = self.groups()
-        limits = str(self.open_files or ""), beside.directory, str(len(groups)), *groups
+        limits = str(self.open_files or ""), parameters.directory, str(len(groups)), *groups
 
-        def arguments(terminal: str) -> tuple[str, ...]:
-            return (SHELL, "-c", SCRIPT, SHELL, terminal, *limits, *beside.command)
+        def build_arguments(terminal: str) -> tuple[str, ...]:
+            return (SHELL, "-c", EXEC_SCRIPT, SHELL, terminal, *limits, *parameters.command)
 
         size = (program.rows, program.columns) if program.has_terminal else None
         try:
-            session = open_session(arguments, beside.env, size=size, has_input=program.has_input, owner=beside.user_id)
+            session = open_session(
+                build_arguments, parameters.env, size=size, has_input=program.has_input, owner=parameters.user_id
+            )
         except OSError as error:
             if error.errno == errno.E2BIG:
-                raise ExecutorError("its arguments and environment are longer than this machine allows") from None
+                raise ExecutorError("the command's arguments and environment exceed this host's size limit") from None
             raise TemporaryError(f"cannot start a process: {error.strerror}") from None
-        return ProgramBeside(session)
+        return HostExecProcess(session)
 
-    def copy(self, copy: Copy) -> ProgramBeside:
-        """Read or write files with `tar`."""
-        path = self._place(copy.path)
+    def copy(self, copy: FileCopySpec) -> HostExecProcess:
+        """Start `tar` to read or write the task's files."""
+        path = self._resolve_path(copy.path)
         if copy.is_written:
             owners = () if copy.keeps_owners else ("-o",)
-            return self.run(Program(("tar", "-C", path, "-xf", "-", *owners), has_input=True))
+            return self.run(ExecSpec(("tar", "-C", path, "-xf", "-", *owners), has_input=True))
         directory, _, name = path.rpartition("/")
-        return self.run(Program(("tar", "-C", directory or "/", "-cf", "-", "--", name or ".")))
+        return self.run(ExecSpec(("tar", "-C", directory or "/", "-cf", "-", "--", name or ".")))
 
     def file_stat(self, path: str) -> FileStat | None:
-        place = self._place(path)
-        found = disk.facts(place)
+        place = self._resolve_path(path)
+        found = disk.stat_file(place)
         return None if found is None else FileStat(place.rpartition("/")[2], disk.is_directory(place))
 
-    def _place(self, path: str) -> str:
+    def _resolve_path(self, path: str) -> str:
         return normpath(f"{self.spec.dir or self.scratch}/{path}" if not path.startswith("/") else path)
+
+
+add_released_names(__name__)

@@ -1,7 +1,8 @@
-"""Lists all processes of the machine, once for all callers that ask at the same time.
+"""Scans all processes on the host, sharing one scan among concurrent callers.
 
-The cost of a listing grows with the machine, not with the task that needs it. Three hundred tasks that stop together
-share a few listings instead of making several thousand. A result is never older than the call.
+The cost of a scan grows with the number of processes on the host, not with the size of the task that needs it. Three
+hundred tasks that stop together share a few scans instead of making several thousand. A result is never older than the
+call.
 """
 
 from __future__ import annotations
@@ -10,101 +11,109 @@ import trio
 from attrs import define, field, frozen
 
 from swarm.executors.process.launch import TASK_ID_VARIABLE
-from swarm.executors.process.process_tag import badge_of
+from swarm.executors.process.process_tag import compute_process_tag
 from swarm.model.ids import TaskId
+from swarm.moved import add_released_names
 from swarm.ports import threads
 from swarm.ports.system import processes
 from swarm.ports.system.processes import ProcessStat
 
-EXEC_CHECKS_MAX = 200
-EXEC_PAUSE_S = 0.001
-"""Seconds between checks of a process during its exec. It has no environment for about ten microseconds, or for longer
-on an overloaded machine."""
-_MARK = f"{TASK_ID_VARIABLE}=".encode()
+EXEC_POLL_ATTEMPTS_MAX = 200
+EXEC_POLL_INTERVAL_S = 0.001
+"""Seconds between checks of a process that is in the middle of an exec. Its environment is empty for about ten
+microseconds, or longer on an overloaded host.
+"""
+_TASK_ID_PREFIX = f"{TASK_ID_VARIABLE}=".encode()
 
 
 @frozen
-class Seen:
-    """A running process, with the marks that show its task."""
+class ScannedProcess:
+    """A running process, along with the environment variable and process tag that identify its task."""
 
     stat: ProcessStat
     task_id: str
-    """The task that its environment names; empty when it names none."""
+    """The task ID from the process's environment, or an empty string if there is none."""
     badge: int = 0
-    """See `badge`; 0 for a process without one."""
+    """The process tag (see `process_tag.py`), or 0 if the process has none."""
 
     def belongs_to(self, task_id: TaskId) -> bool:
-        """Whether the process carries one of the task's two marks."""
-        return self.task_id == task_id or self.badge == badge_of(task_id)
+        """Return True if the process has the task's ID in its environment or carries the task's process tag."""
+        return self.task_id == task_id or self.badge == compute_process_tag(task_id)
 
 
 @define(eq=False)
-class _Listing:
+class _SharedScan:
     done: trio.Event = field(factory=trio.Event)
-    found: tuple[Seen, ...] | None = None
-    """None when the caller that made the listing was cancelled."""
+    found: tuple[ScannedProcess, ...] | None = None
+    """The scanned processes, or None if the caller that ran the scan was canceled."""
 
 
-class Census:
-    """The processes of the machine, for one executor."""
+class ProcessScanner:
+    """Scans the host's processes on behalf of one executor."""
 
     def __init__(self) -> None:
-        self._next: _Listing | None = None
-        """The next listing. It has not begun, so it can answer new callers."""
-        self._one_at_a_time = trio.Lock()
+        self._pending_scan: _SharedScan | None = None
+        """The next scan. It has not started yet, so new callers can share its result."""
+        self._scan_lock = trio.Lock()
 
-    async def running(self) -> tuple[Seen, ...]:
-        """Every process that runs between the call and its return."""
+    async def scan(self) -> tuple[ScannedProcess, ...]:
+        """Return every process that is running throughout the call."""
         while True:
-            listing = self._next
+            listing = self._pending_scan
             if listing is None:
-                listing = await self._take()
+                listing = await self._run_scan()
             else:
                 await listing.done.wait()
+            # If the caller that owned the scan was canceled, loop and try again.
             if listing.found is not None:
                 return listing.found
 
-    look = running  # the released name
+    look = scan  # the released name
 
-    async def _take(self) -> _Listing:
-        listing = self._next = _Listing()
+    async def _run_scan(self) -> _SharedScan:
+        listing = self._pending_scan = _SharedScan()
         try:
-            async with self._one_at_a_time:
-                self._next = None
-                listing.found = await threads.run_sync(_all)
+            async with self._scan_lock:
+                # Once the scan starts, its result could be stale for new callers, so they must wait for the next one.
+                self._pending_scan = None
+                listing.found = await threads.run_sync(_scan_all_processes)
         finally:
-            if self._next is listing:
-                self._next = None
+            if self._pending_scan is listing:
+                self._pending_scan = None
             listing.done.set()
         return listing
 
 
-def _all() -> tuple[Seen, ...]:
-    return tuple(map(_with_marks, processes.all_processes()))
+def _scan_all_processes() -> tuple[ScannedProcess, ...]:
+    return tuple(map(_identify_process, processes.iter_processes()))
 
 
-def _with_marks(process: ProcessStat) -> Seen:
-    badge = processes.lock_limit(process.id.pid)
-    environment = processes.environment(process.id.pid) if badge else _environment(process)
-    return Seen(process, _task_in(environment), badge)
+def _identify_process(process: ProcessStat) -> ScannedProcess:
+    badge = processes.read_lock_limit(process.id.pid)
+    environment = processes.read_environment(process.id.pid) if badge else _read_environment(process)
+    return ScannedProcess(process, _parse_task_id(environment), badge)
 
 
-def _task_in(environment: bytes) -> str:
+def _parse_task_id(environment: bytes) -> str:
     for entry in environment.split(b"\0"):
-        if entry.startswith(_MARK):
-            return entry[len(_MARK) :].decode("utf-8", "replace")
+        if entry.startswith(_TASK_ID_PREFIX):
+            return entry[len(_TASK_ID_PREFIX) :].decode("utf-8", "replace")
     return ""
 
 
-def _environment(process: ProcessStat) -> bytes:
-    """The process's environment. For a process in the middle of an exec this waits, since it may be a task's and would
-    be missed."""
+def _read_environment(process: ProcessStat) -> bytes:
+    """Return a process's environment. If the process is in the middle of an exec, wait for it to finish, since it could
+    otherwise be missed as part of a task.
+    """
     pid = process.id.pid
-    if (found := processes.environment(pid)) or process.is_kernel:
+    if (found := processes.read_environment(pid)) or process.is_kernel:
         return found
-    for _ in range(EXEC_CHECKS_MAX):
-        is_early = processes.is_being_executed(pid)
-        if (found := processes.environment(pid)) or not is_early:
+    for _ in range(EXEC_POLL_ATTEMPTS_MAX):
+        is_early = processes.is_exec_in_progress(pid)
+        if (found := processes.read_environment(pid)) or not is_early:
             return found
-        trio.from_thread.run(trio.sleep, EXEC_PAUSE_S)
+        trio.from_thread.run(trio.sleep, EXEC_POLL_INTERVAL_S)
     return b""
+
+
+add_released_names(__name__)

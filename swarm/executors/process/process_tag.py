@@ -1,7 +1,8 @@
-"""A number that identifies a task's processes: the soft limit of file locks, which they inherit.
+"""Computes the process tag, a number that identifies a task's processes and is stored as their soft limit on file locks.
 
-Linux has ignored this limit (RLIMIT_LOCKS) since 2.4.25. Children inherit it, an exec keeps it, and programs do not
-change it. The environment is less reliable: programs that set their own title, like PostgreSQL, overwrite it.
+Linux has ignored this limit (RLIMIT_LOCKS) since 2.4.25. Children inherit it, exec preserves it, and programs do not
+change it. The environment is less reliable, because programs that set their own process title, such as PostgreSQL,
+overwrite it.
 """
 
 from __future__ import annotations
@@ -9,8 +10,12 @@ from __future__ import annotations
 from hashlib import sha256
 
 from swarm.model.ids import TaskId
+from swarm.moved import add_released_names
 
 
-def badge_of(task_id: TaskId) -> int:
-    """The task's number: 63 bits, which every shell's `ulimit` can read, and never 0."""
+def compute_process_tag(task_id: TaskId) -> int:
+    """Return a task's process tag: a nonzero 63-bit number, which every shell's `ulimit` can parse."""
     return int.from_bytes(sha256(task_id.encode()).digest()[:8], "big") >> 1 | 1
+
+
+add_released_names(__name__)

@@ -1,28 +1,32 @@
-"""The supervising shell of a process task: a POSIX script of builtins only, which needs a few hundred kilobytes.
+"""Defines the supervising shell of a process task: a POSIX script that uses only builtins and needs a few hundred
+kilobytes of memory.
 
-The agent may die at any moment, so a shell collects the exit code. It leads the task's own session, runs the command as
-its child, and survives every signal that the command's group receives. It appends events to the task's record
-(descriptor 8), one line per `write`; `record` parses them. The script never runs another program, writes only the
-record, and leaves no descriptor open in the command.
+The agent may die at any time, so a shell collects the exit code. The shell leads the task's session, runs the command
+as its child, and survives the signals that are sent to the command's process group. It appends events to the task's
+record (descriptor 8), one line per `write`, and `record.py` parses them. The script runs no other program, writes only
+the record, and leaks no descriptor to the command.
 """
 
 from __future__ import annotations
 
 from attrs import frozen
 
+from swarm.moved import add_released_names
+
 SHELL = "/bin/sh"
 RECORD_FD = 8
-"""The script's descriptor for the record. dash supports only one-digit descriptors."""
-STAGE_NAME = "swarm-task"
-PRIVATE_PREFIX = "SWARM__"
-"""The prefix of the script's own variables."""
+"""The file descriptor through which the script writes the record. dash supports only single-digit descriptors."""
+SHIM_NAME = "swarm-task"
+PRIVATE_VARIABLE_PREFIX = "SWARM__"
+"""The name prefix of the script's private variables."""
 
-# The command is a subshell in the foreground, because in the background POSIX shells ignore SIGINT and SIGQUIT
-# permanently. Variables have a prefix and are unset, because a shell exports what it imported from the command's
-# environment. dash and busybox name the limit of file locks -w, bash -x: see `badge`. The compound around `exec` makes
-# the shell keep 8 under another number, which closes by itself when the exec succeeds and still exists for the EXIT
-# trap when it fails. (bash as /bin/sh runs no trap then, so only the exit code shows the failure.)
-SCRIPT = """\
+# The command runs in a foreground subshell, because POSIX shells permanently ignore SIGINT and SIGQUIT in background
+# jobs. Variables are prefixed and unset, because a shell re-exports any name that it imported from the command's
+# environment. The file lock limit is -w in dash and busybox, and -x in bash; see `process_tag.py`. The braces around
+# `exec` make the shell save descriptor 8 under another number, which is closed automatically if the exec succeeds and
+# is still available to the EXIT trap if it fails. (bash as /bin/sh runs no trap in that case, so only the exit code
+# shows the failure.)
+SUPERVISOR_SCRIPT = """\
 exec 9>&2 2>/dev/null
 trap : $1
 cd /
@@ -50,8 +54,9 @@ printf 'shell %s\\n' "$SWARM__LINE" >&8
 printf 'exit %s\\n' "$?" >&8
 """
 
-# Runs before a health check, in its process. Only root may join, so the user is switched afterwards; 8 tells why that fails.
-JOIN_GROUPS = """\
+# Runs in a health check's process, before the check itself. Only root may join cgroups, so the user is switched
+# afterward; a failure to switch is reported on descriptor 8.
+JOIN_CGROUPS_SCRIPT = """\
 SWARM__LEFT=$1
 shift
 while [ "$SWARM__LEFT" -gt 0 ]; do
@@ -63,9 +68,9 @@ unset SWARM__LEFT
 exec "$@" 8>&2
 """
 
-# Runs between the shell and the command when the command has another user, which no portable shell builtin can switch
-# to. Python ignores two signals, and the command must not inherit that.
-SWITCH_USER = f"""\
+# Runs between the shell and the command if the command has a different user, since no portable shell builtin can switch
+# users. Python ignores two signals by default, and the command must not inherit that.
+SWITCH_USER_SCRIPT = f"""\
 import os, signal, sys
 user, group, groups, program = sys.argv[1:5]
 try:
@@ -84,29 +89,31 @@ except OSError as error:
 
 
 @frozen
-class Stage:
-    """The shell's parameters: where to run, the limits, and the command, whose program was found already."""
+class ShimParameters:
+    """The parameters of the supervising shell: working directory, limits, and the command, with its program path
+    already resolved.
+    """
 
     command: tuple[str, ...]
     directory: str
     badge: int = 1
-    """See `badge`."""
+    """The task's process tag. See `process_tag.py`."""
     open_files: int = 0
-    """The soft limit of open files; 0 keeps it."""
+    """The soft limit on open files. 0 leaves it unchanged."""
     control_groups: tuple[str, ...] = ()
-    """The `cgroup.procs` files of the groups that the command joins before it starts."""
+    """The `cgroup.procs` files of the cgroups that the command joins before it starts."""
     switch_user: tuple[str, ...] = ()
-    """Program and arguments that switch the user and then run the command. Empty keeps the shell's own user."""
+    """The command prefix that switches to the task's user. If empty, the command runs as the shell's user."""
 
-    def arguments(self, signals: tuple[int, ...]) -> tuple[str, ...]:
-        """The whole command line of the shell. The shell survives `signals`."""
+    def build_command_line(self, signals: tuple[int, ...]) -> tuple[str, ...]:
+        """Return the shell's full command line. The shell traps `signals` so that it survives them."""
         numbers = " ".join(map(str, signals))
         keep = "1" if self.switch_user else ""
         head = (
             SHELL,
             "-c",
-            SCRIPT,
-            STAGE_NAME,
+            SUPERVISOR_SCRIPT,
+            SHIM_NAME,
             numbers,
             self.directory,
             keep,
@@ -118,11 +125,15 @@ class Stage:
 
 
 def is_supervisor(command_line: bytes) -> bool:
-    """Whether a command line (separated by NUL) is that of a supervising shell, of this version or another."""
-    return command_line.split(b"\0")[3:4] == [STAGE_NAME.encode()]
+    """Return True if a NUL-separated command line belongs to a supervising shell of any version."""
+    return command_line.split(b"\0")[3:4] == [SHIM_NAME.encode()]
 
 
-def is_not_yet_the_command(command_line: bytes) -> bool:
-    """Whether a child's command line (separated by NUL) is still that of the shell or the user switch, before the
-    exec."""
-    return SCRIPT.encode() in command_line or SWITCH_USER.encode() in command_line
+def is_before_exec(command_line: bytes) -> bool:
+    """Return True if a child's NUL-separated command line is still that of the shell or the user switch, meaning that
+    the command has not been executed yet.
+    """
+    return SUPERVISOR_SCRIPT.encode() in command_line or SWITCH_USER_SCRIPT.encode() in command_line
+
+
+add_released_names(__name__)

@@ -1,9 +1,9 @@
-"""Finds and kills every process of a task, including all descendants, and no others.
+"""Finds and kills all processes of a task, including descendants, and no others.
 
-If the task has a control group, the group holds them all. Otherwise a process belongs to the task if it is in the
-session of the task's shell, or carries one of the task's marks: its number (`badge`), or its variable in the
-environment. A process ID is trusted only together with the start time. A session is trusted only while its shell
-exists. After that, its number may be that of another daemon, whose session has also lost its leader.
+If the task has a cgroup, the cgroup contains them all. Otherwise, a process belongs to the task if it is in the session
+of the task's shell, carries the task's process tag (`process_tag.py`), or has the task's ID in its environment. A PID
+is trusted only together with the process start time. A session ID is trusted only while the shell exists; after that,
+it may belong to another daemon whose session has also lost its leader.
 """
 
 from __future__ import annotations
@@ -15,34 +15,36 @@ from attrs import frozen
 
 from swarm.backoff import Backoff
 from swarm.executors.base import TemporaryError
-from swarm.executors.process.process_scan import Census
+from swarm.executors.process.process_scan import ProcessScanner
 from swarm.model.ids import TaskId
+from swarm.moved import add_released_names
 from swarm.ports import threads
 from swarm.ports.system import cgroups, processes
 from swarm.ports.system.processes import ProcessId
 
 KILL_ROUNDS_MAX = 50
-"""Searches for survivors. Each round kills all that it finds, so after a few rounds only processes that cannot die are
-left."""
-KILL_ROUND_PAUSE_S_MAX = 0.1
+"""The maximum number of find-and-kill rounds. Each round kills every process that it finds, so after a few rounds only
+unkillable processes remain.
+"""
+KILL_ROUND_DELAY_MAX_S = 0.1
 
 
 @frozen
-class Members:
-    """The processes of one task, started below a supervising shell, which does not count as one."""
+class TaskProcesses:
+    """The processes of one task, not including the supervising shell that started them."""
 
     task_id: TaskId
     shell: ProcessId | None
-    """None when the shell is unknown and does not run."""
-    group: cgroups.TaskGroups
-    census: Census
+    """The supervising shell, or None if it is unknown and not running."""
+    group: cgroups.TaskCgroups
+    census: ProcessScanner
 
     async def find(self) -> list[ProcessId]:
-        """All processes that run now."""
+        """Return all of the task's processes that are currently running."""
         if self.group.tracked:
-            return await threads.run_sync(self._in_group)
-        seen = await self.census.running()
-        session = self._session()
+            return await threads.run_sync(self._list_cgroup_processes)
+        seen = await self.census.scan()
+        session = self._find_shell_session()
         return [
             found.stat.id
             for found in seen
@@ -50,45 +52,50 @@ class Members:
         ]
 
     async def kill(self) -> int:
-        """Kill the processes, and those that they start in the meantime, until none is left. The shell is spared.
-        Returns how many there were at first.
+        """Kill the task's processes, including any that they fork in the meantime, but not the shell. Return how many
+        there were initially.
 
-        Raises `TemporaryError` when a process does not die, as in an uninterruptible wait for a disk, or may not be
-        killed.
+        Raises `TemporaryError` if a process does not exit, as in uninterruptible disk I/O, or if this node lacks
+        permission to kill it.
         """
-        backoff, first = Backoff(0.001, KILL_ROUND_PAUSE_S_MAX), 0
+        backoff, first = Backoff(0.001, KILL_ROUND_DELAY_MAX_S), 0
         for _ in range(KILL_ROUNDS_MAX):
             found = await self.find()
             if not found:
                 return first
-            self._kill_these(found)
+            self._send_sigkill(found)
             first = first or len(found)
             await trio.sleep(backoff.next_delay_s())
-        raise TemporaryError(f"{len(found)} processes of the task do not end although they were killed: {_pids(found)}")
+        raise TemporaryError(
+            f"{len(found)} processes of the task are still running after SIGKILL: {_format_pids(found)}"
+        )
 
-    def _session(self) -> int | None:
+    def _find_shell_session(self) -> int | None:
         leader = None if self.shell is None else processes.stat(self.shell.pid)
         return leader.session if leader is not None and leader.id == self.shell else None
 
-    def _kill_these(self, found: list[ProcessId]) -> None:
-        spared: list[ProcessId] = []
-        if not cgroups.kill(self.group):
-            for process in found:
+    def _send_sigkill(self, process_ids: list[ProcessId]) -> None:
+        denied: list[ProcessId] = []
+        if not cgroups.kill_task_processes(self.group):
+            for process in process_ids:
                 try:
                     processes.signal_process(process, signal.SIGKILL)
                 except PermissionError:
-                    spared.append(process)
-        if spared:
+                    denied.append(process)
+        if denied:
             text = (
-                "this node does not run as root and may not stop processes that switched to another user, as with "
-                f"sudo: {_pids(spared)}"
+                "this node does not run as root and is not permitted to stop processes that switched to "
+                f"another user, for example with sudo: {_format_pids(denied)}"
             )
             raise TemporaryError(text)
 
-    def _in_group(self) -> list[ProcessId]:
-        stats = [processes.stat(pid) for pid in cgroups.members(self.group)]
+    def _list_cgroup_processes(self) -> list[ProcessId]:
+        stats = [processes.stat(pid) for pid in cgroups.list_pids(self.group)]
         return [found.id for found in stats if found is not None and found.is_alive and found.id != self.shell]
 
 
-def _pids(found: list[ProcessId]) -> str:
-    return ", ".join(str(process.pid) for process in found[:10])
+def _format_pids(process_ids: list[ProcessId]) -> str:
+    return ", ".join(str(process.pid) for process in process_ids[:10])
+
+
+add_released_names(__name__)

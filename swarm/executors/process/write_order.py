@@ -1,8 +1,8 @@
-"""Records the order in which a task wrote to its two outputs, which are separate files.
+"""Records the order in which a task wrote to stdout and stderr, which are separate files.
 
-The kernel reports the order of the writes (`FileWatch`). The file sizes are read a moment later, and both are recorded
-as times that differ by a microsecond. Nothing stands between a task and its files: while no daemon runs, only the order
-within a second is lost.
+The kernel reports the order of the writes (`FileWatch`). The file sizes are read shortly afterward, and the writes are
+recorded as timestamps that are one microsecond apart. The task writes directly to its files, so while no daemon is
+running, only the order within a second is lost.
 """
 
 from __future__ import annotations
@@ -10,95 +10,102 @@ from __future__ import annotations
 import trio
 
 from swarm.executors.base import Stream
-from swarm.executors.process.layout import Layout
+from swarm.executors.process.layout import TaskLayout
 from swarm.executors.process.log_rotation import mark_in_order
+from swarm.moved import add_released_names
 from swarm.ports.storage import disk
-from swarm.ports.storage.disk import FileFacts
+from swarm.ports.storage.disk import FileUsage
 from swarm.ports.system.file_watch import FileWatch
 
-PAUSE_S = 0.005
-"""Seconds between two recordings. Writes in between are told apart only by complete lines."""
-TURNS_MAX = 4096
-"""Most turns kept for a task that writes no complete lines. Beyond that, the order of what is there is given up."""
-SHARE = 0.1
-"""The largest share of time that is spent on recordings."""
+RECORD_INTERVAL_MIN_S = 0.005
+"""The minimum number of seconds between recordings. Writes within that interval can be separated only at line boundaries."""
+PENDING_WRITES_MAX = 4096
+"""The maximum number of writes without a timestamp that are tracked for a task that writes no complete lines. Beyond
+that, the order of the writes is discarded.
+"""
+RECORDING_DUTY_CYCLE_MAX = 0.1
+"""The maximum fraction of time that is spent on recording."""
 
 
-class Witness:
-    """Watches the outputs of all tasks of a node."""
+class WriteOrderWatcher:
+    """Watches the log files of all of a node's tasks to record the order of their writes."""
 
     def __init__(self) -> None:
         try:
             self._watch: FileWatch | None = FileWatch()
-        except OSError:  # the machine has no watches left: times are exact to a second
+        except OSError:  # the host has run out of watches, so timestamps are accurate only to a second
             self._watch = None
-        self._files: dict[int, tuple[Layout, Stream]] = {}
-        self._numbers: dict[Layout, list[int]] = {}
-        self._turns: dict[Layout, list[Stream]] = {}
-        """The order of writes that are not marked yet."""
+        self._files: dict[int, tuple[TaskLayout, Stream]] = {}
+        self._watch_descriptors: dict[TaskLayout, list[int]] = {}
+        self._pending_writes: dict[TaskLayout, list[Stream]] = {}
+        """The streams of each task's unmarked writes, in order."""
 
-    def begin(self, layout: Layout) -> None:
-        """Start watching a task whose output files exist."""
-        if self._watch is None or layout in self._numbers:
+    def start_watching(self, layout: TaskLayout) -> None:
+        """Start watching a task's log files, which must already exist."""
+        if self._watch is None or layout in self._watch_descriptors:
             return
-        numbers = self._numbers.setdefault(layout, [])
+        numbers = self._watch_descriptors.setdefault(layout, [])
         for stream in Stream:
             try:
-                number = self._watch.add(layout.output(stream))
-            except OSError:  # the limit of watched files is reached, or the task is gone
+                number = self._watch.add(layout.get_output_path(stream))
+            except OSError:  # the watch limit has been reached, or the task is gone
                 continue
             self._files[number] = layout, stream
             numbers.append(number)
 
-    def end(self, layout: Layout) -> None:
-        """Stop watching a task that has ended."""
+    def stop_watching(self, layout: TaskLayout) -> None:
+        """Record the last writes of a task that has exited, and stop watching it."""
         self.record()
-        for number in self._numbers.pop(layout, ()):
+        for number in self._watch_descriptors.pop(layout, ()):
             del self._files[number]
             if self._watch is not None:
                 self._watch.remove(number)
-        self._turns.pop(layout, None)
+        self._pending_writes.pop(layout, None)
 
-    def sees_more(self, layout: Layout) -> bool:
-        """Record what was written so far. Returns whether the task is still writing, so that a later call marks the
-        rest."""
+    def flush_and_check_pending(self, layout: TaskLayout) -> bool:
+        """Record the order of the writes so far. Return True if the task still has writes without a timestamp, which a
+        later call will timestamp.
+        """
         self.record()
-        return layout in self._turns
+        return layout in self._pending_writes
 
     def record(self) -> None:
-        """Record what was written so far."""
-        self._hear()
-        touched, self._turns = self._turns, {}
-        sizes = {layout: _sizes(layout) for layout in touched}
-        self._hear()  # includes what was written before the sizes were read, and more
+        """Timestamp the writes that have been reported so far, in order."""
+        self._drain_events()
+        touched, self._pending_writes = self._pending_writes, {}
+        sizes = {layout: _stat_log_files(layout) for layout in touched}
+        self._drain_events()  # now covers every write before the sizes were read, and possibly later ones
         for layout, turns in touched.items():
-            turns += self._turns.pop(layout, ())
-            is_all = len(turns) > TURNS_MAX or _sizes(layout) == sizes[layout]
+            turns += self._pending_writes.pop(layout, ())
+            is_all = len(turns) > PENDING_WRITES_MAX or _stat_log_files(layout) == sizes[layout]
             left = mark_in_order(layout, turns, sizes[layout], is_all=is_all)
             if left:
-                self._turns[layout] = list(left)
+                self._pending_writes[layout] = list(left)
 
     look = record  # the released name
 
-    def _hear(self) -> None:
+    def _drain_events(self) -> None:
         if self._watch is None:
             return
-        for number in self._watch.written():
+        for number in self._watch.read_events():
             if number in self._files:
                 layout, stream = self._files[number]
-                self._turns.setdefault(layout, []).append(stream)
+                self._pending_writes.setdefault(layout, []).append(stream)
 
     async def run(self) -> None:
-        """Record whenever something was written."""
+        """Record writes as they occur, until canceled."""
         if self._watch is None:
             return
         while True:
             await self._watch.wait()
             began = trio.current_time()
             self.record()
-            await trio.sleep(max(PAUSE_S, (trio.current_time() - began) / SHARE))
+            await trio.sleep(max(RECORD_INTERVAL_MIN_S, (trio.current_time() - began) / RECORDING_DUTY_CYCLE_MAX))
 
 
-def _sizes(layout: Layout) -> dict[Stream, FileFacts]:
-    found = {stream: disk.facts(layout.output(stream)) for stream in Stream}
+def _stat_log_files(layout: TaskLayout) -> dict[Stream, FileUsage]:
+    found = {stream: disk.stat_file(layout.get_output_path(stream)) for stream in Stream}
     return {stream: facts for stream, facts in found.items() if facts is not None}
+
+
+add_released_names(__name__)

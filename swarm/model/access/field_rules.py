@@ -1,7 +1,7 @@
-"""The verdicts that a field can have, and the walk that applies a table of them to a spec.
+"""Defines the access rules that a field can have, and applies a table of such rules to a spec.
 
-A field at its default value requires nothing. A class or field that the table lacks requires `PRIVILEGED`, so a new field
-is refused to deployers until it gets a verdict.
+A field at its default value requires nothing. A class or field that is missing from the table requires `PRIVILEGED`, so
+deployers cannot set a new field until it has a rule.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ import attrs
 from attrs import frozen
 
 from swarm.model.access.privileges import Privilege, Requirement
-from swarm.model.codec.plain_class import default_of
+from swarm.model.codec.plain_class import get_default_factory
 from swarm.model.specs import Port, ServiceSpec
-from swarm.model.text.quote import brief, quoted
+from swarm.model.text.quote import quote_input, truncate_input
 
 
 @frozen
-class Surroundings:
-    """The facts about the cluster on which some verdicts depend. The defaults describe an empty cluster."""
+class AccessContext:
+    """The cluster state that some field rules depend on. The defaults describe an empty cluster."""
 
     service: ServiceSpec | None = None
     """The service that the field is part of."""
@@ -41,108 +41,108 @@ class Surroundings:
         return hashlib.sha256(json.dumps(sorted(labels.items())).encode()).digest()
 
 
-class VerdictKind(StrEnum):
+class FieldRuleKind(StrEnum):
     """The kind of restriction that applies when a deployer sets a field."""
 
     FREE = "free"
     NESTED = "nested"
-    """The field holds objects whose own fields have verdicts."""
+    """The field holds objects whose own fields have rules."""
     OWN_NAMES = "own names only"
     LISTED_VALUES = "these values only"
     PRIVILEGE = "needs host privileges"
 
 
-Check: TypeAlias = Callable[[Any, Any, Surroundings], Iterable[Requirement]]
-"""Takes the object and the value of its field, and returns what the value requires."""
+FieldCheck: TypeAlias = Callable[[Any, Any, AccessContext], Iterable[Requirement]]
+"""A function that takes an object and the value of one of its fields, and returns the value's requirements."""
 
 
 @frozen
-class Verdict:
-    """The rule for one field."""
+class FieldRule:
+    """The access rule for one field of a spec."""
 
-    kind: VerdictKind
-    check: Check = lambda owner, value, surroundings: ()
-
-
-FREE = Verdict(VerdictKind.FREE)
-NESTED = Verdict(VerdictKind.NESTED)
+    kind: FieldRuleKind
+    check: FieldCheck = lambda owner, value, surroundings: ()
 
 
-def allow_fields(names: str) -> dict[str, Verdict]:
-    """Return the verdict `FREE` for each of the space-separated field names."""
-    return dict.fromkeys(names.split(), FREE)
+UNRESTRICTED_RULE = FieldRule(FieldRuleKind.FREE)
+NESTED_FIELDS_RULE = FieldRule(FieldRuleKind.NESTED)
 
 
-def classify_values(option: str, classify: Callable[[Any], Privilege | None]) -> Verdict:
-    """Return a verdict that asks `classify` about the value, about each item of a tuple, or each key of a mapping."""
+def allow_fields(names: str) -> dict[str, FieldRule]:
+    """Return the rule `UNRESTRICTED_RULE` for each of the space-separated field names."""
+    return dict.fromkeys(names.split(), UNRESTRICTED_RULE)
 
-    def check(owner: Any, value: Any, surroundings: Surroundings) -> Iterator[Requirement]:
+
+def make_classifying_rule(option: str, classify: Callable[[Any], Privilege | None]) -> FieldRule:
+    """Return a rule that calls `classify` on the value, on each item of a tuple, or on each key of a mapping."""
+
+    def check(owner: Any, value: Any, context: AccessContext) -> Iterator[Requirement]:
         for item in value if isinstance(value, tuple | dict) else (value,):
             if (privilege := classify(item)) is not None:
-                text = option if item is True else f"{option} {brief(str(item))}"
+                text = option if item is True else f"{option} {truncate_input(str(item))}"
                 detail = (item, value[item]) if isinstance(value, dict) else item
                 yield Requirement(option, text, privilege, detail=detail)
 
-    return Verdict(VerdictKind.LISTED_VALUES, check)
+    return FieldRule(FieldRuleKind.LISTED_VALUES, check)
 
 
-def allow_values(option: str, is_allowed: Callable[[Any], bool], otherwise: Privilege) -> Verdict:
-    """Return a verdict under which the values that `is_allowed` rejects need a privilege."""
-    return classify_values(option, lambda item: None if is_allowed(item) else otherwise)
+def allow_values(option: str, is_allowed: Callable[[Any], bool], privilege: Privilege) -> FieldRule:
+    """Return a rule under which values that `is_allowed` rejects need `privilege`."""
+    return make_classifying_rule(option, lambda item: None if is_allowed(item) else privilege)
 
 
-def require_privilege(option: str, privilege: Privilege) -> Verdict:
-    """Return a verdict under which every value but the default needs a privilege."""
-    return Verdict(VerdictKind.PRIVILEGE, classify_values(option, lambda item: privilege).check)
+def require_privilege(option: str, privilege: Privilege) -> FieldRule:
+    """Return a rule under which every value except the default needs a privilege."""
+    return FieldRule(FieldRuleKind.PRIVILEGE, make_classifying_rule(option, lambda item: privilege).check)
 
 
-def require_own_names(option: str, noun: str) -> Verdict:
-    """Return a verdict for a name, a tuple of names, or a mapping whose values are names."""
+def require_own_names(option: str, object_kind: str) -> FieldRule:
+    """Return a rule that requires ownership of a name, a tuple of names, or the names in a mapping's values."""
 
-    def check(owner: Any, value: Any, surroundings: Surroundings) -> Iterator[Requirement]:
+    def check(owner: Any, value: Any, context: AccessContext) -> Iterator[Requirement]:
         names = value.values() if isinstance(value, dict) else value if isinstance(value, tuple) else (value,)
-        return (require_ownership(option, noun, name) for name in names)
+        return (require_ownership(option, object_kind, name) for name in names)
 
-    return Verdict(VerdictKind.OWN_NAMES, check)
+    return FieldRule(FieldRuleKind.OWN_NAMES, check)
 
 
-def require_ownership(option: str, noun: str, name: str) -> Requirement:
-    """Return the requirement that an object whose name ignores case belongs to the user."""
-    return Requirement(option, f"{noun} {quoted(name.casefold())}", name=name.casefold())
+def require_ownership(option: str, object_kind: str, name: str) -> Requirement:
+    """Return the requirement that the user owns the named object. The name is case-insensitive."""
+    return Requirement(option, f"{object_kind} {quote_input(name.casefold())}", name=name.casefold())
 
 
 class AllowList:
-    """A table of verdicts by class and field name."""
+    """A table of access rules, indexed by class and field name."""
 
-    def __init__(self, verdicts: Mapping[type, Mapping[str, Verdict]]) -> None:
-        self.verdicts = verdicts
-        self._checked_fields: dict[type, list[tuple[str, object, Verdict]]] = {}
-        """For each class, the name, default and verdict of the fields that are not free."""
+    def __init__(self, rules: Mapping[type, Mapping[str, FieldRule]]) -> None:
+        self.verdicts = rules
+        self._checked_fields: dict[type, list[tuple[str, object, FieldRule]]] = {}
+        """The name, default and rule of each restricted field, cached by class."""
 
-    def find_requirements(self, value: object, surroundings: Surroundings) -> Iterator[Requirement]:
-        """Return everything that an object and the objects in it require."""
-        for name, default, verdict in self._get_checked_fields(type(value)):
+    def find_requirements(self, value: object, context: AccessContext) -> Iterator[Requirement]:
+        """Yield the privileges and name ownerships that an object and all objects nested in it require."""
+        for name, default, rule in self._get_checked_fields(type(value)):
             found = getattr(value, name)
             if found is default or found == default:
                 continue
-            if verdict is NESTED:
+            if rule is NESTED_FIELDS_RULE:
                 for item in found if isinstance(found, tuple) else (found,):
-                    yield from self.find_requirements(item, surroundings)
+                    yield from self.find_requirements(item, context)
             else:
-                yield from verdict.check(value, found, surroundings)
+                yield from rule.check(value, found, context)
 
-    def _get_checked_fields(self, cls: type) -> list[tuple[str, object, Verdict]]:
+    def _get_checked_fields(self, cls: type) -> list[tuple[str, object, FieldRule]]:
         if cls not in self._checked_fields:
             verdicts, checked = self.verdicts.get(cls, {}), []
             for field in attrs.fields(cls):
-                verdict = verdicts.get(field.name) or _refuse_field(f"{cls.__name__}.{field.name}")
-                default = default_of(field)
-                if verdict is not FREE:
-                    checked.append((field.name, attrs.NOTHING if default is None else default(), verdict))
+                rule = verdicts.get(field.name) or _make_deny_rule(f"{cls.__name__}.{field.name}")
+                default = get_default_factory(field)
+                if rule is not UNRESTRICTED_RULE:
+                    checked.append((field.name, attrs.NOTHING if default is None else default(), rule))
             self._checked_fields[cls] = checked
         return self._checked_fields[cls]
 
 
-def _refuse_field(name: str) -> Verdict:
+def _make_deny_rule(name: str) -> FieldRule:
     requirement = Requirement(name, name, Privilege.PRIVILEGED)
-    return Verdict(VerdictKind.PRIVILEGE, lambda owner, value, surroundings: (requirement,))
+    return FieldRule(FieldRuleKind.PRIVILEGE, lambda owner, value, surroundings: (requirement,))

@@ -1,4 +1,4 @@
-"""The privileges that a spec can require, and the requirement that one of its fields makes."""
+"""Defines the host privileges that a spec can require, and the requirement that a single field imposes."""
 
 from __future__ import annotations
 
@@ -9,40 +9,40 @@ from attrs import evolve, frozen
 
 
 class Privilege(StrEnum):
-    """Access to a node, or to a resource that all stacks share. Only an admin can grant it."""
+    """A kind of access to a node, or to a resource that all stacks share. Only an admin can grant it."""
 
     PRIVILEGED = "privileged"
     """Privileged mode, added capabilities, and security options or runtimes that weaken the sandbox."""
     HOST_NAMESPACES = "host-namespaces"
     DEVICES = "devices"
     BINDS = "binds"
-    """Files of the node: bind mounts, and volumes whose driver or options can make them one."""
+    """Access to the node's files: bind mounts, and volumes whose driver or options can act as one."""
     PROCESSES = "processes"
-    """Tasks that are not containers."""
+    """Permission to run tasks that are not containers."""
     GPUS = "gpus"
     STORAGE = "storage"
     """Storage outside the cluster that trusts the node, such as NFS, a volume plugin or a secret driver."""
     LOG_DRIVERS = "log-drivers"
     """Log drivers that make the engine connect to a socket or a server."""
     PORTS = "ports"
-    """Published ports that nodes need themselves, or that another stack has."""
+    """Published ports that the nodes need themselves, or that another stack uses."""
     NODE_NETWORK = "node-network"
     """Changes to the nodes' routes, and requests that the node sends to an address of the user's choice."""
     KERNEL_SETTINGS = "kernel-settings"
     """Sysctls outside the safe set, raw sockets, and priority over other tasks."""
     FOREIGN_VOLUMES = "foreign-volumes"
-    """Volumes of other stacks. Like the next one, no field requires it: a confinement records it for the node."""
+    """Access to other stacks' volumes. No field requires this or `CHOSEN_IMAGE`; a confinement records them for the node."""
     CHOSEN_IMAGE = "chosen-image"
     """The image was chosen by an admin, so it may be a local image of another stack."""
 
 
-ROOT_EQUIVALENT = frozenset(
+ROOT_EQUIVALENT_PRIVILEGES = frozenset(
     {Privilege.PRIVILEGED, Privilege.HOST_NAMESPACES, Privilege.DEVICES, Privilege.BINDS, Privilege.PROCESSES}
 )
-"""Whoever controls the code of a task with one of these can become root on its node.
+"""The privileges that let whoever controls a task's code become root on its node.
 
-The other privileges give access to one resource only. A deployer may go on changing a service to which an admin has
-attached such a resource.
+Each of the other privileges gives access to one resource only. A deployer may keep updating a service to which an admin
+has attached such a resource.
 """
 
 
@@ -58,13 +58,13 @@ class Requirement:
     name: str = ""
     """The name that must belong to the user's stacks, if `privilege` is None."""
     detail: Hashable = ()
-    """Everything else that an admin's grant is limited to. `text` may be truncated, so it cannot serve for that."""
+    """Any other values that an admin's grant is tied to. `text` cannot be used for this, because it may be truncated."""
     is_writable: bool = False
 
     @property
     def is_root_equivalent(self) -> bool:
-        """Return whether the value gives root access to the node."""
-        return self.privilege in ROOT_EQUIVALENT
+        """Whether the value gives root access to the node."""
+        return self.privilege in ROOT_EQUIVALENT_PRIVILEGES
 
 
 def subtract_granted(required: Iterable[Requirement], granted: Iterable[Requirement]) -> list[Requirement]:

@@ -1,4 +1,4 @@
-"""The values that need no privilege, for fields that allow only some.
+"""Lists the values that need no privilege, for fields in which only some values are allowed.
 
 The lists follow Kubernetes' baseline Pod Security Standard. Comments name each addition to it.
 """
@@ -9,13 +9,13 @@ import re
 from collections.abc import Mapping
 
 from swarm.model.access.privileges import Privilege
-from swarm.model.canonical_form import capability
+from swarm.model.canonical_form import normalize_capability
 
-CAPABILITIES = frozenset({
+ALLOWED_CAPABILITIES = frozenset({
     "AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "SETFCAP", "SETGID",
     "SETPCAP", "SETUID", "SYS_CHROOT",
 })  # fmt: skip
-SYSCTLS = frozenset({
+ALLOWED_SYSCTLS = frozenset({
     "kernel.shm_rmid_forced", "net.ipv4.ip_local_port_range", "net.ipv4.ip_local_reserved_ports",
     "net.ipv4.ip_unprivileged_port_start", "net.ipv4.ping_group_range", "net.ipv4.tcp_fin_timeout",
     "net.ipv4.tcp_keepalive_intvl", "net.ipv4.tcp_keepalive_probes", "net.ipv4.tcp_keepalive_time", "net.ipv4.tcp_rmem",
@@ -24,27 +24,30 @@ SYSCTLS = frozenset({
     "net.core.somaxconn", "net.ipv4.tcp_max_syn_backlog", "net.ipv4.tcp_tw_reuse", "net.ipv6.conf.all.disable_ipv6",
     "net.ipv6.conf.default.disable_ipv6", "net.ipv6.conf.lo.disable_ipv6",
 })  # fmt: skip
-ULIMITS = frozenset(
+ALLOWED_ULIMITS = frozenset(
     {"core", "cpu", "data", "fsize", "locks", "memlock", "nofile", "nproc", "rss", "rttime", "sigpending", "stack"}
 )
 """The ulimits that need no privilege. `nice` and `rtprio` affect other tasks, and `msgqueue` is shared by user ID."""
-SECURITY_OPTIONS = frozenset({
+ALLOWED_SECURITY_OPTIONS = frozenset({
     "no-new-privileges", "no-new-privileges:true", "no-new-privileges=true", "apparmor:docker-default",
     "apparmor=docker-default",
 })  # fmt: skip
 SANDBOX_RUNTIMES = frozenset({"runsc", "io.containerd.runsc.v1", "kata", "kata-runtime", "io.containerd.kata.v2"})
 """The OCI runtimes that need no privilege. `runc` is excluded: it would bypass a node's default sandbox."""
-IPC_MODES = frozenset({"private", "shareable", "none"})
-LOG_DRIVERS = frozenset({"json-file", "local", "none"})
-LOG_OPTIONS = frozenset(
+ALLOWED_IPC_MODES = frozenset({"private", "shareable", "none"})
+ALLOWED_LOG_DRIVERS = frozenset({"json-file", "local", "none"})
+ALLOWED_LOG_OPTIONS = frozenset(
     {"compress", "env", "env-regex", "labels", "labels-regex", "max-buffer-size", "max-file", "max-size", "mode", "tag"}
 )
 RESERVED_PORTS = frozenset({22, 53, 67, 68, 111, 123, 179, 546, 547, 2375, 2376, 2377, 4242, 4243, 4244, 4789, 7946})
-"""The ports that need a privilege: SSH, DNS, DHCP, rpcbind, NTP, BGP, Docker's and the cluster's.
+"""The ports that need a privilege: SSH, DNS, DHCP, rpcbind, NTP, BGP, and those of Docker and the cluster.
 
-The baseline allows no host ports at all. Here they are how applications are published, so the others are free.
+The baseline standard allows no host ports at all. Here, applications are published through host ports, so all other
+ports are allowed.
 """
-CSI_OPTIONS = frozenset({"type", "iops", "throughput", "encrypted", "skuname", "fstype", "csi.storage.k8s.io/fstype"})
+ALLOWED_CSI_OPTIONS = frozenset(
+    {"type", "iops", "throughput", "encrypted", "skuname", "fstype", "csi.storage.k8s.io/fstype"}
+)
 """The CSI options, in lower case, that only choose a class of disk. Others may name a server or existing data."""
 CSI_FILE_SYSTEMS = frozenset({"ext3", "ext4", "xfs", "btrfs"})
 
@@ -52,14 +55,16 @@ _GENERIC_MOUNT_OPTION = (
     r"defaults|ro|rw|(?:no)?(?:exec|atime|diratime|relatime|strictatime)|nosuid|nodev|a?sync|dirsync"
 )
 # The kernel splits options at commas, so no value may contain one.
-_TMPFS_OPTION = re.compile(rf"{_GENERIC_MOUNT_OPTION}|suid|dev|(?:size|mode|uid|gid|nr_inodes|nr_blocks)=[\w.%+]+")
-_DISK_OPTION = re.compile(rf"{_GENERIC_MOUNT_OPTION}|(?:no)?discard|lazytime")
+_TMPFS_OPTION_PATTERN = re.compile(
+    rf"{_GENERIC_MOUNT_OPTION}|suid|dev|(?:size|mode|uid|gid|nr_inodes|nr_blocks)=[\w.%+]+"
+)
+_DISK_OPTION_PATTERN = re.compile(rf"{_GENERIC_MOUNT_OPTION}|(?:no)?discard|lazytime")
 
 
 def classify_capability(name: str) -> Privilege | None:
     """Return the privilege that adding this capability needs, or None."""
-    found = capability(name)
-    if found in CAPABILITIES:
+    found = normalize_capability(name)
+    if found in ALLOWED_CAPABILITIES:
         return None
     return Privilege.KERNEL_SETTINGS if found == "NET_RAW" else Privilege.PRIVILEGED
 
@@ -73,14 +78,14 @@ def classify_runtime(name: str) -> Privilege | None:
 
 def is_local_logging(driver: str, options: Mapping[str, str]) -> bool:
     """Return whether a log configuration only writes the engine's own files. An empty driver is the engine's default."""
-    return (not driver or driver in LOG_DRIVERS) and options.keys() <= LOG_OPTIONS
+    return (not driver or driver in ALLOWED_LOG_DRIVERS) and options.keys() <= ALLOWED_LOG_OPTIONS
 
 
 def is_safe_tmpfs_option(option: str) -> bool:
     """Return whether an option only configures a tmpfs."""
-    return _TMPFS_OPTION.fullmatch(option) is not None
+    return _TMPFS_OPTION_PATTERN.fullmatch(option) is not None
 
 
 def is_safe_disk_option(option: str) -> bool:
     """Return whether an option only tunes the mount of a CSI volume."""
-    return _DISK_OPTION.fullmatch(option) is not None
+    return _DISK_OPTION_PATTERN.fullmatch(option) is not None

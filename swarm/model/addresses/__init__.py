@@ -1,5 +1,5 @@
-"""The addresses, marks and ports that follow from a node's number. Pure.
+"""Derives addresses, packet marks and ports from a node's number.
 
-`networks` and `networks_ipv6` have those of containers on the cluster's networks, `mesh` those behind published ports, and
-`tunnels` those of the encrypted tunnels between nodes.
+`subnets` and `networks_ipv6` cover containers on cluster networks, `published_ports` covers the routing mesh, and
+`tunnels` covers the encrypted tunnels between nodes.
 """

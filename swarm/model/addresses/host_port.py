@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """(host, port) of `host:port`, `1.2.3.4:port` or `[::1]:port`. Raises `ValueError`, which says what is wrong."""
+    """Split `host:port`, `1.2.3.4:port` or `[::1]:port` into (host, port). Raises `ValueError` if the address is malformed."""
     host, colon, port = address.rpartition(":")
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 65535:
         raise ValueError(f"{address!r} is not an address: write HOST:PORT, as in 10.0.0.5:4242 or [fd00::5]:4242")

@@ -1,9 +1,9 @@
-"""The IPv6 addresses of the cluster's networks, and which node each belongs to.
+"""Divides the IPv6 subnets of cluster networks among the nodes.
 
-A network may have an IPv6 subnet beside its IPv4 one. The last 32 bits of an address number the node and its container,
-so the addresses are short: of fd12:3456:789a:1::/64, node 7 has fd12:3456:789a:1::7:0/112, and fd12:3456:789a:1::7:1 is
-its own address. As with IPv4, number 0 belongs to no node. Its part has the virtual addresses of services, with the same
-number as in the IPv4 subnet.
+A network may have an IPv6 subnet in addition to its IPv4 subnet. The last 32 bits of an address identify the node and
+the container, which keeps addresses short: in fd12:3456:789a:1::/64, node 7 has the range fd12:3456:789a:1::7:0/112,
+and its own address is fd12:3456:789a:1::7:1. As with IPv4, no node has number 0. That range holds the services' virtual
+IPs, which use the same host number as in the IPv4 subnet.
 """
 
 from __future__ import annotations
@@ -14,96 +14,106 @@ from ipaddress import IPv6Network
 from attrs import frozen
 
 from swarm.model.ids import ClusterId, NodeNumber
-from swarm.model.text.quote import quoted
+from swarm.model.text.quote import quote_input
 
-UNIQUE_LOCAL = IPv6Network("fc00::/7")
-"""Private addresses (RFC 4193, section 3.1)."""
-GLOBAL = IPv6Network("2000::/3")
-"""Public addresses (RFC 4291, section 2.4)."""
+UNIQUE_LOCAL_RANGE = IPv6Network("fc00::/7")
+"""The range of unique local (private) addresses (RFC 4193, section 3.1)."""
+GLOBAL_UNICAST_RANGE = IPv6Network("2000::/3")
+"""The range of global unicast (public) addresses (RFC 4291, section 2.4)."""
 GLOBAL_ID_BYTES = 5
-SUBNET_PREFIX = 64
-PREFIX_MIN = 48
-"""The largest subnet: all that one site has (RFC 4193, section 3.1)."""
-PREFIX_MAX = 96
-"""The smallest subnet: 16 bits number the nodes, and 16 their containers."""
-PART_PREFIX = 112
-PART_BITS = 128 - PART_PREFIX
+DEFAULT_SUBNET_PREFIX_LENGTH = 64
+SUBNET_PREFIX_LENGTH_MIN = 48
+"""The prefix length of the largest subnet, which is an entire site's allocation (RFC 4193, section 3.1)."""
+SUBNET_PREFIX_LENGTH_MAX = 96
+"""The prefix length of the smallest subnet, which has 16 bits for nodes and 16 for their containers."""
+NODE_RANGE_PREFIX = 112
+NODE_RANGE_BITS = 128 - NODE_RANGE_PREFIX
 MTU_MIN = 1280
-"""The size that every IPv6 link must carry (RFC 8200, section 5)."""
+"""The minimum MTU that every IPv6 link must support (RFC 8200, section 5)."""
 
 
 @frozen
-class Part:
-    """One node's part of an IPv6 subnet."""
+class Ipv6NodeRange:
+    """The range of an IPv6 subnet that belongs to one node."""
 
     range: str
-    """The addresses of its containers, such as `fd12:3456:789a:1::7:0/112`."""
+    """The address range of the node's containers, such as `fd12:3456:789a:1::7:0/112`."""
     gateway: str
-    """Its own address."""
+    """The node's own address in the range."""
 
 
-def part_of(subnet: str, node: NodeNumber) -> Part:
-    """The part of the node with this number. 0 stands for the virtual addresses of services."""
-    first = int(IPv6Network(subnet).network_address) + (node << PART_BITS)
-    part = IPv6Network((first, PART_PREFIX))
-    return Part(str(part), str(part[1]))
+def compute_ipv6_node_range(subnet: str, node: NodeNumber) -> Ipv6NodeRange:
+    """Return the range of the node with this number. Number 0 gives the range of the services' virtual IPs."""
+    first = int(IPv6Network(subnet).network_address) + (node << NODE_RANGE_BITS)
+    part = IPv6Network((first, NODE_RANGE_PREFIX))
+    return Ipv6NodeRange(str(part), str(part[1]))
 
 
-def virtual_range(subnet: str) -> str:
-    """The part with the virtual addresses of services, such as `fd12:3456:789a:1::/112`."""
-    return part_of(subnet, NodeNumber(0)).range
+def get_virtual_range(subnet: str) -> str:
+    """Return the range that holds the services' virtual IPs, such as `fd12:3456:789a:1::/112`."""
+    return compute_ipv6_node_range(subnet, NodeNumber(0)).range
 
 
-def virtual_address(subnet: str, number: int) -> str:
-    """The IPv6 address of the service with this number."""
-    return str(IPv6Network(subnet)[number])
+def get_virtual_address(subnet: str, service_number: int) -> str:
+    """Return the virtual IPv6 address of the service with this host number on the subnet."""
+    return str(IPv6Network(subnet)[service_number])
 
 
-def subnet_problem(text: str) -> str | None:
-    """Why a text is not an IPv6 subnet that a network can have; None if it is."""
+def find_subnet_problem(text: str) -> str | None:
+    """Return the reason why `text` is not a valid IPv6 subnet for a network, or None if it is valid."""
     try:
         subnet = IPv6Network(text)
     except ValueError as error:
-        return f"{quoted(text)} is not an IPv6 subnet: {error}"
-    if not subnet.subnet_of(UNIQUE_LOCAL) and not subnet.subnet_of(GLOBAL):
-        return f"subnet {subnet} has addresses that no container can have; write one within {UNIQUE_LOCAL}"
-    if not PREFIX_MIN <= subnet.prefixlen <= PREFIX_MAX:
-        return f"subnet {subnet} is not between /{PREFIX_MIN} and /{PREFIX_MAX}; /{SUBNET_PREFIX} is usual"
+        return f"{quote_input(text)} is not an IPv6 subnet: {error}"
+    if not subnet.subnet_of(UNIQUE_LOCAL_RANGE) and not subnet.subnet_of(GLOBAL_UNICAST_RANGE):
+        return f"subnet {subnet} contains addresses that containers cannot use; choose one within {UNIQUE_LOCAL_RANGE}"
+    if not SUBNET_PREFIX_LENGTH_MIN <= subnet.prefixlen <= SUBNET_PREFIX_LENGTH_MAX:
+        return (
+            f"the prefix length of subnet {subnet} must be between /{SUBNET_PREFIX_LENGTH_MIN} and /{SUBNET_PREFIX_LENGTH_MAX}; "
+            f"/{DEFAULT_SUBNET_PREFIX_LENGTH} is usual"
+        )
     return None
 
 
-def by_family(subnets: Iterable[str]) -> tuple[str, str]:
-    """The IPv4 and the IPv6 subnet among those that a user names; empty when there is none.
+def split_by_family(subnets: Iterable[str]) -> tuple[str, str]:
+    """Return the IPv4 and the IPv6 subnet among `subnets`, with an empty string for a missing one.
 
-    Raises `ValueError` for two of one family.
+    Raises `ValueError` if there are two different subnets of the same family.
     """
     found: dict[bool, str] = {}
     for subnet in subnets:
         if found.setdefault(is_ipv6(subnet), subnet) != subnet:
             family = "IPv6" if is_ipv6(subnet) else "IPv4"
-            raise ValueError(f"a network has one {family} subnet, not {found[is_ipv6(subnet)]} and {subnet}")
+            raise ValueError(
+                f"a network can have only one {family} subnet, but got {found[is_ipv6(subnet)]} and {subnet}"
+            )
     return found.get(False, ""), found.get(True, "")
 
 
-def free_subnet(cluster_id: ClusterId, number: int, taken: Iterable[str]) -> str | None:
-    """The subnet for the network with this number, unless these overlap it; then the next free one, if any.
+def find_free_subnet(cluster_id: ClusterId, network_number: int, used_subnets: Iterable[str]) -> str | None:
+    """Return the subnet for the network with this number, or the next free one if it overlaps `used_subnets`, or None.
 
-    All networks of a cluster share a prefix with a random global ID (RFC 4193, section 3.2). It follows from the
-    cluster's ID, so that two clusters hardly ever have the same addresses.
+    All networks of a cluster share a prefix with a random global ID (RFC 4193, section 3.2). The ID is derived from the
+    cluster's ID, so two clusters are very unlikely to have the same addresses.
     """
     from hashlib import sha256  # loads OpenSSL, which most commands do not need
 
     global_id = sha256(cluster_id.encode()).digest()[:GLOBAL_ID_BYTES]
     site = int.from_bytes(b"\xfd" + global_id + bytes(10))
-    others = [IPv6Network(text) for text in taken]
-    count = 1 << SUBNET_PREFIX - PREFIX_MIN
+    others = [IPv6Network(text) for text in used_subnets]
+    count = 1 << DEFAULT_SUBNET_PREFIX_LENGTH - SUBNET_PREFIX_LENGTH_MIN
     for step in range(count):
-        subnet = IPv6Network((site + ((number + step) % count << 128 - SUBNET_PREFIX), SUBNET_PREFIX))
+        subnet = IPv6Network(
+            (
+                site + ((network_number + step) % count << 128 - DEFAULT_SUBNET_PREFIX_LENGTH),
+                DEFAULT_SUBNET_PREFIX_LENGTH,
+            )
+        )
         if not any(map(subnet.overlaps, others)):
             return str(subnet)
     return None
 
 
 def is_ipv6(address: str) -> bool:
-    """Whether an IP address is one of IPv6."""
+    """Return True if the IP address is an IPv6 address."""
     return ":" in address

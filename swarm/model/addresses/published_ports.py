@@ -1,10 +1,11 @@
-"""The addresses, marks and names of the mesh, which connects published ports on every node to the services' tasks.
+"""Defines the addresses, marks and names of the routing mesh, which forwards published ports on every node to tasks.
 
-Each node has addresses in 10.127.0.0/16, the last part of the pool of networks, and all follow from its number. Node 1
-reaches node 2 at 10.127.2.1. So the destination of a packet tells node 2 which node has sent it, and replies go back
-through that node.
+Each node has addresses in 10.127.0.0/16, the last subnet of the first network pool, all derived from its number. Node 1
+reaches node 2 at 10.127.2.1. A packet's destination address therefore tells node 2 which node sent it, and replies are
+routed back through that node.
 
-This is the only place for these constants: rules, devices and the documentation's tables follow them.
+These constants are defined only here. The firewall rules, the devices and the tables in the documentation are based on
+them.
 """
 
 from __future__ import annotations
@@ -13,81 +14,84 @@ from ipaddress import IPv4Network
 
 from swarm.model.ids import NodeNumber
 
-NODES = IPv4Network("10.127.0.0/16")
-"""The nodes' own addresses. No network of the cluster has them."""
-NUMBER_MAX = 253
-"""The highest node number with addresses on the mesh. Nodes beyond it serve their own tasks only."""
-_GATEWAY = 254
-"""Last byte of the address that routes to a node lead through. It belongs to no device."""
+MESH_SUBNET = IPv4Network("10.127.0.0/16")
+"""The subnet of the nodes' own addresses. It is never assigned to a cluster network."""
+MESH_NODE_NUMBER_MAX = 253
+"""The highest node number that has routing mesh addresses. Nodes with higher numbers serve only their own tasks."""
+_GATEWAY_OCTET = 254
+"""The last byte of the next-hop address in routes to a node. The address is not assigned to any device."""
 
-DEVICE = "swarm-mesh"
-"""The VXLAN device between all nodes."""
-TABLE = "swarm-mesh"
-"""The nftables table, in the families `ip`, `ip6` and `bridge`."""
-MESH_ID = 0xFFFFFE
-"""The VXLAN ID of the mesh, 16777214. Networks have theirs from 1 on."""
+MESH_DEVICE_NAME = "swarm-mesh"
+"""The name of the VXLAN device that connects all nodes."""
+MESH_TABLE_NAME = "swarm-mesh"
+"""The name of the nftables table in the families `ip`, `ip6` and `bridge`."""
+MESH_VXLAN_ID = 0xFFFFFE
+"""The VXLAN ID of the routing mesh, 16777214. The IDs of cluster networks start at 1."""
 MESH_MTU = 1370
-"""Fits into 1,500 bytes with the headers of VXLAN (50) and of WireGuard over IPv6 (80)."""
+"""The routing mesh's MTU, which fits into 1,500 bytes with the headers of VXLAN (50) and WireGuard over IPv6 (80)."""
 
-KIND_MASK = 0xFF0000
-"""The bits of a packet's mark that tell what it is for. The lower ones hold a number."""
-PICKED = 0x420000
-"""Mark of a packet that begins a flow to a service, plus the index of the task that was picked."""
-BACK = 0x430000
-"""Mark of a reply, plus the number of the node that it goes back through. Also the number of that node's routing
-table."""
-RULE_FIRST = 4200
-"""Priority of the first routing rule. Node N's rule has this plus N, and `RULE_LAST` ends them."""
-RULE_LAST = 4500
+MARK_KIND_MASK = 0xFF0000
+"""The bits of a packet mark that identify its purpose. The lower bits hold a number."""
+BACKEND_MARK_BASE = 0x420000
+"""The base mark of the first packet of a flow to a service. The index of the selected task is added to it."""
+REPLY_MARK_BASE = 0x430000
+"""The base packet mark of reply packets.
+
+A reply's mark is this base plus the number of the node that the reply is routed back through. The mark is also the
+number of the routing table to use.
+"""
+RULE_PRIORITY_FIRST = 4200
+"""The priority of the first routing rule. Node N's rule has this priority plus N, and `RULE_PRIORITY_LAST` ends the range."""
+RULE_PRIORITY_LAST = 4500
 
 TUNNEL_DEVICES = ("swarm-wg0", "swarm-wg1")
-"""The WireGuard devices for keys of even and odd generations. Both exist only while a key is replaced."""
+"""The WireGuard devices for even and odd key generations. Both exist at once only during key rotation."""
 TUNNEL_PORTS = (4242, 4243)
-"""Their UDP ports."""
-_TUNNEL_PARTS = (0, 255)
-"""Third byte of their addresses."""
+"""The UDP ports of the two WireGuard devices."""
+_TUNNEL_OCTETS = (0, 255)
+"""The third byte of the addresses of the two WireGuard devices."""
 
 PUBLISHED_FIRST, PUBLISHED_LAST = 30_000, 32_767
-"""The ports given to services that publish one without choosing its number: below those that Linux gives to clients."""
+"""The range for automatically assigned published ports. It is below Linux's ephemeral port range."""
 
 MESH_PLUGIN = ("Network", "mesh")
-"""Among a node's plugins, this means that it answers at the published ports of all services."""
+"""The plugin entry that a node reports if it accepts connections on the published ports of all services."""
 TUNNEL_PLUGIN = ("Network", "wireguard")
-"""Among a node's plugins, this means that it can encrypt what it sends to other nodes."""
+"""The plugin entry that a node reports if it can encrypt its traffic to other nodes."""
 SLOW_TUNNEL_PLUGIN = ("Network", "wireguard-go")
-"""The program `wireguard-go` encrypts there instead of the kernel, which costs most of the throughput."""
+"""The plugin entry of a node that encrypts with `wireguard-go` instead of the kernel, losing most of its throughput."""
 
 
-def has_mesh_address(number: NodeNumber) -> bool:
-    """Whether the node has addresses on the mesh. New nodes have no number yet, and numbers may exceed the range."""
-    return 0 < number <= NUMBER_MAX
+def has_mesh_address(node_number: NodeNumber) -> bool:
+    """Return True if the node has routing mesh addresses. A new node has no number yet, and a number may be out of range."""
+    return 0 < node_number <= MESH_NODE_NUMBER_MAX
 
 
-def mesh_address(node: NodeNumber, by: NodeNumber) -> str:
-    """The address at which node `by` reaches node `node`: 10.127.2.1 is node 2 as node 1 sees it."""
-    return str(NODES[node * 256 + by])
+def get_mesh_address(node: NodeNumber, source_node: NodeNumber) -> str:
+    """Return the address at which `source_node` reaches `node`. For example, node 1 reaches node 2 at 10.127.2.1."""
+    return str(MESH_SUBNET[node * 256 + source_node])
 
 
-def mesh_part(node: NodeNumber) -> str:
-    """All addresses at which other nodes reach this one, such as 10.127.2.0/24."""
-    return f"{NODES[node * 256]}/24"
+def get_mesh_range(node: NodeNumber) -> str:
+    """Return the range of addresses at which other nodes reach this node, such as 10.127.2.0/24."""
+    return f"{MESH_SUBNET[node * 256]}/24"
 
 
-def mesh_gateway(node: NodeNumber) -> str:
-    """The next hop of routes to this node. Its hardware address is known, so nobody is asked for it."""
-    return str(NODES[node * 256 + _GATEWAY])
+def get_mesh_gateway(node: NodeNumber) -> str:
+    """Return the next hop for routes to this node. Its MAC address is known in advance, so no ARP request is needed."""
+    return str(MESH_SUBNET[node * 256 + _GATEWAY_OCTET])
 
 
-def mesh_mac(node: NodeNumber) -> str:
-    """The hardware address of the node's device on the mesh."""
+def get_mesh_mac(node: NodeNumber) -> str:
+    """Return the MAC address of the node's routing mesh device."""
     return f"02:73:77:6d:00:{node:02x}"
 
 
-def back_mark(node: NodeNumber) -> int:
-    """The mark of replies that go back by this node, and the number of their routing table."""
-    return BACK + node
+def get_reply_mark(node: NodeNumber) -> int:
+    """Return the mark of replies that are routed back through this node, which is also their routing table number."""
+    return REPLY_MARK_BASE + node
 
 
-def tunnel_address(node: NodeNumber, generation: int) -> str:
-    """The node's address in the tunnels. Consecutive keys have different ones, so that both can be in use."""
-    return str(NODES[_TUNNEL_PARTS[generation % 2] * 256 + node])
+def get_tunnel_address(node: NodeNumber, generation: int) -> str:
+    """Return the node's tunnel address for a key generation. Consecutive generations differ, so both keys can be in use."""
+    return str(MESH_SUBNET[_TUNNEL_OCTETS[generation % 2] * 256 + node])

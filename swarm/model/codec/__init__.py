@@ -1,1 +1,1 @@
-"""Converts objects and changes to and from plain values, for storage and the wire."""
+"""Serializes objects and changes for storage and for the network."""

@@ -1,16 +1,16 @@
-"""Encodes many values of one type as one column: repeated values are written once, sequences as a start and a step.
+"""Encodes many values of one type as a column, writing repeated values once and sequences as a start and a step.
 
-10,000 new tasks differ in little more than their ids and slots, so one column per field takes little more space than
-those. A column is a list that begins with its form:
+10,000 new tasks differ in little more than their IDs and slots, so with one column per field they take little more
+space than those two fields. A column is a list whose first element identifies its form:
 
-    [0, value]                       all the same
-    [1, column, indexes]             few distinct values: a column of those, and which one each is
-    [2, values]                      as they are, in the form of `plain`
-    [3, start, step]                 whole numbers that count up
-    [4, column, column, ...]         objects of one class, none of them None: a column for each field
+    [0, value]                       all values are equal
+    [1, column, indexes]             few distinct values: a column of those, and an index into it for each row
+    [2, values]                      all values, encoded as in `plain`
+    [3, start, step]                 an ascending sequence of integers
+    [4, column, column, ...]         objects of one class, none of them None: one column per field
 
-Objects are compared by identity, not by equality. That is fast, and code that creates many objects shares their common
-parts. Decoding restores the sharing, so a follower needs no more memory than the leader.
+Objects are compared by identity rather than equality. This is fast, and code that creates many objects shares their
+common parts. Decoding restores the sharing, so a follower needs no more memory than the leader.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from typing import Any, cast
 
 import attrs
 
-from swarm.model.codec.construct import constructor_of
-from swarm.model.codec.plain import PlainError, decoder, encoder
-from swarm.model.codec.plain_class import base_of, default_of, fields_of, is_enum
+from swarm.model.codec.construct import make_constructor
+from swarm.model.codec.plain import CodecError, get_decoder, get_encoder
+from swarm.model.codec.plain_class import get_default_factory, get_stored_fields, is_enum, unwrap_newtype
 
 SAME, FEW, VALUES, RANGE, FIELDS = range(5)
-FEW_RATIO = 2
-"""Distinct values get a column of their own if each occurs at least this often on average."""
-STEP_MAX = 1 << 31
-"""A larger step is unlikely to be a sequence, and its values may not fit into msgpack's 64 bits."""
+DICTIONARY_REPEATS_MIN = 2
+"""The average number of occurrences per distinct value from which a column is dictionary-encoded."""
+RANGE_STEP_MAX = 1 << 31
+"""The largest step of a range column. A larger one is unlikely to be a sequence, and may overflow msgpack's 64 bits."""
 
 Column = list[Any]
 
 
 @cache
-def codec_of(type: Any) -> ColumnCodec:
-    """The column codec of a declared type. Cached."""
-    kind = base_of(type)
+def get_column_codec(type: Any) -> ColumnCodec:
+    """Return the column codec for a declared type. The result is cached."""
+    kind = unwrap_newtype(type)
     if kind in (str, int, float, bool, bytes):
         return ScalarColumn(kind)
     if is_enum(kind):
@@ -49,34 +49,34 @@ def codec_of(type: Any) -> ColumnCodec:
 
 
 class ColumnCodec:
-    """Encodes values of any declared type, compared by identity."""
+    """A column codec for values of any declared type, which it compares by identity."""
 
     def __init__(self, type: Any) -> None:
         self.type = type
-        self._encode: Callable[[Any], Any] = encoder(type)
-        self._decode: Callable[[Any], Any] = decoder(type)
+        self._encode: Callable[[Any], Any] = get_encoder(type)
+        self._decode: Callable[[Any], Any] = get_decoder(type)
 
     def encode(self, values: Sequence[Any]) -> Column:
-        """The column of these values, of which there is at least one."""
+        """Encode a non-empty sequence of values as a column, choosing the most compact form."""
         by_id = {id(value): value for value in values}
         if len(by_id) == 1:
             return [SAME, self._encode(values[0])]
-        if len(by_id) * FEW_RATIO <= len(values):
-            return self._few(by_id, list(map(id, values)))
+        if len(by_id) * DICTIONARY_REPEATS_MIN <= len(values):
+            return self._encode_dictionary(by_id, list(map(id, values)))
         return self.encode_distinct(values)
 
     def encode_distinct(self, values: Sequence[Any]) -> Column:
-        """The column of values that rarely repeat."""
+        """Encode values that rarely repeat as a column."""
         encode = self._encode
         return [VALUES, [encode(value) for value in values]]
 
-    def _few(self, by_key: dict[Any, Any], keys: list[Any]) -> Column:
+    def _encode_dictionary(self, by_key: dict[Any, Any], keys: list[Any]) -> Column:
         numbers = {key: number for number, key in enumerate(by_key)}
         indexes = [numbers[key] for key in keys]
         return [FEW, self.encode_distinct(list(by_key.values())), _pack_indexes(indexes, len(by_key))]
 
     def decode(self, column: Any, count: int) -> list[Any]:
-        """The `count` values of a column. Raises PlainError when the column does not hold them."""
+        """Decode a column of `count` values. Raises `CodecError` if the column is malformed or has a different length."""
         form = column[0] if isinstance(column, list) and column else None
         if form == SAME and len(column) == 2:
             return [self._decode(column[1])] * count
@@ -86,19 +86,19 @@ class ColumnCodec:
             return [values[index] for index in indexes]
         values = self.decode_form(form, column, count)
         if len(values) != count:
-            raise PlainError(f"a column of {self.type} holds {len(values)} values instead of {count}")
+            raise CodecError(f"expected {count} values in a column of {self.type}, got {len(values)}")
         return values
 
     def decode_form(self, form: Any, column: list[Any], count: int) -> list[Any]:
-        """The values of a column in any form except SAME and FEW."""
+        """Decode a column that has any form other than `SAME` and `FEW`."""
         if form != VALUES or len(column) != 2 or not isinstance(column[1], list):
-            raise PlainError(f"a column of {self.type} has the unknown form {form!r}")
+            raise CodecError(f"a column of {self.type} has the unknown form {form!r}")
         decode = self._decode
         return [decode(value) for value in column[1]]
 
 
 class ScalarColumn(ColumnCodec):
-    """Encodes text, numbers and bytes, compared by value."""
+    """A column codec for strings, numbers and bytes, which it compares by value."""
 
     def encode(self, values: Sequence[Any]) -> Column:
         first = values[0]
@@ -107,18 +107,18 @@ class ScalarColumn(ColumnCodec):
             return [SAME, first]
         if self.type is int:
             step = values[1] - first
-            if 0 < step <= STEP_MAX and values == list(range(first, first + step * len(values), step)):
+            if 0 < step <= RANGE_STEP_MAX and values == list(range(first, first + step * len(values), step)):
                 return [RANGE, first, step]
         distinct = dict.fromkeys(values)
-        if len(distinct) * FEW_RATIO <= len(values):
-            return self._few({value: value for value in distinct}, values)
+        if len(distinct) * DICTIONARY_REPEATS_MIN <= len(values):
+            return self._encode_dictionary({value: value for value in distinct}, values)
         return [VALUES, values]
 
     def encode_distinct(self, values: Sequence[Any]) -> Column:
         return [VALUES, list(values)]
 
     def decode_form(self, form: Any, column: list[Any], count: int) -> list[Any]:
-        """As in the base class. Checks the types of all values at once, as a set of one element."""
+        """Decode a range or a list of scalars. For speed, the types of all values are checked at once, as a set."""
         if form == RANGE and self.type is int and len(column) == 3:
             _, start, step = column
             if type(start) is int and type(step) is int and step:
@@ -134,32 +134,34 @@ class ScalarColumn(ColumnCodec):
 
 
 class EnumColumn(ColumnCodec):
-    """Encodes members of an enum by their values."""
+    """A column codec that encodes enum members by their values."""
 
     def encode(self, values: Sequence[Any]) -> Column:
         raw = [value._value_ for value in values]
         if raw.count(raw[0]) == len(raw):
             return [SAME, raw[0]]
-        return self._few({value: value for value in dict.fromkeys(raw)}, raw)
+        return self._encode_dictionary({value: value for value in dict.fromkeys(raw)}, raw)
 
     def encode_distinct(self, values: Sequence[Any]) -> Column:
-        """The column of raw values, which the caller has already taken from their members."""
+        """Encode raw values, which the caller has already extracted from the enum members."""
         return [VALUES, list(values)]
 
 
 class ClassColumn(ColumnCodec):
-    """Encodes objects of one attrs class, with one column per field if they differ."""
+    """A column codec for instances of one attrs class. If the instances differ, it writes one column per field."""
 
     def __init__(self, type: Any) -> None:
         super().__init__(type)
-        fields = fields_of(type)
+        fields = get_stored_fields(type)
         self._names = [field.name for field in fields]
-        self._codecs = [codec_of(cast(Any, field.type)) for field in fields]
-        self._defaults: list[Callable[[], Any] | None] = [default_of(field) for field in fields]
-        self._construct = constructor_of(type)
+        self._codecs = [get_column_codec(cast(Any, field.type)) for field in fields]
+        self._defaults: list[Callable[[], Any] | None] = [get_default_factory(field) for field in fields]
+        self._construct = make_constructor(type)
 
     def encode_distinct(self, values: Sequence[Any]) -> Column:
-        """One column per field. Unlike in `plain.py`, fields at the end with only default values are written too."""
+        """Encode one column per field. Unlike in `plain.py`, trailing fields are written even if all values are the
+        default.
+        """
         if not self._names:
             return super().encode_distinct(values)
         columns = [
@@ -169,26 +171,26 @@ class ClassColumn(ColumnCodec):
         return [FIELDS, *columns]
 
     def decode_form(self, form: Any, column: list[Any], count: int) -> list[Any]:
-        """Objects from the columns of their fields. Missing fields get their default, unknown ones are ignored."""
+        """Build objects from the columns of their fields. Missing fields get their default, and unknown fields are ignored."""
         if form != FIELDS:
             return super().decode_form(form, column, count)
         columns = [codec.decode(part, count) for codec, part in zip(self._codecs, column[1:], strict=False)]
         for default in self._defaults[len(columns) :]:
             if default is None:
-                raise PlainError(f"a column of {self.type.__name__} lacks required fields")
+                raise CodecError(f"a column of {self.type.__name__} lacks required fields")
             columns.append([default() for _ in range(count)])
         return list(map(self._construct, *columns))
 
 
-def _pack_indexes(indexes: list[int], distinct: int) -> bytes:
-    if distinct <= 1 << 8:
+def _pack_indexes(indexes: list[int], distinct_count: int) -> bytes:
+    if distinct_count <= 1 << 8:
         return bytes(indexes)
-    return struct.pack(f"<{len(indexes)}{'H' if distinct <= 1 << 16 else 'I'}", *indexes)
+    return struct.pack(f"<{len(indexes)}{'H' if distinct_count <= 1 << 16 else 'I'}", *indexes)
 
 
 def _unpack_indexes(packed: Any, count: int) -> Sequence[int]:
     if not isinstance(packed, bytes) or not count or len(packed) not in (count, 2 * count, 4 * count):
-        raise PlainError(f"the indexes of a column of {count} values are damaged")
+        raise CodecError(f"the indexes of a column of {count} values are corrupt")
     width = len(packed) // count
     if width == 1:
         return packed

@@ -9,7 +9,7 @@ For `class Point: x: int; y: float = 0.0; tags: tuple[str, ...] = ()` the genera
             return [it.x, it.y]                                (... if n > 1 else d1),
         return [it.x]                                          (hook2(values[2], type2) if n > 2 else d2))
 
-So a task costs no more than its fields: no look-up by type, no dict of names.
+Converting a task therefore costs no more than reading its fields, with no lookup by type and no dict of names.
 """
 
 from __future__ import annotations
@@ -20,40 +20,41 @@ from typing import Any, NoReturn, cast
 
 import attrs
 
-from swarm.model.codec.construct import constructor_of
+from swarm.model.codec.construct import make_constructor
 
 GetHook = Callable[[Any], Callable[..., Any]]
-_FACTORY: Any = attrs.Factory
-_EXACT = (str, int, bool, bytes)
+_ATTRS_FACTORY: Any = attrs.Factory
+_EXACT_MATCH_TYPES = (str, int, bool, bytes)
 
 
-class PlainError(ValueError):
-    """A plain value, or bytes, that do not represent an object of the expected type."""
+class CodecError(ValueError):
+    """Raised when a plain value or byte string does not represent an object of the expected type."""
 
 
-def wrong(where: str, expected: Any, value: Any) -> NoReturn:
-    """Refuse a value of the wrong type."""
+def raise_wrong_type(field_name: str, expected: Any, value: Any) -> NoReturn:
+    """Raise `CodecError` for a value of the wrong type."""
     name = getattr(expected, "__name__", str(expected))
-    raise PlainError(f"{where}: expected {name}, got {type(value).__name__}")
+    raise CodecError(f"{field_name}: expected {name}, got {type(value).__name__}")
 
 
-def encode_class(cls: type[Any], hook_of: GetHook) -> Callable[[Any], list[Any]]:
-    """A function from an object to its list of fields, without those at the end that have their default."""
-    fields = fields_of(cls)
+def generate_class_encoder(cls: type[Any], get_hook: GetHook) -> Callable[[Any], list[Any]]:
+    """Return a function that converts an object to its list of fields, omitting trailing fields that have their default."""
+    fields = get_stored_fields(cls)
     scope: dict[str, Any] = {}
     parts = []
     for i, field in enumerate(fields):
-        kind = base_of(field.type)
-        if kind in (*_EXACT, float):
+        kind = unwrap_newtype(field.type)
+        if kind in (*_EXACT_MATCH_TYPES, float):
             parts.append(f"it.{field.name}")
         elif is_enum(kind):
             parts.append(f"it.{field.name}._value_")
         else:
-            scope[f"hook{i}"] = hook_of(field.type)
+            scope[f"hook{i}"] = get_hook(field.type)
             parts.append(f"hook{i}(it.{field.name})")
     lines = ["def encode(it):"]
     end = len(fields)
-    while end and (default := default_of(fields[end - 1])) is not None:
+    # Test the trailing fields from last to first. The first one that differs from its default ends the list.
+    while end and (default := get_default_factory(fields[end - 1])) is not None:
         i = end - 1
         scope[f"d{i}"] = default()
         name = fields[i].name
@@ -64,57 +65,60 @@ def encode_class(cls: type[Any], hook_of: GetHook) -> Callable[[Any], list[Any]]
     return cast("Callable[[Any], list[Any]]", scope["encode"])
 
 
-def decode_class(cls: type[Any], hook_of: GetHook) -> Callable[[Any, Any], Any]:
-    """A function from a list of fields to an object. It ignores fields that a newer version has added at the end."""
-    fields = fields_of(cls)
+def generate_class_decoder(cls: type[Any], get_hook: GetHook) -> Callable[[Any, Any], Any]:
+    """Return a function that builds an object from a list of fields. It ignores trailing fields added by a newer version."""
+    fields = get_stored_fields(cls)
     required = max((i + 1 for i, field in enumerate(fields) if field.default is attrs.NOTHING), default=0)
-    scope: dict[str, Any] = {"construct": constructor_of(cls), "wrong": wrong, "PlainError": PlainError}
+    scope: dict[str, Any] = {"construct": make_constructor(cls), "wrong": raise_wrong_type, "CodecError": CodecError}
     parts = []
     for i, field in enumerate(fields):
-        part = _decode_field(cls, i, field, scope, hook_of)
+        part = _generate_field_expression(cls, i, field, scope, get_hook)
         if i >= required:
-            shared = not isinstance(field.default, _FACTORY)
-            scope[f"d{i}"] = field.default if shared else default_of(field)
+            # A constant default can be shared by all objects, but a factory must be called for each.
+            shared = not isinstance(field.default, _ATTRS_FACTORY)
+            scope[f"d{i}"] = field.default if shared else get_default_factory(field)
             part = f"({part} if n > {i} else d{i}{'' if shared else '()'})"
         parts.append(part)
     lines = [
         "def decode(values, _):",
         "    if type(values) is not list: wrong(" + repr(cls.__name__) + ", list, values)",
         "    n = len(values)",
-        f"    if n < {required}: raise PlainError(f'{cls.__name__}: {{n}} of {required} required fields')",
+        f"    if n < {required}: raise CodecError(f'{cls.__name__}: {{n}} of {required} required fields')",
         f"    return construct({', '.join(parts)})",
     ]
     exec("\n".join(lines), scope)
     return cast("Callable[[Any, Any], Any]", scope["decode"])
 
 
-def _decode_field(cls: type[Any], i: int, field: attrs.Attribute[Any], scope: dict[str, Any], hook_of: GetHook) -> str:
-    kind = base_of(field.type)
+def _generate_field_expression(
+    cls: type[Any], i: int, field: attrs.Attribute[Any], scope: dict[str, Any], get_hook: GetHook
+) -> str:
+    kind = unwrap_newtype(field.type)
     where = repr(f"{cls.__name__}.{field.name}")
-    if kind in _EXACT:
+    if kind in _EXACT_MATCH_TYPES:
         return f"(v if type(v := values[{i}]) is {kind.__name__} else wrong({where}, {kind.__name__}, v))"
     if kind is float:
         return f"(v if type(v := values[{i}]) is float else float(v) if type(v) is int else wrong({where}, float, v))"
-    scope[f"hook{i}"] = hook_of(field.type)
+    scope[f"hook{i}"] = get_hook(field.type)
     scope[f"type{i}"] = field.type
     return f"hook{i}(values[{i}], type{i})"
 
 
-def fields_of(cls: type[Any]) -> tuple[attrs.Attribute[Any], ...]:
-    """The fields of a class in stored order, with their types resolved.
+def get_stored_fields(cls: type[Any]) -> tuple[attrs.Attribute[Any], ...]:
+    """Return the fields of a class in their stored order, with their types resolved.
 
-    Raises `TypeError` for keyword-only or renamed ones.
+    Raises `TypeError` if a field is keyword-only or has an alias.
     """
     attrs.resolve_types(cls)
     fields = tuple(field for field in attrs.fields(cls) if field.init)
     for field in fields:
         if field.alias != field.name or field.kw_only:
-            raise TypeError(f"{cls.__name__}.{field.name} is not a plain positional field")
+            raise TypeError(f"{cls.__name__}.{field.name} must be a positional field without an alias")
     return fields
 
 
-def base_of(type: Any) -> Any:
-    """The type that a NewType stands for; any other type itself."""
+def unwrap_newtype(type: Any) -> Any:
+    """Return the underlying type of a `NewType`. Any other type is returned unchanged."""
     while hasattr(type, "__supertype__"):
         type = type.__supertype__
     return type
@@ -124,9 +128,9 @@ def is_enum(kind: Any) -> bool:
     return isinstance(kind, type) and issubclass(kind, Enum)
 
 
-def default_of(field: attrs.Attribute[Any]) -> Callable[[], Any] | None:
-    """A function that returns the field's default; None if it has none."""
+def get_default_factory(field: attrs.Attribute[Any]) -> Callable[[], Any] | None:
+    """Return a function that returns the field's default, or None if the field has no default."""
     default: Any = field.default
     if default is attrs.NOTHING:
         return None
-    return cast("Callable[[], Any]", default.factory) if isinstance(default, _FACTORY) else lambda: default
+    return cast("Callable[[], Any]", default.factory) if isinstance(default, _ATTRS_FACTORY) else lambda: default

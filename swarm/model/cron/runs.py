@@ -1,4 +1,4 @@
-"""What is remembered of a job's runs."""
+"""Defines the stored history of a job's runs."""
 
 from __future__ import annotations
 
@@ -8,50 +8,50 @@ from attrs import frozen
 
 from swarm.model.ids import Instant
 
-RUNS_MAX = 10
-"""Runs that are remembered, besides those that still go on."""
-SCHEDULE = "schedule"
-"""Who started a run that was due."""
+RUN_HISTORY_MAX = 10
+"""The maximum number of past runs to keep, not counting those that are still active."""
+STARTED_BY_SCHEDULE = "schedule"
+"""The value of `JobRun.by` for a run that the cron schedule started."""
 
 
 class RunState(StrEnum):
-    """What became of a run."""
+    """The state of a job run."""
 
     WAITING = "waiting"
-    """It starts when the one before has ended."""
+    """The run is queued, and starts when the previous run has finished."""
     RUNNING = "running"
     COMPLETED = "completed"
     FAILED = "failed"
     STOPPED = "stopped"
-    """Another run took its place."""
+    """The run was stopped and replaced by another run."""
     SKIPPED = "skipped"
-    """It was due, and never began."""
+    """The run was due but never started."""
 
 
-OPEN = (RunState.WAITING, RunState.RUNNING)
+ACTIVE_RUN_STATES = (RunState.WAITING, RunState.RUNNING)
 
 
 @frozen(weakref_slot=False)
-class Run:
-    """One run of a job, or one that was due and left out."""
+class JobRun:
+    """One run of a job, or a scheduled run that was skipped."""
 
     number: int
-    """1 and up: `job_iteration` counts from 0. 0 for a run that has not begun."""
+    """The run's number, which starts at 1 (`job_iteration` starts at 0). It is 0 for a run that has not started."""
     state: RunState = RunState.RUNNING
     due_at: Instant = Instant(0.0)
-    """0 for a run that nobody's schedule asked for."""
+    """The time at which the run was due, or 0 if no schedule triggered it."""
     started_at: Instant = Instant(0.0)
     ended_at: Instant = Instant(0.0)
     exit_code: int | None = None
-    """That of the task that failed, or 0."""
+    """The exit code of the task that failed, or 0."""
     by: str = ""
-    """Who or what started it: `schedule`, or the node on which a command was typed."""
+    """The initiator of the run: `schedule`, or the node on which the command was issued."""
     note: str = ""
-    """Why it was left out, or how it failed."""
+    """The reason why the run was skipped or failed."""
     times: int = 1
-    """Runs in a row that were left out for the same reason. `due_at` is that of the last one."""
+    """The number of consecutive runs that were skipped for the same reason. `due_at` refers to the last of them."""
 
     @property
     def is_open(self) -> bool:
-        """Whether it still goes on, or has yet to begin."""
-        return self.state in OPEN
+        """Whether the run is still running or waiting to start."""
+        return self.state in ACTIVE_RUN_STATES

@@ -1,4 +1,4 @@
-"""Services that were written for swarm-cronjob, a program for Docker Swarm: its labels mean the same here. Pure.
+"""Interprets the labels of services that were written for swarm-cronjob, a cron scheduler for Docker Swarm.
 
 https://crazymax.dev/swarm-cronjob/usage/docker-labels/
 """
@@ -8,47 +8,50 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.specs import (
+    CronSchedule,
     Global,
     GlobalJob,
     Labels,
-    Mode,
-    Overlap,
+    OverlapPolicy,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
-    Schedule,
+    ServiceMode,
     ServiceSpec,
 )
 from swarm.model.states import RestartCondition
-from swarm.model.text.quote import quoted
+from swarm.model.text.quote import quote_input
 
-PREFIX = "swarm.cronjob."
-DIGITS_MAX = 18
+CRONJOB_LABEL_PREFIX = "swarm.cronjob."
+REPLICA_COUNT_DIGITS_MAX = 18
 """The maximum number of digits in a replica count, so that it fits into 64 bits."""
-RUN_RESTARTS = RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=2)
-"""How a job's tasks are restarted when nobody says so and somebody waits for the run's end. Without a limit it would never fail,
-and without restarts it would end with its node."""
+JOB_RUN_RESTART_POLICY = RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=2)
+"""The default restart policy for a job that another service or a client waits on.
+
+Without a limit on attempts, the run would never fail. Without restarts, it would not survive the loss of its node.
+"""
 
 
-def cronjob(labels: Labels) -> tuple[Schedule, str] | None:
-    """The schedule in the labels, and what is wrong with it. None without one.
+def parse_cronjob_labels(labels: Labels) -> tuple[CronSchedule, str] | None:
+    """Return the schedule in the labels and an error message (empty if it is valid), or None if there is no schedule.
 
-    swarm-cronjob stops a run that goes on unless `skip-running` is set, and takes a field for seconds, which may be 0 here.
+    swarm-cronjob stops a run that is still active unless `skip-running` is set. It also accepts a seconds field, which
+    must be 0 here.
     """
-    words = labels.get(f"{PREFIX}schedule", "").split()
-    if labels.get(f"{PREFIX}enable", "").lower() != "true" or not words:
+    words = labels.get(f"{CRONJOB_LABEL_PREFIX}schedule", "").split()
+    if labels.get(f"{CRONJOB_LABEL_PREFIX}enable", "").lower() != "true" or not words:
         return None
-    why = ""
+    error = ""
     if len(words) == 6:
         if words[0] not in ("0", "00"):
-            why = f"{quoted(' '.join(words))} counts seconds, and a schedule has none: leave the first field out"
+            error = f"{quote_input(' '.join(words))} has a seconds field, which is not supported: omit the first field"
         words = words[1:]
-    is_skipping = labels.get(f"{PREFIX}skip-running", "").lower() == "true"
-    return Schedule(" ".join(words), overlap=Overlap.SKIP if is_skipping else Overlap.REPLACE), why
+    is_skipping = labels.get(f"{CRONJOB_LABEL_PREFIX}skip-running", "").lower() == "true"
+    return CronSchedule(" ".join(words), overlap=OverlapPolicy.SKIP if is_skipping else OverlapPolicy.REPLACE), error
 
 
-def as_job(mode: Mode) -> Mode:
-    """The mode of a job that runs as many tasks."""
+def to_job_mode(mode: ServiceMode) -> ServiceMode:
+    """Return the job mode that runs the same number of tasks as `mode`."""
     match mode:
         case Replicated(replicas=replicas):
             return ReplicatedJob(max_concurrent=replicas, total_completions=replicas)
@@ -57,23 +60,26 @@ def as_job(mode: Mode) -> Mode:
     return mode
 
 
-def scheduled_mode(mode: Mode, labels: Labels) -> Mode:
-    """The mode of a job with a schedule. Services for swarm-cronjob have no replicas while they do not run."""
-    wanted = labels.get(f"{PREFIX}replicas", "")
-    is_count = wanted.isdecimal() and len(wanted) <= DIGITS_MAX and int(wanted) > 0
-    if isinstance(mode, Replicated) and cronjob(labels) is not None and is_count:
-        return as_job(Replicated(int(wanted)))
-    return ReplicatedJob() if mode == Replicated(0) else as_job(mode)
+def compute_scheduled_mode(mode: ServiceMode, labels: Labels) -> ServiceMode:
+    """Return the job mode for a scheduled service. A swarm-cronjob service has zero replicas between runs."""
+    wanted = labels.get(f"{CRONJOB_LABEL_PREFIX}replicas", "")
+    is_count = wanted.isdecimal() and len(wanted) <= REPLICA_COUNT_DIGITS_MAX and int(wanted) > 0
+    if isinstance(mode, Replicated) and parse_cronjob_labels(labels) is not None and is_count:
+        return to_job_mode(Replicated(int(wanted)))
+    return ReplicatedJob() if mode == Replicated(0) else to_job_mode(mode)
 
 
-def as_scheduled(spec: ServiceSpec) -> tuple[ServiceSpec, str]:
-    """A service of a Docker Swarm as the job that its labels make of it, with a note. Itself without such labels."""
-    found = cronjob(spec.labels)
+def convert_cronjob_service(spec: ServiceSpec) -> tuple[ServiceSpec, str]:
+    """Convert a Docker Swarm service with swarm-cronjob labels to a scheduled job. Return the spec and a note for the user.
+
+    A service without such labels is returned unchanged.
+    """
+    found = parse_cronjob_labels(spec.labels)
     if found is None:
         return spec, ""
-    schedule, why = found
-    if why:
-        return spec, f"label {PREFIX}schedule: {why}"
-    mode = scheduled_mode(spec.mode, spec.labels)
-    note = f"it is a job with the schedule {quoted(schedule.times)} in UTC, which the cluster starts"
+    schedule, error = found
+    if error:
+        return spec, f"label {CRONJOB_LABEL_PREFIX}schedule: {error}"
+    mode = compute_scheduled_mode(spec.mode, spec.labels)
+    note = f"the service becomes a job that the cluster starts on the schedule {quote_input(schedule.times)} in UTC"
     return evolve(spec, mode=mode, schedule=schedule, update=None, rollback=None), note

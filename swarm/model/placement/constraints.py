@@ -1,11 +1,11 @@
-"""Placement constraints such as `node.labels.zone == a`, compiled once and checked against nodes.
+"""Compiles placement constraints such as `node.labels.zone == a`, and checks nodes against them.
 
-All expressions of a list must hold. `matcher(expressions)` returns the same compiled object for the same tuple, in
-which each check is a small closure, so no text is parsed when nodes are compared. Values are literal (no glob, no
-regular expression), and compare without regard to case. Addresses compare as numbers.
+A node must satisfy all expressions in a list. `compile_constraints(expressions)` returns the same compiled object for
+the same tuple. Each check in it is a small closure, so no text is parsed when nodes are compared. Values are literal
+(no globs or regular expressions) and case-insensitive. IP addresses are compared numerically.
 
-An expression that cannot be read is never guessed: it raises a `ConstraintError`, which says what is wrong and gives an
-example.
+The meaning of a malformed expression is never guessed. It raises a `ConstraintError`, which explains the problem and
+gives an example.
 """
 
 from __future__ import annotations
@@ -19,32 +19,32 @@ from typing import TypeAlias
 from attrs import frozen
 
 from swarm.model.objects import Node
-from swarm.model.text.quote import quoted
+from swarm.model.text.quote import quote_input
 
 NODE_LABEL_PREFIX = "node.labels."
 ENGINE_LABEL_PREFIX = "engine.labels."
-EXAMPLE = "for example: node.labels.zone == east"
-CACHED_LISTS = 4096
-"""Most compiled lists that are kept.
+CONSTRAINT_EXAMPLE = "for example: node.labels.zone == east"
+CACHE_ENTRIES_MAX = 4096
+"""The maximum number of compiled constraint lists in the cache.
 
-A cluster needs one per distinct list of its services, a few hundred bytes each.
+A cluster needs one entry, of a few hundred bytes, for each distinct list among its services.
 """
 
 # A slash is allowed, for labels such as `example.com/zone`.
-_KEY = re.compile(r"[A-Za-z_][A-Za-z0-9_./-]+", re.ASCII)
-_VALUE = re.compile(r"[A-Za-z0-9\s:\-_.*()?+\[\]\\^$|/]+", re.ASCII)
+_KEY_PATTERN = re.compile(r"[A-Za-z_][A-Za-z0-9_./-]+", re.ASCII)
+_VALUE_PATTERN = re.compile(r"[A-Za-z0-9\s:\-_.*()?+\[\]\\^$|/]+", re.ASCII)
 
-Check: TypeAlias = Callable[[Node], bool]
+NodePredicate: TypeAlias = Callable[[Node], bool]
 _Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class ConstraintError(ValueError):
-    """An expression that cannot be read. The text says what is wrong and gives an example."""
+    """Raised for a malformed constraint. The message explains the problem and gives an example."""
 
 
 @frozen
 class Constraint:
-    """One expression: `key == value`, or `key != value` if `negated`."""
+    """A single placement constraint: `key == value`, or `key != value` if `negated`."""
 
     key: str
     negated: bool
@@ -52,39 +52,39 @@ class Constraint:
 
     @property
     def text(self) -> str:
-        """The expression in its normal form."""
+        """The expression in canonical form."""
         return f"{self.key} {'!=' if self.negated else '=='} {self.value}"
 
     @property
     def node_label(self) -> str | None:
-        """The node label that the constraint refers to; None for any other key."""
-        return _after(NODE_LABEL_PREFIX, self.key)
+        """The name of the node label that the constraint tests, or None if it tests something else."""
+        return _strip_prefix(NODE_LABEL_PREFIX, self.key)
 
 
-class Matcher:
+class ConstraintMatcher:
     """A compiled list of constraints."""
 
     __slots__ = ("_checks", "constraints")
 
     def __init__(self, constraints: tuple[Constraint, ...]) -> None:
         self.constraints = constraints
-        self._checks = tuple(_compile(constraint) for constraint in constraints)
+        self._checks = tuple(_compile_constraint(constraint) for constraint in constraints)
 
     def matches(self, node: Node) -> bool:
-        """Whether the node meets all constraints."""
-        for check in self._checks:  # noqa: SIM110  # asked of every node: a generator would take four times as long
+        """Return True if the node satisfies all constraints."""
+        for check in self._checks:  # noqa: SIM110  # runs for every node; a generator would be four times slower
             if not check(node):
                 return False
         return True
 
-    def failing(self, node: Node) -> tuple[Constraint, ...]:
-        """The constraints that the node does not meet, in their original order."""
+    def find_unsatisfied(self, node: Node) -> tuple[Constraint, ...]:
+        """Return the constraints that the node does not satisfy, in their original order."""
         pairs = zip(self.constraints, self._checks, strict=True)
         return tuple(constraint for constraint, check in pairs if not check(node))
 
 
 def parse(expression: str) -> Constraint:
-    """The constraint in an expression. Raises `ConstraintError`.
+    """Parse a constraint expression. Raises `ConstraintError` if it is malformed.
 
     The text is split at the first `==`, or if there is none, at the first `!=`.
     """
@@ -93,71 +93,71 @@ def parse(expression: str) -> Constraint:
         if found:
             break
     else:
-        raise ConstraintError(f"constraint {quoted(expression)} has neither '==' nor '!='; {EXAMPLE}")
+        raise ConstraintError(f"constraint {quote_input(expression)} has neither '==' nor '!='; {CONSTRAINT_EXAMPLE}")
     key, value = key.strip(), value.strip()
-    if not _KEY.fullmatch(key):
+    if not _KEY_PATTERN.fullmatch(key):
         raise ConstraintError(
-            f"constraint {quoted(expression)}: the key {quoted(key)} must start with a letter or '_' and continue with letters, "
-            f"digits, '-', '_', '.' or '/'; {EXAMPLE}"
+            f"constraint {quote_input(expression)}: the key {quote_input(key)} must start with a letter or '_' "
+            f"and continue with letters, digits, '-', '_', '.' or '/'; {CONSTRAINT_EXAMPLE}"
         )
     if not value:
-        raise ConstraintError(f"constraint {quoted(expression)} has no value; {EXAMPLE}")
-    if not _VALUE.fullmatch(value):
+        raise ConstraintError(f"constraint {quote_input(expression)} has no value; {CONSTRAINT_EXAMPLE}")
+    if not _VALUE_PATTERN.fullmatch(value):
         raise ConstraintError(
-            f"constraint {quoted(expression)}: the value {quoted(value)} may hold letters, digits, blanks and "
-            rf": - _ . * ( ) ? + [ ] \ ^ $ | / only; {EXAMPLE}"
+            f"constraint {quote_input(expression)}: the value {quote_input(value)} may contain only letters, digits, spaces and "
+            rf": - _ . * ( ) ? + [ ] \ ^ $ | /; {CONSTRAINT_EXAMPLE}"
         )
     return Constraint(key, operator == "!=", value)
 
 
-def key_problem(constraint: Constraint) -> str | None:
-    """Why no node can ever meet a constraint, whatever its value: nodes have no such key. None for a known key."""
+def find_key_problem(constraint: Constraint) -> str | None:
+    """Return an error message if the constraint's key is unknown, so that no node can ever match. Otherwise, return None."""
     key = constraint.key
-    if key.lower() in _ATTRIBUTES or key.lower() == "node.ip":
+    if key.lower() in _NODE_ATTRIBUTE_GETTERS or key.lower() == "node.ip":
         return None
-    if _after(NODE_LABEL_PREFIX, key) is not None or _after(ENGINE_LABEL_PREFIX, key) is not None:
+    if _strip_prefix(NODE_LABEL_PREFIX, key) is not None or _strip_prefix(ENGINE_LABEL_PREFIX, key) is not None:
         return None
-    known = ", ".join([*_ATTRIBUTES, "node.ip", f"{NODE_LABEL_PREFIX}NAME", f"{ENGINE_LABEL_PREFIX}NAME"])
-    return f"constraint {quoted(constraint.text)}: {quoted(key)} is not known; known are {known}"
+    known = ", ".join([*_NODE_ATTRIBUTE_GETTERS, "node.ip", f"{NODE_LABEL_PREFIX}NAME", f"{ENGINE_LABEL_PREFIX}NAME"])
+    return f"constraint {quote_input(constraint.text)}: {quote_input(key)} is not known; valid keys are {known}"
 
 
-def label_problem(name: str, value: str) -> str | None:
-    """Why no constraint can refer to this label of a node; None if one can."""
+def find_label_problem(name: str, value: str) -> str | None:
+    """Return an error message if no constraint could match this node label, or None if one could."""
     try:
-        read = parse(f"{NODE_LABEL_PREFIX}{name} == {value or 'x'}")
+        parsed = parse(f"{NODE_LABEL_PREFIX}{name} == {value or 'x'}")
     except ConstraintError:
-        read = None
-    if read is not None and read.node_label == name and read.value == (value.strip() or "x"):
+        parsed = None
+    if parsed is not None and parsed.node_label == name and parsed.value == (value.strip() or "x"):
         return None
-    return f"no constraint can ask for the label {quoted(f'{name}={value}')}: use letters, digits, '-', '_' and '.'"
+    return f"the label {quote_input(f'{name}={value}')} cannot be used in a constraint: use letters, digits, '-', '_' and '.'"
 
 
-@lru_cache(maxsize=CACHED_LISTS)
-def matcher(expressions: tuple[str, ...]) -> Matcher:
-    """The compiled list, the same object for the same expressions. Raises `ConstraintError`."""
-    return Matcher(tuple(parse(expression) for expression in expressions))
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
+def compile_constraints(expressions: tuple[str, ...]) -> ConstraintMatcher:
+    """Compile a list of constraints. The result is cached. Raises `ConstraintError` if an expression is malformed."""
+    return ConstraintMatcher(tuple(parse(expression) for expression in expressions))
 
 
-def label_of(descriptor: str, node: Node) -> str | None:
-    """A node's value for `node.labels.X` or `engine.labels.X`, "" if the label is missing. None for any other key.
+def get_label_value(descriptor: str, node: Node) -> str | None:
+    """Return the node's value for `node.labels.X` or `engine.labels.X`, or None for any other key.
 
-    The prefix ignores case; the label's name does not.
+    A missing label gives an empty string. The prefix is case-insensitive, but the label's name is not.
     """
-    if (name := _after(NODE_LABEL_PREFIX, descriptor)) is not None:
+    if (name := _strip_prefix(NODE_LABEL_PREFIX, descriptor)) is not None:
         return node.spec.labels.get(name, "")
-    if (name := _after(ENGINE_LABEL_PREFIX, descriptor)) is not None:
+    if (name := _strip_prefix(ENGINE_LABEL_PREFIX, descriptor)) is not None:
         return node.description.engine_labels.get(name, "")
     return None
 
 
-def _after(prefix: str, key: str) -> str | None:
+def _strip_prefix(prefix: str, key: str) -> str | None:
     if len(key) > len(prefix) and key[: len(prefix)].lower() == prefix:
         return key[len(prefix) :]
     return None
 
 
 # --- compilation ---------------------------------------------------------------------------------------------------
-_ATTRIBUTES: dict[str, Callable[[Node], str]] = {
+_NODE_ATTRIBUTE_GETTERS: dict[str, Callable[[Node], str]] = {
     "node.id": lambda node: node.id,
     "node.hostname": lambda node: node.description.hostname,
     "node.role": lambda node: node.role.name,
@@ -166,63 +166,64 @@ _ATTRIBUTES: dict[str, Callable[[Node], str]] = {
 }
 
 
-def _compile(constraint: Constraint) -> Check:
+def _compile_constraint(constraint: Constraint) -> NodePredicate:
     key = constraint.key
-    attribute = _ATTRIBUTES.get(key.lower())
+    attribute = _NODE_ATTRIBUTE_GETTERS.get(key.lower())
     if attribute is not None:
-        return _text_check(attribute, constraint)
+        return _compile_attribute_check(attribute, constraint)
     if key.lower() == "node.ip":
-        return _address_check(constraint)
-    if (name := _after(NODE_LABEL_PREFIX, key)) is not None:
-        return _node_label_check(name, constraint)
-    if (name := _after(ENGINE_LABEL_PREFIX, key)) is not None:
-        return _engine_label_check(name, constraint)
-    return _never
+        return _compile_address_check(constraint)
+    if (name := _strip_prefix(NODE_LABEL_PREFIX, key)) is not None:
+        return _compile_node_label_check(name, constraint)
+    if (name := _strip_prefix(ENGINE_LABEL_PREFIX, key)) is not None:
+        return _compile_engine_label_check(name, constraint)
+    return _match_no_node
 
 
-def _never(node: Node) -> bool:
-    """For unknown keys and invalid addresses: no node matches, whatever the operator."""
+def _match_no_node(node: Node) -> bool:
+    """Return False. A constraint with an unknown key or an invalid address matches no node, whatever its operator."""
     return False
 
 
-def _text_check(attribute: Callable[[Node], str], constraint: Constraint) -> Check:
+def _compile_attribute_check(attribute: Callable[[Node], str], constraint: Constraint) -> NodePredicate:
     wanted, negated = constraint.value.casefold(), constraint.negated
     return lambda node: (attribute(node).casefold() == wanted) is not negated
 
 
-def _node_label_check(name: str, constraint: Constraint) -> Check:
+def _compile_node_label_check(name: str, constraint: Constraint) -> NodePredicate:
     wanted, negated = constraint.value.casefold(), constraint.negated
     return lambda node: (node.spec.labels.get(name, "").casefold() == wanted) is not negated
 
 
-def _engine_label_check(name: str, constraint: Constraint) -> Check:
+def _compile_engine_label_check(name: str, constraint: Constraint) -> NodePredicate:
     wanted, negated = constraint.value.casefold(), constraint.negated
     return lambda node: (node.description.engine_labels.get(name, "").casefold() == wanted) is not negated
 
 
-def _address_check(constraint: Constraint) -> Check:
+def _compile_address_check(constraint: Constraint) -> NodePredicate:
     negated = constraint.negated
-    single = _address(constraint.value)
+    single = _parse_address(constraint.value)
     if single is not None:
-        return lambda node: (_address(node.status.address) == single) is not negated
+        return lambda node: (_parse_address(node.status.address) == single) is not negated
+    # The value is not a single address, so it must be a subnet in CIDR notation.
     host, slash, prefix_length = constraint.value.partition("/")
-    if not slash or not prefix_length.isdecimal() or _address(host) is None:
-        return _never
+    if not slash or not prefix_length.isdecimal() or _parse_address(host) is None:
+        return _match_no_node
     try:
         network = ipaddress.ip_network(constraint.value, strict=False)
     except ValueError:
-        return _never
+        return _match_no_node
 
-    def inside(node: Node) -> bool:
-        address = _address(node.status.address)
+    def is_in_subnet(node: Node) -> bool:
+        address = _parse_address(node.status.address)
         return (address is not None and address in network) is not negated
 
-    return inside
+    return is_in_subnet
 
 
-@lru_cache(maxsize=CACHED_LISTS)
-def _address(text: str) -> _Address | None:
-    """The address as a number, without its zone, and with IPv4 inside IPv6 unwrapped. None for any other text."""
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
+def _parse_address(text: str) -> _Address | None:
+    """Parse an IP address, dropping its zone and unwrapping an IPv4-mapped address. Return None if it is invalid."""
     try:
         address = ipaddress.ip_address(text.partition("%")[0])
     except ValueError:

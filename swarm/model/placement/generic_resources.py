@@ -1,8 +1,8 @@
-"""User-defined resources: their text form, what is free on a node, and what a task claims.
+"""Parses generic (user-defined) resources, and tracks which are free on a node and which tasks have claimed.
 
-A node offers an amount of a kind, or named items of it. A task requests an amount, and gets an amount or items. What is
-free is always computed from the node's offer and what its tasks hold, so no item is ever assigned twice, whichever
-manager leads.
+For each kind, a node advertises either an amount or a list of named items. A task requests an amount, and receives an
+amount or items. Free resources are always computed from what the node advertises and what its tasks hold, so no item is
+assigned twice, even after a leader change.
 """
 
 from __future__ import annotations
@@ -12,32 +12,32 @@ from collections.abc import Iterable, Mapping, MutableMapping
 from typing import TypeAlias
 
 from swarm.model.specs import GenericResource
-from swarm.model.text.quote import quoted
+from swarm.model.text.quote import quote_input
 
-Free: TypeAlias = "dict[str, int | tuple[str, ...]]"
-"""Maps each kind to its free amount, or to its free items in the order in which the node lists them."""
+FreeGenericResources: TypeAlias = "dict[str, int | tuple[str, ...]]"
+"""A map from each kind to its free amount, or to its free items in the order in which the node lists them."""
 
-EXAMPLE = "for example: gpu=2, or named items: gpu=card-0,gpu=card-1"
+GENERIC_RESOURCE_EXAMPLE = "for example: gpu=2, or named items: gpu=card-0,gpu=card-1"
 
 
 class GenericResourceError(ValueError):
-    """A text that cannot be read. The message says what is wrong and gives an example."""
+    """Raised for a malformed list of generic resources. The message explains the problem and gives an example."""
 
 
 # --- text ----------------------------------------------------------------------------------------------------------
 def parse(text: str) -> tuple[GenericResource, ...]:
-    """The resources in `kind=value,kind=value`, in order of first mention. Raises `GenericResourceError`.
+    """Parse `kind=value,kind=value` into resources, in order of first mention. Raises `GenericResourceError`.
 
-    A single whole number is an amount; anything else names items.
+    A single integer is an amount; any other values are named items.
     """
     values: dict[str, list[str]] = {}
-    for kind, value in _pairs(text):
+    for kind, value in _split_kind_value_pairs(text):
         values.setdefault(kind, []).append(value)
-    return tuple(_resource(kind, found) for kind, found in values.items())
+    return tuple(_build_resource(kind, found) for kind, found in values.items())
 
 
 def to_text(resources: Iterable[GenericResource]) -> str:
-    """The text form, which `parse` reads back."""
+    """Format resources in the form that `parse` accepts."""
     parts: list[str] = []
     for resource in resources:
         values = resource.items or (str(resource.amount),)
@@ -45,52 +45,64 @@ def to_text(resources: Iterable[GenericResource]) -> str:
     return ",".join(parts)
 
 
-def _pairs(text: str) -> list[tuple[str, str]]:
+def _split_kind_value_pairs(text: str) -> list[tuple[str, str]]:
     if "\n" in text or "\r" in text:
-        raise GenericResourceError(f"generic resources are one line, kind=value,kind=value; {EXAMPLE}")
+        raise GenericResourceError(
+            f"generic resources must be on one line, as kind=value,kind=value; {GENERIC_RESOURCE_EXAMPLE}"
+        )
     pairs: list[tuple[str, str]] = []
     for entry in next(csv.reader([text]), []):
         kind, found, value = entry.partition("=")
         kind, value = kind.strip(), value.strip()
         if not found or not kind or not value:
-            raise GenericResourceError(f"generic resource {quoted(entry)} is not kind=value; {EXAMPLE}")
+            raise GenericResourceError(
+                f"generic resource {quote_input(entry)} must have the form kind=value; {GENERIC_RESOURCE_EXAMPLE}"
+            )
         pairs.append((kind, value))
     return pairs
 
 
-def _resource(kind: str, values: list[str]) -> GenericResource:
-    numbers = [value for value in values if _is_whole_number(value)]
+def _build_resource(kind: str, values: list[str]) -> GenericResource:
+    numbers = [value for value in values if _is_integer(value)]
     if not numbers:
         if len(set(values)) < len(values):
-            raise GenericResourceError(f"generic resource {quoted(kind)} names an item twice; {EXAMPLE}")
+            raise GenericResourceError(
+                f"generic resource {quote_input(kind)} lists the same item twice; {GENERIC_RESOURCE_EXAMPLE}"
+            )
         return GenericResource(kind, len(values), tuple(values))
     if len(numbers) < len(values):
-        raise GenericResourceError(f"generic resource {quoted(kind)} mixes an amount with named items; {EXAMPLE}")
+        raise GenericResourceError(
+            f"generic resource {quote_input(kind)} mixes an amount with named items; {GENERIC_RESOURCE_EXAMPLE}"
+        )
     if len(values) > 1:
-        raise GenericResourceError(f"generic resource {quoted(kind)} is given more than one amount; {EXAMPLE}")
+        raise GenericResourceError(
+            f"generic resource {quote_input(kind)} is given more than one amount; {GENERIC_RESOURCE_EXAMPLE}"
+        )
     amount = int(numbers[0])
     if amount < 0:
-        raise GenericResourceError(f"generic resource {quoted(kind)}: an amount is 0 or more, not {amount}; {EXAMPLE}")
+        raise GenericResourceError(
+            f"generic resource {quote_input(kind)}: the amount must be 0 or more, not {amount}; {GENERIC_RESOURCE_EXAMPLE}"
+        )
     return GenericResource(kind, amount)
 
 
-def _is_whole_number(value: str) -> bool:
+def _is_integer(value: str) -> bool:
     digits = value[1:] if value[:1] in "+-" else value
     return digits.isascii() and digits.isdecimal()
 
 
-# --- what is free, what is claimed ---------------------------------------------------------------------------------
-def free(
+# --- accounting ----------------------------------------------------------------------------------------------------
+def compute_free_resources(
     advertised: Iterable[GenericResource],
     held_amounts: Mapping[str, int],
     held_items: Mapping[str, Mapping[str, int]],
-) -> Free:
-    """A node's free resources, from its offer and what its tasks hold. `held_amounts` includes named items.
+) -> FreeGenericResources:
+    """Return a node's free resources: those it advertises minus those its tasks hold. `held_amounts` includes named items.
 
-    When a kind changes from an amount to items while tasks hold some of it, each unit held without a name reduces the
-    items by one. So nothing is assigned twice before those tasks have ended.
+    If a kind changes from an amount to named items while tasks hold some of it, each unnamed unit that is held removes
+    one item. Nothing is therefore assigned twice while those tasks are still running.
     """
-    left: Free = {}
+    left: FreeGenericResources = {}
     for resource in advertised:
         kind = resource.kind
         held = held_amounts.get(kind, 0)
@@ -103,43 +115,43 @@ def free(
     return left
 
 
-def amount_left(left: Mapping[str, int | tuple[str, ...]], kind: str) -> int:
-    """The free amount of a kind; 0 if the node does not have it."""
-    found = left.get(kind, 0)
+def get_free_amount(free: Mapping[str, int | tuple[str, ...]], kind: str) -> int:
+    """Return the free amount of a kind, or 0 if the node does not have that kind."""
+    found = free.get(kind, 0)
     return found if isinstance(found, int) else len(found)
 
 
-def enough(left: Mapping[str, int | tuple[str, ...]], requests: Iterable[GenericResource]) -> bool:
-    """Whether all requests fit together. Named items and missing kinds never fit."""
+def has_enough_resources(free: Mapping[str, int | tuple[str, ...]], requests: Iterable[GenericResource]) -> bool:
+    """Return True if all requests fit together. A request for named items or for a missing kind never fits."""
     for request in requests:
-        if request.items or request.kind not in left or request.amount > amount_left(left, request.kind):
+        if request.items or request.kind not in free or request.amount > get_free_amount(free, request.kind):
             return False
     return True
 
 
-def claim(
-    left: MutableMapping[str, int | tuple[str, ...]], requests: Iterable[GenericResource]
+def claim_resources(
+    free: MutableMapping[str, int | tuple[str, ...]], requests: Iterable[GenericResource]
 ) -> tuple[GenericResource, ...]:
-    """Remove the requested resources from `left` and return them.
+    """Remove the requested resources from `free` and return them.
 
-    For items, takes the first ones. Check `enough` before.
+    For named items, the first ones are taken. The caller must check `has_enough_resources` first.
     """
     claimed: list[GenericResource] = []
     for request in requests:
-        found = left[request.kind]
+        found = free[request.kind]
         if isinstance(found, int):
-            assert request.amount <= found, "claim without enough"
-            left[request.kind] = found - request.amount
+            assert request.amount <= found, "the requested amount must not exceed the free amount"
+            free[request.kind] = found - request.amount
             claimed.append(GenericResource(request.kind, request.amount))
         else:
-            assert request.amount <= len(found), "claim without enough"
-            left[request.kind] = found[request.amount :]
+            assert request.amount <= len(found), "the requested amount must not exceed the number of free items"
+            free[request.kind] = found[request.amount :]
             claimed.append(GenericResource(request.kind, request.amount, found[: request.amount]))
     return tuple(claimed)
 
 
-def merged(requests: Iterable[GenericResource]) -> tuple[GenericResource, ...]:
-    """The same requests, with each kind only once. A request for named items keeps them."""
+def merge_resource_requests(requests: Iterable[GenericResource]) -> tuple[GenericResource, ...]:
+    """Merge the requests so that each kind appears only once. Named items are preserved."""
     amounts: dict[str, GenericResource] = {}
     for request in requests:
         before = amounts.get(request.kind)
@@ -149,23 +161,26 @@ def merged(requests: Iterable[GenericResource]) -> tuple[GenericResource, ...]:
     return tuple(amounts.values())
 
 
-def lost(held: Iterable[GenericResource], left: MutableMapping[str, int | tuple[str, ...]]) -> GenericResource | None:
-    """The first of a task's claims that the node no longer covers, or None.
+def deduct_claims_or_find_missing(
+    claims: Iterable[GenericResource], free: MutableMapping[str, int | tuple[str, ...]]
+) -> GenericResource | None:
+    """Return the first of a task's claims that the node can no longer satisfy, or None.
 
-    If all are covered, removes them from `left`, which starts as the node's whole offer. Pass the tasks in order of
-    seniority.
+    If all claims are satisfied, they are deducted from `free`, which starts as everything that the node advertises.
+    Call this for the oldest task first.
     """
-    for resource in held:
-        found = left.get(resource.kind)
+    # Check every claim before deducting any, so that a task that does not fit leaves `free` unchanged.
+    for resource in claims:
+        found = free.get(resource.kind)
         if isinstance(found, int):
             if resource.items or resource.amount > found:
                 return resource
         elif found is None or not resource.items or not set(resource.items) <= set(found):
             return resource
-    for resource in held:
-        found = left[resource.kind]
+    for resource in claims:
+        found = free[resource.kind]
         if isinstance(found, int):
-            left[resource.kind] = found - resource.amount
+            free[resource.kind] = found - resource.amount
         else:
-            left[resource.kind] = tuple(item for item in found if item not in resource.items)
+            free[resource.kind] = tuple(item for item in found if item not in resource.items)
     return None

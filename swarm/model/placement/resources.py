@@ -1,4 +1,4 @@
-"""What a node's tasks hold. The store updates it with each change, so that no planner has to compute it."""
+"""Defines the resource usage of a node's tasks. The store updates it with each change, so planners need not compute it."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from typing import Protocol, TypeAlias
 from swarm.model.ids import ServiceId
 
 HostPort: TypeAlias = "tuple[str, int]"
-"""(protocol, published port)."""
+"""A protocol and a port number on a node."""
 
 
 class NodeUsage(Protocol):
-    """Counts and sums over one node's tasks.
+    """The number of tasks on one node, and the resources that they hold.
 
-    A task counts from ASSIGNED until it has ended. A task that was made for the node but not confirmed by the scheduler
-    holds nothing yet; otherwise two such tasks could block each other. "Active" tasks have a desired state of COMPLETE
-    or below. Tasks that are shutting down still hold their reservations and host ports.
+    A task counts from ASSIGNED until it has finished. A task that was created for the node but not yet confirmed by the
+    scheduler holds nothing; otherwise, two such tasks could block each other. "Active" tasks have a desired state of
+    COMPLETE or below. Tasks that are shutting down still hold their reservations and host ports.
     """
 
     @property
@@ -29,15 +29,15 @@ class NodeUsage(Protocol):
     def memory_bytes(self) -> int: ...
     @property
     def generic_amounts(self) -> Mapping[str, int]:
-        """Maps each kind to the amount held."""
+        """A map from each kind of generic resource to the amount held."""
         ...
 
     @property
     def generic_items(self) -> Mapping[str, Mapping[str, int]]:
-        """Maps each kind to its held items, each with its number of holders."""
+        """A map from each kind of generic resource to its held items, each with its number of holders."""
         ...
 
     @property
     def host_ports(self) -> Mapping[HostPort, int]:
-        """Maps each held port to its number of holders, so that a task releases only its own hold."""
+        """A map from each occupied host port to its number of holders, so that a task releases only its own hold."""
         ...

@@ -1,1 +1,1 @@
-"""Rules for requests: which specs, files and networks may be stored."""
+"""Validates the service specs, secrets, configs and networks in requests before they are stored."""

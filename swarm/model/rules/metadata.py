@@ -29,14 +29,14 @@ def measure_metadata(*fields: Collection[str]) -> MetadataSize:
     return MetadataSize(sum(map(len, fields)), len("".join(chain(*fields, *values)).encode(errors="replace")))
 
 
-def find_metadata_problem(size: MetadataSize, former: MetadataSize | None = None) -> str | None:
+def find_metadata_problem(size: MetadataSize, stored_size: MetadataSize | None = None) -> str | None:
     """Return a message if an object's free-form fields exceed a limit.
 
-    `former` is the size of the stored object. An earlier release may have accepted more, which is tolerated unless it grows.
+    `stored_size` is the size of the stored object. An earlier release may have accepted more, which is tolerated unless it grows.
     """
-    former = former or MetadataSize()
-    if size.entries > max(METADATA_ENTRIES_MAX, former.entries):
-        return f"the labels and options have {size.entries} entries; {METADATA_ENTRIES_MAX} are allowed"
-    if size.size_bytes > max(METADATA_BYTES_MAX, former.size_bytes):
-        return f"the labels and options have {size.size_bytes} bytes; {METADATA_BYTES_MAX} are allowed"
+    stored_size = stored_size or MetadataSize()
+    if size.entries > max(METADATA_ENTRIES_MAX, stored_size.entries):
+        return f"the labels and options have {size.entries} entries; at most {METADATA_ENTRIES_MAX} are allowed"
+    if size.size_bytes > max(METADATA_BYTES_MAX, stored_size.size_bytes):
+        return f"the labels and options have {size.size_bytes} bytes; at most {METADATA_BYTES_MAX} are allowed"
     return None

@@ -1,4 +1,4 @@
-"""Rules for how services use networks and resolve names. Part of the rules in `validate.py`."""
+"""Validates a service's networks and DNS settings. These checks are called from `validate.py`."""
 
 from __future__ import annotations
 
@@ -6,26 +6,26 @@ import re
 from collections.abc import Iterator
 from ipaddress import ip_address
 
-from swarm.model.objects import network_key
-from swarm.model.specs import ContainerSpec, NetworkUse, TaskSpec
+from swarm.model.objects import make_network_key
+from swarm.model.specs import ContainerSpec, NetworkAttachment, TaskSpec
 from swarm.model.states import NetworkMode
-from swarm.model.text.quote import brief, quoted
+from swarm.model.text.quote import quote_input, truncate_input
 
 ALIAS_LENGTH_MAX = 253
-"""Characters of a whole DNS name (RFC 1035, section 2.3.4). Each label of it may have 63."""
-NETWORKS_OF_TASK_MAX = 16
-"""Each is an interface in every container, and a bridge and a tunnel on every node that runs one."""
+"""The maximum length of a full DNS name (RFC 1035, section 2.3.4). Each of its labels may have 63 characters."""
+NETWORKS_PER_TASK_MAX = 16
+"""The maximum number of networks per task. Each adds an interface to the container, and a bridge and tunnel to its node."""
 ALIASES_MAX = 16
-"""On each network. Every node on a network stores all its names."""
+"""The maximum number of aliases on each network. Every node on a network stores all of its names."""
 NAME_SERVERS_MAX = 3
-"""Of a container. C libraries would never ask further ones."""
+"""The maximum number of name servers in a container. C libraries ignore any more."""
 
-_OPTION = re.compile(r"[a-z0-9-]+(?::[0-9]+)?\Z")
-"""See resolv.conf(5)."""
-_LABEL = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]{0,61}[a-zA-Z0-9])?\Z")
+_RESOLVER_OPTION_PATTERN = re.compile(r"[a-z0-9-]+(?::[0-9]+)?\Z")
+"""The pattern of a resolver option. See resolv.conf(5)."""
+_DNS_LABEL_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]{0,61}[a-zA-Z0-9])?\Z")
 
 
-def is_address(text: str) -> bool:
+def is_ip_address(text: str) -> bool:
     try:
         ip_address(text)
     except ValueError:
@@ -33,51 +33,57 @@ def is_address(text: str) -> bool:
     return True
 
 
-def resolver_problems(container: ContainerSpec) -> Iterator[str]:
+def find_resolver_problems(container: ContainerSpec) -> Iterator[str]:
     if len(container.dns) > NAME_SERVERS_MAX:
-        yield f"{len(container.dns)} name servers; C libraries ask {NAME_SERVERS_MAX}"
+        yield f"the container has {len(container.dns)} name servers; C libraries use at most {NAME_SERVERS_MAX}"
     for server in container.dns:
-        if not is_address(server):
-            yield f"name server {quoted(server)} is not an IP address"
+        if not is_ip_address(server):
+            yield f"name server {quote_input(server)} is not an IP address"
     for domain in container.dns_search:
         if domain != "." and not is_host_name(domain.removesuffix(".")):
-            yield f"search domain {quoted(domain)} is not a domain like corp.example.com"
+            yield f"search domain {quote_input(domain)} is not a domain like corp.example.com"
     for option in container.dns_options:
-        if not _OPTION.match(option):
-            yield f"resolver option {quoted(option)} is not valid: write one like timeout:2"
+        if not _RESOLVER_OPTION_PATTERN.match(option):
+            yield f"resolver option {quote_input(option)} is not valid: write one like timeout:2"
 
 
-def network_use_problems(task: TaskSpec) -> Iterator[str]:
-    """All problems in how a task uses networks."""
+def find_network_attachment_problems(task: TaskSpec) -> Iterator[str]:
+    """Yield a message for each problem with a task's network attachments."""
     if not task.networks:
         return
     if not isinstance(task.runtime, ContainerSpec):
-        yield f"networks are for containers; a {task.runtime_kind} task has those of its node"
+        yield f"only containers can join networks; a {task.runtime_kind} task uses its node's network"
         return
     if task.runtime.network is NetworkMode.HOST:
-        yield "a container with its host's network cannot be on others: leave out either"
+        yield "a container on the host network cannot join other networks: remove one or the other"
     if task.runtime.isolation.network_of:
-        yield f"a container with {task.runtime.isolation.network_of} as its network cannot be on others: leave out either"
-    if len(task.networks) > NETWORKS_OF_TASK_MAX:
-        yield f"a task is on {len(task.networks)} networks; {NETWORKS_OF_TASK_MAX} are allowed"
+        yield (
+            f"a container with {task.runtime.isolation.network_of} as its network cannot join other networks: "
+            "remove one or the other"
+        )
+    if len(task.networks) > NETWORKS_PER_TASK_MAX:
+        yield f"a task is attached to {len(task.networks)} networks; {NETWORKS_PER_TASK_MAX} are allowed"
         return
     seen: set[str] = set()
     for use in task.networks:
-        if network_key(use.name) in seen:
-            yield f"network {brief(use.name)} is named twice"
-        seen.add(network_key(use.name))
-        yield from _aliases(use)
+        if make_network_key(use.name) in seen:
+            yield f"network {truncate_input(use.name)} is listed twice"
+        seen.add(make_network_key(use.name))
+        yield from _check_aliases(use)
 
 
 def is_host_name(text: str) -> bool:
-    """Whether the text is a valid DNS name, without a dot at its end."""
-    return len(text) <= ALIAS_LENGTH_MAX and all(map(_LABEL.match, text.split(".")))
+    """Return True if the text is a valid DNS name without a trailing dot."""
+    return len(text) <= ALIAS_LENGTH_MAX and all(map(_DNS_LABEL_PATTERN.match, text.split(".")))
 
 
-def _aliases(use: NetworkUse) -> Iterator[str]:
-    if len(use.aliases) > ALIASES_MAX:
-        yield f"network {brief(use.name)}: {len(use.aliases)} aliases; {ALIASES_MAX} are allowed"
+def _check_aliases(attachment: NetworkAttachment) -> Iterator[str]:
+    if len(attachment.aliases) > ALIASES_MAX:
+        yield f"network {truncate_input(attachment.name)}: {len(attachment.aliases)} aliases; {ALIASES_MAX} are allowed"
         return
-    for alias in use.aliases:
+    for alias in attachment.aliases:
         if not is_host_name(alias):
-            yield f"network {brief(use.name)}: alias {quoted(alias)} is not a host name like db or db.example.com"
+            yield (
+                f"network {truncate_input(attachment.name)}: alias {quote_input(alias)} is not a host name like db "
+                "or db.example.com"
+            )

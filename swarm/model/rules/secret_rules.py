@@ -1,4 +1,4 @@
-"""Rules for secrets and configs, and for how tasks use them. Part of the rules in `validate.py`."""
+"""Validates secrets and configs, and the references that tasks make to them. These checks are called from `validate.py`."""
 
 from __future__ import annotations
 
@@ -7,104 +7,112 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from posixpath import normpath
 
-from swarm.model.specs import ContainerSpec, FileUse, TaskSpec
+from swarm.model.specs import ContainerSpec, FileReference, TaskSpec
 from swarm.model.states import FileKind
-from swarm.model.text.quote import brief, quoted
+from swarm.model.text.quote import quote_input, truncate_input
 
 FILE_NAME_LENGTH_MAX = 64
 FILE_BYTES_MAX = {FileKind.SECRET: 500 * 1024 - 1, FileKind.CONFIG: 1000 * 1024 - 1}
-"""As in Docker Swarm. All managers keep all files in memory, and a change must fit into one log entry."""
-TEMPLATES = "golang"
-"""The template driver, by Docker's name."""
-FILES_OF_TASK_MAX = 256
-"""A task fetches each file when it starts, so larger numbers are likely a mistake."""
-MODE_MAX = 0o1777
-"""With the sticky bit, which has no effect on a file: 777 in decimal, as people write it to Docker's API, has it."""
-ID_MAX = (1 << 32) - 2
-"""The highest id of a user or group; the next one means "none"."""
+"""The maximum size of a secret or config, as in Docker Swarm.
 
-_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9._-]*[a-zA-Z0-9])?\Z")
-_DRIVER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._:/-]{0,254}\Z")
-"""The name of an engine's plugin, which may be that of an image."""
+Every manager keeps all of them in memory, and a change must fit into one Raft entry.
+"""
+TEMPLATE_DRIVER = "golang"
+"""Docker's name for the only supported template driver."""
+FILES_PER_TASK_MAX = 256
+"""The maximum number of secrets and configs per task. A task fetches each one when it starts, so more is likely a mistake."""
+FILE_MODE_MAX = 0o1777
+"""The largest file mode. It allows the sticky bit, which has no effect on files, because API clients send 777 in decimal."""
+OWNER_ID_MAX = (1 << 32) - 2
+"""The highest user or group ID. The next value means "none"."""
+
+_FILE_NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9._-]*[a-zA-Z0-9])?\Z")
+_DRIVER_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._:/-]{0,254}\Z")
+"""The pattern of a Docker plugin name, which may be an image reference."""
 
 
-def file_problems(kind: FileKind, name: str, data: bytes, driver: str = "") -> list[str]:
-    """All problems of a new version of a secret or config; empty if it is valid."""
-    wrong = [*_name(kind, name)]
+def find_file_problems(kind: FileKind, name: str, data: bytes, driver: str = "") -> list[str]:
+    """Return a message for each problem with a new version of a secret or config. The list is empty if it is valid."""
+    errors = [*_check_file_name(kind, name)]
     if len(name) > FILE_NAME_LENGTH_MAX:
-        name = brief(name)
+        name = truncate_input(name)
     if driver and kind is not FileKind.SECRET:
-        wrong.append(f"{kind.value} {name} cannot have a driver; secrets can")
-    elif driver and (not _DRIVER.match(driver) or ".." in driver):
-        wrong.append(f"{quoted(driver)} is not the name of a secret driver")
+        errors.append(f"{kind.value} {name} cannot have a driver; only secrets can")
+    elif driver and (not _DRIVER_NAME_PATTERN.match(driver) or ".." in driver):
+        errors.append(f"{quote_input(driver)} is not a valid secret driver name")
     elif driver and data:
-        wrong.append(f"{kind.value} {name} has content and a driver; it may have one of them")
+        errors.append(f"{kind.value} {name} has content and a driver; specify only one of them")
     elif driver:
-        pass  # the driver's answers are checked when they arrive
+        pass  # the driver's replies are validated when they arrive
     elif not data:
-        wrong.append(f"{kind.value} {name} is empty; it must have a byte or more")
+        errors.append(f"{kind.value} {name} is empty; it must have at least one byte")
     elif len(data) > FILE_BYTES_MAX[kind]:
-        wrong.append(f"{kind.value} {name} has {len(data)} bytes; {FILE_BYTES_MAX[kind]} are allowed")
-    return wrong
+        errors.append(f"{kind.value} {name} has {len(data)} bytes; {FILE_BYTES_MAX[kind]} are allowed")
+    return errors
 
 
-def use_problems(task: TaskSpec) -> Iterator[str]:
-    """All problems in how a task uses secrets and configs."""
-    if len(task.files) > FILES_OF_TASK_MAX:
-        yield f"a task gets {len(task.files)} secrets and configs; {FILES_OF_TASK_MAX} are allowed"
+def find_file_reference_problems(task: TaskSpec) -> Iterator[str]:
+    """Yield a message for each problem with a task's secret and config references."""
+    if len(task.files) > FILES_PER_TASK_MAX:
+        yield f"a task has {len(task.files)} secrets and configs; {FILES_PER_TASK_MAX} are allowed"
         return
     container = task.runtime if isinstance(task.runtime, ContainerSpec) else None
     for use in task.files:
-        what = f"{use.kind.value} {brief(use.name)}"
-        yield from _name(use.kind, use.name)
-        yield from _target(what, use, container)
-        if use.mode is not None and not 0 <= use.mode <= MODE_MAX:
-            yield f"{what}: mode {use.mode:o} is not between 0 and 1777"
+        what = f"{use.kind.value} {truncate_input(use.name)}"
+        yield from _check_file_name(use.kind, use.name)
+        yield from _check_file_target(what, use, container)
+        if use.mode is not None and not 0 <= use.mode <= FILE_MODE_MAX:
+            yield f"{what}: mode {use.mode:o} must be between 0 and 1777"
         for field, id in (("uid", use.uid), ("gid", use.gid)):
             if id is not None and container is None:
-                yield f"{what}: {field} is for containers; a process owns its files"
-            elif id is not None and not 0 <= id <= ID_MAX:
-                yield f"{what}: {field} {id} is not between 0 and {ID_MAX}"
-    yield from _clashes(task, [] if container is None else [normpath(mount.target) for mount in container.mounts])
+                yield f"{what}: {field} can be set only for containers; a process always owns its files"
+            elif id is not None and not 0 <= id <= OWNER_ID_MAX:
+                yield f"{what}: {field} {id} must be between 0 and {OWNER_ID_MAX}"
+    yield from _check_path_conflicts(
+        task, [] if container is None else [normpath(mount.target) for mount in container.mounts]
+    )
 
 
-def _clashes(task: TaskSpec, mounts: list[str]) -> Iterator[str]:
-    """Two files or mounts at the same path, or one below a file. A file may lie inside a mount."""
-    places = {use: "/" + use.place(task.runtime) for use in task.files}
+def _check_path_conflicts(task: TaskSpec, mounts: list[str]) -> Iterator[str]:
+    """Yield a message for each file whose path is taken, or has another file or mount below it. A file may be inside a
+    mount.
+    """
+    places = {use: "/" + use.get_relative_path(task.runtime) for use in task.files}
     paths = sorted((*places.values(), *mounts))
     taken = set(mounts)
     for use in task.files:
-        what, place = f"{use.kind.value} {brief(use.name)}", places[use]
+        what, place = f"{use.kind.value} {truncate_input(use.name)}", places[use]
         if place in taken:
-            yield f"{what}: {brief(place)} is taken by another file or mount; give it another target"
-        elif _lies_above_any(place, paths):
+            yield f"{what}: {truncate_input(place)} is taken by another file or mount; give it another target"
+        elif _is_ancestor_of_any(place, paths):
             yield (
-                f"{what}: {brief(place)} is a directory, since another file or mount lies below it; give it another target"
+                f"{what}: {truncate_input(place)} is a directory, since another file or mount lies below it; "
+                "give it another target"
             )
         taken.add(place)
 
 
-def _lies_above_any(place: str, paths: Sequence[str]) -> bool:
-    """Whether one of the sorted `paths` lies below `place`."""
-    below = f"{place}/"
+def _is_ancestor_of_any(path: str, paths: Sequence[str]) -> bool:
+    """Return True if any of the sorted `paths` is below `path`."""
+    below = f"{path}/"
     first = bisect_left(paths, below)
     return first < len(paths) and paths[first].startswith(below)
 
 
-def _name(kind: FileKind, name: str) -> Iterator[str]:
+def _check_file_name(kind: FileKind, name: str) -> Iterator[str]:
     if not name:
         yield f"a {kind.value} needs a name"
     elif len(name) > FILE_NAME_LENGTH_MAX:
-        yield f"{kind.value} name {quoted(name)} has {len(name)} characters; {FILE_NAME_LENGTH_MAX} are allowed"
-    elif not _NAME.match(name):
+        yield f"{kind.value} name {quote_input(name)} has {len(name)} characters; {FILE_NAME_LENGTH_MAX} are allowed"
+    elif not _FILE_NAME_PATTERN.match(name):
         allowed = "letters, digits, '-', '_' and '.', beginning and ending with a letter or digit"
-        yield f"{kind.value} name {quoted(name)} is not allowed: use {allowed}"
+        yield f"{kind.value} name {quote_input(name)} is not allowed: use {allowed}"
 
 
-def _target(what: str, use: FileUse, container: ContainerSpec | None) -> Iterator[str]:
-    target, path = use.target or use.name, use.container_path
+def _check_file_target(label: str, reference: FileReference, container: ContainerSpec | None) -> Iterator[str]:
+    target, path = reference.target or reference.name, reference.container_path
     if container is None:
         if "/" in target or "\0" in target or target in (".", ".."):
-            yield f"{what}: target {quoted(target)} is a path; outside of containers it must be a plain name"
+            yield f"{label}: target {quote_input(target)} is a path; outside of containers it must be a plain name"
     elif "\0" in target or target.startswith("//") or path == "/" or normpath(path) != path:
-        yield f"{what}: target {quoted(target)} is not the path of a file: leave out '.', '..' and superfluous slashes"
+        yield f"{label}: target {quote_input(target)} is not the path of a file: remove '.', '..' and redundant slashes"

@@ -1,21 +1,21 @@
-"""Describes the differences between two specs of a service, for its history and for previews. Pure."""
+"""Describes the differences between two specs of a service, for its revision history and for previews."""
 
 from __future__ import annotations
 
 import attrs
 
-from swarm.model.canonical_form import canonical, canonical_use
-from swarm.model.image import short_image
+from swarm.model.canonical_form import canonicalize_file_reference, canonicalize_spec
+from swarm.model.image import abbreviate_image
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 
-_IN_WORDS = ("runtime", "files", "networks")
-"""Fields of a task's spec whose changes are described one by one."""
+_ITEMIZED_FIELDS = ("runtime", "files", "networks")
+"""The fields of a task spec whose changes are described individually."""
 
 
-def changed_fields(before: ServiceSpec, after: ServiceSpec) -> list[str]:
-    """The differences between two specs, in words: `image nginx:1 to nginx:2`, `replicas 2 to 5`, `env`.
+def describe_spec_changes(before: ServiceSpec, after: ServiceSpec) -> list[str]:
+    """Describe the differences between two specs, as in `image nginx:1 to nginx:2`, `replicas 2 to 5` or `env`.
 
-    Another spelling of the same value is none.
+    Two values with the same canonical form do not count as different.
     """
     found: list[str] = []
     had, has = getattr(before.mode, "replicas", None), getattr(after.mode, "replicas", None)
@@ -23,38 +23,42 @@ def changed_fields(before: ServiceSpec, after: ServiceSpec) -> list[str]:
         found.append(f"replicas {had} to {has}")
     elif before.mode != after.mode:
         found.append("mode")
-    one, other = canonical(before), canonical(after)
-    runtime = _differing(one.task.runtime, other.task.runtime)
+    one, other = canonicalize_spec(before), canonicalize_spec(after)
+    runtime = _list_changed_fields(one.task.runtime, other.task.runtime)
     old, new = before.task.runtime, after.task.runtime
     if isinstance(old, ContainerSpec) and isinstance(new, ContainerSpec) and "image" in runtime:
-        found.append(f"image {short_image(old.image)} to {short_image(new.image)}")
+        found.append(f"image {abbreviate_image(old.image)} to {abbreviate_image(new.image)}")
     found += [name for name in runtime if name != "image"]
-    found += changed_uses(before.task, after.task) + changed_networks(before.task, after.task)
-    found += [name for name in _differing(one.task, other.task) if name not in _IN_WORDS]
-    return found + [name for name in _differing(one, other) if name not in ("task", "mode")]
+    found += describe_file_changes(before.task, after.task) + describe_network_changes(before.task, after.task)
+    found += [name for name in _list_changed_fields(one.task, other.task) if name not in _ITEMIZED_FIELDS]
+    return found + [name for name in _list_changed_fields(one, other) if name not in ("task", "mode")]
 
 
-def _differing(before: attrs.AttrsInstance, after: attrs.AttrsInstance) -> list[str]:
+def _list_changed_fields(before: attrs.AttrsInstance, after: attrs.AttrsInstance) -> list[str]:
     names = attrs.fields(type(before)) if type(before) is type(after) else ()
-    return [_in_words(field.name) for field in names if getattr(before, field.name) != getattr(after, field.name)]
+    return [
+        _format_field_name(field.name) for field in names if getattr(before, field.name) != getattr(after, field.name)
+    ]
 
 
-def _in_words(field: str) -> str:
-    """A field's name as its flag has it: `stop_grace_s` is the stop grace, `force_update` was --force."""
-    if field in ("update", "rollback"):  # alone they would read as if an update or rollback had happened
+def _format_field_name(field: str) -> str:
+    """Return a field's display name, based on its flag: "stop grace" for `stop_grace_s`, "forced" for `force_update`."""
+    if field in ("update", "rollback"):  # the bare names would suggest that an update or rollback happened
         return f"{field} rules"
     if field == "after":
         return "start order"
     return "forced" if field == "force_update" else field.removesuffix("_s").replace("_", " ")
 
 
-def changed_uses(before: TaskSpec, after: TaskSpec) -> list[str]:
-    """The differences in secrets and configs: `secret db-password 2 to 3`, `config motd added`."""
+def describe_file_changes(before: TaskSpec, after: TaskSpec) -> list[str]:
+    """Describe the differences in secrets and configs, as in `secret db-password 2 to 3` or `config motd added`."""
     found: list[str] = []
     for key in dict.fromkeys((use.kind, use.name) for use in (*before.files, *after.files)):
         old = [use for use in before.files if (use.kind, use.name) == key]
         new = [use for use in after.files if (use.kind, use.name) == key]
-        if {canonical_use(use, before.runtime) for use in old} == {canonical_use(use, after.runtime) for use in new}:
+        if {canonicalize_file_reference(use, before.runtime) for use in old} == {
+            canonicalize_file_reference(use, after.runtime) for use in new
+        }:
             continue
         what = f"{key[0].value} {key[1]}"
         had, has = [", ".join(dict.fromkeys(str(use.number) for use in uses)) for uses in (old, new)]
@@ -65,8 +69,8 @@ def changed_uses(before: TaskSpec, after: TaskSpec) -> list[str]:
     return found
 
 
-def changed_networks(before: TaskSpec, after: TaskSpec) -> list[str]:
-    """The differences in networks: `network backend added`, or just `network backend` when only its aliases differ."""
+def describe_network_changes(before: TaskSpec, after: TaskSpec) -> list[str]:
+    """Describe the differences in networks, as in `network backend added`, or `network backend` if only its aliases differ."""
     old, new = ({use.name: use for use in task.networks} for task in (before, after))
     found: list[str] = []
     for name in dict.fromkeys((*old, *new)):

@@ -1,7 +1,7 @@
-"""Validates a service's spec before it is stored, as far as that needs only the spec itself.
+"""Validates a service spec before it is stored, using only the spec itself.
 
-`problems` returns all problems at once, each with the field, its value and what is allowed, so that the user can
-correct everything in one go. Nothing here uses the store, the network or an executor.
+`find_spec_problems` returns all problems at once, each with the field, its value and the allowed values, so that the
+user can fix everything in one pass. This module does not use the store, the network or an executor.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from itertools import chain, islice
 from signal import Signals
 from zoneinfo import ZoneInfo, available_timezones
 
-from swarm.model.addresses.subnets import PREFIX_MAX, PREFIX_MIN, pool_problem
-from swarm.model.cron.crontab import times_of
-from swarm.model.image import image_problem
-from swarm.model.labels import STOP_DELAY_LABEL, stop_delay_s
-from swarm.model.placement.constraints import ConstraintError, key_problem, parse
-from swarm.model.rules.containers import engine_problems, log_problems
-from swarm.model.rules.limits import TASKS_MAX as TASKS_MAX
-from swarm.model.rules.limits import length_problems
-from swarm.model.rules.network_rules import is_address, network_use_problems, resolver_problems
-from swarm.model.rules.scaling import at_most_one_problems, scaling_problems
-from swarm.model.rules.secret_rules import use_problems
+from swarm.model.addresses.subnets import SUBNET_PREFIX_LENGTH_MAX, SUBNET_PREFIX_LENGTH_MIN, find_pool_problem
+from swarm.model.cron.crontab import parse_cron_expression
+from swarm.model.image import find_image_problem
+from swarm.model.labels import STOP_DELAY_LABEL, parse_stop_delay_s
+from swarm.model.placement.constraints import ConstraintError, find_key_problem, parse
+from swarm.model.rules.containers import find_engine_problems, find_log_driver_problems
+from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX as TASKS_PER_SERVICE_MAX
+from swarm.model.rules.limits import find_length_problems
+from swarm.model.rules.network_rules import find_network_attachment_problems, find_resolver_problems, is_ip_address
+from swarm.model.rules.scaling import find_at_most_one_problems, find_autoscale_problems
+from swarm.model.rules.secret_rules import find_file_reference_problems
 from swarm.model.specs import (
     ClusterSettings,
     ContainerSpec,
@@ -41,76 +41,78 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import PublishMode
-from swarm.model.text.quote import brief, quoted
-from swarm.model.volumes.network_shares import login_problem
+from swarm.model.text.quote import quote_input, truncate_input
+from swarm.model.volumes.network_shares import find_share_credentials_problem
 
 NAME_LENGTH_MAX = 63
-PROBLEMS_MAX = 20
-"""As many as fit on a screen. More of them usually repeat one mistake."""
-CPU_MIN_NANO = 1_000_000
+REPORTED_PROBLEMS_MAX = 20
+"""The maximum number of problems reported, which is about one screenful. Any more usually repeat the same mistake."""
+NANO_CPUS_MIN = 1_000_000
 MEMORY_MIN_BYTES = 4 << 20
 CONTAINER_MEMORY_MIN_BYTES = 6 << 20
-"""For limits: engines refuse less."""
+"""The smallest memory limit that Docker Engine accepts."""
 COUNT_MAX = (1 << 63) - 1
 TIME_ZONE_LENGTH_MAX = 64
-"""The longest name in the tz database has 32 characters."""
+"""The maximum length of a time zone name. The longest name in the tz database has 32 characters."""
 PORT_MAX = 65_535
 DATA_PATH_PORT_MIN, DATA_PATH_PORT_MAX = 1_024, 49_151
-"""The kernel uses higher ports for outgoing connections."""
+"""The allowed range of the data path port. The kernel uses higher ports for outgoing connections."""
 HEARTBEAT_S_MIN, HEARTBEAT_S_MAX = 0.1, 3600.0
-"""Shorter periods cost the leader more than they are worth; longer ones leave a dead machine undetected."""
+"""The allowed range of the heartbeat period. Shorter periods overload the leader; longer ones leave dead nodes undetected."""
 CERTIFICATE_EXPIRY_S_MIN = 3600.0
-"""Certificates with a shorter life could expire between two attempts to renew them."""
+"""The minimum certificate lifetime. A shorter one could expire between two renewal attempts."""
 TUNNEL_KEY_EXPIRY_S_MIN = 600.0
-"""Replacing a key takes some seconds, in which each node has two."""
+"""The minimum tunnel key lifetime. A rotation takes a few seconds, during which each node has two keys."""
 
-_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]*[a-zA-Z0-9])?\Z")
-_SIGNALS = frozenset(name.removeprefix("SIG") for name in Signals.__members__)
-_NUMBER = re.compile(r"(?!3[23]\Z)(?:[1-9]|[1-5][0-9]|6[0-4])\Z")
-"""Linux has 64 signals, two of which the C library reserves."""
-_REAL_TIME = re.compile(r"RTM(?:IN\+|AX-)(?:[12]?[0-9]|30)\Z")
-_REAL_TIME_OF_ENGINES = re.compile(r"RTM(?:IN\+(?:[1-9]|1[0-5])|AX-(?:[1-9]|1[0-4]))\Z")
-"""Engines know each of these signals by one name only, counted from the nearer end."""
+_NAME_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]*[a-zA-Z0-9])?\Z")
+_SIGNAL_NAMES = frozenset(name.removeprefix("SIG") for name in Signals.__members__)
+_SIGNAL_NUMBER_PATTERN = re.compile(r"(?!3[23]\Z)(?:[1-9]|[1-5][0-9]|6[0-4])\Z")
+"""The pattern of a valid signal number. Linux has 64 signals, two of which the C library reserves."""
+_REAL_TIME_SIGNAL_PATTERN = re.compile(r"RTM(?:IN\+|AX-)(?:[12]?[0-9]|30)\Z")
+_DOCKER_REAL_TIME_SIGNAL_PATTERN = re.compile(r"RTM(?:IN\+(?:[1-9]|1[0-5])|AX-(?:[1-9]|1[0-4]))\Z")
+"""The real-time signal names that Docker accepts. Each signal has only one name, counted from the nearer end of the range."""
 
 
-def name_problem(name: str, what: str = "service") -> str | None:
-    """What is wrong with the name of a service, or of another object (`what`); None for a valid name."""
+def find_name_problem(name: str, object_kind: str = "service") -> str | None:
+    """Return an error message if the name is invalid for a service or another kind of object, or None if it is valid."""
     if not name:
-        return f"a {what} needs a name"
+        return f"a {object_kind} needs a name"
     if len(name) > NAME_LENGTH_MAX:
-        return f"name {quoted(name)} has {len(name)} characters; {NAME_LENGTH_MAX} are allowed"
-    if not _NAME.match(name):
+        return f"name {quote_input(name)} has {len(name)} characters; {NAME_LENGTH_MAX} are allowed"
+    if not _NAME_PATTERN.match(name):
         return f"name {name!r} is not allowed: use letters, digits, '-' and '_', beginning and ending with a letter or digit"
     return None
 
 
-def problems(spec: ServiceSpec, former: ServiceSpec | None = None) -> list[str]:
-    """Return the first `PROBLEMS_MAX` problems of a spec, in the order of its fields; an empty list if it is valid.
+def find_spec_problems(spec: ServiceSpec, former: ServiceSpec | None = None) -> list[str]:
+    """Return the first `REPORTED_PROBLEMS_MAX` problems of a spec, in field order. The list is empty if the spec is valid.
 
-    Problems that the stored spec `former` has too are left out: an earlier release accepted them, and the service must
-    remain changeable.
+    Problems that the stored spec `former` also has are omitted, because an earlier release accepted them and it must
+    remain possible to update the service.
     """
-    if too_long := list(length_problems(spec, former)):
+    # Check the sizes first, so that the other checks never parse an oversized spec.
+    if too_long := list(find_length_problems(spec, former)):
         return too_long
-    found = _find_problems(spec)
+    found = _iter_spec_problems(spec)
     if former is not None:
-        list_known = cache(lambda: set(_find_problems(former)))
+        # The stored spec is validated lazily, only if the new spec has a problem.
+        list_known = cache(lambda: set(_iter_spec_problems(former)))
         found = (problem for problem in found if problem not in list_known())
-    shown = list(islice(found, PROBLEMS_MAX))
+    shown = list(islice(found, REPORTED_PROBLEMS_MAX))
     return [*shown, "and more"] if next(found, None) is not None else shown
 
 
-def _find_problems(spec: ServiceSpec) -> Iterator[str]:
-    own = (_service(spec), _task(spec.task), _update_configs(spec), _ports(spec))
-    return chain(*own, order_problems(spec), schedule_problems(spec))
+def _iter_spec_problems(spec: ServiceSpec) -> Iterator[str]:
+    own = (_check_service(spec), _check_task(spec.task), _check_update_configs(spec), _check_ports(spec))
+    return chain(*own, find_dependency_problems(spec), find_schedule_problems(spec))
 
 
-def settings_problems(settings: ClusterSettings) -> list[str]:
-    """All problems of the cluster's settings; empty if they are valid."""
-    return [*_settings(settings)]
+def find_settings_problems(settings: ClusterSettings) -> list[str]:
+    """Return a message for each problem with the cluster's settings. The list is empty if they are valid."""
+    return [*_check_settings(settings)]
 
 
-def _settings(settings: ClusterSettings) -> Iterator[str]:
+def _check_settings(settings: ClusterSettings) -> Iterator[str]:
     if settings.task_history_limit < -1:
         yield f"task history limit is {settings.task_history_limit}; it must be 0 or more, or -1 to keep all"
     if settings.revision_history_limit < 1:
@@ -128,101 +130,109 @@ def _settings(settings: ClusterSettings) -> Iterator[str]:
         yield (
             f"data path port is {settings.data_path_port}; it must be between {DATA_PATH_PORT_MIN} and {DATA_PATH_PORT_MAX}"
         )
-    if settings.subnet_prefix and not PREFIX_MIN <= settings.subnet_prefix <= PREFIX_MAX:
-        yield f"subnet size is {settings.subnet_prefix}; it must be between {PREFIX_MIN} and {PREFIX_MAX}"
+    if settings.subnet_prefix and not SUBNET_PREFIX_LENGTH_MIN <= settings.subnet_prefix <= SUBNET_PREFIX_LENGTH_MAX:
+        yield (
+            f"subnet size is {settings.subnet_prefix}; it must be between {SUBNET_PREFIX_LENGTH_MIN} and "
+            f"{SUBNET_PREFIX_LENGTH_MAX}"
+        )
     for pool in settings.address_pools:
-        if problem := pool_problem(pool, settings.subnet_prefix):
+        if problem := find_pool_problem(pool, settings.subnet_prefix):
             yield problem
-    yield from _count("snapshot interval", settings.raft.snapshot_interval)
-    yield from _count("kept entries", settings.raft.kept_entries)
+    yield from _check_count_in_range("snapshot interval", settings.raft.snapshot_interval)
+    yield from _check_count_in_range("kept entries", settings.raft.kept_entries)
 
 
-def _service(spec: ServiceSpec) -> Iterator[str]:
-    wrong_name = name_problem(spec.name)
+def _check_service(spec: ServiceSpec) -> Iterator[str]:
+    wrong_name = find_name_problem(spec.name)
     if wrong_name:
         yield wrong_name
     match spec.mode:
         case Replicated(replicas=replicas):
-            yield from _count("replicas", replicas, TASKS_MAX)
+            yield from _check_count_in_range("replicas", replicas, TASKS_PER_SERVICE_MAX)
         case ReplicatedJob(max_concurrent=concurrent, total_completions=total):
-            yield from _count("max concurrent", concurrent)
-            yield from _count("total completions", total, TASKS_MAX)
+            yield from _check_count_in_range("max concurrent", concurrent)
+            yield from _check_count_in_range("total completions", total, TASKS_PER_SERVICE_MAX)
     if spec.replace_after_s is not None and spec.replace_after_s < 0:
         yield f"replace-after is {spec.replace_after_s:g} s; it cannot be negative"
-    yield from scaling_problems(spec)
-    yield from at_most_one_problems(spec)
+    yield from find_autoscale_problems(spec)
+    yield from find_at_most_one_problems(spec)
     try:
-        stop_delay_s(spec.labels)
+        parse_stop_delay_s(spec.labels)
     except ValueError as error:
         yield f"label {STOP_DELAY_LABEL}: {error}"
 
 
-def _count(field: str, value: int, most: int = COUNT_MAX) -> Iterator[str]:
-    if not 0 <= value <= most:
-        yield f"{field} is {value}; it must be 0 or more" + (f", at most {most}" if value > most else "")
+def _check_count_in_range(field: str, value: int, limit: int = COUNT_MAX) -> Iterator[str]:
+    if not 0 <= value <= limit:
+        yield f"{field} is {value}; it must be 0 or more" + (f", at most {limit}" if value > limit else "")
 
 
-def _task(task: TaskSpec) -> Iterator[str]:
+def _check_task(task: TaskSpec) -> Iterator[str]:
     match task.runtime:
         case ProcessSpec():
-            yield from _process(task.runtime)
+            yield from _check_process(task.runtime)
         case ContainerSpec():
-            yield from _container(task.runtime)
-            yield from filter(None, [login_problem(mount, task.files) for mount in task.runtime.mounts])
+            yield from _check_container(task.runtime)
+            yield from filter(
+                None, [find_share_credentials_problem(mount, task.files) for mount in task.runtime.mounts]
+            )
         case GenericSpec(kind=kind):
             if len(kind) < 3 or kind.lower() in ("container", "docker", "process", "attachment"):
-                yield f"generic runtime kind {quoted(kind)} is not allowed: 3 characters or more, and not a built-in kind"
-    yield from use_problems(task)
-    yield from network_use_problems(task)
+                yield (
+                    f"generic runtime kind {quote_input(kind)} is not allowed: it must have 3 or more characters "
+                    "and must not be a built-in kind"
+                )
+    yield from find_file_reference_problems(task)
+    yield from find_network_attachment_problems(task)
     memory_min = CONTAINER_MEMORY_MIN_BYTES if isinstance(task.runtime, ContainerSpec) else MEMORY_MIN_BYTES
-    yield from _resources("limit", task.resources.limits, memory_min)
-    yield from _resources("reservation", task.resources.reservations, MEMORY_MIN_BYTES)
+    yield from _check_resources("limit", task.resources.limits, memory_min)
+    yield from _check_resources("reservation", task.resources.reservations, MEMORY_MIN_BYTES)
     if task.resources.pids_limit < 0:
         yield f"pids limit is {task.resources.pids_limit}; it must be 0 (none) or more"
     swap = task.resources.swap_bytes
     if swap is not None and (swap < 0 or not task.resources.limits.memory_bytes):
         yield "swap limit is negative" if swap < 0 else "a swap limit needs a memory limit; add --limit-memory"
-    yield from _not_negative("restart delay", task.restart.delay_s)
-    yield from _not_negative("restart window", task.restart.window_s)
-    yield from _count("restart attempts", task.restart.max_attempts)
-    yield from _count("replicas per node", task.placement.max_replicas)
+    yield from _check_not_negative("restart delay", task.restart.delay_s)
+    yield from _check_not_negative("restart window", task.restart.window_s)
+    yield from _check_count_in_range("restart attempts", task.restart.max_attempts)
+    yield from _check_count_in_range("replicas per node", task.placement.max_replicas)
     for expression in task.placement.constraints:
         try:
-            unknown = key_problem(parse(expression))
+            unknown = find_key_problem(parse(expression))
         except ConstraintError as error:
             unknown = str(error)
         if unknown:
             yield unknown
     if task.log_driver is not None:
-        yield from log_problems(task.log_driver)
+        yield from find_log_driver_problems(task.log_driver)
 
 
-def _process(process: ProcessSpec) -> Iterator[str]:
+def _check_process(process: ProcessSpec) -> Iterator[str]:
     if not process.command or not process.command[0]:
         yield "a process service needs a command: swarm svc create --name NAME -- COMMAND ARG..."
-    yield from _env(process.env)
-    yield from _stop(process.stop_signal, process.stop_grace_s)
+    yield from _check_env(process.env)
+    yield from _check_stop_settings(process.stop_signal, process.stop_grace_s)
     if process.dir and not process.dir.startswith("/"):
-        yield f"directory {quoted(process.dir)} is not an absolute path"
+        yield f"directory {quote_input(process.dir)} is not an absolute path"
     if process.health is not None:
         if process.health.test[:1] not in (("CMD",), ("CMD-SHELL",)) or not "".join(process.health.test[1:]):
-            yield "the health check of a process needs a command: --health-cmd COMMAND"
-        yield from _health(process.health)
+            yield "the health check of a process needs a command: add --health-cmd COMMAND"
+        yield from _check_health(process.health)
 
 
-def _container(container: ContainerSpec) -> Iterator[str]:
-    image = image_problem(container.image)
+def _check_container(container: ContainerSpec) -> Iterator[str]:
+    image = find_image_problem(container.image)
     if image:
         yield image
-    yield from _env(container.env)
-    yield from _stop(container.stop_signal, container.stop_grace_s, _REAL_TIME_OF_ENGINES)
-    yield from engine_problems(container)
-    yield from resolver_problems(container)
+    yield from _check_env(container.env)
+    yield from _check_stop_settings(container.stop_signal, container.stop_grace_s, _DOCKER_REAL_TIME_SIGNAL_PATTERN)
+    yield from find_engine_problems(container)
+    yield from find_resolver_problems(container)
     if container.health is not None:
-        yield from _health(container.health)
+        yield from _check_health(container.health)
 
 
-def _health(health: HealthCheck) -> Iterator[str]:
+def _check_health(health: HealthCheck) -> Iterator[str]:
     times = (
         ("interval", health.interval_s),
         ("timeout", health.timeout_s),
@@ -236,117 +246,129 @@ def _health(health: HealthCheck) -> Iterator[str]:
         yield f"health retries is {health.retries}; it must be 0 or more"
 
 
-def _env(entries: tuple[str, ...]) -> Iterator[str]:
+def _check_env(entries: tuple[str, ...]) -> Iterator[str]:
     for entry in entries:
         if not entry.partition("=")[0] or "\0" in entry:
-            yield f"environment entry {quoted(entry)} is not NAME=VALUE"
+            yield f"environment entry {quote_input(entry)} must have the form NAME=VALUE"
 
 
-def _stop(signal: str, grace_s: float | None, real_time: re.Pattern[str] = _REAL_TIME) -> Iterator[str]:
+def _check_stop_settings(
+    signal: str, grace_s: float | None, real_time_pattern: re.Pattern[str] = _REAL_TIME_SIGNAL_PATTERN
+) -> Iterator[str]:
     name = signal.upper().removeprefix("SIG")
-    if signal and name not in _SIGNALS and not _NUMBER.match(name) and not real_time.match(name):
-        yield f"stop signal {quoted(signal)} is not a signal: write SIGTERM, TERM or 15"
+    if (
+        signal
+        and name not in _SIGNAL_NAMES
+        and not _SIGNAL_NUMBER_PATTERN.match(name)
+        and not real_time_pattern.match(name)
+    ):
+        yield f"stop signal {quote_input(signal)} is not a signal: write SIGTERM, TERM or 15"
     if grace_s is not None:
-        yield from _not_negative("stop grace period", grace_s)
+        yield from _check_not_negative("stop grace period", grace_s)
 
 
-def _resources(what: str, resources: Resources, memory_min: int) -> Iterator[str]:
-    if resources.nano_cpus and resources.nano_cpus < CPU_MIN_NANO:
-        yield f"CPU {what} is {resources.nano_cpus / 1e9:g}; it must be 0 or at least 0.001 cores"
+def _check_resources(resource_kind: str, resources: Resources, memory_min: int) -> Iterator[str]:
+    if resources.nano_cpus and resources.nano_cpus < NANO_CPUS_MIN:
+        yield f"CPU {resource_kind} is {resources.nano_cpus / 1e9:g}; it must be 0 or at least 0.001 cores"
     if resources.memory_bytes and resources.memory_bytes < memory_min:
-        yield f"memory {what} is {resources.memory_bytes} bytes; it must be 0 or at least {memory_min >> 20} MiB"
+        yield f"memory {resource_kind} is {resources.memory_bytes} bytes; it must be 0 or at least {memory_min >> 20} MiB"
     for generic in resources.generic:
         if not generic.kind or generic.items or generic.amount < 1:
-            yield f"generic resource {quoted(generic.kind)}: ask for an amount of 1 or more, as in gpu=2"
+            yield f"generic resource {quote_input(generic.kind)}: ask for an amount of 1 or more, as in gpu=2"
 
 
-def _not_negative(field: str, seconds: float) -> Iterator[str]:
+def _check_not_negative(field: str, seconds: float) -> Iterator[str]:
+    # Negating the comparison also rejects NaN.
     if not seconds >= 0:
         yield f"{field} is {seconds:g} s; it cannot be negative"
 
 
-def _update_configs(spec: ServiceSpec) -> Iterator[str]:
+def _check_update_configs(spec: ServiceSpec) -> Iterator[str]:
     if isinstance(spec.mode, ReplicatedJob | GlobalJob) and (spec.update or spec.rollback):
-        yield "a job has no rolling update: leave the update and rollback options out"
+        yield "a job has no rolling update: remove the update and rollback options"
         return
     for what, config in (("update", spec.update), ("rollback", spec.rollback)):
         if config is not None:
-            yield from _update_config(what, config)
+            yield from _check_update_config(what, config)
 
 
-def _update_config(what: str, config: UpdateConfig) -> Iterator[str]:
-    yield from _count(f"{what} parallelism", config.parallelism)
-    yield from _not_negative(f"{what} delay", config.delay_s)
-    yield from _not_negative(f"{what} monitor", config.monitor_s)
+def _check_update_config(config_name: str, config: UpdateConfig) -> Iterator[str]:
+    yield from _check_count_in_range(f"{config_name} parallelism", config.parallelism)
+    yield from _check_not_negative(f"{config_name} delay", config.delay_s)
+    yield from _check_not_negative(f"{config_name} monitor", config.monitor_s)
     if not 0 <= config.max_failure_ratio <= 1:
-        yield f"{what} failure ratio is {config.max_failure_ratio:g}; it must be between 0 and 1"
+        yield f"{config_name} failure ratio is {config.max_failure_ratio:g}; it must be between 0 and 1"
 
 
-def _ports(spec: ServiceSpec) -> Iterator[str]:
+def _check_ports(spec: ServiceSpec) -> Iterator[str]:
     seen: dict[tuple[str, int], set[str]] = {}
     for port in spec.ports:
         for field, value, low in (("target", port.target, 1), ("published", port.published, 0)):
             if not low <= value <= PORT_MAX:
-                yield f"{field} port {value} is not between {low} and {PORT_MAX}"
+                yield f"{field} port {value} must be between {low} and {PORT_MAX}"
         if port.mode is PublishMode.INGRESS and port.address:
-            text = f"port {port.published or port.target} is open on every node and cannot have one address"
+            text = f"port {port.published or port.target} is open on every node and cannot be bound to one address"
             yield f"{text}; add mode=host to open it on the nodes with a task"
         key = (port.protocol.value, port.published)
         others = seen.setdefault(key, set())
+        # A port may be published twice only on different addresses. An empty address means all of them.
         if port.published and others and (not port.address or port.address in others or "" in others):
             yield f"published port {port.published}/{port.protocol.value} is used twice"
         others.add(port.address)
-        if port.address and not is_address(port.address):
-            yield f"port {port.published or port.target}: {quoted(port.address)} is not an IP address"
+        if port.address and not is_ip_address(port.address):
+            yield f"port {port.published or port.target}: {quote_input(port.address)} is not an IP address"
 
 
-def order_problems(spec: ServiceSpec) -> Iterator[str]:
-    """Problems of what the service comes after."""
+def find_dependency_problems(spec: ServiceSpec) -> Iterator[str]:
+    """Yield a message for each problem with the service's start dependencies (`--after`)."""
     seen: set[str] = set()
     for needed in spec.after:
         name = needed.service.casefold()
         if not name:
-            yield "a service comes after one without a name: write --after NAME"
+            yield "a dependency needs a service name: write --after NAME"
         elif len(needed.service) > NAME_LENGTH_MAX:
-            yield f"--after {quoted(needed.service)}: the name of a service has at most {NAME_LENGTH_MAX} characters"
+            yield f"--after {quote_input(needed.service)}: a service name may have at most {NAME_LENGTH_MAX} characters"
         elif name == spec.name.casefold():
-            yield f"service {spec.name} cannot come after itself"
+            yield f"service {spec.name} cannot depend on itself"
         elif name in seen:
-            yield f"service {brief(spec.name)} comes after {quoted(needed.service)} twice: give one condition"
+            yield (
+                f"service {truncate_input(spec.name)} depends on {quote_input(needed.service)} twice: specify only "
+                "one condition"
+            )
         seen.add(name)
         if needed.healthy and needed.condition is not StartCondition.HEALTHY:
-            yield f"{quoted(needed.service)}: a number goes with the condition healthy only"
-        if not 0 <= needed.healthy <= TASKS_MAX:
-            yield f"{quoted(needed.service)}: {needed.healthy} healthy tasks cannot be waited for"
+            yield f"{quote_input(needed.service)}: a task count is only valid with the condition healthy"
+        if not 0 <= needed.healthy <= TASKS_PER_SERVICE_MAX:
+            yield f"{quote_input(needed.service)}: cannot wait for {needed.healthy} healthy tasks"
 
 
-def schedule_problems(spec: ServiceSpec) -> Iterator[str]:
+def find_schedule_problems(spec: ServiceSpec) -> Iterator[str]:
     schedule = spec.schedule
     if schedule is None:
         return
     if not isinstance(spec.mode, ReplicatedJob | GlobalJob):
-        yield "a schedule is for jobs: use mode replicated-job or global-job"
+        yield "only jobs can have a schedule: use mode replicated-job or global-job"
     try:
-        if not times_of(schedule.times, spec.name).is_ever:
-            yield f"schedule {quoted(schedule.times)} never comes: none of its months has that day"
+        if not parse_cron_expression(schedule.times, spec.name).is_satisfiable:
+            yield f"schedule {quote_input(schedule.times)} never fires: none of its months has that day"
     except ValueError as error:
         yield f"schedule {error}"
-    if why := zone_problem(schedule.time_zone):
+    if why := find_time_zone_problem(schedule.time_zone):
         yield why
     if schedule.deadline_s is not None:
-        yield from _not_negative("schedule deadline", schedule.deadline_s)
+        yield from _check_not_negative("schedule deadline", schedule.deadline_s)
 
 
-def zone_problem(name: str) -> str:
-    """Why this is no time zone; empty if it is one."""
+def find_time_zone_problem(name: str) -> str:
+    """Return an error message if `name` is not a known time zone, or an empty string if it is."""
     if len(name) > TIME_ZONE_LENGTH_MAX:  # `ZoneInfo` recurses once for each slash
-        return f"time zone {quoted(name)} is not in the tz database: write Europe/Berlin"
+        return f"time zone {quote_input(name)} is not in the tz database: write Europe/Berlin"
     try:
         ZoneInfo(name)
         return ""
     except (OSError, ValueError, KeyError):
         near = get_close_matches(name.title(), _list_time_zones(), 1)
-        return f"time zone {quoted(name)} is not in the tz database: write {near[0] if near else 'Europe/Berlin'}"
+        return f"time zone {quote_input(name)} is not in the tz database: write {near[0] if near else 'Europe/Berlin'}"
 
 
 @cache

@@ -1,33 +1,34 @@
-"""The specs that users write: the desired state of services, nodes and the cluster. Frozen, slotted, no I/O.
+"""Defines the specs that users write: the desired state of services, nodes and the cluster. All are frozen, slotted
+classes.
 
 Specs are hashable, so that the store can share equal ones; mappings count for equality but not for the hash. Every
-field has a default that means "as Docker Swarm does it", so that fields can be added while old bytes stay readable.
-Durations are seconds, sizes are bytes, CPU is nano-CPUs (10**9 is one core).
+field has a default that matches Docker Swarm's behavior, so that fields can be added while old data stays readable.
+Durations are in seconds, sizes in bytes, and CPU in nano-CPUs (10**9 is one core).
 """
 
-from swarm.model.specs.autoscale import Autoscale, Measure, ScaleMetric
+from swarm.model.specs.autoscale import Autoscale, MetricKind, ScaleMetric
 from swarm.model.specs.confinement import Confinement
-from swarm.model.specs.cron import Overlap, Schedule
-from swarm.model.specs.csi_volumes import DriverDescription, DriverVolumeSpec, Topology
+from swarm.model.specs.cron import CronSchedule, OverlapPolicy
+from swarm.model.specs.csi_volumes import CsiPluginDescription, CsiVolumeSpec, Topology
 from swarm.model.specs.nodes import (
-    FIRST_VERSION,
-    FOUNDING_HEARTBEAT_S,
-    NEW_CLUSTER,
+    FIRST_PROTOCOL_VERSION,
+    NEW_CLUSTER_HEARTBEAT_S,
+    NEW_CLUSTER_SETTINGS,
     ClusterSettings,
-    Guest,
-    HeldImage,
+    HostedImage,
     NodeDescription,
     NodeSpec,
     RaftSettings,
+    StandaloneContainer,
     TunnelKey,
 )
 from swarm.model.specs.runtimes import (
-    ANYWHERE,
-    CREATED,
-    EXTERNAL,
+    ANYWHERE_VOLUME_OPTION,
+    BIND_CREATE_SOURCE,
+    BIND_NONRECURSIVE,
+    BIND_PROPAGATIONS,
+    EXTERNAL_VOLUME_OPTION,
     NO_ENTRYPOINT,
-    NONRECURSIVE,
-    PROPAGATIONS,
     ContainerSpec,
     GenericSpec,
     HealthCheck,
@@ -38,19 +39,18 @@ from swarm.model.specs.runtimes import (
     RuntimeSpec,
 )
 from swarm.model.specs.services import (
+    CONTAINER_SECRETS_DIR,
+    LATEST_FILE_NUMBER,
     NANO_CPUS_PER_CORE,
-    NEWEST,
     NO_RESOURCES,
     RESTART_DELAY_S,
-    SECRETS_IN_CONTAINER,
     STOP_GRACE_S,
-    FileUse,
+    FileReference,
     GenericResource,
     Global,
     GlobalJob,
     LogDriver,
-    Mode,
-    NetworkUse,
+    NetworkAttachment,
     Placement,
     Platform,
     Port,
@@ -59,53 +59,54 @@ from swarm.model.specs.services import (
     ResourceRequirements,
     Resources,
     RestartPolicy,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
     UpdateConfig,
 )
 from swarm.model.specs.start_order import Dependency, StartCondition
+from swarm.moved import add_released_names
 
 __all__ = [
-    "ANYWHERE",
-    "CREATED",
-    "EXTERNAL",
-    "FIRST_VERSION",
-    "FOUNDING_HEARTBEAT_S",
+    "ANYWHERE_VOLUME_OPTION",
+    "BIND_CREATE_SOURCE",
+    "BIND_NONRECURSIVE",
+    "BIND_PROPAGATIONS",
+    "CONTAINER_SECRETS_DIR",
+    "EXTERNAL_VOLUME_OPTION",
+    "FIRST_PROTOCOL_VERSION",
+    "LATEST_FILE_NUMBER",
     "NANO_CPUS_PER_CORE",
-    "NEWEST",
-    "NEW_CLUSTER",
-    "NONRECURSIVE",
+    "NEW_CLUSTER_HEARTBEAT_S",
+    "NEW_CLUSTER_SETTINGS",
     "NO_ENTRYPOINT",
     "NO_RESOURCES",
-    "PROPAGATIONS",
     "RESTART_DELAY_S",
-    "SECRETS_IN_CONTAINER",
     "STOP_GRACE_S",
     "Autoscale",
     "ClusterSettings",
     "Confinement",
     "ContainerSpec",
+    "CronSchedule",
+    "CsiPluginDescription",
+    "CsiVolumeSpec",
     "Dependency",
-    "DriverDescription",
-    "DriverVolumeSpec",
-    "FileUse",
+    "FileReference",
     "GenericResource",
     "GenericSpec",
     "Global",
     "GlobalJob",
-    "Guest",
     "HealthCheck",
-    "HeldImage",
+    "HostedImage",
     "Isolation",
     "Labels",
     "LogDriver",
-    "Measure",
-    "Mode",
+    "MetricKind",
     "Mount",
-    "NetworkUse",
+    "NetworkAttachment",
     "NodeDescription",
     "NodeSpec",
-    "Overlap",
+    "OverlapPolicy",
     "Placement",
     "Platform",
     "Port",
@@ -118,11 +119,15 @@ __all__ = [
     "RestartPolicy",
     "RuntimeSpec",
     "ScaleMetric",
-    "Schedule",
+    "ServiceMode",
     "ServiceSpec",
+    "StandaloneContainer",
     "StartCondition",
     "TaskSpec",
     "Topology",
     "TunnelKey",
     "UpdateConfig",
 ]
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""How a service sets its own number of replicas, within bounds."""
+"""Defines the autoscaling settings, with which a service's replica count follows its metrics within bounds."""
 
 from __future__ import annotations
 
@@ -7,49 +7,54 @@ from urllib.parse import urlsplit
 
 from attrs import frozen
 
-LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
-"""Hosts of a page that belongs to the task itself."""
+from swarm.moved import add_released_names
+
+LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
+"""The host names with which a metric URL refers to the task itself."""
 
 
-class Measure(StrEnum):
-    """What is measured."""
+class MetricKind(StrEnum):
+    """The kind of metric that drives autoscaling."""
 
     CPU = "cpu"
     MEMORY = "memory"
     COMMAND = "command"
-    """A command that runs in each task and prints its number."""
+    """A command that runs in each task and prints that task's value."""
     TOTAL = "total"
-    """The same, but the number is that of the whole service, such as the length of its queue."""
+    """A command that prints a value for the whole service, such as the length of its queue."""
     URL = "url"
-    """A page that answers with a number."""
+    """A URL that responds with a number."""
 
 
-SHARES = (Measure.CPU, Measure.MEMORY)
-"""Measured in percent of what a task may use."""
+UTILIZATION_METRICS = (MetricKind.CPU, MetricKind.MEMORY)
+"""The metrics that are measured as a percentage of the resources that a task may use."""
 
 
 @frozen(weakref_slot=False)
 class ScaleMetric:
-    """One measure, and how much of it each task should have."""
+    """An autoscaling metric and its target value per task."""
 
-    measure: Measure
+    measure: MetricKind
     target: float
-    """Percent for `SHARES`, otherwise a number for each task."""
+    """The target: a percentage for `UTILIZATION_METRICS`, otherwise a value per task."""
     source: str = ""
     """The command or URL."""
 
     @property
-    def is_shared(self) -> bool:
-        """Whether each task answers with the number of the whole service."""
-        if self.measure is Measure.URL:
-            return urlsplit(self.source).hostname not in LOCAL_HOSTS
-        return self.measure is Measure.TOTAL
+    def is_service_wide(self) -> bool:
+        """Whether each task reports the value for the whole service rather than for itself."""
+        if self.measure is MetricKind.URL:
+            return urlsplit(self.source).hostname not in LOOPBACK_HOSTS
+        return self.measure is MetricKind.TOTAL
 
 
 @frozen(weakref_slot=False)
 class Autoscale:
-    """The bounds, and what decides between them. Of several metrics, the one that asks for most tasks wins."""
+    """A service's autoscaling bounds and metrics. With several metrics, the one that calls for the most replicas wins."""
 
     replicas_min: int
     replicas_max: int
     metrics: tuple[ScaleMetric, ...] = ()
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""The limits that the managers record in a revision whose author had no host privileges."""
+"""Defines the restrictions that the managers record in a revision whose author had no host privileges."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ class Confinement:
     granted: tuple[str, ...] = ()
     """The privileges that an admin has granted to this service, as values of `model.access.privileges.Privilege`."""
     capped: tuple[str, ...] = ()
-    """`cpu` and `memory`, if a quota covers them. A task without a limit is then limited to its reservation."""
+    """The resources (`cpu`, `memory`) that a quota covers. A task without a limit for one is limited to its reservation."""
 
     @property
     def stacks(self) -> tuple[str, ...]:
-        """Return all stacks whose objects the service may use."""
+        """All stacks whose objects the service may use."""
         return (self.stack, *self.other_stacks)

@@ -1,4 +1,4 @@
-"""When a job runs by itself: `--schedule "0 3 * * *" --time-zone Europe/Berlin`."""
+"""Defines the cron schedule of a job, as in `--schedule "0 3 * * *" --time-zone Europe/Berlin`."""
 
 from __future__ import annotations
 
@@ -9,29 +9,30 @@ from attrs import frozen
 UTC = "UTC"
 
 
-class Overlap(StrEnum):
-    """What happens to a run that is due while the last one still goes on."""
+class OverlapPolicy(StrEnum):
+    """The action to take when a run is due while the previous run is still active."""
 
     SKIP = "skip"
-    """It is left out, with a note in the history."""
+    """Skip the new run, and note this in the history."""
     QUEUE = "queue"
-    """It starts when the last one has ended. One run waits at most."""
+    """Start the new run when the previous one has finished. At most one run is queued."""
     REPLACE = "replace"
-    """The last one is stopped."""
+    """Stop the previous run and start the new one."""
     ALLOW = "allow"
-    """Both run."""
+    """Let the runs overlap."""
 
 
 @frozen(weakref_slot=False)
-class Schedule:
-    """The times at which a job's runs begin."""
+class CronSchedule:
+    """The cron schedule on which a job's runs start."""
 
     times: str
-    """Five fields as in a crontab, or `@daily` and its kin, as the author wrote them."""
+    """The cron expression as the author wrote it: five crontab fields, or a nickname such as `@daily`."""
     time_zone: str = UTC
-    """A name of the tz database."""
-    overlap: Overlap = Overlap.SKIP
+    """The name of a time zone in the tz database."""
+    overlap: OverlapPolicy = OverlapPolicy.SKIP
     deadline_s: float | None = None
-    """A run that nobody could start in time still starts if it is less than this late. None: until the next is due."""
+    """The number of seconds by which a missed run may be late and still start. If None, it may start until the next is due.
+    """
     is_paused: bool = False
-    """No run begins by itself."""
+    """Whether the schedule is paused, so that no run starts automatically."""

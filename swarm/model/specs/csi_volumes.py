@@ -1,21 +1,22 @@
-"""The specs of volumes that drivers make, and what nodes say of their drivers."""
+"""Defines the specs of CSI volumes, and the descriptions that nodes report of their CSI plugins."""
 
 from __future__ import annotations
 
 from attrs import field, frozen
 
 from swarm.model.specs.runtimes import Labels
-from swarm.model.states import Availability, Sharing, VolumeScope
+from swarm.model.states import Availability, VolumeScope, VolumeSharing
+from swarm.moved import add_released_names
 
 
 @frozen(weakref_slot=False)
 class Topology:
-    """A place that a driver tells from others, such as `{"zone": "a"}`."""
+    """A CSI topology: a location that a plugin distinguishes from others, such as `{"zone": "a"}`."""
 
     segments: Labels = field(factory=dict, hash=False)
 
-    def holds(self, other: Topology) -> bool:
-        """Whether the other place is a part of this one."""
+    def contains_topology(self, other: Topology) -> bool:
+        """Return True if `other` is within this topology, because it has all of this topology's segments."""
         return self.segments.items() <= other.segments.items()
 
     def __str__(self) -> str:
@@ -23,50 +24,55 @@ class Topology:
 
 
 @frozen(weakref_slot=False)
-class DriverVolumeSpec:
-    """A volume as its user declares it."""
+class CsiVolumeSpec:
+    """A user's specification of a CSI volume."""
 
     name: str
     driver: str
     size_bytes: int = 0
-    """0 leaves it to the driver."""
+    """The requested size, or 0 to let the plugin choose."""
     size_bytes_max: int = 0
     scope: VolumeScope = VolumeScope.SINGLE
-    sharing: Sharing = Sharing.ONEWRITER
+    sharing: VolumeSharing = VolumeSharing.ONEWRITER
     options: Labels = field(factory=dict, hash=False)
-    """The driver's own."""
+    """The plugin-specific options."""
     secrets: Labels = field(factory=dict, hash=False)
-    """Names of secrets, by the keys under which the driver gets their values."""
+    """A map from each key that the plugin expects to the name of the secret that provides its value."""
     required: tuple[Topology, ...] = ()
-    """The volume is in one of these."""
+    """The topologies that the volume is restricted to. It must be in one of them."""
     preferred: tuple[Topology, ...] = ()
-    """What Docker's clients wish, and are shown. The volume is made where its first task runs."""
+    """The preferred topologies, stored only to report them to Docker clients. The volume is created where its first
+    task runs.
+    """
     labels: Labels = field(factory=dict, hash=False)
     availability: Availability = Availability.ACTIVE
     file_system: str = ""
     mount_options: tuple[str, ...] = ()
     handle: str = ""
-    """The driver's name for a volume that exists. Empty for one that is to be made."""
+    """The plugin's ID of an existing volume, or empty if the volume is to be created."""
     group: str = ""
-    """Services may ask for any volume of a group, and each of their slots gets one for itself."""
+    """The volume's group. A service may request any volume of a group, and each of its slots then gets its own."""
 
 
 @frozen(weakref_slot=False)
-class DriverDescription:
-    """A driver as a node sees it."""
+class CsiPluginDescription:
+    """A node's description of one of its CSI plugins."""
 
     name: str
-    """Of its socket, without `.sock`."""
+    """The name of the plugin's socket, without `.sock`."""
     node_name: str = ""
-    """What the driver calls this node."""
+    """The plugin's ID for this node."""
     volumes_max: int = 0
-    """Most volumes on this node at a time; 0 for no limit."""
+    """The maximum number of volumes on this node at a time, or 0 for no limit."""
     topology: Topology = Topology()
     has_controller: bool = False
-    """Whether the driver makes or attaches volumes at all. Then some node's socket serves these calls."""
+    """Whether the plugin has a controller service that creates or attaches volumes. If so, some node's socket provides it."""
     creates: bool = False
-    """Whether this socket makes and deletes volumes."""
+    """Whether this socket can create and delete volumes."""
     attaches: bool = False
-    """Whether this socket attaches volumes to nodes, and detaches them."""
+    """Whether this socket can attach volumes to nodes and detach them."""
     problem: str = ""
-    """Why it takes no volumes now."""
+    """The reason why the plugin currently accepts no volumes, if any."""
+
+
+add_released_names(__name__)

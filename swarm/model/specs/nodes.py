@@ -1,161 +1,171 @@
-"""The specs of nodes and of the cluster, and what a node reports about itself."""
+"""Defines the specs of nodes and of the cluster, and the description that a node reports about itself."""
 
 from __future__ import annotations
 
 from attrs import field, frozen
 
-from swarm.model.specs.csi_volumes import DriverDescription
+from swarm.model.specs.csi_volumes import CsiPluginDescription
 from swarm.model.specs.runtimes import Labels
 from swarm.model.specs.services import NO_RESOURCES, Platform, Resources
 from swarm.model.states import Availability, Membership, Role
 
-FIRST_VERSION = 1
-"""The version of a node that does not report its own; see `model/versions.py`."""
+FIRST_PROTOCOL_VERSION = 1
+"""The protocol version assumed for a node that does not report one; see `model/versions.py`."""
 
 
 # --- nodes ---------------------------------------------------------------------------------------------------------
 @frozen(weakref_slot=False)
 class TunnelKey:
-    """The public half of one of a node's keys."""
+    """The public key of one of a node's WireGuard key pairs."""
 
     generation: int
-    """Counts from 1 on."""
+    """The key's generation, starting at 1."""
     public: str
-    """As WireGuard writes it: base64."""
+    """The public key in base64, as WireGuard formats it."""
 
 
 @frozen(weakref_slot=False)
-class HeldImage:
-    """An image without a registry, which other nodes can get from this one."""
+class HostedImage:
+    """An image that is not in a registry, and that other nodes can fetch from this node."""
 
     digest: str
-    """Of its manifest: `sha256:` and 64 digits."""
+    """The digest of the image's manifest: `sha256:` and 64 hex digits."""
     name: str
-    """As its user typed it, with a tag."""
+    """The image's name as the user typed it, with a tag."""
     size_bytes: int
-    """Of its compressed layers."""
+    """The total size of the image's compressed layers."""
 
 
 @frozen(weakref_slot=False)
 class NodeSpec:
-    """A node's settings, as operators choose them."""
+    """The settings that operators choose for a node."""
 
     labels: Labels = field(factory=dict, hash=False)
     desired_role: Role = Role.WORKER
     membership: Membership = Membership.ACCEPTED
     availability: Availability = Availability.ACTIVE
     refuses: tuple[str, ...] = ()
-    """Kinds of power over the machine that no new task gets here, beside those that the machine refuses itself: see
-    `model/host_privileges.py`. Sorted."""
+    """The host privileges that new tasks are denied on this node, in addition to those that the node itself refuses.
+    Sorted.
+
+    See `model/host_privileges.py`.
+    """
     stops_stuck: bool = False
-    """While the node is drained, a task that fits on no other node stops instead of running on."""
+    """Whether draining the node stops a task that fits on no other node, instead of leaving it running."""
 
 
 @frozen(weakref_slot=False)
-class Guest:
-    """A container on a network of the cluster that is no task."""
+class StandaloneContainer:
+    """A container that is attached to a cluster network but is not a task."""
 
     id: str
     network: str
     """The network's name."""
     names: tuple[str, ...]
-    """By which others find it there; the first is its own."""
+    """The container's DNS names on that network. The first is its own name."""
     address: str
     address_ipv6: str = ""
 
 
 @frozen(weakref_slot=False)
 class NodeDescription:
-    """A machine as its agent describes it."""
+    """The description of a node, as reported by its agent."""
 
     hostname: str = ""
     platform: Platform = Platform()
     resources: Resources = NO_RESOURCES
     executors: tuple[str, ...] = ()
-    """Kinds of runtimes that can run here, sorted: `docker`, `process`, third-party ones."""
+    """The runtime kinds that can run on the node, sorted: `docker`, `process` and third-party kinds."""
     engine_version: str = ""
     engine_labels: Labels = field(factory=dict, hash=False)
     plugins: tuple[tuple[str, str], ...] = ()
-    """(type, name) pairs, sorted."""
+    """The node's plugins as sorted (type, name) pairs."""
     certificate_issuer: str = ""
-    """SHA-256 of the key that issued the node's certificate, in hex. A root rotation waits for it to change."""
-    version: int = FIRST_VERSION
-    """The node's `versions.VERSION`. The first versions did not report it."""
+    """The SHA-256 digest, in hex, of the key that issued the node's certificate. A root rotation waits for it to change."""
+    version: int = FIRST_PROTOCOL_VERSION
+    """The node's protocol version (`versions.VERSION`). The earliest releases did not report it."""
     silent: tuple[str, ...] = ()
-    """Kinds of runtimes that the node should have but that do not answer now, sorted.
+    """The runtime kinds that the node should have but that are not responding, sorted.
 
     The state of their tasks is unknown.
     """
     tunnel_keys: tuple[TunnelKey, ...] = ()
-    """Keys by which the node takes encrypted packets from others, oldest first: two while one replaces the other."""
+    """The keys with which the node accepts encrypted packets, oldest first. There are two during a key rotation."""
     refused_ports: tuple[tuple[str, str], ...] = ()
-    """Published ports that the node cannot serve, such as `80/tcp`, each with the reason. Usually another program has
-    them."""
+    """The published ports that the node cannot serve, such as `80/tcp`, each with the reason. Usually they are already
+    in use.
+    """
     lacks: tuple[tuple[str, str], ...] = ()
-    """Plugins of the type `Network` that the node should have but has not, by name, each with the reason and what
-    helps. Sorted."""
-    images: tuple[HeldImage, ...] = ()
-    """What other nodes can get here, sorted by digest."""
+    """The `Network` plugins that the node should have but lacks, as sorted pairs of a name and a reason with a remedy."""
+    images: tuple[HostedImage, ...] = ()
+    """The images that other nodes can fetch from this node, sorted by digest."""
     images_port: int = 0
-    """The TCP port for that."""
+    """The TCP port on which the node serves its images."""
     refuses: tuple[str, ...] = ()
-    """Kinds of power over the machine that its operator refuses to all tasks, sorted."""
+    """The host privileges that the node's own configuration refuses to all tasks, sorted."""
     devices: tuple[str, ...] = ()
-    """Those of /dev that differ between machines, sorted; see `powers.is_described`."""
-    drivers: tuple[DriverDescription, ...] = ()
-    """The drivers of volumes, sorted by name."""
-    guests: tuple[Guest, ...] = ()
-    """Sorted by network and id."""
+    """The node's devices in /dev, limited to those that differ between hosts (see `is_reported_device`). Sorted."""
+    drivers: tuple[CsiPluginDescription, ...] = ()
+    """The node's CSI plugins, sorted by name."""
+    guests: tuple[StandaloneContainer, ...] = ()
+    """The standalone containers on cluster networks, sorted by network and ID."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------
 @frozen(weakref_slot=False)
 class RaftSettings:
-    """Log compaction. Changes take effect at once."""
+    """The settings for Raft log compaction. Changes take effect immediately."""
 
     snapshot_interval: int = 10_000
-    """Applied entries between snapshots; 0 disables periodic ones."""
+    """The number of applied entries between snapshots, or 0 to disable periodic snapshots."""
     kept_entries: int = 500
-    """Entries kept after a snapshot for slow followers."""
+    """The number of entries that are kept after a snapshot, for slow followers."""
     old_snapshots: int = 0
-    """This and the next two are only remembered, since tools for Docker Swarm compare what they set with what they
-    read."""
+    """The number of old snapshots to keep. Like the two tick fields, it is stored but has no effect.
+
+    Tools for Docker Swarm compare the values that they set with those that they read back.
+    """
     election_tick: int = 10
     heartbeat_tick: int = 1
 
 
-FOUNDING_HEARTBEAT_S = 2.0
-"""The heartbeat period of new clusters: the shortest without false alarms in a day of blips (`benchmarks/blips.py`)."""
+NEW_CLUSTER_HEARTBEAT_S = 2.0
+"""The heartbeat period of new clusters, in seconds.
+
+It is the shortest period that caused no false alarms in a day of brief outages (`benchmarks/blips.py`).
+"""
 
 
 @frozen(weakref_slot=False)
 class ClusterSettings:
-    """Settings of the whole cluster."""
+    """The cluster-wide settings."""
 
     task_history_limit: int = 5
     heartbeat_period_s: float = 5.0
-    """A new cluster is founded with `FOUNDING_HEARTBEAT_S`; this is what clusters have that were founded without."""
+    """The heartbeat period. New clusters use `NEW_CLUSTER_HEARTBEAT_S`; this default applies to clusters created
+    without it.
+    """
     replace_after_s: float | None = None
-    """The default for services. None means three heartbeat periods."""
+    """The default for `ServiceSpec.replace_after_s`. None means three heartbeat periods."""
     certificate_expiry_s: float = 2160 * 3600.0
     raft: RaftSettings = RaftSettings()
     revision_history_limit: int = 10
     labels: Labels = field(factory=dict, hash=False)
     data_path_port: int = 0
-    """UDP port between nodes for networks created from now on. 0 for `networks.VXLAN_PORT`."""
+    """The UDP port for traffic between nodes on networks created from now on, or 0 for `VXLAN_PORT`."""
     tunnel_key_expiry_s: float = 24 * 3600.0
-    """Age at which each node replaces the key of its encrypted tunnels."""
+    """The age at which each node rotates the key of its encrypted tunnels."""
     autolock: bool = False
-    """Managers seal their disks, and need the unlock key after a restart."""
+    """Whether managers encrypt their data on disk and need the unlock key after a restart."""
     address_pools: tuple[str, ...] = ()
-    """The subnets of networks are taken from these; empty for `networks.POOLS`."""
+    """The address pools from which network subnets are allocated, or empty for `DEFAULT_ADDRESS_POOLS`."""
     subnet_prefix: int = 0
-    """Prefix length of these subnets; 0 for `networks.CHOSEN_PREFIX`."""
+    """The prefix length of subnets from `address_pools`, or 0 for `CUSTOM_POOL_PREFIX`."""
     root_changes: int = 0
-    """The number with which a client of Docker's last demanded a new root. Another number demands one more."""
+    """The counter with which a Docker client last forced a root rotation. A different value forces another rotation."""
     rebalances: bool = False
-    """Tasks move by themselves to nodes that came late."""
+    """Whether tasks are automatically rebalanced onto nodes that became available later."""
 
 
-NEW_CLUSTER = ClusterSettings(heartbeat_period_s=FOUNDING_HEARTBEAT_S)
-"""The settings of a new cluster, unless its founder chooses others."""
+NEW_CLUSTER_SETTINGS = ClusterSettings(heartbeat_period_s=NEW_CLUSTER_HEARTBEAT_S)
+"""The default settings of a new cluster."""

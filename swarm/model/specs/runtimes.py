@@ -1,4 +1,4 @@
-"""What a task runs: a process, a container, or something for another executor."""
+"""Defines the runtime specs of a task: a process, a container, or a payload for a third-party executor."""
 
 from __future__ import annotations
 
@@ -8,46 +8,49 @@ from attrs import field, frozen
 
 from swarm.model.states import MountType, NetworkMode, PidMode
 from swarm.model.union_tags import union_tag
+from swarm.moved import add_released_names
 
 Labels: TypeAlias = "dict[str, str]"
-"""Never changed once it is part of a spec."""
+"""A map of labels. It must not be modified once it is part of a spec."""
 
-NONRECURSIVE = "nonrecursive"
-"""The option of a bind that leaves out what is mounted below its source."""
-CREATED = "created"
-"""The option of a bind whose source is created as a directory if it is missing."""
-PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
-"""The options of a bind that say whether later mounts below it are passed on."""
-EXTERNAL = "external"
-"""The option of a volume that others create. If it is missing, that is an error. Older versions of swarm refuse the
-option, rather than create an empty volume."""
+BIND_NONRECURSIVE = "nonrecursive"
+"""The bind mount option that excludes submounts of the source."""
+BIND_CREATE_SOURCE = "created"
+"""The bind mount option that creates the source as a directory if it is missing."""
+BIND_PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
+"""The bind propagation options, which control whether later submounts are passed on."""
+EXTERNAL_VOLUME_OPTION = "external"
+"""The mount option for a volume that is created outside the service. It is an error if the volume is missing.
 
-ANYWHERE = "anywhere"
-"""The option of a volume that its tasks do not follow, such as a cache: each node begins with an empty one."""
+Older versions of swarm reject the option rather than create an empty volume.
+"""
+
+ANYWHERE_VOLUME_OPTION = "anywhere"
+"""The mount option for a volume, such as a cache, that does not tie tasks to a node. Each node starts with an empty one."""
 
 
 @frozen(weakref_slot=False)
 class Mount:
-    """One mount of a container. Binds and volumes have a source, tmpfs has none."""
+    """A mount in a container. Bind mounts and volumes have a source; a tmpfs does not."""
 
     target: str
     source: str = ""
     type: MountType = MountType.VOLUME
     read_only: bool = False
     driver: str = ""
-    """Volume driver. Empty for the engine's own, `local`."""
+    """The volume driver, or empty for the built-in `local` driver."""
     driver_options: Labels = field(factory=dict, hash=False)
     labels: Labels = field(factory=dict, hash=False)
     tmpfs_size_bytes: int = 0
     tmpfs_mode: int = 0
     options: tuple[str, ...] = ()
     subpath: str = ""
-    """The directory or file in a volume that is mounted. Empty for all of it."""
+    """The directory or file within the volume to mount, or empty for the whole volume."""
 
 
 @frozen(weakref_slot=False)
 class HealthCheck:
-    """A task's health check. An empty `test` means the image's own check, `("NONE",)` none at all."""
+    """A task's health check. An empty `test` means the image's own check, and `("NONE",)` disables checking."""
 
     test: tuple[str, ...] = ()
     interval_s: float = 0.0
@@ -65,13 +68,13 @@ class ProcessSpec:
 
     command: tuple[str, ...]
     env: tuple[str, ...] = ()
-    """`NAME=value` entries; later ones win."""
+    """The environment as `NAME=value` entries. Later entries override earlier ones."""
     dir: str = ""
     user: str = ""
     stop_signal: str = ""
     stop_grace_s: float | None = None
     health: HealthCheck | None = None
-    """Its `test` runs in the same environment as the process. A check without a command of its own does nothing."""
+    """The health check, whose `test` runs in the process's environment. A check without a command does nothing."""
 
 
 NO_ENTRYPOINT = ("",)
@@ -79,29 +82,31 @@ NO_ENTRYPOINT = ("",)
 
 @frozen(weakref_slot=False)
 class Isolation:
-    """How far a container is kept apart from its node. Empty values leave it to the engine."""
+    """The settings that control how a container is isolated from its node. Empty values use the engine's defaults."""
 
     privileged: bool = False
-    """It may do everything that root may on the node."""
+    """Whether the container may do everything that root may do on the node."""
     ipc: str = ""
-    """Whose shared memory it has: `host`, `private`, `shareable` or `none`."""
+    """The IPC namespace mode: `host`, `private`, `shareable` or `none`."""
     userns: str = ""
-    """`host`: its root is the node's, also where the engine maps users to others."""
+    """The user namespace mode. With `host`, root in the container is root on the node, even if the engine remaps users."""
     cgroupns: str = ""
-    """Whose control groups it sees: `host` or `private`."""
+    """The cgroup namespace mode: `host` or `private`."""
     uts: str = ""
-    """`host`: it has the node's host name."""
+    """The UTS namespace mode. With `host`, the container has the node's hostname."""
     runtime: str = ""
-    """The engine's runtime that starts it, such as `runsc` or `nvidia`."""
+    """The OCI runtime that starts the container, such as `runsc` or `nvidia`."""
     gpus: str = ""
-    """GPUs of the node that it may use: `all`, a number, or `device=ID,...`."""
+    """The node's GPUs that the container may use: `all`, a number, or `device=ID,...`."""
     network_of: str = ""
-    """Whose network it has in place of its own: `none`, `container:NAME` of the node's engine, or `service:NAME`, which is
-    that of the other service's task in the same slot."""
+    """The network namespace that the container uses instead of its own: `none`, `container:NAME` or `service:NAME`.
+
+    `container:NAME` is a container on the node's engine. `service:NAME` is the other service's task in the same slot.
+    """
 
     @property
-    def companion(self) -> str:
-        """The service whose network it has; empty for a network of its own."""
+    def sidecar_target(self) -> str:
+        """The name of the service whose network the container shares as a sidecar, or empty if there is none."""
         kind, _, name = self.network_of.partition(":")
         return name if kind == "service" else ""
 
@@ -142,15 +147,15 @@ class ContainerSpec:
     """`NAME=VALUE` entries in the engine's form. A seccomp profile is given as its JSON."""
     pid: PidMode = PidMode.DEFAULT
     dns: tuple[str, ...] = ()
-    """IP addresses of name servers for names outside the container's networks. Empty for those of its node."""
+    """The IP addresses of name servers for names outside the container's networks, or empty to use the node's."""
     dns_search: tuple[str, ...] = ()
-    """Domains in which short names are looked up. Empty for those of its node."""
+    """The DNS search domains, or empty to use the node's."""
     dns_options: tuple[str, ...] = ()
-    """Options of the C library's resolver, as in `resolv.conf`: `timeout:2`."""
+    """The resolver options as in `resolv.conf`, such as `timeout:2`."""
     oom_score_adj: int = 0
-    """-1000 to 1000. The higher, the earlier the kernel kills the container when the machine runs out of memory."""
+    """The OOM score adjustment, from -1000 to 1000. The higher it is, the sooner the kernel kills the container."""
     devices: tuple[str, ...] = ()
-    """Devices of its node, each as `PATH:PATH_IN_CONTAINER:PERMISSIONS`: `/dev/ttyUSB0:/dev/ttyUSB0:rwm`."""
+    """The node's devices to expose, each as `PATH:PATH_IN_CONTAINER:PERMISSIONS`, such as `/dev/ttyUSB0:/dev/ttyUSB0:rwm`."""
     isolation: Isolation = Isolation()
 
 
@@ -164,3 +169,6 @@ class GenericSpec:
 
 
 RuntimeSpec: TypeAlias = ProcessSpec | ContainerSpec | GenericSpec
+
+
+add_released_names(__name__)

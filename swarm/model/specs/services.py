@@ -1,4 +1,4 @@
-"""The specs of services and their tasks."""
+"""Defines the specs of services and their tasks."""
 
 from __future__ import annotations
 
@@ -9,19 +9,20 @@ from attrs import field, frozen
 from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale
 from swarm.model.specs.confinement import Confinement
-from swarm.model.specs.cron import Schedule
+from swarm.model.specs.cron import CronSchedule
 from swarm.model.specs.runtimes import ContainerSpec, GenericSpec, Labels, ProcessSpec, RuntimeSpec
 from swarm.model.specs.start_order import Dependency
 from swarm.model.states import (
     EndpointMode,
     FailureAction,
     FileKind,
-    Protocol,
+    PortProtocol,
     PublishMode,
     RestartCondition,
     UpdateOrder,
 )
 from swarm.model.union_tags import union_tag
+from swarm.moved import add_released_names
 
 NANO_CPUS_PER_CORE = 1_000_000_000
 
@@ -29,7 +30,7 @@ NANO_CPUS_PER_CORE = 1_000_000_000
 # --- resources -----------------------------------------------------------------------------------------------------
 @frozen(weakref_slot=False)
 class GenericResource:
-    """An amount of a user-defined kind (`items` is empty), or named items of it (`amount` is their number)."""
+    """A user-defined resource: either an amount (`items` is empty) or named items (`amount` is their count)."""
 
     kind: str
     amount: int = 0
@@ -38,7 +39,7 @@ class GenericResource:
 
 @frozen(weakref_slot=False)
 class Resources:
-    """Resources that are reserved, allowed or present."""
+    """An amount of CPU, memory and generic resources, used for reservations, limits and node capacity."""
 
     nano_cpus: int = 0
     memory_bytes: int = 0
@@ -56,36 +57,36 @@ class ResourceRequirements:
     reservations: Resources = NO_RESOURCES
     pids_limit: int = 0
     swap_bytes: int | None = None
-    """Swap beyond the memory limit: 0 for none, None for as much as that limit."""
+    """The swap allowed in addition to the memory limit: 0 for none, or None for the same amount as that limit."""
 
 
-# --- files of the cluster ------------------------------------------------------------------------------------------
-NEWEST = FileNumber(0)
-"""Clients write this for the newest version; the leader replaces it with the version's number."""
+# --- secrets and configs -------------------------------------------------------------------------------------------
+LATEST_FILE_NUMBER = FileNumber(0)
+"""The placeholder with which clients request the latest version. The leader replaces it with the actual number."""
 
-SECRETS_IN_CONTAINER = "/run/secrets"
+CONTAINER_SECRETS_DIR = "/run/secrets"
 
 
 @frozen(weakref_slot=False)
-class FileUse:
-    """A secret or config that each task gets as a read-only file."""
+class FileReference:
+    """A reference to a secret or config that each task receives as a read-only file."""
 
     kind: FileKind
     name: str
-    number: FileNumber = NEWEST
-    """The version that the tasks get. A new version changes the spec, so new content rolls out like any update."""
+    number: FileNumber = LATEST_FILE_NUMBER
+    """The version that the tasks receive. A new version changes the spec, so new content rolls out like any other update."""
     target: str = ""
-    """The file's name in the task, or an absolute path for containers. Empty for `name`."""
+    """The file's name in the task, or an absolute path for containers. If empty, `name` is used."""
     uid: int | None = None
-    """The owner. None means root in a container, else the user that the task runs as. The same applies to `gid`."""
+    """The file's owner. None means root in a container, and otherwise the task's user. The same applies to `gid`."""
     gid: int | None = None
     mode: int | None = None
-    """None means 0o444 in a container, which has no other users, else 0o400."""
+    """The file's mode. None means 0o444 in a container, which has no other users, and 0o400 otherwise."""
 
-    def place(self, runtime: RuntimeSpec) -> str:
-        """The file's path relative to the task's directory of files on its node.
+    def get_relative_path(self, runtime: RuntimeSpec) -> str:
+        """Return the file's path relative to the directory that holds the task's files on its node.
 
-        That is `container_path` for a container, otherwise `secrets/TARGET` or `configs/TARGET`.
+        This is `container_path` for a container, and otherwise `secrets/TARGET` or `configs/TARGET`.
         """
         if isinstance(runtime, ContainerSpec):
             return self.container_path[1:]
@@ -97,51 +98,56 @@ class FileUse:
         target = self.target or self.name
         if target.startswith("/"):
             return target
-        return f"{SECRETS_IN_CONTAINER if self.kind is FileKind.SECRET else ''}/{target}"
+        return f"{CONTAINER_SECRETS_DIR if self.kind is FileKind.SECRET else ''}/{target}"
 
 
 @frozen(weakref_slot=False)
-class NetworkUse:
-    """A network of the cluster that a service's containers join, under the service's name."""
+class NetworkAttachment:
+    """A cluster network that a service's containers join, and on which they are reachable by the service's name."""
 
     name: str
     aliases: tuple[str, ...] = ()
-    """Additional names on this network."""
+    """The service's additional DNS names on this network."""
 
 
 # --- policies ------------------------------------------------------------------------------------------------------
 RESTART_DELAY_S = 5.0
 STOP_GRACE_S = 10.0
-"""Seconds between the stop signal and the kill, unless the service says otherwise."""
+"""The default number of seconds between the stop signal and SIGKILL."""
 
 
 @frozen(weakref_slot=False)
 class RestartPolicy:
-    """When, after which delay and how often a slot's ended task is replaced."""
+    """The policy for replacing a task that has exited: on which condition, after what delay and how often."""
 
     condition: RestartCondition = RestartCondition.ANY
     delay_s: float = RESTART_DELAY_S
     max_attempts: int = 0
-    """0 means no limit."""
+    """The maximum number of restart attempts, or 0 for no limit."""
     window_s: float = 0.0
-    """Only attempts within this window count; 0 counts them all."""
+    """The time window in which attempts count toward `max_attempts`, or 0 to count all attempts."""
     is_delay_chosen: bool = False
-    """The author chose the delay, although it is the usual one. Other delays are chosen anyway. Files and Docker's clients
-    say 5 s whether somebody chose it or not, so only `--restart-delay` sets this."""
+    """Whether the author explicitly chose a delay that equals the default. Any other delay is explicit anyway.
+
+    Compose files and Docker clients send 5 s whether or not the user chose it, so only `--restart-delay` sets this.
+    """
 
     @property
-    def is_delay_growing(self) -> bool:
-        """Whether each failure doubles the delay. Attempts that are limited end by themselves, and may be counted in a
-        window."""
+    def has_backoff(self) -> bool:
+        """Whether each failure doubles the restart delay.
+
+        A policy with a limit on attempts has no backoff, because its restarts end anyway and may be counted within a
+        time window.
+        """
         return self.delay_s == RESTART_DELAY_S and not (self.is_delay_chosen or self.max_attempts)
 
 
 @frozen(weakref_slot=False)
 class UpdateConfig:
-    """How a rolling update or rollback proceeds."""
+    """The settings for a rolling update or rollback."""
 
     parallelism: int = 1
-    """Number of slots at a time; 0 means all at once."""
+    """The number of slots to update at a time, or 0 for all at once."""
     delay_s: float = 0.0
     failure_action: FailureAction = FailureAction.PAUSE
     monitor_s: float = 5.0
@@ -159,14 +165,14 @@ class Platform:
 
 @frozen(weakref_slot=False)
 class Placement:
-    """Where tasks may run, and how they spread."""
+    """The rules for which nodes a service's tasks may run on, and how they are spread."""
 
     constraints: tuple[str, ...] = ()
     preferences: tuple[str, ...] = ()
-    """Labels to spread over, outermost first: `node.labels.zone`."""
+    """The labels to spread over, outermost first, such as `node.labels.zone`."""
     platforms: tuple[Platform, ...] = ()
     max_replicas: int = 0
-    """Per node; 0 means no limit."""
+    """The maximum number of replicas per node, or 0 for no limit."""
 
 
 @frozen(weakref_slot=False)
@@ -177,27 +183,28 @@ class LogDriver:
 
 @frozen(weakref_slot=False)
 class Port:
-    """One published port. With `published` 0, the node chooses one."""
+    """A published port. If `published` is 0, the node chooses the number."""
 
     target: int
     published: int = 0
-    protocol: Protocol = Protocol.TCP
+    protocol: PortProtocol = PortProtocol.TCP
     mode: PublishMode = PublishMode.HOST
     name: str = ""
     address: str = ""
-    """The IP address of the node on which the port is open. Empty for all of them."""
+    """The node's IP address on which the port is published, or empty for all addresses."""
     is_mode_open: bool = False
-    """The author chose no mode: the managers publish the port on every node if all of them support that. Never
-    stored."""
+    """Whether the author left the mode unspecified. The managers then use ingress mode if all nodes support it. Never
+    stored.
+    """
     is_assigned: bool = False
-    """The author chose no number: the managers chose `published`."""
+    """Whether the managers assigned `published`, because the author did not specify a number."""
 
 
 # --- services ------------------------------------------------------------------------------------------------------
 @union_tag(1)
 @frozen(weakref_slot=False)
 class Replicated:
-    """A number of tasks on any suitable nodes."""
+    """The service mode that runs a given number of tasks on any suitable nodes."""
 
     replicas: int = 1
 
@@ -205,13 +212,13 @@ class Replicated:
 @union_tag(2)
 @frozen(weakref_slot=False)
 class Global:
-    """One task on every eligible node."""
+    """The service mode that runs one task on every eligible node."""
 
 
 @union_tag(3)
 @frozen(weakref_slot=False)
 class ReplicatedJob:
-    """Tasks that run to completion: `total_completions` in all, `max_concurrent` at a time."""
+    """The job mode that runs `total_completions` tasks to completion, `max_concurrent` at a time."""
 
     max_concurrent: int = 1
     total_completions: int = 1
@@ -220,15 +227,15 @@ class ReplicatedJob:
 @union_tag(4)
 @frozen(weakref_slot=False)
 class GlobalJob:
-    """One task that runs to completion on every eligible node."""
+    """The job mode that runs one task to completion on every eligible node."""
 
 
-Mode: TypeAlias = Replicated | Global | ReplicatedJob | GlobalJob
+ServiceMode: TypeAlias = Replicated | Global | ReplicatedJob | GlobalJob
 
 
 @frozen(weakref_slot=False)
 class TaskSpec:
-    """The spec of each task of a service. When it changes, running tasks have to be replaced."""
+    """The template for a service's tasks. When it changes, running tasks have to be replaced."""
 
     runtime: RuntimeSpec
     resources: ResourceRequirements = ResourceRequirements()
@@ -236,10 +243,10 @@ class TaskSpec:
     placement: Placement = Placement()
     log_driver: LogDriver | None = None
     force_update: int = 0
-    files: tuple[FileUse, ...] = ()
-    """Secrets and configs."""
-    networks: tuple[NetworkUse, ...] = ()
-    """For containers only. A container without any uses the engine's default network."""
+    files: tuple[FileReference, ...] = ()
+    """The secrets and configs that the task receives."""
+    networks: tuple[NetworkAttachment, ...] = ()
+    """The networks to join, for containers only. A container without any uses the engine's default network."""
 
     @property
     def runtime_kind(self) -> str:
@@ -255,38 +262,47 @@ class TaskSpec:
 
 @frozen(weakref_slot=False)
 class ServiceSpec:
-    """A service as its user declares it. `name` and the kind of `mode` never change after creation."""
+    """A user's specification of a service. `name` and the kind of `mode` never change after creation."""
 
     name: str
     task: TaskSpec
-    mode: Mode = Replicated()
+    mode: ServiceMode = Replicated()
     labels: Labels = field(factory=dict, hash=False)
     update: UpdateConfig | None = None
     rollback: UpdateConfig | None = None
     ports: tuple[Port, ...] = ()
     replace_after_s: float | None = None
-    """Seconds that a node may be unreachable before the service's tasks there are replaced.
+    """Seconds that a node may be unreachable before the service's tasks on it are replaced.
 
-    None for the cluster's setting.
+    If None, the cluster's setting applies.
     """
     endpoint_mode: EndpointMode = EndpointMode.DNSRR
-    """Not Docker's default, because specs of earlier versions have no such field and mean this."""
+    """The endpoint mode. The default differs from Docker's, because specs from earlier versions lack this field and
+    mean DNSRR.
+    """
     after: tuple[Dependency, ...] = ()
-    """What each task waits for before it starts."""
-    schedule: Schedule | None = None
-    """When a job runs by itself. Without one, it runs once each time it is created or changed."""
+    """The dependencies that each task waits for before it starts."""
+    schedule: CronSchedule | None = None
+    """A job's cron schedule. Without one, the job runs once each time it is created or updated."""
     autoscale: Autoscale | None = None
-    """How the managers set the number of replicas."""
+    """The settings by which the managers adjust the number of replicas, if any."""
     at_most_one: bool = False
-    """No slot's program ever runs twice at a time, not even while a node is cut off: its node stops it then, and the
-    successor waits for that."""
-    confinement: Confinement | None = None
-    """None if the revision was granted host privileges, or was stored by a release that did not record this.
+    """Whether a slot must never have two running tasks, even during a network partition.
 
-    The leader sets it whenever it creates a revision, and ignores the value that a client sends.
+    A node that is cut off stops the task, and the replacement waits until it has done so.
+    """
+    confinement: Confinement | None = None
+    """The restrictions on the revision's tasks. None if the revision was granted host privileges, or was stored by a
+    release that did not record this.
+
+    The leader sets this field whenever it creates a revision, and ignores the value that a client sends.
     """
 
-    def part(self, slot: int, node: str) -> str:
-        """What tells the service's tasks apart: the number of the slot, which begins at 0 for jobs. Without slots, the
-        node."""
+    def format_task_suffix(self, slot: int, node: str) -> str:
+        """Return the suffix that distinguishes the service's tasks: the slot number (from 0 for jobs), or the node in
+        global modes.
+        """
         return str(slot) if slot or isinstance(self.mode, ReplicatedJob) else node
+
+
+add_released_names(__name__)

@@ -1,4 +1,6 @@
-"""What a service's tasks wait for before they start: `--after db=healthy`, or `depends_on` of a Compose file."""
+"""Defines the dependencies that a service's tasks wait for before starting: `--after db=healthy`, or Compose's
+`depends_on`.
+"""
 
 from __future__ import annotations
 
@@ -8,26 +10,26 @@ from attrs import frozen
 
 
 class StartCondition(StrEnum):
-    """What has to be true of another service."""
+    """The condition that another service must meet before a dependent task starts."""
 
     STARTED = "started"
-    """One of its tasks runs, and is healthy if it has a health check."""
+    """At least one of the service's tasks is running, and is healthy if it has a health check."""
     HEALTHY = "healthy"
-    """As many of its tasks run and are healthy as it wants, or as the dependency says."""
+    """The desired number of tasks, or the number that the dependency specifies, are running and healthy."""
     COMPLETED = "completed"
-    """It is a job whose present run has completed."""
+    """The service is a job whose current run has completed."""
 
 
 @frozen(weakref_slot=False)
 class Dependency:
-    """A service that has to be there whenever one of the tasks starts. Tasks that run are never touched by it."""
+    """Another service that must be available whenever a task starts. A dependency never affects running tasks."""
 
     service: str
-    """Its name."""
+    """The name of the other service."""
     condition: StartCondition = StartCondition.STARTED
     healthy: int = 0
-    """How many healthy tasks `HEALTHY` asks for. 0 for as many as the service wants."""
+    """The number of healthy tasks that `HEALTHY` requires, or 0 for the other service's desired count."""
     is_required: bool = True
-    """Without it, a service that does not exist counts as there."""
+    """Whether the other service must exist. If False, a missing service satisfies the dependency."""
     is_followed: bool = False
-    """After an update of the other service, this one's tasks are replaced too, by its own update rules."""
+    """Whether an update of the other service also replaces this service's tasks, following its own update config."""

@@ -1,1 +1,1 @@
-"""The cluster's state in memory: tables with indexes, the application of changes, and snapshots."""
+"""Holds the cluster's state in memory as indexed tables, applies transactions to it, and supports snapshots."""

@@ -1,12 +1,12 @@
-"""The store's audit log. Readers get it as `StoreView.audit`; only the store changes it.
+"""Holds the store's audit log. Readers access it as `StoreView.audit`; only the store changes it.
 
-The log is append-only, and bounded by eviction while an entry is applied, identically on every member. When a part of the
-log is full, the principal who occupies most of it loses their oldest records. So a busy or hostile user shortens their own
-history, and never takes more than an equal share from anyone else.
+The log is append-only. Its size is bounded by evicting records while an entry is applied, identically on every member.
+When a partition of the log is full, the principal who occupies the most of it loses their oldest records. A busy or
+hostile user therefore shortens their own history, and never takes more than an equal share from anyone else.
 
-That alone would let a deployer erase their own traces with a flood. Users without the admin role therefore have separate
-parts, in which a record is never evicted during its first day. Those parts are bounded by refusing requests instead
-(`find_retry_time`), and may exceed their limits by the requests that were already admitted.
+That alone would let a deployer erase their own records with a flood of requests. Users without the admin role therefore
+have separate partitions, in which a record is never evicted during its first day. Those partitions are bounded by
+rejecting requests instead (`find_retry_time`), and may exceed their limits by the requests that were already admitted.
 """
 
 from __future__ import annotations
@@ -22,51 +22,54 @@ from attrs import define, evolve, field, frozen
 from swarm.model.audit import AuditPage, AuditRecord, Retention
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Node
-from swarm.model.versions import ACCESS_CONTROL
+from swarm.model.versions import ACCESS_CONTROL_VERSION
 
 
 @frozen
-class Limit:
-    """The capacity of one part of the log."""
+class PartitionLimit:
+    """The capacity of one partition of the audit log."""
 
     records: int
     size_bytes: int
 
 
-LIMITS: Final[Mapping[Retention, Limit]] = {
-    Retention.CHANGES: Limit(20_000, 6 << 20),
-    Retention.ACCESS: Limit(10_000, 3 << 20),
-    Retention.REJECTIONS: Limit(5_000, 2 << 20),
-    Retention.USER_CHANGES: Limit(15_000, 6 << 20),
-    Retention.USER_ACCESS: Limit(9_000, 3 << 20),
+PARTITION_LIMITS: Final[Mapping[Retention, PartitionLimit]] = {
+    Retention.CHANGES: PartitionLimit(20_000, 6 << 20),
+    Retention.ACCESS: PartitionLimit(10_000, 3 << 20),
+    Retention.REJECTIONS: PartitionLimit(5_000, 2 << 20),
+    Retention.USER_CHANGES: PartitionLimit(15_000, 6 << 20),
+    Retention.USER_ACCESS: PartitionLimit(9_000, 3 << 20),
 }
-"""Every manager holds the log in memory, and it is in every snapshot and backup."""
-USER_PARTS: Final = {Retention.CHANGES: Retention.USER_CHANGES, Retention.ACCESS: Retention.USER_ACCESS}
-"""The parts that hold the records of users without the admin role."""
-PROTECTED_S: Final = 86400.0
-"""How long a record in one of `USER_PARTS` cannot be evicted."""
-USER_SHARE: Final = 3
-"""One user's protected records may fill a third of a part."""
-PAGE_RECORDS: Final = 100
+"""The capacity of each partition. Every manager holds the log in memory, and every snapshot and backup includes it."""
+USER_PARTITIONS: Final = {Retention.CHANGES: Retention.USER_CHANGES, Retention.ACCESS: Retention.USER_ACCESS}
+"""A map from a regular partition to its counterpart for users without the admin role."""
+EVICTION_PROTECTION_S: Final = 86400.0
+"""Seconds during which a record in one of `USER_PARTITIONS` cannot be evicted."""
+USER_SHARE_DIVISOR: Final = 3
+"""The divisor for one user's share of a partition: their protected records may fill a third of it."""
+PAGE_RECORDS_MAX: Final = 100
 """The maximum number of records in a page. It bounds the cost of an append, which copies the page."""
-EVICTED_SHARE: Final = 50
-"""One eviction removes up to 1/50 of a principal's records, so that the search for that principal is rare."""
+EVICTION_BATCH_DIVISOR: Final = 50
+"""The divisor that sizes an eviction: each one removes up to 1/50 of a principal's records.
+
+Evicting in batches makes the search for the largest history rare.
+"""
 
 
-def _is_protected(record: AuditRecord, now: Instant) -> bool:
-    # A record that a wrong clock dated far into the future must not block its user until then.
-    return record.retention in USER_PARTS.values() and abs(now - record.at) < PROTECTED_S
+def _is_protected_from_eviction(record: AuditRecord, now: Instant) -> bool:
+    # A record that a wrong clock dated far in the future must not block its user until then.
+    return record.retention in USER_PARTITIONS.values() and abs(now - record.at) < EVICTION_PROTECTION_S
 
 
-def _is_full(pages: list[AuditPage], limit: Limit, share: int = 1) -> bool:
-    """Return whether the pages fill 1/`share` of the limit."""
+def _is_partition_share_full(pages: list[AuditPage], limit: PartitionLimit, share_divisor: int = 1) -> bool:
+    """Return True if the pages fill 1/`share_divisor` of the limit."""
     records, size_bytes = sum(len(page.records) for page in pages), sum(page.size_bytes for page in pages)
-    return records * share >= limit.records or size_bytes * share >= limit.size_bytes
+    return records * share_divisor >= limit.records or size_bytes * share_divisor >= limit.size_bytes
 
 
 @define(eq=False)
-class _History:
-    """The pages of one principal in one part, oldest first, and their totals."""
+class _PrincipalHistory:
+    """The pages of one principal in one partition, oldest first, with their totals."""
 
     principal: str
     pages: deque[AuditPage] = field(factory=deque)
@@ -75,46 +78,52 @@ class _History:
 
     def list_protected_pages(self, now: Instant) -> list[AuditPage]:
         """Return the pages from the oldest protected record on. Only the first page is examined record by record."""
-        pages = [*dropwhile(lambda page: not _is_protected(page.records[-1], now), self.pages)]
+        pages = [*dropwhile(lambda page: not _is_protected_from_eviction(page.records[-1], now), self.pages)]
         if pages:
-            kept = tuple(dropwhile(lambda record: not _is_protected(record, now), pages[0].records))
+            kept = tuple(dropwhile(lambda record: not _is_protected_from_eviction(record, now), pages[0].records))
             pages[0] = evolve(pages[0], records=kept, size_bytes=sum(record.size_bytes for record in kept))
         return pages
 
 
 @define(eq=False)
-class _Part:
-    """One retention class."""
+class _AuditPartition:
+    """The records of one retention class."""
 
-    histories: dict[str, _History] = field(factory=dict)
-    """By principal, in order of their first record. Snapshots keep the order, which breaks ties in evictions."""
+    histories: dict[str, _PrincipalHistory] = field(factory=dict)
+    """The histories by principal, in order of their first record. Snapshots keep this order, which breaks ties in
+    evictions.
+    """
     records: int = 0
     size_bytes: int = 0
 
-    def open_history(self, principal: str) -> _History:
+    def open_history(self, principal: str) -> _PrincipalHistory:
         if principal not in self.histories:
-            self.histories[principal] = _History(principal)
+            self.histories[principal] = _PrincipalHistory(principal)
         return self.histories[principal]
 
-    def account(self, history: _History, records: int, size_bytes: int) -> None:
+    def adjust_totals(self, history: _PrincipalHistory, records: int, size_bytes: int) -> None:
         history.records += records
         history.size_bytes += size_bytes
         self.records += records
         self.size_bytes += size_bytes
 
-    def evict(self, limit: Limit, now: Instant) -> None:
-        """Remove the oldest records of the largest histories until the part is within its limit, or all are protected."""
+    def evict(self, limit: PartitionLimit, now: Instant) -> None:
+        """Remove the oldest records of the largest histories until the partition is within its limit or all records are
+        protected.
+        """
         while self.records > limit.records or self.size_bytes > limit.size_bytes:
             exceeded = "records" if self.records > limit.records else "size_bytes"
-            candidates = [one for one in self.histories.values() if not _is_protected(one.pages[0].records[0], now)]
+            candidates = [
+                one for one in self.histories.values() if not _is_protected_from_eviction(one.pages[0].records[0], now)
+            ]
             if not candidates:
                 return
             history = max(candidates, key=attrgetter(exceeded))
-            page, count = history.pages.popleft(), max(1, history.records // EVICTED_SHARE)
-            evicted = [*takewhile(lambda record: not _is_protected(record, now), page.records[:count])]
+            page, count = history.pages.popleft(), max(1, history.records // EVICTION_BATCH_DIVISOR)
+            evicted = [*takewhile(lambda record: not _is_protected_from_eviction(record, now), page.records[:count])]
             kept = page.records[len(evicted) :]
             freed_bytes = sum(record.size_bytes for record in evicted)
-            self.account(history, -len(evicted), -freed_bytes)
+            self.adjust_totals(history, -len(evicted), -freed_bytes)
             if kept:
                 history.pages.appendleft(evolve(page, records=kept, size_bytes=page.size_bytes - freed_bytes))
             elif not history.pages:
@@ -122,17 +131,17 @@ class _Part:
 
 
 class AuditTable:
-    """All audit records, and the managers that could not apply one."""
+    """The table of all audit records. It also tracks the managers that are too old to apply such records."""
 
     __slots__ = ("_older_managers", "_parts")
 
     def __init__(self) -> None:
-        self._parts = {retention: _Part() for retention in Retention}
+        self._parts = {retention: _AuditPartition() for retention in Retention}
         self._older_managers: set[NodeId] = set()
 
     @property
     def older_managers(self) -> Collection[NodeId]:
-        """The Raft members that would stop at an audit record. No record may be proposed while there is one."""
+        """The Raft members that would halt on an audit record. No record may be proposed while there is such a member."""
         return self._older_managers
 
     def list_pages(self) -> list[AuditPage]:
@@ -150,46 +159,53 @@ class AuditTable:
         )
 
     def find_retry_time(self, retention: Retention, principal: str, now: Instant) -> Instant | None:
-        """Return None if there is space for a record of this principal, or else the earliest time that there can be.
+        """Return None if there is space for a record of this principal, and otherwise the earliest time at which there
+        can be.
 
-        There is none while the principal's protected records fill their share, or everyone's fill the part.
+        There is no space while the principal's protected records fill their share, or while all protected records fill
+        the partition.
         """
-        part, limit = self._parts[retention], LIMITS[retention]
+        part, limit = self._parts[retention], PARTITION_LIMITS[retention]
         history = part.histories.get(principal)
         pages = [] if history is None else history.list_protected_pages(now)
-        if _is_full(pages, limit, USER_SHARE):
-            return Instant(pages[0].records[0].at + PROTECTED_S)
+        if _is_partition_share_full(pages, limit, USER_SHARE_DIVISOR):
+            return Instant(pages[0].records[0].at + EVICTION_PROTECTION_S)
         if part.records < limit.records and part.size_bytes < limit.size_bytes:
             return None
         pages = [page for one in part.histories.values() for page in one.list_protected_pages(now)]
-        return Instant(min(page.records[0].at for page in pages) + PROTECTED_S) if _is_full(pages, limit) else None
+        return (
+            Instant(min(page.records[0].at for page in pages) + EVICTION_PROTECTION_S)
+            if _is_partition_share_full(pages, limit)
+            else None
+        )
 
-    # --- changing, by the store alone ------------------------------------------------------------------------------
+    # --- mutation (called only by the store) -----------------------------------------------------------------------
     def append(self, record: AuditRecord, index: Version) -> None:
-        """Add a record of the entry `index`, and evict what no longer fits."""
+        """Add a record from the Raft entry `index`, and evict the records that no longer fit."""
         record, size_bytes = evolve(record, index=index), record.size_bytes
         part = self._parts[record.retention]
         history = part.open_history(record.principal)
         last = history.pages[-1] if history.pages else None
-        if last is not None and len(last.records) < PAGE_RECORDS:
+        if last is not None and len(last.records) < PAGE_RECORDS_MAX:
             history.pages[-1] = AuditPage(last.number, (*last.records, record), last.size_bytes + size_bytes, index)
         else:
             history.pages.append(AuditPage(0 if last is None else last.number + 1, (record,), size_bytes, index))
-        part.account(history, 1, size_bytes)
-        part.evict(LIMITS[record.retention], record.at)
+        part.adjust_totals(history, 1, size_bytes)
+        part.evict(PARTITION_LIMITS[record.retention], record.at)
 
     def load(self, page: AuditPage) -> None:
-        """Insert a page, in the order of `list_pages`."""
+        """Insert a page during a restore. Pages must be loaded in the order of `list_pages`."""
         part = self._parts[page.records[0].retention]
         history = part.open_history(page.records[0].principal)
         history.pages.append(page)
-        part.account(history, len(page.records), page.size_bytes)
+        part.adjust_totals(history, len(page.records), page.size_bytes)
 
     def put_node(self, before: Node | None, after: Node | None) -> None:
-        """Track the older managers.
+        """Update `older_managers` after a node has changed.
 
-        Only members of Raft count. An older worker that is promoted never becomes one, because the leader refuses it, and
-        so cannot switch the log off. For the same reason, a member that has not described itself yet is not older.
+        Only Raft members count. An older worker that is promoted never becomes a member, because the leader rejects it,
+        so it cannot disable the log. For the same reason, a member that has not reported its description yet is not
+        considered older.
         """
         if before is not None:
             self._older_managers.discard(before.id)
@@ -198,6 +214,6 @@ class AuditTable:
             after is not None
             and is_member
             and after.description.hostname
-            and after.description.version < ACCESS_CONTROL
+            and after.description.version < ACCESS_CONTROL_VERSION
         ):
             self._older_managers.add(after.id)

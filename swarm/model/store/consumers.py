@@ -1,4 +1,4 @@
-"""Indexes of the revisions that use something, such as a network or a volume."""
+"""Indexes the revisions that use an object, such as a network or a volume."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from swarm.model.objects import Revision
 
 K = TypeVar("K")
 
-Users: TypeAlias = dict[K, dict[str, Revision]]
-"""Revisions by what they use, then by their store key. What none uses has no entry."""
+ConsumerIndex: TypeAlias = dict[K, dict[str, Revision]]
+"""An index of revisions by the object that they use, and then by their store key. An unused object has no entry."""
 
 
-def put_user(index: Users[K], keys: Iterable[K], revision: Revision, *, is_stored: bool) -> None:
-    """Add or remove a revision's uses, each of which is named once. A revision never changes."""
+def update_consumer_index(index: ConsumerIndex[K], keys: Iterable[K], revision: Revision, *, is_stored: bool) -> None:
+    """Add a revision to the index under each of `keys`, or remove it. The keys must be unique. Revisions are immutable."""
     for key in keys:
         if is_stored:
             index.setdefault(key, {})[revision.id] = revision

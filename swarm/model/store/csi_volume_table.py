@@ -1,70 +1,76 @@
-"""The store's table of volumes that drivers make, and the revisions that mount them. Readers get it as
-`StoreView.volumes.of_drivers`; only the store changes it."""
+"""Holds the store's table of CSI volumes, and indexes the revisions that mount them.
+
+Readers access it as `StoreView.volumes.of_drivers`; only the store changes it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
 from swarm.model.objects import Revision
-from swarm.model.store.consumers import Users, put_user
-from swarm.model.volumes.csi import DriverVolume, VolumeOwner
-from swarm.model.volumes.mounts import GROUP, driver_volumes, group_of
+from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
+from swarm.model.volumes.csi import CsiVolume, VolumeOwner
+from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
 
 
-class DriverVolumeTable:
-    """All volumes that drivers make."""
+class CsiVolumeTable:
+    """The table of all CSI volumes."""
 
-    __slots__ = ("_owned", "_users", "_volumes")
+    __slots__ = ("_consumers", "_volume_by_group_owner", "_volumes")
 
     def __init__(self) -> None:
-        self._volumes: dict[str, DriverVolume] = {}
-        """By name, in order of creation."""
-        self._owned: dict[tuple[str, VolumeOwner], str] = {}
-        """The volume of a group that a slot has."""
-        self._users: Users[str] = {}
-        """Revisions by the sources of their mounts, then by their store key."""
+        self._volumes: dict[str, CsiVolume] = {}
+        """The volumes by name, in order of creation."""
+        self._volume_by_group_owner: dict[tuple[str, VolumeOwner], str] = {}
+        """The name of the volume that each owner has from each group."""
+        self._consumers: ConsumerIndex[str] = {}
+        """The revisions that mount CSI volumes, by mount source and then by store key."""
 
-    def named(self, name: str) -> DriverVolume | None:
+    def get_by_name(self, name: str) -> CsiVolume | None:
         return self._volumes.get(name)
 
-    def all(self) -> Collection[DriverVolume]:
-        """All volumes, in order of creation. A live view."""
+    def all(self) -> Collection[CsiVolume]:
+        """Return a live view of all volumes, in order of creation."""
         return self._volumes.values()
 
-    def meant(self, source: str, owner: VolumeOwner) -> DriverVolume | None:
-        """The volume that a mount's source means for tasks of this slot."""
-        group = group_of(source)
-        return self._volumes.get(self._owned.get((group, owner), "") if group else source)
+    def resolve_source(self, source: str, owner: VolumeOwner) -> CsiVolume | None:
+        """Return the volume that a mount's source refers to for tasks of `owner`, or None."""
+        group = parse_volume_group(source)
+        return self._volumes.get(self._volume_by_group_owner.get((group, owner), "") if group else source)
 
-    def of_group(self, group: str) -> list[DriverVolume]:
-        """The volumes of a group, in order of creation."""
+    def list_group(self, group: str) -> list[CsiVolume]:
+        """Return the volumes of a group, in order of creation."""
         return [volume for volume in self._volumes.values() if volume.spec.group == group]
 
-    def users(self, source: str) -> Collection[Revision]:
-        """The stored revisions of any service that mount it, by name or `group:NAME`. Their order may differ between members."""
-        return self._users.get(source, {}).values()
+    def get_consumers(self, source: str) -> Collection[Revision]:
+        """Return the stored revisions that mount this source, a name or `group:NAME`. Their order may differ between
+        members.
+        """
+        return self._consumers.get(source, {}).values()
 
-    def users_of(self, volume: DriverVolume) -> Collection[Revision]:
-        """Those that mount the volume, by whatever source."""
+    def find_volume_consumers(self, volume: CsiVolume) -> Collection[Revision]:
+        """Return the stored revisions that mount the volume, either by name or through its group."""
         services = {owner.service for owner in volume.owners}
-        by_group = self.users(GROUP + volume.spec.group) if services else ()
-        return [*self.users(volume.id), *[one for one in by_group if one.spec.name.casefold() in services]]
+        by_group = self.get_consumers(VOLUME_GROUP_PREFIX + volume.spec.group) if services else ()
+        return [*self.get_consumers(volume.id), *[one for one in by_group if one.spec.name.casefold() in services]]
 
-    def sources(self) -> Collection[str]:
-        """The sources of all stored revisions' mounts. A live view."""
-        return self._users.keys()
+    def get_sources(self) -> Collection[str]:
+        """Return a live view of the CSI mount sources in all stored revisions."""
+        return self._consumers.keys()
 
-    # --- changing, by the store alone ------------------------------------------------------------------------------
-    def put(self, before: DriverVolume | None, after: DriverVolume | None) -> None:
-        """Store a volume, or remove one."""
+    # --- mutation (called only by the store) -----------------------------------------------------------------------
+    def put(self, before: CsiVolume | None, after: CsiVolume | None) -> None:
+        """Insert, replace or remove a volume."""
         if before is not None:
             for owner in before.owners:
-                self._owned.pop((before.spec.group, owner), None)
+                self._volume_by_group_owner.pop((before.spec.group, owner), None)
         if after is not None:
-            self._owned.update(dict.fromkeys([(after.spec.group, owner) for owner in after.owners], after.id))
+            self._volume_by_group_owner.update(
+                dict.fromkeys([(after.spec.group, owner) for owner in after.owners], after.id)
+            )
             self._volumes[after.id] = after
         elif before is not None:
             del self._volumes[before.id]
 
     def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
-        put_user(self._users, driver_volumes(revision.spec), revision, is_stored=is_stored)
+        update_consumer_index(self._consumers, find_csi_mounts(revision.spec), revision, is_stored=is_stored)

@@ -1,7 +1,8 @@
-"""Ordered sets of ids with minimal memory, for the store's indexes.
+"""Implements memory-efficient ordered sets of IDs for the store's indexes.
 
-One id is stored as the string itself, a few as a tuple, many as a dict. So 100,000 slots with one task each take no
-more than their dict entries. The empty set is `()`; indexes drop the entry instead of keeping an empty set.
+A single ID is stored as the string itself, a few as a tuple, and many as a dict. 100,000 slots with one task each
+therefore take no more memory than their dict entries. The empty set is `()`; indexes drop the entry rather than keep an
+empty set.
 """
 
 from __future__ import annotations
@@ -11,13 +12,13 @@ from typing import TypeAlias
 
 IdSet: TypeAlias = "str | tuple[str, ...] | dict[str, None]"
 
-TUPLE_MAX = 8
-"""A tuple of this length is still cheaper to copy (0.1 us) than a dict is to keep (over 350 bytes)."""
-EMPTY: tuple[str, ...] = ()
+TUPLE_LENGTH_MAX = 8
+"""The largest set that is stored as a tuple. Copying it (0.1 us) is still cheaper than keeping a dict (over 350 bytes)."""
+EMPTY_ID_SET: tuple[str, ...] = ()
 
 
-def with_id(ids: IdSet, id: str) -> IdSet:
-    """The set with `id` added at its end. Changes a dict in place. `id` must not be in the set yet."""
+def add_id(ids: IdSet, id: str) -> IdSet:
+    """Return the set with `id` appended. A dict is modified in place. `id` must not be in the set yet."""
     if isinstance(ids, dict):
         ids[id] = None
         return ids
@@ -25,35 +26,35 @@ def with_id(ids: IdSet, id: str) -> IdSet:
         return (ids, id)
     if not ids:
         return id
-    if len(ids) < TUPLE_MAX:
+    if len(ids) < TUPLE_LENGTH_MAX:
         return (*ids, id)
     many = dict.fromkeys(ids)
     many[id] = None
     return many
 
 
-def without_id(ids: IdSet, id: str) -> IdSet:
-    """The set without `id`, which must be in it; `EMPTY` if it was the last. Changes a dict in place."""
+def remove_id(ids: IdSet, id: str) -> IdSet:
+    """Return the set without `id`, which must be in it, or `EMPTY_ID_SET` if it was the last. A dict is modified in place."""
     if isinstance(ids, dict):
         del ids[id]
-        return ids if ids else EMPTY
+        return ids if ids else EMPTY_ID_SET
     if isinstance(ids, str):
-        assert ids == id, "an index entry belongs to another task"
-        return EMPTY
+        assert ids == id, "the index entry must belong to the task that is being removed"
+        return EMPTY_ID_SET
     left = tuple([other for other in ids if other != id])
-    assert len(left) == len(ids) - 1, "an index entry is missing"
+    assert len(left) == len(ids) - 1, "the ID to remove must be in the index"
     return left[0] if len(left) == 1 else left
 
 
-def each(ids: IdSet) -> Iterable[str]:
-    """The ids in the order in which they were added."""
+def iter_ids(ids: IdSet) -> Iterable[str]:
+    """Return the IDs in the order in which they were added."""
     return (ids,) if isinstance(ids, str) else ids
 
 
 class PrefixIndex:
-    """Ids by their first two characters, to find those with a prefix without a scan of the table.
+    """An index of IDs by their first two characters, for finding IDs by prefix without scanning the table.
 
-    Ids are uniform base 36, so each bucket holds 1/1296 of them. An id takes one pointer.
+    IDs are uniformly distributed in base 36, so each bucket holds 1/1296 of them. Each ID costs one pointer.
     """
 
     __slots__ = ("_buckets",)
@@ -76,7 +77,7 @@ class PrefixIndex:
             del self._buckets[id[:2]]
 
     def find(self, prefix: str) -> list[str]:
-        """The ids that start with `prefix`, sorted."""
+        """Return the IDs that start with `prefix`, sorted."""
         head = prefix[:2]
         if len(head) == 2:
             return sorted(id for id in self._buckets.get(head, ()) if id.startswith(prefix))

@@ -1,87 +1,90 @@
-"""The store's table of networks, and the revisions that use them.
+"""Holds the store's table of networks, and indexes the revisions that use them.
 
-Readers get it as `StoreView.networks`; only the store changes it.
+Readers access it as `StoreView.networks`; only the store changes it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from swarm.model.addresses.subnets import highest_number
+from swarm.model.addresses.subnets import compute_usable_node_number_max
 from swarm.model.ids import ServiceId
-from swarm.model.objects import Network, Revision, Service, network_key
-from swarm.model.specs import FIRST_VERSION, NetworkUse, TaskSpec
-from swarm.model.store.consumers import Users, put_user
-from swarm.model.versions import network_version
+from swarm.model.objects import Network, Revision, Service, make_network_key
+from swarm.model.specs import FIRST_PROTOCOL_VERSION, NetworkAttachment, TaskSpec
+from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
+from swarm.model.versions import compute_network_version
 
 
 class NetworkTable:
-    """All networks."""
+    """The table of all cluster networks."""
 
-    __slots__ = ("_attachable", "_holders", "_networks", "_users")
+    __slots__ = ("_attachable", "_consumers", "_networks", "_virtual_ip_owners")
 
     def __init__(self) -> None:
         self._networks: dict[str, Network] = {}
-        """By store key, in order of creation."""
+        """The networks by store key, in order of creation."""
         self._attachable: dict[str, Network] = {}
-        """Those that every node is on, by store key."""
-        self._users: Users[str] = {}
-        """Revisions that use a network, by its store key, then theirs. Removed networks are included."""
-        self._holders: dict[str, dict[int, ServiceId]] = {}
-        """The services with an address of their own on a network, by its store key and `Service.numbers`."""
+        """The attachable networks, which every node joins, by store key."""
+        self._consumers: ConsumerIndex[str] = {}
+        """The revisions that use each network, by the network's key and then by their own. Removed networks are included."""
+        self._virtual_ip_owners: dict[str, dict[int, ServiceId]] = {}
+        """The services that have a virtual IP on each network, by the network's key and then by `Service.numbers`."""
 
     # --- reading ---------------------------------------------------------------------------------------------------
-    def named(self, name: str) -> Network | None:
-        """The network of this name, in any case."""
-        return self._networks.get(network_key(name))
+    def get_by_name(self, name: str) -> Network | None:
+        """Return the network with this name, ignoring case, or None."""
+        return self._networks.get(make_network_key(name))
 
     def find(self, id: str) -> Network | None:
-        """The network with this store key."""
+        """Return the network with this store key, or None."""
         return self._networks.get(id)
 
     def all(self) -> Collection[Network]:
-        """All networks, in order of creation. A live view."""
+        """Return a live view of all networks, in order of creation."""
         return self._networks.values()
 
-    def attachable(self) -> Collection[Network]:
-        """The networks that every node is on. A live view."""
+    def get_attachable(self) -> Collection[Network]:
+        """Return a live view of the attachable networks, which every node joins."""
         return self._attachable.values()
 
-    def users(self, name: str) -> Collection[Revision]:
-        """The stored revisions of any service whose tasks use the network. Their order may differ between members."""
-        return self._users.get(network_key(name), {}).values()
+    def get_consumers(self, name: str) -> Collection[Revision]:
+        """Return the stored revisions whose tasks use the network. Their order may differ between members."""
+        return self._consumers.get(make_network_key(name), {}).values()
 
-    def missing(self, task: TaskSpec) -> list[NetworkUse]:
-        """The task's networks that no longer exist."""
-        return [use for use in task.networks if self.named(use.name) is None]
+    def find_missing(self, task: TaskSpec) -> list[NetworkAttachment]:
+        """Return the task's attachments to networks that no longer exist."""
+        return [use for use in task.networks if self.get_by_name(use.name) is None]
 
-    def number_max(self, task: TaskSpec) -> int | None:
-        """The highest node number with addresses on all the task's networks. None for a task without networks.
+    def compute_node_number_max(self, task: TaskSpec) -> int | None:
+        """Return the highest node number that has addresses on all of the task's networks.
 
-        0 if one of them is gone.
+        The result is None for a task without networks, and 0 if one of its networks no longer exists.
         """
         if not task.networks:
             return None
-        found = [self.named(use.name) for use in task.networks]
-        return min(0 if network is None else highest_number(network) for network in found)
+        found = [self.get_by_name(use.name) for use in task.networks]
+        return min(0 if network is None else compute_usable_node_number_max(network) for network in found)
 
-    def are_encrypted(self, task: TaskSpec) -> bool:
-        """Whether one of the task's networks never leaves a node unencrypted."""
-        found = [self.named(use.name) for use in task.networks]
+    def requires_encryption(self, task: TaskSpec) -> bool:
+        """Return True if any of the task's networks requires encryption between nodes."""
+        found = [self.get_by_name(use.name) for use in task.networks]
         return any(network is not None and network.is_encrypted for network in found)
 
-    def version(self, task: TaskSpec) -> int:
-        """The lowest version of swarm that supports all the task's networks, with their options."""
-        found = [self.named(use.name) for use in task.networks]
-        return max((network_version(network) for network in found if network is not None), default=FIRST_VERSION)
+    def compute_required_version(self, task: TaskSpec) -> int:
+        """Return the lowest protocol version that supports all of the task's networks and their options."""
+        found = [self.get_by_name(use.name) for use in task.networks]
+        return max(
+            (compute_network_version(network) for network in found if network is not None),
+            default=FIRST_PROTOCOL_VERSION,
+        )
 
-    def holders(self, key: str) -> Mapping[int, ServiceId]:
-        """The services with an address of their own on the network with this store key, by number. A live view."""
-        return self._holders.get(key, {})
+    def get_virtual_ip_owners(self, key: str) -> Mapping[int, ServiceId]:
+        """Return a live view of the services that have a virtual IP on the network with this store key, by number."""
+        return self._virtual_ip_owners.get(key, {})
 
-    # --- changing, by the store alone ------------------------------------------------------------------------------
+    # --- mutation (called only by the store) -----------------------------------------------------------------------
     def put(self, before: Network | None, after: Network | None) -> None:
-        """Store a new network, or remove one."""
+        """Insert or remove a network."""
         if after is not None:
             self._networks[after.id] = after
             if after.is_attachable:
@@ -91,20 +94,21 @@ class NetworkTable:
             self._attachable.pop(before.id, None)
 
     def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
-        keys = {network_key(use.name) for use in revision.spec.task.networks}
-        put_user(self._users, keys, revision, is_stored=is_stored)
+        keys = {make_network_key(use.name) for use in revision.spec.task.networks}
+        update_consumer_index(self._consumers, keys, revision, is_stored=is_stored)
 
     def put_service(self, before: Service | None, after: Service | None) -> None:
-        """Update the service's numbers."""
+        """Update the index of virtual IP numbers after a service has changed."""
         old, new = ({} if one is None else one.numbers for one in (before, after))
         if old == new:
             return
         for key, number in old.items():
-            holders = self._holders[key]
-            if before is not None and holders.get(number) == before.id:  # else another service of the group took it
+            holders = self._virtual_ip_owners[key]
+            # another service in the same transaction may have taken the number
+            if before is not None and holders.get(number) == before.id:
                 del holders[number]
                 if not holders:
-                    del self._holders[key]
+                    del self._virtual_ip_owners[key]
         if after is not None:
             for key, number in new.items():
-                self._holders.setdefault(key, {})[number] = after.id
+                self._virtual_ip_owners.setdefault(key, {})[number] = after.id

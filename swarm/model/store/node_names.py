@@ -1,7 +1,7 @@
-"""The names of nodes as users see and type them: the hostname, with part of the id where several nodes share it.
+"""Formats and matches node names as users see and type them: the hostname, plus an ID prefix if it is not unique.
 
-Machines made from one image often have the same hostname, such as `localhost` or `ubuntu`. All texts take a node's name
-from here, and all commands accept it.
+Hosts that were created from the same image often have the same hostname, such as `localhost` or `ubuntu`. All messages
+take node names from this module, and all commands accept them.
 """
 
 from __future__ import annotations
@@ -16,54 +16,63 @@ from swarm.model.objects import Node, Task
 if TYPE_CHECKING:
     from swarm.model.store.view import StoreView
 
-ID_SHOWN = 8
-SEPARATOR = "/"
-"""Occurs in no hostname, and needs no quoting in a shell."""
+ID_PREFIX_LENGTH = 8
+NODE_NAME_SEPARATOR = "/"
+"""The separator between hostname and ID prefix. It cannot occur in a hostname, and needs no quoting in a shell."""
 
 
-def node_name(view: StoreView, id: NodeId) -> str:
-    """`web-3`, or `localhost/1x2mw9qe` if several nodes are called `localhost`.
+def format_node_name(view: StoreView, id: NodeId) -> str:
+    """Return a node's display name, such as `web-3`, or `localhost/1x2mw9qe` if several nodes are called `localhost`.
 
-    The id if the node is gone or has no name.
+    If the node no longer exists or has no hostname, return its ID.
     """
     node = view.node(id) if id else None
     hostname = "" if node is None else node.description.hostname
-    return _name(id, hostname, view.count_nodes_called(hostname) > 1)
+    return _format_node_display_name(id, hostname, view.count_nodes_with_hostname(hostname) > 1)
 
 
-def task_name(view: StoreView, task: Task) -> str:
-    """`web.3`, or `agent.w1` for a task without a slot. The id if its spec is gone."""
+def format_task_name(view: StoreView, task: Task) -> str:
+    """Return a task's display name, such as `web.3`, or `agent.w1` if it has no slot. If its spec is gone, return its ID."""
     spec = view.spec_of(task)
-    return task.id if spec is None else f"{spec.name}.{spec.part(task.slot, node_name(view, task.node_id))}"
+    return (
+        task.id
+        if spec is None
+        else f"{spec.name}.{spec.format_task_suffix(task.slot, format_node_name(view, task.node_id))}"
+    )
 
 
-def author_name(view: StoreView, author: str) -> str:
-    """Who changed something: the name of a node, `anna@w1` for a person at a node, `@anna` for one elsewhere."""
+def format_author_name(view: StoreView, author: str) -> str:
+    """Return the display name of a change's author: a node name, `anna@w1` for a user on a node, or `@anna` for a
+    remote user.
+    """
     person, mark, node = author.rpartition("@")
-    return f"{person}@{node_name(view, NodeId(node))}" if mark and person else node_name(view, NodeId(author))
+    return (
+        f"{person}@{format_node_name(view, NodeId(node))}"
+        if mark and person
+        else format_node_name(view, NodeId(author))
+    )
 
 
-def names_of(nodes: Iterable[Node]) -> dict[NodeId, str]:
-    """The names of all nodes, for callers that have a complete list of them but no snapshot."""
+def build_node_names(nodes: Iterable[Node]) -> dict[NodeId, str]:
+    """Return the display names of all nodes, for callers that have the complete node list but no store view."""
     hostnames = {node.id: node.description.hostname for node in nodes}
     count = Counter(hostnames.values())
-    return {id: _name(id, hostname, count[hostname] > 1) for id, hostname in hostnames.items()}
+    return {id: _format_node_display_name(id, hostname, count[hostname] > 1) for id, hostname in hostnames.items()}
 
 
-def author_in(names: Mapping[NodeId, str], author: str) -> str:
-    """Who made a revision: the node on which the command was run, with the person before it, or `managers` for a planner's
-    change."""
+def format_revision_author(names: Mapping[NodeId, str], author: str) -> str:
+    """Return the display name of a revision's author: the node, preceded by the user if known, or `managers` for a planner."""
     person, mark, node = author.rpartition("@")
     if author and not mark and not is_id(author):
         return "managers"
     return f"{person}{mark}{names.get(NodeId(node)) or node}"
 
 
-def _name(id: NodeId, hostname: str, is_shared: bool) -> str:
-    return f"{hostname}{SEPARATOR}{id[:ID_SHOWN]}" if hostname and is_shared else hostname or id
+def _format_node_display_name(id: NodeId, hostname: str, is_shared: bool) -> str:
+    return f"{hostname}{NODE_NAME_SEPARATOR}{id[:ID_PREFIX_LENGTH]}" if hostname and is_shared else hostname or id
 
 
-def is_called(id: NodeId, hostname: str, who: str) -> bool:
-    """Whether `who` means this node: its hostname, with or without the beginning of its id."""
-    name, separator, beginning = who.rpartition(SEPARATOR)
-    return who == hostname or bool(separator and beginning and name == hostname and id.startswith(beginning))
+def matches_node_name(id: NodeId, hostname: str, node_name: str) -> bool:
+    """Return True if `node_name` refers to this node, by its hostname with or without an ID prefix."""
+    name, separator, id_prefix = node_name.rpartition(NODE_NAME_SEPARATOR)
+    return node_name == hostname or bool(separator and id_prefix and name == hostname and id.startswith(id_prefix))

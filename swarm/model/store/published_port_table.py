@@ -1,4 +1,4 @@
-"""The store's table of published ports. Readers get it as `StoreView.published`; only the store changes it."""
+"""Holds the store's index of published ports. Readers access it as `StoreView.published`; only the store changes it."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import Collection
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Revision, Service
 from swarm.model.placement.resources import HostPort
-from swarm.model.published_ports import mesh_ports, node_ports
+from swarm.model.published_ports import list_host_ports, list_ingress_ports
 
 
-class PublishedTable:
-    """Which services have which ports, by their present specs."""
+class PublishedPortTable:
+    """An index of the ports that each service occupies according to its current spec."""
 
     __slots__ = ("_mesh", "_nodes", "_revisions")
 
@@ -21,31 +21,31 @@ class PublishedTable:
         self._revisions: dict[ServiceId, int] = {}
 
     # --- reading ---------------------------------------------------------------------------------------------------
-    def holder(self, port: HostPort) -> ServiceId | None:
-        """The service whose port this is on every node."""
+    def get_ingress_owner(self, port: HostPort) -> ServiceId | None:
+        """Return the service that publishes this port on every node, or None."""
         return self._mesh.get(port)
 
-    def users(self, port: HostPort) -> Collection[ServiceId]:
-        """The services that occupy the port on the nodes with their tasks."""
+    def get_host_port_consumers(self, port: HostPort) -> Collection[ServiceId]:
+        """Return the services that occupy this port on the nodes that run their tasks."""
         return self._nodes.get(port, {}).keys()
 
-    def services(self) -> Collection[ServiceId]:
-        """The services with ports on every node, now or in a stored revision. A live view."""
+    def get_ingress_services(self) -> Collection[ServiceId]:
+        """Return a live view of the services that have ingress ports in any stored revision."""
         return self._revisions.keys()
 
-    # --- changing, by the store alone ------------------------------------------------------------------------------
+    # --- mutation (called only by the store) -----------------------------------------------------------------------
     def put(self, before: Service | None, after: Service | None) -> None:
         """Replace a service's ports."""
         if before is not None and before.spec.ports:
-            _drop(self._mesh, self._nodes, before)
+            _remove_service_ports(self._mesh, self._nodes, before)
         if after is not None and after.spec.ports:
-            ports = [(port.protocol.value, port.published) for port in mesh_ports(after.spec)]
+            ports = [(port.protocol.value, port.published) for port in list_ingress_ports(after.spec)]
             self._mesh.update(dict.fromkeys(ports, after.id))
-            for port in node_ports(after.spec):
+            for port in list_host_ports(after.spec):
                 self._nodes.setdefault(port, {})[after.id] = None
 
     def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
-        if not revision.spec.ports or not mesh_ports(revision.spec):
+        if not revision.spec.ports or not list_ingress_ports(revision.spec):
             return
         count = self._revisions.get(revision.service_id, 0) + (1 if is_stored else -1)
         if count:
@@ -54,12 +54,14 @@ class PublishedTable:
             del self._revisions[revision.service_id]
 
 
-def _drop(mesh: dict[HostPort, ServiceId], nodes: dict[HostPort, dict[ServiceId, None]], service: Service) -> None:
-    for port in mesh_ports(service.spec):
+def _remove_service_ports(
+    mesh: dict[HostPort, ServiceId], nodes: dict[HostPort, dict[ServiceId, None]], service: Service
+) -> None:
+    for port in list_ingress_ports(service.spec):
         key = (port.protocol.value, port.published)
-        if mesh.get(key) == service.id:  # within one group, another service may already have taken it
+        if mesh.get(key) == service.id:  # another service in the same transaction may have taken the port
             del mesh[key]
-    for key in node_ports(service.spec):
+    for key in list_host_ports(service.spec):
         nodes[key].pop(service.id)
         if not nodes[key]:
             del nodes[key]

@@ -1,7 +1,7 @@
-"""What a service's tasks need from the cluster: secrets, configs and networks, each by its store key.
+"""Lists the secrets, configs and networks that a service's tasks reference, by store key.
 
-The store refuses a revision that needs a missing one, and refuses to remove one that a service still needs: see
-`validator.py`.
+The store refuses a revision that references a missing object, and refuses to remove an object that a service still
+needs. See `validator.py`.
 """
 
 from __future__ import annotations
@@ -11,36 +11,36 @@ from collections.abc import Callable
 from attrs import frozen
 
 from swarm.model.changes import Kind
-from swarm.model.objects import StoreObject, network_key, used_key
+from swarm.model.objects import StoreObject, make_network_key, make_reference_key
 from swarm.model.specs import TaskSpec
 from swarm.model.store.view import StoreView
 
 
 @frozen
-class Reference:
-    """One object that tasks need."""
+class ObjectReference:
+    """A reference from a task spec to a secret, config or network."""
 
     kind: Kind
     id: str
     text: str
-    """`version 3 of secret db-password`, `network backend`."""
+    """A description for messages, such as `version 3 of secret db-password` or `network backend`."""
 
 
-def references(task: TaskSpec) -> list[Reference]:
-    """Everything that tasks of this spec need."""
+def list_references(task: TaskSpec) -> list[ObjectReference]:
+    """Return all secrets, configs and networks that tasks of this spec need."""
     return [
         *[
-            Reference(Kind.FILE, used_key(use), f"version {use.number} of {use.kind.value} {use.name}")
+            ObjectReference(Kind.FILE, make_reference_key(use), f"version {use.number} of {use.kind.value} {use.name}")
             for use in task.files
         ],
-        *[Reference(Kind.NETWORK, network_key(use.name), f"network {use.name}") for use in task.networks],
+        *[ObjectReference(Kind.NETWORK, make_network_key(use.name), f"network {use.name}") for use in task.networks],
     ]
 
 
-def missing(view: StoreView, task: TaskSpec) -> list[Reference]:
-    """The needed objects that no longer exist. If there are any, no revision can be created from this spec."""
+def find_missing_references(view: StoreView, task: TaskSpec) -> list[ObjectReference]:
+    """Return the referenced objects that no longer exist. If there are any, no revision can be created from this spec."""
     find: dict[Kind, Callable[[str], StoreObject | None]] = {
         Kind.FILE: view.files.find,
         Kind.NETWORK: view.networks.find,
     }
-    return [it for it in references(task) if find[it.kind](it.id) is None]
+    return [it for it in list_references(task) if find[it.kind](it.id) is None]

@@ -1,6 +1,6 @@
-"""A service's entries in the store's indexes, and the live views that readers get of them.
+"""Indexes each service's revisions and tasks, and provides live views of them to readers.
 
-Views hold ids and look each object up when it is needed. So they cost nothing to create and are never out of date.
+Views hold IDs and look up each object on demand, so they are free to create and never stale.
 """
 
 from __future__ import annotations
@@ -9,31 +9,31 @@ from collections.abc import Collection, Iterator, Mapping
 
 from swarm.model.ids import RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task
-from swarm.model.store.idset import EMPTY, IdSet, each
-from swarm.model.store.usage_totals import RevisionUse
+from swarm.model.store.idset import EMPTY_ID_SET, IdSet, iter_ids
+from swarm.model.store.usage_totals import RevisionEntry
 
 
-class Lineage:
-    """The revisions (ascending) and task ids (by slot) of one service id. It outlives the service itself.
+class ServiceIndex:
+    """The revisions (ascending) and task IDs (by slot) of one service. The index outlives the service itself.
 
-    A cluster may have as many services as tasks, so a service with a single slot has no dict of slots.
+    A cluster may have as many services as tasks, so a service with a single slot does not allocate a dict of slots.
     """
 
     __slots__ = ("_by_slot", "_only_ids", "_only_slot", "changes", "id", "revisions", "tasks")
 
     def __init__(self, id: ServiceId) -> None:
         self.id = id
-        self.revisions: tuple[RevisionUse, ...] = ()
+        self.revisions: tuple[RevisionEntry, ...] = ()
         self.tasks = 0
         self.changes = 0
-        """Changes of the service's tasks that this process has seen."""
+        """The number of changes to the service's tasks that this process has seen."""
         self._by_slot: dict[Slot, IdSet] | None = None
-        """Used from the second slot on. The next two fields hold a single slot."""
+        """The task IDs by slot, used once there is a second slot. Until then, the next two fields hold the only slot."""
         self._only_slot = Slot(0)
-        self._only_ids: IdSet = EMPTY
+        self._only_ids: IdSet = EMPTY_ID_SET
 
-    def use(self, number: RevisionNumber) -> RevisionUse | None:
-        """The revision's entry. The newest is requested most often, so it comes first."""
+    def get_entry(self, number: RevisionNumber) -> RevisionEntry | None:
+        """Return the revision's entry, or None. The newest revision is requested most often, so it is checked first."""
         revisions = self.revisions
         if revisions and revisions[-1].number == number:
             return revisions[-1]
@@ -42,27 +42,28 @@ class Lineage:
                 return entry
         return None
 
-    def named(self, number: RevisionNumber) -> RevisionUse:
-        """The entry of a revision that a task refers to, which is kept as long as the task."""
-        use = self.use(number)
-        assert use is not None, "a revision that a task names is kept"
+    def require_entry(self, number: RevisionNumber) -> RevisionEntry:
+        """Return the entry of a revision that a task references. Such a revision is kept for as long as the task."""
+        use = self.get_entry(number)
+        assert use is not None, "a revision must be kept while a task references it"
         return use
 
-    def ids(self, slot: Slot) -> IdSet:
-        """The ids of a slot's tasks in order of creation; `EMPTY` for a slot without any."""
+    def get_task_ids(self, slot: Slot) -> IdSet:
+        """Return the IDs of a slot's tasks in order of creation, or `EMPTY_ID_SET` if it has none."""
         if self._by_slot is not None:
-            return self._by_slot.get(slot, EMPTY)
-        return self._only_ids if slot == self._only_slot else EMPTY
+            return self._by_slot.get(slot, EMPTY_ID_SET)
+        return self._only_ids if slot == self._only_slot else EMPTY_ID_SET
 
     def put(self, slot: Slot, ids: IdSet) -> None:
-        """Replace the slot's ids."""
+        """Replace the slot's task IDs."""
         by_slot = self._by_slot
         if by_slot is None:
             if slot == self._only_slot or not self._only_ids:
                 self._only_slot, self._only_ids = slot, ids
                 return
+            # This is the second slot, so switch to the dict.
             by_slot = self._by_slot = {self._only_slot: self._only_ids}
-            self._only_ids = EMPTY
+            self._only_ids = EMPTY_ID_SET
         if ids:
             by_slot[slot] = ids
         else:
@@ -70,33 +71,33 @@ class Lineage:
             if not by_slot:
                 self._by_slot = None
 
-    def numbers(self) -> list[Slot]:
-        """The slots that have tasks, ascending."""
+    def list_slots(self) -> list[Slot]:
+        """Return the slots that have tasks, in ascending order."""
         if self._by_slot is not None:
             return sorted(self._by_slot)
         return [self._only_slot] if self._only_ids else []
 
     @property
-    def slots(self) -> int:
-        """Number of slots that have tasks."""
+    def slot_count(self) -> int:
+        """The number of slots that have tasks."""
         return len(self._by_slot) if self._by_slot is not None else int(bool(self._only_ids))
 
 
 class ServiceTasks(Collection[Task]):
-    """A service's tasks, by slot and then creation; a live view."""
+    """A live view of a service's tasks, ordered by slot and then by creation."""
 
     __slots__ = ("_lineage", "_tasks")
 
-    def __init__(self, lineage: Lineage, tasks: dict[TaskId, Task]) -> None:
-        self._lineage = lineage
+    def __init__(self, index: ServiceIndex, tasks: dict[TaskId, Task]) -> None:
+        self._lineage = index
         self._tasks = tasks
 
     def __len__(self) -> int:
         return self._lineage.tasks
 
     def __iter__(self) -> Iterator[Task]:
-        tasks, ids_of = self._tasks, self._lineage.ids
-        for slot in self._lineage.numbers():
+        tasks, ids_of = self._tasks, self._lineage.get_task_ids
+        for slot in self._lineage.list_slots():
             ids = ids_of(slot)
             if isinstance(ids, str):
                 yield tasks[TaskId(ids)]
@@ -109,32 +110,32 @@ class ServiceTasks(Collection[Task]):
 
 
 class ServiceSlots(Mapping[Slot, Collection[Task]]):
-    """A service's slots, ascending, each with its tasks in order of creation; a live view."""
+    """A live view of a service's slots in ascending order, each with its tasks in order of creation."""
 
     __slots__ = ("_lineage", "_tasks")
 
-    def __init__(self, lineage: Lineage, tasks: dict[TaskId, Task]) -> None:
-        self._lineage = lineage
+    def __init__(self, index: ServiceIndex, tasks: dict[TaskId, Task]) -> None:
+        self._lineage = index
         self._tasks = tasks
 
     def __getitem__(self, slot: Slot) -> tuple[Task, ...]:
-        ids, tasks = self._lineage.ids(slot), self._tasks
+        ids, tasks = self._lineage.get_task_ids(slot), self._tasks
         if not ids:
             raise KeyError(slot)
-        return tuple([tasks[TaskId(id)] for id in each(ids)])
+        return tuple([tasks[TaskId(id)] for id in iter_ids(ids)])
 
     def __iter__(self) -> Iterator[Slot]:
-        return iter(self._lineage.numbers())
+        return iter(self._lineage.list_slots())
 
     def __len__(self) -> int:
-        return self._lineage.slots
+        return self._lineage.slot_count
 
     def __contains__(self, slot: object) -> bool:
-        return isinstance(slot, int) and bool(self._lineage.ids(Slot(slot)))
+        return isinstance(slot, int) and bool(self._lineage.get_task_ids(Slot(slot)))
 
 
 class PendingTasks(Collection[Task]):
-    """Tasks whose status is PENDING or below, in order of creation; a live view."""
+    """A live view of the tasks whose status is PENDING or below, in order of creation."""
 
     __slots__ = ("_pending", "_tasks")
 

@@ -1,8 +1,8 @@
-"""The store's tables and their indexes: every look-up of `view.StoreView`, and the only way to change a row.
+"""Holds the store's tables and indexes. It implements every lookup of `view.StoreView`, and the only way to change a row.
 
-Rows change only through the `_put_*(before, after)` methods, which update every index by the difference, so the cost
-depends on the change. Indexes hold ids, not objects: a status report replaces one entry of one table and touches
-nothing else. Changes are checked elsewhere, in `validator.py` and `task_changes.py`.
+Rows change only through the `_put_*(before, after)` methods, which update each index incrementally, so the cost depends
+only on the change. Indexes hold IDs rather than objects, so a status report replaces one entry in one table and touches
+nothing else. Changes are validated elsewhere, in `validator.py` and `task_changes.py`.
 """
 
 from __future__ import annotations
@@ -14,28 +14,28 @@ from attrs import evolve
 
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Kind
-from swarm.model.codec.construct import copier_of
+from swarm.model.codec.construct import make_copier
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import COMPLETE, PENDING, RUNNING
 from swarm.model.store.audit_table import AuditTable
-from swarm.model.store.idset import PrefixIndex, each, with_id, without_id
+from swarm.model.store.idset import PrefixIndex, add_id, iter_ids, remove_id
 from swarm.model.store.network_table import NetworkTable
-from swarm.model.store.published_port_table import PublishedTable
+from swarm.model.store.published_port_table import PublishedPortTable
 from swarm.model.store.secret_table import FileTable
-from swarm.model.store.service_index import Lineage, PendingTasks, ServiceSlots, ServiceTasks
+from swarm.model.store.service_index import PendingTasks, ServiceIndex, ServiceSlots, ServiceTasks
 from swarm.model.store.sharing import SharedSpecs
-from swarm.model.store.usage_totals import NO_USAGE, NodeTasks, RevisionUse
+from swarm.model.store.usage_totals import NO_USAGE, NodeTaskTotals, RevisionEntry
 from swarm.model.store.volume_table import VolumeTable
-from swarm.model.volumes.csi import DriverVolume
+from swarm.model.volumes.csi import CsiVolume
 
-_with_ids = copier_of(Task, "service_id", "node_id")
+_copy_with_ids = make_copier(Task, "service_id", "node_id")
 
 
-class Tables:
-    """All rows and indexes. Implements `view.StoreView`."""
+class StoreTables:
+    """All rows and indexes of the store. Implements `view.StoreView`."""
 
     __slots__ = (
         "_cluster", "_holders", "_hostnames", "_lineages", "_names", "_node_ids", "_nodes", "_pending", "_service_ids",
@@ -49,16 +49,16 @@ class Tables:
         self.audit = AuditTable()
         self.files = FileTable()
         self.networks = NetworkTable()
-        self.published = PublishedTable()
+        self.published = PublishedPortTable()
         self.volumes = VolumeTable()
         self._cluster: Cluster | None = None
         self._nodes: dict[NodeId, Node] = {}
         self._services: dict[ServiceId, Service] = {}
         self._tasks: dict[TaskId, Task] = {}
-        self._lineages: dict[ServiceId, Lineage] = {}
+        self._lineages: dict[ServiceId, ServiceIndex] = {}
         self._names: dict[str, ServiceId] = {}
         self._hostnames: Counter[str] = Counter()
-        self._holders: dict[NodeId, NodeTasks] = {}
+        self._holders: dict[NodeId, NodeTaskTotals] = {}
         self._pending: dict[TaskId, None] = {}
         self._node_ids = PrefixIndex()
         self._service_ids = PrefixIndex()
@@ -83,52 +83,52 @@ class Tables:
         return self._tasks.get(id)
 
     def revision(self, service_id: ServiceId, number: RevisionNumber) -> Revision | None:
-        use = self.use(service_id, number)
+        use = self.get_revision_entry(service_id, number)
         return None if use is None else use.revision
 
     def spec_of(self, task: Task) -> ServiceSpec | None:
-        """The spec that the task was made from. It exists as long as the task does."""
+        """Return the spec that the task was created from. It exists for as long as the task does."""
         lineage = self._lineages.get(task.service_id)
-        use = None if lineage is None else lineage.use(task.revision)
+        use = None if lineage is None else lineage.get_entry(task.revision)
         return None if use is None else use.revision.spec
 
-    def lone_spec(self, task: Task) -> ServiceSpec | None:
+    def get_sole_task_spec(self, task: Task) -> ServiceSpec | None:
         lineage = self._lineages.get(task.service_id)
         if lineage is None or lineage.tasks != 1 or lineage.id not in self._services:
             return None
-        use = lineage.use(task.revision)
+        use = lineage.get_entry(task.revision)
         return None if use is None else use.revision.spec
 
-    def holder_of_name(self, folded_name: str) -> ServiceId | None:
-        """The id of the service with this case-folded name."""
+    def get_name_owner(self, folded_name: str) -> ServiceId | None:
+        """Return the ID of the service with this case-folded name, or None."""
         return self._names.get(folded_name)
 
-    def service_named(self, name: str) -> Service | None:
+    def get_service_by_name(self, name: str) -> Service | None:
         id = self._names.get(name.casefold())
         return None if id is None else self._services[id]
 
     def nodes(self) -> Collection[Node]:
-        """All nodes in order of creation; a live view."""
+        """Return a live view of all nodes, in order of creation."""
         return self._nodes.values()
 
-    def count_nodes_called(self, hostname: str) -> int:
+    def count_nodes_with_hostname(self, hostname: str) -> int:
         return self._hostnames[hostname]
 
     def services(self) -> Collection[Service]:
-        """All services in order of creation; a live view."""
+        """Return a live view of all services, in order of creation."""
         return self._services.values()
 
     def tasks(self) -> Collection[Task]:
-        """All tasks in order of creation; a live view."""
+        """Return a live view of all tasks, in order of creation."""
         return self._tasks.values()
 
     def revisions_of(self, service_id: ServiceId) -> tuple[Revision, ...]:
-        """The service's stored revisions, ascending. Those that tasks refer to outlive the service."""
+        """Return the service's stored revisions in ascending order. Revisions that tasks reference outlive the service."""
         lineage = self._lineages.get(service_id)
         return () if lineage is None else tuple([use.revision for use in lineage.revisions])
 
     def tasks_of_service(self, id: ServiceId) -> Collection[Task]:
-        """The service's tasks, by slot and then creation."""
+        """Return the service's tasks, ordered by slot and then by creation."""
         lineage = self._lineages.get(id)
         return () if lineage is None else ServiceTasks(lineage, self._tasks)
 
@@ -136,43 +136,45 @@ class Tables:
         lineage = self._lineages.get(id)
         return 0 if lineage is None else lineage.tasks
 
-    def changes_of_service(self, id: ServiceId) -> int:
-        """How often a task of the service was created, changed or deleted."""
+    def get_task_change_count(self, id: ServiceId) -> int:
+        """Return the number of times that a task of the service was created, changed or deleted."""
         lineage = self._lineages.get(id)
         return 0 if lineage is None else lineage.changes
 
-    def services_with_tasks(self) -> list[ServiceId]:
+    def list_services_with_tasks(self) -> list[ServiceId]:
         return [id for id, lineage in self._lineages.items() if lineage.tasks]
 
     def tasks_of_node(self, id: NodeId) -> Collection[Task]:
-        """All tasks assigned to the node, by id."""
+        """Return all tasks that are assigned to the node, sorted by ID."""
         holder = self._holders.get(id)
         if holder is None:
             return ()
         tasks = self._tasks
-        return tuple([tasks[TaskId(task_id)] for task_id in sorted(each(holder.ids))])
+        return tuple([tasks[TaskId(task_id)] for task_id in sorted(iter_ids(holder.ids))])
 
     def slots_of_service(self, id: ServiceId) -> Mapping[Slot, Collection[Task]]:
-        """Slot number, ascending, to its tasks in order of creation."""
+        """Return a map from each slot number, ascending, to its tasks in order of creation."""
         lineage = self._lineages.get(id)
         return {} if lineage is None else ServiceSlots(lineage, self._tasks)
 
     def pending_tasks(self) -> Collection[Task]:
         return PendingTasks(self._pending, self._tasks)
 
-    def usage(self, id: NodeId) -> NodeUsage:
-        """What the node's tasks hold; a live view."""
+    def get_node_usage(self, id: NodeId) -> NodeUsage:
+        """Return a live view of the resources that the node's tasks hold."""
         return self._holders.get(id, NO_USAGE)
 
-    def ids_with_prefix(self, kind: str, prefix: str) -> Iterator[str]:
-        """Ids of nodes, services or tasks that start with `prefix`, sorted. Raises `ValueError` for any other kind."""
+    def find_ids_by_prefix(self, kind: str, prefix: str) -> Iterator[str]:
+        """Return the sorted IDs of the nodes, services or tasks that start with `prefix`. Raises `ValueError` for other
+        kinds.
+        """
         index = {Kind.NODE: self._node_ids, Kind.SERVICE: self._service_ids, Kind.TASK: self._task_ids}.get(Kind(kind))
         if index is None:
-            raise ValueError(f"ids of kind {kind!r} are not looked up by prefix")
+            raise ValueError(f"IDs of kind {kind!r} cannot be looked up by prefix")
         return iter(index.find(prefix))
 
     def find(self, kind: Kind, id: str) -> StoreObject | None:
-        """The object of any kind with this store key."""
+        """Return the object of this kind with this store key, or None."""
         if kind is Kind.TASK:
             return self._tasks.get(TaskId(id))
         if kind is Kind.SERVICE:
@@ -186,23 +188,24 @@ class Tables:
         if kind is Kind.NETWORK:
             return self.networks.find(id)
         if kind is Kind.VOLUME:
-            return self.volumes.named(id)
+            return self.volumes.get_by_name(id)
         if kind is Kind.DRIVER_VOLUME:
-            return self.volumes.of_drivers.named(id)
+            return self.volumes.of_drivers.get_by_name(id)
         if kind is Kind.AUDIT:
             return None  # no change can address a page
+        # The remaining kind is a revision, whose key is `SERVICE_ID.NUMBER`.
         service_id, _, number = id.rpartition(".")
         return self.revision(ServiceId(service_id), RevisionNumber(int(number))) if number.isdigit() else None
 
-    def use(self, service_id: ServiceId, number: RevisionNumber) -> RevisionUse | None:
-        """The revision's entry; None if there is none."""
+    def get_revision_entry(self, service_id: ServiceId, number: RevisionNumber) -> RevisionEntry | None:
+        """Return the revision's index entry, or None."""
         lineage = self._lineages.get(service_id)
-        return None if lineage is None else lineage.use(number)
+        return None if lineage is None else lineage.get_entry(number)
 
-    # --- changing --------------------------------------------------------------------------------------------------
+    # --- mutation --------------------------------------------------------------------------------------------------
 
     def _put_node(self, before: Node | None, after: Node | None) -> None:
-        self._count_hostname(before, after)
+        self._update_hostname_counts(before, after)
         self.audit.put_node(before, after)
         if after is not None:
             self._nodes[after.id] = after
@@ -212,22 +215,22 @@ class Tables:
             del self._nodes[before.id]
             self._node_ids.remove(before.id)
 
-    def _count_hostname(self, before: Node | None, after: Node | None) -> None:
-        gone = "" if before is None else before.description.hostname
-        come = "" if after is None else after.description.hostname
-        if gone == come:
+    def _update_hostname_counts(self, before: Node | None, after: Node | None) -> None:
+        old_name = "" if before is None else before.description.hostname
+        new_name = "" if after is None else after.description.hostname
+        if old_name == new_name:
             return
-        self._hostnames[come] += 1
-        self._hostnames[gone] -= 1
-        if self._hostnames[gone] <= 0:
-            del self._hostnames[gone]
+        self._hostnames[new_name] += 1
+        self._hostnames[old_name] -= 1
+        if self._hostnames[old_name] <= 0:
+            del self._hostnames[old_name]
 
     def _put_service(self, before: Service | None, after: Service | None) -> None:
         self.networks.put_service(before, after)
         if before is None or after is None or before.spec is not after.spec:
             self.published.put(before, after)
         if before is not None and (after is None or after.spec.name != before.spec.name):
-            # Within one group, another service may already have taken the name.
+            # Another service in the same transaction may already have taken the name.
             name = before.spec.name.casefold()
             if self._names.get(name) == before.id:
                 del self._names[name]
@@ -242,14 +245,14 @@ class Tables:
 
     def _put_revision(self, before: Revision | None, after: Revision | None) -> None:
         revision = after if after is not None else before
-        assert revision is not None, "a change has at least one side"
+        assert revision is not None, "a change must have an old or a new object"
         for table in (self.files, self.networks, self.published, self.volumes):
             table.put_revision(revision, is_stored=after is not None)
         if after is not None:
             lineage = self._lineages.get(after.service_id)
             if lineage is None:
-                lineage = self._lineages[after.service_id] = Lineage(after.service_id)
-            lineage.revisions = tuple(sorted((*lineage.revisions, RevisionUse(after)), key=lambda use: use.number))
+                lineage = self._lineages[after.service_id] = ServiceIndex(after.service_id)
+            lineage.revisions = tuple(sorted((*lineage.revisions, RevisionEntry(after)), key=lambda use: use.number))
         elif before is not None:
             lineage = self._lineages[before.service_id]
             lineage.revisions = tuple([use for use in lineage.revisions if use.number != before.number])
@@ -257,89 +260,92 @@ class Tables:
                 del self._lineages[before.service_id]
 
     def _put_task(self, before: Task | None, after: Task | None) -> None:
-        """Store, replace or remove a task. Its service, revision and slot are the same before and after."""
+        """Insert, replace or remove a task. A replacement has the same service, revision and slot."""
         task = after if after is not None else before
-        assert task is not None, "a change has at least one side"
+        assert task is not None, "a change must have an old or a new object"
         lineage = self._lineages[task.service_id]
         lineage.changes += 1
-        use = lineage.named(task.revision)
+        use = lineage.require_entry(task.revision)
         if before is None:
-            self._insert(task, lineage, use)
+            self._insert_task(task, lineage, use)
         elif after is None:
-            self._remove(task, lineage, use)
+            self._remove_task(task, lineage, use)
         else:
             self._tasks[after.id] = after
             if before.status.state <= PENDING:
                 if after.status.state > PENDING:
-                    self._leave_pending(after.id)
+                    self._remove_from_pending(after.id)
             elif after.status.state <= PENDING:
                 self._return_to_pending(after.id)
         if before is not None and before.node_id:
-            self._rebind(before, after, use, lineage)
+            self._update_node_totals(before, after, use, lineage)
         elif after is not None and after.node_id:
-            self._bind(after, use, lineage.id)
+            self._add_to_node(after, use, lineage.id)
 
-    def _insert(self, task: Task, lineage: Lineage, use: RevisionUse) -> None:
+    def _insert_task(self, task: Task, service_index: ServiceIndex, revision_entry: RevisionEntry) -> None:
         self._tasks[task.id] = task
         self._task_ids.add(task.id)
-        lineage.put(task.slot, with_id(lineage.ids(task.slot), task.id))
-        lineage.tasks += 1
-        use.tasks += 1
+        service_index.put(task.slot, add_id(service_index.get_task_ids(task.slot), task.id))
+        service_index.tasks += 1
+        revision_entry.tasks += 1
         if task.status.state <= PENDING:
             self._pending[task.id] = None
 
-    def _remove(self, task: Task, lineage: Lineage, use: RevisionUse) -> None:
+    def _remove_task(self, task: Task, service_index: ServiceIndex, revision_entry: RevisionEntry) -> None:
         del self._tasks[task.id]
         self._task_ids.remove(task.id)
-        lineage.put(task.slot, without_id(lineage.ids(task.slot), task.id))
-        lineage.tasks -= 1
-        use.tasks -= 1
+        service_index.put(task.slot, remove_id(service_index.get_task_ids(task.slot), task.id))
+        service_index.tasks -= 1
+        revision_entry.tasks -= 1
         if task.status.state <= PENDING:
-            self._leave_pending(task.id)
+            self._remove_from_pending(task.id)
 
-    def _leave_pending(self, id: TaskId) -> None:
+    def _remove_from_pending(self, id: TaskId) -> None:
         pending = self._pending
         del pending[id]
         if not pending:
-            # A dict keeps the slots of deleted entries, which slow down each iteration; this frees them.
+            # A dict keeps the slots of deleted entries, which slows down iteration. Clearing it frees them.
             pending.clear()
 
     def _return_to_pending(self, id: TaskId) -> None:
-        """Handle an `Update` that moves a status back. No planner does that, so it may cost a pass over all tasks."""
+        """Handle an `Update` that moves a status backward. No planner does this, so a pass over all tasks is acceptable."""
         pending = {*self._pending, id}
         self._pending.clear()
+        # Rebuild the dict to keep the pending tasks in order of creation, as they are after a restore.
         self._pending.update((other, None) for other in self._tasks if other in pending)
 
-    def _bind(self, task: Task, use: RevisionUse, service_id: ServiceId) -> None:
+    def _add_to_node(self, task: Task, revision_entry: RevisionEntry, service_id: ServiceId) -> None:
         holder = self._holders.get(task.node_id)
         if holder is None:
-            holder = self._holders[task.node_id] = NodeTasks()
-        holder.ids = with_id(holder.ids, task.id)
-        active, holding = _counts(task)
+            holder = self._holders[task.node_id] = NodeTaskTotals()
+        holder.ids = add_id(holder.ids, task.id)
+        active, holding = _get_task_usage_flags(task)
         if active:
             holder.activate(service_id)
         if holding:
-            holder.hold(use, task.generic)
+            holder.hold(revision_entry, task.generic)
 
-    def _rebind(self, before: Task, after: Task | None, use: RevisionUse, lineage: Lineage) -> None:
-        """Update the node's sums when a task on it changes. A task never changes its node."""
+    def _update_node_totals(
+        self, before: Task, after: Task | None, revision_entry: RevisionEntry, service_index: ServiceIndex
+    ) -> None:
+        """Update a node's totals when one of its tasks changes or is removed. A task never moves to another node."""
         holder = self._holders[before.node_id]
-        was_active, was_holding = _counts(before)
+        was_active, was_holding = _get_task_usage_flags(before)
         if after is None:
             active = holding = False
-            holder.ids = without_id(holder.ids, before.id)
+            holder.ids = remove_id(holder.ids, before.id)
         else:
-            active, holding = _counts(after)
+            active, holding = _get_task_usage_flags(after)
         if was_active != active:
             if active:
-                holder.activate(lineage.id)
+                holder.activate(service_index.id)
             else:
-                holder.deactivate(lineage.id)
+                holder.deactivate(service_index.id)
         if was_holding != holding or (after is not None and before.generic != after.generic):
             if was_holding:
-                holder.release(use, before.generic)
+                holder.release(revision_entry, before.generic)
             if after is not None and holding:
-                holder.hold(use, after.generic)
+                holder.hold(revision_entry, after.generic)
         if not holder.ids:
             del self._holders[before.node_id]
 
@@ -356,43 +362,45 @@ class Tables:
         return rows
 
     def load(self, objects: Iterable[StoreObject]) -> None:
-        """Insert objects in the order of a dump, with their versions. For tables that are being restored.
+        """Insert objects, with their versions, in the order of a dump. This is for tables that are being restored.
 
-        Afterwards tasks share the strings of their service's and node's ids, and equal specs are one object.
+        The tasks then share the ID strings of their service and node, and equal specs are interned.
         """
-        for it in objects:
-            match it:
+        for stored in objects:
+            match stored:
                 case Task():
-                    node = self._nodes.get(it.node_id)
-                    lineage = self._lineages[it.service_id]
-                    self._put_task(None, _with_ids(it, lineage.id, it.node_id if node is None else node.id))
+                    node = self._nodes.get(stored.node_id)
+                    lineage = self._lineages[stored.service_id]
+                    self._put_task(
+                        None, _copy_with_ids(stored, lineage.id, stored.node_id if node is None else node.id)
+                    )
                 case Revision():
-                    service = self._services.get(it.service_id)
-                    spec = self.shared.share(it.spec, None if service is None else service.spec)
-                    self._put_revision(None, it if spec is it.spec else evolve(it, spec=spec))
+                    service = self._services.get(stored.service_id)
+                    spec = self.shared.share(stored.spec, None if service is None else service.spec)
+                    self._put_revision(None, stored if spec is stored.spec else evolve(stored, spec=spec))
                 case Service():
-                    spec = self.shared.share(it.spec, None)
-                    self._put_service(None, it if spec is it.spec else evolve(it, spec=spec))
+                    spec = self.shared.share(stored.spec, None)
+                    self._put_service(None, stored if spec is stored.spec else evolve(stored, spec=spec))
                 case Node():
-                    self._put_node(None, it)
+                    self._put_node(None, stored)
                 case Cluster():
-                    self._cluster = it
+                    self._cluster = stored
                 case ClusterFile():
-                    self.files.put(None, it)
+                    self.files.put(None, stored)
                 case Network():
-                    self.networks.put(None, it)
+                    self.networks.put(None, stored)
                 case Volume():
-                    self.volumes.put(None, it)
-                case DriverVolume():
-                    self.volumes.of_drivers.put(None, it)
+                    self.volumes.put(None, stored)
+                case CsiVolume():
+                    self.volumes.of_drivers.put(None, stored)
                 case AuditPage():
-                    self.audit.load(it)
+                    self.audit.load(stored)
 
 
-def _counts(task: Task) -> tuple[bool, bool]:
-    """Whether a task on a node is active, and whether it holds its reservations.
+def _get_task_usage_flags(task: Task) -> tuple[bool, bool]:
+    """Return whether a task on a node is active, and whether it holds its reservations.
 
-    Both apply from ASSIGNED to RUNNING.
+    Either can be true only from ASSIGNED through RUNNING.
     """
     holds = PENDING < task.status.state <= RUNNING
     return holds and task.desired <= COMPLETE, holds

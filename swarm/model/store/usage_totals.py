@@ -1,7 +1,7 @@
-"""Running sums in the store: what each node's tasks hold, and what each task of a revision reserves.
+"""Maintains the store's running totals of the resources that each node's tasks hold and each revision's tasks reserve.
 
-A revision's reservations are computed once, when it is stored. Assigning or releasing a task is then a few additions.
-Host ports and generic items have counts, so that a task releases only its own hold.
+A revision's reservations are computed once, when it is stored, so assigning or releasing a task takes only a few
+additions. Host ports and generic items are reference-counted, so that a task releases only its own hold.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from typing import Any
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Revision
 from swarm.model.placement.resources import HostPort
-from swarm.model.published_ports import node_ports
+from swarm.model.published_ports import list_host_ports
 from swarm.model.specs import GenericResource
-from swarm.model.store.idset import EMPTY, IdSet
+from swarm.model.store.idset import EMPTY_ID_SET, IdSet
 
-_NOTHING: Mapping[Any, Any] = MappingProxyType({})
+_EMPTY_MAPPING: Mapping[Any, Any] = MappingProxyType({})
 
 
-class RevisionUse:
-    """A stored revision, what each of its tasks reserves, and the number of task records that refer to it."""
+class RevisionEntry:
+    """A stored revision, with the reservations of each of its tasks and the number of tasks that reference it."""
 
     __slots__ = ("host_ports", "memory_bytes", "nano_cpus", "number", "reserves", "revision", "tasks")
 
@@ -31,18 +31,18 @@ class RevisionUse:
         self.number = revision.number
         self.nano_cpus = reserved.nano_cpus
         self.memory_bytes = reserved.memory_bytes
-        self.host_ports: tuple[HostPort, ...] = node_ports(revision.spec)
+        self.host_ports: tuple[HostPort, ...] = list_host_ports(revision.spec)
         self.reserves = bool(self.nano_cpus or self.memory_bytes or self.host_ports)
         self.tasks = 0
 
 
-class NodeTasks:
-    """One node's task ids and sums. The store's implementation of `resources.NodeUsage`."""
+class NodeTaskTotals:
+    """The IDs of one node's tasks and their resource totals. This is the store's implementation of `NodeUsage`."""
 
     __slots__ = ("_by_service", "_generic", "_host_ports", "_items", "active_tasks", "ids", "memory_bytes", "nano_cpus")
 
     def __init__(self) -> None:
-        self.ids: IdSet = EMPTY
+        self.ids: IdSet = EMPTY_ID_SET
         self.active_tasks = 0
         self.nano_cpus = 0
         self.memory_bytes = 0
@@ -53,26 +53,26 @@ class NodeTasks:
 
     @property
     def active_by_service(self) -> Mapping[ServiceId, int]:
-        """Active tasks by service. Services without any are absent."""
-        return _NOTHING if self._by_service is None else self._by_service
+        """The number of active tasks of each service. Services without any are omitted."""
+        return _EMPTY_MAPPING if self._by_service is None else self._by_service
 
     @property
     def host_ports(self) -> Mapping[HostPort, int]:
-        """Number of holders of each held host port."""
-        return _NOTHING if self._host_ports is None else self._host_ports
+        """The number of holders of each occupied host port."""
+        return _EMPTY_MAPPING if self._host_ports is None else self._host_ports
 
     @property
     def generic_amounts(self) -> Mapping[str, int]:
-        """Held amount of each generic kind, including named items."""
-        return _NOTHING if self._generic is None else self._generic
+        """The amount held of each kind of generic resource, including named items."""
+        return _EMPTY_MAPPING if self._generic is None else self._generic
 
     @property
     def generic_items(self) -> Mapping[str, Mapping[str, int]]:
-        """Number of holders of each named item, by generic kind."""
-        return _NOTHING if self._items is None else self._items
+        """The number of holders of each named item, by kind of generic resource."""
+        return _EMPTY_MAPPING if self._items is None else self._items
 
     def activate(self, service_id: ServiceId) -> None:
-        """Count one more active task of the service."""
+        """Increment the service's count of active tasks."""
         self.active_tasks += 1
         counts = self._by_service
         if counts is None:
@@ -81,13 +81,13 @@ class NodeTasks:
             counts[service_id] = counts.get(service_id, 0) + 1
 
     def deactivate(self, service_id: ServiceId) -> None:
-        """Count one active task of the service less."""
+        """Decrement the service's count of active tasks."""
         self.active_tasks -= 1
         counts = self._by_service
-        assert counts is not None, "an active task was counted"
-        _take(counts, service_id, 1)
+        assert counts is not None, "an active task must have been counted"
+        _decrement_count(counts, service_id, 1)
 
-    def hold(self, demand: RevisionUse, generic: tuple[GenericResource, ...]) -> None:
+    def hold(self, demand: RevisionEntry, generic: tuple[GenericResource, ...]) -> None:
         """Add a task's reservations and host ports."""
         self.nano_cpus += demand.nano_cpus
         self.memory_bytes += demand.memory_bytes
@@ -99,19 +99,19 @@ class NodeTasks:
         for claim in generic:
             self._hold_generic(claim)
 
-    def release(self, demand: RevisionUse, generic: tuple[GenericResource, ...]) -> None:
-        """Subtract what `hold` has added."""
+    def release(self, demand: RevisionEntry, generic: tuple[GenericResource, ...]) -> None:
+        """Subtract a task's reservations and host ports, undoing `hold`."""
         self.nano_cpus -= demand.nano_cpus
         self.memory_bytes -= demand.memory_bytes
         if demand.host_ports:
-            assert self._host_ports is not None, "a held port was counted"
+            assert self._host_ports is not None, "a released host port must have been counted"
             for port in demand.host_ports:
-                _take(self._host_ports, port, 1)
+                _decrement_count(self._host_ports, port, 1)
         for claim in generic:
             self._release_generic(claim)
 
     def _hold_generic(self, claim: GenericResource) -> None:
-        amount = _amount(claim)
+        amount = _get_claim_amount(claim)
         if not amount:
             return
         if self._generic is None:
@@ -125,30 +125,30 @@ class NodeTasks:
                 items[item] = items.get(item, 0) + 1
 
     def _release_generic(self, claim: GenericResource) -> None:
-        amount = _amount(claim)
+        amount = _get_claim_amount(claim)
         if not amount:
             return
-        assert self._generic is not None, "a claim was counted"
-        _take(self._generic, claim.kind, amount)
+        assert self._generic is not None, "a released claim must have been counted"
+        _decrement_count(self._generic, claim.kind, amount)
         if claim.items:
-            assert self._items is not None, "a claimed item was counted"
+            assert self._items is not None, "a released item must have been counted"
             items = self._items[claim.kind]
             for item in claim.items:
-                _take(items, item, 1)
+                _decrement_count(items, item, 1)
             if not items:
                 del self._items[claim.kind]
 
 
-NO_USAGE = NodeTasks()
-"""The usage of a node without tasks; never changed."""
+NO_USAGE = NodeTaskTotals()
+"""The usage of a node without tasks. It must never be modified."""
 
 
-def _amount(claim: GenericResource) -> int:
+def _get_claim_amount(claim: GenericResource) -> int:
     return len(claim.items) if claim.items else claim.amount
 
 
-def _take(counts: dict[Any, int], key: Any, number: int) -> None:
-    left = counts[key] - number
+def _decrement_count(counts: dict[Any, int], key: Any, amount: int) -> None:
+    left = counts[key] - amount
     if left:
         counts[key] = left
     else:

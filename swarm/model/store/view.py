@@ -1,9 +1,9 @@
-"""The read-only view of the store that planners and other readers get.
+"""Defines the read-only view of the store that planners and other readers use.
 
-The view is live: within one turn nothing changes, but after an `await` it may have. So a function reads what it needs
-before its first `await`, or says why a newer state is right. Iteration has the same order on every member, whether it
-followed the log or was restored from a snapshot. Tables and pending tasks are in order of creation, a service's tasks
-by slot and then creation, a node's tasks by id.
+The view is live: it does not change during a turn, but it may have changed after an `await`. A function should
+therefore read what it needs before its first `await`, or explain why newer state is acceptable. Iteration order is the
+same on every member, whether it replayed the log or was restored from a snapshot. Tables and pending tasks are in order
+of creation, a service's tasks are ordered by slot and then by creation, and a node's tasks by ID.
 """
 
 from __future__ import annotations
@@ -17,22 +17,22 @@ from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.audit_table import AuditTable
 from swarm.model.store.network_table import NetworkTable
-from swarm.model.store.published_port_table import PublishedTable
+from swarm.model.store.published_port_table import PublishedPortTable
 from swarm.model.store.secret_table import FileTable
 from swarm.model.store.volume_table import VolumeTable
 
 
 class StoreView(Protocol):
-    """The store as of `version`. Look-ups return None for missing objects; collections are then empty."""
+    """A read-only view of the store as of `version`. For a missing object, lookups return None or an empty collection."""
 
     @property
     def version(self) -> Version:
-        """Raft index of the last applied entry."""
+        """The Raft index of the last applied entry."""
         ...
 
     @property
     def cluster(self) -> Cluster | None:
-        """The single cluster object; None until the first leader has created it."""
+        """The cluster object, or None until the first leader has created it."""
         ...
 
     @property
@@ -42,22 +42,22 @@ class StoreView(Protocol):
 
     @property
     def files(self) -> FileTable:
-        """Secrets and configs, and the revisions that use them."""
+        """The table of secrets and configs, and of the revisions that use them."""
         ...
 
     @property
     def networks(self) -> NetworkTable:
-        """Networks, and the revisions that use them."""
+        """The table of networks, and of the revisions that use them."""
         ...
 
     @property
-    def published(self) -> PublishedTable:
-        """Published ports, and the services that have them."""
+    def published(self) -> PublishedPortTable:
+        """The table of published ports, and of the services that occupy them."""
         ...
 
     @property
     def volumes(self) -> VolumeTable:
-        """Named volumes of the nodes' engines, and the revisions that use them."""
+        """The table of named local volumes, and of the revisions that use them."""
         ...
 
     def node(self, id: NodeId) -> Node | None: ...
@@ -66,58 +66,62 @@ class StoreView(Protocol):
     def revision(self, service_id: ServiceId, number: RevisionNumber) -> Revision | None: ...
 
     def spec_of(self, task: Task) -> ServiceSpec | None:
-        """The spec that the task was made from. None only if the task's service is gone."""
+        """Return the spec that the task was created from. It is None only if the task's service no longer exists."""
         ...
 
-    def lone_spec(self, task: Task) -> ServiceSpec | None:
-        """The spec of a task that is the only one of an existing service; None for every other task."""
+    def get_sole_task_spec(self, task: Task) -> ServiceSpec | None:
+        """Return the task's spec if it is the only task of an existing service, and otherwise None."""
         ...
 
-    def service_named(self, name: str) -> Service | None:
-        """The service of this name, in any case."""
+    def get_service_by_name(self, name: str) -> Service | None:
+        """Return the service with this name, ignoring case, or None."""
         ...
 
     def nodes(self) -> Collection[Node]: ...
-    def count_nodes_called(self, hostname: str) -> int:
-        """Number of nodes with this hostname."""
+    def count_nodes_with_hostname(self, hostname: str) -> int:
+        """Return the number of nodes with this hostname."""
         ...
 
     def services(self) -> Collection[Service]: ...
     def tasks(self) -> Collection[Task]: ...
     def revisions_of(self, service_id: ServiceId) -> Collection[Revision]:
-        """The service's revisions, ascending by number."""
+        """Return the service's revisions, in ascending order of number."""
         ...
 
     def tasks_of_service(self, id: ServiceId) -> Collection[Task]: ...
     def count_tasks_of_service(self, id: ServiceId) -> int:
-        """Number of the service's tasks, including history."""
+        """Return the number of the service's tasks, including finished ones."""
         ...
 
-    def changes_of_service(self, id: ServiceId) -> int:
-        """A number that differs after any change of the service's tasks, for readers that take several turns."""
+    def get_task_change_count(self, id: ServiceId) -> int:
+        """Return a counter that changes whenever one of the service's tasks does, for readers that span several turns."""
         ...
 
-    def services_with_tasks(self) -> Collection[ServiceId]:
-        """Ids of all services that have tasks, including removed services, in order of creation."""
+    def list_services_with_tasks(self) -> Collection[ServiceId]:
+        """Return the IDs of all services that have tasks, including removed services, in order of creation."""
         ...
 
     def tasks_of_node(self, id: NodeId) -> Collection[Task]: ...
     def slots_of_service(self, id: ServiceId) -> Mapping[Slot, Collection[Task]]:
-        """Slot number, ascending, to all its tasks, including history. Global services have all tasks in slot 0."""
+        """Return a map from each slot number, ascending, to all its tasks, including finished ones. Global services use
+        slot 0.
+        """
         ...
 
     def pending_tasks(self) -> Collection[Task]:
-        """Tasks with status PENDING or below, in order of creation."""
+        """Return the tasks whose status is PENDING or below, in order of creation."""
         ...
 
-    def usage(self, id: NodeId) -> NodeUsage:
-        """What the node's tasks hold, updated with each change. Empty for a node without tasks."""
+    def get_node_usage(self, id: NodeId) -> NodeUsage:
+        """Return the resources that the node's tasks hold, updated with each change. It is empty for a node without tasks."""
         ...
 
-    def ids_with_prefix(self, kind: str, prefix: str) -> Iterator[str]:
-        """Ids of nodes, services or tasks (`kind` is a `Kind` value) that start with `prefix`, sorted."""
+    def find_ids_by_prefix(self, kind: str, prefix: str) -> Iterator[str]:
+        """Return the sorted IDs of the nodes, services or tasks that start with `prefix`. `kind` is a `Kind` value."""
         ...
 
     def dump(self) -> list[StoreObject]:
-        """Every object after those that it refers to, as `Store.restore` takes them. Later changes do not affect the list."""
+        """Return all objects, each after those it references, as `Store.restore` expects. Later changes do not affect
+        the list.
+        """
         ...

@@ -1,5 +1,7 @@
-"""The store's table of volumes, and the revisions that name them. Readers get it as `StoreView.volumes`; only the store
-changes it."""
+"""Holds the store's table of local volumes, and indexes the revisions that mount them.
+
+Readers access it as `StoreView.volumes`; only the store changes it.
+"""
 
 from __future__ import annotations
 
@@ -8,85 +10,109 @@ from collections.abc import Collection
 from swarm.model.ids import ServiceId, Slot
 from swarm.model.objects import Revision, Volume
 from swarm.model.specs import ContainerSpec
-from swarm.model.store.consumers import Users, put_user
-from swarm.model.store.csi_volume_table import DriverVolumeTable
+from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
+from swarm.model.store.csi_volume_table import CsiVolumeTable
 from swarm.model.volumes.mounts import (
-    guess_slots,
-    is_plain_template,
-    local_volumes,
-    reveals_slot,
+    expand_volume_names,
+    find_candidate_slots,
+    find_local_volumes,
+    has_only_slot_and_service_placeholders,
+    is_slot_in_volume_name,
     strip_digits,
-    volume_names,
 )
 
 
 class VolumeTable:
-    """All volumes whose place is known."""
+    """The table of all local volumes whose location the cluster tracks."""
 
-    __slots__ = ("_followers", "_stems", "_stems_with_slot", "_templates", "_users", "_volumes", "of_drivers")
+    __slots__ = (
+        "_consumers",
+        "_consumers_by_name_stem",
+        "_sidecar_consumers",
+        "_slotted_consumers_by_name_stem",
+        "_templated_consumers",
+        "_volumes",
+        "of_drivers",
+    )
 
     def __init__(self) -> None:
         self._volumes: dict[str, Volume] = {}
-        """By name, in order of creation."""
-        self._users: Users[str] = {}
-        """Revisions that mount a volume, by the mount's source, then by their store key."""
-        self._templates: Users[str] = {}
-        """Those of them whose source has placeholders."""
-        self._stems: Users[str | None] = {}
-        """The same revisions, by their volumes' names without digits. Under None if a template may yield any name."""
-        self._stems_with_slot: Users[str | None] = {}
-        """Holds a revision in place of `_stems` if the names of all its templates contain the slot's number."""
-        self._followers: Users[str] = {}
-        """Revisions with volumes whose tasks have the network of another service's, by the name of that one in lower case."""
-        self.of_drivers = DriverVolumeTable()
+        """The volumes by name, in order of creation."""
+        self._consumers: ConsumerIndex[str] = {}
+        """The revisions that mount a volume, by mount source and then by store key."""
+        self._templated_consumers: ConsumerIndex[str] = {}
+        """The subset of `_consumers` whose mount source has placeholders."""
+        self._consumers_by_name_stem: ConsumerIndex[str | None] = {}
+        """The revisions with placeholders, by their volume names without digits. The key is None if a template may
+        yield any name.
+        """
+        self._slotted_consumers_by_name_stem: ConsumerIndex[str | None] = {}
+        """The index used instead of `_consumers_by_name_stem` for a revision whose templates all include the slot
+        number in the name.
+        """
+        self._sidecar_consumers: ConsumerIndex[str] = {}
+        """The sidecar revisions that mount volumes, by the lowercase name of the service whose network they share."""
+        self.of_drivers = CsiVolumeTable()
 
     # --- reading ---------------------------------------------------------------------------------------------------
-    def named(self, name: str) -> Volume | None:
-        """The volume of this name. As for engines, case matters."""
+    def get_by_name(self, name: str) -> Volume | None:
+        """Return the volume with this name, or None. As in Docker, names are case-sensitive."""
         return self._volumes.get(name)
 
     def all(self) -> Collection[Volume]:
-        """All volumes, in order of creation. A live view."""
+        """Return a live view of all volumes, in order of creation."""
         return self._volumes.values()
 
-    def users(self, source: str) -> Collection[Revision]:
-        """The stored revisions of any service with a mount of this source, placeholders included. Their order may differ
-        between members."""
-        return self._users.get(source, {}).values()
+    def get_consumers(self, source: str) -> Collection[Revision]:
+        """Return the stored revisions that mount this exact source, with placeholders unexpanded.
 
-    def services(self, *sources: str) -> list[ServiceId]:
-        """The ids of the services that have such revisions, sorted. Some of them may be removed."""
-        return sorted({revision.service_id for source in sources for revision in self.users(source)})
+        Their order may differ between members.
+        """
+        return self._consumers.get(source, {}).values()
+
+    def list_consumer_services(self, *sources: str) -> list[ServiceId]:
+        """Return the sorted IDs of the services with a stored revision that mounts one of `sources`. Some may have been
+        removed.
+        """
+        return sorted({revision.service_id for source in sources for revision in self.get_consumers(source)})
 
     def find_candidates(self, name: str) -> dict[ServiceId, set[Slot] | None]:
-        """Return the services that may mount this volume, sorted by id, each with the slots that may; None for all slots.
+        """Return the services that may mount this volume, sorted by ID, each with its candidate slots, or None for all
+        slots.
 
-        The result is a superset, which saves expanding the templates of every slot in the cluster.
+        The result is a superset, which avoids expanding the templates of every slot in the cluster.
         """
         stem = strip_digits(name)
         found: dict[ServiceId, set[Slot] | None] = {
-            revision.service_id: guess_slots(name) for revision in self._stems_with_slot.get(stem, {}).values()
+            revision.service_id: find_candidate_slots(name)
+            for revision in self._slotted_consumers_by_name_stem.get(stem, {}).values()
         }
-        for revision in (*self.users(name), *self._stems.get(stem, {}).values(), *self._stems.get(None, {}).values()):
+        for revision in (
+            *self.get_consumers(name),
+            *self._consumers_by_name_stem.get(stem, {}).values(),
+            *self._consumers_by_name_stem.get(None, {}).values(),
+        ):
             found[revision.service_id] = None
         return dict(sorted(found.items()))
 
-    def sources(self) -> Collection[str]:
-        """The sources of all stored revisions' mounts. A live view."""
-        return self._users.keys()
+    def get_sources(self) -> Collection[str]:
+        """Return a live view of the local volume sources in all stored revisions."""
+        return self._consumers.keys()
 
-    def templates(self) -> Collection[str]:
-        """Those with placeholders, which may mean any volume. A live view."""
-        return self._templates.keys()
+    def get_templates(self) -> Collection[str]:
+        """Return a live view of the mount sources that have placeholders, and so may refer to any volume."""
+        return self._templated_consumers.keys()
 
-    def followers(self, service: str) -> Collection[Revision]:
-        """The stored revisions with volumes whose tasks have the network of this service's. Their order may differ between
-        members."""
-        return self._followers.get(service.casefold(), {}).values()
+    def get_sidecar_revisions(self, service: str) -> Collection[Revision]:
+        """Return the stored revisions that mount volumes and share this service's network as sidecars.
 
-    # --- changing, by the store alone ------------------------------------------------------------------------------
+        Their order may differ between members.
+        """
+        return self._sidecar_consumers.get(service.casefold(), {}).values()
+
+    # --- mutation (called only by the store) -----------------------------------------------------------------------
     def put(self, before: Volume | None, after: Volume | None) -> None:
-        """Store a volume, or remove one."""
+        """Insert, replace or remove a volume."""
         if after is not None:
             self._volumes[after.id] = after
         elif before is not None:
@@ -94,20 +120,24 @@ class VolumeTable:
 
     def put_revision(self, revision: Revision, *, is_stored: bool) -> None:
         self.of_drivers.put_revision(revision, is_stored=is_stored)
-        sources, runtime = local_volumes(revision.spec), revision.spec.task.runtime
+        sources, runtime = find_local_volumes(revision.spec), revision.spec.task.runtime
         if sources and type(runtime) is ContainerSpec:
-            put_user(self._users, sources, revision, is_stored=is_stored)
+            update_consumer_index(self._consumers, sources, revision, is_stored=is_stored)
             templates = [source for source in sources if "{{" in source]
-            put_user(self._templates, templates, revision, is_stored=is_stored)
-            stems = self._stems_with_slot if all(map(reveals_slot, templates)) else self._stems
-            put_user(stems, _find_stems(revision), revision, is_stored=is_stored)
-            if companion := runtime.isolation.companion:
-                put_user(self._followers, [companion.casefold()], revision, is_stored=is_stored)
+            update_consumer_index(self._templated_consumers, templates, revision, is_stored=is_stored)
+            stems = (
+                self._slotted_consumers_by_name_stem
+                if all(map(is_slot_in_volume_name, templates))
+                else self._consumers_by_name_stem
+            )
+            update_consumer_index(stems, _find_volume_name_stems(revision), revision, is_stored=is_stored)
+            if companion := runtime.isolation.sidecar_target:
+                update_consumer_index(self._sidecar_consumers, [companion.casefold()], revision, is_stored=is_stored)
 
 
-def _find_stems(revision: Revision) -> set[str | None]:
-    templates = [source for source in local_volumes(revision.spec) if "{{" in source]
-    if not all(map(is_plain_template, templates)):
+def _find_volume_name_stems(revision: Revision) -> set[str | None]:
+    templates = [source for source in find_local_volumes(revision.spec) if "{{" in source]
+    if not all(map(has_only_slot_and_service_placeholders, templates)):
         return {None}
-    names = volume_names(revision.spec, revision.service_id, Slot(1)) if templates else {}
+    names = expand_volume_names(revision.spec, revision.service_id, Slot(1)) if templates else {}
     return {strip_digits(name) for name in names}

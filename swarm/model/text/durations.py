@@ -1,4 +1,4 @@
-"""Reads durations as users write them. Pure."""
+"""Parses durations such as `1m30s`."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ _DURATION_UNITS_S = {
     "d": 86400.0,
     "w": 604800.0,
 }
-_DURATION_PART = re.compile(r"(\d{1,18}(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h|d|w)")
+_DURATION_PART_PATTERN = re.compile(r"(\d{1,18}(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h|d|w)")
 
 
-def duration_s(text: str) -> float:
-    """Seconds in `500ms`, `10s`, `1m30s` or `2h`. A plain number means seconds."""
+def parse_duration_s(text: str) -> float:
+    """Parse a duration such as `500ms`, `10s`, `1m30s` or `2h` into seconds. A bare number means seconds."""
     stripped = text.strip().lower()
     if re.fullmatch(r"\d{1,18}(\.\d*)?|\.\d+", stripped):
         return float(stripped)
-    parts = _DURATION_PART.findall(stripped)
+    parts = _DURATION_PART_PATTERN.findall(stripped)
     if not parts or "".join(number + unit for number, unit in parts) != stripped:
         raise ValueError(f"{text!r} is not a duration: write 500ms, 10s, 1m30s or 2h")
     return sum(float(number) * _DURATION_UNITS_S[unit] for number, unit in parts)

@@ -1,16 +1,16 @@
-"""Quotes user input in errors: in quotes, so that spaces and control characters show, and cut to a limit."""
+"""Quotes user input for error messages, so that spaces and control characters are visible, and truncates it."""
 
 from __future__ import annotations
 
-QUOTED_MAX = 60
-"""Characters that are shown: enough to find the place, and several fit on a screen."""
+QUOTED_LENGTH_MAX = 60
+"""The maximum number of characters shown. It is enough to locate the text, and several such texts fit on a screen."""
 
 
-def quoted(text: str) -> str:
-    """The text in quotes. Of a longer one, only the first `QUOTED_MAX` characters."""
-    return repr(text) if len(text) <= QUOTED_MAX else f"{text[:QUOTED_MAX]!r}..."
+def quote_input(text: str) -> str:
+    """Return the text in quotes, truncated to `QUOTED_LENGTH_MAX` characters."""
+    return repr(text) if len(text) <= QUOTED_LENGTH_MAX else f"{text[:QUOTED_LENGTH_MAX]!r}..."
 
 
-def brief(text: str) -> str:
-    """The text without quotes. Of a longer one, only the first `QUOTED_MAX` characters."""
-    return text if len(text) <= QUOTED_MAX else f"{text[:QUOTED_MAX]}..."
+def truncate_input(text: str) -> str:
+    """Return the text without quotes, truncated to `QUOTED_LENGTH_MAX` characters."""
+    return text if len(text) <= QUOTED_LENGTH_MAX else f"{text[:QUOTED_LENGTH_MAX]}..."

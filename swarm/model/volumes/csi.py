@@ -1,110 +1,114 @@
-"""The stored object of a volume that a driver makes, and of the nodes that have it."""
+"""Defines the stored object for a CSI volume, and the claims that nodes have on it."""
 
 from __future__ import annotations
 
 from attrs import field, frozen
 
 from swarm.model.ids import NO_NODE, Instant, NodeId, Slot, Version
-from swarm.model.specs import DriverVolumeSpec, Global, GlobalJob, Labels, ServiceSpec, Topology
-from swarm.model.states import ClaimStep, VolumeStep
+from swarm.model.specs import CsiVolumeSpec, Global, GlobalJob, Labels, ServiceSpec, Topology
+from swarm.model.states import CsiClaimPhase, CsiVolumePhase
 from swarm.model.union_tags import union_tag
-from swarm.model.volumes.mounts import group_of
+from swarm.model.volumes.mounts import parse_volume_group
 
 
 @frozen(weakref_slot=False)
-class DriverTrouble:
-    """A call failed, and is repeated."""
+class CsiCallFailure:
+    """A failed call to a CSI plugin, which will be retried."""
 
     code: str
-    """As the driver's protocol names it."""
+    """The error code, as named in the CSI protocol."""
     text: str
     tries: int
     next_at: Instant
     node_id: NodeId
-    """The node that made it."""
+    """The node that made the call."""
 
 
 @frozen(weakref_slot=False)
-class Claim:
-    """A node's hold on a driver's volume."""
+class CsiClaim:
+    """A node's claim on a CSI volume."""
 
     node_id: NodeId
     hostname: str
-    """For people: the node may have left the cluster."""
+    """The node's hostname, kept for display because the node may have left the cluster."""
     node_name: str
-    """What the driver calls the node. Kept, since a detachment without it means "from all nodes"."""
-    step: ClaimStep = ClaimStep.ATTACHING
+    """The plugin's ID for the node. It is stored because a detach call without it means "detach from all nodes"."""
+    step: CsiClaimPhase = CsiClaimPhase.ATTACHING
     context: Labels = field(factory=dict, hash=False, repr=False)
-    """What the driver gave for mounting it there. There may be credentials in it."""
-    trouble: DriverTrouble | None = None
+    """The publish context that the plugin returned for mounting the volume on this node. It may contain credentials."""
+    trouble: CsiCallFailure | None = None
+    """The last failed plugin call for this claim, if any."""
     error: str = ""
-    """Why the node does not unmount it."""
+    """The error that prevents the node from unmounting the volume, if any."""
 
 
 @frozen(weakref_slot=False)
-class DriverCall:
-    """A call about a volume that one node makes, or is about to make."""
+class CsiCall:
+    """A call to the CSI plugin for a volume, which one node is making or is about to make."""
 
     ticket: str
-    """Unique. Another call follows only after this one's answer, or once it cannot be made any longer."""
+    """The call's unique token. The next call starts only after this one has returned or can no longer be made."""
     node_id: NodeId
-    """The node that makes it."""
+    """The node that makes the call."""
     claim: NodeId = NO_NODE
-    """The node to which the volume is attached, or from which it is detached. Empty for making and deleting it."""
+    """The node that the volume is being attached to or detached from. Empty for calls that create or delete the volume."""
 
 
 @frozen(weakref_slot=False)
 class VolumeOwner:
-    """A slot of a service that has a volume of a group."""
+    """The service slot that owns a volume from a volume group."""
 
     service: str
-    """Its case-folded name: one that is created again gets its volumes again."""
+    """The service's case-folded name, so that a recreated service gets its volumes back."""
     slot: Slot
     node_id: NodeId = NO_NODE
-    """Of a global service, which has one for each node."""
+    """The node, for a global service, which owns one volume per node. Otherwise empty."""
 
 
-def owner_of(spec: ServiceSpec, slot: Slot, node_id: NodeId) -> VolumeOwner:
-    """Who has the volumes of a task."""
+def make_volume_owner(spec: ServiceSpec, slot: Slot, node_id: NodeId) -> VolumeOwner:
+    """Return the owner of the volumes that a task of this service uses in this slot or on this node."""
     return VolumeOwner(spec.name.casefold(), slot, node_id if isinstance(spec.mode, Global | GlobalJob) else NO_NODE)
 
 
 @union_tag("DriverVolume")
 @frozen(weakref_slot=False)
-class DriverVolume:
-    """A volume that a driver makes, and the nodes that have it. Its store key is its name.
+class CsiVolume:
+    """A volume that a CSI plugin provisions, with the nodes' claims on it. Its store key is its name.
 
-    `plan/volumes/csi/steps.py` says what happens next.
+    The CSI planner decides the next step of its lifecycle.
     """
 
     number: str
-    """Unique, also among clusters: the volume's name at the driver contains it."""
-    spec: DriverVolumeSpec
-    step: VolumeStep = VolumeStep.CREATING
+    """An identifier that is unique even across clusters. It is part of the volume's name in the plugin."""
+    spec: CsiVolumeSpec
+    step: CsiVolumePhase = CsiVolumePhase.CREATING
     handle: str = ""
-    """The driver's name for it. Empty until it is made."""
+    """The plugin's ID for the volume. Empty until the volume has been created."""
     context: Labels = field(factory=dict, hash=False, repr=False)
     size_bytes: int = 0
     topologies: tuple[Topology, ...] = ()
-    """Where it can be reached. Empty for everywhere."""
-    claims: tuple[Claim, ...] = ()
-    call: DriverCall | None = None
-    trouble: DriverTrouble | None = None
-    """With making or deleting it."""
+    """The topologies from which the volume is accessible. Empty if it is accessible everywhere."""
+    claims: tuple[CsiClaim, ...] = ()
+    call: CsiCall | None = None
+    trouble: CsiCallFailure | None = None
+    """The last failed attempt to create or delete the volume, if any."""
     created_at: Instant = Instant(0.0)
     version: Version = Version(0)
     owners: tuple[VolumeOwner, ...] = ()
-    """With a group: who has it, also while no task runs there. One, unless many tasks may share it. Another service may get it
-    once theirs is removed."""
+    """The slots that own this volume of a group, even while they have no running task.
+
+    There is one owner, unless several tasks may share the volume. Another service may get the volume once the owners'
+    service is removed.
+    """
 
     @property
     def id(self) -> str:
         return self.spec.name
 
-    def is_meant(self, source: str, owner: VolumeOwner) -> bool:
-        """Whether this is what a mount's source means for tasks of this slot."""
-        return source == self.id or (owner in self.owners and self.spec.group == group_of(source) != "")
+    def matches_source(self, source: str, owner: VolumeOwner) -> bool:
+        """Return True if a mount's source refers to this volume for tasks of `owner`."""
+        return source == self.id or (owner in self.owners and self.spec.group == parse_volume_group(source) != "")
 
-    def claim_of(self, node: NodeId) -> Claim | None:
-        """The node's hold on it."""
+    def find_claim(self, node: NodeId) -> CsiClaim | None:
+        """Return the node's claim on the volume, or None."""
         return next((claim for claim in self.claims if claim.node_id == node), None)

@@ -1,7 +1,8 @@
-"""The identity of a volume's data: generations, the markers that nodes keep on disk, and what nodes report of them.
+"""Identifies a volume's data through generations, the markers that nodes keep on disk, and the nodes' reports of them.
 
-The store can be wrong about where data is: it may come from a backup, and a hostname may belong to a new disk. So each directory
-of a volume carries a marker that says what it holds. `docs/design/volumes.md` has the rules.
+The store can be wrong about where data is: it may have been restored from a backup, and a hostname may now belong to a
+new disk. Each directory of a volume therefore has a marker that records what it holds. The rules are in
+`docs/design/volumes.md`.
 
 The transfer process imports this module, so it must stay free of heavy imports.
 """
@@ -15,29 +16,36 @@ from attrs import frozen
 
 from swarm.model.ids import NEVER, Instant, NodeId
 
-HISTORY_MAX = 32
-"""Entries in each of a generation's two histories. Older data cannot be proved obsolete, so it is kept."""
+GENERATION_HISTORY_MAX = 32
+"""The maximum number of entries in each of a generation's two histories, `ancestors` and `includes`.
+
+Data that is older than these histories cannot be proven obsolete, so it is kept.
+"""
 
 
 @frozen(weakref_slot=False)
 class Generation:
-    """A period during which one directory is the primary of a volume. Compare with a PostgreSQL timeline."""
+    """A period during which one directory is the primary of a volume, comparable to a PostgreSQL timeline."""
 
     volume_id: str
-    """Random, assigned at first use and shared by all generations. Replicas of a service that began on separate empty volumes
-    of one name have separate ids."""
+    """A random ID that is assigned at first use and shared by all generations of the data.
+
+    If a service's tasks started on separate empty volumes with the same name, each has its own ID.
+    """
     number: int
-    """1 and up, for display. Two diverged generations may have the same number."""
+    """The generation's number, from 1, for display only. Two diverged generations may have the same number."""
     token: str
-    """Random; identifies the generation."""
+    """A random token that identifies the generation."""
     ancestors: tuple[str, ...] = ()
-    """Tokens of the generations that this one has replaced, newest first."""
+    """The tokens of the generations that this one has replaced, newest first."""
     includes: tuple[str, ...] = ()
-    """Tokens of generations, and ids of snapshots, whose every write was carried over into this generation. After a failover,
-    the lost primary is an ancestor but is not included."""
+    """The generation tokens and snapshot IDs whose writes were all carried over into this generation.
+
+    After a failover, the lost primary is an ancestor but is not included.
+    """
 
     def descends_from(self, other: Generation) -> bool:
-        """Return whether this generation has replaced `other`, directly or through others."""
+        """Return whether this generation has replaced `other`, directly or indirectly."""
         return other.token in self.ancestors
 
     def has_all_writes_of(self, other: Generation | None, snapshot: str = "") -> bool:
@@ -61,65 +69,77 @@ def derive_generation(token: str, replaced: Iterable[Generation], includes: Iter
     """Return a generation that replaces all of `replaced`, and takes its volume id from the first of them."""
     parents = list(replaced)
     if not parents:
-        return Generation(token, 1, token, includes=_limit_history(includes))
+        return Generation(token, 1, token, includes=_truncate_generation_history(includes))
     ancestors = [parent.token for parent in parents] + [old for parent in parents for old in parent.ancestors]
     number = max(parent.number for parent in parents) + 1
-    return Generation(parents[0].volume_id, number, token, _limit_history(ancestors), _limit_history(includes))
+    return Generation(
+        parents[0].volume_id,
+        number,
+        token,
+        _truncate_generation_history(ancestors),
+        _truncate_generation_history(includes),
+    )
 
 
-def _limit_history(entries: Iterable[str]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(entries))[:HISTORY_MAX]
+def _truncate_generation_history(entries: Iterable[str]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(entries))[:GENERATION_HISTORY_MAX]
 
 
 class DirectoryRole(StrEnum):
     """The role of a volume's directory. The first four are stored in markers; the others are only reported."""
 
     PRIMARY = "primary"
-    """Tasks may use it. A node writes this role only for a generation that the store has committed."""
+    """The directory that tasks may use. A node writes this role only for a generation that the store has committed."""
     REPLICA = "replica"
     """A complete, flushed snapshot of a primary."""
     INCOMING = "incoming"
     """Complete data that a move or failover has put in place, and that is not the primary yet."""
     SUPERSEDED = "superseded"
-    """A former primary, or any data that was set aside."""
+    """A former primary, or any quarantined data."""
     UNMARKED = "unmarked"
     """The engine has the volume, but it has no marker: an earlier release or a user created it."""
     OPAQUE = "opaque"
     """The engine has the volume, but the daemon cannot mark it: it is not root, or the volume has a driver or options."""
     UNREADABLE = "unreadable"
-    """Reading the volume's folder has failed. The store keeps the generation that the node reported before."""
+    """The volume's directory could not be read. The store keeps the generation that the node reported earlier."""
 
 
 @frozen(weakref_slot=False)
-class Marker:
-    """The identity of a directory's data. It is flushed to the node's disk before the store hears of it."""
+class VolumeMarker:
+    """The on-disk record that identifies a directory's data. It is flushed to the node's disk before it is reported."""
 
     role: DirectoryRole
     generation: Generation | None = None
-    """The generation whose primary wrote the data, also for REPLICA and INCOMING. None for data of an earlier release."""
+    """The generation whose primary wrote the data, even for REPLICA and INCOMING. None for data from an earlier release."""
     successor: str = ""
-    """For INCOMING, and for the SUPERSEDED source of a move: the token of the generation that the move or failover begins."""
+    """The token of the generation that a move or failover starts. Set for INCOMING, and for the SUPERSEDED source of a
+    move.
+    """
     snapshot: str = ""
     """The id of the snapshot, if the data came from one."""
     snapshot_at: Instant = NEVER
-    """When that snapshot was taken, by the clock of the node that holds it."""
+    """The time at which the snapshot was taken, by the clock of the node that holds it."""
 
 
 @frozen(weakref_slot=False)
-class Directory:
+class VolumeDirectory:
     """One directory of a volume on a node, as the node reports it."""
 
     volume: str
-    marker: Marker
+    marker: VolumeMarker
     set_aside_as: str = ""
-    """The engine volume that holds the data, such as `pgdata.lost-2026-12-24`. Empty if it is in the volume itself."""
+    """The Docker volume in which the data is quarantined, such as `pgdata.lost-2026-12-24`. Empty if it is not quarantined.
+    """
     is_empty: bool = False
     size_bytes: int = 0
     written_at: Instant = NEVER
-    """The newest modification time of its files. Both measurements are NEVER or 0 when they were not taken: the data that tasks
-    mount is measured only on request, because it changes all the time."""
+    """The latest modification time of the directory's files.
+
+    This field is `NEVER` and `size_bytes` is 0 if they were not measured. Data that tasks mount is measured only on
+    request, because it changes constantly.
+    """
     node_id: NodeId = NodeId("")
-    """Set by the leader from the caller's certificate."""
+    """The node that holds the directory. The leader sets it from the caller's certificate."""
 
     @property
     def is_mounted_path(self) -> bool:
@@ -128,7 +148,7 @@ class Directory:
 
     @property
     def location(self) -> str:
-        """Identifies the directory among those of its volume on its node. Empty for the mounted path."""
+        """The name that identifies the directory among the volume's directories on its node. Empty for the mounted path."""
         return "" if self.is_mounted_path else self.set_aside_as or self.marker.snapshot
 
     @property
@@ -138,24 +158,26 @@ class Directory:
 
 
 class PromotionSource(StrEnum):
-    """Where a node finds the data of a new primary."""
+    """The source from which a node takes the data of a new primary."""
 
     NEW = "new"
     """First use on this node: unmarked data if there is any, otherwise an empty directory. Never displaces a primary."""
     UNMARKED = "unmarked"
     """The mounted path, which must exist without a marker."""
     DIRECTORY = "directory"
-    """The directory at `Promotion.location`, whose generation or successor must have `Promotion.token`."""
+    """The directory at `VolumePromotion.location`, whose generation or successor must have `VolumePromotion.token`."""
     EMPTY = "empty"
-    """An empty directory. Whatever is in the way is set aside."""
+    """An empty directory. Any existing data in its place is quarantined."""
 
 
 @frozen(weakref_slot=False)
-class Promotion:
-    """The store has committed a new generation, and its node has yet to mark a directory as the primary."""
+class VolumePromotion:
+    """A pending promotion: the store has committed a new generation, but its node has not yet marked a directory as
+    primary.
+    """
 
     source: PromotionSource
     location: str = ""
     token: str = ""
     error: str = ""
-    """Why the node could not do it."""
+    """The error that prevented the node from completing the promotion, if any."""

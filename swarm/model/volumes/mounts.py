@@ -1,4 +1,4 @@
-"""Says which mounts of a container are data that belongs to one program, and which stay on one node. Pure."""
+"""Classifies a container's mounts: which hold an application's own data, and which are tied to one node."""
 
 from __future__ import annotations
 
@@ -7,71 +7,82 @@ from contextlib import suppress
 from pathlib import PurePosixPath
 
 from swarm.model.ids import ServiceId, Slot
-from swarm.model.specs import ANYWHERE, EXTERNAL, ContainerSpec, Global, GlobalJob, Mount, ServiceSpec
+from swarm.model.specs import (
+    ANYWHERE_VOLUME_OPTION,
+    EXTERNAL_VOLUME_OPTION,
+    ContainerSpec,
+    Global,
+    GlobalJob,
+    Mount,
+    ServiceSpec,
+)
 from swarm.model.states import MountType
-from swarm.model.text.templates import TemplateError, Value, expand
+from swarm.model.text.templates import TemplateError, TemplateValue, expand_template
 
-GROUP = "group:"
-"""Before the name of a group of drivers' volumes, as the source of a mount."""
-_SLOT_PLACEHOLDER = re.compile(r"\{\{\s*\.Task\.Slot\s*\}\}")
-_SERVICE_PLACEHOLDER = re.compile(r"\{\{\s*\.Service\.(?:Name|ID)\s*\}\}")
-_DIGITS = re.compile(r"[0-9]+")
-_SLOT_DIGITS_MAX = 9
-_OF_THE_MACHINE = (
+VOLUME_GROUP_PREFIX = "group:"
+"""The prefix that marks a mount's source as the name of a CSI volume group."""
+_SLOT_PLACEHOLDER_PATTERN = re.compile(r"\{\{\s*\.Task\.Slot\s*\}\}")
+_SERVICE_PLACEHOLDER_PATTERN = re.compile(r"\{\{\s*\.Service\.(?:Name|ID)\s*\}\}")
+_DIGITS_PATTERN = re.compile(r"[0-9]+")
+_SLOT_NUMBER_DIGITS_MAX = 9
+_SYSTEM_DIRECTORIES = (
     "/bin", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr", "/var/log", "/var/run",
 )  # fmt: skip
-_OF_ALL = ("/", "/tmp", "/tmp/.X11-unix", "/var/lib/docker", "/var/lib/docker/volumes")
+_SHARED_DIRECTORIES = ("/", "/tmp", "/tmp/.X11-unix", "/var/lib/docker", "/var/lib/docker/volumes")
 
 
-def is_written_data(mount: Mount) -> bool:
-    """Whether a container writes there, and others can reach the same volume or directory."""
+def is_writable_data_mount(mount: Mount) -> bool:
+    """Return True if the mount is a writable volume or data directory that other containers could also mount."""
     if mount.type is MountType.TMPFS or mount.read_only or not mount.source:
         return False
-    return mount.type in (MountType.VOLUME, MountType.CLUSTER) or is_data(mount.source)
+    return mount.type in (MountType.VOLUME, MountType.CLUSTER) or is_data_path(mount.source)
 
 
-def is_data(path: str) -> bool:
-    """Whether a path of the machine may be one program's own. Sockets, devices, settings and logs are for all."""
+def is_data_path(path: str) -> bool:
+    """Return True if a host path may hold one application's data, unlike shared sockets, devices, configuration and logs."""
     found = PurePosixPath(path)
-    return str(found) not in _OF_ALL and not any(found.is_relative_to(each) for each in _OF_THE_MACHINE)
+    return str(found) not in _SHARED_DIRECTORIES and not any(found.is_relative_to(each) for each in _SYSTEM_DIRECTORIES)
 
 
-def is_on_one_node(mount: Mount) -> bool:
-    """Whether a mount is a volume whose content only the node has that made it."""
+def is_local_volume(mount: Mount) -> bool:
+    """Return True if the mount is a named volume whose content exists only on the node that created it."""
     is_local = mount.driver in ("", "local") and not mount.driver_options
     return mount.type is MountType.VOLUME and bool(mount.source) and is_local
 
 
-def local_volumes(spec: ServiceSpec) -> frozenset[str]:
-    """The sources of mounts whose tasks go where the data are: named volumes of the nodes' own engines.
+def find_local_volumes(spec: ServiceSpec) -> frozenset[str]:
+    """Return the sources of the named local volumes that tie the service's tasks to the node with the data.
 
-    A task of a global service has what is on its own node.
+    The result is empty for a global service, whose tasks use whatever is on their own node.
     """
     runtime = spec.task.runtime
     if type(runtime) is not ContainerSpec or not runtime.mounts or isinstance(spec.mode, Global | GlobalJob):
         return frozenset()
     return frozenset(
-        mount.source for mount in runtime.mounts if is_on_one_node(mount) and ANYWHERE not in mount.options
+        mount.source
+        for mount in runtime.mounts
+        if is_local_volume(mount) and ANYWHERE_VOLUME_OPTION not in mount.options
     )
 
 
-def owned_volumes(spec: ServiceSpec) -> frozenset[str]:
-    """Return the `local_volumes` that are not external. Only these are created by the service's tasks.
+def find_owned_volumes(spec: ServiceSpec) -> frozenset[str]:
+    """Return the local volumes that are not external. Only these are created by the service's tasks.
 
-    An external volume may exist separately on every node, so its tasks follow it only if the cluster already knows its place.
+    An external volume may exist separately on every node, so its tasks follow it only if the cluster already knows its
+    primary node.
     """
     runtime = spec.task.runtime
     mounts = runtime.mounts if type(runtime) is ContainerSpec else ()
-    return local_volumes(spec) & {mount.source for mount in mounts if EXTERNAL not in mount.options}
+    return find_local_volumes(spec) & {mount.source for mount in mounts if EXTERNAL_VOLUME_OPTION not in mount.options}
 
 
-def group_of(source: str) -> str:
-    """The group of volumes of which each slot gets one; empty for a volume's own name."""
-    return source.removeprefix(GROUP) if source.startswith(GROUP) else ""
+def parse_volume_group(source: str) -> str:
+    """Return the name of the volume group in a mount source, or an empty string if the source names a single volume."""
+    return source.removeprefix(VOLUME_GROUP_PREFIX) if source.startswith(VOLUME_GROUP_PREFIX) else ""
 
 
-def driver_volumes(spec: ServiceSpec) -> dict[str, bool]:
-    """The drivers' volumes that each task mounts, by name or `group:NAME`, and whether it writes there."""
+def find_csi_mounts(spec: ServiceSpec) -> dict[str, bool]:
+    """Map each CSI volume that the tasks mount, by name or as `group:NAME`, to whether any of its mounts is writable."""
     runtime, found = spec.task.runtime, dict[str, bool]()
     for mount in runtime.mounts if type(runtime) is ContainerSpec else ():
         if mount.type is MountType.CLUSTER:
@@ -79,47 +90,48 @@ def driver_volumes(spec: ServiceSpec) -> dict[str, bool]:
     return found
 
 
-def volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> dict[str, str]:
-    """The names of a task's local volumes, to the sources of their mounts.
+def expand_volume_names(spec: ServiceSpec, service_id: ServiceId, slot: Slot) -> dict[str, str]:
+    """Map the names of a task's local volumes to the mount sources that they were expanded from.
 
-    Slots may have volumes of their own, as in `data-{{.Task.Slot}}`. What has the name of a node or of a task is never used
-    elsewhere, and is left out.
+    Each slot may have its own volume, as in `data-{{.Task.Slot}}`. A volume that is named after a node or a task is
+    never used elsewhere, so it is omitted.
     """
     found: dict[str, str] = {}
-    for source in sorted(local_volumes(spec)):
-        values: dict[str, Value] = {
+    for source in sorted(find_local_volumes(spec)):
+        values: dict[str, TemplateValue] = {
             "Service": {"ID": str(service_id), "Name": spec.name, "Labels": dict(spec.labels)},
-            "Task": {"Slot": spec.part(slot, "")},
+            "Task": {"Slot": spec.format_task_suffix(slot, "")},
         }
+        # Node and task placeholders have no value here, so they raise, which skips the volume.
         with suppress(TemplateError):
-            found[expand(source, values)] = source
+            found[expand_template(source, values)] = source
     return found
 
 
-def is_plain_template(source: str) -> bool:
-    """Return whether a source has no placeholders other than the slot and the service's name or id.
+def has_only_slot_and_service_placeholders(source: str) -> bool:
+    """Return whether a source has no placeholders other than the slot and the service's name or ID.
 
     The names that it yields for one service then differ only in their digits.
     """
-    return "{{" not in _SERVICE_PLACEHOLDER.sub("", _SLOT_PLACEHOLDER.sub("", source))
+    return "{{" not in _SERVICE_PLACEHOLDER_PATTERN.sub("", _SLOT_PLACEHOLDER_PATTERN.sub("", source))
 
 
 def strip_digits(name: str) -> str:
-    """Return what the volume names of all slots of a plain template have in common."""
-    return _DIGITS.sub("", name)
+    """Return the name without its digits. The result is the same for all slots of a plain template."""
+    return _DIGITS_PATTERN.sub("", name)
 
 
-def reveals_slot(source: str) -> bool:
+def is_slot_in_volume_name(source: str) -> bool:
     """Return whether each name that a source yields contains the number of its slot."""
-    return _SLOT_PLACEHOLDER.search(source) is not None and is_plain_template(source)
+    return _SLOT_PLACEHOLDER_PATTERN.search(source) is not None and has_only_slot_and_service_placeholders(source)
 
 
-def guess_slots(name: str) -> set[Slot]:
-    """Return a superset of the slots that this volume name can belong to, if its source `reveals_slot`."""
+def find_candidate_slots(name: str) -> set[Slot]:
+    """Return a superset of the slots that this volume name can belong to, if its source `is_slot_in_volume_name`."""
     # The slot number may adjoin other digits, as in `pg17{{.Task.Slot}}`.
     return {
         Slot(int(digits[start : start + length]))
-        for digits in _DIGITS.findall(name)
+        for digits in _DIGITS_PATTERN.findall(name)
         for start in range(len(digits))
-        for length in range(1, min(len(digits) - start, _SLOT_DIGITS_MAX) + 1)
+        for length in range(1, min(len(digits) - start, _SLOT_NUMBER_DIGITS_MAX) + 1)
     }

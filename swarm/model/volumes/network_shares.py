@@ -1,7 +1,8 @@
-"""Directories of file servers (NFS, CIFS) as volumes of the nodes' engines. Pure.
+"""Maps NFS and CIFS shares to local volumes on the nodes' Docker Engines.
 
-An engine keeps a volume that it has, whatever options are asked for later, so data would go on to an old server. So a share
-has no name in the spec: each node names its volume after the options and the version of the login. Others make another one.
+An engine reuses an existing volume even if different options are requested later, so data would keep going to the old
+server. A share therefore has no name in the spec. Each node derives the volume name from the options and the version of
+the credentials, so changing either creates a new volume.
 """
 
 from __future__ import annotations
@@ -11,99 +12,102 @@ from collections.abc import Iterable, Mapping
 
 from attrs import evolve
 
-from swarm.model.specs import ContainerSpec, FileUse, Mount
+from swarm.model.specs import ContainerSpec, FileReference, Mount
 from swarm.model.states import FileKind, MountType
-from swarm.model.text.quote import quoted
+from swarm.model.text.quote import quote_input
 
-KINDS = ("nfs", "cifs")
-LOGIN = "credentials"
-"""The volume option that names the secret with the login. The engine never sees the option itself."""
-LOGIN_KEYS = frozenset({"username", "user", "password", "pass", "password2", "pass2", "domain", "dom", "workgroup"})
+SHARE_TYPES = ("nfs", "cifs")
+CREDENTIALS_OPTION = "credentials"
+"""The volume option that names the secret with the share's credentials. This option is never passed to the engine."""
+CREDENTIAL_KEYS = frozenset(
+    {"username", "user", "password", "pass", "password2", "pass2", "domain", "dom", "workgroup"}
+)
 """The keys of a credentials file, as mount.cifs(8) reads it."""
 REMOUNT_FLAGS = frozenset({
     "bind", "rbind", "move", "remount", "private", "rprivate", "shared", "rshared", "slave", "rslave", "unbindable",
     "runbindable",
 })  # fmt: skip
 """The mount options with which mount(2) ignores the file system type, and works on paths of the node."""
-_REMOTE = frozenset({"nfs", "nfs4", "cifs", "smb3"})
-_VERSION = re.compile(r"(?:nfs)?vers=")
-_NFS_VERSION = "nfsvers=4"
-"""Engines call the kernel without the help of `mount.nfs`, and the kernel would begin with version 3."""
-_PASSWORD = re.compile(r"pass(?:word)?2?=", re.IGNORECASE)
-_DIGEST_LENGTH = 16
+_NETWORK_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3"})
+_NFS_VERSION_PATTERN = re.compile(r"(?:nfs)?vers=")
+_DEFAULT_NFS_VERSION_OPTION = "nfsvers=4"
+"""The default NFS version. Engines mount without the `mount.nfs` helper, and the kernel would default to version 3."""
+_PASSWORD_OPTION_PATTERN = re.compile(r"pass(?:word)?2?=", re.IGNORECASE)
+_SHARE_NAME_DIGEST_LENGTH = 16
 
 
-def share_options(kind: str, source: str, options: str, secret: str) -> dict[str, str]:
-    """The engine's volume options for `nas:/export/data` or `//nas/media`. `ValueError` says what is wrong."""
+def build_share_options(kind: str, source: str, options: str, secret: str) -> dict[str, str]:
+    """Return the Docker volume options for a share such as `nas:/export/data` or `//nas/media`. Raises `ValueError`."""
     given = [option for option in options.split(",") if option]
-    if any(map(_PASSWORD.match, given)):
-        raise ValueError(
-            "options are readable for all operators: put the password into a secret, and write secret=NAME"
-        )
+    if any(map(_PASSWORD_OPTION_PATTERN.match, given)):
+        raise ValueError("options are visible to all operators: put the password into a secret, and write secret=NAME")
     if kind == "nfs":
         host, _, path = source.rpartition(":/")
         if not host or secret:
             raise ValueError(
-                "NFS has no login" if secret else f"{quoted(source)} is no directory of a server: nas:/export/data"
+                "NFS shares do not take credentials"
+                if secret
+                else f"{quote_input(source)} is not an NFS export like nas:/export/data"
             )
         host, device = host.removeprefix("[").removesuffix("]"), f":/{path}"
-        given += [] if any(map(_VERSION.match, given)) else [_NFS_VERSION]
+        given += [] if any(map(_NFS_VERSION_PATTERN.match, given)) else [_DEFAULT_NFS_VERSION_OPTION]
     else:
         device = source.replace("\\", "/")
         host, _, path = device.removeprefix("//").partition("/")
         if not (device.startswith("//") and host and path):
-            raise ValueError(f"{quoted(source)} is no share of a server: //nas/media")
+            raise ValueError(f"{quote_input(source)} is not a CIFS share like //nas/media")
     if not any(option.startswith("addr=") for option in given):
         given.insert(0, f"addr={host}")
-    return {"type": kind, "device": device, "o": ",".join(given), **({LOGIN: secret} if secret else {})}
+    return {"type": kind, "device": device, "o": ",".join(given), **({CREDENTIALS_OPTION: secret} if secret else {})}
 
 
 def is_share(mount: Mount) -> bool:
-    """Whether a mount is a directory of a file server."""
+    """Return True if the mount is an NFS or CIFS share."""
     kind = mount.driver_options.get("type", "")
-    return mount.type is MountType.VOLUME and mount.driver in ("", "local") and kind in _REMOTE
+    return mount.type is MountType.VOLUME and mount.driver in ("", "local") and kind in _NETWORK_FILE_SYSTEMS
 
 
-def login_problem(mount: Mount, files: Iterable[FileUse]) -> str:
-    """What the service lacks for the login of a share; empty if nothing."""
-    name = mount.driver_options.get(LOGIN)
-    if name is None or not is_share(mount) or _login(name, files) is not None:
+def find_share_credentials_problem(mount: Mount, files: Iterable[FileReference]) -> str:
+    """Return an error message if the service lacks the secret with the share's credentials, or an empty string."""
+    name = mount.driver_options.get(CREDENTIALS_OPTION)
+    if name is None or not is_share(mount) or _find_secret(name, files) is not None:
         return ""
-    return f"mount {mount.target} logs in with secret {quoted(name)}, which the service does not get: add it, --secret {name}"
+    return f"mount {mount.target} logs in with secret {quote_input(name)}, which the service does not have: add --secret {name}"
 
 
-def named_shares(container: ContainerSpec, files: Iterable[FileUse]) -> ContainerSpec:
-    """The container with a name for each share that has none, the same on every node."""
+def assign_share_names(container: ContainerSpec, files: Iterable[FileReference]) -> ContainerSpec:
+    """Return the container with a volume name for each unnamed share. The names are the same on every node."""
     from hashlib import sha256  # loads OpenSSL, which most commands do not need
 
     uses = tuple(files)
 
-    def named(mount: Mount) -> Mount:
+    def assign_name(mount: Mount) -> Mount:
         if mount.source or not is_share(mount):
             return mount
-        login = _login(mount.driver_options.get(LOGIN, ""), uses)
+        login = _find_secret(mount.driver_options.get(CREDENTIALS_OPTION, ""), uses)
         parts = [*sorted(mount.driver_options.items()), ("version", str(login.number if login else 0))]
         digest = sha256("\0".join("=".join(part) for part in parts).encode()).hexdigest()
-        return evolve(mount, source=f"{mount.driver_options['type']}-{digest[:_DIGEST_LENGTH]}")
+        return evolve(mount, source=f"{mount.driver_options['type']}-{digest[:_SHARE_NAME_DIGEST_LENGTH]}")
 
-    mounts = tuple(map(named, container.mounts))
+    mounts = tuple(map(assign_name, container.mounts))
     return container if mounts == container.mounts else evolve(container, mounts=mounts)
 
 
-def login_of(mount: Mount, files: Iterable[FileUse]) -> FileUse | None:
-    """The secret that a share logs in with."""
-    return _login(mount.driver_options.get(LOGIN, ""), files) if is_share(mount) else None
+def find_share_secret(mount: Mount, files: Iterable[FileReference]) -> FileReference | None:
+    """Return the reference to the secret with the share's credentials, or None."""
+    return _find_secret(mount.driver_options.get(CREDENTIALS_OPTION, ""), files) if is_share(mount) else None
 
 
-def without_login(options: Mapping[str, str]) -> dict[str, str]:
-    """The options that an engine knows."""
-    return {name: value for name, value in options.items() if name != LOGIN}
+def strip_credentials_option(options: Mapping[str, str]) -> dict[str, str]:
+    """Return the volume options without `credentials`, which the engine does not understand."""
+    return {name: value for name, value in options.items() if name != CREDENTIALS_OPTION}
 
 
-def with_login(options: Mapping[str, str], content: str) -> dict[str, str]:
-    """Return the options for the engine. `content` has lines `username=...`, `password=...` and `domain=...`.
+def add_share_credentials(options: Mapping[str, str], content: str) -> dict[str, str]:
+    """Return the engine's volume options with the credentials added.
 
-    Raises `ValueError` for a line that would set any other mount option. The message contains nothing of the secret.
+    `content` has the lines `username=...`, `password=...` and `domain=...`. Raises `ValueError` for a line that would
+    set any other mount option. The message reveals nothing of the secret.
     """
     login = []
     for number, line in enumerate(content.splitlines(), 1):
@@ -111,7 +115,7 @@ def with_login(options: Mapping[str, str], content: str) -> dict[str, str]:
         name = name.strip().lower()
         if not equals or name.startswith("#"):
             continue
-        if name not in LOGIN_KEYS:
+        if name not in CREDENTIAL_KEYS:
             raise ValueError(
                 f"line {number} sets something other than username, password or domain; move it to the mount"
             )
@@ -121,9 +125,9 @@ def with_login(options: Mapping[str, str], content: str) -> dict[str, str]:
         if not REMOUNT_FLAGS.isdisjoint(value.split(",")[1:]):
             raise ValueError(f"the engine would read a part of line {number} as a mount flag; choose another password")
         login.append(f"{name}={value.replace(',', ',,')}")
-    shown = without_login(options)
+    shown = strip_credentials_option(options)
     return {**shown, "o": ",".join(filter(None, [shown.get("o", ""), *login]))}
 
 
-def _login(name: str, files: Iterable[FileUse]) -> FileUse | None:
+def _find_secret(name: str, files: Iterable[FileReference]) -> FileReference | None:
     return next((use for use in files if use.kind is FileKind.SECRET and use.name.casefold() == name.casefold()), None)

@@ -1,4 +1,4 @@
-"""What the store keeps of a volume's copies on other nodes."""
+"""Defines the stored state of a volume's replicas on other nodes."""
 
 from __future__ import annotations
 
@@ -8,90 +8,90 @@ from attrs import field, frozen
 
 from swarm.model.ids import Instant, NodeId
 
-EVERY_S_MIN = 10.0
-"""A copy pauses the service each time."""
-COPIES_MAX = 3
-DEFAULT_MAX_AGE_S = 3600.0
+REPLICATION_INTERVAL_MIN_S = 10.0
+"""The minimum number of seconds between replication rounds. Each round pauses the service."""
+VOLUME_REPLICAS_MAX = 3
+DEFAULT_REPLICA_AGE_MAX_S = 3600.0
 """The default limit for the age of a replica in an automatic failover, unless three intervals are longer."""
 
 
-class OnLoss(StrEnum):
-    """What happens when the node with a volume is lost."""
+class FailoverPolicy(StrEnum):
+    """The action to take when a volume's primary node is lost."""
 
     WAIT = "wait"
-    """The service waits for the node, or for an operator's word."""
+    """The service waits until the node returns or an operator intervenes."""
     COPY = "copy"
-    """It starts from the newest copy once the lost node has surely ended its tasks."""
+    """The service starts from the newest replica, once the lost node's tasks are certain to have stopped."""
 
 
 @frozen(weakref_slot=False)
-class CopyRule:
-    """What an operator wants."""
+class ReplicationPolicy:
+    """The replication settings that an operator has chosen for a volume."""
 
     count: int = 0
-    """Number of other nodes with a copy."""
+    """The number of other nodes that should hold a replica."""
     every_s: float = 300.0
-    on_loss: OnLoss = OnLoss.WAIT
+    on_loss: FailoverPolicy = FailoverPolicy.WAIT
     max_age_s: float | None = None
-    """`OnLoss.COPY` uses no replica that was older than this when the primary node was lost. None for the default."""
+    """The maximum age of a replica for automatic failover, measured when the primary node was lost. None for the default."""
 
     @property
     def effective_max_age_s(self) -> float:
-        """`max_age_s`, or its default."""
-        return max(DEFAULT_MAX_AGE_S, 3 * self.every_s) if self.max_age_s is None else self.max_age_s
+        """The value of `max_age_s`, or the default if it is not set."""
+        return max(DEFAULT_REPLICA_AGE_MAX_S, 3 * self.every_s) if self.max_age_s is None else self.max_age_s
 
 
 @frozen(weakref_slot=False)
-class Copy:
-    """A whole copy of one moment."""
+class VolumeReplica:
+    """A complete replica of one snapshot of a volume, held by another node."""
 
     node_id: NodeId
     hostname: str
     moment: str
-    """Volumes that are used together have copies of the same moment."""
+    """The ID of the snapshot. Volumes that are used together have replicas of the same snapshot."""
     at: Instant
-    """When the data were so."""
+    """The time at which the snapshot was taken."""
     paused_s: float = 0.0
-    """How long the service was paused for it."""
+    """The number of seconds for which the service was paused to take the snapshot."""
 
 
 @frozen(weakref_slot=False)
-class CopyRound:
-    """A copy that is being made."""
+class ReplicationRound:
+    """A transfer in progress that creates or refreshes a replica."""
 
     source: NodeId
     target: NodeId
     ticket: str = field(repr=False)
-    """What the target shows the source to get the data. It names the copy's moment afterwards."""
+    """The transfer token that the target presents to the source. Afterward, it becomes the ID of the replica's snapshot."""
     base: str = ""
-    """The moment of the target's last copy. Only what has changed since is sent."""
+    """The snapshot ID of the target's previous replica. Only the changes since that snapshot are sent."""
     began_at: Instant = Instant(0)
     error: str = ""
-    """Why it does not go on at present."""
+    """The error that currently blocks the round, if any."""
 
 
 @frozen(weakref_slot=False)
-class Recovery:
-    """A copy that takes the place of a volume whose node is lost."""
+class VolumeFailover:
+    """A failover in progress, in which a replica replaces a volume whose primary node is lost."""
 
     node_id: NodeId
-    """The node that has it."""
+    """The node that holds the replica."""
     moment: str
     began_at: Instant = Instant(0)
     error: str = ""
-    """Why it does not go on at present."""
+    """The error that currently blocks the failover, if any."""
     successor: str = ""
-    """The token of the generation that begins with the replica. Empty for a failover that an earlier release started."""
+    """The token of the generation that starts with the replica. Empty for a failover that an earlier release started."""
 
 
 @frozen(weakref_slot=False)
-class LostData:
-    """What a lost node had of a volume when a copy took its place. Nothing of it is ever merged or overwritten."""
+class LostVolumeData:
+    """The data that a lost node held when a replica replaced its volume. This data is never merged or overwritten."""
 
     node_id: NodeId
     hostname: str
     name: str
-    """The volume on that node that has the data once it has come back: `pgdata.lost-2026-12-24`."""
+    """The name of the volume in which the node quarantines the data when it returns, such as `pgdata.lost-2026-12-24`."""
     is_set_aside: bool = False
     error: str = ""
     token: str = ""
@@ -99,25 +99,25 @@ class LostData:
 
 
 @frozen(weakref_slot=False)
-class RoundFailure:
-    """A replication round that was given up. The next one waits for the full interval, because each pauses the service."""
+class ReplicationFailure:
+    """An abandoned replication round. The next round waits for the full interval, because each one pauses the service."""
 
     error: str
     at: Instant
 
 
 @frozen(weakref_slot=False)
-class Copies:
-    """A volume's copies."""
+class ReplicationState:
+    """A volume's replication policy, its replicas, and any replication round or failover in progress."""
 
-    rule: CopyRule = CopyRule()
-    kept: tuple[Copy, ...] = ()
-    """The newest one first."""
-    round: CopyRound | None = None
-    recovery: Recovery | None = None
-    lost: tuple[LostData, ...] = ()
-    """The newest last."""
-    failure: RoundFailure | None = None
+    rule: ReplicationPolicy = ReplicationPolicy()
+    kept: tuple[VolumeReplica, ...] = ()
+    """The existing replicas, newest first."""
+    round: ReplicationRound | None = None
+    recovery: VolumeFailover | None = None
+    lost: tuple[LostVolumeData, ...] = ()
+    """The data left on lost nodes by past failovers, newest last."""
+    failure: ReplicationFailure | None = None
 
 
-NO_COPIES = Copies()
+NO_REPLICATION = ReplicationState()

@@ -1,1 +1,1 @@
-"""Decides what a deployer may change: new revisions and rollbacks. Pure."""
+"""Decides which new revisions and rollbacks a deployer may make. Pure."""

@@ -1,4 +1,4 @@
-"""Applies the allow-list to a service in its cluster, and to one user."""
+"""Applies the spec allow-list to a service, taking the cluster's state and the user's permissions into account."""
 
 from __future__ import annotations
 
@@ -8,38 +8,38 @@ from ipaddress import IPv4Network, ip_address
 
 from attrs import evolve
 
-from swarm.model.access.field_rules import Surroundings
+from swarm.model.access.field_rules import AccessContext
 from swarm.model.access.privileges import Requirement, subtract_granted
-from swarm.model.access.table import SIDECAR_OPTION, SPECS
-from swarm.model.addresses.subnets import POOLS, ROOMY_PREFIX
+from swarm.model.access.table import SIDECAR_OPTION, SPEC_ALLOW_LIST
+from swarm.model.addresses.subnets import DEFAULT_ADDRESS_POOLS, LARGE_SUBNET_PREFIX_LENGTH
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.users import Access, Person, owns
+from swarm.model.users import User, UserRole, owns_name
 from swarm.plan.images.access import find_image_refusal
 
 
-def describe_surroundings(view: StoreView, person: Person, service: ServiceSpec | None = None) -> Surroundings:
-    """Return the facts that the allow-list needs about the cluster, as this user sees it."""
+def build_access_context(view: StoreView, user: User, service: ServiceSpec | None = None) -> AccessContext:
+    """Return the cluster facts that the allow-list needs, from this user's point of view."""
     cluster_ports = _find_cluster_ports(view) if service is not None and service.ports else set()
 
     def is_attachable(name: str) -> bool:
-        network = view.networks.named(name)
+        network = view.networks.get_by_name(name)
         return network is not None and network.is_attachable
 
     @cache
     def is_foreign_service(id: ServiceId) -> bool:
         found = view.service(id)
-        return found is not None and not owns(person, found.spec.name)
+        return found is not None and not owns_name(user, found.spec.name)
 
     def is_port_taken(port: Port) -> bool:
-        # A port of the routing mesh has only one service anyway. With mode=host, a second service would keep the
-        # first one's tasks off its nodes, and receive their clients there.
-        ids = view.published.users((port.protocol.value, port.published))
+        # A routing mesh port can belong to only one service anyway. With mode=host, a second service could keep the
+        # first one's tasks off its nodes and receive their traffic there.
+        ids = view.published.get_host_port_consumers((port.protocol.value, port.published))
         return port.published in cluster_ports or any(map(is_foreign_service, ids))
 
-    return Surroundings(service, is_attachable, is_port_taken, lambda subnet: _is_pool_subnet(view, subnet))
+    return AccessContext(service, is_attachable, is_port_taken, lambda subnet: _is_pool_subnet(view, subnet))
 
 
 def _find_cluster_ports(view: StoreView) -> set[int]:
@@ -53,66 +53,72 @@ def _find_cluster_ports(view: StoreView) -> set[int]:
 
 
 def _is_pool_subnet(view: StoreView, text: str) -> bool:
-    """Return whether a subnet is in the address pools, no larger than automatic ones, and away from the nodes' own."""
+    """Return True if a subnet is within the address pools, no larger than automatic subnets, and clear of the nodes'
+    networks.
+    """
     try:
         subnet = IPv4Network(text)
     except ValueError:
         return False
     chosen = () if view.cluster is None else view.cluster.settings.address_pools
-    if subnet.prefixlen < ROOMY_PREFIX or not any(subnet.subnet_of(IPv4Network(pool)) for pool in chosen or POOLS):
+    if subnet.prefixlen < LARGE_SUBNET_PREFIX_LENGTH or not any(
+        subnet.subnet_of(IPv4Network(pool)) for pool in chosen or DEFAULT_ADDRESS_POOLS
+    ):
         return False
     # Nobody has confirmed that the default pools are unused, so a node's own network may be in them.
-    surrounding = subnet.supernet(new_prefix=ROOMY_PREFIX)
-    return bool(chosen) or not any(_is_in(node.status.address, surrounding) for node in view.nodes())
+    surrounding = subnet.supernet(new_prefix=LARGE_SUBNET_PREFIX_LENGTH)
+    return bool(chosen) or not any(_is_in_subnet(node.status.address, surrounding) for node in view.nodes())
 
 
-def _is_in(address: str, subnet: IPv4Network) -> bool:
+def _is_in_subnet(address: str, subnet: IPv4Network) -> bool:
     try:
         return ip_address(address) in subnet
     except ValueError:  # the node has not connected yet
         return False
 
 
-def find_requirements(view: StoreView, person: Person, spec: ServiceSpec) -> list[Requirement]:
-    """Return what a service needs beyond the objects of this user's stacks, whether or not the user has privileges."""
-    found = SPECS.find_requirements(spec, describe_surroundings(view, person, spec))
-    return [*drop_owned(person, found), *_inherit_privileges(view, spec)]
+def find_requirements(view: StoreView, user: User, spec: ServiceSpec) -> list[Requirement]:
+    """Return the privileges and foreign objects that a service requires, whether or not the user has host privileges.
+    Objects in the user's own stacks are left out.
+    """
+    found = SPEC_ALLOW_LIST.find_requirements(spec, build_access_context(view, user, spec))
+    return [*drop_owned_requirements(user, found), *_iter_inherited_privileges(view, spec)]
 
 
-def drop_owned(person: Person, requirements: Iterable[Requirement]) -> list[Requirement]:
+def drop_owned_requirements(user: User, requirements: Iterable[Requirement]) -> list[Requirement]:
     """Return the requirements except those that the user meets by owning the name."""
-    return [one for one in requirements if one.privilege is not None or not owns(person, one.name)]
+    return [one for one in requirements if one.privilege is not None or not owns_name(user, one.name)]
 
 
-def drop_permitted(person: Person, requirements: Iterable[Requirement]) -> list[Requirement]:
+def drop_permitted_requirements(user: User, requirements: Iterable[Requirement]) -> list[Requirement]:
     """Return the requirements that the user meets neither by ownership nor by having host privileges."""
-    if person.access is Access.ADMIN:
+    if user.access is UserRole.ADMIN:
         return []
-    return [one for one in drop_owned(person, requirements) if one.privilege is None or not person.has_power]
+    return [one for one in drop_owned_requirements(user, requirements) if one.privilege is None or not user.has_power]
 
 
-def _inherit_privileges(view: StoreView, spec: ServiceSpec) -> Iterator[Requirement]:
-    """Return the root-equivalent privileges of the services whose network namespace a sidecar shares.
+def _iter_inherited_privileges(view: StoreView, spec: ServiceSpec) -> Iterator[Requirement]:
+    """Yield the root-equivalent privileges of the services whose network namespace a sidecar shares.
 
     The sidecar joins whichever task runs in its slot, so older revisions count while they have tasks.
     """
     seen, pending = {spec.name.casefold()}, [spec]
     while pending:
         name = get_sidecar_target(pending.pop()).casefold()
-        service = view.service_named(name) if name and name not in seen else None
+        service = view.get_service_by_name(name) if name and name not in seen else None
         if service is None:
             continue
         seen.add(name)
         for target in list_running_specs(view, service):
             pending.append(target)
-            for one in SPECS.find_requirements(target.task, Surroundings(target)):
+            for one in SPEC_ALLOW_LIST.find_requirements(target.task, AccessContext(target)):
                 if one.is_root_equivalent:
                     yield evolve(one, option=SIDECAR_OPTION, text=f"the network of {target.name}, which has {one.text}")
 
 
 def get_sidecar_target(spec: ServiceSpec) -> str:
     """Return the name of the service whose network namespace the tasks share, or an empty string."""
-    return spec.task.runtime.isolation.companion if isinstance(spec.task.runtime, ContainerSpec) else ""
+    return spec.task.runtime.isolation.sidecar_target if isinstance(spec.task.runtime, ContainerSpec) else ""
 
 
 def list_running_specs(view: StoreView, service: Service) -> list[ServiceSpec]:
@@ -122,20 +128,20 @@ def list_running_specs(view: StoreView, service: Service) -> list[ServiceSpec]:
 
 
 def find_new_requirements(
-    view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None
+    view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None
 ) -> list[Requirement]:
-    """Return what `spec` needs that the user may not have, and that `former` did not have already."""
-    required = drop_permitted(person, find_requirements(view, person, spec))
-    return subtract_granted(required, find_requirements(view, person, former) if former and required else ())
+    """Return the requirements of `spec` that the user does not meet and that `old_spec` did not already have."""
+    required = drop_permitted_requirements(user, find_requirements(view, user, spec))
+    return subtract_granted(required, find_requirements(view, user, old_spec) if old_spec and required else ())
 
 
 def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceSpec) -> str:
-    """Return an option that rolling back to `earlier` would restore against an admin's removal, or an empty string.
+    """Return an option that an admin removed and that rolling back to `earlier` would restore, or "" if there is none.
 
     A deployer can make any update of their service fail, so an automatic rollback needs the same check as a manual one.
     """
     for person in () if view.cluster is None else view.cluster.people:
-        if person.access is Access.DEPLOYER and owns(person, current.name):
+        if person.access is UserRole.DEPLOYER and owns_name(person, current.name):
             for requirement in find_new_requirements(view, person, earlier, current):
                 return requirement.option
             if describe_image_refusal(view, person, earlier, current):
@@ -143,13 +149,13 @@ def find_revoked_option(view: StoreView, current: ServiceSpec, earlier: ServiceS
     return ""
 
 
-def describe_image_refusal(view: StoreView, person: Person, spec: ServiceSpec, former: ServiceSpec | None) -> str:
-    """Return why the user may not change to the image of `spec`, or an empty string."""
-    may_keep = person.has_power or (former is not None and has_same_image(spec, former))
-    return "" if may_keep else find_image_refusal(view, spec, person.stacks)
+def describe_image_refusal(view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None) -> str:
+    """Return the reason why the user may not switch to the image of `spec`, or "" if they may."""
+    may_keep = user.has_power or (old_spec is not None and has_same_image(spec, old_spec))
+    return "" if may_keep else find_image_refusal(view, spec, user.stacks)
 
 
-def has_same_image(spec: ServiceSpec, former: ServiceSpec) -> bool:
-    """Return whether both specs run a container from the same image reference."""
-    new, old = spec.task.runtime, former.task.runtime
+def has_same_image(spec: ServiceSpec, old_spec: ServiceSpec) -> bool:
+    """Return True if both specs run a container from the same image reference."""
+    new, old = spec.task.runtime, old_spec.task.runtime
     return isinstance(new, ContainerSpec) and isinstance(old, ContainerSpec) and new.image == old.image

@@ -1,1 +1,1 @@
-"""Decisions about the audit log: the record of a transaction, rate limits, and queries. Pure."""
+"""Contains the audit log's pure logic: building the record of a transaction, rate limiting, and queries."""

@@ -1,7 +1,8 @@
-"""Coalesces and rate-limits the audit records that wait on a node to be sent to the leader. Pure.
+"""Coalesces and rate-limits the audit records that a node has yet to send to the leader. Pure.
 
-Identical requests become one record with a count. Beyond that, each principal has a token bucket for records that nobody
-waits for. What exceeds it is only counted, in one record with the result DROPPED. Times are seconds of a monotonic clock.
+Identical requests become one record with a count. In addition, each principal has a token bucket for records that are
+written asynchronously. Records over the limit are only counted, in one record with the result DROPPED. Times are in
+seconds on a monotonic clock.
 """
 
 from __future__ import annotations
@@ -13,70 +14,70 @@ from attrs import define, evolve, field
 
 from swarm.model.audit import AuditRecord, AuditResult, Retention
 
-BURST: Final = 60
+AUDIT_BURST_RECORDS: Final = 60
 """The number of distinct audit records that one user or node may cause in a burst."""
-RATE_PER_S: Final = 1.0
+AUDIT_RECORDS_PER_S: Final = 1.0
 """The number of distinct audit records per second that one user or node may cause after a burst."""
-BACKLOG_MAX: Final = 500
+BACKLOG_RECORDS_MAX: Final = 500
 """The maximum number of unsent records per principal and retention class. It bounds memory without a leader."""
-BATCH_MAX: Final = 100
+BATCH_RECORDS_MAX: Final = 100
 """The maximum number of records in one Raft entry."""
-BUCKETS_SWEPT_AT: Final = 1024
+BUCKET_SWEEP_THRESHOLD: Final = 1024
 
-Key: TypeAlias = tuple[object, ...]
+CoalescingKey: TypeAlias = tuple[object, ...]
 
 
 @define(eq=False)
 class TokenBuckets:
-    """One token bucket for each key."""
+    """A set of token buckets, one per key."""
 
     burst: float
     rate_per_s: float
     _full_at: dict[str, float] = field(factory=dict)
-    """When each bucket will be full again. A full bucket needs no entry."""
-    _sweep_at: int = BUCKETS_SWEPT_AT
+    """The time at which each bucket will be full again. A full bucket needs no entry."""
+    _sweep_at: int = BUCKET_SWEEP_THRESHOLD
 
     def take(self, key: str, now_s: float, tokens: int = 1) -> bool:
-        """Take tokens and return True, or take none if there are too few."""
+        """Take tokens from the key's bucket and return True, or take none and return False if it has too few."""
         full_at = max(self._full_at.get(key, now_s), now_s) + tokens / self.rate_per_s
         if (full_at - now_s) * self.rate_per_s > self.burst + 1e-6:
             return False
         self._full_at[key] = full_at
         if len(self._full_at) >= self._sweep_at:
             self._full_at = {key: at for key, at in self._full_at.items() if at > now_s}
-            self._sweep_at = max(BUCKETS_SWEPT_AT, 2 * len(self._full_at))
+            self._sweep_at = max(BUCKET_SWEEP_THRESHOLD, 2 * len(self._full_at))
         return True
 
 
 @define(eq=False)
-class Backlog:
+class AuditBacklog:
     """The unsent records of one retention class, oldest first."""
 
-    _records: dict[Key, AuditRecord] = field(factory=dict)
+    _records: dict[CoalescingKey, AuditRecord] = field(factory=dict)
     _counts: dict[str, int] = field(factory=dict)
     """The number of records by principal."""
-    _buckets: TokenBuckets = field(factory=lambda: TokenBuckets(BURST, RATE_PER_S))
+    _buckets: TokenBuckets = field(factory=lambda: TokenBuckets(AUDIT_BURST_RECORDS, AUDIT_RECORDS_PER_S))
 
     def __len__(self) -> int:
         return len(self._records)
 
-    def add(self, record: AuditRecord) -> Key | None:
+    def add(self, record: AuditRecord) -> CoalescingKey | None:
         """Add a record regardless of the rate. Return its key, or None if its principal has too many waiting."""
-        key = build_key(record)
-        if key not in self._records and self._counts.get(record.principal, 0) >= BACKLOG_MAX:
+        key = build_coalescing_key(record)
+        if key not in self._records and self._counts.get(record.principal, 0) >= BACKLOG_RECORDS_MAX:
             return None
         self._merge(key, record)
         return key
 
     def offer(self, record: AuditRecord, now_s: float) -> None:
         """Add a record if its principal is within the rate limit, or else count it as dropped."""
-        is_admitted = build_key(record) in self._records or self._buckets.take(record.principal, now_s)
+        is_admitted = build_coalescing_key(record) in self._records or self._buckets.take(record.principal, now_s)
         if not is_admitted or self.add(record) is None:
-            self._merge((record.principal, record.retention), _build_dropped(record))
+            self._merge((record.principal, record.retention), _build_dropped_record(record))
 
-    def take(self, most: int) -> dict[Key, AuditRecord]:
-        """Remove and return the oldest records."""
-        taken = dict(islice(self._records.items(), most))
+    def take(self, limit: int) -> dict[CoalescingKey, AuditRecord]:
+        """Remove and return the oldest records, up to `limit`."""
+        taken = dict(islice(self._records.items(), limit))
         for key, record in taken.items():
             del self._records[key]
             self._counts[record.principal] -= 1
@@ -84,21 +85,21 @@ class Backlog:
                 del self._counts[record.principal]
         return taken
 
-    def _merge(self, key: Key, record: AuditRecord) -> None:
+    def _merge(self, key: CoalescingKey, record: AuditRecord) -> None:
         known = self._records.get(key)
         if known is None:
             self._counts[record.principal] = self._counts.get(record.principal, 0) + 1
         self._records[key] = record if known is None else evolve(known, count=known.count + record.count)
 
 
-def build_key(record: AuditRecord) -> Key:
-    """Return what identical requests have in common. The client's port differs with each connection."""
+def build_coalescing_key(record: AuditRecord) -> CoalescingKey:
+    """Return the key that identical requests share. The client's port is left out, since it differs for each connection."""
     host = record.source.rpartition(":")[0] or record.source
     return record.author, host, record.action, record.objects, record.result, record.detail
 
 
-def _build_dropped(record: AuditRecord) -> AuditRecord:
-    detail = "over the rate limit; the source is that of the first"
+def _build_dropped_record(record: AuditRecord) -> AuditRecord:
+    detail = "rate limit exceeded; the source address is that of the first dropped record"
     retention = Retention.REJECTIONS if record.retention is Retention.CHANGES else record.retention
     return AuditRecord(
         record.at, record.principal, record.source, "audit.drop", (), AuditResult.DROPPED, detail, retention

@@ -10,51 +10,51 @@ from attrs import frozen
 
 from swarm.model.audit import AuditPage, AuditRecord, AuditResult
 from swarm.model.ids import Instant
-from swarm.model.users import MARK
+from swarm.model.users import USER_PREFIX
 from swarm.plan.slices import Slices
 
 
 @frozen
 class AuditQuery:
-    """Filters, all of which must match. Names and actions may contain the wildcards `*` and `?`."""
+    """The filters of an audit query, all of which must match. Names and actions may contain the wildcards `*` and `?`."""
 
     user: str = ""
-    """`@anna` or `anna@m1` exactly; without `@`, a user, a login on any node, or a node."""
+    """The user to match: exactly `@anna` or `anna@m1`, or, without `@`, a user, a login on any node, or a node."""
     object: str = ""
-    """`service/shop_web`, or `shop_web` for any kind. A service also matches its tasks."""
+    """The object to match: `service/shop_web`, or `shop_web` for any kind. A service also matches its tasks."""
     action: str = ""
-    """`service.update`, or `service` for all of its actions."""
+    """The action to match: `service.update`, or `service` for all service actions."""
     results: tuple[AuditResult, ...] = ()
     since: Instant | None = None
     until: Instant | None = None
     limit: int = 0
-    """Keep only this many of the newest matches; 0 for all."""
+    """The maximum number of matches to return, newest preferred, or 0 for no limit."""
 
 
 def select_records(pages: Iterable[AuditPage], query: AuditQuery) -> Slices[tuple[list[AuditRecord], int]]:
     """Return the matching records, oldest first, and the number of older matches that the limit leaves out."""
     found: list[AuditRecord] = []
     for page in pages:
-        found += [record for record in page.records if matches(query, record)]
+        found += [record for record in page.records if matches_audit_query(query, record)]
         yield
     found.sort(key=attrgetter("at", "index"))
     omitted = max(0, len(found) - query.limit) if query.limit > 0 else 0
     return found[omitted:], omitted
 
 
-def matches(query: AuditQuery, record: AuditRecord) -> bool:
-    """Return whether the record passes every filter."""
+def matches_audit_query(query: AuditQuery, record: AuditRecord) -> bool:
+    """Return True if the record matches every filter of the query."""
     return (
         (query.since is None or record.at >= query.since)
         and (query.until is None or record.at <= query.until)
         and (not query.results or record.result in query.results)
-        and (not query.user or _matches_any(query.user, (record.user, *filter(None, record.user.split(MARK)))))
+        and (not query.user or _matches_any(query.user, (record.user, *filter(None, record.user.split(USER_PREFIX)))))
         and (not query.action or _matches_any(query.action, (record.action, record.action.partition(".")[0])))
-        and (not query.object or any(_matches_any(query.object, _list_aliases(text)) for text in record.objects))
+        and (not query.object or any(_matches_any(query.object, _list_name_aliases(text)) for text in record.objects))
     )
 
 
-def _list_aliases(text: str) -> tuple[str, ...]:
+def _list_name_aliases(text: str) -> tuple[str, ...]:
     kind, _, name = text.partition("/")
     if kind != "task":
         return text, name

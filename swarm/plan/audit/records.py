@@ -9,32 +9,32 @@ from typing import Final
 
 from attrs import evolve
 
-from swarm.model.audit import ANONYMOUS, LOGIN, AuditRecord, AuditResult, Retention, sanitize_record
-from swarm.model.changes import AppendAudit, Change, Create, Delete, Group, Kind, Update
+from swarm.model.audit import ANONYMOUS_USER, LOGIN_ACTION, AuditRecord, AuditResult, Retention, sanitize_record
+from swarm.model.changes import AppendAudit, Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Volume
 from swarm.model.states import UpdateState
-from swarm.model.store.audit_table import USER_PARTS
-from swarm.model.store.node_names import author_name, node_name, task_name
+from swarm.model.store.audit_table import USER_PARTITIONS
+from swarm.model.store.node_names import format_author_name, format_node_name, format_task_name
 from swarm.model.store.view import StoreView
-from swarm.model.users import MARK, Access
-from swarm.model.volumes.csi import DriverVolume
+from swarm.model.users import USER_PREFIX, UserRole
+from swarm.model.volumes.csi import CsiVolume
 
-PREFIX_LENGTH_MIN: Final = 2
+ID_PREFIX_LENGTH_MIN: Final = 2
 """The shortest ID prefix that is resolved. A shorter one would match a large part of a table."""
 
 
-def resolve_record(view: StoreView, record: AuditRecord) -> AuditRecord:
+def resolve_audit_record_names(view: StoreView, record: AuditRecord) -> AuditRecord:
     """Return the record as it is stored: with names instead of IDs, since the log outlives nodes and services."""
-    user = author_name(view, record.author) if record.author else ANONYMOUS
-    objects = tuple(dict.fromkeys(_resolve_object(view, text) for text in record.objects))
-    return sanitize_record(evolve(record, user=user, objects=objects, retention=_choose_part(view, record)))
+    user = format_author_name(view, record.author) if record.author else ANONYMOUS_USER
+    objects = tuple(dict.fromkeys(_resolve_object_name(view, text) for text in record.objects))
+    return sanitize_record(evolve(record, user=user, objects=objects, retention=_choose_retention(view, record)))
 
 
-def explain_full_log(view: StoreView, record: AuditRecord) -> str:
-    """Return why the request of this record must be refused for lack of space in the log, or "" if it may run."""
-    part = _choose_part(view, record)
-    if part not in USER_PARTS.values():
+def describe_full_audit_log(view: StoreView, record: AuditRecord) -> str:
+    """Return the reason why this record's request must be refused because the audit log is full, or "" if it may run."""
+    part = _choose_retention(view, record)
+    if part not in USER_PARTITIONS.values():
         return ""
     retry_at = view.audit.find_retry_time(part, record.principal, record.at)
     if retry_at is None:
@@ -47,42 +47,45 @@ def explain_full_log(view: StoreView, record: AuditRecord) -> str:
     )
 
 
-def _choose_part(view: StoreView, record: AuditRecord) -> Retention:
-    """Return the part of the log for a record. Users without the admin role have their own parts."""
-    if not record.principal.startswith(MARK):
+def _choose_retention(view: StoreView, record: AuditRecord) -> Retention:
+    """Return the retention class for a record. Non-admin users have their own classes."""
+    if not record.principal.startswith(USER_PREFIX):
         return record.retention
-    name, users = record.principal.removeprefix(MARK), () if view.cluster is None else view.cluster.people
-    is_admin = any(user.name == name and user.access is Access.ADMIN for user in users)
-    return record.retention if is_admin else USER_PARTS.get(record.retention, record.retention)
+    name, users = record.principal.removeprefix(USER_PREFIX), () if view.cluster is None else view.cluster.people
+    is_admin = any(user.name == name and user.access is UserRole.ADMIN for user in users)
+    return record.retention if is_admin else USER_PARTITIONS.get(record.retention, record.retention)
 
 
-def record_transaction(view: StoreView, group: Group, request: AuditRecord, now: Instant) -> AuditRecord:
-    """Return the record of a transaction that is about to be proposed for a request. `view` is the state before it.
+def record_transaction(view: StoreView, transaction: Transaction, request: AuditRecord, now: Instant) -> AuditRecord:
+    """Return the audit record for a transaction that is about to be proposed. `view` is the state before the transaction.
 
-    The record also names what the request changes indirectly, such as the services that get a config's new content.
+    The record also names the objects that the request changes indirectly, such as the services that get a config's new
+    content.
     """
-    affected = [name for change in group for name in _list_objects(view, change)]
+    affected = [name for change in transaction for name in _list_changed_objects(view, change)]
     record = evolve(request, at=now, objects=(*request.objects, *affected))
-    if request.action == LOGIN and len(affected) == 1:
+    if request.action == LOGIN_ACTION and len(affected) == 1:
         # The client had no certificate yet. The user is the one whose token this transaction consumes.
-        record = evolve(record, author=MARK + affected[0].partition("/")[2])
-    if all(_is_no_op(view, change) for change in group):
+        record = evolve(record, author=USER_PREFIX + affected[0].partition("/")[2])
+    if all(_is_no_op(view, change) for change in transaction):
         record = evolve(record, result=AuditResult.UNCHANGED, retention=Retention.REJECTIONS)
-    elif len(revisions := [*_list_revisions(group)]) == 1:
+    elif len(revisions := [*_list_revisions(transaction)]) == 1:
         record = evolve(record, detail="; ".join(filter(None, [f"revision {revisions[0].number}", record.detail])))
-    return resolve_record(view, record)
+    return resolve_audit_record_names(view, record)
 
 
-def find_record(group: Group) -> AuditRecord | None:
-    """Return the record of an operator's transaction, or None for any other."""
-    return group[-1].record if len(group) > 1 and type(group[-1]) is AppendAudit else None
+def find_audit_record(transaction: Transaction) -> AuditRecord | None:
+    """Return the audit record of an operator's transaction, or None for any other transaction."""
+    return transaction[-1].record if len(transaction) > 1 and type(transaction[-1]) is AppendAudit else None
 
 
-def _list_revisions(group: Group) -> Iterator[Revision]:
-    return (change.object for change in group if isinstance(change, Create) and isinstance(change.object, Revision))
+def _list_revisions(transaction: Transaction) -> Iterator[Revision]:
+    return (
+        change.object for change in transaction if isinstance(change, Create) and isinstance(change.object, Revision)
+    )
 
 
-def _list_objects(view: StoreView, change: Change) -> Iterator[str]:
+def _list_changed_objects(view: StoreView, change: Change) -> Iterator[str]:
     match change:
         case Create(Service() as service) | Update(Service() as service):
             yield f"service/{service.spec.name}"
@@ -90,7 +93,7 @@ def _list_objects(view: StoreView, change: Change) -> Iterator[str]:
             yield f"node/{node.id}"
         case Create(ClusterFile() as file):
             yield f"{file.kind}/{file.name}"
-        case Create(Volume() | DriverVolume() as volume) | Update(Volume() | DriverVolume() as volume):
+        case Create(Volume() | CsiVolume() as volume) | Update(Volume() | CsiVolume() as volume):
             yield f"volume/{volume.id}"
         case Update(Cluster() as cluster) if view.cluster is not None and cluster.people is not view.cluster.people:
             before = {person.name: person for person in view.cluster.people}
@@ -98,10 +101,10 @@ def _list_objects(view: StoreView, change: Change) -> Iterator[str]:
 
 
 def _is_no_op(view: StoreView, change: Change) -> bool:
-    """Return whether the change leaves everything as it is, apart from timestamps and revision numbers."""
+    """Return True if the change alters nothing except timestamps and revision numbers."""
     match change:
         case Create(Revision()):
-            return True  # the change of its service decides
+            return True  # the accompanying service change decides
         case Update(Service() as after) if (before := view.service(after.id)) is not None:
             status = before.update_status
             if status is not None and status.state not in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED):
@@ -112,30 +115,30 @@ def _is_no_op(view: StoreView, change: Change) -> bool:
             return evolve(node, changed_at=old_node.changed_at, changed_by=old_node.changed_by) == old_node
         case Update(Cluster() as cluster) if (old := view.cluster) is not None:
             return evolve(cluster, changed_at=old.changed_at, changed_by=old.changed_by) == old
-        case Update(Volume() as volume) if (old_volume := view.volumes.named(volume.id)) is not None:
+        case Update(Volume() as volume) if (old_volume := view.volumes.get_by_name(volume.id)) is not None:
             return evolve(volume, changed_at=old_volume.changed_at) == old_volume
-        case Update(DriverVolume() as csi_volume):
-            return csi_volume == view.volumes.of_drivers.named(csi_volume.id)
+        case Update(CsiVolume() as csi_volume):
+            return csi_volume == view.volumes.of_drivers.get_by_name(csi_volume.id)
         case Delete(Kind.VOLUME, id):
-            return view.volumes.named(id) is None
+            return view.volumes.get_by_name(id) is None
     return False
 
 
-def _resolve_object(view: StoreView, text: str) -> str:
+def _resolve_object_name(view: StoreView, text: str) -> str:
     kind, _, name = text.partition("/")
     if kind == "node":
-        return f"node/{node_name(view, NodeId(_complete_id(view, Kind.NODE, name)))}"
+        return f"node/{format_node_name(view, NodeId(_expand_id_prefix(view, Kind.NODE, name)))}"
     if kind in ("service", "task"):
         # The target of an exec may be a service or a task. As there, a service takes precedence.
-        service = view.service_named(name) or view.service(ServiceId(_complete_id(view, Kind.SERVICE, name)))
+        service = view.get_service_by_name(name) or view.service(ServiceId(_expand_id_prefix(view, Kind.SERVICE, name)))
         if service is not None:
             return f"service/{service.spec.name}"
-        if kind == "task" and (task := view.task(TaskId(_complete_id(view, Kind.TASK, name)))) is not None:
-            return f"task/{task_name(view, task)}"
+        if kind == "task" and (task := view.task(TaskId(_expand_id_prefix(view, Kind.TASK, name)))) is not None:
+            return f"task/{format_task_name(view, task)}"
     return text
 
 
-def _complete_id(view: StoreView, kind: Kind, prefix: str) -> str:
-    """Return the only ID with this prefix, or else the prefix."""
-    found = [*islice(view.ids_with_prefix(kind, prefix), 2)] if len(prefix) >= PREFIX_LENGTH_MIN else []
+def _expand_id_prefix(view: StoreView, kind: Kind, prefix: str) -> str:
+    """Return the full ID if exactly one has this prefix, and otherwise the prefix itself."""
+    found = [*islice(view.find_ids_by_prefix(kind, prefix), 2)] if len(prefix) >= ID_PREFIX_LENGTH_MIN else []
     return found[0] if len(found) == 1 else prefix

@@ -1,1 +1,1 @@
-"""The runs of jobs: how far one is, when the next is due, and what is remembered of the last ones."""
+"""Manages job runs: tracks their progress, starts them on their cron schedule, and keeps a history of recent ones."""

@@ -1,8 +1,8 @@
-"""When a job is due next, by its schedule and time zone. Pure: the tz database is data that comes with Python.
+"""Computes when a job is next due, from its cron schedule and time zone. Pure: the tz database is static data.
 
-Clocks that go forward leave a gap: what a schedule names there is due once, at the first moment after it. Clocks that go back
-repeat an hour: what a schedule names there is due the first time. Hours that are not named one by one, as in `*` and `*/2`, go
-on by elapsed time: the local clock counts as it runs.
+When clocks go forward they leave a gap, and times scheduled in it are due once, at the end of the gap. When clocks go
+back they repeat an hour, and times scheduled in it are due only the first time. Schedules that do not list specific
+hours, such as `*` and `*/2`, instead follow elapsed time: they are due whenever the local clock shows a matching time.
 """
 
 from __future__ import annotations
@@ -12,67 +12,80 @@ from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
-from swarm.model.cron.crontab import Times, times_of
+from swarm.model.cron.crontab import CronExpression, parse_cron_expression
 from swarm.model.ids import Instant
-from swarm.model.specs import Schedule
+from swarm.model.specs import CronSchedule
 
-DAYS_MAX = 366 * 40
-"""Days in which a schedule has to be due: a 29th of February that is a Sunday comes every 28 years, and once after 40."""
-FOLD_H_MAX = 3
-"""Hours that clocks may go back at most."""
-LAST = datetime(9998, 1, 1, tzinfo=UTC).timestamp()
+DUE_TIME_SEARCH_DAYS_MAX = 366 * 40
+"""The number of days to search for the next due time. February 29 falls on a Sunday every 28 years, and occasionally
+after 40.
+"""
+CLOCK_FOLD_HOURS_MAX = 3
+"""The maximum number of hours by which clocks can go back."""
+TIMESTAMP_MAX = datetime(9998, 1, 1, tzinfo=UTC).timestamp()
 _HOUR_S = 3600
-_WINDOWS_S = (_HOUR_S, 24 * _HOUR_S, 32 * 24 * _HOUR_S, 367 * 24 * _HOUR_S)
-"""A schedule that is due often is due within the first of these, so that few moments are looked at."""
+_LOOKBACK_WINDOWS_S = (_HOUR_S, 24 * _HOUR_S, 32 * 24 * _HOUR_S, 367 * 24 * _HOUR_S)
+"""The successively larger look-back windows, in seconds. A frequent schedule is found in the first, so few times are
+examined.
+"""
 
 
 @lru_cache(maxsize=64)
-def zone_of(name: str) -> ZoneInfo:
-    """The time zone. Raises `ValueError` for an unknown name."""
+def load_time_zone(name: str) -> ZoneInfo:
+    """Return the named time zone. Raise `ValueError` if the name is unknown."""
     try:
         return ZoneInfo(name)
     except (OSError, ValueError, KeyError) as error:
-        raise ValueError(f"{name!r} is not a time zone of the tz database: write Europe/Berlin, or UTC") from error
+        raise ValueError(
+            f"{name!r} is not a time zone in the tz database: use a name such as Europe/Berlin or UTC"
+        ) from error
 
 
-def next_due(schedule: Schedule, name: str, after: Instant) -> Instant | None:
-    """The first moment later than `after` at which the job called `name` is due. None if it never is."""
-    times, zone = times_of(schedule.times, name), zone_of(schedule.time_zone)
-    if not 0 <= after < LAST:
+def find_next_due(schedule: CronSchedule, name: str, after: Instant) -> Instant | None:
+    """Return the first time later than `after` at which the job called `name` is due, or None if it never is."""
+    times, zone = parse_cron_expression(schedule.times, name), load_time_zone(schedule.time_zone)
+    if not 0 <= after < TIMESTAMP_MAX:
         return None
     local = datetime.fromtimestamp(after, zone)
-    day, hours = local.date(), [hour for hour in times.hours if hour >= local.hour - FOLD_H_MAX]
-    for _ in range(DAYS_MAX):
-        if times.has_date(day.month, day.day, day.isoweekday() % 7):
-            found = _first(times, zone, day, hours, after)
+    day, hours = local.date(), [hour for hour in times.hours if hour >= local.hour - CLOCK_FOLD_HOURS_MAX]
+    for _ in range(DUE_TIME_SEARCH_DAYS_MAX):
+        if times.matches_date(day.month, day.day, day.isoweekday() % 7):
+            found = _find_first_due_time_on_day(times, zone, day, hours, after)
             if found is not None:
                 return Instant(found)
         day, hours = day + timedelta(days=1), list(times.hours)
     return None
 
 
-def last_due(schedule: Schedule, name: str, after: Instant, now: Instant) -> Instant | None:
-    """The latest moment in `(after, now]` at which the job was due. None if there is none."""
-    for window_s in (*_WINDOWS_S, now):
+def find_last_due(schedule: CronSchedule, name: str, after: Instant, now: Instant) -> Instant | None:
+    """Return the latest time in `(after, now]` at which the job was due, or None if there is none."""
+    for window_s in (*_LOOKBACK_WINDOWS_S, now):
         found = None
-        due = next_due(schedule, name, Instant(max(after, now - window_s)))
+        due = find_next_due(schedule, name, Instant(max(after, now - window_s)))
         while due is not None and due <= now:
-            found, due = due, next_due(schedule, name, due)
+            found, due = due, find_next_due(schedule, name, due)
         if found is not None or now - window_s <= after:
             return found
     return None
 
 
-def _first(times: Times, zone: ZoneInfo, day: date, hours: Iterable[int], after: float) -> float | None:
-    """The first moment of a date after `after`. Hours near a change of the clocks may be out of order, so that an hour as usual
-    ends the search."""
+def _find_first_due_time_on_day(
+    times: CronExpression, zone: ZoneInfo, day: date, hours: Iterable[int], after: float
+) -> float | None:
+    """Return the first due time on `day` that is later than `after`, or None.
+
+    Hours near a clock change may be out of order, so the search stops only at a normal hour.
+    """
     found: list[float] = []
     for hour in hours:
         begin = datetime(day.year, day.month, day.day, hour)
-        start, end = _seconds(begin, zone, 0), _seconds(begin + timedelta(minutes=59), zone, 1)
+        start, end = _to_timestamp(begin, zone, 0), _to_timestamp(begin + timedelta(minutes=59), zone, 1)
+        # This hour does not have its normal length, so it overlaps a clock change and each minute is resolved separately.
         if end - start != 59 * 60:
             moments = (
-                at for minute in times.minutes for at in _unusual(times, zone, begin + timedelta(minutes=minute))
+                at
+                for minute in times.minutes
+                for at in _resolve_transition_time(times, zone, begin + timedelta(minutes=minute))
             )
             found += [at for at in moments if at > after]
         elif start + 60 * times.minutes[-1] > after:
@@ -81,34 +94,34 @@ def _first(times: Times, zone: ZoneInfo, day: date, hours: Iterable[int], after:
     return min(found, default=None)
 
 
-def _unusual(times: Times, zone: ZoneInfo, local: datetime) -> Iterator[float]:
-    """The moments of a local time near a change of the clocks: none, one or two."""
-    first, second = _seconds(local, zone, 0), _seconds(local, zone, 1)
-    if not _is_real(local, zone, first):
+def _resolve_transition_time(times: CronExpression, zone: ZoneInfo, local: datetime) -> Iterator[float]:
+    """Yield the timestamps at which a local time near a clock change is due: none, one or two."""
+    first, second = _to_timestamp(local, zone, 0), _to_timestamp(local, zone, 1)
+    if not _is_existing_local_time(local, zone, first):
         if times.is_hour_fixed:
-            yield _end_of_gap(zone, second, first)
+            yield _find_end_of_clock_gap(zone, second, first)
     elif times.is_hour_fixed or first == second:
         yield first
     else:
         yield from (first, second)
 
 
-def _seconds(local: datetime, zone: ZoneInfo, fold: int) -> float:
+def _to_timestamp(local: datetime, zone: ZoneInfo, fold: int) -> float:
     return local.replace(tzinfo=zone, fold=fold).timestamp()
 
 
-def _is_real(local: datetime, zone: ZoneInfo, seconds: float) -> bool:
-    """Whether the local clock shows this time at all."""
+def _is_existing_local_time(local: datetime, zone: ZoneInfo, seconds: float) -> bool:
+    """Return True if the local clock ever shows this time, that is, if it does not fall in a gap."""
     return datetime.fromtimestamp(seconds, zone).replace(tzinfo=None) == local
 
 
-def _end_of_gap(zone: ZoneInfo, before: float, behind: float) -> float:
-    """The moment between the two at which the clocks change."""
-    offset = datetime.fromtimestamp(before, zone).utcoffset()
-    while behind - before > 1:
-        middle = (before + behind) // 2
+def _find_end_of_clock_gap(zone: ZoneInfo, lower: float, upper: float) -> float:
+    """Return the timestamp between `lower` and `upper` at which the UTC offset changes, using binary search."""
+    offset = datetime.fromtimestamp(lower, zone).utcoffset()
+    while upper - lower > 1:
+        middle = (lower + upper) // 2
         if datetime.fromtimestamp(middle, zone).utcoffset() == offset:
-            before = middle
+            lower = middle
         else:
-            behind = middle
-    return behind
+            upper = middle
+    return upper

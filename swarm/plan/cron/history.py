@@ -1,4 +1,4 @@
-"""How a job's runs begin, end and are left out, as they are stored in its service. Pure."""
+"""Records the start, end and skipping of job runs in the job's service object. Pure."""
 
 from __future__ import annotations
 
@@ -6,84 +6,91 @@ from collections.abc import Iterable
 
 from attrs import evolve
 
-from swarm.model.cron.runs import RUNS_MAX, SCHEDULE, Run, RunState
+from swarm.model.cron.runs import RUN_HISTORY_MAX, STARTED_BY_SCHEDULE, JobRun, RunState
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service
-from swarm.model.specs import Overlap, Schedule
-from swarm.plan.cron.run_status import RunVerdict
+from swarm.model.specs import CronSchedule, OverlapPolicy
+from swarm.plan.cron.run_status import JobRunOutcome
 
-GOES_ON = "the last run still went on"
-AT_ONCE_MAX = 100
-"""Runs of a job that may go on at a time. A program that hangs would otherwise fill the cluster, run by run."""
-TOO_LATE = "no manager led in time"
-ON_TIME_S = 10.0
-"""A run that begins within this time is not late, whatever its deadline: leaders may be busy, or just elected."""
+STILL_RUNNING_SKIP_REASON = "the previous run was still in progress"
+CONCURRENT_RUNS_MAX = 100
+"""The maximum number of concurrent runs of one job. Otherwise a program that hangs would gradually fill the cluster."""
+MISSED_DEADLINE_SKIP_REASON = "there was no leader before the deadline"
+LATE_RUN_TOLERANCE_S = 10.0
+"""Seconds within which a run is never considered late, whatever its deadline. The leader may be busy or newly elected."""
 
 
-def due(service: Service, schedule: Schedule, at: Instant, now: Instant) -> Service:
-    """The service after a time of its schedule has come: with a new run, or with a note why there is none.
+def handle_due_time(service: Service, schedule: CronSchedule, due_time: Instant, now: Instant) -> Service:
+    """Return the service after `due_time` has arrived, with either a new run or a record of why the run was skipped.
 
-    The time is written together with the run, so that no leader starts it again.
+    The due time is stored in the same change as the run, so that no leader starts the run twice.
     """
-    service = evolve(service, due_after=at)
-    if schedule.deadline_s is not None and now - at >= max(schedule.deadline_s, ON_TIME_S):
-        return _left_out(service, at, TOO_LATE)
-    return start(service, schedule.overlap, now, by=SCHEDULE, due_at=at)
+    service = evolve(service, due_after=due_time)
+    if schedule.deadline_s is not None and now - due_time >= max(schedule.deadline_s, LATE_RUN_TOLERANCE_S):
+        return _record_skipped_run(service, due_time, MISSED_DEADLINE_SKIP_REASON)
+    return request_run(service, schedule.overlap, now, started_by=STARTED_BY_SCHEDULE, due_at=due_time)
 
 
-def start(service: Service, overlap: Overlap, now: Instant, *, by: str, due_at: Instant = NEVER) -> Service:
-    """The service with another run, or with what `overlap` makes of it while others go on."""
+def request_run(
+    service: Service, overlap: OverlapPolicy, now: Instant, *, started_by: str, due_at: Instant = NEVER
+) -> Service:
+    """Return the service with a new run. If other runs are in progress, `overlap` decides whether to skip, queue,
+    replace or allow.
+    """
     going_on = [run for run in service.runs if run.is_open]
-    if going_on and overlap is Overlap.SKIP:
-        return _left_out(service, due_at, GOES_ON)
-    if going_on and overlap is Overlap.QUEUE:
+    if going_on and overlap is OverlapPolicy.SKIP:
+        return _record_skipped_run(service, due_at, STILL_RUNNING_SKIP_REASON)
+    if going_on and overlap is OverlapPolicy.QUEUE:
         if any(run.state is RunState.WAITING for run in going_on):
-            return _left_out(service, due_at, "another run waited already")
-        return with_runs(service, [*service.runs, Run(0, RunState.WAITING, due_at, by=by)])
-    if overlap is Overlap.ALLOW and len(going_on) >= AT_ONCE_MAX:
-        return _left_out(service, due_at, f"{AT_ONCE_MAX} runs went on already")
-    if overlap is not Overlap.ALLOW:
-        service = stop_open_runs(service, now, "the next run took its place")
-    return begin(service, now, by=by, due_at=due_at)
+            return _record_skipped_run(service, due_at, "another run was already queued")
+        return replace_runs(service, [*service.runs, JobRun(0, RunState.WAITING, due_at, by=started_by)])
+    if overlap is OverlapPolicy.ALLOW and len(going_on) >= CONCURRENT_RUNS_MAX:
+        return _record_skipped_run(service, due_at, f"{CONCURRENT_RUNS_MAX} runs were already in progress")
+    if overlap is not OverlapPolicy.ALLOW:
+        service = stop_open_runs(service, now, "replaced by the next run")
+    return start_run(service, now, started_by=started_by, due_at=due_at)
 
 
-def begin(service: Service, now: Instant, *, by: str, due_at: Instant = NEVER) -> Service:
-    """The service with a new run, which its planner finds."""
+def start_run(service: Service, now: Instant, *, started_by: str, due_at: Instant = NEVER) -> Service:
+    """Return the service with a new run started. The `jobs` planner then creates its tasks."""
     iteration = service.job_iteration + 1 if service.last_execution else service.job_iteration
     service = evolve(service, job_iteration=iteration, last_execution=now)
-    return with_runs(service, [*service.runs, Run(iteration + 1, due_at=due_at, started_at=now, by=by)])
+    return replace_runs(service, [*service.runs, JobRun(iteration + 1, due_at=due_at, started_at=now, by=started_by)])
 
 
-def begin_waiting(service: Service, now: Instant) -> Service:
-    """Begin the run that waits, if there is one and no other goes on."""
+def start_queued_run(service: Service, now: Instant) -> Service:
+    """Start the queued run, if there is one and no other run is in progress."""
     waiting = next((run for run in service.runs if run.state is RunState.WAITING), None)
     if waiting is None or any(run.state is RunState.RUNNING for run in service.runs):
         return service
-    service = with_runs(service, [run for run in service.runs if run is not waiting])
-    return begin(service, now, by=waiting.by, due_at=waiting.due_at)
+    service = replace_runs(service, [run for run in service.runs if run is not waiting])
+    return start_run(service, now, started_by=waiting.by, due_at=waiting.due_at)
 
 
-def ended(run: Run, verdict: RunVerdict, now: Instant) -> Run:
-    """The run with its end, which may be long ago: nobody led, or an earlier version did not remember runs."""
-    at = min(max(verdict.last_end, run.started_at) if verdict.last_end else now, now)
-    if verdict.failed is None:
+def finish_run(run: JobRun, outcome: JobRunOutcome, now: Instant) -> JobRun:
+    """Return the run marked as completed or failed.
+
+    Its end time may be long past, if there was no leader or an earlier version did not record runs.
+    """
+    at = min(max(outcome.last_end, run.started_at) if outcome.last_end else now, now)
+    if outcome.failed is None:
         return evolve(run, state=RunState.COMPLETED, ended_at=at, exit_code=0)
-    code = verdict.failed.status.exit_code
-    return evolve(run, state=RunState.FAILED, ended_at=at, exit_code=code, note=verdict.failure)
+    code = outcome.failed.status.exit_code
+    return evolve(run, state=RunState.FAILED, ended_at=at, exit_code=code, note=outcome.failure)
 
 
 def stop_open_runs(service: Service, now: Instant, note: str) -> Service:
-    """The service with no run going on. Its planner stops their tasks."""
+    """Return the service with all open runs marked as stopped. The `jobs` planner then stops their tasks."""
     runs = [
         evolve(run, state=RunState.STOPPED, ended_at=now, note=note) if run.is_open else run for run in service.runs
     ]
-    return with_runs(service, runs)
+    return replace_runs(service, runs)
 
 
-def with_runs(service: Service, runs: Iterable[Run]) -> Service:
-    """The service with these runs. Of those that are over the last ones are kept."""
+def replace_runs(service: Service, runs: Iterable[JobRun]) -> Service:
+    """Return the service with these runs, keeping only the most recent of the finished ones."""
     found = list(runs)
-    surplus = sum(not run.is_open for run in found) - RUNS_MAX
+    surplus = sum(not run.is_open for run in found) - RUN_HISTORY_MAX
     for run in tuple(found):
         if surplus > 0 and not run.is_open:
             found.remove(run)
@@ -91,9 +98,13 @@ def with_runs(service: Service, runs: Iterable[Run]) -> Service:
     return service if tuple(found) == service.runs else evolve(service, runs=tuple(found))
 
 
-def _left_out(service: Service, due_at: Instant, note: str) -> Service:
-    """Runs in a row that are left out for one reason are one entry, or they would push all others out."""
+def _record_skipped_run(service: Service, due_at: Instant, note: str) -> Service:
+    """Record a skipped run. Consecutive skips for the same reason share one entry, so that they do not evict all other
+    runs.
+    """
     last = service.runs[-1] if service.runs else None
     if last is not None and last.state is RunState.SKIPPED and last.note == note:
         return evolve(service, runs=(*service.runs[:-1], evolve(last, due_at=due_at, times=last.times + 1)))
-    return with_runs(service, [*service.runs, Run(0, RunState.SKIPPED, due_at, by=SCHEDULE, note=note)])
+    return replace_runs(
+        service, [*service.runs, JobRun(0, RunState.SKIPPED, due_at, by=STARTED_BY_SCHEDULE, note=note)]
+    )

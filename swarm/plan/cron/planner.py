@@ -1,8 +1,8 @@
-"""Starts the runs of jobs that are due, and remembers how all runs of jobs began and ended.
+"""Starts job runs when they are due, and records how every job run started and ended.
 
-The planner `jobs` makes the tasks of a run. This one only writes services: a time of a schedule and the run that it starts are
-one change, which names the version that the planner saw. So two leaders never start one run twice, and a leader that finds
-times that nobody dealt with starts the latest of them, once.
+The `jobs` planner creates a run's tasks; this planner only writes services. A scheduled time and the run it starts are
+stored in one change, which is conditional on the version that the planner saw. Two leaders therefore never start the
+same run twice, and a leader that finds missed times starts only the latest of them, once.
 """
 
 from __future__ import annotations
@@ -12,58 +12,65 @@ from collections.abc import Collection, Iterable
 from attrs import define, evolve, field
 
 from swarm.model.changes import Update
-from swarm.model.cron.runs import Run, RunState
+from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, NodeId, ServiceId
+from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import NEVER, Node, Service, Task
-from swarm.model.specs import GlobalJob, Overlap, Schedule
+from swarm.model.specs import CronSchedule, GlobalJob, OverlapPolicy
 from swarm.model.states import NodeState, TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.cron import history
-from swarm.plan.cron.due import last_due, next_due
-from swarm.plan.cron.run_status import verdict_of
-from swarm.plan.quarantine import about
+from swarm.plan.cron.due import find_last_due, find_next_due
+from swarm.plan.cron.run_status import evaluate_run
+from swarm.plan.quarantine import working_on
 from swarm.plan.services.revise import is_job
 
-SET_BACK_S = 2 * 86_400.0
-"""Times that were dealt with stay so when the clock is set back by less than this. A clock that was further ahead was wrong, and
-must not keep schedules silent until it would have been right."""
+CLOCK_SETBACK_MAX_S = 2 * 86_400.0
+"""The largest backward clock jump, in seconds, after which scheduled times that were already handled are not run again.
+
+A clock that was further ahead than this was wrong, and must not suspend schedules until real time catches up.
+"""
 
 
 @define
-class Counted:
-    """The planner's memory. Changed in place."""
+class RunsMemory:
+    """The state that the `runs` planner keeps between calls. It is modified in place."""
 
     left: dict[ServiceId, int] = field(factory=dict)
-    """Tasks of a job that have to end before its present run can be over. Others count as one."""
+    """For each job, the number of tasks that must terminate before its current run can finish. The default is one."""
     aside: frozenset[str] = frozenset()
+    """The IDs of the quarantined jobs, which the planner has crashed on."""
     on_nodes: set[ServiceId] = field(factory=set)
-    """Global jobs with a run that goes on. It may be over when a node is lost or paused."""
+    """The global jobs that have a run in progress. Such a run may finish when a node is lost or paused."""
 
 
 class RunsPlanner:
-    """The planner `runs`. Its keys are ids of jobs."""
+    """The `runs` planner, which starts and records job runs. Its keys are job IDs."""
 
     name = "runs"
     slice_keys = 50
-    """Jobs in one call: about 5 ms."""
+    """The maximum number of jobs per call, which takes about 5 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Counted, Iterable[str]]:
-        """Start with all jobs."""
-        return Counted(aside=frozenset(aside)), [service.id for service in view.services() if is_job(service.spec)]
+    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[RunsMemory, Iterable[str]]:
+        """Return the initial memory and the IDs of all jobs."""
+        return RunsMemory(aside=frozenset(aside)), [service.id for service in view.services() if is_job(service.spec)]
 
-    def dirty(self, event: Event, memory: Counted) -> Iterable[str]:
-        """Jobs that were declared or changed, those of which a task has ended, and those that may have lost a node."""
+    def dirty(self, event: Event, memory: RunsMemory) -> Iterable[str]:
+        """Return the jobs that were created or changed, whose run may have finished with a task, or that may have lost
+        a node.
+        """
         after = event.after
         if isinstance(after, Node):
-            return sorted(memory.on_nodes) if memory.on_nodes and event.alters(Node, _lost_or_paused) else ()
+            return sorted(memory.on_nodes) if memory.on_nodes and event.alters(Node, _get_node_availability) else ()
         if isinstance(after, Task):
             if after.job_iteration is None or after.status.state < TaskState.COMPLETE:
                 return ()
             if not event.alters(Task, lambda task: (task.status.state, task.desired)):
                 return ()
+            # Evaluating a run reads all its tasks, so count terminations down and replan only when the run could be
+            # finished.
             left = memory.left.get(after.service_id, 1)
             if left > 1:
                 memory.left[after.service_id] = left - 1
@@ -71,8 +78,10 @@ class RunsPlanner:
             return (after.service_id,)
         return (after.id,) if isinstance(after, Service) and is_job(after.spec) else ()
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Counted, now: Instant, ids: Ids) -> Plan[Counted]:
-        """Note what has ended, and start what is due."""
+    def plan(
+        self, view: StoreView, keys: Collection[str], memory: RunsMemory, now: Instant, ids: IdGenerator
+    ) -> Plan[RunsMemory]:
+        """Record the runs that have finished, and start those that are due."""
         groups = []
         wake: dict[str, Instant] = {}
         for key in map(ServiceId, keys):
@@ -81,13 +90,13 @@ class RunsPlanner:
             memory.on_nodes.discard(key)
             if service is None or key in memory.aside or not is_job(service.spec):
                 continue
-            with about(key):
-                changed, schedule = _noted(view, service, memory, now), service.spec.schedule
+            with working_on(key):
+                changed, schedule = _update_run_records(view, service, memory, now), service.spec.schedule
                 if schedule is not None and schedule.is_paused:  # no next run would end the wait for lost nodes
-                    changed = _without_lost(view, changed, now)
-                changed = history.begin_waiting(changed, now)
+                    changed = _fail_runs_on_lost_nodes(view, changed, now)
+                changed = history.start_queued_run(changed, now)
                 if schedule is not None and not schedule.is_paused:
-                    changed, next_at = _started(view, changed, schedule, now)
+                    changed, next_at = _start_due_run(view, changed, schedule, now)
                     if next_at is not None:
                         wake[key] = next_at
             if changed != service:
@@ -95,74 +104,81 @@ class RunsPlanner:
         return Plan(memory, tuple(groups), wake)
 
 
-def _lost_or_paused(node: Node) -> object:
+def _get_node_availability(node: Node) -> object:
     return node.status.state is NodeState.DOWN, node.spec.availability
 
 
-def _noted(view: StoreView, service: Service, memory: Counted, now: Instant) -> Service:
-    """The service with the run that began with a change of it, and with the ends of those that are over."""
+def _update_run_records(view: StoreView, service: Service, memory: RunsMemory, now: Instant) -> Service:
+    """Return the service with a record for a run that a service update started, and with finished runs marked as such."""
     number = service.job_iteration + 1 if service.last_execution else 0
     if number and all(run.number != number for run in service.runs):
         service = history.stop_open_runs(service, now, "the job was changed")
         by = revision.author if (revision := view.revision(service.id, service.revision)) is not None else ""
-        service = history.with_runs(service, [*service.runs, Run(number, started_at=service.last_execution, by=by)])
-    runs: list[Run] = []
+        service = history.replace_runs(
+            service, [*service.runs, JobRun(number, started_at=service.last_execution, by=by)]
+        )
+    runs: list[JobRun] = []
     for run in service.runs:
         if run.state is RunState.RUNNING:
-            verdict = verdict_of(view, service, run.number - 1)
+            verdict = evaluate_run(view, service, run.number - 1)
             if verdict.left:
                 left = verdict.left - len(verdict.away)
                 memory.left[service.id] = min(left, memory.left.get(service.id, left))
                 if isinstance(service.spec.mode, GlobalJob):
                     memory.on_nodes.add(service.id)
             else:
-                run = history.ended(run, verdict, now)
+                run = history.finish_run(run, verdict, now)
                 if verdict.left_out and not run.note:
-                    run = evolve(run, note=_away_text(view, verdict.left_out))
+                    run = evolve(run, note=_describe_unavailable_nodes(view, verdict.left_out))
         runs.append(run)
-    return history.with_runs(service, runs)
+    return history.replace_runs(service, runs)
 
 
-def _without_lost(view: StoreView, service: Service, now: Instant) -> Service:
-    """The service when another run is to begin, or none will: those that go on only on lost or paused nodes end."""
-    runs: list[Run] = []
+def _fail_runs_on_lost_nodes(view: StoreView, service: Service, now: Instant) -> Service:
+    """Return the service with runs marked as failed if they are waiting only for lost or paused nodes.
+
+    This is called when another run is about to start, or when none ever will.
+    """
+    runs: list[JobRun] = []
     for run in service.runs:
-        verdict = verdict_of(view, service, run.number - 1) if run.state is RunState.RUNNING else None
+        verdict = evaluate_run(view, service, run.number - 1) if run.state is RunState.RUNNING else None
         if verdict is not None and 0 < verdict.left <= len(verdict.away):
-            run = evolve(run, state=RunState.FAILED, ended_at=now, note=_away_text(view, verdict.away))
+            run = evolve(run, state=RunState.FAILED, ended_at=now, note=_describe_unavailable_nodes(view, verdict.away))
         runs.append(run)
-    return history.with_runs(service, runs)
+    return history.replace_runs(service, runs)
 
 
-def _away_text(view: StoreView, nodes: Collection[NodeId]) -> str:
-    names = ", ".join([node_name(view, id) for id in nodes])
+def _describe_unavailable_nodes(view: StoreView, nodes: Collection[NodeId]) -> str:
+    names = ", ".join([format_node_name(view, id) for id in nodes])
     is_lost = any(node.status.state is NodeState.DOWN for node in map(view.node, nodes) if node)
-    return f"node {names} was {'lost' if is_lost else 'paused'} meanwhile"
+    return f"node {names} was {'lost' if is_lost else 'paused'} during the run"
 
 
-def _started(view: StoreView, service: Service, schedule: Schedule, now: Instant) -> tuple[Service, Instant | None]:
-    """The service after the latest time that has come, and when the next one comes."""
+def _start_due_run(
+    view: StoreView, service: Service, schedule: CronSchedule, now: Instant
+) -> tuple[Service, Instant | None]:
+    """Handle the latest scheduled time that has arrived. Return the updated service and the next scheduled time."""
     since = service.due_after or service.created_at
-    if since > now + SET_BACK_S:
+    if since > now + CLOCK_SETBACK_MAX_S:
         since = now
         service = evolve(service, due_after=now)
     name = service.spec.name
-    at = last_due(schedule, name, since, now) if since < now else None
+    at = find_last_due(schedule, name, since, now) if since < now else None
     if at is not None:
-        service = history.due(_without_lost(view, service, now), schedule, at, now)
-    return service, next_due(schedule, name, max(since, at or NEVER))
+        service = history.handle_due_time(_fail_runs_on_lost_nodes(view, service, now), schedule, at, now)
+    return service, find_next_due(schedule, name, max(since, at or NEVER))
 
 
-def run_by_hand(view: StoreView, service: Service, now: Instant, by: str) -> Service:
-    """The service with a run that somebody asked for. It is the same one if the schedule lets no other run begin now."""
-    overlap = Overlap.SKIP if service.spec.schedule is None else service.spec.schedule.overlap
-    free = _without_lost(view, service, now)
+def start_manual_run(view: StoreView, service: Service, now: Instant, started_by: str) -> Service:
+    """Return the service with a run that a user requested, or unchanged if the overlap policy allows no further run now."""
+    overlap = OverlapPolicy.SKIP if service.spec.schedule is None else service.spec.schedule.overlap
+    free = _fail_runs_on_lost_nodes(view, service, now)
     going_on = [run.state for run in free.runs if run.is_open]
     is_full = {
-        Overlap.SKIP: bool(going_on),
-        Overlap.QUEUE: RunState.WAITING in going_on,
-        Overlap.ALLOW: len(going_on) >= history.AT_ONCE_MAX,
+        OverlapPolicy.SKIP: bool(going_on),
+        OverlapPolicy.QUEUE: RunState.WAITING in going_on,
+        OverlapPolicy.ALLOW: len(going_on) >= history.CONCURRENT_RUNS_MAX,
     }
     if is_full.get(overlap, False):
         return service
-    return history.start(free, overlap, now, by=by)
+    return history.request_run(free, overlap, now, started_by=started_by)

@@ -1,4 +1,4 @@
-"""How far a run of a job is, and how it ended. Pure, from the job's task records."""
+"""Computes the progress and outcome of a job run from the job's task records. Pure."""
 
 from __future__ import annotations
 
@@ -11,78 +11,81 @@ from swarm.model.objects import NEVER, Node, Service, Task
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.services.jobs import SlotProgress, progress_of
-from swarm.plan.services.keys import slot_id_of
-from swarm.plan.services.restart import end_text, ended_at
-from swarm.plan.services.slots import slot_of
+from swarm.plan.services.jobs import SlotProgress, get_slot_progress
+from swarm.plan.services.keys import get_slot_id
+from swarm.plan.services.restart import describe_termination, get_end_time
+from swarm.plan.services.slots import build_slot
 
 
 @frozen
-class RunVerdict:
-    """A run's slots, or its nodes, by what became of them."""
+class JobRunOutcome:
+    """The slots of a job run, or the nodes of a global job's run, counted by outcome."""
 
     done: int
     total: int
     lost: int = 0
-    """Those that have failed for good. The others go on."""
+    """The number of slots that have failed permanently. The other slots continue."""
     away: tuple[NodeId, ...] = ()
-    """Nodes of which nothing is decided, and on which nothing goes on. Only a global job waits for them."""
+    """The lost or paused nodes whose task has no outcome yet and is making no progress. Only a global job waits for them."""
     failed: Task | None = None
-    """The first task that made one of them fail."""
+    """The task that caused the first slot failure."""
     last_end: Instant = NEVER
-    """When the last of its tasks ended that have."""
+    """The time at which the most recently terminated task of the run ended."""
     left_out: tuple[NodeId, ...] = ()
-    """Nodes that would be `away`, and do not count: a job without a schedule has no next run until which it could wait. They
-    count again when they are back, as new nodes do."""
+    """The nodes that would be in `away` but are ignored, because a job without a schedule has no next run to bound the
+    wait.
+
+    They count again when they return, as new nodes do.
+    """
 
     @property
     def left(self) -> int:
-        """Slots of which nothing is decided yet. Each ends with a task's end at the earliest."""
+        """The number of slots that have no outcome yet. Each needs at least one more task to terminate."""
         return max(0, self.total - self.done - self.lost)
 
     @property
     def has_completed(self) -> bool:
-        """Whether everything that was asked for is done."""
+        """Whether all required completions have been reached."""
         return self.done >= self.total
 
     @property
     def failure(self) -> str:
-        """How it failed, in words; empty if it has not. The run cannot complete any more."""
-        return "" if self.failed is None else end_text(self.failed)
+        """A description of the failure that prevents the run from completing, or an empty string if there is none."""
+        return "" if self.failed is None else describe_termination(self.failed)
 
 
-def verdict_of(view: StoreView, service: Service, iteration: int | None = None) -> RunVerdict:
-    """The verdict on a run of the job; on the present one unless another is named."""
+def evaluate_run(view: StoreView, service: Service, iteration: int | None = None) -> JobRunOutcome:
+    """Return the status of the job run `iteration`, by default the current one."""
     iteration = service.job_iteration if iteration is None else iteration
     done = active = lost = 0
     failed: Task | None = None
     last_end = NEVER
     is_global, away = isinstance(service.spec.mode, GlobalJob), list[NodeId]()
-    for tasks in _by_slot(view, service, iteration):
-        progress = progress_of(slot_of(service.id, slot_id_of(tasks[0]), tasks))
+    for tasks in _group_run_tasks(view, service, iteration):
+        progress = get_slot_progress(build_slot(service.id, get_slot_id(tasks[0]), tasks))
         if is_global and progress is SlotProgress.FREE:
             continue  # its node was drained, or no longer meets the constraints
         done += progress is SlotProgress.DONE
-        last_end = max([last_end, *(ended_at(task) for task in tasks if task.status.state.is_terminal)])
+        last_end = max([last_end, *(get_end_time(task) for task in tasks if task.status.state.is_terminal)])
         if progress is SlotProgress.FAILED:
             lost += 1
             failed = failed or tasks[-1]
         elif progress is not SlotProgress.DONE:
             active += 1
             node = view.node(tasks[0].node_id) if is_global else None
-            if node is not None and _is_away(node, tasks):
+            if node is not None and _is_node_unavailable_for_run(node, tasks):
                 away.append(node.id)
     left_out = list[NodeId]()
-    if service.spec.schedule is None and done + active + lost > len(away):  # a run on no node has done nothing
+    if service.spec.schedule is None and done + active + lost > len(away):  # if every node is away, the run is not done
         left_out, away, active = away, [], active - len(away)
-    # A job on every node has as many parts as it got tasks, and one at least: they are made together.
+    # A global job's total is the number of nodes that got a task, since its tasks are created together, and at least one.
     mode = service.spec.mode
     total = mode.total_completions if isinstance(mode, ReplicatedJob) else max(1, done + active + lost)
-    return RunVerdict(done, total, lost, tuple(away), failed, last_end, tuple(left_out))
+    return JobRunOutcome(done, total, lost, tuple(away), failed, last_end, tuple(left_out))
 
 
-def _is_away(node: Node, tasks: Iterable[Task]) -> bool:
-    """Whether the node is lost, or paused with a task that would have to be tried again."""
+def _is_node_unavailable_for_run(node: Node, tasks: Iterable[Task]) -> bool:
+    """Return True if the node is down, or is paused and its task would have to be retried."""
     if node.status.state is NodeState.DOWN:
         return True
     return node.spec.availability is Availability.PAUSE and all(
@@ -90,8 +93,8 @@ def _is_away(node: Node, tasks: Iterable[Task]) -> bool:
     )
 
 
-def _by_slot(view: StoreView, service: Service, iteration: int) -> Iterable[list[Task]]:
-    """The run's tasks in each slot, or on each node, oldest first."""
+def _group_run_tasks(view: StoreView, service: Service, iteration: int) -> Iterable[list[Task]]:
+    """Yield the run's tasks for each slot, or for each node of a global job, oldest first."""
     if isinstance(service.spec.mode, GlobalJob):
         on_nodes: dict[str, list[Task]] = {}
         for task in view.tasks_of_service(service.id):
@@ -101,6 +104,8 @@ def _by_slot(view: StoreView, service: Service, iteration: int) -> Iterable[list
         return
     slots = view.slots_of_service(service.id)
     wanted = service.spec.mode.total_completions if isinstance(service.spec.mode, ReplicatedJob) else len(slots)
-    for tasks in [tasks for number, tasks in slots.items() if int(number) < wanted]:  # it may have been more
+    for tasks in [
+        tasks for number, tasks in slots.items() if int(number) < wanted
+    ]:  # the job may have had more slots earlier
         if found := [task for task in tasks if task.job_iteration == iteration]:
             yield found

@@ -1,6 +1,7 @@
-"""Decides what `swarm doctor` examines, and which of the results are problems. Pure.
+"""Decides what `swarm doctor` checks, and which results are problems. Pure.
 
-`facts` defines what nodes measure and what a finding is. `machine`, `nodes`, `cluster` and `ways` judge the facts about one
-machine, the nodes, the cluster as a whole and the ways between nodes; `alone` judges without a leader. `pairs` picks the
-ways to try, `sources` writes the rule that a firewall needs, and `words` has the phrases that findings share.
+`facts` defines the measurements that nodes report and the findings derived from them. The other modules evaluate those
+measurements for a host, a node, the cluster as a whole, the network paths between nodes, and a cluster without a
+leader. Helper modules select the paths to probe, build firewall rules for remedies, and hold the phrases that findings
+share.
 """

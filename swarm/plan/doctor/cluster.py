@@ -1,4 +1,4 @@
-"""Decides what is wrong with the cluster as a whole: its managers, addresses and root. Pure."""
+"""Checks the cluster as a whole: its managers, node addresses and root certificate. Pure."""
 
 from __future__ import annotations
 
@@ -7,110 +7,121 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import frozen
 
-from swarm.ca.roots import root_key_hash, root_validity
+from swarm.ca.roots import hash_root_key, parse_root_validity
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.states import NodeState, Role
-from swarm.plan.doctor.facts import Answer, Check, Finding
-from swarm.plan.doctor.node_findings import Examined
-from swarm.plan.doctor.phrases import DISK_LOAD, UNLOCK, typed
-from swarm.plan.formatting import listed
-from swarm.plan.nodes.root_rotation import has_moved
+from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
+from swarm.plan.doctor.node_findings import ExaminedNode
+from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND, UNLOCK_COMMAND, quote_for_shell
+from swarm.plan.formatting import format_list
+from swarm.plan.nodes.root_rotation import has_rotated_certificate
 
-BEHIND_MAX = 1000
-"""Log entries. A manager that works lags by a few."""
-NODES_FOR_MORE_MANAGERS = 3
-"""A cluster with fewer nodes cannot have three managers."""
-ROOT_S_MIN = 90 * 86400.0
-"""Before the root's end. Replacing it may take a day, and machines that are away have to join again."""
+MANAGER_LAG_ENTRIES_MAX = 1000
+"""The number of Raft log entries by which a manager may lag before it is reported. A healthy manager lags by only a few."""
+MANAGER_SUGGESTION_NODES_MIN = 3
+"""The smallest cluster for which more managers are suggested, since a smaller one cannot have three."""
+ROOT_VALIDITY_MIN_S = 90 * 86400.0
+"""The remaining validity of the root certificate, in seconds, below which it is reported. A rotation may take a day,
+and nodes that are offline have to rejoin.
+"""
 
 
 @frozen
 class MemberState:
-    """A manager's Raft member, as the leader sees it."""
+    """The state of a manager's Raft member, as seen by the leader."""
 
     node_id: NodeId
     is_reachable: bool = True
     is_leader: bool = False
     is_learner: bool = False
     behind: int = 0
-    """Log entries that it lacks."""
+    """The number of log entries by which the member lags behind the leader."""
 
 
-def cluster_findings(
-    examined: Sequence[Examined], members: Sequence[MemberState], cluster: Cluster, now: Instant
+def check_cluster(
+    examined_nodes: Sequence[ExaminedNode], members: Sequence[MemberState], cluster: Cluster, now: Instant
 ) -> Iterator[Finding]:
-    """What is wrong with the cluster, whose nodes are all in `examined`."""
-    names = {one.node.id: one.name for one in examined}
-    yield from _managers(examined, [member for member in members if not member.is_learner], names)
+    """Yield the cluster-wide findings. `examined_nodes` must include every node."""
+    names = {one.node.id: one.name for one in examined_nodes}
+    yield from _check_managers(examined_nodes, [member for member in members if not member.is_learner], names)
     for member in members:
-        if member.is_reachable and member.behind > BEHIND_MAX:
+        if member.is_reachable and member.behind > MANAGER_LAG_ENTRIES_MAX:
             name = names.get(member.node_id, member.node_id)
-            text = f"this manager lacks the last {member.behind:,} changes: its disk or its network is slow"
-            yield Finding(Check.MANAGER_BEHIND, text, DISK_LOAD, name, on=name)
-    yield from _addresses(examined)
-    yield from _root(examined, cluster, now)
+            text = f"this manager is {member.behind:,} changes behind the leader: its disk or network is slow"
+            yield Finding(Check.MANAGER_BEHIND, text, DISK_LOAD_COMMAND, name, on=name)
+    yield from _check_duplicate_addresses(examined_nodes)
+    yield from _check_root_certificate(examined_nodes, cluster, now)
 
 
-def _managers(
-    examined: Sequence[Examined], voters: Sequence[MemberState], names: Mapping[NodeId, str]
+def _check_managers(
+    examined_nodes: Sequence[ExaminedNode], voters: Sequence[MemberState], names: Mapping[NodeId, str]
 ) -> Iterator[Finding]:
-    # Nodes choose their names, and remedies are pasted into shells.
-    ready = [one for one in examined if one.node.status.state is NodeState.READY]
-    spare = [typed(one.name) for one in ready if one.node.spec.desired_role is Role.WORKER]
+    # Quote the names: nodes choose their own, and remedies are pasted into shells.
+    ready = [one for one in examined_nodes if one.node.status.state is NodeState.READY]
+    spare = [quote_for_shell(one.name) for one in ready if one.node.spec.desired_role is Role.WORKER]
     lost = [names.get(member.node_id, member.node_id) for member in voters if not member.is_reachable]
     needed, answering = len(voters) // 2 + 1, len(voters) - len(lost)
     if lost and answering <= needed:
         text = (
-            f"{answering} of {len(voters)} managers answer, and {needed} are needed: if another is lost, nothing can be "
-            "changed"
+            f"{answering} of {len(voters)} managers are reachable, and {needed} are needed for a quorum: if "
+            "another one fails, no changes can be made"
         )
-        locked = [one.name for one in examined if one.waits_for_key and one.name in lost]
+        locked = [one.name for one in examined_nodes if one.waits_for_key and one.name in lost]
         if locked:
-            yield Finding(Check.MANAGERS, f"{text}. Unlock {listed(locked)}", UNLOCK, on=locked[0])
+            yield Finding(Check.MANAGERS, f"{text}. Unlock {format_list(locked)}", UNLOCK_COMMAND, on=locked[0])
             return
-        text += f". If {listed(lost)} will not come back, replace it"
+        text += f". If {format_list(lost)} will not come back, promote a replacement"
         replace = [f"swarm node promote {spare[0]}"] if spare else ["swarm token manager"]
-        yield Finding(Check.MANAGERS, text, "\n".join([f"swarm node rm --force {typed(lost[0])}", *replace]))
+        yield Finding(Check.MANAGERS, text, "\n".join([f"swarm node rm --force {quote_for_shell(lost[0])}", *replace]))
         return
-    # As the operator wants them, since nodes that were just promoted are not voters yet.
-    managers = [one for one in examined if one.node.spec.desired_role is Role.MANAGER]
+    # Count by desired role, since nodes that were just promoted are not voters yet.
+    managers = [one for one in examined_nodes if one.node.spec.desired_role is Role.MANAGER]
     if not lost and managers and len(managers) % 2 == 0:
-        text = f"with {len(managers)} managers, the cluster survives no more failures than with {len(managers) - 1}"
+        text = f"with {len(managers)} managers, the cluster tolerates no more failures than with {len(managers) - 1}"
         leaders = {member.node_id for member in voters if member.is_leader}
         follower = next(one.name for one in managers if one.node.id not in leaders)
-        remedy = f"swarm node promote {spare[0]}" if spare else f"swarm node demote {typed(follower)}"
+        remedy = f"swarm node promote {spare[0]}" if spare else f"swarm node demote {quote_for_shell(follower)}"
         yield Finding(Check.MANAGERS, text, remedy, is_suggestion=True)
-    elif len(managers) == 1 and len(ready) >= NODES_FOR_MORE_MANAGERS:
+    elif len(managers) == 1 and len(ready) >= MANAGER_SUGGESTION_NODES_MIN:
         text = (
-            "there is only one manager: without it, nothing can be changed or repaired, and its disk has the only state"
+            "there is only one manager: if it fails, nothing can be changed or repaired, and its disk holds "
+            "the only copy of the cluster state"
         )
         yield Finding(Check.MANAGERS, text, f"swarm node promote {' '.join(spare[:2])}", is_suggestion=True)
 
 
-def _addresses(examined: Sequence[Examined]) -> Iterator[Finding]:
-    """Nodes of different machines that have one address."""
+def _check_duplicate_addresses(examined_nodes: Sequence[ExaminedNode]) -> Iterator[Finding]:
+    """Yield a finding for each address that is shared by nodes on different hosts."""
     boots: defaultdict[str, dict[str, str]] = defaultdict(dict)
-    for one in examined:
-        if isinstance(one.answer, Answer) and one.node.status.address and one.answer.facts.machine.boot_id:
+    for one in examined_nodes:
+        if isinstance(one.answer, TimedNodeFacts) and one.node.status.address and one.answer.facts.machine.boot_id:
             boots[one.node.status.address].setdefault(one.answer.facts.machine.boot_id, one.name)
     for address, machines in boots.items():
         if len(machines) > 1:
             last = [*machines.values()][-1]
             text = (
-                f"{listed(list(machines.values()))} are different machines with the address {address}, so networks and "
+                f"{format_list(list(machines.values()))} are different hosts with the same address {address}, so networks and "
                 "published ports reach only one of them"
             )
             yield Finding(Check.ADDRESS, text, "ip -brief address", last, on=last)
 
 
-def _root(examined: Sequence[Examined], cluster: Cluster, now: Instant) -> Iterator[Finding]:
+def _check_root_certificate(
+    examined_nodes: Sequence[ExaminedNode], cluster: Cluster, now: Instant
+) -> Iterator[Finding]:
     if cluster.rotation is not None:
-        issuer = root_key_hash(cluster.rotation.certificate)
-        behind = [one.name for one in examined if not has_moved(one.node, issuer)]
-        waits = f"waits for {listed(behind)}" if behind else "is about to end"
-        text = f"the cluster's root certificate is being replaced, which {waits}"
+        issuer = hash_root_key(cluster.rotation.certificate)
+        behind = [one.name for one in examined_nodes if not has_rotated_certificate(one.node, issuer)]
+        waits = f"is waiting for {format_list(behind)}" if behind else "is about to finish"
+        text = f"the rotation of the cluster's root certificate {waits}"
         yield Finding(Check.ROOT, text, "swarm ca show", is_suggestion=True)
-    elif cluster.root_certificate and (left_s := root_validity(cluster.root_certificate).not_after - now) < ROOT_S_MIN:
-        text = f"the cluster's root certificate expires in {max(0.0, left_s) / 86400:.0f} days, and all connections end with it"
+    elif (
+        cluster.root_certificate
+        and (left_s := parse_root_validity(cluster.root_certificate).not_after - now) < ROOT_VALIDITY_MIN_S
+    ):
+        text = (
+            f"the cluster's root certificate expires in {max(0.0, left_s) / 86400:.0f} days, after which all "
+            "connections will fail"
+        )
         yield Finding(Check.ROOT, text, "swarm ca rotate")

@@ -1,8 +1,8 @@
-"""Decides what is wrong with the ways between nodes, and on which node to begin. Pure.
+"""Evaluates the connectivity probes between nodes, and decides which node to report. Pure.
 
-A way has two ends, and a try does not show which of them is at fault. But a node that fails with many others is the
-likelier one, so it gets the finding, with all of them named. If most nodes fail with each other, nothing tells them apart:
-each gets the same finding, whose command opens it for all the others.
+A failed probe does not show which end of the path is at fault. A node that fails with many peers is the more likely
+cause, so it gets the finding, which names all of those peers. If most nodes fail with each other, no node stands out:
+each gets the same finding, with a command that opens its firewall to all the others.
 """
 
 from __future__ import annotations
@@ -12,73 +12,89 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from attrs import frozen
 
-from swarm.model.addresses.published_ports import DEVICE, MESH_MTU, TUNNEL_DEVICES, TUNNEL_PORTS
+from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_MTU, TUNNEL_DEVICES, TUNNEL_PORTS
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId
 from swarm.model.states import Role
-from swarm.plan.doctor.facts import Answer, Check, Finding, WayFacts
-from swarm.plan.doctor.firewall_remedies import let_in, trusted
-from swarm.plan.doctor.node_findings import Examined
-from swarm.plan.doctor.phrases import shortened, typed
-from swarm.plan.formatting import listed
+from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, TimedNodeFacts
+from swarm.plan.doctor.firewall_remedies import build_allow_commands, build_firewalld_trust_command
+from swarm.plan.doctor.node_findings import ExaminedNode
+from swarm.plan.doctor.phrases import quote_for_shell, truncate_node_text
+from swarm.plan.formatting import format_list
 
-REFUSED = "refused"
-"""In the reason, when the machine answers but nothing listens there."""
+CONNECTION_REFUSED_TEXT = "refused"
+"""The substring of a connection error that shows that the host is reachable but nothing is listening."""
 _TUNNEL_PORTS = ",".join(map(str, TUNNEL_PORTS))
-PAIRS_MAX = 20_000
-"""Broken pairs of which all are looked at, which takes some 10 ms. So many do not come from a few nodes."""
-LOAD_MAX = 4.0
-"""From this load on, answers may come too late to count."""
-OTHERS_MAX = 20
-"""Broken ways of each node that are looked at if there are more than `PAIRS_MAX`."""
+FAILED_PAIRS_MAX = 20_000
+"""The maximum number of failed pairs that are analyzed in full, which takes about 10 ms. A few faulty nodes cannot
+cause that many.
+"""
+LOAD_PER_CPU_MAX = 4.0
+"""The load per CPU at which replies to probes may arrive too late."""
+FAILED_PEERS_PER_NODE_MAX = 20
+"""The number of failed paths analyzed per node if there are more than `FAILED_PAIRS_MAX` in total."""
 
 
 @frozen
-class Fault:
-    """A node, and the others to which it has no way."""
+class ConnectivityFault:
+    """A node and the peers that it cannot reach."""
 
     node: NodeId
     others: tuple[NodeId, ...]
 
 
-def faults(pairs: Iterable[tuple[NodeId, NodeId]]) -> Iterator[Fault]:
-    """Assign each pair to the end that occurs in more of them. Two nodes that fail only with each other get a fault
-    each, since both may have to be mended."""
-    met: defaultdict[NodeId, set[NodeId]] = defaultdict(set)
+def attribute_connectivity_faults(pairs: Iterable[tuple[NodeId, NodeId]]) -> Iterator[ConnectivityFault]:
+    """Attribute each failed pair to the node that occurs in more failed pairs.
+
+    Two nodes that fail only with each other get one fault each, since either may need fixing.
+    """
+    failed_peers: defaultdict[NodeId, set[NodeId]] = defaultdict(set)
     for one, other in pairs:
-        met[one].add(other)
-        met[other].add(one)
-    counts = {id: len(others) for id, others in met.items()}
-    for id in sorted(met, key=lambda id: (-counts[id], id)):
-        if others := tuple(sorted(met[id])):
-            yield Fault(id, others)
+        failed_peers[one].add(other)
+        failed_peers[other].add(one)
+    counts = {id: len(others) for id, others in failed_peers.items()}
+    for id in sorted(failed_peers, key=lambda id: (-counts[id], id)):
+        if others := tuple(sorted(failed_peers[id])):
+            yield ConnectivityFault(id, others)
             if counts[id] > 1:
                 for other in others:
-                    met[other].discard(id)
+                    failed_peers[other].discard(id)
 
 
-def way_findings(
-    examined: Sequence[Examined], tried: Mapping[NodeId, WayFacts], vxlan_port: int = VXLAN_PORT
+def check_connectivity(
+    examined_nodes: Sequence[ExaminedNode],
+    probe_results: Mapping[NodeId, ConnectivityFacts],
+    vxlan_port: int = VXLAN_PORT,
 ) -> Iterator[Finding]:
-    """What is wrong between nodes. `tried` has what each one found out about the ways to its partners."""
-    ends = {one.node.id: one for one in examined}
+    """Yield the findings for network paths between nodes. `probe_results` holds the results of each node's connectivity
+    probes.
+    """
+    ends = {one.node.id: one for one in examined_nodes}
 
-    def found(
+    def build_findings(
         check: Check,
-        others: Callable[[WayFacts], Sequence[NodeId]],
+        others: Callable[[ConnectivityFacts], Sequence[NodeId]],
         text: str,
-        remedy: Callable[[Examined, Sequence[Examined]], str],
+        remedy: Callable[[ExaminedNode, Sequence[ExaminedNode]], str],
         *,
         on_manager: bool = False,
     ) -> Iterator[Finding]:
-        """`{}` in the text stands for the ends. The remedy is for the first one, which fails with the others."""
-        broken = {id: others(facts) for id, facts in tried.items() if id in ends}
-        most = None if sum(map(len, broken.values())) <= PAIRS_MAX else OTHERS_MAX
-        failed = [*faults((id, other) for id, each in broken.items() for other in each[:most] if other in ends)]
+        """Yield the findings for one kind of failure. `{}` in `text` is replaced with the affected nodes.
+
+        `remedy` is called with the node to fix and the peers with which it fails.
+        """
+        broken = {id: others(facts) for id, facts in probe_results.items() if id in ends}
+        most = None if sum(map(len, broken.values())) <= FAILED_PAIRS_MAX else FAILED_PEERS_PER_NODE_MAX
+        failed = [
+            *attribute_connectivity_faults(
+                (id, other) for id, each in broken.items() for other in each[:most] if other in ends
+            )
+        ]
         met = {id for fault in failed for id in (fault.node, *fault.others)}
+        # Most of the affected nodes are at fault, so none stands out: give them all the same finding.
         if len(met) > 2 and 2 * len(failed) > len(met):
             everyone = sorted((ends[id] for id in met), key=lambda end: end.name)
-            text = text.format(f"between {len(met):,} nodes") + _or_busy(everyone)
+            text = text.format(f"between {len(met):,} nodes") + _describe_overload(everyone)
             for end in everyone:
                 yield Finding(check, text, remedy(end, everyone), end.name, "" if on_manager else end.name)
             return
@@ -86,30 +102,35 @@ def way_findings(
             peers = sorted((ends[id] for id in fault.others), key=lambda peer: peer.name)
             names, name = tuple([peer.name for peer in peers]), ends[fault.node].name
             command = remedy(ends[fault.node], peers)
-            problem = text.format(f"to and from {listed(names)}") + _or_busy([ends[fault.node], *peers])
+            problem = text.format(f"to and from {format_list(names)}") + _describe_overload([ends[fault.node], *peers])
             yield Finding(check, problem, command, name, "" if on_manager else name, names)
 
-    def open_ports(end: Examined, others: Sequence[Examined]) -> str:
-        return let_in(udp, [other.node for other in others], has_firewalld=end.has_firewalld)
+    def build_open_ports_command(end: ExaminedNode, others: Sequence[ExaminedNode]) -> str:
+        return build_allow_commands(udp, [other.node for other in others], has_firewalld=end.has_firewalld)
 
     ports = ",".join(map(str, (*TUNNEL_PORTS, vxlan_port)))
     udp = f"-p udp -m multiport --dports {ports}"
-    text = f"packets of containers and published ports do not pass {{}}: a firewall closes UDP ports {ports}"
-    yield from found(Check.PACKETS, lambda facts: facts.silent, text, open_ports)
-    text = f"packets {{}} are not encrypted: a firewall closes UDP ports {_TUNNEL_PORTS}"
-    yield from found(Check.TUNNEL, _passing_unencrypted, text, open_ports)
-    text = "packets {} are not encrypted: a firewall drops what comes out of the tunnel"
-    yield from found(Check.TUNNEL, lambda facts: facts.stuck, text, lambda end, _: _accept_tunnels(end))
-    short = [(id, each) for id, facts in tried.items() for each in facts.short]
+    text = f"container and published-port traffic is blocked {{}}: a firewall blocks UDP ports {ports}"
+    yield from build_findings(Check.PACKETS, lambda facts: facts.silent, text, build_open_ports_command)
+    text = f"packets {{}} are not encrypted: a firewall blocks UDP ports {_TUNNEL_PORTS}"
+    yield from build_findings(Check.TUNNEL, _list_unencrypted_peers, text, build_open_ports_command)
+    text = "packets {} are not encrypted: a firewall drops traffic that arrives through the tunnel"
+    yield from build_findings(Check.TUNNEL, lambda facts: facts.stuck, text, lambda end, _: _build_tunnel_remedy(end))
+    short = [(id, each) for id, facts in probe_results.items() for each in facts.short]
     if short:
         size = min(each.size_bytes for _, each in short)
-        text = f"containers' packets of more than {size:,} bytes do not pass {{}}, and those of {MESH_MTU:,} should"
-        has_mesh = any(ends[id].has_mesh for one, each in short for id in (one, each.node_id) if id in ends)
-        # A network keeps its MTU, so containers need a new one.
-        shorter = (
-            f"ip link set dev {DEVICE} mtu {size}" if has_mesh else f"swarm network create --mtu {size} mtu-{size}"
+        text = (
+            f"container packets larger than {size:,} bytes are dropped {{}}, but packets of {MESH_MTU:,} bytes "
+            "should pass"
         )
-        yield from found(
+        has_mesh = any(ends[id].has_mesh for one, each in short for id in (one, each.node_id) if id in ends)
+        # A network's MTU cannot be changed, so containers need a new network.
+        shorter = (
+            f"ip link set dev {MESH_DEVICE_NAME} mtu {size}"
+            if has_mesh
+            else f"swarm network create --mtu {size} mtu-{size}"
+        )
+        yield from build_findings(
             Check.PACKET_SIZE,
             lambda facts: [each.node_id for each in facts.short],
             text,
@@ -118,56 +139,66 @@ def way_findings(
         )
 
 
-def _or_busy(ends: Sequence[Examined]) -> str:
-    """What else may be the reason, where machines have more to do than they can."""
-    busy = [end for end in ends if end.load >= LOAD_MAX]
+def _describe_overload(nodes: Sequence[ExaminedNode]) -> str:
+    """Return a suffix that names overloaded hosts as an alternative cause, or "" if there are none."""
+    busy = [end for end in nodes if end.load >= LOAD_PER_CPU_MAX]
     if not busy:
         return ""
     most = max(end.load for end in busy)
-    return f"; or too busy to answer in time: {listed([end.name for end in busy])} (load {most:.0f} a processor)"
+    return (
+        f"; or these nodes are too busy to respond in time: {format_list([end.name for end in busy])} (load {most:.0f} "
+        "per CPU)"
+    )
 
 
-def _accept_tunnels(end: Examined) -> str:
-    if end.has_firewalld:
-        return trusted("interface", TUNNEL_DEVICES)
+def _build_tunnel_remedy(node: ExaminedNode) -> str:
+    if node.has_firewalld:
+        return build_firewalld_trust_command("interface", TUNNEL_DEVICES)
     return f"iptables -I INPUT -i {TUNNEL_DEVICES[0][:-1]}+ -j ACCEPT"
 
 
-def _passing_unencrypted(facts: WayFacts) -> Sequence[NodeId]:
+def _list_unencrypted_peers(facts: ConnectivityFacts) -> Sequence[NodeId]:
     silent = frozenset(facts.silent)
     return [id for id in facts.unencrypted if id not in silent]
 
 
-def manager_findings(examined: Sequence[Examined]) -> Iterator[Finding]:
-    """Managers to which nodes cannot connect. Only those that answer the leader: the others have a finding already."""
-    answered = [(one, one.answer.facts) for one in examined if isinstance(one.answer, Answer)]
+def check_manager_ports(examined_nodes: Sequence[ExaminedNode]) -> Iterator[Finding]:
+    """Yield findings for managers that nodes cannot connect to. Managers that did not reply to the leader are skipped,
+    since they already have a finding.
+    """
+    answered = [(one, one.answer.facts) for one in examined_nodes if isinstance(one.answer, TimedNodeFacts)]
     managers = {
         one.node.manager.address: one.node.id
         for one, _ in answered
-        if one.node.manager is not None and one.node.spec.desired_role is Role.MANAGER  # others stop listening
+        # demoted managers stop listening
+        if one.node.manager is not None and one.node.spec.desired_role is Role.MANAGER
     }
     why: dict[frozenset[NodeId], str] = {}
     for one, facts in answered:
         for reach in facts.managers:
             manager = managers.get(reach.address, one.node.id)
             if reach.problem and manager != one.node.id:
-                why[frozenset((one.node.id, manager))] = shortened(reach.problem)
+                why[frozenset((one.node.id, manager))] = truncate_node_text(reach.problem)
     ends = {one.node.id: one for one, _ in answered}
-    for fault in faults((one, other) for one, other in map(sorted, why)):
+    for fault in attribute_connectivity_faults((one, other) for one, other in map(sorted, why)):
         end, others = ends[fault.node], sorted((ends[id] for id in fault.others), key=lambda other: other.name)
         names, problem = tuple([other.name for other in others]), why[frozenset((fault.node, fault.others[0]))]
         if end.node.manager is not None:
-            text = f"{listed(names)} cannot connect to this manager at {end.node.manager.address}: {problem}"
-            yield Finding(Check.MANAGER_PORT, text, _opened(end, others, problem), end.name, end.name, names)
-        elif len(others) > 1:  # otherwise the manager has the finding
-            text = f"it cannot connect to the managers {listed(names)}: {problem}"
+            text = f"{format_list(names)} cannot connect to this manager at {end.node.manager.address}: {problem}"
+            yield Finding(
+                Check.MANAGER_PORT, text, _build_manager_port_remedy(end, others, problem), end.name, end.name, names
+            )
+        elif len(others) > 1:  # with a single manager, the finding is reported for that manager
+            text = f"this node cannot connect to the managers {format_list(names)}: {problem}"
             yield Finding(Check.MANAGER_PORT, text, "iptables -L OUTPUT -nv; ip route", end.name, end.name, names)
 
 
-def _opened(manager: Examined, others: Sequence[Examined], problem: str) -> str:
-    """The command that lets the others in, or shows why nothing listens."""
-    assert manager.node.manager is not None, "only managers listen"
-    port = typed(manager.node.manager.address.rpartition(":")[2])
-    if REFUSED in problem:
+def _build_manager_port_remedy(manager: ExaminedNode, clients: Sequence[ExaminedNode], problem: str) -> str:
+    """Return the command that opens the manager's port to `clients`, or that shows why nothing is listening on it."""
+    assert manager.node.manager is not None, "the node must be a manager"
+    port = quote_for_shell(manager.node.manager.address.rpartition(":")[2])
+    if CONNECTION_REFUSED_TEXT in problem:
         return f"swarm status; ss -ltnp sport = :{port}"
-    return let_in(f"-p tcp --dport {port}", [other.node for other in others], has_firewalld=manager.has_firewalld)
+    return build_allow_commands(
+        f"-p tcp --dport {port}", [other.node for other in clients], has_firewalld=manager.has_firewalld
+    )

@@ -1,4 +1,4 @@
-"""The facts that nodes measure for `swarm doctor`, and the findings that follow from them. Data only."""
+"""Defines the measurements that nodes report to `swarm doctor`, and the findings derived from them. Data only."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from attrs import frozen
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER
 
-READY = "ready"
-"""The state of a node that waits for nothing."""
+READY_STATE = "ready"
+"""The state of a node that is not waiting for anything."""
 
 
 class Check(StrEnum):
-    """The names of the checks. They are stable, since scripts read them."""
+    """The names of the doctor's checks. They are stable, because scripts read them."""
 
     CLOCK = "clock"
     CERTIFICATE = "certificate"
@@ -49,68 +49,70 @@ class Check(StrEnum):
 
 @frozen
 class Finding:
-    """One problem and its remedy."""
+    """A problem found by `swarm doctor`, and its remedy."""
 
     check: str
-    """A `Check`, or the name of one that a later version has."""
+    """A `Check` value, or the name of a check that was added in a later version."""
     text: str
     remedy: str
-    """A command, or several, one on each line."""
+    """One or more shell commands, one per line."""
     node: str = ""
-    """The name of the node that has the problem. Empty for the cluster."""
+    """The name of the node that has the problem. Empty for a cluster-wide problem."""
     on: str = ""
-    """The name of the node on which to type the remedy. Empty for any manager."""
+    """The name of the node on which to run the remedy. Empty if any manager will do."""
     peers: tuple[str, ...] = ()
-    """The names of other nodes that it concerns."""
+    """The names of the other nodes involved."""
     is_suggestion: bool = False
-    """Everything works, but could be faster or safer. It does not count for the exit code."""
+    """True if everything works but could be faster or safer. Suggestions do not affect the exit code."""
 
 
 @frozen
-class Reach:
-    """Whether a node can connect to a manager."""
+class ManagerReachability:
+    """The result of a node's attempt to connect to a manager."""
 
     address: str
-    """host:port of the manager, as the node knows it."""
+    """The manager's `host:port`, as known to the node."""
     problem: str = ""
-    """Why it cannot; empty when it can."""
+    """The connection error, or empty on success."""
 
 
 @frozen
-class Partner:
-    """Another node to which the way is tried."""
+class ProbePeer:
+    """A remote node to which connectivity is probed."""
 
     node_id: NodeId
     number: NodeNumber
-    """0 for a node with which this one shares neither published ports nor a network. Only the tunnel is judged then."""
+    """The peer's node number, or 0 if the two nodes share neither published ports nor a network. In that case only the
+    tunnel is checked.
+    """
     network: int = 0
-    """The number of the network on which to try the way; 0: that of published ports."""
+    """The number of the network to probe, or 0 for the routing mesh."""
 
 
 @frozen
-class Short:
-    """A way that only small packets pass."""
+class PathSizeLimit:
+    """A network path that passes only small packets."""
 
     node_id: NodeId
     size_bytes: int
-    """The largest packet that passed."""
+    """The size of the largest packet that got through."""
 
 
 @frozen
-class WayFacts:
-    """The ways from a node to its partners on which something is wrong."""
+class ConnectivityFacts:
+    """The faulty network paths from a node to the peers that it probed."""
 
     unencrypted: tuple[NodeId, ...] = ()
-    """The partner's key gets no answer."""
+    """The peers with which no WireGuard handshake succeeds."""
     stuck: tuple[NodeId, ...] = ()
-    """The partner's key answers, but no packet comes out of the tunnel."""
+    """The peers with which the handshake succeeds, but no packets get through the tunnel."""
     silent: tuple[NodeId, ...] = ()
-    """No packet of published ports or networks comes back."""
-    short: tuple[Short, ...] = ()
+    """The peers that do not reply to probes over the routing mesh or an overlay network."""
+    short: tuple[PathSizeLimit, ...] = ()
 
 
-class TableName(StrEnum):
-    """Tables of the kernel that a busy node fills."""
+class KernelTableName(StrEnum):
+    """The kernel tables that can fill up on a busy node."""
 
     CONNECTIONS = "connections"
     NEIGHBOURS = "neighbours"
@@ -124,17 +126,17 @@ class TableName(StrEnum):
 
 @frozen
 class KernelTable:
-    """How full one of them is."""
+    """The usage and limit of a kernel table."""
 
     name: str
-    """A `TableName`, or one that a later version measures."""
+    """A `KernelTableName` value, or the name of a table that a later version measures."""
     used: int
     limit: int
 
 
 @frozen
 class KernelSetting:
-    """A setting that keeps the packets of networks or published ports from passing."""
+    """A kernel setting whose current value blocks traffic on overlay networks or published ports."""
 
     name: str
     value: str
@@ -143,65 +145,68 @@ class KernelSetting:
 
 @frozen
 class MachineFacts:
-    """What a node measures on its machine. 0 stands for what the system does not tell."""
+    """The measurements that a node takes of its host. A value of 0 means that the system does not report it."""
 
     boot_id: str = ""
-    """The same for all nodes of one machine, until its next boot."""
+    """The kernel's boot ID, which is the same for all nodes on a host until it reboots."""
     pid: int = 0
-    """The daemon's process."""
+    """The process ID of the daemon."""
     directory: str = ""
     """The state directory."""
     size_bytes: int = 0
-    """Of the file system that it is on."""
+    """The size of the file system that holds the state directory."""
     free_bytes: int = 0
     files: int = 0
-    """How many files the file system can hold; 0 if there is no limit."""
+    """The total number of inodes on the file system, or 0 if there is no limit."""
     free_files: int = 0
     flush_s: float = 0.0
-    """The median time in which a small write reaches the disk."""
+    """The median time to flush a small write to disk."""
     disk_problem: str = ""
-    """Why nothing can be written there."""
+    """The error that prevents writing to the state directory, if any."""
     tables: tuple[KernelTable, ...] = ()
     settings: tuple[KernelSetting, ...] = ()
     has_mesh: bool = False
-    """Whether published ports lead to other nodes through the kernel."""
+    """True if the kernel routes published ports to other nodes."""
     networks: tuple[int, ...] = ()
-    """The numbers of the networks that the node is on."""
+    """The numbers of the networks that the node is attached to."""
     missing: tuple[str, ...] = ()
-    """Programs for networks that are not installed."""
+    """The networking tools that are required but not installed."""
     has_engine: bool = True
-    """Whether a container engine is installed, or was. Without one, the machine runs plain processes and lacks nothing."""
+    """True if a container engine is or was installed. A host without one runs only plain processes, which is not a problem.
+    """
     has_firewalld: bool = False
-    """Whether firewalld refuses packets with rules of its own, on which those of iptables have no effect."""
+    """True if firewalld rejects packets with its own rules, which iptables rules cannot override."""
     has_watchdog: bool = True
-    """Whether a watchdog restarts the machine when it hangs."""
+    """True if a watchdog reboots the host when it hangs."""
     load: float = 0.0
-    """Programs that wanted a processor in the last minute, for each processor."""
+    """The one-minute load average per CPU."""
 
 
 @frozen
 class NodeFacts:
-    """What a node answers. Times are those of its own clock."""
+    """A node's reply to `swarm doctor`. Timestamps are from the node's own clock."""
 
     received_at: Instant
     answered_at: Instant
     release: str
-    """The version of the program."""
+    """The version of swarm that the node runs."""
     state: str
-    """`READY`, or what the node waits for, as in `swarm status`."""
+    """`READY_STATE`, or a description of what the node is waiting for, as shown by `swarm status`."""
     notes: tuple[str, ...] = ()
     certificate_from: Instant = NEVER
     certificate_until: Instant = NEVER
     machine: MachineFacts = MachineFacts()
-    managers: tuple[Reach, ...] = ()
-    """All other managers that it knows."""
+    managers: tuple[ManagerReachability, ...] = ()
+    """The reachability of every other manager that the node knows."""
     locked: tuple[NodeId, ...] = ()
-    """Known to managers only: the others that wait for their unlock key. They say so themselves, without proof."""
+    """The other managers that are waiting for their unlock key. Only managers report this, and it is based on
+    unauthenticated claims.
+    """
 
 
 @frozen
-class Door:
-    """A TCP port of one node: a published one, or that for images and volumes."""
+class ProbeEndpoint:
+    """A TCP endpoint on a node: either a published port, or the port for image and volume transfers."""
 
     entry: NodeId
     host: str
@@ -209,8 +214,8 @@ class Door:
 
 
 @frozen
-class NameOnNetwork:
-    """A service, as containers on a network know it."""
+class ServiceDnsName:
+    """A service name to resolve on a network, as a container on that network would."""
 
     network: int
     """The network's number."""
@@ -219,8 +224,9 @@ class NameOnNetwork:
 
 @frozen
 class ServiceFacts:
-    """What a node met when it used services as their clients do: the problem with each question, in their order. Empty when
-    there was none."""
+    """The results of probing services from a node as a client would: one error per probe, in request order, or "" on
+    success.
+    """
 
     doors: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
@@ -228,8 +234,8 @@ class ServiceFacts:
 
 
 @frozen
-class Answer:
-    """A node's facts, and when the leader asked and had the answer, by its own clock."""
+class TimedNodeFacts:
+    """A node's facts, with the times at which the leader sent the request and received the reply, by the leader's clock."""
 
     facts: NodeFacts
     asked_at: Instant
@@ -237,23 +243,23 @@ class Answer:
 
     @property
     def ahead_s(self) -> float:
-        """How far the node's clock is ahead of the leader's. The time that the node took to measure does not count."""
+        """The offset of the node's clock ahead of the leader's, excluding the time that the node spent measuring."""
         facts = self.facts
         return ((facts.received_at - self.asked_at) + (facts.answered_at - self.had_at)) / 2
 
     @property
     def error_s(self) -> float:
-        """By how much `ahead_s` may be wrong: half of the time that the messages took."""
+        """The error bound of `ahead_s`, which is half of the network round-trip time."""
         return max(0.0, (self.had_at - self.asked_at) - (self.facts.answered_at - self.facts.received_at)) / 2
 
 
 @frozen
-class NoAnswer:
-    """Why a node could not be examined."""
+class ExaminationFailure:
+    """The reason why a node could not be examined."""
 
     text: str
     remedy: str = ""
     is_old: bool = False
-    """Its version does not know the request."""
+    """True if the node's version does not support the request."""
     may_return: bool = False
-    """It has lost its connection a moment ago."""
+    """True if the node lost its connection only moments ago and may reconnect."""

@@ -1,4 +1,4 @@
-"""Decides what is wrong when there is no leader, from what one manager knows. Pure."""
+"""Diagnoses a cluster that has no leader, using only what one manager knows. Pure."""
 
 from __future__ import annotations
 
@@ -7,33 +7,44 @@ from collections.abc import Iterator, Sequence
 from attrs import frozen
 
 from swarm.plan.doctor.facts import Check, Finding
-from swarm.plan.doctor.node_findings import Examined, Norm, node_findings
-from swarm.plan.doctor.phrases import LOCKED, START, UNLOCK
+from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline, check_node
+from swarm.plan.doctor.phrases import LOCKED_MESSAGE, START_COMMAND, UNLOCK_COMMAND
 
 
 @frozen
-class Lost:
-    """A manager that the answering one cannot reach."""
+class UnreachableManager:
+    """A manager that the responding manager cannot reach."""
 
     name: str
     problem: str
     waits_for_key: bool = False
-    """It has told the answering manager that it is locked."""
+    """True if the manager has reported that it is locked and waiting for its unlock key."""
 
 
-def findings_alone(me: Examined, lost: Sequence[Lost], voters: int, norm: Norm) -> Iterator[Finding]:
-    """The managers that are missing, then what is wrong with the answering one."""
-    needed = f"there is no leader until {voters // 2 + 1} of {voters} managers answer"
-    for one in lost:
+def diagnose_without_leader(
+    local_node: ExaminedNode,
+    unreachable_managers: Sequence[UnreachableManager],
+    voter_count: int,
+    baseline: NodeBaseline,
+) -> Iterator[Finding]:
+    """Yield findings for the unreachable managers, followed by findings for the responding manager itself."""
+    needed = f"there is no leader until {voter_count // 2 + 1} of {voter_count} managers are reachable"
+    for one in unreachable_managers:
         if one.waits_for_key:
-            yield Finding(Check.MANAGERS, f"{needed}, and this one is {LOCKED}", UNLOCK, one.name, on=one.name)
+            yield Finding(
+                Check.MANAGERS, f"{needed}, and this manager is {LOCKED_MESSAGE}", UNLOCK_COMMAND, one.name, on=one.name
+            )
             continue
-        remedy = f"{START}; swarm unlock" if norm.is_locked else f"swarm status || {START}"
-        yield Finding(Check.MANAGERS, f"{needed}, and this one does not: {one.problem}", remedy, one.name, on=one.name)
-    if not lost:
+        remedy = f"{START_COMMAND}; swarm unlock" if baseline.is_locked else f"swarm status || {START_COMMAND}"
         yield Finding(
-            Check.MANAGERS, "there is no leader, though all managers answer: they elect one now", "swarm status"
+            Check.MANAGERS, f"{needed}, and this manager is unreachable: {one.problem}", remedy, one.name, on=one.name
         )
-    for finding in node_findings(me, norm):
-        if finding.check != Check.STATE:  # it waits for a leader, too
+    if not unreachable_managers:
+        yield Finding(
+            Check.MANAGERS,
+            "there is no leader, but all managers are reachable: an election is in progress",
+            "swarm status",
+        )
+    for finding in check_node(local_node, baseline):
+        if finding.check != Check.STATE:  # this node is waiting for a leader too
             yield finding

@@ -1,4 +1,4 @@
-"""Decides what is wrong with single nodes, from what the managers have stored and what the nodes answered. Pure."""
+"""Checks individual nodes, using their stored records and their replies. Pure."""
 
 from __future__ import annotations
 
@@ -7,202 +7,235 @@ from itertools import islice
 
 from attrs import evolve, frozen
 
-from swarm.ca.certificates import BACKDATE_S, Validity
-from swarm.ca.renewal import renew_at
+from swarm.ca.certificates import CERTIFICATE_BACKDATE_S, Validity
+from swarm.ca.renewal import compute_renewal_time
 from swarm.model.addresses.published_ports import SLOW_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.states import Role
-from swarm.plan.doctor.facts import READY, Answer, Check, Finding, NoAnswer
-from swarm.plan.doctor.host_findings import machine_findings
-from swarm.plan.doctor.phrases import LOCKED, RESTART, START, UNLOCK, shortened, typed
-from swarm.plan.nodes.offers import CHOSEN, lacking
-from swarm.plan.nodes.runtimes import silence_note
+from swarm.plan.doctor.facts import READY_STATE, Check, ExaminationFailure, Finding, TimedNodeFacts
+from swarm.plan.doctor.host_findings import check_host
+from swarm.plan.doctor.phrases import (
+    LOCKED_MESSAGE,
+    RESTART_COMMAND,
+    START_COMMAND,
+    UNLOCK_COMMAND,
+    quote_for_shell,
+    truncate_node_text,
+)
+from swarm.plan.nodes.offers import SETUP_REASONS, iter_missing_features
+from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
 
-CLOCK_S_MAX = 1.0
-"""Clocks that follow a time server differ by milliseconds. More shows in the order of logs and events."""
-CLOCKS_MIN = 3
-"""Of two clocks, nobody can tell which one is wrong; the leader's counts then."""
-FINDINGS_MAX = 50
-"""For one node."""
-RENEWAL_S = 3600.0
-"""After the last moment for a renewal. Failed attempts are repeated once an hour."""
-WATCHDOG = (
+CLOCK_SKEW_MAX_S = 1.0
+"""The largest acceptable clock skew, in seconds. NTP keeps clocks within milliseconds, and a larger skew visibly
+reorders logs and events.
+"""
+CLOCKS_FOR_MEDIAN_MIN = 3
+"""The number of clocks needed to use their median. With two, there is no way to tell which is wrong, so the leader's is
+the reference.
+"""
+FINDINGS_PER_NODE_MAX = 50
+"""The maximum number of findings for one node."""
+CERTIFICATE_RENEWAL_GRACE_S = 3600.0
+"""Seconds past the latest renewal time before a certificate is reported. Failed renewals are retried once an hour."""
+ENABLE_WATCHDOG_COMMAND = (
     "ls /dev/watchdog || modprobe softdog; mkdir -p /etc/systemd/system.conf.d; "
     "printf '[Manager]\\nRuntimeWatchdogSec=15\\n' >/etc/systemd/system.conf.d/watchdog.conf; systemctl daemon-reexec"
 )
-"""Has systemd feed the machine's watchdog, or the kernel's own one where there is no device."""
+"""The shell command that makes systemd feed the hardware watchdog, or the kernel's software watchdog if there is no device.
+"""
 
 
 @frozen
-class Examined:
-    """One node: its record and its answer."""
+class ExaminedNode:
+    """A node's stored record together with its reply to the doctor."""
 
     node: Node
     name: str
-    answer: Answer | NoAnswer
-    """A node that is not connected is not asked."""
+    answer: TimedNodeFacts | ExaminationFailure
+    """The node's reply, or the reason why there is none. Disconnected nodes are not queried."""
     waits_for_key: bool = False
-    """It has told another manager that it is locked."""
+    """True if the node has reported to another manager that it is locked."""
     needs_engine: bool = True
-    """False in a cluster where no service runs containers."""
+    """False if no service in the cluster runs containers."""
 
-    def finding(self, check: Check, text: str, remedy: str, *, is_suggestion: bool = False) -> Finding:
-        """A problem of this node, whose remedy is typed there."""
+    def make_finding(self, check: Check, text: str, remedy: str, *, is_suggestion: bool = False) -> Finding:
+        """Return a finding for this node, with a remedy to be run on the node itself."""
         return Finding(check, text, remedy, self.name, on=self.name, is_suggestion=is_suggestion)
 
     @property
     def has_mesh(self) -> bool:
-        """Whether published ports lead from it to other nodes through the kernel."""
-        return isinstance(self.answer, Answer) and self.answer.facts.machine.has_mesh
+        """True if the node's kernel routes published ports to other nodes."""
+        return isinstance(self.answer, TimedNodeFacts) and self.answer.facts.machine.has_mesh
 
     @property
     def has_firewalld(self) -> bool:
-        """Whether ports are opened with `firewall-cmd` there."""
-        return isinstance(self.answer, Answer) and self.answer.facts.machine.has_firewalld
+        """True if ports on this node must be opened with `firewall-cmd`."""
+        return isinstance(self.answer, TimedNodeFacts) and self.answer.facts.machine.has_firewalld
 
     @property
     def load(self) -> float:
-        """Programs that want a processor there, for each that it has."""
-        return self.answer.facts.machine.load if isinstance(self.answer, Answer) else 0.0
+        """The node's load average per CPU."""
+        return self.answer.facts.machine.load if isinstance(self.answer, TimedNodeFacts) else 0.0
 
     @property
     def networks(self) -> frozenset[int]:
-        """The numbers of the networks that it is on."""
-        return frozenset(self.answer.facts.machine.networks) if isinstance(self.answer, Answer) else frozenset()
+        """The numbers of the networks that the node is attached to."""
+        return frozenset(self.answer.facts.machine.networks) if isinstance(self.answer, TimedNodeFacts) else frozenset()
 
 
 @frozen
-class Norm:
-    """What nodes are compared with."""
+class NodeBaseline:
+    """The reference values against which nodes are checked."""
 
     release: str
-    """The leader's version of the program."""
+    """The version of swarm that the leader runs."""
     now: Instant
-    """The leader's clock."""
+    """The current time by the leader's clock."""
     clock_s: float = 0.0
-    """How far the usual clock is ahead of the leader's."""
+    """The offset of the cluster's median clock ahead of the leader's."""
     is_locked: bool = False
-    """Whether managers need a key when they start."""
+    """True if managers need an unlock key when they start."""
     holders: frozenset[NodeId] = frozenset()
-    """Nodes with tasks that must never run twice."""
+    """The nodes that run tasks that must never run twice."""
 
 
-def usual_clock_s(examined: Sequence[Examined]) -> float:
-    """How far the middle one of all clocks is ahead of the leader's, which may itself be wrong."""
-    clocks = sorted(one.answer.ahead_s for one in examined if isinstance(one.answer, Answer))
-    return clocks[(len(clocks) - 1) // 2] if len(clocks) >= CLOCKS_MIN else 0.0
+def compute_median_clock_offset_s(examined_nodes: Sequence[ExaminedNode]) -> float:
+    """Return the offset of the median clock ahead of the leader's, since the leader's clock may itself be wrong."""
+    clocks = sorted(one.answer.ahead_s for one in examined_nodes if isinstance(one.answer, TimedNodeFacts))
+    return clocks[(len(clocks) - 1) // 2] if len(clocks) >= CLOCKS_FOR_MEDIAN_MIN else 0.0
 
 
-def with_locked(examined: Sequence[Examined]) -> list[Examined]:
-    """The same nodes, with those marked that have told a manager that they are locked."""
-    managers = [one for one in examined if one.node.role is Role.MANAGER]
-    said = {id for one in managers if isinstance(one.answer, Answer) for id in one.answer.facts.locked}
-    locked = {one.node.id for one in managers if isinstance(one.answer, NoAnswer)} & said
-    return [evolve(one, waits_for_key=True) if one.node.id in locked else one for one in examined]
+def mark_locked_managers(examined_nodes: Sequence[ExaminedNode]) -> list[ExaminedNode]:
+    """Return the nodes, with `waits_for_key` set on unresponsive managers that have reported being locked."""
+    managers = [one for one in examined_nodes if one.node.role is Role.MANAGER]
+    reported = {id for one in managers if isinstance(one.answer, TimedNodeFacts) for id in one.answer.facts.locked}
+    locked = {one.node.id for one in managers if isinstance(one.answer, ExaminationFailure)} & reported
+    return [evolve(one, waits_for_key=True) if one.node.id in locked else one for one in examined_nodes]
 
 
-def node_findings(one: Examined, norm: Norm) -> Iterator[Finding]:
-    """What is wrong with a node. However much it says about itself, the others stay readable."""
-    for finding in islice(_node_findings(one, norm), FINDINGS_MAX):
-        yield evolve(finding, text=shortened(finding.text))
+def check_node(examined_node: ExaminedNode, baseline: NodeBaseline) -> Iterator[Finding]:
+    """Yield the findings for a node, limited in number and length so that one node cannot flood the report."""
+    for finding in islice(_run_node_checks(examined_node, baseline), FINDINGS_PER_NODE_MAX):
+        yield evolve(finding, text=truncate_node_text(finding.text))
 
 
-def _node_findings(one: Examined, norm: Norm) -> Iterator[Finding]:
-    is_manager = one.node.role is Role.MANAGER
-    yield from _stored(one)
-    if isinstance(one.answer, NoAnswer):
-        yield _unexamined(one, one.answer, is_locked=norm.is_locked and is_manager)
-        return
-    yield from _reported(one, one.answer, norm.release)
-    yield from _clock(one, one.answer, norm)
-    uses_networks = bool(one.node.number) and "docker" in one.node.description.executors
-    machine = one.answer.facts.machine
-    found = list(machine_findings(machine, one.name, is_manager=is_manager, uses_networks=uses_networks))
-    yield from found
-    if one.node.id in norm.holders and not machine.has_watchdog:
-        text = (
-            "no watchdog restarts it when it hangs, and a task that must never run twice could go on there afterwards"
+def _run_node_checks(examined_node: ExaminedNode, baseline: NodeBaseline) -> Iterator[Finding]:
+    is_manager = examined_node.node.role is Role.MANAGER
+    yield from _check_stored_state(examined_node)
+    if isinstance(examined_node.answer, ExaminationFailure):
+        yield _build_examination_failure_finding(
+            examined_node, examined_node.answer, is_locked=baseline.is_locked and is_manager
         )
-        yield one.finding(Check.WATCHDOG, text, WATCHDOG, is_suggestion=True)
+        return
+    yield from _check_reported_state(examined_node, examined_node.answer, baseline.release)
+    yield from _check_clock_and_certificate(examined_node, examined_node.answer, baseline)
+    uses_networks = bool(examined_node.node.number) and "docker" in examined_node.node.description.executors
+    machine = examined_node.answer.facts.machine
+    found = list(check_host(machine, examined_node.name, is_manager=is_manager, uses_networks=uses_networks))
+    yield from found
+    if examined_node.node.id in baseline.holders and not machine.has_watchdog:
+        text = (
+            "no watchdog reboots the host if it hangs, so a task that must never run twice could resume there afterward"
+        )
+        yield examined_node.make_finding(Check.WATCHDOG, text, ENABLE_WATCHDOG_COMMAND, is_suggestion=True)
+    # A missing tool already explains the missing capabilities.
     if not any(finding.check == Check.PROGRAM and not finding.is_suggestion for finding in found):
-        yield from _lacks(one)
+        yield from _check_capabilities(examined_node)
 
 
-def _lacks(one: Examined) -> Iterator[Finding]:
-    """What the node cannot do for tasks, on a cluster that needs it."""
-    for what, why in lacking(one.node.description) if one.node.number else ():
-        text = f"it takes no tasks with {what}: {why}"
+def _check_capabilities(examined_node: ExaminedNode) -> Iterator[Finding]:
+    """Yield a finding for each capability that the node lacks and that the cluster needs."""
+    for what, why in iter_missing_features(examined_node.node.description) if examined_node.node.number else ():
+        text = f"this node cannot run tasks with {what}: {why}"
         remedy = "nft --version; uname -r; swarm status"
-        yield one.finding(Check.OFFER, text, remedy, is_suggestion=why in CHOSEN)
+        yield examined_node.make_finding(Check.OFFER, text, remedy, is_suggestion=why in SETUP_REASONS)
 
 
-def _unexamined(one: Examined, why: NoAnswer, *, is_locked: bool) -> Finding:
-    if why.is_old:
-        text = "its version of swarm is too old to be examined: install that of the managers, then restart it"
-        return one.finding(Check.VERSION, text, why.remedy)
-    if one.waits_for_key:
-        return one.finding(Check.STATE, f"it is {LOCKED}", UNLOCK)
-    remedy = why.remedy or f"swarm status || {START}"
-    if one.node.status.state.is_away and is_locked:
-        remedy = f"{START}; swarm unlock"
-    return one.finding(Check.STATE, why.text, remedy)
+def _build_examination_failure_finding(
+    examined_node: ExaminedNode, failure: ExaminationFailure, *, is_locked: bool
+) -> Finding:
+    if failure.is_old:
+        text = (
+            "this node's version of swarm is too old to be examined: install the version that the managers "
+            "run, then restart the daemon"
+        )
+        return examined_node.make_finding(Check.VERSION, text, failure.remedy)
+    if examined_node.waits_for_key:
+        return examined_node.make_finding(Check.STATE, f"this manager is {LOCKED_MESSAGE}", UNLOCK_COMMAND)
+    remedy = failure.remedy or f"swarm status || {START_COMMAND}"
+    if examined_node.node.status.state.is_unreachable and is_locked:
+        remedy = f"{START_COMMAND}; swarm unlock"
+    return examined_node.make_finding(Check.STATE, failure.text, remedy)
 
 
-def _stored(one: Examined) -> Iterator[Finding]:
-    """What the managers know without asking."""
-    described = one.node.description
-    has_engine = isinstance(one.answer, NoAnswer) or one.answer.facts.machine.has_engine
+def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
+    """Yield the findings that follow from the node's stored description."""
+    described = examined_node.node.description
+    has_engine = isinstance(examined_node.answer, ExaminationFailure) or examined_node.answer.facts.machine.has_engine
     for kind in described.silent:
         if kind == "docker" and not has_engine:
             continue
         remedy = "systemctl restart docker" if kind == "docker" else "swarm status"
-        text = f"{kind} does not answer, so the state of its tasks is unknown"
-        is_unused = kind == "docker" and not one.needs_engine
+        text = f"{kind} is not responding, so the state of its tasks is unknown"
+        is_unused = kind == "docker" and not examined_node.needs_engine
         if is_unused:
-            text = "docker does not answer, so no containers can run here; no service has any"
-        yield one.finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused)
+            text = "docker is not responding, so no containers can run here; no service currently uses containers"
+        yield examined_node.make_finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused)
     for port, why in described.refused_ports:
         number = port.partition("/")[0]
-        remedy = f"ss -lntup {typed(f'sport = :{number}')}"
-        yield one.finding(Check.PUBLISHED_PORT, f"it cannot serve the published port {port}: {why}", remedy)
-    if SLOW_TUNNEL_PLUGIN in described.plugins and one.node.number:
-        text = "it encrypts packets with wireguard-go, which is slow: its kernel lacks WireGuard, which Linux has since 5.6"
-        remedy = f"modprobe wireguard && {RESTART}"
-        yield one.finding(Check.PROGRAM, text, remedy, is_suggestion=True)
+        remedy = f"ss -lntup {quote_for_shell(f'sport = :{number}')}"
+        yield examined_node.make_finding(
+            Check.PUBLISHED_PORT, f"this node cannot serve the published port {port}: {why}", remedy
+        )
+    if SLOW_TUNNEL_PLUGIN in described.plugins and examined_node.node.number:
+        text = (
+            "this node encrypts packets with wireguard-go, which is slow: its kernel lacks WireGuard (included since "
+            "Linux 5.6)"
+        )
+        remedy = f"modprobe wireguard && {RESTART_COMMAND}"
+        yield examined_node.make_finding(Check.PROGRAM, text, remedy, is_suggestion=True)
 
 
-def _reported(one: Examined, answer: Answer, release: str) -> Iterator[Finding]:
-    """What the node says about itself."""
+def _check_reported_state(examined_node: ExaminedNode, answer: TimedNodeFacts, release: str) -> Iterator[Finding]:
+    """Yield findings for the state, notes and version that the node reports."""
     facts = answer.facts
-    if facts.state != READY:
-        yield one.finding(Check.STATE, facts.state, "swarm status")
-    known = tuple(map(silence_note, one.node.description.silent))
+    if facts.state != READY_STATE:
+        yield examined_node.make_finding(Check.STATE, facts.state, "swarm status")
+    # Unresponsive executors are already reported by `_check_stored_state`.
+    known = tuple(map(format_unresponsive_runtime_note, examined_node.node.description.silent))
     for note in facts.notes:
         if not note.startswith(known):
-            yield one.finding(Check.NOTE, note, "swarm status")
+            yield examined_node.make_finding(Check.NOTE, note, "swarm status")
     if facts.release != release:
-        text = f"it runs swarm {facts.release}, the leader {release}: install the newer one, then restart it"
-        yield one.finding(Check.VERSION, text, f"swarm --version; {RESTART}")
+        text = (
+            f"this node runs swarm {facts.release}, but the leader runs {release}: install the newer version, "
+            "then restart the daemon"
+        )
+        yield examined_node.make_finding(Check.VERSION, text, f"swarm --version; {RESTART_COMMAND}")
 
 
-def _clock(one: Examined, answer: Answer, norm: Norm) -> Iterator[Finding]:
-    """A wrong clock, and a certificate that was not renewed. The end of a certificate is judged by the usual clock."""
-    ahead_s, error_s = answer.ahead_s - norm.clock_s, answer.error_s
+def _check_clock_and_certificate(
+    examined_node: ExaminedNode, answer: TimedNodeFacts, baseline: NodeBaseline
+) -> Iterator[Finding]:
+    """Yield findings for clock skew and for a certificate that was not renewed. Expiry is evaluated by the cluster's
+    median clock.
+    """
+    ahead_s, error_s = answer.ahead_s - baseline.clock_s, answer.error_s
     validity = Validity(answer.facts.certificate_from, answer.facts.certificate_until)
-    at = norm.now + norm.clock_s
-    if abs(ahead_s) > CLOCK_S_MAX + error_s:
-        way = "ahead of" if ahead_s > 0 else "behind"
-        text = f"its clock is {abs(ahead_s):,.1f} s {way} the others (within {error_s:.2g} s)"
-        if ahead_s < -BACKDATE_S or at + ahead_s > validity.not_after:
-            text += ", so it refuses valid certificates"
-        yield one.finding(Check.CLOCK, text, "timedatectl set-ntp true")
+    at = baseline.now + baseline.clock_s
+    if abs(ahead_s) > CLOCK_SKEW_MAX_S + error_s:
+        direction = "ahead of" if ahead_s > 0 else "behind"
+        text = f"this node's clock is {abs(ahead_s):,.1f} s {direction} the other nodes (within {error_s:.2g} s)"
+        if ahead_s < -CERTIFICATE_BACKDATE_S or at + ahead_s > validity.not_after:
+            text += ", so the node rejects valid certificates"
+        yield examined_node.make_finding(Check.CLOCK, text, "timedatectl set-ntp true")
     if at >= validity.not_after:
-        text = "its certificate has expired, so it cannot connect to other nodes"
-        yield one.finding(Check.CERTIFICATE, text, RESTART)
+        text = "this node's certificate has expired, so it cannot connect to other nodes"
+        yield examined_node.make_finding(Check.CERTIFICATE, text, RESTART_COMMAND)
         return
-    last = renew_at(validity, 1.0)
-    if at > last + min(RENEWAL_S, (validity.not_after - last) / 2):
+    last = compute_renewal_time(validity, 1.0)
+    if at > last + min(CERTIFICATE_RENEWAL_GRACE_S, (validity.not_after - last) / 2):
         left = f"{(validity.not_after - at) / 3600:,.1f} hours"
-        text = f"its certificate expires in {left} and should have been renewed by now"
-        yield one.finding(Check.CERTIFICATE, text, RESTART)
+        text = f"this node's certificate expires in {left} and should have been renewed by now"
+        yield examined_node.make_finding(Check.CERTIFICATE, text, RESTART_COMMAND)

@@ -1,8 +1,9 @@
-"""Picks the pairs of nodes between which `swarm doctor` tries the way. Pure.
+"""Selects the pairs of nodes between which `swarm doctor` probes connectivity. Pure.
 
-A try shows both directions, so each pair needs one. Nodes stand in a ring in an order that a seed decides. Each tries
-the next ones: up to `WHOLE_MAX` nodes half of the ring, which makes every pair, and otherwise `NEXT` of them. So a node is
-tried by as many others as it tries, and a broken one is noticed by all of these. Managers are tried by all nodes.
+A probe tests both directions, so each pair needs only one. The nodes are arranged in a ring, in an order determined by
+a seed, and each node probes its successors. With up to `ALL_PAIRS_NODES_MAX` nodes, it probes half of the ring, which
+covers every pair; otherwise it probes `PROBED_PEERS_PER_NODE` of them. Each node is thus probed by as many nodes as it probes,
+and all of them notice if it is broken. Every node also probes the managers.
 """
 
 from __future__ import annotations
@@ -12,22 +13,24 @@ from hashlib import blake2b
 
 from swarm.model.ids import NodeId
 
-WHOLE_MAX = 40
-"""Nodes of which every pair is tried: 780 pairs."""
-NEXT = 4
+ALL_PAIRS_NODES_MAX = 40
+"""The largest cluster in which every pair of nodes is probed, which makes 780 pairs."""
+PROBED_PEERS_PER_NODE = 4
 
 
-def pairs(
-    nodes: Collection[NodeId], managers: Collection[NodeId], seed: str, *, whole: bool = False
+def select_probe_pairs(
+    nodes: Collection[NodeId], managers: Collection[NodeId], seed: str, *, all_pairs: bool = False
 ) -> Mapping[NodeId, Sequence[NodeId]]:
-    """The nodes that each one tries. No pair occurs twice, in either direction. `whole` makes all pairs."""
+    """Map each node to the nodes that it probes. No pair occurs twice, in either direction. `all_pairs` selects every
+    pair, even in a large cluster.
+    """
     ring = sorted(nodes, key=lambda id: (blake2b(f"{seed} {id}".encode(), digest_size=8).digest(), id))
     count = len(ring)
-    reach = (count - 1) // 2 if whole or count <= WHOLE_MAX else NEXT
+    reach = (count - 1) // 2 if all_pairs or count <= ALL_PAIRS_NODES_MAX else PROBED_PEERS_PER_NODE
     twice = ring * 2
     found = {id: twice[at + 1 : at + 1 + reach] for at, id in enumerate(ring)}
     if reach == (count - 1) // 2:
-        if count % 2 == 0:  # those who stand opposite each other
+        if count % 2 == 0:  # nodes that are opposite each other in the ring
             for at in range(count // 2):
                 found[ring[at]].append(ring[at + count // 2])
         return found
@@ -37,6 +40,6 @@ def pairs(
     return found
 
 
-def count_all(nodes: int) -> int:
-    """The number of pairs that so many nodes have."""
-    return nodes * (nodes - 1) // 2
+def count_all_pairs(node_count: int) -> int:
+    """Return the number of distinct pairs among this many nodes."""
+    return node_count * (node_count - 1) // 2

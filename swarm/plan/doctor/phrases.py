@@ -1,29 +1,31 @@
-"""Words and commands that several findings use."""
+"""Provides the phrases, commands and quoting helpers that several findings share."""
 
 from __future__ import annotations
 
 from shlex import quote
 
-from swarm.plan.formatting import cut
+from swarm.plan.formatting import truncate_text
 
-TEXT_MAX = 500
-"""Characters of what a node says about itself. Its own messages are shorter."""
+NODE_TEXT_CHARS_MAX = 500
+"""The maximum length of a text reported by a node. Swarm's own messages are shorter."""
 PATH_MAX = 4096
-"""As Linux limits it."""
-START = "systemctl start swarm || swarm up --detach"
-"""The second command is for nodes that were started by hand."""
-DISK_LOAD = "command -v iostat || apt-get install sysstat; iostat -x 1 5"
-RESTART = f"swarm stop && {{ {START}; }}"
+"""The maximum length of a path on Linux."""
+START_COMMAND = "systemctl start swarm || swarm up --detach"
+"""The command that starts a node. The fallback is for nodes that were started by hand."""
+DISK_LOAD_COMMAND = "command -v iostat || apt-get install sysstat; iostat -x 1 5"
+RESTART_COMMAND = f"swarm stop && {{ {START_COMMAND}; }}"
 
-LOCKED = "locked: it waits for its unlock key, which swarm unlock-key shows on a manager that runs"
-UNLOCK = "swarm unlock"
-
-
-def shortened(text: str) -> str:
-    """Up to `TEXT_MAX` characters of a node's text."""
-    return cut(text, TEXT_MAX)
+LOCKED_MESSAGE = "locked: it is waiting for its unlock key; run `swarm unlock-key` on a running manager to show the key"
+UNLOCK_COMMAND = "swarm unlock"
 
 
-def typed(text: str) -> str:
-    """A node's text as one word of a shell command. It stays on its line: each line of a remedy is a command."""
+def truncate_node_text(text: str) -> str:
+    """Truncate a text reported by a node to `NODE_TEXT_CHARS_MAX` characters."""
+    return truncate_text(text, NODE_TEXT_CHARS_MAX)
+
+
+def quote_for_shell(text: str) -> str:
+    """Quote a node's text as a single shell word. Unprintable characters are replaced, because each line of a remedy is
+    a command.
+    """
     return quote("".join(each if each.isprintable() else "?" for each in text[:PATH_MAX]))

@@ -1,4 +1,4 @@
-"""Decides what is wrong with volumes, and which tasks wait for theirs. Pure, from the store: no node is asked."""
+"""Checks volumes and the tasks that are waiting for them. Pure; uses only the store and queries no node."""
 
 from __future__ import annotations
 
@@ -8,48 +8,58 @@ from swarm.model.ids import NO_NODE, Instant, NodeId
 from swarm.model.objects import Service, Task, Volume
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.csi import DriverVolume, owner_of
+from swarm.model.volumes.csi import CsiVolume, make_volume_owner
 from swarm.model.volumes.markers import DirectoryRole
-from swarm.model.volumes.mounts import driver_volumes, volume_names
+from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts
 from swarm.plan.doctor.facts import Check, Finding
-from swarm.plan.doctor.phrases import shortened, typed
-from swarm.plan.formatting import listed, size
-from swarm.plan.scheduler.by_volume import by_stay
-from swarm.plan.volumes.csi.node_affinity import volume_text
-from swarm.plan.volumes.directories import Relation, classify_directory, find_conflicts
-from swarm.plan.volumes.explain import loss_of, span
-from swarm.plan.volumes.failover import lost_home
+from swarm.plan.doctor.phrases import quote_for_shell, truncate_node_text
+from swarm.plan.formatting import format_list, format_size
+from swarm.plan.scheduler.by_volume import group_by_affinity
+from swarm.plan.volumes.csi.node_affinity import format_volume_status
+from swarm.plan.volumes.directories import DirectoryRelation, classify_directory, find_conflicts
+from swarm.plan.volumes.explain import find_volume_loss, format_span
+from swarm.plan.volumes.failover import find_lost_primary
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle
-from swarm.plan.volumes.readiness import find_problem
+from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replica_health import assess_replicas
-from swarm.plan.volumes.replication import trouble
+from swarm.plan.volumes.replication import find_replication_error
 
-WAIT_S = 30.0
-"""How long a new task may wait for its volume, as while a disk is made or leaves another node. Until then it is a suggestion."""
-ABORTED_MOVE_S = 3600.0
-"""How long an aborted move is a problem. Later it is a suggestion: the operator may have decided to leave the volume there."""
+VOLUME_WAIT_GRACE_S = 30.0
+"""Seconds that a new task may wait for its volume, for example while a disk is created or detached from another node. A
+shorter wait is only a suggestion.
+"""
+ABORTED_MOVE_REPORT_S = 3600.0
+"""Seconds for which an aborted move is reported as a problem. After that it is a suggestion, since the operator may
+have decided to leave the volume in place.
+"""
 
 
-def volume_findings(view: StoreView, volume: Volume | DriverVolume, now: Instant) -> list[Finding]:
-    """Return what is wrong with a volume and what could be improved, whether or not a task waits for it."""
-    if isinstance(volume, DriverVolume):
-        return [_build_finding(view, volume.id, text, nodes) for text, nodes in _of_driver(view, volume)]
+def check_volume(view: StoreView, volume: Volume | CsiVolume, now: Instant) -> list[Finding]:
+    """Return the problems and suggestions for a volume, whether or not a task is waiting for it."""
+    if isinstance(volume, CsiVolume):
+        return [_build_finding(view, volume.id, text, nodes) for text, nodes in _check_csi_volume(view, volume)]
     if volume.is_unlisted:
         return []
-    errors = [*_of_local(view, volume), *_check_replicas(view, volume, now)]
+    errors = [*_check_local_volume(view, volume), *_check_replicas(view, volume, now)]
     found = [_build_finding(view, volume.id, text, nodes) for text, nodes in errors]
     found += _check_aborted_move(view, volume, now)
-    if problem := find_problem(view, volume):
-        # Remedies of findings are commands to paste. Choosing a directory is the operator's decision, so that goes in the text.
-        text = "; ".join(filter(None, (shortened(problem.text), problem.remedy)))
+    if problem := find_volume_problem(view, volume):
+        # A remedy must be a command that can be pasted. Choosing a directory is the operator's decision, so that advice
+        # goes in the text.
+        text = "; ".join(filter(None, (truncate_node_text(problem.text), problem.remedy)))
         nodes = {*volume.nodes, *(one.node_id for one in find_conflicts(volume))} - {NO_NODE}
         return [
-            Finding(Check.VOLUME, text, f"swarm volume inspect {typed(volume.id)}", peers=_names(view, nodes)),
+            Finding(
+                Check.VOLUME,
+                text,
+                f"swarm volume inspect {quote_for_shell(volume.id)}",
+                peers=_list_node_names(view, nodes),
+            ),
             *found,
         ]
-    return [*found, *_suggest_cleanup(view, volume)]
+    return [*found, *_suggest_volume_cleanup(view, volume)]
 
 
 def _build_finding(
@@ -61,26 +71,28 @@ def _build_finding(
     command: str = "inspect",
     is_suggestion: bool = False,
 ) -> Finding:
-    text, remedy = f"volume {name} {shortened(text)}", f"swarm volume {command} {typed(name)}"
-    return Finding(Check.VOLUME, text, remedy, peers=_names(view, nodes), is_suggestion=is_suggestion)
+    text, remedy = f"volume {name} {truncate_node_text(text)}", f"swarm volume {command} {quote_for_shell(name)}"
+    return Finding(Check.VOLUME, text, remedy, peers=_list_node_names(view, nodes), is_suggestion=is_suggestion)
 
 
 def _check_aborted_move(view: StoreView, volume: Volume, now: Instant) -> Iterator[Finding]:
     failure = volume.move_failure
     if failure is None:
         return
-    text = f"did not move to {node_name(view, failure.target)} {span(now - failure.at)} ago: {failure.error}"
-    is_old = now - failure.at > ABORTED_MOVE_S
+    text = f"failed to move to {format_node_name(view, failure.target)} {format_span(now - failure.at)} ago: {failure.error}"
+    is_old = now - failure.at > ABORTED_MOVE_REPORT_S
     yield _build_finding(view, volume.name, text, [failure.target], is_suggestion=is_old)
 
 
 def _check_replicas(view: StoreView, volume: Volume, now: Instant) -> Iterator[tuple[str, list[NodeId]]]:
-    """Yield the ways in which the replicas fall short of the rule. `_of_local` covers errors of the round in progress."""
+    """Yield each way in which the replicas fall short of the replication policy. `_check_local_volume` reports errors
+    of the round in progress.
+    """
     copies, health = volume.copies, assess_replicas(view, volume)
-    if health is None or lost_home(view, volume) is not None:
+    if health is None or find_lost_primary(view, volume) is not None:
         return
     if copies.failure is not None:
-        yield f"was not copied {span(now - copies.failure.at)} ago: {copies.failure.error}", volume.nodes
+        yield f"could not be copied {format_span(now - copies.failure.at)} ago: {copies.failure.error}", volume.nodes
     holders = [copy.node_id for copy in health.available]
     is_being_added = copies.round is not None and copies.round.target not in holders
     if copies.kept and len(holders) < health.rule.count and not is_being_added:
@@ -90,63 +102,68 @@ def _check_replicas(view: StoreView, volume: Volume, now: Instant) -> Iterator[t
         )
     for copy in health.available:
         if now - copy.at > health.stale_after_s:
-            every = span(health.rule.every_s)
+            every = format_span(health.rule.every_s)
             yield (
-                f"should be copied every {every}, but its copy on {copy.hostname} is {span(now - copy.at)} old",
+                f"should be copied every {every}, but its copy on {copy.hostname} is {format_span(now - copy.at)} old",
                 [copy.node_id],
             )
 
 
-def _suggest_cleanup(view: StoreView, volume: Volume) -> Iterator[Finding]:
+def _suggest_volume_cleanup(view: StoreView, volume: Volume) -> Iterator[Finding]:
     related = [(one, classify_directory(volume, one)) for one in volume.directories if not one.is_empty]
     separate = [
-        one.node_id for one, how in related if how is Relation.SEPARATE and one.marker.role is DirectoryRole.PRIMARY
+        one.node_id
+        for one, how in related
+        if how is DirectoryRelation.SEPARATE and one.marker.role is DirectoryRole.PRIMARY
     ]
     if separate:
-        text = f"has unrelated data of the same name on {listed(_names(view, separate))}, which no task uses"
+        text = f"has unrelated data of the same name on {format_list(_list_node_names(view, separate))}, which no task uses"
         yield _build_finding(view, volume.name, text, separate, is_suggestion=True)
 
     obsolete = [one for one in find_obsolete_directories(volume) if not one.is_empty]
     if obsolete and not find_prune_obstacle(view, volume):
         nodes, size_bytes = {one.node_id for one in obsolete}, sum(one.size_bytes for one in obsolete)
-        amount = f"{size(size_bytes)} of " if size_bytes else ""
-        text = f"has {amount}obsolete data on {listed(_names(view, nodes))}"
+        amount = f"{format_size(size_bytes)} of " if size_bytes else ""
+        text = f"has {amount}obsolete data on {format_list(_list_node_names(view, nodes))}"
         yield _build_finding(view, volume.name, text, nodes, command="prune", is_suggestion=True)
 
 
-def _of_driver(view: StoreView, volume: DriverVolume) -> Iterator[tuple[str, list[NodeId]]]:
+def _check_csi_volume(view: StoreView, volume: CsiVolume) -> Iterator[tuple[str, list[NodeId]]]:
     if volume.trouble is not None:
-        yield f"is {volume_text(view, volume)}", [volume.trouble.node_id]
+        yield f"is {format_volume_status(view, volume)}", [volume.trouble.node_id]
     elif nodes := [claim.node_id for claim in volume.claims if claim.trouble or claim.error]:
-        yield f"is on {volume_text(view, volume)}", nodes
+        yield f"is on {format_volume_status(view, volume)}", nodes
 
 
-def _of_local(view: StoreView, volume: Volume) -> Iterator[tuple[str, list[NodeId]]]:
+def _check_local_volume(view: StoreView, volume: Volume) -> Iterator[tuple[str, list[NodeId]]]:
     move, copies = volume.move, volume.copies
     if move is not None:
         if move.error:
-            yield f"does not move to {node_name(view, move.target)}: {move.error}", [move.source, move.target]
+            yield f"cannot be moved to {format_node_name(view, move.target)}: {move.error}", [move.source, move.target]
     elif (recovery := copies.recovery) is not None:
         if recovery.error:
-            where = node_name(view, recovery.node_id)
-            yield f"is lost, and its copy on {where} does not take its place: {recovery.error}", [recovery.node_id]
+            where = format_node_name(view, recovery.node_id)
+            yield f"is lost, and its copy on {where} cannot replace it: {recovery.error}", [recovery.node_id]
     elif copies.round is not None:
         if copies.round.error:
             source, target = copies.round.source, copies.round.target
-            yield f"is not copied to {node_name(view, target)}: {copies.round.error}", [source, target]
+            yield f"cannot be copied to {format_node_name(view, target)}: {copies.round.error}", [source, target]
     elif copies.rule.count and assess_replicas(view, volume):
-        has_own_finding = copies.failure is not None or find_problem(view, volume) is not None
-        if not has_own_finding and (why := trouble(view, volume)):
-            yield f"is not copied: {why}", volume.nodes
+        has_own_finding = copies.failure is not None or find_volume_problem(view, volume) is not None
+        if not has_own_finding and (why := find_replication_error(view, volume)):
+            yield f"is not being copied: {why}", volume.nodes
     for lost in copies.lost:
         if lost.error:
-            yield f"has older data on {lost.hostname}, which are not set aside: {lost.error}", [lost.node_id]
+            yield f"has older data on {lost.hostname} that could not be set aside: {lost.error}", [lost.node_id]
 
 
-def wait_findings(view: StoreView, service: Service, troubled: Collection[str], now: Instant) -> list[Finding]:
-    """The service's oldest task that waits for a volume, in the words of `svc why`.
+def check_waiting_tasks(
+    view: StoreView, service: Service, reported_volumes: Collection[str], now: Instant
+) -> list[Finding]:
+    """Return a finding for the service's oldest task that is waiting for a volume, worded as in `svc why`.
 
-    Volumes in `troubled` have a finding of their own. One that moves or is recovered is on its way unless it has.
+    Volumes in `reported_volumes` are skipped because they have their own finding. So are volumes that are being moved
+    or recovered, which are either making progress or reported separately.
     """
     waiting = [
         task
@@ -155,50 +172,59 @@ def wait_findings(view: StoreView, service: Service, troubled: Collection[str], 
     ]
     for task in sorted(waiting, key=lambda task: task.created_at):
         spec = view.spec_of(task)
-        if spec is not None and _is_for_volume(spec, task) and not _is_explained(view, spec, task, troubled):
-            return [_wait_finding(view, service, spec, task, now)]
+        if (
+            spec is not None
+            and _is_waiting_for_volume(spec, task)
+            and not _is_wait_explained(view, spec, task, reported_volumes)
+        ):
+            return [_build_wait_finding(view, service, spec, task, now)]
     return []
 
 
-def _is_for_volume(spec: ServiceSpec, task: Task) -> bool:
-    """The reason is only a text. Those that concern a volume say so, except the scheduler's about a driver."""
-    return "volume" in task.status.error or (not task.node_id and bool(driver_volumes(spec)))
+def _is_waiting_for_volume(spec: ServiceSpec, task: Task) -> bool:
+    """Return True if the task's error concerns a volume. The error is free text; all such errors mention "volume",
+    except the scheduler's about a CSI plugin.
+    """
+    return "volume" in task.status.error or (not task.node_id and bool(find_csi_mounts(spec)))
 
 
-def _is_explained(view: StoreView, spec: ServiceSpec, task: Task, troubled: Collection[str]) -> bool:
-    local = [view.volumes.named(name) for name in volume_names(spec, task.service_id, task.slot)]
+def _is_wait_explained(view: StoreView, spec: ServiceSpec, task: Task, reported_volumes: Collection[str]) -> bool:
+    local = [view.volumes.get_by_name(name) for name in expand_volume_names(spec, task.service_id, task.slot)]
     is_on_its_way = any(one.move or one.copies.recovery for one in local if one)
-    is_blocked = any(find_problem(view, one) for one in local if one)
-    return is_on_its_way or is_blocked or any(one.id in troubled for one in _of_drivers(view, spec, task))
+    is_blocked = any(find_volume_problem(view, one) for one in local if one)
+    return is_on_its_way or is_blocked or any(one.id in reported_volumes for one in _list_csi_volumes(view, spec, task))
 
 
-def _of_drivers(view: StoreView, spec: ServiceSpec, task: Task) -> list[DriverVolume]:
-    owner = owner_of(spec, task.slot, task.node_id)
-    return [one for source in driver_volumes(spec) if (one := view.volumes.of_drivers.meant(source, owner))]
+def _list_csi_volumes(view: StoreView, spec: ServiceSpec, task: Task) -> list[CsiVolume]:
+    owner = make_volume_owner(spec, task.slot, task.node_id)
+    return [one for source in find_csi_mounts(spec) if (one := view.volumes.of_drivers.resolve_source(source, owner))]
 
 
-def _silent_driver(view: StoreView, spec: ServiceSpec, task: Task) -> str:
-    """Why a driver that the task needs does not work on its node; empty if all do."""
-    node, needed = view.node(task.node_id), {one.spec.driver for one in _of_drivers(view, spec, task)}
+def _describe_plugin_error(view: StoreView, spec: ServiceSpec, task: Task) -> str:
+    """Describe the failure of a CSI plugin that the task needs on its node, or return "" if all of them work."""
+    node, needed = view.node(task.node_id), {one.spec.driver for one in _list_csi_volumes(view, spec, task)}
     silent = [] if node is None else [one for one in node.description.drivers if one.problem and one.name in needed]
-    return f"driver {silent[0].name} on {node_name(view, task.node_id)}: {silent[0].problem}" if silent else ""
+    return f"driver {silent[0].name} on {format_node_name(view, task.node_id)}: {silent[0].problem}" if silent else ""
 
 
-def _wait_finding(view: StoreView, service: Service, spec: ServiceSpec, task: Task, now: Instant) -> Finding:
-    silent = _silent_driver(view, spec, task)
+def _build_wait_finding(view: StoreView, service: Service, spec: ServiceSpec, task: Task, now: Instant) -> Finding:
+    silent = _describe_plugin_error(view, spec, task)
     why, advice = "; ".join(filter(None, (task.status.error, silent))), ""
     nodes: Iterable[NodeId] = [task.node_id]
     if not task.node_id:
-        ((_, stay),) = by_stay(view, service, spec, [task], {})
+        ((_, stay),) = group_by_affinity(view, service, spec, [task], {})
         advice, nodes = ("", ()) if stay is None else (stay.remedy, stay.nodes)
-        if loss := loss_of(view, spec, service.id, task.slot, now):
+        if loss := find_volume_loss(view, spec, service.id, task.slot, now):
             why, advice = loss.text, loss.advice
     name = service.spec.name
-    text = f"{name}.{spec.part(task.slot, node_name(view, task.node_id))} waits: {shortened(why)}"
-    may_pass = not (advice or silent) and now - task.created_at < WAIT_S
-    remedy = f"swarm svc why {typed(name)}"
-    return Finding(Check.VOLUME, text, remedy, peers=_names(view, nodes), is_suggestion=may_pass)
+    text = (
+        f"{name}.{spec.format_task_suffix(task.slot, format_node_name(view, task.node_id))} is waiting: "
+        f"{truncate_node_text(why)}"
+    )
+    may_pass = not (advice or silent) and now - task.created_at < VOLUME_WAIT_GRACE_S
+    remedy = f"swarm svc why {quote_for_shell(name)}"
+    return Finding(Check.VOLUME, text, remedy, peers=_list_node_names(view, nodes), is_suggestion=may_pass)
 
 
-def _names(view: StoreView, nodes: Iterable[NodeId]) -> tuple[str, ...]:
-    return tuple(sorted(node_name(view, id) for id in nodes))
+def _list_node_names(view: StoreView, nodes: Iterable[NodeId]) -> tuple[str, ...]:
+    return tuple(sorted(format_node_name(view, id) for id in nodes))

@@ -1,1 +1,1 @@
-"""Decides about images without a registry: who has them, and who keeps them."""
+"""Decisions about images that are distributed without a registry: which nodes have them, and which must keep them."""

@@ -1,24 +1,25 @@
 """Decides which local images the tasks of a deployer's revision may run. Pure.
 
-A local image is one that was built or loaded on a node, or that nodes pass to each other. Its name determines its owner:
-`blog`, `blog-app`, `blog_app` and `blog/app` belong to the stack `blog`, if the cluster has such a stack. A local image that
-belongs to no stack is available to all stacks. So is every image from a registry, whatever its name.
+A local image is one that was built or loaded on a node, or that nodes pass to each other. Its name determines its
+owner: `blog`, `blog-app`, `blog_app` and `blog/app` belong to the stack `blog`, if the cluster has such a stack. A
+local image that belongs to no stack is available to all stacks. So is every image from a registry, whatever its name.
 
-Only a node can tell whether an image is local, and only the managers know all stacks. So the node asks the leader before it
-creates a container (`executors/docker/image_access.py`). `find_image_refusal` refuses earlier what the store already shows.
+Only a node can tell whether an image is local, and only the managers know all stacks. So the node asks the leader
+before it creates a container (`executors/docker/image_access.py`). `find_image_refusal` rejects an image earlier if the
+store already shows a reason.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from swarm.model.image import familiar_name, registry_of
+from swarm.model.image import get_registry_host, to_familiar_name
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.plan.images.needs import digest_in
+from swarm.plan.images.needs import extract_digest
 
-SEPARATORS = ("-", "_", "/")
+STACK_NAME_SEPARATORS = ("-", "_", "/")
 """The characters that can follow the name of a stack in the name of one of its images."""
 
 
@@ -30,39 +31,39 @@ def find_image_refusal(view: StoreView, spec: ServiceSpec, stacks: Collection[st
     runtime = spec.task.runtime
     if not isinstance(runtime, ContainerSpec):
         return ""
-    name, digest = _tagged_name(runtime.image), digest_in(runtime.image)
+    name, digest = _normalize_image_name(runtime.image), extract_digest(runtime.image)
     held = [image for node in view.nodes() for image in node.description.images]
     if digest and any(image.digest == digest for image in held):
-        return find_local_refusal(view, stacks, runtime.image, [name]) or find_local_refusal(
-            view, stacks, runtime.image, list_offered_names(view, digest)
+        return find_local_image_refusal(view, stacks, runtime.image, [name]) or find_local_image_refusal(
+            view, stacks, runtime.image, list_offered_image_names(view, digest)
         )
-    if not digest and any(familiar_name(image.name) == name for image in held):
-        return find_local_refusal(view, stacks, runtime.image, [name])
+    if not digest and any(to_familiar_name(image.name) == name for image in held):
+        return find_local_image_refusal(view, stacks, runtime.image, [name])
     return ""
 
 
-def find_local_refusal(view: StoreView, stacks: Collection[str], image: str, names: Collection[str]) -> str:
+def find_local_image_refusal(view: StoreView, stacks: Collection[str], image: str, names: Collection[str]) -> str:
     """Return why a deployer of `stacks` may not run a local image that has these names, or an empty string if they may.
 
     One permitted name is enough, because only an admin can give an image another name. `image` is the reference in the spec.
     """
     own = [stack.casefold() for stack in stacks]
     known = {*list_stacks(view), *own}
-    owners = [find_owner(name, known) for name in names]
-    if any(not owner or _is_within(owner, own) for owner in owners):
+    owners = [find_owner_stack(name, known) for name in names]
+    if any(not owner or _is_within_stacks(owner, own) for owner in owners):
         return ""
     reason = f"belongs to the stack {min(owners)}" if owners else "has no name that shows which stack it belongs to"
     example = f"{own[0]}-app" if own else "app"
     return f"image {image} is a local image that {reason}; use an image from a registry, or one named like {example}"
 
 
-def find_owner(name: str, stacks: Collection[str]) -> str:
+def find_owner_stack(name: str, stacks: Collection[str]) -> str:
     """Return the stack that a local image of this name belongs to, or an empty string. The longest matching stack wins."""
-    repository = _tagged_name(name).rpartition(":")[0]
-    path = repository.partition("/")[2] if registry_of(repository) else repository
+    repository = _normalize_image_name(name).rpartition(":")[0]
+    path = repository.partition("/")[2] if get_registry_host(repository) else repository
     # `blog/shop-app` belongs to blog, and `acme/blog-app` does too unless acme is a stack.
     for text in (path, path.rpartition("/")[2]):
-        matching = [stack for stack in stacks if text == stack or text.startswith(_prefixes(stack))]
+        matching = [stack for stack in stacks if text == stack or text.startswith(_list_stack_image_prefixes(stack))]
         if matching:
             return max(matching, key=len)
     return ""
@@ -82,45 +83,51 @@ def list_stacks(view: StoreView) -> set[str]:
     return stacks - {""}
 
 
-def list_offered_names(view: StoreView, digest: str) -> list[str]:
+def list_offered_image_names(view: StoreView, digest: str) -> list[str]:
     """Return the names under which the image with this digest was offered to the cluster, each with its tag.
 
-    A node reports only the first name of an image. Further names are known from the revisions that admins made with them.
+    A node reports only the first name of an image. Further names are known from the revisions that admins created with them.
     """
     names = [image.name for node in view.nodes() for image in node.description.images if image.digest == digest]
     if names:
-        names += [image for spec, image in _list_uses(view) if spec.confinement is None and digest_in(image) == digest]
-    return [*dict.fromkeys(map(_tagged_name, names))]
+        names += [
+            image
+            for spec, image in _list_image_uses(view)
+            if spec.confinement is None and extract_digest(image) == digest
+        ]
+    return [*dict.fromkeys(map(_normalize_image_name, names))]
 
 
-def substitute_name(view: StoreView, image: str) -> str:
+def find_substitute_image_name(view: StoreView, image: str) -> str:
     """Return the name under which a node has to record `NAME@DIGEST` if the digest was not offered as NAME, or else "".
 
     The node reports the recorded name to the managers, so recording NAME would make it an offered name.
     """
-    names = list_offered_names(view, digest_in(image))
-    return "" if not names or _tagged_name(image) in names else names[0]
+    names = list_offered_image_names(view, extract_digest(image))
+    return "" if not names or _normalize_image_name(image) in names else names[0]
 
 
-def may_assign_name(view: StoreView, image: str) -> bool:
+def may_assign_image_name(view: StoreView, image: str) -> bool:
     """Return whether a node that fetches `NAME@DIGEST` from another node may point NAME at it.
 
     The digest must have been offered under that name. Also, a deployer's revision must not change what the name means for a
     service of another stack that uses it without a digest.
     """
-    name, digest = _tagged_name(image), digest_in(image)
-    if name not in list_offered_names(view, digest):
+    name, digest = _normalize_image_name(image), extract_digest(image)
+    if name not in list_offered_image_names(view, digest):
         return False
-    repository = name.rpartition(":")[0]  # the substring test spares most revisions the parsing
+    repository = name.rpartition(":")[0]  # the substring test avoids parsing the image of most revisions
     uses = [
-        (spec, digest_in(used)) for spec, used in _list_uses(view) if repository in used and _tagged_name(used) == name
+        (spec, extract_digest(used))
+        for spec, used in _list_image_uses(view)
+        if repository in used and _normalize_image_name(used) == name
     ]
     deployers = [spec.confinement.stacks for spec, used in uses if used == digest and spec.confinement is not None]
     unpinned = [spec.name.casefold() for spec, used in uses if not used]
-    return all(_is_within(service, stacks) for service in unpinned for stacks in deployers)
+    return all(_is_within_stacks(service, stacks) for service in unpinned for stacks in deployers)
 
 
-def _list_uses(view: StoreView) -> Iterator[tuple[ServiceSpec, str]]:
+def _list_image_uses(view: StoreView) -> Iterator[tuple[ServiceSpec, str]]:
     """Yield the spec and the image of every stored revision that runs a container."""
     for service in view.services():
         for revision in view.revisions_of(service.id):
@@ -129,14 +136,14 @@ def _list_uses(view: StoreView) -> Iterator[tuple[ServiceSpec, str]]:
                 yield revision.spec, runtime.image
 
 
-def _tagged_name(image: str) -> str:
-    return familiar_name(image.partition("@")[0])
+def _normalize_image_name(image: str) -> str:
+    return to_familiar_name(image.partition("@")[0])
 
 
-def _prefixes(stack: str) -> tuple[str, ...]:
-    return tuple([stack + separator for separator in SEPARATORS])
+def _list_stack_image_prefixes(stack: str) -> tuple[str, ...]:
+    return tuple([stack + separator for separator in STACK_NAME_SEPARATORS])
 
 
-def _is_within(name: str, stacks: Collection[str]) -> bool:
+def _is_within_stacks(name: str, stacks: Collection[str]) -> bool:
     """Return whether the name of a stack or service is covered by one of `stacks`, as in `model.people.owns`."""
     return any(name == stack or name.startswith(f"{stack}_") for stack in stacks)

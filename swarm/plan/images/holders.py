@@ -1,39 +1,44 @@
-"""Finds the nodes that have an image, and says what a task waits for that cannot get it. Pure."""
+"""Finds the nodes that have an image, and explains why a task cannot fetch it. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.model.image import image_name
+from swarm.model.image import format_image_name
 from swarm.model.objects import Node
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 
-HOLDERS_MAX = 3
-"""Nodes that one is sent to. They name others, and a few are enough if one fails."""
+IMAGE_HOLDERS_MAX = 3
+"""The maximum number of image holders (nodes that have the image) suggested to a node. Each holder can name further
+holders, so a few are enough to survive a failure.
+"""
 
 
-def holders_of(view: StoreView, digest: str) -> list[tuple[Node, bool]]:
-    """Up to `HOLDERS_MAX` nodes that have the image, each with whether the managers hear it. Those come first."""
+def find_image_holders(view: StoreView, digest: str) -> list[tuple[Node, bool]]:
+    """Return up to `IMAGE_HOLDERS_MAX` nodes that have the image, each with whether it is ready. Ready nodes come first."""
     found = [
         (node, node.status.state is NodeState.READY)
         for node in view.nodes()
         if any(image.digest == digest for image in node.description.images)
     ]
-    return sorted(found, key=lambda each: not each[1])[:HOLDERS_MAX]
+    return sorted(found, key=lambda each: not each[1])[:IMAGE_HOLDERS_MAX]
 
 
-def listed(names: Sequence[str]) -> str:
-    """`m1`, `m1 and m2`, `m1, m2 and m3`."""
+def join_with_and(names: Sequence[str]) -> str:
+    """Join names as in `m1`, `m1 and m2`, or `m1, m2 and m3`."""
     return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
 
 
-def why_unreachable(image: str, ready: Sequence[str], silent: Sequence[str], port: int, arrived: str = "") -> str:
-    """What a task waits for when no holder accepts connections. `ready` are those that the managers hear, `silent` the
-    others."""
-    begun = f"waiting for image {image_name(image)}: {arrived}"
-    if ready:
-        have = "have" if ready[1:] else "has"
-        return f"{begun}{listed(ready)} {have} it, but TCP port {port} does not answer; see docs/ports.md"
-    only = ", the only node that has it, does" if not silent[1:] else ", which have it, do"
-    return f"{begun}{listed(silent)}{only} not answer"
+def explain_unreachable_holders(
+    image: str, ready_holders: Sequence[str], unreachable_holders: Sequence[str], port: int
+) -> str:
+    """Explain why a task is waiting when no holder of its image accepts connections. `ready_holders` names the holders that the
+    managers can reach, and `unreachable_holders` the others.
+    """
+    prefix = f"waiting for image {format_image_name(image)}: "
+    if ready_holders:
+        have = "have" if ready_holders[1:] else "has"
+        return f"{prefix}{join_with_and(ready_holders)} {have} the image, but TCP port {port} is not reachable; see docs/ports.md"
+    only = ", the only node that has it, does" if not unreachable_holders[1:] else ", which have it, do"
+    return f"{prefix}{join_with_and(unreachable_holders)}{only} not answer"

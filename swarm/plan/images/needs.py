@@ -1,8 +1,8 @@
-"""Which images the services' revisions need, and so which copies have to stay. Pure.
+"""Decides which images the services' revisions need, and therefore which image replicas must be kept. Pure.
 
-A revision needs its image as long as it is stored: `swarm svc rollback --to` may return to it. Nodes ask before they delete
-an image that came from another node, and are refused if too few copies would be left elsewhere. Copies count only on nodes
-that answer the managers and are not drained, and not where a deletion was allowed just now.
+A revision needs its image for as long as it is stored, because `swarm svc rollback --to` may return to it. Nodes ask
+before they delete an image that came from another node, and are refused if too few replicas would remain elsewhere. A
+replica counts only if its node is ready and not drained, and has not just been allowed to delete it.
 """
 
 from __future__ import annotations
@@ -13,72 +13,74 @@ from collections.abc import Collection, Iterator
 from attrs import frozen
 
 from swarm.model.ids import NodeId, RevisionNumber
-from swarm.model.image import familiar_name, names_one_image
+from swarm.model.image import is_immutable_reference, to_familiar_name
 from swarm.model.objects import Node
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.view import StoreView
 
-COPIES_MIN = 2
-"""Copies of a needed image that are left: one more than a lost machine can take away."""
+IMAGE_REPLICAS_MIN = 2
+"""The minimum number of replicas of a needed image, chosen so that it survives the loss of one node."""
 
-GRANT_S = 30.0
-"""How long a node may use the permission to delete an image, from the moment when it asked."""
-SETTLE_S = 120.0
-"""How long a deletion counts as done that was allowed: `GRANT_S`, and the time until the node has said what it has."""
+IMAGE_DELETION_GRANT_TTL_S = 30.0
+"""Seconds for which a permission to delete an image is valid, measured from the node's request."""
+IMAGE_DELETION_SETTLE_S = 120.0
+"""Seconds for which a permitted deletion is assumed to have happened: `IMAGE_DELETION_GRANT_TTL_S` plus the time for
+the node to report its images.
+"""
 
 
 @frozen
-class Need:
-    """A revision that runs an image."""
+class ImageConsumer:
+    """A service revision that runs an image."""
 
     service: str
     revision: RevisionNumber
     is_recent: bool
-    """It is the service's present or previous revision."""
+    """Whether this is the service's current or previous revision."""
 
 
 @frozen
-class Copy:
-    """An image to be brought to a node."""
+class PlannedImageReplica:
+    """An image replica to be created on a node."""
 
     node_id: NodeId
     image: str
-    """With its digest."""
+    """The image reference, including its digest."""
 
 
-def digest_in(image: str) -> str:
-    """The digest in a reference; empty if it has none."""
+def extract_digest(image: str) -> str:
+    """Return the digest in an image reference, or an empty string if it has none."""
     return image.partition("@")[2]
 
 
-def reference_of(image: str) -> str:
-    """What a reference means for an engine: a digest, an id, or a name with its tag."""
-    if digest := digest_in(image):
+def normalize_image_reference(image: str) -> str:
+    """Return the canonical form by which an engine identifies an image: a digest, an id, or a name with its tag."""
+    if digest := extract_digest(image):
         return digest
-    return f"sha256:{image.removeprefix('sha256:')}" if names_one_image(image) else familiar_name(image)
+    return f"sha256:{image.removeprefix('sha256:')}" if is_immutable_reference(image) else to_familiar_name(image)
 
 
-def needed_among(view: StoreView, references: Collection[str]) -> set[str]:
-    """Those by which a stored revision means its image, also one of a registry."""
+def filter_needed_references(view: StoreView, references: Collection[str]) -> set[str]:
+    """Return the image references that a stored revision uses, including those of registry images."""
     runtimes = [revision.spec.task.runtime for it in view.services() for revision in view.revisions_of(it.id)]
-    return {reference_of(it.image) for it in runtimes if isinstance(it, ContainerSpec)} & {*references}
+    return {normalize_image_reference(it.image) for it in runtimes if isinstance(it, ContainerSpec)} & {*references}
 
 
-def needs_of(view: StoreView) -> dict[str, list[Need]]:
-    """The revisions that need an image, by its digest. Those of services come in order of creation."""
-    found: dict[str, list[Need]] = defaultdict(list)
+def find_image_consumers(view: StoreView) -> dict[str, list[ImageConsumer]]:
+    """Return the revisions that need each image, by image digest. Services are in order of creation."""
+    found: dict[str, list[ImageConsumer]] = defaultdict(list)
     for service in view.services():
         recent = (service.revision, service.previous)
         for revision in view.revisions_of(service.id):
             runtime = revision.spec.task.runtime
-            if isinstance(runtime, ContainerSpec) and (digest := digest_in(runtime.image)):
-                found[digest].append(Need(service.spec.name, revision.number, revision.number in recent))
+            if isinstance(runtime, ContainerSpec) and (digest := extract_digest(runtime.image)):
+                found[digest].append(ImageConsumer(service.spec.name, revision.number, revision.number in recent))
     return found
 
 
-def copies_of(view: StoreView) -> dict[str, list[Node]]:
-    """The nodes that have an image, by its digest."""
+def find_image_replicas(view: StoreView) -> dict[str, list[Node]]:
+    """Return the nodes that have each image, by image digest."""
     found: dict[str, list[Node]] = defaultdict(list)
     for node in view.nodes():
         for image in node.description.images:
@@ -86,69 +88,87 @@ def copies_of(view: StoreView) -> dict[str, list[Node]]:
     return found
 
 
-class Deletions:
-    """The deletions that a leader has allowed.
+class ImageDeletionGrants:
+    """Tracks the image deletions that a leader has permitted.
 
-    A copy that may be deleted counts as gone until its node has surely said what it has: `SETTLE_S`. A new leader does not
-    know what the one before has allowed, so for the same time it lets everything go on that is needed.
+    A replica that may be deleted is treated as gone for `IMAGE_DELETION_SETTLE_S`, by which time its node has reported
+    its images. A new leader does not know what its predecessor permitted, so for the same period it permits no deletion
+    of a needed image.
     """
 
-    def __init__(self, began_at: float) -> None:
-        """`began_at` and `now` are monotonic seconds."""
-        self._settled_at = began_at + SETTLE_S
-        self._going: dict[tuple[str, NodeId], float] = {}
-        """Digest and node of a copy that may be deleted -> until when it counts as gone."""
+    def __init__(self, leader_since: float) -> None:
+        """`leader_since` is the monotonic time at which leadership started. `now` in the other methods uses the same clock."""
+        self._settled_at = leader_since + IMAGE_DELETION_SETTLE_S
+        self._pending_deletions: dict[tuple[str, NodeId], float] = {}
+        """The time until which each replica that may be deleted is treated as gone, by digest and node."""
 
-    def allowed(self, view: StoreView, node_id: NodeId, unused: Collection[str], now: float) -> list[str]:
-        """Those of a node's unused images that it might delete now.
+    def find_deletable(self, view: StoreView, node_id: NodeId, unused: Collection[str], now: float) -> list[str]:
+        """Return the node's unused images that it could delete now, without granting the permission.
 
-        The image of a present or previous revision stays wherever it is: the next task or a rollback may start there.
+        The image of a current or previous revision is kept on every node, because the next task or a rollback may start
+        there.
         """
-        self._going = {copy: until for copy, until in self._going.items() if until > now}
-        needs, copies = needs_of(view), copies_of(view)
+        self._pending_deletions = {copy: until for copy, until in self._pending_deletions.items() if until > now}
+        needs, copies = find_image_consumers(view), find_image_replicas(view)
         found = []
         for digest in unused:
             needed = needs.get(digest, ())
-            left = [node for node in copies.get(digest, ()) if node.id != node_id and self._counts(digest, node)]
+            left = [
+                node for node in copies.get(digest, ()) if node.id != node_id and self._is_replica_counted(digest, node)
+            ]
             if not needed or (
-                now >= self._settled_at and len(left) >= COPIES_MIN and not any(need.is_recent for need in needed)
+                now >= self._settled_at
+                and len(left) >= IMAGE_REPLICAS_MIN
+                and not any(need.is_recent for need in needed)
             ):
                 found.append(digest)
         return found
 
     def allow(self, view: StoreView, node_id: NodeId, unused: Collection[str], now: float) -> list[str]:
-        """The same, for a node that deletes them within `GRANT_S`."""
-        found = self.allowed(view, node_id, unused, now)
-        self._going.update(dict.fromkeys([(digest, node_id) for digest in found], now + SETTLE_S))
+        """Permit the node to delete the deletable images among `unused` within `IMAGE_DELETION_GRANT_TTL_S`, and return them."""
+        found = self.find_deletable(view, node_id, unused, now)
+        self._pending_deletions.update(
+            dict.fromkeys([(digest, node_id) for digest in found], now + IMAGE_DELETION_SETTLE_S)
+        )
         return found
 
-    def _counts(self, digest: str, node: Node) -> bool:
-        return _is_lasting(node) and (digest, node.id) not in self._going
+    def _is_replica_counted(self, digest: str, node: Node) -> bool:
+        return _is_reliable_holder(node) and (digest, node.id) not in self._pending_deletions
 
 
-def _is_lasting(node: Node) -> bool:
-    """Whether the node's copies count: it answers, and is not drained, perhaps to be removed next."""
+def _is_reliable_holder(node: Node) -> bool:
+    """Return whether the node's image replicas count: it is ready and not drained. A drained node may be about to be
+    removed.
+    """
     return node.status.state is NodeState.READY and node.spec.availability is not Availability.DRAIN
 
 
-def copies_to_make(view: StoreView, making: Collection[Copy] = ()) -> Iterator[Copy]:
-    """The copies that are missing because a node was lost or drained, or somebody deleted an image there. `making` are on their
-    way."""
-    copies = copies_of(view)
+def plan_image_replicas(
+    view: StoreView, in_progress: Collection[PlannedImageReplica] = ()
+) -> Iterator[PlannedImageReplica]:
+    """Yield the image replicas to create because a node was lost or drained, or an image was deleted there.
+    `in_progress` lists the replicas that are already being transferred.
+    """
+    copies = find_image_replicas(view)
     ready = {node.id for node in view.nodes() if node.status.state is NodeState.READY}
-    under_way = {(copy.node_id, digest_in(copy.image)) for copy in making if copy.node_id in ready}
+    under_way = {(copy.node_id, extract_digest(copy.image)) for copy in in_progress if copy.node_id in ready}
+    # A transfer that has completed is counted through its holder instead.
     under_way -= {(node.id, digest) for digest, holders in copies.items() for node in holders}
     load = {node.id: len(node.description.images) for node in view.nodes()}
-    for digest in needs_of(view):
+    for digest in find_image_consumers(view):
         holders = [node for node in copies.get(digest, ()) if node.status.state is NodeState.READY]
         if not holders:
-            continue  # a registry has it, or nobody
+            continue  # the image is in a registry, or nowhere
         platform = holders[0].description.platform
         have = {node.id for node in copies[digest]} | {id for id, coming in under_way if coming == digest}
-        missing = COPIES_MIN - sum(map(_is_lasting, holders)) - sum(coming == digest for _, coming in under_way)
+        missing = (
+            IMAGE_REPLICAS_MIN
+            - sum(map(_is_reliable_holder, holders))
+            - sum(coming == digest for _, coming in under_way)
+        )
         if missing <= 0:
             continue
-        able = [
+        candidates = [
             node
             for node in view.nodes()
             if node.id not in have
@@ -158,6 +178,6 @@ def copies_to_make(view: StoreView, making: Collection[Copy] = ()) -> Iterator[C
             and "docker" in node.description.executors
         ]
         name = next(image.name for image in holders[0].description.images if image.digest == digest)
-        for node in sorted(able, key=lambda node: (load[node.id], node.id))[:missing]:
+        for node in sorted(candidates, key=lambda node: (load[node.id], node.id))[:missing]:
             load[node.id] += 1
-            yield Copy(node.id, f"{name}@{digest}")
+            yield PlannedImageReplica(node.id, f"{name}@{digest}")

@@ -1,7 +1,7 @@
-"""The cluster's logins for registries. Each is a secret whose name begins with `registry.`. Pure.
+"""Stores the cluster's registry credentials, each as a secret whose name starts with `registry.`. Pure.
 
-So a login is sealed, versioned and backed up like every secret. A node gets it only for a registry that the image of one of
-its own tasks comes from.
+Credentials are therefore encrypted, versioned and backed up like any other secret. A node receives them only for
+registries from which one of its own tasks pulls its image.
 """
 
 from __future__ import annotations
@@ -11,79 +11,84 @@ import json
 from attrs import asdict, field, frozen
 
 from swarm.model.ids import Instant, NodeId
-from swarm.model.image import registry_of
+from swarm.model.image import get_registry_host as get_image_registry_host
 from swarm.model.objects import ClusterFile
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import FileKind, Role
 from swarm.model.store.view import StoreView
 
-PREFIX = "registry."
-LABEL = "swarm.registry"
-"""On the secret: the registry's HOST[:PORT]."""
+REGISTRY_SECRET_PREFIX = "registry."
+REGISTRY_HOST_LABEL = "swarm.registry"
+"""The secret label that holds the registry's HOST[:PORT]."""
 DOCKER_HUB = "docker.io"
 _HUB_NAMES = frozenset({"", DOCKER_HUB, "index.docker.io", "registry-1.docker.io"})
-RENEW_S = 4 * 3600.0
-"""Age at which a login with a command is renewed. Tokens of cloud registries live for twelve hours."""
-FAILED_S = 60.0
-"""Until the next attempt after a failed one."""
+CREDENTIALS_RENEW_AGE_S = 4 * 3600.0
+"""The age at which credentials that have a renewal command are renewed. Cloud registry tokens are valid for twelve hours."""
+RENEW_RETRY_DELAY_S = 60.0
+"""Seconds to wait before retrying a failed renewal."""
 
 
 @frozen
 class RegistryLogin:
-    """The content of such a secret."""
+    """The credentials for one registry, as stored in its secret."""
 
     username: str
     password: str = field(repr=False)
     command: str = ""
-    """What prints a new password; empty for one that stays."""
+    """The shell command that prints a new password; empty if the password is static."""
 
 
-def host_of(image: str) -> str:
-    """The registry of an image, under the name that its login has."""
-    registry = registry_of(image)
+def get_registry_host(image: str) -> str:
+    """Return an image's registry host, in the canonical form under which its credentials are stored."""
+    registry = get_image_registry_host(image)
     return DOCKER_HUB if registry in _HUB_NAMES else registry
 
 
-def secret_name(host: str) -> str:
-    """The name of a registry's secret: `registry.localhost_5000`. No host has an underscore."""
-    return PREFIX + (DOCKER_HUB if host in _HUB_NAMES else host).lower().replace(":", "_")
+def make_registry_secret_name(host: str) -> str:
+    """Return the name of a registry's secret, such as `registry.localhost_5000`. It is unambiguous because hostnames
+    contain no underscores.
+    """
+    return REGISTRY_SECRET_PREFIX + (DOCKER_HUB if host in _HUB_NAMES else host).lower().replace(":", "_")
 
 
-def encoded(login: RegistryLogin) -> bytes:
-    """The content of the secret."""
+def encode_registry_login(login: RegistryLogin) -> bytes:
+    """Serialize registry credentials as the content of a secret."""
     return json.dumps(asdict(login)).encode()
 
 
-def decoded(file: ClusterFile | None) -> RegistryLogin | None:
-    """The login in a secret. None if it holds something else."""
+def decode_registry_login(file: ClusterFile | None) -> RegistryLogin | None:
+    """Parse the registry credentials in a secret. Return None if there is no secret or it holds something else."""
     try:
         return None if file is None else RegistryLogin(**json.loads(file.data))
     except (ValueError, TypeError):
         return None
 
 
-def login_file(view: StoreView, host: str) -> ClusterFile | None:
-    """The newest version of a registry's login."""
-    return view.files.newest(FileKind.SECRET, secret_name(host))
+def find_registry_secret(view: StoreView, host: str) -> ClusterFile | None:
+    """Return the newest version of the secret with a registry's credentials, or None."""
+    return view.files.get_latest(FileKind.SECRET, make_registry_secret_name(host))
 
 
-def may_read(view: StoreView, node_id: NodeId, host: str) -> bool:
-    """Whether a node gets this login. Managers have all of them anyway."""
+def may_read_registry_login(view: StoreView, node_id: NodeId, host: str) -> bool:
+    """Return whether a node may receive this registry's credentials. Managers always may, since they store all of them."""
     node = view.node(node_id)
     if node is not None and node.role is Role.MANAGER:
         return True
     runtimes = [spec.task.runtime for task in view.tasks_of_node(node_id) if (spec := view.spec_of(task)) is not None]
-    return any(isinstance(it, ContainerSpec) and host_of(it.image) == host for it in runtimes)
+    return any(isinstance(it, ContainerSpec) and get_registry_host(it.image) == host for it in runtimes)
 
 
-def to_renew(view: StoreView, now: Instant) -> list[tuple[str, RegistryLogin]]:
-    """The registries whose login has a command and is old enough, with the login. One that is far ahead was made by a wrong
-    clock, and may be older than it looks."""
+def find_logins_to_renew(view: StoreView, now: Instant) -> list[tuple[str, RegistryLogin]]:
+    """Return the registries whose credentials are due for renewal by their command, each with its credentials.
+
+    Credentials dated far in the future are included: they were written with a wrong clock, and may be older than they
+    appear.
+    """
     found = []
     for file in view.files.all():
-        host = file.labels.get(LABEL, "")
-        if host and file is login_file(view, host) and abs(now - file.created_at) >= RENEW_S:
-            login = decoded(file)
+        host = file.labels.get(REGISTRY_HOST_LABEL, "")
+        if host and file is find_registry_secret(view, host) and abs(now - file.created_at) >= CREDENTIALS_RENEW_AGE_S:
+            login = decode_registry_login(file)
             if login is not None and login.command:
                 found.append((host, login))
     return found

@@ -1,4 +1,4 @@
-"""The images of the cluster as operators name and read them. Pure."""
+"""Lists the cluster's images for operators, and looks them up by name or digest. Pure."""
 
 from __future__ import annotations
 
@@ -7,51 +7,53 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
-from swarm.model.image import with_tag
+from swarm.model.image import add_default_tag
 from swarm.model.objects import Node
-from swarm.model.specs import HeldImage
+from swarm.model.specs import HostedImage
 from swarm.model.store.view import StoreView
-from swarm.plan.images.needs import Need, copies_of, needs_of
+from swarm.plan.images.needs import ImageConsumer, find_image_consumers, find_image_replicas
 
 
 @frozen
 class ClusterImage:
     """An image with the nodes that have it and the revisions that need it."""
 
-    image: HeldImage
+    image: HostedImage
     nodes: tuple[Node, ...]
-    needs: tuple[Need, ...]
+    needs: tuple[ImageConsumer, ...]
 
     @property
     def services(self) -> tuple[str, ...]:
-        """The services that need it, each with its revisions, newest first: `web 3, 2`."""
+        """The services that need the image, each with its revisions, newest first, such as `web 3, 2`."""
         revisions: dict[str, list[int]] = defaultdict(list)
         for need in self.needs:
             revisions[need.service].append(need.revision)
         return tuple([f"{name} {', '.join(map(str, sorted(of, reverse=True)))}" for name, of in revisions.items()])
 
 
-def images_of(view: StoreView) -> list[ClusterImage]:
-    """All images that a node can give to others, by name and digest."""
-    images: dict[str, HeldImage] = {}
+def list_cluster_images(view: StoreView) -> list[ClusterImage]:
+    """Return all images that nodes can serve to each other, sorted by name and digest."""
+    images: dict[str, HostedImage] = {}
     for node in view.nodes():
         for image in node.description.images:
             images.setdefault(image.digest, image)
-    needs, nodes = needs_of(view), copies_of(view)
+    needs, nodes = find_image_consumers(view), find_image_replicas(view)
     found = [
         ClusterImage(image, tuple(nodes[digest]), tuple(needs.get(digest, ()))) for digest, image in images.items()
     ]
     return sorted(found, key=lambda one: (one.image.name, one.image.digest))
 
 
-def named(images: list[ClusterImage], text: str) -> Iterator[ClusterImage]:
-    """Those that a user means by a name, such as `app` or `app:2`, or by the beginning of a digest."""
+def match_images(images: list[ClusterImage], text: str) -> Iterator[ClusterImage]:
+    """Yield the images that match a name, such as `app` or `app:2`, or a digest prefix."""
     wanted = text.removeprefix("sha256:")
     for one in images:
         digest = one.image.digest.removeprefix("sha256:")
-        if one.image.name == with_tag(text) or (len(wanted) >= DIGITS_MIN and digest.startswith(wanted)):
+        if one.image.name == add_default_tag(text) or (
+            len(wanted) >= DIGEST_PREFIX_LENGTH_MIN and digest.startswith(wanted)
+        ):
             yield one
 
 
-DIGITS_MIN = 4
-"""A shorter beginning of a digest may just as well be a name."""
+DIGEST_PREFIX_LENGTH_MIN = 4
+"""The minimum length of a digest prefix. A shorter one could just as well be a name."""

@@ -1,1 +1,1 @@
-"""Decides about networks: their nodes, addresses and names."""
+"""Computes the membership, addresses and DNS names of overlay networks."""

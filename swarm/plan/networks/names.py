@@ -1,11 +1,11 @@
-"""The names under which tasks are found on a network, and a node's tables of them. Pure.
+"""Defines the DNS names of tasks on a network, and a node's lookup tables for them. Pure.
 
-`tasks.db` stands for all running tasks of the service `db`, and `db.2` for its slot 2. `db` and its aliases stand for
-the service's virtual address, where it has one that this node serves, else for all its running tasks too. Each task also
-has its own name and those of its container. Any name may end with the network's, as in `db.backend`.
+`tasks.db` resolves to all running tasks of the service `db`, and `db.2` to its slot 2. `db` and its aliases resolve to
+the service's virtual IP if it has one that this node serves, and otherwise to all of its running tasks. Each task also
+has its own name and the names of its container. Any name may be qualified with the network name, as in `db.backend`.
 
-Several services may claim a name; `precedence.py` decides between them. Nodes receive entries, not names, so a task costs
-one entry however many names it has. The tables answer without asking any other node.
+Several services may claim the same name; `precedence.py` decides between them. Nodes receive entries rather than names,
+so a task costs one entry however many names it has. Lookups never contact another node.
 """
 
 from __future__ import annotations
@@ -15,93 +15,94 @@ from collections.abc import Collection, Iterable, Iterator
 from attrs import frozen
 
 from swarm.model.addresses import networks_ipv6
-from swarm.model.addresses.subnets import NetworkPlace, virtual_address
+from swarm.model.addresses.subnets import NodeNetwork, get_virtual_address
 from swarm.model.ids import NO_NODE, NodeId, NodeNumber, Slot
 from swarm.model.specs import TunnelKey
-from swarm.plan.networks.precedence import Claim, Claims, resolve
+from swarm.plan.networks.precedence import NameClaim, NameClaims, resolve_dns_name
 from swarm.plan.networks.stacks import belongs_to_stacks, infer_stack
 
-TASKS_PREFIX = "tasks."
+TASKS_DNS_PREFIX = "tasks."
 
 
 @frozen(weakref_slot=False)
-class Endpoint:
-    """A running task on a network, or another container there, which has no service.
+class NetworkEndpoint:
+    """A DNS entry for a running task on a network, or for a standalone container, which has no service.
 
-    An entry without an address stands for a service, whose name exists even while none of its tasks runs. A service
-    with a virtual address has another entry with its `number`.
+    An entry without an address represents a service, whose name exists even while none of its tasks is running. A
+    service with a virtual IP has an additional entry that carries its `number`.
     """
 
     id: str
-    """A task's id, or the key of a service's revision, or a service's id for the entry with its number."""
+    """The task ID, the key of a service revision, or the service ID for the entry that carries its `number`."""
     service: str
     slot: Slot = Slot(0)
-    """0 for tasks without a slot."""
+    """The task's slot, or 0 if it has none."""
     address: str = ""
     aliases: tuple[str, ...] = ()
     number: int = 0
-    """See `Service.numbers`."""
+    """The number that determines the service's virtual IP; see `Service.numbers`."""
     address_ipv6: str = ""
-    """Empty on a network without IPv6."""
+    """The IPv6 address, or empty on a network without IPv6."""
     stack: str = ""
-    """The service's stack."""
+    """The name of the service's stack."""
     hosts: tuple[str, ...] = ()
-    """The container's own names: its short id, and its host name if that is another one."""
+    """The container's own names: its short ID, and its host name if that differs."""
     node_id: NodeId = NO_NODE
-    """Of a task without a slot, whose name has the node's id instead."""
+    """The node of a task that has no slot. The node ID replaces the slot in the task's name."""
     restricted_aliases: tuple[str, ...] = ()
-    """The aliases of a confined service. Older nodes ignore this field, so `aliases` repeats them only on a network of the
-    service's author."""
+    """The aliases of a confined service. Older nodes ignore this field, so `aliases` repeats them only on a network
+    that belongs to the service's author.
+    """
     restricted_hosts: tuple[str, ...] = ()
-    """The host name of a confined task. `hosts` repeats it under the same condition."""
+    """The host name of a confined task. `hosts` repeats it only on a network that belongs to the service's author."""
     owners: tuple[str, ...] = ()
     """The stacks of a confined service's author, sorted, if the network belongs to one of them."""
 
     @property
     def task_name(self) -> str:
-        """The task's name, which is also its container's."""
+        """The task's name, which is also the name of its container."""
         if not self.service and self.hosts:
             return self.hosts[0]
         return f"{self.service}.{self.slot or self.node_id}.{self.id}"
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The task's address of each family. Empty for a service."""
+        """The task's IPv4 and IPv6 addresses. Empty for a service entry."""
         return tuple([address for address in (self.address, self.address_ipv6) if address])
 
-    def is_of(self, service: str) -> bool:
-        """Whether this is the service's own name, not an alias. `service` must be case-folded."""
+    def has_service_name(self, service: str) -> bool:
+        """Return True if `service`, which must be case-folded, is the name of this entry's service rather than an alias."""
         return self.service.casefold() == service
 
-    def names(self) -> tuple[str, ...]:
-        """The service's name and the aliases, case-folded. All other names derive from them."""
+    def list_base_names(self) -> tuple[str, ...]:
+        """Return the case-folded service name and aliases, from which all other names are derived."""
         if not self.service:
             return ()
         if not self.aliases and not self.restricted_aliases:
             return (self.service.casefold(),)
         return tuple(dict.fromkeys(map(str.casefold, (self.service, *self.aliases, *self.restricted_aliases))))
 
-    def make_claim(self, name: str, order: int, *, is_host: bool = False, is_qualified: bool = False) -> Claim:
+    def make_claim(self, name: str, order: int, *, is_host: bool = False, is_qualified: bool = False) -> NameClaim:
         """Return the entry's claim to a name that derives from `name`: its service's name, an alias or a host name.
 
         `name` must be case-folded. `is_qualified` means that the query ends with a network name that could be a domain.
         """
         stack = self.stack.casefold()
         inferred = infer_stack(self.service, stack)
-        if not is_host and self.is_of(name):
+        if not is_host and self.has_service_name(name):
             # A service `web` without a stack also counts as part of the stack `web`, so that the service `web_canary`
             # may use `web` as an alias.
-            return Claim(stack, order, is_service=True, name_stacks=(inferred,) if inferred else ("", name))
+            return NameClaim(stack, order, is_service=True, name_stacks=(inferred,) if inferred else ("", name))
         is_restricted = name in map(str.casefold, self.restricted_hosts if is_host else self.restricted_aliases)
-        # The services of stacks have an underscore in their names, and outside hosts have dots.
+        # Stack services have an underscore in their names, and external host names have dots.
         is_plain = "_" not in name
         could_be_foreign = "." in name or is_qualified or not (is_plain or belongs_to_stacks(name, self.owners))
-        # A confined service always has a stack, so it must not pass for a service without one.
+        # A confined service always has a stack, so it must not be mistaken for a service without one.
         may_share = bool(self.service) and not is_host and (inferred == stack or not is_restricted)
-        return Claim(
+        return NameClaim(
             stack,
             order,
-            is_stack_local=is_plain or self.is_of(f"{stack}_{name}"),
+            is_stack_local=is_plain or self.has_service_name(f"{stack}_{name}"),
             is_restricted=is_restricted,
             owners=self.owners if is_restricted else (),
             is_fallback=is_restricted and bool(self.owners) and not could_be_foreign,
@@ -118,101 +119,102 @@ class NetworkPeer:
     address: str
     """The address at which other nodes reach it; empty while it is unknown."""
     number: NodeNumber = NodeNumber(0)
-    """`Node.number`; 0 while it has none, and from older managers."""
+    """The node's `Node.number`, or 0 if it has none yet or the manager is too old to send it."""
     is_away: bool = False
-    """Whether the managers have lost contact with it. Only set for the mesh, which then prefers tasks on other
-    nodes."""
+    """True if the managers have lost contact with the node. Set only for the routing mesh, which then prefers tasks on
+    other nodes.
+    """
     keys: tuple[TunnelKey, ...] = ()
-    """Its keys for encrypted packets, oldest first; empty if it cannot encrypt."""
+    """The node's tunnel keys, oldest first. Empty if it does not support encryption."""
 
 
 @frozen
 class NetworkChange:
-    """What a node receives about one of its networks.
+    """An update that a node receives about one of its networks.
 
-    With `place` set, it holds everything, otherwise the changes since the last message.
+    If `place` is set, the update holds the full state. Otherwise it holds the delta since the last message.
     """
 
     name: str
-    place: NetworkPlace | None = None
+    place: NodeNetwork | None = None
     peers: tuple[NetworkPeer, ...] = ()
-    """Nodes on the network, including the receiver."""
-    entries: tuple[Endpoint, ...] = ()
+    """The nodes on the network, including the receiver."""
+    entries: tuple[NetworkEndpoint, ...] = ()
     gone: tuple[str, ...] = ()
-    """Ids of removed peers and entries."""
+    """The IDs of removed peers and entries."""
 
 
 @frozen
-class _Meaning:
-    """One way to read a queried name, and the entries that it selects."""
+class _NameInterpretation:
+    """One interpretation of a queried name, and the entries that it selects."""
 
     name: str
     """The service name, alias or host name that the query derives from."""
-    entries: Iterable[Endpoint]
+    entries: Iterable[NetworkEndpoint]
     served: frozenset[str] = frozenset()
-    """The virtual addresses that may replace the tasks' addresses."""
+    """The virtual IPs that may be returned in place of the tasks' addresses."""
     is_host: bool = False
 
 
-class KnownNetwork:
-    """What a node knows about one network."""
+class NetworkState:
+    """A node's local copy of one network's peers and DNS entries."""
 
-    def __init__(self, place: NetworkPlace, served: frozenset[str] = frozenset()) -> None:
-        self.place = place
+    def __init__(self, node_network: NodeNetwork, served_vips: frozenset[str] = frozenset()) -> None:
+        self.place = node_network
         self._peers: dict[str, NetworkPeer] = {}
         self._others: frozenset[NetworkPeer] | None = None
-        self._entries: dict[str, Endpoint] = {}
-        self._named: dict[str, dict[str, Endpoint]] = {}
-        """Maps each name of services to the entries that have it, by id."""
-        self._hosts: dict[str, dict[str, Endpoint]] = {}
-        """The entries by container name, including containers that are not tasks."""
-        self._at: dict[str, Endpoint] = {}
-        """The task with each address."""
-        self._found: dict[str, Claims] = {}
-        """A cache by name: containers look names up far more often than tasks change."""
+        self._entries: dict[str, NetworkEndpoint] = {}
+        self._by_service_name: dict[str, dict[str, NetworkEndpoint]] = {}
+        """The entries for each service name or alias, by entry ID."""
+        self._hosts: dict[str, dict[str, NetworkEndpoint]] = {}
+        """The entries for each container name, including standalone containers."""
+        self._by_address: dict[str, NetworkEndpoint] = {}
+        """The task entry for each IP address."""
+        self._claims_cache: dict[str, NameClaims] = {}
+        """Cached lookup results by name. Containers resolve names far more often than tasks change."""
         self._virtual: dict[str, tuple[str, ...]] = {}
-        """The virtual address of each service that has one, by its case-folded name. On a network with IPv6, a second
-        one follows."""
+        """The virtual IPs of each service that has any, by case-folded name: IPv4, then IPv6 if the network has it."""
         self._tasks: dict[str, tuple[str, ...]] = {}
-        """By virtual address: the addresses of the service's running tasks, sorted and of the same family."""
-        self._served = served
+        """The sorted addresses of the running tasks behind each virtual IP, in the same address family."""
+        self._served = served_vips
 
-    def take(self, change: NetworkChange) -> None:
-        """Apply a change."""
-        self._found.clear()
+    def apply_change(self, change: NetworkChange) -> None:
+        """Apply an update from the managers."""
+        self._claims_cache.clear()
         touched: dict[str, None] = {}
         for id in change.gone:
             if self._peers.pop(id, None) is not None:
                 self._others = None
-            touched[self._forget(id)] = None
+            touched[self._remove_entry(id)] = None
         for peer in change.peers:
             self._peers[peer.id] = peer
             self._others = None
         for entry in change.entries:
-            self._forget(entry.id)
+            self._remove_entry(entry.id)
             self._entries[entry.id] = entry
             service = entry.service.casefold()
             touched[service] = None
             if entry.number:
-                self._virtual[service] = self._addresses_of(entry.number)
-            for index, name in self._names_of(entry):
+                self._virtual[service] = self._compute_virtual_ips(entry.number)
+            for index, name in self._iter_index_keys(entry):
                 index.setdefault(name, {})[entry.id] = entry
-            self._at.update(dict.fromkeys(entry.addresses, entry))
+            self._by_address.update(dict.fromkeys(entry.addresses, entry))
+        # Recompute the backends of each virtual IP whose service was affected.
         for service in touched.keys() & self._virtual.keys():
-            entries = self._named[service].values()
-            tasks = [it.addresses for it in entries if it.address and it.is_of(service)]
+            entries = self._by_service_name[service].values()
+            tasks = [it.addresses for it in entries if it.address and it.has_service_name(service)]
             for family, virtual in enumerate(self._virtual[service]):
                 own = {addresses[family] for addresses in tasks if family < len(addresses)}
                 self._tasks[virtual] = tuple(sorted(own))
 
-    def _addresses_of(self, number: int) -> tuple[str, ...]:
-        """The virtual addresses of the service with this number."""
+    def _compute_virtual_ips(self, number: int) -> tuple[str, ...]:
+        """Return the virtual IPs of the service with this number."""
         place = self.place
-        ipv6 = (networks_ipv6.virtual_address(place.subnet_ipv6, number),) if place.subnet_ipv6 else ()
-        return (virtual_address(place.subnet, number), *ipv6)
+        ipv6 = (networks_ipv6.get_virtual_address(place.subnet_ipv6, number),) if place.subnet_ipv6 else ()
+        return (get_virtual_address(place.subnet, number), *ipv6)
 
-    def _forget(self, id: str) -> str:
-        """Remove an entry, and return its service's case-folded name. Empty when there is none."""
+    def _remove_entry(self, id: str) -> str:
+        """Remove an entry and return the case-folded name of its service, or "" if there is no such entry."""
         entry = self._entries.pop(id, None)
         if entry is None:
             return ""
@@ -220,164 +222,172 @@ class KnownNetwork:
         if entry.number:
             for virtual in self._virtual.pop(service):
                 self._tasks.pop(virtual, None)
-        for index, name in self._names_of(entry):
+        for index, name in self._iter_index_keys(entry):
             del index[name][id]
             if not index[name]:
                 del index[name]
         for address in entry.addresses:
-            if self._at[address] is entry:  # else another task has it by now
-                del self._at[address]
+            if self._by_address[address] is entry:  # otherwise the address has been reused by another task
+                del self._by_address[address]
         return service
 
-    def _names_of(self, entry: Endpoint) -> Iterator[tuple[dict[str, dict[str, Endpoint]], str]]:
-        """The entry's names, each with its index."""
-        yield from ((self._named, name) for name in entry.names())
+    def _iter_index_keys(self, entry: NetworkEndpoint) -> Iterator[tuple[dict[str, dict[str, NetworkEndpoint]], str]]:
+        """Yield an `(index, name)` pair for each name under which the entry is indexed."""
+        yield from ((self._by_service_name, name) for name in entry.list_base_names())
         hosts = dict.fromkeys(map(str.casefold, (*entry.hosts, *entry.restricted_hosts)))
         yield from ((self._hosts, name) for name in hosts)
 
-    def peers_of(self, node_id: NodeId) -> frozenset[NetworkPeer]:
-        """All nodes with an address but this one. The same object until one of them changes."""
+    def get_other_peers(self, node_id: NodeId) -> frozenset[NetworkPeer]:
+        """Return all nodes that have an address, except `node_id`. The same object is returned until one of them changes."""
         if self._others is None:
             self._others = frozenset([peer for peer in self._peers.values() if peer.id != node_id and peer.address])
         return self._others
 
-    def peer(self, node_id: NodeId) -> NetworkPeer:
-        """The node's line."""
+    def get_peer(self, node_id: NodeId) -> NetworkPeer:
+        """Return the node's entry, or a placeholder without an address if the node is unknown."""
         return self._peers.get(node_id, NetworkPeer(node_id, ""))
 
-    def find(self, name: str) -> Claims:
-        """Return all claims to a name, which may be in any case. The result is empty if there is no such name."""
+    def find(self, name: str) -> NameClaims:
+        """Return all claims to a name, ignoring case. The result is empty if there is no such name."""
         wanted = name.casefold()
-        found = self._found.get(wanted)
-        if found is None and "." not in wanted and wanted not in self._named and wanted not in self._hosts:
-            return {}  # a node may have many networks, and each question looks at all
+        found = self._claims_cache.get(wanted)
+        if found is None and "." not in wanted and wanted not in self._by_service_name and wanted not in self._hosts:
+            return {}  # fast path: each query checks all of the node's networks
         if found is None:
             found = self._collect_claims(wanted)
-            if any(found.values()):  # there is no end of names without any, such as those of slots
-                self._found[wanted] = found
+            if any(found.values()):  # do not cache misses: names such as `db.<slot>` are unbounded
+                self._claims_cache[wanted] = found
         return found
 
-    def _collect_claims(self, name: str) -> Claims:
+    def _collect_claims(self, name: str) -> NameClaims:
         network = self.place.name.casefold()
         short = name.removesuffix(f".{network}")
-        meanings = [(meaning, False) for meaning in self._list_meanings(name)]
-        if short != name:  # a network may be called like a top-level domain, but none of those has an underscore
-            meanings += [(meaning, "_" not in network) for meaning in self._list_meanings(short)]
-        found: dict[Claim, dict[str, None]] = {}
+        meanings = [(meaning, False) for meaning in self._list_interpretations(name)]
+        if short != name:  # a network name may look like a TLD, but no TLD contains an underscore
+            meanings += [(meaning, "_" not in network) for meaning in self._list_interpretations(short)]
+        found: dict[NameClaim, dict[str, None]] = {}
         for order, (meaning, is_qualified) in enumerate(meanings):
             for entry in meaning.entries:
                 claim = entry.make_claim(meaning.name, order, is_host=meaning.is_host, is_qualified=is_qualified)
-                found.setdefault(claim, {}).update(dict.fromkeys(self._addresses(entry, meaning.served)))
+                found.setdefault(claim, {}).update(dict.fromkeys(self._select_addresses(entry, meaning.served)))
         return {claim: tuple(addresses) for claim, addresses in found.items()}
 
-    def _list_meanings(self, name: str) -> Iterator[_Meaning]:
-        """Yield the ways to read a name, best first."""
-        yield _Meaning(name, self._named.get(name, {}).values(), served=self._served)
-        if name.startswith(TASKS_PREFIX):
-            service = name.removeprefix(TASKS_PREFIX)
-            yield _Meaning(service, self._named.get(service, {}).values())
-        yield _Meaning(name, self._hosts.get(name, {}).values(), is_host=True)
+    def _list_interpretations(self, name: str) -> Iterator[_NameInterpretation]:
+        """Yield the possible interpretations of a name, in order of precedence."""
+        yield _NameInterpretation(name, self._by_service_name.get(name, {}).values(), served=self._served)
+        if name.startswith(TASKS_DNS_PREFIX):
+            service = name.removeprefix(TASKS_DNS_PREFIX)
+            yield _NameInterpretation(service, self._by_service_name.get(service, {}).values())
+        yield _NameInterpretation(name, self._hosts.get(name, {}).values(), is_host=True)
         service, _, last = name.rpartition(".")
-        if last.isdecimal() and service in self._named:
-            yield _Meaning(
-                service, [it for it in self._named[service].values() if not it.address or str(it.slot) == last]
+        if last.isdecimal() and service in self._by_service_name:
+            yield _NameInterpretation(
+                service,
+                [it for it in self._by_service_name[service].values() if not it.address or str(it.slot) == last],
             )
         task = self._entries.get(last)
         if task is not None and task.task_name.casefold() == name:
-            yield _Meaning(task.service.casefold(), (task,))
+            yield _NameInterpretation(task.service.casefold(), (task,))
 
     def guess_stack(self, address: str) -> str:
-        """Return the likely stack of the container with this address, for when the engine does not say; empty if unknown.
+        """Return the likely stack of the container with this address, or "" if unknown. Used when the engine does not
+        report it.
 
-        A task that is still starting has no entry. Its stack is known only if the network has no other stack's services.
+        A task that is still starting has no entry. Its stack is known only if the network has no other stack's
+        services.
         """
-        if address in self._at:
-            return self._at[address].stack
+        if address in self._by_address:
+            return self._by_address[address].stack
         stacks = {entry.stack for entry in self._entries.values() if entry.service}
         return stacks.pop() if len(stacks) == 1 else ""
 
-    def _addresses(self, entry: Endpoint, served: frozenset[str]) -> tuple[str, ...]:
-        """The task's addresses, or the virtual ones of its service if they are among `served`."""
+    def _select_addresses(self, entry: NetworkEndpoint, served_vips: frozenset[str]) -> tuple[str, ...]:
+        """Return the virtual IPs of the entry's service if they are in `served_vips`, and otherwise the task's own
+        addresses.
+        """
         virtual = self._virtual.get(entry.service.casefold(), ())
-        return virtual if virtual and served.issuperset(virtual) else entry.addresses
+        return virtual if virtual and served_vips.issuperset(virtual) else entry.addresses
 
-    def name_of(self, address: str) -> str:
-        """The full name of the task with this address; empty when there is none."""
-        task = self._at.get(address)
+    def reverse_lookup(self, address: str) -> str:
+        """Return the fully qualified name of the task with this address, or "" if there is none."""
+        task = self._by_address.get(address)
         return "" if task is None else f"{task.task_name}.{self.place.name}"
 
-    def services(self) -> dict[str, tuple[str, ...]]:
-        """All virtual addresses of services, each with the addresses of the running tasks, sorted.
+    def get_vip_backends(self) -> dict[str, tuple[str, ...]]:
+        """Map each virtual IP to the sorted addresses of its service's running tasks.
 
-        On a network with IPv6, a service has two.
+        On a network with IPv6, each service has two virtual IPs.
         """
         return dict(self._tasks)
 
-    def serve(self, addresses: frozenset[str]) -> None:
-        """See `NameTable.serve`."""
+    def set_served_vips(self, addresses: frozenset[str]) -> None:
+        """Set the virtual IPs that this node routes to tasks, and that names may therefore resolve to."""
         self._served = addresses
-        self._found.clear()
+        self._claims_cache.clear()
 
-    def whole(self) -> NetworkChange:
-        """Everything that is known, as one change. It is stored, and taken again after a restart."""
+    def to_full_change(self) -> NetworkChange:
+        """Return the full state as a single update, which is persisted and reapplied after a restart."""
         return NetworkChange(self.place.name, self.place, tuple(self._peers.values()), tuple(self._entries.values()))
 
 
 class NameTable:
-    """Names on this node's networks, as the resolver looks them up."""
+    """The DNS names on this node's networks, indexed for the resolver."""
 
     def __init__(self) -> None:
-        self._networks: dict[str, KnownNetwork] = {}
+        self._networks: dict[str, NetworkState] = {}
         self._served: frozenset[str] = frozenset()
 
-    def find(self, network: str, name: str) -> Claims:
-        """Return all claims to a name on a network, both in any case."""
+    def find(self, network: str, name: str) -> NameClaims:
+        """Return all claims to a name on a network. Both names are case-insensitive."""
         known = self._networks.get(network.casefold())
         return {} if known is None else known.find(name)
 
-    def name_of(self, network: str, address: str) -> str:
-        """The full name of the task with this address; empty when there is none."""
+    def reverse_lookup(self, network: str, address: str) -> str:
+        """Return the fully qualified name of the task with this address, or "" if there is none."""
         known = self._networks.get(network.casefold())
-        return "" if known is None else known.name_of(address)
+        return "" if known is None else known.reverse_lookup(address)
 
     def lookup(self, network: str, name: str, stack: str = "") -> tuple[str, ...] | None:
-        """Return what a name means to a container of `stack` that is on this network only; None for no such name."""
-        resolution = resolve(stack, [self.find(network, name)])
+        """Resolve a name for a container of `stack` that is attached to this network only. Return None if there is no
+        such name.
+        """
+        resolution = resolve_dns_name(stack, [self.find(network, name)])
         return None if resolution is None else resolution.addresses
 
     def guess_stack(self, network: str, address: str) -> str:
-        """See `KnownNetwork.guess_stack`."""
+        """Return the likely stack of the container with this address on the network, or "" if unknown."""
         known = self._networks.get(network.casefold())
         return "" if known is None else known.guess_stack(address)
 
-    def all(self) -> Collection[KnownNetwork]:
+    def all(self) -> Collection[NetworkState]:
         return self._networks.values()
 
-    def get(self, network: str) -> KnownNetwork | None:
-        """The network of this name, in any case."""
+    def get(self, network: str) -> NetworkState | None:
+        """Return the network with this case-insensitive name, or None."""
         return self._networks.get(network.casefold())
 
-    def take(self, change: NetworkChange) -> KnownNetwork | None:
-        """Apply a change, and return its network. None when the network is unknown."""
+    def apply_change(self, change: NetworkChange) -> NetworkState | None:
+        """Apply an update and return the affected network, or None if the network is unknown."""
         key = change.name.casefold()
         if change.place is not None:
-            self._networks[key] = KnownNetwork(change.place, self._served)
+            self._networks[key] = NetworkState(change.place, self._served)
         known = self._networks.get(key)
         if known is not None:
-            known.take(change)
+            known.apply_change(change)
         return known
 
-    def serve(self, addresses: frozenset[str]) -> None:
-        """From now on, exactly these virtual addresses, of all networks, lead to tasks on this node.
+    def set_served_vips(self, addresses: frozenset[str]) -> None:
+        """Set the virtual IPs, across all networks, that this node routes to tasks.
 
-        Names resolve to them. Other services' names resolve to the addresses of their tasks.
+        The names of those services resolve to their virtual IPs. The names of other services resolve to the addresses
+        of their tasks.
         """
         if addresses == self._served:
             return
         self._served = addresses
         for known in self._networks.values():
-            known.serve(addresses)
+            known.set_served_vips(addresses)
 
-    def forget(self, network: str) -> None:
-        """Remove a network that none of this node's tasks use any more."""
+    def remove_network(self, network: str) -> None:
+        """Remove a network that is no longer used by any of this node's tasks."""
         self._networks.pop(network.casefold(), None)

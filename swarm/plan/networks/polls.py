@@ -1,7 +1,7 @@
-"""Recognises programs that read Docker's API at regular intervals, as proxies do. Pure.
+"""Detects clients that poll the Docker API at regular intervals, as reverse proxies do. Pure.
 
-Such a program connects to the addresses of tasks and learns of their end with its next read. Until then, a task that
-stops would cost requests.
+Such a client connects directly to task addresses and learns that a task has stopped only on its next poll. Stopping the
+task before then would cause requests to fail.
 """
 
 from __future__ import annotations
@@ -9,22 +9,27 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-READS_SEEN = 3
-"""Reads that show a rhythm. People who type commands and scripts that wait for something have none."""
-PERIOD_S_MIN = 0.5
-PERIOD_S_MAX = 16.0
-"""Traefik reads every 15 s unless `refreshSeconds` says otherwise."""
-JITTER = 1.5
-"""How much longer one interval may be than another."""
+POLL_DETECTION_REQUESTS = 3
+"""The number of requests needed to recognize regular polling. Interactive commands and scripts that wait for a
+condition are not regular.
+"""
+POLL_INTERVAL_MIN_S = 0.5
+POLL_INTERVAL_MAX_S = 16.0
+"""The longest interval that counts as polling. Traefik polls every 15 s unless `refreshSeconds` is set."""
+POLL_JITTER_RATIO_MAX = 1.5
+"""The maximum ratio between the longest and the shortest interval of a regular poller."""
 
 
-def next_read_by_s(reads: Sequence[float]) -> float:
-    """When a program has read again for certain, if it goes on as before; 0 for one without a rhythm.
+def predict_next_poll_s(request_times: Sequence[float]) -> float:
+    """Return the time by which a client will have polled again if it keeps its interval, or 0 if it does not poll
+    regularly.
 
-    `reads` are the times of its last `READS_SEEN` reads, in seconds.
+    `request_times` holds the times of its last `POLL_DETECTION_REQUESTS` requests, in seconds.
     """
-    if len(reads) < READS_SEEN:
+    if len(request_times) < POLL_DETECTION_REQUESTS:
         return 0.0
-    pauses = [later - earlier for earlier, later in pairwise(reads)]
-    is_regular = min(pauses) >= PERIOD_S_MIN and max(pauses) <= min(PERIOD_S_MAX, JITTER * min(pauses))
-    return reads[-1] + JITTER * max(pauses) if is_regular else 0.0
+    pauses = [later - earlier for earlier, later in pairwise(request_times)]
+    is_regular = min(pauses) >= POLL_INTERVAL_MIN_S and max(pauses) <= min(
+        POLL_INTERVAL_MAX_S, POLL_JITTER_RATIO_MAX * min(pauses)
+    )
+    return request_times[-1] + POLL_JITTER_RATIO_MAX * max(pauses) if is_regular else 0.0

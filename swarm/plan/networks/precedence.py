@@ -1,11 +1,13 @@
-"""Decides what a DNS name means to one container when several services claim it. Pure.
+"""Decides what a DNS name resolves to for a given container when several services claim the name. Pure.
 
 The first rule that applies wins, across all of the container's networks:
 
-1. A name that the container's own stack has chosen for itself, unless it looks like another stack's service (`blog_web`).
+1. A name that the container's own stack has chosen for itself, unless it looks like another stack's service
+   (`blog_web`).
    Otherwise a new service called `db` on a shared network would take over every stack's database connections.
 2. A service's name, or one derived from it (`tasks.NAME`, `NAME.SLOT`, a task's name), even while no task runs. Aliases
-   from the service's own stack share the name, as a canary does; so do those of services without a stack, if it has none.
+   from the service's own stack share the name, as a canary does; so do those of services without a stack, if it has
+   none.
 3. An alias or host name that the container may see; those of its own stack first, else those of the first network.
 4. A fallback: a confined service's single-label alias or host name, on a network of that service's author. The resolver
    uses it only if no outside host has the name, and nobody gets it if several authors claim it.
@@ -24,55 +26,59 @@ from attrs import frozen
 
 from swarm.plan.networks.stacks import belongs_to_stacks
 
-Found: TypeAlias = Mapping[str, tuple[str, ...]]
-"""The addresses behind a name on one network, IPv4 and IPv6, by the stack of their services; "" for services without one. A
-stack whose services have no running task has no addresses. Empty when there is no such name."""
+AddressesByStack: TypeAlias = Mapping[str, tuple[str, ...]]
+"""The IPv4 and IPv6 addresses behind a name on one network, keyed by stack ("" for services without a stack).
+
+A stack whose services have no running task has no addresses. The mapping is empty if there is no such name.
+"""
 
 
 @frozen(weakref_slot=False)
-class Claim:
-    """One stack's claim to a name on one network."""
+class NameClaim:
+    """One stack's claim to a DNS name on one network."""
 
     stack: str = ""
-    """Case-folded; empty for services without a stack, and for standalone containers."""
+    """The case-folded stack name. Empty for services without a stack and for standalone containers."""
     order: int = 0
-    """Among a stack's claims on a network, only those with the lowest order count."""
+    """The claim's rank. Among a stack's claims on a network, only those with the lowest rank apply."""
     is_service: bool = False
-    """Whether the name is a service's own, or derives from it."""
+    """True if the name is a service's own name or is derived from it."""
     is_stack_local: bool = False
-    """Whether the claim beats the services of other stacks for containers of `stack`."""
+    """True if, for containers of `stack`, the claim takes precedence over the services of other stacks."""
     is_restricted: bool = False
-    """Whether only containers of `stack` and of `owners` see the name."""
+    """True if the name is visible only to containers of `stack` and of `owners`."""
     owners: tuple[str, ...] = ()
     """The stacks of a restricted name's author, sorted, if the network belongs to one of them."""
     is_fallback: bool = False
-    """Whether all other containers may get a restricted name as a last resort."""
+    """True if all other containers may resolve this restricted name as a last resort."""
     is_standalone: bool = False
-    """Whether the name is that of a container that is not a task. It counts only if no task on the network has it."""
+    """True if the name belongs to a standalone container. Such a claim applies only if no task on the network has the name.
+    """
     name_stacks: tuple[str, ...] = ()
-    """The stacks that the service belongs to, judging by its name; "" stands for no stack. An alias may answer together
-    with a service of the same name only if their claims have a stack in common."""
+    """The stacks that the service belongs to, judging by its name; "" means no stack. An alias may share an answer with
+    a service of the same name only if their claims have a stack in common.
+    """
 
     def is_visible_to(self, stack: str) -> bool:
         """Return whether the claim applies to containers of this case-folded stack."""
         return not self.is_restricted or stack == self.stack or belongs_to_stacks(stack, self.owners)
 
 
-Claims: TypeAlias = Mapping[Claim, tuple[str, ...]]
+NameClaims: TypeAlias = Mapping[NameClaim, tuple[str, ...]]
 """The claims to a name on one network, each with its addresses."""
 
 
 @frozen
-class Resolution:
-    """The meaning of a name for one container."""
+class NameResolution:
+    """The result of resolving a name for one container."""
 
     addresses: tuple[str, ...]
     is_fallback: bool = False
-    """Whether an outside host of the same name takes precedence."""
+    """True if an external host with the same name takes precedence."""
 
 
-def resolve(stack: str, networks: Sequence[Claims]) -> Resolution | None:
-    """Apply the module's rules for a container of `stack` ("" for none), given the claims on each of its networks.
+def resolve_dns_name(stack: str, networks: Sequence[NameClaims]) -> NameResolution | None:
+    """Resolve a name for a container of `stack` ("" for none), given the claims on each of the container's networks.
 
     Return None if the name does not exist for this container.
     """
@@ -80,26 +86,30 @@ def resolve(stack: str, networks: Sequence[Claims]) -> Resolution | None:
     visible = {claim for claims in networks for claim in claims if claim.is_visible_to(stack)}
     if not visible:
         return _resolve_fallback(networks)
+    # Rule 1: a stack-local alias hides the services of other stacks.
     own = [claim for claim in visible if stack and claim.stack == stack]
     is_local = any(claim.is_stack_local for claim in own) and not any(claim.is_service for claim in own)
     services = {claim for claim in visible if claim.is_service and not is_local}
+    # Rule 2: a service shares its name with aliases from the same stack. If there is no such service, rule 3 applies.
     name_stacks = {name_stack for claim in services for name_stack in claim.name_stacks}
     services |= {claim for claim in visible if not name_stacks.isdisjoint(claim.name_stacks)}
-    addresses = addresses_for(stack, [_group_by_stack(claims, services or visible) for claims in networks])
-    return None if addresses is None else Resolution(addresses)
+    addresses = select_addresses(stack, [_group_by_stack(claims, services or visible) for claims in networks])
+    return None if addresses is None else NameResolution(addresses)
 
 
-def _resolve_fallback(networks: Sequence[Claims]) -> Resolution | None:
+def _resolve_fallback(networks: Sequence[NameClaims]) -> NameResolution | None:
     offered = {claim for claims in networks for claim in claims if claim.is_fallback}
     if not offered:
         return None
     # Choosing among several authors would let one of them receive the other's traffic.
     is_ambiguous = len({claim.owners for claim in offered}) > 1
-    addresses = None if is_ambiguous else addresses_for("", [_group_by_stack(claims, offered) for claims in networks])
-    return Resolution(addresses or (), is_fallback=True)
+    addresses = (
+        None if is_ambiguous else select_addresses("", [_group_by_stack(claims, offered) for claims in networks])
+    )
+    return NameResolution(addresses or (), is_fallback=True)
 
 
-def _group_by_stack(claims: Claims, candidates: AbstractSet[Claim]) -> Found:
+def _group_by_stack(claims: NameClaims, candidates: AbstractSet[NameClaim]) -> AddressesByStack:
     """Return the addresses of each stack's best claims among the candidates."""
     present = [claim for claim in claims if claim in candidates]
     present = [claim for claim in present if not claim.is_standalone] or present
@@ -111,20 +121,21 @@ def _group_by_stack(claims: Claims, candidates: AbstractSet[Claim]) -> Found:
     return found
 
 
-def addresses_for(stack: str, found: Sequence[Found]) -> tuple[str, ...] | None:
-    """Choose among claims of equal precedence for a container of `stack`, "" for none. `found` has one item per network.
+def select_addresses(stack: str, by_network: Sequence[AddressesByStack]) -> tuple[str, ...] | None:
+    """Choose among claims of equal precedence for a container of `stack` ("" for none). `by_network` has one item per
+    network.
 
-    The services of its own stack win, on whichever of its networks, even while none of their tasks runs. Otherwise the
-    first network that has the name counts, with all its services. Return None if no network has it.
+    Services in the container's own stack win on any of its networks, even while none of their tasks is running.
+    Otherwise all services on the first network that has the name are used. Return None if no network has the name.
     """
-    own = [by_stack[stack] for by_stack in found if stack and stack in by_stack]
+    own = [by_stack[stack] for by_stack in by_network if stack and stack in by_stack]
     if own:
         return own[0]
-    first = next(filter(None, found), None)
+    first = next(filter(None, by_network), None)
     return None if first is None else tuple(dict.fromkeys(it for addresses in first.values() for it in addresses))
 
 
-def depends_on_client(networks: Iterable[Claims]) -> bool:
-    """Return whether the answer may depend on the stack or on the other networks of the container that asks."""
+def does_answer_depend_on_client(networks: Iterable[NameClaims]) -> bool:
+    """Return True if the answer may depend on the DNS client's stack or on its other networks."""
     kinds = {(claim.stack, claim.is_service, claim.is_restricted) for claims in networks for claim in claims}
     return len(kinds) > 1 or any(is_restricted for _, _, is_restricted in kinds)

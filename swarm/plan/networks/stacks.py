@@ -15,9 +15,9 @@ def belongs_to_stacks(name: str, stacks: Iterable[str]) -> bool:
 
 
 def find_stack(spec: ServiceSpec) -> str:
-    """Return the stack of a service; empty if it has none.
+    """Return the stack of a service, or "" if it has none.
 
-    A confined service always has one. Its label counts only if it names a stack of its author.
+    A confined service always has a stack. Its label is trusted only if it names one of its author's stacks.
     """
     label = spec.labels.get(STACK_LABEL, "")
     if spec.confinement is None or belongs_to_stacks(label, spec.confinement.stacks):
@@ -26,10 +26,10 @@ def find_stack(spec: ServiceSpec) -> str:
 
 
 def infer_stack(service: str, label: str) -> str:
-    """Return the case-folded stack that a service's name puts it in; empty if there is none.
+    """Return the case-folded stack implied by a service's name, or "" if there is none.
 
-    A revision from an earlier release may have a forged label. The label therefore only tells where the stack's name
-    ends, since that may contain underscores.
+    A revision from an earlier release may have a forged label. The label is therefore used only to find where the stack
+    name ends, since that name may contain underscores.
     """
     if label and is_in_stack(service, label):
         return label.casefold()

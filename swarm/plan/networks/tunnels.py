@@ -1,14 +1,13 @@
-"""Decides what to change at a node's encrypted tunnels, from the known keys and the state of its WireGuard devices.
-Pure.
+"""Plans changes to a node's encrypted tunnels from the known keys and the state of its WireGuard devices. Pure.
 
-A device has one key, and an address belongs to one peer. So a new key gets its own device, port and address, and for a
-while a node can be reached by both. Each node sends to the newest key that has answered it, from its own newest key
-that did so. Decisions depend only on the present state of the devices, so the work continues after a crash at any
-moment.
+A device has one key, and an address belongs to one peer. A new key therefore gets its own device, port and address, and
+for a while the node is reachable through both keys. Each node sends to the peer's newest key that has completed a
+handshake, using its own newest key that has done so. Decisions depend only on the current state of the devices, so a
+key rotation resumes after a crash at any point.
 
-1. A node makes a new key and its device, which knows all other nodes. Then it publishes both keys.
-2. Each other node tries the new key, and sends to it once it has answered.
-3. When all have, and nothing comes by the old device any more, the node withdraws the old key.
+1. A node generates a new key and creates its device, with all other nodes as peers. It then publishes both keys.
+2. Every other node tries the new key, and switches to it after a successful handshake.
+3. Once all nodes have switched and the old device receives no more traffic, the node retires the old key.
 """
 
 from __future__ import annotations
@@ -19,24 +18,25 @@ from collections.abc import Collection, Mapping, Sequence
 from attrs import field, frozen
 
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES, has_mesh_address
-from swarm.model.addresses.tunnels import addresses_of, device_of, port_of
+from swarm.model.addresses.tunnels import get_tunnel_addresses_for_generation, get_tunnel_device, get_tunnel_port
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.specs import TunnelKey
 
-FRESH_S = 210.0
-"""Seconds since the last handshake after which a key counts as unreachable. While both nodes are up, there is a
-handshake every two minutes, with the next packet; keepalive packets are sent every 25 s."""
-JUMP_S_MIN = 5.0
-"""Smaller corrections of the clock (in seconds) are ignored."""
-QUIET_S = 10.0
-"""Seconds without a packet after which the old device counts as unused."""
-DATA_BYTES_MIN = 112
-"""Size of the shortest encrypted packet that carries a frame. A keepalive packet has 32 bytes."""
+HANDSHAKE_AGE_MAX_S = 210.0
+"""Seconds since the last handshake after which a key is considered unreachable. While both nodes are up, a handshake
+occurs with the first packet after every two minutes, and keepalives are sent every 25 s.
+"""
+CLOCK_JUMP_MIN_S = 5.0
+"""The smallest clock adjustment, in seconds, that is treated as a jump."""
+OLD_DEVICE_IDLE_S = 10.0
+"""Seconds without traffic after which the old key's device is considered unused."""
+DATA_PACKET_BYTES_MIN = 112
+"""The size of the smallest encrypted packet that carries a frame. A keepalive packet is 32 bytes."""
 
 
 @frozen
-class OwnKey:
-    """One of this node's key pairs."""
+class TunnelKeyPair:
+    """One of this node's WireGuard key pairs."""
 
     generation: int
     public: str
@@ -45,8 +45,8 @@ class OwnKey:
 
 
 @frozen
-class Remote:
-    """Another node that has keys, at its resolved address."""
+class TunnelRemote:
+    """A remote node that has tunnel keys, with its resolved address."""
 
     number: NodeNumber
     host: str
@@ -54,32 +54,32 @@ class Remote:
 
 
 @frozen
-class SeenPeer:
-    """A peer of a device, as `wg show` prints it."""
+class WireGuardPeer:
+    """A peer of a WireGuard device, as reported by `wg show`."""
 
     endpoint: str
     addresses: frozenset[str]
     handshake_at: float = 0.0
-    """Seconds since 1970; 0 before the first one."""
+    """The Unix time of the latest handshake, or 0 if there has been none."""
     received: int = 0
-    """Bytes."""
+    """The number of bytes received from the peer."""
 
 
 @frozen
-class SeenDevice:
-    """A device with its peers by public key."""
+class WireGuardDevice:
+    """The observed state of a WireGuard device, with its peers by public key."""
 
     public: str
-    peers: Mapping[str, SeenPeer] = field(factory=dict)
+    peers: Mapping[str, WireGuardPeer] = field(factory=dict)
 
 
-Seen = Mapping[str, SeenDevice]
-"""By name."""
+WireGuardDevices = Mapping[str, WireGuardDevice]
+"""The observed WireGuard devices, by name."""
 
 
 @frozen
 class TunnelRoute:
-    """A route: packets to one of another node's addresses leave through this device, with the device's address."""
+    """A route that sends packets for a remote node's tunnel address through `device`, from that device's address."""
 
     to: str
     device: str
@@ -87,191 +87,220 @@ class TunnelRoute:
 
 
 @frozen
-class Step:
-    """What to do now, in this order."""
+class TunnelChanges:
+    """The changes to apply to the WireGuard devices, in field order."""
 
-    open: tuple[OwnKey, ...] = ()
-    """Keys whose device is missing. An existing one with another key is replaced."""
+    open: tuple[TunnelKeyPair, ...] = ()
+    """The keys whose device must be created. An existing device with a different key is replaced."""
     ways: frozenset[TunnelRoute] = frozenset()
-    """All routes, changed or not."""
-    add: Mapping[str, Mapping[str, SeenPeer]] = field(factory=dict)
-    """By device: the peers that are missing or different."""
+    """All desired routes, whether or not they have changed."""
+    add: Mapping[str, Mapping[str, WireGuardPeer]] = field(factory=dict)
+    """The peers to add or update, by device."""
     remove: Mapping[str, tuple[str, ...]] = field(factory=dict)
-    """By device: the public keys of peers that no node uses any longer."""
+    """The public keys of obsolete peers to remove, by device."""
     close: tuple[str, ...] = ()
 
 
-def next_step(me: NodeNumber, own: Sequence[OwnKey], remotes: Collection[Remote], seen: Seen, now: Instant) -> Step:
-    """What has to be changed at the devices. They are all closed while there is no other node to reach."""
-    used = own if remotes and has_mesh_address(me) else ()
-    names = {device_of(key.generation): key for key in used}
+def plan_tunnel_changes(
+    local_number: NodeNumber,
+    local_keys: Sequence[TunnelKeyPair],
+    remotes: Collection[TunnelRemote],
+    devices: WireGuardDevices,
+    now: Instant,
+) -> TunnelChanges:
+    """Return the changes that the WireGuard devices need. All devices are removed if there is no other node to reach."""
+    used = local_keys if remotes and has_mesh_address(local_number) else ()
+    names = {get_tunnel_device(key.generation): key for key in used}
     wanted = {
-        key.public: SeenPeer(
-            endpoint(remote.host, key.generation), frozenset(addresses_of(remote.number, key.generation))
+        key.public: WireGuardPeer(
+            format_endpoint(remote.host, key.generation),
+            frozenset(get_tunnel_addresses_for_generation(remote.number, key.generation)),
         )
         for remote in remotes
         for key in remote.keys
     }
-    add: dict[str, dict[str, SeenPeer]] = {}
+    add: dict[str, dict[str, WireGuardPeer]] = {}
     remove: dict[str, tuple[str, ...]] = {}
     for name, key in names.items():
-        found = _peers(seen, key)
-        missing = {public: peer for public, peer in wanted.items() if _differs(found.get(public), peer)}
+        found = _get_device_peers(devices, key)
+        missing = {public: peer for public, peer in wanted.items() if _needs_peer_update(found.get(public), peer)}
         if missing:
             add[name] = missing
         if gone := tuple([public for public in found if public not in wanted]):
             remove[name] = gone
-    return Step(
-        open=tuple([key for name, key in names.items() if name not in seen or seen[name].public != key.public]),
-        ways=frozenset(_ways(me, used, remotes, seen, now)),
+    return TunnelChanges(
+        open=tuple([key for name, key in names.items() if name not in devices or devices[name].public != key.public]),
+        ways=frozenset(_build_routes(local_number, used, remotes, devices, now)),
         add=add,
         remove=remove,
-        close=tuple([name for name in TUNNEL_DEVICES if name in seen and name not in names]),
+        close=tuple([name for name in TUNNEL_DEVICES if name in devices and name not in names]),
     )
 
 
-def _peers(seen: Seen, key: OwnKey) -> Mapping[str, SeenPeer]:
-    """The peers of the key's device; none if it is missing or has another key."""
-    device = seen.get(device_of(key.generation))
+def _get_device_peers(devices: WireGuardDevices, key: TunnelKeyPair) -> Mapping[str, WireGuardPeer]:
+    """Return the peers of the key's device, or none if the device is missing or has a different key."""
+    device = devices.get(get_tunnel_device(key.generation))
     return {} if device is None or device.public != key.public else device.peers
 
 
-def _differs(found: SeenPeer | None, wanted: SeenPeer) -> bool:
-    """Whether the peer has to be set. After a handshake, the endpoint may differ, since WireGuard itself follows a peer
-    that has moved."""
-    if found is None or found.addresses != wanted.addresses:
+def _needs_peer_update(current: WireGuardPeer | None, desired: WireGuardPeer) -> bool:
+    """Return True if the peer must be configured. A different endpoint is fine after a handshake, because WireGuard
+    follows roaming peers.
+    """
+    if current is None or current.addresses != desired.addresses:
         return True
-    return not found.handshake_at and found.endpoint != wanted.endpoint
+    return not current.handshake_at and current.endpoint != desired.endpoint
 
 
-def _ways(
-    me: NodeNumber, own: Sequence[OwnKey], remotes: Collection[Remote], seen: Seen, now: Instant
+def _build_routes(
+    local_number: NodeNumber,
+    local_keys: Sequence[TunnelKeyPair],
+    remotes: Collection[TunnelRemote],
+    devices: WireGuardDevices,
+    now: Instant,
 ) -> list[TunnelRoute]:
-    """A route to each address, even before its key has answered: the kernel drops packets from addresses without a
-    route."""
+    """Return a route for each remote tunnel address, even before a handshake, because the kernel drops packets from
+    addresses that have no route.
+    """
     found: list[TunnelRoute] = []
-    for remote in remotes if own else ():
-        for theirs in remote.keys:
-            proven = [key for key in own if _answers(seen, key, theirs.public, now)]
-            by = max(proven or own[:1], key=lambda key: key.generation)
-            sources = addresses_of(me, by.generation)
-            for to, source in zip(addresses_of(remote.number, theirs.generation), sources, strict=True):
-                found.append(TunnelRoute(to, device_of(by.generation), source))
+    for remote in remotes if local_keys else ():
+        for remote_key in remote.keys:
+            # Send from our newest key that has a handshake with this remote key, or from our oldest if none has.
+            proven = [key for key in local_keys if _has_recent_handshake(devices, key, remote_key.public, now)]
+            local_key = max(proven or local_keys[:1], key=lambda key: key.generation)
+            sources = get_tunnel_addresses_for_generation(local_number, local_key.generation)
+            for to, source in zip(
+                get_tunnel_addresses_for_generation(remote.number, remote_key.generation), sources, strict=True
+            ):
+                found.append(TunnelRoute(to, get_tunnel_device(local_key.generation), source))
     return found
 
 
-def _answers(seen: Seen, own: OwnKey, public: str, now: Instant) -> bool:
-    """Whether there was a handshake between these keys in the last `FRESH_S`."""
-    peer = _peers(seen, own).get(public)
-    return peer is not None and peer.handshake_at > 0 and now - peer.handshake_at < FRESH_S
+def _has_recent_handshake(
+    devices: WireGuardDevices, local_key: TunnelKeyPair, remote_public_key: str, now: Instant
+) -> bool:
+    """Return True if these two keys completed a handshake within the last `HANDSHAKE_AGE_MAX_S`."""
+    peer = _get_device_peers(devices, local_key).get(remote_public_key)
+    return peer is not None and peer.handshake_at > 0 and now - peer.handshake_at < HANDSHAKE_AGE_MAX_S
 
 
-def reached(
-    own: Sequence[OwnKey], remotes: Mapping[NodeId, Remote], seen: Seen, now: Instant
+def find_reachable_addresses(
+    local_keys: Sequence[TunnelKeyPair], remotes: Mapping[NodeId, TunnelRemote], devices: WireGuardDevices, now: Instant
 ) -> dict[NodeId, tuple[str, str]]:
-    """The IPv4 and IPv6 address in the tunnels of each node that can be reached there: those of its newest key that has
-    answered."""
+    """Return the IPv4 and IPv6 tunnel addresses of each reachable node, for its newest key with a recent handshake."""
     found: dict[NodeId, tuple[str, str]] = {}
     for id, remote in remotes.items():
-        answering = [key for key in remote.keys if any(_answers(seen, ours, key.public, now) for ours in own)]
+        answering = [
+            key
+            for key in remote.keys
+            if any(_has_recent_handshake(devices, ours, key.public, now) for ours in local_keys)
+        ]
         if answering:
             newest = max(answering, key=lambda key: key.generation)
-            found[id] = addresses_of(remote.number, newest.generation)
+            found[id] = get_tunnel_addresses_for_generation(remote.number, newest.generation)
     return found
 
 
-def endpoint(host: str, generation: int) -> str:
-    """Where a node's key of this generation is reached, as WireGuard writes it."""
-    return f"[{host}]:{port_of(generation)}" if ":" in host else f"{host}:{port_of(generation)}"
+def format_endpoint(host: str, generation: int) -> str:
+    """Return the `host:port` endpoint for a node's key of this generation, in WireGuard's format."""
+    return f"[{host}]:{get_tunnel_port(generation)}" if ":" in host else f"{host}:{get_tunnel_port(generation)}"
 
 
 @frozen
 class ClockJump:
-    """How far the machine's clock was set forward recently, as happens after the boot of a machine without a clock
-    battery.
+    """The amount by which the system clock recently jumped forward, as happens after booting a host without an RTC battery.
 
-    WireGuard dates handshakes by that clock. Without this correction, all handshakes would look too old until the next
-    ones, and encrypted networks would be interrupted for two minutes.
+    WireGuard timestamps handshakes with that clock. Without this correction, all handshakes would appear stale until
+    the next ones, and encrypted networks would be down for two minutes.
     """
 
     offset_s: float = math.inf
-    """Difference between the clock and the monotonic clock."""
+    """The difference between the system clock and the monotonic clock."""
     jump_s: float = 0.0
     until: float = 0.0
-    """Monotonic time at which all handshakes are later than the jump."""
+    """The monotonic time by which all valid handshakes will postdate the jump."""
 
-    def after(self, now: Instant, monotonic: float) -> ClockJump:
-        """The state at this time."""
+    def observe(self, now: Instant, monotonic: float) -> ClockJump:
+        """Return the updated state after reading both clocks."""
         offset_s = now - monotonic
-        if offset_s - self.offset_s >= JUMP_S_MIN:
-            return ClockJump(offset_s, self.jump_s + offset_s - self.offset_s, monotonic + FRESH_S)
+        if offset_s - self.offset_s >= CLOCK_JUMP_MIN_S:
+            return ClockJump(offset_s, self.jump_s + offset_s - self.offset_s, monotonic + HANDSHAKE_AGE_MAX_S)
         return ClockJump(offset_s, self.jump_s if monotonic < self.until else 0.0, self.until)
 
-    def judged(self, now: Instant) -> Instant:
-        """The time to compare handshakes with. Those after the jump seem to be in the future, which does no harm."""
+    def adjust_time(self, now: Instant) -> Instant:
+        """Return `now` minus the jump, for comparison with handshake times. Handshakes after the jump appear to be in
+        the future, which is harmless.
+        """
         return Instant(now - self.jump_s)
 
 
-# --- replacing a key ------------------------------------------------------------------------------------------------
-def is_due(own: Sequence[OwnKey], wanted: int, expiry_s: float, now: Instant) -> bool:
-    """Whether a new key has to be created: the only one is too old, or an operator has requested a later generation."""
-    if len(own) != 1:
-        return not own
-    return own[0].generation < wanted or now - own[0].made_at >= expiry_s
+# --- key rotation ---------------------------------------------------------------------------------------------------
+def needs_new_key(
+    local_keys: Sequence[TunnelKeyPair], requested_generation: int, expiry_s: float, now: Instant
+) -> bool:
+    """Return True if a key must be generated: there is none, the only one has expired, or an operator requested a later
+    generation.
+    """
+    # With two keys, a rotation is already in progress.
+    if len(local_keys) != 1:
+        return not local_keys
+    return local_keys[0].generation < requested_generation or now - local_keys[0].made_at >= expiry_s
 
 
 @frozen
-class Quiet:
-    """When a peer was last seen using the old device, and what WireGuard reported then."""
+class PeerActivity:
+    """The time at which a peer last used the old device, and WireGuard's counters at that time."""
 
     since: Instant
     handshake_at: float
     received: int
 
 
-def listen(before: Mapping[str, Quiet], own: Sequence[OwnKey], seen: Seen, now: Instant) -> dict[str, Quiet]:
-    """The last use of the old device, by the peer's public key. Empty unless there are two keys."""
-    if len(own) < 2:
+def track_old_device_activity(
+    previous: Mapping[str, PeerActivity], local_keys: Sequence[TunnelKeyPair], devices: WireGuardDevices, now: Instant
+) -> dict[str, PeerActivity]:
+    """Return each peer's last use of the old device, by public key. The result is empty unless the node has two keys."""
+    if len(local_keys) < 2:
         return {}
-    found: dict[str, Quiet] = {}
-    for public, peer in _peers(seen, own[0]).items():
-        known = before.get(public)
+    found: dict[str, PeerActivity] = {}
+    for public, peer in _get_device_peers(devices, local_keys[0]).items():
+        known = previous.get(public)
         is_quiet = (
             known is not None
             and known.handshake_at == peer.handshake_at
-            and 0 <= peer.received - known.received < DATA_BYTES_MIN
+            and 0 <= peer.received - known.received < DATA_PACKET_BYTES_MIN
         )
-        found[public] = known if known is not None and is_quiet else Quiet(now, peer.handshake_at, peer.received)
+        found[public] = known if known is not None and is_quiet else PeerActivity(now, peer.handshake_at, peer.received)
     return found
 
 
-def is_replaced(
-    own: Sequence[OwnKey],
-    remotes: Collection[Remote],
-    seen: Seen,
-    quiet: Mapping[str, Quiet],
+def can_retire_old_key(
+    local_keys: Sequence[TunnelKeyPair],
+    remotes: Collection[TunnelRemote],
+    devices: WireGuardDevices,
+    activity: Mapping[str, PeerActivity],
     expiry_s: float,
     now: Instant,
 ) -> bool:
-    """Whether the older of two keys can be withdrawn.
+    """Return True if the older of the node's two keys can be retired.
 
-    Every node that answers the old key must answer the new one, and must have stopped using the old one. A node whose
-    daemon is down does neither; it can use the old key until the new one expires too.
+    Every node that has a handshake with the old key must also have one with the new key, and must have stopped using
+    the old one. A node whose daemon is down does neither; it can keep using the old key until the new one expires too.
     """
-    if len(own) < 2:
+    if len(local_keys) < 2:
         return False
-    old, new = own[0], own[-1]
+    old, new = local_keys[0], local_keys[-1]
     if now - new.made_at >= expiry_s:
         return True
     for remote in remotes:
         keys = [key.public for key in remote.keys]
-        if not any(_answers(seen, old, key, now) for key in keys):
-            # A device that was created again after a reboot has had no handshakes, although nodes still send to it.
-            if keys and not any(now - quiet[key].since >= QUIET_S for key in keys if key in quiet):
+        if not any(_has_recent_handshake(devices, old, key, now) for key in keys):
+            # A device that was recreated after a reboot has no handshakes yet, although nodes still send to it.
+            if keys and not any(now - activity[key].since >= OLD_DEVICE_IDLE_S for key in keys if key in activity):
                 return False
             continue
-        if not any(_answers(seen, new, key, now) for key in keys):
+        if not any(_has_recent_handshake(devices, new, key, now) for key in keys):
             return False
-        if any(now - quiet[key].since < QUIET_S for key in keys if key in quiet):
+        if any(now - activity[key].since < OLD_DEVICE_IDLE_S for key in keys if key in activity):
             return False
-    return now - new.made_at >= QUIET_S
+    return now - new.made_at >= OLD_DEVICE_IDLE_S

@@ -1,7 +1,7 @@
-"""Lines that many nodes have to know, in the order of their last change. Pure.
+"""Implements a versioned table, whose entries are ordered by last change and sent to many nodes as deltas. Pure.
 
-Each session keeps only the version that its node has received. So a change costs one line and a mark for each node, a
-slow node only costs one number, and nodes with the same version share one message.
+Each session stores only the version that its node has received. A change therefore costs one entry plus a flag for each
+node, a slow node costs only one number, and nodes at the same version share one message.
 """
 
 from __future__ import annotations
@@ -12,115 +12,122 @@ from typing import Generic, TypeVar
 from attrs import define, field
 
 L = TypeVar("L")
-"""The type of a line's value."""
+"""The type of an entry's value."""
 M = TypeVar("M")
-"""The type of the messages."""
+"""The type of the messages that are built from the table."""
 
-NODES_AT_ONCE = 50
-"""Up to this many nodes get each change of their networks at once. With more, changes gather for `NODE_SHARE_S` per
-node."""
-NODE_SHARE_S = 0.001
-"""Sending to one node, or hearing from it, costs a tenth of this. So neither takes more than a tenth of a core."""
-GONE_MAX = 1000
-"""Removed lines that are remembered for nodes that still know them.
+UNBATCHED_NODES_MAX = 50
+"""The maximum number of nodes that receive each change immediately. Each additional node adds `BATCH_DELAY_PER_NODE_S`
+to the batching interval.
+"""
+BATCH_DELAY_PER_NODE_S = 0.001
+"""Seconds of batching per node. Sending a message to a node, or receiving one, takes a tenth of this, so neither uses
+more than 10% of a core.
+"""
+TOMBSTONES_MAX = 1000
+"""The number of removed entries that are kept for nodes that have not yet seen the removal.
 
 When there are twice as many, the oldest are dropped.
 """
 
 
-def gathering_s(nodes: int) -> float:
-    """The time over which the leader spreads the messages to or from that many nodes."""
-    return max(0, nodes - NODES_AT_ONCE) * NODE_SHARE_S
+def compute_batch_interval_s(node_count: int) -> float:
+    """Return the interval over which the leader spreads its messages to or from this many nodes."""
+    return max(0, node_count - UNBATCHED_NODES_MAX) * BATCH_DELAY_PER_NODE_S
 
 
 @define(eq=False)
-class Line(Generic[L]):
-    """One line. `value` is None once it is removed."""
+class VersionedEntry(Generic[L]):
+    """An entry of a versioned table. `value` is None once the entry is removed, which makes it a tombstone."""
 
     value: L | None
     shares: int
-    """Number of objects in the store that it follows from."""
+    """The reference count: the number of store objects that contribute this entry."""
     version: int
 
 
 @define(eq=False)
-class Roll(Generic[L, M]):
-    """Lines by id."""
+class VersionedTable(Generic[L, M]):
+    """A table of reference-counted entries by ID, from which the delta since an earlier version can be built."""
 
     version: int
     complete_since: int
-    """Nodes with an older version than this must receive all lines."""
-    lines: dict[str, Line[L]] = field(factory=dict)
+    """The oldest version for which a delta can be built. Nodes at an older version must receive the full table."""
+    lines: dict[str, VersionedEntry[L]] = field(factory=dict)
     gone: int = 0
     _made: dict[int | None, M] = field(factory=dict)
-    """Messages of the present version, by the version that their receivers already have."""
+    """The messages built for the current version, keyed by the version that their recipients already have."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether all lines are removed."""
+        """True if all entries have been removed."""
         return self.gone == len(self.lines)
 
     def add(self, id: str, value: L, version: int) -> L:
-        """Add a share of a line, and return the value object that all shares use. `version` is used if the line is new
-        or different."""
+        """Add a reference to an entry, and return the value object that all references share.
+
+        The table advances to `version` only if the entry is new or has changed.
+        """
         line = self.lines.get(id)
         if line is None or line.value != value:
             if line is None:
-                line = Line(value, 0, version)
+                line = VersionedEntry(value, 0, version)
             elif line.value is None:
                 self.gone -= 1
             line.value = value
-            self._touch(id, line, version)
+            self._mark_entry_changed(id, line, version)
         line.shares += 1
-        assert line.value is not None, "it was just set"
+        assert line.value is not None, "the entry must have a value"
         return line.value
 
     def drop(self, id: str, version: int) -> L | None:
-        """Remove a share. Returns the line's value if that was the last one."""
+        """Release a reference to an entry. Return the entry's value if that was the last reference, and otherwise None."""
         line = self.lines[id]
         line.shares -= 1
         if line.shares:
             return None
         value, line.value = line.value, None
-        self._touch(id, line, version)
+        self._mark_entry_changed(id, line, version)
         self.gone += 1
-        if self.gone > 2 * GONE_MAX:
-            self._forget_gone()
+        if self.gone > 2 * TOMBSTONES_MAX:
+            self._prune_tombstones()
         return value
 
-    def _touch(self, id: str, line: Line[L], version: int) -> None:
-        self.version = line.version = version
+    def _mark_entry_changed(self, id: str, entry: VersionedEntry[L], version: int) -> None:
+        self.version = entry.version = version
         self._made.clear()
+        # Reinsert the entry to keep the dict ordered by version.
         self.lines.pop(id, None)
-        self.lines[id] = line
+        self.lines[id] = entry
 
-    def _forget_gone(self) -> None:
-        for id in [id for id, line in self.lines.items() if line.value is None][: self.gone - GONE_MAX]:
+    def _prune_tombstones(self) -> None:
+        for id in [id for id, line in self.lines.items() if line.value is None][: self.gone - TOMBSTONES_MAX]:
+            # A node that has not seen this tombstone can no longer be updated with a delta.
             self.complete_since = self.lines.pop(id).version
             self.gone -= 1
 
-    def tell_all_again(self, version: int) -> None:
-        """Every node must receive all lines."""
+    def force_full_resync(self, version: int) -> None:
+        """Advance to `version` and require every node to receive the full table again."""
         self.version = self.complete_since = version
         self._made.clear()
 
-    def news(self, sent: int | None, make: Callable[[list[L], tuple[str, ...]], M]) -> M:
-        """The message with what has changed since version `sent`, or with all lines for None.
+    def build_delta(self, sent: int | None, make: Callable[[list[L], tuple[str, ...]], M]) -> M:
+        """Return a message with the changes since version `sent`, or with all entries if `sent` is None.
 
-        `make` gets the lines and the ids of removed ones, unless the message exists already.
+        Unless the message is cached, `make` builds it from the changed values and the IDs of removed entries.
         """
         found = self._made.get(sent)
         if found is None:
-            found = self._made[sent] = make(*self._since(sent))
+            found = self._made[sent] = make(*self._collect_changes(sent))
         return found
 
-    def _since(self, sent: int | None) -> tuple[list[L], tuple[str, ...]]:
+    def _collect_changes(self, sent_version: int | None) -> tuple[list[L], tuple[str, ...]]:
         ids: list[str] = []
         for id in reversed(self.lines):
-            if sent is not None and self.lines[id].version <= sent:
+            if sent_version is not None and self.lines[id].version <= sent_version:
                 break
             ids.append(id)
         ids.reverse()
         values = [self.lines[id].value for id in ids]
-        gone = () if sent is None else tuple([id for id in ids if self.lines[id].value is None])
+        gone = () if sent_version is None else tuple([id for id in ids if self.lines[id].value is None])
         return [value for value in values if value is not None], gone

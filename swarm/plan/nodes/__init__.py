@@ -1,1 +1,1 @@
-"""Decides about nodes: liveness, roles, departure, and each node's assignments."""
+"""Makes decisions about nodes: liveness, roles, removal, and each node's assignments."""

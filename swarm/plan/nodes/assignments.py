@@ -1,9 +1,10 @@
-"""One node's tasks, and which changes to send to it. Pure.
+"""Tracks one node's assignments, and computes the changes to send to it. Pure.
 
-A node sees its own tasks from ASSIGNED on, including ended ones while they are stored, and no others. It receives a
-task when the task first becomes visible and when its desired state changes; its own status reports are never sent back.
-A spec is sent once per session, and both sides forget it when the last task that names it is removed. The cost of a
-change depends on the tasks it names, never on the number of the node's tasks.
+A node sees only its own tasks, from the state ASSIGNED onward, including terminated ones that are still stored. It
+receives a task when the task first becomes visible and when its desired state changes; its own status reports are never
+echoed back. Each spec is sent once per session, and both the manager and the node drop it when the last task that
+refers to it is removed. The cost of a change depends on the tasks it involves, never on the node's total number of
+tasks.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ SpecKey = tuple[ServiceId, RevisionNumber]
 
 @frozen
 class SentTask:
-    """What the node knows about one task. Changes of other fields are not sent."""
+    """The fields of a task that the node was last sent. Changes to other fields are not sent."""
 
     desired: TaskState
     generic: tuple[GenericResource, ...]
@@ -31,10 +32,11 @@ class SentTask:
 
 
 @frozen
-class ShareChange:
-    """A message to the node.
+class AssignmentUpdate:
+    """An update to a node's assignments.
 
-    `specs` precede the tasks that name them. A `full` one replaces everything that the node knew.
+    A spec is sent in `specs` no later than the first task that refers to it. A `full` update replaces everything the
+    node knew.
     """
 
     sequence: int
@@ -44,55 +46,60 @@ class ShareChange:
     removed: tuple[TaskId, ...] = ()
 
 
-class NodeShare:
-    """What one node has received in its current session."""
+class AssignmentTracker:
+    """The manager's record of the tasks and specs that one node has received in its current session."""
 
     def __init__(self, node_id: NodeId) -> None:
         self.node_id = node_id
         self.sequence = 0
         self._sent_tasks: dict[TaskId, SentTask] = {}
         self._spec_users: dict[SpecKey, int] = {}
-        """Number of tasks that name each spec. Its keys are the specs that the node has."""
+        """The number of tasks that refer to each spec. The keys are the specs that the node has."""
 
-    def full(self, view: StoreView) -> ShareChange:
-        """Everything that the node has to know, for the start of a session."""
+    def build_full_update(self, view: StoreView) -> AssignmentUpdate:
+        """Return the node's complete assignment set, for the start of a session."""
         self._sent_tasks.clear()
         self._spec_users.clear()
-        tasks = tuple(as_sent(task) for task in view.tasks_of_node(self.node_id) if is_visible(task, self.node_id))
-        specs = self._learn(view, tasks)
+        tasks = tuple(
+            to_assigned_task(task)
+            for task in view.tasks_of_node(self.node_id)
+            if is_visible_to_node(task, self.node_id)
+        )
+        specs = self._record_sent(view, tasks)
         self.sequence += 1
-        return ShareChange(self.sequence, True, specs, tasks)
+        return AssignmentUpdate(self.sequence, True, specs, tasks)
 
-    def change(self, view: StoreView, task_ids: Iterable[TaskId]) -> ShareChange | None:
-        """The changes that these tasks bring for the node; None when there are none.
+    def build_incremental_update(self, view: StoreView, task_ids: Iterable[TaskId]) -> AssignmentUpdate | None:
+        """Return the update that these tasks cause for the node, or None if there is nothing to send.
 
-        `task_ids` are the tasks that changed since the last call, each once, whether or not they are on this node.
+        `task_ids` lists the tasks that changed since the last call, each once, whether or not they are on this node.
         """
         tasks: list[Task] = []
         removed: list[TaskId] = []
         for task_id in task_ids:
             task = view.task(task_id)
-            if task is None or not is_visible(task, self.node_id):
+            if task is None or not is_visible_to_node(task, self.node_id):
                 if task_id in self._sent_tasks:
                     removed.append(task_id)
-            elif self._sent_tasks.get(task_id) != _sent_of(task := as_sent(task)):
+            elif self._sent_tasks.get(task_id) != _to_sent_task(task := to_assigned_task(task)):
                 tasks.append(task)
         if not tasks and not removed:
             return None
-        specs = self._learn(view, tasks)
-        self._forget(removed)
+        # Record new tasks before removing old ones, so that a spec they share is not dropped in between.
+        specs = self._record_sent(view, tasks)
+        self._forget_tasks(removed)
         self.sequence += 1
-        return ShareChange(self.sequence, False, specs, tuple(tasks), tuple(removed))
+        return AssignmentUpdate(self.sequence, False, specs, tuple(tasks), tuple(removed))
 
-    def nothing(self) -> ShareChange:
-        """A change without tasks, to carry other news."""
+    def build_empty_update(self) -> AssignmentUpdate:
+        """Return an update with no tasks, to carry other information to the node."""
         self.sequence += 1
-        return ShareChange(self.sequence, False)
+        return AssignmentUpdate(self.sequence, False)
 
-    def _learn(self, view: StoreView, tasks: Iterable[Task]) -> tuple[tuple[SpecKey, ServiceSpec], ...]:
+    def _record_sent(self, view: StoreView, tasks: Iterable[Task]) -> tuple[tuple[SpecKey, ServiceSpec], ...]:
         specs: list[tuple[SpecKey, ServiceSpec]] = []
         for task in tasks:
-            sent = _sent_of(task)
+            sent = _to_sent_task(task)
             if task.id not in self._sent_tasks:
                 users = self._spec_users.get(sent.spec, 0)
                 if users == 0 and (spec := view.spec_of(task)) is not None:
@@ -101,7 +108,7 @@ class NodeShare:
             self._sent_tasks[task.id] = sent
         return tuple(specs)
 
-    def _forget(self, task_ids: Iterable[TaskId]) -> None:
+    def _forget_tasks(self, task_ids: Iterable[TaskId]) -> None:
         for task_id in task_ids:
             key = self._sent_tasks.pop(task_id).spec
             self._spec_users[key] -= 1
@@ -109,30 +116,32 @@ class NodeShare:
                 del self._spec_users[key]
 
 
-class NodeSpecs:
-    """The node's side: the specs of its current session. They are forgotten at the same moments as in `NodeShare`."""
+class NodeSpecCache:
+    """The node's cache of the specs received in its current session. It drops them at the same points as
+    `AssignmentTracker`.
+    """
 
     def __init__(self) -> None:
         self._specs: dict[SpecKey, ServiceSpec] = {}
         self._named: dict[TaskId, SpecKey] = {}
         self._users: dict[SpecKey, int] = {}
-        """Number of tasks that name each spec, as in `NodeShare`."""
+        """The number of tasks that refer to each spec, as in `AssignmentTracker`."""
 
     def __len__(self) -> int:
         return len(self._specs)
 
     def get(self, task: Task) -> ServiceSpec | None:
-        """The spec that a task names. None if it was never received, or is forgotten."""
+        """Return the spec that a task refers to, or None if it was never received or has been dropped."""
         return self._specs.get((task.service_id, task.revision))
 
     def clear(self) -> None:
-        """Forget everything. A full set, which begins each session, sends it all again."""
+        """Drop everything. The full assignment set that starts each session sends it all again."""
         self._specs.clear()
         self._named.clear()
         self._users.clear()
 
-    def learn(self, specs: Iterable[tuple[SpecKey, ServiceSpec]], tasks: Iterable[Task]) -> None:
-        """Add the specs and tasks of one message. Call it before `forget`."""
+    def add_assignments(self, specs: Iterable[tuple[SpecKey, ServiceSpec]], tasks: Iterable[Task]) -> None:
+        """Add the specs and tasks from one message. Call this before `forget`."""
         self._specs.update(specs)
         for task in tasks:
             if task.id not in self._named:
@@ -140,7 +149,7 @@ class NodeSpecs:
                 self._users[key] = self._users.get(key, 0) + 1
 
     def forget(self, task_ids: Iterable[TaskId]) -> None:
-        """Remove tasks, and the specs that no other task names."""
+        """Remove these tasks, along with any specs that no other task refers to."""
         for task_id in task_ids:
             key = self._named.pop(task_id, None)
             if key is None:
@@ -151,16 +160,16 @@ class NodeSpecs:
                 self._specs.pop(key, None)
 
 
-def is_visible(task: Task, node_id: NodeId) -> bool:
-    """Whether the node has to know about the task."""
+def is_visible_to_node(task: Task, node_id: NodeId) -> bool:
+    """Return True if the task belongs in the node's assignment set."""
     return task.node_id == node_id and task.status.state >= TaskState.ASSIGNED
 
 
-def as_sent(task: Task) -> Task:
-    """The task as its node gets it: one that waits for other services goes no further than READY."""
+def to_assigned_task(task: Task) -> Task:
+    """Return the task as it is sent to its node. While it waits for other services, its desired state is capped at READY."""
     is_held = task.waits_for and TaskState.READY < task.desired <= TaskState.COMPLETE
     return evolve(task, desired=TaskState.READY) if is_held else task
 
 
-def _sent_of(task: Task) -> SentTask:
+def _to_sent_task(task: Task) -> SentTask:
     return SentTask(task.desired, task.generic, (task.service_id, task.revision))

@@ -1,32 +1,33 @@
-"""Nodes that are surely off, since an operator has said so: `swarm node fence`. Pure.
+"""Handles fencing, in which an operator confirms with `swarm node fence` that a node is powered off. Pure.
 
-Nothing runs on such a node, so what only one node may have can go elsewhere. It counts until the node is heard from again.
+Nothing runs on a fenced node, so anything that only one node may hold can be moved elsewhere. A node stays fenced until
+it is heard from again.
 """
 
 from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.changes import Advance, Group, Update
+from swarm.model.changes import Advance, Transaction, Update
 from swarm.model.ids import Instant
 from swarm.model.objects import Node, TaskStatus
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import NodeState, TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 
 
 def is_fenced(node: Node) -> bool:
-    """Whether the node is lost, and an operator has said since then that it is off."""
+    """Return True if the node is DOWN and an operator has fenced it since it went down."""
     return node.status.state is NodeState.DOWN and 0 < node.status.since <= node.fenced_at
 
 
-def fence(view: StoreView, node: Node, now: Instant) -> Group:
-    """The changes after an operator's word. They give up the node's tasks."""
-    why = f"its node {node_name(view, node.id)} is off, as an operator says"
+def build_fence_transaction(view: StoreView, node: Node, now: Instant) -> Transaction:
+    """Return the transaction that marks a node as fenced and its tasks as ORPHANED."""
+    why = f"node {format_node_name(view, node.id)} was fenced by an operator"
     status = TaskStatus(TaskState.ORPHANED, at=now, error=why, applied_at=now)
     given_up = [
-        Advance(task.id, status=status, reason=Reason(ReasonCode.NODE_DOWN, why))
+        Advance(task.id, status=status, reason=TaskReason(ReasonCode.NODE_DOWN, why))
         for task in view.tasks_of_node(node.id)
         if task.is_on_node
     ]

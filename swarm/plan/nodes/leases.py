@@ -1,9 +1,10 @@
-"""When a task that must never run twice has surely ended on a node that is silent. Pure.
+"""Determines when an at-most-one task on an unresponsive node is certain to have stopped. Pure.
 
-Its node renews a lease with the leader, and kills the task when the lease is over, with or without its daemon. The lease counts
-from the moment at which the node asked for it, and the leader's wait from the moment at which it heard the last request, or began
-to lead: no leader can be elected between a request and its confirmation by a majority. So the successor never starts too early,
-whoever leads, and whatever the clocks on the wall say.
+The node renews a lease with the leader, and kills the task when the lease expires, whether or not its daemon is
+running. The lease is measured from when the node requested it. The leader's wait is measured from when it received the
+last request, or from when it was elected; no leader can be elected between a request and its confirmation by a
+majority. The replacement therefore never starts too early, regardless of who the leader is and of what the wall clocks
+say.
 """
 
 from __future__ import annotations
@@ -15,95 +16,101 @@ from swarm.model.objects import Node, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.grace_period import patience_s
+from swarm.plan.nodes.grace_period import get_replace_after_s
 
-LEASE_S = 15.0
-"""Seconds that a task runs on without an answer of the managers."""
-RENEW_S = 5.0
-"""Seconds between two requests."""
-KILL_S = 5.0
-"""Seconds that the kill may take."""
-CLOCKS = 1.1
-"""Clocks of machines may run apart by a tenth."""
-SUCCESSOR_AFTER_S = CLOCKS * (LEASE_S + KILL_S)
+LEASE_DURATION_S = 15.0
+"""Seconds for which a task keeps running without a reply from the managers."""
+LEASE_RENEWAL_INTERVAL_S = 5.0
+"""Seconds between two lease renewal requests."""
+KILL_ALLOWANCE_S = 5.0
+"""Seconds allowed for killing a task after its lease expires."""
+CLOCK_DRIFT_FACTOR = 1.1
+"""The safety factor for clock drift, which allows the clock rates of two hosts to differ by 10%."""
+SAFE_REPLACEMENT_DELAY_S = CLOCK_DRIFT_FACTOR * (LEASE_DURATION_S + KILL_ALLOWANCE_S)
+"""Seconds after a node's last lease renewal until its at-most-one tasks are certain to have stopped and may be replaced."""
 
 
-class Leases:
-    """The leases that a leader knows of. Times are seconds of its monotonic clock."""
+class LeaseTracker:
+    """The leader's record of each node's lease. Times are in seconds on its monotonic clock."""
 
-    def __init__(self, began: float) -> None:
-        self._began = began
+    def __init__(self, started_at: float) -> None:
+        self._began = started_at
         self._asked: dict[NodeId, float] = {}
 
-    def asked(self, node_id: NodeId, now: float) -> None:
-        """The node asks for its tasks to run on."""
+    def record_renewal(self, node_id: NodeId, now: float) -> None:
+        """Record that the node has requested a renewal of its lease."""
         self._asked[node_id] = now
 
     def forget(self, node_id: NodeId) -> None:
-        """The node was removed."""
+        """Forget the lease of a removed node."""
         self._asked.pop(node_id, None)
 
-    def left_s(self, node_id: NodeId, now: float) -> float:
-        """Seconds until the node's tasks have surely ended, if it stays silent."""
-        return max(0.0, self._asked.get(node_id, self._began) + SUCCESSOR_AFTER_S - now)
+    def get_remaining_s(self, node_id: NodeId, now: float) -> float:
+        """Return the seconds until the node's leased tasks are certain to have stopped, if it remains unresponsive."""
+        return max(0.0, self._asked.get(node_id, self._began) + SAFE_REPLACEMENT_DELAY_S - now)
 
-    def ended(self, view: StoreView, node: Node, now: float, wall: Instant) -> Iterator[Task]:
-        """The tasks on a node without a session that have surely ended, and whose service waits no longer for the node."""
-        if not node.status.state.is_away or self.left_s(node.id, now) > 0:
+    def find_expired_tasks(self, view: StoreView, node: Node, now: float, wall_time: Instant) -> Iterator[Task]:
+        """Yield an unreachable node's tasks whose lease has certainly expired and whose service no longer waits for the
+        node.
+        """
+        if not node.status.state.is_unreachable or self.get_remaining_s(node.id, now) > 0:
             return
-        for task, spec in _leased(view, node):
-            after_s = patience_s(spec, view.cluster)
+        for task, spec in _iter_leased_tasks(view, node):
+            after_s = get_replace_after_s(spec, view.cluster)
             is_down = node.status.state is NodeState.DOWN
-            if is_down if after_s is None else node.status.since + after_s <= wall:
+            if is_down if after_s is None else node.status.since + after_s <= wall_time:
                 yield task
 
 
-def holders(view: StoreView) -> frozenset[NodeId]:
-    """The nodes that have such tasks."""
+def find_lease_holders(view: StoreView) -> frozenset[NodeId]:
+    """Return the nodes that have live tasks of at-most-one services."""
     services = [service.id for service in view.services() if service.spec.at_most_one]
     return frozenset(
         task.node_id for id in services for task in view.tasks_of_service(id) if task.node_id and task.is_live
     )
 
 
-def may_run_on(view: StoreView, node: Node, now: Instant) -> list[Task]:
-    """Tasks that must never run twice, and may still run on the node, for an operator who wants to remove it.
+def list_possibly_running_tasks(view: StoreView, node: Node, now: Instant) -> list[Task]:
+    """Return the at-most-one tasks that may still be running on a node that an operator wants to remove.
 
-    The node may have fallen silent by the clock of another leader, which may be ahead of this one's.
+    The time at which the node stopped responding may come from an earlier leader's clock, which may be ahead of this
+    one's.
     """
-    if node.status.state.is_away and abs(now - node.status.since) >= SUCCESSOR_AFTER_S:
+    if node.status.state.is_unreachable and abs(now - node.status.since) >= SAFE_REPLACEMENT_DELAY_S:
         return []
-    return [task for task, _ in _leased(view, node)]
+    return [task for task, _ in _iter_leased_tasks(view, node)]
 
 
 def find_unleased_tasks(view: StoreView, node: Node) -> list[Task]:
     """Return the node's tasks that have no lease although their service has `at_most_one`.
 
-    They were started before the flag was set, and the update has not replaced them. Nothing stops them while their node is
-    cut off, however long the managers wait.
+    They were started before the flag was set, and the update has not replaced them yet. Nothing stops them while their
+    node is partitioned, however long the managers wait.
     """
     return [
         task
         for task in view.tasks_of_node(node.id)
-        if task.is_on_node and _has_flag(strictest_spec(view, task)) and not _has_flag(view.spec_of(task))
+        if task.is_on_node
+        and _is_at_most_one(get_strictest_spec(view, task))
+        and not _is_at_most_one(view.spec_of(task))
     ]
 
 
-def strictest_spec(view: StoreView, task: Task) -> ServiceSpec | None:
-    """Return the spec that decides whether the task may overlap with its successor.
+def get_strictest_spec(view: StoreView, task: Task) -> ServiceSpec | None:
+    """Return the spec that determines whether the task may overlap with its replacement.
 
-    It is the service's current spec if that has `at_most_one`, because the successor will have it. Otherwise it is the
-    task's own.
+    This is the service's current spec if it has `at_most_one`, because the replacement will use it. Otherwise it is the
+    task's own spec.
     """
     service = view.service(task.service_id)
     return service.spec if service is not None and service.spec.at_most_one else view.spec_of(task)
 
 
-def _has_flag(spec: ServiceSpec | None) -> bool:
+def _is_at_most_one(spec: ServiceSpec | None) -> bool:
     return spec is not None and spec.at_most_one
 
 
-def _leased(view: StoreView, node: Node) -> Iterator[tuple[Task, ServiceSpec]]:
+def _iter_leased_tasks(view: StoreView, node: Node) -> Iterator[tuple[Task, ServiceSpec]]:
     for task in view.tasks_of_node(node.id):
         if task.is_on_node and (spec := view.spec_of(task)) is not None and spec.at_most_one:
             yield task, spec

@@ -1,18 +1,22 @@
-"""Decides which nodes are alive, by deadlines. Pure; time and chance are arguments.
+"""Tracks which nodes are alive, using heartbeat deadlines. Pure; the time and random values are passed in.
 
-    UNKNOWN, READY, DISCONNECTED --registered--> READY            (a DOWN node too)
-    READY --link lost--> DISCONNECTED                             (shown at once; its daemon has time to return)
-    READY --a new leader is not found in time--> DISCONNECTED     (its machine may have been lost with the old leader)
-    UNKNOWN, READY, DISCONNECTED --deadline passed--> DOWN
-    DOWN --24 hours--> its tasks are ORPHANED                     (counted from the stored instant, across leaders)
+The state transitions are:
 
-A new leader changes nothing by itself. READY nodes stay READY and schedulable while they have time to find it, so a
-failover writes nothing for the nodes that do. A node that does not find it is shown as DISCONNECTED, as if its link had
-been lost under this leader, and is DOWN after twice the usual grace.
+- Any state, including DOWN, becomes READY when the node registers.
+- READY becomes DISCONNECTED when the connection is lost. This is shown immediately, and the daemon has time to return.
+- READY becomes DISCONNECTED when the node does not find a new leader in time. Its host may have been lost with the old
+  leader.
+- UNKNOWN, READY and DISCONNECTED become DOWN when the deadline passes.
+- After a node has been DOWN for 24 hours, its tasks become ORPHANED. This is measured from the stored time, across
+  leaders.
 
-A heartbeat costs one dictionary look-up: each node has one entry in the queue of deadlines, which moves only when it
-comes up, not at every heartbeat. `now` is always the monotonic clock, in seconds; `wall` serves only to read stored
-instants.
+A leader change by itself changes nothing. READY nodes stay READY and schedulable while they look for the new leader, so
+a failover writes nothing for the nodes that find it. A node that does not is shown as DISCONNECTED, as if its
+connection had been lost under this leader, and becomes DOWN after twice the usual grace period.
+
+A heartbeat costs one dictionary lookup. Each node has one entry in the deadline queue, which is rescheduled only when
+it comes due, not on every heartbeat. `now` is always in seconds on the monotonic clock; `wall` is used only to
+interpret stored timestamps.
 """
 
 from __future__ import annotations
@@ -26,199 +30,216 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.states import NodeState
 
-GRACE_PERIODS = 3
-"""Heartbeat periods of silence after which a node is DOWN."""
-GRACE_PERIODS_UNKNOWN = 6
-"""The same for nodes that have not found this leader yet, or have never registered."""
-FINDING_PERIODS = 2
-"""Heartbeat periods that a READY node has to find a new leader."""
-FINDING_PERIOD_S_MIN = 5.0
-"""Both of these count in periods of at least this: 10 s to find a leader is more than the longest pause between tries."""
-RETURN_S = 15.0
-"""Seconds that a node has to return after its daemon ended: stopped for an upgrade, or killed. Its tasks keep running."""
-JITTER_S_MAX = 0.5
-JITTER_SHARE_MAX = 0.1
-"""Each period that a node receives varies by at most this share, and never by more than `JITTER_S_MAX`."""
+MISSED_HEARTBEATS_MAX = 3
+"""The number of heartbeat periods without a heartbeat after which a node is DOWN."""
+UNKNOWN_NODE_MISSED_HEARTBEATS_MAX = 6
+"""The number of heartbeat periods after which a node is DOWN if it has not found this leader yet or has never registered."""
+LEADER_DISCOVERY_PERIODS = 2
+"""The number of heartbeat periods that a READY node has to find a new leader."""
+DISCOVERY_PERIOD_MIN_S = 5.0
+"""The minimum period length used with `LEADER_DISCOVERY_PERIODS` and `UNKNOWN_NODE_MISSED_HEARTBEATS_MAX`.
+
+This gives a node at least 10 s to find a leader, which is more than the longest delay between its retries.
+"""
+DAEMON_RESTART_GRACE_S = 15.0
+"""Seconds that a node has to return after its daemon was stopped for an upgrade or killed. Its tasks keep running
+meanwhile.
+"""
+HEARTBEAT_JITTER_MAX_S = 0.5
+HEARTBEAT_JITTER_FRACTION_MAX = 0.1
+"""The maximum jitter as a fraction of the heartbeat period. The jitter also never exceeds `HEARTBEAT_JITTER_MAX_S`."""
 HEARTBEAT_COST_S = 250e-6
-"""Seconds of the leader's thread for one small request and its answer over a TLS websocket, as measured."""
+"""The measured time in seconds that the leader's thread spends on one small request and its reply over a TLS WebSocket."""
 HEARTBEAT_LOAD_MAX = 0.02
-"""Share of a core that all heartbeats together may use. In larger clusters the period grows instead."""
-PERIOD_S_MIN = 1.0
-"""The shortest heartbeat period that nodes use, whatever the setting. With a shorter one, nodes on a busy machine would lose
-their sessions again and again."""
+"""The fraction of a core that all heartbeats together may use. In larger clusters, the period is lengthened to stay
+within it.
+"""
+HEARTBEAT_PERIOD_MIN_S = 1.0
+"""The minimum heartbeat period, regardless of the setting. With a shorter one, nodes on a busy host would keep losing
+their sessions.
+"""
 ORPHAN_AFTER_S = 24 * 3600.0
-"""Seconds after which a DOWN node loses its tasks. Repeated each day, for services that wait longer."""
-REGISTRATIONS_MAX = 3
-REGISTRATIONS_FORGOTTEN_S = 8.0
-"""Seconds without a registration that reset a node's count; up to `REGISTRATIONS_MAX` in a row are allowed."""
+"""Seconds after which a DOWN node's tasks are orphaned. The check repeats daily for services that wait longer."""
+CONSECUTIVE_REGISTRATIONS_MAX = 3
+REGISTRATION_COUNT_RESET_S = 8.0
+"""Seconds without a registration after which a node's count is reset. Up to `CONSECUTIVE_REGISTRATIONS_MAX` in a row
+are allowed.
+"""
 
 
 @frozen
-class BecomesDisconnected:
-    """The node's link was lost; it may return at any moment."""
+class NodeDisconnectedTransition:
+    """The transition of a node whose connection was lost. It may return at any time."""
 
     node_id: NodeId
 
 
 @frozen
-class BecomesDown:
-    """The node has been silent for `silent_s`."""
+class NodeDownTransition:
+    """The transition of a node to DOWN, after `silent_s` seconds without a heartbeat."""
 
     node_id: NodeId
     silent_s: float
 
 
 @frozen
-class TasksOrphaned:
-    """The node has been down so long that its tasks are given up."""
+class TasksOrphanedTransition:
+    """The transition of a node that has been down so long that its tasks are orphaned."""
 
     node_id: NodeId
 
 
-Transition = BecomesDisconnected | BecomesDown | TasksOrphaned
+LivenessTransition = NodeDisconnectedTransition | NodeDownTransition | TasksOrphanedTransition
 
 
 @define
-class _Watched:
+class _NodeLiveness:
     state: NodeState
     deadline: float
     queued: float
-    """The time of its earliest entry in the queue.
+    """The time of the node's earliest entry in the deadline queue.
 
-    Never later than `deadline`, unless that entry is about to come up.
+    This is never later than `deadline`, unless that entry is about to come due.
     """
     heard: float
-    """When it last gave a sign of life, or when this leader began to wait for one."""
+    """The time at which the node was last heard from, or at which this leader started waiting for it."""
     is_sought: bool = False
-    """The store says READY, but the node has not found this leader yet."""
+    """Whether the node is READY in the store but has not found this leader yet."""
     registrations: int = 0
     registered: float = float("-inf")
 
 
-class Liveness:
-    """The deadlines of all nodes under one leader."""
+class LivenessTracker:
+    """The heartbeat deadlines of all nodes under one leader."""
 
     def __init__(self, period_s: float) -> None:
         self._period_s = period_s
-        self._nodes: dict[NodeId, _Watched] = {}
+        self._nodes: dict[NodeId, _NodeLiveness] = {}
         self._queue: list[tuple[float, NodeId]] = []
 
     def set_period(self, period_s: float) -> None:
-        """Change the cluster's setting. Each node receives it with its next heartbeat."""
+        """Change the configured heartbeat period. Each node receives it with its next heartbeat."""
         self._period_s = period_s
 
     @property
     def period_s(self) -> float:
-        """The period that nodes currently receive, before jitter."""
-        return period_for(self._period_s, len(self._nodes))
+        """The heartbeat period that nodes are currently given, before jitter."""
+        return compute_heartbeat_period(self._period_s, len(self._nodes))
 
-    def state_of(self, node_id: NodeId) -> NodeState | None:
-        """The node's state; None if the node is unknown."""
+    def get_state(self, node_id: NodeId) -> NodeState | None:
+        """Return the node's state, or None if the node is not being watched."""
         found = self._nodes.get(node_id)
         return None if found is None else found.state
 
-    def watch(self, nodes: Iterable[Node], now: float, wall: Instant) -> None:
-        """Begin to watch stored nodes: all of them under a new leader, then each new one."""
+    def watch(self, nodes: Iterable[Node], now: float, wall_time: Instant) -> None:
+        """Start watching stored nodes: all of them after a leader change, and then each new one."""
         fresh = [node for node in nodes if node.id not in self._nodes]
         for node in fresh:
             is_sought = node.status.state is NodeState.READY
-            self._nodes[node.id] = _Watched(node.status.state, 0.0, float("inf"), heard=now, is_sought=is_sought)
+            self._nodes[node.id] = _NodeLiveness(node.status.state, 0.0, float("inf"), heard=now, is_sought=is_sought)
+        # Set deadlines only after all nodes are added, because the heartbeat period depends on the number of nodes.
         for node in fresh:
-            self._set_deadline(node.id, now + self._first_grace_s(node, wall))
+            self._set_deadline(node.id, now + self._compute_initial_grace_s(node, wall_time))
 
     def forget(self, node_id: NodeId) -> None:
         """Stop watching a removed node."""
         self._nodes.pop(node_id, None)
 
     def may_register(self, node_id: NodeId, now: float) -> bool:
-        """Whether the node has not registered too often recently. If so, counts this attempt."""
+        """Return True, and count the attempt, if the node has not exceeded the registration rate limit."""
         watched = self._nodes[node_id]
-        if now - watched.registered >= REGISTRATIONS_FORGOTTEN_S:
+        if now - watched.registered >= REGISTRATION_COUNT_RESET_S:
             watched.registrations = 0
-        if watched.registrations >= REGISTRATIONS_MAX:
+        if watched.registrations >= CONSECUTIVE_REGISTRATIONS_MAX:
             return False
         watched.registrations += 1
         watched.registered = now
         return True
 
-    def registered(self, node_id: NodeId, now: float, chance: float) -> float:
-        """The node has registered and is READY.
+    def record_registration(self, node_id: NodeId, now: float, random_value: float) -> float:
+        """Record that the node has registered and is READY.
 
-        Returns the seconds until its first heartbeat; `chance` in [0, 1] sets the jitter.
+        Return the seconds until its first heartbeat. `random_value` is a number in [0, 1] that determines the jitter.
         """
         watched = self._nodes[node_id]
         watched.state, watched.is_sought = NodeState.READY, False
-        return self.beat(node_id, now, chance)
+        return self.record_heartbeat(node_id, now, random_value)
 
-    def beat(self, node_id: NodeId, now: float, chance: float) -> float:
-        """The node is alive. Returns the seconds until its next heartbeat, which also set its deadline."""
+    def record_heartbeat(self, node_id: NodeId, now: float, random_value: float) -> float:
+        """Record a heartbeat. Return the seconds until the node's next heartbeat, which also determine its new deadline."""
         watched = self._nodes[node_id]
         period = self.period_s
-        handed = period + (2 * chance - 1) * min(JITTER_S_MAX, JITTER_SHARE_MAX * period)
+        handed = period + (2 * random_value - 1) * min(HEARTBEAT_JITTER_MAX_S, HEARTBEAT_JITTER_FRACTION_MAX * period)
         watched.heard = now
-        self._set_deadline(node_id, now + GRACE_PERIODS * handed)
+        self._set_deadline(node_id, now + MISSED_HEARTBEATS_MAX * handed)
         return handed
 
-    def stopping(self, node_id: NodeId, now: float) -> None:
-        """The node's daemon stops in order, and tells so before its link ends."""
-        self._set_deadline(node_id, now + max(RETURN_S, GRACE_PERIODS * self.period_s))
+    def record_shutdown(self, node_id: NodeId, now: float) -> None:
+        """Extend the deadline of a node whose daemon has announced a graceful shutdown before closing its connection."""
+        self._set_deadline(node_id, now + max(DAEMON_RESTART_GRACE_S, MISSED_HEARTBEATS_MAX * self.period_s))
 
-    def link_lost(self, node_id: NodeId, now: float) -> BecomesDisconnected | None:
-        """The node's session ended from its side. None if it was not READY.
+    def record_disconnect(self, node_id: NodeId, now: float) -> NodeDisconnectedTransition | None:
+        """Record that the node closed its session. Return the transition, or None if the node was not READY.
 
-        A machine that loses its power or its network falls silent, and its links close much later. One that closes them
-        between two heartbeats lives: its daemon was killed or crashed, and has time to return to its tasks.
+        A host that loses power or its network just goes silent, and its connections close much later. If they close
+        between two heartbeats, the host is alive: its daemon crashed or was killed, and is given time to return to its
+        tasks.
         """
         watched = self._nodes.get(node_id)
         if watched is None or watched.state is not NodeState.READY:
             return None
         watched.state = NodeState.DISCONNECTED
-        if now - watched.heard <= (1 + JITTER_SHARE_MAX) * self.period_s:
-            self._set_deadline(node_id, max(watched.deadline, now + RETURN_S))
-        return BecomesDisconnected(node_id)
+        if now - watched.heard <= (1 + HEARTBEAT_JITTER_FRACTION_MAX) * self.period_s:
+            self._set_deadline(node_id, max(watched.deadline, now + DAEMON_RESTART_GRACE_S))
+        return NodeDisconnectedTransition(node_id)
 
-    def is_sought(self, node_id: NodeId) -> bool:
-        """Whether a READY node still has time to find this leader."""
+    def is_finding_leader(self, node_id: NodeId) -> bool:
+        """Return True if a READY node has not found this leader yet but still has time to."""
         watched = self._nodes.get(node_id)
         return watched is not None and watched.is_sought
 
-    def next_deadline(self) -> float | None:
-        """When to call `due` next; None while no node is watched."""
+    def get_next_deadline(self) -> float | None:
+        """Return when to call `pop_due_transitions` next, or None if no node is being watched."""
         return self._queue[0][0] if self._queue else None
 
-    def due(self, now: float) -> list[Transition]:
-        """The transitions whose deadlines have passed, in order of the deadlines."""
-        found: list[Transition] = []
+    def pop_due_transitions(self, now: float) -> list[LivenessTransition]:
+        """Apply and return the transitions whose deadlines have passed, in deadline order."""
+        found: list[LivenessTransition] = []
         while self._queue and self._queue[0][0] <= now:
             queued, node_id = heapq.heappop(self._queue)
             watched = self._nodes.get(node_id)
             if watched is None or watched.queued != queued:
                 continue
             watched.queued = float("inf")
+            # Heartbeats extend the deadline without touching the queue, so the entry is rescheduled here.
             if watched.deadline > now:
                 self._set_deadline(node_id, watched.deadline)
             elif watched.state is NodeState.DOWN:
                 self._set_deadline(node_id, now + ORPHAN_AFTER_S)
-                found.append(TasksOrphaned(node_id))
+                found.append(TasksOrphanedTransition(node_id))
             elif watched.is_sought:
                 watched.state, watched.is_sought = NodeState.DISCONNECTED, False
-                self._set_deadline(node_id, watched.heard + GRACE_PERIODS_UNKNOWN * self._finding_period_s)
-                found.append(BecomesDisconnected(node_id))
+                self._set_deadline(
+                    node_id, watched.heard + UNKNOWN_NODE_MISSED_HEARTBEATS_MAX * self._leader_discovery_period_s
+                )
+                found.append(NodeDisconnectedTransition(node_id))
             else:
                 watched.state = NodeState.DOWN
                 self._set_deadline(node_id, now + ORPHAN_AFTER_S)
-                found.append(BecomesDown(node_id, now - watched.heard))
+                found.append(NodeDownTransition(node_id, now - watched.heard))
         return found
 
-    def _first_grace_s(self, node: Node, wall: Instant) -> float:
+    def _compute_initial_grace_s(self, node: Node, wall_time: Instant) -> float:
         if node.status.state is NodeState.DOWN:
-            return max(0.0, ORPHAN_AFTER_S - max(0.0, wall - node.status.since))
-        periods = FINDING_PERIODS if node.status.state is NodeState.READY else GRACE_PERIODS_UNKNOWN
-        return periods * self._finding_period_s
+            return max(0.0, ORPHAN_AFTER_S - max(0.0, wall_time - node.status.since))
+        periods = (
+            LEADER_DISCOVERY_PERIODS if node.status.state is NodeState.READY else UNKNOWN_NODE_MISSED_HEARTBEATS_MAX
+        )
+        return periods * self._leader_discovery_period_s
 
     @property
-    def _finding_period_s(self) -> float:
-        return max(self.period_s, FINDING_PERIOD_S_MIN)
+    def _leader_discovery_period_s(self) -> float:
+        return max(self.period_s, DISCOVERY_PERIOD_MIN_S)
 
     def _set_deadline(self, node_id: NodeId, deadline: float) -> None:
         watched = self._nodes[node_id]
@@ -228,7 +249,10 @@ class Liveness:
             heapq.heappush(self._queue, (deadline, node_id))
 
 
-def period_for(setting_s: float, nodes: int) -> float:
-    """The heartbeat period for `nodes` nodes: the setting, or longer, to stay within the load limit and above
-    `PERIOD_S_MIN`."""
-    return max(setting_s, PERIOD_S_MIN, nodes * HEARTBEAT_COST_S / HEARTBEAT_LOAD_MAX)
+def compute_heartbeat_period(setting_s: float, node_count: int) -> float:
+    """Return the heartbeat period for a cluster of `node_count` nodes.
+
+    This is the configured period, lengthened if necessary to stay within the load limit and to be at least
+    `HEARTBEAT_PERIOD_MIN_S`.
+    """
+    return max(setting_s, HEARTBEAT_PERIOD_MIN_S, node_count * HEARTBEAT_COST_S / HEARTBEAT_LOAD_MAX)

@@ -1,7 +1,8 @@
-"""Numbers the nodes. A node's number determines its addresses on every network and on the mesh.
+"""Assigns numbers to nodes. A node's number determines its addresses on every network and on the routing mesh.
 
-Nodes get numbers once the cluster has a network or a port on every node, each the lowest free one, since a small
-network has addresses only for low numbers. A node keeps its number as long as it belongs to the cluster.
+Nodes are numbered once the cluster has a network or a port published on the routing mesh. Each gets the lowest free
+number, because a small network has addresses only for low numbers. A node keeps its number for as long as it belongs to
+the cluster.
 """
 
 from __future__ import annotations
@@ -11,32 +12,32 @@ from heapq import heappop, heappush
 
 from attrs import evolve
 
-from swarm.model.changes import Group, Kind, Update
+from swarm.model.changes import Kind, Transaction, Update
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, NodeId, NodeNumber
+from swarm.model.ids import IdGenerator, Instant, NodeId, NodeNumber
 from swarm.model.objects import Node, Service
-from swarm.model.published_ports import mesh_ports
+from swarm.model.published_ports import list_ingress_ports
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.quarantine import about
+from swarm.plan.quarantine import working_on
 
 
-class Numbers:
-    """The numbers in use, including those that are not committed yet."""
+class NodeNumberAllocator:
+    """An allocator that tracks the node numbers in use, including those not committed yet."""
 
     def __init__(self, nodes: Iterable[Node], aside: Collection[str] = ()) -> None:
         self.aside = frozenset(aside)
-        """Nodes that the planner has failed on."""
+        """The quarantined nodes, which the planner has crashed on."""
         self._given = {node.id: node.number for node in nodes if node.number}
         taken = set(self._given.values())
         self._highest = max(taken, default=0)
         self._free = [NodeNumber(number) for number in range(1, self._highest) if number not in taken]
-        """A heap of the free numbers below the highest one ever given."""
+        """A heap of the free numbers below the highest one ever assigned."""
         self.waiting: dict[NodeId, None] = {}
-        """Nodes that get a number once something needs them."""
+        """The nodes that will be numbered as soon as the cluster needs node numbers."""
 
-    def number_of(self, id: NodeId) -> NodeNumber:
-        """The node's number. Assigns one if it has none."""
+    def allocate_number(self, id: NodeId) -> NodeNumber:
+        """Return the node's number, allocating one if it has none."""
         if id not in self._given:
             if self._free:
                 self._given[id] = heappop(self._free)
@@ -53,19 +54,19 @@ class Numbers:
             heappush(self._free, number)
 
 
-class NumbersPlanner:
-    """The planner `numbers`. Its keys are ids of nodes without a number."""
+class NodeNumbersPlanner:
+    """The `numbers` planner, which assigns node numbers. Its keys are the IDs of nodes without a number."""
 
     name = "numbers"
     slice_keys = 500
-    """Nodes per plan: about 5 ms."""
+    """The maximum number of nodes per call, which takes about 5 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Numbers, Iterable[str]]:
-        """Start with every node that has no number."""
-        return Numbers(view.nodes(), aside), [node.id for node in view.nodes() if not node.number]
+    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[NodeNumberAllocator, Iterable[str]]:
+        """Return the initial allocator and the IDs of all nodes that have no number."""
+        return NodeNumberAllocator(view.nodes(), aside), [node.id for node in view.nodes() if not node.number]
 
-    def dirty(self, event: Event, memory: Numbers) -> Iterable[str]:
-        """A new node, or all waiting ones once something needs numbers."""
+    def dirty(self, event: Event, memory: NodeNumberAllocator) -> Iterable[str]:
+        """Return a newly created node, or all unnumbered nodes once the cluster needs node numbers."""
         if event.kind is Kind.NODE:
             if event.after is None:
                 memory.forget(NodeId(event.object.id))
@@ -73,22 +74,24 @@ class NumbersPlanner:
                 return (event.object.id,)
         elif memory.waiting and (
             (event.kind is Kind.NETWORK and event.after is not None)
-            or (isinstance(event.after, Service) and mesh_ports(event.after.spec))
+            or (isinstance(event.after, Service) and list_ingress_ports(event.after.spec))
         ):
             return tuple(memory.waiting)
         return ()
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Numbers, now: Instant, ids: Ids) -> Plan[Numbers]:
-        """Number these nodes, each in its own group."""
-        groups: list[Group] = []
+    def plan(
+        self, view: StoreView, keys: Collection[str], memory: NodeNumberAllocator, now: Instant, ids: IdGenerator
+    ) -> Plan[NodeNumberAllocator]:
+        """Assign a number to each of these nodes, each in its own transaction."""
+        groups: list[Transaction] = []
         for key in keys:
             node = view.node(NodeId(key))
             if node is None or node.number or key in memory.aside:
                 continue
-            if not view.networks.all() and not view.published.services():
+            if not view.networks.all() and not view.published.get_ingress_services():
                 memory.waiting[node.id] = None
                 continue
             memory.waiting.pop(node.id, None)
-            with about(node.id):
-                groups.append((Update(evolve(node, number=memory.number_of(node.id))),))
+            with working_on(node.id):
+                groups.append((Update(evolve(node, number=memory.allocate_number(node.id))),))
         return Plan(memory=memory, groups=tuple(groups))

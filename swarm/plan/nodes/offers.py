@@ -1,7 +1,8 @@
-"""What a node offers to tasks and to other nodes, and why it lacks something. Pure.
+"""Records which features a node offers to tasks and other nodes, and why it lacks others. Pure.
 
-Each subsystem that tasks rely on says `why_not` in one text: the cause, and what helps. The node's description then has
-the plugin or the reason, never both. The scheduler places by plugins; `svc why`, `node ls` and `doctor` show the reasons.
+Each subsystem that tasks rely on reports a single `why_not` message with the cause and the remedy. The node's
+description then contains either the plugin or the reason, never both. The scheduler places tasks based on the plugins;
+`svc why`, `node ls` and `doctor` show the reasons.
 """
 
 from __future__ import annotations
@@ -14,41 +15,59 @@ from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.specs import NodeDescription
 
-NOT_ROOT = "the node does not run as root"
-ENGINE_ELSEWHERE = "the Docker Engine has its own network, like a rootless engine or one in a virtual machine"
-ENGINE_REMOTE = "the Docker Engine may run on another machine"
-ENGINE_PODMAN = "Podman removes a network's bridge while no container uses it; a Docker Engine keeps it"
-CHOSEN = frozenset({NOT_ROOT, ENGINE_ELSEWHERE, ENGINE_REMOTE, ENGINE_PODMAN})
-"""Reasons that belong to the way in which somebody set up the node. All others are faults."""
-_IN_WORDS = {MESH_PLUGIN: "ports that are published on every node", NETWORK_PLUGIN: "networks of the cluster"}
+NOT_ROOT_REASON = "the node does not run as root"
+ENGINE_OWN_NETWORK_REASON = "the Docker Engine has its own network, like a rootless engine or one in a virtual machine"
+ENGINE_REMOTE_REASON = "the Docker Engine may run on another machine"
+ENGINE_PODMAN_REASON = "Podman removes a network's bridge while no container uses it; a Docker Engine keeps it"
+SETUP_REASONS = frozenset({NOT_ROOT_REASON, ENGINE_OWN_NETWORK_REASON, ENGINE_REMOTE_REASON, ENGINE_PODMAN_REASON})
+"""The reasons that follow from how the node was deliberately set up. All other reasons are faults."""
+_PLUGIN_DESCRIPTIONS = {
+    MESH_PLUGIN: "ports that are published on every node",
+    NETWORK_PLUGIN: "networks of the cluster",
+}
 
 
-def offering(description: NodeDescription, plugin: tuple[str, str], why_not: str) -> NodeDescription:
-    """The description with this plugin, or with the reason why the node lacks it."""
-    if why_not:
-        return evolve(description, lacks=tuple(sorted({*description.lacks, (plugin[1], why_not)})))
+def add_plugin_status(
+    description: NodeDescription, plugin: tuple[str, str], unavailable_reason: str
+) -> NodeDescription:
+    """Return the description with this plugin added or, if `unavailable_reason` is set, with the reason why the node
+    lacks it.
+    """
+    if unavailable_reason:
+        return evolve(description, lacks=tuple(sorted({*description.lacks, (plugin[1], unavailable_reason)})))
     return evolve(description, plugins=tuple(sorted({*description.plugins, plugin})))
 
 
-def completed(now: NodeDescription, before: NodeDescription) -> NodeDescription:
-    """`now`, with the offers of `before` for whatever it says nothing about: a runtime does not answer."""
-    said = {name for _, name in now.plugins} | {name for name, _ in now.lacks}
+def fill_missing_plugin_statuses(new_description: NodeDescription, old_description: NodeDescription) -> NodeDescription:
+    """Return `new_description`, with the old status of each plugin that it omits because a runtime is not responding."""
+    said = {name for _, name in new_description.plugins} | {name for name, _ in new_description.lacks}
     return evolve(
-        now,
-        plugins=tuple(sorted({*now.plugins, *((kind, name) for kind, name in before.plugins if name not in said)})),
-        lacks=tuple(sorted({*now.lacks, *((name, why) for name, why in before.lacks if name not in said)})),
+        new_description,
+        plugins=tuple(
+            sorted(
+                {
+                    *new_description.plugins,
+                    *((kind, name) for kind, name in old_description.plugins if name not in said),
+                }
+            )
+        ),
+        lacks=tuple(
+            sorted({*new_description.lacks, *((name, why) for name, why in old_description.lacks if name not in said)})
+        ),
     )
 
 
-def why_without(description: NodeDescription, plugin: tuple[str, str]) -> str:
-    """Why the node lacks this plugin; empty when it has it, or does not say."""
+def get_missing_plugin_reason(description: NodeDescription, plugin: tuple[str, str]) -> str:
+    """Return why the node lacks this plugin, or an empty string if it has the plugin or gives no reason."""
     return next((why for name, why in description.lacks if name == plugin[1]), "")
 
 
-def lacking(description: NodeDescription) -> Iterator[tuple[str, str]]:
-    """What the node takes no tasks with, in words, and the reason. One reason may concern several things."""
+def iter_missing_features(description: NodeDescription) -> Iterator[tuple[str, str]]:
+    """Yield a description of the features that the node cannot offer to tasks, and the reason. One reason may cover
+    several features.
+    """
     whats: dict[str, list[str]] = {}
-    for plugin, words in _IN_WORDS.items():
-        if why := why_without(description, plugin):
+    for plugin, words in _PLUGIN_DESCRIPTIONS.items():
+        if why := get_missing_plugin_reason(description, plugin):
             whats.setdefault(why, []).append(words)
     yield from ((" or ".join(words), why) for why, words in whats.items())

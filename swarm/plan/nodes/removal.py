@@ -1,6 +1,6 @@
-"""The changes that remove a node from the cluster, in one group. Pure. The caller decides whether the node may go.
+"""Builds the transaction that removes a node from the cluster. Pure. The caller decides whether the removal is allowed.
 
-Its record is deleted, its certificate is refused from now on, and its tasks are given up, all in one commit, so that
+The node's record is deleted, its certificate is blocklisted and its tasks are terminated, all in one commit, so that
 nothing ever refers to a missing node.
 """
 
@@ -8,41 +8,50 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.changes import Advance, Change, Delete, Group, Kind, Update
+from swarm.model.changes import Advance, Change, Delete, Kind, Transaction, Update
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.objects import Cluster, Node, TaskStatus
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 
-REFUSED_AFTER_EXPIRY_S = 7 * 86400.0
-"""Seconds that a removed node stays on the list of refused ones after its certificate has expired, since clocks differ.
-"""
+BLOCKLIST_RETENTION_S = 7 * 86400.0
+"""Seconds for which a removed node stays on the blocklist after its certificate has expired, to allow for clock skew."""
 
 
-def is_gone(view: StoreView, cluster: Cluster, node_id: NodeId, cluster_id: ClusterId) -> bool:
-    """Whether a node used to belong to this cluster and no longer does.
+def is_removed_node(view: StoreView, cluster: Cluster, node_id: NodeId, cluster_id: ClusterId) -> bool:
+    """Return True if a node used to belong to this cluster but no longer does.
 
-    `cluster_id` is the node's last known cluster, or empty. It matters because a restored backup has no record of the
-    nodes that joined after it was taken.
+    `cluster_id` is the node's last known cluster, or empty. It is needed because a restored backup has no record of
+    nodes that joined after the backup was taken.
     """
     return view.node(node_id) is None and (node_id in cluster.removed_nodes or cluster_id == cluster.id)
 
 
-def departure(
-    view: StoreView, cluster: Cluster, node: Node, now: Instant, why: str, end: TaskState = TaskState.ORPHANED
-) -> Group:
-    """The group that removes `node`. `why` is shown to the users of its tasks, as in `node web-3 was removed`.
+def build_node_removal(
+    view: StoreView,
+    cluster: Cluster,
+    node: Node,
+    now: Instant,
+    reason: str,
+    final_state: TaskState = TaskState.ORPHANED,
+) -> Transaction:
+    """Return the transaction that removes `node`. `reason` is recorded on its tasks, as in `node web-3 was removed`.
 
-    `end` is the state of tasks that had not ended: SHUTDOWN if the node has stopped them, else nobody knows.
+    `final_state` is the state given to tasks that had not terminated: SHUTDOWN if the node has stopped them, otherwise
+    ORPHANED.
     """
-    refused = {id: end for id, end in cluster.removed_nodes.items() if not 0 < end < now - REFUSED_AFTER_EXPIRY_S}
+    refused = {
+        id: final_state
+        for id, final_state in cluster.removed_nodes.items()
+        if not 0 < final_state < now - BLOCKLIST_RETENTION_S
+    }
     refused[node.id] = node.certificate_expires_at
     given_up: list[Change] = [
         Advance(
             task.id,
-            status=TaskStatus(end, at=now, error=why, applied_at=now),
-            reason=Reason(ReasonCode.NODE_REMOVED, why),
+            status=TaskStatus(final_state, at=now, error=reason, applied_at=now),
+            reason=TaskReason(ReasonCode.NODE_REMOVED, reason),
         )
         for task in view.tasks_of_node(node.id)
         if task.status.state < TaskState.COMPLETE

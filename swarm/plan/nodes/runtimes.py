@@ -1,8 +1,9 @@
-"""Gives up tasks whose runtime does not answer, such as a stopped Docker Engine, so that they are replaced elsewhere.
+"""Orphans tasks whose runtime is not responding, such as a stopped Docker Engine, so that they are replaced elsewhere.
 
-A silent runtime is treated like a silent node: the state of its tasks is unknown, and they cannot be stopped. Any that
-still run are stopped when it answers again. So stops that cannot be confirmed count as done, and updates, drains and
-removals go on. A task that can run nowhere else, or must not be restarted, is left alone unless it was told to stop.
+An unresponsive runtime is treated like an unresponsive node: the state of its tasks is unknown, and they cannot be
+stopped. Any that are still running are stopped when it responds again. Stops that cannot be confirmed are therefore
+considered done, so that updates, drains and removals can proceed. A task that cannot run anywhere else, or must not be
+restarted, is left alone unless it was asked to stop.
 """
 
 from __future__ import annotations
@@ -11,56 +12,67 @@ from collections.abc import Collection, Iterable
 
 from attrs import define, evolve, field
 
-from swarm.model.changes import Advance, Group, Kind
+from swarm.model.changes import Advance, Kind, Transaction
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, NodeId
+from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Task
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.states import NodeState, RestartCondition, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.nodes.grace_period import patience_s
-from swarm.plan.quarantine import about
+from swarm.plan.nodes.grace_period import get_replace_after_s
+from swarm.plan.quarantine import working_on
 
-SILENT_S = 10.0
-"""Seconds of silence before tasks are replaced, where `--replace-after` is not set.
+RUNTIME_GRACE_S = 10.0
+"""Seconds for which a runtime may be unresponsive before its tasks are replaced, if `--replace-after` is not set.
 
-A restarted engine is back earlier, and with `live-restore` its containers are still running.
+A restarted engine is back sooner, and with `live-restore` its containers are still running.
 """
 
 
-def silence_note(kind: str, why: str = "") -> str:
-    """How a node says that a runtime does not answer it. Without a reason, the beginning of every such note."""
-    return f"no {kind} tasks can be placed here now: {why}"
+def format_unresponsive_runtime_note(kind: str, reason: str = "") -> str:
+    """Format the note with which a node reports an unresponsive runtime. Without `reason`, return the prefix common to
+    all such notes.
+    """
+    return f"no {kind} tasks can be placed here now: {reason}"
 
 
 @define
-class Silences:
-    """The planner's memory."""
+class RuntimesPlannerMemory:
+    """The state that the `runtimes` planner keeps between calls."""
 
     since: dict[NodeId, dict[str, Instant]] = field(factory=dict)
-    """For each node with silent runtimes: since when this leader has known about each of them."""
+    """For each node with unresponsive runtimes, the time at which this leader first learned of each one."""
     aside: frozenset[str] = frozenset()
-    """Services and nodes that the planner has failed on."""
+    """The quarantined services and nodes, which the planner has crashed on."""
 
 
 class RuntimesPlanner:
-    """The planner `runtimes`. Its keys are node ids."""
+    """The `runtimes` planner, which orphans the tasks of unresponsive runtimes. Its keys are node IDs."""
 
     name = "runtimes"
     slice_keys = 50
-    """Nodes per plan: with 100 tasks each, about 5 ms."""
+    """The maximum number of nodes per call. With 100 tasks each, this takes about 5 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Silences, Iterable[str]]:
-        """Start with all nodes that have silent runtimes, and count their silence from now."""
-        return Silences(aside=frozenset(aside)), [node.id for node in view.nodes() if node.description.silent]
+    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[RuntimesPlannerMemory, Iterable[str]]:
+        """Start with every node that has an unresponsive runtime, and measure its grace period from now."""
+        return RuntimesPlannerMemory(aside=frozenset(aside)), [
+            node.id for node in view.nodes() if node.description.silent
+        ]
 
-    def dirty(self, event: Event, memory: Silences) -> Iterable[str]:
-        """Nodes whose runtimes fall silent or answer again, and tasks that arrive or must stop on a silent one."""
+    def dirty(self, event: Event, memory: RuntimesPlannerMemory) -> Iterable[str]:
+        """Return a node whose runtime stops or resumes responding, or on which a task arrives or must stop while it is
+        unresponsive.
+        """
         before, after = event.before, event.after
         if event.kind is Kind.TASK:
-            if memory.since and isinstance(after, Task) and after.node_id in memory.since and _is_other(before, after):
+            if (
+                memory.since
+                and isinstance(after, Task)
+                and after.node_id in memory.since
+                and _is_assignment_changed(before, after)
+            ):
                 return (after.node_id,)
         elif isinstance(after, Node) and (after.description.silent or after.id in memory.since):
             return (after.id,)
@@ -68,15 +80,17 @@ class RuntimesPlanner:
             memory.since.pop(NodeId(event.object.id), None)
         return ()
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Silences, now: Instant, ids: Ids) -> Plan[Silences]:
-        """Give up the tasks whose runtimes have been silent long enough, each in its own group."""
-        groups: list[Group] = []
+    def plan(
+        self, view: StoreView, keys: Collection[str], memory: RuntimesPlannerMemory, now: Instant, ids: IdGenerator
+    ) -> Plan[RuntimesPlannerMemory]:
+        """Orphan the tasks whose runtime has been unresponsive for long enough, each in its own transaction."""
+        groups: list[Transaction] = []
         wake: dict[str, Instant] = {}
         for key in keys:
             node = view.node(NodeId(key))
             before = memory.since.pop(NodeId(key), {})
             if node is None or key in memory.aside or node.status.state is not NodeState.READY:
-                continue  # the tasks of a silent node are handled elsewhere, all at once
+                continue  # an unreachable node's tasks are handled elsewhere, all at once
             since = {kind: before.get(kind, now) for kind in node.description.silent}
             if not since:
                 continue
@@ -84,41 +98,46 @@ class RuntimesPlanner:
             for task in view.tasks_of_node(node.id):
                 if task.service_id in memory.aside or not task.is_on_node:
                     continue
-                with about(task.service_id):
-                    lost_at = _lost_at(task, since, view)
+                with working_on(task.service_id):
+                    lost_at = _compute_orphan_time(task, since, view)
                 if lost_at is None:
                     continue
                 if lost_at > now:
                     wake[key] = min(lost_at, wake.get(key, lost_at))
                 else:
-                    groups.append((_loss(task, node, view, now),))
+                    groups.append((_make_orphan_change(task, node, view, now),))
         return Plan(memory=memory, groups=tuple(groups), wake=wake)
 
 
-def _is_other(before: object, after: Task) -> bool:
+def _is_assignment_changed(old_task: object, new_task: Task) -> bool:
     return (
-        not isinstance(before, Task)
-        or (before.status.state < TaskState.ASSIGNED <= after.status.state)
-        or before.desired is not after.desired
+        not isinstance(old_task, Task)
+        or (old_task.status.state < TaskState.ASSIGNED <= new_task.status.state)
+        or old_task.desired is not new_task.desired
     )
 
 
-def _lost_at(task: Task, since: dict[str, Instant], view: StoreView) -> Instant | None:
-    """When the task is given up. None while its runtime answers, or if the task waits for it indefinitely."""
+def _compute_orphan_time(task: Task, unresponsive_since: dict[str, Instant], view: StoreView) -> Instant | None:
+    """Return when the task will be orphaned, or None if its runtime is responding or the task waits for it indefinitely."""
     spec = view.spec_of(task)
-    if spec is None or spec.at_most_one or spec.task.runtime_kind not in since or (task.is_live and _waits(spec)):
+    if (
+        spec is None
+        or spec.at_most_one
+        or spec.task.runtime_kind not in unresponsive_since
+        or (task.is_live and _waits_indefinitely(spec))
+    ):
         return None
-    after_s = patience_s(spec, view.cluster)
-    return Instant(since[spec.task.runtime_kind] + (SILENT_S if after_s is None else after_s))
+    after_s = get_replace_after_s(spec, view.cluster)
+    return Instant(unresponsive_since[spec.task.runtime_kind] + (RUNTIME_GRACE_S if after_s is None else after_s))
 
 
-def _waits(spec: ServiceSpec) -> bool:
+def _waits_indefinitely(spec: ServiceSpec) -> bool:
     return isinstance(spec.mode, Global | GlobalJob) or spec.task.restart.condition is RestartCondition.NONE
 
 
-def _loss(task: Task, node: Node, view: StoreView, now: Instant) -> Advance:
+def _make_orphan_change(task: Task, node: Node, view: StoreView, now: Instant) -> Advance:
     spec = view.spec_of(task)
     kind = spec.task.runtime_kind if spec is not None else "runtime"
-    text = f"{kind} does not answer on node {node.description.hostname or node.id}"
+    text = f"{kind} is not responding on node {node.description.hostname or node.id}"
     status = evolve(task.status, state=TaskState.ORPHANED, at=now, applied_at=now, message="", error=text)
-    return Advance(task.id, status=status, reason=Reason(ReasonCode.NODE_DOWN, text))
+    return Advance(task.id, status=status, reason=TaskReason(ReasonCode.NODE_DOWN, text))

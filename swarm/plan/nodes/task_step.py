@@ -1,8 +1,8 @@
-"""A worker's next step for a task, and the task's status after each outcome. Pure.
+"""Decides a worker's next step for a task, and computes the task's status after each outcome. Pure.
 
-`next_step` is a table of (status, desired state); the first match wins. A task is in one step at a time. Its state only
-moves forward, and the status gets a new time only when something else in it changes. A task that fails before STARTING
-is REJECTED, later it is FAILED.
+`choose_next_step` is a table over (state, desired state) in which the first match wins. A task is in one step at a
+time. Its state only moves forward, and its status gets a new timestamp only when something else in it changes. A task
+that fails before STARTING becomes REJECTED; after that it becomes FAILED.
 """
 
 from __future__ import annotations
@@ -17,42 +17,44 @@ from swarm.model.states import TaskState
 
 
 class TaskOperation(StrEnum):
-    """What the agent does next for a task."""
+    """The operation that the agent performs next for a task."""
 
     NOTHING = "nothing"
     """Wait until the desired state changes."""
     MOVE = "move"
-    """Change only the status."""
+    """Change only the task's status."""
     PREPARE = "prepare"
     START = "start"
     WAIT = "wait"
     SHUTDOWN = "shutdown"
     END = "end"
-    """End what may still run of a task that this agent cannot drive: its replacement must not run beside it."""
+    """Kill anything still running of a task that this agent cannot manage, so that its replacement does not run
+    alongside it.
+    """
 
 
 @frozen
 class TaskStep:
-    """An operation, and the state after its success."""
+    """An operation on a task, and the state that the task reaches if it succeeds."""
 
     operation: TaskOperation
     to: TaskState | None = None
 
 
-NOTHING = TaskStep(TaskOperation.NOTHING)
-_UNDER_WAY = {
+NO_STEP = TaskStep(TaskOperation.NOTHING)
+_STEP_BY_STATE = {
     TaskState.PREPARING: TaskStep(TaskOperation.PREPARE, TaskState.READY),
     TaskState.STARTING: TaskStep(TaskOperation.START, TaskState.RUNNING),
     TaskState.RUNNING: TaskStep(TaskOperation.WAIT, TaskState.COMPLETE),
 }
-"""The operation that belongs to a state. It goes on even if the task is to get no further."""
-_ONWARD = {
+"""The operation that is in progress in each state. It continues even if the task is not meant to advance any further."""
+_NEXT_STATE = {
     **dict.fromkeys((TaskState.NEW, TaskState.PENDING, TaskState.ASSIGNED), TaskState.ACCEPTED),
     TaskState.ACCEPTED: TaskState.PREPARING,
     TaskState.READY: TaskState.STARTING,
 }
-"""The state that follows without an operation, if the task is to get further."""
-_MESSAGES = {
+"""The state that follows each state without any operation, if the task is meant to advance."""
+_STATUS_MESSAGES = {
     TaskState.ACCEPTED: "accepted",
     TaskState.PREPARING: "preparing",
     TaskState.READY: "prepared",
@@ -63,26 +65,28 @@ _MESSAGES = {
 }
 
 
-def next_step(state: TaskState, desired: TaskState) -> TaskStep:
-    """The next step for a task in `state` whose desired state is `desired`."""
+def choose_next_step(state: TaskState, desired: TaskState) -> TaskStep:
+    """Return the next step for a task in `state` whose desired state is `desired`."""
     if desired >= TaskState.SHUTDOWN:
         if state >= TaskState.COMPLETE:
-            return NOTHING
+            return NO_STEP
         return TaskStep(TaskOperation.SHUTDOWN, TaskState.SHUTDOWN)
-    if state <= desired and state in _UNDER_WAY:
-        return _UNDER_WAY[state]
-    if state < desired and state in _ONWARD:
-        return TaskStep(TaskOperation.MOVE, _ONWARD[state])
-    return NOTHING
+    if state <= desired and state in _STEP_BY_STATE:
+        return _STEP_BY_STATE[state]
+    if state < desired and state in _NEXT_STATE:
+        return TaskStep(TaskOperation.MOVE, _NEXT_STATE[state])
+    return NO_STEP
 
 
-def moved(status: TaskStatus, to: TaskState, now: Instant) -> TaskStatus:
-    """The status after a successful step. Clears the error of earlier attempts."""
-    assert to >= status.state, f"a task never goes back from {status.state.name} to {to.name}"
-    return _stamped(status, evolve(status, state=to, message=_MESSAGES.get(to, ""), error=""), now)
+def advance_status(status: TaskStatus, new_state: TaskState, now: Instant) -> TaskStatus:
+    """Return the status after a successful step, with any error from earlier attempts cleared."""
+    assert new_state >= status.state, f"a task's state must not go back from {status.state.name} to {new_state.name}"
+    return _set_timestamp_if_changed(
+        status, evolve(status, state=new_state, message=_STATUS_MESSAGES.get(new_state, ""), error=""), now
+    )
 
 
-def started(
+def mark_started(
     status: TaskStatus,
     now: Instant,
     *,
@@ -95,8 +99,8 @@ def started(
     hostname: str = "",
     image_volumes: tuple[str, ...] = (),
 ) -> TaskStatus:
-    """The workload runs. Records how to identify and reach it; `note` is a message to its user."""
-    running = moved(status, TaskState.RUNNING, now)
+    """Return the RUNNING status, recording how to identify and reach the workload. `note` is a message for the user."""
+    running = advance_status(status, TaskState.RUNNING, now)
     message = f"{running.message}: {note}" if note else running.message
     known = evolve(
         running,
@@ -109,45 +113,50 @@ def started(
         hostname=hostname,
         image_volumes=image_volumes,
     )
-    return _stamped(status, known, now)
+    return _set_timestamp_if_changed(status, known, now)
 
 
-def ended(status: TaskStatus, code: int | None, detail: str, now: Instant) -> TaskStatus:
-    """The workload ended by itself: COMPLETE for code 0, else FAILED, also when the code is unknown."""
+def mark_exited(status: TaskStatus, code: int | None, detail: str, now: Instant) -> TaskStatus:
+    """Return the status of a workload that exited on its own: COMPLETE for exit code 0, and FAILED for any other or an
+    unknown code.
+    """
     if code == 0:
-        return evolve(moved(status, TaskState.COMPLETE, now), error=detail, exit_code=0, pid=0)
-    said = "ended, and its exit code is not known" if code is None else f"exited with code {code}"
+        return evolve(advance_status(status, TaskState.COMPLETE, now), error=detail, exit_code=0, pid=0)
+    said = "exited with an unknown exit code" if code is None else f"exited with code {code}"
     error = f"{said}: {detail}" if detail else said
-    return _stamped(status, evolve(_failed(status, error), exit_code=code, pid=0), now)
+    return _set_timestamp_if_changed(status, evolve(_make_failure_status(status, error), exit_code=code, pid=0), now)
 
 
-def stopped(status: TaskStatus, code: int | None, now: Instant) -> TaskStatus:
-    """The workload was stopped on request."""
-    return evolve(moved(status, TaskState.SHUTDOWN, now), exit_code=code, pid=0)
+def mark_stopped(status: TaskStatus, code: int | None, now: Instant) -> TaskStatus:
+    """Return the SHUTDOWN status of a workload that was stopped on request."""
+    return evolve(advance_status(status, TaskState.SHUTDOWN, now), exit_code=code, pid=0)
 
 
-def failed(status: TaskStatus, error: str, now: Instant, code: int | None = None) -> TaskStatus:
-    """A step failed permanently. `code` is the workload's exit code if it ran. A terminal status stays unchanged."""
+def mark_failed(status: TaskStatus, error: str, now: Instant, code: int | None = None) -> TaskStatus:
+    """Return the status after a step failed permanently. A terminal status is returned unchanged.
+
+    `code` is the workload's exit code, if it ran.
+    """
     if status.state.is_terminal:
         return status
-    return _stamped(status, evolve(_failed(status, error), exit_code=code, pid=0), now)
+    return _set_timestamp_if_changed(status, evolve(_make_failure_status(status, error), exit_code=code, pid=0), now)
 
 
-def delayed(status: TaskStatus, error: str, now: Instant) -> TaskStatus:
-    """A step failed and will be retried. The state stays, and the error tells the user why the task is late."""
-    return _stamped(status, evolve(status, error=error), now)
+def mark_retrying(status: TaskStatus, error: str, now: Instant) -> TaskStatus:
+    """Return the status after a step failed and will be retried. The state is unchanged, and the error explains the delay."""
+    return _set_timestamp_if_changed(status, evolve(status, error=error), now)
 
 
-def recovered(status: TaskStatus, now: Instant) -> TaskStatus:
-    """The retry worked: clears the error that `delayed` has set. The state never changed."""
-    return _stamped(status, evolve(status, error=""), now)
+def clear_retry_error(status: TaskStatus, now: Instant) -> TaskStatus:
+    """Return the status after a successful retry, with the error set by `mark_retrying` cleared. The state is unchanged."""
+    return _set_timestamp_if_changed(status, evolve(status, error=""), now)
 
 
-def _failed(status: TaskStatus, error: str) -> TaskStatus:
+def _make_failure_status(status: TaskStatus, error: str) -> TaskStatus:
     if status.state < TaskState.STARTING:
         return evolve(status, state=TaskState.REJECTED, message="cannot run here", error=error)
     return evolve(status, state=TaskState.FAILED, message="failed", error=error)
 
 
-def _stamped(before: TaskStatus, after: TaskStatus, now: Instant) -> TaskStatus:
-    return before if evolve(after, at=before.at) == before else evolve(after, at=now)
+def _set_timestamp_if_changed(old_status: TaskStatus, new_status: TaskStatus, now: Instant) -> TaskStatus:
+    return old_status if evolve(new_status, at=old_status.at) == old_status else evolve(new_status, at=now)

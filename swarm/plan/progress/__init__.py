@@ -1,1 +1,1 @@
-"""Reports a service's progress towards its desired state, and previews changes."""
+"""Reports a service's progress toward its desired state."""

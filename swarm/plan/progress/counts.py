@@ -1,4 +1,4 @@
-"""Counts a service's tasks as lists of services show them. Pure."""
+"""Counts a service's tasks for service listings. Pure."""
 
 from __future__ import annotations
 
@@ -13,48 +13,50 @@ from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Global, Replicated, ReplicatedJob
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.cron.run_status import verdict_of
+from swarm.plan.cron.run_status import evaluate_run
 
-FAILING_S = 60.0
-"""Seconds within which a second failure in one slot means that a service keeps failing."""
+REPEATED_FAILURE_WINDOW_S = 60.0
+"""Seconds within which a second failure in the same slot marks a service as failing repeatedly."""
 
 
 @frozen
 class ServiceCounts:
-    """The numbers of a service's tasks."""
+    """The running, desired and completed task counts of a service."""
 
     running: int
     desired: int
     completed: int = 0
-    """For a job, in the present iteration. For others, the slots whose task completed and is not restarted."""
+    """The number of completed tasks in a job's current run. For other services, the slots whose task completed and is
+    not restarted.
+    """
 
 
-def service_counts(view: StoreView, service: Service) -> ServiceCounts:
-    """The counts of a service. Costs a pass over its tasks."""
+def count_service_tasks(view: StoreView, service: Service) -> ServiceCounts:
+    """Return a service's task counts. This makes one pass over its tasks."""
     tasks = view.tasks_of_service(service.id)
     mode = service.spec.mode
     if isinstance(mode, Replicated):
-        running = _running(view, tasks)
-        # The second pass is only for services that lack tasks.
-        return ServiceCounts(running, mode.replicas, _finished(tasks) if running < mode.replicas else 0)
+        running = _count_running_tasks(view, tasks)
+        # The second pass is needed only if the service has fewer running tasks than desired.
+        return ServiceCounts(running, mode.replicas, _count_finished_slots(tasks) if running < mode.replicas else 0)
     if isinstance(mode, Global):
         wanted = sum(1 for task in tasks if task.desired <= TaskState.RUNNING)
-        return ServiceCounts(_running(view, tasks), wanted, _finished(tasks))
+        return ServiceCounts(_count_running_tasks(view, tasks), wanted, _count_finished_slots(tasks))
     present = [task for task in tasks if task.job_iteration == service.job_iteration]
     completed = sum(1 for task in present if task.status.state is TaskState.COMPLETE)
-    if service.job_iteration not in service.open_iterations:
+    if service.job_iteration not in service.active_iterations:
         wanted = 0
     elif isinstance(mode, ReplicatedJob):
         wanted = min(mode.max_concurrent, max(0, mode.total_completions - completed))
     else:
         unfinished = [task for task in present if task.is_live and task.status.state < TaskState.COMPLETE]
-        left_out = set(verdict_of(view, service).left_out) if unfinished else ()
+        left_out = set(evaluate_run(view, service).left_out) if unfinished else ()
         wanted = sum(task.node_id not in left_out for task in unfinished)
-    return ServiceCounts(_running(view, present), wanted, completed)
+    return ServiceCounts(_count_running_tasks(view, present), wanted, completed)
 
 
-def keeps_failing(view: StoreView, service: Service, now: Instant) -> bool:
-    """Whether tasks of one slot have failed again and again. In between they run for a moment, or are about to."""
+def is_failing_repeatedly(view: StoreView, service: Service, now: Instant) -> bool:
+    """Return True if the tasks of some slot have failed repeatedly, even if one is briefly running or starting right now."""
     if not isinstance(service.spec.mode, Replicated | Global):
         return False
     failed = Counter(
@@ -62,15 +64,15 @@ def keeps_failing(view: StoreView, service: Service, now: Instant) -> bool:
         for task in view.tasks_of_service(service.id)
         if task.status.state in (TaskState.FAILED, TaskState.REJECTED)
         and task.revision == service.revision
-        and now - task.status.applied_at < FAILING_S
+        and now - task.status.applied_at < REPEATED_FAILURE_WINDOW_S
     )
     return any(times > 1 for times in failed.values())
 
 
-def _finished(tasks: Iterable[Task]) -> int:
-    """Number of slots, or nodes of a global service, whose newest task completed and is not restarted.
+def _count_finished_slots(tasks: Iterable[Task]) -> int:
+    """Count the slots, or the nodes of a global service, whose newest task completed and is not restarted.
 
-    `tasks` must be in order of creation within each slot.
+    `tasks` must be in creation order within each slot.
     """
     newest = {task.slot or task.node_id: task for task in tasks if task.desired is not TaskState.REMOVE}
     return sum(
@@ -80,8 +82,8 @@ def _finished(tasks: Iterable[Task]) -> int:
     )
 
 
-def _running(view: StoreView, tasks: Iterable[Task]) -> int:
-    """Number of running tasks, without those on machines that are down: their state is only the last one reported."""
+def _count_running_tasks(view: StoreView, tasks: Iterable[Task]) -> int:
+    """Count the running tasks, excluding those on DOWN nodes, whose last reported state may be stale."""
     return sum(
         1
         for task in tasks

@@ -8,22 +8,23 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import NodeState, TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.reports import DrainProgress
-from swarm.plan.volumes.left_behind import drain_warnings
+from swarm.plan.volumes.left_behind import list_drain_warnings
 from swarm.plan.volumes.migration import find_drain_moves
 
-BLOCKED_MAX = 5
-"""Most distinct reasons that are reported; more would not fit on a screen."""
-_UNPLACED = "cannot be placed elsewhere"
-_STOPS_LATER = "the node is down, and stops its old tasks when it comes back"
+BLOCKED_REASONS_MAX = 5
+"""The maximum number of distinct reasons to report. More would not fit on a screen."""
+_UNSCHEDULABLE_REPLACEMENT_MESSAGE = "cannot be placed elsewhere"
+_DEFERRED_STOP_MESSAGE = "the node is down, and will stop its old tasks when it comes back"
 
 
-def drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
-    """Return what the node still holds, and why. A drain has converged when no task and no migrating volume is left.
+def compute_drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
+    """Return what the node still holds, and why. A drain has converged when no task and no migrating volume remains.
 
-    A node that is down cannot confirm an end. What it is to stop no longer counts, as it runs elsewhere already.
+    A DOWN node cannot confirm that a task has stopped. Tasks that it was asked to stop are not counted, because they
+    already run elsewhere.
     """
     node = view.node(node_id)
     state = node.status.state if node is not None else NodeState.DOWN
@@ -32,29 +33,33 @@ def drain_progress(view: StoreView, node_id: NodeId) -> DrainProgress:
         left = [task for task in held if task.is_live]
         if held and not left:
             return DrainProgress(
-                node_id, 0, converged=True, blocked=(_STOPS_LATER,), left_behind=drain_warnings(view, node_id)
+                node_id,
+                0,
+                converged=True,
+                blocked=(_DEFERRED_STOP_MESSAGE,),
+                left_behind=list_drain_warnings(view, node_id),
             )
         held = left
     waits = Counter(
-        _unplaced(view, task) or task.reason.text
+        _describe_unplaced_replacement(view, task) or task.reason.text
         for task in held
         if task.reason is not None and task.reason.code is ReasonCode.WAITING
     )
-    texts = [f"{count} {text}" if _UNPLACED in text else text for text, count in waits.items()]
+    texts = [f"{count} {text}" if _UNSCHEDULABLE_REPLACEMENT_MESSAGE in text else text for text, count in waits.items()]
     migrations = [] if node is None or state is NodeState.DOWN else _describe_migrations(view, node, is_idle=not held)
     texts += migrations or (_describe_failed_moves(view, node_id) if held else [])
     if not held and not migrations:
-        return DrainProgress(node_id, 0, converged=True, left_behind=drain_warnings(view, node_id))
+        return DrainProgress(node_id, 0, converged=True, left_behind=list_drain_warnings(view, node_id))
     if state in (NodeState.DISCONNECTED, NodeState.UNKNOWN):
-        texts.insert(0, "the node does not answer")
-    return DrainProgress(node_id, len(held), False, tuple(texts)[:BLOCKED_MAX], len(migrations))
+        texts.insert(0, "the node is not responding")
+    return DrainProgress(node_id, len(held), False, tuple(texts)[:BLOCKED_REASONS_MAX], len(migrations))
 
 
 def _describe_migrations(view: StoreView, node: Node, *, is_idle: bool) -> list[str]:
-    """Return a line for each volume that is migrating from the node. `is_idle` says that the node has no tasks."""
+    """Return a line for each volume that is migrating off the node. `is_idle` means that the node has no tasks."""
     moves = [(volume.name, volume.move) for volume in view.volumes.all() if volume.move is not None]
     found = [
-        f"volume {name} is moving to {node_name(view, move.target)}" + (f" ({move.error})" if move.error else "")
+        f"volume {name} is moving to {format_node_name(view, move.target)}" + (f" ({move.error})" if move.error else "")
         for name, move in moves
         if move.source == node.id
     ]
@@ -64,7 +69,7 @@ def _describe_migrations(view: StoreView, node: Node, *, is_idle: bool) -> list[
         pending = [volume for move in find_drain_moves(view) for volume in move.volumes if volume.nodes == [node.id]]
         return [
             f"volume {one.name} is about to move"
-            + (f" (last try: {one.move_failure.error})" if one.move_failure else "")
+            + (f" (last attempt: {one.move_failure.error})" if one.move_failure else "")
             for one in pending
         ]
     return found
@@ -74,13 +79,16 @@ def _describe_failed_moves(view: StoreView, node_id: NodeId) -> list[str]:
     failures = [
         (one.name, one.move_failure) for one in view.volumes.all() if one.move_failure and one.nodes == [node_id]
     ]
-    return [f"volume {name} did not move to {node_name(view, it.target)}: {it.error}" for name, it in failures]
+    return [f"volume {name} did not move to {format_node_name(view, it.target)}: {it.error}" for name, it in failures]
 
 
-def _unplaced(view: StoreView, task: Task) -> str:
-    """Why the task's replacement has no node yet. Empty when it has one, or there is no replacement."""
+def _describe_unplaced_replacement(view: StoreView, task: Task) -> str:
+    """Explain why the task's replacement has no node yet. Return an empty string if it has one or there is no replacement."""
     for other in view.slots_of_service(task.service_id).get(task.slot, ()):
         if not other.node_id and other.desired <= TaskState.RUNNING and other.status.error:
             service = view.service(task.service_id)
-            return f"of {service.spec.name if service else task.service_id} {_UNPLACED}: {other.status.error}"
+            return (
+                f"of {service.spec.name if service else task.service_id} {_UNSCHEDULABLE_REPLACEMENT_MESSAGE}: "
+                f"{other.status.error}"
+            )
     return ""

@@ -1,4 +1,7 @@
-"""What clients are told of a service and of a drain. Sent as it is, so fields are only added, at the end, with defaults."""
+"""Defines the progress reports for services and drains that are sent to clients.
+
+These classes are serialized as is, so new fields must be added at the end and have defaults.
+"""
 
 from __future__ import annotations
 
@@ -9,46 +12,48 @@ from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 
 @frozen
 class ServiceProgress:
-    """How far a service is from its declared state. `blocked` says in words what it waits for."""
+    """A report of how far a service is from its desired state. `blocked` describes what it is waiting for."""
 
     service_id: ServiceId
     mode: str
     desired: int
     running: int
-    """Slots with the right task running; for a job, completed ones."""
+    """The number of slots running an up-to-date task, or for a job, the number of completed slots."""
     converged: bool
     failed: bool = False
-    """The failure is final: an update was paused or rolled back, or a job cannot complete."""
+    """Whether the service has failed permanently: an update was paused or rolled back, or a job cannot complete."""
     removed: bool = False
-    """The service and all its tasks are gone."""
+    """Whether the service and all its tasks have been deleted."""
     text: str = ""
     blocked: tuple[str, ...] = ()
     last_error: str = ""
     stopping: int = 0
-    """Number of tasks that still have to stop."""
+    """The number of tasks that are still stopping."""
     failed_task: TaskId = TaskId("")
-    """The task whose error `last_error` is."""
+    """The ID of the task that `last_error` came from."""
     can_return: bool = False
-    """An update is paused, and a rollback would undo it."""
+    """Whether an update is paused and can be rolled back."""
     hopeless: str = ""
-    """Why waiting alone will not help, although the cluster keeps trying. Clients are told once this has lasted."""
+    """The reason why the service has stalled, although the cluster keeps retrying. Reported to clients only once it has
+    persisted.
+    """
     notes: tuple[str, ...] = ()
-    """Problems that do not keep the service from converging, such as nodes that do not answer at its port."""
+    """Warnings that do not prevent convergence, such as nodes that do not respond on the service's published port."""
     is_refused: bool = False
-    """All hopeless tasks never ran: their nodes refuse to start them, which rarely changes by waiting."""
+    """Whether every stalled task failed before it could start, which waiting rarely fixes."""
     began_at: Instant = Instant(0.0)
-    """When the newest running task began, by the leader's clock. 0 when unknown."""
+    """The time at which the newest running task started, by the leader's clock, or 0 if unknown."""
 
 
 @frozen
 class DrainProgress:
-    """How many tasks a node still holds, and how many of those that left run elsewhere."""
+    """A report of the tasks and volumes that a draining node still holds, and why they have not left yet."""
 
     node_id: NodeId
     remaining: int
     converged: bool
     blocked: tuple[str, ...] = ()
     migrating: int = 0
-    """The number of volumes that still have to migrate from the node."""
+    """The number of volumes that still have to migrate off the node."""
     left_behind: tuple[str, ...] = ()
     """Warnings about data that stays on the node. Set once the drain has converged."""

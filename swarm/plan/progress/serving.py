@@ -1,4 +1,4 @@
-"""Counts the slots of a service that are served as it asks for."""
+"""Counts the slots of a service that have reached their desired state."""
 
 from __future__ import annotations
 
@@ -11,125 +11,127 @@ from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob
 from swarm.model.states import TaskState
-from swarm.plan.progress.stall_detection import Prospects
+from swarm.plan.progress.stall_detection import StallDetector
 from swarm.plan.services.context import NodeCondition, ServiceContext
-from swarm.plan.services.eligible import Standing, standing_of
-from swarm.plan.services.jobs import SlotProgress, progress_of, tasks_of_run
-from swarm.plan.services.keys import ON_NODE, slot_id_of
-from swarm.plan.services.slots import Slot, finished_task, given_up_task, slot_of
+from swarm.plan.services.eligible import NodeEligibility, get_node_eligibility
+from swarm.plan.services.jobs import SlotProgress, filter_current_run, get_slot_progress
+from swarm.plan.services.keys import NODE_KEY_PREFIX, get_slot_id
+from swarm.plan.services.slots import Slot, build_slot, find_abandoned_task, find_finished_task
 
 _RUNNING = TaskState.RUNNING
-"""Enum look-ups take longer than the comparison, which runs for every task."""
+"""A cached enum member. Enum lookups cost more than the comparison, which runs for every task."""
 
 
 @define
-class Count:
-    """A service's slots, and the tasks that say what it waits for."""
+class SlotCounts:
+    """A service's slot counts, along with the tasks that show what it is waiting for."""
 
     desired: int = 0
     began_max: Instant = NEVER
-    """When the newest task that serves a slot began to run."""
+    """The most recent time at which a task that serves a slot started running."""
     served: int = 0
-    """Slots with the right task running, or finished successfully."""
+    """The number of slots that are running an up-to-date task or have finished successfully."""
     lost: int = 0
-    """Slots that failed permanently."""
+    """The number of slots that have failed permanently."""
     surplus: int = 0
-    prospects: Prospects = field(factory=Prospects)
-    """The outlook of slots that have live tasks but are not clearly served."""
+    prospects: StallDetector = field(factory=StallDetector)
+    """The stall detector for slots that have live tasks but are not clearly in their desired state."""
     stopping: int = 0
     notable: list[Task] = field(factory=list)
-    """Tasks that may need more than a count in the report."""
+    """The tasks that may need to be described in the report, not just counted."""
     waits: dict[str, None] = field(factory=dict)
     failure: Task | None = None
-    """The newest failure of the present revision, and during a rollback also of the revision that it undoes.
+    """The newest failed task of the current revision or, during a rollback, of the revision being undone.
 
-    When waiting is hopeless, a failure in a slot that makes it so.
+    If the service has stalled, this is instead a failed task in a stalled slot.
     """
 
 
-def count_slots(ctx: ServiceContext, tasks: Collection[Task], count: Count) -> Iterator[None]:
-    """Count slot by slot, or node by node, and yield after each. `tasks` must be ordered by slot."""
+def count_slots(ctx: ServiceContext, tasks: Collection[Task], counts: SlotCounts) -> Iterator[None]:
+    """Add each slot, or each node of a global service, to `counts`, yielding after each. `tasks` must be ordered by slot."""
     mode = ctx.spec.mode
     if isinstance(mode, Replicated):
-        count.desired = mode.replicas
+        counts.desired = mode.replicas
     else:
-        count.notable += tasks
+        counts.notable += tasks
     if isinstance(mode, ReplicatedJob):
-        count.desired = mode.total_completions
+        counts.desired = mode.total_completions
         if mode.total_completions and not mode.max_concurrent:
-            count.waits["nothing starts: --max-concurrent is 0"] = None
+            counts.waits["no task can start: --max-concurrent is 0"] = None
     if ctx.is_job:
-        tasks = tasks_of_run(ctx, tasks)
+        tasks = filter_current_run(ctx, tasks)
     if isinstance(mode, Global | GlobalJob):
-        yield from _count_nodes(ctx, tasks, count)
+        yield from _count_global_service_slots(ctx, tasks, counts)
         return
-    for number, in_slot in groupby(tasks, _number_of):
+    for number, in_slot in groupby(tasks, _get_slot_number):
         found = tuple(in_slot)
-        if len(found) == 1 and _is_right(ctx, found[0]):
-            count.served += 1  # the common case
-            count.began_max = max(count.began_max, _began(found[0]))
+        if len(found) == 1 and _is_running_up_to_date(ctx, found[0]):
+            counts.served += 1  # the common case
+            counts.began_max = max(counts.began_max, _get_start_time(found[0]))
         else:
-            _count_slot(ctx, slot_of(ctx.service.id, str(number), found), count)
+            _count_slot(ctx, build_slot(ctx.service.id, str(number), found), counts)
             if isinstance(mode, Replicated):
-                count.notable += found
+                counts.notable += found
         yield
 
 
-def _count_nodes(ctx: ServiceContext, tasks: Collection[Task], count: Count) -> Iterator[None]:
+def _count_global_service_slots(ctx: ServiceContext, tasks: Collection[Task], counts: SlotCounts) -> Iterator[None]:
     on_nodes: dict[str, list[Task]] = {}
     for task in tasks:
-        on_nodes.setdefault(slot_id_of(task), []).append(task)
+        on_nodes.setdefault(get_slot_id(task), []).append(task)
     for node in tuple(ctx.view.nodes()):
-        slot = slot_of(ctx.service.id, ON_NODE + node.id, on_nodes.get(ON_NODE + node.id, ()))
-        standing = standing_of(ctx, node)
-        is_over = ctx.is_job and progress_of(slot) in (SlotProgress.DONE, SlotProgress.FAILED)
-        if standing is Standing.OPEN or is_over:
-            count.desired += 1
-            _count_slot(ctx, slot, count)
-        elif not ctx.is_job and standing in (Standing.DRAINED, Standing.UNSUITABLE):
-            count.surplus += len(slot.live)
+        slot = build_slot(ctx.service.id, NODE_KEY_PREFIX + node.id, on_nodes.get(NODE_KEY_PREFIX + node.id, ()))
+        standing = get_node_eligibility(ctx, node)
+        is_over = ctx.is_job and get_slot_progress(slot) in (SlotProgress.DONE, SlotProgress.FAILED)
+        if standing is NodeEligibility.OPEN or is_over:
+            counts.desired += 1
+            _count_slot(ctx, slot, counts)
+        elif not ctx.is_job and standing in (NodeEligibility.DRAINED, NodeEligibility.UNSUITABLE):
+            counts.surplus += len(slot.live)
         yield
 
 
-def _count_slot(ctx: ServiceContext, slot: Slot, count: Count) -> None:
+def _count_slot(ctx: ServiceContext, slot: Slot, counts: SlotCounts) -> None:
     if ctx.is_job:
-        progress = progress_of(slot)
-        count.served += progress is SlotProgress.DONE
-        count.lost += progress is SlotProgress.FAILED
+        progress = get_slot_progress(slot)
+        counts.served += progress is SlotProgress.DONE
+        counts.lost += progress is SlotProgress.FAILED
         if progress is SlotProgress.ACTIVE:
-            count.prospects.note(ctx, slot)
+            counts.prospects.add_slot(ctx, slot)
         return
     live = slot.live
     if live:
-        count.prospects.note(ctx, slot)
-    right = [task for task in live if _is_right(ctx, task)]
+        counts.prospects.add_slot(ctx, slot)
+    right = [task for task in live if _is_running_up_to_date(ctx, task)]
     if right:
-        count.served += 1
-        count.began_max = max(count.began_max, min(map(_began, right)))
-        count.surplus += len(live) - 1
+        counts.served += 1
+        counts.began_max = max(counts.began_max, min(map(_get_start_time, right)))
+        counts.surplus += len(live) - 1
     elif live:
-        if given_up_task(ctx, slot) is not None and all(ctx.place_of(task) is not NodeCondition.LOST for task in live):
-            count.lost += 1  # a task still runs, but not the wanted one, which has already been tried
-    elif (finished := finished_task(ctx, slot)) is not None:
+        if find_abandoned_task(ctx, slot) is not None and all(
+            ctx.get_task_node_condition(task) is not NodeCondition.LOST for task in live
+        ):
+            counts.lost += 1  # an old task is still running, but its replacement has already failed
+    elif (finished := find_finished_task(ctx, slot)) is not None:
         if finished.status.state is TaskState.COMPLETE:
-            count.served += 1
+            counts.served += 1
         else:
-            count.lost += 1
+            counts.lost += 1
 
 
-def _is_right(ctx: ServiceContext, task: Task) -> bool:
+def _is_running_up_to_date(ctx: ServiceContext, task: Task) -> bool:
     return (
         task.status.state is _RUNNING
         and task.desired is _RUNNING
-        and ctx.place_of(task) is NodeCondition.FINE
+        and ctx.get_task_node_condition(task) is NodeCondition.FINE
         and ctx.is_clean(task)
     )
 
 
-def _began(task: Task) -> Instant:
-    """When a running task started, by a leader's clock."""
+def _get_start_time(task: Task) -> Instant:
+    """Return when a running task started, by a leader's clock."""
     return task.status.running_at or task.status.applied_at or task.status.at
 
 
-def _number_of(task: Task) -> int:
+def _get_slot_number(task: Task) -> int:
     return task.slot

@@ -1,7 +1,8 @@
-"""Whether waiting may still help a service. Pure, from its task records.
+"""Detects when a service has stalled, so that further waiting will not help. Pure; uses only the task records.
 
-Waiting helps while something in progress may succeed. It does not when all that remains are slots whose tasks keep
-ending, and slots that no node takes. The cluster keeps trying in any case; only the waiting client is notified.
+Waiting helps as long as something in progress may still succeed. A service has stalled when all that remains are
+crash-looping slots and slots that no node can run. The cluster keeps retrying either way; only the waiting client is
+notified.
 """
 
 from __future__ import annotations
@@ -11,106 +12,111 @@ from collections.abc import Sequence
 from attrs import define, field
 
 from swarm.model.objects import NEVER, Task
-from swarm.model.states import Origin, TaskState
+from swarm.model.states import TaskOrigin, TaskState
 from swarm.plan.services.context import ServiceContext
-from swarm.plan.services.restart import STAYED_UP_S, end_text, ended_at
+from swarm.plan.services.restart import STABLE_UPTIME_S, describe_termination, get_end_time
 from swarm.plan.services.slots import Slot
 
-ENDS_MAX = 5
-"""Task ends in a row that may be bad luck. With the usual restart delay, the task's dependencies had 20 s to start."""
-REFUSALS_MAX = 3
-"""Starts in a row that a node refused before anything ran.
-
-A wrong image name, missing credentials or a port in use will still be there the fourth time.
+CRASH_LOOP_EXITS = 5
+"""The number of consecutive task exits that indicates a crash loop. With the default restart delay, this many exits
+take 20 seconds, which gives the task's dependencies time to start.
 """
-_ENDS = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
-"""The states that count as ends. A task that was stopped, or lost with its node, is not to blame."""
+CRASH_LOOP_START_FAILURES = 3
+"""The number of consecutive failures to start a task at all that marks its slot as stalled.
+
+A wrong image name, missing credentials or a port in use will still be a problem on the fourth attempt.
+"""
+_EXIT_STATES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
+"""The states that count toward a crash loop. A task that was stopped or lost with its node is not at fault."""
 
 
 @define
-class Prospects:
-    """The outlook of the slots that were noted."""
+class StallDetector:
+    """A classification of a service's slots by whether they can still make progress."""
 
     coming: int = 0
-    """Number of slots where something is in progress."""
+    """The number of slots that are making progress."""
     ending: list[Task] = field(factory=list)
-    """For each slot whose tasks keep ending, the last one that did, or the present task if no other is on record."""
+    """For each crash-looping slot, the last task that exited, or the current task if no other is on record."""
     refused: list[Task] = field(factory=list)
-    """Tasks that no node takes."""
+    """The tasks that no node can run."""
     waiting: list[Task] = field(factory=list)
-    """Tasks that wait for other services."""
+    """The tasks that are waiting for other services."""
 
-    def note(self, ctx: ServiceContext, slot: Slot) -> None:
-        """Add a slot that has live tasks."""
+    def add_slot(self, ctx: ServiceContext, slot: Slot) -> None:
+        """Classify a slot that has live tasks."""
         newest = slot.live[-1]
-        if (last := _ends_again_and_again(ctx, slot.tasks)) is not None:
+        if (last := _find_crash_loop_task(ctx, slot.tasks)) is not None:
             self.ending.append(last)
-        elif is_refused(newest):
+        elif is_unschedulable(newest):
             self.refused.append(newest)
         elif newest.wait_text:
             self.waiting.append(newest)
         elif not any(task.status.state is TaskState.RUNNING for task in slot.live):
             self.coming += 1
 
-    def hopeless(self, updating: bool) -> list[Task]:
-        """The tasks for which waiting is hopeless, those that keep ending first. Empty while waiting may help.
+    def list_stalled_tasks(self, updating: bool) -> list[Task]:
+        """Return the stalled tasks, crash-looping ones first. Return an empty list while waiting may still help.
 
-        An update handles failures itself, so during one only its steps that no node takes are hopeless.
+        An update handles failures itself, so during one only its unschedulable steps and tasks waiting for other
+        services count as stalled.
         """
         if self.coming:
             return []
         if updating:
-            return [task for task in self.refused if task.origin is Origin.UPDATE] + self.waiting
+            return [task for task in self.refused if task.origin is TaskOrigin.UPDATE] + self.waiting
         return self.ending + self.refused + self.waiting
 
 
-def hopeless_text(name: str, first: Task, count: int) -> str:
-    """Why waiting does not help. `name` and `first` are of the first of `count` hopeless slots."""
+def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
+    """Explain why waiting will not help. `slot_name` and `first_task` describe the first of `count` stalled slots."""
     others = f" (and {count - 1} more)" if count > 1 else ""
-    if is_refused(first):
-        return f"{name}{others} cannot be placed: {first.status.error}"
-    if first.wait_text:
-        return f"{name}{others} is {first.wait_text}, which makes no progress"
-    is_done = first.status.state is TaskState.COMPLETE
-    job = ": run a program that ends by itself as a job, with --mode replicated-job" if is_done else ""
-    return f"{name}{others} {end_text(first)}, again and again{job}"
+    if is_unschedulable(first_task):
+        return f"{slot_name}{others} cannot be placed: {first_task.status.error}"
+    if first_task.wait_text:
+        return f"{slot_name}{others} is {first_task.wait_text}, which is not making progress"
+    is_done = first_task.status.state is TaskState.COMPLETE
+    job = ": to run a program that exits on its own, create a job with --mode replicated-job" if is_done else ""
+    return f"{slot_name}{others} {describe_termination(first_task)} repeatedly{job}"
 
 
-def is_refused(task: Task) -> bool:
-    """Whether the task waits for a node, and none takes it."""
+def is_unschedulable(task: Task) -> bool:
+    """Return True if the task is pending and no node can run it."""
     return task.status.state <= TaskState.PENDING and bool(task.status.error)
 
 
-def never_ran(task: Task) -> bool:
-    """Whether the task failed before it could even start."""
+def has_failed_to_start(task: Task) -> bool:
+    """Return True if the task failed before its program ever ran."""
     status = task.status
     return status.state in (TaskState.FAILED, TaskState.REJECTED) and not status.running_at and status.exit_code is None
 
 
-def _ends_again_and_again(ctx: ServiceContext, tasks: Sequence[Task]) -> Task | None:
-    """The last task that ended in a slot whose tasks keep ending, none having stayed up. None for other slots.
+def _find_crash_loop_task(ctx: ServiceContext, tasks: Sequence[Task]) -> Task | None:
+    """Return the last task that exited if the slot is crash-looping, with no task staying up in between. Otherwise
+    return None.
 
-    If the restart policy allows more attempts than the usual limit, the slot gets those first. Only a few old tasks are
-    on record; the newest one's count covers the restarts before them.
+    If the restart policy allows more attempts than the default threshold, the slot gets those first. Only a few old
+    tasks are on record, so the newest task's restart count covers the earlier restarts.
     """
     last: Task | None = None
     ends = refusals = 0
     for task in reversed(tasks):
-        if _stayed_up(ctx, task):
+        if _has_stayed_up(ctx, task):
             break
-        if task.status.state in _ENDS and ctx.is_clean(task):
+        if task.status.state in _EXIT_STATES and ctx.is_clean(task):
             last = last or task
-            refusals += refusals == ends and never_ran(task)
+            # Count only the most recent unbroken run of start failures.
+            refusals += refusals == ends and has_failed_to_start(task)
             ends += 1
     else:
         ends = max(ends, tasks[-1].restarts)
     attempts_max = ctx.spec.task.restart.max_attempts + 1
-    is_often = ends >= max(ENDS_MAX, attempts_max) or refusals >= max(REFUSALS_MAX, attempts_max)
+    is_often = ends >= max(CRASH_LOOP_EXITS, attempts_max) or refusals >= max(CRASH_LOOP_START_FAILURES, attempts_max)
     return (last or tasks[-1]) if is_often else None
 
 
-def _stayed_up(ctx: ServiceContext, task: Task) -> bool:
+def _has_stayed_up(ctx: ServiceContext, task: Task) -> bool:
     runs = task.status.state is TaskState.RUNNING
-    began = task.status.running_at or (ended_at(task) if runs else NEVER)
-    lasted_s = (ctx.now if runs else ended_at(task)) - began
-    return bool(began) and lasted_s >= max(STAYED_UP_S, ctx.update_config.monitor_s)
+    began = task.status.running_at or (get_end_time(task) if runs else NEVER)
+    lasted_s = (ctx.now if runs else get_end_time(task)) - began
+    return bool(began) and lasted_s >= max(STABLE_UPTIME_S, ctx.update_config.monitor_s)

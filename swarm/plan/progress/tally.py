@@ -1,7 +1,7 @@
-"""Counts services' tasks, and keeps the counts by following changes, so that reading them costs no walk. Pure.
+"""Keeps each service's task counts up to date incrementally, so that reading them requires no scan. Pure.
 
-A tally is built service by service while changes go on. A batch that a service's first count has already seen is left out
-for that service.
+The counts are built one service at a time while changes keep arriving. A batch of changes that a service's initial
+count already included is skipped for that service.
 """
 
 from __future__ import annotations
@@ -19,66 +19,71 @@ from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 
 RUNNING, COMPLETE = TaskState.RUNNING, TaskState.COMPLETE
-FAILURES = (TaskState.FAILED, TaskState.REJECTED, TaskState.ORPHANED)
+FAILURE_STATES = (TaskState.FAILED, TaskState.REJECTED, TaskState.ORPHANED)
 
-SLICE = 500
-"""Counting so many takes half a millisecond."""
+OBJECTS_PER_SLICE = 500
+"""The number of objects counted per slice, which takes half a millisecond."""
 
 
 @define
 class ServiceTally:
-    """One service's tasks."""
+    """The task counts of one service."""
 
     name: str = ""
     replicas: int | None = None
-    """None for a service or job that has no fixed number."""
+    """The desired replica count, or None for a service or job that has no fixed count."""
     update: UpdateState = UpdateState.UNKNOWN
     states: dict[int, int] = field(factory=dict)
-    """By observed state, including the history that is kept. The keys are plain numbers, which are hashed faster."""
+    """The task count by observed state, including task history. The keys are plain ints, which hash faster than enum
+    members.
+    """
     running: int = 0
-    """Those that run and are meant to, including those on machines that are down."""
+    """The number of tasks that are running and are meant to be, including those on DOWN nodes."""
     wanted: int = 0
-    """Those that are meant to run."""
+    """The number of tasks that are meant to be running."""
     failures: int = 0
-    """Tasks that have failed since the tally was built."""
+    """The number of tasks that have failed since the tally was built."""
 
     @property
     def desired(self) -> int:
-        """Tasks that should run at the same time."""
+        """The number of tasks that should be running at the same time."""
         return self.wanted if self.replicas is None else self.replicas
 
 
 @define
-class Tally:
-    """All services."""
+class TaskTally:
+    """The incrementally maintained task counts of all services."""
 
     services: dict[ServiceId, ServiceTally] = field(factory=dict)
     changes: Counter[str] = field(factory=Counter)
-    """Changed objects by table, since the tally was built."""
+    """The number of object changes per table since the tally was built."""
     _down: set[NodeId] = field(factory=set)
     _counted: dict[ServiceId, Version] = field(factory=dict)
-    """While it is built: the version at which each service was counted."""
+    """The store version at which each service was counted. Needed only while the tally is being built."""
     _built_at: Version | None = None
 
     def build(self, view: StoreView) -> Iterator[None]:
-        """Count everything. Yields after each `SLICE` objects, between two services; the view may change in between."""
-        left = SLICE
+        """Count all tasks, yielding between services after about `OBJECTS_PER_SLICE` objects. The view may change at
+        each yield.
+        """
+        left = OBJECTS_PER_SLICE
         self._down = {node.id for node in view.nodes() if node.status.state is NodeState.DOWN}
-        for id in dict.fromkeys((*(service.id for service in view.services()), *view.services_with_tasks())):
+        for id in dict.fromkeys((*(service.id for service in view.services()), *view.list_services_with_tasks())):
             self._counted[id] = view.version
-            self._declare(id, view.service(id))
+            self._update_service(id, view.service(id))
             tasks = view.tasks_of_service(id)
             for task in tasks:
-                self._add(task, 1)
-            self._forget_empty(id)
+                self._adjust_counts(task, 1)
+            self._drop_removed_service_if_empty(id)
             left -= 1 + len(tasks)
             if left <= 0:
-                left = SLICE
+                left = OBJECTS_PER_SLICE
                 yield
         self._built_at = view.version
 
     def apply(self, events: Iterable[Event], index: Version) -> None:
-        """Take a committed batch, whose last entry has this index."""
+        """Update the counts from a committed batch whose last log entry has this index."""
+        # No initial count can have included this batch or any later one, so the per-service versions can be dropped.
         if self._built_at is not None and index > self._built_at:
             self._counted, self._built_at = {}, None
         for event in events:
@@ -87,25 +92,25 @@ class Tally:
             match event.object:
                 case Task() as task:
                     if not self._counted or index > self._counted.get(task.service_id, 0):
-                        self._move(before, after)
+                        self._apply_task_change(before, after)
                 case Service(id=id):
                     if index > self._counted.get(id, 0):
-                        self._declare(id, after if isinstance(after, Service) else None)
-                        self._forget_empty(id)
+                        self._update_service(id, after if isinstance(after, Service) else None)
+                        self._drop_removed_service_if_empty(id)
                 case Node(id=node_id):
                     is_down = isinstance(after, Node) and after.status.state is NodeState.DOWN
                     (self._down.add if is_down else self._down.discard)(node_id)
 
-    def lost(self, view: StoreView) -> Counter[ServiceId]:
-        """By service, the tasks that only seem to run, since their machine is down."""
+    def count_lost_tasks(self, view: StoreView) -> Counter[ServiceId]:
+        """Count, per service, the tasks that only appear to be running because their node is down."""
         found: Counter[ServiceId] = Counter()
         for node_id in self._down:
             for task in view.tasks_of_node(node_id):
                 found[task.service_id] += task.status.state is RUNNING and task.is_live
         return found
 
-    def _declare(self, id: ServiceId, service: Service | None) -> None:
-        """Note what a service asks for; None once it is removed."""
+    def _update_service(self, id: ServiceId, service: Service | None) -> None:
+        """Record a service's name, replica count and update state. `service` is None if it was removed."""
         tally = self.services.setdefault(id, ServiceTally())
         mode = None if service is None else service.spec.mode
         tally.name = "" if service is None else service.spec.name
@@ -113,31 +118,31 @@ class Tally:
         status = None if service is None else service.update_status
         tally.update = UpdateState.UNKNOWN if status is None else status.state
 
-    def _forget_empty(self, id: ServiceId) -> None:
+    def _drop_removed_service_if_empty(self, id: ServiceId) -> None:
         """Drop a removed service once its last task is gone."""
         tally = self.services[id]
         if not tally.name and not any(tally.states.values()):
             del self.services[id]
 
-    def _move(self, before: object, after: object) -> None:
-        if isinstance(before, Task):
-            self._add(before, -1)
-        if isinstance(after, Task):
-            self._add(after, 1)
-            has_failed = isinstance(before, Task) and before.status.state in FAILURES
-            self.services[after.service_id].failures += after.status.state in FAILURES and not has_failed
-        elif isinstance(before, Task) and not self.services[before.service_id].name:
-            self._forget_empty(before.service_id)
+    def _apply_task_change(self, old_task: object, new_task: object) -> None:
+        if isinstance(old_task, Task):
+            self._adjust_counts(old_task, -1)
+        if isinstance(new_task, Task):
+            self._adjust_counts(new_task, 1)
+            has_failed = isinstance(old_task, Task) and old_task.status.state in FAILURE_STATES
+            self.services[new_task.service_id].failures += new_task.status.state in FAILURE_STATES and not has_failed
+        elif isinstance(old_task, Task) and not self.services[old_task.service_id].name:
+            self._drop_removed_service_if_empty(old_task.service_id)
 
-    def _add(self, task: Task, number: int) -> None:
+    def _adjust_counts(self, task: Task, delta: int) -> None:
         tally = self.services.get(task.service_id)
         if tally is None:
             tally = self.services[task.service_id] = ServiceTally()
         state, desired, states = task.status.state, task.desired, tally.states
         key = int(state)
-        states[key] = states.get(key, 0) + number
+        states[key] = states.get(key, 0) + delta
         if desired <= COMPLETE:
             if state is RUNNING:
-                tally.running += number
+                tally.running += delta
             if desired <= RUNNING or state < COMPLETE:
-                tally.wanted += number
+                tally.wanted += delta

@@ -1,1 +1,1 @@
-"""Decides what each node's packet tables hold, so that published ports lead to tasks on all nodes."""
+"""Computes each node's nftables configuration for the routing mesh, which routes published ports to tasks on any node."""

@@ -1,8 +1,8 @@
-"""The leader's directory of the mesh: the lines of published ports, and the changes that nodes have yet to receive.
+"""Tracks the routing mesh on the leader: the entries for published ports, and the deltas that nodes have not yet received.
 
-Pure. Everything follows from the stored services, tasks and nodes. A task has a line while it runs, should keep
-running, and its node is not DOWN, as with names. So a task leaves the packet tables before it is stopped. Every node
-receives all lines. There are none while no port is published on every node.
+Pure. All state is derived from the stored services, tasks and nodes. As with DNS names, a task has an entry while it is
+running, is meant to keep running, and its node is not DOWN. A task therefore leaves the nftables maps before it is
+stopped. Every node receives all entries. There are no entries unless a port is published on the mesh.
 """
 
 from __future__ import annotations
@@ -12,124 +12,134 @@ from collections.abc import Callable, Sequence
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
-from swarm.model.published_ports import listens_on_node, mesh_ports
+from swarm.model.published_ports import list_ingress_ports, listens_on_node
 from swarm.model.specs import Port
 from swarm.model.store.view import StoreView
-from swarm.plan.networks.directory import address_of, is_found
+from swarm.plan.networks.directory import get_node_address, is_discoverable
 from swarm.plan.networks.names import NetworkPeer
-from swarm.plan.networks.versioned_table import Roll
-from swarm.plan.published_ports.entries import Backend, Line, MeshChange, PortMapping, Publisher
+from swarm.plan.networks.versioned_table import VersionedTable
+from swarm.plan.published_ports.entries import Backend, MeshChange, MeshEntry, PortMapping, PortPublisher
 
-READ_A_TURN = 400
-"""Objects that a new leader reads in one turn: about 5 ms."""
+OBJECTS_PER_LOAD_BATCH = 400
+"""The number of objects that a new leader loads in one turn, which takes about 5 ms."""
 
 
 class MeshDirectory:
-    """Follows the store. Its owner reports the ids of changed objects, and sends `news` to all nodes when it is
-    `due`."""
+    """The leader's view of the routing mesh, kept in sync with the store.
 
-    def __init__(self, failed: Callable[[ServiceId, Exception | None], None] = lambda service_id, bug: None) -> None:
-        """`failed` is called with the exception if a spec cannot be read."""
-        self._tell_failed = failed
-        self._roll: Roll[Line, MeshChange] = Roll(1, 1)
-        self._users: set[str] = set()
-        """Tasks and services with a line."""
+    The owner reports the IDs of changed objects, and sends `build_delta` to all nodes whenever `poll_changed` returns
+    True.
+    """
+
+    def __init__(
+        self, on_failure: Callable[[ServiceId, Exception | None], None] = lambda service_id, bug: None
+    ) -> None:
+        """Create an empty directory. `on_failure` is called with the exception if a service's spec cannot be processed."""
+        self._report_failure = on_failure
+        self._table: VersionedTable[MeshEntry, MeshChange] = VersionedTable(1, 1)
+        self._consumers: set[str] = set()
+        """The IDs of the tasks and services that have an entry."""
         self._peers: set[NodeId] = set()
-        """Nodes with a line. Empty while there are no users."""
+        """The IDs of the nodes that have an entry. Empty while no task or service has one."""
         self._port = 0
         self._unread: list[ServiceId] = []
         self._unread_tasks: list[TaskId] = []
         self._unread_nodes: list[NodeId] = []
-        self._sent = self._roll.version
-        """The version of the last `due`."""
+        self._sent = self._table.version
+        """The table version at the last call to `poll_changed`."""
 
     # --- the store --------------------------------------------------------------------------------------------------
-    def start_over(self, view: StoreView) -> None:
-        """Forget everything, and read the store again. Sessions must start over as well."""
-        version = self._roll.version + 1
-        self._roll = Roll(version, version)
-        self._users.clear()
+    def reset(self, view: StoreView) -> None:
+        """Discard all state and start reloading it from the store. Sessions must be reset as well."""
+        version = self._table.version + 1
+        self._table = VersionedTable(version, version)
+        self._consumers.clear()
         self._peers.clear()
         self._sent = version
-        self._unread, self._unread_tasks, self._unread_nodes = list(view.published.services()), [], []
+        self._unread, self._unread_tasks, self._unread_nodes = list(view.published.get_ingress_services()), [], []
 
-    def read_on(self, view: StoreView) -> bool:
-        """Read one batch. Returns whether more is left; no node may receive anything before all is read."""
-        for _ in range(READ_A_TURN):
+    def load_batch(self, view: StoreView) -> bool:
+        """Load one batch from the store and return True if more remains. Send nothing to nodes until loading is complete."""
+        for _ in range(OBJECTS_PER_LOAD_BATCH):
             if self._unread_tasks:
-                self.task_changed(view, self._unread_tasks.pop())
+                self.update_task(view, self._unread_tasks.pop())
             elif self._unread_nodes:
                 self._set_peer(view.node(self._unread_nodes.pop()))
             elif self._unread:
                 service_id = self._unread.pop()
-                self.service_changed(view, service_id)
+                self.update_service(view, service_id)
                 self._unread_tasks = [task.id for task in view.tasks_of_service(service_id)]
             else:
                 return False
         return True
 
-    def port_is(self, port: int) -> None:
-        """Set the UDP port of the packets between nodes. 0 for the default."""
+    def set_vxlan_port(self, port: int) -> None:
+        """Set the UDP port for traffic between nodes. 0 selects the default."""
         if port != self._port:
             self._port = port
-            self._roll.tell_all_again(self._roll.version + 1)
+            self._table.force_full_resync(self._table.version + 1)
 
-    def service_changed(self, view: StoreView, id: ServiceId) -> None:
-        """Update a service that was created, changed or deleted."""
+    def update_service(self, view: StoreView, id: ServiceId) -> None:
+        """Update the entry of a service that was created, changed or deleted."""
         service = view.service(id)
-        self._set(view, id, None if service is None else _publisher(service))
+        self._set_entry(view, id, None if service is None else _build_publisher(service))
 
-    def task_changed(self, view: StoreView, id: TaskId) -> None:
-        """Update a task that was created, changed or deleted. Costs one look-up while no port is published on every
-        node."""
-        if not self._users and not view.published.services():
+    def update_task(self, view: StoreView, id: TaskId) -> None:
+        """Update the entry of a task that was created, changed or deleted. Costs a single lookup if no port is
+        published on the mesh.
+        """
+        if not self._consumers and not view.published.get_ingress_services():
             return
         task = view.task(id)
-        self._set(view, id, None if task is None else self._backend(view, task))
+        self._set_entry(view, id, None if task is None else self._build_backend(view, task))
 
-    def node_changed(self, view: StoreView, before: Node | None, after: Node | None) -> None:
-        """Update a node's own line, and those of its tasks, which depend on its state."""
+    def update_node(self, view: StoreView, before: Node | None, after: Node | None) -> None:
+        """Update a node's entry and the entries of its tasks, which depend on the node's state."""
         node = after if after is not None else before
-        assert node is not None, "a change has at least one side"
-        if not self._users or (before is not None and after is not None and _shown_of(before) == _shown_of(after)):
+        assert node is not None, "either the old or the new node must be given"
+        if not self._consumers or (
+            before is not None and after is not None and _extract_mesh_state(before) == _extract_mesh_state(after)
+        ):
             return
         if after is None:
             self._drop_peer(node.id)
         else:
             self._set_peer(after)
         for task in view.tasks_of_node(node.id):
-            self.task_changed(view, task.id)
+            self.update_task(view, task.id)
 
-    def _backend(self, view: StoreView, task: Task) -> Backend | None:
+    def _build_backend(self, view: StoreView, task: Task) -> Backend | None:
         node = None if task.node_id == NO_NODE else view.node(task.node_id)
-        if node is None or not node.number or not _is_reached(node) or not is_found(task, node):
+        if node is None or not node.number or not _supports_mesh(node) or not is_discoverable(task, node):
             return None
         spec = view.spec_of(task)
         try:
-            ports = () if spec is None else mesh_ports(spec)
-        except Exception as bug:  # so that all other services keep their ports
-            self._tell_failed(task.service_id, bug)
+            ports = () if spec is None else list_ingress_ports(spec)
+        except Exception as bug:  # one bad spec must not take down the other services' ports
+            self._report_failure(task.service_id, bug)
             return None
         if not ports:
             return None
-        return Backend(task.id, task.service_id, node.number, task.status.published_at, _ways(ports))
+        return Backend(task.id, task.service_id, node.number, task.status.published_at, _build_port_mappings(ports))
 
-    def _set(self, view: StoreView, id: str, line: Publisher | Backend | None) -> None:
-        """Replace the line of a service or task."""
-        known = self._roll.lines.get(id)
-        if line is None and id not in self._users:
+    def _set_entry(self, view: StoreView, id: str, entry: PortPublisher | Backend | None) -> None:
+        """Replace the entry of a service or task, or remove it if `entry` is None."""
+        known = self._table.lines.get(id)
+        if entry is None and id not in self._consumers:
             return
-        if line is not None and known is not None and known.value == line:
+        if entry is not None and known is not None and known.value == entry:
             return
-        if id in self._users:
-            self._users.remove(id)
-            self._roll.drop(id, self._roll.version + 1)
-        if line is not None:
-            if not self._users and not self._peers:
+        if id in self._consumers:
+            self._consumers.remove(id)
+            self._table.drop(id, self._table.version + 1)
+        if entry is not None:
+            # Nodes have entries only while the mesh is in use: load them with the first consumer, and drop them with
+            # the last.
+            if not self._consumers and not self._peers:
                 self._unread_nodes = [node.id for node in view.nodes()]
-            self._users.add(id)
-            self._roll.add(id, line, self._roll.version + 1)
-        elif not self._users:
+            self._consumers.add(id)
+            self._table.add(id, entry, self._table.version + 1)
+        elif not self._consumers:
             self._unread_nodes = []
             for node_id in tuple(self._peers):
                 self._drop_peer(node_id)
@@ -137,66 +147,76 @@ class MeshDirectory:
     def _set_peer(self, node: Node | None) -> None:
         if node is None:
             return
-        known, line = self._roll.lines.get(node.id), _peer(node)
+        known, line = self._table.lines.get(node.id), _build_peer(node)
         if known is None or known.value != line:
             self._drop_peer(node.id)
             self._peers.add(node.id)
-            self._roll.add(node.id, line, self._roll.version + 1)
+            self._table.add(node.id, line, self._table.version + 1)
 
     def _drop_peer(self, id: NodeId) -> None:
         if id in self._peers:
             self._peers.remove(id)
-            self._roll.drop(id, self._roll.version + 1)
+            self._table.drop(id, self._table.version + 1)
 
     # --- the nodes --------------------------------------------------------------------------------------------------
-    def due(self) -> bool:
-        """Whether anything has changed since the last call."""
-        is_due = self._sent != self._roll.version
-        self._sent = self._roll.version
+    def poll_changed(self) -> bool:
+        """Return True if anything has changed since the last call."""
+        is_due = self._sent != self._table.version
+        self._sent = self._table.version
         return is_due
 
-    def news(self, sent: int | None) -> tuple[MeshChange | None, int]:
-        """What to send to a node that has received version `sent` (None: nothing yet), and its version afterwards."""
-        roll = self._roll
+    def build_delta(self, sent: int | None) -> tuple[MeshChange | None, int]:
+        """Return the message for a node that has received version `sent`, and the node's version after that message.
+
+        `sent` is None if the node has received nothing yet. The message is None if the node is up to date.
+        """
+        roll = self._table
         if sent == roll.version:
             return None, roll.version
+        # A node that is too far behind for a delta gets the full state.
         known = sent if sent is not None and sent >= roll.complete_since else None
-        return roll.news(
-            known, lambda lines, gone: _message(lines, gone, self._port, is_full=known is None)
+        return roll.build_delta(
+            known, lambda lines, gone: _build_mesh_change(lines, gone, self._port, is_full=known is None)
         ), roll.version
 
 
-def _message(lines: Sequence[Line], gone: tuple[str, ...], port: int, *, is_full: bool) -> MeshChange:
+def _build_mesh_change(
+    entries: Sequence[MeshEntry], removed_ids: tuple[str, ...], port: int, *, is_full: bool
+) -> MeshChange:
     return MeshChange(
         is_full,
-        tuple([line for line in lines if isinstance(line, NetworkPeer)]),
-        tuple([line for line in lines if isinstance(line, Publisher)]),
-        tuple([line for line in lines if isinstance(line, Backend)]),
-        gone,
+        tuple([line for line in entries if isinstance(line, NetworkPeer)]),
+        tuple([line for line in entries if isinstance(line, PortPublisher)]),
+        tuple([line for line in entries if isinstance(line, Backend)]),
+        removed_ids,
         port,
     )
 
 
-def _publisher(service: Service) -> Publisher | None:
-    ports = mesh_ports(service.spec)
+def _build_publisher(service: Service) -> PortPublisher | None:
+    ports = list_ingress_ports(service.spec)
     if not ports:
         return None
-    return Publisher(service.id, service.spec.name, _ways(ports), listens_on_node(service.spec))
+    return PortPublisher(service.id, service.spec.name, _build_port_mappings(ports), listens_on_node(service.spec))
 
 
-def _ways(ports: Sequence[Port]) -> tuple[PortMapping, ...]:
+def _build_port_mappings(ports: Sequence[Port]) -> tuple[PortMapping, ...]:
     return tuple([PortMapping(port.published, port.target, port.protocol) for port in ports])
 
 
-def _is_reached(node: Node) -> bool:
-    """Whether other nodes reach tasks there. A node may lose that, as when it no longer runs as root."""
+def _supports_mesh(node: Node) -> bool:
+    """Return True if other nodes can reach this node's tasks. A node can lose this capability, for example if it no
+    longer runs as root.
+    """
     return MESH_PLUGIN in node.description.plugins
 
 
-def _shown_of(node: Node) -> tuple[NetworkPeer, bool]:
-    """Everything of the node that the lines depend on."""
-    return _peer(node), _is_reached(node)
+def _extract_mesh_state(node: Node) -> tuple[NetworkPeer, bool]:
+    """Return the parts of a node's state that the mesh entries depend on."""
+    return _build_peer(node), _supports_mesh(node)
 
 
-def _peer(node: Node) -> NetworkPeer:
-    return NetworkPeer(node.id, address_of(node), node.number, node.status.state.is_away, node.description.tunnel_keys)
+def _build_peer(node: Node) -> NetworkPeer:
+    return NetworkPeer(
+        node.id, get_node_address(node), node.number, node.status.state.is_unreachable, node.description.tunnel_keys
+    )

@@ -1,17 +1,17 @@
-"""The content of a node's packet tables, and the transaction from one state to the next. Pure.
+"""Computes the elements of a node's nftables maps, and the transaction from one state to the next. Pure.
 
-**The rules never change.** They look packets up in a few maps, whose content follows from what the managers send. So a
-change is the difference of two dictionaries, applied in one transaction, and its cost depends only on the size of the
-difference.
+**The rules never change.** They look packets up in a few maps, whose elements are derived from what the managers send.
+An update is therefore the diff of two dictionaries, applied in one transaction, and its cost depends only on the size
+of the diff.
 
     ports     tcp . 8080                -> goto pick-3           the number of tasks on all nodes
-    here      tcp . 8080                -> goto pick-1           the same on this node, for what other nodes send
-    tasks     tcp . 8080 . 0x420000     -> 10.64.1.11 . 80       this node's own tasks first, where they listen,
-              tcp . 8080 . 0x420001     -> 10.127.2.1 . 8080     then a line for each elsewhere: node 2, as node 1 sees it
+    here      tcp . 8080                -> goto pick-1           the number of local tasks, for traffic from peers
+    tasks     tcp . 8080 . 0x420000     -> 10.64.1.11 . 80       local tasks first, by listening address,
+              tcp . 8080 . 0x420001     -> 10.127.2.1 . 8080     then each remote task: node 2, as seen from node 1
 
-A node picks among the tasks of all nodes, but for another node's task it picks only the node, which then chooses one of
-its own. So replacing a task on the same node changes no other node's maps, and packets from a node with older maps
-still reach the new task.
+A node balances over the tasks of all nodes, but for a remote task it selects only the node, which then selects one of
+its own tasks. Replacing a task on the same node therefore changes no other node's maps, and packets from a node with
+stale maps still reach the new task.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from collections.abc import Set as AbstractSet
 from enum import StrEnum
 from typing import TypeAlias
 
-from swarm.model.addresses.published_ports import PICKED, TABLE, has_mesh_address, mesh_address
+from swarm.model.addresses.published_ports import BACKEND_MARK_BASE, MESH_TABLE_NAME, get_mesh_address, has_mesh_address
 from swarm.model.ids import NodeNumber
 from swarm.plan.published_ports.entries import Backend, PortKey
 
 
-class Map(StrEnum):
-    """The maps and sets that change with the cluster's tasks and nodes.
+class NftMap(StrEnum):
+    """The nftables maps and sets that change with the cluster's tasks and nodes.
 
-    Where a task is found, `TASKS`, is in two maps of the kernel. The last three are in each network's own table: see
-    `addresses.py`.
+    `TASKS`, which holds each task's address and port, is split into two maps in the kernel. `VIPS`, `MEMBERS` and
+    `SELVES` are in each network's own table; see `addresses.py`.
     """
 
     PORTS = "ports"
@@ -45,151 +45,175 @@ class Map(StrEnum):
     SELVES = "selves"
 
 
-class Family(StrEnum):
-    """The tables for IPv4 or IPv6 packets, as nft names them."""
+class NftFamily(StrEnum):
+    """The nftables address family of a table: IPv4 or IPv6."""
 
     IPV4 = "ip"
     IPV6 = "ip6"
 
 
-Element: TypeAlias = tuple[Map, str]
-"""A map, and the element's key as nft writes it."""
-Content: TypeAlias = Mapping[Element, str]
-"""Elements with their values, as nft writes them. Elements of sets have an empty one."""
+NftElement: TypeAlias = tuple[NftMap, str]
+"""The identity of an nftables element: its map, and its key in nft syntax."""
+NftMapContent: TypeAlias = Mapping[NftElement, str]
+"""A mapping from nftables elements to their values in nft syntax. Set elements have an empty value."""
 
-DROP = "drop"
-"""The verdict for a port whose last task has just gone. Clients retry, and then reach the next task."""
-USUAL = 32
-"""Chains for up to this many tasks exist from the start, since adding a rule costs more than adding elements."""
-PICK = "pick"
-"""Chains `pick-N` choose one of N tasks behind a published port."""
-VIP = "vip"
-"""Chains `vip-N` choose one of N tasks behind a service's address."""
-LEAD = "lead"
-"""The chain that sends a packet to the chosen task."""
+DROP_VERDICT = "drop"
+"""The nft verdict for a port that has just lost its last task. Clients retry and then reach the replacement."""
+PREBUILT_CHAIN_TASKS_MAX = 32
+"""The largest task count for which a chain is created up front, because adding a rule costs more than adding elements."""
+PICK_CHAIN_PREFIX = "pick"
+"""The name prefix of the `pick-N` chains, which select one of the N tasks behind a published port."""
+VIP_CHAIN_PREFIX = "vip"
+"""The name prefix of the `vip-N` chains, which select one of the N tasks behind a virtual IP."""
+DNAT_CHAIN = "lead"
+"""The name of the chain that forwards a packet to the selected task."""
 
 
-def own_ports(
-    me: NodeNumber, port: PortKey, backends: Iterable[Backend], here: AbstractSet[NodeNumber] = frozenset()
+def list_local_destinations(
+    local_number: NodeNumber,
+    port: PortKey,
+    backends: Iterable[Backend],
+    same_host_nodes: AbstractSet[NodeNumber] = frozenset(),
 ) -> list[str]:
-    """Where the port's tasks on this machine listen."""
-    own = mesh_address(me, me) if has_mesh_address(me) else ""
+    """Return the `address . port` pairs on which this host's tasks serve the published port."""
+    own = get_mesh_address(local_number, local_number) if has_mesh_address(local_number) else ""
     places = [
         f"{backend.address or own} . {way.target}"
         for backend in backends
-        if (backend.node == me or backend.node in here) and (backend.address or own)
+        if (backend.node == local_number or backend.node in same_host_nodes) and (backend.address or own)
         for way in backend.ways
         if way.key == port
     ]
-    return list(dict.fromkeys(places))  # processes that share a port are one place
+    return list(dict.fromkeys(places))  # processes that share a port are a single destination
 
 
-def content_of_port(
-    me: NodeNumber, port: PortKey, backends: Collection[Backend], here: AbstractSet[NodeNumber] = frozenset()
-) -> dict[Element, str]:
-    """What node `me` has in its maps for one published port. `DROP` when no task can be reached.
+def build_port_elements(
+    local_number: NodeNumber,
+    port: PortKey,
+    backends: Collection[Backend],
+    same_host_nodes: AbstractSet[NodeNumber] = frozenset(),
+) -> dict[NftElement, str]:
+    """Return the local node's map elements for one published port. The verdict is `DROP_VERDICT` if no task is reachable.
 
-    `here` are the other nodes of its machine, whose tasks it reaches without the mesh.
+    `same_host_nodes` holds the other nodes on the same host, whose tasks are reachable without the mesh.
     """
     protocol, number = port
     key = f"{protocol.value} . {number}"
-    own = own_ports(me, port, backends, here)
+    own = list_local_destinations(local_number, port, backends, same_host_nodes)
     others = [
-        f"{mesh_address(backend.node, me)} . {number}"
+        f"{get_mesh_address(backend.node, local_number)} . {number}"
         for backend in backends
-        if backend.node != me and backend.node not in here and has_mesh_address(backend.node) and has_mesh_address(me)
+        if backend.node != local_number
+        and backend.node not in same_host_nodes
+        and has_mesh_address(backend.node)
+        and has_mesh_address(local_number)
     ]
-    places = own + others
-    content = {(Map.PORTS, key): chain(PICK, len(places))}
+    # Local tasks come first, so that the `HERE` map can select among them using the same `TASKS` elements.
+    destinations = own + others
+    content = {(NftMap.PORTS, key): build_pick_verdict(PICK_CHAIN_PREFIX, len(destinations))}
     if own:
-        content[(Map.HERE, key)] = chain(PICK, len(own))
-    for index, place in enumerate(places):
-        content[(Map.TASKS, f"{key} . {PICKED + index:#x}")] = place
+        content[(NftMap.HERE, key)] = build_pick_verdict(PICK_CHAIN_PREFIX, len(own))
+    for index, place in enumerate(destinations):
+        content[(NftMap.TASKS, f"{key} . {BACKEND_MARK_BASE + index:#x}")] = place
     return content
 
 
-def chain(kind: str, count: int) -> str:
-    """The verdict that picks one of `count` places."""
-    return f"goto {kind}-{count}" if count else DROP
+def build_pick_verdict(chain_prefix: str, count: int) -> str:
+    """Return the nft verdict that selects one of `count` destinations, or `DROP_VERDICT` if there are none."""
+    return f"goto {chain_prefix}-{count}" if count else DROP_VERDICT
 
 
-def difference(before: Content, after: Content) -> tuple[dict[Element, str], dict[Element, str]]:
-    """The elements of the kernel's maps to delete, and those to add then. One whose value changes is in both."""
-    gone = {element: value for element, value in before.items() if after.get(element) != value}
-    come = {element: value for element, value in after.items() if before.get(element) != value}
-    return _in_kernel(gone), _in_kernel(come)
+def diff_elements(
+    old_content: NftMapContent, new_content: NftMapContent
+) -> tuple[dict[NftElement, str], dict[NftElement, str]]:
+    """Return the kernel map elements to delete, and those to add afterward. An element whose value changes is in both."""
+    gone = {element: value for element, value in old_content.items() if new_content.get(element) != value}
+    come = {element: value for element, value in new_content.items() if old_content.get(element) != value}
+    return _split_task_elements(gone), _split_task_elements(come)
 
 
-def _in_kernel(content: Content) -> dict[Element, str]:
-    """The same with a map for tasks' addresses and one for their ports. `nft` before 1.0 knows none that leads to both."""
-    found: dict[Element, str] = {}
+def _split_task_elements(content: NftMapContent) -> dict[NftElement, str]:
+    """Split each `TASKS` element into an address element and a port element, because `nft` before 1.0 cannot map a key
+    to both.
+    """
+    found: dict[NftElement, str] = {}
     for (name, key), value in content.items():
-        if name is Map.TASKS:
-            found[Map.ADDRESSES, key], found[Map.TARGETS, key] = value.split(" . ")
+        if name is NftMap.TASKS:
+            found[NftMap.ADDRESSES, key], found[NftMap.TARGETS, key] = value.split(" . ")
         else:
             found[name, key] = value
     return found
 
 
-def transaction(before: Content, after: Content, table: str = TABLE, family: Family = Family.IPV4) -> str:
-    """What `nft -f` has to read; empty when nothing changes. Packets see all of it or nothing."""
-    lines = [line for name in new_chains(before, after) for line in chain_rules(name, table, family)]
-    gone, come = difference(before, after)
-    deleted: dict[Map, list[str]] = {}
-    added: dict[Map, list[str]] = {}
-    for name, key in gone:
+def build_nft_transaction(
+    old_content: NftMapContent,
+    new_content: NftMapContent,
+    table: str = MESH_TABLE_NAME,
+    family: NftFamily = NftFamily.IPV4,
+) -> str:
+    """Return the `nft -f` script that atomically changes the maps from `old_content` to `new_content`, or "" if they
+    are equal.
+    """
+    lines = [
+        line for name in list_new_chains(old_content, new_content) for line in build_chain_commands(name, table, family)
+    ]
+    to_delete, to_add = diff_elements(old_content, new_content)
+    deleted: dict[NftMap, list[str]] = {}
+    added: dict[NftMap, list[str]] = {}
+    for name, key in to_delete:
         deleted.setdefault(name, []).append(key)
-    for (name, key), value in come.items():
+    for (name, key), value in to_add.items():
         added.setdefault(name, []).append(f"{key} : {value}" if value else key)
     lines += [f"delete element {family} {table} {name} {{ {', '.join(keys)} }}" for name, keys in deleted.items()]
     lines += [f"add element {family} {table} {name} {{ {', '.join(elements)} }}" for name, elements in added.items()]
     return "".join(f"{line}\n" for line in lines)
 
 
-def new_chains(before: Content, after: Content) -> list[str]:
-    """The chains that have to be created for `after`. Those of `before` exist."""
-    return sorted(unusual_chains(after) - unusual_chains(before))
+def list_new_chains(old_content: NftMapContent, new_content: NftMapContent) -> list[str]:
+    """Return the chains that must be created for `new_content`, assuming that the chains for `old_content` exist."""
+    return sorted(find_on_demand_chains(new_content) - find_on_demand_chains(old_content))
 
 
-def unusual_chains(content: Content) -> set[str]:
-    """The chains for more than `USUAL` tasks that these elements lead to."""
+def find_on_demand_chains(content: NftMapContent) -> set[str]:
+    """Return the chains for more than `PREBUILT_CHAIN_TASKS_MAX` tasks that these elements refer to."""
     names = {value.removeprefix("goto ") for value in content.values() if value.startswith("goto ")}
-    return {name for name in names if int(name.rpartition("-")[2]) > USUAL}
+    return {name for name in names if int(name.rpartition("-")[2]) > PREBUILT_CHAIN_TASKS_MAX}
 
 
-def chain_rules(name: str, table: str = TABLE, family: Family = Family.IPV4) -> list[str]:
-    """The commands that create the chain `pick-N` or `vip-N`. It is the same for all services, and never removed.
+def build_chain_commands(name: str, table: str = MESH_TABLE_NAME, family: NftFamily = NftFamily.IPV4) -> list[str]:
+    """Return the nft commands that create a `pick-N` or `vip-N` chain. All services share the chain, and it is never
+    removed.
 
-    The picked number is stored in the packet's mark, since nft before 1.1 accepts no plain number in a key. The chain
-    `lead` then looks the task up.
+    The selected index is stored in the packet mark, because nft before 1.1 does not accept a plain number in a key. The
+    `lead` chain then looks up the task.
     """
-    pick = f"meta mark set numgen random mod {name.rpartition('-')[2]} offset {PICKED:#x}"
+    pick = f"meta mark set numgen random mod {name.rpartition('-')[2]} offset {BACKEND_MARK_BASE:#x}"
     return [
         f"add chain {family} {table} {name}",
         f"flush chain {family} {table} {name}",
-        f"add rule {family} {table} {name} {pick} goto {LEAD}",
+        f"add rule {family} {table} {name} {pick} goto {DNAT_CHAIN}",
     ]
 
 
-def table_rules(family: Family, table: str, maps: Sequence[str], chains: str) -> str:
-    """The commands that create a table with these empty maps, such as `map vips { type ipv4_addr : verdict; }`, and
-    chains.
+def build_table_commands(family: NftFamily, table: str, maps: Sequence[str], chains: str) -> str:
+    """Return the nft commands that create a table with the given chains and empty maps.
 
-    The maps are added twice: `nft` 0.9.3 forgets those of a table that the same commands have replaced.
+    Each of `maps` is a declaration such as `map vips { type ipv4_addr : verdict; }`. The maps are added twice, because
+    `nft` 0.9.3 loses the maps of a table that is replaced in the same script.
     """
     again = [f"add {kind} {family} {table} {rest}\n" for kind, _, rest in (each.partition(" ") for each in maps)]
     inner = "".join(f"  {each}\n" for each in maps)
     return f"table {family} {table} {{\n{inner}{chains}}}\n{''.join(again)}"
 
 
-def is_empty(content: Content) -> bool:
-    """Whether no task can be reached by this content of a port."""
-    return set(content.values()) <= {DROP}
+def has_no_backends(content: NftMapContent) -> bool:
+    """Return True if a port's map elements route to no task."""
+    return set(content.values()) <= {DROP_VERDICT}
 
 
-def merged(content: Mapping[str, Content], owners: Iterable[str]) -> dict[Element, str]:
-    """The elements of these owners in one dictionary."""
-    found: dict[Element, str] = {}
+def merge_elements(content: Mapping[str, NftMapContent], owners: Iterable[str]) -> dict[NftElement, str]:
+    """Return the map elements of the given owners, merged into one dictionary."""
+    found: dict[NftElement, str] = {}
     for owner in owners:
         found.update(content.get(owner, {}))
     return found

@@ -1,7 +1,7 @@
-"""What every node receives about published ports, and its table of them. Pure.
+"""Defines the published-port entries that every node receives, and the node's table of them. Pure.
 
-Nodes receive a line for each task that can be reached, and one for each service, which keeps its ports while none of
-its tasks runs. The content of a node's packet tables follows from these lines alone.
+Nodes receive one entry for each reachable task, and one for each service, so that a service keeps its ports while none
+of its tasks is running. A node's nftables maps are derived from these entries alone.
 """
 
 from __future__ import annotations
@@ -13,37 +13,37 @@ from attrs import frozen
 
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId, NodeNumber, ServiceId
-from swarm.model.states import Protocol
+from swarm.model.states import PortProtocol
 from swarm.plan.networks.names import NetworkPeer
 
-PortKey: TypeAlias = tuple[Protocol, int]
-"""A published port. On the mesh, it belongs to one service."""
+PortKey: TypeAlias = tuple[PortProtocol, int]
+"""The protocol and number of a published port. On the routing mesh, each belongs to one service."""
 
 
 @frozen(weakref_slot=False)
 class PortMapping:
-    """A published port, and the port that the task listens at."""
+    """A published port and the target port on which the task listens."""
 
     published: int
     target: int
-    protocol: Protocol = Protocol.TCP
+    protocol: PortProtocol = PortProtocol.TCP
 
     @property
     def key(self) -> PortKey:
-        """The published port."""
+        """The protocol and number of the published port."""
         return self.protocol, self.published
 
 
 @frozen(weakref_slot=False)
-class Publisher:
-    """A service with ports that are open on every node."""
+class PortPublisher:
+    """A service that publishes ports on the routing mesh."""
 
     id: str
-    """The service's id."""
+    """The service ID."""
     name: str
     ways: tuple[PortMapping, ...] = ()
     listens_on_node: bool = False
-    """Its tasks open their target ports at their nodes' own addresses."""
+    """True if the service's tasks bind their target ports on their node's own addresses."""
 
 
 @frozen(weakref_slot=False)
@@ -51,79 +51,83 @@ class Backend:
     """A running, healthy task that serves published ports and is not about to stop."""
 
     id: str
-    """The task's id."""
+    """The task ID."""
     service: ServiceId
-    """Its service's id."""
+    """The ID of the task's service."""
     node: NodeNumber
     address: str = ""
-    """Where its own node reaches it. Empty for a task that listens at its node's addresses, as plain processes do."""
+    """The address at which the task's own node reaches it. Empty if the task listens on the node's addresses, as plain
+    processes do.
+    """
     ways: tuple[PortMapping, ...] = ()
 
 
-Line: TypeAlias = NetworkPeer | Publisher | Backend
+MeshEntry: TypeAlias = NetworkPeer | PortPublisher | Backend
 
 
 @frozen
 class MeshChange:
-    """What a node receives about the mesh: everything (`is_full`), or the changes since the last message."""
+    """A routing mesh update for a node: either the full state (`is_full`) or the delta since the last message."""
 
     is_full: bool = False
     nodes: tuple[NetworkPeer, ...] = ()
     """All nodes of the cluster, including the receiver."""
-    publishers: tuple[Publisher, ...] = ()
+    publishers: tuple[PortPublisher, ...] = ()
     backends: tuple[Backend, ...] = ()
     gone: tuple[str, ...] = ()
-    """Ids of removed lines of any kind."""
+    """The IDs of removed entries of any kind."""
     port: int = 0
-    """UDP port of the packets between nodes; 0 for the default."""
+    """The UDP port for traffic between nodes, or 0 for the default."""
 
 
 class MeshTable:
-    """What a node knows about the mesh."""
+    """A node's local copy of the routing mesh state."""
 
     def __init__(self) -> None:
         self.has_full_state = False
-        """Whether the managers have sent the complete state once."""
+        """True once the managers have sent the full state."""
         self.port = VXLAN_PORT
-        """UDP port of the packets between nodes."""
+        """The UDP port for traffic between nodes."""
         self.peers: dict[str, NetworkPeer] = {}
-        """By node id."""
+        """The cluster's nodes, by node ID."""
         self._away: frozenset[NodeNumber] = frozenset()
-        """Nodes that the managers do not hear from."""
-        self._lines: dict[str, Publisher | Backend] = {}
-        self._by_port: dict[PortKey, dict[str, Publisher | Backend]] = {}
-        """The lines that name each port, by id."""
+        """The numbers of the nodes that have lost contact with the managers."""
+        self._entries: dict[str, PortPublisher | Backend] = {}
+        self._by_port: dict[PortKey, dict[str, PortPublisher | Backend]] = {}
+        """The entries that refer to each port, by ID."""
         self._to_reserve: frozenset[PortKey] | None = None
-        """None when it has to be worked out again."""
+        """The cached result of `get_ports_to_reserve`, or None if it must be recomputed."""
 
-    def knows(self, id: str) -> bool:
-        """Whether there is a line for this service or task."""
-        return id in self._lines
+    def has_entry(self, id: str) -> bool:
+        """Return True if the table has an entry for this service or task."""
+        return id in self._entries
 
-    def ports(self) -> Collection[PortKey]:
+    def list_ports(self) -> Collection[PortKey]:
         return self._by_port.keys()
 
-    def to_reserve(self) -> frozenset[PortKey]:
-        """The ports that other programs of the node must not take. Without those that the service's own tasks open
-        there."""
+    def get_ports_to_reserve(self) -> frozenset[PortKey]:
+        """Return the ports that other programs on the node must not bind, excluding those that a service's own tasks
+        bind there.
+        """
         if self._to_reserve is None:
             own = {
                 (way.protocol, way.target)
-                for line in self._lines.values()
-                if isinstance(line, Publisher) and line.listens_on_node
+                for line in self._entries.values()
+                if isinstance(line, PortPublisher) and line.listens_on_node
                 for way in line.ways
             }
             self._to_reserve = frozenset(self._by_port.keys() - own)
         return self._to_reserve
 
-    def backends(self, port: PortKey) -> list[Backend]:
-        """The tasks behind a port, sorted by id. Those on nodes that are away only if there are no others.
+    def list_backends(self, port: PortKey) -> list[Backend]:
+        """Return the tasks behind a port, sorted by ID. Tasks on unreachable nodes are included only if there are no
+        others.
 
-        During an update, old tasks may have a port that their service no longer publishes. Once another service has it,
-        it leads to that one alone.
+        During an update, old tasks may still have a port that their service no longer publishes. Once another service
+        publishes that port, only the new service's tasks are returned.
         """
         lines = self._by_port.get(port, {})
-        holders = {id for id, line in lines.items() if isinstance(line, Publisher)}
+        holders = {id for id, line in lines.items() if isinstance(line, PortPublisher)}
         found = [
             line
             for _, line in sorted(lines.items())
@@ -131,17 +135,17 @@ class MeshTable:
         ]
         return [backend for backend in found if backend.node not in self._away] or found
 
-    def number_of(self, node_id: NodeId) -> NodeNumber:
-        """The node's number. 0 while it has none."""
+    def get_node_number(self, node_id: NodeId) -> NodeNumber:
+        """Return the node's number, or 0 if it does not have one yet."""
         peer = self.peers.get(node_id)
         return NodeNumber(0) if peer is None else peer.number
 
-    def hosts(self) -> Mapping[NodeNumber, str]:
-        """The host of each node that has a number and a known address."""
+    def get_node_hosts(self) -> Mapping[NodeNumber, str]:
+        """Return the host address of each node that has a number and a known address."""
         return {peer.number: peer.address for peer in self.peers.values() if peer.number and peer.address}
 
-    def take(self, change: MeshChange) -> set[PortKey]:
-        """Apply a change. Returns the ports whose tasks may differ now."""
+    def apply_change(self, change: MeshChange) -> set[PortKey]:
+        """Apply an update from the managers, and return the ports whose backends may have changed."""
         touched: set[PortKey] = set()
         count = len(self._by_port)
         self.port = change.port or VXLAN_PORT
@@ -149,21 +153,22 @@ class MeshTable:
             self.has_full_state = True
             touched.update(self._by_port)
             self.peers.clear()
-            self._lines.clear()
+            self._entries.clear()
             self._by_port.clear()
         away = self._away
         for id in change.gone:
             self.peers.pop(id, None)
-            touched.update(self._forget(id))
+            touched.update(self._remove_entry(id))
         self.peers.update({peer.id: peer for peer in change.nodes})
         if change.is_full or change.nodes or change.gone:
             self._away = frozenset(peer.number for peer in self.peers.values() if peer.is_away)
+        # A node that became reachable or unreachable changes the backends of every port that it serves.
         for node in away ^ self._away:
-            touched.update(self._ports_of(node))
-        lines: list[Publisher | Backend] = [*change.publishers, *change.backends]
+            touched.update(self._find_node_ports(node))
+        lines: list[PortPublisher | Backend] = [*change.publishers, *change.backends]
         for line in lines:
-            touched.update(self._forget(line.id))
-            self._lines[line.id] = line
+            touched.update(self._remove_entry(line.id))
+            self._entries[line.id] = line
             for way in line.ways:
                 touched.add(way.key)
                 self._by_port.setdefault(way.key, {})[line.id] = line
@@ -171,12 +176,12 @@ class MeshTable:
             self._to_reserve = None
         return touched
 
-    def _ports_of(self, node: NodeNumber) -> set[PortKey]:
-        lines = [line for line in self._lines.values() if isinstance(line, Backend) and line.node == node]
+    def _find_node_ports(self, node: NodeNumber) -> set[PortKey]:
+        lines = [line for line in self._entries.values() if isinstance(line, Backend) and line.node == node]
         return {way.key for line in lines for way in line.ways}
 
-    def _forget(self, id: str) -> list[PortKey]:
-        line = self._lines.pop(id, None)
+    def _remove_entry(self, id: str) -> list[PortKey]:
+        line = self._entries.pop(id, None)
         keys = [] if line is None else [way.key for way in line.ways]
         for key in keys:
             lines = self._by_port.get(key, {})

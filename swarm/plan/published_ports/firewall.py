@@ -1,11 +1,11 @@
-"""Decides where our rules belong among other programs' iptables rules, so that our packets pass. Pure.
+"""Decides where to insert our ACCEPT rules among other programs' iptables rules, so that our traffic passes. Pure.
 
-**A rule of ours stands right before a refusal that meets everybody**: the policy of a chain, or a rule without
-conditions. So whoever is refused by a rule about him stays refused, wherever that rule is. Firewalls that refuse nobody
-by default get no rules.
+**Each of our rules goes immediately before a catch-all deny**: a chain's policy, or an unconditional rule. A client
+that is blocked by a specific rule therefore stays blocked, wherever that rule is. Firewalls that accept by default get
+no rules.
 
-Rules that cannot refuse anything, such as those that accept or log, have no influence on the right place. Only the
-others before it count, so ours need not move when such rules are added.
+A position is expressed as the number of preceding rules that can deny a packet. Other rules, such as those that accept
+or log, are not counted, so our rules do not have to move when such rules are added.
 """
 
 from __future__ import annotations
@@ -15,129 +15,145 @@ from collections.abc import Collection, Iterator
 
 from attrs import frozen
 
-DOCKER_USER = "DOCKER-USER"
-"""Docker's chain for the rules of the machine's owner, before its own, which refuse what they do not know. So ours are
-the last ones there."""
-_REFUSALS = frozenset({"DROP", "REJECT"})
-_PASSED = frozenset({"", "LOG", "NFLOG", "MARK", "CONNMARK", "SET"})
-"""Targets after which a packet meets the next rule."""
-_RULE = re.compile(r"-A (\S+)(.*?)(?: -([jg]) (\S+).*)?")
-_COMMENT = re.compile(r' -m comment --comment (?:"(?:[^"\\]|\\.)*"|\S+)')
-_POLICY = re.compile(r":(\S+) (\S+).*")
-_NONE = "-"
-"""The policy of a chain that others jump to."""
-_EVERYBODY = re.compile(r"(?: ! -i lo| -m (?:conntrack --ct|state --)state (?:\w+,)*NEW(?:,\w+)*)*")
-"""Conditions that the first packet of every client on another machine meets."""
+DOCKER_USER_CHAIN = "DOCKER-USER"
+"""Docker's chain for user-defined rules. It runs before Docker's own rules, which drop unknown traffic, so our rules go
+at its end.
+"""
+_DENY_TARGETS = frozenset({"DROP", "REJECT"})
+_NON_TERMINATING_TARGETS = frozenset({"", "LOG", "NFLOG", "MARK", "CONNMARK", "SET"})
+"""Targets after which a packet continues with the next rule."""
+_RULE_PATTERN = re.compile(r"-A (\S+)(.*?)(?: -([jg]) (\S+).*)?")
+_COMMENT_PATTERN = re.compile(r' -m comment --comment (?:"(?:[^"\\]|\\.)*"|\S+)')
+_POLICY_PATTERN = re.compile(r":(\S+) (\S+).*")
+_NO_POLICY = "-"
+"""The policy that `iptables-save` prints for a user-defined chain."""
+_CATCH_ALL_CONDITION_PATTERN = re.compile(r"(?: ! -i lo| -m (?:conntrack --ct|state --)state (?:\w+,)*NEW(?:,\w+)*)*")
+"""Matches rule conditions that are true for the first packet of every remote client."""
 
 
 @frozen
-class Admission:
-    """Packets that have to pass a chain."""
+class FirewallOpening:
+    """A class of packets that an iptables chain must accept."""
 
     chain: str
     packets: str
-    """The condition, as `iptables-save` prints it."""
+    """The match condition, as `iptables-save` prints it."""
     is_first: bool = False
-    """They pass all of the chain's refusals."""
+    """True if the packets must bypass all of the chain's deny rules, not only the catch-all one."""
 
 
 @frozen
-class _Rule:
+class _IptablesRule:
     condition: str
     target: str
     is_left: bool = False
-    """Packets do not come back from the target (`--goto`)."""
+    """True if packets do not return from the target (`--goto`)."""
 
     @property
-    def is_general(self) -> bool:
-        return _EVERYBODY.fullmatch(self.condition) is not None
+    def is_catch_all(self) -> bool:
+        return _CATCH_ALL_CONDITION_PATTERN.fullmatch(self.condition) is not None
 
 
-def changes(saved: str, wanted: Collection[Admission], own: re.Pattern[str]) -> list[str]:
-    """Lines for `iptables-restore` that put the rules for `wanted` into their places, from the output of
-    `iptables-save`. Empty if they are there. Rules whose condition is `own` are removed from everywhere else."""
-    chains = _Chains(saved)
-    right = [
-        (chain, weight, f" {admission.packets}") for admission in wanted for chain, weight in chains.places(admission)
+def plan_iptables_changes(
+    iptables_save_output: str, openings: Collection[FirewallOpening], own_rule_pattern: re.Pattern[str]
+) -> list[str]:
+    """Return the `iptables-restore` lines that put the rules for `openings` in their correct positions.
+
+    `iptables_save_output` is the output of `iptables-save`. ACCEPT rules whose condition matches `own_rule_pattern` are
+    removed from all other positions. Return an empty list if nothing needs to change.
+    """
+    chains = _FilterChains(iptables_save_output)
+    desired = [
+        (chain, weight, f" {admission.packets}")
+        for admission in openings
+        for chain, weight in chains.find_positions(admission)
     ]
-    right = list(dict.fromkeys(right))  # a chain may be used for arriving and for passing packets
+    desired = list(dict.fromkeys(desired))  # a chain may be used for arriving and for passing packets
+    # Separate our rules from those of other programs, and record the current position of each of ours.
     present: list[tuple[str, int, str]] = []
-    others: dict[str, list[_Rule]] = {}
+    others: dict[str, list[_IptablesRule]] = {}
     for name, rules in chains.rules.items():
         others[name] = []
         for rule in rules:
-            if rule.target == "ACCEPT" and own.fullmatch(rule.condition[1:]):
-                present.append((name, sum(map(chains.may_refuse, others[name])), rule.condition))
+            if rule.target == "ACCEPT" and own_rule_pattern.fullmatch(rule.condition[1:]):
+                present.append((name, sum(map(chains.can_deny, others[name])), rule.condition))
             else:
                 others[name].append(rule)
-    if sorted(present) == sorted(right):
+    if sorted(present) == sorted(desired):
         return []
+    # Delete all of our rules first, so that the insert positions depend only on the other programs' rules.
     lines = [f"-D {name}{condition} -j ACCEPT" for name, _, condition in present]
-    for name, weight, condition in reversed(right):
-        heavy = [index for index, rule in enumerate(others[name], 1) if chains.may_refuse(rule)]
-        index = heavy[weight - 1] if weight else 0
+    for name, weight, condition in reversed(desired):
+        deny_positions = [index for index, rule in enumerate(others[name], 1) if chains.can_deny(rule)]
+        index = deny_positions[weight - 1] if weight else 0
         lines.append(f"-I {name} {index + 1}{condition} -j ACCEPT")
     return lines
 
 
-class _Chains:
-    """The chains of the table `filter`. The kernel refuses circles of them."""
+class _FilterChains:
+    """The chains of the iptables `filter` table. The kernel rejects cycles among them, so recursion terminates."""
 
-    def __init__(self, saved: str) -> None:
-        lines = saved.partition("*filter\n")[2].partition("COMMIT")[0].splitlines()
-        self._policies = {found[1]: found[2] for line in lines if (found := _POLICY.fullmatch(line))}
-        self.rules: dict[str, list[_Rule]] = {name: [] for name in self._policies}
+    def __init__(self, iptables_save_output: str) -> None:
+        lines = iptables_save_output.partition("*filter\n")[2].partition("COMMIT")[0].splitlines()
+        self._policies = {found[1]: found[2] for line in lines if (found := _POLICY_PATTERN.fullmatch(line))}
+        self.rules: dict[str, list[_IptablesRule]] = {name: [] for name in self._policies}
         for line in lines:
-            found = _RULE.fullmatch(_COMMENT.sub("", line))
+            found = _RULE_PATTERN.fullmatch(_COMMENT_PATTERN.sub("", line))
             if found is not None and found[1] in self.rules:
                 name, condition, how, target = found.groups()
-                self.rules[name].append(_Rule(condition, target or "", how == "g"))
-        self._for_some = {rule.target for rules in self.rules.values() for rule in rules if not rule.is_general}
-        """The targets of rules with conditions."""
+                self.rules[name].append(_IptablesRule(condition, target or "", how == "g"))
+        self._conditional_targets = {
+            rule.target for rules in self.rules.values() for rule in rules if not rule.is_catch_all
+        }
+        """The targets of rules that match only some clients."""
 
-    def places(self, admission: Admission) -> Iterator[tuple[str, int]]:
-        """Chains, and how many rules that may refuse packets stand before the right place."""
-        name = admission.chain
+    def find_positions(self, opening: FirewallOpening) -> Iterator[tuple[str, int]]:
+        """Yield each position at which `opening` needs a rule, as the chain and the number of preceding rules that can
+        deny packets.
+        """
+        name = opening.chain
         rules = self.rules.get(name)
         if rules is None:
             return
-        if admission.is_first:
-            if self._policies[name] != "ACCEPT" or any(map(self.may_refuse, rules)):
+        if opening.is_first:
+            if self._policies[name] != "ACCEPT" or any(map(self.can_deny, rules)):
                 yield name, 0
-        elif name == DOCKER_USER:
-            ends = [index for index, rule in enumerate(rules) if rule.is_general and rule.target == "RETURN"]
-            yield name, sum(map(self.may_refuse, rules[: min(ends, default=len(rules))]))
+        elif name == DOCKER_USER_CHAIN:
+            ends = [index for index, rule in enumerate(rules) if rule.is_catch_all and rule.target == "RETURN"]
+            yield name, sum(map(self.can_deny, rules[: min(ends, default=len(rules))]))
         else:
-            yield from self._before_refusals(name)
+            yield from self._find_catch_all_denies(name)
 
-    def _before_refusals(self, name: str) -> Iterator[tuple[str, int]]:
+    def _find_catch_all_denies(self, name: str) -> Iterator[tuple[str, int]]:
         weight = 0
         for rule in self.rules[name]:
-            if rule.is_general:
-                if rule.target in self.rules and rule.target not in self._for_some:
-                    yield from self._before_refusals(rule.target)
-                elif self._refuses_all_alike(rule):
+            if rule.is_catch_all:
+                # Follow a jump only if no conditional rule shares its target: an ACCEPT there would also let in the
+                # clients that the conditional rule singles out.
+                if rule.target in self.rules and rule.target not in self._conditional_targets:
+                    yield from self._find_catch_all_denies(rule.target)
+                elif self._denies_unconditionally(rule):
                     yield name, weight
                     return
-                if rule.is_left or rule.target not in _PASSED | self.rules.keys():
+                if rule.is_left or rule.target not in _NON_TERMINATING_TARGETS | self.rules.keys():
                     return
-            elif rule.target == "RETURN" and self._policies[name] == _NONE:
-                return  # what follows meets only those who have not returned
-            weight += self.may_refuse(rule)
-        if self._policies[name] in _REFUSALS:
+            elif rule.target == "RETURN" and self._policies[name] == _NO_POLICY:
+                return  # the remaining rules apply only to packets that did not return
+            weight += self.can_deny(rule)
+        if self._policies[name] in _DENY_TARGETS:
             yield name, weight
 
-    def _refuses_all_alike(self, rule: _Rule) -> bool:
-        """Whether the rule's target refuses every packet, and looks at none of them."""
-        deciding = [each for each in self.rules.get(rule.target, ()) if each.target not in _PASSED]
+    def _denies_unconditionally(self, rule: _IptablesRule) -> bool:
+        """Return True if the rule's target denies every packet without inspecting it."""
+        deciding = [each for each in self.rules.get(rule.target, ()) if each.target not in _NON_TERMINATING_TARGETS]
         if deciding:
-            return deciding[0].is_general and self._refuses_all_alike(deciding[0])
-        return rule.target in _REFUSALS
+            return deciding[0].is_catch_all and self._denies_unconditionally(deciding[0])
+        return rule.target in _DENY_TARGETS
 
-    def may_refuse(self, rule: _Rule) -> bool:
-        """Whether some packet may be refused because of this rule."""
+    def can_deny(self, rule: _IptablesRule) -> bool:
+        """Return True if this rule can cause any packet to be dropped or rejected."""
         if rule.target in self.rules:
             return rule.is_left or any(
-                each.target != "RETURN" and self.may_refuse(each) for each in self.rules[rule.target]
+                each.target != "RETURN" and self.can_deny(each) for each in self.rules[rule.target]
             )
-        return rule.target != "ACCEPT" and rule.target not in _PASSED
+        return rule.target != "ACCEPT" and rule.target not in _NON_TERMINATING_TARGETS

@@ -1,7 +1,8 @@
-"""Rules of nftables beside the mesh's own, by which other firewalls know published ports. Pure.
+"""Builds the extra nftables rules that let other firewalls recognize traffic to published ports. Pure.
 
-The mark of a picked task tells them. Packets of IPv6 clients need it too, although a program of this node accepts their
-connections. And the Docker Engine, where it uses nftables instead of iptables, has to let marked packets in.
+Such traffic is identified by the packet mark that is set when a task is selected. Packets from IPv6 clients need the
+mark too, even though a process on this node accepts their connections. If the Docker Engine uses nftables instead of
+iptables, its table must also accept marked packets.
 """
 
 from __future__ import annotations
@@ -9,42 +10,46 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
-from swarm.model.addresses.published_ports import KIND_MASK, PICKED, TABLE
+from swarm.model.addresses.published_ports import BACKEND_MARK_BASE, MARK_KIND_MASK, MESH_TABLE_NAME
 
 DOCKER_TABLE = "docker-bridges"
-"""The engine's table, in the family `ip`. No other table can let packets into its bridges."""
-_NOTE = "published ports of swarm"
-_FORWARD = re.compile(r"\tchain (\S+) \{ # handle \d+\n\t\ttype filter hook forward [^\n]*\n((?:\t\t[^\n]*\n)*)")
-_OURS = re.compile(rf'comment "{_NOTE}" # handle (\d+)')
+"""The Docker Engine's table in the `ip` family. No other table can admit packets to the engine's bridges."""
+_RULE_COMMENT = "published ports of swarm"
+_FORWARD_CHAIN_PATTERN = re.compile(
+    r"\tchain (\S+) \{ # handle \d+\n\t\ttype filter hook forward [^\n]*\n((?:\t\t[^\n]*\n)*)"
+)
+_OWN_RULE_PATTERN = re.compile(rf'comment "{_RULE_COMMENT}" # handle (\d+)')
 
 
-def ipv6_rules(ports: Collection[str]) -> str:
-    """The commands that mark IPv6 packets to these ports (`tcp . 80`) of this node, and no others."""
-    lines = [f"add table ip6 {TABLE}", f"delete table ip6 {TABLE}"]
+def build_ipv6_mark_rules(ports: Collection[str]) -> str:
+    """Return the nft commands that mark IPv6 packets to exactly these local ports, each given as in `tcp . 80`."""
+    lines = [f"add table ip6 {MESH_TABLE_NAME}", f"delete table ip6 {MESH_TABLE_NAME}"]
     if ports:
-        chain = f"ip6 {TABLE} arrived"
+        chain = f"ip6 {MESH_TABLE_NAME} arrived"
         lines += [
-            f"add table ip6 {TABLE}",
+            f"add table ip6 {MESH_TABLE_NAME}",
             f"add chain {chain} {{ type filter hook prerouting priority mangle; }}",
             f"add rule {chain} fib daddr type != local return",
         ]
         for protocol in sorted({port.partition(" . ")[0] for port in ports}):
             numbers = sorted(int(port.partition(" . ")[2]) for port in ports if port.startswith(f"{protocol} "))
             lines.append(
-                f"add rule {chain} {protocol} dport {{ {', '.join(map(str, numbers))} }} meta mark set {PICKED:#x}"
+                f"add rule {chain} {protocol} dport {{ {', '.join(map(str, numbers))} }} meta mark set {BACKEND_MARK_BASE:#x}"
             )
     return "".join(f"{line}\n" for line in lines)
 
 
-def docker_rules(listed: str, *, is_wanted: bool) -> str:
-    """The commands that let published ports pass the engine's table, or no longer. Empty if nothing has to change.
-    `listed` is the table with its handles."""
+def plan_docker_table_changes(listing: str, *, is_wanted: bool) -> str:
+    """Return the nft commands that add or remove the rules that let published ports through the Docker Engine's table.
+
+    `listing` is the listing of that table, including handles. Return "" if nothing needs to change.
+    """
     lines = []
-    for chain, rules in _FORWARD.findall(listed):
-        ours = _OURS.findall(rules)
+    for chain, rules in _FORWARD_CHAIN_PATTERN.findall(listing):
+        ours = _OWN_RULE_PATTERN.findall(rules)
         if is_wanted and not ours:
-            match = f"meta mark and {KIND_MASK:#x} == {PICKED:#x}"
-            lines.append(f'insert rule ip {DOCKER_TABLE} {chain} {match} accept comment "{_NOTE}"\n')
+            match = f"meta mark and {MARK_KIND_MASK:#x} == {BACKEND_MARK_BASE:#x}"
+            lines.append(f'insert rule ip {DOCKER_TABLE} {chain} {match} accept comment "{_RULE_COMMENT}"\n')
         elif not is_wanted:
             lines += [f"delete rule ip {DOCKER_TABLE} {chain} handle {handle}\n" for handle in ours]
     return "".join(lines)

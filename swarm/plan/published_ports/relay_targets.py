@@ -1,23 +1,28 @@
-"""Where a node's relay forwards its clients. Pure.
+"""Computes the addresses to which a node's userspace relay forwards clients. Pure.
 
-Nodes without root or nft run no tasks with ports that are open on every node. They forward clients to nodes that do.
+Nodes without root or nft do not run tasks that publish ports on the routing mesh. They forward clients to nodes that
+do.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarm.model.addresses.published_ports import has_mesh_address, mesh_address
+from swarm.model.addresses.published_ports import get_mesh_address, has_mesh_address
 from swarm.model.ids import NodeNumber
-from swarm.plan.published_ports.elements import Content, Map
+from swarm.plan.published_ports.elements import NftMap, NftMapContent
 
 
-def relayed(me: NodeNumber, hosts: Mapping[NodeNumber, str], content: Content) -> dict[tuple[str, int], list[str]]:
-    """For each published port, such as `("tcp", 80)`, the same port of the nodes that run its tasks."""
-    by_address = {mesh_address(number, me): host for number, host in hosts.items() if has_mesh_address(number)}
+def compute_relay_targets(
+    local_number: NodeNumber, hosts: Mapping[NodeNumber, str], content: NftMapContent
+) -> dict[tuple[str, int], list[str]]:
+    """Map each published port, such as `("tcp", 80)`, to the `host:port` addresses of the nodes that run its tasks."""
+    by_address = {
+        get_mesh_address(number, local_number): host for number, host in hosts.items() if has_mesh_address(number)
+    }
     found: dict[tuple[str, int], set[str]] = {}
     for (name, key), value in content.items():
-        host = by_address.get(value.partition(" . ")[0]) if name is Map.TASKS else None
+        host = by_address.get(value.partition(" . ")[0]) if name is NftMap.TASKS else None
         if host is not None:
             protocol, port, _ = key.split(" . ")
             found.setdefault((protocol, int(port)), set()).add(f"{host}:{port}")

@@ -1,7 +1,7 @@
-"""The nftables rules of the mesh. Pure.
+"""Defines the nftables rules of the routing mesh. Pure.
 
-They are the same on all nodes and for all services. `elements.py` fills the maps that they use. The reasons for the less
-obvious rules are beside them and in docs/design/published_ports.md.
+The rules are the same on all nodes and for all services; `build_port_elements` fills the maps that they use. The less
+obvious rules are explained inline and in docs/design/published_ports.md.
 """
 
 from __future__ import annotations
@@ -9,73 +9,104 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarm.model.addresses.published_ports import (
-    DEVICE,
-    KIND_MASK,
-    NODES,
-    PICKED,
-    TABLE,
+    BACKEND_MARK_BASE,
+    MARK_KIND_MASK,
+    MESH_DEVICE_NAME,
+    MESH_SUBNET,
+    MESH_TABLE_NAME,
     TUNNEL_DEVICES,
-    back_mark,
+    get_mesh_address,
+    get_reply_mark,
     has_mesh_address,
-    mesh_address,
 )
 from swarm.model.addresses.subnets import STACK_BRIDGE_PREFIX
 from swarm.model.ids import NodeNumber
-from swarm.model.states import Protocol
-from swarm.plan.published_ports.elements import LEAD, PICK, USUAL, Element, Family, Map, chain_rules, table_rules
+from swarm.model.states import PortProtocol
+from swarm.plan.published_ports.elements import (
+    DNAT_CHAIN,
+    PICK_CHAIN_PREFIX,
+    PREBUILT_CHAIN_TASKS_MAX,
+    NftElement,
+    NftFamily,
+    NftMap,
+    build_chain_commands,
+    build_table_commands,
+)
 
-NOT_SERVED = f"{NODES}, 127.0.0.2-127.255.255.255"
-"""Own addresses without published ports: those on the mesh, and systemd's resolver. Networks keep services' virtual
-addresses out themselves, since a machine may have other addresses of their range."""
+EXCLUDED_ADDRESSES = f"{MESH_SUBNET}, 127.0.0.2-127.255.255.255"
+"""The local addresses on which ports are not published: mesh addresses and systemd's resolver. Each network excludes
+its own virtual IPs, because a host may have other addresses in that range.
+"""
 ASKED_S, ASKED_MAX = 180, 65_536
-"""How long (in seconds), and for how many senders, a node remembers the address at which a datagram for a plain process
-arrived. A process that listens on all addresses answers from the one that the machine prefers, which the sender would
-not recognise. 180 s is the kernel's own limit for UDP flows."""
-HOPS = 4
-"""Most times that a packet is forwarded between nodes. Without a limit, nodes with different versions of the maps could
-send it back and forth."""
+"""The timeout in seconds and the maximum size of the nft map that remembers, per sender, the address on which a
+datagram for a plain process arrived.
+
+A process that listens on all addresses replies from the host's preferred address, which the sender would not recognize.
+180 s is the kernel's own timeout for UDP flows.
+"""
+FORWARDING_HOPS_MAX = 4
+"""The maximum number of times that a packet is forwarded between nodes. Without a limit, nodes with different versions
+of the maps could pass it back and forth.
+"""
 
 
-def content_of_nodes(me: NodeNumber, hosts: Mapping[NodeNumber, str]) -> dict[Element, str]:
-    """What node `me` has in its maps for the other nodes. `hosts` are all nodes' IP addresses."""
-    if not has_mesh_address(me):
+def build_peer_elements(local_number: NodeNumber, hosts: Mapping[NodeNumber, str]) -> dict[NftElement, str]:
+    """Return the local node's map elements for the other nodes. `hosts` holds the IP addresses of all nodes."""
+    if not has_mesh_address(local_number):
         return {}
-    others = {number: host for number, host in hosts.items() if host != hosts.get(me) and has_mesh_address(number)}
-    here = {me, *(number for number in hosts if number not in others and has_mesh_address(number))}
-    content = {(Map.GATEWAYS, mesh_address(own, it)): f"{back_mark(it):#x}" for it in others for own in here}
-    circles = {number: host for number, host in others.items() if ":" not in host}
-    content.update({(Map.CIRCLES, f"{host} . {mesh_address(number, me)}"): "" for number, host in circles.items()})
+    others = {
+        number: host for number, host in hosts.items() if host != hosts.get(local_number) and has_mesh_address(number)
+    }
+    here = {local_number, *(number for number in hosts if number not in others and has_mesh_address(number))}
+    content = {
+        (NftMap.GATEWAYS, get_mesh_address(own, it)): f"{get_reply_mark(it):#x}" for it in others for own in here
+    }
+    hairpin_hosts = {number: host for number, host in others.items() if ":" not in host}
+    content.update(
+        {
+            (NftMap.CIRCLES, f"{host} . {get_mesh_address(number, local_number)}"): ""
+            for number, host in hairpin_hosts.items()
+        }
+    )
     return content
 
 
-def rules() -> str:
-    """The commands that create the table, or replace it, with empty maps."""
-    chains = "".join(f"{line}\n" for count in range(1, USUAL + 1) for line in chain_rules(f"{PICK}-{count}"))
-    return f"{without_rules()}{table_rules(Family.IPV4, TABLE, _MAPS, _CHAINS)}{chains}"
+def build_mesh_rules() -> str:
+    """Return the nft commands that create or replace the routing mesh table, with empty maps."""
+    chains = "".join(
+        f"{line}\n"
+        for count in range(1, PREBUILT_CHAIN_TASKS_MAX + 1)
+        for line in build_chain_commands(f"{PICK_CHAIN_PREFIX}-{count}")
+    )
+    table = build_table_commands(NftFamily.IPV4, MESH_TABLE_NAME, _MESH_MAP_DECLARATIONS, _MESH_CHAIN_DEFINITIONS)
+    return f"{build_mesh_teardown()}{table}{chains}"
 
 
-def without_rules() -> str:
-    """The commands that remove the table. Removing one that does not exist would fail, so it is added first."""
-    return f"add table ip {TABLE}\ndelete table ip {TABLE}\n"
+def build_mesh_teardown() -> str:
+    """Return the nft commands that delete the routing mesh table. The table is added first, because deleting a missing
+    table fails.
+    """
+    return f"add table ip {MESH_TABLE_NAME}\ndelete table ip {MESH_TABLE_NAME}\n"
 
 
-_TUNNELS = ", ".join(TUNNEL_DEVICES)
-_KEY = "type inet_proto . inet_service"
-_MAPS = (
-    f"map {Map.PORTS} {{ {_KEY} : verdict; }}",
-    f"map {Map.HERE} {{ {_KEY} : verdict; }}",
-    f"map {Map.ADDRESSES} {{ {_KEY} . mark : ipv4_addr; }}",
-    f"map {Map.TARGETS} {{ {_KEY} . mark : inet_service; }}",
-    f"map {Map.TASKS} {{ {_KEY} . mark : ipv4_addr; }}",  # always empty: the first versions look for it when they start
-    f"map {Map.GATEWAYS} {{ type ipv4_addr : mark; }}",
-    f"set {Map.CIRCLES} {{ type ipv4_addr . ipv4_addr; }}",
+_TUNNEL_DEVICE_LIST = ", ".join(TUNNEL_DEVICES)
+_PORT_KEY_TYPE = "type inet_proto . inet_service"
+_MESH_MAP_DECLARATIONS = (
+    f"map {NftMap.PORTS} {{ {_PORT_KEY_TYPE} : verdict; }}",
+    f"map {NftMap.HERE} {{ {_PORT_KEY_TYPE} : verdict; }}",
+    f"map {NftMap.ADDRESSES} {{ {_PORT_KEY_TYPE} . mark : ipv4_addr; }}",
+    f"map {NftMap.TARGETS} {{ {_PORT_KEY_TYPE} . mark : inet_service; }}",
+    f"map {NftMap.TASKS} {{ {_PORT_KEY_TYPE} . mark : ipv4_addr; }}",  # always empty: early versions look for it at startup
+    f"map {NftMap.GATEWAYS} {{ type ipv4_addr : mark; }}",
+    f"set {NftMap.CIRCLES} {{ type ipv4_addr . ipv4_addr; }}",
 )
-_PLACE = (
-    f"meta l4proto . th dport . meta mark map @{Map.ADDRESSES} : meta l4proto . th dport . meta mark map @{Map.TARGETS}"
+_DNAT_DESTINATION = (
+    f"meta l4proto . th dport . meta mark map @{NftMap.ADDRESSES} : meta l4proto . th dport . meta mark map "
+    f"@{NftMap.TARGETS}"
 )
-_LEADS = "".join(f"    meta l4proto {protocol} dnat to {_PLACE}\n" for protocol in Protocol)
-"""A rule for each protocol, since `nft` before 1.0 wants to know which one has the port."""
-_CHAINS = f"""\
+_DNAT_RULES = "".join(f"    meta l4proto {protocol} dnat to {_DNAT_DESTINATION}\n" for protocol in PortProtocol)
+"""One DNAT rule per protocol, because `nft` before 1.0 needs a protocol match in order to translate a port."""
+_MESH_CHAIN_DEFINITIONS = f"""\
   map asked {{
     type ipv4_addr . inet_service . inet_service : ipv4_addr; flags dynamic,timeout; timeout {ASKED_S}s; size {ASKED_MAX};
   }}
@@ -85,42 +116,44 @@ _CHAINS = f"""\
   }}
   chain arrived {{
     type nat hook prerouting priority dstnat - 10;
-    iifname "{DEVICE}" meta l4proto . th dport vmap @{Map.HERE}
-    iifname "{DEVICE}" meta l4proto . th dport vmap @{Map.PORTS} comment "the sender has yet to hear of the change"
+    iifname "{MESH_DEVICE_NAME}" meta l4proto . th dport vmap @{NftMap.HERE}
+    iifname "{MESH_DEVICE_NAME}" meta l4proto . th dport vmap @{NftMap.PORTS} comment "the sender has yet to hear of the change"
     iifname "swarm-*" iifname != "{STACK_BRIDGE_PREFIX}*" fib daddr . iif type local return comment "the gateway answers DNS"
-    ip daddr != {{ {NOT_SERVED} }} fib daddr type local meta l4proto . th dport vmap @{Map.PORTS}
+    ip daddr != {{ {EXCLUDED_ADDRESSES} }} fib daddr type local meta l4proto . th dport vmap @{NftMap.PORTS}
   }}
   chain own {{
     type nat hook output priority -110;
-    ip daddr != {{ {NOT_SERVED} }} fib daddr type local meta l4proto . th dport vmap @{Map.PORTS}
+    ip daddr != {{ {EXCLUDED_ADDRESSES} }} fib daddr type local meta l4proto . th dport vmap @{NftMap.PORTS}
   }}
   chain back {{
     type filter hook prerouting priority mangle;
-    iifname != {{ "lo", "{DEVICE}", {_TUNNELS} }} ip daddr {NODES} ct state new drop comment "the nodes' own addresses"
-    ct direction reply meta mark set ct original ip daddr map @{Map.GATEWAYS}
+    iifname != {{ "lo", "{MESH_DEVICE_NAME}", {_TUNNEL_DEVICE_LIST} }} ip daddr {MESH_SUBNET} ct state new drop \
+comment "the nodes' own addresses"
+    ct direction reply meta mark set ct original ip daddr map @{NftMap.GATEWAYS}
   }}
   chain own-back {{
     type route hook output priority mangle;
-    ct direction reply meta mark set ct original ip daddr map @{Map.GATEWAYS}
+    ct direction reply meta mark set ct original ip daddr map @{NftMap.GATEWAYS}
   }}
   chain ending {{
     type filter hook prerouting priority dstnat + 10;
-    iifname "{DEVICE}" ip ttl 1 fib daddr type != local drop comment "else the client hears that there is no route"
+    iifname "{MESH_DEVICE_NAME}" ip ttl 1 fib daddr type != local drop comment "else the client hears that there is no route"
   }}
   chain passing {{
     type filter hook forward priority filter - 10;
-    iifname "{DEVICE}" ct state invalid drop comment "a late packet would reset its connection"
-    iifname "{DEVICE}" ct state new ct status & dnat == 0 drop
-    oifname "{DEVICE}" ct state new ct status & dnat == 0 drop
+    iifname "{MESH_DEVICE_NAME}" ct state invalid drop comment "a late packet would reset its connection"
+    iifname "{MESH_DEVICE_NAME}" ct state new ct status & dnat == 0 drop
+    oifname "{MESH_DEVICE_NAME}" ct state new ct status & dnat == 0 drop
   }}
   chain refused {{
     type filter hook input priority filter - 10;
-    iifname "{DEVICE}" icmp type echo-request meta mark set {PICKED:#x} accept comment "nodes try the way to each other"
-    iifname "{DEVICE}" ct state new ct status & dnat == 0 drop
+    iifname "{MESH_DEVICE_NAME}" icmp type echo-request meta mark set {BACKEND_MARK_BASE:#x} accept \
+comment "nodes try the way to each other"
+    iifname "{MESH_DEVICE_NAME}" ct state new ct status & dnat == 0 drop
   }}
   chain datagrams {{
     type filter hook input priority filter + 10;
-    ip daddr {NODES} meta l4proto udp ct status & dnat != 0 update @asked {{ ip saddr . udp sport . udp dport : ip daddr }}
+    ip daddr {MESH_SUBNET} meta l4proto udp ct status & dnat != 0 update @asked {{ ip saddr . udp sport . udp dport : ip daddr }}
   }}
   chain answers {{
     type filter hook output priority raw - 50;
@@ -128,17 +161,18 @@ _CHAINS = f"""\
   }}
   chain leaving {{
     type nat hook postrouting priority srcnat - 10;
-    ip saddr . ip daddr @{Map.CIRCLES} masquerade comment "a node that reaches itself by this one"
+    ip saddr . ip daddr @{NftMap.CIRCLES} masquerade comment "a node that reaches itself by this one"
     oifname != "lo" ip saddr 127.0.0.0/8 masquerade
-    meta mark & {KIND_MASK:#x} == {PICKED:#x} meta iifkind "bridge" masquerade comment "a container, known to its node alone"
+    meta mark & {MARK_KIND_MASK:#x} == {BACKEND_MARK_BASE:#x} meta iifkind "bridge" masquerade \
+comment "a container, known to its node alone"
   }}
-  chain {LEAD} {{
-{_LEADS}    drop comment "the maps have just changed; the client's next packet reaches a task"
+  chain {DNAT_CHAIN} {{
+{_DNAT_RULES}    drop comment "the maps have just changed; the client's next packet reaches a task"
   }}
   chain fit {{
     type filter hook postrouting priority srcnat + 10;
-    oifname "{DEVICE}" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
-    oifname "{DEVICE}" iifname != "{DEVICE}" ct direction original ip ttl set {HOPS}
-    oifname "{DEVICE}" meta mark set 0 comment "else the tunnel's packets go the way of the reply: in a circle"
+    oifname "{MESH_DEVICE_NAME}" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+    oifname "{MESH_DEVICE_NAME}" iifname != "{MESH_DEVICE_NAME}" ct direction original ip ttl set {FORWARDING_HOPS_MAX}
+    oifname "{MESH_DEVICE_NAME}" meta mark set 0 comment "else the tunnel's packets go the way of the reply: in a circle"
   }}
 """

@@ -1,6 +1,6 @@
-"""Finds the flows that have to be deleted after a change of the packet tables. Pure.
+"""Finds the conntrack flows that must be deleted after the nftables maps change. Pure.
 
-The kernel sends each flow to the task that its first packet went to, whatever the tables say later.
+The kernel keeps sending a flow to the task that received its first packet, regardless of later changes to the maps.
 """
 
 from __future__ import annotations
@@ -9,63 +9,75 @@ from collections.abc import Set as AbstractSet
 
 from attrs import frozen
 
-from swarm.model.addresses.published_ports import has_mesh_address, mesh_address
+from swarm.model.addresses.published_ports import get_mesh_address, has_mesh_address
 from swarm.model.ids import NodeNumber
-from swarm.model.states import Protocol
-from swarm.plan.published_ports.elements import Content, Map
+from swarm.model.states import PortProtocol
+from swarm.plan.published_ports.elements import NftMap, NftMapContent
 
-ALL_DATAGRAMS = -1
-HERE = ""
-"""Stands for all of the machine's own addresses, other than those on the mesh."""
+ANY_UDP_PORT = -1
+LOCAL_ADDRESSES = ""
+"""A placeholder for all of the host's own addresses, except its mesh addresses."""
 
 
 @frozen
-class Target:
-    """Where flows lead, after all translation."""
+class FlowTarget:
+    """The destination of a set of conntrack flows, after all NAT."""
 
     address: str
-    """IPv4 or IPv6, or `HERE`."""
+    """An IPv4 or IPv6 address, or `LOCAL_ADDRESSES`."""
     udp_port: int = 0
-    """Only datagrams to this port, or `ALL_DATAGRAMS`; 0 for all flows to the address."""
-    is_unanswered: bool = False
-    """Only TCP connections that nobody has answered yet."""
-
-
-def forgotten_targets(me: NodeNumber, before: Content, after: Content, lost: AbstractSet[NodeNumber]) -> set[Target]:
-    """The targets whose flows node `me` has to delete after its tables changed from `before` to `after`, and these
-    nodes were removed.
-
-    UDP flows to a place without tasks are deleted, since a sender that keeps its port would never reach another task.
-    Connections to a task end by themselves while its node exists. Those that nobody has answered are deleted: if the
-    task crashed, or its node was lost, the client repeats its first packet, which then reaches another task. If the node
-    was removed, all flows to it are deleted, so that clients get a reset with their next packet instead of waiting for
-    an answer.
-
-    A sender of datagrams may have been there before the port led anywhere. Its flow ends at this machine, where nobody
-    listens, and lasts as long as it sends. So those flows are deleted as well, unless a task here has the very port;
-    then they are deleted when it leaves.
+    """A port to match only UDP flows to that port, `ANY_UDP_PORT` to match all UDP flows, or 0 to match all flows to
+    the address.
     """
-    gone = _places(before, Protocol.UDP) - _places(after, Protocol.UDP)
-    targets = {Target(address, int(port)) for address, port in gone}
-    closed = _places(before, Protocol.TCP) - _places(after, Protocol.TCP)
-    targets |= {Target(address, is_unanswered=True) for address, _ in closed}
-    own = mesh_address(me, me) if has_mesh_address(me) else ""
-    heard, still_heard = (
-        {port for address, port in _places(content, Protocol.UDP) if address == own} for content in (before, after)
+    is_unanswered: bool = False
+    """True to match only TCP connections that have not received a reply yet."""
+
+
+def find_stale_flow_targets(
+    local_number: NodeNumber,
+    old_content: NftMapContent,
+    new_content: NftMapContent,
+    removed_nodes: AbstractSet[NodeNumber],
+) -> set[FlowTarget]:
+    """Return the targets whose flows the local node must delete after its maps changed from `old_content` to
+    `new_content` and the nodes in `removed_nodes` were removed.
+
+    UDP flows to a destination that no longer has a task are deleted, because a sender that keeps its source port would
+    never reach another task. Established TCP connections close on their own as long as the task's node exists.
+    Unreplied connections are deleted: if the task crashed or its node was lost, the client retransmits its SYN, which
+    then reaches another task. All flows to a removed node are deleted, so that clients get a reset on their next packet
+    instead of waiting for a reply.
+
+    A UDP sender may have started before the port was routed anywhere. Its flow terminates on this host, where nothing
+    is listening, and persists for as long as it keeps sending. Such flows are deleted too, unless a local task listens
+    on that same port; in that case they are deleted when the task goes away.
+    """
+    gone = _list_destinations(old_content, PortProtocol.UDP) - _list_destinations(new_content, PortProtocol.UDP)
+    targets = {FlowTarget(address, int(port)) for address, port in gone}
+    closed = _list_destinations(old_content, PortProtocol.TCP) - _list_destinations(new_content, PortProtocol.TCP)
+    targets |= {FlowTarget(address, is_unanswered=True) for address, _ in closed}
+    own = get_mesh_address(local_number, local_number) if has_mesh_address(local_number) else ""
+    listening, still_listening = (
+        {port for address, port in _list_destinations(content, PortProtocol.UDP) if address == own}
+        for content in (old_content, new_content)
     )
-    unheard = _datagram_ports(after) - still_heard
-    targets |= {Target(HERE, int(port)) for port in unheard if port in heard or port not in _datagram_ports(before)}
-    return targets | {Target(mesh_address(node, me)) for node in lost}
+    without_listener = _list_udp_ports(new_content) - still_listening
+    targets |= {
+        FlowTarget(LOCAL_ADDRESSES, int(port))
+        for port in without_listener
+        if port in listening or port not in _list_udp_ports(old_content)
+    }
+    return targets | {FlowTarget(get_mesh_address(node, local_number)) for node in removed_nodes}
 
 
-def _datagram_ports(content: Content) -> set[str]:
-    """The published UDP ports that lead to other places."""
-    keys = [key.split(" . ") for name, key in content if name is Map.PORTS]
-    return {port for protocol, port in keys if protocol == Protocol.UDP.value}
+def _list_udp_ports(content: NftMapContent) -> set[str]:
+    """Return the published UDP ports that the maps redirect."""
+    keys = [key.split(" . ") for name, key in content if name is NftMap.PORTS]
+    return {port for protocol, port in keys if protocol == PortProtocol.UDP.value}
 
 
-def _places(content: Content, protocol: Protocol) -> set[tuple[str, str]]:
-    """The addresses and ports that these packets are sent to."""
+def _list_destinations(content: NftMapContent, protocol: PortProtocol) -> set[tuple[str, str]]:
+    """Return the addresses and ports to which the maps send packets of this protocol."""
     start = f"{protocol.value} . "
-    values = [value for (name, key), value in content.items() if name is Map.TASKS and key.startswith(start)]
+    values = [value for (name, key), value in content.items() if name is NftMap.TASKS and key.startswith(start)]
     return {(address, port) for address, _, port in (value.partition(" . ") for value in values)}

@@ -1,4 +1,4 @@
-"""Decides what requests about volumes of drivers change and show. Pure."""
+"""Computes the changes and replies for requests about CSI volumes. Pure."""
 
 from __future__ import annotations
 
@@ -7,120 +7,131 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from swarm.model.changes import Change, Create, Delete, Group, Kind, Update
+from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.ids import Ids, Instant
-from swarm.model.objects import Home, Volume
-from swarm.model.rules.containers import volume_name_problem
+from swarm.model.ids import IdGenerator, Instant
+from swarm.model.objects import Volume, VolumePrimary
+from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
-from swarm.model.specs import DriverVolumeSpec, Replicated, ServiceSpec
-from swarm.model.states import Availability, FileKind, Sharing, VolumeScope, VolumeStep
+from swarm.model.specs import CsiVolumeSpec, Replicated, ServiceSpec
+from swarm.model.states import Availability, CsiVolumePhase, FileKind, VolumeScope, VolumeSharing
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quoted
-from swarm.model.volumes.csi import DriverVolume
-from swarm.model.volumes.mounts import driver_volumes, group_of
-from swarm.plan.requests.in_use import possible_users
+from swarm.model.text.quote import quote_input
+from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.mounts import find_csi_mounts, parse_volume_group
+from swarm.plan.requests.in_use import find_potential_consumers
 from swarm.plan.requests.views import VolumeView
-from swarm.plan.volumes.csi.group_assignment import has_slot
-from swarm.plan.volumes.csi.node_affinity import volume_text
+from swarm.plan.volumes.csi.group_assignment import is_needed_by_owner
+from swarm.plan.volumes.csi.node_affinity import format_volume_status
 
-_DRIVER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
+_DRIVER_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
 _SECRET_WORDS = ("password", "secret", "token")
-HIDDEN = "***"
+MASKED_VALUE = "***"
 
 
-def driver_volume_view(view: StoreView, volume: DriverVolume) -> VolumeView:
-    """One volume, without what only its nodes may know."""
+def build_csi_volume_view(view: StoreView, volume: CsiVolume) -> VolumeView:
+    """Describe a CSI volume, masking the context values that only its nodes may see."""
     table = view.volumes.of_drivers
-    revisions = table.users(volume.id) if not has_slot(view, volume) else table.users_of(volume)
-    services = possible_users(view, revisions)
-    claims = tuple([evolve(one, context=dict.fromkeys(one.context, HIDDEN)) for one in volume.claims])
-    shown = evolve(volume, claims=claims, context=dict.fromkeys(volume.context, HIDDEN))
-    homes = tuple([Home(one.node_id, one.hostname) for one in claims])
+    revisions = (
+        table.get_consumers(volume.id) if not is_needed_by_owner(view, volume) else table.find_volume_consumers(volume)
+    )
+    services = find_potential_consumers(view, revisions)
+    claims = tuple([evolve(one, context=dict.fromkeys(one.context, MASKED_VALUE)) for one in volume.claims])
+    shown = evolve(volume, claims=claims, context=dict.fromkeys(volume.context, MASKED_VALUE))
+    homes = tuple([VolumePrimary(one.node_id, one.hostname) for one in claims])
     alike = Volume(volume.id, homes, volume.created_at, volume.version)
-    return VolumeView(alike, (volume_text(view, volume),), tuple(services), made=shown)
+    return VolumeView(alike, (format_volume_status(view, volume),), tuple(services), made=shown)
 
 
-def find_driver_volume(view: StoreView, name: str) -> DriverVolume:
-    """The volume of this name, or NOT_FOUND."""
-    found = view.volumes.of_drivers.named(name)
+def find_csi_volume(view: StoreView, name: str) -> CsiVolume:
+    """Return the CSI volume with this name. Raises NOT_FOUND if there is none."""
+    found = view.volumes.of_drivers.get_by_name(name)
     if found is None:
-        hint = f"swarm volume create {name} --driver NAME makes one"
-        raise SwarmError(ErrorCode.NOT_FOUND, f"no driver has a volume {quoted(name)}", {"hint": hint})
+        hint = f"create it with swarm volume create {name} --driver NAME"
+        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no CSI volume {quote_input(name)}", {"hint": hint})
     return found
 
 
-def create_driver_volume(view: StoreView, spec: DriverVolumeSpec, now: Instant, ids: Ids) -> Group:
-    """The group that declares a volume. INVALID lists everything that is wrong with it."""
-    if wrong := [*_problems(view, spec)]:
+def create_csi_volume(view: StoreView, spec: CsiVolumeSpec, now: Instant, ids: IdGenerator) -> Transaction:
+    """Return the transaction that creates a CSI volume. Raises INVALID listing every problem with the spec."""
+    if wrong := [*_find_spec_problems(view, spec)]:
         raise SwarmError(ErrorCode.INVALID, "; ".join(wrong))
-    if view.volumes.of_drivers.named(spec.name) is not None:
-        hint = f"swarm volume inspect {spec.name} shows it"
-        raise SwarmError(ErrorCode.EXISTS, f"there is a volume {spec.name} already", {"hint": hint})
-    return (Create(DriverVolume(ids.new(), spec, created_at=now)),)
+    if view.volumes.of_drivers.get_by_name(spec.name) is not None:
+        hint = f"inspect it with swarm volume inspect {spec.name}"
+        raise SwarmError(ErrorCode.EXISTS, f"volume {spec.name} already exists", {"hint": hint})
+    return (Create(CsiVolume(ids.new(), spec, created_at=now)),)
 
 
-def _measure_metadata(spec: DriverVolumeSpec) -> MetadataSize:
+def _measure_metadata(spec: CsiVolumeSpec) -> MetadataSize:
     # An empty topology takes space too, so it counts as one entry.
     topologies = [topology.segments or ("",) for topology in (*spec.required, *spec.preferred)]
     texts = [text for text in (spec.driver, spec.file_system, spec.handle) if text]
     return measure_metadata(spec.labels, spec.options, spec.secrets, spec.mount_options, texts, *topologies)
 
 
-def _problems(view: StoreView, spec: DriverVolumeSpec) -> Iterator[str]:
+def _find_spec_problems(view: StoreView, spec: CsiVolumeSpec) -> Iterator[str]:
     if problem := find_metadata_problem(_measure_metadata(spec)):
         yield problem
         return  # the other checks yield a message for each entry
     for name in (spec.name, *filter(None, [spec.group])):
-        if problem := volume_name_problem(name):
+        if problem := find_volume_name_problem(name):
             yield problem
-    if not _DRIVER.match(spec.driver):
-        yield f"{quoted(spec.driver)} is not the name of a driver: it is that of its socket, without .sock"
+    if not _DRIVER_NAME_PATTERN.match(spec.driver):
+        yield f"{quote_input(spec.driver)} is not a valid driver name: use the name of its socket, without .sock"
     if min(spec.size_bytes, spec.size_bytes_max) < 0 or 0 < spec.size_bytes_max < spec.size_bytes:
-        yield "the size is negative, or above the largest size"
+        yield "the size must not be negative or exceed the maximum size"
     for key in spec.options:
         if any(word in key.lower() for word in _SECRET_WORDS):
-            yield f"everybody can read option {key}: put it into a secret, and add --secret {key}=NAME"
+            yield f"option {key} would be visible to everyone: store it in a secret and add --secret {key}=NAME"
     for name in spec.secrets.values():
-        file = view.files.newest(FileKind.SECRET, name)
+        file = view.files.get_latest(FileKind.SECRET, name)
         if file is None:
-            yield f"there is no secret {quoted(name)}: swarm secret create {name} FILE"
+            yield f"there is no secret {quote_input(name)}: swarm secret create {name} FILE"
         elif file.driver:
-            yield f"secret {name} is for tasks alone, since the driver {file.driver} has its content"
+            yield (
+                f"secret {name} can only be used by tasks, because its content comes from secret driver {file.driver}"
+            )
 
 
-def update_driver_volume(view: StoreView, name: str, availability: Availability) -> Group:
-    """Say whether tasks may use a volume."""
-    volume = find_driver_volume(view, name)
+def update_csi_volume(view: StoreView, name: str, availability: Availability) -> Transaction:
+    """Return the transaction that sets a CSI volume's availability, which controls whether tasks may use it."""
+    volume = find_csi_volume(view, name)
     after = evolve(volume, spec=evolve(volume.spec, availability=availability))
     return () if after == volume else (Update(after),)
 
 
-def removal(volume: DriverVolume, force: bool) -> Change:
-    """Has a volume deleted with its data, or forgets it at once."""
+def build_csi_volume_removal(volume: CsiVolume, force: bool) -> Change:
+    """Return the change that marks a CSI volume for deletion with its data, or with `force` just drops its record."""
     if force:
         return Delete(Kind.DRIVER_VOLUME, volume.id, volume.version)
-    return Update(evolve(volume, step=VolumeStep.DELETING))
+    return Update(evolve(volume, step=CsiVolumePhase.DELETING))
 
 
-def with_driver_volumes(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
-    """The spec as it is stored: tasks with a volume that only one node may have must never run twice, so that a lost node has
-    surely given it up before another one gets it."""
-    volumes = [(volume, writes) for source, writes in driver_volumes(spec).items() for volume in _meant(view, source)]
+def apply_csi_volume_rules(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    """Validate the spec's CSI mounts, and set `at_most_one` if a replicated service mounts a single-node volume.
+
+    Such a task must never run twice, so that a lost node is certain to have released the volume before another node
+    gets it.
+    """
+    volumes = [
+        (volume, writes)
+        for source, writes in find_csi_mounts(spec).items()
+        for volume in _resolve_mount_source(view, source)
+    ]
     for volume, writes in volumes:
-        if writes and volume.spec.sharing is Sharing.READONLY:
-            raise SwarmError(ErrorCode.INVALID, f"volume {volume.id} is only for reading: add readonly to its mount")
+        if writes and volume.spec.sharing is VolumeSharing.READONLY:
+            raise SwarmError(ErrorCode.INVALID, f"volume {volume.id} is read-only: add readonly to its mount")
     is_single = any(volume.spec.scope is VolumeScope.SINGLE for volume, _ in volumes)
     return evolve(spec, at_most_one=True) if is_single and isinstance(spec.mode, Replicated) else spec
 
 
-def _meant(view: StoreView, source: str) -> list[DriverVolume]:
-    """What tasks with a mount of this source may get, or NOT_FOUND."""
-    group = group_of(source)
+def _resolve_mount_source(view: StoreView, source: str) -> list[CsiVolume]:
+    """Return the CSI volumes that a mount source (a volume or group name) can refer to. Raises NOT_FOUND if there are none."""
+    group = parse_volume_group(source)
     if not group:
-        return [find_driver_volume(view, source)]
-    found = view.volumes.of_drivers.of_group(group)
+        return [find_csi_volume(view, source)]
+    found = view.volumes.of_drivers.list_group(group)
     if not found:
-        hint = f"swarm volume create NAME --driver DRIVER --group {group} makes one"
-        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no volume in group {quoted(group)}", {"hint": hint})
+        hint = f"run `swarm volume create NAME --driver DRIVER --group {group}` to create a volume in the group"
+        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no volume in group {quote_input(group)}", {"hint": hint})
     return found

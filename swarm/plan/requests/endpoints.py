@@ -1,42 +1,49 @@
-"""Decides whether a new or changed service gets an address of its own on its networks. Pure."""
+"""Decides whether a new or updated service gets a virtual IP on its networks. Pure."""
 
 from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.addresses.subnets import virtual_max
+from swarm.model.addresses.subnets import compute_virtual_ips_max
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Network, Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import EndpointMode
 from swarm.model.store.view import StoreView
-from swarm.model.versions import ENDPOINT_MODE
-from swarm.plan.networks.virtual_ips import with_numbers, without_number
-from swarm.plan.requests.transactions import older_managers
+from swarm.model.versions import ENDPOINT_MODE_VERSION
+from swarm.plan.networks.virtual_ips import allocate_vip_numbers, list_networks_without_vip
+from swarm.plan.requests.transactions import list_older_managers
 
 
-def with_endpoint_mode(view: StoreView, spec: ServiceSpec) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """The spec with `AUTO` replaced, and a warning when a network has no address left for the service."""
+def resolve_endpoint_mode(view: StoreView, spec: ServiceSpec) -> tuple[ServiceSpec, tuple[str, ...]]:
+    """Return the spec with endpoint mode `AUTO` resolved to VIP or DNSRR, and a warning if a network has no free
+    virtual IP.
+    """
     if spec.endpoint_mode is not EndpointMode.AUTO:
         return spec, ()
     virtual, listed = (evolve(spec, endpoint_mode=mode) for mode in (EndpointMode.VIP, EndpointMode.DNSRR))
-    if older_managers(view, ENDPOINT_MODE):
+    if list_older_managers(view, ENDPOINT_MODE_VERSION):
         return listed, ()
-    stored = view.service_named(spec.name) or Service(ServiceId(""), spec)
-    full = without_number(view, with_numbers(view, evolve(stored, spec=virtual)))
+    stored = view.get_service_by_name(spec.name) or Service(ServiceId(""), spec)
+    full = list_networks_without_vip(view, allocate_vip_numbers(view, evolve(stored, spec=virtual)))
     if full:
-        return listed, (f"{_no_address(full[0], spec.name)}: its name leads to the addresses of all its tasks",)
+        return listed, (
+            f"{_describe_exhausted_network(full[0], spec.name)}: the service name resolves to the addresses of all its tasks",
+        )
     return virtual, ()
 
 
-def check_room(view: StoreView, service: Service) -> None:
-    """Raise PRECONDITION when one of the service's networks has no address left for it."""
-    for network in without_number(view, service):
-        text = f"{_no_address(network, service.spec.name)}: {virtual_max(network)} services have one each"
-        hint = "--endpoint-mode dnsrr makes its name lead to the addresses of all its tasks instead"
+def check_virtual_ip_capacity(view: StoreView, service: Service) -> None:
+    """Raise PRECONDITION if one of the service's networks has no free virtual IP for it."""
+    for network in list_networks_without_vip(view, service):
+        text = (
+            f"{_describe_exhausted_network(network, service.spec.name)}: all {compute_virtual_ips_max(network)} "
+            "virtual IPs are in use"
+        )
+        hint = "use --endpoint-mode dnsrr to resolve the service name to the addresses of all its tasks instead"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
 
-def _no_address(network: Network, service: str) -> str:
+def _describe_exhausted_network(network: Network, service: str) -> str:
     return f"network {network.name} has no address left for service {service}"

@@ -1,6 +1,7 @@
-"""Finds the services that use a secret, a config or a network, and the reasons against its removal. Pure.
+"""Finds the services that use a secret, config or network, and the reasons why it cannot be removed. Pure.
 
-Callers pass the stored revisions that name the object. So the cost depends on these, not on the size of the cluster.
+Callers pass in the stored revisions that reference the object, so the cost depends on their number and not on the size
+of the cluster.
 """
 
 from __future__ import annotations
@@ -13,16 +14,19 @@ from swarm.model.specs import TaskSpec
 from swarm.model.store.view import StoreView
 
 
-def present_users(view: StoreView, revisions: Iterable[Revision], uses: Callable[[TaskSpec], bool]) -> list[Service]:
-    """The services whose present spec uses the object, by name."""
+def find_current_consumers(
+    view: StoreView, revisions: Iterable[Revision], uses: Callable[[TaskSpec], bool]
+) -> list[Service]:
+    """Return the services whose current spec uses the object, sorted by name."""
     services = [view.service(revision.service_id) for revision in revisions]
     present = {service.id: service for service in services if service is not None and uses(service.spec.task)}
     return sorted(present.values(), key=lambda service: service.spec.name)
 
 
-def possible_users(view: StoreView, revisions: Iterable[Revision]) -> list[str]:
-    """Names of the services that may still start tasks with the object, now or because an unfinished update may roll
-    back to it."""
+def find_potential_consumers(view: StoreView, revisions: Iterable[Revision]) -> list[str]:
+    """Return the names of the services that may still start tasks with the object, now or after a rollback of an
+    unfinished update.
+    """
     found = set()
     for revision in revisions:
         service = view.service(revision.service_id)
@@ -31,23 +35,25 @@ def possible_users(view: StoreView, revisions: Iterable[Revision]) -> list[str]:
     return sorted(found)
 
 
-def needed(kind: str, name: str, present: Sequence[str], possible: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """Why the object has to stay, each with a remedy."""
-    unfinished = [service for service in possible if service not in present]
-    if present:
-        ways = "; ".join(f"swarm svc update {service} --{kind}-rm {name}" for service in present)
-        yield f"{kind} {name} is used by {_services(present)}", ways
+def find_removal_blockers(
+    kind: str, name: str, current_consumers: Sequence[str], potential_consumers: Sequence[str]
+) -> Iterator[tuple[str, str]]:
+    """Yield a (reason, hint) pair for each reason why the object cannot be removed."""
+    unfinished = [service for service in potential_consumers if service not in current_consumers]
+    if current_consumers:
+        commands = "; ".join(f"swarm svc update {service} --{kind}-rm {name}" for service in current_consumers)
+        yield f"{kind} {name} is used by {_format_services(current_consumers)}", commands
     if unfinished:
-        text = f"an unfinished update of {_services(unfinished)} may return to {kind} {name}"
-        yield text, "remove it when the update has ended"
+        text = f"an unfinished update of {_format_services(unfinished)} may roll back to {kind} {name}"
+        yield text, "remove it after the update has finished"
 
 
-def refuse_if(needed: Sequence[tuple[str, str]]) -> None:
-    """Raise PRECONDITION with all reasons and remedies, if there are any."""
-    if needed:
-        hints = "; ".join(hint for _, hint in needed)
-        raise SwarmError(ErrorCode.PRECONDITION, "; ".join(text for text, _ in needed), {"hint": hints})
+def refuse_if_blocked(blockers: Sequence[tuple[str, str]]) -> None:
+    """Raise PRECONDITION with all the given (reason, hint) pairs, if there are any."""
+    if blockers:
+        hints = "; ".join(hint for _, hint in blockers)
+        raise SwarmError(ErrorCode.PRECONDITION, "; ".join(text for text, _ in blockers), {"hint": hints})
 
 
-def _services(names: Sequence[str]) -> str:
+def _format_services(names: Sequence[str]) -> str:
     return f"service{'s' if len(names) > 1 else ''} {', '.join(names)}"

@@ -1,4 +1,4 @@
-"""Finds the object that an operator named: by full ID, exact name, or unambiguous beginning of an ID, in that order."""
+"""Looks up the object that an operator named: by full ID, exact name, or unique ID prefix, in that order."""
 
 from __future__ import annotations
 
@@ -9,66 +9,79 @@ from swarm.model.changes import Kind
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, Node, Service, Task
-from swarm.model.store.node_names import is_called
+from swarm.model.store.node_names import matches_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quoted
-from swarm.plan.exec import PREFIX_MIN
+from swarm.model.text.quote import quote_input
+from swarm.plan.exec import ID_PREFIX_LENGTH_MIN
 
 T = TypeVar("T")
 
-CANDIDATES_SHOWN = 5
-NO_ACCIDENT = 6
-"""A hostname of this length that is also the beginning of another node's ID is not a coincidence: there are two billion
-possibilities."""
+LISTED_CANDIDATES_MAX = 5
+AMBIGUOUS_HOSTNAME_LENGTH_MIN = 6
+"""The minimum length at which a hostname that is also a prefix of another node's ID is treated as ambiguous.
+
+At this length there are two billion possible prefixes, so a match is not a coincidence.
+"""
 
 
-def find_service(view: StoreView, who: str) -> Service:
-    """The service with this ID, name (in any case) or ID prefix. Otherwise NOT_FOUND, or INVALID if ambiguous."""
-    found = view.service(ServiceId(who)) or view.service_named(who)
-    return found or _by_prefix(view, Kind.SERVICE, who, lambda id: view.service(ServiceId(id)), "swarm svc ls")
+def find_service(view: StoreView, name_or_id: str) -> Service:
+    """Return the service with this ID, case-insensitive name or ID prefix. Raises NOT_FOUND, or INVALID if ambiguous."""
+    found = view.service(ServiceId(name_or_id)) or view.get_service_by_name(name_or_id)
+    return found or _find_by_prefix(
+        view, Kind.SERVICE, name_or_id, lambda id: view.service(ServiceId(id)), "swarm svc ls"
+    )
 
 
-def find_node(view: StoreView, who: str) -> Node:
-    """The node with this ID, hostname or ID prefix. Nodes with the same hostname have to be named by ID.
+def find_node(view: StoreView, name_or_id: str) -> Node:
+    """Return the node with this ID, hostname or ID prefix. Nodes that share a hostname must be specified by ID.
 
-    A node reports its own hostname. If that is the beginning of another node's ID, as tables show it, the name counts
-    as ambiguous.
+    Nodes report their own hostnames. A hostname that equals another node's abbreviated ID is therefore treated as
+    ambiguous.
     """
-    found = view.node(NodeId(who))
+    found = view.node(NodeId(name_or_id))
     if found is not None:
         return found
-    named = [node for node in view.nodes() if who and is_called(node.id, node.description.hostname, who)]
+    named = [
+        node
+        for node in view.nodes()
+        if name_or_id and matches_node_name(node.id, node.description.hostname, name_or_id)
+    ]
     if named:
         ids = {node.id for node in named}
-        if len(who) >= NO_ACCIDENT:
-            ids.update(NodeId(id) for id in view.ids_with_prefix(Kind.NODE, who))
+        if len(name_or_id) >= AMBIGUOUS_HOSTNAME_LENGTH_MIN:
+            ids.update(NodeId(id) for id in view.find_ids_by_prefix(Kind.NODE, name_or_id))
         if len(ids) > 1:
-            raise _ambiguous("node", who, ids)
+            raise _make_ambiguity_error("node", name_or_id, ids)
         return named[0]
-    return _by_prefix(view, Kind.NODE, who, lambda id: view.node(NodeId(id)), "swarm node ls")
+    return _find_by_prefix(view, Kind.NODE, name_or_id, lambda id: view.node(NodeId(id)), "swarm node ls")
 
 
-def find_task(view: StoreView, who: str) -> Task:
-    """The task with this ID, name or ID prefix. Names are `service.slot`, which means the newest task in the slot, and
-    `service.slot.id`."""
-    found = view.task(TaskId(who)) or _named_task(view, who)
-    return found or _by_prefix(view, Kind.TASK, who, lambda id: view.task(TaskId(id)), "swarm task ls --all")
+def find_task(view: StoreView, name_or_id: str) -> Task:
+    """Return the task with this ID, name or ID prefix.
+
+    A name is either `service.slot`, which refers to the newest task in the slot, or `service.slot.id`.
+    """
+    found = view.task(TaskId(name_or_id)) or _find_task_by_name(view, name_or_id)
+    return found or _find_by_prefix(
+        view, Kind.TASK, name_or_id, lambda id: view.task(TaskId(id)), "swarm task ls --all"
+    )
 
 
-def _named_task(view: StoreView, who: str) -> Task | None:
-    parts = who.split(".")
+def _find_task_by_name(view: StoreView, name: str) -> Task | None:
+    parts = name.split(".")
     if len(parts) not in (2, 3):
         return None
-    service = view.service_named(parts[0])
+    service = view.get_service_by_name(parts[0])
     if service is None:
         return None
     if len(parts) == 3:
         task = view.task(TaskId(parts[2]))
         return task if task is not None and task.service_id == service.id else None
+    # Tasks of global services have slot 0 and are named `service.node` instead.
     nodes = {
         node.id
         for node in view.nodes()
-        if parts[1] == node.id or is_called(node.id, node.description.hostname, parts[1])
+        if parts[1] == node.id or matches_node_name(node.id, node.description.hostname, parts[1])
     }
     of_slot = [
         task
@@ -78,31 +91,33 @@ def _named_task(view: StoreView, who: str) -> Task | None:
     return max(of_slot, key=lambda task: (task.is_live, task.created_at, task.version), default=None)
 
 
-def the_cluster(view: StoreView) -> Cluster:
-    """The cluster object. UNAVAILABLE in the moments before the first leader has created it."""
+def require_cluster(view: StoreView) -> Cluster:
+    """Return the cluster object. Raises UNAVAILABLE if the first leader has not created it yet."""
     if view.cluster is None:
-        raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; ask again in a moment")
+        raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; try again in a moment")
     return view.cluster
 
 
-def _by_prefix(view: StoreView, kind: Kind, who: str, get: Callable[[str], T | None], list_command: str) -> T:
-    ids = list(view.ids_with_prefix(kind, who)) if len(who) >= PREFIX_MIN else []
+def _find_by_prefix(
+    view: StoreView, kind: Kind, prefix: str, get_by_id: Callable[[str], T | None], list_command: str
+) -> T:
+    ids = list(view.find_ids_by_prefix(kind, prefix)) if len(prefix) >= ID_PREFIX_LENGTH_MIN else []
     if len(ids) > 1:
-        raise _ambiguous(kind.value, who, ids)
+        raise _make_ambiguity_error(kind.value, prefix, ids)
     if not ids:
-        hint = f"{list_command} lists them"
-        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no {kind.value} {quoted(who)}", {"hint": hint})
-    found = get(ids[0])
-    assert found is not None, "the prefix index names stored objects"
+        hint = f"run `{list_command}` to list the {kind.value}s"
+        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no {kind.value} {quote_input(prefix)}", {"hint": hint})
+    found = get_by_id(ids[0])
+    assert found is not None, "the prefix index must contain only stored objects"
     return found
 
 
-def _ambiguous(noun: str, who: str, ids: Iterable[str]) -> SwarmError:
+def _make_ambiguity_error(noun: str, name_or_id: str, ids: Iterable[str]) -> SwarmError:
     shown = sorted(ids)
-    more = f" and {len(shown) - CANDIDATES_SHOWN} more" if len(shown) > CANDIDATES_SHOWN else ""
-    names = ", ".join(shown[:CANDIDATES_SHOWN])
+    more = f" and {len(shown) - LISTED_CANDIDATES_MAX} more" if len(shown) > LISTED_CANDIDATES_MAX else ""
+    names = ", ".join(shown[:LISTED_CANDIDATES_MAX])
     return SwarmError(
         ErrorCode.INVALID,
-        f"{quoted(who)} matches {len(shown)} {noun}s: {names}{more}",
-        {"hint": "give more of the id"},
+        f"{quote_input(name_or_id)} matches {len(shown)} {noun}s: {names}{more}",
+        {"hint": "use a longer ID prefix"},
     )

@@ -1,6 +1,6 @@
-"""Decides what requests about networks change and show: from a view to one atomic group, or an error. Pure.
+"""Computes the transactions and replies for network requests. Pure.
 
-A subnet must not contain addresses that are in use elsewhere, or the cluster's machines could no longer reach them.
+A subnet must not contain addresses that are in use elsewhere, or the cluster's nodes could no longer reach them.
 """
 
 from __future__ import annotations
@@ -16,74 +16,81 @@ from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.host_port import split_address
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import (
-    CHOSEN_PREFIX,
+    CUSTOM_POOL_PREFIX,
+    DEFAULT_ADDRESS_POOLS,
+    LARGE_SUBNET_PREFIX_LENGTH,
+    LARGE_SUBNETS_MAX,
     MTU_MAX,
     MTU_MIN,
     NETWORK_PLUGIN,
-    POOLS,
-    ROOMY_MAX,
-    ROOMY_PREFIX,
-    containers_max,
-    free_subnet,
-    is_public,
-    number_max,
-    overlap,
-    place_of,
-    small_size,
-    subnet_problem,
+    compute_containers_max,
+    compute_node_network,
+    compute_node_number_max,
+    compute_small_subnet_prefix_lengths,
+    find_free_subnet,
+    find_subnet_problem,
+    is_public_subnet,
+    subnets_overlap,
 )
-from swarm.model.changes import Delete, Group, Kind
+from swarm.model.changes import Delete, Kind, Transaction
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ClusterId, Instant
-from swarm.model.objects import Network, Service, Task, TaskAddress, network_key
+from swarm.model.objects import Network, Service, Task, TaskAddress, make_network_key
 from swarm.model.rules.metadata import find_metadata_problem, measure_metadata
-from swarm.model.rules.validate import name_problem
-from swarm.model.specs import ClusterSettings, NetworkUse, ServiceSpec
+from swarm.model.rules.validate import find_name_problem
+from swarm.model.specs import ClusterSettings, NetworkAttachment, ServiceSpec
 from swarm.model.states import NetworkMode
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quoted
-from swarm.model.versions import ATTACHABLE_NETWORKS, SMALL_NETWORKS
-from swarm.plan.networks.directory import is_attached, is_found
-from swarm.plan.networks.virtual_ips import virtual_address_on
-from swarm.plan.requests.in_use import needed, possible_users, present_users, refuse_if
-from swarm.plan.requests.parameters import CreateNetwork, ListGuard
-from swarm.plan.requests.transactions import older_managers
+from swarm.model.text.quote import quote_input
+from swarm.model.versions import ATTACHABLE_NETWORKS_VERSION, SMALL_NETWORKS_VERSION
+from swarm.plan.networks.directory import is_discoverable, is_node_attached
+from swarm.plan.networks.virtual_ips import compute_virtual_address
+from swarm.plan.requests.in_use import (
+    find_current_consumers,
+    find_potential_consumers,
+    find_removal_blockers,
+    refuse_if_blocked,
+)
+from swarm.plan.requests.parameters import CreateNetworkParameters, ListItemGuard
+from swarm.plan.requests.transactions import list_older_managers
 from swarm.plan.requests.views import NetworkDetails, NetworkNode, NetworkService, NetworkView
 
-RESERVED = frozenset({*map(str, NetworkMode), "bridge", "none"})
-"""Names that have a meaning of their own in `--network`."""
-CONTAINERS_FEW = 100
-"""Containers per node below which a chosen subnet causes a warning: a node may well run more."""
-ENCRYPTED = "encrypted"
-NAMES_SHOWN = 3
-"""Most nodes that are named as those without WireGuard."""
-ENGINE_SUBNET = "172.17.0.0/16"
-"""The subnet that a Docker Engine uses for containers without a network, unless configured otherwise."""
+RESERVED_NETWORK_NAMES = frozenset({*map(str, NetworkMode), "bridge", "none"})
+"""Names that have a special meaning in `--network`."""
+CONTAINERS_PER_NODE_WARNING_THRESHOLD = 100
+"""The number of container addresses per node below which an explicit subnet causes a warning, as a node may need more."""
+ENCRYPTED_STATUS = "encrypted"
+LISTED_NODES_MAX = 3
+"""The maximum number of nodes without WireGuard to list by name."""
+DOCKER_DEFAULT_BRIDGE_SUBNET = "172.17.0.0/16"
+"""The subnet of the Docker Engine's default bridge network, unless configured otherwise."""
 
 
-# --- making and removing them --------------------------------------------------------------------------------------
-def new_network(view: StoreView, request: CreateNetwork, now: Instant) -> tuple[Network, tuple[str, ...]]:
-    """The requested network, and warnings."""
-    taken = view.networks.named(request.name)
+# --- creating and removing networks ---------------------------------------------------------------------------------
+def build_network(view: StoreView, request: CreateNetworkParameters, now: Instant) -> tuple[Network, tuple[str, ...]]:
+    """Validate the request and allocate a subnet. Return the new network, and warnings for the operator."""
+    taken = view.networks.get_by_name(request.name)
     if taken is not None:
-        hint = f"swarm network inspect {taken.name} shows it"
-        raise SwarmError(ErrorCode.EXISTS, f"there is a network {taken.name} already", {"hint": hint})
-    wrong = name_problem(request.name, "network") or find_metadata_problem(measure_metadata(request.labels))
-    if request.name.casefold() in RESERVED:
-        wrong = f"name {quoted(request.name)} is taken: every Docker Engine has a network with that name"
+        hint = f"inspect it with swarm network inspect {taken.name}"
+        raise SwarmError(ErrorCode.EXISTS, f"network {taken.name} already exists", {"hint": hint})
+    problem = find_name_problem(request.name, "network") or find_metadata_problem(measure_metadata(request.labels))
+    if request.name.casefold() in RESERVED_NETWORK_NAMES:
+        problem = f"name {quote_input(request.name)} is reserved: every Docker Engine has a network with that name"
     if request.mtu and not MTU_MIN <= request.mtu <= MTU_MAX:
-        wrong = f"MTU {request.mtu} is not between {MTU_MIN} and {MTU_MAX}"
+        problem = f"MTU {request.mtu} is not between {MTU_MIN} and {MTU_MAX}"
     elif request.has_ipv6 and 0 < request.mtu < networks_ipv6.MTU_MIN:
-        wrong = f"MTU {request.mtu} is too short for IPv6, which needs {networks_ipv6.MTU_MIN}"
-    if wrong:
-        raise SwarmError(ErrorCode.INVALID, wrong)
+        problem = f"MTU {request.mtu} is too small for IPv6, which needs {networks_ipv6.MTU_MIN}"
+    if problem:
+        raise SwarmError(ErrorCode.INVALID, problem)
     subnet, part_prefix = (
-        (_chosen(view, request.subnet, subnet_problem(request.subnet)), 0) if request.subnet else _free(view)
+        (_validate_chosen_subnet(view, request.subnet, find_subnet_problem(request.subnet)), 0)
+        if request.subnet
+        else _allocate_subnet(view)
     )
-    number = _free_number(view)
-    subnet_ipv6 = _subnet_ipv6(view, request, number)
-    older = older_managers(view, ATTACHABLE_NETWORKS) if request.is_attachable else []
+    number = _allocate_network_number(view)
+    subnet_ipv6 = _choose_ipv6_subnet(view, request, number)
+    older = list_older_managers(view, ATTACHABLE_NETWORKS_VERSION) if request.is_attachable else []
     network = Network(
         request.name,
         number,
@@ -98,216 +105,240 @@ def new_network(view: StoreView, request: CreateNetwork, now: Instant) -> tuple[
         subnet_ipv6=subnet_ipv6,
         part_prefix=part_prefix,
     )
-    of_subnet = _warnings(network) if request.subnet else ()
-    warnings = (*of_subnet, *_too_small(view, network), *_public(network))
+    of_subnet = _warn_about_chosen_subnet(network) if request.subnet else ()
+    warnings = (*of_subnet, *_warn_if_too_few_nodes_fit(view, network), *_warn_about_public_subnets(network))
     if older:
         warnings += (f"the network is not attachable, since manager {older[0]} runs an older version of swarm",)
     return network, warnings
 
 
-def _public(network: Network) -> Iterator[str]:
-    """Warn of subnets of others, which many files have by mistake."""
-    found = [network.subnet] if is_public(IPv4Network(network.subnet)) else []
-    if network.subnet_ipv6 and not IPv6Network(network.subnet_ipv6).subnet_of(networks_ipv6.UNIQUE_LOCAL):
+def _warn_about_public_subnets(network: Network) -> Iterator[str]:
+    """Yield a warning for each subnet with public addresses, which is a common mistake in Compose files."""
+    found = [network.subnet] if is_public_subnet(IPv4Network(network.subnet)) else []
+    if network.subnet_ipv6 and not IPv6Network(network.subnet_ipv6).subnet_of(networks_ipv6.UNIQUE_LOCAL_RANGE):
         found.append(network.subnet_ipv6)
     for subnet in found:
-        yield f"subnet {subnet} has public addresses, which containers on this network cannot reach elsewhere"
+        yield (
+            f"subnet {subnet} contains public addresses; containers on this network cannot reach the real "
+            "hosts at those addresses"
+        )
 
 
-def _free_number(view: StoreView) -> int:
+def _allocate_network_number(view: StoreView) -> int:
     taken = {network.number for network in view.networks.all()}
     return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
 
-def _free(view: StoreView) -> tuple[str, int]:
-    """An automatic subnet, and the prefix length of its parts if that does not follow from its size."""
+def _allocate_subnet(view: StoreView) -> tuple[str, int]:
+    """Pick a free subnet. Return it with the prefix length of its per-node ranges, or 0 if that follows from its size."""
     settings = ClusterSettings() if view.cluster is None else view.cluster.settings
-    pools, sizes, near = POOLS, _sizes(view), ROOMY_PREFIX
+    pools, sizes, near = DEFAULT_ADDRESS_POOLS, _list_subnet_sizes(view), LARGE_SUBNET_PREFIX_LENGTH
     if settings.address_pools:
-        pools, sizes, near = settings.address_pools, [(settings.subnet_prefix or CHOSEN_PREFIX, 0)], 32
-    nodes = [IPv4Network((int(it), near), strict=False) for it in _node_addresses(view) if it.version == 4]
+        pools, sizes, near = settings.address_pools, [(settings.subnet_prefix or CUSTOM_POOL_PREFIX, 0)], 32
+    # Avoid the nodes' own addresses and, with the default pools, the ranges around them.
+    nodes = [IPv4Network((int(it), near), strict=False) for it in _collect_node_addresses(view) if it.version == 4]
     taken = [*(network.subnet for network in view.networks.all()), *map(str, nodes)]
     for prefix, part_prefix in sizes:
-        found = free_subnet(taken, prefix, pools)
+        found = find_free_subnet(taken, prefix, pools)
         if found is not None:
             return found, part_prefix
-    hint = "--subnet takes one from elsewhere, as in --subnet 172.20.0.0/16"
-    raise SwarmError(ErrorCode.PRECONDITION, f"all subnets of {', '.join(pools)} are taken", {"hint": hint})
+    hint = "choose a subnet outside the address pools with --subnet, for example --subnet 172.20.0.0/16"
+    raise SwarmError(ErrorCode.PRECONDITION, f"all subnets in {', '.join(pools)} are in use", {"hint": hint})
 
 
-def _sizes(view: StoreView) -> list[tuple[int, int]]:
-    """The sizes to try. While some nodes could not run tasks on a small network, there is one only if no other is left."""
-    small = small_size(max([node.number for node in view.nodes()], default=0))
+def _list_subnet_sizes(view: StoreView) -> list[tuple[int, int]]:
+    """Return the (subnet prefix, per-node prefix) sizes to try, in order.
+
+    While any node is too old to run tasks on a small network, the small size is only a last resort.
+    """
+    small = compute_small_subnet_prefix_lengths(max([node.number for node in view.nodes()], default=0))
     versions = [node.description.version for node in view.nodes() if node.description.hostname]
-    is_small = len(view.networks.all()) >= ROOMY_MAX and min(versions, default=SMALL_NETWORKS) >= SMALL_NETWORKS
-    return [small] if is_small else [(ROOMY_PREFIX, 0), small]
+    is_small = (
+        len(view.networks.all()) >= LARGE_SUBNETS_MAX
+        and min(versions, default=SMALL_NETWORKS_VERSION) >= SMALL_NETWORKS_VERSION
+    )
+    return [small] if is_small else [(LARGE_SUBNET_PREFIX_LENGTH, 0), small]
 
 
-def _chosen(view: StoreView, text: str, problem: str | None) -> str:
-    """The subnet that the operator chose. INVALID if it has a `problem`, or another network or a node has addresses of it."""
+def _validate_chosen_subnet(view: StoreView, text: str, problem: str | None) -> str:
+    """Return the operator's subnet in canonical form.
+
+    Raises INVALID if `problem` is set, or if the subnet overlaps another network or contains a node's address.
+    """
     if problem:
-        raise _refused(problem)
+        raise _make_subnet_error(problem)
     subnet = ip_network(text)
     for network in view.networks.all():
         for other in filter(None, (network.subnet, network.subnet_ipv6)):
-            if overlap(str(subnet), other):
-                raise _refused(f"subnet {subnet} has addresses of network {network.name}, which has {other}")
-    for address, node in _node_addresses(view).items():
+            if subnets_overlap(str(subnet), other):
+                raise _make_subnet_error(f"subnet {subnet} overlaps network {network.name}, which uses {other}")
+    for address, node in _collect_node_addresses(view).items():
         if address in subnet:
-            raise _refused(f"subnet {subnet} has the address of node {node}, {address}, which would become unreachable")
+            raise _make_subnet_error(
+                f"subnet {subnet} contains the address of node {node}, {address}, which would become unreachable"
+            )
     return str(subnet)
 
 
-def _subnet_ipv6(view: StoreView, request: CreateNetwork, number: int) -> str:
-    """The network's IPv6 subnet; empty when it is to have none. INVALID says what is wrong with a chosen one."""
+def _choose_ipv6_subnet(view: StoreView, request: CreateNetworkParameters, number: int) -> str:
+    """Return the network's IPv6 subnet, or "" if IPv6 is disabled. Raises INVALID if the requested subnet is unusable."""
     if not request.has_ipv6:
         if not request.subnet_ipv6:
             return ""
-        hint = "--ipv6 gives the network IPv6 addresses beside its IPv4 addresses"
-        text = f"subnet {quoted(request.subnet_ipv6)} is for IPv6, and the network has only IPv4"
+        hint = "add --ipv6 to give the network IPv6 addresses in addition to IPv4"
+        text = f"subnet {quote_input(request.subnet_ipv6)} is an IPv6 subnet, but the network is IPv4-only"
         raise SwarmError(ErrorCode.INVALID, text, {"hint": hint})
     if not request.subnet_ipv6:
         cluster_id = ClusterId("") if view.cluster is None else view.cluster.id
         taken = [network.subnet_ipv6 for network in view.networks.all() if network.subnet_ipv6]
-        found = networks_ipv6.free_subnet(cluster_id, number, taken)
+        found = networks_ipv6.find_free_subnet(cluster_id, number, taken)
         if found is None:
-            hint = "--subnet takes one from elsewhere, as in --subnet fd00:1:2:3::/64"
-            raise SwarmError(ErrorCode.PRECONDITION, "all IPv6 subnets of the cluster are taken", {"hint": hint})
+            hint = "choose a subnet outside the address pools with --subnet, for example --subnet fd00:1:2:3::/64"
+            raise SwarmError(ErrorCode.PRECONDITION, "all of the cluster's IPv6 subnets are in use", {"hint": hint})
         return found
-    return _chosen(view, request.subnet_ipv6, networks_ipv6.subnet_problem(request.subnet_ipv6))
+    return _validate_chosen_subnet(view, request.subnet_ipv6, networks_ipv6.find_subnet_problem(request.subnet_ipv6))
 
 
-def _refused(text: str) -> SwarmError:
-    return SwarmError(ErrorCode.INVALID, text, {"hint": "without --subnet the cluster takes one that is free"})
+def _make_subnet_error(text: str) -> SwarmError:
+    return SwarmError(ErrorCode.INVALID, text, {"hint": "omit --subnet to have the cluster pick a free subnet"})
 
 
-def _node_addresses(view: StoreView) -> dict[IPv4Address | IPv6Address, str]:
-    """The addresses at which nodes reach each other, as far as known, with the nodes' names."""
+def _collect_node_addresses(view: StoreView) -> dict[IPv4Address | IPv6Address, str]:
+    """Map each known address at which nodes reach each other to the node's name."""
     found: dict[IPv4Address | IPv6Address, str] = {}
     for node in view.nodes():
         advertised = [] if node.manager is None else [split_address(node.manager.address)[0]]
         for host in (node.status.address, *advertised):
             try:
-                found[ip_address(host)] = node_name(view, node.id)
-            except ValueError:  # a name, or not known yet
+                found[ip_address(host)] = format_node_name(view, node.id)
+            except ValueError:  # a hostname, or not known yet
                 continue
     return found
 
 
-def _warnings(network: Network) -> Iterator[str]:
-    """What a chosen subnet may lack."""
+def _warn_about_chosen_subnet(network: Network) -> Iterator[str]:
+    """Yield warnings if an explicit subnet overlaps Docker's default bridge or has few addresses per node."""
     subnet = network.subnet
-    if overlap(subnet, ENGINE_SUBNET):
+    if subnets_overlap(subnet, DOCKER_DEFAULT_BRIDGE_SUBNET):
         yield (
-            f"subnet {subnet} has addresses of {ENGINE_SUBNET}, which Docker Engines use by default; a node whose engine "
-            "does cannot run tasks on this network"
+            f"subnet {subnet} overlaps {DOCKER_DEFAULT_BRIDGE_SUBNET}, which Docker Engines use by default; a node whose "
+            "engine uses it cannot run tasks on this network"
         )
-    if (containers := containers_max(network)) < CONTAINERS_FEW:
-        yield f"subnet {subnet} has addresses for {containers} containers on each of {number_max(network)} nodes"
+    if (containers := compute_containers_max(network)) < CONTAINERS_PER_NODE_WARNING_THRESHOLD:
+        yield (
+            f"subnet {subnet} only has addresses for {containers} containers on each of "
+            f"{compute_node_number_max(network)} nodes"
+        )
 
 
-def _too_small(view: StoreView, network: Network) -> Iterator[str]:
-    """Warn of nodes that will take no tasks with the network, also if its subnet comes from pools that the founder chose."""
-    subnet, room, nodes = network.subnet, number_max(network), len(view.nodes())
+def _warn_if_too_few_nodes_fit(view: StoreView, network: Network) -> Iterator[str]:
+    """Yield a warning if the subnet cannot hold all nodes, even if it came from the cluster's configured address pools."""
+    subnet, room, nodes = network.subnet, compute_node_number_max(network), len(view.nodes())
     if room < nodes:
         yield f"subnet {subnet} has addresses for {room} nodes, and the cluster has {nodes}; only {room} can run tasks on it"
 
 
-def remove_networks(view: StoreView, names: Iterable[str]) -> tuple[tuple[Network, ...], Group]:
-    """The networks to remove, and the group that removes them."""
+def remove_networks(view: StoreView, names: Iterable[str]) -> tuple[tuple[Network, ...], Transaction]:
+    """Return the networks to remove, and the transaction that removes them."""
     distinct = {name.casefold(): name for name in names}.values()
     networks = tuple([find_network(view, name) for name in distinct])
-    refuse_if([why for network in networks for why in _needed(view, network)])
+    refuse_if_blocked([why for network in networks for why in _find_network_blockers(view, network)])
     return networks, tuple([Delete(Kind.NETWORK, network.id) for network in networks])
 
 
-def _needed(view: StoreView, network: Network) -> Iterator[tuple[str, str]]:
-    """Why the network has to stay, each with a remedy.
+def _find_network_blockers(view: StoreView, network: Network) -> Iterator[tuple[str, str]]:
+    """Yield a (reason, hint) pair for each reason why the network cannot be removed.
 
-    It also stays for tasks that are being stopped: a new network with its number and addresses would be connected to
-    them.
+    Tasks that are still stopping also block removal: a new network that reuses the number and addresses would be
+    connected to them.
     """
-    using = [service.spec.name for service in _users(view, network)]
-    possible = possible_users(view, view.networks.users(network.name))
-    yield from needed("network", network.name, using, possible)
-    left = [task for name, task in _tasks_on(view, network) if name not in possible]
+    using = [service.spec.name for service in _find_consumers(view, network)]
+    possible = find_potential_consumers(view, view.networks.get_consumers(network.name))
+    yield from find_removal_blockers("network", network.name, using, possible)
+    left = [task for name, task in _iter_network_tasks(view, network) if name not in possible]
     if left:
-        nodes = ", ".join(sorted({node_name(view, task.node_id) for task in left}))
+        nodes = ", ".join(sorted({format_node_name(view, task.node_id) for task in left}))
         yield (
-            f"tasks on network {network.name} are still being stopped, on {nodes}",
-            "try again in a moment; if a node is permanently lost, run swarm node rm --force NODE",
+            f"tasks on network {network.name} are still being stopped on {nodes}",
+            "try again in a moment; if a node is permanently lost, run `swarm node rm --force NODE`",
         )
 
 
-# --- services that use them ----------------------------------------------------------------------------------------
-def with_networks(view: StoreView, spec: ServiceSpec, who: str = "") -> ServiceSpec:
-    """The spec with the names of its networks spelled as they were created.
+# --- services that use networks -------------------------------------------------------------------------------------
+def resolve_network_names(view: StoreView, spec: ServiceSpec, subject: str = "") -> ServiceSpec:
+    """Return the spec with each network name in the letter case that the network was created with.
 
-    NOT_FOUND lists all networks that are missing. `who` names what needs them in the error; empty means the service.
+    Raises NOT_FOUND listing all missing networks. `subject` is the subject of that error message, and defaults to the
+    service.
     """
-    missing = dict.fromkeys(use.name for use in view.networks.missing(spec.task))
+    missing = dict.fromkeys(use.name for use in view.networks.find_missing(spec.task))
     if missing:
-        text = f"{who or f'service {spec.name}'} needs networks that do not exist: {', '.join(missing)}"
+        text = f"{subject or f'service {spec.name}'} needs networks that do not exist: {', '.join(missing)}"
         hint = "; ".join(f"swarm network create {name}" for name in missing)
         raise SwarmError(ErrorCode.NOT_FOUND, text, {"hint": hint})
     uses = tuple([evolve(use, name=find_network(view, use.name).name) for use in spec.task.networks])
     return spec if uses == spec.task.networks else evolve(spec, task=evolve(spec.task, networks=uses))
 
 
-def unpublished_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """A warning when the service's ports cannot be reached: engines publish no ports from internal networks."""
-    found = [view.networks.named(use.name) for use in spec.task.networks]
+def warn_about_unpublished_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning if the service is only on internal networks, from which the Docker Engine publishes no ports."""
+    found = [view.networks.get_by_name(use.name) for use in spec.task.networks]
     if spec.ports and found and all(network is not None and network.is_internal for network in found):
         names = ", ".join(use.name for use in spec.task.networks)
-        yield f"its ports are not published: it is on internal networks only ({names}); --network-add one that is not"
+        yield (
+            f"the service's ports are not published: the service is on internal networks only ({names}); add "
+            "another network with --network-add"
+        )
 
 
-# --- showing them --------------------------------------------------------------------------------------------------
+# --- describing networks --------------------------------------------------------------------------------------------
 def find_network(view: StoreView, name: str) -> Network:
-    """The network with this name. NOT_FOUND when there is none."""
-    network = view.networks.named(name)
+    """Return the network with this name. Raises NOT_FOUND if there is none."""
+    network = view.networks.get_by_name(name)
     if network is None:
-        hint = "swarm network ls lists them, swarm network create NAME makes one"
-        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no network {quoted(name)}", {"hint": hint})
+        hint = "list networks with swarm network ls, or create one with swarm network create NAME"
+        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no network {quote_input(name)}", {"hint": hint})
     return network
 
 
-def network_views(view: StoreView, shown: ListGuard) -> tuple[NetworkView, ...]:
-    """All networks, in order of creation."""
-    everywhere = _encryption(view) if view.networks.all() else ""
+def list_network_views(view: StoreView, guard: ListItemGuard) -> tuple[NetworkView, ...]:
+    """Return a view of every network, in order of creation."""
+    everywhere = _describe_encryption(view) if view.networks.all() else ""
 
-    def one(network: Network) -> NetworkView:
-        users = tuple([service.spec.name for service in _users(view, network)])
-        return NetworkView(network, users, ENCRYPTED if network.is_encrypted else everywhere)
+    def build_view(network: Network) -> NetworkView:
+        users = tuple([service.spec.name for service in _find_consumers(view, network)])
+        return NetworkView(network, users, ENCRYPTED_STATUS if network.is_encrypted else everywhere)
 
-    return tuple([shown(it.id, partial(one, it), partial(NetworkView, it, ())) for it in view.networks.all()])
+    return tuple([guard(it.id, partial(build_view, it), partial(NetworkView, it, ())) for it in view.networks.all()])
 
 
-def _encryption(view: StoreView) -> str:
-    """Whether packets of ordinary networks are encrypted: between any two nodes that both have WireGuard."""
+def _describe_encryption(view: StoreView) -> str:
+    """Describe whether traffic on ordinary networks is encrypted, as it is between any two nodes that have WireGuard."""
     able = [node for node in view.nodes() if NETWORK_PLUGIN in node.description.plugins]
-    without = sorted(node_name(view, node.id) for node in able if TUNNEL_PLUGIN not in node.description.plugins)
+    without = sorted(format_node_name(view, node.id) for node in able if TUNNEL_PLUGIN not in node.description.plugins)
     if not without:
-        return ENCRYPTED if able else ""
+        return ENCRYPTED_STATUS if able else ""
     if len(without) == len(able):
         return "no"
-    more = f" and {len(without) - NAMES_SHOWN} more" if len(without) > NAMES_SHOWN else ""
-    return f"partly: {', '.join(without[:NAMES_SHOWN])}{more} {'has' if len(without) == 1 else 'have'} no WireGuard"
+    more = f" and {len(without) - LISTED_NODES_MAX} more" if len(without) > LISTED_NODES_MAX else ""
+    return (
+        f"partly: {', '.join(without[:LISTED_NODES_MAX])}{more} {'has' if len(without) == 1 else 'have'} no WireGuard"
+    )
 
 
-def network_details(view: StoreView, name: str) -> NetworkDetails:
-    """A network with its services, the addresses of their running tasks, and its nodes."""
+def build_network_details(view: StoreView, name: str) -> NetworkDetails:
+    """Describe a network with its services, the addresses of their running tasks, and its nodes."""
     network = find_network(view, name)
-    users = _users(view, network)
-    aliases = {service.spec.name: _aliases(service, network) for service in users}
+    users = _find_consumers(view, network)
+    aliases = {service.spec.name: _list_aliases(service, network) for service in users}
     addresses: dict[str, list[TaskAddress]] = {service: [] for service in aliases}
-    tasks = list(_tasks_on(view, network))
+    tasks = list(_iter_network_tasks(view, network))
     for service, task in tasks:
-        if is_found(task, view.node(task.node_id)):
-            own = [it for it in task.status.addresses if network_key(it.network) == network.id]
+        if is_discoverable(task, view.node(task.node_id)):
+            own = [it for it in task.status.addresses if make_network_key(it.network) == network.id]
             addresses.setdefault(service, []).extend(own)
     numbers = {it.spec.name: it.numbers.get(network.id) for it in users}
-    virtual = {name: virtual_address_on(network, number) for name, number in numbers.items() if number}
+    virtual = {name: compute_virtual_address(network, number) for name, number in numbers.items() if number}
     nowhere = TaskAddress(network.name, "")
     services = [
         NetworkService(
@@ -320,38 +351,41 @@ def network_details(view: StoreView, name: str) -> NetworkDetails:
         )
         for it in sorted(addresses)
     ]
-    nodes = _nodes(view, network, [task for _, task in tasks])
-    encryption = ENCRYPTED if network.is_encrypted else _encryption(view)
+    nodes = _list_network_nodes(view, network, [task for _, task in tasks])
+    encryption = ENCRYPTED_STATUS if network.is_encrypted else _describe_encryption(view)
     return NetworkDetails(network, tuple(services), tuple(nodes), encryption)
 
 
-def _nodes(view: StoreView, network: Network, tasks: Iterable[Task]) -> list[NetworkNode]:
-    """The nodes on the network, sorted by name, with the number of these tasks that each runs."""
+def _list_network_nodes(view: StoreView, network: Network, tasks: Iterable[Task]) -> list[NetworkNode]:
+    """Return the nodes on the network, sorted by name, with the number of the given tasks that each one runs."""
     found: list[NetworkNode] = []
     counts = Counter(task.node_id for task in tasks)
-    counts.update({node.id: 0 for node in view.nodes() if is_attached(network, node)})
+    counts.update({node.id: 0 for node in view.nodes() if is_node_attached(network, node)})
     for id, count in counts.items():
         node = view.node(id)
-        place = None if node is None else place_of(network, node.number)
+        place = None if node is None else compute_node_network(network, node.number)
         if node is not None and place is not None:
-            found.append(NetworkNode(node_name(view, id), place.range, count, place.range_ipv6))
+            found.append(NetworkNode(format_node_name(view, id), place.range, count, place.range_ipv6))
     return sorted(found, key=lambda node: node.name)
 
 
-def _aliases(service: Service, network: Network) -> tuple[str, ...]:
-    return tuple([alias for use in service.spec.task.networks if _is_on(use, network) for alias in use.aliases])
+def _list_aliases(service: Service, network: Network) -> tuple[str, ...]:
+    return tuple(
+        [alias for use in service.spec.task.networks if _refers_to_network(use, network) for alias in use.aliases]
+    )
 
 
-def _users(view: StoreView, network: Network) -> list[Service]:
-    """The services whose present spec uses the network, by name."""
-    revisions = view.networks.users(network.name)
-    return present_users(view, revisions, lambda task: any(_is_on(use, network) for use in task.networks))
+def _find_consumers(view: StoreView, network: Network) -> list[Service]:
+    """Return the services whose current spec uses the network, sorted by name."""
+    revisions = view.networks.get_consumers(network.name)
+    return find_current_consumers(
+        view, revisions, lambda task: any(_refers_to_network(use, network) for use in task.networks)
+    )
 
 
-def _tasks_on(view: StoreView, network: Network) -> Iterator[tuple[str, Task]]:
-    """The tasks that are on the network or will be, with their service's name. Includes tasks that are being
-    stopped."""
-    revisions = {(it.service_id, it.number): it.spec.name for it in view.networks.users(network.name)}
+def _iter_network_tasks(view: StoreView, network: Network) -> Iterator[tuple[str, Task]]:
+    """Yield (service name, task) for each task that is or will be on the network, including tasks that are stopping."""
+    revisions = {(it.service_id, it.number): it.spec.name for it in view.networks.get_consumers(network.name)}
     for id in dict.fromkeys(service for service, _ in revisions):
         for task in view.tasks_of_service(id):
             name = revisions.get((id, task.revision))
@@ -359,5 +393,5 @@ def _tasks_on(view: StoreView, network: Network) -> Iterator[tuple[str, Task]]:
                 yield name, task
 
 
-def _is_on(use: NetworkUse, network: Network) -> bool:
-    return network_key(use.name) == network.id
+def _refers_to_network(attachment: NetworkAttachment, network: Network) -> bool:
+    return make_network_key(attachment.name) == network.id

@@ -1,4 +1,4 @@
-"""Decides what requests about nodes change: from a view to one atomic group, or an error. Pure."""
+"""Computes the transactions for requests that change nodes. Pure."""
 
 from __future__ import annotations
 
@@ -6,119 +6,134 @@ from collections.abc import Iterable, Sequence
 
 from attrs import evolve
 
-from swarm.model.changes import Group, Update
+from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Node, Task
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import listed
-from swarm.plan.nodes.fencing import fence
-from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, find_unleased_tasks, may_run_on
-from swarm.plan.nodes.removal import departure
-from swarm.plan.requests.lookup import find_node, the_cluster
-from swarm.plan.requests.transactions import out_of_date
-from swarm.plan.volumes.failover import given_up, only_on
+from swarm.plan.formatting import format_list
+from swarm.plan.nodes.fencing import build_fence_transaction
+from swarm.plan.nodes.leases import SAFE_REPLACEMENT_DELAY_S, find_unleased_tasks, list_possibly_running_tasks
+from swarm.plan.nodes.removal import build_node_removal
+from swarm.plan.requests.lookup import find_node, require_cluster
+from swarm.plan.requests.transactions import make_out_of_date_error
+from swarm.plan.volumes.failover import abandon_node_volumes, list_volumes_only_on
 
 
-def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -> Group:
-    """The group that replaces a node's spec. For a demotion, the caller also has to ask the Raft member.
+def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -> Transaction:
+    """Return the transaction that replaces a node's spec. For a demotion, the caller must also check the Raft quorum.
 
-    A demotion also rewrites the cluster object unchanged. So if two managers are demoted at once, each relying on the
-    other, one is refused.
+    A demotion also rewrites the cluster object unchanged. If two managers are demoted concurrently, each relying on the
+    other to remain, the transactions conflict and one is rejected.
     """
     node = find_node(view, id)
-    name = node_name(view, node.id)
+    name = format_node_name(view, node.id)
     if node.version != version:
-        raise out_of_date(name)
+        raise make_out_of_date_error(name)
     if is_demotion(node, spec) and not any(
         other.spec.desired_role is Role.MANAGER for other in view.nodes() if other.id != id
     ):
-        text = f"{name} is the only manager: without it there is no cluster"
-        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "swarm node promote another node first"})
-    if spec.availability is not Availability.DRAIN:  # the next drain says it anew
+        text = f"{name} is the only manager and cannot be demoted"
+        raise SwarmError(
+            ErrorCode.PRECONDITION, text, {"hint": "run `swarm node promote` to promote another node first"}
+        )
+    if spec.availability is not Availability.DRAIN:  # the flag applies to a single drain
         spec = evolve(spec, stops_stuck=False)
     changed = Update(evolve(node, spec=spec))
-    return (changed, Update(the_cluster(view))) if is_demotion(node, spec) else (changed,)
+    return (changed, Update(require_cluster(view))) if is_demotion(node, spec) else (changed,)
 
 
 def is_demotion(node: Node, spec: NodeSpec) -> bool:
-    """Whether the spec asks a manager to become a worker."""
+    """Return True if the spec turns a manager into a worker."""
     return node.spec.desired_role is Role.MANAGER and spec.desired_role is Role.WORKER
 
 
-def remove_node(view: StoreView, who: str, force: bool, now: Instant, *, member: bool) -> tuple[Node, Group]:
-    """The node to remove, and the group that does so: its tasks are orphaned and its certificate is refused from now
-    on.
+def remove_node(
+    view: StoreView, name_or_id: str, force: bool, now: Instant, *, is_raft_member: bool
+) -> tuple[Node, Transaction]:
+    """Return the node and the transaction that removes it, orphans its tasks and revokes its certificate.
 
-    `member` says that it is a member of Raft. Such a node is removed only by force, and not while it is READY. The
-    caller has to check that the other managers keep their quorum.
+    `is_raft_member` is True if the node is a Raft member. A member can only be removed with `force`, and not while it is READY.
+    The caller must check that the other managers keep their quorum.
     """
-    node = find_node(view, who)
-    name = node_name(view, node.id)
-    if member and (not force or node.status.state is NodeState.READY):
-        hint = f"swarm node demote {name} first"
+    node = find_node(view, name_or_id)
+    name = format_node_name(view, node.id)
+    if is_raft_member and (not force or node.status.state is NodeState.READY):
+        hint = f"run `swarm node demote {name}` first"
         if force and node.status.state is NodeState.READY:
-            hint += "; one that was lost just now is removed by force once swarm node ls does not show it as Ready"
+            hint += (
+                "; a manager that was just lost can be removed with --force once `swarm node ls` no longer shows the node "
+                "as Ready"
+            )
         if node.status.state is not NodeState.READY:
-            hint += f"; or, as it is not reachable, swarm node rm --force {name}"
+            hint += f"; or, since the node is unreachable, run `swarm node rm --force {name}`"
         raise SwarmError(ErrorCode.PRECONDITION, f"node {name} is a manager and cannot be removed", {"hint": hint})
     if node.status.state is NodeState.READY and not force:
         raise SwarmError(
             ErrorCode.PRECONDITION,
             f"node {name} is ready and cannot be removed",
-            {"hint": f"run swarm leave on it, or swarm node rm --force {name}"},
+            {"hint": f"run `swarm leave` on the node, or run `swarm node rm --force {name}`"},
         )
+    # Not even `force` skips the two at-most-one checks: removing the node would let replacement tasks start.
     if unleased := find_unleased_tasks(view, node):
-        names = _list_services(view, unleased)
-        hint = f"swarm node drain {name} first"
+        names = _format_service_names(view, unleased)
+        hint = f"run `swarm node drain {name}` first"
         if node.status.state is not NodeState.READY:
-            hint = f"make sure that the machine is off, then run swarm node fence {name}"
+            hint = f"make sure that the host is powered off, then run `swarm node fence {name}`"
         text = f"node {name} may still run tasks that started before --at-most-one was set and have no lease: {names}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
-    if running := may_run_on(view, node, now):
-        names = _list_services(view, running)
-        hint = f"swarm node drain {name} first"
+    if running := list_possibly_running_tasks(view, node, now):
+        names = _format_service_names(view, running)
+        hint = f"run `swarm node drain {name}` first"
         if node.status.state is not NodeState.READY:
-            hint = f"try again in {SUCCESSOR_AFTER_S:.0f} s: the node kills them itself while it is cut off"
+            hint = f"try again in {SAFE_REPLACEMENT_DELAY_S:.0f} s: a disconnected node kills these tasks itself"
         text = f"node {name} may still run tasks that must never run twice (--at-most-one): {names or 'of a removed service'}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
-    if not force and (volumes := [volume.name for volume in only_on(view, node) if view.volumes.users(volume.name)]):
-        text = f"node {name} has the only data of volume{'s' * (len(volumes) > 1)} {listed(volumes)}"
-        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": f"swarm node rm --force {name} gives them up"})
-    left = departure(view, the_cluster(view), node, now, f"node {name} was removed from the cluster")
-    return node, (*given_up(view, node), *left)
+    if not force and (
+        volumes := [
+            volume.name for volume in list_volumes_only_on(view, node) if view.volumes.get_consumers(volume.name)
+        ]
+    ):
+        text = f"node {name} has the only copy of volume{'s' * (len(volumes) > 1)} {format_list(volumes)}"
+        raise SwarmError(
+            ErrorCode.PRECONDITION,
+            text,
+            {"hint": f"swarm node rm --force {name} removes the node anyway and abandons the data"},
+        )
+    left = build_node_removal(view, require_cluster(view), node, now, f"node {name} was removed from the cluster")
+    return node, (*abandon_node_volumes(view, node), *left)
 
 
-def fence_node(view: StoreView, who: str, now: Instant) -> tuple[Node, Group]:
-    """The node that is off, and the group that gives up what ran there."""
-    node = find_node(view, who)
-    name = node_name(view, node.id)
+def fence_node(view: StoreView, name_or_id: str, now: Instant) -> tuple[Node, Transaction]:
+    """Fence a DOWN node. Return it, and the transaction that marks its tasks ORPHANED."""
+    node = find_node(view, name_or_id)
+    name = format_node_name(view, node.id)
     if node.status.state is not NodeState.DOWN:
-        hint = f"swarm node drain {name} moves its tasks"
+        hint = f"to move the node's tasks, run `swarm node drain {name}`"
         if node.status.state is not NodeState.READY:
             hint = "try again once swarm node ls shows it as Down"
-        text = f"node {name} is {node.status.state.name.lower()}, and not lost"
+        text = f"node {name} is {node.status.state.name.lower()}; only a node that is down can be fenced"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
-    return node, fence(view, node, now)
+    return node, build_fence_transaction(view, node, now)
 
 
-def with_new_keys(view: StoreView, names: Sequence[str]) -> tuple[Node, ...]:
-    """The named nodes, or all that have keys, as they are when they have to replace them."""
+def request_new_tunnel_keys(view: StoreView, names: Sequence[str]) -> tuple[Node, ...]:
+    """Return the named nodes (by default, all that have WireGuard keys) with their key generation incremented."""
     chosen = [find_node(view, name) for name in dict.fromkeys(names)] or [
         node for node in view.nodes() if node.description.tunnel_keys
     ]
     for node in chosen:
         if not node.description.tunnel_keys:
-            hint = "install wireguard-tools and nftables there, and start its daemon again, as root"
-            text = f"node {node_name(view, node.id)} has no key to replace, since it has no WireGuard"
+            hint = "install wireguard-tools and nftables on that node, and restart its daemon as root"
+            text = f"node {format_node_name(view, node.id)} has no key to rotate because it has no WireGuard"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
     if not chosen:
-        raise SwarmError(ErrorCode.PRECONDITION, "no node has a key to replace, since none has WireGuard")
+        raise SwarmError(ErrorCode.PRECONDITION, "there are no keys to rotate because no node has WireGuard")
     return tuple([evolve(node, tunnel_generation=node.description.tunnel_keys[-1].generation + 1) for node in chosen])
 
 
-def _list_services(view: StoreView, tasks: Iterable[Task]) -> str:
+def _format_service_names(view: StoreView, tasks: Iterable[Task]) -> str:
     return ", ".join(sorted({service.spec.name for task in tasks if (service := view.service(task.service_id))}))

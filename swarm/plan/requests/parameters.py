@@ -11,27 +11,28 @@ from typing import Protocol, TypeVar
 
 from swarm.model.specs import Labels
 from swarm.model.states import FileKind
-from swarm.model.volumes.replicas import OnLoss
+from swarm.model.volumes.replicas import FailoverPolicy
 
 T = TypeVar("T")
 
 
-class Entropy(Protocol):
+class RandomBytesSource(Protocol):
     """The part of `ports.entropy.Entropy` that keys and tokens are generated from."""
 
     def bytes(self, size: int) -> bytes: ...
 
 
-class ListGuard(Protocol):
-    """Builds one item of a list with `show`, or with `instead` if that raises, so that one bug does not fail the whole list.
+class ListItemGuard(Protocol):
+    """A callable that builds one item of a list, with a fallback so that one bug does not fail the whole list.
 
-    The implementation, `shown` in `actors/render_fallback.py`, logs the bug and so cannot be in `plan`.
+    The item is built with `render`, or with `make_placeholder` if `render` raises. The implementation is in
+    `actors/render_fallback.py`, because it logs the bug and so cannot be in `plan`.
     """
 
-    def __call__(self, id: str, show: Callable[[], T], instead: Callable[[str], T]) -> T: ...
+    def __call__(self, id: str, render: Callable[[], T], make_placeholder: Callable[[str], T]) -> T: ...
 
 
-class CreateNetwork(Protocol):
+class CreateNetworkParameters(Protocol):
     """A request to create a network."""
 
     @property
@@ -54,7 +55,7 @@ class CreateNetwork(Protocol):
     def subnet_ipv6(self) -> str: ...
 
 
-class CreateFile(Protocol):
+class CreateFileParameters(Protocol):
     """A request to create a secret or config."""
 
     @property
@@ -71,7 +72,7 @@ class CreateFile(Protocol):
     def driver(self) -> str: ...
 
 
-class UpdateFile(Protocol):
+class UpdateFileParameters(Protocol):
     """A request to change the content or labels of a secret or config."""
 
     @property
@@ -92,7 +93,7 @@ class UpdateFile(Protocol):
     def driver(self) -> str | None: ...
 
 
-class SetCopies(Protocol):
+class SetReplicationParameters(Protocol):
     """A request to change the replication rule of a volume."""
 
     @property
@@ -102,14 +103,14 @@ class SetCopies(Protocol):
     @property
     def every_s(self) -> float | None: ...
     @property
-    def on_loss(self) -> OnLoss | None: ...
+    def on_loss(self) -> FailoverPolicy | None: ...
     @property
     def may_create(self) -> bool: ...
     @property
     def max_age_s(self) -> float | None: ...
 
 
-class PromoteDirectory(Protocol):
+class PromoteDirectoryParameters(Protocol):
     """A request to make a directory the primary of its volume."""
 
     @property
@@ -120,7 +121,7 @@ class PromoteDirectory(Protocol):
     def token(self) -> str | None: ...
 
 
-class PruneDirectories(Protocol):
+class PruneDirectoriesParameters(Protocol):
     """A request to delete directories of a volume."""
 
     @property
@@ -129,7 +130,7 @@ class PruneDirectories(Protocol):
     def is_dry_run(self) -> bool: ...
 
 
-class RotateRoot(Protocol):
+class RotateRootParameters(Protocol):
     """A request to rotate the root certificate."""
 
     @property

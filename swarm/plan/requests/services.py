@@ -1,7 +1,7 @@
-"""Decides what requests about services change. Pure.
+"""Computes the transactions for requests that change services. Pure.
 
-Each function turns a view and a request into one atomic group, or raises an error. The group carries the versions that
-the client saw. So when two clients change the same object, the second is refused.
+Each function turns a view and a request into one transaction, or raises an error. The transaction carries the object
+versions that the client saw, so when two clients change the same object, the second one is rejected.
 """
 
 from __future__ import annotations
@@ -13,73 +13,77 @@ from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
-from swarm.model.canonical_form import spread_label
-from swarm.model.changes import Create, Delete, Group, Kind
+from swarm.model.canonical_form import normalize_spread_label
+from swarm.model.changes import Create, Delete, Kind, Transaction
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.ids import Ids, Instant, NodeId, RevisionNumber, ServiceId, Version
+from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
-from swarm.model.process_limits import LIMIT_PLUGIN, PROCESS, list_cgroup_controllers
-from swarm.model.published_ports import mesh_ports, node_ports
-from swarm.model.rules.limits import length_problems
-from swarm.model.rules.spec_changes import changed_fields
-from swarm.model.rules.validate import problems
+from swarm.model.process_limits import LIMIT_PLUGIN_TYPE, PROCESS_RUNTIME_KIND, list_cgroup_controllers
+from swarm.model.published_ports import list_host_ports, list_ingress_ports
+from swarm.model.rules.limits import find_length_problems
+from swarm.model.rules.spec_changes import describe_spec_changes
+from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import Global, Replicated, ServiceSpec, StartCondition
 from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quoted
-from swarm.plan.cron.planner import run_by_hand
-from swarm.plan.networks.virtual_ips import with_numbers
-from swarm.plan.nodes.offers import why_without
-from swarm.plan.requests.endpoints import check_room
+from swarm.model.text.quote import quote_input
+from swarm.plan.cron.planner import start_manual_run
+from swarm.plan.networks.virtual_ips import allocate_vip_numbers
+from swarm.plan.nodes.offers import get_missing_plugin_reason
+from swarm.plan.requests.endpoints import check_virtual_ip_capacity
 from swarm.plan.requests.lookup import find_service
-from swarm.plan.requests.networks import unpublished_ports, with_networks
-from swarm.plan.requests.published_ports import with_ports
-from swarm.plan.requests.secrets import with_versions
-from swarm.plan.requests.transactions import out_of_date
-from swarm.plan.scheduler.filters import fixed_failure
-from swarm.plan.scheduler.requirements import need_of
-from swarm.plan.services.revise import as_scaled_since, is_job, next_revision, revise
+from swarm.plan.requests.networks import resolve_network_names, warn_about_unpublished_ports
+from swarm.plan.requests.published_ports import assign_published_ports
+from swarm.plan.requests.secrets import pin_file_versions
+from swarm.plan.requests.transactions import make_out_of_date_error
+from swarm.plan.scheduler.filters import find_static_failure
+from swarm.plan.scheduler.requirements import build_requirements
+from swarm.plan.services.revise import build_next_revision, build_rollback_spec, is_job, revise_service
 from swarm.plan.services.volume_failover import (
-    describe_conflict,
+    describe_failover_conflict,
     find_newly_unprotected_volume,
     find_unprotected_volumes,
 )
-from swarm.plan.start_order.cycles import circle_with
-from swarm.plan.volumes.scaling import scale_up_warnings
+from swarm.plan.start_order.cycles import find_cycle_with_spec
+from swarm.plan.volumes.scaling import find_scale_up_warnings
 
 TemplateCheck: TypeAlias = Callable[[ServiceSpec, ServiceSpec | None], None]
 """Raises `ValueError` for an invalid placeholder in a spec. It is `executors.template.check`, which `plan` cannot import."""
 
-MESSAGE_MAX = 200
-"""Characters that an author says about a change."""
-CYCLE_NAMES_MAX = 12
+REVISION_MESSAGE_LENGTH_MAX = 200
+"""The maximum number of characters in the `--message` that describes a change."""
+LISTED_CYCLE_SERVICES_MAX = 12
 """The maximum number of services that an error about a dependency cycle lists."""
 
 
 def check_spec(
-    view: StoreView, spec: ServiceSpec, former: ServiceSpec | None = None, *, check_templates: TemplateCheck
+    view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None = None, *, check_templates: TemplateCheck
 ) -> tuple[str, ...]:
-    """Warnings about a spec for the operator. INVALID lists everything that is wrong with it.
+    """Validate a spec and return warnings for the operator. Raises INVALID listing every problem.
 
-    What was wrong with the `former` spec already, which an earlier version let in, does not keep the service from being
-    changed.
+    Problems that `old_spec` already had, because an earlier version of swarm accepted it, do not block an update.
     """
-    if too_long := list(length_problems(spec, former)):
+    if too_long := list(find_length_problems(spec, old_spec)):
         raise SwarmError(ErrorCode.INVALID, "; ".join(too_long))
-    wrong = problems(spec, former)
+    errors = find_spec_problems(spec, old_spec)
     try:
-        check_templates(spec, former)
+        check_templates(spec, old_spec)
     except ValueError as error:
-        wrong.append(str(error))
-    if wrong:
-        raise SwarmError(ErrorCode.INVALID, "; ".join(wrong))
-    check_circle(view, spec)
-    found = (*_warnings(view, spec), *_unspread(spec), *unpublished_ports(view, spec), *_held_ports(view, spec))
+        errors.append(str(error))
+    if errors:
+        raise SwarmError(ErrorCode.INVALID, "; ".join(errors))
+    check_dependency_cycle(view, spec)
+    found = (
+        *_warn_about_missing_capabilities(view, spec),
+        *_warn_about_ignored_preferences(spec),
+        *warn_about_unpublished_ports(view, spec),
+        *_warn_about_held_ports(view, spec),
+    )
     return (
         *found,
-        *order_warnings(view, spec),
-        *_warn_of_unprotected_volumes(view, spec),
-        *scale_up_warnings(view, spec),
+        *warn_about_dependencies(view, spec),
+        *_warn_about_unprotected_volumes(view, spec),
+        *find_scale_up_warnings(view, spec),
     )
 
 
@@ -87,91 +91,110 @@ def check_automatic_failover(view: StoreView, id: ServiceId, spec: ServiceSpec) 
     """Refuse a spec that would use a volume with `--on-loss copy` without `--at-most-one`."""
     volume = find_newly_unprotected_volume(view, id, spec)
     if volume is not None:
-        hint = _suggest_protection(volume)
-        raise SwarmError(ErrorCode.PRECONDITION, describe_conflict(spec, volume), {"hint": hint})
+        hint = _suggest_failover_protection(volume)
+        raise SwarmError(ErrorCode.PRECONDITION, describe_failover_conflict(spec, volume), {"hint": hint})
 
 
-def _warn_of_unprotected_volumes(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Warn of conflicts that already exist, which `check_automatic_failover` tolerates."""
-    service = view.service_named(spec.name)
+def _warn_about_unprotected_volumes(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield warnings about existing conflicts, which `check_automatic_failover` tolerates."""
+    service = view.get_service_by_name(spec.name)
     for volume in find_unprotected_volumes(view, service.id, spec) if service is not None else ():
-        yield f"{describe_conflict(spec, volume)}; {_suggest_protection(volume)}"
+        yield f"{describe_failover_conflict(spec, volume)}; {_suggest_failover_protection(volume)}"
 
 
-def _suggest_protection(volume: str) -> str:
+def _suggest_failover_protection(volume: str) -> str:
     return f"use --at-most-one, or turn automatic failover off first: swarm volume update {volume} --on-loss wait"
 
 
-def _held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Warn if an update could never begin, because the old tasks hold their ports on every node that could run a new
-    one."""
-    need, update = need_of(spec, view.networks), spec.update
-    if update is None or update.order is not UpdateOrder.START_FIRST or not node_ports(spec):
+def _warn_about_held_ports(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning if a start-first update could never start, because old tasks hold the ports on every eligible node."""
+    need, update = build_requirements(spec, view.networks), spec.update
+    if update is None or update.order is not UpdateOrder.START_FIRST or not list_host_ports(spec):
         return
-    free = sum(fixed_failure(need, node) is None for node in view.nodes())
+    free = sum(find_static_failure(need, node) is None for node in view.nodes())
     if isinstance(spec.mode, Global) or (isinstance(spec.mode, Replicated) and spec.mode.replicas >= free > 0):
         yield (
-            "an update cannot start new tasks first: the old ones hold the published ports on every node; "
+            "an update cannot start new tasks first: the old tasks hold the published ports on every node; "
             "use --update-order stop-first"
         )
 
 
-def _unspread(spec: ServiceSpec) -> Iterator[str]:
-    """Warn of placement preferences that are no labels. Docker takes them too, and tasks are spread over nodes anyway."""
+def _warn_about_ignored_preferences(spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each placement preference that is not a label.
+
+    Docker accepts these too. Node ID and hostname need no warning, since tasks are spread across nodes anyway.
+    """
     for text in spec.task.placement.preferences:
-        if not spread_label(text) and text.lower() not in ("node.id", "node.hostname"):
-            yield f"tasks are not spread over {quoted(text)}, which is not a label: write spread=node.labels.NAME"
+        if not normalize_spread_label(text) and text.lower() not in ("node.id", "node.hostname"):
+            yield f"tasks are not spread over {quote_input(text)}, which is not a label: use spread=node.labels.NAME"
 
 
-def _warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
+def _warn_about_missing_capabilities(view: StoreView, spec: ServiceSpec) -> list[str]:
     kind = spec.task.runtime_kind
     if not any(kind in node.description.executors for node in view.nodes()):
-        return [f"no node runs {kind} tasks now; the tasks wait until one does"]
+        return [f"no node can currently run {kind} tasks; the tasks will stay pending until one can"]
     if spec.task.networks and not any(NETWORK_PLUGIN in node.description.plugins for node in view.nodes()):
-        why = _why_nowhere(view, NETWORK_PLUGIN) or "this needs a Docker Engine on a node that runs as root"
-        return [f"no node can put containers on a network now; the tasks wait until one can: {why}"]
-    if mesh_ports(spec) and not any(MESH_PLUGIN in node.description.plugins for node in view.nodes()):
-        why = _why_nowhere(view, MESH_PLUGIN) or "this needs nftables and iproute2 on a Linux node that runs as root"
-        return [f"no node can serve ports of every node now; the tasks wait until one can: {why}; or add mode=host"]
+        why = (
+            _explain_missing_plugin(view, NETWORK_PLUGIN) or "this requires a Docker Engine on a node that runs as root"
+        )
+        return [
+            f"no node can currently attach containers to a network; the tasks will stay pending until one can: {why}"
+        ]
+    if list_ingress_ports(spec) and not any(MESH_PLUGIN in node.description.plugins for node in view.nodes()):
+        why = (
+            _explain_missing_plugin(view, MESH_PLUGIN)
+            or "this requires nftables and iproute2 on a Linux node that runs as root"
+        )
+        return [
+            f"no node can currently serve ingress ports; the tasks will stay pending until one can: {why}; or add "
+            "mode=host"
+        ]
     resources = spec.task.resources
     limits = list_cgroup_controllers(resources.limits.nano_cpus, resources.limits.memory_bytes, resources.pids_limit)
-    missing = [name for name in limits if kind == PROCESS and not _is_enforced(view, name)]
+    missing = [name for name in limits if kind == PROCESS_RUNTIME_KIND and not _is_limit_enforced(view, name)]
     if missing:
         return [
-            f"no node can enforce these limits on a whole task now: {', '.join(missing)}; this needs a node that runs as "
-            "root, or in a control group that it may write to"
+            f"no node can currently enforce these limits on a whole task: {', '.join(missing)}; this requires "
+            "a node that runs as root or in a writable control group"
         ]
     return []
 
 
-def _why_nowhere(view: StoreView, plugin: tuple[str, str]) -> str:
-    """What one of the nodes says about it."""
-    whys = ((node, why_without(node.description, plugin)) for node in view.nodes())
+def _explain_missing_plugin(view: StoreView, plugin: tuple[str, str]) -> str:
+    """Return one node's explanation of why it lacks this plugin, or "" if no node gives one."""
+    whys = ((node, get_missing_plugin_reason(node.description, plugin)) for node in view.nodes())
     return next((f"on {node.description.hostname}, {why}" for node, why in whys if why), "")
 
 
-def _is_enforced(view: StoreView, limit: str) -> bool:
-    """Whether some node enforces this limit for process tasks. The others run them without it."""
-    return any((LIMIT_PLUGIN, f"{PROCESS}/{limit}") in node.description.plugins for node in view.nodes())
+def _is_limit_enforced(view: StoreView, limit: str) -> bool:
+    """Return True if any node enforces this limit for process tasks. Other nodes run such tasks without the limit."""
+    return any(
+        (LIMIT_PLUGIN_TYPE, f"{PROCESS_RUNTIME_KIND}/{limit}") in node.description.plugins for node in view.nodes()
+    )
 
 
-def with_message(note: str, message: str) -> str:
-    """What changed, and why, as the history shows it."""
-    if len(message) > MESSAGE_MAX or not message.isprintable():
-        raise SwarmError(ErrorCode.INVALID, f"--message is one line of up to {MESSAGE_MAX} characters")
+def format_revision_note(note: str, message: str) -> str:
+    """Return the note for the revision history: what changed, followed by the author's message. Validate the message."""
+    if len(message) > REVISION_MESSAGE_LENGTH_MAX or not message.isprintable():
+        raise SwarmError(
+            ErrorCode.INVALID, f"--message must be a single line of at most {REVISION_MESSAGE_LENGTH_MAX} characters"
+        )
     return f"{note} ({message})" if message else note
 
 
 def create_service(
-    view: StoreView, spec: ServiceSpec, author: NodeId, now: Instant, ids: Ids, message: str = ""
-) -> tuple[ServiceId, Group]:
-    """The new service's ID, and the group that creates it with its first revision."""
-    taken = view.service_named(spec.name)
+    view: StoreView, spec: ServiceSpec, author: NodeId, now: Instant, ids: IdGenerator, message: str = ""
+) -> tuple[ServiceId, Transaction]:
+    """Return the new service's ID, and the transaction that creates the service with its first revision."""
+    taken = view.get_service_by_name(spec.name)
     if taken is not None:
         raise SwarmError(
             ErrorCode.EXISTS,
-            f"the name {quoted(spec.name)} is taken by service {taken.id}",
-            {"hint": f"swarm svc update {spec.name} changes it, swarm svc rm {spec.name} removes it"},
+            f"the name {quote_input(spec.name)} is taken by service {taken.id}",
+            {
+                "hint": f"change the existing service with `swarm svc update {spec.name}`, or remove it with `swarm svc rm "
+                f"{spec.name}`"
+            },
         )
     id = ServiceId(ids.new())
     check_automatic_failover(view, id, spec)
@@ -182,10 +205,10 @@ def create_service(
         updated_at=now,
         last_execution=NEVER if spec.schedule or not is_job(spec) else now,
     )
-    service = with_numbers(view, service)
-    check_room(view, service)
+    service = allocate_vip_numbers(view, service)
+    check_virtual_ip_capacity(view, service)
     revision = Revision(
-        id, RevisionNumber(1), spec, created_at=now, author=author, note=with_message("created", message)
+        id, RevisionNumber(1), spec, created_at=now, author=author, note=format_revision_note("created", message)
     )
     return id, (Create(service), Create(revision))
 
@@ -198,92 +221,113 @@ def update_service(
     author: NodeId,
     now: Instant,
     message: str = "",
-) -> Group:
-    """The group that makes `spec` the service's next revision. See `plan/services/revise.py` for an update that is
-    under way."""
+) -> Transaction:
+    """Return the transaction that makes `spec` the service's next revision.
+
+    See `plan/services/revise.py` for what happens to an update that is in progress.
+    """
     service = find_service(view, id)
     if service.version != version:
-        raise out_of_date(service.spec.name)
+        raise make_out_of_date_error(service.spec.name)
     if service.spec.name != spec.name:
-        raise SwarmError(ErrorCode.INVALID, f"service {service.spec.name} cannot be renamed to {quoted(spec.name)}")
+        raise SwarmError(
+            ErrorCode.INVALID, f"service {service.spec.name} cannot be renamed to {quote_input(spec.name)}"
+        )
     if type(service.spec.mode) is not type(spec.mode):
         raise SwarmError(ErrorCode.INVALID, f"the mode of service {spec.name} cannot change; create another service")
     if type(service.spec.task.runtime) is not type(spec.task.runtime):
         raise SwarmError(ErrorCode.INVALID, f"the runtime of service {spec.name} cannot change; create another service")
     check_automatic_failover(view, service.id, spec)
-    check_room(view, with_numbers(view, evolve(service, spec=spec)))
-    note = with_message(", ".join(changed_fields(service.spec, spec)) or "no change", message)
-    return revise(view, service, spec, now, author=author, note=note)
+    check_virtual_ip_capacity(view, allocate_vip_numbers(view, evolve(service, spec=spec)))
+    note = format_revision_note(", ".join(describe_spec_changes(service.spec, spec)) or "no change", message)
+    return revise_service(view, service, spec, now, author=author, note=note)
 
 
 def rollback_service(
-    view: StoreView, who: str, to: RevisionNumber | None, author: NodeId, now: Instant, message: str = ""
-) -> tuple[ServiceId, Group]:
-    """The group that returns a service to its previous revision, or to a given one that is kept.
+    view: StoreView, who: str, target_revision: RevisionNumber | None, author: NodeId, now: Instant, message: str = ""
+) -> tuple[ServiceId, Transaction]:
+    """Return the service's ID and the transaction that rolls it back to its previous revision, or to `target_revision`.
 
-    A job has no rolling update to roll back. As with any change of a job, its next run begins.
+    A job has no rolling update to roll back. As with any change to a job, its next run starts.
     """
     service = find_service(view, who)
-    number = service.previous if to is None else to
+    number = service.previous if target_revision is None else target_revision
     if number is None:
         name = service.spec.name
-        hint = f"swarm svc history {name} lists the revisions that swarm svc rollback {name} --to can name"
-        # An automatic rollback leaves none to return to: the revision before it has failed.
-        is_back = any(revision.number != service.revision for revision in view.revisions_of(service.id))
-        why = "was already rolled back automatically" if is_back else "has no earlier revision to return to"
-        raise SwarmError(ErrorCode.PRECONDITION, f"service {name} {why}", {"hint": hint} if is_back else {})
+        hint = (
+            f"run `swarm svc history {name}` to list the revisions, then run `swarm svc rollback {name} --to REVISION`"
+        )
+        # An automatic rollback clears `previous`, because the revision that it replaced has failed.
+        was_rolled_back = any(revision.number != service.revision for revision in view.revisions_of(service.id))
+        why = "was already rolled back automatically" if was_rolled_back else "has no earlier revision to roll back to"
+        raise SwarmError(ErrorCode.PRECONDITION, f"service {name} {why}", {"hint": hint} if was_rolled_back else {})
     revision = view.revision(service.id, number)
     if revision is None:
         kept = ", ".join(str(revision.number) for revision in view.revisions_of(service.id))
-        raise SwarmError(ErrorCode.NOT_FOUND, f"service {service.spec.name} has no revision {number}; it has {kept}")
+        raise SwarmError(
+            ErrorCode.NOT_FOUND,
+            f"service {service.spec.name} has no revision {number}; the stored revisions are {kept}",
+        )
     status = None
     if not is_job(revision.spec):
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message="manually requested rollback")
-    note = with_message(f"rolled back to revision {number}", message)
-    spec = as_scaled_since(view, service, revision) if to is None else revision.spec
+    note = format_revision_note(f"rolled back to revision {number}", message)
+    spec = build_rollback_spec(view, service, revision) if target_revision is None else revision.spec
     who = f"revision {number} of service {service.spec.name}"
-    spec = with_ports(view, with_networks(view, with_versions(view, spec, who), who), service.id)
-    check_circle(view, spec)
+    # The old spec is checked again: its secrets, networks or ports may have been removed or taken since.
+    spec = assign_published_ports(
+        view, resolve_network_names(view, pin_file_versions(view, spec, who), who), service.id
+    )
+    check_dependency_cycle(view, spec)
     check_automatic_failover(view, service.id, spec)
-    group = next_revision(view, service, spec, now, author=author, note=note, status=status, previous=service.revision)
+    group = build_next_revision(
+        view, service, spec, now, author=author, note=note, status=status, previous=service.revision
+    )
     return service.id, group
 
 
-def remove_service(view: StoreView, who: str) -> tuple[Service, Group]:
-    """The service to remove, and the group that does so. Its planner then stops its tasks."""
-    service = find_service(view, who)
+def remove_service(view: StoreView, name_or_id: str) -> tuple[Service, Transaction]:
+    """Return the service and the transaction that removes it. The service's planner then stops its tasks."""
+    service = find_service(view, name_or_id)
     return service, (Delete(Kind.SERVICE, service.id),)
 
 
-def start_run(view: StoreView, who: str, author: NodeId, now: Instant) -> tuple[Service, int]:
-    """The job with a run that starts, or waits for the one that goes on, and the number of that run."""
-    service = find_service(view, who)
+def start_run(view: StoreView, name_or_id: str, author: NodeId, now: Instant) -> tuple[Service, int]:
+    """Start a job run manually, or queue it behind the current run. Return the updated job and the run's number."""
+    service = find_service(view, name_or_id)
     name = service.spec.name
     if not is_job(service.spec):
-        raise SwarmError(ErrorCode.INVALID, f"service {name} is no job: it runs all the time")
-    changed = run_by_hand(view, service, now, author)
+        raise SwarmError(ErrorCode.INVALID, f"service {name} is not a job: it runs continuously")
+    changed = start_manual_run(view, service, now, author)
     if changed is service:
-        going_on = next((str(run.number) for run in service.runs if run.is_open), "")
-        hint = f"swarm svc runs {name} shows it; swarm svc update {name} --force stops it and starts another"
-        text = f"run {going_on} of {name} still goes on, and its schedule lets no other begin"
+        active_run = next((str(run.number) for run in service.runs if run.is_open), "")
+        hint = f"check it with swarm svc runs {name}; swarm svc update {name} --force stops it and starts another"
+        text = f"run {active_run} of {name} is still in progress, and its schedule does not allow overlapping runs"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
     return changed, changed.runs[-1].number or changed.job_iteration + 2
 
 
-def check_circle(view: StoreView, spec: ServiceSpec) -> None:
-    """Refuse a service that would wait for itself through others."""
-    if names := circle_with(view, spec):
-        if len(names) > CYCLE_NAMES_MAX:
-            names = [*names[: CYCLE_NAMES_MAX - 2], f"{len(names) - CYCLE_NAMES_MAX + 1} more", names[-1]]
+def check_dependency_cycle(view: StoreView, spec: ServiceSpec) -> None:
+    """Raise INVALID if the service's start dependencies would form a cycle."""
+    if names := find_cycle_with_spec(view, spec):
+        if len(names) > LISTED_CYCLE_SERVICES_MAX:
+            names = [
+                *names[: LISTED_CYCLE_SERVICES_MAX - 2],
+                f"{len(names) - LISTED_CYCLE_SERVICES_MAX + 1} more",
+                names[-1],
+            ]
         text = " after ".join(names)
-        raise SwarmError(ErrorCode.INVALID, f"these services would wait for each other for good: {text}")
+        raise SwarmError(ErrorCode.INVALID, f"these services would form a dependency cycle: {text}")
 
 
-def order_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Warn of conditions that nothing meets at present."""
+def warn_about_dependencies(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each start dependency that cannot currently be satisfied."""
     for needed in spec.after:
-        other = view.service_named(needed.service)
+        other = view.get_service_by_name(needed.service)
         if other is None and needed.is_required:
-            yield f"there is no service {needed.service} yet; the tasks wait until it is there"
+            yield f"there is no service {needed.service} yet; the tasks will wait until it exists"
         elif other is not None and needed.condition is StartCondition.COMPLETED and not is_job(other.spec):
-            yield f"{other.spec.name} is no job and never completes; the tasks wait: run it with --mode replicated-job"
+            yield (
+                f"{other.spec.name} is not a job and never completes, so the tasks will keep waiting: run it with "
+                "--mode replicated-job"
+            )

@@ -1,4 +1,4 @@
-"""Prepares the atomic groups of operators' requests for the store, and turns its refusals into errors. Pure."""
+"""Prepares the transactions of operator requests for the store, and converts the store's rejections to errors. Pure."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from collections.abc import Sequence
 
 from attrs import evolve
 
-from swarm.model.changes import Change, Delete, Group, GroupRefusal, RefusalCode, Update
+from swarm.model.changes import Change, Delete, RefusalCode, Transaction, TransactionRefusal, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node
-from swarm.model.specs import FIRST_VERSION
+from swarm.model.specs import FIRST_PROTOCOL_VERSION
 from swarm.model.states import Role
-from swarm.model.store.node_names import author_name
+from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import group_version
+from swarm.model.versions import compute_transaction_version
 
 
-def older_managers(view: StoreView, version: int) -> list[str]:
-    """The host names of managers that run a version of swarm before this one."""
+def list_older_managers(view: StoreView, version: int) -> list[str]:
+    """Return the hostnames of the managers that run a swarm version older than `version`."""
     return [
         description.hostname
         for node in view.nodes()
@@ -28,24 +28,24 @@ def older_managers(view: StoreView, version: int) -> list[str]:
     ]
 
 
-def check_versions(view: StoreView, group: Group) -> None:
-    """Raise PRECONDITION if some manager's version could not read this change, or would lose a part of it."""
-    needed = group_version(group)
-    if needed == FIRST_VERSION:
+def check_manager_versions(view: StoreView, transaction: Transaction) -> None:
+    """Raise PRECONDITION if any manager runs a version that cannot read this transaction or would drop part of it."""
+    needed = compute_transaction_version(transaction)
+    if needed == FIRST_PROTOCOL_VERSION:
         return
-    older = older_managers(view, needed)
+    older = list_older_managers(view, needed)
     if older:
         runs = f"manager {older[0]} runs" if len(older) == 1 else f"managers {', '.join(older)} run"
         text = f"{runs} an older version of swarm that does not support this change"
-        hint = "upgrade every manager first; if one is permanently lost, run swarm node rm --force NAME"
+        hint = "upgrade every manager first; if one is permanently lost, run `swarm node rm --force NAME`"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
 
-def signed(view: StoreView, group: Group, author: NodeId, now: Instant) -> Group:
-    """The group with the time and its author's name in each change that can hold them. Revisions have them already."""
-    name = author_name(view, author)
+def set_change_authors(view: StoreView, transaction: Transaction, author: NodeId, now: Instant) -> Transaction:
+    """Return the transaction with the time and author set on each change that can record them. Revisions already have both."""
+    name = format_author_name(view, author)
 
-    def sign(change: Change) -> Change:
+    def set_author(change: Change) -> Change:
         match change:
             case Delete():
                 return evolve(change, at=now, by=name)
@@ -53,15 +53,15 @@ def signed(view: StoreView, group: Group, author: NodeId, now: Instant) -> Group
                 return Update(evolve(changed, changed_at=now, changed_by=name))
         return change
 
-    return tuple(map(sign, group))
+    return tuple(map(set_author, transaction))
 
 
-def out_of_date(name: str) -> SwarmError:
-    """The error for a client that saw an older version of what it wants to change."""
-    return SwarmError(ErrorCode.OUT_OF_DATE, f"{name} was changed in the meantime; read it again and repeat")
+def make_out_of_date_error(name: str) -> SwarmError:
+    """Return the error for a client that tries to update an object based on a stale version."""
+    return SwarmError(ErrorCode.OUT_OF_DATE, f"{name} was changed in the meantime; read it again and retry")
 
 
-_CODES = {
+_ERROR_CODE_BY_REFUSAL = {
     RefusalCode.EXISTS: ErrorCode.EXISTS,
     RefusalCode.NAME_TAKEN: ErrorCode.EXISTS,
     RefusalCode.NOT_FOUND: ErrorCode.NOT_FOUND,
@@ -70,9 +70,9 @@ _CODES = {
 }
 
 
-def refused(results: Sequence[GroupRefusal | None]) -> SwarmError | None:
-    """The error for the first group that was refused. None when all were applied."""
+def find_commit_error(results: Sequence[TransactionRefusal | None]) -> SwarmError | None:
+    """Return the error for the first transaction that the store rejected, or None if all were applied."""
     for result in results:
         if result is not None:
-            return SwarmError(_CODES[result.code], result.text)
+            return SwarmError(_ERROR_CODE_BY_REFUSAL[result.code], result.text)
     return None

@@ -12,7 +12,7 @@ from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import Network, Service, Volume
 from swarm.model.specs import Labels
 from swarm.model.states import FileKind, NodeState
-from swarm.model.volumes.csi import DriverVolume
+from swarm.model.volumes.csi import CsiVolume
 
 
 @frozen
@@ -21,18 +21,20 @@ class VolumeView:
 
     volume: Volume
     homes: tuple[str, ...] = ()
-    """The names of the nodes that have its data. `w1 (down)` if a node takes no tasks."""
+    """The names of the volume's primary nodes. A node that accepts no tasks is shown as `w1 (down)`."""
     services: tuple[str, ...] = ()
     move: str = ""
-    """Where its data move, and how far that is: `to w2: copying`. Empty if they stay."""
+    """The target and progress of a volume move, such as `to w2: copying`. Empty if the volume is not moving."""
     trouble: str = ""
-    """Why no copy is made at present. Empty if all is well, or none is wanted."""
-    made: DriverVolume | None = None
-    """For a volume that a driver makes. `volume` then has its name and its nodes alone, and `homes` says what happens there."""
+    """The error that currently prevents replication. Empty if replication works or is not enabled."""
+    made: CsiVolume | None = None
+    """The CSI volume, if a plugin provides this volume. `volume` then holds only its name and nodes, and `homes`
+    describes its state on each node.
+    """
     problem: str = ""
-    """Why no task may start with the volume; empty if tasks may."""
+    """The reason no task may start with the volume. Empty if tasks may start."""
     remedy: str = ""
-    """The operator's remedy for `problem`; empty if waiting is enough."""
+    """The action that an operator can take to fix `problem`. Empty if waiting is enough."""
 
 
 @frozen
@@ -45,36 +47,38 @@ class DirectoryView:
     node: str
     role: str
     generation: int
-    """0 if it has none."""
+    """The generation number, or 0 if the directory has none."""
     token: str
     relation: str
-    """How its data relates to the primary's: `current`, `included` (the primary has all of it), `newer`, `diverged` (it may hold
-    writes that the primary lacks), `separate` (another volume of this name) or `unknown`."""
+    """The relation of the directory's data to the primary's: `current`, `included` (the primary has all of it),
+    `newer`, `diverged` (it may hold writes that the primary lacks), `separate` (another volume with the same name) or
+    `unknown`.
+    """
     size_bytes: int | None
     written_at: Instant | None
-    """None, like the size, if it is unknown."""
+    """The time of the last write. Like the size, it is None if unknown."""
     snapshot_at: Instant | None = None
     volume: str = ""
-    """The engine volume that holds it, if it was set aside."""
+    """The engine volume that holds the directory, if it was quarantined."""
     deletion: str = ""
-    """`pending`, or why the node has refused to delete it. Empty if nobody has asked."""
+    """The deletion status: `pending`, or the reason the node refused to delete it. Empty if no deletion was requested."""
 
 
 @frozen
-class FileUser:
+class FileConsumer:
     """A service that currently uses a secret or config, and the version that its tasks get."""
 
     service: str
     number: FileNumber
     is_current: bool = True
-    """Whether that version has the same content as the newest; they may still differ in labels."""
+    """Whether the service's version has the same content as the newest one. Their labels may still differ."""
     is_updating: bool = False
-    """An update of the service is in progress or paused: some tasks may still have another version."""
+    """Whether an update of the service is in progress or paused, so that some tasks may still have another version."""
 
 
 @frozen
 class FileView:
-    """A secret or config without its content. Size and labels are the newest version's."""
+    """A secret or config without its content. The size and labels are those of the newest version."""
 
     kind: FileKind
     name: str
@@ -82,25 +86,25 @@ class FileView:
     size_bytes: int
     labels: Labels = field(factory=dict)
     created_at: Instant = Instant(0.0)
-    """When the first version was created."""
+    """The creation time of the first version."""
     updated_at: Instant = Instant(0.0)
-    """When the newest version was created."""
+    """The creation time of the newest version."""
     kept: tuple[FileNumber, ...] = ()
     """All stored versions, ascending."""
-    users: tuple[FileUser, ...] = ()
-    """Sorted by name."""
+    users: tuple[FileConsumer, ...] = ()
+    """The services that use this secret or config, sorted by name."""
     template: str = ""
     driver: str = ""
-    """See `ClusterFile`."""
+    """The secret driver that provides the content, or empty. See `ClusterFile`."""
 
 
 @frozen
-class FileWritten:
-    """The result of an update."""
+class UpdateFileResult:
+    """The result of updating a secret or config."""
 
     file: FileView
     is_new: bool = True
-    """False if the newest version already had this content and these labels."""
+    """Whether a new version was stored. False if the newest version already had this content and these labels."""
     services: tuple[Service, ...] = ()
     """Services that are being updated, since not all of their tasks have the new version yet."""
 
@@ -120,7 +124,9 @@ class NetworkView:
     network: Network
     services: tuple[str, ...] = ()
     encryption: str = ""
-    """`encrypted`, `no`, or which nodes cannot. Empty while no node can be on networks, and from older managers."""
+    """The encryption status: `encrypted`, `no`, or the nodes that cannot encrypt. Empty while no node supports
+    networks, and from older managers.
+    """
 
 
 @frozen
@@ -130,17 +136,17 @@ class NetworkService:
     name: str
     aliases: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
-    """By slot."""
+    """The addresses of the service's running tasks, ordered by slot."""
     address: str = ""
-    """Its virtual address; empty when its names lead to the tasks' addresses."""
+    """The service's virtual IP. Empty if its names resolve directly to the task addresses."""
     addresses_ipv6: tuple[str, ...] = ()
     address_ipv6: str = ""
-    """The same of IPv6; empty on a network without."""
+    """The service's virtual IPv6 address. Empty on a network without IPv6."""
 
 
 @frozen
 class NetworkNode:
-    """A node with tasks on a network, and the node's range of addresses."""
+    """A node with tasks on a network, and the node's address range."""
 
     name: str
     range: str
@@ -156,7 +162,7 @@ class NetworkDetails:
     services: tuple[NetworkService, ...] = ()
     nodes: tuple[NetworkNode, ...] = ()
     encryption: str = ""
-    """See `NetworkView`."""
+    """The encryption status; see `NetworkView`."""
 
 
 @frozen
@@ -167,29 +173,31 @@ class UnlockKeyView:
 
 
 @frozen
-class WaitingFor:
-    """A node that has no certificate of the new root yet."""
+class UnrotatedNode:
+    """A node that does not have a certificate from the new root yet."""
 
     node_id: NodeId
     name: str
     state: NodeState
     until: Instant
-    """When the old root is dropped without it. Meaningless while the node is ready: it is waited for then."""
+    """The time at which the old root is dropped without waiting for this node. It does not apply while the node is
+    ready, since ready nodes are always waited for.
+    """
 
 
 @frozen
 class RotationView:
-    """The progress of the root's replacement."""
+    """The progress of a root rotation."""
 
     certificate: bytes
-    """PEM of the new root."""
+    """The new root certificate, in PEM format."""
     fingerprint: str
     started_at: Instant
     nodes: int
     moved: int
-    """Nodes with a certificate of the new root."""
-    waiting_for: tuple[WaitingFor, ...] = ()
-    """The first of the others: those that are ready, then those that are away."""
+    """The number of nodes that have a certificate from the new root."""
+    waiting_for: tuple[UnrotatedNode, ...] = ()
+    """The first few remaining nodes: ready ones first, then offline ones."""
     signers: tuple[str, ...] = ()
 
 
@@ -198,7 +206,7 @@ class RootView:
     """The cluster's root certificate."""
 
     certificate: bytes
-    """PEM."""
+    """The root certificate in PEM format."""
     fingerprint: str
     """SHA-256 of the certificate, as `openssl x509 -fingerprint -sha256` prints it."""
     valid_from: Instant

@@ -1,4 +1,4 @@
-"""Decides operators' requests about the directories of a volume: list, promote, name the primary node, prune. Pure.
+"""Computes the changes for requests about a volume's directories: list, promote, set the primary node, prune. Pure.
 
 These commands are the only way to accept older or empty data. None of them deletes anything except `prune`.
 """
@@ -9,60 +9,62 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from attrs import evolve
 
-from swarm.model.changes import Advance, Change, Group, Update
+from swarm.model.changes import Advance, Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
-from swarm.model.ids import Ids, Instant, NodeId
-from swarm.model.objects import Home, Node, Volume
-from swarm.model.placement_reasons import Reason, ReasonCode
-from swarm.model.rules.containers import volume_name_problem
+from swarm.model.ids import IdGenerator, Instant, NodeId
+from swarm.model.objects import Node, Volume, VolumePrimary
+from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.states import TaskState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quoted
-from swarm.model.versions import VOLUME_GENERATIONS
-from swarm.model.volumes.local import Deletion
-from swarm.model.volumes.markers import Directory, DirectoryRole, Promotion, PromotionSource
+from swarm.model.text.quote import quote_input
+from swarm.model.versions import VOLUME_GENERATIONS_VERSION
+from swarm.model.volumes.local import DirectoryDeletion
+from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory, VolumePromotion
 from swarm.plan.requests.lookup import find_node
-from swarm.plan.requests.parameters import PromoteDirectory, PruneDirectories
+from swarm.plan.requests.parameters import PromoteDirectoryParameters, PruneDirectoriesParameters
 from swarm.plan.requests.views import DirectoryView
-from swarm.plan.volumes.colocation import group_of
-from swarm.plan.volumes.consumers import active_tasks, unfinished_tasks
+from swarm.plan.volumes.colocation import find_volume_group
+from swarm.plan.volumes.consumers import find_active_consumers, find_unfinished_consumers
 from swarm.plan.volumes.directories import (
-    Relation,
+    DirectoryRelation,
+    build_volume_transaction,
     classify_directory,
+    do_managers_support_version,
+    find_data_node,
     find_directory,
     format_directory_id,
-    has_reported,
+    has_reported_directories,
+    is_generation_superseded,
     is_primary_of,
-    is_replaced,
-    managers_support,
-    node_of,
-    store_volume,
 )
-from swarm.plan.volumes.migration import cancel_move, find_moving_together, is_lost
-from swarm.plan.volumes.promotion import derive_from_choice, replace_homes
+from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
+from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep
-from swarm.plan.volumes.readiness import advise_promotion, find_problem
+from swarm.plan.volumes.readiness import find_volume_problem, format_promotion_advice
 
 
 def describe_directories(view: StoreView, volume: Volume) -> tuple[DirectoryView, ...]:
-    """Return all directories of a volume, the primary first. The empty volume that only holds a node's replicas is left out."""
+    """Return all directories of a volume, primary first. An empty volume that only holds a node's replicas is omitted."""
     views = [
         describe_directory(view, volume, one)
         for one in volume.directories
         if not (one.is_empty and one.marker.generation is None and one.node_id not in volume.nodes)
     ]
-    return tuple(sorted(views, key=lambda one: (one.relation != Relation.CURRENT, one.node, -(one.snapshot_at or 0))))
+    return tuple(
+        sorted(views, key=lambda one: (one.relation != DirectoryRelation.CURRENT, one.node, -(one.snapshot_at or 0)))
+    )
 
 
-def describe_directory(view: StoreView, volume: Volume, directory: Directory) -> DirectoryView:
-    """Return one directory as operators see it."""
+def describe_directory(view: StoreView, volume: Volume, directory: VolumeDirectory) -> DirectoryView:
+    """Return the operator's view of one volume directory."""
     marker, key = directory.marker, (directory.node_id, directory.location)
     deletion = next((one.error or "pending" for one in volume.deletions if (one.node_id, one.location) == key), "")
     return DirectoryView(
         id=format_directory_id(view, directory),
         node_id=directory.node_id,
-        node=node_name(view, directory.node_id),
+        node=format_node_name(view, directory.node_id),
         role=marker.role.value,
         generation=0 if marker.generation is None else marker.generation.number,
         token=directory.token,
@@ -75,167 +77,210 @@ def describe_directory(view: StoreView, volume: Volume, directory: Directory) ->
     )
 
 
-def _find_by_id(view: StoreView, volume: Volume, id: str) -> Directory:
+def _find_directory_by_id(view: StoreView, volume: Volume, id: str) -> VolumeDirectory:
     for directory in volume.directories:
         if format_directory_id(view, directory) == id:
             return directory
     who, _, location = id.partition(":")
     found = find_directory(volume, find_node(view, who).id, location)
     if found is None:
-        hint = f"swarm volume inspect {volume.name} lists them"
-        raise SwarmError(ErrorCode.NOT_FOUND, f"volume {volume.name} has no directory {quoted(id)}", {"hint": hint})
+        hint = f"run `swarm volume inspect {volume.name}` to list the volume's directories"
+        raise SwarmError(
+            ErrorCode.NOT_FOUND, f"volume {volume.name} has no directory {quote_input(id)}", {"hint": hint}
+        )
     return found
 
 
-def promote_directory(view: StoreView, volume: Volume, request: PromoteDirectory, ids: Ids) -> Group:
+def promote_directory(
+    view: StoreView, volume: Volume, request: PromoteDirectoryParameters, ids: IdGenerator
+) -> Transaction:
     """Return the transaction that makes the chosen directory, or an empty one, the primary."""
-    chosen = None if request.is_empty else _find_by_id(view, volume, request.directory)
+    chosen = None if request.is_empty else _find_directory_by_id(view, volume, request.directory)
     node = find_node(view, request.directory if chosen is None else chosen.node_id)
     mounted = find_directory(volume, node.id)
-    if is_lost(node) or not has_reported(node) or (mounted is not None and mounted.marker.role is DirectoryRole.OPAQUE):
-        text = f"node {node_name(view, node.id)} cannot change its volumes: it is down, older, or not root beside its engine"
+    if (
+        is_node_lost(node)
+        or not has_reported_directories(node)
+        or (mounted is not None and mounted.marker.role is DirectoryRole.OPAQUE)
+    ):
+        text = (
+            f"node {format_node_name(view, node.id)} cannot change its volumes: the node is down, runs an older version of "
+            "swarm, or does not run as root on the Docker Engine's host"
+        )
         raise SwarmError(ErrorCode.PRECONDITION, text)
     if chosen is not None and request.token not in (None, chosen.token):
         raise SwarmError(ErrorCode.OUT_OF_DATE, f"directory {request.directory} has changed; inspect the volume again")
     choices = [(volume, chosen)]
     if chosen is not None and chosen.marker.role is DirectoryRole.REPLICA:
-        group = [one for one in group_of(view, volume) if one.homes or one.name == volume.name]
+        group = [one for one in find_volume_group(view, volume) if one.homes or one.name == volume.name]
         # A volume without that snapshot must not block the last replica, nor must one that was already switched elsewhere.
-        is_sound = find_problem(view, volume) is None and not any(is_lost(view.node(id)) for id in volume.nodes)
+        is_sound = find_volume_problem(view, volume) is None and not any(
+            is_node_lost(view.node(id)) for id in volume.nodes
+        )
         group = [
             one
             for one in group
             if find_directory(one, node.id, chosen.location) or (is_sound and one.nodes == volume.nodes)
         ]
         choices = [(one, _find_same_snapshot(one, chosen)) for one in group]
-    promoted = {one.name: _promote(view, one, node, directory, ids) for one, directory in choices}
+    promoted = {one.name: _promote_directory_on_node(view, one, node, directory, ids) for one, directory in choices}
     changes: list[Change] = [*map(Update, promoted.values()), *_cancel_other_moves(view, promoted, [node.id])]
-    reason = Reason(ReasonCode.CONSTRAINT, f"volume {volume.name} was switched to other data")
+    reason = TaskReason(ReasonCode.CONSTRAINT, f"volume {volume.name} was switched to other data")
     for one, directory in choices:
         if directory is None or not directory.is_mounted_path:  # tasks on other nodes are stopped by the planner
-            tasks = [task for task in unfinished_tasks(view, one.name) if task.is_live and task.node_id == node.id]
+            tasks = [
+                task for task in find_unfinished_consumers(view, one.name) if task.is_live and task.node_id == node.id
+            ]
             changes += [Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in tasks]
     return tuple(dict.fromkeys(changes))
 
 
-def _find_same_snapshot(volume: Volume, chosen: Directory) -> Directory:
-    found = find_directory(volume, chosen.node_id, chosen.location)
+def _find_same_snapshot(volume: Volume, directory: VolumeDirectory) -> VolumeDirectory:
+    found = find_directory(volume, directory.node_id, directory.location)
     if found is None:
-        text = f"volume {volume.name} is used together with {chosen.volume}, and that node has no replica of the same snapshot"
+        text = (
+            f"volume {volume.name} is used together with {directory.volume}, but the chosen node has no replica of the same "
+            "snapshot"
+        )
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "choose another replica"})
     return found
 
 
-def _promote(view: StoreView, volume: Volume, node: Node, chosen: Directory | None, ids: Ids) -> Volume:
-    """Replace the home of the chosen data's lineage, or else the first, and the one on `node`. Other homes stay."""
-    own = None if chosen is None else chosen.marker.generation
+def _promote_directory_on_node(
+    view: StoreView, volume: Volume, node: Node, chosen_directory: VolumeDirectory | None, ids: IdGenerator
+) -> Volume:
+    """Return the volume with the chosen directory on `node` as a primary.
+
+    The new primary replaces any of the same lineage and any on `node`, or else the first one. Other primaries are kept.
+    """
+    own = None if chosen_directory is None else chosen_directory.marker.generation
     related = [it for it in volume.homes if own and it.generation and it.generation.volume_id == own.volume_id]
     replaced = [*related, *(home for home in volume.homes if home.node_id == node.id)] or [*volume.homes[:1]]
-    is_replica = chosen is not None and chosen.marker.role is DirectoryRole.REPLICA
-    snapshot = chosen.marker.snapshot if chosen is not None and is_replica else ""
-    promotion = Promotion(PromotionSource.EMPTY)
-    if chosen is not None:
-        promotion = Promotion(PromotionSource.DIRECTORY, chosen.location, chosen.token)
-    home = Home(
+    is_replica = chosen_directory is not None and chosen_directory.marker.role is DirectoryRole.REPLICA
+    snapshot = chosen_directory.marker.snapshot if chosen_directory is not None and is_replica else ""
+    promotion = VolumePromotion(PromotionSource.EMPTY)
+    if chosen_directory is not None:
+        promotion = VolumePromotion(PromotionSource.DIRECTORY, chosen_directory.location, chosen_directory.token)
+    home = VolumePrimary(
         node.id,
-        node_name(view, node.id),
-        generation=derive_from_choice(volume, replaced, chosen, snapshot, ids.new()),
+        format_node_name(view, node.id),
+        generation=derive_promoted_generation(volume, replaced, chosen_directory, snapshot, ids.new()),
         promotion=promotion,
         is_extra=bool(replaced) and all(one.is_extra for one in replaced),
     )
     homes = [home, *(one for one in volume.homes if one not in replaced)]
-    return replace_homes(volume, tuple(sorted(homes, key=lambda one: one.is_extra)))
+    return replace_primaries(volume, tuple(sorted(homes, key=lambda one: one.is_extra)))
 
 
-def _cancel_other_moves(view: StoreView, names: Iterable[str], homes: Collection[NodeId]) -> list[Update]:
-    """Cancel the moves that accompanied these volumes, unless they lead to the volumes' new `homes`."""
-    changed = [volume for name in names if (volume := view.volumes.named(name)) is not None]
-    others = {one.name: one for volume in changed for one in find_moving_together(view, volume) if one not in changed}
-    return [Update(cancel_move(one)) for one in others.values() if one.move and one.move.target not in homes]
+def _cancel_other_moves(view: StoreView, names: Iterable[str], primary_node_ids: Collection[NodeId]) -> list[Update]:
+    """Cancel the moves of volumes that were moving together with these, unless they target one of the new primary nodes."""
+    changed = [volume for name in names if (volume := view.volumes.get_by_name(name)) is not None]
+    others = {
+        one.name: one for volume in changed for one in find_volumes_moving_together(view, volume) if one not in changed
+    }
+    return [Update(cancel_move(one)) for one in others.values() if one.move and one.move.target not in primary_node_ids]
 
 
-def set_homes(view: StoreView, name: str, nodes: Sequence[str], now: Instant, ids: Ids) -> Group:
-    """Return the transaction for `volume update --home`: the operator says which nodes have the data."""
-    problem = volume_name_problem(name)
+def set_primary_nodes(view: StoreView, name: str, nodes: Sequence[str], now: Instant, ids: IdGenerator) -> Transaction:
+    """Return the transaction for `volume update --home`, with which the operator declares which nodes have the data."""
+    problem = find_volume_name_problem(name)
     if problem or not nodes:
         raise SwarmError(ErrorCode.INVALID, problem or f"volume {name} needs a node: --home NODE")
     chosen = {node.id: node for node in (find_node(view, who) for who in dict.fromkeys(nodes))}
-    for task in active_tasks(view, name):
+    for task in find_active_consumers(view, name):
         if task.node_id not in chosen:
             service = view.service(task.service_id)
             who = service.spec.name if service else task.service_id
-            text = f"service {who} uses volume {name} on {node_name(view, task.node_id)}"
-            raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": f"stop it first, swarm svc scale {who}=0"})
-    stored = view.volumes.named(name)
+            text = f"service {who} uses volume {name} on {format_node_name(view, task.node_id)}"
+            raise SwarmError(
+                ErrorCode.PRECONDITION, text, {"hint": f"stop the service first with `swarm svc scale {who}=0`"}
+            )
+    stored = view.volumes.get_by_name(name)
     volume = cancel_move(stored or Volume(name, created_at=now))
     replaced = [home for home in volume.homes if home.node_id not in chosen and not home.is_extra]
-    homes = tuple([_name_home(view, volume, node, replaced, ids) for node in chosen.values()])
-    after = volume if homes == volume.homes else replace_homes(volume, homes)
-    return (*store_volume(stored, after), *_cancel_other_moves(view, [name], chosen))
+    homes = tuple([_build_declared_primary(view, volume, node, replaced, ids) for node in chosen.values()])
+    after = volume if homes == volume.homes else replace_primaries(volume, homes)
+    return (*build_volume_transaction(stored, after), *_cancel_other_moves(view, [name], chosen))
 
 
-def _name_home(view: StoreView, volume: Volume, node: Node, replaced: Sequence[Home], ids: Ids) -> Home:
+def _build_declared_primary(
+    view: StoreView, volume: Volume, node: Node, replaced: Sequence[VolumePrimary], ids: IdGenerator
+) -> VolumePrimary:
     current = next((home for home in volume.homes if home.node_id == node.id), None)
-    if current is not None and find_problem(view, volume, only_on=current) is None:
+    if current is not None and find_volume_problem(view, volume, only_on=current) is None:
         return evolve(current, is_extra=False)
-    home, mounted = Home(node.id, node_name(view, node.id)), find_directory(volume, node.id)
+    home, mounted = VolumePrimary(node.id, format_node_name(view, node.id)), find_directory(volume, node.id)
     if _has_only_old_data(view, volume, node):
         text = f"node {home.hostname} has only a replica or superseded data of volume {volume.name}"
-        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": advise_promotion(volume.name)})
-    if node.description.version < VOLUME_GENERATIONS or not managers_support(view, VOLUME_GENERATIONS):
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": format_promotion_advice(volume.name)})
+    if node.description.version < VOLUME_GENERATIONS_VERSION or not do_managers_support_version(
+        view, VOLUME_GENERATIONS_VERSION
+    ):
         return home
     if mounted is not None and mounted.marker.role is DirectoryRole.OPAQUE:
         return home
     replaced = [*replaced, *filter(None, [current])]
     if mounted is None or mounted.marker.role is not DirectoryRole.PRIMARY:
-        generation = derive_from_choice(volume, replaced, None, "", ids.new())
-        return evolve(home, generation=generation, promotion=Promotion(PromotionSource.NEW))
-    generation = derive_from_choice(volume, replaced, mounted, "", ids.new())
-    return evolve(home, generation=generation, promotion=Promotion(PromotionSource.DIRECTORY, token=mounted.token))
+        generation = derive_promoted_generation(volume, replaced, None, "", ids.new())
+        return evolve(home, generation=generation, promotion=VolumePromotion(PromotionSource.NEW))
+    generation = derive_promoted_generation(volume, replaced, mounted, "", ids.new())
+    return evolve(
+        home, generation=generation, promotion=VolumePromotion(PromotionSource.DIRECTORY, token=mounted.token)
+    )
 
 
 def _has_only_old_data(view: StoreView, volume: Volume, node: Node) -> bool:
-    """Return whether a task on this node would start on stale data, or empty beside data that the operator probably means."""
+    """Return True if a task on this node would start on stale data, or on an empty volume while a replica or old data
+    is there.
+    """
     mounted = find_directory(volume, node.id)
     generation = None if mounted is None else mounted.marker.generation
-    if generation is not None and (not is_primary_of(mounted, generation) or is_replaced(volume, generation)):
+    if generation is not None and (
+        not is_primary_of(mounted, generation) or is_generation_superseded(volume, generation)
+    ):
         return True
     if mounted is not None and not mounted.is_empty:
         return mounted.marker.role is DirectoryRole.SUPERSEDED
-    if has_reported(node):
+    if has_reported_directories(node):
         return any(one.node_id == node.id and not one.is_mounted_path for one in volume.directories)
-    return any((holder := node_of(view, one)) is not None and holder.id == node.id for one in volume.copies.lost)
+    return any((holder := find_data_node(view, one)) is not None and holder.id == node.id for one in volume.copies.lost)
 
 
 def prune_directories(
-    view: StoreView, volume: Volume, request: PruneDirectories
-) -> tuple[tuple[DirectoryView, ...], Group]:
-    """Return the directories to delete, and the transaction that orders it."""
+    view: StoreView, volume: Volume, request: PruneDirectoriesParameters
+) -> tuple[tuple[DirectoryView, ...], Transaction]:
+    """Return the directories to delete, and the transaction that requests their deletion."""
     if why := find_prune_obstacle(view, volume):
-        raise SwarmError(ErrorCode.PRECONDITION, f"nothing of volume {volume.name} can be deleted now: {why}")
+        raise SwarmError(ErrorCode.PRECONDITION, f"cannot prune volume {volume.name} now: {why}")
     if request.directories:
-        chosen = [_find_by_id(view, volume, id) for id in dict.fromkeys(request.directories)]
+        chosen = [_find_directory_by_id(view, volume, id) for id in dict.fromkeys(request.directories)]
         for directory in chosen:
             if why := find_reason_to_keep(volume, directory):
                 raise SwarmError(ErrorCode.PRECONDITION, f"directory {format_directory_id(view, directory)} {why}")
     else:
         chosen = find_obsolete_directories(volume)
     added = {
-        (one.node_id, one.location): Deletion(one.node_id, one.location, one.token, bool(request.directories))
+        (one.node_id, one.location): DirectoryDeletion(one.node_id, one.location, one.token, bool(request.directories))
         for one in chosen
     }
     earlier = [one for one in volume.deletions if (one.node_id, one.location) not in added]
     after = volume if request.is_dry_run else evolve(volume, deletions=(*earlier, *added.values()))
-    return tuple([describe_directory(view, after, one) for one in chosen]), store_volume(volume, after)
+    return tuple([describe_directory(view, after, one) for one in chosen]), build_volume_transaction(volume, after)
 
 
-def check_primaries(view: StoreView, volume: Volume, scanned: Mapping[NodeId, Iterable[Directory]]) -> None:
+def check_primaries(
+    view: StoreView, volume: Volume, scanned_directories: Mapping[NodeId, Iterable[VolumeDirectory]]
+) -> None:
     """Raise PRECONDITION unless the nodes' fresh scans show every primary that has a generation."""
     for home in volume.homes:
-        mounted = [one for one in scanned.get(home.node_id, ()) if one.is_mounted_path]
+        mounted = [one for one in scanned_directories.get(home.node_id, ()) if one.is_mounted_path]
         if home.generation is not None and not any(is_primary_of(one, home.generation) for one in mounted):
-            why = "no longer has the primary" if home.node_id in scanned else "does not confirm that it has the primary"
-            text = f"nothing of volume {volume.name} can be deleted now: node {node_name(view, home.node_id)} {why}"
+            why = (
+                "no longer has the primary directory"
+                if home.node_id in scanned_directories
+                else "does not confirm that it has the primary directory"
+            )
+            text = f"cannot prune volume {volume.name} now: node {format_node_name(view, home.node_id)} {why}"
             raise SwarmError(
-                ErrorCode.PRECONDITION, text, {"hint": f"swarm volume inspect {volume.name} shows what is left"}
+                ErrorCode.PRECONDITION, text, {"hint": f"see what is left with swarm volume inspect {volume.name}"}
             )

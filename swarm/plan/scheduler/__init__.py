@@ -1,1 +1,1 @@
-"""The scheduler: chooses a node for each pending task, or says why none fits."""
+"""Implements the scheduler, which chooses a node for each pending task or explains why no node is suitable."""

@@ -1,12 +1,13 @@
-"""The constraint enforcer: rejects tasks that no longer fit their node, so that the orchestrators replace them.
+"""Implements the constraint enforcer, which rejects tasks that no longer fit their node so that the orchestrators
+replace them.
 
-A task is checked against its service's present constraints and its own reservations. When a node's resources have
-shrunk, its oldest tasks keep their place and the newest give way, so every leader rejects the same ones. Only ACTIVE
-nodes are checked: a paused node keeps its tasks, and the orchestrators empty a drained one. The desired state of tasks
-stays as it is.
+A task is checked against its service's current constraints and its own reservations. If a node's resources have shrunk,
+its oldest tasks stay and the newest are rejected, so every leader rejects the same ones. Only ACTIVE nodes are checked:
+a paused node keeps its tasks, and the orchestrators empty a drained one. The desired state of a task is left unchanged,
+unless it is an at-most-one task.
 
-A task that was placed while its node changed was planned for the node's old state. So tasks that arrive on a recently
-changed node are checked as well.
+Scheduling can race with a change to the node, so that a task is placed based on the node's old state. Tasks that arrive
+on a recently changed node are therefore checked as well.
 """
 
 from __future__ import annotations
@@ -16,75 +17,79 @@ from collections.abc import Collection, Iterable
 
 from attrs import define, evolve, field
 
-from swarm.model.changes import Advance, Group, Kind
+from swarm.model.changes import Advance, Kind, Transaction
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, NodeId
+from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.placement import generic_resources
-from swarm.model.placement.constraints import ConstraintError, matcher
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement.constraints import ConstraintError, compile_constraints
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import NO_RESOURCES, ServiceSpec
 from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.formatting import cores, size
-from swarm.plan.nodes.leases import strictest_spec
-from swarm.plan.quarantine import about
-from swarm.plan.scheduler.filters import is_offer_changed
+from swarm.plan.formatting import format_cores, format_size
+from swarm.plan.nodes.leases import get_strictest_spec
+from swarm.plan.quarantine import working_on
+from swarm.plan.scheduler.filters import has_scheduling_change
 
-MESSAGE = "rejected by the constraint enforcer"
-LATE_S = 60.0
-"""Seconds within which a placement that was planned before its node changed is either committed or given up."""
-JUST_NOW = Instant(math.inf)
-"""Marks a change that `plan` has not seen yet, since only `plan` knows the time."""
+REJECTION_MESSAGE = "rejected by the constraint enforcer"
+PLACEMENT_RACE_WINDOW_S = 60.0
+"""Seconds within which a placement planned before its node changed is either committed or abandoned."""
+UNSET_DEADLINE = Instant(math.inf)
+"""The placeholder deadline for a node change that `plan` has not seen yet, since only `plan` knows the current time."""
 
 
 @define
-class Watched:
-    """The enforcer's memory."""
+class EnforcerMemory:
+    """The state that the constraint enforcer keeps between calls."""
 
     changed: dict[str, Instant] = field(factory=dict)
-    """Id of each recently changed node, and until when tasks may arrive that were planned for its old state."""
+    """The IDs of recently changed nodes, each with the time until which tasks placed for its old state may still arrive."""
     aside: frozenset[str] = frozenset()
-    """Services and nodes that the enforcer has failed on; they are not checked."""
+    """The quarantined services and nodes, which the enforcer has crashed on and no longer checks."""
 
 
 class ConstraintEnforcer:
-    """The planner `enforce`. Its keys are node ids."""
+    """The `enforce` planner, which rejects tasks that no longer fit their node. Its keys are node IDs."""
 
     name = "enforce"
     slice_keys = 50
-    """Nodes per plan: with 100 tasks each, about 5 ms."""
+    """The maximum number of nodes per call. With 100 tasks on each, this takes about 5 ms."""
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Watched, Iterable[str]]:
-        """Start with every node."""
-        return Watched(aside=frozenset(aside)), [node.id for node in view.nodes()]
+    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[EnforcerMemory, Iterable[str]]:
+        """Return the initial memory and keys, so that every node is checked."""
+        return EnforcerMemory(aside=frozenset(aside)), [node.id for node in view.nodes()]
 
-    def dirty(self, event: Event, memory: Watched) -> Iterable[str]:
-        """A node that changed in a way that constraints or reservations can see, or to which a task came soon after."""
+    def dirty(self, event: Event, memory: EnforcerMemory) -> Iterable[str]:
+        """Return a node's ID if it changed in a way that affects constraints or reservations, or received a task soon
+        after that.
+        """
         before, after, changed = event.before, event.after, memory.changed
         if event.kind is Kind.TASK:
-            if changed and isinstance(after, Task) and after.node_id in changed and _has_come(before, after):
+            if changed and isinstance(after, Task) and after.node_id in changed and _is_newly_assigned(before, after):
                 return (after.node_id,)
         elif event.kind is Kind.NODE and isinstance(after, Node):
             assert before is None or isinstance(before, Node)
-            if before is None or is_offer_changed(before, after):
-                changed[after.id] = JUST_NOW
+            if before is None or has_scheduling_change(before, after):
+                changed[after.id] = UNSET_DEADLINE
                 return (after.id,)
         return ()
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Watched, now: Instant, ids: Ids) -> Plan[Watched]:
-        """Reject the tasks that no longer fit on these nodes, each in its own group."""
-        groups: list[Group] = []
+    def plan(
+        self, view: StoreView, keys: Collection[str], memory: EnforcerMemory, now: Instant, ids: IdGenerator
+    ) -> Plan[EnforcerMemory]:
+        """Reject the tasks that no longer fit these nodes, each in its own transaction."""
+        groups: list[Transaction] = []
         wake: dict[str, Instant] = {}
         for key in keys:
             node = None if key in memory.aside else view.node(NodeId(key))
             if node is not None and node.spec.availability is Availability.ACTIVE:
-                with about(key):
-                    found = misfits(node, view, memory.aside)
-                groups += [(rejection(task, error, now, strictest_spec(view, task)),) for task, error in found]
+                with working_on(key):
+                    found = find_unfit_tasks(node, view, memory.aside)
+                groups += [(make_rejection(task, error, now, get_strictest_spec(view, task)),) for task, error in found]
             if key in memory.changed:
-                until = memory.changed[key] = min(memory.changed[key], Instant(now + LATE_S))
+                until = memory.changed[key] = min(memory.changed[key], Instant(now + PLACEMENT_RACE_WINDOW_S))
                 if until <= now:
                     del memory.changed[key]
                 else:
@@ -92,36 +97,36 @@ class ConstraintEnforcer:
         return Plan(memory=memory, groups=tuple(groups), wake=wake)
 
 
-def misfits(node: Node, view: StoreView, aside: Collection[str] = ()) -> list[tuple[Task, str]]:
-    """The node's tasks that no longer fit it, oldest first, each with the reason in words."""
-    # Most tasks suit any node. Whether one does is looked up once for its revision.
+def find_unfit_tasks(node: Node, view: StoreView, quarantined_ids: Collection[str] = ()) -> list[tuple[Task, str]]:
+    """Return the tasks that no longer fit the node, oldest first, each with an error message."""
+    # Most tasks can run on any node. This is determined once per revision.
     asks: dict[tuple[str, int], bool] = {}
     judged: list[Task] = []
     for task in view.tasks_of_node(node.id):
         revision = task.service_id, task.revision
         if revision not in asks:
-            asks[revision] = task.service_id not in aside and _asks_for_something(task, view)
-        if asks[revision] and _is_judged(task):
+            asks[revision] = task.service_id not in quarantined_ids and _has_node_requirements(task, view)
+        if asks[revision] and _is_subject_to_enforcement(task):
             judged.append(task)
     # Tasks of the same age are ordered by id, so that every leader gets the same order.
-    tasks = sorted(judged, key=_age)
-    room = _Room(node)
+    tasks = sorted(judged, key=_get_creation_order)
+    room = _RemainingResources(node)
     found: list[tuple[Task, str]] = []
     for task in tasks:
         spec = view.spec_of(task)
         if spec is None:
             continue
-        with about(task.service_id):
-            error = _unmet_constraints(task, spec, node, view)
+        with working_on(task.service_id):
+            error = _describe_unmet_constraints(task, spec, node, view)
             if not error and task.status.state >= TaskState.ASSIGNED:
-                error = room.take(task, spec)
+                error = room.reserve(task, spec)
         if error:
             found.append((task, error))
     return found
 
 
-def _asks_for_something(task: Task, view: StoreView) -> bool:
-    """Whether there are nodes that tasks of this revision do not suit."""
+def _has_node_requirements(task: Task, view: StoreView) -> bool:
+    """Return True if the task has constraints or reservations that some node could fail to meet."""
     spec, service = view.spec_of(task), view.service(task.service_id)
     if spec is None:
         return False
@@ -129,71 +134,79 @@ def _asks_for_something(task: Task, view: StoreView) -> bool:
     return bool(placement.constraints) or spec.task.resources.reservations != NO_RESOURCES
 
 
-def _has_come(before: object, after: Task) -> bool:
-    """Whether this event assigned the task to its node."""
-    was_there = isinstance(before, Task) and before.status.state >= TaskState.ASSIGNED
-    return after.status.state is TaskState.ASSIGNED and not was_there
+def _is_newly_assigned(old_task: object, new_task: Task) -> bool:
+    """Return True if this event assigned the task to its node."""
+    was_there = isinstance(old_task, Task) and old_task.status.state >= TaskState.ASSIGNED
+    return new_task.status.state is TaskState.ASSIGNED and not was_there
 
 
-def _is_judged(task: Task) -> bool:
+def _is_subject_to_enforcement(task: Task) -> bool:
     return TaskState.ASSIGNED <= task.desired <= TaskState.COMPLETE and task.status.state < TaskState.COMPLETE
 
 
-def _age(task: Task) -> tuple[float, str]:
+def _get_creation_order(task: Task) -> tuple[float, str]:
     return task.created_at, task.id
 
 
-def _unmet_constraints(task: Task, spec: ServiceSpec, node: Node, view: StoreView) -> str:
+def _describe_unmet_constraints(task: Task, spec: ServiceSpec, node: Node, view: StoreView) -> str:
     service = view.service(task.service_id)
     placement = (service.spec if service is not None else spec).task.placement
     if not placement.constraints:
         return ""
     try:
-        failing = matcher(placement.constraints).failing(node)
+        failing = compile_constraints(placement.constraints).find_unsatisfied(node)
     except ConstraintError:
-        # An unreadable constraint is no reason to stop a running task; the scheduler reports it for waiting ones.
+        # A malformed constraint is no reason to stop a running task. The scheduler reports it for pending tasks.
         return ""
     if not failing:
         return ""
     return "the node no longer meets " + ", ".join(constraint.text for constraint in failing)
 
 
-class _Room:
-    """A node's resources, less those of the tasks examined so far."""
+class _RemainingResources:
+    """A node's resources minus the reservations of the tasks examined so far."""
 
     def __init__(self, node: Node) -> None:
         present = node.description.resources
         self._is_known = bool(present.nano_cpus or present.memory_bytes)
-        """False on a node that has just started, before its engine has reported the machine's resources."""
+        """Whether the node's resources are known. False on a newly started node until its engine has reported them."""
         self._nano_cpus = present.nano_cpus
         self._memory_bytes = present.memory_bytes
-        self._generic = generic_resources.free(present.generic, {}, {})
+        self._generic = generic_resources.compute_free_resources(present.generic, {}, {})
 
-    def take(self, task: Task, spec: ServiceSpec) -> str:
-        """Subtract a task's reservations.
+    def reserve(self, task: Task, spec: ServiceSpec) -> str:
+        """Subtract a task's reservations and return an empty string.
 
-        If they no longer fit, subtract nothing and return what is missing, in words.
+        If they no longer fit, subtract nothing and return a description of what is missing.
         """
         if not self._is_known:
             return ""
         wanted = spec.task.resources.reservations
         if wanted.memory_bytes > max(0, self._memory_bytes):
-            left = size(max(0, self._memory_bytes))
-            return f"the node no longer has the {size(wanted.memory_bytes)} of memory it reserves, {left} are left"
+            left = format_size(max(0, self._memory_bytes))
+            return (
+                f"the node no longer has the {format_size(wanted.memory_bytes)} of memory that the task "
+                f"reserves; only {left} left"
+            )
         if wanted.nano_cpus > max(0, self._nano_cpus):
-            left = cores(max(0, self._nano_cpus))
-            return f"the node no longer has the {cores(wanted.nano_cpus)} CPU it reserves, {left} are left"
-        missing = generic_resources.lost(task.generic, self._generic)
+            left = format_cores(max(0, self._nano_cpus))
+            return (
+                f"the node no longer has the {format_cores(wanted.nano_cpus)} CPU that the task reserves; only "
+                f"{left} left"
+            )
+        missing = generic_resources.deduct_claims_or_find_missing(task.generic, self._generic)
         if missing is not None:
-            return f"the node no longer has the {generic_resources.to_text((missing,))} that was claimed for it"
+            return f"the node no longer has the {generic_resources.to_text((missing,))} that was allocated to the task"
         self._memory_bytes -= wanted.memory_bytes
         self._nano_cpus -= wanted.nano_cpus
         return ""
 
 
-def rejection(task: Task, error: str, now: Instant, spec: ServiceSpec | None) -> Advance:
-    """The change that gives up a task which does not fit its node."""
-    if spec is not None and spec.at_most_one:  # its successor waits until it has stopped
-        return Advance(task.id, desired=TaskState.SHUTDOWN, reason=Reason(ReasonCode.CONSTRAINT, error))
-    status = evolve(task.status, state=TaskState.REJECTED, at=now, applied_at=now, message=MESSAGE, error=error)
-    return Advance(task.id, status=status, reason=Reason(ReasonCode.CONSTRAINT, error))
+def make_rejection(task: Task, error: str, now: Instant, spec: ServiceSpec | None) -> Advance:
+    """Return the change that rejects a task that no longer fits its node."""
+    if spec is not None and spec.at_most_one:  # its replacement must wait until it has really stopped
+        return Advance(task.id, desired=TaskState.SHUTDOWN, reason=TaskReason(ReasonCode.CONSTRAINT, error))
+    status = evolve(
+        task.status, state=TaskState.REJECTED, at=now, applied_at=now, message=REJECTION_MESSAGE, error=error
+    )
+    return Advance(task.id, status=status, reason=TaskReason(ReasonCode.CONSTRAINT, error))

@@ -1,8 +1,9 @@
-"""Why a task waits, node by node, and the smallest change that would place it, for `svc why`.
+"""Explains why a task is pending, node by node, and finds the smallest change that would let it be scheduled. Used by
+`svc why`.
 
-Both are computed from a view and a spec with the scheduler's own filters, so they always agree with what the
-scheduler does. Each remedy has a cost: one command for a node is cheaper than a change of the service, which is cheaper
-than a new machine. The node with the lowest total cost is the closest fit, and its remedies are the smallest change.
+Both results are computed with the scheduler's own filters, so they always agree with what the scheduler does. Each
+remedy has a cost: a single node command is cheaper than changing the service, which is cheaper than adding a node. The
+node with the lowest total cost is the closest fit, and its remedies are the smallest change.
 """
 
 from __future__ import annotations
@@ -19,35 +20,35 @@ from swarm.model.objects import Node, Task
 from swarm.model.placement import generic_resources
 from swarm.model.placement.constraints import Constraint
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import NodeState, Origin, Role, UpdateState
-from swarm.model.store.node_names import node_name
+from swarm.model.states import NodeState, Role, TaskOrigin, UpdateState
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import cores, plural, size
-from swarm.plan.nodes.offers import why_without
-from swarm.plan.scheduler.by_volume import by_stay
-from swarm.plan.scheduler.capacity import Room
+from swarm.plan.formatting import format_cores, format_size, pluralize
+from swarm.plan.nodes.offers import get_missing_plugin_reason
+from swarm.plan.scheduler.by_volume import group_by_affinity
+from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import (
     Filter,
-    failures,
-    missing_devices,
-    missing_plugins,
-    obstacle,
-    platforms_text,
-    refused,
+    describe_filter_failure,
+    format_platforms,
+    list_failed_filters,
+    list_missing_devices,
+    list_missing_plugins,
+    list_refused_privileges,
 )
-from swarm.plan.scheduler.requirements import Demand, Need, demand_of
-from swarm.plan.volumes.placement import Stay
+from swarm.plan.scheduler.requirements import NodeRequirements, PlacementDemand, build_placement_demand
+from swarm.plan.volumes.placement import VolumeAffinity
 
 MIB = 1 << 20
 NANO_CPUS_STEP = 10_000_000
-"""A hundredth of a core. Suggested reservations are rounded down to this step, and memory to MiB, so that they fit."""
-COST_OF_A_MACHINE = 1000
-"""More than any change of existing nodes and services: a new machine is the last suggestion."""
+"""One hundredth of a core. Suggested CPU reservations are rounded down to this step, and memory to MiB, so that they fit."""
+NEW_NODE_COST = 1000
+"""The cost of adding a node. It exceeds that of any change to existing nodes and services, so it is suggested last."""
 
 
 @frozen
-class Obstacle:
-    """A filter that a node fails, in words, and its remedy."""
+class FilterObstacle:
+    """A scheduler filter that a node fails, with a description, a remedy and the remedy's cost."""
 
     filter: str
     text: str
@@ -56,12 +57,12 @@ class Obstacle:
 
 
 @frozen
-class NodeVerdict:
-    """The obstacles for a task on one node. Without any, the node would take it."""
+class NodeEvaluation:
+    """The obstacles that keep a task off one node. If there are none, the node can run the task."""
 
     node_id: NodeId
     hostname: str
-    obstacles: tuple[Obstacle, ...] = ()
+    obstacles: tuple[FilterObstacle, ...] = ()
 
     @property
     def fits(self) -> bool:
@@ -69,119 +70,135 @@ class NodeVerdict:
 
 
 @frozen
-class Explanation:
-    """Why a task waits."""
+class PendingExplanation:
+    """An explanation of why a task is pending."""
 
-    nodes: tuple[NodeVerdict, ...]
-    """All nodes, closest fit first, or only the node that the task was made for."""
+    nodes: tuple[NodeEvaluation, ...]
+    """The evaluation of every node, closest fit first, or of just the node that the task is preassigned to."""
     change: str
-    """The smallest change that would place the task, in one sentence. Empty when a node would take it now."""
+    """A sentence describing the smallest change that would let the task be scheduled. Empty if a node can run it now."""
 
 
-def explain(view: StoreView, task: Task) -> Explanation | None:
-    """Why this task waits; None when its spec is gone. Examines every node, so use it only for a user's request."""
+def explain_pending_task(view: StoreView, task: Task) -> PendingExplanation | None:
+    """Explain why this task is pending, or return None if its spec was deleted.
+
+    This examines every node, so call it only in response to a user's request.
+    """
     spec = view.spec_of(task)
     if spec is None:
         return None
     service = view.service(task.service_id)
     stay = None
     if service is not None and not task.node_id:
-        ((_, stay),) = by_stay(view, service, spec, [task], {})
-    found = explain_spec(view, spec, task.service_id, task.node_id, stay)
-    stands_in_the_way = found.change and _what_stop_first_would_do(view, task, spec)
+        ((_, stay),) = group_by_affinity(view, service, spec, [task], {})
+    found = explain_spec_placement(view, spec, task.service_id, task.node_id, stay)
+    stands_in_the_way = found.change and _suggest_stop_first(view, task, spec)
     return evolve(found, change=stands_in_the_way) if stands_in_the_way else found
 
 
-def _what_stop_first_would_do(view: StoreView, task: Task, spec: ServiceSpec) -> str:
-    """Advice for a start-first update whose new task lacks only what the old one holds: use stop-first. Else empty."""
+def _suggest_stop_first(view: StoreView, task: Task, spec: ServiceSpec) -> str:
+    """Suggest stop-first order if a start-first update's new task lacks only resources that the old task holds.
+
+    Otherwise return an empty string.
+    """
     service = view.service(task.service_id)
-    if service is None or task.origin is not Origin.UPDATE:
+    if service is None or task.origin is not TaskOrigin.UPDATE:
         return ""
-    demand = demand_of(spec, view.networks)
+    demand = build_placement_demand(spec, view.networks)
     for old in view.slots_of_service(task.service_id).get(task.slot, ()):
         if old.id == task.id or not old.is_live or task.node_id not in ("", old.node_id):
             continue
         node, held = view.node(old.node_id), view.spec_of(old)
         if node is None or held is None:
             continue
-        usage = view.usage(node.id)
-        room, before = Room(0, node, usage), demand_of(held, view.networks)
+        usage = view.get_node_usage(node.id)
+        room, before = NodeCapacity(0, node, usage), build_placement_demand(held, view.networks)
         room.release(before.need, before.ports, old.generic)
-        if not failures(demand, room, usage.active_by_service.get(service.id, 1) - 1):
+        if not list_failed_filters(demand, room, usage.active_by_service.get(service.id, 1) - 1):
             status = service.update_status
             back = status is not None and status.state is UpdateState.ROLLBACK_STARTED
             flag = f"--{'rollback' if back else 'update'}-order stop-first"
-            where = node_name(view, node.id)
-            return f"the task that it replaces holds it on node {where}: run `swarm svc update {spec.name} {flag}`"
+            where = format_node_name(view, node.id)
+            return (
+                f"the task being replaced holds the needed resources on node {where}: run `swarm svc update "
+                f"{spec.name} {flag}`"
+            )
     return ""
 
 
-def explain_spec(
+def explain_spec_placement(
     view: StoreView,
     spec: ServiceSpec,
     service_id: ServiceId | None = None,
     node_id: NodeId = NO_NODE,
-    stay: Stay | None = None,
-) -> Explanation:
-    """Where one more task of such a service could go, or whether it could go to `node_id` if given.
+    affinity: VolumeAffinity | None = None,
+) -> PendingExplanation:
+    """Explain where one more task with this spec could run, or whether it could run on `node_id` if that is given.
 
-    `service_id` names the service whose tasks count towards the replica limit; None for a service that does not exist
-    yet. `stay` says where the task's volumes are, or the one whose network it has.
+    `service_id` identifies the service whose tasks count toward the per-node replica limit, and is None for a service
+    that does not exist yet. `affinity` is the task's node affinity, which comes from its volumes or from a shared
+    network namespace.
     """
-    demand = demand_of(spec, view.networks)
-    demand = evolve(demand, need=evolve(demand.need, stay=stay))
+    demand = build_placement_demand(spec, view.networks)
+    demand = evolve(demand, need=evolve(demand.need, stay=affinity))
     nodes: Iterable[Node] = view.nodes()
     if node_id:
         only = view.node(node_id)
         nodes = () if only is None else (only,)
-    verdicts: list[NodeVerdict] = []
+    verdicts: list[NodeEvaluation] = []
     for order, node in enumerate(nodes):
-        usage = view.usage(node.id)
-        room = Room(order, node, usage)
+        usage = view.get_node_usage(node.id)
+        room = NodeCapacity(order, node, usage)
         replicas = 0 if service_id is None else usage.active_by_service.get(service_id, 0)
-        host = node_name(view, node.id)
-        failed = failures(demand, room, replicas)
+        host = format_node_name(view, node.id)
+        failed = list_failed_filters(demand, room, replicas)
         obstacles = tuple(
-            Obstacle(name.label, obstacle(name, demand, room, replicas), *_remedy(name, demand, spec, room, host))
+            FilterObstacle(
+                name.label,
+                describe_filter_failure(name, demand, room, replicas),
+                *_suggest_remedy(name, demand, spec, room, host),
+            )
             for name in failed
         )
-        verdicts.append(NodeVerdict(node.id, host, obstacles))
-    verdicts.sort(key=_cost)
-    return Explanation(tuple(verdicts), _change(verdicts, demand, node_id))
+        verdicts.append(NodeEvaluation(node.id, host, obstacles))
+    verdicts.sort(key=_compute_total_cost)
+    return PendingExplanation(tuple(verdicts), _describe_smallest_change(verdicts, demand, node_id))
 
 
-def _cost(verdict: NodeVerdict) -> int:
-    return sum(each.cost for each in verdict.obstacles)
+def _compute_total_cost(evaluation: NodeEvaluation) -> int:
+    return sum(each.cost for each in evaluation.obstacles)
 
 
-def _change(verdicts: list[NodeVerdict], demand: Demand, node_id: NodeId) -> str:
-    if not verdicts:
-        return f"the node {node_id}, which the task was made for, is gone" if node_id else _machine(demand)
-    nearest = verdicts[0]
+def _describe_smallest_change(evaluations: list[NodeEvaluation], demand: PlacementDemand, node_id: NodeId) -> str:
+    if not evaluations:
+        return (
+            f"the task is bound to node {node_id}, which no longer exists" if node_id else _describe_node_to_add(demand)
+        )
+    nearest = evaluations[0]
     if nearest.fits:
         return ""
-    if _cost(nearest) >= COST_OF_A_MACHINE and not node_id:
-        return _machine(demand)
+    if _compute_total_cost(nearest) >= NEW_NODE_COST and not node_id:
+        return _describe_node_to_add(demand)
     remedies = " and ".join(dict.fromkeys(each.remedy for each in nearest.obstacles))
-    equal = sum(1 for each in verdicts if [o.text for o in each.obstacles] == [o.text for o in nearest.obstacles])
-    others = f" (and {plural(equal - 1, 'more node')})" if equal > 1 else ""
+    equal = sum(1 for each in evaluations if [o.text for o in each.obstacles] == [o.text for o in nearest.obstacles])
+    others = f" (and {pluralize(equal - 1, 'more node')})" if equal > 1 else ""
     return f"node {nearest.hostname} {'; '.join(each.text for each in nearest.obstacles)}: {remedies}{others}"
 
 
-def _machine(demand: Demand) -> str:
-    """The machine to add, in words."""
+def _describe_node_to_add(demand: PlacementDemand) -> str:
+    """Describe the node that would have to be added to run the task."""
     need, wants = demand.need, []
     if need.platforms:
-        wants.append(f"platform {platforms_text(need)}")
+        wants.append(f"platform {format_platforms(need)}")
     wants.append(f"a {need.runtime} executor")
     if need.nano_cpus:
-        wants.append(f"{cores(need.nano_cpus)} CPU free")
+        wants.append(f"{format_cores(need.nano_cpus)} CPU free")
     if need.memory_bytes:
-        wants.append(f"{size(need.memory_bytes)} of memory free")
+        wants.append(f"{format_size(need.memory_bytes)} of memory free")
     if need.generic:
         wants.append(generic_resources.to_text(need.generic))
     if need.number_max is not None:
-        wants.append("networks of the cluster")
+        wants.append("overlay network support")
     if need.is_published:
         wants.append("nftables")
     wants += [constraint.text for constraint in need.matcher.constraints]
@@ -189,128 +206,136 @@ def _machine(demand: Demand) -> str:
 
 
 # --- remedies ------------------------------------------------------------------------------------------------------
-def _remedy(name: Filter, demand: Demand, spec: ServiceSpec, room: Room, host: str) -> tuple[str, int]:
-    """A filter's remedy and its cost. The more work the remedy is for an operator, the higher the cost."""
-    node = room.node
-    match name:
+def _suggest_remedy(
+    failed_filter: Filter, demand: PlacementDemand, spec: ServiceSpec, capacity: NodeCapacity, host: str
+) -> tuple[str, int]:
+    """Return the remedy for a failed filter, and its cost. The cost reflects how much work the remedy is for an operator."""
+    node = capacity.node
+    match failed_filter:
         case Filter.READY:
             if node.status.state is not NodeState.READY:
-                return f"bring node {host} back", 5
+                return f"bring node {host} back online", 5
             return f"run `swarm node activate {host}`", 1
         case Filter.CONSTRAINTS:
             if demand.need.unreadable:
                 return "correct the constraint", 4
-            fixes = [_constraint_remedy(each, spec, host) for each in demand.need.matcher.failing(node)]
+            fixes = [
+                _suggest_constraint_remedy(each, spec, host) for each in demand.need.matcher.find_unsatisfied(node)
+            ]
             return " and ".join(text for text, _ in fixes), sum(cost for _, cost in fixes)
         case Filter.PLATFORM:
-            return f"add a node with platform {platforms_text(demand.need)}", COST_OF_A_MACHINE
+            return f"add a node with platform {format_platforms(demand.need)}", NEW_NODE_COST
         case Filter.RUNTIME:
             return f"start node {host} with a {demand.need.runtime} executor", 10
         case Filter.PLUGINS:
-            missing = missing_plugins(demand.need, node.description)
+            missing = list_missing_plugins(demand.need, node.description)
             return f"install {', '.join(f'the {kind} plugin {plugin}' for kind, plugin in missing)} on node {host}", 10
         case Filter.ADDRESSES:
-            return "it is about to get them", 1
+            return "wait for the node to be assigned its addresses", 1
         case Filter.NETWORKS:
-            return _network_remedy(demand.need, node, host)
+            return _suggest_network_remedy(demand.need, node, host)
         case Filter.MESH:
-            return _mesh_remedy(node, host)
+            return _suggest_mesh_remedy(node, host)
         case Filter.VERSION:
             return f"upgrade node {host}", 5
         case Filter.VOLUMES:
-            return _volume_remedy(demand.need.stay, host), 50
+            return _suggest_volume_remedy(demand.need.stay, host), 50
         case Filter.REFUSED:
-            if set(refused(demand.need, node)) & set(node.description.refuses):
+            if set(list_refused_privileges(demand.need, node)) & set(node.description.refuses):
                 return f"start node {host} again with `swarm up --refuse none`", 10
             return f"run `swarm node update {host} --refuse none`", 10
         case Filter.DEVICES:
-            return f"connect {', '.join(missing_devices(demand.need, node.description))} to node {host}", 10
+            return f"connect {', '.join(list_missing_devices(demand.need, node.description))} to node {host}", 10
         case Filter.RESOURCES:
-            return _resource_remedy(demand, spec, room)
+            return _suggest_resource_remedy(demand, spec, capacity)
         case Filter.HOST_PORTS:
-            return "publish another port, or free it on the node", 4
+            return "publish a different port, or free the port on the node", 4
         case Filter.MAX_REPLICAS:
             limit = spec.task.placement.max_replicas
-            return f"{_update(spec, f'--replicas-max-per-node {limit + 1}')}, or add a node", 3
+            return f"{_format_update_command(spec, f'--replicas-max-per-node {limit + 1}')}, or add a node", 3
 
 
-def _volume_remedy(stay: Stay | None, host: str) -> str:
-    """How the service's volumes come to the node."""
-    if stay is not None and stay.remedy:
-        return stay.remedy
-    if stay is None or not stay.names:
-        return "wait for that"
-    if stay.nodes:
-        return f"run `swarm volume move {stay.names[0]} {host}`"
-    return " and ".join(f"run `swarm volume update {name} --home {host}` if it has the data" for name in stay.names)
+def _suggest_volume_remedy(affinity: VolumeAffinity | None, host: str) -> str:
+    """Describe how to get the service's volumes onto the node."""
+    if affinity is not None and affinity.remedy:
+        return affinity.remedy
+    if affinity is None or not affinity.names:
+        return "wait for the volumes to become available"
+    if affinity.nodes:
+        return f"run `swarm volume move {affinity.names[0]} {host}`"
+    return " and ".join(f"run `swarm volume update {name} --home {host}` if it has the data" for name in affinity.names)
 
 
-def _network_remedy(need: Need, node: Node, host: str) -> tuple[str, int]:
-    if why_without(node.description, NETWORK_PLUGIN):
-        return f"remove that obstacle on node {host}", 9
+def _suggest_network_remedy(need: NodeRequirements, node: Node, host: str) -> tuple[str, int]:
+    if get_missing_plugin_reason(node.description, NETWORK_PLUGIN):
+        return f"fix the reported problem on node {host}", 9
     if NETWORK_PLUGIN not in node.description.plugins:
-        return f"run its daemon as root on Linux, beside the Docker Engine of node {host}", 10
+        return f"run the swarm daemon on node {host} as root on Linux, on the same host as Docker Engine", 10
     if need.needs_tunnels and TUNNEL_PLUGIN not in node.description.plugins:
-        return f"install wireguard-tools and nftables on node {host}, as root, and start its daemon again", 8
-    return "make a larger network with `swarm network create --subnet SUBNET NAME`, and have the service use that", 6
+        return f"install wireguard-tools and nftables on node {host}, as root, and restart the node's daemon", 8
+    return "create a larger network with `swarm network create --subnet SUBNET NAME`, and attach the service to it", 6
 
 
-def _mesh_remedy(node: Node, host: str) -> tuple[str, int]:
-    if why_without(node.description, MESH_PLUGIN):
-        return f"remove that obstacle on node {host}", 9
+def _suggest_mesh_remedy(node: Node, host: str) -> tuple[str, int]:
+    if get_missing_plugin_reason(node.description, MESH_PLUGIN):
+        return f"fix the reported problem on node {host}", 9
     if MESH_PLUGIN not in node.description.plugins:
-        return f"install nftables and iproute2 on node {host}, and run its daemon as root on Linux", 10
+        return f"install nftables and iproute2 on node {host}, and run the daemon as root on Linux", 10
     return "publish the port with mode=host", 6
 
 
-def _constraint_remedy(constraint: Constraint, spec: ServiceSpec, host: str) -> tuple[str, int]:
+def _suggest_constraint_remedy(constraint: Constraint, spec: ServiceSpec, host: str) -> tuple[str, int]:
     label = constraint.node_label
     if label is not None and not constraint.negated:
         return f"run `swarm node update {host} --label-add {quote(f'{label}={constraint.value}')}`", 2
     if label is not None:
         return f"run `swarm node update {host} --label-rm {quote(label)}`", 2
-    without = _update(spec, f"--constraint-rm {quote(constraint.text)}")
+    without = _format_update_command(spec, f"--constraint-rm {quote(constraint.text)}")
     if constraint.key.lower() == "node.role" and constraint.value.lower() in (role.name.lower() for role in Role):
         return f"{without}, or change the node's role", 6
     return without, 6
 
 
-def _resource_remedy(demand: Demand, spec: ServiceSpec, room: Room) -> tuple[str, int]:
-    """What to free on the node, and the command that reduces the service's reservations to what is left there."""
+def _suggest_resource_remedy(demand: PlacementDemand, spec: ServiceSpec, capacity: NodeCapacity) -> tuple[str, int]:
+    """Describe what to free on the node, or the command that lowers the service's reservations to fit, and return it
+    with its cost.
+    """
     need, fixes, flags, cost = demand.need, list[str](), list[str](), 0
-    if need.nano_cpus > room.nano_cpus:
-        if room.nano_cpus >= NANO_CPUS_STEP:
-            flags.append(f"--reserve-cpu {room.nano_cpus // NANO_CPUS_STEP / 100:g}")
-            cost += 2 + _share(need.nano_cpus - room.nano_cpus, need.nano_cpus)
+    if need.nano_cpus > capacity.nano_cpus:
+        if capacity.nano_cpus >= NANO_CPUS_STEP:
+            flags.append(f"--reserve-cpu {capacity.nano_cpus // NANO_CPUS_STEP / 100:g}")
+            cost += 2 + _compute_shortfall_tenths(need.nano_cpus - capacity.nano_cpus, need.nano_cpus)
         else:
-            fixes.append("free some CPU there or add a node")
+            fixes.append("free some CPU on the node or add a node")
             cost += 100
-    if need.memory_bytes > room.memory_bytes:
-        if room.memory_bytes >= MIB:
-            flags.append(f"--reserve-memory {room.memory_bytes // MIB}m")
-            cost += 2 + _share(need.memory_bytes - room.memory_bytes, need.memory_bytes)
+    if need.memory_bytes > capacity.memory_bytes:
+        if capacity.memory_bytes >= MIB:
+            flags.append(f"--reserve-memory {capacity.memory_bytes // MIB}m")
+            cost += 2 + _compute_shortfall_tenths(need.memory_bytes - capacity.memory_bytes, need.memory_bytes)
         else:
-            fixes.append("free some memory there or add a node")
+            fixes.append("free some memory on the node or add a node")
             cost += 100
     for request in need.generic:
-        if not generic_resources.enough(room.generic, (request,)):
-            left = generic_resources.amount_left(room.generic, request.kind)
+        if not generic_resources.has_enough_resources(capacity.generic, (request,)):
+            left = generic_resources.get_free_amount(capacity.generic, request.kind)
             if request.items or left == 0:
-                fixes.append(f"free {request.kind} there or add a node with {request.kind}={request.amount}")
+                fixes.append(f"free {request.kind} on the node or add a node with {request.kind}={request.amount}")
                 cost += 100
             else:
                 flags.append(f"--generic-resource-add {quote(f'{request.kind}={left}')}")
                 cost += 3
     if flags:
-        fixes.append(_update(spec, *flags))
+        fixes.append(_format_update_command(spec, *flags))
     return " and ".join(fixes), cost
 
 
-def _update(spec: ServiceSpec, *flags: str) -> str:
-    """The command that changes the service."""
+def _format_update_command(spec: ServiceSpec, *flags: str) -> str:
+    """Format the instruction to run `swarm svc update` with these flags."""
     return f"run `swarm svc update {spec.name} {' '.join(flags)}`"
 
 
-def _share(short: int, wanted: int) -> int:
-    """The missing share of a reservation, in tenths, so that the node that lacks least is the closest fit."""
-    return short * 10 // wanted
+def _compute_shortfall_tenths(shortfall: int, requested: int) -> int:
+    """Return the missing fraction of a reservation in tenths, so that the node with the smallest shortfall is the
+    closest fit.
+    """
+    return shortfall * 10 // requested

@@ -1,6 +1,6 @@
-"""Recent failures: a node on which a group's tasks keep failing is the last choice for more of them.
+"""Tracks recent task failures, so that a node on which a group's tasks keep failing is chosen last for more of them.
 
-Times come from the task statuses themselves, so a new leader that reads the stored history gets the same counts.
+The timestamps come from the task statuses, so a new leader that reads the stored history arrives at the same counts.
 """
 
 from __future__ import annotations
@@ -12,20 +12,20 @@ from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
 
-RECENT_S = 300.0
-"""Seconds for which a failure counts, as in SwarmKit."""
-FAULTY_FROM = 5
-"""Failures within `RECENT_S` that make a node faulty for a group."""
-REMEMBERED_MAX = 100_000
-"""Most failures that are kept, about 20 MB; the oldest are dropped first."""
+FAILURE_WINDOW_S = 300.0
+"""Seconds for which a failure is counted against a node, as in SwarmKit."""
+FAULTY_NODE_FAILURES_MIN = 5
+"""The number of failures within `FAILURE_WINDOW_S` at which a node is considered faulty for a task group."""
+TRACKED_FAILURES_MAX = 100_000
+"""The maximum number of failures to keep, about 20 MB. The oldest are dropped first."""
 
 
-class Failures:
-    """Failures of the last minutes, by group and node."""
+class RecentFailures:
+    """The task failures of the last few minutes, by task group and node."""
 
     def __init__(self) -> None:
         self.by_group: dict[str, dict[NodeId, dict[TaskId, Instant]]] = {}
-        """Failures that still count, by group, node and task. Only this class changes them."""
+        """The unexpired failures, by group, node and task. Only this class may modify them."""
         self._order: list[tuple[Instant, str, NodeId, TaskId]] = []
 
     def record(self, group: str, task: Task) -> None:
@@ -37,28 +37,28 @@ class Failures:
             return
         at = tasks[task.id] = Instant(task.status.applied_at or task.status.at)
         heappush(self._order, (at, group, task.node_id, task.id))
-        if len(self._order) > REMEMBERED_MAX:
+        if len(self._order) > TRACKED_FAILURES_MAX:
             self._forget_oldest()
 
     def expire(self, now: Instant) -> Iterable[NodeId]:
-        """Drop failures older than `RECENT_S`. Returns the nodes that may no longer be faulty for a group."""
+        """Drop failures older than `FAILURE_WINDOW_S`. Return the nodes that may no longer be faulty for some group."""
         cured: list[NodeId] = []
         while self._order:
             at, group, node_id, _ = self._order[0]
-            if at > now - RECENT_S:
+            if at > now - FAILURE_WINDOW_S:
                 break
             before = len(self.by_group[group][node_id])
             self._forget_oldest()
-            if before >= FAULTY_FROM:
+            if before >= FAULTY_NODE_FAILURES_MIN:
                 cured.append(node_id)
         return cured
 
-    def faulty(self, group: str) -> dict[NodeId, int]:
-        """The group's faulty nodes, with their number of recent failures."""
+    def get_faulty_nodes(self, group: str) -> dict[NodeId, int]:
+        """Return the nodes that are faulty for the group, each with its number of recent failures."""
         by_node = self.by_group.get(group)
         if not by_node:
             return {}
-        return {node_id: len(tasks) for node_id, tasks in by_node.items() if len(tasks) >= FAULTY_FROM}
+        return {node_id: len(tasks) for node_id, tasks in by_node.items() if len(tasks) >= FAULTY_NODE_FAILURES_MIN}
 
     def _forget_oldest(self) -> None:
         _, group, node_id, task_id = heappop(self._order)

@@ -1,4 +1,4 @@
-"""Places groups: the waiting tasks of one revision of a service."""
+"""Schedules task groups. A group consists of the pending tasks of one revision of a service."""
 
 from __future__ import annotations
 
@@ -9,46 +9,47 @@ from attrs import evolve
 
 from swarm.model.ids import Instant, TaskId
 from swarm.model.objects import Task
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import COMPLETE, PENDING
 from swarm.plan.scheduler import report
-from swarm.plan.scheduler.by_volume import by_stay, claim, why_not_there
-from swarm.plan.scheduler.filters import no_node_text
-from swarm.plan.scheduler.memory import PendingGroup, Scan
-from swarm.plan.scheduler.place import Pour
-from swarm.plan.scheduler.pools import GroupStanding, Pool
-from swarm.plan.scheduler.requirements import Demand
-from swarm.plan.scheduler.sidecars import companion_of, is_bound
-from swarm.plan.scheduler.turn import Turn
-from swarm.plan.volumes.placement import Stay
+from swarm.plan.scheduler.by_volume import describe_affinity_failure, group_by_affinity, record_volume_claims
+from swarm.plan.scheduler.filters import format_no_node_error
+from swarm.plan.scheduler.memory import AffinityScan, PendingGroup
+from swarm.plan.scheduler.place import GroupPlacer
+from swarm.plan.scheduler.pools import GroupNodeCounts, NodePool
+from swarm.plan.scheduler.requirements import PlacementDemand
+from swarm.plan.scheduler.sidecars import get_network_owner, has_node_affinity
+from swarm.plan.scheduler.turn import SchedulerRun
+from swarm.plan.volumes.placement import VolumeAffinity
 
-EXPLAIN_AGAIN_S = 1.0
-"""Seconds between two updates of a blocked group's explanation."""
-SHARED_TASKS_MAX = 4096
-"""A service with more tasks gets its own pool as soon as it places one; see `_uses_shared_pool`."""
-SHARED_TASKS_MIN = 16
+PENDING_REASON_UPDATE_INTERVAL_S = 1.0
+"""The minimum number of seconds between updates to the reason why a blocked group is pending."""
+SHARED_POOL_TASKS_MAX = 4096
+"""The task count above which a service always gets its own node pool when it places a task. See `_uses_shared_pool`."""
+SHARED_POOL_TASKS_MIN = 16
+"""The task count up to which a service always uses a shared node pool. See `_uses_shared_pool`."""
 
 
-def place_group(turn: Turn, key: str, group: PendingGroup) -> bool:
-    """Distribute the group over its candidates.
+def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> bool:
+    """Assign the group's tasks to candidate nodes.
 
-    False when the plan's limits are reached before the group is done.
+    Return False if the plan's work budget ran out before the group was finished.
     """
-    view, memory = turn.view, turn.memory
+    view, memory = scheduler_run.view, scheduler_run.memory
     revision = view.revision(group.service_id, group.revision)
     if revision is None or view.service(group.service_id) is None:
         memory.forget(key)
         return True
-    if is_bound(view, revision.spec):
-        return _place_at_homes(turn, key, group, revision.spec)
-    demand = memory.demand(revision.spec, view)
-    found = _candidates(turn, key, group, demand)
+    if has_node_affinity(view, revision.spec):
+        return _place_with_affinity(scheduler_run, key, group, revision.spec)
+    demand = memory.get_demand(revision.spec, view)
+    found = _get_candidate_pool(scheduler_run, key, group, demand)
     if found is None:
         return False
     pool, standing = found
-    pour = Pour(pool, demand, standing)
-    everything = _pour(turn, group, pour)
+    pour = GroupPlacer(pool, demand, standing)
+    everything = _place_pending_tasks(scheduler_run, group, pour)
     pour.close()
     if not everything:
         memory.blocked.pop(key, None)
@@ -56,128 +57,145 @@ def place_group(turn: Turn, key: str, group: PendingGroup) -> bool:
     if not group.tasks:
         memory.forget(key)
         return True
-    return _blocked(turn, key, group, pour)
+    return _mark_group_blocked(scheduler_run, key, group, pour)
 
 
-def _place_at_homes(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec) -> bool:
-    """As `place_group`, for tasks that go where their volumes are.
+def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGroup, spec: ServiceSpec) -> bool:
+    """Assign tasks that are tied to specific nodes, such as by their volumes. Return the same result as `place_group`.
 
-    One blocked task says nothing about the next, so all are examined. A call that reaches the plan's limits has always made
-    progress, and the next one continues behind it.
+    One blocked task implies nothing about the next, so every task is examined. A call that exhausts the work budget has
+    always made progress, and the next call resumes where it stopped.
     """
-    view, memory, service = turn.view, turn.memory, turn.view.service(group.service_id)
-    assert service is not None, "the caller has looked"
+    view, memory, service = scheduler_run.view, scheduler_run.memory, scheduler_run.view.service(group.service_id)
+    assert service is not None, "the service must exist; the caller checks this"
     if group.scan is None:
-        may_explain = group.explained_at + EXPLAIN_AGAIN_S <= turn.now
-        group.scan = Scan(dict.fromkeys(group.next(len(group.tasks))), memory.wakeups, may_explain)
+        may_explain = group.explained_at + PENDING_REASON_UPDATE_INTERVAL_S <= scheduler_run.now
+        group.scan = AffinityScan(dict.fromkeys(group.list_next_tasks(len(group.tasks))), memory.wakeups, may_explain)
     scan = group.scan
     memory.blocked[key] = None  # so that events which free a node cause a wakeup during the scan
-    standing = _standing(turn, group)
-    standing.set_faults(memory.faulty(key, group, view, turn.now), memory.fleet)
-    ids = list(islice(scan.left, turn.changes_left))
-    waiting = _find_waiting(turn, group, [id for id in ids if id in group.tasks])
+    standing = _load_group_counts(scheduler_run, group)
+    standing.set_faults(memory.find_faulty_nodes(key, group, view, scheduler_run.now), memory.fleet)
+    ids = list(islice(scan.left, scheduler_run.changes_left))
+    waiting = _filter_pending_tasks(scheduler_run, group, [id for id in ids if id in group.tasks])
     for id in {*ids} - {task.id for task in waiting}:
         del scan.left[id]
-    for tasks, stay in by_stay(view, service, spec, waiting, turn.claims):
-        pour = _prepare_pour(turn, memory.demand(spec, view), stay, standing)
+    for tasks, stay in group_by_affinity(view, service, spec, waiting, scheduler_run.claims):
+        pour = _prepare_placer(scheduler_run, memory.get_demand(spec, view), stay, standing)
         if pour is None:
             return False
-        placed = _put(turn, group, tasks, pour)
+        placed = _assign_tasks(scheduler_run, group, tasks, pour)
         for task in tasks[:placed]:
-            claim(view, turn.claims, service, spec, task, memory.in_flight[task.id])
+            record_volume_claims(view, scheduler_run.claims, service, spec, task, memory.in_flight[task.id])
         if placed < len(tasks) and scan.may_explain:
-            blocked = () if stay else report.blocked(pour)
-            error = why_not_there(view, stay, pour.demand, memory.fleet, service) if stay else no_node_text(blocked)
+            blocked = () if stay else report.summarize_blocked_nodes(pour)
+            error = (
+                describe_affinity_failure(view, stay, pour.demand, memory.fleet, service)
+                if stay
+                else format_no_node_error(blocked)
+            )
             for task in tasks[placed:]:
-                turn.explain(task, error, Reason(ReasonCode.NO_NODE, error, blocked))
+                scheduler_run.explain(task, error, TaskReason(ReasonCode.NO_NODE, error, blocked))
         pour.close()
         for task in tasks:
             del scan.left[task.id]
-        if turn.nodes_left <= 0:
+        if scheduler_run.nodes_left <= 0:
             break
     if scan.left:
         return False
-    _end_scan(turn, key, group, spec, scan)
+    _finish_affinity_scan(scheduler_run, key, group, spec, scan)
     return True
 
 
-def _prepare_pour(turn: Turn, demand: Demand, stay: Stay | None, standing: GroupStanding) -> Pour | None:
-    """Return a node chooser limited to the nodes of `stay`, if any. None if filtering needs another scheduler run."""
-    if stay is None:
-        pool = turn.memory.shared_pool(demand.need)
-        turn.nodes_left -= pool.catch_up(turn.view, max(1, turn.nodes_left))
-        return Pour(pool, demand, standing) if pool.is_current else None
+def _prepare_placer(
+    scheduler_run: SchedulerRun, demand: PlacementDemand, affinity: VolumeAffinity | None, node_counts: GroupNodeCounts
+) -> GroupPlacer | None:
+    """Return a placer, restricted to the nodes of `affinity` if given, or None if filtering the nodes needs another
+    scheduler run.
+    """
+    if affinity is None:
+        pool = scheduler_run.memory.get_shared_pool(demand.need)
+        scheduler_run.nodes_left -= pool.catch_up(scheduler_run.view, max(1, scheduler_run.nodes_left))
+        return GroupPlacer(pool, demand, node_counts) if pool.is_current else None
     # This pool is not cached. Each slot can have another one, and they would evict each other before they are used.
-    demand = evolve(demand, need=evolve(demand.need, stay=stay))
-    pool = Pool(Demand(demand.need), turn.memory.fleet)
-    turn.nodes_left -= pool.catch_up(turn.view, len(stay.nodes) + 1)
-    return Pour(pool, demand, standing)
+    demand = evolve(demand, need=evolve(demand.need, stay=affinity))
+    pool = NodePool(PlacementDemand(demand.need), scheduler_run.memory.fleet)
+    scheduler_run.nodes_left -= pool.catch_up(scheduler_run.view, len(affinity.nodes) + 1)
+    return GroupPlacer(pool, demand, node_counts)
 
 
-def _end_scan(turn: Turn, key: str, group: PendingGroup, spec: ServiceSpec, scan: Scan) -> None:
-    """Forget a group whose tasks are all placed, or keep it for a retry."""
-    memory, group.scan = turn.memory, None
+def _finish_affinity_scan(
+    scheduler_run: SchedulerRun, key: str, group: PendingGroup, spec: ServiceSpec, scan: AffinityScan
+) -> None:
+    """Finish a scan: forget the group if all its tasks were placed, otherwise keep it for a retry."""
+    memory, group.scan = scheduler_run.memory, None
     if not group.tasks:
         memory.forget(key)
         return
     if scan.may_explain:
-        group.explained_at = turn.now
+        group.explained_at = scheduler_run.now
     memory.queue.pop(key, None)
     # No timer runs during a scan: it would count as a wakeup, and a slow scan would then repeat forever.
     if scan.wakeups != memory.wakeups:
         memory.queue[key] = None  # behind the other groups
-    elif companion_of(spec):  # nothing else tells when the other task gets its node
-        turn.wake[key] = Instant(turn.now + EXPLAIN_AGAIN_S)
+    elif get_network_owner(spec):  # no event signals that the network's owner was placed, so poll
+        scheduler_run.wake[key] = Instant(scheduler_run.now + PENDING_REASON_UPDATE_INTERVAL_S)
     elif not scan.may_explain:
-        turn.wake[key] = Instant(group.explained_at + EXPLAIN_AGAIN_S)
+        scheduler_run.wake[key] = Instant(group.explained_at + PENDING_REASON_UPDATE_INTERVAL_S)
 
 
-def _candidates(turn: Turn, key: str, group: PendingGroup, demand: Demand) -> tuple[Pool, GroupStanding] | None:
-    """The group's pool, up to date, and its view of the nodes. None when updating the pool takes another call."""
-    view, memory = turn.view, turn.memory
-    faults = memory.faulty(key, group, view, turn.now)
-    pool = memory.group_pool(key)
-    if pool is None and _uses_shared_pool(turn, group):
-        pool, standing = memory.shared_pool(demand.need), _standing(turn, group)
+def _get_candidate_pool(
+    scheduler_run: SchedulerRun, key: str, group: PendingGroup, demand: PlacementDemand
+) -> tuple[NodePool, GroupNodeCounts] | None:
+    """Return the group's up-to-date node pool and its per-node counts, or None if updating the pool needs another call."""
+    view, memory = scheduler_run.view, scheduler_run.memory
+    faults = memory.find_faulty_nodes(key, group, view, scheduler_run.now)
+    pool = memory.get_group_pool(key)
+    if pool is None and _uses_shared_pool(scheduler_run, group):
+        pool, standing = memory.get_shared_pool(demand.need), _load_group_counts(scheduler_run, group)
     else:
         if pool is None:
-            pool = memory.new_group_pool(key, demand, GroupStanding(group.service_id))
-        assert pool.group is not None, "a group's own pool knows its group"
+            pool = memory.create_group_pool(key, demand, GroupNodeCounts(group.service_id))
+        assert pool.group is not None, "a per-group pool must have its group set"
         standing = pool.group
-    # Before the pool reads the changes: a node whose failures have expired would otherwise keep its bad rank.
+    # Set the faults before the pool catches up. Otherwise a node whose failures have expired would keep its low rank.
     standing.set_faults(faults, memory.fleet)
-    turn.nodes_left -= pool.catch_up(view, turn.nodes_left)
-    return None if turn.nodes_left <= 0 else (pool, standing)
+    scheduler_run.nodes_left -= pool.catch_up(view, scheduler_run.nodes_left)
+    return None if scheduler_run.nodes_left <= 0 else (pool, standing)
 
 
-def _uses_shared_pool(turn: Turn, group: PendingGroup) -> bool:
-    """Whether reading the service's own tasks is cheaper than building its own pool, which examines every node."""
-    tasks = turn.view.count_tasks_of_service(group.service_id)
-    return tasks <= max(SHARED_TASKS_MIN, min(SHARED_TASKS_MAX, len(turn.memory.fleet) // 4))
+def _uses_shared_pool(scheduler_run: SchedulerRun, group: PendingGroup) -> bool:
+    """Return True if reading the service's tasks is cheaper than building a dedicated pool, which examines every node."""
+    tasks = scheduler_run.view.count_tasks_of_service(group.service_id)
+    return tasks <= max(SHARED_POOL_TASKS_MIN, min(SHARED_POOL_TASKS_MAX, len(scheduler_run.memory.fleet) // 4))
 
 
-def _standing(turn: Turn, group: PendingGroup) -> GroupStanding:
-    """The nodes that have tasks of a small service."""
-    standing = GroupStanding(group.service_id)
-    if turn.view.count_tasks_of_service(group.service_id) > len(group.tasks):
-        tasks = turn.view.tasks_of_service(group.service_id)
-        fleet = turn.memory.fleet
+def _load_group_counts(scheduler_run: SchedulerRun, group: PendingGroup) -> GroupNodeCounts:
+    """Return the per-node task counts of a small service, found by reading its tasks."""
+    standing = GroupNodeCounts(group.service_id)
+    if scheduler_run.view.count_tasks_of_service(group.service_id) > len(group.tasks):
+        tasks = scheduler_run.view.tasks_of_service(group.service_id)
+        fleet = scheduler_run.memory.fleet
         for node_id in dict.fromkeys(task.node_id for task in tasks if task.node_id):
             room = fleet.get(node_id)
             if room is not None:
-                standing.read(room, turn.view)
+                standing.load_count(room, scheduler_run.view)
     return standing
 
 
-def _pour(turn: Turn, group: PendingGroup, pour: Pour) -> bool:
-    """Place tasks. True when none is left or none fits, False when the plan's limits are reached."""
-    _put(turn, group, _find_waiting(turn, group, group.next(turn.changes_left)), pour)
-    return not group.tasks or pour.is_full
+def _place_pending_tasks(scheduler_run: SchedulerRun, group: PendingGroup, placer: GroupPlacer) -> bool:
+    """Place the group's next tasks. Return True if none remain or none fit, and False if the work budget ran out."""
+    _assign_tasks(
+        scheduler_run,
+        group,
+        _filter_pending_tasks(scheduler_run, group, group.list_next_tasks(scheduler_run.changes_left)),
+        placer,
+    )
+    return not group.tasks or placer.is_full
 
 
-def _find_waiting(turn: Turn, group: PendingGroup, ids: Sequence[TaskId]) -> list[Task]:
+def _filter_pending_tasks(scheduler_run: SchedulerRun, group: PendingGroup, ids: Sequence[TaskId]) -> list[Task]:
     """Return the tasks in `ids` that are still pending, and remove the others from the group."""
-    task_of = turn.view.task
+    task_of = scheduler_run.view.task
     tasks: list[Task] = []
     for id in ids:
         task = task_of(id)
@@ -188,38 +206,41 @@ def _find_waiting(turn: Turn, group: PendingGroup, ids: Sequence[TaskId]) -> lis
     return tasks
 
 
-def _put(turn: Turn, group: PendingGroup, tasks: Sequence[Task], pour: Pour) -> int:
-    """Give these tasks nodes, in order, as long as there are any. Returns how many got one."""
-    placed = report.PlacementReasons(pour.pool).placed
-    choices = pour.take(len(tasks))
+def _assign_tasks(scheduler_run: SchedulerRun, group: PendingGroup, tasks: Sequence[Task], placer: GroupPlacer) -> int:
+    """Assign these tasks to nodes, in order, until no node fits. Return the number of tasks assigned."""
+    placed = report.PlacementReasons(placer.pool).get_reason
+    choices = placer.claim_nodes(len(tasks))
     for task, (room, replicas, active, claimed) in zip(tasks, choices, strict=False):
-        turn.assign(task, room.node.id, turn.assigned, claimed, placed(room, replicas, active))
+        scheduler_run.assign(task, room.node.id, scheduler_run.assigned, claimed, placed(room, replicas, active))
         group.drop(task.id)
     return len(choices)
 
 
-def _blocked(turn: Turn, key: str, group: PendingGroup, pour: Pour) -> bool:
-    """Keep a group that no node takes for a retry, and update its explanation at most once a second."""
-    memory = turn.memory
+def _mark_group_blocked(scheduler_run: SchedulerRun, key: str, group: PendingGroup, placer: GroupPlacer) -> bool:
+    """Keep a group that no node can run for a later retry, and update its pending reason at most once a second.
+
+    Return False if the work budget ran out before every task's reason was updated.
+    """
+    memory = scheduler_run.memory
     memory.blocked[key] = None
-    blocked = report.blocked(pour)
-    error = no_node_text(blocked)
-    reason = Reason(ReasonCode.NO_NODE, error, blocked)
+    blocked = report.summarize_blocked_nodes(placer)
+    error = format_no_node_error(blocked)
+    reason = TaskReason(ReasonCode.NO_NODE, error, blocked)
     if group.reason != reason:
-        may_explain_at = Instant(group.explained_at + EXPLAIN_AGAIN_S)
-        if group.reason is not None and turn.now < may_explain_at:
-            turn.wake[key] = may_explain_at
+        may_explain_at = Instant(group.explained_at + PENDING_REASON_UPDATE_INTERVAL_S)
+        if group.reason is not None and scheduler_run.now < may_explain_at:
+            scheduler_run.wake[key] = may_explain_at
             memory.queue.pop(key, None)
             return True
         group.error, group.reason, group.unexplained = error, reason, dict(group.tasks)
     if group.unexplained:
         for id in list(group.unexplained):
-            task = turn.view.task(id) if id in group.tasks else None
+            task = scheduler_run.view.task(id) if id in group.tasks else None
             if task is not None:
-                if turn.changes_left <= 0:
+                if scheduler_run.changes_left <= 0:
                     return False
-                turn.explain(task, group.error, reason)
+                scheduler_run.explain(task, group.error, reason)
             del group.unexplained[id]
-        group.explained_at = turn.now
+        group.explained_at = scheduler_run.now
     memory.queue.pop(key, None)
     return True

@@ -1,8 +1,8 @@
-"""The scheduler's memory between two plans, and how events change it.
+"""Holds the state that the scheduler keeps between plans, and updates it from events.
 
-All of it can be rebuilt from the store (recent failures only as far as the history goes). It exists so that the cost of
-an event depends only on what the event affects. Only methods of `SchedulerMemory` change it, in place: `task_changed`
-and `node_changed` for events, and those that `planner` calls for placements.
+All of it can be rebuilt from the store, although recent failures only as far back as the task history goes. It exists
+so that the cost of an event depends only on what the event affects. Only the methods of `SchedulerMemory` modify it, in
+place: `handle_task_change` and `handle_node_change` for events, and the methods that `planner` calls during placement.
 """
 
 from __future__ import annotations
@@ -13,39 +13,47 @@ from itertools import chain, islice
 from attrs import define
 
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, TaskId
-from swarm.model.objects import NEVER, Node, Task, revision_key
-from swarm.model.placement_reasons import Reason
-from swarm.model.published_ports import node_ports
+from swarm.model.objects import NEVER, Node, Task, make_revision_key
+from swarm.model.placement_reasons import TaskReason
+from swarm.model.published_ports import list_host_ports
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import COMPLETE, PENDING, RUNNING, Origin, TaskState
+from swarm.model.states import COMPLETE, PENDING, RUNNING, TaskOrigin, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.scheduler.failures import Failures
-from swarm.plan.scheduler.filters import is_offer_changed
-from swarm.plan.scheduler.node_set import Fleet
-from swarm.plan.scheduler.pools import ENTRIES_MAX, GroupStanding, Pool
-from swarm.plan.scheduler.requirements import Demand, Need, Shape, need_of, shape_of
+from swarm.plan.scheduler.failures import RecentFailures
+from swarm.plan.scheduler.filters import has_scheduling_change
+from swarm.plan.scheduler.node_set import NodeSet
+from swarm.plan.scheduler.pools import POOL_ENTRIES_MAX, GroupNodeCounts, NodePool
+from swarm.plan.scheduler.requirements import (
+    NodeRequirements,
+    PlacementDemand,
+    RequirementsShape,
+    build_requirements,
+    compute_requirements_key,
+)
 
-RETRY = "*"
-"""The key for all groups that found no node."""
-GO_ON = "+"
-"""The key for work left over from a plan that was cut short."""
-NEEDS_MAX = 4096
-"""Most shapes of requirements that are kept. A cluster has far fewer, each under 1 KiB."""
+RETRY_BLOCKED_GROUPS_KEY = "*"
+"""The planner key that retries every group for which no node was found."""
+CONTINUE_PLANNING_KEY = "+"
+"""The planner key that resumes the work of a plan that was cut short."""
+CACHED_REQUIREMENTS_MAX = 4096
+"""The maximum number of distinct node requirements to cache. A typical cluster has far fewer, each under 1 KiB."""
 
-# Plain ints: enum look-ups take longer than the comparisons, which run for every event of the cluster.
+# Plain ints, because enum lookups cost more than the comparisons, which run for every event in the cluster.
 _FAILED = int(TaskState.FAILED)
 _REJECTED = int(TaskState.REJECTED)
 
 
 @define
-class Scan:
-    """Progress through a service's pending tasks when volumes tie each to certain nodes. It can span scheduler runs."""
+class AffinityScan:
+    """The progress of a scan through pending tasks that are each tied to specific nodes. It can span several scheduler
+    runs.
+    """
 
     left: dict[TaskId, None]
     wakeups: int
-    """`SchedulerMemory.wakeups` when the scan began. If that has changed, tasks already examined may fit now."""
+    """The value of `SchedulerMemory.wakeups` when the scan started. If it has changed, tasks already examined may now fit."""
     may_explain: bool
-    """False if the tasks' pending reasons were updated too recently to be updated again."""
+    """Whether the tasks' pending reasons may be updated. False if they were last updated too recently."""
 
 
 class PendingGroup:
@@ -58,79 +66,85 @@ class PendingGroup:
         self.revision = revision
         self.tasks: dict[TaskId, None] = {}
         self.first: dict[TaskId, None] = {}
-        """The group's tasks that are steps of an update.
+        """The group's tasks that are steps of a rolling update.
 
-        They go first: they replace placed tasks, and the update waits for them.
+        They are placed first, because they replace placed tasks and the update is waiting for them.
         """
         self.error = ""
-        """Why no node takes the remaining tasks; empty while the group is not blocked."""
-        self.reason: Reason | None = None
+        """The reason why no node can run the remaining tasks. Empty unless the group is blocked."""
+        self.reason: TaskReason | None = None
         self.unexplained: dict[TaskId, None] = {}
-        """Tasks that do not have the present `error` yet; some of them may no longer wait."""
+        """The tasks that have not been given the current `error` yet. Some may no longer be pending."""
         self.explained_at = NEVER
-        self.scan: Scan | None = None
+        self.scan: AffinityScan | None = None
 
     def add(self, task: Task) -> None:
         self.tasks[task.id] = self.unexplained[task.id] = None
         if self.scan is not None:
             self.scan.left[task.id] = None
-        if task.origin is Origin.UPDATE:
+        if task.origin is TaskOrigin.UPDATE:
             self.first[task.id] = None
 
     def drop(self, id: TaskId) -> None:
-        """Remove a task that no longer waits."""
+        """Remove a task that is no longer pending."""
         self.tasks.pop(id, None)
         self.unexplained.pop(id, None)
         self.first.pop(id, None)
 
-    def next(self, count_max: int) -> list[TaskId]:
-        """The tasks to place next, at most `count_max`."""
+    def list_next_tasks(self, count_max: int) -> list[TaskId]:
+        """Return up to `count_max` tasks to place next, update steps first."""
         others = (id for id in self.tasks if id not in self.first) if self.first else self.tasks
         return list(islice(chain(self.first, others), count_max))
 
 
 class SchedulerMemory:
-    """See the module."""
+    """The state that the scheduler keeps between plans: nodes, pending task groups, node pools and recent failures."""
 
     def __init__(self, aside: frozenset[str] = frozenset()) -> None:
         self.aside = aside
-        """Services and nodes that the scheduler has failed on: it ignores their tasks, and places nothing there."""
-        self.fleet = Fleet(aside)
+        """The quarantined services and nodes. The scheduler ignores these services' tasks and places nothing on these
+        nodes.
+        """
+        self.fleet = NodeSet(aside)
         self.to_load: list[Task] = []
-        """Pending tasks that a new leader has yet to read, the oldest last."""
-        self.failures = Failures()
+        """The pending tasks that a new leader has not loaded yet, oldest last."""
+        self.failures = RecentFailures()
         self.groups: dict[str, PendingGroup | TaskId] = {}
-        """Pending tasks without a node, by `service.revision`. To save memory, a single task is kept as its bare id."""
+        """The unassigned pending tasks, keyed by `service.revision`. To save memory, a group of one is stored as just
+        its task ID.
+        """
         self.queue: dict[str, None] = {}
-        """Groups to plan, in order."""
+        """The keys of the groups to plan, in order."""
         self.blocked: dict[str, None] = {}
-        """Groups that found no node for some of their tasks."""
+        """The keys of the groups that have tasks for which no node was found."""
         self.preassigned: dict[TaskId, None] = {}
-        """New tasks that already have a node, in order. They are planned before all groups."""
+        """The new tasks that are preassigned to a node, in order. They are planned before any group."""
         self.waiting: dict[NodeId, dict[TaskId, None]] = {}
-        """Tasks that do not fit the node they were made for, or whose node is unknown."""
+        """The preassigned tasks that do not fit their node, or whose node is unknown, by node."""
         self.stopped: dict[TaskId, None] = {}
-        """Tasks that were told to stop before they were placed."""
+        """The tasks that were asked to stop before they were placed."""
         self.in_flight: dict[TaskId, NodeId] = {}
-        """Assignments of the last plan whose outcome is not known yet."""
+        """The assignments from the last plan that are not yet known to be committed or rejected."""
         self.settled: set[TaskId] = set()
-        """Assignments known to be committed, whose events are still to come."""
-        self.needs: dict[Shape, Need] = {}
-        """The requirements seen so far, by shape; see `need`."""
-        self._pools: dict[str | Need, Pool] = {}
+        """The assignments that are known to be committed but whose events have not arrived yet."""
+        self.needs: dict[RequirementsShape, NodeRequirements] = {}
+        """The cache of node requirements, keyed by shape. See `get_requirements`."""
+        self._pools: dict[str | NodeRequirements, NodePool] = {}
         self._histories_read: set[ServiceId] = set()
         self.wakeups = 0
-        """Counts scheduler runs triggered by a store event or a timer, but not those that only continue earlier work."""
+        """The number of scheduler runs triggered by a store event or a timer, excluding runs that only continue earlier
+        work.
+        """
 
-    # --- a new leader ----------------------------------------------------------------------------------------------
+    # --- startup on a new leader -----------------------------------------------------------------------------------
     def start(self, view: StoreView) -> None:
-        """Note every node and every pending task; `load` reads the tasks in portions."""
-        self.fleet.touch_all(view.nodes())
+        """Queue every node and pending task for loading. `load` then reads the tasks in batches."""
+        self.fleet.mark_all_stale(view.nodes())
         self.to_load = list(view.pending_tasks())
         self.to_load.reverse()
 
     def load(self, view: StoreView, tasks_max: int) -> bool:
-        """Read up to `tasks_max` of the pending tasks noted at the start. Returns whether all are read."""
+        """Load up to `tasks_max` of the pending tasks queued by `start`. Return True once all have been loaded."""
         to_load, task_of, groups, queue = self.to_load, view.task, self.groups, self.queue
         group: PendingGroup | None = None
         for _ in range(min(tasks_max, len(to_load))):
@@ -156,12 +170,14 @@ class SchedulerMemory:
 
     @property
     def has_work(self) -> bool:
-        """Whether work is left that does not depend on further events."""
-        return bool(self.queue or self.preassigned or self.stopped or self.to_load or self.fleet.is_behind)
+        """Whether any work remains that does not depend on further events."""
+        return bool(self.queue or self.preassigned or self.stopped or self.to_load or self.fleet.has_stale_nodes)
 
-    # --- tasks that wait -------------------------------------------------------------------------------------------
+    # --- pending tasks ---------------------------------------------------------------------------------------------
     def add(self, task: Task) -> str:
-        """Add a pending task, with or without a node of its own. Returns the key to plan, or an empty one."""
+        """Add a pending task, which may be preassigned to a node. Return the key to plan, or an empty string if there
+        is none.
+        """
         if task.desired > COMPLETE:
             if task.desired == TaskState.SHUTDOWN:
                 self.stopped[task.id] = None
@@ -172,17 +188,17 @@ class SchedulerMemory:
         if task.node_id:
             self.preassigned[task.id] = None
             return task.id
-        key = revision_key(task.service_id, task.revision)
+        key = make_revision_key(task.service_id, task.revision)
         found = self.groups.get(key)
         if found is None:
             self.groups[key] = task.id
         else:
-            group = found if isinstance(found, PendingGroup) else self.group(key, task.service_id, task.revision)
+            group = found if isinstance(found, PendingGroup) else self.get_group(key, task.service_id, task.revision)
             group.add(task)
         return key
 
-    def group(self, key: str, service_id: ServiceId, revision: RevisionNumber) -> PendingGroup:
-        """The group with this key, converted from a bare task id if necessary."""
+    def get_group(self, key: str, service_id: ServiceId, revision: RevisionNumber) -> PendingGroup:
+        """Return the group with this key, expanding it from a bare task ID if necessary."""
         found = self.groups[key]
         if isinstance(found, PendingGroup):
             return found
@@ -191,19 +207,19 @@ class SchedulerMemory:
         return group
 
     def enqueue(self, key: str) -> None:
-        """Queue the group, if it still waits."""
+        """Queue the group for planning if it still has pending tasks."""
         if key in self.groups:
             self.queue[key] = None
 
     def drop(self, task: Task) -> None:
-        """Remove a task that no longer waits."""
+        """Remove a task that is no longer pending."""
         if task.node_id:
             self.preassigned.pop(task.id, None)
             waiting = self.waiting.get(task.node_id)
             if waiting is not None and waiting.pop(task.id, task) is None and not waiting:
                 del self.waiting[task.node_id]
         else:
-            key = revision_key(task.service_id, task.revision)
+            key = make_revision_key(task.service_id, task.revision)
             group = self.groups.get(key)
             if isinstance(group, PendingGroup):
                 group.drop(task.id)
@@ -213,48 +229,49 @@ class SchedulerMemory:
                 self.forget(key)
 
     def forget(self, key: str) -> None:
-        """Remove a group without waiting tasks."""
+        """Remove a group that has no pending tasks."""
         self.groups.pop(key, None)
         self.blocked.pop(key, None)
         self.queue.pop(key, None)
 
     # --- events ----------------------------------------------------------------------------------------------------
-    def task_changed(self, before: Task | None, after: Task | None) -> Iterable[str]:
-        """Apply a change of a task. Returns the keys to plan."""
+    def handle_task_change(self, before: Task | None, after: Task | None) -> Iterable[str]:
+        """Apply a change to a task, and return the keys to plan."""
         if before is None:
-            assert after is not None, "an event has at least one side"
-            return self._task_created(after)
+            assert after is not None, "an event must have an old or a new object"
+            return self._handle_task_created(after)
         if after is None:
-            return self._task_deleted(before)
+            return self._handle_task_deleted(before)
         state_before, state = before.status.state, after.status.state
         if state_before > PENDING:
-            return self._placed_task_changed(before, after)
+            return self._handle_placed_task_change(before, after)
         if state > PENDING:
-            return self._task_left(before, after)
+            return self._handle_task_left_pending(before, after)
         if before.desired <= COMPLETE < after.desired:
             self.drop(before)
-            return _keys(self.add(after))
+            return _to_key_tuple(self.add(after))
         return ()
 
-    def _task_created(self, task: Task) -> Iterable[str]:
+    def _handle_task_created(self, task: Task) -> Iterable[str]:
         if task.status.state <= PENDING:
-            return _keys(self.add(task))
+            return _to_key_tuple(self.add(task))
         if task.node_id:
-            self.fleet.touch(task.node_id)
+            self.fleet.mark_stale(task.node_id)
         return ()
 
-    def _task_deleted(self, task: Task) -> Iterable[str]:
+    def _handle_task_deleted(self, task: Task) -> Iterable[str]:
         if task.status.state <= PENDING:
             self.stopped.pop(task.id, None)
             self.drop(task)
             return ()
         if task.node_id and (task.status.state <= RUNNING or task.desired <= COMPLETE):
-            return self._freed(task.node_id)
+            return self._handle_capacity_freed(task.node_id)
         return ()
 
-    def _task_left(self, before: Task, after: Task) -> Iterable[str]:
-        """Handle a pending task that was placed, usually by this scheduler, or that ended without a node."""
+    def _handle_task_left_pending(self, before: Task, after: Task) -> Iterable[str]:
+        """Handle a pending task that was assigned, usually by this scheduler, or that terminated without a node."""
         id = after.id
+        # The scheduler's own assignments are already reflected in its memory, so the node need not be reloaded.
         if self.in_flight.get(id) == after.node_id:
             del self.in_flight[id]
             return ()
@@ -264,109 +281,114 @@ class SchedulerMemory:
         self.stopped.pop(id, None)
         self.drop(before)
         if after.node_id:
-            self.fleet.touch(after.node_id)
+            self.fleet.mark_stale(after.node_id)
         return ()
 
-    def _placed_task_changed(self, before: Task, after: Task) -> Iterable[str]:
+    def _handle_placed_task_change(self, before: Task, after: Task) -> Iterable[str]:
         ended = before.status.state <= RUNNING < after.status.state
         if ended and (after.status.state == _FAILED or after.status.state == _REJECTED):
-            self.failures.record(revision_key(after.service_id, after.revision), after)
+            self.failures.record(make_revision_key(after.service_id, after.revision), after)
         if after.node_id and (ended or before.desired <= COMPLETE < after.desired):
-            return self._freed(after.node_id)
+            return self._handle_capacity_freed(after.node_id)
         return ()
 
-    def _freed(self, node_id: NodeId) -> Iterable[str]:
-        """The node has free resources or ports again: tasks that wait for it may fit now."""
-        self.fleet.touch(node_id)
-        return self._who_waits_for(node_id)
+    def _handle_capacity_freed(self, node_id: NodeId) -> Iterable[str]:
+        """Handle resources or ports being freed on a node, and return the keys of the pending tasks that may now fit."""
+        self.fleet.mark_stale(node_id)
+        return self._requeue_waiting_tasks(node_id)
 
-    def _who_waits_for(self, node_id: NodeId) -> Iterable[str]:
+    def _requeue_waiting_tasks(self, node_id: NodeId) -> Iterable[str]:
         waiting = self.waiting.pop(node_id, None)
         keys: list[str] = []
         if waiting:
             self.preassigned.update(waiting)
             keys += waiting
         if self.blocked:
-            keys.append(RETRY)
+            keys.append(RETRY_BLOCKED_GROUPS_KEY)
         return keys
 
-    def node_changed(self, before: Node | None, after: Node | None) -> Iterable[str]:
-        """Apply a change of a node. Returns the keys to plan."""
+    def handle_node_change(self, before: Node | None, after: Node | None) -> Iterable[str]:
+        """Apply a change to a node, and return the keys to plan."""
         if after is None:
-            assert before is not None, "an event has at least one side"
-            self.fleet.touch(before.id)
+            assert before is not None, "an event must have an old or a new object"
+            self.fleet.mark_stale(before.id)
             return ()
-        if before is not None and not _matters(before, after):
+        if before is not None and not _affects_placement(before, after):
             return ()
-        self.fleet.touch(after.id)
-        return self._who_waits_for(after.id)
+        self.fleet.mark_stale(after.id)
+        return self._requeue_waiting_tasks(after.id)
 
-    def service_removed(self, id: ServiceId) -> None:
-        """Forget the service's history. Its waiting tasks go with their own events."""
+    def handle_service_removal(self, id: ServiceId) -> None:
+        """Forget that the service's history was loaded. Its pending tasks are removed by their own events."""
         self._histories_read.discard(id)
 
-    # --- what was placed -------------------------------------------------------------------------------------------
-    def settle(self, view: StoreView) -> None:
+    # --- assignments in flight -------------------------------------------------------------------------------------
+    def resolve_in_flight(self, view: StoreView) -> None:
         """Check the outcome of the last plan's assignments.
 
-        Refused tasks wait again, and their nodes are read again.
+        If an assignment was rejected, its task is requeued and its node is reloaded.
         """
         for id, node_id in self.in_flight.items():
             task = view.task(id)
             if task is not None and task.node_id == node_id and task.status.state > PENDING:
                 self.settled.add(id)
                 continue
-            self.fleet.touch(node_id)
+            self.fleet.mark_stale(node_id)
             if task is not None and task.status.state <= PENDING:
                 self.enqueue(self.add(task))
         self.in_flight.clear()
 
-    # --- needs and pools -------------------------------------------------------------------------------------------
-    def demand(self, spec: ServiceSpec, view: StoreView) -> Demand:
-        """The spec's requirements. All specs with the same shape share one `Need` object."""
-        return Demand(self.need(spec, view), node_ports(spec), spec.task.placement.max_replicas)
+    # --- requirements and pools ------------------------------------------------------------------------------------
+    def get_demand(self, spec: ServiceSpec, view: StoreView) -> PlacementDemand:
+        """Return the spec's full placement requirements. All specs with the same shape share one `NodeRequirements` object."""
+        return PlacementDemand(
+            self.get_requirements(spec, view), list_host_ports(spec), spec.task.placement.max_replicas
+        )
 
-    def need(self, spec: ServiceSpec, view: StoreView) -> Need:
+    def get_requirements(self, spec: ServiceSpec, view: StoreView) -> NodeRequirements:
         """Return the spec's node requirements. Specs with equal requirements share one cached object."""
-        shape = shape_of(spec, view.networks)
+        shape = compute_requirements_key(spec, view.networks)
         need = self.needs.get(shape)
         if need is None:
-            if len(self.needs) >= NEEDS_MAX:
+            if len(self.needs) >= CACHED_REQUIREMENTS_MAX:
                 self.needs.clear()
-            need = self.needs[shape] = need_of(spec, view.networks)
+            need = self.needs[shape] = build_requirements(spec, view.networks)
         return need
 
-    def shared_pool(self, need: Need) -> Pool:
-        """The pool of all services with this need."""
-        pool = self._pools.pop(need, None) or Pool(Demand(need), self.fleet)
-        self._pools[need] = pool
+    def get_shared_pool(self, requirements: NodeRequirements) -> NodePool:
+        """Return the node pool shared by all services with these requirements, creating it if necessary."""
+        # Reinserting the pool keeps the dict in least recently used order for `trim_pools`.
+        pool = self._pools.pop(requirements, None) or NodePool(PlacementDemand(requirements), self.fleet)
+        self._pools[requirements] = pool
         return pool
 
-    def group_pool(self, key: str) -> Pool | None:
-        """The group's own pool; None if it has none."""
+    def get_group_pool(self, key: str) -> NodePool | None:
+        """Return the group's dedicated node pool, or None if it has none."""
         pool = self._pools.pop(key, None)
         if pool is not None:
             self._pools[key] = pool
         return pool
 
-    def new_group_pool(self, key: str, demand: Demand, standing: GroupStanding) -> Pool:
-        """Create a pool for one group. `Pool.catch_up` fills it."""
-        pool = self._pools[key] = Pool(demand, self.fleet, standing)
+    def create_group_pool(self, key: str, demand: PlacementDemand, node_counts: GroupNodeCounts) -> NodePool:
+        """Create an empty node pool dedicated to one group. Its `catch_up` method fills it."""
+        pool = self._pools[key] = NodePool(demand, self.fleet, node_counts)
         return pool
 
     def trim_pools(self) -> None:
-        """Drop the least recently used pools while all pools together hold more than `ENTRIES_MAX` nodes."""
-        if len(self._pools) * len(self.fleet.rooms) <= ENTRIES_MAX:
+        """Drop the least recently used pools while all pools together hold more than `POOL_ENTRIES_MAX` nodes."""
+        if len(self._pools) * len(self.fleet.rooms) <= POOL_ENTRIES_MAX:
             return
         entries = sum(pool.size for pool in self._pools.values())
         for key in list(self._pools)[:-1]:
-            if entries <= ENTRIES_MAX:
+            if entries <= POOL_ENTRIES_MAX:
                 return
             entries -= self._pools.pop(key).size
 
     # --- recent failures -------------------------------------------------------------------------------------------
-    def faulty(self, key: str, group: PendingGroup, view: StoreView, now: Instant) -> dict[NodeId, int]:
-        """The nodes where the group's tasks keep failing. The first call also reads the service's stored history."""
+    def find_faulty_nodes(self, key: str, group: PendingGroup, view: StoreView, now: Instant) -> dict[NodeId, int]:
+        """Return the nodes on which the group's tasks keep failing. The first call also loads the service's stored task
+        history.
+        """
         service_id = group.service_id
         if service_id not in self._histories_read:
             self._histories_read.add(service_id)
@@ -374,24 +396,24 @@ class SchedulerMemory:
             if view.count_tasks_of_service(service_id) > len(group.tasks):
                 for task in view.tasks_of_service(service_id):
                     if task.status.state > RUNNING:
-                        self.failures.record(revision_key(service_id, task.revision), task)
-                self.expire(now)  # the history may reach further back
-        return self.failures.faulty(key)
+                        self.failures.record(make_revision_key(service_id, task.revision), task)
+                self.expire(now)  # the history may include expired failures
+        return self.failures.get_faulty_nodes(key)
 
     def expire(self, now: Instant) -> None:
-        """Drop failures that are too old to count."""
+        """Drop failures that are too old to count, and mark the affected nodes to be reloaded."""
         for node_id in self.failures.expire(now):
-            self.fleet.touch(node_id)
+            self.fleet.mark_stale(node_id)
 
 
-def _keys(key: str) -> Iterable[str]:
+def _to_key_tuple(key: str) -> Iterable[str]:
     return (key,) if key else ()
 
 
-def _matters(before: Node, after: Node) -> bool:
-    """Whether a change of a node can affect placement."""
+def _affects_placement(before: Node, after: Node) -> bool:
+    """Return True if this change to a node can affect placement."""
     return (
         before.status.state is not after.status.state
         or before.number != after.number
-        or is_offer_changed(before, after)
+        or has_scheduling_change(before, after)
     )

@@ -1,9 +1,9 @@
-"""All nodes as the scheduler sees them, updated one by one as events affect them.
+"""Holds the scheduler's view of all nodes, updated one node at a time as events arrive.
 
-Nodes have indexes in order of creation, the same under every leader. A claim only ever makes a node a worse choice,
-which each pool notices when it examines the node. All other changes (an ended task, a changed label) go into the `log`,
-which each pool reads from where it last stopped. So the cost of a change depends on the nodes that it affects, not on
-their total number.
+Nodes are numbered in creation order, which is the same under every leader. Claiming resources can only make a node a
+worse choice, and each pool detects that when it next examines the node. All other changes, such as a terminated task or
+a changed label, are appended to `log`, which each pool reads from its last position. The cost of a change therefore
+depends on the nodes it affects, not on the total number of nodes.
 """
 
 from __future__ import annotations
@@ -16,84 +16,87 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.placement.constraints import NODE_LABEL_PREFIX, Constraint
 from swarm.model.store.view import StoreView
-from swarm.plan.quarantine import about
-from swarm.plan.scheduler.capacity import Room
+from swarm.plan.quarantine import working_on
+from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import is_ready
-from swarm.plan.scheduler.requirements import Need
+from swarm.plan.scheduler.requirements import NodeRequirements
 
-LOG_MAX_PER_NODE = 4
-"""Log entries per node above which the older half is dropped. A pool that had not read them yet is rebuilt."""
-LOG_MIN = 10_000
-INDEXED_KEYS_MAX = 64
-"""Most attributes with an index of their own. Clusters pin services by a handful of labels."""
+CHANGE_LOG_ENTRIES_PER_NODE_MAX = 4
+"""The number of change log entries per node above which the older half is dropped. A pool that has not read them is
+rebuilt.
+"""
+CHANGE_LOG_ENTRIES_MIN = 10_000
+"""The number of change log entries that are allowed in addition to the per-node allowance before the log is trimmed."""
+INDEXED_NODE_ATTRIBUTES_MAX = 64
+"""The maximum number of node attributes that get an index. Clusters typically pin services using only a few labels."""
 
-_id_of = attrgetter("id")
+_get_id = attrgetter("id")
 
 
-class Fleet:
-    """The nodes, a log of their changes, and indexes that find the few nodes that a pinned service can use."""
+class NodeSet:
+    """The scheduler's nodes, a log of their changes, and indexes for finding the few nodes that a pinned service can use."""
 
     def __init__(self, aside: frozenset[str] = frozenset()) -> None:
         self._aside = aside
-        """Unreadable nodes; they count as gone."""
-        self.rooms: list[Room | None] = []
-        """By node index; None for a node that is gone."""
+        """The quarantined nodes, which are treated as removed."""
+        self.rooms: list[NodeCapacity | None] = []
+        """Each node's free capacity, by node index. None for a removed node."""
         self.log: list[int] = []
         self.log_start = 0
         """Number of entries dropped from the front of the log."""
         self.ready_count = 0
-        self._by_id: dict[NodeId, Room] = {}
+        self._by_id: dict[NodeId, NodeCapacity] = {}
         self._touched: dict[NodeId, None] = {}
-        self._indexes: dict[str, _ValueIndex] = {}
+        self._indexes: dict[str, _NodeAttributeIndex] = {}
 
     def __len__(self) -> int:
         return len(self._by_id)
 
     @property
     def log_end(self) -> int:
-        """The position after the newest entry of the log."""
+        """The position just past the newest entry in the change log."""
         return self.log_start + len(self.log)
 
     @property
-    def is_behind(self) -> bool:
-        """Whether `refresh` still has to read changed nodes."""
+    def has_stale_nodes(self) -> bool:
+        """Whether some changed nodes have not been reloaded by `refresh` yet."""
         return bool(self._touched)
 
-    def get(self, id: NodeId) -> Room | None:
-        """The node's room; None if there is no such node."""
+    def get(self, id: NodeId) -> NodeCapacity | None:
+        """Return the node's capacity record, or None if there is no such node."""
         return self._by_id.get(id)
 
-    def present(self) -> Iterable[Room]:
-        """The rooms of all nodes, in order of their index."""
+    def iter_nodes(self) -> Iterable[NodeCapacity]:
+        """Return an iterator over the capacity records of all existing nodes, in index order."""
         return (room for room in self.rooms if room is not None)
 
-    def touch(self, id: NodeId) -> None:
-        """Mark a changed node, to be read again before the next placement."""
+    def mark_stale(self, id: NodeId) -> None:
+        """Mark a changed node to be reloaded before the next placement."""
         self._touched[id] = None
 
-    def touch_all(self, nodes: Iterable[Node]) -> None:
-        """Mark all these nodes, to be read in this order."""
-        self._touched.update(dict.fromkeys(map(_id_of, nodes)))
+    def mark_all_stale(self, nodes: Iterable[Node]) -> None:
+        """Mark all these nodes to be reloaded, in this order."""
+        self._touched.update(dict.fromkeys(map(_get_id, nodes)))
 
     def refresh(self, view: StoreView, nodes_max: int) -> bool:
-        """Read up to `nodes_max` of the marked nodes. False when some are left for the next call."""
+        """Reload up to `nodes_max` stale nodes. Return False if some remain for the next call."""
         touched = self._touched
         if not touched:
             return True
         for id in list(islice(touched, nodes_max)):
             del touched[id]
-            with about(id):
-                self._read(id, view)
-        if len(self.log) > LOG_MIN + LOG_MAX_PER_NODE * len(self.rooms):
+            with working_on(id):
+                self._reload_node(id, view)
+        if len(self.log) > CHANGE_LOG_ENTRIES_MIN + CHANGE_LOG_ENTRIES_PER_NODE_MAX * len(self.rooms):
             half = len(self.log) // 2
             del self.log[:half]
             self.log_start += half
         return not touched
 
-    def _read(self, id: NodeId, view: StoreView) -> None:
+    def _reload_node(self, id: NodeId, view: StoreView) -> None:
         node, room = None if id in self._aside else view.node(id), self._by_id.get(id)
         if room is not None:
-            self._leave(room)
+            self._unindex_node(room)
         if node is None:
             if room is not None:
                 del self._by_id[id]
@@ -101,10 +104,10 @@ class Fleet:
                 self.log.append(room.index)
             return
         if room is None:
-            room = self._by_id[id] = Room(len(self.rooms), node, view.usage(id))
+            room = self._by_id[id] = NodeCapacity(len(self.rooms), node, view.get_node_usage(id))
             self.rooms.append(room)
         else:
-            room.load(node, view.usage(id))
+            room.load(node, view.get_node_usage(id))
         if is_ready(node):
             self.ready_count += 1
         if self._indexes:
@@ -112,65 +115,65 @@ class Fleet:
                 index.add(room)
         self.log.append(room.index)
 
-    def _leave(self, room: Room) -> None:
-        """Subtract the node's old state from counts and indexes."""
-        if is_ready(room.node):
+    def _unindex_node(self, capacity: NodeCapacity) -> None:
+        """Remove the node's old state from the counts and indexes."""
+        if is_ready(capacity.node):
             self.ready_count -= 1
         for index in self._indexes.values():
-            index.remove(room)
+            index.remove(capacity)
 
-    def domain(self, need: Need) -> list[int] | None:
-        """Indexes of the only nodes that can meet the constraints, in order, found without examining the others.
+    def find_candidate_indexes(self, requirements: NodeRequirements) -> list[int] | None:
+        """Return the sorted indexes of the only nodes that can satisfy the constraints, without examining any other node.
 
-        None when no constraint narrows the choice: then any node may fit.
+        Return None if no constraint narrows the choice, in which case any node may fit.
         """
-        if need.stay is not None:
-            return sorted(room.index for id in need.stay.nodes if (room := self.get(id)) is not None)
-        for constraint in need.matcher.constraints:
+        if requirements.stay is not None:
+            return sorted(room.index for id in requirements.stay.nodes if (room := self.get(id)) is not None)
+        for constraint in requirements.matcher.constraints:
             if constraint.negated:
                 continue
-            key = _index_key(constraint)
+            key = _get_index_key(constraint)
             if key is None:
                 continue
             index = self._indexes.get(key)
             if index is None:
-                if len(self._indexes) >= INDEXED_KEYS_MAX:
+                if len(self._indexes) >= INDEXED_NODE_ATTRIBUTES_MAX:
                     continue
-                index = self._indexes[key] = _ValueIndex(_reader(key))
-                for room in self.present():
+                index = self._indexes[key] = _NodeAttributeIndex(_make_attribute_getter(key))
+                for room in self.iter_nodes():
                     index.add(room)
-            return sorted(index.holders(constraint.value))
+            return sorted(index.find_nodes(constraint.value))
         return None
 
 
-class _ValueIndex:
-    """Nodes by their value of one attribute, ignoring case."""
+class _NodeAttributeIndex:
+    """An index of nodes by the case-insensitive value of one attribute."""
 
-    def __init__(self, read: Callable[[Node], str]) -> None:
-        self._read = read
+    def __init__(self, get_value: Callable[[Node], str]) -> None:
+        self._read = get_value
         self._holders: dict[str, dict[int, None]] = {}
 
-    def add(self, room: Room) -> None:
-        self._holders.setdefault(self._read(room.node).casefold(), {})[room.index] = None
+    def add(self, capacity: NodeCapacity) -> None:
+        self._holders.setdefault(self._read(capacity.node).casefold(), {})[capacity.index] = None
 
-    def remove(self, room: Room) -> None:
-        value = self._read(room.node).casefold()
+    def remove(self, capacity: NodeCapacity) -> None:
+        value = self._read(capacity.node).casefold()
         holders = self._holders[value]
-        del holders[room.index]
+        del holders[capacity.index]
         if not holders:
             del self._holders[value]
 
-    def holders(self, value: str) -> Iterable[int]:
+    def find_nodes(self, value: str) -> Iterable[int]:
         return self._holders.get(value.casefold(), ())
 
 
-def _index_key(constraint: Constraint) -> str | None:
+def _get_index_key(constraint: Constraint) -> str | None:
     if (label := constraint.node_label) is not None:
         return NODE_LABEL_PREFIX + label
     return key if (key := constraint.key.lower()) in ("node.id", "node.hostname") else None
 
 
-def _reader(key: str) -> Callable[[Node], str]:
+def _make_attribute_getter(key: str) -> Callable[[Node], str]:
     if key == "node.id":
         return lambda node: node.id
     if key == "node.hostname":

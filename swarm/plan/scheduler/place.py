@@ -1,9 +1,9 @@
-"""Chooses nodes for a group of tasks, one task at a time, always the best node first.
+"""Chooses nodes for a group of tasks, one task at a time, always taking the best node.
 
-`SharedTaker` works on a pool that all services with the same need share. Nodes without tasks of the group's service
-come from the pool's heap, the few others from a small heap of the group's own. `GroupTaker` works on a pool that
-belongs to the group alone. Both choose the same nodes and differ only in cost. `rank.py` explains the order of nodes,
-`pools.py` the heaps.
+`SharedPoolPicker` works on a pool shared by all services with the same requirements. Nodes without tasks of the group's
+service come from the pool's heap, and the few others from a small heap private to the group. `GroupPoolPicker` works on
+a pool dedicated to the group. Both choose the same nodes and differ only in cost. See `rank.py` for the node ordering
+and `pools.py` for the heaps.
 """
 
 from __future__ import annotations
@@ -14,43 +14,50 @@ from heapq import heapify, heappop, heappush, heapreplace
 from typing import TypeAlias
 
 from swarm.model.specs import GenericResource
-from swarm.plan.scheduler.capacity import Room
-from swarm.plan.scheduler.filters import Filter, has_ports, has_resources, room_failure
-from swarm.plan.scheduler.pools import GroupStanding, Leaf, Pool
-from swarm.plan.scheduler.preferences import Path, Taker, path_of, tree
-from swarm.plan.scheduler.rank import INDEX_MASK, ONE_ACTIVE, key_for
-from swarm.plan.scheduler.requirements import Demand
+from swarm.plan.scheduler.capacity import NodeCapacity
+from swarm.plan.scheduler.filters import Filter, find_capacity_failure, has_free_ports, has_resources
+from swarm.plan.scheduler.pools import GroupNodeCounts, NodePool, PoolLeaf
+from swarm.plan.scheduler.preferences import NodePicker, PreferencePath, build_preference_tree, get_preference_path
+from swarm.plan.scheduler.rank import NODE_INDEX_MASK, ONE_ACTIVE_TASK, pack_rank
+from swarm.plan.scheduler.requirements import PlacementDemand
 
-Choice: TypeAlias = tuple[Room, int, int, tuple[GenericResource, ...]]
-"""A node for one task: its room, its previous tasks of the service and in all, and the claimed generic resources."""
+NodeChoice: TypeAlias = tuple[NodeCapacity, int, int, tuple[GenericResource, ...]]
+"""The node chosen for one task.
+
+The elements are the node's capacity record, its previous task count for the service, its previous total task count, and
+the generic resources claimed.
+"""
 
 
-def take_lone(pool: Pool, count: int) -> list[Choice]:
-    """Nodes for up to `count` tasks, each the only one of its service, from a shared pool without preferences.
+def pick_nodes_for_singletons(pool: NodePool, count: int) -> list[NodeChoice]:
+    """Choose nodes for up to `count` tasks, each the only task of its service, from a shared pool without preferences.
 
-    Each task gets the pool's best node, as `Pour` would choose it. Returns fewer when no node takes another task. Most
-    services of a large cluster are like this, and 10,000 of them get their nodes in 0.1 s instead of 0.5 s.
+    Each task gets the pool's best node, exactly as `GroupPlacer` would choose it. Return fewer choices if no node can
+    run another task. Most services in a large cluster are like this, and 10,000 of them are placed in 0.1 s instead of
+    0.5 s.
     """
     leaf = pool.leaves[()]
     heap, stored, rooms, need = leaf.heap, leaf.stored, pool.fleet.rooms, pool.demand.need
     reserves = need.reserves
     claimed: tuple[GenericResource, ...] = ()
-    chosen: list[Choice] = []
+    chosen: list[NodeChoice] = []
     while heap and len(chosen) < count:
         entry = heap[0]
-        index = entry & INDEX_MASK
+        index = entry & NODE_INDEX_MASK
+        # Heap entries are deleted lazily: an entry that differs from `stored` is obsolete.
         if stored.get(index) != entry:
             heappop(heap)
             continue
         room = rooms[index]
-        assert room is not None, "a pool keeps up with the fleet before it is used"
+        assert room is not None, "a pool must catch up with the node set before it is used"
+        # A claim made through another pool has worsened this node's rank, so reinsert it.
         if room.key != entry:
             heapreplace(heap, room.key)
             stored[index] = room.key
             continue
         active = room.active
-        if not reserves:  # `Room.claim` for a task without reservations
-            room.active, room.key = active + 1, entry + ONE_ACTIVE
+        if not reserves:  # inlined `NodeCapacity.claim` for a task without reservations
+            room.active, room.key = active + 1, entry + ONE_ACTIVE_TASK
         elif has_resources(need, room):
             claimed = room.claim(need, ())
         else:
@@ -63,75 +70,79 @@ def take_lone(pool: Pool, count: int) -> list[Choice]:
     return chosen
 
 
-class SharedTaker:
-    """Takes nodes from one leaf of a shared pool for one group. `close` returns the nodes that were set aside."""
+class SharedPoolPicker:
+    """A picker of nodes for one group from one leaf of a shared pool. `close` returns the nodes it removed to the pool."""
 
-    def __init__(self, pool: Pool, leaf: Leaf, demand: Demand, group: GroupStanding) -> None:
+    def __init__(self, pool: NodePool, leaf: PoolLeaf, demand: PlacementDemand, group: GroupNodeCounts) -> None:
         self._pool = pool
         self._leaf = leaf
         self._demand = demand
         self._group = group
         self._aside: dict[int, None] = {}
         self._marked = [
-            key_for(group.standing(index), room.key)
+            pack_rank(group.get_group_rank(index), room.key)
             for index in group.marked
             if index in leaf.stored and (room := pool.fleet.rooms[index]) is not None
         ]
         heapify(self._marked)
 
-    def best(self) -> tuple[int, Room] | None:
-        return self._best_unmarked() or self._best_marked()
+    def peek_best(self) -> tuple[int, NodeCapacity] | None:
+        # A node with no tasks or failures of this group always ranks ahead of one that has some.
+        return self._find_best_node_without_group_tasks() or self._find_best_node_with_group_tasks()
 
-    def _best_unmarked(self) -> tuple[int, Room] | None:
+    def _find_best_node_without_group_tasks(self) -> tuple[int, NodeCapacity] | None:
+        """Return the rank and capacity of the best node that has no tasks or failures of this group, or None."""
         heap, stored, rooms = self._leaf.heap, self._leaf.stored, self._pool.fleet.rooms
         counts, faults = self._group.counts, self._group.faults
         need, ports = self._demand.need, self._demand.ports
         while heap:
             entry = heap[0]
-            index = entry & INDEX_MASK
+            index = entry & NODE_INDEX_MASK
             if stored.get(index) != entry:
                 heappop(heap)
                 continue
             room = rooms[index]
-            assert room is not None, "a pool keeps up with the fleet before it is used"
+            assert room is not None, "a pool must catch up with the node set before it is used"
             if room.key != entry:
                 heapreplace(heap, room.key)
                 stored[index] = room.key
             elif need.reserves and not has_resources(need, room):
                 heappop(heap)
                 self._pool.reject(index, Filter.RESOURCES)
-            elif index in counts or index in faults or (ports and not has_ports(ports, room)):
+            elif index in counts or index in faults or (ports and not has_free_ports(ports, room)):
+                # The node is a poor fit for this group only, so it is removed temporarily and put back by `close`.
                 heappop(heap)
                 self._aside[index] = None
             else:
                 return entry, room
         return None
 
-    def _best_marked(self) -> tuple[int, Room] | None:
+    def _find_best_node_with_group_tasks(self) -> tuple[int, NodeCapacity] | None:
+        """Return the rank and capacity of the best node that already has tasks or failures of this group, or None."""
         heap, rooms = self._marked, self._pool.fleet.rooms
         while heap:
             entry = heap[0]
-            index = entry & INDEX_MASK
+            index = entry & NODE_INDEX_MASK
             room = rooms[index]
-            assert room is not None, "a pool keeps up with the fleet before it is used"
-            present = key_for(self._group.standing(index), room.key)
+            assert room is not None, "a pool must catch up with the node set before it is used"
+            present = pack_rank(self._group.get_group_rank(index), room.key)
             if entry != present:
                 heapreplace(heap, present)
-            elif room_failure(self._demand, room, self._group.counts.get(index, 0)) is not None:
+            elif find_capacity_failure(self._demand, room, self._group.counts.get(index, 0)) is not None:
                 heappop(heap)
             else:
                 return entry, room
         return None
 
-    def placed(self, room: Room) -> None:
-        index, heap = room.index, self._leaf.heap
-        if heap and heap[0] & INDEX_MASK == index and self._leaf.stored.get(index) == heap[0]:
+    def record_placement(self, capacity: NodeCapacity) -> None:
+        index, heap = capacity.index, self._leaf.heap
+        if heap and heap[0] & NODE_INDEX_MASK == index and self._leaf.stored.get(index) == heap[0]:
             heappop(heap)
             self._aside[index] = None
-            heappush(self._marked, key_for(self._group.standing(index), room.key))
+            heappush(self._marked, pack_rank(self._group.get_group_rank(index), capacity.key))
 
     def close(self) -> None:
-        """Return the nodes to the pool, with their present ranks."""
+        """Put the temporarily removed nodes back in the pool, with their current ranks."""
         leaf, rooms = self._leaf, self._pool.fleet.rooms
         for index in self._aside:
             room = rooms[index]
@@ -141,96 +152,102 @@ class SharedTaker:
         self._aside.clear()
 
 
-class GroupTaker:
-    """Takes nodes from one leaf of a group's own pool: the fast way for large services.
+class GroupPoolPicker:
+    """A picker of nodes from one leaf of a group's dedicated pool. This is the fast path for large services.
 
-    50,000 tasks get their places on 1,000 nodes in 0.2 s, and one more in 0.05 ms. `SharedTaker` needs all tasks of the
-    service read in each plan, and would take 1.1 s, and 17 ms for each task that is replaced.
+    It places 50,000 tasks on 1,000 nodes in 0.2 s, and one additional task in 0.05 ms. `SharedPoolPicker` must read all
+    of the service's tasks in each plan, and would take 1.1 s, plus 17 ms for each replaced task.
     """
 
-    def __init__(self, pool: Pool, leaf: Leaf, group: GroupStanding) -> None:
+    def __init__(self, pool: NodePool, leaf: PoolLeaf, group: GroupNodeCounts) -> None:
         self._pool = pool
         self._leaf = leaf
         self._group = group
 
-    def best(self) -> tuple[int, Room] | None:
+    def peek_best(self) -> tuple[int, NodeCapacity] | None:
         heap, stored, rooms, group = self._leaf.heap, self._leaf.stored, self._pool.fleet.rooms, self._group
-        demand, checked = self._pool.demand, self._pool.demand.can_fill
+        demand, checked = self._pool.demand, self._pool.demand.can_exhaust_node
         while heap:
             entry = heap[0]
-            index = entry & INDEX_MASK
+            index = entry & NODE_INDEX_MASK
             if stored.get(index) != entry:
                 heappop(heap)
                 continue
             room = rooms[index]
-            assert room is not None, "a pool keeps up with the fleet before it is used"
-            present = key_for(group.standing(index), room.key)
+            assert room is not None, "a pool must catch up with the node set before it is used"
+            present = pack_rank(group.get_group_rank(index), room.key)
             if present != entry:
                 heapreplace(heap, present)
                 stored[index] = present
                 continue
-            failed = room_failure(demand, room, group.counts.get(index, 0)) if checked else None
+            failed = find_capacity_failure(demand, room, group.counts.get(index, 0)) if checked else None
             if failed is None:
                 return entry, room
             heappop(heap)
             self._pool.reject(index, failed)
         return None
 
-    def placed(self, room: Room) -> None:
-        present = key_for(self._group.standing(room.index), room.key)
+    def record_placement(self, capacity: NodeCapacity) -> None:
+        present = pack_rank(self._group.get_group_rank(capacity.index), capacity.key)
         heapreplace(self._leaf.heap, present)
-        self._leaf.stored[room.index] = present
+        self._leaf.stored[capacity.index] = present
 
     def close(self) -> None:
-        """Nothing to return."""
+        """Do nothing, since this picker never removes nodes temporarily."""
 
 
-class Pour:
-    """Distributes one group over its candidates. Call `take` as often as needed, then `close`."""
+class GroupPlacer:
+    """A placer that spreads one group's tasks over its candidate nodes. Call `claim_nodes` as often as needed, then
+    `close`.
+    """
 
-    def __init__(self, pool: Pool, demand: Demand, group: GroupStanding) -> None:
+    def __init__(self, pool: NodePool, demand: PlacementDemand, group: GroupNodeCounts) -> None:
         self.pool = pool
         self.demand = demand
         self.group = group
-        takers: dict[Path, SharedTaker | GroupTaker] = {
-            path: GroupTaker(pool, leaf, group) if pool.group is group else SharedTaker(pool, leaf, demand, group)
+        takers: dict[PreferencePath, SharedPoolPicker | GroupPoolPicker] = {
+            path: GroupPoolPicker(pool, leaf, group)
+            if pool.group is group
+            else SharedPoolPicker(pool, leaf, demand, group)
             for path, leaf in pool.leaves.items()
         }
         self._takers = tuple(takers.values())
         preferences = demand.need.preferences
-        self._top: Taker = tree(takers, self._counts_by_path(), len(preferences)) if preferences else takers[()]
+        self._top: NodePicker = (
+            build_preference_tree(takers, self._count_tasks_by_path(), len(preferences)) if preferences else takers[()]
+        )
 
-    def _counts_by_path(self) -> Mapping[Path, int]:
-        counts: Counter[Path] = Counter()
+    def _count_tasks_by_path(self) -> Mapping[PreferencePath, int]:
+        counts: Counter[PreferencePath] = Counter()
         for index, count in self.group.counts.items():
             room = self.pool.fleet.rooms[index]
             if room is not None:
-                counts[path_of(self.demand.need.preferences, room.node)] += count
+                counts[get_preference_path(self.demand.need.preferences, room.node)] += count
         return counts
 
-    def take(self, count: int) -> list[Choice]:
-        """Choose and claim nodes for up to `count` tasks. Returns fewer when no node takes another one."""
+    def claim_nodes(self, count: int) -> list[NodeChoice]:
+        """Choose and claim nodes for up to `count` tasks. Return fewer if no node can run another task."""
         top, counts = self._top, self.group.counts
         need, ports = self.demand.need, self.demand.ports
-        chosen: list[Choice] = []
+        chosen: list[NodeChoice] = []
         while len(chosen) < count:
-            found = top.best()
+            found = top.peek_best()
             if found is None:
                 break
             room = found[1]
             replicas, active = counts.get(room.index, 0), room.active
             claimed = room.claim(need, ports)
             counts[room.index] = replicas + 1
-            top.placed(room)
+            top.record_placement(room)
             chosen.append((room, replicas, active, claimed))
         return chosen
 
     @property
     def is_full(self) -> bool:
-        """Whether no node takes another task."""
-        return self._top.best() is None
+        """Whether no node can run another task of the group."""
+        return self._top.peek_best() is None
 
     def close(self) -> None:
-        """Return the nodes that were set aside to the pool. Call it after the last `take`."""
+        """Put temporarily removed nodes back in the pool. Call this after the last `claim_nodes`."""
         for taker in self._takers:
             taker.close()

@@ -1,12 +1,13 @@
-"""Pools: the nodes that pass the filters for one need, in heaps with the least loaded node on top.
+"""Maintains node pools: the nodes that pass the filters for one set of requirements, in heaps with the least loaded
+node on top.
 
-Nodes are filtered once per need, and afterwards only when they change. A heap entry may be too low but is never too
-high. A claim makes a node a worse choice, and each pool notices that when the node reaches the top of its heap. Changes
-that make a node a better choice are in the fleet's log, which every pool reads. So a placement costs one heap step in
-one pool, however many pools share the node.
+Nodes are filtered once per set of requirements, and after that only when they change. A heap entry may be lower than
+the node's true rank but is never higher. Claiming resources makes a node a worse choice, which each pool detects when
+the node reaches the top of its heap. Changes that make a node a better choice are in the node set's change log, which
+every pool reads. A placement therefore costs one heap operation in one pool, however many pools contain the node.
 
-A pool is either shared by all services with the same need, and ranks nodes by load, or belongs to one large group,
-whose number of tasks on a node comes first in the rank. Pools only rank nodes; `place.py` chooses them.
+A pool is either shared by all services with the same requirements and ranks nodes by load, or dedicated to one large
+group and ranks nodes first by that group's task count. Pools only rank nodes; `place.py` chooses them.
 """
 
 from __future__ import annotations
@@ -16,24 +17,25 @@ from heapq import heapify, heappush
 
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.store.view import StoreView
-from swarm.plan.scheduler.capacity import Room
-from swarm.plan.scheduler.filters import Filter, fixed_failure, room_failure
-from swarm.plan.scheduler.node_set import Fleet
-from swarm.plan.scheduler.preferences import Path, path_of
-from swarm.plan.scheduler.rank import key_for, standing
-from swarm.plan.scheduler.requirements import Demand
+from swarm.plan.scheduler.capacity import NodeCapacity
+from swarm.plan.scheduler.filters import Filter, find_capacity_failure, find_static_failure
+from swarm.plan.scheduler.node_set import NodeSet
+from swarm.plan.scheduler.preferences import PreferencePath, get_preference_path
+from swarm.plan.scheduler.rank import pack_group_rank, pack_rank
+from swarm.plan.scheduler.requirements import PlacementDemand
 
-ENTRIES_MAX = 1_500_000
-"""Most nodes in all pools together, about 120 MB. The least recently used pools are dropped first."""
-HEAP_SLACK = 16
-"""Outdated entries beyond the number of valid ones before a heap is rebuilt."""
+POOL_ENTRIES_MAX = 1_500_000
+"""The maximum number of node entries across all pools, about 120 MB. The least recently used pools are dropped first."""
+HEAP_EXCESS_STALE_ENTRIES_MAX = 16
+"""The number by which a heap's stale entries may exceed its valid ones before it is rebuilt."""
 
 
-class Leaf:
-    """The nodes of one branch of the placement preferences, or all nodes if there are none.
+class PoolLeaf:
+    """A heap of the nodes in one branch of the placement preferences, or of all nodes if there are no preferences.
 
-    An entry of `heap` is valid only if `stored` has the same one. All others are outdated, and are dropped when they
-    reach the top. The entry that an ended task leaves behind may never get there, so `lower` clears them out.
+    An entry in `heap` is valid only if it equals the node's entry in `stored`. All others are stale and are dropped
+    when they reach the top. The stale entry left by a terminated task may never reach the top, so `lower_rank` rebuilds
+    the heap from time to time.
     """
 
     __slots__ = ("heap", "stored")
@@ -41,76 +43,83 @@ class Leaf:
     def __init__(self) -> None:
         self.heap: list[int] = []
         self.stored: dict[int, int] = {}
-        """Node index to its valid entry, a lower bound of its present rank. The keys are the leaf's nodes."""
+        """The valid heap entry of each node in the leaf, by node index. The entry is a lower bound on the node's
+        current rank.
+        """
 
-    def lower(self, index: int, rank: int) -> None:
-        """Add a node, or give it a better rank."""
+    def lower_rank(self, index: int, rank: int) -> None:
+        """Add a node, or give it a better (lower) rank."""
         self.stored[index] = rank
         heappush(self.heap, rank)
-        if len(self.heap) > 2 * len(self.stored) + HEAP_SLACK:
+        if len(self.heap) > 2 * len(self.stored) + HEAP_EXCESS_STALE_ENTRIES_MAX:
             self.heap[:] = sorted(self.stored.values())
 
 
-class Pool:
-    """The candidates for one need; see the module."""
+class NodePool:
+    """The candidate nodes for one set of requirements, ranked in heaps. See the module docstring."""
 
-    def __init__(self, demand: Demand, fleet: Fleet, group: GroupStanding | None = None) -> None:
+    def __init__(self, demand: PlacementDemand, node_set: NodeSet, group: GroupNodeCounts | None = None) -> None:
         self.demand = demand
-        self.fleet = fleet
+        self.fleet = node_set
         self.group = group
-        self.leaves: dict[Path, Leaf] = {}
+        self.leaves: dict[PreferencePath, PoolLeaf] = {}
         self.rejected: dict[int, Filter] = {}
-        """Rejected nodes, with the first filter that each failed when it was last examined."""
+        """The rejected nodes, each with the first filter it failed when it was last examined."""
         self.changes = 0
-        """Increases whenever the pool reads changes, to show whether results computed from it are still valid."""
-        self._leaf_of: dict[int, Leaf] = {}
+        """A counter that is incremented whenever the pool reads changes, so that callers can tell whether derived
+        results are stale.
+        """
+        self._leaf_of: dict[int, PoolLeaf] = {}
         self._spreads = bool(demand.need.preferences)
-        self._can_fill = demand.can_fill
+        self._can_fill = demand.can_exhaust_node
         self._cursor = 0
         self._todo: Iterator[int] = iter(())
         self._building = False
-        self._start()
+        self._start_rebuild()
 
     @property
-    def candidates(self) -> int:
-        """Number of nodes in the pool. Some may turn out to be full when they are examined."""
+    def candidate_count(self) -> int:
+        """The number of nodes in the pool. Some may turn out to be full when they are examined."""
         return sum(len(leaf.stored) for leaf in self.leaves.values())
 
     @property
     def size(self) -> int:
-        """Number of nodes that the pool stores anything about."""
-        return self.candidates + len(self.rejected)
+        """The number of nodes that the pool holds any data for, including rejected ones."""
+        return self.candidate_count + len(self.rejected)
 
     @property
     def is_current(self) -> bool:
-        """Whether the pool has read all changes."""
+        """Whether the pool is fully built and has read the whole change log."""
         return self._cursor == self.fleet.log_end and not self._building
 
-    # --- keeping up ------------------------------------------------------------------------------------------------
-    def _start(self) -> None:
+    # --- catching up with node changes -----------------------------------------------------------------------------
+    def _start_rebuild(self) -> None:
         self.leaves.clear()
         if not self._spreads:
-            self.leaves[()] = Leaf()
+            self.leaves[()] = PoolLeaf()
         self.rejected.clear()
         self._leaf_of.clear()
         self._cursor = self.fleet.log_end
-        # A group's own pool also counts the group's tasks by branch, wherever they are.
-        domain = None if self.group is not None and self._spreads else self.fleet.domain(self.demand.need)
+        # A dedicated pool also counts the group's tasks per branch, so it must read every node, not just the candidates.
+        domain = (
+            None if self.group is not None and self._spreads else self.fleet.find_candidate_indexes(self.demand.need)
+        )
         self._todo = iter(range(len(self.fleet.rooms)) if domain is None else domain)
         self._building = True
         self.changes += 1
 
     def catch_up(self, view: StoreView, nodes_max: int) -> int:
-        """Examine up to `nodes_max` new or changed nodes. Returns how many were examined.
+        """Examine up to `nodes_max` new or changed nodes, and return how many were examined.
 
-        A result of `nodes_max` means that there may be more to examine.
+        A result of `nodes_max` means that more may remain.
         """
+        # Log entries that this pool has not read were dropped, so it must be rebuilt.
         if self._cursor < self.fleet.log_start:
-            self._start()
+            self._start_rebuild()
         examined = 0
         if self._building:
             for index in self._todo:
-                self._judge(index, view, building=True)
+                self._evaluate_node(index, view, building=True)
                 examined += 1
                 if examined >= nodes_max:
                     return examined
@@ -124,40 +133,41 @@ class Pool:
             self._cursor += min(behind, nodes_max - examined)
             self.changes += 1
             for index in changed:
-                self._judge(index, view)
+                self._evaluate_node(index, view)
             examined += min(behind, nodes_max - examined)
         return examined
 
-    def _judge(self, index: int, view: StoreView, building: bool = False) -> None:
-        """Filter one node, and add it, remove it or lower its entry."""
+    def _evaluate_node(self, index: int, view: StoreView, building: bool = False) -> None:
+        """Run the filters on one node, and then add it, remove it or improve its rank."""
         room, group = self.fleet.rooms[index], self.group
         if not building:
             self.rejected.pop(index, None)
         if room is None:
-            self._take_out(index)
+            self._remove_node(index)
             return
-        count = 0 if group is None else group.read(room, view)
-        failed = fixed_failure(self.demand.need, room.node)
+        count = 0 if group is None else group.load_count(room, view)
+        failed = find_static_failure(self.demand.need, room.node)
         if failed is None and self._can_fill:
-            failed = room_failure(self.demand, room, count)
+            failed = find_capacity_failure(self.demand, room, count)
         if failed is not None:
             self.reject(index, failed)
             return
-        leaf = self._leaf(index, room) if self._spreads else self.leaves[()]
-        rank = room.key if group is None else key_for(group.standing(index), room.key)
+        leaf = self._assign_leaf(index, room) if self._spreads else self.leaves[()]
+        rank = room.key if group is None else pack_rank(group.get_group_rank(index), room.key)
         if building:
             leaf.stored[index] = rank
             leaf.heap.append(rank)
             return
+        # A worse rank needs no update, because it is detected when the node reaches the top of the heap.
         before = leaf.stored.get(index)
         if before is None or rank < before:
-            leaf.lower(index, rank)
+            leaf.lower_rank(index, rank)
 
-    def _leaf(self, index: int, room: Room) -> Leaf:
-        path = path_of(self.demand.need.preferences, room.node)
+    def _assign_leaf(self, index: int, capacity: NodeCapacity) -> PoolLeaf:
+        path = get_preference_path(self.demand.need.preferences, capacity.node)
         leaf = self.leaves.get(path)
         if leaf is None:
-            leaf = self.leaves[path] = Leaf()
+            leaf = self.leaves[path] = PoolLeaf()
         before = self._leaf_of.get(index)
         if before is not leaf:
             if before is not None:
@@ -165,48 +175,48 @@ class Pool:
             self._leaf_of[index] = leaf
         return leaf
 
-    def _take_out(self, index: int) -> None:
+    def _remove_node(self, index: int) -> None:
         leaf = self._leaf_of.get(index) if self._spreads else self.leaves[()]
         if leaf is not None:
             leaf.stored.pop(index, None)
 
-    def reject(self, index: int, failed: Filter) -> None:
-        """Remove a node that fails a filter. Its heap entry is outdated from now on."""
-        self._take_out(index)
-        self.rejected[index] = failed
+    def reject(self, index: int, failed_filter: Filter) -> None:
+        """Remove a node that fails a filter. Its heap entry becomes stale."""
+        self._remove_node(index)
+        self.rejected[index] = failed_filter
 
 
-class GroupStanding:
-    """One group's view of the nodes: active tasks of its service, and nodes where its tasks keep failing."""
+class GroupNodeCounts:
+    """One task group's per-node counts of its service's active tasks and of its recent failures."""
 
     __slots__ = ("counts", "faults", "service_id")
 
     def __init__(self, service_id: ServiceId) -> None:
         self.service_id = service_id
         self.counts: dict[int, int] = {}
-        """Node index to active tasks of the service, including claims. Nodes without any are left out."""
+        """The service's active task count by node index, including uncommitted claims. Nodes with none are omitted."""
         self.faults: dict[int, int] = {}
-        """Node index to number of recent failures, for faulty nodes only."""
+        """The number of recent failures by node index, for faulty nodes only."""
 
-    def standing(self, index: int) -> int:
-        """The first part of the node's rank."""
-        return standing(self.faults.get(index, 0), self.counts.get(index, 0))
+    def get_group_rank(self, index: int) -> int:
+        """Return the group-specific, most significant part of the node's rank."""
+        return pack_group_rank(self.faults.get(index, 0), self.counts.get(index, 0))
 
-    def read(self, room: Room, view: StoreView) -> int:
-        """Read the service's active tasks on the node from the store, and return their number."""
-        count = view.usage(room.node.id).active_by_service.get(self.service_id, 0)
+    def load_count(self, capacity: NodeCapacity, view: StoreView) -> int:
+        """Load the number of the service's active tasks on the node from the store, and return it."""
+        count = view.get_node_usage(capacity.node.id).active_by_service.get(self.service_id, 0)
         if count:
-            self.counts[room.index] = count
-        elif room.index in self.counts:
-            del self.counts[room.index]
+            self.counts[capacity.index] = count
+        elif capacity.index in self.counts:
+            del self.counts[capacity.index]
         return count
 
-    def set_faults(self, faults: dict[NodeId, int], fleet: Fleet) -> None:
+    def set_faults(self, faults: dict[NodeId, int], node_set: NodeSet) -> None:
         """Replace the group's faulty nodes."""
-        rooms = ((fleet.get(node_id), number) for node_id, number in faults.items())
+        rooms = ((node_set.get(node_id), number) for node_id, number in faults.items())
         self.faults = {room.index: number for room, number in rooms if room is not None}
 
     @property
     def marked(self) -> Collection[int]:
-        """The nodes that have tasks of the service, or are faulty."""
+        """The indexes of the nodes that run tasks of the service or are faulty for the group."""
         return {**self.counts, **self.faults} if self.faults else self.counts

@@ -1,9 +1,9 @@
-"""Placement preferences: spread a service over the values of labels, level by level.
+"""Implements placement preferences, which spread a service's tasks over the values of node labels, level by level.
 
-Each preference is a level in a tree of branches; nodes without the label form the branch "". At each level, a task goes
-to the branch with the fewest active tasks of its service that still has a suitable node. Among equal branches, it goes
-to the one with the best node. Applied to one task after the other, this fills the branches as evenly as the nodes
-allow. The result matches SwarmKit's, which computes a share per branch and distributes the remainder in several passes.
+Each preference is one level in a tree of branches; nodes without the label form the branch "". At each level, a task
+goes to the branch that has the fewest active tasks of its service and still has a suitable node. Ties go to the branch
+with the best node. Applied to one task at a time, this fills the branches as evenly as the nodes allow. The result
+matches SwarmKit's, which computes a share per branch and distributes the remainder in several passes.
 """
 
 from __future__ import annotations
@@ -13,46 +13,50 @@ from heapq import heapify, heappop, heapreplace
 from typing import Protocol, TypeAlias
 
 from swarm.model.objects import Node
-from swarm.model.placement.constraints import label_of
-from swarm.plan.scheduler.capacity import Room
+from swarm.model.placement.constraints import get_label_value
+from swarm.plan.scheduler.capacity import NodeCapacity
 
-Path: TypeAlias = tuple[str, ...]
-"""A node's value for each preference, outermost first."""
-
-
-def path_of(preferences: Iterable[str], node: Node) -> Path:
-    """The node's branch. A missing label has the value ""."""
-    return tuple(label_of(descriptor, node) or "" for descriptor in preferences)
+PreferencePath: TypeAlias = tuple[str, ...]
+"""A node's label value for each placement preference, highest priority first."""
 
 
-class Taker(Protocol):
+def get_preference_path(preferences: Iterable[str], node: Node) -> PreferencePath:
+    """Return the node's branch in the preference tree. A missing label has the empty string as its value."""
+    return tuple(get_label_value(descriptor, node) or "" for descriptor in preferences)
+
+
+class NodePicker(Protocol):
     """A source of nodes for tasks: one heap, or a tree of heaps."""
 
-    def best(self) -> tuple[int, Room] | None:
-        """The best node and its rank, without taking it. None when no node is left that fits."""
+    def peek_best(self) -> tuple[int, NodeCapacity] | None:
+        """Return the rank and the best node without claiming it, or None if no suitable node remains."""
         ...
 
-    def placed(self, room: Room) -> None:
-        """Record that a task was placed on the node that `best` returned."""
+    def record_placement(self, capacity: NodeCapacity) -> None:
+        """Record that a task was placed on the node that `peek_best` returned."""
         ...
 
 
-class Branch:
-    """An inner branch. Its children are in a heap by (tasks of the service, rank of the best node, name)."""
+class PreferenceBranch:
+    """An inner node of the preference tree. Its children are in a heap ordered by (service task count, best node's
+    rank, name).
+    """
 
-    def __init__(self, children: Mapping[str, tuple[int, Taker]]) -> None:
-        """`children` maps each value of the label to that branch's tasks of the service, and its nodes."""
-        self._heap: list[tuple[int, int, str, Taker]] = []
+    def __init__(self, children: Mapping[str, tuple[int, NodePicker]]) -> None:
+        """Create a branch. `children` maps each label value to that child's task count for the service, and its node
+        picker.
+        """
+        self._heap: list[tuple[int, int, str, NodePicker]] = []
         for value, (count, taker) in children.items():
-            found = taker.best()
+            found = taker.peek_best()
             if found is not None:
                 self._heap.append((count, found[0], value, taker))
         heapify(self._heap)
 
-    def best(self) -> tuple[int, Room] | None:
+    def peek_best(self) -> tuple[int, NodeCapacity] | None:
         while self._heap:
             count, rank, value, taker = self._heap[0]
-            found = taker.best()
+            found = taker.peek_best()
             if found is None:
                 heappop(self._heap)
             elif found[0] != rank:
@@ -61,31 +65,39 @@ class Branch:
                 return found
         return None
 
-    def placed(self, room: Room) -> None:
+    def record_placement(self, capacity: NodeCapacity) -> None:
         count, rank, value, taker = self._heap[0]
-        taker.placed(room)
-        found = taker.best()  # with further levels below, the next node may be better than this one
+        taker.record_placement(capacity)
+        found = taker.peek_best()  # with further levels below, the next node may be better than this one
         heapreplace(self._heap, (count + 1, rank if found is None else found[0], value, taker))
 
 
-class _Full:
-    """A branch without suitable nodes, whose tasks still count."""
+class _FullBranch:
+    """A branch that has no suitable nodes, but whose tasks still count toward its parent."""
 
-    def best(self) -> tuple[int, Room] | None:
+    def peek_best(self) -> tuple[int, NodeCapacity] | None:
         return None
 
-    def placed(self, room: Room) -> None:
-        raise AssertionError("a full branch gave no node")
+    def record_placement(self, capacity: NodeCapacity) -> None:
+        raise AssertionError("cannot record a placement on a preference branch that has no suitable nodes")
 
 
-def tree(leaves: Mapping[Path, Taker], counts: Mapping[Path, int], depth: int) -> Taker:
-    """The tree over leaves whose paths have `depth` values. `counts` has the service's tasks on all nodes, by path."""
-    full = _Full()
-    everywhere: dict[Path, Taker] = {**dict.fromkeys(counts, full), **leaves}
+def build_preference_tree(
+    leaves: Mapping[PreferencePath, NodePicker], counts: Mapping[PreferencePath, int], depth: int
+) -> NodePicker:
+    """Build the preference tree over leaves whose paths have `depth` values.
+
+    `counts` holds the service's task count per path, over all nodes.
+    """
+    full = _FullBranch()
+    everywhere: dict[PreferencePath, NodePicker] = {**dict.fromkeys(counts, full), **leaves}
     level = {path: (counts.get(path, 0), taker) for path, taker in everywhere.items()}
     for length in reversed(range(depth)):
-        branches: dict[Path, dict[str, tuple[int, Taker]]] = {}
+        branches: dict[PreferencePath, dict[str, tuple[int, NodePicker]]] = {}
         for path, below in level.items():
             branches.setdefault(path[:length], {})[path[length]] = below
-        level = {path: (sum(count for count, _ in below.values()), Branch(below)) for path, below in branches.items()}
+        level = {
+            path: (sum(count for count, _ in below.values()), PreferenceBranch(below))
+            for path, below in branches.items()
+        }
     return level[()][1] if level else full

@@ -1,47 +1,52 @@
-"""Which of two nodes is better: one whole number a node, smaller is better.
+"""Ranks nodes for the scheduler. Each node's rank is a single integer, and lower is better.
 
-From the most significant part to the least:
+The fields, from most to least significant:
 
-    recent failures of the group, when 5 or more      standing: how one service sees the node
-    active tasks of the service                       standing
-    active tasks in all                               load: the same for every service
-    reserved share of CPU or memory, the larger       load
-    the node's index, in order of creation            load
+- the group's recent failures on the node, if there are 5 or more (specific to the group)
+- the service's active tasks on the node (specific to the group)
+- the node's total number of active tasks (load, the same for every service)
+- the reserved fraction of CPU or memory, whichever is larger (load)
+- the node's index, in creation order (load)
 
-One number instead of a tuple keeps a heap of 100,000 nodes small and its comparisons cheap, and the index in its lowest
-bits makes every order total, so that every leader chooses the same node.
+Using one integer instead of a tuple keeps a heap of 100,000 nodes small and its comparisons cheap. The index in the
+lowest bits makes the order total, so every leader chooses the same node.
 """
 
 from __future__ import annotations
 
-INDEX_BITS = 24
-INDEX_MASK = (1 << INDEX_BITS) - 1
-SHARE_BITS = 12
-SHARE_MAX = (1 << SHARE_BITS) - 1
-ACTIVE_SHIFT = INDEX_BITS + SHARE_BITS
-ACTIVE_BITS = 24
-ONE_ACTIVE = 1 << ACTIVE_SHIFT
-STANDING_SHIFT = ACTIVE_SHIFT + ACTIVE_BITS
-_COUNT_BITS = 24
+NODE_INDEX_BITS = 24
+NODE_INDEX_MASK = (1 << NODE_INDEX_BITS) - 1
+RESERVED_SHARE_BITS = 12
+RESERVED_SHARE_MAX = (1 << RESERVED_SHARE_BITS) - 1
+ACTIVE_TASKS_SHIFT = NODE_INDEX_BITS + RESERVED_SHARE_BITS
+ACTIVE_TASKS_BITS = 24
+ONE_ACTIVE_TASK = 1 << ACTIVE_TASKS_SHIFT
+"""The value that adds one active task to a packed rank."""
+GROUP_RANK_SHIFT = ACTIVE_TASKS_SHIFT + ACTIVE_TASKS_BITS
+_SERVICE_TASK_COUNT_BITS = 24
 
 
-def load_key(index: int, active: int, share: int) -> int:
-    """A node's load: active tasks, then the reserved share in 1/4095, then the node's index."""
-    return active << ACTIVE_SHIFT | share << INDEX_BITS | index
+def pack_load_key(index: int, active_tasks: int, reserved_share: int) -> int:
+    """Pack a node's load into an integer: its active tasks, then its reserved fraction in units of 1/4095, then its index."""
+    return active_tasks << ACTIVE_TASKS_SHIFT | reserved_share << NODE_INDEX_BITS | index
 
 
-def share_of(used: int, total: int) -> int:
-    """How much of `total` is used, from 0 to `SHARE_MAX`; a total of nothing is full as soon as anything is used."""
+def compute_used_share(used: int, total: int) -> int:
+    """Return the used fraction of `total`, scaled to the range 0 to `RESERVED_SHARE_MAX`. A total of zero is full as soon as
+    anything is used.
+    """
     if used <= 0:
         return 0
-    return SHARE_MAX if used >= total else used * SHARE_MAX // total
+    return RESERVED_SHARE_MAX if used >= total else used * RESERVED_SHARE_MAX // total
 
 
-def standing(faults: int, count: int) -> int:
-    """A node's standing in the eyes of one group: recent failures when they make it faulty (else 0), then its tasks."""
-    return faults << _COUNT_BITS | count
+def pack_group_rank(faults: int, count: int) -> int:
+    """Pack the group-specific part of a node's rank: its recent failures (0 unless it is faulty), then the service's
+    task count.
+    """
+    return faults << _SERVICE_TASK_COUNT_BITS | count
 
 
-def key_for(standing_of_node: int, load: int) -> int:
-    """The whole rank: standing first, then load."""
-    return standing_of_node << STANDING_SHIFT | load
+def pack_rank(group_rank: int, load_key: int) -> int:
+    """Pack a node's full rank: the group-specific part first, then the load."""
+    return group_rank << GROUP_RANK_SHIFT | load_key

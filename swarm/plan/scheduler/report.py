@@ -4,87 +4,93 @@ from __future__ import annotations
 
 from collections import Counter
 
-from swarm.model.placement_reasons import Blocked, Reason, ReasonCode
-from swarm.plan.formatting import counted
-from swarm.plan.scheduler.capacity import Room
-from swarm.plan.scheduler.filters import Filter, blocked_in_sum, is_ready, room_failure
-from swarm.plan.scheduler.place import Pour
-from swarm.plan.scheduler.pools import Pool
-from swarm.plan.scheduler.preferences import Path, path_of
+from swarm.model.placement_reasons import FilterRejection, ReasonCode, TaskReason
+from swarm.plan.formatting import format_count
+from swarm.plan.scheduler.capacity import NodeCapacity
+from swarm.plan.scheduler.filters import Filter, find_capacity_failure, is_ready, summarize_failures
+from swarm.plan.scheduler.place import GroupPlacer
+from swarm.plan.scheduler.pools import NodePool
+from swarm.plan.scheduler.preferences import PreferencePath, get_preference_path
 
-_NO_PATH: Path = ()
+_NO_PATH: PreferencePath = ()
 
 
 class PlacementReasons:
-    """Reasons for placements from one pool. Equal reasons share one object."""
+    """A cache of the reasons for placements from one pool, so that equal reasons share one object."""
 
-    def __init__(self, pool: Pool) -> None:
+    def __init__(self, pool: NodePool) -> None:
         self._preferences = pool.demand.need.preferences
-        self._candidates = pool.candidates
-        self._reasons: dict[tuple[int, int, Path], Reason] = {}
-        self._latest: tuple[int, int, Reason] | None = None
-        """The last reason without a path. Since nodes fill up evenly, the next one is usually the same."""
+        self._candidates = pool.candidate_count
+        self._reasons: dict[tuple[int, int, PreferencePath], TaskReason] = {}
+        self._latest: tuple[int, int, TaskReason] | None = None
+        """The most recent reason, if there are no preferences. Nodes fill up evenly, so the next reason is usually the
+        same.
+        """
 
-    def placed(self, room: Room, replicas: int, active: int) -> Reason:
-        """Why this node was chosen. It had `replicas` tasks of the service, and `active` tasks in all."""
+    def get_reason(self, capacity: NodeCapacity, replicas: int, active_tasks: int) -> TaskReason:
+        """Return the reason why this node was chosen, given that it had `replicas` tasks of the service and `active_tasks`
+        tasks in total.
+        """
         latest = self._latest
-        if latest is not None and latest[0] == replicas and latest[1] == active:
+        if latest is not None and latest[0] == replicas and latest[1] == active_tasks:
             return latest[2]
-        path = path_of(self._preferences, room.node) if self._preferences else _NO_PATH
-        key = (replicas, active, path)
+        path = get_preference_path(self._preferences, capacity.node) if self._preferences else _NO_PATH
+        key = (replicas, active_tasks, path)
         reason = self._reasons.get(key)
         if reason is None:
-            reason = self._reasons[key] = Reason(ReasonCode.PLACED, self._text(key))
+            reason = self._reasons[key] = TaskReason(ReasonCode.PLACED, self._format_placement_reason(key))
         if not self._preferences:
-            self._latest = replicas, active, reason
+            self._latest = replicas, active_tasks, reason
         return reason
 
-    def _text(self, key: tuple[int, int, Path]) -> str:
+    def _format_placement_reason(self, key: tuple[int, int, PreferencePath]) -> str:
         replicas, active, path = key
         which = f"best of {self._candidates} suitable nodes" if self._candidates > 1 else "the only suitable node"
-        text = f"{which} ({counted(replicas, 'task')} of this service, {active or 'none'} in total)"
+        text = f"{which} ({format_count(replicas, 'task')} of this service, {active or 'none'} in total)"
         if path:
             branch = ", ".join(f"{p}={v or 'none'}" for p, v in zip(self._preferences, path, strict=True))
-            text += f"; its branch ({branch}) had the fewest"
+            text += f"; its branch ({branch}) had the fewest tasks"
         return text
 
 
-def blocked(pour: Pour) -> tuple[Blocked, ...]:
-    """The filters that the nodes fail, now that no candidate is left.
+def summarize_blocked_nodes(placer: GroupPlacer) -> tuple[FilterRejection, ...]:
+    """Summarize the filters that the nodes fail, once no candidate is left.
 
-    Each node counts once, under the first it fails.
+    Each node is counted once, under the first filter it fails.
     """
-    pool, demand, fleet = pour.pool, pour.demand, pour.pool.fleet
+    pool, demand, fleet = placer.pool, placer.demand, placer.pool.fleet
     counts: Counter[Filter] = Counter()
     nodes: dict[Filter, list[str]] = {}
     known = 0
     known_ready = 0
 
-    def add(room: Room, failed: Filter) -> None:
-        counts[failed] += 1
-        nodes.setdefault(failed, []).append(room.node.id)
+    def add(capacity: NodeCapacity, failed_filter: Filter) -> None:
+        counts[failed_filter] += 1
+        nodes.setdefault(failed_filter, []).append(capacity.node.id)
 
-    for index, failed in pool.rejected.items():
-        room = fleet.rooms[index]
-        if room is None:
+    for index, failed_filter in pool.rejected.items():
+        capacity = fleet.rooms[index]
+        if capacity is None:
             continue
         known += 1
-        known_ready += is_ready(room.node)
-        if failed >= Filter.RESOURCES:
-            # Tasks may have come or gone since the node was examined.
-            failed = room_failure(demand, room, pour.group.counts.get(index, 0)) or failed
-        add(room, failed)
+        known_ready += is_ready(capacity.node)
+        if failed_filter >= Filter.RESOURCES:
+            # Tasks may have started or stopped since the node was examined.
+            failed_filter = find_capacity_failure(demand, capacity, placer.group.counts.get(index, 0)) or failed_filter
+        add(capacity, failed_filter)
     for leaf in pool.leaves.values():
         for index in leaf.stored:
-            room = fleet.rooms[index]
-            failed_now = None if room is None else room_failure(demand, room, pour.group.counts.get(index, 0))
-            if room is not None and failed_now is not None:
+            capacity = fleet.rooms[index]
+            failed_now = (
+                None if capacity is None else find_capacity_failure(demand, capacity, placer.group.counts.get(index, 0))
+            )
+            if capacity is not None and failed_now is not None:
                 known += 1
-                known_ready += is_ready(room.node)
-                add(room, failed_now)
+                known_ready += is_ready(capacity.node)
+                add(capacity, failed_now)
     # A pool built from an index of labels never examined the nodes that the constraints exclude.
     if known < len(fleet):
         ready = fleet.ready_count - known_ready
         counts[Filter.CONSTRAINTS] += ready
         counts[Filter.READY] += len(fleet) - known - ready
-    return blocked_in_sum(demand.need, counts, nodes)
+    return summarize_failures(demand.need, counts, nodes)

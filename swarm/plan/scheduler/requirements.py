@@ -1,7 +1,8 @@
-"""What a task requires of a node, computed once from its spec.
+"""Computes, once per spec, what a task requires of a node.
 
-A `Need` has the requirements that many services may share; its `shape` is the key under which they share a pool of
-candidates. A `Demand` adds those of a single service: its host ports and its limit of replicas per node.
+`NodeRequirements` holds the requirements that many services can have in common. Its shape is the key under which those
+services share a pool of candidate nodes. `PlacementDemand` adds the requirements specific to one service: its host
+ports and its per-node replica limit.
 """
 
 from __future__ import annotations
@@ -11,14 +12,25 @@ from typing import TypeAlias
 
 from attrs import frozen
 
-from swarm.model.host_privileges import GPU, devices_of, gpus_of, powers_of
+from swarm.model.host_privileges import (
+    GPU_RESOURCE_KIND,
+    count_reserved_gpus,
+    find_refusable_privileges,
+    list_required_devices,
+)
 from swarm.model.placement import generic_resources as generic
-from swarm.model.placement.constraints import ENGINE_LABEL_PREFIX, NODE_LABEL_PREFIX, ConstraintError, Matcher, matcher
+from swarm.model.placement.constraints import (
+    ENGINE_LABEL_PREFIX,
+    NODE_LABEL_PREFIX,
+    ConstraintError,
+    ConstraintMatcher,
+    compile_constraints,
+)
 from swarm.model.placement.resources import HostPort
-from swarm.model.published_ports import mesh_ports, node_ports
-from swarm.model.rules.limits import PREFERENCES_MAX
+from swarm.model.published_ports import list_host_ports, list_ingress_ports
+from swarm.model.rules.limits import SPREAD_PREFERENCES_MAX
 from swarm.model.specs import (
-    FIRST_VERSION,
+    FIRST_PROTOCOL_VERSION,
     ContainerSpec,
     GenericResource,
     Platform,
@@ -28,26 +40,28 @@ from swarm.model.specs import (
 )
 from swarm.model.states import MountType
 from swarm.model.store.network_table import NetworkTable
-from swarm.model.versions import spec_version
-from swarm.plan.volumes.placement import Stay
+from swarm.model.versions import compute_spec_version
+from swarm.plan.volumes.placement import VolumeAffinity
 
-Shape: TypeAlias = Hashable
+RequirementsShape: TypeAlias = Hashable
 
-_NO_CONSTRAINTS = Matcher(())
+_NO_CONSTRAINTS = ConstraintMatcher(())
 
 
 @frozen(eq=False)
-class Need:
-    """One shape of requirements. Compared by identity, since the planner keeps one object per shape."""
+class NodeRequirements:
+    """The requirements that a task places on a node. Compared by identity, because the scheduler keeps one object per
+    shape.
+    """
 
-    matcher: Matcher
+    matcher: ConstraintMatcher
     unreadable: str
-    """Why the constraints could not be read, in which case no node fits. Empty if they could."""
+    """The error from parsing the constraints, in which case no node fits. Empty if they are valid."""
     platforms: tuple[Platform, ...]
     preferences: tuple[str, ...]
-    """Labels to spread over, outermost first.
+    """The labels to spread tasks over, highest priority first.
 
-    Invalid ones, and any beyond the limit from older versions, are left out.
+    Invalid preferences are omitted, as are any beyond the limit that an older version accepted.
     """
     runtime: str
     nano_cpus: int
@@ -56,40 +70,40 @@ class Need:
     volume_drivers: tuple[str, ...]
     log_driver: str
     number_max: int | None
-    """The highest number of a node that has addresses on all the task's networks. None for a task without networks."""
+    """The highest node number that has addresses on all of the task's networks, or None if the task has no networks."""
     needs_tunnels: bool
     """Whether one of the task's networks must be encrypted."""
     version: int
-    """The lowest version of swarm that supports everything the tasks use."""
+    """The minimum swarm version that supports every feature the tasks use."""
     reserves: bool
     """Whether the tasks reserve any resources."""
     is_published: bool = False
-    """Whether other nodes have to reach the tasks, since a port of theirs is open everywhere."""
+    """Whether the tasks publish a port through the routing mesh, so that other nodes must be able to reach them."""
     powers: frozenset[str] = frozenset()
-    """Kinds of power over its machine that the tasks ask for."""
+    """The host privileges that the tasks request."""
     devices: tuple[str, ...] = ()
-    """Devices that the node must have."""
-    stay: Stay | None = None
-    """Where the task's volumes are, if they bind it to certain nodes."""
+    """The device paths that the node must have."""
+    stay: VolumeAffinity | None = None
+    """The task's node affinity, if its volumes tie it to specific nodes."""
 
 
 @frozen
-class Demand:
-    """What one revision of a service requires of a node."""
+class PlacementDemand:
+    """The full requirements that one revision of a service places on a node, including host ports and the replica limit."""
 
-    need: Need
+    need: NodeRequirements
     ports: tuple[HostPort, ...] = ()
     max_replicas: int = 0
 
     @property
-    def can_fill(self) -> bool:
-        """Whether this service's tasks can use up a node's room for more of them."""
+    def can_exhaust_node(self) -> bool:
+        """Whether this service's tasks can exhaust a node's capacity for more of them."""
         return self.need.reserves or bool(self.ports) or self.max_replicas > 0
 
 
-def shape_of(spec: ServiceSpec, networks: NetworkTable) -> Shape:
-    """The key of a service's `Need`: equal shapes require the same of a node."""
-    # Runs for every group, so a plain process, the most frequent runtime, avoids further calls.
+def compute_requirements_key(spec: ServiceSpec, networks: NetworkTable) -> RequirementsShape:
+    """Return the cache key for a service's `NodeRequirements`. Specs with equal shapes have the same requirements."""
+    # This runs for every group, so the most common runtime, a plain process, skips the extra calls.
     task = spec.task
     reserved, placement, is_process = task.resources.reservations, task.placement, type(task.runtime) is ProcessSpec
     has_check = type(task.runtime) is ProcessSpec and task.runtime.health is not None
@@ -101,71 +115,75 @@ def shape_of(spec: ServiceSpec, networks: NetworkTable) -> Shape:
         reserved.nano_cpus,
         reserved.memory_bytes,
         reserved.generic,
-        () if is_process else _volume_drivers(task),
-        "" if task.log_driver is None else _log_driver(task),
-        (networks.number_max(task), networks.are_encrypted(task)) if task.networks else None,
-        FIRST_VERSION if is_process and not (task.files or spec.ports or has_check) else _version(spec, networks),
-        bool(spec.ports and mesh_ports(spec)),
-        None if is_process else (powers_of(spec), devices_of(spec), gpus_of(spec)),
+        () if is_process else _list_volume_drivers(task),
+        "" if task.log_driver is None else _get_log_driver(task),
+        (networks.compute_node_number_max(task), networks.requires_encryption(task)) if task.networks else None,
+        FIRST_PROTOCOL_VERSION
+        if is_process and not (task.files or spec.ports or has_check)
+        else _compute_min_version(spec, networks),
+        bool(spec.ports and list_ingress_ports(spec)),
+        None
+        if is_process
+        else (find_refusable_privileges(spec), list_required_devices(spec), count_reserved_gpus(spec)),
     )
 
 
-def need_of(spec: ServiceSpec, networks: NetworkTable) -> Need:
-    """The requirements that the service may share with others."""
+def build_requirements(spec: ServiceSpec, networks: NetworkTable) -> NodeRequirements:
+    """Build the node requirements that the service may share with other services."""
     task = spec.task
     reserved, placement = task.resources.reservations, task.placement
     unreadable, compiled = "", _NO_CONSTRAINTS
     if placement.constraints:
         try:
-            compiled = matcher(placement.constraints)
+            compiled = compile_constraints(placement.constraints)
         except ConstraintError as error:
             unreadable = str(error)
-    wanted = generic.merged(reserved.generic)
-    if gpus_of(spec) and not any(request.kind == GPU for request in wanted):
-        wanted += (GenericResource(GPU, gpus_of(spec)),)
-    return Need(
+    wanted = generic.merge_resource_requests(reserved.generic)
+    if count_reserved_gpus(spec) and not any(request.kind == GPU_RESOURCE_KIND for request in wanted):
+        wanted += (GenericResource(GPU_RESOURCE_KIND, count_reserved_gpus(spec)),)
+    return NodeRequirements(
         matcher=compiled,
         unreadable=unreadable,
         platforms=placement.platforms,
-        preferences=tuple(filter(_is_label, placement.preferences))[:PREFERENCES_MAX],
+        preferences=tuple(filter(_is_label_descriptor, placement.preferences))[:SPREAD_PREFERENCES_MAX],
         runtime=task.runtime_kind,
         nano_cpus=reserved.nano_cpus,
         memory_bytes=reserved.memory_bytes,
         generic=wanted,
-        volume_drivers=_volume_drivers(task),
-        log_driver=_log_driver(task),
-        number_max=networks.number_max(task),
-        needs_tunnels=networks.are_encrypted(task),
-        version=_version(spec, networks),
+        volume_drivers=_list_volume_drivers(task),
+        log_driver=_get_log_driver(task),
+        number_max=networks.compute_node_number_max(task),
+        needs_tunnels=networks.requires_encryption(task),
+        version=_compute_min_version(spec, networks),
         reserves=bool(reserved.nano_cpus or reserved.memory_bytes or wanted),
-        is_published=bool(mesh_ports(spec)),
-        powers=powers_of(spec),
-        devices=devices_of(spec),
+        is_published=bool(list_ingress_ports(spec)),
+        powers=find_refusable_privileges(spec),
+        devices=list_required_devices(spec),
     )
 
 
-def _version(spec: ServiceSpec, networks: NetworkTable) -> int:
-    version = spec_version(spec)
-    return max(version, networks.version(spec.task)) if spec.task.networks else version
+def _compute_min_version(spec: ServiceSpec, networks: NetworkTable) -> int:
+    version = compute_spec_version(spec)
+    return max(version, networks.compute_required_version(spec.task)) if spec.task.networks else version
 
 
-def demand_of(spec: ServiceSpec, networks: NetworkTable) -> Demand:
-    """The service's full requirements, with a new `Need`."""
-    return Demand(need_of(spec, networks), node_ports(spec), spec.task.placement.max_replicas)
+def build_placement_demand(spec: ServiceSpec, networks: NetworkTable) -> PlacementDemand:
+    """Build the service's full placement requirements, without using the cache of `NodeRequirements`."""
+    return PlacementDemand(build_requirements(spec, networks), list_host_ports(spec), spec.task.placement.max_replicas)
 
 
-def _is_label(descriptor: str) -> bool:
+def _is_label_descriptor(descriptor: str) -> bool:
     lowered = descriptor.lower()
     return any(lowered.startswith(prefix) and lowered != prefix for prefix in (NODE_LABEL_PREFIX, ENGINE_LABEL_PREFIX))
 
 
-def _volume_drivers(task: TaskSpec) -> tuple[str, ...]:
+def _list_volume_drivers(task: TaskSpec) -> tuple[str, ...]:
     if not isinstance(task.runtime, ContainerSpec) or not task.runtime.mounts:
         return ()
     drivers = {mount.driver for mount in task.runtime.mounts if mount.type is MountType.VOLUME}
     return tuple(sorted(drivers - {"", "local"}))
 
 
-def _log_driver(task: TaskSpec) -> str:
+def _get_log_driver(task: TaskSpec) -> str:
     name = task.log_driver.name if task.log_driver is not None else ""
     return "" if name == "none" else name

@@ -1,7 +1,8 @@
-"""Keeps a task that has the network of another service's task on the node of that one. Pure.
+"""Places a sidecar task on the same node as the task whose network namespace it shares. Pure.
 
-Both have the same slot, as a VPN's container and the one behind it. A network namespace exists on one machine, so there is no
-other node for it; without a placed companion, the task waits. If the task has local volumes, its companion goes where these are.
+The two tasks have the same slot number, like a VPN container and the container behind it. A network namespace exists on
+only one host, so no other node will do, and the sidecar waits until the owner of the namespace has been placed. If the
+sidecar has local volumes, the owner is placed on the node that holds them.
 """
 
 from __future__ import annotations
@@ -11,75 +12,88 @@ from collections.abc import Iterable
 from swarm.model.ids import NodeId, Slot
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.model.states import MoveStep
-from swarm.model.store.node_names import node_name
+from swarm.model.states import VolumeMovePhase
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.mounts import driver_volumes, local_volumes, volume_names
-from swarm.plan.volumes.directories import node_of
-from swarm.plan.volumes.placement import Stay
+from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts, find_local_volumes
+from swarm.plan.volumes.directories import find_data_node
+from swarm.plan.volumes.placement import VolumeAffinity
 
-WRONG_NODE = "would have another network"
+WRONG_NODE_MESSAGE = "cannot share the required network namespace"
 
 
-def companion_of(spec: ServiceSpec) -> str:
-    """The service whose network the tasks have; empty for those with one of their own."""
+def get_network_owner(spec: ServiceSpec) -> str:
+    """Return the name of the service whose network namespace the tasks share, or an empty string if they have their own."""
     runtime = spec.task.runtime
-    return runtime.isolation.companion if type(runtime) is ContainerSpec else ""
+    return runtime.isolation.sidecar_target if type(runtime) is ContainerSpec else ""
 
 
-def is_bound(view: StoreView, spec: ServiceSpec) -> bool:
-    """Whether something keeps each task to certain nodes: its volumes, another task's network, or the volumes of tasks that
-    have its own network."""
-    is_kept = local_volumes(spec) or driver_volumes(spec) or companion_of(spec)
-    return bool(is_kept or view.volumes.followers(spec.name))
+def has_node_affinity(view: StoreView, spec: ServiceSpec) -> bool:
+    """Return True if each task is tied to specific nodes, by its volumes, by a shared network namespace or by its
+    sidecars' volumes.
+    """
+    is_kept = find_local_volumes(spec) or find_csi_mounts(spec) or get_network_owner(spec)
+    return bool(is_kept or view.volumes.get_sidecar_revisions(spec.name))
 
 
-def stay_with_companion(view: StoreView, spec: ServiceSpec, slot: Slot) -> Stay | None:
-    """The companion's node, the only one for a task of this slot; no node at all while the companion has none. None for
-    tasks with a network of their own."""
-    name = companion_of(spec)
+def compute_sidecar_affinity(view: StoreView, spec: ServiceSpec, slot: Slot) -> VolumeAffinity | None:
+    """Return the affinity of a sidecar in this slot to the node of the task whose network it shares.
+
+    The affinity allows no node while that task is unassigned. Return None for tasks that have their own network
+    namespace.
+    """
+    name = get_network_owner(spec)
     if not name:
         return None
-    service = view.service_named(name)
+    service = view.get_service_by_name(name)
     if service is None:
-        return Stay(frozenset(), f"there is no service {name}, whose network it is to have", WRONG_NODE)
+        return VolumeAffinity(frozenset(), f"there is no service {name}, whose network it shares", WRONG_NODE_MESSAGE)
     label = f"{name}.{slot}"
     tasks = view.slots_of_service(service.id).get(slot, ())
     placed = [task for task in tasks if task.is_live and task.node_id and task.is_on_node]
     if not placed:
-        return Stay(frozenset(), f"waiting for {label}, whose network it has: that has no node yet", WRONG_NODE)
+        return VolumeAffinity(
+            frozenset(), f"waiting for {label}, whose network it shares, to be assigned to a node", WRONG_NODE_MESSAGE
+        )
     newest = max(placed, key=lambda task: (task.created_at, task.id))
-    text = f"{label}, whose network it has, is on {node_name(view, newest.node_id)}"
-    return Stay(frozenset({newest.node_id}), text, WRONG_NODE)
+    text = f"{label}, whose network it shares, is on {format_node_name(view, newest.node_id)}"
+    return VolumeAffinity(frozenset({newest.node_id}), text, WRONG_NODE_MESSAGE)
 
 
-def stay_with_followers(view: StoreView, spec: ServiceSpec, slot: Slot) -> Stay | None:
-    """Where the volumes are of those tasks that have this one's network: beside it elsewhere, they could never start. None if
-    there are none. Of volumes on different nodes, the first ones count."""
+def compute_network_owner_affinity(view: StoreView, spec: ServiceSpec, slot: Slot) -> VolumeAffinity | None:
+    """Return a task's affinity to the nodes that hold its sidecars' volumes, since the sidecars could not start
+    anywhere else.
+
+    Return None if there are no such volumes. If the volumes are on different nodes, the first ones take precedence.
+    """
     nodes: frozenset[NodeId] = frozenset()
     texts: list[str] = []
-    services = [view.service(id) for id in sorted({it.service_id for it in view.volumes.followers(spec.name)})]
+    services = [
+        view.service(id) for id in sorted({it.service_id for it in view.volumes.get_sidecar_revisions(spec.name)})
+    ]
     for service in services:
-        if service is None or companion_of(service.spec).casefold() != spec.name.casefold():
-            continue  # an earlier revision
-        for name in sorted(volume_names(service.spec, service.id, slot)):
-            volume = view.volumes.named(name)
-            here = frozenset() if volume is None else _next_homes(view, volume)
+        if service is None or get_network_owner(service.spec).casefold() != spec.name.casefold():
+            continue  # only an earlier revision was a sidecar of this service
+        for name in sorted(expand_volume_names(service.spec, service.id, slot)):
+            volume = view.volumes.get_by_name(name)
+            here = frozenset() if volume is None else _predict_primary_nodes(view, volume)
             if both := nodes & here if nodes else here:
                 nodes = both
-                texts.append(f"volume {name} of {service.spec.name}, which has its network, is on {_names(view, here)}")
-    return Stay(nodes, "; ".join(texts), "would be away from a volume") if nodes else None
+                texts.append(
+                    f"volume {name} of {service.spec.name}, which shares its network, is on {_format_node_names(view, here)}"
+                )
+    return VolumeAffinity(nodes, "; ".join(texts), "does not have a sidecar's volume") if nodes else None
 
 
-def _next_homes(view: StoreView, volume: Volume) -> frozenset[NodeId]:
-    """The nodes that will have the data when a task can use them next."""
+def _predict_primary_nodes(view: StoreView, volume: Volume) -> frozenset[NodeId]:
+    """Return the nodes that will hold the volume's data the next time a task can use it."""
     move, recovery = volume.move, volume.copies.recovery
     if recovery is not None:
         return frozenset({recovery.node_id})
-    if move is not None and move.step in (MoveStep.STOPPING, MoveStep.LAST):
+    if move is not None and move.step in (VolumeMovePhase.STOPPING, VolumeMovePhase.LAST):
         return frozenset({move.target})
-    return frozenset([node.id for home in volume.homes if (node := node_of(view, home)) is not None])
+    return frozenset([node.id for home in volume.homes if (node := find_data_node(view, home)) is not None])
 
 
-def _names(view: StoreView, nodes: Iterable[NodeId]) -> str:
-    return ", ".join(sorted(node_name(view, id) for id in nodes))
+def _format_node_names(view: StoreView, nodes: Iterable[NodeId]) -> str:
+    return ", ".join(sorted(format_node_name(view, id) for id in nodes))

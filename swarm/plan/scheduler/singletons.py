@@ -1,6 +1,6 @@
-"""Places tasks that are the only one of their service: the fast way for most services of a large cluster.
+"""Schedules tasks that are the only task of their service. This is the fast path for most services in a large cluster.
 
-10,000 of them get their nodes in 0.1 s. The full procedure of `groups.py` would take 0.5 s, and turns of 50 ms.
+It places 10,000 such tasks in 0.1 s. The general path in `groups.py` would take 0.5 s, with turns of 50 ms.
 """
 
 from __future__ import annotations
@@ -10,75 +10,81 @@ from collections.abc import Iterable
 from swarm.model.objects import Task
 from swarm.model.specs import TaskSpec
 from swarm.model.states import COMPLETE, PENDING
-from swarm.plan.quarantine import Stumbled, about
+from swarm.plan.quarantine import PlanningError, working_on
 from swarm.plan.scheduler import report
 from swarm.plan.scheduler.memory import PendingGroup
-from swarm.plan.scheduler.place import take_lone
-from swarm.plan.scheduler.pools import Pool
-from swarm.plan.scheduler.requirements import Need
-from swarm.plan.scheduler.sidecars import is_bound
-from swarm.plan.scheduler.turn import Turn, new_assign
+from swarm.plan.scheduler.place import pick_nodes_for_singletons
+from swarm.plan.scheduler.pools import NodePool
+from swarm.plan.scheduler.requirements import NodeRequirements
+from swarm.plan.scheduler.sidecars import has_node_affinity
+from swarm.plan.scheduler.turn import SchedulerRun, new_assign
 
 
-def place_lone(turn: Turn, keys: Iterable[str]) -> list[str]:
-    """Place tasks that are the only one of their service. Returns the keys that need the full procedure.
+def place_singletons(scheduler_run: SchedulerRun, keys: Iterable[str]) -> list[str]:
+    """Place tasks that are the only task of their service. Return the keys that need the general path.
 
-    Most groups of a busy cluster are like this, and do not need the steps that a larger group does. Consecutive
-    tasks with the same need are placed together.
+    Most groups in a busy cluster are like this, and can skip the steps that a larger group needs. Consecutive tasks
+    with the same requirements are placed together.
     """
-    task_of, lone_spec = turn.view.task, turn.view.lone_spec
-    waiting, failures = turn.memory.groups, turn.memory.failures.by_group
+    task_of, lone_spec = scheduler_run.view.task, scheduler_run.view.get_sole_task_spec
+    waiting, failures = scheduler_run.memory.groups, scheduler_run.memory.failures.by_group
     asked: TaskSpec | None = None
-    need: Need | None = None
-    alike: list[tuple[str, Task]] = []
+    need: NodeRequirements | None = None
+    batch: list[tuple[str, Task]] = []
     left: list[str] = []
     for key in keys:
         id = waiting.get(key)
         task = None if id is None or isinstance(id, PendingGroup) else task_of(id)
-        # `is_settled`, inlined here and in `groups.py`, since both run for every task.
+        # This inlines `is_settled`, as `groups.py` does, because it runs for every task.
         settled = task is None or task.status.state > PENDING or task.desired > COMPLETE
         spec = None if task is None or settled else lone_spec(task)
-        if task is None or spec is None or spec.ports or key in failures or is_bound(turn.view, spec):
+        if task is None or spec is None or spec.ports or key in failures or has_node_affinity(scheduler_run.view, spec):
             left.append(key)
             continue
         if spec.task is not asked:  # equal specs in the store may be one object
-            with about(task.service_id):
-                asked, before, need = spec.task, need, turn.memory.need(spec, turn.view)
+            with working_on(task.service_id):
+                asked, before, need = spec.task, need, scheduler_run.memory.get_requirements(spec, scheduler_run.view)
             if before is not None and before is not need:
-                left += _place_together(turn, before, alike)
-                alike = []
-        alike.append((key, task))
-    return left if need is None else left + _place_together(turn, need, alike)
+                left += _place_batch_or_quarantine(scheduler_run, before, batch)
+                batch = []
+        batch.append((key, task))
+    return left if need is None else left + _place_batch_or_quarantine(scheduler_run, need, batch)
 
 
-def _place_together(turn: Turn, need: Need, alike: list[tuple[str, Task]]) -> list[str]:
-    """As `_place_alike`. If it fails, all these tasks' services are set aside, since they have the same need."""
+def _place_batch_or_quarantine(
+    scheduler_run: SchedulerRun, requirements: NodeRequirements, batch: list[tuple[str, Task]]
+) -> list[str]:
+    """Call `_place_batch`. If it crashes, quarantine the services of all these tasks, since they share the same
+    requirements.
+    """
     try:
-        return _place_alike(turn, need, alike)
+        return _place_batch(scheduler_run, requirements, batch)
     except Exception as bug:
-        raise Stumbled([task.service_id for _, task in alike]) from bug
+        raise PlanningError([task.service_id for _, task in batch]) from bug
 
 
-def _place_alike(turn: Turn, need: Need, alike: list[tuple[str, Task]]) -> list[str]:
-    """Place single tasks with the same need. Returns the keys that need the full procedure."""
-    pool = _pool_for_lone(turn, need)
+def _place_batch(
+    scheduler_run: SchedulerRun, requirements: NodeRequirements, batch: list[tuple[str, Task]]
+) -> list[str]:
+    """Place singleton tasks that have the same requirements. Return the keys that need the general path."""
+    pool = _get_singleton_pool(scheduler_run, requirements)
     if pool is None:
-        return [key for key, _ in alike]
-    waiting, queue, in_flight = turn.memory.groups, turn.memory.queue, turn.memory.in_flight
-    placed, assigned, groups = report.PlacementReasons(pool).placed, turn.assigned, turn.groups
-    choices = take_lone(pool, len(alike))
-    for (key, task), (room, _, active, claimed) in zip(alike, choices, strict=False):
+        return [key for key, _ in batch]
+    waiting, queue, in_flight = scheduler_run.memory.groups, scheduler_run.memory.queue, scheduler_run.memory.in_flight
+    placed, assigned, groups = report.PlacementReasons(pool).get_reason, scheduler_run.assigned, scheduler_run.groups
+    choices = pick_nodes_for_singletons(pool, len(batch))
+    for (key, task), (room, _, active, claimed) in zip(batch, choices, strict=False):
         id, node_id = task.id, room.node.id
         groups.append((new_assign(id, task.version, node_id, assigned, claimed, placed(room, 0, active)),))
         in_flight[id] = node_id
         del waiting[key]
         queue.pop(key, None)
-    return [key for key, _ in alike[len(choices) :]]
+    return [key for key, _ in batch[len(choices) :]]
 
 
-def _pool_for_lone(turn: Turn, need: Need) -> Pool | None:
-    if need.preferences:
+def _get_singleton_pool(scheduler_run: SchedulerRun, requirements: NodeRequirements) -> NodePool | None:
+    if requirements.preferences:
         return None
-    pool = turn.memory.shared_pool(need)
-    turn.nodes_left -= pool.catch_up(turn.view, turn.nodes_left)
+    pool = scheduler_run.memory.get_shared_pool(requirements)
+    scheduler_run.nodes_left -= pool.catch_up(scheduler_run.view, scheduler_run.nodes_left)
     return pool if pool.is_current else None

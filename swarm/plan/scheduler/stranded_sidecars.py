@@ -1,7 +1,8 @@
-"""Gives up tasks that wait for another one's network on a node that this one will not come to. Pure.
+"""Rejects sidecar tasks that are waiting on a node for a network namespace whose owner is on another node. Pure.
 
-The scheduler puts both on one node. But until the second has started, the first may fail or be drained, and get another node.
-What runs is left to its node, which ends it with the network.
+The scheduler places both tasks on the same node. Before the sidecar has started, however, the owner may fail or be
+drained and be rescheduled elsewhere. A sidecar that is already running is left to its node, which stops it when the
+namespace goes away.
 """
 
 from __future__ import annotations
@@ -11,91 +12,99 @@ from collections.abc import Collection, Iterable
 
 from attrs import define, field
 
-from swarm.model.changes import Group, Kind
+from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, ServiceId
+from swarm.model.ids import IdGenerator, Instant, ServiceId
 from swarm.model.objects import Service, Task
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.nodes.leases import strictest_spec
-from swarm.plan.quarantine import about
-from swarm.plan.scheduler.enforce import rejection
-from swarm.plan.scheduler.sidecars import companion_of, stay_with_companion
+from swarm.plan.nodes.leases import get_strictest_spec
+from swarm.plan.quarantine import working_on
+from swarm.plan.scheduler.enforce import make_rejection
+from swarm.plan.scheduler.sidecars import compute_sidecar_affinity, get_network_owner
 
 
 @define
-class Pairs:
-    """Who has whose network."""
+class SidecarIndex:
+    """An index of which services share the network namespace of which others."""
 
     aside: frozenset[str] = frozenset()
+    """The IDs of the quarantined services, which the planner has crashed on."""
     names: dict[ServiceId, str] = field(factory=dict)
-    """Of all services."""
+    """The name of every service, by ID."""
     followers: dict[str, set[ServiceId]] = field(factory=lambda: defaultdict(set))
-    """By the name of the service whose network they have."""
+    """The IDs of the sidecar services, keyed by the name of the service whose network they share."""
 
-    def forget(self, service: Service) -> None:
-        """The service changes, or goes."""
+    def remove_service(self, service: Service) -> None:
+        """Remove a service that is being changed or deleted from the index."""
         self.names.pop(service.id, None)
-        if name := companion_of(service.spec):
+        if name := get_network_owner(service.spec):
             self.followers[name].discard(service.id)
             if not self.followers[name]:
                 del self.followers[name]
 
-    def learn(self, service: Service) -> None:
-        """The service is as it is now."""
+    def add_service(self, service: Service) -> None:
+        """Add the current state of a service to the index."""
         self.names[service.id] = service.spec.name
-        if name := companion_of(service.spec):
+        if name := get_network_owner(service.spec):
             self.followers[name].add(service.id)
 
 
-class PartedPlanner:
-    """The planner `parted`. Its keys are the services with networks of others."""
+class StrandedSidecarPlanner:
+    """The `parted` planner, which rejects stranded sidecar tasks. Its keys are the IDs of sidecar services."""
 
     name = "parted"
     slice_keys = 20
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Pairs, Iterable[str]]:
-        """Start with all of them."""
-        memory = Pairs(frozenset(aside))
+    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[SidecarIndex, Iterable[str]]:
+        """Index all services, and start by planning every sidecar service."""
+        memory = SidecarIndex(frozenset(aside))
         for service in view.services():
-            memory.learn(service)
+            memory.add_service(service)
         return memory, [id for ids in memory.followers.values() for id in ids]
 
-    def dirty(self, event: Event, memory: Pairs) -> Iterable[str]:
-        """Those behind a task that has just been given a node, and those that are new."""
+    def dirty(self, event: Event, memory: SidecarIndex) -> Iterable[str]:
+        """When a task has just been assigned, return its sidecar services, plus its own service if that is a sidecar."""
         if event.kind is Kind.TASK:
             before, after = event.before, event.after
             if memory.followers and isinstance(after, Task) and after.node_id:
                 is_new = not isinstance(before, Task) or before.status.state < TaskState.ASSIGNED
                 if is_new and after.status.state >= TaskState.ASSIGNED:
                     name = memory.names.get(after.service_id, "")
-                    return (*memory.followers.get(name, ()), *((after.service_id,) if _follows(memory, after) else ()))
+                    return (
+                        *memory.followers.get(name, ()),
+                        *((after.service_id,) if _is_sidecar_task(memory, after) else ()),
+                    )
         elif event.kind is Kind.SERVICE:
             if isinstance(event.before, Service):
-                memory.forget(event.before)
+                memory.remove_service(event.before)
             if isinstance(event.after, Service):
-                memory.learn(event.after)
+                memory.add_service(event.after)
         return ()
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Pairs, now: Instant, ids: Ids) -> Plan[Pairs]:
-        """Reject the tasks that wait in the wrong place."""
-        groups: list[Group] = []
+    def plan(
+        self, view: StoreView, keys: Collection[str], memory: SidecarIndex, now: Instant, ids: IdGenerator
+    ) -> Plan[SidecarIndex]:
+        """Reject the sidecar tasks that are waiting on the wrong node."""
+        groups: list[Transaction] = []
         for key in keys:
             if key not in memory.aside:
-                with about(key):
+                with working_on(key):
                     groups += [
-                        (rejection(task, error, now, strictest_spec(view, task)),)
-                        for task, error in parted(view, ServiceId(key))
+                        (make_rejection(task, error, now, get_strictest_spec(view, task)),)
+                        for task, error in find_stranded_sidecars(view, ServiceId(key))
                     ]
         return Plan(memory=memory, groups=tuple(groups))
 
 
-def parted(view: StoreView, id: ServiceId) -> Iterable[tuple[Task, str]]:
-    """The tasks of this service that have yet to start and are not where their companions are, each with the reason."""
+def find_stranded_sidecars(view: StoreView, id: ServiceId) -> Iterable[tuple[Task, str]]:
+    """Yield this service's unstarted tasks that are on a different node than their network's owner, each with an error
+    message.
+    """
     for task in view.tasks_of_service(id):
         spec = view.spec_of(task) if task.is_live and _has_yet_to_start(task) else None
-        stay = None if spec is None else stay_with_companion(view, spec, task.slot)
+        stay = None if spec is None else compute_sidecar_affinity(view, spec, task.slot)
         if stay is not None and stay.nodes and task.node_id not in stay.nodes:
             yield task, stay.text
 
@@ -104,5 +113,5 @@ def _has_yet_to_start(task: Task) -> bool:
     return TaskState.ASSIGNED <= task.status.state < TaskState.RUNNING
 
 
-def _follows(memory: Pairs, task: Task) -> bool:
+def _is_sidecar_task(memory: SidecarIndex, task: Task) -> bool:
     return any(task.service_id in ids for ids in memory.followers.values())

@@ -1,16 +1,17 @@
-"""Decides about services: which tasks each needs, restarts, updates and rollbacks.
+"""Orchestrates services: decides which tasks each one needs, and handles restarts, updates and rollbacks.
 
-The words, here and everywhere below:
+Terms used throughout this package:
 
-- A **service** asks for tasks. Its **revision** counts what it has asked for so far; a task has the revision that it was
-  made for, and is *clean* if that asks for the same as the present one.
-- A **slot** is a place for one task of a service. Tasks follow each other in it, and those that ended stay as its history.
-  It is named by its number, or by its **node** where a service has one task on every node (`SlotId`).
-- A slot *serves* while it has live tasks, or if its last one ended and may not be restarted. Otherwise it is *vacant*.
-- **Work** is what a service needs as a whole. It takes several calls if the service is large.
+- A **service** declares the desired tasks. Its **revision** number increases with each change of its spec. A task
+  records the revision it was created for, and is *clean* if that revision's task spec matches the current one.
+- A **slot** holds one task of a service at a time. Terminated tasks remain in it as its history. A slot is identified
+  by its number, or by its **node** if the service runs one task on every node (`SlotId`).
+- A slot is *serving* while it has live tasks, or if its last task terminated and may not be restarted. Otherwise it is
+  *vacant*.
+- **Work** is the reconciliation of a service as a whole. For a large service it spans several planner calls.
 
-`orchestrator.py` turns events into work on slots and services, for three planners: `replicated.py`, `global_services.py`
-and `jobs.py`. They read a service through `context.py`, and its tasks as slots (`slots.py`). `repair.py`, `moves.py` and
-`restart.py` keep a slot running, `update.py` decides which slots an update replaces next, and `rollout.py` combines both
-into one plan. Jobs have rules of their own, in `jobs.py`.
+`orchestrator.py` turns events into work on slots and services for three planners: `replicated.py`, `global_services.py`
+and `jobs.py`. They read a service through `context.py`, and its tasks through `slots.py`. `repair.py`, `moves.py` and
+`restart.py` keep a slot running, `update.py` decides which slots an update replaces next, and `rollout.py` combines
+repairs and updates into one plan. Jobs have their own rules, in `jobs.py`.
 """

@@ -1,7 +1,7 @@
-"""The data behind every decision on a service: its spec, the state of its nodes, and which tasks match the spec.
+"""Provides the data for decisions about a service: its spec, the state of its nodes, and which tasks match the spec.
 
-A `ServiceContext` exists for one service during one call of a planner. It caches what it computes, since thousands of
-tasks share a few nodes and a few revisions. It only reads the view; a `PlanDraft` collects the changes.
+A `ServiceContext` covers one service during one planner call. It caches its results, because thousands of tasks share a
+few nodes and revisions. It only reads the view; changes are collected in a `PlanDraft`.
 """
 
 from __future__ import annotations
@@ -12,81 +12,89 @@ from typing import TypeAlias
 
 from attrs import define, evolve, field
 
-from swarm.model.canonical_form import asked_of_tasks, asks_the_same
-from swarm.model.changes import Change, Group
-from swarm.model.ids import Ids, Instant, NodeId, RevisionNumber
+from swarm.model.canonical_form import canonicalize_for_running_tasks, has_equivalent_tasks
+from swarm.model.changes import Change, Transaction
+from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber
 from swarm.model.objects import NEVER, Node, NodeStatus, Service, Task
-from swarm.model.placement.constraints import ConstraintError, matcher
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement.constraints import ConstraintError, compile_constraints
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import ContainerSpec, GlobalJob, Placement, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
-from swarm.model.states import HALTED, UNDER_WAY, Availability, NodeState, TaskState, UpdateState
-from swarm.model.store.node_names import node_name
+from swarm.model.states import (
+    ACTIVE_UPDATE_STATES,
+    PAUSED_UPDATE_STATES,
+    Availability,
+    NodeState,
+    TaskState,
+    UpdateState,
+)
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.grace_period import patience_s
-from swarm.plan.nodes.liveness import GRACE_PERIODS
-from swarm.plan.scheduler.requirements import Need, need_of
-from swarm.plan.services.keys import SlotId, slot_key
+from swarm.plan.nodes.grace_period import get_replace_after_s
+from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
+from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
+from swarm.plan.services.keys import SlotId, make_slot_key
 from swarm.plan.volumes.placement import is_held_by_failed_move
 
 DEFAULT_HEARTBEAT_S = 5.0
-DEFAULT_CONFIG = UpdateConfig()
-SAME_CLOCK_S = 1.0
-"""Seconds that clocks may differ.
+DEFAULT_UPDATE_CONFIG = UpdateConfig()
+CLOCK_SKEW_TOLERANCE_S = 1.0
+"""The tolerated clock skew in seconds.
 
-An instant further ahead than any wait explains was written by another clock, or before this one was set back.
+A timestamp further in the future than any configured wait can explain was written by another clock, or before this
+clock was set back.
 """
 
 
 class NodeCondition(Enum):
-    """The state of a task's node, as it matters to the task."""
+    """The condition of a node, as it affects the tasks on it."""
 
     FINE = "fine"
-    """Also for tasks without a node, and for paused, unknown and briefly unreachable nodes."""
+    """The task can stay. This also applies to unassigned tasks, and to paused, unknown and briefly unreachable nodes."""
     DRAINED = "drained"
     LOST = "lost"
-    """Gone, down, or unreachable for longer than the service tolerates."""
+    """The node is removed, down, or has been unreachable for longer than the service tolerates."""
 
 
-_Judged: TypeAlias = "tuple[NodeCondition, Instant | None]"
-"""A node's condition, and when its tasks will count as lost."""
-_WELL: _Judged = (NodeCondition.FINE, None)
+_NodeOutlook: TypeAlias = "tuple[NodeCondition, Instant | None]"
+"""A node's condition, and the time at which its tasks will be considered lost, if any."""
+_HEALTHY_OUTLOOK: _NodeOutlook = (NodeCondition.FINE, None)
 
 
 @define
 class PlanDraft:
-    """The changes that one call of a planner collects, to be returned as a `Plan`."""
+    """The changes collected during one planner call, to be returned as a `Plan`."""
 
     view: StoreView
     now: Instant
-    ids: Ids
+    ids: IdGenerator
     author: str = ""
-    """The planner's name."""
+    """The name of the planner that makes the changes."""
     changes_left: int = 0
-    """Slots that this call may still change."""
+    """The number of slots that this call may still change."""
     slots_left: int = 0
-    """Slots that this call may still examine when it plans whole services."""
-    groups: list[Group] = field(factory=list)
+    """The number of slots that this call may still examine when planning whole services."""
+    groups: list[Transaction] = field(factory=list)
     wake: dict[str, Instant] = field(factory=dict)
     again: dict[str, None] = field(factory=dict)
 
     @property
-    def is_spent(self) -> bool:
-        """Whether this call has done enough."""
+    def is_budget_spent(self) -> bool:
+        """Whether this planner call has used up its work budget."""
         return self.changes_left <= 0 or self.slots_left <= 0
 
     def add(self, *changes: Change) -> None:
-        """Add changes that commit together. Does nothing if there are none."""
+        """Add a transaction that consists of these changes. Do nothing if there are none."""
         if changes:
             self.groups.append(changes)
 
-    def spend(self, *changes: Change) -> None:
-        """Add the changes of one slot, and count them."""
+    def add_slot_changes(self, *changes: Change) -> None:
+        """Add one slot's changes as a transaction, and charge them to the work budget."""
         if changes:
             self.changes_left -= 1
             self.groups.append(changes)
 
     def wake_at(self, key: str, instant: Instant) -> None:
-        """Plan the key again at `instant`, unless an earlier wake is set."""
+        """Schedule the key to be replanned at `instant`, unless it already has an earlier wakeup."""
         known = self.wake.get(key)
         if known is None or instant < known:
             self.wake[key] = instant
@@ -94,25 +102,25 @@ class PlanDraft:
 
 @define
 class ServiceContext:
-    """One service in one call of a planner; see the module."""
+    """A cached, read-only view of one service for the duration of one planner call."""
 
     draft: PlanDraft
     service: Service
     view: StoreView = field(init=False)
     now: Instant = field(init=False)
     is_updating: bool = field(init=False)
-    """An update or rollback is in progress."""
+    """Whether an update or rollback is in progress."""
     is_halted: bool = field(init=False)
-    """An update or rollback is paused. Then nothing is replaced until the user decides."""
+    """Whether an update or rollback is paused, in which case no task is replaced until the user intervenes."""
     rolling_back: bool = field(init=False)
-    _seen: dict[NodeId, _Judged] = field(factory=dict, init=False)
+    _seen: dict[NodeId, _NodeOutlook] = field(factory=dict, init=False)
     _matches: dict[RevisionNumber, Callable[[Task], bool]] = field(factory=dict, init=False)
-    _need: Need | None = field(default=None, init=False)
+    _need: NodeRequirements | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.view, self.now = self.draft.view, self.draft.now
         state = self.service.update_status.state if self.service.update_status else UpdateState.UNKNOWN
-        self.is_updating, self.is_halted = state in UNDER_WAY, state in HALTED
+        self.is_updating, self.is_halted = state in ACTIVE_UPDATE_STATES, state in PAUSED_UPDATE_STATES
         self.rolling_back = state is UpdateState.ROLLBACK_STARTED
 
     @property
@@ -120,7 +128,7 @@ class ServiceContext:
         return self.service.spec
 
     def spec_of(self, task: Task) -> ServiceSpec:
-        """The spec that the task was made for, or the present one if that was deleted."""
+        """Return the spec that the task was created from, or the current spec if that revision was deleted."""
         return self.view.spec_of(task) or self.spec
 
     @property
@@ -130,181 +138,188 @@ class ServiceContext:
 
     @property
     def goal(self) -> TaskState:
-        """The desired state of a task that may start."""
+        """The desired state of a task that is allowed to start: COMPLETE for a job, otherwise RUNNING."""
         return TaskState.COMPLETE if self.is_job else TaskState.RUNNING
 
     @property
     def update_config(self) -> UpdateConfig:
         """The settings of the current update or rollback, or of the next update."""
-        return (self.spec.rollback if self.rolling_back else self.spec.update) or DEFAULT_CONFIG
+        return (self.spec.rollback if self.rolling_back else self.spec.update) or DEFAULT_UPDATE_CONFIG
 
     @property
-    def need(self) -> Need:
-        """What the service's tasks need of their node."""
+    def need(self) -> NodeRequirements:
+        """The requirements that the service's tasks place on a node."""
         if self._need is None:
-            self._need = need_of(self.spec, self.view.networks)
+            self._need = build_requirements(self.spec, self.view.networks)
         return self._need
 
     def plan_again(self, slot_id: SlotId) -> None:
-        """Plan a slot, or what stands in place of one in the key, in the next call."""
-        self.draft.again[slot_key(self.service.id, slot_id)] = None
+        """Schedule a slot, or a pseudo-slot such as `ALL`, to be planned in the next call."""
+        self.draft.again[make_slot_key(self.service.id, slot_id)] = None
 
     # --- nodes -----------------------------------------------------------------------------------------------------
-    def place(self, node_id: NodeId) -> NodeCondition:
-        """Return the node's condition for a task of the current revision. For a given task, use `place_of`."""
-        return self._judge_for_spec(node_id, self.spec)[0]
+    def get_node_condition(self, node_id: NodeId) -> NodeCondition:
+        """Return the node's condition for a task of the current revision. For a specific task, use
+        `get_task_node_condition`.
+        """
+        return self._evaluate_node_for_spec(node_id, self.spec)[0]
 
-    def place_of(self, task: Task) -> NodeCondition:
-        """Return the condition of the task's node, as it matters to this task."""
-        return self._judge_for_task(task)[0]
+    def get_task_node_condition(self, task: Task) -> NodeCondition:
+        """Return the condition of the task's node, as it affects this task."""
+        return self._evaluate_node_for_task(task)[0]
 
-    def next_loss(self, task: Task) -> Instant | None:
-        """Return when the task will count as lost if its node's state does not change. None if it will not."""
-        return self._judge_for_task(task)[1]
+    def get_task_loss_time(self, task: Task) -> Instant | None:
+        """Return when the task will be considered lost if its node's state does not change, or None if it never will."""
+        return self._evaluate_node_for_task(task)[1]
 
-    def is_well(self, task: Task) -> bool:
-        """Return whether the task can stay on its node, with no loss expected. True for a task without a node."""
-        return self._judge_for_task(task) == _WELL
+    def is_on_healthy_node(self, task: Task) -> bool:
+        """Return True if the task can stay on its node and is not expected to be lost. An unassigned task counts as
+        healthy.
+        """
+        return self._evaluate_node_for_task(task) == _HEALTHY_OUTLOOK
 
-    def stops_stuck(self, node_id: NodeId) -> bool:
-        """Whether the node is drained, and its tasks stop also when they fit on no other one."""
+    def is_force_drained(self, node_id: NodeId) -> bool:
+        """Return True if the node is drained with `--stop-pinned`, so its tasks stop even if no other node can run them."""
         node = self.view.node(node_id)
-        return self.place(node_id) is NodeCondition.DRAINED and node is not None and node.spec.stops_stuck
+        return self.get_node_condition(node_id) is NodeCondition.DRAINED and node is not None and node.spec.stops_stuck
 
-    def name_of(self, node_id: NodeId) -> str:
-        """The node's host name, else its shortened id."""
-        name = node_name(self.view, node_id)
-        return short(name) if name == node_id else name
+    def get_node_name(self, node_id: NodeId) -> str:
+        """Return the node's hostname, or else its shortened ID."""
+        name = format_node_name(self.view, node_id)
+        return shorten_id(name) if name == node_id else name
 
-    def _judge_for_task(self, task: Task) -> _Judged:
-        # Whether a task has a lease depends on its own revision. The service's current spec differs from that while an
-        # update that adds or removes `at_most_one` has not reached the task.
-        judged = self._judged(task.node_id)
-        if judged == _WELL:
+    def _evaluate_node_for_task(self, task: Task) -> _NodeOutlook:
+        # Whether a task has a lease depends on its own revision, which differs from the current spec until an update
+        # that adds or removes `at_most_one` reaches the task.
+        judged = self._get_cached_outlook(task.node_id)
+        if judged == _HEALTHY_OUTLOOK:
             return judged
-        condition, lost_at = self._judge_for_spec(task.node_id, spec := self.spec_of(task))
+        condition, lost_at = self._evaluate_node_for_spec(task.node_id, spec := self.spec_of(task))
         if condition is NodeCondition.DRAINED and is_held_by_failed_move(self.view, spec, task.service_id, task.slot):
-            return NodeCondition.FINE, lost_at  # the next move stops it
+            return NodeCondition.FINE, lost_at  # the next volume move will stop it
         return condition, lost_at
 
-    def _judge_for_spec(self, node_id: NodeId, spec: ServiceSpec) -> _Judged:
+    def _evaluate_node_for_spec(self, node_id: NodeId, spec: ServiceSpec) -> _NodeOutlook:
         node = self.view.node(node_id) if spec.at_most_one else None
-        if node is None or not node.status.state.is_away:
-            return self._judged(node_id)
+        if node is None or not node.status.state.is_unreachable:
+            return self._get_cached_outlook(node_id)
         # A leased task is never lost here: the dispatcher orphans it once its lease has expired (plan/nodes/leases.py).
         return (NodeCondition.DRAINED if node.spec.availability is Availability.DRAIN else NodeCondition.FINE), None
 
-    def _judged(self, node_id: NodeId) -> _Judged:
+    def _get_cached_outlook(self, node_id: NodeId) -> _NodeOutlook:
         known = self._seen.get(node_id)
         if known is None:
-            known = self._seen[node_id] = self._judge_node(self.view.node(node_id)) if node_id else _WELL
+            known = self._seen[node_id] = self._evaluate_node(self.view.node(node_id)) if node_id else _HEALTHY_OUTLOOK
         return known
 
-    def _judge_node(self, node: Node | None) -> _Judged:
+    def _evaluate_node(self, node: Node | None) -> _NodeOutlook:
         if node is None:
             return NodeCondition.LOST, None
-        lost_at = self.lost_at(node.status)
+        lost_at = self.compute_loss_time(node.status)
         if lost_at is not None and lost_at <= self.now:
             return NodeCondition.LOST, None
         return (NodeCondition.DRAINED if node.spec.availability is Availability.DRAIN else NodeCondition.FINE), lost_at
 
-    def lost_at(self, status: NodeStatus) -> Instant | None:
-        """Return when an unreachable node's unleased tasks are to be replaced. None while it is not known to be unreachable.
+    def compute_loss_time(self, status: NodeStatus) -> Instant | None:
+        """Return when an unreachable node's unleased tasks should be replaced, or None if the node is not known to be
+        unreachable.
 
-        Without `replace_after_s`, that is when the node is declared DOWN. Otherwise the time counts from the moment at
-        which the node fell silent. DOWN is declared three heartbeat periods later, so those are subtracted for a DOWN
-        node.
+        Without `replace_after_s`, tasks are replaced when the node is declared DOWN. Otherwise the delay is measured
+        from when the node stopped responding. A node is declared DOWN three heartbeat periods after that, so those
+        periods are subtracted for a DOWN node.
         """
-        if not status.state.is_away:
+        if not status.state.is_unreachable:
             return None
         cluster = self.view.cluster
         since = min(status.since, self.now)
-        after_s = patience_s(self.spec, cluster)
+        after_s = get_replace_after_s(self.spec, cluster)
         if status.state is NodeState.DOWN:
             heartbeat_s = cluster.settings.heartbeat_period_s if cluster else DEFAULT_HEARTBEAT_S
-            silent_s = GRACE_PERIODS * heartbeat_s
+            silent_s = MISSED_HEARTBEATS_MAX * heartbeat_s
             return Instant(since + max(0.0, (after_s or 0.0) - silent_s))
         return None if after_s is None else Instant(since + after_s)
 
     # --- clocks ----------------------------------------------------------------------------------------------------
-    def past(self, instant: Instant, wait_s: float) -> Instant:
-        """When something happened after which `wait_s` have to pass.
+    def correct_for_skew(self, instant: Instant, wait_s: float) -> Instant:
+        """Return the time from which a wait of `wait_s` seconds should be measured, given that it started at `instant`.
 
-        An instant too far ahead of this leader's clock counts as long ago. So a wait may take up to twice its time, but
-        never as long as the clocks differ.
+        A timestamp too far ahead of this leader's clock is treated as long past. Clock skew can therefore at most
+        double the wait, rather than extend it by the full skew.
         """
-        return instant if instant <= self.now + max(wait_s, SAME_CLOCK_S) else NEVER
+        return instant if instant <= self.now + max(wait_s, CLOCK_SKEW_TOLERANCE_S) else NEVER
 
-    def start_of(self, task: Task) -> Instant:
-        """When the task's restart delay ends.
+    def get_start_time(self, task: Task) -> Instant:
+        """Return the time at which the task's restart delay expires.
 
-        If another clock makes it longer than intended, the delay counts as over.
+        If clock skew would make the delay longer than intended, it is treated as already expired.
         """
         spec = self.spec_of(task)
-        # A global task's creation may be dated ahead, after the node's other tasks: then only its restart policy
-        # counts.
+        # A global task's creation time may be moved forward so that it sorts after the node's other tasks. In that case
+        # only its restart policy gives the intended delay.
         meant_s = max(spec.task.restart.delay_s, task.start_after - task.created_at)
-        return task.start_after if task.start_after - self.now <= meant_s + SAME_CLOCK_S else NEVER
+        return task.start_after if task.start_after - self.now <= meant_s + CLOCK_SKEW_TOLERANCE_S else NEVER
 
     # --- tasks -----------------------------------------------------------------------------------------------------
     def is_clean(self, task: Task) -> bool:
-        """Whether the task matches the service's current spec: same content, whatever its revision number.
+        """Return True if the task matches the service's current spec, regardless of its revision number.
 
-        A different placement alone does not matter while the task's node meets the new constraints. Different pull
-        credentials do not matter to a task that has already pulled its image and has not ended.
+        A change of placement alone is ignored as long as the task's node satisfies the new constraints. A change of
+        registry credentials is ignored for a task that has already pulled its image and has not terminated.
         """
         if task.revision == self.service.revision:
             return True
         matches = self._matches.get(task.revision)
         if matches is None:
-            matches = self._matches[task.revision] = self._compare(self.view.spec_of(task))
+            matches = self._matches[task.revision] = self._build_clean_predicate(self.view.spec_of(task))
         return matches(task)
 
-    def _compare(self, old: ServiceSpec | None) -> Callable[[Task], bool]:
-        """Which tasks of an older spec match the present one."""
+    def _build_clean_predicate(self, old_spec: ServiceSpec | None) -> Callable[[Task], bool]:
+        """Return a predicate that tells whether a task created from the spec `old_spec` matches the current spec."""
         # A node decides whether a task needs a lease when it starts the task, so the flag only applies to a new task.
-        if old is None or old.at_most_one != self.spec.at_most_one:
+        if old_spec is None or old_spec.at_most_one != self.spec.at_most_one:
             return lambda task: False
-        if asks_the_same(old, self.spec):
+        if has_equivalent_tasks(old_spec, self.spec):
             return lambda task: True
-        if (old := asked_of_tasks(old)).ports == (new := asked_of_tasks(self.spec)).ports:
-            if evolve(old.task, placement=Placement()) == evolve(new.task, placement=Placement()):
-                return self._may_stay
-            if without_credentials(old.task) == without_credentials(new.task):
+        if (old_spec := canonicalize_for_running_tasks(old_spec)).ports == (
+            new := canonicalize_for_running_tasks(self.spec)
+        ).ports:
+            if evolve(old_spec.task, placement=Placement()) == evolve(new.task, placement=Placement()):
+                return self._is_node_still_eligible
+            if strip_registry_auth(old_spec.task) == strip_registry_auth(new.task):
                 return lambda task: task.is_live and TaskState.READY <= task.status.state <= TaskState.RUNNING
         return lambda task: False
 
-    def _may_stay(self, task: Task) -> bool:
+    def _is_node_still_eligible(self, task: Task) -> bool:
         node = self.view.node(task.node_id) if task.node_id else None
-        return node is not None and satisfies(node, self.spec.task.placement.constraints)
+        return node is not None and satisfies_constraints(node, self.spec.task.placement.constraints)
 
-    def tasks_by_node(self) -> dict[NodeId, list[Task]]:
-        """The service's tasks on every node, and on removed nodes that still have some."""
+    def group_tasks_by_node(self) -> dict[NodeId, list[Task]]:
+        """Return the service's tasks grouped by node, covering every node and any removed node that still has tasks."""
         on_nodes: dict[NodeId, list[Task]] = {node.id: [] for node in self.view.nodes()}
         for task in self.view.tasks_of_service(self.service.id):
             on_nodes.setdefault(task.node_id, []).append(task)
         return on_nodes
 
 
-def without_credentials(spec: TaskSpec) -> TaskSpec:
-    """The spec without the registry's password, whose change replaces no task."""
+def strip_registry_auth(spec: TaskSpec) -> TaskSpec:
+    """Return the spec without its registry credentials, since changing them does not replace any task."""
     runtime = spec.runtime
     return evolve(spec, runtime=evolve(runtime, registry_auth="")) if isinstance(runtime, ContainerSpec) else spec
 
 
-def satisfies(node: Node, constraints: tuple[str, ...]) -> bool:
-    """Whether the node meets the constraints. Unreadable ones are ignored, since the API refuses them."""
+def satisfies_constraints(node: Node, constraints: tuple[str, ...]) -> bool:
+    """Return True if the node satisfies the constraints. Malformed constraints are ignored, because the API rejects them."""
     try:
-        return matcher(constraints).matches(node)
+        return compile_constraints(constraints).matches(node)
     except ConstraintError:
         return True
 
 
-def short(task_id: str) -> str:
-    """A task's id as shown to users."""
+def shorten_id(task_id: str) -> str:
+    """Return the shortened form of an ID that is shown to users."""
     return task_id[:12]
 
 
-def because(code: ReasonCode, text: str, replaced: Task | None = None) -> Reason:
-    """A reason in words, and the task that the new one replaces."""
-    return Reason(code, text, previous_task=replaced.id if replaced else "")
+def make_task_reason(code: ReasonCode, text: str, replaced_task: Task | None = None) -> TaskReason:
+    """Build a `TaskReason` from a code, a message and, optionally, the task being replaced."""
+    return TaskReason(code, text, previous_task=replaced_task.id if replaced_task else "")

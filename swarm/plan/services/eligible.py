@@ -1,4 +1,4 @@
-"""Whether a node should run a global service's or global job's task."""
+"""Decides whether a node should run a task of a global service or global job."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from enum import Enum
 from swarm.model.objects import Node
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import Availability, NodeState, TaskState
-from swarm.plan.scheduler.filters import Filter, fixed_failure, is_offer_changed
-from swarm.plan.services.context import ServiceContext, because, satisfies
-from swarm.plan.services.slots import Slot, stop
+from swarm.plan.scheduler.filters import Filter, find_static_failure, has_scheduling_change
+from swarm.plan.services.context import ServiceContext, make_task_reason, satisfies_constraints
+from swarm.plan.services.slots import Slot, make_stop_change
 
 
-class Standing(Enum):
-    """A node's state for such a service."""
+class NodeEligibility(Enum):
+    """A node's eligibility to run a task of a global service or global job."""
 
     GONE = "gone"
     """The node's record was deleted."""
@@ -21,48 +21,56 @@ class Standing(Enum):
     UNSUITABLE = "unsuitable"
     """The node does not meet the constraints."""
     SILENT = "silent"
-    """The node is not READY. Its tasks are left alone, to be found running when it returns."""
+    """The node is not READY. Its tasks are left alone, since they may still be running when it returns."""
     PAUSED = "paused"
     CLOSED = "closed"
-    """The node could never take the task (no executor for it, another platform), but a task that is there stays."""
+    """The node cannot run a new task (no suitable executor, or a different platform), but an existing task stays."""
     OPEN = "open"
 
 
-def standing_of(ctx: ServiceContext, node: Node | None) -> Standing:
+def get_node_eligibility(ctx: ServiceContext, node: Node | None) -> NodeEligibility:
     if node is None:
-        return Standing.GONE
+        return NodeEligibility.GONE
     if node.spec.availability is Availability.DRAIN:
-        return Standing.DRAINED
-    if not satisfies(node, ctx.spec.task.placement.constraints):
-        return Standing.UNSUITABLE
+        return NodeEligibility.DRAINED
+    if not satisfies_constraints(node, ctx.spec.task.placement.constraints):
+        return NodeEligibility.UNSUITABLE
     if node.status.state is not NodeState.READY:
-        return Standing.SILENT
+        return NodeEligibility.SILENT
     if node.spec.availability is Availability.PAUSE:
-        return Standing.PAUSED
-    return Standing.CLOSED if fixed_failure(ctx.need, node) in (Filter.PLATFORM, Filter.RUNTIME) else Standing.OPEN
+        return NodeEligibility.PAUSED
+    return (
+        NodeEligibility.CLOSED
+        if find_static_failure(ctx.need, node) in (Filter.PLATFORM, Filter.RUNTIME)
+        else NodeEligibility.OPEN
+    )
 
 
-def evict(ctx: ServiceContext, slot: Slot, standing: Standing) -> bool:
-    """Stop the tasks of a node that must not have any, except what a job has completed. Returns whether it is such a node."""
-    name = ctx.name_of(slot.node)
-    match standing:
-        case Standing.GONE:
-            reason = because(ReasonCode.NODE_REMOVED, f"node {name} was removed")
-            ctx.draft.spend(*(stop(task, reason, TaskState.REMOVE) for task in slot.tasks))
+def evict_if_ineligible(ctx: ServiceContext, slot: Slot, eligibility: NodeEligibility) -> bool:
+    """Stop the slot's tasks if its node must not run any, and return True in that case. A job's completed tasks are
+    left alone.
+    """
+    name = ctx.get_node_name(slot.node)
+    match eligibility:
+        case NodeEligibility.GONE:
+            reason = make_task_reason(ReasonCode.NODE_REMOVED, f"node {name} was removed")
+            ctx.draft.add_slot_changes(*(make_stop_change(task, reason, TaskState.REMOVE) for task in slot.tasks))
             return True
-        case Standing.DRAINED:
-            reason = because(ReasonCode.NODE_DRAINED, f"node {name} is being drained")
-        case Standing.UNSUITABLE:
-            reason = because(ReasonCode.CONSTRAINT, f"node {name} does not meet the service's constraints")
+        case NodeEligibility.DRAINED:
+            reason = make_task_reason(ReasonCode.NODE_DRAINED, f"node {name} is being drained")
+        case NodeEligibility.UNSUITABLE:
+            reason = make_task_reason(ReasonCode.CONSTRAINT, f"node {name} does not meet the service's constraints")
         case _:
             return False
     stays = TaskState.COMPLETE if ctx.is_job else None
-    ctx.draft.spend(*(stop(task, reason) for task in slot.live if task.status.state is not stays))
+    ctx.draft.add_slot_changes(
+        *(make_stop_change(task, reason) for task in slot.live if task.status.state is not stays)
+    )
     return True
 
 
-def concerns(before: Node | None, after: Node | None) -> bool:
-    """Whether a change of a node can change its state for any service."""
+def affects_eligibility(before: Node | None, after: Node | None) -> bool:
+    """Return True if this change to a node can affect its eligibility for any service."""
     if before is None or after is None:
         return True
-    return before.status.state is not after.status.state or is_offer_changed(before, after)
+    return before.status.state is not after.status.state or has_scheduling_change(before, after)

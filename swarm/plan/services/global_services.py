@@ -1,11 +1,12 @@
-"""Global services: one task on every suitable node. Each node is a slot.
+"""Orchestrates global services, which run one task on every eligible node. Each node is a slot.
 
-The tasks of a silent node stay on record unchanged: they can run nowhere else, and are found running when the node
-returns. A node that is drained, removed or no longer suitable loses its tasks. One that joins, returns or becomes
-suitable gets a task of the current spec at once. Restarts and rolling updates work as for other services.
+The task records of an unresponsive node are left unchanged, because the tasks cannot run elsewhere and may still be
+running when the node returns. A node that is drained, removed or no longer eligible loses its tasks. A node that joins,
+returns or becomes eligible immediately gets a task with the current spec. Restarts and rolling updates work as they do
+for other services.
 
-A task that stopped because of its node is replaced when the node accepts tasks again, whatever the restart condition.
-Only a task that ended by itself and must not be restarted is not replaced.
+A task that was stopped because of its node is replaced when the node accepts tasks again, regardless of the restart
+condition. The only task that is not replaced is one that exited on its own and must not be restarted.
 """
 
 from __future__ import annotations
@@ -15,21 +16,21 @@ from itertools import islice
 from swarm.model.objects import Node, Service, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Global
-from swarm.plan.services.context import ServiceContext, because
-from swarm.plan.services.eligible import Standing, concerns, evict, standing_of
-from swarm.plan.services.keys import ALL, ON_NODE, SlotId
+from swarm.plan.services.context import ServiceContext, make_task_reason
+from swarm.plan.services.eligible import NodeEligibility, affects_eligibility, evict_if_ineligible, get_node_eligibility
+from swarm.plan.services.keys import FULL_RESCAN_SLOT, NODE_KEY_PREFIX, SlotId
 from swarm.plan.services.orchestrator import Orchestrator
-from swarm.plan.services.restart import end_text
-from swarm.plan.services.rollout import follow, repair_alone, roll
-from swarm.plan.services.slots import Slot, finished_task, slot_at, slot_of, stop
-from swarm.plan.services.successor import new_task
-from swarm.plan.services.update import Rollout, SlotNeed, need_of_slot, ran_at
-from swarm.plan.services.work import Work
+from swarm.plan.services.restart import describe_termination
+from swarm.plan.services.rollout import advance_rollout, follow_rollout, repair_single_slot
+from swarm.plan.services.slots import Slot, build_slot, find_finished_task, load_slot, make_stop_change
+from swarm.plan.services.successor import make_task_creation_change
+from swarm.plan.services.update import Rollout, SlotNeed, classify_slot, get_latest_step_start
+from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
 
 
 class GlobalPlanner(Orchestrator):
-    """The planner `global`."""
+    """The `global` planner, which orchestrates global services."""
 
     name = "global"
 
@@ -42,80 +43,96 @@ class GlobalPlanner(Orchestrator):
     def owns_task(self, task: Task) -> bool:
         return task.slot == 0 and task.job_iteration is None
 
-    def node_concerns(self, before: Node | None, after: Node | None) -> bool:
-        return concerns(before, after)
+    def is_node_change_relevant(self, before: Node | None, after: Node | None) -> bool:
+        return affects_eligibility(before, after)
 
     def plan_slot(self, ctx: ServiceContext, slot_id: SlotId) -> SlotId | None:
         """Plan the task on one node. During an update, the node is planned together with the others."""
-        slot = _settled(ctx, slot_at(ctx, slot_id))
+        slot = _reconcile_node(ctx, load_slot(ctx, slot_id))
         if ctx.is_updating:
-            return slot_id  # also without a slot: if a step's node is gone, the next step takes its turn
-        return None if slot is None or repair_alone(ctx, slot) else ALL
+            return slot_id  # even without a slot: if a step's node is gone, the next step must start
+        return None if slot is None or repair_single_slot(ctx, slot) else FULL_RESCAN_SLOT
 
-    def work(self, work: Work) -> Slices[None]:
-        """Plan every node, and every removed node that still has tasks."""
+    def work(self, work: ServiceWork) -> Slices[None]:
+        """Plan the service on every node, including removed nodes that still have tasks."""
         while True:
-            ctx, rollout = work.ctx, Rollout(_usable_slot_at)
+            ctx, rollout = work.ctx, Rollout(_get_eligible_slot)
             work.changed.clear()
             slots: list[Slot] = []
-            on_nodes = ctx.tasks_by_node()
+            on_nodes = ctx.group_tasks_by_node()
             ctx.draft.slots_left -= len(on_nodes)
             for position, (node_id, tasks) in enumerate(on_nodes.items()):
-                if ctx.draft.changes_left <= 0:  # the remaining nodes one by one, then all of them again
+                if ctx.draft.changes_left <= 0:  # requeue each remaining node, then the whole service
                     for left in islice(on_nodes, position, None):
-                        ctx.plan_again(ON_NODE + left)
-                    return ctx.plan_again(ALL)
-                slot = _settled(ctx, slot_of(ctx.service.id, ON_NODE + node_id, tasks))
+                        ctx.plan_again(NODE_KEY_PREFIX + left)
+                    return ctx.plan_again(FULL_RESCAN_SLOT)
+                slot = _reconcile_node(ctx, build_slot(ctx.service.id, NODE_KEY_PREFIX + node_id, tasks))
                 if slot is None:
                     continue
-                rollout.ran_at_max = max(rollout.ran_at_max, ran_at(ctx, slot.tasks))
-                need = need_of_slot(ctx, slot.tasks)
+                rollout.ran_at_max = max(rollout.ran_at_max, get_latest_step_start(ctx, slot.tasks))
+                need = classify_slot(ctx, slot.tasks)
                 if need is SlotNeed.UPDATE_LATER:
                     rollout.waiting.append(slot.id)
                 elif need is SlotNeed.EXAMINE:
                     slots.append(slot)
-            roll(ctx, rollout, slots, complete=True)
+            advance_rollout(ctx, rollout, slots, is_full_scan=True)
             if not ctx.is_updating:
                 return None
-            yield from follow(work, rollout)
+            yield from follow_rollout(work, rollout)
 
 
-def _usable_slot_at(ctx: ServiceContext, slot_id: SlotId) -> Slot | None:
-    """The slot, if its node may have a task. Changes nothing, unlike `_settled`: one turn may read a slot twice."""
-    slot = slot_at(ctx, slot_id)
-    return slot if standing_of(ctx, ctx.view.node(slot.node)) in (Standing.OPEN, Standing.CLOSED) else None
+def _get_eligible_slot(ctx: ServiceContext, slot_id: SlotId) -> Slot | None:
+    """Return the slot if its node may have a task, otherwise None.
+
+    Unlike `_reconcile_node`, this has no side effects, because one turn may read a slot twice.
+    """
+    slot = load_slot(ctx, slot_id)
+    return (
+        slot
+        if get_node_eligibility(ctx, ctx.view.node(slot.node)) in (NodeEligibility.OPEN, NodeEligibility.CLOSED)
+        else None
+    )
 
 
-def _settled(ctx: ServiceContext, slot: Slot) -> Slot | None:
-    """Evict from a node or create a task there. Returns the slot if it needs the usual repair and update."""
-    standing = standing_of(ctx, ctx.view.node(slot.node))
-    if evict(ctx, slot, standing):
+def _reconcile_node(ctx: ServiceContext, slot: Slot) -> Slot | None:
+    """Evict the slot's tasks or create its first task, as needed. Return the slot if it still needs the normal repair
+    and update.
+    """
+    standing = get_node_eligibility(ctx, ctx.view.node(slot.node))
+    if evict_if_ineligible(ctx, slot, standing):
         return None
-    if standing in (Standing.SILENT, Standing.PAUSED):
-        _give_up_ended(ctx, slot, standing)
+    if standing in (NodeEligibility.SILENT, NodeEligibility.PAUSED):
+        _release_terminated_tasks(ctx, slot, standing)
         return None
-    if slot.live or _finished(ctx, slot):
+    if slot.live or _is_slot_finished(ctx, slot):
         return slot
-    if standing is Standing.OPEN:
-        reason = because(ReasonCode.SCALED_UP, f"one on every node: node {ctx.name_of(slot.node)} had none")
-        ctx.draft.spend(new_task(ctx, slot, reason))
+    if standing is NodeEligibility.OPEN:
+        reason = make_task_reason(
+            ReasonCode.SCALED_UP, f"global service: node {ctx.get_node_name(slot.node)} had no task"
+        )
+        ctx.draft.add_slot_changes(make_task_creation_change(ctx, slot, reason))
     return None
 
 
-def _give_up_ended(ctx: ServiceContext, slot: Slot, standing: Standing) -> None:
-    """Give up tasks that ended on a node where none may start now. The next one comes when it accepts tasks again."""
-    word = "paused" if standing is Standing.PAUSED else "not ready"
-    where = f"node {ctx.name_of(slot.node)} is {word}"
-    ctx.draft.spend(
+def _release_terminated_tasks(ctx: ServiceContext, slot: Slot, eligibility: NodeEligibility) -> None:
+    """Mark terminated tasks as shut down on a node that cannot start tasks now. They are replaced once it accepts tasks
+    again.
+    """
+    word = "paused" if eligibility is NodeEligibility.PAUSED else "not ready"
+    where = f"node {ctx.get_node_name(slot.node)} is {word}"
+    ctx.draft.add_slot_changes(
         *(
-            stop(task, because(ReasonCode.NODE_PAUSED, f"{end_text(task)}; not restarted while {where}"))
+            make_stop_change(
+                task,
+                make_task_reason(ReasonCode.NODE_PAUSED, f"{describe_termination(task)}; not restarted while {where}"),
+            )
             for task in slot.live
             if task.status.state.is_terminal
         ),
     )
 
 
-def _finished(ctx: ServiceContext, slot: Slot) -> bool:
+def _is_slot_finished(ctx: ServiceContext, slot: Slot) -> bool:
     newest = slot.newest
     gave_up = newest is not None and newest.has_reason(ReasonCode.NOT_RESTARTED)
-    return gave_up and finished_task(ctx, slot) is not None
+    return gave_up and find_finished_task(ctx, slot) is not None

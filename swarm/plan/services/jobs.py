@@ -1,19 +1,19 @@
-"""Jobs: tasks that run to completion, a number of them in numbered slots, or one on every suitable node.
+"""Orchestrates jobs, whose tasks run to completion: a fixed number in numbered slots, or one on every eligible node.
 
-Each change of the service begins a new run, its `job_iteration`. Tasks of older runs are stopped and kept as history,
-so that the output of last night's backup is still there after the next one.
+Each update of the service starts a new run, identified by `job_iteration`. Tasks of older runs are stopped but kept as
+history, so that the output of last night's backup is still available after the next one.
 
-In a run, a slot is free, active, done (one of its tasks completed) or failed (its last task ended and may not be
-restarted). A failed slot is not used again, so a job without restarts runs each task once. A node that joins later gets
-its task of a global job.
+Within a run, a slot is free, active, done (one of its tasks completed) or failed (its last task terminated and may not
+be restarted). A failed slot is not reused, so a job without restarts runs each task once. A node that joins later still
+gets its task of a global job.
 
-The end of a task costs a look at its slot, however many slots the job has, since the planner remembers the active
-slots. When it does not know them, it examines a limited number of slots per call.
+When a task terminates, only its slot is examined, however many slots the job has, because the planner remembers the
+active slots. When it does not know them yet, it examines a limited number of slots per call.
 
-If a task's node is lost, the task runs again elsewhere. A drain lets a task that has started run to completion, because
-stopping it discards its work and it may fit on no other node. A task that has not started, or whose node is drained with
-`--stop-pinned`, stops before its replacement starts. So two tasks of one slot never run at the same time, unless the first
-one's node is lost.
+If a task's node is lost, the task runs again elsewhere. A drain lets a started task run to completion, because stopping
+it would discard its work and it may not fit on any other node. A task that has not started, or whose node is drained
+with `--stop-pinned`, is stopped before its replacement starts. Two tasks of one slot therefore never run at the same
+time, unless the first one's node is lost.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ from swarm.model.objects import Node, Service, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import TaskState
-from swarm.plan.services.context import NodeCondition, ServiceContext, because
-from swarm.plan.services.eligible import Standing, concerns, evict, standing_of
-from swarm.plan.services.keys import ITSELF, ON_NODE, SlotId, tasks_of
-from swarm.plan.services.moves import may_not_move, move, stay
+from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason
+from swarm.plan.services.eligible import NodeEligibility, affects_eligibility, evict_if_ineligible, get_node_eligibility
+from swarm.plan.services.keys import NODE_KEY_PREFIX, SERVICE_ITSELF_SLOT, SlotId, list_slot_tasks
+from swarm.plan.services.moves import handle_unmovable_task, is_move_forbidden, move_task
 from swarm.plan.services.orchestrator import Orchestrator
-from swarm.plan.services.repair import best_of, keeps_delay, restart, stop_others
-from swarm.plan.services.slots import Slot, slot_of, stop
-from swarm.plan.services.successor import Repair, new_task, promote, wake_at_loss
-from swarm.plan.services.work import Work
+from swarm.plan.services.repair import defer_until_delay_expires, restart_task, select_task_to_keep, stop_other_tasks
+from swarm.plan.services.slots import Slot, build_slot, make_stop_change
+from swarm.plan.services.successor import SlotRepair, make_task_creation_change, promote_task, schedule_loss_wakeup
+from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
 
-REMEMBERED_FROM = 100
-"""Jobs with this many completions are remembered between calls. Examining a smaller one takes only 0.2 ms."""
+CACHED_JOB_COMPLETIONS_MIN = 100
+"""The number of completions from which a job's state is cached between calls. Rescanning a smaller job takes only 0.2 ms."""
 
 
 class SlotProgress(Enum):
@@ -54,7 +54,7 @@ class SlotProgress(Enum):
     FAILED = "failed"
 
 
-def progress_of(slot: Slot) -> SlotProgress:
+def get_slot_progress(slot: Slot) -> SlotProgress:
     if any(task.status.state is TaskState.COMPLETE for task in slot.tasks):
         return SlotProgress.DONE
     if any(task.is_live for task in slot.tasks):
@@ -65,7 +65,7 @@ def progress_of(slot: Slot) -> SlotProgress:
 
 
 class JobsPlanner(Orchestrator):
-    """The planner `jobs`, for both kinds of jobs."""
+    """The `jobs` planner, which orchestrates replicated and global jobs."""
 
     name = "jobs"
     watched_from = TaskState.COMPLETE
@@ -79,157 +79,180 @@ class JobsPlanner(Orchestrator):
     def owns_task(self, task: Task) -> bool:
         return task.job_iteration is not None
 
-    def may_leave(self, task: Task) -> bool:
+    def is_affected_by_node(self, task: Task) -> bool:
         return task.is_live and task.status.state is not TaskState.COMPLETE
 
-    def node_concerns(self, before: Node | None, after: Node | None) -> bool:
-        return concerns(before, after)
+    def is_node_change_relevant(self, before: Node | None, after: Node | None) -> bool:
+        return affects_eligibility(before, after)
 
     def plan_slot(self, ctx: ServiceContext, slot_id: SlotId) -> SlotId | None:
-        """Always plan the whole service: the end of one task lets the next one start."""
+        """Defer the slot to the planning of the whole service, because one task finishing allows the next to start."""
         return slot_id
 
-    def work(self, work: Work) -> Slices[None]:
-        """Stop older runs, repair running tasks, and start those that may start."""
+    def work(self, work: ServiceWork) -> Slices[None]:
+        """Stop the tasks of older runs, repair active tasks, and start as many new tasks as allowed."""
         service = work.ctx.service
-        if service.open_iterations != (service.job_iteration,):
-            return _several_runs(work)
+        if service.active_iterations != (service.job_iteration,):
+            return _plan_scheduled_runs(work)
         if isinstance(service.spec.mode, ReplicatedJob):
-            return _run(work, service.spec.mode)
-        return _run_on_nodes(work)
+            return _plan_replicated_job(work, service.spec.mode)
+        return _plan_global_job(work)
 
 
-def tasks_of_run(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Task]:
-    """The tasks of the job's current run."""
+def filter_current_run(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Task]:
+    """Return the tasks that belong to the job's current run."""
     return [task for task in tasks if task.job_iteration == ctx.service.job_iteration]
 
 
 # --- replicated jobs -----------------------------------------------------------------------------------------------
-def _run(work: Work, mode: ReplicatedJob) -> Slices[None]:
-    """Examine every slot once, and then those with news. Start tasks as others end."""
+def _plan_replicated_job(work: ServiceWork, mode: ReplicatedJob) -> Slices[None]:
+    """Examine every slot once, and after that only the slots that change. Start new tasks as others finish."""
     active: set[int] = set()
-    """Slots that run or are about to."""
+    """The slots whose task is running or about to run."""
     free = 0
-    """No lower slot is free."""
+    """A lower bound for the number of the first free slot."""
     work.changed.clear()
     unseen = deque(map(int, work.ctx.view.slots_of_service(work.ctx.service.id)))
     while True:
         ctx, draft = work.ctx, work.draft
-        named = sorted({0 if slot_id.startswith(ON_NODE) else int(slot_id) for slot_id in work.news()})
+        named = sorted({0 if slot_id.startswith(NODE_KEY_PREFIX) else int(slot_id) for slot_id in work.drain_changed()})
+        # A changed slot that the initial scan has not reached yet is left to that scan.
         known = deque(number for number in named if not unseen or number < unseen[0])
-        while known or (unseen and not draft.is_spent):
+        while known or (unseen and not draft.is_budget_spent):
             number = (known or unseen).popleft()
             draft.slots_left -= 1
-            progress = repair_slot(ctx, _slot_at(ctx, number))
+            progress = repair_slot(ctx, _load_numbered_slot(ctx, number))
             (active.add if progress is SlotProgress.ACTIVE else active.discard)(number)
             if progress is SlotProgress.FREE:
                 free = min(free, number)
             elif number == free:
                 free += 1
+        # Start tasks only after the scan is complete. Until then `active` is partial, and `max_concurrent` could be
+        # exceeded.
         if not unseen:
-            free = _fill(ctx, mode, active, free)
-        if draft.is_spent:
+            free = _fill_free_slots(ctx, mode, active, free)
+        if draft.is_budget_spent:
             yield
-        elif mode.total_completions >= REMEMBERED_FROM:
-            yield from work.rest()
+        elif mode.total_completions >= CACHED_JOB_COMPLETIONS_MIN:
+            yield from work.wait_for_changes()
         else:
             return
 
 
-def _fill(ctx: ServiceContext, mode: ReplicatedJob, active: set[int], number: int) -> int:
-    """Start tasks in the lowest free slots, up to the limit. Returns the slot number to continue from."""
-    reason = because(ReasonCode.JOB, f"one of {mode.total_completions} completions, {mode.max_concurrent} at a time")
-    while len(active) < mode.max_concurrent and number < mode.total_completions and not ctx.draft.is_spent:
+def _fill_free_slots(ctx: ServiceContext, mode: ReplicatedJob, active_slots: set[int], first_slot_number: int) -> int:
+    """Start tasks in the lowest free slots, up to the concurrency limit. Return the slot number to continue from."""
+    reason = make_task_reason(
+        ReasonCode.JOB, f"one of {mode.total_completions} completions, {mode.max_concurrent} at a time"
+    )
+    while (
+        len(active_slots) < mode.max_concurrent
+        and first_slot_number < mode.total_completions
+        and not ctx.draft.is_budget_spent
+    ):
         ctx.draft.slots_left -= 1
-        if number not in active:
-            slot = _slot_at(ctx, number)
-            progress = progress_of(slot)
+        if first_slot_number not in active_slots:
+            slot = _load_numbered_slot(ctx, first_slot_number)
+            progress = get_slot_progress(slot)
             if progress is SlotProgress.FREE:
-                ctx.draft.spend(new_task(ctx, slot, reason))
+                ctx.draft.add_slot_changes(make_task_creation_change(ctx, slot, reason))
             if progress in (SlotProgress.FREE, SlotProgress.ACTIVE):
-                active.add(number)
-        number += 1
-    return number
+                active_slots.add(first_slot_number)
+        first_slot_number += 1
+    return first_slot_number
 
 
-def _slot_at(ctx: ServiceContext, number: int) -> Slot:
-    return _current(ctx, str(number), tasks_of(ctx.view, ctx.service.id, str(number)))
+def _load_numbered_slot(ctx: ServiceContext, slot_number: int) -> Slot:
+    return _load_current_run_slot(ctx, str(slot_number), list_slot_tasks(ctx.view, ctx.service.id, str(slot_number)))
 
 
-def _current(ctx: ServiceContext, slot_id: SlotId, tasks: Iterable[Task]) -> Slot:
-    """The slot in the current run. Tasks of older runs stay as history while the job has such a slot."""
-    mode, slot = ctx.spec.mode, slot_of(ctx.service.id, slot_id, tasks_of_run(ctx, tasks))
+def _load_current_run_slot(ctx: ServiceContext, slot_id: SlotId, tasks: Iterable[Task]) -> Slot:
+    """Return the slot with only the current run's tasks, and stop the tasks of runs that are over.
+
+    Those tasks are kept as history as long as the job still has this slot.
+    """
+    mode, slot = ctx.spec.mode, build_slot(ctx.service.id, slot_id, filter_current_run(ctx, tasks))
     is_over = isinstance(mode, ReplicatedJob) and slot.number >= mode.total_completions
     older = TaskState.REMOVE if is_over else TaskState.SHUTDOWN
-    running = (ctx.service.job_iteration, *ctx.service.open_iterations)
+    running = (ctx.service.job_iteration, *ctx.service.active_iterations)
     for task in tasks:
         if task.job_iteration not in running and task.desired < older:
-            ctx.draft.spend(stop(task, because(ReasonCode.JOB, "a new run of its job began"), older))
+            ctx.draft.add_slot_changes(
+                make_stop_change(task, make_task_reason(ReasonCode.JOB, "a new run of the job started"), older)
+            )
     return slot
 
 
 # --- global jobs ---------------------------------------------------------------------------------------------------
-def _run_on_nodes(work: Work) -> Slices[None]:
-    """Plan the nodes with news, or all that exist or have tasks of the job. Nothing is worth remembering."""
+def _plan_global_job(work: ServiceWork) -> Slices[None]:
+    """Plan a global job on the nodes that changed, or on all nodes if the service itself changed. No state is kept
+    between calls.
+    """
     ctx, named = work.ctx, work.take_changed()
     slots: dict[SlotId, Collection[Task]] = {}
-    if ITSELF in named:
-        slots = {ON_NODE + node_id: tasks for node_id, tasks in ctx.tasks_by_node().items()}
+    if SERVICE_ITSELF_SLOT in named:
+        slots = {NODE_KEY_PREFIX + node_id: tasks for node_id, tasks in ctx.group_tasks_by_node().items()}
         ctx.draft.slots_left -= len(slots)
     else:
-        slots = {slot_id: tasks_of(ctx.view, ctx.service.id, slot_id) for slot_id in sorted(named)}
-    _plan_nodes(ctx, slots)
+        slots = {slot_id: list_slot_tasks(ctx.view, ctx.service.id, slot_id) for slot_id in sorted(named)}
+    _plan_global_job_slots(ctx, slots)
     yield from ()
 
 
-def _plan_nodes(ctx: ServiceContext, slots: Mapping[SlotId, Collection[Task]]) -> None:
+def _plan_global_job_slots(ctx: ServiceContext, slots: Mapping[SlotId, Collection[Task]]) -> None:
     for slot_id, tasks in slots.items():
         if ctx.draft.changes_left <= 0:
             ctx.plan_again(slot_id)
             continue
-        slot = _current(ctx, slot_id, tasks)
-        standing = standing_of(ctx, ctx.view.node(slot.node))
+        slot = _load_current_run_slot(ctx, slot_id, tasks)
+        standing = get_node_eligibility(ctx, ctx.view.node(slot.node))
         # The eviction of the slot waits until its task has finished.
-        is_finishing = any(_may_finish(ctx, task) for task in slot.live)
-        if (not is_finishing and evict(ctx, slot, standing)) or standing in (Standing.SILENT, Standing.PAUSED):
+        is_finishing = any(_may_finish_during_drain(ctx, task) for task in slot.live)
+        if (not is_finishing and evict_if_ineligible(ctx, slot, standing)) or standing in (
+            NodeEligibility.SILENT,
+            NodeEligibility.PAUSED,
+        ):
             continue
-        if repair_slot(ctx, slot) is SlotProgress.FREE and standing is Standing.OPEN:
-            name = ctx.name_of(slot.node)
-            reason = because(ReasonCode.JOB, f"one run on every node: node {name} had none")
-            ctx.draft.spend(new_task(ctx, slot, reason))
+        if repair_slot(ctx, slot) is SlotProgress.FREE and standing is NodeEligibility.OPEN:
+            name = ctx.get_node_name(slot.node)
+            reason = make_task_reason(ReasonCode.JOB, f"global job: node {name} had no task for this run")
+            ctx.draft.add_slot_changes(make_task_creation_change(ctx, slot, reason))
 
 
 # --- schedules -----------------------------------------------------------------------------------------------------
-def _several_runs(work: Work) -> Slices[None]:
-    """Plan each run of a schedule that goes on: none between two of them, several if they may overlap. What is left of the
-    others stops."""
+def _plan_scheduled_runs(work: ServiceWork) -> Slices[None]:
+    """Plan each open run of a scheduled job, and stop the remaining tasks of all other runs.
+
+    There is no open run between two scheduled times, and there can be several if runs may overlap.
+    """
     work.take_changed()
     service, draft = work.ctx.service, work.draft
-    over = because(ReasonCode.JOB, "its run is over")
+    over = make_task_reason(ReasonCode.JOB, "the job run has ended")
     for task in work.ctx.view.tasks_of_service(service.id):
         is_left = task.is_live and not task.status.state.is_terminal
-        if is_left and task.job_iteration not in service.open_iterations:
-            draft.spend(stop(task, over))
-    for iteration in service.open_iterations:
+        if is_left and task.job_iteration not in service.active_iterations:
+            draft.add_slot_changes(make_stop_change(task, over))
+    for iteration in service.active_iterations:
         ctx = ServiceContext(draft, evolve(service, job_iteration=iteration))
         if isinstance(service.spec.mode, ReplicatedJob):
             numbers = map(int, ctx.view.slots_of_service(service.id))
-            slots = {number: repair_slot(ctx, _slot_at(ctx, number)) for number in numbers}
+            slots = {number: repair_slot(ctx, _load_numbered_slot(ctx, number)) for number in numbers}
             active = {number for number, progress in slots.items() if progress is SlotProgress.ACTIVE}
             # Nothing is remembered between calls, so a search from slot 0 could use up every call's budget on the same slots.
             free = next(number for number in count() if slots.get(number, SlotProgress.FREE) is SlotProgress.FREE)
-            _fill(ctx, service.spec.mode, active, free)
+            _fill_free_slots(ctx, service.spec.mode, active, free)
         else:
-            _plan_nodes(ctx, {ON_NODE + node_id: tasks for node_id, tasks in ctx.tasks_by_node().items()})
-    if draft.is_spent:
-        work.ctx.plan_again(ITSELF)
+            _plan_global_job_slots(
+                ctx, {NODE_KEY_PREFIX + node_id: tasks for node_id, tasks in ctx.group_tasks_by_node().items()}
+            )
+    if draft.is_budget_spent:
+        work.ctx.plan_again(SERVICE_ITSELF_SLOT)
     yield from ()
 
 
 # --- one slot ------------------------------------------------------------------------------------------------------
 def repair_slot(ctx: ServiceContext, slot: Slot) -> SlotProgress:
-    """Restart, move or promote the slot's task. Returns the slot's progress afterwards."""
-    progress = progress_of(slot)
+    """Restart, move or promote the slot's task as needed. Return the slot's resulting progress."""
+    progress = get_slot_progress(slot)
     over = [task for task in slot.live if task.status.state.is_terminal]
     standing = [task for task in slot.live if not task.status.state.is_terminal]
     if progress is not SlotProgress.ACTIVE and not (standing and progress is SlotProgress.DONE):
@@ -237,48 +260,58 @@ def repair_slot(ctx: ServiceContext, slot: Slot) -> SlotProgress:
     if ctx.draft.changes_left <= 0:
         ctx.draft.again[slot.key] = None
         return progress
-    work = Repair()
-    if progress is SlotProgress.DONE:  # a task on a lost node completed after all, beside its replacement
+    work = SlotRepair()
+    if progress is SlotProgress.DONE:  # a task on a lost node completed after it had been replaced
         for task in standing:
-            work.stop(task, ReasonCode.SURPLUS, "its slot was completed by another task")
-    elif (kept := best_of(standing)) is not None:
-        stop_others(kept, standing, work)
+            work.stop(task, ReasonCode.SURPLUS, "another task has completed this slot")
+    elif (kept := select_task_to_keep(standing)) is not None:
+        stop_other_tasks(kept, standing, work)
         for task in over:
-            work.stop(task, ReasonCode.SURPLUS, "another task serves its slot")
-        progress = _keep(ctx, slot, kept, work)
+            work.stop(task, ReasonCode.SURPLUS, "another task is active in the same slot")
+        progress = _maintain_active_task(ctx, slot, kept, work)
     else:
         *others, newest = over
         for task in others:
-            work.stop(task, ReasonCode.SURPLUS, "another task of its slot ended after it")
-        if not keeps_delay(ctx, slot, newest) and not restart(ctx, slot, newest, work):
+            work.stop(task, ReasonCode.SURPLUS, "a newer task in the same slot has terminated")
+        if not defer_until_delay_expires(ctx, slot, newest) and not restart_task(ctx, slot, newest, work):
             progress = SlotProgress.FAILED
-    ctx.draft.spend(*work.changes)
+    ctx.draft.add_slot_changes(*work.changes)
     return progress
 
 
-def _keep(ctx: ServiceContext, slot: Slot, task: Task, work: Repair) -> SlotProgress:
-    """Promote the task, or run it again elsewhere. If its node can be reached, it stops first."""
-    if _may_finish(ctx, task):
-        node = ctx.name_of(task.node_id)
-        work.wait(task, f"node {node} is being drained; job {ctx.spec.name} runs to completion first")
-        wake_at_loss(ctx, slot, task)
-    elif slot.node or ctx.place(task.node_id) is NodeCondition.FINE:
+def _maintain_active_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair) -> SlotProgress:
+    """Promote the task, or rerun it on another node. If its node is reachable, the task is stopped before the rerun."""
+    if _may_finish_during_drain(ctx, task):
+        node = ctx.get_node_name(task.node_id)
+        repair.mark_waiting(task, f"node {node} is being drained; job {ctx.spec.name} runs to completion first")
+        schedule_loss_wakeup(ctx, slot, task)
+    elif slot.node or ctx.get_node_condition(task.node_id) is NodeCondition.FINE:
         if task.has_reason(ReasonCode.WAITING) and task.status.state >= TaskState.STARTING:
-            work.changes.append(Advance(task.id, reason=because(ReasonCode.PLACED, "its node is available again")))
+            repair.changes.append(
+                Advance(task.id, reason=make_task_reason(ReasonCode.PLACED, "the task's node is available again"))
+            )
         if task.desired is TaskState.READY:
-            promote(ctx, slot, task, work)
+            promote_task(ctx, slot, task, repair)
         if not slot.node:
-            wake_at_loss(ctx, slot, task)
-    elif not may_not_move(ctx, task):
-        move(ctx, slot, task, work, at_once=True)
+            schedule_loss_wakeup(ctx, slot, task)
+    elif not is_move_forbidden(ctx, task):
+        move_task(ctx, slot, task, repair, stop_immediately=True)
     else:
-        stay(ctx, task, "run again", work)
-        return SlotProgress.FAILED if ctx.place(task.node_id) is NodeCondition.DRAINED else SlotProgress.ACTIVE
+        handle_unmovable_task(ctx, task, "run again", repair)
+        return (
+            SlotProgress.FAILED
+            if ctx.get_node_condition(task.node_id) is NodeCondition.DRAINED
+            else SlotProgress.ACTIVE
+        )
     return SlotProgress.ACTIVE
 
 
-def _may_finish(ctx: ServiceContext, task: Task) -> bool:
-    """Return whether the task has started on a node that is now drained, and the drain has to wait for it."""
-    # A STARTING task already executes its program; only its first health check is outstanding.
+def _may_finish_during_drain(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task has started on a node that is now drained, so the drain must wait for it to finish."""
+    # A STARTING task is already running its program; only its first health check is pending.
     has_started = TaskState.STARTING <= task.status.state <= TaskState.RUNNING
-    return has_started and ctx.place(task.node_id) is NodeCondition.DRAINED and not ctx.stops_stuck(task.node_id)
+    return (
+        has_started
+        and ctx.get_node_condition(task.node_id) is NodeCondition.DRAINED
+        and not ctx.is_force_drained(task.node_id)
+    )

@@ -1,4 +1,4 @@
-"""Tasks that have to leave their node, since it is drained or lost, or since they have a better one."""
+"""Replaces tasks that must leave their node because it is drained or lost, or because of rebalancing."""
 
 from __future__ import annotations
 
@@ -6,110 +6,130 @@ from attrs import evolve
 
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.states import Origin, RestartCondition, TaskState
-from swarm.plan.services.context import NodeCondition, ServiceContext, because, short
-from swarm.plan.services.restart import end_text
-from swarm.plan.services.slots import Slot, given_up_task
-from swarm.plan.services.successor import Repair, kept_restarts, new_task
-from swarm.plan.volumes.placement import has_the_only_data
+from swarm.model.states import RestartCondition, TaskOrigin, TaskState
+from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
+from swarm.plan.services.restart import describe_termination
+from swarm.plan.services.slots import Slot, find_abandoned_task
+from swarm.plan.services.successor import SlotRepair, get_inherited_restarts, make_task_creation_change
+from swarm.plan.volumes.placement import is_on_sole_primary
 
 
-def must_move(ctx: ServiceContext, task: Task) -> bool:
-    """Whether the task has to leave its node."""
-    return is_sent_away(task) or ctx.place_of(task) is not NodeCondition.FINE
+def must_leave_node(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task must leave its node."""
+    return is_marked_for_rebalance(task) or ctx.get_task_node_condition(task) is not NodeCondition.FINE
 
 
-def is_sent_away(task: Task) -> bool:
-    """Whether a task that is still wanted moves to a node with fewer tasks (`plan/rebalance.py`)."""
+def is_marked_for_rebalance(task: Task) -> bool:
+    """Return True if a live task is marked to move to a less loaded node (see `plan/rebalance.py`)."""
     return task.is_live and task.reason is not None and task.reason.code is ReasonCode.SURPLUS
 
 
-def replace_moving(
-    ctx: ServiceContext, slot: Slot, moving: list[Task], good: list[Task], replaced: bool, work: Repair
+def replace_moving_tasks(
+    ctx: ServiceContext,
+    slot: Slot,
+    moving_tasks: list[Task],
+    usable_tasks: list[Task],
+    has_replacement: bool,
+    repair: SlotRepair,
 ) -> None:
-    """Replace tasks first, and stop them once the replacement runs. A node that returns earlier keeps its task.
+    """Start replacements for tasks that must move, and stop each old task once its replacement is running.
 
-    A running task of an older spec does not replace one of the current spec. An update tries each slot only once, so
-    dropping its step here would leave the slot outdated permanently. A replacement that ended and may not be restarted
-    is the last one: the restart policy also applies to tasks that move.
+    If the node recovers before that, it keeps its task. A running task with an older spec cannot replace one with the
+    current spec: an update tries each slot only once, so dropping its task here would leave the slot permanently
+    outdated. If a replacement terminated and may not be restarted, no further one is created, because the restart
+    policy also applies to moved tasks.
     """
-    fresh = [task for task in good if ctx.is_clean(task)]
-    final = given_up_task(ctx, slot, work.given_up)
-    for task in reversed(moving):
-        code, where = _cause(ctx, task)
-        able = fresh if ctx.is_clean(task) else good
-        if any(one.status.state is TaskState.RUNNING for one in able) or (
-            able and task.status.state < TaskState.RUNNING
+    fresh = [task for task in usable_tasks if ctx.is_clean(task)]
+    final = find_abandoned_task(ctx, slot, repair.given_up)
+    for task in reversed(moving_tasks):
+        code, where = _get_move_reason(ctx, task)
+        successors = fresh if ctx.is_clean(task) else usable_tasks
+        if any(one.status.state is TaskState.RUNNING for one in successors) or (
+            successors and task.status.state < TaskState.RUNNING
         ):
-            work.stop(task, code, f"{where}; {short(able[-1].id)} serves its slot")
-        elif able or replaced:
-            next_one = able[-1] if able else None
+            repair.stop(task, code, f"{where}; {shorten_id(successors[-1].id)} is active in the same slot")
+        elif successors or has_replacement:
+            # A replacement exists but is not running yet. The old task keeps running, unless the drain is forced and
+            # the replacement cannot be scheduled.
+            next_one = successors[-1] if successors else None
             if next_one is not None and next_one.status.state < TaskState.ASSIGNED and next_one.status.error:
-                error = f"{short(next_one.id)} cannot be placed: {next_one.status.error}"
-                if ctx.stops_stuck(task.node_id):
-                    work.stop(task, code, f"{where}; {error}")
+                error = f"{shorten_id(next_one.id)} cannot be placed: {next_one.status.error}"
+                if ctx.is_force_drained(task.node_id):
+                    repair.stop(task, code, f"{where}; {error}")
                 else:
-                    work.wait(task, f"{where}; keeps running: {error}")
-        elif may_not_move(ctx, task) and not is_sent_away(task):
-            stay(ctx, task, "replaced", work)
-        elif (is_alone := ctx.spec_of(task).at_most_one or ctx.spec.at_most_one) and _goes_with_its_data(ctx, task):
-            work.wait(task, f"{where}; runs on until its data are elsewhere")
+                    repair.mark_waiting(task, f"{where}; keeps running: {error}")
+        elif is_move_forbidden(ctx, task) and not is_marked_for_rebalance(task):
+            handle_unmovable_task(ctx, task, "replaced", repair)
+        elif (is_alone := ctx.spec_of(task).at_most_one or ctx.spec.at_most_one) and _must_wait_for_volume_move(
+            ctx, task
+        ):
+            repair.mark_waiting(task, f"{where}; the task keeps running until its data has been moved")
         elif final is None or final is task:
-            move(ctx, slot, task, work, at_once=is_alone or task.status.state < TaskState.RUNNING)
-            replaced = True
+            move_task(ctx, slot, task, repair, stop_immediately=is_alone or task.status.state < TaskState.RUNNING)
+            has_replacement = True
         elif final.status.state is TaskState.COMPLETE:
-            work.stop(task, code, f"{where}; {short(final.id)} completed in its place")
+            repair.stop(task, code, f"{where}; {shorten_id(final.id)} completed instead")
         else:
-            how = f"{short(final.id)} {end_text(final)} and is not restarted"
-            work.wait(task, f"{where}; not moved again: {how}")
+            how = f"{shorten_id(final.id)} {describe_termination(final)} and is not restarted"
+            repair.mark_waiting(task, f"{where}; not moved again: {how}")
 
 
-def move(ctx: ServiceContext, slot: Slot, task: Task, work: Repair, *, at_once: bool) -> None:
-    """Create a replacement. The task stops `at_once`, or continues until the replacement runs."""
-    code, where = _cause(ctx, task)
-    reason = because(code, f"replaces {short(task.id)}: {where}", task)
-    if is_sent_away(task):  # its code would send the new task away, too
+def move_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *, stop_immediately: bool) -> None:
+    """Create a replacement on another node. The old task stops at once if `stop_immediately` is true, otherwise once
+    the replacement is running.
+    """
+    code, where = _get_move_reason(ctx, task)
+    reason = make_task_reason(code, f"replaces {shorten_id(task.id)}: {where}", task)
+    if is_marked_for_rebalance(task):  # SURPLUS would mark the new task for moving too
         reason = evolve(reason, code=ReasonCode.PLACED, made=reason.text)
-    new = new_task(
+    new = make_task_creation_change(
         ctx,
         slot,
         reason,
-        stopping=(task,) if at_once else (),
-        start_after=ctx.start_of(task) if task.desired is TaskState.READY else NEVER,
-        origin=Origin.LOSS if code is ReasonCode.NODE_DOWN else Origin.DRAIN,
-        restarts=kept_restarts(ctx, task),
+        stopping=(task,) if stop_immediately else (),
+        start_after=ctx.get_start_time(task) if task.desired is TaskState.READY else NEVER,
+        origin=TaskOrigin.LOSS if code is ReasonCode.NODE_DOWN else TaskOrigin.DRAIN,
+        restarts=get_inherited_restarts(ctx, task),
     )
-    work.changes.append(new)
-    if at_once:
-        work.stop(task, code, f"{where}; {short(new.object.id)} takes its place")
+    repair.changes.append(new)
+    if stop_immediately:
+        repair.stop(task, code, f"{where}; {shorten_id(new.object.id)} takes its place")
 
 
-def _goes_with_its_data(ctx: ServiceContext, task: Task) -> bool:
-    """Whether a running task stays until the planner `moves` stops it, since only its node has its data."""
-    is_drained = ctx.place_of(task) is NodeCondition.DRAINED and not ctx.stops_stuck(task.node_id)
-    return is_drained and task.status.state is TaskState.RUNNING and has_the_only_data(ctx.view, task)
+def _must_wait_for_volume_move(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if a running task must stay until the `moves` planner stops it, because only its node has its data."""
+    is_drained = ctx.get_task_node_condition(task) is NodeCondition.DRAINED and not ctx.is_force_drained(task.node_id)
+    return is_drained and task.status.state is TaskState.RUNNING and is_on_sole_primary(ctx.view, task)
 
 
-def may_not_move(ctx: ServiceContext, task: Task) -> bool:
-    """Whether the task's own spec asks for no restarts, which includes moves."""
+def is_move_forbidden(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task's own spec has the restart condition `none`, which also rules out moving it."""
     return ctx.spec_of(task).task.restart.condition is RestartCondition.NONE
 
 
-def stay(ctx: ServiceContext, task: Task, what: str, work: Repair) -> None:
-    """Without restarts, a drained task stops and is not `what`. A lost one stays: it may return with its node."""
-    code, where = _cause(ctx, task)
-    text = f"{where}; not {what}: its restart condition is none"
+def handle_unmovable_task(ctx: ServiceContext, task: Task, action: str, repair: SlotRepair) -> None:
+    """Handle a task that must leave its node but may not be restarted.
+
+    `action` completes the reason text, as in "not replaced". On a drained node the task is stopped. On a lost node it
+    is kept, because it may return with the node.
+    """
+    code, where = _get_move_reason(ctx, task)
+    text = f"{where}; not {action}: its restart condition is none"
     if code is ReasonCode.NODE_DRAINED:
-        work.stop(task, ReasonCode.NOT_RESTARTED, text)
+        repair.stop(task, ReasonCode.NOT_RESTARTED, text)
     else:
-        work.wait(task, f"{text}; waits for its node")
+        repair.mark_waiting(task, f"{text}; waiting for the node to return")
 
 
-def _cause(ctx: ServiceContext, task: Task) -> tuple[ReasonCode, str]:
-    """Why the task has to leave its node."""
-    if is_sent_away(task) and task.reason is not None and ctx.place_of(task) is NodeCondition.FINE:
-        return ReasonCode.SURPLUS, f"it {task.reason.text}"
-    name = ctx.name_of(task.node_id)
-    if ctx.place_of(task) is NodeCondition.DRAINED:
+def _get_move_reason(ctx: ServiceContext, task: Task) -> tuple[ReasonCode, str]:
+    """Return the reason code and text that explain why the task must leave its node."""
+    if (
+        is_marked_for_rebalance(task)
+        and task.reason is not None
+        and ctx.get_task_node_condition(task) is NodeCondition.FINE
+    ):
+        return ReasonCode.SURPLUS, f"the task {task.reason.text}"
+    name = ctx.get_node_name(task.node_id)
+    if ctx.get_task_node_condition(task) is NodeCondition.DRAINED:
         return ReasonCode.NODE_DRAINED, f"node {name} is being drained"
     return ReasonCode.NODE_DOWN, f"node {name} is lost"

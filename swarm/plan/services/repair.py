@@ -1,13 +1,13 @@
-"""Decides what one slot needs to run again, from nothing but the slot.
+"""Computes the changes that one slot needs to get a running task again, using only that slot's data.
 
-All input comes from the task records, so every leader decides the same. In this order:
+All input comes from the task records, so every leader reaches the same decision. The steps, in order:
 
-1. Tasks that ended are restarted or given up.
-2. Tasks on drained and lost nodes are replaced, and stopped once the replacement runs (`moves.py`).
-3. If several tasks could serve the slot, one is kept.
-4. A task that was created READY may start once its delay has passed and its predecessors have stopped.
+1. Terminated tasks are restarted or given up on.
+2. Tasks on drained and lost nodes are replaced, and stopped once the replacement is running (see `moves.py`).
+3. If several tasks could fill the slot, only one is kept.
+4. A task created with the desired state READY is started once its delay has expired and its predecessors have stopped.
 
-A new task never starts beside one that was told to stop, unless that one is overdue or lost.
+A new task never starts alongside one that was asked to stop, unless that task is overdue or lost.
 """
 
 from __future__ import annotations
@@ -18,21 +18,34 @@ from swarm.model.changes import Advance
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.states import Origin, RestartCondition, TaskState, UpdateOrder
-from swarm.plan.services.context import NodeCondition, ServiceContext, because, short
-from swarm.plan.services.moves import must_move, replace_moving
-from swarm.plan.services.restart import WITH_ITS_NODE, Verdict, delay_before_s, end_text, judge, restarts_after
+from swarm.model.states import RestartCondition, TaskOrigin, TaskState, UpdateOrder
+from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
+from swarm.plan.services.moves import must_leave_node, replace_moving_tasks
+from swarm.plan.services.restart import (
+    NODE_LOSS_STATES,
+    RestartDecision,
+    compute_restart_count,
+    compute_restart_delay_s,
+    describe_termination,
+    evaluate_restart,
+)
 from swarm.plan.services.slots import Slot
-from swarm.plan.services.successor import Repair, kept_restarts, new_task, promote, wake_at_loss
+from swarm.plan.services.successor import (
+    SlotRepair,
+    get_inherited_restarts,
+    make_task_creation_change,
+    promote_task,
+    schedule_loss_wakeup,
+)
 
-FAILURES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
-"""Ends that count as failures of an update. Tasks that ended with their node do not."""
+FAILURE_STATES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
+"""The terminal states that count as failures during an update. Tasks that terminated along with their node do not count."""
 
 
-def steady_task(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
-    """The slot's only live task if it clearly needs no repair, else None.
+def find_steady_task(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
+    """Return the slot's only live task if it clearly needs no repair, otherwise None.
 
-    A cheap test that nearly every slot passes.
+    This is a cheap check that almost every slot passes.
     """
     only: Task | None = None
     for task in tasks:
@@ -44,163 +57,183 @@ def steady_task(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
         return None
     if only.reason is not None and only.reason.code in (ReasonCode.WAITING, ReasonCode.SURPLUS):
         return None
-    return only if ctx.is_well(only) else None
+    return only if ctx.is_on_healthy_node(only) else None
 
 
-def repair(ctx: ServiceContext, slot: Slot) -> Repair:
-    """The changes that the slot needs now. The task of a global service is never replaced because of its node."""
-    work = Repair()
-    over = [task for task in slot.live if task.status.state.is_terminal]
-    standing = [task for task in slot.live if not task.status.state.is_terminal]
-    moving = [task for task in standing if not slot.node and must_move(ctx, task)]
-    good = [task for task in standing if task not in moving]
-    replaced = replace_ended(ctx, slot, over, good, work)
+def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
+    """Return the changes that the slot needs now. A global service's task is never replaced because of its node."""
+    work = SlotRepair()
+    terminated = [task for task in slot.live if task.status.state.is_terminal]
+    active = [task for task in slot.live if not task.status.state.is_terminal]
+    moving = [task for task in active if not slot.node and must_leave_node(ctx, task)]
+    good = [task for task in active if task not in moving]
+    replaced = replace_terminated_tasks(ctx, slot, terminated, good, work)
     if moving:
-        replace_moving(ctx, slot, moving, good, replaced, work)
+        replace_moving_tasks(ctx, slot, moving, good, replaced, work)
     else:
         good = _drop_needless_replacements(ctx, slot, good, work)
-    for kept in drop_surplus(ctx, good, work):
+    for kept in stop_surplus_tasks(ctx, good, work):
         if kept.desired is TaskState.READY:
-            promote(ctx, slot, kept, work)
+            promote_task(ctx, slot, kept, work)
         if not slot.node:
-            wake_at_loss(ctx, slot, kept)
+            schedule_loss_wakeup(ctx, slot, kept)
         if kept.has_reason(ReasonCode.WAITING):
             work.changes.append(
-                Advance(kept.id, reason=because(ReasonCode.PLACED, "its node is back and it still runs"))
+                Advance(
+                    kept.id,
+                    reason=make_task_reason(ReasonCode.PLACED, "the node is back and the task is still running"),
+                )
             )
     return work
 
 
-def is_quiet(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
-    """Whether a slot clearly needs nothing, not even an update."""
-    task = steady_task(ctx, tasks)
+def is_slot_settled(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
+    """Return True if the slot clearly needs neither a repair nor an update."""
+    task = find_steady_task(ctx, tasks)
     return task is not None and ctx.is_clean(task)
 
 
-# --- tasks that ended ----------------------------------------------------------------------------------------------
-def replace_ended(ctx: ServiceContext, slot: Slot, over: list[Task], good: list[Task], work: Repair) -> bool:
-    """Handle ended tasks. Returns whether the slot has or gets a replacement."""
-    fresh = any(ctx.is_clean(task) for task in good)
+# --- terminated tasks ----------------------------------------------------------------------------------------------
+def replace_terminated_tasks(
+    ctx: ServiceContext, slot: Slot, terminated_tasks: list[Task], usable_tasks: list[Task], repair: SlotRepair
+) -> bool:
+    """Restart or shut down the slot's terminated tasks. Return True if the slot has a replacement or will get one."""
+    fresh = any(ctx.is_clean(task) for task in usable_tasks)
     replaced = False
-    for task in reversed(over):
-        if fresh or replaced or (good and not ctx.is_clean(task)):
-            work.stop(task, ReasonCode.SURPLUS, f"{end_text(task)}; another task serves its slot")
-        elif keeps_delay(ctx, slot, task):
+    for task in reversed(terminated_tasks):
+        if fresh or replaced or (usable_tasks and not ctx.is_clean(task)):
+            repair.stop(
+                task, ReasonCode.SURPLUS, f"{describe_termination(task)}; another task is active in the same slot"
+            )
+        elif defer_until_delay_expires(ctx, slot, task):
             replaced = True
             continue
         else:
-            replaced = restart(ctx, slot, task, work)
-        work.ended.append(task)
+            replaced = restart_task(ctx, slot, task, repair)
+        repair.ended.append(task)
     return replaced
 
 
-def keeps_delay(ctx: ServiceContext, slot: Slot, ended: Task) -> bool:
-    """Whether a task failed during its restart delay: it is replaced when that is over."""
-    if ended.desired is not TaskState.READY or ctx.start_of(ended) <= ctx.now:
+def defer_until_delay_expires(ctx: ServiceContext, slot: Slot, ended_task: Task) -> bool:
+    """Return True if the task failed during its restart delay, and schedule a wakeup to replace it when the delay expires."""
+    if ended_task.desired is not TaskState.READY or ctx.get_start_time(ended_task) <= ctx.now:
         return False
-    ctx.draft.wake_at(slot.key, ended.start_after)
+    ctx.draft.wake_at(slot.key, ended_task.start_after)
     return True
 
 
-def restart(ctx: ServiceContext, slot: Slot, task: Task, work: Repair) -> bool:
-    """Replace an ended task, or give up its slot. Returns whether it is replaced."""
+def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair) -> bool:
+    """Replace a terminated task if its restart policy allows, otherwise give up on its slot. Return True if it is replaced."""
     policy = ctx.spec_of(task).task.restart
-    lost = task.status.state in WITH_ITS_NODE
-    verdict = Verdict(True)  # one that ended with its node does not count, and is replaced unless its condition is none
+    lost = task.status.state in NODE_LOSS_STATES
+    verdict = RestartDecision(True)  # a task lost with its node uses no attempt, so only the condition none applies
     if not lost or policy.condition is RestartCondition.NONE:
-        verdict = judge(task, policy, slot.tasks, ctx.service.revision, job=ctx.is_job)
-    how = end_text(task)
+        verdict = evaluate_restart(task, policy, slot.tasks, ctx.service.revision, is_job_task=ctx.is_job)
+    how = describe_termination(task)
     if not verdict.restart:
-        work.stop(task, ReasonCode.NOT_RESTARTED, f"{how} and is not restarted: {verdict.text}")
-        work.given_up = work.given_up or task
+        repair.stop(task, ReasonCode.NOT_RESTARTED, f"{how} and is not restarted: {verdict.text}")
+        repair.given_up = repair.given_up or task
         return False
-    at_once = lost or ctx.place_of(task) is NodeCondition.DRAINED
-    delay_s = 0.0 if at_once else delay_before_s(task, policy)
-    text = f"replaces {short(task.id)}, which {how}"
+    at_once = lost or ctx.get_task_node_condition(task) is NodeCondition.DRAINED
+    delay_s = 0.0 if at_once else compute_restart_delay_s(task, policy)
+    text = f"replaces {shorten_id(task.id)}, which {how}"
     text += f"; starts after {delay_s:g} s" if delay_s else ""
     text += f"; {verdict.text}" if verdict.text else ""
-    new = new_task(
+    new = make_task_creation_change(
         ctx,
         slot,
-        because(ReasonCode.NODE_DOWN if lost else ReasonCode.RESTARTED, text, task),
-        origin=Origin.LOSS if lost else Origin.RESTART,
-        restarts=kept_restarts(ctx, task) if lost else restarts_after(task, ctx.service.revision, policy),
+        make_task_reason(ReasonCode.NODE_DOWN if lost else ReasonCode.RESTARTED, text, task),
+        origin=TaskOrigin.LOSS if lost else TaskOrigin.RESTART,
+        restarts=get_inherited_restarts(ctx, task)
+        if lost
+        else compute_restart_count(task, ctx.service.revision, policy),
         start_after=Instant(ctx.now + delay_s) if delay_s else NEVER,
     )
-    work.stop(task, ReasonCode.RESTARTED, f"{how}; {short(new.object.id)} replaces it")
-    work.changes.append(new)
+    repair.stop(task, ReasonCode.RESTARTED, f"{how}; {shorten_id(new.object.id)} replaces it")
+    repair.changes.append(new)
     return True
 
 
-# --- several tasks that could serve --------------------------------------------------------------------------------
-def drop_surplus(ctx: ServiceContext, good: list[Task], work: Repair) -> list[Task]:
-    """Keep one task of the current spec, and one of an older spec until the former runs. Returns the kept ones.
+# --- slots with several live tasks ---------------------------------------------------------------------------------
+def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: SlotRepair) -> list[Task]:
+    """Keep one task with the current spec, and one with an older spec until the new one is running. Return the kept tasks.
 
-    If a start-first step finds no room beside the old task, it continues once the order is changed to stop-first.
+    If a start-first update step cannot be scheduled alongside the old task, it proceeds once the order is changed to
+    stop-first.
     """
-    if len(good) < 2:
-        return good
-    fresh = [task for task in good if ctx.is_clean(task)]
-    stale = [task for task in good if task not in fresh]
-    best, old = best_of(fresh), best_of(stale)
-    if best is not None and (best.status.state is TaskState.RUNNING or _goes_before(ctx, best)):
+    if len(usable_tasks) < 2:
+        return usable_tasks
+    fresh = [task for task in usable_tasks if ctx.is_clean(task)]
+    stale = [task for task in usable_tasks if task not in fresh]
+    best, old = select_task_to_keep(fresh), select_task_to_keep(stale)
+    if best is not None and (best.status.state is TaskState.RUNNING or _is_stop_first_step(ctx, best)):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
-        how = "runs in its slot" if best.status.state is TaskState.RUNNING else "takes its place"
+        how = "is running in the same slot" if best.status.state is TaskState.RUNNING else "takes its place"
         for task in stale:
-            work.stop(task, code, f"{word}: {short(best.id)} {how}")
+            repair.stop(task, code, f"{word}: {shorten_id(best.id)} {how}")
         old, stale = None, []
     for kept, others in ((best, fresh), (old, stale)):
         if kept is not None:
-            stop_others(kept, others, work)
+            stop_other_tasks(kept, others, repair)
     return [kept for kept in (best, old) if kept is not None]
 
 
-def stop_others(kept: Task, tasks: Iterable[Task], work: Repair) -> None:
-    """Stop all tasks but the one that serves their slot."""
+def stop_other_tasks(kept_task: Task, tasks: Iterable[Task], repair: SlotRepair) -> None:
+    """Stop all of `tasks` except `kept_task`, which remains the slot's task."""
     for task in tasks:
-        if task is not kept:
-            work.stop(task, ReasonCode.SURPLUS, f"its slot has another task, {short(kept.id)}, which is kept")
+        if task is not kept_task:
+            repair.stop(task, ReasonCode.SURPLUS, f"task {shorten_id(kept_task.id)} is kept in the same slot instead")
 
 
-def _drop_needless_replacements(ctx: ServiceContext, slot: Slot, good: list[Task], work: Repair) -> list[Task]:
-    """Stop replacements that have no node yet, if the slot has an outdated task on a usable node. Return the other tasks.
+def _drop_needless_replacements(
+    ctx: ServiceContext, slot: Slot, usable_tasks: list[Task], repair: SlotRepair
+) -> list[Task]:
+    """Stop unassigned replacements if the slot still has an outdated task on a usable node. Return the remaining tasks.
 
-    A replacement may need that task's port or volume, and would wait forever. The update replaces the task in its turn,
-    unless it has tried the slot already.
+    Such a replacement may need the outdated task's port or volume, and would wait forever. The rolling update replaces
+    the task when it reaches the slot, unless it has already tried that slot.
     """
-    old = best_of([task for task in good if task.is_on_node and not ctx.is_clean(task)]) if len(good) > 1 else None
-    if old is None or is_tried(ctx, slot.tasks):
-        return good
-    needless = [it for it in good if it.origin in (Origin.LOSS, Origin.DRAIN) and it.status.state <= TaskState.PENDING]
-    stop_others(old, needless, work)
-    return [task for task in good if task not in needless]
+    old = (
+        select_task_to_keep([task for task in usable_tasks if task.is_on_node and not ctx.is_clean(task)])
+        if len(usable_tasks) > 1
+        else None
+    )
+    if old is None or is_update_attempted(ctx, slot.tasks):
+        return usable_tasks
+    needless = [
+        it
+        for it in usable_tasks
+        if it.origin in (TaskOrigin.LOSS, TaskOrigin.DRAIN) and it.status.state <= TaskState.PENDING
+    ]
+    stop_other_tasks(old, needless, repair)
+    return [task for task in usable_tasks if task not in needless]
 
 
-def is_tried(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
-    """Whether an update to the current revision has already replaced the slot's task.
+def is_update_attempted(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:
+    """Return True if an update to the current revision has already replaced the slot's task.
 
-    Restarts prove it too: they stay in the history longer than the update's own task.
+    A restart under the current revision also proves this, and stays in the history longer than the update's own task.
     """
     return any(
-        task.origin in (Origin.UPDATE, Origin.RESTART)
+        task.origin in (TaskOrigin.UPDATE, TaskOrigin.RESTART)
         and task.revision == ctx.service.revision
-        and not _is_withdrawn(task)
+        and not _was_stopped_without_failure(task)
         for task in tasks
     )
 
 
-def _is_withdrawn(task: Task) -> bool:
-    """Return whether the task was told to stop for a reason other than its failure, such as a node without its volume."""
-    return not task.is_live and (task.status.state not in FAILURES or task.has_reason(ReasonCode.CONSTRAINT))
+def _was_stopped_without_failure(task: Task) -> bool:
+    """Return True if the task was stopped for a reason other than its own failure, such as its node lacking its volume."""
+    return not task.is_live and (task.status.state not in FAILURE_STATES or task.has_reason(ReasonCode.CONSTRAINT))
 
 
-def _goes_before(ctx: ServiceContext, step: Task) -> bool:
-    """Whether the old task must stop before this step of an update starts."""
-    return step.origin is Origin.UPDATE and ctx.update_config.order is UpdateOrder.STOP_FIRST
+def _is_stop_first_step(ctx: ServiceContext, step: Task) -> bool:
+    """Return True if `step` is an update's new task and the old task must stop before it starts."""
+    return step.origin is TaskOrigin.UPDATE and ctx.update_config.order is UpdateOrder.STOP_FIRST
 
 
-def best_of(tasks: list[Task]) -> Task | None:
-    """The task to keep among equals: the newest running one, or if none runs, the one that is furthest along."""
+def select_task_to_keep(tasks: list[Task]) -> Task | None:
+    """Return the task to keep among equivalent ones: the newest running task, or else the one closest to running."""
     if not tasks:
         return None
     runs = [task.status.state is TaskState.RUNNING for task in tasks]

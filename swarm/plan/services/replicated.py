@@ -1,9 +1,10 @@
-"""Replicated services: a number of slots with one task each, on any nodes that the scheduler chooses.
+"""Orchestrates replicated services, which have a fixed number of slots with one task each, on nodes that the scheduler
+chooses.
 
-One planner decides on scaling, repair, restarts, updates and rollbacks, in this order, so that no two planners compete
-for a slot. A change of one task plans one slot. The whole service is examined only when its spec has changed, when a
-record has vanished, or during an update. The planner never deletes a record; the reaper does. It never lets a new task
-start in a slot where another was told to stop and may still run.
+A single planner handles scaling, repairs, restarts, updates and rollbacks, in that order, so that no two planners
+compete for a slot. A change to one task replans one slot. The whole service is scanned only when its spec has changed,
+when a task record has disappeared, or during an update. The planner never deletes records; that is the reaper's job. It
+never starts a new task in a slot where another task was asked to stop but may still be running.
 """
 
 from __future__ import annotations
@@ -21,20 +22,27 @@ from swarm.model.objects import NEVER, Service, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Replicated
 from swarm.model.states import TaskState
-from swarm.plan.services.context import ServiceContext, because
-from swarm.plan.services.keys import ALL, SlotId, tasks_of
+from swarm.plan.services.context import ServiceContext, make_task_reason
+from swarm.plan.services.keys import FULL_RESCAN_SLOT, SlotId, list_slot_tasks
 from swarm.plan.services.orchestrator import Orchestrator
-from swarm.plan.services.repair import is_quiet
-from swarm.plan.services.rollout import follow, repair_alone, roll
-from swarm.plan.services.slots import Candidate, candidate, choose_removed, serves, slot_at, stop
-from swarm.plan.services.successor import new_task
-from swarm.plan.services.update import Rollout, SlotNeed, need_of_slot, ran_at
-from swarm.plan.services.work import Work
+from swarm.plan.services.repair import is_slot_settled
+from swarm.plan.services.rollout import advance_rollout, follow_rollout, repair_single_slot
+from swarm.plan.services.slots import (
+    RemovalCandidate,
+    build_removal_candidate,
+    choose_slots_to_remove,
+    is_slot_serving,
+    load_slot,
+    make_stop_change,
+)
+from swarm.plan.services.successor import make_task_creation_change
+from swarm.plan.services.update import Rollout, SlotNeed, classify_slot, get_latest_step_start
+from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
 
 
 class ReplicatedPlanner(Orchestrator):
-    """The planner `replicated`."""
+    """The `replicated` planner, which orchestrates replicated services."""
 
     name = "replicated"
 
@@ -48,132 +56,139 @@ class ReplicatedPlanner(Orchestrator):
         """Plan one slot. During an update, it is planned together with the others."""
         if ctx.is_updating:
             return slot_id
-        if is_quiet(ctx, tasks_of(ctx.view, ctx.service.id, slot_id)):
+        if is_slot_settled(ctx, list_slot_tasks(ctx.view, ctx.service.id, slot_id)):
             return None
-        slot = slot_at(ctx, slot_id)
-        return None if not slot.tasks or repair_alone(ctx, slot) else ALL
+        slot = load_slot(ctx, slot_id)
+        return None if not slot.tasks or repair_single_slot(ctx, slot) else FULL_RESCAN_SLOT
 
-    def work(self, work: Work) -> Slices[None]:
-        """Repair the slots that stay, update them, and scale the service."""
+    def work(self, work: ServiceWork) -> Slices[None]:
+        """Repair and update the slots that remain, then scale the service up or down."""
         while True:
-            found = yield from survey(work, _replicas(work.ctx))
-            surplus = found.serving - _replicas(work.ctx)
-            removed = (yield from choose_removed(found.candidates.values(), surplus)) if surplus > 0 else []
+            found = yield from scan_slots(work, _get_desired_replicas(work.ctx))
+            surplus = found.serving_count - _get_desired_replicas(work.ctx)
+            # Choose the slots to remove first, so that no repair or update step is spent on them.
+            removed = (yield from choose_slots_to_remove(found.candidates.values(), surplus)) if surplus > 0 else []
             gone = frozenset(removed)
-            waiting = deque(found.those_that(SlotNeed.UPDATE_LATER, but=gone))
-            rollout = Rollout(slot_at, waiting, found.ran_at_max)
-            repaired = found.those_that(SlotNeed.EXAMINE, but=gone)
-            roll(work.ctx, rollout, [slot_at(work.ctx, slot_id) for slot_id in repaired], complete=True)
-            last = yield from _fill(work, -surplus)
-            yield from _empty(work, removed, f"the service was scaled down to {_replicas(work.ctx)}")
+            waiting = deque(found.iter_slots_needing(SlotNeed.UPDATE_LATER, excluded=gone))
+            rollout = Rollout(load_slot, waiting, found.ran_at_max)
+            repaired = found.iter_slots_needing(SlotNeed.EXAMINE, excluded=gone)
+            advance_rollout(
+                work.ctx, rollout, [load_slot(work.ctx, slot_id) for slot_id in repaired], is_full_scan=True
+            )
+            last = yield from _create_missing_tasks(work, -surplus)
+            yield from _remove_slot_tasks(
+                work, removed, f"the service was scaled down to {_get_desired_replicas(work.ctx)}"
+            )
             unused = [slot_id for slot_id in found.needs[SlotNeed.VACANT] if int(slot_id) > last]
-            yield from _empty(work, unused, "its slot is no longer used")
+            yield from _remove_slot_tasks(work, unused, "the slot is no longer used")
             if not work.ctx.is_updating:
                 return
-            yield from follow(work, rollout)
+            yield from follow_rollout(work, rollout)
 
 
-def _replicas(ctx: ServiceContext) -> int:
-    assert isinstance(ctx.spec.mode, Replicated), "the planner was called for its own kind"
+def _get_desired_replicas(ctx: ServiceContext) -> int:
+    assert isinstance(ctx.spec.mode, Replicated), "this planner handles only replicated services"
     return max(0, ctx.spec.mode.replicas)
 
 
-def _fill(work: Work, missing: int) -> Slices[int]:
-    """Create missing tasks in the lowest free slots. Returns the number of the last one.
+def _create_missing_tasks(work: ServiceWork, missing_count: int) -> Slices[int]:
+    """Create the missing tasks in the lowest free slots. Return the number of the last slot that was filled.
 
-    Where old tasks are still stopping, the new one waits as READY.
+    In a slot whose old tasks are still stopping, the new task waits with the desired state READY.
     """
-    reason = because(ReasonCode.SCALED_UP, f"one of the {_replicas(work.ctx)} replicas that were asked for")
+    reason = make_task_reason(ReasonCode.SCALED_UP, f"one of {_get_desired_replicas(work.ctx)} desired replicas")
     changes: list[Change] = []
     number = 0
-    while missing > 0:
-        if work.draft.is_spent:
+    while missing_count > 0:
+        if work.draft.is_budget_spent:
             work.draft.add(*changes)
             changes = []
             yield
         number += 1
         work.draft.slots_left -= 1
-        slot = slot_at(work.ctx, str(number))
-        if not serves(work.ctx, slot):
-            changes.append(new_task(work.ctx, slot, reason))
-            missing -= 1
+        slot = load_slot(work.ctx, str(number))
+        if not is_slot_serving(work.ctx, slot):
+            changes.append(make_task_creation_change(work.ctx, slot, reason))
+            missing_count -= 1
             work.draft.changes_left -= 1
     work.draft.add(*changes)
     return number
 
 
-def _empty(work: Work, slots: Iterable[SlotId], why: str) -> Slices[None]:
+def _remove_slot_tasks(work: ServiceWork, slots: Iterable[SlotId], reason_text: str) -> Slices[None]:
     """Remove all tasks of these slots. The reaper deletes their records once they have stopped."""
-    reason = because(ReasonCode.SCALED_DOWN, why)
+    reason = make_task_reason(ReasonCode.SCALED_DOWN, reason_text)
     for slot_id in slots:
-        if work.draft.is_spent:
+        if work.draft.is_budget_spent:
             yield
         work.draft.slots_left -= 1
-        work.draft.spend(*(stop(task, reason, TaskState.REMOVE) for task in slot_at(work.ctx, slot_id).tasks))
+        work.draft.add_slot_changes(
+            *(make_stop_change(task, reason, TaskState.REMOVE) for task in load_slot(work.ctx, slot_id).tasks)
+        )
 
 
-# --- a look at all slots -------------------------------------------------------------------------------------------
+# --- scanning all slots --------------------------------------------------------------------------------------------
 @define(eq=False)
-class Survey:
-    """What the slots of a service need."""
+class SlotScan:
+    """The result of scanning a service's slots, grouped by what each slot needs."""
 
     is_shrinking: bool
     """Whether slots may have to be removed."""
     needs: dict[SlotNeed, dict[SlotId, None]] = field(factory=lambda: {need: {} for need in SlotNeed})
-    """The slots with each need, in order."""
+    """The slots that have each need, in scan order."""
     extra: dict[SlotId, int] = field(factory=dict)
-    """How many tasks a slot has besides one, if it had not always one."""
-    candidates: dict[SlotId, Candidate] = field(factory=dict)
-    """The slots that serve, if some may have to be removed."""
+    """The number of tasks minus one, for each slot that has not had exactly one task throughout the scan."""
+    candidates: dict[SlotId, RemovalCandidate] = field(factory=dict)
+    """The serving slots as candidates for removal, collected only if the service may be scaling down."""
     ran_at_max: Instant = NEVER
 
     @property
-    def serving(self) -> int:
-        """Number of slots that count towards the replicas."""
+    def serving_count(self) -> int:
+        """The number of slots that count toward the replica count."""
         return sum(len(slots) for need, slots in self.needs.items() if need is not SlotNeed.VACANT)
 
     def examine(self, ctx: ServiceContext, slot_id: SlotId) -> None:
-        """Note what a slot needs now."""
+        """Record what a slot currently needs."""
         tasks = ctx.view.slots_of_service(ctx.service.id).get(Number(int(slot_id)), ())
         if len(tasks) != 1 or slot_id in self.extra:
             self.extra[slot_id] = len(tasks) - 1
-        need = need_of_slot(ctx, tasks)
-        if need is SlotNeed.EXAMINE and not serves(ctx, slot_at(ctx, slot_id)):
+        need = classify_slot(ctx, tasks)
+        if need is SlotNeed.EXAMINE and not is_slot_serving(ctx, load_slot(ctx, slot_id)):
             need = SlotNeed.VACANT
         self.needs[need][slot_id] = None
         if ctx.is_updating:
-            self.ran_at_max = max(self.ran_at_max, ran_at(ctx, tasks))
+            self.ran_at_max = max(self.ran_at_max, get_latest_step_start(ctx, tasks))
         if self.is_shrinking and need is not SlotNeed.VACANT:
-            self.candidates[slot_id] = candidate(ctx, int(slot_id), tasks)
+            self.candidates[slot_id] = build_removal_candidate(ctx, int(slot_id), tasks)
 
     def forget(self, slot_id: SlotId) -> SlotId:
-        """Forget a slot that is examined again, and return it."""
+        """Discard a slot's results so that it can be examined again, and return its ID."""
         for found in self.needs.values():
             found.pop(slot_id, None)
         self.candidates.pop(slot_id, None)
         return slot_id
 
-    def those_that(self, need: SlotNeed, but: Collection[SlotId] = ()) -> Iterator[SlotId]:
-        """The slots with this need."""
-        return (slot_id for slot_id in self.needs[need] if slot_id not in but)
+    def iter_slots_needing(self, need: SlotNeed, excluded: Collection[SlotId] = ()) -> Iterator[SlotId]:
+        """Return an iterator over the slots that have this need, except those in `excluded`."""
+        return (slot_id for slot_id in self.needs[need] if slot_id not in excluded)
 
 
-def survey(work: Work, wanted: int) -> Slices[Survey]:
-    """Examine all slots of the service, of which `wanted` should serve."""
+def scan_slots(work: ServiceWork, desired_replicas: int) -> Slices[SlotScan]:
+    """Scan all slots of the service and classify them, yielding between slices of work."""
     work.is_examining = True
     while True:
         numbers = list(work.ctx.view.slots_of_service(work.ctx.service.id))
-        found = Survey(is_shrinking=len(numbers) > wanted)
+        found = SlotScan(is_shrinking=len(numbers) > desired_replicas)
         work.changed.clear()
-        for slot_id in chain(map(str, numbers), map(found.forget, work.news())):
+        for slot_id in chain(map(str, numbers), map(found.forget, work.drain_changed())):
             if work.draft.slots_left <= 0:
                 yield
             work.draft.slots_left -= 1
             found.examine(work.ctx, slot_id)
         tasks = sum(map(len, found.needs.values())) + sum(found.extra.values())
-        # If a task was missed, the view is newer than the events seen so far.
+        # If the task counts differ, the view is ahead of the events seen so far, and the scan must be repeated.
         is_complete = tasks == work.ctx.view.count_tasks_of_service(work.ctx.service.id)
-        if is_complete and (found.is_shrinking or found.serving <= wanted):
+        if is_complete and (found.is_shrinking or found.serving_count <= desired_replicas):
             work.is_examining = False
             return found
         yield

@@ -1,9 +1,9 @@
-"""Decides whether, when and how an ended task is replaced in its slot. Pure rules, called by the orchestrators.
+"""Decides whether, when and how a terminated task is replaced in its slot. Pure; called by the orchestrators.
 
 All input is in the task records: `restarts` counts the slot's restarts under its revision, `origin` and `created_at`
-date them for the time window, and `start_after` holds the delay. So a new leader continues exactly where the old one
-stopped. Replacements because of a drain, a lost node or an update are not the task's fault: they neither wait nor count
-as restarts.
+place them in the policy's time window, and `start_after` holds the delay. A new leader therefore continues exactly
+where the old one stopped. A replacement caused by a drain, a lost node or an update is not the task's fault, so it is
+neither delayed nor counted as a restart.
 """
 
 from __future__ import annotations
@@ -15,119 +15,137 @@ from attrs import frozen
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, ProcessSpec, RestartPolicy, ServiceSpec
-from swarm.model.states import Origin, RestartCondition, TaskState
+from swarm.model.states import RestartCondition, TaskOrigin, TaskState
 
-OLD_TASK_TIMEOUT_S = 60.0
-"""Longest time that a replacement waits for a predecessor that does not stop, as in SwarmKit."""
-UNLIMITED_S = 1e9
-"""Thirty years, for waits that have no end."""
-STOP_MARGIN_S = 30.0
-"""Added to a longer stop grace period, for killing the task and reporting its end."""
-DELAY_S_MAX = 300.0
-"""The longest restart delay that nobody chose. What a program waited for may be back by now."""
-QUICK_RESTARTS = 4
-"""Restarts of a slot after which the delay may grow. What the program needs, such as a database, has 20 s to start."""
-STAYED_UP_S = 30.0
-"""Seconds after which a task counts as having stayed up: the next restart is as quick as the first."""
-WITH_ITS_NODE = (TaskState.SHUTDOWN, TaskState.ORPHANED)
-"""Ends of a task that was still wanted: its node has left the cluster and stopped it, or was lost."""
+OLD_TASK_STOP_TIMEOUT_S = 60.0
+"""The maximum number of seconds that a replacement waits for its predecessor to stop, as in SwarmKit."""
+UNLIMITED_TIMEOUT_S = 1e9
+"""A timeout of about thirty years, used for waits that must never expire."""
+STOP_TIMEOUT_MARGIN_S = 30.0
+"""Seconds added to a long stop grace period, to allow for killing the task and reporting its exit."""
+RESTART_BACKOFF_MAX_S = 300.0
+"""The upper limit of the automatic restart backoff, in seconds. The limit ensures that a task is retried soon after a
+failed dependency has recovered.
+"""
+RESTARTS_BEFORE_BACKOFF = 4
+"""The number of restarts of a slot before the delay starts to grow. This gives a dependency, such as a database, 20 s
+to start.
+"""
+STABLE_UPTIME_S = 30.0
+"""Seconds of uptime after which a task is considered stable, which resets the restart backoff."""
+NODE_LOSS_STATES = (TaskState.SHUTDOWN, TaskState.ORPHANED)
+"""The terminal states that a live task reaches because of its node: the node left the cluster and stopped it, or was lost."""
 
 
 @frozen
-class Verdict:
-    """Whether to replace an ended task. `text` says why not, or which attempt it is."""
+class RestartDecision:
+    """The decision whether to replace a terminated task. `text` gives the reason for not doing so, or the attempt number."""
 
     restart: bool
     text: str = ""
 
 
-def judge(
-    ended: Task, policy: RestartPolicy, history: Iterable[Task], revision: RevisionNumber, *, job: bool = False
-) -> Verdict:
-    """The verdict on a task that ended by itself, under the policy of its own spec.
+def evaluate_restart(
+    ended_task: Task,
+    policy: RestartPolicy,
+    history: Iterable[Task],
+    revision: RevisionNumber,
+    *,
+    is_job_task: bool = False,
+) -> RestartDecision:
+    """Decide whether to restart a task that exited on its own, according to the policy in its own spec.
 
-    `history` has all tasks of its slot, including this one. `revision` is the service's current one; a task of another
-    revision starts a new count. A job's completed task is never run again.
+    `history` holds all tasks of its slot, including this one. `revision` is the service's current revision; a task from
+    another revision starts a new count. A job's completed task is never restarted.
     """
-    state = ended.status.state
+    state = ended_task.status.state
     if policy.condition is RestartCondition.NONE:
-        return Verdict(False, "its restart condition is none")
-    if state is TaskState.COMPLETE and (job or policy.condition is RestartCondition.ON_FAILURE):
-        return Verdict(False, "it completed")
-    if not policy.max_attempts or ended.revision != revision:
-        return Verdict(True)
+        return RestartDecision(False, "its restart condition is none")
+    if state is TaskState.COMPLETE and (is_job_task or policy.condition is RestartCondition.ON_FAILURE):
+        return RestartDecision(False, "the task completed")
+    if not policy.max_attempts or ended_task.revision != revision:
+        return RestartDecision(True)
     if policy.window_s <= 0:
-        count, within = ended.restarts, ""
+        count, within = ended_task.restarts, ""
     else:
-        count, within = _recent(ended, policy.window_s, history), f" within {policy.window_s:g} s"
+        count, within = _count_recent_restarts(ended_task, policy.window_s, history), f" within {policy.window_s:g} s"
     if count >= policy.max_attempts:
-        return Verdict(False, f"it was restarted {count} of at most {policy.max_attempts} times{within}")
-    return Verdict(True, f"attempt {count + 1} of {policy.max_attempts}{within}")
+        return RestartDecision(
+            False, f"the restart limit was reached ({count} of {policy.max_attempts} attempts{within})"
+        )
+    return RestartDecision(True, f"attempt {count + 1} of {policy.max_attempts}{within}")
 
 
-def _recent(ended: Task, window_s: float, history: Iterable[Task]) -> int:
-    """Number of restarts of the task's revision in its slot within the window before its end."""
-    end = ended_at(ended)
+def _count_recent_restarts(ended_task: Task, window_s: float, history: Iterable[Task]) -> int:
+    """Count the slot's restarts under the task's revision during the `window_s` seconds before the task terminated."""
+    end = get_end_time(ended_task)
     return sum(
         1
         for task in history
-        if task.origin is Origin.RESTART and task.revision == ended.revision and end - window_s < task.created_at < end
+        if task.origin is TaskOrigin.RESTART
+        and task.revision == ended_task.revision
+        and end - window_s < task.created_at < end
     )
 
 
-def ended_at(task: Task) -> Instant:
-    """When the task's last status was committed, by the leader's clock, else when the node produced it."""
+def get_end_time(task: Task) -> Instant:
+    """Return when the task's last status was committed, by the leader's clock, or else when the node reported it."""
     return task.status.applied_at or task.status.at
 
 
-def delay_before_s(ended: Task, policy: RestartPolicy) -> float:
-    """Seconds until the replacement of a task that ended by itself may start.
+def compute_restart_delay_s(ended_task: Task, policy: RestartPolicy) -> float:
+    """Return the number of seconds before the replacement of a task that exited on its own may start.
 
-    The usual delay stays for some restarts. Then it doubles with each failure, until a task has stayed up. Its last
-    length is in the task that had to wait for it, so nothing else is remembered.
+    The first few restarts use the configured delay. After that, the delay doubles with each failure until a task stays
+    up. The previous delay is derived from the task that waited for it, so no other state is needed.
     """
-    is_growing = policy.is_delay_growing and ended.status.state is not TaskState.COMPLETE
-    if not is_growing or ended.restarts < QUICK_RESTARTS or has_stayed_up(ended):
+    is_growing = policy.has_backoff and ended_task.status.state is not TaskState.COMPLETE
+    if not is_growing or ended_task.restarts < RESTARTS_BEFORE_BACKOFF or has_stayed_up(ended_task):
         return max(0.0, policy.delay_s)
-    last_s = ended.start_after - ended.created_at if ended.start_after else 0.0
-    return min(max(policy.delay_s, 2 * last_s), DELAY_S_MAX)
+    last_s = ended_task.start_after - ended_task.created_at if ended_task.start_after else 0.0
+    return min(max(policy.delay_s, 2 * last_s), RESTART_BACKOFF_MAX_S)
 
 
-def due_text(task: Task, now: Instant) -> str:
-    """When a task that waits for its restart delay may start, in words; empty for any other."""
+def describe_restart_delay(task: Task, now: Instant) -> str:
+    """Describe when a task that is waiting out its restart delay will start. Return an empty string for any other task."""
     if not task.is_live or task.desired is not TaskState.READY or task.start_after <= now:
         return ""
     return f"starts in {task.start_after - now:.0f} s, after its restart delay"
 
 
-def has_stayed_up(ended: Task) -> bool:
-    """Whether an ended task has run for long enough to count as having worked."""
-    return bool(ended.status.running_at) and ended_at(ended) - ended.status.running_at >= STAYED_UP_S
+def has_stayed_up(ended_task: Task) -> bool:
+    """Return True if a terminated task ran long enough to be considered stable."""
+    return (
+        bool(ended_task.status.running_at)
+        and get_end_time(ended_task) - ended_task.status.running_at >= STABLE_UPTIME_S
+    )
 
 
-def restarts_after(ended: Task, revision: RevisionNumber, policy: RestartPolicy) -> int:
-    """The restart count for the replacement of `ended` under `revision`. A limit counts them all; otherwise the count
-    begins anew once a task has stayed up."""
-    begins = ended.revision != revision or (not policy.max_attempts and has_stayed_up(ended))
-    return 1 if begins else ended.restarts + 1
+def compute_restart_count(ended_task: Task, revision: RevisionNumber, policy: RestartPolicy) -> int:
+    """Return the restart count for the replacement of `ended_task` under `revision`.
+
+    If the policy limits attempts, every restart counts. Otherwise the count is reset once a task has stayed up.
+    """
+    begins = ended_task.revision != revision or (not policy.max_attempts and has_stayed_up(ended_task))
+    return 1 if begins else ended_task.restarts + 1
 
 
-def old_task_timeout_s(spec: ServiceSpec | None) -> float:
-    """Seconds that a replacement waits for a task of this spec that was told to stop.
+def compute_old_task_timeout_s(spec: ServiceSpec | None) -> float:
+    """Return how many seconds a replacement waits for a task with this spec to stop.
 
-    At least a minute, or longer for a task with a longer stop grace period: otherwise both would run. One that must never
-    run twice is waited for without end.
+    The timeout is at least a minute, and is extended for a longer stop grace period so that the two tasks do not
+    overlap. For an at-most-one task, the wait is unlimited.
     """
     if spec is not None and spec.at_most_one:
-        return UNLIMITED_S
+        return UNLIMITED_TIMEOUT_S
     grace_s = (
         spec.task.runtime.stop_grace_s if spec and isinstance(spec.task.runtime, ProcessSpec | ContainerSpec) else None
     )
-    return max(OLD_TASK_TIMEOUT_S, grace_s + STOP_MARGIN_S if grace_s else 0.0)
+    return max(OLD_TASK_STOP_TIMEOUT_S, grace_s + STOP_TIMEOUT_MARGIN_S if grace_s else 0.0)
 
 
-def end_text(task: Task) -> str:
-    """How a task ended, in words, for the reasons of later decisions."""
+def describe_termination(task: Task) -> str:
+    """Describe how a task terminated, for use in the reason text of later decisions."""
     status = task.status
     word = {
         TaskState.COMPLETE: "completed",

@@ -1,11 +1,12 @@
-"""Rolling updates and rollbacks: which slots to replace now, and the update's status.
+"""Drives rolling updates and rollbacks: decides which slots to replace next, and maintains the update status.
 
-Pure; called by the orchestrators. The whole state of an update is in the store: the service's `update_status` (state,
+Pure; called by the orchestrators. All the state of an update is in the store: the service's `update_status` (state,
 number of slots to replace, failures so far), the dirty slots, and the tasks that the update created (`origin` UPDATE).
-The newest such task in a slot is the slot's *step*. It is in progress until that task runs or ends, and for `delay_s`
-after that. So a new leader continues an update, with its failures, instead of starting over.
+The newest such task in a slot is the slot's *step*. A step is in progress until its task is running or has terminated,
+and for `delay_s` after that. A new leader therefore continues an update, including its failure count, instead of
+starting over.
 
-An update tries each slot once per revision. What happens to the slot afterwards is up to the restart policy.
+An update tries each slot once per revision. After that, the restart policy determines what happens to the slot.
 """
 
 from __future__ import annotations
@@ -16,147 +17,165 @@ from enum import Enum
 
 from attrs import define, evolve, field
 
-from swarm.model.changes import Change, Group, Update
+from swarm.model.changes import Change, Transaction, Update
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Revision, Task, UpdateStatus
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import UpdateConfig
-from swarm.model.states import HALTED, UNDER_WAY, FailureAction, Origin, TaskState, UpdateOrder, UpdateState
-from swarm.model.store.references import missing
+from swarm.model.states import (
+    ACTIVE_UPDATE_STATES,
+    PAUSED_UPDATE_STATES,
+    FailureAction,
+    TaskOrigin,
+    TaskState,
+    UpdateOrder,
+    UpdateState,
+)
+from swarm.model.store.references import find_missing_references
 from swarm.plan.access.requirements import find_revoked_option
-from swarm.plan.services.context import ServiceContext, because, short
+from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.keys import SlotId
-from swarm.plan.services.repair import FAILURES, best_of, is_tried, steady_task
-from swarm.plan.services.restart import end_text, ended_at
-from swarm.plan.services.revise import as_scaled_since, next_revision
-from swarm.plan.services.slots import Slot, finished_task, stop
-from swarm.plan.services.successor import new_task
-from swarm.plan.services.volume_failover import describe_conflict, find_newly_unprotected_volume
+from swarm.plan.services.repair import FAILURE_STATES, find_steady_task, is_update_attempted, select_task_to_keep
+from swarm.plan.services.restart import describe_termination, get_end_time
+from swarm.plan.services.revise import build_next_revision, build_rollback_spec
+from swarm.plan.services.slots import Slot, find_finished_task, make_stop_change
+from swarm.plan.services.successor import make_task_creation_change
+from swarm.plan.services.volume_failover import describe_failover_conflict, find_newly_unprotected_volume
 
 
 @define(eq=False)
 class Rollout:
-    """The slots that an update concerns, so that each step examines only a few. Valid for one version of the service."""
+    """The slots involved in an update, tracked so that each step examines only a few. Valid for one version of the service."""
 
     slot_at: Callable[[ServiceContext, SlotId], Slot | None]
-    """Reads a slot. None if it needs neither repair nor update."""
+    """A function that loads a slot, or returns None if the slot needs neither a repair nor an update."""
     waiting: deque[SlotId] = field(factory=deque)
-    """Slots to update that needed nothing else when the whole service was examined, in order."""
+    """The queue of slots that needed only an update when the whole service was scanned."""
     ran_at_max: Instant = NEVER
-    """When the update's newest task began to run. Monitoring continues for its full time after that."""
+    """The time at which the update's newest task started running. The full monitoring period is counted from then."""
     open: set[SlotId] = field(factory=set)
     """Slots that are being replaced, delayed or repaired."""
     later: set[SlotId] = field(factory=set)
-    """Those of `open` that wait for their turn."""
+    """The subset of `open` that is waiting to be updated."""
     busy: set[SlotId] = field(factory=set)
-    """Those of `open` that count towards the update's parallelism."""
+    """The subset of `open` that counts toward the update's parallelism."""
 
 
 @define
 class UpdateStep:
-    """The next step of an update: slots to replace, in order, and changes of the service that commit with them."""
+    """The next step of an update: the slots to replace, in order, and the service changes to commit with them."""
 
     start: list[Slot] = field(factory=list)
     later: list[Slot] = field(factory=list)
-    """Slots that wait for their turn."""
+    """The slots that must wait for a later step."""
     more: int = 0
-    """Number of waiting slots to replace after those in `start`."""
+    """The number of queued slots to replace after those in `start`."""
     is_done: bool = False
-    """Nothing is left to do. The caller must examine the whole service, then call again with `complete`."""
-    changes: Group = ()
+    """Whether no known work remains. The caller must then scan the whole service and call again with `complete`."""
+    changes: Transaction = ()
 
 
 def is_step_starting(task: Task) -> bool:
-    """Whether the task is a step that does not run yet."""
-    return task.status.state < TaskState.RUNNING and task.origin is Origin.UPDATE and task.is_live
+    """Return True if the task was created by an update and is not running yet."""
+    return task.status.state < TaskState.RUNNING and task.origin is TaskOrigin.UPDATE and task.is_live
 
 
-def is_busy_step(ctx: ServiceContext, task: Task) -> bool:
-    """Whether the task is a step that counts towards the update's parallelism: in progress, or in its delay."""
-    if task.origin is not Origin.UPDATE:
+def counts_toward_parallelism(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task is an update step that counts toward the parallelism limit: it is starting or within its
+    delay.
+    """
+    if task.origin is not TaskOrigin.UPDATE:
         return False
     if is_step_starting(task):
         return True
     delay_s = ctx.update_config.delay_s
-    return ctx.past(ended_at(task), delay_s) + delay_s > ctx.now and ctx.is_clean(task)
+    return ctx.correct_for_skew(get_end_time(task), delay_s) + delay_s > ctx.now and ctx.is_clean(task)
 
 
-def ran_at(ctx: ServiceContext, tasks: Iterable[Task]) -> Instant:
-    """When the newest step of an update among these tasks began to run; NEVER if none runs."""
-    steps = (task for task in tasks if task.origin is Origin.UPDATE and task.status.state is TaskState.RUNNING)
-    return max((ctx.past(ended_at(task), ctx.update_config.monitor_s) for task in steps), default=NEVER)
+def get_latest_step_start(ctx: ServiceContext, tasks: Iterable[Task]) -> Instant:
+    """Return when the newest update step among these tasks started running, or `NEVER` if none is running."""
+    steps = (task for task in tasks if task.origin is TaskOrigin.UPDATE and task.status.state is TaskState.RUNNING)
+    return max((ctx.correct_for_skew(get_end_time(task), ctx.update_config.monitor_s) for task in steps), default=NEVER)
 
 
-def is_dirty(ctx: ServiceContext, slot: Slot) -> bool:
-    """Whether no task in the slot matches the spec."""
+def is_slot_dirty(ctx: ServiceContext, slot: Slot) -> bool:
+    """Return True if the slot is serving but none of its current tasks matches the spec."""
     standing = [task for task in slot.tasks if task.is_live]
     if standing:
         return not any(ctx.is_clean(task) for task in standing)
-    finished = finished_task(ctx, slot)
+    finished = find_finished_task(ctx, slot)
     return finished is not None and not ctx.is_clean(finished)
 
 
-def has_no_place(live: Collection[Task]) -> bool:
-    """Whether a slot's only live task waits for a node that may never come, as when there are more replicas than room.
+def is_unplaced_slot(live_tasks: Collection[Task]) -> bool:
+    """Return True if a slot's only live task is waiting for a node that may never appear, as when replicas exceed capacity.
 
-    Replacing it interrupts nothing, so it needs no turn in the update. A step of an update that finds no node, however,
-    does delay the update.
+    Replacing such a task interrupts nothing, so it does not have to wait its turn in the update. An update step that
+    cannot be scheduled, however, does hold up the update.
     """
-    if len(live) != 1:
+    if len(live_tasks) != 1:
         return False
-    (task,) = live
-    is_refused = bool(task.status.error) and task.origin is not Origin.UPDATE
-    return task.status.state <= TaskState.PENDING and (is_refused or task.origin is Origin.CREATED)
+    (task,) = live_tasks
+    is_refused = bool(task.status.error) and task.origin is not TaskOrigin.UPDATE
+    return task.status.state <= TaskState.PENDING and (is_refused or task.origin is TaskOrigin.CREATED)
 
 
 def plan_update(
-    ctx: ServiceContext, rollout: Rollout, slots: list[Slot], ended: list[Task], touched: set[str], *, complete: bool
+    ctx: ServiceContext,
+    rollout: Rollout,
+    slots: list[Slot],
+    ended_tasks: list[Task],
+    changed_slot_keys: set[str],
+    *,
+    is_full_scan: bool,
 ) -> UpdateStep:
-    """The update's next step, given the slots that may need something, and what is known about the others.
+    """Compute the update's next step from the slots that may need attention and from what `rollout` knows about the others.
 
-    `ended` are tasks whose end this plan handles; `touched` are the keys of slots that it already changes. Without
-    `complete`, the update is not declared complete, since `slots` may not cover the whole service.
+    `ended_tasks` lists the tasks whose termination this plan handles, and `changed_slot_keys` holds the keys of the
+    slots it already changes. The update is declared complete only if `is_full_scan` is true, because otherwise `slots` may
+    not cover the whole service.
     """
     status = ctx.service.update_status or UpdateStatus()
-    if status.state in HALTED:
+    if status.state in PAUSED_UPDATE_STATES:
         return UpdateStep()
-    under_way = status.state in UNDER_WAY
+    under_way = status.state in ACTIVE_UPDATE_STATES
     config = ctx.update_config
     pending: list[Slot] = []
     busy, ran_at_max = len(rollout.busy), rollout.ran_at_max
     for slot in slots:
-        latest = _step_of(ctx, slot)
+        latest = _find_step_task(ctx, slot)
         if latest is not None and latest.is_live and latest.status.state < TaskState.RUNNING:
             busy += 1
             continue
         if latest is not None:
-            delayed_until = Instant(ctx.past(ended_at(latest), config.delay_s) + config.delay_s)
+            delayed_until = Instant(ctx.correct_for_skew(get_end_time(latest), config.delay_s) + config.delay_s)
             if under_way and delayed_until > ctx.now:
                 busy += 1
                 ctx.draft.wake_at(slot.key, delayed_until)
-            ran_at_max = max(ran_at_max, ran_at(ctx, (latest,)))
-        if slot.key not in touched and is_dirty(ctx, slot) and not is_tried(ctx, slot.tasks):
+            ran_at_max = max(ran_at_max, get_latest_step_start(ctx, (latest,)))
+        if slot.key not in changed_slot_keys and is_slot_dirty(ctx, slot) and not is_update_attempted(ctx, slot.tasks):
             pending.append(slot)
     dirty = len(pending) + len(rollout.waiting)
     if not under_way and not dirty:
         return UpdateStep()
-    after = status if under_way else _begun(ctx, dirty)
+    after = status if under_way else _make_started_status(ctx, dirty)
     if after.total == 0 and dirty:
         after = evolve(after, total=dirty)
-    failures = _failures(ctx, ended, config) if under_way else []
+    failures = _find_failed_steps(ctx, ended_tasks, config) if under_way else []
     if failures:
         after = evolve(after, failed=after.failed + len(failures))
         if after.failed / max(after.total, 1) > config.max_failure_ratio:
-            return UpdateStep(changes=_react(ctx, after, failures[0], config.failure_action))
+            return UpdateStep(changes=_apply_failure_action(ctx, after, failures[0], config.failure_action))
     room = dirty if config.parallelism == 0 else max(0, config.parallelism - busy)
     step = UpdateStep(pending[:room], pending[room:], min(len(rollout.waiting), max(0, room - len(pending))))
-    if not dirty and not busy and not touched:
+    # Every slot has been updated. The update completes after the monitoring period, once a full scan has confirmed this.
+    if not dirty and not busy and not changed_slot_keys:
         monitored_s = 0.0 if config.failure_action is FailureAction.CONTINUE else config.monitor_s
         monitored_until = Instant(ran_at_max + monitored_s)
         if monitored_until > ctx.now:
             ctx.draft.wake_at(ctx.service.id, monitored_until)
-        elif complete:
-            after = _completed(ctx, after)
+        elif is_full_scan:
+            after = _make_completed_status(ctx, after)
         else:
             step.is_done = True
     if after != status:
@@ -165,54 +184,63 @@ def plan_update(
 
 
 def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
-    """Replace a dirty slot's task, in the order that the spec asks for.
+    """Return the changes that replace a dirty slot's task, in the update order that the spec sets.
 
-    The new task is a step of the update, unless the old one never had a node.
+    The new task counts as an update step unless the old one was never assigned to a node.
     """
     running = [task for task in slot.live if task.status.state is TaskState.RUNNING]
-    is_gentle = ctx.update_config.order is UpdateOrder.START_FIRST and not any(
+    # An at-most-one task must never overlap with its replacement, so it is always updated stop-first.
+    starts_first = ctx.update_config.order is UpdateOrder.START_FIRST and not any(
         ctx.spec_of(it).at_most_one for it in running
     )
-    kept = best_of(running) if is_gentle else None
+    kept = select_task_to_keep(running) if starts_first else None
     leaving = [task for task in slot.live if task is not kept]
     code, word = (ReasonCode.ROLLED_BACK, "rollback") if ctx.rolling_back else (ReasonCode.UPDATED, "update")
     old = slot.newest
     text = f"{word} to revision {ctx.service.revision}"
-    reason = because(code, f"{text}: replaces {short(old.id)}" if old else text, old)
-    origin = Origin.CREATED if has_no_place(slot.live) else Origin.UPDATE
-    new = new_task(ctx, slot, reason, stopping=leaving, origin=origin)
-    return [*(stop(task, because(code, f"{text}: {short(new.object.id)} replaces it")) for task in leaving), new]
+    reason = make_task_reason(code, f"{text}: replaces {shorten_id(old.id)}" if old else text, old)
+    origin = TaskOrigin.CREATED if is_unplaced_slot(slot.live) else TaskOrigin.UPDATE
+    new = make_task_creation_change(ctx, slot, reason, stopping=leaving, origin=origin)
+    return [
+        *(
+            make_stop_change(task, make_task_reason(code, f"{text}: {shorten_id(new.object.id)} replaces it"))
+            for task in leaving
+        ),
+        new,
+    ]
 
 
-# --- where it stands -----------------------------------------------------------------------------------------------
-def _step_of(ctx: ServiceContext, slot: Slot) -> Task | None:
-    """The slot's newest task that an update created and that still matches the spec."""
+# --- update progress -----------------------------------------------------------------------------------------------
+def _find_step_task(ctx: ServiceContext, slot: Slot) -> Task | None:
+    """Return the slot's newest task that was created by an update and still matches the spec."""
     for task in reversed(slot.tasks):
-        if task.origin is Origin.UPDATE and ctx.is_clean(task):
+        if task.origin is TaskOrigin.UPDATE and ctx.is_clean(task):
             return task
     return None
 
 
-def _failures(ctx: ServiceContext, ended: list[Task], config: UpdateConfig) -> list[Task]:
-    """Steps that ended before they had run for `monitor_s`. Each end is handled once, and so counted once."""
+def _find_failed_steps(ctx: ServiceContext, ended_tasks: list[Task], config: UpdateConfig) -> list[Task]:
+    """Return the update steps that terminated within `monitor_s` of starting. Each termination is handled, and so
+    counted, once.
+    """
     if config.failure_action is FailureAction.CONTINUE:
         return []
     return [
         task
-        for task in ended
-        if task.origin is Origin.UPDATE
+        for task in ended_tasks
+        if task.origin is TaskOrigin.UPDATE
         and ctx.is_clean(task)
-        and task.status.state in FAILURES
-        and (not task.status.running_at or ended_at(task) - task.status.running_at <= config.monitor_s)
+        and task.status.state in FAILURE_STATES
+        and (not task.status.running_at or get_end_time(task) - task.status.running_at <= config.monitor_s)
     ]
 
 
-# --- transitions of the status -------------------------------------------------------------------------------------
-def _begun(ctx: ServiceContext, total: int) -> UpdateStatus:
+# --- status transitions --------------------------------------------------------------------------------------------
+def _make_started_status(ctx: ServiceContext, total: int) -> UpdateStatus:
     return UpdateStatus(UpdateState.UPDATING, started_at=ctx.now, message="update in progress", total=total)
 
 
-def _completed(ctx: ServiceContext, status: UpdateStatus) -> UpdateStatus:
+def _make_completed_status(ctx: ServiceContext, status: UpdateStatus) -> UpdateStatus:
     back = status.state is UpdateState.ROLLBACK_STARTED
     return evolve(
         status,
@@ -222,21 +250,23 @@ def _completed(ctx: ServiceContext, status: UpdateStatus) -> UpdateStatus:
     )
 
 
-def _react(ctx: ServiceContext, status: UpdateStatus, culprit: Task, action: FailureAction) -> Group:
-    """Too many failures: pause the update, or roll it back. A rollback is never rolled back."""
+def _apply_failure_action(
+    ctx: ServiceContext, status: UpdateStatus, failed_task: Task, action: FailureAction
+) -> Transaction:
+    """Pause or roll back an update that has exceeded its failure ratio. A failing rollback is always paused."""
     back = status.state is UpdateState.ROLLBACK_STARTED
-    what = f"task {short(culprit.id)} {end_text(culprit)}"
+    what = f"task {shorten_id(failed_task.id)} {describe_termination(failed_task)}"
     if action is FailureAction.ROLLBACK and not back:
         previous = ctx.service.previous
         target = ctx.view.revision(ctx.service.id, previous) if previous is not None else None
-        gone = [] if target is None else missing(ctx.view, target.spec.task)
+        gone = [] if target is None else find_missing_references(ctx.view, target.spec.task)
         if target is None or gone:
-            what += "; there is no earlier revision to return to"
+            what += "; there is no earlier revision to roll back to"
             what += f": {gone[0].text} was removed" if gone else ""
         elif volume := find_newly_unprotected_volume(
-            ctx.view, ctx.service.id, as_scaled_since(ctx.view, ctx.service, target)
+            ctx.view, ctx.service.id, build_rollback_spec(ctx.view, ctx.service, target)
         ):
-            what += f"; cannot roll back to revision {target.number}: {describe_conflict(target.spec, volume)}"
+            what += f"; cannot roll back to revision {target.number}: {describe_failover_conflict(target.spec, volume)}"
         elif revoked := find_revoked_option(ctx.view, ctx.service.spec, target.spec):
             what += f"; only an admin may roll back to revision {target.number}, because it would restore {revoked}"
         else:
@@ -249,39 +279,44 @@ def _react(ctx: ServiceContext, status: UpdateStatus, culprit: Task, action: Fai
     return (Update(evolve(ctx.service, update_status=paused, updated_at=ctx.now)),)
 
 
-def _roll_back(ctx: ServiceContext, target: Revision, what: str) -> Group:
-    """Return to an earlier revision's spec, as a new revision. The failed one is not kept as the previous revision."""
-    return next_revision(
+def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str) -> Transaction:
+    """Restore an earlier revision's spec as a new revision. The failed revision does not become the rollback target."""
+    return build_next_revision(
         ctx.view,
         ctx.service,
-        as_scaled_since(ctx.view, ctx.service, target),
+        build_rollback_spec(ctx.view, ctx.service, target),
         ctx.now,
         author=ctx.draft.author,
-        note=f"automatic rollback to revision {target.number}: {what}",
-        status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=ctx.now, message=f"rolled back: {what}"),
+        note=f"automatic rollback to revision {target.number}: {failure_text}",
+        status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=ctx.now, message=f"rolled back: {failure_text}"),
         previous=None,
     )
 
 
 class SlotNeed(Enum):
-    """What a slot needs, as far as a cheap test can tell."""
+    """The attention that a slot needs, as far as a cheap check can tell."""
 
     NOTHING = "nothing"
     UPDATE_LATER = "update later"
-    """To be replaced by an update when its turn comes."""
+    """The slot is outdated and is waiting for the update to reach it."""
     EXAMINE = "examine"
     VACANT = "vacant"
-    """The slot does not serve."""
+    """The slot does not count toward the replica count."""
 
 
-def need_of_slot(ctx: ServiceContext, tasks: Collection[Task]) -> SlotNeed:
-    """Nearly every slot needs nothing, or nothing but its turn. Any other has to be examined."""
-    task = steady_task(ctx, tasks)
+def classify_slot(ctx: ServiceContext, tasks: Collection[Task]) -> SlotNeed:
+    """Classify a slot with a cheap check. Most slots need nothing or are just waiting for the update; the rest must be
+    examined.
+    """
+    task = find_steady_task(ctx, tasks)
     if task is None:
         return SlotNeed.EXAMINE
     if ctx.is_clean(task):
-        # A step that outlasted its update, on a node that was away, counts in the next one from the start.
-        busy = is_step_starting(task) or (ctx.is_updating and any(is_busy_step(ctx, step) for step in tasks))
+        # A step left over from an earlier update, on a node that was unreachable, counts toward the next update from
+        # the start.
+        busy = is_step_starting(task) or (
+            ctx.is_updating and any(counts_toward_parallelism(ctx, step) for step in tasks)
+        )
         return SlotNeed.EXAMINE if busy else SlotNeed.NOTHING
-    is_other = ctx.is_halted or is_tried(ctx, tasks) or has_no_place((task,))
+    is_other = ctx.is_halted or is_update_attempted(ctx, tasks) or is_unplaced_slot((task,))
     return SlotNeed.EXAMINE if is_other else SlotNeed.UPDATE_LATER

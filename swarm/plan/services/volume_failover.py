@@ -1,10 +1,12 @@
-"""Find volumes whose automatic failover (`--on-loss copy`) a service spec would make unsafe. Pure.
+"""Finds volumes whose automatic failover (`--on-loss copy`) a service spec would make unsafe. Pure.
 
-Starting from a replica without an operator is only safe if the task on the unreachable node has certainly stopped, and only
-the leases of `--at-most-one` ensure that. Every service that mounts such a volume therefore needs the flag. Setting the rule on
-a volume checks its services; this module is the check for the other direction, when a service changes.
+Starting from a replica without an operator is only safe if the task on the unreachable node has certainly stopped, and
+only the leases of `--at-most-one` ensure that. Every service that mounts such a volume therefore needs the flag.
+Setting the rule on a volume checks its services; this module is the check for the other direction, when a service
+changes.
 
-Jobs cannot have the flag, and external mounts do not need it. A failover waits while such a task is unfinished on the lost node.
+Jobs cannot have the flag, and external mounts do not need it. A failover waits while such a task is unfinished on the
+lost node.
 """
 
 from __future__ import annotations
@@ -12,21 +14,21 @@ from __future__ import annotations
 from swarm.model.ids import ServiceId, Slot
 from swarm.model.specs import Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.mounts import owned_volumes, volume_names
-from swarm.model.volumes.replicas import OnLoss
+from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes
+from swarm.model.volumes.replicas import FailoverPolicy
 
 
 def find_unprotected_volumes(view: StoreView, service_id: ServiceId, spec: ServiceSpec) -> list[str]:
     """Return the sorted names of the volumes with `--on-loss copy` that the spec mounts without `--at-most-one`."""
-    sources = owned_volumes(spec)
+    sources = find_owned_volumes(spec)
     if spec.at_most_one or isinstance(spec.mode, ReplicatedJob) or not sources:
         return []
-    automatic = {volume.name for volume in view.volumes.all() if volume.copies.rule.on_loss is OnLoss.COPY}
+    automatic = {volume.name for volume in view.volumes.all() if volume.copies.rule.on_loss is FailoverPolicy.COPY}
     if not automatic:
         return []
     # A source such as `data-{{.Task.Slot}}` names a different volume in each slot.
     slots = _list_slots(spec) if any("{{" in source for source in sources) else range(1, 2)
-    mounted = [volume_names(spec, service_id, Slot(slot)) for slot in slots]
+    mounted = [expand_volume_names(spec, service_id, Slot(slot)) for slot in slots]
     return sorted({name for names in mounted for name, source in names.items() if source in sources} & automatic)
 
 
@@ -42,12 +44,12 @@ def find_newly_unprotected_volume(view: StoreView, service_id: ServiceId, spec: 
     return next((name for name in names if name not in known), None)
 
 
-def describe_conflict(spec: ServiceSpec, volume: str) -> str:
-    """Return the sentence that errors, warnings and update statuses use for an unprotected volume."""
+def describe_failover_conflict(spec: ServiceSpec, volume: str) -> str:
+    """Return the message that errors, warnings and update statuses use for an unprotected volume."""
     return f"volume {volume} has --on-loss copy, which requires --at-most-one on service {spec.name}"
 
 
 def _list_slots(spec: ServiceSpec) -> range:
-    """Return the slots that the service can have without another request."""
+    """Return the slot numbers that the service can use without a further update, including through autoscaling."""
     replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else 1
     return range(1, max(1, replicas, spec.autoscale.replicas_max if spec.autoscale else 0) + 1)

@@ -1,8 +1,8 @@
-"""Work on a service as a whole, cut into turns that are short however many slots it has.
+"""Splits the reconciliation of a whole service into turns that stay short however many slots it has.
 
-The work is a generator, so its position is how far it is: nothing else has to say it. It pauses with `yield` where a call
-has done enough, and with `rest` where it waits for slots to change. The view is live, so what was read before a pause may
-be outdated after it, and slots that change meanwhile are gathered in `changed`.
+The work is a generator, so its progress needs no separate bookkeeping. It pauses with `yield` when a call has used up
+its budget, and with `wait_for_changes` when it is waiting for slots to change. The view is live, so anything read
+before a pause may be stale afterward. Slots that change in the meantime are collected in `changed`.
 """
 
 from __future__ import annotations
@@ -13,44 +13,49 @@ from attrs import define, field
 
 from swarm.model.ids import Version
 from swarm.plan.services.context import PlanDraft, ServiceContext
-from swarm.plan.services.keys import ITSELF, SlotId
+from swarm.plan.services.keys import SERVICE_ITSELF_SLOT, SlotId
 from swarm.plan.slices import Slices
 
 
 @define(eq=False)
-class Work:
-    """The work on one version of a service."""
+class ServiceWork:
+    """The in-progress reconciliation of one version of a service."""
 
     version: Version | None
-    """None for a service that was removed."""
+    """The service's store version, or None if the service was removed."""
     draft: PlanDraft = field(init=False)
-    """Of the present call, as `ctx`. Read both again after each `yield`."""
+    """The draft of the current planner call. Like `ctx`, it must be reread after each `yield`."""
     ctx: ServiceContext = field(init=False)
-    """Not set for a service that was removed."""
+    """The service's context in the current planner call. Not set if the service was removed."""
     changed: dict[SlotId, None] = field(factory=dict)
-    """Slots with news that the work has yet to take, and `ITSELF` if the service was named. An ordered set."""
+    """An ordered set of the changed slots that have not been handled yet, plus `SERVICE_ITSELF_SLOT` if the service's own
+    key was dirty.
+    """
     is_examining: bool = False
-    """Every slot that changes is noted, since the work may have examined it before."""
+    """Whether a full scan is in progress. Every changed slot is then recorded, because the scan may already have passed it.
+    """
     is_resting: bool = False
-    """The work waits for slots to change."""
+    """Whether the work is idle, waiting for slots to change."""
     turns: int = 0
-    """Number of turns so far. A memory that is older than the last turn cannot be used: a generator does not go back."""
+    """The number of turns so far. Planner memory from before the last turn is unusable, because a generator cannot be
+    rewound.
+    """
     slices: Slices[None] = field(init=False)
 
     def take_changed(self) -> set[SlotId]:
-        """The slots with news. They count as handled from now on."""
+        """Return the changed slots and mark them as handled."""
         taken = set(self.changed)
         self.changed.clear()
         return taken
 
-    def news(self) -> Iterator[SlotId]:
-        """Takes the slots with news one by one, including those that get some meanwhile."""
+    def drain_changed(self) -> Iterator[SlotId]:
+        """Remove and yield the changed slots one at a time, including any that change in the meantime."""
         while self.changed:
             slot_id, _ = self.changed.popitem()
-            if slot_id != ITSELF:
+            if slot_id != SERVICE_ITSELF_SLOT:
                 yield slot_id
 
-    def rest(self) -> Slices[None]:
-        """Pause until slots have news."""
+    def wait_for_changes(self) -> Slices[None]:
+        """Pause until a slot changes."""
         self.is_resting = not self.changed
         yield

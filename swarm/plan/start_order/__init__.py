@@ -1,4 +1,5 @@
-"""The order in which services start: `waits` says what a task waits for, `circle` finds services that wait for each other.
+"""Controls the order in which services start, based on their dependencies.
 
-`planner` lets tasks go on, and replaces the tasks of services that follow another one's updates.
+`waits` determines what a task is waiting for, and `cycles` finds dependency cycles. `planner` releases waiting tasks,
+and replaces the tasks of services that follow another service's updates.
 """

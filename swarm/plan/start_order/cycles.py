@@ -1,4 +1,4 @@
-"""Finds services that wait for each other, and puts services into the order in which they start. Pure."""
+"""Finds dependency cycles between services, and sorts services into start order. Pure."""
 
 from __future__ import annotations
 
@@ -8,12 +8,16 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 
 
-def circle(names: Iterable[str], needs: Callable[[str], Iterable[str]]) -> list[str]:
-    """The services of a circle that can be reached from `names`, in order, the first one again at the end. Empty if there
-    is none. `needs` says what a service waits for."""
+def find_dependency_cycle(names: Iterable[str], get_dependencies: Callable[[str], Iterable[str]]) -> list[str]:
+    """Return a dependency cycle reachable from `names`, in order and with its first service repeated at the end.
+
+    Return an empty list if there is none. `get_dependencies` returns the dependencies of a service.
+    """
     done: set[str] = set()
     for first in names:
         path: dict[str, None] = {}
+        # An iterative depth-first search. An entry marked True pops its service off the path once all its dependencies
+        # are done.
         ahead = [(first, False)]
         while ahead:
             name, is_over = ahead.pop()
@@ -26,31 +30,33 @@ def circle(names: Iterable[str], needs: Callable[[str], Iterable[str]]) -> list[
             elif name not in done:
                 path[name] = None
                 ahead.append((name, True))
-                ahead += [(needed, False) for needed in needs(name)]
+                ahead += [(needed, False) for needed in get_dependencies(name)]
     return []
 
 
-def circle_with(view: StoreView, spec: ServiceSpec) -> list[str]:
-    """The names of a circle that storing this spec would close; empty if it closes none."""
+def find_cycle_with_spec(view: StoreView, spec: ServiceSpec) -> list[str]:
+    """Return the service names in the dependency cycle that storing this spec would create, or an empty list."""
     if not spec.after:
         return []
     names = {spec.name.casefold(): spec.name}
 
-    def needs(name: str) -> list[str]:
-        service = view.service_named(name)
+    def list_dependencies(name: str) -> list[str]:
+        service = view.get_service_by_name(name)
         after = spec.after if name == spec.name.casefold() else () if service is None else service.spec.after
         names.update({needed.service.casefold(): needed.service for needed in after})
         return [needed.service.casefold() for needed in after]
 
-    return [names[name] for name in circle([spec.name.casefold()], needs)]
+    return [names[name] for name in find_dependency_cycle([spec.name.casefold()], list_dependencies)]
 
 
-def in_start_order(needs: Mapping[str, Iterable[str]]) -> list[list[str]]:
-    """The services in groups: each group needs only earlier ones. Those of a circle come last, together."""
+def sort_by_start_order(dependencies: Mapping[str, Iterable[str]]) -> list[list[str]]:
+    """Sort services into groups, each of which depends only on earlier groups. Services blocked by a cycle form the
+    last group.
+    """
     # Kahn's algorithm, one level at a time.
-    position = {name: index for index, name in enumerate(needs)}
-    unstarted = {name: {one for one in found if one in needs} - {name} for name, found in needs.items()}
-    dependents: dict[str, list[str]] = {name: [] for name in needs}
+    position = {name: index for index, name in enumerate(dependencies)}
+    unstarted = {name: {one for one in found if one in dependencies} - {name} for name, found in dependencies.items()}
+    dependents: dict[str, list[str]] = {name: [] for name in dependencies}
     for name, found in unstarted.items():
         for needed in found:
             dependents[needed].append(name)

@@ -1,8 +1,8 @@
-"""Lets tasks start once the services that they come after are there, and has services follow the updates of others.
+"""Starts tasks once their dependencies are met, and restarts services that follow another service's updates.
 
-Every task of a service with `after` is created with `waits_for`, which keeps it READY on its node. This planner looks at the
-condition when the task is READY, so that it counts at the moment of each start, and clears the field, which never comes back.
-So tasks that run are not touched by anything here, and a new leader finds all that it needs in the store.
+Every task of a service with `after` is created with `waits_for` set, which holds it in READY on its node. This planner
+checks the dependencies when the task is READY, so they apply at the time of each start, and then clears the field for
+good. Running tasks are therefore never affected, and a new leader finds everything it needs in the store.
 """
 
 from __future__ import annotations
@@ -13,23 +13,23 @@ from attrs import define, evolve, field
 
 from swarm.model.changes import Advance, Change
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, RevisionNumber, ServiceId
+from swarm.model.ids import IdGenerator, Instant, RevisionNumber, ServiceId
 from swarm.model.objects import NEVER, Node, Service, Task, TaskStatus
 from swarm.model.specs import Dependency
-from swarm.model.states import HALTED, TaskState, UpdateState
+from swarm.model.states import PAUSED_UPDATE_STATES, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.quarantine import about
-from swarm.plan.services.revise import revise
+from swarm.plan.quarantine import working_on
+from swarm.plan.services.revise import revise_service
 from swarm.plan.start_order.completed_jobs import CompletedJobs
-from swarm.plan.start_order.waits import Conditions, Hindrance
+from swarm.plan.start_order.waits import DependencyChecker, StartBlocker
 
-BEGIN = "begin"
-_FOLLOWED = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+STARTUP_KEY = "begin"
+_FINISHED_UPDATE_STATES = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 
 
 @define
-class _Subscriptions:
+class _DependencySubscriptions:
     """A many-to-many index between services and the lowercase names that they watch."""
 
     names: dict[ServiceId, frozenset[str]] = field(factory=dict)
@@ -52,48 +52,54 @@ class _Subscriptions:
 
 
 @define
-class Watched:
-    """The planner's memory: which services to plan again after an event. It is changed in place."""
+class StartOrderMemory:
+    """The start order planner's memory, which tracks the services to replan after an event. It is modified in place."""
 
-    declared: _Subscriptions = field(factory=_Subscriptions)
+    declared: _DependencySubscriptions = field(factory=_DependencySubscriptions)
     """The direct dependencies of each service's current spec."""
-    waiting: _Subscriptions = field(factory=_Subscriptions)
+    waiting: _DependencySubscriptions = field(factory=_DependencySubscriptions)
     """The direct dependencies of each service's waiting tasks, which may belong to earlier revisions."""
     jobs: CompletedJobs = field(factory=CompletedJobs)
-    """Leads from a service to those that wait for it through completed jobs. Empty while no task waits."""
+    """The links from a service to the services that wait for it through completed jobs. Empty while no task is waiting."""
     aside: frozenset[str] = frozenset()
+    """The IDs of the quarantined services, which the planner has crashed on."""
     led_since: Instant | None = None
-    """When this leader planned first."""
+    """The time of this leader's first plan."""
 
 
-class OrderPlanner:
-    """The planner `order`. Its keys are ids of services that come after others."""
+class StartOrderPlanner:
+    """The `order` planner, which enforces start order. Its keys are the IDs of services that have dependencies."""
 
     name = "order"
     slice_keys = 20
-    """Services in one call: with 100 tasks each, about 5 ms."""
+    """The maximum number of services per call. With 100 tasks each, this takes about 5 ms."""
 
     def __init__(self, *, is_new_leader: bool = True) -> None:
-        """A rehearsal of a leader that goes on is no new leader: it waits for no reports."""
+        """Create the planner. A dry run that keeps the current leader passes `is_new_leader=False`, so it does not wait
+        for node reports.
+        """
         self._is_new_leader = is_new_leader
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Watched, Iterable[str]]:
-        """Start with all services that come after others, and with a key that only has the time noted."""
+    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[StartOrderMemory, Iterable[str]]:
+        """Start with every service that has dependencies, plus a dummy key that makes `plan` record when leadership began."""
 
         def may_wait(service: Service) -> bool:
             # A waiting task keeps the dependencies of its own revision, which the service may have dropped since.
             return bool(service.spec.after) or any(one.spec.after for one in view.revisions_of(service.id))
 
-        return Watched(aside=frozenset(aside)), [BEGIN, *(one.id for one in view.services() if may_wait(one))]
+        return StartOrderMemory(aside=frozenset(aside)), [
+            STARTUP_KEY,
+            *(one.id for one in view.services() if may_wait(one)),
+        ]
 
-    def dirty(self, event: Event, memory: Watched) -> Iterable[str]:
-        """Services whose tasks got ready to start, and those that wait for what has changed."""
+    def dirty(self, event: Event, memory: StartOrderMemory) -> Iterable[str]:
+        """Return the services whose tasks became ready to start, and those that are waiting for the changed object."""
         after = event.after
         match event.object:
             case Task() as task:
                 name = memory.jobs.names.get(task.service_id)
                 found = set() if name is None else memory.waiting.find(memory.jobs.invalidate(name))
-                if isinstance(after, Task) and after.waits_for and event.alters(Task, _states):
+                if isinstance(after, Task) and after.waits_for and event.alters(Task, _get_task_states):
                     found.add(after.service_id)
                 return sorted(found)
             case Service() as service:
@@ -104,13 +110,15 @@ class OrderPlanner:
                 if after is None:
                     memory.jobs.names.pop(service.id, None)
                 return sorted(found)
-            case Node() if memory.waiting.names and event.alters(Node, _presence):
+            case Node() if memory.waiting.names and event.alters(Node, _get_node_presence):
                 memory.jobs = CompletedJobs()
                 return tuple(memory.waiting.names)
         return ()
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Watched, now: Instant, ids: Ids) -> Plan[Watched]:
-        """Let the tasks of these services start, or say what they wait for."""
+    def plan(
+        self, view: StoreView, keys: Collection[str], memory: StartOrderMemory, now: Instant, ids: IdGenerator
+    ) -> Plan[StartOrderMemory]:
+        """Release the waiting tasks of these services, or record what they are still waiting for."""
         groups: list[tuple[Change, ...]] = []
         wake: dict[str, Instant] = {}
         memory.led_since = min(memory.led_since or now, now)
@@ -120,12 +128,14 @@ class OrderPlanner:
             service = view.service(key)
             if service is None or key in memory.aside:
                 continue
-            with about(key):
+            with working_on(key):
                 memory.declared.replace(key, service.spec.after)
-                if group := _follow(view, service, now):
+                if group := _follow_dependency_update(view, service, now):
                     groups.append(group)
-                conditions = Conditions(view, now, memory.led_since if self._is_new_leader else NEVER, jobs=memory.jobs)
-                groups += [(change,) for change in _release(service, memory, conditions)]
+                conditions = DependencyChecker(
+                    view, now, memory.led_since if self._is_new_leader else NEVER, jobs=memory.jobs
+                )
+                groups += [(change,) for change in _update_waiting_tasks(service, memory, conditions)]
                 if conditions.again_at is not None:
                     wake[key] = conditions.again_at
         if not memory.waiting.names:
@@ -133,59 +143,68 @@ class OrderPlanner:
         return Plan(memory, tuple(groups), wake)
 
 
-def _states(task: Task) -> object:
+def _get_task_states(task: Task) -> object:
     return task.status.state, task.desired
 
 
-def _presence(node: Node) -> object:
+def _get_node_presence(node: Node) -> object:
     return node.status.state, node.description.silent, node.spec.availability
 
 
-def _release(service: Service, memory: Watched, conditions: Conditions) -> Iterable[Advance]:
-    """What changes for the service's tasks that wait."""
-    view = conditions.view
-    known: dict[RevisionNumber, Hindrance] = {}
+def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: DependencyChecker) -> Iterable[Advance]:
+    """Yield the changes for the service's waiting tasks, and subscribe the service to their dependencies."""
+    view = checker.view
+    known: dict[RevisionNumber, StartBlocker] = {}
     dependencies: list[Dependency] = []
     for task in view.tasks_of_service(service.id):
         if not task.waits_for or not task.is_live or task.status.state.is_terminal:
             continue
         if task.revision not in known:
             spec = view.spec_of(task) or service.spec
-            known[task.revision] = conditions.hindrance_of(spec)
+            known[task.revision] = checker.find_blocker(spec)
             dependencies += spec.after
-        if change := _next_of(task, known[task.revision], conditions.now):
+        if change := _advance_waiting_task(task, known[task.revision], checker.now):
             yield change
     memory.waiting.replace(service.id, dependencies)
 
 
-def _next_of(task: Task, found: Hindrance, now: Instant) -> Advance | None:
-    """What becomes of a task that waits: it may start, fails with what it waits for, or has another text."""
-    if found.waits_for and found.waits_for != task.waits_for and not found.failure:
-        return Advance(task.id, waits_for=found.waits_for)
+def _advance_waiting_task(task: Task, blocker: StartBlocker, now: Instant) -> Advance | None:
+    """Return the change for a waiting task: release it, fail it along with its dependency, or update its wait reason."""
+    if blocker.waits_for and blocker.waits_for != task.waits_for and not blocker.failure:
+        return Advance(task.id, waits_for=blocker.waits_for)
+    # Release or fail a task only when it is about to start, so that the dependencies are checked at that time.
     if task.status.state is not TaskState.READY or task.desired is TaskState.READY:
         return None
-    if found.failure:
-        text = f"what it waits for will not come: {found.failure}"
+    if blocker.failure:
+        text = f"a dependency cannot be met: {blocker.failure}"
         status = TaskStatus(TaskState.FAILED, at=now, message="failed", error=text, applied_at=now)
         return Advance(task.id, status=status)
-    return None if found.waits_for else Advance(task.id, waits_for="")
+    return None if blocker.waits_for else Advance(task.id, waits_for="")
 
 
-def _follow(view: StoreView, service: Service, now: Instant) -> tuple[Change, ...]:
-    """Replace the tasks of a service that follows another one, if that was updated after this one's last change."""
+def _follow_dependency_update(view: StoreView, service: Service, now: Instant) -> tuple[Change, ...]:
+    """Return the changes that force an update of a service if a dependency it follows was updated after the service
+    last changed.
+    """
     spec, own = service.spec, view.revision(service.id, service.revision)
-    if own is None or (service.update_status is not None and service.update_status.state in HALTED):
+    if own is None or (service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES):
         return ()
     if spec.schedule is not None:
-        return ()  # its next run comes in time, with new tasks anyway
+        return ()  # its next scheduled run gets new tasks anyway
     for needed in spec.after:
-        other = view.service_named(needed.service) if needed.is_followed else None
+        other = view.get_service_by_name(needed.service) if needed.is_followed else None
         status = None if other is None else other.update_status
-        if other is None or status is None or status.state not in _FOLLOWED or status.completed_at < own.created_at:
+        if (
+            other is None
+            or status is None
+            or status.state not in _FINISHED_UPDATE_STATES
+            or status.completed_at < own.created_at
+        ):
             continue
-        # Dated after the update, whatever this leader's clock says, so that it is followed once.
+        # Date the revision after the dependency's update regardless of this leader's clock, so that each update is
+        # followed only once.
         at = Instant(max(now, status.completed_at + 1e-3))
         task = evolve(spec.task, force_update=spec.task.force_update + 1)
         note = f"{other.spec.name} was updated"
-        return revise(view, service, evolve(spec, task=task), at, author=OrderPlanner.name, note=note)
+        return revise_service(view, service, evolve(spec, task=task), at, author=StartOrderPlanner.name, note=note)
     return ()

@@ -1,4 +1,7 @@
-"""Which volumes move and are copied together: all that one task uses, and what others use together with one of these. Pure."""
+"""Finds colocated volumes, which are moved and replicated together. Pure.
+
+Two volumes are colocated if one task mounts both. The relation is transitive.
+"""
 
 from __future__ import annotations
 
@@ -7,28 +10,28 @@ from collections.abc import Iterable, Iterator
 from swarm.model.ids import ServiceId, Slot
 from swarm.model.objects import Service, Volume
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.mounts import volume_names
+from swarm.model.volumes.mounts import expand_volume_names
 
-_Expanded = dict[tuple[ServiceId, Slot], frozenset[str]]
+_SlotVolumeCache = dict[tuple[ServiceId, Slot], frozenset[str]]
 """A cache of the volume names of each slot."""
 
 
-def group_of(view: StoreView, volume: Volume) -> tuple[Volume, ...]:
-    """The volumes that have to be of one moment with this one, which is among them. By name."""
+def find_volume_group(view: StoreView, volume: Volume) -> tuple[Volume, ...]:
+    """Return the volumes that must be snapshotted together with this one, including itself, sorted by name."""
     names = find_colocated_names(view, [volume.name])
-    stored = [view.volumes.named(name) for name in sorted(names)]
+    stored = [view.volumes.get_by_name(name) for name in sorted(names)]
     return tuple([one for one in stored if one is not None and (not one.is_unlisted or one.name == volume.name)])
 
 
-def find_colocated_names(view: StoreView, start: Iterable[str]) -> set[str]:
-    """Return these volume names, and all others that a task mounts together with one of the result."""
-    names = set(start)
+def find_colocated_names(view: StoreView, initial_names: Iterable[str]) -> set[str]:
+    """Return these volume names and, transitively, all others that a task mounts together with one of them."""
+    names = set(initial_names)
     new = sorted(names)
-    # A service with n volumes is met n times, so its mounts are expanded and merged only once.
-    expanded: _Expanded = {}
+    # A service with n volumes is visited n times, so its mounts are cached and merged only once.
+    expanded: _SlotVolumeCache = {}
     merged: set[frozenset[str]] = set()
     while new:
-        for _, found in _find_uses(view, new.pop(), expanded):
+        for _, found in _find_slots_mounting_volume(view, new.pop(), expanded):
             if found not in merged:
                 merged.add(found)
                 new += found - names
@@ -36,27 +39,29 @@ def find_colocated_names(view: StoreView, start: Iterable[str]) -> set[str]:
     return names
 
 
-def _find_uses(view: StoreView, name: str, expanded: _Expanded) -> Iterator[tuple[Service, frozenset[str]]]:
-    """Yield the service and all volumes of each slot that mounts this one."""
+def _find_slots_mounting_volume(
+    view: StoreView, name: str, cache: _SlotVolumeCache
+) -> Iterator[tuple[Service, frozenset[str]]]:
+    """Yield the service and all volume names of each slot that mounts this volume."""
     for id, candidates in view.volumes.find_candidates(name).items():
         if (service := view.service(id)) is None:
             continue
         existing = view.slots_of_service(id)
         slots = existing if candidates is None else [slot for slot in candidates if slot in existing]
         for slot in {Slot(1), *slots}:
-            if (id, slot) not in expanded:
-                expanded[id, slot] = frozenset(volume_names(service.spec, id, slot))
-            if name in expanded[id, slot]:
-                yield service, expanded[id, slot]
+            if (id, slot) not in cache:
+                cache[id, slot] = frozenset(expand_volume_names(service.spec, id, slot))
+            if name in cache[id, slot]:
+                yield service, cache[id, slot]
 
 
-def services_using(view: StoreView, *names: str) -> list[Service]:
+def find_consumer_services(view: StoreView, *names: str) -> list[Service]:
     """Return the services whose current spec mounts one of these volumes in some slot, sorted by id."""
-    expanded: _Expanded = {}
-    found = {service.id: service for name in names for service, _ in _find_uses(view, name, expanded)}
+    expanded: _SlotVolumeCache = {}
+    found = {service.id: service for name in names for service, _ in _find_slots_mounting_volume(view, name, expanded)}
     return [found[id] for id in sorted(found)]
 
 
-def services_with(view: StoreView, name: str) -> list[Service]:
-    """The services whose present spec may name the volume, by id."""
+def find_candidate_services(view: StoreView, name: str) -> list[Service]:
+    """Return the services whose current spec may refer to the volume, sorted by id."""
     return [found for id in view.volumes.find_candidates(name) if (found := view.service(id)) is not None]

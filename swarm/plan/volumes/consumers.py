@@ -1,4 +1,4 @@
-"""Finds the tasks that mount a volume, and how many replicas may have separate data under its name. Pure."""
+"""Finds the tasks that mount a volume, and counts how many service replicas may have separate data under its name. Pure."""
 
 from __future__ import annotations
 
@@ -9,34 +9,34 @@ from swarm.model.objects import Task
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.mounts import owned_volumes, volume_names
-from swarm.plan.volumes.colocation import services_with
+from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes
+from swarm.plan.volumes.colocation import find_candidate_services
 
 
-def is_active(view: StoreView, task: Task) -> bool:
-    """Return whether the task is on its node to stay. A task on a lost node may already have been replaced."""
+def is_task_active(view: StoreView, task: Task) -> bool:
+    """Return whether the task is meant to run and is on a ready node. A task on a lost node may already have been replaced."""
     if not task.is_live or not task.is_on_node:
         return False
     node = view.node(task.node_id)
     return node is not None and node.status.state is NodeState.READY
 
 
-def unfinished_tasks(view: StoreView, name: str) -> list[Task]:
+def find_unfinished_consumers(view: StoreView, name: str) -> list[Task]:
     """Return the tasks that may still write to the volume, whatever their node and desired state."""
-    return _find_tasks(view, name, lambda task: task.is_on_node)
+    return _find_tasks_mounting_volume(view, name, lambda task: task.is_on_node)
 
 
-def wanted_tasks(view: StoreView, name: str) -> list[Task]:
-    """Return the tasks that are meant to run with the volume, including those that wait for a node."""
-    return _find_tasks(view, name, lambda task: task.is_live and not task.status.state.is_terminal)
+def find_desired_consumers(view: StoreView, name: str) -> list[Task]:
+    """Return the tasks that are meant to run with the volume, including those that are waiting for a node."""
+    return _find_tasks_mounting_volume(view, name, lambda task: task.is_live and not task.status.state.is_terminal)
 
 
-def active_tasks(view: StoreView, name: str) -> list[Task]:
-    """Return the tasks that use the volume now."""
-    return _find_tasks(view, name, lambda task: is_active(view, task))
+def find_active_consumers(view: StoreView, name: str) -> list[Task]:
+    """Return the tasks that are currently using the volume."""
+    return _find_tasks_mounting_volume(view, name, lambda task: is_task_active(view, task))
 
 
-def _find_tasks(view: StoreView, name: str, matches: Callable[[Task], bool]) -> list[Task]:
+def _find_tasks_mounting_volume(view: StoreView, name: str, predicate: Callable[[Task], bool]) -> list[Task]:
     found: list[Task] = []
     for id, slots in view.volumes.find_candidates(name).items():
         by_slot = view.slots_of_service(id)
@@ -46,23 +46,25 @@ def _find_tasks(view: StoreView, name: str, matches: Callable[[Task], bool]) -> 
             else [it for slot in sorted(slots) for it in by_slot.get(slot, ())]
         )
         for task in tasks:
-            spec = view.spec_of(task) if matches(task) else None
-            if spec is not None and name in volume_names(spec, id, task.slot):
+            spec = view.spec_of(task) if predicate(task) else None
+            if spec is not None and name in expand_volume_names(spec, id, task.slot):
                 found.append(task)
     return found
 
 
-def is_per_slot(source: str) -> bool:
+def is_per_slot_source(source: str) -> bool:
     """Return whether a mount's source gives each slot a volume of its own."""
     return "{{" in source and ".Slot" in source
 
 
-def count_homes_wanted(view: StoreView, name: str) -> int:
-    """Return the number of nodes on which services may begin the volume. At least 1: a service without tasks keeps its data."""
+def count_desired_primaries(view: StoreView, name: str) -> int:
+    """Return the number of nodes on which services may create the volume. At least 1, because a service without tasks
+    keeps its data.
+    """
     counts = [1]
-    for service in services_with(view, name):
+    for service in find_candidate_services(view, name):
         spec = service.spec
-        source = volume_names(spec, service.id, Slot(1)).get(name, "")
-        if isinstance(spec.mode, Replicated) and source in owned_volumes(spec) and not is_per_slot(source):
+        source = expand_volume_names(spec, service.id, Slot(1)).get(name, "")
+        if isinstance(spec.mode, Replicated) and source in find_owned_volumes(spec) and not is_per_slot_source(source):
             counts.append(spec.mode.replicas)
     return max(counts)

@@ -1,4 +1,4 @@
-"""Recognizes what has happened to a volume from two consecutive stored states, for `swarm events`. Pure.
+"""Derives volume events for `swarm events` from two consecutive stored states of a volume. Pure.
 
 Routine changes, such as reports and replication rounds, have no event.
 """
@@ -11,13 +11,13 @@ from enum import StrEnum
 from attrs import frozen
 
 from swarm.model.ids import Instant, NodeId
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.local import Home, Volume
+from swarm.model.volumes.local import Volume, VolumePrimary
 from swarm.model.volumes.markers import PromotionSource
 from swarm.plan.volumes.directories import find_conflicts
-from swarm.plan.volumes.explain import span
-from swarm.plan.volumes.readiness import find_problem
+from swarm.plan.volumes.explain import format_span
+from swarm.plan.volumes.readiness import find_volume_problem
 
 
 class VolumeAction(StrEnum):
@@ -27,12 +27,12 @@ class VolumeAction(StrEnum):
     RESOLVE = "resolve"
     """The conflict has ended."""
     FOLLOW = "follow"
-    """Nodes have newer data than the store knew, and the store now points to it."""
+    """Nodes reported newer data than the store knew of, and the store now points to that data."""
     FAILOVER = "failover"
     MOVE = "move"
     """A move has completed."""
     ABORT = "abort"
-    """A move has ended without arriving."""
+    """A move has ended without completing."""
     PROMOTE = "promote"
     SET_ASIDE = "set-aside"
 
@@ -41,93 +41,108 @@ class VolumeAction(StrEnum):
 class VolumeEvent:
     action: VolumeAction
     node_id: NodeId
-    """The node that it mainly concerns; empty if there is none."""
+    """The node that the event mainly concerns; empty if there is none."""
     text: str
 
 
-def find_volume_events(view: StoreView, before: Volume, after: Volume, now: Instant) -> Iterator[VolumeEvent]:
-    """Yield the events of one change to a volume. `view` is the state after it."""
-    if after.is_unlisted:
+def find_volume_events(view: StoreView, old_volume: Volume, new_volume: Volume, now: Instant) -> Iterator[VolumeEvent]:
+    """Yield the events for one change to a volume. `view` is the state after the change."""
+    if new_volume.is_unlisted:
         return
-    yield from _find_aborted_move(view, before, after)
-    for home in after.homes:
-        if event := _explain_primary(view, before, after, home, now):
+    yield from _find_aborted_move(view, old_volume, new_volume)
+    for home in new_volume.homes:
+        if event := _find_primary_event(view, old_volume, new_volume, home, now):
             yield event
-    yield from _find_conflict_change(view, before, after)
-    yield from _find_set_aside(view, before, after)
+    yield from _find_conflict_change(view, old_volume, new_volume)
+    yield from _find_quarantine_events(view, old_volume, new_volume)
 
 
-def _find_aborted_move(view: StoreView, before: Volume, after: Volume) -> Iterator[VolumeEvent]:
-    move, failure = before.move, after.move_failure
-    if move is None or move.target in after.nodes or (after.move is not None and after.move.ticket == move.ticket):
+def _find_aborted_move(view: StoreView, old_volume: Volume, new_volume: Volume) -> Iterator[VolumeEvent]:
+    move, failure = old_volume.move, new_volume.move_failure
+    if (
+        move is None
+        or move.target in new_volume.nodes
+        or (new_volume.move is not None and new_volume.move.ticket == move.ticket)
+    ):
         return
     reason = (
-        f"was aborted: {failure.error}" if failure is not None and failure != before.move_failure else "was canceled"
+        f"was aborted: {failure.error}"
+        if failure is not None and failure != old_volume.move_failure
+        else "was canceled"
     )
-    yield VolumeEvent(VolumeAction.ABORT, move.target, f"the move to {node_name(view, move.target)} {reason}")
+    yield VolumeEvent(VolumeAction.ABORT, move.target, f"the move to {format_node_name(view, move.target)} {reason}")
 
 
-def _explain_primary(view: StoreView, before: Volume, after: Volume, home: Home, now: Instant) -> VolumeEvent | None:
-    """Return why `home` has become a primary; None if it was one already, or if its volume is only being recorded."""
-    generation, move, recovery = home.generation, before.move, before.copies.recovery
-    earlier = [one.generation for one in before.homes if one.generation is not None]
-    if not before.homes or generation in earlier:
+def _find_primary_event(
+    view: StoreView, old_volume: Volume, new_volume: Volume, primary: VolumePrimary, now: Instant
+) -> VolumeEvent | None:
+    """Return the event that explains why `primary` has become a primary directory. Return None if it already was one,
+    or if the volume is being recorded for the first time.
+    """
+    generation, move, recovery = primary.generation, old_volume.move, old_volume.copies.recovery
+    earlier = [one.generation for one in old_volume.homes if one.generation is not None]
+    if not old_volume.homes or generation in earlier:
         return None
-    former = ", ".join(one.hostname or "an unknown node" for one in before.homes)
-    token, is_new_node = "" if generation is None else generation.token, home.node_id not in before.nodes
+    former = ", ".join(one.hostname or "an unknown node" for one in old_volume.homes)
+    token, is_new_node = "" if generation is None else generation.token, primary.node_id not in old_volume.nodes
 
     # Moves and failovers name their generation in advance, unless a node of an earlier release takes part.
-    if move is not None and is_new_node and home.node_id == move.target and token in ("", move.successor):
-        return VolumeEvent(VolumeAction.MOVE, home.node_id, f"moved from {former} to {home.hostname}")
-    if recovery is not None and is_new_node and home.node_id == recovery.node_id and token in ("", recovery.successor):
-        taken_at = next((copy.at for copy in before.copies.kept if copy.moment == recovery.moment), None)
-        age = "" if taken_at is None else f", {span(now - taken_at)} old"
+    if move is not None and is_new_node and primary.node_id == move.target and token in ("", move.successor):
+        return VolumeEvent(VolumeAction.MOVE, primary.node_id, f"moved from {former} to {primary.hostname}")
+    if (
+        recovery is not None
+        and is_new_node
+        and primary.node_id == recovery.node_id
+        and token in ("", recovery.successor)
+    ):
+        taken_at = next((copy.at for copy in old_volume.copies.kept if copy.moment == recovery.moment), None)
+        age = "" if taken_at is None else f", {format_span(now - taken_at)} old"
         return VolumeEvent(
-            VolumeAction.FAILOVER, home.node_id, f"{former} is lost; using the copy on {home.hostname}{age}"
+            VolumeAction.FAILOVER, primary.node_id, f"{former} is lost; using the copy on {primary.hostname}{age}"
         )
     if generation is None:
         return None
 
     # A token that is on a disk before the store has it was committed in a history that the store has lost.
-    if any(token in (one.token, one.marker.successor) for one in after.directories):
+    if any(token in (one.token, one.marker.successor) for one in new_volume.directories):
         if not any(generation.descends_from(one) for one in earlier):
             return None
-        where = home.hostname or "a node that has not reported yet"
+        where = primary.hostname or "a node that has not reported yet"
         text = f"the newest data is generation {generation.number} on {where}, not the data on {former}"
-        return VolumeEvent(VolumeAction.FOLLOW, home.node_id, text)
+        return VolumeEvent(VolumeAction.FOLLOW, primary.node_id, text)
 
-    promotion = home.promotion
-    if promotion is None or promotion.source in (PromotionSource.NEW, PromotionSource.UNMARKED) or home.is_extra:
+    promotion = primary.promotion
+    if promotion is None or promotion.source in (PromotionSource.NEW, PromotionSource.UNMARKED) or primary.is_extra:
         return None
-    # The end of a restore's verification and an aborted move also begin a generation, on the same data.
+    # The end of a restore's verification and an aborted move also start a new generation, on the same data.
     is_same_data = not is_new_node and promotion.source is PromotionSource.DIRECTORY and not promotion.location
-    if is_same_data and (move is not None or before.verification is not None):
+    if is_same_data and (move is not None or old_volume.verification is not None):
         return None
     origin = f"; it was on {former}" if is_new_node else ""
     if promotion.source is PromotionSource.EMPTY:
-        return VolumeEvent(VolumeAction.PROMOTE, home.node_id, f"starts empty on {home.hostname}{origin}")
-    directory = ":".join(filter(None, (home.hostname, promotion.location)))
-    return VolumeEvent(VolumeAction.PROMOTE, home.node_id, f"{directory} becomes the primary{origin}")
+        return VolumeEvent(VolumeAction.PROMOTE, primary.node_id, f"starts empty on {primary.hostname}{origin}")
+    directory = ":".join(filter(None, (primary.hostname, promotion.location)))
+    return VolumeEvent(VolumeAction.PROMOTE, primary.node_id, f"{directory} becomes the primary directory{origin}")
 
 
-def _find_conflict_change(view: StoreView, before: Volume, after: Volume) -> Iterator[VolumeEvent]:
-    had_conflict, conflicts = bool(find_conflicts(before)), find_conflicts(after)
-    if conflicts and not had_conflict and (problem := find_problem(view, after)):
+def _find_conflict_change(view: StoreView, old_volume: Volume, new_volume: Volume) -> Iterator[VolumeEvent]:
+    had_conflict, conflicts = bool(find_conflicts(old_volume)), find_conflicts(new_volume)
+    if conflicts and not had_conflict and (problem := find_volume_problem(view, new_volume)):
         yield VolumeEvent(VolumeAction.CONFLICT, conflicts[0].node_id, problem.text)
     elif had_conflict and not conflicts:
-        primary = after.homes[0] if after.homes else Home(NodeId(""))
+        primary = new_volume.homes[0] if new_volume.homes else VolumePrimary(NodeId(""))
         where = f"; the primary is on {primary.hostname}" if primary.hostname else ""
-        yield VolumeEvent(VolumeAction.RESOLVE, primary.node_id, f"the conflict has ended{where}")
+        yield VolumeEvent(VolumeAction.RESOLVE, primary.node_id, f"the conflict is resolved{where}")
 
 
-def _find_set_aside(view: StoreView, before: Volume, after: Volume) -> Iterator[VolumeEvent]:
-    if before.verification is not None:
+def _find_quarantine_events(view: StoreView, old_volume: Volume, new_volume: Volume) -> Iterator[VolumeEvent]:
+    if old_volume.verification is not None:
         return  # A restore clears the list of directories, so all of them look new.
-    for node_id, name in sorted(_list_set_aside(after) - _list_set_aside(before)):
-        text = f"earlier data on {node_name(view, node_id)} is kept as the volume {name}"
+    for node_id, name in sorted(_list_quarantined_directories(new_volume) - _list_quarantined_directories(old_volume)):
+        text = f"earlier data on {format_node_name(view, node_id)} is kept as the volume {name}"
         yield VolumeEvent(VolumeAction.SET_ASIDE, node_id, text)
 
 
-def _list_set_aside(volume: Volume) -> set[tuple[NodeId, str]]:
+def _list_quarantined_directories(volume: Volume) -> set[tuple[NodeId, str]]:
     reported = {(one.node_id, one.set_aside_as) for one in volume.directories if one.set_aside_as}
     return reported | {(one.node_id, one.name) for one in volume.copies.lost if one.is_set_aside}

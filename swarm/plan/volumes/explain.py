@@ -1,4 +1,4 @@
-"""Says what became of volumes whose node is lost, and what helps, for `svc why`. Pure."""
+"""Explains the state of volumes whose node is lost and suggests a remedy, for `svc why`. Pure."""
 
 from __future__ import annotations
 
@@ -7,95 +7,101 @@ from attrs import frozen
 from swarm.model.ids import Instant, ServiceId, Slot
 from swarm.model.objects import Volume
 from swarm.model.specs import ServiceSpec
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.mounts import volume_names
-from swarm.model.volumes.replicas import OnLoss
-from swarm.plan.formatting import listed
+from swarm.model.volumes.mounts import expand_volume_names
+from swarm.model.volumes.replicas import FailoverPolicy
+from swarm.plan.formatting import format_list
 from swarm.plan.nodes.fencing import is_fenced
-from swarm.plan.volumes.colocation import group_of
-from swarm.plan.volumes.consumers import unfinished_tasks
-from swarm.plan.volumes.directories import node_of
-from swarm.plan.volumes.failover import is_too_old, lost_home, newest
-from swarm.plan.volumes.placement import find_blocking_problem, find_usable_homes
-from swarm.plan.volumes.readiness import Problem, advise_promotion
-from swarm.plan.volumes.replication import common_copies, rule_of
+from swarm.plan.volumes.colocation import find_volume_group
+from swarm.plan.volumes.consumers import find_unfinished_consumers
+from swarm.plan.volumes.directories import find_data_node
+from swarm.plan.volumes.failover import find_failover_replica, find_lost_primary, is_replica_too_old
+from swarm.plan.volumes.placement import find_blocking_problem, find_usable_primaries
+from swarm.plan.volumes.readiness import VolumeProblem, format_promotion_advice
+from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
 
 
 @frozen
-class Loss:
-    """A lost volume in words."""
+class VolumeLoss:
+    """A description of a lost volume for the user."""
 
     text: str
-    """`volume pgdata is on w1, which has been lost for 4 min; newest copy: w2, 3 min old`."""
+    """The problem, such as `volume pgdata is on w1, which has been lost for 4 min; newest copy: w2, 3 min old`."""
     advice: str
-    """The command that helps, and what follows. Empty if nobody has to do anything."""
+    """The command that resolves the problem, and its effect. Empty if no action is needed."""
 
 
-def loss_of(view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slot, now: Instant) -> Loss | None:
-    """Describe the first of a slot's volumes that is lost or cannot be trusted; None if all are available."""
-    for name in volume_names(spec, service_id, slot):
-        volume = view.volumes.named(name)
+def find_volume_loss(
+    view: StoreView, spec: ServiceSpec, service_id: ServiceId, slot: Slot, now: Instant
+) -> VolumeLoss | None:
+    """Describe the first of a slot's volumes that is lost or cannot be trusted. Return None if all are available."""
+    for name in expand_volume_names(spec, service_id, slot):
+        volume = view.volumes.get_by_name(name)
         if volume is None or volume.copies.recovery is not None:
             continue
         if problem := find_blocking_problem(view, volume):
-            return Loss(problem.text, problem.remedy)
-        if lost_home(view, volume) is not None:
-            return _loss(view, volume, now)
+            return VolumeLoss(problem.text, problem.remedy)
+        if find_lost_primary(view, volume) is not None:
+            return _describe_loss(view, volume, now)
     return None
 
 
-def find_departure_problem(view: StoreView, volume: Volume) -> Problem | None:
-    """Return the problem of a volume whose data is only on nodes that have left the cluster; None if it has another."""
-    homes = find_usable_homes(view, volume)
-    if not homes or volume.copies.recovery is not None or any(node_of(view, home) is not None for home in homes):
+def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem | None:
+    """Return the problem of a volume whose data is only on nodes that have left the cluster, or None if that is not the
+    case.
+    """
+    homes = find_usable_primaries(view, volume)
+    if not homes or volume.copies.recovery is not None or any(find_data_node(view, home) is not None for home in homes):
         return None
-    where = listed([home.hostname or home.node_id for home in homes])
-    text, group = f"volume {volume.name} is on {where}, which left the cluster", group_of(view, volume)
-    given_up = [home for one in group if (home := lost_home(view, one)) is not None and home.is_given_up]
-    if len(given_up) == len(group) and newest(view, group) is not None:
-        return Problem(text)  # it fails over as soon as a task needs it
+    where = format_list([home.hostname or home.node_id for home in homes])
+    text, group = f"volume {volume.name} is on {where}, which left the cluster", find_volume_group(view, volume)
+    given_up = [home for one in group if (home := find_lost_primary(view, one)) is not None and home.is_given_up]
+    if len(given_up) == len(group) and find_failover_replica(view, group) is not None:
+        return VolumeProblem(text)  # it fails over as soon as a task needs it
     empty = f"`swarm volume promote {volume.name} NODE --empty` starts without data"
-    return Problem(text, f"join that machine again with its disk; or {advise_promotion(volume.name)}; {empty}")
+    return VolumeProblem(text, f"rejoin that host with its disk; or {format_promotion_advice(volume.name)}; {empty}")
 
 
-def _loss(view: StoreView, volume: Volume, now: Instant) -> Loss:
-    home, group = volume.homes[0], group_of(view, volume)
-    node, kept = node_of(view, home), common_copies(group)
+def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
+    home, group = volume.homes[0], find_volume_group(view, volume)
+    node, kept = find_data_node(view, home), find_common_replicas(group)
     where = home.hostname or home.node_id
-    since = f"has been lost for {span(now - node.status.since)}" if node is not None else "left the cluster"
+    since = f"has been lost for {format_span(now - node.status.since)}" if node is not None else "left the cluster"
     text = f"volume {volume.name} is on {where}, which {since}"
     if not kept:
         back = f"bring node {where} back" if node is not None else "restore the data on a node"
-        return Loss(
+        return VolumeLoss(
             f"{text}; there is no copy",
-            f"{back}, or run `swarm volume update {volume.name} --home NODE` where they are",
+            f"{back}, or run `swarm volume update {volume.name} --home NODE` with the node that has the data",
         )
     copy = max(kept, key=lambda copy: copy.at)
-    text += f"; newest copy: {copy.hostname}, {span(now - copy.at)} old"
-    usable = newest(view, group)
+    text += f"; newest copy: {copy.hostname}, {format_span(now - copy.at)} old"
+    usable = find_failover_replica(view, group)
     if usable is None:
-        return Loss(text, f"bring node {where} or {copy.hostname} back")
+        return VolumeLoss(text, f"bring node {where} or {copy.hostname} back")
     if node is None and not home.is_given_up:
-        return Loss(
-            text, f"run `swarm volume move {volume.name} {node_name(view, copy.node_id)}`, and it starts from the copy"
+        return VolumeLoss(
+            text,
+            f"run `swarm volume move {volume.name} {format_node_name(view, copy.node_id)}` to fail over to the copy",
         )
     if node is None or is_fenced(node):
-        return Loss(text, "")
-    if rule_of(group).on_loss is OnLoss.COPY and is_too_old(view, group, usable):
-        text += f", which is more than --copy-max-age allows ({span(rule_of(group).effective_max_age_s)})"
-    elif rule_of(group).on_loss is OnLoss.COPY:
-        text += f", from which it starts once {where} has surely ended its tasks"
-        specs = [view.spec_of(task) for one in group for task in unfinished_tasks(view, one.name)]
+        return VolumeLoss(text, "")
+    if merge_replication_rules(group).on_loss is FailoverPolicy.COPY and is_replica_too_old(view, group, usable):
+        text += f", which is more than --copy-max-age allows ({format_span(merge_replication_rules(group).effective_max_age_s)})"
+    elif merge_replication_rules(group).on_loss is FailoverPolicy.COPY:
+        text += f", which will be used once {where} is known to have stopped its tasks"
+        specs = [view.spec_of(task) for one in group for task in find_unfinished_consumers(view, one.name)]
         if all(spec is not None and spec.at_most_one for spec in specs):
-            return Loss(text, "")  # their leases expire without an operator
-    return Loss(
-        text, f"bring node {where} back; or, if it is off, run `swarm node fence {where}`, and it starts from the copy"
+            return VolumeLoss(text, "")  # their leases expire without an operator
+    return VolumeLoss(
+        text,
+        f"bring node {where} back; or, if the node is powered off, run `swarm node fence {where}` to fail over to the copy",
     )
 
 
-def span(seconds: float) -> str:
-    """`40 s`, `4 min`, `3 h` or `2 days`."""
+def format_span(seconds: float) -> str:
+    """Format a duration in a single unit, such as `40 s`, `4 min`, `3 h` or `2 days`."""
     for unit, length in (("days", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= 2 * length:
             return f"{seconds // length:.0f} {unit}"

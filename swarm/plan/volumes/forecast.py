@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.changes import Group, Update
+from swarm.model.changes import Transaction, Update
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Volume
-from swarm.model.states import MoveStep, NodeState
+from swarm.model.states import NodeState, VolumeMovePhase
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.markers import Directory, DirectoryRole, Marker
-from swarm.plan.volumes.directories import has_reported
+from swarm.model.volumes.markers import DirectoryRole, VolumeDirectory, VolumeMarker
+from swarm.plan.volumes.directories import has_reported_directories
 from swarm.plan.volumes.failover import apply_failover_report
-from swarm.plan.volumes.migration import apply_pass_report
+from swarm.plan.volumes.migration import apply_copy_pass_report
 
 
-def assume_node_reports(view: StoreView, now: Instant) -> list[Group]:
-    """Return the transactions that would follow if every ready node carried out its orders at once.
+def assume_node_reports(view: StoreView, now: Instant) -> list[Transaction]:
+    """Return the transactions that would follow if every ready node carried out its volume requests at once.
 
     Replication rounds are left out: a forecast must not count on a replica that does not exist yet.
     """
-    groups: list[Group] = []
+    groups: list[Transaction] = []
     failovers: dict[tuple[str, NodeId], None] = {}
     for volume in view.volumes.all():
         recovery = volume.copies.recovery
@@ -34,10 +34,10 @@ def assume_node_reports(view: StoreView, now: Instant) -> list[Group]:
 def _assume_promotions(view: StoreView, volume: Volume) -> Volume:
     for home in volume.homes:
         is_due = home.promotion is not None and not home.promotion.error
-        if is_due and _is_ready(view, home.node_id) and has_reported(view.node(home.node_id)):
+        if is_due and _is_ready(view, home.node_id) and has_reported_directories(view.node(home.node_id)):
             homes = tuple([evolve(one, promotion=None) if one is home else one for one in volume.homes])
-            volume = _with_marker(
-                evolve(volume, homes=homes), home.node_id, Marker(DirectoryRole.PRIMARY, home.generation)
+            volume = _replace_directory_marker(
+                evolve(volume, homes=homes), home.node_id, VolumeMarker(DirectoryRole.PRIMARY, home.generation)
             )
     return volume
 
@@ -47,16 +47,22 @@ def _assume_move(view: StoreView, volume: Volume, now: Instant) -> Volume:
     if move is None or not (_is_ready(view, move.source) and _is_ready(view, move.target)):
         return volume
     if not move.is_whole:
-        return apply_pass_report(volume, move.ticket, move.step, now) if move.step is not MoveStep.STOPPING else volume
+        return (
+            apply_copy_pass_report(volume, move.ticket, move.step, now)
+            if move.step is not VolumeMovePhase.STOPPING
+            else volume
+        )
     generation = volume.homes[0].generation
     if generation is None:
         return volume
-    return _with_marker(volume, move.source, Marker(DirectoryRole.SUPERSEDED, generation, move.successor))
+    return _replace_directory_marker(
+        volume, move.source, VolumeMarker(DirectoryRole.SUPERSEDED, generation, move.successor)
+    )
 
 
-def _with_marker(volume: Volume, node_id: NodeId, marker: Marker) -> Volume:
+def _replace_directory_marker(volume: Volume, node_id: NodeId, marker: VolumeMarker) -> Volume:
     others = [one for one in volume.directories if one.node_id != node_id or one.location]
-    directories = [*others, Directory(volume.name, marker, node_id=node_id)]
+    directories = [*others, VolumeDirectory(volume.name, marker, node_id=node_id)]
     return evolve(volume, directories=tuple(sorted(directories, key=lambda one: (one.node_id, one.location))))
 
 

@@ -11,76 +11,78 @@ from collections.abc import Iterator
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task, Volume
 from swarm.model.states import NodeState, TaskState
-from swarm.model.store.node_names import node_name, task_name
+from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import listed
-from swarm.plan.volumes.colocation import services_using
-from swarm.plan.volumes.local_state import LocalState, untracked_state
-from swarm.plan.volumes.migration import check_source
-from swarm.plan.volumes.placement import has_written
+from swarm.plan.formatting import format_list
+from swarm.plan.volumes.colocation import find_consumer_services
+from swarm.plan.volumes.local_state import LocalState, list_untracked_state
+from swarm.plan.volumes.migration import check_move_source
+from swarm.plan.volumes.placement import has_task_ever_run
 
-WARNINGS_MAX = 20
-"""Most warnings about one node, so that they fit on a screen."""
+NODE_DATA_WARNINGS_MAX = 20
+"""The maximum number of warnings about one node, chosen so that they fit on a screen."""
 
 
-def drain_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
+def list_drain_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
     """Describe the data that is still on a drained node. Call it once no more volumes are going to migrate."""
-    node = node_name(view, node_id)
+    node = format_node_name(view, node_id)
     found = [
-        f"volume {volume.name} stays on {node}: {_explain_stay(view, volume, node_id)}"
-        for volume in _volumes_on(view, node_id)
+        f"volume {volume.name} stays on {node}: {_explain_unmoved_volume(view, volume, node_id)}"
+        for volume in _list_volumes_on(view, node_id)
     ]
     # The task of a global service has no replacement that could miss its data.
     found += [
-        f"{state} of {task_name(view, task)} stays on {node}: it is not migrated"
-        for task, state in _untracked_on(view, node_id)
+        f"{state} of {format_task_name(view, task)} stays on {node}: this kind of data is not migrated"
+        for task, state in _find_untracked_state_on_node(view, node_id)
         if task.slot or task.job_iteration is not None
     ]
-    return _truncate(found)
+    return _truncate_warnings(found)
 
 
-def leave_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
+def list_leave_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
     """Describe the data that the cluster loses if the node leaves now."""
     found: list[str] = []
-    for volume in _volumes_on(view, node_id):
+    for volume in _list_volumes_on(view, node_id):
         replicas = [copy.hostname for copy in volume.copies.kept if copy.node_id != node_id]
         if len(volume.homes) > 1:
             found.append(f"this node has its own instance of volume {volume.name}, which no other node shares")
         elif replicas:
-            found.append(f"this node has the newest data of volume {volume.name}; {listed(replicas)} has an older copy")
+            found.append(
+                f"this node has the newest data of volume {volume.name}; {format_list(replicas)} has an older copy"
+            )
         else:
-            found.append(f"this node has the only data of volume {volume.name}")
-    for task, state in _untracked_on(view, node_id):
+            found.append(f"this node is the only one with the data of volume {volume.name}")
+    for task, state in _find_untracked_state_on_node(view, node_id):
         fate = "is deleted with its container" if state.is_anonymous else "exists only on this node"
-        found.append(f"{state} of {task_name(view, task)} {fate}")
-    return _truncate(found)
+        found.append(f"{state} of {format_task_name(view, task)} {fate}")
+    return _truncate_warnings(found)
 
 
-def _volumes_on(view: StoreView, node_id: NodeId) -> list[Volume]:
+def _list_volumes_on(view: StoreView, node_id: NodeId) -> list[Volume]:
     return sorted((volume for volume in view.volumes.all() if node_id in volume.nodes), key=lambda volume: volume.name)
 
 
-def _explain_stay(view: StoreView, volume: Volume, node_id: NodeId) -> str:
+def _explain_unmoved_volume(view: StoreView, volume: Volume, node_id: NodeId) -> str:
     node = view.node(node_id)
     if len(volume.homes) > 1:
-        return "each of its nodes has separate data"
+        return "the volume has separate data on each of its nodes"
     if node is None or node.status.state is NodeState.DOWN:
         return "the node is down"
-    if not services_using(view, volume.name):
-        return "no service uses it"
-    return check_source(view, volume) or "no other node can take it"
+    if not find_consumer_services(view, volume.name):
+        return "no service uses the volume"
+    return check_move_source(view, volume) or "no other node can receive the volume"
 
 
-def _untracked_on(view: StoreView, node_id: NodeId) -> Iterator[tuple[Task, LocalState]]:
+def _find_untracked_state_on_node(view: StoreView, node_id: NodeId) -> Iterator[tuple[Task, LocalState]]:
     """Yield the untracked state of each slot's last task on the node, unless its slot or service was removed."""
     tasks = sorted(view.tasks_of_node(node_id), key=lambda task: task.created_at)
-    last = {(task.service_id, task.slot): task for task in tasks if has_written(task)}
-    for task in sorted(last.values(), key=lambda task: task_name(view, task)):
+    last = {(task.service_id, task.slot): task for task in tasks if has_task_ever_run(task)}
+    for task in sorted(last.values(), key=lambda task: format_task_name(view, task)):
         if task.desired is not TaskState.REMOVE:
-            yield from ((task, state) for state in untracked_state(view, task))
+            yield from ((task, state) for state in list_untracked_state(view, task))
 
 
-def _truncate(warnings: list[str]) -> tuple[str, ...]:
-    if len(warnings) <= WARNINGS_MAX:
+def _truncate_warnings(warnings: list[str]) -> tuple[str, ...]:
+    if len(warnings) <= NODE_DATA_WARNINGS_MAX:
         return tuple(warnings)
-    return (*warnings[:WARNINGS_MAX], f"and {len(warnings) - WARNINGS_MAX} more")
+    return (*warnings[:NODE_DATA_WARNINGS_MAX], f"and {len(warnings) - NODE_DATA_WARNINGS_MAX} more")

@@ -1,6 +1,6 @@
 """Decides whether a task has node-local state: data that its replacement on another node would not find. Pure.
 
-`local_state` is the only definition. Every operation that takes a task away from its node (rebalance, drain, scale-down,
+`list_local_state` is the only definition. Every operation that takes a task away from its node (rebalance, drain, scale-down,
 leave, what-if and drill) must ask it instead of inspecting mounts, so that they cannot disagree about a kind of mount.
 
     mount                                           node-local state
@@ -22,16 +22,24 @@ from enum import StrEnum
 from attrs import frozen
 
 from swarm.model.objects import Task
-from swarm.model.specs import ANYWHERE, EXTERNAL, ContainerSpec, GlobalJob, Mount, ReplicatedJob, ServiceSpec
+from swarm.model.specs import (
+    ANYWHERE_VOLUME_OPTION,
+    EXTERNAL_VOLUME_OPTION,
+    ContainerSpec,
+    GlobalJob,
+    Mount,
+    ReplicatedJob,
+    ServiceSpec,
+)
 from swarm.model.states import MountType
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.mounts import is_data, volume_names
+from swarm.model.volumes.mounts import expand_volume_names, is_data_path
 
-_NOT_ON_A_LOCAL_DISK = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p", "tmpfs", "ramfs"})
+_NON_LOCAL_FS_TYPES = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p", "tmpfs", "ramfs"})
 """File system types of the local driver whose content is remote, or does not outlive the container."""
 
 
-class StateKind(StrEnum):
+class LocalStateKind(StrEnum):
     """The kinds of node-local state. The values are shown to users."""
 
     NAMED_VOLUME = "volume"
@@ -45,20 +53,20 @@ class StateKind(StrEnum):
 class LocalState:
     """One mount whose content exists only on the task's node."""
 
-    kind: StateKind
+    kind: LocalStateKind
     name: str
     """The volume's name with its placeholders, the host path of a bind mount, or the mount point of an unnamed volume."""
 
     @property
     def is_anonymous(self) -> bool:
         """Whether the data belongs to the container, and is deleted together with the slot's last container."""
-        return self.kind in (StateKind.ANONYMOUS_VOLUME, StateKind.IMAGE_VOLUME)
+        return self.kind in (LocalStateKind.ANONYMOUS_VOLUME, LocalStateKind.IMAGE_VOLUME)
 
     def __str__(self) -> str:
         return f"{self.kind} at {self.name}" if self.is_anonymous else f"{self.kind} {self.name}"
 
 
-def local_state(spec: ServiceSpec, task: Task | None = None) -> list[LocalState]:
+def list_local_state(spec: ServiceSpec, task: Task | None = None) -> list[LocalState]:
     """Return the node-local state of a task with this spec; empty if the task is stateless.
 
     Only the node knows which volumes an image declares, so they are included only for a `task` that has started.
@@ -68,36 +76,43 @@ def local_state(spec: ServiceSpec, task: Task | None = None) -> list[LocalState]
         return []
     found = [state for mount in runtime.mounts if (state := _classify_mount(mount)) is not None]
     if task is not None:
-        found += [LocalState(StateKind.IMAGE_VOLUME, target) for target in task.status.image_volumes]
+        found += [LocalState(LocalStateKind.IMAGE_VOLUME, target) for target in task.status.image_volumes]
     if found and isinstance(spec.mode, ReplicatedJob | GlobalJob):
         # Every run of a job starts with empty anonymous volumes, so they are scratch space.
         return [state for state in found if not state.is_anonymous]
     return found
 
 
-def untracked_state(view: StoreView, task: Task) -> list[LocalState]:
+def list_untracked_state(view: StoreView, task: Task) -> list[LocalState]:
     """Return the task's node-local state that the cluster neither follows nor migrates."""
     spec = view.spec_of(task)
-    if spec is None or not (found := local_state(spec, task)):
+    if spec is None or not (found := list_local_state(spec, task)):
         return []
-    tracked = set(volume_names(spec, task.service_id, task.slot).values())
+    tracked = set(expand_volume_names(spec, task.service_id, task.slot).values())
     return [state for state in found if state.name not in tracked]
 
 
 def _classify_mount(mount: Mount) -> LocalState | None:
     if mount.type is MountType.BIND:
         return _classify_bind(mount, mount.source)
-    if mount.type is not MountType.VOLUME or ANYWHERE in mount.options or mount.driver not in ("", "local"):
+    if (
+        mount.type is not MountType.VOLUME
+        or ANYWHERE_VOLUME_OPTION in mount.options
+        or mount.driver not in ("", "local")
+    ):
         return None
     options = mount.driver_options.get("o", "").split(",")
     if "bind" in options or "rbind" in options:
         return _classify_bind(mount, mount.driver_options.get("device", ""))
-    if mount.driver_options.get("type") in _NOT_ON_A_LOCAL_DISK or any(each.startswith("addr=") for each in options):
+    if mount.driver_options.get("type") in _NON_LOCAL_FS_TYPES or any(each.startswith("addr=") for each in options):
         return None
     if not mount.source:
-        return None if mount.read_only else LocalState(StateKind.ANONYMOUS_VOLUME, mount.target)
-    return LocalState(StateKind.EXTERNAL_VOLUME if EXTERNAL in mount.options else StateKind.NAMED_VOLUME, mount.source)
+        return None if mount.read_only else LocalState(LocalStateKind.ANONYMOUS_VOLUME, mount.target)
+    return LocalState(
+        LocalStateKind.EXTERNAL_VOLUME if EXTERNAL_VOLUME_OPTION in mount.options else LocalStateKind.NAMED_VOLUME,
+        mount.source,
+    )
 
 
 def _classify_bind(mount: Mount, path: str) -> LocalState | None:
-    return LocalState(StateKind.BIND_MOUNT, path) if is_data(path) and not mount.read_only else None
+    return LocalState(LocalStateKind.BIND_MOUNT, path) if is_data_path(path) and not mount.read_only else None

@@ -1,7 +1,8 @@
-"""A node's decisions about the directories of its volumes, and the format of their markers. Pure.
+"""Defines the marker file format and the rules by which a node handles its volume directories. Pure.
 
-Every rule serves one invariant: data is deleted only if it provably exists elsewhere. When in doubt, it is set aside.
-`ports/volumes/procedures.py` applies the rules. The transfer process imports this module, so it must stay light.
+Every rule serves one invariant: data is deleted only if it provably exists elsewhere. When in doubt, it is quarantined.
+`ports/volumes/procedures.py` applies the rules. The transfer process imports this module, so it must have few
+dependencies.
 """
 
 from __future__ import annotations
@@ -16,24 +17,28 @@ from typing import Any
 from attrs import asdict, frozen
 
 from swarm.model.ids import Instant
-from swarm.model.volumes.markers import Directory, DirectoryRole, Generation, Marker
+from swarm.model.volumes.markers import DirectoryRole, Generation, VolumeDirectory, VolumeMarker
 
 MARKER_VERSION = 1
 _STORED_ROLES = (DirectoryRole.PRIMARY, DirectoryRole.REPLICA, DirectoryRole.INCOMING, DirectoryRole.SUPERSEDED)
-_SET_ASIDE_NAME = re.compile(r"(.+)\.lost-\d{4}-\d\d-\d\d(?:-\d+)?")
+_QUARANTINE_NAME_PATTERN = re.compile(r"(.+)\.lost-\d{4}-\d\d-\d\d(?:-\d+)?")
 
 
 @frozen
 class StoredMarker:
-    """The content of a marker file: the marker, and what only this node needs to know."""
+    """The content of a marker file: the marker itself, plus fields that only this node needs."""
 
-    marker: Marker
+    marker: VolumeMarker
     origin: str = ""
-    """For data that was set aside, the name of the volume that it came from."""
+    """The name of the volume that quarantined data came from; empty for other data."""
     sequence: int = 0
-    """Orders the replicas of one volume on this node. Their timestamps cannot, because a clock may be set back."""
+    """A counter that orders the replicas of one volume on this node. Timestamps cannot do that, because a clock may be
+    set back.
+    """
     is_protected: bool = False
-    """Whether the data may have writes that its generation does not account for. It is never deleted automatically."""
+    """Whether the data may have writes that its generation does not account for. Protected data is never deleted
+    automatically.
+    """
 
     @property
     def token(self) -> str:
@@ -56,64 +61,67 @@ def encode_marker(stored: StoredMarker) -> str:
 
 
 def decode_marker(text: str) -> StoredMarker:
-    """Parse a marker file. One that is damaged, or of an unknown version, is read as protected SUPERSEDED data."""
+    """Parse a marker file. A corrupt file, or one of an unknown version, is treated as protected SUPERSEDED data."""
     try:
         fields = json.loads(text)
         role, generation = DirectoryRole(fields["role"]), decode_generation(fields["generation"])
         is_complete = generation is not None or role is not DirectoryRole.PRIMARY
         if fields["version"] == MARKER_VERSION and role in _STORED_ROLES and is_complete:
             snapshot_at = Instant(float(fields["snapshot_at"]))
-            marker = Marker(role, generation, str(fields["successor"]), str(fields["snapshot"]), snapshot_at)
+            marker = VolumeMarker(role, generation, str(fields["successor"]), str(fields["snapshot"]), snapshot_at)
             return StoredMarker(marker, str(fields["origin"]), int(fields["sequence"]), bool(fields["is_protected"]))
     except (ValueError, KeyError, TypeError, OverflowError):
         pass
-    return StoredMarker(Marker(DirectoryRole.SUPERSEDED), is_protected=True)
+    return StoredMarker(VolumeMarker(DirectoryRole.SUPERSEDED), is_protected=True)
 
 
-def parse_set_aside_name(volume: str) -> str:
+def parse_quarantine_name(volume: str) -> str:
     """Return NAME for a volume called `NAME.lost-DATE[-N]`, and an empty string for any other."""
-    match = _SET_ASIDE_NAME.fullmatch(volume)
+    match = _QUARANTINE_NAME_PATTERN.fullmatch(volume)
     return match[1] if match else ""
 
 
 def format_day(now: Instant) -> str:
-    """Return the DATE of `NAME.lost-DATE`."""
+    """Format the UTC date for a `NAME.lost-DATE` volume name."""
     return f"{datetime.fromtimestamp(now, UTC):%Y-%m-%d}"
 
 
-def check_start_without_leader(directories: Iterable[Directory]) -> str:
-    """Return why a task must wait although the leader is too old to admit tasks; empty if it may start."""
+def check_start_without_leader(directories: Iterable[VolumeDirectory]) -> str:
+    """Return why a task must wait when the leader is too old to perform volume admission, or an empty string if it may
+    start.
+    """
     for one in directories:
-        # What an earlier release has left behind is SUPERSEDED too, but only such a leader knows whether to use it.
-        is_marked = one.marker != Marker(DirectoryRole.SUPERSEDED)
+        # The leftovers of an earlier release are SUPERSEDED too, but only a leader of that release knows whether to use
+        # them.
+        is_marked = one.marker != VolumeMarker(DirectoryRole.SUPERSEDED)
         if one.is_mounted_path and is_marked and one.marker.role in (DirectoryRole.SUPERSEDED, DirectoryRole.INCOMING):
-            return f"volume {one.volume} is {one.marker.role.value} on this node, not the primary; upgrade the managers"
+            return f"volume {one.volume} is {one.marker.role.value} on this node, not the primary directory; upgrade the managers"
     return ""
 
 
-class Displacement(Enum):
-    """The treatment of the mounted path when other data replaces it."""
+class DisplacedDataAction(Enum):
+    """The action to take on the data at the mounted path when other data replaces it."""
 
     DELETE = auto()
     DELETE_IF_UNCHANGED = auto()
-    """Delete it unless it was written to after its marker; in that case set it aside."""
+    """Delete the data unless it was modified after its marker was written; in that case quarantine it."""
     SET_ASIDE = auto()
     REFUSE = auto()
 
 
-def decide_displacement(old: StoredMarker | None, new: Marker, *, is_empty: bool) -> Displacement:
+def decide_displacement(old: StoredMarker | None, new: VolumeMarker, *, is_empty: bool) -> DisplacedDataAction:
     """Decide what happens to the mounted path, whose marker is `old`, when the data that `new` describes arrives."""
     if old is not None and old.marker.role is DirectoryRole.PRIMARY:
-        assert old.marker.generation is not None, "a primary has a generation"
+        assert old.marker.generation is not None, "a primary directory must have a generation"
         # Data without a generation cannot prove that it is the newer of the two.
         if new.generation is None or is_same_or_newer(old.marker.generation, new.generation.token):
-            return Displacement.REFUSE
-        return Displacement.DELETE if is_empty else Displacement.SET_ASIDE
+            return DisplacedDataAction.REFUSE
+        return DisplacedDataAction.DELETE if is_empty else DisplacedDataAction.SET_ASIDE
     if is_empty:
-        return Displacement.DELETE
-    if old is None or old.is_protected or not _is_included(old.marker, new):
-        return Displacement.SET_ASIDE
-    return Displacement.DELETE_IF_UNCHANGED
+        return DisplacedDataAction.DELETE
+    if old is None or old.is_protected or not _are_writes_included(old.marker, new):
+        return DisplacedDataAction.SET_ASIDE
+    return DisplacedDataAction.DELETE_IF_UNCHANGED
 
 
 def is_same_or_newer(generation: Generation | None, token: str) -> bool:
@@ -121,41 +129,41 @@ def is_same_or_newer(generation: Generation | None, token: str) -> bool:
     return generation is not None and (generation.token == token or token in generation.ancestors)
 
 
-def _is_included(old: Marker, new: Marker) -> bool:
+def _are_writes_included(old: VolumeMarker, new: VolumeMarker) -> bool:
     """Return whether the new data has every write that SUPERSEDED or INCOMING data had when it was marked."""
     if old.role is DirectoryRole.INCOMING and not new.snapshot and old.successor and old.successor == new.successor:
-        return True  # the same move repeats its last pass
+        return True  # the same move is repeating its final pass
     if new.generation is None:
         return False
     if old.role is DirectoryRole.SUPERSEDED and old.successor in (new.generation.token, *new.generation.includes):
-        return True  # the successor began with all of it
+        return True  # the successor started from all of this data
     if new.snapshot and old.generation is not None and old.generation.token == new.generation.token:
         return False  # a snapshot lacks the later writes of its own generation
     return new.generation.has_all_writes_of(old.generation, old.snapshot)
 
 
 def matches_promotion(stored: StoredMarker | None, token: str) -> bool:
-    """Return whether a directory is the one that a promotion names. An empty token names data without a generation."""
+    """Return whether a directory is the one that a promotion refers to. An empty token refers to data without a generation."""
     if stored is None:
         return not token
     return token == stored.token or (bool(token) and token == stored.marker.successor)
 
 
 @frozen
-class Rotation:
-    """The snapshot ids of the replicas that must make way."""
+class ReplicaRotation:
+    """The snapshot ids of the replicas to delete or quarantine before a new replica is received."""
 
     deleted: tuple[str, ...]
     set_aside: tuple[str, ...]
 
 
-def plan_rotation(
+def plan_replica_rotation(
     replicas: Sequence[StoredMarker], source: Generation | None, base: str, *, keeps_generations: bool
-) -> Rotation:
-    """Decide which of `replicas` (oldest first) make way for a new replica of `source`.
+) -> ReplicaRotation:
+    """Decide which of `replicas` (oldest first) to delete or quarantine to make room for a new replica of `source`.
 
-    One stays as the previous replica: `base`, which the store counts on until it hears of the new one, or else the newest one
-    that the source includes.
+    One is kept as the previous replica: `base`, which the store relies on until the new replica is reported, or else
+    the newest one that the source includes.
     """
 
     def is_included(replica: StoredMarker) -> bool:
@@ -173,10 +181,10 @@ def plan_rotation(
     for index, replica in enumerate(replicas):
         if replica.marker.snapshot == previous:
             continue
-        # The newest replica of each generation stays, is set aside or is included, so it covers the older ones.
+        # The newest replica of each generation is kept, quarantined or included in the source, so it covers the older ones.
         has_newer = bool(replica.token) and any(newer.token == replica.token for newer in replicas[index + 1 :])
         (deleted if has_newer or is_included(replica) else set_aside).append(replica.marker.snapshot)
-    return Rotation(tuple(deleted), tuple(set_aside))
+    return ReplicaRotation(tuple(deleted), tuple(set_aside))
 
 
 def find_obsolete_replicas(replicas: Sequence[StoredMarker], snapshot: str) -> list[str]:

@@ -1,7 +1,7 @@
-"""The planner `volumes`: keeps each volume's record in line with its tasks and with the markers that nodes report.
+"""The `volumes` planner: reconciles each volume's record with its tasks and with the markers that nodes report.
 
-It also stops tasks that are on a node without the current data. Nothing is recorded while a manager runs a release that does not
-know volumes.
+It also stops tasks that are on a node without the current data. Nothing is recorded while any manager runs a release
+without volume tracking.
 """
 
 from __future__ import annotations
@@ -11,124 +11,137 @@ from collections.abc import Collection, Iterable
 
 from attrs import frozen
 
-from swarm.model.changes import Group, Kind
+from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, ServiceId, Slot, TaskId
+from swarm.model.ids import IdGenerator, Instant, ServiceId, Slot, TaskId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VOLUME_HOMES
-from swarm.model.volumes.mounts import local_volumes
+from swarm.model.versions import VOLUME_AFFINITY_VERSION
+from swarm.model.volumes.mounts import find_local_volumes
 from swarm.plan.base import Plan
-from swarm.plan.quarantine import about
-from swarm.plan.volumes.directories import managers_support, store_volume
-from swarm.plan.volumes.placement import LocalVolume, drop_extra_homes, record_writers, stop_misplaced_tasks, volumes_of
-from swarm.plan.volumes.reconcile import reconcile
+from swarm.plan.quarantine import working_on
+from swarm.plan.volumes.directories import build_volume_transaction, do_managers_support_version
+from swarm.plan.volumes.placement import (
+    LocalVolume,
+    drop_extra_primaries,
+    list_slot_volumes,
+    record_writers,
+    stop_misplaced_tasks,
+)
+from swarm.plan.volumes.reconcile import reconcile_volume
 
-CHECK_AGAIN_S = 60.0
-"""Seconds between two checks whether the last manager was upgraded."""
-NODE_KEY = "node:"
-VOLUME_KEY = "volume:"
-SERVICE_KEY = "service:"
+UPGRADE_CHECK_INTERVAL_S = 60.0
+"""Seconds between checks of whether all managers have been upgraded."""
+NODE_KEY_PREFIX = "node:"
+VOLUME_KEY_PREFIX = "volume:"
+SERVICE_KEY_PREFIX = "service:"
 
 
 @frozen
 class VolumesMemory:
-    """The planner remembers only the objects that it has failed on, and that all managers know volumes."""
+    """The state of the `volumes` planner: the quarantined objects, and whether all managers support volume tracking."""
 
     aside: frozenset[str] = frozenset()
     is_known: bool = False
 
 
 class VolumesPlanner:
-    """Its keys are task ids, `VOLUME_KEY` with a name, and `SERVICE_KEY` or `NODE_KEY` with an id."""
+    """The `volumes` planner. Its keys are task ids, `VOLUME_KEY_PREFIX` plus a name, and `SERVICE_KEY_PREFIX` or
+    `NODE_KEY_PREFIX` plus an id.
+    """
 
     name = "volumes"
     slice_keys = 500
 
     def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[VolumesMemory, Iterable[str]]:
-        """Start with all volumes, and the tasks of all services that have local volumes."""
-        services = view.volumes.services(*view.volumes.sources())
+        """Return the initial state and keys: all volumes, and the tasks of all services that have local volumes."""
+        services = view.volumes.list_consumer_services(*view.volumes.get_sources())
         tasks = [task.id for id in services for task in view.tasks_of_service(id)]
-        return VolumesMemory(frozenset(aside)), [*tasks, *(VOLUME_KEY + volume.name for volume in view.volumes.all())]
+        return VolumesMemory(frozenset(aside)), [
+            *tasks,
+            *(VOLUME_KEY_PREFIX + volume.name for volume in view.volumes.all()),
+        ]
 
     def dirty(self, event: Event, memory: VolumesMemory) -> Iterable[str]:
         before, after = event.before, event.after
         if isinstance(after, Task):
             return (after.id,) if _is_relevant_change(before if isinstance(before, Task) else None, after) else ()
         if event.kind is Kind.VOLUME:
-            return (VOLUME_KEY + event.object.id,)
+            return (VOLUME_KEY_PREFIX + event.object.id,)
         if isinstance(after, Service):
-            return (SERVICE_KEY + after.id,) if local_volumes(after.spec) else ()
-        is_relevant = event.kind is Kind.NODE and event.alters(Node, _relevant_fields)
-        return (NODE_KEY + event.object.id,) if is_relevant else ()
+            return (SERVICE_KEY_PREFIX + after.id,) if find_local_volumes(after.spec) else ()
+        is_relevant = event.kind is Kind.NODE and event.alters(Node, _get_watched_node_fields)
+        return (NODE_KEY_PREFIX + event.object.id,) if is_relevant else ()
 
     def plan(
-        self, view: StoreView, keys: Collection[str], memory: VolumesMemory, now: Instant, ids: Ids
+        self, view: StoreView, keys: Collection[str], memory: VolumesMemory, now: Instant, ids: IdGenerator
     ) -> Plan[VolumesMemory]:
-        """Reconcile the volumes behind these keys, each in its own transaction."""
-        nodes = {key.removeprefix(NODE_KEY) for key in keys if key.startswith(NODE_KEY)}
-        affected = [volume for volume in view.volumes.all() if _depends_on(view, volume, nodes)] if nodes else []
-        again = tuple([VOLUME_KEY + volume.name for volume in affected])
+        """Reconcile the volumes that these keys refer to, each in its own transaction."""
+        nodes = {key.removeprefix(NODE_KEY_PREFIX) for key in keys if key.startswith(NODE_KEY_PREFIX)}
+        affected = [volume for volume in view.volumes.all() if _depends_on_nodes(view, volume, nodes)] if nodes else []
+        again = tuple([VOLUME_KEY_PREFIX + volume.name for volume in affected])
         found = _find_volumes(view, keys, memory.aside)
         if found and not memory.is_known:
-            memory = VolumesMemory(memory.aside, managers_support(view, VOLUME_HOMES))
+            memory = VolumesMemory(memory.aside, do_managers_support_version(view, VOLUME_AFFINITY_VERSION))
         if found and not memory.is_known:
-            return Plan(memory, wake=dict.fromkeys(keys, Instant(now + CHECK_AGAIN_S)))
-        groups: list[Group] = []
+            return Plan(memory, wake=dict.fromkeys(keys, Instant(now + UPGRADE_CHECK_INTERVAL_S)))
+        groups: list[Transaction] = []
         for name, mounts in found.items():
-            with about(mounts[0].service_id if mounts else name):
+            with working_on(mounts[0].service_id if mounts else name):
                 groups += filter(None, [_plan_volume(view, name, mounts, now, ids)])
         return Plan(memory, tuple(groups), again=again)
 
 
-def _depends_on(view: StoreView, volume: Volume, nodes: Collection[str]) -> bool:
+def _depends_on_nodes(view: StoreView, volume: Volume, nodes: Collection[str]) -> bool:
     """Return whether a change to one of these nodes may change the volume's record."""
     if volume.verification is not None or any(view.node(id) is None for id in volume.nodes):
-        return True  # it waits for any node that may have its data
+        return True  # the volume is waiting for any node that may have its data
     holders = (volume.homes, volume.directories, volume.copies.kept, volume.copies.lost)
     return any(one.node_id in nodes for entries in holders for one in entries)
 
 
-def _plan_volume(view: StoreView, name: str, mounts: Iterable[LocalVolume], now: Instant, ids: Ids) -> Group:
-    stored = view.volumes.named(name)
-    volume = None if stored is None else reconcile(view, stored, now, ids)
+def _plan_volume(
+    view: StoreView, name: str, mounts: Iterable[LocalVolume], now: Instant, ids: IdGenerator
+) -> Transaction:
+    stored = view.volumes.get_by_name(name)
+    volume = None if stored is None else reconcile_volume(view, stored, now, ids)
     for mount in {mount.source: mount for mount in mounts}.values():
         volume = record_writers(view, mount, volume, now)
     if volume is None:
         return ()
-    volume = drop_extra_homes(view, volume)
-    return (*store_volume(stored, volume), *stop_misplaced_tasks(view, volume))
+    volume = drop_extra_primaries(view, volume)
+    return (*build_volume_transaction(stored, volume), *stop_misplaced_tasks(view, volume))
 
 
-def _find_volumes(view: StoreView, keys: Iterable[str], aside: Collection[str]) -> dict[str, list[LocalVolume]]:
-    """Return the names of the volumes behind the keys, each with the mounts through which it was found."""
+def _find_volumes(view: StoreView, keys: Iterable[str], quarantined: Collection[str]) -> dict[str, list[LocalVolume]]:
+    """Return the names of the volumes that the keys refer to, each with the mounts through which it was found."""
     found: defaultdict[str, list[LocalVolume]] = defaultdict(list)
     for key in keys:
-        if key.startswith(VOLUME_KEY):
-            found.setdefault(key.removeprefix(VOLUME_KEY), [])
+        if key.startswith(VOLUME_KEY_PREFIX):
+            found.setdefault(key.removeprefix(VOLUME_KEY_PREFIX), [])
             continue
-        task, service = view.task(TaskId(key)), view.service(ServiceId(key.removeprefix(SERVICE_KEY)))
+        task, service = view.task(TaskId(key)), view.service(ServiceId(key.removeprefix(SERVICE_KEY_PREFIX)))
         if task is not None:
             spec, id, slot = view.spec_of(task), task.service_id, task.slot
         elif service is not None:
             spec, id, slot = service.spec, service.id, Slot(1)
         else:
             continue
-        if spec is not None and id not in aside and local_volumes(spec):
-            with about(id):
-                for volume in volumes_of(spec, id, slot):
+        if spec is not None and id not in quarantined and find_local_volumes(spec):
+            with working_on(id):
+                for volume in list_slot_volumes(spec, id, slot):
                     found[volume.name].append(volume)
-    return {name: mounts for name, mounts in found.items() if name not in aside}
+    return {name: mounts for name, mounts in found.items() if name not in quarantined}
 
 
 def _is_relevant_change(before: Task | None, after: Task) -> bool:
-    """Return whether a task was assigned, has begun to run, or was told to stop after that."""
+    """Return whether a task was assigned, has started running, or was told to stop after it started."""
     state = after.status.state
     if state < TaskState.RUNNING:
         return state is TaskState.ASSIGNED
     return before is None or before.status.state < TaskState.RUNNING or before.is_live != after.is_live
 
 
-def _relevant_fields(node: Node) -> object:
+def _get_watched_node_fields(node: Node) -> object:
     return node.status.state, node.volume_report, node.fenced_at, node.description.executors, node.description.version

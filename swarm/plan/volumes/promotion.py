@@ -1,7 +1,7 @@
-"""Builds the generation that begins when a failover or an operator chooses other data than the newest. Pure.
+"""Builds the new generation for a failover, or for an operator's choice of data other than the newest. Pure.
 
-The new generation replaces every known generation of the volume, so that no marker can overrule the decision later. It includes
-only what the chosen data provably contains, so that everything else is kept.
+The new generation replaces every known generation of the volume, so that no marker can overrule the decision later. It
+includes only what the chosen data provably contains, so that everything else is kept.
 """
 
 from __future__ import annotations
@@ -10,25 +10,26 @@ from collections.abc import Iterable
 
 from attrs import evolve
 
-from swarm.model.objects import Home, Volume
-from swarm.model.volumes.markers import Directory, DirectoryRole, Generation, derive_generation
-from swarm.plan.volumes.directories import newest_generations, reported_generations
+from swarm.model.objects import Volume, VolumePrimary
+from swarm.model.volumes.markers import DirectoryRole, Generation, VolumeDirectory, derive_generation
+from swarm.plan.volumes.directories import find_newest_generations, list_reported_generations
 
 
-def derive_from_choice(
-    volume: Volume, replaced: Iterable[Home], chosen: Directory | None, snapshot: str, token: str
+def derive_promoted_generation(
+    volume: Volume, replaced: Iterable[VolumePrimary], chosen: VolumeDirectory | None, snapshot: str, token: str
 ) -> Generation:
-    """Return the generation that starts from `chosen`, or empty, in place of the homes in `replaced`.
+    """Return the generation that starts from `chosen`, or empty if that is None, and replaces the primaries in `replaced`.
 
     `snapshot` is the id of the chosen replica; empty for other data.
     """
     own = None if chosen is None else chosen.marker.generation
     parents = [*filter(None, [own]), *(home.generation for home in replaced if home.generation is not None)]
     volume_ids = {parent.volume_id for parent in parents}
-    parents += newest_generations(one for one in reported_generations(volume) if one.volume_id in volume_ids)
+    parents += find_newest_generations(one for one in list_reported_generations(volume) if one.volume_id in volume_ids)
     includes = [snapshot, *_find_older_snapshots(volume, snapshot)] if snapshot else []
     if chosen is not None and own is not None:
-        # Only the directory in which a generation was written has all of it. Incoming or set-aside data may be an earlier state.
+        # Only the directory in which a generation was written has all of it. Incoming or quarantined data may be an
+        # earlier state.
         is_complete = chosen.is_mounted_path and chosen.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.SUPERSEDED)
         includes += [own.token, *own.includes] if is_complete and not snapshot else own.includes
     return derive_generation(token, parents, includes)
@@ -39,15 +40,19 @@ def _find_older_snapshots(volume: Volume, snapshot: str) -> list[str]:
     return known[known.index(snapshot) + 1 :] if snapshot in known else []
 
 
-def replace_homes(volume: Volume, homes: tuple[Home, ...]) -> Volume:
-    """Return the volume with other homes, and without the operations and replicas that belonged to the former ones."""
-    copies, generation = volume.copies, homes[0].generation
-    nodes = {home.node_id for home in homes}
-    kept = [one for one in copies.kept if one.node_id not in nodes and _is_included(volume, generation, one.moment)]
+def replace_primaries(volume: Volume, primaries: tuple[VolumePrimary, ...]) -> Volume:
+    """Return the volume with new primaries, and without the operations and replicas that belonged to the former ones."""
+    copies, generation = volume.copies, primaries[0].generation
+    nodes = {home.node_id for home in primaries}
+    kept = [
+        one
+        for one in copies.kept
+        if one.node_id not in nodes and _is_snapshot_in_history(volume, generation, one.moment)
+    ]
     lost = [one for one in copies.lost if one.is_set_aside or one.node_id not in nodes]
     return evolve(
         volume,
-        homes=homes,
+        homes=primaries,
         move=None,
         copies=evolve(copies, kept=tuple(kept), round=None, recovery=None, lost=tuple(lost), failure=None),
         verification=None,
@@ -58,8 +63,10 @@ def replace_homes(volume: Volume, homes: tuple[Home, ...]) -> Volume:
     )
 
 
-def _is_included(volume: Volume, generation: Generation | None, snapshot: str) -> bool:
-    """Return whether a later failover to this snapshot would go back within the new history, rather than to another one."""
+def _is_snapshot_in_history(volume: Volume, generation: Generation | None, snapshot: str) -> bool:
+    """Return whether a later failover to this snapshot would roll back within the new history, rather than switch to a
+    diverged one.
+    """
     if generation is None:
         return True
     sources = (one.marker.generation for one in volume.directories if one.marker.snapshot == snapshot)

@@ -4,42 +4,44 @@ from __future__ import annotations
 
 from swarm.model.objects import Volume
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.markers import Directory, DirectoryRole
-from swarm.plan.volumes.directories import Relation, classify_directory, is_primary_of
-from swarm.plan.volumes.migration import is_lost
-from swarm.plan.volumes.readiness import find_problem
+from swarm.model.volumes.markers import DirectoryRole, VolumeDirectory
+from swarm.plan.volumes.directories import DirectoryRelation, classify_directory, is_primary_of
+from swarm.plan.volumes.migration import is_node_lost
+from swarm.plan.volumes.readiness import find_volume_problem
 
 
 def find_prune_obstacle(view: StoreView, volume: Volume) -> str:
-    """Return why nothing may be deleted now, since any directory may be the best data that is left; empty if pruning is safe."""
-    if problem := find_problem(view, volume):
+    """Return why nothing may be deleted now, or an empty string if pruning is safe. While the primary is in doubt, any
+    directory may hold the best remaining data.
+    """
+    if problem := find_volume_problem(view, volume):
         return problem.text
     if volume.move is not None or volume.copies.recovery is not None or any(home.promotion for home in volume.homes):
-        return "its data is being moved or replaced"
-    if not volume.homes or any(is_lost(view.node(id)) for id in volume.nodes):
-        return "its primary node is not available"
+        return "the volume's data is being moved or replaced"
+    if not volume.homes or any(is_node_lost(view.node(id)) for id in volume.nodes):
+        return "the volume's primary node is not available"
     return ""
 
 
-def find_obsolete_directories(volume: Volume) -> list[Directory]:
-    """Return the directories that `prune` deletes if none is named: the primary includes their data, and nothing needs them."""
-    included = [one for one in volume.directories if classify_directory(volume, one) is Relation.INCLUDED]
+def find_obsolete_directories(volume: Volume) -> list[VolumeDirectory]:
+    """Return the directories that `prune` deletes by default: those whose data the primary includes and that nothing needs."""
+    included = [one for one in volume.directories if classify_directory(volume, one) is DirectoryRelation.INCLUDED]
     return [one for one in included if not find_reason_to_keep(volume, one)]
 
 
-def find_reason_to_keep(volume: Volume, directory: Directory) -> str:
+def find_reason_to_keep(volume: Volume, directory: VolumeDirectory) -> str:
     """Return why a directory must not be deleted even if the operator names it; empty if it may be."""
     if directory.is_mounted_path and directory.node_id in volume.nodes:
-        return "is the primary"
+        return "is the primary directory"
     if directory.marker.role is DirectoryRole.OPAQUE:
         return "is not managed by its node; use `docker volume rm` there"
     if any(is_primary_of(directory, home.generation) for home in volume.homes):
-        return "has the primary's generation, and may be the same disk"
+        return "has the primary directory's generation, and may be the same disk"
     copies = volume.copies
     holders = {copy.node_id for copy in copies.kept} | ({copies.round.target} if copies.round else set())
     is_replica = directory.marker.role is DirectoryRole.REPLICA or directory.marker.snapshot in [
         it.moment for it in copies.kept
     ]
     if is_replica and not directory.set_aside_as and directory.node_id in holders:
-        return f"is a current replica; `swarm volume update {volume.name} --copies 0` releases it"
+        return f"is a current replica; run `swarm volume update {volume.name} --copies 0` to release it"
     return ""

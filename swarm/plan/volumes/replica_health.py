@@ -7,26 +7,28 @@ from attrs import frozen
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.local import Volume
-from swarm.model.volumes.replicas import Copy, CopyRule
-from swarm.plan.volumes.colocation import group_of
-from swarm.plan.volumes.readiness import is_unused
-from swarm.plan.volumes.replication import rule_of
+from swarm.model.volumes.replicas import ReplicationPolicy, VolumeReplica
+from swarm.plan.volumes.colocation import find_volume_group
+from swarm.plan.volumes.readiness import is_awaiting_first_use
+from swarm.plan.volumes.replication import merge_replication_rules
 
-ROUND_ALLOWANCE_S = 300.0
-"""Time allowed for the transfer itself, which may take longer than a short interval."""
+REPLICATION_TRANSFER_ALLOWANCE_S = 300.0
+"""Seconds allowed for the transfer in a replication round, which may take longer than a short replication interval."""
 
 
 @frozen
 class ReplicaHealth:
-    rule: CopyRule
-    """The rule of the volumes that are used together with this one."""
-    available: tuple[Copy, ...]
+    rule: ReplicationPolicy
+    """The replication rule of the group of colocated volumes that this volume belongs to."""
+    available: tuple[VolumeReplica, ...]
     """The replicas on nodes that are in the cluster and not down, newest first."""
 
     @property
     def stale_after_s(self) -> float:
-        """The age at which a replica has missed a round. The alert SwarmVolumeReplicaStale uses the same formula."""
-        return 2 * self.rule.every_s + ROUND_ALLOWANCE_S
+        """The age in seconds at which a replica has missed a replication round. The alert SwarmVolumeReplicaStale uses
+        the same formula.
+        """
+        return 2 * self.rule.every_s + REPLICATION_TRANSFER_ALLOWANCE_S
 
 
 def assess_replicas(view: StoreView, volume: Volume) -> ReplicaHealth | None:
@@ -34,9 +36,9 @@ def assess_replicas(view: StoreView, volume: Volume) -> ReplicaHealth | None:
     copies = volume.copies
     # A volume without a rule of its own is replicated along with its group. Looking for a round or a replica first
     # avoids computing the group of every plain volume.
-    if all(map(is_unused, volume.homes)) or not (copies.rule.count or copies.kept or copies.round):
+    if all(map(is_awaiting_first_use, volume.homes)) or not (copies.rule.count or copies.kept or copies.round):
         return None
-    rule = rule_of(group_of(view, volume))
+    rule = merge_replication_rules(find_volume_group(view, volume))
     if not rule.count:
         return None
     nodes = ((copy, view.node(copy.node_id)) for copy in copies.kept)

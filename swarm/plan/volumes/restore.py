@@ -9,48 +9,55 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from swarm.model.changes import Change, Delete, Group, Kind, Update
-from swarm.model.objects import Home, Volume
-from swarm.model.states import Role, VolumeReport
+from swarm.model.changes import Change, Delete, Kind, Transaction, Update
+from swarm.model.objects import Volume, VolumePrimary
+from swarm.model.states import Role, VolumeReportState
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.local import AwaitedNode, Verification
+from swarm.model.volumes.local import AwaitedNode, RestoreVerification
 from swarm.model.volumes.markers import PromotionSource
 from swarm.plan.volumes.directories import writes_markers
 
 
-def require_verification(view: StoreView) -> Group:
-    """Return the changes to a backup's state. Call it before the backup's managers are removed."""
+def require_verification(view: StoreView) -> Transaction:
+    """Return the changes that put a restored backup's volumes under verification. Call it before the backup's managers
+    are removed.
+    """
     changes: list[Change] = [
-        Update(evolve(node, volume_report=VolumeReport.AWAITED)) for node in view.nodes() if writes_markers(node)
+        Update(evolve(node, volume_report=VolumeReportState.AWAITED)) for node in view.nodes() if writes_markers(node)
     ]
     for volume in view.volumes.all():
         # The name of a removed volume may have been used again since, so its permission to start empty has lapsed.
-        changes.append(Delete(Kind.VOLUME, volume.id) if volume.is_unlisted else Update(_distrust(view, volume)))
+        changes.append(Delete(Kind.VOLUME, volume.id) if volume.is_unlisted else Update(_mark_unverified(view, volume)))
     return tuple(changes)
 
 
-def _distrust(view: StoreView, volume: Volume) -> Volume:
-    # An order to set data aside is issued again if a marker calls for it. Unmarked data may be the primary by now.
+def _mark_unverified(view: StoreView, volume: Volume) -> Volume:
+    # A quarantine request is issued again if a marker calls for it. Unmarked data may be the primary by now.
     lost = tuple([one for one in volume.copies.lost if one.is_set_aside])
     return evolve(
         volume,
-        homes=tuple(map(_drop_empty_start, volume.homes)),
+        homes=tuple(map(_revoke_empty_start_permission, volume.homes)),
         move=None,
         copies=evolve(volume.copies, round=None, recovery=None, lost=lost),
         directories=(),
-        verification=Verification(tuple(_find_holders(view, volume))) if volume.homes else None,
+        verification=RestoreVerification(tuple(_find_nodes_holding_volume(view, volume))) if volume.homes else None,
         deletions=(),
         removed_id="",
     )
 
 
-def _drop_empty_start(home: Home) -> Home:
-    """Withdraw a permission to start empty, since tasks may have used it and written data since. The node is awaited anew."""
-    may_be_empty = home.promotion is not None and home.promotion.source in (PromotionSource.NEW, PromotionSource.EMPTY)
-    return evolve(home, is_given_up=False, promotion=None if may_be_empty else home.promotion)
+def _revoke_empty_start_permission(primary: VolumePrimary) -> VolumePrimary:
+    """Withdraw the permission to start empty, since tasks may have written data since the backup. An abandoned node is
+    waited for again.
+    """
+    may_be_empty = primary.promotion is not None and primary.promotion.source in (
+        PromotionSource.NEW,
+        PromotionSource.EMPTY,
+    )
+    return evolve(primary, is_given_up=False, promotion=None if may_be_empty else primary.promotion)
 
 
-def _find_holders(view: StoreView, volume: Volume) -> Iterator[AwaitedNode]:
+def _find_nodes_holding_volume(view: StoreView, volume: Volume) -> Iterator[AwaitedNode]:
     copies = volume.copies
     ids = [*volume.nodes, *(one.node_id for one in copies.kept)]
     ids += [one.target for one in (volume.move, copies.round) if one is not None]

@@ -9,33 +9,35 @@ from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Volume
 from swarm.model.specs import ReplicatedJob
 from swarm.model.states import Availability, NodeState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.versions import VOLUME_HOMES
-from swarm.plan.scheduler.capacity import Room
-from swarm.plan.scheduler.filters import failures, obstacle
-from swarm.plan.scheduler.requirements import demand_of
-from swarm.plan.volumes.colocation import services_using
-from swarm.plan.volumes.consumers import wanted_tasks
+from swarm.model.versions import VOLUME_AFFINITY_VERSION
+from swarm.plan.scheduler.capacity import NodeCapacity
+from swarm.plan.scheduler.filters import describe_filter_failure, list_failed_filters
+from swarm.plan.scheduler.requirements import build_placement_demand
+from swarm.plan.volumes.colocation import find_consumer_services
+from swarm.plan.volumes.consumers import find_desired_consumers
 
 
-def can_move(node: Node) -> bool:
+def supports_volume_transfer(node: Node) -> bool:
     """Return whether the node is able to send and receive volumes."""
-    return node.description.version >= VOLUME_HOMES and "docker" in node.description.executors
+    return node.description.version >= VOLUME_AFFINITY_VERSION and "docker" in node.description.executors
 
 
-def can_keep(node: Node | None) -> bool:
+def can_transfer_now(node: Node | None) -> bool:
     """Return whether the node can send or receive volume data now."""
-    return node is not None and node.status.state is NodeState.READY and can_move(node)
+    return node is not None and node.status.state is NodeState.READY and supports_volume_transfer(node)
 
 
 class MoveTargets:
-    """The nodes to which volumes could move. Capacity that moves in progress will need is already subtracted."""
+    """The candidate target nodes for volume moves. The capacity that moves in progress will need is already subtracted."""
 
     def __init__(self, view: StoreView) -> None:
         self._view = view
-        self._rooms = {
-            node.id: Room(order, node, view.usage(node.id)) for order, node in enumerate(view.nodes()) if can_keep(node)
+        self._capacities = {
+            node.id: NodeCapacity(order, node, view.get_node_usage(node.id))
+            for order, node in enumerate(view.nodes())
+            if can_transfer_now(node)
         }
         self._arriving: dict[TaskId, tuple[NodeId, ServiceId]] = {}
         for volume in view.volumes.all():
@@ -44,60 +46,69 @@ class MoveTargets:
 
     def reserve(self, volumes: Sequence[Volume], target: NodeId) -> None:
         """Subtract the capacity of the tasks that will follow these volumes to `target`."""
-        room = self._rooms.get(target)
-        for task in [task for volume in volumes for task in wanted_tasks(self._view, volume.name)]:
+        room = self._capacities.get(target)
+        for task in [task for volume in volumes for task in find_desired_consumers(self._view, volume.name)]:
             spec = self._view.spec_of(task)
             if spec is not None and room is not None and task.node_id != target and task.id not in self._arriving:
-                demand = demand_of(spec, self._view.networks)
+                demand = build_placement_demand(spec, self._view.networks)
                 room.claim(demand.need, demand.ports)
                 self._arriving[task.id] = target, task.service_id
 
     def check(self, volumes: Sequence[Volume], target: NodeId) -> str:
-        """Return why the volumes must not move to `target`; empty if they may. Drains and `volume move` both ask this."""
-        return self._check(_find_dependent_services(self._view, volumes), target)
+        """Return why the volumes must not be moved to `target`, or an empty string if they may. Used by both drains and
+        `volume move`.
+        """
+        return self._check_target_for_services(_find_dependent_services(self._view, volumes), target)
 
     def choose(self, volumes: Sequence[Volume]) -> NodeId | None:
         """Return the suitable node with the fewest tasks. The target of an aborted move comes last."""
         services = _find_dependent_services(self._view, volumes)
         sources = {id for volume in volumes for id in volume.nodes}
         failed = {volume.move_failure.target for volume in volumes if volume.move_failure is not None}
-        suitable = [id for id in self._rooms if id not in sources and not self._check(services, id)]
-        return min(suitable, key=lambda id: (id in failed, self._rooms[id].active), default=None)
+        suitable = [
+            id for id in self._capacities if id not in sources and not self._check_target_for_services(services, id)
+        ]
+        return min(suitable, key=lambda id: (id in failed, self._capacities[id].active), default=None)
 
-    def _check(self, services: Sequence[Service], target: NodeId) -> str:
-        view, room = self._view, self._rooms.get(target)
+    def _check_target_for_services(self, services: Sequence[Service], target: NodeId) -> str:
+        view, room = self._view, self._capacities.get(target)
         if room is None:
-            return f"node {node_name(view, target)} cannot move volumes: it is down, older, or has no Docker Engine"
+            return (
+                f"node {format_node_name(view, target)} cannot move volumes: the node is down, runs an older release, or "
+                "has no Docker Engine"
+            )
         arriving = Counter(self._arriving.values())
         for service in services:
-            demand = demand_of(service.spec, view.networks)
-            replicas = view.usage(target).active_by_service.get(service.id, 0) + arriving[target, service.id]
-            if failed := failures(demand, room, replicas):
-                why = "; ".join(obstacle(name, demand, room, replicas) for name in failed)
-                return f"service {service.spec.name} cannot run on {node_name(view, target)}: {why}"
+            demand = build_placement_demand(service.spec, view.networks)
+            replicas = view.get_node_usage(target).active_by_service.get(service.id, 0) + arriving[target, service.id]
+            if failed := list_failed_filters(demand, room, replicas):
+                why = "; ".join(describe_filter_failure(name, demand, room, replicas) for name in failed)
+                return f"service {service.spec.name} cannot run on {format_node_name(view, target)}: {why}"
         return ""
 
 
 def _find_dependent_services(view: StoreView, volumes: Sequence[Volume]) -> list[Service]:
-    """Return the services that must be able to run wherever the volumes go. A one-off job that has ended does not count."""
-    running = {task.service_id for volume in volumes for task in wanted_tasks(view, volume.name)}
+    """Return the services that must be able to run wherever the volumes go. One-off jobs that have finished are excluded."""
+    running = {task.service_id for volume in volumes for task in find_desired_consumers(view, volume.name)}
     return [
         service
-        for service in services_using(view, *(volume.name for volume in volumes))
+        for service in find_consumer_services(view, *(volume.name for volume in volumes))
         if service.id in running or service.spec.schedule or not isinstance(service.spec.mode, ReplicatedJob)
     ]
 
 
-def choose_replica_target(view: StoreView, group: Sequence[Volume], taken: set[NodeId]) -> NodeId:
+def choose_replica_target(view: StoreView, group: Sequence[Volume], excluded_node_ids: set[NodeId]) -> NodeId:
     """Return the node that could best run the volumes' services; `NO_NODE` if no other node can hold a replica."""
-    services = services_using(view, *(volume.name for volume in group))
-    demands = [(service.id, demand_of(service.spec, view.networks)) for service in services]
+    services = find_consumer_services(view, *(volume.name for volume in group))
+    demands = [(service.id, build_placement_demand(service.spec, view.networks)) for service in services]
     ranks: dict[NodeId, tuple[int, int]] = {}
     for order, node in enumerate(view.nodes()):
-        if node.id in taken or not can_keep(node) or node.spec.availability is Availability.DRAIN:
+        if node.id in excluded_node_ids or not can_transfer_now(node) or node.spec.availability is Availability.DRAIN:
             continue
-        usage = view.usage(node.id)
-        room = Room(order, node, usage)
-        failed = sum(len(failures(demand, room, usage.active_by_service.get(id, 0))) for id, demand in demands)
+        usage = view.get_node_usage(node.id)
+        room = NodeCapacity(order, node, usage)
+        failed = sum(
+            len(list_failed_filters(demand, room, usage.active_by_service.get(id, 0))) for id, demand in demands
+        )
         ranks[node.id] = failed, usage.active_tasks
     return min(ranks, key=ranks.__getitem__, default=NO_NODE)

@@ -1,8 +1,8 @@
-"""Runs planners on a separate store, as `actors/manager/planner_loop.py` runs them, but without waiting for anything.
+"""Runs planners on a separate store, the way `actors/manager/planner_loop.py` does but without waiting for anything.
 
-Each plan is committed at once, its events mark keys dirty for every planner, and due wakes are planned again. Previews
-run a rehearsal on a copy of the state, and the planners' tests use one as well. Time is a number that the owner
-advances. If the planners never come to rest, one of them has a bug, and the rehearsal raises `Restless`.
+Each plan is committed immediately, its events mark keys dirty for every planner, and due wakeups are replanned.
+Previews use a dry run on a copy of the state, and so do the planners' tests. Time is just a number that the caller
+advances. If the planners never converge, one of them has a bug, and the dry run raises `NoConvergenceError`.
 """
 
 from __future__ import annotations
@@ -13,166 +13,183 @@ from typing import Any
 
 from attrs import define, field
 
-from swarm.model.changes import Group, GroupResult
+from swarm.model.changes import Transaction, TransactionResult
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, Version
+from swarm.model.ids import IdGenerator, Instant, Version
 from swarm.model.store.store import Store
 from swarm.plan.base import Plan, Planner
-from swarm.plan.quarantine import Stumbled
+from swarm.plan.quarantine import PlanningError
 
-ROUNDS_MAX = 10_000
-"""Calls of planners without coming to rest.
+PLANNER_CALLS_MAX = 10_000
+"""The maximum number of planner calls before a dry run is considered not to converge.
 
-No real state needs nearly as many, since one call changes hundreds of tasks.
+No real state needs nearly this many, because one call changes hundreds of tasks.
 """
 
-PROPOSALS_MAX = 100
-"""Calls of one planner for one look at what it would change."""
+PROPOSAL_CALLS_MAX = 100
+"""The maximum number of calls to one planner when collecting the changes it would make."""
 
 
-class Restless(RuntimeError):
-    """The planners never come to rest. The text names the busy ones and their keys."""
+class NoConvergenceError(RuntimeError):
+    """Raised when the planners never converge. The message names the busy planners and their keys."""
 
 
 @define
-class _Seat:
-    """One planner, and the state that its loop would hold."""
+class _PlannerState:
+    """One planner, together with the state that its planner loop would hold."""
 
     planner: Planner[Any]
     memory: Any = None
     keys: dict[str, None] = field(factory=dict)
     wake: dict[str, Instant] = field(factory=dict)
     aside: frozenset[str] = frozenset()
-    """The objects that the planner has failed on."""
+    """The IDs of the objects that this planner has quarantined."""
 
 
-class Rehearsal:
-    """A store and the planners that run on it; see the module."""
+class DryRun:
+    """A store and a set of planners that run on it in simulated time. See the module docstring."""
 
     def __init__(
-        self, store: Store, planners: Sequence[Planner[Any]], now: Instant, ids: Ids, *, quarantines: bool = False
+        self,
+        store: Store,
+        planners: Sequence[Planner[Any]],
+        now: Instant,
+        ids: IdGenerator,
+        *,
+        quarantines: bool = False,
     ) -> None:
-        """With `quarantines`, a planner skips the objects that it fails on, as on the leader. Otherwise `Stumbled` is raised."""
+        """Create a dry run and start its planners.
+
+        If `quarantines` is true, a planner skips objects that make it crash, as on the leader. Otherwise
+        `PlanningError` is raised.
+        """
         self._quarantines = quarantines
         self.store = store
         self.now = now
         self.listener: Callable[[Sequence[Event]], None] | None = None
-        """Called with the events of each commit, after it is applied."""
+        """A callback that receives the events of each commit after it is applied."""
         self._ids = ids
-        self._seats = [_Seat(planner) for planner in planners]
-        self.new_leader()
+        self._seats = [_PlannerState(planner) for planner in planners]
+        self.restart_planners()
 
-    def new_leader(self) -> None:
-        """Reset every planner and plan everything, as after a change of leadership."""
+    def restart_planners(self) -> None:
+        """Reset every planner and replan everything, as after a leader change."""
         for seat in self._seats:
-            self._start(seat)
+            self._start_planner(seat)
 
-    def _start(self, seat: _Seat) -> None:
+    def _start_planner(self, planner_state: _PlannerState) -> None:
         try:
-            # Planners that never report what they work `about` need not accept the second argument.
-            seat.memory, keys = seat.planner.start(self.store, *([seat.aside] if seat.aside else []))
-        except Stumbled as bug:
-            self._quarantine(seat, bug)
+            # Planners that never use `working_on` need not accept the second argument.
+            planner_state.memory, keys = planner_state.planner.start(
+                self.store, *([planner_state.aside] if planner_state.aside else [])
+            )
+        except PlanningError as bug:
+            self._quarantine(planner_state, bug)
         else:
-            seat.keys = dict.fromkeys(keys)
-            seat.wake = {}
+            planner_state.keys = dict.fromkeys(keys)
+            planner_state.wake = {}
 
-    def _quarantine(self, seat: _Seat, bug: Stumbled) -> None:
-        """Restart a planner without the objects that it failed on, since its memory may be half changed."""
-        if not self._quarantines or seat.aside.issuperset(bug.ids):
+    def _quarantine(self, planner_state: _PlannerState, bug: PlanningError) -> None:
+        """Restart a planner without the objects that made it crash, because its memory may be partly updated."""
+        # If these objects are already quarantined, restarting would only crash again.
+        if not self._quarantines or planner_state.aside.issuperset(bug.ids):
             raise bug
-        seat.aside = seat.aside.union(bug.ids)
-        self._start(seat)
+        planner_state.aside = planner_state.aside.union(bug.ids)
+        self._start_planner(planner_state)
 
-    def commit(self, groups: Sequence[Group], index: Version | None = None) -> tuple[list[GroupResult], list[Event]]:
-        """Apply groups as the log entry `index`, by default the next one, and mark the affected keys dirty."""
+    def commit(
+        self, groups: Sequence[Transaction], index: Version | None = None
+    ) -> tuple[list[TransactionResult], list[Event]]:
+        """Apply transactions as the log entry `index`, by default the next one, and mark the affected keys dirty."""
         results, events = self.store.apply(groups, Version(self.store.version + 1) if index is None else index)
         for seat in self._seats:
             try:
                 for event in events:
                     seat.keys.update(dict.fromkeys(seat.planner.dirty(event, seat.memory)))
-            except Stumbled as bug:
+            except PlanningError as bug:
                 self._quarantine(seat, bug)
         if self.listener is not None:
             self.listener(events)
         return results, events
 
-    def proposals(self) -> list[Group]:
-        """What the planners would change now. Nothing of it is committed, as if all of it was refused."""
-        found: list[Group] = []
+    def collect_proposals(self) -> list[Transaction]:
+        """Return the transactions that the planners would propose now. Nothing is committed, as if all of them were
+        rejected.
+        """
+        found: list[Transaction] = []
         for seat in self._seats:
-            self._wake(seat)
-            for _ in range(PROPOSALS_MAX):
+            self._queue_due_wakeups(seat)
+            for _ in range(PROPOSAL_CALLS_MAX):
                 if not seat.keys:
                     break
-                plan = self._planned(seat)[1]
+                plan = self._plan_next_keys(seat)[1]
                 found += plan.groups
                 seat.keys.update(dict.fromkeys(plan.again))
         return found
 
-    def _wake(self, seat: _Seat) -> None:
-        for key in [key for key, instant in seat.wake.items() if instant <= self.now]:
-            seat.keys[key] = None
+    def _queue_due_wakeups(self, planner_state: _PlannerState) -> None:
+        for key in [key for key, instant in planner_state.wake.items() if instant <= self.now]:
+            planner_state.keys[key] = None
 
     def plan_once(self) -> bool:
-        """Call the first planner that has work. False when none has."""
+        """Call the first planner that has work, and commit its plan. Return False if no planner has work."""
         for seat in self._seats:
-            self._wake(seat)
+            self._queue_due_wakeups(seat)
             if seat.keys:
-                self._call(seat)
+                self._plan_and_commit(seat)
                 return True
         return False
 
     def plan_concurrently(self) -> Iterator[None]:
-        """Call every planner that has work on the same state, then commit their plans. Yields after each call."""
+        """Call every planner that has work on the same state, then commit their plans. Yield after each call."""
         plans = []
         for seat in self._seats:
-            self._wake(seat)
+            self._queue_due_wakeups(seat)
             if seat.keys:
-                plans.append((seat, *self._planned(seat)))
+                plans.append((seat, *self._plan_next_keys(seat)))
                 yield
         for seat, keys, plan in plans:
             self._commit_plan(seat, keys, plan)
 
     def settle(self) -> None:
-        """Plan and commit until no planner has work at this instant."""
-        for _ in self.settling():
+        """Plan and commit until no planner has work left at the current time."""
+        for _ in self.settle_in_slices():
             pass
 
-    def settling(self) -> Iterator[None]:
-        """As `settle`, yielding after each call of a planner, for callers that must not block for long."""
-        for _ in range(ROUNDS_MAX):
+    def settle_in_slices(self) -> Iterator[None]:
+        """Do the same work as `settle`, but yield after each planner call so that the caller does not block for long."""
+        for _ in range(PLANNER_CALLS_MAX):
             if not self.plan_once():
                 return
             yield
         busy = "; ".join(f"{seat.planner.name}: {', '.join(list(seat.keys)[:5])}" for seat in self._seats if seat.keys)
-        raise Restless(f"no rest after {ROUNDS_MAX} calls: {busy}")
+        raise NoConvergenceError(f"planners did not converge after {PLANNER_CALLS_MAX} calls: {busy}")
 
-    def next_wake(self) -> Instant | None:
-        """The earliest instant at which a planner wants to run again."""
+    def get_next_wakeup(self) -> Instant | None:
+        """Return the earliest time at which a planner has asked to run again, or None."""
         return min((instant for seat in self._seats for instant in seat.wake.values()), default=None)
 
-    def _planned(self, seat: _Seat) -> tuple[list[str], Plan[Any]]:
-        """The next keys of a planner, and its plan for them."""
-        keys = list(islice(seat.keys, seat.planner.slice_keys))
+    def _plan_next_keys(self, planner_state: _PlannerState) -> tuple[list[str], Plan[Any]]:
+        """Call a planner with its next batch of dirty keys, and return those keys and the plan."""
+        keys = list(islice(planner_state.keys, planner_state.planner.slice_keys))
         for key in keys:
-            del seat.keys[key]
-            seat.wake.pop(key, None)
+            del planner_state.keys[key]
+            planner_state.wake.pop(key, None)
         try:
-            plan = seat.planner.plan(self.store, keys, seat.memory, self.now, self._ids)
-        except Stumbled as bug:
-            self._quarantine(seat, bug)
-            return [], Plan(seat.memory)
-        seat.memory = plan.memory
-        seat.wake.update(plan.wake)
+            plan = planner_state.planner.plan(self.store, keys, planner_state.memory, self.now, self._ids)
+        except PlanningError as bug:
+            self._quarantine(planner_state, bug)
+            return [], Plan(planner_state.memory)
+        planner_state.memory = plan.memory
+        planner_state.wake.update(plan.wake)
         return keys, plan
 
-    def _call(self, seat: _Seat) -> None:
-        self._commit_plan(seat, *self._planned(seat))
+    def _plan_and_commit(self, planner_state: _PlannerState) -> None:
+        self._commit_plan(planner_state, *self._plan_next_keys(planner_state))
 
-    def _commit_plan(self, seat: _Seat, keys: Sequence[str], plan: Plan[Any]) -> None:
+    def _commit_plan(self, planner_state: _PlannerState, keys: Sequence[str], plan: Plan[Any]) -> None:
         if plan.groups:
             results, _ = self.commit(plan.groups)
             if any(results):
-                seat.keys.update(dict.fromkeys(keys))
-        seat.keys.update(dict.fromkeys(plan.again))
+                planner_state.keys.update(dict.fromkeys(keys))
+        planner_state.keys.update(dict.fromkeys(plan.again))

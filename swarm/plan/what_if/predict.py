@@ -1,8 +1,9 @@
 """Predicts the effect of losing, draining or adding nodes, by running all of the leader's planners on a copy of the state.
 
-Time jumps from one decision to the next, and nodes do at once what they are told (`simulated_agents.py`). Only the
-tasks of those machines are reported, not what goes on anyway. A lost machine falls silent now; the managers find that
-out as they always do, after three heartbeats, or later if the leader is lost too. Without a quorum they decide nothing.
+Simulated time jumps from one decision to the next, and simulated agents obey instantly (see `simulated_agents.py`).
+Only tasks on the affected nodes are reported, not unrelated activity. A lost node stops responding immediately, and the
+managers detect this as usual after three heartbeat periods, or later if the leader is lost too. Without a quorum, they
+make no decisions.
 """
 
 from __future__ import annotations
@@ -12,316 +13,346 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from attrs import evolve, frozen
 
 from swarm.model.changes import Advance, Change, Create, Update
-from swarm.model.ids import Ids, Instant, NodeId, NodeNumber, ServiceId, TaskId, Version
+from swarm.model.ids import IdGenerator, Instant, NodeId, NodeNumber, ServiceId, TaskId, Version
 from swarm.model.objects import Cluster, Node, NodeStatus, StoreObject, Task, TaskStatus, Volume
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import Availability, NodeState, Role, TaskState
-from swarm.model.store.node_names import node_name, task_name
+from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.store import Store
-from swarm.model.volumes.replicas import OnLoss
-from swarm.plan.nodes.grace_period import patience_s
-from swarm.plan.nodes.leases import SUCCESSOR_AFTER_S, Leases
+from swarm.model.volumes.replicas import FailoverPolicy
+from swarm.plan.nodes.grace_period import get_replace_after_s
+from swarm.plan.nodes.leases import SAFE_REPLACEMENT_DELAY_S, LeaseTracker
 from swarm.plan.nodes.liveness import (
-    FINDING_PERIOD_S_MIN,
-    FINDING_PERIODS,
-    GRACE_PERIODS,
-    GRACE_PERIODS_UNKNOWN,
-    period_for,
+    DISCOVERY_PERIOD_MIN_S,
+    LEADER_DISCOVERY_PERIODS,
+    MISSED_HEARTBEATS_MAX,
+    UNKNOWN_NODE_MISSED_HEARTBEATS_MAX,
+    compute_heartbeat_period,
 )
 from swarm.plan.planners import PLANNERS
 from swarm.plan.slices import Slices
-from swarm.plan.start_order.planner import OrderPlanner
-from swarm.plan.volumes.local_state import untracked_state
-from swarm.plan.what_if.dry_run import Rehearsal
-from swarm.plan.what_if.results import ForeseenFailover, ForeseenMove, ForeseenTask, Foresight, Outage
-from swarm.plan.what_if.service_preview import copied
-from swarm.plan.what_if.simulated_agents import Agents
+from swarm.plan.start_order.planner import StartOrderPlanner
+from swarm.plan.volumes.local_state import list_untracked_state
+from swarm.plan.what_if.dry_run import DryRun
+from swarm.plan.what_if.results import (
+    PredictedFailover,
+    PredictedOutage,
+    PredictedTask,
+    PredictedVolumeMove,
+    WhatIfResult,
+)
+from swarm.plan.what_if.service_preview import build_store_copy
+from swarm.plan.what_if.simulated_agents import SimulatedAgents
 
-ROUNDS_MAX = 2_000
-"""Decisions followed by what the nodes do. A drain of a full node needs some ten."""
-SETTLING_S = 600.0
-"""How long to go on after the last machine was given up: restart delays and waiting services are over by then."""
-START_S_MAX = 600.0
-"""A longer start of an earlier task says nothing: it waited for something."""
-NO_QUORUM = "the managers have no quorum, so nobody replaces it"
-SLICE = 500
+SIMULATION_ROUNDS_MAX = 2_000
+"""The maximum number of simulation rounds, each of planning followed by agent reports. Draining a full node takes about
+ten.
+"""
+SETTLING_TIME_S = 600.0
+"""Seconds to keep simulating after the last node is declared lost. Restart delays and dependency waits have ended by then."""
+STARTUP_TIME_MAX_S = 600.0
+"""The longest past startup time, in seconds, that is used for estimates. A task that took longer was waiting for something.
+"""
+NO_QUORUM_MESSAGE = "the managers have no quorum, so the task is not replaced"
+TASKS_PER_SLICE = 500
 
 
 @frozen
-class Happening:
-    """What is assumed to happen, all at once."""
+class WhatIfScenario:
+    """A what-if scenario: the nodes that are lost, drained and added, all at the same time."""
 
     lost: frozenset[NodeId] = frozenset()
     drained: frozenset[NodeId] = frozenset()
     added: tuple[Node, ...] = ()
     loses_leader: bool = False
-    """The leader is among the lost ones."""
+    """Whether the leader is one of the lost nodes."""
 
 
-def foresee(
-    objects: Iterable[StoreObject], version: Version, happening: Happening, now: Instant, ids: Ids
-) -> Slices[Foresight]:
-    """What would happen to a dumped state. Shares no data with it."""
-    store = yield from copied(objects, version)
+def predict_scenario(
+    objects: Iterable[StoreObject], version: Version, scenario: WhatIfScenario, now: Instant, ids: IdGenerator
+) -> Slices[WhatIfResult]:
+    """Predict the effects of a scenario on a dump of the store. The simulation runs on its own copy of the state."""
+    store = yield from build_store_copy(objects, version)
     managers = [node for node in store.nodes() if node.manager is not None]
-    left = [node for node in managers if node.status.state is NodeState.READY and node.id not in happening.lost]
-    found = Foresight(managers=len(managers), managers_left=len(left))
-    before = [task for id in sorted(happening.lost | happening.drained) for task in _held(store, id)]
-    waiting = [task for task in store.pending_tasks() if task.is_live] if happening.added else []
-    running = {id: _running(store, id) for id in dict.fromkeys(task.service_id for task in before)}
+    left = [node for node in managers if node.status.state is NodeState.READY and node.id not in scenario.lost]
+    found = WhatIfResult(managers=len(managers), managers_left=len(left))
+    before = [task for id in sorted(scenario.lost | scenario.drained) for task in _iter_active_tasks(store, id)]
+    waiting = [task for task in store.pending_tasks() if task.is_live] if scenario.added else []
+    running = {id: _list_running_tasks(store, id) for id in dict.fromkeys(task.service_id for task in before)}
     if not found.has_quorum:
         lost = [
-            ForeseenTask(task_name(store, task), node_name(store, task.node_id), "", text=NO_QUORUM) for task in before
+            PredictedTask(
+                format_task_name(store, task), format_node_name(store, task.node_id), "", text=NO_QUORUM_MESSAGE
+            )
+            for task in before
         ]
-        return evolve(found, tasks=_sorted(lost), outages=tuple(_outages(store, running, happening, now)))
-    order = OrderPlanner(is_new_leader=happening.loses_leader)
-    planners = [order if planner is OrderPlanner else planner() for planner in PLANNERS]
-    rehearsal = Rehearsal(store, planners, now, ids, quarantines=True)
+        return evolve(found, tasks=_sort_outcomes(lost), outages=tuple(_find_outages(store, running, scenario, now)))
+    order = StartOrderPlanner(is_new_leader=scenario.loses_leader)
+    planners = [order if planner is StartOrderPlanner else planner() for planner in PLANNERS]
+    rehearsal = DryRun(store, planners, now, ids, quarantines=True)
     # Read this first: the reaper may delete the revisions of stopped tasks.
-    left_behind = {task.id: tuple(map(str, untracked_state(store, task) if task.is_up else ())) for task in before}
+    left_behind = {task.id: tuple(map(str, list_untracked_state(store, task) if task.is_up else ())) for task in before}
     volumes = sorted(store.volumes.all(), key=lambda volume: volume.name)
-    yield from _play(rehearsal, happening, before)
-    finishing = {task.id for task in before if _is_finishing(store, task, happening)}
+    yield from _simulate_scenario(rehearsal, scenario, before)
+    finishing = {task.id for task in before if _is_job_task_finishing(store, task, scenario)}
     before = [task for task in before if task.id not in finishing]
-    tasks, ending, staying = yield from _fates(store, before, left_behind, now)
-    tasks += [_fate(store, task, now) for task in waiting if (store.task(task.id) or task).node_id]
-    tasks += _newcomers(store, happening.added, {task.id for task in waiting}, now)
+    tasks, ending, staying = yield from _collect_task_outcomes(store, before, left_behind, now)
+    tasks += [_build_task_outcome(store, task, now) for task in waiting if (store.task(task.id) or task).node_id]
+    tasks += _find_tasks_on_new_nodes(store, scenario.added, {task.id for task in waiting}, now)
     return evolve(
         found,
-        tasks=_sorted(tasks),
+        tasks=_sort_outcomes(tasks),
         ending=ending,
         staying=staying,
         finishing=len(finishing),
-        failovers=tuple(_failovers(store, volumes, happening, now)),
-        moves=tuple(_moves(store, volumes, happening)),
-        outages=tuple(_outages(store, running, happening, now)),
+        failovers=tuple(_find_failovers(store, volumes, scenario, now)),
+        moves=tuple(_find_volume_moves(store, volumes, scenario)),
+        outages=tuple(_find_outages(store, running, scenario, now)),
     )
 
 
-def newcomers(like: Node, count: int, taken: int, ids: Ids) -> tuple[Node, ...]:
-    """Machines like this one, as workers without tasks. `taken` is the greatest number of a node."""
-    spec = evolve(like.spec, availability=Availability.ACTIVE, desired_role=Role.WORKER)
+def make_simulated_nodes(template: Node, count: int, highest_node_number: int, ids: IdGenerator) -> tuple[Node, ...]:
+    """Return `count` empty worker nodes modeled on the node `template`, numbered after `highest_node_number`."""
+    spec = evolve(template.spec, availability=Availability.ACTIVE, desired_role=Role.WORKER)
     return tuple(
         [
             evolve(
-                like,
+                template,
                 id=NodeId(ids.new()),
                 spec=spec,
                 role=Role.WORKER,
                 manager=None,
-                number=NodeNumber(taken + at),
+                number=NodeNumber(highest_node_number + at),
                 status=NodeStatus(NodeState.READY),
-                description=evolve(like.description, hostname=f"new-{at}"),
+                description=evolve(template.description, hostname=f"new-{at}"),
             )
             for at in range(1, count + 1)
         ]
     )
 
 
-# --- the rehearsal -------------------------------------------------------------------------------------------------
-def _play(rehearsal: Rehearsal, happening: Happening, before: Sequence[Task]) -> Iterator[None]:
-    """Have it happen, and go on until the tasks of those machines have a place or no hope."""
-    store, began = rehearsal.store, rehearsal.now
+# --- the simulation ------------------------------------------------------------------------------------------------
+def _simulate_scenario(dry_run: DryRun, scenario: WhatIfScenario, affected_tasks: Sequence[Task]) -> Iterator[None]:
+    """Apply the scenario, and simulate until every affected task has been replaced or cannot be."""
+    store, began = dry_run.store, dry_run.now
     cluster = store.cluster
-    missed_s, silent_s = _noticed_s(store, happening)
-    services = {task.service_id: store.service(task.service_id) for task in before}
-    waits = [patience_s(service.spec, cluster) or 0.0 for service in services.values() if service is not None]
-    end = began + max([silent_s, *waits]) + SETTLING_S
-    noticed = [(began + missed_s, NodeState.DISCONNECTED), (began + silent_s, NodeState.DOWN)] if happening.lost else []
-    specs = {(it.service_id, it.revision): store.spec_of(it) for it in before if it.node_id in happening.lost}
-    leases, leases_end = Leases(began), sorted(_leases_end(specs.values(), cluster, began, silent_s))
-    agents = Agents(rehearsal, store.tasks())
-    yield from rehearsal.settling()  # the planners' first pass over the whole state
-    if first := tuple(_first(store, happening)):
-        rehearsal.commit([first])
-        # A leader's planners all react to this one commit concurrently. The target of a volume is therefore chosen before
-        # the scheduler has placed the replacements of other tasks, and choosing it afterwards could name another node.
-        yield from rehearsal.plan_concurrently()
-    for _ in range(ROUNDS_MAX):
-        if noticed and noticed[0][0] <= rehearsal.now:
-            rehearsal.commit([tuple(_with_state(store, happening.lost, noticed.pop(0)[1], rehearsal.now))])
-        yield from rehearsal.settling()
-        if (yield from agents.obey()):
+    missed_s, silent_s = _compute_detection_delays_s(store, scenario)
+    services = {task.service_id: store.service(task.service_id) for task in affected_tasks}
+    waits = [get_replace_after_s(service.spec, cluster) or 0.0 for service in services.values() if service is not None]
+    end = began + max([silent_s, *waits]) + SETTLING_TIME_S
+    noticed = [(began + missed_s, NodeState.DISCONNECTED), (began + silent_s, NodeState.DOWN)] if scenario.lost else []
+    specs = {(it.service_id, it.revision): store.spec_of(it) for it in affected_tasks if it.node_id in scenario.lost}
+    leases, leases_end = LeaseTracker(began), sorted(_compute_lease_expiries(specs.values(), cluster, began, silent_s))
+    agents = SimulatedAgents(dry_run, store.tasks())
+    yield from dry_run.settle_in_slices()  # the planners' first pass over the whole state
+    if first := tuple(_build_initial_changes(store, scenario)):
+        dry_run.commit([first])
+        # On a real leader, all planners react to this commit concurrently, so a volume's target is chosen before the
+        # scheduler has placed the replacements of other tasks. Choosing it afterward could give a different node.
+        yield from dry_run.plan_concurrently()
+    for _ in range(SIMULATION_ROUNDS_MAX):
+        if noticed and noticed[0][0] <= dry_run.now:
+            dry_run.commit([tuple(_build_node_state_changes(store, scenario.lost, noticed.pop(0)[1], dry_run.now))])
+        yield from dry_run.settle_in_slices()
+        if (yield from agents.advance_tasks()):
             continue
-        if not noticed and all(_is_settled(store, task) for task in before) and not _may_fail_over(store, happening):
+        if (
+            not noticed
+            and all(_is_task_outcome_final(store, task) for task in affected_tasks)
+            and not _may_fail_over(store, scenario)
+        ):
             return
-        coming = (rehearsal.next_wake(), *(Instant(at) for at, _ in noticed), *leases_end)
+        # Nothing more happens at this time, so jump to the next planner wakeup, node state change or lease expiry.
+        coming = (dry_run.get_next_wakeup(), *(Instant(at) for at, _ in noticed), *leases_end)
         instants = [instant for instant in coming if instant is not None]
         if not instants or min(instants) > end:
             return
-        rehearsal.now = max(rehearsal.now, min(instants))
-        if leases_end and leases_end[0] <= rehearsal.now and not (noticed and noticed[0][0] <= rehearsal.now):
+        dry_run.now = max(dry_run.now, min(instants))
+        if leases_end and leases_end[0] <= dry_run.now and not (noticed and noticed[0][0] <= dry_run.now):
             del leases_end[0]
-            status = TaskStatus(TaskState.ORPHANED, at=rehearsal.now, applied_at=rehearsal.now)
-            nodes = [node for id in sorted(happening.lost) if (node := store.node(id)) is not None]
-            over = [task for node in nodes for task in leases.ended(store, node, rehearsal.now, rehearsal.now)]
-            rehearsal.commit([(Advance(task.id, status=status),) for task in over])
+            status = TaskStatus(TaskState.ORPHANED, at=dry_run.now, applied_at=dry_run.now)
+            nodes = [node for id in sorted(scenario.lost) if (node := store.node(id)) is not None]
+            over = [task for node in nodes for task in leases.find_expired_tasks(store, node, dry_run.now, dry_run.now)]
+            dry_run.commit([(Advance(task.id, status=status),) for task in over])
 
 
-def _noticed_s(store: Store, happening: Happening) -> tuple[float, float]:
-    """Seconds after which a lost machine counts as DISCONNECTED, and as DOWN."""
+def _compute_detection_delays_s(store: Store, scenario: WhatIfScenario) -> tuple[float, float]:
+    """Return the seconds after which a lost node is marked DISCONNECTED, and after which it is marked DOWN."""
     if store.cluster is None:
         return 0.0, 0.0
-    period_s = period_for(store.cluster.settings.heartbeat_period_s, sum(1 for _ in store.nodes()))
-    if not happening.loses_leader:
-        return 0.0, GRACE_PERIODS * period_s
-    period_s = max(period_s, FINDING_PERIOD_S_MIN)
-    return FINDING_PERIODS * period_s, GRACE_PERIODS_UNKNOWN * period_s
+    period_s = compute_heartbeat_period(store.cluster.settings.heartbeat_period_s, sum(1 for _ in store.nodes()))
+    if not scenario.loses_leader:
+        return 0.0, MISSED_HEARTBEATS_MAX * period_s
+    period_s = max(period_s, DISCOVERY_PERIOD_MIN_S)
+    return LEADER_DISCOVERY_PERIODS * period_s, UNKNOWN_NODE_MISSED_HEARTBEATS_MAX * period_s
 
 
-def _leases_end(
-    specs: Iterable[ServiceSpec | None], cluster: Cluster | None, began: Instant, silent_s: float
+def _compute_lease_expiries(
+    specs: Iterable[ServiceSpec | None], cluster: Cluster | None, start_time: Instant, down_after_s: float
 ) -> set[Instant]:
-    """When the managers give up the tasks of lost machines that must never run twice."""
-    waits = [patience_s(spec, cluster) for spec in specs if spec is not None and spec.at_most_one]
-    return {Instant(began + max(SUCCESSOR_AFTER_S, silent_s + (wait_s or 0.0))) for wait_s in waits}
+    """Return the times at which the managers orphan the at-most-one tasks on lost nodes."""
+    waits = [get_replace_after_s(spec, cluster) for spec in specs if spec is not None and spec.at_most_one]
+    return {Instant(start_time + max(SAFE_REPLACEMENT_DELAY_S, down_after_s + (wait_s or 0.0))) for wait_s in waits}
 
 
-def _first(store: Store, happening: Happening) -> Iterator[Change]:
-    for id in sorted(happening.drained - happening.lost):
+def _build_initial_changes(store: Store, scenario: WhatIfScenario) -> Iterator[Change]:
+    for id in sorted(scenario.drained - scenario.lost):
         if (node := store.node(id)) is not None:
             yield Update(evolve(node, spec=evolve(node.spec, availability=Availability.DRAIN)))
-    for node in happening.added:
+    for node in scenario.added:
         yield Create(node)
 
 
-def _with_state(store: Store, ids: Iterable[NodeId], state: NodeState, now: Instant) -> Iterator[Change]:
+def _build_node_state_changes(store: Store, ids: Iterable[NodeId], state: NodeState, now: Instant) -> Iterator[Change]:
     for id in sorted(ids):
         if (node := store.node(id)) is not None:
             yield Update(evolve(node, status=evolve(node.status, state=state, since=now)))
 
 
-def _is_settled(store: Store, task: Task) -> bool:
-    """Whether the task has ended, and its successor runs or waits for a node in vain."""
+def _is_task_outcome_final(store: Store, task: Task) -> bool:
+    """Return True if the task has been stopped, and each replacement is either running or cannot be scheduled."""
     now = store.task(task.id)
     if now is not None and now.is_live:
         return False
     return all(
         other.status.state is TaskState.RUNNING or (not other.node_id and other.status.error)
-        for other in _successors(store, task)
+        for other in _find_replacements(store, task)
     )
 
 
-def _may_fail_over(store: Store, happening: Happening) -> bool:
+def _may_fail_over(store: Store, scenario: WhatIfScenario) -> bool:
     """Return whether a lost node is still the primary of a volume that fails over as soon as a task needs it."""
     return any(
-        volume.copies.rule.on_loss is OnLoss.COPY and not happening.lost.isdisjoint(volume.nodes)
+        volume.copies.rule.on_loss is FailoverPolicy.COPY and not scenario.lost.isdisjoint(volume.nodes)
         for volume in store.volumes.all()
     )
 
 
-# --- the answer ----------------------------------------------------------------------------------------------------
-def _held(store: Store, id: NodeId) -> Iterator[Task]:
+# --- the results ---------------------------------------------------------------------------------------------------
+def _iter_active_tasks(store: Store, id: NodeId) -> Iterator[Task]:
     for task in store.tasks_of_node(id):
         if task.is_live and task.status.state <= TaskState.RUNNING:
             yield task
 
 
-def _is_finishing(store: Store, task: Task, happening: Happening) -> bool:
+def _is_job_task_finishing(store: Store, task: Task, scenario: WhatIfScenario) -> bool:
     """Return whether the task belongs to a job, and a drain has left it running."""
     after = store.task(task.id)
-    return task.job_iteration is not None and task.node_id not in happening.lost and after is not None and after.is_live
+    return task.job_iteration is not None and task.node_id not in scenario.lost and after is not None and after.is_live
 
 
-def _successors(store: Store, task: Task) -> list[Task]:
-    """The other live tasks of its slot. A task of a global service has none."""
+def _find_replacements(store: Store, task: Task) -> list[Task]:
+    """Return the other live tasks in the task's slot. A task of a global service has none."""
     service = store.service(task.service_id)
-    if service is None or not (task.slot or service.spec.part(task.slot, "")):
+    if service is None or not (task.slot or service.spec.format_task_suffix(task.slot, "")):
         return []
     slots = store.slots_of_service(task.service_id)
     return [other for other in slots.get(task.slot, ()) if other.is_live and other.id != task.id]
 
 
-def _fates(
-    store: Store, before: Sequence[Task], left_behind: Mapping[TaskId, tuple[str, ...]], now: Instant
-) -> Slices[tuple[list[ForeseenTask], int, int]]:
-    tasks: list[ForeseenTask] = []
+def _collect_task_outcomes(
+    store: Store, affected_tasks: Sequence[Task], left_behind: Mapping[TaskId, tuple[str, ...]], now: Instant
+) -> Slices[tuple[list[PredictedTask], int, int]]:
+    tasks: list[PredictedTask] = []
     ending = staying = 0
-    for number, task in enumerate(before, 1):
+    for number, task in enumerate(affected_tasks, 1):
         after = store.task(task.id)
-        successors = _successors(store, task)
+        successors = _find_replacements(store, task)
         if successors:
-            fate = _fate(store, successors[-1], now, node_name(store, task.node_id))
+            fate = _build_task_outcome(store, successors[-1], now, format_node_name(store, task.node_id))
             tasks.append(evolve(fate, left_behind=left_behind[task.id]) if fate.to else fate)
         elif after is not None and after.is_live:
             staying += 1
         else:
             ending += 1
-        if number % SLICE == 0:
+        if number % TASKS_PER_SLICE == 0:
             yield
     return tasks, ending, staying
 
 
-def _fate(store: Store, task: Task, began: Instant, origin: str = "") -> ForeseenTask:
+def _build_task_outcome(store: Store, task: Task, start_time: Instant, origin: str = "") -> PredictedTask:
     now = store.task(task.id) or task
     if not now.node_id:
-        return ForeseenTask(task_name(store, now), origin, "", text=now.status.error or "no node was found yet")
-    after_s = max(0.0, _started_at(now) - began)
-    return ForeseenTask(
-        task_name(store, now), origin, node_name(store, now.node_id), after_s, now.reason.text if now.reason else ""
+        return PredictedTask(format_task_name(store, now), origin, "", text=now.status.error or "no node was found yet")
+    after_s = max(0.0, _get_start_time(now) - start_time)
+    return PredictedTask(
+        format_task_name(store, now),
+        origin,
+        format_node_name(store, now.node_id),
+        after_s,
+        now.reason.text if now.reason else "",
     )
 
 
-def _failovers(
-    store: Store, before: Iterable[Volume], happening: Happening, now: Instant
-) -> Iterator[ForeseenFailover]:
+def _find_failovers(
+    store: Store, old_volumes: Iterable[Volume], scenario: WhatIfScenario, now: Instant
+) -> Iterator[PredictedFailover]:
     """Yield the volumes of lost nodes whose primary is now a node that had only a replica."""
-    for volume in before:
-        after = store.volumes.named(volume.name)
-        if after is not None and len(volume.nodes) == 1 and volume.nodes[0] in happening.lost:
+    for volume in old_volumes:
+        after = store.volumes.get_by_name(volume.name)
+        if after is not None and len(volume.nodes) == 1 and volume.nodes[0] in scenario.lost:
             for copy in volume.copies.kept:
                 if copy.node_id in after.nodes:
-                    origin, target = node_name(store, volume.nodes[0]), node_name(store, copy.node_id)
-                    yield ForeseenFailover(volume.name, origin, target, max(0.0, now - copy.at))
+                    origin, target = format_node_name(store, volume.nodes[0]), format_node_name(store, copy.node_id)
+                    yield PredictedFailover(volume.name, origin, target, max(0.0, now - copy.at))
 
 
-def _moves(store: Store, before: Iterable[Volume], happening: Happening) -> Iterator[ForeseenMove]:
+def _find_volume_moves(
+    store: Store, old_volumes: Iterable[Volume], scenario: WhatIfScenario
+) -> Iterator[PredictedVolumeMove]:
     """Yield the volumes that were on drained nodes, and where each one is now."""
-    for volume in before:
-        after = store.volumes.named(volume.name) or volume
-        target = next((node_name(store, id) for id in after.nodes if id not in volume.nodes), "")
+    for volume in old_volumes:
+        after = store.volumes.get_by_name(volume.name) or volume
+        target = next((format_node_name(store, id) for id in after.nodes if id not in volume.nodes), "")
         for id in volume.nodes:
-            if id in happening.drained - happening.lost:
-                yield ForeseenMove(volume.name, node_name(store, id), target)
+            if id in scenario.drained - scenario.lost:
+                yield PredictedVolumeMove(volume.name, format_node_name(store, id), target)
 
 
-def _newcomers(store: Store, added: Iterable[Node], known: set[str], now: Instant) -> list[ForeseenTask]:
-    """Tasks that only start since there are new nodes."""
-    tasks = [task for node in added for task in store.tasks_of_node(node.id) if task.is_live and task.id not in known]
-    return [_fate(store, task, now) for task in tasks]
+def _find_tasks_on_new_nodes(
+    store: Store, added_nodes: Iterable[Node], excluded_ids: set[str], now: Instant
+) -> list[PredictedTask]:
+    """Return the outcomes of the tasks that start only because nodes were added."""
+    tasks = [
+        task
+        for node in added_nodes
+        for task in store.tasks_of_node(node.id)
+        if task.is_live and task.id not in excluded_ids
+    ]
+    return [_build_task_outcome(store, task, now) for task in tasks]
 
 
-def _running(store: Store, id: ServiceId) -> list[Task]:
+def _list_running_tasks(store: Store, id: ServiceId) -> list[Task]:
     return [task for task in store.tasks_of_service(id) if task.is_up]
 
 
-def _outages(
-    store: Store, running: dict[ServiceId, list[Task]], happening: Happening, now: Instant
-) -> Iterator[Outage]:
-    """Services all of whose running tasks were lost."""
-    for id, tasks in running.items():
-        if tasks and all(task.node_id in happening.lost for task in tasks):
+def _find_outages(
+    store: Store, running_tasks: dict[ServiceId, list[Task]], scenario: WhatIfScenario, now: Instant
+) -> Iterator[PredictedOutage]:
+    """Yield an outage for each service that lost all of its running tasks."""
+    for id, tasks in running_tasks.items():
+        if tasks and all(task.node_id in scenario.lost for task in tasks):
             service, former = store.service(id), {task.id for task in tasks}
-            starts = [_started_at(task) for task in _running(store, id) if task.id not in former]
-            seconds = min(starts) - now + _usual_start_s(tasks) if starts else None
-            yield Outage(service.spec.name if service is not None else id, seconds)
+            starts = [_get_start_time(task) for task in _list_running_tasks(store, id) if task.id not in former]
+            seconds = min(starts) - now + _estimate_startup_s(tasks) if starts else None
+            yield PredictedOutage(service.spec.name if service is not None else id, seconds)
 
 
-def _usual_start_s(tasks: Sequence[Task]) -> float:
-    """How long a task of the service takes to start."""
-    took = [_started_at(task) - max(task.created_at, task.start_after) for task in tasks]
-    return min((seconds for seconds in took if 0.0 <= seconds <= START_S_MAX), default=0.0)
+def _estimate_startup_s(tasks: Sequence[Task]) -> float:
+    """Estimate how many seconds a task of the service takes to start."""
+    took = [_get_start_time(task) - max(task.created_at, task.start_after) for task in tasks]
+    return min((seconds for seconds in took if 0.0 <= seconds <= STARTUP_TIME_MAX_S), default=0.0)
 
 
-def _started_at(task: Task) -> Instant:
-    return task.status.running_at or task.status.applied_at  # its present status may be the first one of a running task
+def _get_start_time(task: Task) -> Instant:
+    return task.status.running_at or task.status.applied_at  # `running_at` may not be set in the first RUNNING status
 
 
-def _sorted(tasks: Iterable[ForeseenTask]) -> tuple[ForeseenTask, ...]:
-    """By service, then number or node."""
+def _sort_outcomes(tasks: Iterable[PredictedTask]) -> tuple[PredictedTask, ...]:
+    """Sort the tasks by service name, then by slot number or node name."""
 
-    def place(task: ForeseenTask) -> tuple[str, int, str]:
+    def make_sort_key(task: PredictedTask) -> tuple[str, int, str]:
         service, _, part = task.name.rpartition(".")
         return service, int(part) if part.isdecimal() else 0, part
 
-    return tuple(sorted(tasks, key=place))
+    return tuple(sorted(tasks, key=make_sort_key))

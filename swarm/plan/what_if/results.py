@@ -1,4 +1,7 @@
-"""What `swarm what-if` answers. Apart from `predict.py`, since every node knows the message but only managers the planners."""
+"""Defines the results of `swarm what-if`.
+
+They are separate from `predict.py` because every node needs the message types, but only managers need the planners.
+"""
 
 from __future__ import annotations
 
@@ -6,26 +9,28 @@ from attrs import frozen
 
 
 @frozen
-class ForeseenTask:
-    """What becomes of one task."""
+class PredictedTask:
+    """The predicted outcome for one task."""
 
     name: str
-    """`web.2`; `agent.w3` for a task of a global service."""
+    """The task's display name, such as `web.2`, or `agent.w3` for a task of a global service."""
     origin: str
-    """The name of the node that it is on. Empty for a task that waits for a node, or is new."""
+    """The name of the task's current node. Empty for a task that is new or unassigned."""
     to: str
-    """The name of the node where its successor runs. Empty if there is none."""
+    """The name of the node on which the task's replacement runs. Empty if there is none."""
     after_s: float = 0.0
-    """When the successor starts."""
+    """Seconds until the replacement starts."""
     text: str = ""
-    """Why it goes there, or why nowhere."""
+    """The reason why that node was chosen, or why no node is suitable."""
     left_behind: tuple[str, ...] = ()
-    """The node-local state that its successor starts without, such as `anonymous volume at /data`."""
+    """The node-local state that the replacement starts without, such as `anonymous volume at /data`."""
 
 
 @frozen
-class ForeseenFailover:
-    """A volume whose replica replaces its lost primary. The writes since the replica's snapshot are lost."""
+class PredictedFailover:
+    """A predicted failover of a volume from its lost primary to a replica. Writes made after the replica's snapshot are
+    lost.
+    """
 
     volume: str
     origin: str
@@ -33,52 +38,54 @@ class ForeseenFailover:
     to: str
     """The name of the node with the replica."""
     age_s: float
-    """The age of the replica's snapshot at the time of the question."""
+    """The age in seconds of the replica's snapshot at the time of the request."""
 
 
 @frozen
-class ForeseenMove:
-    """A volume on a drained node."""
+class PredictedVolumeMove:
+    """The predicted outcome for a volume on a drained node."""
 
     volume: str
     origin: str
     to: str
-    """The name of the node that it migrates to. Empty if it stays behind."""
+    """The name of the node that the volume migrates to. Empty if it stays behind."""
 
 
 @frozen
-class Outage:
-    """A service of which no task runs for some time."""
+class PredictedOutage:
+    """A predicted period during which a service has no running task."""
 
     service: str
     seconds: float | None
-    """About how long, with the time that its tasks usually take to start. None: until somebody helps."""
+    """The estimated duration, including the tasks' usual startup time. None if the outage lasts until an operator
+    intervenes.
+    """
 
 
 @frozen
-class Foresight:
-    """The answer."""
+class WhatIfResult:
+    """The predicted effects of a what-if scenario on tasks, volumes and the manager quorum."""
 
-    tasks: tuple[ForeseenTask, ...] = ()
-    """Those that move, start or wait for a node, by name."""
+    tasks: tuple[PredictedTask, ...] = ()
+    """The tasks that move, start or wait for a node, sorted by name."""
     ending: int = 0
-    """Tasks that end without a successor, as those of global services on a drained node."""
+    """The number of tasks that stop without a replacement, such as those of global services on a drained node."""
     staying: int = 0
-    """Tasks that wait for their machine to come back, as those of global services on a lost one."""
-    outages: tuple[Outage, ...] = ()
+    """The number of tasks that wait for their node to return, such as those of global services on a lost node."""
+    outages: tuple[PredictedOutage, ...] = ()
     managers: int = 0
     managers_left: int = 0
     left_out: int = 0
-    """Tasks that a long answer leaves out."""
-    failovers: tuple[ForeseenFailover, ...] = ()
-    moves: tuple[ForeseenMove, ...] = ()
-    """The volumes on drained nodes, by name."""
+    """The number of tasks omitted from `tasks` to keep the reply short."""
+    failovers: tuple[PredictedFailover, ...] = ()
+    moves: tuple[PredictedVolumeMove, ...] = ()
+    """The volumes on drained nodes, sorted by name."""
     finishing: int = 0
-    """Tasks of jobs that run to completion on a drained node."""
+    """The number of job tasks that run to completion on a drained node."""
 
     @property
     def has_quorum(self) -> bool:
-        """Whether the managers that are left can decide."""
+        """Whether the remaining managers form a quorum."""
         return self.managers_left > self.managers // 2
 
     def describe_data_loss(self) -> list[str]:

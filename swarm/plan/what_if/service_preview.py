@@ -1,11 +1,11 @@
-"""Previews a change of a service by running the real planners on a copy of the real state.
+"""Previews a change to a service by running the real planners on a copy of the real state.
 
-The copy is a separate store, and the real one is not touched. Tasks of the service obey at once, and time jumps from
-wake to wake. Tasks of a job start and do not end, so the preview shows its first batch. Failures are not predicted:
-they come from the programs, not from the plan.
+The copy is a separate store, so the real one is not touched. The service's tasks reach their desired state instantly,
+and simulated time jumps from one wakeup to the next. Job tasks start but never finish, so the preview shows only a
+job's first batch. Failures are not predicted, because they come from the workloads and not from the plan.
 
-The work is cut into slices of a few milliseconds. A preview of 200,000 tasks takes many seconds, and a leader that
-computed it in one go would lose its followers.
+The work is split into slices of a few milliseconds. A preview of 200,000 tasks takes many seconds, and a leader that
+computed it without yielding would lose its followers.
 """
 
 from __future__ import annotations
@@ -17,119 +17,123 @@ from math import ceil
 from attrs import evolve, frozen
 
 from swarm.model.changes import Create, Update
-from swarm.model.ids import Ids, Instant, NodeId, RevisionNumber, ServiceId, Version
+from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.objects import Revision, Service, StoreObject, Task
 from swarm.model.specs import ServiceSpec, UpdateConfig
 from swarm.model.states import TaskState, UpdateState
-from swarm.model.store.node_names import node_name
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.store import Store
-from swarm.model.store.tables import Tables
+from swarm.model.store.tables import StoreTables
 from swarm.plan.scheduler.planner import Scheduler
-from swarm.plan.services.context import short
+from swarm.plan.services.context import shorten_id
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
-from swarm.plan.services.revise import revise
+from swarm.plan.services.revise import revise_service
 from swarm.plan.slices import Slices
-from swarm.plan.start_order.planner import OrderPlanner
-from swarm.plan.what_if.dry_run import Rehearsal
-from swarm.plan.what_if.simulated_agents import Agents
+from swarm.plan.start_order.planner import StartOrderPlanner
+from swarm.plan.what_if.dry_run import DryRun
+from swarm.plan.what_if.simulated_agents import SimulatedAgents
 
-STEPS_MAX = 100
-"""Most steps of a previewed rolling update. If there are more slots, the preview raises the parallelism."""
-ROUNDS_MAX = 2_000
-"""Most rounds of placing tasks, updating their states and passing time. An update needs some ten for each step."""
-SLICE = 500
-"""Objects copied or slots compared in one slice: a few milliseconds."""
+PREVIEW_UPDATE_STEPS_MAX = 100
+"""The maximum number of steps in a previewed rolling update. If there are more slots, the preview raises the parallelism."""
+SIMULATION_ROUNDS_MAX = 2_000
+"""The maximum number of rounds of placing tasks, updating their states and advancing time. Each update step takes about
+ten.
+"""
+ITEMS_PER_SLICE = 500
+"""The number of objects copied or slots compared per slice, which takes a few milliseconds."""
 
-KEEP = "keep"
-"""The verb for a task that does not change."""
+KEEP_VERB = "keep"
+"""The step verb for a task that does not change."""
 
 
 @frozen
 class PlannedStep:
-    """One effect of the change: `start`, `stop`, `move` or `keep`."""
+    """One predicted effect of a service change on a task: `start`, `stop`, `move` or `keep`."""
 
     verb: str
     slot: int
     node_id: NodeId
-    """The node after the change; empty when no node takes the task."""
+    """The task's node after the change. Empty if no node can run the task."""
     node_name: str
     text: str
 
 
-def preview_slices(
-    objects: Iterable[StoreObject], version: Version, new_spec: ServiceSpec, now: Instant, ids: Ids
+def preview_service_change(
+    objects: Iterable[StoreObject], version: Version, new_spec: ServiceSpec, now: Instant, ids: IdGenerator
 ) -> Slices[list[PlannedStep]]:
-    """The effects of the change on a dumped state, ordered by slot.
+    """Return the effects of applying `new_spec` to a dump of the store, ordered by slot.
 
-    Takes as long as planning the change; shares no data.
+    This takes as long as planning the real change, and runs on its own copy of the state.
     """
-    store = yield from copied(objects, version)
-    existing = store.service_named(new_spec.name)
+    store = yield from build_store_copy(objects, version)
+    existing = store.get_service_by_name(new_spec.name)
     before = [task for task in store.tasks_of_service(existing.id) if task.is_live] if existing else []
-    rehearsal = Rehearsal(store, [planner() for planner in PLANNERS], now, ids)
-    service_id = _declare(rehearsal, existing, new_spec, ids)
-    _hasten(rehearsal, service_id, len(before))
-    yield from _play(rehearsal, service_id)
+    rehearsal = DryRun(store, [planner() for planner in PREVIEW_PLANNERS], now, ids)
+    service_id = _apply_spec(rehearsal, existing, new_spec, ids)
+    _limit_update_steps(rehearsal, service_id, len(before))
+    yield from _simulate_until_converged(rehearsal, service_id)
     after = [task for task in store.tasks_of_service(service_id) if task.is_live]
-    return (yield from _compare(store, before, after))
+    return (yield from _diff_tasks(store, before, after))
 
 
-# --- the rehearsal -------------------------------------------------------------------------------------------------
-PLANNERS = (ReplicatedPlanner, GlobalPlanner, JobsPlanner, Scheduler, OrderPlanner)
-"""Those that decide which tasks run, and where."""
+# --- the simulation ------------------------------------------------------------------------------------------------
+PREVIEW_PLANNERS = (ReplicatedPlanner, GlobalPlanner, JobsPlanner, Scheduler, StartOrderPlanner)
+"""The planners that decide which tasks run and where."""
 
 
-def copied(objects: Iterable[StoreObject], version: Version) -> Slices[Store]:
-    """A store of its own with a dumped state."""
-    store, tables, left = Store(), Tables(), iter(objects)
-    while piece := list(islice(left, SLICE)):
+def build_store_copy(objects: Iterable[StoreObject], version: Version) -> Slices[Store]:
+    """Build a separate store from a dump of objects, in slices."""
+    store, tables, left = Store(), StoreTables(), iter(objects)
+    while piece := list(islice(left, ITEMS_PER_SLICE)):
         tables.load(piece)
         yield
     store.replace(tables, version)
     return store
 
 
-def _declare(rehearsal: Rehearsal, existing: Service | None, spec: ServiceSpec, ids: Ids) -> ServiceId:
-    """Write the change as the control API does."""
-    if existing is None:
+def _apply_spec(dry_run: DryRun, existing_service: Service | None, spec: ServiceSpec, ids: IdGenerator) -> ServiceId:
+    """Create or update the service the same way the control API does, and return its ID."""
+    if existing_service is None:
         service_id, number = ServiceId(ids.new()), RevisionNumber(1)
-        revision = Revision(service_id, number, spec, created_at=rehearsal.now)
-        rehearsal.commit([(Create(Service(service_id, spec)), Create(revision))])
+        revision = Revision(service_id, number, spec, created_at=dry_run.now)
+        dry_run.commit([(Create(Service(service_id, spec)), Create(revision))])
         return service_id
-    rehearsal.commit([revise(rehearsal.store, existing, spec, rehearsal.now)])
-    return existing.id
+    dry_run.commit([revise_service(dry_run.store, existing_service, spec, dry_run.now)])
+    return existing_service.id
 
 
-def _hasten(rehearsal: Rehearsal, service_id: ServiceId, slots: int) -> None:
-    """Limit the update to `STEPS_MAX` steps.
+def _limit_update_steps(dry_run: DryRun, service_id: ServiceId, slot_count: int) -> None:
+    """Raise the update's parallelism so that it takes at most `PREVIEW_UPDATE_STEPS_MAX` steps.
 
-    Done after the change is declared, so that it does not affect which slots change.
+    This is done after the spec is applied, so that it does not affect which slots change.
     """
-    service = rehearsal.store.service(service_id)
-    assert service is not None, "it was declared"
+    service = dry_run.store.service(service_id)
+    assert service is not None, "the service must exist after it was created or updated"
     update = service.spec.update or UpdateConfig()
-    if update.parallelism == 0 or slots <= STEPS_MAX:
+    if update.parallelism == 0 or slot_count <= PREVIEW_UPDATE_STEPS_MAX:
         return
-    faster = evolve(update, parallelism=max(update.parallelism, ceil(slots / STEPS_MAX)))
-    rehearsal.commit([(Update(evolve(service, spec=evolve(service.spec, update=faster))),)])
+    faster = evolve(update, parallelism=max(update.parallelism, ceil(slot_count / PREVIEW_UPDATE_STEPS_MAX)))
+    dry_run.commit([(Update(evolve(service, spec=evolve(service.spec, update=faster))),)])
 
 
-def _play(rehearsal: Rehearsal, service_id: ServiceId) -> Iterator[None]:
-    """Run until the service is at rest: no task moves, no update is in progress, nothing waits for a point in time."""
-    agents = Agents(rehearsal, rehearsal.store.tasks_of_service(service_id))
-    for _ in range(ROUNDS_MAX):
-        yield from rehearsal.settling()
-        if (yield from agents.obey()):
+def _simulate_until_converged(dry_run: DryRun, service_id: ServiceId) -> Iterator[None]:
+    """Simulate until the service has converged: no task is changing state, no update is in progress and no delay is
+    pending.
+    """
+    agents = SimulatedAgents(dry_run, dry_run.store.tasks_of_service(service_id))
+    for _ in range(SIMULATION_ROUNDS_MAX):
+        yield from dry_run.settle_in_slices()
+        if (yield from agents.advance_tasks()):
             continue
-        wake = rehearsal.next_wake()
-        if wake is None or _at_rest(rehearsal.store, service_id):
+        wake = dry_run.get_next_wakeup()
+        if wake is None or _has_converged(dry_run.store, service_id):
             return
-        rehearsal.now = max(rehearsal.now, wake)
+        dry_run.now = max(dry_run.now, wake)
 
 
-def _at_rest(store: Store, service_id: ServiceId) -> bool:
+def _has_converged(store: Store, service_id: ServiceId) -> bool:
     service = store.service(service_id)
     status = service.update_status if service else None
     if status is not None and status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
@@ -137,53 +141,53 @@ def _at_rest(store: Store, service_id: ServiceId) -> bool:
     return not any(task.desired is TaskState.READY for task in store.tasks_of_service(service_id) if task.is_live)
 
 
-# --- the answer ----------------------------------------------------------------------------------------------------
-def _compare(store: Store, before: Sequence[Task], after: Sequence[Task]) -> Slices[list[PlannedStep]]:
-    old, new = _by_place(before), _by_place(after)
+# --- the results ---------------------------------------------------------------------------------------------------
+def _diff_tasks(store: Store, old_tasks: Sequence[Task], new_tasks: Sequence[Task]) -> Slices[list[PlannedStep]]:
+    old, new = _group_by_slot(old_tasks), _group_by_slot(new_tasks)
     steps: list[PlannedStep] = []
     for number, key in enumerate(sorted(old.keys() | new.keys())):
-        steps += _steps_of_slot(store, old.get(key, []), new.get(key, []))
-        if number % SLICE == SLICE - 1:
+        steps += _diff_slot(store, old.get(key, []), new.get(key, []))
+        if number % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
             yield
     return steps
 
 
-def _by_place(tasks: Sequence[Task]) -> dict[tuple[int, NodeId], list[Task]]:
-    """Tasks by slot; for global services and jobs, by node."""
+def _group_by_slot(tasks: Sequence[Task]) -> dict[tuple[int, NodeId], list[Task]]:
+    """Group tasks by slot, or by node for global services and global jobs."""
     places: dict[tuple[int, NodeId], list[Task]] = {}
     for task in tasks:
         places.setdefault((task.slot, NodeId("") if task.slot else task.node_id), []).append(task)
     return places
 
 
-def _steps_of_slot(store: Store, old: list[Task], new: list[Task]) -> list[PlannedStep]:
-    kept = {task.id for task in old} & {task.id for task in new}
-    steps = [_step(store, KEEP, task, "stays as it is") for task in new if task.id in kept]
-    gone = [task for task in old if task.id not in kept]
-    come = [task for task in new if task.id not in kept]
+def _diff_slot(store: Store, old_tasks: list[Task], new_tasks: list[Task]) -> list[PlannedStep]:
+    kept = {task.id for task in old_tasks} & {task.id for task in new_tasks}
+    steps = [_make_planned_step(store, KEEP_VERB, task, "stays as it is") for task in new_tasks if task.id in kept]
+    gone = [task for task in old_tasks if task.id not in kept]
+    come = [task for task in new_tasks if task.id not in kept]
     if len(gone) == len(come) == 1 and come[0].node_id and gone[0].node_id not in ("", come[0].node_id):
-        text = f"from node {_name(store, gone[0].node_id)}: {_why(store, come[0])}"
-        return [*steps, _step(store, "move", come[0], text)]
-    steps += [_step(store, "stop", task, _why_gone(store, task, come)) for task in gone]
-    return steps + [_step(store, "start", task, _why(store, task)) for task in come]
+        text = f"from node {_get_node_name(store, gone[0].node_id)}: {_describe_task_reason(store, come[0])}"
+        return [*steps, _make_planned_step(store, "move", come[0], text)]
+    steps += [_make_planned_step(store, "stop", task, _describe_stop(store, task, come)) for task in gone]
+    return steps + [_make_planned_step(store, "start", task, _describe_task_reason(store, task)) for task in come]
 
 
-def _why_gone(store: Store, task: Task, come: list[Task]) -> str:
-    if not come:
-        return _why(store, task)
-    return f"task {short(task.id)} of revision {task.revision} is replaced by one of revision {come[0].revision}"
+def _describe_stop(store: Store, task: Task, new_tasks: list[Task]) -> str:
+    if not new_tasks:
+        return _describe_task_reason(store, task)
+    return f"task {shorten_id(task.id)} of revision {task.revision} is replaced by a task of revision {new_tasks[0].revision}"
 
 
-def _step(store: Store, verb: str, task: Task, text: str) -> PlannedStep:
-    return PlannedStep(verb, task.slot, task.node_id, _name(store, task.node_id), text)
+def _make_planned_step(store: Store, verb: str, task: Task, text: str) -> PlannedStep:
+    return PlannedStep(verb, task.slot, task.node_id, _get_node_name(store, task.node_id), text)
 
 
-def _name(store: Store, node_id: NodeId) -> str:
-    name = node_name(store, node_id)
-    return short(name) if name == node_id else name
+def _get_node_name(store: Store, node_id: NodeId) -> str:
+    name = format_node_name(store, node_id)
+    return shorten_id(name) if name == node_id else name
 
 
-def _why(store: Store, task: Task) -> str:
+def _describe_task_reason(store: Store, task: Task) -> str:
     now = store.task(task.id) or task
     if now.status.state < TaskState.ASSIGNED and now.is_live:
         return f"would wait: {now.status.error or 'no node was found yet'}"

@@ -1,1 +1,1 @@
-"""Networks: transports between nodes, sockets, the machine's links and its DNS."""
+"""Provides network I/O: transports between nodes, sockets, the host's network devices, and DNS."""

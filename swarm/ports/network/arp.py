@@ -1,6 +1,6 @@
-"""Asks for the hardware addresses of machines on a device, as the kernel does before it sends to them. Linux only.
+"""Probes hosts on a network device with ARP requests, as the kernel does before sending to them. Linux only; needs root.
 
-No firewall rule for IP packets keeps an answer back, so silence means that no frame passes. Needs root.
+IP firewall rules cannot block ARP replies, so silence means that no frames get through.
 """
 
 from __future__ import annotations
@@ -14,69 +14,71 @@ from ipaddress import IPv4Interface
 
 import trio
 
-from swarm.model.addresses.subnets import bridge_name, place_of
+from swarm.model.addresses.subnets import compute_node_network, format_bridge_name
 from swarm.model.ids import NodeNumber
 from swarm.model.objects import Network
 
-ANSWER_S = 1.0
-"""For all answers."""
-ROUNDS = 3
-"""Unanswered requests are repeated, since a datagram may be lost."""
-_ARP = 0x0806
+ARP_REPLY_TIMEOUT_S = 1.0
+"""The total time to wait for all replies, in seconds."""
+PROBE_ATTEMPTS = 3
+"""The number of attempts per address, since a packet may be lost."""
+_ETH_P_ARP = 0x0806
 _ETHERNET, _IPV4, _REQUEST, _ANSWER = 1, 0x0800, 1, 2
-_PACKET = struct.Struct("!HHBBH6s4s6s4s")
+_ARP_PACKET = struct.Struct("!HHBBH6s4s6s4s")
 _EVERYONE, _NOBODY = b"\xff" * 6, bytes(6)
 _ADDRESS, _MASK = 0x8915, 0x891B
-"""Linux: SIOCGIFADDR and SIOCGIFNETMASK."""
+"""The Linux ioctls that return a device's IPv4 address and netmask."""
 
 
-def interface_of(device: str) -> IPv4Interface | None:
-    """The first IPv4 address of a device, with its network. None if it has none."""
+def get_ipv4_interface(device: str) -> IPv4Interface | None:
+    """Return a device's first IPv4 address and its network, or None if it has none."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            address, mask = (_asked(probe, what, device) for what in (_ADDRESS, _MASK))
+            address, mask = (_ioctl_address(probe, what, device) for what in (_ADDRESS, _MASK))
         except OSError:
             return None
     return IPv4Interface(f"{address}/{mask}")
 
 
-def _asked(probe: socket.socket, what: int, device: str) -> str:
-    return socket.inet_ntoa(fcntl.ioctl(probe, what, struct.pack("256s", device.encode()))[20:24])
+def _ioctl_address(probe: socket.socket, request_code: int, device: str) -> str:
+    return socket.inet_ntoa(fcntl.ioctl(probe, request_code, struct.pack("256s", device.encode()))[20:24])
 
 
-async def answering_gateways(number: int, nodes: Collection[NodeNumber]) -> frozenset[NodeNumber] | None:
-    """Those of the nodes whose gateway on the network with this number answers. None when this process cannot ask."""
-    device = bridge_name(number)
-    own = interface_of(device)
+async def probe_gateways(network_number: int, nodes: Collection[NodeNumber]) -> frozenset[NodeNumber] | None:
+    """Return the nodes whose gateway on the network with this number replies to ARP, or None if this process cannot
+    send ARP requests.
+    """
+    device = format_bridge_name(network_number)
+    own = get_ipv4_interface(device)
     if own is None:
         return None
-    network = Network("", number, str(own.network))
-    places = {node: place_of(network, node) for node in nodes}
+    network = Network("", network_number, str(own.network))
+    places = {node: compute_node_network(network, node) for node in nodes}
     gateways = {place.gateway: node for node, place in places.items() if place is not None}
-    found = await answering(device, gateways)
+    found = await probe_addresses(device, gateways)
     return None if found is None else frozenset(gateways[address] for address in found)
 
 
-async def answering(device: str, addresses: Collection[str]) -> frozenset[str] | None:
-    """Those of the addresses that a machine beyond this device has. None when this process cannot ask."""
-    own, found = interface_of(device), set[str]()
+async def probe_addresses(device: str, addresses: Collection[str]) -> frozenset[str] | None:
+    """Return the addresses that reply to ARP on this device, or None if this process cannot send ARP requests."""
+    own, found = get_ipv4_interface(device), set[str]()
     if own is None:
         return None
     try:
-        out = trio.socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ARP))
+        out = trio.socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ETH_P_ARP))
     except PermissionError:
         return None
-    with out, suppress(OSError):  # the device may just be removed
-        await out.bind((device, _ARP))
+    with out, suppress(OSError):  # the device may be removed at any moment
+        await out.bind((device, _ETH_P_ARP))
         mac = out.getsockname()[4]
-        for _ in range(ROUNDS):
+        for _ in range(PROBE_ATTEMPTS):
             for address in set(addresses) - found:
                 sender, wanted = own.ip.packed, socket.inet_aton(address)
-                packet = _PACKET.pack(_ETHERNET, _IPV4, 6, 4, _REQUEST, mac, sender, _NOBODY, wanted)
-                await out.sendto(packet, (device, _ARP, 0, 0, _EVERYONE))
-            with trio.move_on_after(ANSWER_S / ROUNDS):
+                packet = _ARP_PACKET.pack(_ETHERNET, _IPV4, 6, 4, _REQUEST, mac, sender, _NOBODY, wanted)
+                await out.sendto(packet, (device, _ETH_P_ARP, 0, 0, _EVERYONE))
+            with trio.move_on_after(ARP_REPLY_TIMEOUT_S / PROBE_ATTEMPTS):
                 while not found.issuperset(addresses):
-                    answer = await out.recv(_PACKET.size)
-                    if len(answer) == _PACKET.size and _PACKET.unpack(answer)[4] == _ANSWER:
+                    answer = await out.recv(_ARP_PACKET.size)
+                    if len(answer) == _ARP_PACKET.size and _ARP_PACKET.unpack(answer)[4] == _ANSWER:
                         found.add(socket.inet_ntoa(answer[14:18]))
     return frozenset(found.intersection(addresses))

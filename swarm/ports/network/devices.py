@@ -1,7 +1,7 @@
-"""The machine's network devices, as the kernel lists them (rtnetlink(7), linux/if_link.h). Linux only.
+"""Lists the host's network devices through rtnetlink (see rtnetlink(7) and linux/if_link.h). Linux only.
 
-The command `ip` would take a process each time, and that of some distributions prints broken JSON as soon as there is a
-tunnel.
+Running `ip` would cost a process each time, and on some distributions it prints invalid JSON as soon as a tunnel
+exists.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from ipaddress import ip_address
 from attrs import frozen
 
 from swarm.ports.network import netlink
-from swarm.ports.network.netlink import NetlinkMessage, attributes
+from swarm.ports.network.netlink import NetlinkMessage, parse_attributes
 
 BRIDGE, TUNNEL = "bridge", "vxlan"
-"""Kinds of devices."""
+"""The link kinds of bridges and VXLAN devices."""
 _GET_LINKS, _GET_ADDRESSES = 18, 22
 _LINK_HEAD, _ADDRESS_HEAD = struct.Struct("=iII"), struct.Struct("=I")
-"""What follows the part that all messages begin with: the device's index, for a device also flags and a mask."""
-_GET_NEIGHBOURS = 30
-_NEIGHBOUR_HEAD = struct.Struct("=i4x")
+"""The fields after the common message header: the device index, and for link messages also the flags and change mask."""
+_RTM_GETNEIGH = 30
+_NEIGHBOR_HEADER = struct.Struct("=i4x")
 _NEIGHBOUR_ADDRESS, _NEIGHBOUR_MAC = 1, 2
-_IS_UP = 1
+_IFF_UP = 1
 _MAC, _NAME, _MTU, _MASTER, _INFO, _ALIAS = 1, 3, 4, 10, 18, 20
 _KIND, _DATA, _PORT_DATA = 1, 2, 5
 _FILTERS_4, _FILTERS_6, _HAIRPIN = 36, 37, 4
@@ -36,70 +36,78 @@ _ADDRESS, _LOCAL = 1, 2
 
 
 @frozen
-class Device:
-    """A network device of this machine."""
+class NetworkDevice:
+    """A network device on this host."""
 
     name: str
     mtu: int
     is_up: bool
     bridge: str
-    """The bridge that the device is a port of; empty for none."""
+    """The bridge to which the device is attached, or empty if there is none."""
     addresses: frozenset[str]
-    """IPv4 and IPv6, without prefix lengths."""
+    """The device's IPv4 and IPv6 addresses, without prefix lengths."""
     source: str = ""
-    """Tunnels only: the source address of their packets; empty when the machine chooses."""
+    """The source address of a VXLAN device's packets, or empty if the kernel chooses it."""
     port: int = 0
-    """Tunnels only: the UDP port at the hosts that they lead to."""
+    """The destination UDP port of a VXLAN device."""
     is_filtered: bool = False
-    """Bridges only: packets between its ports pass the machine's IPv4 rules."""
+    """True if this is a bridge whose bridged traffic passes through the host's IPv4 firewall rules."""
     is_filtered_ipv6: bool = False
-    """The same for IPv6."""
+    """True if this is a bridge whose bridged traffic passes through the host's IPv6 firewall rules."""
     is_hairpin: bool = False
-    """Ports of bridges only: packets may leave by the port that they came from."""
+    """True if this is a bridge port in hairpin mode, in which packets may leave through the port that they arrived on."""
     kind: str = ""
-    """`bridge`, `vxlan`, `veth` and others; empty for hardware."""
+    """The link kind, such as `bridge`, `vxlan` or `veth`. Empty for physical devices."""
     mac: str = ""
     alias: str = ""
-    """A note that programs can attach to a device."""
+    """The interface alias, a free-form note that programs can attach to a device."""
 
 
-def read_devices(route: socket.socket) -> dict[str, Device]:
-    """All devices by name. `route` is a socket of the family AF_NETLINK. Raises `OSError`."""
+def read_devices(netlink_socket: socket.socket) -> dict[str, NetworkDevice]:
+    """Return all network devices by name. `netlink_socket` is an AF_NETLINK socket. May raise `OSError`."""
     addresses: defaultdict[int, set[str]] = defaultdict(set)
-    for message in netlink.ask(route, 0, NetlinkMessage(_GET_ADDRESSES, bytes(_ADDRESS_HEAD.size)), netlink.DUMP):
-        fields = attributes(message.body[_ADDRESS_HEAD.size :])
-        addresses[_ADDRESS_HEAD.unpack_from(message.body)[0]].add(_address(fields.get(_LOCAL) or fields.get(_ADDRESS)))
+    for message in netlink.send_request(
+        netlink_socket, 0, NetlinkMessage(_GET_ADDRESSES, bytes(_ADDRESS_HEAD.size)), netlink.DUMP
+    ):
+        fields = parse_attributes(message.body[_ADDRESS_HEAD.size :])
+        addresses[_ADDRESS_HEAD.unpack_from(message.body)[0]].add(
+            _parse_address(fields.get(_LOCAL) or fields.get(_ADDRESS))
+        )
     links = {}
-    for message in netlink.ask(route, 0, NetlinkMessage(_GET_LINKS, bytes(_LINK_HEAD.size)), netlink.DUMP):
+    for message in netlink.send_request(
+        netlink_socket, 0, NetlinkMessage(_GET_LINKS, bytes(_LINK_HEAD.size)), netlink.DUMP
+    ):
         index, flags, _ = _LINK_HEAD.unpack_from(message.body)
-        links[index] = flags, attributes(message.body[_LINK_HEAD.size :])
-    names = {index: _text(fields[_NAME]) for index, (_, fields) in links.items()}
-    found = [_device(flags, fields, names, addresses[index]) for index, (flags, fields) in links.items()]
+        links[index] = flags, parse_attributes(message.body[_LINK_HEAD.size :])
+    names = {index: _parse_text(fields[_NAME]) for index, (_, fields) in links.items()}
+    found = [_parse_device(flags, fields, names, addresses[index]) for index, (flags, fields) in links.items()]
     return {device.name: device for device in found}
 
 
-def read_neighbours(route: socket.socket, family: int, device: str) -> frozenset[tuple[str, str]]:
-    """Hardware addresses and IP addresses that belong together on a device, in the table for this address family. That
-    of the family AF_BRIDGE says to which host a tunnel sends frames. Empty for a device that does not exist. Raises
-    `OSError`."""
-    index = _index_of(route, device)
+def read_neighbors(netlink_socket: socket.socket, family: int, device: str) -> frozenset[tuple[str, str]]:
+    """Return the `(MAC address, IP address)` pairs in a device's neighbor table for this address family.
+
+    For AF_BRIDGE, the table maps MAC addresses to the hosts to which a VXLAN device sends their frames. The result is
+    empty if the device does not exist. May raise `OSError`.
+    """
+    index = _get_device_index(netlink_socket, device)
     if not index:
         return frozenset()
-    is_bridge = family == socket.AF_BRIDGE  # then the kernel can list one device alone
-    head = _LINK_HEAD.pack(index, 0, 0) if is_bridge else bytes(_NEIGHBOUR_HEAD.size)
+    is_bridge = family == socket.AF_BRIDGE  # for AF_BRIDGE, the kernel can filter by device
+    head = _LINK_HEAD.pack(index, 0, 0) if is_bridge else bytes(_NEIGHBOR_HEADER.size)
     found = []
-    for message in netlink.ask(route, family, NetlinkMessage(_GET_NEIGHBOURS, head), netlink.DUMP):
-        if _NEIGHBOUR_HEAD.unpack_from(message.body)[0] == index:
-            fields = attributes(message.body[_NEIGHBOUR_HEAD.size :])
-            found.append((fields.get(_NEIGHBOUR_MAC, b"").hex(":"), _address(fields.get(_NEIGHBOUR_ADDRESS))))
+    for message in netlink.send_request(netlink_socket, family, NetlinkMessage(_RTM_GETNEIGH, head), netlink.DUMP):
+        if _NEIGHBOR_HEADER.unpack_from(message.body)[0] == index:
+            fields = parse_attributes(message.body[_NEIGHBOR_HEADER.size :])
+            found.append((fields.get(_NEIGHBOUR_MAC, b"").hex(":"), _parse_address(fields.get(_NEIGHBOUR_ADDRESS))))
     return frozenset(pair for pair in found if pair[1])
 
 
-def _index_of(route: socket.socket, device: str) -> int:
-    """The kernel's number of a device; 0 if there is none."""
-    asked = NetlinkMessage(_GET_LINKS, bytes(_LINK_HEAD.size) + netlink.text(_NAME, device))
+def _get_device_index(netlink_socket: socket.socket, device: str) -> int:
+    """Return the interface index of a device, or 0 if it does not exist."""
+    asked = NetlinkMessage(_GET_LINKS, bytes(_LINK_HEAD.size) + netlink.pack_string(_NAME, device))
     try:
-        (answer,) = netlink.ask(route, 0, asked, netlink.ACK)
+        (answer,) = netlink.send_request(netlink_socket, 0, asked, netlink.ACK)
     except OSError as error:
         if error.errno == errno.ENODEV:
             return 0
@@ -107,34 +115,36 @@ def _index_of(route: socket.socket, device: str) -> int:
     return int(_LINK_HEAD.unpack_from(answer.body)[0])
 
 
-def _device(flags: int, fields: Mapping[int, bytes], names: Mapping[int, str], addresses: Iterable[str]) -> Device:
-    info = attributes(fields.get(_INFO, b""))
-    kind, port_of = _text(info.get(_KIND, b"")), attributes(info.get(_PORT_DATA, b""))
-    tunnel, bridge = [attributes(info.get(_DATA, b"")) if kind == each else {} for each in (TUNNEL, BRIDGE)]
-    return Device(
-        _text(fields[_NAME]),
-        _number(fields.get(_MTU)),
-        bool(flags & _IS_UP),
-        names.get(_number(fields.get(_MASTER)), ""),
+def _parse_device(
+    flags: int, fields: Mapping[int, bytes], names: Mapping[int, str], addresses: Iterable[str]
+) -> NetworkDevice:
+    info = parse_attributes(fields.get(_INFO, b""))
+    kind, port_of = _parse_text(info.get(_KIND, b"")), parse_attributes(info.get(_PORT_DATA, b""))
+    tunnel, bridge = [parse_attributes(info.get(_DATA, b"")) if kind == each else {} for each in (TUNNEL, BRIDGE)]
+    return NetworkDevice(
+        _parse_text(fields[_NAME]),
+        _parse_number(fields.get(_MTU)),
+        bool(flags & _IFF_UP),
+        names.get(_parse_number(fields.get(_MASTER)), ""),
         frozenset(addresses),
-        source=_address(tunnel.get(_SOURCE_4) or tunnel.get(_SOURCE_6)),
+        source=_parse_address(tunnel.get(_SOURCE_4) or tunnel.get(_SOURCE_6)),
         port=int.from_bytes(tunnel.get(_PORT, b""), "big"),
         is_filtered=any(bridge.get(_FILTERS_4, b"")),
         is_filtered_ipv6=any(bridge.get(_FILTERS_6, b"")),
         is_hairpin=any(port_of.get(_HAIRPIN, b"")),
         kind=kind,
         mac=fields.get(_MAC, b"").hex(":"),
-        alias=_text(fields.get(_ALIAS, b"")),
+        alias=_parse_text(fields.get(_ALIAS, b"")),
     )
 
 
-def _text(data: bytes) -> str:
+def _parse_text(data: bytes) -> str:
     return data.rstrip(b"\0").decode("utf-8", "replace")
 
 
-def _number(data: bytes | None) -> int:
+def _parse_number(data: bytes | None) -> int:
     return int.from_bytes(data or b"", sys.byteorder)
 
 
-def _address(data: bytes | None) -> str:
+def _parse_address(data: bytes | None) -> str:
     return str(ip_address(data)) if data else ""

@@ -1,7 +1,7 @@
-"""The DNS port: sockets for containers' queries, and for queries to the machine's own resolvers.
+"""Provides the DNS sockets: for queries from containers, and for queries to the host's upstream resolvers.
 
-It carries bytes; `actors/networks/dns.py` interprets them. Every query has a task of its own, so one that waits for an
-outside resolver does not delay the others.
+This module only moves bytes; `actors/networks/dns.py` interprets them. Each query runs in its own task, so one that
+waits for an upstream resolver does not delay the others.
 """
 
 from __future__ import annotations
@@ -18,28 +18,32 @@ from typing import Protocol, TypeAlias
 import trio
 from attrs import frozen
 
-PORT = 53
+DNS_PORT = 53
 QUERY_BYTES_MAX = 4_096
-"""Largest datagram read. A question with all its options takes a few hundred bytes."""
+"""The largest query datagram that is read. A query with all its options takes a few hundred bytes."""
 REPLY_BYTES_MAX = 65_535
 TCP_CLIENTS_MAX = 32
-"""Connections at one address; more are closed at once. Only answers that are too long for a datagram come this way."""
-TCP_CLIENT_S = 30.0
-"""Seconds after which a connection ends, whatever it is doing."""
+"""The maximum number of TCP connections per listening address; further ones are closed immediately. TCP is used only
+for replies that do not fit in a datagram.
+"""
+TCP_CONNECTION_TIMEOUT_S = 30.0
+"""Seconds after which a TCP connection is closed, even if it is active."""
 UPSTREAMS_MAX = 3
-"""The number of resolvers that the C library asks."""
-DOMAINS_MAX = 6
-"""The number of search domains that C libraries long supported. Each costs one more question for a name that does not
-exist."""
+"""The maximum number of upstream resolvers, matching the C library's limit."""
+SEARCH_DOMAINS_MAX = 6
+"""The maximum number of search domains, matching the traditional C library limit. Each one costs an extra query for a
+name that does not exist.
+"""
 RESOLV_CONF = Path("/etc/resolv.conf")
-BEHIND_STUB = Path("/run/systemd/resolve/resolv.conf")
-"""The servers that systemd's resolver asks. /etc/resolv.conf names only the resolver itself, at a loopback address that
-a daemon with a network namespace of its own cannot reach."""
+SYSTEMD_RESOLV_CONF = Path("/run/systemd/resolve/resolv.conf")
+"""The file that lists systemd-resolved's upstream servers. /etc/resolv.conf lists only its loopback stub, which a
+daemon in its own network namespace cannot reach.
+"""
 
 
 @frozen
-class Asked:
-    """A query that came in."""
+class DnsRequest:
+    """An incoming DNS query and its origin."""
 
     query: bytes
     asker: str
@@ -47,78 +51,85 @@ class Asked:
     by_tcp: bool = False
 
 
-Answer: TypeAlias = Callable[[Asked], Awaitable[bytes | None]]
-"""Returns the reply to a query, or None for no reply."""
+DnsHandler: TypeAlias = Callable[[DnsRequest], Awaitable[bytes | None]]
+"""A function that returns the reply to a DNS query, or None to send no reply."""
 
 
-class CannotListen(Exception):
-    """This address cannot be used now; the text says why."""
+class DnsListenError(Exception):
+    """Raised when the DNS server cannot bind an address at the moment. The message gives the reason."""
 
 
 class DnsNet(Protocol):
-    """Receives containers' questions and asks the machine's resolvers."""
+    """The interface for receiving DNS queries from containers and for querying the host's resolvers."""
 
-    async def serve(self, address: str, askers: IPv4Network, answer: Answer) -> None:
-        """Have `answer` reply to all queries from `askers` at this IP address, until cancelled. Others are ignored.
+    async def serve(self, address: str, client_subnet: IPv4Network, handler: DnsHandler) -> None:
+        """Serve DNS on `address` until canceled, calling `handler` for each query from the subnet `client_subnet`. Other
+        clients are ignored.
 
-        Raises `CannotListen`.
+        Raise `DnsListenError` if the address cannot be bound.
         """
         ...
 
-    def upstreams(self) -> Sequence[str]:
-        """The present IP addresses of the machine's own resolvers, in the order in which to ask them."""
+    def list_upstreams(self) -> Sequence[str]:
+        """Return the current IP addresses of the host's resolvers, in the order in which to try them."""
         ...
 
-    def domains(self) -> Sequence[str]:
-        """The present domains in which the machine looks for short names."""
+    def list_search_domains(self) -> Sequence[str]:
+        """Return the host's current search domains."""
         ...
 
     async def ask(self, server: str, query: bytes, *, by_tcp: bool) -> bytes | None:
-        """The resolver's reply; None when it cannot be reached. Waits without a limit for a silent one."""
+        """Send a query to a resolver and return its reply, or None if it is unreachable. There is no timeout."""
         ...
 
 
 class SystemDnsNet:
-    """The machine's own network. `port` is used both for listening and for asking resolvers."""
+    """The `DnsNet` that uses the host's real network. `port` is used both for listening and for upstream queries."""
 
-    def __init__(self, port: int = PORT, resolv_conf: Path = RESOLV_CONF, behind_stub: Path = BEHIND_STUB) -> None:
+    def __init__(
+        self, port: int = DNS_PORT, resolv_conf: Path = RESOLV_CONF, systemd_resolv_conf: Path = SYSTEMD_RESOLV_CONF
+    ) -> None:
         self.port = port
         self._resolv_conf = resolv_conf
-        self._behind_stub = behind_stub
+        self._systemd_resolv_conf = systemd_resolv_conf
 
-    async def serve(self, address: str, askers: IPv4Network, answer: Answer) -> None:
-        """Listen on UDP and TCP. Fails unless both are possible."""
+    async def serve(self, address: str, client_subnet: IPv4Network, handler: DnsHandler) -> None:
+        """Listen on both UDP and TCP, and fail if either cannot be bound."""
         with trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
             try:
                 await datagrams.bind((address, self.port))
                 listeners = await trio.open_tcp_listeners(self.port, host=address)
             except OSError as error:
-                raise CannotListen(f"{address} port {self.port}: {_why(error)}") from None
+                raise DnsListenError(f"{address} port {self.port}: {_describe_bind_error(error)}") from None
             async with trio.open_nursery() as nursery:
                 clients = trio.CapacityLimiter(TCP_CLIENTS_MAX)
-                nursery.start_soon(trio.serve_listeners, partial(_serve_client, askers, answer, clients), listeners)
+                nursery.start_soon(
+                    trio.serve_listeners, partial(_serve_client, client_subnet, handler, clients), listeners
+                )
                 while True:
                     query, sender = await datagrams.recvfrom(QUERY_BYTES_MAX)
-                    if IPv4Address(sender[0]) in askers:
-                        nursery.start_soon(_reply, datagrams, answer, query, sender)
+                    if IPv4Address(sender[0]) in client_subnet:
+                        nursery.start_soon(_serve_datagram, datagrams, handler, query, sender)
 
-    def upstreams(self) -> Sequence[str]:
-        """Read the file again each time, which takes microseconds, since machines move between networks."""
-        servers = _nameservers(self._resolv_conf)
+    def list_upstreams(self) -> Sequence[str]:
+        """Return the resolvers from resolv.conf. The file is reread on each call, which takes microseconds, because
+        hosts move between networks.
+        """
+        servers = _read_nameservers(self._resolv_conf)
         if any(server.startswith("127.") for server in servers):
-            servers += _nameservers(self._behind_stub)
+            servers += _read_nameservers(self._systemd_resolv_conf)
         return list(dict.fromkeys(servers))[:UPSTREAMS_MAX]
 
-    def domains(self) -> Sequence[str]:
-        """Read the file again each time. The last line counts, as for the C library."""
-        lines = [words[1:] for words in _lines(self._resolv_conf) if words[0] in ("search", "domain")]
-        return lines[-1][:DOMAINS_MAX] if lines else []
+    def list_search_domains(self) -> Sequence[str]:
+        """Return the search domains, rereading resolv.conf on each call. As in the C library, the last line wins."""
+        lines = [words[1:] for words in _read_directives(self._resolv_conf) if words[0] in ("search", "domain")]
+        return lines[-1][:SEARCH_DOMAINS_MAX] if lines else []
 
     async def ask(self, server: str, query: bytes, *, by_tcp: bool) -> bytes | None:
-        """Ask from a new port each time, which an attacker would have to guess to forge a reply."""
+        """Send a query from a new source port, which an attacker would have to guess in order to forge a reply."""
         kind = socket.SOCK_STREAM if by_tcp else socket.SOCK_DGRAM
         try:
-            # Numeric, so that nothing is looked up. Link-local addresses get their interface.
+            # AI_NUMERICHOST avoids a lookup, but still resolves the interface of a link-local address.
             found = socket.getaddrinfo(server, self.port, type=kind, flags=socket.AI_NUMERICHOST)
             family, _, _, _, address = found[0]
             with trio.socket.socket(family, kind) as connection:
@@ -133,12 +144,12 @@ class SystemDnsNet:
             return None
 
 
-def _nameservers(file: Path) -> list[str]:
-    return [words[1] for words in _lines(file) if words[0] == "nameserver"]
+def _read_nameservers(file: Path) -> list[str]:
+    return [words[1] for words in _read_directives(file) if words[0] == "nameserver"]
 
 
-def _lines(file: Path) -> list[list[str]]:
-    """The words of each line that has more than one."""
+def _read_directives(file: Path) -> list[list[str]]:
+    """Return the words of each line of the file that has more than one word."""
     try:
         lines = file.read_text(errors="replace").splitlines()
     except OSError:
@@ -146,33 +157,36 @@ def _lines(file: Path) -> list[list[str]]:
     return [words for line in lines if len(words := line.split()) > 1]
 
 
-def _why(error: OSError) -> str:
+def _describe_bind_error(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
-        return "another program answers there"
+        return "another program is listening there"
     return (error.strerror or str(error)).lower()
 
 
-async def _reply(datagrams: trio.socket.SocketType, answer: Answer, query: bytes, sender: tuple[str, int]) -> None:
-    reply = await answer(Asked(query, sender[0]))
+async def _serve_datagram(
+    datagrams: trio.socket.SocketType, handler: DnsHandler, query: bytes, sender: tuple[str, int]
+) -> None:
+    reply = await handler(DnsRequest(query, sender[0]))
     if reply is not None:
-        with suppress(OSError):  # the client, or the way to it, is gone
+        with suppress(OSError):  # the client is gone or unreachable
             await datagrams.sendto(reply, sender)
 
 
 async def _serve_client(
-    askers: IPv4Network, answer: Answer, clients: trio.CapacityLimiter, stream: trio.SocketStream
+    client_subnet: IPv4Network, handler: DnsHandler, clients: trio.CapacityLimiter, stream: trio.SocketStream
 ) -> None:
-    """Answer one TCP client. Clients outside `askers` are dropped before they count, since anyone may connect to the
-    machine's addresses."""
+    """Serve one TCP client. Anyone can connect to the host's addresses, so clients outside `client_subnet` are dropped
+    before they count toward the connection limit.
+    """
     async with stream:
-        with suppress(OSError, trio.BrokenResourceError, trio.WouldBlock), trio.move_on_after(TCP_CLIENT_S):
+        with suppress(OSError, trio.BrokenResourceError, trio.WouldBlock), trio.move_on_after(TCP_CONNECTION_TIMEOUT_S):
             asker = stream.socket.getpeername()[0]
-            if IPv4Address(asker) not in askers:
+            if IPv4Address(asker) not in client_subnet:
                 return
             clients.acquire_nowait()
             try:
                 while query := await _receive_message(stream):
-                    reply = await answer(Asked(query, asker, by_tcp=True))
+                    reply = await handler(DnsRequest(query, asker, by_tcp=True))
                     if reply is None:
                         return
                     await _send_message(stream, reply)
@@ -185,7 +199,7 @@ async def _send_message(stream: trio.SocketStream, message: bytes) -> None:
 
 
 async def _receive_message(stream: trio.SocketStream) -> bytes | None:
-    """The next message; None when the other side has closed the connection."""
+    """Return the next length-prefixed message, or None if the peer has closed the connection."""
     length = await _receive_exactly(stream, 2)
     return await _receive_exactly(stream, int.from_bytes(length)) if length else None
 

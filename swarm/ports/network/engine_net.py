@@ -1,4 +1,4 @@
-"""Connects to this machine's container engine, without the SDK."""
+"""Connects to this host's container engine without using the Docker SDK."""
 
 from __future__ import annotations
 
@@ -8,41 +8,46 @@ from urllib.parse import urlsplit
 
 import trio
 
-from swarm.ports.network.tools import path_of
+from swarm.ports.network.tools import find_tool
 
 DEFAULT_ADDRESS = "unix:///var/run/docker.sock"
-PLUGINS = "/run/docker/plugins"
-"""Where the sockets of its plugins are, wherever its other files are."""
-_PROGRAMS = ("dockerd", "podman")
+PLUGIN_SOCKET_DIR = "/run/docker/plugins"
+"""The directory of the engine's plugin sockets, which is the same wherever the engine keeps its other files."""
+_ENGINE_EXECUTABLES = ("dockerd", "podman")
 
 
-def address_of(env: Mapping[str, str]) -> str:
-    """The address of the engine that an environment names."""
+def get_engine_address(env: Mapping[str, str]) -> str:
+    """Return the engine address that the environment specifies, or the default one."""
     return env.get("DOCKER_HOST") or DEFAULT_ADDRESS
 
 
 def has_engine(env: Mapping[str, str]) -> bool:
-    """Whether the environment names a container engine, or this machine has one, running or not."""
-    return "DOCKER_HOST" in env or os.path.exists(urlsplit(DEFAULT_ADDRESS).path) or any(map(path_of, _PROGRAMS))
+    """Return True if the environment specifies a container engine, or if one is installed on this host, running or not."""
+    return (
+        "DOCKER_HOST" in env
+        or os.path.exists(urlsplit(DEFAULT_ADDRESS).path)
+        or any(map(find_tool, _ENGINE_EXECUTABLES))
+    )
 
 
-def behind(env: Mapping[str, str], own: Iterable[str]) -> dict[str, str]:
-    """The environment for finding the engine behind a node's `own` sockets.
+def strip_own_docker_host(env: Mapping[str, str], own_sockets: Iterable[str]) -> dict[str, str]:
+    """Return the environment without DOCKER_HOST if that variable points to one of the node's own sockets.
 
-    Operators may set DOCKER_HOST to one of these for Docker's client. A daemon that inherits it would connect to
+    Operators may set DOCKER_HOST to such a socket for the Docker CLI. A daemon that inherited it would connect to
     itself.
     """
-    sockets = {os.path.realpath(path) for path in own if path}
+    sockets = {os.path.realpath(path) for path in own_sockets if path}
     parts = urlsplit(env.get("DOCKER_HOST", ""))
     is_own = parts.scheme == "unix" and os.path.realpath(parts.path) in sockets
     return {key: value for key, value in env.items() if key != "DOCKER_HOST" or not is_own}
 
 
-def engine_group(env: Mapping[str, str]) -> str:
-    """The id of the group that may use the engine of an environment; empty when only its owner may, or this process may
-    not."""
+def get_engine_group(env: Mapping[str, str]) -> str:
+    """Return the ID of the group that may use the engine's socket, or "" if only its owner may use it or this process
+    may not.
+    """
     try:
-        path = urlsplit(address_of(env)).path
+        path = urlsplit(get_engine_address(env)).path
         group = os.stat(path).st_gid if os.access(path, os.W_OK) else 0
     except (OSError, ValueError):
         return ""
@@ -50,11 +55,11 @@ def engine_group(env: Mapping[str, str]) -> str:
 
 
 async def dial_engine(env: Mapping[str, str]) -> trio.abc.HalfCloseableStream | None:
-    """A connection to the engine that an environment names; None when none answers.
+    """Connect to the engine that the environment specifies, or return None if it is unreachable.
 
-    Engines behind TLS are not supported: the end of a container's input closes one direction, which TLS cannot do.
+    Engines behind TLS are not supported, because ending a container's input requires a half-close, which TLS cannot do.
     """
-    parts = urlsplit(address_of(env))
+    parts = urlsplit(get_engine_address(env))
     try:
         if parts.scheme == "unix":
             return await trio.open_unix_socket(parts.path)
@@ -66,8 +71,10 @@ async def dial_engine(env: Mapping[str, str]) -> trio.abc.HalfCloseableStream | 
 
 
 async def dial_plugin(socket: str) -> trio.abc.Stream | None:
-    """A connection to an engine plugin's socket; None when none answers. `socket` is its path below `PLUGINS`."""
+    """Connect to an engine plugin's socket, or return None if it is unreachable. `socket` is a path relative to
+    `PLUGIN_SOCKET_DIR`.
+    """
     try:
-        return await trio.open_unix_socket(f"{PLUGINS}/{socket}")
+        return await trio.open_unix_socket(f"{PLUGIN_SOCKET_DIR}/{socket}")
     except (OSError, ValueError):
         return None

@@ -1,4 +1,4 @@
-"""Finds free ports on loopback for demos, tests and benchmarks, and keeps them from other programs until they are needed."""
+"""Finds free loopback ports for demos, tests and benchmarks, and reserves them until they are needed."""
 
 from __future__ import annotations
 
@@ -9,44 +9,47 @@ from pathlib import Path
 from swarm.model.addresses.published_ports import PUBLISHED_FIRST
 from swarm.ports.entropy import SystemEntropy
 
-PORTS = range(10_000, PUBLISHED_FIRST)
-"""Ports to draw from: between those that services usually have and those that a cluster publishes by itself."""
-PORTS_MIN = 1_000
-"""With fewer ports to draw from, two simultaneous draws are likely to collide."""
-TRIES_MAX = 100
-_OUTGOING = Path("/proc/sys/net/ipv4/ip_local_port_range")
-_OUTGOING_DEFAULT = range(32_768, 61_000)
+CANDIDATE_PORTS = range(10_000, PUBLISHED_FIRST)
+"""The candidate ports, above those that services commonly use and below those that a cluster publishes automatically."""
+CANDIDATE_PORTS_MIN = 1_000
+"""The minimum number of candidate ports. With fewer, concurrent picks are likely to collide."""
+RESERVE_ATTEMPTS_MAX = 100
+_EPHEMERAL_RANGE_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
+_EPHEMERAL_RANGE_DEFAULT = range(32_768, 61_000)
 
 
-def below_outgoing(outgoing: range, ports: range = PORTS) -> range:
-    """The part of `ports` below those that the kernel gives to outgoing connections.
+def exclude_ephemeral_ports(ephemeral_range: range, ports: range = CANDIDATE_PORTS) -> range:
+    """Return the part of `ports` that is below the kernel's ephemeral port range.
 
-    A daemon that restarts must find its port free, and one that starts must not lose it to another program's connection
-    between the choice and the listening. If too few ports are left, returns all of `ports`: such a machine has no safe
-    ones.
+    A restarting daemon must find its port free, and a starting one must not lose its port to an outgoing connection
+    before it listens. If too few ports remain, return all of `ports`, since such a host has no safe ones.
     """
-    below = range(ports.start, max(ports.start, min(ports.stop, outgoing.start)))
-    return below if len(below) >= PORTS_MIN else ports
+    below = range(ports.start, max(ports.start, min(ports.stop, ephemeral_range.start)))
+    return below if len(below) >= CANDIDATE_PORTS_MIN else ports
 
 
-def free_port(ports: range = PORTS) -> int:
-    """A loopback port for TCP that no other call gets, in this process or another one, until this process ends.
+def free_port(ports: range = CANDIDATE_PORTS) -> int:
+    """Reserve and return a loopback TCP port that no other call, in any process, gets until this process exits.
 
-    A server can listen there at any time, and again after it has stopped, if it sets SO_REUSEADDR, as servers usually do.
+    A server can listen on the port at any time, including after a restart, as long as it sets SO_REUSEADDR, which most
+    servers do.
     """
     entropy = SystemEntropy()
-    drawn_from = below_outgoing(_outgoing(), ports)
-    for _ in range(TRIES_MAX):
+    drawn_from = exclude_ephemeral_ports(_read_ephemeral_range(), ports)
+    for _ in range(RESERVE_ATTEMPTS_MAX):
         port = entropy.integer(drawn_from.start, drawn_from.stop - 1)
-        if _keep(port):
+        if _reserve_port(port):
             return port
-    raise RuntimeError(f"no free port found among {TRIES_MAX} between {drawn_from.start} and {drawn_from.stop}")
+    raise RuntimeError(
+        f"no free port found in {RESERVE_ATTEMPTS_MAX} attempts between {drawn_from.start} and {drawn_from.stop}"
+    )
 
 
-def _keep(port: int) -> bool:
-    """Bind the port without listening, until this process ends. Returns false if another program has it.
+def _reserve_port(port: int) -> bool:
+    """Bind the port without listening, until this process exits. Return False if another program is using it.
 
-    The option comes after the binding: with it, two programs could bind the port at once. Without it, no server could.
+    SO_REUSEADDR is set only after binding. Setting it earlier would let two programs reserve the same port, and without
+    it no server could bind the port.
     """
     with socket.socket() as keeper, suppress(OSError):
         keeper.bind(("127.0.0.1", port))
@@ -56,17 +59,17 @@ def _keep(port: int) -> bool:
     return False
 
 
-def is_free(port: int) -> bool:
-    """Whether the port can be bound on loopback now."""
+def is_port_free(port: int) -> bool:
+    """Return True if the port can currently be bound on loopback."""
     with socket.socket() as probe, suppress(OSError):
         probe.bind(("127.0.0.1", port))
         return True
     return False
 
 
-def _outgoing() -> range:
+def _read_ephemeral_range() -> range:
     try:
-        first, last = _OUTGOING.read_text().split()
+        first, last = _EPHEMERAL_RANGE_FILE.read_text().split()
     except OSError:
-        return _OUTGOING_DEFAULT
+        return _EPHEMERAL_RANGE_DEFAULT
     return range(int(first), int(last) + 1)

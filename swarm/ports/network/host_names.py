@@ -1,4 +1,4 @@
-"""Resolves host names of other machines for callers that need IP addresses."""
+"""Resolves host names for callers that need IP addresses."""
 
 from __future__ import annotations
 
@@ -10,13 +10,12 @@ import trio
 
 from swarm.ports import threads
 
-AddressOf: TypeAlias = Callable[[str], Awaitable[str]]
-"""The IP address of a host; empty while it is unknown."""
+ResolveHost: TypeAlias = Callable[[str], Awaitable[str]]
+"""A function that returns the IP address of a host, or "" if it cannot be resolved at the moment."""
 
 
-async def address_of_host(host: str) -> str:
-    """The host's IP address, IPv4 if it has one. Empty while this machine's resolvers know none. An IP address is
-    returned as it is."""
+async def resolve_host(host: str) -> str:
+    """Return the host's IP address, preferring IPv4, or "" if it cannot be resolved. An IP address is returned unchanged."""
     try:
         found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError:
@@ -25,8 +24,8 @@ async def address_of_host(host: str) -> str:
     return "" if first is None else str(first[4][0])
 
 
-async def full_hostname() -> str:
-    """This machine's name with its domain; without one if its resolvers know none."""
+async def get_fqdn() -> str:
+    """Return this host's fully qualified domain name, or its plain name if the resolvers know no domain."""
     name = socket.gethostname()
     try:
         found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
@@ -35,8 +34,8 @@ async def full_hostname() -> str:
     return next((each[3] for each in found if each[3]), name)
 
 
-class PatientResolver(trio.abc.HostnameResolver):
-    """Looks names up in a thread, as trio does, and waits while the machine has no room for one."""
+class ThreadRetryingResolver(trio.abc.HostnameResolver):
+    """A resolver that looks up names in a thread, like trio's own, but waits if the host cannot start another thread."""
 
     async def getaddrinfo(self, *args: Any) -> Any:
         return await threads.run_sync(socket.getaddrinfo, *args, abandon_on_cancel=True)

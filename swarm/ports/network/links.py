@@ -1,7 +1,7 @@
-"""The machine's network devices and firewall rules. Linux only.
+"""Reads and changes the host's network devices and firewall rules. Linux only.
 
-Devices are changed through the commands `ip` and `bridge` of iproute2, rules through `nft`. Changes need root. This module
-makes no decisions: executors know which devices should exist.
+Devices are changed with iproute2's `ip` and `bridge` commands, and rules with `nft`. Changes need root. This module
+makes no decisions: the executors know which devices should exist.
 """
 
 from __future__ import annotations
@@ -20,351 +20,375 @@ import trio
 from attrs import frozen
 
 from swarm.model.addresses.subnets import VXLAN_PORT
-from swarm.plan.nodes.offers import NOT_ROOT
+from swarm.plan.nodes.offers import NOT_ROOT_REASON
 from swarm.ports import threads
 from swarm.ports.network import netlink
-from swarm.ports.network.devices import Device, read_devices, read_neighbours
-from swarm.ports.network.rule_tables import RuleTable, TableSize, size_of
-from swarm.ports.network.sockets import OpenSocket, listening_process, open_datagram_socket
-from swarm.ports.network.tools import LinkError, ask_tool, run_tool, understood, why_missing
+from swarm.ports.network.devices import NetworkDevice, read_devices, read_neighbors
+from swarm.ports.network.rule_tables import RuleTable, TableSize, read_table_size
+from swarm.ports.network.sockets import OpenSocket, get_listener_pid, open_datagram_socket
+from swarm.ports.network.tools import LinkError, describe_missing_tools, query_tool, run_tool, translate_parse_errors
 from swarm.ports.storage.disk import is_file, read_bytes, write_bytes
 
 T = TypeVar("T")
 
 MAIN_TABLE = "main"
-"""The table of a route that names none."""
+"""The routing table of a route that does not specify one."""
 LOCAL_TABLE = "local"
-"""The table with the machine's own addresses."""
-_SELECTORS = frozenset({"tos", "fwmark", "oif", "uid_start", "ipproto", "sport", "sport_start", "dport", "dport_start"})
-"""Fields of a rule that applies to some packets only. Destinations are not among them: they may be the network's
-containers."""
-_NFT_HELP = "it takes nft 0.9.3 and Linux 5.4 or later, with the kernel's modules for nftables"
+"""The routing table that holds the host's own addresses."""
+_RULE_SELECTOR_FIELDS = frozenset(
+    {"tos", "fwmark", "oif", "uid_start", "ipproto", "sport", "sport_start", "dport", "dport_start"}
+)
+"""The fields that restrict a routing rule to some packets. Destination selectors are not included, because they may
+match the network's containers.
+"""
+_NFT_REQUIREMENTS_HINT = "nft 0.9.3 and Linux 5.4 or later are required, including the nftables kernel modules"
 ANY_MAC = "00:00:00:00:00:00"
-"""In a tunnel's table: the entry for frames with an unknown receiver. Each of its hosts gets a copy."""
-_ALL_FILTERED = tuple(
+"""The MAC address of a VXLAN device's FDB entries for unknown destinations. Such frames are flooded to the host of each
+entry.
+"""
+_BRIDGE_NF_SYSCTLS = tuple(
     f"/proc/sys/net/bridge/bridge-nf-call-{tables}" for tables in ("iptables", "ip6tables", "arptables")
 )
-"""Whether packets between the ports of all bridges pass the firewall rules. These files exist only with the module
-br_netfilter."""
-_EFFECTIVE = re.compile(rb"^CapEff:\s*([0-9a-f]+)$", re.MULTILINE)
-_CAPABILITIES = 1 << 12 | 1 << 10
-"""CAP_NET_ADMIN for devices and CAP_NET_BIND_SERVICE for services at their addresses. Outside containers root has
-both."""
+"""The sysctls that make traffic on all bridges pass through the firewall rules. They exist only while the br_netfilter
+module is loaded.
+"""
+_EFFECTIVE_CAPABILITIES_PATTERN = re.compile(rb"^CapEff:\s*([0-9a-f]+)$", re.MULTILINE)
+_REQUIRED_CAPABILITIES = 1 << 12 | 1 << 10
+"""CAP_NET_ADMIN to manage devices, and CAP_NET_BIND_SERVICE to listen on their addresses. Outside a container, root has
+both.
+"""
 
 
 @frozen
 class IpRoute:
-    """Where the machine sends packets for some addresses."""
+    """An entry in one of the host's routing tables."""
 
     to: str
-    """`10.0.0.0/8`, or a single address."""
+    """The destination: a subnet such as `10.0.0.0/8`, or a single address."""
     device: str
     is_direct: bool
-    """The addresses are reached directly, without a gateway."""
+    """True if the destination is reached directly, without a gateway."""
 
 
 @frozen
-class Forwarding:
-    """An entry in a tunnel's table: frames to this hardware address go to this host."""
+class FdbEntry:
+    """An entry in a VXLAN device's forwarding database, which sends frames for a MAC address to a host."""
 
     mac: str
     host: str
 
 
-class Devices:
-    """The devices of this process's network namespace, or of the one that the command `inside` enters."""
+class NetworkDevices:
+    """The network devices of this process's network namespace, or of the namespace that the command `inside` enters."""
 
     def __init__(self, inside: Sequence[str] = (), open_socket: OpenSocket = open_datagram_socket) -> None:
-        """`open_socket` makes a datagram socket of an address family in the same namespace."""
+        """Select a network namespace. `open_socket` must create datagram sockets in the same namespace that `inside`
+        enters.
+        """
         self._inside = tuple(inside)
         self._open_socket = open_socket
 
     @property
     def inside(self) -> tuple[str, ...]:
-        """The command that enters the devices' network namespace. Empty for this process's own."""
+        """The command prefix that enters the devices' network namespace. Empty for this process's own namespace."""
         return self._inside
 
     @property
-    def is_here(self) -> bool:
-        """Whether these are the devices of this process's own namespace."""
+    def is_own_namespace(self) -> bool:
+        """True if the devices are in this process's own network namespace."""
         return not self._inside
 
-    def may_change(self) -> bool:
-        """Whether this process may change devices and listen at any port."""
-        effective = _EFFECTIVE.search(read_bytes("/proc/self/status"))
-        return effective is not None and int(effective[1], 16) & _CAPABILITIES == _CAPABILITIES
+    def has_capabilities(self) -> bool:
+        """Return True if this process has the capabilities to change devices and to listen on any port."""
+        effective = _EFFECTIVE_CAPABILITIES_PATTERN.search(read_bytes("/proc/self/status"))
+        return effective is not None and int(effective[1], 16) & _REQUIRED_CAPABILITIES == _REQUIRED_CAPABILITIES
 
-    def why_not(self, *tools: str) -> str:
-        """Why this process can change nothing with these commands; empty when it can."""
-        return why_missing(tools) if self.may_change() else NOT_ROOT
+    def describe_unavailability(self, *tools: str) -> str:
+        """Return the reason why this process cannot make changes with these tools, or "" if it can."""
+        return describe_missing_tools(tools) if self.has_capabilities() else NOT_ROOT_REASON
 
-    async def is_elsewhere(self, address: str) -> bool:
-        """Whether the program that listens at `unix:///PATH` is known to be in another network namespace than these
-        devices.
+    async def is_in_other_namespace(self, address: str) -> bool:
+        """Return True if the process listening on `unix:///PATH` is known to be in a different network namespace than
+        these devices.
 
-        That is unknown for a program that this process cannot see, or that got its socket from another one.
+        The namespace is unknown if this process cannot see the listener, or if the listener inherited its socket.
         """
-        process = listening_process(address)
+        process = get_listener_pid(address)
         try:
             theirs = os.readlink(f"/proc/{process}/ns/net") if process > 1 else ""
         except OSError:
             return False
-        ours = (await self._run("readlink", "/proc/self/ns/net")).strip()
+        ours = (await self._run_network_tool("readlink", "/proc/self/ns/net")).strip()
         return theirs.encode() not in (b"", ours)
 
-    async def devices(self) -> dict[str, Device]:
-        return await self._kernel(read_devices)
+    async def list_devices(self) -> dict[str, NetworkDevice]:
+        return await self._query_kernel(read_devices)
 
-    async def _kernel(self, read: Callable[[socket.socket], T], protocol: int = 0) -> T:
-        """What `read` finds out through a netlink socket of this protocol. In a thread, since the kernel waits while
-        another program changes devices or rules."""
+    async def _query_kernel(self, read_reply: Callable[[socket.socket], T], protocol: int = 0) -> T:
+        """Call `read_reply` with a netlink socket of this protocol and return its result. Runs in a thread, because the
+        kernel blocks while another program changes devices or rules.
+        """
 
-        def ask() -> T:
-            with self._open_socket(socket.AF_NETLINK, protocol) as link, understood("what the kernel says"):
-                link.settimeout(netlink.ANSWER_S_MAX)
-                return read(link)
+        def run_query() -> T:
+            with self._open_socket(socket.AF_NETLINK, protocol) as link, translate_parse_errors("the kernel's reply"):
+                link.settimeout(netlink.REPLY_TIMEOUT_S)
+                return read_reply(link)
 
         try:
-            return await threads.run_sync(ask)
+            return await threads.run_sync(run_query)
         except OSError as error:
-            raise LinkError(f"the kernel does not list devices or rules: {error.strerror or error}") from None
+            raise LinkError(f"cannot list the kernel's devices or rules: {error.strerror or error}") from None
 
-    async def routes(self, *, is_ipv6: bool = False) -> list[IpRoute]:
-        """The machine's routes, except default routes, from all tables that it uses for its own packets.
-
-        They are those for IPv4 or for IPv6.
-        """
+    async def list_routes(self, *, is_ipv6: bool = False) -> list[IpRoute]:
+        """Return the host's IPv4 or IPv6 routes, except default routes, from all tables that apply to its own packets."""
         family = "-6" if is_ipv6 else "-4"
-        tables = await self._ask(consulted_tables, "ip", family, "rule", "show")
-        return await self._ask(partial(parse_routes, tables), "ip", family, "route", "show", "table", "all")
+        tables = await self._query_tool(parse_consulted_tables, "ip", family, "rule", "show")
+        return await self._query_tool(partial(parse_routes, tables), "ip", family, "route", "show", "table", "all")
 
-    async def device_towards(self, host: str) -> str:
-        """The name of the device that packets to this IP address leave by. Empty when there is no route."""
-        return await self._towards(host, "dev")
+    async def get_route_device(self, host: str) -> str:
+        """Return the name of the device through which packets to this IP address leave, or "" if there is no route."""
+        return await self._get_route_field(host, "dev")
 
-    async def source_towards(self, host: str) -> str:
-        """The address from which the machine sends to this IP address. Empty when there is no route."""
-        return await self._towards(host, "prefsrc")
+    async def get_route_source(self, host: str) -> str:
+        """Return the source address that the host uses for this IP address, or "" if there is no route."""
+        return await self._get_route_field(host, "prefsrc")
 
-    async def _towards(self, host: str, field: str) -> str:
+    async def _get_route_field(self, host: str, field: str) -> str:
         with suppress(LinkError):
-            return await self._ask(lambda found: str(found[0].get(field, "")), "ip", "route", "get", host)
+            return await self._query_tool(lambda found: str(found[0].get(field, "")), "ip", "route", "get", host)
         return ""
 
     async def add_address(self, device: str, address: str) -> None:
-        """Add an IPv4 address as a single one, without a route to a network."""
-        await self._run("ip", "addr", "replace", f"{address}/32", "dev", device)
+        """Add an IPv4 address as a /32, so that no subnet route is created."""
+        await self._run_network_tool("ip", "addr", "replace", f"{address}/32", "dev", device)
 
     async def remove_address(self, device: str, address: str) -> None:
-        """Remove an address that `add_address` added. An address with a network stays."""
-        await self._run("ip", "addr", "del", f"{address}/32", "dev", device, may_fail=True)
+        """Remove an address that `add_address` added. An address with a wider prefix is left alone."""
+        await self._run_network_tool("ip", "addr", "del", f"{address}/32", "dev", device, may_fail=True)
 
-    async def trust_address(self, bridge: str, address: str, subnet: str) -> None:
-        """Use the bridge's IPv6 address as soon as its first port is up. The kernel would first ask for two seconds whether
-        another machine has it, and meanwhile containers would have no way out."""
+    async def disable_dad(self, bridge: str, address: str, subnet: str) -> None:
+        """Disable duplicate address detection for the bridge's IPv6 address, so that it is usable as soon as the first
+        port is up.
+
+        Detection would take two seconds, during which containers could not reach anything outside.
+        """
         own = f"{address}/{subnet.partition('/')[2]} dev {bridge}"
-        lines = f"addr del {own}\naddr add {own} nodad\n"  # a question that has begun goes on after `replace`
-        await self._run("ip", "-6", "-force", "-batch", "-", stdin=lines, may_fail=True)
+        lines = f"addr del {own}\naddr add {own} nodad\n"  # `replace` would not stop a detection in progress
+        await self._run_network_tool("ip", "-6", "-force", "-batch", "-", stdin=lines, may_fail=True)
 
-    async def add_tunnel(self, name: str, number: int, port: int, mtu: int, host: str, source: str = "") -> None:
-        """Add a VXLAN device with this ID and UDP port, for hosts of the same address family as `host` (empty: IPv4).
+    async def add_tunnel(self, name: str, vni: int, port: int, mtu: int, host: str, source: str = "") -> None:
+        """Add a VXLAN device with this VNI and UDP port, for remote hosts in the same address family as `host` (IPv4 if
+        empty).
 
-        Its packets have the machine's address `source`. If that is empty, they have the address of the route to each
-        host.
+        Its packets use the source address `source`, or the source address of the route to each host if that is empty.
         """
         towards = ("remote", host) if host else ()
         own = ("local", source) if source else ()
-        more = ("id", str(number), "dstport", str(port), *towards, *own)
-        await self._run("ip", "link", "add", name, "mtu", str(mtu), "type", "vxlan", *more)
+        more = ("id", str(vni), "dstport", str(port), *towards, *own)
+        await self._run_network_tool("ip", "link", "add", name, "mtu", str(mtu), "type", "vxlan", *more)
 
-    async def set_source(self, tunnel: Device, number: int, source: str, *, is_six: bool) -> bool:
-        """Change the address that a tunnel's packets come from, without losing any; empty for the route's.
+    async def set_source(self, tunnel: NetworkDevice, vni: int, source: str, *, is_ipv6: bool) -> bool:
+        """Change a tunnel's source address without losing packets. An empty `source` selects the route's source address.
 
-        Returns whether that worked: some versions of `ip` ignore it, and the tunnel has to be replaced.
+        Return False if the change had no effect: some versions of `ip` ignore it, and the tunnel must then be
+        recreated.
         """
-        own = source or ("::" if is_six else "0.0.0.0")
-        change = ("link", "set", tunnel.name, "type", "vxlan", "id", str(number), "local", own)
-        await self._run("ip", *change, may_fail=True)
-        present = (await self.devices()).get(tunnel.name)
+        own = source or ("::" if is_ipv6 else "0.0.0.0")
+        change = ("link", "set", tunnel.name, "type", "vxlan", "id", str(vni), "local", own)
+        await self._run_network_tool("ip", *change, may_fail=True)
+        present = (await self.list_devices()).get(tunnel.name)
         return present is not None and present.source == source
 
-    async def plug(self, device: str, bridge: str) -> None:
-        """Make a device a port of a bridge, and bring it up."""
-        await self._run("ip", "link", "set", device, "master", bridge, "up")
+    async def attach_to_bridge(self, device: str, bridge: str) -> None:
+        """Attach a device to a bridge and bring it up."""
+        await self._run_network_tool("ip", "link", "set", device, "master", bridge, "up")
 
     async def remove(self, device: str) -> None:
-        await self._run("ip", "link", "delete", device)
+        await self._run_network_tool("ip", "link", "delete", device)
 
-    async def neighbours_max(self) -> int:
-        """The size of the machine's neighbour table, which all of its containers share."""
+    async def get_neighbor_limit(self) -> int:
+        """Return the size limit of the host's neighbor table, which all of its containers share."""
 
-        def read(found: Sequence[Mapping[str, Any]]) -> int:
-            return next((int(each["thresh3"]) for each in found if "thresh3" in each), 0)
+        def parse_limit(entries: Sequence[Mapping[str, Any]]) -> int:
+            return next((int(each["thresh3"]) for each in entries if "thresh3" in each), 0)
 
-        return await self._ask(read, "ip", "ntable", "show", "name", "arp_cache")
+        return await self._query_tool(parse_limit, "ip", "ntable", "show", "name", "arp_cache")
 
-    async def set_neighbours_max(self, few: int, many: int, most: int) -> None:
-        """Keep at most `most` neighbours. Above `many`, old ones are soon removed; below `few`, none are."""
-        limits = ("thresh1", str(few), "thresh2", str(many), "thresh3", str(most))
-        await self._run("ip", "ntable", "change", "name", "arp_cache", *limits)
-
-    async def forwardings(self, tunnel: str) -> frozenset[Forwarding]:
-        """All entries of a tunnel's table, both learned and added ones."""
-        return frozenset(starmap(Forwarding, await self.neighbours(tunnel, socket.AF_BRIDGE)))
-
-    async def neighbours(self, device: str, family: int) -> frozenset[tuple[str, str]]:
-        """See `read_neighbours`."""
-        return await self._kernel(lambda route: read_neighbours(route, family, device))
-
-    async def sizes(self, tables: Iterable[RuleTable]) -> list[TableSize]:
-        """How much each of these packet tables holds."""
-        return await self._kernel(lambda link: [size_of(link, table) for table in tables], netlink.NETFILTER)
-
-    async def local_ranges(self) -> frozenset[tuple[str, str]]:
-        """Ranges of IPv4 addresses that belong to this machine, each with the device that answers for it."""
-
-        def read(found: Sequence[Mapping[str, Any]]) -> frozenset[tuple[str, str]]:
-            return frozenset((str(each["dst"]), str(each["dev"])) for each in found)
-
-        return await self._ask(read, "ip", "-4", "route", "show", "table", LOCAL_TABLE, "type", "local")
-
-    async def set_hosts(self, tunnel: str, hosts: Collection[str]) -> None:
-        """Connect a tunnel to these hosts and no others.
-
-        Entries learned from others are removed too, since the next node with their number has the same hardware
-        addresses. New hosts come first, so no frame is lost when a node has another address.
+    async def set_neighbor_limits(self, gc_threshold: int, soft_limit: int, hard_limit: int) -> None:
+        """Set the neighbor table's thresholds: no entries are collected below `gc_threshold`, old entries are collected
+        promptly above `soft_limit`, and the table never grows beyond `hard_limit`.
         """
-        known = await self.forwardings(tunnel)
-        if new := set(hosts) - {each.host for each in known if each.mac == ANY_MAC}:
-            await self.flood(tunnel, new)
-        if gone := [each for each in known if each.host not in hosts]:
-            await self.forget(tunnel, sorted(gone, key=lambda each: each.mac != ANY_MAC))
+        limits = ("thresh1", str(gc_threshold), "thresh2", str(soft_limit), "thresh3", str(hard_limit))
+        await self._run_network_tool("ip", "ntable", "change", "name", "arp_cache", *limits)
 
-    async def flood(self, tunnel: str, hosts: Iterable[str]) -> None:
-        """Add hosts that get frames with an unknown receiver."""
-        lines = [f"fdb append {ANY_MAC} dev {tunnel} dst {host}\n" for host in hosts]
-        await self._run("bridge", "-batch", "-", stdin="".join(lines))
+    async def list_fdb_entries(self, tunnel: str) -> frozenset[FdbEntry]:
+        """Return all entries in a tunnel's forwarding database, both learned and static."""
+        return frozenset(starmap(FdbEntry, await self.list_neighbors(tunnel, socket.AF_BRIDGE)))
 
-    async def forget(self, tunnel: str, forwardings: Iterable[Forwarding]) -> None:
-        """Remove these entries from a tunnel's table. A learned one may have expired in the meantime."""
-        lines = [f"fdb del {each.mac} dev {tunnel} dst {each.host}\n" for each in forwardings]
-        await self._run("bridge", "-force", "-batch", "-", stdin="".join(lines), may_fail=True)
+    async def list_neighbors(self, device: str, family: int) -> frozenset[tuple[str, str]]:
+        """Return the `(MAC address, IP address)` pairs in a device's neighbor table; see `read_neighbors`."""
+        return await self._query_kernel(lambda route: read_neighbors(route, family, device))
 
-    async def try_out(self, rules: str, seconds_max: float) -> None:
-        """Find out whether this machine has tunnels and takes these rules. Raises `LinkError`, also when that takes
-        longer: the caller may be the start of a node."""
-        with trio.move_on_after(seconds_max):
-            await self._try_tunnel()
-            if rules:
-                await self._try_rules(rules)
-            return
-        raise LinkError(
-            f"this machine takes more than {seconds_max:g} s to examine tunnels and rules; it is asked again"
+    async def get_table_sizes(self, tables: Iterable[RuleTable]) -> list[TableSize]:
+        """Return the rule and element counts of each of these nftables tables."""
+        return await self._query_kernel(
+            lambda link: [read_table_size(link, table) for table in tables], netlink.NETLINK_NETFILTER
         )
 
-    async def _try_rules(self, rules: str) -> None:
-        """Have `nft` and the kernel examine these commands without carrying them out. Raises `LinkError` with the first
-        word that they refuse."""
-        try:
-            await self._run("nft", "-c", "-f", "-", stdin=rules)
-        except LinkError as error:
-            raise LinkError(refusal(str(error))) from None
+    async def list_local_ranges(self) -> frozenset[tuple[str, str]]:
+        """Return the IPv4 ranges that this host treats as local, each with its device."""
 
-    async def _try_tunnel(self) -> None:
-        """Make a VXLAN device and remove it, with a name and an ID that no other node of this machine has."""
+        def parse_ranges(routes: Sequence[Mapping[str, Any]]) -> frozenset[tuple[str, str]]:
+            return frozenset((str(each["dst"]), str(each["dev"])) for each in routes)
+
+        return await self._query_tool(parse_ranges, "ip", "-4", "route", "show", "table", LOCAL_TABLE, "type", "local")
+
+    async def set_hosts(self, tunnel: str, hosts: Collection[str]) -> None:
+        """Make these hosts the only remote endpoints of a tunnel.
+
+        Entries learned from other hosts are removed too, because the next node with the same number uses the same MAC
+        addresses. New hosts are added first, so that no frame is lost when a node's address changes.
+        """
+        known = await self.list_fdb_entries(tunnel)
+        if new := set(hosts) - {each.host for each in known if each.mac == ANY_MAC}:
+            await self.add_flood_hosts(tunnel, new)
+        if gone := [each for each in known if each.host not in hosts]:
+            await self.remove_fdb_entries(tunnel, sorted(gone, key=lambda each: each.mac != ANY_MAC))
+
+    async def add_flood_hosts(self, tunnel: str, hosts: Iterable[str]) -> None:
+        """Add hosts to which the tunnel floods frames for unknown destinations."""
+        lines = [f"fdb append {ANY_MAC} dev {tunnel} dst {host}\n" for host in hosts]
+        await self._run_network_tool("bridge", "-batch", "-", stdin="".join(lines))
+
+    async def remove_fdb_entries(self, tunnel: str, entries: Iterable[FdbEntry]) -> None:
+        """Remove entries from a tunnel's forwarding database, ignoring learned ones that have already expired."""
+        lines = [f"fdb del {each.mac} dev {tunnel} dst {each.host}\n" for each in entries]
+        await self._run_network_tool("bridge", "-force", "-batch", "-", stdin="".join(lines), may_fail=True)
+
+    async def check_support(self, rules: str, seconds_max: float) -> None:
+        """Check that this host supports VXLAN and accepts these nft rules.
+
+        Raise `LinkError` if not, or if the check takes longer than `seconds_max`, since a starting node may be waiting
+        for it.
+        """
+        with trio.move_on_after(seconds_max):
+            await self._check_vxlan()
+            if rules:
+                await self._check_rules(rules)
+            return
+        raise LinkError(
+            f"checking this host's support for tunnels and rules took more than {seconds_max:g} s; will retry"
+        )
+
+    async def _check_rules(self, rules: str) -> None:
+        """Have `nft` and the kernel validate these commands without applying them. Raise `LinkError` with the first error."""
+        try:
+            await self._run_network_tool("nft", "-c", "-f", "-", stdin=rules)
+        except LinkError as error:
+            raise LinkError(describe_nft_error(str(error))) from None
+
+    async def _check_vxlan(self) -> None:
+        """Create and delete a VXLAN device, using a name and VNI that no other node on this host uses."""
         name, number = f"swarm-t{os.getpid()}", 2**23 + os.getpid()
-        if name in await self.devices():  # an earlier trial was cut short
+        if name in await self.list_devices():  # left over from an interrupted check
             await self.remove(name)
         commands = f"link add {name} type vxlan id {number} dstport {VXLAN_PORT}\nlink delete {name}\n"
         try:
-            await self._run("ip", "-batch", "-", stdin=commands)
+            await self._run_network_tool("ip", "-batch", "-", stdin=commands)
         except LinkError as error:
             help = "`modprobe vxlan`; some distributions have it in another package, such as linux-modules-extra"
-            raise LinkError(f"the kernel makes no tunnels between nodes ({help}): {error}") from None
+            raise LinkError(f"the kernel cannot create VXLAN tunnels between nodes ({help}): {error}") from None
 
     async def has_table(self, family: str, name: str) -> bool:
-        """Whether there is a packet table of this name that has rules."""
-        (size,) = await self.sizes([RuleTable(family, name)])
+        """Return True if an nftables table with this name exists and has rules."""
+        (size,) = await self.get_table_sizes([RuleTable(family, name)])
         return size.rules > 0
 
     async def set_rules(self, table: str, rules: str) -> None:
-        """Give the `inet` table of this name exactly these rules."""
-        await self._run("nft", "-f", "-", stdin=inet_rules(table, rules))
+        """Replace the contents of the named `inet` table with these rules."""
+        await self._run_network_tool("nft", "-f", "-", stdin=build_inet_table(table, rules))
 
     async def remove_rules(self, table: str) -> None:
-        """Remove the table, if it exists."""
-        await self._run("nft", "-f", "-", stdin=_without(table))
+        """Delete the named `inet` table if it exists."""
+        await self._run_network_tool("nft", "-f", "-", stdin=_build_table_teardown(table))
 
     async def change_rules(self, commands: str) -> None:
-        """Run commands of nftables in one transaction."""
-        await self._run("nft", "-f", "-", stdin=commands)
+        """Apply nft commands in a single transaction."""
+        await self._run_network_tool("nft", "-f", "-", stdin=commands)
 
-    async def filter_bridge(self, bridge: str, addresses: str, *, has_ipv6: bool = False) -> None:
-        """Apply the machine's IPv4 rules to packets between the bridge's ports, and answer ARP requests for these
-        addresses there. With `has_ipv6`, apply those for IPv6 too.
+    async def enable_bridge_filtering(self, bridge: str, addresses: str, *, has_ipv6: bool = False) -> None:
+        """Make the bridge's traffic pass through the host's IPv4 rules, and answer ARP requests for `addresses` on it.
 
-        The machine's setting for all other bridges stays.
+        With `has_ipv6`, the IPv6 rules apply too. The host's setting for all other bridges is unchanged.
         """
-        if not is_file(_ALL_FILTERED[0]):
-            await self._run("modprobe", "br_netfilter", may_fail=True)
-            if not is_file(_ALL_FILTERED[0]):
+        if not is_file(_BRIDGE_NF_SYSCTLS[0]):
+            await self._run_network_tool("modprobe", "br_netfilter", may_fail=True)
+            if not is_file(_BRIDGE_NF_SYSCTLS[0]):
                 raise LinkError("the kernel has no module br_netfilter")
-            for setting in _ALL_FILTERED:  # the module's default is 1, which would cut off virtual machines
+            for setting in _BRIDGE_NF_SYSCTLS:  # the module defaults to 1, which would cut off virtual machines
                 write_bytes(setting, b"0")
-        await self._run("ip", "route", "replace", "local", addresses, "dev", bridge)
-        await self._run("ip", "link", "set", bridge, "type", "bridge", *_filtering("1", has_ipv6=has_ipv6))
+        await self._run_network_tool("ip", "route", "replace", "local", addresses, "dev", bridge)
+        await self._run_network_tool(
+            "ip", "link", "set", bridge, "type", "bridge", *_build_filter_options("1", has_ipv6=has_ipv6)
+        )
 
-    async def release_bridge(self, bridge: str, addresses: str, addresses_ipv6: str = "") -> None:
-        """Undo `filter_bridge`, and `answer_for` if the range of IPv6 addresses is given. The bridge may be gone."""
-        await self._run("ip", "route", "del", "local", addresses, "dev", bridge, may_fail=True)
-        filtering = _filtering("0", has_ipv6=bool(addresses_ipv6))
-        await self._run("ip", "link", "set", bridge, "type", "bridge", *filtering, may_fail=True)
+    async def disable_bridge_filtering(self, bridge: str, addresses: str, addresses_ipv6: str = "") -> None:
+        """Undo `enable_bridge_filtering`, and also `add_ipv6_vips` if the IPv6 range is given. The bridge need not exist."""
+        await self._run_network_tool("ip", "route", "del", "local", addresses, "dev", bridge, may_fail=True)
+        filtering = _build_filter_options("0", has_ipv6=bool(addresses_ipv6))
+        await self._run_network_tool("ip", "link", "set", bridge, "type", "bridge", *filtering, may_fail=True)
         if addresses_ipv6:
-            await self._run("ip", "-6", "addr", "flush", "dev", bridge, "to", addresses_ipv6, may_fail=True)
+            await self._run_network_tool(
+                "ip", "-6", "addr", "flush", "dev", bridge, "to", addresses_ipv6, may_fail=True
+            )
 
-    async def answer_for(self, bridge: str, addresses: Collection[str]) -> None:
-        """Answer neighbours' questions for these IPv6 addresses at the bridge. The kernel does so only for addresses
-        that a device has. The machine does not send from them."""
-        how = "nodad preferred_lft 0"  # other machines have the same addresses
+    async def add_ipv6_vips(self, bridge: str, addresses: Collection[str]) -> None:
+        """Add these IPv6 addresses to the bridge, so that the kernel answers neighbor solicitations for them. The host
+        never uses them as source addresses.
+        """
+        how = "nodad preferred_lft 0"  # other hosts have the same addresses
         lines = [f"addr replace {address}/128 dev {bridge} {how}\n" for address in sorted(addresses)]
         if lines:
-            await self._run("ip", "-6", "-batch", "-", stdin="".join(lines))
+            await self._run_network_tool("ip", "-6", "-batch", "-", stdin="".join(lines))
 
     async def allow_hairpin(self, ports: Iterable[str]) -> None:
-        """Let packets leave by the port that they came from. A port may be gone by now."""
+        """Enable hairpin mode on these bridge ports, ignoring ports that no longer exist."""
         lines = [f"link set dev {port} hairpin on\n" for port in ports]
-        await self._run("bridge", "-force", "-batch", "-", stdin="".join(lines), may_fail=True)
+        await self._run_network_tool("bridge", "-force", "-batch", "-", stdin="".join(lines), may_fail=True)
 
-    async def _ask(self, read: Callable[[list[dict[str, Any]]], T], tool: str, *arguments: str) -> T:
-        return await ask_tool(read, tool, *arguments, inside=self._inside)
+    async def _query_tool(self, parse: Callable[[list[dict[str, Any]]], T], tool: str, *arguments: str) -> T:
+        return await query_tool(parse, tool, *arguments, inside=self._inside)
 
-    async def _run(self, tool: str, *arguments: str, stdin: str = "", may_fail: bool = False) -> bytes:
+    async def _run_network_tool(self, tool: str, *arguments: str, stdin: str = "", may_fail: bool = False) -> bytes:
         return await run_tool(tool, *arguments, stdin=stdin, may_fail=may_fail, inside=self._inside)
 
 
-def _filtering(value: str, *, has_ipv6: bool) -> tuple[str, ...]:
-    """The settings of a bridge by which packets between its ports pass the machine's rules."""
+def _build_filter_options(value: str, *, has_ipv6: bool) -> tuple[str, ...]:
+    """Return the bridge options that control whether bridged traffic passes through the host's firewall rules."""
     return ("nf_call_iptables", value, *(("nf_call_ip6tables", value) if has_ipv6 else ()))
 
 
-def refusal(said: str) -> str:
-    """The first error in what `nft` says about rules, with the line that it is about."""
-    lines = said.splitlines()
+def describe_nft_error(output: str) -> str:
+    """Describe the first error in `nft`'s output, together with the offending line."""
+    lines = output.splitlines()
     at = next((at for at, line in enumerate(lines) if "Error: " in line), 0)
     _, _, problem = lines[at].rpartition("Error: ")
     line = f" in `{lines[at + 1].strip()}`" if len(lines) > at + 1 else ""
-    return f"nftables refuses the rules ({_NFT_HELP}): {problem}{line}"
+    return f"nftables rejected the rules ({_NFT_REQUIREMENTS_HINT}): {problem}{line}"
 
 
-def consulted_tables(rules: Iterable[Mapping[str, Any]]) -> frozenset[str]:
-    """The table `main`, and those whose routes take precedence over it, from the output of `ip -json rule show`.
+def parse_consulted_tables(rules: Iterable[Mapping[str, Any]]) -> frozenset[str]:
+    """Return the `main` routing table and the tables that take precedence over it, given the output of `ip -json rule
+    show`.
 
-    Rules for certain packets only, such as those from one address, do not count. Rules for all packets but some do:
-    VPNs exempt their own packets.
+    Rules that match only certain packets, such as those from one address, are ignored. Negated rules are included,
+    because VPNs use them to exempt their own packets.
     """
     found: set[str] = set()
     for rule in sorted(rules, key=lambda rule: int(rule["priority"])):
-        is_general = rule.get("src") == "all" and rule.get("iif", "lo") == "lo" and not rule.keys() & _SELECTORS
+        is_general = (
+            rule.get("src") == "all" and rule.get("iif", "lo") == "lo" and not rule.keys() & _RULE_SELECTOR_FIELDS
+        )
         if is_general or "not" in rule:
             table = str(rule.get("table", ""))
             found.add(table)
@@ -373,25 +397,26 @@ def consulted_tables(rules: Iterable[Mapping[str, Any]]) -> frozenset[str]:
     return frozenset(found - {LOCAL_TABLE})
 
 
-def parse_routes(tables: Collection[str], found: Iterable[Mapping[str, Any]]) -> list[IpRoute]:
-    """The routes of these tables in the output of `ip -json route show`, except default routes. One that blocks packets
-    has no device."""
+def parse_routes(tables: Collection[str], routes: Iterable[Mapping[str, Any]]) -> list[IpRoute]:
+    """Parse the routes of these tables from the output of `ip -json route show`, omitting default routes. A route that
+    blocks packets has no device.
+    """
     return [
         IpRoute(
             str(ip_network(route["dst"])),
             str(route.get("dev", "")),
             "dev" in route and not ({"gateway", "via", "nexthops"} & route.keys()),
         )
-        for route in found
+        for route in routes
         if route["dst"] != "default" and route.get("table", MAIN_TABLE) in tables
     ]
 
 
-def inet_rules(table: str, rules: str) -> str:
-    """The commands that give the `inet` table of this name exactly these rules."""
-    return f"{_without(table)}table inet {table} {{\n{rules}}}\n"
+def build_inet_table(table: str, rules: str) -> str:
+    """Return the nft commands that replace the named `inet` table with these rules."""
+    return f"{_build_table_teardown(table)}table inet {table} {{\n{rules}}}\n"
 
 
-def _without(table: str) -> str:
-    """Commands that remove the table. Removing one that does not exist would fail, so it is added first."""
+def _build_table_teardown(table: str) -> str:
+    """Return the nft commands that delete the table. It is added first, because deleting a missing table fails."""
     return f"add table inet {table}\ndelete table inet {table}\n"

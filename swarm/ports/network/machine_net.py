@@ -1,4 +1,4 @@
-"""This machine's host name and the address at which others reach it."""
+"""Determines this host's name and the address at which other hosts reach it."""
 
 from __future__ import annotations
 
@@ -9,25 +9,27 @@ import sys
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
-from swarm.ports.network.tools import understood
+from swarm.ports.network.tools import translate_parse_errors
 from swarm.ports.storage.disk import read_bytes
 
-_FAR_AWAY = "192.0.2.1"
-"""An address reserved for documentation. A route to it leads out of this machine."""
+_EXTERNAL_ADDRESS = "192.0.2.1"
+"""An address reserved for documentation (RFC 5737). No host owns it, so looking up its route finds the outbound interface."""
 _LOOPBACK = "127.0.0.1"
 _GLOBAL_SCOPE = b"00"
-"""In /proc/net/if_inet6."""
-_NAME_BYTES_MAX = 15
+"""The scope value of a global address in /proc/net/if_inet6."""
+_INTERFACE_NAME_BYTES_MAX = 15
 _SIOCGIFADDR = 0x8915
-"""Linux: get an interface's IPv4 address. Elsewhere the call fails, as for an interface without one."""
+"""The Linux ioctl that returns an interface's IPv4 address. On other systems it fails, as it does for an interface
+without an address.
+"""
 
 
-def machine_hostname() -> str:
+def get_machine_hostname() -> str:
     return socket.gethostname()
 
 
 def has_ipv6() -> bool:
-    """Whether other machines may reach this one by IPv6: a device has an address that is valid beyond its own network."""
+    """Return True if any device has a global IPv6 address, so that other hosts may reach this one over IPv6."""
     try:
         addresses = read_bytes("/proc/net/if_inet6").splitlines()
     except FileNotFoundError:  # the kernel has no IPv6
@@ -35,30 +37,32 @@ def has_ipv6() -> bool:
     return any(address.split()[3:4] == [_GLOBAL_SCOPE] for address in addresses)
 
 
-def outward_host(former: str, others: Sequence[str]) -> str:
-    """The IPv4 address at which other nodes most likely reach this machine. Loopback when it has no other.
+def detect_outward_address(previous_address: str, peer_addresses: Sequence[str]) -> str:
+    """Return the IPv4 address at which other nodes most likely reach this host, or loopback if there is no other.
 
-    `former` is the last result, at first empty. It is kept while the machine has that address, and while there is no
-    route out, as before the network is up. Otherwise the result is the source address towards the first of `others`
-    (host:port) that is not on this machine: on a machine with several networks, the default route need not lead to
-    them. The next choices are the source address of the default route and the address of the first interface.
+    `previous_address` is the previous result, initially empty. It is kept while the host still has that address, and
+    while there is no outbound route, for example before the network is up. Otherwise the result is the source address
+    of the route to the first of `peer_addresses` (host:port) that is not on this host, because on a multihomed host the
+    default route may not lead to the peers. The fallbacks are the source address of the default route, then the address
+    of the first interface.
     """
-    if former in _source_towards(former) and not is_loopback(former):
-        return former
-    hosts = [address.rpartition(":")[0] for address in others]
-    ways = [source for host in (*hosts, _FAR_AWAY) for source in _source_towards(host) if source != host]
-    candidates = [*ways, former] if former else [*ways, *_interfaces()]
+    if previous_address in _iter_route_source(previous_address) and not is_loopback(previous_address):
+        return previous_address
+    hosts = [address.rpartition(":")[0] for address in peer_addresses]
+    sources = [source for host in (*hosts, _EXTERNAL_ADDRESS) for source in _iter_route_source(host) if source != host]
+    candidates = [*sources, previous_address] if previous_address else [*sources, *_iter_interface_addresses()]
     return next((address for address in candidates if not is_loopback(address)), _LOOPBACK)
 
 
 def is_loopback(host: str) -> bool:
-    """Whether this is an address that no other machine reaches."""
+    """Return True if this is a loopback address, which no other host can reach."""
     return host.startswith("127.") or host in ("localhost", "::1")
 
 
-def _source_towards(host: str) -> Iterator[str]:
-    """The source address of packets to `host`, if there is a route. 'Connecting' a UDP socket sends nothing. Names are
-    not resolved."""
+def _iter_route_source(host: str) -> Iterator[str]:
+    """Yield the source address for packets to `host`, if there is a route. Connecting a UDP socket sends nothing, and
+    names are not resolved.
+    """
     try:
         socket.inet_pton(socket.AF_INET, host)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -68,36 +72,40 @@ def _source_towards(host: str) -> Iterator[str]:
         return
 
 
-def interface_address(name: str) -> str:
-    """The IPv4 address of a network interface; empty when there is no such interface, or it has none."""
+def get_interface_address(name: str) -> str:
+    """Return the IPv4 address of a network interface, or "" if the interface does not exist or has none."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            answer = fcntl.ioctl(probe, _SIOCGIFADDR, struct.pack("256s", name.encode()[:_NAME_BYTES_MAX]))
+            answer = fcntl.ioctl(probe, _SIOCGIFADDR, struct.pack("256s", name.encode()[:_INTERFACE_NAME_BYTES_MAX]))
         except OSError:
             return ""
         return socket.inet_ntoa(answer[20:24])
 
 
-def _interfaces() -> Iterator[str]:
-    yield from filter(None, (interface_address(name) for _, name in socket.if_nameindex()))
+def _iter_interface_addresses() -> Iterator[str]:
+    yield from filter(None, (get_interface_address(name) for _, name in socket.if_nameindex()))
 
 
-def uses_range(subnet: IPv4Network, own_devices: str) -> bool:
-    """Whether the machine has addresses of this range, or routes to parts of it. Devices whose names begin with
-    `own_devices` do not count, nor do wider routes. Raises `LinkError`."""
-    names = [name for _, name in socket.if_nameindex() if not name.startswith(own_devices)]
-    addresses = filter(None, map(interface_address, names))
+def host_uses_subnet(subnet: IPv4Network, ignored_device_prefix: str) -> bool:
+    """Return True if the host has an address in this subnet, or a route to part of it.
+
+    Devices whose names start with `ignored_device_prefix` are ignored, as are wider routes. May raise `LinkError`.
+    """
+    names = [name for _, name in socket.if_nameindex() if not name.startswith(ignored_device_prefix)]
+    addresses = filter(None, map(get_interface_address, names))
     return any(IPv4Address(address) in subnet for address in addresses) or any(
-        target.subnet_of(subnet) for device, target in _routes() if not device.startswith(own_devices)
+        target.subnet_of(subnet) for device, target in _read_routes() if not device.startswith(ignored_device_prefix)
     )
 
 
-def _routes() -> Iterator[tuple[str, IPv4Network]]:
-    """Device and target of the main table's routes, except those that refuse packets, as the tunnels' own ones do. The
-    kernel prints numbers in the machine's byte order."""
-    with understood("the kernel's list of routes"):
+def _read_routes() -> Iterator[tuple[str, IPv4Network]]:
+    """Yield the device and destination of each route in the main table, except blocking routes such as those for our
+    tunnels.
+    """
+    with translate_parse_errors("the kernel's list of routes"):
         for line in read_bytes("/proc/thread-self/net/route").decode().splitlines()[1:]:
             device, target, *_, mask = line.split()[:8]
+            # The kernel prints these numbers in host byte order.
             numbers = [int.from_bytes(int(text, 16).to_bytes(4, sys.byteorder)) for text in (target, mask)]
             if device != "*":
                 yield device, IPv4Network((numbers[0], numbers[1].bit_count()))

@@ -1,7 +1,7 @@
-"""The network port: authenticated transports between nodes, which keep messages whole and in order.
+"""Defines the interface for authenticated transports between nodes, which preserve message boundaries and order.
 
-The real implementation (`wire/websocket/net.py` and `tls.py`) uses websockets over mutual TLS; the simulator has its
-own. No code above this port uses a socket. Each transport has exactly one writer task and one reader task.
+The real implementation (`wire/websocket/net.py` and `tls.py`) uses WebSockets over mutual TLS, and the simulator has
+its own. No code above this layer uses sockets. Each transport has exactly one writer task and one reader task.
 """
 
 from __future__ import annotations
@@ -13,75 +13,79 @@ from swarm.ca.identity import Peer
 
 
 class Transport(Protocol):
-    """One connection to a peer whose certificate was checked. Carries whole binary messages both ways, in order."""
+    """A connection to a peer whose certificate has been verified. It carries complete binary messages in both
+    directions, in order.
+    """
 
     @property
     def peer(self) -> Peer:
-        """The identity in the other side's certificate. An anonymous `Peer` for a client without one."""
+        """The identity in the peer's certificate, or an anonymous `Peer` for a client without one."""
         ...
 
     @property
     def remote_address(self) -> str:
-        """The other side's host:port as seen here."""
+        """The peer's `host:port`, as seen from this side."""
         ...
 
     async def send(self, data: bytes) -> None:
-        """Pass one message to the network. `TransportClosed` when the connection is gone. Never cancelled midway."""
+        """Send one message, or raise `TransportClosed` if the connection is gone. A send is never canceled partway."""
         ...
 
     async def receive(self) -> bytes:
-        """The next message. `TransportClosed` when the connection has ended."""
+        """Return the next message, or raise `TransportClosed` if the connection has closed."""
         ...
 
     async def aclose(self) -> None:
-        """End the connection within a bounded time, by force if necessary."""
+        """Close the connection within a bounded time, forcibly if necessary."""
         ...
 
 
 @runtime_checkable
-class PromptTransport(Transport, Protocol):
-    """A transport that can often send without waiting."""
+class EagerTransport(Transport, Protocol):
+    """A transport that can often send a message without waiting."""
 
-    def begin(self, data: bytes) -> bool:
-        """Take one message and send at once what can be sent. True when that is all of it. Raises `TransportClosed`.
+    def start_send(self, data: bytes) -> bool:
+        """Send as much of a message as is possible without waiting, and return True if all of it was sent.
 
-        After False, `finish` has to be awaited before anything else is sent.
+        If this returns False, `finish_send` must be awaited before anything else is sent. May raise `TransportClosed`.
         """
         ...
 
-    async def finish(self) -> None:
-        """Send the rest of what `begin` took. Raises `TransportClosed`."""
+    async def finish_send(self) -> None:
+        """Send the rest of the message that was passed to `start_send`. May raise `TransportClosed`."""
         ...
 
 
 class TransportClosed(Exception):
-    """The connection is gone; the text says how it ended, as far as known."""
+    """Raised when the connection is closed. The message says how it ended, if that is known."""
 
 
 class DialError(Exception):
-    """No connection could be made. The text names the address, and says why and what to do."""
+    """Raised when a connection cannot be established. The message gives the address, the reason and what to do."""
 
 
 class Listener(Protocol):
-    """A port that accepts transports."""
+    """A listening port that accepts transports."""
 
     @property
     def address(self) -> str:
-        """The host:port that is bound; port 0 is replaced by the real one."""
+        """The bound `host:port`, with port 0 replaced by the actual port."""
         ...
 
     async def accept(self) -> Transport:
-        """The next transport whose handshake succeeded. Failed handshakes are counted and dropped."""
+        """Return the next transport that completes its handshake. Failed handshakes are counted and dropped."""
         ...
 
 
 class Net(Protocol):
-    """Connects a node with others."""
+    """The interface through which a node connects to, and accepts connections from, other nodes."""
 
     def listen(self, address: str) -> AbstractAsyncContextManager[Listener]:
-        """Listen on host:port. Raises `DialError` when the port is taken or not permitted."""
+        """Listen on `host:port`. Raise `DialError` if the port is in use or not permitted."""
         ...
 
     async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> Transport:
-        """Connect to host:port and check that the peer belongs to this cluster. `anonymous` sends no certificate."""
+        """Connect to `host:port` and verify that the peer belongs to this cluster. If `anonymous` is set, send no
+        client certificate.
+        """
         ...

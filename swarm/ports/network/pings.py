@@ -1,6 +1,6 @@
-"""Tries which addresses answer: to TCP connections, and to ICMP echo requests of several sizes.
+"""Probes addresses with TCP connections and with ICMP echo requests of several sizes. Linux only.
 
-Echo requests need root, as does everything that they try: the devices between nodes. Linux only.
+Echo requests need root, as do the devices between nodes that they are used to test.
 """
 
 from __future__ import annotations
@@ -13,28 +13,28 @@ from contextlib import suppress
 
 import trio
 
-CONNECT_S = 3.5
-"""Lets the kernel repeat a lost first packet twice."""
-NO_ANSWER = "no answer"
-ANSWER_S = 1.5
-"""For all answers. Between the machines of a cluster, they take milliseconds."""
-ROUNDS = 3
-"""A single lost packet says nothing about the way."""
+CONNECT_TIMEOUT_S = 3.5
+"""The TCP connect timeout, which is long enough for the kernel to retransmit a lost SYN twice."""
+NO_ANSWER_MESSAGE = "no answer"
+REPLY_TIMEOUT_S = 1.5
+"""The total time to wait for all echo replies. Within a cluster they take milliseconds."""
+PING_ATTEMPTS = 3
+"""The number of attempts per address, since a single lost packet says nothing about the path."""
 PACKET_BYTES_MAX = 2048
-BURST = 50
-"""Requests between two pauses, so that no queue on the way overflows."""
-BURST_S = 0.01
+ADDRESSES_PER_BURST = 50
+"""The number of addresses probed between pauses, so that no queue along the path overflows."""
+BURST_DELAY_S = 0.01
 _HEADERS_BYTES = 28
-"""IPv4 and ICMP."""
+"""The combined size of the IPv4 and ICMP headers."""
 _REQUEST, _ANSWER = 8, 0
 _MTU_DISCOVER, _WHOLE = 10, 3
-"""Linux: IP_MTU_DISCOVER and IP_PMTUDISC_PROBE. The packet may not be split, whatever is known of the way."""
-_HEADER = struct.Struct("!BBHHH")
+"""Linux's IP_MTU_DISCOVER and IP_PMTUDISC_PROBE, which forbid fragmentation and ignore the cached path MTU."""
+_ICMP_HEADER = struct.Struct("!BBHHH")
 
 
-async def why_no_connection(host: str, port: int) -> str:
-    """Why nothing accepts TCP connections there; empty when something does. The connection is closed at once."""
-    with trio.move_on_after(CONNECT_S):
+async def probe_tcp_port(host: str, port: int) -> str:
+    """Open and immediately close a TCP connection. Return the reason if that fails, or "" if it succeeds."""
+    with trio.move_on_after(CONNECT_TIMEOUT_S):
         try:
             async with await trio.open_tcp_stream(host, port):
                 return ""
@@ -42,60 +42,69 @@ async def why_no_connection(host: str, port: int) -> str:
             causes = [each for each in getattr(error.__cause__, "exceptions", ()) if isinstance(each, OSError)]
             first = causes[0] if causes else error
             return os.strerror(first.errno).lower() if first.errno and first.errno > 0 else str(first)
-    return NO_ANSWER
+    return NO_ANSWER_MESSAGE
 
 
-async def largest_answered(addresses: Collection[str], sizes: Collection[int], mark: int) -> Mapping[str, int]:
-    """The size of the largest packet that each address answered, in bytes with all headers. 0: none came back.
+async def probe_packet_sizes(addresses: Collection[str], sizes: Collection[int], echo_id: int) -> Mapping[str, int]:
+    """Return the largest packet size, including headers, to which each address replied, or 0 if it did not reply.
 
-    All sizes are sent at once, and again to addresses that have not answered the largest. `mark`, of 16 bits, tells the
-    answers from those to other programs, whose packets arrive here too. Empty when this process may not send such packets.
+    All sizes are sent at once, and resent to addresses that have not replied to the largest. The raw socket also
+    receives the replies meant for other programs, so ours carry the 16-bit ICMP identifier `echo_id`. The result is
+    empty if this process may not open a raw socket.
     """
     with suppress(PermissionError), trio.socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP) as out:
         out.setsockopt(socket.IPPROTO_IP, _MTU_DISCOVER, _WHOLE)
         found = dict.fromkeys(addresses, 0)
         numbered = dict(enumerate(sorted(sizes)))
-        for _ in range(ROUNDS):
+        for _ in range(PING_ATTEMPTS):
             missing = [address for address, size in found.items() if size < max(sizes)]
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_listen, out, mark, numbered, found, nursery.cancel_scope)
-                await _send(out, mark, numbered, missing)
-                await trio.sleep(ANSWER_S / ROUNDS)
+                nursery.start_soon(_receive_replies, out, echo_id, numbered, found, nursery.cancel_scope)
+                await _send_echo_requests(out, echo_id, numbered, missing)
+                await trio.sleep(REPLY_TIMEOUT_S / PING_ATTEMPTS)
                 nursery.cancel_scope.cancel()
         return found
     return {}
 
 
-async def _send(out: trio.socket.SocketType, mark: int, sizes: Mapping[int, int], addresses: Collection[str]) -> None:
+async def _send_echo_requests(
+    icmp_socket: trio.socket.SocketType, echo_id: int, sizes: Mapping[int, int], addresses: Collection[str]
+) -> None:
     for count, address in enumerate(addresses, 1):
         for number, size in sizes.items():
-            with suppress(OSError):  # no route, or a device that takes no packet of this size
-                await out.sendto(_request(mark, number, size), (address, 0))
-        if count % BURST == 0:
-            await trio.sleep(BURST_S)
+            with suppress(OSError):  # no route, or the packet exceeds the device's MTU
+                await icmp_socket.sendto(_build_echo_request(echo_id, number, size), (address, 0))
+        if count % ADDRESSES_PER_BURST == 0:
+            await trio.sleep(BURST_DELAY_S)
 
 
-async def _listen(
-    out: trio.socket.SocketType, mark: int, sizes: Mapping[int, int], found: dict[str, int], scope: trio.CancelScope
+async def _receive_replies(
+    icmp_socket: trio.socket.SocketType,
+    echo_id: int,
+    sizes: Mapping[int, int],
+    reply_sizes: dict[str, int],
+    scope: trio.CancelScope,
 ) -> None:
-    """Note the answers, and cancel `scope` once all have come."""
+    """Record the echo replies in `reply_sizes`, and cancel `scope` once every address has replied to the largest size."""
     largest = max(sizes.values())
-    while min(found.values(), default=largest) < largest:
-        packet, (sender, *_) = await out.recvfrom(PACKET_BYTES_MAX)
+    while min(reply_sizes.values(), default=largest) < largest:
+        packet, (sender, *_) = await icmp_socket.recvfrom(PACKET_BYTES_MAX)
         headers = (packet[0] & 15) * 4
-        kind, _, _, marked, number = _HEADER.unpack_from(packet, headers)
-        if kind == _ANSWER and marked == mark and sender in found:
-            found[sender] = max(found[sender], sizes.get(number, 0))
+        kind, _, _, marked, number = _ICMP_HEADER.unpack_from(packet, headers)
+        if kind == _ANSWER and marked == echo_id and sender in reply_sizes:
+            reply_sizes[sender] = max(reply_sizes[sender], sizes.get(number, 0))
     scope.cancel()
 
 
-def _request(mark: int, number: int, size: int) -> bytes:
+def _build_echo_request(echo_id: int, sequence: int, size: int) -> bytes:
     content = bytes(size - _HEADERS_BYTES)
-    return _HEADER.pack(_REQUEST, 0, _checksum(_REQUEST << 8, mark, number), mark, number) + content
+    return (
+        _ICMP_HEADER.pack(_REQUEST, 0, _compute_checksum(_REQUEST << 8, echo_id, sequence), echo_id, sequence) + content
+    )
 
 
-def _checksum(*words: int) -> int:
-    """Of RFC 1071. The content is zero, so it adds nothing."""
+def _compute_checksum(*words: int) -> int:
+    """Compute the RFC 1071 checksum of the header words. The payload is all zeros and does not affect it."""
     total = sum(words)
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)

@@ -1,5 +1,6 @@
-"""Counts what packet tables hold, without a command. Fewer rules or elements than there should be mean that somebody has
-removed some."""
+"""Counts the rules and elements of nftables tables over netlink. A lower count than expected means that another program
+has removed some.
+"""
 
 from __future__ import annotations
 
@@ -8,48 +9,52 @@ import socket
 from attrs import frozen
 
 from swarm.ports.network import netlink
-from swarm.ports.network.netlink import TABLES, NetlinkMessage, attributes, text
+from swarm.ports.network.netlink import TABLES, NetlinkMessage, pack_string, parse_attributes
 
 _GET_RULES, _GET_ELEMENTS = TABLES << 8 | 7, TABLES << 8 | 13
 _TABLE, _SET, _ELEMENTS = 1, 2, 3
-_FAMILIES = {"inet": 1, "ip": socket.AF_INET, "bridge": socket.AF_BRIDGE, "ip6": socket.AF_INET6}
+_FAMILY_NUMBERS = {"inet": 1, "ip": socket.AF_INET, "bridge": socket.AF_BRIDGE, "ip6": socket.AF_INET6}
 
 
 @frozen
 class RuleTable:
-    """A table, and those of its maps and sets whose elements count."""
+    """An nftables table, and the maps and sets whose elements should be counted."""
 
     family: str
-    """As `nft` names it."""
+    """The table's address family, as `nft` names it."""
     name: str
     maps: tuple[str, ...] = ()
 
 
 @frozen
 class TableSize:
-    """How many rules a table has, and how many elements."""
+    """The numbers of rules and elements in an nftables table."""
 
     rules: int = 0
     elements: int = 0
 
-    def lacks(self, wanted: TableSize) -> bool:
-        """Whether there is less than that."""
-        return self.rules < wanted.rules or self.elements < wanted.elements
+    def is_smaller_than(self, expected: TableSize) -> bool:
+        """Return True if there are fewer rules or fewer elements than in `expected`."""
+        return self.rules < expected.rules or self.elements < expected.elements
 
 
-def size_of(link: socket.socket, table: RuleTable) -> TableSize:
-    """The table's size; 0 of everything if there is none. `link` is a socket to netfilter."""
-    family = _FAMILIES[table.family]
-    asked = NetlinkMessage(_GET_RULES, text(_TABLE, table.name))
-    found = netlink.ask(link, family, asked, netlink.DUMP)  # the first kernels that can do this list all tables
-    rules = sum(attributes(message.body).get(_TABLE) == table.name.encode() + b"\0" for message in found)
-    return TableSize(rules, sum(_elements(link, family, table.name, name) for name in table.maps) if rules else 0)
+def read_table_size(netlink_socket: socket.socket, table: RuleTable) -> TableSize:
+    """Return a table's rule and element counts, which are 0 if it does not exist. `netlink_socket` is a netfilter socket."""
+    family = _FAMILY_NUMBERS[table.family]
+    asked = NetlinkMessage(_GET_RULES, pack_string(_TABLE, table.name))
+    found = netlink.send_request(
+        netlink_socket, family, asked, netlink.DUMP
+    )  # older kernels ignore the filter and list all tables
+    rules = sum(parse_attributes(message.body).get(_TABLE) == table.name.encode() + b"\0" for message in found)
+    return TableSize(
+        rules, sum(_count_elements(netlink_socket, family, table.name, name) for name in table.maps) if rules else 0
+    )
 
 
-def _elements(link: socket.socket, family: int, table: str, name: str) -> int:
-    asked = NetlinkMessage(_GET_ELEMENTS, text(_TABLE, table) + text(_SET, name))
+def _count_elements(netlink_socket: socket.socket, family: int, table: str, name: str) -> int:
+    asked = NetlinkMessage(_GET_ELEMENTS, pack_string(_TABLE, table) + pack_string(_SET, name))
     try:
-        answer = list(netlink.ask(link, family, asked, netlink.DUMP))
+        answer = list(netlink.send_request(netlink_socket, family, asked, netlink.DUMP))
     except FileNotFoundError:
         return 0
-    return sum(netlink.count(attributes(message.body).get(_ELEMENTS, b"")) for message in answer)
+    return sum(netlink.count_attributes(parse_attributes(message.body).get(_ELEMENTS, b"")) for message in answer)

@@ -1,4 +1,4 @@
-"""Checks whether a program listens at an address, before a library is loaded to talk to it. Opens datagram sockets."""
+"""Checks whether anything is listening on an address before a client library is loaded for it, and opens datagram sockets."""
 
 from __future__ import annotations
 
@@ -10,45 +10,46 @@ from typing import TypeAlias
 from urllib.parse import urlsplit
 
 OpenSocket: TypeAlias = Callable[[int, int], socket.socket]
-"""Makes a datagram socket of an address family, with a protocol or 0."""
+"""A function that creates a datagram socket for an address family and a protocol (or 0)."""
 CONNECT_TIMEOUT_S = 2.0
-_CREDENTIALS = struct.Struct("3i")
-"""Process, user and group (unix(7), SO_PEERCRED)."""
-NOT_PERMITTED = "permission denied"
-"""A program may well listen there, but this user may not connect."""
+_PEER_CREDENTIALS = struct.Struct("3i")
+"""The SO_PEERCRED structure: process, user and group ID (see unix(7))."""
+PERMISSION_DENIED_MESSAGE = "permission denied"
+"""The error text for a socket that may have a listener but that this user is not allowed to connect to."""
 
 
 def open_datagram_socket(family: int, protocol: int) -> socket.socket:
-    """A socket in this process's network namespace."""
+    """Open a datagram socket in this process's network namespace."""
     return socket.socket(family, socket.SOCK_DGRAM, protocol)
 
 
 @contextmanager
-def closed_on_error(made: socket.socket) -> Iterator[socket.socket]:
-    """For setting up a new socket: it stays open after the block, unless that raises `OSError`."""
+def close_on_error(sock: socket.socket) -> Iterator[socket.socket]:
+    """Close a new socket if the block that sets it up raises `OSError`, and leave it open otherwise."""
     try:
-        yield made
+        yield sock
     except OSError:
-        made.close()
+        sock.close()
         raise
 
 
-def listening_process(address: str) -> int:
-    """The ID of the process that listens at `unix:///PATH`. 0 when there is none, or this process cannot see it."""
+def get_listener_pid(address: str) -> int:
+    """Return the ID of the process that listens on `unix:///PATH`, or 0 if there is none or this process cannot see it."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
             probe.settimeout(CONNECT_TIMEOUT_S)
             probe.connect(urlsplit(address).path)
-            credentials = probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+            credentials = probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
     except OSError:
         return 0
-    process: int = _CREDENTIALS.unpack(credentials)[0]
+    process: int = _PEER_CREDENTIALS.unpack(credentials)[0]
     return process
 
 
-def why_nobody_answers(address: str) -> str:
-    """Why nothing accepts connections at `unix:///path` or `tcp://host:port`; empty when something does. Blocks
-    briefly."""
+def probe_socket_address(address: str) -> str:
+    """Try to connect to `unix:///path` or `tcp://host:port`. Return the reason if that fails, or "" if it succeeds.
+    Blocks briefly.
+    """
     try:
         parts = urlsplit(address)
         if parts.scheme == "unix":
@@ -62,9 +63,9 @@ def why_nobody_answers(address: str) -> str:
     except FileNotFoundError:
         return "there is no such socket"
     except PermissionError:
-        return NOT_PERMITTED
+        return PERMISSION_DENIED_MESSAGE
     except OSError as error:
         return (error.strerror or str(error)).lower()
     except ValueError as error:
         return str(error)
-    return "it is neither unix:///PATH nor tcp://HOST:PORT"
+    return "the address must be unix:///PATH or tcp://HOST:PORT"

@@ -1,4 +1,4 @@
-"""A TCP port for clients that speak HTTP."""
+"""Opens the TCP listener for HTTP clients."""
 
 from __future__ import annotations
 
@@ -7,21 +7,23 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from swarm.ports.network.host_names import address_of_host
+from swarm.ports.network.host_names import resolve_host
 from swarm.ports.network.net import DialError
 
 
 @asynccontextmanager
 async def listen_tcp(host: str, port: int) -> AsyncIterator[trio.SocketListener]:
-    """Listen while the context lasts, at one address: a name's IPv4 address if it has one. Raises `DialError`."""
-    address = await address_of_host(host)
+    """Listen on a single address for the duration of the context, preferring IPv4 if `host` is a name. May raise
+    `DialError`.
+    """
+    address = await resolve_host(host)
     if not address:
-        raise DialError(f"cannot listen at {host}, port {port}: this machine knows no address of {host}")
+        raise DialError(f"cannot listen at {host}, port {port}: cannot resolve {host}")
     try:
         (listener,) = await trio.open_tcp_listeners(port, host=address)
     except OSError as error:
         raise DialError(
-            f"cannot listen at {address}, port {port}: {error.strerror or error}; choose another --http"
+            f"cannot listen at {address}, port {port}: {error.strerror or error}; choose another address with --http"
         ) from error
     async with listener:
         yield listener

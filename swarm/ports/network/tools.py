@@ -1,4 +1,4 @@
-"""Runs the commands that read and change the machine's network."""
+"""Runs the command-line tools that read and change the host's network configuration."""
 
 from __future__ import annotations
 
@@ -15,41 +15,41 @@ from swarm.ports import threads
 
 T = TypeVar("T")
 
-_PACKAGES = {
+_PACKAGE_BY_TOOL = {
     "nft": "nftables",
     "wg": "wireguard-tools",
     "modprobe": "kmod",
     "iptables-save": "iptables",
     "iptables-restore": "iptables",
 }
-"""Debian's packages with these commands. All others are in iproute2."""
+"""The Debian package that provides each tool. All other tools are in iproute2."""
 _TOOL_DIRECTORIES = "/usr/sbin:/sbin"
-"""Searched after PATH, which often lacks them."""
+"""The directories searched after PATH, which often omits them."""
 
 
 class LinkError(Exception):
-    """A command failed, and the text is its error output; or what it printed cannot be read."""
+    """Raised when a networking command fails, with its error output as the message, or when its output cannot be parsed."""
 
 
-def path_of(tool: str) -> str | None:
-    """Where the command is installed."""
+def find_tool(tool: str) -> str | None:
+    """Return the path of a tool, or None if it is not installed."""
     return shutil.which(tool, path=f"{os.environ.get('PATH', '')}:{_TOOL_DIRECTORIES}")
 
 
-def why_missing(tools: Iterable[str]) -> str:
-    """Which of these commands are not installed, and what helps; empty if all are."""
-    missing = [tool for tool in tools if path_of(tool) is None]
-    packages = dict.fromkeys(_PACKAGES.get(tool, "iproute2") for tool in missing)
+def describe_missing_tools(tools: Iterable[str]) -> str:
+    """Return a message that names the missing tools and how to install them, or "" if all are installed."""
+    missing = [tool for tool in tools if find_tool(tool) is None]
+    packages = dict.fromkeys(_PACKAGE_BY_TOOL.get(tool, "iproute2") for tool in missing)
     return f"{', '.join(missing)} is not installed (Debian: apt-get install {' '.join(packages)})" if missing else ""
 
 
 async def run_tool(
     tool: str, *arguments: str, stdin: str = "", may_fail: bool = False, inside: Sequence[str] = ()
 ) -> bytes:
-    """What the command prints. `inside` is a command before it that enters another network namespace."""
-    path = path_of(tool)
+    """Run a tool and return its standard output. `inside` is a command prefix that enters another network namespace."""
+    path = find_tool(tool)
     if path is None:
-        raise LinkError(why_missing([tool]))
+        raise LinkError(describe_missing_tools([tool]))
     command = [*inside, path, *arguments]
     done = await start_tool(command, stdin=stdin.encode(), capture_stdout=True, capture_stderr=True)
     if done.returncode and not may_fail:
@@ -58,40 +58,42 @@ async def run_tool(
     return bytes(done.stdout or b"")
 
 
-async def ask_tool(
-    read: Callable[[list[dict[str, Any]]], T], tool: str, *arguments: str, inside: Sequence[str] = ()
+async def query_tool(
+    parse: Callable[[list[dict[str, Any]]], T], tool: str, *arguments: str, inside: Sequence[str] = ()
 ) -> T:
-    """What `read` finds in the list that the command prints as JSON."""
+    """Run a tool with `-json`, and return the result of applying `parse` to the list that it prints."""
     printed = await run_tool(tool, "-json", *arguments, inside=inside)
-    with understood(f"the output of `{' '.join([tool, *arguments])}`"):
-        return read([each for each in json.loads(printed or b"[]") if each])  # some versions print {} for omitted parts
+    with translate_parse_errors(f"the output of `{' '.join([tool, *arguments])}`"):
+        return parse(
+            [each for each in json.loads(printed or b"[]") if each]
+        )  # some versions print {} for omitted parts
 
 
 @contextmanager
-def understood(what: str) -> Iterator[None]:
-    """Turns every failure to read text of another program, or of the kernel, into a `LinkError`.
+def translate_parse_errors(source: str) -> Iterator[None]:
+    """Convert any failure to parse the output of another program, or of the kernel, into a `LinkError`.
 
-    Each distribution has its own versions and patches, so such text may be anything. A node that ended for it would end
-    again at each start.
+    Distributions ship their own versions and patches, so the output could be anything. A node that crashed on it would
+    crash again on every start.
     """
     try:
         yield
     except (ValueError, LookupError, TypeError, AttributeError, struct.error) as error:
-        raise LinkError(f"{what} cannot be read: {type(error).__name__}: {error}") from error
+        raise LinkError(f"cannot parse {source}: {type(error).__name__}: {error}") from error
 
 
 async def start_tool(command: Sequence[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
-    """Run the command, whatever its exit code. `options` are those of `trio.run_process`."""
+    """Run a command and return its result regardless of the exit code. `options` are passed to `trio.run_process`."""
     try:
         return await threads.run_process(command, check=False, **options)
     except OSError as error:
-        raise LinkError(f"{command[0]} cannot be started: {error.strerror}") from None
+        raise LinkError(f"cannot start {command[0]}: {error.strerror}") from None
 
 
-def write_setting(path: str, value: str) -> None:
-    """Change a setting of the kernel, such as `net/ipv4/ip_forward`."""
+def write_sysctl(path: str, value: str) -> None:
+    """Set a kernel parameter, such as `net/ipv4/ip_forward`."""
     try:
         with open(f"/proc/sys/{path}", "w") as file:
             file.write(value)
     except OSError as error:
-        raise LinkError(f"the kernel's setting {path} cannot be changed: {error.strerror}") from None
+        raise LinkError(f"cannot change kernel parameter {path}: {error.strerror}") from None

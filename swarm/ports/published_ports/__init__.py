@@ -1,1 +1,1 @@
-"""What steers packets on this machine: tables of rules, flows, encrypted tunnels, relays and reserved ports."""
+"""Controls packet routing on this host: nftables tables, conntrack flows, encrypted tunnels, relays and port reservations."""

@@ -1,4 +1,4 @@
-"""The port through which the actor `mesh` changes the machine: a device, routes and packet tables."""
+"""Defines the interface through which the `mesh` actor configures the host's device, routes and nftables tables."""
 
 from __future__ import annotations
 
@@ -10,93 +10,98 @@ from attrs import field, frozen
 
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeNumber
-from swarm.plan.published_ports.elements import Content
+from swarm.plan.published_ports.elements import NftMapContent
 from swarm.plan.published_ports.entries import PortKey
-from swarm.plan.published_ports.stale_flows import Target
+from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.network.tools import LinkError
 
 
 @frozen
-class MeshPlace:
-    """This node's place on the mesh."""
+class MeshTopology:
+    """This node's number on the routing mesh, and the addresses of all nodes."""
 
     me: NodeNumber
     hosts: Mapping[NodeNumber, str]
-    """Each node's IP address."""
+    """The IP address of each node."""
     port: int = VXLAN_PORT
-    """UDP port of the packets between nodes."""
+    """The UDP port for traffic between nodes."""
     inside: Mapping[NodeNumber, str] = field(factory=dict)
-    """The addresses in encrypted tunnels of those nodes that are reached through one."""
+    """The tunnel addresses of the nodes that are reached through an encrypted tunnel."""
 
     @property
-    def here(self) -> frozenset[NodeNumber]:
-        """The nodes of this machine. One of them serves the mesh for all of them, and reaches their tasks directly."""
+    def local_nodes(self) -> frozenset[NodeNumber]:
+        """The nodes on this host. One of them serves the mesh for all, and reaches their tasks directly."""
         own = self.hosts.get(self.me)
         return frozenset([self.me, *(number for number, host in self.hosts.items() if host == own)])
 
     @property
-    def may_share_machine(self) -> bool:
-        """Whether this cluster has other nodes on the machine, as far as known."""
-        return self.me not in self.hosts or len(self.here) > 1
+    def may_share_host(self) -> bool:
+        """True if this cluster has other nodes on this host, or if that is not known yet."""
+        return self.me not in self.hosts or len(self.local_nodes) > 1
 
 
-class ServedByAnother(LinkError):
-    """Another node of this machine serves the mesh. The text explains the rare case that it belongs to another
-    cluster."""
+class MeshOwnedByOtherNode(LinkError):
+    """Raised when another node on this host serves the routing mesh. The message is worded for the rare case in which
+    that node belongs to another cluster.
+    """
 
 
 class DataPlane(Protocol):
-    """Every method may be repeated, also after an earlier call was cancelled. All raise `LinkError`."""
+    """The host's implementation of the routing mesh.
+
+    Every method is idempotent, even after an earlier call was canceled, and may raise `LinkError`.
+    """
 
     problem: str
-    """What has failed for some time; empty when all is well. Only the actor `mesh` changes it."""
+    """The error of a persistent failure, or empty if there is none. Only the `mesh` actor sets it."""
 
     @property
     def why_not(self) -> str:
-        """Why other nodes cannot reach tasks here, and what helps; empty when they can."""
+        """The reason why other nodes cannot reach tasks on this node, with a remedy, or empty if they can."""
         ...
 
-    async def try_out(self) -> None:
-        """Renew `why_not`. Everything that this needs is removed again."""
+    async def check_support(self) -> None:
+        """Test whether the host supports the mesh and update `why_not`, removing everything that the test creates."""
         ...
 
-    async def begin(self, place: MeshPlace, content: Content) -> None:
-        """Create what is missing, and give the maps exactly this content. Established connections continue."""
+    async def set_up(self, topology: MeshTopology, content: NftMapContent) -> None:
+        """Create whatever is missing, and set the maps to exactly these elements. Established connections are preserved."""
         ...
 
-    async def move(self, place: MeshPlace) -> None:
-        """Update the device and the routes after nodes were added, removed or moved."""
+    async def update_topology(self, topology: MeshTopology) -> None:
+        """Update the device and routes after nodes were added or removed, or their addresses changed."""
         ...
 
-    async def change(self, before: Content, after: Content) -> None:
-        """Replace the elements `before` with `after` in one step. All other elements stay."""
+    async def update_elements(self, old_content: NftMapContent, new_content: NftMapContent) -> None:
+        """Atomically replace the elements `old_content` with `new_content`, leaving all other elements unchanged."""
         ...
 
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
-        """Reserve these ports and no others. Returns the error for each port that another program has; this node does
-        not serve it."""
+        """Reserve exactly these ports. Return the error for each port that another program is using; this node does not
+        serve those.
+        """
         ...
 
-    def refused(self) -> Mapping[PortKey, str]:
-        """The published ports that this node cannot serve now, and why."""
+    def get_unavailable_ports(self) -> Mapping[PortKey, str]:
+        """Return the published ports that this node currently cannot serve, each with the reason."""
         ...
 
-    async def accepts(self, address: str, port: int) -> bool:
-        """Whether a program accepts TCP connections there. Opens one and closes it at once."""
+    async def is_listening(self, address: str, port: int) -> bool:
+        """Return True if the address accepts TCP connections. Opens one and closes it immediately."""
         ...
 
-    async def forget(self, targets: AbstractSet[Target]) -> None:
-        """Delete the kernel's flows to these targets, so that their next packet reaches another task."""
+    async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
+        """Delete the conntrack flows to these targets, so that their next packet reaches another task."""
         ...
 
-    async def removed(self) -> None:
-        """Return when the rules may have been removed."""
+    async def wait_for_removal(self) -> None:
+        """Wait until the rules may have been removed by another program."""
         ...
 
-    async def is_whole(self) -> bool:
-        """Whether everything that `begin` has created still exists. Called every few seconds."""
+    async def is_intact(self) -> bool:
+        """Return True if everything that `set_up` created still exists. Called every few seconds."""
         ...
 
-    async def end(self) -> None:
-        """Remove everything. Succeeds if there is nothing."""
+    async def tear_down(self) -> None:
+        """Remove the device, routes and tables. Succeeds even if they do not exist."""
         ...

@@ -1,8 +1,8 @@
-"""Changes the elements of packet tables' maps.
+"""Updates the elements of nftables maps.
 
-A small change goes to the kernel directly. The command `nft` would take 5 ms of processor time for it, and on a busy
-machine 50 to 100 ms until it is done, while clients are sent to a task that is about to stop. `nft` makes the rest:
-large changes, those that need a new chain, and those that the kernel refuses in this form.
+Small changes go to the kernel directly over netlink. Running `nft` would cost 5 ms of CPU time, and 50 to 100 ms of
+latency on a busy host, during which clients are sent to a task that is about to stop. `nft` handles the rest: large
+changes, changes that need a new chain, and changes that the kernel rejects over netlink.
 """
 
 from __future__ import annotations
@@ -14,104 +14,120 @@ from contextlib import suppress
 from itertools import groupby
 
 from swarm.model.addresses.networks_ipv6 import is_ipv6
-from swarm.model.addresses.published_ports import TABLE
-from swarm.model.states import Protocol
-from swarm.plan.published_ports.elements import DROP, Content, Element, Family, Map, difference, new_chains, transaction
+from swarm.model.addresses.published_ports import MESH_TABLE_NAME
+from swarm.model.states import PortProtocol
+from swarm.plan.published_ports.elements import (
+    DROP_VERDICT,
+    NftElement,
+    NftFamily,
+    NftMap,
+    NftMapContent,
+    build_nft_transaction,
+    diff_elements,
+    list_new_chains,
+)
 from swarm.ports import threads
 from swarm.ports.network import netlink
-from swarm.ports.network.netlink import TABLES, NetlinkMessage, nested, number, text
+from swarm.ports.network.netlink import TABLES, NetlinkMessage, pack_nested, pack_string, pack_u32
 from swarm.ports.network.tools import run_tool
 
-DIRECT_MAX = 200
-"""Elements that are changed directly. The kernel takes at most 64 KiB for those of one map."""
+NETLINK_ELEMENTS_MAX = 200
+"""The maximum number of elements changed directly over netlink. The kernel accepts at most 64 KiB of elements per map."""
 _ADD, _DELETE = TABLES << 8 | 12, TABLES << 8 | 14
-_GOTO = -4
-_PROTOCOLS = {
-    Protocol.TCP.value: socket.IPPROTO_TCP,
-    Protocol.UDP.value: socket.IPPROTO_UDP,
-    Protocol.SCTP.value: socket.IPPROTO_SCTP,
+_GOTO_VERDICT = -4
+_PROTOCOL_NUMBERS = {
+    PortProtocol.TCP.value: socket.IPPROTO_TCP,
+    PortProtocol.UDP.value: socket.IPPROTO_UDP,
+    PortProtocol.SCTP.value: socket.IPPROTO_SCTP,
 }
 
 
-def _protocol(value: str) -> bytes:
-    return struct.pack("B3x", _PROTOCOLS[value])
+def _pack_protocol(value: str) -> bytes:
+    return struct.pack("B3x", _PROTOCOL_NUMBERS[value])
 
 
-def _port(value: str) -> bytes:
+def _pack_port(value: str) -> bytes:
     return struct.pack("!H2x", int(value))
 
 
-def _mark(value: str) -> bytes:
-    return struct.pack("=I", int(value, 16))  # in the machine's byte order
+def _pack_mark(value: str) -> bytes:
+    return struct.pack("=I", int(value, 16))  # host byte order
 
 
-def _address(value: str) -> bytes:
+def _pack_address(value: str) -> bytes:
     return socket.inet_pton(socket.AF_INET6 if is_ipv6(value) else socket.AF_INET, value)
 
 
-def _verdict(value: str) -> bytes:
-    if value == DROP:
-        return nested(2, number(1, 0))
-    return nested(2, number(1, _GOTO), text(2, value.removeprefix("goto ")))
+def _pack_verdict(value: str) -> bytes:
+    if value == DROP_VERDICT:
+        return pack_nested(2, pack_u32(1, 0))
+    return pack_nested(2, pack_u32(1, _GOTO_VERDICT), pack_string(2, value.removeprefix("goto ")))
 
 
-_Parts = tuple[Callable[[str], bytes], ...]
-_KEYS: Mapping[Map, _Parts] = {
-    Map.PORTS: (_protocol, _port),
-    Map.HERE: (_protocol, _port),
-    Map.ADDRESSES: (_protocol, _port, _mark),
-    Map.TARGETS: (_protocol, _port, _mark),
-    Map.GATEWAYS: (socket.inet_aton,),
-    Map.CIRCLES: (socket.inet_aton, socket.inet_aton),
-    Map.VIPS: (_address,),
-    Map.MEMBERS: (_address, _mark),
-    Map.SELVES: (_address, _address),
+_FieldPackers = tuple[Callable[[str], bytes], ...]
+_KEY_PACKERS: Mapping[NftMap, _FieldPackers] = {
+    NftMap.PORTS: (_pack_protocol, _pack_port),
+    NftMap.HERE: (_pack_protocol, _pack_port),
+    NftMap.ADDRESSES: (_pack_protocol, _pack_port, _pack_mark),
+    NftMap.TARGETS: (_pack_protocol, _pack_port, _pack_mark),
+    NftMap.GATEWAYS: (socket.inet_aton,),
+    NftMap.CIRCLES: (socket.inet_aton, socket.inet_aton),
+    NftMap.VIPS: (_pack_address,),
+    NftMap.MEMBERS: (_pack_address, _pack_mark),
+    NftMap.SELVES: (_pack_address, _pack_address),
 }
-_VALUES: Mapping[Map, _Parts] = {
-    Map.ADDRESSES: (socket.inet_aton,),
-    Map.TARGETS: (_port,),
-    Map.GATEWAYS: (_mark,),
-    Map.MEMBERS: (_address,),
+_VALUE_PACKERS: Mapping[NftMap, _FieldPackers] = {
+    NftMap.ADDRESSES: (socket.inet_aton,),
+    NftMap.TARGETS: (_pack_port,),
+    NftMap.GATEWAYS: (_pack_mark,),
+    NftMap.MEMBERS: (_pack_address,),
 }
-"""Of maps that lead to a value. The others lead to a verdict, or are sets."""
+"""The encoders for maps that hold data values. All other maps hold verdicts or are sets."""
 
 
-async def change_elements(before: Content, after: Content, table: str = TABLE, family: Family = Family.IPV4) -> int:
-    """Replace the elements `before` with `after` in one step. Returns by how many there are more. Raises `LinkError`,
-    and then nothing has changed."""
-    gone, come = difference(before, after)
-    more = len(come) - len(gone)
-    if not gone and not come:
-        return more
-    if not new_chains(before, after) and len(gone) + len(come) <= DIRECT_MAX:
-        requests = [*_requests(_DELETE, table, gone), *_requests(_ADD, table, come)]
-        with suppress(OSError):  # `nft` knows how each kernel wants it, or says what is wrong
-            await threads.run_sync(_send, requests, family)  # it waits while another program changes its rules
-            return more
-    await run_tool("nft", "-f", "-", stdin=transaction(before, after, table, family))
-    return more
+async def change_elements(
+    old_content: NftMapContent,
+    new_content: NftMapContent,
+    table: str = MESH_TABLE_NAME,
+    family: NftFamily = NftFamily.IPV4,
+) -> int:
+    """Atomically replace the elements `old_content` with `new_content`, and return the net change in the number of elements.
+
+    If this raises `LinkError`, nothing has changed.
+    """
+    to_delete, to_add = diff_elements(old_content, new_content)
+    net_change = len(to_add) - len(to_delete)
+    if not to_delete and not to_add:
+        return net_change
+    if not list_new_chains(old_content, new_content) and len(to_delete) + len(to_add) <= NETLINK_ELEMENTS_MAX:
+        requests = [*_build_element_requests(_DELETE, table, to_delete), *_build_element_requests(_ADD, table, to_add)]
+        with suppress(OSError):  # fall back to `nft`, which handles every kernel or explains the error
+            await threads.run_sync(_send_rule_changes, requests, family)  # blocks while another program changes rules
+            return net_change
+    await run_tool("nft", "-f", "-", stdin=build_nft_transaction(old_content, new_content, table, family))
+    return net_change
 
 
-def _send(requests: list[NetlinkMessage], family: Family) -> None:
+def _send_rule_changes(requests: list[NetlinkMessage], family: NftFamily) -> None:
     with netlink.open_socket() as link:
-        netlink.change_rules(link, socket.AF_INET6 if family is Family.IPV6 else socket.AF_INET, requests)
+        netlink.change_rules(link, socket.AF_INET6 if family is NftFamily.IPV6 else socket.AF_INET, requests)
 
 
-def _requests(action: int, table: str, content: Content) -> Iterable[NetlinkMessage]:
-    """One request for each map."""
+def _build_element_requests(action: int, table: str, content: NftMapContent) -> Iterable[NetlinkMessage]:
+    """Yield one netlink request for each map."""
     for name, elements in groupby(sorted(content.items()), lambda item: item[0][0]):
-        listed = [nested(1, *_element(*each)) for each in elements]
-        yield NetlinkMessage(action, text(1, table) + text(2, name) + nested(3, *listed))
+        listed = [pack_nested(1, *_pack_element(*each)) for each in elements]
+        yield NetlinkMessage(action, pack_string(1, table) + pack_string(2, name) + pack_nested(3, *listed))
 
 
-def _element(element: Element, value: str) -> Iterable[bytes]:
+def _pack_element(element: NftElement, value: str) -> Iterable[bytes]:
     name, key = element
-    yield nested(1, _packed(_KEYS[name], key))
-    if name in _VALUES:
-        yield nested(2, _packed(_VALUES[name], value))
+    yield pack_nested(1, _pack_fields(_KEY_PACKERS[name], key))
+    if name in _VALUE_PACKERS:
+        yield pack_nested(2, _pack_fields(_VALUE_PACKERS[name], value))
     elif value:
-        yield nested(2, _verdict(value))
+        yield pack_nested(2, _pack_verdict(value))
 
 
-def _packed(parts: _Parts, value: str) -> bytes:
-    return netlink.attribute(1, *[pack(part) for pack, part in zip(parts, value.split(" . "), strict=True)])
+def _pack_fields(packers: _FieldPackers, value: str) -> bytes:
+    return netlink.pack_attribute(1, *[pack(part) for pack, part in zip(packers, value.split(" . "), strict=True)])

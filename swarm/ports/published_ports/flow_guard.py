@@ -1,9 +1,9 @@
-"""Keeps established connections alive while the machine's firewall is reloaded.
+"""Keeps established connections alive while the host's firewall is reloaded.
 
-The kernel translates the packets of known flows while any chain of type `nat` and any rule that uses a flow's state
-exist. Without them, the machine would reset every connection to a published port. So this process owns a table with
-just these. `nft flush ruleset` does not remove a table with an owner, and the kernel deletes it with its owner. The
-table has no effect on any packet. Needs Linux 5.12 and root.
+The kernel applies NAT to existing flows only while at least one `nat` chain and one rule that uses conntrack state
+exist. Without them, the host would reset every connection to a published port. This process therefore owns a table that
+contains only those. `nft flush ruleset` does not remove an owned table, and the kernel deletes it when its owner exits.
+The table has no effect on any packet. Needs Linux 5.12 and root.
 """
 
 from __future__ import annotations
@@ -11,37 +11,36 @@ from __future__ import annotations
 import socket
 
 from swarm.ports.network import netlink
-from swarm.ports.network.netlink import TABLES, NetlinkMessage, nested, number, text
-from swarm.ports.network.sockets import closed_on_error
+from swarm.ports.network.netlink import TABLES, NetlinkMessage, pack_nested, pack_string, pack_u32
+from swarm.ports.network.sockets import close_on_error
 
-TABLE = "swarm-hold"
-"""The table's name, as `nft list ruleset` shows it."""
+GUARD_TABLE = "swarm-hold"
+"""The name of the guard table, as shown by `nft list ruleset`."""
 _NEW_TABLE, _NEW_CHAIN, _NEW_RULE = TABLES << 8, TABLES << 8 | 3, TABLES << 8 | 6
-_IS_OWNED = 2
-_CHAINS = {"prerouting": (0, -100), "input": (1, 100), "output": (3, -100), "postrouting": (4, 100)}
-"""Hook and priority of the chains that translate."""
+_TABLE_OWNER_FLAG = 2
+_NAT_CHAINS = {"prerouting": (0, -100), "input": (1, 100), "output": (3, -100), "postrouting": (4, 100)}
+"""The hook and priority of each NAT chain."""
 _REGISTER, _STATE = 1, 0
 
 
 class FlowGuard:
-    """The table exists from `open` to `close`, or to the end of this process."""
+    """The owner of the guard table, which exists from `open` until `close` or until this process exits."""
 
     def __init__(self) -> None:
         self._owner: socket.socket | None = None
 
     @property
     def is_open(self) -> bool:
-        """Whether this process has the table."""
+        """True if this process currently owns the table."""
         return self._owner is not None
 
     def open(self) -> None:
-        """Create the table, if this process does not have it yet. Raises `OSError` if the kernel is too old or
-        refuses."""
+        """Create the table unless this process already owns it. Raise `OSError` if the kernel is too old or rejects it."""
         if self._owner is not None:
             return
-        with closed_on_error(netlink.open_socket()) as link:  # closing also deletes what was created so far
+        with close_on_error(netlink.open_socket()) as link:  # closing also deletes what was created so far
             for family in (socket.AF_INET, socket.AF_INET6):
-                netlink.change_rules(link, family, _requests())
+                netlink.change_rules(link, family, _build_guard_table_requests())
         self._owner = link
 
     def close(self) -> None:
@@ -51,11 +50,15 @@ class FlowGuard:
             self._owner = None
 
 
-def _requests() -> list[NetlinkMessage]:
-    requests = [NetlinkMessage(_NEW_TABLE, text(1, TABLE) + number(2, _IS_OWNED))]
-    for name, (hook, priority) in _CHAINS.items():
-        place = nested(4, number(1, hook), number(2, priority))
-        requests.append(NetlinkMessage(_NEW_CHAIN, text(1, TABLE) + text(3, name) + place + text(7, "nat")))
-    asks_for_state = nested(1, text(1, "ct"), nested(2, number(1, _REGISTER), number(2, _STATE)))
-    rule = text(1, TABLE) + text(2, "prerouting") + nested(4, asks_for_state)
+def _build_guard_table_requests() -> list[NetlinkMessage]:
+    requests = [NetlinkMessage(_NEW_TABLE, pack_string(1, GUARD_TABLE) + pack_u32(2, _TABLE_OWNER_FLAG))]
+    for name, (hook, priority) in _NAT_CHAINS.items():
+        place = pack_nested(4, pack_u32(1, hook), pack_u32(2, priority))
+        requests.append(
+            NetlinkMessage(
+                _NEW_CHAIN, pack_string(1, GUARD_TABLE) + pack_string(3, name) + place + pack_string(7, "nat")
+            )
+        )
+    asks_for_state = pack_nested(1, pack_string(1, "ct"), pack_nested(2, pack_u32(1, _REGISTER), pack_u32(2, _STATE)))
+    rule = pack_string(1, GUARD_TABLE) + pack_string(2, "prerouting") + pack_nested(4, asks_for_state)
     return [*requests, NetlinkMessage(_NEW_RULE, rule)]

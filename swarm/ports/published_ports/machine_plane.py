@@ -1,72 +1,76 @@
-"""Published ports on a real machine: by its packet tables if it takes them, else by the relay."""
+"""Serves published ports on a real host, with nftables if the host supports it and otherwise with the userspace relay."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 
-from swarm.plan.published_ports.elements import Content
+from swarm.plan.published_ports.elements import NftMapContent
 from swarm.plan.published_ports.entries import PortKey
-from swarm.plan.published_ports.stale_flows import Target
-from swarm.ports.published_ports.data_plane import DataPlane, MeshPlace
+from swarm.plan.published_ports.stale_flows import FlowTarget
+from swarm.ports.published_ports.data_plane import DataPlane, MeshTopology
 from swarm.ports.published_ports.relay_plane import RelayPlane
 from swarm.ports.published_ports.system_plane import SystemDataPlane
 
 
-class MachinePlane:
-    """See `data_plane.py`. The relay gives way to the tables at the next `begin` after `try_out` has succeeded, since
-    somebody may have installed what was missing."""
+class HostDataPlane:
+    """A `DataPlane` that delegates to either nftables or the relay.
+
+    It switches from the relay to nftables at the first `set_up` after `check_support` has succeeded, since a missing
+    requirement may be installed later.
+    """
 
     def __init__(self) -> None:
         self.problem = ""
         self._tables, self._relay = SystemDataPlane(), RelayPlane()
-        self._begun: DataPlane | None = None
+        self._active: DataPlane | None = None
 
     @property
     def why_not(self) -> str:
         return self._tables.why_not
 
     @property
-    def _best(self) -> DataPlane:
+    def _preferred_plane(self) -> DataPlane:
         return self._relay if self.why_not else self._tables
 
     @property
-    def _now(self) -> DataPlane:
-        return self._begun or self._best
+    def _current_plane(self) -> DataPlane:
+        return self._active or self._preferred_plane
 
-    async def try_out(self) -> None:
-        await self._tables.try_out()
+    async def check_support(self) -> None:
+        await self._tables.check_support()
 
-    async def begin(self, place: MeshPlace, content: Content) -> None:
-        if self._begun not in (None, self._best):
-            await self._now.end()
-        self._begun = self._best
-        await self._begun.begin(place, content)
+    async def set_up(self, topology: MeshTopology, content: NftMapContent) -> None:
+        if self._active not in (None, self._preferred_plane):
+            await self._current_plane.tear_down()
+        self._active = self._preferred_plane
+        await self._active.set_up(topology, content)
 
-    async def move(self, place: MeshPlace) -> None:
-        await self._now.move(place)
+    async def update_topology(self, topology: MeshTopology) -> None:
+        await self._current_plane.update_topology(topology)
 
-    async def change(self, before: Content, after: Content) -> None:
-        await self._now.change(before, after)
+    async def update_elements(self, old_content: NftMapContent, new_content: NftMapContent) -> None:
+        await self._current_plane.update_elements(old_content, new_content)
 
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
-        return self._now.reserve(ports)
+        return self._current_plane.reserve(ports)
 
-    def refused(self) -> Mapping[PortKey, str]:
-        return self._now.refused()
+    def get_unavailable_ports(self) -> Mapping[PortKey, str]:
+        return self._current_plane.get_unavailable_ports()
 
-    async def accepts(self, address: str, port: int) -> bool:
-        return await self._now.accepts(address, port)
+    async def is_listening(self, address: str, port: int) -> bool:
+        return await self._current_plane.is_listening(address, port)
 
-    async def forget(self, targets: AbstractSet[Target]) -> None:
-        await self._now.forget(targets)
+    async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
+        await self._current_plane.delete_flows(targets)
 
-    async def removed(self) -> None:
-        await self._now.removed()
+    async def wait_for_removal(self) -> None:
+        await self._current_plane.wait_for_removal()
 
-    async def is_whole(self) -> bool:
-        return self._now is self._best and await self._now.is_whole()
+    async def is_intact(self) -> bool:
+        # Report a switch of implementation as damage, so that the actor calls `set_up` again.
+        return self._current_plane is self._preferred_plane and await self._current_plane.is_intact()
 
-    async def end(self) -> None:
-        await self._now.end()
-        self._begun = None
+    async def tear_down(self) -> None:
+        await self._current_plane.tear_down()
+        self._active = None

@@ -1,6 +1,6 @@
-"""Lets published ports pass the machine's other firewalls, and marks IPv6 packets so that these recognise them.
+"""Opens the host's other firewalls for published ports, and marks IPv6 packets so that those firewalls recognize them.
 
-Rules of nftables that the machine's owner has written are left alone: docs/ports.md says what they need.
+Custom nftables rules written by the host's owner are left alone; docs/ports.md explains what they must allow.
 """
 
 from __future__ import annotations
@@ -9,64 +9,79 @@ import re
 import socket
 from collections.abc import Set as AbstractSet
 
-from swarm.model.addresses.published_ports import DEVICE, KIND_MASK, PICKED, TABLE, TUNNEL_DEVICES
-from swarm.plan.published_ports.elements import Family
-from swarm.plan.published_ports.firewall import DOCKER_USER, Admission
-from swarm.plan.published_ports.marks import DOCKER_TABLE, docker_rules, ipv6_rules
+from swarm.model.addresses.published_ports import (
+    BACKEND_MARK_BASE,
+    MARK_KIND_MASK,
+    MESH_DEVICE_NAME,
+    MESH_TABLE_NAME,
+    TUNNEL_DEVICES,
+)
+from swarm.plan.published_ports.elements import NftFamily
+from swarm.plan.published_ports.firewall import DOCKER_USER_CHAIN, FirewallOpening
+from swarm.plan.published_ports.marks import DOCKER_TABLE, build_ipv6_mark_rules, plan_docker_table_changes
 from swarm.ports.network import netlink
 from swarm.ports.network.machine_net import has_ipv6
 from swarm.ports.network.tools import run_tool
 from swarm.ports.published_ports.other_firewalls import OtherFirewalls
 
-_PUBLISHED = f"-m mark --mark {PICKED:#x}/{KIND_MASK:#x}"
-"""Matches the first packet of a flow to a published port, after a task was picked."""
-_PASSING = (f"-i {DEVICE}", f"-o {DEVICE}", _PUBLISHED)
-_BETWEEN_BRIDGES = "-m conntrack --ctstate DNAT -m conntrack --ctstate SNAT --ctstatus CONFIRMED"
-"""Matches the later packets of a flow from a container to a published port. The engine drops everything between its bridges,
-even replies. A flow is confirmed only once its first packet has passed every rule, so this admits no new connection."""
-_TUNNELS = rf"-i {TUNNEL_DEVICES[0][:-1]}\+ -p udp -m udp --dport \d+"
-"""Added by version 0.1.0. The subsystem `tunnel` lets these packets pass."""
-_OWN = "|".join([*map(re.escape, (*_PASSING, _BETWEEN_BRIDGES)), _TUNNELS])
-_WANTED = {
-    Family.IPV4: [
-        *(Admission(chain, packets) for chain in (DOCKER_USER, "FORWARD") for packets in _PASSING),
-        Admission(DOCKER_USER, _BETWEEN_BRIDGES),
-        Admission("INPUT", _PUBLISHED),
+_PUBLISHED_FLOW_MATCH = f"-m mark --mark {BACKEND_MARK_BASE:#x}/{MARK_KIND_MASK:#x}"
+"""Matches the first packet of a flow to a published port, after a task has been selected."""
+_FORWARDED_MATCHES = (f"-i {MESH_DEVICE_NAME}", f"-o {MESH_DEVICE_NAME}", _PUBLISHED_FLOW_MATCH)
+_BETWEEN_BRIDGES_MATCH = "-m conntrack --ctstate DNAT -m conntrack --ctstate SNAT --ctstatus CONFIRMED"
+"""Matches the subsequent packets of a flow from a container to a published port. The engine drops all traffic between
+its bridges, even replies. A flow is confirmed only after its first packet has passed every rule, so this admits no new
+connections.
+"""
+_OBSOLETE_TUNNEL_RULE_PATTERN = rf"-i {TUNNEL_DEVICES[0][:-1]}\+ -p udp -m udp --dport \d+"
+"""Matches obsolete rules that version 0.1.0 added. The `tunnel` subsystem now admits these packets."""
+_OWN_RULE_PATTERN = "|".join(
+    [*map(re.escape, (*_FORWARDED_MATCHES, _BETWEEN_BRIDGES_MATCH)), _OBSOLETE_TUNNEL_RULE_PATTERN]
+)
+_FIREWALL_OPENINGS = {
+    NftFamily.IPV4: [
+        *(
+            FirewallOpening(chain, packets)
+            for chain in (DOCKER_USER_CHAIN, "FORWARD")
+            for packets in _FORWARDED_MATCHES
+        ),
+        FirewallOpening(DOCKER_USER_CHAIN, _BETWEEN_BRIDGES_MATCH),
+        FirewallOpening("INPUT", _PUBLISHED_FLOW_MATCH),
     ],
-    Family.IPV6: [Admission("INPUT", _PUBLISHED)],
+    NftFamily.IPV6: [FirewallOpening("INPUT", _PUBLISHED_FLOW_MATCH)],
 }
 
 
 class MeshFirewalls:
-    """The rules for published ports in this process's network namespace. Methods raise `LinkError`."""
+    """The firewall openings for published ports in this process's network namespace. Methods may raise `LinkError`."""
 
     def __init__(self) -> None:
         self._iptables = OtherFirewalls()
-        self._marked: AbstractSet[str] | None = None
-        """The ports whose IPv6 packets are marked. None while that is unknown."""
+        self._ipv6_marked_ports: AbstractSet[str] | None = None
+        """The ports whose IPv6 packets are marked, or None if that is unknown."""
 
     async def admit(self, ports: AbstractSet[str]) -> None:
-        """Let clients reach these ports (`tcp . 80`). Costs little while no firewall changes."""
-        await self._mark(ports if has_ipv6() else frozenset())
-        if await self._iptables.admit(_WANTED, _OWN):
-            await self._change_docker(is_wanted=True)
+        """Let clients reach these ports, each given as in `tcp . 80`. This is cheap if no firewall has changed."""
+        await self._mark_ipv6_ports(ports if has_ipv6() else frozenset())
+        if await self._iptables.admit(_FIREWALL_OPENINGS, _OWN_RULE_PATTERN):
+            await self._update_docker_table(is_wanted=True)
 
-    async def leave(self) -> None:
-        """Remove all rules, including those of an earlier process."""
-        await self._mark(frozenset())
-        await self._change_docker(is_wanted=False)
-        await self._iptables.admit({}, _OWN)
+    async def remove_rules(self) -> None:
+        """Remove all of our rules, including those of an earlier process."""
+        await self._mark_ipv6_ports(frozenset())
+        await self._update_docker_table(is_wanted=False)
+        await self._iptables.admit({}, _OWN_RULE_PATTERN)
 
-    async def _mark(self, ports: AbstractSet[str]) -> None:
-        has_table = netlink.has_table(TABLE, socket.AF_INET6)
-        if ports != self._marked or bool(ports) != has_table:
-            self._marked = None
+    async def _mark_ipv6_ports(self, ports: AbstractSet[str]) -> None:
+        has_table = netlink.has_table(MESH_TABLE_NAME, socket.AF_INET6)
+        if ports != self._ipv6_marked_ports or bool(ports) != has_table:
+            # Treat the state as unknown until `nft` has succeeded.
+            self._ipv6_marked_ports = None
             if ports or has_table:
-                await run_tool("nft", "-f", "-", stdin=ipv6_rules(ports))
-            self._marked = ports
+                await run_tool("nft", "-f", "-", stdin=build_ipv6_mark_rules(ports))
+            self._ipv6_marked_ports = ports
 
-    async def _change_docker(self, *, is_wanted: bool) -> None:
+    async def _update_docker_table(self, *, is_wanted: bool) -> None:
         if netlink.has_table(DOCKER_TABLE):
             listed = (await run_tool("nft", "-a", "list", "table", "ip", DOCKER_TABLE)).decode("utf-8", "replace")
-            if commands := docker_rules(listed, is_wanted=is_wanted):
+            if commands := plan_docker_table_changes(listed, is_wanted=is_wanted):
                 await run_tool("nft", "-f", "-", stdin=commands)

@@ -1,7 +1,7 @@
-"""The device `swarm-mesh`, with its routes, neighbours and routing rules. Linux only.
+"""Manages the `swarm-mesh` device and its routes, neighbor entries and routing rules. Linux only.
 
-Everything follows from the nodes' numbers and hosts, so every step can be repeated. The device learns and floods
-nothing: neighbours and forwarding entries are static.
+Everything is derived from the nodes' numbers and addresses, so every step is idempotent. The device neither learns nor
+floods: its neighbor and forwarding entries are static.
 """
 
 from __future__ import annotations
@@ -11,168 +11,198 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from swarm.model.addresses.published_ports import (
-    DEVICE,
-    KIND_MASK,
-    MESH_ID,
+    MARK_KIND_MASK,
+    MESH_DEVICE_NAME,
     MESH_MTU,
-    RULE_FIRST,
-    RULE_LAST,
-    back_mark,
+    MESH_VXLAN_ID,
+    RULE_PRIORITY_FIRST,
+    RULE_PRIORITY_LAST,
+    get_mesh_address,
+    get_mesh_gateway,
+    get_mesh_mac,
+    get_mesh_range,
+    get_reply_mark,
     has_mesh_address,
-    mesh_address,
-    mesh_gateway,
-    mesh_mac,
-    mesh_part,
 )
 from swarm.model.ids import NodeNumber
-from swarm.ports.network.links import Devices
-from swarm.ports.network.tools import ask_tool, run_tool, write_setting
-from swarm.ports.published_ports.data_plane import MeshPlace
+from swarm.ports.network.links import NetworkDevices
+from swarm.ports.network.tools import query_tool, run_tool, write_sysctl
+from swarm.ports.published_ports.data_plane import MeshTopology
 
-_LOOSE = "2"
-"""For `rp_filter`: clients' packets arrive from other nodes, and not through the device that leads to the client. Many
-machines drop such packets by default."""
+_RP_FILTER_LOOSE = "2"
+"""The loose mode of `rp_filter`. Client packets arrive from other nodes rather than through the device that leads to
+the client, and many hosts drop such packets by default.
+"""
 
 
-def has_device() -> bool:
-    """Whether the device exists. Costs one system call."""
+def has_mesh_device() -> bool:
+    """Return True if the mesh device exists. Costs one system call."""
     try:
-        return socket.if_nametoindex(DEVICE) > 0
+        return socket.if_nametoindex(MESH_DEVICE_NAME) > 0
     except OSError:
         return False
 
 
-async def make_device(place: MeshPlace) -> None:
-    """Create the device with this node's addresses. One with another number or port is replaced."""
-    me, port = place.me, place.port
-    former = (await Devices().devices()).get(DEVICE)
-    is_six = _is_six(place)
+async def ensure_device(topology: MeshTopology) -> None:
+    """Create the mesh device and assign this node's addresses. An existing device for a different node number or port
+    is replaced.
+    """
+    me, port = topology.me, topology.port
+    former = (await NetworkDevices().list_devices()).get(MESH_DEVICE_NAME)
+    uses_ipv6 = _uses_ipv6(topology)
     if former is not None:
-        hosts = await Devices().forwardings(DEVICE)
-        is_other = any((":" in entry.host) is not is_six for entry in hosts)
-        if is_other or (former.mac, former.port) != (_macs(place).get(me, mesh_mac(me)), port):
+        hosts = await NetworkDevices().list_fdb_entries(MESH_DEVICE_NAME)
+        has_wrong_family = any((":" in entry.host) is not uses_ipv6 for entry in hosts)
+        if has_wrong_family or (former.mac, former.port) != (_compute_macs(topology).get(me, get_mesh_mac(me)), port):
             await remove_device()
             former = None
     lines = []
     if former is None:
-        family = "local ::" if is_six else ""
-        kind = f"type vxlan id {MESH_ID} dstport {port} nolearning {family}"
-        lines.append(f"link add {DEVICE} address {mesh_mac(me)} mtu {MESH_MTU} {kind}")
+        family = "local ::" if uses_ipv6 else ""
+        kind = f"type vxlan id {MESH_VXLAN_ID} dstport {port} nolearning {family}"
+        lines.append(f"link add {MESH_DEVICE_NAME} address {get_mesh_mac(me)} mtu {MESH_MTU} {kind}")
     lines += [
-        f"link set {DEVICE} up",
-        f"addr replace {mesh_address(me, me)}/32 dev {DEVICE}",
-        f"route replace local {mesh_part(me)} dev {DEVICE}",
+        f"link set {MESH_DEVICE_NAME} up",
+        f"addr replace {get_mesh_address(me, me)}/32 dev {MESH_DEVICE_NAME}",
+        f"route replace local {get_mesh_range(me)} dev {MESH_DEVICE_NAME}",
     ]
-    await _batch(lines)
-    write_setting(f"net/ipv4/conf/{DEVICE}/rp_filter", _LOOSE)
+    await _run_ip_batch(lines)
+    write_sysctl(f"net/ipv4/conf/{MESH_DEVICE_NAME}/rp_filter", _RP_FILTER_LOOSE)
 
 
-async def set_peers(place: MeshPlace) -> None:
-    """Set the routes to these nodes at their present hosts, and the routes for replies through them. Remove those of
-    all other nodes."""
-    present = await _rules()
-    peers = _others(place)
-    lines = [] if RULE_LAST in present else [f"rule add pref {RULE_LAST} nop"]
-    if RULE_FIRST not in present:  # lets all other packets skip the nodes' rules
-        lines.append(f"rule add pref {RULE_FIRST} fwmark 0/{KIND_MASK:#x} goto {RULE_LAST}")
-    own, macs = mesh_address(place.me, place.me), _macs(place)
-    mine = macs.get(place.me, mesh_mac(place.me))
-    device = (await Devices().devices()).get(DEVICE)
-    if device is not None and device.mac != mine:  # this also forgets all neighbours
-        lines.append(f"link set {DEVICE} address {mine}")
-    lines += [f"route replace local {mesh_part(number)} dev {DEVICE}" for number in place.here if number in macs]
+async def set_peers(topology: MeshTopology) -> None:
+    """Install the routes to each peer's current address and the return routes through it, and remove those of all other
+    nodes.
+    """
+    present = await _list_rule_priorities()
+    peers = _list_remote_nodes(topology)
+    lines = [] if RULE_PRIORITY_LAST in present else [f"rule add pref {RULE_PRIORITY_LAST} nop"]
+    if RULE_PRIORITY_FIRST not in present:  # lets all other packets skip the per-node rules
+        lines.append(f"rule add pref {RULE_PRIORITY_FIRST} fwmark 0/{MARK_KIND_MASK:#x} goto {RULE_PRIORITY_LAST}")
+    own, macs = get_mesh_address(topology.me, topology.me), _compute_macs(topology)
+    mine = macs.get(topology.me, get_mesh_mac(topology.me))
+    device = (await NetworkDevices().list_devices()).get(MESH_DEVICE_NAME)
+    if device is not None and device.mac != mine:  # changing the MAC also flushes all neighbor entries
+        lines.append(f"link set {MESH_DEVICE_NAME} address {mine}")
+    lines += [
+        f"route replace local {get_mesh_range(number)} dev {MESH_DEVICE_NAME}"
+        for number in topology.local_nodes
+        if number in macs
+    ]
     for number in peers:
-        gateway, mark = mesh_gateway(number), back_mark(number)
+        gateway, mark = get_mesh_gateway(number), get_reply_mark(number)
         lines += [
-            f"neigh replace {gateway} lladdr {macs[number]} dev {DEVICE} nud permanent",
-            f"route replace {mesh_part(number)} via {gateway} dev {DEVICE} onlink src {own}",
-            f"route replace default via {gateway} dev {DEVICE} onlink table {mark}",
+            f"neigh replace {gateway} lladdr {macs[number]} dev {MESH_DEVICE_NAME} nud permanent",
+            f"route replace {get_mesh_range(number)} via {gateway} dev {MESH_DEVICE_NAME} onlink src {own}",
+            f"route replace default via {gateway} dev {MESH_DEVICE_NAME} onlink table {mark}",
         ]
-        if RULE_FIRST + number not in present:
-            lines.append(f"rule add pref {RULE_FIRST + number} fwmark {mark:#x} lookup {mark}")
-    gone = [NodeNumber(pref - RULE_FIRST) for pref in present if RULE_FIRST < pref < RULE_LAST]
+        if RULE_PRIORITY_FIRST + number not in present:
+            lines.append(f"rule add pref {RULE_PRIORITY_FIRST + number} fwmark {mark:#x} lookup {mark}")
+    gone = [
+        NodeNumber(pref - RULE_PRIORITY_FIRST) for pref in present if RULE_PRIORITY_FIRST < pref < RULE_PRIORITY_LAST
+    ]
     for number in [number for number in gone if number not in peers]:
-        lines += [f"rule del pref {RULE_FIRST + number}", f"route flush exact {mesh_part(number)} dev {DEVICE}"]
-    await _batch(lines)
-    entries = [f"fdb replace {mac} dev {DEVICE} dst {host} self permanent" for mac, host in _hosts(place).items()]
+        lines += [
+            f"rule del pref {RULE_PRIORITY_FIRST + number}",
+            f"route flush exact {get_mesh_range(number)} dev {MESH_DEVICE_NAME}",
+        ]
+    await _run_ip_batch(lines)
+    entries = [
+        f"fdb replace {mac} dev {MESH_DEVICE_NAME} dst {host} self permanent"
+        for mac, host in _compute_fdb_entries(topology).items()
+    ]
     if entries:
         await run_tool("bridge", "-force", "-batch", "-", stdin="\n".join([*entries, ""]))
 
 
-async def has_ways(place: MeshPlace) -> bool:
-    """Whether the routes, routing rules, neighbours and forwarding entries for all other nodes are there, and the own
-    address.
+async def are_routes_intact(topology: MeshTopology) -> bool:
+    """Return True if this node's mesh address exists, along with the routes, routing rules, neighbor entries and
+    forwarding entries for all peers.
 
-    Some programs remove those that others have set, as systemd-networkd does when it starts.
+    Some programs remove entries that others have added, as systemd-networkd does when it starts.
     """
-    peers, macs, links = _others(place), _macs(place), Devices()
-    device = (await links.devices()).get(DEVICE)
-    if device is None or mesh_address(place.me, place.me) not in device.addresses:
+    peers, macs, links = _list_remote_nodes(topology), _compute_macs(topology), NetworkDevices()
+    device = (await links.list_devices()).get(MESH_DEVICE_NAME)
+    if device is None or get_mesh_address(topology.me, topology.me) not in device.addresses:
         return False
-    if not _hosts(place).items() <= set(await links.neighbours(DEVICE, socket.AF_BRIDGE)):
+    if not _compute_fdb_entries(topology).items() <= set(
+        await links.list_neighbors(MESH_DEVICE_NAME, socket.AF_BRIDGE)
+    ):
         return False
-    if not {(macs[number], mesh_gateway(number)) for number in peers} <= await links.neighbours(DEVICE, socket.AF_INET):
+    if not {(macs[number], get_mesh_gateway(number)) for number in peers} <= await links.list_neighbors(
+        MESH_DEVICE_NAME, socket.AF_INET
+    ):
         return False
-    if not {RULE_FIRST, RULE_LAST, *(RULE_FIRST + number for number in peers)} <= await _rules():
+    if (
+        not {RULE_PRIORITY_FIRST, RULE_PRIORITY_LAST, *(RULE_PRIORITY_FIRST + number for number in peers)}
+        <= await _list_rule_priorities()
+    ):
         return False
-    wanted = {(mesh_part(place.me), "local")}
-    wanted |= {(mesh_part(number), "main") for number in peers}
-    wanted |= {("default", str(back_mark(number))) for number in peers}
+    wanted = {(get_mesh_range(topology.me), "local")}
+    wanted |= {(get_mesh_range(number), "main") for number in peers}
+    wanted |= {("default", str(get_reply_mark(number))) for number in peers}
 
-    def read(routes: Sequence[Mapping[str, Any]]) -> bool:
+    def check_routes(routes: Sequence[Mapping[str, Any]]) -> bool:
         return wanted <= {(route["dst"], route.get("table", "main")) for route in routes}
 
-    return await ask_tool(read, "ip", "-4", "route", "show", "table", "all", "dev", DEVICE)
+    return await query_tool(check_routes, "ip", "-4", "route", "show", "table", "all", "dev", MESH_DEVICE_NAME)
 
 
 async def remove_device() -> None:
-    """Remove the device, and with it its addresses and routes, and the routing rules."""
-    lines = [f"rule del pref {pref}" for pref in await _rules()]
-    await _batch([*lines, *([f"link delete {DEVICE}"] if has_device() else [])])
+    """Remove the routing rules and the device, which also removes its addresses and routes."""
+    lines = [f"rule del pref {pref}" for pref in await _list_rule_priorities()]
+    await _run_ip_batch([*lines, *([f"link delete {MESH_DEVICE_NAME}"] if has_mesh_device() else [])])
 
 
-def _macs(place: MeshPlace) -> dict[NodeNumber, str]:
-    """Each node's hardware address. Nodes of one machine share a device, and so the address of the first of them."""
+def _compute_macs(topology: MeshTopology) -> dict[NodeNumber, str]:
+    """Return each node's MAC address. Nodes on the same host share a device, and therefore the MAC of the
+    lowest-numbered one.
+    """
     first: dict[str, NodeNumber] = {}
-    numbers = sorted(filter(has_mesh_address, place.hosts))
-    return {number: mesh_mac(first.setdefault(place.hosts[number], number)) for number in numbers}
+    numbers = sorted(filter(has_mesh_address, topology.hosts))
+    return {number: get_mesh_mac(first.setdefault(topology.hosts[number], number)) for number in numbers}
 
 
-def _hosts(place: MeshPlace) -> dict[str, str]:
-    """Where packets for each other machine's hardware address are sent."""
-    peers, macs = _others(place), _macs(place)
-    return {macs[number]: place.inside.get(number, host) for number, host in peers.items()}
+def _compute_fdb_entries(topology: MeshTopology) -> dict[str, str]:
+    """Map each remote host's MAC address to the IP address to which its packets are sent."""
+    peers, macs = _list_remote_nodes(topology), _compute_macs(topology)
+    return {macs[number]: topology.inside.get(number, host) for number, host in peers.items()}
 
 
-def _others(place: MeshPlace) -> dict[NodeNumber, str]:
-    """The nodes of other machines that the device can lead to, with their hosts."""
-    is_six = _is_six(place)
+def _list_remote_nodes(topology: MeshTopology) -> dict[NodeNumber, str]:
+    """Return the nodes on other hosts that the device can reach, with their addresses."""
+    is_six = _uses_ipv6(topology)
     return {
         number: host
-        for number, host in place.hosts.items()
-        if host and has_mesh_address(number) and number not in place.here and (":" in host) is is_six
+        for number, host in topology.hosts.items()
+        if host and has_mesh_address(number) and number not in topology.local_nodes and (":" in host) is is_six
     }
 
 
-def _is_six(place: MeshPlace) -> bool:
-    """Whether nodes are reached by IPv6. A tunnel leads to hosts of one address family only, which is this node's."""
-    return ":" in (place.hosts.get(place.me) or " ".join(place.hosts.values()))
+def _uses_ipv6(topology: MeshTopology) -> bool:
+    """Return True if peers are reached over IPv6. A VXLAN device supports only one address family, which is that of
+    this node.
+    """
+    return ":" in (topology.hosts.get(topology.me) or " ".join(topology.hosts.values()))
 
 
-async def _rules() -> set[int]:
-    """The priorities of the mesh's routing rules. Others may have some between them."""
+async def _list_rule_priorities() -> set[int]:
+    """Return the priorities of the mesh's routing rules, ignoring other programs' rules in the same range."""
 
-    def read(rules: Sequence[Mapping[str, Any]]) -> set[int]:
+    def parse_priorities(rules: Sequence[Mapping[str, Any]]) -> set[int]:
         return {
             priority
             for priority, table in [(int(rule["priority"]), rule.get("table")) for rule in rules]
-            if priority in (RULE_FIRST, RULE_LAST)
-            or (RULE_FIRST < priority < RULE_LAST and table == str(back_mark(NodeNumber(priority - RULE_FIRST))))
+            if priority in (RULE_PRIORITY_FIRST, RULE_PRIORITY_LAST)
+            or (
+                RULE_PRIORITY_FIRST < priority < RULE_PRIORITY_LAST
+                and table == str(get_reply_mark(NodeNumber(priority - RULE_PRIORITY_FIRST)))
+            )
         }
 
-    return await ask_tool(read, "ip", "-4", "rule", "show")
+    return await query_tool(parse_priorities, "ip", "-4", "rule", "show")
 
 
-async def _batch(lines: list[str]) -> None:
+async def _run_ip_batch(lines: list[str]) -> None:
     if lines:
         await run_tool("ip", "-4", "-batch", "-", stdin="\n".join([*lines, ""]))

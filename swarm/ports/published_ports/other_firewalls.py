@@ -1,8 +1,7 @@
-"""Puts rules among the iptables rules of other programs, so that our packets pass. `plan/published_ports/firewall.py`
-decides where.
+"""Inserts rules among other programs' iptables rules so that our traffic passes. `plan_iptables_changes` decides where.
 
-A packet has to pass every firewall of the machine. The two variants of iptables, the one by nftables and the older one,
-keep separate rules, and a machine may have both.
+A packet must pass every firewall on the host. The nft and legacy variants of iptables keep separate rules, and a host
+may use both.
 """
 
 from __future__ import annotations
@@ -13,69 +12,76 @@ from typing import TypeAlias
 
 import trio
 
-from swarm.plan.published_ports.elements import Family
-from swarm.plan.published_ports.firewall import Admission, changes
+from swarm.plan.published_ports.elements import NftFamily
+from swarm.plan.published_ports.firewall import FirewallOpening, plan_iptables_changes
 from swarm.ports import threads
 from swarm.ports.network import netlink
-from swarm.ports.network.tools import path_of, run_tool
+from swarm.ports.network.tools import find_tool, run_tool
 from swarm.ports.storage.disk import read_bytes
 
-Admissions: TypeAlias = Mapping[Family, Collection[Admission]]
-READ_EVERY = 6
-"""Every sixth call reads the rules where the older iptables has some, since the kernel does not tell of its changes."""
+FirewallOpenings: TypeAlias = Mapping[NftFamily, Collection[FirewallOpening]]
+CALLS_PER_LEGACY_REREAD = 6
+"""The number of `admit` calls between rereads of the rules while legacy iptables is in use. The kernel does not report
+changes to legacy rules, so they must be polled.
+"""
 
 
-_CHANGING = trio.Lock()
-"""Held from reading the rules until they are changed, since places are counted."""
+_UPDATE_LOCK = trio.Lock()
+"""The lock that is held from reading the rules until they are updated, because rules are inserted by position."""
 
 
 class OtherFirewalls:
-    """The rules of one subsystem, in this process's network namespace or in the one that the command `inside` enters."""
+    """One subsystem's iptables rules, in this process's network namespace or in the one that the command `inside` enters."""
 
     def __init__(self, inside: Sequence[str] = ()) -> None:
         self._inside = tuple(inside)
-        self._seen: object = None
-        """What was admitted last, and the state of nftables before."""
+        self._last_state: object = None
+        """The arguments of the last successful call, and the nftables generation before it."""
         self._calls = 0
 
-    async def admit(self, wanted: Admissions, own: str) -> bool:
-        """Let these packets pass, and remove all other rules whose condition matches the regular expression `own`: those
-        of earlier calls, processes and versions. Raises `LinkError`.
+    async def admit(self, openings: FirewallOpenings, own_rule_pattern: str) -> bool:
+        """Make iptables accept the packets described by `openings`, and remove all other rules whose condition matches
+        the regular expression `own_rule_pattern`.
 
-        Returns whether the rules had to be read. While no firewall changes, a call costs nothing.
+        This also removes the rules of earlier calls, processes and versions. Return True if the rules had to be read; a
+        call is nearly free if no firewall has changed. May raise `LinkError`.
         """
-        older = {family for family in Family if self._inside or _has_older_rules(family)}
-        seen = (wanted, own, older, b"" if self._inside else netlink.generation())
+        legacy = {family for family in NftFamily if self._inside or _has_legacy_rules(family)}
+        seen = (openings, own_rule_pattern, legacy, b"" if self._inside else netlink.get_ruleset_generation())
         self._calls += 1
-        if seen == self._seen and seen[-1] and not (older and self._calls % READ_EVERY == 0):
+        if seen == self._last_state and seen[-1] and not (legacy and self._calls % CALLS_PER_LEGACY_REREAD == 0):
             return False
-        self._seen = None
-        async with _CHANGING:
-            for family in Family:
-                for tool in _variants(f"{family}tables", has_older=family in older):
-                    await self._put(tool, wanted.get(family, ()), re.compile(own))
-        self._seen = seen
+        self._last_state = None
+        async with _UPDATE_LOCK:
+            for family in NftFamily:
+                for tool in _list_iptables_variants(f"{family}tables", has_legacy_rules=family in legacy):
+                    await self._update_rules(tool, openings.get(family, ()), re.compile(own_rule_pattern))
+        self._last_state = seen
         return True
 
-    async def _put(self, tool: str, wanted: Collection[Admission], own: re.Pattern[str]) -> None:
-        only = () if tool.endswith("legacy") else ("-t", "filter")  # that variant would create the table
+    async def _update_rules(
+        self, tool: str, openings: Collection[FirewallOpening], own_rule_pattern: re.Pattern[str]
+    ) -> None:
+        only = () if tool.endswith("legacy") else ("-t", "filter")  # with -t, the legacy variant would create the table
         saved = (await run_tool(f"{tool}-save", *only, inside=self._inside)).decode("utf-8", "replace")
-        if lines := await threads.run_sync(changes, saved, wanted, own):  # there may be 50,000 bans
+        if lines := await threads.run_sync(
+            plan_iptables_changes, saved, openings, own_rule_pattern
+        ):  # in a thread: there may be 50,000 ban rules
             text = "\n".join(["*filter", *lines, "COMMIT", ""])
             await run_tool(f"{tool}-restore", "--noflush", "--wait", stdin=text, inside=self._inside)
 
 
-def _variants(tool: str, *, has_older: bool) -> list[str]:
-    """The variants of `iptables` or `ip6tables` to look at. Some distributions have only one, without a further name."""
-    names = [name for name in (f"{tool}-nft", f"{tool}-legacy") if path_of(f"{name}-save") is not None]
+def _list_iptables_variants(tool: str, *, has_legacy_rules: bool) -> list[str]:
+    """Return the variants of `iptables` or `ip6tables` to check. Some distributions have only one, with no suffix."""
+    names = [name for name in (f"{tool}-nft", f"{tool}-legacy") if find_tool(f"{name}-save") is not None]
     if not names:
-        return [tool] * (path_of(f"{tool}-save") is not None)
-    return [name for name in names if has_older or name.endswith("nft")]
+        return [tool] * (find_tool(f"{tool}-save") is not None)
+    return [name for name in names if has_legacy_rules or name.endswith("nft")]
 
 
-def _has_older_rules(family: Family) -> bool:
-    """Whether the older iptables refuses packets of this process's network namespace."""
+def _has_legacy_rules(family: NftFamily) -> bool:
+    """Return True if legacy iptables has a `filter` table in this process's network namespace."""
     try:
         return b"filter" in read_bytes(f"/proc/thread-self/net/{family}_tables_names")
-    except OSError:  # the kernel has no such tables, or this process may not know
+    except OSError:  # the kernel has no legacy tables, or this process may not read them
         return False

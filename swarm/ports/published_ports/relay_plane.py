@@ -1,4 +1,6 @@
-"""The data plane of a node that may not change its machine's rules: the relay forwards clients to other nodes."""
+"""Implements the data plane for a node that may not change its host's rules: a userspace relay forwards clients to
+other nodes.
+"""
 
 from __future__ import annotations
 
@@ -8,84 +10,88 @@ from collections.abc import Set as AbstractSet
 
 import trio
 
-from swarm.model.states import Protocol
-from swarm.plan.published_ports.elements import Content, Element
+from swarm.model.states import PortProtocol
+from swarm.plan.published_ports.elements import NftElement, NftMapContent
 from swarm.plan.published_ports.entries import PortKey
-from swarm.plan.published_ports.relay_targets import relayed
-from swarm.plan.published_ports.stale_flows import Target
-from swarm.ports.published_ports.data_plane import MeshPlace
+from swarm.plan.published_ports.relay_targets import compute_relay_targets
+from swarm.plan.published_ports.stale_flows import FlowTarget
+from swarm.ports.published_ports.data_plane import MeshTopology
 from swarm.ports.published_ports.relay_process import RelayProcess
-from swarm.ports.published_ports.reservations import Place
+from swarm.ports.published_ports.reservations import ProtocolPort
 
 log = logging.getLogger("swarm.mesh")
 
 
 class RelayPlane:
-    """See `data_plane.py`."""
+    """A `DataPlane` that forwards clients to other nodes through the userspace relay."""
 
     def __init__(self) -> None:
         self.why_not = "a relay forwards clients to other nodes"
         self.problem = ""
         self._relay = RelayProcess()
-        self._place: MeshPlace | None = None
-        self._content: dict[Element, str] = {}
-        self._refused: dict[Place, str] = {}
-        """Ports that this process cannot serve, and why."""
-        self._leading = trio.Lock()
+        self._topology: MeshTopology | None = None
+        self._content: dict[NftElement, str] = {}
+        self._unavailable_ports: dict[ProtocolPort, str] = {}
+        """The ports that the relay cannot serve, each with the reason."""
+        self._update_lock = trio.Lock()
 
-    async def try_out(self) -> None:
-        """It takes no rights."""
+    async def check_support(self) -> None:
+        """Do nothing, since the relay needs no privileges."""
         await trio.lowlevel.checkpoint()
 
-    async def begin(self, place: MeshPlace, content: Content) -> None:
-        self._place, self._content = place, dict(content)
-        await self._lead()
+    async def set_up(self, topology: MeshTopology, content: NftMapContent) -> None:
+        self._topology, self._content = topology, dict(content)
+        await self._update_relay()
 
-    async def move(self, place: MeshPlace) -> None:
-        self._place = place
-        await self._lead()
+    async def update_topology(self, topology: MeshTopology) -> None:
+        self._topology = topology
+        await self._update_relay()
 
-    async def change(self, before: Content, after: Content) -> None:
-        for element in before:
+    async def update_elements(self, old_content: NftMapContent, new_content: NftMapContent) -> None:
+        for element in old_content:
             self._content.pop(element, None)
-        self._content.update(after)
-        await self._lead()
+        self._content.update(new_content)
+        await self._update_relay()
 
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
-        """The relay binds the ports itself."""
+        """Reserve nothing, since the relay binds the ports itself."""
         return {}
 
-    def refused(self) -> Mapping[PortKey, str]:
-        return {(Protocol(protocol), port): why for (protocol, port), why in self._refused.items()}
+    def get_unavailable_ports(self) -> Mapping[PortKey, str]:
+        return {(PortProtocol(protocol), port): why for (protocol, port), why in self._unavailable_ports.items()}
 
-    async def accepts(self, address: str, port: int) -> bool:
-        """No task of this node serves published ports."""
+    async def is_listening(self, address: str, port: int) -> bool:
+        """Return True without probing, since no task on this node serves published ports."""
         await trio.lowlevel.checkpoint()
         return True
 
-    async def forget(self, targets: AbstractSet[Target]) -> None:
-        """The relay follows the content."""
+    async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
+        """Do nothing, since the relay switches destinations as soon as the elements change."""
         await trio.lowlevel.checkpoint()
 
-    async def removed(self) -> None:
+    async def wait_for_removal(self) -> None:
         await trio.sleep_forever()
 
-    async def is_whole(self) -> bool:
-        if self._refused:
-            await self._lead()
+    async def is_intact(self) -> bool:
+        if self._unavailable_ports:
+            await self._update_relay()
         return await self._relay.is_alive()
 
-    async def end(self) -> None:
-        self._place, self._refused = None, {}
+    async def tear_down(self) -> None:
+        self._topology, self._unavailable_ports = None, {}
         self._content.clear()
         await self._relay.close()
 
-    async def _lead(self) -> None:
-        """Serve the present content. A port that cannot be had keeps none of the others waiting."""
-        async with self._leading:
-            if self._place is None:
-                return  # the mesh has ended in the meantime
-            before = self._refused
-            self._refused = await self._relay.lead(relayed(self._place.me, self._place.hosts, self._content))
-        for protocol, port in sorted(self._refused.keys() - before.keys()):
-            log.warning("this node does not answer at port %d/%s: %s", port, protocol, self._refused[protocol, port])
+    async def _update_relay(self) -> None:
+        """Send the current destinations to the relay. A port that cannot be bound does not hold up the others."""
+        async with self._update_lock:
+            if self._topology is None:
+                return  # the mesh was torn down in the meantime
+            before = self._unavailable_ports
+            self._unavailable_ports = await self._relay.set_destinations(
+                compute_relay_targets(self._topology.me, self._topology.hosts, self._content)
+            )
+        for protocol, port in sorted(self._unavailable_ports.keys() - before.keys()):
+            log.warning(
+                "this node cannot serve port %d/%s: %s", port, protocol, self._unavailable_ports[protocol, port]
+            )

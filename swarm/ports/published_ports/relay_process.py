@@ -1,7 +1,8 @@
-"""Starts the relay, and sends it the destinations of published ports.
+"""Starts the relay process and sends it the destinations of published ports.
 
-It is a separate process, so that traffic does not slow the daemon down. It is started with the first port, and again by
-the next call if it has ended. After `close`, or the end of the daemon, it finishes its connections.
+The relay is a separate process so that its traffic does not slow down the daemon. It is started for the first port, and
+restarted by the next call if it has exited. After `close`, or when the daemon exits, it keeps running until its
+connections are finished.
 """
 
 from __future__ import annotations
@@ -14,92 +15,94 @@ from collections.abc import Mapping, Sequence
 
 import trio
 
-from swarm.ports.published_ports.relay import DESCRIPTOR
-from swarm.ports.published_ports.reservations import Place
+from swarm.ports.published_ports.relay import CONTROL_FD
+from swarm.ports.published_ports.reservations import ProtocolPort
 from swarm.ports.system import processes
-from swarm.ports.system.processes import Spawn
+from swarm.ports.system.processes import SpawnRequest
 
-_LINE_BYTES = 1 << 16
+_RECEIVE_BUFFER_BYTES = 1 << 16
 
 
 class RelayProcess:
-    """The relay for all clients, or for those that come by IPv6."""
+    """A handle to the relay process, which serves either all clients or only IPv6 clients."""
 
     def __init__(self, *, is_ipv6_only: bool = False) -> None:
         self._options = ("ipv6",) if is_ipv6_only else ()
-        self._link: trio.SocketStream | None = None
-        """The socket to the process. None if there is no process."""
-        self._led: dict[Place, Sequence[str]] = {}
+        self._control_socket: trio.SocketStream | None = None
+        """The control socket to the process, or None if no process is running."""
+        self._destinations: dict[ProtocolPort, Sequence[str]] = {}
         self._is_needed = False
-        """Whether any port has to be served."""
-        self._asking = trio.Lock()
+        """True if any port has to be served."""
+        self._request_lock = trio.Lock()
 
-    async def lead(self, places: Mapping[Place, Sequence[str]]) -> dict[Place, str]:
-        """Serve these places and no others; each leads to addresses such as `127.0.0.1:8080`.
+    async def set_destinations(self, destinations: Mapping[ProtocolPort, Sequence[str]]) -> dict[ProtocolPort, str]:
+        """Serve exactly these ports, forwarding each to its addresses, such as `127.0.0.1:8080`.
 
-        Returns the error for each port that could not be served, usually because another program has it. The next call
-        tries them again.
+        Return the error for each port that could not be served, usually because another program is using it. The next
+        call retries those ports.
         """
-        self._is_needed = bool(places)
-        if self._link is None:
-            if not places:
+        self._is_needed = bool(destinations)
+        if self._control_socket is None:
+            if not destinations:
                 return {}
-            await self._start()
-        changes: dict[Place, Sequence[str] | None] = dict.fromkeys(self._led.keys() - places.keys())
-        changes.update({place: to for place, to in places.items() if self._led.get(place) != to})
+            await self._start_relay_process()
+        changes: dict[ProtocolPort, Sequence[str] | None] = dict.fromkeys(
+            self._destinations.keys() - destinations.keys()
+        )
+        changes.update({place: to for place, to in destinations.items() if self._destinations.get(place) != to})
         if not changes:
             return {}
         named = {f"{protocol} {port}": (protocol, port) for protocol, port in changes}
-        answer = await self._ask({name: changes[place] for name, place in named.items()})
+        answer = await self._send_command({name: changes[place] for name, place in named.items()})
         if answer is None:
-            return dict.fromkeys(named.values(), "the relay has ended")
+            return dict.fromkeys(named.values(), "the relay has exited")
         refused = {named[name]: why for name, why in answer.items()}
-        self._led = {place: to for place, to in places.items() if place not in refused}
+        self._destinations = {place: to for place, to in destinations.items() if place not in refused}
         return refused
 
     async def is_alive(self) -> bool:
-        """Whether the process answers, if there has to be one."""
-        if not self._is_needed or self._link is None:
+        """Return True if the process responds, or if no process is needed."""
+        if not self._is_needed or self._control_socket is None:
             await trio.lowlevel.checkpoint()
             return not self._is_needed
-        return await self._ask({}) is not None
+        return await self._send_command({}) is not None
 
     async def close(self) -> None:
-        """Give up all ports."""
+        """Release all ports."""
         self._is_needed = False
-        await self._end()
+        await self._disconnect()
 
-    async def _end(self) -> None:
-        self._led.clear()
-        link, self._link = self._link, None
+    async def _disconnect(self) -> None:
+        self._destinations.clear()
+        link, self._control_socket = self._control_socket, None
         if link is not None:
             await link.aclose()
 
-    async def _start(self) -> None:
+    async def _start_relay_process(self) -> None:
         ours, theirs = socket.socketpair()
         with theirs:
             command = (sys.executable, "-m", "swarm.ports.published_ports.relay", *self._options)
-            pid = processes.spawn(Spawn(command, os.environ, {2: 2, DESCRIPTOR: theirs.fileno()}))
-        self._link = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
+            pid = processes.spawn(SpawnRequest(command, os.environ, {2: 2, CONTROL_FD: theirs.fileno()}))
+        self._control_socket = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
         started = processes.stat(pid)
-        if started is not None:  # it forks the relay and exits, so the daemon need not reap the relay
-            await processes.ended(started.id)
+        if started is not None:  # it forks the relay and exits, so the daemon does not have to reap the relay
+            await processes.wait_for_exit(started.id)
         processes.reap(pid)
 
-    async def _ask(self, changes: Mapping[str, Sequence[str] | None]) -> dict[str, str] | None:
-        """The answer; None if the process has ended."""
-        assert self._link is not None, "it was started"
+    async def _send_command(self, changes: Mapping[str, Sequence[str] | None]) -> dict[str, str] | None:
+        """Send a command and return the reply, or None if the process has exited."""
+        assert self._control_socket is not None, "the relay process must be running"
         answer = b""
         try:
-            async with self._asking:
-                await self._link.send_all(json.dumps(changes).encode() + b"\n")
+            async with self._request_lock:
+                await self._control_socket.send_all(json.dumps(changes).encode() + b"\n")
                 while not answer.endswith(b"\n"):
-                    more = await self._link.receive_some(_LINE_BYTES)
+                    more = await self._control_socket.receive_some(_RECEIVE_BUFFER_BYTES)
                     if not more:
                         raise trio.BrokenResourceError
                     answer += more
             refused: dict[str, str] = json.loads(answer)
             return refused
         except (trio.BrokenResourceError, trio.ClosedResourceError, ValueError):
-            await self._end()
+            await self._disconnect()
             return None

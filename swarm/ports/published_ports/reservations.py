@@ -1,10 +1,10 @@
-"""Reserves ports of this machine whose packets are redirected to tasks, so that no other program uses them.
+"""Reserves the host ports that are redirected to tasks, so that no other program can use them.
 
-A reserved port is bound, but no socket listens on it. So other programs get "address in use", and clients are refused
-if no rule redirects them.
+A reserved port is bound but not listened on. Other programs therefore get "address in use", and clients are refused
+unless a rule redirects them.
 
-Port 53 is not bound: name servers for the machine itself and for its containers have it at addresses of their own, where
-no published port is served.
+Port 53 is not bound, because the DNS servers for the host and its containers use it on their own addresses, where no
+published port is served.
 """
 
 from __future__ import annotations
@@ -18,90 +18,94 @@ from collections.abc import Set as AbstractSet
 from ipaddress import ip_address
 from typing import TypeAlias
 
-from swarm.ports.network.machine_net import interface_address
-from swarm.ports.network.sockets import closed_on_error
-from swarm.ports.network.tools import LinkError, understood
+from swarm.ports.network.machine_net import get_interface_address
+from swarm.ports.network.sockets import close_on_error
+from swarm.ports.network.tools import LinkError, translate_parse_errors
 from swarm.ports.storage import disk
 
-Place: TypeAlias = tuple[str, int]
-"""`("tcp", 80)` or `("udp", 53)`."""
-_KINDS = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
+ProtocolPort: TypeAlias = tuple[str, int]
+"""A protocol name and a port number, such as `("tcp", 80)` or `("udp", 53)`."""
+_SOCKET_TYPES = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 
 
 DNS_PORT = 53
-_RECEIVING = {"tcp": "0A", "udp": "07"}
-"""States of sockets that clients can reach, in the kernel's lists."""
+_LISTENING_STATES = {"tcp": "0A", "udp": "07"}
+"""The state of a listening socket in /proc/net, by protocol."""
 
 
-class Reservations:
-    """The ports that this process has reserved. They are free again after `keep(frozenset())`, or when it ends."""
+class HostPortReservations:
+    """The ports that this process has reserved. They are released by `reserve(frozenset())`, or when the process exits."""
 
     def __init__(self) -> None:
-        self._held: dict[Place, socket.socket] = {}
-        self._loose: set[Place] = set()
-        """Ports that were bound while earlier connections still used them. Until these have ended, other programs may
-        bind the port too, so each call binds it again."""
+        self._sockets: dict[ProtocolPort, socket.socket] = {}
+        self._bound_with_reuse: set[ProtocolPort] = set()
+        """The ports that were bound with SO_REUSEADDR because earlier connections still used them. Other programs can
+        bind such a port too, so each call rebinds it until those connections are gone.
+        """
 
-    def keep(self, wanted: AbstractSet[Place]) -> dict[Place, str]:
-        """Reserve these ports and no others. Returns the error for each one that failed, usually because another
-        program has it."""
-        for place in self._held.keys() - wanted | self._loose:
-            self._held.pop(place).close()
-        self._loose.clear()
-        refused = {place: self._take(place) for place in sorted(wanted - self._held.keys())}
+    def reserve(self, ports: AbstractSet[ProtocolPort]) -> dict[ProtocolPort, str]:
+        """Reserve exactly these ports. Return the error for each one that failed, usually because another program is
+        using it.
+        """
+        for place in self._sockets.keys() - ports | self._bound_with_reuse:
+            self._sockets.pop(place).close()
+        self._bound_with_reuse.clear()
+        refused = {place: self._reserve_port(place) for place in sorted(ports - self._sockets.keys())}
         return {place: why for place, why in refused.items() if why}
 
-    def _take(self, place: Place) -> str:
-        protocol, port = place
+    def _reserve_port(self, protocol_port: ProtocolPort) -> str:
+        protocol, port = protocol_port
         if port == DNS_PORT:
             try:
-                with understood(f"the kernel's list of {protocol} sockets"):
+                with translate_parse_errors(f"the kernel's list of {protocol} sockets"):
                     return os.strerror(errno.EADDRINUSE) if _has_name_server(protocol) else ""
             except LinkError as error:
                 return str(error)
         try:
-            self._held[place] = _bound(place, is_loose=False)
+            self._sockets[protocol_port] = _bind_port(protocol_port, reuse_address=False)
         except OSError as error:
             if protocol != "tcp" or error.errno != errno.EADDRINUSE:
                 return str(error.strerror)
         else:
             return ""
+        # The port may be held only by lingering connections, which SO_REUSEADDR ignores.
         try:
-            self._held[place] = _bound(place, is_loose=True)
+            self._sockets[protocol_port] = _bind_port(protocol_port, reuse_address=True)
         except OSError as error:
             return str(error.strerror)
-        self._loose.add(place)
+        self._bound_with_reuse.add(protocol_port)
         return ""
 
 
-def _bound(place: Place, is_loose: bool) -> socket.socket:
-    """A socket that is bound to all IPv4 addresses. Programs that want the port for both IPv4 and IPv6 are refused
-    too."""
-    protocol, port = place
-    with closed_on_error(socket.socket(socket.AF_INET, _KINDS[protocol])) as bound:
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_loose)
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)  # arriving datagrams are never read
+def _bind_port(protocol_port: ProtocolPort, reuse_address: bool) -> socket.socket:
+    """Return a socket bound to the port on all IPv4 addresses, which also blocks dual-stack listeners."""
+    protocol, port = protocol_port
+    with close_on_error(socket.socket(socket.AF_INET, _SOCKET_TYPES[protocol])) as bound:
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, reuse_address)
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)  # incoming datagrams are never read
         bound.bind(("0.0.0.0", port))
     return bound
 
 
 def _has_name_server(protocol: str) -> bool:
-    """Whether a program answers at this machine's port 53, other than systemd's resolver and those for containers."""
+    """Return True if a program other than systemd's resolver or our container resolvers is listening on this host's
+    port 53.
+    """
     names = [name for _, name in socket.if_nameindex() if name.startswith("swarm-")]
-    apart = {interface_address(name) for name in names}
+    own_addresses = {get_interface_address(name) for name in names}
     return any(
-        address not in apart and (address == "127.0.0.1" or not address.startswith("127."))
-        for address in _name_servers(protocol)
+        address not in own_addresses and (address == "127.0.0.1" or not address.startswith("127."))
+        for address in _iter_dns_listeners(protocol)
     )
 
 
-def _name_servers(protocol: str) -> Iterator[str]:
-    """The addresses at which port 53 is open. The kernel prints them in words of the machine's byte order."""
+def _iter_dns_listeners(protocol: str) -> Iterator[str]:
+    """Yield the addresses on which port 53 is open. The kernel prints them as 32-bit words in host byte order."""
     for name in (protocol, f"{protocol}6"):
         path = f"/proc/thread-self/net/{name}"
         for line in disk.read_bytes(path).decode().splitlines()[1:] if disk.is_file(path) else ():
             _, local, _, state = line.split()[:4]
             address, _, port = local.partition(":")
-            if int(port, 16) == DNS_PORT and state == _RECEIVING[protocol]:
+            if int(port, 16) == DNS_PORT and state == _LISTENING_STATES[protocol]:
                 words = [int(address[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(address), 8)]
                 yield str(ip_address(b"".join(words)))

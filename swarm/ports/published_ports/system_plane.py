@@ -1,7 +1,7 @@
-"""The data plane of the real machine: see `data_plane.py` for its methods, and docs/design/published_ports.md for the reasons.
+"""Implements `DataPlane` with the host's real devices and nftables. See docs/design/published_ports.md for the design.
 
-The tables belong to the machine, so one process serves the mesh for all nodes there. Another one takes over when it
-ends.
+The tables belong to the host, so one process serves the mesh for all nodes on it. Another process takes over when that
+one exits.
 """
 
 from __future__ import annotations
@@ -17,254 +17,284 @@ from ipaddress import ip_address
 import trio
 from attrs import evolve
 
-from swarm.model.addresses.published_ports import NODES, TABLE
-from swarm.model.states import Protocol
-from swarm.plan.published_ports.elements import Content, Map, transaction
+from swarm.model.addresses.published_ports import MESH_SUBNET, MESH_TABLE_NAME
+from swarm.model.states import PortProtocol
+from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_nft_transaction
 from swarm.plan.published_ports.entries import PortKey
-from swarm.plan.published_ports.rules import rules, without_rules
-from swarm.plan.published_ports.stale_flows import HERE, Target, forgotten_targets
+from swarm.plan.published_ports.rules import build_mesh_rules, build_mesh_teardown
+from swarm.plan.published_ports.stale_flows import LOCAL_ADDRESSES, FlowTarget, find_stale_flow_targets
 from swarm.ports import threads
 from swarm.ports.network import netlink
-from swarm.ports.network.links import Devices
-from swarm.ports.network.machine_net import has_ipv6, uses_range
+from swarm.ports.network.links import NetworkDevices
+from swarm.ports.network.machine_net import has_ipv6, host_uses_subnet
 from swarm.ports.network.rule_tables import RuleTable, TableSize
-from swarm.ports.network.tools import LinkError, run_tool, understood
+from swarm.ports.network.tools import LinkError, run_tool, translate_parse_errors
 from swarm.ports.published_ports import machine_settings, mesh_links
-from swarm.ports.published_ports.data_plane import MeshPlace, ServedByAnother
+from swarm.ports.published_ports.data_plane import MeshOwnedByOtherNode, MeshTopology
 from swarm.ports.published_ports.elements import change_elements
 from swarm.ports.published_ports.flow_guard import FlowGuard
-from swarm.ports.published_ports.flows import forget
+from swarm.ports.published_ports.flows import delete_conntrack_flows
 from swarm.ports.published_ports.mesh_firewalls import MeshFirewalls
 from swarm.ports.published_ports.relay_process import RelayProcess
-from swarm.ports.published_ports.reservations import Place, Reservations
-from swarm.ports.published_ports.table_watcher import RuleNews
+from swarm.ports.published_ports.reservations import HostPortReservations, ProtocolPort
+from swarm.ports.published_ports.table_watcher import NftTableWatcher
 
 log = logging.getLogger("swarm.mesh")
 
-_LOCK = "\0swarm-mesh"
-"""An abstract socket. Only one process per network namespace can have it, and it disappears with that process."""
-TRIAL_S_MAX = 10.0
-"""For so long, a node that starts waits for the machine to examine the rules."""
-ACCEPT_S = 1.0
-"""Seconds after which a program that has not accepted a connection counts as not ready."""
-THOROUGH_EVERY = 6
-"""Every sixth check includes routes, since these need commands to run."""
-_RESERVED = (Protocol.TCP, Protocol.UDP)
-_RULES = RuleTable("ip", TABLE, (Map.PORTS, Map.HERE, Map.ADDRESSES, Map.TARGETS, Map.GATEWAYS, Map.CIRCLES))
+_LOCK_ADDRESS = "\0swarm-mesh"
+"""The abstract socket address that serves as a lock. Only one process per network namespace can bind it, and it is
+released when that process exits.
+"""
+SUPPORT_CHECK_TIMEOUT_S = 10.0
+"""Seconds that a starting node waits for the host to validate the rules."""
+CONNECT_TIMEOUT_S = 1.0
+"""Seconds after which a task that has not accepted a connection is considered not ready."""
+CHECKS_PER_FULL_CHECK = 6
+"""The number of integrity checks between full checks. Only a full check verifies the routes, because that requires
+running commands.
+"""
+_RESERVED_PROTOCOLS = (PortProtocol.TCP, PortProtocol.UDP)
+_MESH_RULE_TABLE = RuleTable(
+    "ip",
+    MESH_TABLE_NAME,
+    (NftMap.PORTS, NftMap.HERE, NftMap.ADDRESSES, NftMap.TARGETS, NftMap.GATEWAYS, NftMap.CIRCLES),
+)
 
 
 class SystemDataPlane:
-    """The device, routes and tables of this process's network namespace."""
+    """The mesh device, routes and nftables tables in this process's network namespace."""
 
     def __init__(self) -> None:
         self.why_not = self.problem = ""
-        self._is_tried = False
-        """Whether the machine has taken the rules."""
+        self._is_supported = False
+        """True once the host has accepted the rules in a dry run."""
         self._lock: socket.socket | None = None
         self._firewalls = MeshFirewalls()
         self._ports: AbstractSet[str] = frozenset()
-        """The published ports that lead to tasks, as in the map `ports`."""
-        self._place: MeshPlace | None = None
-        self._problem = ""
-        """Why the rules of other firewalls could not be changed."""
-        self._working = trio.Lock()
-        """Held during changes, and during checks, which must not see half of a change."""
+        """The published ports that are routed to tasks, as keys of the `ports` map."""
+        self._topology: MeshTopology | None = None
+        self._firewall_error = ""
+        """The last error from updating the rules of other firewalls."""
+        self._update_lock = trio.Lock()
+        """The lock that is held during changes and during checks, which must not see a partial change."""
         self._guard = FlowGuard()
-        self._reservations = Reservations()
-        self._reserved: frozenset[Place] = frozenset()
+        self._reservations = HostPortReservations()
+        self._reserved: frozenset[ProtocolPort] = frozenset()
         self._addresses: frozenset[str] = frozenset()
         self._refused: Mapping[PortKey, str] = {}
         self._relay = RelayProcess(is_ipv6_only=True)
         self._checks = 0
         self._size = TableSize()
-        """What the tables should hold at least."""
+        """The minimum numbers of rules and elements that the table should have."""
 
-    async def try_out(self) -> None:
-        """Look for rights and commands, and have the kernel examine the rules. A machine that uses the mesh's addresses
-        otherwise is left alone: the rules would cut off programs that do."""
-        links = Devices()
+    async def check_support(self) -> None:
+        """Check for privileges and tools, and have the kernel validate the rules.
+
+        A host that already uses the mesh's address range is left alone, because the rules would cut off the programs
+        that use it.
+        """
+        links = NetworkDevices()
         try:
-            self.why_not = links.why_not("ip", "bridge", "nft")
-            if not self.why_not and uses_range(NODES, "swarm-"):
-                self.why_not = f"this machine uses addresses of {NODES}, which published ports need"
-            if not self.why_not and not self._is_tried:
-                await links.try_out(rules(), TRIAL_S_MAX)
-                self._is_tried = True
+            self.why_not = links.describe_unavailability("ip", "bridge", "nft")
+            if not self.why_not and host_uses_subnet(MESH_SUBNET, "swarm-"):
+                self.why_not = f"this host already uses addresses in {MESH_SUBNET}, which published ports need"
+            if not self.why_not and not self._is_supported:
+                await links.check_support(build_mesh_rules(), SUPPORT_CHECK_TIMEOUT_S)
+                self._is_supported = True
         except LinkError as error:
             self.why_not = str(error)
 
-    async def begin(self, place: MeshPlace, content: Content) -> None:
-        async with self._working:
-            self._take()
-            with suppress(OSError):  # older kernels: a reload of the firewall ends established connections
+    async def set_up(self, topology: MeshTopology, content: NftMapContent) -> None:
+        async with self._update_lock:
+            self._acquire_host_lock()
+            with suppress(OSError):  # on older kernels, a firewall reload breaks established connections
                 self._guard.open()
-            former = await machine_settings.found_off()
-            await mesh_links.make_device(place)
-            await machine_settings.switch_on(former)
-            await mesh_links.set_peers(place)
-            earlier = await _present_tasks()
-            await run_tool("nft", "-f", "-", stdin=rules() + transaction({}, content))
-            (self._size,) = await Devices().sizes([_RULES])
-            self._place = place
-            if gone := forgotten_targets(place.me, earlier, content, frozenset()):
-                await self.forget(gone)
-            self._ports = _ports(content)
-            await self._admit()
+            former = await machine_settings.read_originally_disabled_settings()
+            await mesh_links.ensure_device(topology)
+            await machine_settings.enable_settings(former)
+            await mesh_links.set_peers(topology)
+            # Read the old destinations before replacing the table, so that flows to removed tasks can be deleted.
+            earlier = await _read_current_destinations()
+            await run_tool("nft", "-f", "-", stdin=build_mesh_rules() + build_nft_transaction({}, content))
+            (self._size,) = await NetworkDevices().get_table_sizes([_MESH_RULE_TABLE])
+            self._topology = topology
+            if gone := find_stale_flow_targets(topology.me, earlier, content, frozenset()):
+                await self.delete_flows(gone)
+            self._ports = _list_port_keys(content)
+            await self._open_firewalls()
             await self._relay_ipv6()
 
-    async def move(self, place: MeshPlace) -> None:
-        async with self._working:
-            await mesh_links.set_peers(place)
-            self._place = place
+    async def update_topology(self, topology: MeshTopology) -> None:
+        async with self._update_lock:
+            await mesh_links.set_peers(topology)
+            self._topology = topology
 
-    async def change(self, before: Content, after: Content) -> None:
-        async with self._working:
-            more = await change_elements(before, after)
+    async def update_elements(self, old_content: NftMapContent, new_content: NftMapContent) -> None:
+        async with self._update_lock:
+            more = await change_elements(old_content, new_content)
             self._size = evolve(self._size, elements=self._size.elements + more)
-            if _ports(before) != _ports(after):
-                self._ports = self._ports - _ports(before) | _ports(after)
-                await self._admit()
+            if _list_port_keys(old_content) != _list_port_keys(new_content):
+                self._ports = self._ports - _list_port_keys(old_content) | _list_port_keys(new_content)
+                await self._open_firewalls()
             await self._relay_ipv6()
 
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
         try:
             if ports:
-                self._take()
-        except ServedByAnother:
+                self._acquire_host_lock()
+        except MeshOwnedByOtherNode:
             return {}
-        places = {(protocol.value, port): (protocol, port) for protocol, port in ports if protocol in _RESERVED}
-        refused = self._reservations.keep(places.keys())
+        places = {
+            (protocol.value, port): (protocol, port) for protocol, port in ports if protocol in _RESERVED_PROTOCOLS
+        }
+        refused = self._reservations.reserve(places.keys())
         self._reserved = frozenset(places.keys() - refused.keys())
         self._refused = {places[place]: why for place, why in refused.items()}
         return self._refused
 
-    def refused(self) -> Mapping[PortKey, str]:
+    def get_unavailable_ports(self) -> Mapping[PortKey, str]:
         return self._refused
 
-    async def accepts(self, address: str, port: int) -> bool:
-        with trio.move_on_after(ACCEPT_S), suppress(OSError):
+    async def is_listening(self, address: str, port: int) -> bool:
+        with trio.move_on_after(CONNECT_TIMEOUT_S), suppress(OSError):
             async with await trio.open_tcp_stream(address, port):
                 return True
         return False
 
-    async def forget(self, targets: AbstractSet[Target]) -> None:
-        if any(target.address == HERE for target in targets):
-            here = await _own_addresses()
-            exact = {target for target in targets if target.address != HERE}
+    async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
+        if any(target.address == LOCAL_ADDRESSES for target in targets):
+            here = await _list_local_addresses()
+            exact = {target for target in targets if target.address != LOCAL_ADDRESSES}
             targets = exact | {evolve(target, address=address) for target in targets - exact for address in here}
         try:
-            with understood("the kernel's list of flows"):
-                await threads.run_sync(forget, targets)
+            with translate_parse_errors("the kernel's list of flows"):
+                await threads.run_sync(delete_conntrack_flows, targets)
         except OSError as error:
-            raise LinkError(f"flows cannot be forgotten: {error.strerror}") from None
+            raise LinkError(f"cannot delete conntrack flows: {error.strerror}") from None
 
-    async def removed(self) -> None:
-        with suppress(OSError), RuleNews(frozenset({TABLE})) as news:
-            await news.removed()
+    async def wait_for_removal(self) -> None:
+        with suppress(OSError), NftTableWatcher(frozenset({MESH_TABLE_NAME})) as news:
+            await news.wait_for_removal()
             return
-        await trio.sleep_forever()  # `is_whole` finds it
+        await trio.sleep_forever()  # `is_intact` will detect the removal
 
-    async def is_whole(self) -> bool:
-        async with self._working:
-            (size,) = await Devices().sizes([_RULES])
-            if not mesh_links.has_device() or not size.rules or size.lacks(self._size):
+    async def is_intact(self) -> bool:
+        async with self._update_lock:
+            (size,) = await NetworkDevices().get_table_sizes([_MESH_RULE_TABLE])
+            if not mesh_links.has_mesh_device() or not size.rules or size.is_smaller_than(self._size):
                 return False
-            with suppress(OSError):  # the networks' addresses may have held the flows until now
+            with suppress(OSError):  # until now, the networks' virtual IP tables may have kept the flows alive
                 self._guard.open()
             self._checks += 1
-            if self._place is not None:
-                await self._admit()
-                if self._checks % THOROUGH_EVERY == 0:
-                    await self._admit_senders()
-                    if not await mesh_links.has_ways(self._place) or not await machine_settings.are_on():
+            if self._topology is not None:
+                await self._open_firewalls()
+                if self._checks % CHECKS_PER_FULL_CHECK == 0:
+                    await self._delete_flows_to_new_addresses()
+                    if (
+                        not await mesh_links.are_routes_intact(self._topology)
+                        or not await machine_settings.are_settings_enabled()
+                    ):
                         return False
             await self._relay_ipv6()
             return True
 
-    async def end(self) -> None:
-        if self._lock is None and not mesh_links.has_device() and (self.why_not or not netlink.has_table(TABLE)):
+    async def tear_down(self) -> None:
+        if (
+            self._lock is None
+            and not mesh_links.has_mesh_device()
+            and (self.why_not or not netlink.has_table(MESH_TABLE_NAME))
+        ):
             return
-        async with self._working:
+        async with self._update_lock:
             try:
-                self._take()
-            except ServedByAnother:
+                self._acquire_host_lock()
+            except MeshOwnedByOtherNode:
                 return
-            former = await machine_settings.found_off()
-            await run_tool("nft", "-f", "-", stdin=without_rules())
+            former = await machine_settings.read_originally_disabled_settings()
+            await run_tool("nft", "-f", "-", stdin=build_mesh_teardown())
             await mesh_links.remove_device()
-            await machine_settings.switch_off(former)
-            with suppress(LinkError):  # then it has added nothing either
-                await self._firewalls.leave()
+            await machine_settings.restore_settings(former)
+            with suppress(LinkError):  # if this fails, adding the rules failed too
+                await self._firewalls.remove_rules()
             self._guard.close()
             await self._relay.close()
-            self._place = None
-            self._release()
+            self._topology = None
+            self._release_host_lock()
 
-    async def _admit_senders(self) -> None:
-        """Serve those who have sent datagrams to an address before this machine had it."""
-        before, self._addresses = self._addresses, await _own_addresses()
-        ports = [port for protocol, port in self._reserved if protocol == Protocol.UDP.value]
-        if before and (new := {Target(address, port) for address in self._addresses - before for port in ports}):
-            await self.forget(new)
+    async def _delete_flows_to_new_addresses(self) -> None:
+        """Delete UDP flows to addresses that this host has just acquired, so that existing senders reach a task."""
+        before, self._addresses = self._addresses, await _list_local_addresses()
+        ports = [port for protocol, port in self._reserved if protocol == PortProtocol.UDP.value]
+        if before and (new := {FlowTarget(address, port) for address in self._addresses - before for port in ports}):
+            await self.delete_flows(new)
 
-    async def _admit(self) -> None:
-        """Let published ports pass other firewalls. A failure is only logged, since the machine may have no other
-        firewall."""
+    async def _open_firewalls(self) -> None:
+        """Open other firewalls for the published ports. A failure is only logged, since the host may have no other
+        firewall.
+        """
         problem = ""
         try:
             await self._firewalls.admit(self._ports)
         except LinkError as error:
             problem = str(error)
-        if problem and problem != self._problem:
-            log.warning("other firewalls of this machine may keep clients from published ports: %s", problem)
-        self._problem = problem
+        if problem and problem != self._firewall_error:
+            log.warning("other firewalls on this host may block clients from published ports: %s", problem)
+        self._firewall_error = problem
 
     async def _relay_ipv6(self) -> None:
-        """Forward clients that use IPv6 to this node's own IPv4 ports, since tasks only have IPv4. A program that has
-        the port for IPv6 keeps it."""
-        places = self._reserved if has_ipv6() else frozenset[Place]()
-        await self._relay.lead({(protocol, port): [f"127.0.0.1:{port}"] for protocol, port in places})
+        """Forward IPv6 clients to this node's own IPv4 ports, since tasks have only IPv4. A program that already has
+        the IPv6 port keeps it.
+        """
+        places = self._reserved if has_ipv6() else frozenset[ProtocolPort]()
+        await self._relay.set_destinations({(protocol, port): [f"127.0.0.1:{port}"] for protocol, port in places})
 
-    def _take(self) -> None:
+    def _acquire_host_lock(self) -> None:
         if self._lock is None:
             lock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
             try:
-                lock.bind(_LOCK)
+                lock.bind(_LOCK_ADDRESS)
             except OSError:
                 lock.close()
-                raise ServedByAnother("a node of another cluster has its ports on this machine") from None
+                raise MeshOwnedByOtherNode("a node of another cluster publishes ports on this host") from None
             self._lock = lock
 
-    def _release(self) -> None:
+    def _release_host_lock(self) -> None:
         if self._lock is not None:
             self._lock.close()
             self._lock = None
 
 
-def _ports(content: Content) -> frozenset[str]:
-    return frozenset(key for name, key in content if name is Map.PORTS)
+def _list_port_keys(content: NftMapContent) -> frozenset[str]:
+    return frozenset(key for name, key in content if name is NftMap.PORTS)
 
 
-async def _own_addresses() -> frozenset[str]:
-    """This machine's IPv4 addresses at which it serves published ports."""
-    found = [address for device in (await Devices().devices()).values() for address in device.addresses]
-    return frozenset(address for address in found if ":" not in address and ip_address(address) not in NODES)
+async def _list_local_addresses() -> frozenset[str]:
+    """Return the IPv4 addresses on which this host serves published ports."""
+    found = [address for device in (await NetworkDevices().list_devices()).values() for address in device.addresses]
+    return frozenset(address for address in found if ":" not in address and ip_address(address) not in MESH_SUBNET)
 
 
-async def _present_tasks() -> Content:
-    """Where the tables led to until now, perhaps since an earlier process. Empty if there are none, or if `nft` cannot
-    tell: then old UDP flows end by themselves."""
-    if not netlink.has_table(TABLE):
+async def _read_current_destinations() -> NftMapContent:
+    """Return the destinations that are currently in the kernel's maps, possibly from an earlier process.
+
+    The result is empty if there is no table or `nft` cannot list it. Stale UDP flows are then left to expire.
+    """
+    if not netlink.has_table(MESH_TABLE_NAME):
         return {}
-    with suppress(LinkError), understood("the packet tables"):
-        listed = json.loads(await run_tool("nft", "-j", "list", "table", "ip", TABLE))["nftables"]
+    with suppress(LinkError), translate_parse_errors("the nftables listing"):
+        listed = json.loads(await run_tool("nft", "-j", "list", "table", "ip", MESH_TABLE_NAME))["nftables"]
         maps = {part["map"]["name"]: part["map"].get("elem", ()) for part in listed if "map" in part}
-        ports = {_joined(key): port for key, port in maps.get(Map.TARGETS, ())}
-        places = {_joined(key): f"{address} . {ports[_joined(key)]}" for key, address in maps.get(Map.ADDRESSES, ())}
-        places |= {_joined(key): _joined(place) for key, place in maps.get(Map.TASKS, ())}  # of the first versions
-        return {(Map.TASKS, key): place for key, place in places.items()}
+        ports = {_format_concatenation(key): port for key, port in maps.get(NftMap.TARGETS, ())}
+        places = {
+            _format_concatenation(key): f"{address} . {ports[_format_concatenation(key)]}"
+            for key, address in maps.get(NftMap.ADDRESSES, ())
+        }
+        places |= {
+            _format_concatenation(key): _format_concatenation(place) for key, place in maps.get(NftMap.TASKS, ())
+        }  # written by early versions
+        return {(NftMap.TASKS, key): place for key, place in places.items()}
     return {}
 
 
-def _joined(value: dict[str, list[object]]) -> str:
+def _format_concatenation(value: dict[str, list[object]]) -> str:
     return " . ".join(map(str, value["concat"]))

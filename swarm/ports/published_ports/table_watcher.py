@@ -1,7 +1,7 @@
-"""Reports when tables of nftables were removed, as by a reload of the firewall.
+"""Watches for the removal of nftables tables, for example by a firewall reload.
 
-The caller then checks what is missing, so a false report does no harm. If the kernel's notifications have overflowed
-the socket's buffer, that counts as a removal.
+The caller then checks what is missing, so a false positive is harmless. An overflow of the socket's notification buffer
+is treated as a removal.
 """
 
 from __future__ import annotations
@@ -13,35 +13,37 @@ from types import TracebackType
 import trio
 
 from swarm.ports.network import netlink
-from swarm.ports.network.netlink import TABLES, attributes
+from swarm.ports.network.netlink import TABLES, parse_attributes
 
-_GROUP_TABLES = 1 << 6
-_TABLE_REMOVED = TABLES << 8 | 2
-_NAME = 1
-_RECEIVE_BYTES = 1 << 18
+_NFTABLES_GROUP_MASK = 1 << 6
+_NFT_MSG_DELTABLE = TABLES << 8 | 2
+_TABLE_NAME_ATTRIBUTE = 1
+_RECEIVE_BUFFER_BYTES = 1 << 18
 
 
-class RuleNews:
-    """A context manager that reports removals from its entry on."""
+class NftTableWatcher:
+    """A context manager that watches for table removals from the time that it is entered."""
 
     def __init__(self, tables: AbstractSet[str]) -> None:
         self._names = {name.encode() + b"\0" for name in tables}
 
-    def __enter__(self) -> RuleNews:
-        """Raises `OSError` if this process may not receive notifications."""
-        self._link = netlink.open_socket(_GROUP_TABLES)
+    def __enter__(self) -> NftTableWatcher:
+        """Subscribe to notifications. Raise `OSError` if this process is not allowed to receive them."""
+        self._link = netlink.open_socket(_NFTABLES_GROUP_MASK)
         self._link.setblocking(False)
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
         self._link.close()
 
-    async def removed(self) -> None:
-        """Return when one of the tables may have been removed since the last call."""
+    async def wait_for_removal(self) -> None:
+        """Wait until one of the tables may have been removed since the last call."""
         while True:
             await trio.lowlevel.wait_readable(self._link)
             try:
-                data = self._link.recv(_RECEIVE_BYTES)
+                data = self._link.recv(_RECEIVE_BUFFER_BYTES)
             except OSError as error:
                 if error.errno == errno.ENOBUFS:
                     return
@@ -51,6 +53,7 @@ class RuleNews:
 
     def _has_removal(self, data: bytes) -> bool:
         return any(
-            message.kind == _TABLE_REMOVED and attributes(message.body).get(_NAME) in self._names
-            for message in netlink.messages(data)
+            message.kind == _NFT_MSG_DELTABLE
+            and parse_attributes(message.body).get(_TABLE_NAME_ATTRIBUTE) in self._names
+            for message in netlink.parse_messages(data)
         )

@@ -1,1 +1,1 @@
-"""The node's disk: the Raft log, snapshots, the state directory, and the agent's record of its tasks."""
+"""The node's on-disk state: the Raft log, snapshots, the state directory, and the agent's task records."""

@@ -1,48 +1,51 @@
-"""Where a node's files are by default, as text: for commands that load next to nothing."""
+"""The default locations of a node's files, as plain strings, for commands that import almost nothing."""
 
 from __future__ import annotations
 
 import os
 
-ROOT_STATE = "/var/lib/swarm"
+ROOT_STATE_PATH = "/var/lib/swarm"
 SOCKET_NAME = "swarm.sock"
-SCHEME = "context:"
-"""In place of a socket's path, `context:NAME` means a cluster elsewhere, to which somebody has logged in here."""
-HERE = "local"
-"""The context of this machine's own daemon."""
-CURRENT = "current"
-"""The file that names the chosen context."""
-NO_HOME = "/nonexistent"
-"""Debian's entry in the password file for accounts without a home."""
+CONTEXT_SCHEME = "context:"
+"""The prefix that replaces a socket path to select a remote cluster: `context:NAME` refers to a login on this machine."""
+LOCAL_CONTEXT = "local"
+"""The name of the context for the local daemon."""
+CURRENT_CONTEXT_FILE = "current"
+"""The name of the file that records the selected context."""
+NONEXISTENT_HOME_PATH = "/nonexistent"
+"""The home directory that Debian's password file gives to accounts without one."""
 
 
 def default_state_path() -> str:
-    """/var/lib/swarm for root. For others, `swarm` in the XDG state directory (by default ~/.local/state).
+    """Return the default state directory: /var/lib/swarm for root, otherwise `swarm` in the XDG state directory
+    (~/.local/state).
 
-    A user ID without an account, as in many containers, has no home. The directory then cannot be created, and the
-    error asks for another one.
+    A UID without an account, as in many containers, has no home directory. The state directory then cannot be created,
+    and the error asks for another one.
     """
     if os.geteuid() == 0:
-        return ROOT_STATE
+        return ROOT_STATE_PATH
     base = os.environ.get("XDG_STATE_HOME", "")
     home = os.path.expanduser("~")
     if not os.path.isabs(home):
-        home = NO_HOME
+        home = NONEXISTENT_HOME_PATH
     return os.path.join(base if os.path.isabs(base) else os.path.join(home, ".local", "state"), "swarm")
 
 
-def contexts_path() -> str:
-    """The directory of the clusters to which this user has logged in: `swarm/clusters` below ~/.config, or XDG_CONFIG_HOME."""
+def get_contexts_path() -> str:
+    """Return the directory that holds this user's cluster logins: `swarm/clusters` under XDG_CONFIG_HOME or ~/.config."""
     base = os.environ.get("XDG_CONFIG_HOME", "")
     return os.path.join(base if os.path.isabs(base) else os.path.expanduser("~/.config"), "swarm", "clusters")
 
 
-def chosen_context() -> str:
-    """The context that commands use: SWARM_CONTEXT, else the one that `swarm context use` chose, else `HERE`."""
+def get_current_context() -> str:
+    """Return the context that commands use: SWARM_CONTEXT, or else the one selected by `swarm context use`, or else
+    `LOCAL_CONTEXT`.
+    """
     if named := os.environ.get("SWARM_CONTEXT"):
         return named
     try:
-        with open(os.path.join(contexts_path(), CURRENT), encoding="utf-8") as file:
-            return file.read().strip() or HERE
+        with open(os.path.join(get_contexts_path(), CURRENT_CONTEXT_FILE), encoding="utf-8") as file:
+            return file.read().strip() or LOCAL_CONTEXT
     except (OSError, UnicodeDecodeError):
-        return HERE
+        return LOCAL_CONTEXT

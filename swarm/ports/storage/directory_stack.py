@@ -1,8 +1,9 @@
 """Traverses directory trees of any depth by descriptor, without recursion and without following symbolic links.
 
-Tasks control the depth of their volumes and working directories. `shutil.rmtree`, `shutil.copytree` and `os.walk` recurse, paths
-end at PATH_MAX, and one descriptor per level exhausts the process's limit. So, like fts(3), this closes the descriptors of deep
-ancestors, returns to them through `..`, and verifies that it has arrived at the same inode.
+Tasks control the depth of their volumes and working directories. `shutil.rmtree`, `shutil.copytree` and `os.walk`
+recurse, paths are limited to PATH_MAX, and one descriptor per level exhausts the process's limit. Like fts(3), this
+module therefore closes the descriptors of deep ancestors, returns to them through `..`, and verifies that it has
+reached the same inode.
 """
 
 from __future__ import annotations
@@ -14,12 +15,16 @@ from contextlib import contextmanager, suppress
 
 PATH_BYTES_MAX = 4095
 """PATH_MAX without the terminating NUL."""
-OPEN_LEVELS_MAX = 128
-"""The number of outer levels that always stay open. Renames during a traversal cannot disturb it within these levels."""
+OPEN_DIRECTORY_LEVELS_MAX = 128
+"""The number of outermost directory levels whose descriptors always stay open. Within these levels, a concurrent rename
+cannot disturb the traversal.
+"""
 _SHOWN_PATH_LENGTH_MAX = 240
-_PATH_ONLY: int = getattr(os, "O_PATH", os.O_RDONLY)
-"""Only Linux has `O_PATH`, and `swarm cp` also runs elsewhere. There, entering a directory requires read permission."""
-_DIRECTORY_FLAGS = _PATH_ONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+_PATH_ONLY_FLAG: int = getattr(os, "O_PATH", os.O_RDONLY)
+"""The `O_PATH` open flag, or `O_RDONLY` on systems other than Linux, where `swarm cp` also runs. On those systems,
+entering a directory requires read permission.
+"""
+_DIRECTORY_FLAGS = _PATH_ONLY_FLAG | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 class DirectoryStack:
@@ -27,8 +32,8 @@ class DirectoryStack:
 
     def __init__(self, root: str | os.PathLike[str]) -> None:
         self._root = os.fspath(root)
-        self._levels: list[int | os.stat_result] = [os.open(root, _PATH_ONLY | os.O_DIRECTORY)]
-        """For each level, its descriptor, or its identity if the descriptor is closed. The last level is always open."""
+        self._levels: list[int | os.stat_result] = [os.open(root, _PATH_ONLY_FLAG | os.O_DIRECTORY)]
+        """The descriptor of each level, or its identity if the descriptor is closed. The last level is always open."""
         self.names: list[str] = []
         """The components of the current position, relative to the root."""
 
@@ -36,7 +41,7 @@ class DirectoryStack:
     def descriptor(self) -> int:
         """The `O_PATH` descriptor of the current position."""
         current = self._levels[-1]
-        assert isinstance(current, int), "the last level is open"
+        assert isinstance(current, int), "the innermost directory must have an open descriptor"
         return current
 
     @property
@@ -50,7 +55,7 @@ class DirectoryStack:
         self.names.append(name)
         # The parent stays open: the new level may be a file or lack search permission, so its `..` may be unusable.
         grandparent = len(self._levels) - 3
-        if grandparent >= OPEN_LEVELS_MAX and isinstance(descriptor := self._levels[grandparent], int):
+        if grandparent >= OPEN_DIRECTORY_LEVELS_MAX and isinstance(descriptor := self._levels[grandparent], int):
             self._levels[grandparent] = os.fstat(descriptor)
             os.close(descriptor)
 
@@ -60,7 +65,7 @@ class DirectoryStack:
             parent = os.open("..", _DIRECTORY_FLAGS, dir_fd=self.descriptor)
             if not os.path.samestat(os.fstat(parent), expected):
                 os.close(parent)
-                raise OSError(errno.ESTALE, "the directory was moved while it was in use", self._describe())
+                raise OSError(errno.ESTALE, "the directory was moved while it was in use", self._format_path())
             self._levels[-2] = parent
         os.close(self.descriptor)
         self._levels.pop()
@@ -73,27 +78,27 @@ class DirectoryStack:
                 os.close(level)
 
     @contextmanager
-    def naming_errors(self, name: str = "") -> Iterator[None]:
-        """Make an `OSError` in the block name the entry's path from the root, instead of a descriptor or a bare name."""
+    def annotate_errors(self, name: str = "") -> Iterator[None]:
+        """Rewrite an `OSError` from the block to show the entry's full path, instead of a descriptor or a bare name."""
         try:
             yield
         except OSError as error:
             if error.errno is None:
                 raise
-            raise OSError(error.errno, error.strerror, self._describe(name)) from None
+            raise OSError(error.errno, error.strerror, self._format_path(name)) from None
 
-    def _describe(self, name: str = "") -> str:
+    def _format_path(self, name: str = "") -> str:
         return shorten_path(os.path.join(self._root, "/".join(filter(None, (*self.names, name)))))
 
 
 def shorten_path(path: str) -> str:
-    """Return a path for an error message. A long one loses its middle."""
+    """Shorten a long path for an error message by removing its middle."""
     half = _SHOWN_PATH_LENGTH_MAX // 2
     return path if len(path) <= _SHOWN_PATH_LENGTH_MAX else f"{path[:half]}...{path[-half:]}"
 
 
 def remove_entry(path: str | os.PathLike[str]) -> None:
-    """Remove a file, a symbolic link or a directory tree. Entries that are already gone are no error."""
+    """Remove a file, a symbolic link or a directory tree. Entries that no longer exist are ignored."""
     parent, name = os.path.split(os.fspath(path).rstrip("/"))
     if name in ("", ".", ".."):
         raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), os.fspath(path))
@@ -106,12 +111,12 @@ def remove_entry(path: str | os.PathLike[str]) -> None:
         while stack.names or pending[0]:
             if pending[-1]:
                 name = pending[-1].pop()
-                with stack.naming_errors(name), suppress(FileNotFoundError):
+                with stack.annotate_errors(name), suppress(FileNotFoundError):
                     _unlink_or_enter(stack, name, pending)
             else:
                 pending.pop()
                 name = stack.leave()
-                with stack.naming_errors(name), suppress(FileNotFoundError):
+                with stack.annotate_errors(name), suppress(FileNotFoundError):
                     os.rmdir(name, dir_fd=stack.descriptor)
     finally:
         stack.close()
@@ -123,5 +128,5 @@ def _unlink_or_enter(stack: DirectoryStack, name: str, pending: list[list[str]])
     except NotADirectoryError:
         os.unlink(name, dir_fd=stack.descriptor)
     else:
-        pending.append([])  # first, so that the levels still match if the directory vanishes now
+        pending.append([])  # append first, so that the levels still match if the directory disappears now
         pending[-1] += os.listdir(stack.path)

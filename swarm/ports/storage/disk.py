@@ -1,7 +1,6 @@
-"""Small functions for files, each one system call or little more.
+"""Thin, stateless wrappers around file system calls.
 
-Paths are text. Errors are the system's `OSError`, which names the path; callers explain what it means. This module
-makes no decisions and keeps no state.
+Paths are strings. Errors are plain `OSError`s that name the path; callers explain what they mean.
 """
 
 from __future__ import annotations
@@ -19,14 +18,14 @@ from attrs import frozen
 from swarm.model.ids import Instant
 from swarm.ports.storage.directory_stack import remove_entry
 
-_PUNCH_KEEPING_SIZE = 0x03
-"""FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE (fallocate(2)); Python has no name for them."""
+_PUNCH_HOLE_FLAGS = 0x03
+"""The fallocate(2) flags FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE, which Python does not define."""
 _STAT_BLOCK_BYTES = 512
 
 
 @frozen
-class FileFacts:
-    """A file's size, the disk space that it really takes, and the time of its last write."""
+class FileUsage:
+    """A file's size, its actual disk usage, and its modification time."""
 
     size_bytes: int
     disk_bytes: int
@@ -34,8 +33,8 @@ class FileFacts:
 
 
 @contextlib.contextmanager
-def opened(path: str, flags: int) -> Iterator[int]:
-    """A descriptor that is closed after the block. A file that this creates is readable only by its owner."""
+def open_descriptor(path: str, flags: int) -> Iterator[int]:
+    """Open a file descriptor that is closed when the block exits. A newly created file is accessible only to its owner."""
     descriptor = os.open(path, flags, 0o600)
     try:
         yield descriptor
@@ -44,8 +43,8 @@ def opened(path: str, flags: int) -> Iterator[int]:
 
 
 def sync_directory(path: str) -> None:
-    """Make the names of the files in a directory durable."""
-    with opened(path, os.O_RDONLY | os.O_DIRECTORY) as directory:
+    """Make a directory's entries durable."""
+    with open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY) as directory:
         os.fsync(directory)
 
 
@@ -55,16 +54,16 @@ def sync_file_system(path: str) -> None:
     This is the only way to make a whole tree durable without an fsync of every entry: on btrfs, an fsync does not commit
     changes to other files. It also waits for the dirty pages of every other writer on that file system.
     """
-    with opened(path, os.O_RDONLY) as descriptor:
+    with open_descriptor(path, os.O_RDONLY) as descriptor:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code), path)
 
 
-def sync_name(path: str) -> None:
-    """Make the name of the file or directory at `path` survive a loss of power.
+def sync_parent_directory(path: str) -> None:
+    """Make the directory entry for `path` durable.
 
-    Does nothing if this user may write to the directory above it but not read it, since it cannot be opened then.
+    Does nothing if this user can write to the parent directory but not read it, since it cannot be opened in that case.
     """
     with contextlib.suppress(PermissionError):
         sync_directory(os.path.dirname(os.path.abspath(path)))
@@ -75,32 +74,34 @@ def read_bytes(path: str) -> bytes:
         return file.read()
 
 
-def boot_id() -> str:
-    """Identifies this boot of the machine. Processes and unflushed writes of earlier boots are gone."""
+def read_boot_id() -> str:
+    """Return the ID of the current boot. Processes and unflushed writes from earlier boots are gone."""
     return read_bytes("/proc/sys/kernel/random/boot_id").decode().strip()
 
 
 def read_at(path: str, offset: int, size: int) -> bytes:
-    """Up to `size` bytes from `offset`; fewer at the end of the file."""
-    with opened(path, os.O_RDONLY) as descriptor:
+    """Read up to `size` bytes at `offset`. Fewer are returned at the end of the file."""
+    with open_descriptor(path, os.O_RDONLY) as descriptor:
         return os.pread(descriptor, size, offset)
 
 
 def read_after_hole(path: str, offset: int, size: int) -> tuple[int, bytes]:
-    """Like `read_at`, and the offset at which the file's content begins. Data read before that offset may have been
-    cleared in the meantime."""
-    with opened(path, os.O_RDONLY) as descriptor:
+    """Read like `read_at`, and return the offset of the file's first data along with the bytes.
+
+    Bytes before that offset may have been cleared by a hole punch in the meantime.
+    """
+    with open_descriptor(path, os.O_RDONLY) as descriptor:
         data = os.pread(descriptor, size, offset)
-        return _first_data(descriptor), data
+        return _seek_data_start(descriptor), data
 
 
-def first_data(path: str) -> int:
-    """The offset at which a file's content begins, after the hole at its start if there is one."""
-    with opened(path, os.O_RDONLY) as descriptor:
-        return _first_data(descriptor)
+def find_data_start(path: str) -> int:
+    """Return the offset of a file's first data, after any leading hole."""
+    with open_descriptor(path, os.O_RDONLY) as descriptor:
+        return _seek_data_start(descriptor)
 
 
-def _first_data(descriptor: int) -> int:
+def _seek_data_start(descriptor: int) -> int:
     try:
         return os.lseek(descriptor, 0, os.SEEK_DATA)
     except OSError as error:
@@ -110,13 +111,13 @@ def _first_data(descriptor: int) -> int:
 
 
 def write_bytes(path: str, data: bytes) -> None:
-    """Write to a file in one system call (usually in /proc or /sys). Creates it if it is missing."""
-    with opened(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) as descriptor:
+    """Write to a file, usually in /proc or /sys, with a single system call. The file is created if it is missing."""
+    with open_descriptor(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC) as descriptor:
         os.write(descriptor, data)
 
 
-def write_new(path: str, data: bytes, mode: int) -> None:
-    """Create a file that must not exist yet. Its content is durable on return, its name is not."""
+def write_new_file(path: str, data: bytes, mode: int) -> None:
+    """Create a file that must not exist yet. On return its content is durable, but its directory entry is not."""
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         file.write(data)
         file.flush()
@@ -124,13 +125,13 @@ def write_new(path: str, data: bytes, mode: int) -> None:
 
 
 def replace_bytes(path: str, data: bytes) -> None:
-    """Replace a file's content atomically: readers see the old or the new content, never a part. Not synced."""
+    """Replace a file's content atomically, so that readers never see a partial write. The file is not synced."""
     write_bytes(path + ".new", data)
     os.replace(path + ".new", path)
 
 
 def append_bytes(path: str, data: bytes) -> None:
-    """Append to a file in one system call. Creates it if it is missing."""
+    """Append to a file with a single system call. The file is created if it is missing."""
     descriptor = open_append(path)
     try:
         os.write(descriptor, data)
@@ -139,7 +140,7 @@ def append_bytes(path: str, data: bytes) -> None:
 
 
 def open_append(path: str) -> int:
-    """A descriptor that writes at the end of a file. Creates the file if it is missing, readable only by its owner."""
+    """Open a file for appending and return its descriptor. A missing file is created, accessible only to its owner."""
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
 
 
@@ -149,9 +150,10 @@ def close(descriptors: Sequence[int]) -> None:
 
 
 def try_lock(descriptor: int) -> bool:
-    """Take the exclusive lock of an open file. False if it is held already.
+    """Try to take an exclusive lock on an open file. Return False if it is already held.
 
-    The lock belongs to the open file, so a child that inherits the descriptor holds it until the child ends.
+    The lock belongs to the open file description, so a child that inherits the descriptor holds it until the child
+    exits.
     """
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -160,48 +162,48 @@ def try_lock(descriptor: int) -> bool:
     return True
 
 
-def facts(path: str) -> FileFacts | None:
-    """The size and time of a file, or None when there is none."""
+def stat_file(path: str) -> FileUsage | None:
+    """Return a file's size and modification time, or None if it does not exist."""
     try:
         found = os.stat(path)
     except FileNotFoundError:
         return None
-    return FileFacts(found.st_size, found.st_blocks * _STAT_BLOCK_BYTES, Instant(found.st_mtime))
+    return FileUsage(found.st_size, found.st_blocks * _STAT_BLOCK_BYTES, Instant(found.st_mtime))
 
 
-def identity(path: str) -> str:
-    """What two paths have in common if they are the same file of one machine."""
+def get_file_identity(path: str) -> str:
+    """Return a string that is equal for two paths if they are the same file on the same host."""
     found = os.stat(path)
-    return f"{boot_id()}/{found.st_dev}/{found.st_ino}"
+    return f"{read_boot_id()}/{found.st_dev}/{found.st_ino}"
 
 
 def is_directory(path: str) -> bool:
-    """Whether the path is a directory, or a link to one."""
+    """Return True if the path is a directory or a link to one."""
     return os.path.isdir(path)
 
 
-def may_enter(path: str) -> bool:
-    """Whether this process may make the directory its working directory."""
+def can_enter_directory(path: str) -> bool:
+    """Return True if this process can use the directory as its working directory."""
     return os.access(path, os.X_OK)
 
 
-def lets_others_pass(path: str) -> bool:
-    """Whether every user may pass through the directory to what is below it."""
+def is_world_searchable(path: str) -> bool:
+    """Return True if every user has search (execute) permission on the directory."""
     return bool(os.stat(path).st_mode & 0o001)
 
 
 def is_executable(path: str) -> bool:
-    """Whether the path is a file that this process may execute."""
+    """Return True if the path is a file that this process can execute."""
     return os.path.isfile(path) and os.access(path, os.X_OK)
 
 
 def is_file(path: str) -> bool:
-    """Whether the path is a regular file, or a link to one."""
+    """Return True if the path is a regular file or a link to one."""
     return os.path.isfile(path)
 
 
 def list_directory(path: str) -> list[str]:
-    """The names in a directory; empty when it does not exist."""
+    """Return the names in a directory, or an empty list if it does not exist."""
     try:
         return os.listdir(path)
     except FileNotFoundError:
@@ -213,9 +215,12 @@ def make_directory(path: str, mode: int = 0o700) -> None:
     os.makedirs(path, mode=mode, exist_ok=True)
 
 
-def give_to(path: str, user_id: int, group_id: int) -> None:
-    """Change a file's owner; -1 leaves the user or the group as it is. Raises `PermissionError`, also for an ID that this
-    process's user namespace does not have."""
+def change_owner(path: str, user_id: int, group_id: int) -> None:
+    """Change a file's owner and group; -1 leaves either unchanged.
+
+    Raises `PermissionError` if that is not allowed, including for an ID that is not mapped in this process's user
+    namespace.
+    """
     try:
         os.chown(path, user_id, group_id)
     except OSError as error:
@@ -230,7 +235,7 @@ def set_mode(path: str, mode: int) -> None:
 
 
 def remove_empty_directory(path: str) -> bool:
-    """Remove an empty directory. False when it is busy or not empty; True when it is gone."""
+    """Remove an empty directory. Return False if it is busy or not empty, and True if it no longer exists."""
     try:
         os.rmdir(path)
     except FileNotFoundError:
@@ -252,9 +257,9 @@ def truncate(path: str, size: int) -> None:
 
 
 def punch_hole(path: str, offset: int, size: int) -> bool:
-    """Free the disk space of a range while the file keeps its size. False if the file system cannot do that."""
-    with opened(path, os.O_RDWR) as descriptor:
-        if _fallocate()(descriptor, _PUNCH_KEEPING_SIZE, offset, size) == 0:
+    """Deallocate a range of a file without changing its size. Return False if the file system does not support that."""
+    with open_descriptor(path, os.O_RDWR) as descriptor:
+        if _load_fallocate()(descriptor, _PUNCH_HOLE_FLAGS, offset, size) == 0:
             return True
         code = ctypes.get_errno()
     if code in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
@@ -263,7 +268,7 @@ def punch_hole(path: str, offset: int, size: int) -> bool:
 
 
 @cache
-def _fallocate() -> Callable[..., int]:
+def _load_fallocate() -> Callable[..., int]:
     function = ctypes.CDLL(None, use_errno=True).fallocate
     function.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
     function.restype = ctypes.c_int

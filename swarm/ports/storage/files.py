@@ -1,7 +1,7 @@
-"""The small-files port: a node's few files, each written as a whole and durable once `write` returns.
+"""The small-files port: a node's few files, each written atomically and durable once `write` returns.
 
-It is for identity and settings, a few kilobytes each. Calls block for the milliseconds that a disk takes, and happen
-only at starts, joins and renewals. The Raft log has a port of its own.
+It stores identity and settings, a few kilobytes per file. Calls block for a few milliseconds of disk I/O, and are only
+made at startup, on join and on renewal. The Raft log has its own port.
 """
 
 from __future__ import annotations
@@ -15,30 +15,30 @@ from pathlib import Path
 from typing import Any, BinaryIO, Protocol
 
 from swarm.ports.storage.directory_stack import remove_entry
-from swarm.ports.storage.disk import sync_directory, sync_name, write_new
-from swarm.ports.storage.paths import state_dir_flag
+from swarm.ports.storage.disk import sync_directory, sync_parent_directory, write_new_file
+from swarm.ports.storage.paths import format_state_dir_flag
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-LOCK_NAME = "lock"
+LOCK_FILE_NAME = "lock"
 TEMPORARY_SUFFIX = ".new"
 """The suffix of a file that is being written."""
 DIRECTORY_MODE = 0o700
 
 
 class StateDirError(SwarmError):
-    """The state directory cannot be used. The text names the path, and says why and what to do."""
+    """The state directory cannot be used. The message gives the path, the reason and a remedy."""
 
 
 def parse_json(data: bytes) -> Any:
-    """The value in a JSON file. Raises ValueError for anything else, also for what is nested too deeply to be read."""
+    """Parse the content of a JSON file. Raises `ValueError` if it is invalid or nested too deeply."""
     try:
         return json.loads(data)
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("the JSON is nested too deeply") from None
 
 
 class Files(Protocol):
-    """Files by name (`/` separates directories), relative to a root directory that only this process uses."""
+    """A set of named files under a root directory that only this process uses. `/` separates directories in names."""
 
     @property
     def root(self) -> Path:
@@ -46,19 +46,19 @@ class Files(Protocol):
         ...
 
     def read(self, name: str) -> bytes | None:
-        """The content of the file; None when there is none."""
+        """Return the content of a file, or None if it does not exist."""
         ...
 
     def write(self, name: str, data: bytes, *, mode: int = 0o600) -> None:
-        """Replace the whole file. After a crash it has the old content or the new, never a mixture."""
+        """Replace a file atomically. After a crash it has either the old or the new content, never a mixture."""
         ...
 
     def remove(self, name: str) -> None:
         """Remove a file, or a directory and everything in it. Does nothing if it does not exist."""
         ...
 
-    def names(self) -> list[str]:
-        """The names in the root directory, sorted."""
+    def list_names(self) -> list[str]:
+        """Return the sorted names in the root directory."""
         ...
 
     def close(self) -> None:
@@ -83,7 +83,7 @@ class DiskFiles:
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise _os_error(self._root / name, "read", error) from None
+            raise _make_state_dir_error(self._root / name, "read", error) from None
 
     def write(self, name: str, data: bytes, *, mode: int = 0o600) -> None:
         """Write a temporary file, sync it, rename it, and sync the directory."""
@@ -92,13 +92,13 @@ class DiskFiles:
         try:
             self._ensure_directory(path.parent)
             temporary.unlink(missing_ok=True)
-            write_new(str(temporary), data, mode)
+            write_new_file(str(temporary), data, mode)
             temporary.rename(path)
             sync_directory(str(path.parent))
         except OSError as error:
             with contextlib.suppress(OSError):
                 temporary.unlink()
-            raise _os_error(path, "written", error) from None
+            raise _make_state_dir_error(path, "written", error) from None
 
     def remove(self, name: str) -> None:
         path = self._root / name
@@ -107,9 +107,9 @@ class DiskFiles:
             if path.parent.is_dir():
                 sync_directory(str(path.parent))
         except OSError as error:
-            raise _os_error(path, "removed", error) from None
+            raise _make_state_dir_error(path, "removed", error) from None
 
-    def names(self) -> list[str]:
+    def list_names(self) -> list[str]:
         return sorted(entry.name for entry in self._root.iterdir())
 
     def close(self) -> None:
@@ -128,33 +128,33 @@ class DiskFiles:
         sync_directory(str(path.parent))
 
 
-def _make_root(root: Path) -> None:
-    """Create a state directory if it is missing. Its name, and those of new parents, survive a loss of power."""
+def _create_state_dir(root: Path) -> None:
+    """Create a state directory if it is missing, and make it and any new parents durable."""
     missing = [path for path in (root, *root.parents) if not path.exists()]
     root.mkdir(mode=DIRECTORY_MODE, parents=True, exist_ok=True)
     for path in missing:
-        sync_name(str(path))
+        sync_parent_directory(str(path))
 
 
 def lock_directory(root: Path) -> DiskFiles:
-    """Create the directory if it is missing, lock it for this process, and close it to other users."""
+    """Create the directory if it is missing, lock it for this process, and make it inaccessible to other users."""
     try:
-        _make_root(root)
-        lock = os.open(root / LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)
+        _create_state_dir(root)
+        lock = os.open(root / LOCK_FILE_NAME, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
-        raise _os_error(root, "used as a state directory", error) from None
+        raise _make_state_dir_error(root, "used as a state directory", error) from None
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         holder = os.pread(lock, 32, 0).decode("ascii", "replace").strip()
         os.close(lock)
         if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
-            raise _os_error(root / LOCK_NAME, "locked", error) from None
+            raise _make_state_dir_error(root / LOCK_FILE_NAME, "locked", error) from None
         who = f"process {holder}" if holder else "another process"
         raise StateDirError(
             ErrorCode.EXISTS,
-            f"a node already runs with the state directory {root} ({who}): use it as it is, stop it with "
-            f"`swarm stop{state_dir_flag(root)}`, or name another directory with --state-dir",
+            f"a node already runs with the state directory {root} ({who}): keep using that node, stop it with "
+            f"`swarm stop{format_state_dir_flag(root)}`, or specify another directory with --state-dir",
             {"pid": holder, "path": str(root)},
         ) from None
     try:
@@ -162,17 +162,18 @@ def lock_directory(root: Path) -> DiskFiles:
             root.chmod(DIRECTORY_MODE)
     except OSError as error:
         os.close(lock)
-        raise _os_error(root, "used as a state directory", error) from None
-    with contextlib.suppress(OSError):  # a full disk has no room for the number; others then read "another process"
+        raise _make_state_dir_error(root, "used as a state directory", error) from None
+    # the PID cannot be written on a full disk; other processes then report "another process"
+    with contextlib.suppress(OSError):
         os.ftruncate(lock, 0)
         os.pwrite(lock, f"{os.getpid()}\n".encode("ascii"), 0)
     return DiskFiles(root, lock)
 
 
-def is_in_use(root: Path) -> bool:
-    """Whether a daemon uses this directory. False when the directory does not exist."""
+def is_state_dir_in_use(root: Path) -> bool:
+    """Return True if a daemon holds this directory's lock. Return False if the directory does not exist."""
     try:
-        lock = os.open(root / LOCK_NAME, os.O_RDONLY)
+        lock = os.open(root / LOCK_FILE_NAME, os.O_RDONLY)
     except FileNotFoundError:
         return False
     try:
@@ -185,21 +186,21 @@ def is_in_use(root: Path) -> bool:
 
 
 def open_log(root: Path, name: str) -> BinaryIO:
-    """The log file of a daemon, opened for appending. Creates its directory if it is missing."""
+    """Open a daemon's log file for appending. Its directory is created if it is missing."""
     try:
-        _make_root(root)
+        _create_state_dir(root)
         return (root / name).open("ab")
     except OSError as error:
-        raise _os_error(root, "used as a state directory", error) from None
+        raise _make_state_dir_error(root, "used as a state directory", error) from None
 
 
-def _os_error(path: Path, what: str, error: OSError) -> StateDirError:
+def _make_state_dir_error(path: Path, action: str, error: OSError) -> StateDirError:
     if error.errno in (errno.EACCES, errno.EPERM):
-        advice = "; run as its owner or as root, or name another directory with --state-dir"
-        return StateDirError(ErrorCode.DENIED, f"{path} cannot be {what}: permission denied{advice}")
+        advice = "; run as the directory's owner or as root, or specify another directory with --state-dir"
+        return StateDirError(ErrorCode.DENIED, f"{path} cannot be {action}: permission denied{advice}")
     if error.errno == errno.EROFS:
-        advice = "; name another directory with --state-dir"
-        return StateDirError(ErrorCode.DENIED, f"{path} cannot be {what}: the file system is read-only{advice}")
+        advice = "; specify another directory with --state-dir"
+        return StateDirError(ErrorCode.DENIED, f"{path} cannot be {action}: the file system is read-only{advice}")
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return StateDirError(ErrorCode.UNAVAILABLE, f"{path} cannot be {what}: the disk is full; free some space")
-    return StateDirError(ErrorCode.UNAVAILABLE, f"{path} cannot be {what}: {error.strerror or error}")
+        return StateDirError(ErrorCode.UNAVAILABLE, f"{path} cannot be {action}: the disk is full; free some space")
+    return StateDirError(ErrorCode.UNAVAILABLE, f"{path} cannot be {action}: {error.strerror or error}")

@@ -1,10 +1,10 @@
-"""Tells a node's state directory from one that has other files."""
+"""Distinguishes a node's state directory from a directory that holds unrelated files."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from swarm.ports.storage.files import LOCK_NAME, TEMPORARY_SUFFIX, StateDirError
+from swarm.ports.storage.files import LOCK_FILE_NAME, TEMPORARY_SUFFIX, StateDirError
 from swarm.ports.storage.paths import (
     DOCKER_SOCKET_NAME,
     LEAVING_FILE,
@@ -17,7 +17,7 @@ from swarm.ports.storage.paths import (
 )
 from swarm.runtime.errors import ErrorCode
 
-_OURS = frozenset(
+_NODE_ENTRY_NAMES = frozenset(
     {
         NODE_FILE,
         "pki",
@@ -34,17 +34,18 @@ _OURS = frozenset(
         "run.sock",  # unused, but an earlier version may have left it behind
         DOCKER_SOCKET_NAME,
         LOG_NAME,
-        LOCK_NAME,
+        LOCK_FILE_NAME,
     }
 )
-_OF_FILE_SYSTEMS = "lost+found"
-"""Found in the root of a new file system, and of one that holds the whole machine."""
+_LOST_AND_FOUND = "lost+found"
+"""The directory that exists at the root of a new file system, and also at the root of the host's."""
 
 
-def refuse_foreign(root: Path) -> None:
-    """Raise PRECONDITION when the directory holds other files, so that the node's files are never mixed with them.
+def check_no_foreign_files(root: Path) -> None:
+    """Raise PRECONDITION if the directory holds unrelated files, so that the node's files are never mixed with them.
 
-    One matching name is not a sign of a node: many directories have a `tasks`, and `/` would be closed to its users.
+    One matching name does not prove that the directory belongs to a node, since many directories contain an entry named
+    `tasks`. A mistake would be costly: using `/` as the state directory would make it inaccessible to other users.
     """
     try:
         names = {entry.name for entry in root.iterdir()}
@@ -52,14 +53,16 @@ def refuse_foreign(root: Path) -> None:
         return
     except NotADirectoryError:
         raise StateDirError(
-            ErrorCode.PRECONDITION, f"{root} is not a directory; name another one with --state-dir"
+            ErrorCode.PRECONDITION, f"{root} is not a directory; specify a directory with --state-dir"
         ) from None
     except OSError:
         return  # locking it will report the problem
-    others = sorted(name for name in names - {_OF_FILE_SYSTEMS} if name.removesuffix(TEMPORARY_SUFFIX) not in _OURS)
+    others = sorted(
+        name for name in names - {_LOST_AND_FOUND} if name.removesuffix(TEMPORARY_SUFFIX) not in _NODE_ENTRY_NAMES
+    )
     if others and NODE_FILE not in names:
         raise StateDirError(
             ErrorCode.PRECONDITION,
-            f"{root} is not empty and holds no node ({', '.join(others[:3])}{', ...' if len(others) > 3 else ''}): name an "
+            f"{root} is not empty and holds no node ({', '.join(others[:3])}{', ...' if len(others) > 3 else ''}): specify an "
             "empty or new directory with --state-dir",
         )

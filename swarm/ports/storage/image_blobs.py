@@ -1,6 +1,7 @@
-"""Layers and manifests of images as files, each named by its SHA-256. A blob can be read while it still grows.
+"""Stores image layers and manifests as files named by their SHA-256. A blob can be read while it is still being written.
 
-The folder is a cache: an engine has the same content. A blob that broke off keeps what has arrived, for whoever asks next.
+The directory is only a cache, since an engine has the same content. An interrupted blob keeps its data so that the next
+request can resume it.
 """
 
 from __future__ import annotations
@@ -15,98 +16,103 @@ import trio
 
 from swarm.ports.storage import disk
 
-PART_BYTES = 256 * 1024
-SPARE_BYTES = 64 * 1024 * 1024
-"""What stays free on the disk, which the node's own log needs too."""
-ABANDONED_S = 600.0
-"""An upload is deleted that has got nothing for so long."""
-UNKNOWN = -1
-"""The size or depth of a blob whose sender has not answered yet."""
+READ_CHUNK_BYTES = 256 * 1024
+RESERVED_DISK_BYTES = 64 * 1024 * 1024
+"""The disk space that is kept free, since the node's own log needs it too."""
+UPLOAD_IDLE_TIMEOUT_S = 600.0
+"""Seconds without data after which an upload is deleted."""
+UNKNOWN_SIZE_OR_DEPTH = -1
+"""The size or depth of a blob whose sender has not responded yet."""
 
 
-class BlobBroken(Exception):
-    """The blob is not complete, and nobody is completing it now. The text says why, for users."""
+class BlobError(Exception):
+    """The blob is incomplete, and no transfer is completing it. The message explains why and is suitable for users."""
 
 
-class NoRoom(BlobBroken):
-    """The disk has no room for the blob."""
+class BlobDiskFull(BlobError):
+    """There is not enough free disk space for the blob."""
 
 
 class Blob:
-    """One file, written by one task and read by any number."""
+    """A blob file with one writer and any number of readers."""
 
-    def __init__(self, path: Path, digest: str, free: Callable[[Path], int]) -> None:
+    def __init__(self, path: Path, digest: str, get_free_bytes: Callable[[Path], int]) -> None:
         self.digest = digest
-        self.size = UNKNOWN
+        self.size = UNKNOWN_SIZE_OR_DEPTH
         self.have = 0
-        """Bytes that have arrived."""
-        self.depth = UNKNOWN
-        """Number of nodes between this blob and a complete copy. A reader's own depth is higher, so nodes never wait for each
-        other in a circle."""
+        """The number of bytes received so far."""
+        self.depth = UNKNOWN_SIZE_OR_DEPTH
+        """The number of nodes between this blob and a complete copy. A reader always has a greater depth, so nodes
+        cannot wait for each other in a cycle.
+        """
         self.is_whole = False
-        self.error: BlobBroken | None = None
+        self.error: BlobError | None = None
         self.readers = 0
         self.used_at = trio.current_time()
-        """When it was last written or read."""
+        """The time at which the blob was last written or read."""
         self._path = path
-        self._free = free
+        self._get_free_bytes = get_free_bytes
         self._hash = hashlib.sha256()
         self._changed = trio.Event()
         self._file = -1
-        """The descriptor that it is written to."""
+        """The file descriptor for writing, or -1 if the file is not open."""
 
-    def begin(self, size: int, depth: int) -> None:
-        """The sender has answered. After a break the blob keeps its first depth, on which its readers rely."""
-        if self.size not in (UNKNOWN, size):
-            raise BlobBroken(f"it has {size} bytes at one node and {self.size} at another")
-        free = self._free(self._path.parent) - SPARE_BYTES
+    def start_receiving(self, size: int, depth: int) -> None:
+        """Record the size and depth that the sender announced. A resumed blob keeps its original depth, which its
+        readers rely on.
+        """
+        if self.size not in (UNKNOWN_SIZE_OR_DEPTH, size):
+            raise BlobError(f"one node reports the blob's size as {size} bytes and another as {self.size}")
+        free = self._get_free_bytes(self._path.parent) - RESERVED_DISK_BYTES
         if size - self.have > max(0, free):
-            raise NoRoom(f"a layer needs {megabytes(size - self.have)}, and {megabytes(max(0, free))} are free")
+            raise BlobDiskFull(
+                f"a layer needs {format_megabytes(size - self.have)}, and {format_megabytes(max(0, free))} are free"
+            )
         self.size = size
-        if self.depth == UNKNOWN:
+        if self.depth == UNKNOWN_SIZE_OR_DEPTH:
             self.depth = depth
-        self._wake()
+        self._notify_readers()
 
     def write(self, data: bytes) -> None:
-        """Add bytes at the end. Raises `NoRoom`."""
-        if self.have + len(data) > self.size != UNKNOWN:
-            raise BlobBroken("more bytes came than were announced")
+        """Append data to the blob. Raises `BlobDiskFull` if the disk is full."""
+        if self.have + len(data) > self.size != UNKNOWN_SIZE_OR_DEPTH:
+            raise BlobError("received more bytes than were announced")
         try:
             if self._file < 0:
                 self._file = disk.open_append(str(self._path))
-            _write(self._file, data)
+            _write_all(self._file, data)
         except OSError as error:
-            self._start_over()
+            self._discard_data()
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                raise NoRoom("the disk is full") from None
-            raise BlobBroken(f"it cannot be written: {error.strerror}") from None
+                raise BlobDiskFull("the disk is full") from None
+            raise BlobError(f"cannot write the blob: {error.strerror}") from None
         self._hash.update(data)
         self.have += len(data)
-        self._wake()
+        self._notify_readers()
 
-    def end(self) -> None:
-        """All bytes are here. Raises `BlobBroken` if they are not what the digest says; then nothing of them is kept."""
+    def finish(self) -> None:
+        """Verify the digest and mark the blob complete. On a mismatch, discard the data and raise `BlobError`."""
         if f"sha256:{self._hash.hexdigest()}" != self.digest:
-            self._start_over()
-            raise BlobBroken("what arrived does not match its digest")
+            self._discard_data()
+            raise BlobError("the received data does not match its digest")
         self._close()
         self.size, self.is_whole, self.depth = self.have, True, 0
-        self._wake()
+        self._notify_readers()
 
-    def fail(self, error: BlobBroken) -> None:
-        """Readers get the error. What has arrived stays, for the next who asks."""
+    def fail(self, error: BlobError) -> None:
+        """Fail the blob's readers with `error`. The data received so far is kept for the next attempt."""
         self.error = error
-        self._wake()
+        self._notify_readers()
 
-    async def begun(self) -> None:
-        """Wait until its size is known. Raises `BlobBroken`."""
-        while self.size == UNKNOWN and self.error is None:
+    async def wait_for_size(self) -> None:
+        """Wait until the blob's size is known. Raises `BlobError`."""
+        while self.size == UNKNOWN_SIZE_OR_DEPTH and self.error is None:
             await self._changed.wait()
         if self.error is not None:
             raise self.error
 
     async def read(self, start: int = 0) -> AsyncGenerator[bytes, None]:
-        """The bytes from `start`, also those that have not arrived yet. Raises `BlobBroken`."""
+        """Yield the blob's data from `start`, waiting for data that has not arrived yet. Raises `BlobError`."""
         descriptor = os.open(self._path, os.O_RDONLY | os.O_CREAT, 0o600)
         self.readers += 1
         try:
@@ -116,7 +122,7 @@ class Blob:
                 if start >= self.have:
                     await self._changed.wait()
                     continue
-                data = os.pread(descriptor, min(PART_BYTES, self.have - start), start)
+                data = os.pread(descriptor, min(READ_CHUNK_BYTES, self.have - start), start)
                 start += len(data)
                 yield data
         finally:
@@ -124,15 +130,15 @@ class Blob:
             self.readers -= 1
             self.used_at = trio.current_time()
 
-    async def content(self) -> bytes:
-        """All of it, after its digest was checked. For manifests, which are small."""
+    async def read_all(self) -> bytes:
+        """Return the whole blob once its digest has been verified. Intended for manifests, which are small."""
         while not self.is_whole:
             if self.error is not None:
                 raise self.error
             await self._changed.wait()
         return b"".join([part async for part in self.read()])
 
-    def _start_over(self) -> None:
+    def _discard_data(self) -> None:
         self._close()
         self._path.unlink(missing_ok=True)
         self.have, self._hash = 0, hashlib.sha256()
@@ -142,14 +148,14 @@ class Blob:
             os.close(self._file)
             self._file = -1
 
-    def _wake(self) -> None:
+    def _notify_readers(self) -> None:
         self.used_at = trio.current_time()
         self._changed.set()
         self._changed = trio.Event()
 
 
-class Upload:
-    """A blob whose digest is known at its end."""
+class BlobUpload:
+    """A blob being uploaded, whose digest is only known at the end."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -159,64 +165,64 @@ class Upload:
         self._file = disk.open_append(str(path))
 
     def write(self, data: bytes) -> None:
-        """Add bytes at the end. Raises `OSError`."""
-        _write(self._file, data)
+        """Append data to the upload. Raises `OSError`."""
+        _write_all(self._file, data)
         self._hash.update(data)
         self.size += len(data)
         self.written_at = trio.current_time()
 
-    def end(self) -> str:
-        """The digest of everything that was written."""
+    def finish(self) -> str:
+        """Close the file and return the digest of everything that was written."""
         os.close(self._file)
         self._file = -1
         return f"sha256:{self._hash.hexdigest()}"
 
     def drop(self) -> None:
-        """Delete it."""
+        """Delete the upload."""
         if self._file >= 0:
             os.close(self._file)
         self.path.unlink(missing_ok=True)
 
 
-class Blobs:
-    """A folder of blobs, emptied at the start."""
+class BlobStore:
+    """A directory of blobs, which is emptied at startup."""
 
-    def __init__(self, folder: Path, free: Callable[[Path], int] | None = None) -> None:
-        """`free` returns the free bytes of a folder's disk."""
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for left in folder.iterdir():
+    def __init__(self, directory: Path, get_free_bytes: Callable[[Path], int] | None = None) -> None:
+        """Create or empty the directory. `get_free_bytes` returns the free bytes on a directory's disk."""
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for left in directory.iterdir():
             left.unlink()
-        self.folder = folder
-        self._free = free or free_bytes
-        self._all: dict[str, Blob] = {}
-        self.uploads: dict[str, Upload] = {}
-        """Those that have not ended, by name."""
+        self.folder = directory
+        self._get_free_bytes = get_free_bytes or free_bytes
+        self._blobs: dict[str, Blob] = {}
+        self.uploads: dict[str, BlobUpload] = {}
+        """The unfinished uploads, by name."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing is here or on its way."""
-        return not (self._all or self.uploads)
+        """Whether there are no blobs and no uploads."""
+        return not (self._blobs or self.uploads)
 
     def find(self, digest: str) -> Blob | None:
-        """A blob that is complete or on its way."""
-        blob = self._all.get(digest)
+        """Return the blob if it is complete or being received, otherwise None."""
+        blob = self._blobs.get(digest)
         return None if blob is None or blob.error is not None else blob
 
-    def error_of(self, digest: str) -> BlobBroken | None:
-        """Why a blob did not arrive; None for every other one."""
-        blob = self._all.get(digest)
+    def get_error(self, digest: str) -> BlobError | None:
+        """Return the error of a blob that failed, or None for any other blob."""
+        blob = self._blobs.get(digest)
         return None if blob is None else blob.error
 
-    def bytes_of(self, digest: str) -> int:
-        """How much of a blob is here."""
-        blob = self._all.get(digest)
+    def get_received_bytes(self, digest: str) -> int:
+        """Return the number of bytes of a blob that have been received."""
+        blob = self._blobs.get(digest)
         return 0 if blob is None else blob.have
 
     def new(self, digest: str) -> Blob:
-        """A blob to fill. One that failed goes on where it ended, and its former readers have gone."""
-        found = self._all.get(digest)
+        """Return a blob to write to. A blob that failed earlier, and whose readers have left, resumes where it stopped."""
+        found = self._blobs.get(digest)
         if found is None:
-            found = self._all[digest] = Blob(self._path(digest), digest, self._free)
+            found = self._blobs[digest] = Blob(self._get_blob_path(digest), digest, self._get_free_bytes)
         found.error = None
         return found
 
@@ -224,59 +230,61 @@ class Blobs:
         """Store a small blob, such as a manifest."""
         blob = self.new(f"sha256:{hashlib.sha256(data).hexdigest()}")
         if not blob.is_whole and blob.have == 0:
-            blob.begin(len(data), 0)
+            blob.start_receiving(len(data), 0)
             blob.write(data)
-            blob.end()
+            blob.finish()
         return blob
 
-    def upload(self, name: str) -> Upload:
-        """Begin a blob of unknown digest under a name of its own."""
-        made = self.uploads[name] = Upload(self.folder / name)
+    def start_upload(self, name: str) -> BlobUpload:
+        """Start an upload of a blob whose digest is not known yet, under a temporary name."""
+        made = self.uploads[name] = BlobUpload(self.folder / name)
         return made
 
-    def adopt(self, upload: Upload, digest: str) -> None:
-        """Take over an upload that has ended. It is dropped if the same blob is here or on its way."""
+    def adopt(self, upload: BlobUpload, digest: str) -> None:
+        """Turn a finished upload into a blob. The upload is discarded if that blob is already present or being received."""
         if self.find(digest) is not None:
             upload.drop()
             return
-        blob = Blob(self._path(digest), digest, self._free)
-        upload.path.rename(self._path(digest))
+        blob = Blob(self._get_blob_path(digest), digest, self._get_free_bytes)
+        upload.path.rename(self._get_blob_path(digest))
         blob.have = blob.size = upload.size
         blob.depth, blob.is_whole = 0, True
-        self._all[digest] = blob
+        self._blobs[digest] = blob
 
     def drop_unused(self, unused_s: float) -> int:
-        """Delete complete blobs that nobody has read for so long, and abandoned uploads. Returns the blobs' bytes."""
+        """Delete abandoned uploads, and complete or failed blobs that have been unused for `unused_s`. Return the size
+        of the deleted blobs.
+        """
         before, freed = trio.current_time() - unused_s, 0
         for name, upload in [*self.uploads.items()]:
-            if upload.written_at < trio.current_time() - ABANDONED_S:
+            if upload.written_at < trio.current_time() - UPLOAD_IDLE_TIMEOUT_S:
                 del self.uploads[name]
                 upload.drop()
-        for digest, blob in [*self._all.items()]:
+        for digest, blob in [*self._blobs.items()]:
             is_used = blob.readers or not (blob.is_whole or blob.error) or blob.used_at > before
             if not is_used:
                 freed += blob.have
-                del self._all[digest]
-                self._path(digest).unlink(missing_ok=True)
+                del self._blobs[digest]
+                self._get_blob_path(digest).unlink(missing_ok=True)
         return freed
 
-    def _path(self, digest: str) -> Path:
+    def _get_blob_path(self, digest: str) -> Path:
         return self.folder / digest.partition(":")[2]
 
 
-def _write(descriptor: int, data: bytes) -> None:
-    """Write everything. On a full disk, the part that did not fit raises `OSError`."""
+def _write_all(descriptor: int, data: bytes) -> None:
+    """Write all of `data`, retrying short writes. Raises `OSError` if the disk is full."""
     rest = memoryview(data)
     while rest:
         rest = rest[os.write(descriptor, rest) :]
 
 
-def free_bytes(folder: Path) -> int:
-    """What unprivileged programs may still write to the folder's disk."""
-    disk = os.statvfs(folder)
+def free_bytes(directory: Path) -> int:
+    """Return the space that unprivileged processes can still use on the directory's disk."""
+    disk = os.statvfs(directory)
     return disk.f_bavail * disk.f_frsize
 
 
-def megabytes(count: int) -> str:
-    """A size for people: `90 MB`."""
-    return f"{count / 1e6:.{0 if count >= 10e6 else 1}f} MB"
+def format_megabytes(size_bytes: int) -> str:
+    """Format a size in megabytes for display, such as `90 MB`."""
+    return f"{size_bytes / 1e6:.{0 if size_bytes >= 10e6 else 1}f} MB"

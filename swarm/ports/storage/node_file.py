@@ -1,4 +1,4 @@
-"""The content of `node.json`: a node's identity and settings, which it remembers between runs. Pure."""
+"""The content of `node.json`: the identity and settings that a node persists between runs."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from attrs import field, frozen
 from swarm.model.ids import ClusterId, Instant, NodeId, RaftId
 from swarm.model.states import Role
 from swarm.ports.storage.files import parse_json
-from swarm.ports.storage.paths import ENGINE_MOUNTS, NO_SOCKET
+from swarm.ports.storage.paths import DOCKER_SOCKET_DISABLED, ENGINE_MOUNTS
 
 NODE_FILE_FORMAT = 1
 
 
-class NewerFormat(ValueError):
-    """A newer version of swarm wrote the file."""
+class NewerFormatError(ValueError):
+    """The file was written by a newer version of swarm."""
 
 
 @frozen
 class NodeFile:
-    """Fields are only added, with defaults."""
+    """A node's persistent identity and settings. For compatibility, fields are only ever added, and must have defaults."""
 
     node_id: NodeId
     cluster_id: ClusterId
@@ -30,46 +30,55 @@ class NodeFile:
     """The role that the node joined with, or was last promoted or demoted to."""
     hostname: str = ""
     listen: str = ""
-    """host:port to listen on as a manager; empty for a worker that never was one."""
+    """The host:port to listen on as a manager. Empty for a worker that has never been a manager."""
     advertise: str = ""
-    """host:port at which other nodes reach this one."""
+    """The host:port at which other nodes reach this node."""
     advertise_found: bool = False
-    """The address was not set by the operator. It is determined again whenever this node starts as a manager, since
-    machines move."""
+    """Whether `advertise` was detected rather than set by the operator. If so, it is detected again whenever this node
+    starts as a manager, since addresses change.
+    """
     labels: dict[str, str] = field(factory=dict)
     executors: tuple[str, ...] = ()
-    """Names of the executors that the operator chose; empty for all that work here."""
+    """The names of the executors that the operator selected. Empty means all that work on this host."""
     generic: tuple[str, ...] = ()
-    """User-defined resources of this machine, as `gpu=2` or `gpu=UUID1`."""
+    """This host's user-defined resources, such as `gpu=2` or `gpu=UUID1`."""
     managers: tuple[str, ...] = ()
-    """host:port of every manager in the latest list."""
+    """The host:port of every manager in the most recent list."""
     former_managers: tuple[str, ...] = ()
-    """host:port of former managers, latest first. They may be managers again when none of the others answers."""
+    """The host:port of each former manager, most recent first. They are tried if no current manager responds, since
+    they may be managers again.
+    """
     raft_id: RaftId = RaftId(0)
-    """0 for a node that is not a Raft member."""
+    """The node's Raft ID, or 0 if it is not a Raft member."""
     joined_at: Instant = Instant(0.0)
     format: int = NODE_FILE_FORMAT
     data_path_port: int = 0
-    """The operator's option when the node founded its cluster, stored so that the same command can start it again."""
+    """The data path port that the operator gave when this node bootstrapped its cluster. It is stored so that the same
+    command can restart the node.
+    """
     autolock: bool = False
-    """The same for this option."""
+    """The autolock option given at bootstrap, stored so that the same command can restart the node."""
     signers: tuple[str, ...] = ()
-    """The same for the URLs of `--external-ca`."""
+    """The `--external-ca` URLs given at bootstrap, stored so that the same command can restart the node."""
     docker_socket: str = ""
-    """The path at which this node serves Docker's API; `none` for nowhere, empty for the state directory."""
+    """The socket path on which this node serves the Docker API. `none` disables it, and empty means the state directory."""
     docker_group: str = ""
-    """The group whose members may open that socket too."""
+    """The group whose members may also open the Docker API socket."""
     docker_mounts: str = ""
-    """What containers that mount the engine's socket get: `engine` for that, else this node's."""
+    """The socket that containers get when they mount the engine's socket. `engine` selects the engine's real socket,
+    and any other value selects this node's Docker API socket.
+    """
     http: str = ""
-    """host:port at which this node serves its metrics and pages; empty for nowhere but Docker's socket."""
+    """The host:port on which this node serves metrics and web pages. If empty, they are served only on the Docker API
+    socket.
+    """
     refuses: tuple[str, ...] = ()
-    """Kinds of power over this machine that no task gets."""
+    """The kinds of host privileges that this node denies to all tasks."""
 
     @property
     def serves_containers(self) -> bool:
-        """Whether containers get this node's socket in place of the engine's."""
-        return self.docker_socket != NO_SOCKET and self.docker_mounts != ENGINE_MOUNTS
+        """Whether containers get this node's socket instead of the engine's."""
+        return self.docker_socket != DOCKER_SOCKET_DISABLED and self.docker_mounts != ENGINE_MOUNTS
 
 
 def encode_node(node: NodeFile) -> bytes:
@@ -77,34 +86,34 @@ def encode_node(node: NodeFile) -> bytes:
 
 
 def decode_node(data: bytes) -> NodeFile:
-    """The content of the file. Raises `NewerFormat`, or `ValueError` with what is wrong."""
+    """Parse the content of `node.json`. Raises `NewerFormatError`, or `ValueError` if it is invalid."""
     plain = parse_json(data)
     if not isinstance(plain, dict):
-        raise ValueError("it is not a JSON object")
+        raise ValueError("the file is not a JSON object")
     written_by = plain.get("format", NODE_FILE_FORMAT)
     if not isinstance(written_by, int) or written_by > NODE_FILE_FORMAT:
-        raise NewerFormat(f"was written by a newer version of swarm (format {written_by})")
+        raise NewerFormatError(f"was written by a newer version of swarm (format {written_by})")
     try:
         node = _CONVERTER.structure(plain, NodeFile)
     except cattrs.BaseValidationError as error:
         raise ValueError(cattrs.transform_error(error)[0]) from None
     if not node.node_id or not node.cluster_id:
-        raise ValueError("it names no node or no cluster")
+        raise ValueError("the node ID or the cluster ID is missing")
     return node
 
 
 def _make_converter() -> cattrs.Converter:
     converter = cattrs.Converter()
     converter.register_unstructure_hook(Role, lambda role: role.name.lower())
-    converter.register_structure_hook(Role, _role)
+    converter.register_structure_hook(Role, _parse_role)
     return converter
 
 
-def _role(value: Any, _type: type) -> Role:
+def _parse_role(value: Any, _type: type) -> Role:
     try:
         return Role[str(value).upper()]
     except KeyError:
-        raise ValueError(f"no role is called {value!r}") from None
+        raise ValueError(f"unknown role {value!r}") from None
 
 
 _CONVERTER = _make_converter()

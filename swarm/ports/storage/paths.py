@@ -1,4 +1,4 @@
-"""The default places of a node's files. A small module, for commands that must start fast."""
+"""The default paths of a node's files. The module is kept small so that commands start quickly."""
 
 from __future__ import annotations
 
@@ -6,37 +6,42 @@ import os
 import shlex
 from pathlib import Path
 
-from swarm.ports.storage.default_paths import ROOT_STATE, default_state_path
+from swarm.ports.storage.default_paths import ROOT_STATE_PATH, default_state_path
 from swarm.ports.storage.default_paths import SOCKET_NAME as SOCKET_NAME
 
 LOG_NAME, NODE_FILE = "swarm.log", "node.json"
 LEFT_RAFT_FILE, LEAVING_FILE = "left-raft", "leaving"
 DOCKER_SOCKET_NAME = "docker.sock"
 CONTAINERS_SOCKET = "api/docker.sock"
-"""The same API for containers, which mount the directory."""
+"""The path of the Docker API socket for containers, which mount its directory."""
 SOCKETS, MOUNTS = "csi", "volumes"
-"""Directories: the sockets of volumes' drivers, and what these mount."""
-NO_SOCKET = "none"
-"""The value of --docker-socket that turns Docker's API off."""
+"""The directories for CSI plugin sockets and for CSI volume mounts."""
+DOCKER_SOCKET_DISABLED = "none"
+"""The value of --docker-socket that disables the Docker API."""
 CLUSTER_MOUNTS, ENGINE_MOUNTS = "cluster", "engine"
 """The values of --docker-mounts."""
-ROOT_STATE_DIR = Path(ROOT_STATE)
+ROOT_STATE_DIR = Path(ROOT_STATE_PATH)
 
 
 def default_state_dir() -> Path:
-    """The directory of `default_state_path`."""
+    """Return `default_state_path` as a `Path`."""
     return Path(default_state_path())
 
 
-def state_dir_flag(root: Path) -> str:
-    """The flag that a suggested command needs for the node in this directory; empty for the default directory."""
+def format_state_dir_flag(root: Path) -> str:
+    """Return the `--state-dir` flag to include in a suggested command, or an empty string for the default directory."""
     return "" if root == default_state_dir() else f" --state-dir {shlex.quote(str(root))}"
 
 
-def way_to_start(socket: str) -> str:
-    """Advice on how to start the daemon for this socket. Beside an existing node, a plain `swarm up` would create a new
-    cluster."""
+def format_start_advice(socket: str) -> str:
+    """Return advice on how to start the daemon for this socket.
+
+    For an existing node the advice includes its state directory, since a plain `swarm up` would create a new cluster.
+    """
     root = Path(socket).parent
     if os.path.exists(root / NODE_FILE):
-        return f"start it with `swarm up{state_dir_flag(root)} --detach`, or name another one's socket with --socket"
-    return "start one with `swarm up`, or name its socket with --socket"
+        return (
+            f"start it with `swarm up{format_state_dir_flag(root)} --detach`, or specify another daemon's socket "
+            "with --socket"
+        )
+    return "start a daemon with `swarm up`, or specify a running daemon's socket with --socket"

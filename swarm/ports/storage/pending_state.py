@@ -1,4 +1,4 @@
-"""What a node keeps only until it has joined a cluster, or founded one, and how that is written. Pure."""
+"""The temporary state that a node keeps until it has joined or bootstrapped a cluster, and its file formats."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import json
 import cattrs
 from attrs import field, frozen
 
-from swarm.ca.certificates import KEY_RANDOM_BYTES, CertificateError, load_key, new_key
-from swarm.model.specs import FOUNDING_HEARTBEAT_S, NEW_CLUSTER, ClusterSettings, NodeSpec
+from swarm.ca.certificates import KEY_RANDOM_BYTES, CertificateError, generate_key, load_key
+from swarm.model.specs import NEW_CLUSTER_HEARTBEAT_S, NEW_CLUSTER_SETTINGS, ClusterSettings, NodeSpec
 from swarm.model.states import Role
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.files import parse_json
@@ -18,24 +18,24 @@ NONCE_RANDOM_BYTES = 16
 
 @frozen
 class PendingJoin:
-    """The key and nonce of a join that was not answered yet. Using them again creates no second node."""
+    """The key and nonce of a join that has had no reply yet. Reusing them on a retry avoids creating a second node."""
 
     key_pem: bytes = field(repr=False)
     nonce: str = field(default="", repr=False)
 
 
-def new_join(entropy: Entropy) -> PendingJoin:
-    """A key and a nonce for a first try."""
-    return PendingJoin(new_key(entropy.bytes(KEY_RANDOM_BYTES)), entropy.bytes(NONCE_RANDOM_BYTES).hex())
+def make_pending_join(entropy: Entropy) -> PendingJoin:
+    """Generate the key and nonce for a first join attempt."""
+    return PendingJoin(generate_key(entropy.bytes(KEY_RANDOM_BYTES)), entropy.bytes(NONCE_RANDOM_BYTES).hex())
 
 
-def encode_join(pending: PendingJoin) -> bytes:
-    """The bytes of `pki/join.json`."""
-    return json.dumps({"key": pending.key_pem.decode("ascii"), "nonce": pending.nonce}).encode()
+def encode_join(pending_join: PendingJoin) -> bytes:
+    """Encode a pending join as the content of `pki/join.json`."""
+    return json.dumps({"key": pending_join.key_pem.decode("ascii"), "nonce": pending_join.nonce}).encode()
 
 
 def decode_join(data: bytes) -> PendingJoin | None:
-    """The content of that file; None when it is damaged."""
+    """Decode the content of `pki/join.json`. Return None if it is corrupt."""
     try:
         found = parse_json(data)
         pending = PendingJoin(found["key"].encode("ascii"), found["nonce"])
@@ -46,39 +46,39 @@ def decode_join(data: bytes) -> PendingJoin | None:
 
 
 @frozen
-class Founding:
-    """What the first leader of a new cluster puts into the store. Afterwards only the store has it."""
+class BootstrapData:
+    """The initial data that the first leader of a new cluster commits to the store. Afterward only the store has it."""
 
     root_certificate: bytes
     root_key: bytes = field(repr=False)
     spec: NodeSpec = NodeSpec(desired_role=Role.MANAGER)
-    """Of the first node."""
-    settings: ClusterSettings = NEW_CLUSTER
+    """The spec of the first node."""
+    settings: ClusterSettings = NEW_CLUSTER_SETTINGS
     signers: tuple[str, ...] = ()
-    """URLs of external CAs, which keep the root's key. `root_key` is empty then."""
+    """The URLs of external CAs that hold the root key. If there are any, `root_key` is empty."""
 
 
-def encode_founding(founding: Founding) -> bytes:
-    """The bytes of `pki/founding.json`."""
+def encode_bootstrap(bootstrap: BootstrapData) -> bytes:
+    """Encode bootstrap data as the content of `pki/founding.json`."""
     plain = {
-        "root_certificate": founding.root_certificate.decode("ascii"),
-        "root_key": founding.root_key.decode("ascii"),
-        "spec": cattrs.unstructure(founding.spec),
-        "settings": cattrs.unstructure(founding.settings),
-        "signers": founding.signers,
+        "root_certificate": bootstrap.root_certificate.decode("ascii"),
+        "root_key": bootstrap.root_key.decode("ascii"),
+        "spec": cattrs.unstructure(bootstrap.spec),
+        "settings": cattrs.unstructure(bootstrap.settings),
+        "signers": bootstrap.signers,
     }
     return json.dumps(plain).encode()
 
 
-def decode_founding(data: bytes) -> Founding:
-    """The content of that file. Raises `ValueError` when it is damaged."""
+def decode_bootstrap(data: bytes) -> BootstrapData:
+    """Decode the content of `pki/founding.json`. Raises `ValueError` if it is corrupt."""
     try:
         plain = parse_json(data)
-        if "settings" not in plain:  # the first releases wrote what could be chosen then
+        if "settings" not in plain:  # the earliest releases stored only the few settings that existed then
             chosen = {name: plain[name] for name in ("data_path_port", "autolock") if name in plain}
-            plain["settings"] = {"heartbeat_period_s": FOUNDING_HEARTBEAT_S, **chosen}
+            plain["settings"] = {"heartbeat_period_s": NEW_CLUSTER_HEARTBEAT_S, **chosen}
             plain["spec"] = {"labels": plain["labels"], "desired_role": Role.MANAGER}
-        return Founding(
+        return BootstrapData(
             plain["root_certificate"].encode(),
             plain["root_key"].encode(),
             cattrs.structure(plain["spec"], NodeSpec),

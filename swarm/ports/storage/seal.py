@@ -1,15 +1,16 @@
-"""Encrypts stored records with AES-256-GCM. Each is bound to its place, so that damage and misplacement are detected.
+"""Encrypts stored records with AES-256-GCM. Each record is bound to its location, so corruption and misplacement are
+detected.
 
 A sealed record consists of
 
     format byte, salt (16 bytes), counter (8 bytes), ciphertext with its tag
 
-A record's key is derived (HKDF-SHA256) from the data key and the salt. A new salt is drawn each time the store is
-opened, and from then on the counter is the nonce. So no nonce is used twice with the same key, however many records
-there are, even if a record that never became durable is written again after a crash. The place of a record (its table
-and row) is associated data: it is not stored, and a record that was moved cannot be opened.
+A record's key is derived from the data key and the salt with HKDF-SHA256. A new salt is generated each time the store
+is opened, and the counter serves as the nonce. No nonce is therefore used twice with the same key, however many records
+there are, even if a record that never became durable is rewritten after a crash. The record's location (its table and
+row) is the associated data: it is not stored, and a record that was moved cannot be decrypted.
 
-While a data key is being replaced, records of both keys exist. Which key opens a salt's records is found by trying.
+During a data key rotation, records exist for both keys. The right key for a salt is found by trial decryption.
 """
 
 from __future__ import annotations
@@ -21,65 +22,72 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-FORMAT = 1
+RECORD_FORMAT_VERSION = 1
 SALT_BYTES = 16
 COUNTER_BYTES = 8
 NONCE_BYTES = 12
 TAG_BYTES = 16
-OVERHEAD_BYTES = 1 + SALT_BYTES + COUNTER_BYTES + TAG_BYTES
+ENCRYPTION_OVERHEAD_BYTES = 1 + SALT_BYTES + COUNTER_BYTES + TAG_BYTES
 DATA_KEY_BYTES = 32
 
 
-class SealBroken(Exception):
-    """A record cannot be opened: it was changed, moved, or sealed with another key."""
+class DecryptionError(Exception):
+    """A record cannot be decrypted: it was modified, moved, or encrypted with another key."""
 
 
 class Sealer:
-    """Seals records with one data key, and opens those of `older` keys too. `salt` is 16 random bytes drawn for this
-    object alone."""
+    """A cipher that encrypts records with one data key, and can also decrypt records that were encrypted with
+    `older_keys`. `salt` must be 16 random bytes unique to this object.
+    """
 
-    def __init__(self, data_key: bytes, salt: bytes, older: Sequence[bytes] = ()) -> None:
-        if {len(data_key), *map(len, older)} != {DATA_KEY_BYTES} or len(salt) != SALT_BYTES:
-            raise ValueError(f"a data key has {DATA_KEY_BYTES} bytes and a salt {SALT_BYTES}")
-        self._data_keys = (data_key, *older)
+    def __init__(self, data_key: bytes, salt: bytes, older_keys: Sequence[bytes] = ()) -> None:
+        if {len(data_key), *map(len, older_keys)} != {DATA_KEY_BYTES} or len(salt) != SALT_BYTES:
+            raise ValueError(
+                f"a data key must be {DATA_KEY_BYTES} bytes long and a salt must be {SALT_BYTES} bytes long"
+            )
+        self._data_keys = (data_key, *older_keys)
         self._salt = salt
         self._counter = 0
-        self._cipher = _cipher(data_key, salt)
+        self._cipher = _derive_cipher(data_key, salt)
         self._ciphers = {salt: self._cipher}
-        """Ciphers by salt: one for each earlier opening of the store that still has records."""
+        """The ciphers by salt, one for each earlier opening of the store that still has records."""
 
-    def seal(self, plain: bytes, place: bytes) -> bytes:
-        """A sealed record that can be opened only for `place`."""
+    def seal(self, plaintext: bytes, location: bytes) -> bytes:
+        """Encrypt a record so that it can be decrypted only for the same `location`."""
         self._counter += 1
         counter = self._counter.to_bytes(COUNTER_BYTES, "big")
-        sealed = self._cipher.encrypt(counter.rjust(NONCE_BYTES, b"\0"), plain, place)
-        return b"".join((bytes((FORMAT,)), self._salt, counter, sealed))
+        sealed = self._cipher.encrypt(counter.rjust(NONCE_BYTES, b"\0"), plaintext, location)
+        return b"".join((bytes((RECORD_FORMAT_VERSION,)), self._salt, counter, sealed))
 
-    def open(self, record: object, place: bytes) -> bytes:
-        """The content that was sealed for `place`. `SealBroken` otherwise."""
-        if not isinstance(record, bytes) or len(record) < OVERHEAD_BYTES or record[0] != FORMAT:
-            raise SealBroken("it is not a sealed record")
+    def open(self, record: object, location: bytes) -> bytes:
+        """Decrypt a record that was sealed for `location`. Raises `DecryptionError` if that fails."""
+        if (
+            not isinstance(record, bytes)
+            or len(record) < ENCRYPTION_OVERHEAD_BYTES
+            or record[0] != RECORD_FORMAT_VERSION
+        ):
+            raise DecryptionError("the data is not an encrypted record")
         salt = record[1 : 1 + SALT_BYTES]
         nonce = record[1 + SALT_BYTES : 1 + SALT_BYTES + COUNTER_BYTES].rjust(NONCE_BYTES, b"\0")
         sealed = record[1 + SALT_BYTES + COUNTER_BYTES :]
-        for cipher in self._ciphers_of(salt):
+        for cipher in self._get_candidate_ciphers(salt):
             try:
-                plain = cipher.decrypt(nonce, sealed, place)
+                plain = cipher.decrypt(nonce, sealed, location)
             except InvalidTag:
                 continue
             self._ciphers[salt] = cipher
             return plain
-        raise SealBroken("it fails its check")
+        raise DecryptionError("the record failed authentication")
 
-    def replaced_by(self, data_key: bytes, salt: bytes) -> Sealer:
-        """A sealer with a new key, which opens everything that this one opens."""
+    def rotate_key(self, data_key: bytes, salt: bytes) -> Sealer:
+        """Return a sealer that encrypts with a new key, and can still decrypt everything that this one can."""
         return Sealer(data_key, salt, [key for key in self._data_keys if key != data_key])
 
-    def _ciphers_of(self, salt: bytes) -> Iterable[AESGCM]:
-        """The cipher that has opened a record of this salt, or one for each key."""
+    def _get_candidate_ciphers(self, salt: bytes) -> Iterable[AESGCM]:
+        """Return the cipher that is known to work for this salt, or else one candidate per key."""
         known = self._ciphers.get(salt)
-        return [known] if known is not None else (_cipher(key, salt) for key in self._data_keys)
+        return [known] if known is not None else (_derive_cipher(key, salt) for key in self._data_keys)
 
 
-def _cipher(data_key: bytes, salt: bytes) -> AESGCM:
+def _derive_cipher(data_key: bytes, salt: bytes) -> AESGCM:
     return AESGCM(HKDF(SHA256(), DATA_KEY_BYTES, salt, b"swarm sealed record").derive(data_key))

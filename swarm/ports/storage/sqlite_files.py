@@ -1,7 +1,7 @@
-"""What all files of SQLite need: transactions, and a way to tell damage from a disk that fails.
+"""Helpers shared by all SQLite files: transactions, and telling corruption apart from disk failures.
 
-SQLite's own check reads neither the file's header nor the names and types of columns. Damage there comes to light as
-"no such column", as a file that cannot be written, or as a message that is no UTF-8.
+SQLite's integrity check covers neither the file header nor the names and types of columns. Corruption there shows up as
+"no such column", as a read-only file, or as an error message that is not valid UTF-8.
 """
 
 from __future__ import annotations
@@ -12,32 +12,32 @@ from contextlib import closing
 from pathlib import Path
 
 READ_ERRORS = (sqlite3.DatabaseError, UnicodeDecodeError)
-"""What reading a file may raise. The second one stands for a message of SQLite that quotes damaged text."""
+"""The errors that reading a database may raise. `UnicodeDecodeError` occurs when an SQLite message quotes corrupt text."""
 
 
-def is_damage(error: Exception, path: Path) -> bool:
-    """Whether an error that came while `path` was opened and read is about its content."""
+def is_corruption(error: Exception, path: Path) -> bool:
+    """Return True if an error raised while opening or reading `path` indicates corrupt content."""
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
     if code == sqlite3.SQLITE_READONLY:
-        return os.access(path, os.W_OK)  # then only its header forbids writing
+        return os.access(path, os.W_OK)  # the file is writable, so only a corrupt header can make it read-only
     return code & 0xFF in (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 def check_tables(db: sqlite3.Connection, schema: str) -> None:
-    """Raise one of `READ_ERRORS` unless `db` can be written and has the columns that the script `schema` makes."""
+    """Raise one of `READ_ERRORS` unless `db` is writable and has the columns that the `schema` script creates."""
     with closing(sqlite3.connect(":memory:")) as model:
         model.executescript(schema)
         for (table,) in model.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall():
             columns = f"PRAGMA table_info({table})"
             if not set(model.execute(columns)) <= set(db.execute(columns)):
-                raise sqlite3.DatabaseError(f"its table {table} has other columns")
-            db.execute(f"DELETE FROM {table} WHERE 0")  # needs the right to write, but no room on the disk
+                raise sqlite3.DatabaseError(f"table {table} does not have the expected columns")
+            db.execute(f"DELETE FROM {table} WHERE 0")  # requires write access, but no disk space
 
 
-class Transaction:
-    """Runs BEGIN, then COMMIT, or ROLLBACK after an exception. The caller gets the original exception.
+class SqliteTransaction:
+    """A context manager that runs BEGIN, then COMMIT, or ROLLBACK after an exception. The original exception is propagated.
 
-    The transaction is certainly over at the end of its block, even if the disk fails.
+    The transaction is always finished when the block exits, even if the disk fails.
     """
 
     def __init__(self, db: sqlite3.Connection) -> None:
@@ -58,5 +58,5 @@ class Transaction:
         self._roll_back()
 
     def _roll_back(self) -> None:
-        if self._db.in_transaction:  # SQLite may have rolled back itself, as on a full disk
+        if self._db.in_transaction:  # SQLite may already have rolled back, for example on a full disk
             self._db.execute("ROLLBACK")

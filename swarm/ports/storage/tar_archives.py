@@ -1,18 +1,21 @@
 """Packs and unpacks the tar archives of `swarm cp`, at any directory depth.
 
-An archive comes from a task and may be hostile, and so may the content of the target, which an earlier archive has written.
-Unpacking never changes anything outside of the target directory, because of three rules:
+An archive comes from a task and may be hostile, as may the target's content, which an earlier archive may have written.
+Three rules ensure that unpacking never changes anything outside the target directory:
 
 1. Parents are opened one component at a time with `O_NOFOLLOW`, so no path passes through a symbolic link.
-2. An existing entry is never opened. A new one is created under a temporary name and renamed over it, so nothing is written
+2. An existing entry is never opened. A new one is created under a temporary name and renamed over it, so nothing is
+   written
    through a symbolic link or a hard link, or into a FIFO or a device.
 3. A hard link may only refer to an entry that the same archive has created.
 
-The path of the target directory may itself pass through a link from an earlier archive. Checking a link's destination when
-it is created cannot prevent that, because later archives change what it resolves to. Instead, every unpacked link is marked
-with a fixed modification time, and a target that is reached through a marked link is refused. The user's own links work.
+The path of the target directory may itself pass through a link from an earlier archive. Checking a link's destination
+when it is created cannot prevent that, because later archives can change what it resolves to. Instead, every unpacked
+link is marked with a fixed modification time, and a target that is reached through a marked link is rejected. The
+user's own links still work.
 
-`tarfile` only parses. Its own extraction works on paths, and its filters check them with `realpath`, which misses hard links.
+`tarfile` is used only for parsing. Its own extraction works on paths, and its filters check them with `realpath`, which
+misses hard links.
 """
 
 from __future__ import annotations
@@ -28,16 +31,18 @@ from typing import IO, cast
 from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, DirectoryStack, shorten_path
 
 HEADER_BYTES_MAX = 1 << 20
-"""Limits the extended headers of one member, which `tarfile` reads into memory."""
+"""The maximum size of one member's extended headers, which `tarfile` reads into memory."""
 COPIED_LINK_MTIME = 347_155_262
-"""Marks unpacked symbolic links, which cannot have extended attributes. It is in 1981, and even, so file systems can store it."""
-_LINKS_MAX = 40
-"""Symbolic links that Linux follows in one path."""
-_READ_BYTES = 256 << 10
-_Parts = tuple[str, ...]
+"""The modification time that marks unpacked symbolic links, which cannot have extended attributes. It is an even second
+in 1981, so that file systems can store it exactly.
+"""
+_SYMLINKS_FOLLOWED_MAX = 40
+"""The maximum number of symbolic links that Linux follows in one path."""
+_READ_CHUNK_BYTES = 256 << 10
+_PathComponents = tuple[str, ...]
 
 
-def pack(archive: tarfile.TarFile, path: str, name: str) -> None:
+def add_to_archive(archive: tarfile.TarFile, path: str, name: str) -> None:
     """Add a file or a directory tree to an archive under `name`. A path beyond PATH_MAX raises an `OSError` that names it."""
     pending = [(path, name)]
     while pending:
@@ -48,61 +53,65 @@ def pack(archive: tarfile.TarFile, path: str, name: str) -> None:
             pending += [(os.path.join(path, entry), os.path.join(name, entry)) for entry in entries]
 
 
-def open_stream(source: IO[bytes]) -> tarfile.TarFile:
-    """Open an untrusted archive that is read sequentially. Raises `TarError`."""
-    with _parsing():
-        return tarfile.open(fileobj=source, mode="r|", tarinfo=_BoundedHeader)
+def open_archive_stream(source: IO[bytes]) -> tarfile.TarFile:
+    """Open an untrusted archive for sequential reading. Raises `TarError`."""
+    with _translate_header_errors():
+        return tarfile.open(fileobj=source, mode="r|", tarinfo=_SizeLimitedTarInfo)
 
 
-def extract(archive: tarfile.TarFile, into: str, name: str, on_skipped: Callable[[str], None]) -> None:
-    """Unpack an archive into a directory. The first component of each path becomes `name`, unless that is empty.
+def extract_archive(archive: tarfile.TarFile, target_dir: str, name: str, on_skipped: Callable[[str], None]) -> None:
+    """Unpack an archive into a directory. If `name` is not empty, it replaces the first component of each path.
 
-    `on_skipped` gets the paths of devices and FIFOs, which are not created. Raises `TarError` or `OSError`.
+    `on_skipped` is called with the paths of devices and FIFOs, which are not created. Raises `TarError` or `OSError`.
     """
-    _refuse_copied_links(into)
-    with closing(_Extraction(archive, into)) as extraction:
+    _refuse_copied_links(target_dir)
+    with closing(_ArchiveExtraction(archive, target_dir)) as extraction:
         for member in _list_members(archive):
-            parts = _split(rename_root(member.name, name))
-            with _blaming(member):
+            parts = _split_path(rename_member_root(member.name, name))
+            with _translate_member_errors(member):
                 if member.isdir():
                     extraction.add_directory(parts, member)
                 elif member.isreg():
                     extraction.add_file(parts, member)
                 elif member.issym():
                     if parts == (name,):
-                        _refuse_link_to_directory(into, name, member.linkname)
+                        _refuse_link_to_directory(target_dir, name, member.linkname)
                     extraction.add_symbolic_link(parts, member.linkname)
                 elif member.islnk():
-                    extraction.add_hard_link(parts, _split(rename_root(member.linkname, name)))
+                    extraction.add_hard_link(parts, _split_path(rename_member_root(member.linkname, name)))
                 else:
                     on_skipped("/".join(parts))
         extraction.finish()
 
 
-def write_content(archive: tarfile.TarFile, path: str) -> None:
+def write_single_file_content(archive: tarfile.TarFile, path: str) -> None:
     """Write the content of an archive's only file to an existing device or pipe. Raises `TarError` or `OSError`."""
     _refuse_copied_links(os.path.dirname(path))
     member = next(_list_members(archive), None)
     if member is None or not member.isreg() or member.sparse is not None:
         raise tarfile.TarError(f"only a regular file can be copied to {path}")
-    with open(path, "wb") as target, _blaming(member):
+    with open(path, "wb") as target, _translate_member_errors(member):
         _copy_bytes(archive, target, member.size)
 
 
-def rename_root(path: str, name: str) -> str:
-    """Return a member's path with `name` as its first component, unless that is empty. Raises `TarError` for an unsafe path."""
-    parts = _split(path)
+def rename_member_root(path: str, name: str) -> str:
+    """Return a member's path with its first component replaced by `name`, if `name` is not empty. Raises `TarError` for
+    an unsafe path.
+    """
+    parts = _split_path(path)
     if ".." in parts or path.startswith("/"):
-        raise tarfile.TarError(f"the archive names {shorten_path(path)!r}, which is outside")
+        raise tarfile.TarError(f"the archive contains {shorten_path(path)!r}, which is outside the target directory")
     if len(path.encode(errors="replace")) > PATH_BYTES_MAX:
-        raise tarfile.TarError(f"the archive names {shorten_path(path)!r}, which is longer than {PATH_BYTES_MAX} bytes")
+        raise tarfile.TarError(
+            f"the archive contains the path {shorten_path(path)!r}, which is longer than {PATH_BYTES_MAX} bytes"
+        )
     return "/".join([name or (parts[0] if parts else "."), *parts[1:]])
 
 
 def _refuse_copied_links(directory: str) -> None:
     """Resolve a path as the kernel does, and raise `TarError` if it passes through a link that an archive has created."""
     resolved = "/" if directory.startswith("/") else ""
-    pending, followed = [*reversed(_split(directory))], 0
+    pending, followed = [*reversed(_split_path(directory))], 0
     while pending:
         # `resolved` contains no links, so `..` needs no special handling.
         path = os.path.join(resolved, pending.pop())
@@ -113,35 +122,35 @@ def _refuse_copied_links(directory: str) -> None:
         if info.st_mtime == COPIED_LINK_MTIME:
             raise tarfile.TarError(
                 f"{shorten_path(path)!r} is a symbolic link that an earlier copy created, and is not followed; "
-                "remove it, or name the directory that it points to"
+                "remove the link, or specify the directory that it points to"
             )
         followed += 1
-        if followed > _LINKS_MAX:
+        if followed > _SYMLINKS_FOLLOWED_MAX:
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), directory)
         destination = os.readlink(path)
         resolved = "/" if destination.startswith("/") else resolved
-        pending += reversed(_split(destination))
+        pending += reversed(_split_path(destination))
 
 
-def _refuse_link_to_directory(into: str, name: str, destination: str) -> None:
-    """Keep the target itself from becoming a link to a directory, which the next copy would have to refuse."""
-    if os.path.isdir(os.path.join(into, destination)):
+def _refuse_link_to_directory(target_dir: str, name: str, destination: str) -> None:
+    """Raise `TarError` if the target itself would become a link to a directory, which the next copy would have to reject."""
+    if os.path.isdir(os.path.join(target_dir, destination)):
         raise tarfile.TarError(
             f"{name} would become a symbolic link to {shorten_path(destination)!r}, a directory on this machine; "
-            "copy the link into an existing directory, or name the path that it points to"
+            "copy the link into an existing directory, or specify the path that it points to"
         )
 
 
-def _split(path: str) -> _Parts:
+def _split_path(path: str) -> _PathComponents:
     return tuple(part for part in path.split("/") if part not in ("", "."))
 
 
-class _Extraction:
+class _ArchiveExtraction:
     """The state of unpacking one archive. Paths are tuples of components below the target directory."""
 
-    def __init__(self, archive: tarfile.TarFile, into: str) -> None:
+    def __init__(self, archive: tarfile.TarFile, target_dir: str) -> None:
         self._archive = archive
-        self._stack = DirectoryStack(into)
+        self._stack = DirectoryStack(target_dir)
         self._created: set[str] = set()
         """The paths of the files and links that this archive has created."""
         self._directories: dict[str, tarfile.TarInfo] = {}
@@ -149,12 +158,12 @@ class _Extraction:
     def close(self) -> None:
         self._stack.close()
 
-    def add_directory(self, parts: _Parts, member: tarfile.TarInfo) -> None:
+    def add_directory(self, parts: _PathComponents, member: tarfile.TarInfo) -> None:
         """Create a directory, or keep the existing one. It replaces a link or a special file, but not a regular file."""
         if parts:
-            self._move_to(parts[:-1])
+            self._enter_directory(parts[:-1])
             name, parent = parts[-1], self._stack.descriptor
-            with self._stack.naming_errors(name):
+            with self._stack.annotate_errors(name):
                 with suppress(FileNotFoundError):
                     mode = os.lstat(name, dir_fd=parent).st_mode
                     if not (stat.S_ISDIR(mode) or stat.S_ISREG(mode)):
@@ -164,34 +173,34 @@ class _Extraction:
                 self._stack.enter(name)
         self._directories["/".join(parts)] = member
 
-    def add_file(self, parts: _Parts, member: tarfile.TarInfo) -> None:
+    def add_file(self, parts: _PathComponents, member: tarfile.TarInfo) -> None:
         with (
-            self._replacing(parts) as (temporary, parent),
+            self._replace_atomically(parts) as (temporary, parent),
             open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent), "wb") as file,
         ):
-            for offset, size in _list_regions(member):
+            for offset, size in _list_data_regions(member):
                 file.seek(offset)
                 _copy_bytes(self._archive, file, size)
             file.truncate(member.size)
             file.flush()
             _set_metadata(file.fileno(), member)
 
-    def add_symbolic_link(self, parts: _Parts, destination: str) -> None:
-        with self._replacing(parts) as (temporary, parent):
+    def add_symbolic_link(self, parts: _PathComponents, destination: str) -> None:
+        with self._replace_atomically(parts) as (temporary, parent):
             os.symlink(destination, temporary, dir_fd=parent)
             os.utime(temporary, (COPIED_LINK_MTIME, COPIED_LINK_MTIME), dir_fd=parent, follow_symlinks=False)
             if os.lstat(temporary, dir_fd=parent).st_mtime != COPIED_LINK_MTIME:
                 link = shorten_path("/".join(parts))
                 raise tarfile.TarError(f"cannot create {link!r}: the file system does not store the times of links")
 
-    def add_hard_link(self, parts: _Parts, original: _Parts) -> None:
+    def add_hard_link(self, parts: _PathComponents, original: _PathComponents) -> None:
         if "/".join(original) not in self._created:
             link, missing = (shorten_path("/".join(each)) for each in (parts, original))
             raise tarfile.TarError(f"{link!r} is a hard link to {missing!r}, which is not a file in the archive")
-        self._move_to(original[:-1])
+        self._enter_directory(original[:-1])
         source = os.dup(self._stack.descriptor)
         try:
-            with self._replacing(parts) as (temporary, parent):
+            with self._replace_atomically(parts) as (temporary, parent):
                 os.link(original[-1], temporary, src_dir_fd=source, dst_dir_fd=parent, follow_symlinks=False)
         finally:
             os.close(source)
@@ -199,59 +208,62 @@ class _Extraction:
     def finish(self) -> None:
         """Set the metadata of directories, children first: a parent's mode may forbid access to them."""
         for path, member in sorted(self._directories.items(), reverse=True):
-            self._move_to(_split(path))
-            with self._stack.naming_errors(), _blaming(member):
+            self._enter_directory(_split_path(path))
+            with self._stack.annotate_errors(), _translate_member_errors(member):
                 descriptor = os.open(".", os.O_RDONLY, dir_fd=self._stack.descriptor)
                 try:
                     _set_metadata(descriptor, member)
                 finally:
                     os.close(descriptor)
 
-    def _move_to(self, parts: _Parts) -> None:
-        """Make a directory the current position, and create it and its parents if they are missing."""
+    def _enter_directory(self, parts: _PathComponents) -> None:
+        """Make a directory the current position, creating it and its parents if they are missing."""
         stack = self._stack
         shared = len(os.path.commonprefix([stack.names, list(parts)]))  # noqa: RUF071  # compares components
         while len(stack.names) > shared:
             stack.leave()
         for name in parts[shared:]:
-            with stack.naming_errors(name):
+            with stack.annotate_errors(name):
                 with suppress(FileExistsError):
                     os.mkdir(name, dir_fd=stack.descriptor)
                 if stat.S_ISLNK(
                     os.lstat(name, dir_fd=stack.descriptor).st_mode
-                ):  # only for the wording; `enter` enforces it
+                ):  # only for a clearer error message; `enter` enforces this
                     link = shorten_path("/".join([*stack.names, name]))
                     raise tarfile.TarError(f"the archive has files below {link!r}, which is a symbolic link")
                 stack.enter(name)
 
     @contextmanager
-    def _replacing(self, parts: _Parts) -> Iterator[tuple[str, int]]:
-        """Yield a free name and its directory. The entry that the block creates there then replaces `parts`."""
+    def _replace_atomically(self, parts: _PathComponents) -> Iterator[tuple[str, int]]:
+        """Yield an unused name and its directory's descriptor. The entry that the block creates there is then renamed
+        to `parts`.
+        """
         if not parts:
             raise tarfile.TarError("the archive would replace the target directory with a file")
-        self._move_to(parts[:-1])
+        self._enter_directory(parts[:-1])
         temporary, parent = f".swarm-cp-{os.urandom(8).hex()}", self._stack.descriptor
-        with self._stack.naming_errors(parts[-1]):
+        with self._stack.annotate_errors(parts[-1]):
             try:
                 yield temporary, parent
                 os.replace(temporary, parts[-1], src_dir_fd=parent, dst_dir_fd=parent)
             finally:
-                with suppress(FileNotFoundError):  # it also remains if both names were links to one inode
+                # the temporary name also remains if both names were links to one inode
+                with suppress(FileNotFoundError):
                     os.unlink(temporary, dir_fd=parent)
         self._created.add("/".join(parts))
 
 
-def _list_regions(member: tarfile.TarInfo) -> list[tuple[int, int]]:
-    """Return the offsets and sizes of a file's data. Only a sparse file has several."""
+def _list_data_regions(member: tarfile.TarInfo) -> list[tuple[int, int]]:
+    """Return the offsets and sizes of a file's data regions. Only a sparse file has more than one."""
     regions = cast("list[tuple[int, int]] | None", member.sparse)
     return [(0, member.size)] if regions is None else regions
 
 
 def _copy_bytes(archive: tarfile.TarFile, target: IO[bytes], size: int) -> None:
     """Copy the next bytes of the current member."""
-    assert archive.fileobj is not None, "the archive is open"
+    assert archive.fileobj is not None, "the archive must be open"
     while size > 0:
-        data = archive.fileobj.read(min(size, _READ_BYTES))
+        data = archive.fileobj.read(min(size, _READ_CHUNK_BYTES))
         if not data:
             raise tarfile.ReadError("the archive ends in the middle of a file")
         target.write(data)
@@ -270,11 +282,11 @@ def _set_metadata(descriptor: int, member: tarfile.TarInfo) -> None:
 
 
 def _list_members(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
-    """Yield the members, with the archive positioned at the data of each."""
-    assert archive.fileobj is not None, "the archive is open"
+    """Yield the members, with the archive positioned at each member's data."""
+    assert archive.fileobj is not None, "the archive must be open"
     members = iter(archive)
     while True:
-        with _parsing():
+        with _translate_header_errors():
             member = next(members, None)
         if member is None:
             return
@@ -282,15 +294,15 @@ def _list_members(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
             raise tarfile.ReadError(f"the archive is damaged: {shorten_path(member.name)!r} has a negative size")
         archive.fileobj.seek(member.offset_data)
         yield member
-        # `tarfile` skips unread data block by block, and does not notice the end of the stream while it does.
+        # `tarfile` would skip unread data block by block without noticing the end of the stream.
         while (unread := archive.offset - archive.fileobj.tell()) > 0:
-            if not archive.fileobj.read(min(unread, _READ_BYTES)):
+            if not archive.fileobj.read(min(unread, _READ_CHUNK_BYTES)):
                 raise tarfile.ReadError("the archive ends in the middle of a file")
 
 
 @contextmanager
-def _parsing() -> Iterator[None]:
-    """Translate the other exceptions that `tarfile` raises for malformed headers."""
+def _translate_header_errors() -> Iterator[None]:
+    """Convert the miscellaneous exceptions that `tarfile` raises for malformed headers to `ReadError`."""
     try:
         yield
     except (ValueError, IndexError, OverflowError, RecursionError):
@@ -298,16 +310,16 @@ def _parsing() -> Iterator[None]:
 
 
 @contextmanager
-def _blaming(member: tarfile.TarInfo) -> Iterator[None]:
-    """Translate the errors for values that no system call accepts, such as a NUL in a name or an infinite time."""
+def _translate_member_errors(member: tarfile.TarInfo) -> Iterator[None]:
+    """Convert errors for values that no system call accepts, such as a NUL in a name or an infinite time, to `ReadError`."""
     try:
         yield
     except (ValueError, OverflowError) as error:
         raise tarfile.ReadError(f"the archive is damaged at {shorten_path(member.name)!r}: {error}") from None
 
 
-class _BoundedHeader(tarfile.TarInfo):
-    """Refuses an oversized extended header before it is read."""
+class _SizeLimitedTarInfo(tarfile.TarInfo):
+    """A `TarInfo` that rejects an oversized extended header before reading it."""
 
     _EXTENDED_TYPES = (
         tarfile.GNUTYPE_LONGNAME,
@@ -318,7 +330,7 @@ class _BoundedHeader(tarfile.TarInfo):
     )
 
     def _proc_member(self, archive: tarfile.TarFile) -> tarfile.TarInfo:
-        """`tarfile` names this method as the hook for subclasses."""
+        """Check the header size before parsing. `tarfile` designates this method as the hook for subclasses."""
         if self.type in self._EXTENDED_TYPES and not 0 <= self.size <= HEADER_BYTES_MAX:
             raise tarfile.ReadError(f"the archive has a header of more than {HEADER_BYTES_MAX} bytes")
         return cast(tarfile.TarInfo, super()._proc_member(archive))  # type: ignore[misc]  # typeshed omits the hook

@@ -1,7 +1,8 @@
-"""The task store port: the agent's record of its tasks, which it reads after a restart.
+"""The task store port: the agent's persistent record of its tasks, which it reads after a restart.
 
-A task is recorded before anything is done for it, and a status before it is reported. A batch is durable as a whole
-when the call returns. Losing the store stops no task: running tasks are adopted again from the next full assignment.
+A task is recorded before any action is taken for it, and a status before it is reported. Each batch is atomic, and
+durable when the call returns. Losing the store stops no task: running tasks are adopted again from the next full
+assignment.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from attrs import frozen
 
 from swarm.model.codec import plain
 from swarm.model.ids import TaskId
-from swarm.model.objects import Task, TaskStatus, revision_key
+from swarm.model.objects import Task, TaskStatus, make_revision_key
 from swarm.model.specs import ServiceSpec
 from swarm.plan.networks.names import NetworkChange
 from swarm.ports import threads
-from swarm.ports.storage.sqlite_files import READ_ERRORS, Transaction, check_tables, is_damage
+from swarm.ports.storage.sqlite_files import READ_ERRORS, SqliteTransaction, check_tables, is_corruption
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
@@ -40,7 +41,7 @@ CREATE TABLE IF NOT EXISTS network (name TEXT PRIMARY KEY, network BLOB NOT NULL
 
 
 class TaskStoreFailed(SwarmError):
-    """Nothing of the batch was written. It may be tried again."""
+    """A batch could not be written, and none of it was stored. It may be retried."""
 
     def __init__(self, text: str) -> None:
         super().__init__(ErrorCode.UNAVAILABLE, text)
@@ -48,7 +49,7 @@ class TaskStoreFailed(SwarmError):
 
 @frozen
 class StoredTask:
-    """One task as last recorded. `status` takes precedence over the status in `task`."""
+    """A task as it was last recorded. `status` takes precedence over the status in `task`."""
 
     task: Task
     spec: ServiceSpec
@@ -56,26 +57,26 @@ class StoredTask:
 
 
 class TaskStore(Protocol):
-    """One agent's record. Calls may overlap, and take effect in the order in which they were made."""
+    """The persistent task records of one agent. Calls may overlap, and take effect in the order in which they were made."""
 
     async def open(self) -> list[StoredTask]:
-        """All recorded tasks. May be called again."""
+        """Open the store and return all recorded tasks. May be called more than once."""
         ...
 
     async def assign(self, tasks: Sequence[StoredTask], removed: Iterable[TaskId] = ()) -> None:
-        """Record tasks and forget others, in one batch. A status of None keeps the recorded one."""
+        """Record `tasks` and delete `removed`, in one batch. A status of None keeps the recorded status."""
         ...
 
     async def record(self, statuses: Mapping[TaskId, TaskStatus]) -> None:
-        """Record newer statuses. Those of unknown tasks are ignored."""
+        """Record new task statuses. Statuses of unknown tasks are ignored."""
         ...
 
     async def networks(self) -> list[NetworkChange]:
-        """The recorded networks of the node, each complete."""
+        """Return the complete recorded state of each of the node's networks."""
         ...
 
     async def record_networks(self, networks: Sequence[NetworkChange], removed: Iterable[str] = ()) -> None:
-        """Record complete networks, replacing earlier versions, and forget others by name, in one batch."""
+        """Replace the records of `networks` with their complete state, and delete those named in `removed`, in one batch."""
         ...
 
     async def aclose(self) -> None:
@@ -84,50 +85,52 @@ class TaskStore(Protocol):
 
 
 class SqliteTaskStore:
-    """A record in one SQLite file in the agent's directory. One thread uses it at a time."""
+    """A task store in one SQLite file in the agent's directory. Only one thread uses it at a time."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE_NAME
         self._connection: sqlite3.Connection | None = None
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
 
     async def open(self) -> list[StoredTask]:
-        """All recorded tasks. A damaged file is set aside, and a new record begins with what could be read."""
-        return await self._run(self._open)
+        """Open the file and return all recorded tasks. A corrupt file is quarantined and replaced with one that holds
+        what could be read.
+        """
+        return await self._run_in_thread(self._open)
 
     async def assign(self, tasks: Sequence[StoredTask], removed: Iterable[TaskId] = ()) -> None:
-        """Record tasks and forget others, in one transaction."""
+        """Record `tasks` and delete `removed`, in one transaction."""
         gone = [(id,) for id in removed]
         if tasks or gone:
-            await self._run(lambda: self._assign(tasks, gone))
+            await self._run_in_thread(lambda: self._write_assignments(tasks, gone))
 
     async def record(self, statuses: Mapping[TaskId, TaskStatus]) -> None:
-        """Record newer statuses, in one transaction."""
+        """Record new task statuses, in one transaction."""
         rows = [(plain.dumps(status, TaskStatus), id) for id, status in statuses.items()]
         if rows:
-            await self._run(lambda: self._record(rows))
+            await self._run_in_thread(lambda: self._write_statuses(rows))
 
     async def networks(self) -> list[NetworkChange]:
-        return await self._run(self._networks)
+        return await self._run_in_thread(self._read_networks)
 
     async def record_networks(self, networks: Sequence[NetworkChange], removed: Iterable[str] = ()) -> None:
-        """Record and forget networks, in one transaction."""
+        """Record `networks` and delete `removed`, in one transaction."""
         gone = [(name,) for name in removed]
-        await self._run(lambda: self._record_networks(networks, gone))
+        await self._run_in_thread(lambda: self._record_networks(networks, gone))
 
     async def aclose(self) -> None:
-        await self._run(self._close)
+        await self._run_in_thread(self._close)
 
-    async def _run(self, function: Callable[[], T]) -> T:
-        async with self._turn:
+    async def _run_in_thread(self, function: Callable[[], T]) -> T:
+        async with self._lock:
             try:
-                return await threads.run_sync(self._mended, function)
+                return await threads.run_sync(self._run_with_recovery, function)
             except (sqlite3.Error, OSError) as error:
-                raise TaskStoreFailed(f"the record of tasks, {self._path}, cannot be used: {error}") from error
+                raise TaskStoreFailed(f"cannot use the task database {self._path}: {error}") from error
 
     # --- in the thread ---------------------------------------------------------------------------------------------
-    def _mended(self, function: Callable[[], T]) -> T:
-        """Run `function`. If it meets a damaged page, run it once more on a new file."""
+    def _run_with_recovery(self, function: Callable[[], T]) -> T:
+        """Run `function`. If it hits a corrupt page, rebuild the file and run it once more."""
         try:
             return function()
         except sqlite3.DatabaseError as error:
@@ -137,47 +140,50 @@ class SqliteTaskStore:
             return function()
 
     def _open(self) -> list[StoredTask]:
-        """Open the file and read the tasks. SQLite notices damage only in the pages that it reads, so all of them are
-        checked."""
+        """Open the file and read the tasks. SQLite only detects corruption in the pages that it reads, so all pages are
+        checked.
+        """
         self._close()
         self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         tasks: list[StoredTask] = []
         networks: list[NetworkChange] = []
         try:
-            tasks = self._read()
-            networks = self._networks()
-            self._check()
-        except (*READ_ERRORS, plain.PlainError, KeyError) as error:
-            if not is_damage(error, self._path):
+            tasks = self._connect_and_read()
+            networks = self._read_networks()
+            self._check_integrity()
+        except (*READ_ERRORS, plain.CodecError, KeyError) as error:
+            if not is_corruption(error, self._path):
                 raise
-            self._put_aside(error)
-            self._read()
-            self._assign(tasks, [])
+            # Quarantine the file, and copy whatever was read before the error into a new one.
+            self._quarantine_file(error)
+            self._connect_and_read()
+            self._write_assignments(tasks, [])
             self._record_networks(networks, [])
         return tasks
 
-    def _check(self) -> None:
-        assert self._connection is not None, "it is open"
+    def _check_integrity(self) -> None:
+        assert self._connection is not None, "the task database must be open"
         problems = [row[0] for row in self._connection.execute("PRAGMA quick_check(3)")]
         if problems != ["ok"]:
             raise sqlite3.DatabaseError("; ".join(" ".join(problems).splitlines()))
         check_tables(self._connection, _SCHEMA)
 
-    def _put_aside(self, error: Exception) -> None:
+    def _quarantine_file(self, error: Exception) -> None:
         self._close()
         aside = self._path.with_suffix(".damaged")
         log.error(
-            "%s is damaged (%s): it is kept as %s. Tasks that it no longer has are adopted from the managers",
+            "%s is damaged (%s) and was renamed to %s. Tasks whose records were lost will be adopted from the "
+                "managers",
             self._path, error, aside,
         )  # fmt: skip
         os.replace(self._path, aside)
         for leftover in ("-wal", "-shm"):
             Path(f"{self._path}{leftover}").unlink(missing_ok=True)
 
-    def _read(self) -> list[StoredTask]:
+    def _connect_and_read(self) -> list[StoredTask]:
         connection = self._connection = sqlite3.connect(self._path, check_same_thread=False, isolation_level=None)
-        # When set first, SQLite needs no shared index beside the file. That takes 32 KiB, for which a full disk has no
-        # room.
+        # Setting this first means that SQLite needs no shared-memory index file. That file takes 32 KiB, which a full
+        # disk does not have.
         connection.execute("PRAGMA locking_mode=EXCLUSIVE")
         connection.execute("PRAGMA journal_mode=WAL")
         connection.execute("PRAGMA synchronous=FULL")
@@ -191,11 +197,11 @@ class SqliteTaskStore:
             for spec, task, status in connection.execute("SELECT spec, task, status FROM task ORDER BY id")
         ]
 
-    def _assign(self, tasks: Sequence[StoredTask], gone: list[tuple[TaskId]]) -> None:
+    def _write_assignments(self, tasks: Sequence[StoredTask], removed: list[tuple[TaskId]]) -> None:
         with self._transaction() as connection:
             for stored in tasks:
                 task = stored.task
-                key = revision_key(task.service_id, task.revision)
+                key = make_revision_key(task.service_id, task.revision)
                 status = None if stored.status is None else plain.dumps(stored.status, TaskStatus)
                 connection.execute(
                     "INSERT OR IGNORE INTO spec (key, spec) VALUES (?, ?)", (key, plain.dumps(stored.spec, ServiceSpec))
@@ -205,29 +211,29 @@ class SqliteTaskStore:
                     "SET spec = excluded.spec, task = excluded.task, status = coalesce(excluded.status, task.status)",
                     (task.id, key, plain.dumps(task, Task), status),
                 )
-            if gone:
-                connection.executemany("DELETE FROM task WHERE id = ?", gone)
+            if removed:
+                connection.executemany("DELETE FROM task WHERE id = ?", removed)
                 connection.execute("DELETE FROM spec WHERE key NOT IN (SELECT spec FROM task)")
 
-    def _record(self, rows: list[tuple[bytes, TaskId]]) -> None:
+    def _write_statuses(self, rows: list[tuple[bytes, TaskId]]) -> None:
         with self._transaction() as connection:
             connection.executemany("UPDATE task SET status = ? WHERE id = ?", rows)
 
-    def _networks(self) -> list[NetworkChange]:
-        assert self._connection is not None, "it is open"
+    def _read_networks(self) -> list[NetworkChange]:
+        assert self._connection is not None, "the task database must be open"
         rows = self._connection.execute("SELECT network FROM network ORDER BY name")
         return [plain.loads(network, NetworkChange) for (network,) in rows]
 
-    def _record_networks(self, networks: Sequence[NetworkChange], gone: list[tuple[str]]) -> None:
+    def _record_networks(self, networks: Sequence[NetworkChange], removed: list[tuple[str]]) -> None:
         rows = [(network.name, plain.dumps(network, NetworkChange)) for network in networks]
         with self._transaction() as connection:
             connection.executemany("INSERT OR REPLACE INTO network (name, network) VALUES (?, ?)", rows)
-            connection.executemany("DELETE FROM network WHERE name = ?", gone)
+            connection.executemany("DELETE FROM network WHERE name = ?", removed)
 
-    def _transaction(self) -> Transaction:
+    def _transaction(self) -> SqliteTransaction:
         if self._connection is None:
-            raise sqlite3.ProgrammingError("it is not open")
-        return Transaction(self._connection)
+            raise sqlite3.ProgrammingError("the task database is not open")
+        return SqliteTransaction(self._connection)
 
     def _close(self) -> None:
         connection, self._connection = self._connection, None

@@ -1,1 +1,1 @@
-"""The machine: processes, control groups, user accounts, memory and processors."""
+"""Access to the host: processes, cgroups, user accounts, memory and CPUs."""

@@ -1,13 +1,15 @@
-"""Linux control groups, versions 1 and 2. Each task with limits gets a group, which also finds and kills its processes.
+"""Manages Linux cgroups, v1 and v2. Each task with limits gets a cgroup, which is also used to find and kill its processes.
 
-The groups are named `swarm-tasks/<task>`, and lie as high up as the node may write: at the top for root, below
-`user@UID.service` for a user's unit. There the next daemon finds them, whoever starts it, and no other processes are in
-the way. Limits that the machine does not allow are reported as text, never as an error, and the task runs without them.
+The cgroups are named `swarm-tasks/<task>` and are created as high in the hierarchy as the node can write: at the top
+for root, and under `user@UID.service` for a user unit. The next daemon finds them there regardless of how it is
+started, and no other processes interfere. A limit that the host does not allow is reported as text, never as an error,
+and the task runs without it.
 
-In version 2, a group with limits below it may not hold processes itself. So the node never divides a service's own
-group: systemd puts the service's process there, and could not start it again while a task runs.
+In v2, a cgroup whose children have limits may not contain processes itself. The node therefore never subdivides a
+systemd service's own cgroup: systemd puts the service's process there, and could not restart it while a task is
+running.
 
-Version 2 has one group with all controllers. Version 1 has one per controller, created only for tasks that need the
+In v2, a task has one cgroup with all controllers. In v1, it has one per controller, created only if the task needs that
 limit.
 """
 
@@ -24,60 +26,65 @@ from attrs import evolve, frozen
 from swarm.model.process_limits import list_cgroup_controllers
 from swarm.ports.storage import disk
 
-MOUNT_TABLE = "/proc/self/mountinfo"
-OWN_GROUPS = "/proc/self/cgroup"
-TASKS_GROUP = "swarm-tasks"
-NODE_GROUP = "swarm-node"
-"""The group to which the node moves itself and the processes beside it. In version 2, a group with limits below it may
-not hold processes."""
-SERVICE_SUFFIX = ".service"
-STEPS_ASIDE_MAX = 5
-"""Attempts to move them: processes that are started during a move stay behind."""
+MOUNTINFO_PATH = "/proc/self/mountinfo"
+OWN_CGROUPS_PATH = "/proc/self/cgroup"
+TASKS_CGROUP_NAME = "swarm-tasks"
+NODE_CGROUP_NAME = "swarm-node"
+"""The child cgroup into which the node moves itself and its sibling processes, because in v2 a cgroup whose children
+have limits may not contain processes.
+"""
+SYSTEMD_SERVICE_SUFFIX = ".service"
+EVACUATION_ATTEMPTS_MAX = 5
+"""The maximum number of attempts to move all processes into `NODE_CGROUP_NAME`. Processes that start during a move stay
+behind.
+"""
 CPU_PERIOD_US = 100_000
 CPU_QUOTA_US_MIN = 1_000
 """The smallest quota that the kernel accepts."""
-_KILLED = re.compile(rb"^oom_kill [1-9]", re.MULTILINE)
-"""In a group's record of its memory: the kernel has killed a process."""
-_ESCAPE = re.compile(r"\\([0-7]{3})")
+_OOM_KILL_PATTERN = re.compile(rb"^oom_kill [1-9]", re.MULTILINE)
+"""The line in a cgroup's memory events which shows that the OOM killer has killed a process."""
+_OCTAL_ESCAPE_PATTERN = re.compile(r"\\([0-7]{3})")
 
 
 @frozen
-class GroupLimits:
-    """The limits of a task; 0 means none."""
+class CgroupLimits:
+    """The resource limits of a task. 0 means unlimited."""
 
     nano_cpus: int = 0
     memory_bytes: int = 0
     pids: int = 0
     swap_bytes: int | None = None
-    """Swap beyond `memory_bytes`. None for as much again, as engines do; without a limit, swap is unlimited."""
+    """The swap allowed in addition to `memory_bytes`. None means the same amount again, as in Docker. Without a memory
+    limit, swap is unlimited.
+    """
 
     @property
-    def swap(self) -> int:
-        """Bytes of swap that go with the memory limit."""
+    def effective_swap_bytes(self) -> int:
+        """The number of bytes of swap that accompany the memory limit."""
         return self.memory_bytes if self.swap_bytes is None else self.swap_bytes
 
     @property
-    def wanted(self) -> tuple[str, ...]:
+    def required_controllers(self) -> tuple[str, ...]:
         """The controllers that these limits need."""
         return list_cgroup_controllers(self.nano_cpus, self.memory_bytes, self.pids)
 
 
 @frozen
-class Hierarchy:
-    """One mounted hierarchy, with this process's place in it."""
+class CgroupHierarchy:
+    """A mounted cgroup hierarchy, and this process's position in it."""
 
     version: int
     controllers: frozenset[str]
-    """Version 1 only; version 2 lists them in files."""
+    """The hierarchy's controllers, for v1 only. In v2 they are listed in files."""
     groups: tuple[str, ...]
-    """Directories from the highest visible group down to the process's own."""
+    """The cgroup directories from the highest visible one down to this process's own."""
     is_whole: bool
-    """Whether the first of them is the root of the hierarchy."""
+    """Whether the first directory in `groups` is the root of the hierarchy."""
 
 
 @frozen
-class Home:
-    """The group of one hierarchy below which tasks' groups are created."""
+class CgroupParent:
+    """The cgroup in one hierarchy under which task cgroups are created."""
 
     directory: str
     version: int
@@ -85,65 +92,73 @@ class Home:
 
 
 @frozen
-class TaskGroups:
-    """One task's groups. `tracked` is empty when there is no group that holds all of its processes."""
+class TaskCgroups:
+    """The cgroups of one task. `tracked` is empty if no cgroup contains all of its processes."""
 
     tracked: str = ""
     directories: tuple[str, ...] = ()
     unenforced: tuple[str, ...] = ()
-    """Controllers whose limit could not be set, each as `cpu: why`."""
+    """The controllers whose limit could not be set, each formatted as `cpu: reason`."""
 
     @property
     def process_files(self) -> tuple[str, ...]:
-        """The files to which the task's first process writes its ID to join the groups."""
+        """The files to which the task's first process writes its PID to join the cgroups."""
         return tuple(f"{directory}/cgroup.procs" for directory in self.directories)
 
 
-def parse_hierarchies(mount_table: str, own_groups: str) -> tuple[Hierarchy, ...]:
-    """The hierarchies described by /proc/self/mountinfo and /proc/self/cgroup, version 2 first."""
+def parse_hierarchies(mount_table: str, own_groups: str) -> tuple[CgroupHierarchy, ...]:
+    """Parse the hierarchies from the contents of /proc/self/mountinfo and /proc/self/cgroup, v2 first."""
     own: dict[str, str] = {}
     for line in own_groups.splitlines():
         _, controllers, path = line.split(":", 2)
         own.update(dict.fromkeys(controllers.split(","), path))
-    found: list[Hierarchy] = []
+    found: list[CgroupHierarchy] = []
     for line in mount_table.splitlines():
         left, _, right = line.partition(" - ")
         kind, _, options = right.split(" ", 2)
-        root, mount_point = (_ESCAPE.sub(lambda found: chr(int(found[1], 8)), text) for text in left.split(" ")[3:5])
+        root, mount_point = (
+            _OCTAL_ESCAPE_PATTERN.sub(lambda found: chr(int(found[1], 8)), text) for text in left.split(" ")[3:5]
+        )
         if kind == "cgroup2" and "" in own:
-            found.append(Hierarchy(2, frozenset(), _groups(mount_point, root, own[""]), root == "/"))
+            found.append(
+                CgroupHierarchy(2, frozenset(), _list_ancestor_directories(mount_point, root, own[""]), root == "/")
+            )
         elif kind == "cgroup":
             names = frozenset(options.split(" ")[-1].split(",")) & frozenset(own)
             if names & {"cpu", "memory", "pids"}:
-                found.append(Hierarchy(1, names, _groups(mount_point, root, own[min(names)]), root == "/"))
+                found.append(
+                    CgroupHierarchy(
+                        1, names, _list_ancestor_directories(mount_point, root, own[min(names)]), root == "/"
+                    )
+                )
     return tuple(sorted(found, key=lambda hierarchy: (-hierarchy.version, hierarchy.groups)))
 
 
-def places(hierarchy: Hierarchy) -> tuple[Home, ...]:
-    """The groups in which tasks' groups may be created, best first."""
+def list_candidate_parents(hierarchy: CgroupHierarchy) -> tuple[CgroupParent, ...]:
+    """Return the cgroups under which task cgroups could be created, best first."""
     *above, own = hierarchy.groups
     if not hierarchy.is_whole:
         above = []
     if hierarchy.version == 1:
         above = above[:1]
-    is_divisible = hierarchy.version == 1 or not above or not own.endswith(SERVICE_SUFFIX)
+    is_divisible = hierarchy.version == 1 or not above or not own.endswith(SYSTEMD_SERVICE_SUFFIX)
     chosen = (*above, own) if is_divisible else above
-    return tuple(Home(directory, hierarchy.version, hierarchy.controllers) for directory in chosen)
+    return tuple(CgroupParent(directory, hierarchy.version, hierarchy.controllers) for directory in chosen)
 
 
-def hierarchies() -> tuple[Hierarchy, ...]:
-    """The hierarchies of this machine; empty when it has no control groups."""
+def read_hierarchies() -> tuple[CgroupHierarchy, ...]:
+    """Return this host's cgroup hierarchies, or an empty tuple if it has no cgroups."""
     try:
-        return parse_hierarchies(*(os.fsdecode(disk.read_bytes(path)) for path in (MOUNT_TABLE, OWN_GROUPS)))
+        return parse_hierarchies(*(os.fsdecode(disk.read_bytes(path)) for path in (MOUNTINFO_PATH, OWN_CGROUPS_PATH)))
     except (FileNotFoundError, ValueError):
         return ()
 
 
-def homes() -> tuple[Home, ...]:
-    """The places where this machine lets the node create groups, at most one per hierarchy."""
-    usable: list[Home] = []
-    for hierarchy in hierarchies():
-        home = next((place for place in places(hierarchy) if os.access(place.directory, os.W_OK)), None)
+def find_writable_parents() -> tuple[CgroupParent, ...]:
+    """Return the cgroups under which the node is allowed to create task cgroups, at most one per hierarchy."""
+    usable: list[CgroupParent] = []
+    for hierarchy in read_hierarchies():
+        home = next((place for place in list_candidate_parents(hierarchy) if os.access(place.directory, os.W_OK)), None)
         if home is None:
             continue
         if home.version == 2:
@@ -153,44 +168,50 @@ def homes() -> tuple[Home, ...]:
     return tuple(usable)
 
 
-def allowance(found: tuple[Hierarchy, ...]) -> tuple[int, int]:
-    """The nano-CPUs and bytes of memory that the groups above this process allow it; 0 where they set no limit."""
+def read_own_limits(hierarchies: tuple[CgroupHierarchy, ...]) -> tuple[int, int]:
+    """Return the nano-CPUs and bytes of memory that this process's cgroups and their ancestors allow. 0 means unlimited."""
     cpus: list[int] = []
     sizes: list[int] = []
-    for directory in (group for hierarchy in found for group in hierarchy.groups):
-        share = _numbers(f"{directory}/cpu.max")  # version 2: "50000 100000"
-        share = share or _numbers(f"{directory}/cpu.cfs_quota_us") + _numbers(f"{directory}/cpu.cfs_period_us")
+    for directory in (group for hierarchy in hierarchies for group in hierarchy.groups):
+        share = _read_limit_values(f"{directory}/cpu.max")  # version 2: "50000 100000"
+        share = share or _read_limit_values(f"{directory}/cpu.cfs_quota_us") + _read_limit_values(
+            f"{directory}/cpu.cfs_period_us"
+        )
         if len(share) == 2:
             cpus.append(share[0] * 10**9 // share[1])
-        sizes += _numbers(f"{directory}/memory.max") + _numbers(f"{directory}/memory.limit_in_bytes")
+        sizes += _read_limit_values(f"{directory}/memory.max") + _read_limit_values(
+            f"{directory}/memory.limit_in_bytes"
+        )
     return min(cpus, default=0), min(sizes, default=0)
 
 
-def enforceable(found: tuple[Home, ...]) -> frozenset[str]:
-    """Which of cpu, memory and pids can be limited in some hierarchy."""
-    offered = frozenset[str]().union(*(home.controllers for home in found))
+def list_enforceable_controllers(parents: tuple[CgroupParent, ...]) -> frozenset[str]:
+    """Return which of the cpu, memory and pids controllers are available in at least one hierarchy."""
+    offered = frozenset[str]().union(*(home.controllers for home in parents))
     return offered & {"cpu", "memory", "pids"}
 
 
-def create(found: tuple[Home, ...], name: str, limits: GroupLimits) -> TaskGroups:
-    """Create a task's groups and set its limits. Succeeds if they exist. Without limits, no group is created.
+def create_task_cgroups(parents: tuple[CgroupParent, ...], name: str, limits: CgroupLimits) -> TaskCgroups:
+    """Create a task's cgroups and set its limits. This is idempotent. A task without limits gets no cgroup.
 
-    Joining a group costs the machine an RCU grace period of 10 to 25 ms, during which nothing else can fork. That is
-    too much for every start, and for nearly all tasks a session keeps track of the processes just as well.
+    Joining a cgroup costs an RCU grace period of 10 to 25 ms, during which nothing else on the host can fork. That is
+    too expensive for every start, and a session tracks the processes just as well for nearly all tasks.
     """
-    if not limits.wanted:
-        return TaskGroups()
+    if not limits.required_controllers:
+        return TaskCgroups()
     tracked = ""
     directories: list[str] = []
-    missing = dict.fromkeys(limits.wanted, "no control group of this machine can be written to by the node")
-    for home in found:
+    missing = dict.fromkeys(limits.required_controllers, "the node cannot write to any control group of this machine")
+    for home in parents:
         wanted = [
-            controller for controller in limits.wanted if controller in home.controllers and controller in missing
+            controller
+            for controller in limits.required_controllers
+            if controller in home.controllers and controller in missing
         ]
         if home.version == 1 and not wanted:
             continue
         try:
-            directory = _make(home, name, wanted)
+            directory = _create_task_directory(home, name, wanted)
             for controller in wanted:
                 _set_limit(directory, home.version, controller, limits)
                 del missing[controller]
@@ -198,25 +219,26 @@ def create(found: tuple[Home, ...], name: str, limits: GroupLimits) -> TaskGroup
             missing.update(
                 {controller: f"{error.strerror} ({error.filename})" for controller in wanted if controller in missing}
             )
-            directory = f"{home.directory}/{TASKS_GROUP}/{name}"
+            # The cgroup may exist even though a limit could not be set. If so, the task still joins it.
+            directory = f"{home.directory}/{TASKS_CGROUP_NAME}/{name}"
             if not disk.is_directory(directory):
                 continue
         directories.append(directory)
         if home.version == 2:
             tracked = directory
-    return TaskGroups(tracked, tuple(directories), tuple(f"{key}: {why}" for key, why in missing.items()))
+    return TaskCgroups(tracked, tuple(directories), tuple(f"{key}: {why}" for key, why in missing.items()))
 
 
-def existing(found: tuple[Home, ...], name: str) -> TaskGroups:
-    """The existing groups of a task."""
-    paths = {home: f"{home.directory}/{TASKS_GROUP}/{name}" for home in found}
+def find_task_cgroups(parents: tuple[CgroupParent, ...], name: str) -> TaskCgroups:
+    """Return the cgroups of a task that currently exist."""
+    paths = {home: f"{home.directory}/{TASKS_CGROUP_NAME}/{name}" for home in parents}
     present = {home: path for home, path in paths.items() if disk.is_directory(path)}
     tracked = next((path for home, path in present.items() if home.version == 2), "")
-    return TaskGroups(tracked, tuple(present.values()))
+    return TaskCgroups(tracked, tuple(present.values()))
 
 
-def members(group: TaskGroups) -> list[int]:
-    """The process IDs in the tracked group and the groups below it."""
+def list_pids(group: TaskCgroups) -> list[int]:
+    """Return the PIDs in the tracked cgroup and its descendants."""
     pids: list[int] = []
     for directory, _, names in os.walk(group.tracked):
         if "cgroup.procs" in names:
@@ -228,15 +250,17 @@ def members(group: TaskGroups) -> list[int]:
     return pids
 
 
-def lacked_memory(group: TaskGroups) -> bool:
-    """Whether the kernel killed one of the group's processes because of its memory limit."""
+def was_oom_killed(group: TaskCgroups) -> bool:
+    """Return True if the kernel killed one of the task's processes for exceeding its memory limit."""
     names = ("memory.events", "memory.oom_control")  # version 2, version 1
     paths = [f"{directory}/{name}" for directory in group.directories for name in names]
-    return any(disk.is_file(path) and _KILLED.search(disk.read_bytes(path)) for path in paths)
+    return any(disk.is_file(path) and _OOM_KILL_PATTERN.search(disk.read_bytes(path)) for path in paths)
 
 
-def kill(group: TaskGroups) -> bool:
-    """Kill all processes of a tracked group at once. False if the kernel cannot do that (before 5.14)."""
+def kill_task_processes(group: TaskCgroups) -> bool:
+    """Kill all processes in the tracked cgroup at once. Return False if there is none or the kernel cannot do that
+    (before 5.14).
+    """
     path = f"{group.tracked}/cgroup.kill"
     if not group.tracked or not disk.is_file(path):
         return False
@@ -244,8 +268,8 @@ def kill(group: TaskGroups) -> bool:
     return True
 
 
-def remove(group: TaskGroups) -> bool:
-    """Remove a task's groups, and their parent if it is empty. False while one of them holds a process."""
+def remove_task_cgroups(group: TaskCgroups) -> bool:
+    """Remove a task's cgroups, and their parent if it is empty. Return False if one of them still contains a process."""
     gone = True
     for directory in group.directories:
         for below, _, _ in os.walk(directory, topdown=False):
@@ -254,59 +278,60 @@ def remove(group: TaskGroups) -> bool:
     return gone
 
 
-def enable_below(directory: str, controllers: Iterable[str]) -> None:
-    """Allow limits in the groups below this one (version 2). `OSError` if that is impossible.
+def enable_subtree_controllers(directory: str, controllers: Iterable[str]) -> None:
+    """Enable controllers for the children of a v2 cgroup. Raises `OSError` if that is not possible.
 
-    Except at the root of the hierarchy, the group must not hold processes then, so they are moved to a group below it.
+    Unless the cgroup is the root of the hierarchy, it must then not contain processes, so they are moved to a child
+    cgroup.
     """
     enable = " ".join(f"+{controller}" for controller in controllers).encode()
-    for steps in range(STEPS_ASIDE_MAX + 1):
+    for steps in range(EVACUATION_ATTEMPTS_MAX + 1):
         try:
             disk.write_bytes(f"{directory}/cgroup.subtree_control", enable)
             break
         except OSError as error:
-            if error.errno != errno.EBUSY or steps == STEPS_ASIDE_MAX:
+            if error.errno != errno.EBUSY or steps == EVACUATION_ATTEMPTS_MAX:
                 raise
-            _step_aside(directory)
+            _evacuate_processes(directory)
 
 
-def _groups(mount_point: str, root: str, own: str) -> tuple[str, ...]:
-    """The directories from `mount_point`, where group `root` is mounted, down to group `own`."""
-    relative = own.removeprefix(root.rstrip("/")).removesuffix(f"/{NODE_GROUP}").strip("/")
+def _list_ancestor_directories(mount_point: str, root: str, own_cgroup: str) -> tuple[str, ...]:
+    """Return the directories from `mount_point`, where the cgroup `root` is mounted, down to `own_cgroup`."""
+    relative = own_cgroup.removeprefix(root.rstrip("/")).removesuffix(f"/{NODE_CGROUP_NAME}").strip("/")
     names = relative.split("/") if relative else []
     return tuple("/".join([mount_point, *names[:depth]]) for depth in range(len(names) + 1))
 
 
-def _numbers(path: str) -> list[int]:
-    """The numbers at the beginning of a limit's file. Empty if the file says "max" or does not exist."""
+def _read_limit_values(path: str) -> list[int]:
+    """Return the leading numbers in a limit file. The list is empty if the file says "max" or does not exist."""
     if not disk.is_file(path):
         return []
     words = disk.read_bytes(path).decode("utf-8", "replace").split()
     return [int(word) for word in takewhile(str.isdecimal, words)]
 
 
-def _make(home: Home, name: str, wanted: list[str]) -> str:
-    parent = f"{home.directory}/{TASKS_GROUP}"
+def _create_task_directory(cgroup_parent: CgroupParent, name: str, controllers: list[str]) -> str:
+    parent = f"{cgroup_parent.directory}/{TASKS_CGROUP_NAME}"
     directory = f"{parent}/{name}"
     disk.make_directory(parent, 0o755)
-    if home.version == 2 and wanted:
-        enable_below(home.directory, wanted)
-        enable_below(parent, wanted)
+    if cgroup_parent.version == 2 and controllers:
+        enable_subtree_controllers(cgroup_parent.directory, controllers)
+        enable_subtree_controllers(parent, controllers)
     disk.make_directory(directory, 0o755)
     return directory
 
 
-def _step_aside(directory: str) -> None:
-    """Move the processes of this group, which are the node and its tasks without limits, to a group below it."""
-    disk.make_directory(f"{directory}/{NODE_GROUP}", 0o755)
+def _evacuate_processes(directory: str) -> None:
+    """Move this cgroup's processes, which are the node and its tasks without limits, to a child cgroup."""
+    disk.make_directory(f"{directory}/{NODE_CGROUP_NAME}", 0o755)
     for pid in disk.read_bytes(f"{directory}/cgroup.procs").split():
         try:
-            disk.write_bytes(f"{directory}/{NODE_GROUP}/cgroup.procs", pid)
+            disk.write_bytes(f"{directory}/{NODE_CGROUP_NAME}/cgroup.procs", pid)
         except ProcessLookupError:
-            continue  # it has ended
+            continue  # the process has exited
 
 
-def _set_limit(directory: str, version: int, controller: str, limits: GroupLimits) -> None:
+def _set_limit(directory: str, version: int, controller: str, limits: CgroupLimits) -> None:
     quota = max(CPU_QUOTA_US_MIN, limits.nano_cpus * CPU_PERIOD_US // 10**9)
     match controller, version:
         case "cpu", 2:
@@ -317,13 +342,13 @@ def _set_limit(directory: str, version: int, controller: str, limits: GroupLimit
         case "memory", 2:
             disk.write_bytes(f"{directory}/memory.max", str(limits.memory_bytes).encode())
             if disk.is_file(f"{directory}/memory.swap.max"):
-                disk.write_bytes(f"{directory}/memory.swap.max", str(limits.swap).encode())
+                disk.write_bytes(f"{directory}/memory.swap.max", str(limits.effective_swap_bytes).encode())
             if disk.is_file(f"{directory}/memory.oom.group"):
                 disk.write_bytes(f"{directory}/memory.oom.group", b"1")
         case "memory", _:
             disk.write_bytes(f"{directory}/memory.limit_in_bytes", str(limits.memory_bytes).encode())
             if disk.is_file(f"{directory}/memory.memsw.limit_in_bytes"):  # memory and swap together
-                both = limits.memory_bytes + limits.swap
+                both = limits.memory_bytes + limits.effective_swap_bytes
                 disk.write_bytes(f"{directory}/memory.memsw.limit_in_bytes", str(both).encode())
         case _:
             disk.write_bytes(f"{directory}/pids.max", str(limits.pids).encode())

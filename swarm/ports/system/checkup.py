@@ -1,4 +1,4 @@
-"""Measures this machine for `swarm doctor`: its disk, and what `kernel_tables` reads."""
+"""Collects host facts for `swarm doctor`: disk measurements, and the values that `read_kernel_tables` reads."""
 
 from __future__ import annotations
 
@@ -8,30 +8,35 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.plan.doctor.facts import MachineFacts
-from swarm.plan.doctor.host_findings import PACKAGES
+from swarm.plan.doctor.host_findings import NETWORK_TOOL_PACKAGES
 from swarm.ports.network.engine_net import has_engine
-from swarm.ports.network.netlink import INET, has_table
-from swarm.ports.network.tools import path_of
+from swarm.ports.network.netlink import NFPROTO_INET, has_table
+from swarm.ports.network.tools import find_tool
 from swarm.ports.storage import disk
-from swarm.ports.system.kernel_tables import has_mesh, joined_networks, kernel_tables, wrong_settings
+from swarm.ports.system.kernel_tables import (
+    find_wrong_sysctls,
+    has_routing_mesh_device,
+    list_joined_networks,
+    read_kernel_tables,
+)
 
-FLUSHES = 5
-"""Few enough not to delay the Raft log, which is on the same disk."""
-FLUSHED_BYTES = 4096
-FLUSH_FILE = "doctor.try"
+FSYNC_SAMPLES = 5
+"""The number of test flushes. It is small so as not to delay the Raft log, which is on the same disk."""
+FSYNC_SAMPLE_BYTES = 4096
+FSYNC_TEST_FILE = "doctor.try"
 
 
-def check_machine(directory: Path) -> MachineFacts:
-    """Measure the machine whose state directory this is. Blocks as long as the disk does."""
+def collect_machine_facts(directory: Path) -> MachineFacts:
+    """Collect facts about this host and the disk that holds the state directory. Blocks on disk I/O."""
     room = os.statvfs(directory)
     flush_s, problem = 0.0, ""
     try:
-        flush_s = _flush_s(directory / FLUSH_FILE)
+        flush_s = _measure_fsync_s(directory / FSYNC_TEST_FILE)
     except OSError as error:
         problem = error.strerror or str(error)
     boot_id = ""
     with suppress(OSError):
-        boot_id = disk.boot_id()
+        boot_id = disk.read_boot_id()
     return MachineFacts(
         boot_id=boot_id,
         pid=os.getpid(),
@@ -42,37 +47,37 @@ def check_machine(directory: Path) -> MachineFacts:
         free_files=room.f_favail,
         flush_s=flush_s,
         disk_problem=problem,
-        tables=kernel_tables(),
-        settings=wrong_settings(),
-        has_mesh=has_mesh(),
-        networks=joined_networks(),
-        missing=tuple(tool for tool in PACKAGES if path_of(tool) is None),
+        tables=read_kernel_tables(),
+        settings=find_wrong_sysctls(),
+        has_mesh=has_routing_mesh_device(),
+        networks=list_joined_networks(),
+        missing=tuple(tool for tool in NETWORK_TOOL_PACKAGES if find_tool(tool) is None),
         has_engine=has_engine(os.environ),
-        has_firewalld=has_table("firewalld", INET),
+        has_firewalld=has_table("firewalld", NFPROTO_INET),
         has_watchdog=_has_watchdog(),
         load=os.getloadavg()[0] / (os.cpu_count() or 1),
     )
 
 
 def _has_watchdog() -> bool:
-    """Whether a program feeds a watchdog of this machine."""
+    """Return True if one of this host's watchdog devices is active."""
     states = (path.read_text(errors="replace") for path in Path("/sys/class/watchdog").glob("*/state"))
     with suppress(OSError):
         return any(state.strip() == "active" for state in states)
     return False
 
 
-def _flush_s(path: Path) -> float:
-    """The median time of a write that reaches the disk, as those of the Raft log do."""
+def _measure_fsync_s(path: Path) -> float:
+    """Return the median duration of a durable write, like those of the Raft log."""
     took = []
     descriptor = disk.open_append(str(path))
     try:
-        for _ in range(FLUSHES):
+        for _ in range(FSYNC_SAMPLES):
             began = time.monotonic()
-            os.write(descriptor, bytes(FLUSHED_BYTES))
+            os.write(descriptor, bytes(FSYNC_SAMPLE_BYTES))
             os.fdatasync(descriptor)
             took.append(time.monotonic() - began)
     finally:
         os.close(descriptor)
         os.unlink(path)
-    return sorted(took)[FLUSHES // 2]
+    return sorted(took)[FSYNC_SAMPLES // 2]

@@ -1,4 +1,4 @@
-"""Finds this machine's GPUs and the devices that services ask for by name."""
+"""Discovers this host's GPUs and the devices that services request by name."""
 
 from __future__ import annotations
 
@@ -12,59 +12,64 @@ from typing import Any
 
 import yaml
 
-from swarm.ports.network.tools import path_of
+from swarm.ports.network.tools import find_tool
 
 CDI_DIRECTORIES = ("/etc/cdi", "/var/run/cdi")
-"""Those of the Container Device Interface: each file lists a maker's devices."""
-ANSWER_S = 10.0
-"""The first question to a driver takes seconds."""
-_UUID = re.compile(r"\(UUID: (GPU-[0-9a-fA-F-]+)\)")
-_DEVICES = ("/dev/ttyUSB*", "/dev/ttyACM*", "/dev/dri", "/dev/dri/*", "/dev/kvm")
+"""The directories of Container Device Interface (CDI) specs. Each file lists one vendor's devices."""
+NVIDIA_SMI_TIMEOUT_S = 10.0
+"""Seconds to wait for `nvidia-smi`. The first query to a driver can take several seconds."""
+_GPU_UUID_PATTERN = re.compile(r"\(UUID: (GPU-[0-9a-fA-F-]+)\)")
+_DEVICE_GLOBS = ("/dev/ttyUSB*", "/dev/ttyACM*", "/dev/dri", "/dev/dri/*", "/dev/kvm")
 
 
-def found_devices() -> tuple[str, ...]:
-    """The devices whose presence differs between machines, sorted."""
-    return tuple(sorted({path for pattern in _DEVICES for path in glob(pattern)}))
+def find_devices() -> tuple[str, ...]:
+    """Return the sorted paths of this host's optional devices: USB serial ports, graphics devices and KVM."""
+    return tuple(sorted({path for pattern in _DEVICE_GLOBS for path in glob(pattern)}))
 
 
-def found_gpus() -> tuple[str, ...]:
-    """The GPUs by the names that an engine takes: `GPU-...` of NVIDIA's driver, or `nvidia.com/gpu=0` of the Container Device
-    Interface, or else the devices in /dev/dri. Blocks."""
-    return _by_driver() or tuple(_in_cdi_files(CDI_DIRECTORIES)) or tuple(sorted(glob("/dev/dri/renderD*")))
+def find_gpus() -> tuple[str, ...]:
+    """Return this host's GPUs, by the names that an engine accepts. Blocks.
+
+    These are `GPU-...` UUIDs from the NVIDIA driver, or else CDI names such as `nvidia.com/gpu=0`, or else the devices
+    in /dev/dri.
+    """
+    return _query_nvidia_smi() or tuple(_find_cdi_gpus(CDI_DIRECTORIES)) or tuple(sorted(glob("/dev/dri/renderD*")))
 
 
-def _by_driver() -> tuple[str, ...]:
-    program = path_of("nvidia-smi")
+def _query_nvidia_smi() -> tuple[str, ...]:
+    program = find_tool("nvidia-smi")
     if program is None:
         return ()
     try:
-        done = subprocess.run([program, "-L"], capture_output=True, text=True, timeout=ANSWER_S, check=False)
+        done = subprocess.run(
+            [program, "-L"], capture_output=True, text=True, timeout=NVIDIA_SMI_TIMEOUT_S, check=False
+        )
     except (OSError, subprocess.TimeoutExpired):
         return ()
-    return gpus_listed(done.stdout)
+    return parse_nvidia_smi(done.stdout)
 
 
-def gpus_listed(text: str) -> tuple[str, ...]:
-    """The GPUs in the output of `nvidia-smi -L`."""
-    return tuple(_UUID.findall(text))
+def parse_nvidia_smi(text: str) -> tuple[str, ...]:
+    """Return the GPU UUIDs in the output of `nvidia-smi -L`."""
+    return tuple(_GPU_UUID_PATTERN.findall(text))
 
 
-def _in_cdi_files(directories: Iterable[str]) -> Iterator[str]:
+def _find_cdi_gpus(directories: Iterable[str]) -> Iterator[str]:
     for directory in directories:
         for path in sorted(Path(directory).glob("*")):
             if path.suffix in (".json", ".yaml", ".yml"):
                 try:
                     text = path.read_text()
-                    yield from gpus_described(json.loads(text) if path.suffix == ".json" else yaml.safe_load(text))
+                    yield from parse_cdi_gpus(json.loads(text) if path.suffix == ".json" else yaml.safe_load(text))
                 except (OSError, ValueError, yaml.YAMLError):
-                    continue  # engines pass over such a file, too
+                    continue  # engines skip such a file too
 
 
-def gpus_described(described: Any) -> Iterator[str]:
-    """The GPUs in a file of the Container Device Interface, without the name for all of them."""
-    kind = described.get("kind") if isinstance(described, dict) else None
+def parse_cdi_gpus(cdi_spec: Any) -> Iterator[str]:
+    """Yield the numbered GPUs in a CDI spec, skipping the entry that stands for all of them."""
+    kind = cdi_spec.get("kind") if isinstance(cdi_spec, dict) else None
     if isinstance(kind, str) and kind.endswith("/gpu"):
-        for device in described.get("devices") or ():
+        for device in cdi_spec.get("devices") or ():
             name = str(device.get("name", "")) if isinstance(device, dict) else ""
             if name.isdecimal():
                 yield f"{kind}={name}"

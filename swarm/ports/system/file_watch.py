@@ -1,6 +1,6 @@
-"""Reports which files were written, in the order of the writes, through Linux's inotify.
+"""Reports which files were written, in write order, using Linux's inotify.
 
-Consecutive writes to one file are reported once. A change from one file to another is always reported.
+Consecutive writes to the same file are reported once. A switch from one file to another is always reported.
 """
 
 from __future__ import annotations
@@ -10,51 +10,53 @@ import struct
 
 import trio
 
-from swarm.ports.system.syscalls import checked, library
+from swarm.ports.system.syscalls import check_libc_result, load_libc
 
-_MODIFIED = 0x2
-_NONBLOCKING_CLOSED_AT_EXEC = 0o2004000
-_EVENT = struct.Struct("iIII")
-READ_BYTES = 256 << 10
-"""Size of the kernel's queue for a slow reader: 16,384 entries of 16 bytes."""
+_IN_MODIFY = 0x2
+_IN_NONBLOCK_CLOEXEC = 0o2004000
+_INOTIFY_EVENT = struct.Struct("iIII")
+READ_BUFFER_BYTES = 256 << 10
+"""The read size, which matches the kernel's full event queue: 16,384 entries of 16 bytes."""
 
 
 class FileWatch:
-    """One inotify watch for many files."""
+    """An inotify instance that watches many files."""
 
     def __init__(self) -> None:
-        """Raises `OSError` when the system's limit is reached."""
-        self._system = library()
-        self._descriptor = checked(self._system.inotify_init1(_NONBLOCKING_CLOSED_AT_EXEC))
+        """Create the inotify instance. Raises `OSError` if the system's limit is reached."""
+        self._libc = load_libc()
+        self._descriptor = check_libc_result(self._libc.inotify_init1(_IN_NONBLOCK_CLOEXEC))
 
     def close(self) -> None:
         os.close(self._descriptor)
 
     def add(self, path: str) -> int:
-        """Watch a file. Returns the number that `written` uses for it. `OSError` when the limit of watched files is
-        reached."""
-        return checked(self._system.inotify_add_watch(self._descriptor, os.fsencode(path), _MODIFIED))
+        """Watch a file, and return the watch descriptor that `read_events` reports for it. Raises `OSError` if the watch
+        limit is reached.
+        """
+        return check_libc_result(self._libc.inotify_add_watch(self._descriptor, os.fsencode(path), _IN_MODIFY))
 
-    def remove(self, number: int) -> None:
-        """Stop watching the file. For one that was deleted, the kernel has stopped already."""
-        self._system.inotify_rm_watch(self._descriptor, number)
+    def remove(self, watch_descriptor: int) -> None:
+        """Stop watching a file. If the file was deleted, the kernel has already removed the watch."""
+        self._libc.inotify_rm_watch(self._descriptor, watch_descriptor)
 
-    def written(self) -> list[int]:
-        """The files written since the last call. If there were more writes than the kernel's queue holds, the newest
-        are missing."""
+    def read_events(self) -> list[int]:
+        """Return the watch descriptors of the files written since the last call. If the kernel's queue overflowed, the
+        newest writes are missing.
+        """
         try:
-            data = os.read(self._descriptor, READ_BYTES)
+            data = os.read(self._descriptor, READ_BUFFER_BYTES)
         except BlockingIOError:
             return []
         found: list[int] = []
         at = 0
         while at < len(data):
-            number, mask, _, length = _EVENT.unpack_from(data, at)
-            if mask & _MODIFIED:
+            number, mask, _, length = _INOTIFY_EVENT.unpack_from(data, at)
+            if mask & _IN_MODIFY:
                 found.append(number)
-            at += _EVENT.size + length
+            at += _INOTIFY_EVENT.size + length
         return found
 
     async def wait(self) -> None:
-        """Wait until a file was written."""
+        """Wait until a watched file is written."""
         await trio.lowlevel.wait_readable(self._descriptor)

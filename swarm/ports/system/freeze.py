@@ -1,4 +1,4 @@
-"""Has processes stand still for a while, as on a machine that is lost, and lets them go on."""
+"""Freezes processes for a while to simulate a lost host, then resumes them."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-BEGINS_S = 0.3
-"""So that the answer to whoever asked still leaves the machine."""
-SPARE_S = 2.0
-"""After this, a second process lets them go on, in case that something has ended the first."""
-_SCRIPT = """
+FREEZE_DELAY_S = 0.3
+"""Seconds to wait before freezing, so that the reply to the requester can still be sent."""
+FALLBACK_RESUME_S = 2.0
+"""Extra seconds after which a second process resumes the frozen ones, in case the first was killed."""
+_FREEZE_SCRIPT = """
 (sleep "$2"; kill -CONT $3) 2>/dev/null &
 sleep "$0"; kill -STOP $3; sleep "$1"; kill -CONT $3
 """
 
 
-def stand_still(processes: Collection[int], seconds: float) -> None:
-    """Stop these processes after `BEGINS_S`, for `seconds`. They may include the calling one."""
+def freeze_processes(processes: Collection[int], seconds: float) -> None:
+    """Freeze these processes for `seconds`, starting after `FREEZE_DELAY_S`. They may include the calling process."""
     numbers = " ".join(map(str, processes))
-    times = (str(BEGINS_S), str(seconds), str(BEGINS_S + seconds + SPARE_S))
+    times = (str(FREEZE_DELAY_S), str(seconds), str(FREEZE_DELAY_S + seconds + FALLBACK_RESUME_S))
     helper = subprocess.Popen(
-        ["/bin/sh", "-c", _SCRIPT, *times, numbers],
+        ["/bin/sh", "-c", _FREEZE_SCRIPT, *times, numbers],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
@@ -32,8 +32,8 @@ def stand_still(processes: Collection[int], seconds: float) -> None:
     threading.Thread(target=helper.wait, name="standstill", daemon=True).start()
 
 
-def family(processes: Collection[int], proc: Path = Path("/proc")) -> Iterator[int]:
-    """These processes and all that they have started, as far as they are visible from here."""
+def walk_process_tree(processes: Collection[int], proc: Path = Path("/proc")) -> Iterator[int]:
+    """Yield these processes and all their descendants that are visible from this PID namespace."""
     children: defaultdict[int, list[int]] = defaultdict(list)
     known = set()
     for entry in proc.iterdir():
@@ -41,7 +41,7 @@ def family(processes: Collection[int], proc: Path = Path("/proc")) -> Iterator[i
             try:
                 parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
             except (OSError, ValueError, IndexError):
-                continue  # it has ended
+                continue  # the process has exited
             known.add(int(entry.name))
             children[parent].append(int(entry.name))
     left = [process for process in dict.fromkeys(processes) if process in known]

@@ -1,9 +1,9 @@
-"""Small processes that each kill one task at a certain moment, also when the daemon is dead or stands still.
+"""Small watchdog processes that each kill one task at a deadline, even if the daemon is dead or frozen.
 
-The daemon makes a timer of the kernel and gives it to the guard. Both have the same timer, so moving the moment takes
-one call and no message. It counts from the boot and goes on while the machine sleeps. A guard is a shell that waits
-for `dd`, which waits for the timer: together they take a quarter of a megabyte that no other process has. Only then
-does it become a Python, which finds the task's processes and kills them until none is left.
+The daemon creates a timerfd and passes it to the guard. Both share the timer, so moving the deadline takes one system
+call and no message. The timer counts from boot and keeps running while the host is suspended. A guard is a shell that
+waits for `dd`, which blocks on the timer; together they use 0.25 MB of private memory. Only when the timer fires does
+the guard exec Python, which finds the task's processes and kills them until none is left.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from contextlib import suppress
 from attrs import define, frozen
 
 from swarm.ports.system import processes
-from swarm.ports.system.processes import Spawn
-from swarm.ports.system.syscalls import checked, library
+from swarm.ports.system.processes import SpawnRequest
+from swarm.ports.system.syscalls import check_libc_result, load_libc
 
-SHELL = "/bin/sh"
-NAME = "swarm-guard"
+GUARD_SHELL_PATH = "/bin/sh"
+GUARD_PROCESS_NAME = "swarm-guard"
 TIMER_FD = 3
-SCRIPT = f'dd bs=8 count=1 <&{TIMER_FD} >/dev/null 2>&1; shift; exec "$@"'
-"""A timer is read in units of eight bytes, which no shell does."""
-SINCE_BOOT = time.CLOCK_BOOTTIME
-ABSOLUTE = 1
-"""`TFD_TIMER_ABSTIME`."""
+GUARD_SCRIPT = f'dd bs=8 count=1 <&{TIMER_FD} >/dev/null 2>&1; shift; exec "$@"'
+"""The guard's shell script. It uses `dd` because a timerfd must be read eight bytes at a time, which no shell can do."""
+BOOT_CLOCK = time.CLOCK_BOOTTIME
+TFD_TIMER_ABSTIME = 1
+"""The `timerfd_settime` flag for an absolute deadline."""
 CLOSE_ON_EXEC = os.O_CLOEXEC
 
-# A task's processes have its variable, its limit of file locks (executors/process/process_tag.py), or its control group.
-# Supervising shells are left out: they write down how the task ended. It goes on for a while, since a daemon that stood
-# still may just be starting the task.
-KILLER = """\
+# A task's processes are identified by its environment variable, its file lock limit (executors/process/process_tag.py) or its
+# cgroup. Supervising shells are spared, because they record how the task exited. The killer keeps scanning for a while,
+# since a daemon that was frozen may be starting the task right now.
+KILLER_SCRIPT = """\
 import os, resource, signal, sys, time
 variable, badge, group = sys.argv[1].encode(), int(sys.argv[2]), sys.argv[3].encode()
 def read(pid, name):
@@ -70,67 +70,73 @@ while quiet < 30:
 """
 
 
-class _Moment(ctypes.Structure):
+class _Timespec(ctypes.Structure):
     _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
 
 
-class _TimerSetting(ctypes.Structure):
-    _fields_ = (("interval", _Moment), ("value", _Moment))
+class _Itimerspec(ctypes.Structure):
+    _fields_ = (("interval", _Timespec), ("value", _Timespec))
 
 
-def since_boot() -> float:
-    """Seconds since the machine's boot, with those for which it slept."""
-    return time.clock_gettime(SINCE_BOOT)
+def seconds_since_boot() -> float:
+    """Return the seconds since the host booted, including time spent suspended."""
+    return time.clock_gettime(BOOT_CLOCK)
 
 
 @frozen
-class Marks:
-    """How a task's processes are found. Each of these marks is enough, and short texts are none: they could mean others."""
+class TaskProcessMarkers:
+    """The markers that identify a task's processes. Any one of them is sufficient. Short strings are ignored, since
+    they could match other processes.
+    """
 
     group: str
-    """A part of the path of their control group, such as a container's id."""
+    """A substring of the processes' cgroup path, such as a container ID."""
     variable: str = ""
-    """An entry of their environment."""
+    """An entry in the processes' environment."""
     badge: int = 0
-    """Their soft limit of file locks."""
+    """The process tag, which is the processes' soft limit on file locks."""
 
 
 @define
-class Guard:
-    """One guard. `pid` is that of its shell, which leads a group of its own."""
+class DeadlineGuard:
+    """A running guard. `pid` is the PID of its shell, which leads its own process group."""
 
     pid: int
     timer: int
-    """The descriptor of its timer."""
+    """The file descriptor of the guard's timer."""
 
     @property
     def is_alive(self) -> bool:
-        """Whether it still waits, or kills."""
+        """Whether the guard is still waiting or killing."""
         processes.reap(self.pid)
         found = processes.stat(self.pid)
         return found is not None and found.is_alive and found.group == self.pid
 
     def set(self, until: float) -> None:
-        """Kill the task at this moment since the boot, and not before."""
-        setting = _TimerSetting(_Moment(0, 0), _Moment(int(until), int(until % 1 * 1e9)))
-        checked(library().timerfd_settime(self.timer, ABSOLUTE, ctypes.byref(setting), None))
+        """Set the time, in seconds since boot, at which the task is killed."""
+        setting = _Itimerspec(_Timespec(0, 0), _Timespec(int(until), int(until % 1 * 1e9)))
+        check_libc_result(load_libc().timerfd_settime(self.timer, TFD_TIMER_ABSTIME, ctypes.byref(setting), None))
 
-    def end(self) -> None:
-        """End the guard: there is nothing to kill any more."""
+    def stop(self) -> None:
+        """Stop the guard, because there is nothing left to kill."""
         os.close(self.timer)
-        _end(self.pid)
+        _kill_guard(self.pid)
         processes.reap(self.pid)
 
 
-def guard(task_id: str, until: float, marks: Marks) -> Guard:
-    """A new guard for a task. Raises `OSError`."""
-    timer = checked(library().timerfd_create(SINCE_BOOT, CLOSE_ON_EXEC))
-    made = Guard(0, timer)
+def start_guard(task_id: str, deadline: float, markers: TaskProcessMarkers) -> DeadlineGuard:
+    """Start a guard that kills a task at `deadline`, in seconds since boot. Raises `OSError`."""
+    timer = check_libc_result(load_libc().timerfd_create(BOOT_CLOCK, CLOSE_ON_EXEC))
+    made = DeadlineGuard(0, timer)
     try:
-        made.set(until)
-        killer = (sys.executable, "-I", "-S", "-c", KILLER, marks.variable, str(marks.badge), marks.group)
+        made.set(deadline)
+        killer = (sys.executable, "-I", "-S", "-c", KILLER_SCRIPT, markers.variable, str(markers.badge), markers.group)
         made.pid = processes.spawn(
-            Spawn((SHELL, "-c", SCRIPT, NAME, task_id, *killer), {"PATH": os.defpath}, {TIMER_FD: timer})
+            SpawnRequest(
+                (GUARD_SHELL_PATH, "-c", GUARD_SCRIPT, GUARD_PROCESS_NAME, task_id, *killer),
+                {"PATH": os.defpath},
+                {TIMER_FD: timer},
+            )
         )
     except OSError:
         os.close(timer)
@@ -138,20 +144,20 @@ def guard(task_id: str, until: float, marks: Marks) -> Guard:
     return made
 
 
-def end_others(task_id: str, kept: int) -> None:
-    """End the guards that earlier daemons have left for the task."""
-    for pid in list(_guards_of(task_id)):
-        if pid != kept:
-            _end(pid)
+def kill_stale_guards(task_id: str, current_pid: int) -> None:
+    """Kill the guards that earlier daemons left for the task, except the guard with the PID `current_pid`."""
+    for pid in list(_find_guard_pids(task_id)):
+        if pid != current_pid:
+            _kill_guard(pid)
 
 
-def _guards_of(task_id: str) -> Iterator[int]:
-    names = [NAME.encode(), task_id.encode()]
-    for found in processes.all_processes():
-        if found.id.pid == found.group and processes.command_line(found.id.pid).split(b"\0")[3:5] == names:
+def _find_guard_pids(task_id: str) -> Iterator[int]:
+    names = [GUARD_PROCESS_NAME.encode(), task_id.encode()]
+    for found in processes.iter_processes():
+        if found.id.pid == found.group and processes.read_command_line(found.id.pid).split(b"\0")[3:5] == names:
             yield found.id.pid
 
 
-def _end(pid: int) -> None:
+def _kill_guard(pid: int) -> None:
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(pid, signal.SIGKILL)

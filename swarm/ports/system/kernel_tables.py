@@ -1,6 +1,7 @@
-"""Reads how full the kernel's tables are, and the settings that packets between containers need. Linux only.
+"""Reads the usage of the kernel's tables, and the sysctls that container networking depends on. Linux only.
 
-Everything is a short file in /proc. The one long file, the list of connections, is read only when there are many.
+Nearly all sources are short files in /proc. The one long file, the connection list, is read only when there are many
+connections.
 """
 
 from __future__ import annotations
@@ -13,144 +14,163 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.model.addresses.published_ports import DEVICE, TUNNEL_DEVICES
-from swarm.plan.doctor.facts import KernelSetting, KernelTable, TableName
+from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, TUNNEL_DEVICES
+from swarm.plan.doctor.facts import KernelSetting, KernelTable, KernelTableName
 
-SPARE_WATCHERS = 4
-"""Watchers of files that are made and removed on trial, since the kernel does not tell how many a user has."""
-_WATCHER_CLOSED_AT_EXEC = 0o2000000
-MANY_CONNECTIONS = 0.5
-"""Connections as a share of the ports for clients. With fewer, the ports cannot be used up, and are not counted."""
+SPARE_INOTIFY_INSTANCES = 4
+"""The number of inotify instances to create and close as a test, since the kernel does not report how many a user has."""
+_IN_CLOEXEC = 0o2000000
+PORT_USAGE_SCAN_THRESHOLD = 0.5
+"""The connection count, as a fraction of the ephemeral port range, at which port usage starts to be measured. With
+fewer connections, ports cannot run out.
+"""
 CONNECTIONS_BYTES_MAX = 16 << 20
-"""Read of each list of connections: 100,000 of them."""
-_LISTENS = ":0000"
-"""The other end of a socket that has none."""
-_FORWARDED = ("net/ipv4/ip_forward", "1")
+"""The maximum number of bytes read from each connection list, enough for 100,000 connections."""
+_UNCONNECTED_SUFFIX = ":0000"
+"""The remote port that /proc shows for a socket that is not connected."""
+_IP_FORWARD_SETTING = ("net/ipv4/ip_forward", "1")
 _STRICT, _LOOSE = "1", "2"
-"""Of `rp_filter`. Strictly, packets that come from another way than their answer takes are dropped."""
+"""The `rp_filter` modes. Strict mode drops packets that arrive on a different interface than the reply would use."""
 
 
-def kernel_tables(root: Path = Path("/proc")) -> tuple[KernelTable, ...]:
-    """All tables whose size the system tells. Watchers are among them only if there are hardly any left."""
+def read_kernel_tables(root: Path = Path("/proc")) -> tuple[KernelTable, ...]:
+    """Return the usage of all kernel tables whose size is known. inotify instances are included only if they are nearly
+    exhausted.
+    """
     found: list[KernelTable] = []
-    for measured in (_connections, _neighbours, _files, _threads, _watchers, _client_ports):
-        with suppress(ValueError, LookupError):  # what cannot be read is not judged
+    for measured in (
+        _read_conntrack_usage,
+        _read_neighbor_usage,
+        _read_file_usage,
+        _read_thread_usage,
+        _read_inotify_usage,
+        _read_ephemeral_port_usage,
+    ):
+        with suppress(ValueError, LookupError):  # skip a table that cannot be parsed
             found += measured(root)
     return tuple(table for table in found if table.limit > 0)
 
 
-def _connections(root: Path) -> Iterator[KernelTable]:
+def _read_conntrack_usage(root: Path) -> Iterator[KernelTable]:
     tracked = root / "sys/net/netfilter"
     yield KernelTable(
-        TableName.CONNECTIONS, _number(tracked / "nf_conntrack_count"), _number(tracked / "nf_conntrack_max")
+        KernelTableName.CONNECTIONS,
+        _read_number(tracked / "nf_conntrack_count"),
+        _read_number(tracked / "nf_conntrack_max"),
     )
 
 
-def _files(root: Path) -> Iterator[KernelTable]:
-    own = _entries(root / "self/fd")
-    yield KernelTable(TableName.DAEMON_FILES, own, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
-    used, _, limit = map(int, _words(root / "sys/fs/file-nr"))
-    yield KernelTable(TableName.FILES, used, limit)
+def _read_file_usage(root: Path) -> Iterator[KernelTable]:
+    own = _count_entries(root / "self/fd")
+    yield KernelTable(KernelTableName.DAEMON_FILES, own, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+    used, _, limit = map(int, _read_words(root / "sys/fs/file-nr"))
+    yield KernelTable(KernelTableName.FILES, used, limit)
 
 
-def _threads(root: Path) -> Iterator[KernelTable]:
-    threads = int(_words(root / "loadavg")[3].partition("/")[2])
-    yield KernelTable(TableName.PROCESSES, threads, _number(root / "sys/kernel/pid_max"))
-    yield KernelTable(TableName.THREADS, threads, _number(root / "sys/kernel/threads-max"))
+def _read_thread_usage(root: Path) -> Iterator[KernelTable]:
+    threads = int(_read_words(root / "loadavg")[3].partition("/")[2])
+    yield KernelTable(KernelTableName.PROCESSES, threads, _read_number(root / "sys/kernel/pid_max"))
+    yield KernelTable(KernelTableName.THREADS, threads, _read_number(root / "sys/kernel/threads-max"))
 
 
-def _neighbours(root: Path) -> Iterator[KernelTable]:
-    """Entries that count towards the limit: permanent ones do not."""
-    lines = _text(root / "net/stat/arp_cache").splitlines()
+def _read_neighbor_usage(root: Path) -> Iterator[KernelTable]:
+    """Yield the usage of the neighbor table. Permanent entries do not count toward its limit."""
+    lines = _read_text(root / "net/stat/arp_cache").splitlines()
     total = int(lines[1].split()[0], 16) if len(lines) > 1 else 0
-    permanent = sum(1 for line in _text(root / "net/arp").splitlines()[1:] if int(line.split()[2], 16) & 4)
+    permanent = sum(1 for line in _read_text(root / "net/arp").splitlines()[1:] if int(line.split()[2], 16) & 4)
     yield KernelTable(
-        TableName.NEIGHBOURS, max(0, total - permanent), _number(root / "sys/net/ipv4/neigh/default/gc_thresh3")
+        KernelTableName.NEIGHBOURS,
+        max(0, total - permanent),
+        _read_number(root / "sys/net/ipv4/neigh/default/gc_thresh3"),
     )
 
 
-def _watchers(root: Path) -> Iterator[KernelTable]:
-    spare = _spare_watchers()
-    if spare < SPARE_WATCHERS:
-        watchers = _number(root / "sys/fs/inotify/max_user_instances")
-        yield KernelTable(TableName.WATCHERS, watchers - spare, watchers)
+def _read_inotify_usage(root: Path) -> Iterator[KernelTable]:
+    spare = _count_spare_inotify_instances()
+    if spare < SPARE_INOTIFY_INSTANCES:
+        watchers = _read_number(root / "sys/fs/inotify/max_user_instances")
+        yield KernelTable(KernelTableName.WATCHERS, watchers - spare, watchers)
 
 
-def _spare_watchers() -> int:
-    """How many more this user can have, up to `SPARE_WATCHERS`."""
+def _count_spare_inotify_instances() -> int:
+    """Return how many more inotify instances this user can create, up to `SPARE_INOTIFY_INSTANCES`."""
     system, made = ctypes.CDLL(None, use_errno=True), list[int]()
     with suppress(AttributeError):
-        while len(made) < SPARE_WATCHERS and (descriptor := system.inotify_init1(_WATCHER_CLOSED_AT_EXEC)) >= 0:
+        while len(made) < SPARE_INOTIFY_INSTANCES and (descriptor := system.inotify_init1(_IN_CLOEXEC)) >= 0:
             made.append(descriptor)
     for descriptor in made:
         os.close(descriptor)
     return len(made)
 
 
-def _client_ports(root: Path) -> Iterator[KernelTable]:
-    """The ports that connections to one address have. A port can be used once for each address."""
-    first, last = map(int, _words(root / "sys/net/ipv4/ip_local_port_range"))
+def _read_ephemeral_port_usage(root: Path) -> Iterator[KernelTable]:
+    """Yield the ephemeral port usage for the busiest destination. Each port can be used once per destination."""
+    first, last = map(int, _read_words(root / "sys/net/ipv4/ip_local_port_range"))
     limit = last - first + 1
-    lines = [line.split() for name in ("net/sockstat", "net/sockstat6") for line in _text(root / name).splitlines()]
+    lines = [
+        line.split() for name in ("net/sockstat", "net/sockstat6") for line in _read_text(root / name).splitlines()
+    ]
     counts = [dict(zip(words[1::2], words[2::2], strict=False)) for words in lines if words[0] in ("TCP:", "TCP6:")]
     open_ = sum(int(each.get("inuse", 0)) + int(each.get("tw", 0)) for each in counts)
     used: Counter[str] = Counter()
-    for name in ("net/tcp", "net/tcp6") if open_ >= MANY_CONNECTIONS * limit else ():
-        for line in _text(root / name, CONNECTIONS_BYTES_MAX).splitlines()[1:]:
+    for name in ("net/tcp", "net/tcp6") if open_ >= PORT_USAGE_SCAN_THRESHOLD * limit else ():
+        for line in _read_text(root / name, CONNECTIONS_BYTES_MAX).splitlines()[1:]:
             _, own, other, *_ = line.split(maxsplit=3)
             if first <= int(own.rpartition(":")[2], 16) <= last:
-                used[other] += not other.endswith(_LISTENS)
-    yield KernelTable(TableName.CLIENT_PORTS, max(used.values(), default=0), limit)
+                used[other] += not other.endswith(_UNCONNECTED_SUFFIX)
+    yield KernelTable(KernelTableName.CLIENT_PORTS, max(used.values(), default=0), limit)
 
 
-def has_mesh(root: Path = Path("/proc")) -> bool:
-    """Whether the device for published ports exists."""
-    return (root / "sys/net/ipv4/conf" / DEVICE).is_dir()
+def has_routing_mesh_device(root: Path = Path("/proc")) -> bool:
+    """Return True if the routing mesh's network device exists."""
+    return (root / "sys/net/ipv4/conf" / MESH_DEVICE_NAME).is_dir()
 
 
-def joined_networks(root: Path = Path("/proc")) -> tuple[int, ...]:
-    """The numbers of the networks that have a device to other nodes."""
+def list_joined_networks(root: Path = Path("/proc")) -> tuple[int, ...]:
+    """Return the numbers of the networks that have an overlay device on this host."""
     names = [path.name for path in (root / "sys/net/ipv4/conf").glob("swarm[46]-*")]
     return tuple(sorted(int(number) for number in (name[7:] for name in names) if number.isdecimal()))
 
 
-def wrong_settings(root: Path = Path("/proc")) -> tuple[KernelSetting, ...]:
-    """The settings that keep packets of networks and published ports from passing. None without such devices."""
+def find_wrong_sysctls(root: Path = Path("/proc")) -> tuple[KernelSetting, ...]:
+    """Return the sysctls that block traffic for overlay networks and published ports. The result is empty if the host
+    has no such devices.
+    """
     devices = [path.name for path in (root / "sys/net/ipv4/conf").glob("swarm*")]
     found = []
-    name, wanted = _FORWARDED
-    if any(device not in TUNNEL_DEVICES for device in devices) and (value := _line(root / "sys" / name)) not in (
+    name, wanted = _IP_FORWARD_SETTING
+    if any(device not in TUNNEL_DEVICES for device in devices) and (value := _read_line(root / "sys" / name)) not in (
         "",
         wanted,
     ):
         found.append(KernelSetting(name.replace("/", "."), value, wanted))
     for device in devices:
-        if device in (DEVICE, *TUNNEL_DEVICES):
-            values = [_line(root / f"sys/net/ipv4/conf/{which}/rp_filter") for which in ("all", device)]
-            if max(values) == _STRICT:  # the kernel uses the higher one
+        if device in (MESH_DEVICE_NAME, *TUNNEL_DEVICES):
+            values = [_read_line(root / f"sys/net/ipv4/conf/{which}/rp_filter") for which in ("all", device)]
+            if max(values) == _STRICT:  # the kernel uses the higher value
                 found.append(KernelSetting(f"net.ipv4.conf.{device}.rp_filter", _STRICT, _LOOSE))
     return tuple(found)
 
 
-def _entries(directory: Path) -> int:
+def _count_entries(directory: Path) -> int:
     return len(os.listdir(directory)) if directory.is_dir() else 0
 
 
-def _line(path: Path) -> str:
-    return _text(path).strip()
+def _read_line(path: Path) -> str:
+    return _read_text(path).strip()
 
 
-def _number(path: Path) -> int:
-    text = _line(path)
+def _read_number(path: Path) -> int:
+    text = _read_line(path)
     return int(text) if text.isdecimal() else 0
 
 
-def _words(path: Path) -> list[str]:
-    return _text(path).split()
+def _read_words(path: Path) -> list[str]:
+    return _read_text(path).split()
 
 
-def _text(path: Path, bytes_max: int = 1 << 20) -> str:
-    """The beginning of a file, up to the last whole line; empty if it cannot be read."""
+def _read_text(path: Path, bytes_max: int = 1 << 20) -> str:
+    """Return up to `bytes_max` of a file, cut at the last complete line, or an empty string if it cannot be read."""
     try:
         with path.open("rb") as file:
             data = file.read(bytes_max)

@@ -1,29 +1,29 @@
-"""Finds out which person is behind a process of this machine, also after `sudo`."""
+"""Finds the user behind a local process, even after `sudo`."""
 
 from __future__ import annotations
 
 import os
 
-NOBODY = 2**32 - 1
-"""The login of a process that no login has started, such as a service's."""
+UNSET_LOGIN_UID = 2**32 - 1
+"""The login UID of a process that was not started from a login session, such as a system service."""
 
 
-def login_of(process: int, user_id: int) -> str:
-    """The name of the user who logged in before starting the process, else of the one that it runs as. Empty for root and
-    for the user of this process, whose own daemon it then is.
+def get_login_name(pid: int, user_id: int) -> str:
+    """Return the name of the user who logged in to start the process or, failing that, of the user it runs as.
 
-    Names come from /etc/passwd alone: a directory service might answer late. Its users are shown by number.
+    Return an empty string for root and for the user who runs this daemon. Names come only from /etc/passwd, because a
+    directory service might be slow; its users are shown by UID.
     """
     try:
-        with open(f"/proc/{process}/loginuid", encoding="ascii") as file:
+        with open(f"/proc/{pid}/loginuid", encoding="ascii") as file:
             logged_in = int(file.read())
-    except (OSError, ValueError):  # a kernel without audit, or a process that has ended
-        logged_in = NOBODY
-    found = user_id if logged_in == NOBODY else logged_in
-    return "" if found in (0, os.geteuid()) else _name(found)
+    except (OSError, ValueError):  # the kernel has no audit support, or the process has exited
+        logged_in = UNSET_LOGIN_UID
+    found = user_id if logged_in == UNSET_LOGIN_UID else logged_in
+    return "" if found in (0, os.geteuid()) else _look_up_user_name(found)
 
 
-def _name(user_id: int) -> str:
+def _look_up_user_name(user_id: int) -> str:
     try:
         with open("/etc/passwd", encoding="utf-8", errors="replace") as file:
             for line in file:

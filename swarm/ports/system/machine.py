@@ -1,4 +1,4 @@
-"""Describes this machine: platform, processors, memory."""
+"""Describes this host: its platform, CPUs and memory."""
 
 from __future__ import annotations
 
@@ -11,14 +11,16 @@ from swarm.ports.system import cgroups
 
 _NANO_CPUS_PER_CORE = 1_000_000_000
 OPEN_FILES_MAX = 524_288
-"""The same as systemd's hard limit. It is enough for any node, and programs that try all possible descriptors stay
-fast."""
+"""The highest open file limit that is requested, equal to systemd's hard limit. It is enough for any node, and programs
+that loop over all possible descriptors stay fast.
+"""
 
 
 @frozen
-class Machine:
-    """This machine. Processors and memory are those that this process may use: a container, or a unit with limits, has
-    only a part."""
+class HostInfo:
+    """A description of this host. The CPUs and memory are what this process may use, which is less in a container or a
+    unit with limits.
+    """
 
     architecture: str
     os: str
@@ -26,12 +28,12 @@ class Machine:
     memory_bytes: int
 
 
-def describe() -> Machine:
+def describe_host() -> HostInfo:
     system = os.uname()
-    cpus_allowed, memory_allowed = cgroups.allowance(cgroups.hierarchies())
+    cpus_allowed, memory_allowed = cgroups.read_own_limits(cgroups.read_hierarchies())
     nano_cpus = len(os.sched_getaffinity(0)) * _NANO_CPUS_PER_CORE
     memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return Machine(
+    return HostInfo(
         architecture=system.machine,
         os=system.sysname.lower(),
         nano_cpus=min(nano_cpus, cpus_allowed or nano_cpus),
@@ -39,14 +41,15 @@ def describe() -> Machine:
     )
 
 
-def architecture() -> str:
-    """The processor's architecture as the kernel calls it, such as `x86_64`."""
+def get_architecture() -> str:
+    """Return the CPU architecture as the kernel names it, such as `x86_64`."""
     return os.uname().machine
 
 
-def allow_many_files() -> int:
-    """Raise this process's limit of open files as far as possible. Returns the former limit, for child processes, or 0
-    if nothing changed."""
+def raise_open_files_limit() -> int:
+    """Raise this process's open file limit as far as possible. Return the previous limit, for child processes, or 0 if
+    it did not change.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES_MAX)
     if soft != resource.RLIM_INFINITY and soft < wanted:

@@ -1,6 +1,7 @@
-"""Looks up a service and connects to it from the network of a container, as a program there would.
+"""Resolves a service name and connects to it from a container's network namespace, as a program in the container would.
 
-The kernel keeps the network in which a socket was made. So only the making happens inside; what waits is done as usual.
+A socket stays in the namespace in which it was created. Only socket creation therefore happens inside the namespace;
+all I/O happens as usual.
 """
 
 from __future__ import annotations
@@ -13,41 +14,46 @@ from contextlib import contextmanager
 
 import trio
 
-from swarm.ports.network.dns_net import PORT
-from swarm.ports.storage.disk import opened
-from swarm.ports.system.syscalls import enter_network
+from swarm.ports.network.dns_net import DNS_PORT
+from swarm.ports.storage.disk import open_descriptor
+from swarm.ports.system.syscalls import enter_netns
 
-ANSWER_S = 3.0
-ANY_PORT = 9
-"""An address of a service leads to its tasks on all ports. Where none listens, the refusal shows that the way is open."""
-_HEADER = struct.Struct("!HHHHHH")
-_ADDRESS = struct.Struct("!HHLH")
-_RECURSION_WANTED = 0x0100
+PROBE_TIMEOUT_S = 3.0
+PROBE_PORT = 9
+"""An arbitrary port to connect to. A service's address routes all ports to its tasks, so even a refused connection
+proves connectivity.
+"""
+_DNS_HEADER = struct.Struct("!HHHHHH")
+_DNS_RECORD_HEADER = struct.Struct("!HHLH")
+_RECURSION_DESIRED = 0x0100
 _A, _INTERNET = 1, 1
 
 
-async def why_not_found(process: int, resolver: str, name: str, number: int) -> str:
-    """Why the service `name` gives no answer in the network of this process; empty when it does. It asks
-    `resolver`; `number`, of 16 bits, is that of the question."""
+async def probe_service(pid: int, resolver: str, name: str, query_id: int) -> str:
+    """Resolve and connect to the service `name` from a process's network namespace.
+
+    Return the reason for a failure, or an empty string on success. `resolver` is the DNS server to query, and
+    `query_id` is the 16-bit DNS query ID.
+    """
     try:
-        with _network_of(process):
+        with _enter_network_namespace(pid):
             asking = trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
             connecting = trio.socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-    except OSError:  # the container has just ended, or this process may not enter
+    except OSError:  # the container has just exited, or this process may not enter its namespace
         return ""
     with asking, connecting:
-        with trio.move_on_after(ANSWER_S):
+        with trio.move_on_after(PROBE_TIMEOUT_S):
             try:
-                await asking.connect((resolver, PORT))
-                await asking.send(_question(name, number))
-                address = _first_address(await asking.recv(4096))
+                await asking.connect((resolver, DNS_PORT))
+                await asking.send(_build_dns_query(name, query_id))
+                address = _parse_first_address(await asking.recv(4096))
             except OSError as error:
                 return f"the resolver does not answer: {(error.strerror or str(error)).lower()}"
             if not address:
                 return f"{name} is not found"
-            with trio.move_on_after(ANSWER_S):
+            with trio.move_on_after(PROBE_TIMEOUT_S):
                 try:
-                    await connecting.connect((address, ANY_PORT))
+                    await connecting.connect((address, PROBE_PORT))
                 except ConnectionRefusedError:
                     pass
                 except OSError as error:
@@ -58,34 +64,37 @@ async def why_not_found(process: int, resolver: str, name: str, number: int) -> 
 
 
 @contextmanager
-def _network_of(process: int) -> Iterator[None]:
-    """Sockets that are made in this block belong to the network of the process. Nothing in it may wait."""
-    with opened("/proc/thread-self/ns/net", os.O_RDONLY) as own:
-        with opened(f"/proc/{process}/ns/net", os.O_RDONLY) as other:
-            enter_network(other)
+def _enter_network_namespace(pid: int) -> Iterator[None]:
+    """Enter a process's network namespace, so that sockets created in the block belong to it. The block must not await."""
+    with open_descriptor("/proc/thread-self/ns/net", os.O_RDONLY) as own:
+        with open_descriptor(f"/proc/{pid}/ns/net", os.O_RDONLY) as other:
+            enter_netns(other)
         try:
             yield
         finally:
-            enter_network(own)
+            enter_netns(own)
 
 
-def _question(name: str, number: int) -> bytes:
+def _build_dns_query(name: str, query_id: int) -> bytes:
     labels = b"".join(bytes([len(label)]) + label for label in name.encode().split(b"."))
-    return _HEADER.pack(number, _RECURSION_WANTED, 1, 0, 0, 0) + labels + b"\0" + struct.pack("!HH", _A, _INTERNET)
+    return (
+        _DNS_HEADER.pack(query_id, _RECURSION_DESIRED, 1, 0, 0, 0) + labels + b"\0" + struct.pack("!HH", _A, _INTERNET)
+    )
 
 
-def _first_address(reply: bytes) -> str:
-    """The first IPv4 address in a reply; empty if it has none."""
-    count = _HEADER.unpack_from(reply)[3] if len(reply) >= _HEADER.size else 0
-    at = reply.find(b"\0", _HEADER.size) + 5  # behind the question
+def _parse_first_address(reply: bytes) -> str:
+    """Return the first IPv4 address in a DNS reply, or an empty string if it has none."""
+    count = _DNS_HEADER.unpack_from(reply)[3] if len(reply) >= _DNS_HEADER.size else 0
+    at = reply.find(b"\0", _DNS_HEADER.size) + 5  # skip the question section
     for _ in range(count):
+        # Skip the record's name, which ends in a zero byte or a two-byte compression pointer.
         while at < len(reply) and reply[at] and reply[at] < 0xC0:
             at += reply[at] + 1
         at += 2 if at < len(reply) and reply[at] else 1
-        if at + _ADDRESS.size > len(reply):
+        if at + _DNS_RECORD_HEADER.size > len(reply):
             break
-        kind, _, _, size = _ADDRESS.unpack_from(reply, at)
-        at += _ADDRESS.size
+        kind, _, _, size = _DNS_RECORD_HEADER.unpack_from(reply, at)
+        at += _DNS_RECORD_HEADER.size
         if kind == _A and size == 4 and at + size <= len(reply):
             return socket.inet_ntoa(reply[at : at + size])
         at += size

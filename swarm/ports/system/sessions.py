@@ -1,7 +1,7 @@
-"""Programs in sessions of their own, with pipes or a terminal, and the end of such a session.
+"""Runs programs in their own process sessions, with pipes or a pseudo-terminal, and terminates those sessions.
 
-A session ends as that of a terminal that goes away: its processes are told, and killed if they stay. One whose leader has
-ended by itself may have left processes behind on purpose, and is left alone.
+A session is terminated like a terminal hangup: its processes get SIGHUP, and are killed if they keep running. A session
+whose leader has exited by itself may have left processes behind on purpose, and is left alone.
 """
 
 from __future__ import annotations
@@ -22,55 +22,62 @@ from attrs import define
 from swarm.ports.storage import disk
 from swarm.ports.system.processes import (
     ProcessId,
-    Spawn,
-    all_processes,
-    ended,
+    SpawnRequest,
     is_alive,
+    iter_processes,
     signal_process,
     spawn,
     stat,
+    wait_for_exit,
 )
 
-PART_BYTES = 64 * 1024
-END_S = 3.0
-"""Seconds that processes have to end once they were told that their terminal is gone."""
-POLL_S = 0.02
-REST_S = 0.2
-"""Seconds to read what a program wrote just before its end. A process that it left behind may keep the output open."""
+READ_CHUNK_BYTES = 64 * 1024
+HANGUP_GRACE_S = 3.0
+"""Seconds that processes get to exit after SIGHUP."""
+POLL_INTERVAL_S = 0.02
+OUTPUT_DRAIN_S = 0.2
+"""Seconds to wait for more output after the program exits. The wait is limited because a leftover child process may
+keep the output open.
+"""
 
 
 @define(eq=False)
-class Session:
-    """A program that was started here."""
+class ProcessSession:
+    """A program that this process started in a session of its own."""
 
     leader: ProcessId
     _input: trio.lowlevel.FdStream | None
     _outputs: tuple[trio.lowlevel.FdStream, ...]
-    """Its output and its errors, or the terminal alone."""
+    """The program's stdout and stderr, or just its terminal."""
     _terminal: int = -1
-    """The program's end of its terminal. It stays open here until the program has ended, since a terminal that nobody holds
-    cannot be read."""
+    """The program's end of the pseudo-terminal. It is kept open until the program exits, since a terminal that no
+    process holds cannot be read.
+    """
     _is_lent: bool = False
 
-    def lend(self, offer: Callable[[int], bool]) -> bool:
-        """Offer the descriptor of the terminal. If it is taken, nothing is read here from then on."""
+    def hand_over_terminal(self, offer: Callable[[int], bool]) -> bool:
+        """Offer the terminal's descriptor to another reader. If it is accepted, return True and stop reading the output
+        here.
+        """
         self._is_lent = self._terminal >= 0 and offer(self._outputs[0].fileno())
         return self._is_lent
 
     async def run(self, output: Callable[[bytes, bool], Awaitable[object]]) -> int:
-        """Pass on the output, each part with whether it is errors, until the program has ended. Returns its exit code, as a
-        shell tells it."""
+        """Forward the output until the program exits, and return its exit code as a shell would report it.
+
+        `output` is called with each chunk and a flag that is True for stderr.
+        """
         waits: list[trio.CancelScope] = []
         has_ended = False
 
         async def pump(stream: trio.lowlevel.FdStream, *, is_error: bool) -> None:
-            with suppress(trio.BrokenResourceError):  # a terminal ends so
+            with suppress(trio.BrokenResourceError):  # a terminal reports its end as an error
                 while True:
                     data = b""
                     with trio.CancelScope() as wait:
                         waits.append(wait)
-                        wait.deadline = trio.current_time() + REST_S if has_ended else math.inf
-                        data = bytes(await stream.receive_some(PART_BYTES))
+                        wait.deadline = trio.current_time() + OUTPUT_DRAIN_S if has_ended else math.inf
+                        data = bytes(await stream.receive_some(READ_CHUNK_BYTES))
                     waits.remove(wait)
                     if not data:
                         return
@@ -79,32 +86,33 @@ class Session:
         async with trio.open_nursery() as nursery:
             for number, stream in enumerate(() if self._is_lent else self._outputs):
                 nursery.start_soon(partial(pump, stream, is_error=number > 0))
-            await ended(self.leader)
+            await wait_for_exit(self.leader)
             has_ended = True
             self._release_terminal()
+            # Only the reads get a deadline. A slow consumer must not cause output to be lost.
             for wait in waits:
-                wait.deadline = trio.current_time() + REST_S
+                wait.deadline = trio.current_time() + OUTPUT_DRAIN_S
         return self._reap()
 
     async def send(self, data: bytes) -> None:
-        """Pass on input. Drops it when the program reads no more."""
+        """Write to the program's input. The data is dropped if the program has stopped reading."""
         if self._input is not None:
             with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                 await self._input.send_all(data)
 
-    async def send_end(self) -> None:
-        """End the input. A terminal has no end; programs there read the key Ctrl-D."""
+    async def close_input(self) -> None:
+        """Close the program's input. Does nothing for a terminal, where programs read Ctrl-D instead."""
         if self._input is not None and self._terminal < 0:
             await self._input.aclose()
 
     def resize(self, rows: int, columns: int) -> None:
-        """Set the size of the terminal, which tells the program."""
+        """Set the terminal size, which also signals the program."""
         if self._terminal >= 0:
-            _set_size(self._terminal, rows, columns)
+            _set_terminal_size(self._terminal, rows, columns)
 
     async def aclose(self) -> None:
-        """End the program if it runs, and close everything."""
-        await end_session(self.leader)
+        """Terminate the program if it is still running, and close all descriptors."""
+        await terminate_session(self.leader)
         self._reap()
         self._release_terminal()
         for stream in (self._input, *self._outputs):
@@ -114,7 +122,7 @@ class Session:
     def _reap(self) -> int:
         try:
             _, status = os.waitpid(self.leader.pid, os.WNOHANG)
-        except ChildProcessError:  # it was reaped before
+        except ChildProcessError:  # it has already been reaped
             return 0
         code = os.waitstatus_to_exitcode(status)
         return code if code >= 0 else 128 - code
@@ -132,11 +140,12 @@ def open_session(
     size: tuple[int, int] | None = None,
     has_input: bool = False,
     owner: int = -1,
-) -> Session:
-    """Start a program; `OSError` when that fails.
+) -> ProcessSession:
+    """Start a program in a new session. Raises `OSError` on failure.
 
-    With a `size` (rows, columns) it gets a terminal, which belongs to the user `owner`. The first terminal that the leader of a
-    session opens becomes the session's, so the program has to open it by its name, which `arguments` gets; empty for none.
+    With a `size` (rows, columns), the program gets a terminal owned by the user `owner`. The first terminal that a
+    session leader opens becomes its controlling terminal, so the program must open it by name. `arguments` is called
+    with that name, or with an empty string if there is no terminal.
     """
     theirs: dict[int, int] = {}
     ours: dict[int, int] = {}
@@ -144,7 +153,7 @@ def open_session(
     try:
         if size is not None:
             ours[0], terminal = os.openpty()
-            _set_size(terminal, *size)
+            _set_terminal_size(terminal, *size)
             os.fchown(terminal, owner, -1)
             name = os.ttyname(terminal)
         else:
@@ -153,46 +162,47 @@ def open_session(
             ours[2], theirs[2] = os.pipe()
             if has_input:
                 theirs[0], ours[0] = os.pipe()
-        pid = spawn(Spawn(arguments(name), env, theirs))
+        pid = spawn(SpawnRequest(arguments(name), env, theirs))
     except OSError:
         disk.close([*ours.values(), *([terminal] if terminal >= 0 else [])])
         raise
     finally:
         disk.close([*theirs.values()])
     found = stat(pid)
-    assert found is not None, "a child has its status until it is reaped"
+    assert found is not None, "a child process must have a /proc entry until it is reaped"
     streams = {number: trio.lowlevel.FdStream(descriptor) for number, descriptor in ours.items()}
     outputs = [stream for number, stream in streams.items() if number or size is not None]
-    return Session(found.id, streams.get(0), tuple(outputs), terminal)
+    return ProcessSession(found.id, streams.get(0), tuple(outputs), terminal)
 
 
-async def end_session(leader: ProcessId) -> None:
-    """Tell the processes of a session that their terminal is gone, and kill those that stay. Does nothing if the leader has
-    ended."""
+async def terminate_session(leader: ProcessId) -> None:
+    """Send SIGHUP to all processes in a session, and kill those that keep running. Does nothing if the leader has
+    already exited.
+    """
     if not is_alive(leader):
         return
-    for number in (signal.SIGHUP, signal.SIGCONT):  # one that is stopped hears nothing
-        _signal(_members(leader.pid), number)
-    with trio.move_on_after(END_S):
-        while _members(leader.pid):  # noqa: ASYNC110 - nothing tells when a session is empty
-            await trio.sleep(POLL_S)
+    for number in (signal.SIGHUP, signal.SIGCONT):  # a stopped process only handles SIGHUP once it is continued
+        _signal_all(_list_session_processes(leader.pid), number)
+    with trio.move_on_after(HANGUP_GRACE_S):
+        while _list_session_processes(leader.pid):  # noqa: ASYNC110 - nothing tells when a session is empty
+            await trio.sleep(POLL_INTERVAL_S)
         return
-    killed = _members(leader.pid)
-    _signal(killed, signal.SIGKILL)
-    with trio.move_on_after(END_S):
-        for process in (leader, *killed):  # on a busy machine, the others may outlast the leader
-            await ended(process)
+    killed = _list_session_processes(leader.pid)
+    _signal_all(killed, signal.SIGKILL)
+    with trio.move_on_after(HANGUP_GRACE_S):
+        for process in (leader, *killed):  # on a busy host, the other processes may outlive the leader
+            await wait_for_exit(process)
 
 
-def _members(session: int) -> list[ProcessId]:
-    return [found.id for found in all_processes() if found.session == session]
+def _list_session_processes(session: int) -> list[ProcessId]:
+    return [found.id for found in iter_processes() if found.session == session]
 
 
-def _signal(members: Iterable[ProcessId], number: int) -> None:
+def _signal_all(members: Iterable[ProcessId], signal_number: int) -> None:
     for process in members:
-        signal_process(process, number)
+        signal_process(process, signal_number)
 
 
-def _set_size(terminal: int, rows: int, columns: int) -> None:
+def _set_terminal_size(terminal: int, rows: int, columns: int) -> None:
     if rows > 0 and columns > 0:
         fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("4H", min(rows, 0xFFFF), min(columns, 0xFFFF), 0, 0))

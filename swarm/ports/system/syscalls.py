@@ -1,7 +1,8 @@
-"""What a Python cannot do when it was built on an older system, as those of conda-forge and uv are, though this machine can.
+"""Fallbacks for system calls that are missing from Python builds made on older systems, such as those of conda-forge
+and uv.
 
-Each is Python's own function where there is one. Otherwise the C library makes the same call, or a program of the system does it.
-Errors are `OSError` either way.
+Each function uses Python's own implementation if there is one, and otherwise the C library or a system program. Errors
+are raised as `OSError` either way.
 """
 
 from __future__ import annotations
@@ -13,51 +14,51 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias
 
 FileAction: TypeAlias = tuple[int, ...] | tuple[int, int, str, int, int]
-"""As `os.posix_spawn` takes it."""
+"""A file action in the form that `os.posix_spawn` takes."""
 PIDFD_SEND_SIGNAL, PIDFD_OPEN = 424, 434
-"""Numbers of system calls; since Linux 5.1 a new one has the same number on every architecture."""
-CLOSE_ON_EXEC = 1
-"""`MFD_CLOEXEC`."""
-NETWORK = 0x40000000
-"""`CLONE_NEWNET`."""
+"""The system call numbers. Since Linux 5.1, new system calls have the same number on every architecture."""
+MFD_CLOEXEC = 1
+"""The close-on-exec flag of `memfd_create`."""
+CLONE_NEWNET = 0x40000000
+"""The `setns` type of a network namespace."""
 SETSID_PROGRAM = "/usr/bin/setsid"
-"""Of util-linux or busybox."""
+"""The path of the `setsid` program from util-linux or busybox."""
 
 
 def pidfd_open(pid: int) -> int:
-    """A descriptor of the process that has this pid; closed by an exec."""
+    """Return a close-on-exec pidfd for the process with this PID."""
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
-    return checked(library().syscall(*map(ctypes.c_long, (PIDFD_OPEN, pid, 0))))
+    return check_libc_result(load_libc().syscall(*map(ctypes.c_long, (PIDFD_OPEN, pid, 0))))
 
 
-def pidfd_send_signal(descriptor: int, number: int) -> None:
-    """Signal the process of a descriptor."""
+def pidfd_send_signal(descriptor: int, signal_number: int) -> None:
+    """Send a signal to the process that a pidfd refers to."""
     if hasattr(signal, "pidfd_send_signal"):
-        signal.pidfd_send_signal(descriptor, number)
+        signal.pidfd_send_signal(descriptor, signal_number)
         return
-    checked(library().syscall(*map(ctypes.c_long, (PIDFD_SEND_SIGNAL, descriptor, number, 0, 0))))
+    check_libc_result(load_libc().syscall(*map(ctypes.c_long, (PIDFD_SEND_SIGNAL, descriptor, signal_number, 0, 0))))
 
 
-def memory_file(name: str) -> int:
-    """A descriptor of a new file that is on no disk and ends with its last descriptor; closed by an exec."""
+def create_memfd(name: str) -> int:
+    """Return a close-on-exec descriptor of a new in-memory file, which is freed when its last descriptor is closed."""
     if hasattr(os, "memfd_create"):
-        return os.memfd_create(name, CLOSE_ON_EXEC)
-    return checked(library().memfd_create(name.encode(), ctypes.c_uint(CLOSE_ON_EXEC)))
+        return os.memfd_create(name, MFD_CLOEXEC)
+    return check_libc_result(load_libc().memfd_create(name.encode(), ctypes.c_uint(MFD_CLOEXEC)))
 
 
-def enter_network(descriptor: int) -> None:
-    """Make new sockets of this thread in the network of a namespace's descriptor."""
+def enter_netns(descriptor: int) -> None:
+    """Move this thread into the network namespace that `descriptor` refers to, so that new sockets are created there."""
     if hasattr(os, "setns"):
-        os.setns(descriptor, NETWORK)
+        os.setns(descriptor, CLONE_NEWNET)
         return
-    checked(library().setns(descriptor, NETWORK))
+    check_libc_result(load_libc().setns(descriptor, CLONE_NEWNET))
 
 
 def spawn_session(
     arguments: Sequence[str], env: Mapping[str, str], actions: Sequence[FileAction], default_signals: Iterable[int]
 ) -> int:
-    """The pid of a new process that leads a session of its own, with no signal blocked."""
+    """Start a process as the leader of a new session, with no signals blocked, and return its PID."""
 
     def spawn(*command: str, setsid: bool) -> int:
         return os.posix_spawn(
@@ -73,17 +74,17 @@ def spawn_session(
     try:
         return spawn(*arguments, setsid=True)
     except NotImplementedError:
-        # The program becomes the command without a fork, since a new child leads no group: the pid stays.
+        # A new child is not a group leader, so `setsid` execs the command without forking and the PID stays the same.
         return spawn(SETSID_PROGRAM, *arguments, setsid=False)
 
 
-def library() -> ctypes.CDLL:
-    """The C library."""
+def load_libc() -> ctypes.CDLL:
+    """Return the C library."""
     return ctypes.CDLL(None, use_errno=True)
 
 
-def checked(result: int) -> int:
-    """The result of one of its calls. Raises the `OSError` that a negative one stands for."""
+def check_libc_result(result: int) -> int:
+    """Return the result of a C library call, or raise `OSError` from errno if it is negative."""
     if result < 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))

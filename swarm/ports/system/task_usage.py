@@ -1,4 +1,4 @@
-"""What a task's processes use of the machine: from their control groups where they have one, else from /proc."""
+"""Measures a task's CPU and memory usage, from its cgroups if it has any, otherwise from /proc."""
 
 from __future__ import annotations
 
@@ -8,57 +8,61 @@ from collections.abc import Iterable
 
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
-from swarm.ports.system.cgroups import TaskGroups
+from swarm.ports.system.cgroups import TaskCgroups
 from swarm.ports.system.processes import ProcessId
 
-TICKS = os.sysconf("SC_CLK_TCK")
-"""Units of processes' times in a second."""
-_TIMES = slice(11, 15)
-"""utime, stime, cutime and cstime in /proc/PID/stat, counted from the field after the program's name. The last two are those
-of ended children."""
-_CPU_TIMES = (
+CLOCK_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+"""The number of clock ticks per second, the unit of process times in /proc."""
+_STAT_TIME_FIELDS = slice(11, 15)
+"""The positions of utime, stime, cutime and cstime in /proc/PID/stat, counted from the field after the program name.
+The last two cover children that have exited.
+"""
+_CPU_USAGE_FILES = (
     ("cpu.stat", re.compile(rb"^usage_usec (\d+)", re.MULTILINE), 1e6),
     ("cpuacct.usage", re.compile(rb"(\d+)"), 1e9),
 )
-"""Of versions 2 and 1: file, number, and units in a second."""
-_MEMORY = (
+"""The CPU usage file, the pattern of its value and its units per second, for cgroup v2 and v1."""
+_MEMORY_USAGE_FILES = (
     ("memory.current", rb"^inactive_file (\d+)"),
     ("memory.usage_in_bytes", rb"^total_inactive_file (\d+)"),
 )
-"""Of versions 2 and 1: file, and what `memory.stat` calls files that the kernel drops first."""
+"""The memory usage file and the pattern of the `memory.stat` line for the inactive page cache, for cgroup v2 and v1."""
 
 
-def cpu_s(groups: TaskGroups, family: Iterable[ProcessId]) -> float:
-    """Processor time that the task has used since its start."""
+def read_cpu_s(groups: TaskCgroups, task_processes: Iterable[ProcessId]) -> float:
+    """Return the CPU time, in seconds, that the task has used since it started."""
     for directory in groups.directories:
-        for name, number, units in _CPU_TIMES:
-            if found := number.search(_read(f"{directory}/{name}")):
+        for name, number, units in _CPU_USAGE_FILES:
+            if found := number.search(_read_bytes_or_empty(f"{directory}/{name}")):
                 return int(found[1]) / units
-    return sum(sum(map(int, _stat(process.pid)[_TIMES])) for process in family) / TICKS
+    return (
+        sum(sum(map(int, _read_stat_fields(process.pid)[_STAT_TIME_FIELDS])) for process in task_processes)
+        / CLOCK_TICKS_PER_S
+    )
 
 
-def memory_bytes(groups: TaskGroups, family: Iterable[ProcessId]) -> int:
-    """Memory that the task uses, without files that the kernel only keeps while there is room."""
+def read_memory_bytes(groups: TaskCgroups, task_processes: Iterable[ProcessId]) -> int:
+    """Return the task's memory usage, excluding the inactive page cache."""
     for directory in groups.directories:
-        for name, files in _MEMORY:
-            if used := _read(f"{directory}/{name}").strip():
-                idle = re.search(files, _read(f"{directory}/memory.stat"), re.MULTILINE)
+        for name, files in _MEMORY_USAGE_FILES:
+            if used := _read_bytes_or_empty(f"{directory}/{name}").strip():
+                idle = re.search(files, _read_bytes_or_empty(f"{directory}/memory.stat"), re.MULTILINE)
                 return max(0, int(used) - (int(idle[1]) if idle else 0))
-    return processes.memory_of(family, enough=1 << 62)
+    return processes.measure_memory(task_processes, threshold_bytes=1 << 62)
 
 
-def age_s(process: ProcessId) -> float:
-    """Seconds since the process started."""
-    up = _read("/proc/uptime").split()
-    return max(0.0, float(up[0]) - process.started / TICKS) if up else 0.0
+def read_process_age_s(process: ProcessId) -> float:
+    """Return the number of seconds since the process started."""
+    up = _read_bytes_or_empty("/proc/uptime").split()
+    return max(0.0, float(up[0]) - process.started / CLOCK_TICKS_PER_S) if up else 0.0
 
 
-def _stat(pid: int) -> list[str]:
-    return processes.stat_line(pid).rpartition(")")[2].split()
+def _read_stat_fields(pid: int) -> list[str]:
+    return processes.read_stat_line(pid).rpartition(")")[2].split()
 
 
-def _read(path: str) -> bytes:
+def _read_bytes_or_empty(path: str) -> bytes:
     try:
         return disk.read_bytes(path)
-    except OSError:  # not of this version, or gone
+    except OSError:  # the file belongs to the other cgroup version, or the cgroup was removed
         return b""

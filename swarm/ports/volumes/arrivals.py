@@ -1,9 +1,11 @@
-"""The data of a volume that moves here. They gather beside the volume's own directory, and take its place when they are whole.
+"""Stages the data of a volume that is moving to this node next to the volume's directory, and swaps it in once it is
+complete.
 
     _data.swarm-incoming  -->  _data  -->  _data.swarm-replaced
 
-So `_data` has the old data or the new ones, and never a part. Between the two renames it is missing, and the engine starts no
-container with it. If `_data` is a link to another disk, all of this happens there.
+`_data` therefore holds either the old data or the new data, never a partial copy. Between the two renames it is
+missing, so the engine cannot start a container with it. If `_data` is a symbolic link to another disk, all of this
+happens on that disk.
 """
 
 from __future__ import annotations
@@ -13,35 +15,41 @@ import os
 from pathlib import Path
 
 from swarm.ports.volumes import procedures
-from swarm.ports.volumes.disk import open_folder
+from swarm.ports.volumes.disk import open_folder_storage
 from swarm.ports.volumes.storage import DATA, INCOMING
-from swarm.ports.volumes.tree_copy import CopyBroken
-from swarm.ports.volumes.tree_files import free_name, resolved
+from swarm.ports.volumes.tree_copy import TreeCopyError
+from swarm.ports.volumes.tree_files import find_unused_path, resolve_root
 
 
-def begin(data: Path) -> Path:
-    """Create an empty directory for the arriving data. Raises `CopyBroken` if it could not take the place of `data`."""
-    procedures.tidy_move(*open_folder(data))
-    real = resolved(data)
+def create_staging_directory(data: Path) -> Path:
+    """Create an empty staging directory for the incoming data. Raises `TreeCopyError` if it would be unable to replace `data`."""
+    procedures.clean_up_move(*open_folder_storage(data))
+    real = resolve_root(data)
     if _is_mount_point(real):
-        raise CopyBroken(f"{real} is a mount point, which no move can replace; make {data} a link to a directory in it")
+        raise TreeCopyError(
+            f"{real} is a mount point, which a volume move cannot replace; make {data} a link to a directory inside it"
+        )
     incoming = real.with_name(real.name + INCOMING.removeprefix(DATA))
     incoming.mkdir(0o700)
     return incoming
 
 
 def put_in_place(data: Path) -> None:
-    """Swap the complete data in, unmarked. This is `volume_procedures.put_move_in_place` without its checks.
+    """Swap in the complete data without writing a marker. This is `volume_procedures.install_moved_data` without its checks.
 
-    Released; tools that test a file system call it.
+    This function is a released interface that file system test tools call.
     """
-    procedures.swap_in_move(*open_folder(data))
+    procedures.swap_in_move(*open_folder_storage(data))
 
 
 def _is_mount_point(folder: Path) -> bool:
-    """Also one of the same disk, which `os.path.ismount` misses. The kernel compares the mounts before it looks for the name."""
+    """Return True if `folder` is a mount point, including a bind mount from the same disk, which `os.path.ismount` misses.
+
+    The kernel compares the mounts of a rename before it looks up the name, so renaming a nonexistent file reveals the
+    boundary.
+    """
     try:
-        os.rename(free_name(folder / "nothing"), free_name(folder))
+        os.rename(find_unused_path(folder / "nothing"), find_unused_path(folder))
     except OSError as error:
         return error.errno == errno.EXDEV
     return False

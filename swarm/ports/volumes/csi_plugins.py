@@ -1,8 +1,8 @@
-"""The drivers of volumes that run on this machine, and the directories in which they mount.
+"""Provides access to the CSI plugins on this host, and manages the directories in which they mount volumes.
 
-A driver has a socket `csi/NAME.sock` in the node's state directory. What it mounts is in `volumes/NAME/HANDLE`, and these
-directories are the node's whole memory of it: nothing is forgotten when the daemon ends. They are removed one by one, and only
-while they are empty, never as a tree: a mount that was left would lose its data.
+A plugin has a socket `csi/NAME.sock` in the node's state directory, and mounts volumes under `volumes/NAME/HANDLE`.
+These directories are the node's only record of its mounts, so nothing is lost when the daemon exits. They are removed
+one by one and only while empty, never recursively, because that would destroy the data of a leftover mount.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from urllib.parse import quote, unquote
 
 from attrs import frozen
 
-from swarm.csi.errors import CallError
+from swarm.csi.errors import CsiCallError
 from swarm.ports.storage import disk
 from swarm.ports.storage.paths import MOUNTS, SOCKETS
 
-_SUFFIX = ".sock"
-_MODE = 0o750
+_SOCKET_SUFFIX = ".sock"
+_DIRECTORY_MODE = 0o750
 _NAME_BYTES_MAX = 255
 
 
 @frozen
-class Place:
-    """Where a volume is mounted, or may be."""
+class CsiMountPaths:
+    """The directories at which a CSI volume is, or may be, mounted on this node."""
 
     driver: str
     handle: str
@@ -34,96 +34,104 @@ class Place:
 
     @property
     def stage(self) -> str:
-        """Where the driver prepares it, once for this node."""
+        """The staging path, at which the plugin stages the volume once per node."""
         return f"{self.directory}/stage"
 
     @property
     def data(self) -> str:
-        """Where tasks find it."""
+        """The target path, at which the volume is published for tasks."""
         return f"{self.directory}/data"
 
 
-class VolumeDrivers(Protocol):
-    """What a node uses of its machine for the volumes of drivers. The simulator has its own."""
+class CsiPlugins(Protocol):
+    """A node's interface to its host's CSI plugins and mount directories. The simulator has its own implementation."""
 
-    def names(self) -> Collection[str]:
-        """The drivers that have a socket here."""
+    def list_plugins(self) -> Collection[str]:
+        """Return the names of the CSI plugins that have a socket on this host."""
         ...
 
-    async def ask(self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
-        """The answer to a call of the Container Storage Interface. Raises `CallError`."""
+    async def call_plugin(
+        self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float
+    ) -> dict[str, Any]:
+        """Make a CSI call and return the reply. Raises `CsiCallError`."""
         ...
 
-    def place(self, driver: str, handle: str) -> Place:
-        """Where the volume belongs."""
+    def get_mount_paths(self, driver: str, handle: str) -> CsiMountPaths:
+        """Return the mount directories for a volume."""
         ...
 
-    def places(self) -> Collection[Place]:
-        """Every volume that may be mounted."""
+    def list_mount_paths(self) -> Collection[CsiMountPaths]:
+        """Return the mount directories of every volume that may be mounted."""
         ...
 
-    def make(self, place: Place) -> None:
-        """Create its directories, but the last: that is for the driver. Raises `CallError`."""
+    def create_directories(self, paths: CsiMountPaths) -> None:
+        """Create a volume's mount directories, except for the target path, which the plugin creates. Raises `CsiCallError`."""
         ...
 
-    def clear(self, place: Place) -> None:
-        """Remove its directories. Raises `CallError` when there is still something in one."""
+    def remove_directories(self, paths: CsiMountPaths) -> None:
+        """Remove a volume's mount directories. Raises `CsiCallError` if one of them is not empty."""
         ...
 
-    def mounted(self) -> Collection[str]:
-        """The directories below which this process sees a mount."""
+    def list_mount_points(self) -> Collection[str]:
+        """Return the mount points that are visible to this process."""
         ...
 
 
-class MachineDrivers:
-    """`VolumeDrivers` of the real machine."""
+class HostCsiPlugins:
+    """The `CsiPlugins` implementation for the real host."""
 
-    def __init__(self, state: Path) -> None:
-        self._sockets = state / SOCKETS
-        self._mounts = state.resolve() / MOUNTS  # as the table of mounts has it
+    def __init__(self, state_dir: Path) -> None:
+        self._sockets = state_dir / SOCKETS
+        self._mounts = state_dir.resolve() / MOUNTS  # resolved, to match the paths in the mount table
 
-    def names(self) -> Collection[str]:
+    def list_plugins(self) -> Collection[str]:
         try:
             found = os.listdir(self._sockets)
         except OSError:
             return ()
-        return sorted(name.removesuffix(_SUFFIX) for name in found if name.endswith(_SUFFIX) and name != _SUFFIX)
+        return sorted(
+            name.removesuffix(_SOCKET_SUFFIX)
+            for name in found
+            if name.endswith(_SOCKET_SUFFIX) and name != _SOCKET_SUFFIX
+        )
 
-    async def ask(self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
-        from swarm.csi.methods import ask  # only nodes with a driver pay for it
+    async def call_plugin(
+        self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float
+    ) -> dict[str, Any]:
+        from swarm.csi.methods import call_csi_method  # imported lazily, so that only nodes with a plugin load it
 
-        return await ask(str(self._sockets / f"{driver}{_SUFFIX}"), method, values, timeout_s)
+        return await call_csi_method(str(self._sockets / f"{driver}{_SOCKET_SUFFIX}"), method, values, timeout_s)
 
-    def place(self, driver: str, handle: str) -> Place:
+    def get_mount_paths(self, driver: str, handle: str) -> CsiMountPaths:
         name = quote(handle, safe="")
         if not name.strip(".") or len(name) > _NAME_BYTES_MAX:
-            raise CallError("INVALID_ARGUMENT", f"no directory can have the name of volume {handle!r}")
-        return Place(driver, handle, str(self._mounts / driver / name))
+            raise CsiCallError("INVALID_ARGUMENT", f"the volume id {handle!r} is not a valid directory name")
+        return CsiMountPaths(driver, handle, str(self._mounts / driver / name))
 
-    def places(self) -> Collection[Place]:
+    def list_mount_paths(self) -> Collection[CsiMountPaths]:
         found = self._mounts.glob("*/*")
-        return [Place(path.parent.name, unquote(path.name), str(path)) for path in sorted(found)]
+        return [CsiMountPaths(path.parent.name, unquote(path.name), str(path)) for path in sorted(found)]
 
-    def make(self, place: Place) -> None:
+    def create_directories(self, paths: CsiMountPaths) -> None:
         try:
-            disk.make_directory(place.stage, _MODE)
+            disk.make_directory(paths.stage, _DIRECTORY_MODE)
         except OSError as error:
-            raise CallError("INTERNAL", f"{error.filename}: {error.strerror}") from None
+            raise CsiCallError("INTERNAL", f"{error.filename}: {error.strerror}") from None
 
-    def clear(self, place: Place) -> None:
+    def remove_directories(self, paths: CsiMountPaths) -> None:
         try:
-            for path in (place.stage, place.data, place.directory):
+            for path in (paths.stage, paths.data, paths.directory):
                 if not disk.remove_empty_directory(path):
-                    raise CallError("INTERNAL", f"{path} is not empty, so something may still be mounted there")
+                    raise CsiCallError("INTERNAL", f"{path} is not empty, so something may still be mounted there")
         except OSError as error:
-            raise CallError("INTERNAL", f"{error.filename}: {error.strerror}") from None
+            raise CsiCallError("INTERNAL", f"{error.filename}: {error.strerror}") from None
 
-    def mounted(self) -> Collection[str]:
+    def list_mount_points(self) -> Collection[str]:
         lines = disk.read_bytes("/proc/self/mountinfo").splitlines()
-        return frozenset([os.fsdecode(_unescaped(line.split(b" ")[4])) for line in lines])
+        return frozenset([os.fsdecode(_unescape_mount_path(line.split(b" ")[4])) for line in lines])
 
 
-def _unescaped(path: bytes) -> bytes:
-    """A path of the table of mounts, in which some characters are octal numbers (proc_pid_mountinfo(5))."""
+def _unescape_mount_path(path: bytes) -> bytes:
+    """Decode the octal escapes in a path from the mount table (proc_pid_mountinfo(5))."""
     first, *others = path.split(b"\\")
     return first + b"".join(bytes([int(part[:3], 8)]) + part[3:] for part in others)

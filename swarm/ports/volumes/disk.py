@@ -1,7 +1,8 @@
-"""`VolumeStorage` on the real files of an engine, which keeps the data of volume `pgdata` in `volumes/pgdata/_data`.
+"""Implements `VolumeStorage` on a Docker Engine's real files, where the data of volume `pgdata` is in
+`volumes/pgdata/_data`.
 
-`_data` may be a symbolic link to another disk. A move then gathers and swaps its data on that disk, so the link stays. Every
-other rename moves the link itself.
+`_data` may be a symbolic link to another disk. A move then receives and swaps its data on that disk, so the link is
+preserved. Every other rename moves the link itself.
 """
 
 from __future__ import annotations
@@ -20,15 +21,26 @@ from attrs import frozen
 
 from swarm.model.ids import Instant
 from swarm.ports.storage import disk
-from swarm.ports.volumes.storage import DATA, INCOMING, REPLACED, EngineVolume, Measurement, Note, VolumeError
-from swarm.ports.volumes.tree_copy import Sender
-from swarm.ports.volumes.tree_files import remove, resolved, sync, walk
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.storage import (
+    DATA,
+    INCOMING,
+    REPLACED,
+    DirectoryMeasurement,
+    EngineVolume,
+    VolumeError,
+    VolumeNote,
+)
+from swarm.ports.volumes.tree_copy import TreeSender
+from swarm.ports.volumes.tree_files import fsync_path, remove, resolve_root, walk
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 
-_RESERVE = "_reserve"
-RESERVE_BYTES = 1 << 20
-"""Space that is given up when a note does not fit. A full disk is a reason to move, and a move must write markers. XFS needs
-several hundred kilobytes free to create any file."""
+_SPACE_RESERVE_FILE = "_reserve"
+SPACE_RESERVE_BYTES = 1 << 20
+"""The size of the file that reserves disk space for a volume's marker files. It is deleted when a marker does not fit.
+
+A full disk is a common reason to move a volume, and a move must write markers. XFS needs several hundred kilobytes free
+to create any file.
+"""
 
 
 @frozen
@@ -42,31 +54,33 @@ class ListedVolume:
 
 
 class VolumeEngine(Protocol):
-    """Blocking calls to the engine. They raise `VolumeError`."""
+    """The blocking volume calls to the Docker Engine. They raise `VolumeError`."""
 
     def list_volumes(self) -> list[ListedVolume]:
-        """See `VolumeStorage`."""
+        """Return all of the engine's volumes."""
         ...
 
     def find_volume(self, volume: str) -> ListedVolume | None:
-        """See `VolumeStorage`."""
+        """Return the volume with this name, or None if it does not exist."""
         ...
 
     def create_volume(self, volume: str, labels: Mapping[str, str]) -> ListedVolume:
-        """See `VolumeStorage`."""
+        """Create the volume if it does not exist, and return it."""
         ...
 
     def remove_volume(self, volume: str) -> None:
-        """See `VolumeStorage`."""
+        """Remove the volume from the engine."""
         ...
 
-    def list_users(self, volume: str) -> list[str]:
-        """See `VolumeStorage`."""
+    def list_consumers(self, volume: str) -> list[str]:
+        """Return the names of the containers that use the volume. See `VolumeStorage`."""
         ...
 
 
 class FolderEngine:
-    """A `VolumeEngine` without containers, whose volumes are the folders in `root`. For work on an engine's files alone."""
+    """A `VolumeEngine` without containers, whose volumes are the directories in `root`. Used to work directly on an
+    engine's files.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -85,53 +99,53 @@ class FolderEngine:
     def remove_volume(self, volume: str) -> None:
         remove(self._root / volume)
 
-    def list_users(self, volume: str) -> list[str]:
+    def list_consumers(self, volume: str) -> list[str]:
         return []
 
 
-def open_folder(data: Path) -> tuple[DiskVolumeStorage, str]:
-    """Return a storage that needs no engine, and the name under which it has the volume with this mounted path."""
+def open_folder_storage(data: Path) -> tuple[DiskVolumeStorage, str]:
+    """Return a storage that needs no engine, and the name in it of the volume with this mounted path."""
     return DiskVolumeStorage(FolderEngine(data.parent.parent)), data.parent.name
 
 
 class DiskVolumeStorage:
-    """See `VolumeStorage`."""
+    """The `VolumeStorage` implementation that works on the engine's real files."""
 
     def __init__(self, engine: VolumeEngine) -> None:
         self._engine = engine
         self._folders: dict[str, Path] = {}
 
     def list_volumes(self) -> list[EngineVolume]:
-        return [self._register(one) for one in self._engine.list_volumes()]
+        return [self._register_volume(one) for one in self._engine.list_volumes()]
 
     def find_volume(self, volume: str) -> EngineVolume | None:
         found = self._engine.find_volume(volume)
-        return None if found is None else self._register(found)
+        return None if found is None else self._register_volume(found)
 
     def create_volume(self, volume: str, labels: Mapping[str, str]) -> EngineVolume:
-        created = self._register(self._engine.create_volume(volume, labels))
+        created = self._register_volume(self._engine.create_volume(volume, labels))
         if not created.is_opaque:
             # The engine does not sync the folder's name, and data that is moved there must not vanish with it.
-            sync(self._find_folder(volume))
-            disk.sync_name(str(self._find_folder(volume)))
+            fsync_path(self._find_folder(volume))
+            disk.sync_parent_directory(str(self._find_folder(volume)))
         return created
 
-    def _register(self, listed: ListedVolume) -> EngineVolume:
-        data = listed.data
+    def _register_volume(self, listed_volume: ListedVolume) -> EngineVolume:
+        data = listed_volume.data
         if data is None or data.name != DATA or not os.access(data.parent, os.R_OK | os.W_OK | os.X_OK):
-            return EngineVolume(listed.name, True, listed.is_anonymous)
-        self._folders[listed.name] = data.parent
-        return EngineVolume(listed.name, False, listed.is_anonymous)
+            return EngineVolume(listed_volume.name, True, listed_volume.is_anonymous)
+        self._folders[listed_volume.name] = data.parent
+        return EngineVolume(listed_volume.name, False, listed_volume.is_anonymous)
 
     def remove_volume(self, volume: str) -> None:
         self._engine.remove_volume(volume)
 
-    def list_users(self, volume: str) -> list[str]:
-        return self._engine.list_users(volume)
+    def list_consumers(self, volume: str) -> list[str]:
+        return self._engine.list_consumers(volume)
 
     @contextmanager
     def lock(self, volume: str) -> Iterator[None]:
-        with disk.opened(str(self._find_folder(volume)), os.O_RDONLY | os.O_DIRECTORY) as folder:
+        with disk.open_descriptor(str(self._find_folder(volume)), os.O_RDONLY | os.O_DIRECTORY) as folder:
             fcntl.flock(folder, fcntl.LOCK_EX)
             yield
 
@@ -142,9 +156,9 @@ class DiskVolumeStorage:
             raise VolumeError(f"volume {volume} is not on this node, or this daemon cannot change its files")
         return self._folders[volume]
 
-    def _path(self, volume: str, name: str) -> Path:
+    def _get_path(self, volume: str, name: str) -> Path:
         if name in (INCOMING, REPLACED):
-            real = resolved(self._find_folder(volume) / DATA)
+            real = resolve_root(self._find_folder(volume) / DATA)
             return real.with_name(real.name + name.removeprefix(DATA))
         return self._find_folder(volume) / name
 
@@ -154,17 +168,17 @@ class DiskVolumeStorage:
         if not is_link.get(DATA):
             return set(is_link)
         linked = {DATA, INCOMING, REPLACED}
-        return (is_link.keys() - linked) | {name for name in linked if self._path(volume, name).is_dir()}
+        return (is_link.keys() - linked) | {name for name in linked if self._get_path(volume, name).is_dir()}
 
-    def read_note(self, volume: str, name: str) -> Note | None:
+    def read_note(self, volume: str, name: str) -> VolumeNote | None:
         try:
-            with self._path(volume, name).open("rb") as file:
-                return Note(file.read().decode(errors="replace"), os.fstat(file.fileno()).st_mtime_ns)
+            with self._get_path(volume, name).open("rb") as file:
+                return VolumeNote(file.read().decode(errors="replace"), os.fstat(file.fileno()).st_mtime_ns)
         except FileNotFoundError:
             return None
 
     def write_note(self, volume: str, name: str, text: str) -> None:
-        path, reserve = self._path(volume, name), self._path(volume, _RESERVE)
+        path, reserve = self._get_path(volume, name), self._get_path(volume, _SPACE_RESERVE_FILE)
         try:
             write_note(path, text)
         except OSError as error:
@@ -175,37 +189,37 @@ class DiskVolumeStorage:
             write_note(path, text)
             return
         if name.endswith(".json") and not reserve.exists():
-            _create_reserve(reserve)
+            _create_space_reserve_file(reserve)
 
     def delete_note(self, volume: str, name: str) -> None:
         with suppress(FileNotFoundError):
-            self._path(volume, name).unlink()
-            sync(self._find_folder(volume))
+            self._get_path(volume, name).unlink()
+            fsync_path(self._find_folder(volume))
 
     def create_directory(self, volume: str, name: str) -> None:
-        path = self._path(volume, name)
+        path = self._get_path(volume, name)
         path.mkdir()
         path.chmod(0o755)  # as the engine creates `_data`, whatever this process's umask is
-        sync(path)
-        sync(path.parent)
+        fsync_path(path)
+        fsync_path(path.parent)
 
     def rename(self, volume: str, name: str, new_volume: str, new_name: str) -> None:
-        old, new = self._path(volume, name), self._path(new_volume, new_name)
+        old, new = self._get_path(volume, name), self._get_path(new_volume, new_name)
         if {name, new_name} & {INCOMING, REPLACED}:
-            old, new = resolved(old), resolved(new)
+            old, new = resolve_root(old), resolve_root(new)
         os.replace(old, new)
         for folder in dict.fromkeys((new.parent, old.parent)):
-            sync(folder)
+            fsync_path(folder)
 
     def copy(self, volume: str, name: str, new_name: str) -> None:
-        self._path(volume, new_name).mkdir(0o700)
-        with closing(Receiver(self._path(volume, new_name))) as receiver:
-            receiver.begin()
-            for part in Sender(self._path(volume, name)).parts(0, is_at_rest=True):
+        self._get_path(volume, new_name).mkdir(0o700)
+        with closing(TreeReceiver(self._get_path(volume, new_name))) as receiver:
+            receiver.start_pass()
+            for part in TreeSender(self._get_path(volume, name)).generate_chunks(0, is_at_rest=True):
                 receiver.write(part)
 
     def delete(self, volume: str, name: str) -> None:
-        path = self._path(volume, name)
+        path = self._get_path(volume, name)
         # Trash is deleted outside of the lock, so another process may be deleting the same files.
         while os.path.lexists(path):
             with suppress(FileNotFoundError):
@@ -219,49 +233,49 @@ class DiskVolumeStorage:
 
     def is_empty(self, volume: str, name: str) -> bool:
         try:
-            with os.scandir(self._path(volume, name)) as entries:
+            with os.scandir(self._get_path(volume, name)) as entries:
                 return next(entries, None) is None
         except PermissionError:
             return False  # with a rootless engine, a container's user may own the directory
 
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
-        # A write sets both times. A rename sets only ctime, and mtime alone may come from another machine's clock.
-        with closing(walk(self._path(volume, name))) as tree:
+        # A write sets both times. A rename sets only ctime, and mtime alone may come from another host's clock.
+        with closing(walk(self._get_path(volume, name))) as tree:
             return any(min(found.info.st_mtime_ns, found.info.st_ctime_ns) > time_ns for found in tree)
 
     def shares_files(self, volume: str, name: str) -> bool:
         links_elsewhere = Counter[int]()
-        for found in walk(self._path(volume, name)):
+        for found in walk(self._get_path(volume, name)):
             if not stat.S_ISDIR(found.info.st_mode) and found.info.st_nlink > 1:
                 links_elsewhere[found.info.st_ino] = links_elsewhere.get(found.info.st_ino, found.info.st_nlink) - 1
         return any(links_elsewhere.values())
 
     def read_rename_time_ns(self, volume: str, name: str) -> int:
-        return self._path(volume, name).stat().st_ctime_ns
+        return self._get_path(volume, name).stat().st_ctime_ns
 
-    def measure(self, volume: str, name: str) -> Measurement:
+    def measure(self, volume: str, name: str) -> DirectoryMeasurement:
         size_bytes, written_at, linked = 0, 0.0, set[int]()
-        for found in walk(self._path(volume, name)):
+        for found in walk(self._get_path(volume, name)):
             written_at = max(written_at, found.info.st_mtime)
             if stat.S_ISREG(found.info.st_mode) and found.info.st_ino not in linked:
                 size_bytes += found.info.st_size
                 if found.info.st_nlink > 1:
                     linked.add(found.info.st_ino)
-        return Measurement(size_bytes, Instant(written_at))
+        return DirectoryMeasurement(size_bytes, Instant(written_at))
 
 
 def write_note(path: Path, text: str) -> None:
     """Replace a small file atomically and durably."""
     new = path.with_suffix(".new")
     new.write_text(text)
-    sync(new)
+    fsync_path(new)
     new.replace(path)
-    sync(path.parent)
+    fsync_path(path.parent)
 
 
-def _create_reserve(path: Path) -> None:
+def _create_space_reserve_file(path: Path) -> None:
     try:
-        with disk.opened(str(path), os.O_WRONLY | os.O_CREAT) as descriptor:
-            os.posix_fallocate(descriptor, 0, RESERVE_BYTES)
+        with disk.open_descriptor(str(path), os.O_WRONLY | os.O_CREAT) as descriptor:
+            os.posix_fallocate(descriptor, 0, SPACE_RESERVE_BYTES)
     except OSError:
         path.unlink(missing_ok=True)  # the next marker tries again

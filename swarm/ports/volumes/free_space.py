@@ -1,7 +1,8 @@
-"""Whether a directory can fit on another machine's disk, before `tree_copy.py` sends it.
+"""Checks whether a directory can fit on another node's disk before `tree_copy.py` sends it.
 
-Only what surely does not fit is refused. So the data count that a receiver has to write in any case: no holes, no blocks of
-zeros, a file with several names once, and nothing for directories. All that the receiver's directory takes now counts as room.
+A transfer is refused only if it certainly does not fit. The check therefore counts only the data that the receiver must
+write in any case: no holes, zero blocks or directories, and hard-linked files only once. All space that the receiver's
+directory currently occupies counts as available.
 """
 
 from __future__ import annotations
@@ -16,86 +17,92 @@ from pathlib import Path
 from attrs import frozen
 
 from swarm.ports.volumes import tree_files
-from swarm.ports.volumes.tree_copy import BLOCK_BYTES, QUIET_BYTES, refusal
-from swarm.ports.volumes.tree_files import Found, walk
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_copy import BLOCK_BYTES, BYTES_READ_PER_CHUNK_MAX, encode_no_space_refusal
+from swarm.ports.volumes.tree_files import TreeEntry, walk
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 
-MOUNTS = Path("/proc/self/mountinfo")
-PLAIN = frozenset({"ext2", "ext3", "ext4", "xfs", "tmpfs"})
-"""File systems on which a byte takes a byte. Others may compress, so that more fits than is free."""
-QUIET_FILES = 1000
-"""After so many, the receiver hears that the sender still counts."""
-_UNIT_BYTES = 512
-"""Of `st_blocks`."""
-_READ_BYTES = 32 * BLOCK_BYTES
-_ZEROS = bytes(BLOCK_BYTES)
+MOUNTINFO_PATH = Path("/proc/self/mountinfo")
+NON_COMPRESSING_FS_TYPES = frozenset({"ext2", "ext3", "ext4", "xfs", "tmpfs"})
+"""The file systems that store data uncompressed. Others may fit more data than their free space suggests."""
+FILES_PER_KEEPALIVE = 1000
+"""The number of files that the sender counts between keepalives to the receiver."""
+_ST_BLOCKS_UNIT_BYTES = 512
+"""The unit of `st_blocks`."""
+_READ_CHUNK_BYTES = 32 * BLOCK_BYTES
+_ZERO_BLOCK = bytes(BLOCK_BYTES)
 
 
 @frozen
-class Room:
-    """What a receiver has for its next pass."""
+class ReceiverSpace:
+    """The disk space that a receiver has available for its next copy pass."""
 
     free_bytes: int = 0
-    """With what is reserved for root, as which the daemon runs."""
+    """The free disk space, including the blocks reserved for root, since the daemon runs as root."""
     held_bytes: int = 0
-    """What earlier passes have brought."""
+    """The disk space that data from earlier copy passes already occupies."""
 
     @property
     def size_bytes(self) -> int:
         return self.free_bytes + self.held_bytes
 
 
-def room_of(receiver: Receiver) -> Room | None:
-    """None if its file system does not tell what fits. Deletes what is of no use, as the next pass would."""
-    if not _is_plain(receiver.root):
+def measure_receiver_space(receiver: TreeReceiver) -> ReceiverSpace | None:
+    """Return the receiver's available space, or None if its file system cannot predict what fits. Unusable contents are
+    deleted first, as the next pass would do.
+    """
+    if not _is_non_compressing(receiver.root):
         return None
     if not receiver.number:
-        tree_files.empty(receiver.root)
-    held_bytes = sum(found.info.st_blocks for found in _files(receiver.root)) * _UNIT_BYTES
+        tree_files.clear_directory(receiver.root)
+    held_bytes = sum(found.info.st_blocks for found in _walk_regular_files(receiver.root)) * _ST_BLOCKS_UNIT_BYTES
     space = os.statvfs(receiver.root)
-    return Room(space.f_bfree * space.f_frsize, held_bytes) if space.f_blocks else None  # else it has no limit
+    return (
+        ReceiverSpace(space.f_bfree * space.f_frsize, held_bytes) if space.f_blocks else None
+    )  # no blocks means no size limit
 
 
-def _is_plain(folder: Path) -> bool:
+def _is_non_compressing(folder: Path) -> bool:
     device = folder.stat().st_dev
-    for line in MOUNTS.read_text(errors="replace").split("\n"):
+    for line in MOUNTINFO_PATH.read_text(errors="replace").split("\n"):
         mount, _, file_system = line.partition(" - ")
         if mount.split(" ")[2:3] == [f"{os.major(device)}:{os.minor(device)}"]:
-            return file_system.partition(" ")[0] in PLAIN
+            return file_system.partition(" ")[0] in NON_COMPRESSING_FS_TYPES
     return False
 
 
-def if_it_fits(root: Path, room_bytes: int, parts: Iterator[bytes]) -> Iterator[bytes]:
-    """The parts of a pass, or a refusal in their place. Files are read only if they take more than that room here."""
+def send_if_fits(root: Path, available_bytes: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the chunks of a copy pass, or a refusal if the data does not fit into `available_bytes`. File contents are
+    read for this check only if the files occupy more than that on the sender.
+    """
     taken_bytes = 0
-    for count, found in enumerate(_files(root), 1):
-        taken_bytes += found.info.st_blocks * _UNIT_BYTES
-        if count % QUIET_FILES == 0:
+    for count, found in enumerate(_walk_regular_files(root), 1):
+        taken_bytes += found.info.st_blocks * _ST_BLOCKS_UNIT_BYTES
+        if count % FILES_PER_KEEPALIVE == 0:
             yield b" "
-    if taken_bytes > room_bytes and (yield from _has_more_data(root, room_bytes)):
-        yield refusal(taken_bytes)
+    if taken_bytes > available_bytes and (yield from _exceeds_size(root, available_bytes)):
+        yield encode_no_space_refusal(taken_bytes)
     else:
-        yield from parts
+        yield from chunks
 
 
-def _has_more_data(root: Path, most_bytes: int) -> Generator[bytes, None, bool]:
-    """Yields spaces, which tell the receiver that the sender still reads."""
+def _exceeds_size(root: Path, limit_bytes: int) -> Generator[bytes, None, bool]:
+    """Return whether the tree has more than `limit_bytes` of nonzero data. Yields spaces as keepalives while reading."""
     data_bytes = read_bytes = 0
-    with closing(_files(root)) as files:
+    with closing(_walk_regular_files(root)) as files:
         for found in files:
-            for piece in _pieces(found):
+            for piece in _read_data_extents(found):
                 blocks = (piece[at : at + BLOCK_BYTES] for at in range(0, len(piece), BLOCK_BYTES))
-                data_bytes += sum(len(block) for block in blocks if block != _ZEROS)
-                if data_bytes > most_bytes:
+                data_bytes += sum(len(block) for block in blocks if block != _ZERO_BLOCK)
+                if data_bytes > limit_bytes:
                     return True
-                read_bytes += _READ_BYTES  # a small file takes its time, too
-                if read_bytes % QUIET_BYTES == 0:
+                read_bytes += _READ_CHUNK_BYTES  # a small file counts as a full read, since opening it takes time too
+                if read_bytes % BYTES_READ_PER_CHUNK_MAX == 0:
                     yield b" "
     return False
 
 
-def _files(root: Path) -> Generator[Found, None, None]:
-    """Each regular file once."""
+def _walk_regular_files(root: Path) -> Generator[TreeEntry, None, None]:
+    """Yield each regular file once, even if it has several hard links."""
     seen: set[tuple[int, int]] = set()
     with closing(walk(root)) as tree:
         for found in tree:
@@ -106,19 +113,19 @@ def _files(root: Path) -> Generator[Found, None, None]:
                 yield found
 
 
-def _pieces(found: Found) -> Iterator[bytes]:
-    """A file's content without its large holes. Each piece begins with a block."""
-    with open(found.place, "rb", buffering=0) as opened:
+def _read_data_extents(entry: TreeEntry) -> Iterator[bytes]:
+    """Yield a file's contents, skipping large holes. Each piece starts at a block boundary."""
+    with open(entry.fd_path, "rb", buffering=0) as opened:
         at = 0
         while True:
             try:
                 at = max(at, os.lseek(opened.fileno(), at, os.SEEK_DATA) // BLOCK_BYTES * BLOCK_BYTES)
             except OSError as error:
-                if error.errno == errno.ENXIO:  # no data follow
+                if error.errno == errno.ENXIO:  # no more data follows
                     return
                 raise
-            piece = os.pread(opened.fileno(), _READ_BYTES, at)
+            piece = os.pread(opened.fileno(), _READ_CHUNK_BYTES, at)
             yield piece
-            if len(piece) < _READ_BYTES:
+            if len(piece) < _READ_CHUNK_BYTES:
                 return
-            at += _READ_BYTES
+            at += _READ_CHUNK_BYTES

@@ -1,15 +1,17 @@
-"""A node's operations on the directories of its volumes, in an order that is safe against a crash after any step.
+"""A node's operations on its volume directories, ordered so that a crash after any step is safe.
 
-Procedures use only the primitives of `VolumeStorage`, so the simulator runs them unchanged. Each may be repeated. They raise
-`VolumeError` or `OSError`. The decisions are in `plan/volumes/node_rules.py`; `docs/design/volumes.md` has the protocol.
+Procedures use only the primitives of `VolumeStorage`, so the simulator runs them unchanged. Each is idempotent. They
+raise `VolumeError` or `OSError`. The decisions are in `plan/volumes/node_rules.py`; `docs/design/volumes.md` describes
+the protocol.
 
-A directory and its marker are two files and cannot change in one step. Instead, a marker without its directory means nothing:
-a directory gets its marker first and its name second, and loses its name first and its marker second. So no crash leaves data
-under the marker of other data.
+A directory and its marker are two files and cannot change atomically. Instead, a marker without its directory is
+ignored: a directory gets its marker first and its name second, and loses its name first and its marker second. So no
+crash leaves data under the marker of other data.
 
-A move calls `check_source`, `check_move_target`, `begin_last_pass`, `end_last_pass`, `put_move_in_place`, `supersede`, `promote`
-and `tidy_move`. A replication round calls `check_source` and `finish_replica`. An empty `successor` means that the leader keeps
-no generations: no marker is written, and the notes of earlier releases apply.
+A move calls `check_send_source`, `check_move_target`, `start_final_pass`, `finish_final_pass`, `install_moved_data`,
+`supersede`, `promote` and `clean_up_move`. A replication round calls `check_send_source` and `finish_replica`. An empty
+`successor` means that the leader does not track generations: no marker is written, and the notes of earlier releases
+apply.
 """
 
 from __future__ import annotations
@@ -20,39 +22,48 @@ from contextlib import suppress
 from attrs import define, evolve, field
 
 from swarm.model.ids import NEVER, Instant
-from swarm.model.volumes.markers import Directory, DirectoryRole, Generation, Marker, Promotion, PromotionSource
+from swarm.model.volumes.markers import (
+    DirectoryRole,
+    Generation,
+    PromotionSource,
+    VolumeDirectory,
+    VolumeMarker,
+    VolumePromotion,
+)
 from swarm.plan.volumes import node_rules as rules
-from swarm.plan.volumes.node_rules import Displacement, StoredMarker
+from swarm.plan.volumes.node_rules import DisplacedDataAction, StoredMarker
 from swarm.ports.volumes.storage import (
     DATA,
     INCOMING,
     PARTIAL_REPLICA,
     REPLACED,
     REPLICA_PREFIX,
+    DirectoryMeasurement,
     EngineVolume,
-    Measurement,
     ReplicaGone,
     VolumeError,
     VolumeInUse,
     VolumeStorage,
 )
 
-REPLACEABLE = "_replaceable"
-"""A note for data without a marker. If it is empty, any move may replace the data; otherwise only the move with this ticket."""
-_LAST_PASS = "_last-pass"
-"""A note whose time is the start of the latest last pass from this volume."""
-_USED_PREFIX = "_used-"
-"""An empty directory that says, in place of a marker, that this snapshot has become `_data`."""
-_INTERRUPTED_ASIDE = "_aside"
-"""Where an earlier release had the data while it set it aside."""
-_PRIVATE_COPY = "_private"
-_SPARE = "_spare"
-"""An empty directory that the engine has created. Its owner is right even if the engine remaps user ids."""
+REPLACEABLE_NOTE = "_replaceable"
+"""The name of the note (metadata file) that allows unmarked data to be replaced. An empty note allows any move to do
+so; otherwise the note holds the transfer token of the only move that may.
+"""
+_LAST_PASS_NOTE = "_last-pass"
+"""The name of the note (metadata file) whose timestamp is the start of the latest final copy pass from this volume."""
+_INSTALLED_SNAPSHOT_PREFIX = "_used-"
+"""The name prefix of an empty directory that records, in the absence of a marker, that a snapshot has become `_data`."""
+_INTERRUPTED_QUARANTINE_DIR = "_aside"
+"""The directory in which an earlier release kept data while quarantining it."""
+_PRIVATE_COPY_DIR = "_private"
+_SPARE_DIR = "_spare"
+"""The name of an empty directory that the engine has created. It has the correct owner even if the engine remaps user ids."""
 _TRASH_PREFIX = "_trash"
-SET_ASIDE_NAMES_MAX = 100
+QUARANTINE_NAMES_MAX = 100
 
 
-def marker_name(directory: str) -> str:
+def get_marker_name(directory: str) -> str:
     """Return the name of the note that holds a directory's marker."""
     return f"_marker{directory}.json"
 
@@ -64,12 +75,12 @@ class ScanCache:
     Scans in several threads may share it.
     """
 
-    measurements: dict[tuple[str, str], tuple[object, Measurement]] = field(factory=dict)
+    measurements: dict[tuple[str, str], tuple[object, DirectoryMeasurement]] = field(factory=dict)
     writes: dict[str, tuple[int, bool]] = field(factory=dict)
-    """By volume: the time of its `_replaceable` note, and whether `_data` was written to after it."""
+    """The time of each volume's `_replaceable` note, and whether `_data` was modified after that time."""
 
-    def forget_unchanged(self, volumes: Collection[str] | None = None) -> None:
-        """Have the next scan look again for writes to data that an earlier release has left behind."""
+    def invalidate_unmodified(self, volumes: Collection[str] | None = None) -> None:
+        """Make the next scan check again for writes to data that an earlier release has left behind."""
         for volume, (_, is_written) in list(self.writes.items()):
             if not is_written and (volumes is None or volume in volumes):
                 self.writes.pop(volume, None)
@@ -79,27 +90,27 @@ def scan(
     storage: VolumeStorage,
     cache: ScanCache | None = None,
     volumes: Collection[str] | None = None,
-    measured: Collection[str] = (),
+    volumes_to_measure: Collection[str] = (),
     *,
     is_quick: bool = False,
-) -> tuple[Directory, ...]:
+) -> tuple[VolumeDirectory, ...]:
     """Return the directories of `volumes`, or of all named volumes, in a stable order. Changes nothing.
 
-    The directories of the volumes in `measured` are measured. With a cache, so are all others but PRIMARY and UNMARKED ones, and
-    each only once per marker. `is_quick` leaves out the measurements that the cache does not have.
+    The directories of the volumes in `volumes_to_measure` are measured. With a cache, so are all other directories except PRIMARY
+    and UNMARKED ones, each only once per marker. `is_quick` leaves out the measurements that the cache does not have.
 
-    A scan of all volumes reports one that fails as UNREADABLE, so that it does not block the others.
+    A scan of all volumes reports a volume that fails as UNREADABLE, so that one volume does not block the others.
     """
-    found: list[Directory] = []
+    found: list[VolumeDirectory] = []
     listed = sorted(storage.list_volumes(), key=lambda one: one.name)
     for one in listed:
-        if volumes is not None and one.name not in volumes and rules.parse_set_aside_name(one.name) not in volumes:
+        if volumes is not None and one.name not in volumes and rules.parse_quarantine_name(one.name) not in volumes:
             continue
         if one.is_opaque:
             if volumes is not None or not one.is_anonymous:
-                found.append(Directory(one.name, Marker(DirectoryRole.OPAQUE)))
+                found.append(VolumeDirectory(one.name, VolumeMarker(DirectoryRole.OPAQUE)))
             continue
-        folder = _Folder(storage, one.name)
+        folder = _VolumeFolder(storage, one.name)
         try:
             if one.is_anonymous and volumes is None and not _has_marked_data(storage, one):
                 continue
@@ -107,7 +118,8 @@ def scan(
                 directories = folder.scan(cache)
             # Not under the lock: walking a large tree would hold up moves and task starts.
             found += [
-                folder.measure(it, cache, is_requested=it.volume in measured, is_quick=is_quick) for it in directories
+                folder.measure(it, cache, is_requested=it.volume in volumes_to_measure, is_quick=is_quick)
+                for it in directories
             ]
         except FileNotFoundError:
             if storage.find_volume(one.name) is not None:
@@ -115,18 +127,24 @@ def scan(
         except OSError:
             if volumes is not None:
                 raise
-            origin = rules.parse_set_aside_name(one.name)
-            found.append(Directory(origin or one.name, Marker(DirectoryRole.UNREADABLE), one.name if origin else ""))
+            origin = rules.parse_quarantine_name(one.name)
+            found.append(
+                VolumeDirectory(origin or one.name, VolumeMarker(DirectoryRole.UNREADABLE), one.name if origin else "")
+            )
     if cache is not None and volumes is None:
-        present = {(one.set_aside_as or one.volume, _directory_name(one)) for one in found}
+        present = {(one.set_aside_as or one.volume, _get_directory_name(one)) for one in found}
         cache.measurements = {key: entry for key, entry in list(cache.measurements.items()) if key in present}
         cache.writes = {volume: entry for volume, entry in list(cache.writes.items()) if (volume, DATA) in present}
     return tuple(one for one in found if volumes is None or one.volume in volumes)
 
 
-def check_source(storage: VolumeStorage, volume: str, generation: Generation | None, successor: str = "") -> None:
-    """Refuse to send a volume unless it is the primary of `generation`, or, for None, is not marked as anything else."""
-    folder = _open(storage, volume)
+def check_send_source(storage: VolumeStorage, volume: str, generation: Generation | None, successor: str = "") -> None:
+    """Raise `VolumeError` unless the volume may be sent to another node.
+
+    The volume must be the primary of `generation`. If `generation` is None, the volume must be either unmarked or a
+    primary.
+    """
+    folder = _open_volume_folder(storage, volume)
     if folder is None or not folder.has(DATA):
         raise VolumeError(f"volume {volume} is not on its node")
     stored = folder.read_marker(DATA)
@@ -134,107 +152,117 @@ def check_source(storage: VolumeStorage, volume: str, generation: Generation | N
         if generation is not None:
             raise VolumeError(f"volume {volume} has no marker on its node: it was deleted and created again")
         return
-    # A target that has restarted may repeat the last pass after the source was superseded.
+    # A target that has restarted may repeat the final pass after the source was superseded.
     is_repeated = (
         bool(successor) and stored.marker.role is DirectoryRole.SUPERSEDED and stored.marker.successor == successor
     )
     if stored.marker.role is not DirectoryRole.PRIMARY and not is_repeated:
-        raise VolumeError(f"volume {volume} is {stored.marker.role.value} on its node, not the primary")
+        raise VolumeError(f"volume {volume} is {stored.marker.role.value} on its node, not the primary directory")
     if generation is not None and stored.token != generation.token:
-        raise VolumeError(f"volume {volume} has another generation on its node than the managers expect")
+        raise VolumeError(f"volume {volume} has a different generation on its node than the managers expect")
 
 
-def begin_last_pass(storage: VolumeStorage, volume: str) -> None:
-    """On the source, record when the last pass begins, so that `supersede` can detect writes that it may have missed."""
-    _require(storage, volume).refuse_if_used()
-    # A full disk is a reason to move. A leader that needs the note finds out from `supersede`.
+def start_final_pass(storage: VolumeStorage, volume: str) -> None:
+    """On the source node, record when the final copy pass starts. `supersede` uses this time to detect writes that the
+    pass may have missed.
+    """
+    _require_volume_folder(storage, volume).check_not_in_use()
+    # A full disk is a common reason to move, so it must not fail here. If the leader needs the note, `supersede`
+    # reports it.
     with suppress(OSError):
-        storage.write_note(volume, _LAST_PASS, "")
+        storage.write_note(volume, _LAST_PASS_NOTE, "")
 
 
-def end_last_pass(storage: VolumeStorage, volume: str) -> None:
-    """On the source, let a later move replace the data, unless it is written to again. A marker overrides this."""
+def finish_final_pass(storage: VolumeStorage, volume: str) -> None:
+    """On the source node, allow a later move to replace the volume's data, unless the data is modified again. A marker
+    on the data overrides this permission.
+    """
     with suppress(OSError):
         allow_replacement(storage, volume)
 
 
-def allow_replacement(storage: VolumeStorage, volume: str, ticket: str = "") -> None:
-    """Let any move, or only the one with this ticket, replace unmarked data until it is written to."""
-    _Folder(storage, volume).delete_all(_USED_PREFIX)
-    storage.write_note(volume, REPLACEABLE, ticket)
+def allow_replacement(storage: VolumeStorage, volume: str, transfer_token: str = "") -> None:
+    """Let any move, or only the one with this transfer token, replace unmarked data until it is modified."""
+    _VolumeFolder(storage, volume).delete_all(_INSTALLED_SNAPSHOT_PREFIX)
+    storage.write_note(volume, REPLACEABLE_NOTE, transfer_token)
 
 
 def check_move_target(
-    storage: VolumeStorage, volume: str, generation: Generation | None, successor: str, ticket: str
+    storage: VolumeStorage, volume: str, generation: Generation | None, successor: str, transfer_token: str
 ) -> None:
-    """Refuse a move that `put_move_in_place` would refuse, so that its service is not stopped in vain."""
-    folder = _require(storage, volume)
+    """Raise `VolumeError` early for a move that `install_moved_data` would refuse, so that its service is not stopped
+    needlessly.
+    """
+    folder = _require_volume_folder(storage, volume)
     with storage.lock(volume):
         folder.repair()
-        folder.decide_move(Marker(DirectoryRole.INCOMING, generation, successor), ticket)
+        folder.decide_move(VolumeMarker(DirectoryRole.INCOMING, generation, successor), transfer_token)
 
 
-def put_move_in_place(
-    storage: VolumeStorage, volume: str, generation: Generation | None, successor: str, ticket: str, date: str
+def install_moved_data(
+    storage: VolumeStorage, volume: str, generation: Generation | None, successor: str, transfer_token: str, date: str
 ) -> None:
     """Make `INCOMING`, which must be complete and flushed, the mounted path. `generation` is that of the source."""
-    folder, marker = _require(storage, volume), Marker(DirectoryRole.INCOMING, generation, successor)
+    folder, marker = (
+        _require_volume_folder(storage, volume),
+        VolumeMarker(DirectoryRole.INCOMING, generation, successor),
+    )
     with storage.lock(volume):
         folder.repair()
         if not folder.has(INCOMING):
-            raise VolumeError(f"volume {volume} was deleted here while it moved")
-        if folder.resolve(folder.decide_move(marker, ticket)) is Displacement.SET_ASIDE:
-            folder.set_aside(DATA, f"{volume}.lost-{date}")
+            raise VolumeError(f"volume {volume} was deleted on this node during the move")
+        if folder.resolve_displacement(folder.decide_move(marker, transfer_token)) is DisplacedDataAction.SET_ASIDE:
+            folder.quarantine(DATA, f"{volume}.lost-{date}")
         if not successor:
             # The note comes first, so that this move can be repeated after a crash.
-            allow_replacement(storage, volume, ticket)
+            allow_replacement(storage, volume, transfer_token)
         folder.swap_in_move(StoredMarker(marker) if successor else None)
 
 
 def swap_in_move(storage: VolumeStorage, volume: str) -> None:
     """Make `INCOMING` the mounted path, unmarked and without any check."""
-    _Folder(storage, volume).swap_in_move(None)
+    _VolumeFolder(storage, volume).swap_in_move(None)
 
 
 def repair(storage: VolumeStorage, volume: str) -> None:
-    """Give a volume its `_data` back if a crash has left it without one."""
-    folder = _require(storage, volume)
+    """Restore a volume's `_data` directory if a crash has left it without one."""
+    folder = _require_volume_folder(storage, volume)
     with storage.lock(volume):
         folder.repair()
 
 
-def tidy_move(storage: VolumeStorage, volume: str) -> None:
-    """Delete what moves have left beside the mounted path."""
-    if (folder := _open(storage, volume)) is None:
+def clean_up_move(storage: VolumeStorage, volume: str) -> None:
+    """Delete the leftovers of moves next to the mounted path."""
+    if (folder := _open_volume_folder(storage, volume)) is None:
         return
     with storage.lock(volume):
         if folder.has(REPLACED):
             folder.repair()
-        storage.delete_note(volume, marker_name(REPLACED))
+        storage.delete_note(volume, get_marker_name(REPLACED))
     storage.delete(volume, INCOMING)
     storage.delete(volume, REPLACED)
 
 
 def supersede(storage: VolumeStorage, volume: str, token: str, successor: str) -> None:
-    """Mark the source of a move SUPERSEDED, provided that the last pass has carried over every write."""
-    folder = _require(storage, volume)
+    """Mark the source of a move SUPERSEDED, provided that the final copy pass has transferred every write."""
+    folder = _require_volume_folder(storage, volume)
     with storage.lock(volume):
         stored = folder.read_marker(DATA)
         if not folder.has(DATA) or token != ("" if stored is None else stored.token):
-            raise VolumeError(f"volume {volume} has another generation on its node than the managers expect")
+            raise VolumeError(f"volume {volume} has a different generation on its node than the managers expect")
         if stored is not None and stored.marker.role is not DirectoryRole.PRIMARY:
             if stored.marker.role is DirectoryRole.SUPERSEDED and stored.marker.successor == successor:
                 return
-            raise VolumeError(f"volume {volume} is {stored.marker.role.value} on its node, not the primary")
-        folder.refuse_if_used()
-        last_pass = storage.read_note(volume, _LAST_PASS)
+            raise VolumeError(f"volume {volume} is {stored.marker.role.value} on its node, not the primary directory")
+        folder.check_not_in_use()
+        last_pass = storage.read_note(volume, _LAST_PASS_NOTE)
         if last_pass is None:
             raise VolumeError(f"volume {volume} has no record of the last pass; its disk may be full")
         # The marker's time becomes the baseline for later writes, so earlier ones must be found now.
         if storage.is_written_since(volume, DATA, last_pass.written_at_ns):
             raise VolumeError(f"volume {volume} was written to after the last pass")
         generation = None if stored is None else stored.marker.generation
-        folder.write_marker(DATA, StoredMarker(Marker(DirectoryRole.SUPERSEDED, generation, successor)))
+        folder.write_marker(DATA, StoredMarker(VolumeMarker(DirectoryRole.SUPERSEDED, generation, successor)))
 
 
 def finish_replica(
@@ -249,16 +277,17 @@ def finish_replica(
     keeps_generations: bool = True,
 ) -> None:
     """Make the complete `PARTIAL_REPLICA` a replica of the source's `generation`, then rotate the older ones."""
-    folder = _require(storage, volume)
+    folder = _require_volume_folder(storage, volume)
     # The name promises a complete replica, and nothing has synced the hard links to the previous one.
     storage.flush(volume)
     with storage.lock(volume):
         older = [one for one in folder.list_replicas() if one.marker.snapshot != snapshot]
-        rotation = rules.plan_rotation(older, generation, base, keeps_generations=keeps_generations)
-        # Before the new replica has its name: a later round would take one without a generation for its predecessor.
+        rotation = rules.plan_replica_rotation(older, generation, base, keeps_generations=keeps_generations)
+        # Quarantine before the new replica gets its name, or a later round would mistake one without a generation for
+        # its predecessor.
         for old in rotation.set_aside:
-            folder.set_aside(REPLICA_PREFIX + old, f"{volume}.lost-{date}")
-        marker = Marker(DirectoryRole.REPLICA, generation, snapshot=snapshot, snapshot_at=snapshot_at)
+            folder.quarantine(REPLICA_PREFIX + old, f"{volume}.lost-{date}")
+        marker = VolumeMarker(DirectoryRole.REPLICA, generation, snapshot=snapshot, snapshot_at=snapshot_at)
         stored = StoredMarker(marker, sequence=1 + max((one.sequence for one in older), default=0))
         # A round is repeated as a whole if another volume of its group did not finish.
         folder.move_to_trash(REPLICA_PREFIX + snapshot)
@@ -272,60 +301,65 @@ def free_replica_space(
     storage: VolumeStorage, volume: str, generation: Generation | None, *, base: str, keeps_generations: bool = True
 ) -> bool:
     """Delete now the replicas that `finish_replica` would delete. Return whether there were any."""
-    folder = _require(storage, volume)
+    folder = _require_volume_folder(storage, volume)
     with storage.lock(volume):
-        rotation = rules.plan_rotation(folder.list_replicas(), generation, base, keeps_generations=keeps_generations)
+        rotation = rules.plan_replica_rotation(
+            folder.list_replicas(), generation, base, keeps_generations=keeps_generations
+        )
         for old in rotation.deleted:
             folder.move_to_trash(REPLICA_PREFIX + old)
     folder.delete_all(_TRASH_PREFIX)
     return bool(rotation.deleted)
 
 
-def list_replicas(storage: VolumeStorage, volume: str) -> list[Marker]:
+def list_replicas(storage: VolumeStorage, volume: str) -> list[VolumeMarker]:
     """Return the markers of a volume's replicas, oldest first."""
-    if (folder := _open(storage, volume)) is None:
+    if (folder := _open_volume_folder(storage, volume)) is None:
         return []
     with storage.lock(volume):
         return [one.marker for one in folder.list_replicas()]
 
 
-def use_replicas(
+def install_replicas(
     storage: VolumeStorage, volumes: Sequence[str], snapshot: str, date: str, successors: Sequence[str] = ()
 ) -> None:
-    """Make the replicas of one snapshot the mounted paths of their volumes, as INCOMING. Nothing changes if one is refused."""
-    pending: list[tuple[_Folder, str]] = []
+    """Make the replicas of one snapshot the mounted paths of their volumes, marked INCOMING. Nothing changes if any of
+    them is refused.
+    """
+    pending: list[tuple[_VolumeFolder, str]] = []
     for volume, successor in zip(volumes, successors or [""] * len(volumes), strict=True):
-        if (folder := _open(storage, volume)) is None:
-            raise _replica_gone(volume)
+        if (folder := _open_volume_folder(storage, volume)) is None:
+            raise _make_replica_gone_error(volume)
         with storage.lock(volume):
-            if folder.check_replica_use(snapshot, successor):
+            if folder.check_replica_install(snapshot, successor):
                 pending.append((folder, successor))
+    # All volumes have passed the check. Check again, because the lock was released in between.
     for folder, successor in pending:
         with storage.lock(folder.volume):
-            if folder.check_replica_use(snapshot, successor):
-                folder.use_replica(snapshot, successor, date)
+            if folder.check_replica_install(snapshot, successor):
+                folder.install_replica(snapshot, successor, date)
 
 
-def set_aside(storage: VolumeStorage, volume: str, name: str, token: str = "") -> str:
-    """Move the mounted path to a new volume called `name` or `name-N`, if its generation has `token`.
+def quarantine_volume(storage: VolumeStorage, volume: str, name: str, token: str = "") -> str:
+    """Move the mounted path to a new volume named `name` or `name-N`, if its generation has `token`.
 
-    Return the name of the volume that has the data; empty if there was none.
+    Return the name of the volume that now has the data, or an empty string if there was no data.
     """
-    if (folder := _open(storage, volume)) is None:
+    if (folder := _open_volume_folder(storage, volume)) is None:
         return ""
     with storage.lock(volume):
         folder.repair()
         stored = folder.read_marker(DATA)
-        is_meant = not token if stored is None else bool(token) and stored.token == token
-        if is_meant:
-            folder.refuse_if_used()
+        is_match = not token if stored is None else bool(token) and stored.token == token
+        if is_match:
+            folder.check_not_in_use()
             if storage.is_empty(volume, DATA):
-                storage.delete_note(volume, marker_name(DATA))
+                storage.delete_note(volume, get_marker_name(DATA))
             else:
-                name = folder.set_aside(DATA, name)
+                name = folder.quarantine(DATA, name)
                 folder.create_data()
                 return name
-    # The order may be a repetition, whose first answer was lost.
+    # The request may be a retry whose first reply was lost.
     earlier = [one.set_aside_as for one in scan(storage, volumes=[volume]) if one.set_aside_as and one.token == token]
     return earlier[-1] if token and earlier else ""
 
@@ -334,7 +368,7 @@ def promote(
     storage: VolumeStorage,
     volume: str,
     generation: Generation,
-    promotion: Promotion,
+    promotion: VolumePromotion,
     labels: Mapping[str, str],
     date: str,
 ) -> None:
@@ -345,26 +379,29 @@ def promote(
     chosen = next((one for one in directories if one.location == promotion.location), None)
     is_existing = promotion.source in (PromotionSource.UNMARKED, PromotionSource.DIRECTORY)
     if is_existing and chosen is None:
-        raise VolumeError(f"{_describe(volume, promotion.location)} is not on this node")
+        raise VolumeError(f"{_describe_directory(volume, promotion.location)} is not on this node")
     if not is_existing or promotion.location:
         found = storage.find_volume(volume) or storage.create_volume(volume, labels)
         if found.is_opaque and (promotion.source is PromotionSource.NEW or (not is_existing and chosen is None)):
             return
-    folder, primary = _require(storage, volume), StoredMarker(Marker(DirectoryRole.PRIMARY, generation))
+    folder, primary = (
+        _require_volume_folder(storage, volume),
+        StoredMarker(VolumeMarker(DirectoryRole.PRIMARY, generation)),
+    )
     with storage.lock(volume):
         stored = folder.read_marker(DATA)
-        # The gate and the leader's order may promote at the same time, so look again under the lock.
+        # The start gate and the leader's request may promote concurrently, so check again under the lock.
         if stored is not None and rules.is_same_or_newer(stored.marker.generation, generation.token):
             return
         if not is_existing:
             folder.promote_fresh(primary, date, adopts=promotion.source is PromotionSource.NEW)
         elif promotion.location:
-            assert chosen is not None, "checked above"
+            assert chosen is not None, "the directory to promote must exist"
             folder.promote_other(chosen, promotion.token, primary, date)
         else:
             is_unmarked = promotion.source is PromotionSource.UNMARKED
             if not (stored is None if is_unmarked else rules.matches_promotion(stored, promotion.token)):
-                raise _other_data(volume, "")
+                raise _make_mismatch_error(volume, "")
             if not folder.has(DATA):
                 raise VolumeError(f"volume {volume} is not on this node")
             folder.mark_data(primary)
@@ -375,15 +412,15 @@ def delete(storage: VolumeStorage, volume: str, location: str, token: str, *, is
     chosen = next((one for one in scan(storage, volumes=[volume]) if one.location == location), None)
     if chosen is None:
         return
-    folder, name = _require(storage, chosen.set_aside_as or volume), _directory_name(chosen)
+    folder, name = _require_volume_folder(storage, chosen.set_aside_as or volume), _get_directory_name(chosen)
     with storage.lock(folder.volume):
         stored = folder.read_marker(name)
         if token != ("" if stored is None else stored.token):
-            raise _other_data(volume, location)
+            raise _make_mismatch_error(volume, location)
         if name == DATA:
-            folder.refuse_if_used()
+            folder.check_not_in_use()
             if not is_forced and (reason := folder.explain_need_for_force()):
-                raise VolumeError(f"{_describe(volume, location)} {reason}; deleting it must be forced")
+                raise VolumeError(f"{_describe_directory(volume, location)} {reason}; deleting it must be forced")
         folder.move_to_trash(name)
         if name == DATA:
             folder.create_data()
@@ -393,45 +430,49 @@ def delete(storage: VolumeStorage, volume: str, location: str, token: str, *, is
             folder.remove_if_vacant()
 
 
-def _open(storage: VolumeStorage, volume: str) -> _Folder | None:
+def _open_volume_folder(storage: VolumeStorage, volume: str) -> _VolumeFolder | None:
     found = storage.find_volume(volume)
     if found is not None and found.is_opaque:
         raise VolumeError(
-            f"this daemon cannot change the files of volume {volume}: it has to run as root, beside the engine, and the "
-            "volume must have no driver or options"
+            f"this daemon cannot change the files of volume {volume}: the daemon must run as root on the engine's "
+            "host, and the volume must have no driver or options"
         )
-    return None if found is None else _Folder(storage, volume)
+    return None if found is None else _VolumeFolder(storage, volume)
 
 
-def _require(storage: VolumeStorage, volume: str) -> _Folder:
-    if (folder := _open(storage, volume)) is None:
+def _require_volume_folder(storage: VolumeStorage, volume: str) -> _VolumeFolder:
+    if (folder := _open_volume_folder(storage, volume)) is None:
         raise VolumeError(f"volume {volume} is not on this node")
     return folder
 
 
 def _has_marked_data(storage: VolumeStorage, volume: EngineVolume) -> bool:
-    """A service may name a volume that the engine once created as an anonymous one."""
-    return storage.read_note(volume.name, marker_name(DATA)) is not None
+    """Return whether the volume's `_data` has a marker. A service may refer by name to a volume that the engine created
+    as anonymous.
+    """
+    return storage.read_note(volume.name, get_marker_name(DATA)) is not None
 
 
-def _directory_name(directory: Directory) -> str:
+def _get_directory_name(directory: VolumeDirectory) -> str:
     return REPLICA_PREFIX + directory.marker.snapshot if directory.marker.role is DirectoryRole.REPLICA else DATA
 
 
-def _describe(volume: str, location: str) -> str:
+def _describe_directory(volume: str, location: str) -> str:
     return f"directory {location} of volume {volume}" if location else f"volume {volume}"
 
 
-def _other_data(volume: str, location: str) -> VolumeError:
-    return VolumeError(f"{_describe(volume, location)} has other data on this node than the managers expect")
+def _make_mismatch_error(volume: str, location: str) -> VolumeError:
+    return VolumeError(
+        f"{_describe_directory(volume, location)} has different data on this node than the managers expect"
+    )
 
 
-def _replica_gone(volume: str) -> ReplicaGone:
-    return ReplicaGone(f"the copy of volume {volume} is not there any more: somebody has deleted it")
+def _make_replica_gone_error(volume: str) -> ReplicaGone:
+    return ReplicaGone(f"the copy of volume {volume} no longer exists: it has been deleted")
 
 
-class _Folder:
-    """The steps that procedures share, on one engine volume. The caller holds the lock."""
+class _VolumeFolder:
+    """The low-level steps on one engine volume that the procedures share. The caller must hold the volume's lock."""
 
     def __init__(self, storage: VolumeStorage, volume: str) -> None:
         self._storage = storage
@@ -442,12 +483,12 @@ class _Folder:
 
     def read_marker(self, name: str) -> StoredMarker | None:
         """Return a directory's marker; None if it has none, or does not exist."""
-        note = self._storage.read_note(self.volume, marker_name(name))
+        note = self._storage.read_note(self.volume, get_marker_name(name))
         return rules.decode_marker(note.text) if note is not None and self.has(name) else None
 
     def read_replica(self, name: str) -> StoredMarker:
         """Return a replica's marker, or the equivalent for one of an earlier release."""
-        stored = self.read_marker(name) or StoredMarker(Marker(DirectoryRole.REPLICA))
+        stored = self.read_marker(name) or StoredMarker(VolumeMarker(DirectoryRole.REPLICA))
         marker = evolve(stored.marker, role=DirectoryRole.REPLICA, snapshot=name.removeprefix(REPLICA_PREFIX))
         return evolve(stored, marker=marker)
 
@@ -457,35 +498,37 @@ class _Folder:
         names.sort(key=lambda name: self._storage.read_rename_time_ns(self.volume, name))
         return sorted(map(self.read_replica, names), key=lambda one: one.sequence)
 
-    def scan(self, cache: ScanCache | None) -> list[Directory]:
+    def scan(self, cache: ScanCache | None) -> list[VolumeDirectory]:
         """Return the mounted path, if it exists, and the replicas."""
         found = [self._scan_data(cache)] if self.has(DATA) else []
         for replica in self.list_replicas():
             is_empty = self._storage.is_empty(self.volume, REPLICA_PREFIX + replica.marker.snapshot)
-            found.append(Directory(self.volume, replica.marker, is_empty=is_empty))
+            found.append(VolumeDirectory(self.volume, replica.marker, is_empty=is_empty))
         return found
 
-    def _scan_data(self, cache: ScanCache | None) -> Directory:
+    def _scan_data(self, cache: ScanCache | None) -> VolumeDirectory:
         stored, is_empty = self.read_marker(DATA), self._storage.is_empty(self.volume, DATA)
         if origin := self._find_origin():
-            marker = Marker(DirectoryRole.SUPERSEDED) if stored is None else stored.marker
-            return Directory(origin, marker, self.volume, is_empty)
+            marker = VolumeMarker(DirectoryRole.SUPERSEDED) if stored is None else stored.marker
+            return VolumeDirectory(origin, marker, self.volume, is_empty)
         if stored is not None:
-            return Directory(self.volume, stored.marker, is_empty=is_empty)
-        role = DirectoryRole.SUPERSEDED if self._is_left_behind(cache) else DirectoryRole.UNMARKED
-        return Directory(self.volume, Marker(role), is_empty=is_empty)
+            return VolumeDirectory(self.volume, stored.marker, is_empty=is_empty)
+        role = DirectoryRole.SUPERSEDED if self._is_replaceable(cache) else DirectoryRole.UNMARKED
+        return VolumeDirectory(self.volume, VolumeMarker(role), is_empty=is_empty)
 
     def _find_origin(self) -> str:
-        """Return the volume from which `_data` was set aside; empty if it is this volume's own data."""
-        stored, named = self.read_marker(DATA), rules.parse_set_aside_name(self.volume)
+        """Return the name of the volume from which `_data` was quarantined, or an empty string if it is this volume's
+        own data.
+        """
+        stored, named = self.read_marker(DATA), rules.parse_quarantine_name(self.volume)
         if stored is None:
             return named if named and not self._storage.is_empty(self.volume, DATA) else ""
         return stored.origin or (named if stored.is_protected and not stored.token else "")
 
-    def _is_left_behind(self, cache: ScanCache | None = None, ticket: str = "") -> bool:
+    def _is_replaceable(self, cache: ScanCache | None = None, transfer_token: str = "") -> bool:
         """Return whether a note lets a move replace `_data`, and nothing was written since."""
-        note = self._storage.read_note(self.volume, REPLACEABLE)
-        if note is None or note.text not in ("", ticket):
+        note = self._storage.read_note(self.volume, REPLACEABLE_NOTE)
+        if note is None or note.text not in ("", transfer_token):
             return False
         writes = {} if cache is None else cache.writes
         entry = writes.get(self.volume)
@@ -495,15 +538,15 @@ class _Folder:
         return not entry[1]
 
     def measure(
-        self, directory: Directory, cache: ScanCache | None, *, is_requested: bool, is_quick: bool
-    ) -> Directory:
-        """Return a directory with its size and last write, where `scan` wants them."""
-        name, known = _directory_name(directory), {} if cache is None else cache.measurements
+        self, directory: VolumeDirectory, cache: ScanCache | None, *, is_requested: bool, is_quick: bool
+    ) -> VolumeDirectory:
+        """Return the directory with its size and last write time, if `scan` needs them."""
+        name, known = _get_directory_name(directory), {} if cache is None else cache.measurements
         is_live = directory.marker.role in (DirectoryRole.PRIMARY, DirectoryRole.UNMARKED)
         if not is_requested and (cache is None or is_live):
             known.pop((self.volume, name), None)  # the next request must measure again
             return directory
-        stamp = directory, self._storage.read_note(self.volume, marker_name(name))
+        stamp = directory, self._storage.read_note(self.volume, get_marker_name(name))
         entry = known.get((self.volume, name))
         if entry is None or entry[0] != stamp:
             if is_quick:
@@ -515,47 +558,49 @@ class _Folder:
         return evolve(directory, size_bytes=entry[1].size_bytes, written_at=entry[1].written_at)
 
     def _is_written_after_marker(self) -> bool:
-        note = self._storage.read_note(self.volume, marker_name(DATA))
+        note = self._storage.read_note(self.volume, get_marker_name(DATA))
         return note is not None and self._storage.is_written_since(self.volume, DATA, note.written_at_ns)
 
-    def refuse_if_used(self) -> None:
-        if users := self._storage.list_users(self.volume):
-            raise VolumeInUse(f"volume {self.volume} is still used by {', '.join(users)}")
+    def check_not_in_use(self) -> None:
+        if consumers := self._storage.list_consumers(self.volume):
+            raise VolumeInUse(f"volume {self.volume} is still used by {', '.join(consumers)}")
 
     def explain_need_for_force(self) -> str:
-        """Return why `_data` may be deleted only by force; empty if it may be deleted anyway."""
+        """Return why deleting `_data` must be forced, or an empty string if it need not be."""
         directory = self._scan_data(None)
         if directory.marker.role is DirectoryRole.PRIMARY:
             return "is a primary"
         if directory.marker.role is DirectoryRole.UNMARKED and not directory.is_empty:
-            return "has data that the cluster does not know"
+            return "has data that the cluster does not track"
         return "was written to after it was superseded" if self._is_written_after_marker() else ""
 
     def write_marker(self, name: str, stored: StoredMarker | None) -> None:
         if stored is None:
-            self._storage.delete_note(self.volume, marker_name(name))
+            self._storage.delete_note(self.volume, get_marker_name(name))
         else:
-            self._storage.write_note(self.volume, marker_name(name), rules.encode_marker(stored))
+            self._storage.write_note(self.volume, get_marker_name(name), rules.encode_marker(stored))
 
     def mark_data(self, stored: StoredMarker) -> None:
-        """Mark `_data` where it is, and drop the notes that described its former role."""
+        """Mark `_data` in place, and delete the notes that described its former role."""
         self.write_marker(DATA, stored)
         self._delete_notes()
 
     def _delete_notes(self) -> None:
-        self._storage.delete_note(self.volume, REPLACEABLE)
-        self._storage.delete_note(self.volume, _LAST_PASS)
-        self.delete_all(_USED_PREFIX)
+        self._storage.delete_note(self.volume, REPLACEABLE_NOTE)
+        self._storage.delete_note(self.volume, _LAST_PASS_NOTE)
+        self.delete_all(_INSTALLED_SNAPSHOT_PREFIX)
 
-    def move(self, name: str, target: _Folder, new_name: str, stored: StoredMarker | None) -> None:
-        """Move a directory to a free name, where it has the marker `stored`."""
-        assert not target.has(new_name), "the marker would describe the data that is there"
+    def move(self, name: str, target: _VolumeFolder, new_name: str, stored: StoredMarker | None) -> None:
+        """Move a directory to an unused name, and give it the marker `stored`."""
+        assert not target.has(new_name), "the new name must be unused, or the marker would describe the wrong data"
         target.write_marker(new_name, stored)
         self._storage.rename(self.volume, name, target.volume, new_name)
         self.write_marker(name, None)
 
     def move_to_trash(self, name: str) -> None:
-        """Take a directory's name away, so that a crash during its deletion leaves no part under that name."""
+        """Rename a directory for deletion, so that a crash while deleting it leaves no partial data under the original
+        name.
+        """
         if self.has(name):
             self._storage.delete(self.volume, _TRASH_PREFIX + name)
             self._storage.rename(self.volume, name, self.volume, _TRASH_PREFIX + name)
@@ -567,19 +612,19 @@ class _Folder:
                 self._storage.delete(self.volume, name)
 
     def create_data(self, stored: StoredMarker | None = None) -> None:
-        """Create an empty `_data` where there is none."""
+        """Create an empty `_data` directory, which must not exist yet."""
         self._delete_notes()
         self.write_marker(DATA, stored)
-        if self.has(_SPARE):
-            self._storage.rename(self.volume, _SPARE, self.volume, DATA)
+        if self.has(_SPARE_DIR):
+            self._storage.rename(self.volume, _SPARE_DIR, self.volume, DATA)
         else:
             self._storage.create_directory(self.volume, DATA)
 
     def repair(self) -> None:
-        """Make sure that `_data` exists: bring back what an interrupted procedure has moved away, or create it empty."""
-        if self.has(_INTERRUPTED_ASIDE) and (not self.has(DATA) or self._storage.is_empty(self.volume, DATA)):
+        """Ensure that `_data` exists: restore what an interrupted procedure has moved away, or create it empty."""
+        if self.has(_INTERRUPTED_QUARANTINE_DIR) and (not self.has(DATA) or self._storage.is_empty(self.volume, DATA)):
             self.move_to_trash(DATA)
-            self.move(_INTERRUPTED_ASIDE, self, DATA, None)
+            self.move(_INTERRUPTED_QUARANTINE_DIR, self, DATA, None)
         if self.has(DATA):
             return
         if self.has(REPLACED):
@@ -590,109 +635,116 @@ class _Folder:
     def is_vacant(self) -> bool:
         """Return whether the volume holds no data at all, and no container uses it."""
         names = self._storage.list_names(self.volume)
-        if any(name.startswith((REPLICA_PREFIX, PARTIAL_REPLICA, INCOMING, _INTERRUPTED_ASIDE)) for name in names):
+        if any(
+            name.startswith((REPLICA_PREFIX, PARTIAL_REPLICA, INCOMING, _INTERRUPTED_QUARANTINE_DIR)) for name in names
+        ):
             return False
         if DATA in names and (self.read_marker(DATA) is not None or not self._storage.is_empty(self.volume, DATA)):
             return False
-        return not self._storage.list_users(self.volume)
+        return not self._storage.list_consumers(self.volume)
 
     def remove_if_vacant(self) -> None:
         if self.is_vacant():
             self._storage.remove_volume(self.volume)
 
-    def _drop_replaced(self) -> None:
-        """Delete what an earlier move has replaced. Otherwise `repair` would take it for a `_data` that is about to go."""
+    def _delete_replaced_data(self) -> None:
+        """Delete the data that an earlier move has replaced. Otherwise `repair` would restore it in place of a `_data`
+        that is about to be removed.
+        """
         if self.has(REPLACED):
             self.write_marker(REPLACED, None)
             self._storage.delete(self.volume, REPLACED)
 
-    def _move_unshared(self, name: str, target: _Folder, stored: StoredMarker | None) -> None:
+    def _move_unshared(self, name: str, target: _VolumeFolder, stored: StoredMarker | None) -> None:
         """Make a directory the `_data` of `target`. A write there must not reach a replica through a hard link."""
         if not name.startswith(REPLICA_PREFIX) or not self._storage.shares_files(self.volume, name):
             self.move(name, target, DATA, stored)
             return
-        self._storage.delete(self.volume, _PRIVATE_COPY)
+        self._storage.delete(self.volume, _PRIVATE_COPY_DIR)
         try:
-            self._storage.copy(self.volume, name, _PRIVATE_COPY)
+            self._storage.copy(self.volume, name, _PRIVATE_COPY_DIR)
         except (OSError, VolumeError):
-            self._storage.delete(self.volume, _PRIVATE_COPY)  # it has probably filled the disk
+            self._storage.delete(self.volume, _PRIVATE_COPY_DIR)  # it has probably filled the disk
             raise
         self._storage.flush(self.volume)
-        self.move(_PRIVATE_COPY, target, DATA, stored)
+        self.move(_PRIVATE_COPY_DIR, target, DATA, stored)
         self.move_to_trash(name)
         self.delete_all(_TRASH_PREFIX)
 
-    def set_aside(self, name: str, wanted: str) -> str:
-        """Move a directory to a vacant volume called `wanted` or `wanted-N`, and return that name."""
+    def quarantine(self, name: str, base_name: str) -> str:
+        """Move a directory to a vacant volume named `base_name` or `base_name-N`, and return that name."""
         stored = self.read_marker(name) if name == DATA else self.read_replica(name)
-        marker = Marker(DirectoryRole.SUPERSEDED) if stored is None else stored.marker
+        marker = VolumeMarker(DirectoryRole.SUPERSEDED) if stored is None else stored.marker
         superseded = StoredMarker(evolve(marker, role=DirectoryRole.SUPERSEDED), is_protected=True)
-        target = self._find_vacant_volume(wanted)
+        target = self._find_vacant_volume(base_name)
         if name == DATA:
-            self._drop_replaced()
+            self._delete_replaced_data()
             # The last writes may exist nowhere else, and the caller reports them as saved.
             self._storage.flush(self.volume)
             if marker.role is DirectoryRole.PRIMARY:
                 self.write_marker(DATA, superseded)
         if target.has(DATA):
-            self._storage.delete(self.volume, _SPARE)
-            self._storage.rename(target.volume, DATA, self.volume, _SPARE)
+            self._storage.delete(self.volume, _SPARE_DIR)
+            self._storage.rename(target.volume, DATA, self.volume, _SPARE_DIR)
         self._move_unshared(name, target, evolve(superseded, origin=self.volume))
         return target.volume
 
-    def _find_vacant_volume(self, wanted: str) -> _Folder:
-        for number in range(1, SET_ASIDE_NAMES_MAX):
-            name = wanted if number == 1 else f"{wanted}-{number}"
-            if not self._storage.create_volume(name, {}).is_opaque and _Folder(self._storage, name).is_vacant():
-                return _Folder(self._storage, name)
-        raise VolumeError(f"there are too many volumes like {wanted}; delete some with `docker volume rm`")
+    def _find_vacant_volume(self, base_name: str) -> _VolumeFolder:
+        for number in range(1, QUARANTINE_NAMES_MAX):
+            name = base_name if number == 1 else f"{base_name}-{number}"
+            if not self._storage.create_volume(name, {}).is_opaque and _VolumeFolder(self._storage, name).is_vacant():
+                return _VolumeFolder(self._storage, name)
+        raise VolumeError(f"there are too many volumes named like {base_name}; delete some with `docker volume rm`")
 
-    def _decide(self, new: Marker) -> Displacement:
+    def _decide_displacement(self, new_marker: VolumeMarker) -> DisplacedDataAction:
         is_empty = not self.has(DATA) or self._storage.is_empty(self.volume, DATA)
-        decision = rules.decide_displacement(self.read_marker(DATA), new, is_empty=is_empty)
-        if decision is Displacement.REFUSE:
-            raise VolumeError(f"volume {self.volume} has a primary on this node that is not older than the new data")
-        return decision
-
-    def decide_move(self, new: Marker, ticket: str) -> Displacement:
-        """Decide what happens to `_data` when a move's data arrives. Raises `VolumeError` if it must stay."""
-        if users := self._storage.list_users(self.volume):
-            raise VolumeError(f"{', '.join(users)} uses a volume {self.volume} here")
-        decision = self._decide(new)
-        if decision is not Displacement.SET_ASIDE:
-            return decision
-        if self.read_marker(DATA) is None and self._is_left_behind(ticket=ticket):
-            return Displacement.DELETE
-        if not new.successor:
-            # A leader without generations would never list what is set aside.
-            name = self.volume
+        decision = rules.decide_displacement(self.read_marker(DATA), new_marker, is_empty=is_empty)
+        if decision is DisplacedDataAction.REFUSE:
             raise VolumeError(
-                f"there are other data in a volume {name} here; `docker volume rm {name}` on this node deletes them"
+                f"volume {self.volume} has a primary directory on this node that is not older than the new data"
             )
         return decision
 
-    def resolve(self, decision: Displacement) -> Displacement:
-        """Turn DELETE_IF_UNCHANGED into DELETE or SET_ASIDE. This walks `_data`."""
-        if decision is not Displacement.DELETE_IF_UNCHANGED:
+    def decide_move(self, new_marker: VolumeMarker, transfer_token: str) -> DisplacedDataAction:
+        """Decide what happens to `_data` when a move's data arrives. Raises `VolumeError` if it must stay."""
+        if consumers := self._storage.list_consumers(self.volume):
+            raise VolumeError(f"volume {self.volume} is in use on this node by {', '.join(consumers)}")
+        decision = self._decide_displacement(new_marker)
+        if decision is not DisplacedDataAction.SET_ASIDE:
             return decision
-        return Displacement.SET_ASIDE if self._is_written_after_marker() else Displacement.DELETE
+        if self.read_marker(DATA) is None and self._is_replaceable(transfer_token=transfer_token):
+            return DisplacedDataAction.DELETE
+        if not new_marker.successor:
+            # A leader that does not track generations would never list the quarantined data.
+            name = self.volume
+            raise VolumeError(
+                f"this node already has other data in a volume named {name}; run `docker volume rm {name}` on "
+                "this node to delete that volume"
+            )
+        return decision
+
+    def resolve_displacement(self, decision: DisplacedDataAction) -> DisplacedDataAction:
+        """Turn DELETE_IF_UNCHANGED into DELETE or SET_ASIDE. This walks `_data`."""
+        if decision is not DisplacedDataAction.DELETE_IF_UNCHANGED:
+            return decision
+        return DisplacedDataAction.SET_ASIDE if self._is_written_after_marker() else DisplacedDataAction.DELETE
 
     def swap_in_move(self, stored: StoredMarker | None) -> None:
         """Replace `_data`, if it is still there, with `INCOMING`."""
         if self.has(DATA):
-            self._drop_replaced()
+            self._delete_replaced_data()
             self.move(DATA, self, REPLACED, self.read_marker(DATA))
         self.move(INCOMING, self, DATA, stored)
         if stored is not None:
             self._delete_notes()
 
     def _clear_data(self, date: str, *, may_delete: bool = False) -> None:
-        """Free the name `_data`. Data is set aside unless `may_delete`."""
-        self._drop_replaced()
+        """Remove `_data`. Its contents are quarantined unless `may_delete` is set."""
+        self._delete_replaced_data()
         if may_delete or self._storage.is_empty(self.volume, DATA):
             self.move_to_trash(DATA)
         else:
-            self.set_aside(DATA, f"{self.volume}.lost-{date}")
+            self.quarantine(DATA, f"{self.volume}.lost-{date}")
         self._delete_notes()
 
     def _move_replica_to_data(self, snapshot: str, stored: StoredMarker | None) -> None:
@@ -705,25 +757,29 @@ class _Folder:
     def _is_replica_in_place(self, snapshot: str) -> bool:
         stored = self.read_marker(DATA)
         if stored is None:
-            return self.has(DATA) and self.has(_USED_PREFIX + snapshot) and not self.has(REPLICA_PREFIX + snapshot)
+            return (
+                self.has(DATA)
+                and self.has(_INSTALLED_SNAPSHOT_PREFIX + snapshot)
+                and not self.has(REPLICA_PREFIX + snapshot)
+            )
         return stored.marker.role is DirectoryRole.INCOMING and stored.marker.snapshot == snapshot
 
-    def check_replica_use(self, snapshot: str, successor: str) -> bool:
-        """Return whether `use_replica` has anything to do. Raises `VolumeError` if it must not run."""
+    def check_replica_install(self, snapshot: str, successor: str) -> bool:
+        """Return whether `install_replica` has anything to do. Raises `VolumeError` if it must not run."""
         stored = self.read_marker(DATA)
         if stored is not None and successor and rules.is_same_or_newer(stored.marker.generation, successor):
-            return False  # the failover is committed, and this order is late
-        self.refuse_if_used()
+            return False  # the failover is already committed, so this request is stale
+        self.check_not_in_use()
         if not self._is_replica_in_place(snapshot):
             if not self.has(REPLICA_PREFIX + snapshot):
-                raise _replica_gone(self.volume)
-            self._decide(self.read_replica(REPLICA_PREFIX + snapshot).marker)
+                raise _make_replica_gone_error(self.volume)
+            self._decide_displacement(self.read_replica(REPLICA_PREFIX + snapshot).marker)
         return True
 
-    def use_replica(self, snapshot: str, successor: str, date: str) -> None:
-        """Make a replica the mounted path, or only record another successor if it is that already."""
+    def install_replica(self, snapshot: str, successor: str, date: str) -> None:
+        """Make a replica the mounted path. If it already is, only update its successor."""
         if self._is_replica_in_place(snapshot):
-            stored = self.read_marker(DATA) or StoredMarker(Marker(DirectoryRole.INCOMING, snapshot=snapshot))
+            stored = self.read_marker(DATA) or StoredMarker(VolumeMarker(DirectoryRole.INCOMING, snapshot=snapshot))
             if successor and stored.marker.successor != successor:
                 # A new marker has a new time, which would hide the writes since the old one.
                 is_protected = stored.is_protected or self._is_written_after_marker()
@@ -732,42 +788,47 @@ class _Folder:
         self.repair()
         replica = self.read_replica(REPLICA_PREFIX + snapshot)
         marker = evolve(replica.marker, role=DirectoryRole.INCOMING, successor=successor)
-        self._clear_data(date, may_delete=self.resolve(self._decide(marker)) is Displacement.DELETE)
+        self._clear_data(
+            date, may_delete=self.resolve_displacement(self._decide_displacement(marker)) is DisplacedDataAction.DELETE
+        )
         if not successor:
-            # Until the managers have heard of it, the lost node may come back with newer data.
+            # Until the managers learn of the failover, the lost node may return with newer data.
             allow_replacement(self._storage, self.volume)
-            self._storage.create_directory(self.volume, _USED_PREFIX + snapshot)
+            self._storage.create_directory(self.volume, _INSTALLED_SNAPSHOT_PREFIX + snapshot)
         stored = StoredMarker(marker, is_protected=replica.is_protected)
         self._move_replica_to_data(snapshot, stored if successor else None)
 
     def promote_fresh(self, primary: StoredMarker, date: str, *, adopts: bool) -> None:
-        """Make an empty directory the primary or, if `adopts`, the unmarked data that is there."""
+        """Make an empty directory the primary or, if `adopts` is set, the existing unmarked data."""
         self.repair()
         directory = self._scan_data(None)
         if adopts and directory.marker.role is DirectoryRole.PRIMARY:
-            return  # the leader takes over its generation
-        # A service that mounts `NAME.lost-DATE` by that name means the data in it.
+            return  # the leader adopts its generation
+        # A service that explicitly mounts `NAME.lost-DATE` wants the data in it.
         is_adopted = adopts and (directory.marker.role is DirectoryRole.UNMARKED or bool(directory.set_aside_as))
         if not is_adopted:
-            self.refuse_if_used()
+            self.check_not_in_use()
         if is_adopted or directory.is_empty:
             self.mark_data(primary)
         else:
             self._clear_data(date)
             self.create_data(primary)
 
-    def promote_other(self, chosen: Directory, token: str, primary: StoredMarker, date: str) -> None:
-        """Make a replica, or data that was set aside, the primary."""
-        holder, name = _Folder(self._storage, chosen.set_aside_as or self.volume), _directory_name(chosen)
+    def promote_other(self, directory: VolumeDirectory, token: str, primary: StoredMarker, date: str) -> None:
+        """Make a replica or quarantined data the primary."""
+        holder, name = (
+            _VolumeFolder(self._storage, directory.set_aside_as or self.volume),
+            _get_directory_name(directory),
+        )
         if not holder.has(name) or not rules.matches_promotion(holder.read_marker(name), token):
-            raise _other_data(self.volume, chosen.location)
-        self.refuse_if_used()
-        if chosen.set_aside_as:
-            holder.refuse_if_used()
+            raise _make_mismatch_error(self.volume, directory.location)
+        self.check_not_in_use()
+        if directory.set_aside_as:
+            holder.check_not_in_use()
         self.repair()
         self._clear_data(date)
-        if not chosen.set_aside_as:
-            self._move_replica_to_data(chosen.marker.snapshot, primary)
+        if not directory.set_aside_as:
+            self._move_replica_to_data(directory.marker.snapshot, primary)
             return
         with self._storage.lock(holder.volume):
             holder.move(DATA, self, DATA, primary)

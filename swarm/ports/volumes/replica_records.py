@@ -1,8 +1,9 @@
-"""The files of a replication round: the partial replica, where it came from, and the snapshot that the source holds.
+"""Manages the files of a replication round: the partial replica, the record of its source, and the snapshot that the
+source holds.
 
-An engine keeps the data of volume `pgdata` in `volumes/pgdata/_data`. A replica is `volumes/pgdata/_copy-SNAPSHOT`, and has that
-name only when it is complete. So `docker volume rm` deletes it with the volume, and no container ever sees it.
-`procedures.py` names, rotates and promotes replicas.
+An engine keeps the data of volume `pgdata` in `volumes/pgdata/_data`. A replica is `volumes/pgdata/_copy-SNAPSHOT`, and
+gets that name only when it is complete. So `docker volume rm` deletes it with the volume, and no container ever sees
+it. `procedures.py` names, rotates and promotes replicas.
 """
 
 from __future__ import annotations
@@ -20,24 +21,26 @@ from swarm.model.ids import NEVER, Instant
 from swarm.model.volumes.markers import Generation
 from swarm.ports.storage import disk
 from swarm.ports.volumes import procedures
-from swarm.ports.volumes.disk import open_folder, write_note
+from swarm.ports.volumes.disk import open_folder_storage, write_note
 from swarm.ports.volumes.storage import DATA, PARTIAL_REPLICA, REPLICA_PREFIX, VolumeStorage
-from swarm.ports.volumes.tree_copy import PART_BYTES, CopyBroken, Sender
+from swarm.ports.volumes.tree_copy import CHUNK_BYTES, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_files import link_tree, remove
 
-_ORIGIN = "_origin"
-"""Has a random name of the volume. It is deleted with the volume, so one that the engine makes anew gets another."""
-_SOURCE = "_source"
-"""Has the host that the last copy came from, and the volume's origin there."""
+_ORIGIN_NOTE = "_origin"
+"""The name of the note that holds a random id for this incarnation of the volume. It is deleted with the volume, so a
+re-created volume gets a new id.
+"""
+_SOURCE_NOTE = "_source"
+"""The name of the note that records the host that the last replica came from, and the volume's origin id there."""
 
 
-class PauseTooLong(CopyBroken):
-    """A round has failed after pausing the containers for long. Repeating it at once would pause them again."""
+class PauseTooLong(TreeCopyError):
+    """A replication round failed because it paused the containers for too long. An immediate retry would pause them again."""
 
 
 @frozen
-class Round:
-    """The parameters of a replication round for one volume. The defaults are those of a leader that keeps no generations."""
+class ReplicationRoundParameters:
+    """The parameters of a replication round for one volume. The defaults apply to a leader that does not track generations."""
 
     generation: Generation | None = None
     base: str = ""
@@ -46,35 +49,39 @@ class Round:
     keeps_generations: bool = False
 
 
-def let_replace(data: Path, ticket: str = "") -> None:
-    """Apply `volume_procedures.allow_replacement` to the volume with this mounted path."""
-    procedures.allow_replacement(*open_folder(data), ticket)
+def allow_path_replacement(data: Path, transfer_token: str = "") -> None:
+    """Apply `procedures.allow_replacement` to the volume with this mounted path."""
+    procedures.allow_replacement(*open_folder_storage(data), transfer_token)
 
 
-def origin(data: Path, fresh: str) -> str:
-    """What tells a volume from others that had or get its name on this node. `fresh` if it is asked for the first time."""
-    mark = data.with_name(_ORIGIN)
+def ensure_origin_id(data: Path, new_id: str) -> str:
+    """Return the ID that distinguishes this volume from earlier or later volumes of the same name on this node. If the
+    volume has no ID yet, store and return `new_id`.
+    """
+    mark = data.with_name(_ORIGIN_NOTE)
     try:
         if not mark.exists():
-            write_note(mark, fresh)
+            write_note(mark, new_id)
     except OSError:
-        return ""  # a full disk is no reason to make no copy
+        return ""  # a full disk must not prevent replication
     return mark.read_text()
 
 
-def is_of_another(data: Path, host: str, origin: str) -> bool:
-    """Whether a copy is here, and of a volume that this host had before the one with that origin."""
-    mark = data.with_name(_SOURCE)
+def has_replica_of_other_origin(data: Path, host: str, origin: str) -> bool:
+    """Return whether a local replica came from an earlier volume of this name on `host`, rather than from the one with
+    this origin id.
+    """
+    mark = data.with_name(_SOURCE_NOTE)
     if not mark.exists() or not any(data.parent.glob(f"{REPLICA_PREFIX}*")):
         return False
     source, _, before = mark.read_text().partition(" ")
     return source == host and before not in ("", origin)
 
 
-def begin(data: Path, base: str) -> tuple[Path, bool]:
+def create_partial_replica(data: Path, base: str) -> tuple[Path, bool]:
     """Create the directory for the next replica. Return it, and whether it starts with the content of the replica `base`."""
     if data.name != DATA:
-        raise CopyBroken(f"the engine keeps volumes in an unknown way: {data}")
+        raise TreeCopyError(f"the engine uses an unsupported volume layout: {data}")
     part, last = data.with_name(PARTIAL_REPLICA), data.with_name(REPLICA_PREFIX + base)
     remove(part)
     is_based = bool(base) and last.is_dir()
@@ -85,16 +92,21 @@ def begin(data: Path, base: str) -> tuple[Path, bool]:
     return part, is_based
 
 
-def finish(
-    data: Path, snapshot: str, host: str, origin: str, round: Round = Round(), storage: VolumeStorage | None = None
+def commit_replica(
+    data: Path,
+    snapshot: str,
+    host: str,
+    origin: str,
+    round: ReplicationRoundParameters = ReplicationRoundParameters(),
+    storage: VolumeStorage | None = None,
 ) -> None:
-    """Record where the complete replica came from, then flush it, name it, and rotate the older ones.
+    """Record where the complete replica came from, then flush it, give it its final name, and rotate the older ones.
 
-    Setting older replicas aside takes a `storage` that knows the engine.
+    Quarantining older replicas requires a `storage` that is connected to the engine.
     """
-    write_note(data.with_name(_SOURCE), f"{host} {origin}")
+    write_note(data.with_name(_SOURCE_NOTE), f"{host} {origin}")
     procedures.finish_replica(
-        storage or open_folder(data)[0],
+        storage or open_folder_storage(data)[0],
         data.parent.name,
         snapshot,
         round.generation,
@@ -106,67 +118,74 @@ def finish(
 
 
 @define
-class Held:
-    """A pass of one moment, whose files may change again."""
+class HeldSnapshot:
+    """A copy pass that was captured at one point in time and is waiting to be sent. Once it is captured, the source
+    files may be modified again.
+    """
 
     _spool: IO[bytes] = field(repr=False)
     _rest: Generator[bytes, None, None] = field(repr=False)
 
-    def parts(self) -> Iterator[bytes]:
-        """The pass, once."""
+    def generate_chunks(self) -> Iterator[bytes]:
+        """Yield the chunks of the pass. This can be done only once."""
         try:
-            while data := self._spool.read(PART_BYTES):
+            while data := self._spool.read(CHUNK_BYTES):
                 yield data
             yield from self._rest
         finally:
             self.close()
 
     def close(self) -> None:
-        """Forget what was kept."""
+        """Release the spool file and the reflinked files."""
         self._spool.close()
         self._rest.close()
 
 
-def hold(senders: Iterable[Sender], folder: Path, limit_s: float) -> list[Held]:
-    """What has changed in these directories since their last passes. Nobody may write there until this returns.
+def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: float) -> list[HeldSnapshot]:
+    """Capture the changes in these directories since their last passes. They must not be modified until this function
+    returns.
 
-    What the file system cannot keep by itself is written to `folder`. Raises `PauseTooLong` after `limit_s`.
+    Data that the file system cannot preserve with reflinks is spooled to `folder`. Raises `PauseTooLong` after
+    `limit_s` seconds.
     """
-    until, found = time.monotonic() + limit_s, list[Held]()
+    until, found = time.monotonic() + limit_s, list[HeldSnapshot]()
     try:
         for sender in senders:
-            spool: IO[bytes] = TemporaryFile(dir=folder)  # noqa: SIM115 - `Held` closes it
-            rest = sender.parts(sender.number, is_moment=True)
-            found.append(Held(spool, rest))
+            spool: IO[bytes] = TemporaryFile(dir=folder)  # noqa: SIM115 - `HeldSnapshot` closes it
+            rest = sender.generate_chunks(sender.number, is_moment=True)
+            found.append(HeldSnapshot(spool, rest))
+            # An empty chunk marks the point from which the rest of the pass no longer depends on the live files.
             while part := next(rest):
                 spool.write(part)
                 if time.monotonic() > until:
-                    what = f"so much changes that a copy would stop the containers for more than {limit_s:g} s"
-                    raise PauseTooLong(f"{what}; XFS or btrfs helps")
+                    what = (
+                        f"so much data has changed that a copy would pause the containers for more than {limit_s:g} s"
+                    )
+                    raise PauseTooLong(f"{what}; use XFS or btrfs to shorten the pause")
             spool.seek(0)
     except BaseException:
-        forget(found)
+        discard_snapshots(found)
         raise
     return found
 
 
-def forget(held: Iterable[Held]) -> None:
-    """Nobody takes these passes."""
-    for one in held:
+def discard_snapshots(snapshots: Iterable[HeldSnapshot]) -> None:
+    """Release snapshots that will not be sent."""
+    for one in snapshots:
         one.close()
 
 
-def note_paused(record: Path, containers: Sequence[str]) -> None:
-    """Note the containers that are paused, for a process that follows a killed one."""
+def record_paused_containers(record: Path, containers: Sequence[str]) -> None:
+    """Persist the list of paused containers, so that the next process can unpause them if this one is killed."""
     if containers:
         disk.replace_bytes(str(record), json.dumps(containers).encode())
     else:
         record.unlink(missing_ok=True)
 
 
-def paused(record: Path) -> list[str]:
-    """Return the containers that were noted last."""
+def read_paused_containers(record: Path) -> list[str]:
+    """Return the most recently recorded list of paused containers."""
     try:
         return [str(one) for one in json.loads(record.read_bytes())]
     except (FileNotFoundError, ValueError):
-        return []  # only a power loss tears the record, and that has ended the containers too
+        return []  # only a power loss corrupts the record, and that has stopped the containers too

@@ -1,11 +1,11 @@
-"""The port through which a node reads and changes its engine's local volumes.
+"""Defines the port through which a node reads and modifies its engine's local volumes.
 
-A volume is a folder of the engine. It contains directories of data, such as `_data`, and small files called notes, such as
-markers. The primitives make no decisions; `procedures.py` combines them in a crash-safe order. `disk.py` has the
-real implementation, and the simulator has one in memory.
+A volume is a folder of the engine. It contains data directories, such as `_data`, and small metadata files called
+notes, such as markers. The primitives make no decisions; `procedures.py` combines them in a crash-safe order.
+`disk.py` has the real implementation, and the simulator has an in-memory one.
 
-Each primitive blocks. Except for `delete` and `copy`, each is atomic, and durable when it returns. They raise `OSError` or
-`VolumeError`.
+Every primitive blocks. Except for `delete` and `copy`, each is atomic, and durable when it returns. They raise
+`OSError` or `VolumeError`.
 """
 
 from __future__ import annotations
@@ -17,32 +17,34 @@ from typing import Protocol, TypeVar
 from attrs import frozen
 
 from swarm.model.ids import NEVER, Instant
-from swarm.ports.volumes.tree_copy import CopyBroken
+from swarm.ports.volumes.tree_copy import TreeCopyError
 
 T = TypeVar("T")
 
 DATA = "_data"
-"""The mounted path."""
+"""The name of the directory that containers mount (the "mounted path")."""
 INCOMING = "_data.swarm-incoming"
-"""Where the passes of a move gather."""
+"""The name of the directory that receives the copy passes of a volume move."""
 REPLACED = "_data.swarm-replaced"
-"""The directory that a move has replaced. It is deleted when the move ends, because a service waits until then."""
+"""The name of the directory that holds the data that a volume move has replaced. The directory is deleted only after
+the move, so that the stopped service does not wait for the deletion.
+"""
 PARTIAL_REPLICA = "_part"
-"""Where the passes of a replication round gather."""
+"""The name of the directory that receives the copy passes of a replication round."""
 REPLICA_PREFIX = "_copy-"
-"""Followed by the snapshot id."""
+"""The prefix of a replica's directory name, which is followed by the snapshot id."""
 
 
-class VolumeError(CopyBroken):
+class VolumeError(TreeCopyError):
     """An operation on a volume was refused, or the engine failed. The text is for the operator."""
 
 
 class VolumeInUse(VolumeError):
-    """A running container has the volume."""
+    """A running container is using the volume."""
 
 
 class ReplicaGone(VolumeError):
-    """The node does not have the replica that an order names."""
+    """The node does not have the replica that a request refers to."""
 
 
 @frozen
@@ -51,21 +53,23 @@ class EngineVolume:
 
     name: str
     is_opaque: bool = False
-    """Whether it has a driver or options, or this process cannot write to its folder. No file primitive may be used on it."""
+    """Whether the volume has a driver or options, or this process cannot write to its folder. File primitives must not
+    be used on it.
+    """
     is_anonymous: bool = False
 
 
 @frozen
-class Note:
-    """A small file in a volume's folder."""
+class VolumeNote:
+    """A small metadata file in a volume's folder."""
 
     text: str
     written_at_ns: int
-    """By the clock that `VolumeStorage.is_written_since` uses."""
+    """The note's modification time, on the clock that `VolumeStorage.is_written_since` uses."""
 
 
 @frozen
-class Measurement:
+class DirectoryMeasurement:
     """The size of a directory's files, and their newest modification time."""
 
     size_bytes: int = 0
@@ -73,7 +77,7 @@ class Measurement:
 
 
 class VolumeStorage(Protocol):
-    """The volumes of one engine. `name` is that of a directory or note in the folder of `volume`."""
+    """Primitive operations on one engine's volumes. `name` is the name of a directory or note in the folder of `volume`."""
 
     def list_volumes(self) -> list[EngineVolume]:
         """Return all volumes of the engine."""
@@ -91,19 +95,19 @@ class VolumeStorage(Protocol):
         """Remove a volume with its folder. Do nothing if a container, running or not, refers to it."""
         ...
 
-    def list_users(self, volume: str) -> list[str]:
+    def list_consumers(self, volume: str) -> list[str]:
         """Return the names of the running containers that mount the volume."""
         ...
 
     def lock(self, volume: str) -> AbstractContextManager[object]:
-        """Exclude other threads and processes from procedures on this volume. Not reentrant."""
+        """Lock the volume against procedures in other threads and processes. Not reentrant."""
         ...
 
     def list_names(self, volume: str) -> set[str]:
         """Return the names of the volume's directories and notes."""
         ...
 
-    def read_note(self, volume: str, name: str) -> Note | None:
+    def read_note(self, volume: str, name: str) -> VolumeNote | None:
         """Return a note, or None if it does not exist."""
         ...
 
@@ -124,11 +128,11 @@ class VolumeStorage(Protocol):
         ...
 
     def copy(self, volume: str, name: str, new_name: str) -> None:
-        """Copy a directory to a name that does not exist, without sharing files. A crash may leave a part."""
+        """Copy a directory to a name that does not exist, without sharing files. A crash may leave a partial copy."""
         ...
 
     def delete(self, volume: str, name: str) -> None:
-        """Delete a directory, if it exists. A crash may leave a part."""
+        """Delete a directory, if it exists. A crash may leave it partially deleted."""
         ...
 
     def flush(self, volume: str) -> None:
@@ -140,7 +144,7 @@ class VolumeStorage(Protocol):
         ...
 
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
-        """Return whether anything in a directory was modified after a `Note.written_at_ns`."""
+        """Return whether anything in a directory was modified after a `VolumeNote.written_at_ns`."""
         ...
 
     def shares_files(self, volume: str, name: str) -> bool:
@@ -148,17 +152,19 @@ class VolumeStorage(Protocol):
         ...
 
     def read_rename_time_ns(self, volume: str, name: str) -> int:
-        """Return when a directory got its name. This orders replicas that have no marker."""
+        """Return the time at which a directory was last renamed. This orders replicas that have no marker."""
         ...
 
-    def measure(self, volume: str, name: str) -> Measurement:
-        """Walk a directory, and return its size and last write."""
+    def measure(self, volume: str, name: str) -> DirectoryMeasurement:
+        """Walk a directory, and return its size and last modification time."""
         ...
 
 
 class VolumeAccess(Protocol):
-    """Lets the daemon's event loop run procedures."""
+    """Runs blocking volume procedures on behalf of the daemon's event loop."""
 
     async def run(self, procedure: Callable[[VolumeStorage], T]) -> T:
-        """Return the result of a procedure. Cancellation may end it between two primitives, but never leaves it running."""
+        """Run a procedure and return its result. Cancellation may stop it between two primitives, but never leaves it
+        running.
+        """
         ...

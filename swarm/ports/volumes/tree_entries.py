@@ -13,17 +13,17 @@ import stat
 from collections.abc import Callable
 from typing import Any
 
-from swarm.ports.volumes.tree_copy import CopyBroken
+from swarm.ports.volumes.tree_copy import TreeCopyError
 
-RUN_BYTES_MAX = 16 << 20
-"""Limits a run of blocks, which the receiver buffers. Senders use at most 256 KiB."""
-_OFFSET_MAX = (1 << 63) - 1
-_ID_MAX = (1 << 32) - 1
+BLOCK_RUN_BYTES_MAX = 16 << 20
+"""The size limit for a run of blocks, which the receiver buffers. Senders use at most 256 KiB."""
+_FILE_OFFSET_MAX = (1 << 63) - 1
+_OWNER_ID_MAX = (1 << 32) - 1
 _TIME_NS_MAX = (1 << 62) * 10**9
 
 
-class MalformedEntry(CopyBroken):
-    """A line of a pass does not follow the format."""
+class MalformedEntry(TreeCopyError):
+    """A line of a copy pass does not follow the format."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"the other node sent a malformed entry: {reason}")
@@ -34,11 +34,11 @@ def parse_entry(line: bytes | bytearray, *, is_first: bool) -> dict[str, Any]:
     try:
         entry = json.loads(line)
     except (ValueError, RecursionError):
-        raise MalformedEntry("it is not JSON") from None
+        raise MalformedEntry("the line is not valid JSON") from None
     if not isinstance(entry, dict):
-        raise MalformedEntry("it is not an object")
+        raise MalformedEntry("the line is not a JSON object")
     for key, value in entry.items():
-        if key in _CHECKS and not _is_valid(key, value):
+        if key in _FIELD_CHECKS and not _is_valid_field(key, value):
             raise MalformedEntry(f"the field {key} is invalid")
     for key in _list_required_fields(entry, is_first):
         if key not in entry:
@@ -62,23 +62,23 @@ def _list_required_fields(entry: dict[str, Any], is_first: bool) -> tuple[str, .
     return () if "size" in entry else ("end",)
 
 
-def _is_valid(key: str, value: object) -> bool:
+def _is_valid_field(key: str, value: object) -> bool:
     try:
-        return _CHECKS[key](value)
+        return _FIELD_CHECKS[key](value)
     except ValueError:  # from decoding hexadecimal, base64 or a file name
         return False
 
 
-def _check_range(least: int, most: int) -> Callable[[object], bool]:
-    return lambda value: type(value) is int and least <= value <= most
+def _make_range_check(minimum: int, maximum: int) -> Callable[[object], bool]:
+    return lambda value: type(value) is int and minimum <= value <= maximum
 
 
-def _is_path(value: object) -> bool:
+def _is_encoded_path(value: object) -> bool:
     return isinstance(value, str) and b"\0" not in bytes.fromhex(value)
 
 
-def _is_owner(value: object) -> bool:
-    return isinstance(value, list) and len(value) == 2 and all(map(_check_range(0, _ID_MAX), value))
+def _is_valid_owner(value: object) -> bool:
+    return isinstance(value, list) and len(value) == 2 and all(map(_make_range_check(0, _OWNER_ID_MAX), value))
 
 
 def _is_attribute_map(value: object) -> bool:
@@ -91,13 +91,13 @@ def _is_attribute_map(value: object) -> bool:
     return True
 
 
-_CHECKS: dict[str, Callable[[object], bool]] = {
-    **dict.fromkeys(("needs", "at", "size"), _check_range(0, _OFFSET_MAX)),
-    **dict.fromkeys(("base", "number"), _check_range(-1, _OFFSET_MAX)),
-    **dict.fromkeys(("name", "link", "twin", "was"), _is_path),
-    "bytes": _check_range(0, RUN_BYTES_MAX),
-    "mode": _check_range(0, 0o177777),
-    "time": _check_range(-_TIME_NS_MAX, _TIME_NS_MAX),
-    "owner": _is_owner,
+_FIELD_CHECKS: dict[str, Callable[[object], bool]] = {
+    **dict.fromkeys(("needs", "at", "size"), _make_range_check(0, _FILE_OFFSET_MAX)),
+    **dict.fromkeys(("base", "number"), _make_range_check(-1, _FILE_OFFSET_MAX)),
+    **dict.fromkeys(("name", "link", "twin", "was"), _is_encoded_path),
+    "bytes": _make_range_check(0, BLOCK_RUN_BYTES_MAX),
+    "mode": _make_range_check(0, 0o177777),
+    "time": _make_range_check(-_TIME_NS_MAX, _TIME_NS_MAX),
+    "owner": _is_valid_owner,
     "more": _is_attribute_map,
 }

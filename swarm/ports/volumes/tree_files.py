@@ -1,4 +1,4 @@
-"""Reads and changes the files of a volume, for `tree_copy.py`."""
+"""File system operations on a volume's files, for `tree_copy.py`."""
 
 from __future__ import annotations
 
@@ -19,50 +19,55 @@ from swarm.ports.storage import disk
 from swarm.ports.storage.directory_stack import DirectoryStack, remove_entry
 
 _FICLONE = 0x40049409
-"""ioctl_ficlone(2); Python has no name for it."""
-_PIECE_BYTES = 64 << 10
-"""So many zeros in a row stay a hole when a file is duplicated."""
-_LOCAL_ATTRIBUTES = ("security.selinux", "security.evm", "trusted.SGI_ACL_")
-"""Prefixes of extended attributes that are never sent, set or removed. Each machine labels (SELinux) and signs (EVM) its own
-files. XFS lists each POSIX ACL a second time as `trusted.SGI_ACL_*`, and removing that name removes the ACL."""
-_HINT_ATTRIBUTES = ("btrfs.", "bcachefs.", "bcachefs_effective.")
+"""The request code of ioctl_ficlone(2), for which Python has no constant."""
+_SPARSE_CHUNK_BYTES = 64 << 10
+"""The length of a run of zeros that stays a hole when a file is duplicated."""
+_LOCAL_ATTRIBUTE_PREFIXES = ("security.selinux", "security.evm", "trusted.SGI_ACL_")
+"""Prefixes of extended attributes that are never sent, set or removed. Each host labels (SELinux) and signs (EVM) its
+own files. XFS lists each POSIX ACL a second time as `trusted.SGI_ACL_*`, and removing that name removes the ACL.
+"""
+_HINT_ATTRIBUTE_PREFIXES = ("btrfs.", "bcachefs.", "bcachefs_effective.")
 """Prefixes of attributes that tell one kind of file system how to store the data. They are set where the target accepts them."""
 
 
 @frozen
-class Found:
-    """Something in a tree. It is held until the walk goes on: no program can put a link to other files in its place."""
+class TreeEntry:
+    """An entry in a directory tree. It is held open until the walk continues, so no process can swap it for a link to
+    other files.
+    """
 
     name: str
-    """The path from the root, which is `.`."""
+    """The path relative to the root, which is `.`."""
     info: os.stat_result
     descriptor: int
 
     @property
-    def place(self) -> str:
-        """A path that leads to it, whatever its name is by now."""
+    def fd_path(self) -> str:
+        """A path through `/proc/self/fd` that refers to the entry even if it has been renamed."""
         return f"/proc/self/fd/{self.descriptor}"
 
 
-def walk(root: Path) -> Generator[Found, None, None]:
-    """A directory comes before what is in it. What vanishes meanwhile is left out. Only the root may be reached by a link."""
+def walk(root: Path) -> Generator[TreeEntry, None, None]:
+    """Yield the entries of a tree, each directory before its contents. Entries that vanish during the walk are skipped.
+    Only the root may be a followed symbolic link.
+    """
     # For each level: the length of its prefix in `name`, and its remaining entries. Storing the prefixes themselves would take
     # memory quadratic in the depth.
     levels: list[tuple[int, Iterator[str]]] = []
     name: str | None = "."
     with closing(DirectoryStack(root)) as stack:
         while name is not None:
-            found = Found(name, os.fstat(stack.descriptor), stack.descriptor)
+            found = TreeEntry(name, os.fstat(stack.descriptor), stack.descriptor)
             yield found
             entries: list[str] = []
             if stat.S_ISDIR(found.info.st_mode):
                 with suppress(FileNotFoundError):
-                    entries = sorted(os.listdir(found.place))
+                    entries = sorted(os.listdir(found.fd_path))
             levels.append((len(name) + 1 if levels else 0, iter(entries)))
-            name = _open_next(stack, levels, name)
+            name = _open_next_entry(stack, levels, name)
 
 
-def _open_next(stack: DirectoryStack, levels: list[tuple[int, Iterator[str]]], previous: str) -> str | None:
+def _open_next_entry(stack: DirectoryStack, levels: list[tuple[int, Iterator[str]]], previous: str) -> str | None:
     """Move to the next entry of the innermost directory that has one. Return its path, or None at the end of the tree."""
     while True:
         prefix_length, names = levels[-1]
@@ -76,19 +81,19 @@ def _open_next(stack: DirectoryStack, levels: list[tuple[int, Iterator[str]]], p
         stack.leave()
 
 
-def clone(opened: IO[bytes], folder: Path) -> IO[bytes] | None:
-    """A file without a name that shares the blocks of this one; None if the file system cannot do that."""
+def create_reflink(file: IO[bytes], folder: Path) -> IO[bytes] | None:
+    """Return an unnamed file that shares the blocks of this one, or None if the file system does not support reflinks."""
     try:
         made = os.fdopen(os.open(folder, os.O_RDWR | os.O_TMPFILE, 0o600), "r+b", buffering=0)
     except OSError:
         return None
-    if _share(opened, made):
+    if _try_reflink(file, made):
         return made
     made.close()
     return None
 
 
-def _share(source: IO[bytes], target: IO[bytes]) -> bool:
+def _try_reflink(source: IO[bytes], target: IO[bytes]) -> bool:
     try:
         fcntl.ioctl(target.fileno(), _FICLONE, source.fileno())
     except OSError:
@@ -96,12 +101,12 @@ def _share(source: IO[bytes], target: IO[bytes]) -> bool:
     return True
 
 
-def part_from_others(path: Path) -> None:
-    """Give a file with several names a content of its own under this one. Its holes stay holes."""
-    own, zeros = free_name(path), bytes(_PIECE_BYTES)
+def break_hard_link(path: Path) -> None:
+    """Replace a hard-linked file with an independent copy at this path. Holes are preserved."""
+    own, zeros = find_unused_path(path), bytes(_SPARSE_CHUNK_BYTES)
     with path.open("rb") as source, own.open("xb") as target:
-        if not _share(source, target):
-            while data := source.read(_PIECE_BYTES):
+        if not _try_reflink(source, target):
+            while data := source.read(_SPARSE_CHUNK_BYTES):
                 if data == zeros:
                     target.seek(len(data), os.SEEK_CUR)
                 else:
@@ -110,29 +115,31 @@ def part_from_others(path: Path) -> None:
     own.replace(path)
 
 
-def free_name(path: Path) -> Path:
-    """A path beside this one, where nothing is."""
+def find_unused_path(path: Path) -> Path:
+    """Return an unused path in the same directory as this one."""
     found = path.with_name(path.name[:50] + ".part")
     while os.path.lexists(found):
         found = found.with_name(found.name + "_")
     return found
 
 
-def sync(path: Path) -> None:
-    """Have a file or directory reach the disk."""
-    with disk.opened(str(path), os.O_RDONLY) as descriptor:
+def fsync_path(path: Path) -> None:
+    """Flush a file or directory to disk."""
+    with disk.open_descriptor(str(path), os.O_RDONLY) as descriptor:
         os.fsync(descriptor)
 
 
 def link_tree(source: Path, target: Path) -> None:
-    """Make a directory with the same files as another one, each with one more name. Only a `Receiver` may change it."""
+    """Create a copy of a directory tree whose files are hard links to the original's. Only a `TreeReceiver` may modify the
+    copy.
+    """
     pending = [os.listdir(source)]  # for each level, the entries that are still to be linked
     target.mkdir()
     with closing(DirectoryStack(source)) as old, closing(DirectoryStack(target)) as new:
         while old.names or pending[0]:
             if pending[-1]:
                 name = pending[-1].pop()
-                with new.naming_errors(name):
+                with new.annotate_errors(name):
                     if _link_entry(f"{old.path}/{name}", f"{new.path}/{name}"):
                         pending.append(os.listdir(f"{old.path}/{name}"))
                         old.enter(name)
@@ -142,7 +149,7 @@ def link_tree(source: Path, target: Path) -> None:
                 pending.pop()
                 old.leave()
                 name = new.leave()
-                with new.naming_errors(name):
+                with new.annotate_errors(name):
                     shutil.copystat(f"{old.path}/{name}", f"{new.path}/{name}")
     shutil.copystat(source, target)
 
@@ -160,8 +167,8 @@ def _link_entry(source: str, target: str) -> bool:
     return stat.S_ISDIR(mode)
 
 
-def empty(root: Path) -> None:
-    """Delete what is in a directory."""
+def clear_directory(root: Path) -> None:
+    """Delete the contents of a directory."""
     for path in list(root.iterdir()):
         remove(path)
 
@@ -170,18 +177,18 @@ def is_empty(root: Path) -> bool:
     return next(root.iterdir(), None) is None
 
 
-def resolved(root: Path) -> Path:
-    """Where a volume's directory really is: people move it to another disk, and leave a link."""
+def resolve_root(root: Path) -> Path:
+    """Return the real location of a volume's directory. Operators may move it to another disk and leave a symbolic link."""
     return root.resolve()
 
 
 def remove(path: Path) -> None:
-    """Delete whatever has this name."""
+    """Delete the file, link or directory tree at this path."""
     remove_entry(path)
 
 
-def attributes(path: Path | str, *, follow: bool) -> dict[str, str]:
-    """Return the extended attributes that travel with a file (ACLs, capabilities and so on), with values in base64."""
+def read_attributes(path: Path | str, *, follow: bool) -> dict[str, str]:
+    """Return the extended attributes that are copied with a file (ACLs, capabilities and so on), with values in base64."""
     try:
         names = os.listxattr(path, follow_symlinks=follow)
     except OSError as error:
@@ -190,41 +197,43 @@ def attributes(path: Path | str, *, follow: bool) -> dict[str, str]:
         return {}
     found = {}
     for name in names:
-        if name.startswith(_LOCAL_ATTRIBUTES):
+        if name.startswith(_LOCAL_ATTRIBUTE_PREFIXES):
             continue
         try:
             found[name] = base64.b64encode(os.getxattr(path, name, follow_symlinks=follow)).decode()
         except OSError as error:
-            if error.errno != errno.ENODATA:  # else it was removed just now
+            if error.errno != errno.ENODATA:  # ENODATA means that the attribute was just removed
                 raise
     return found
 
 
-def set_attributes(path: Path, wanted: dict[str, str]) -> bool:
-    """Make the extended attributes of a file equal to `wanted`. Return whether that changed anything.
+def set_attributes(path: Path, attributes: dict[str, str]) -> bool:
+    """Make the extended attributes of a file equal to `attributes`. Return whether that changed anything.
 
     Raises an `OSError` that names the attribute if this file system cannot store it, unless it is only a storage hint.
     """
-    present = attributes(path, follow=False)
+    present = read_attributes(path, follow=False)
     # A hint that only the target has was inherited from a directory that its administrator configured.
-    obsolete = [name for name in present if name not in wanted and not name.startswith(_HINT_ATTRIBUTES)]
+    obsolete = [name for name in present if name not in attributes and not name.startswith(_HINT_ATTRIBUTE_PREFIXES)]
     for name in obsolete:
         os.removexattr(path, name, follow_symlinks=False)
     has_changed = bool(obsolete)
-    for name, value in wanted.items():
-        if present.get(name) == value or name.startswith(_LOCAL_ATTRIBUTES):  # older nodes send the local ones, too
+    for name, value in attributes.items():
+        if present.get(name) == value or name.startswith(
+            _LOCAL_ATTRIBUTE_PREFIXES
+        ):  # older nodes send the local ones, too
             continue
         try:
             os.setxattr(path, name, base64.b64decode(value), follow_symlinks=False)
             has_changed = True
         except OSError as error:
-            if not name.startswith(_HINT_ATTRIBUTES):
+            if not name.startswith(_HINT_ATTRIBUTE_PREFIXES):
                 reason = f"cannot set the extended attribute {name} of {path.name!r}: {error.strerror}"
                 raise OSError(error.errno, reason, str(path)) from error
     return has_changed
 
 
-def set_metadata(path: Path, owner: tuple[int, int], mode: int, mtime_ns: int, wanted: dict[str, str]) -> bool:
+def set_metadata(path: Path, owner: tuple[int, int], mode: int, mtime_ns: int, attributes: dict[str, str]) -> bool:
     """Set the owner, mode, modification time and extended attributes that differ. Return whether any did."""
     info = path.lstat()
     # The order matters: chown clears the setuid bit and the capabilities, and chmod rewrites the mask of the ACL.
@@ -234,7 +243,7 @@ def set_metadata(path: Path, owner: tuple[int, int], mode: int, mtime_ns: int, w
     if not stat.S_ISLNK(info.st_mode) and (has_changed or stat.S_IMODE(info.st_mode) != stat.S_IMODE(mode)):
         os.chmod(path, stat.S_IMODE(mode))
         has_changed = True
-    has_changed |= set_attributes(path, wanted)
+    has_changed |= set_attributes(path, attributes)
     if info.st_mtime_ns != mtime_ns:
         os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
         has_changed = True

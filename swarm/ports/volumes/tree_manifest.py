@@ -1,15 +1,19 @@
-"""Resynchronizes a `Sender` with a receiver whose state it does not know, for example after a restart of either daemon.
+"""Resynchronizes a `TreeSender` with a receiver whose state it does not know, for example after a restart of either daemon.
 
-1. The receiver reads its directory and streams a manifest: the block digests of every regular file (`describe`).
-2. The sender parses it (`ManifestReader`), and reads its own files to find those that are identical (`seed`).
-3. An ordinary pass of `tree_copy.py` sends what differs. The receiver does not open identical files, so they stay hard-linked
-   with the previous replica. It then deallocates the zeros in the other files (`punch_holes`), as a full copy would have.
+1. The receiver reads its directory and streams a manifest: the block digests of every regular file
+   (`generate_manifest`).
+2. The sender parses it (`ManifestReader`), and reads its own files to find those that are identical
+   (`seed_sender_from_manifest`).
+3. An ordinary pass of `tree_copy.py` sends what differs. The receiver does not open identical files, so they stay
+   hard-linked
+   with the previous replica. It then deallocates the zeros in the other files (`punch_holes`), as a full copy would
+   have.
 
-A manifest must be complete. A pass does not send the zero blocks of a file that it believes to be new, so a file that the
-manifest left out would keep stale data there. The sender therefore uses all of a manifest or none of it.
+A manifest must be complete. A pass does not send the zero blocks of a file that it believes to be new, so a file that
+the manifest left out would keep stale data there. The sender therefore uses all of a manifest or none of it.
 
-The sender never opens a name from a manifest. It walks its own directory and uses the names only as dictionary keys, so a false
-manifest can damage nothing but its author's replica.
+The sender never opens a name from a manifest. It walks its own directory and uses the names only as dictionary keys, so
+a false manifest can damage nothing but its author's replica.
 
 The format is a sequence of msgpack values:
 
@@ -38,55 +42,59 @@ from xxhash import xxh3_128_digest as digest_of
 from swarm.ports.volumes import tree_files
 from swarm.ports.volumes.tree_copy import (
     BLOCK_BYTES,
-    DIGEST_BYTES,
-    QUIET_BYTES,
-    CopyBroken,
-    Sender,
+    BLOCK_DIGEST_BYTES,
+    BYTES_READ_PER_CHUNK_MAX,
     SentFile,
-    take_stamp,
+    TreeCopyError,
+    TreeSender,
+    read_change_stamp,
 )
-from swarm.ports.volumes.tree_files import Found, walk
+from swarm.ports.volumes.tree_files import TreeEntry, walk
 
 MANIFEST_BYTES_MAX = 1 << 30
-"""The memory that a sender spends on one manifest: enough for 500 GiB of data, or for two million files."""
-FILE_OVERHEAD_BYTES = 400
+"""The maximum memory that a sender spends on one manifest: enough for 500 GiB of data, or for two million files."""
+MANIFEST_ENTRY_OVERHEAD_BYTES = 400
 """The approximate memory for a file's entry, apart from its name and digests."""
-BUFFER_BYTES_MAX = 1 << 20
-"""Limits one value of a manifest, together with the network read that completes it."""
-_READ_BYTES = 32 * BLOCK_BYTES
+MANIFEST_BUFFER_BYTES_MAX = 1 << 20
+"""The size limit for one manifest value together with the network read that completes it."""
+_READ_CHUNK_BYTES = 32 * BLOCK_BYTES
 _NO_INODE = -1
-"""Matches no file of the sender, so a pass never takes the entry for the former name of a renamed file."""
-_PUNCH_HOLE = 0x03
+"""An inode number that matches no file on the sender. It keeps a copy pass from mistaking the entry for the old name of
+a renamed file.
+"""
+_PUNCH_HOLE_FLAGS = 0x03
 """FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE of fallocate(2), which Python does not wrap."""
 _ZERO_BLOCK = bytes(BLOCK_BYTES)
 
 
-class BadManifest(CopyBroken):
+class BadManifest(TreeCopyError):
     """A manifest is malformed, incomplete or too large."""
 
 
 @define
-class ListedFile:
-    """A regular file of the receiver."""
+class ManifestFile:
+    """A regular file on the receiver, as listed in its manifest."""
 
     inode: int
-    """On the receiver. It only tells which names are hard links to one file."""
+    """The inode number on the receiver. It is used only to detect hard links."""
     metadata_digest: bytes = field(repr=False)
     digests: bytearray = field(factory=bytearray, repr=False)
 
 
-def describe(root: Path) -> Generator[bytes, None, None]:
-    """Yield the manifest of a directory that nobody writes to. Each part takes a bounded amount of reading, and none is empty."""
+def generate_manifest(root: Path) -> Generator[bytes, None, None]:
+    """Yield the manifest of a directory that is not being modified. Each chunk requires a bounded amount of reading,
+    and none is empty.
+    """
     part = bytearray()
-    for count, value in enumerate(_list_values(root), 1):
+    for count, value in enumerate(_iter_manifest_values(root), 1):
         part += msgpack.packb(value)
-        if _is_part_due(count):
+        if _is_chunk_due(count):
             yield bytes(part)
             part.clear()
     yield bytes(part + msgpack.packb(True))
 
 
-def _list_values(root: Path) -> Iterator[object]:
+def _iter_manifest_values(root: Path) -> Iterator[object]:
     """Yield one manifest value for each directory entry and for each read."""
     with closing(walk(root)) as tree:
         for found in tree:
@@ -94,7 +102,7 @@ def _list_values(root: Path) -> Iterator[object]:
                 yield None  # every pass sends directories and symbolic links anyway
                 continue
             yield os.fsencode(found.name), found.info.st_ino, _digest_metadata(found)
-            with open(found.place, "rb") as opened:
+            with open(found.fd_path, "rb") as opened:
                 yield from _read_digests(opened)
 
 
@@ -102,9 +110,9 @@ class ManifestReader:
     """Parses a manifest as it arrives. After an error it discards its input, so that the caller can read a request to its end."""
 
     def __init__(self) -> None:
-        self._unpacker = msgpack.Unpacker(max_buffer_size=BUFFER_BYTES_MAX, max_array_len=3, max_map_len=0)
-        self._files: dict[str, ListedFile] = {}
-        self._current: ListedFile | None = None
+        self._unpacker = msgpack.Unpacker(max_buffer_size=MANIFEST_BUFFER_BYTES_MAX, max_array_len=3, max_map_len=0)
+        self._files: dict[str, ManifestFile] = {}
+        self._current: ManifestFile | None = None
         self._size_bytes = 0
         self._is_complete = False
         self._error = ""
@@ -116,76 +124,80 @@ class ManifestReader:
         try:
             self._unpacker.feed(data)
             for value in self._unpacker:
-                self._add(value)
+                self._add_value(value)
         except (ValueError, msgpack.UnpackException) as error:
             self._error = str(error) or type(error).__name__
             self._files, self._current = {}, None
 
-    def finish(self) -> dict[str, ListedFile]:
+    def finish(self) -> dict[str, ManifestFile]:
         """Return the receiver's files by name. Raises `BadManifest`."""
         if self._error or not self._is_complete:
-            raise BadManifest(f"cannot use the manifest of the replica: {self._error or 'it ended early'}")
+            raise BadManifest(f"cannot use the manifest of the replica: {self._error or 'the manifest ended early'}")
         return self._files
 
-    def _add(self, value: object) -> None:
+    def _add_value(self, value: object) -> None:
         if self._is_complete:
-            raise ValueError("it continues after its end")
+            raise ValueError("data follows the end marker")
         match value:
             case None:
                 pass
             case True:
                 self._is_complete = True
-            case [bytes(name), int(inode), bytes(metadata_digest)] if len(metadata_digest) == DIGEST_BYTES:
-                self._current = self._files[os.fsdecode(name)] = ListedFile(inode, metadata_digest)
-                self._size_bytes += FILE_OVERHEAD_BYTES + len(name)
-            case bytes(digests) if self._current is not None and len(digests) % DIGEST_BYTES == 0:
+            case [bytes(name), int(inode), bytes(metadata_digest)] if len(metadata_digest) == BLOCK_DIGEST_BYTES:
+                self._current = self._files[os.fsdecode(name)] = ManifestFile(inode, metadata_digest)
+                self._size_bytes += MANIFEST_ENTRY_OVERHEAD_BYTES + len(name)
+            case bytes(digests) if self._current is not None and len(digests) % BLOCK_DIGEST_BYTES == 0:
                 self._current.digests += digests
                 self._size_bytes += len(digests)
             case _:
-                raise ValueError("it has a malformed entry")
+                raise ValueError("a manifest entry is malformed")
         if self._size_bytes > MANIFEST_BYTES_MAX:
-            raise ValueError(f"it is larger than {MANIFEST_BYTES_MAX} bytes")
+            raise ValueError(f"the manifest is larger than {MANIFEST_BYTES_MAX} bytes")
 
 
-def seed(sender: Sender, listed: dict[str, ListedFile]) -> Generator[bytes, None, None]:
-    """Make a manifest the base of the sender's next pass. Programs may write meanwhile. Consumes `listed`.
+def seed_sender_from_manifest(sender: TreeSender, manifest: dict[str, ManifestFile]) -> Generator[bytes, None, None]:
+    """Make a manifest the base of the sender's next copy pass. Processes may keep writing meanwhile. This empties
+    `manifest`.
 
-    Yields a space after each bounded amount of reading, and finally, in decimal, the pass number that the receiver must adopt.
+    Yields a space as a keepalive after each bounded amount of reading, and finally the decimal pass number that the
+    receiver must adopt.
     """
     files: dict[str, SentFile] = {}
-    for count, _ in enumerate(_find_identical(sender.root, listed, files), 1):
-        if _is_part_due(count):
+    for count, _ in enumerate(_collect_identical_files(sender.root, manifest, files), 1):
+        if _is_chunk_due(count):
             yield b" "
-    while listed:
+    while manifest:
         # Without a stamp, the pass reads the file and compares each block. The receiver unshares it before any change.
-        name, entry = listed.popitem()
+        name, entry = manifest.popitem()
         files[name] = SentFile(_NO_INODE, (), bytes(entry.digests))
     yield b"%d" % sender.seed(files)
 
 
-def _find_identical(root: Path, listed: dict[str, ListedFile], identical: dict[str, SentFile]) -> Iterator[None]:
-    """Move the files whose content and metadata are the same here from `listed` to `identical`. Yields after each step."""
+def _collect_identical_files(
+    root: Path, manifest: dict[str, ManifestFile], identical: dict[str, SentFile]
+) -> Iterator[None]:
+    """Move the files whose content and metadata match the sender's from `manifest` to `identical`. Yields after each step."""
     # Two names of one receiver inode may be separate files here. Only the first may keep the inode; if they are hard links here
     # too, the pass links the others to it.
     kept_inodes: set[int] = set()
     with closing(walk(root)) as tree:
         for found in tree:
             yield
-            entry = listed.get(found.name)
+            entry = manifest.get(found.name)
             if entry is None or entry.inode in kept_inodes or not stat.S_ISREG(found.info.st_mode):
                 continue
-            if stamp := (yield from _verify(found, entry)):
+            if stamp := (yield from _compare_file(found, entry)):
                 kept_inodes.add(entry.inode)
-                identical[found.name] = SentFile(found.info.st_ino, stamp, bytes(listed.pop(found.name).digests))
+                identical[found.name] = SentFile(found.info.st_ino, stamp, bytes(manifest.pop(found.name).digests))
 
 
-def _verify(found: Found, entry: ListedFile) -> Generator[None, None, tuple[int, ...]]:
-    """Return the stamp of a file that is identical to the receiver's; otherwise an empty one. Yields after each read."""
-    with open(found.place, "rb") as opened:
+def _compare_file(local_file: TreeEntry, entry: ManifestFile) -> Generator[None, None, tuple[int, ...]]:
+    """Return the file's stamp if it is identical to the receiver's, otherwise an empty stamp. Yields after each read."""
+    with open(local_file.fd_path, "rb") as opened:
         # The stamp comes first: a change during the comparison then outdates it, and the pass reads the file again.
-        stamp = take_stamp(opened, {}, is_synced=True)
+        stamp = read_change_stamp(opened, {}, is_synced=True)
         # The metadata must match too. The receiver would otherwise set it on an inode that it shares with the previous replica.
-        if not stamp or _digest_metadata(found) != entry.metadata_digest:
+        if not stamp or _digest_metadata(local_file) != entry.metadata_digest:
             return ()
         at = 0
         for digests in _read_digests(opened):
@@ -206,37 +218,37 @@ def punch_holes(root: Path) -> None:
         for found in tree:
             info, path = found.info, root / found.name
             if stat.S_ISREG(info.st_mode) and names.pop(info.st_ino, 0) == info.st_nlink:
-                attributes = tree_files.attributes(path, follow=False)
+                attributes = tree_files.read_attributes(path, follow=False)
                 # Without root, a read-only file keeps its zeros.
-                with suppress(PermissionError), open(found.place, "r+b") as opened:
-                    _punch_file(opened)
+                with suppress(PermissionError), open(found.fd_path, "r+b") as opened:
+                    _punch_holes_in_file(opened)
                 # Like a write, fallocate sets the time and clears the file's capabilities.
                 tree_files.set_metadata(path, (info.st_uid, info.st_gid), info.st_mode, info.st_mtime_ns, attributes)
 
 
-def _punch_file(opened: IO[bytes]) -> None:
+def _punch_holes_in_file(file: IO[bytes]) -> None:
     libc, at = ctypes.CDLL(None), 0
-    for is_zero, run in groupby(iter(lambda: opened.read(BLOCK_BYTES), b""), _ZERO_BLOCK.__eq__):
+    for is_zero, run in groupby(iter(lambda: file.read(BLOCK_BYTES), b""), _ZERO_BLOCK.__eq__):
         size = sum(map(len, run))
         if is_zero:
             # The result is ignored: where the file system cannot punch holes, the zeros stay, and the content is the same.
-            libc.fallocate(opened.fileno(), _PUNCH_HOLE, ctypes.c_int64(at), ctypes.c_int64(size))
+            libc.fallocate(file.fileno(), _PUNCH_HOLE_FLAGS, ctypes.c_int64(at), ctypes.c_int64(size))
         at += size
 
 
-def _read_digests(opened: IO[bytes]) -> Iterator[bytes]:
+def _read_digests(file: IO[bytes]) -> Iterator[bytes]:
     """Yield the block digests of a file, one read at a time."""
-    while data := memoryview(opened.read(_READ_BYTES)):
+    while data := memoryview(file.read(_READ_CHUNK_BYTES)):
         yield b"".join(digest_of(data[at : at + BLOCK_BYTES]) for at in range(0, len(data), BLOCK_BYTES))
 
 
-def _digest_metadata(found: Found) -> bytes:
+def _digest_metadata(entry: TreeEntry) -> bytes:
     """Return a digest of a file's current size and of all the metadata that a pass sets."""
-    info, attributes = os.fstat(found.descriptor), tree_files.attributes(found.place, follow=True)
+    info, attributes = os.fstat(entry.descriptor), tree_files.read_attributes(entry.fd_path, follow=True)
     fields = info.st_size, info.st_mode, info.st_uid, info.st_gid, info.st_mtime_ns, sorted(attributes.items())
     return digest_of(ascii(fields).encode())
 
 
-def _is_part_due(steps: int) -> bool:
-    """Return whether the peer needs to hear from this side. Opening a file counts as much as a full read."""
-    return steps % (QUIET_BYTES // _READ_BYTES) == 0
+def _is_chunk_due(steps: int) -> bool:
+    """Return whether it is time to send the peer a chunk or keepalive. Opening a file counts as much as a full read."""
+    return steps % (BYTES_READ_PER_CHUNK_MAX // _READ_CHUNK_BYTES) == 0

@@ -1,1 +1,3 @@
-"""The rules of Raft, one to a module: elections, replication, membership, reads, snapshots, transfers."""
+"""Implements the Raft protocol rules, with one module each for elections, replication, membership, reads, snapshots and
+leadership transfer.
+"""

@@ -1,42 +1,55 @@
-"""Elections: pre-vote, vote, and the conditions for granting one (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
+"""Implements leader election with pre-vote (paper 5.2, 5.4.1; thesis 4.2.3, 9.6).
 
-A member first asks whether it would win, without changing its term, and only then campaigns. A member that hears its
-leader neither grants votes nor reacts to requests for them, unless the leader itself asked for the election.
+A member first asks whether it could win, without incrementing its term, and campaigns only if it could. A member that
+has recently heard from its leader ignores vote requests, unless they are part of a leadership transfer.
 """
 
 from __future__ import annotations
 
-from swarm.raft.messages import NOBODY, EntryKind, HardState, PreVote, PreVoteReply, RaftId, TimeoutNow, Vote, VoteReply
+from swarm.raft.messages import (
+    NO_MEMBER,
+    EntryKind,
+    HardState,
+    PreVote,
+    PreVoteReply,
+    RaftId,
+    TimeoutNow,
+    Vote,
+    VoteReply,
+)
 from swarm.raft.ready import RaftRole
 from swarm.raft.rules import quorum
-from swarm.raft.state import State
+from swarm.raft.state import RaftState
 
-WARY_ATTEMPTS = 3
-"""A member that has just started waits so many times for voters that do not answer: about a second."""
-WARY_TIMEOUTS = 5
-"""Election timeouts for which it does that at most, since a voter that refuses it may be unable to lead."""
+STARTUP_GUARD_ATTEMPTS = 3
+"""The number of pre-vote attempts for which a newly started member waits for unresponsive voters (about one second)."""
+STARTUP_GUARD_TIMEOUTS = 5
+"""The maximum duration of the startup guard, in election timeouts. It is limited because a voter that rejects this
+member may itself be unable to become leader.
+"""
 
 
-def tick(state: State) -> None:
-    """Follower or candidate: campaign when the leader has been silent for too long."""
+def tick_election_timer(state: RaftState) -> None:
+    """Advance the election timer of a follower or candidate, and campaign when it expires."""
     state.elapsed += 1
     if state.elapsed >= state.timeout:
-        pre_campaign(state)
+        start_pre_vote(state)
 
 
-def hint_leader_lost(state: State, leader: RaftId) -> None:
-    """The link to the leader is gone, so do not wait for the timeout. Pre-vote makes a wrong hint harmless."""
-    if state.role is not RaftRole.FOLLOWER or leader == NOBODY or state.leader != leader:
+def hint_leader_lost(state: RaftState, leader: RaftId) -> None:
+    """Campaign immediately because the link to the leader was lost. Pre-vote makes a false hint harmless."""
+    if state.role is not RaftRole.FOLLOWER or leader == NO_MEMBER or state.leader != leader:
         return
     state.forget_leader()
-    pre_campaign(state)
+    start_pre_vote(state)
 
 
-def pre_campaign(state: State) -> None:
-    """Ask the others whether this member would win."""
+def start_pre_vote(state: RaftState) -> None:
+    """Start a pre-vote: ask the other voters whether this member could win an election."""
     state.elapsed = 0
-    if not (state.may_campaign and state.is_vote_durable):
-        state.forget_leader()  # otherwise this would protect a leader that is gone from members that may campaign
+    if not (state.can_campaign and state.is_vote_durable):
+        # Forget the leader, or this member would keep ignoring vote requests from those that can campaign.
+        state.forget_leader()
         state.reset_timeout()
         return
     state.attempts += 1
@@ -44,18 +57,19 @@ def pre_campaign(state: State) -> None:
     state.role = RaftRole.PRE_CANDIDATE
     state.forget_leader()
     state.votes = {state.id: True}
-    for raft_id in state.others:
-        _ask(state, raft_id)
-    if quorum.tally(state.voters, state.votes) is quorum.VoteResult.WON:
+    for raft_id in state.other_voters:
+        _send_pre_vote(state, raft_id)
+    # A sole voter wins the pre-vote with its own vote.
+    if quorum.tally_votes(state.voters, state.votes) is quorum.VoteResult.WON:
         campaign(state)
 
 
-def _ask(state: State, voter: RaftId) -> None:
+def _send_pre_vote(state: RaftState, voter: RaftId) -> None:
     state.send(PreVote(voter, state.id, state.term + 1, state.log.last_index, state.log.last_term))
 
 
-def campaign(state: State, *, transfer: bool = False) -> None:
-    """Start the next term and ask for votes. This member's own vote counts once it is durable."""
+def campaign(state: RaftState, *, transfer: bool = False) -> None:
+    """Increment the term and request votes. This member's own vote counts only once it is durable."""
     state.role = RaftRole.CANDIDATE
     state.forget_leader()
     state.term += 1
@@ -65,105 +79,113 @@ def campaign(state: State, *, transfer: bool = False) -> None:
     state.elapsed = 0
     state.reset_timeout()
     log = state.log
-    for raft_id in state.others:
-        # Only once that is durable: a candidate that forgot its log or its term must not collect votes for what it had.
-        state.send_after(Vote(raft_id, state.id, state.term, log.last_index, log.last_term, transfer))
+    for raft_id in state.other_voters:
+        # Wait until the term and log are durable, so that a candidate never gets votes for state that it then loses.
+        state.send_after_persist(Vote(raft_id, state.id, state.term, log.last_index, log.last_term, transfer))
 
 
-def on_persisted(state: State, durable: HardState | None) -> None:
+def on_persisted(state: RaftState, durable_state: HardState | None) -> None:
     """Count this member's own vote once it is durable."""
-    if durable is None:
+    if durable_state is None:
         return
-    state.durable_vote = (durable.term, durable.vote)
+    state.durable_vote = (durable_state.term, durable_state.vote)
     if state.role is RaftRole.CANDIDATE and state.is_vote_durable and state.vote == state.id:
-        _count(state, state.id, granted=True)
+        _record_vote(state, state.id, granted=True)
 
 
-def _count(state: State, voter: RaftId, *, granted: bool) -> None:
+def _record_vote(state: RaftState, voter: RaftId, *, granted: bool) -> None:
     state.votes.setdefault(voter, granted)
-    result = quorum.tally(state.voters, state.votes)
-    if state.role is RaftRole.PRE_CANDIDATE and state.is_wary:
-        result = _tally_warily(state, result)
+    result = quorum.tally_votes(state.voters, state.votes)
+    if state.role is RaftRole.PRE_CANDIDATE and state.in_startup_guard:
+        result = _apply_startup_guard(state, result)
     if result is quorum.VoteResult.LOST:
-        state.step_back(state.term, NOBODY)
+        state.become_follower(state.term, NO_MEMBER)
     elif result is quorum.VoteResult.WON and state.role is RaftRole.PRE_CANDIDATE:
         campaign(state)
     elif result is quorum.VoteResult.WON:
-        _win(state)
+        _win_election(state)
 
 
-def _tally_warily(state: State, result: quorum.VoteResult) -> quorum.VoteResult:
-    """A member that has just started leaves the election to whoever refuses it: that voter's log is newer, and may be the
-    last one with a committed entry. Voters that do not answer are waited for during a few attempts."""
+def _apply_startup_guard(state: RaftState, result: quorum.VoteResult) -> quorum.VoteResult:
+    """Adjust the pre-vote result for a member that has just started.
+
+    A single rejection loses the pre-vote, because that voter's log is newer and may hold the last copy of a committed
+    entry. Unresponsive voters are waited for during the first few attempts.
+    """
     if not all(state.votes.values()):
-        state.attempts = 0  # wait for as long as a leader may take
+        state.attempts = 0  # Back off for a full election timeout, so that another member can win.
         return quorum.VoteResult.LOST
     has_all = state.votes.keys() >= state.voters
-    return result if has_all or state.attempts > WARY_ATTEMPTS else quorum.VoteResult.PENDING
+    return result if has_all or state.attempts > STARTUP_GUARD_ATTEMPTS else quorum.VoteResult.PENDING
 
 
-def _win(state: State) -> None:
-    """Become leader, and append an empty entry, which commits what earlier terms left (paper 5.4.2, thesis 6.4)."""
+def _win_election(state: RaftState) -> None:
+    """Become leader and append a no-op entry, which commits the entries from earlier terms (paper 5.4.2, thesis 6.4)."""
     granted = {voter for voter, yes in state.votes.items() if yes}
-    state.lead()
-    state.membership_changed()
+    state.become_leader()
+    state.sync_progress()
     for raft_id, progress in state.progress.items():
         progress.active = raft_id in granted
     state.append(EntryKind.EMPTY, [b""])
 
 
-def is_protected(state: State) -> bool:
-    """Whether this member hears its leader and therefore ignores other members' campaigns (thesis 4.2.3)."""
-    return state.leader != NOBODY and state.elapsed < state.config.election_ticks
-
-
-def on_pre_vote(state: State, message: PreVote) -> None:
-    """Say whether the candidate would get this member's vote. No answer while a leader is alive, which protects it.
-
-    - A member whose last vote is not on disk yet has none to give. Otherwise members with full disks would be asked
-      forever.
-    - If two members ask each other at once, the one with the lower ID withdraws. Otherwise both would campaign and
-      refuse each other.
-    - If the candidate cannot win because its log is older, this member asks it in turn: it was silent when this member
-      asked earlier, as it still heard the leader then.
+def has_live_leader(state: RaftState) -> bool:
+    """Return True if this member has heard from its leader within the election timeout, and so ignores other campaigns
+    (thesis 4.2.3).
     """
-    if is_protected(state):
+    return state.leader != NO_MEMBER and state.elapsed < state.config.election_ticks
+
+
+def on_pre_vote(state: RaftState, message: PreVote) -> None:
+    """Reply whether this member would vote for the candidate. While the leader is alive, do not reply at all.
+
+    - A member whose last vote is not yet durable rejects the request. Otherwise candidates would keep requesting votes
+      from members whose disks are full.
+    - If two members start a pre-vote at the same time, the one with the lower ID withdraws. Otherwise both would
+      campaign
+      and split the vote.
+    - If the candidate's log is too old to win, this member resends its own pre-vote to it. The candidate ignored the
+      earlier one if it was still hearing from the leader at the time.
+    """
+    if has_live_leader(state):
         return
-    free = message.term > state.term or state.vote == message.sender or state.vote == NOBODY
-    up_to_date = state.accepts(message.last_index, message.last_term)
-    granted = free and state.is_vote_durable and up_to_date
+    can_vote = message.term > state.term or state.vote == message.sender or state.vote == NO_MEMBER
+    up_to_date = state.can_vote_for(message.last_index, message.last_term)
+    granted = can_vote and state.is_vote_durable and up_to_date
     term = message.term if granted else state.term
     state.send(PreVoteReply(message.sender, state.id, term, granted))
     if granted and state.role is RaftRole.PRE_CANDIDATE and message.sender > state.id:
-        state.step_back(state.term, NOBODY)
+        state.become_follower(state.term, NO_MEMBER)
     elif state.role is RaftRole.PRE_CANDIDATE and not up_to_date:
-        _ask(state, message.sender)
+        _send_pre_vote(state, message.sender)
 
 
-def on_pre_vote_reply(state: State, message: PreVoteReply) -> None:
-    """Count one answer to a pre-vote."""
+def on_pre_vote_reply(state: RaftState, message: PreVoteReply) -> None:
+    """Count a reply to this member's pre-vote."""
+    # A grant for any other term belongs to an earlier pre-vote.
     if message.granted and message.term != state.term + 1:
         return
-    _count(state, message.sender, granted=message.granted)
+    _record_vote(state, message.sender, granted=message.granted)
 
 
-def on_vote(state: State, message: Vote) -> None:
-    """Grant at most one vote per term, and only for a log that is at least as new (paper 5.2, 5.4.1). Sent once it is
-    durable."""
-    free = state.vote == message.sender or (state.vote == NOBODY and state.leader == NOBODY)
-    granted = free and state.accepts(message.last_index, message.last_term)
+def on_vote(state: RaftState, message: Vote) -> None:
+    """Handle a vote request. Grant at most one vote per term, and only if the candidate's log is at least as up to date
+    (paper 5.2, 5.4.1). The reply is sent once the vote is durable.
+    """
+    can_vote = state.vote == message.sender or (state.vote == NO_MEMBER and state.leader == NO_MEMBER)
+    granted = can_vote and state.can_vote_for(message.last_index, message.last_term)
     if granted:
         state.vote = message.sender
         state.elapsed = 0
-    state.send_after(VoteReply(message.sender, state.id, state.term, granted))
+    state.send_after_persist(VoteReply(message.sender, state.id, state.term, granted))
 
 
-def on_vote_reply(state: State, message: VoteReply) -> None:
-    """Count one vote."""
-    _count(state, message.sender, granted=message.granted)
+def on_vote_reply(state: RaftState, message: VoteReply) -> None:
+    """Count a reply to this member's vote request."""
+    _record_vote(state, message.sender, granted=message.granted)
 
 
-def on_timeout_now(state: State, message: TimeoutNow) -> None:
-    """The leader hands over: campaign at once, without a pre-vote (thesis 3.10)."""
-    if message.sender == state.leader and state.may_campaign:
+def on_timeout_now(state: RaftState, message: TimeoutNow) -> None:
+    """Accept a leadership transfer by campaigning immediately, without a pre-vote (thesis 3.10)."""
+    if message.sender == state.leader and state.can_campaign:
         campaign(state, transfer=True)

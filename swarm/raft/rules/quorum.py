@@ -1,4 +1,4 @@
-"""Arithmetic of majorities: what a set of voters has acknowledged, and the state of a vote. Pure."""
+"""Computes quorums: the index that a majority has acknowledged, and the result of a vote. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarm.raft.messages import RaftId
 
 
 class VoteResult(Enum):
-    """The state of a vote."""
+    """The outcome of an election so far."""
 
     PENDING = "pending"
     WON = "won"
@@ -19,21 +19,24 @@ class VoteResult(Enum):
     """A majority can no longer be reached."""
 
 
-def majority(voters: int) -> int:
-    """The number of members that is a majority of `voters`."""
-    return voters // 2 + 1
+def compute_majority(voter_count: int) -> int:
+    """Return the quorum size for the given number of voters."""
+    return voter_count // 2 + 1
 
 
-def acknowledged(reached: Iterable[int]) -> int:
-    """The largest number that a majority of the voters has reached. `reached` has one number per voter; 0 without
-    voters."""
-    numbers = sorted(reached)
+def compute_quorum_index(voter_indexes: Iterable[int]) -> int:
+    """Return the highest value that a majority of voters has reached, or 0 if there are no voters. `voter_indexes`
+    holds one value per voter.
+    """
+    numbers = sorted(voter_indexes)
     return numbers[(len(numbers) - 1) // 2] if numbers else 0
 
 
-def tally(voters: Collection[RaftId], votes: Mapping[RaftId, bool]) -> VoteResult:
-    """The state of the vote among `voters`. Votes of others do not count, and without voters no candidate wins."""
-    needed = majority(len(voters))
+def tally_votes(voters: Collection[RaftId], votes: Mapping[RaftId, bool]) -> VoteResult:
+    """Return the result of the election so far. Votes from non-voters are ignored, and nobody can win if there are no
+    voters.
+    """
+    needed = compute_majority(len(voters))
     cast = [votes[voter] for voter in voters if voter in votes]
     granted = sum(cast)
     if granted >= needed:
@@ -42,32 +45,34 @@ def tally(voters: Collection[RaftId], votes: Mapping[RaftId, bool]) -> VoteResul
     return VoteResult.PENDING if granted + missing >= needed else VoteResult.LOST
 
 
-def is_active(voters: Collection[RaftId], active: Callable[[RaftId], bool]) -> bool:
-    """Whether a majority of `voters` is active."""
-    return sum(map(active, voters)) >= majority(len(voters))
+def has_active_majority(voters: Collection[RaftId], is_active: Callable[[RaftId], bool]) -> bool:
+    """Return True if a majority of `voters` is active."""
+    return sum(map(is_active, voters)) >= compute_majority(len(voters))
 
 
 @frozen
-class Removal:
-    """The quorum before and after the removal of a voter."""
+class RemovalImpact:
+    """The effect on quorum of removing a voter."""
 
     voters: int
-    """Number of voters before the removal."""
+    """The number of voters before the removal."""
     reachable: int
-    """Reachable voters before the removal, including the one to remove if it is reachable."""
+    """The number of reachable voters before the removal, including the target if it is reachable."""
     left: int
-    """Reachable voters after the removal."""
+    """The number of reachable voters after the removal."""
     needed: int
-    """The majority needed after the removal."""
+    """The quorum size after the removal."""
 
     @property
     def keeps_quorum(self) -> bool:
-        """Whether the remaining members keep their quorum."""
+        """True if the remaining reachable voters still form a quorum."""
         return self.left >= self.needed
 
 
-def removal(voters: Collection[RaftId], reachable: Collection[RaftId], target: RaftId) -> Removal:
-    """The numbers for removing `target` from `voters`. Removing a member that is not a voter changes nothing."""
+def evaluate_removal(voters: Collection[RaftId], reachable: Collection[RaftId], target: RaftId) -> RemovalImpact:
+    """Return the effect on quorum of removing `target` from `voters`. Removing a non-voter has no effect."""
     live = set(voters) & set(reachable)
     others = set(voters) - {target}
-    return Removal(len(set(voters)), len(live), len(live & others), majority(len(others)) if others else 1)
+    return RemovalImpact(
+        len(set(voters)), len(live), len(live & others), compute_majority(len(others)) if others else 1
+    )

@@ -1,27 +1,28 @@
-"""Linearizable reads without writing to the log (thesis 6.4).
+"""Implements ReadIndex: linearizable reads that do not write to the log (thesis 6.4).
 
-The leader notes its commit index, confirms with one round of heartbeats that it still led when the read arrived, and
-answers with that index. Reads that arrive before the next Ready share one round. An answer to a round also answers all
-earlier rounds.
+The leader records its commit index, uses one round of heartbeats to confirm that it was still the leader when the read
+arrived, and replies with that index. All reads that arrive before the next Ready share one round. Acknowledging a round
+also acknowledges all earlier rounds.
 """
 
 from __future__ import annotations
 
 from swarm.raft.errors import NotLeader, Overloaded
-from swarm.raft.messages import NOBODY, Commit, Heartbeat, HeartbeatReply, RaftId, ReadReply, ReadRequest
-from swarm.raft.progress import Progress, ProgressState
+from swarm.raft.messages import NO_MEMBER, Commit, Heartbeat, HeartbeatReply, RaftId, ReadReply, ReadRequest
+from swarm.raft.progress import FollowerProgress, ProgressState
 from swarm.raft.ready import RaftRole, ReadState
 from swarm.raft.rules import quorum
-from swarm.raft.state import ReadRound, State
+from swarm.raft.state import RaftState, ReadRound
 
 
-def request(state: State, context: int) -> None:
-    """Ask for a read index. The answer comes as a `ReadState`. Raises `NotLeader` when there is no leader,
-    `Overloaded`."""
-    if state.leader == NOBODY:
-        raise NotLeader(NOBODY)
-    if _waiting(state) >= state.config.reads_max:
-        raise Overloaded(f"{state.config.reads_max} reads wait for the leader already")
+def request_read(state: RaftState, context: int) -> None:
+    """Request a read index. The result is delivered as a `ReadState`. Raises `NotLeader` if no leader is known, or
+    `Overloaded`.
+    """
+    if state.leader == NO_MEMBER:
+        raise NotLeader(NO_MEMBER)
+    if _count_pending_reads(state) >= state.config.reads_max:
+        raise Overloaded(f"{state.config.reads_max} reads are already waiting for the leader")
     if state.role is RaftRole.LEADER:
         state.reads_queued.append((state.id, context))
         return
@@ -29,72 +30,73 @@ def request(state: State, context: int) -> None:
     state.send(ReadRequest(state.leader, state.id, state.term, context))
 
 
-def _waiting(state: State) -> int:
+def _count_pending_reads(state: RaftState) -> int:
     return (
         len(state.reads_forwarded) + len(state.reads_queued) + sum(len(waiting.reads) for waiting in state.read_rounds)
     )
 
 
-def on_request(state: State, message: ReadRequest) -> None:
-    """Leader: queue a follower's read. If too many wait, it gets no answer, and the follower will ask again."""
-    if _waiting(state) < state.config.reads_max:
+def handle_read_request(state: RaftState, message: ReadRequest) -> None:
+    """Queue a follower's read on the leader. If too many are pending, drop it; the follower will retry."""
+    if _count_pending_reads(state) < state.config.reads_max:
         state.reads_queued.append((message.sender, message.context))
 
 
-def on_reply(state: State, message: ReadReply) -> None:
-    """Follower: take the leader's answer."""
+def handle_read_reply(state: RaftState, message: ReadReply) -> None:
+    """Complete a follower's forwarded read with the index from the leader's reply."""
     if message.sender == state.leader and message.context in state.reads_forwarded:
         state.reads_forwarded.remove(message.context)
         state.reads.append(ReadState(message.context, message.index))
 
 
-def flush(state: State) -> None:
-    """Leader: start one round for the waiting reads, once its commit index is known to be the cluster's."""
-    if not state.reads_queued or not state.is_settled:
+def start_read_round(state: RaftState) -> None:
+    """Start one heartbeat round for all queued reads, provided that the leader has committed an entry in its term."""
+    if not state.reads_queued or not state.has_committed_in_term:
         return
     state.read_round += 1
     state.read_rounds.append(ReadRound(state.read_round, state.log.commit, tuple(state.reads_queued)))
     state.reads_queued.clear()
-    for raft_id in state.others:
+    for raft_id in state.other_voters:
         progress = state.progress[raft_id]
-        if not progress.is_under_way:
+        if not progress.has_inflight:
             progress.heartbeat_sent_at = state.ticks
-        beat(state, raft_id)
-    _release(state)
+        send_heartbeat(state, raft_id)
+    # A sole voter is its own quorum, so the round may already be complete.
+    _release_confirmed_reads(state)
 
 
-def beat(state: State, raft_id: RaftId) -> None:
-    """Leader: send one heartbeat, with the newest round and the part of the member's log that is committed."""
+def send_heartbeat(state: RaftState, raft_id: RaftId) -> None:
+    """Send a member a heartbeat with the latest read round and the commit index, capped at the member's match index."""
     progress = state.progress[raft_id]
     commit = min(progress.match, state.log.commit)
     progress.commit_sent = max(progress.commit_sent, commit)
     state.send(Heartbeat(raft_id, state.id, state.term, commit, state.read_round))
 
 
-def tell_commit(state: State, raft_id: RaftId, progress: Progress) -> None:
-    """Leader: send the commit index to a member that does not know it."""
-    if lacks_commit(state, progress):
+def maybe_send_commit(state: RaftState, raft_id: RaftId, progress: FollowerProgress) -> None:
+    """Send the leader's commit index to a member if it does not have it yet."""
+    if needs_commit_update(state, progress):
         progress.commit_sent = min(progress.match, state.log.commit)
         state.send(Commit(raft_id, state.id, state.term, progress.commit_sent))
 
 
-def lacks_commit(state: State, progress: Progress) -> bool:
-    """Leader: whether more of a member's log is committed than the member was told."""
+def needs_commit_update(state: RaftState, progress: FollowerProgress) -> bool:
+    """Return True if more of the member's log is committed than the leader has reported to it."""
     return progress.state is ProgressState.REPLICATE and min(progress.match, state.log.commit) > progress.commit_sent
 
 
-def on_acknowledged(state: State, message: HeartbeatReply) -> None:
-    """Leader: a member confirms that it knew no newer leader when round `message.round` reached it."""
+def handle_read_round_ack(state: RaftState, message: HeartbeatReply) -> None:
+    """Record a member's confirmation that it knew of no newer leader when it received round `message.round`."""
     progress = state.progress[message.sender]
     progress.acked_round = max(progress.acked_round, message.round)
-    _release(state)
+    _release_confirmed_reads(state)
 
 
-def _release(state: State) -> None:
-    """Answer every round that a majority has confirmed."""
+def _release_confirmed_reads(state: RaftState) -> None:
+    """Complete the reads of every round that a quorum has acknowledged."""
     if not state.read_rounds:
         return
-    confirmed = quorum.acknowledged(
+    confirmed = quorum.compute_quorum_index(
         [state.read_round if voter == state.id else state.progress[voter].acked_round for voter in state.voters]
     )
     while state.read_rounds and state.read_rounds[0].number <= confirmed:
@@ -103,8 +105,8 @@ def _release(state: State) -> None:
             if who == state.id:
                 state.reads.append(ReadState(context, answered.commit))
             else:
-                asker = state.progress.get(who)
-                if asker is not None:  # it cannot apply the entries before it knows that they are committed
-                    asker.wanted_commit = answered.commit
-                    tell_commit(state, who, asker)
+                reader = state.progress.get(who)
+                if reader is not None:  # The follower cannot apply the entries until it knows that they are committed.
+                    reader.wanted_commit = answered.commit
+                    maybe_send_commit(state, who, reader)
                 state.send(ReadReply(who, state.id, state.term, context, answered.commit))

@@ -1,64 +1,66 @@
-"""Transfer of snapshots in chunks: a window of chunks is under way, and a transfer resumes at the first missing one.
+"""Transfers snapshots in chunks, using a sliding window and resuming from the first missing chunk.
 
-The core does not hold the snapshots that it sends. It asks for chunks (`Ready.chunks_wanted`), and the caller supplies
-them. Received chunks are kept until the snapshot is complete. Chunks use a lane of their own, so they do not delay
-entries or heartbeats.
+The core does not hold the snapshots that it sends. It requests chunks through `Ready.chunks_wanted`, and the caller
+supplies them. Received chunks are buffered until the snapshot is complete. Chunks travel on their own lane, so they do
+not delay entries or heartbeats.
 """
 
 from __future__ import annotations
 
 from swarm.raft.config import SNAPSHOT_CHUNKS_MAX
 from swarm.raft.messages import Index, RaftId, RaftSnapshot, SnapshotChunk, SnapshotReply
-from swarm.raft.progress import Progress, ProgressState
-from swarm.raft.ready import ChunkWanted, RaftRole
+from swarm.raft.progress import FollowerProgress, ProgressState
+from swarm.raft.ready import ChunkRequest, RaftRole
 from swarm.raft.rules import membership
-from swarm.raft.state import IncomingSnapshot, State
+from swarm.raft.state import IncomingSnapshot, RaftState
 
 
-# --- the leader's side ---------------------------------------------------------------------------------------------
-def begin(state: State, raft_id: RaftId, progress: Progress) -> None:
-    """Start sending the newest snapshot to a member that answers and takes it. For others, it would only fill queues."""
+# --- leader --------------------------------------------------------------------------------------------------------
+def maybe_send_snapshot(state: RaftState, raft_id: RaftId, progress: FollowerProgress) -> None:
+    """Start sending the latest snapshot if the member is active and has not diverged. Otherwise the chunks would only
+    fill up queues.
+    """
     if progress.active and not progress.differs_at:
         progress.become_snapshot(state.log.snapshot)
-        want_chunks(state, raft_id, progress)
+        request_chunks(state, raft_id, progress)
 
 
-def want_chunks(state: State, raft_id: RaftId, progress: Progress) -> None:
-    """Ask for the chunks that fit into the window. At first that is one, because it shows how many there are."""
+def request_chunks(state: RaftState, raft_id: RaftId, progress: FollowerProgress) -> None:
+    """Request as many chunks as fit in the window. Only one is requested at first, because it reveals the total number."""
     transfer = progress.transfer
     if transfer is None:
         return
     end = transfer.acked + state.config.snapshot_window if transfer.total is not None else 1
     while transfer.next < min(end, transfer.total or 1):
-        state.chunks_wanted.append(ChunkWanted(raft_id, transfer.meta, transfer.next))
+        state.chunks_wanted.append(ChunkRequest(raft_id, transfer.meta, transfer.next))
         transfer.next += 1
 
 
-def supply(state: State, wanted: ChunkWanted, total: int, data: bytes) -> None:
-    """Send a chunk that was asked for, unless the member no longer needs it."""
-    progress = state.progress.get(wanted.to)
-    if progress is None or progress.transfer is None or progress.transfer.meta != wanted.meta:
+def send_chunk(state: RaftState, request: ChunkRequest, total: int, data: bytes) -> None:
+    """Send a chunk that the caller has loaded, unless the member no longer needs it."""
+    progress = state.progress.get(request.to)
+    if progress is None or progress.transfer is None or progress.transfer.meta != request.meta:
         return
     first = progress.transfer.total is None
     progress.transfer.total = total
-    state.send(SnapshotChunk(wanted.to, state.id, state.term, wanted.meta, wanted.number, total, data))
+    state.send(SnapshotChunk(request.to, state.id, state.term, request.meta, request.number, total, data))
     if first:
-        want_chunks(state, wanted.to, progress)
+        request_chunks(state, request.to, progress)
 
 
-def on_reply(state: State, message: SnapshotReply) -> None:
-    """Take a member's report on its progress."""
+def handle_snapshot_reply(state: RaftState, message: SnapshotReply) -> None:
+    """Handle a member's report on how much of the snapshot it has received."""
     progress = state.progress[message.sender]
     progress.active = True
     transfer = progress.transfer
     if transfer is None or transfer.meta.index != message.index:
         return
     if message.installed:
-        progress.acknowledged(message.index)
+        progress.record_ack(message.index)
         progress.become_replicate()
         return
     if message.gap and message.next_number < transfer.next and transfer.rewound_at != message.next_number:
-        # Every chunk after a lost one reports the same gap, so send again only once.
+        # Every chunk after a lost one reports the same gap, so rewind only once.
         transfer.rewound_at = message.next_number
         transfer.acked = transfer.next = message.next_number
     elif message.next_number > transfer.acked:
@@ -68,12 +70,13 @@ def on_reply(state: State, message: SnapshotReply) -> None:
     else:
         return
     transfer.idle_ticks = 0
-    want_chunks(state, message.sender, progress)
+    request_chunks(state, message.sender, progress)
 
 
-def tick(state: State) -> None:
-    """Leader: resume a transfer that has made no progress for an election timeout, after the last chunk that
-    arrived."""
+def tick_snapshot_transfers(state: RaftState) -> None:
+    """Retransmit from the last acknowledged chunk in any transfer that has made no progress for an election timeout.
+    Leader only.
+    """
     for raft_id, progress in state.progress.items():
         transfer = progress.transfer
         if transfer is None:
@@ -83,28 +86,32 @@ def tick(state: State) -> None:
             transfer.idle_ticks = 0
             transfer.rewound_at = None
             transfer.next = transfer.acked
-            want_chunks(state, raft_id, progress)
+            request_chunks(state, raft_id, progress)
 
 
-def report(state: State, raft_id: RaftId, ok: bool) -> None:
-    """Take the caller's report on sending. After a failure (the snapshot is gone from disk), start over with the newest
-    one."""
+def handle_transfer_report(state: RaftState, raft_id: RaftId, ok: bool) -> None:
+    """Handle the caller's report on a snapshot transfer. After a failure (the snapshot is no longer on disk), start
+    over with the latest snapshot.
+    """
     progress = state.progress.get(raft_id)
     if progress is not None and progress.state is ProgressState.SNAPSHOT and not ok:
         progress.become_probe()
 
 
-def compact(state: State, kept_entries: int) -> Index:
-    """Forget the entries that the newest snapshot covers, except `kept_entries` and those that live members will soon
-    need.
+def compact_log(state: RaftState, kept_entries: int) -> Index:
+    """Discard the entries covered by the latest snapshot, except the last `kept_entries` and those that active members
+    will soon need.
 
-    Returns the last index that is gone. The stored log may be compacted up to there too.
+    Return the last discarded index. The stored log may be compacted up to the same index.
     """
     log, config = state.log, state.config
     through = max(log.snapshot.index - kept_entries, log.base_index)
+    # The leader retains entries for lagging followers, but only up to the configured size and count.
     if state.role is RaftRole.LEADER and log.size_bytes <= config.compaction_hold_bytes:
         needed = [
-            _needed(progress) for progress in state.progress.values() if progress.active and not progress.differs_at
+            _get_retention_index(progress)
+            for progress in state.progress.values()
+            if progress.active and not progress.differs_at
         ]
         held = max(min(needed, default=through), log.last_index - config.compaction_hold_entries)
         through = min(through, held)
@@ -112,40 +119,48 @@ def compact(state: State, kept_entries: int) -> Index:
     return log.base_index
 
 
-def _needed(progress: Progress) -> Index:
-    """The index after which a member needs entries. 0, for a member whose log is not known yet, means the whole log."""
+def _get_retention_index(progress: FollowerProgress) -> Index:
+    """Return the index after which a member still needs entries. If its log is not known yet, this is 0, meaning the
+    whole log.
+    """
     return progress.transfer.meta.index if progress.transfer else progress.match
 
 
-# --- the follower's side -------------------------------------------------------------------------------------------
-def on_chunk(state: State, message: SnapshotChunk) -> None:
-    """Take one more chunk from the leader. As in `on_append`, a leader that lacks committed entries replaces nothing."""
-    state.follow(message.sender)
+# --- follower ------------------------------------------------------------------------------------------------------
+def handle_snapshot_chunk(state: RaftState, message: SnapshotChunk) -> None:
+    """Handle a snapshot chunk from the leader. As in `on_append`, nothing is replaced if the leader lacks committed
+    entries.
+    """
+    state.follow_leader(message.sender)
     meta = message.meta
     if meta.index <= state.log.commit:
-        state.differs_at = state.log.first_difference(meta.index, meta.term, ())
+        state.differs_at = state.log.find_committed_conflict(meta.index, meta.term, ())
     if state.differs_at:
         return
+    # Everything in the snapshot is already committed here, so the leader can stop sending it.
     if meta.index <= state.log.commit:
-        _reply(state, message, message.total, installed=True)
+        _send_snapshot_reply(state, message, message.total, installed=True)
         return
-    incoming = _incoming(state, message)
+    incoming = _get_or_start_incoming_snapshot(state, message)
     if incoming is None or message.number > len(incoming.chunks):
         arrived = 0 if incoming is None else len(incoming.chunks)
-        _reply(state, message, arrived, gap=True)
+        _send_snapshot_reply(state, message, arrived, gap=True)
         return
+    # A lower number is a duplicate, which is only acknowledged again.
     if message.number == len(incoming.chunks):
         incoming.chunks.append(message.data)
     if len(incoming.chunks) < incoming.total:
-        _reply(state, message, len(incoming.chunks))
+        _send_snapshot_reply(state, message, len(incoming.chunks))
         return
     state.incoming = None
-    _install(state, RaftSnapshot(meta, tuple(incoming.chunks)))
-    _reply(state, message, message.total, installed=True)
+    _install_snapshot(state, RaftSnapshot(meta, tuple(incoming.chunks)))
+    _send_snapshot_reply(state, message, message.total, installed=True)
 
 
-def _incoming(state: State, message: SnapshotChunk) -> IncomingSnapshot | None:
-    """The snapshot that this chunk belongs to. The first chunk starts it; None for a later chunk of an unknown one."""
+def _get_or_start_incoming_snapshot(state: RaftState, message: SnapshotChunk) -> IncomingSnapshot | None:
+    """Return the incoming snapshot that this chunk belongs to, starting a new one on the first chunk. Return None for a
+    later chunk of an unknown snapshot.
+    """
     incoming = state.incoming
     if incoming is not None and (incoming.sender, incoming.meta) == (message.sender, message.meta):
         return incoming
@@ -155,23 +170,24 @@ def _incoming(state: State, message: SnapshotChunk) -> IncomingSnapshot | None:
     return state.incoming
 
 
-def _install(state: State, snapshot: RaftSnapshot) -> None:
-    """Install the snapshot. If the log already holds its last entry, only mark everything up to there as committed
-    (paper 7)."""
+def _install_snapshot(state: RaftState, snapshot: RaftSnapshot) -> None:
+    """Install the snapshot. If the log already contains its last entry, just commit up to that entry (paper 7)."""
     meta = snapshot.meta
     if state.log.matches(meta.index, meta.term):
-        membership.commit_to(state, meta.index)
+        membership.advance_commit_index(state, meta.index)
         return
     state.log.restore(meta)
     state.installed = snapshot
     state.delivered = meta.index
     if state.id in meta.membership.removed:
-        membership.retire(state)
+        membership.mark_self_removed(state)
 
 
-def _reply(state: State, message: SnapshotChunk, number: int, *, gap: bool = False, installed: bool = False) -> None:
-    reply = SnapshotReply(message.sender, state.id, state.term, message.meta.index, number, gap, installed)
+def _send_snapshot_reply(
+    state: RaftState, message: SnapshotChunk, next_chunk_number: int, *, gap: bool = False, installed: bool = False
+) -> None:
+    reply = SnapshotReply(message.sender, state.id, state.term, message.meta.index, next_chunk_number, gap, installed)
     if installed:
-        state.send_after(reply)
+        state.send_after_persist(reply)
     else:
         state.send(reply)

@@ -1,1 +1,1 @@
-"""The rules that every simulated cluster must keep, checked while its story runs."""
+"""Invariants that every simulated cluster must maintain. They are checked while the simulation runs."""

@@ -1,6 +1,7 @@
-"""Checks that every committed change of an operator has exactly one audit record, in its own transaction.
+"""Checks that every committed operator change has exactly one audit record, in the same transaction.
 
-An operator's transaction is recognized by what it contains, without the tables that the router classifies requests by.
+An operator's transaction is recognized by its contents, independently of the tables that the router uses to classify
+requests.
 """
 
 from __future__ import annotations
@@ -8,40 +9,41 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Sequence
 
 from swarm.model.audit import AuditResult
-from swarm.model.changes import AppendAudit, Change, Create, Delete, Group, Kind, Update
+from swarm.model.changes import AppendAudit, Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.ids import is_id
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision
 from swarm.model.store.view import StoreView
-from swarm.model.users import MARK
-from swarm.plan.images.registry_credentials import PREFIX as LOGIN_PREFIX
+from swarm.model.users import USER_PREFIX
+from swarm.plan.images.registry_credentials import REGISTRY_SECRET_PREFIX as LOGIN_PREFIX
 
 
-def check_audit_records(view: StoreView, groups: Sequence[Group], requested: Container[str]) -> Iterator[str]:
-    """Yield the violations of a committed entry. `view` is the state before it.
+def check_audit_records(view: StoreView, groups: Sequence[Transaction], requested: Container[str]) -> Iterator[str]:
+    """Yield the audit violations in a committed entry. `view` is the state before the entry.
 
-    `requested` has the names that requests have mentioned. Stories may write other networks and files into the store directly.
+    `requested` holds the object names that have appeared in requests. Scenarios may write other networks and files
+    directly to the store.
     """
     for group in groups:
         records = [change.record for change in group if isinstance(change, AppendAudit)]
         changes = [change for change in group if not isinstance(change, AppendAudit)]
         if records and view.audit.older_managers:
-            yield f"an audit record was committed while managers {sorted(view.audit.older_managers)} are older"
+            yield f"an audit record was committed while managers {sorted(view.audit.older_managers)} run an older version"
         if len(records) > 1:
-            yield f"a transaction has {len(records)} audit records: {records}"
+            yield f"a transaction must have at most one audit record, but has {len(records)}: {records}"
         if not changes and any(record.result is AuditResult.OK for record in records):
-            yield f"an audit record of a committed change is not in its transaction: {records}"
-        by_operator = next((change for change in changes if _is_by_operator(view, change, requested)), None)
+            yield f"the audit record of a successful change must be in the same transaction as the change: {records}"
+        by_operator = next((change for change in changes if _is_operator_change(view, change, requested)), None)
         if by_operator is not None and not records and not view.audit.older_managers:
             yield f"an operator's change has no audit record: {by_operator!r:.300}"
 
 
-def _is_by_operator(view: StoreView, change: Change, requested: Container[str]) -> bool:
-    """Return whether only a request can have caused this change."""
+def _is_operator_change(view: StoreView, change: Change, requested_names: Container[str]) -> bool:
+    """Return True if only an operator's request can have caused this change."""
     match change:
         case Create(Revision(author=author)):
-            return is_id(author) or MARK in author
+            return is_id(author) or USER_PREFIX in author
         case Create(ClusterFile(name=name) | Network(name=name)):
-            return name in requested and not name.startswith(
+            return name in requested_names and not name.startswith(
                 LOGIN_PREFIX
             )  # the leader renews registry logins by itself
         case Delete(Kind.SERVICE | Kind.NETWORK | Kind.NODE | Kind.FILE | Kind.VOLUME, by=by):

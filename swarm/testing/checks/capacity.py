@@ -1,6 +1,7 @@
-"""Computes which nodes have room for a task and which are overfull, in a simple way that serves to check the scheduler.
+"""Computes which nodes have capacity for a task and which are overcommitted, as a simple reference for checking the
+scheduler.
 
-Nothing is cached or shared with the scheduler: all sums are computed from the tasks' specs each time.
+Nothing is cached or shared with the scheduler: all sums are recomputed from the task specs each time.
 """
 
 from __future__ import annotations
@@ -10,18 +11,20 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from swarm.model.objects import Node, Task
-from swarm.model.published_ports import node_ports
+from swarm.model.published_ports import list_host_ports
 from swarm.model.specs import GenericResource, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.store import Store
+from swarm.moved import add_released_names
 
-Held: TypeAlias = "Counter[tuple[str, str]]"
-"""Amounts by kind and name: ("cpu", ""), ("memory", ""), ("generic", KIND), ("port", NUMBER), ("item", KIND/ITEM)."""
-ONE_OF_EACH = ("port", "item")
+ResourceAmounts: TypeAlias = "Counter[tuple[str, str]]"
+"""Resource amounts by kind and name: ("cpu", ""), ("memory", ""), ("generic", KIND), ("port", NUMBER), ("item", KIND/ITEM).
+"""
+EXCLUSIVE_RESOURCE_KINDS = ("port", "item")
 
 
-def meets(node: Node, constraints: Iterable[str]) -> bool:
-    """Whether a node's labels meet constraints of the form `node.labels.NAME==VALUE` or `!=`."""
+def meets_constraints(node: Node, constraints: Iterable[str]) -> bool:
+    """Return True if a node's labels satisfy all constraints, which have the form `node.labels.NAME==VALUE` or `!=`."""
     for constraint in constraints:
         name, equal, value = constraint.partition("!=" if "!=" in constraint else "==")
         wanted = equal == "=="
@@ -30,66 +33,75 @@ def meets(node: Node, constraints: Iterable[str]) -> bool:
     return True
 
 
-def overfull(store: Store, node: Node) -> str:
-    """The resources of which the node's tasks hold more than it has; empty if there is room for all."""
-    return _beyond(_held(store, filter(_holds, store.tasks_of_node(node.id))), node)
+def describe_overcommit(store: Store, node: Node) -> str:
+    """Describe the resources that are overcommitted on a node, or return "" if all of its tasks fit."""
+    return _describe_excess_reservations(
+        _sum_reservations(store, filter(_holds_resources, store.tasks_of_node(node.id))), node
+    )
 
 
-def crowded(store: Store, task: Task) -> bool:
-    """Whether the task's node has more tasks of its service than the spec allows."""
+def exceeds_max_replicas(store: Store, task: Task) -> bool:
+    """Return True if the task's node has more tasks of its service than `max_replicas` allows."""
     spec = store.spec_of(task)
-    return spec is not None and 0 < spec.task.placement.max_replicas < 1 + _beside(store, task, task.node_id)
+    return spec is not None and 0 < spec.task.placement.max_replicas < 1 + _count_sibling_tasks(
+        store, task, task.node_id
+    )
 
 
-def _beside(store: Store, task: Task, node_id: str) -> int:
-    """Number of other tasks of the service that are meant to run on the node."""
+def _count_sibling_tasks(store: Store, task: Task, node_id: str) -> int:
+    """Count the other tasks of the same service that are meant to run on the node."""
     others = (one for one in store.tasks_of_service(task.service_id) if one.node_id == node_id and one.id != task.id)
-    return sum(one.is_live and _holds(one) for one in others)
+    return sum(one.is_live and _holds_resources(one) for one in others)
 
 
-def fits(store: Store, task: Task, node: Node) -> bool:
-    """Whether the node could take the task now."""
+def fits_on_node(store: Store, task: Task, node: Node) -> bool:
+    """Return True if the task could be assigned to the node now."""
     spec = store.spec_of(task)
     if spec is None or node.status.state is not NodeState.READY or node.spec.availability is not Availability.ACTIVE:
         return False
-    if task.node_id not in ("", node.id) or not meets(node, spec.task.placement.constraints):
+    if task.node_id not in ("", node.id) or not meets_constraints(node, spec.task.placement.constraints):
         return False
-    if 0 < spec.task.placement.max_replicas <= _beside(store, task, node.id):
+    if 0 < spec.task.placement.max_replicas <= _count_sibling_tasks(store, task, node.id):
         return False
     others = (one for one in store.tasks_of_node(node.id) if one.id != task.id)
-    return not _beyond(_held(store, filter(_holds, others)) + _wanted(spec), node)
+    return not _describe_excess_reservations(
+        _sum_reservations(store, filter(_holds_resources, others)) + _get_reservations(spec), node
+    )
 
 
-def _holds(task: Task) -> bool:
+def _holds_resources(task: Task) -> bool:
     return TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
 
 
-def _held(store: Store, tasks: Iterable[Task]) -> Held:
-    held: Held = Counter()
+def _sum_reservations(store: Store, tasks: Iterable[Task]) -> ResourceAmounts:
+    held: ResourceAmounts = Counter()
     for task in tasks:
         spec = store.spec_of(task)
         if spec is not None:
-            held += _wanted(spec)
+            held += _get_reservations(spec)
         held.update(("item", f"{one.kind}/{item}") for one in task.generic for item in one.items)
     return held
 
 
-def _wanted(spec: ServiceSpec) -> Held:
+def _get_reservations(spec: ServiceSpec) -> ResourceAmounts:
     reserved = spec.task.resources.reservations
-    wanted: Held = Counter({("cpu", ""): reserved.nano_cpus, ("memory", ""): reserved.memory_bytes})
+    wanted: ResourceAmounts = Counter({("cpu", ""): reserved.nano_cpus, ("memory", ""): reserved.memory_bytes})
     for one in reserved.generic:
         wanted["generic", one.kind] += one.amount
-    wanted.update({("port", str(number)) for _, number in node_ports(spec)})
+    wanted.update({("port", str(number)) for _, number in list_host_ports(spec)})
     return wanted
 
 
-def _beyond(held: Held, node: Node) -> str:
+def _describe_excess_reservations(reserved: ResourceAmounts, node: Node) -> str:
     present = node.description.resources
     has = Counter({("cpu", ""): present.nano_cpus, ("memory", ""): present.memory_bytes})
-    has.update({("generic", one.kind): _amount(one) for one in present.generic})
-    over = [key for key, amount in held.items() if amount > (1 if key[0] in ONE_OF_EACH else has[key])]
-    return ", ".join(f"{' '.join(key).strip()} {held[key]}" for key in sorted(over))
+    has.update({("generic", one.kind): _get_resource_amount(one) for one in present.generic})
+    over = [key for key, amount in reserved.items() if amount > (1 if key[0] in EXCLUSIVE_RESOURCE_KINDS else has[key])]
+    return ", ".join(f"{' '.join(key).strip()} {reserved[key]}" for key in sorted(over))
 
 
-def _amount(one: GenericResource) -> int:
-    return len(one.items) or one.amount
+def _get_resource_amount(resource: GenericResource) -> int:
+    return len(resource.items) or resource.amount
+
+
+add_released_names(__name__)

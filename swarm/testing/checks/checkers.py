@@ -1,8 +1,8 @@
-"""Checks a simulated cluster after every turn of every actor, and once its faults are healed.
+"""Checks a simulated cluster after every turn of every actor, and again once its faults are healed.
 
-The checkers keep their own store, apply each committed entry to it once, and compare every manager with it. They
-inspect actors between turns, without asking or changing anything. Each violation is recorded with its time, and ends
-the run.
+The checkers keep a reference store, apply each committed entry to it once, and compare every manager with it. They
+inspect actors between turns, without sending messages or changing state. Each violation is recorded with its time and
+ends the run.
 """
 
 from __future__ import annotations
@@ -16,87 +16,91 @@ import trio
 from attrs import Factory, define, evolve, field
 
 from swarm.actors.raft.messages import ApplyEntries, InstallSnapshot
-from swarm.actors.raft.waiting import never_committed
-from swarm.actors.store.proposals import NUMBER_BYTES
-from swarm.actors.store.snapshots import tables_of
-from swarm.actors.store.store import _Failed
+from swarm.actors.raft.waiting import make_not_committed_error
+from swarm.actors.store.proposals import ENTRY_ID_BYTES
+from swarm.actors.store.snapshots import decode_snapshot
+from swarm.actors.store.store import _EntryFailed
 from swarm.model.audit import AuditPage
-from swarm.model.changes import AppendAudit, Group, Kind
-from swarm.model.codec.changes import decode_groups
+from swarm.model.changes import AppendAudit, Kind, Transaction
+from swarm.model.codec.changes import decode_transactions
 from swarm.model.events import Event
 from swarm.model.ids import TaskId, Version
 from swarm.model.objects import Cluster, Node, StoreObject, Task, Volume
 from swarm.model.specs import ClusterSettings, ReplicatedJob
-from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeReport
-from swarm.model.store.store import Store, kind_of
-from swarm.plan.nodes.liveness import GRACE_PERIODS, JITTER_SHARE_MAX
+from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeReportState
+from swarm.model.store.store import Store, get_kind
+from swarm.moved import add_released_names
+from swarm.plan.nodes.liveness import HEARTBEAT_JITTER_FRACTION_MAX, MISSED_HEARTBEATS_MAX
 from swarm.raft.messages import RaftSnapshot
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
 from swarm.testing.checks.audit import check_audit_records
-from swarm.testing.checks.capacity import crowded, overfull
-from swarm.testing.checks.convergence import Excuse
+from swarm.testing.checks.capacity import describe_overcommit, exceeds_max_replicas
+from swarm.testing.checks.convergence import WaitExemption
 from swarm.testing.checks.files import FileRules
-from swarm.testing.checks.networks import wrong_places
-from swarm.testing.checks.raft import PROMISES as PROMISES  # released here
+from swarm.testing.checks.networks import find_attachment_problem
+from swarm.testing.checks.raft import DURABLE_REPLY_KINDS as DURABLE_REPLY_KINDS  # released here
 from swarm.testing.checks.raft import RaftRules
-from swarm.testing.checks.senders import Senders
+from swarm.testing.checks.senders import SenderRules
 from swarm.testing.checks.slots import SlotRules
-from swarm.testing.checks.updates import too_many_at_once
+from swarm.testing.checks.updates import find_parallelism_violation
 from swarm.testing.executor import SimulatedMachine, SimulatedTask
 from swarm.testing.sim.machine import SimMachine
 
-GIVEN_UP = (TaskState.REJECTED, TaskState.ORPHANED)
-"""States that managers may set for a task that is still running. Another one may come with the removal of its node."""
-FAREWELL_S = 2.0
-"""Seconds in which a removed node's earlier messages may still be answered."""
-Objects: TypeAlias = "dict[tuple[Kind, str], StoreObject]"
+ABANDONED_TASK_STATES = (TaskState.REJECTED, TaskState.ORPHANED)
+"""The states that managers may set for a task that is still running. Removing the task's node may set other states as well.
+"""
+REMOVED_NODE_GRACE_S = 2.0
+"""Seconds during which messages that a removed node sent earlier may still be answered."""
+ObjectsByKey: TypeAlias = "dict[tuple[Kind, str], StoreObject]"
 
 
 @define
 class Checkers:
-    """All checks of a running world."""
+    """The invariant checkers of a running world."""
 
     violations: list[str] = field(factory=list)
     found: trio.Event = field(factory=trio.Event)
-    """Set by the first violation."""
+    """The event that is set on the first violation."""
     store: Store = field(factory=Store)
-    """The reference: every committed entry, applied once."""
+    """The reference store, to which every committed entry is applied once."""
     probes: dict[str, int] = field(factory=dict)
-    """How often each noteworthy situation occurred."""
+    """Coverage counters: the number of times each noteworthy situation occurred."""
     latest_clock: Callable[[], float] = field(default=lambda: 0.0)
-    """The wall clock that is furthest ahead."""
+    """A function that returns the time of the wall clock that is furthest ahead."""
     _once_paused: set[TaskId] = field(factory=set, init=False)
-    """Tasks of global services that were on a node while it was paused."""
+    """The tasks of global services that were on a node while it was paused."""
     on_event: list[Callable[[Event], None]] = field(factory=list)
     on_message: list[Callable[[object], None]] = field(factory=list, kw_only=True)
-    """Called with each message of a peer or an operator that has reached an actor."""
+    """Callbacks for each message from a peer or an operator that reaches an actor."""
     on_restore: list[Callable[[int], None]] = field(factory=list, kw_only=True)
-    """Called with the index of a backup once `store` has been replaced by it."""
-    senders: Senders = field(factory=Senders)
+    """Callbacks that receive the index of a backup after it has been restored into `store`."""
+    senders: SenderRules = field(factory=SenderRules)
     raft: RaftRules = field(factory=RaftRules)
     slots: SlotRules = field(default=Factory(lambda self: SlotRules(self.latest_clock), takes_self=True))
     files: FileRules = field(factory=FileRules)
-    excuses: list[Excuse] = field(factory=list, kw_only=True)
-    """Reasons for which a task may still wait in a converged cluster, such as a start order."""
+    excuses: list[WaitExemption] = field(factory=list, kw_only=True)
+    """Predicates that allow a task to keep waiting in a converged cluster, for example because of a start order."""
     _requested: set[str] = field(factory=set, init=False)
-    """The names of objects that messages have mentioned."""
+    """The object names that have appeared in messages."""
     _entries: dict[int, bytes] = field(factory=dict)
-    """Index to the digest of the entry that was first applied there."""
+    """The digest of the first entry applied at each log index."""
     _touched: dict[int, list[StoreObject | tuple[Kind, str]]] = field(factory=dict)
-    """Index to the objects that the entry wrote, or the keys of those it deleted."""
+    """For each log index, the objects that the entry wrote and the keys of the objects that it deleted."""
     _proposed: dict[str, dict[Any, bool]] = field(factory=dict)
-    """Manager to its pending changes, and whether each one's term was over when it was proposed."""
+    """The pending proposals of each manager, each with whether its term had already ended when it was proposed."""
     _numbers: set[bytes] = field(factory=set)
-    """Numbers of the committed entries."""
+    """The proposal numbers of the committed entries."""
     _void: dict[bytes, str] = field(factory=dict)
-    """Number of an entry to the manager that declared it void."""
+    """For each proposal number, the manager that reported that the proposal would never be committed."""
     _refused: dict[tuple[str, str], float] = field(factory=dict)
-    """(host, removed node) to when the host first accepted a message of the node after learning of its removal."""
+    """For each (host, removed node), the time when the host first accepted a message from the node after learning of
+    its removal.
+    """
 
     @property
     def terms_led(self) -> int:
-        """Number of terms that had a leader."""
+        """The number of terms that had a leader."""
         return self.raft.terms_led
 
     def fail(self, what: str) -> None:
@@ -104,29 +108,29 @@ class Checkers:
         self.found.set()
 
     def probe(self, name: str) -> None:
-        """Count a noteworthy situation."""
+        """Increment the coverage counter of a noteworthy situation."""
         self.probes[name] = self.probes.get(name, 0) + 1
 
     # --- Raft ------------------------------------------------------------------------------------------------------
-    def raft_turn(self, machine: SimMachine, run: str, core: Any) -> None:
+    def check_raft_turn(self, machine: SimMachine, run: str, core: Any) -> None:
         """Check a Raft member after its turn."""
-        for objection in self.raft.turn(machine, run, core):
+        for objection in self.raft.check_turn(machine, run, core):
             self.fail(objection)
 
-    def raft_messages(self, payload: Iterable[bytes], to: int) -> None:
-        """Check a member's messages to another one."""
+    def check_raft_messages(self, payload: Iterable[bytes], to: int) -> None:
+        """Check the messages that a Raft member sends to member `to`."""
         for objection in self.raft.messages(payload, to):
             self.fail(objection)
 
     # --- links -----------------------------------------------------------------------------------------------------
-    def crossed(self, host: str, actor: str, message: Any, caller: Caller, view: Any) -> None:
-        """Check a message from a peer that has reached an actor. `view` is the host's own store; None on a worker."""
+    def check_peer_message(self, host: str, actor: str, message: Any, caller: Caller, view: Any) -> None:
+        """Check a message from a peer that has reached an actor. `view` is the host's own store, or None on a worker."""
         if view is not None and view.cluster is not None and caller.node_id in view.cluster.removed_nodes:
             since = self._refused.setdefault((host, caller.node_id), trio.current_time())
-            if trio.current_time() - since > FAREWELL_S:
-                self.fail(f"{host} {actor}: {type(message).__name__} of {caller}, whose node was removed")
+            if trio.current_time() - since > REMOVED_NODE_GRACE_S:
+                self.fail(f"{host} {actor}: accepted {type(message).__name__} from {caller}, whose node was removed")
         cluster = self.store.cluster
-        objection = self.senders.objection(message, caller, "" if cluster is None else cluster.id)
+        objection = self.senders.find_violation(message, caller, "" if cluster is None else cluster.id)
         if objection:
             self.fail(f"{host} {actor}: {objection}")
         if isinstance(name := getattr(message, "name", None), str):
@@ -135,28 +139,32 @@ class Checkers:
             listener(message)
 
     # --- the store -------------------------------------------------------------------------------------------------
-    def proposals(self, host: str, under_way: Sequence[Any]) -> None:
-        """Check pending proposals after a store actor's turn: none is answered before it is committed.
+    def check_proposals(self, host: str, under_way: Sequence[Any]) -> None:
+        """Check a store actor's pending proposals after its turn.
 
-        A proposal for a term that was already over must never succeed.
+        No proposal may be answered before it is committed, and a proposal for a term that had already ended must never
+        succeed.
         """
         before, term = self._proposed.get(host, {}), self.raft.terms.get(host, 0)
         if not under_way and not before:
             return
+        # Staleness is recorded when a proposal is first seen: one whose term ends later may still be committed.
         proposed = {one: before.get(one, one.term is not None and one.term < term) for one in under_way}
         self._proposed[host] = proposed
         if any(one.later.value is not None for one in proposed):
-            self.fail(f"{host} answered a change before it was committed")
+            self.fail(f"{host} replied to a proposal before it was committed")
         for one, came_late in before.items():
             if came_late and one not in proposed and one.later.value is not None:
-                self.fail(f"{host} made a change of the leader of term {one.term}, asked for when that term was over")
+                self.fail(
+                    f"{host} committed a proposal for term {one.term} that was submitted after that term had ended"
+                )
 
-    def store_turn(self, host: str, message: Any, view: Any) -> None:
-        """Compare a store actor with the reference after it has applied entries."""
+    def check_store_turn(self, host: str, message: Any, view: Any) -> None:
+        """Compare a store actor's state with the reference store after the actor has applied entries."""
         if isinstance(message, InstallSnapshot):
             self.probe("snapshot installed")
-        if isinstance(message, _Failed):
-            self._given_up(host, message.number, message.error)
+        if isinstance(message, _EntryFailed):
+            self._record_failed_proposal(host, message.number, message.error)
         if not isinstance(message, ApplyEntries):
             return
         last: dict[tuple[Kind, str], StoreObject | None] = {}
@@ -164,38 +172,44 @@ class Checkers:
             digest = blake2b(entry.data, digest_size=16).digest()
             known = self._entries.setdefault(entry.index, digest)
             if known != digest:
-                self.fail(f"{host} applied another entry at index {entry.index} than was committed there")
+                self.fail(f"{host} applied an entry at index {entry.index} that differs from the committed entry")
                 return
+            # The first manager to apply an entry advances the reference store. The others are only compared with it.
             if entry.index > self.store.version:
-                self._apply(entry.index, entry.term, entry.data)
+                self._apply_entry(entry.index, entry.term, entry.data)
             for left in self._touched.get(entry.index, ()):
                 if isinstance(left, tuple):
                     last[left] = None
                 else:
-                    last[kind_of(left), left.id] = left
+                    last[get_kind(left), left.id] = left
+        # `view` shows the state after the whole batch, so only the last write to each object can be compared.
         for (kind, id), wanted in last.items():
-            got = look_up(view, kind, id)
+            got = find_store_object(view, kind, id)
             if got != wanted:
-                self.fail(f"{host} at {view.version}: {kind} {id} differs: {got!r} instead of {wanted!r}")
+                self.fail(
+                    f"{host} at store version {view.version}: {kind} {id} differs: got {got!r}, expected {wanted!r}"
+                )
                 return
 
-    def _given_up(self, host: str, number: bytes, error: SwarmError) -> None:
-        """Note a change that was reported as not made.
+    def _record_failed_proposal(self, host: str, proposal_number: bytes, error: SwarmError) -> None:
+        """Record a proposal that was reported as failed.
 
-        If the report was definite, the change must never be committed.
+        If the failure was reported as definite, the proposal must never be committed.
         """
-        if error.code is ErrorCode.NOT_LEADER or error.text == never_committed().text:
-            self._void[number] = host
-            self._check_void(number)
+        if error.code is ErrorCode.NOT_LEADER or error.text == make_not_committed_error().text:
+            self._void[proposal_number] = host
+            self._check_failed_not_committed(proposal_number)
 
-    def _check_void(self, number: bytes) -> None:
-        if number in self._void and number in self._numbers:
-            self.fail(f"{self._void[number]} said of a change that it was not made, and it was")
+    def _check_failed_not_committed(self, proposal_number: bytes) -> None:
+        if proposal_number in self._void and proposal_number in self._numbers:
+            self.fail(
+                f"{self._void[proposal_number]} reported a proposal as definitely failed, but the proposal was committed"
+            )
 
-    def _apply(self, index: int, term: int, data: bytes) -> None:
-        self._numbers.add(data[:NUMBER_BYTES])
-        self._check_void(data[:NUMBER_BYTES])
-        groups: list[Group] = decode_groups(data[NUMBER_BYTES:])
+    def _apply_entry(self, index: int, term: int, data: bytes) -> None:
+        self._numbers.add(data[:ENTRY_ID_BYTES])
+        self._check_failed_not_committed(data[:ENTRY_ID_BYTES])
+        groups: list[Transaction] = decode_transactions(data[ENTRY_ID_BYTES:])
         has_records = any(type(change) is AppendAudit for group in groups for change in group)
         pages = {page.id: page for page in self.store.audit.list_pages()} if has_records else {}
         for objection in check_audit_records(self.store, groups, self._requested):
@@ -207,16 +221,16 @@ class Checkers:
         touched: dict[tuple[Kind, str], StoreObject | tuple[Kind, str]] = {}
         for event in events:
             one = event.after if event.after is not None else event.before
-            assert one is not None, "an event has one side at least"
+            assert one is not None, "an event must have an old or a new object"
             key = (event.kind, one.id)
             touched[key] = event.after if event.after is not None else key
             if event.kind is Kind.TASK:
                 self._check_task(event.before, event.after)
             elif isinstance(event.before, Node):
-                self.slots.node_changed(event.before)
-                self._check_awaited(event.before, event.after, term)
-            self.senders.see(event)
-            for objection in self.files.see(self.store, event):
+                self.slots.record_node_change(event.before)
+                self._check_down_grace_period(event.before, event.after, term)
+            self.senders.record_event(event)
+            for objection in self.files.check_event(self.store, event):
                 self.fail(objection)
             if isinstance(one, Node) and one.spec.availability is Availability.PAUSE:
                 self._once_paused.update(task.id for task in self.store.tasks_of_node(one.id) if not task.slot)
@@ -227,73 +241,83 @@ class Checkers:
             touched |= {(Kind.AUDIT, page.id): page for page in self.store.audit.list_pages()}
         self._touched[index] = list(touched.values())
 
-    def _check_awaited(self, before: Node, after: Any, term: int) -> None:
-        """Check that a leader declares no node DOWN before it has led for a full grace period.
+    def _check_down_grace_period(self, before: Node, after: Any, term: int) -> None:
+        """Check that a leader does not mark a node DOWN before it has led for a full grace period.
 
-        Until then, the node may still find it.
+        Until then, the node may still be looking for the new leader.
         """
         if after is None or after.status.state is not NodeState.DOWN or before.status.state is NodeState.DOWN:
             return
         settings = ClusterSettings() if self.store.cluster is None else self.store.cluster.settings
         led_s = trio.current_time() - self.raft.led_since.get(term, -inf)
-        if led_s < GRACE_PERIODS * (1 - JITTER_SHARE_MAX) * settings.heartbeat_period_s:
+        if led_s < MISSED_HEARTBEATS_MAX * (1 - HEARTBEAT_JITTER_FRACTION_MAX) * settings.heartbeat_period_s:
             name = after.description.hostname or after.id
-            self.fail(f"node {name} was taken for down by a leader that had led for {led_s:.1f} s")
+            self.fail(f"node {name} was marked DOWN by a leader that had been in office for only {led_s:.1f} s")
 
     def _check_task(self, before: Any, after: Any) -> None:
         if after is None:
-            if self._is_up(before):
-                self.fail(f"the record of task {before.id} was deleted while {before.status.state.name} is observed")
+            if self._is_task_active(before):
+                self.fail(
+                    f"the record of task {before.id} was deleted while the task was still {before.status.state.name}"
+                )
             return
         if after.reason is None:
             self.fail(f"task {after.id} is {after.status.state.name} (desired {after.desired.name}) without a reason")
         if before is not None:
             if after.status.state < before.status.state:
-                self.fail(f"task {after.id} went back from {before.status.state.name} to {after.status.state.name}")
+                self.fail(
+                    f"the state of task {after.id} went back from {before.status.state.name} to "
+                    f"{after.status.state.name}"
+                )
             if after.desired < before.desired:
-                self.fail(f"task {after.id}: desired went back from {before.desired.name} to {after.desired.name}")
+                self.fail(
+                    f"the desired state of task {after.id} went back from {before.desired.name} to {after.desired.name}"
+                )
             if before.node_id and after.node_id != before.node_id:
                 self.fail(f"task {after.id} was moved from node {before.node_id} to {after.node_id}")
             if (before.service_id, before.revision, before.slot) != (after.service_id, after.revision, after.slot):
-                self.fail(f"task {after.id} changed its identity")
+                self.fail(f"the service, revision or slot of task {after.id} changed")
             is_gone = bool(after.node_id) and self.store.node(after.node_id) is None
-            if (after.status.state in GIVEN_UP or is_gone) and after.status.state is not before.status.state:
-                self.slots.given_up(self.store, after)
+            if (
+                after.status.state in ABANDONED_TASK_STATES or is_gone
+            ) and after.status.state is not before.status.state:
+                self.slots.record_abandoned_task(self.store, after)
         if after.status.state == TaskState.ASSIGNED and (before is None or before.status.state < TaskState.ASSIGNED):
-            self._check_room(after)
+            self._check_capacity(after)
+        # Job tasks are started with the desired state COMPLETE, all others with RUNNING.
         wanted = TaskState.RUNNING if after.job_iteration is None else TaskState.COMPLETE
         may_run = after.desired == wanted and (before is None or before.desired < wanted)
         if may_run or before is None:
-            for objection in self.slots.decided(self.store, after, may_run=may_run):
+            for objection in self.slots.check_decision(self.store, after, may_run=may_run):
                 self.fail(objection)
         if may_run:
-            self._check_job(after)
+            self._check_job_task(after)
 
-    def _check_room(self, task: Task) -> None:
-        """Check that a task's node has room for all tasks placed there."""
+    def _check_capacity(self, task: Task) -> None:
+        """Check that a task's node has enough capacity for all tasks assigned to it."""
         node = self.store.node(task.node_id)
-        over = "it is gone" if node is None else overfull(self.store, node)
-        if crowded(self.store, task):
-            over = "too many of its service"
+        over = "the node no longer exists" if node is None else describe_overcommit(self.store, node)
+        if exceeds_max_replicas(self.store, task):
+            over = "the service's limit of replicas per node is exceeded"
         if over:
-            self.fail(f"task {task.id} was placed on node {task.node_id}, where there is no room for all: {over}")
+            self.fail(f"task {task.id} was placed on node {task.node_id}, which lacks the capacity for it: {over}")
 
-    def started(self, machine: SimulatedMachine, task: SimulatedTask) -> None:
-        """Check a task that starts on a machine."""
-        for objection in self.slots.started(self.store, task):
+    def check_task_start(self, machine: SimulatedMachine, task: SimulatedTask) -> None:
+        """Check a task that is starting on a simulated host."""
+        for objection in self.slots.check_start(self.store, task):
             self.fail(objection)
         id = task.workload.task_id
-        objection = self.files.objection(id, task.files) or wrong_places(self.store, machine, task)
-        if objection := objection or too_many_at_once(self.store, id, self._once_paused):
+        objection = self.files.find_file_mismatch(id, task.files) or find_attachment_problem(self.store, machine, task)
+        if objection := objection or find_parallelism_violation(self.store, id, self._once_paused):
             self.fail(objection)
 
-    def placed(self, node_id: str, task_id: TaskId, files: Mapping[str, bytes]) -> None:
-        """Check a task's secrets and configs that were placed in a node's memory."""
-        if objection := self.files.placed(self.store, node_id, task_id, files):
+    def check_placed_files(self, node_id: str, task_id: TaskId, files: Mapping[str, bytes]) -> None:
+        """Check the secrets and configs that were placed in a node's memory for a task."""
+        if objection := self.files.find_placement_violation(self.store, node_id, task_id, files):
             self.fail(objection)
 
-    def _check_job(self, task: Task) -> None:
-        """Check that a job repeats no completed slot, and runs no more tasks at a time than allowed."""
+    def _check_job_task(self, task: Task) -> None:
+        """Check that a job does not rerun a completed slot or exceed its concurrency limit."""
         service = self.store.service(task.service_id)
         if service is None or not isinstance(service.spec.mode, ReplicatedJob):
             return
@@ -301,104 +325,117 @@ class Checkers:
         run = [one for one in self.store.tasks_of_service(service.id) if one.job_iteration == task.job_iteration]
         if any(one.slot == task.slot and one.status.state is TaskState.COMPLETE for one in run):
             self.fail(
-                f"slot {task.slot} of job {service.spec.name} was completed, and task {task.id} is to run it again"
+                f"task {task.id} would rerun slot {task.slot} of job {service.spec.name}, which has already completed"
             )
-        busy = [one.id for one in run if one.desired is TaskState.COMPLETE and self._is_up(one)]
+        busy = [one.id for one in run if one.desired is TaskState.COMPLETE and self._is_task_active(one)]
         if len(busy) > most:
-            self.fail(f"{len(busy)} tasks of job {service.spec.name} may run at a time, {most} are allowed")
+            self.fail(f"job {service.spec.name} has {len(busy)} concurrent tasks, but the limit is {most}")
 
-    def _is_up(self, task: Task) -> bool:
-        """Whether the task is placed and has not ended, on a node that can report it."""
+    def _is_task_active(self, task: Task) -> bool:
+        """Return True if the task is assigned and has not finished, and its node is able to report on it."""
         is_placed = TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
-        return is_placed and self.slots.is_present(self.store.node(task.node_id))
+        return is_placed and self.slots.is_available(self.store.node(task.node_id))
 
     # --- at the end, and after a restore -----------------------------------------------------------------------------
-    def compare(self, host: str, view: Any) -> None:
-        """Check that an up-to-date manager holds the same objects as the reference."""
-        self._compare(host, _by_key(self.store.dump()), _by_key(view.dump()))
+    def compare_store(self, host: str, view: Any) -> None:
+        """Check that an up-to-date manager holds the same objects as the reference store."""
+        self._compare_objects(host, _index_by_key(self.store.dump()), _index_by_key(view.dump()))
 
-    def _compare(self, where: str, mine: Objects, theirs: Objects) -> None:
-        for key in sorted(mine.keys() | theirs.keys()):
-            if mine.get(key) != theirs.get(key):
-                self.fail(f"{where}: {key} differs: {theirs.get(key)!r} instead of {mine.get(key)!r}")
+    def _compare_objects(self, label: str, expected: ObjectsByKey, actual: ObjectsByKey) -> None:
+        for key in sorted(expected.keys() | actual.keys()):
+            if expected.get(key) != actual.get(key):
+                self.fail(f"{label}: {key} differs: got {actual.get(key)!r}, expected {expected.get(key)!r}")
                 return
 
-    async def restored(self, body: bytes, index: int, snapshot: RaftSnapshot) -> None:
-        """Check a restored cluster.
+    async def check_restore(self, body: bytes, index: int, snapshot: RaftSnapshot) -> None:
+        """Check a cluster that was restored from a backup taken at `index`, and reset the checkers to that state.
 
-        It continues from a backup taken at `index`; later entries, and all terms, are void. The backup must hold every
-        object as of its moment. All of them must be restored, except the managers and their tasks.
+        Later entries and all Raft terms are discarded. The backup must hold every object as it was at `index`. All of
+        those objects must be restored, except the managers and their tasks.
         """
-        then = self._as_of(index)
+        then = self._get_objects_at(index)
         saved, self.store = Store(), Store()
-        saved.replace(await tables_of([body]), Version(index))
-        self.store.replace(await tables_of(snapshot.chunks), Version(snapshot.meta.index))
-        self._compare(f"the backup of {index}", then, _by_key(saved.dump()))
+        saved.replace(await decode_snapshot([body]), Version(index))
+        self.store.replace(await decode_snapshot(snapshot.chunks), Version(snapshot.meta.index))
+        self._compare_objects(f"the backup at index {index}", then, _index_by_key(saved.dump()))
         managers = {
             one.id
             for one in then.values()
             if isinstance(one, Node) and Role.MANAGER in (one.role, one.spec.desired_role)
         }
-        now = _by_key(self.store.dump())
+        now = _index_by_key(self.store.dump())
         for key, one in then.items():
             if isinstance(one, AuditPage) and isinstance(page := now.get(key), AuditPage):
                 now[key] = evolve(one, records=page.records[: len(one.records)])  # the restore may add records
             if isinstance(one, Cluster) or (isinstance(one, Task) and one.node_id in managers):
                 continue
             wanted = None if one.id in managers else one
-            if _drop_distrusted(now.get(key)) != _drop_distrusted(wanted):
-                self.fail(f"restored: {key} differs: {now.get(key)!r} instead of {wanted!r}")
+            if _strip_reset_fields(now.get(key)) != _strip_reset_fields(wanted):
+                self.fail(f"after the restore, {key} differs: got {now.get(key)!r}, expected {wanted!r}")
         for node in self.store.nodes():
-            self.senders.see(Event(Kind.NODE, None, node))
+            self.senders.record_event(Event(Kind.NODE, None, node))
         self._entries.clear()
         self._proposed.clear()
         self.raft = RaftRules(terms_led=self.raft.terms_led)
-        self.slots.restored(self.store)
-        self.files.restored(self.store)
+        self.slots.reset_after_restore(self.store)
+        self.files.reset_after_restore(self.store)
         self._touched = {self.store.version: list(self.store.dump())}
         for listener in self.on_restore:
             listener(index)
 
-    def _as_of(self, index: int) -> Objects:
-        """Every object as it was after the entry at `index`."""
-        objects: Objects = {}
+    def _get_objects_at(self, index: int) -> ObjectsByKey:
+        """Return every object as it was after the entry at `index`."""
+        objects: ObjectsByKey = {}
         for number, left in self._touched.items():
             for one in left if number <= index else ():
                 if isinstance(one, tuple):
                     objects.pop(one, None)
                 else:
-                    objects[kind_of(one), one.id] = one
+                    objects[get_kind(one), one.id] = one
         return objects
 
 
-def _drop_distrusted(one: StoreObject | None) -> object:
-    """Return an object without what a restore resets, because nodes may know better where volume data is."""
-    if isinstance(one, Node):
-        return evolve(one, version=Version(0), volume_report=VolumeReport.NONE)
-    if isinstance(one, Volume):
-        return None if one.is_unlisted else (one.nodes, one.copies.rule, one.copies.kept)
-    return one
+def _strip_reset_fields(stored_object: StoreObject | None) -> object:
+    """Return a copy of the object without the fields that a restore resets.
+
+    A restore resets them because nodes may have newer information on volume locations than the backup.
+    """
+    if isinstance(stored_object, Node):
+        return evolve(stored_object, version=Version(0), volume_report=VolumeReportState.NONE)
+    if isinstance(stored_object, Volume):
+        return (
+            None
+            if stored_object.is_unlisted
+            else (stored_object.nodes, stored_object.copies.rule, stored_object.copies.kept)
+        )
+    return stored_object
 
 
-def _by_key(objects: Iterable[StoreObject]) -> Objects:
-    return {(kind_of(one), one.id): one for one in objects}
+def _index_by_key(objects: Iterable[StoreObject]) -> ObjectsByKey:
+    return {(get_kind(one), one.id): one for one in objects}
 
 
-def look_up(view: Any, kind: Kind, id: str) -> StoreObject | None:
-    """The object with this kind and key in a snapshot."""
-    found: StoreObject | None = _FINDERS[kind](view, id) if kind in _FINDERS else view.cluster
+def find_store_object(view: Any, kind: Kind, id: str) -> StoreObject | None:
+    """Return the object with this kind and ID in a store view, or None if there is none."""
+    found: StoreObject | None = (
+        _LOOKUP_FUNCTIONS_BY_KIND[kind](view, id) if kind in _LOOKUP_FUNCTIONS_BY_KIND else view.cluster
+    )
     return found
 
 
-_FINDERS: Mapping[Kind, Callable[[Any, str], Any]] = {
+_LOOKUP_FUNCTIONS_BY_KIND: Mapping[Kind, Callable[[Any, str], Any]] = {
     Kind.TASK: lambda view, id: view.task(id),
     Kind.NODE: lambda view, id: view.node(id),
     Kind.SERVICE: lambda view, id: view.service(id),
     Kind.REVISION: lambda view, id: view.revision(id.rpartition(".")[0], int(id.rpartition(".")[2])),
     Kind.FILE: lambda view, id: view.files.find(id),
-    Kind.NETWORK: lambda view, id: view.networks.named(id),
-    Kind.VOLUME: lambda view, id: view.volumes.named(id),
-    Kind.DRIVER_VOLUME: lambda view, id: view.volumes.of_drivers.named(id),
+    Kind.NETWORK: lambda view, id: view.networks.get_by_name(id),
+    Kind.VOLUME: lambda view, id: view.volumes.get_by_name(id),
+    Kind.DRIVER_VOLUME: lambda view, id: view.volumes.of_drivers.get_by_name(id),
     Kind.AUDIT: lambda view, id: next((page for page in view.audit.list_pages() if page.id == id), None),
 }
-"""They take a `StoreView`, given as Any since ids have types of their own."""
+"""The lookup function for each object kind. The `StoreView` argument is typed as Any because each kind has its own ID type.
+"""
+
+
+add_released_names(__name__)

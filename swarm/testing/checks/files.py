@@ -1,7 +1,8 @@
-"""Checks secrets and configs: what each task must get, which nodes may have them, and how long versions are kept.
+"""Checks secrets and configs: which files each task must get, which nodes may hold them, and how long versions are kept.
 
-The files of a task are determined when its record is created. The checker notes their content from the committed
-entries at that moment. So a version that was removed later, or created again under the same number, excuses nothing.
+A task's files are determined when its record is created, and the checker records their content from the committed
+entries at that point. Removing a version later, or recreating it with the same number, does not change what the task
+must get.
 """
 
 from __future__ import annotations
@@ -13,60 +14,68 @@ from attrs import define, field
 
 from swarm.model.events import Event
 from swarm.model.ids import TaskId
-from swarm.model.objects import ClusterFile, Revision, Task, revision_key, used_key
+from swarm.model.objects import ClusterFile, Revision, Task, make_reference_key, make_revision_key
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.store.store import Store
+from swarm.moved import add_released_names
 
-Due: TypeAlias = "Mapping[str, bytes]"
-"""Relative path to content."""
+ExpectedFiles: TypeAlias = "Mapping[str, bytes]"
+"""The content of a task's files, by relative path."""
 
 
 @define
 class FileRules:
-    """Secrets and configs according to the committed entries."""
+    """Tracks secrets and configs through the committed entries, and checks how they are used."""
 
     _content: dict[str, bytes] = field(factory=dict, repr=False)
-    """Content of every stored version, by its store key."""
-    _named: dict[str, Due] = field(factory=dict, repr=False)
-    """Files that each revision's tasks get, by the revision's store key. Revisions without files are left out."""
-    _due: dict[TaskId, Due] = field(factory=dict, repr=False)
-    """Files that each task gets, if any. Never deleted, since a disconnected node may start the task late."""
+    """The content of every stored version, by store key."""
+    _named: dict[str, ExpectedFiles] = field(factory=dict, repr=False)
+    """The files that each revision's tasks must get, by the revision's store key. Revisions without files are omitted."""
+    _due: dict[TaskId, ExpectedFiles] = field(factory=dict, repr=False)
+    """The files that each task must get, if any. Entries are never deleted, because a disconnected node may start the
+    task late.
+    """
 
-    def see(self, store: Store, event: Event) -> Iterator[str]:
-        """Process one change of an entry that `store` has applied completely. Yields violations."""
+    def check_event(self, store: Store, event: Event) -> Iterator[str]:
+        """Process one event of an entry that `store` has fully applied, and yield any violations."""
         before, after = event.before, event.after
         match event.object:
             case ClusterFile() as file if after is None:
                 self._content.pop(file.id, None)
-                yield from self._removed(store, file)
+                yield from self._check_removed_version(store, file)
             case ClusterFile() as file:
                 self._content[file.id] = file.data
-                yield from self._made(store, file)
+                yield from self._check_created_version(store, file)
             case Revision() as revision if before is None and revision.spec.task.files:
-                self._name(revision)
+                self._record_revision_files(revision)
             case Task() as task if before is None:
-                self._owe(task)
+                self._record_task_files(task)
 
-    def _name(self, revision: Revision) -> None:
+    def _record_revision_files(self, revision: Revision) -> None:
         task = revision.spec.task
         # A restored backup may hold old revisions whose versions are gone.
         self._named[revision.id] = {
-            use.place(task.runtime): self._content.get(used_key(use), b"") for use in task.files
+            use.get_relative_path(task.runtime): self._content.get(make_reference_key(use), b"") for use in task.files
         }
 
-    def _owe(self, task: Task) -> None:
-        due = self._named.get(revision_key(task.service_id, task.revision))
+    def _record_task_files(self, task: Task) -> None:
+        due = self._named.get(make_revision_key(task.service_id, task.revision))
         if due is not None:
             self._due[task.id] = due
 
-    def _made(self, store: Store, file: ClusterFile) -> Iterator[str]:
-        """Check that no revision used a version before it existed, and that all users of the name get new content."""
-        for revision in store.files.users(file):
+    def _check_created_version(self, store: Store, file: ClusterFile) -> Iterator[str]:
+        """Check that no revision used this version before it existed, and that all consumers of the name get the new
+        content.
+        """
+        for revision in store.files.get_consumers(file):
             if revision.version < file.version:
-                yield f"{file.id} is made, and revision {revision.id} named another content by that number before"
-        if store.files.newest(file.kind, file.name) is not file:
+                yield (
+                    f"{file.id} was created, but the earlier revision {revision.id} already uses that version "
+                    "number for different content"
+                )
+        if store.files.get_latest(file.kind, file.name) is not file:
             return  # it was removed again, or replaced by the next version, in the same entry
-        for revision in store.files.revisions(file.kind, file.name):
+        for revision in store.files.find_name_consumers(file.kind, file.name):
             service = store.service(revision.service_id)
             if (
                 service is None
@@ -75,53 +84,67 @@ class FileRules:
             ):
                 continue
             for use in revision.spec.task.files:
-                used = store.files.used(use)
+                used = store.files.resolve_reference(use)
                 if (use.kind, use.name) == (file.kind, file.name) and (used is None or used.data != file.data):
-                    yield f"{file.id} is the newest version, and service {service.spec.name} goes on with {use.number}"
+                    yield (
+                        f"{file.id} is the newest version, but service {service.spec.name} still uses version "
+                        f"{use.number}"
+                    )
 
-    def _removed(self, store: Store, file: ClusterFile) -> Iterator[str]:
-        """Check a removal. Operators may remove unused names, and an old version may go when no revision uses it."""
+    def _check_removed_version(self, store: Store, file: ClusterFile) -> Iterator[str]:
+        """Check the removal of a version. Operators may remove unused names, and an old version may be removed once no
+        revision uses it.
+        """
         if store.files.find(file.id) is not None:
             return  # the same entry has created it again
-        newest = store.files.newest(file.kind, file.name)
+        newest = store.files.get_latest(file.kind, file.name)
         is_kept = newest is not None and newest.version < store.version
-        for revision in store.files.users(file):
+        for revision in store.files.get_consumers(file):
             service = store.service(revision.service_id)
             if is_kept or (service is not None and service.may_start(revision.number)):
-                yield f"{file.id} was removed, and revision {revision.id} names it"
+                yield f"{file.id} was removed, but revision {revision.id} still refers to it"
 
     # --- machines --------------------------------------------------------------------------------------------------
-    def placed(self, store: Store, node_id: str, task_id: TaskId, files: Due) -> str:
-        """The violation in files that were placed in a node's memory for a task; empty if there is none."""
+    def find_placement_violation(self, store: Store, node_id: str, task_id: TaskId, files: ExpectedFiles) -> str:
+        """Return the violation in the files placed in a node's memory for a task, or "" if there is none."""
         task = store.task(task_id)
         if task is not None and task.node_id != node_id:
-            return f"node {node_id} has files of task {task_id}, which is on node {task.node_id}"
-        return self.objection(task_id, files)
+            return (
+                f"node {node_id} holds secrets or configs of task {task_id}, which is assigned to node {task.node_id}"
+            )
+        return self.find_file_mismatch(task_id, files)
 
-    def objection(self, task_id: TaskId, found: Due) -> str:
-        """How the files that a task found differ from those it must get; empty if they do not."""
+    def find_file_mismatch(self, task_id: TaskId, found: ExpectedFiles) -> str:
+        """Describe how the files that a task found differ from the expected ones, or return "" if they match."""
         due = self._due.get(task_id, {})
         if found.keys() != due.keys():
-            return f"task {task_id} found the files {sorted(found)} and was to get {sorted(due)}"
+            return f"task {task_id} received the files {sorted(found)}, expected {sorted(due)}"
         wrong = sorted(place for place, data in due.items() if data != found[place])
-        return f"task {task_id} found another content in {wrong}" if wrong else ""
+        return f"task {task_id} received the wrong content in the files {wrong}" if wrong else ""
 
     # --- at the end, and after a restore -----------------------------------------------------------------------------
-    def unsettled(self, store: Store, running: Iterable[TaskId], memory: Mapping[TaskId, Due]) -> str:
-        """Why a machine's memory does not hold exactly the files of its running tasks; empty when it does."""
+    def find_memory_mismatch(
+        self, store: Store, running: Iterable[TaskId], memory: Mapping[TaskId, ExpectedFiles]
+    ) -> str:
+        """Return why a host's memory does not hold exactly the files of its running tasks, or "" if it does."""
         for task_id, files in memory.items():
             task = store.task(task_id)
             if task is None or task.status.state.is_terminal:
-                return f"there still are files of task {task_id}, which is over"
-            if objection := self.objection(task_id, files):
+                return f"the secrets or configs of task {task_id} are still in memory although the task has finished"
+            if objection := self.find_file_mismatch(task_id, files):
                 return objection
         missing = sorted(id for id in running if id in self._due and id not in memory)
-        return f"the files of {missing} are gone, and these tasks run" if missing else ""
+        return f"the secrets or configs of the running tasks {missing} are missing" if missing else ""
 
-    def restored(self, store: Store) -> None:
-        """Continue from a restored backup. The files of existing tasks stay as they were; later revisions are void."""
+    def reset_after_restore(self, store: Store) -> None:
+        """Continue from a restored backup. Existing tasks keep their expected files; revisions newer than the backup
+        are discarded.
+        """
         self._content = {file.id: file.data for file in store.files.all()}
         self._named.clear()
         for object in store.dump():
             if isinstance(object, Revision) and object.spec.task.files:
-                self._name(object)
+                self._record_revision_files(object)
+
+
+add_released_names(__name__)

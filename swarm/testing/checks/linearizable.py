@@ -1,11 +1,13 @@
-"""Checks whether a recorded history of registers is linearizable, and reports the operation that no order explains.
+"""Checks whether a recorded history of register operations is linearizable, and reports the operations that fit no
+valid order.
 
-In a linearizable history, each operation takes effect at one moment between its start and its end, and every read
-returns the value last written. The search is that of Wing and Gong, with Lowe's memory of visited states. Registers are
-checked one by one, since linearizability is local (Herlihy and Wing 1990, theorem 1). An operation of unknown outcome
-may take effect at any time after its start, or never. Pure; uses neither trio nor files.
+In a linearizable history, each operation takes effect at one instant between its start and its end, and every read
+returns the value last written. The search is Wing and Gong's algorithm, with Lowe's memoization of visited states.
+Registers are checked one by one, since linearizability is a local property (Herlihy and Wing 1990, theorem 1). An
+operation with an unknown outcome may take effect at any time after its start, or never. This module uses neither trio
+nor files.
 
-Histories are JSON lines: `Operation.to_line`, `Operation.from_line`.
+Histories are stored as JSON lines; see `Operation.to_line` and `Operation.from_line`.
 """
 
 from __future__ import annotations
@@ -18,10 +20,12 @@ from math import inf
 
 from attrs import asdict, evolve, frozen
 
-STEPS_MAX = 2_000_000
-"""Most steps of the search in one register, about ten seconds.
+from swarm.moved import add_released_names
 
-A history with distinct values needs a few per operation.
+SEARCH_STEPS_MAX = 2_000_000
+"""The maximum number of search steps for one register, which take about ten seconds.
+
+A history with distinct values needs a few steps per operation.
 """
 
 
@@ -33,22 +37,22 @@ class OperationKind(StrEnum):
 
 
 Kind = OperationKind
-"""The released name."""
+"""The released name of `OperationKind`, kept as an alias."""
 
 
-class Result(StrEnum):
-    """The client's knowledge of the outcome."""
+class OperationResult(StrEnum):
+    """The outcome of an operation, as far as the client knows."""
 
     OK = "ok"
     FAIL = "fail"
     """The operation did not take effect, and never will."""
     UNKNOWN = "unknown"
-    """The answer was lost. The operation may have taken effect, may still do so, or never will."""
+    """The reply was lost. The operation may have taken effect, may still do so, or may never do so."""
 
 
 @frozen
 class Operation:
-    """One client's call. Times are in seconds of one clock; `end` is when the answer arrived."""
+    """One call by a client. All times are in seconds on the same clock; `end` is when the reply arrived."""
 
     client: str
     register: str
@@ -57,7 +61,7 @@ class Operation:
     """The value written or read. None stands for a register that was never written."""
     start: float
     end: float
-    result: Result = Result.OK
+    result: OperationResult = OperationResult.OK
     expected: str | None = None
     """The value that a swap replaces."""
 
@@ -66,9 +70,9 @@ class Operation:
 
     @classmethod
     def from_line(cls, line: str) -> Operation:
-        """The operation in a line from `to_line`."""
+        """Parse a line produced by `to_line`."""
         fields = json.loads(line)
-        return cls(**{**fields, "kind": OperationKind(fields["kind"]), "result": Result(fields["result"])})
+        return cls(**{**fields, "kind": OperationKind(fields["kind"]), "result": OperationResult(fields["result"])})
 
     def __str__(self) -> str:
         what = f"{self.expected!r} -> {self.value!r}" if self.kind is OperationKind.SWAP else repr(self.value)
@@ -76,14 +80,14 @@ class Operation:
 
 
 @frozen
-class Violation:
-    """A register whose history no order explains."""
+class LinearizabilityViolation:
+    """A register whose history has no valid linearization."""
 
     register: str
     stuck: tuple[Operation, ...]
-    """The operations of which one would have to come next after the longest explanation."""
+    """The operations that could come next after the longest valid prefix, none of which fits."""
     explained: tuple[Operation, ...]
-    """The longest explanation, in order of effect. Its last operations show the register's value."""
+    """The longest valid prefix, in the order of taking effect. Its last operations show the register's value."""
 
     def __str__(self) -> str:
         before = "\n".join(f"    {operation}" for operation in self.explained[-5:])
@@ -94,15 +98,22 @@ class Violation:
         )
 
 
-class TooHard(Exception):
-    """The search took too long: too many operations at once, or too many with the same value and unknown outcome."""
+class SearchLimitExceeded(Exception):
+    """The search exceeded its step limit: too many operations are concurrent, or have the same value and an unknown
+    outcome.
+    """
 
 
-def check(history: Iterable[Operation], initial: str | None = None) -> Violation | None:
-    """The first violation by name of register; None when the history is linearizable. Raises `TooHard`."""
+def find_linearizability_violation(
+    history: Iterable[Operation], initial: str | None = None
+) -> LinearizabilityViolation | None:
+    """Return the first violation in order of register name, or None if the history is linearizable.
+
+    Raise `SearchLimitExceeded` if the search takes too many steps.
+    """
     registers: defaultdict[str, list[Operation]] = defaultdict(list)
     for operation in history:
-        if operation.result is not Result.FAIL:
+        if operation.result is not OperationResult.FAIL:
             registers[operation.register].append(operation)
     for register in sorted(registers):
         found = _check_register(registers[register], initial)
@@ -112,26 +123,29 @@ def check(history: Iterable[Operation], initial: str | None = None) -> Violation
 
 
 # --- operations of unknown outcome ---------------------------------------------------------------------------------
-def _settle(operations: Sequence[Operation], initial: str | None) -> list[Operation]:
-    """The operations for the search, with unknown outcomes decided where the values allow it.
+def _resolve_unknown_outcomes(operations: Sequence[Operation], initial: str | None) -> list[Operation]:
+    """Return the operations to search, with unknown outcomes resolved where the values allow it.
 
-    Reads of unknown outcome are dropped. If only one operation can have written a value, there are two cases. If a
-    certain operation saw the value, the write took effect before that operation's end. If none did, the write can be
-    left out.
+    Reads with an unknown outcome are dropped. If only one operation can have written a value, there are two cases. If a
+    successful operation observed the value, the write took effect before that operation ended. If none did, the write
+    can be omitted.
     """
-    known = [operation for operation in operations if operation.result is Result.OK]
-    unknown = [item for item in operations if item.result is Result.UNKNOWN and item.kind is not OperationKind.READ]
+    known = [operation for operation in operations if operation.result is OperationResult.OK]
+    unknown = [
+        item for item in operations if item.result is OperationResult.UNKNOWN and item.kind is not OperationKind.READ
+    ]
     writers = Counter(operation.value for operation in operations if operation.kind is not OperationKind.READ)
     writers[initial] += 1
     seen: dict[str | None, float] = {}
     for operation in known:
-        _see(seen, operation)
+        _record_observed_value(seen, operation)
+    # Repeat until nothing changes: a resolved swap observes its expected value, which may resolve another write.
     while True:
         open_ones: list[Operation] = []
         for operation in unknown:
             if writers[operation.value] == 1 and operation.value in seen:
-                settled = evolve(operation, end=max(seen[operation.value], operation.start), result=Result.OK)
-                _see(seen, settled)
+                settled = evolve(operation, end=max(seen[operation.value], operation.start), result=OperationResult.OK)
+                _record_observed_value(seen, settled)
                 known.append(settled)
             else:
                 open_ones.append(operation)
@@ -145,23 +159,24 @@ def _settle(operations: Sequence[Operation], initial: str | None) -> list[Operat
     return known + [evolve(operation, end=inf) for operation in unknown]
 
 
-def _see(seen: dict[str | None, float], operation: Operation) -> None:
+def _record_observed_value(seen: dict[str | None, float], operation: Operation) -> None:
     if operation.kind is not OperationKind.WRITE:
         value = operation.value if operation.kind is OperationKind.READ else operation.expected
         seen[value] = min(seen.get(value, inf), operation.end)
 
 
 # --- the search ----------------------------------------------------------------------------------------------------
-def _check_register(operations: Sequence[Operation], initial: str | None) -> Violation | None:
-    ordered = sorted(_settle(operations, initial), key=lambda item: (item.start, item.end))
-    return _Search(ordered).run(initial)
+def _check_register(operations: Sequence[Operation], initial: str | None) -> LinearizabilityViolation | None:
+    ordered = sorted(_resolve_unknown_outcomes(operations, initial), key=lambda item: (item.start, item.end))
+    return _LinearizationSearch(ordered).run(initial)
 
 
 @frozen
-class _Place:
-    """The progress of an explanation: which operations took effect, and the register's value.
+class _SearchState:
+    """A state of the search: the operations that have taken effect, and the register's value.
 
-    All operations before `low` did, and later ones as in `mask` (bit 0 is `low`).
+    All operations before index `low` have taken effect. `mask` has a bit set for each later one that has (bit 0 is
+    `low`).
     """
 
     low: int
@@ -169,67 +184,73 @@ class _Place:
     value: str | None
 
 
-class _Search:
+class _LinearizationSearch:
     """A depth-first search over the next operation to take effect. No state is visited twice."""
 
     def __init__(self, ordered: Sequence[Operation]) -> None:
         self._ordered = ordered
-        self._certain = sum(operation.result is Result.OK for operation in ordered)
+        self._certain = sum(operation.result is OperationResult.OK for operation in ordered)
         self._path: list[Operation] = []
         self._best: list[Operation] = []
         self._best_stuck: list[Operation] = []
 
-    def run(self, initial: str | None) -> Violation | None:
-        """Search for an order of all certain operations. None if there is one."""
-        place = _Place(0, 0, initial)
+    def run(self, initial: str | None) -> LinearizabilityViolation | None:
+        """Search for a valid order of all successful operations. Return None if one exists, otherwise the violation."""
+        place = _SearchState(0, 0, initial)
         tried = {place}
-        stack = [(self._choices(place), 0)]
+        stack = [(self._list_next_steps(place), 0)]
         steps = done = 0
         while done < self._certain:
             steps += 1
-            if steps > STEPS_MAX:
-                raise TooHard(f"{len(self._ordered)} operations on {self._ordered[0].register}: {STEPS_MAX} steps")
+            if steps > SEARCH_STEPS_MAX:
+                raise SearchLimitExceeded(
+                    f"the search exceeded {SEARCH_STEPS_MAX} steps for {len(self._ordered)} operations on "
+                    f"register {self._ordered[0].register}"
+                )
             choices, _ = stack[-1]
             if not choices:
+                # Dead end: backtrack.
                 stack.pop()
                 if not stack:
-                    return Violation(self._ordered[0].register, tuple(self._best_stuck), tuple(self._best))
-                done -= self._path.pop().result is Result.OK
+                    return LinearizabilityViolation(
+                        self._ordered[0].register, tuple(self._best_stuck), tuple(self._best)
+                    )
+                done -= self._path.pop().result is OperationResult.OK
                 continue
             at, following = choices.pop()
             if following in tried:
                 continue
             tried.add(following)
             self._path.append(self._ordered[at])
-            done += self._ordered[at].result is Result.OK
-            stack.append((self._choices(following), at))
+            done += self._ordered[at].result is OperationResult.OK
+            stack.append((self._list_next_steps(following), at))
         return None
 
-    def _choices(self, place: _Place) -> list[tuple[int, _Place]]:
-        """The possible next operations, best choice last.
+    def _list_next_steps(self, state: _SearchState) -> list[tuple[int, _SearchState]]:
+        """Return the possible next operations with their resulting states, best choice last.
 
-        A read that fits now is the only choice, since it changes nothing.
+        A read that matches the current value is returned as the only choice, since it changes nothing.
         """
-        candidates = self._candidates(place)
-        fitting: list[tuple[int, _Place]] = []
+        candidates = self._list_candidate_operations(state)
+        fitting: list[tuple[int, _SearchState]] = []
         for at in candidates:
             operation = self._ordered[at]
             if operation.kind is OperationKind.READ:
-                if operation.value == place.value:
-                    return [(at, _taken(place, at, place.value))]
-            elif operation.kind is OperationKind.WRITE or operation.expected == place.value:
-                fitting.append((at, _taken(place, at, operation.value)))
+                if operation.value == state.value:
+                    return [(at, _advance_state(state, at, state.value))]
+            elif operation.kind is OperationKind.WRITE or operation.expected == state.value:
+                fitting.append((at, _advance_state(state, at, operation.value)))
         if not fitting and len(self._path) >= len(self._best):
             self._best, self._best_stuck = list(self._path), [self._ordered[at] for at in candidates]
         fitting.sort(key=lambda choice: -self._ordered[choice[0]].end)
         return fitting
 
-    def _candidates(self, place: _Place) -> list[int]:
-        """Operations that began before any of the remaining ones ended."""
+    def _list_candidate_operations(self, state: _SearchState) -> list[int]:
+        """Return the indexes of the remaining operations that started before any remaining operation ended."""
         found: list[int] = []
         first_end = inf
-        mask = place.mask
-        for at in range(place.low, len(self._ordered)):
+        mask = state.mask
+        for at in range(state.low, len(self._ordered)):
             operation = self._ordered[at]
             if operation.start > first_end:
                 break
@@ -240,8 +261,12 @@ class _Search:
         return [at for at in found if self._ordered[at].start <= first_end]
 
 
-def _taken(place: _Place, at: int, value: str | None) -> _Place:
-    low, mask = place.low, place.mask | 1 << (at - place.low)
+def _advance_state(state: _SearchState, index: int, value: str | None) -> _SearchState:
+    # Shift out the leading run of applied operations, so that equal states compare equal.
+    low, mask = state.low, state.mask | 1 << (index - state.low)
     while mask & 1:
         low, mask = low + 1, mask >> 1
-    return _Place(low, mask, value)
+    return _SearchState(low, mask, value)
+
+
+add_released_names(__name__)

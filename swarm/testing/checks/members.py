@@ -1,7 +1,7 @@
-"""Checks that Raft membership changes one step at a time, and that snapshots hold the membership of their moment.
+"""Checks that Raft membership changes one step at a time, and that each snapshot holds the membership at its index.
 
-A member's log is inspected after each of its turns. A leader's new membership entry is checked against what was
-committed, and a new snapshot against the memberships committed before it.
+A member's log is inspected after each of its turns. A leader's new membership entry is checked against the commit
+index, and a new snapshot against the memberships committed before it.
 """
 
 from __future__ import annotations
@@ -11,20 +11,22 @@ from typing import Any
 
 from attrs import define, field
 
+from swarm.moved import add_released_names
+
 
 @define
 class MembershipRules:
-    """The memberships seen in all members' logs."""
+    """Tracks the memberships in the logs of all Raft members, and checks how they change."""
 
     _committed: dict[int, Any] = field(factory=dict)
-    """Index of each committed membership entry to its membership."""
+    """The committed memberships, by log index."""
     _newest: dict[str, int] = field(factory=dict)
-    """A member's run to the index of the newest membership entry in its log."""
+    """For each incarnation of a member, the index of the newest membership entry in its log."""
     _snapshots: dict[str, int] = field(factory=dict)
-    """A member's run to the index of its newest snapshot."""
+    """For each incarnation of a member, the index of its newest snapshot."""
 
-    def objection(self, run: str, core: Any) -> str:
-        """The violation after a member's turn; empty if there is none."""
+    def find_violation(self, run: str, core: Any) -> str:
+        """Return the violation found after a member's turn, or "" if there is none."""
         log = core._state.log
         newest, before = log.membership_index, self._newest.get(run)
         self._newest[run] = newest
@@ -32,17 +34,25 @@ class MembershipRules:
             self._committed.setdefault(newest, log.membership)
         if self._snapshots.get(run) != log.snapshot.index:
             self._snapshots[run] = log.snapshot.index
-            if log.snapshot.membership != self._as_of(log.snapshot.index, log.snapshot.membership):
-                return f"has a snapshot of {log.snapshot.index} with the members of another moment"
+            if log.snapshot.membership != self._get_membership_at(log.snapshot.index, log.snapshot.membership):
+                return (
+                    f"has a snapshot at index {log.snapshot.index} whose membership differs from the one committed "
+                    "at that index"
+                )
         if before is None or newest <= before or not core.is_leader:
             return ""
         if before > log.commit:
-            return f"changed the members at {newest}, and the change at {before} was not committed"
+            return (
+                f"changed the membership at index {newest} before the previous change at index {before} was committed"
+            )
         if log.term_at(log.commit) != core.term:
-            return f"changed the members at {newest} before it had committed anything in term {core.term}"
+            return f"changed the membership at index {newest} before committing any entry in term {core.term}"
         return ""
 
-    def _as_of(self, index: int, default: Any) -> Any:
+    def _get_membership_at(self, index: int, default: Any) -> Any:
         known = sorted(self._committed)
         place = bisect_right(known, index)
         return self._committed[known[place - 1]] if place else default
+
+
+add_released_names(__name__)

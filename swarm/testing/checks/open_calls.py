@@ -1,6 +1,7 @@
-"""Checks that no call stays open on one side only: when a caller gives up, the other side must stop its work.
+"""Checks that no call is left half open: when a caller cancels, the serving side must stop its work.
 
-Once nothing is in transit, the calls that one end serves must be among those that the other end still waits for.
+Once nothing is in transit, the calls that one end is serving must be a subset of the calls that the other end is
+waiting for.
 """
 
 from __future__ import annotations
@@ -8,15 +9,16 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
+from swarm.moved import add_released_names
 from swarm.wire.mux.mux import Mux
 from swarm.wire.mux.state import MuxState
 from swarm.wire.routing.link import Link
 
 
-def forgotten_call(links: Iterable[tuple[str, Link]]) -> str:
-    """A call that one side serves although the other gave it up; empty if there is none.
+def find_leaked_call(links: Iterable[tuple[str, Link]]) -> str:
+    """Describe the calls that one side still serves although the other side canceled them, or return "" if there are none.
 
-    `links` has (host, its link) pairs.
+    `links` holds (host, link) pairs.
     """
     ends: defaultdict[tuple[str, str], list[tuple[str, Mux]]] = defaultdict(list)
     for host, link in links:
@@ -25,8 +27,11 @@ def forgotten_call(links: Iterable[tuple[str, Link]]) -> str:
                 ends[link.session, lane].append((host, connection.mux))
     for pair in ends.values():
         for (host, serving), (peer, asking) in zip(pair, reversed(pair), strict=True):
-            wanted = {number for number, call in asking._ours.items() if call.state is not MuxState.CANCELLED}
-            left = serving._theirs.keys() - wanted
+            wanted = {number for number, call in asking._outgoing.items() if call.state is not MuxState.CANCELLED}
+            left = serving._incoming.keys() - wanted
             if left and serving is not asking:
-                return f"{host} still serves {len(left)} calls that {peer} gave up"
+                return f"{host} is still serving {len(left)} calls that {peer} has canceled"
     return ""
+
+
+add_released_names(__name__)

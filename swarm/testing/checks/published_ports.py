@@ -1,6 +1,6 @@
-"""Checks what every machine's packet tables hold for published ports, once the faults are healed.
+"""Checks every host's nftables entries for published ports, once the faults are healed.
 
-The expected content is computed from all stored tasks each time, and shares nothing with the code that it checks.
+The expected entries are recomputed from all stored tasks each time. No code is shared with the routing mesh under test.
 """
 
 from __future__ import annotations
@@ -13,35 +13,38 @@ from swarm.model.objects import Task
 from swarm.model.specs import Port
 from swarm.model.states import PublishMode, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.published_ports.elements import DROP, Map
+from swarm.moved import add_released_names
+from swarm.plan.published_ports.elements import DROP_VERDICT, NftMap
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 
 
-def wrong_ports(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) -> str:
-    """The first port that leads elsewhere than to its tasks on one of these machines (by node id). Empty if none
-    does."""
-    behind = _behind(store)
+def find_misrouted_port(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) -> str:
+    """Describe the first published port that does not route to exactly its tasks, or return "" if all are correct.
+
+    `planes` holds the data plane of each host to check, by node ID.
+    """
+    behind = _list_backends(store)
     for node_id, plane in planes.items():
         node = store.node(node_id)
         if node is None:
             continue
         if not behind:
             if plane.place is not None:
-                return f"node {node_id} serves published ports, and there are none"
+                return f"node {node_id} has routing mesh rules although no port is published"
             continue
         if plane.place is None and not any(behind.values()):
             continue  # ports without running tasks need no tables
         if plane.place is None or plane.place.me != node.number:
-            return f"node {node_id} has number {node.number}, and serves published ports as {plane.place}"
+            return f"node {node_id} has node number {node.number}, but its routing mesh is configured as {plane.place}"
         for port, tasks in behind.items():
-            wanted, found = _wanted(store, node.number, port, tasks), _places(plane, port)
+            wanted, found = _count_expected_targets(store, node.number, port, tasks), _count_actual_targets(plane, port)
             if found != wanted:
-                return f"port {port} leads to {dict(found)} on node {node_id}, and is to lead to {dict(wanted)}"
+                return f"port {port} on node {node_id} routes to {dict(found)}, expected {dict(wanted)}"
     return ""
 
 
-def _behind(store: Store) -> dict[int, list[tuple[Task, Port]]]:
-    """The tasks behind each port that is published on every node."""
+def _list_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:
+    """Return the running tasks behind each port that is published in ingress mode."""
     ports = [port for service in store.services() for port in service.spec.ports if port.mode is PublishMode.INGRESS]
     found: dict[int, list[tuple[Task, Port]]] = {port.published: [] for port in ports}
     for task in store.tasks():
@@ -52,23 +55,34 @@ def _behind(store: Store) -> dict[int, list[tuple[Task, Port]]]:
     return found
 
 
-def _wanted(store: Store, me: NodeNumber, port: int, tasks: list[tuple[Task, Port]]) -> Counter[str]:
-    """Where the node leads to: its own tasks, and once for each other task its node, as this one sees it."""
+def _count_expected_targets(
+    store: Store, local_node_number: NodeNumber, port: int, tasks: list[tuple[Task, Port]]
+) -> Counter[str]:
+    """Count the targets that the local node should route a port to: each local task, and for each remote task the
+    address of that task's node.
+    """
     places: Counter[str] = Counter()
     for task, published in tasks:
         node = store.node(task.node_id)
-        assert node is not None, "a running task has a node"
-        if node.number == me:
-            places[f"{task.status.published_at or f'10.127.{me}.{me}'} . {published.target}"] += 1
+        assert node is not None, "a running task must have a node"
+        if node.number == local_node_number:
+            places[
+                f"{task.status.published_at or f'10.127.{local_node_number}.{local_node_number}'} . {published.target}"
+            ] += 1
         else:
-            places[f"10.127.{node.number}.{me} . {port}"] += 1
+            places[f"10.127.{node.number}.{local_node_number} . {port}"] += 1
     return places
 
 
-def _places(plane: MemoryDataPlane, port: int) -> Counter[str]:
-    """Where packets to the port are led, as the rules do it: the verdict says how many of the places count."""
-    verdict = plane.content.get((Map.PORTS, f"tcp . {port}"), DROP)
-    if verdict == DROP:
+def _count_actual_targets(plane: MemoryDataPlane, port: int) -> Counter[str]:
+    """Count the targets that the nftables rules route a port to. The port's verdict says how many entries of the task
+    map are in use.
+    """
+    verdict = plane.content.get((NftMap.PORTS, f"tcp . {port}"), DROP_VERDICT)
+    if verdict == DROP_VERDICT:
         return Counter()
     picked = range(int(verdict.rpartition("-")[2]))
-    return Counter(plane.content.get((Map.TASKS, f"tcp . {port} . {0x420000 + at:#x}"), "nowhere") for at in picked)
+    return Counter(plane.content.get((NftMap.TASKS, f"tcp . {port} . {0x420000 + at:#x}"), "nowhere") for at in picked)
+
+
+add_released_names(__name__)

@@ -1,6 +1,7 @@
-"""The rules of Raft that a cluster must keep: one leader a term, one vote a term, nothing committed is lost.
+"""Checks Raft's safety properties: one leader per term, one vote per member and term, and no loss of committed entries.
 
-Members are inspected after each turn, and the promises in their messages are compared with their disks.
+Members are inspected after each turn, and the votes and acknowledgments in their messages are compared with their
+disks.
 """
 
 from __future__ import annotations
@@ -11,49 +12,54 @@ from typing import Any
 import trio
 from attrs import define, field
 
+from swarm.moved import add_released_names
 from swarm.raft.codec import decode, encode
 from swarm.raft.messages import AppendReply, VoteReply
 from swarm.testing.checks.commits import CommitRules
 from swarm.testing.checks.members import MembershipRules
 from swarm.testing.sim.machine import SimMachine
 
-PROMISES = {encode(VoteReply(0, 0, 0, True))[1], encode(AppendReply(0, 0, 0, 0))[1]}
-"""The kind byte of messages that make a promise. All others need not be decoded here."""
+DURABLE_REPLY_KINDS = {encode(VoteReply(0, 0, 0, True))[1], encode(AppendReply(0, 0, 0, 0))[1]}
+"""The kind bytes of the replies that promise durable state: votes and append acknowledgments. Other messages need not
+be decoded.
+"""
 
 
 @define
 class RaftRules:
-    """All members of a cluster, from its founding or its last restore on. Each method yields what is wrong."""
+    """Checks all Raft members of a cluster, since its bootstrap or last restore. Each check yields the violations that
+    it finds.
+    """
 
     terms_led: int = 0
-    """Number of terms that had a leader."""
+    """The number of terms that had a leader."""
     led_since: dict[int, float] = field(factory=dict)
-    """Term to the time at which its leader took over."""
+    """For each term, the time when its leader took over."""
     terms: dict[str, int] = field(factory=dict)
-    """Manager to its Raft member's current term."""
+    """The current Raft term of each manager."""
     members: MembershipRules = field(factory=MembershipRules)
     majorities: CommitRules = field(factory=CommitRules)
     _leaders: dict[int, int] = field(factory=dict)
-    """Term to its leader."""
+    """The leader of each term."""
     _commits: dict[str, int] = field(factory=dict)
-    """Run of a member to its commit index."""
+    """The commit index of each incarnation of a member."""
     _committed: dict[int, int] = field(factory=dict)
-    """Term to the highest commit index known to a member in that term."""
+    """For each term, the highest commit index that any member knew in that term."""
     _entry_terms: dict[int, int] = field(factory=dict)
-    """Commit index to the term of its entry."""
+    """For each commit index seen, the term of the entry at that index."""
     _votes: dict[tuple[int, int], int] = field(factory=dict)
-    """(member, term) to the candidate that got its vote."""
+    """For each (member, term), the candidate that the member voted for."""
     _disks: dict[int, SimMachine] = field(factory=dict)
-    """Member to the machine with its log."""
+    """For each member, the host that stores its log."""
     _acknowledged: dict[int, tuple[object, int, int]] = field(factory=dict)
-    """Member to its disk, and the latest term and index that it acknowledged."""
+    """For each member, its disk and the latest term and index that it acknowledged."""
 
-    def turn(self, machine: SimMachine, run: str, core: Any) -> Iterator[str]:
-        """What is wrong with a member after its turn. `run` names this run of it."""
+    def check_turn(self, machine: SimMachine, run: str, core: Any) -> Iterator[str]:
+        """Yield the violations found in a member after its turn. `run` identifies this incarnation of the member."""
         host, state = machine.name, core._state
         self.terms[host] = core.term
         if state.id not in self._disks:
-            # This machine's former member lost its log, but its earlier messages may still be in transit.
+            # This host's previous member lost its log, but its earlier messages may still be in transit.
             self._disks = {one: its for one, its in self._disks.items() if its is not machine}
             self._disks[state.id] = machine
         if core.is_leader and self._leaders.get(core.term) != state.id:
@@ -66,12 +72,14 @@ class RaftRules:
             # Delayed votes can elect a leader for a past term. It may lack entries of later terms.
             committed = max((index for term, index in self._committed.items() if term < core.term), default=0)
             if state.log.last_index < committed:
-                text = f"leads term {core.term} with a log that ends at {state.log.last_index}"
-                yield f"{host} {text}, and {committed} was committed before"
+                text = f"leads term {core.term} with a log that ends at index {state.log.last_index}"
+                yield f"{host} {text}, but index {committed} was committed in an earlier term"
         earlier = 0
         if core.is_leader and state.read_rounds:
             earlier = max((index for term, index in self._committed.items() if term < core.term), default=0)
-        objection = self.members.objection(run, core) or self.majorities.objection(run, core, self._disks, earlier)
+        objection = self.members.find_violation(run, core) or self.majorities.find_violation(
+            run, core, self._disks, earlier
+        )
         if objection:
             yield f"{host} {objection}"
         commit = state.log.commit
@@ -79,34 +87,39 @@ class RaftRules:
         if commit == before:
             return
         if before is None:
-            yield from self._lost(machine, state)
+            # The first turn of this incarnation: check what survived the restart.
+            yield from self._check_restart(machine, state)
         elif commit < before:
             yield f"{host}: the commit index went back from {before} to {commit}"
         self._commits[run] = commit
         self._committed[core.term] = max(self._committed.get(core.term, 0), commit)
         term = state.log.term_at(commit)
         if term is not None and self._entry_terms.setdefault(commit, term) != term:
-            yield f"{host} committed entry {commit} of term {term}, others of term {self._entry_terms[commit]}"
+            yield (
+                f"{host} committed entry {commit} with term {term}, but another member committed it with term "
+                f"{self._entry_terms[commit]}"
+            )
 
-    def _lost(self, machine: SimMachine, state: Any) -> Iterator[str]:
-        """A restarted member has all committed entries that it acknowledged, or else takes no part.
+    def _check_restart(self, machine: SimMachine, state: Any) -> Iterator[str]:
+        """Check that a restarted member still has every committed entry that it acknowledged, unless it is recovering
+        and so does not participate.
 
-        Only entries committed up to the term of its acknowledgement count: a later leader may have replaced others for
-        a while.
+        Only entries committed up to the term of its acknowledgment are checked, because a later leader may have
+        temporarily replaced the others.
         """
         disk, term, index = self._acknowledged.get(state.id, (None, 0, 0))
         committed = max((known for led, known in self._committed.items() if led <= term), default=0)
         if disk is machine.log and state.log.last_index < min(index, committed) and not state.is_recovering:
-            text = f"{machine.name} begins with a log that ends at {state.log.last_index}"
-            yield f"{text}; it had acknowledged {index}, and {committed} was committed"
+            text = f"{machine.name} restarted with a log that ends at index {state.log.last_index}"
+            yield f"{text}, but it had acknowledged index {index}, and index {committed} was committed"
 
     def messages(self, payload: Iterable[bytes], to: int) -> Iterator[str]:
-        """What is wrong with a member's promises to another.
+        """Yield the violations in the votes and acknowledgments that a member sends to member `to`.
 
-        It votes once per term, and its disk has each vote and each entry that it acknowledges.
+        A member may vote once per term, and must have persisted each vote and each entry that it acknowledges.
         """
         for data in payload:
-            if data[1] not in PROMISES:
+            if data[1] not in DURABLE_REPLY_KINDS:
                 continue
             message = decode(data)
             machine = self._disks.get(message.sender)
@@ -120,11 +133,14 @@ class RaftRules:
                     continue
                 known = self._votes.setdefault((message.sender, message.term), to)
                 if known != to:
-                    yield f"{machine.name} voted for {known:x} and for {to:x} in term {message.term}"
+                    yield f"{machine.name} voted for both {known:x} and {to:x} in term {message.term}"
                 if disk.hard_state.term < message.term or (
                     disk.hard_state.term == message.term and disk.hard_state.vote != to
                 ):
-                    yield f"{machine.name} voted in term {message.term}; its disk has {disk.hard_state}"
+                    yield (
+                        f"{machine.name} voted in term {message.term} without persisting the vote: its disk has "
+                        f"{disk.hard_state}"
+                    )
             elif not message.rejected:
                 _, term, index = self._acknowledged.get(message.sender, (None, 0, 0))
                 self._acknowledged[message.sender] = (disk, *max((term, index), (message.term, message.index)))
@@ -133,4 +149,10 @@ class RaftRules:
                 last = disk.entries[-1].index if disk.entries else 0
                 last = max(last, disk.snapshot.meta.index if disk.snapshot is not None else 0)
                 if last < message.index:
-                    yield f"{machine.name} acknowledged entry {message.index}; its disk ends at {last}"
+                    yield (
+                        f"{machine.name} acknowledged entry {message.index}, but the log on its disk ends at index "
+                        f"{last}"
+                    )
+
+
+add_released_names(__name__)

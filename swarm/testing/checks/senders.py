@@ -1,9 +1,9 @@
 """Checks the sender of every message that reaches a mailbox over a link.
 
-Shares only the declarations with `wire/authorize.py`. The kernel reports each turn with the caller of its message. That
-caller is compared with what the committed entries say about the node (joined, made a manager, its host), and its
-address with the host. Callers whose messages a manager forwards are checked the same way; that the forwarding node was
-a manager is not checked here.
+Only the message declarations are shared with `wire/authorize.py`. The kernel reports each turn together with the caller
+of its message. The caller is compared with what the committed entries say about its node: whether it joined, whether it
+was made a manager, and whether its host matches the caller's address. Messages that a manager forwards are checked the
+same way, but this module does not check that the forwarding node was a manager.
 """
 
 from __future__ import annotations
@@ -17,31 +17,34 @@ from swarm.ca.identity import PeerRole
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Node
 from swarm.model.states import Role
+from swarm.moved import add_released_names
 from swarm.runtime.ref import Caller
-from swarm.wire.registry import At, by_class
+from swarm.wire.registry import At, find_declaration_by_class
 
-_WITHOUT_CERTIFICATE = (PeerRole.ANONYMOUS.value, PeerRole.LOCAL.value)
+_ROLES_WITHOUT_CERTIFICATE = (PeerRole.ANONYMOUS.value, PeerRole.LOCAL.value)
 
 
 @lru_cache
-def _values(roles: frozenset[PeerRole]) -> frozenset[str]:
+def _get_role_values(roles: frozenset[PeerRole]) -> frozenset[str]:
     return frozenset(role.value for role in roles)
 
 
 @define
-class Senders:
-    """The cluster's nodes, as known from the committed entries."""
+class SenderRules:
+    """Tracks the cluster's nodes and users through the committed entries, and checks the senders of messages against them."""
 
     hosts: dict[str, str] = field(factory=dict)
-    """Id of every node that ever joined, to its host. The host is empty until the node has reported it."""
+    """The host of every node that has ever joined, by node ID. The host is empty until the node has reported it."""
     managers: set[str] = field(factory=set)
-    """Ids of nodes that are, were or will be managers, since a certificate outlives a demotion."""
+    """The IDs of the nodes that are, were or are about to be managers. Former managers count because a certificate
+    outlives a demotion.
+    """
 
     people: set[str] = field(factory=set)
-    """Names of everybody who ever could log in."""
+    """The names of all users who have ever been able to log in."""
 
-    def see(self, event: Event) -> None:
-        """Process a committed change."""
+    def record_event(self, event: Event) -> None:
+        """Update the known nodes and users from a committed change."""
         node = event.after
         if isinstance(node, Cluster):
             self.people.update(person.name for person in node.people)
@@ -50,35 +53,38 @@ class Senders:
             if Role.MANAGER in (node.role, node.spec.desired_role):
                 self.managers.add(node.id)
 
-    def objection(self, message: Any, caller: Caller, cluster_id: str) -> str:
-        """Why this message should not have reached a mailbox; empty if it may.
+    def find_violation(self, message: Any, caller: Caller, cluster_id: str) -> str:
+        """Return why this message should not have reached a mailbox, or "" if it is allowed.
 
-        `cluster_id` is empty until it is known.
+        `cluster_id` is empty until the ID is known.
         """
         if caller.is_local_actor:
             return ""
         name = type(message).__name__
-        declared = by_class(type(message))
+        declared = find_declaration_by_class(type(message))
         if declared is None:
-            return f"{name} of {caller} is not declared to cross a link"
+            return f"{name} from {caller} is not declared as a wire message"
         if caller.role == PeerRole.PERSON.value:
             is_known = caller.node_id in self.people and caller.cluster_id == cluster_id
             may_ask = PeerRole.PERSON in declared.roles or (
                 PeerRole.LOCAL in declared.roles and declared.at is not At.NODE
             )
-            return "" if is_known and may_ask else f"{name} of {caller} is of nobody who may send it"
-        if caller.role not in _values(declared.roles):
-            return f"{name} of {caller} may not be sent by this role"
-        if caller.role in _WITHOUT_CERTIFICATE or not cluster_id:
+            return "" if is_known and may_ask else f"{name} from {caller} was sent by an unknown or unauthorized user"
+        if caller.role not in _get_role_values(declared.roles):
+            return f"{name} from {caller} may not be sent by this role"
+        if caller.role in _ROLES_WITHOUT_CERTIFICATE or not cluster_id:
             return ""
         if caller.cluster_id != cluster_id:
-            return f"{name} of {caller} is of another cluster"
+            return f"{name} from {caller} came from another cluster"
         if caller.node_id not in self.hosts:
-            return f"{name} of {caller} is of a node that was never let in"
+            return f"{name} from {caller} came from a node that never joined the cluster"
         if caller.role == PeerRole.MANAGER.value and caller.node_id not in self.managers:
-            return f"{name} of {caller} counts as a manager's, and that node never was one"
+            return f"{name} from {caller} was accepted with the manager role, but that node was never a manager"
         host = caller.address.rpartition(":")[0]
         known = self.hosts[caller.node_id]
         if host and known and host != known:
-            return f"{name} of {caller} came from {host}, and that node is {known}"
+            return f"{name} from {caller} came from host {host}, but that node runs on host {known}"
         return ""
+
+
+add_released_names(__name__)

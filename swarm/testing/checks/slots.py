@@ -1,9 +1,9 @@
-"""Checks that no slot runs two tasks at once, except where the rules allow it.
+"""Checks that no slot runs two tasks at once, apart from the documented exceptions.
 
-Both the managers' decisions and the tasks on the machines are checked. No reason given by a planner is trusted. Whether
-a node was drained, or lost for as long as a service tolerates, is judged from the nodes' own records and the clocks
-when a task is created or let go. A task's reason and origin are ignored. Each start on a machine is then checked: any
-other task that still runs in the slot must fall under an exception in docs/guarantees.md.
+Both the managers' decisions and the tasks on the hosts are checked. Reasons given by planners are not trusted, and a
+task's reason and origin are ignored. When a task is created or allowed to run, the checker uses the node records and
+the clocks to decide whether a node was drained, or has been lost for as long as the service tolerates. Each start on a
+host is then checked: any other task still running in the slot must fall under an exception in docs/guarantees.md.
 """
 
 from __future__ import annotations
@@ -20,50 +20,53 @@ from swarm.model.objects import Node, NodeStatus, Service, Task
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder
 from swarm.model.store.store import Store
-from swarm.plan.nodes.liveness import GRACE_PERIODS
-from swarm.plan.services.moves import is_sent_away
-from swarm.plan.services.restart import old_task_timeout_s
-from swarm.testing.checks.capacity import crowded, meets, overfull
+from swarm.moved import add_released_names
+from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
+from swarm.plan.services.moves import is_marked_for_rebalance
+from swarm.plan.services.restart import compute_old_task_timeout_s
+from swarm.testing.checks.capacity import describe_overcommit, exceeds_max_replicas, meets_constraints
 from swarm.testing.executor import SimulatedTask
 
-PLANNED_S = 1.0
-"""Seconds in which a decision made while a node was lost may be committed after its return.
+DECISION_LAG_S = 1.0
+"""Seconds after a node's return during which a decision made while it was lost may still be committed.
 
-The node then stops tasks that it has no record of.
+The node then stops any tasks that it has no record of.
 """
-Place: TypeAlias = "tuple[ServiceId, int, NodeId | None]"
-"""A service's slot, with the node for global services and jobs."""
+TaskSlotKey: TypeAlias = "tuple[ServiceId, int, NodeId | None]"
+"""The key of a service's slot. It includes the node for global services and global jobs."""
 
 
 @define
 class SlotRules:
-    """Which nodes were away or drained, and which tasks run in each slot."""
+    """Tracks which nodes were unavailable or drained and which tasks run in each slot, and checks for overlapping tasks."""
 
     latest_clock: Callable[[], float]
     _away: dict[NodeId, tuple[float, NodeStatus]] = field(factory=dict)
-    """Node to when it was last not READY, and its status then."""
+    """For each node, the last time it was not READY, and its status at that time."""
     _drained: dict[NodeId, float] = field(factory=dict)
-    """Node to when it was last drained."""
+    """For each node, the last time it was drained."""
     _left: set[TaskId] = field(factory=set)
-    """Tasks that were rightly replaced before they had stopped, and so may run on for a while."""
-    _running: dict[Place, list[SimulatedTask]] = field(factory=dict)
-    """Tasks started in each slot that had not ended when the next one started."""
+    """The tasks that were legitimately replaced before they had stopped, and so may keep running for a while."""
+    _running: dict[TaskSlotKey, list[SimulatedTask]] = field(factory=dict)
+    """For each slot, the started tasks that were still running when the latest one started."""
 
-    def node_changed(self, before: Node) -> None:
+    def record_node_change(self, before: Node) -> None:
         """Record a node's state before a change."""
         if before.status.state is not NodeState.READY:
             self._away[before.id] = trio.current_time(), before.status
         if before.spec.availability is Availability.DRAIN:
             self._drained[before.id] = trio.current_time()
 
-    def is_present(self, node: Node | None) -> bool:
-        """Whether a node is READY, and was when the latest decisions were made."""
+    def is_available(self, node: Node | None) -> bool:
+        """Return True if a node is READY, and already was when the most recent decisions were made."""
         if node is None or node.status.state is not NodeState.READY:
             return False
-        return trio.current_time() - self._away.get(node.id, (-inf, None))[0] >= PLANNED_S
+        return trio.current_time() - self._away.get(node.id, (-inf, None))[0] >= DECISION_LAG_S
 
-    def decided(self, store: Store, task: Task, *, may_run: bool) -> Iterator[str]:
-        """Check a task that was created or may now run. Yields violations if another task may still run in its slot."""
+    def check_decision(self, store: Store, task: Task, *, may_run: bool) -> Iterator[str]:
+        """Check a task that was just created or allowed to run. Yield a violation if another task may still be running
+        in its slot.
+        """
         service, spec = store.service(task.service_id), store.spec_of(task)
         if service is None or spec is None:
             return
@@ -73,18 +76,20 @@ class SlotRules:
                 continue
             if not TaskState.ASSIGNED <= other.status.state <= TaskState.RUNNING:
                 continue
-            if self._is_moving(store, other, (spec, service.spec)):
+            if self._may_replace_early(store, other, (spec, service.spec)):
                 self._left.add(other.id)
-            if may_run and not self._may_meet(store, service, task, other):
+            if may_run and not self._may_overlap(store, service, task, other):
                 yield (
-                    f"slot {task.slot} of {service.spec.name}: task {task.id} may run while {other.id} is "
-                    f"{other.status.state.name} (desired {other.desired.name}), and no exception holds"
+                    f"slot {task.slot} of {service.spec.name}: task {task.id} was allowed to run while task "
+                    f"{other.id} is {other.status.state.name} (desired {other.desired.name}), and no "
+                    "documented exception applies"
                 )
 
-    def given_up(self, store: Store, task: Task) -> None:
-        """Note a task that managers declared over, although its machine may still run it.
+    def record_abandoned_task(self, store: Store, task: Task) -> None:
+        """Record a task that the managers declared finished, although it may still be running on its host.
 
-        Its node no longer suits it, was lost for long enough, was removed, or cannot reach the task's runtime.
+        This is legitimate if its node is no longer suitable, was lost for long enough, was removed, or cannot reach the
+        task's runtime.
         """
         service, spec, node = store.service(task.service_id), store.spec_of(task), store.node(task.node_id)
         if service is None or spec is None:
@@ -92,14 +97,14 @@ class SlotRules:
         if node is None:
             self._left.add(task.id)  # its node was removed, and runs it until it leaves
             return
-        is_crammed = overfull(store, node) or crowded(store, task)
-        suits = meets(node, service.spec.task.placement.constraints) and not is_crammed
+        is_crammed = describe_overcommit(store, node) or exceeds_max_replicas(store, task)
+        suits = meets_constraints(node, service.spec.task.placement.constraints) and not is_crammed
         is_silent = spec.task.runtime_kind in node.description.silent
-        if not suits or is_silent or self._is_moving(store, task, (spec, service.spec)):
+        if not suits or is_silent or self._may_replace_early(store, task, (spec, service.spec)):
             self._left.add(task.id)
 
-    def started(self, store: Store, started: SimulatedTask) -> Iterator[str]:
-        """Check a task that starts on a machine. Yields violations."""
+    def check_start(self, store: Store, started: SimulatedTask) -> Iterator[str]:
+        """Check a task that is starting on a host, and yield any violations."""
         work = started.workload
         place = (work.service_id, work.slot, work.node_id if isinstance(work.spec.mode, Global | GlobalJob) else None)
         others = [one for one in self._running.get(place, ()) if one.is_running]
@@ -109,20 +114,23 @@ class SlotRules:
             return
         for one in others:
             other = store.task(one.workload.task_id)
-            if other is not None and not self._may_meet(store, service, task, other):
+            if other is not None and not self._may_overlap(store, service, task, other):
                 yield (
-                    f"slot {task.slot} of {service.spec.name}: task {task.id} was started while {other.id} runs, "
-                    f"which is said to be {other.status.state.name} (desired {other.desired.name})"
+                    f"slot {task.slot} of {service.spec.name}: task {task.id} was started while task "
+                    f"{other.id} is still running; the store lists the latter as {other.status.state.name} "
+                    f"(desired {other.desired.name})"
                 )
 
-    def restored(self, store: Store) -> None:
-        """Continue from a restored backup. Tasks started after its moment are unknown to it, and block no others."""
+    def reset_after_restore(self, store: Store) -> None:
+        """Continue from a restored backup. Tasks started after the backup was taken are unknown to it, and do not block
+        other tasks.
+        """
         known = {task.id for task in store.tasks() if task.status.state is TaskState.RUNNING}
         for place, tasks in self._running.items():
             self._running[place] = [one for one in tasks if one.workload.task_id in known]
 
-    def _may_meet(self, store: Store, service: Service, task: Task, other: Task) -> bool:
-        """Whether a task may run beside another one in its slot: the documented exceptions."""
+    def _may_overlap(self, store: Store, service: Service, task: Task, other: Task) -> bool:
+        """Return True if a documented exception allows a task to run alongside another task in its slot."""
         unleased = [one for one in (task, other) if (spec := store.spec_of(one)) is None or not spec.at_most_one]
         if len(unleased) < 2:
             # A task that started before `at_most_one` was set has no lease, so it keeps running on a lost node.
@@ -134,32 +142,41 @@ class SlotRules:
         orders = [one.update for one in (store.spec_of(task), service.spec) if one is not None]
         if any(update is not None and update.order is UpdateOrder.START_FIRST for update in orders):
             return True
-        return self.latest_clock() - task.created_at >= old_task_timeout_s(store.spec_of(other))
+        # A new task waits only a limited time for the old one to stop.
+        return self.latest_clock() - task.created_at >= compute_old_task_timeout_s(store.spec_of(other))
 
-    def _is_moving(self, store: Store, task: Task, specs: tuple[ServiceSpec, ServiceSpec]) -> bool:
-        """Whether a task may be replaced before it has stopped: its node is lost or drained, or was a moment ago."""
+    def _may_replace_early(self, store: Store, task: Task, specs: tuple[ServiceSpec, ServiceSpec]) -> bool:
+        """Return True if a task may be replaced before it has stopped, because it is being rebalanced or its node is,
+        or just was, lost or drained.
+        """
         node = store.node(task.node_id)
         if node is None:
             return True
         now = trio.current_time()
-        if is_sent_away(task):
+        if is_marked_for_rebalance(task):
             return True
         if task.job_iteration is None and (
-            node.spec.availability is Availability.DRAIN or now - self._drained.get(node.id, -inf) < PLANNED_S
+            node.spec.availability is Availability.DRAIN or now - self._drained.get(node.id, -inf) < DECISION_LAG_S
         ):
             return True
         left, before = self._away.get(node.id, (-inf, node.status))
-        statuses = [node.status, before] if now - left < PLANNED_S else [node.status]
-        return any(self._is_lost(store, status, spec) for status in statuses for spec in specs)
+        statuses = [node.status, before] if now - left < DECISION_LAG_S else [node.status]
+        return any(self._is_node_lost(store, status, spec) for status in statuses for spec in specs)
 
-    def _is_lost(self, store: Store, status: NodeStatus, spec: ServiceSpec) -> bool:
-        """Whether a node has been away for as long as the service waits for it, by the clock that is furthest ahead."""
+    def _is_node_lost(self, store: Store, status: NodeStatus, spec: ServiceSpec) -> bool:
+        """Return True if a node has been unreachable for as long as the service waits for it, according to the clock
+        that is furthest ahead.
+        """
         if status.state not in (NodeState.DOWN, NodeState.DISCONNECTED):
             return False
-        assert store.cluster is not None, "whoever has nodes is a cluster"
+        assert store.cluster is not None, "a store with nodes must have a cluster object"
         settings, is_down = store.cluster.settings, status.state is NodeState.DOWN
         after_s = settings.replace_after_s if spec.replace_after_s is None else spec.replace_after_s
         if after_s is None:
             return is_down
-        silent_s = GRACE_PERIODS * settings.heartbeat_period_s if is_down else 0.0
+        # A node is marked DOWN only after its heartbeat grace period, which counts toward the wait.
+        silent_s = MISSED_HEARTBEATS_MAX * settings.heartbeat_period_s if is_down else 0.0
         return max(0.0, self.latest_clock() - status.since) + silent_s >= after_s
+
+
+add_released_names(__name__)

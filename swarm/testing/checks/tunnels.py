@@ -1,7 +1,7 @@
-"""Checks the keys of encrypted tunnels at every moment: what a node sends, the receiver has to accept.
+"""Continuously checks the keys of encrypted tunnels: the receiver must accept every frame that a node sends.
 
-That holds for two keys that have shaken hands lately. A node that was cut off for longer may send to a key that was
-withdrawn in the meantime, until it has heard of the next one.
+This holds for any two keys with a recent handshake. A node that was disconnected for longer may keep sending to a key
+that has since been withdrawn, until it learns of the next key.
 """
 
 from __future__ import annotations
@@ -10,52 +10,58 @@ from collections.abc import Collection
 
 import trio
 
-from swarm.model.addresses.tunnels import tunnel_addresses
+from swarm.model.addresses.tunnels import list_tunnel_addresses
 from swarm.model.store.store import Store
-from swarm.plan.networks.tunnels import FRESH_S
-from swarm.testing.doubles.tunnels import MemoryTunnels, TunnelWire
+from swarm.moved import add_released_names
+from swarm.plan.networks.tunnels import HANDSHAKE_AGE_MAX_S
+from swarm.testing.doubles.tunnels import MemoryTunnels, SimulatedTunnelNetwork
 
-MARGIN_S = 10.0
-"""Nodes judge the age of a handshake a little later than it is."""
+HANDSHAKE_MARGIN_S = 10.0
+"""Seconds of tolerance on the age of a handshake, because nodes evaluate that age with a small delay."""
 
 
 class TunnelChecker:
-    """Follows the keys behind each address that a machine sends to."""
+    """Tracks and checks the keys used for each address that a host sends to."""
 
-    def __init__(self, wire: TunnelWire) -> None:
+    def __init__(self, wire: SimulatedTunnelNetwork) -> None:
         self._wire = wire
         self._keys: dict[tuple[str, str], frozenset[str]] = {}
-        """By sender and address: the keys that frames were last encrypted from and to."""
+        """For each (sender, address), the pair of keys that frames were last encrypted with."""
         self._receivers: dict[str, MemoryTunnels] = {}
-        """By address: the machine that last had its key."""
+        """For each address, the host that last held its key."""
 
-    def problem(self) -> str:
-        """The first frame that is not accepted now, although its keys are in use. Empty if there is none."""
+    def find_violation(self) -> str:
+        """Describe the first frame that would be rejected now although its keys are in use, or return "" if there is none."""
         for machine in self._wire.machines.values():
-            for address in machine.used():
-                mine, target = machine.target_of(address)
+            for address in machine.get_destinations():
+                mine, target = machine.get_key_pair(address)
                 keys = self._keys.get((machine.host, address), frozenset())
                 if target:
                     keys = self._keys[machine.host, address] = frozenset((mine, target))
-                if target and (end := self._wire.end_of(target)) is not None:
+                if target and (end := self._wire.find_device(target)) is not None:
                     self._receivers[address] = end.machine
                 receiver = self._receivers.get(address)
                 if receiver is not None and not receiver.bridges.by_number:
                     continue  # it has left its last network, so no task there can miss a frame
                 shaken_at = self._wire.shaken_at.get(keys)
-                if shaken_at is None or trio.current_time() - shaken_at > FRESH_S - MARGIN_S:
+                if shaken_at is None or trio.current_time() - shaken_at > HANDSHAKE_AGE_MAX_S - HANDSHAKE_MARGIN_S:
                     continue
-                if why := machine.why_refused(address):
-                    return f"{machine.host} sends its networks' frames to {address}, and they are lost: {why}"
+                if why := machine.explain_rejection(address):
+                    return f"overlay frames from {machine.host} to {address} are dropped: {why}"
         return ""
 
 
-def unencrypted(store: Store, tunnels: Collection[MemoryTunnels]) -> str:
-    """Once faults are healed: a node with two keys, or one that sends to another without encryption."""
-    inside = {address for node in store.nodes() for address in tunnel_addresses(node.number)}
+def find_encryption_problem(store: Store, tunnels: Collection[MemoryTunnels]) -> str:
+    """Describe a node that still has two keys or sends without encryption, or return "". Call this once the faults are
+    healed.
+    """
+    inside = {address for node in store.nodes() for address in list_tunnel_addresses(node.number)}
     for machine in tunnels:
-        if plain := sorted(machine.used() - inside):
+        if plain := sorted(machine.get_destinations() - inside):
             return f"{machine.host} sends to {', '.join(plain)} without encryption"
         if len(machine.devices) > 1:
-            return f"{machine.host} still has two keys"
+            return f"{machine.host} still has two tunnel keys"
     return ""
+
+
+add_released_names(__name__)

@@ -1,9 +1,9 @@
-"""Checks that an update replaces no more tasks at a time than its service allows.
+"""Checks that an update replaces no more tasks at a time than its service's parallelism allows.
 
-Each time a task of an update starts, the tasks in progress are counted from the store, not taken from the
+Each time a task of an update starts, the tasks in progress are counted from the store rather than taken from the
 orchestrator's memory. The check does not run when a task is created, since a plan may create it in one log entry and
-stop another one in the next. Tasks on nodes that were away when the newest one was created do not count: the newest
-took their place.
+stop another task in the next. Tasks on nodes that were unavailable when the newest task was created are not counted,
+because the newest task took their place.
 """
 
 from __future__ import annotations
@@ -12,19 +12,22 @@ from collections.abc import Collection
 
 from swarm.model.ids import TaskId
 from swarm.model.specs import UpdateConfig
-from swarm.model.states import Availability, NodeState, Origin, TaskState, UpdateState
+from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState, UpdateState
 from swarm.model.store.store import Store
+from swarm.moved import add_released_names
 
-SEEN_S = 1.0
-"""A node that came back less than this before the newest task was made was not seen yet: its new state had to be
-committed first."""
+NODE_RETURN_LAG_S = 1.0
+"""Seconds that the orchestrator may need to notice a node's return, because the node's new state must be committed first."""
 
 
-def too_many_at_once(store: Store, task_id: TaskId, once_paused: Collection[TaskId] = ()) -> str:
-    """Why a task should not start yet; empty if it may. An update does not wait for the steps in `once_paused`."""
+def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Collection[TaskId] = ()) -> str:
+    """Return why starting this task exceeds its update's parallelism, or "" if it does not.
+
+    An update does not wait for the tasks in `once_paused`, so they are not counted.
+    """
     made = store.task(task_id)
     service = None if made is None else store.service(made.service_id)
-    if made is None or service is None or made.origin is not Origin.UPDATE or made.revision != service.revision:
+    if made is None or service is None or made.origin is not TaskOrigin.UPDATE or made.revision != service.revision:
         return ""
     status = service.update_status
     is_back = status is not None and status.state is UpdateState.ROLLBACK_STARTED
@@ -32,7 +35,7 @@ def too_many_at_once(store: Store, task_id: TaskId, once_paused: Collection[Task
     steps = [
         task
         for task in store.tasks_of_service(service.id)
-        if task.origin is Origin.UPDATE
+        if task.origin is TaskOrigin.UPDATE
         and task.revision == made.revision
         and task.is_live
         and task.status.state < TaskState.RUNNING
@@ -43,9 +46,15 @@ def too_many_at_once(store: Store, task_id: TaskId, once_paused: Collection[Task
         for node in store.nodes()
         if node.status.state is NodeState.READY
         and node.spec.availability is Availability.ACTIVE
-        and node.status.since < newest - SEEN_S
+        and node.status.since < newest - NODE_RETURN_LAG_S
     }
     under_way = sum(task.node_id in ready and task.id not in once_paused for task in steps)
     if not 0 < config.parallelism < under_way:
         return ""
-    return f"an update of {service.spec.name} replaces {under_way} tasks at a time, {config.parallelism} are allowed"
+    return (
+        f"an update of service {service.spec.name} is replacing {under_way} tasks at a time, but its parallelism "
+        f"is {config.parallelism}"
+    )
+
+
+add_released_names(__name__)

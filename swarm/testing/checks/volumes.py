@@ -1,14 +1,16 @@
-"""Checks that local volumes keep their data. `testing/volumes.py` reports what happens on the machines.
+"""Checks that local volumes keep their data. `testing/volumes.py` reports what happens on the hosts.
 
     1. A task starts on exactly the writes that were acknowledged before, unless an operator has permitted a loss.
     2. Every acknowledged write is flushed on some disk, unless that disk was destroyed or an operator deleted it.
-    3. The tasks of a slot with `--at-most-one` never write at the same time, and no automatic failover leaves a writer behind.
+    3. The tasks of a slot with `--at-most-one` never write at the same time, and no automatic failover leaves a writer
+       behind.
 
-This is an oracle: it compares the content of directories, and never reads a marker or a generation. From the store it takes only
-what operators have declared, the states of nodes and, after a restore, which nodes the backup names.
+This is a test oracle: it compares the content of directories, and never reads a marker or a generation. From the store
+it takes only what operators have declared, the node states and, after a restore, the nodes that the backup refers to.
 
-A service with several replicas may begin separate data under one volume name on each node. So the history of a name consists of
-branches. A branch that began empty while the service grew is secondary: a single replica must return to the original.
+A service with several replicas may create separate data under the same volume name on each node, so the history of a
+name consists of branches. A branch that started empty while the service was scaled up is secondary: a single replica
+must return to the original branch.
 """
 
 from __future__ import annotations
@@ -25,27 +27,27 @@ from attrs import define, field
 from swarm.model.events import Event
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task, Volume
-from swarm.model.specs import EXTERNAL, ContainerSpec, Mount, Replicated, ServiceSpec
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Mount, Replicated, ServiceSpec
 from swarm.model.states import MountType, NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.model.volumes.replicas import OnLoss
+from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.checks.checkers import Checkers
-from swarm.testing.sim.volume_disk import NO_WRITES, Tree, VolumeDisk, Writes
+from swarm.testing.sim.volume_disk import NO_WRITES, SimDirectory, VolumeDisk, Writes
 from swarm.testing.tasks import SimulatedTask
 from swarm.wire.messages.control import RemoveNode
 
-SLOT = "{{.Task.Slot}}"
+SLOT_PLACEHOLDER = "{{.Task.Slot}}"
 """The only placeholder that the checker expands in the name of a volume."""
-DECISION_S = 5.0
-"""Longest time between a planner's look at the store and the commit of its decision."""
-LATE_REQUEST_S = 60.0
-"""How long after its caller gave up a request may still be committed."""
-REFUSALS = frozenset({ErrorCode.INVALID, ErrorCode.NOT_FOUND, ErrorCode.PRECONDITION, ErrorCode.DENIED})
-"""Errors that prove that a request had no effect."""
+DECISION_DELAY_MAX_S = 5.0
+"""The maximum time between a planner reading the store and its decision being committed."""
+LATE_COMMIT_WINDOW_S = 60.0
+"""Seconds during which a request may still be committed after its caller has given up."""
+DEFINITE_ERROR_CODES = frozenset({ErrorCode.INVALID, ErrorCode.NOT_FOUND, ErrorCode.PRECONDITION, ErrorCode.DENIED})
+"""The error codes that prove that a request had no effect."""
 
 
-class Loss(StrEnum):
+class DataLossCause(StrEnum):
     """The ways in which an operator can accept older or empty data."""
 
     FENCE = "node fence"
@@ -58,93 +60,101 @@ class Loss(StrEnum):
 
 
 @define(eq=False)
-class Branch:
+class WriteBranch:
     """A sequence of acknowledged writes, each made by a task that saw all earlier ones."""
 
     writes: Writes
     origin_index: int
-    """The store's version when its first ancestor began on an empty directory."""
+    """The store version at which the branch's first ancestor started on an empty directory."""
     is_secondary: bool = False
     is_original: bool = False
-    """A service has run on it with a single replica."""
+    """Whether a service has run on this branch with a single replica."""
 
 
 @define(eq=False)
-class Permit:
-    """An announced loss: a task may start on content that `allows` accepts."""
+class DataLossPermit:
+    """Permission for an announced data loss: a task may start on any content that `allows` accepts."""
 
-    loss: Loss
+    loss: DataLossCause
     allows: Callable[[Writes], bool]
     settled_at: float
-    """Tasks that are placed after this time reflect the announcement. Once one has started, the permit is void."""
+    """The time after which newly assigned tasks reflect the announcement. The permit expires once such a task has started."""
     disk: VolumeDisk | None = None
     """The disk with the directory that an operator has chosen."""
     is_used: bool = False
-    """A task has started on that directory."""
+    """Whether a task has started on the chosen directory."""
 
 
 @define(eq=False)
-class Restore:
+class RestoredVolumeState:
     """The state of a volume in a restored backup."""
 
     at: float
     is_known: bool
     holders: frozenset[NodeId]
-    """The nodes with its primary and its replicas."""
+    """The nodes that hold the volume's primary directory and its replicas."""
     has_switched: bool
-    """A loss was accepted after the backup, so the primary that the backup names may never have learned of its successor."""
+    """Whether a loss was accepted after the backup. If so, the primary node in the backup may never have learned of its
+    successor.
+    """
 
 
 @define(eq=False)
-class History:
+class VolumeHistory:
     """Everything that has happened to one volume name."""
 
     name: str
-    branches: list[Branch] = field(factory=list)
+    branches: list[WriteBranch] = field(factory=list)
     snapshots: dict[Writes, float] = field(factory=dict)
-    """The content of each snapshot, and the last time at which one was taken with it."""
-    permits: list[Permit] = field(factory=list)
+    """The content of each snapshot, with the last time that a snapshot with that content was taken."""
+    permits: list[DataLossPermit] = field(factory=list)
     services: set[ServiceId] = field(factory=set)
-    """Every service that has named it."""
+    """Every service that has referred to this volume name."""
     emptied: list[VolumeDisk] = field(factory=list)
-    """Disks that have lost the current data since the last start, by their destruction or `docker volume rm`."""
+    """The disks that have lost the current data since the last task start, through destruction or `docker volume rm`."""
     listed_at: float = -inf
-    """When the store last began to know a node of the volume."""
+    """The last time that the store went from having no primary node for the volume to having one."""
     switched_index: int = 0
-    """The store's version when a loss was last announced or took effect."""
-    restore: Restore | None = None
-    """Set from a restore until the next start."""
+    """The store version at which a loss was last announced or took effect."""
+    restore: RestoredVolumeState | None = None
+    """The volume's state in the restored backup. Set from a restore until the next task start."""
     may_conflict: bool = False
-    """A restored cluster may have continued the volume in ignorance of other data, which can turn up at any time."""
+    """Whether a restored cluster may have continued the volume without knowing of other data, which can reappear at any
+    time.
+    """
 
     def is_current(self, writes: Writes) -> bool:
-        """Return whether some task may start on this content."""
+        """Return True if some task may start on this content."""
         return any(writes == one.writes for one in self.branches) or any(one.allows(writes) for one in self.permits)
 
     def is_held_by(self, disk: VolumeDisk) -> bool:
-        """Return whether the disk has the current data where tasks mount it, is meant to, or had it until it was deleted."""
+        """Return True if the disk has the current data at its mount point, was chosen to have it, or had it until it
+        was deleted.
+        """
         if disk in self.emptied or any(one.disk is disk for one in self.permits):
             return True
-        tree = disk.mounted(self.name)
+        tree = disk.find_mounted(self.name)
         return tree is not None and self.is_current(tree.writes)
 
 
 @define(eq=False)
-class Writer:
+class VolumeWriter:
     """A task's mount of one volume. Like a bind mount, it follows the directory when that is renamed."""
 
     task: SimulatedTask
     disk: VolumeDisk
     volume: str
-    tree: Tree
-    branch: Branch
+    tree: SimDirectory
+    branch: WriteBranch
 
 
-def mounted_names(spec: ServiceSpec, slot: int) -> list[str]:
+def list_mounted_volumes(spec: ServiceSpec, slot: int) -> list[str]:
     """Return the names of the engine volumes that a task of this slot mounts."""
     runtime = spec.task.runtime
     mounts = runtime.mounts if isinstance(runtime, ContainerSpec) else ()
-    return [one.source.replace(SLOT, str(slot)) for one in mounts if one.type is MountType.VOLUME and one.source]
+    return [
+        one.source.replace(SLOT_PLACEHOLDER, str(slot)) for one in mounts if one.type is MountType.VOLUME and one.source
+    ]
 
 
 class VolumeRules:
@@ -153,63 +163,66 @@ class VolumeRules:
     def __init__(self, checkers: Checkers, disk_of: Callable[[NodeId], VolumeDisk | None]) -> None:
         self._checkers = checkers
         self.disk_of = disk_of
-        self.histories: dict[str, History] = {}
+        self.histories: dict[str, VolumeHistory] = {}
         self.disks: list[VolumeDisk] = []
         """All disks that have not been destroyed."""
         self.clock_error_s = 0.0
         """The largest difference between any two wall clocks so far, by which the product may misjudge an age."""
-        self._writers: list[Writer] = []
+        self._writers: list[VolumeWriter] = []
         self._numbers = count(1)
         self._owed: dict[int, str] = {}
-        """Acknowledged writes that must be on some disk, with their volumes."""
+        """The acknowledged writes that must be on some disk, each with its volume name."""
         self._doomed: set[int] = set()
-        """Writes whose primary was destroyed while a deletion that relies on it was under way."""
-        self._condemned: list[Tree] = []
+        """The writes whose primary directory was destroyed while a deletion that relies on it was in progress."""
+        self._condemned: list[SimDirectory] = []
         """Directories that an operator has asked to delete."""
         self._placed_at: dict[TaskId, float] = {}
         self._scaled_until: dict[ServiceId, float] = {}
-        """When each service last had several replicas; infinity while it has."""
+        """The last time that each service had several replicas, or infinity if it still does."""
         self._absent_at: dict[NodeId, float] = {}
-        """When each node was last DOWN."""
+        """The last time that each node was DOWN."""
         self._forced: set[str] = set()
         """Nodes that an operator has asked to remove by force."""
-        checkers.on_event.append(self._see_event)
-        checkers.on_message.append(self._see_message)
-        checkers.on_restore.append(self._see_restore)
+        checkers.on_event.append(self._handle_event)
+        checkers.on_message.append(self._handle_message)
+        checkers.on_restore.append(self._handle_restore)
 
     @property
     def _store(self) -> Store:
         return self._checkers.store
 
-    def history(self, name: str) -> History:
-        """Return the history of a volume name, which may be empty."""
+    def get_history(self, name: str) -> VolumeHistory:
+        """Return the history of a volume name, creating an empty one if necessary."""
         if name not in self.histories:
-            self.histories[name] = History(name)
+            self.histories[name] = VolumeHistory(name)
         return self.histories[name]
 
-    def writers(self) -> list[Writer]:
+    def list_writers(self) -> list[VolumeWriter]:
         """Return the mounts of all running tasks."""
         self._writers = [writer for writer in self._writers if writer.task.is_running]
         return self._writers
 
     # --- tasks -----------------------------------------------------------------------------------------------------
-    def write(self, writer: Writer) -> None:
-        """Let a task append one write, flush it and acknowledge it."""
+    def write(self, writer: VolumeWriter) -> None:
+        """Simulate one write by a task: append it, flush it and acknowledge it."""
         number = next(self._numbers)
         writer.disk.append(writer.tree, number)
         writer.branch.writes |= {number}
         self._owed[number] = writer.volume
 
-    def start(self, task: SimulatedTask, disk: VolumeDisk, name: str, tree: Tree) -> None:
-        """Check a task that starts on `tree`, and let it write."""
-        history, work = self.history(name), task.workload
+    def start(self, task: SimulatedTask, disk: VolumeDisk, name: str, tree: SimDirectory) -> None:
+        """Check a task that is starting on `tree`, and simulate its first write."""
+        history, work = self.get_history(name), task.workload
         mount = self._find_mount(work.spec, work.slot, name)
-        if EXTERNAL in mount.options and not self._is_listed_since(name, self._placed_at.get(work.task_id, -inf)):
-            return  # The cluster does not manage an external volume whose place it does not know.
-        others = [writer for writer in self.writers() if writer.volume == name]
+        if EXTERNAL_VOLUME_OPTION in mount.options and not self._has_primary_node_since(
+            name, self._placed_at.get(work.task_id, -inf)
+        ):
+            return  # The cluster does not manage an external volume whose location it does not know.
+        others = [writer for writer in self.list_writers() if writer.volume == name]
         for other in others:
             if other.tree is not tree:
-                self.write(other)  # it can at any moment, so a fork must not go unnoticed between two ticks
+                # The other task could write at any time. Write now, so that a fork between two ticks is detected.
+                self.write(other)
             theirs = other.task.workload
             # A task that started before the flag was set has no lease, so it keeps running on a lost node.
             is_exclusive = work.spec.at_most_one and (theirs.spec.at_most_one or other.disk is disk)
@@ -217,38 +230,43 @@ class VolumeRules:
             if history.restore is not None and other.disk is not disk and self._store.task(theirs.task_id) is None:
                 continue
             if is_exclusive and (theirs.service_id, theirs.slot) == (work.service_id, work.slot):
-                self._checkers.fail(f"{work.name} and {theirs.name} both write to volume {name} despite --at-most-one")
+                self._checkers.fail(
+                    f"tasks {work.name} and {theirs.name} both write to volume {name} despite --at-most-one"
+                )
         placed_at = self._placed_at.get(work.task_id, -inf)
-        is_scaled = SLOT not in mount.source and any(
-            self._scaled_until.get(id, -inf) >= placed_at - DECISION_S for id in history.services
+        is_scaled = SLOT_PLACEHOLDER not in mount.source and any(
+            self._scaled_until.get(id, -inf) >= placed_at - DECISION_DELAY_MAX_S for id in history.services
         )
         branch = self._continue_branch(history, tree.writes, is_scaled) or self._switch_branch(
             history, tree.writes, [other for other in others if other.tree is not tree]
         )
         if branch is None:
-            self._checkers.fail(f"{work.name} starts on {disk.host} with {self._describe(history, tree.writes)}")
+            self._checkers.fail(
+                f"task {work.name} started on {disk.host} with {self._describe_writes(history, tree.writes)}"
+            )
             return
         for permit in history.permits:
             permit.is_used |= permit.disk is disk and permit.allows(tree.writes)
         if not branch.is_secondary:
-            self._settle(history, branch, placed_at, is_scaled)
-        self._writers.append(Writer(task, disk, name, tree, branch))
+            self._record_volume_in_use(history, branch, placed_at, is_scaled)
+        self._writers.append(VolumeWriter(task, disk, name, tree, branch))
         self.write(self._writers[-1])
 
     @staticmethod
     def _find_mount(spec: ServiceSpec, slot: int, name: str) -> Mount:
-        assert isinstance(spec.task.runtime, ContainerSpec), "only containers mount volumes"
-        return next(one for one in spec.task.runtime.mounts if one.source.replace(SLOT, str(slot)) == name)
+        assert isinstance(spec.task.runtime, ContainerSpec), "only container tasks can mount volumes"
+        return next(one for one in spec.task.runtime.mounts if one.source.replace(SLOT_PLACEHOLDER, str(slot)) == name)
 
-    def _is_listed_since(self, name: str, time: float) -> bool:
-        volume = self._store.volumes.named(name)
-        return volume is not None and bool(volume.homes) and self.history(name).listed_at < time
+    def _has_primary_node_since(self, name: str, time: float) -> bool:
+        volume = self._store.volumes.get_by_name(name)
+        return volume is not None and bool(volume.homes) and self.get_history(name).listed_at < time
 
-    def _continue_branch(self, history: History, writes: Writes, is_scaled: bool) -> Branch | None:
-        """Return the branch that a task on this content continues or begins without any loss."""
+    def _continue_branch(self, history: VolumeHistory, writes: Writes, is_scaled: bool) -> WriteBranch | None:
+        """Return the branch that a task on this content continues or starts without any loss, or None if there is none."""
         for branch in history.branches:
             if branch.writes == writes and (is_scaled or not branch.is_secondary):
                 return branch
+        # Only an empty directory can start a new branch: on first use, or while the service has several replicas.
         if writes or (history.branches and not is_scaled):
             return None
         is_permitted = any(permit.allows(writes) for permit in history.permits)
@@ -256,20 +274,22 @@ class VolumeRules:
             for branch in history.branches:
                 branch.is_original = branch.is_secondary = False  # either may be meant to replace the other
         is_secondary = any(one.is_original for one in history.branches)
-        history.branches.append(Branch(NO_WRITES, self._store.version, is_secondary))
+        history.branches.append(WriteBranch(NO_WRITES, self._store.version, is_secondary))
         return history.branches[-1]
 
-    def _switch_branch(self, history: History, writes: Writes, running: list[Writer]) -> Branch | None:
+    def _switch_branch(self, history: VolumeHistory, writes: Writes, running: list[VolumeWriter]) -> WriteBranch | None:
         """Return a new branch that replaces the current data, or None if nothing permits that."""
         permits = [permit for permit in history.permits if permit.allows(writes)]
         if permits:
-            is_automatic = all(permit.loss is Loss.AUTOMATIC for permit in permits)
+            is_automatic = all(permit.loss is DataLossCause.AUTOMATIC for permit in permits)
             for other in running if is_automatic else ():
                 if other.branch in history.branches and not other.branch.is_secondary:
                     who = other.task.workload.name
-                    self._checkers.fail(f"volume {history.name} failed over by itself while {who} still writes to it")
+                    self._checkers.fail(
+                        f"volume {history.name} failed over automatically while task {who} was still writing to it"
+                    )
             self._checkers.probe(f"loss by {permits[-1].loss}")
-        elif exception := self._find_exception(history):
+        elif exception := self._find_restore_exception(history):
             self._checkers.probe(f"loss by exception: {exception}")
             history.may_conflict = True
         else:
@@ -278,25 +298,27 @@ class VolumeRules:
         history.branches = [one for one in history.branches if one not in related]
         for other_branch in history.branches:
             other_branch.is_secondary, other_branch.is_original = True, False
-        history.branches.append(Branch(writes, related[0].origin_index if related else self._store.version))
+        history.branches.append(WriteBranch(writes, related[0].origin_index if related else self._store.version))
         history.switched_index = self._store.version
         return history.branches[-1]
 
-    def _settle(self, history: History, branch: Branch, placed_at: float, is_scaled: bool) -> None:
-        """Record that the volume is in use again, which ends the announcements and incidents before."""
+    def _record_volume_in_use(
+        self, history: VolumeHistory, branch: WriteBranch, placed_at: float, is_scaled: bool
+    ) -> None:
+        """Record that the volume is in use again, which clears earlier loss permits and incidents."""
         if not is_scaled:
             for other in history.branches:
                 other.is_original, other.is_secondary = other is branch, other is not branch
         if sum(not one.is_secondary for one in history.branches) > 1:
-            return  # they may concern one of the other branches
+            return  # The permits and incidents may apply to one of the other branches.
         history.permits = [permit for permit in history.permits if permit.settled_at >= placed_at]
         history.emptied.clear()
         if history.restore is not None and history.restore.at < placed_at:
             history.restore = None
         self._permit_automatic_failovers()
 
-    def _find_exception(self, history: History) -> str:
-        """Return the documented exception under which a restored cluster may miss newer data; empty if none applies."""
+    def _find_restore_exception(self, history: VolumeHistory) -> str:
+        """Return the documented exception under which a restored cluster may miss newer data, or "" if none applies."""
         restore = history.restore
         if restore is None:
             return ""
@@ -305,119 +327,128 @@ class VolumeRules:
         newest = [branch.writes for branch in history.branches if not branch.is_secondary]
         for node in self._store.nodes():
             disk = self.disk_of(node.id)
-            tree = None if disk is None else disk.mounted(history.name)
+            tree = None if disk is None else disk.find_mounted(history.name)
             has_newest = tree is not None and tree.writes in newest
             if has_newest and (node.id in restore.holders or self._absent_at.get(node.id, -inf) < restore.at):
                 return ""
         return "the newer data is on an absent node that the backup does not name" if restore.has_switched else ""
 
-    def _describe(self, history: History, writes: Writes) -> str:
-        branch = next((one for one in history.branches if not one.is_secondary), Branch(NO_WRITES, 0))
+    def _describe_writes(self, history: VolumeHistory, writes: Writes) -> str:
+        branch = next((one for one in history.branches if not one.is_secondary), WriteBranch(NO_WRITES, 0))
         found = (
             f"{len(writes & branch.writes)} of the {len(branch.writes)} acknowledged writes of volume {history.name}"
         )
-        foreign = f", and {len(writes - branch.writes)} others" if writes - branch.writes else ""
+        foreign = f", and {len(writes - branch.writes)} unrelated writes" if writes - branch.writes else ""
         announced = ", ".join(sorted({permit.loss for permit in history.permits})) or "none"
         return f"{found}{foreign} (announced losses: {announced})"
 
     # --- disks -----------------------------------------------------------------------------------------------------
     def record_snapshot(self, name: str, writes: Writes) -> None:
-        """Note the content of a volume at the instant of a snapshot."""
-        self.history(name).snapshots[writes] = trio.current_time()
+        """Record the content of a volume at the instant of a snapshot."""
+        self.get_history(name).snapshots[writes] = trio.current_time()
 
     def check_power_loss(self, disk: VolumeDisk) -> None:
-        """Check a disk that is about to lose its power. A directory must be flushed before it gets a name that counts."""
-        if any(tree.flushed != tree.writes for tree in disk.complete_trees()):
+        """Check a disk that is about to lose power. A directory must be flushed before it gets a name that marks it as
+        complete.
+        """
+        if any(tree.flushed != tree.writes for tree in disk.iter_complete_directories()):
             self._checkers.fail(
-                f"a power loss of {disk.host} damages a replica or a moved volume that counts as complete"
+                f"a power loss on {disk.host} would corrupt a replica or a moved volume that is marked as complete"
             )
 
     def check_durability(self, cause: str) -> None:
         """Check that every acknowledged write is still flushed somewhere, after `cause` has removed data."""
-        for number in sorted(self._find_lost()):
+        for number in sorted(self._find_lost_writes()):
             name = self._owed.pop(number)
             if number not in self._doomed and not any(number in tree.writes for tree in self._condemned):
-                self._checkers.fail(f"an acknowledged write to volume {name} is on no disk any more after {cause}")
+                self._checkers.fail(f"an acknowledged write to volume {name} is no longer on any disk after {cause}")
                 return
 
-    def _find_lost(self) -> set[int]:
-        return set(self._owed).difference(*[tree.flushed for disk in self.disks for tree in disk.complete_trees()])
+    def _find_lost_writes(self) -> set[int]:
+        return set(self._owed).difference(
+            *[tree.flushed for disk in self.disks for tree in disk.iter_complete_directories()]
+        )
 
     @contextmanager
-    def destroying(self, disk: VolumeDisk) -> Iterator[None]:
-        """Excuse the loss of what the block removes from a disk: the hardware fails, or an operator deletes a volume."""
+    def allow_destruction(self, disk: VolumeDisk) -> Iterator[None]:
+        """Allow the loss of any data that the block removes from a disk, as when the hardware fails or an operator
+        deletes a volume.
+        """
         held = [history for history in self.histories.values() if history.is_held_by(disk)]
-        before = {history.name: disk.mounted(history.name) for history in held}
+        before = {history.name: disk.find_mounted(history.name) for history in held}
         yield
         for history in held:
-            if disk not in self.disks or disk.mounted(history.name) is not before[history.name]:
+            if disk not in self.disks or disk.find_mounted(history.name) is not before[history.name]:
                 history.emptied.append(disk)
-                self._doomed.update(() if (tree := before[history.name]) is None else self._at_risk(tree))
-        for number in self._find_lost():
+                self._doomed.update(() if (tree := before[history.name]) is None else self._get_writes_at_risk(tree))
+        for number in self._find_lost_writes():
             del self._owed[number]
 
-    def _at_risk(self, tree: Tree) -> Iterable[int]:
-        """Return the writes whose other copies an order that is under way may delete, because it relies on `tree`."""
+    def _get_writes_at_risk(self, tree: SimDirectory) -> Iterable[int]:
+        """Return the writes whose other copies may be deleted by a pending volume request that relies on `tree`."""
         volumes = self._store.volumes.all()
         return tree.writes if any(volume.deletions for volume in volumes) else ()
 
     @contextmanager
-    def deleting(self, tree: Tree) -> Iterator[None]:
-        """Excuse the loss of a directory that an operator names for deletion, unless the request in the block is refused."""
+    def allow_deletion(self, tree: SimDirectory) -> Iterator[None]:
+        """Allow the loss of a directory that an operator asks to delete, unless the request made in the block is refused."""
         self._condemned.append(tree)
         try:
             yield
         except SwarmError as error:
-            if error.code in REFUSALS:
+            if error.code in DEFINITE_ERROR_CODES:
                 self._condemned.remove(tree)
             raise
 
     # --- announced losses ------------------------------------------------------------------------------------------
     @contextmanager
-    def announcing(
-        self, loss: Loss, chosen: Iterable[tuple[str, Tree]], disk: VolumeDisk | None = None
+    def announce_loss(
+        self, loss: DataLossCause, chosen: Iterable[tuple[str, SimDirectory]], disk: VolumeDisk | None = None
     ) -> Iterator[None]:
-        """Permit each volume to continue on its chosen directory, unless the request in the block is refused."""
-        permits = [(self.history(name), Permit(loss, tree.has_exactly, inf, disk)) for name, tree in chosen]
+        """Permit each volume to continue on its chosen directory, unless the request made in the block is refused."""
+        permits = [(self.get_history(name), DataLossPermit(loss, tree.has_exactly, inf, disk)) for name, tree in chosen]
         for history, permit in permits:
             history.permits.append(permit)
-        delay_s = LATE_REQUEST_S
+        # Unless the request is known to have succeeded, it may still be committed later.
+        delay_s = LATE_COMMIT_WINDOW_S
         try:
             yield
             delay_s = 0.0
         except SwarmError as error:
-            if error.code in REFUSALS:
+            if error.code in DEFINITE_ERROR_CODES:
                 for history, permit in permits:
                     history.permits.remove(permit)
                 permits = []
             raise
         finally:
             for history, permit in permits:
-                permit.settled_at = trio.current_time() + delay_s + DECISION_S
+                permit.settled_at = trio.current_time() + delay_s + DECISION_DELAY_MAX_S
                 history.switched_index = self._store.version
                 # A choice that is made before all nodes have reported to a restored cluster may miss newer data.
                 history.may_conflict |= history.restore is not None
                 for branch in history.branches:
                     branch.is_secondary &= not (branch.writes and permit.allows(branch.writes))
 
-    def _permit_failover(self, loss: Loss, history: History, disk: VolumeDisk, max_age_s: float = inf) -> None:
-        """Permit a volume whose disk is given up to continue on a snapshot of it."""
+    def _permit_failover(
+        self, loss: DataLossCause, history: VolumeHistory, disk: VolumeDisk, max_age_s: float = inf
+    ) -> None:
+        """Permit a volume whose disk has been abandoned to continue on one of its snapshots."""
         now = trio.current_time()
         earlier = tuple(history.permits)
         lost = [*history.branches]
 
         def allows(writes: Writes) -> bool:
-            if loss is not Loss.AUTOMATIC and any(one.writes == writes for one in history.branches):
+            if loss is not DataLossCause.AUTOMATIC and any(one.writes == writes for one in history.branches):
                 return True  # another replica's data
             taken_at = history.snapshots.get(writes)
-            if taken_at is None or now - taken_at > max_age_s + self.clock_error_s + DECISION_S:
+            if taken_at is None or now - taken_at > max_age_s + self.clock_error_s + DECISION_DELAY_MAX_S:
                 return False
             return any(writes <= one.writes for one in lost) or any(permit.disk is not None for permit in earlier)
 
-        history.permits.append(Permit(loss, allows, now + DECISION_S))
+        history.permits.append(DataLossPermit(loss, allows, now + DECISION_DELAY_MAX_S))
         history.switched_index = self._store.version
 
-    def _give_up_node(self, loss: Loss, node_id: NodeId) -> None:
+    def _abandon_node_volumes(self, loss: DataLossCause, node_id: NodeId) -> None:
         disk = self.disk_of(node_id)
         for history in self.histories.values():
             if disk is not None and history.is_held_by(disk):
@@ -432,16 +463,16 @@ class VolumeRules:
             for history in self.histories.values():
                 ages = [
                     volume.copies.rule.effective_max_age_s
-                    for volume in map(self._store.volumes.named, self.used_together(history.name))
-                    if volume is not None and volume.copies.rule.on_loss is OnLoss.COPY
+                    for volume in map(self._store.volumes.get_by_name, self.find_colocated_volumes(history.name))
+                    if volume is not None and volume.copies.rule.on_loss is FailoverPolicy.COPY
                 ]
                 if ages and disk is not None and history.is_held_by(disk):
-                    self._permit_failover(Loss.AUTOMATIC, history, disk, max(ages))
+                    self._permit_failover(DataLossCause.AUTOMATIC, history, disk, max(ages))
 
-    def used_together(self, name: str) -> set[str]:
-        """Return the volumes that some chain of tasks mounts together with this one, which is among them."""
+    def find_colocated_volumes(self, name: str) -> set[str]:
+        """Return this volume and all volumes that tasks mount together with it, directly or transitively."""
         uses = [
-            set(mounted_names(service.spec, slot))
+            set(list_mounted_volumes(service.spec, slot))
             for service in self._store.services()
             for slot in {1, *self._store.slots_of_service(service.id)}
         ]
@@ -451,58 +482,58 @@ class VolumeRules:
         return found
 
     # --- the store -------------------------------------------------------------------------------------------------
-    def _see_message(self, message: object) -> None:
+    def _handle_message(self, message: object) -> None:
         if isinstance(message, RemoveNode) and message.force:
             self._forced.add(message.who)
 
-    def _see_event(self, event: Event) -> None:
+    def _handle_event(self, event: Event) -> None:
         before, after = event.before, event.after
         if isinstance(after, Task):
             is_placed = after.status.state >= TaskState.ASSIGNED
             if is_placed and (not isinstance(before, Task) or before.status.state < TaskState.ASSIGNED):
                 self._placed_at[after.id] = trio.current_time()
         elif isinstance(before, Node):
-            self._see_node(before, after if isinstance(after, Node) else None)
+            self._handle_node_change(before, after if isinstance(after, Node) else None)
         elif isinstance(after or before, Service):
-            self._see_services()
+            self._refresh_services()
             self._permit_automatic_failovers()
         elif isinstance(after, Volume):
             if after.homes and not (isinstance(before, Volume) and before.homes):
-                self.history(after.name).listed_at = trio.current_time()
+                self.get_history(after.name).listed_at = trio.current_time()
             if not isinstance(before, Volume) or before.copies.rule != after.copies.rule:
                 self._permit_automatic_failovers()
 
-    def _see_node(self, before: Node, after: Node | None) -> None:
+    def _handle_node_change(self, before: Node, after: Node | None) -> None:
         if after is None:
             if before.id in self._forced:
-                self._give_up_node(Loss.REMOVE_NODE, before.id)
+                self._abandon_node_volumes(DataLossCause.REMOVE_NODE, before.id)
             return
         if NodeState.DOWN in (before.status.state, after.status.state):
             self._absent_at[after.id] = trio.current_time()
         if after.fenced_at != before.fenced_at:
-            self._give_up_node(Loss.FENCE, after.id)
+            self._abandon_node_volumes(DataLossCause.FENCE, after.id)
         if after.status.state is NodeState.DOWN and before.status.state is not NodeState.DOWN:
             self._permit_automatic_failovers([after])
 
-    def _see_services(self) -> None:
+    def _refresh_services(self) -> None:
         now = trio.current_time()
         self._scaled_until = {id: min(until, now) for id, until in self._scaled_until.items()}
         for service in self._store.services():
             if isinstance(service.spec.mode, Replicated) and service.spec.mode.replicas > 1:
                 self._scaled_until[service.id] = inf
-            for name in mounted_names(service.spec, 1):
-                self.history(name).services.add(service.id)
+            for name in list_mounted_volumes(service.spec, 1):
+                self.get_history(name).services.add(service.id)
 
-    def _see_restore(self, index: int) -> None:
-        """Note what the backup, which was taken at the store's version `index`, knows of each volume."""
+    def _handle_restore(self, index: int) -> None:
+        """Record the state of each volume in the restored backup, which was taken at store version `index`."""
         now = trio.current_time()
-        self._see_services()
+        self._refresh_services()
         for history in self.histories.values():
-            volume = self._store.volumes.named(history.name)
+            volume = self._store.volumes.get_by_name(history.name)
             holders = [] if volume is None else [*volume.nodes, *(copy.node_id for copy in volume.copies.kept)]
             originals = [one for one in history.branches if not one.is_secondary]
             is_known = bool(holders) and all(one.origin_index <= index for one in originals)
-            history.restore = Restore(now, is_known, frozenset(holders), history.switched_index >= index)
+            history.restore = RestoredVolumeState(now, is_known, frozenset(holders), history.switched_index >= index)
             history.may_conflict |= history.restore.has_switched or not is_known
             for branch in history.branches:
                 branch.origin_index = min(branch.origin_index, index)
@@ -515,29 +546,31 @@ class VolumeRules:
 
     # --- waits -----------------------------------------------------------------------------------------------------
     def justify_wait(self, name: str) -> str:
-        """Return why the cluster cannot find a volume's newest data without an operator; empty if it should."""
-        history = self.history(name)
+        """Return why the cluster cannot find a volume's newest data without an operator, or "" if it should be able to."""
+        history = self.get_history(name)
         present = [self.disk_of(node.id) for node in self._store.nodes()]
         if history.emptied:
-            return "its data was destroyed"
+            return "the volume's data was destroyed"
         if any(history.is_held_by(disk) for disk in self.disks if disk not in present):
-            return "its disk is not in the cluster"
+            return "the volume's disk is not in the cluster"
         if any(permit.disk is not None and not permit.is_used for permit in history.permits):
-            return "an operator's choice may have become impossible"
+            return "the directory that an operator chose may no longer be usable"
         if history.may_conflict:
-            return "it may have diverged after a restore"
+            return "the volume may have diverged after a restore"
         holders = () if history.restore is None else history.restore.holders
         if any(self.disk_of(id) is None or self.disk_of(id) not in present for id in holders):
-            return "a node that the backup names is gone"
+            return "a node listed in the backup no longer exists"
         if not history.branches:
-            volume = self._store.volumes.named(name)
+            volume = self._store.volumes.get_by_name(name)
             if volume is not None and any(self._store.node(id) is None for id in volume.nodes):
-                return "its node is gone, and may have written to it"
+                return "the volume's node no longer exists, and may have written to the volume"
         return ""
 
     def find_neglected(self) -> set[str]:
         """Return the volumes that a single replica uses with secondary data, although no loss was announced."""
         scaled = {id for id, until in self._scaled_until.items() if until == inf}
-        used = {writer.volume for writer in self.writers() if not self.history(writer.volume).services & scaled}
-        served = {writer.volume for writer in self.writers() if not writer.branch.is_secondary}
-        return {name for name in used - served if not self.history(name).permits}
+        used = {
+            writer.volume for writer in self.list_writers() if not self.get_history(writer.volume).services & scaled
+        }
+        served = {writer.volume for writer in self.list_writers() if not writer.branch.is_secondary}
+        return {name for name in used - served if not self.get_history(name).permits}

@@ -1,1 +1,1 @@
-"""In-memory ports and actors, for tests of a single subsystem."""
+"""Test doubles: in-memory ports and actors for testing one subsystem at a time."""

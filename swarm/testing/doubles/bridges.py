@@ -1,39 +1,45 @@
-"""A simulated machine's part of the cluster's networks: its bridges, and the name servers on them."""
+"""Simulates one host's part of the cluster's networks: its bridges and the DNS servers on them."""
 
 from __future__ import annotations
 
 from attrs import define, field
 
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
+from swarm.moved import add_released_names
 from swarm.plan.networks.names import NameTable
 
 
 @define
-class Bridge:
-    """A machine's bridge of one network."""
+class SimulatedBridge:
+    """A simulated host's bridge for one network."""
 
-    place: NetworkPlace
+    place: NodeNetwork
+    """This node's settings for the bridge's network."""
     peers: frozenset[str] | None
-    """The connected machines. None after a power loss, until the bridge is connected again."""
+    """The connected hosts. None after a power loss, until the bridge is reconnected."""
     services: dict[str, tuple[str, ...]] = field(factory=dict)
-    """Virtual addresses, with the addresses that they lead to."""
+    """The task addresses that each virtual IP routes to."""
 
 
 @define
-class Bridges:
-    """All bridges of a machine.
+class SimulatedBridges:
+    """All bridges of a simulated host.
 
-    Like an engine's networks they outlive daemons and a power loss, but connections do not.
+    Like Docker Engine's networks, the bridges survive daemon restarts and power loss. Their connections do not survive
+    a power loss.
     """
 
-    by_number: dict[int, Bridge] = field(factory=dict)
+    by_number: dict[int, SimulatedBridge] = field(factory=dict)
     answering: dict[str, NameTable] = field(factory=dict)
-    """Gateway address to the names that are served there now."""
+    """The DNS names currently served at each gateway address."""
     work_s: float = 0.0
-    """The time that a change of virtual addresses takes."""
+    """Seconds that an update of the virtual IPs takes."""
 
     def power_off(self) -> None:
-        """Lose all connections and rules. The bridges remain."""
+        """Simulate a power loss: drop all connections and rules, but keep the bridges."""
         for bridge in self.by_number.values():
             bridge.peers = None
             bridge.services = {}
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""Packet tables in memory, as the actor `mesh` fills them. They outlive the daemon, as the kernel's do."""
+"""An in-memory data plane for the `mesh` actor. Like the kernel's packet tables, its state outlives the daemon."""
 
 from __future__ import annotations
 
@@ -8,52 +8,55 @@ from collections.abc import Set as AbstractSet
 import trio
 from attrs import define, field
 
-from swarm.plan.published_ports.elements import Content, Element
+from swarm.moved import add_released_names
+from swarm.plan.published_ports.elements import NftElement, NftMapContent
 from swarm.plan.published_ports.entries import PortKey
-from swarm.plan.published_ports.stale_flows import Target
+from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.network.tools import LinkError
-from swarm.ports.published_ports.data_plane import MeshPlace
+from swarm.ports.published_ports.data_plane import MeshTopology
 
 
 @define
 class MemoryDataPlane:
-    """See `ports.packets.data_plane.DataPlane`. While `refusing` is set, every change fails with that text."""
+    """An in-memory `ports.packets.data_plane.DataPlane`. While `refusing` is set, every change fails with that message."""
 
-    place: MeshPlace | None = None
-    """None while the machine has no device and no rules of the mesh."""
-    content: dict[Element, str] = field(factory=dict)
+    place: MeshTopology | None = None
+    """This host's position in the routing mesh, or None while the host has no mesh device and no mesh rules."""
+    content: dict[NftElement, str] = field(factory=dict)
     work_s: float = 0.0
     """Virtual seconds that a change takes."""
     refusing: str = ""
     changes: int = 0
     taken: frozenset[PortKey] = frozenset()
-    """Ports that other programs have."""
+    """The ports that are in use by other programs."""
     wanted: frozenset[PortKey] = frozenset()
-    """Ports to reserve, and those of them that this node has."""
+    """The ports to reserve. `reserved` holds the ones that this node has obtained."""
     reserved: frozenset[PortKey] = frozenset()
-    forgotten: set[Target] = field(factory=set)
+    forgotten: set[FlowTarget] = field(factory=set)
     silent: set[str] = field(factory=set)
-    """Addresses that accept no connections."""
+    """The addresses that do not accept connections."""
     why_not: str = ""
     problem: str = ""
 
     def is_possible(self) -> bool:
         return not self.why_not
 
-    async def try_out(self) -> None:
+    async def check_support(self) -> None:
         await trio.lowlevel.checkpoint()
 
-    async def begin(self, place: MeshPlace, content: Content) -> None:
-        await self._work()
+    async def set_up(self, place: MeshTopology, content: NftMapContent) -> None:
+        await self._simulate_change()
         self.place, self.content = place, dict(content)
 
-    async def move(self, place: MeshPlace) -> None:
-        await self._work()
+    async def update_topology(self, place: MeshTopology) -> None:
+        await self._simulate_change()
         self.place = place
 
-    async def change(self, before: Content, after: Content) -> None:
-        """As the kernel does, refuses to delete elements that are not there."""
-        await self._work()
+    async def update_elements(self, before: NftMapContent, after: NftMapContent) -> None:
+        """Replace the elements in `before` with those in `after`. Like the kernel, refuse to delete elements that do
+        not exist.
+        """
+        await self._simulate_change()
         if any(self.content.get(element) != value for element, value in before.items()):
             raise LinkError("Could not process rule: No such file or directory")
         self.content = {**{key: value for key, value in self.content.items() if key not in before}, **after}
@@ -61,34 +64,37 @@ class MemoryDataPlane:
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
         self.wanted = frozenset(ports)
         self.reserved = self.wanted - self.taken
-        return self.refused()
+        return self.get_unavailable_ports()
 
-    def refused(self) -> Mapping[PortKey, str]:
+    def get_unavailable_ports(self) -> Mapping[PortKey, str]:
         return dict.fromkeys(self.wanted & self.taken, "Address already in use")
 
-    async def accepts(self, address: str, port: int) -> bool:
+    async def is_listening(self, address: str, port: int) -> bool:
         await trio.lowlevel.checkpoint()
         return address not in self.silent
 
-    async def forget(self, targets: AbstractSet[Target]) -> None:
+    async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
         await trio.lowlevel.checkpoint()
         self.forgotten |= targets
 
-    async def removed(self) -> None:
+    async def wait_for_removal(self) -> None:
         await trio.sleep_forever()
 
-    async def is_whole(self) -> bool:
+    async def is_intact(self) -> bool:
         await trio.lowlevel.checkpoint()
         return self.place is not None
 
-    async def end(self) -> None:
+    async def tear_down(self) -> None:
         if self.place is not None:
-            await self._work()
+            await self._simulate_change()
         self.place = None
         self.content.clear()
 
-    async def _work(self) -> None:
+    async def _simulate_change(self) -> None:
         self.changes += 1
         await trio.sleep(self.work_s)
         if self.refusing:
             raise LinkError(self.refusing)
+
+
+add_released_names(__name__)

@@ -1,4 +1,6 @@
-"""A simulated machine's DNS port. Containers ask through `ask_gateway`, and the test defines the outside resolvers."""
+"""An in-memory DNS port for a simulated host. Containers send queries through `ask_gateway`, and the test defines the
+upstream resolvers.
+"""
 
 from __future__ import annotations
 
@@ -8,41 +10,42 @@ from ipaddress import IPv4Address, IPv4Network
 import trio
 from attrs import define, field
 
-from swarm.ports.network.dns_net import Answer, Asked, CannotListen
+from swarm.moved import add_released_names
+from swarm.ports.network.dns_net import DnsHandler, DnsListenError, DnsRequest
 
 
 @define
 class MemoryDnsNet:
-    """See `ports.network.dns_net.DnsNet`."""
+    """An in-memory `ports.network.dns_net.DnsNet`."""
 
     resolvers: dict[str, Callable[[bytes], bytes | None]] = field(factory=dict)
-    """The machine's resolvers by address, in order. Each maps a query to its reply; None means that it stays silent."""
+    """The host's resolvers by address, in order. Each maps a query to its reply, or to None if it does not respond."""
     searched: tuple[str, ...] = ()
-    """Domains in which the machine looks up short names."""
+    """The host's DNS search domains."""
     taken: set[str] = field(factory=set)
-    """Addresses in use by other programs."""
-    gateways: dict[str, tuple[IPv4Network, Answer]] = field(factory=dict, init=False)
-    """Served gateway addresses, each with its clients' subnet and the function that answers."""
+    """The addresses that are in use by other programs."""
+    gateways: dict[str, tuple[IPv4Network, DnsHandler]] = field(factory=dict, init=False)
+    """The gateway addresses being served, each with its clients' subnet and its query handler."""
 
-    async def serve(self, address: str, askers: IPv4Network, answer: Answer) -> None:
-        """Serve an address until cancelled."""
+    async def serve(self, address: str, askers: IPv4Network, answer: DnsHandler) -> None:
+        """Serve DNS queries at an address until canceled."""
         await trio.lowlevel.checkpoint()
         if address in self.taken or address in self.gateways:
-            raise CannotListen(f"{address} port 53: another program answers there")
+            raise DnsListenError(f"{address} port 53: the address is in use by another program")
         self.gateways[address] = askers, answer
         try:
             await trio.sleep_forever()
         finally:
             del self.gateways[address]
 
-    def upstreams(self) -> Sequence[str]:
+    def list_upstreams(self) -> Sequence[str]:
         return list(self.resolvers)
 
-    def domains(self) -> Sequence[str]:
+    def list_search_domains(self) -> Sequence[str]:
         return self.searched
 
     async def ask(self, server: str, query: bytes, *, by_tcp: bool) -> bytes | None:
-        """Ask one of `resolvers`. Returns at once, or never if it is silent."""
+        """Send a query to one of `resolvers`. Return its reply at once, or block forever if it does not respond."""
         await trio.lowlevel.checkpoint()
         reply = self.resolvers[server](query)
         if reply is None:
@@ -50,11 +53,14 @@ class MemoryDnsNet:
         return reply
 
     async def ask_gateway(self, gateway: str, asker: str, query: bytes, *, by_tcp: bool = False) -> bytes | None:
-        """The reply to a container with the address `asker`.
+        """Send a query to a gateway from the container with the address `asker`, and return the reply.
 
-        None if there is none, or nothing listens on the gateway.
+        Return None if there is no reply or nothing is listening on the gateway.
         """
         if gateway not in self.gateways:
             return None
         askers, answer = self.gateways[gateway]
-        return await answer(Asked(query, asker, by_tcp)) if IPv4Address(asker) in askers else None
+        return await answer(DnsRequest(query, asker, by_tcp)) if IPv4Address(asker) in askers else None
+
+
+add_released_names(__name__)

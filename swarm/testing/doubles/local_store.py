@@ -1,16 +1,17 @@
-"""A store actor without Raft, which commits every proposal at once. For tests of actors that propose and watch."""
+"""A store actor that commits every proposal at once, without Raft, for testing actors that propose and watch changes."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
 from swarm.actors.store.messages import Committed, ProposeChanges, ReadBarrier, WatchStore
-from swarm.model.changes import Change, Group, GroupResult, Kind
+from swarm.model.changes import Change, Kind, Transaction, TransactionResult
 from swarm.model.events import Event
 from swarm.model.ids import Version
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
-from swarm.runtime.actor import Actor, on
+from swarm.moved import add_released_names
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.ref import Sink
@@ -19,88 +20,97 @@ from swarm.runtime.turn import Later, StreamTurn, Turn
 
 @frozen
 class HoldProposals(Request[None]):
-    """Hold all proposals from now on, or commit those held and stop holding."""
+    """A request to start holding back all proposals, or to commit the held ones and stop holding."""
 
     held: bool
 
 
 @frozen
 class RefuseProposals(Request[None]):
-    """Refuse every proposal with this error from now on. None ends it."""
+    """A request to refuse all further proposals with this error. An error of None accepts proposals again."""
 
     error: SwarmError | None
 
 
 @frozen
-class Replay(Request[GroupResult]):
-    """Commit one group as if another author had proposed it. It is neither held nor recorded."""
+class CommitExternalTransaction(Request[TransactionResult]):
+    """A request to commit one transaction as if another author had proposed it. The transaction is neither held nor
+    recorded.
+    """
 
     changes: tuple[Change, ...]
 
 
 class LocalStoreActor(Actor):
-    """Answers `actors/store/messages.py` from one `Store`. `proposals` records all committed groups, for tests."""
+    """An actor that serves the requests in `actors/store/messages.py` from one `Store`. `proposals` records all
+    committed transactions for tests.
+    """
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self.proposals: list[tuple[Group, ...]] = []
+        self.proposals: list[tuple[Transaction, ...]] = []
         self._watchers: dict[Sink[Committed], frozenset[Kind]] = {}
-        """Each watcher's kinds, in order of arrival."""
-        self._held: list[tuple[ProposeChanges, Later[tuple[GroupResult, ...]]]] | None = None
+        """The object kinds that each watcher watches, in order of subscription."""
+        self._held: list[tuple[ProposeChanges, Later[tuple[TransactionResult, ...]]]] | None = None
         self._error: SwarmError | None = None
 
-    @on(ProposeChanges)
-    def propose(self, request: ProposeChanges, turn: Turn[tuple[GroupResult, ...]]) -> tuple[GroupResult, ...] | None:
-        """Apply the groups, or keep them while proposals are held."""
+    @handles(ProposeChanges)
+    def propose(
+        self, request: ProposeChanges, turn: Turn[tuple[TransactionResult, ...]]
+    ) -> tuple[TransactionResult, ...] | None:
+        """Apply the transactions, or queue them while proposals are held."""
         if self._error is not None:
             raise SwarmError(self._error.code, self._error.text)
         if self._held is None:
-            return self._commit(request.groups)
+            return self._commit_transactions(request.groups)
         self._held.append((request, turn.defer()))
         return None
 
-    @on(HoldProposals)
-    def hold(self, request: HoldProposals, _turn: Turn[None]) -> None:
+    @handles(HoldProposals)
+    def hold_proposals(self, request: HoldProposals, _turn: Turn[None]) -> None:
         held, self._held = self._held or [], [] if request.held else None
         for proposal, later in held:
-            later.answer(self._commit(proposal.groups))
+            later.answer(self._commit_transactions(proposal.groups))
 
-    @on(RefuseProposals)
-    def refuse(self, request: RefuseProposals, _turn: Turn[None]) -> None:
+    @handles(RefuseProposals)
+    def refuse_proposals(self, request: RefuseProposals, _turn: Turn[None]) -> None:
         self._error = request.error
 
-    @on(Replay)
-    def replay(self, request: Replay, _turn: Turn[GroupResult]) -> GroupResult:
-        (result,) = self._apply((request.changes,))
+    @handles(CommitExternalTransaction)
+    def commit_external(self, request: CommitExternalTransaction, _turn: Turn[TransactionResult]) -> TransactionResult:
+        (result,) = self._apply_transactions((request.changes,))
         return result
 
     def fail_watchers(self, error: SwarmError) -> None:
         for sink in self._watchers:
             sink.fail(error)
 
-    @on(WatchStore)
+    @handles(WatchStore)
     def watch(self, request: WatchStore, turn: StreamTurn[Committed]) -> None:
-        """Send the present state, then each batch that touches a watched kind."""
+        """Send the current state, and then each batch that touches a watched kind."""
         turn.sink.offer(Committed(self.store, (), self.store.version))
         self._watchers[turn.sink] = request.kinds
 
-    @on(ReadBarrier)
+    @handles(ReadBarrier)
     def read(self, _request: ReadBarrier, _turn: Turn[StoreView]) -> StoreView:
         return self.store
 
-    def _commit(self, groups: tuple[Group, ...]) -> tuple[GroupResult, ...]:
-        self.proposals.append(groups)
-        return self._apply(groups)
+    def _commit_transactions(self, transactions: tuple[Transaction, ...]) -> tuple[TransactionResult, ...]:
+        self.proposals.append(transactions)
+        return self._apply_transactions(transactions)
 
-    def _apply(self, groups: tuple[Group, ...]) -> tuple[GroupResult, ...]:
+    def _apply_transactions(self, transactions: tuple[Transaction, ...]) -> tuple[TransactionResult, ...]:
         index = Version(self.store.version + 1)
-        results, events = self.store.apply(groups, index)
-        self._tell(tuple(events), index)
+        results, events = self.store.apply(transactions, index)
+        self._notify_watchers(tuple(events), index)
         return tuple(results)
 
-    def _tell(self, events: tuple[Event, ...], index: Version) -> None:
+    def _notify_watchers(self, events: tuple[Event, ...], index: Version) -> None:
         touched = {event.kind for event in events}
         self._watchers = {sink: kinds for sink, kinds in self._watchers.items() if not sink.closed}
         for sink, kinds in self._watchers.items():
             if not kinds.isdisjoint(touched) and not sink.offer(Committed(self.store, events, index)):
-                sink.fail(SwarmError(ErrorCode.OVERRUN, "the watcher was too slow; watch anew"))
+                sink.fail(SwarmError(ErrorCode.OVERRUN, "the watcher fell too far behind; restart the watch"))
+
+
+add_released_names(__name__)

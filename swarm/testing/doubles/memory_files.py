@@ -1,4 +1,4 @@
-"""Files in memory, for simulated nodes. Their content survives a simulated crash."""
+"""In-memory files for simulated nodes. Their content survives a simulated crash."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ from pathlib import Path, PurePosixPath
 
 from attrs import define, field
 
+from swarm.moved import add_released_names
+
 
 @define
 class MemoryFiles:
-    """Like `DiskFiles`, without a disk. Each write is complete and durable at once."""
+    """An in-memory replacement for `DiskFiles`. Each write is atomic and immediately durable."""
 
     root: Path = Path("/simulated")
     content: dict[str, bytes] = field(factory=dict)
@@ -25,8 +27,11 @@ class MemoryFiles:
             path: data for path, data in self.content.items() if path != name and not path.startswith(name + "/")
         }
 
-    def names(self) -> list[str]:
+    def list_names(self) -> list[str]:
         return sorted({PurePosixPath(path).parts[0] for path in self.content})
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing; there are no resources to release."""
+
+
+add_released_names(__name__)

@@ -1,7 +1,7 @@
-"""A log store in memory, for tests and the simulator.
+"""An in-memory Raft log store with fault injection, for tests and the simulator.
 
-Data is durable exactly when `write` has returned; faults on demand. The object is the disk, and outlives the Raft
-member. `crash` forgets unfinished writes, as a power cut does.
+Data is durable exactly when `write` has returned. The object represents the disk, and outlives the Raft member. `crash`
+discards unfinished writes, as a power loss does.
 """
 
 from __future__ import annotations
@@ -12,50 +12,58 @@ from copy import copy
 import trio
 from attrs import evolve
 
-from swarm.ports.storage.raft_log.store import Gap, LogBatch, LogDamaged, LogWriteFailed, Recovered, WriteDone
+from swarm.moved import add_released_names
+from swarm.ports.storage.raft_log.store import (
+    LogBatch,
+    LogDamaged,
+    LogGap,
+    LogWriteFailed,
+    RecoveredLog,
+    WriteDoneCallback,
+)
 from swarm.raft.messages import Entry, HardState, Index, RaftSnapshot, SnapshotMeta
 
 
 class MemoryLogStore:
-    """One member's disk. Each write takes `latency_s`."""
+    """The simulated disk of one Raft member. Each write takes `latency_s` seconds."""
 
     def __init__(self, latency_s: float = 0.0005) -> None:
         self.latency_s = latency_s
         self.refuses = ""
-        """Why the disk refuses writes ("No space left on device"); empty while it works."""
+        """The error with which writes fail, such as "No space left on device". Empty while the disk works."""
         self.damaged = ""
-        """Why opening the log fails; empty while it is intact."""
+        """The error with which opening the log fails. Empty while the log is intact."""
         self.hard_state = HardState()
         self.entries: list[Entry] = []
         self.snapshot: RaftSnapshot | None = None
         self.is_erased = False
         """Whether the log was erased and has not been written since."""
-        self.gap = Gap.NONE
-        """Whether the next opening finds acknowledged writes missing."""
+        self.gap = LogGap.NONE
+        """Whether the next `open` finds that acknowledged writes are missing."""
         self.acknowledged: Index = 0
         self.writes = 0
-        """Number of batches made durable."""
+        """The number of batches that have been made durable."""
         self.keys: set[bytes] = set()
-        """The data keys that seal a part of the log, where the user of this store names them (see `SimLog`)."""
-        self._life = 0
+        """The data keys that encrypt some part of the log, if the caller tracks them (see `SimLog`)."""
+        self._incarnation = 0
         self._writing = False
-        self._under_way: LogBatch | None = None
+        self._pending_batch: LogBatch | None = None
 
     def crash(self, *, keep: bool = False) -> None:
-        """Cut the power.
+        """Simulate a power loss.
 
-        An unfinished write is lost, or with `keep` it is complete although its writer never learns it.
+        An unfinished write is lost. With `keep`, it completes instead, but its writer is never notified.
         """
-        self._life += 1
-        if keep and self._under_way is not None and not self.refuses:
-            self._put(self._under_way)
-        self._under_way = None
+        self._incarnation += 1
+        if keep and self._pending_batch is not None and not self.refuses:
+            self._apply_batch(self._pending_batch)
+        self._pending_batch = None
         self._writing = False
 
-    def lose(self, count: int, gap: Gap = Gap.CERTAIN) -> None:
-        """Lose the newest `count` entries, although they were flushed.
+    def lose_entries(self, count: int, gap: LogGap = LogGap.CERTAIN) -> None:
+        """Drop the newest `count` entries, even though they were flushed.
 
-        Keeps all that the snapshot covers, and at least one entry.
+        Entries covered by the snapshot are kept, and so is at least one entry.
         """
         before = self.entries[-1].index if self.entries else 0
         kept = max(len(self.entries) - count, 1)
@@ -65,10 +73,10 @@ class MemoryLogStore:
         self.hard_state = evolve(self.hard_state, commit=min(self.hard_state.commit, last))
         self.gap, self.acknowledged = gap, before
 
-    def image(self) -> MemoryLogStore:
-        """A disk with the same content."""
+    def clone(self) -> MemoryLogStore:
+        """Return a new disk with the same content."""
         copied = copy(self)
-        copied.entries, copied.keys, copied._under_way, copied._writing = (
+        copied.entries, copied.keys, copied._pending_batch, copied._writing = (
             list(self.entries),
             set(self.keys),
             None,
@@ -76,50 +84,51 @@ class MemoryLogStore:
         )
         return copied
 
-    async def open(self) -> Recovered:
+    async def open(self) -> RecoveredLog:
         if self.damaged:
             raise LogDamaged(self.damaged)
         meta = self.snapshot.meta if self.snapshot is not None else SnapshotMeta()
-        return Recovered(self.hard_state, meta, tuple(self.entries), gap=self.gap, acknowledged=self.acknowledged)
+        return RecoveredLog(self.hard_state, meta, tuple(self.entries), gap=self.gap, acknowledged=self.acknowledged)
 
     async def write(self, batch: LogBatch) -> None:
-        land, life = self.under_way(batch), self._life
+        land, incarnation = self.start_pending_write(batch), self._incarnation
         try:
             await trio.sleep(self.latency_s)
             survived = land()
         finally:
-            if life == self._life:
-                self._writing, self._under_way = False, None
+            if incarnation == self._incarnation:
+                self._writing, self._pending_batch = False, None
         if not survived:
+            # The power was lost during the write, so the writer must never see it return.
             await trio.sleep_forever()
 
-    def under_way(self, batch: LogBatch) -> Callable[[], bool]:
-        """Begin a write.
+    def start_pending_write(self, batch: LogBatch) -> Callable[[], bool]:
+        """Start a write, and return a function that completes it.
 
-        Call the returned function after `latency_s` to finish it; it returns False after a power cut.
+        Call the function after `latency_s`. It returns False if the power was lost in the meantime.
         """
-        assert not self._writing, "one write at a time"
-        life = self._life
-        self._writing, self._under_way = True, batch
+        assert not self._writing, "only one write may be in progress at a time"
+        incarnation = self._incarnation
+        self._writing, self._pending_batch = True, batch
 
-        def land() -> bool:
-            if life != self._life:
+        def complete_write() -> bool:
+            if incarnation != self._incarnation:
                 return False
-            self._writing, self._under_way = False, None
-            self._take_or_refuse()
-            self._put(batch)
+            self._writing, self._pending_batch = False, None
+            self._check_writable()
+            self._apply_batch(batch)
             return True
 
-        return land
+        return complete_write
 
-    def begin_write(self, batch: LogBatch, done: WriteDone) -> bool:
-        """Always False: use `write`, whose task ends with its machine."""
+    def begin_write(self, batch: LogBatch, done: WriteDoneCallback) -> bool:
+        """Always return False, so that the caller uses `write`, whose task is canceled when its host crashes."""
         return False
 
-    async def landed(self) -> None:
-        """Nothing to wait for."""
+    async def wait_for_writes(self) -> None:
+        """Return at once; there are no background writes to wait for."""
 
-    def _put(self, batch: LogBatch) -> None:
+    def _apply_batch(self, batch: LogBatch) -> None:
         self.is_erased = False
         if batch.snapshot is not None:
             self.snapshot = batch.snapshot
@@ -128,56 +137,59 @@ class MemoryLogStore:
             first = batch.entries[0].index
             while self.entries and self.entries[-1].index >= first:
                 self.entries.pop()
-            assert not self.entries or self.entries[-1].index == first - 1, "a log has no gaps"
+            assert not self.entries or self.entries[-1].index == first - 1, "the log must have no gaps"
             self.entries.extend(batch.entries)
         if batch.hard_state is not None:
             self.hard_state = batch.hard_state
         self.writes += 1
 
     async def save_snapshot(self, snapshot: RaftSnapshot) -> None:
-        await self._disk_time()
+        await self._simulate_io()
         if self.snapshot is None or self.snapshot.meta.index < snapshot.meta.index:
             self.snapshot = snapshot
 
     async def load_snapshot(self) -> RaftSnapshot | None:
-        await self._disk_time(writes=False)
+        await self._simulate_io(writes=False)
         return self.snapshot
 
     async def compact(self, through: Index) -> None:
         """Drop all entries before `through`."""
-        await self._disk_time()
+        await self._simulate_io()
         self.entries = [entry for entry in self.entries if entry.index >= through]
 
     async def rekey(self, data_key: bytes) -> None:
-        """Seal everything with the new key, which takes as long as a write."""
+        """Re-encrypt everything with the new key, which takes as long as a write."""
         self.keys.add(data_key)
-        await self._disk_time()
+        await self._simulate_io()
         self.keys = {data_key}
 
-    async def lacks(self, index: Index) -> None:
-        await self._disk_time(writes=False)
-        self.gap, self.acknowledged = Gap.CERTAIN, index
+    async def record_lost_entries(self, index: Index) -> None:
+        await self._simulate_io(writes=False)
+        self.gap, self.acknowledged = LogGap.CERTAIN, index
 
-    async def mended(self) -> None:
-        await self._disk_time(writes=False)
-        self.gap, self.acknowledged = Gap.NONE, 0
+    async def clear_gap(self) -> None:
+        await self._simulate_io(writes=False)
+        self.gap, self.acknowledged = LogGap.NONE, 0
 
     async def erase(self) -> None:
-        await self._disk_time(writes=False)
+        await self._simulate_io(writes=False)
         self.hard_state, self.entries, self.snapshot, self.is_erased = HardState(), [], None, True
         self.keys = set()
 
     async def aclose(self) -> None:
-        """Nothing to release."""
+        """Do nothing; there are no resources to release."""
 
-    async def _disk_time(self, *, writes: bool = True) -> None:
-        life = self._life
+    async def _simulate_io(self, *, writes: bool = True) -> None:
+        incarnation = self._incarnation
         await trio.sleep(self.latency_s)
-        if life != self._life:
+        if incarnation != self._incarnation:
             await trio.sleep_forever()
         if writes:
-            self._take_or_refuse()
+            self._check_writable()
 
-    def _take_or_refuse(self) -> None:
+    def _check_writable(self) -> None:
         if self.refuses:
             raise LogWriteFailed(self.refuses)
+
+
+add_released_names(__name__)

@@ -1,8 +1,8 @@
-"""A network in memory: `ports.network.net.Net` without sockets, for tests in virtual time.
+"""An in-memory `ports.network.net.Net` without sockets, for tests in virtual time.
 
-Messages arrive whole, in order and at once. A connection holds `QUEUE_MESSAGES` of them in each direction, so that a
-peer that does not read slows its sender down. A `MemoryNet` states its peer's identity, where the real network has
-certificates.
+Messages arrive intact, in order and immediately. A connection buffers `IN_TRANSIT_MESSAGES_MAX` messages in each direction,
+so a peer that does not read applies backpressure to the sender. Each `MemoryNet` simply declares its identity, where
+the real network uses certificates.
 """
 
 from __future__ import annotations
@@ -13,18 +13,19 @@ from contextlib import asynccontextmanager
 import trio
 
 from swarm.ca.identity import ANONYMOUS, Peer, PeerRole
+from swarm.moved import add_released_names
 from swarm.ports.network.net import DialError, Listener, Transport, TransportClosed
 
-QUEUE_MESSAGES = 16
-"""Messages in transit in one direction of a connection. Beyond that, the sender waits."""
-BACKLOG = 128
-"""Connections that wait to be accepted. Beyond that, the dialler waits."""
-FIRST_PORT = 40_000
-"""Ports for diallers, and in place of port 0, count up from here."""
+IN_TRANSIT_MESSAGES_MAX = 16
+"""The maximum number of messages in transit in one direction of a connection. Beyond that, the sender blocks."""
+ACCEPT_BACKLOG_MAX = 128
+"""The maximum number of connections waiting to be accepted. Beyond that, the dialer blocks."""
+EPHEMERAL_PORT_BASE = 40_000
+"""The number from which ephemeral ports count up. They are used for dialers and for listeners on port 0."""
 
 
 class MemoryTransport:
-    """One end of a connection."""
+    """One end of an in-memory connection."""
 
     def __init__(
         self, peer: Peer, address: str, out: trio.MemorySendChannel[bytes], into: trio.MemoryReceiveChannel[bytes]
@@ -38,42 +39,42 @@ class MemoryTransport:
         try:
             await self._out.send(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            raise TransportClosed(f"{self.remote_address}: closed") from None
+            raise TransportClosed(f"{self.remote_address}: connection closed") from None
 
     async def receive(self) -> bytes:
         try:
             return await self._into.receive()
         except (trio.EndOfChannel, trio.ClosedResourceError):
-            raise TransportClosed(f"{self.remote_address}: closed") from None
+            raise TransportClosed(f"{self.remote_address}: connection closed") from None
 
     async def aclose(self) -> None:
-        """End the connection. The other side can still read messages in transit."""
+        """Close the connection. The other side can still read the messages in transit."""
         self.cut()
         await trio.lowlevel.checkpoint()
 
     def cut(self) -> None:
-        """End the connection from outside at once, like a broken cable."""
+        """Break the connection immediately, as if its cable were cut."""
         self._out.close()
         self._into.close()
 
 
 class MemoryListener:
-    """A bound address."""
+    """A listener bound to an address of the in-memory network."""
 
     def __init__(self, address: str, peer: Peer) -> None:
         self.address = address
         self.peer = peer
-        self._ready, self._accepted = trio.open_memory_channel[Transport](BACKLOG)
+        self._ready, self._accepted = trio.open_memory_channel[Transport](ACCEPT_BACKLOG_MAX)
 
     async def accept(self) -> Transport:
         return await self._accepted.receive()
 
     async def connect(self, transport: Transport) -> None:
-        """Add a dialler's connection."""
+        """Queue a dialer's connection to be accepted."""
         await self._ready.send(transport)
 
     def close(self) -> None:
-        """Accept no more connections."""
+        """Stop accepting connections."""
         self._ready.close()
         self._accepted.close()
 
@@ -84,15 +85,15 @@ class MemoryNetwork:
     def __init__(self) -> None:
         self.listeners: dict[str, MemoryListener] = {}
         self.connections: list[tuple[MemoryTransport, MemoryTransport]] = []
-        """Both ends (dialler's, acceptor's) of every connection ever made, in order."""
-        self._next_port = FIRST_PORT
+        """Both ends (dialer, acceptor) of every connection ever made, in order."""
+        self._next_port = EPHEMERAL_PORT_BASE
 
     def net(self, peer: Peer, host: str) -> MemoryNet:
-        """The network as `peer` on `host` sees it."""
+        """Return the view of the network for `peer` on `host`."""
         return MemoryNet(self, peer, host)
 
-    def port(self) -> int:
-        """An unused port."""
+    def allocate_port(self) -> int:
+        """Return an unused port number."""
         self._next_port += 1
         return self._next_port
 
@@ -108,7 +109,7 @@ class MemoryNet:
     @asynccontextmanager
     async def listen(self, address: str) -> AsyncIterator[Listener]:
         host, _, port = address.rpartition(":")
-        bound = f"{host}:{self.network.port()}" if port == "0" else address
+        bound = f"{host}:{self.network.allocate_port()}" if port == "0" else address
         if bound in self.network.listeners:
             raise DialError(f"cannot listen on {bound}: address already in use; choose another with --listen")
         listener = self.network.listeners[bound] = MemoryListener(bound, self.peer)
@@ -119,25 +120,28 @@ class MemoryNet:
             listener.close()
 
     async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> Transport:
-        """Connect, with the same checks that certificates would get."""
+        """Connect to an address, applying the same checks as certificate verification would."""
         await trio.lowlevel.checkpoint()
         listener = self.network.listeners.get(address)
         if listener is None:
             raise DialError(f"cannot connect to {address}: connection refused; is swarm running there?")
         me = ANONYMOUS if anonymous else self.peer
         if not anonymous and listener.peer.cluster_id != me.cluster_id:
-            raise DialError(f"cannot connect to {address}: its certificate is not of this node's cluster")
+            raise DialError(f"cannot connect to {address}: the server's certificate belongs to a different cluster")
         if listener.peer.role is not PeerRole.MANAGER:
-            raise DialError(f"cannot connect to {address}: its certificate is not a manager's")
-        forth, here = trio.open_memory_channel[bytes](QUEUE_MESSAGES)
-        back, there = trio.open_memory_channel[bytes](QUEUE_MESSAGES)
+            raise DialError(f"cannot connect to {address}: the server's certificate is not a manager certificate")
+        forth, here = trio.open_memory_channel[bytes](IN_TRANSIT_MESSAGES_MAX)
+        back, there = trio.open_memory_channel[bytes](IN_TRANSIT_MESSAGES_MAX)
         near = MemoryTransport(listener.peer, address, forth, there)
-        far = MemoryTransport(me, f"{self.host}:{self.network.port()}", back, here)
+        far = MemoryTransport(me, f"{self.host}:{self.network.allocate_port()}", back, here)
         self.network.connections.append((near, far))
         with trio.move_on_after(timeout_s):
             try:
                 await listener.connect(far)
             except (trio.ClosedResourceError, trio.BrokenResourceError):
-                raise DialError(f"cannot connect to {address}: it stopped listening") from None
+                raise DialError(f"cannot connect to {address}: the server stopped listening") from None
             return near
-        raise DialError(f"cannot connect to {address}: nothing answered within {timeout_s:g} s")
+        raise DialError(f"cannot connect to {address}: no response within {timeout_s:g} s")
+
+
+add_released_names(__name__)

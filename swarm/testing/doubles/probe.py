@@ -1,4 +1,4 @@
-"""A `Ref` without an actor, for tests: records messages, gives prepared answers, and lets the test feed streams."""
+"""A fake actor `Ref` for tests, which records messages, returns prepared replies, and lets the test feed streams."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ T = TypeVar("T")
 
 @define(eq=False)
 class ProbeRef:
-    """Records every message in `sent`, in order. `answers` maps a message class to the function that answers it.
+    """A fake `Ref` that records every message in `sent`, in order. `answers` maps each message class to its handler.
 
-    An answer is a function of the request, sync or async, that returns or raises. Without one, an ask waits until it
-    times out.
+    A handler is a sync or async function that takes the request and returns or raises. Without a handler, `ask` blocks
+    until it times out.
     """
 
     name: str = "probe"
@@ -30,28 +30,28 @@ class ProbeRef:
     pipes: list[StreamBuffer[Any]] = field(factory=list)
     """The sinks of all opened streams, in order."""
     full: bool = False
-    """Refuse offers, and let tells wait."""
+    """Whether the mailbox is full, so that `offer` fails and `tell` blocks."""
     dead: str = ""
-    """Why the actor has ended; empty while it runs."""
+    """The reason why the actor died. Empty while it is running."""
     _changed: trio.Event = field(factory=trio.Event)
 
     def offer(self, message: Message) -> bool:
         if self.full or self.dead:
             return False
-        self._keep(message)
+        self._record_message(message)
         return True
 
     async def tell(self, message: Message) -> None:
         await trio.lowlevel.checkpoint()
         while self.full and not self.dead:
             await self._changed.wait()
-        self._check()
-        self._keep(message)
+        self._check_alive()
+        self._record_message(message)
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
         await trio.lowlevel.checkpoint()
-        self._check()
-        self._keep(request)
+        self._check_alive()
+        self._record_message(request)
         with trio.move_on_after(timeout_s):
             answer = self.answers.get(type(request))
             if answer is None:
@@ -65,29 +65,29 @@ class ProbeRef:
     async def stream(self, request: Subscribe[T], *, window: int = 64) -> AsyncIterator[Inlet[T]]:
         """Record the request. The stream's sink is the last of `pipes`."""
         await trio.lowlevel.checkpoint()
-        self._check()
+        self._check_alive()
         pipe: StreamBuffer[T] = StreamBuffer(window)
         self.pipes.append(pipe)
-        self._keep(request)
+        self._record_message(request)
         try:
             yield pipe
         finally:
-            pipe.leave()
+            pipe.close_reader()
 
     def die(self, why: str) -> None:
-        """End the actor: open streams fail, and so do later asks and tells."""
+        """Simulate the actor's death: open streams fail, and so do later calls to `ask` and `tell`."""
         self.dead = why
         for pipe in self.pipes:
             pipe.fail(ActorDied(why))
-        self._ring()
+        self._notify_changed()
 
     def set_full(self, full: bool) -> None:
-        """Set `full`, and wake waiting tells."""
+        """Set `full`, and wake any blocked calls to `tell`."""
         self.full = full
-        self._ring()
+        self._notify_changed()
 
     async def next(self, message_class: type[R], *, count: int = 1) -> R:
-        """The `count`th message of a class, once it has been sent."""
+        """Wait for the `count`th message of a class to be sent, and return it."""
         while True:
             found = [message for message in self.sent if type(message) is message_class]
             if len(found) >= count:
@@ -95,21 +95,21 @@ class ProbeRef:
             await self._changed.wait()
 
     def refuse(self, message_class: type, code: ErrorCode, text: str) -> None:
-        """Refuse this message class from now on."""
+        """Reject all further messages of this class with the given error."""
 
-        def answer(_: object) -> None:
+        def raise_refusal(_: object) -> None:
             raise SwarmError(code, text)
 
-        self.answers[message_class] = answer
+        self.answers[message_class] = raise_refusal
 
-    def _check(self) -> None:
+    def _check_alive(self) -> None:
         if self.dead:
             raise ActorDied(self.dead)
 
-    def _keep(self, message: object) -> None:
+    def _record_message(self, message: object) -> None:
         self.sent.append(message)
-        self._ring()
+        self._notify_changed()
 
-    def _ring(self) -> None:
+    def _notify_changed(self) -> None:
         self._changed.set()
         self._changed = trio.Event()

@@ -1,4 +1,4 @@
-"""Tasks' secrets and configs in a simulated machine's memory. They outlive its daemons, but not a power loss."""
+"""Holds tasks' secrets and configs in a simulated host's memory. They survive daemon restarts, but not a power loss."""
 
 from __future__ import annotations
 
@@ -8,50 +8,56 @@ import trio
 from attrs import define, field
 
 from swarm.model.ids import TaskId
+from swarm.moved import add_released_names
 from swarm.ports.storage.task_files import TaskFilesFailed
 
-ROOT = "/simulated/files"
+TASK_FILES_ROOT = "/simulated/files"
 
 
 @define
 class MemoryTaskFiles:
-    """See `ports.storage.task_files.TaskFiles`. While `refusing` is set, placing and removing fail with that text."""
+    """An in-memory `ports.storage.task_files.TaskFiles`. While `refusing` is set, placing and removing files fail with
+    that message.
+    """
 
     content: dict[str, dict[str, bytes]] = field(factory=dict, repr=False)
-    """A task's directory to its files, by relative path."""
+    """The files in each task's directory, by relative path."""
     refusing: str = ""
     on_place: Callable[[TaskId, Mapping[str, bytes]], None] = lambda task_id, files: None
-    """Called with the files of each task that are placed here."""
+    """A callback that receives each task's files when they are placed."""
 
     def directory(self, task_id: TaskId) -> str:
-        return f"{ROOT}/{task_id}"
+        return f"{TASK_FILES_ROOT}/{task_id}"
 
     async def are_placed(self, directory: str) -> bool:
         await trio.lowlevel.checkpoint()
         return directory in self.content
 
     async def place(self, directory: str, files: Mapping[str, bytes]) -> None:
-        await self._check()
+        await self._check_writable()
         self.content[directory] = dict(files)
-        self.on_place(_task_of(directory), files)
+        self.on_place(_parse_task_id(directory), files)
 
     async def remove(self, task_id: TaskId) -> None:
-        await self._check()
+        await self._check_writable()
         self.content.pop(self.directory(task_id), None)
 
     async def known_tasks(self) -> frozenset[TaskId]:
         await trio.lowlevel.checkpoint()
-        return frozenset(self.by_task())
+        return frozenset(self.get_files_by_task())
 
-    def by_task(self) -> dict[TaskId, dict[str, bytes]]:
-        """The present files of each task."""
-        return {_task_of(directory): files for directory, files in self.content.items()}
+    def get_files_by_task(self) -> dict[TaskId, dict[str, bytes]]:
+        """Return the current files of each task."""
+        return {_parse_task_id(directory): files for directory, files in self.content.items()}
 
-    async def _check(self) -> None:
+    async def _check_writable(self) -> None:
         await trio.lowlevel.checkpoint()
         if self.refusing:
             raise TaskFilesFailed(self.refusing)
 
 
-def _task_of(directory: str) -> TaskId:
+def _parse_task_id(directory: str) -> TaskId:
     return TaskId(directory.rpartition("/")[2])
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""A task store in memory, which outlives the agents that use it, as a disk outlives processes."""
+"""An in-memory task store that outlives the agents that use it, as a disk outlives processes."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from swarm.ports.storage.task_store import StoredTask, TaskStoreFailed
 
 @define
 class MemoryTaskStore:
-    """See `ports.storage.task_store.TaskStore`. While `refusing` is set, every write fails with that text."""
+    """An in-memory `ports.storage.task_store.TaskStore`. While `refusing` is set, every write fails with that message."""
 
     tasks: dict[TaskId, StoredTask] = field(factory=dict)
     known: dict[str, NetworkChange] = field(factory=dict)
-    """Networks, by name."""
+    """The stored networks, by name."""
     write_s: float = 0.0
     """Virtual seconds that a write takes."""
     refusing: str = ""
@@ -30,7 +30,7 @@ class MemoryTaskStore:
         return [self.tasks[id] for id in sorted(self.tasks)]
 
     async def assign(self, tasks: Sequence[StoredTask], removed: Iterable[TaskId] = ()) -> None:
-        await self._write()
+        await self._simulate_write()
         for stored in tasks:
             known = self.tasks.get(stored.task.id)
             status = stored.status if stored.status is not None or known is None else known.status
@@ -39,7 +39,7 @@ class MemoryTaskStore:
             self.tasks.pop(id, None)
 
     async def record(self, statuses: Mapping[TaskId, TaskStatus]) -> None:
-        await self._write()
+        await self._simulate_write()
         for id, status in statuses.items():
             if id in self.tasks:
                 self.tasks[id] = evolve(self.tasks[id], status=status)
@@ -49,16 +49,16 @@ class MemoryTaskStore:
         return [self.known[name] for name in sorted(self.known)]
 
     async def record_networks(self, networks: Sequence[NetworkChange], removed: Iterable[str] = ()) -> None:
-        await self._write()
+        await self._simulate_write()
         self.known.update((network.name, network) for network in networks)
         for name in removed:
             self.known.pop(name, None)
 
     async def aclose(self) -> None:
-        """Nothing to do: the store stays for the next agent."""
+        """Do nothing; the content is kept for the next agent."""
         await trio.lowlevel.checkpoint()
 
-    async def _write(self) -> None:
+    async def _simulate_write(self) -> None:
         await trio.sleep(self.write_s)
         if self.refusing:
             raise TaskStoreFailed(self.refusing)

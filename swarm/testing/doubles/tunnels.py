@@ -1,7 +1,8 @@
-"""WireGuard between simulated machines, as small as the actor `tunnel` needs it.
+"""Simulates as much of WireGuard between hosts as the `tunnel` actor needs.
 
-A device has one key and knows the keys of its peers. Two devices that know each other shake hands if a message gets
-through each way. Whether a frame is accepted follows from the keys, addresses and routes at both ends, as in the kernel.
+A device has one key and knows the keys of its peers. Two devices that know each other complete a handshake if a message
+gets through in each direction. As in the kernel, whether a frame is accepted depends on the keys, addresses and routes
+at both ends.
 """
 
 from __future__ import annotations
@@ -11,16 +12,24 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 import trio
 from attrs import define, evolve, field, frozen
 
-from swarm.model.addresses.tunnels import device_of
+from swarm.model.addresses.tunnels import get_tunnel_device
 from swarm.model.ids import NodeNumber
-from swarm.plan.networks.tunnels import DATA_BYTES_MIN, OwnKey, Seen, SeenDevice, SeenPeer, TunnelRoute
+from swarm.moved import add_released_names
+from swarm.plan.networks.tunnels import (
+    DATA_PACKET_BYTES_MIN,
+    TunnelKeyPair,
+    TunnelRoute,
+    WireGuardDevice,
+    WireGuardDevices,
+    WireGuardPeer,
+)
 from swarm.ports.clock import Clock
-from swarm.testing.doubles.bridges import Bridges
+from swarm.testing.doubles.bridges import SimulatedBridges
 
-SESSION_S = 120.0
-"""Seconds after which two devices shake hands again."""
-CHANGE_S = 0.005
-"""Seconds that a change of a device takes."""
+REKEY_INTERVAL_S = 120.0
+"""Seconds after which two devices repeat their handshake."""
+DEVICE_CHANGE_DURATION_S = 0.005
+"""Seconds that a change to a device takes."""
 
 
 @frozen
@@ -30,79 +39,85 @@ class TunnelDevice:
 
 
 @define(eq=False)
-class TunnelWire:
-    """What lies between the machines."""
+class SimulatedTunnelNetwork:
+    """The simulated network between the hosts' WireGuard devices."""
 
     carries: Callable[[str, str], bool] = lambda source, target: True
-    """Whether a handshake's messages between these hosts arrive."""
+    """A function that returns whether handshake messages from one host reach another."""
     on_change: Callable[[], None] = lambda: None
-    """Called after each change of a machine's devices or routes."""
+    """A callback that runs after each change to a host's devices or routes."""
     loss: float = 0.0
-    """The share of handshakes' messages that are lost."""
+    """The fraction of handshake messages that are lost."""
     machines: dict[str, MemoryTunnels] = field(factory=dict)
-    """By host."""
+    """The tunnel devices of each host, by host name."""
     shaken_at: dict[frozenset[str], float] = field(factory=dict)
-    """By both public keys: when they last shook hands, in world time."""
+    """For each pair of public keys, the simulation time of their last handshake."""
 
-    def end_of(self, public: str) -> TunnelDevice | None:
-        """Where the device with this key is. None if it is gone."""
+    def find_device(self, public: str) -> TunnelDevice | None:
+        """Return the device with this public key, or None if it no longer exists."""
         ends = [TunnelDevice(machine, name) for machine in self.machines.values() for name in machine.devices]
         return next((end for end in ends if end.machine.devices[end.device].public == public), None)
 
-    def shake_hands(self, near: TunnelDevice) -> None:
-        """Renew the device's sessions that are old, where that is possible now."""
+    def renew_sessions(self, near: TunnelDevice) -> None:
+        """Repeat the handshake for each of the device's expired sessions whose peer is reachable now."""
         mine = near.machine.devices[near.device]
         for public in mine.peers:
-            keys, far = frozenset((mine.public, public)), self.end_of(public)
-            is_due = trio.current_time() - self.shaken_at.get(keys, -SESSION_S) >= SESSION_S
+            keys, far = frozenset((mine.public, public)), self.find_device(public)
+            is_due = trio.current_time() - self.shaken_at.get(keys, -REKEY_INTERVAL_S) >= REKEY_INTERVAL_S
             if not is_due or far is None or mine.public not in far.machine.devices[far.device].peers:
                 continue
             if self.carries(near.machine.host, far.machine.host) and self.carries(far.machine.host, near.machine.host):
                 self.shaken_at[keys] = trio.current_time()
-                near.machine.greeted(near.device, public)
-                far.machine.greeted(far.device, mine.public)
+                near.machine.record_handshake(near.device, public)
+                far.machine.record_handshake(far.device, mine.public)
 
 
 @define(eq=False)
 class MemoryTunnels:
-    """`ports.packets.wireguard.TunnelDevices` of one machine. They outlive its daemon, but not a loss of power."""
+    """An in-memory `ports.packets.wireguard.TunnelDevices` for one host. The devices survive daemon restarts, but not a
+    power loss.
+    """
 
     host: str
-    wire: TunnelWire
+    wire: SimulatedTunnelNetwork
     clock: Clock
-    bridges: Bridges
-    """The networks that send frames to other machines."""
-    devices: dict[str, SeenDevice] = field(factory=dict)
+    bridges: SimulatedBridges
+    """The host's bridges, which send frames to other hosts."""
+    devices: dict[str, WireGuardDevice] = field(factory=dict)
     ways: dict[str, TunnelRoute] = field(factory=dict)
-    """By address."""
+    """The tunnel routes, by destination address."""
 
     def __attrs_post_init__(self) -> None:
         self.wire.machines[self.host] = self
 
     def power_off(self) -> None:
-        """Lose all devices and routes, and with them all sessions."""
+        """Simulate a power loss: drop all devices, routes and sessions."""
         gone = {device.public for device in self.devices.values()}
         for keys in [keys for keys in self.wire.shaken_at if keys & gone]:
             del self.wire.shaken_at[keys]
         self.devices.clear()
         self.ways.clear()
 
-    def greeted(self, device: str, public: str) -> None:
-        """Note a handshake."""
+    def record_handshake(self, device: str, public: str) -> None:
+        """Record a handshake between a device and the peer with this public key."""
         peer = self.devices[device].peers[public]
         self._set_peer(device, public, evolve(peer, handshake_at=float(self.clock.now())))
 
-    def _set_peer(self, device: str, public: str, peer: SeenPeer) -> None:
+    def _set_peer(self, device: str, public_key: str, peer: WireGuardPeer) -> None:
         found = self.devices[device]
-        self.devices[device] = evolve(found, peers={**found.peers, public: peer})
+        self.devices[device] = evolve(found, peers={**found.peers, public_key: peer})
 
-    def used(self) -> frozenset[str]:
-        """Where the machine sends its networks' frames: addresses in the tunnels, or hosts, which get them unencrypted."""
+    def get_destinations(self) -> frozenset[str]:
+        """Return the addresses that the host sends its networks' frames to: tunnel addresses, or host addresses for
+        unencrypted traffic.
+        """
         return frozenset[str]().union(*(bridge.peers or () for bridge in self.bridges.by_number.values()))
 
     # --- frames -----------------------------------------------------------------------------------------------------
-    def target_of(self, address: str) -> tuple[str, str]:
-        """The keys that frames to this address are encrypted from and to. Empty if they are not sent."""
+    def get_key_pair(self, address: str) -> tuple[str, str]:
+        """Return the sender's and the receiver's public key for frames to this address. The receiver's key is empty if
+        no frames are sent.
+        """
         way = self.ways.get(address)
         device = None if way is None else self.devices.get(way.device)
         if device is None:
@@ -110,12 +125,12 @@ class MemoryTunnels:
         found = (public for public, peer in device.peers.items() if address in peer.addresses)
         return device.public, next(found, "")
 
-    def why_refused(self, address: str) -> str:
-        """Why the machine at this address does not accept this one's frames. Empty if it does."""
-        mine, target = self.target_of(address)
+    def explain_rejection(self, address: str) -> str:
+        """Return why the host at this address rejects this host's frames, or "" if it accepts them."""
+        mine, target = self.get_key_pair(address)
         if not target:
-            return "no device sends there"
-        far = self.wire.end_of(target)
+            return "no WireGuard device routes to the address"
+        far = self.wire.find_device(target)
         if far is None:
             return "the receiver no longer has the key"
         peer, source = far.machine.devices[far.device].peers.get(mine), self.ways[address].source
@@ -125,54 +140,54 @@ class MemoryTunnels:
             return f"the sender's key may not send from {source}"
         return "" if source in far.machine.ways else f"the receiver has no route to {source}"
 
-    def _hear(self) -> None:
-        """Count a frame from each machine that sends to one of these devices."""
+    def _count_received_frames(self) -> None:
+        """Count one received frame from each host that sends to one of this host's devices."""
         for machine in self.wire.machines.values():
-            for address in machine.used():
-                mine, target = machine.target_of(address)
+            for address in machine.get_destinations():
+                mine, target = machine.get_key_pair(address)
                 for name, device in tuple(self.devices.items()):
                     if target and device.public == target and mine in device.peers:
                         peer = device.peers[mine]
-                        self._set_peer(name, mine, evolve(peer, received=peer.received + DATA_BYTES_MIN))
+                        self._set_peer(name, mine, evolve(peer, received=peer.received + DATA_PACKET_BYTES_MIN))
 
     # --- TunnelDevices ----------------------------------------------------------------------------------------------
-    async def why_not(self) -> str:
+    async def describe_unavailability(self) -> str:
         await trio.lowlevel.checkpoint()
         return ""
 
     def release(self) -> None:
-        """Does nothing: a simulated machine has one node."""
+        """Do nothing; a simulated host runs only one node."""
 
     async def is_slow(self) -> bool:
         await trio.lowlevel.checkpoint()
         return False
 
-    async def own_addresses(self) -> frozenset[str]:
+    async def list_local_addresses(self) -> frozenset[str]:
         await trio.lowlevel.checkpoint()
         return frozenset([self.host])
 
-    async def inspect(self) -> Seen:
+    async def inspect(self) -> WireGuardDevices:
         await trio.lowlevel.checkpoint()
         for name in tuple(self.devices):
-            self.wire.shake_hands(TunnelDevice(self, name))
-        self._hear()
+            self.wire.renew_sessions(TunnelDevice(self, name))
+        self._count_received_frames()
         self.wire.on_change()
         return dict(self.devices)
 
     look = inspect  # the released name
 
-    async def open(self, me: NodeNumber, key: OwnKey, hosts: Collection[str]) -> None:
-        await self._change()
-        self.devices[device_of(key.generation)] = SeenDevice(key.public)
+    async def open(self, me: NodeNumber, key: TunnelKeyPair, hosts: Collection[str]) -> None:
+        await self._simulate_change()
+        self.devices[get_tunnel_device(key.generation)] = WireGuardDevice(key.public)
 
-    async def lead(self, ways: Collection[TunnelRoute]) -> None:
-        await self._change()
+    async def set_routes(self, ways: Collection[TunnelRoute]) -> None:
+        await self._simulate_change()
         self.ways = {way.to: way for way in ways}
         self.wire.on_change()
 
-    async def add_peers(self, device: str, peers: Mapping[str, SeenPeer]) -> None:
-        """As the kernel does, takes an address from the peer that had it."""
-        await self._change()
+    async def add_peers(self, device: str, peers: Mapping[str, WireGuardPeer]) -> None:
+        """Add peers to a device. Like the kernel, take each address away from the peer that previously had it."""
+        await self._simulate_change()
         taken = {address for peer in peers.values() for address in peer.addresses}
         found = self.devices[device]
         others = {
@@ -184,39 +199,44 @@ class MemoryTunnels:
         self.wire.on_change()
 
     async def remove_peers(self, device: str, public_keys: Sequence[str]) -> None:
-        await self._change()
+        await self._simulate_change()
         found = self.devices[device]
         left = {public: peer for public, peer in found.peers.items() if public not in public_keys}
         self.devices[device] = evolve(found, peers=left)
         self.wire.on_change()
 
-    async def guard(self, ports: Collection[int]) -> None:
-        await self._change()
+    async def restrict_traffic(self, ports: Collection[int]) -> None:
+        await self._simulate_change()
 
-    async def admit(self) -> None:
-        await self._change()
+    async def open_firewall(self) -> None:
+        await self._simulate_change()
 
-    async def answer(self) -> None:
+    async def serve_echo(self) -> None:
         await trio.sleep_forever()
 
-    async def ask(self, addresses: Collection[str]) -> frozenset[str]:
-        """Those that a frame gets through to."""
+    async def probe(self, addresses: Collection[str]) -> frozenset[str]:
+        """Return the addresses that a frame can reach."""
         await trio.lowlevel.checkpoint()
-        return frozenset([address for address in addresses if not self.why_refused(address) and self._reaches(address)])
+        return frozenset(
+            [address for address in addresses if not self.explain_rejection(address) and self._can_reach(address)]
+        )
 
-    def _reaches(self, address: str) -> bool:
-        far = self.wire.end_of(self.target_of(address)[1])
+    def _can_reach(self, address: str) -> bool:
+        far = self.wire.find_device(self.get_key_pair(address)[1])
         return far is not None and self.wire.carries(self.host, far.machine.host)
 
     async def close(self, device: str) -> None:
-        await self._change()
+        await self._simulate_change()
         del self.devices[device]
         self.wire.on_change()
 
-    async def end(self) -> None:
-        await self._change()
+    async def tear_down(self) -> None:
+        await self._simulate_change()
         self.ways.clear()
 
-    async def _change(self) -> None:
-        """Each change takes a moment, in which others act."""
-        await trio.sleep(CHANGE_S)
+    async def _simulate_change(self) -> None:
+        """Sleep for the duration of a device change, so that other actors can run in between."""
+        await trio.sleep(DEVICE_CHANGE_DURATION_S)
+
+
+add_released_names(__name__)

@@ -1,1 +1,1 @@
-"""The simulator: virtual time, and every port of a node, with faults that a seed determines."""
+"""The simulator: virtual time and a simulated version of every port of a node, with faults determined by a seed."""

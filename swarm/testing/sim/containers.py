@@ -1,6 +1,6 @@
-"""Simulated containers, which can use the cluster's networks. Enable them in a world with
+"""Simulates containers that can use the cluster's networks.
 
-world.executors = simulated_containers
+To enable them in a world, set `world.executors = simulated_containers`.
 """
 
 from __future__ import annotations
@@ -13,74 +13,79 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import NETWORK_PLUGIN, Executor, Running, TemporaryError
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskAddress
 from swarm.model.specs import NodeDescription
-from swarm.testing.doubles.bridges import Bridge
+from swarm.moved import add_released_names
+from swarm.testing.doubles.bridges import SimulatedBridge
 from swarm.testing.executor import SimulatedController, SimulatedExecutor, SimulatedMachine
 from swarm.testing.sim.machine import SimMachine, simulated_executors
 
-KIND = "docker"
-FIRST_ADDRESS = 2
-"""The first address for containers in a node's range; the gateway has the one before."""
+CONTAINER_RUNTIME_KIND = "docker"
+FIRST_ADDRESS_INDEX = 2
+"""The index of the first container address in a node's range. The gateway has the address before it."""
 
 
 ENGINE_SUBNET = IPv4Network("172.17.0.0/16")
-"""The addresses of containers without a network of the cluster."""
+"""The subnet for containers that are not attached to any cluster network."""
 
 
-def _engine_address(task_id: TaskId) -> str:
-    """The address of a container without a network of the cluster: another one for each task, as good as always."""
+def _compute_engine_address(task_id: TaskId) -> str:
+    """Return the address of a container without a cluster network. It is a hash of the task ID, so it is almost always
+    unique.
+    """
     return str(ENGINE_SUBNET[crc32(task_id.encode()) % ENGINE_SUBNET.num_addresses])
 
 
-class ContainerController(SimulatedController):
-    """A task with an address on each of its networks while it runs."""
+class SimulatedContainerController(SimulatedController):
+    """The controller of a simulated container, which has an address on each of its networks while it runs."""
 
     async def start(self) -> Running:
-        """Start the task with the lowest free addresses, as an engine does: a released address is soon used again."""
+        """Start the task with the lowest free addresses. As with Docker Engine, a released address is soon reused."""
         running = await super().start()
         task = self._machine.tasks[self._workload.task_id]
         if not task.addresses:
-            task.addresses = tuple(self._address(place) for place in self._workload.networks)
-        place = task.addresses[0].address if task.addresses else _engine_address(self._workload.task_id)
+            task.addresses = tuple(self._allocate_address(place) for place in self._workload.networks)
+        place = task.addresses[0].address if task.addresses else _compute_engine_address(self._workload.task_id)
         return evolve(running, addresses=task.addresses, published_at=place)
 
-    def _address(self, place: NetworkPlace) -> TaskAddress:
+    def _allocate_address(self, network: NodeNetwork) -> TaskAddress:
         taken = {one.address for task in self._machine.tasks.values() if task.is_running for one in task.addresses}
-        every = IPv4Network(place.range)
-        index = next(index for index in range(FIRST_ADDRESS, every.num_addresses) if str(every[index]) not in taken)
-        ipv6 = str(IPv6Network(place.range_ipv6)[index]) if place.range_ipv6 else ""
-        return TaskAddress(place.name, str(every[index]), ipv6)
+        every = IPv4Network(network.range)
+        index = next(
+            index for index in range(FIRST_ADDRESS_INDEX, every.num_addresses) if str(every[index]) not in taken
+        )
+        ipv6 = str(IPv6Network(network.range_ipv6)[index]) if network.range_ipv6 else ""
+        return TaskAddress(network.name, str(every[index]), ipv6)
 
 
 class SimulatedContainers(SimulatedExecutor):
-    """The executor `docker` during one life of an agent, with its `Networking`."""
+    """The simulated `docker` executor for one incarnation of an agent. It also implements `Networking`."""
 
-    controllers = ContainerController
+    controllers = SimulatedContainerController
 
     def __init__(self, machine: SimulatedMachine) -> None:
-        super().__init__(machine, KIND)
+        super().__init__(machine, CONTAINER_RUNTIME_KIND)
 
     async def describe(self, base: NodeDescription) -> NodeDescription:
-        """Add the plugin for the cluster's networks."""
+        """Return the node description with the cluster's network plugin added."""
         described = await super().describe(base)
         return evolve(described, plugins=tuple(sorted({*described.plugins, NETWORK_PLUGIN})))
 
-    async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
-        """Create the bridge if necessary, and connect it to these machines."""
+    async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
+        """Create the bridge if necessary, and connect it to these hosts."""
         await trio.lowlevel.checkpoint()
         former = self._machine.bridges.by_number.get(place.number)
         services = former.services if former is not None and former.place.subnet == place.subnet else {}
-        self._machine.bridges.by_number[place.number] = Bridge(place, peers, services)
+        self._machine.bridges.by_number[place.number] = SimulatedBridge(place, peers, services)
 
     async def disconnect(self, number: int) -> None:
         await trio.lowlevel.checkpoint()
         self._machine.bridges.by_number.pop(number, None)
 
-    async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
-        """Lead these addresses to these tasks."""
+    async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
+        """Route each virtual IP in `services` to its tasks' addresses."""
         await trio.sleep(self._machine.bridges.work_s)
         bridge = self._machine.bridges.by_number.get(place.number)
         if bridge is None:
@@ -88,11 +93,14 @@ class SimulatedContainers(SimulatedExecutor):
         bridge.services = {address: tuple(tasks) for address, tasks in services.items()}
 
     async def connected(self) -> frozenset[int]:
-        """Numbers of all bridges."""
+        """Return the network numbers of all bridges."""
         await trio.lowlevel.checkpoint()
         return frozenset(self._machine.bridges.by_number)
 
 
 def simulated_containers(machine: SimMachine) -> Iterable[Executor]:
-    """The executors of a world with containers: the usual one for processes, and one for containers."""
+    """Return the executors for a world with containers: the default process executor and a container executor."""
     return (*simulated_executors(machine), SimulatedContainers(machine.tasks))
+
+
+add_released_names(__name__)

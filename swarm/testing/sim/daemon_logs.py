@@ -1,4 +1,4 @@
-"""Shows or hides the logs of a world's daemons. Each line on stderr has the virtual time and the node."""
+"""Shows or hides the logs of a world's daemons. Each line on stderr includes the virtual time and the node name."""
 
 from __future__ import annotations
 
@@ -9,15 +9,17 @@ from contextvars import ContextVar
 
 import trio
 
-CURRENT: ContextVar[str] = ContextVar("current_node", default="-")
-"""The machine of the daemon that a task belongs to."""
+from swarm.moved import add_released_names
+
+CURRENT_NODE: ContextVar[str] = ContextVar("current_node", default="-")
+"""The name of the host whose daemon the current task belongs to."""
 
 
 @contextmanager
-def logging_of(*, shown: bool) -> Iterator[None]:
-    """Handle the daemons' logs until the context is left."""
+def capture_daemon_logs(*, shown: bool) -> Iterator[None]:
+    """Print the daemons' logs to stderr, or discard them, for the duration of the context."""
     logger = logging.getLogger("swarm")
-    level, handler = logger.level, _LogHandler() if shown else logging.NullHandler()
+    level, handler = logger.level, _SimulationLogHandler() if shown else logging.NullHandler()
     logger.setLevel(logging.DEBUG if shown else logging.ERROR)
     logger.addHandler(handler)
     try:
@@ -27,13 +29,16 @@ def logging_of(*, shown: bool) -> Iterator[None]:
         logger.removeHandler(handler)
 
 
-class _LogHandler(logging.Handler):
+class _SimulationLogHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
             now = trio.current_time()
         except RuntimeError:
             now = 0.0
-        text = f"{now:9.3f} {CURRENT.get():4} {record.levelname[0]} {record.name}: {record.getMessage()}"
+        text = f"{now:9.3f} {CURRENT_NODE.get():4} {record.levelname[0]} {record.name}: {record.getMessage()}"
         if record.exc_info:
             text += "\n" + logging.Formatter().formatException(record.exc_info)
         logging.lastResort.stream.write(text + "\n")  # type: ignore[union-attr]  # it is stderr
+
+
+add_released_names(__name__)

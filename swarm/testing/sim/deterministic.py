@@ -1,10 +1,10 @@
-"""Runs trio with a seed: the same tasks take their steps in the same order in every run.
+"""Runs trio deterministically: with the same seed, tasks take their steps in the same order in every run.
 
-Only this file replaces trio's internals. Trio shuffles the tasks that are ready, so that no program relies on their
-order. Here they are sorted first, and the shuffle is seeded: every order is still possible, but a seed reproduces it.
-Trio also cancels tasks in the order of sets, and of a heap that breaks ties by address. That order matters, since an
-abort function may wake another task, as when a cancelled call wakes the writer that tells the peer. Here, both keep the
-order in which they were filled.
+Only this module patches trio's internals. Trio shuffles the runnable tasks so that no program relies on their order.
+Here they are sorted first and the shuffle is seeded, so every order is still possible but a seed reproduces it. Trio
+also cancels tasks in the iteration order of sets, and of a heap that breaks ties by memory address. That order matters
+because an abort function may wake another task, as when a canceled call wakes the writer that notifies the peer. Here,
+both the sets and the heap keep insertion order.
 
 All of this is private to trio. Its version is pinned, and `tests/testing/test_deterministic.py` fails if it changes.
 """
@@ -23,19 +23,20 @@ from typing import Any, TypeVar
 
 import trio
 
-from swarm.testing.sim.virtual_time import VirtualTime, call_at, loop, sleep, wake
+from swarm.moved import add_released_names
+from swarm.testing.sim.virtual_time import VirtualTime, call_at, run_virtual_time_loop, sleep, wake
 
 _run: Any = import_module("trio._core._run")
 _context: Any = _run.GLOBAL_RUN_CONTEXT
 
 T = TypeVar("T")
 
-GARBAGE = (20_000, 20, 100)
-"""Thresholds of the garbage collector during a run. With Python's own, it takes a tenth of the time."""
+GC_THRESHOLDS = (20_000, 20, 100)
+"""The garbage collector thresholds during a run. With Python's defaults, collection takes a tenth of the run time."""
 
 
-class _Ordered(dict[Any, None]):
-    """The operations that trio needs of a set, in the order of insertion."""
+class _OrderedSet(dict[Any, None]):
+    """An insertion-ordered set, with only the operations that trio needs."""
 
     def add(self, one: Any) -> None:
         self[one] = None
@@ -43,13 +44,15 @@ class _Ordered(dict[Any, None]):
     remove = dict.__delitem__
 
 
-_numbers = count()
+_deadline_sequence = count()
 
 
-def _make_status(self: Any, scope: Any, effectively_cancelled: bool = False, parent: Any = None) -> None:
-    """Replaces `CancelStatus.__init__`, so that its tasks and children are cancelled in order."""
+def _init_cancel_status(self: Any, scope: Any, effectively_cancelled: bool = False, parent: Any = None) -> None:
+    """Initialize a `CancelStatus` whose tasks and children are canceled in insertion order. Replaces
+    `CancelStatus.__init__`.
+    """
     self._scope, self._parent = scope, parent
-    self._children, self._tasks = _Ordered(), _Ordered()
+    self._children, self._tasks = _OrderedSet(), _OrderedSet()
     self.effectively_cancelled, self.abandoned_by_misnesting = effectively_cancelled, False
     if parent is not None:
         parent._children[self] = None
@@ -58,14 +61,16 @@ def _make_status(self: Any, scope: Any, effectively_cancelled: bool = False, par
 
 
 def _add_deadline(self: Any, deadline: float, cancel_scope: Any) -> None:
-    """Replaces `Deadlines.add`, so that scopes with the same deadline are cancelled in order of insertion."""
-    heappush(self._heap, (deadline, next(_numbers), cancel_scope))
+    """Add a deadline so that scopes with equal deadlines are canceled in insertion order. Replaces `Deadlines.add`."""
+    heappush(self._heap, (deadline, next(_deadline_sequence), cancel_scope))
     self._active += 1
 
 
 @trio.lowlevel.enable_ki_protection
-def _enter_scope(self: Any) -> Any:
-    """Replaces `CancelScope.__enter__`, without the generators that the original uses to register its deadline."""
+def _enter_cancel_scope(self: Any) -> Any:
+    """Enter a cancel scope without the generators that trio uses to register its deadline. Replaces
+    `CancelScope.__enter__`.
+    """
     if self._has_been_entered:
         raise RuntimeError("Each CancelScope may only be used for a single 'with' block")
     self._has_been_entered = True
@@ -86,8 +91,8 @@ _close_scope = _run.CancelScope._close
 
 
 @trio.lowlevel.enable_ki_protection
-def _leave_scope(self: Any, error: BaseException | None) -> BaseException | None:
-    """Replaces `CancelScope._close`. Leaves unusual cases to the original: errors, and scopes closed out of order."""
+def _close_cancel_scope(self: Any, error: BaseException | None) -> BaseException | None:
+    """Close a cancel scope, delegating errors and misnested scopes to trio's original. Replaces `CancelScope._close`."""
     status, task = self._cancel_status, _context.task
     if error is not None or status is None or status is not task._cancel_status or status._parent is None:
         return _close_scope(self, error)  # type: ignore[no-any-return]
@@ -102,78 +107,78 @@ def _leave_scope(self: Any, error: BaseException | None) -> BaseException | None
     return None
 
 
-PROCESS: ContextVar[object] = ContextVar("simulated_process", default=None)
-"""The process that a task belongs to, for `stop_process`. Tasks inherit it from the task that starts them."""
-_stopped: dict[object, tuple[list[Any], list[Callable[[], object]]]] = {}
-"""Stopped processes, each with its tasks that are ready to run and its calls that are due."""
+CURRENT_PROCESS: ContextVar[object] = ContextVar("simulated_process", default=None)
+"""The simulated process that a task belongs to, for `stop_process`. A task inherits it from the task that starts it."""
+_stopped_processes: dict[object, tuple[list[Any], list[Callable[[], object]]]] = {}
+"""The stopped processes, each with its runnable tasks and its overdue calls."""
 
 
-def _wake_or_hold(self: Any, task: Any, *next_send: Any) -> None:
-    """Replaces `Runner.reschedule` while a process is stopped: its woken tasks wait."""
+def _wake_or_defer_task(self: Any, task: Any, *next_send: Any) -> None:
+    """Wake a task, but hold it back if its process is stopped. Replaces `Runner.reschedule` while any process is stopped."""
     wake(self, task, *next_send)
-    if (held := _stopped.get(task.context.get(PROCESS))) is not None:
+    if (held := _stopped_processes.get(task.context.get(CURRENT_PROCESS))) is not None:
         held[0].append(self.runq.pop())
 
 
 def stop_process(process: object) -> None:
-    """Stop all tasks of a process, whatever wakes them. Their deadlines still pass (SIGSTOP)."""
-    _stopped.setdefault(process, ([], []))
-    _run.Runner.reschedule = _wake_or_hold
+    """Suspend all tasks of a process, as SIGSTOP does. They do not run even if woken, but their deadlines still expire."""
+    _stopped_processes.setdefault(process, ([], []))
+    _run.Runner.reschedule = _wake_or_defer_task
 
 
 def is_process_stopped(process: object) -> bool:
-    """Return whether `stop_process` has stopped it."""
-    return process in _stopped
+    """Return True if `stop_process` has suspended the process."""
+    return process in _stopped_processes
 
 
 def continue_process(process: object) -> None:
-    """Continue a process (SIGCONT), starting with the tasks that were woken in the meantime.
+    """Resume a process, as SIGCONT does, starting with the tasks that were woken in the meantime.
 
-    Does nothing if it is not stopped.
+    Do nothing if the process is not stopped.
     """
-    tasks, calls = _stopped.pop(process, ((), ()))
+    tasks, calls = _stopped_processes.pop(process, ((), ()))
     _context.runner.runq.extend(tasks)
     for function in calls:
         call_at(trio.current_time(), function)
-    if not _stopped:
+    if not _stopped_processes:
         _run.Runner.reschedule = wake
 
 
 def call_process_at(time: float, function: Callable[[], object]) -> None:
-    """As `call_at`, in the context of the running task.
+    """Schedule a call like `call_at`, but in the context of the running task.
 
-    If its process is stopped then, the call waits until it continues.
+    If the task's process is stopped at that time, the call is deferred until the process resumes.
     """
     context = copy_context()
 
-    def due() -> None:
-        if (held := _stopped.get(context.get(PROCESS))) is None:
+    def run_or_defer() -> None:
+        if (held := _stopped_processes.get(context.get(CURRENT_PROCESS))) is None:
             context.run(function)
         else:
-            held[1].append(due)
+            held[1].append(run_or_defer)
 
-    call_at(time, due)
+    call_at(time, run_or_defer)
 
 
 @contextmanager
-def _in_place(clock: VirtualTime) -> Iterator[None]:
-    """Replace trio's functions with those of this file and `virtual_time.py`.
+def _patch_trio(clock: VirtualTime) -> Iterator[None]:
+    """Replace trio's functions with those of this module and `virtual_time.py` for the duration of the block.
 
-    Forgets processes stopped in earlier runs.
+    Processes that were stopped in earlier runs are forgotten.
     """
     replaced: list[tuple[Any, str, object]] = [
-        (_run, "unrolled_run", loop),
+        (_run, "unrolled_run", run_virtual_time_loop),
         (_run, "current_time", clock.read),
         (trio, "current_time", clock.read),
         (trio, "sleep", sleep),
         (_run.Runner, "reschedule", wake),
-        (_run.CancelStatus, "__init__", _make_status),
-        (_run.CancelScope, "__enter__", _enter_scope),
-        (_run.CancelScope, "_close", _leave_scope),
+        (_run.CancelStatus, "__init__", _init_cancel_status),
+        (_run.CancelScope, "__enter__", _enter_cancel_scope),
+        (_run.CancelScope, "_close", _close_cancel_scope),
         (_run.Deadlines, "add", _add_deadline),
     ]
     before = [(owner, name, getattr(owner, name)) for owner, name, _ in replaced]
-    _stopped.clear()
+    _stopped_processes.clear()
     for owner, name, new in replaced:
         setattr(owner, name, new)
     try:
@@ -184,13 +189,19 @@ def _in_place(clock: VirtualTime) -> Iterator[None]:
 
 
 def run_seeded(seed: str, function: Callable[..., Awaitable[T]], *args: object) -> T:
-    """As `trio.run`, scheduled by `seed`, in virtual time, which jumps to the next deadline when no task can run."""
+    """Run `function` like `trio.run`, but with scheduling determined by `seed` and in virtual time.
+
+    Virtual time jumps to the next deadline whenever no task can run.
+    """
     state, thresholds, clock = _run._r.getstate(), gc.get_threshold(), VirtualTime()
-    gc.set_threshold(*GARBAGE)
+    gc.set_threshold(*GC_THRESHOLDS)
     _run._r.seed(seed)
     try:
-        with _in_place(clock):
+        with _patch_trio(clock):
             return trio.run(function, *args, clock=clock, strict_exception_groups=True)
     finally:
         _run._r.setstate(state)
         gc.set_threshold(*thresholds)
+
+
+add_released_names(__name__)

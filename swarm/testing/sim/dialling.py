@@ -1,4 +1,4 @@
-"""Listening and dialling in the simulated network, with the checks that TLS would make of both certificates."""
+"""Listens and dials in the simulated network, verifying both certificates as TLS would."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from swarm.ca.certificates import CertificateError, peer_of, verify_chain
+from swarm.ca.certificates import CertificateError, parse_peer, verify_chain
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ANONYMOUS, Peer, PeerRole
 from swarm.ports.clock import Clock
 from swarm.ports.network.net import DialError, Listener, Transport
-from swarm.testing.sim.net import Life, SimListener, SimNetwork, SimTransport
+from swarm.testing.sim.net import DaemonIncarnation, SimListener, SimNetwork, SimTransport
 
 
 class SimNet:
-    """One run of a node in the network, as an `actors.context.NodeNet`."""
+    """The `actors.context.NodeNet` of one incarnation of a simulated node."""
 
-    def __init__(self, network: SimNetwork, life: Life, clock: Clock) -> None:
+    def __init__(self, network: SimNetwork, life: DaemonIncarnation, clock: Clock) -> None:
         self._network = network
         self._life = life
         self._clock = clock
@@ -34,7 +34,7 @@ class SimNet:
     @asynccontextmanager
     async def listen(self, address: str) -> AsyncIterator[Listener]:
         host, _, port = address.rpartition(":")
-        bound = f"{host}:{self._network.port()}" if port == "0" else address
+        bound = f"{host}:{self._network.allocate_port()}" if port == "0" else address
         listener = self._network.bind(self._life, bound, self._credentials)
         self._listeners.append(listener)
         try:
@@ -44,51 +44,55 @@ class SimNet:
             self._network.unbind(listener)
 
     async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> Transport:
-        """Connect, with checks of both certificates."""
+        """Connect to an address, verifying the certificates of both sides."""
         await trio.lowlevel.checkpoint()
         await self._life.check()
-        listener = await self._reach(address, timeout_s)
+        listener = await self._reach_listener(address, timeout_s)
         mine = None if anonymous else self._credentials
-        there = self._identity_of(address, listener, anonymous)
+        there = self._verify_server(address, listener, anonymous)
         here = ANONYMOUS
         if mine is not None:
-            assert listener.credentials is not None, "checked with the server's identity"
+            assert listener.credentials is not None, "the listener must have credentials once the server is verified"
             try:
                 here = verify_chain(mine.certificate_pem, listener.credentials.root_pem, self._clock.now())
             except CertificateError as error:
-                raise DialError(f"cannot connect to {address}: it refused this node's certificate: {error}") from None
+                raise DialError(
+                    f"cannot connect to {address}: the server refused this node's certificate: {error}"
+                ) from None
         forth, back = self._network.connect(self._life, listener.life)
-        far = SimTransport(listener.life, here, f"{self._life.host}:{self._network.port()}", back, forth)
+        far = SimTransport(listener.life, here, f"{self._life.host}:{self._network.allocate_port()}", back, forth)
         try:
             with trio.fail_after(timeout_s):
                 await listener.queue.send(far)
         except (trio.ClosedResourceError, trio.BrokenResourceError, trio.TooSlowError):
-            raise DialError(f"cannot connect to {address}: it stopped listening") from None
+            raise DialError(f"cannot connect to {address}: the server stopped listening") from None
         return SimTransport(self._life, there, address, forth, back)
 
-    async def _reach(self, address: str, timeout_s: float) -> SimListener:
-        """The listener at the address, after the time that handshakes take."""
+    async def _reach_listener(self, address: str, timeout_s: float) -> SimListener:
+        """Wait as long as the handshakes would take, and return the listener at the address. Raise `DialError` if it is
+        unreachable.
+        """
         network, source, target = self._network, self._life.host, address.rpartition(":")[0]
         with trio.move_on_after(timeout_s):
-            await trio.sleep(3 * network.latency(source, target))
-            await network.open_both_ways(source, target)
-            listener = network.listener_at(address)
+            await trio.sleep(3 * network.draw_latency(source, target))
+            await network.wait_until_unblocked(source, target)
+            listener = network.find_listener(address)
             if listener is None or target in network.refusing:
                 raise DialError(f"cannot connect to {address}: connection refused; is swarm running there?")
             return listener
-        raise DialError(f"cannot connect to {address}: nothing answered within {timeout_s:g} s")
+        raise DialError(f"cannot connect to {address}: no response within {timeout_s:g} s")
 
-    def _identity_of(self, address: str, listener: SimListener, anonymous: bool) -> Peer:
+    def _verify_server(self, address: str, listener: SimListener, anonymous: bool) -> Peer:
         theirs = listener.credentials
         if theirs is None:
-            raise DialError(f"cannot connect to {address}: it has no certificate")
+            raise DialError(f"cannot connect to {address}: the server has no certificate")
         try:
             if self._credentials is None or (anonymous and not self._credentials.root_pem):
-                there = peer_of(theirs.certificate_pem)
+                there = parse_peer(theirs.certificate_pem)
             else:
                 there = verify_chain(theirs.certificate_pem, self._credentials.root_pem, self._clock.now())
         except CertificateError as error:
             raise DialError(f"cannot connect to {address}: {error}") from None
         if there.role is not PeerRole.MANAGER:
-            raise DialError(f"cannot connect to {address}: its certificate is not a manager's")
+            raise DialError(f"cannot connect to {address}: the server's certificate is not a manager certificate")
         return there

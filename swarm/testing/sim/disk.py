@@ -1,7 +1,7 @@
-"""A simulated machine's disk, as one run of its daemon uses it: files, Raft log, task records and task files.
+"""The disk of a simulated host, as seen by one incarnation of its daemon: files, Raft log, task records and task files.
 
-A crash first revokes the run. Any later call of the dying daemon waits forever or does nothing, so no clean-up code can
-write what a killed process could not have written.
+A crash first revokes the incarnation. Any later call by the dying daemon blocks forever or does nothing, so cleanup
+code cannot write anything that a killed process could not have written.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ import trio
 from attrs import define
 
 from swarm.model.ids import TaskId
+from swarm.moved import add_released_names
 from swarm.ports.storage.files import StateDirError
-from swarm.ports.storage.raft_log.store import LogBatch, LogDamaged, LogWriteFailed, Recovered, WriteDone
+from swarm.ports.storage.raft_log.store import LogBatch, LogDamaged, LogWriteFailed, RecoveredLog, WriteDoneCallback
 from swarm.runtime.errors import ErrorCode
 from swarm.runtime.step import step
 from swarm.testing.doubles.memory_log import MemoryLogStore
@@ -23,15 +24,15 @@ from swarm.testing.doubles.task_files import MemoryTaskFiles
 from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.sim.deterministic import call_process_at
 from swarm.testing.sim.machine import SimMachine
-from swarm.testing.sim.net import Life, guarded
+from swarm.testing.sim.net import DaemonIncarnation, make_revocable_method
 
 
 @define(eq=False)
 class SimFiles:
-    """`ports.storage.files.Files` for one run. Each write is complete and durable at once."""
+    """A simulated `ports.storage.files.Files` for one daemon incarnation. Each write is atomic and immediately durable."""
 
     machine: SimMachine
-    life: Life
+    life: DaemonIncarnation
 
     @property
     def root(self) -> Path:
@@ -45,7 +46,7 @@ class SimFiles:
         if self.life.revoked:
             return
         if data and self.machine.is_full:
-            text = f"{self.root / name} cannot be written: the disk is full; free some space"
+            text = f"{self.root / name} cannot be written: the disk is full; free some disk space"
             raise StateDirError(ErrorCode.UNAVAILABLE, text)
         self.machine.files[name] = data
 
@@ -55,100 +56,107 @@ class SimFiles:
         files = self.machine.files
         for path in [path for path in files if path == name or path.startswith(name + "/")]:
             del files[path]
-        self.machine.removed(name)
+        self.machine.handle_directory_removed(name)
 
-    def names(self) -> list[str]:
+    def list_names(self) -> list[str]:
         return sorted({path.split("/")[0] for path in self.machine.files})
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing; there are no resources to release."""
 
 
 class SimLog:
-    """`ports.storage.raft_log.store.LogStore` for one run, on the machine's disk. `keys` are the data keys that this run
-    has."""
+    """A simulated `ports.storage.raft_log.store.LogStore` for one daemon incarnation. `keys` are the data keys that the
+    daemon has.
+    """
 
-    write = guarded(MemoryLogStore.write)
-    save_snapshot = guarded(MemoryLogStore.save_snapshot)
-    load_snapshot = guarded(MemoryLogStore.load_snapshot)
-    compact = guarded(MemoryLogStore.compact)
-    rekey = guarded(MemoryLogStore.rekey)
-    lacks = guarded(MemoryLogStore.lacks)
-    mended = guarded(MemoryLogStore.mended)
-    erase = guarded(MemoryLogStore.erase)
+    write = make_revocable_method(MemoryLogStore.write)
+    save_snapshot = make_revocable_method(MemoryLogStore.save_snapshot)
+    load_snapshot = make_revocable_method(MemoryLogStore.load_snapshot)
+    compact = make_revocable_method(MemoryLogStore.compact)
+    rekey = make_revocable_method(MemoryLogStore.rekey)
+    record_lost_entries = make_revocable_method(MemoryLogStore.record_lost_entries)
+    clear_gap = make_revocable_method(MemoryLogStore.clear_gap)
+    erase = make_revocable_method(MemoryLogStore.erase)
 
-    def __init__(self, machine: SimMachine, life: Life, keys: Sequence[bytes]) -> None:
+    def __init__(self, machine: SimMachine, life: DaemonIncarnation, keys: Sequence[bytes]) -> None:
         self._life = life
         self._keys = keys
         self._inner = machine.log
-        self._landed = trio.Event()
-        """Set while no background write is in progress."""
-        self._landed.set()
+        self._write_done = trio.Event()
+        """An event that is set while no background write is in progress."""
+        self._write_done.set()
 
-    async def open(self) -> Recovered:
+    async def open(self) -> RecoveredLog:
         await self._life.check()
         if not self._inner.keys.issubset(self._keys):
-            raise LogDamaged("the log is sealed with another data key than data.key holds")
+            raise LogDamaged("the Raft log is encrypted with a data key that is not in data.key")
         self._inner.keys.add(self._keys[0])
         return await self._inner.open()
 
-    def begin_write(self, batch: LogBatch, done: WriteDone) -> bool:
-        """Write in the background, whatever happens to the member. False for a snapshot, which needs `write`."""
+    def begin_write(self, batch: LogBatch, done: WriteDoneCallback) -> bool:
+        """Start a background write that completes even if the Raft member stops.
+
+        Return False if the batch has a snapshot, which needs `write`, or if the daemon has crashed.
+        """
         if self._life.revoked or batch.snapshot is not None:
             return False
-        self._landed = trio.Event()
-        end = partial(self._end_write, self._inner.under_way(batch), done)
+        self._write_done = trio.Event()
+        end = partial(self._finish_write, self._inner.start_pending_write(batch), done)
         call_process_at(trio.current_time() + self._inner.latency_s, end)
         return True
 
-    def _end_write(self, land: Callable[[], bool], done: WriteDone) -> None:
+    def _finish_write(self, complete_write: Callable[[], bool], done: WriteDoneCallback) -> None:
         error: LogWriteFailed | None = None
         try:
-            survived = land()
+            survived = complete_write()
         except LogWriteFailed as refusal:
             survived, error = True, refusal
-        self._landed.set()
+        self._write_done.set()
         if survived and not self._life.revoked:
             with step():
                 done(error)
 
-    async def landed(self) -> None:
-        """Wait until the background write is on disk, or lost in a power cut."""
+    async def wait_for_writes(self) -> None:
+        """Wait until the background write is on disk or has been lost in a power loss."""
         with trio.CancelScope(shield=True):
-            await self._landed.wait()
+            await self._write_done.wait()
 
     async def aclose(self) -> None:
-        """Nothing to release."""
+        """Do nothing; there are no resources to release."""
 
 
-class SimTaskRecord:
-    """`ports.storage.task_store.TaskStore` for one run."""
+class SimTaskStore:
+    """A simulated `ports.storage.task_store.TaskStore` for one daemon incarnation."""
 
-    open = guarded(MemoryTaskStore.open)
-    assign = guarded(MemoryTaskStore.assign)
-    record = guarded(MemoryTaskStore.record)
-    networks = guarded(MemoryTaskStore.networks)
-    record_networks = guarded(MemoryTaskStore.record_networks)
+    open = make_revocable_method(MemoryTaskStore.open)
+    assign = make_revocable_method(MemoryTaskStore.assign)
+    record = make_revocable_method(MemoryTaskStore.record)
+    networks = make_revocable_method(MemoryTaskStore.networks)
+    record_networks = make_revocable_method(MemoryTaskStore.record_networks)
 
-    def __init__(self, machine: SimMachine, life: Life) -> None:
+    def __init__(self, machine: SimMachine, life: DaemonIncarnation) -> None:
         self._life = life
         self._inner = machine.task_record
 
     async def aclose(self) -> None:
-        """Nothing to do: the records stay for the next run."""
+        """Do nothing; the records are kept for the next incarnation."""
 
 
 class SimTaskFiles:
-    """`ports.storage.task_files.TaskFiles` for one run, in the machine's memory."""
+    """A simulated `ports.storage.task_files.TaskFiles` for one daemon incarnation, backed by the host's memory."""
 
-    are_placed = guarded(MemoryTaskFiles.are_placed)
-    place = guarded(MemoryTaskFiles.place)
-    remove = guarded(MemoryTaskFiles.remove)
-    known_tasks = guarded(MemoryTaskFiles.known_tasks)
+    are_placed = make_revocable_method(MemoryTaskFiles.are_placed)
+    place = make_revocable_method(MemoryTaskFiles.place)
+    remove = make_revocable_method(MemoryTaskFiles.remove)
+    known_tasks = make_revocable_method(MemoryTaskFiles.known_tasks)
 
-    def __init__(self, machine: SimMachine, life: Life) -> None:
+    def __init__(self, machine: SimMachine, life: DaemonIncarnation) -> None:
         self._life = life
         self._inner = machine.tasks.files
 
     def directory(self, task_id: TaskId) -> str:
         return self._inner.directory(task_id)
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""The socket for Docker's clients on a simulated machine."""
+"""Simulates the socket on which a host's daemon serves Docker clients."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ import trio.testing
 
 
 class SimDockerSocket:
-    """Connects clients to the daemon that listens at the moment."""
+    """A simulated socket that connects clients to whichever daemon is currently listening."""
 
     def __init__(self) -> None:
-        self._listener: _Listener | None = None
+        self._listener: _DockerSocketListener | None = None
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[trio.abc.Listener[trio.abc.HalfCloseableStream]]:
-        """Listen while the context lasts."""
-        listener = self._listener = _Listener()
+        """Listen for the duration of the context."""
+        listener = self._listener = _DockerSocketListener()
         try:
             yield listener
         finally:
@@ -26,7 +26,7 @@ class SimDockerSocket:
                 self._listener = None
 
     def connect(self) -> trio.abc.HalfCloseableStream:
-        """A new connection. Raises `ConnectionRefusedError` while no daemon listens."""
+        """Open a new connection. Raise `ConnectionRefusedError` if no daemon is listening."""
         if self._listener is None:
             raise ConnectionRefusedError
         ours, theirs = trio.testing.memory_stream_pair()
@@ -34,7 +34,7 @@ class SimDockerSocket:
         return ours
 
 
-class _Listener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
+class _DockerSocketListener(trio.abc.Listener[trio.abc.HalfCloseableStream]):
     def __init__(self) -> None:
         self.waiting, self._accepted = trio.open_memory_channel[trio.abc.HalfCloseableStream](64)
 

@@ -1,6 +1,6 @@
-"""A simulated machine's executors, as one run of its daemon uses them. The tasks keep running without the daemon.
+"""The executors of a simulated host, as seen by one incarnation of its daemon. Tasks keep running without the daemon.
 
-As in `disk.py`, any call that a run makes after its crash waits forever.
+As in `disk.py`, any call that an incarnation makes after its crash blocks forever.
 """
 
 from __future__ import annotations
@@ -8,30 +8,30 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Collection, Mapping
 
 from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Workload
-from swarm.executors.capabilities import Balancing, Networking
-from swarm.executors.exec import RunsPrograms
+from swarm.executors.capabilities import LoadBalancing, Networking
+from swarm.executors.exec import SupportsExec
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.specs import NodeDescription
 from swarm.testing.sim.images import SharingExecutor
-from swarm.testing.sim.net import Life, guarded
+from swarm.testing.sim.net import DaemonIncarnation, make_revocable_method
 
 
 class SimController:
-    """`executors.base.Controller` for one run."""
+    """An `executors.base.Controller` wrapper that is bound to one daemon incarnation."""
 
-    prepare = guarded(Controller.prepare)
-    start = guarded(Controller.start)
-    wait = guarded(Controller.wait)
-    shutdown = guarded(Controller.shutdown)
-    terminate = guarded(Controller.terminate)
-    run_program = guarded(RunsPrograms.run_program)
-    copy = guarded(RunsPrograms.copy)
-    file_stat = guarded(RunsPrograms.file_stat)
-    remove = guarded(Controller.remove)
+    prepare = make_revocable_method(Controller.prepare)
+    start = make_revocable_method(Controller.start)
+    wait = make_revocable_method(Controller.wait)
+    shutdown = make_revocable_method(Controller.shutdown)
+    terminate = make_revocable_method(Controller.terminate)
+    run_program = make_revocable_method(SupportsExec.run_program)
+    copy = make_revocable_method(SupportsExec.copy)
+    file_stat = make_revocable_method(SupportsExec.file_stat)
+    remove = make_revocable_method(Controller.remove)
 
-    def __init__(self, inner: Controller, life: Life) -> None:
+    def __init__(self, inner: Controller, life: DaemonIncarnation) -> None:
         self._inner = inner
         self._life = life
 
@@ -40,13 +40,13 @@ class SimController:
 
 
 class SimExecutor:
-    """`executors.base.Executor` for one run. Its tasks outlive the run."""
+    """An `executors.base.Executor` wrapper that is bound to one daemon incarnation. Its tasks outlive the incarnation."""
 
-    known_tasks = guarded(Executor.known_tasks)
-    discard = guarded(Executor.discard)
-    _lease = guarded(Leasing.lease)
+    known_tasks = make_revocable_method(Executor.known_tasks)
+    discard = make_revocable_method(Executor.discard)
+    _lease = make_revocable_method(Leasing.lease)
 
-    def __init__(self, inner: Executor, life: Life) -> None:
+    def __init__(self, inner: Executor, life: DaemonIncarnation) -> None:
         self.kind = inner.kind
         self._inner = inner
         self._life = life
@@ -66,13 +66,13 @@ class SimExecutor:
 
 
 class SimNetworkedExecutor(SimExecutor):
-    """An executor whose tasks can use the cluster's networks."""
+    """A `SimExecutor` whose tasks can use the cluster's networks."""
 
-    def __init__(self, inner: Executor, networking: Networking, life: Life) -> None:
+    def __init__(self, inner: Executor, networking: Networking, life: DaemonIncarnation) -> None:
         super().__init__(inner, life)
         self._networking = networking
 
-    async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
+    async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
         await self._life.check()
         await self._networking.connect(place, peers)
 
@@ -86,21 +86,23 @@ class SimNetworkedExecutor(SimExecutor):
 
 
 class SimBalancingExecutor(SimNetworkedExecutor):
-    """One on whose networks services can have an address of their own."""
+    """A `SimNetworkedExecutor` that also supports virtual IPs for services."""
 
-    def __init__(self, inner: Executor, networking: Networking, balancing: Balancing, life: Life) -> None:
+    def __init__(
+        self, inner: Executor, networking: Networking, balancing: LoadBalancing, life: DaemonIncarnation
+    ) -> None:
         super().__init__(inner, networking, life)
         self._balancing = balancing
 
-    async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
+    async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
         await self._life.check()
         await self._balancing.balance(place, services)
 
 
 class SimSharingExecutor(SimBalancingExecutor):
-    """An executor with networks, whose images other nodes can get."""
+    """A `SimBalancingExecutor` that also shares its images with other nodes."""
 
-    def __init__(self, inner: SharingExecutor, life: Life) -> None:
+    def __init__(self, inner: SharingExecutor, life: DaemonIncarnation) -> None:
         super().__init__(inner, inner, inner, life)
         self.mover = inner.mover
         self.engine_socket = inner.engine_socket

@@ -1,7 +1,7 @@
-"""A simulated machine, which outlives its daemons as a real one does.
+"""Simulates a host, which outlives its daemons as a real host does.
 
-Everything that lasts (files, log, task records, running tasks) belongs to the `SimMachine`. A daemon reaches it only
-through the ports of its own run (`ports.py`).
+All lasting state (files, log, task records, running tasks) belongs to the `SimMachine`. A daemon can reach it only
+through the ports of its own incarnation (`ports.py`).
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ from attrs import define, field, frozen
 
 from swarm.executors.base import Executor
 from swarm.model.ids import Instant, NodeNumber, TaskId
+from swarm.moved import add_released_names
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.paths import NODE_FILE
 from swarm.ports.storage.task_store import StoredTask
-from swarm.ports.volumes.csi_plugins import VolumeDrivers
+from swarm.ports.volumes.csi_plugins import CsiPlugins
 from swarm.ports.volumes.storage import VolumeAccess
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 from swarm.testing.doubles.memory_log import MemoryLogStore
@@ -31,14 +32,14 @@ from swarm.testing.executor import SimulatedExecutor, SimulatedMachine
 from swarm.testing.sim.docker_socket import SimDockerSocket
 from swarm.transfer.messages import ImageSummary
 
-EPOCH_S = 1_800_000_000.0
-"""Wall time at the start of every world."""
-DAY_S = 86_400.0
-PORT = 4242
+WORLD_START_TIME_S = 1_800_000_000.0
+"""The wall-clock time at the start of every world."""
+SECONDS_PER_DAY = 86_400.0
+MANAGER_PORT = 4242
 
 
-class Level(Enum):
-    """How much of the wire code is real."""
+class WireLevel(Enum):
+    """The level at which the network is simulated, which determines how much of the real wire code runs."""
 
     FRAMES = "frames"
     """The simulated network carries whole messages and checks certificates."""
@@ -46,21 +47,25 @@ class Level(Enum):
     """The real TLS and websocket code runs on simulated byte streams."""
 
 
-def epoch_of(level: Level, now_s: float) -> float:
-    """Wall time at the start of a world.
+def compute_world_start_time(level: WireLevel, now_s: float) -> float:
+    """Return the wall-clock time at which a world starts.
 
-    At level BYTES, OpenSSL compares certificates with the machine's real clock, which `now_s` is from. So a world
-    begins at the midnight before last, and hours of virtual time still end before now.
+    At level BYTES, OpenSSL validates certificates against the real clock, whose current time is `now_s`. The world then
+    starts at the midnight before last, so that even hours of virtual time stay in the past.
     """
-    return EPOCH_S if level is Level.FRAMES else now_s // DAY_S * DAY_S - DAY_S
+    return (
+        WORLD_START_TIME_S
+        if level is WireLevel.FRAMES
+        else now_s // SECONDS_PER_DAY * SECONDS_PER_DAY - SECONDS_PER_DAY
+    )
 
 
 @define
 class SimClock:
-    """A machine's clocks. `skew_s` is the error of its wall clock, and may jump."""
+    """The clocks of a simulated host. `skew_s` is the error of its wall clock, and may jump."""
 
     skew_s: float = 0.0
-    epoch_s: float = EPOCH_S
+    epoch_s: float = WORLD_START_TIME_S
 
     def now(self) -> Instant:
         return Instant(self.epoch_s + trio.current_time() + self.skew_s)
@@ -70,13 +75,13 @@ class SimClock:
 
 
 @lru_cache
-def _id_in(node_file: bytes) -> str:
+def _parse_node_id(node_file: bytes) -> str:
     return str(json.loads(node_file).get("node_id", ""))
 
 
 @frozen
 class DiskImage:
-    """What a machine's disk had at some moment."""
+    """A point-in-time copy of a simulated host's disk."""
 
     files: dict[str, bytes]
     log: MemoryLogStore
@@ -85,7 +90,7 @@ class DiskImage:
 
 @define(eq=False)
 class SimMachine:
-    """One machine with its disk and its running tasks."""
+    """A simulated host with its disk and its running tasks."""
 
     name: str
     entropy: Entropy
@@ -97,42 +102,46 @@ class SimMachine:
     plane: MemoryDataPlane = field(factory=MemoryDataPlane)
     runs: int = 0
     tunnels: MemoryTunnels | None = None
-    """None where packets to other machines are not encrypted."""
+    """The host's WireGuard devices, or None if traffic to other hosts is not encrypted."""
     docker: SimDockerSocket = field(factory=SimDockerSocket)
     http: SimDockerSocket = field(factory=SimDockerSocket)
-    """The port of `swarm up --http`."""
+    """The simulated listening socket for `swarm up --http`."""
     images: dict[str, ImageSummary] = field(factory=dict, kw_only=True)
-    """The images in its engine, by digest (`testing/sim/images.py`)."""
+    """The images in the host's engine, by digest (see `testing/sim/images.py`)."""
     facts: MachineFacts = MachineFacts()
-    """What it measures for `swarm doctor`."""
+    """The measurements that the host reports to `swarm doctor`."""
     passing: dict[str, int] = field(factory=dict)
-    """By address of another node: the largest packet that it gets an answer to. Without an entry, all sizes pass."""
+    """The largest packet size that gets a reply from each other node's address. Addresses without an entry accept all
+    sizes.
+    """
     unheard: frozenset[NodeNumber] = frozenset()
-    """The nodes whose frames on networks do not arrive here."""
+    """The nodes whose overlay network frames do not reach this host."""
     generic: tuple[str, ...] = ()
-    """User-defined resources of its node, in the form of `swarm up --generic-resource`."""
+    """The node's generic resources, in the format of `swarm up --generic-resource`."""
 
-    drivers: Callable[[Any], VolumeDrivers] | None = None
-    """The drivers of volumes, for one life of the daemon."""
+    drivers: Callable[[Any], CsiPlugins] | None = None
+    """A factory that creates the CSI plugins for one daemon incarnation."""
     volumes: Callable[[Any], VolumeAccess] | None = None
-    """The engine's local volumes, for one life of the daemon. Without them, the node starts tasks unchecked."""
+    """A factory that gives one daemon incarnation access to the engine's local volumes. If None, the node starts tasks
+    without checking volumes.
+    """
     on_power_off: Callable[[], None] = field(default=lambda: None, kw_only=True)
-    """Called after its tasks have ended by a power loss."""
+    """A callback that runs after a power loss has killed the host's tasks."""
 
     @property
     def address(self) -> str:
-        """host:port of the manager on this machine."""
-        return f"{self.name}:{PORT}"
+        """The `host:port` address of the manager on this host."""
+        return f"{self.name}:{MANAGER_PORT}"
 
     @property
     def socket(self) -> str:
-        """The path of its daemon's local socket."""
+        """The path of the daemon's local socket."""
         return f"/simulated/{self.name}/swarm.sock"
 
     @property
     def node_id(self) -> str:
-        """The id of the node on its disk; empty if there is none."""
-        return _id_in(self.files.get(NODE_FILE, b"{}"))
+        """The node ID stored on the host's disk, or "" if there is none."""
+        return _parse_node_id(self.files.get(NODE_FILE, b"{}"))
 
     @property
     def is_full(self) -> bool:
@@ -142,27 +151,27 @@ class SimMachine:
         self.log.refuses = self.task_record.refusing = "No space left on device" if full else ""
 
     def crash(self, *, keep_write: bool) -> None:
-        """Lose the writes in progress; with `keep_write`, complete them."""
+        """Discard the writes in progress, or complete them if `keep_write` is set."""
         self.log.crash(keep=keep_write)
 
-    def image(self) -> DiskImage:
-        """A copy of its disk."""
-        return DiskImage(dict(self.files), self.log.image(), dict(self.task_record.tasks))
+    def snapshot_disk(self) -> DiskImage:
+        """Return a copy of the host's disk."""
+        return DiskImage(dict(self.files), self.log.clone(), dict(self.task_record.tasks))
 
-    def set_back(self, image: DiskImage) -> None:
-        """Return to an earlier state of the disk, as a virtual machine does. Its daemon must be down."""
-        self.files, self.log = dict(image.files), image.log.image()
+    def restore_disk(self, image: DiskImage) -> None:
+        """Roll the disk back to an earlier copy, like reverting a virtual machine. The daemon must be down."""
+        self.files, self.log = dict(image.files), image.log.clone()
         self.task_record.tasks = dict(image.tasks)
 
     def power_off(self) -> None:
-        """End all tasks, and lose what only the kernel knows."""
+        """Simulate a power loss: kill all tasks and drop the state that exists only in the kernel."""
         self.tasks.power_off()
         self.on_power_off()
         if self.tunnels is not None:
             self.tunnels.power_off()
 
-    def removed(self, name: str) -> None:
-        """A directory of the node was erased."""
+    def handle_directory_removed(self, name: str) -> None:
+        """Reset the Raft log or the task records after the daemon has deleted the directory that holds them."""
         full = self.is_full
         if name == "raft":
             self.log = MemoryLogStore()
@@ -173,5 +182,8 @@ class SimMachine:
 
 
 def simulated_executors(machine: SimMachine) -> Iterable[Executor]:
-    """The default executor, which runs scripts."""
+    """Return the default executors of a host: one executor that runs scripted tasks."""
     return (SimulatedExecutor(machine.tasks),)
+
+
+add_released_names(__name__)

@@ -1,8 +1,9 @@
-"""A network with faults, in virtual time: delays, broken connections, partitions (also one-way), refused dials.
+"""Simulates a network with faults in virtual time: delays, broken connections, partitions (including one-way) and
+refused connections.
 
 Messages on a connection may arrive late or never, but always in order, as with TCP. A blocked direction between two
-hosts holds its messages, as retransmission does, until it opens again or the connection is given up. A `SimNetwork`
-does not choose faults; callers set them.
+hosts holds its messages, as retransmission would, until it is unblocked or the connection is closed. A `SimNetwork`
+does not choose faults; callers inject them.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from attrs import define, field
 
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import LOCAL, Peer, PeerRole
+from swarm.moved import add_released_names
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError, Transport, TransportClosed
 from swarm.testing.sim.virtual_time import call_at
@@ -25,98 +27,106 @@ from swarm.wire.local import LocalListener
 P = ParamSpec("P")
 R = TypeVar("R")
 
-WINDOW_MESSAGES = 64
-"""Messages in transit in one direction of a connection. Beyond that the sender waits, as for a full socket buffer."""
-BACKLOG = 128
-FIRST_PORT = 40_000
-SLOW_SHARE = 0.02
-"""Share of messages that take ten times as long."""
+SEND_WINDOW_MESSAGES_MAX = 64
+"""The maximum number of messages in transit in one direction of a connection. Beyond that the sender blocks, as on a
+full socket buffer.
+"""
+LISTEN_BACKLOG = 128
+EPHEMERAL_PORT_BASE = 40_000
+SLOW_MESSAGE_FRACTION = 0.02
+"""The fraction of messages that take ten times as long as usual."""
 
 
 @define
-class Life:
-    """One run of one node's daemon. Once it is revoked, nothing that the daemon still does has an effect."""
+class DaemonIncarnation:
+    """One incarnation of a node's daemon, from start to exit. Once it is revoked, nothing that the daemon does has any
+    effect.
+    """
 
     host: str
     revoked: bool = False
 
     async def check(self) -> None:
-        """A checkpoint from which a revoked run never returns."""
+        """Block forever if this incarnation has been revoked; otherwise return at once."""
         if self.revoked:
             await trio.sleep_forever()
 
 
-def guarded(
+def make_revocable_method(
     method: Callable[Concatenate[Any, P], Awaitable[R]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]:
-    """A method of a port for one run: it checks `self._life`, then calls the method of that name of `self._inner`."""
+    """Build a port method that blocks forever if `self._life` is revoked, and otherwise calls the method of the same
+    name on `self._inner`.
+    """
     name = method.__name__
 
-    async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def call_unless_revoked(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
         await self._life.check()
         result: R = await getattr(self._inner, name)(*args, **kwargs)
         return result
 
-    return call
+    return call_unless_revoked
 
 
 @define(eq=False)
-class Pipe:
-    """One direction of a connection."""
+class SimPipe:
+    """One direction of a simulated connection."""
 
     network: SimNetwork
     source: str
     target: str
     messages: deque[tuple[float, bytes]] = field(factory=deque)
     closed: bool = False
-    """No more messages will be sent; those in transit still arrive."""
+    """Whether the sender has closed the pipe. Messages in transit still arrive."""
     broken: bool = False
-    """The connection is broken, which both ends notice at once."""
+    """Whether the connection is broken, which both ends notice at once."""
     _reader: trio.lowlevel.Task | None = None
-    """The task that waits for a message. There is only one reader."""
+    """The task that is waiting for a message. There is only one reader."""
     _writers: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
-    """Tasks that wait for room."""
+    """The tasks that are waiting for space in the window."""
     _last: float = 0.0
 
-    def ring(self) -> None:
-        """Wake the reader and writers after a change."""
+    def wake_waiters(self) -> None:
+        """Wake the reader and the writers after a state change."""
         if (reader := self._reader) is not None:
             self._reader = None
             trio.lowlevel.reschedule(reader)
         if self._writers:
             self._writers.unpark_all()
 
-    def end(self, *, broken: bool = False) -> None:
-        """Close this direction in order, or break it."""
+    def close(self, *, broken: bool = False) -> None:
+        """Close this direction gracefully, or with `broken`, reset it and drop the messages in transit."""
         self.closed = True
         if broken:
             self.broken = True
             self.messages.clear()
-        self.ring()
+        self.wake_waiters()
 
     async def put(self, data: bytes) -> None:
-        """Send a message, waiting for room."""
+        """Send a message, waiting for space in the window."""
         await trio.lowlevel.checkpoint()
         while not self.offer(data):
             await self._writers.park()
 
     def offer(self, data: bytes) -> bool:
-        """Send a message. False if there is no room."""
+        """Send a message without blocking. Return False if the window is full."""
         if self.closed:
-            raise TransportClosed(f"{self.target}: closed")
-        if len(self.messages) >= WINDOW_MESSAGES:
+            raise TransportClosed(f"the connection to {self.target} is closed")
+        if len(self.messages) >= SEND_WINDOW_MESSAGES_MAX:
             return False
-        self._last = max(self._last, trio.current_time() + self.network.latency(self.source, self.target))
+        # A message never overtakes an earlier one, whatever its own latency.
+        self._last = max(self._last, trio.current_time() + self.network.draw_latency(self.source, self.target))
         self.messages.append((self._last, data))
-        call_at(self._last, self.ring)  # spares the reader a deadline, which would cost more than all the rest
+        # This saves the reader a deadline, which would cost more than everything else here.
+        call_at(self._last, self.wake_waiters)
         return True
 
     async def get(self) -> bytes:
-        """The next message, once it has arrived."""
+        """Wait for the next message to arrive, and return it."""
         yielded = False
         while True:
             if self.broken:
-                raise TransportClosed(f"{self.source}: connection reset")
+                raise TransportClosed(f"connection reset by {self.source}")
             if not self.network.is_blocked(self.source, self.target):
                 if self.messages:
                     if self.messages[0][0] <= trio.current_time():
@@ -124,73 +134,73 @@ class Pipe:
                             break
                         await trio.lowlevel.checkpoint()
                         yielded = True
-                        continue  # the power may have been cut meanwhile
+                        continue  # The power may have been cut during the checkpoint.
                 elif self.closed:
-                    raise TransportClosed(f"{self.source}: closed")
-            assert self._reader is None, "one reader at a time"
+                    raise TransportClosed(f"connection closed by {self.source}")
+            assert self._reader is None, "only one task may read from a pipe at a time"
             self._reader = trio.lowlevel.current_task()
-            await trio.lowlevel.wait_task_rescheduled(self._leave)
+            await trio.lowlevel.wait_task_rescheduled(self._abort_read)
             yielded = True
-        if len(self.messages) == WINDOW_MESSAGES:
-            self.ring()
+        if len(self.messages) == SEND_WINDOW_MESSAGES_MAX:
+            self.wake_waiters()
         return self.messages.popleft()[1]
 
-    def _leave(self, _: object) -> trio.lowlevel.Abort:
+    def _abort_read(self, _: object) -> trio.lowlevel.Abort:
         self._reader = None
         return trio.lowlevel.Abort.SUCCEEDED
 
 
 class SimTransport:
-    """One end of a connection."""
+    """One end of a simulated connection."""
 
-    def __init__(self, life: Life, peer: Peer, address: str, out: Pipe, into: Pipe) -> None:
+    def __init__(self, life: DaemonIncarnation, peer: Peer, address: str, out: SimPipe, into: SimPipe) -> None:
         self._life = life
         self.peer = peer
         self.remote_address = address
         self._out = out
         self._into = into
-        self._rest = b""
-        """The message that `begin` could not send."""
+        self._unsent = b""
+        """The message that `start_send` could not send."""
 
     async def send(self, data: bytes) -> None:
         await self._life.check()
         await self._out.put(data)
 
-    def begin(self, data: bytes) -> bool:
-        """Send at once if possible.
+    def start_send(self, data: bytes) -> bool:
+        """Try to send a message without blocking.
 
-        False for a revoked run, without room, and now and then at random, as from a busy kernel.
+        Return False if the daemon has crashed or the window is full, and occasionally at random, as with a busy kernel.
         """
         if self._life.revoked or self._out.network.is_congested() or not self._out.offer(data):
-            self._rest = data
+            self._unsent = data
             return False
         return True
 
-    async def finish(self) -> None:
-        """Send the message that `begin` could not."""
-        await self.send(self._rest)
+    async def finish_send(self) -> None:
+        """Send the message that `start_send` could not send."""
+        await self.send(self._unsent)
 
     async def receive(self) -> bytes:
         await self._life.check()
         return await self._into.get()
 
     async def aclose(self) -> None:
-        """End both directions. The other side can still read messages in transit."""
+        """Close both directions. The other side can still read the messages in transit."""
         if not self._life.revoked:
-            self._out.end()
-            self._into.end(broken=True)
+            self._out.close()
+            self._into.close(broken=True)
         await trio.lowlevel.checkpoint()
 
 
 @define(eq=False)
 class SimListener:
-    """A bound address, or a node's local socket."""
+    """A simulated listener on a network address or a node's local socket."""
 
-    life: Life
+    life: DaemonIncarnation
     address: str
     credentials: Credentials | None
     queue: trio.MemorySendChannel[Any]
-    """Carries transports, or byte streams at level BYTES."""
+    """The queue of incoming transports, or of byte streams at level BYTES."""
     accepted: trio.MemoryReceiveChannel[Any]
 
     async def accept(self) -> Transport:
@@ -199,32 +209,32 @@ class SimListener:
 
 
 class SimNetwork:
-    """The network that all nodes share: listeners, blocked directions, and all open connections."""
+    """The simulated network that all nodes share, with its listeners, blocked directions and open connections."""
 
     def __init__(self, entropy: Entropy, *, latency_s: tuple[float, float] = (0.0002, 0.002)) -> None:
         self._entropy = entropy
         self.latency_s = latency_s
         self.listeners: dict[str, SimListener] = {}
-        self.connections: dict[tuple[Pipe, Pipe], None] = {}
+        self.connections: dict[tuple[SimPipe, SimPipe], None] = {}
         self.blocked: dict[tuple[str, str], int] = {}
-        """(from host, to host) to the number of faults that block this direction."""
+        """The number of active faults that block each (source host, target host) direction."""
         self.slow: dict[str, float] = {}
-        """Host to the additional seconds that each message from or to it takes."""
+        """For each slow host, the extra seconds that each message from or to it takes."""
         self.refusing: set[str] = set()
-        """Hosts that accept no new connections."""
+        """The hosts that refuse new connections."""
         self.closed: set[str] = set()
-        """Published ports that give no answer at a host, as `host:port`. All others do."""
+        """The published ports that do not respond, as `host:port`. All others do."""
         self.sent = 0
         self._unblocked = trio.Event()
-        self._next_port = FIRST_PORT
+        self._next_port = EPHEMERAL_PORT_BASE
 
-    # --- what is broken --------------------------------------------------------------------------------------------
+    # --- network faults --------------------------------------------------------------------------------------------
     def is_blocked(self, source: str, target: str) -> bool:
-        """Whether no messages arrive in this direction."""
+        """Return True if messages in this direction are blocked."""
         return (source, target) in self.blocked
 
     def block(self, source: str, target: str) -> None:
-        """Block this direction until `unblock`. Several blocks add up."""
+        """Block this direction until `unblock` is called. Blocks are counted, so each needs its own `unblock`."""
         self.blocked[source, target] = self.blocked.get((source, target), 0) + 1
 
     def unblock(self, source: str, target: str) -> None:
@@ -236,12 +246,12 @@ class SimNetwork:
         self.blocked.pop((source, target), None)
         self._unblocked.set()
         self._unblocked = trio.Event()
-        for pipe in self._pipes():
+        for pipe in self._list_pipes():
             if (pipe.source, pipe.target) == (source, target):
-                pipe.ring()
+                pipe.wake_waiters()
 
-    async def open_both_ways(self, source: str, target: str) -> None:
-        """Wait until neither direction is blocked, so that a handshake can pass."""
+    async def wait_until_unblocked(self, source: str, target: str) -> None:
+        """Wait until neither direction is blocked, so that a handshake can complete."""
         while self.is_blocked(source, target) or self.is_blocked(target, source):
             await self._unblocked.wait()
 
@@ -254,7 +264,7 @@ class SimNetwork:
         self.refusing.clear()
 
     def cut(self, host: str, other: str | None = None) -> int:
-        """Break a host's connections, or only those with another host. Returns their number."""
+        """Break all of a host's connections, or only those with `other`. Return how many were broken."""
         found = 0
         for pair in list(self.connections):
             ends = {pair[0].source, pair[0].target}
@@ -262,108 +272,113 @@ class SimNetwork:
                 del self.connections[pair]
                 found += not pair[0].broken
                 for pipe in pair:
-                    pipe.end(broken=True)
+                    pipe.close(broken=True)
         return found
 
-    def silence(self, host: str) -> None:
-        """Cut a host's power. Its connections stay open for their peers, but never carry a message again.
+    def power_off_host(self, host: str) -> None:
+        """Simulate a host's power loss. Its connections stay open for their peers, but never carry another message.
 
-        This applies to connections in both directions, until `is_back`.
+        This applies to inbound and outbound connections, until `power_on_host` is called.
         """
-        for pipe in self._pipes():
+        for pipe in self._list_pipes():
             if host not in (pipe.source, pipe.target):
                 continue
             pipe.messages.clear()
             if pipe.target == host:
-                pipe.target = _gone(host)
+                pipe.target = _make_powered_off_host_name(host)
             else:
-                pipe.source = _gone(host)
+                pipe.source = _make_powered_off_host_name(host)
                 self.block(pipe.source, pipe.target)
 
-    def is_back(self, host: str) -> None:
-        """Restore a host's power. It resets its old connections, which it knows nothing about."""
-        self.cut(_gone(host))
+    def power_on_host(self, host: str) -> None:
+        """Simulate a host's return after a power loss. It resets its old connections, which it no longer knows about."""
+        self.cut(_make_powered_off_host_name(host))
 
-    def latency(self, source: str, target: str) -> float:
-        """Seconds that the next message takes."""
+    def draw_latency(self, source: str, target: str) -> float:
+        """Return a random latency in seconds for the next message."""
         self.sent += 1
         low, high = self.latency_s
         delay = self._entropy.uniform(low, high)
-        if self.draw() < SLOW_SHARE:
+        if self.draw() < SLOW_MESSAGE_FRACTION:
             delay *= 10
         return delay + self.slow.get(source, 0.0) + self.slow.get(target, 0.0)
 
     def is_congested(self) -> bool:
-        """Whether a sender has to wait although the window has room."""
-        return self.draw() < SLOW_SHARE
+        """Return True, at random, if a sender must wait even though the window has space."""
+        return self.draw() < SLOW_MESSAGE_FRACTION
 
     def draw(self) -> float:
-        """A random number between 0 and 1, for other parts of the simulated network."""
+        """Return a random number between 0 and 1, for other parts of the simulated network."""
         return self._entropy.uniform(0.0, 1.0)
 
     # --- connections -----------------------------------------------------------------------------------------------
-    def port(self) -> int:
-        """An unused port."""
+    def allocate_port(self) -> int:
+        """Return an unused port number."""
         self._next_port += 1
         return self._next_port
 
-    def connect(self, near: Life, far: Life) -> tuple[Pipe, Pipe]:
-        """The two directions of a new connection."""
+    def connect(self, near: DaemonIncarnation, far: DaemonIncarnation) -> tuple[SimPipe, SimPipe]:
+        """Create a connection, and return its two directions."""
         self.connections = {pair: None for pair in self.connections if not (pair[0].closed and pair[1].closed)}
-        pair = Pipe(self, near.host, far.host), Pipe(self, far.host, near.host)
+        pair = SimPipe(self, near.host, far.host), SimPipe(self, far.host, near.host)
         self.connections[pair] = None
         return pair
 
-    def bind(self, life: Life, address: str, credentials: Credentials | None) -> SimListener:
-        """Listen on an address. Raises `DialError` if it is in use."""
+    def bind(self, life: DaemonIncarnation, address: str, credentials: Credentials | None) -> SimListener:
+        """Listen on an address. Raise `DialError` if it is in use."""
         found = self.listeners.get(address)
         if found is not None and not found.life.revoked:
             raise DialError(f"cannot listen on {address}: address already in use; choose another with --listen")
         listener = self.listeners[address] = SimListener(
-            life, address, credentials, *trio.open_memory_channel[Any](BACKLOG)
+            life, address, credentials, *trio.open_memory_channel[Any](LISTEN_BACKLOG)
         )
         return listener
 
     def unbind(self, listener: SimListener) -> None:
-        """Accept no more connections."""
+        """Remove a listener, so that it accepts no more connections."""
         if self.listeners.get(listener.address) is listener:
             del self.listeners[listener.address]
         listener.queue.close()
         listener.accepted.close()
 
-    def listener_at(self, address: str) -> SimListener | None:
-        """The listener at this address; None if there is none."""
+    def find_listener(self, address: str) -> SimListener | None:
+        """Return the listener at this address, or None if there is none."""
         found = self.listeners.get(address)
         return None if found is None or found.life.revoked else found
 
-    async def dial_local(self, life: Life, path: str) -> Transport:
+    async def dial_local(self, life: DaemonIncarnation, path: str) -> Transport:
         """Connect to a node's local socket, as an operator does."""
         await trio.lowlevel.checkpoint()
-        listener = self.listener_at(path)
+        listener = self.find_listener(path)
         if listener is None:
-            raise DialError(f"{path}: no daemon answers")
+            raise DialError(f"no daemon is listening on {path}")
         forth, back = self.connect(life, listener.life)
         far = SimTransport(listener.life, LOCAL, "the local socket", back, forth)
         try:
             listener.queue.send_nowait(far)
         except (trio.WouldBlock, trio.ClosedResourceError, trio.BrokenResourceError):
-            raise DialError(f"{path}: no daemon answers") from None
+            raise DialError(f"no daemon is listening on {path}") from None
         return SimTransport(life, Peer(PeerRole.MANAGER), path, forth, back)
 
-    def _pipes(self) -> list[Pipe]:
+    def _list_pipes(self) -> list[SimPipe]:
         return [pipe for pair in self.connections for pipe in pair]
 
 
-def _gone(host: str) -> str:
-    """The name of a host as the end of the connections that it lost with its power."""
+def _make_powered_off_host_name(host: str) -> str:
+    """Return the placeholder name for a host's end of the connections that it lost in a power loss."""
     return f"{host} (gone)"
 
 
 @asynccontextmanager
-async def listen_local_simulated(network: SimNetwork, life: Life, path: str) -> AsyncIterator[LocalListener]:
-    """A node's local socket."""
+async def listen_local_simulated(
+    network: SimNetwork, life: DaemonIncarnation, path: str
+) -> AsyncIterator[LocalListener]:
+    """Listen on a simulated node's local socket for the duration of the context."""
     listener = network.bind(life, path, None)
     try:
         yield listener
     finally:
         network.unbind(listener)
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""The operators of a simulated cluster. They dial the daemons' local sockets, and answer no calls."""
+"""Simulates the operators of a cluster, who dial the daemons' local sockets and serve no calls."""
 
 from __future__ import annotations
 
@@ -9,33 +9,35 @@ from swarm.ports.entropy import SeededEntropy
 from swarm.ports.network.net import Transport
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.sim.machine import SimClock
-from swarm.testing.sim.net import Life, SimNetwork
-from swarm.wire.calls import Incoming
+from swarm.testing.sim.net import DaemonIncarnation, SimNetwork
+from swarm.wire.calls import IncomingCall
 from swarm.wire.routing.links import Links, open_links
 
 
 def open_operators(network: SimNetwork, seed: str) -> AbstractAsyncContextManager[Links]:
-    """The links between operators and the daemons of this network."""
-    return open_links(_LocalNet(network), _NoCalls(), clock=SimClock(), entropy=SeededEntropy(f"operator {seed}"))
+    """Open the links between operators and the daemons on this network."""
+    return open_links(
+        _LocalSocketNet(network), _RejectingCallHandler(), clock=SimClock(), entropy=SeededEntropy(f"operator {seed}")
+    )
 
 
-class _LocalNet:
-    """A network that reaches only local sockets."""
+class _LocalSocketNet:
+    """A `Net` that can dial only local sockets."""
 
     def __init__(self, network: SimNetwork) -> None:
         self._network = network
-        self._life = Life("operator")
+        self._life = DaemonIncarnation("operator")
 
     def listen(self, address: str) -> Any:
-        """Operators accept no connections."""
+        """Raise `NotImplementedError`; operators do not accept connections."""
         raise NotImplementedError
 
     async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> Transport:
         return await self._network.dial_local(self._life, address)
 
 
-class _NoCalls:
-    """Refuses all calls."""
+class _RejectingCallHandler:
+    """A call handler that rejects every call."""
 
-    def handle(self, incoming: Incoming) -> None:
-        incoming.fail(SwarmError(ErrorCode.DENIED, "an operator answers nothing"))
+    def handle(self, incoming: IncomingCall) -> None:
+        incoming.fail(SwarmError(ErrorCode.DENIED, "operators do not accept calls"))

@@ -1,6 +1,6 @@
-"""The ports that one run of a daemon uses on a simulated machine.
+"""The ports that one daemon incarnation uses on a simulated host.
 
-A crash revokes all of them at once: see `disk.py`.
+A crash revokes all of them at once; see `disk.py`.
 """
 
 from __future__ import annotations
@@ -14,34 +14,35 @@ import trio
 from swarm.actors.context import NodeNet
 from swarm.actors.networks.messages import NameServer
 from swarm.executors.base import Executor
-from swarm.executors.capabilities import Balancing, Networking, SharesImages
-from swarm.executors.registry import Executors
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.executors.capabilities import LoadBalancing, Networking, SharesImages
+from swarm.executors.registry import ExecutorRegistry
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeNumber
+from swarm.moved import add_released_names
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.networks.names import NameTable
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy, SeededEntropy
-from swarm.ports.network.pings import NO_ANSWER
+from swarm.ports.network.pings import NO_ANSWER_MESSAGE
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.storage.task_files import TaskFiles
 from swarm.ports.storage.task_store import TaskStore
-from swarm.ports.system.freeze import BEGINS_S
-from swarm.ports.system.own_usage import Usage
-from swarm.ports.volumes.csi_plugins import VolumeDrivers
+from swarm.ports.system.freeze import FREEZE_DELAY_S
+from swarm.ports.system.own_usage import DaemonUsage
+from swarm.ports.volumes.csi_plugins import CsiPlugins
 from swarm.ports.volumes.storage import VolumeAccess
 from swarm.ports.wireguard import TunnelDevices
-from swarm.testing.sim.deterministic import PROCESS, continue_process, stop_process
+from swarm.testing.sim.deterministic import CURRENT_PROCESS, continue_process, stop_process
 from swarm.testing.sim.dialling import SimNet
-from swarm.testing.sim.disk import SimFiles, SimLog, SimTaskFiles, SimTaskRecord
+from swarm.testing.sim.disk import SimFiles, SimLog, SimTaskFiles, SimTaskStore
 from swarm.testing.sim.docker_socket import SimDockerSocket
 from swarm.testing.sim.executor import SimBalancingExecutor, SimExecutor, SimNetworkedExecutor, SimSharingExecutor
 from swarm.testing.sim.images import SharingExecutor
-from swarm.testing.sim.machine import PORT, Level, SimMachine, simulated_executors
-from swarm.testing.sim.net import Life, SimNetwork, listen_local_simulated
+from swarm.testing.sim.machine import MANAGER_PORT, SimMachine, WireLevel, simulated_executors
+from swarm.testing.sim.net import DaemonIncarnation, SimNetwork, listen_local_simulated
 from swarm.testing.sim.streams import SimStreams
 from swarm.testing.sim.virtual_time import call_at
 from swarm.transfer.service import TransferService
@@ -50,13 +51,15 @@ from swarm.wire.websocket.net import open_net
 
 
 class SimNameServer:
-    """`actors.networks.messages.NameServer` for one run. Names are looked up in the table directly."""
+    """A simulated `actors.networks.messages.NameServer` for one daemon incarnation. Tests look up names directly in its
+    table.
+    """
 
     def __init__(self, machine: SimMachine) -> None:
         self._answering = machine.tasks.bridges.answering
 
-    async def serve(self, place: NetworkPlace, names: NameTable, find_asker: object) -> None:
-        """Serve names until cancelled."""
+    async def serve(self, place: NodeNetwork, names: NameTable, find_asker: object) -> None:
+        """Serve a network's names until canceled."""
         self._answering[place.gateway] = names
         try:
             await trio.sleep_forever()
@@ -66,19 +69,19 @@ class SimNameServer:
 
 
 class SimPorts:
-    """`actors.context.NodePorts` for one run of a daemon."""
+    """The simulated `actors.context.NodePorts` for one daemon incarnation."""
 
     def __init__(
         self,
         machine: SimMachine,
         network: SimNetwork,
-        level: Level = Level.FRAMES,
+        level: WireLevel = WireLevel.FRAMES,
         make_executors: Callable[[SimMachine], Iterable[Executor]] = simulated_executors,
     ) -> None:
         self.machine = machine
         self._level = level
         self._make_executors = make_executors
-        self.life = Life(machine.name)
+        self.life = DaemonIncarnation(machine.name)
         self.clock: Clock = machine.clock
         machine.runs += 1
         self.entropy: Entropy = SeededEntropy(f"{machine.entropy.bytes(8).hex()} {machine.name} {machine.runs}")
@@ -89,7 +92,7 @@ class SimPorts:
 
     @asynccontextmanager
     async def open_net(self) -> AsyncIterator[NodeNet]:
-        if self._level is Level.FRAMES:
+        if self._level is WireLevel.FRAMES:
             yield SimNet(self._network, self.life, self.clock)
             return
         async with open_net(streams=SimStreams(self._network, self.life)) as net:
@@ -112,123 +115,132 @@ class SimPorts:
         return self.machine.http.open()
 
     async def dial_engine(self) -> trio.abc.HalfCloseableStream | None:
-        """None: a simulated machine has no engine, only its tasks."""
+        """Return None, because a simulated host has no Docker Engine to connect to."""
         await trio.lowlevel.checkpoint()
         return None
 
     async def dial_plugin(self, socket: str) -> trio.abc.Stream | None:
-        """None: the same."""
+        """Return None, because a simulated host has no plugin sockets."""
         await trio.lowlevel.checkpoint()
         return None
 
-    def log_store(self, state: StateDir, data_key: bytes, older_keys: Sequence[bytes] = ()) -> LogStore:
+    def open_log_store(self, state: StateDir, data_key: bytes, older_keys: Sequence[bytes] = ()) -> LogStore:
         return SimLog(self.machine, self.life, (data_key, *older_keys))
 
-    def task_store(self, state: StateDir) -> TaskStore:
-        return SimTaskRecord(self.machine, self.life)
+    def open_task_store(self, state: StateDir) -> TaskStore:
+        return SimTaskStore(self.machine, self.life)
 
-    def task_files(self, file: NodeFile, state: StateDir) -> TaskFiles:
+    def open_task_files(self, file: NodeFile, state: StateDir) -> TaskFiles:
         return SimTaskFiles(self.machine, self.life)
 
     def check_executor(self, name: str) -> None:
-        """Does nothing: executors of a simulated machine always answer."""
+        """Do nothing; the executors of a simulated host always respond."""
 
-    def executors(self, file: NodeFile, state: StateDir) -> Executors:
-        """New executor objects for this run."""
+    def executors(self, file: NodeFile, state: StateDir) -> ExecutorRegistry:
+        """Create new executors for this daemon incarnation."""
         made = self._make_executors(self.machine)
-        return Executors({executor.kind: self._of_this_run(executor) for executor in made}, {})
+        return ExecutorRegistry({executor.kind: self._wrap_executor(executor) for executor in made}, {})
 
-    def _of_this_run(self, executor: Executor) -> Executor:
+    def _wrap_executor(self, executor: Executor) -> Executor:
         if isinstance(executor, SharingExecutor):
             return SimSharingExecutor(executor, self.life)
         if isinstance(executor, Networking):
-            if isinstance(executor, Balancing):
+            if isinstance(executor, LoadBalancing):
                 return SimBalancingExecutor(executor, executor, executor, self.life)
             return SimNetworkedExecutor(executor, executor, self.life)
         return SimExecutor(executor, self.life)
 
-    def image_mover(self, executor: SharesImages, state: StateDir) -> TransferService:
-        """That of a simulated engine (`testing/sim/images.py`)."""
-        assert isinstance(executor, SimSharingExecutor), "no other one shares images"
+    def make_image_mover(self, executor: SharesImages, state: StateDir) -> TransferService:
+        """Return the image mover of a simulated engine (see `testing/sim/images.py`)."""
+        assert isinstance(executor, SimSharingExecutor), (
+            "expected a SimSharingExecutor, the only simulated executor that shares images"
+        )
         return executor.mover
 
-    def volume_access(self, executor: SharesImages) -> VolumeAccess | None:
-        """Return the volumes that a story has given to the machine."""
+    def make_volume_access(self, executor: SharesImages) -> VolumeAccess | None:
+        """Return access to the volumes that the scenario has configured for the host, if any."""
         return None if self.machine.volumes is None else self.machine.volumes(self.life)
 
-    def volume_drivers(self, state: StateDir) -> VolumeDrivers | None:
-        """Those that a story has given to the machine."""
+    def make_csi_plugins(self, state: StateDir) -> CsiPlugins | None:
+        """Return the CSI plugins that the scenario has configured for the host, if any."""
         return None if self.machine.drivers is None else self.machine.drivers(self.life)
 
-    def tunnel_devices(self) -> TunnelDevices | None:
+    def make_tunnel_devices(self) -> TunnelDevices | None:
         return self.machine.tunnels
 
-    async def data_plane(self, file: NodeFile) -> DataPlane:
+    async def open_data_plane(self, file: NodeFile) -> DataPlane:
         await trio.lowlevel.checkpoint()
         return self.machine.plane
 
-    def name_server(self) -> NameServer:
+    def make_name_server(self) -> NameServer:
         return SimNameServer(self.machine)
 
-    async def address_of(self, host: str) -> str:
-        """The name itself, since a simulated machine's name is its address."""
+    async def resolve_address(self, host: str) -> str:
+        """Return `host` unchanged, because a simulated host's name is its address."""
         return host
 
     def hostname(self) -> str:
         return self.machine.name
 
-    async def full_hostname(self) -> str:
+    async def get_full_hostname(self) -> str:
         return self.machine.name
 
-    def outward_host(self, former: str, others: Sequence[str]) -> str:
+    def detect_advertise_host(self, former: str, others: Sequence[str]) -> str:
         return self.machine.name
 
-    def interface_address(self, name: str) -> str:
-        """Empty: simulated machines have names in place of addresses."""
+    def get_interface_address(self, name: str) -> str:
+        """Return "", because simulated hosts have names instead of addresses."""
         return ""
 
-    def stand_still(self, processes: Collection[int], seconds: float) -> None:
-        """The daemon alone: simulated tasks have no processes."""
-        process, now = PROCESS.get(), trio.current_time()
-        call_at(now + BEGINS_S, lambda: stop_process(process))
-        call_at(now + BEGINS_S + seconds, lambda: continue_process(process))
+    def freeze_processes(self, processes: Collection[int], seconds: float) -> None:
+        """Freeze the daemon for `seconds`. `processes` is ignored, because simulated tasks have no processes."""
+        process, now = CURRENT_PROCESS.get(), trio.current_time()
+        call_at(now + FREEZE_DELAY_S, lambda: stop_process(process))
+        call_at(now + FREEZE_DELAY_S + seconds, lambda: continue_process(process))
 
-    async def usage(self, state: StateDir) -> Usage:
-        """Nothing: a simulated machine shares this process with all others."""
+    async def measure_usage(self, state: StateDir) -> DaemonUsage:
+        """Return empty usage, because all simulated hosts share this process."""
         await trio.lowlevel.checkpoint()
-        return Usage()
+        return DaemonUsage()
 
-    async def why_no_connection(self, address: str) -> str:
-        """Whether the simulated network lets a handshake pass."""
+    async def probe_connection(self, address: str) -> str:
+        """Return why a connection to this address would fail in the simulated network, or "" if it would succeed."""
         await trio.lowlevel.checkpoint()
-        if not address.endswith(f":{PORT}"):  # a published port
-            return NO_ANSWER if address in self._network.closed else ""
-        listener, here = self._network.listener_at(address), self.machine.name
+        if not address.endswith(f":{MANAGER_PORT}"):  # a published port
+            return NO_ANSWER_MESSAGE if address in self._network.closed else ""
+        listener, here = self._network.find_listener(address), self.machine.name
         if listener is None:
             return "connection refused"
         there = listener.life.host
-        return NO_ANSWER if self._network.is_blocked(here, there) or self._network.is_blocked(there, here) else ""
+        return (
+            NO_ANSWER_MESSAGE if self._network.is_blocked(here, there) or self._network.is_blocked(there, here) else ""
+        )
 
-    async def largest_answered(self, addresses: Collection[str], sizes: Collection[int]) -> Mapping[str, int]:
-        """All packets are answered but those that a story has taken away."""
+    async def probe_packet_sizes(self, addresses: Collection[str], sizes: Collection[int]) -> Mapping[str, int]:
+        """Return the largest packet size that gets a reply from each address. All sizes do, unless the scenario has set
+        a limit.
+        """
         await trio.lowlevel.checkpoint()
         return {address: min(max(sizes), self.machine.passing.get(address, max(sizes))) for address in addresses}
 
-    async def answering_gateways(self, network: int, nodes: Collection[NodeNumber]) -> frozenset[NodeNumber] | None:
-        """All nodes but those that a story has taken away."""
+    async def probe_gateways(self, network: int, nodes: Collection[NodeNumber]) -> frozenset[NodeNumber] | None:
+        """Return the nodes whose gateways respond, which is all except those that the scenario has made unreachable."""
         await trio.lowlevel.checkpoint()
         return frozenset(nodes) - self.machine.unheard
 
-    async def why_not_found(self, process: int, resolver: str, name: str) -> str:
-        """Nothing: simulated containers have no network."""
+    async def probe_service(self, process: int, resolver: str, name: str) -> str:
+        """Return "", because simulated containers do no real DNS lookups."""
         await trio.lowlevel.checkpoint()
         return ""
 
     async def check_machine(self, state: StateDir) -> MachineFacts:
-        """The facts that a story has given to the machine."""
+        """Return the `MachineFacts` that the scenario has configured for the host."""
         await trio.lowlevel.checkpoint()
         return self.machine.facts
 
     def pid(self) -> int:
-        """The number of this run."""
+        """Return the number of this daemon incarnation in place of a process ID."""
         return self.machine.runs
+
+
+add_released_names(__name__)

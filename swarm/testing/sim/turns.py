@@ -1,4 +1,6 @@
-"""Counts and hashes every turn of every actor in a world. The same seed gives the same hash."""
+"""Counts and hashes every actor turn (one call of a message handler) in a simulation. The same seed always produces the
+same hash.
+"""
 
 from __future__ import annotations
 
@@ -7,13 +9,15 @@ from hashlib import blake2b
 
 import trio
 
-AT_ONCE_MAX = 200_000
-HASHED_AT_ONCE = 1000
-"""Turns that are hashed together. Hashing each one alone would cost more than recording it."""
+from swarm.moved import add_released_names
+
+TURNS_PER_INSTANT_MAX = 200_000
+TURNS_PER_HASH_BATCH = 1000
+"""The number of turns that are hashed together. Hashing each turn separately would cost more than recording it."""
 
 
-class Turns:
-    """The turns of a world so far. `fail` is called if the world never comes to rest."""
+class TurnRecorder:
+    """The count and hash of all turns in a world so far. `fail` is called if the world livelocks."""
 
     def __init__(self, fail: Callable[[str], None]) -> None:
         self.count = 0
@@ -25,18 +29,21 @@ class Turns:
         self._unhashed: list[str] = []
 
     def add(self, what: str) -> None:
-        """Add a turn. Too many of them at one instant are a violation, since virtual time would stand still forever."""
+        """Record a turn. Too many turns at one instant are a violation, because virtual time would never advance."""
         now = trio.current_time()
         self.count += 1
         if now != self._instant:
             self._instant, self._instant_text, self._since = now, f"{now:.9f}", self.count
-        elif self.count - self._since == AT_ONCE_MAX:
-            self._fail(f"{AT_ONCE_MAX} turns without time passing")
+        elif self.count - self._since == TURNS_PER_INSTANT_MAX:
+            self._fail(f"livelock: {TURNS_PER_INSTANT_MAX} actor turns ran without virtual time advancing")
         self._unhashed.append(f"{self._instant_text} {what}\n")
-        if len(self._unhashed) >= HASHED_AT_ONCE:
+        if len(self._unhashed) >= TURNS_PER_HASH_BATCH:
             self.hash()
 
     def hash(self) -> str:
         self._schedule.update("".join(self._unhashed).encode())
         self._unhashed.clear()
         return self._schedule.hexdigest()
+
+
+add_released_names(__name__)

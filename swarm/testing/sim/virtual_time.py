@@ -1,8 +1,10 @@
-"""Virtual time: a clock that jumps to the next deadline or alarm when no task can run, and a reduced trio loop.
+"""Provides virtual time: a clock that jumps to the next deadline or alarm when no task can run, and a stripped-down
+trio run loop.
 
-Trio's own loop polls the system, serves guests and instruments, and wakes its tasks through objects that only threads
-need. That takes a sixth of a simulation's time. `loop` takes the same steps in the same order, so a story has the same
-hash with either (`tests/testing/test_deterministic.py` runs both). `deterministic.py` installs it.
+Trio's own loop polls for I/O, supports guest mode and instruments, and wakes its tasks through objects that only
+threads need. That takes a sixth of a simulation's time. `run_virtual_time_loop` takes the same steps in the same order,
+so a simulation has the same hash with either loop (`tests/testing/test_deterministic.py` runs both). `deterministic.py`
+installs it.
 """
 
 from __future__ import annotations
@@ -18,34 +20,37 @@ from typing import Any
 
 import trio
 
+from swarm.moved import add_released_names
+
 _run: Any = import_module("trio._core._run")
-POLL_PASSES = 1000
-"""Passes of the loop between two polls of the system, which are needed for Ctrl-C: some 50 ms."""
-_number = attrgetter("_counter")
+LOOP_PASSES_PER_IO_POLL = 1000
+"""The number of loop passes between two I/O polls, about 50 ms. Polling is needed to notice Ctrl-C."""
+_get_task_counter = attrgetter("_counter")
 _context: Any = _run.GLOBAL_RUN_CONTEXT
 
 
 class VirtualTime(trio.abc.Clock):
-    """A clock that stands still while any task can run."""
+    """A trio clock that advances only when no task can run."""
 
     def __init__(self) -> None:
         self.now = 0.0
         self.alarms: list[tuple[float, int, Callable[[], object]]] = []
         self.numbers = count()
         self.read: Callable[[], float] = partial(getattr, self, "now")
-        """`trio.current_time`, without a Python frame."""
+        """A fast replacement for `trio.current_time` that needs no Python frame."""
 
     def start_clock(self) -> None:
-        """Nothing to do: the clock starts at 0."""
+        """Do nothing; the clock starts at 0."""
 
     def current_time(self) -> float:
         return self.now
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """Advance to the next deadline or alarm, and call the due alarms. Returns 0, or infinity if there is neither.
+        """Advance to the next deadline or alarm, and run the alarms that are due. Return 0, or infinity if there is
+        neither.
 
-        Deadlines pass first: a task that sleeps exactly as long as the scope around it is cancelled, as with trio's own
-        clocks.
+        Deadlines expire first, so a task that sleeps exactly as long as its enclosing scope allows is canceled, as with
+        trio's own clocks.
         """
         due = min(deadline, self.alarms[0][0]) if self.alarms else deadline
         if due == inf:
@@ -59,12 +64,13 @@ class VirtualTime(trio.abc.Clock):
 
 
 def call_at(time: float, function: Callable[[], object]) -> None:
-    """Call a function at this virtual time, between the steps of tasks. Like a deadline, but without a cancel scope.
+    """Schedule a function to run at this virtual time, between task steps. This is like a deadline, but needs no cancel
+    scope.
 
-    Works only inside `run_seeded`.
+    It works only inside `run_seeded`.
     """
     clock = _context.runner.clock
-    assert isinstance(clock, VirtualTime), "only in a run of `run_seeded`"
+    assert isinstance(clock, VirtualTime), "`call_at` must be called inside `run_seeded`"
     heappush(clock.alarms, (time, next(clock.numbers), function))
 
 
@@ -72,7 +78,7 @@ sleep_by_deadline = trio.sleep
 
 
 async def sleep(seconds: float) -> None:
-    """Replaces `trio.sleep`: an alarm costs a quarter of a cancel scope with a deadline."""
+    """Sleep using an alarm, which costs a quarter as much as a cancel scope with a deadline. Replaces `trio.sleep`."""
     if seconds <= 0 or seconds == inf:
         await sleep_by_deadline(seconds)
         return
@@ -83,38 +89,38 @@ async def sleep(seconds: float) -> None:
         if asleep:
             trio.lowlevel.reschedule(task)
 
-    def abort(_: object) -> trio.lowlevel.Abort:
+    def abort_sleep(_: object) -> trio.lowlevel.Abort:
         nonlocal asleep
         asleep = False
         return trio.lowlevel.Abort.SUCCEEDED
 
     call_at(trio.current_time() + seconds, wake)
-    await trio.lowlevel.wait_task_rescheduled(abort)
+    await trio.lowlevel.wait_task_rescheduled(abort_sleep)
 
 
-class _Nothing:
-    """The value for waking tasks that expect none."""
+class _NoneOutcome:
+    """A reusable outcome for waking tasks that expect no value."""
 
     __slots__ = ()
 
     def unwrap(self) -> None:
-        """Returns None, like `outcome.Value(None)`, but any number of times."""
+        """Return None, like `outcome.Value(None).unwrap`, but allow any number of calls."""
 
 
-_NOTHING = _Nothing()
+_NONE_OUTCOME = _NoneOutcome()
 
 
-def wake(runner: Any, task: Any, next_send: Any = _NOTHING) -> None:
-    """Replaces `Runner.reschedule`."""
+def wake(runner: Any, task: Any, next_send: Any = _NONE_OUTCOME) -> None:
+    """Make a task runnable. Replaces `Runner.reschedule`."""
     assert task._next_send_fn is None, f"{task!r} was woken twice"
     task._next_send_fn = task.coro.send
-    task._next_send = _NOTHING if next_send is _run._NO_SEND else next_send
+    task._next_send = _NONE_OUTCOME if next_send is _run._NO_SEND else next_send
     task._abort_func = task.custom_sleep_data = None
     runner.runq.append(task)
 
 
-def _step(runner: Any, task: Any) -> None:
-    """Run a task until it waits again or ends."""
+def _step_task(runner: Any, task: Any) -> None:
+    """Run a task until it blocks again or exits."""
     _context.task = task
     send, value = task._next_send_fn, task._next_send
     task._next_send_fn = task._next_send = None
@@ -130,7 +136,10 @@ def _step(runner: Any, task: Any) -> None:
             runner.reschedule(task)
             return
         if type(trap) is not _run.WaitTaskRescheduled:
-            runner.reschedule(task, TypeError(f"{trap!r} is not trio's: nothing else can be awaited here"))
+            runner.reschedule(
+                task,
+                TypeError(f"unrecognized yield value {trap!r}: only trio awaitables are supported in a simulation"),
+            )
             task._next_send_fn = task.coro.throw
             return
         task._cancel_points += 1
@@ -144,8 +153,11 @@ def _step(runner: Any, task: Any) -> None:
 
 
 @trio.lowlevel.enable_ki_protection
-def loop(runner: Any, main: Any, args: Any) -> Generator[float, Any, None]:
-    """Replaces `unrolled_run`. Each yield asks to poll the system for that many seconds, and receives the events."""
+def run_virtual_time_loop(runner: Any, main: Any, args: Any) -> Generator[float, Any, None]:
+    """Run all tasks in virtual time. Replaces trio's `unrolled_run`.
+
+    Each yield asks the caller to poll for I/O for that many seconds, and receives the events.
+    """
     clock, runq, deadlines, shuffle = runner.clock, runner.runq, runner.deadlines, _run._r.shuffle
     sees_passes, sees_steps = "before_io_wait" in runner.instruments, "before_task_step" in runner.instruments
     try:
@@ -164,25 +176,28 @@ def loop(runner: Any, main: Any, args: Any) -> Generator[float, Any, None]:
                 wait_s = clock.deadline_to_sleep_time(deadlines.next_deadline())
             if sees_passes:
                 runner.instruments.call("before_io_wait", wait_s)
-            if wait_s or not number % POLL_PASSES:
+            if wait_s or not number % LOOP_PASSES_PER_IO_POLL:
                 runner.io_manager.process_events((yield min(wait_s, _run._MAX_TIMEOUT)))
             if deadlines._heap and deadlines._heap[0][0] <= clock.now:
                 deadlines.expire(clock.now)
             batch = list(runq)
             runq.clear()
             if len(batch) > 1:
-                batch.sort(key=_number)
+                batch.sort(key=_get_task_counter)
                 shuffle(batch)
             while batch:
                 task = batch.pop()
                 if sees_steps:
                     runner.instruments.call("before_task_step", task)
-                _step(runner, task)
+                _step_task(runner, task)
             vars(_context).pop("task", None)
     except BaseException as error:
-        raise trio.TrioInternalError("the simulated loop has failed") from error
+        raise trio.TrioInternalError("internal error in the simulated run loop") from error
     finally:
         runner.close()
         _context.__dict__.clear()
         if runner.ki_pending:
             runner.main_task_outcome = _run.Error(KeyboardInterrupt())
+
+
+add_released_names(__name__)

@@ -27,37 +27,38 @@ import trio
 from attrs import frozen
 
 from swarm.backoff import Backoff
-from swarm.http.client import fetch, read
+from swarm.http.client import fetch, read_body
 from swarm.http.docker_client import parse_error_message
-from swarm.http.values import Answer, HttpRequest, Refusal, Response, header, json_response
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, get_header, json_response
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.image_blobs import UNKNOWN, Blob, BlobBroken, Blobs, NoRoom
+from swarm.ports.storage.image_blobs import UNKNOWN_SIZE_OR_DEPTH, Blob, BlobDiskFull, BlobError, BlobStore
 from swarm.transfer.peers import CONNECTION_ERRORS, DialPeer
 
-SMALL_BLOB_BYTES = 1024 * 1024
-"""A blob up to this size is sent to every requester, because a redirect would take longer."""
+SMALL_BLOB_BYTES_MAX = 1024 * 1024
+"""The maximum size of a blob that is sent directly to every requester. For such a small blob, a redirect would take longer.
+"""
 CONNECT_TIMEOUT_S = 4.0
 READ_TIMEOUT_S = 10.0
-"""If a node sends nothing for this long, the next node is tried."""
+"""Seconds for which a node may send nothing before the next node is tried."""
 STALL_TIMEOUT_S = 20.0
-"""A download fails after this long without progress. The task retries later and resumes at the same offset."""
+"""Seconds without progress after which a download fails. The task retries later and resumes at the same offset."""
 RETRY_DELAY_S = 0.2
 """The first delay between two rounds through all holders. It doubles after each round without progress."""
-RETRY_DELAY_S_MAX = 2.0
-BLOB_WAIT_S = 5.0
-"""How long a node waits for a blob to become available before it answers a request for it."""
-UNLIMITED_DEPTH = 1_000_000
+RETRY_DELAY_MAX_S = 2.0
+BLOB_WAIT_TIMEOUT_S = 5.0
+"""Seconds that a node waits for a blob to become available before it replies to a request for it."""
+UNLIMITED_RELAY_DEPTH = 1_000_000
 
 RegenerateBlob: TypeAlias = Callable[[str, str], Awaitable[bool | str]]
 """Given the digests of an image and of one of its blobs, asks the engine to produce that blob again. Returns True if the blob is
 cached or being produced, the digest of another manifest if only that one can be served, and a false value otherwise."""
 
 
-class HoldersUnreachable(BlobBroken):
+class HoldersUnreachable(BlobError):
     """No node that has the blob accepts connections."""
 
 
-class ImageRecompressed(BlobBroken):
+class ImageRecompressed(BlobError):
     """No node has the blob any more, but one has the same image under the manifest `digest`."""
 
     def __init__(self, digest: str) -> None:
@@ -67,7 +68,7 @@ class ImageRecompressed(BlobBroken):
 
 @frozen
 class BlobSources:
-    """Says where the blobs of one image can be downloaded."""
+    """The nodes from which the blobs of one image can be downloaded."""
 
     image: str
     """The digest of the image's manifest or index."""
@@ -80,7 +81,7 @@ class BlobSources:
 class BlobExchange:
     """Serves blobs to other nodes, and downloads blobs from them."""
 
-    def __init__(self, blobs: Blobs, dial: DialPeer, entropy: Entropy, regenerate: RegenerateBlob) -> None:
+    def __init__(self, blobs: BlobStore, dial: DialPeer, entropy: Entropy, regenerate: RegenerateBlob) -> None:
         self._blobs = blobs
         self._dial = dial
         self._entropy = entropy
@@ -91,38 +92,42 @@ class BlobExchange:
         self.received_bytes = 0
 
     # --- sending ---------------------------------------------------------------------------------------------------
-    async def handle_http(self, request: HttpRequest) -> Answer:
+    async def handle_http(self, request: HttpRequest) -> HandlerResult:
         """Answer another node's request for a blob."""
-        digest, requester = request.path.removeprefix("/"), request.value("me")
+        digest, requester = request.path.removeprefix("/"), request.get_query_value("me")
         blob = self._blobs.find(digest)
         if blob is None:
-            regenerated = await self._regenerate(request.value("image"), digest)
+            regenerated = await self._regenerate(request.get_query_value("image"), digest)
             if not regenerated:
-                return Refusal(404, "the other node does not have the blob")
+                return HttpRejection(404, "the other node does not have the blob")
             if isinstance(regenerated, str):
                 return json_response(regenerated, 301)
             blob = self._blobs.find(digest)
             if blob is None:
-                return Refusal(503, "the other node's engine is still exporting the blob")
-        with trio.move_on_after(BLOB_WAIT_S):
+                return HttpRejection(503, "the other node's engine is still exporting the blob")
+        with trio.move_on_after(BLOB_WAIT_TIMEOUT_S):
             try:
-                await blob.begun()
-            except BlobBroken as error:
-                return Refusal(404, str(error))
-        start = int(request.value("start", "0"))
-        if blob.size == UNKNOWN or blob.depth >= int(request.value("below", str(UNLIMITED_DEPTH))) or start > blob.size:
-            return Refusal(409, "the other node is also waiting for the blob")
+                await blob.wait_for_size()
+            except BlobError as error:
+                return HttpRejection(404, str(error))
+        start = int(request.get_query_value("start", "0"))
+        if (
+            blob.size == UNKNOWN_SIZE_OR_DEPTH
+            or blob.depth >= int(request.get_query_value("below", str(UNLIMITED_RELAY_DEPTH)))
+            or start > blob.size
+        ):
+            return HttpRejection(409, "the other node is also waiting for the blob")
         receivers = self._receivers.setdefault(digest, {})
-        unreachable = request.value("without").split(",")
+        unreachable = request.get_query_value("without").split(",")
         relays = [each for each in receivers if each != requester and each not in unreachable]
         # `final` means that the requester has already followed the redirects without success.
-        if relays and blob.size > SMALL_BLOB_BYTES and request.value("final") != "1":
-            return json_response(self._shuffle(relays), 303)
+        if relays and blob.size > SMALL_BLOB_BYTES_MAX and request.get_query_value("final") != "1":
+            return json_response(self._shuffle_addresses(relays), 303)
         headers = (("Content-Length", str(blob.size - start)), ("Size", str(blob.size)), ("Depth", str(blob.depth)))
         receivers[requester] = None
-        return Response(200, headers, self._send(blob, start, receivers, requester))
+        return Response(200, headers, self._stream_blob(blob, start, receivers, requester))
 
-    async def _send(
+    async def _stream_blob(
         self, blob: Blob, start: int, receivers: dict[str, None], requester: str
     ) -> AsyncGenerator[bytes, None]:
         is_complete = False
@@ -136,7 +141,7 @@ class BlobExchange:
             if not is_complete:
                 receivers.pop(requester, None)  # it cannot relay the blob
 
-    def _shuffle(self, addresses: list[str]) -> list[str]:
+    def _shuffle_addresses(self, addresses: list[str]) -> list[str]:
         return sorted(addresses, key=lambda _: self._entropy.uniform(0, 1))
 
     # --- receiving -------------------------------------------------------------------------------------------------
@@ -144,16 +149,16 @@ class BlobExchange:
         """Download a blob, resuming after interruptions. A failure is stored in the blob, where its readers see it."""
         try:
             await self._download_with_retries(blob, sources)
-        except BlobBroken as error:
+        except BlobError as error:
             blob.fail(error)
         finally:
             if not blob.is_whole and blob.error is None:
-                blob.fail(BlobBroken("the transfer was interrupted"))
+                blob.fail(BlobError("the transfer was interrupted"))
 
     async def _download_with_retries(self, blob: Blob, sources: BlobSources) -> None:
         unreachable: dict[str, None] = {}
-        reason, refuses_redirects = "no node has it any more", False
-        backoff = Backoff(RETRY_DELAY_S, RETRY_DELAY_S_MAX)
+        reason, refuses_redirects = "no node has the image anymore", False
+        backoff = Backoff(RETRY_DELAY_S, RETRY_DELAY_MAX_S)
         progress_at, received, recompressed = trio.current_time(), blob.have, None
         while not blob.is_whole:
             # One round tries every holder once, and follows redirects depth first.
@@ -164,18 +169,18 @@ class BlobExchange:
                     continue
                 tried.add(address)
                 try:
-                    stream = await self._connect(address)
+                    stream = await self._connect_to_peer(address)
                 except CONNECTION_ERRORS:
                     unreachable[address] = None
                     continue
                 unreachable.pop(address, None)
                 try:
-                    queue.extendleft(await self._receive(blob, sources, stream, unreachable, refuses_redirects))
-                except NoRoom:
+                    queue.extendleft(await self._receive_blob(blob, sources, stream, unreachable, refuses_redirects))
+                except BlobDiskFull:
                     raise  # the local disk is full, so another node would not help
                 except ImageRecompressed as error:
                     recompressed = error  # a later node may still have the original
-                except (*CONNECTION_ERRORS, BlobBroken) as error:
+                except (*CONNECTION_ERRORS, BlobError) as error:
                     reason = str(error) or "the connection was lost"
             if blob.have > received:
                 progress_at, received = trio.current_time(), blob.have
@@ -187,15 +192,15 @@ class BlobExchange:
                 if is_cut_off and not received:
                     raise HoldersUnreachable("no node that has it accepts connections")
                 if trio.current_time() > progress_at + STALL_TIMEOUT_S:
-                    raise HoldersUnreachable(reason) if is_cut_off else BlobBroken(reason)
+                    raise HoldersUnreachable(reason) if is_cut_off else BlobError(reason)
                 refuses_redirects = True
                 await trio.sleep(backoff.next_delay_s())
 
-    async def _connect(self, address: str) -> trio.abc.Stream:
+    async def _connect_to_peer(self, address: str) -> trio.abc.Stream:
         with trio.fail_after(CONNECT_TIMEOUT_S):
             return await self._dial(address)
 
-    async def _receive(
+    async def _receive_blob(
         self,
         blob: Blob,
         sources: BlobSources,
@@ -208,25 +213,27 @@ class BlobExchange:
             "image": sources.image,
             "me": sources.own_address,
             "start": blob.have,
-            "below": UNLIMITED_DEPTH if blob.depth == UNKNOWN else blob.depth,
+            "below": UNLIMITED_RELAY_DEPTH if blob.depth == UNKNOWN_SIZE_OR_DEPTH else blob.depth,
             "without": ",".join(unreachable),
             "final": int(refuses_redirects),
         }
         with trio.fail_after(READ_TIMEOUT_S) as timeout:
             response = await fetch(stream, "GET", f"/{blob.digest}?{urlencode(query)}")
             if response.status != 200:
-                body = await read(response)
+                body = await read_body(response)
                 if response.status == 301:
                     raise ImageRecompressed(str(json.loads(body)))
                 if response.status == 303:
                     return [str(each) for each in json.loads(body)]
-                raise BlobBroken(parse_error_message(body, "the other node refused the request"))
-            assert not isinstance(response.body, bytes), "a response from the network is streamed"
+                raise BlobError(parse_error_message(body, "the other node refused the request"))
+            assert not isinstance(response.body, bytes), "expected a streamed response body"
             async with aclosing(response.body) as chunks:
-                blob.begin(int(header(response.headers, "size")), int(header(response.headers, "depth")) + 1)
+                blob.start_receiving(
+                    int(get_header(response.headers, "size")), int(get_header(response.headers, "depth")) + 1
+                )
                 async for chunk in chunks:
                     blob.write(chunk)
                     self.received_bytes += len(chunk)
                     timeout.deadline = trio.current_time() + READ_TIMEOUT_S
-        blob.end()
+        blob.finish()
         return []

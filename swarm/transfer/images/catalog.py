@@ -13,15 +13,15 @@ from pathlib import Path
 
 from attrs import asdict, evolve, field, frozen
 
-from swarm.model.image import KEPT_HOST, kept_name, with_tag
+from swarm.model.image import PINNED_IMAGE_HOST, add_default_tag, make_pinned_name
 from swarm.ports.storage import disk
 from swarm.transfer.messages import ImageSummary
 
-IMMUTABLE_NAME_PATTERN = f"{KEPT_HOST}/*"
+IMMUTABLE_NAME_PATTERN = f"{PINNED_IMAGE_HOST}/*"
 
-_KEY_BY_FIELD = {"is_fetched": "is_brought", "local_digest": "made"}
+_JSON_KEY_BY_FIELD = {"is_fetched": "is_brought", "local_digest": "made"}
 """The fields whose key in the file differs from their name. The keys are released and must not change."""
-_FIELD_BY_KEY = {key: name for name, key in _KEY_BY_FIELD.items()}
+_FIELD_BY_JSON_KEY = {key: name for name, key in _JSON_KEY_BY_FIELD.items()}
 
 
 @frozen
@@ -40,7 +40,7 @@ class CatalogEntry:
     is_fetched: bool = False
     """Whether swarm fetched the image from another node. All other images on this machine belong to its users."""
     used_at: float = 0.0
-    """When the image arrived or was last needed, in seconds since the epoch."""
+    """The time at which the image arrived or was last needed, in seconds since the epoch."""
     manifests: Mapping[str, str] = field(factory=dict)
     """The image's manifest and its child manifests, by digest. They are saved because an engine may regenerate different ones."""
     local_digest: str = ""
@@ -49,7 +49,7 @@ class CatalogEntry:
     @property
     def immutable_name(self) -> str:
         """The `swarm.invalid/` name, which always refers to this image."""
-        return kept_name(f"{self.name}@{self.digest}")
+        return make_pinned_name(f"{self.name}@{self.digest}")
 
     def summarize(self) -> ImageSummary:
         """Return the fields that the daemon needs."""
@@ -66,7 +66,7 @@ class ImageCatalog:
             # A damaged file counts as empty: its images can be shared or fetched again.
             with suppress(ValueError, TypeError, LookupError):
                 saved = json.loads(disk.read_bytes(self._path))
-                entries = [CatalogEntry(**{_FIELD_BY_KEY.get(key, key): one[key] for key in one}) for one in saved]
+                entries = [CatalogEntry(**{_FIELD_BY_JSON_KEY.get(key, key): one[key] for key in one}) for one in saved]
                 self._entries = {entry.digest: entry for entry in entries}
 
     @property
@@ -97,7 +97,11 @@ class ImageCatalog:
 
     def keep_only(self, immutable_names: Mapping[str, str]) -> None:
         """Remove the entries whose immutable name the engine no longer has."""
-        gone = [digest for digest, one in self._entries.items() if with_tag(one.immutable_name) not in immutable_names]
+        gone = [
+            digest
+            for digest, one in self._entries.items()
+            if add_default_tag(one.immutable_name) not in immutable_names
+        ]
         for digest in gone:
             del self._entries[digest]
         if gone:
@@ -109,7 +113,7 @@ class ImageCatalog:
 
     def _save(self) -> None:
         saved = [
-            {_KEY_BY_FIELD.get(name, name): value for name, value in asdict(entry).items()}
+            {_JSON_KEY_BY_FIELD.get(name, name): value for name, value in asdict(entry).items()}
             for entry in self._entries.values()
         ]
         with suppress(OSError):  # on a full disk, the entries stay in memory and the next change saves them

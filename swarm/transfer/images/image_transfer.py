@@ -16,21 +16,21 @@ import trio
 from attrs import evolve
 
 from swarm.http.docker_client import EngineError
-from swarm.model.image import with_tag
+from swarm.model.image import add_default_tag
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.image_blobs import Blob, BlobBroken, Blobs, megabytes
-from swarm.runtime.scope import to_the_end
-from swarm.transfer.engine import LocalEngine, LoopbackLogin
-from swarm.transfer.images.blob_exchange import BLOB_WAIT_S, BlobExchange, BlobSources, ImageRecompressed
+from swarm.ports.storage.image_blobs import Blob, BlobError, BlobStore, format_megabytes
+from swarm.runtime.scope import run_shielded
+from swarm.transfer.engine import LocalEngine, LoopbackRegistryLogin
+from swarm.transfer.images.blob_exchange import BLOB_WAIT_TIMEOUT_S, BlobExchange, BlobSources, ImageRecompressed
 from swarm.transfer.images.catalog import IMMUTABLE_NAME_PATTERN, CatalogEntry, ImageCatalog
 from swarm.transfer.messages import FetchImage, ImageProvenance, UnusedImage
 from swarm.transfer.service import OnProgress, ignore_progress
 
-REPOSITORY = "images"
+LOOPBACK_REPOSITORY = "images"
 """The repository of every image in the loopback registry. An engine tracks pushed layers per repository, so a single repository
 lets images share layers."""
-TAG_BYTES = 8
+PUSH_TAG_BYTES = 8
 
 
 class ImageNotFound(Exception):
@@ -43,9 +43,9 @@ class ImageTransfer:
     def __init__(
         self,
         engine: LocalEngine,
-        blobs: Blobs,
+        blobs: BlobStore,
         catalog: ImageCatalog,
-        login: LoopbackLogin,
+        login: LoopbackRegistryLogin,
         clock: Clock,
         entropy: Entropy,
         nursery: trio.Nursery,
@@ -54,12 +54,14 @@ class ImageTransfer:
         self._blobs = blobs
         self._catalog = catalog
         self._login = login
-        self._repository = f"{login.address}/{REPOSITORY}"
+        self._repository = f"{login.address}/{LOOPBACK_REPOSITORY}"
         self._clock = clock
         self._entropy = entropy
         self._nursery = nursery
         self.exchange: BlobExchange
-        """Must be assigned before first use. It is not a parameter because it calls back into `regenerate_blob`."""
+        """The blob exchange with other nodes, which must be assigned before first use. It is not a constructor
+        parameter because it calls back into `regenerate_blob`.
+        """
         self.pushed_digests: dict[str, str] = {}
         """Maps the tag of a push to its manifest digest. The loopback registry fills it in."""
         self._sources: dict[str, BlobSources] = {}
@@ -77,27 +79,29 @@ class ImageTransfer:
     # --- sending ---------------------------------------------------------------------------------------------------
     async def share(self, name: str, on_progress: OnProgress) -> CatalogEntry:
         """Make a local image available to other nodes. Raises `ImageNotFound` or `EngineError`."""
-        id = str((await self._inspect(name))["Id"])
-        entry = await self._find_shared(id)
+        id = str((await self._inspect_image(name))["Id"])
+        entry = await self._find_shared_image(id)
         if entry is not None:
             return entry  # images are immutable, so there is nothing new to push
-        digest = await self._push(id, on_progress)
+        digest = await self._push_image(id, on_progress)
         manifests = await self._read_manifests(digest)
         layers, now = _map_blob_sizes(manifests), self._clock.now()
-        entry = CatalogEntry(digest, with_tag(name), id, sum(layers.values()), layers, used_at=now, manifests=manifests)
+        entry = CatalogEntry(
+            digest, add_default_tag(name), id, sum(layers.values()), layers, used_at=now, manifests=manifests
+        )
         await self._engine.tag(id, *entry.immutable_name.rsplit(":", 1))
         self._catalog.put(entry)
         return entry
 
-    async def _inspect(self, name: str) -> dict[str, Any]:
+    async def _inspect_image(self, name: str) -> dict[str, Any]:
         description = await self._engine.inspect_image(name)
         if description is None:
             raise ImageNotFound(f"this machine's engine has no image {name}")
         return description
 
-    async def _find_shared(self, id: str) -> CatalogEntry | None:
+    async def _find_shared_image(self, id: str) -> CatalogEntry | None:
         """Return the entry for an image ID if other nodes can already fetch that image, or else None."""
-        names = await self._engine.list_names(IMMUTABLE_NAME_PATTERN)
+        names = await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN)
         for entry in self._catalog.entries.values():
             if entry.id == id and names.get(entry.immutable_name) == id:
                 return entry
@@ -105,9 +109,9 @@ class ImageTransfer:
 
     async def find_provenance(self, name: str) -> ImageProvenance:
         """Return where a local image came from. Raises `ImageNotFound` or `EngineError`."""
-        description = await self._inspect(name)
+        description = await self._inspect_image(name)
         digests = tuple([str(each).rpartition("@")[2] for each in description.get("RepoDigests") or ()])
-        shared = await self._find_shared(str(description["Id"]))
+        shared = await self._find_shared_image(str(description["Id"]))
         is_built: bool | None = False
         if not digests or (description.get("Identity") or {}).get("Build"):
             is_built = True
@@ -116,12 +120,12 @@ class ImageTransfer:
             is_built = None
         return ImageProvenance(is_built, digests, shared.digest if shared else "")
 
-    async def _push(self, id: str, on_progress: OnProgress) -> str:
+    async def _push_image(self, id: str, on_progress: OnProgress) -> str:
         """Push an image to the loopback registry, and return its manifest digest.
 
         The temporary tag is unique to this push and is set by image ID, so a concurrent build cannot change what is pushed.
         """
-        tag = self._entropy.bytes(TAG_BYTES).hex()
+        tag = self._entropy.bytes(PUSH_TAG_BYTES).hex()
         async with self._push_lock:
             await self._engine.tag(id, self._repository, tag)
             reported_digest = ""
@@ -132,7 +136,7 @@ class ImageTransfer:
                         reported_digest = str((message.get("aux") or {}).get("Digest") or reported_digest)
                         _report_progress(message, progress, on_progress, "reading")
             finally:
-                await to_the_end(partial(self._engine.untag, f"{self._repository}:{tag}"))
+                await run_shielded(partial(self._engine.untag, f"{self._repository}:{tag}"))
         # If an index is incomplete, the engine pushes one platform without the tag, and only reports its digest.
         return self.pushed_digests.pop(tag, "") or reported_digest
 
@@ -141,7 +145,7 @@ class ImageTransfer:
         blob = self._blobs.find(digest)
         if blob is None:
             return {}
-        text = (await blob.content()).decode()
+        text = (await blob.read_all()).decode()
         manifests = {digest: text}
         for child in json.loads(text).get("manifests") or ():
             manifests.update(await self._read_manifests(str(child["digest"])))
@@ -162,8 +166,8 @@ class ImageTransfer:
         finished = self._regenerating.get(digest)
         if finished is None:
             finished = self._regenerating[digest] = trio.Event()
-            self._nursery.start_soon(self._push_again, entry, digest, finished)
-        with trio.move_on_after(BLOB_WAIT_S):
+            self._nursery.start_soon(self._push_to_regenerate_blob, entry, digest, finished)
+        with trio.move_on_after(BLOB_WAIT_TIMEOUT_S):
             await finished.wait()
         if digest in self._regenerating or self._blobs.find(digest) is not None:
             return True
@@ -171,25 +175,25 @@ class ImageTransfer:
         entry = self._catalog.find(image)
         return entry.local_digest if entry is not None and entry.local_digest != image else False
 
-    async def _push_again(self, entry: CatalogEntry, digest: str, finished: trio.Event) -> None:
+    async def _push_to_regenerate_blob(self, entry: CatalogEntry, digest: str, finished: trio.Event) -> None:
         try:
-            local_digest = await self._push(entry.id, ignore_progress)
+            local_digest = await self._push_image(entry.id, ignore_progress)
             if self._blobs.find(digest) is None:
                 # The engine compressed the layers differently. The result is usable only if it is still the same image.
                 manifests = await self._read_manifests(local_digest)
-                if _collect_configs(manifests) & _collect_configs(entry.manifests):
+                if _collect_config_digests(manifests) & _collect_config_digests(entry.manifests):
                     merged = {**entry.manifests, **manifests}
                     self._catalog.put(evolve(entry, local_digest=local_digest, manifests=merged))
                 else:
                     self._catalog.drop(entry.digest)
         except EngineError:
-            if await self._is_deleted(entry):
+            if await self._is_image_deleted(entry):
                 self._catalog.drop(entry.digest)
         finally:
             del self._regenerating[digest]
             finished.set()
 
-    async def _is_deleted(self, entry: CatalogEntry) -> bool:
+    async def _is_image_deleted(self, entry: CatalogEntry) -> bool:
         try:
             return await self._engine.inspect_image(entry.immutable_name) is None
         except EngineError:
@@ -197,37 +201,39 @@ class ImageTransfer:
 
     # --- receiving -------------------------------------------------------------------------------------------------
     async def fetch(self, request: FetchImage, on_progress: OnProgress) -> CatalogEntry:
-        """Fetch an image from other nodes into the local engine. Raises `BlobBroken`, which is retryable, or `EngineError`."""
+        """Fetch an image from other nodes into the local engine. Raises `BlobError`, which is retryable, or `EngineError`."""
         name, _, digest = request.image.partition("@")
         entry = self._catalog.find(digest)
         if entry is not None and await self._engine.inspect_image(entry.immutable_name) is not None:
             if request.assigns_name:
-                await self._assign_name(entry.id, with_tag(name))
+                await self._tag_with_user_name(entry.id, add_default_tag(name))
             return entry
         sources, local_digest = BlobSources(digest, request.holders, request.own_address), ""
         layers = await self._fetch_manifests(digest, sources)
         manifests = await self._read_manifests(digest)
         try:
-            id = await self._pull(digest, layers, on_progress)
+            id = await self._pull_image(digest, layers, on_progress)
         except ImageRecompressed as redirect:
             # The holder is not trusted: its manifest must share a configuration with the one that was requested.
             local_digest = redirect.digest
             layers = await self._fetch_manifests(local_digest, evolve(sources, image=local_digest))
             substitutes = await self._read_manifests(local_digest)
-            if not _collect_configs(substitutes) & _collect_configs(manifests):
-                raise BlobBroken(f"a node offered {local_digest} as a substitute, but it is another image") from None
+            if not _collect_config_digests(substitutes) & _collect_config_digests(manifests):
+                raise BlobError(
+                    f"a node offered {local_digest} as a substitute, but that is a different image"
+                ) from None
             manifests |= substitutes
-            id = await self._pull(local_digest, layers, on_progress)
+            id = await self._pull_image(local_digest, layers, on_progress)
         size, now = sum(layers.values()), self._clock.now()
-        entry = CatalogEntry(digest, with_tag(name), id, size, layers, True, now, manifests, local_digest)
+        entry = CatalogEntry(digest, add_default_tag(name), id, size, layers, True, now, manifests, local_digest)
         await self._engine.tag(id, *entry.immutable_name.rsplit(":", 1))
         if request.assigns_name:
-            await self._assign_name(id, entry.name)
+            await self._tag_with_user_name(id, entry.name)
         await self._engine.untag(f"{self._repository}@{local_digest or digest}")
         self._catalog.put(entry)
         return entry
 
-    async def _pull(self, digest: str, layers: Mapping[str, int], on_progress: OnProgress) -> str:
+    async def _pull_image(self, digest: str, layers: Mapping[str, int], on_progress: OnProgress) -> str:
         """Pull an image whose manifest is cached from the loopback registry, and return its image ID."""
         progress: dict[str, tuple[int, int]] = {}
         try:
@@ -246,19 +252,19 @@ class ImageTransfer:
         """Fetch a manifest and its children, and record where their blobs can be found. Return the blob sizes by digest."""
         self._sources[digest] = sources
         blob = await self.get_blob(digest)
-        assert blob is not None, "its sources were just recorded"
-        manifest = json.loads(await blob.content())
+        assert blob is not None, "the manifest must have recorded sources"
+        manifest = json.loads(await blob.read_all())
         sizes = {str(each["digest"]): int(each["size"]) for each in _list_descriptors(manifest)}
         self._sources.update(dict.fromkeys(sizes, sources))
         for child in manifest.get("manifests") or ():
-            with suppress(BlobBroken):  # an index may list platforms that the holder does not have either
+            with suppress(BlobError):  # an index may list platforms that the holder does not have either
                 sizes.update(await self._fetch_manifests(str(child["digest"]), sources))
         return sizes
 
     async def get_blob(self, digest: str) -> Blob | None:
         """Return a cached blob, or start its download and return it once its size is known.
 
-        Return None if the blob is neither cached nor part of an image being fetched. Raises `BlobBroken`.
+        Return None if the blob is neither cached nor part of an image being fetched. Raises `BlobError`.
         """
         blob = self._blobs.find(digest)
         if blob is None:
@@ -267,21 +273,25 @@ class ImageTransfer:
                 return None
             blob = self._blobs.new(digest)
             self._nursery.start_soon(self.exchange.download, blob, sources)
-        await blob.begun()
+        await blob.wait_for_size()
         return blob
 
     def _raise_download_error(self, layers: Mapping[str, int]) -> None:
         """Raise the error of a failed layer download, if there is one. It is more specific than the engine's pull error."""
         for digest in layers:
-            error = self._blobs.error_of(digest)
+            error = self._blobs.get_error(digest)
             if isinstance(error, ImageRecompressed):
                 raise error
             if error is not None:
-                received = sum(self._blobs.bytes_of(each) for each in layers)
-                prefix = f"received {megabytes(received)} of {megabytes(sum(layers.values()))}; " if received else ""
+                received = sum(self._blobs.get_received_bytes(each) for each in layers)
+                prefix = (
+                    f"received {format_megabytes(received)} of {format_megabytes(sum(layers.values()))}; "
+                    if received
+                    else ""
+                )
                 raise type(error)(f"{prefix}{error}")
 
-    async def _assign_name(self, id: str, name: str) -> None:
+    async def _tag_with_user_name(self, id: str, name: str) -> None:
         """Tag an image with the user's name for it, unless that name belongs to an image built, loaded or pulled here."""
         current = await self._engine.inspect_image(name)
         if current is not None:
@@ -295,7 +305,7 @@ class ImageTransfer:
     async def list_images(self) -> list[CatalogEntry]:
         """Drop the entries of images that the engine no longer has, and return the rest. Raises `EngineError`."""
         if self._catalog.entries:
-            self._catalog.keep_only(await self._engine.list_names(IMMUTABLE_NAME_PATTERN))
+            self._catalog.keep_only(await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN))
         return [*self._catalog.entries.values()]
 
     async def release(self, digest: str) -> bool:
@@ -340,7 +350,7 @@ def _map_blob_sizes(manifests: Mapping[str, str]) -> dict[str, int]:
     return {str(each["digest"]): int(each["size"]) for each in descriptors}
 
 
-def _collect_configs(manifests: Mapping[str, str]) -> set[str]:
+def _collect_config_digests(manifests: Mapping[str, str]) -> set[str]:
     """Return the digests of the image configurations.
 
     A configuration lists the digests of the uncompressed layers, so two manifests that share one describe the same image.
@@ -361,4 +371,4 @@ def _report_progress(
     if message.get("status") in ("Pushing", "Downloading") and detail.get("total"):
         progress[str(message.get("id"))] = int(detail.get("current") or 0), int(detail["total"])
         done, total = sum(done for done, _ in progress.values()), sum(total for _, total in progress.values())
-        on_progress(f"{verb}: {megabytes(min(done, total))} of {megabytes(total)}")
+        on_progress(f"{verb}: {format_megabytes(min(done, total))} of {format_megabytes(total)}")

@@ -18,42 +18,42 @@ from typing import Any
 
 import trio
 
-from swarm.http.exchange import Limits
-from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
+from swarm.http.exchange import HttpLimits
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage import disk
-from swarm.ports.storage.image_blobs import Blob, BlobBroken, Blobs, Upload
-from swarm.transfer.engine import LoopbackLogin
+from swarm.ports.storage.image_blobs import Blob, BlobError, BlobStore, BlobUpload
+from swarm.transfer.engine import LoopbackRegistryLogin
 
-REGISTRY_LIMITS = Limits(connections=100, idle_s=10.0)
-"""Limited because any program on this machine can connect."""
+REGISTRY_HTTP_LIMITS = HttpLimits(connections=100, idle_s=10.0)
+"""The HTTP limits of the loopback registry. They are needed because any program on this host can connect."""
 PASSWORD_BYTES = 32
-UPLOADS_MAX = 50
+CONCURRENT_UPLOADS_MAX = 50
 UPLOAD_ID_BYTES = 8
-_PULL_PATH = re.compile(r"/v2/.+/(?P<kind>manifests|blobs)/(?P<digest>sha256:[0-9a-f]{64})")
-_MANIFEST_PATH = re.compile(r"/v2/.+/manifests/(?P<tag>[^/]+)")
-_RANGE = re.compile(r"bytes=(?P<start>\d+)-\d*")
-INDEX_TYPE = "application/vnd.oci.image.index.v1+json"
-MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
+_PULL_PATH_PATTERN = re.compile(r"/v2/.+/(?P<kind>manifests|blobs)/(?P<digest>sha256:[0-9a-f]{64})")
+_MANIFEST_PATH_PATTERN = re.compile(r"/v2/.+/manifests/(?P<tag>[^/]+)")
+_RANGE_HEADER_PATTERN = re.compile(r"bytes=(?P<start>\d+)-\d*")
+INDEX_MEDIA_TYPE = "application/vnd.oci.image.index.v1+json"
+MANIFEST_MEDIA_TYPE = "application/vnd.oci.image.manifest.v1+json"
 
 
-async def open_registry_listener(path: Path, entropy: Entropy) -> tuple[trio.SocketListener, LoopbackLogin]:
+async def open_registry_listener(path: Path, entropy: Entropy) -> tuple[trio.SocketListener, LoopbackRegistryLogin]:
     """Listen on the registry's port, and return the listener and the login. Both are saved in the file at `path`.
 
     The engine remembers pushed layers by registry address and login, so they are reused across restarts. If another program has
     taken the port, the engine may have sent it the password, so a new port gets a new password.
     """
-    login = LoopbackLogin(0, "")
+    login = LoopbackRegistryLogin(0, "")
     if disk.is_file(str(path)):
         saved = json.loads(disk.read_bytes(str(path)))
-        login = LoopbackLogin(saved["port"], saved["password"])
+        login = LoopbackRegistryLogin(saved["port"], saved["password"])
     try:
         (listener,) = await trio.open_tcp_listeners(login.port, host="127.0.0.1")
     except OSError:
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = int(listener.socket.getsockname()[1])
     if port != login.port:
-        login = LoopbackLogin(port, entropy.bytes(PASSWORD_BYTES).hex())
+        login = LoopbackRegistryLogin(port, entropy.bytes(PASSWORD_BYTES).hex())
         disk.replace_bytes(str(path), json.dumps({"port": login.port, "password": login.password}).encode())
     return listener, login
 
@@ -63,14 +63,16 @@ class LoopbackRegistry:
 
     def __init__(
         self,
-        blobs: Blobs,
-        login: LoopbackLogin,
+        blobs: BlobStore,
+        login: LoopbackRegistryLogin,
         entropy: Entropy,
         get_blob: Callable[[str], Awaitable[Blob | None]],
         find_skippable_layer: Callable[[str], int | None],
         pushed_digests: dict[str, str],
     ) -> None:
-        """The last three arguments are the members of `ImageTransfer` with the same names."""
+        """Create the registry. `get_blob`, `find_skippable_layer` and `pushed_digests` are the members of
+        `ImageTransfer` with the same names.
+        """
         self._blobs = blobs
         self._expected_authorization = b"Basic " + base64.b64encode(f"swarm:{login.password}".encode())
         self._entropy = entropy
@@ -78,30 +80,30 @@ class LoopbackRegistry:
         self._find_skippable_layer = find_skippable_layer
         self._pushed_digests = pushed_digests
 
-    async def handle_http(self, request: HttpRequest) -> Answer:
+    async def handle_http(self, request: HttpRequest) -> HandlerResult:
         """Authenticate and answer one registry request."""
         if not hmac.compare_digest(request.header("Authorization").encode(), self._expected_authorization):
             headers = (("WWW-Authenticate", 'Basic realm="swarm"'),)
-            return _build_error(401, "UNAUTHORIZED", "this registry is only for the node's own engine").with_headers(
-                *headers
-            )
+            return _build_error_response(
+                401, "UNAUTHORIZED", "this registry is only for the node's own engine"
+            ).copy_with_headers(*headers)
         path = request.target.partition("?")[0]
         if path in ("/v2/", "/v2"):
             return json_response({})
-        found = _PULL_PATH.fullmatch(path)
+        found = _PULL_PATH_PATTERN.fullmatch(path)
         if found is not None and request.method in ("GET", "HEAD"):
             return await self._send_blob(request, found["kind"] == "manifests", found["digest"])
-        if manifest := _MANIFEST_PATH.fullmatch(path):
+        if manifest := _MANIFEST_PATH_PATTERN.fullmatch(path):
             return await self._receive_manifest(request, path, manifest["tag"])
         prefix, slash, name = path.partition("/blobs/uploads/")
         return (
             await self._receive_blob(request, prefix, name)
             if slash
-            else _build_error(404, "UNSUPPORTED", "unknown path")
+            else _build_error_response(404, "UNSUPPORTED", "unknown path")
         )
 
     # --- pull ------------------------------------------------------------------------------------------------------
-    async def _send_blob(self, request: HttpRequest, is_manifest: bool, digest: str) -> Answer:
+    async def _send_blob(self, request: HttpRequest, is_manifest: bool, digest: str) -> HandlerResult:
         size = self._find_skippable_layer(digest)
         if request.method == "HEAD" and size is not None and self._blobs.find(digest) is None and not is_manifest:
             return Response(
@@ -109,13 +111,15 @@ class LoopbackRegistry:
             )
         try:
             blob = await self._get_blob(digest)
-        except BlobBroken as error:
-            return _build_error(404, "BLOB_UNKNOWN", str(error))
+        except BlobError as error:
+            return _build_error_response(404, "BLOB_UNKNOWN", str(error))
         if blob is None:
-            return _build_error(404, "BLOB_UNKNOWN", "blob not found")  # normal before a push uploads the blob
-        kind = _detect_media_type(json.loads(await blob.content())) if is_manifest else "application/octet-stream"
+            return _build_error_response(404, "BLOB_UNKNOWN", "blob not found")  # normal before a push uploads the blob
+        kind = _detect_media_type(json.loads(await blob.read_all())) if is_manifest else "application/octet-stream"
         start, status = 0, 200
-        if (byte_range := _RANGE.fullmatch(request.header("Range"))) and int(byte_range["start"]) < blob.size:
+        if (byte_range := _RANGE_HEADER_PATTERN.fullmatch(request.header("Range"))) and int(
+            byte_range["start"]
+        ) < blob.size:
             start, status = int(byte_range["start"]), 206
         headers = [("Content-Type", kind), ("Docker-Content-Digest", digest)]
         headers += [("Content-Length", str(blob.size - start)), ("Accept-Ranges", "bytes")]
@@ -124,33 +128,35 @@ class LoopbackRegistry:
         return Response(status, tuple(headers), blob.read(start))
 
     # --- push ------------------------------------------------------------------------------------------------------
-    async def _receive_manifest(self, request: HttpRequest, path: str, tag: str) -> Answer:
+    async def _receive_manifest(self, request: HttpRequest, path: str, tag: str) -> HandlerResult:
         if request.method != "PUT":
-            return _build_error(404, "MANIFEST_UNKNOWN", "manifest not found")
+            return _build_error_response(404, "MANIFEST_UNKNOWN", "manifest not found")
         data = await request.body.read()
-        if isinstance(data, Refusal):
+        if isinstance(data, HttpRejection):
             return data
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
         try:
             self._blobs.add(data)
-        except BlobBroken as error:
-            return _build_error(507, "DENIED", f"not enough disk space on this node: {error}")
+        except BlobError as error:
+            return _build_error_response(507, "DENIED", f"not enough disk space on this node: {error}")
         self._pushed_digests[tag] = digest
         return Response(201, (("Location", path), ("Docker-Content-Digest", digest)))
 
-    async def _receive_blob(self, request: HttpRequest, prefix: str, name: str) -> Answer:
+    async def _receive_blob(self, request: HttpRequest, prefix: str, name: str) -> HandlerResult:
         if request.method == "POST":
-            mounted = request.value("mount")
+            mounted = request.get_query_value("mount")
             if mounted and (self._blobs.find(mounted) is not None or self._find_skippable_layer(mounted) is not None):
                 headers = (("Location", f"{prefix}/blobs/{mounted}"), ("Docker-Content-Digest", mounted))
                 return Response(201, headers)
-            if len(self._blobs.uploads) >= UPLOADS_MAX:
-                return _build_error(429, "TOOMANYREQUESTS", f"{UPLOADS_MAX} uploads are already in progress")
+            if len(self._blobs.uploads) >= CONCURRENT_UPLOADS_MAX:
+                return _build_error_response(
+                    429, "TOOMANYREQUESTS", f"{CONCURRENT_UPLOADS_MAX} uploads are already in progress"
+                )
             name = self._entropy.bytes(UPLOAD_ID_BYTES).hex()
-            self._blobs.upload(name)
+            self._blobs.start_upload(name)
         upload = self._blobs.uploads.get(name)
         if upload is None:
-            return _build_error(404, "BLOB_UPLOAD_UNKNOWN", "upload not found")
+            return _build_error_response(404, "BLOB_UPLOAD_UNKNOWN", "upload not found")
         failure = await _append_body(request, upload)
         if failure is not None:
             del self._blobs.uploads[name]
@@ -160,23 +166,23 @@ class LoopbackRegistry:
         if request.method != "PUT":
             return Response(202, (*headers, ("Docker-Upload-UUID", name)))
         del self._blobs.uploads[name]
-        digest = upload.end()
-        if digest != request.value("digest"):
+        digest = upload.finish()
+        if digest != request.get_query_value("digest"):
             upload.drop()
-            return _build_error(400, "DIGEST_INVALID", "the layer does not match its digest")
+            return _build_error_response(400, "DIGEST_INVALID", "the layer does not match its digest")
         self._blobs.adopt(upload, digest)
         return Response(201, (("Location", f"{prefix}/blobs/{digest}"), ("Docker-Content-Digest", digest)))
 
 
-async def _append_body(request: HttpRequest, upload: Upload) -> Answer | None:
+async def _append_body(request: HttpRequest, upload: BlobUpload) -> HandlerResult | None:
     """Append the request's body to an upload. Return an error response if that fails."""
     while part := await request.body.receive():
-        if isinstance(part, Refusal):
+        if isinstance(part, HttpRejection):
             return part
         try:
             upload.write(part)
         except OSError as error:
-            return _build_error(507, "DENIED", f"not enough disk space on this node: {error.strerror}")
+            return _build_error_response(507, "DENIED", f"not enough disk space on this node: {error.strerror}")
     return None
 
 
@@ -187,9 +193,9 @@ async def _stream_empty_body() -> AsyncGenerator[bytes, None]:
 
 def _detect_media_type(manifest: dict[str, Any]) -> str:
     """Return the media type of a manifest or an index, inferring it if the optional field is missing."""
-    return str(manifest.get("mediaType") or (INDEX_TYPE if "manifests" in manifest else MANIFEST_TYPE))
+    return str(manifest.get("mediaType") or (INDEX_MEDIA_TYPE if "manifests" in manifest else MANIFEST_MEDIA_TYPE))
 
 
-def _build_error(status: int, code: str, text: str) -> Response:
+def _build_error_response(status: int, code: str, text: str) -> Response:
     """Return an error response in the format of the OCI distribution specification."""
     return json_response({"errors": [{"code": code, "message": text}]}, status)

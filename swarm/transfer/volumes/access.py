@@ -21,8 +21,8 @@ from swarm.transfer.engine import LocalEngine, is_plain_volume
 T = TypeVar("T")
 
 _ANONYMOUS_LABEL = "com.docker.volume.anonymous"
-_ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
-"""Engines before version 23 set no label."""
+_ANONYMOUS_NAME_PATTERN = re.compile(r"[0-9a-f]{64}")
+"""Matches the name of an anonymous volume. The name is checked because engines before version 23 set no label."""
 
 
 class EngineVolumes:
@@ -53,7 +53,7 @@ class _BlockingEngine:
         return _parse_volume(_call_on_event_loop(lambda: self._engine.create_volume(volume, labels)))
 
     def remove_volume(self, volume: str) -> None:
-        async def remove() -> None:
+        async def remove_from_engine() -> None:
             try:
                 await self._engine.remove_volume(volume)
             except EngineUnavailable:
@@ -61,10 +61,10 @@ class _BlockingEngine:
             except EngineError:
                 pass  # a container refers to it
 
-        _call_on_event_loop(remove)
+        _call_on_event_loop(remove_from_engine)
 
-    def list_users(self, volume: str) -> list[str]:
-        return _call_on_event_loop(lambda: self._engine.list_volume_users(volume))
+    def list_consumers(self, volume: str) -> list[str]:
+        return _call_on_event_loop(lambda: self._engine.list_volume_consumers(volume))
 
 
 def _call_on_event_loop(request: Callable[[], Awaitable[T]]) -> T:
@@ -76,5 +76,5 @@ def _call_on_event_loop(request: Callable[[], Awaitable[T]]) -> T:
 
 def _parse_volume(volume: Mapping[str, Any]) -> ListedVolume:
     name = str(volume["Name"])
-    is_anonymous = _ANONYMOUS_LABEL in (volume.get("Labels") or {}) or bool(_ANONYMOUS_NAME.fullmatch(name))
+    is_anonymous = _ANONYMOUS_LABEL in (volume.get("Labels") or {}) or bool(_ANONYMOUS_NAME_PATTERN.fullmatch(name))
     return ListedVolume(name, Path(volume["Mountpoint"]) if is_plain_volume(volume) else None, is_anonymous)

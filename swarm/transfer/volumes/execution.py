@@ -12,7 +12,7 @@ import trio
 from swarm.http.docker_client import EngineError
 from swarm.ports.volumes.replica_records import PauseTooLong
 from swarm.ports.volumes.storage import ReplicaGone, VolumeInUse
-from swarm.ports.volumes.tree_copy import CopyBroken
+from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.transfer import messages as api
 from swarm.transfer.messages import Failure, FailureKind
 
@@ -20,28 +20,28 @@ Q = TypeVar("Q")
 R = TypeVar("R")
 
 
-class UnknownTransferToken(CopyBroken):
+class UnknownTransferToken(TreeCopyError):
     """The source does not know the transfer token, usually because the leader's task has not reached it yet."""
 
 
-FAILURE_KINDS: dict[type[Exception], FailureKind] = {
+FAILURE_KINDS_BY_EXCEPTION: dict[type[Exception], FailureKind] = {
     VolumeInUse: FailureKind.VOLUME_IN_USE,
     ReplicaGone: FailureKind.REPLICA_GONE,
     UnknownTransferToken: FailureKind.UNKNOWN_TOKEN,
     PauseTooLong: FailureKind.PAUSE_TOO_LONG,
 }
-"""Any other expected error is `FailureKind.TEMPORARY`."""
+"""The failure kind for each exception type. Any other expected error is `FailureKind.TEMPORARY`."""
 
 
 async def catch_volume_errors(handler: Callable[[Q], Awaitable[R]], request: Q) -> R | Failure:
     """Call a handler and return its result, or a `Failure` if it raises an expected error."""
     try:
         return await handler(request)
-    except (CopyBroken, EngineError, OSError) as error:
-        return Failure.from_error(FAILURE_KINDS.get(type(error), FailureKind.TEMPORARY), error)
+    except (TreeCopyError, EngineError, OSError) as error:
+        return Failure.from_error(FAILURE_KINDS_BY_EXCEPTION.get(type(error), FailureKind.TEMPORARY), error)
 
 
-def list_volumes(request: api.VolumeRequest) -> list[str]:
+def list_affected_volumes(request: api.VolumeRequest) -> list[str]:
     """Return the sorted names of the volumes that a request affects."""
     if isinstance(request, api.SendSnapshot | api.ReceiveSnapshot | api.ActivateReplicas):
         return sorted(request.volumes)
@@ -59,6 +59,6 @@ class VolumeLocks:
         """Lock the volumes that a request writes to. A request to send only reads, and takes no lock."""
         async with AsyncExitStack() as stack:
             if not isinstance(request, api.SendVolume | api.SendSnapshot):
-                for name in list_volumes(request):  # in sorted order, which rules out deadlock
+                for name in list_affected_volumes(request):  # in sorted order, which rules out deadlock
                     await stack.enter_async_context(self._locks[name])
             yield

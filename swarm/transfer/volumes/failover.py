@@ -8,7 +8,7 @@ from swarm.transfer.messages import ActivateReplicas, Done, QuarantineVolume, Vo
 from swarm.transfer.volumes.access import EngineVolumes
 
 
-class VolumeFailover:
+class FailoverHandler:
     """Handles failover requests on this machine's volumes. Both methods raise `VolumeError` or `OSError`."""
 
     def __init__(self, engine: LocalEngine) -> None:
@@ -17,10 +17,12 @@ class VolumeFailover:
     async def activate_replicas(self, request: ActivateReplicas) -> Done:
         """Make the replicas of one snapshot the mounted paths of their volumes."""
         arguments = request.volumes, request.snapshot, request.date, request.successors
-        await self._volumes.run(lambda storage: procedures.use_replicas(storage, *arguments))
+        await self._volumes.run(lambda storage: procedures.install_replicas(storage, *arguments))
         return Done()
 
     async def quarantine(self, request: QuarantineVolume) -> VolumeQuarantined:
         """Move a volume's data to another volume, and return that volume's name."""
         arguments = request.volume, request.name, request.generation_token
-        return VolumeQuarantined(await self._volumes.run(lambda storage: procedures.set_aside(storage, *arguments)))
+        return VolumeQuarantined(
+            await self._volumes.run(lambda storage: procedures.quarantine_volume(storage, *arguments))
+        )

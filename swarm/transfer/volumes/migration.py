@@ -25,16 +25,16 @@ import trio
 from attrs import frozen
 
 from swarm.http.docker_client import EngineError
-from swarm.http.values import Answer, HttpRequest, Refusal, Response, header
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, get_header
 from swarm.plan.volumes.node_rules import format_day
 from swarm.ports import threads
 from swarm.ports.clock import SystemClock
 from swarm.ports.storage import disk
 from swarm.ports.volumes import arrivals, procedures
-from swarm.ports.volumes.free_space import Room, room_of
+from swarm.ports.volumes.free_space import ReceiverSpace, measure_receiver_space
 from swarm.ports.volumes.storage import VolumeInUse
-from swarm.ports.volumes.tree_copy import CopyBroken, NoRoom, Sender
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_copy import NotEnoughSpace, TreeCopyError, TreeSender
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import CleanUpMove, Done, ReceiveVolume, SendVolume
 from swarm.transfer.peers import DialPeer
@@ -42,12 +42,14 @@ from swarm.transfer.volumes import passes
 from swarm.transfer.volumes.access import EngineVolumes
 from swarm.transfer.volumes.execution import UnknownTransferToken
 
-MIGRATION_PATH = "/volumes/"
-PASSES_MAX = 8
+MIGRATION_URL_PREFIX = "/volumes/"
+COPY_PASSES_MAX = 8
 CONVERGENCE_RATIO = 0.8
-"""Passes are repeated while each takes at most this fraction of the time of the previous one."""
+"""The convergence threshold of a move. Copy passes are repeated while each takes at most this fraction of the time of
+the previous one.
+"""
 FINAL_PASS_WAIT_S = 3600.0
-"""How long a target stays awake for the final pass while the service stops."""
+"""Seconds for which the target's transfer process stays running to wait for the final copy pass while the service stops."""
 
 
 @frozen
@@ -55,28 +57,30 @@ class _OutgoingVolume:
     """A volume that this node serves to the target of a move."""
 
     request: SendVolume
-    sender: Sender
+    sender: TreeSender
 
 
 class VolumeMigration:
-    """Both the source's and the target's side of volume moves."""
+    """Implements both the source's and the target's side of volume moves."""
 
     def __init__(self, engine: LocalEngine, dial: DialPeer) -> None:
         self._engine = engine
         self._volumes = EngineVolumes(engine)
         self._dial = dial
         self._outgoing: dict[str, _OutgoingVolume] = {}
-        """By volume name."""
+        """The volumes that this node is sending, by volume name."""
         self._send_errors: dict[str, str] = {}
         """Maps a transfer token to the reason why its volume cannot be sent. The target reports it to the managers."""
-        self._incoming: dict[str, tuple[str, Receiver]] = {}
+        self._incoming: dict[str, tuple[str, TreeReceiver]] = {}
         """Maps a volume name to the transfer token and the receiver of its move."""
         self._disk_threads = trio.CapacityLimiter(2)
         self._awaits_final_pass_until = -math.inf
 
     @property
     def has_work(self) -> bool:
-        """Whether a final pass is expected. It is incremental only as long as this process remembers the earlier passes."""
+        """Whether a final copy pass is expected. That pass is incremental only as long as this process remembers the
+        earlier ones.
+        """
         return trio.current_time() < self._awaits_final_pass_until
 
     # --- sending ---------------------------------------------------------------------------------------------------
@@ -87,50 +91,52 @@ class VolumeMigration:
             sender = outgoing.sender  # it knows what the target already has
         else:
             try:
-                sender = Sender(await self._find_source_directory(request.volume))
-            except (CopyBroken, EngineError) as error:
+                sender = TreeSender(await self._find_source_directory(request.volume))
+            except (TreeCopyError, EngineError) as error:
                 self._send_errors[request.token] = str(error)
                 raise
         self._send_errors.pop(request.token, None)
         self._outgoing[request.volume] = _OutgoingVolume(request, sender)
         return Done()
 
-    async def handle_http(self, request: HttpRequest) -> Answer:
-        """Answer a target's request for the next pass."""
-        name, token = unquote(request.path.removeprefix(MIGRATION_PATH)), request.value("ticket")
+    async def handle_http(self, request: HttpRequest) -> HandlerResult:
+        """Reply to a target's request for the next copy pass."""
+        name, token = unquote(request.path.removeprefix(MIGRATION_URL_PREFIX)), request.get_query_value("ticket")
         outgoing = self._outgoing.get(name)
         if outgoing is None or token != outgoing.request.token:
-            return Refusal(403, self._send_errors.get(token) or _describe_unknown_token(name))
-        move, sender, is_final = outgoing.request, outgoing.sender, request.value("last") == "1"
+            return HttpRejection(403, self._send_errors.get(token) or _describe_unknown_token(name))
+        move, sender, is_final = outgoing.request, outgoing.sender, request.get_query_value("last") == "1"
         try:
             await self._find_source_directory(name)
-            await self._volumes.run(lambda it: procedures.check_source(it, name, move.generation, move.successor))
+            await self._volumes.run(lambda it: procedures.check_send_source(it, name, move.generation, move.successor))
             if is_final:
-                await self._volumes.run(partial(procedures.begin_last_pass, volume=name))
-            elif move.services is not None and (others := await self._engine.list_volume_users(name, move.services)):
+                await self._volumes.run(partial(procedures.start_final_pass, volume=name))
+            elif move.services is not None and (
+                others := await self._engine.list_volume_consumers(name, move.services)
+            ):
                 # Refusing now keeps the service running. The final pass would wait for that container with the service stopped.
                 text = f"volume {name} is used by {', '.join(others)}, which the move would not stop"
-                return Refusal(423, f"{text}; the move continues once that container has stopped")
+                return HttpRejection(423, f"{text}; the move continues once that container has stopped")
         except VolumeInUse as error:
-            return Refusal(409, str(error))
-        except (CopyBroken, EngineError, OSError) as error:
-            return Refusal(404, str(error))
-        headers = [("Place", disk.identity(str(sender.root)))]
+            return HttpRejection(409, str(error))
+        except (TreeCopyError, EngineError, OSError) as error:
+            return HttpRejection(404, str(error))
+        headers = [("Place", disk.get_file_identity(str(sender.root)))]
         if move.generation is not None:
             headers.append(("Generation", move.generation.token))
-        parts = sender.parts(int(request.value("have", "0")), is_at_rest=is_final)
+        parts = sender.generate_chunks(int(request.get_query_value("have", "0")), is_at_rest=is_final)
         checked_parts = passes.enforce_space_limit(request, sender, parts)
-        return Response(200, tuple(headers), self._stream_pass(name, sender, checked_parts, is_final))
+        return Response(200, tuple(headers), self._stream_copy_pass(name, sender, checked_parts, is_final))
 
     async def _find_source_directory(self, name: str) -> Path:
         advice = (
             f"run `swarm volume update {name} --home NODE` to end the move and name the node that has the data, "
-            "or the node on which the service should start without it"
+            "or the node on which the service should start without the data"
         )
         return await passes.find_source_directory(self._engine, name, advice)
 
-    async def _stream_pass(
-        self, name: str, sender: Sender, parts: Iterator[bytes], is_final: bool
+    async def _stream_copy_pass(
+        self, name: str, sender: TreeSender, parts: Iterator[bytes], is_final: bool
     ) -> AsyncGenerator[bytes, None]:
         while (part := await threads.run_sync(next, parts, b"", limiter=self._disk_threads)) != b"":
             # A pass skips files that vanish, so without this check a deleted volume would arrive as a complete, empty one.
@@ -138,21 +144,25 @@ class VolumeMigration:
                 raise FileNotFoundError(f"{sender.root} was deleted during the move")
             yield part
         if is_final:
-            with suppress(CopyBroken):  # the pass is complete even if the engine has just stopped answering
-                await self._volumes.run(partial(procedures.end_last_pass, volume=name))
+            with suppress(TreeCopyError):  # the pass is complete even if the engine has just stopped answering
+                await self._volumes.run(partial(procedures.finish_final_pass, volume=name))
 
     # --- receiving -------------------------------------------------------------------------------------------------
     async def receive(self, request: ReceiveVolume) -> Done:
-        """Receive everything that has changed. Raises `CopyBroken`.
+        """Receive everything that has changed. Raises `TreeCopyError`.
 
         While the service runs, passes are repeated until they stop getting shorter, so that little is left for the final one.
         """
         previous_s = math.inf
-        for _ in range(PASSES_MAX):
+        for _ in range(COPY_PASSES_MAX):
             started_at = trio.current_time()
             await self._receive_pass_if_it_fits(request)
             duration_s = trio.current_time() - started_at
-            if request.is_final or duration_s <= passes.SHORT_PASS_S or duration_s > CONVERGENCE_RATIO * previous_s:
+            if (
+                request.is_final
+                or duration_s <= passes.SHORT_COPY_PASS_S
+                or duration_s > CONVERGENCE_RATIO * previous_s
+            ):
                 break
             previous_s = duration_s
         return Done()
@@ -163,55 +173,55 @@ class VolumeMigration:
             return await self._receive_pass(request, None)  # the service is stopped, so there is no time for the check
         if self._find_receiver(request) is None:
             # The volume is created only once the source has answered, so its disk is not known yet. Ask with no space at all.
-            with suppress(NoRoom):
-                return await self._receive_pass(request, Room())
+            with suppress(NotEnoughSpace):
+                return await self._receive_pass(request, ReceiverSpace())
         receiver = self._find_receiver(request)
         if receiver is None:
-            raise CopyBroken(f"volume {name} was deleted on the target during the move")
-        space = await threads.run_sync(room_of, receiver)
+            raise TreeCopyError(f"volume {name} was deleted on the target during the move")
+        space = await threads.run_sync(measure_receiver_space, receiver)
         try:
             return await self._receive_pass(request, space)
-        except NoRoom as refusal:
+        except NotEnoughSpace as refusal:
             advice = f"the move will continue, or choose another node with `swarm volume move {name} NODE`"
             raise passes.build_disk_full_error(name, receiver, space, refusal, advice) from None
 
-    def _find_receiver(self, request: ReceiveVolume) -> Receiver | None:
+    def _find_receiver(self, request: ReceiveVolume) -> TreeReceiver | None:
         """Return the receiver of this move's earlier passes, or None if there were none or their data was deleted."""
         token, receiver = self._incoming.get(request.volume, ("", None))
         is_usable = receiver is not None and token == request.token and disk.is_directory(str(receiver.root))
         return receiver if is_usable else None
 
-    async def _receive_pass(self, request: ReceiveVolume, space: Room | None) -> None:
+    async def _receive_pass(self, request: ReceiveVolume, space: ReceiverSpace | None) -> None:
         name, is_final, receiver = request.volume, request.is_final, self._find_receiver(request)
         query = {"ticket": request.token, "have": 0 if receiver is None else receiver.number, "last": int(is_final)}
-        target = f"{MIGRATION_PATH}{quote(name, safe='')}?{urlencode(query | passes.build_space_query(space))}"
-        async with passes.open_request(self._dial, request.source, target) as (response, timeout):
+        target = f"{MIGRATION_URL_PREFIX}{quote(name, safe='')}?{urlencode(query | passes.build_space_query(space))}"
+        async with passes.open_peer_request(self._dial, request.source, target) as (response, timeout):
             if response.status != 200:
                 text = await passes.read_error_message(response)
                 if text == _describe_unknown_token(name):
                     raise UnknownTransferToken(text)
-                raise VolumeInUse(text) if response.status == 409 else CopyBroken(text)
+                raise VolumeInUse(text) if response.status == 409 else TreeCopyError(text)
             directory = await passes.prepare_target_directory(self._engine, name)
-            if header(response.headers, "place") == disk.identity(str(directory)):
+            if get_header(response.headers, "place") == disk.get_file_identity(str(directory)):
                 return  # both nodes use one engine, and so the same volume
-            generation = passes.confirm_generation(request.generation, header(response.headers, "generation"))
+            generation = passes.confirm_generation(request.generation, get_header(response.headers, "generation"))
             move = name, generation, request.successor, request.token
             await self._volumes.run(lambda storage: procedures.check_move_target(storage, *move))
             if receiver is None:
-                receiver = Receiver(await threads.run_sync(arrivals.begin, directory))
+                receiver = TreeReceiver(await threads.run_sync(arrivals.create_staging_directory, directory))
                 self._incoming[name] = request.token, receiver
-            await passes.write_pass(response, receiver, timeout, self._disk_threads)
+            await passes.write_copy_pass(response, receiver, timeout, self._disk_threads)
             self._awaits_final_pass_until = -math.inf if is_final else trio.current_time() + FINAL_PASS_WAIT_S
         if is_final:
             date = format_day(SystemClock().now())
-            await self._volumes.run(lambda storage: procedures.put_move_in_place(storage, *move, date))
+            await self._volumes.run(lambda storage: procedures.install_moved_data(storage, *move, date))
 
     async def clean_up(self, request: CleanUpMove) -> Done:
         """Delete the temporary data of a move to this node, whether the move has finished or was aborted."""
         self._incoming.pop(request.volume, None)
         if not self._incoming:
             self._awaits_final_pass_until = -math.inf
-        await self._volumes.run(partial(procedures.tidy_move, volume=request.volume))
+        await self._volumes.run(partial(procedures.clean_up_move, volume=request.volume))
         return Done()
 
 

@@ -18,31 +18,33 @@ from pathlib import Path
 
 import trio
 
-from swarm.http.client import fetch, read
+from swarm.http.client import fetch, read_body
 from swarm.http.docker_client import parse_error_message
 from swarm.http.values import HttpRequest, Response
 from swarm.model.volumes.markers import Generation
 from swarm.ports import threads
 from swarm.ports.storage import disk
 from swarm.ports.volumes import procedures
-from swarm.ports.volumes.free_space import Room, if_it_fits
-from swarm.ports.volumes.tree_copy import CopyBroken, NoRoom, Sender
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.free_space import ReceiverSpace, send_if_fits
+from swarm.ports.volumes.tree_copy import NotEnoughSpace, TreeCopyError, TreeSender
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.peers import CONNECTION_ERRORS, DialPeer
 from swarm.transfer.volumes.access import EngineVolumes
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 120.0
-"""A source sends nothing while it reads unchanged files, which takes up to ten seconds per GB on a slow disk."""
-SHORT_PASS_S = 1.0
-"""A pass that takes no longer than this leaves little for the final one, so it is not repeated."""
-BATCH_BYTES = 2 << 20
+"""Seconds for which a source may send nothing. A source is silent while it reads unchanged files, which takes up to ten
+seconds per GB on a slow disk.
+"""
+SHORT_COPY_PASS_S = 1.0
+"""The duration in seconds up to which a copy pass is not repeated, because it leaves little for the final pass."""
+WRITE_BATCH_BYTES = 2 << 20
 """Bytes that a target writes in one call. On a busy machine, handing 64 KiB to a thread takes longer than writing them."""
 
 
-class DiskFull(CopyBroken):
-    """A pass does not fit on the target's disk."""
+class TargetDiskFull(TreeCopyError):
+    """A copy pass does not fit on the target's disk."""
 
 
 def confirm_generation(requested: Generation | None, verified_token: str | None) -> Generation | None:
@@ -51,61 +53,65 @@ def confirm_generation(requested: Generation | None, verified_token: str | None)
 
 
 async def prepare_target_directory(engine: LocalEngine, name: str) -> Path:
-    """Create or repair the volume that will receive data, and return its directory. Raises `CopyBroken`."""
+    """Create or repair the volume that will receive data, and return its directory. Raises `TreeCopyError`."""
     path = Path(await engine.ensure_volume_path(name))
     # After a crash the directory itself may be missing until the repair, so only its parent is checked first.
-    _require_visible(name, path.parent)
+    _require_accessible_directory(name, path.parent)
     await EngineVolumes(engine).run(partial(procedures.repair, volume=name))
-    return _require_visible(name, path)
+    return _require_accessible_directory(name, path)
 
 
 async def find_source_directory(engine: LocalEngine, name: str, advice: str) -> Path:
-    """Return the directory of a volume to send. Raises `CopyBroken`, with `advice` if the volume is missing.
+    """Return the directory of a volume to send. Raises `TreeCopyError`, with `advice` if the volume is missing.
 
     A missing volume is never created here, because its empty content would replace the real data on the target.
     """
     path = await engine.find_volume_path(name)
     if not path:
-        raise CopyBroken(f"volume {name} is not on its node: it was deleted or never created; {advice}")
-    return _require_visible(name, Path(path))
+        raise TreeCopyError(f"volume {name} is not on its node: it was deleted or never created; {advice}")
+    return _require_accessible_directory(name, Path(path))
 
 
-def _require_visible(name: str, path: Path) -> Path:
+def _require_accessible_directory(name: str, path: Path) -> Path:
     if not disk.is_directory(str(path)):
-        raise CopyBroken(f"cannot access the files of volume {name}: the daemon must run as root on the engine's host")
+        raise TreeCopyError(
+            f"cannot access the files of volume {name}: the daemon must run as root on the engine's host"
+        )
     return path
 
 
-def build_space_query(space: Room | None) -> dict[str, int]:
+def build_space_query(space: ReceiverSpace | None) -> dict[str, int]:
     """Return the query parameter that tells the source how much disk space the target has."""
     return {} if space is None else {"room": space.size_bytes}
 
 
-def enforce_space_limit(request: HttpRequest, sender: Sender, parts: Iterator[bytes]) -> Iterator[bytes]:
-    """Return the parts of a pass, or a refusal in their place if the request's space limit is too small."""
-    limit = request.value("room")
-    return if_it_fits(sender.root, int(limit), parts) if limit else parts
+def enforce_space_limit(request: HttpRequest, sender: TreeSender, parts: Iterator[bytes]) -> Iterator[bytes]:
+    """Return the chunks of a copy pass, or a refusal in their place if the request's space limit is too small."""
+    limit = request.get_query_value("room")
+    return send_if_fits(sender.root, int(limit), parts) if limit else parts
 
 
-def build_disk_full_error(name: str, receiver: Receiver, space: Room | None, refusal: NoRoom, advice: str) -> DiskFull:
-    """Return the error for a pass that the source refused because it would not fit."""
-    from swarm.plan.formatting import size  # it imports all specs, which this process does not need otherwise
+def build_disk_full_error(
+    name: str, receiver: TreeReceiver, space: ReceiverSpace | None, refusal: NotEnoughSpace, advice: str
+) -> TargetDiskFull:
+    """Return the error for a copy pass that the source refused because it would not fit on the target's disk."""
+    from swarm.plan.formatting import format_size  # it imports all specs, which this process does not need otherwise
 
-    space = space or Room()
-    needed, free = size(refusal.size_bytes - space.held_bytes), size(space.free_bytes)
-    return DiskFull(
+    space = space or ReceiverSpace()
+    needed, free = format_size(refusal.size_bytes - space.held_bytes), format_size(space.free_bytes)
+    return TargetDiskFull(
         f"not enough disk space in {receiver.root.parent}: volume {name} needs up to {needed}, and {free} are free; "
         f"free up space on the target node and {advice}"
     )
 
 
 @asynccontextmanager
-async def open_request(
+async def open_peer_request(
     dial: DialPeer, source: str, target: str, upload: AsyncIterator[bytes] | None = None
 ) -> AsyncIterator[tuple[Response, trio.CancelScope]]:
     """Send `GET target`, or POST an `upload`, to the node at `source`. Yield the response and the scope of its read timeout.
 
-    Raises `CopyBroken` if the connection fails.
+    Raises `TreeCopyError` if the connection fails.
     """
     stream = None
     try:
@@ -115,11 +121,11 @@ async def open_request(
             if upload is None:
                 response = await fetch(stream, "GET", target)
             else:
-                async with aclosing(extend_deadline(upload, timeout)) as body:
+                async with aclosing(iter_with_read_timeout(upload, timeout)) as body:
                     response = await fetch(stream, "POST", target, body=body)
             yield response, timeout
     except CONNECTION_ERRORS as error:
-        raise CopyBroken(f"the connection to {source} failed: {str(error) or type(error).__name__}") from None
+        raise TreeCopyError(f"the connection to {source} failed: {str(error) or type(error).__name__}") from None
     finally:
         if stream is not None:
             await trio.aclose_forcefully(stream)
@@ -127,47 +133,47 @@ async def open_request(
 
 async def read_error_message(response: Response) -> str:
     """Return the reason that another node gives in an error response."""
-    return parse_error_message(await read(response), "the other node refused the request")
+    return parse_error_message(await read_body(response), "the other node refused the request")
 
 
-async def extend_deadline(parts: AsyncIterator[bytes], timeout: trio.CancelScope) -> AsyncGenerator[bytes, None]:
+async def iter_with_read_timeout(parts: AsyncIterator[bytes], timeout: trio.CancelScope) -> AsyncGenerator[bytes, None]:
     """Yield the parts, and restart the read timeout with each."""
     async for part in parts:
         timeout.deadline = trio.current_time() + READ_TIMEOUT_S
         yield part
 
 
-async def write_pass(
-    response: Response, receiver: Receiver, timeout: trio.CancelScope, limiter: trio.CapacityLimiter
+async def write_copy_pass(
+    response: Response, receiver: TreeReceiver, timeout: trio.CancelScope, limiter: trio.CapacityLimiter
 ) -> None:
-    """Write the pass in a response to disk. Raises `CopyBroken` unless the pass is complete."""
-    assert not isinstance(response.body, bytes), "a response from the network is streamed"
-    receiver.begin()
+    """Write the copy pass in a response to disk. Raises `TreeCopyError` unless the pass is complete."""
+    assert not isinstance(response.body, bytes), "expected a streamed response body"
+    receiver.start_pass()
     try:
-        async with aclosing(response.body) as parts, aclosing(_batch(parts, timeout)) as batches:
+        async with aclosing(response.body) as parts, aclosing(_batch_chunks(parts, timeout)) as batches:
             async for batch in batches:
                 timeout.deadline = math.inf  # a slow local disk must not look like a silent peer
                 try:
                     await threads.run_sync(receiver.write, batch, limiter=limiter)
                 except OSError as error:
-                    kind = DiskFull if error.errno in (errno.ENOSPC, errno.EDQUOT) else CopyBroken
+                    kind = TargetDiskFull if error.errno in (errno.ENOSPC, errno.EDQUOT) else TreeCopyError
                     raise kind(f"cannot write to {receiver.root}: {error.strerror}") from None
                 timeout.deadline = trio.current_time() + READ_TIMEOUT_S
     finally:
         receiver.close()
     if not receiver.is_whole:
-        raise CopyBroken("the transfer ended before all data had arrived")
+        raise TreeCopyError("the transfer ended before all data had arrived")
 
 
-async def _batch(parts: AsyncIterator[bytes], timeout: trio.CancelScope) -> AsyncGenerator[bytes, None]:
-    """Yield the parts joined to about `BATCH_BYTES`. Each part restarts the read timeout."""
+async def _batch_chunks(parts: AsyncIterator[bytes], timeout: trio.CancelScope) -> AsyncGenerator[bytes, None]:
+    """Yield the parts joined to about `WRITE_BATCH_BYTES`. Each part restarts the read timeout."""
     buffered: list[bytes] = []
     size = 0
     async for part in parts:
         timeout.deadline = trio.current_time() + READ_TIMEOUT_S
         buffered.append(part)
         size += len(part)
-        if size >= BATCH_BYTES:
+        if size >= WRITE_BATCH_BYTES:
             yield b"".join(buffered)
             buffered, size = [], 0
     yield b"".join(buffered)

@@ -18,15 +18,15 @@ from attrs import define, frozen
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.ports.volumes import replica_records
-from swarm.runtime.scope import to_the_end
+from swarm.runtime.scope import run_shielded
 
 log = logging.getLogger("swarm.volumes")
 
-UNPAUSE_RETRY_S = 5.0
+UNPAUSE_RETRY_INTERVAL_S = 5.0
 """The interval between attempts to unpause containers that are still in the record."""
-LATE_PAUSE_S = 60.0
-"""How long after an unanswered pause call the engine may still carry it out."""
-_NOT_PAUSED = ("not paused", "not running", "no such container")
+LATE_PAUSE_WINDOW_S = 60.0
+"""Seconds after an unanswered pause call during which the engine may still carry it out."""
+_NOT_PAUSED_MESSAGES = ("not paused", "not running", "no such container")
 """Substrings of the engine's errors that mean that a container does not need to be unpaused."""
 
 
@@ -39,7 +39,7 @@ class PausingEngine(Protocol):
 
 
 class PauseRecord(Protocol):
-    """A list of containers that outlives this process."""
+    """A list of paused containers that outlives this process."""
 
     def read(self) -> list[str]: ...
 
@@ -53,10 +53,10 @@ class PauseFile:
     path: Path
 
     def read(self) -> list[str]:
-        return replica_records.paused(self.path)
+        return replica_records.read_paused_containers(self.path)
 
     def write(self, containers: Sequence[str]) -> None:
-        replica_records.note_paused(self.path, containers)
+        replica_records.record_paused_containers(self.path, containers)
 
 
 @define
@@ -83,13 +83,13 @@ class ContainerPauses:
         while True:
             async with self.lock():
                 pass
-            await trio.sleep(UNPAUSE_RETRY_S)
+            await trio.sleep(UNPAUSE_RETRY_INTERVAL_S)
 
     @asynccontextmanager
     async def lock(self) -> AsyncIterator[None]:
         """Exclude other pauses during the block, and first try to end any earlier one."""
         async with self._lock:
-            await self._unpause_recorded()
+            await self._unpause_recorded_containers()
             yield
 
     @asynccontextmanager
@@ -98,28 +98,28 @@ class ContainerPauses:
         pause, started_at = PauseOutcome(), trio.current_time()
 
         async def unpause() -> None:
-            pause.was_uninterrupted = {*containers} <= {*await self._unpause_recorded()}
+            pause.was_uninterrupted = {*containers} <= {*await self._unpause_recorded_containers()}
 
         try:
             for container in containers:
-                await self._pause_one(container)
+                await self._pause_container(container)
             yield pause
         finally:
-            await to_the_end(unpause)
+            await run_shielded(unpause)
             pause.duration_s = trio.current_time() - started_at
 
-    async def _pause_one(self, container: str) -> None:
+    async def _pause_container(self, container: str) -> None:
         recorded = self._record.read()
         self._record.write([*dict.fromkeys((*recorded, container))])
-        self._unanswered[container] = trio.current_time() + LATE_PAUSE_S
+        self._unanswered[container] = trio.current_time() + LATE_PAUSE_WINDOW_S
 
-        async def call() -> None:
+        async def request_pause() -> None:
             await self._engine.pause(container)
             del self._unanswered[container]
 
         try:
             # Shielded: if a shutdown cancelled this call, the unpause could reach the engine before the pause.
-            await to_the_end(call)
+            await run_shielded(request_pause)
         except EngineError as error:
             if "already paused" in str(error) and container not in recorded:
                 del self._unanswered[container]
@@ -128,7 +128,7 @@ class ContainerPauses:
         if container in self._unanswered:
             raise EngineUnavailable(f"the engine did not pause container {container} in time")
 
-    async def _unpause_recorded(self) -> list[str]:
+    async def _unpause_recorded_containers(self) -> list[str]:
         """Unpause the recorded containers and return those that were paused. Any that may still be paused stay recorded."""
         unpaused, remaining = list[str](), list[str]()
         for container in self._record.read():
@@ -136,7 +136,9 @@ class ContainerPauses:
                 await self._engine.unpause(container)
                 unpaused.append(container)
             except EngineError as error:
-                if isinstance(error, EngineUnavailable) or not any(text in str(error).lower() for text in _NOT_PAUSED):
+                if isinstance(error, EngineUnavailable) or not any(
+                    text in str(error).lower() for text in _NOT_PAUSED_MESSAGES
+                ):
                     log.warning("cannot unpause container %s: %s", container, error)
                     remaining.append(container)
                 elif trio.current_time() < self._unanswered.get(container, -math.inf):

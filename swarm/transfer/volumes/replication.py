@@ -26,9 +26,9 @@ import cattrs
 import trio
 from attrs import asdict, define, evolve, field, frozen
 
-from swarm.http.client import read
+from swarm.http.client import read_body
 from swarm.http.docker_client import EngineError
-from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_response
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
 from swarm.model.volumes.markers import Generation
 from swarm.plan.volumes.node_rules import format_day
 from swarm.ports import threads
@@ -36,16 +36,16 @@ from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk
 from swarm.ports.volumes import procedures, replica_records
-from swarm.ports.volumes.free_space import room_of
-from swarm.ports.volumes.replica_records import Held, PauseTooLong, Round
+from swarm.ports.volumes.free_space import measure_receiver_space
+from swarm.ports.volumes.replica_records import HeldSnapshot, PauseTooLong, ReplicationRoundParameters
 from swarm.ports.volumes.storage import VolumeStorage
-from swarm.ports.volumes.tree_copy import CopyBroken, NoRoom, Sender
+from swarm.ports.volumes.tree_copy import NotEnoughSpace, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_manifest import punch_holes
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import Done, ReceiveSnapshot, ReplicaReceived, SendSnapshot
 from swarm.transfer.peers import DialPeer
-from swarm.transfer.state_files import PAUSED_FILE
+from swarm.transfer.state_files import PAUSED_CONTAINERS_FILE
 from swarm.transfer.volumes import passes
 from swarm.transfer.volumes.access import EngineVolumes
 from swarm.transfer.volumes.execution import UnknownTransferToken
@@ -53,24 +53,24 @@ from swarm.transfer.volumes.pauses import ContainerPauses, PauseFile
 from swarm.transfer.volumes.resync import accept_manifest, needs_manifest, send_manifest
 from swarm.wire.addresses import split_address
 
-REPLICATION_PATH = "/copies/"
-PAUSE_S_MAX = 10.0
-"""A round that would pause the containers for longer is abandoned."""
-LONG_PAUSE_S = 2.0
-"""A round that fails after a pause of at least this length is abandoned too, because each retry would repeat the pause."""
-PROBE_INTERVAL_S_MAX = 60.0
-"""A round does not wait for a health check whose interval is longer."""
-PROBE_WAIT_S_MAX = 75.0
+REPLICATION_URL_PREFIX = "/copies/"
+CONTAINER_PAUSE_MAX_S = 10.0
+"""The longest pause in seconds. A replication round that would pause the containers for longer is abandoned."""
+LONG_PAUSE_THRESHOLD_S = 2.0
+"""The pause length in seconds from which a failed replication round is abandoned instead of retried, because each retry
+would repeat the pause.
+"""
+HEALTH_PROBE_INTERVAL_MAX_S = 60.0
+"""The longest health check interval, in seconds, for which a replication round waits for a probe."""
+HEALTH_PROBE_WAIT_MAX_S = 75.0
 """The longest wait for health probes. It must stay below the target's timeout, `passes.READ_TIMEOUT_S`."""
-PROBE_POLL_S = 1.0
+HEALTH_PROBE_POLL_INTERVAL_S = 1.0
 PAUSE_TOO_LONG_STATUS = 422
 UNKNOWN_TOKEN_TEXT = "no copy of these volumes is made now"
 """The refusal of an unknown transfer token. Targets of all releases match this text, so it must not change."""
-PASSES_MAX = 4
-ORIGIN_BYTES = 8
-FAILOVER_ADVICE = (
-    "to start from the last replica, switch off the volume's node and run `swarm node fence` with its name"
-)
+COPY_PASSES_MAX = 4
+ORIGIN_ID_BYTES = 8
+FAILOVER_ADVICE = "to start from the last replica, power off the volume's node and run `swarm node fence` with its name"
 
 
 @frozen
@@ -87,21 +87,21 @@ class _SourceStatus:
 
 @define
 class _OutgoingSnapshot:
-    """A group of volumes that this node serves for one round. Each mapping is by volume name."""
+    """A group of volumes that this node serves for one replication round. Each mapping is keyed by volume name."""
 
-    senders: dict[str, Sender]
+    senders: dict[str, TreeSender]
     generations: dict[str, Generation | None] = field(factory=dict)
-    saved_changes: dict[str, Held] = field(factory=dict)
+    saved_changes: dict[str, HeldSnapshot] = field(factory=dict)
     """The changes that were read during the pause and have not been sent yet."""
 
 
 @frozen
 class _CompletedRound:
-    """A round whose replicas this node has stored."""
+    """A replication round whose replicas this node has stored."""
 
-    token: str
+    token: str = field(repr=False)
     snapshot_at: float
-    """On trio's clock."""
+    """The time of the snapshot, on trio's clock."""
     paused_s: float
 
     def build_result(self) -> ReplicaReceived:
@@ -109,21 +109,23 @@ class _CompletedRound:
 
 
 class VolumeReplication:
-    """Both the source's and the target's side of replication rounds."""
+    """Implements both the source's and the target's side of replication rounds."""
 
     def __init__(self, engine: LocalEngine, dial: DialPeer, directory: Path) -> None:
         self._engine = engine
         self._volumes = EngineVolumes(engine)
         self._dial = dial
         self._directory = directory
-        self._paused_file = directory / PAUSED_FILE
+        self._paused_file = directory / PAUSED_CONTAINERS_FILE
         self._outgoing: dict[str, _OutgoingSnapshot] = {}
-        """By transfer token."""
+        """The snapshots that this node is serving, by transfer token."""
         self._send_errors: dict[str, tuple[str, str]] = {}
         """Maps a group's first volume to a transfer token and the reason why it cannot be served. The target reports it."""
-        self._senders: dict[tuple[str, str], Sender] = {}
-        """By target node and volume. They outlive a round, because they know what the target already has."""
-        self._incoming: dict[str, tuple[str, Receiver]] = {}
+        self._senders: dict[tuple[str, str], TreeSender] = {}
+        """The senders, by target node and volume. They outlive a replication round, because they know what the target
+        already has.
+        """
+        self._incoming: dict[str, tuple[str, TreeReceiver]] = {}
         """Maps a volume to the transfer token and the receiver of its latest round."""
         self._completed: dict[str, _CompletedRound] = {}
         """Maps a group's first volume to its last completed round."""
@@ -146,82 +148,89 @@ class VolumeReplication:
         if token not in self._outgoing:
             try:
                 directories = {name: await self._find_source_directory(name) for name in names}
-            except (CopyBroken, EngineError) as error:
+            except (TreeCopyError, EngineError) as error:
                 self._send_errors[min(names)] = token, str(error)
                 raise
             self._send_errors.pop(min(names), None)
             for revoked in [other for other, outgoing in self._outgoing.items() if outgoing.senders.keys() & {*names}]:
-                replica_records.forget(self._outgoing.pop(revoked).saved_changes.values())
+                replica_records.discard_snapshots(self._outgoing.pop(revoked).saved_changes.values())
             senders = {}
             for name, directory in directories.items():
                 previous = self._senders.get((request.target, name))
-                senders[name] = previous if previous is not None and previous.root == directory else Sender(directory)
+                senders[name] = (
+                    previous if previous is not None and previous.root == directory else TreeSender(directory)
+                )
                 self._senders[request.target, name] = senders[name]
             self._outgoing[token] = _OutgoingSnapshot(senders)
         self._outgoing[token].generations = {name: request.generations.get(name) for name in names}
         return Done()
 
-    async def handle_http(self, request: HttpRequest) -> Answer:
+    async def handle_http(self, request: HttpRequest) -> HandlerResult:
         """Answer one of the target's requests, which the module's docstring lists."""
-        token = request.path.removeprefix(REPLICATION_PATH)
+        token = request.path.removeprefix(REPLICATION_URL_PREFIX)
         outgoing = self._outgoing.get(token)
         if outgoing is None:
-            return Refusal(403, dict(self._send_errors.values()).get(token, UNKNOWN_TOKEN_TEXT))
-        if request.value("hold") or request.value("origins"):
-            return await self._handle_group_request(request, outgoing)
-        name = request.value("volume")
+            return HttpRejection(403, dict(self._send_errors.values()).get(token, UNKNOWN_TOKEN_TEXT))
+        if request.get_query_value("hold") or request.get_query_value("origins"):
+            return await self._handle_volume_group_request(request, outgoing)
+        name = request.get_query_value("volume")
         sender = outgoing.senders.get(name)
         if sender is None:
-            return Refusal(404, f"volume {name} is not part of this replication round")
-        if request.value("manifest"):
+            return HttpRejection(404, f"volume {name} is not part of this replication round")
+        if request.get_query_value("manifest"):
             return await accept_manifest(request, sender, self._disk_threads)
-        if not request.value("held"):
-            parts = passes.enforce_space_limit(request, sender, sender.parts(int(request.value("have", "0"))))
+        if not request.get_query_value("held"):
+            parts = passes.enforce_space_limit(
+                request, sender, sender.generate_chunks(int(request.get_query_value("have", "0")))
+            )
             return Response(200, (), passes.iterate_in_thread(parts, self._disk_threads))
         changes = outgoing.saved_changes.pop(name, None)
         if changes is None:
-            return Refusal(409, f"the source has no snapshot of volume {name}")
-        return Response(200, (), passes.iterate_in_thread(changes.parts(), self._disk_threads))
+            return HttpRejection(409, f"the source has no snapshot of volume {name}")
+        return Response(200, (), passes.iterate_in_thread(changes.generate_chunks(), self._disk_threads))
 
-    async def _handle_group_request(self, request: HttpRequest, outgoing: _OutgoingSnapshot) -> Answer:
+    async def _handle_volume_group_request(self, request: HttpRequest, outgoing: _OutgoingSnapshot) -> HandlerResult:
         try:
-            if request.value("origins"):
-                await self._wait_for_probes(outgoing)
-            paused_s = await self._take_snapshot(outgoing) if request.value("hold") else 0.0
+            if request.get_query_value("origins"):
+                await self._wait_for_health_probes(outgoing)
+            paused_s = await self._take_snapshot(outgoing) if request.get_query_value("hold") else 0.0
             # Verify after the snapshot, because a volume without containers can be deleted while it is being read.
             origins = await self._verify_volumes(outgoing)
-        except (CopyBroken, EngineError, OSError) as error:
-            replica_records.forget(outgoing.saved_changes.values())
+        except (TreeCopyError, EngineError, OSError) as error:
+            replica_records.discard_snapshots(outgoing.saved_changes.values())
             outgoing.saved_changes = {}
-            return Refusal(PAUSE_TOO_LONG_STATUS if isinstance(error, PauseTooLong) else 409, str(error))
+            return HttpRejection(PAUSE_TOO_LONG_STATUS if isinstance(error, PauseTooLong) else 409, str(error))
         tokens = {name: one.token for name, one in outgoing.generations.items() if one is not None}
         bases = {name: sender.base for name, sender in outgoing.senders.items()}
         return json_response(asdict(_SourceStatus(paused_s, origins, tokens, bases)))
 
     async def _find_source_directory(self, name: str) -> Path:
-        advice = f"restore it there, or name the node that has it with `swarm volume update {name} --home NODE`"
+        advice = (
+            f"restore the volume there, or name the node that has the data with `swarm volume update {name} --home "
+            "NODE`"
+        )
         return await passes.find_source_directory(self._engine, name, f"{advice}; or, {FAILOVER_ADVICE}")
 
     async def _verify_volumes(self, outgoing: _OutgoingSnapshot) -> dict[str, str]:
         """Verify that each volume is the primary of its requested generation, and return the volumes' origins."""
-        new_origin, origins = SystemEntropy().bytes(ORIGIN_BYTES).hex(), dict[str, str]()
+        new_origin, origins = SystemEntropy().bytes(ORIGIN_ID_BYTES).hex(), dict[str, str]()
         for name, generation in outgoing.generations.items():
             directory = await self._find_source_directory(name)
-            await self._volumes.run(partial(procedures.check_source, volume=name, generation=generation))
-            origins[name] = await threads.run_sync(replica_records.origin, directory, new_origin)
+            await self._volumes.run(partial(procedures.check_send_source, volume=name, generation=generation))
+            origins[name] = await threads.run_sync(replica_records.ensure_origin_id, directory, new_origin)
         return origins
 
-    async def _wait_for_probes(self, outgoing: _OutgoingSnapshot) -> None:
+    async def _wait_for_health_probes(self, outgoing: _OutgoingSnapshot) -> None:
         """Wait until the containers have passed a health probe since their start or their last pause.
 
         The engine restarts its probe timer at each unpause. If rounds were more frequent than probes, no probe would ever run: a
         new task would never become healthy, and a hung one would never be replaced. The wait comes before the round's passes, so
         that what is written meanwhile does not lengthen the pause.
         """
-        with trio.move_on_after(PROBE_WAIT_S_MAX):
+        with trio.move_on_after(HEALTH_PROBE_WAIT_MAX_S):
             for container in await self._list_containers(outgoing):
-                while _awaits_probe(await self._engine.inspect_container(container)):  # noqa: ASYNC110
-                    await trio.sleep(PROBE_POLL_S)
+                while _is_health_probe_due(await self._engine.inspect_container(container)):  # noqa: ASYNC110
+                    await trio.sleep(HEALTH_PROBE_POLL_INTERVAL_S)
 
     async def _take_snapshot(self, outgoing: _OutgoingSnapshot) -> float:
         """Save the remaining changes of all volumes, and return for how many seconds the containers were paused."""
@@ -229,34 +238,34 @@ class VolumeReplication:
             containers, started_at = await self._list_containers(outgoing), trio.current_time()
             try:
                 changes, paused_s = await self._save_changes_while_paused(outgoing, containers)
-            except (CopyBroken, EngineError, OSError) as error:
-                if containers and trio.current_time() - started_at >= LONG_PAUSE_S:
+            except (TreeCopyError, EngineError, OSError) as error:
+                if containers and trio.current_time() - started_at >= LONG_PAUSE_THRESHOLD_S:
                     raise PauseTooLong(str(error)) from None
                 raise
-        replica_records.forget(outgoing.saved_changes.values())
+        replica_records.discard_snapshots(outgoing.saved_changes.values())
         outgoing.saved_changes = dict(zip(outgoing.senders, changes, strict=True))
         return round(paused_s, 3) if containers else 0.0
 
     async def _save_changes_while_paused(
         self, outgoing: _OutgoingSnapshot, containers: list[str]
-    ) -> tuple[list[Held], float]:
+    ) -> tuple[list[HeldSnapshot], float]:
         async with self._pauses.pause(containers) as pause:
             changes = await threads.run_sync(
-                replica_records.hold, outgoing.senders.values(), self._directory, PAUSE_S_MAX
+                replica_records.capture_snapshots, outgoing.senders.values(), self._directory, CONTAINER_PAUSE_MAX_S
             )
         # The engine unpauses a container in order to stop it, and a new container was never paused. Either may have written.
         if not pause.was_uninterrupted or await self._list_containers(outgoing) != containers:
-            replica_records.forget(changes)
-            raise CopyBroken("a container started or stopped during the snapshot")
+            replica_records.discard_snapshots(changes)
+            raise TreeCopyError("a container started or stopped during the snapshot")
         return changes, pause.duration_s
 
     async def _list_containers(self, outgoing: _OutgoingSnapshot) -> list[str]:
         """Return the sorted names of the running containers that mount any of the volumes."""
-        return sorted({user for name in outgoing.senders for user in await self._engine.list_volume_users(name)})
+        return sorted({user for name in outgoing.senders for user in await self._engine.list_volume_consumers(name)})
 
     # --- receiving -------------------------------------------------------------------------------------------------
     async def receive(self, request: ReceiveSnapshot) -> ReplicaReceived:
-        """Run one round, and store its snapshot as a new replica beside the base replica. Raises `CopyBroken`."""
+        """Run one round, and store its snapshot as a new replica beside the base replica. Raises `TreeCopyError`."""
         names, token = sorted(request.volumes), request.token
         completed = self._completed.get(names[0])
         if completed is not None and completed.token == token and await self._has_replicas(names, token):
@@ -266,22 +275,24 @@ class VolumeReplication:
         host, _ = split_address(request.source)
         status = await self._request_status(request, origins=1)
         directories = {name: await passes.prepare_target_directory(self._engine, name) for name in names}
-        rounds: dict[str, Round] = {}
+        rounds: dict[str, ReplicationRoundParameters] = {}
         for name, directory in directories.items():
             generation = passes.confirm_generation(request.generations.get(name), status.tokens.get(name))
-            rounds[name] = Round(generation, request.base, keeps_generations=bool(request.generations))
-            await self._check_origin(name, directory, host, status.origins[name])
+            rounds[name] = ReplicationRoundParameters(
+                generation, request.base, keeps_generations=bool(request.generations)
+            )
+            await self._check_volume_origin(name, directory, host, status.origins[name])
         receivers = {name: await self._open_receiver(name, path, request) for name, path in directories.items()}
 
         # Catch up while the containers run, so that little is left for the pause.
         for name, receiver in receivers.items():
             if await needs_manifest(receiver, status.bases.get(name)):
-                await self._resync(request, name, receiver, rounds)
-        for _ in range(PASSES_MAX):
+                await self._resync_with_source(request, name, receiver, rounds)
+        for _ in range(COPY_PASSES_MAX):
             started_at = trio.current_time()
             for name, receiver in receivers.items():
                 await self._receive_pass_freeing_space(request, name, receiver, rounds)
-            if trio.current_time() - started_at <= passes.SHORT_PASS_S:
+            if trio.current_time() - started_at <= passes.SHORT_COPY_PASS_S:
                 break
 
         # Take the snapshot, receive its changes, and commit the replicas.
@@ -289,57 +300,71 @@ class VolumeReplication:
         completed, now = _CompletedRound(token, trio.current_time(), snapshot.paused_s), SystemClock().now()
         try:
             if snapshot.origins != status.origins:
-                raise CopyBroken("a volume was deleted and recreated during replication")
+                raise TreeCopyError("a volume was deleted and recreated during replication")
             for name, receiver in receivers.items():
                 await self._receive_pass(request, receiver, volume=name, held=1)
             for name, path in directories.items():
                 round = evolve(rounds[name], date=format_day(now), snapshot_at=now)
-                await self._volumes.run(partial(replica_records.finish, path, token, host, status.origins[name], round))
-        except (CopyBroken, OSError) as error:
-            if snapshot.paused_s >= LONG_PAUSE_S:
+                await self._volumes.run(
+                    partial(replica_records.commit_replica, path, token, host, status.origins[name], round)
+                )
+        except (TreeCopyError, OSError) as error:
+            if snapshot.paused_s >= LONG_PAUSE_THRESHOLD_S:
                 raise PauseTooLong(str(error)) from None
             raise
         self._completed[names[0]] = completed
         return completed.build_result()
 
-    async def _check_origin(self, name: str, directory: Path, host: str, origin: str) -> None:
+    async def _check_volume_origin(self, name: str, directory: Path, host: str, origin: str) -> None:
         """Refuse to replace replicas without a generation by a recreated volume. The rotation protects all other replicas."""
         replicas = await self._volumes.run(partial(procedures.list_replicas, volume=name))
         is_unprotected = any(one.generation is None for one in replicas)
-        if is_unprotected and await threads.run_sync(replica_records.is_of_another, directory, host, origin):
-            raise CopyBroken(
+        if is_unprotected and await threads.run_sync(
+            replica_records.has_replica_of_other_origin, directory, host, origin
+        ):
+            raise TreeCopyError(
                 f"volume {name} was deleted and recreated on its node, so the last replica is kept; to replicate the new "
                 f"data, run `docker volume rm {name}` on the node with the replica; or, {FAILOVER_ADVICE}"
             )
 
     async def _has_replicas(self, names: Sequence[str], snapshot: str) -> bool:
-        def check(storage: VolumeStorage) -> bool:
+        def has_all_replicas(storage: VolumeStorage) -> bool:
             return all(any(one.snapshot == snapshot for one in procedures.list_replicas(storage, it)) for it in names)
 
-        return await self._volumes.run(check)
+        return await self._volumes.run(has_all_replicas)
 
-    async def _open_receiver(self, name: str, directory: Path, request: ReceiveSnapshot) -> Receiver:
+    async def _open_receiver(self, name: str, directory: Path, request: ReceiveSnapshot) -> TreeReceiver:
         """Return the receiver of an earlier attempt at this round, or start a new partial replica."""
         token, receiver = self._incoming.get(name, ("", None))
         if receiver is None or token != request.token or not disk.is_directory(str(receiver.root)):
-            partial_replica, has_base = await threads.run_sync(replica_records.begin, directory, request.base)
+            partial_replica, has_base = await threads.run_sync(
+                replica_records.create_partial_replica, directory, request.base
+            )
             # The old pass number is valid only if the new replica starts from the files that the old receiver wrote.
             number = receiver.number if receiver is not None and has_base and token == request.base else 0
-            receiver = Receiver(partial_replica, number)
+            receiver = TreeReceiver(partial_replica, number)
             self._incoming[name] = request.token, receiver
         return receiver
 
-    async def _resync(
-        self, request: ReceiveSnapshot, name: str, receiver: Receiver, rounds: Mapping[str, Round]
+    async def _resync_with_source(
+        self,
+        request: ReceiveSnapshot,
+        name: str,
+        receiver: TreeReceiver,
+        rounds: Mapping[str, ReplicationRoundParameters],
     ) -> None:
         """Update files that the source does not know about, without transferring the unchanged data."""
-        target = _build_target(request, {"volume": name, "manifest": 1})
+        target = _build_request_target(request, {"volume": name, "manifest": 1})
         await send_manifest(self._dial, request.source, target, receiver, self._disk_threads)
         await self._receive_pass_freeing_space(request, name, receiver, rounds)
         await threads.run_sync(punch_holes, receiver.root)
 
     async def _receive_pass_freeing_space(
-        self, request: ReceiveSnapshot, name: str, receiver: Receiver, rounds: Mapping[str, Round]
+        self,
+        request: ReceiveSnapshot,
+        name: str,
+        receiver: TreeReceiver,
+        rounds: Mapping[str, ReplicationRoundParameters],
     ) -> None:
         """Receive a pass. If it does not fit, delete the replicas that the end of the round would delete, and try again."""
 
@@ -352,47 +377,50 @@ class VolumeReplication:
             ]
 
         try:
-            await self._receive_pass_if_it_fits(request, name, receiver)
-        except passes.DiskFull:
+            await self._receive_pass_if_space_allows(request, name, receiver)
+        except passes.TargetDiskFull:
             if not any(await self._volumes.run(free_space)):
                 raise
-            await self._receive_pass_if_it_fits(request, name, receiver)
+            await self._receive_pass_if_space_allows(request, name, receiver)
 
-    async def _receive_pass_if_it_fits(self, request: ReceiveSnapshot, name: str, receiver: Receiver) -> None:
-        space = await threads.run_sync(room_of, receiver)
+    async def _receive_pass_if_space_allows(self, request: ReceiveSnapshot, name: str, receiver: TreeReceiver) -> None:
+        space = await threads.run_sync(measure_receiver_space, receiver)
         limit = passes.build_space_query(space)
         try:
             await self._receive_pass(request, receiver, volume=name, have=receiver.number, **limit)
-        except NoRoom as refusal:
+        except NotEnoughSpace as refusal:
             raise passes.build_disk_full_error(name, receiver, space, refusal, "replication will continue") from None
 
-    async def _receive_pass(self, request: ReceiveSnapshot, receiver: Receiver, **query: object) -> None:
-        async with passes.open_request(self._dial, request.source, _build_target(request, query)) as (
+    async def _receive_pass(self, request: ReceiveSnapshot, receiver: TreeReceiver, **query: object) -> None:
+        async with passes.open_peer_request(self._dial, request.source, _build_request_target(request, query)) as (
             response,
             timeout,
         ):
             if response.status != 200:
-                raise CopyBroken(await passes.read_error_message(response))
-            await passes.write_pass(response, receiver, timeout, self._disk_threads)
+                raise TreeCopyError(await passes.read_error_message(response))
+            await passes.write_copy_pass(response, receiver, timeout, self._disk_threads)
 
     async def _request_status(self, request: ReceiveSnapshot, **query: object) -> _SourceStatus:
-        async with passes.open_request(self._dial, request.source, _build_target(request, query)) as (response, _):
+        async with passes.open_peer_request(self._dial, request.source, _build_request_target(request, query)) as (
+            response,
+            _,
+        ):
             if response.status != 200:
                 text = await passes.read_error_message(response)
                 if text == UNKNOWN_TOKEN_TEXT:
                     raise UnknownTransferToken(text)
-                raise PauseTooLong(text) if response.status == PAUSE_TOO_LONG_STATUS else CopyBroken(text)
-            return cattrs.structure(json.loads(await read(response)), _SourceStatus)
+                raise PauseTooLong(text) if response.status == PAUSE_TOO_LONG_STATUS else TreeCopyError(text)
+            return cattrs.structure(json.loads(await read_body(response)), _SourceStatus)
 
 
-def _build_target(request: ReceiveSnapshot, query: Mapping[str, object]) -> str:
-    return f"{REPLICATION_PATH}{request.token}?{urlencode(query)}"
+def _build_request_target(request: ReceiveSnapshot, query: Mapping[str, object]) -> str:
+    return f"{REPLICATION_URL_PREFIX}{request.token}?{urlencode(query)}"
 
 
-def _awaits_probe(container: Mapping[str, Any] | None) -> bool:
+def _is_health_probe_due(container: Mapping[str, Any] | None) -> bool:
     """Return whether an inspected container has a probe due soon. A pause sets the status to "unhealthy" until one succeeds."""
     if container is None or container["State"]["Status"] != "running":
         return False
     interval_ns = (container["Config"].get("Healthcheck") or {}).get("Interval") or 0  # 0 is the default of 30 s
     status = (container["State"].get("Health") or {}).get("Status")
-    return status in ("starting", "unhealthy") and interval_ns <= PROBE_INTERVAL_S_MAX * 1e9
+    return status in ("starting", "unhealthy") and interval_ns <= HEALTH_PROBE_INTERVAL_MAX_S * 1e9

@@ -17,67 +17,76 @@ from contextlib import aclosing
 
 import trio
 
-from swarm.http.values import Answer, HttpRequest, Refusal, Response
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response
 from swarm.ports import threads
 from swarm.ports.volumes import tree_files, tree_manifest
-from swarm.ports.volumes.tree_copy import CopyBroken, Sender
+from swarm.ports.volumes.tree_copy import TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_manifest import BadManifest, ManifestReader
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from swarm.transfer.peers import DialPeer
-from swarm.transfer.volumes.passes import extend_deadline, iterate_in_thread, open_request, read_error_message
+from swarm.transfer.volumes.passes import (
+    iter_with_read_timeout,
+    iterate_in_thread,
+    open_peer_request,
+    read_error_message,
+)
 
 log = logging.getLogger("swarm.volumes")
 
 BAD_MANIFEST_STATUS = 400
-NUMBER_BYTES_MAX = 20
+PASS_NUMBER_BYTES_MAX = 20
 
 
-async def accept_manifest(request: HttpRequest, sender: Sender, limiter: trio.CapacityLimiter) -> Answer:
+async def accept_manifest(request: HttpRequest, sender: TreeSender, limiter: trio.CapacityLimiter) -> HandlerResult:
     """On the source, seed a sender from the manifest in a request."""
     reader = ManifestReader()
     while part := await request.body.receive():
-        if isinstance(part, Refusal):
+        if isinstance(part, HttpRejection):
             return part
         reader.feed(part)
     try:
-        return Response(200, (), iterate_in_thread(tree_manifest.seed(sender, reader.finish()), limiter))
+        return Response(
+            200, (), iterate_in_thread(tree_manifest.seed_sender_from_manifest(sender, reader.finish()), limiter)
+        )
     except BadManifest as error:
-        return Refusal(BAD_MANIFEST_STATUS, str(error))
+        return HttpRejection(BAD_MANIFEST_STATUS, str(error))
 
 
-async def needs_manifest(receiver: Receiver, source_base: int | None) -> bool:
+async def needs_manifest(receiver: TreeReceiver, source_base: int | None) -> bool:
     """Return whether the target has files that the source does not know about. `source_base` is None for an earlier release."""
     return source_base not in (None, receiver.number) and not await threads.run_sync(tree_files.is_empty, receiver.root)
 
 
 async def send_manifest(
-    dial: DialPeer, source: str, target: str, receiver: Receiver, limiter: trio.CapacityLimiter
+    dial: DialPeer, source: str, target: str, receiver: TreeReceiver, limiter: trio.CapacityLimiter
 ) -> None:
-    """On the target, send the manifest of a receiver's files, and adopt the pass number in the response. Raises `CopyBroken`."""
+    """On the target, send the manifest of a receiver's files, and adopt the pass number in the response. Raises
+    `TreeCopyError`.
+    """
     receiver.number = 0
     async with (
         aclosing(_stream_manifest(receiver, limiter)) as manifest,
-        open_request(dial, source, target, manifest) as (response, timeout),
+        open_peer_request(dial, source, target, manifest) as (response, timeout),
     ):
         if response.status != 200:
             text = await read_error_message(response)
             if response.status != BAD_MANIFEST_STATUS:
-                raise CopyBroken(text)
+                raise TreeCopyError(text)
             log.warning("resending all data for %s: %s", receiver.root.parent, text)
             return
-        assert not isinstance(response.body, bytes), "a response from the network is streamed"
+        assert not isinstance(response.body, bytes), "expected a streamed response body"
         number = b""
-        async with aclosing(response.body), aclosing(extend_deadline(response.body, timeout)) as parts:
+        async with aclosing(response.body), aclosing(iter_with_read_timeout(response.body, timeout)) as parts:
             async for part in parts:
-                number = (number + part).lstrip()[: NUMBER_BYTES_MAX + 1]
-    if not number.isdigit() or len(number) > NUMBER_BYTES_MAX:
-        raise CopyBroken("the other node did not finish comparing its data with the last replica")
+                number = (number + part).lstrip()[: PASS_NUMBER_BYTES_MAX + 1]
+    if not number.isdigit() or len(number) > PASS_NUMBER_BYTES_MAX:
+        raise TreeCopyError("the other node did not finish comparing its data with the last replica")
     receiver.number = int(number)
 
 
-async def _stream_manifest(receiver: Receiver, limiter: trio.CapacityLimiter) -> AsyncGenerator[bytes, None]:
+async def _stream_manifest(receiver: TreeReceiver, limiter: trio.CapacityLimiter) -> AsyncGenerator[bytes, None]:
     try:
-        async with aclosing(iterate_in_thread(tree_manifest.describe(receiver.root), limiter)) as parts:
+        async with aclosing(iterate_in_thread(tree_manifest.generate_manifest(receiver.root), limiter)) as parts:
             async for part in parts:
                 yield part
     except OSError as error:

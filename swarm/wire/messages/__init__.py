@@ -1,6 +1,6 @@
-"""The messages that may leave a node, one file a subject.
+"""The messages that may be sent between nodes, in one module per subject.
 
-Each names its receiving actor and the roles that may send it.
+Each declaration names the receiving actor and the roles that may send the message.
 """
 
 from swarm.moved import install_module_aliases

@@ -1,4 +1,4 @@
-"""Imports every message that may leave a node, for daemons and golden files, which need all declarations."""
+"""Imports every wire message, for the daemon and the golden file tests, which need all declarations."""
 
 from __future__ import annotations
 

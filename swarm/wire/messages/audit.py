@@ -1,4 +1,4 @@
-"""The audit log: nodes submit records to the leader, and admins read them."""
+"""Messages for the audit log: nodes submit records to the leader, and admins read them."""
 
 from __future__ import annotations
 
@@ -13,27 +13,27 @@ from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
 @wire_message("audit.submit", to="audit", at=At.LEADER, roles=NODES)
 @frozen
 class SubmitRecords(Request[None]):
-    """Commit records that belong to no transaction. A worker's records are attributed to that worker's operators."""
+    """Commit audit records that belong to no transaction. A worker's records are attributed to that worker's operators."""
 
     records: tuple[AuditRecord, ...]
     is_retry: bool = False
-    """An earlier attempt may have been committed."""
+    """Whether this is a retry, in which case an earlier attempt may already have been committed."""
 
 
 @frozen
 class AuditBatch:
-    """The next records, oldest first."""
+    """A batch of audit records, oldest first."""
 
     records: tuple[AuditRecord, ...]
     omitted: int = 0
     """The number of older matches beyond the query's limit."""
     older_managers: tuple[str, ...] = ()
-    """The managers whose older release keeps audit records from being stored."""
+    """The managers that run a version too old to support audit records. No records are stored while there are any."""
 
 
 @wire_message("audit.read", to="audit", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class ReadAudit(Subscribe[AuditBatch]):
-    """Stream the records that match, in at least one batch."""
+    """Stream the audit records that match the query. At least one batch is sent."""
 
     query: AuditQuery = AuditQuery()

@@ -1,4 +1,4 @@
-"""How machines get and renew certificates. Peers without a certificate may make most of these calls."""
+"""Messages for issuing and renewing node certificates. Most of them may be sent by peers without a certificate."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarm.wire.registry import ANYONE, MANAGERS, NODES, At, wire_message
 
 @frozen
 class RootCertificate:
-    """PEM bundle of the cluster's trust roots. The caller checks it against the digest in its token."""
+    """A PEM bundle of the cluster's trust roots. The caller verifies it against the digest in its join token."""
 
     pem: bytes
     cluster_id: str
@@ -26,21 +26,23 @@ class GetRootCertificate(Request[RootCertificate]):
 
 @frozen
 class IssuedCertificate:
-    """A certificate for the caller's key with its chain, and the caller's node id."""
+    """A certificate and chain for the caller's key, with the caller's node ID."""
 
     node_id: NodeId
     pem: bytes
     root_pem: bytes
     managers: tuple[str, ...] = ()
-    """Addresses (host:port) of the managers: the one that answered may be gone before the caller has a session."""
+    """The addresses (host:port) of all managers. The caller needs them because the manager that replied may be gone
+    before the caller has a session.
+    """
 
 
 @wire_message("ca.join", to="ca", at=At.LEADER, roles=ANYONE)
 @frozen
 class JoinWithToken(Request[IssuedCertificate]):
-    """Join the cluster; the token decides the role. DENIED: not a current token of this cluster.
+    """Join the cluster with the role that the token grants. Fails with DENIED unless it is a current token of this cluster.
 
-    The joiner draws `nonce` once, so that a retry after a lost answer does not create a second node.
+    The joining node generates `nonce` once, so that a retry after a lost reply does not create a second node.
     """
 
     token: str = field(repr=False)
@@ -53,7 +55,7 @@ class JoinWithToken(Request[IssuedCertificate]):
 @wire_message("ca.renew", to="ca", at=At.LEADER, roles=NODES)
 @frozen
 class RenewCertificate(Request[IssuedCertificate]):
-    """Get a new certificate for the caller's node id and its current observed role. Needs no token."""
+    """Get a new certificate for the caller's node ID and its current observed role. No token is required."""
 
     csr_pem: bytes
 
@@ -61,9 +63,10 @@ class RenewCertificate(Request[IssuedCertificate]):
 @wire_message("ca.retire", to="ca", at=At.LEADER, roles=MANAGERS)
 @frozen
 class RetireCertificates(Request[None]):
-    """Refuse the calling manager's certificates that are older than this one, which it has stored.
+    """Revoke the calling manager's certificates that are older than the given one, which the caller has stored.
 
-    OUT_OF_DATE: another one was issued since. PRECONDITION: a manager's version cannot refuse certificates.
+    Fails with OUT_OF_DATE if another certificate has been issued since, and with PRECONDITION if a manager runs a
+    version that cannot revoke certificates.
     """
 
     certificate_pem: bytes
@@ -71,11 +74,11 @@ class RetireCertificates(Request[None]):
 
 @wire_message("ca.renew_expired", to="ca", at=At.LEADER, roles=ANYONE)
 @frozen
-class RenewExpired(Request[IssuedCertificate]):
-    """Get a new certificate for a node whose own has expired. TLS treats such a node as anonymous.
+class RenewExpiredCertificate(Request[IssuedCertificate]):
+    """Get a new certificate for a node whose certificate has expired. TLS treats such a node as anonymous.
 
-    The request must be for the old certificate's key, which proves that the caller owns it. DENIED: it expired too long
-    ago, it belongs to another cluster or key, or the node was removed.
+    The CSR must use the old certificate's key, which proves that the caller owns it. Fails with DENIED if the
+    certificate expired too long ago or belongs to another cluster or key, or if the node was removed.
     """
 
     certificate_pem: bytes

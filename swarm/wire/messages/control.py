@@ -1,8 +1,8 @@
-"""The command line's requests about the cluster. Any manager accepts them; the leader answers after a read index.
+"""The CLI's requests about the cluster. Any manager accepts them; the leader replies after confirming a read index.
 
-`who` fields are names, ids or unambiguous id prefixes. NOT_FOUND names what was looked for; INVALID lists the
-candidates of an ambiguous prefix. Updates carry the version that the client has read: on OUT_OF_DATE, read again and
-repeat.
+`who` fields take a name, an ID or an unambiguous ID prefix. NOT_FOUND names the missing object, and INVALID lists the
+candidates for an ambiguous prefix. Updates carry the version that the client read: on OUT_OF_DATE, read the object
+again and retry.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskAddr
 from swarm.model.specs import ClusterSettings, NodeSpec, ServiceSpec
 from swarm.model.states import Role
 from swarm.model.usage import TaskUsage
+from swarm.moved import add_released_names
 from swarm.plan.autoscale import ScaleStep
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.runtime.message import Request, Subscribe
@@ -25,61 +26,63 @@ from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 # --- services ------------------------------------------------------------------------------------------------------
 @frozen
 class ServiceView:
-    """A service with its task counts, as `svc ls` shows it."""
+    """A service with its task counts, as shown by `svc ls`."""
 
     service: Service
     running: int
     desired: int
     completed: int = 0
-    """Tasks that ended well and are not restarted."""
+    """The number of tasks that completed successfully and will not be restarted."""
     addresses: tuple[TaskAddress, ...] = ()
-    """The service's virtual addresses."""
+    """The service's virtual IP addresses."""
     set_aside: str = ""
-    """Why the managers decide nothing about the service, after a bug. Only the leader knows."""
+    """The reason why the service is quarantined, or empty if it is not. After a bug, the managers make no decisions
+    about a quarantined service. Only the leader knows the reason.
+    """
     keeps_failing: bool = False
-    """Tasks of one slot have failed again and again. In between they run for a moment, so `running` says little."""
+    """Whether the tasks of a slot are failing repeatedly. They run briefly between failures, so `running` is misleading."""
 
 
 @frozen
 class TaskView:
-    """A task, and the names to show with it."""
+    """A task, with the names to display for it."""
 
     task: Task
     service_name: str
     node_name: str
     image: str = ""
-    """The image, or the command of a process."""
+    """The container image, or the command of a process task."""
     name: str = ""
-    """`web.3`; `web.NODE` for a task of a global service."""
+    """The display name, such as `web.3`, or `web.NODE` for a task of a global service."""
     set_aside: bool = False
-    """Whether the managers decide nothing about its service, after a bug."""
+    """Whether the task's service is quarantined. After a bug, the managers make no decisions about a quarantined service."""
     usage: TaskUsage | None = None
-    """What it uses. Filled in by the command that shows it."""
+    """The task's resource usage, filled in by the command that displays it."""
 
 
 @frozen
-class SlotWhy:
-    """Why one task is where it is, or why it is not running."""
+class SlotExplanation:
+    """An explanation of why a task was placed on its node, or why it is not running."""
 
     task: TaskView
     placed: bool
     text: str
     advice: str = ""
-    """The smallest change that would place the task; empty for a placed task."""
+    """The smallest change that would let the task be placed. Empty if it is already placed."""
     nodes: tuple[str, ...] = ()
-    """For a waiting task: every node and what rules it out, closest fit first."""
+    """The nodes that cannot run a pending task, each with the reason, closest fit first."""
 
 
 @frozen
-class ServiceWhy:
-    """`svc why`: the service, then each of its tasks."""
+class ServiceExplanation:
+    """The result of `svc why`: the service, and an explanation for each of its tasks."""
 
     view: ServiceView
-    slots: tuple[SlotWhy, ...]
+    slots: tuple[SlotExplanation, ...]
     notes: tuple[str, ...] = ()
     """Notes on the whole service, and on nodes where a global service has no task."""
     scaled: tuple[ScaleStep, ...] = ()
-    """The last times at which the service changed its number of replicas by itself, newest first."""
+    """The most recent autoscaling steps of the service, newest first."""
 
 
 @frozen
@@ -93,31 +96,31 @@ class PlanLine:
 
 
 @frozen
-class ServiceWritten:
-    """The stored service, and warnings for its author. With `plan_only`: what the change would do."""
+class ServiceWriteResult:
+    """The stored service, with warnings for its author. With `plan_only`, it describes what the change would do."""
 
     service: Service
     warnings: tuple[str, ...] = ()
     plan: tuple[PlanLine, ...] = ()
-    """By slot."""
+    """The planned effects, ordered by slot."""
     left_out: dict[str, int] = field(factory=dict)
-    """Number of lines by verb that a long plan leaves out."""
+    """The number of lines omitted from a long plan, by verb."""
 
 
 @wire_message("control.service.create", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class CreateService(Request[ServiceWritten]):
-    """Create a service. EXISTS: the name is taken. INVALID: what is wrong, field by field."""
+class CreateService(Request[ServiceWriteResult]):
+    """Create a service. Fails with EXISTS if the name is taken, or with INVALID, which lists the problems by field."""
 
     spec: ServiceSpec
     plan_only: bool = False
     message: str = ""
-    """Why, in the author's words: `ticket 12`."""
+    """The author's reason for the change, such as `ticket 12`."""
 
 
 @wire_message("control.service.update", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class UpdateService(Request[ServiceWritten]):
+class UpdateService(Request[ServiceWriteResult]):
     """Replace a service's spec with a new revision."""
 
     id: ServiceId
@@ -129,8 +132,10 @@ class UpdateService(Request[ServiceWritten]):
 
 @wire_message("control.service.rollback", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class RollbackService(Request[ServiceWritten]):
-    """Return to the previous revision, or to `to_revision`. PRECONDITION: that revision does not exist."""
+class RollbackService(Request[ServiceWriteResult]):
+    """Roll a service back to its previous revision, or to `to_revision`. Fails with PRECONDITION if that revision does
+    not exist.
+    """
 
     who: str
     to_revision: RevisionNumber | None = None
@@ -148,7 +153,7 @@ class RemoveService(Request[Service]):
 @wire_message("control.service.list", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListServices(Request[tuple[ServiceView, ...]]):
-    """All services, in order of creation."""
+    """List all services, in order of creation."""
 
     stale: bool = False
 
@@ -164,8 +169,8 @@ class GetService(Request[ServiceView]):
 
 @wire_message("control.service.why", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class ExplainService(Request[ServiceWhy]):
-    """Explain why each of the service's tasks is where it is."""
+class ExplainService(Request[ServiceExplanation]):
+    """Explain the placement of each of the service's tasks."""
 
     who: str
 
@@ -173,7 +178,7 @@ class ExplainService(Request[ServiceWhy]):
 @wire_message("control.service.history", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListRevisions(Request[tuple[Revision, ...]]):
-    """The revisions that are kept of a service, newest first."""
+    """List the retained revisions of a service, newest first."""
 
     who: str
 
@@ -181,11 +186,11 @@ class ListRevisions(Request[tuple[Revision, ...]]):
 @wire_message("control.service.progress", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class WatchService(Subscribe[ServiceProgress]):
-    """The service's progress: once at the start, then at each change, until the caller ends the stream.
+    """Stream a service's progress: once at the start, then on every change, until the caller cancels.
 
-    Takes the service's id, so that the caller can also watch its removal. With `hold_s`, the service counts as
-    converged only after it has been so for that long, since tasks that exit right after their start are no success.
-    `hopeless` is set only with `patience_s`.
+    The request takes the service ID so that the caller can also watch a removal. With `hold_s`, the service is reported
+    as converged only after staying converged for that long, because tasks that exit right after starting are not a
+    success. The service is reported as stalled (`hopeless`) only if the grace period `patience_s` is given.
     """
 
     id: ServiceId
@@ -197,9 +202,9 @@ class WatchService(Subscribe[ServiceProgress]):
 @wire_message("control.task.list", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListTasks(Request[tuple[TaskView, ...]]):
-    """Tasks of a service, of a node, of both, or all, sorted by service and slot, newest first.
+    """List tasks, optionally filtered by service and node, sorted by service and slot, newest first.
 
-    Without `all`, only live ones.
+    Unless `all` is set, only live tasks are listed.
     """
 
     service: str = ""
@@ -219,12 +224,12 @@ class GetTask(Request[TaskView]):
 # --- nodes ---------------------------------------------------------------------------------------------------------
 @frozen
 class NodeView:
-    """A node, with what only the leader's Raft member knows about it."""
+    """A node, with the Raft status that only the leader knows."""
 
     node: Node
     leader: bool = False
     reachable: bool | None = None
-    """Set for managers only."""
+    """Whether the leader can reach the node. Set only for managers."""
     applied_index: int = 0
     lag: int = 0
     tasks: int = 0
@@ -233,7 +238,7 @@ class NodeView:
 @wire_message("control.node.list", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListNodes(Request[tuple[NodeView, ...]]):
-    """All nodes, in order of joining."""
+    """List all nodes, in the order they joined."""
 
     stale: bool = False
 
@@ -250,7 +255,7 @@ class GetNode(Request[NodeView]):
 @wire_message("control.node.update", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class UpdateNode(Request[NodeView]):
-    """Replace a node's spec. PRECONDITION: a demotion would break the quorum; the text shows the numbers."""
+    """Replace a node's spec. Fails with PRECONDITION, giving the member counts, if a demotion would break the quorum."""
 
     id: NodeId
     version: Version
@@ -260,7 +265,9 @@ class UpdateNode(Request[NodeView]):
 @wire_message("control.node.remove", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveNode(Request[Node]):
-    """Remove a node and refuse its certificate from now on. PRECONDITION: it is READY (unless `force`) or a manager."""
+    """Remove a node and reject its certificate from now on. Fails with PRECONDITION if it is a manager, or READY
+    without `force`.
+    """
 
     who: str
     force: bool = False
@@ -269,7 +276,9 @@ class RemoveNode(Request[Node]):
 @wire_message("control.node.fence", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class FenceNode(Request[Node]):
-    """Take an operator's word that a lost node is off, and give up its tasks. PRECONDITION: it is not lost."""
+    """Record an operator's confirmation that a lost node is powered off, and orphan its tasks. Fails with PRECONDITION
+    if the node is not lost.
+    """
 
     who: str
 
@@ -277,19 +286,19 @@ class FenceNode(Request[Node]):
 @wire_message("control.node.rotate_keys", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RotateTunnelKeys(Request[tuple[Node, ...]]):
-    """Have nodes replace the keys of their encrypted tunnels, which takes them some seconds.
+    """Make nodes rotate the keys of their encrypted tunnels, which takes a few seconds.
 
-    PRECONDITION: one of the named nodes has no WireGuard.
+    Fails with PRECONDITION if one of the named nodes does not have WireGuard.
     """
 
     names: tuple[str, ...] = ()
-    """Empty for all nodes that have keys."""
+    """The nodes whose keys to rotate. Empty means all nodes that have keys."""
 
 
 @wire_message("control.node.progress", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class WatchDrain(Subscribe[DrainProgress]):
-    """A drain's progress: once at the start, then at each change."""
+    """Stream the progress of a node drain: once at the start, then on every change."""
 
     id: NodeId
 
@@ -306,7 +315,7 @@ class TokenView:
 @wire_message("control.token", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class GetToken(Request[TokenView]):
-    """A role's join token. `rotate` replaces it; the old one is refused from then on."""
+    """Get the join token for a role. `rotate` replaces the token, after which the old one is rejected."""
 
     role: Role
     rotate: bool = False
@@ -315,7 +324,7 @@ class GetToken(Request[TokenView]):
 @wire_message("control.cluster.get", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class GetCluster(Request[Cluster]):
-    """The cluster object without its key and tokens."""
+    """Get the cluster object, without its key and tokens."""
 
     stale: bool = False
 
@@ -323,9 +332,9 @@ class GetCluster(Request[Cluster]):
 @wire_message("control.cluster.update", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class UpdateClusterSettings(Request[Cluster]):
-    """Replace the settings of the whole cluster.
+    """Replace the cluster-wide settings.
 
-    The answer leaves out the cluster's secrets. INVALID: what is wrong.
+    The reply omits the cluster's secrets. Fails with INVALID if the settings are invalid.
     """
 
     version: Version
@@ -334,7 +343,7 @@ class UpdateClusterSettings(Request[Cluster]):
 
 @frozen
 class BackupPart:
-    """One piece of the cluster's state, and a description of the whole. `last` marks the final piece."""
+    """One chunk of a backup, with metadata about the whole backup. `last` marks the final chunk."""
 
     data: bytes = field(repr=False)
     cluster_id: ClusterId
@@ -346,13 +355,15 @@ class BackupPart:
 @wire_message("control.backup", to="control", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class TakeBackup(Subscribe[BackupPart]):
-    """The whole state, keys and tokens included, as of one moment no earlier than the request."""
+    """Stream a consistent snapshot of the whole cluster state, including keys and tokens, taken no earlier than the
+    request.
+    """
 
 
 # --- logs ----------------------------------------------------------------------------------------------------------
 @frozen
 class LogNote:
-    """A line about the stream itself: which node could not be asked, and why."""
+    """A notice about the log stream itself, such as which node could not be reached and why."""
 
     text: str
 
@@ -370,22 +381,26 @@ class LogItem:
 @wire_message("control.logs", to="logs", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class FollowLogs(Subscribe[LogItem]):
-    """Output of a task, or of the tasks of a service or stack, in order of time, then live. Missing parts are marked by a
-    note.
+    """Stream the logs of a task, service or stack: existing output in time order, then live output. Gaps are marked by
+    a note.
 
-    Following ends with the service or stack.
+    Following stops when the service or stack is removed.
     """
 
     who: str
+    """The name or ID of the task or service, or the name of the stack."""
     follow: bool = False
     tail: int | None = None
     since: Instant | None = None
     task_ids: tuple[TaskId, ...] = field(factory=tuple)
     joined: bool = False
-    """The caller accepts several lines in one item, and long lines in pieces; see `executors.base.LogLine`."""
+    """Whether the caller accepts several lines in one item, and long lines in pieces. See `executors.base.LogLine`."""
     streams: tuple[Stream, ...] = tuple(Stream)
-    """Older leaders send both."""
+    """The output streams to include. Older leaders always send both."""
     is_stack: bool = False
-    """`who` is a stack: the output of all its services. Older leaders look for a service with that name."""
+    """Whether `who` is a stack, whose services are all included. Older leaders look for a service with that name instead."""
     text: str = ""
-    """Only lines that contain this. Older nodes send all, so the reader looks again."""
+    """The text that a line must contain to be included. Older nodes send all lines, so the reader filters again."""
+
+
+add_released_names(__name__)

@@ -1,4 +1,4 @@
-"""Requests about the runs of jobs."""
+"""Requests about job runs."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 
 
 @frozen
-class RunStarted:
-    """The job after the request, and the number that the run has or will get."""
+class StartJobRunResult:
+    """The updated job, and the number that the run has or will get."""
 
     service: Service
     number: int
@@ -19,7 +19,7 @@ class RunStarted:
 
 @wire_message("control.run.start", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class StartRun(Request[RunStarted]):
-    """Start a run of a job now. PRECONDITION: another one goes on, and the job's schedule lets no second one begin."""
+class StartJobRun(Request[StartJobRunResult]):
+    """Start a job run now. Fails with PRECONDITION if another run is active and the job's schedule forbids concurrent runs."""
 
     who: str

@@ -1,4 +1,4 @@
-"""Between the leader and the nodes that have drivers of volumes."""
+"""Messages between the leader and the nodes that run CSI plugins."""
 
 from __future__ import annotations
 
@@ -6,44 +6,47 @@ from attrs import field, frozen
 
 from swarm.model.ids import TaskId
 from swarm.model.specs import Labels, Topology
-from swarm.model.volumes.csi import DriverVolume
-from swarm.plan.volumes.csi.steps import Answer
+from swarm.model.volumes.csi import CsiVolume
+from swarm.plan.volumes.csi.steps import CsiCallResult
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import NODES, At, wire_message
 
 
 @frozen
-class DriverTask:
-    """A volume with what its driver gets. Of its claims, it has the one that concerns the node."""
+class CsiAssignment:
+    """A CSI volume with the inputs for its plugin. It includes only the claim that concerns the receiving node."""
 
-    volume: DriverVolume
+    volume: CsiVolume
     secrets: Labels = field(factory=dict, repr=False)
     topology: Topology = Topology()
-    """For a volume that is made: where its first task is."""
+    """The topology of the node of the volume's first task. Set only while the volume is being created."""
 
 
 @frozen
-class DriverTasks:
-    """Everything that concerns the node at present. What is missing has ended."""
+class CsiAssignments:
+    """The complete set of a node's current CSI assignments. Anything that is not listed has finished."""
 
-    attached: tuple[DriverTask, ...] = ()
-    """May be mounted."""
-    released: tuple[DriverTask, ...] = ()
-    """To be unmounted."""
-    calls: tuple[DriverTask, ...] = ()
-    """`volume.call` is to be made here."""
+    attached: tuple[CsiAssignment, ...] = ()
+    """The volumes that the node may mount."""
+    released: tuple[CsiAssignment, ...] = ()
+    """The volumes that the node must unmount."""
+    calls: tuple[CsiAssignment, ...] = ()
+    """The volumes whose pending plugin call (`volume.call`) this node must make."""
 
 
 @wire_message("drivers.follow", to="driver-volumes", at=At.LEADER, roles=NODES)
 @frozen
-class FollowDriverTasks(Subscribe[DriverTasks]):
-    """Receive what concerns the calling node, now and after each change."""
+class FollowCsiAssignments(Subscribe[CsiAssignments]):
+    """Stream the calling node's CSI assignments: once at the start, then after every change."""
 
 
 @wire_message("drivers.begin", to="driver-volumes", at=At.LEADER, roles=NODES)
 @frozen
-class BeginDriverCall(Request[float]):
-    """Seconds within which the call may be made, counted from before this question. PRECONDITION: no longer."""
+class StartCsiCall(Request[float]):
+    """Get permission to make a CSI call. Fails with PRECONDITION if the call is no longer allowed.
+
+    The reply is the number of seconds within which the call may be made, measured from just before this request was sent.
+    """
 
     volume: str
     ticket: str
@@ -51,18 +54,18 @@ class BeginDriverCall(Request[float]):
 
 @wire_message("drivers.answer", to="driver-volumes", at=At.LEADER, roles=NODES)
 @frozen
-class ReportDriverAnswer(Request[None]):
-    """The outcome of a call."""
+class ReportCsiResult(Request[None]):
+    """Report the result of a CSI call."""
 
     volume: str
     ticket: str
-    answer: Answer = field(repr=False)
+    answer: CsiCallResult = field(repr=False)
 
 
 @wire_message("drivers.released", to="driver-volumes", at=At.LEADER, roles=NODES)
 @frozen
 class ReportVolumeReleased(Request[None]):
-    """The calling node has unmounted a volume, or `error` says why not."""
+    """Report that the calling node has unmounted a volume or, with `error`, why it could not."""
 
     volume: str
     error: str = ""
@@ -71,8 +74,11 @@ class ReportVolumeReleased(Request[None]):
 @wire_message("drivers.confirm", to="driver-volumes", at=At.LEADER, roles=NODES)
 @frozen
 class ConfirmVolume(Request[str]):
-    """What a task of the calling node still waits for, in words. Empty if it has the volume, which then stays with the node until
-    the task has ended."""
+    """Confirm that a task of the calling node may use a CSI volume.
+
+    The reply describes what the task is still waiting for. An empty reply means that the volume is available, and it
+    then stays on the node until the task finishes.
+    """
 
     volume: str
     task_id: TaskId

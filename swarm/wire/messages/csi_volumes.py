@@ -1,10 +1,10 @@
-"""Requests about volumes that drivers make. `volumes.py` has those that concern all volumes."""
+"""Requests about CSI volumes. `volumes.py` has the requests that apply to all volumes."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
-from swarm.model.specs import DriverVolumeSpec
+from swarm.model.specs import CsiVolumeSpec
 from swarm.model.states import Availability
 from swarm.runtime.message import Request
 from swarm.wire.messages.volumes import VolumeView
@@ -13,16 +13,16 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 
 @wire_message("driver-volumes.create", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class CreateDriverVolume(Request[VolumeView]):
-    """Declare a volume. Its driver makes it once a task needs it. EXISTS: the name is taken."""
+class CreateCsiVolume(Request[VolumeView]):
+    """Define a CSI volume. Its plugin provisions it once a task needs it. Fails with EXISTS if the name is taken."""
 
-    spec: DriverVolumeSpec
+    spec: CsiVolumeSpec
 
 
 @wire_message("driver-volumes.update", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class UpdateDriverVolume(Request[VolumeView]):
-    """Say whether tasks may use a volume."""
+class UpdateCsiVolume(Request[VolumeView]):
+    """Set the availability of a CSI volume, which controls whether tasks may use it."""
 
     name: str
     availability: Availability

@@ -1,6 +1,6 @@
-"""Agent to dispatcher: one session stream down, heartbeats and status reports up. The leader answers.
+"""Messages from an agent to the leader's dispatcher: one session stream down, heartbeats and status reports up.
 
-The stream opens with `SessionOpened` and a full `Assignments`, then carries changes. When it ends, the agent must open
+The stream starts with `SessionOpened` and a full `Assignments`, then carries changes. When it ends, the agent must open
 a new session; running tasks are not affected. A node's identity always comes from its certificate.
 """
 
@@ -18,19 +18,19 @@ from swarm.model.union_tags import union_tag
 from swarm.plan.networks.names import NetworkChange
 from swarm.plan.published_ports.entries import MeshChange
 from swarm.runtime.message import Request, Subscribe
-from swarm.wire.messages.usage import ToMeasure
+from swarm.wire.messages.usage import UsageSamplingTarget
 from swarm.wire.registry import NODES, At, Lane, wire_message
 
-COPY_DETAIL = "copy_of"
-"""Key in a refusal's details: where the node runs whose state the caller has a copy of."""
+CLONE_DETAIL_KEY = "copy_of"
+"""The error detail key that gives the location of the original node when the caller is a clone of it."""
 
-MANAGER_DETAIL = "manager:"
-"""Details of a refusal that begin so hold a manager's id, and its address as the value."""
+MANAGER_DETAIL_PREFIX = "manager:"
+"""The prefix of error detail keys that name a manager. The rest of the key is its ID, and the value is its address."""
 
 
 @frozen
 class ManagerAddress:
-    """A manager's node id and address."""
+    """A manager's node ID and address."""
 
     node_id: NodeId
     address: str
@@ -39,12 +39,12 @@ class ManagerAddress:
 @union_tag("SessionOpened")
 @frozen
 class SessionOpened:
-    """First item of a session: its id, and the pause before the first heartbeat."""
+    """The first item of a session: the session ID, and the delay before the first heartbeat."""
 
     session_id: str
     heartbeat_period_s: float
     awaits_networks: bool = False
-    """Whether the leader understands `ConfirmNetworks` and `AwaitDeparture`. Older ones do not."""
+    """Whether the leader supports `ConfirmNetworks` and `AwaitTaskDeregistration`. Older leaders do not."""
 
 
 @union_tag("SessionChanged")
@@ -57,9 +57,11 @@ class SessionChanged:
     root_certificate: bytes
     tunnel_key_expiry_s: float = ClusterSettings().tunnel_key_expiry_s
     issuer: str = ""
-    """SHA-256, in hex, of the key of the root that must have signed the node's certificate. Empty from older managers."""
-    measures: tuple[ToMeasure, ...] = ()
-    """The services whose tasks the node measures, and reports with `ReportUsage`."""
+    """The hex SHA-256 fingerprint of the key of the root CA that must have signed the node's certificate. Older
+    managers leave it empty.
+    """
+    measures: tuple[UsageSamplingTarget, ...] = ()
+    """The services whose tasks the node must sample and report with `ReportUsage`."""
 
 
 @frozen
@@ -71,7 +73,7 @@ class AssignedTask:
 
 @frozen
 class AssignedSpec:
-    """A revision that tasks of this node were made from. Sent once per session."""
+    """A service revision that some of this node's tasks were created from. It is sent once per session."""
 
     service_id: ServiceId
     revision: RevisionNumber
@@ -81,10 +83,10 @@ class AssignedSpec:
 @union_tag("Assignments")
 @frozen
 class Assignments:
-    """The tasks that this node has to run: all of them (`full`), or the changes since `sequence` - 1.
+    """The tasks that this node must run: either the complete set (`full`) or the changes since `sequence` - 1.
 
-    A task that is missing from a full set has to be removed. `specs` precede the tasks that name them, and `networks`
-    the tasks that use them.
+    A task that is missing from a full set must be removed. `specs` are sent before the tasks that refer to them, and
+    `networks` before the tasks that use them.
     """
 
     sequence: int
@@ -95,9 +97,9 @@ class Assignments:
     networks: tuple[NetworkChange, ...] = ()
     """Names and addresses on the networks that this node's tasks use."""
     networks_left: tuple[str, ...] = ()
-    """Networks that none of this node's tasks use any more. After a full set, also all that it does not contain."""
+    """The networks that this node's tasks no longer use. A full set also implies this for every network that it omits."""
     mesh: MeshChange | None = None
-    """Published ports that are open on every node, and the tasks behind them. A full set has them all."""
+    """The routing mesh's published ports and the tasks behind them. A full set contains all of them."""
 
 
 SessionItem: TypeAlias = SessionOpened | SessionChanged | Assignments
@@ -106,23 +108,26 @@ SessionItem: TypeAlias = SessionOpened | SessionChanged | Assignments
 @wire_message("dispatcher.open_session", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.CONTROL)
 @frozen
 class OpenSession(Subscribe[SessionItem]):
-    """Register the calling node and mark it READY. Ends any earlier session of the same daemon.
+    """Register the calling node and mark it READY. Any earlier session of the same daemon is closed.
 
-    Refused with NOT_FOUND when the node does not belong to this cluster (any more), with NOT_LEADER and the leader's
-    address, with UNAVAILABLE when it registers too often or another daemon's session is still open, and with DENIED and
-    `COPY_DETAIL` when that other daemon is alive: the caller's state is then a copy.
+    Fails with:
+
+    - NOT_FOUND if the node is not, or is no longer, a member of this cluster.
+    - NOT_LEADER, with the leader's address.
+    - UNAVAILABLE if the node registers too often, or another daemon's session is still open.
+    - DENIED with `CLONE_DETAIL_KEY` if that other daemon is alive, which means that the caller is a clone.
     """
 
     description: NodeDescription
     life: str = ""
-    """A random text that each daemon draws when it starts; empty from older versions."""
+    """The daemon's incarnation ID, a random string generated at startup. Older versions leave it empty."""
     confirms_networks: bool = False
-    """Whether the node sends `ConfirmNetworks`. Older ones do not."""
+    """Whether the node sends `ConfirmNetworks`. Older nodes do not."""
 
 
 @frozen
 class NodeHeartbeatReply:
-    """The pause before the next heartbeat."""
+    """The delay before the next heartbeat."""
 
     period_s: float
 
@@ -130,20 +135,23 @@ class NodeHeartbeatReply:
 @wire_message("dispatcher.heartbeat", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.CONTROL)
 @frozen
 class NodeHeartbeat(Request[NodeHeartbeatReply]):
-    """The calling node is alive. NOT_FOUND: there is no such session; open a new one."""
+    """Report that the calling node is alive. Fails with NOT_FOUND if the session is unknown; open a new one."""
 
     is_urgent: ClassVar[bool] = True
     session_id: str
     stopping: bool = False
-    """Its daemon stops in order, so it may be away for longer than a node that only falls silent."""
+    """Whether the daemon is shutting down cleanly. Such a node gets a longer grace period than one that just stops
+    sending heartbeats.
+    """
 
 
 @wire_message("dispatcher.confirm_networks", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
 class ConfirmNetworks(Request[None]):
-    """The calling node's names and packet tables follow all changes of networks up to this message of its session.
+    """Confirm that the calling node's DNS names and packet rules reflect all network changes up to `sequence` in its
+    session.
 
-    NOT_FOUND: there is no such session.
+    Fails with NOT_FOUND if the session is unknown.
     """
 
     session_id: str
@@ -152,11 +160,11 @@ class ConfirmNetworks(Request[None]):
 
 @wire_message("dispatcher.await_departure", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
-class AwaitDeparture(Request[None]):
-    """Wait until names and virtual addresses lead to this task of the calling node on no node any more.
+class AwaitTaskDeregistration(Request[None]):
+    """Wait until no node routes DNS names or virtual IPs to this task of the calling node.
 
-    Nodes count that have a session, or still have time to find a new leader. NOT_FOUND: there is no such session.
-    UNAVAILABLE: ask again soon.
+    This covers nodes that have a session or are still within their grace period for finding a new leader. Fails with
+    NOT_FOUND if the session is unknown, or with UNAVAILABLE if the caller should retry shortly.
     """
 
     session_id: str
@@ -172,16 +180,16 @@ class TaskReport:
 
 
 @frozen
-class ReportAccepted:
-    """The statuses are committed, or were older than the known ones."""
+class ReportAck:
+    """The acknowledgment that the reported task statuses were committed, or were ignored because the stored ones are newer."""
 
 
 @wire_message("dispatcher.report", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.CONTROL)
 @frozen
-class ReportStatus(Request[ReportAccepted]):
-    """Statuses of the calling node's own tasks, answered once committed.
+class ReportStatus(Request[ReportAck]):
+    """Report the statuses of the calling node's tasks. The reply is sent once they are committed.
 
-    DENIED: one of the tasks belongs to another node.
+    Fails with DENIED if one of the tasks belongs to another node.
     """
 
     session_id: str
@@ -190,8 +198,8 @@ class ReportStatus(Request[ReportAccepted]):
 
 @wire_message("dispatcher.describe", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.CONTROL)
 @frozen
-class DescribeNode(Request[ReportAccepted]):
-    """The calling node's description has changed."""
+class DescribeNode(Request[ReportAck]):
+    """Report a change in the calling node's description."""
 
     session_id: str
     description: NodeDescription
@@ -203,7 +211,7 @@ class FileContent:
 
     data: bytes = field(repr=False)
     template: str = ""
-    """See `ClusterFile`. A node that does not know it is refused."""
+    """The template driver; see `ClusterFile`. A node whose version does not support templates is denied templated content."""
 
 
 @wire_message("dispatcher.get_file", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.BULK)
@@ -211,8 +219,8 @@ class FileContent:
 class GetFile(Request[FileContent]):
     """Get a secret or config for a task of the calling node.
 
-    NOT_FOUND: there is no such session; open a new one. DENIED: the task is over, runs on another node, or does not use
-    this version. PRECONDITION: the version was removed.
+    Fails with NOT_FOUND if the session is unknown (open a new one), with DENIED if the task has finished, runs on
+    another node or does not use this version, and with PRECONDITION if the version was removed.
     """
 
     session_id: str
@@ -225,9 +233,11 @@ class GetFile(Request[FileContent]):
 @wire_message("dispatcher.authorize_image", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
 class AuthorizeLocalImage(Request[None]):
-    """Ask whether a confined task of the calling node may run a local image that has these names on the node.
+    """Check whether a confined task of the calling node may run a local image. `names` lists the image's names on that
+    node.
 
-    NOT_FOUND: there is no such session. DENIED: the image belongs to another stack, or the task to another node.
+    Fails with NOT_FOUND if the session is unknown, and with DENIED if the image belongs to another stack or the task to
+    another node.
     """
 
     session_id: str
@@ -237,26 +247,26 @@ class AuthorizeLocalImage(Request[None]):
 
 @frozen
 class ForeignNode:
-    """A node that has left traces on the calling node's machine."""
+    """Another node that has left resources behind on the calling node's host."""
 
     node_id: NodeId
     cluster_id: ClusterId = ClusterId("")
-    """Empty when unknown."""
+    """The ID of that node's cluster. Empty if unknown."""
 
 
 @frozen
-class GoneNodes:
-    """The nodes that used to belong to this cluster and no longer do."""
+class FormerNodes:
+    """The nodes that used to belong to this cluster but no longer do."""
 
     nodes: tuple[NodeId, ...]
 
 
 @wire_message("dispatcher.find_gone", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
-class FindGoneNodes(Request[GoneNodes]):
-    """Ask which of these nodes the cluster has lost, removed, or forgotten through a restored backup.
+class FindFormerNodes(Request[FormerNodes]):
+    """Find which of these nodes the cluster has lost, removed, or dropped by restoring a backup.
 
-    NOT_FOUND: there is no such session.
+    Fails with NOT_FOUND if the session is unknown.
     """
 
     session_id: str
@@ -266,7 +276,9 @@ class FindGoneNodes(Request[GoneNodes]):
 @wire_message("dispatcher.leave_warnings", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
 class GetLeaveWarnings(Request[tuple[str, ...]]):
-    """Ask which data the cluster would lose if the calling node left. NOT_FOUND: there is no such session."""
+    """Get warnings about the data that would be lost if the calling node left. Fails with NOT_FOUND if the session is
+    unknown.
+    """
 
     session_id: str
 
@@ -274,9 +286,9 @@ class GetLeaveWarnings(Request[tuple[str, ...]]):
 @wire_message("dispatcher.leave", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
 class LeaveNode(Request[None]):
-    """Remove the calling node permanently: its record is deleted, its certificate refused, and its tasks are replaced.
+    """Remove the calling node permanently: delete its record, revoke its certificate and replace its tasks.
 
-    PRECONDITION: it is still a manager.
+    Fails with PRECONDITION if the node is still a manager.
     """
 
     session_id: str

@@ -1,18 +1,21 @@
-"""Docker's API for people: a connection of a program on somebody's own machine, carried to a manager."""
+"""Tunnels a Docker API connection from a client on a user's machine to a manager."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
 from swarm.runtime.message import Subscribe
-from swarm.wire.messages.exec import ProgramOutput
-from swarm.wire.registry import PEOPLE, At, Lane, wire_message
+from swarm.wire.messages.exec import ExecOutput
+from swarm.wire.registry import USERS, At, Lane, wire_message
 
 
-@wire_message("docker.connect", to="docker", at=At.NODE, roles=PEOPLE, lane=Lane.BULK)
+@wire_message("docker.connect", to="docker", at=At.NODE, roles=USERS, lane=Lane.BULK)
 @frozen
-class ConnectDocker(Subscribe[ProgramOutput]):
-    """Serve Docker's API on a connection, with the caller's rights. What the program sends is the input of the session, as for
-    `RunProgram`. An output with an exit code ends this direction alone."""
+class ConnectDocker(Subscribe[ExecOutput]):
+    """Serve the Docker API on a tunneled connection, with the caller's permissions.
+
+    The client's bytes are the session's input, as for `RunExec`. An output item with an exit code closes only the
+    output direction.
+    """
 
     session: str

@@ -1,11 +1,19 @@
-"""`swarm doctor`: an operator asks the leader, which asks every node for what it measures."""
+"""Messages for `swarm doctor`: an operator asks the leader, which collects measurements from every node."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
 from swarm.model.ids import NodeId, NodeNumber
-from swarm.plan.doctor.facts import Door, Finding, NameOnNetwork, NodeFacts, Partner, ServiceFacts, WayFacts
+from swarm.plan.doctor.facts import (
+    ConnectivityFacts,
+    Finding,
+    NodeFacts,
+    ProbeEndpoint,
+    ProbePeer,
+    ServiceDnsName,
+    ServiceFacts,
+)
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.wire.registry import ANYONE, MANAGERS, OPERATORS, At, Lane, wire_message
 
@@ -13,96 +21,106 @@ from swarm.wire.registry import ANYONE, MANAGERS, OPERATORS, At, Lane, wire_mess
 @wire_message("examiner.examine", to="examiner", at=At.NODE, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class ExamineNode(Request[NodeFacts]):
-    """Measure the receiving node. The leader asks for it, and without one the command itself."""
+    """Run the `swarm doctor` checks on the receiving node. The leader sends this request; if there is no leader, the
+    command sends it directly.
+    """
 
 
 @wire_message("examiner.try_ways", to="examiner", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
 @frozen
-class TryWays(Request[WayFacts]):
-    """Try the ways to these nodes. Packets go only to addresses that follow from the numbers of nodes."""
+class ProbeConnectivity(Request[ConnectivityFacts]):
+    """Probe the network paths to these nodes. Packets are only sent to addresses derived from node numbers."""
 
     me: NodeNumber
     """The receiving node's number."""
-    partners: tuple[Partner, ...]
+    partners: tuple[ProbePeer, ...]
 
 
 @wire_message("examiner.relay", to="examiner", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class RelayExamination(Request[NodeFacts]):
-    """`ExamineNode` to a node that is connected to the receiving manager. NOT_FOUND: it is not connected there."""
+    """Forward `ExamineNode` to a node connected to the receiving manager. Fails with NOT_FOUND if it is not connected
+    there.
+    """
 
     node_id: NodeId
 
 
 @wire_message("examiner.relay_ways", to="examiner", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
 @frozen
-class RelayWays(Request[WayFacts]):
-    """The same for `TryWays`."""
+class RelayConnectivityProbe(Request[ConnectivityFacts]):
+    """Forward `ProbeConnectivity` to a node connected to the receiving manager."""
 
     node_id: NodeId
-    request: TryWays
+    request: ProbeConnectivity
 
 
 @wire_message("examiner.try_services", to="examiner", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
 @frozen
-class TryServices(Request[ServiceFacts]):
-    """Use services as their clients do: connect to published ports through other nodes, look up names from the place of a
-    container, and ask the registries for images. All of it was taken from the managers' store."""
+class ProbeServices(Request[ServiceFacts]):
+    """Probe services the way their clients use them.
 
-    doors: tuple[Door, ...] = ()
-    names: tuple[NameOnNetwork, ...] = ()
+    The node connects to published ports through other nodes, resolves names as a container would, and queries
+    registries for images. All targets come from the managers' store.
+    """
+
+    doors: tuple[ProbeEndpoint, ...] = ()
+    names: tuple[ServiceDnsName, ...] = ()
     images: tuple[str, ...] = ()
 
 
 @wire_message("examiner.relay_services", to="examiner", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
 @frozen
-class RelayServices(Request[ServiceFacts]):
-    """`TryServices` to a node that is connected to the receiving manager."""
+class RelayServiceProbe(Request[ServiceFacts]):
+    """Forward `ProbeServices` to a node connected to the receiving manager."""
 
     node_id: NodeId
-    request: TryServices
+    request: ProbeServices
 
 
 @wire_message("examiner.waits_for_key", to="examiner", at=At.MANAGER, roles=ANYONE)
 @frozen
-class WaitsForKey(Message):
-    """The sender is this manager, and is locked. Its certificate's key is sealed, so it cannot prove that. The message only
-    decides what `swarm doctor` says about a manager that does not answer."""
+class ReportManagerLocked(Message):
+    """Report that the sender is the given manager and is locked.
+
+    The sender cannot prove its identity, because its certificate's key is sealed. The message therefore only affects
+    what `swarm doctor` says about an unresponsive manager.
+    """
 
     node_id: NodeId
 
 
 @frozen
-class Examination:
-    """The progress of an examination. The last item has its result."""
+class ExaminationProgress:
+    """The progress of a `swarm doctor` run. The last item contains the findings."""
 
     answered: int
-    """Nodes that were examined, or could not be."""
+    """The number of nodes whose examination has finished or failed."""
     nodes: int
-    """0 while another operator's examination is under way."""
+    """The total number of nodes, or 0 while another operator's examination is in progress."""
     findings: tuple[Finding, ...] = ()
-    """Those of the cluster first, then by node."""
+    """The findings: cluster-wide ones first, then by node."""
     is_done: bool = False
     pairs_tried: int = 0
-    """Pairs of nodes between which the way was tried."""
+    """The number of node pairs whose connectivity was probed."""
     pairs: int = 0
-    """All pairs between which there are ways for containers or published ports."""
+    """The total number of node pairs that have a network path for containers or published ports."""
     ports_tried: int = 0
-    """Published ports that were connected to, each through all nodes."""
+    """The number of published ports that were probed, each through all nodes."""
     names_tried: int = 0
-    """Names of services that were looked up, from the places of containers."""
+    """The number of service names that were resolved as a container would resolve them."""
     write_s: float = 0.0
-    """How long a write to the managers' log took; 0 if there was none."""
+    """Seconds that a write to the Raft log took, or 0 if no write was made."""
 
 
 @wire_message("doctor.examine", to="doctor", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
-class ExamineCluster(Subscribe[Examination]):
+class ExamineCluster(Subscribe[ExaminationProgress]):
     """Examine all nodes and the cluster, or only one node."""
 
     node: str = ""
-    """Its name or id."""
+    """The name or ID of the only node to examine. Empty means all nodes."""
     all_pairs: bool = False
-    """Try the ways between all pairs, also in large clusters."""
+    """Whether to probe all node pairs, even in a large cluster."""
     images: bool = False
-    """Have each node ask the registries for the services' images. Registries count that as pulls."""
+    """Whether each node queries the registries for the services' images. Registries count these queries as pulls."""

@@ -1,4 +1,4 @@
-"""`swarm drill`: one machine stands still for a while, and another manager measures what becomes of the cluster."""
+"""Messages for `swarm drill`: one node is frozen for a while, and another manager measures the effect on the cluster."""
 
 from __future__ import annotations
 
@@ -13,30 +13,35 @@ from swarm.wire.registry import MANAGERS, OPERATORS, At, wire_message
 @wire_message("drills.start", to="drills", at=At.MANAGER, roles=OPERATORS)
 @frozen
 class StartDrill(Request[str]):
-    """Have a machine stand still. Answers with the drill's id. PRECONDITION: something is missing already, the managers would
-    have no majority, or data would be lost."""
+    """Start a drill that freezes a node, and return the drill's ID.
+
+    Fails with PRECONDITION if the cluster is already degraded, the managers would lose their quorum, or data would be
+    lost.
+    """
 
     node_id: NodeId
     seconds: float
     is_tried: bool = False
-    """Only say whether it could begin."""
+    """Whether this is a dry run, which only checks that the drill could start."""
     accepts_data_loss: bool = False
-    """Begin even if a service would continue on older or empty data."""
+    """Whether to start even if a service would continue with stale or empty data."""
 
 
 @wire_message("drills.report", to="drills", at=At.MANAGER, roles=OPERATORS)
 @frozen
 class GetDrill(Request[DrillReport]):
-    """What was measured so far. NOT_FOUND: no manager that answers knows the drill."""
+    """Get a drill's measurements so far. Fails with NOT_FOUND if no reachable manager knows the drill."""
 
     id: str
 
 
 @wire_message("drills.stand_still", to="drills", at=At.NODE, roles=MANAGERS)
 @frozen
-class StandStill(Request[None]):
-    """Stand still in a moment, with all tasks, and go on by itself. NOT_FOUND: the node is neither this one nor connected
-    here."""
+class FreezeNode(Request[None]):
+    """Freeze a node and all its tasks after a short delay. The node resumes by itself after `seconds`.
+
+    Fails with NOT_FOUND if the node is neither the receiver nor connected to it.
+    """
 
     node_id: NodeId
     seconds: float

@@ -1,4 +1,4 @@
-"""The cluster's events, as `swarm events` shows them."""
+"""Messages for `swarm events`, which streams the cluster's events."""
 
 from __future__ import annotations
 
@@ -11,27 +11,29 @@ from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
 
 @frozen
-class EventsSeen:
-    """The next events, in order."""
+class EventBatch:
+    """A batch of cluster events, in order."""
 
     events: tuple[ClusterEvent, ...]
     missed: bool = False
-    """Events before the first of these, and after what the reader has, are no longer kept."""
+    """Whether events between the reader's position and this batch are no longer retained."""
     index: int = 0
-    """The entry up to which the reader now has everything, also if none of it had events; 0 while more follow."""
+    """The Raft log index up to which the reader now has all events, even if there were none. It is 0 while more batches
+    follow.
+    """
     number: int = 0
-    """The last event within that entry."""
+    """The number of the last event within the log entry at `index`."""
 
 
 @wire_message("control.events", to="control", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
-class FollowEvents(Subscribe[EventsSeen]):
-    """Events after a position, or since a time, or only new ones; then each new one, until the caller ends the stream."""
+class FollowEvents(Subscribe[EventBatch]):
+    """Stream cluster events until the caller cancels, starting after a position, at a time, or from now."""
 
     after_index: int | None = None
-    """The entry of the last event that the caller has."""
+    """The log index of the last event that the caller has received."""
     after_number: int = 0
-    """Its number within the entry."""
+    """The number of the caller's last event within its log entry."""
     since: Instant | None = None
     until: Instant | None = None
-    """The stream ends at this time."""
+    """The time at which the stream ends."""

@@ -1,8 +1,8 @@
-"""Programs that users run inside of tasks, and files that they copy: the way there is one stream down and one up.
+"""Messages for running exec processes in tasks and for copying files, with one stream in each direction.
 
-Whoever wants a program subscribes to its output, and names a session. Whoever runs it, or passes it on, subscribes to the
-input of that session at the other end of the same link. So both directions have credit, and each end notices when the other has
-gone.
+The requester subscribes to the output and names a session. The node that runs or relays the process subscribes to that
+session's input over the same link. Both directions therefore have flow control, and each end notices when the other
+disconnects.
 """
 
 from __future__ import annotations
@@ -11,17 +11,17 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
-from swarm.executors.exec import Copy, FileStat, Program
+from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.union_tags import union_tag
 from swarm.runtime.message import Request, Subscribe
-from swarm.wire.registry import MANAGERS, NODES, OPERATORS, PEOPLE, At, Lane, wire_message
+from swarm.wire.registry import MANAGERS, NODES, OPERATORS, USERS, At, Lane, wire_message
 
 
 @union_tag("FindFile")
 @frozen
 class FindFile:
-    """Ask what a path of a task leads to. Its answer is the output's `found`."""
+    """Look up a path inside a task. The result is returned in the output's `found` field."""
 
     path: str
 
@@ -29,78 +29,85 @@ class FindFile:
 @union_tag("EngineConnection")
 @frozen
 class EngineConnection:
-    """A connection to the node's container engine. Its bytes are input and output."""
+    """A request for a connection to the node's container engine, whose bytes are carried as input and output."""
 
 
-Wanted: TypeAlias = Program | Copy | FindFile | EngineConnection
+ExecOperation: TypeAlias = ExecSpec | FileCopySpec | FindFile | EngineConnection
 
 
 @frozen
-class ProgramInput:
-    """A part of the input, its end, another size of the terminal, or a signal."""
+class ExecInput:
+    """An input event for an exec process: data, end of input, a terminal resize or a signal."""
 
     data: bytes = field(default=b"", repr=False)
     is_end: bool = False
-    """No more data follows. Signals may."""
+    """Whether this is the end of the input data. Signals may still follow."""
     rows: int = 0
     columns: int = 0
     signal: str = ""
-    """Its name, such as `SIGINT`."""
+    """The name of the signal to send, such as `SIGINT`."""
 
 
 @frozen
-class ProgramOutput:
-    """A part of the output, or the end. The first one is empty, and says that the program runs."""
+class ExecOutput:
+    """A chunk of an exec process's output, or its exit code. The first item is empty and signals that the process has
+    started.
+    """
 
     data: bytes = field(default=b"", repr=False)
     is_error: bool = False
     exit_code: int | None = None
-    """How the program ended. Nothing follows."""
+    """The exit code of the process. Set only in the last item."""
     found: FileStat | None = None
     is_direct: bool = False
-    """The reader has the program's terminal itself, under the name that it gave."""
+    """Whether the process's terminal was passed directly to the client, over the socket that the client named in `inbox`."""
 
 
 @wire_message("exec.input", to="exec", at=At.NODE, roles=NODES, lane=Lane.BULK)
 @frozen
-class ReadInput(Subscribe[ProgramInput]):
-    """The input of a session that the receiver began. Its end ends the program."""
+class ReadExecInput(Subscribe[ExecInput]):
+    """Stream the input of an exec session that the receiver started. When the stream ends, the process is terminated."""
 
     session: str
 
 
-@wire_message("exec.run", to="exec", at=At.NODE, roles=OPERATORS | PEOPLE, lane=Lane.BULK)
+@wire_message("exec.run", to="exec", at=At.NODE, roles=OPERATORS | USERS, lane=Lane.BULK)
 @frozen
-class RunProgram(Subscribe[ProgramOutput]):
-    """Run a program in a task: one of a service, that of a slot, or the one with this id. NOT_FOUND, or PRECONDITION when
-    none runs."""
+class RunExec(Subscribe[ExecOutput]):
+    """Run an exec process in a task, identified by service, slot or task ID.
+
+    Fails with NOT_FOUND if nothing matches, and with PRECONDITION if no matching task is running.
+    """
 
     who: str
-    wanted: Wanted
+    wanted: ExecOperation
     session: str
     inbox: str = ""
-    """Where the caller takes the program's terminal, if that is on the caller's machine (`ports/network/descriptors.py`). A key
-    then comes back three times as fast as over these streams."""
+    """The socket on which the caller accepts the process's terminal, if the task is on the caller's host. See
+    `ports/network/descriptors.py`.
+
+    With direct access to the terminal, keystrokes echo three times as fast as over the exec streams.
+    """
 
 
 @wire_message("exec.run_there", to="exec", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
 @frozen
-class RunThere(Subscribe[ProgramOutput]):
-    """Run a program in a task of this node, or of one that is connected here. NOT_FOUND: neither."""
+class RunExecOnNode(Subscribe[ExecOutput]):
+    """Run an exec process in a task on this node or on a node connected to it. Fails with NOT_FOUND for any other node."""
 
     node_id: NodeId
     task_id: TaskId
-    """Empty for what concerns no task."""
-    wanted: Wanted
+    """The target task. Empty for operations that do not involve a task."""
+    wanted: ExecOperation
     session: str
 
 
 @wire_message("control.note_program", to="control", at=At.LEADER, roles=MANAGERS)
 @frozen
-class NoteProgram(Request[None]):
-    """Record that an operator of the calling node, or somebody elsewhere, runs a program in a task."""
+class RecordExec(Request[None]):
+    """Record that an operator of the calling node, or a remote user, is running an exec process in a task."""
 
     task_id: TaskId
     text: str
     person: str = ""
-    """Who that is, unless it is an operator of that node."""
+    """The name of the user. Empty for an operator of the calling node."""

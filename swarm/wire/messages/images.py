@@ -1,4 +1,4 @@
-"""Images without a registry: nodes learn from the leader who has one, and operators handle them."""
+"""Messages for distributing images without a registry: nodes ask the leader who has an image, and operators manage images."""
 
 from __future__ import annotations
 
@@ -16,29 +16,31 @@ class ImageHolder:
 
     name: str
     address: str
-    """host:port at which other nodes get it."""
+    """The host:port from which other nodes fetch the image."""
     is_ready: bool = True
 
 
 @frozen
 class ImageHolders:
-    """Who has an image, those that answer first."""
+    """The nodes that have an image, with responsive nodes first."""
 
     holders: tuple[ImageHolder, ...]
     host: str
-    """The address at which other nodes reach the node that asked."""
+    """The address at which other nodes reach the requesting node."""
     is_yours: bool = False
-    """The node that asked has it, too."""
+    """Whether the requesting node has the image too."""
     offered_name: str = ""
-    """A name under which the image was offered, if the requested name is not one of them."""
+    """A name under which the image was offered to other nodes. Set only if the image was not offered under the
+    requested name.
+    """
     may_assign_name: bool = True
-    """Whether the node may point the requested name at the image."""
+    """Whether the requesting node may tag the image with the requested name."""
 
 
 @wire_message("images.find", to="images", at=At.LEADER, roles=NODES)
 @frozen
 class FindImage(Request[ImageHolders]):
-    """Find the nodes that have an image. Only a node that knows its digest can ask, from a task of its own."""
+    """Find the nodes that have an image. A node can only ask for a digest that it knows from one of its own tasks."""
 
     digest: str
     name: str = ""
@@ -47,12 +49,14 @@ class FindImage(Request[ImageHolders]):
 
 @frozen
 class ImageSurvey:
-    """What a node may do with its images."""
+    """The leader's decision on which of a node's images to keep and which may be deleted."""
 
     needed: tuple[str, ...]
-    """Digests that a revision needs."""
+    """The digests that a stored revision needs."""
     may_go: tuple[str, ...]
-    """Those of the `unused` ones that it may delete, within `needs.GRANT_S`."""
+    """The digests, out of those reported as `unused`, that the node may delete within the next `needs.IMAGE_DELETION_GRANT_TTL_S`
+    seconds.
+    """
 
 
 @wire_message("images.survey", to="images", at=At.LEADER, roles=NODES)
@@ -65,33 +69,33 @@ class SurveyImages(Request[ImageSurvey]):
 
 
 @frozen
-class ImageOrder:
-    """What a node has to do with its images."""
+class ImageInstructions:
+    """The leader's instructions to a node about its images."""
 
     bring: tuple[str, ...] = ()
-    """Names with digests, to get from other nodes."""
+    """The images to fetch from other nodes, as names with digests."""
     forget: tuple[str, ...] = ()
-    """Digests that no revision needs."""
+    """The digests that no revision needs."""
     clean: bool = False
-    """Delete everything that may go."""
+    """Whether to delete every image that is eligible for deletion."""
     ticket: int = 0
-    """Report with this number which other images of the engine nobody uses."""
+    """The request number that the node must include in `ReportUnusedImages`."""
     clean_all: bool = False
-    """Delete these, too."""
+    """Whether to also delete unused images that were not distributed between nodes."""
     removed_nodes: tuple[str, ...] = ()
-    """The IDs of all removed nodes, which the transfer port has to refuse. Empty if the list has not changed."""
+    """The IDs of all removed nodes, which the transfer port must reject. Empty if the list has not changed."""
 
 
 @wire_message("images.follow", to="images", at=At.LEADER, roles=NODES)
 @frozen
-class FollowImageOrders(Subscribe[ImageOrder]):
-    """Receive the orders for the calling node."""
+class FollowImageInstructions(Subscribe[ImageInstructions]):
+    """Stream the image instructions for the calling node."""
 
 
 @wire_message("images.trouble", to="images", at=At.LEADER, roles=NODES)
 @frozen
-class ReportImageTrouble(Request[None]):
-    """An image that was ordered does not come, and why."""
+class ReportImageError(Request[None]):
+    """Report why the calling node cannot fetch an image that it was told to fetch."""
 
     digest: str
     text: str
@@ -100,14 +104,14 @@ class ReportImageTrouble(Request[None]):
 @wire_message("images.needed", to="images", at=At.LEADER, roles=NODES)
 @frozen
 class FindNeededImages(Request[tuple[str, ...]]):
-    """Find out which names, ids and digests of an engine's images a stored revision names."""
+    """Find which of these image names, IDs and digests are referenced by a stored revision."""
 
     references: tuple[str, ...]
 
 
 @frozen
-class LoginAnswer:
-    """The cluster's login for a registry; without a username if there is none."""
+class RegistryLoginReply:
+    """The cluster's credentials for a registry. The username is empty if there are none."""
 
     username: str = ""
     password: str = field(default="", repr=False)
@@ -116,8 +120,10 @@ class LoginAnswer:
 
 @wire_message("images.login", to="images", at=At.LEADER, roles=NODES)
 @frozen
-class GetRegistryLogin(Request[LoginAnswer]):
-    """Get the login for a registry from which the calling node pulls. DENIED: none of its tasks needs it."""
+class GetRegistryLogin(Request[RegistryLoginReply]):
+    """Get the credentials for a registry that the calling node pulls from. Fails with DENIED if none of its tasks needs
+    them.
+    """
 
     host: str
 
@@ -125,29 +131,29 @@ class GetRegistryLogin(Request[LoginAnswer]):
 # --- for operators -------------------------------------------------------------------------------------------------
 @frozen
 class ImageView:
-    """An image that other nodes can get from one."""
+    """An image that nodes can fetch from each other."""
 
     name: str
     digest: str
     size_bytes: int
     nodes: tuple[str, ...]
-    """Names of those that have it."""
+    """The names of the nodes that have the image."""
     services: tuple[str, ...] = ()
-    """Those whose stored revisions need it, as in `web 3, 2`, newest first."""
+    """The services and stored revisions that need the image, newest revision first, as in `web 3, 2`."""
     trouble: tuple[str, ...] = ()
-    """Nodes that should get it and cannot, each with the reason."""
+    """The nodes that failed to fetch the image, each with its error message."""
 
 
 @wire_message("images.list", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListImages(Request[tuple[ImageView, ...]]):
-    """All images that a node can give to others, by name."""
+    """List all images that a node can serve to other nodes, sorted by name."""
 
 
 @wire_message("images.spread", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
 class SpreadImage(Request[tuple[str, ...]]):
-    """Have nodes get an image: those that are named, or all that can run it. Answers with their names at once."""
+    """Distribute an image to the named nodes, or to all nodes that can run it. Replies immediately with their names."""
 
     digest: str
     nodes: tuple[str, ...] = ()
@@ -156,14 +162,17 @@ class SpreadImage(Request[tuple[str, ...]]):
 @wire_message("images.remove", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveImages(Request[tuple[ImageView, ...]]):
-    """Delete images on all nodes that got them, or none. PRECONDITION lists the services that need one."""
+    """Delete images from all nodes that fetched them, all or nothing.
+
+    Fails with PRECONDITION, listing the services, if any service still needs one of the images.
+    """
 
     images: tuple[str, ...]
-    """Names, or the beginnings of digests."""
+    """The image names or digest prefixes."""
 
 
 @frozen
-class Prunable:
+class PrunableImage:
     """An image that a node can delete."""
 
     node: str
@@ -174,8 +183,8 @@ class Prunable:
 
 @wire_message("images.prune", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
-class PruneImages(Request[tuple[Prunable, ...]]):
-    """Have nodes delete what nothing needs. Answers with the images at once."""
+class PruneImages(Request[tuple[PrunableImage, ...]]):
+    """Make nodes delete the images that nothing needs. Replies immediately with the list of images."""
 
     plan_only: bool = False
 
@@ -183,25 +192,27 @@ class PruneImages(Request[tuple[Prunable, ...]]):
 @wire_message("images.unused", to="images", at=At.LEADER, roles=NODES)
 @frozen
 class ReportUnusedImages(Request[None]):
-    """Which images of the calling node's engine nobody uses, besides those that nodes pass to each other."""
+    """Report the unused images in the calling node's engine, apart from those that nodes distribute to each other."""
 
     ticket: int
-    images: tuple[Prunable, ...]
+    images: tuple[PrunableImage, ...]
 
 
 @frozen
-class Unused:
-    """The images that nodes can delete, and the names of nodes that have not said it."""
+class UnusedImages:
+    """The images that nodes can delete, and the names of the nodes that did not report."""
 
-    images: tuple[Prunable, ...]
+    images: tuple[PrunableImage, ...]
     silent: tuple[str, ...] = ()
 
 
 @wire_message("images.prune_all", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
-class PruneAllImages(Request[Unused]):
-    """Have nodes delete every image of their engines that no container uses and no revision needs. Answers once all have said
-    which."""
+class PruneAllImages(Request[UnusedImages]):
+    """Make nodes delete every image in their engines that no container uses and no revision needs.
+
+    Replies once all nodes have reported those images.
+    """
 
     plan_only: bool = False
 
@@ -209,28 +220,29 @@ class PruneAllImages(Request[Unused]):
 @wire_message("images.renew_login", to="images", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RenewRegistryLogin(Request[None]):
-    """Run the command of a registry's login now, on the leader. PRECONDITION: its error."""
+    """Run a registry's login command on the leader now. Fails with PRECONDITION, giving the command's error."""
 
     host: str
 
 
-# --- on this machine -----------------------------------------------------------------------------------------------
+# --- local requests ------------------------------------------------------------------------------------------------
 @frozen
 class OfferProgress:
-    """The progress in words, then the image."""
+    """A progress message for `OfferImage`. The last item identifies the image."""
 
     text: str = ""
     digest: str = ""
-    """Of its manifest. Set in the last item."""
+    """The digest of the image's manifest. Set only in the last item."""
     size_bytes: int = 0
 
 
 @wire_message("images.offer", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
 @frozen
 class OfferImage(Subscribe[OfferProgress]):
-    """Let other nodes get an image of this machine's engine. The stream ends when the leader knows of it.
+    """Make an image in the local engine available to other nodes. The stream ends once the leader knows about it.
 
-    NOT_FOUND: the engine does not have it. PRECONDITION: this node has no engine that can give images.
+    Fails with NOT_FOUND if the engine does not have the image, and with PRECONDITION if this node has no engine that
+    can export images.
     """
 
     image: str
@@ -238,20 +250,22 @@ class OfferImage(Subscribe[OfferProgress]):
 
 @frozen
 class ImageOrigin:
-    """Where an image of this machine comes from."""
+    """The origin of a local image."""
 
     is_built: bool | None
-    """Whether it was built here. None if the engine does not tell."""
+    """Whether the image was built on this host, or None if the engine does not report it."""
     digests: tuple[str, ...] = ()
-    """Those that registries know it by."""
+    """The image's registry digests."""
     offered: str = ""
-    """The digest by which other nodes can get it already."""
+    """The digest under which the image is already offered to other nodes."""
 
 
 @wire_message("images.resolve", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
 @frozen
 class ResolveImage(Request[str]):
-    """The digest of an image in its registry, for the cluster's login. Refused if there is no login, or no such image."""
+    """Resolve an image to its registry digest with the cluster's credentials. Fails if there are no credentials or no
+    such image.
+    """
 
     image: str
 
@@ -259,6 +273,6 @@ class ResolveImage(Request[str]):
 @wire_message("images.origin", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
 @frozen
 class GetImageOrigin(Request[ImageOrigin]):
-    """Find out whether an image was built on this machine. Refused like `OfferImage`."""
+    """Find out whether an image was built on this host. Fails in the same cases as `OfferImage`."""
 
     image: str

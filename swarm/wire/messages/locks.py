@@ -1,4 +1,4 @@
-"""The lock of the managers' disks: its key, and the call that opens a manager."""
+"""Messages for autolock: getting the unlock key, and unlocking a manager."""
 
 from __future__ import annotations
 
@@ -12,19 +12,21 @@ from swarm.wire.registry import LOCAL_ONLY, OPERATORS, At, wire_message
 @wire_message("control.unlock_key", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class GetUnlockKey(Request[UnlockKeyView]):
-    """The key that a locked manager asks for after its next restart.
+    """Get the key that a locked manager will require after its next restart.
 
-    `rotate` replaces it. PRECONDITION: managers are not locked.
+    `rotate` replaces the key. Fails with PRECONDITION if autolock is disabled.
     """
 
     rotate: bool = False
     stale: bool = False
-    """Show the key that this manager knows. Without it, the last manager that runs could not open the others."""
+    """Whether to return this manager's local copy of the key instead of asking the leader. This lets the last running
+    manager, which has no quorum, provide the key that unlocks the others.
+    """
 
 
 @wire_message("node.unlock", to="node", at=At.NODE, roles=LOCAL_ONLY)
 @frozen
 class UnlockNode(Request[None]):
-    """Open this manager, which waits for the key. DENIED: it is another key. PRECONDITION: it is not locked."""
+    """Unlock this manager. Fails with DENIED if the key is wrong, and with PRECONDITION if the manager is not locked."""
 
     key: str = field(repr=False)

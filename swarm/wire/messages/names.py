@@ -1,4 +1,4 @@
-"""Names of what is there, for shells that complete a command."""
+"""Messages that list object names for shell completion."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 @wire_message("control.names", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class GetNames(Request[tuple[str, ...]]):
-    """The names that a shell completes, sorted."""
+    """Get the sorted names of one kind of object, for shell completion."""
 
     what: str
-    """`service`, `stack`, `node`, `task`, `network`, `secret` or `config`."""
+    """The kind of object: `service`, `stack`, `node`, `task`, `network`, `volume`, `secret` or `config`."""
     stale: bool = False
-    """Any manager may answer from its own state."""
+    """Whether any manager may reply from its own, possibly stale, state."""

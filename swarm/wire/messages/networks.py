@@ -1,6 +1,6 @@
-"""Networks of the cluster, as operators handle them: created, inspected and removed, never changed.
+"""Operator requests for cluster networks, which can be created, inspected and removed, but never changed.
 
-`name` always is a network's name. Services list the networks of their containers in their own spec.
+`name` is always a network name. Services list their containers' networks in their own spec.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 
 
 @frozen
-class NetworkCreated:
+class CreateNetworkResult:
     """A new network, and warnings about its subnet."""
 
     network: Network
@@ -28,32 +28,32 @@ class NetworkCreated:
 
 @wire_message("networks.create", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class CreateNetwork(Request[NetworkCreated]):
-    """Create a network. EXISTS: the name is taken. INVALID: what is wrong with the name or subnet."""
+class CreateNetwork(Request[CreateNetworkResult]):
+    """Create a network. Fails with EXISTS if the name is taken, and with INVALID if the name or subnet is invalid."""
 
     name: str
     subnet: str = ""
-    """IPv4. Empty: the first free one."""
+    """The IPv4 subnet. Empty means the first free one."""
     labels: Labels = field(factory=dict)
     is_internal: bool = False
     mtu: int = 0
     is_encrypted: bool = False
     is_attachable: bool = False
-    """See `Network`."""
+    """Whether standalone containers may attach; see `Network`."""
     has_ipv6: bool = False
     subnet_ipv6: str = ""
-    """Empty: one of the cluster's own prefix."""
+    """The IPv6 subnet. Empty means one from the cluster's own prefix."""
 
     @classmethod
-    def of(cls, spec: NetworkSpec) -> CreateNetwork:
-        """The request for this network."""
+    def from_spec(cls, spec: NetworkSpec) -> CreateNetwork:
+        """Build the request that creates a network with this spec."""
         return cls(**asdict(spec, recurse=False))
 
 
 @wire_message("networks.list", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListNetworks(Request[tuple[NetworkView, ...]]):
-    """All networks, in order of creation."""
+    """List all networks, in order of creation."""
 
     stale: bool = False
 
@@ -69,6 +69,8 @@ class InspectNetwork(Request[NetworkDetails]):
 @wire_message("networks.remove", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveNetworks(Request[tuple[Network, ...]]):
-    """Remove all these networks, or none. PRECONDITION lists all services that still use one."""
+    """Remove these networks, all or nothing. Fails with PRECONDITION, listing the services, if any service still uses
+    one of the networks.
+    """
 
     names: tuple[str, ...]

@@ -1,4 +1,4 @@
-"""Calls that a node answers about itself: those of the local socket, and those of managers to its agent."""
+"""Requests that a node answers about itself, sent over the local socket or by managers to its agent."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class MemberView:
     match_index: int = 0
     learner: bool = False
     problem: str = ""
-    """Why the answering manager cannot reach the member; empty if it can."""
+    """The reason the replying manager cannot reach the member. Empty if the member is reachable."""
 
 
 @frozen
@@ -35,7 +35,7 @@ class NodeStatusView:
     hostname: str
     role: str
     state: str
-    """`ready`, or what the node waits for, in words."""
+    """The node's state: `ready`, or a description of what the node is waiting for."""
     pid: int
     state_dir: str
     listen_address: str
@@ -45,7 +45,7 @@ class NodeStatusView:
     certificate_expires_at: Instant
     tasks_running: int
     leader: NodeId = NodeId("")
-    """Known to managers only."""
+    """The ID of the leader. Only managers know it."""
     term: int = 0
     commit_index: int = 0
     applied_index: int = 0
@@ -53,19 +53,19 @@ class NodeStatusView:
     notes: tuple[str, ...] = ()
     """Warnings for operators, such as a disk that accepts no writes, or discarded logs of other members."""
     last_index: int = 0
-    """Index of a manager's last log entry, committed or not.
+    """The index of a manager's last log entry, whether committed or not.
 
-    Of two survivors, the one with the higher (term, index) has more.
+    Of two surviving managers, the one with the higher (term, index) has the more complete log.
     """
     last_term: int = 0
     registered_through: NodeId = NodeId("")
     """The manager that this node is connected to, which need not be the leader. Empty while there is none."""
     has_lost: bool = False
-    """A manager whose log lacks writes that it had acknowledged. It does not vote until it has them again."""
+    """Whether this manager's log is missing writes that it acknowledged. It does not vote until it has recovered them."""
     http_address: str = ""
-    """host:port at which this node serves its metrics and pages; empty when it has no port for them."""
+    """The host:port on which this node serves metrics and web pages. Empty if it has no HTTP port."""
     is_locked: bool = False
-    """A manager that waits for its unlock key, and does nothing else."""
+    """Whether this is a locked manager, which does nothing until it gets its unlock key."""
 
 
 @wire_message("node.status", to="node", at=At.NODE, roles=ANYONE)
@@ -77,12 +77,12 @@ class GetNodeStatus(Request[NodeStatusView]):
 @wire_message("node.stop", to="node", at=At.NODE, roles=LOCAL_ONLY)
 @frozen
 class StopNode(Request[None]):
-    """Stop the daemon in order; tasks keep running. Answered before it stops."""
+    """Shut the daemon down cleanly; tasks keep running. The reply is sent before the daemon stops."""
 
 
 @frozen
 class LeaveProgress:
-    """One step of leaving, in words."""
+    """A description of one step of leaving the cluster."""
 
     text: str
     done: bool = False
@@ -91,9 +91,10 @@ class LeaveProgress:
 @wire_message("agent.check_leave", to="agent", at=At.NODE, roles=LOCAL_ONLY)
 @frozen
 class CheckLeave(Request[tuple[str, ...]]):
-    """Ask which data the cluster would lose if this node left. UNAVAILABLE: no manager can be reached.
+    """Check which data the cluster would lose if this node left. Fails with UNAVAILABLE if no manager is reachable.
 
-    This is not a flag of `LeaveCluster`, because an older daemon would ignore the flag and leave.
+    This is a separate request rather than a flag of `LeaveCluster`, because an older daemon would ignore the flag and
+    leave.
     """
 
 
@@ -102,7 +103,7 @@ class CheckLeave(Request[tuple[str, ...]]):
 class LeaveCluster(Subscribe[LeaveProgress]):
     """Stop this node's tasks, remove it from the cluster and erase its state.
 
-    Without `force`, refused for the last manager, and when no other manager can be reached.
+    Without `force`, the request is rejected on the last manager, or if no other manager is reachable.
     """
 
     force: bool = False
@@ -110,7 +111,9 @@ class LeaveCluster(Subscribe[LeaveProgress]):
 
 @frozen
 class TaskLogLine:
-    """A line of a task's output. With `joined`, several lines or a piece of one; see `LogLine`."""
+    """A line of a task's output. If the reader requested `joined`, an item may hold several lines or a piece of one
+    line; see `LogLine`.
+    """
 
     task_id: TaskId
     node_id: NodeId
@@ -121,7 +124,7 @@ class TaskLogLine:
     gap: str = ""
 
     @property
-    def is_sign(self) -> bool:
+    def is_backlog_end(self) -> bool:
         """Whether this item only marks the end of the output that existed when the reader connected."""
         return self.ending is LineEnd.PIECE and not self.data
 
@@ -129,7 +132,7 @@ class TaskLogLine:
 @wire_message("agent.logs", to="agent", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class ReadLogs(Subscribe[TaskLogLine]):
-    """The output of these tasks of this node. Unknown tasks are ignored."""
+    """Stream the logs of these tasks on this node. Unknown tasks are ignored."""
 
     task_ids: tuple[TaskId, ...]
     options: LogOptions
@@ -138,7 +141,7 @@ class ReadLogs(Subscribe[TaskLogLine]):
 @wire_message("log_relay.read", to="log_relay", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class RelayLogs(Subscribe[TaskLogLine]):
-    """`ReadLogs` to a node that is connected to the receiving manager. NOT_FOUND: it is not connected there."""
+    """Forward `ReadLogs` to a node connected to the receiving manager. Fails with NOT_FOUND if it is not connected there."""
 
     node_id: NodeId
     request: ReadLogs

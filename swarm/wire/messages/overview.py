@@ -1,4 +1,4 @@
-"""The whole cluster as a stream of changes, for programs that keep a picture of it: `swarm ui` and `swarm top`."""
+"""Streams the whole cluster state as deltas, for clients that mirror it: `swarm ui` and `swarm top`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
 @frozen
 class ClusterChanges:
-    """What is new or different since the last item. An entry replaces the one with its id."""
+    """The objects that were added or changed since the previous item. Each replaces the object with the same ID."""
 
     nodes: tuple[NodeView, ...] = ()
     services: tuple[ServiceView, ...] = ()
@@ -23,20 +23,20 @@ class ClusterChanges:
     gone: tuple[str, ...] = ()
     """IDs of removed nodes, services and tasks."""
     begins: bool = False
-    """Everything that was sent before is void: the whole state follows."""
+    """Whether this item starts a full snapshot, which replaces everything sent before."""
     more: bool = False
-    """The next item continues this one. A reader shows them together."""
+    """Whether the next item continues this one. A reader should display them together."""
     events: tuple[ClusterEvent, ...] = ()
-    """What has happened, in order. An item that begins has earlier events, as far as they are known."""
+    """The new events, in order. An item that starts a snapshot includes the earlier events that are still known."""
     now: Instant = NEVER
-    """The leader's clock, to which all times refer."""
+    """The current time on the leader's clock, which all timestamps refer to."""
     failing: tuple[str, ...] = ()
-    """IDs of those services whose tasks keep failing."""
+    """The IDs of the services whose tasks keep failing."""
     usages: tuple[TaskUsage, ...] = ()
-    """What tasks use, as measured since the last item."""
+    """The resource usage samples taken since the previous item."""
 
 
 @wire_message("control.cluster.watch", to="control", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class WatchCluster(Subscribe[ClusterChanges]):
-    """All nodes, services and tasks, then their changes, gathered for a moment. Ends when the leader changes."""
+    """Stream all nodes, services and tasks, then their changes in short batches. The stream ends when the leader changes."""

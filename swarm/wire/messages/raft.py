@@ -1,11 +1,11 @@
-"""Between Raft members: Raft's own messages, batched by the sender, and changes of membership."""
+"""Messages between Raft members: batches of Raft protocol messages, and membership changes."""
 
 from __future__ import annotations
 
 from attrs import field, frozen
 
 from swarm.model.ids import NodeId, RaftId
-from swarm.model.specs import FIRST_VERSION
+from swarm.model.specs import FIRST_PROTOCOL_VERSION
 from swarm.runtime.message import Message, Request
 from swarm.wire.registry import MANAGERS, At, Lane, wire_message
 
@@ -13,19 +13,19 @@ from swarm.wire.registry import MANAGERS, At, Lane, wire_message
 @wire_message("raft.messages", to="raft", at=At.MANAGER, roles=MANAGERS, lane=Lane.CONTROL, prompt=True)
 @frozen
 class RaftMessages(Message):
-    """Raft messages, in order, each encoded by `raft/codec.py`. They may be lost."""
+    """An ordered batch of Raft messages, each encoded by `raft/codec.py`. Delivery is not guaranteed."""
 
     to_member: RaftId
     payload: tuple[bytes, ...] = field(repr=False)
     sender: RaftId = RaftId(0)
     address: str = ""
-    """Where to reach the sender: a member that is far behind may not know every other one yet."""
+    """The sender's address, included because a member that is far behind may not know all other members yet."""
 
 
 @wire_message("raft.bulk", to="raft", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class RaftBulk(Message):
-    """Snapshot chunks, in the same form, on a lane of their own."""
+    """A batch of snapshot chunks, encoded like `RaftMessages` but sent on a separate lane."""
 
     to_member: RaftId
     payload: tuple[bytes, ...] = field(repr=False)
@@ -44,8 +44,8 @@ class RaftPeer:
 
 
 @frozen
-class JoinedRaft:
-    """The caller's own member number, and all members including the caller."""
+class JoinRaftResult:
+    """The caller's Raft ID, and all members including the caller."""
 
     raft_id: RaftId
     members: tuple[RaftPeer, ...]
@@ -53,30 +53,30 @@ class JoinedRaft:
 
 @wire_message("raft.join", to="membership", at=At.LEADER, roles=MANAGERS)
 @frozen
-class JoinRaft(Request[JoinedRaft]):
-    """Become a member at `address`, first as a learner. For an existing member, update the address.
+class JoinRaft(Request[JoinRaftResult]):
+    """Join the Raft group at `address`, initially as a learner. For an existing member, update the address.
 
-    An unspecified host is replaced by the caller's source address. PRECONDITION: the leader cannot reach the address,
-    or runs a newer version than a caller that is not a member yet.
+    An unspecified host is replaced by the caller's source address. Fails with PRECONDITION if the leader cannot reach
+    the address, or if the caller is not a member yet and runs an older version than the leader.
     """
 
     address: str
     raft_id: RaftId = RaftId(0)
-    """The caller's member number if it still has its log, else 0.
+    """The caller's Raft ID if it still has its log, otherwise 0.
 
-    With 0, an existing member of that node is removed first: a member that has forgotten its votes and acknowledgements
-    must not count under its old number.
+    With 0, any existing member for that node is removed first: a member that has lost its votes and acknowledgments
+    must not participate under its old ID.
     """
-    version: int = FIRST_VERSION
-    """The caller's `versions.VERSION`."""
+    version: int = FIRST_PROTOCOL_VERSION
+    """The caller's protocol version (`versions.VERSION`)."""
 
 
 @wire_message("raft.leave", to="membership", at=At.LEADER, roles=MANAGERS)
 @frozen
 class LeaveRaft(Request[None]):
-    """Remove a member.
+    """Remove a Raft member.
 
-    PRECONDITION: that would break the quorum, and `force` is not set; the text shows the numbers.
+    Unless `force` is set, fails with PRECONDITION, giving the member counts, if the removal would break the quorum.
     """
 
     raft_id: RaftId

@@ -1,35 +1,35 @@
-"""`swarm rebalance`: tasks that the scheduler would place elsewhere if it started afresh."""
+"""Messages for `swarm rebalance`, which moves tasks that the scheduler would place elsewhere if it started from scratch."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
 from swarm.model.ids import TaskId
-from swarm.plan.rebalance import Move
+from swarm.plan.rebalance import TaskMove
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
 
 
 @wire_message("rebalancer.plan", to="rebalancer", at=At.LEADER, roles=OPERATORS)
 @frozen
-class PlanMoves(Request[tuple[Move, ...]]):
-    """All moves that would follow, for one service or for all (empty)."""
+class PlanRebalance(Request[tuple[TaskMove, ...]]):
+    """List all task moves that a rebalance would make, for one service or, if `service` is empty, for all."""
 
     service: str = ""
 
 
 @wire_message("rebalancer.begin", to="rebalancer", at=At.LEADER, roles=OPERATORS)
 @frozen
-class BeginMove(Request[Move | None]):
-    """Begin the next move. None: every task is where it should be."""
+class StartTaskMove(Request[TaskMove | None]):
+    """Start the next task move. The reply is None if every task is already well placed."""
 
     service: str = ""
 
 
 @wire_message("rebalancer.call_off", to="rebalancer", at=At.LEADER, roles=OPERATORS)
 @frozen
-class CallOffMove(Request[None]):
-    """Let a task stay whose replacement does not run. Does nothing if it has moved."""
+class CancelTaskMove(Request[None]):
+    """Cancel the move of a task whose replacement is not running. Does nothing if the task has already moved."""
 
     task_id: TaskId
     why: str

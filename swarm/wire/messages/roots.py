@@ -1,4 +1,4 @@
-"""The command line's requests about the cluster's root certificate, and about its replacement."""
+"""The CLI's requests about the cluster's root certificate and root rotation."""
 
 from __future__ import annotations
 
@@ -6,37 +6,43 @@ from attrs import field, frozen
 
 from swarm.plan.requests.views import RootView as RootView
 from swarm.plan.requests.views import RotationView as RotationView
-from swarm.plan.requests.views import WaitingFor as WaitingFor
+from swarm.plan.requests.views import UnrotatedNode as UnrotatedNode
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import OPERATORS, At, wire_message
 
-GRACE_S = 86400.0
-"""Seconds for which absent nodes keep the old root, unless the operator says otherwise."""
+DEFAULT_ROTATION_GRACE_S = 86400.0
+"""The default number of seconds for which the old root CA stays trusted, so that offline nodes can still reconnect."""
 
 
 @wire_message("root.get", to="roots", at=At.LEADER, roles=OPERATORS)
 @frozen
 class GetRoot(Request[RootView]):
-    """Get the root, and the progress of its replacement."""
+    """Get the root certificate and the progress of any rotation."""
 
 
 @wire_message("root.rotate", to="roots", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RotateRoot(Request[RootView]):
-    """Begin to replace the root. One that is being replaced already is replaced by this one instead.
+    """Start a root rotation, superseding any rotation in progress.
 
-    PRECONDITION names nodes of an earlier version, INVALID says why the certificate cannot be a root.
+    Fails with PRECONDITION, naming the nodes that run an older version, or with INVALID if the certificate cannot serve
+    as a root.
     """
 
     certificate: bytes = field(default=b"", repr=False)
-    """PEM. Empty for a new one that the managers make. Not shown: an operator may have mixed up the files."""
+    """The new root certificate in PEM format, or empty to have the managers generate one.
+
+    The field is omitted from the repr because an operator may have passed the key file by mistake.
+    """
     key: bytes = field(default=b"", repr=False)
-    grace_s: float = GRACE_S
+    grace_s: float = DEFAULT_ROTATION_GRACE_S
     signers: tuple[str, ...] = ()
-    """URLs of external CAs that have the key instead."""
+    """The URLs of external CAs that hold the root CA's key instead of the managers."""
 
 
 @wire_message("root.progress", to="roots", at=At.LEADER, roles=OPERATORS)
 @frozen
 class WatchRoot(Subscribe[RootView]):
-    """The root and the progress of its replacement: at once, then at each change, until it is complete."""
+    """Stream the root CA and the progress of its rotation: once at the start, then on every change, until the rotation
+    completes.
+    """

@@ -1,7 +1,7 @@
-"""Secrets and configs, as operators handle them: files that the cluster keeps for its services, in immutable versions.
+"""Operator requests for secrets and configs, the files that the cluster stores for its services in immutable versions.
 
-`name` always is the name of a secret or config. The content of a secret is accepted but never returned; the content of
-a config is returned by `ReadConfig` alone. Messages with content use the bulk lane, since it may be a megabyte.
+`name` is always the name of a secret or config. A secret's content is accepted but never returned, and a config's
+content is returned only by `ReadConfig`. Messages with content use the bulk lane, since the content can be a megabyte.
 """
 
 from __future__ import annotations
@@ -9,12 +9,12 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.model.ids import FileNumber
-from swarm.model.specs import NEWEST, Labels
+from swarm.model.specs import LATEST_FILE_NUMBER, Labels
 from swarm.model.states import FileKind
 from swarm.plan.requests.views import ConfigContent as ConfigContent
-from swarm.plan.requests.views import FileUser as FileUser
+from swarm.plan.requests.views import FileConsumer as FileConsumer
 from swarm.plan.requests.views import FileView as FileView
-from swarm.plan.requests.views import FileWritten as FileWritten
+from swarm.plan.requests.views import UpdateFileResult as UpdateFileResult
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
@@ -22,7 +22,9 @@ from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 @wire_message("files.create", to="files", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class CreateFile(Request[FileView]):
-    """Create a secret or config. EXISTS: the name is taken. INVALID: what is wrong with the name or content."""
+    """Create a secret or config. Fails with EXISTS if the name is taken, and with INVALID if the name or content is
+    invalid.
+    """
 
     kind: FileKind
     name: str
@@ -30,40 +32,43 @@ class CreateFile(Request[FileView]):
     labels: Labels = field(factory=dict)
     template: str = ""
     driver: str = ""
-    """See `ClusterFile`."""
+    """The secret driver; see `ClusterFile`."""
 
 
 @wire_message("files.update", to="files", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
-class UpdateFile(Request[FileWritten]):
-    """Store new content as the next version, and give it to every service that uses the name; all or nothing.
+class UpdateFile(Request[UpdateFileResult]):
+    """Store new content as the next version, and atomically update every service that uses the secret or config.
 
-    With unchanged content, updates that were paused or rolled back continue. Jobs get the new version in their next
-    run. NOT_FOUND: the name does not exist. INVALID: what is wrong.
+    If the content is unchanged, updates that were paused or rolled back are resumed. Jobs get the new version in their
+    next run. Fails with NOT_FOUND if the name does not exist, and with INVALID for invalid input.
     """
 
     kind: FileKind
     name: str
     data: bytes | None = field(default=None, repr=False)
-    """None keeps the present content, to change only labels."""
+    """The new content, or None to keep the current content and change only the labels."""
     labels: Labels = field(factory=dict)
-    """Added to the present labels."""
+    """The labels to add to the current ones."""
     labels_removed: tuple[str, ...] = ()
     leave: tuple[str, ...] = ()
-    """Names of services that keep their version, because the caller updates them next, with the rest of their spec."""
+    """The names of services that keep their current version of the secret or config. The caller will update these
+    services next, together with the rest of their spec.
+    """
     plan_only: bool = False
-    """Change nothing. The answer says whether a version would be added, and lists the services that would be updated.
+    """Whether this is a dry run. The reply says whether a version would be added, and lists the services that would be
+    updated.
     """
     template: str | None = None
-    """None keeps what it is."""
+    """The new template driver, or None to keep the current one."""
     driver: str | None = None
-    """None keeps what it is."""
+    """The new secret driver, or None to keep the current one."""
 
 
 @wire_message("files.list", to="files", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListFiles(Request[tuple[FileView, ...]]):
-    """All secrets or all configs, in order of creation."""
+    """List all secrets or all configs, in order of creation."""
 
     kind: FileKind
     stale: bool = False
@@ -81,18 +86,18 @@ class InspectFile(Request[FileView]):
 @wire_message("files.read", to="files", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
 @frozen
 class ReadConfig(Request[ConfigContent]):
-    """Get the content of a config: of the newest version, or of an older one that is kept."""
+    """Get the content of a config, either the newest version or an older retained one."""
 
     name: str
-    number: FileNumber = NEWEST
+    number: FileNumber = LATEST_FILE_NUMBER
 
 
 @wire_message("files.remove", to="files", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveFiles(Request[tuple[FileView, ...]]):
-    """Remove all these secrets or configs with all their versions, or none.
+    """Remove these secrets or configs with all their versions, all or nothing.
 
-    PRECONDITION lists all services that still use one.
+    Fails with PRECONDITION, listing all services that still use one.
     """
 
     kind: FileKind

@@ -1,4 +1,4 @@
-"""The command line's requests about limited join tokens."""
+"""The CLI's requests about limited join tokens."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 
 @frozen
 class LimitedTokenView:
-    """A token without its secret, which the managers do not have."""
+    """A limited join token without its secret, which the managers do not store."""
 
     id: str
     role: Role
     uses_left: int | None
-    """How many more machines it lets in. None: any number."""
+    """The number of nodes that may still join with the token, or None for unlimited."""
     created_at: Instant
     expires_at: Instant
 
 
 @frozen
 class CreatedToken:
-    """A new token, and the address to use it with. Its secret is shown this once."""
+    """A new join token, and the address to use it with. Its secret is shown only once."""
 
     token: str = field(repr=False)
     address: str
@@ -34,7 +34,7 @@ class CreatedToken:
 @wire_message("token.create", to="tokens", at=At.LEADER, roles=OPERATORS)
 @frozen
 class CreateToken(Request[CreatedToken]):
-    """Make a token that ends after some uses (None: after any number), and in any case after some time."""
+    """Create a join token that expires after `expires_s`, or earlier after `uses` joins (None for unlimited)."""
 
     role: Role
     expires_s: float
@@ -44,12 +44,12 @@ class CreateToken(Request[CreatedToken]):
 @wire_message("token.list", to="tokens", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListTokens(Request[tuple[LimitedTokenView, ...]]):
-    """The tokens that still let a machine in."""
+    """List the limited join tokens that are still valid."""
 
 
 @wire_message("token.remove", to="tokens", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveTokens(Request[tuple[LimitedTokenView, ...]]):
-    """Remove tokens by id, or the beginning of one: all that are named, or none. Answers with them."""
+    """Remove join tokens by ID or ID prefix, all or nothing, and return them."""
 
     ids: tuple[str, ...]

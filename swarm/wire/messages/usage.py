@@ -1,4 +1,4 @@
-"""What tasks use: nodes measure it while a service scales by it or somebody looks, and tell the leader."""
+"""Messages about task resource usage, which nodes sample and report while a service autoscales or someone is watching."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
 
 
 @frozen
-class ToMeasure:
-    """A service whose tasks the node measures, with the metrics that the service has now."""
+class UsageSamplingTarget:
+    """A service whose tasks the node must sample, with the service's current autoscaling metrics."""
 
     service_id: ServiceId
     metrics: tuple[ScaleMetric, ...] = ()
@@ -24,7 +24,10 @@ class ToMeasure:
 @wire_message("dispatcher.usage", to="dispatcher", at=At.LEADER, roles=NODES)
 @frozen
 class ReportUsage(Request[None]):
-    """What tasks of the calling node use. Kept in the leader's memory. NOT_FOUND: there is no such session."""
+    """Report the resource usage of the calling node's tasks, which the leader keeps in memory.
+
+    Fails with NOT_FOUND if the session is unknown.
+    """
 
     session_id: str
     usages: tuple[TaskUsage, ...]
@@ -33,9 +36,10 @@ class ReportUsage(Request[None]):
 @wire_message("dispatcher.renew_lease", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.CONTROL)
 @frozen
 class RenewLease(Request[None]):
-    """Let the calling node's tasks that must never run twice run on, for `LEASE_S` from the moment before this was sent.
+    """Renew the lease for the calling node's tasks that must never run twice.
 
-    Answered once a majority has confirmed that the receiver still leads. NOT_FOUND: there is no such session.
+    The lease lasts `LEASE_DURATION_S`, measured from just before this request was sent. The reply comes once a quorum has
+    confirmed that the receiver is still the leader. Fails with NOT_FOUND if the session is unknown.
     """
 
     is_urgent: ClassVar[bool] = True
@@ -45,9 +49,10 @@ class RenewLease(Request[None]):
 @wire_message("scaling.usage", to="scaling", at=At.LEADER, roles=OPERATORS)
 @frozen
 class GetUsage(Request[tuple[TaskUsage, ...]]):
-    """What the tasks of these services use, as far as it is known within a moment. They are measured for a while from then
-    on."""
+    """Get the resource usage samples of these services' tasks that are available after a short wait. Sampling then
+    continues for a while.
+    """
 
     services: tuple[ServiceId, ...]
     waits: bool = True
-    """Wait a moment for the first figures."""
+    """Whether to wait briefly for the first samples."""

@@ -1,47 +1,47 @@
-"""People who use the cluster from their own machines: who they are, and how they get certificates."""
+"""Messages for managing users, who access the cluster from their own machines, and for issuing their certificates."""
 
 from __future__ import annotations
 
 from attrs import field, frozen
 
 from swarm.model.ids import Instant
-from swarm.model.users import Access, Quota, QuotaUsage
+from swarm.model.users import Quota, QuotaUsage, UserRole
 from swarm.runtime.message import Request
-from swarm.wire.registry import ANYONE, OPERATORS, PEOPLE, At, wire_message
+from swarm.wire.registry import ANYONE, OPERATORS, USERS, At, wire_message
 
 
 @frozen
-class PersonView:
-    """Somebody, without secrets."""
+class UserView:
+    """A user, without any secrets."""
 
     name: str
-    access: Access
+    access: UserRole
     stacks: tuple[str, ...] = ()
     has_power: bool = False
     is_invited: bool = False
-    """Their login line was not used yet, and still works."""
+    """Whether the user has an invitation that is unused and still valid."""
     created_at: Instant = Instant(0.0)
     created_by: str = ""
     quota: Quota | None = None
     usage: QuotaUsage | None = None
-    """How much the user's stacks use. None without a quota."""
+    """The resources that the user's stacks use. None if the user has no quota."""
     needs_invitation: bool = False
-    """A restore or a new root has ended the user's logins, and nobody has invited them since."""
+    """Whether a restore or a root rotation invalidated the user's logins, and the user has not been invited again since."""
 
 
 @frozen
 class Invitation:
-    """A person, and what they need to log in. The token is shown this once."""
+    """A user, with the token and address needed to log in. The token is shown only once."""
 
-    person: PersonView
+    person: UserView
     token: str = field(default="", repr=False)
     address: str = ""
     warnings: tuple[str, ...] = ()
 
 
 @frozen
-class PersonCertificate:
-    """A certificate for the caller's key, with its chain."""
+class UserCertificate:
+    """A user certificate for the caller's key, with its chain."""
 
     name: str
     pem: bytes
@@ -53,56 +53,63 @@ class PersonCertificate:
 
 @wire_message("people.write", to="people", at=At.LEADER, roles=OPERATORS)
 @frozen
-class WritePerson(Request[Invitation]):
-    """Add somebody, or change what they may. EXISTS or NOT_FOUND, unless that is what was asked for."""
+class WriteUser(Request[Invitation]):
+    """Create a user if `is_new` is set, or else change a user's permissions.
+
+    Fails with EXISTS if a new user already exists, and with NOT_FOUND if the user to change does not.
+    """
 
     name: str
-    access: Access | None = None
-    """None: as before; a viewer if new. The same holds for the others."""
+    access: UserRole | None = None
+    """The user's role. None keeps the current role, or means viewer for a new user. For the other optional fields, None
+    also keeps the current value.
+    """
     stacks: tuple[str, ...] | None = None
     has_power: bool | None = None
     is_new: bool = True
     invites: bool = True
-    """Make a token for the next machine."""
+    """Whether to create a login token, with which the user can log in from one more machine."""
     expires_s: float = 86400.0
     revokes: bool = False
-    """Refuse the certificates that their machines have."""
+    """Whether to revoke the user's existing certificates."""
     quota: Quota | None = None
-    """Replaces the whole quota. One without limits removes it."""
+    """The quota that replaces the current one entirely. A quota without limits removes it."""
 
 
 @wire_message("people.list", to="people", at=At.LEADER, roles=OPERATORS)
 @frozen
-class ListPeople(Request[tuple[PersonView, ...]]):
-    """Everybody, by name."""
+class ListUsers(Request[tuple[UserView, ...]]):
+    """List all users, sorted by name."""
 
 
 @wire_message("people.remove", to="people", at=At.LEADER, roles=OPERATORS)
 @frozen
-class RemovePeople(Request[tuple[PersonView, ...]]):
-    """Remove people: all that are named, or none. Their certificates are refused from then on."""
+class RemoveUsers(Request[tuple[UserView, ...]]):
+    """Remove the named users, all or nothing. Their certificates are rejected from then on."""
 
     names: tuple[str, ...]
 
 
 @wire_message("people.login", to="people", at=At.LEADER, roles=ANYONE)
 @frozen
-class LogIn(Request[PersonCertificate]):
-    """Get the first certificate of a machine. DENIED: not a valid login token of this cluster."""
+class LogIn(Request[UserCertificate]):
+    """Get the first certificate for a user's machine. Fails with DENIED unless the token is a valid login token of this
+    cluster.
+    """
 
     token: str = field(repr=False)
     csr_pem: bytes
 
 
-@wire_message("people.renew", to="people", at=At.LEADER, roles=PEOPLE)
+@wire_message("people.renew", to="people", at=At.LEADER, roles=USERS)
 @frozen
-class RenewLogin(Request[PersonCertificate]):
+class RenewLogin(Request[UserCertificate]):
     """Get a new certificate for the caller."""
 
     csr_pem: bytes
 
 
-@wire_message("people.whoami", to="people", at=At.LEADER, roles=PEOPLE)
+@wire_message("people.whoami", to="people", at=At.LEADER, roles=USERS)
 @frozen
-class WhoAmI(Request[PersonView]):
-    """What the caller may do."""
+class WhoAmI(Request[UserView]):
+    """Get the calling user's record and permissions."""

@@ -1,6 +1,6 @@
 """Messages between the leader and the nodes that hold volume data. `docs/design/volumes.md` describes the protocol.
 
-A node of an earlier release ignores the fields and the lists of orders that it does not know.
+A node running an older release ignores the fields and request lists that it does not know.
 """
 
 from __future__ import annotations
@@ -9,76 +9,94 @@ from attrs import field, frozen
 
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.specs import Labels
-from swarm.model.states import MoveStep
-from swarm.model.volumes.markers import Directory, Generation, Promotion
+from swarm.model.states import VolumeMovePhase
+from swarm.model.volumes.markers import Generation, VolumeDirectory, VolumePromotion
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import MANAGERS, NODES, At, wire_message
 
 
 @frozen
-class VolumeTask:
-    """What a node has to do for one move."""
+class VolumeMoveRequest:
+    """The leader's request to a node to do its part in one volume move."""
 
     volume: str
     ticket: str = field(repr=False)
-    step: MoveStep
+    step: VolumeMovePhase
     source: str = ""
-    """host:port of the node that gives the data. Empty for that node itself."""
+    """The host:port of the node that sends the data. Empty in the request to that node itself."""
     generation: Generation | None = None
     """The generation that the source must have as its primary. None if the source has no marker."""
     successor: str = ""
-    """For the target's INCOMING marker. Empty if the leader keeps no generations; the target then writes no marker."""
+    """The token for the target's INCOMING marker. Empty if the leader does not track generations; the target then
+    writes no marker.
+    """
     services: tuple[ServiceId, ...] | None = None
-    """The services whose tasks the move stops. The source refuses while any other container uses the volume. None: no check."""
+    """The services whose tasks the move stops. The source refuses while any other container uses the volume. None skips
+    the check.
+    """
 
 
 @frozen
-class ArrivalTask:
-    """A volume moves to the node, in whichever step. When this ends, the node deletes what the move has left."""
+class IncomingVolume:
+    """A volume that is being moved to this node, in any phase of the move. Once the volume is no longer listed, the
+    node deletes the move's leftover files.
+    """
 
     volume: str
 
 
 @frozen
-class CopyTask:
-    """What a node has to do for a copy of volumes that are used together."""
+class ReplicationRequest:
+    """The leader's request to a node to do its part in replicating volumes that are used together."""
 
     volumes: tuple[str, ...]
     ticket: str = field(repr=False)
     target: NodeId
     base: str = ""
-    """The moment of the copy that the target has."""
+    """The snapshot that the target's replica currently holds."""
     source: str = ""
-    """host:port of the node that gives the data. Empty for that node itself."""
+    """The host:port of the node that sends the data. Empty in the request to that node itself."""
     generations: tuple[Generation | None, ...] = ()
-    """As `VolumeTask.generation`, for each of `volumes`. Empty if the leader keeps no generations."""
+    """The expected generation of each of `volumes`, as in `VolumeMoveRequest.generation`. Empty if the leader does not track
+    generations.
+    """
 
 
 @frozen
-class UseCopyTask:
-    """The node's copies of one moment have to take the place of their volumes, whose node is lost."""
+class ReplicaFailoverRequest:
+    """The leader's request to a node to fail over volumes whose primary node is lost. The node replaces them with its
+    replicas, which are all from one snapshot.
+    """
 
     volumes: tuple[str, ...]
     moment: str
     date: str
-    """For the names of what is in the way: `2026-12-24`."""
+    """The date, such as `2026-12-24`, used to rename any existing data at the volumes' paths."""
     successors: tuple[str, ...] = ()
-    """As `VolumeTask.successor`, for each of `volumes`. Empty if the leader keeps no generations."""
+    """The successor token for each of `volumes`, as in `VolumeMoveRequest.successor`. Empty if the leader does not track
+    generations.
+    """
 
 
 @frozen
-class SetAsideTask:
-    """The node has come back with data whose place a copy has taken, and keeps them under another name."""
+class VolumeQuarantineRequest:
+    """The leader's request to a returning node to rename its old data of a volume. A replica has replaced that data in
+    the meantime.
+    """
 
     volume: str
     name: str
     token: str = ""
-    """The data is set aside only if its generation has this token. If it is empty, only unmarked data is."""
+    """The generation token that the data must have to be quarantined. If the token is empty, only data without a
+    generation marker is quarantined.
+    """
 
 
 @frozen
-class SupersedeTask:
-    """The source of a move must mark its primary SUPERSEDED, provided that its generation has `token`."""
+class SupersedeRequest:
+    """The leader's request to a move's source node to mark its primary directory SUPERSEDED, provided that the
+    directory's generation has `token`.
+    """
 
     volume: str
     token: str
@@ -86,92 +104,101 @@ class SupersedeTask:
 
 
 @frozen
-class PromoteTask:
-    """The node must make a directory the primary of `generation`."""
+class PromotionRequest:
+    """The leader's request to a node to make a directory the volume's primary directory, with the given `generation`."""
 
     volume: str
     generation: Generation
-    promotion: Promotion
+    promotion: VolumePromotion
     labels: Labels = field(factory=dict, hash=False)
-    """For the engine's volume, if it has to be created."""
+    """The labels for the engine volume, if it has to be created."""
 
 
 @frozen
-class DeleteTask:
-    """The node must delete a directory, provided that its generation has `token` and no container uses it."""
+class DirectoryDeletionRequest:
+    """The leader's request to a node to delete a directory, provided that its generation has `token` and no container
+    uses it.
+    """
 
     volume: str
     location: str
     token: str
     is_forced: bool = False
-    """Whether to delete data that is a primary, or was written to after its marker."""
+    """Whether to delete the directory even if it is a primary directory, or was modified after its marker was written."""
 
 
 @frozen
-class VolumeTasks:
-    """Everything that the node has to do at present. What is missing has ended."""
+class VolumeRequests:
+    """The complete set of a node's current volume requests. Any request that is not listed has finished."""
 
-    tasks: tuple[VolumeTask, ...] = ()
-    copies: tuple[CopyTask, ...] = ()
-    uses: tuple[UseCopyTask, ...] = ()
-    asides: tuple[SetAsideTask, ...] = ()
-    arrivals: tuple[ArrivalTask, ...] = ()
-    supersessions: tuple[SupersedeTask, ...] = ()
-    promotions: tuple[PromoteTask, ...] = ()
-    deletions: tuple[DeleteTask, ...] = ()
+    tasks: tuple[VolumeMoveRequest, ...] = ()
+    copies: tuple[ReplicationRequest, ...] = ()
+    uses: tuple[ReplicaFailoverRequest, ...] = ()
+    asides: tuple[VolumeQuarantineRequest, ...] = ()
+    arrivals: tuple[IncomingVolume, ...] = ()
+    supersessions: tuple[SupersedeRequest, ...] = ()
+    promotions: tuple[PromotionRequest, ...] = ()
+    deletions: tuple[DirectoryDeletionRequest, ...] = ()
     measured: tuple[str, ...] = ()
-    """Volumes in conflict. The node's next report includes the size and last write of their mounted paths."""
+    """The volumes that are in conflict. The node's next report includes the size and last write time of their mounted
+    paths.
+    """
     wants_report: bool = False
-    """Whether the leader accepts `ReportDirectories`. False from an earlier release, and while any manager runs one."""
+    """Whether the leader accepts `ReportDirectories`. False while the leader or any other manager runs an older release."""
 
 
 @wire_message("volumes.follow", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
-class FollowVolumeTasks(Subscribe[VolumeTasks]):
-    """Receive what the calling node has to do, now and after each change."""
+class FollowVolumeRequests(Subscribe[VolumeRequests]):
+    """Stream the calling node's volume requests: once at the start, then after every change."""
 
 
 @wire_message("volumes.copied", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
-class ReportVolumeCopied(Request[None]):
-    """The calling node has everything that it was to get in this step, or `error` says why not."""
+class ReportMoveStepDone(Request[None]):
+    """Report that the calling node has received all data for this step of a move or, with `error`, why it has not."""
 
     volume: str
     ticket: str = field(repr=False)
-    step: MoveStep
+    step: VolumeMovePhase
     error: str = ""
 
 
 @wire_message("volumes.kept", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
-class ReportCopyKept(Request[None]):
-    """The calling node has a whole copy, or `error` says why not."""
+class ReportReplicaStored(Request[None]):
+    """Report that the calling node has a complete replica or, with `error`, why it does not."""
 
     ticket: str = field(repr=False)
     age_s: float = 0.0
-    """Seconds since the data were so."""
+    """The age of the replica's snapshot, in seconds."""
     paused_s: float = 0.0
-    """Seconds for which the service was paused."""
+    """The number of seconds for which the service was paused."""
     error: str = ""
     is_given_up: bool = False
-    """Whether the round failed after a long pause. The node does not retry it, and the next one starts when it is due."""
+    """Whether the replication round failed after pausing the service for a long time. The node does not retry such a
+    round; the next one starts when it is due.
+    """
 
 
 @wire_message("volumes.recovered", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
-class ReportCopyUsed(Request[None]):
-    """The calling node's copies have taken the place of their volumes, or `error` says why not."""
+class ReportReplicaFailover(Request[None]):
+    """Report that the calling node's replicas have replaced their volumes or, with `error`, why they have not."""
 
     moment: str
     error: str = ""
     is_gone: bool = False
-    """Whether the node does not have them any more."""
+    """Whether the node no longer has the replicas."""
 
 
 @wire_message("volumes.set_aside", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
-class ReportSetAside(Request[None]):
-    """The calling node keeps the data of a volume under another name, which is empty if it had none. Or `error` says why not."""
+class ReportVolumeQuarantined(Request[None]):
+    """Report that the calling node has quarantined a volume's data under `name` or, with `error`, why it could not.
+
+    `name` is empty if the node had no data.
+    """
 
     volume: str
     name: str
@@ -181,61 +208,66 @@ class ReportSetAside(Request[None]):
 @wire_message("volumes.directories", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
 class ReportDirectories(Request[None]):
-    """Replace what the store knows about the calling node's volume directories.
+    """Replace the store's record of the calling node's volume directories.
 
-    A node sends it to each new leader, after each order that changes a directory, and when a periodic scan finds a change.
+    A node sends this to each new leader, after each request that changes a directory, and when a periodic scan finds a
+    change.
     """
 
-    directories: tuple[Directory, ...]
+    directories: tuple[VolumeDirectory, ...]
 
 
 @wire_message("volumes.order_failed", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
-class ReportOrderFailed(Request[None]):
-    """The calling node could not carry out one of these orders. Their success shows in `ReportDirectories`."""
+class ReportVolumeRequestFailed(Request[None]):
+    """Report that the calling node failed to carry out one of these requests. Success is reported through
+    `ReportDirectories`.
+    """
 
     error: str
-    supersession: SupersedeTask | None = None
-    promotion: PromoteTask | None = None
-    deletion: DeleteTask | None = None
+    supersession: SupersedeRequest | None = None
+    promotion: PromotionRequest | None = None
+    deletion: DirectoryDeletionRequest | None = None
 
 
 @frozen
-class Admission:
-    """The answer to `AdmitTask`. The task may proceed if both fields are empty."""
+class TaskAdmission:
+    """The reply to `AdmitTask`. The task may proceed if both fields are empty."""
 
     wait_reason: str = ""
-    promotions: tuple[PromoteTask, ...] = ()
-    """Orders that the node must carry out before it asks again."""
+    promotions: tuple[PromotionRequest, ...] = ()
+    """The promotions that the node must carry out before it asks again."""
 
 
 @wire_message("volumes.admit", to="volume-moves", at=At.LEADER, roles=NODES)
 @frozen
-class AdmitTask(Request[Admission]):
-    """Ask whether a task of the calling node may start on the directories that the node has now."""
+class AdmitTask(Request[TaskAdmission]):
+    """Ask whether a task of the calling node may start with the volume directories that the node currently has."""
 
     task_id: TaskId
     volumes: tuple[str, ...]
-    """The names that the node has scanned: `model.mounts.volume_names` of the task."""
-    directories: tuple[Directory, ...]
+    """The volume names that the node has scanned, as returned by `model.mounts.expand_volume_names` for the task."""
+    directories: tuple[VolumeDirectory, ...]
     is_starting: bool = True
-    """False while the task is only prepared. That does not bind a new volume to the node, where the task may never start."""
+    """Whether the task is about to start, rather than only being prepared. Preparing does not bind a new volume to the
+    node, since the task may never start there.
+    """
 
 
 @wire_message("volumes.measure", to="carrier", at=At.NODE, roles=MANAGERS)
 @frozen
-class MeasureDirectories(Request[tuple[Directory, ...]]):
-    """Ask a node for its directories of one volume, each with its size and last write."""
+class MeasureDirectories(Request[tuple[VolumeDirectory, ...]]):
+    """Get a node's directories for one volume, each with its size and last write time."""
 
     volume: str
     wants_sizes: bool = True
-    """False leaves out the sizes and last writes, which can take minutes to find."""
+    """Whether to include sizes and last write times, which can take minutes to compute."""
 
 
 @wire_message("volumes.relay_measure", to="control", at=At.MANAGER, roles=MANAGERS)
 @frozen
-class RelayMeasurement(Request[tuple[Directory, ...]]):
-    """Pass `MeasureDirectories` on to a node. NOT_FOUND if the node has no link to this manager."""
+class RelayMeasurement(Request[tuple[VolumeDirectory, ...]]):
+    """Forward `MeasureDirectories` to a node. Fails with NOT_FOUND if the node has no link to this manager."""
 
     node_id: NodeId
     volume: str

@@ -1,10 +1,10 @@
-"""Local volumes, as operators see them: where their data are, and who uses them."""
+"""Operator requests for local volumes: where their data is, and which services use them."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
-from swarm.model.volumes.replicas import OnLoss
+from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.requests.views import DirectoryView as DirectoryView
 from swarm.plan.requests.views import VolumeView as VolumeView
 from swarm.runtime.message import Request
@@ -14,7 +14,7 @@ from swarm.wire.registry import OPERATORS, At, wire_message
 @wire_message("volumes.list", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListVolumes(Request[tuple[VolumeView, ...]]):
-    """All volumes, in order of creation."""
+    """List all volumes, in order of creation."""
 
     stale: bool = False
 
@@ -30,7 +30,10 @@ class InspectVolume(Request[VolumeView]):
 @wire_message("volumes.update", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class UpdateVolume(Request[VolumeView]):
-    """Say on which nodes the data are. Creates the volume if it is not known. PRECONDITION: a task uses it elsewhere."""
+    """Set the nodes that hold a volume's data, creating the volume if it is unknown.
+
+    Fails with PRECONDITION if a task uses the volume on another node.
+    """
 
     name: str
     homes: tuple[str, ...]
@@ -38,22 +41,24 @@ class UpdateVolume(Request[VolumeView]):
 
 @wire_message("volumes.copies", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class SetCopies(Request[VolumeView]):
-    """Say how a volume is copied to other nodes. None leaves a value as it is."""
+class SetVolumeReplication(Request[VolumeView]):
+    """Configure how a volume is replicated to other nodes. A field that is None keeps its current value."""
 
     name: str
     count: int | None = None
     every_s: float | None = None
-    on_loss: OnLoss | None = None
+    on_loss: FailoverPolicy | None = None
     may_create: bool = False
-    """Whether the volume need not be known yet."""
+    """Whether to accept a volume that does not exist yet."""
     max_age_s: float | None = None
 
 
 @wire_message("volumes.move", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class MoveVolume(Request[VolumeView]):
-    """Begin to move a volume with its data to another node. Its tasks follow. PRECONDITION says what is in the way."""
+    """Start moving a volume and its data to another node; its tasks follow. Fails with PRECONDITION if something blocks
+    the move.
+    """
 
     name: str
     node: str
@@ -62,17 +67,20 @@ class MoveVolume(Request[VolumeView]):
 @wire_message("volumes.remove", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class RemoveVolumes(Request[tuple[VolumeView, ...]]):
-    """Forget where these volumes are, and have drivers delete theirs, all or none. PRECONDITION: a service uses one."""
+    """Remove these volumes, all or nothing: forget where local ones are, and have plugins delete CSI volumes.
+
+    Fails with PRECONDITION if a service uses one.
+    """
 
     names: tuple[str, ...]
     force: bool = False
-    """Forget the volumes of drivers at once, whatever these say."""
+    """Whether to forget CSI volumes immediately, regardless of what their plugins report."""
 
 
 @wire_message("volumes.list_directories", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListVolumeDirectories(Request[tuple[DirectoryView, ...]]):
-    """List every directory that nodes have of a volume. Nodes that answer measure theirs now."""
+    """List all directories of a volume on all nodes. Reachable nodes measure theirs first."""
 
     name: str
 
@@ -80,26 +88,33 @@ class ListVolumeDirectories(Request[tuple[DirectoryView, ...]]):
 @wire_message("volumes.promote", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class PromoteDirectory(Request[VolumeView]):
-    """Make a directory the primary, whatever its age, and restart the volume's tasks there. Nothing is deleted.
+    """Make a directory the volume's primary directory, regardless of its age, and restart the volume's tasks there.
+    Nothing is deleted.
 
     For a replica, the volumes that are used together with this one switch to the same snapshot.
     """
 
     name: str
     directory: str
-    """A `DirectoryView.id`; with `is_empty`, a node."""
+    """The `DirectoryView.id` of the directory to promote or, if `is_empty` is set, the node on which to create an empty
+    one.
+    """
     is_empty: bool = False
-    """Start with an empty directory."""
+    """Whether to start with an empty directory."""
     token: str | None = None
-    """The `DirectoryView.token` that the operator has seen. OUT_OF_DATE if the directory has another one by now."""
+    """The `DirectoryView.token` that the operator saw. The request fails with OUT_OF_DATE if the token has changed since."""
 
 
 @wire_message("volumes.prune", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class PruneDirectories(Request[tuple[DirectoryView, ...]]):
-    """Have nodes delete directories of a volume, and return these. The primary and its current replicas are never deleted."""
+    """Make nodes delete directories of a volume, and return those directories. The primary and its current replicas are
+    never deleted.
+    """
 
     name: str
     directories: tuple[str, ...] = ()
-    """`DirectoryView.id`s, which may hold data that exists nowhere else. If empty: all whose data the primary includes."""
+    """The IDs (`DirectoryView.id`) of the directories to delete, even if they hold data that exists nowhere else. Empty
+    means all directories whose data is included in the primary directory.
+    """
     is_dry_run: bool = False

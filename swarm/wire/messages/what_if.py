@@ -1,24 +1,26 @@
-"""`swarm what-if`: an operator asks the leader what would become of the tasks."""
+"""Messages for `swarm what-if`: an operator asks the leader how a change of nodes would affect the tasks."""
 
 from __future__ import annotations
 
 from attrs import frozen
 
-from swarm.plan.what_if.results import Foresight
+from swarm.plan.what_if.results import WhatIfResult
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
 
 
 @wire_message("control.foresee", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
-class Foresee(Request[Foresight]):
-    """What would happen if these machines were lost, drained and added, all at once. Nodes are named as people name them.
+class RunWhatIf(Request[WhatIfResult]):
+    """Simulate losing, draining and adding these nodes, all at once. Nodes are identified as on the command line.
 
-    NOT_FOUND names an unknown node. INVALID: nothing or too much is asked for.
+    Fails with NOT_FOUND for an unknown node, and with INVALID if the scenario is empty or too large.
     """
 
     lost: tuple[str, ...] = ()
     drained: tuple[str, ...] = ()
     added: int = 0
     like: str = ""
-    """The node that the added ones resemble. Empty for the worker with the most room, or any node without workers."""
+    """The node to use as a template for added nodes. Empty means the node with the most memory, preferring ready nodes
+    and then workers.
+    """

@@ -1,5 +1,5 @@
 """The multiplexer, which runs many calls and streams over one connection. Sans-IO.
 
-`frames` are what crosses the connection, `mux` keeps their order, `state` has its states and limits, and `events` are what
-it tells the connection.
+`frames` defines what is sent over the connection, `mux` enforces the order of frames, `state` has the states and
+limits, and `events` defines what the multiplexer reports to the connection.
 """

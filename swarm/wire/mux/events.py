@@ -1,4 +1,4 @@
-"""The events that a multiplexer makes of the peer's frames, for the connection that drives it."""
+"""The events that a multiplexer derives from the peer's frames, for the connection that drives it."""
 
 from __future__ import annotations
 
@@ -7,28 +7,28 @@ from typing import NamedTuple, TypeAlias
 from swarm.wire.mux.frames import Hello, Open
 
 
-class Up(NamedTuple):
-    """The peer's Hello has arrived: calls may flow."""
+class HelloReceived(NamedTuple):
+    """The peer's Hello has arrived, so calls can be sent."""
 
     hello: Hello
 
 
-class Opened(NamedTuple):
-    """The peer makes a call. Answer, end or fail `call`, unless it is an offer."""
+class CallOpened(NamedTuple):
+    """The peer has opened a call. Unless it is an offer, `call` must be answered, ended or failed."""
 
     call: int
     open: Open
 
 
-class Answered(NamedTuple):
-    """Our ask or tell was answered."""
+class CallAnswered(NamedTuple):
+    """The reply to an outgoing ask or tell has arrived."""
 
     call: int
     body: bytes
 
 
-class Failed(NamedTuple):
-    """Our call was refused, or failed."""
+class CallFailed(NamedTuple):
+    """An outgoing call was rejected or has failed."""
 
     call: int
     code: str
@@ -37,49 +37,59 @@ class Failed(NamedTuple):
 
 
 class ItemArrived(NamedTuple):
-    """The next item of our stream. Call `taken` once it is consumed."""
+    """The next item of a subscribed stream has arrived. Call `Mux.mark_consumed` once it is consumed."""
 
     call: int
     body: bytes
 
 
-class Ended(NamedTuple):
-    """Our stream is complete."""
+class StreamEnded(NamedTuple):
+    """A subscribed stream has ended normally."""
 
     call: int
 
 
-class Cancelled(NamedTuple):
-    """The peer has cancelled its call. The Fail frame that ends it is already in the outbox."""
+class CallCancelled(NamedTuple):
+    """The peer has canceled its call. The Fail frame that ends the call is already in the outbox."""
 
     call: int
     reason: str
 
 
-class Credited(NamedTuple):
-    """The stream that we feed has credit for more items."""
+class CreditGranted(NamedTuple):
+    """The peer has granted credit for more items on a stream that this side sends."""
 
     call: int
 
 
-class Ponged(NamedTuple):
-    """Our ping was answered."""
+class PongReceived(NamedTuple):
+    """The peer has replied to a ping."""
 
     number: int
 
 
-class LaneWanted(NamedTuple):
-    """The accepting side needs the lane of this name."""
+class LaneRequested(NamedTuple):
+    """The accepting side has asked the dialer to open this lane."""
 
     lane: str
 
 
-class GoneAway(NamedTuple):
-    """The peer ends the connection, for this reason. All our calls are over."""
+class GoAwayReceived(NamedTuple):
+    """The peer is closing the connection for the given reason. All outgoing calls have ended."""
 
     reason: str
 
 
-Event: TypeAlias = (
-    Up | Opened | Answered | Failed | ItemArrived | Ended | Cancelled | Credited | Ponged | LaneWanted | GoneAway
+MuxEvent: TypeAlias = (
+    HelloReceived
+    | CallOpened
+    | CallAnswered
+    | CallFailed
+    | ItemArrived
+    | StreamEnded
+    | CallCancelled
+    | CreditGranted
+    | PongReceived
+    | LaneRequested
+    | GoAwayReceived
 )

@@ -1,9 +1,9 @@
-"""Frames, the units that cross a connection.
+"""Defines frames, the units that are sent over a connection.
 
-They are plain tuples; one message carries a batch of them as a msgpack array. A frame's first element is its kind; in
-most kinds the second is the number of the call. Later versions only append elements: a reader ignores elements that it
-does not know, and fills in missing ones. Bodies are bytes from the codec, so a frame can be checked, limited and
-forwarded without decoding its body. Nothing here keeps state; `mux.py` checks the order.
+Frames are plain tuples, and one message carries a batch of them as a msgpack array. A frame's first element is its
+kind; for most kinds the second is the call number. Later versions only append elements: a reader ignores unknown
+elements and fills in missing ones. Bodies are bytes from the codec, so a frame can be validated, size-limited and
+forwarded without decoding its body. This module is stateless; `mux.py` checks the order of frames.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgpack
 from swarm.ca.identity import Peer, PeerRole
 
 VERSION = 1
-"""Both sides send their version in Hello; the newer side must speak the older version."""
+"""The protocol version. Both sides send theirs in Hello, and the newer side must speak the older version."""
 
 HELLO = 0
 OPEN = 1
@@ -29,14 +29,14 @@ PING = 7
 GO_AWAY = 8
 WANT = 9
 
-NAMES = ("hello", "open", "item", "credit", "end", "fail", "cancel", "ping", "go-away", "want")
+FRAME_KIND_NAMES = ("hello", "open", "item", "credit", "end", "fail", "cancel", "ping", "go-away", "want")
 
-# Where a frame has what. Frames stay plain tuples, since they are made and read for every message.
-KIND_AT = 0
-CALL_AT = 1
-"""In the frames from `OPEN` to `CANCEL`."""
-BODY_AT = 2
-"""In `ITEM`, and in an `END` that has one."""
+# Element positions. Frames stay plain tuples because they are built and read for every message.
+FRAME_KIND_INDEX = 0
+CALL_NUMBER_INDEX = 1
+"""The position of the call number, in the frame kinds from `OPEN` to `CANCEL`."""
+FRAME_BODY_INDEX = 2
+"""The position of the body, in `ITEM` frames and in `END` frames that have one."""
 
 # The four kinds of call, as in `Ref`.
 OFFER = 0
@@ -44,46 +44,53 @@ TELL = 1
 ASK = 2
 STREAM = 3
 
-CALL_NAMES = ("offer", "tell", "ask", "stream")
+CALL_KIND_NAMES = ("offer", "tell", "ask", "stream")
 
-BATCH_BYTES = 128 * 1024
-"""A writer closes a batch once it holds this much: two 64 KiB chunks, which halves the messages of a stream of chunks.
+FRAME_BATCH_BYTES = 128 * 1024
+"""The size at which a writer closes a batch. It fits two 64 KiB chunks, which halves the number of messages in a stream
+of chunks.
 """
 BODY_BYTES_MAX = 48 * 1024 * 1024
-"""Largest body. The list of 100,000 tasks with their names has some 30 MB."""
-MESSAGE_BYTES_MAX = BODY_BYTES_MAX + 2 * BATCH_BYTES
-"""Largest batch that is read: one body of the largest size, and the batch that it completed."""
+"""The maximum size of a body. A list of 100,000 tasks with their names is about 30 MB."""
+MESSAGE_BYTES_MAX = BODY_BYTES_MAX + 2 * FRAME_BATCH_BYTES
+"""The maximum size of an incoming batch: one body of the maximum size, plus the other frames in the same batch."""
 REQUEST_BODY_BYTES_MAX = 2 * 1024 * 1024
-"""Largest body of a request to the leader, or of any message from a client. A change may take 1.5 MiB in the log."""
+"""The maximum body size of a request to the leader, or of any message from a client. A change may take 1.5 MiB in the
+Raft log.
+"""
 REQUEST_ENTRIES_MAX = 50_000
-"""Most entries of one list or map in a request: some 20 ms of the leader's time.
+"""The maximum number of entries in one list or map of a request, which costs the leader about 20 ms.
 
-Services have lower limits, see `model/rules/limits.py`.
+Services have lower limits; see `model/rules/limits.py`.
 """
 NODE_BODY_BYTES_MAX = 8 * 1024 * 1024
-"""Largest body from a worker. A report of a thousand tasks has some 200 KiB."""
-NODE_MESSAGE_BYTES_MAX = NODE_BODY_BYTES_MAX + 2 * BATCH_BYTES
-"""Largest batch that is read from a worker."""
+"""The maximum size of a body from a worker. A report of 1,000 tasks is about 200 KiB."""
+NODE_MESSAGE_BYTES_MAX = NODE_BODY_BYTES_MAX + 2 * FRAME_BATCH_BYTES
+"""The maximum size of a batch from a worker."""
 ANONYMOUS_MESSAGE_BYTES_MAX = 256 * 1024
-"""Largest batch that is read from a peer without a certificate. Its few calls carry a token and a signing request."""
+"""The maximum size of a batch from a peer without a certificate. Its few calls carry only a token and a signing request."""
 BATCH_FRAMES_MAX = 8192
-"""Most frames in a batch. Writers stay below it, since each frame counts at least `FRAME_BYTES`."""
+"""The maximum number of frames in a batch. Writers never reach this limit, because each frame counts for at least
+`FRAME_OVERHEAD_BYTES` of the batch size.
+"""
 BATCH_LISTS_MAX = 4 * BATCH_FRAMES_MAX
-"""Most lists and maps in a batch: each frame, its chain, its caller and its details."""
-FRAME_BYTES = 24
-"""Overhead that each frame adds to the size of a batch or buffer, beside its body and texts."""
-TEXT_BYTES_MAX = 16 * 1024
-"""Longest error or reason text that is sent; longer ones are cut."""
+"""The maximum number of lists and maps in a batch: one each for a frame, its chain, its caller and its details."""
+FRAME_OVERHEAD_BYTES = 24
+"""The bytes that each frame adds to the size of a batch or buffer, in addition to its body and strings."""
+ERROR_TEXT_BYTES_MAX = 16 * 1024
+"""The maximum length of an error message or reason on the wire. Longer ones are truncated."""
 
 Frame: TypeAlias = tuple[Any, ...]
 
 
 class FrameError(Exception):
-    """The peer sent something that is not a batch of frames; the text says what."""
+    """The peer sent data that is not a valid batch of frames."""
 
 
 class Hello(NamedTuple):
-    """First frame of a connection, in both directions. `session` groups a link's connections; `lane` names this one."""
+    """The first frame of a connection, in both directions. `session` identifies the link, and `lane` this connection
+    within it.
+    """
 
     frame: int
     version: int
@@ -92,10 +99,10 @@ class Hello(NamedTuple):
 
 
 class Open(NamedTuple):
-    """A call to one of the peer's actors.
+    """The frame that opens a call to one of the peer's actors.
 
-    `time_left_s` is None without a deadline. `window` is the number of items that may be sent before the first Credit
-    (streams only).
+    `time_left_s` is None if there is no deadline. For streams, `window` is the number of items that may be sent before
+    the first Credit.
     """
 
     frame: int
@@ -107,16 +114,16 @@ class Open(NamedTuple):
     window: int = 0
     chain: tuple[str, ...] = ()
     caller: tuple[str, ...] | None = None
-    """The original caller, when a manager forwards its call: see `caller_of`."""
+    """The original caller, if a manager is forwarding the call. See `encode_caller`."""
 
 
-CALL_KIND_AT = Open._fields.index("kind")
-_CHAIN_AT = Open._fields.index("chain")
-_NONE = type(None)
-_SHAPES: dict[int, tuple[int, tuple[Any, ...]]] = {
+CALL_KIND_INDEX = Open._fields.index("kind")
+_CHAIN_INDEX = Open._fields.index("chain")
+_NONE_TYPE = type(None)
+_FRAME_SHAPES: dict[int, tuple[int, tuple[Any, ...]]] = {
     # kind: (number of required elements, type of each element)
     HELLO: (4, (int, int, str, str)),
-    OPEN: (5, (int, int, int, str, bytes, (int, float, _NONE), int, tuple, (tuple, _NONE))),
+    OPEN: (5, (int, int, int, str, bytes, (int, float, _NONE_TYPE), int, tuple, (tuple, _NONE_TYPE))),
     ITEM: (3, (int, int, bytes)),
     CREDIT: (3, (int, int, int)),
     END: (2, (int, int, bytes)),
@@ -128,20 +135,20 @@ _SHAPES: dict[int, tuple[int, tuple[Any, ...]]] = {
 }
 
 
-def frame_bytes(frame: Frame) -> int:
-    """A frame's size in batches and buffers: its bytes and texts plus `FRAME_BYTES`.
+def estimate_frame_bytes(frame: Frame) -> int:
+    """Estimate a frame's size in batches and buffers: the length of its bytes and strings, plus `FRAME_OVERHEAD_BYTES`.
 
-    The real size can exceed it only by the overhead of a chain or of details.
+    The real size exceeds the estimate by at most the size of a chain or of error details.
     """
-    size = FRAME_BYTES
+    size = FRAME_OVERHEAD_BYTES
     for element in frame:
         if isinstance(element, (bytes, str)):
             size += len(element)
     return size
 
 
-class Packing:
-    """A msgpack packer that reuses its buffer: a new one costs more than packing a small message."""
+class ReusablePacker:
+    """A msgpack packer that reuses its buffer, because creating a packer costs more than packing a small message."""
 
     __slots__ = ("_pack",)
 
@@ -150,92 +157,100 @@ class Packing:
 
     def __call__(self, value: Any) -> bytes:
         packed: bytes = self._pack(value)
-        if len(packed) > PACKING_BYTES_MAX:
+        if len(packed) > PACKER_BUFFER_BYTES_MAX:
             self._pack = msgpack.Packer().pack
         return packed
 
 
-PACKING_BYTES_MAX = 1024 * 1024
-"""Once the buffer has grown beyond this, it is released."""
-_pack = Packing()
+PACKER_BUFFER_BYTES_MAX = 1024 * 1024
+"""The size above which the packer's buffer is released instead of reused."""
+_pack = ReusablePacker()
 
 
 def encode_batch(frames: Sequence[Frame]) -> bytes:
-    """One message that holds these frames, in order."""
+    """Encode these frames, in order, as one message."""
     return _pack(frames)
 
 
-def unpack(data: bytes, lists_max: int, **options: Any) -> Any:
-    """The plain value of bytes from a peer. Raises `ValueError` when it holds more than `lists_max` lists and maps.
+def unpack_with_limit(data: bytes, lists_max: int, **options: Any) -> Any:
+    """Unpack msgpack data from a peer. Raises `ValueError` if it contains more than `lists_max` lists and maps.
 
-    An empty list takes one byte here and sixty in memory: 48 MiB of them would take 3 GB and stop this node for
+    An empty list takes one byte on the wire and 60 in memory, so 48 MiB of them would take 3 GB and stall this node for
     seconds.
     """
+    # Every container takes at least one byte, so short data cannot exceed the limit and needs no hooks.
     if len(data) <= lists_max:
         return msgpack.unpackb(data, **options)
     left = lists_max
 
-    def count(value: Any) -> Any:
+    def count_container(value: Any) -> Any:
         nonlocal left
         left -= 1
         if left < 0:
-            raise ValueError(f"more than {lists_max} lists and maps")
+            raise ValueError(f"the data contains more than {lists_max} lists and maps")
         return value
 
-    return msgpack.unpackb(data, list_hook=count, object_hook=count, **options)
+    return msgpack.unpackb(data, list_hook=count_container, object_hook=count_container, **options)
 
 
 def decode_batch(data: bytes) -> list[Frame]:
-    """The frames of a message, each of a known kind and the right shape. Raises `FrameError`, which says what is wrong.
+    """Decode a message into frames of known kinds and valid shapes. Raises `FrameError` if it is malformed.
 
-    Frames of unknown kinds are left out: newer peers may send them as long as this version can do without.
+    Frames of unknown kinds are skipped, so newer peers may send any frame that this version can safely ignore.
     """
     try:
-        batch = unpack(data, BATCH_LISTS_MAX, raw=False, use_list=False, strict_map_key=True)
+        batch = unpack_with_limit(data, BATCH_LISTS_MAX, raw=False, use_list=False, strict_map_key=True)
     except (ValueError, msgpack.UnpackException) as error:
-        raise FrameError(f"{len(data)} bytes that are not a batch: {error or type(error).__name__}") from error
+        raise FrameError(
+            f"a message of {len(data)} bytes is not a batch of frames: {error or type(error).__name__}"
+        ) from error
     if type(batch) is not tuple:
-        raise FrameError(f"a batch that is a {type(batch).__name__}, not an array")
+        raise FrameError(f"a batch must be an array, not a {type(batch).__name__}")
     if len(batch) > BATCH_FRAMES_MAX:
-        raise FrameError(f"a batch of {len(batch)} frames, more than {BATCH_FRAMES_MAX}")
-    return [frame for frame in batch if _checked(frame)]
+        raise FrameError(f"a batch of {len(batch)} frames exceeds the limit of {BATCH_FRAMES_MAX}")
+    return [frame for frame in batch if _validate_frame(frame)]
 
 
-def _checked(frame: object) -> bool:
-    if type(frame) is not tuple or not frame or type(kind := frame[KIND_AT]) is not int:
-        raise FrameError("a frame that is not an array with a kind")
-    shape = _SHAPES.get(kind)
+def _validate_frame(frame: object) -> bool:
+    if type(frame) is not tuple or not frame or type(kind := frame[FRAME_KIND_INDEX]) is not int:
+        raise FrameError("a frame must be an array that starts with its kind")
+    shape = _FRAME_SHAPES.get(kind)
     if shape is None:
         return False
     least, types = shape
     if len(frame) < least:
-        raise FrameError(f"{NAMES[kind]} frame of {len(frame)} elements, needs {least}")
+        raise FrameError(f"{FRAME_KIND_NAMES[kind]} frame has {len(frame)} elements, expected at least {least}")
     for element, wanted in zip(frame, types, strict=False):
         if not isinstance(element, wanted) or (wanted is int and type(element) is bool):
-            raise FrameError(f"{NAMES[kind]} frame with a {type(element).__name__} in the wrong place")
-    if kind == OPEN and len(frame) > _CHAIN_AT and not all(type(link) is str for link in frame[_CHAIN_AT]):
-        raise FrameError("open frame with a chain that is not of texts")
+            raise FrameError(
+                f"{FRAME_KIND_NAMES[kind]} frame has an element of unexpected type {type(element).__name__}"
+            )
+    if kind == OPEN and len(frame) > _CHAIN_INDEX and not all(type(link) is str for link in frame[_CHAIN_INDEX]):
+        raise FrameError("the call chain of an open frame must contain only strings")
     return True
 
 
-def caller_of(peer: Peer, address: str) -> tuple[str, ...]:
-    """The value of `Open.caller` for a forwarded call: (role, node id, cluster id, address), and for a person the time from
-    which their certificate is valid, since the leader refuses those from before a theft."""
+def encode_caller(peer: Peer, address: str) -> tuple[str, ...]:
+    """Return the `Open.caller` value for a forwarded call: (role, node ID, cluster ID, address).
+
+    For a user, the start of the certificate's validity is appended, because the leader rejects certificates that were
+    issued before a revocation.
+    """
     caller = (peer.role.value, peer.node_id, peer.cluster_id, address)
     return (*caller, repr(peer.valid_from)) if peer.role is PeerRole.PERSON else caller
 
 
-def peer_of(caller: Sequence[object]) -> tuple[Peer, str]:
-    """The forwarded caller and its address. Raises `FrameError` when the value does not describe one."""
+def decode_caller(caller: Sequence[object]) -> tuple[Peer, str]:
+    """Return the original caller of a forwarded call and its address. Raises `FrameError` if the value is malformed."""
     if len(caller) < 4 or not all(isinstance(part, str) for part in caller):
-        raise FrameError("a forwarded caller that is not a (role, node, cluster, address)")
+        raise FrameError("a forwarded caller must be a (role, node, cluster, address) tuple of strings")
     role, node_id, cluster_id, address = (str(part) for part in caller[:4])
     try:
         return Peer(PeerRole(role), node_id, cluster_id, valid_from=float(str(*caller[4:5]) or 0.0)), address
     except ValueError:
-        raise FrameError(f"a forwarded caller of the unknown role {role!r}, or with a broken time") from None
+        raise FrameError(f"a forwarded caller has the unknown role {role!r} or an invalid timestamp") from None
 
 
-def cut(text: str, most: int = TEXT_BYTES_MAX) -> str:
-    """`text`, cut to `most` characters."""
-    return text if len(text) <= most else text[: most - 1] + "…"
+def truncate_text(text: str, max_length: int = ERROR_TEXT_BYTES_MAX) -> str:
+    """Truncate `text` to `max_length` characters."""
+    return text if len(text) <= max_length else text[: max_length - 1] + "…"

@@ -1,11 +1,11 @@
-"""The multiplexer: calls and streams of both sides over one ordered pipe of frames. Sans-IO.
+"""Multiplexes both sides' calls and streams over one ordered sequence of frames. Sans-IO.
 
 A table maps (state, frame) to a handler; a frame without an entry raises a `ProtocolError` that names both. Local
 operations put frames into the outbox, `receive` turns the peer's frames into events, and `take` returns the next batch
 to send.
 
-Every call except an offer ends with exactly one End or Fail from the side that serves it, even after a Cancel, so that
-both sides always agree on which calls are open. The multiplexer never waits, reads no clock and decodes no body.
+Every call except an offer ends with exactly one End or Fail from the side that serves it, even after a Cancel, so both
+sides always agree on which calls are open. The multiplexer never blocks, reads no clock and decodes no body.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from typing import Any, TypeAlias
 from swarm.runtime.errors import ErrorCode
 from swarm.wire.mux import events as e
 from swarm.wire.mux.frames import (
-    BATCH_BYTES,
-    BODY_AT,
-    CALL_AT,
-    CALL_KIND_AT,
+    CALL_KIND_INDEX,
+    CALL_NUMBER_INDEX,
     CANCEL,
     CREDIT,
     END,
     FAIL,
-    FRAME_BYTES,
+    FRAME_BATCH_BYTES,
+    FRAME_BODY_INDEX,
+    FRAME_KIND_INDEX,
+    FRAME_KIND_NAMES,
+    FRAME_OVERHEAD_BYTES,
     GO_AWAY,
     HELLO,
     ITEM,
-    KIND_AT,
-    NAMES,
     OFFER,
     OPEN,
     PING,
@@ -41,12 +41,12 @@ from swarm.wire.mux.frames import (
     Frame,
     Hello,
     Open,
-    cut,
-    frame_bytes,
+    estimate_frame_bytes,
+    truncate_text,
 )
 from swarm.wire.mux.state import (
-    LIMITS,
-    WINDOW_MAX,
+    DEFAULT_MUX_LIMITS,
+    STREAM_WINDOW_MAX,
     MuxClosed,
     MuxLimits,
     MuxState,
@@ -57,45 +57,47 @@ from swarm.wire.mux.state import (
 
 
 class Mux:
-    """The calls of one connection. The dialler's have odd numbers, the accepting side's even ones."""
+    """The multiplexer of one connection. The dialer's calls have odd numbers, and the accepting side's calls have even
+    ones.
+    """
 
-    def __init__(self, *, dialler: bool, limits: MuxLimits = LIMITS) -> None:
+    def __init__(self, *, dialler: bool, limits: MuxLimits = DEFAULT_MUX_LIMITS) -> None:
         self.state = MuxState.NEW
         self.limits = limits
         self.over = ""
-        """Why the connection is over; empty while it is not."""
-        self._next = 1 if dialler else 2
-        self._parity = self._next & 1
-        self._last_theirs = 0
-        self._ours: dict[int, OpenCall] = {}
-        self._theirs: dict[int, OpenCall] = {}
+        """The reason the connection was closed. Empty while it is open."""
+        self._next_call_number = 1 if dialler else 2
+        self._parity = self._next_call_number & 1
+        self._last_incoming_number = 0
+        self._outgoing: dict[int, OpenCall] = {}
+        self._incoming: dict[int, OpenCall] = {}
         self._held_bytes = 0
-        self._urgent: deque[Frame] = deque()
-        """Hello, and a GoAway before the connection is up: the frames that may precede the peer's Hello."""
+        self._pre_hello_frames: deque[Frame] = deque()
+        """The frames that may be sent before the peer's Hello arrives: our Hello, and an early GoAway."""
         self._outbox: deque[tuple[int, Frame]] = deque()
         self.outbox_bytes = 0
-        self._events: list[e.Event] = []
+        self._events: list[e.MuxEvent] = []
 
     # --- local operations -------------------------------------------------------------------------------------------
 
     @property
-    def has_room(self) -> bool:
-        """Whether a caller may add a call now instead of waiting."""
+    def has_space(self) -> bool:
+        """Whether the outbox has space for a new call, so that the caller need not wait."""
         return self.outbox_bytes <= self.limits.outbox_bytes
 
     @property
-    def overflown(self) -> bool:
-        """Whether the peer reads so slowly that the connection has to end."""
+    def is_overflowing(self) -> bool:
+        """Whether the peer is reading so slowly that the connection must be closed."""
         return self.outbox_bytes > self.limits.outbox_bytes_max
 
     @property
     def has_output(self) -> bool:
         """Whether `take` would return any frames."""
-        return bool(self._urgent) or (bool(self._outbox) and self.state is not MuxState.NEW)
+        return bool(self._pre_hello_frames) or (bool(self._outbox) and self.state is not MuxState.NEW)
 
-    def hello(self, session: str, lane: str) -> None:
-        """Send our Hello, the first frame of every connection."""
-        self._urgent.append(Hello(HELLO, VERSION, session, lane))
+    def send_hello(self, session: str, lane: str) -> None:
+        """Queue our Hello, the first frame of every connection."""
+        self._pre_hello_frames.append(Hello(HELLO, VERSION, session, lane))
 
     def open(
         self,
@@ -108,67 +110,67 @@ class Mux:
         chain: tuple[str, ...] = (),
         caller: tuple[str, ...] | None = None,
     ) -> int:
-        """Call the peer. Returns the number that events will use for the call; 0 for an offer.
+        """Open a call to the peer. Return the call number that its events will carry, or 0 for an offer.
 
-        The frame waits for the peer's Hello. Raises `TooManyCalls` and `MuxClosed`.
+        The frame is held back until the peer's Hello arrives. Raises `TooManyCalls` or `MuxClosed`.
         """
         if self.state is MuxState.OVER:
             raise MuxClosed(self.over)
         number = 0
         if kind != OFFER:
-            if len(self._ours) >= self.limits.calls:
-                raise TooManyCalls(f"{len(self._ours)} calls are open on this connection")
-            number = self._next
-            self._next += 2
+            if len(self._outgoing) >= self.limits.calls:
+                raise TooManyCalls(f"{len(self._outgoing)} calls are open on this connection")
+            number = self._next_call_number
+            self._next_call_number += 2
             state = MuxState.READING if kind == STREAM else MuxState.WAITING
-            self._ours[number] = OpenCall(number, state, window, 0)
-        size = FRAME_BYTES + len(tag) + len(body)
-        self._put(size, Open(OPEN, number, kind, tag, body, time_left_s, window, chain, caller))
+            self._outgoing[number] = OpenCall(number, state, window, 0)
+        size = FRAME_OVERHEAD_BYTES + len(tag) + len(body)
+        self._enqueue_frame(size, Open(OPEN, number, kind, tag, body, time_left_s, window, chain, caller))
         return number
 
     def answer(self, call: int, body: bytes = b"") -> bool:
-        """End the peer's call with its answer, or end its stream. False if it was cancelled in the meantime."""
-        if not self._drop_theirs(call):
+        """Finish an incoming call with its reply, or end its stream. Return False if the call was canceled in the meantime."""
+        if not self._drop_incoming_call(call):
             return False
-        self._put(FRAME_BYTES + len(body), (END, call, body) if body else (END, call))
+        self._enqueue_frame(FRAME_OVERHEAD_BYTES + len(body), (END, call, body) if body else (END, call))
         return True
 
-    def item(self, call: int, body: bytes) -> bool:
-        """Send a stream's next item. False if it has no credit or is no longer open."""
-        stream = self._theirs.get(call)
+    def send_item(self, call: int, body: bytes) -> bool:
+        """Queue the next item of a stream. Return False if the stream has no credit or is no longer open."""
+        stream = self._incoming.get(call)
         if stream is None or stream.credit <= 0:
             return False
         stream.credit -= 1
-        self._put(FRAME_BYTES + len(body), (ITEM, call, body))
+        self._enqueue_frame(FRAME_OVERHEAD_BYTES + len(body), (ITEM, call, body))
         return True
 
-    def credit(self, call: int) -> int | None:
-        """Number of items that the peer's stream can take now; None if it is no longer open."""
-        stream = self._theirs.get(call)
+    def get_credit(self, call: int) -> int | None:
+        """Return the number of items that may be sent on the peer's stream now, or None if it is no longer open."""
+        stream = self._incoming.get(call)
         return None if stream is None else stream.credit
 
     def fail(self, call: int, code: str, text: str, details: dict[str, str] | None = None) -> bool:
-        """End the peer's call or stream with an error. False if it was cancelled in the meantime."""
-        if not self._drop_theirs(call):
+        """Finish an incoming call or stream with an error. Return False if it was canceled in the meantime."""
+        if not self._drop_incoming_call(call):
             return False
-        frame = (FAIL, call, code, cut(text), details or {})
-        self._put(frame_bytes(frame), frame)
+        frame = (FAIL, call, code, truncate_text(text), details or {})
+        self._enqueue_frame(estimate_frame_bytes(frame), frame)
         return True
 
     def cancel(self, call: int, reason: str) -> bool:
-        """Cancel our call; no further event names it. False if it has already ended."""
-        ours = self._ours.get(call)
+        """Cancel an outgoing call, which then produces no more events. Return False if it has already finished."""
+        ours = self._outgoing.get(call)
         if ours is None or ours.state is MuxState.CANCELLED:
             return False
-        self._cancel(ours, reason)
+        self._cancel_call(ours, reason)
         return True
 
-    def taken(self, call: int, size: int) -> None:
-        """Record that an item of `size` bytes of our stream was consumed.
+    def mark_consumed(self, call: int, size: int) -> None:
+        """Record that an item of `size` bytes from a subscribed stream was consumed.
 
-        Grants the peer new credit for half a window at a time.
+        Credit is granted to the peer half a window at a time.
         """
-        stream = self._ours.get(call)
+        stream = self._outgoing.get(call)
         if stream is None or stream.state is not MuxState.READING:
             return
         stream.bytes -= size
@@ -176,35 +178,38 @@ class Mux:
         stream.taken += 1
         if stream.taken * 2 >= stream.window:
             stream.credit += stream.taken
-            self._put(FRAME_BYTES, (CREDIT, call, stream.taken))
+            self._enqueue_frame(FRAME_OVERHEAD_BYTES, (CREDIT, call, stream.taken))
             stream.taken = 0
 
     def ping(self, number: int) -> None:
-        """Ask the peer for a sign of life."""
-        self._put(FRAME_BYTES, (PING, number, False))
+        """Queue a ping to check that the peer is alive."""
+        self._enqueue_frame(FRAME_OVERHEAD_BYTES, (PING, number, False))
 
-    def want(self, lane: str) -> None:
-        """Ask the dialler to open a lane."""
-        self._put(FRAME_BYTES + len(lane), (WANT, lane))
+    def request_lane(self, lane: str) -> None:
+        """Ask the dialer to open a lane."""
+        self._enqueue_frame(FRAME_OVERHEAD_BYTES + len(lane), (WANT, lane))
 
     def go_away(self, reason: str) -> None:
-        """End the connection and tell the peer the reason. Nothing is sent or accepted afterwards."""
+        """Close the connection and send the peer the reason. Nothing is sent or accepted afterward."""
         if self.state is MuxState.OVER:
             return
-        frame = (GO_AWAY, cut(reason))
+        frame = (GO_AWAY, truncate_text(reason))
+        # Queued calls may not be sent before the peer's Hello, so drop them and send only the GoAway.
         if self.state is MuxState.NEW:
             self._outbox.clear()
             self.outbox_bytes = 0
-            self._urgent.append(frame)
+            self._pre_hello_frames.append(frame)
         else:
-            self._put(frame_bytes(frame), frame)
-        self._end(reason)
+            self._enqueue_frame(estimate_frame_bytes(frame), frame)
+        self._mark_closed(reason)
 
-    def take(self, batch_bytes: int = BATCH_BYTES) -> list[Frame]:
-        """The next frames to send as one message, about `batch_bytes` in size. Empty when there is nothing to send."""
+    def take(self, batch_bytes: int = FRAME_BATCH_BYTES) -> list[Frame]:
+        """Remove and return the next batch of frames to send, about `batch_bytes` in size. The batch is empty if there
+        is nothing to send.
+        """
         batch: list[Frame] = []
-        while self._urgent:
-            batch.append(self._urgent.popleft())
+        while self._pre_hello_frames:
+            batch.append(self._pre_hello_frames.popleft())
         if self.state is MuxState.NEW:
             return batch
         outbox, size = self._outbox, 0
@@ -216,181 +221,197 @@ class Mux:
         return batch
 
     # --- the peer's frames ------------------------------------------------------------------------------------------
-    def receive(self, frames: Iterable[Frame]) -> list[e.Event]:
-        """The events of these frames, in order.
+    def receive(self, frames: Iterable[Frame]) -> list[e.MuxEvent]:
+        """Process the peer's frames and return the resulting events, in order.
 
-        Raises `ProtocolError` when a frame is not allowed in the current state.
+        Raises `ProtocolError` if a frame is not allowed in the current state.
         """
         for frame in frames:
-            kind = frame[KIND_AT]
+            kind = frame[FRAME_KIND_INDEX]
             call = None
             state = self.state
+            # A frame that belongs to a call is dispatched on the state of that call. Call numbers only increase, so the
+            # number of a call that is not open shows whether it has finished or was never used.
             if state is MuxState.UP and OPEN <= kind <= CANCEL:
-                number: int = frame[CALL_AT]
+                number: int = frame[CALL_NUMBER_INDEX]
                 ours = (number & 1) == self._parity
-                call = (self._ours if ours else self._theirs).get(number)
+                call = (self._outgoing if ours else self._incoming).get(number)
                 if call is not None:
                     state = call.state
                 elif ours and number:
-                    state = MuxState.OURS_GONE if number < self._next else MuxState.OURS_UNUSED
+                    state = MuxState.OURS_GONE if number < self._next_call_number else MuxState.OURS_UNUSED
                 else:
-                    new = number > self._last_theirs or (kind == OPEN and frame[CALL_KIND_AT] == OFFER and number == 0)
+                    new = number > self._last_incoming_number or (
+                        kind == OPEN and frame[CALL_KIND_INDEX] == OFFER and number == 0
+                    )
                     state = MuxState.THEIRS_UNUSED if new else MuxState.THEIRS_GONE
-            handler = _TABLE.get((state, kind))
+            handler = _FRAME_HANDLERS.get((state, kind))
             if handler is None:
-                about = f" {frame[CALL_AT]}" if OPEN <= kind <= CANCEL else ""
-                raise ProtocolError(f"{NAMES[kind]}{about} came in state {state.value!r}")
+                about = f" {frame[CALL_NUMBER_INDEX]}" if OPEN <= kind <= CANCEL else ""
+                raise ProtocolError(f"unexpected frame {FRAME_KIND_NAMES[kind]}{about} in state {state.value!r}")
             handler(self, call, frame)
         events, self._events = self._events, []
         return events
 
     def _on_hello(self, call: OpenCall | None, frame: Frame) -> None:
         self.state = MuxState.UP
-        self._events.append(e.Up(Hello(*frame[:4])))
+        self._events.append(e.HelloReceived(Hello(*frame[:4])))
 
     def _on_ping(self, call: OpenCall | None, frame: Frame) -> None:
         _, number, is_answer = frame[:3]
         if is_answer:
-            self._events.append(e.Ponged(number))
+            self._events.append(e.PongReceived(number))
         else:
-            self._put(FRAME_BYTES, (PING, number, True))
+            self._enqueue_frame(FRAME_OVERHEAD_BYTES, (PING, number, True))
 
-    def _on_want(self, call: OpenCall | None, frame: Frame) -> None:
+    def _on_lane_request(self, call: OpenCall | None, frame: Frame) -> None:
         _, lane = frame[:2]
-        self._events.append(e.LaneWanted(lane))
+        self._events.append(e.LaneRequested(lane))
 
     def _on_go_away(self, call: OpenCall | None, frame: Frame) -> None:
         self._outbox.clear()
         self.outbox_bytes = 0
         _, reason = frame[:2]
-        self._end(reason)
-        self._events.append(e.GoneAway(reason))
+        self._mark_closed(reason)
+        self._events.append(e.GoAwayReceived(reason))
 
     def _on_open(self, call: OpenCall | None, frame: Frame) -> None:
         opened = Open(*frame[:9])
         number, kind, size = opened.call, opened.kind, len(opened.body)
         if kind == OFFER:
             if number:
-                raise ProtocolError(f"an offer with the number {number}")
-            self._events.append(e.Opened(0, opened))
+                raise ProtocolError(f"an offer must have call number 0, not {number}")
+            self._events.append(e.CallOpened(0, opened))
             return
-        if not number or not TELL <= kind <= STREAM or not 0 <= opened.window <= WINDOW_MAX:
-            raise ProtocolError(f"open {number} of kind {kind} with window {opened.window}")
-        self._last_theirs = number
+        if not number or not TELL <= kind <= STREAM or not 0 <= opened.window <= STREAM_WINDOW_MAX:
+            raise ProtocolError(f"invalid open frame: call number {number}, kind {kind}, window {opened.window}")
+        self._last_incoming_number = number
         state = MuxState.FEEDING if kind == STREAM else MuxState.SERVING
-        self._theirs[number] = OpenCall(number, state, opened.window, size)
+        self._incoming[number] = OpenCall(number, state, opened.window, size)
         self._held_bytes += size
-        if len(self._theirs) > self.limits.calls:
+        if len(self._incoming) > self.limits.calls:
             self.fail(number, ErrorCode.MAILBOX_FULL, f"more than {self.limits.calls} calls are open on this link")
         elif self._held_bytes > self.limits.held_bytes:
-            self.fail(number, ErrorCode.MAILBOX_FULL, f"calls of more than {self.limits.held_bytes} bytes are waiting")
+            self.fail(
+                number,
+                ErrorCode.MAILBOX_FULL,
+                f"the pending calls on this link exceed the limit of {self.limits.held_bytes} bytes",
+            )
         else:
-            self._events.append(e.Opened(number, opened))
+            self._events.append(e.CallOpened(number, opened))
 
-    def _on_answer(self, call: OpenCall, frame: Frame) -> None:
-        self._drop_ours(call)
-        self._events.append(e.Answered(call.number, frame[BODY_AT] if len(frame) > BODY_AT else b""))
+    def _on_reply(self, call: OpenCall, frame: Frame) -> None:
+        self._drop_outgoing_call(call)
+        self._events.append(
+            e.CallAnswered(call.number, frame[FRAME_BODY_INDEX] if len(frame) > FRAME_BODY_INDEX else b"")
+        )
 
     def _on_end(self, call: OpenCall, frame: Frame) -> None:
-        self._drop_ours(call)
-        self._events.append(e.Ended(call.number))
+        self._drop_outgoing_call(call)
+        self._events.append(e.StreamEnded(call.number))
 
     def _on_fail(self, call: OpenCall, frame: Frame) -> None:
-        self._drop_ours(call)
-        _, _, code, text, details = (*frame, {})[:5]  # the details may be left out
-        self._events.append(e.Failed(call.number, code, text, {str(key): str(value) for key, value in details.items()}))
+        self._drop_outgoing_call(call)
+        _, _, code, text, details = (*frame, {})[:5]  # the details are optional
+        self._events.append(
+            e.CallFailed(call.number, code, text, {str(key): str(value) for key, value in details.items()})
+        )
 
     def _on_item(self, call: OpenCall, frame: Frame) -> None:
-        body: bytes = frame[BODY_AT]
+        body: bytes = frame[FRAME_BODY_INDEX]
         if call.credit <= 0:
-            raise ProtocolError(f"item {call.number} came without credit")
+            raise ProtocolError(f"received an item for stream {call.number} without credit")
         call.credit -= 1
         call.bytes += len(body)
         self._held_bytes += len(body)
         if self._held_bytes > self.limits.held_bytes:
             text = f"more than {self.limits.held_bytes} bytes of this link's streams are unread"
-            self._cancel(call, text)
-            self._events.append(e.Failed(call.number, ErrorCode.OVERRUN, text, {}))
+            self._cancel_call(call, text)
+            self._events.append(e.CallFailed(call.number, ErrorCode.OVERRUN, text, {}))
         else:
             self._events.append(e.ItemArrived(call.number, body))
 
     def _on_credit(self, call: OpenCall, frame: Frame) -> None:
         _, _, items = frame[:3]
-        if not 0 < items <= WINDOW_MAX or call.credit + items > call.window:
-            raise ProtocolError(f"credit {call.number} of {items} on top of {call.credit}, window {call.window}")
+        if not 0 < items <= STREAM_WINDOW_MAX or call.credit + items > call.window:
+            raise ProtocolError(
+                f"invalid credit of {items} items for stream {call.number}, which has credit {call.credit} and "
+                f"window {call.window}"
+            )
         call.credit += items
-        self._events.append(e.Credited(call.number))
+        self._events.append(e.CreditGranted(call.number))
 
     def _on_cancel(self, call: OpenCall, frame: Frame) -> None:
-        _, _, reason = (*frame, "")[:3]  # the reason may be left out
+        _, _, reason = (*frame, "")[:3]  # the reason is optional
         self.fail(call.number, ErrorCode.TIMEOUT, "the caller gave up")
-        self._events.append(e.Cancelled(call.number, reason))
+        self._events.append(e.CallCancelled(call.number, reason))
 
-    def _on_end_of_cancelled(self, call: OpenCall, frame: Frame) -> None:
-        self._drop_ours(call)
+    def _on_cancelled_call_end(self, call: OpenCall, frame: Frame) -> None:
+        self._drop_outgoing_call(call)
 
-    def _ignore(self, call: OpenCall | None, frame: Frame) -> None:
-        """A frame that crossed with the one that made it obsolete."""
+    def _ignore_frame(self, call: OpenCall | None, frame: Frame) -> None:
+        """Ignore a frame that was already in flight when it became obsolete."""
 
     # --- bookkeeping ------------------------------------------------------------------------------------------------
-    def _put(self, size: int, frame: Frame) -> None:
+    def _enqueue_frame(self, size: int, frame: Frame) -> None:
         if self.state is MuxState.OVER:
             return
         self._outbox.append((size, frame))
         self.outbox_bytes += size
 
-    def _cancel(self, call: OpenCall, reason: str) -> None:
+    def _cancel_call(self, call: OpenCall, reason: str) -> None:
+        # The call stays in the table until the peer's End or Fail arrives, so both sides agree on the open calls.
         call.state = MuxState.CANCELLED
         self._held_bytes -= call.bytes
         call.bytes = 0
-        frame = (CANCEL, call.number, cut(reason))
-        self._put(frame_bytes(frame), frame)
+        frame = (CANCEL, call.number, truncate_text(reason))
+        self._enqueue_frame(estimate_frame_bytes(frame), frame)
 
-    def _drop_ours(self, call: OpenCall) -> None:
-        del self._ours[call.number]
+    def _drop_outgoing_call(self, call: OpenCall) -> None:
+        del self._outgoing[call.number]
         self._held_bytes -= call.bytes
 
-    def _drop_theirs(self, number: int) -> bool:
-        call = self._theirs.pop(number, None)
+    def _drop_incoming_call(self, call_number: int) -> bool:
+        call = self._incoming.pop(call_number, None)
         if call is None:
             return False
         self._held_bytes -= call.bytes
         return True
 
-    def _end(self, reason: str) -> None:
+    def _mark_closed(self, reason: str) -> None:
         self.state = MuxState.OVER
         self.over = reason
-        self._ours.clear()
-        self._theirs.clear()
+        self._outgoing.clear()
+        self._incoming.clear()
         self._held_bytes = 0
 
 
-_Handler: TypeAlias = Callable[[Mux, Any, Frame], None]
-"""Gets the `OpenCall` in the states of an open call, and None in all others."""
+_FrameHandler: TypeAlias = Callable[[Mux, Any, Frame], None]
+"""A frame handler. It receives the `OpenCall` in the states of an open call, and None in all other states."""
 
-_TABLE: dict[tuple[MuxState, int], _Handler] = {
+_FRAME_HANDLERS: dict[tuple[MuxState, int], _FrameHandler] = {
     # the connection
     (MuxState.NEW, HELLO): Mux._on_hello,
     (MuxState.NEW, GO_AWAY): Mux._on_go_away,
     (MuxState.UP, PING): Mux._on_ping,
-    (MuxState.UP, WANT): Mux._on_want,
+    (MuxState.UP, WANT): Mux._on_lane_request,
     (MuxState.UP, GO_AWAY): Mux._on_go_away,
-    # after our GoAway or theirs: frames that were still in transit
-    **{(MuxState.OVER, kind): Mux._ignore for kind in range(len(NAMES))},
-    # calls made by us
-    (MuxState.WAITING, END): Mux._on_answer,
+    # after either side's GoAway: frames that were still in flight
+    **{(MuxState.OVER, kind): Mux._ignore_frame for kind in range(len(FRAME_KIND_NAMES))},
+    # outgoing calls
+    (MuxState.WAITING, END): Mux._on_reply,
     (MuxState.WAITING, FAIL): Mux._on_fail,
     (MuxState.READING, ITEM): Mux._on_item,
     (MuxState.READING, END): Mux._on_end,
     (MuxState.READING, FAIL): Mux._on_fail,
-    (MuxState.CANCELLED, ITEM): Mux._ignore,
-    (MuxState.CANCELLED, END): Mux._on_end_of_cancelled,
-    (MuxState.CANCELLED, FAIL): Mux._on_end_of_cancelled,
-    # calls made by the peer
+    (MuxState.CANCELLED, ITEM): Mux._ignore_frame,
+    (MuxState.CANCELLED, END): Mux._on_cancelled_call_end,
+    (MuxState.CANCELLED, FAIL): Mux._on_cancelled_call_end,
+    # incoming calls
     (MuxState.THEIRS_UNUSED, OPEN): Mux._on_open,
     (MuxState.SERVING, CANCEL): Mux._on_cancel,
     (MuxState.FEEDING, CREDIT): Mux._on_credit,
     (MuxState.FEEDING, CANCEL): Mux._on_cancel,
-    (MuxState.THEIRS_GONE, CREDIT): Mux._ignore,
-    (MuxState.THEIRS_GONE, CANCEL): Mux._ignore,
+    (MuxState.THEIRS_GONE, CREDIT): Mux._ignore_frame,
+    (MuxState.THEIRS_GONE, CANCEL): Mux._ignore_frame,
 }

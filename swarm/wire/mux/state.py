@@ -1,4 +1,4 @@
-"""The states, limits and errors of a multiplexer. `mux.py` has the table that uses them."""
+"""The states, limits and errors of a multiplexer. The transition table that uses them is in `mux.py`."""
 
 from __future__ import annotations
 
@@ -9,38 +9,40 @@ from attrs import frozen
 
 @frozen
 class MuxLimits:
-    """What one connection may hold at most."""
+    """The resource limits of one connection."""
 
     calls: int = 4096
-    """Open calls of one side. The next one is refused with MAILBOX_FULL."""
+    """The maximum number of open calls per side. Further calls are rejected with MAILBOX_FULL."""
     held_bytes: int = 64 * 1024 * 1024
-    """Bytes of the peer's unanswered calls and of unread stream items."""
+    """The maximum total size of unanswered incoming calls and unread stream items."""
     outbox_bytes: int = 512 * 1024
-    """Above this `has_room` is false: callers wait, offers are dropped. Four batches keep a fast link busy."""
+    """The outbox size above which callers wait and offers are dropped. Four batches are enough to keep a fast link busy."""
     outbox_bytes_max: int = 128 * 1024 * 1024
-    """Answers and items are never refused, so a peer that leaves this much unread is disconnected."""
+    """The outbox size at which the peer is disconnected. This hard limit is needed because replies and items are always
+    queued.
+    """
 
 
-LIMITS = MuxLimits()
+DEFAULT_MUX_LIMITS = MuxLimits()
 
 
 class ProtocolError(Exception):
-    """The peer broke the protocol, and the connection cannot be used further.
+    """The peer violated the protocol, so the connection can no longer be used.
 
-    The text names the state and the frame.
+    The message names the state and the frame.
     """
 
 
 class MuxClosed(Exception):
-    """The connection has ended; the text says why."""
+    """The connection is closed. The message gives the reason."""
 
 
 class TooManyCalls(Exception):
-    """Too many of our calls are open on this connection: the peer would refuse another."""
+    """Too many outgoing calls are open on this connection, so the peer would reject another."""
 
 
 class MuxState(Enum):
-    """The state of the connection (the first three), or of a call as this side sees it."""
+    """The state of the connection (the first three members), or of a call as seen from this side."""
 
     NEW = "before hello"
     UP = "up"
@@ -57,7 +59,7 @@ class MuxState(Enum):
     THEIRS_UNUSED = "a call of the peer that is new"
 
     __hash__ = object.__hash__
-    """States are looked up for each frame, and an enum's own hash is a call in Python."""
+    """The identity hash. States are looked up for every frame, and `Enum.__hash__` is a slower Python-level call."""
 
 
 class OpenCall:
@@ -70,12 +72,12 @@ class OpenCall:
         self.state = state
         self.window = window
         self.credit = window
-        """Items that the sending side may still send. Both sides count it, and it is never negative."""
+        """The number of items that the sender may still send. Both sides track it, and it is never negative."""
         self.taken = 0
-        """Items consumed since the last Credit that we sent."""
+        """The number of items consumed since this side last sent a Credit."""
         self.bytes = size
-        """Bytes held for the call: the request's body, or unread items."""
+        """The number of bytes held for the call: the request body, or unread items."""
 
 
-WINDOW_MAX = 65536
-"""Largest window and credit that is accepted; a peer that sends more is faulty."""
+STREAM_WINDOW_MAX = 65536
+"""The maximum window and credit. A peer that sends a larger value is faulty."""

@@ -1,1 +1,1 @@
-"""Links to the other nodes, and the way of each message to its actor."""
+"""Manages the links to other nodes and routes each message to its actor."""

@@ -1,35 +1,38 @@
-"""The links that others have opened to this node, and how many there may be."""
+"""Tracks and limits the links that peers have opened to this node."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
 from swarm.ca.identity import Peer, PeerRole
-from swarm.wire.authorize import describe
+from swarm.wire.authorize import describe_peer
 from swarm.wire.routing.link import Link
 
-LINKS_MAX = 20_000
-"""Most accepted links at once: twice the largest planned cluster."""
-NODE_LINKS_MAX = 16
-"""Most accepted links of one node at once. A node needs one or two.
+INBOUND_LINKS_MAX = 20_000
+"""The maximum number of concurrent inbound links: twice the largest planned cluster size."""
+LINKS_PER_NODE_MAX = 16
+"""The maximum number of concurrent inbound links from one node, which normally needs one or two.
 
-One more closes its oldest link, whose other end has most likely gone. So no node can use up the room of all others.
+A link over the limit closes that node's oldest link, which is most likely dead. No node can therefore use up the
+capacity of all others.
 """
-PERSON_LINKS_MAX = 128
-"""The same for somebody outside the cluster: each of their commands has one."""
+LINKS_PER_USER_MAX = 128
+"""The maximum number of concurrent inbound links from one user. Each running command uses one."""
 ANONYMOUS_LINKS_MAX = 256
-"""Most accepted links at once from peers without a certificate."""
+"""The maximum number of concurrent inbound links from peers without a certificate."""
 
 
 class AcceptedLinks:
-    """Finds the link that a further connection of a session belongs to."""
+    """The inbound links of a node, indexed so that each additional connection of a session finds its link."""
 
     def __init__(self) -> None:
         self._links: dict[tuple[Peer, str], Link] = {}
-        """By (role, node id, cluster) and session, so that no node can join another's session."""
-        self._of_peer: dict[str, dict[Link, None]] = {}
+        """The links by (role, node ID, cluster) and session. The peer is part of the key so that no node can join
+        another's session.
+        """
+        self._links_by_peer: dict[str, dict[Link, None]] = {}
         """The links of peers with a certificate, by node id, oldest first."""
-        self._anonymous = 0
+        self._anonymous_count = 0
         """Number of links from peers without a certificate."""
 
     @property
@@ -37,43 +40,43 @@ class AcceptedLinks:
         return self._links.values()
 
     def find(self, peer: Peer, session: str) -> Link | None:
-        """The peer's link with this session."""
-        return self._links.get(_key(peer, session))
+        """Return the peer's link with this session, or None."""
+        return self._links.get(_make_session_key(peer, session))
 
-    def refusal(self, peer: Peer, session: str) -> str:
-        """Why there is no room for a connection; empty if there is."""
-        if peer.role is PeerRole.ANONYMOUS and self._anonymous >= ANONYMOUS_LINKS_MAX:
-            return "too many peers without a certificate at once; try again"
-        if len(self._links) >= LINKS_MAX and _key(peer, session) not in self._links:
-            return "too many links; try again"
+    def check_capacity(self, peer: Peer, session: str) -> str:
+        """Return the reason a new connection would exceed a limit, or an empty string if it can be accepted."""
+        if peer.role is PeerRole.ANONYMOUS and self._anonymous_count >= ANONYMOUS_LINKS_MAX:
+            return "too many peers without a certificate are connected; try again"
+        if len(self._links) >= INBOUND_LINKS_MAX and _make_session_key(peer, session) not in self._links:
+            return "this node has too many links; try again"
         return ""
 
     def add(self, link: Link) -> None:
-        """Add a link. It may push out the oldest one of its peer."""
+        """Add a link. If its peer is over the limit, close the peer's oldest link."""
         peer = link.peer
-        self._links[_key(peer, link.session)] = link
-        self._anonymous += peer.role is PeerRole.ANONYMOUS
+        self._links[_make_session_key(peer, link.session)] = link
+        self._anonymous_count += peer.role is PeerRole.ANONYMOUS
         if not peer.node_id or peer.role is PeerRole.LOCAL:
             return
-        links = self._of_peer.setdefault(peer.node_id, {})
+        links = self._links_by_peer.setdefault(peer.node_id, {})
         links[link] = None
-        if len(links) > (PERSON_LINKS_MAX if peer.role is PeerRole.PERSON else NODE_LINKS_MAX):
+        if len(links) > (LINKS_PER_USER_MAX if peer.role is PeerRole.PERSON else LINKS_PER_NODE_MAX):
             oldest = next(iter(links))
             del links[oldest]
-            oldest.close(f"{describe(peer)} has opened too many links since")
+            oldest.close(f"{describe_peer(peer)} has opened too many newer links")
 
     def remove(self, link: Link) -> None:
-        """Forget a link that has ended."""
+        """Remove a link that has closed."""
         peer = link.peer
-        if self._links.pop(_key(peer, link.session), None) is None:
+        if self._links.pop(_make_session_key(peer, link.session), None) is None:
             return
-        self._anonymous -= peer.role is PeerRole.ANONYMOUS
-        links = self._of_peer.get(peer.node_id, {})
+        self._anonymous_count -= peer.role is PeerRole.ANONYMOUS
+        links = self._links_by_peer.get(peer.node_id, {})
         links.pop(link, None)
         if not links:
-            self._of_peer.pop(peer.node_id, None)
+            self._links_by_peer.pop(peer.node_id, None)
 
 
-def _key(peer: Peer, session: str) -> tuple[Peer, str]:
-    # The certificate may be renewed between two connections of a session; the node must be the same.
+def _make_session_key(peer: Peer, session: str) -> tuple[Peer, str]:
+    # The certificate may be renewed between two connections of a session, so only the peer's identity is compared.
     return Peer(peer.role, peer.node_id, peer.cluster_id), session

@@ -12,16 +12,16 @@ from typing import Any, Final, TypeAlias
 
 from attrs import evolve, frozen
 
-from swarm.executors.exec import Copy, Program
-from swarm.model.audit import LOGIN, Retention
-from swarm.plan.exec import command_text
+from swarm.executors.exec import ExecSpec, FileCopySpec
+from swarm.model.audit import LOGIN_ACTION, Retention
+from swarm.plan.exec import format_command
 from swarm.wire.messages.exec import FindFile
 
-WORDS_MAX: Final = 100
-"""The maximum number of arguments of a command that are examined. A record keeps fewer."""
+COMMAND_ARGS_MAX: Final = 100
+"""The maximum number of command arguments that are examined. A record keeps fewer."""
 
 
-class Timing(Enum):
+class AuditTiming(Enum):
     """The point at which an authorized request is recorded."""
 
     TRANSACTION = auto()
@@ -33,61 +33,65 @@ class Timing(Enum):
 
 
 @frozen
-class Operation:
+class AuditOperation:
     """The audit log's description of a request: its action, objects and timing."""
 
     action: str
     objects: tuple[str, ...] = ()
     detail: str = ""
-    timing: Timing = Timing.TRANSACTION
+    timing: AuditTiming = AuditTiming.TRANSACTION
     retention: Retention = Retention.CHANGES
 
 
-Rule: TypeAlias = Callable[[Any], Operation]
+AuditRule: TypeAlias = Callable[[Any], AuditOperation]
 
 
-def _name_objects(kind: str, names: Iterable[str]) -> tuple[str, ...]:
+def _format_object_names(kind: str, names: Iterable[str]) -> tuple[str, ...]:
     return tuple([f"{kind}/{name}" for name in names if name])
 
 
-def _change(action: str, *names: str, detail: str = "", is_dry_run: bool = False) -> Operation:
-    """Describe a change of the store. The objects are of the kind that the action begins with."""
-    timing = Timing.NEVER if is_dry_run else Timing.TRANSACTION
-    return Operation(
-        action, _name_objects(action.partition(".")[0], names), "dry run" if is_dry_run else detail, timing
+def _describe_store_change(action: str, *names: str, detail: str = "", is_dry_run: bool = False) -> AuditOperation:
+    """Describe a change to the store. The objects' kind is the first part of the action name."""
+    timing = AuditTiming.NEVER if is_dry_run else AuditTiming.TRANSACTION
+    return AuditOperation(
+        action, _format_object_names(action.partition(".")[0], names), "dry run" if is_dry_run else detail, timing
     )
 
 
-def _effect(action: str, *names: str, detail: str = "", is_dry_run: bool = False) -> Operation:
-    """Describe a change of a machine."""
-    timing = Timing.NEVER if is_dry_run else Timing.BEFORE
-    return Operation(
-        action, _name_objects(action.partition(".")[0], names), "dry run" if is_dry_run else detail, timing
+def _describe_host_change(action: str, *names: str, detail: str = "", is_dry_run: bool = False) -> AuditOperation:
+    """Describe a change to a host, outside the store."""
+    timing = AuditTiming.NEVER if is_dry_run else AuditTiming.BEFORE
+    return AuditOperation(
+        action, _format_object_names(action.partition(".")[0], names), "dry run" if is_dry_run else detail, timing
     )
 
 
-def describe_access(action: str, *names: str, detail: str = "") -> Operation:
-    """Return the audit operation for a request that reaches into a task or container, or reads a credential."""
-    return Operation(action, _name_objects(action.partition(".")[0], names), detail, Timing.BEFORE, Retention.ACCESS)
+def describe_access(action: str, *names: str, detail: str = "") -> AuditOperation:
+    """Return the audit operation for a request that accesses a task or container, or reads a credential."""
+    return AuditOperation(
+        action, _format_object_names(action.partition(".")[0], names), detail, AuditTiming.BEFORE, Retention.ACCESS
+    )
 
 
-def describe_exec(kind: str, name: str, wanted: object) -> Operation:
-    """Describe what a `RunProgram` does in a `task` or a `container`. The environment is left out: it often holds secrets."""
-    match wanted:
-        case Program(command=command, user=user, privileged=is_privileged):
+def describe_exec(kind: str, name: str, operation: object) -> AuditOperation:
+    """Describe what a `RunExec` does in a `task` or a `container`. The environment is omitted because it often holds
+    secrets.
+    """
+    match operation:
+        case ExecSpec(command=command, user=user, privileged=is_privileged):
             options = "privileged: " * is_privileged + (f"as {user}: " if user else "")
-            return describe_access(f"{kind}.exec", name, detail=options + command_text(command[:WORDS_MAX]))
-        case Copy(path=path, is_written=is_written):
+            return describe_access(f"{kind}.exec", name, detail=options + format_command(command[:COMMAND_ARGS_MAX]))
+        case FileCopySpec(path=path, is_written=is_written):
             return describe_access(f"{kind}.copy-{'in' if is_written else 'out'}", name, detail=path)
-        case FindFile(path=path):  # a step of a copy
-            return Operation(f"{kind}.stat", _name_objects(kind, [name]), path, Timing.NEVER)
+        case FindFile(path=path):  # one step of a file copy
+            return AuditOperation(f"{kind}.stat", _format_object_names(kind, [name]), path, AuditTiming.NEVER)
     return describe_access(f"{kind}.connect-engine", name)
 
 
-def _describe_user(request: Any) -> Operation:
+def _describe_user_change(request: Any) -> AuditOperation:
     parts = [
         request.access is not None and f"role {request.access.name.lower()}",
-        request.stacks and f"stacks {','.join(request.stacks[:WORDS_MAX])}",
+        request.stacks and f"stacks {','.join(request.stacks[:COMMAND_ARGS_MAX])}",
         request.stacks == () and not request.is_new and "no stacks",
         request.has_power and "host privileges granted",
         request.has_power is False and not request.is_new and "host privileges withdrawn",
@@ -96,70 +100,76 @@ def _describe_user(request: Any) -> Operation:
         request.invites and "invited",
     ]
     action = "user.create" if request.is_new else "user.update"
-    return _change(action, request.name, detail="; ".join(part for part in parts if isinstance(part, str)))
+    return _describe_store_change(
+        action, request.name, detail="; ".join(part for part in parts if isinstance(part, str))
+    )
 
 
-def _describe_node(request: Any) -> Operation:
+def _describe_node_change(request: Any) -> AuditOperation:
     spec = request.spec
-    return _change("node.update", request.id, detail=f"{spec.desired_role.name}, {spec.availability.name}".lower())
+    return _describe_store_change(
+        "node.update", request.id, detail=f"{spec.desired_role.name}, {spec.availability.name}".lower()
+    )
 
 
-def _describe_credential(kind: str, is_rotated: bool, *names: str) -> Operation:
-    return _change(f"{kind}.rotate", *names) if is_rotated else describe_access(f"{kind}.read", *names)
+def _describe_credential_request(kind: str, is_rotated: bool, *names: str) -> AuditOperation:
+    return _describe_store_change(f"{kind}.rotate", *names) if is_rotated else describe_access(f"{kind}.read", *names)
 
 
-AUDITED: Final[Mapping[str, Rule]] = {
-    "ca.join": lambda m: _change("node.join"),
+AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
+    "ca.join": lambda m: _describe_store_change("node.join"),
     "control.backup": lambda m: describe_access("cluster.backup"),
-    "control.cluster.update": lambda m: _change("cluster.update"),
-    "control.node.fence": lambda m: _change("node.fence", m.who),
-    "control.node.remove": lambda m: _change("node.remove", m.who, detail="forced" * m.force),
-    "control.node.rotate_keys": lambda m: _change("node.rotate-keys", *m.names),
-    "control.node.update": _describe_node,
-    "control.run.start": lambda m: _change("service.run", m.who),
-    "control.service.create": lambda m: _change("service.create", m.spec.name, is_dry_run=m.plan_only),
-    "control.service.remove": lambda m: _change("service.remove", m.who),
-    "control.service.rollback": lambda m: _change("service.rollback", m.who),
-    "control.service.update": lambda m: _change("service.update", m.id, is_dry_run=m.plan_only),
-    "control.token": lambda m: _describe_credential("token", m.rotate, m.role.name.lower()),
-    "control.unlock_key": lambda m: _describe_credential("unlock-key", m.rotate),
-    "drills.start": lambda m: _effect("node.drill", m.node_id, detail=f"{m.seconds:g} s", is_dry_run=m.is_tried),
-    "driver-volumes.create": lambda m: _change("volume.create", m.spec.name),
-    "driver-volumes.update": lambda m: _change("volume.update", m.name),
+    "control.cluster.update": lambda m: _describe_store_change("cluster.update"),
+    "control.node.fence": lambda m: _describe_store_change("node.fence", m.who),
+    "control.node.remove": lambda m: _describe_store_change("node.remove", m.who, detail="forced" * m.force),
+    "control.node.rotate_keys": lambda m: _describe_store_change("node.rotate-keys", *m.names),
+    "control.node.update": _describe_node_change,
+    "control.run.start": lambda m: _describe_store_change("service.run", m.who),
+    "control.service.create": lambda m: _describe_store_change("service.create", m.spec.name, is_dry_run=m.plan_only),
+    "control.service.remove": lambda m: _describe_store_change("service.remove", m.who),
+    "control.service.rollback": lambda m: _describe_store_change("service.rollback", m.who),
+    "control.service.update": lambda m: _describe_store_change("service.update", m.id, is_dry_run=m.plan_only),
+    "control.token": lambda m: _describe_credential_request("token", m.rotate, m.role.name.lower()),
+    "control.unlock_key": lambda m: _describe_credential_request("unlock-key", m.rotate),
+    "drills.start": lambda m: _describe_host_change(
+        "node.drill", m.node_id, detail=f"{m.seconds:g} s", is_dry_run=m.is_tried
+    ),
+    "driver-volumes.create": lambda m: _describe_store_change("volume.create", m.spec.name),
+    "driver-volumes.update": lambda m: _describe_store_change("volume.update", m.name),
     "exec.run": lambda m: describe_exec("task", m.who, m.wanted),
-    "files.create": lambda m: _change(f"{m.kind}.create", m.name),
-    "files.remove": lambda m: _change(f"{m.kind}.remove", *m.names),
-    "files.update": lambda m: _change(f"{m.kind}.update", m.name, is_dry_run=m.plan_only),
-    "images.offer": lambda m: _effect("image.offer", m.image),
-    "images.prune": lambda m: _effect("image.prune", is_dry_run=m.plan_only),
-    "images.prune_all": lambda m: _effect("image.prune", detail="all", is_dry_run=m.plan_only),
-    "images.remove": lambda m: _effect("image.remove", *m.images),
-    "images.renew_login": lambda m: _change("registry.renew-login", m.host),
-    "images.spread": lambda m: _effect("image.distribute", m.digest),
-    "networks.create": lambda m: _change("network.create", m.name),
-    "networks.remove": lambda m: _change("network.remove", *m.names),
-    "node.leave": lambda m: _effect("node.leave", detail="forced" * m.force),
-    "node.stop": lambda m: _effect("node.stop"),
-    "people.login": lambda m: _change(LOGIN),
-    "people.remove": lambda m: _change("user.remove", *m.names),
-    # Even a viewer can renew at will, so renewals must not take the protected space that exec and copies need.
+    "files.create": lambda m: _describe_store_change(f"{m.kind}.create", m.name),
+    "files.remove": lambda m: _describe_store_change(f"{m.kind}.remove", *m.names),
+    "files.update": lambda m: _describe_store_change(f"{m.kind}.update", m.name, is_dry_run=m.plan_only),
+    "images.offer": lambda m: _describe_host_change("image.offer", m.image),
+    "images.prune": lambda m: _describe_host_change("image.prune", is_dry_run=m.plan_only),
+    "images.prune_all": lambda m: _describe_host_change("image.prune", detail="all", is_dry_run=m.plan_only),
+    "images.remove": lambda m: _describe_host_change("image.remove", *m.images),
+    "images.renew_login": lambda m: _describe_store_change("registry.renew-login", m.host),
+    "images.spread": lambda m: _describe_host_change("image.distribute", m.digest),
+    "networks.create": lambda m: _describe_store_change("network.create", m.name),
+    "networks.remove": lambda m: _describe_store_change("network.remove", *m.names),
+    "node.leave": lambda m: _describe_host_change("node.leave", detail="forced" * m.force),
+    "node.stop": lambda m: _describe_host_change("node.stop"),
+    "people.login": lambda m: _describe_store_change(LOGIN_ACTION),
+    "people.remove": lambda m: _describe_store_change("user.remove", *m.names),
+    # Even a viewer can renew at will, so renewals must not use the space reserved for exec and file copy records.
     "people.renew": lambda m: evolve(describe_access("user.renew-login"), retention=Retention.REJECTIONS),
-    "people.write": _describe_user,
-    "rebalancer.begin": lambda m: _change("service.rebalance", m.service),
-    "rebalancer.call_off": lambda m: _change("task.cancel-move", m.task_id),
-    "root.rotate": lambda m: _change("ca.rotate"),
-    "token.create": lambda m: _change("token.create", detail=f"for a {m.role.name.lower()}"),
-    "token.remove": lambda m: _change("token.remove", *m.ids),
-    "volumes.copies": lambda m: _change("volume.set-replicas", m.name),
-    "volumes.move": lambda m: _change("volume.move", m.name, detail=f"to {m.node}"),
-    "volumes.promote": lambda m: _change("volume.promote", m.name),
-    "volumes.prune": lambda m: _change("volume.prune", m.name, is_dry_run=m.is_dry_run),
-    "volumes.remove": lambda m: _change("volume.remove", *m.names),
-    "volumes.update": lambda m: _change("volume.update", m.name),
+    "people.write": _describe_user_change,
+    "rebalancer.begin": lambda m: _describe_store_change("service.rebalance", m.service),
+    "rebalancer.call_off": lambda m: _describe_store_change("task.cancel-move", m.task_id),
+    "root.rotate": lambda m: _describe_store_change("ca.rotate"),
+    "token.create": lambda m: _describe_store_change("token.create", detail=f"for a {m.role.name.lower()}"),
+    "token.remove": lambda m: _describe_store_change("token.remove", *m.ids),
+    "volumes.copies": lambda m: _describe_store_change("volume.set-replicas", m.name),
+    "volumes.move": lambda m: _describe_store_change("volume.move", m.name, detail=f"to {m.node}"),
+    "volumes.promote": lambda m: _describe_store_change("volume.promote", m.name),
+    "volumes.prune": lambda m: _describe_store_change("volume.prune", m.name, is_dry_run=m.is_dry_run),
+    "volumes.remove": lambda m: _describe_store_change("volume.remove", *m.names),
+    "volumes.update": lambda m: _describe_store_change("volume.update", m.name),
 }
-"""Requests that are recorded, by tag."""
+"""The rules for requests that are recorded, by tag."""
 
-DENIALS_ONLY: Final = frozenset("""
+DENIALS_ONLY_TAGS: Final = frozenset("""
     agent.check_leave audit.read ca.renew_expired ca.root control.cluster.get control.cluster.watch control.events
     control.foresee control.logs control.names control.node.get control.node.list control.node.progress control.service.get
     control.service.history control.service.list control.service.progress control.service.why control.task.get
@@ -167,13 +177,13 @@ DENIALS_ONLY: Final = frozenset("""
     images.list images.origin images.resolve networks.get networks.list node.status node.unlock people.list people.whoami
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
 """.split())  # noqa: SIM905  # fmt: skip
-"""Requests that are recorded only when they are denied: reads, and three others.
+"""The tags of requests that are recorded only when denied: all reads, and three others.
 
-`docker.connect` only carries requests, which are recorded one by one. `ca.renew_expired` comes from daemons. `node.unlock`
-has an effect only on a locked manager, which can reach neither its own log nor the leader.
+`docker.connect` only tunnels requests, which are recorded individually. `ca.renew_expired` is sent by daemons.
+`node.unlock` only affects a locked manager, which can reach neither its own log nor the leader.
 """
 
-INTERNAL: Final = frozenset("""
+INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     agent.logs audit.submit ca.renew ca.retire control.note_program dispatcher.authorize_image dispatcher.await_departure
     dispatcher.confirm_networks dispatcher.describe dispatcher.find_gone dispatcher.get_file dispatcher.heartbeat dispatcher.leave
     dispatcher.leave_warnings dispatcher.open_session dispatcher.renew_lease dispatcher.report dispatcher.usage
@@ -184,16 +194,16 @@ INTERNAL: Final = frozenset("""
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
     volumes.set_aside
 """.split())  # noqa: SIM905  # fmt: skip
-"""Messages between daemons. They are recorded only when the sender's role may not send them."""
+"""The tags of messages between daemons. They are recorded only when the sender's role may not send them."""
 
 
-def describe_request(tag: str, message: object) -> Operation:
-    """Return what a request does. `message` is None if it was refused before it was decoded."""
-    rule = AUDITED.get(tag)
+def describe_request(tag: str, message: object) -> AuditOperation:
+    """Return the audit operation for a request. `message` is None if the request was rejected before it was decoded."""
+    rule = AUDIT_RULES.get(tag)
     if rule is not None and message is not None:
         return rule(message)
     if rule is not None:
-        return Operation(tag)
+        return AuditOperation(tag)
     name = getattr(message, "who", "") or getattr(message, "name", "")
     kind = getattr(message, "kind", "object")
-    return Operation(tag, _name_objects(kind, [name]), timing=Timing.NEVER)
+    return AuditOperation(tag, _format_object_names(kind, [name]), timing=AuditTiming.NEVER)

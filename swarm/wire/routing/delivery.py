@@ -1,4 +1,4 @@
-"""Calls of peers to the actors of this node: the way into a mailbox, and the way of the answers back."""
+"""Delivers calls from peers to the mailboxes of this node's actors, and sends the replies back."""
 
 from __future__ import annotations
 
@@ -15,46 +15,46 @@ from swarm.runtime.cell import Call
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Caller, Chain
-from swarm.wire.calls import AnyLink, Incoming
+from swarm.wire.calls import AnyLink, IncomingCall
 from swarm.wire.codec import encode_reply
-from swarm.wire.errors import for_peer
+from swarm.wire.errors import to_peer_error
 from swarm.wire.mux.frames import OFFER, STREAM, TELL
 from swarm.wire.registry import WireMessage
 from swarm.wire.routing.audit_trail import AuditTrail
 
 T = TypeVar("T")
-Incident: TypeAlias = Callable[[Exception, str], SwarmError]
-"""Logs a bug and returns what the peer may know of it. Takes the message's tag."""
+BugReporter: TypeAlias = Callable[[Exception, str], SwarmError]
+"""A function that logs a bug, given the exception and the message's tag, and returns the error to send to the peer."""
 
 
-def as_it_is(answer: Any) -> Any:
-    """The answer, for callers who may see all of it."""
-    return answer
+def redact_nothing(reply: Any) -> Any:
+    """Return the reply unchanged, for callers who may see all of it."""
+    return reply
 
 
 @define(eq=False)
-class Arrival:
-    """A call from a peer that may be answered."""
+class AuthorizedCall:
+    """An incoming call that has passed authorization."""
 
     declared: WireMessage
-    incoming: Incoming
+    incoming: IncomingCall
     peer: Peer
-    """Who counts as its sender: the peer itself, or the one on whose behalf a manager forwards the call."""
+    """The effective sender: the peer itself, or the original caller if a manager forwarded the call."""
     address: str
-    """host:port of the sender."""
-    incident: Incident
+    """The host:port of the sender."""
+    incident: BugReporter
     may_move: bool
-    """Whether it goes on to the leader if this node turns out not to lead."""
+    """Whether to forward the call to the leader if this node turns out not to be the leader."""
     message: Any = None
-    """The decoded body, for an actor of this node."""
-    veil: Callable[[Any], Any] = as_it_is
-    """Removes what the sender may not see from a reply or an error."""
+    """The decoded body. Set only if the call is for an actor on this node."""
+    veil: Callable[[Any], Any] = redact_nothing
+    """The function that redacts a reply or error, removing what the sender may not see."""
     audited_caller: Caller | None = None
-    """The caller as the audit trail has prepared it."""
+    """The caller as prepared by the audit trail."""
 
     @property
     def caller(self) -> Caller:
-        """The sender as actors see it."""
+        """The sender's identity for actors."""
         if self.audited_caller is not None:
             return self.audited_caller
         link = self.incoming.link
@@ -62,13 +62,15 @@ class Arrival:
             return link.caller
         return Caller(self.peer.node_id, self.peer.role.value, self.peer.cluster_id, self.address)
 
-    def encoded(self, answer: Any) -> bytes:
-        """An answer, or an item of a stream. Raises the `SwarmError` for the peer if it cannot be sent."""
+    def encode_result(self, reply: Any) -> bytes:
+        """Redact and encode a reply or stream item. If it cannot be sent, raise the `SwarmError` to send to the peer
+        instead.
+        """
         try:
-            return encode_reply(self.declared, self.veil(answer))
+            return encode_reply(self.declared, self.veil(reply))
         except SwarmError:
             raise
-        # A value of a type that the message does not declare: the actor's bug, not the link's.
+        # The actor returned a value of an undeclared type. That is the actor's bug and must not break the link.
         except Exception as bug:
             raise self.incident(bug, self.declared.tag) from None
 
@@ -76,75 +78,84 @@ class Arrival:
 class LocalDelivery:
     """Puts calls into the mailboxes of this node's actors. Messages from one link to one actor stay in order.
 
-    `forward` takes calls that only the leader answers, when the actor here says that it leads no more.
+    `forward` receives leader-only calls when the local actor reports that this node is no longer the leader.
     """
 
     def __init__(
         self,
         nursery: trio.Nursery,
-        forward: Callable[[Arrival], None],
+        forward: Callable[[AuthorizedCall], None],
         audit: AuditTrail,
         localize: Callable[[Sequence[str]], Chain],
     ) -> None:
-        """`localize` returns the chain of callers as this node sees it."""
+        """Initialize the delivery. `localize` converts a chain of callers to this node's view of it."""
         self._nursery = nursery
         self._forward = forward
         self._audit = audit
         self._localize = localize
-        self._lines: dict[tuple[AnyLink, LocalRef], deque[Arrival]] = {}
-        """Calls that wait behind a tell which has found its mailbox full."""
+        self._queues: dict[tuple[AnyLink, LocalRef], deque[AuthorizedCall]] = {}
+        """The calls queued behind a tell that found its mailbox full, by link and actor."""
 
-    def deliver(self, arrival: Arrival, actor: LocalRef) -> None:
-        """Deliver the call, now or when its turn has come."""
-        incoming, kind, key = arrival.incoming, arrival.incoming.open.kind, (arrival.incoming.link, actor)
+    def deliver(self, authorized_call: AuthorizedCall, actor: LocalRef) -> None:
+        """Deliver the call now, or queue it behind earlier calls from the same link."""
+        incoming, kind, key = (
+            authorized_call.incoming,
+            authorized_call.incoming.open.kind,
+            (authorized_call.incoming.link, actor),
+        )
         if kind == OFFER:
-            actor.offer(arrival.message, caller=arrival.caller)
-        elif (line := self._lines.get(key)) is not None:
-            line.append(arrival)
+            actor.offer(authorized_call.message, caller=authorized_call.caller)
+        elif (line := self._queues.get(key)) is not None:
+            # An earlier tell is blocked on this mailbox, so queue behind it to preserve the order.
+            line.append(authorized_call)
         elif kind != TELL:
-            self._hand_over(arrival, actor)
-        elif actor.offer(arrival.message, caller=arrival.caller):
+            self._deliver_request(authorized_call, actor)
+        elif actor.offer(authorized_call.message, caller=authorized_call.caller):
             incoming.answer()
         else:
-            self._lines[key] = deque([arrival])
-            self._nursery.start_soon(self._serve_line, key)
+            self._queues[key] = deque([authorized_call])
+            self._nursery.start_soon(self._drain_queue, key)
 
-    def _hand_over(self, arrival: Arrival, actor: LocalRef) -> None:
-        incoming, caller = arrival.incoming, arrival.caller
+    def _deliver_request(self, authorized_call: AuthorizedCall, actor: LocalRef) -> None:
+        incoming, caller = authorized_call.incoming, authorized_call.caller
         chain = self._localize(incoming.open.chain)
         if incoming.open.kind == STREAM:
             window = max(1, incoming.open.window)
-            outflow: Outflow[Any] = Outflow(arrival, self._audit)
-            outflow.forget = actor.deliver_stream(arrival.message, outflow, caller=caller, chain=chain, window=window)
-            incoming.on_cancel(outflow.gone)
+            outflow: RemoteSink[Any] = RemoteSink(authorized_call, self._audit)
+            outflow.forget = actor.deliver_stream(
+                authorized_call.message, outflow, caller=caller, chain=chain, window=window
+            )
+            incoming.on_cancel(outflow.run_cleanup)
             return
-        settle = partial(self._settle, arrival)
-        call = actor.deliver(arrival.message, caller=caller, deadline=incoming.deadline, chain=chain, on_done=settle)
-        incoming.on_cancel(call.give_up)
+        settle = partial(self._send_reply, authorized_call)
+        call = actor.deliver(
+            authorized_call.message, caller=caller, deadline=incoming.deadline, chain=chain, on_done=settle
+        )
+        incoming.on_cancel(call.abandon)
 
-    def _settle(self, arrival: Arrival, call: Call[Any]) -> None:
-        """Pass on the actor's answer."""
-        incoming, error = arrival.incoming, call.error
-        self._audit.end(call.caller, arrival.declared.tag, arrival.message, error)
+    def _send_reply(self, authorized_call: AuthorizedCall, call: Call[Any]) -> None:
+        """Send the actor's reply to the peer."""
+        incoming, error = authorized_call.incoming, call.error
+        self._audit.finish_request(call.caller, authorized_call.declared.tag, authorized_call.message, error)
         if error is None:
             try:
-                incoming.answer(arrival.encoded(call.value))
+                incoming.answer(authorized_call.encode_result(call.value))
             except SwarmError as refusal:
                 incoming.fail(refusal)
-        elif arrival.may_move and error.code is ErrorCode.NOT_LEADER and not incoming.done:
-            self._forward(arrival)
+        elif authorized_call.may_move and error.code is ErrorCode.NOT_LEADER and not incoming.done:
+            self._forward(authorized_call)
         else:
-            incoming.fail(arrival.veil(for_peer(error, begun=call.begun)))
+            incoming.fail(authorized_call.veil(to_peer_error(error, was_started=call.has_started)))
 
-    async def _serve_line(self, key: tuple[AnyLink, LocalRef]) -> None:
-        """Deliver tells that found the mailbox full, in order with the link's later messages to the same actor."""
-        line, actor = self._lines[key], key[1]
+    async def _drain_queue(self, key: tuple[AnyLink, LocalRef]) -> None:
+        """Deliver tells that found the mailbox full, followed in order by the link's later messages to the same actor."""
+        line, actor = self._queues[key], key[1]
         try:
             while line:
                 arrival = line[0]
                 try:
                     if arrival.incoming.open.kind != TELL:
-                        self._hand_over(arrival, actor)
+                        self._deliver_request(arrival, actor)
                     elif not arrival.incoming.done:
                         await actor.tell(arrival.message, caller=arrival.caller)
                         arrival.incoming.answer()
@@ -152,26 +163,26 @@ class LocalDelivery:
                     arrival.incoming.fail(refusal)
                 line.popleft()
         finally:
-            del self._lines[key]
+            del self._queues[key]
 
 
-class Outflow(Generic[T]):
+class RemoteSink(Generic[T]):
     """The sending end of a stream to the peer, as a `runtime.ref.Sink`.
 
-    The window is the reader's own: an offer without credit is refused at once, as for a reader on this node. No task stands
-    between the actor and the connection's outbox.
+    The reader's window applies directly: an offer without credit is rejected immediately, as for a local reader. There
+    is no task between the actor and the connection's outbox.
     """
 
     __slots__ = ("_arrival", "_audit", "_ended", "_has_items", "_incoming", "forget")
 
-    def __init__(self, arrival: Arrival, audit: AuditTrail) -> None:
-        self._arrival = arrival
+    def __init__(self, authorized_call: AuthorizedCall, audit: AuditTrail) -> None:
+        self._arrival = authorized_call
         self._audit = audit
         self._has_items = False
-        self._incoming = arrival.incoming
+        self._incoming = authorized_call.incoming
         self._ended = False
-        self.forget: Callable[[], None] = _nothing
-        """Called once when the stream is over, whichever side ended it."""
+        self.forget: Callable[[], None] = _do_nothing
+        """The cleanup function that is called once when either side ends the stream."""
 
     @property
     def closed(self) -> bool:
@@ -180,10 +191,10 @@ class Outflow(Generic[T]):
 
     def offer(self, item: T) -> bool:
         self._has_items = True
-        if not self._incoming.connection.mux.credit(self._incoming.number):
+        if not self._incoming.connection.mux.get_credit(self._incoming.number):
             return False
         try:
-            return self._incoming.offer(self._arrival.encoded(item))
+            return self._incoming.offer(self._arrival.encode_result(item))
         except SwarmError as refusal:
             self.fail(refusal)
             return False
@@ -192,7 +203,7 @@ class Outflow(Generic[T]):
         await trio.lowlevel.checkpoint_if_cancelled()
         self._has_items = True
         try:
-            body = b"" if self._incoming.done else self._arrival.encoded(item)
+            body = b"" if self._incoming.done else self._arrival.encode_result(item)
         except SwarmError as refusal:
             self.fail(refusal)
         if self._incoming.done:
@@ -200,29 +211,30 @@ class Outflow(Generic[T]):
         await self._incoming.send(body)
 
     def close(self) -> None:
-        self._end()
+        self._mark_ended()
         self._incoming.answer()
 
     def fail(self, error: SwarmError) -> None:
-        if not self._has_items and not self._incoming.done:  # a stream that breaks later was not refused
-            self._audit.end(self._arrival.caller, self._arrival.declared.tag, self._arrival.message, error)
-        self._end()
+        # a stream that fails after its first item is not a rejected request
+        if not self._has_items and not self._incoming.done:
+            self._audit.finish_request(self._arrival.caller, self._arrival.declared.tag, self._arrival.message, error)
+        self._mark_ended()
         self._incoming.fail(self._arrival.veil(error))
 
     def on_close(self, callback: Callable[[], None]) -> None:
         if not self._ended:
             self._incoming.on_cancel(callback)
 
-    def _end(self) -> None:
+    def _mark_ended(self) -> None:
         if not self._incoming.done:
             self._ended = True
-            self.gone()
+            self.run_cleanup()
 
-    def gone(self) -> None:
+    def run_cleanup(self) -> None:
         """Run `forget` once, and drop it to break the reference cycle."""
-        forget, self.forget = self.forget, _nothing
+        forget, self.forget = self.forget, _do_nothing
         forget()
 
 
-def _nothing() -> None:
-    """Stands in for `forget` once the stream is over."""
+def _do_nothing() -> None:
+    """Do nothing. This replaces `forget` once the stream has ended."""

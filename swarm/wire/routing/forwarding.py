@@ -1,4 +1,4 @@
-"""Calls that only the leader answers: forwarded to it, undecoded, for as long as the leadership moves."""
+"""Forwards leader-only calls to the leader without decoding them, and retries them while leadership changes."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from attrs import evolve
 
 from swarm.backoff import Backoff
 from swarm.ca.identity import PeerRole
-from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, find_refusal
-from swarm.wire.calls import Incoming
-from swarm.wire.mux.frames import OFFER, STREAM, caller_of
+from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, find_swarm_error
+from swarm.wire.calls import IncomingCall
+from swarm.wire.mux.frames import OFFER, STREAM, encode_caller
 from swarm.wire.registry import WireMessage
 from swarm.wire.remote import RemoteInlet
-from swarm.wire.routing.delivery import Arrival
+from swarm.wire.routing.delivery import AuthorizedCall
 from swarm.wire.routing.link import Link
 
 if TYPE_CHECKING:
@@ -24,104 +24,113 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-NO_LEADER_S = 4.0
-"""Seconds that a caller waits for a reachable leader. An election takes a fraction of it."""
-FAREWELL_S = 1.0
-"""Seconds that a former leader has to answer the calls it accepted; a frozen one never will."""
-RETRY_S = 0.01
-"""Seconds before the first retry to find the leader, doubled up to `RETRY_S_MAX`.
+LEADER_WAIT_TIMEOUT_S = 4.0
+"""Seconds that a call waits for a reachable leader. An election takes a fraction of this."""
+FORMER_LEADER_GRACE_S = 1.0
+"""Seconds to wait for a former leader to answer the calls that it accepted. A frozen one never will."""
+RETRY_DELAY_S = 0.01
+"""The initial delay between attempts to find the leader. It doubles up to `RETRY_DELAY_MAX_S`.
 
-News of a new leader ends the pause and resets it, since a leader that was just elected answers a moment later.
+A leader change interrupts the delay and resets the backoff, since a newly elected leader starts answering very soon.
 """
-RETRY_S_MAX = 0.16
+RETRY_DELAY_MAX_S = 0.16
 
 
 class NoLeader(SwarmError):
-    """No leader is known. A retry makes no sense before `Router.leader_moved` reports one."""
+    """No leader is known. Retrying is pointless until `Router.notify_leader_changed` reports one."""
 
     def __init__(self, text: str, details: Mapping[str, str] | None = None) -> None:
         super().__init__(ErrorCode.UNAVAILABLE, text, details)
 
 
-def about(declared: WireMessage) -> dict[str, str]:
-    """Error details for developers. The text is for users, who know commands but not messages."""
-    return {"message": declared.tag}
+def make_error_details(declaration: WireMessage) -> dict[str, str]:
+    """Return error details that name the message, for developers. The error text is for users, who know commands but
+    not messages.
+    """
+    return {"message": declaration.tag}
 
 
 class LeaderForwarding:
-    """Has the leader answer calls, whichever manager that is by then."""
+    """Forwards calls to whichever manager is currently the leader."""
 
     def __init__(self, nursery: trio.Nursery, router: Router) -> None:
         self._nursery = nursery
         self._router = router
-        self._asked: dict[trio.CancelScope, Link] = {}
-        """Calls that are waiting for a leader's answer, each with the link that carries it."""
-        self._news = trio.Event()
-        """Set, and replaced, whenever a different manager may answer."""
+        self._in_flight: dict[trio.CancelScope, Link] = {}
+        """The calls that are waiting for a leader's reply, each with the link that carries it."""
+        self._leader_changed = trio.Event()
+        """The event that is set, and then replaced, whenever the leader may have changed."""
 
-    def forward(self, arrival: Arrival) -> None:
-        """Have the leader answer this call."""
-        self._nursery.start_soon(self._forward, arrival)
+    def forward(self, authorized_call: AuthorizedCall) -> None:
+        """Forward this call to the leader in the background."""
+        self._nursery.start_soon(self._forward_to_leader, authorized_call)
 
     def retry(self) -> None:
-        """Another manager may answer."""
-        self._news.set()
-        self._news = trio.Event()
+        """Wake the waiting calls so that they retry, because the leader may have changed."""
+        self._leader_changed.set()
+        self._leader_changed = trio.Event()
 
-    def leader_moved(self, address: str) -> None:
-        """See `Router.leader_moved`."""
+    def handle_leader_change(self, address: str) -> None:
+        """Retry waiting calls, and schedule the cancellation of calls sent to a former leader. See
+        `Router.notify_leader_changed`.
+        """
         self.retry()
-        late = [scope for scope, link in self._asked.items() if address and link.remote_address != address]
+        late = [scope for scope, link in self._in_flight.items() if address and link.remote_address != address]
         if late:
-            self._nursery.start_soon(self._give_up, late)
+            self._nursery.start_soon(self._cancel_after_grace_period, late)
 
-    async def _give_up(self, late: list[trio.CancelScope]) -> None:
-        await trio.sleep(FAREWELL_S)
-        for scope in late:
+    async def _cancel_after_grace_period(self, scopes: list[trio.CancelScope]) -> None:
+        await trio.sleep(FORMER_LEADER_GRACE_S)
+        for scope in scopes:
             scope.cancel()
 
-    async def _forward(self, arrival: Arrival) -> None:
-        """Have the leader answer a call, whichever manager that is by then.
+    async def _forward_to_leader(self, authorized_call: AuthorizedCall) -> None:
+        """Forward a call to whichever manager is currently the leader.
 
-        Leadership may move while a call is in progress. A call that was refused with NOT_LEADER or never sent is
-        retried until the caller's deadline, or until there has been no leader for `NO_LEADER_S`. So is a read that a
-        lost leader did not answer. A write that may have taken effect is never repeated.
+        Leadership may change while a call is in progress. A call that was rejected with NOT_LEADER or never sent is
+        retried until the caller's deadline, or until there has been no leader for `LEADER_WAIT_TIMEOUT_S`. The same applies to a
+        read that a lost leader did not answer. A write that may have taken effect is never retried.
         """
-        with _Guard(arrival):
-            give_up_at, backoff = trio.current_time() + NO_LEADER_S, Backoff(RETRY_S, RETRY_S_MAX)
+        with _ForwardingScope(authorized_call):
+            give_up_at, backoff = trio.current_time() + LEADER_WAIT_TIMEOUT_S, Backoff(RETRY_DELAY_S, RETRY_DELAY_MAX_S)
             while True:
-                news = self._news
+                # Take the event before the attempt, so that a leader change during the attempt is not missed.
+                news = self._leader_changed
                 try:
                     if self._router.leading:
-                        return self._router.deliver(arrival)
-                    link = await self._router.leader_link(arrival.declared)
+                        return self._router.deliver(authorized_call)
+                    link = await self._router.get_leader_link(authorized_call.declared)
                 except SwarmError as error:
-                    if not self._router.finds_leaders or trio.current_time() >= give_up_at:
+                    if not self._router.can_find_leader or trio.current_time() >= give_up_at:
                         raise
-                    log.debug("%s waits for a leader: %s", arrival.declared.tag, error.text)
+                    log.debug("request %s is waiting for a leader: %s", authorized_call.declared.tag, error.text)
+                    # Polling cannot help while no leader is known, so just wait for the leader change.
                     if isinstance(error, NoLeader):
                         backoff.delay_s = give_up_at - trio.current_time()
                 else:
-                    if await self._is_answered(link, arrival, give_up_at):
+                    if await self._try_forward(link, authorized_call, give_up_at):
                         return None
                 with trio.move_on_after(backoff.next_delay_s()):
                     await news.wait()
                     backoff.reset()
 
-    async def _is_answered(self, link: Link, arrival: Arrival, give_up_at: float) -> bool:
-        """Forward over this link. False when that manager did not lead and nothing was done."""
-        declared, peer = arrival.declared, arrival.peer
+    async def _try_forward(self, link: Link, authorized_call: AuthorizedCall, give_up_at: float) -> bool:
+        """Forward the call over this link. Return False if it should be retried, because it had no effect or is a read."""
+        declared, peer = authorized_call.declared, authorized_call.peer
         if peer.role is PeerRole.LOCAL:
-            peer = evolve(peer, node_id=self._router.me.node_id)  # whose socket it was: the leader has one, too
-        relay = _StreamRelay(arrival.incoming)
+            # say which node's socket it was, since the leader has one too
+            peer = evolve(peer, node_id=self._router.me.node_id)
+        relay = _StreamRelay(authorized_call.incoming)
         scope = trio.CancelScope()
-        self._asked[scope] = link
+        self._in_flight[scope] = link
         try:
             with scope:
-                await self._ask(link, arrival, relay, caller_of(peer, arrival.address))
+                await self._relay_call(link, authorized_call, relay, encode_caller(peer, authorized_call.address))
             if scope.cancelled_caught:
-                text = "leadership moved in the meantime; the request may have taken effect"
-                raise SwarmError(ErrorCode.UNAVAILABLE, f"{text}: check before repeating it", about(declared))
+                text = "the leader changed during the request; the request may have taken effect"
+                raise SwarmError(
+                    ErrorCode.UNAVAILABLE, f"{text}: check before repeating it", make_error_details(declared)
+                )
         except SwarmError as refusal:
             undone = refusal.code is ErrorCode.NOT_LEADER
             read = declared.may_be_stale and refusal.code is ErrorCode.UNAVAILABLE
@@ -129,34 +138,37 @@ class LeaderForwarding:
                 raise
             return False
         finally:
-            del self._asked[scope]
+            del self._in_flight[scope]
         return True
 
-    async def _ask(self, link: Link, arrival: Arrival, relay: _StreamRelay, caller: Sequence[str]) -> None:
-        incoming, opened = arrival.incoming, arrival.incoming.open
+    async def _relay_call(
+        self, link: Link, authorized_call: AuthorizedCall, relay: _StreamRelay, caller: Sequence[str]
+    ) -> None:
+        incoming, opened = authorized_call.incoming, authorized_call.incoming.open
         options: dict[str, Any] = {"chain": opened.chain, "caller": caller}
-        connection = link.connection(arrival.declared.lane)
-        await connection.room()
+        connection = link.connection(authorized_call.declared.lane)
+        await connection.wait_for_space()
         if opened.kind == OFFER:
             connection.call(None, OFFER, opened.tag, opened.body, **options)
         elif opened.kind == STREAM:
             window = max(1, opened.window)
-            await relay.run(RemoteInlet(connection, arrival.declared, opened.body, window, **options))
+            await relay.run(RemoteInlet(connection, authorized_call.declared, opened.body, window, **options))
         else:
             if opened.time_left_s is not None:
                 options["time_left_s"] = incoming.deadline - trio.current_time()
-            incoming.answer(await connection.answer_to(opened.kind, opened.tag, opened.body, **options))
+            incoming.answer(await connection.call_and_wait(opened.kind, opened.tag, opened.body, **options))
 
 
-class _Guard:
-    """Wraps the task that forwards one call. Cancels it when the peer gives up or the deadline passes.
+class _ForwardingScope:
+    """A context manager around the forwarding of one call. It cancels the work when the peer cancels or the deadline
+    passes.
 
-    A refusal becomes the answer, a bug an incident.
+    A `SwarmError` is sent as the reply, and any other exception is reported as a bug.
     """
 
-    def __init__(self, arrival: Arrival) -> None:
-        self._arrival = arrival
-        self._incoming = incoming = arrival.incoming
+    def __init__(self, authorized_call: AuthorizedCall) -> None:
+        self._arrival = authorized_call
+        self._incoming = incoming = authorized_call.incoming
         self._scope = trio.CancelScope(deadline=incoming.deadline)
 
     def __enter__(self) -> None:
@@ -164,7 +176,7 @@ class _Guard:
         self._incoming.on_cancel(self._scope.cancel)
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: Any) -> bool:
-        if error is not None and (refusal := find_refusal(error)) is not None:
+        if error is not None and (refusal := find_swarm_error(error)) is not None:
             self._incoming.fail(refusal)
         elif isinstance(error, trio.BrokenResourceError) and self._incoming.done:
             pass
@@ -180,17 +192,17 @@ class _Guard:
 
 
 class _StreamRelay:
-    """Passes on a stream from the leader, item by item."""
+    """Relays a stream from the leader, item by item."""
 
     __slots__ = ("begun", "incoming")
 
-    def __init__(self, incoming: Incoming) -> None:
+    def __init__(self, incoming: IncomingCall) -> None:
         self.incoming = incoming
         self.begun = False
-        """Whether an item was passed on; from then on the stream cannot restart at another leader."""
+        """Whether an item has been relayed, after which the stream cannot be restarted on another leader."""
 
     async def run(self, inlet: RemoteInlet[Any]) -> None:
-        """Pass on items until the stream ends."""
+        """Relay items until the stream ends."""
         try:
             while True:
                 body = await inlet.receive_body()

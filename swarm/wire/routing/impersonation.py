@@ -1,6 +1,7 @@
-"""Requests that this manager makes for somebody outside the cluster, such as those that Docker's API becomes.
+"""Makes requests on behalf of an external client, such as the requests that Docker API calls are translated into.
 
-They count as that person's: the same rules admit them as if the person had sent the message, and the history has their name.
+Each request is treated as the user's own: it is authorized by the same rules as if the user had sent it, and the
+history shows the user's name.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from swarm.runtime.errors import SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Request, Subscribe
 from swarm.runtime.ref import Caller, Inlet
-from swarm.wire.authorize import authorize
-from swarm.wire.codec import declaration
-from swarm.wire.mux.frames import caller_of
+from swarm.wire.authorize import authorize_sender
+from swarm.wire.codec import get_declaration
+from swarm.wire.mux.frames import encode_caller
 from swarm.wire.registry import At
 from swarm.wire.remote import RemoteRef
-from swarm.wire.routing.delivery import as_it_is
+from swarm.wire.routing.delivery import redact_nothing
 
 if TYPE_CHECKING:
     from swarm.wire.routing.router import Router
@@ -31,20 +32,22 @@ T = TypeVar("T")
 
 
 @frozen
-class OnBehalf:
-    """The cluster as a person reaches it through the manager of `router`. Calls raise DENIED for what they may not ask for."""
+class ImpersonatingClient:
+    """A client that accesses the cluster as a user, through the manager of `router`. Calls that the user may not make
+    raise DENIED.
+    """
 
     router: Router
     person: Peer
-    """A user, or with the role LOCAL an operator who uses Docker's API on this node."""
+    """A user or, with the role LOCAL, an operator who uses the Docker API on this node."""
     address: str
-    """host:port of their machine, or the socket that they use."""
+    """The host:port of the client's machine, or the socket that it uses."""
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
-        """The answer, as the person may see it."""
-        actor, veil = await self._admitted(request)
+        """Send a request and return the reply, redacted for the user."""
+        actor, veil = await self._authorize_and_route(request)
         if isinstance(actor, LocalRef):
-            tag = declaration(request).tag
+            tag = get_declaration(request).tag
             try:
                 answer = await self.router.audit.run(
                     self.caller, tag, request, lambda caller: actor.ask(request, timeout_s=timeout_s, caller=caller)
@@ -57,38 +60,40 @@ class OnBehalf:
 
     @asynccontextmanager
     async def stream(self, request: Subscribe[T]) -> AsyncIterator[Inlet[T]]:
-        """The items, as the person may see them."""
-        actor, veil = await self._admitted(request)
+        """Subscribe to a stream whose items are redacted for the user."""
+        actor, veil = await self._authorize_and_route(request)
         if isinstance(actor, LocalRef):
             async with actor.stream(request, caller=self.caller) as inlet:
-                yield _Veiled(inlet, veil)
+                yield _RedactedStream(inlet, veil)
         else:
             async with actor.stream(request) as inlet:
                 yield inlet
 
     @property
     def caller(self) -> Caller:
-        """The client as actors and the audit log see it."""
+        """The client's identity for actors and the audit log."""
         return Caller(self.person.node_id, self.person.role.value, self.person.cluster_id, self.address)
 
-    async def _admitted(self, message: Any) -> tuple[LocalRef | RemoteRef, Callable[[Any], Any]]:
-        """Who answers, and what to make of the answer. The leader veils its own."""
-        declared, router = declaration(message), self.router
+    async def _authorize_and_route(self, message: Any) -> tuple[LocalRef | RemoteRef, Callable[[Any], Any]]:
+        """Authorize a message, and return its receiving actor and the function that redacts replies. A remote leader
+        redacts its own replies.
+        """
+        declared, router = get_declaration(message), self.router
         try:
-            authorize(declared, self.person, None, router.me.cluster_id, router.removed)
-            veil = router.people.admit(self.person, message) if self.person.role is PeerRole.PERSON else as_it_is
+            authorize_sender(declared, self.person, None, router.me.cluster_id, router.removed)
+            veil = router.people.admit(self.person, message) if self.person.role is PeerRole.PERSON else redact_nothing
         except SwarmError as refusal:
-            router.audit.end(self.caller, declared.tag, message, refusal)
+            router.audit.finish_request(self.caller, declared.tag, message, refusal)
             raise
         if declared.at is not At.LEADER or router.leading:
-            return router.actor(declared), veil
-        link = await router.leader_link(declared)
-        return RemoteRef(link, declared.to, caller_of(self.person, self.address)), veil
+            return router.get_actor(declared), veil
+        link = await router.get_leader_link(declared)
+        return RemoteRef(link, declared.to, encode_caller(self.person, self.address)), veil
 
 
 @frozen(eq=False)
-class _Veiled(Generic[T]):
-    """A stream without what its reader may not see."""
+class _RedactedStream(Generic[T]):
+    """A stream from which everything that the reader may not see is removed."""
 
     inlet: Inlet[T]
     veil: Callable[[Any], Any]
@@ -97,7 +102,7 @@ class _Veiled(Generic[T]):
         item: T = self.veil(await self.inlet.receive())
         return item
 
-    def __aiter__(self) -> _Veiled[T]:
+    def __aiter__(self) -> _RedactedStream[T]:
         return self
 
     async def __anext__(self) -> T:

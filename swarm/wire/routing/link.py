@@ -1,11 +1,11 @@
-"""A link to one peer: up to three connections that live and end together.
+"""A link to one peer: up to three connections that share one lifetime.
 
-Each lane (control, calls, bulk) has its own connection, so that a heartbeat never waits behind a snapshot. The dialler
-opens a lane when something is first sent on it. The accepting side cannot dial, so it asks for the lane over a
-connection that is up. Peers without a certificate and local callers use a single connection for everything.
+Each lane (control, calls, bulk) has its own connection, so that a heartbeat never waits behind a snapshot. The dialer
+opens a lane when something is first sent on it. The accepting side cannot dial, so it requests the lane over an
+established connection. Peers without a certificate and local clients use a single connection for everything.
 
-A link is up only after the peer's Hello. It ends when one of its connections ends, when the peer has been silent too
-long, or when the peer's certificate expires by the clock port.
+A link is up only after the peer's Hello. It closes when one of its connections closes, when the peer has been silent
+for too long, or when the peer's certificate expires according to the clock port.
 """
 
 from __future__ import annotations
@@ -21,39 +21,41 @@ from swarm.ports.clock import Clock
 from swarm.ports.network.net import Transport
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
-from swarm.wire.authorize import describe
+from swarm.wire.authorize import describe_peer
 from swarm.wire.calls import RequestHandler
 from swarm.wire.connection import Connection
 from swarm.wire.mux.frames import Frame
-from swarm.wire.mux.state import LIMITS, MuxLimits
+from swarm.wire.mux.state import DEFAULT_MUX_LIMITS, MuxLimits
 from swarm.wire.registry import Lane
 from swarm.wire.remote import RemoteRef
 
-SINGLE = "single"
-"""The lane of a link that has only one connection."""
-LANES = frozenset(lane.value for lane in Lane)
-PING_S = 10.0
-"""Seconds between checks. A connection on which nothing has arrived since the last one gets a ping."""
-WORKER_PING_S = 60.0
-"""The same between a worker and a manager. Heartbeats find a lost one sooner. An idle connection carries something every two
-minutes, and the gateways of clouds forget one after four to six. At 10 s, the pings of 5,000 workers would take a tenth of
-the leader's core."""
-SILENT_CHECKS = 3
-"""A connection that has been silent for so many checks counts as dead."""
-ANONYMOUS_S = 60.0
-"""Seconds that a peer without a certificate has for all its calls."""
-ANONYMOUS_LIMITS = MuxLimits(calls=8, held_bytes=256 * 1024, outbox_bytes=64 * 1024, outbox_bytes_max=1024 * 1024)
+SINGLE_LANE = "single"
+"""The lane name of a link that has only one connection."""
+LANE_NAMES = frozenset(lane.value for lane in Lane)
+PING_INTERVAL_S = 10.0
+"""Seconds between liveness checks. A connection that has been silent since the previous check is pinged."""
+WORKER_PING_INTERVAL_S = 60.0
+"""Seconds between liveness checks on a link between a worker and a manager, where heartbeats detect failures sooner.
+
+An idle connection then carries traffic every two minutes, and cloud gateways drop idle connections after four to six.
+At 10 s, pinging 5,000 workers would take a tenth of the leader's core.
+"""
+SILENT_CHECKS_MAX = 3
+"""The number of consecutive silent checks after which a connection is considered dead."""
+ANONYMOUS_LINK_LIFETIME_S = 60.0
+"""Seconds that a peer without a certificate has to complete all its calls."""
+ANONYMOUS_MUX_LIMITS = MuxLimits(calls=8, held_bytes=256 * 1024, outbox_bytes=64 * 1024, outbox_bytes_max=1024 * 1024)
 
 
-class Owner(Protocol):
-    """What a link needs from the `Links` that it belongs to."""
+class LinkOwner(Protocol):
+    """The interface that a link needs from the `Links` that owns it."""
 
     clock: Clock
     handler: RequestHandler
 
     @property
     def node_id(self) -> str:
-        """This node's id; empty before it has one."""
+        """This node's ID. Empty until it has one."""
         ...
 
     @property
@@ -61,45 +63,49 @@ class Owner(Protocol):
         """This node's role."""
         ...
 
-    def carry(self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]) -> None:
+    def start_connection(
+        self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]
+    ) -> None:
         """Run a connection in its own task."""
         ...
 
     def dial_lane(self, link: Link, connection: Connection) -> None:
-        """Dial another connection of a link that this side dialled, in its own task."""
+        """Dial an additional connection for an outbound link, in its own task."""
         ...
 
 
 class Link:
-    """A link to the peer that `peer` identifies, as proved by its certificate."""
+    """A link to one peer, whose identity `peer` is proven by its certificate."""
 
-    def __init__(self, owner: Owner, peer: Peer, address: str, session: str, *, dialler: bool, single: bool) -> None:
+    def __init__(
+        self, owner: LinkOwner, peer: Peer, address: str, session: str, *, dialler: bool, single: bool
+    ) -> None:
         self.peer = peer
         self.caller = Caller(peer.node_id, peer.role.value, peer.cluster_id, address, self.ref)
-        """The peer as actors see it."""
+        """The peer's identity for actors."""
         self.remote_address = address
-        """host:port of the peer: the address that was dialled, or the source of its first connection."""
+        """The peer's host:port: the address that was dialed, or the source address of its first connection."""
         self.session = session
         self.dialler = dialler
         self.single = single
         self.owner = owner
         self.connections: dict[str, Connection] = {}
         self.reason = ""
-        """Why the link ended; empty while it is open."""
+        """The reason the link was closed. Empty while it is open."""
         self._running = 0
-        self._limits = ANONYMOUS_LIMITS if peer.role is PeerRole.ANONYMOUS and not dialler else LIMITS
-        self._over = trio.Event()
+        self._limits = ANONYMOUS_MUX_LIMITS if peer.role is PeerRole.ANONYMOUS and not dialler else DEFAULT_MUX_LIMITS
+        self._closing = trio.Event()
         self._closed = trio.Event()
 
     def __str__(self) -> str:
-        return f"{describe(self.peer)} at {self.remote_address}"
+        return f"{describe_peer(self.peer)} at {self.remote_address}"
 
     def __repr__(self) -> str:
         return f"<Link to {self}{': ' + self.reason if self.reason else ''}>"
 
     @property
     def handler(self) -> RequestHandler:
-        """Answers the peer's calls."""
+        """The handler for calls from the peer."""
         return self.owner.handler
 
     @property
@@ -108,93 +114,93 @@ class Link:
         return not self.reason
 
     def ref(self, to: str) -> RemoteRef:
-        """A ref to the peer's actor `to`."""
+        """Return a reference to the peer's actor named `to`."""
         return RemoteRef(self, to)
 
-    async def closed(self) -> str:
-        """Wait until the link has ended, and return the reason."""
+    async def wait_closed(self) -> str:
+        """Wait until the link has closed, and return the reason."""
         await self._closed.wait()
         return self.reason
 
     def close(self, reason: str) -> None:
-        """End the link and tell the peer the reason.
+        """Close the link and send the peer the reason.
 
-        Calls of both sides fail at once; `closed` returns once all is flushed.
+        Calls in both directions fail immediately; `wait_closed` returns once everything is flushed.
         """
         if self.reason:
             return
         self.reason = reason
-        self._over.set()
+        self._closing.set()
         for connection in self.connections.values():
             connection.end(reason)
-        self._leave_if_ended()
+        self._finish_if_stopped()
 
-    def gone(self, reason: str = "") -> SwarmError:
-        """The error for calls that this link can no longer carry."""
-        why = self.reason or reason or "it was closed"
+    def make_closed_error(self, reason: str = "") -> SwarmError:
+        """Return the error for calls that fail because this link is closed."""
+        why = self.reason or reason or "the connection was closed"
         return SwarmError(ErrorCode.UNAVAILABLE, f"the link to {self} has ended: {why}")
 
     # --- lanes ------------------------------------------------------------------------------------------------------
     def connection(self, lane: Lane) -> Connection:
-        """The connection of a lane. If it is not up yet, calls queue in it. Raises UNAVAILABLE."""
-        connection = self.connections.get(SINGLE if self.single else lane.value)
+        """Return the connection for a lane. Calls queue in it until it is up. Raises UNAVAILABLE."""
+        connection = self.connections.get(SINGLE_LANE if self.single else lane.value)
         if connection is not None:
             if connection.mux.over:
-                raise self.gone(connection.mux.over)
+                raise self.make_closed_error(connection.mux.over)
             return connection
         if self.reason or self.single:
-            raise self.gone()
-        connection = self.add(lane.value)
+            raise self.make_closed_error()
+        connection = self.add_connection(lane.value)
         if self.dialler:
             self.owner.dial_lane(self, connection)
         else:
-            self._ask_for(lane.value)
+            self._request_lane(lane.value)
         return connection
 
-    def add(self, lane: str) -> Connection:
-        """Add a connection for a lane that has none; its transport follows later."""
+    def add_connection(self, lane: str) -> Connection:
+        """Add a connection for a lane that has none. Its transport is attached later."""
         connection = Connection(self, lane, dialler=self.dialler, limits=self._limits)
         self.connections[lane] = connection
         return connection
 
-    def wanted(self, lane: str) -> None:
-        """Open the lane that the accepting side asks for. Only diallers can; other requests are ignored.
+    def handle_lane_request(self, lane: str) -> None:
+        """Open the lane that the accepting side requested. The request is ignored unless this side is the dialer.
 
-        A lane that exists is being dialled already, or has ended and is about to end the link.
+        If the lane already exists, it is either being dialed, or has closed and is about to close the link.
         """
-        if self.dialler and not self.single and self.is_open and lane in LANES and lane not in self.connections:
+        if self.dialler and not self.single and self.is_open and lane in LANE_NAMES and lane not in self.connections:
             self.connection(Lane(lane))
 
-    def _ask_for(self, lane: str) -> None:
+    def _request_lane(self, lane: str) -> None:
         for connection in self.connections.values():
-            if connection.attached and not connection.mux.over:
-                connection.mux.want(lane)
+            if connection.is_attached and not connection.mux.over:
+                connection.mux.request_lane(lane)
                 connection.kick()
                 return
 
     def attach(self, lane: str, transport: Transport, first: Sequence[Frame]) -> bool:
-        """Give a lane its transport, whose first frames were already read.
+        """Attach a transport to a lane. `first` holds the frames that were already read from it.
 
-        False when the lane has one, or the link is over.
+        Return False if the lane already has a transport or the link is closed.
         """
         connection = self.connections.get(lane)
-        if self.reason or (connection is not None and connection.attached):
+        if self.reason or (connection is not None and connection.is_attached):
             return False
-        self.owner.carry(self, connection or self.add(lane), transport, first)
+        self.owner.start_connection(self, connection or self.add_connection(lane), transport, first)
         return True
 
-    # --- its life ---------------------------------------------------------------------------------------------------
-    def started(self) -> None:
-        """A connection has started."""
+    # --- lifecycle ------------------------------------------------------------------------------------------------------
+    def on_connection_started(self) -> None:
+        """Record that a connection has started running."""
         self._running += 1
 
-    def stopped(self, why: str) -> None:
-        """A connection has ended, which ends the link."""
+    def on_connection_stopped(self, reason: str) -> None:
+        """Record that a connection has stopped, and close the link."""
         self._running -= 1
-        self.close(why)
-        self._leave_if_ended()
+        self.close(reason)
+        self._finish_if_stopped()
 
-    def _leave_if_ended(self) -> None:
+    def _finish_if_stopped(self) -> None:
         if not self._running:
             self._closed.set()
             # Break reference cycles: unread megabytes would otherwise wait for the garbage collector.
@@ -202,33 +208,34 @@ class Link:
             self.caller = evolve(self.caller, reach=None)
 
     async def watch(self) -> None:
-        """Watch the link until it is over: ping silent connections, and check the peer's certificate."""
+        """Monitor the link until it closes: ping silent connections, and check the expiry of the peer's certificate."""
         born = trio.current_time()
         silent_since: dict[str, float] = {}
         heard: dict[str, int] = {}
         while not self.reason:
-            ping_s = WORKER_PING_S if PeerRole.WORKER in (self.peer.role, self.owner.role) else PING_S
+            ping_s = WORKER_PING_INTERVAL_S if PeerRole.WORKER in (self.peer.role, self.owner.role) else PING_INTERVAL_S
             now = trio.current_time()
-            if self._certificate_expired():
-                who = describe(self.peer)
+            if self._is_certificate_expired():
+                who = describe_peer(self.peer)
                 return self.close(
-                    f"the certificate of {who} has expired: it must renew the certificate, or one of the clocks is wrong"
+                    f"the certificate of {who} has expired: the peer must renew it, or one of the clocks is wrong"
                 )
-            if self._limits is ANONYMOUS_LIMITS and now - born >= ANONYMOUS_S:
-                return self.close(f"a peer without a certificate is served for {ANONYMOUS_S:g} s only")
+            if self._limits is ANONYMOUS_MUX_LIMITS and now - born >= ANONYMOUS_LINK_LIFETIME_S:
+                return self.close(f"connections without a certificate are limited to {ANONYMOUS_LINK_LIFETIME_S:g} s")
             for lane, connection in self.connections.items():
                 if self.peer.role is PeerRole.LOCAL:
-                    break  # the kernel reports the end of a local client, and one that waits for its user may be silent
-                if connection.heard != heard.get(lane) or not connection.attached:
+                    # the kernel reports when a local client exits, and one that is waiting for its user may be silent
+                    break
+                if connection.heard != heard.get(lane) or not connection.is_attached:
                     heard[lane] = connection.heard
                     silent_since[lane] = now
-                elif now - silent_since.get(lane, now) >= SILENT_CHECKS * ping_s:
-                    return self.close(f"no sign of life for {SILENT_CHECKS * ping_s:g} s")
+                elif now - silent_since.get(lane, now) >= SILENT_CHECKS_MAX * ping_s:
+                    return self.close(f"no response from the peer for {SILENT_CHECKS_MAX * ping_s:g} s")
                 else:
                     connection.ping()
             with trio.move_on_after(ping_s):
-                await self._over.wait()
+                await self._closing.wait()
         return None
 
-    def _certificate_expired(self) -> bool:
+    def _is_certificate_expired(self) -> bool:
         return bool(self.peer.expires_at) and self.owner.clock.now() >= self.peer.expires_at

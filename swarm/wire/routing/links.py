@@ -1,7 +1,7 @@
-"""All links of a node: dials them, groups accepted connections into sessions, and runs their tasks.
+"""Manages all links of a node: dials them, groups accepted connections into sessions, and runs their tasks.
 
-Every task of every link lives in one nursery here. The holder of a `Link` therefore manages no tasks, and no link
-outlives `open_links`. Nothing here looks at messages; those go to the router.
+All tasks of all links run in one nursery here. The holder of a `Link` therefore manages no tasks, and no link outlives
+`open_links`. This module does not inspect messages; they go to the router.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from swarm.ca.identity import Peer, PeerRole
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError, Net, Transport, TransportClosed
-from swarm.wire.authorize import REPLACED, describe
+from swarm.wire.authorize import CERTIFICATE_REPLACED_MESSAGE, describe_peer
 from swarm.wire.calls import RequestHandler
-from swarm.wire.connection import FLUSH_S, Connection
-from swarm.wire.mux.frames import GO_AWAY, HELLO, KIND_AT, Frame, FrameError, Hello, decode_batch, encode_batch
+from swarm.wire.connection import FLUSH_TIMEOUT_S, Connection
+from swarm.wire.mux.frames import FRAME_KIND_INDEX, GO_AWAY, HELLO, Frame, FrameError, Hello, decode_batch, encode_batch
 from swarm.wire.registry import Lane
 from swarm.wire.routing.accepted import AcceptedLinks
-from swarm.wire.routing.link import LANES, SINGLE, Link
+from swarm.wire.routing.link import LANE_NAMES, SINGLE_LANE, Link
 
-HELLO_S = 10.0
-"""Seconds that an accepted connection has to send its Hello."""
-LANE_DIAL_S = 10.0
-"""Seconds to dial another connection of a link that is up."""
-SESSION_BYTES = 16
+HELLO_TIMEOUT_S = 10.0
+"""Seconds to wait for the Hello on an accepted connection."""
+LANE_DIAL_TIMEOUT_S = 10.0
+"""Seconds to wait when dialing an additional connection for an established link."""
+SESSION_ID_BYTES = 16
 
 
 class Links:
-    """All links of a node. Created by `open_links`."""
+    """The set of all links of a node. Use `open_links` to create it."""
 
     def __init__(
         self,
@@ -51,15 +51,17 @@ class Links:
         self._node_id = node_id
         self._role = role
         self._accepted = AcceptedLinks()
-        self._dialled: dict[Link, None] = {}
+        self._dialed: dict[Link, None] = {}
         self.certificates_since: Mapping[str, float] = {}
-        """See `Cluster.certificates_since`. Connections with an earlier certificate are turned away, and not made either."""
+        """The revocation cutoffs from `Cluster.certificates_since`. Peers with an older certificate are rejected in
+        both directions.
+        """
         self._shared: dict[str, Link] = {}
-        self._dialling: dict[str, trio.Event] = {}
+        self._dialing: dict[str, trio.Event] = {}
 
     @property
     def node_id(self) -> str:
-        """This node's id; empty before it has one."""
+        """This node's ID. Empty until it has one."""
         return self._node_id()
 
     @property
@@ -68,180 +70,189 @@ class Links:
 
     @property
     def all(self) -> list[Link]:
-        """All open links, accepted and dialled."""
-        return [*self._accepted.all, *self._dialled]
+        """All open links, inbound and outbound."""
+        return [*self._accepted.all, *self._dialed]
 
-    # --- dialling ---------------------------------------------------------------------------------------------------
+    # --- dialing ----------------------------------------------------------------------------------------------------
     async def dial(self, address: str, *, anonymous: bool = False, timeout_s: float) -> Link:
-        """A new link to the manager at `address`, which has sent its Hello.
+        """Dial a new link to the manager at `address`, and return it once the manager has sent its Hello.
 
         Raises `DialError`, which says what failed and what to do. `anonymous` uses a single connection without this
-        node's certificate. The caller has to close the link.
+        node's certificate. The caller must close the link.
         """
         give_up_at = trio.current_time() + timeout_s
-        lane = SINGLE if anonymous else Lane.CONTROL.value
+        lane = SINGLE_LANE if anonymous else Lane.CONTROL.value
         transport = await self._connect(address, anonymous=anonymous, timeout_s=timeout_s)
-        session = self._entropy.bytes(SESSION_BYTES).hex()
+        session = self._entropy.bytes(SESSION_ID_BYTES).hex()
         link = Link(self, transport.peer, address, session, dialler=True, single=anonymous)
-        connection = link.add(lane)
-        self._dialled[link] = None
-        self._nursery.start_soon(self._live, link)
-        self.carry(link, connection, transport, ())
+        connection = link.add_connection(lane)
+        self._dialed[link] = None
+        self._nursery.start_soon(self._supervise_link, link)
+        self.start_connection(link, connection, transport, ())
         try:
             with trio.move_on_at(give_up_at):
                 await connection.up.wait()
         finally:
             if not connection.up.is_set():
-                link.close("no Hello in time")
+                link.close("timed out waiting for Hello")
         if not connection.mux.over and link.is_open:
             return link
-        if link.reason == "no Hello in time":
-            raise DialError(f"cannot connect to {address}: it did not say Hello within {timeout_s:g} s")
+        if link.reason == "timed out waiting for Hello":
+            raise DialError(
+                f"cannot connect to {address}: the server did not send a Hello message within {timeout_s:g} s"
+            )
         raise DialError(f"cannot connect to {address}: {connection.mux.over}")
 
     async def _connect(self, address: str, *, anonymous: bool, timeout_s: float) -> Transport:
         transport = await self.net.dial(address, anonymous=anonymous, timeout_s=timeout_s)
-        if self._is_replaced(transport.peer):
+        if self._has_replaced_certificate(transport.peer):
             await transport.aclose()
             raise DialError(
-                f"cannot connect to {address}: {describe(transport.peer)} answers with a certificate that was replaced when "
-                "its disk was locked, so that may be an old copy of the disk"
+                f"cannot connect to {address}: {describe_peer(transport.peer)} presented a certificate that "
+                "was replaced when its disk was locked; it may be running from an old copy of the disk"
             )
         return transport
 
-    async def to(self, address: str, *, timeout_s: float) -> Link:
-        """The shared link to the manager at `address`. Dials when none is open."""
-        if address in self._dialling:
+    async def get_or_dial(self, address: str, *, timeout_s: float) -> Link:
+        """Return the shared link to the manager at `address`, dialing it if none is open."""
+        # Concurrent callers wait for the dial in progress instead of each opening a link.
+        if address in self._dialing:
             with trio.move_on_after(timeout_s):
-                while address in self._dialling:
-                    await self._dialling[address].wait()
+                while address in self._dialing:
+                    await self._dialing[address].wait()
         link = self._shared.get(address)
         if link is not None and link.is_open:
             return link
-        if address in self._dialling:
+        if address in self._dialing:
             raise DialError(f"cannot connect to {address}: still trying after {timeout_s:g} s")
-        done = self._dialling[address] = trio.Event()
+        done = self._dialing[address] = trio.Event()
         try:
             link = self._shared[address] = await self.dial(address, timeout_s=timeout_s)
         finally:
-            del self._dialling[address]
+            del self._dialing[address]
             done.set()
         return link
 
     def dial_lane(self, link: Link, connection: Connection) -> None:
-        """Dial another connection of a link, in its own task. If that fails, the link ends."""
+        """Dial an additional connection for a link, in its own task. If that fails, the link is closed."""
         self._nursery.start_soon(self._dial_lane, link, connection)
 
     async def _dial_lane(self, link: Link, connection: Connection) -> None:
         try:
-            transport = await self._connect(link.remote_address, anonymous=False, timeout_s=LANE_DIAL_S)
+            transport = await self._connect(link.remote_address, anonymous=False, timeout_s=LANE_DIAL_TIMEOUT_S)
         except DialError as error:
             link.close(str(error))
             return
         if not link.is_open or transport.peer.node_id != link.peer.node_id:
             await transport.aclose()
-            link.close(f"another node answers at {link.remote_address} now")
+            link.close(f"a different node is now listening at {link.remote_address}")
             return
-        self.carry(link, connection, transport, ())
+        self.start_connection(link, connection, transport, ())
 
     # --- accepting --------------------------------------------------------------------------------------------------
     async def accept(self, transport: Transport) -> Link | None:
         """Add an accepted connection to the link that its Hello names, and return that link.
 
-        None when it was turned away. A peer that is turned away is told the reason. Does not wait for the end of the
-        connection.
+        If the connection is rejected, send the peer the reason and return None. This does not wait for the connection
+        to close.
         """
         try:
-            with trio.fail_after(HELLO_S):
+            with trio.fail_after(HELLO_TIMEOUT_S):
                 frames = decode_batch(await transport.receive())
-            hello = _hello_of(frames)
+            hello = _parse_hello(frames)
         except (TransportClosed, FrameError, trio.TooSlowError) as error:
-            await self._turn_away(transport, f"no Hello: {error or 'nothing came'}")
+            await self._reject_connection(transport, f"no Hello message received: {error or 'no data arrived'}")
             return None
-        refusal = self._refusal(transport.peer, hello)
+        refusal = self._find_rejection_reason(transport.peer, hello)
         if not refusal:
-            link = self._session(transport, hello)
+            link = self._get_or_create_link(transport, hello)
             if link.attach(hello.lane, transport, frames):
                 return link
-            refusal = f"this session has a {hello.lane} connection already"
-        await self._turn_away(transport, refusal)
+            refusal = f"this session already has a {hello.lane} connection"
+        await self._reject_connection(transport, refusal)
         return None
 
-    def _refusal(self, peer: Peer, hello: Hello) -> str:
-        single = hello.lane == SINGLE
-        if not single and (hello.lane not in LANES or peer.role not in (PeerRole.WORKER, PeerRole.MANAGER)):
-            return f"no lane {hello.lane!r} for {describe(peer)}"
+    def _find_rejection_reason(self, peer: Peer, hello: Hello) -> str:
+        single = hello.lane == SINGLE_LANE
+        if not single and (hello.lane not in LANE_NAMES or peer.role not in (PeerRole.WORKER, PeerRole.MANAGER)):
+            return f"lane {hello.lane!r} is not available to {describe_peer(peer)}"
         if peer.expires_at and self.clock.now() >= peer.expires_at:
-            return f"the certificate of {describe(peer)} has expired; compare the clocks, or join again"
-        if self._is_replaced(peer):
-            return REPLACED
-        return self._accepted.refusal(peer, hello.session)
+            return f"the certificate of {describe_peer(peer)} has expired; compare the clocks, or join again"
+        if self._has_replaced_certificate(peer):
+            return CERTIFICATE_REPLACED_MESSAGE
+        return self._accepted.check_capacity(peer, hello.session)
 
-    def _is_replaced(self, peer: Peer) -> bool:
+    def _has_replaced_certificate(self, peer: Peer) -> bool:
         return peer.valid_from < self.certificates_since.get(peer.node_id, 0.0)
 
-    def _session(self, transport: Transport, hello: Hello) -> Link:
+    def _get_or_create_link(self, transport: Transport, hello: Hello) -> Link:
         peer = transport.peer
         link = self._accepted.find(peer, hello.session)
         if link is None:
-            single = hello.lane == SINGLE
+            single = hello.lane == SINGLE_LANE
             link = Link(self, peer, transport.remote_address, hello.session, dialler=False, single=single)
             self._accepted.add(link)
-            self._nursery.start_soon(self._live, link)
+            self._nursery.start_soon(self._supervise_link, link)
         return link
 
-    async def _turn_away(self, transport: Transport, reason: str) -> None:
-        with suppress(TransportClosed), trio.move_on_after(FLUSH_S):
+    async def _reject_connection(self, transport: Transport, reason: str) -> None:
+        with suppress(TransportClosed), trio.move_on_after(FLUSH_TIMEOUT_S):
             await transport.send(encode_batch([(GO_AWAY, reason)]))
         await transport.aclose()
 
     # --- running ----------------------------------------------------------------------------------------------------
-    def carry(self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]) -> None:
+    def start_connection(
+        self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]
+    ) -> None:
         """Run a connection in its own task."""
-        link.started()
-        self._nursery.start_soon(self._carry, link, connection, transport, first)
+        link.on_connection_started()
+        self._nursery.start_soon(self._run_connection, link, connection, transport, first)
 
-    async def _carry(self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]) -> None:
+    async def _run_connection(
+        self, link: Link, connection: Connection, transport: Transport, first: Sequence[Frame]
+    ) -> None:
         why = "this node is stopping"
         try:
             why = await connection.run(transport, first)
         finally:
-            link.stopped(why)
+            link.on_connection_stopped(why)
 
-    async def _live(self, link: Link) -> None:
+    async def _supervise_link(self, link: Link) -> None:
         try:
             await link.watch()
-            await link.closed()
+            await link.wait_closed()
         finally:
             if link.dialler:
-                self._dialled.pop(link, None)
+                self._dialed.pop(link, None)
             else:
                 self._accepted.remove(link)
             for address in [address for address, shared in self._shared.items() if shared is link]:
                 del self._shared[address]
 
     def close_where(self, condition: Callable[[Link], bool], reason: str) -> None:
-        """Close all links that meet `condition`, and tell the peers the reason."""
+        """Close all links that match `condition`, and send their peers the reason."""
         for link in [link for link in self.all if condition(link)]:
             link.close(reason)
 
     @property
-    def owe_answers(self) -> bool:
-        """Whether any peer waits for an answer. Streams do not count: they have no end of their own."""
-        return any(connection.owes_answers for link in self.all for connection in link.connections.values())
+    def has_unanswered_calls(self) -> bool:
+        """Whether any peer is waiting for a reply. Streams are not counted, because they may never end."""
+        return any(connection.has_unanswered_calls for link in self.all for connection in link.connections.values())
 
     async def aclose(self, reason: str) -> None:
-        """Close all links, tell the peers the reason, and wait until they have ended: little more than `FLUSH_S`."""
+        """Close all links, send their peers the reason, and wait until they have closed, which takes little more than
+        `FLUSH_TIMEOUT_S`.
+        """
         links = self.all
         for link in links:
             link.close(reason)
         for link in links:
-            await link.closed()
+            await link.wait_closed()
 
 
-def _hello_of(frames: list[Frame]) -> Hello:
-    if not frames or frames[0][KIND_AT] != HELLO:
-        raise FrameError("the first frame is another")
+def _parse_hello(frames: list[Frame]) -> Hello:
+    if not frames or frames[0][FRAME_KIND_INDEX] != HELLO:
+        raise FrameError("the first frame is not a Hello")
     return Hello(*frames[0][:4])
 
 
@@ -255,7 +266,7 @@ async def open_links(
     node_id: Callable[[], str] = str,
     role: Callable[[], PeerRole] = lambda: PeerRole.MANAGER,
 ) -> AsyncIterator[Links]:
-    """A node's links. Leaving the context closes them all and tells the peers that this node is stopping."""
+    """Create the link manager of a node. On exit, close all links and notify the peers that this node is stopping."""
     async with trio.open_nursery() as nursery:
         links = Links(nursery, net, handler, clock, entropy, node_id, role)
         try:

@@ -1,7 +1,8 @@
-"""Refs for callers on this node. Each call goes to the local actor, or to the leader for messages that only it answers.
+"""Actor references for callers on this node. Each call goes to the local actor, or to the leader for leader-only messages.
 
-So an agent, a planner or the local control code need not know which manager leads. Each call looks up the leader again,
-since leadership moves. The caller acts as this node, and is authorized as it would be over a link.
+An agent, a planner or local control code therefore does not need to know which manager is the leader. The leader is
+looked up for every call, since leadership can change. The caller acts as this node, and is authorized as it would be
+over a link.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ import trio
 
 from swarm.runtime.errors import AskTimeout, SwarmError
 from swarm.runtime.message import Message, Request, Subscribe
-from swarm.runtime.ref import DEFAULT_WINDOW, Caller, Inlet
-from swarm.wire.authorize import authorize
+from swarm.runtime.ref import DEFAULT_STREAM_WINDOW, Caller, Inlet
+from swarm.wire.authorize import authorize_sender
 from swarm.wire.registry import At, WireMessage
-from swarm.wire.remote import RemoteRef, declared_for
+from swarm.wire.remote import RemoteRef, get_declaration_for_actor
 
 if TYPE_CHECKING:
     from swarm.wire.routing.router import Router
@@ -27,7 +28,7 @@ T = TypeVar("T")
 
 
 class RoutedRef:
-    """The actor `name` for callers on this node: the local one, or the leader's for messages that only it answers."""
+    """A reference to the actor `name` that routes to the local actor, or to the leader's for leader-only messages."""
 
     __slots__ = ("_leader", "_router", "name")
 
@@ -35,69 +36,79 @@ class RoutedRef:
         self.name = name
         self._router = router
         self._leader: RemoteRef | None = None
-        """Where the last call went. Offers use it, since they cannot wait for a link."""
+        """The leader that received the last call. Offers reuse it, since they cannot wait for a link."""
 
     def __repr__(self) -> str:
         return f"<Ref {self.name} by the router>"
 
     def offer(self, message: Message) -> bool:
-        """Send without waiting. False when the message could not be queued, or no call has found the leader yet."""
-        declared = declared_for(self.name, message)
+        """Send a message without waiting. Return False if it could not be queued, or if no earlier call has found the
+        leader.
+        """
+        declared = get_declaration_for_actor(self.name, message)
         try:
-            if self._is_here(declared):
-                return self._router.actor(declared).offer(message, caller=self._caller(declared))
+            if self._is_handled_locally(declared):
+                return self._router.get_actor(declared).offer(message, caller=self._authorize_self(declared))
         except SwarmError:
             return False
         return self._leader is not None and self._leader.offer(message)
 
     async def tell(self, message: Message) -> None:
-        """Send, waiting for room in the mailbox, here or at the leader."""
-        declared = declared_for(self.name, message)
-        if self._is_here(declared):
-            await self._router.actor(declared).tell(message, caller=self._caller(declared))
+        """Send a message to the local actor or the leader, waiting for space in its mailbox."""
+        declared = get_declaration_for_actor(self.name, message)
+        if self._is_handled_locally(declared):
+            await self._router.get_actor(declared).tell(message, caller=self._authorize_self(declared))
         else:
-            await (await self._to_leader(declared)).tell(message)
+            await (await self._get_leader_ref(declared)).tell(message)
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
-        """The answer; see `Ref.ask`. Raises NOT_LEADER or UNAVAILABLE when the leader cannot be reached."""
-        declared = declared_for(self.name, request)
+        """Send a request and return the reply; see `Ref.ask`. Raises NOT_LEADER or UNAVAILABLE if the leader is
+        unreachable.
+        """
+        declared = get_declaration_for_actor(self.name, request)
         deadline = trio.current_time() + timeout_s
-        if self._is_here(declared):
-            actor = self._router.actor(declared)
+        if self._is_handled_locally(declared):
+            actor = self._router.get_actor(declared)
             return await self._router.audit.run(
-                self._caller(declared),
+                self._authorize_self(declared),
                 declared.tag,
                 request,
                 lambda caller: actor.ask(request, timeout_s=timeout_s, caller=caller),
             )
         with trio.CancelScope(deadline=deadline):
-            leader = await self._to_leader(declared)
+            leader = await self._get_leader_ref(declared)
             return await leader.ask(request, timeout_s=deadline - trio.current_time())
-        raise AskTimeout(f"no way to the leader was found in time ({timeout_s:g} s)")
+        raise AskTimeout(f"the leader could not be reached in time ({timeout_s:g} s)")
 
-    def stream(self, request: Subscribe[T], *, window: int = DEFAULT_WINDOW) -> AbstractAsyncContextManager[Inlet[T]]:
-        """A stream that lasts as long as its context. It fails when leadership moves away."""
-        return self._stream(declared_for(self.name, request), request, window)
+    def stream(
+        self, request: Subscribe[T], *, window: int = DEFAULT_STREAM_WINDOW
+    ) -> AbstractAsyncContextManager[Inlet[T]]:
+        """Return a context manager that subscribes to a stream. The stream fails if leadership changes."""
+        return self._open_routed_stream(get_declaration_for_actor(self.name, request), request, window)
 
     @asynccontextmanager
-    async def _stream(self, declared: WireMessage, request: Subscribe[T], window: int) -> AsyncIterator[Inlet[T]]:
+    async def _open_routed_stream(
+        self, declaration: WireMessage, request: Subscribe[T], window: int
+    ) -> AsyncIterator[Inlet[T]]:
         opening: AbstractAsyncContextManager[Inlet[T]]
-        if self._is_here(declared):
-            opening = self._router.actor(declared).stream(request, window=window, caller=self._caller(declared))
+        if self._is_handled_locally(declaration):
+            opening = self._router.get_actor(declaration).stream(
+                request, window=window, caller=self._authorize_self(declaration)
+            )
         else:
-            opening = (await self._to_leader(declared)).stream(request, window=window)
+            opening = (await self._get_leader_ref(declaration)).stream(request, window=window)
         async with opening as inlet:
             yield inlet
 
-    async def _to_leader(self, declared: WireMessage) -> RemoteRef:
-        link = await self._router.leader_link(declared)
+    async def _get_leader_ref(self, declaration: WireMessage) -> RemoteRef:
+        link = await self._router.get_leader_link(declaration)
         self._leader = link.ref(self.name)
         return self._leader
 
-    def _is_here(self, declared: WireMessage) -> bool:
-        return declared.at is not At.LEADER or self._router.leading
+    def _is_handled_locally(self, declaration: WireMessage) -> bool:
+        return declaration.at is not At.LEADER or self._router.leading
 
-    def _caller(self, declared: WireMessage) -> Caller:
+    def _authorize_self(self, declaration: WireMessage) -> Caller:
         me = self._router.me
-        peer = authorize(declared, me, None, me.cluster_id, self._router.removed)
+        peer = authorize_sender(declaration, me, None, me.cluster_id, self._router.removed)
         return Caller(peer.node_id, peer.role.value, peer.cluster_id)

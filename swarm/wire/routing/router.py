@@ -1,16 +1,17 @@
-"""Routes each message to a local actor or to the leader. It is the only way from a link to a mailbox.
+"""Routes each message to a local actor or to the leader. This is the only path from a link to a mailbox.
 
-    Incoming                 a call of a peer, until it is answered, refused or given up (wire/calls.py)
-       │  Router.handle      checks the tag, who may send it, where it is answered, and the kind of call
-    Arrival                  the call, and who counts as its sender
-       ├── answered here ──────────> LocalDelivery       decoded, into the actor's mailbox
+    IncomingCall             a peer's call, until it is answered, rejected or canceled (wire/calls.py)
+       │  Router.handle      checks the tag, the sender's role, where it is handled, and the kind of call
+    AuthorizedCall           the call and its effective sender
+       ├── handled here ───────────> LocalDelivery       decoded, into the actor's mailbox
        │                                  │  ^
-       │        this node leads no more   v  │   this node leads by now
-       └── answered by the leader ─> LeaderForwarding    undecoded, over a link, one hop at most
+       │     this node lost leadership    v  │   this node became the leader
+       └── handled by the leader ──> LeaderForwarding    undecoded, over a link, one hop at most
 
-Both answer the `Incoming`. Callers on this node go the same way through `local`. A refusal crosses the wire as code, text
-and details. A bug crosses as INTERNAL with an incident number, under which the log has the traceback. The router never
-waits; work that waits runs as a task in its nursery. The node that answers a request reports it to its `AuditTrail`.
+Both paths reply to the `IncomingCall`. Callers on this node take the same route through `local`. An error is sent as a
+code, text and details. A bug is sent as INTERNAL with an incident number, under which the traceback is logged. The
+router never blocks; work that must wait runs as a task in its nursery. The node that handles a request reports it to
+its `AuditTrail`.
 """
 
 from __future__ import annotations
@@ -26,105 +27,115 @@ import swarm
 from swarm.ca.identity import ANONYMOUS, Peer, PeerRole
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError
-from swarm.runtime.context import localize
+from swarm.runtime.context import localize_chain
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
-from swarm.wire.authorize import NOT_HERE, authorize
-from swarm.wire.calls import AnyLink, Incoming
+from swarm.wire.authorize import LOCAL_ONLY_MESSAGE, authorize_sender
+from swarm.wire.calls import AnyLink, IncomingCall
 from swarm.wire.codec import decode_message
-from swarm.wire.mux.frames import CALL_NAMES, TELL, FrameError, peer_of
-from swarm.wire.registry import NODES, At, WireMessage, by_tag
-from swarm.wire.routing.audit_rules import AUDITED, DENIALS_ONLY, INTERNAL, Operation, describe_request
+from swarm.wire.mux.frames import CALL_KIND_NAMES, TELL, FrameError, decode_caller
+from swarm.wire.registry import NODES, At, WireMessage, find_declaration_by_tag
+from swarm.wire.routing.audit_rules import (
+    AUDIT_RULES,
+    DENIALS_ONLY_TAGS,
+    INTERNAL_MESSAGE_TAGS,
+    AuditOperation,
+    describe_request,
+)
 from swarm.wire.routing.audit_trail import AuditTrail
-from swarm.wire.routing.delivery import Arrival, LocalDelivery
-from swarm.wire.routing.forwarding import LeaderForwarding, about
+from swarm.wire.routing.delivery import AuthorizedCall, LocalDelivery
+from swarm.wire.routing.forwarding import LeaderForwarding, make_error_details
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.routed_ref import RoutedRef
 
 log = logging.getLogger(__name__)
 
-LEADER_LINK_S = 10.0
-"""Seconds to find the leader for callers without a deadline (streams, tells)."""
+LEADER_LINK_TIMEOUT_S = 10.0
+"""Seconds allowed for finding the leader, for calls without a deadline (streams and tells)."""
 
-WORKER_TEXT = "this node is a worker; only managers answer for the whole cluster: run the command on one"
+NOT_A_MANAGER_MESSAGE = (
+    "this node is a worker; only managers can handle cluster-wide requests: run the command on a manager"
+)
 
 
-LeaderLink: TypeAlias = Callable[[], Awaitable[Link]]
+LeaderLinkProvider: TypeAlias = Callable[[], Awaitable[Link]]
 
 
-class PeopleGate(Protocol):
-    """Decides what people may ask for."""
+class UserAuthorizer(Protocol):
+    """Decides which requests a user may make."""
 
     def admit(self, peer: Peer, message: Any) -> Callable[[Any], Any]:
-        """What to make of each answer before the person sees it. Raises DENIED."""
+        """Authorize a user's message, and return the function that redacts each reply for that user. Raises DENIED."""
         ...
 
 
-class _Nobody:
+class _DenyAllUsers:
     def admit(self, peer: Peer, message: Any) -> Callable[[Any], Any]:
-        raise SwarmError(ErrorCode.DENIED, "only managers know who may use the cluster")
+        raise SwarmError(ErrorCode.DENIED, "only managers can authorize users of the cluster")
 
 
-NOBODY = _Nobody()
+DENY_ALL_USERS = _DenyAllUsers()
 
 
 class Router:
-    """A node's router. Created by `open_router`, or directly with a nursery for waiting calls."""
+    """A node's message router. Create it with `open_router`, or directly with a nursery for calls that must wait."""
 
     def __init__(self, nursery: trio.Nursery, entropy: Entropy) -> None:
         self.me: Peer = ANONYMOUS
-        """This node as its certificate describes it; set whenever that changes."""
+        """This node's identity according to its certificate. It is updated whenever the certificate changes."""
         self.removed: Container[str] = frozenset()
-        """Ids of nodes that were removed from the cluster. All their messages are refused."""
-        self.people: PeopleGate = NOBODY
-        """Asked for each message of somebody outside the cluster."""
+        """The IDs of nodes that were removed from the cluster. All their messages are rejected."""
+        self.people: UserAuthorizer = DENY_ALL_USERS
+        """The authorizer that checks every message from a user."""
         self.audit = AuditTrail(nursery)
         self._nursery = nursery
         self._entropy = entropy
         self._actors: dict[str, LocalRef] = {}
         self._leading: Callable[[], bool] | None = None
-        self._leader_link: LeaderLink | None = None
-        self._leader = LeaderForwarding(nursery, self)
-        self._here = LocalDelivery(
-            nursery, self._leader.forward, self.audit, lambda chain: localize(chain, self.me.node_id)
+        self._leader_link: LeaderLinkProvider | None = None
+        self._forwarding = LeaderForwarding(nursery, self)
+        self._delivery = LocalDelivery(
+            nursery, self._forwarding.forward, self.audit, lambda chain: localize_chain(chain, self.me.node_id)
         )
 
-    # --- what is here -----------------------------------------------------------------------------------------------
+    # --- local actors and leadership --------------------------------------------------------------------------------
     def register(self, name: str, ref: LocalRef) -> None:
-        """Send messages for `name` to `ref` from now on."""
+        """Route messages for `name` to `ref` from now on."""
         self._actors[name] = ref
-        self._leader.retry()
+        self._forwarding.retry()
 
     def unregister(self, name: str) -> None:
-        """Refuse messages for `name` from now on."""
+        """Reject messages for `name` from now on."""
         self._actors.pop(name, None)
 
-    def manage(self, leading: Callable[[], bool], leader_link: LeaderLink) -> None:
-        """Make this node a manager. `leading` says whether it leads now; `leader_link` returns a link to the leader.
+    def enter_manager_role(self, leading: Callable[[], bool], leader_link: LeaderLinkProvider) -> None:
+        """Start routing as a manager. `leading` returns whether this node is the leader; `leader_link` returns a link
+        to the leader.
 
-        Without a leader, `leader_link` raises `NoLeader`, another `SwarmError` (NOT_LEADER, UNAVAILABLE) or
+        If there is no leader, `leader_link` raises `NoLeader`, another `SwarmError` (NOT_LEADER, UNAVAILABLE) or
         `DialError`.
         """
         self._leading, self._leader_link = leading, leader_link
-        self._leader.retry()
+        self._forwarding.retry()
 
-    def unmanage(self) -> None:
-        """This node is no longer a manager."""
+    def exit_manager_role(self) -> None:
+        """Stop routing as a manager."""
         self._leading = self._leader_link = None
-        self.people = NOBODY
+        self.people = DENY_ALL_USERS
         self.audit.explain_full_log = None
-        self._leader.retry()
+        self._forwarding.retry()
 
-    def leader_moved(self, address: str) -> None:
-        """The manager at `address` is now the leader; empty when no leader is known. Waiting callers look for it again.
+    def notify_leader_changed(self, address: str) -> None:
+        """Record that the manager at `address` is now the leader, and wake waiting calls. An empty address means that
+        no leader is known.
 
-        Calls that went to other managers get `FAREWELL_S` more to be answered.
+        Calls that were sent to other managers get another `FORMER_LEADER_GRACE_S` to be answered.
         """
-        self._leader.leader_moved(address)
+        self._forwarding.handle_leader_change(address)
 
     @property
-    def finds_leaders(self) -> bool:
-        """Whether this node is a manager, which knows the leader sooner or later."""
+    def can_find_leader(self) -> bool:
+        """Whether this node is a manager, and so will eventually learn who the leader is."""
         return self._leader_link is not None
 
     @property
@@ -133,63 +144,64 @@ class Router:
         return self._leading is not None and self._leading()
 
     def local(self, to: str) -> RoutedRef:
-        """The actor `to` for callers on this node: the local one, or the leader's for messages that only it answers.
+        """Return a reference that routes to the local actor `to`, or to the leader's for leader-only messages.
 
-        Callers act as this node (its id and role), and are authorized as they would be over a link.
+        Callers act with this node's ID and role, and are authorized as they would be over a link.
         """
         return RoutedRef(self, to)
 
-    def own(self, name: str) -> LocalRef | None:
-        """This node's own actor, without authorization. None when it is not running."""
+    def find_local_actor(self, name: str) -> LocalRef | None:
+        """Return this node's own actor, bypassing authorization, or None if it is not running."""
         return self._actors.get(name)
 
-    def actor(self, declared: WireMessage) -> LocalRef:
-        """The local actor that handles a message. Raises UNAVAILABLE, which says what is missing."""
+    def get_actor(self, declared: WireMessage) -> LocalRef:
+        """Return the local actor that handles a message. Raises UNAVAILABLE with the reason if it is not running."""
         actor = self._actors.get(declared.to)
         if actor is not None:
             return actor
         is_here = declared.at is At.NODE or self.me.role is PeerRole.MANAGER
-        text = "this node is starting or stopping" if is_here else WORKER_TEXT
-        raise SwarmError(ErrorCode.UNAVAILABLE, text, about(declared))
+        text = "this node is starting or stopping" if is_here else NOT_A_MANAGER_MESSAGE
+        raise SwarmError(ErrorCode.UNAVAILABLE, text, make_error_details(declared))
 
-    async def leader_link(self, declared: WireMessage) -> Link:
-        """A link to the leader. Raises NOT_LEADER or UNAVAILABLE, which say why there is none."""
+    async def get_leader_link(self, declared: WireMessage) -> Link:
+        """Return a link to the leader. Raises NOT_LEADER or UNAVAILABLE with the reason if there is none."""
         if self._leader_link is None:
             starting = self.me.role is PeerRole.MANAGER
-            text = "this manager is starting: no leader has been elected yet" if starting else WORKER_TEXT
-            raise SwarmError(ErrorCode.NOT_LEADER, text, about(declared))
+            text = "this manager is starting: no leader has been elected yet" if starting else NOT_A_MANAGER_MESSAGE
+            raise SwarmError(ErrorCode.NOT_LEADER, text, make_error_details(declared))
         try:
-            with trio.fail_after(LEADER_LINK_S):
+            with trio.fail_after(LEADER_LINK_TIMEOUT_S):
                 return await self._leader_link()
         except (DialError, trio.TooSlowError) as error:
             text = f"the leader cannot be reached: {error or 'no answer in time'}"
-            raise SwarmError(ErrorCode.UNAVAILABLE, text, about(declared)) from error
+            raise SwarmError(ErrorCode.UNAVAILABLE, text, make_error_details(declared)) from error
 
-    # --- what peers ask ---------------------------------------------------------------------------------------------
-    def handle(self, incoming: Incoming) -> None:
-        """Answer a peer's call, now or later."""
+    # --- calls from peers -------------------------------------------------------------------------------------------
+    def handle(self, incoming: IncomingCall) -> None:
+        """Reply to a peer's call, now or later."""
         try:
-            self._route(incoming)
+            self._route_call(incoming)
         except SwarmError as refusal:
             incoming.fail(refusal)
-        # The border to peers: a bug here must not end the other calls of the link.
+        # Catch everything at the boundary to peers: a bug must not abort the link's other calls.
         except Exception as bug:
-            incoming.fail(self.incident(bug, incoming.open.tag))
+            incoming.fail(self.report_bug(bug, incoming.open.tag))
 
-    def incident(self, bug: Exception, tag: str) -> SwarmError:
-        """The error that the peer receives for a bug. The log has the traceback under the same number."""
+    def report_bug(self, bug: Exception, tag: str) -> SwarmError:
+        """Log a bug's traceback under a new incident number, and return the error to send to the peer."""
         number = self._entropy.new()[:10]
-        log.error("incident %s while answering %s", number, tag, exc_info=bug)
-        text = (
-            f"a bug kept this from being answered; the log of node {self.me.node_id} has the details: incident {number}"
-        )
+        log.error("incident %s while handling %s", number, tag, exc_info=bug)
+        text = f"an internal error occurred; the log of node {self.me.node_id} has the details: incident {number}"
         return SwarmError(ErrorCode.INTERNAL, text, {"incident": number, "message": tag})
 
-    def _route(self, incoming: Incoming) -> None:
+    def _route_call(self, incoming: IncomingCall) -> None:
         opened = incoming.open
-        declared = by_tag(opened.tag) or _among_all(opened.tag)
+        declared = find_declaration_by_tag(opened.tag) or _import_messages_and_find_declaration(opened.tag)
         if declared is None:
-            text = f"no message {opened.tag!r} is known here (swarm {swarm.__version__}): the asker's version is newer"
+            text = (
+                f"unknown message {opened.tag!r} (this node runs swarm {swarm.__version__}): the client's version "
+                "is newer"
+            )
             hint = (
                 f"upgrade node {self.me.node_id}; if you already did, restart its daemon there: swarm stop, then "
                 "swarm up --detach"
@@ -198,79 +210,91 @@ class Router:
         forwarded, address = None, incoming.link.remote_address
         if opened.caller is not None:
             try:
-                forwarded, address = peer_of(opened.caller)
+                forwarded, address = decode_caller(opened.caller)
             except FrameError as error:
                 raise SwarmError(ErrorCode.INVALID, f"{opened.tag}: {error}") from None
         try:
-            peer = authorize(declared, incoming.link.peer, forwarded, self.me.cluster_id, self.removed)
+            peer = authorize_sender(declared, incoming.link.peer, forwarded, self.me.cluster_id, self.removed)
         except SwarmError as refusal:
             self._record_unauthorized(declared, incoming.link, refusal)
             raise
         if opened.kind not in declared.kinds:
-            raise SwarmError(ErrorCode.INVALID, f"{opened.tag} cannot be sent as {CALL_NAMES[opened.kind]}")
+            raise SwarmError(ErrorCode.INVALID, f"{opened.tag} cannot be sent as {CALL_KIND_NAMES[opened.kind]}")
         may_move = declared.at is At.LEADER and forwarded is None
-        arrival = Arrival(declared, incoming, peer, address, self.incident, may_move)
-        if declared.at is At.LEADER and not self.leading and not _asks_for_stale(declared, opened.body):
+        arrival = AuthorizedCall(declared, incoming, peer, address, self.report_bug, may_move)
+        if declared.at is At.LEADER and not self.leading and not _allows_stale_read(declared, opened.body):
+            # Forwarding is limited to one hop. The manager that forwarded the call retries it.
             if forwarded is not None:
-                raise SwarmError(ErrorCode.NOT_LEADER, "this manager is no longer the leader", about(declared))
-            self._leader.forward(arrival)
+                raise SwarmError(
+                    ErrorCode.NOT_LEADER, "this manager is no longer the leader", make_error_details(declared)
+                )
+            self._forwarding.forward(arrival)
         else:
             self.deliver(arrival)
 
-    def deliver(self, arrival: Arrival) -> None:
-        """Deliver to this node's own actor."""
-        actor = self.actor(arrival.declared)
-        declared = arrival.declared
+    def deliver(self, authorized_call: AuthorizedCall) -> None:
+        """Decode and audit a call, then deliver it to this node's own actor."""
+        actor = self.get_actor(authorized_call.declared)
+        declared = authorized_call.declared
         try:
-            arrival.message = decode_message(declared, arrival.incoming.open.body)
-            if arrival.peer.role is PeerRole.PERSON and PeerRole.ANONYMOUS not in declared.roles:
-                arrival.veil = self.people.admit(arrival.peer, arrival.message)
+            authorized_call.message = decode_message(declared, authorized_call.incoming.open.body)
+            if authorized_call.peer.role is PeerRole.PERSON and PeerRole.ANONYMOUS not in declared.roles:
+                authorized_call.veil = self.people.admit(authorized_call.peer, authorized_call.message)
             first = None
-            if declared.tag in AUDITED:
-                arrival.audited_caller = None  # of an earlier delivery, before the leadership moved and came back
-                arrival.audited_caller, first = self.audit.begin(arrival.caller, declared.tag, arrival.message)
+            if declared.tag in AUDIT_RULES:
+                authorized_call.audited_caller = (
+                    None  # left over from an earlier delivery, if leadership was lost and regained
+                )
+                authorized_call.audited_caller, first = self.audit.start_request(
+                    authorized_call.caller, declared.tag, authorized_call.message
+                )
         except SwarmError as refusal:
-            self.audit.end(arrival.caller, declared.tag, arrival.message, refusal)
+            self.audit.finish_request(authorized_call.caller, declared.tag, authorized_call.message, refusal)
             raise
-        # A manager passes a drill of itself on to another one, after it has recorded who asked for it.
-        is_relayed = declared.at is At.MANAGER and arrival.peer.role is PeerRole.MANAGER
+        # A manager relays a drill that targets itself to another manager, and has already recorded who requested it.
+        is_relayed = declared.at is At.MANAGER and authorized_call.peer.role is PeerRole.MANAGER
         if first is None or is_relayed:
-            self._here.deliver(arrival, actor)
+            self._delivery.deliver(authorized_call, actor)
         else:
-            self._nursery.start_soon(self._record_then_deliver, arrival, first)
+            self._nursery.start_soon(self._record_then_deliver, authorized_call, first)
 
-    async def _record_then_deliver(self, arrival: Arrival, operation: Operation) -> None:
-        incoming = arrival.incoming
+    async def _record_then_deliver(self, authorized_call: AuthorizedCall, operation: AuditOperation) -> None:
+        incoming = authorized_call.incoming
         try:
-            await self.audit.record_first(arrival.caller, operation)
+            await self.audit.record_first(authorized_call.caller, operation)
             if not incoming.done:
-                self._here.deliver(arrival, self.actor(arrival.declared))
+                self._delivery.deliver(authorized_call, self.get_actor(authorized_call.declared))
         except SwarmError as refusal:
-            self.audit.end(arrival.caller, arrival.declared.tag, arrival.message, refusal)
+            self.audit.finish_request(
+                authorized_call.caller, authorized_call.declared.tag, authorized_call.message, refusal
+            )
             incoming.fail(refusal)
-        except Exception as bug:  # the border to peers, as in `handle`
-            incoming.fail(self.incident(bug, incoming.open.tag))
+        except Exception as bug:  # the boundary to peers, as in `handle`
+            incoming.fail(self.report_bug(bug, incoming.open.tag))
 
-    def _record_unauthorized(self, declared: WireMessage, link: AnyLink, refusal: SwarmError) -> None:
+    def _record_unauthorized(self, declaration: WireMessage, link: AnyLink, refusal: SwarmError) -> None:
         """Record a message that the peer's certificate does not allow.
 
-        Not so the routine traffic of a daemon that was removed or demoted: it retries until it learns of that.
+        Routine traffic from a removed or demoted daemon is not recorded, because the daemon retries until it learns of
+        the change.
         """
-        if refusal.text == NOT_HERE and declared.tag in DENIALS_ONLY:
-            return  # a command tries some reads at the node first, and then falls back to the user's machine
-        is_routine = link.peer.role is PeerRole.MANAGER or link.peer.node_id in self.removed or TELL in declared.kinds
-        if not (declared.tag in INTERNAL and link.peer.role in NODES and is_routine):
-            self.audit.record_refusal(link.caller, describe_request(declared.tag, None), refusal)
+        if refusal.text == LOCAL_ONLY_MESSAGE and declaration.tag in DENIALS_ONLY_TAGS:
+            return  # a command tries some reads on the node first, and then falls back to the user's machine
+        is_routine = (
+            link.peer.role is PeerRole.MANAGER or link.peer.node_id in self.removed or TELL in declaration.kinds
+        )
+        if not (declaration.tag in INTERNAL_MESSAGE_TAGS and link.peer.role in NODES and is_routine):
+            self.audit.record_refusal(link.caller, describe_request(declaration.tag, None), refusal)
 
 
-def _asks_for_stale(declared: WireMessage, body: bytes) -> bool:
-    """Whether the caller accepts this manager's own state, which may be old."""
-    return declared.may_be_stale and bool(decode_message(declared, body).stale)
+def _allows_stale_read(declaration: WireMessage, body: bytes) -> bool:
+    """Return True if the caller accepts a reply from this manager's own, possibly stale, state."""
+    return declaration.may_be_stale and bool(decode_message(declaration, body).stale)
 
 
 @asynccontextmanager
 async def open_router(entropy: Entropy) -> AsyncIterator[Router]:
-    """A router whose waiting calls end with this context."""
+    """Create a router. Calls that are still waiting are canceled when the context exits."""
     async with trio.open_nursery() as nursery:
         router = Router(nursery, entropy)
         try:
@@ -280,8 +304,10 @@ async def open_router(entropy: Entropy) -> AsyncIterator[Router]:
             nursery.cancel_scope.cancel()
 
 
-def _among_all(tag: str) -> WireMessage | None:
-    """The declaration of a message that nothing here has needed yet. Workers know all, to say who answers them."""
+def _import_messages_and_find_declaration(tag: str) -> WireMessage | None:
+    """Import all messages, then look up a tag that was not loaded yet. Workers need all declarations to tell callers
+    who handles a message.
+    """
     import swarm.wire.messages.all  # noqa: F401
 
-    return by_tag(tag)
+    return find_declaration_by_tag(tag)

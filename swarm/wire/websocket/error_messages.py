@@ -14,13 +14,15 @@ def explain_upgrade_error(error: BaseException | None, *, is_user: bool = False)
     rather than a node's certificate.
     """
     if isinstance(error, trio_websocket.ConnectionRejected):
-        return f"it answers as a web server (status {error.status_code}), not as swarm"
+        return f"the server responded as a web server (status {error.status_code}), not as a swarm manager"
     if error is None and is_user:
-        return "it closed the connection after the TLS handshake: this login has ended, or the manager is stopping"
+        return (
+            "the server closed the connection after the TLS handshake: this login has ended, or the manager is stopping"
+        )
     if error is None:
         return (
-            "it closed the connection after the TLS handshake: it rejected this node's certificate (from another "
-            "cluster, or expired), or it is stopping"
+            "the server closed the connection after the TLS handshake: the server rejected this node's certificate "
+            "(expired, or from another cluster), or is stopping"
         )
     return f"the handshake failed: {error or type(error).__name__}"
 
@@ -33,16 +35,16 @@ def explain_os_error(error: OSError) -> str:
     name = type(error).__name__
     # Trio puts the address into `strerror`; the caller's message already has it.
     text = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error) or name
-    advice = _ADVICE.get(name) or _ADVICE_BY_TEXT.get(text, "")
+    advice = _ADVICE_BY_ERROR_TYPE.get(name) or _ADVICE_BY_ERROR_TEXT.get(text, "")
     return f"{text.lower()}{'; ' + advice if advice else ''}"
 
 
-_ADVICE = {
+_ADVICE_BY_ERROR_TYPE = {
     "ConnectionRefusedError": "is swarm running there, and is this its port?",
     "gaierror": "check the host name",
     "PermissionError": "ports below 1024 need privileges; choose another with --listen",
 }
-_ADVICE_BY_TEXT = {
+_ADVICE_BY_ERROR_TEXT = {
     "Address already in use": "another program is using the port; choose another with --listen",
     "Cannot assign requested address": "this machine has no such address; choose an address of this machine with --listen",
     "No route to host": "check the network between the machines",

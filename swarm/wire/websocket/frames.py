@@ -15,10 +15,10 @@ from swarm.ports.entropy import Entropy
 
 # Bits of the first and second header bytes (section 5.2).
 FIN = 0x80
-RESERVED = 0x70
-OPCODE = 0x0F
-MASKED = 0x80
-LENGTH = 0x7F
+RESERVED_BITS = 0x70
+OPCODE_BITS = 0x0F
+MASK_BIT = 0x80
+LENGTH_BITS = 0x7F
 # Values of the 7-bit length that announce an extended length.
 LENGTH_16_BIT = 126
 LENGTH_64_BIT = 127
@@ -31,9 +31,9 @@ UNSUPPORTED_DATA = 1003
 POLICY_VIOLATION = 1008
 MESSAGE_TOO_BIG = 1009
 
-KEY_BYTES = 4
-KEYS_PER_BATCH = 256
-ZERO_KEY = bytes(KEY_BYTES)
+MASKING_KEY_BYTES = 4
+MASKING_KEYS_PER_BATCH = 256
+ZERO_MASKING_KEY = bytes(MASKING_KEY_BYTES)
 """The masking key that leaves a payload unchanged. Clients of earlier releases use it for every frame."""
 INTEGER_XOR_BYTES_MAX = 1024
 """Payloads up to this size are masked as one big integer, which takes half of wsproto's time at 300 bytes but twice
@@ -62,9 +62,9 @@ class MaskingKeys:
         """Return the next key."""
         if self._offset == len(self._batch):
             # Reading the system's entropy is a system call that releases the GIL, so it is not done for every frame.
-            self._batch, self._offset = self._entropy.bytes(KEYS_PER_BATCH * KEY_BYTES), 0
-        self._offset += KEY_BYTES
-        return self._batch[self._offset - KEY_BYTES : self._offset]
+            self._batch, self._offset = self._entropy.bytes(MASKING_KEYS_PER_BATCH * MASKING_KEY_BYTES), 0
+        self._offset += MASKING_KEY_BYTES
+        return self._batch[self._offset - MASKING_KEY_BYTES : self._offset]
 
 
 def encode_frame(message: bytes, key: bytes | None) -> tuple[bytes, bytes]:
@@ -73,7 +73,7 @@ def encode_frame(message: bytes, key: bytes | None) -> tuple[bytes, bytes]:
     A client passes a fresh masking key, and a server passes None. The two parts are returned separately so that a large
     payload is not copied just to prepend the header.
     """
-    size, mask = len(message), 0 if key is None else MASKED
+    size, mask = len(message), 0 if key is None else MASK_BIT
     if size < LENGTH_16_BIT:
         header = bytes((FIN | BINARY, mask | size))
     elif size <= 0xFFFF:
@@ -85,13 +85,13 @@ def encode_frame(message: bytes, key: bytes | None) -> tuple[bytes, bytes]:
 
 def _apply_mask(key: bytes, payload: bytes) -> bytes:
     """XOR the payload with the repeated key. The same operation masks and unmasks (section 5.3)."""
-    if key == ZERO_KEY:
+    if key == ZERO_MASKING_KEY:
         return payload
     size = len(payload)
     if size > INTEGER_XOR_BYTES_MAX:
         masker, starts = XorMaskerSimple(key), range(0, size, MASK_CHUNK_BYTES)
         return b"".join([masker.process(bytearray(payload[start : start + MASK_CHUNK_BYTES])) for start in starts])
-    keys = (key * (size // KEY_BYTES + 1))[:size]
+    keys = (key * (size // MASKING_KEY_BYTES + 1))[:size]
     return (int.from_bytes(payload, "big") ^ int.from_bytes(keys, "big")).to_bytes(size, "big")
 
 
@@ -109,7 +109,7 @@ class FrameParser:
         """Complete control frames, exactly as received. The caller removes them."""
         self.close_received = False
         """Whether a close frame has arrived. It is the last of `control_frames`, and nothing after it is parsed."""
-        self._mask = MASKED if from_client else 0
+        self._mask = MASK_BIT if from_client else 0
         self._limit = limit
         self._unparsed: list[bytes] = []
         """Chunks that were fed but not parsed yet. The first one starts at a frame boundary."""
@@ -150,7 +150,7 @@ class FrameParser:
         if available < offset + 2:
             return offset
         first, second = buffer[offset], buffer[offset + 1]
-        size, start = second & LENGTH, offset + 2
+        size, start = second & LENGTH_BITS, offset + 2
         if size >= LENGTH_16_BIT:
             width, smallest = (2, LENGTH_16_BIT) if size == LENGTH_16_BIT else (8, 0x10000)
             start += width
@@ -160,32 +160,32 @@ class FrameParser:
             # Section 5.2 requires the shortest encoding of the length, and a clear top bit.
             if size < smallest or size >> 63:
                 raise FramingError(PROTOCOL_ERROR, "invalid length encoding in a websocket frame")
-        if second & MASKED != self._mask or first & RESERVED:
+        if second & MASK_BIT != self._mask or first & RESERVED_BITS:
             raise FramingError(PROTOCOL_ERROR, "wrong mask bit or reserved bits in a websocket frame")
         # The header is validated before the payload arrives, so an oversized message is never buffered.
         self._validate_header(first, size)
         if self._mask:
-            start += KEY_BYTES
+            start += MASKING_KEY_BYTES
         end = start + size
         if available < end:
             self._missing = end - available
             return offset
-        if first & OPCODE >= CLOSE:
+        if first & OPCODE_BITS >= CLOSE:
             self.control_frames += buffer[offset:end]
-            self.close_received = first & OPCODE == CLOSE
+            self.close_received = first & OPCODE_BITS == CLOSE
         elif self._mask:
-            self._add_payload(first, _apply_mask(buffer[start - KEY_BYTES : start], buffer[start:end]))
+            self._add_payload(first, _apply_mask(buffer[start - MASKING_KEY_BYTES : start], buffer[start:end]))
         else:
             self._add_payload(first, buffer[start:end])
         return end
 
-    def _validate_header(self, first: int, size: int) -> None:
-        opcode = first & OPCODE
+    def _validate_header(self, first_byte: int, size: int) -> None:
+        opcode = first_byte & OPCODE_BITS
         if opcode == TEXT:
             raise FramingError(UNSUPPORTED_DATA, "received a text message; only binary messages are supported")
         if CLOSE <= opcode <= PONG:
             # A control frame may arrive between the fragments of a message, and does not count toward its size.
-            if size >= LENGTH_16_BIT or not first & FIN:
+            if size >= LENGTH_16_BIT or not first_byte & FIN:
                 raise FramingError(PROTOCOL_ERROR, "websocket control frame is fragmented or exceeds 125 bytes")
             return
         if opcode not in (CONTINUATION, BINARY):
@@ -196,13 +196,13 @@ class FrameParser:
         if len(fragments or b"") + size > self._limit:
             raise FramingError(MESSAGE_TOO_BIG, f"Exceeded maximum message size: {self._limit} bytes")
 
-    def _add_payload(self, first: int, payload: bytes) -> None:
-        if first & FIN and self._fragments is None:
+    def _add_payload(self, first_byte: int, payload: bytes) -> None:
+        if first_byte & FIN and self._fragments is None:
             self.messages.append(payload)
             return
         fragments = self._fragments = bytearray() if self._fragments is None else self._fragments
         fragments += payload
-        if first & FIN:
+        if first_byte & FIN:
             self.messages.append(bytes(fragments))
             self._fragments = None
 
@@ -228,7 +228,7 @@ class FrameSkipper:
         self._remaining -= skipped
         buffer, offset = self._header + data[skipped:], 0
         while not self.close_received and (size := _measure_frame(buffer, offset)):
-            self.close_received = buffer[offset] & OPCODE == CLOSE
+            self.close_received = buffer[offset] & OPCODE_BITS == CLOSE
             self._remaining = max(0, offset + size - len(buffer))
             offset += size - self._remaining
         self._header = buffer[offset:]
@@ -239,10 +239,10 @@ def _measure_frame(buffer: bytes, offset: int) -> int:
     if len(buffer) < offset + 2:
         return 0
     second, start = buffer[offset + 1], offset + 2
-    size = second & LENGTH
+    size = second & LENGTH_BITS
     if size >= LENGTH_16_BIT:
         start += 2 if size == LENGTH_16_BIT else 8
         if len(buffer) < start:
             return 0
         size = int.from_bytes(buffer[offset + 2 : start], "big")
-    return start - offset + (KEY_BYTES if second & MASKED else 0) + size
+    return start - offset + (MASKING_KEY_BYTES if second & MASK_BIT else 0) + size

@@ -15,13 +15,13 @@ from swarm.wire.websocket.tls import make_client_context, make_server_context
 NO_CHECK_TIME = ssl.VerifyFlags(0x200000)
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not export. Validity dates are checked elsewhere, against
 the clock port."""
-ROUNDS = 3
+HANDSHAKE_ROUND_TRIPS = 3
 """Round trips to run. A TLS 1.3 handshake needs two."""
 
 
-def find_handshake_error(one: Credentials, other: Credentials) -> str:
+def find_handshake_error(first: Credentials, second: Credentials) -> str:
     """Return why nodes with these credentials cannot connect, trying each as the client. Return "" if both work."""
-    return _try_handshake(one, other) or _try_handshake(other, one)
+    return _try_handshake(first, second) or _try_handshake(second, first)
 
 
 def _try_handshake(client_credentials: Credentials, server_credentials: Credentials) -> str:
@@ -32,7 +32,7 @@ def _try_handshake(client_credentials: Credentials, server_credentials: Credenti
     client = contexts[0].wrap_bio(to_client, to_server)
     server = contexts[1].wrap_bio(to_server, to_client, server_side=True)
     try:
-        for _ in range(ROUNDS):
+        for _ in range(HANDSHAKE_ROUND_TRIPS):
             for side in (client, server):
                 with suppress(ssl.SSLWantReadError):
                     side.do_handshake()

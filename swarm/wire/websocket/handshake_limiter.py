@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import trio
 
-GRACE_PERIOD_S = 1.0
+HANDSHAKE_GRACE_PERIOD_S = 1.0
 """Once a new connection has waited this long for a slot, all handshakes older than this are canceled. A handshake
 normally takes milliseconds."""
 
@@ -27,10 +27,10 @@ class HandshakeLimiter:
     async def acquire(self) -> None:
         """Wait for a free slot. It is held until `track_handshake` exits or `release` is called."""
         while True:
-            with trio.move_on_after(GRACE_PERIOD_S):
+            with trio.move_on_after(HANDSHAKE_GRACE_PERIOD_S):
                 await self._slots.acquire()
                 return
-            cutoff = trio.current_time() - GRACE_PERIOD_S
+            cutoff = trio.current_time() - HANDSHAKE_GRACE_PERIOD_S
             for scope, started in self._running.items():
                 if started <= cutoff:
                     scope.cancel()

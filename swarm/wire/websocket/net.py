@@ -15,7 +15,7 @@ from typing import TypeAlias
 import trio
 import trio_websocket
 
-from swarm.ca.certificates import CertificateError, peer_of
+from swarm.ca.certificates import CertificateError, parse_peer
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import Peer, PeerRole
 from swarm.ports.entropy import SystemEntropy
@@ -26,10 +26,10 @@ from swarm.wire.mux.frames import ANONYMOUS_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX
 from swarm.wire.websocket.error_messages import explain_os_error, explain_upgrade_error
 from swarm.wire.websocket.frames import MaskingKeys
 from swarm.wire.websocket.handshake_limiter import HandshakeLimiter
-from swarm.wire.websocket.streams import RECEIVE_BYTES, ByteStream, Streams, TcpStreams
+from swarm.wire.websocket.streams import DEFAULT_RECEIVE_BYTES, ByteStream, Streams, TcpStreams
 from swarm.wire.websocket.tls import (
-    drops_root,
     explain_tls_error,
+    has_dropped_root_ca,
     identify_peer,
     make_client_context,
     make_server_context,
@@ -41,12 +41,12 @@ HANDSHAKE_TIMEOUT_S = 10.0
 """Time allowed for a client's TLS and websocket handshakes, which take three round trips."""
 HANDSHAKES_MAX = 256
 """Limit on concurrent handshakes per port. Further connections wait in the kernel's backlog."""
-LINGER_S = 1.0
+FAILED_HANDSHAKE_LINGER_S = 1.0
 """Seconds to keep reading after a failed handshake, so that the peer gets the alert instead of a reset."""
-ACCEPT_RETRY_S = 0.1
+ACCEPT_RETRY_DELAY_S = 0.1
 """Seconds to wait after a failed accept."""
-RESOURCE = "/swarm/1"
-_MESSAGE_LIMITS = {
+WEBSOCKET_PATH = "/swarm/1"
+_MESSAGE_BYTES_MAX_BY_ROLE = {
     PeerRole.ANONYMOUS: ANONYMOUS_MESSAGE_BYTES_MAX,
     PeerRole.WORKER: NODE_MESSAGE_BYTES_MAX,
     PeerRole.PERSON: NODE_MESSAGE_BYTES_MAX,
@@ -54,7 +54,7 @@ _MESSAGE_LIMITS = {
 """Maximum size of a message from a client, for the roles whose limit is lower than a manager's."""
 
 
-_Upgrade: TypeAlias = Callable[[trio.Nursery, ControlStream], Awaitable[trio_websocket.WebSocketConnection]]
+_WebsocketUpgrade: TypeAlias = Callable[[trio.Nursery, ControlStream], Awaitable[trio_websocket.WebSocketConnection]]
 
 
 class WebsocketNet:
@@ -101,7 +101,7 @@ class WebsocketNet:
             before is not None
             and credentials is not None
             and has_certificate
-            and drops_root(before.root_pem, credentials.root_pem)
+            and has_dropped_root_ca(before.root_pem, credentials.root_pem)
         ):
             self._root_dropped.set()
             self._root_dropped = trio.Event()
@@ -111,7 +111,7 @@ class WebsocketNet:
     def _is_user(self) -> bool:
         """Whether the credentials are a user's login, whose failures need other advice than those of a node."""
         certificate = b"" if self._credentials is None else self._credentials.certificate_pem
-        return bool(certificate) and peer_of(certificate).role is PeerRole.PERSON
+        return bool(certificate) and parse_peer(certificate).role is PeerRole.PERSON
 
     # --- accepting --------------------------------------------------------------------------------------------------
     def listen(self, address: str) -> AbstractAsyncContextManager[Listener]:
@@ -149,20 +149,20 @@ class WebsocketNet:
         try:
             await stream.do_handshake(self._handshake_queue)
         except trio.BrokenResourceError as error:
-            await _send_alert(stream)
+            await _send_tls_alert(stream)
             raise TransportClosed(f"{address}: TLS handshake failed: {error.__cause__ or 'connection lost'}") from error
         peer = _identify_peer(stream)
-        limit = _MESSAGE_LIMITS.get(peer.role, MESSAGE_BYTES_MAX)
+        limit = _MESSAGE_BYTES_MAX_BY_ROLE.get(peer.role, MESSAGE_BYTES_MAX)
         if peer.role is PeerRole.WORKER:
             stream.gate = self._worker_gate
 
         async def upgrade(nursery: trio.Nursery, control: ControlStream) -> trio_websocket.WebSocketConnection:
             request = await trio_websocket.wrap_server_stream(
-                nursery, control, max_message_size=limit, receive_buffer_size=RECEIVE_BYTES
+                nursery, control, max_message_size=limit, receive_buffer_size=DEFAULT_RECEIVE_BYTES
             )
-            if request.path != RESOURCE:
+            if request.path != WEBSOCKET_PATH:
                 await request.reject(404, body=b"this is the port of a swarm manager\n")
-                raise TransportClosed(f"{address}: asked for {request.path!r}")
+                raise TransportClosed(f"{address}: requested the unknown path {request.path!r}")
             return await request.accept()
 
         return await self._start_connection(stream, False, peer, address, limit, upgrade, root_dropped)
@@ -182,10 +182,12 @@ class WebsocketNet:
         try:
             with trio.fail_after(timeout_s):
                 raw = await self._streams.connect(host, port)
-                transport = await self._dial(raw, context, address)
+                transport = await self._run_client_handshakes(raw, context, address)
             return transport
         except trio.TooSlowError:
-            where = "nothing answered" if raw is None else "it accepted the connection but did not finish the handshake"
+            where = (
+                "no response" if raw is None else "the server accepted the connection but did not finish the handshake"
+            )
             raise DialError(f"cannot connect to {address}: {where} within {timeout_s:g} s") from None
         except OSError as error:
             raise DialError(f"cannot connect to {address}: {explain_os_error(error)}") from error
@@ -195,7 +197,9 @@ class WebsocketNet:
             if raw is not None and transport is None:
                 await trio.aclose_forcefully(raw)
 
-    async def _dial(self, raw: ByteStream, context: ssl.SSLContext, address: str) -> WebsocketTransport:
+    async def _run_client_handshakes(
+        self, raw: ByteStream, context: ssl.SSLContext, address: str
+    ) -> WebsocketTransport:
         stream = TlsStream(raw, context)
         try:
             await stream.do_handshake()
@@ -207,16 +211,18 @@ class WebsocketNet:
             ) from error
         peer = _identify_peer(stream)
         if context.verify_mode is not ssl.CERT_NONE and peer.role is not PeerRole.MANAGER:
-            raise TransportClosed("its certificate is not a manager's; nodes connect to managers only")
+            raise TransportClosed(
+                "the server's certificate is not a manager certificate; nodes connect only to managers"
+            )
 
         async def upgrade(nursery: trio.Nursery, control: ControlStream) -> trio_websocket.WebSocketConnection:
             return await trio_websocket.wrap_client_stream(
                 nursery,
                 control,  # type: ignore[arg-type]  # the library accepts any stream; its annotation names two
                 address,
-                RESOURCE,
+                WEBSOCKET_PATH,
                 max_message_size=MESSAGE_BYTES_MAX,
-                receive_buffer_size=RECEIVE_BYTES,
+                receive_buffer_size=DEFAULT_RECEIVE_BYTES,
             )
 
         return await self._start_connection(stream, True, peer, address, MESSAGE_BYTES_MAX, upgrade)
@@ -229,7 +235,7 @@ class WebsocketNet:
         peer: Peer,
         address: str,
         limit: int,
-        upgrade: _Upgrade,
+        upgrade: _WebsocketUpgrade,
         root_dropped: trio.Event | None = None,
     ) -> WebsocketTransport:
         args = (stream, is_client, peer, address, limit, upgrade, root_dropped)
@@ -243,7 +249,7 @@ class WebsocketNet:
         peer: Peer,
         address: str,
         limit: int,
-        upgrade: _Upgrade,
+        upgrade: _WebsocketUpgrade,
         root_dropped: trio.Event | None,
         *,
         task_status: trio.TaskStatus[WebsocketTransport],
@@ -304,7 +310,7 @@ class WebsocketListener:
             except OSError:
                 # Out of file descriptors or memory: other connections must end first.
                 self._limiter.release()
-                await trio.sleep(ACCEPT_RETRY_S)
+                await trio.sleep(ACCEPT_RETRY_DELAY_S)
                 continue
             nursery.start_soon(self._run_handshake, stream)
 
@@ -346,17 +352,17 @@ async def open_net(
             nursery.cancel_scope.cancel()
 
 
-async def _send_alert(stream: TlsStream) -> None:
+async def _send_tls_alert(stream: TlsStream) -> None:
     """Send the TLS alert of a failed handshake, so that the peer can report the reason.
 
     Remaining input is drained, because closing with unread data sends a reset that could overtake the alert.
     """
-    with trio.move_on_after(LINGER_S):
+    with trio.move_on_after(FAILED_HANDSHAKE_LINGER_S):
         try:
             await stream.send_alert()
             if isinstance(stream.raw, trio.abc.HalfCloseableStream):
                 await stream.raw.send_eof()
-            while await stream.raw.receive_some(RECEIVE_BYTES):
+            while await stream.raw.receive_some(DEFAULT_RECEIVE_BYTES):
                 pass
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass

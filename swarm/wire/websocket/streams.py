@@ -17,7 +17,7 @@ from swarm.runtime.passes import PassGate
 from swarm.wire.addresses import join_address
 
 ByteStream: TypeAlias = trio.abc.Stream
-RECEIVE_BYTES = 64 * 1024
+DEFAULT_RECEIVE_BYTES = 64 * 1024
 """Default size of a read."""
 RECEIVE_BYTES_MAX = 256 * 1024
 """Size of a read that follows a full one, when more data is likely to be waiting."""
@@ -57,7 +57,7 @@ class StreamIO:
         return 0
 
     async def receive(self, gate: PassGate | None = None) -> bytes:
-        return bytes(await self._stream.receive_some(RECEIVE_BYTES))
+        return bytes(await self._stream.receive_some(DEFAULT_RECEIVE_BYTES))
 
 
 class SocketIO:
@@ -65,7 +65,7 @@ class SocketIO:
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._socket = stream.socket
-        self._read_size = RECEIVE_BYTES
+        self._read_size = DEFAULT_RECEIVE_BYTES
 
     def send_now(self, data: bytes) -> int:
         try:
@@ -79,14 +79,14 @@ class SocketIO:
         while True:
             await trio.lowlevel.wait_readable(self._get_descriptor())
             if gate is not None:
-                await gate.turn()
+                await gate.wait_for_turn()
             try:
                 data = os.read(self._get_descriptor(), self._read_size)
             except BlockingIOError:
                 continue
             except OSError as error:
                 raise trio.BrokenResourceError(f"socket connection broken: {error}") from error
-            self._read_size = RECEIVE_BYTES_MAX if len(data) == self._read_size else RECEIVE_BYTES
+            self._read_size = RECEIVE_BYTES_MAX if len(data) == self._read_size else DEFAULT_RECEIVE_BYTES
             return data
 
     def _get_descriptor(self) -> int:
@@ -121,7 +121,7 @@ class Streams(Protocol):
         ...
 
 
-def _set_user_timeout(socket: trio.socket.SocketType) -> None:
+def _set_tcp_user_timeout(socket: trio.socket.SocketType) -> None:
     if sys.platform == "linux":
         socket.setsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
 
@@ -132,14 +132,14 @@ class TcpStreams:
     async def connect(self, host: str, port: int) -> ByteStream:
         """Connect to the first of the host's addresses that answers."""
         stream = await trio.open_tcp_stream(host, port)
-        _set_user_timeout(stream.socket)
+        _set_tcp_user_timeout(stream.socket)
         return stream
 
     async def listen(self, host: str, port: int) -> list[trio.abc.Listener[trio.abc.Stream]]:
         """Listen on every address of the host, or on all interfaces for an unspecified one."""
         listeners = await trio.open_tcp_listeners(port, host=host)
         for listener in listeners:
-            _set_user_timeout(listener.socket)  # accepted connections inherit it
+            _set_tcp_user_timeout(listener.socket)  # accepted connections inherit it
         return list(listeners)
 
     def local_address(self, listener: trio.abc.Listener[trio.abc.Stream]) -> str:

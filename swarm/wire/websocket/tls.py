@@ -12,12 +12,12 @@ import os
 import ssl
 from collections.abc import Mapping
 
-from swarm.ca.certificates import load_certificates, peer_of
+from swarm.ca.certificates import load_certificates, parse_peer
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ANONYMOUS, Peer
-from swarm.ports.system.syscalls import memory_file
+from swarm.ports.system.syscalls import create_memfd
 
-KEY_EXCHANGE = "prime256v1"
+KEY_EXCHANGE_CURVE = "prime256v1"
 """The curve for the client's key exchange. The certificates use it too, and every TLS 1.3 server must support it
 (RFC 8446, section 9.1). Some OpenSSL configurations prefer P-384, which has no optimized implementation and triples
 the cost of a handshake."""
@@ -42,7 +42,7 @@ def make_client_context(credentials: Credentials | None, *, anonymous: bool) -> 
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.set_ecdh_curve(KEY_EXCHANGE)
+    context.set_ecdh_curve(KEY_EXCHANGE_CURVE)
     context.check_hostname = False
     if credentials is not None and credentials.root_pem:
         context.load_verify_locations(cadata=credentials.root_pem.decode("ascii"))
@@ -58,7 +58,7 @@ def make_client_context(credentials: Credentials | None, *, anonymous: bool) -> 
 def load_identity(context: ssl.SSLContext, credentials: Credentials) -> None:
     """Load the certificate and private key that the context's future sessions present."""
     # OpenSSL's loader takes only paths; an anonymous memory file keeps the key off every disk.
-    descriptor = memory_file("identity")
+    descriptor = create_memfd("identity")
     try:
         with os.fdopen(os.dup(descriptor), "wb") as file:
             file.write(credentials.key_pem + b"\n" + credentials.certificate_pem)
@@ -76,10 +76,10 @@ def identify_peer(session: ssl.SSLObject) -> Peer:
         return ANONYMOUS
     certificate = session.getpeercert(binary_form=True)
     assert certificate is not None
-    return peer_of(certificate)
+    return parse_peer(certificate)
 
 
-def drops_root(before_pem: bytes, after_pem: bytes) -> bool:
+def has_dropped_root_ca(before_pem: bytes, after_pem: bytes) -> bool:
     """Return whether the second bundle of trusted roots lacks a root of the first."""
     if not before_pem or before_pem == after_pem:
         return False
@@ -94,43 +94,43 @@ def explain_tls_error(error: BaseException | None, *, is_user: bool = False) -> 
     """
     if isinstance(error, ssl.SSLCertVerificationError):
         if "expired" in error.verify_message or "not yet valid" in error.verify_message:
-            return f"its certificate is not valid now ({error.verify_message}); compare the clocks of both machines"
+            return f"the server's certificate is not valid now ({error.verify_message}); compare the clocks of both machines"
         if is_user:
-            return _USER_UNKNOWN_SERVER
+            return _USER_UNKNOWN_SERVER_MESSAGE
         return (
-            "its certificate is not from this node's cluster: the address belongs to another cluster, is not swarm's, or "
-            "runs a backup from before the cluster's root was replaced"
+            "the server's certificate is not from this node's cluster: the address belongs to another "
+            "cluster, is not a swarm node, or runs a backup from before the cluster's root CA was replaced"
         )
     if not isinstance(error, ssl.SSLError) or isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
         return ""
     reason = (error.reason or "").upper()
-    for alert, text in (_USER_ALERTS if is_user else _ALERTS).items():
+    for alert, text in (_USER_TLS_ALERT_MESSAGES if is_user else _TLS_ALERT_MESSAGES).items():
         if alert in reason:
             return text
     return f"TLS failed: {error.reason or error}"
 
 
-_ALERTS: Mapping[str, str] = {
-    "UNKNOWN_CA": "it does not know the root of this node's certificate: this node belongs to another cluster, or was "
-    "away while the cluster's root was replaced and has to join again",
-    "CERTIFICATE_EXPIRED": "it says that this node's certificate has expired; compare the clocks, or join again",
-    "BAD_CERTIFICATE": "it rejected this node's certificate; compare the clocks of both machines",
-    "CERTIFICATE_UNKNOWN": "it rejected this node's certificate; compare the clocks of both machines",
-    "CERTIFICATE_REVOKED": "it rejected this node's certificate",
-    "WRONG_VERSION_NUMBER": "something that does not speak TLS answers there; is this swarm's port?",
-    "HTTP_REQUEST": "something that does not speak TLS answers there; is this swarm's port?",
-    "PROTOCOL_VERSION": "it does not speak TLS 1.3; is this swarm's port?",
+_TLS_ALERT_MESSAGES: Mapping[str, str] = {
+    "UNKNOWN_CA": "the server does not trust the root CA of this node's certificate: this node belongs to another cluster, "
+    "or was offline while the cluster's root CA was replaced and has to join again",
+    "CERTIFICATE_EXPIRED": "the server reports that this node's certificate has expired; compare the clocks, or join again",
+    "BAD_CERTIFICATE": "the server rejected this node's certificate; compare the clocks of both machines",
+    "CERTIFICATE_UNKNOWN": "the server rejected this node's certificate; compare the clocks of both machines",
+    "CERTIFICATE_REVOKED": "the server rejected this node's certificate",
+    "WRONG_VERSION_NUMBER": "the server does not speak TLS; is this swarm's port?",
+    "HTTP_REQUEST": "the server does not speak TLS; is this swarm's port?",
+    "PROTOCOL_VERSION": "the server does not speak TLS 1.3; is this swarm's port?",
 }
-_USER_ALERTS: Mapping[str, str] = {
-    **_ALERTS,
+_USER_TLS_ALERT_MESSAGES: Mapping[str, str] = {
+    **_TLS_ALERT_MESSAGES,
     "UNKNOWN_CA": "this login has ended because the cluster's root certificate was replaced; ask an admin for a new "
     "invitation",
     "CERTIFICATE_EXPIRED": "this login has expired; ask an admin for a new invitation",
-    "BAD_CERTIFICATE": "it rejected this login; compare the clocks of both machines",
-    "CERTIFICATE_UNKNOWN": "it rejected this login; compare the clocks of both machines",
-    "CERTIFICATE_REVOKED": "it rejected this login",
+    "BAD_CERTIFICATE": "the server rejected this login; compare the clocks of both machines",
+    "CERTIFICATE_UNKNOWN": "the server rejected this login; compare the clocks of both machines",
+    "CERTIFICATE_REVOKED": "the server rejected this login",
 }
-_USER_UNKNOWN_SERVER = (
+_USER_UNKNOWN_SERVER_MESSAGE = (
     "this login does not trust the server's certificate: the cluster's root certificate was replaced, which ends all "
     "logins, or the address belongs to another cluster now; ask an admin for a new invitation"
 )

@@ -20,7 +20,7 @@ from swarm.wire.websocket.streams import ByteStream, make_raw_io
 
 READ_BYTES_MAX = 256 * 1024
 """Default limit on the bytes decrypted per call: two full batches of multiplexer frames."""
-RECORD_BYTES = 16 * 1024
+TLS_RECORD_BYTES_MAX = 16 * 1024
 """Maximum size of a TLS record, and therefore of one OpenSSL read."""
 
 
@@ -60,7 +60,7 @@ class TlsStream(trio.abc.Stream):
         """
         while True:
             if queue is not None and self._incoming.pending:
-                await queue.turn()
+                await queue.wait_for_turn()
                 queue = None
             try:
                 self.session.do_handshake()
@@ -106,7 +106,7 @@ class TlsStream(trio.abc.Stream):
         size = 0
         try:
             while size < limit and (incoming.pending or self._may_have_plaintext):
-                wanted = min(limit - size, RECORD_BYTES)
+                wanted = min(limit - size, TLS_RECORD_BYTES_MAX)
                 part = session.read(wanted)
                 if not part:  # the peer's close_notify; the next read reports it again
                     self._may_have_plaintext = True
@@ -140,7 +140,7 @@ class TlsStream(trio.abc.Stream):
         """
         self._raise_if_broken()
         try:
-            if len(data) < RECORD_BYTES:  # one record: cheaper to send than two, though it copies more
+            if len(data) < TLS_RECORD_BYTES_MAX:  # one record: cheaper to send than two, though it copies more
                 data, header = header + data, b""
             if header:
                 self.session.write(header)
@@ -156,7 +156,7 @@ class TlsStream(trio.abc.Stream):
         first."""
         async with self._send_lock:
             self._raise_if_broken()
-            await self._drain()
+            await self._drain_unsent_bytes()
 
     def _try_flush(self) -> bool:
         """Send pending encrypted bytes without blocking, and return whether the kernel accepted all of them."""
@@ -171,7 +171,7 @@ class TlsStream(trio.abc.Stream):
         self._unsent = data[sent:]
         return not self._unsent
 
-    async def _drain(self) -> None:
+    async def _drain_unsent_bytes(self) -> None:
         while self._unsent or self._outgoing.pending:
             unsent, self._unsent = self._unsent or self._outgoing.read(), b""
             completed = False

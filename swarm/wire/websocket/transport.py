@@ -32,15 +32,15 @@ CLOSE_TIMEOUT_S = 2.0
 HTTP_HEAD_END = b"\r\n\r\n"
 HTTP_HEAD_BYTES_MAX = 64 * 1024
 """A longer HTTP head is passed to the library in full, which rejects it."""
-SWITCHING_PROTOCOLS = b"HTTP/1.1 101 "
+SWITCHING_PROTOCOLS_PREFIX = b"HTTP/1.1 101 "
 CONTROL_BACKLOG_BYTES_MAX = 64 * 1024
 """Limit on control frames that wait for the library: about 500 of maximum size. A normal peer sends one or two."""
-CHECKPOINT_BYTES = 16 * 1024
+SEND_CHECKPOINT_THRESHOLD_BYTES = 16 * 1024
 """Sending a message of at least this size takes long enough that `send` yields to other tasks afterwards."""
-ROOT_REPLACED = "the cluster's root certificate was replaced"
+ROOT_REPLACED_MESSAGE = "the cluster's root certificate was replaced"
 
 
-class _Phase(Enum):
+class _ControlStreamPhase(Enum):
     """Determines which of the received bytes trio-websocket sees."""
 
     HANDSHAKE = auto()
@@ -50,7 +50,9 @@ class _Phase(Enum):
     PASSTHROUGH = auto()
     """Everything, because the handshake was rejected or the connection is closing."""
     DISCARD = auto()
-    """Only the end of the stream, which is also reported at the peer's close frame. Follows a protocol violation."""
+    """The library sees only the end of the stream, which is also reported at the peer's close frame. This phase follows
+    a protocol violation.
+    """
 
 
 class ControlStream(trio.abc.Stream):
@@ -66,7 +68,7 @@ class ControlStream(trio.abc.Stream):
         """Bytes that arrived together with the HTTP head, and belong to the first frames."""
         self._stream = stream
         self._is_client = is_client
-        self._phase = _Phase.HANDSHAKE
+        self._phase = _ControlStreamPhase.HANDSHAKE
         self._http_head = b""
         self._backlog = bytearray()
         self._skipper = FrameSkipper()
@@ -75,20 +77,20 @@ class ControlStream(trio.abc.Stream):
     @property
     def is_read_by_library(self) -> bool:
         """Whether the library reads the TLS stream, so that the transport must not."""
-        return self._phase in (_Phase.PASSTHROUGH, _Phase.DISCARD)
+        return self._phase in (_ControlStreamPhase.PASSTHROUGH, _ControlStreamPhase.DISCARD)
 
     async def read_unfiltered(self) -> bytes:
         """Return the available bytes of the TLS stream, or b"" at its end."""
         try:
             data = await self._stream.receive_some()
         except trio.BrokenResourceError as error:
-            self._record_end(error.__cause__)
+            self._record_stream_end(error.__cause__)
             raise
         if not data:
-            self._record_end(None)
+            self._record_stream_end(None)
         return data
 
-    def _record_end(self, error: BaseException | None) -> None:
+    def _record_stream_end(self, error: BaseException | None) -> None:
         self.error = self.error or error
         self.on_end()
 
@@ -102,7 +104,7 @@ class ControlStream(trio.abc.Stream):
     def start_passthrough(self, unparsed: bytes) -> None:
         """Let the library read everything from now on, starting with `unparsed`."""
         self._backlog += unparsed
-        self._phase = _Phase.PASSTHROUGH
+        self._phase = _ControlStreamPhase.PASSTHROUGH
         self._wakeup.set()
 
     def start_discarding(self, unparsed: bytes) -> None:
@@ -111,15 +113,15 @@ class ControlStream(trio.abc.Stream):
         Closing a socket with unread input resets the connection, and the peer might never read our close reason.
         """
         self._skipper.feed(unparsed)
-        self._phase = _Phase.DISCARD
+        self._phase = _ControlStreamPhase.DISCARD
         self._wakeup.set()
 
     # --- called by trio-websocket ------------------------------------------------------------------------------------
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Return the next bytes that the library may see in the current phase."""
-        if self._phase is _Phase.HANDSHAKE:
+        if self._phase is _ControlStreamPhase.HANDSHAKE:
             return await self._receive_http_head()
-        while self._phase is _Phase.CONTROL_ONLY and not self._backlog:
+        while self._phase is _ControlStreamPhase.CONTROL_ONLY and not self._backlog:
             self._wakeup = trio.Event()
             await self._wakeup.wait()
         if self._backlog:
@@ -128,7 +130,7 @@ class ControlStream(trio.abc.Stream):
             return data
         while not self._skipper.close_received:
             data = await self.read_unfiltered()
-            if not data or self._phase is not _Phase.DISCARD:
+            if not data or self._phase is not _ControlStreamPhase.DISCARD:
                 return data
             self._skipper.feed(data)
         return b""
@@ -141,11 +143,11 @@ class ControlStream(trio.abc.Stream):
         is_complete = end >= len(HTTP_HEAD_END)
         if not is_complete and len(self._http_head) < HTTP_HEAD_BYTES_MAX:
             return data
-        if not is_complete or (self._is_client and not self._http_head.startswith(SWITCHING_PROTOCOLS)):
+        if not is_complete or (self._is_client and not self._http_head.startswith(SWITCHING_PROTOCOLS_PREFIX)):
             # The head is too long, or the server rejected the upgrade. No frames follow, but a response body may.
-            self._phase = _Phase.PASSTHROUGH
+            self._phase = _ControlStreamPhase.PASSTHROUGH
             return data
-        self._phase = _Phase.CONTROL_ONLY
+        self._phase = _ControlStreamPhase.CONTROL_ONLY
         self.trailing_data = data[end - before :]
         self._http_head = b""
         return data[: end - before]
@@ -162,7 +164,7 @@ class ControlStream(trio.abc.Stream):
 
 
 class WebsocketTransport:
-    """One websocket connection, as a `ports.network.net.PromptTransport`."""
+    """One websocket connection, as a `ports.network.net.EagerTransport`."""
 
     def __init__(
         self,
@@ -200,15 +202,15 @@ class WebsocketTransport:
 
     async def send(self, data: bytes) -> None:
         """Send one binary message. Cancellation may leave a partial TLS record; only `aclose` is valid after that."""
-        if not self.begin(data):
-            await self.finish()
-        elif len(data) >= CHECKPOINT_BYTES:
+        if not self.start_send(data):
+            await self.finish_send()
+        elif len(data) >= SEND_CHECKPOINT_THRESHOLD_BYTES:
             await trio.lowlevel.checkpoint()
 
-    def begin(self, data: bytes) -> bool:
+    def start_send(self, data: bytes) -> bool:
         """Send as much of one binary message as the kernel accepts without blocking.
 
-        Return True if all of it was sent. Otherwise the caller must await `finish`.
+        Return True if all of it was sent. Otherwise the caller must await `finish_send`.
         """
         # No data frame may follow a close frame (RFC 6455, section 5.5.1).
         if self._connection.closed is not None:
@@ -219,8 +221,8 @@ class WebsocketTransport:
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             raise self._record_send_error(error) from error
 
-    async def finish(self) -> None:
-        """Wait until the kernel has accepted the rest of the message passed to `begin`."""
+    async def finish_send(self) -> None:
+        """Wait until the kernel has accepted the rest of the message passed to `start_send`."""
         try:
             await self._stream.finish()
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
@@ -234,7 +236,7 @@ class WebsocketTransport:
         """Return the next binary message. This yields to other tasks only if no message is buffered."""
         messages = self._parser.messages
         if self._control.trailing_data:
-            self._feed(self._control.trailing_data)
+            self._feed_parser(self._control.trailing_data)
             self._control.trailing_data = b""
         while not messages:
             if self._control.is_read_by_library:
@@ -243,12 +245,12 @@ class WebsocketTransport:
                 data = await self._control.read_unfiltered()
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 data = b""
-            self._feed(data)
+            self._feed_parser(data)
         if self._root_dropped is not None and self._root_dropped.is_set():
-            raise TransportClosed(f"{self._remote_address}: {ROOT_REPLACED}")
+            raise TransportClosed(f"{self._remote_address}: {ROOT_REPLACED_MESSAGE}")
         return messages.popleft()
 
-    def _feed(self, data: bytes) -> None:
+    def _feed_parser(self, data: bytes) -> None:
         """Parse received bytes and forward control frames to the library. Empty `data` means the stream has ended."""
         parser = self._parser
         try:

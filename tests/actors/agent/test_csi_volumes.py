@@ -1,4 +1,4 @@
-"""The volumes of drivers on one node, whose driver and leader are played."""
+"""CSI volumes on one node, with a fake plugin and a fake leader."""
 
 from __future__ import annotations
 
@@ -10,40 +10,42 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.agent.tasks.csi_mounts import VolumeKeeper
+from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.model.ids import NodeId, Slot
-from swarm.model.specs import DriverVolumeSpec
-from swarm.model.states import ClaimStep, VolumeStep
-from swarm.model.volumes.csi import Claim, DriverVolume, VolumeOwner
-from swarm.ports.volumes.csi_plugins import MachineDrivers, Place
-from swarm.wire.messages.csi_plugins import DriverTask, DriverTasks, ReportVolumeReleased
+from swarm.model.specs import CsiVolumeSpec
+from swarm.model.states import CsiClaimPhase, CsiVolumePhase
+from swarm.model.volumes.csi import CsiClaim, CsiVolume, VolumeOwner
+from swarm.ports.volumes.csi_plugins import CsiMountPaths, HostCsiPlugins
+from swarm.wire.messages.csi_plugins import CsiAssignment, CsiAssignments, ReportVolumeReleased
 
-CLAIM = Claim(NodeId("w1"), "w1", "w1", ClaimStep.ATTACHED)
-DATA = DriverVolume("1", DriverVolumeSpec("data", "disk"), VolumeStep.READY, "vol-1", claims=(CLAIM,))
+CLAIM = CsiClaim(NodeId("w1"), "w1", "w1", CsiClaimPhase.ATTACHED)
+DATA = CsiVolume("1", CsiVolumeSpec("data", "disk"), CsiVolumePhase.READY, "vol-1", claims=(CLAIM,))
 
 
 class Machine:
-    """It has a driver, which has mounted a volume."""
+    """A fake host with a CSI plugin that has mounted one volume."""
 
     def __init__(self) -> None:
-        self.here = {self.place("disk", "vol-1")}
+        self.here = {self.get_mount_paths("disk", "vol-1")}
 
-    def names(self) -> Collection[str]:
+    def list_plugins(self) -> Collection[str]:
         return ("disk",)
 
-    def place(self, driver: str, handle: str) -> Place:
-        return Place(driver, handle, f"/volumes/{driver}/{handle}")
+    def get_mount_paths(self, driver: str, handle: str) -> CsiMountPaths:
+        return CsiMountPaths(driver, handle, f"/volumes/{driver}/{handle}")
 
-    def places(self) -> Collection[Place]:
+    def list_mount_paths(self) -> Collection[CsiMountPaths]:
         return tuple(self.here)
 
-    def mounted(self) -> Collection[str]:
+    def list_mount_points(self) -> Collection[str]:
         return [place.data for place in self.here]
 
-    def clear(self, place: Place) -> None:
+    def remove_directories(self, place: CsiMountPaths) -> None:
         assert not self.here, "it is unmounted first"
 
-    async def ask(self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
+    async def call_plugin(
+        self, driver: str, method: str, values: Mapping[str, Any], timeout_s: float
+    ) -> dict[str, Any]:
         await trio.lowlevel.checkpoint()
         if method == "Node/NodeUnpublishVolume":
             self.here.clear()
@@ -51,17 +53,19 @@ class Machine:
 
 
 class Leader:
-    """It wants the volume to be attached."""
+    """A fake leader that requests the volume to be attached."""
 
-    async def follow_leader(self, to: str, request: object, take: Callable[[DriverTasks], object], **_: object) -> None:
-        take(DriverTasks(attached=(DriverTask(DATA),)))
+    async def follow_leader(
+        self, to: str, request: object, take: Callable[[CsiAssignments], object], **_: object
+    ) -> None:
+        take(CsiAssignments(attached=(CsiAssignment(DATA),)))
         await trio.sleep_forever()
 
 
-async def test_a_node_that_leaves_unmounts_its_volumes_first(autojump_clock: Any) -> None:
-    """The next node would get a disk without what was not written yet."""
+async def test_leaving_node_unmounts_its_volumes_first(autojump_clock: Any) -> None:
+    """Otherwise the next node would get the disk without the data that had not been flushed yet."""
     machine = Machine()
-    keeper = VolumeKeeper(cast("Any", machine), cast("Any", Leader()), lambda: None)
+    keeper = CsiMounter(cast("Any", machine), cast("Any", Leader()), lambda: None)
     keeper.in_use = lambda: {("data", VolumeOwner("db", Slot(1)))}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keeper.run)
@@ -75,23 +79,23 @@ async def test_a_node_that_leaves_unmounts_its_volumes_first(autojump_clock: Any
 
 
 @pytest.mark.parametrize("handle", ["..", "/disks" * 40], ids=["dots", "long"])
-async def test_a_handle_that_no_directory_can_have_stops_no_other_volume(
+async def test_handle_that_is_an_invalid_directory_name_does_not_block_other_volumes(
     handle: str, tmp_path: Path, autojump_clock: Any
 ) -> None:
-    odd = DriverTask(evolve(DATA, spec=DriverVolumeSpec("odd", "disk"), handle=handle))
+    odd = CsiAssignment(evolve(DATA, spec=CsiVolumeSpec("odd", "disk"), handle=handle))
     reports = list[object]()
 
     class Picky(Machine):
-        def place(self, driver: str, handle: str) -> Place:
-            return MachineDrivers(tmp_path).place(driver, handle)
+        def get_mount_paths(self, driver: str, handle: str) -> CsiMountPaths:
+            return HostCsiPlugins(tmp_path).get_mount_paths(driver, handle)
 
     class Releasing:
         async def follow_leader(
-            self, to: str, request: object, take: Callable[[DriverTasks], object], **_: object
+            self, to: str, request: object, take: Callable[[CsiAssignments], object], **_: object
         ) -> None:
-            take(DriverTasks(attached=(odd,)))
+            take(CsiAssignments(attached=(odd,)))
             await trio.sleep(1)
-            take(DriverTasks(released=(odd, DriverTask(DATA))))
+            take(CsiAssignments(released=(odd, CsiAssignment(DATA))))
             await trio.sleep_forever()
 
         async def ask_leader(self, to: str, request: object, *, timeout_s: float) -> None:
@@ -99,5 +103,5 @@ async def test_a_handle_that_no_directory_can_have_stops_no_other_volume(
 
     machine = Picky()
     with trio.move_on_after(60):
-        await VolumeKeeper(cast("Any", machine), cast("Any", Releasing()), lambda: None).run()
+        await CsiMounter(cast("Any", machine), cast("Any", Releasing()), lambda: None).run()
     assert not machine.here and set(reports) == {ReportVolumeReleased(name, "") for name in ("odd", "data")}

@@ -1,4 +1,4 @@
-"""What a node says of its machine while a runtime comes and goes."""
+"""The description that a node reports while a runtime becomes unavailable and recovers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.agent.description import PAUSE_S, SILENT_PAUSE_S, Describer
+from swarm.actors.agent.description import DESCRIPTION_REFRESH_INTERVAL_S, UNRESPONSIVE_POLL_INTERVAL_S, NodeDescriber
 from swarm.executors.base import TemporaryError
 from swarm.model.specs import GenericResource, NodeDescription, Platform, Resources
 
@@ -19,7 +19,7 @@ SILENT = evolve(BASE, silent=("docker",))
 
 
 class Engine:
-    """An executor that alone knows how large the machine is."""
+    """A fake executor that is the only source of the node's CPU and memory capacity."""
 
     kind = "docker"
     silence = ""
@@ -43,21 +43,23 @@ class Engine:
         )
 
 
-async def test_a_runtime_that_is_away_takes_its_kind_and_nothing_else(
+async def test_unresponsive_runtime_removes_only_its_executor_from_the_description(
     autojump_clock: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "swarm.agent")
     engine: Any = Engine()
-    describer = Describer(lambda: BASE, {"docker": engine})
+    describer = NodeDescriber(lambda: BASE, {"docker": engine})
     whole = await describer.describe()
     assert whole.executors == ("docker",)
-    assert describer.pause_s == PAUSE_S
+    assert describer.refresh_interval_s == DESCRIPTION_REFRESH_INTERVAL_S
 
     engine.silence = "the engine does not answer"
     for _ in range(3):
         assert await describer.describe() == evolve(whole, executors=(), silent=("docker",))
         assert describer.notes == ("no docker tasks can be placed here now: the engine does not answer",)
-    assert describer.pause_s == SILENT_PAUSE_S, "whatever waits for it is not to wait for the next look as well"
+    assert describer.refresh_interval_s == UNRESPONSIVE_POLL_INTERVAL_S, (
+        "whatever waits for it is not to wait for the next look as well"
+    )
     engine.hangs = True
     assert await describer.describe() == evolve(whole, executors=(), silent=("docker",))
     engine.silence, engine.hangs = "", False
@@ -65,60 +67,62 @@ async def test_a_runtime_that_is_away_takes_its_kind_and_nothing_else(
     assert not describer.notes
     assert caplog.messages == [
         "no docker tasks can be placed here now: the engine does not answer",
-        "no docker tasks can be placed here now: no answer within 5 s",
-        "docker tasks can be placed here again",
+        "no docker tasks can be placed here now: no response within 5 s",
+        "docker tasks can be scheduled on this node again",
     ]
 
 
-async def test_a_runtime_that_was_never_there_says_nothing_of_the_machine(autojump_clock: Any) -> None:
+async def test_runtime_that_never_responded_adds_nothing_to_the_description(autojump_clock: Any) -> None:
     engine: Any = Engine()
     engine.silence = "there is no such socket"
-    describer = Describer(lambda: BASE, {"docker": engine})
+    describer = NodeDescriber(lambda: BASE, {"docker": engine})
     assert await describer.describe() == SILENT
 
 
-async def test_an_engine_that_starts_later_than_the_node_is_found_soon(autojump_clock: Any) -> None:
+async def test_engine_that_starts_after_the_node_is_detected_quickly(autojump_clock: Any) -> None:
     engine: Any = Engine()
     engine.silence = "there is no such socket"
-    describer = Describer(lambda: BASE, {"docker": engine})
+    describer = NodeDescriber(lambda: BASE, {"docker": engine})
     pauses = []
     for _ in range(7):
         await describer.describe()
-        pauses.append(describer.pause_s)
-        await describer.pause()
+        pauses.append(describer.refresh_interval_s)
+        await describer.wait_for_refresh()
     assert pauses == [1, 1, 2, 4, 8, 16, 20], "nobody waits for an engine that was never installed"
     engine.silence = ""
     await describer.describe()
-    assert describer.pause_s == PAUSE_S
+    assert describer.refresh_interval_s == DESCRIPTION_REFRESH_INTERVAL_S
 
 
-async def test_who_registers_does_not_wait_again_for_a_runtime_that_hangs(autojump_clock: Any) -> None:
-    """A node that was started again while its engine hung was silent for so long that its tasks were replaced."""
+async def test_registration_does_not_wait_again_for_a_hanging_runtime(autojump_clock: Any) -> None:
+    """Regression test: a node that restarted while its engine hung was silent for so long that its tasks were replaced."""
     engine: Any = Engine()
     engine.hangs = True
-    describer = Describer(lambda: BASE, {"docker": engine})
+    describer = NodeDescriber(lambda: BASE, {"docker": engine})
     assert await describer.describe() == SILENT
     engine.hangs, began = False, trio.current_time()
-    assert await describer.recent() == SILENT and trio.current_time() == began
-    await trio.sleep(SILENT_PAUSE_S / 2)
-    await describer.pause()
-    assert trio.current_time() == began + SILENT_PAUSE_S, "it is looked at as often as if nobody had registered"
+    assert await describer.get_recent_description() == SILENT and trio.current_time() == began
+    await trio.sleep(UNRESPONSIVE_POLL_INTERVAL_S / 2)
+    await describer.wait_for_refresh()
+    assert trio.current_time() == began + UNRESPONSIVE_POLL_INTERVAL_S, (
+        "it is looked at as often as if nobody had registered"
+    )
     assert (await describer.describe()).executors == ("docker",)
-    describer.take_tasks(False)
-    assert (await describer.recent()).executors == (), "that is to be known at once"
+    describer.set_accepts_tasks(False)
+    assert (await describer.get_recent_description()).executors == (), "that is to be known at once"
 
 
-async def test_a_runtime_that_fails_a_task_is_looked_at_soon_and_not_more_often(autojump_clock: Any) -> None:
+async def test_task_failure_triggers_an_early_but_rate_limited_runtime_check(autojump_clock: Any) -> None:
     engine: Any = Engine()
-    describer = Describer(lambda: BASE, {"docker": engine})
+    describer = NodeDescriber(lambda: BASE, {"docker": engine})
     await describer.describe()
     began = trio.current_time()
     for failing in range(3):
-        describer.hurry()
-        await trio.sleep(SILENT_PAUSE_S / 2)
-        describer.hurry()
-        await trio.sleep(SILENT_PAUSE_S / 2)
-        describer.hurry()
-        await describer.pause()
-        assert trio.current_time() == began + (failing + 1) * SILENT_PAUSE_S
+        describer.request_runtime_check()
+        await trio.sleep(UNRESPONSIVE_POLL_INTERVAL_S / 2)
+        describer.request_runtime_check()
+        await trio.sleep(UNRESPONSIVE_POLL_INTERVAL_S / 2)
+        describer.request_runtime_check()
+        await describer.wait_for_refresh()
+        assert trio.current_time() == began + (failing + 1) * UNRESPONSIVE_POLL_INTERVAL_S
         await describer.describe()

@@ -1,4 +1,4 @@
-"""An agent on a full disk: what runs goes on, what ends is told, and nothing new begins."""
+"""On a full disk, the agent keeps running tasks, reports task exits, and starts no new tasks."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from swarm.actors.agent.messages import GetAgentStatus
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskStatus
 from swarm.testing.doubles.task_store import MemoryTaskStore
-from swarm.testing.executor import Script, SimulatedMachine, scripts_by_service
+from swarm.testing.executor import SimulatedMachine, TaskScript, scripts_by_service
 from tests.actors.agent.world import Bench, S, task
 
 
-async def test_on_a_full_disk_tasks_stop_and_go_and_new_ones_are_refused(autojump_clock: Any) -> None:
-    """Nothing was done there any more, so that nobody could make room by removing a service."""
+async def test_full_disk_allows_stop_and_removal_but_rejects_new_tasks(autojump_clock: Any) -> None:
+    """Regression test: the node stopped processing assignments, so removing a service could not free disk space."""
     bench = Bench()
     bench.dispatcher.first = (bench.assignments(task("a"), task("b"), task("c"), full=True),)
     async with bench.agent() as agent:
@@ -28,7 +28,7 @@ async def test_on_a_full_disk_tasks_stop_and_go_and_new_ones_are_refused(autojum
         assert bench.did("d") == []
         refused = bench.dispatcher.statuses[TaskId("d")]
         assert refused.state is S.REJECTED
-        assert refused.error == "this node takes no new tasks: the disk is full"
+        assert refused.error == "this node is not accepting new tasks: the disk is full"
         assert bench.dispatcher.descriptions[-1].executors == (), "what replaces it is placed elsewhere"
         assert (await agent.ask(GetAgentStatus(), timeout_s=1)).notes == (refused.error,)
         bench.store.refusing = ""
@@ -43,8 +43,8 @@ async def test_on_a_full_disk_tasks_stop_and_go_and_new_ones_are_refused(autojum
         assert len(bench.dispatcher.opened_at) == 1
 
 
-async def test_what_runs_is_adopted_on_a_full_disk(autojump_clock: Any) -> None:
-    """Its record was lost, and nothing can be recorded."""
+async def test_running_task_is_adopted_on_a_full_disk(autojump_clock: Any) -> None:
+    """The task's record was lost, and no new record can be written."""
     bench = Bench()
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
@@ -67,12 +67,12 @@ async def test_an_agent_that_stops_while_the_disk_is_full_does_not_crash(autojum
         bench.machine.power_off()
         await trio.sleep(1)
     assert [record.getMessage() for record in caplog.records if "crashed" in record.getMessage()] == []
-    assert "1 statuses are not recorded: the disk is full" in caplog.text
+    assert "could not persist 1 task statuses: the disk is full" in caplog.text
 
 
-async def test_a_task_that_ends_on_a_full_disk_is_reported_all_the_same(autojump_clock: Any) -> None:
-    """Programs end just then, and nobody replaced them until somebody had freed the disk."""
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(runs_s=30, exit_code=1)})))
+async def test_task_exit_is_reported_on_a_full_disk(autojump_clock: Any) -> None:
+    """Programs tend to exit when the disk fills up. They used to stay unreplaced until someone freed disk space."""
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(runs_s=30, exit_code=1)})))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
         await trio.sleep(5)

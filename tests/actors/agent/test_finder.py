@@ -1,4 +1,4 @@
-"""Which manager is chosen, kept, given up; against links that are scripted by the test."""
+"""How the agent selects, keeps and abandons a manager, tested with scripted links."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import pytest
 import trio
 from attrs import define, field, frozen
 
-from swarm.actors.agent.finder import FORMER_MAX, Managers
+from swarm.actors.agent.finder import FORMER_MANAGERS_MAX, ManagerPool
 from swarm.ca.identity import Peer, PeerRole
 from swarm.model.ids import NodeId
 from swarm.ports.network.net import DialError
-from swarm.runtime import Actor, ErrorCode, LocalRef, Request, Scope, Subscribe, SwarmError, Turn, on, open_scope
+from swarm.runtime import Actor, ErrorCode, LocalRef, Request, Scope, Subscribe, SwarmError, Turn, handles, open_scope
 from swarm.testing.doubles.probe import ProbeRef
 from swarm.wire.messages.dispatcher import ManagerAddress
 
@@ -34,7 +34,7 @@ class Authority(Actor):
         self.said = said
         self.refusal = refusal
 
-    @on(WhoAreYou)
+    @handles(WhoAreYou)
     def answer(self, request: WhoAreYou, turn: Turn[str]) -> str:
         if self.refusal is not None:
             raise self.refusal
@@ -55,7 +55,7 @@ class FakeLink:
     def ref(self, to: str) -> Any:
         return self.ca
 
-    async def closed(self) -> str:
+    async def wait_closed(self) -> str:
         await trio.sleep_forever()
 
     def close(self, reason: str) -> None:
@@ -69,7 +69,7 @@ class FakeLinks:
     links: dict[str, FakeLink] = field(factory=dict)
     dialled: list[str] = field(factory=list)
 
-    async def to(self, address: str, *, timeout_s: float) -> FakeLink:
+    async def get_or_dial(self, address: str, *, timeout_s: float) -> FakeLink:
         known = self.links.get(address)
         if known is None or not known.is_open:
             known = self.links[address] = await self.dial(address, timeout_s=timeout_s)
@@ -94,12 +94,12 @@ class FakeRouter:
     def local(self, to: str) -> Any:
         return self.refs.get(to, "here")
 
-    def own(self, name: str) -> Any:
+    def find_local_actor(self, name: str) -> Any:
         return self.refs.get(name)
 
 
-class Drawn:
-    """Entropy from a seed."""
+class SeededEntropy:
+    """A deterministic entropy source with a fixed seed."""
 
     def __init__(self) -> None:
         self.random = random.Random(7)
@@ -108,27 +108,27 @@ class Drawn:
         return self.random.uniform(low, high)
 
 
-def make(*addresses: str) -> tuple[Managers, FakeLinks, FakeRouter]:
+def make_managers(*addresses: str) -> tuple[ManagerPool, FakeLinks, FakeRouter]:
     links, router = FakeLinks(), FakeRouter()
-    entropy: Any = Drawn()
-    managers = Managers(links, router, entropy)
-    managers.remember(addresses)
+    entropy: Any = SeededEntropy()
+    managers = ManagerPool(links, router, entropy)
+    managers.restore_addresses(addresses)
     return managers, links, router
 
 
-async def test_a_node_that_knows_no_manager_says_so() -> None:
-    managers, _, _ = make()
-    with pytest.raises(SwarmError, match="this node knows none") as refusal:
+async def test_connect_fails_clearly_when_no_manager_is_known() -> None:
+    managers, _, _ = make_managers()
+    with pytest.raises(SwarmError, match="no manager addresses are known") as refusal:
         await managers.connect()
     assert refusal.value.code is ErrorCode.UNAVAILABLE
 
 
-async def test_those_that_do_not_answer_are_named_and_lose_weight() -> None:
-    managers, links, _ = make("a", "b", "c", "d")
+async def test_unreachable_managers_are_listed_in_the_error_and_lose_weight() -> None:
+    managers, links, _ = make_managers("a", "b", "c", "d")
     links.down = {"a", "b", "c", "d"}
     with pytest.raises(SwarmError, match="cannot connect to") as refusal:
         await managers.connect()
-    assert refusal.value.text.count("refused") == 3  # not more than so many at a time
+    assert refusal.value.text.count("refused") == 3  # one attempt dials at most three managers
     links.down = {"a", "b", "c"}
     for _ in range(3):
         try:
@@ -137,51 +137,51 @@ async def test_those_that_do_not_answer_are_named_and_lose_weight() -> None:
         except SwarmError:
             continue
     assert connection.node_id == "node-d"
-    connection.done(good=True)
+    connection.release(good=True)
     assert managers.addresses[0] == "d"
 
 
-async def test_a_link_that_works_is_kept_and_one_that_does_not_is_closed() -> None:
-    managers, links, _ = make("a", "b")
+async def test_working_link_is_reused_and_failed_link_is_closed() -> None:
+    managers, links, _ = make_managers("a", "b")
     first = await managers.connect()
-    first.done(good=True)
+    first.release(good=True)
     second = await managers.connect()
     assert second.node_id == first.node_id and len(links.dialled) == 1
-    second.done(good=False)
+    second.release(good=False)
     (link,) = links.links.values()
     assert link.reason == "trying another manager"
 
 
-async def test_a_manager_that_fell_silent_is_left_although_its_link_stands() -> None:
-    managers, links, _ = make("a", "b")
+async def test_silent_manager_is_abandoned_although_its_link_is_open() -> None:
+    managers, links, _ = make_managers("a", "b")
     first = await managers.connect()
-    first.done(good=True, error=SwarmError(ErrorCode.TIMEOUT, "a heartbeat was not answered"))
+    first.release(good=True, error=SwarmError(ErrorCode.TIMEOUT, "a heartbeat was not answered"))
     (link,) = links.links.values()
     assert link.reason == "trying another manager"
 
 
-async def test_a_manager_that_did_not_serve_keeps_its_link_to_another_manager() -> None:
-    managers, links, router = make("a")
+async def test_manager_keeps_its_link_to_a_peer_manager_after_a_failed_session() -> None:
+    managers, links, router = make_managers("a")
     router.me = Peer(PeerRole.MANAGER, "me")
-    (await managers.connect()).done(good=False)
-    (await managers.connect()).done(good=False)
+    (await managers.connect()).release(good=False)
+    (await managers.connect()).release(good=False)
     assert links.links["a"].is_open, "Raft uses it, and what is forwarded"
 
 
-async def test_the_draw_follows_the_weights() -> None:
-    managers, _, _ = make("good", "bad")
+async def test_manager_selection_follows_the_weights() -> None:
+    managers, _, _ = make_managers("good", "bad")
     for _ in range(10):
         managers.observe("good", good=True)
         managers.observe("bad", good=False)
-    drawn = Counter(managers._order()[0] for _ in range(2000))
+    drawn = Counter(managers._list_addresses_in_dial_order()[0] for _ in range(2000))
     assert drawn["good"] > 1990
-    assert all(len(managers._order()) == 2 for _ in range(10))
+    assert all(len(managers._list_addresses_in_dial_order()) == 2 for _ in range(10))
 
 
-async def test_the_list_follows_what_is_told() -> None:
-    managers, _, _ = make("old", "kept")
+async def test_address_list_is_updated_from_reported_managers() -> None:
+    managers, _, _ = make_managers("old", "kept")
     managers.observe("kept", good=False)
-    managers.learn(
+    managers.update_managers(
         (
             ManagerAddress(NodeId("1"), "kept"),
             ManagerAddress(NodeId("2"), "new"),
@@ -190,111 +190,111 @@ async def test_the_list_follows_what_is_told() -> None:
         )
     )
     assert managers.addresses == ("new", "kept", "old")
-    managers.learn(())  # no news
+    managers.update_managers(())  # an empty list changes nothing
     assert managers.addresses == ("new", "kept", "old")
 
 
-async def test_a_node_that_missed_a_storm_of_demotions_finds_a_manager_that_was_promoted_again() -> None:
-    """It dialled only the listed ones, which were all workers by then, and was lost for good."""
-    managers, links, _ = make("a", "b")
+async def test_node_that_missed_many_demotions_finds_a_repromoted_manager() -> None:
+    """Regression test: the node dialed only the listed managers, which had all been demoted by then, and never reconnected."""
+    managers, links, _ = make_managers("a", "b")
     for now in "bc":
-        managers.learn((ManagerAddress(NodeId(now), now),))
-    drawn = Counter(managers._order()[0] for _ in range(2000))
+        managers.update_managers((ManagerAddress(NodeId(now), now),))
+    drawn = Counter(managers._list_addresses_in_dial_order()[0] for _ in range(2000))
     assert drawn["c"] > 1990, "the listed one, as long as it answers"
     links.down = {"b", "c"}
     assert (await managers.connect()).node_id == "node-a"
 
 
-async def test_where_managers_were_is_forgotten_in_the_end() -> None:
-    managers, _, _ = make("removed")
-    for number in range(FORMER_MAX + 1):
+async def test_former_manager_addresses_are_eventually_forgotten() -> None:
+    managers, _, _ = make_managers("removed")
+    for number in range(FORMER_MANAGERS_MAX + 1):
         assert "removed" in managers.addresses
-        managers.learn((ManagerAddress(NodeId("1"), f"m{number}"),))
-    managers.learn((ManagerAddress(NodeId("1"), "last"),))
+        managers.update_managers((ManagerAddress(NodeId("1"), f"m{number}"),))
+    managers.update_managers((ManagerAddress(NodeId("1"), "last"),))
     assert "removed" not in managers.addresses
-    assert len(managers.addresses) == 1 + FORMER_MAX
+    assert len(managers.addresses) == 1 + FORMER_MANAGERS_MAX
 
 
-async def test_a_named_leader_is_tried_next_and_once() -> None:
-    managers, links, _ = make("a", "b")
+async def test_leader_hint_is_tried_next_and_only_once() -> None:
+    managers, links, _ = make_managers("a", "b")
     connection = await managers.connect()
-    connection.done(good=False, error=SwarmError(ErrorCode.NOT_LEADER, "ask the leader", {"leader": "z"}))
+    connection.release(good=False, error=SwarmError(ErrorCode.NOT_LEADER, "ask the leader", {"leader": "z"}))
     connection = await managers.connect()
     assert connection.node_id == "node-z"
     links.down = {"z"}
-    connection.done(good=False)
+    connection.release(good=False)
     connection = await managers.connect()
     assert connection.node_id != "node-z"
 
 
-async def test_a_manager_asks_itself_first_and_others_in_turn() -> None:
-    managers, _, router = make("a")
+async def test_manager_tries_itself_first_then_alternates_with_others() -> None:
+    managers, _, router = make_managers("a")
     router.me = Peer(PeerRole.MANAGER, "me")
     here = await managers.connect()
     assert here.node_id == "me" and str(here.dispatcher) == "here"
-    here.done(good=False)
+    here.release(good=False)
     other = await managers.connect()
     assert other.node_id == "node-a"
-    other.done(good=False)
+    other.release(good=False)
     assert (await managers.connect()).node_id == "me"
-    lonely, _, alone = make()
+    lonely, _, alone = make_managers()
     alone.me = router.me
-    (await lonely.connect()).done(good=False)
+    (await lonely.connect()).release(good=False)
     assert (await lonely.connect()).node_id == "me"
 
 
-async def authority(scope: Scope, name: str, refusal: SwarmError | None = None) -> LocalRef:
+async def start_authority(scope: Scope, name: str, refusal: SwarmError | None = None) -> LocalRef:
     return await scope.start(name, lambda: Authority(name, refusal))
 
 
-async def test_the_authority_of_any_manager_will_do(autojump_clock: Any) -> None:
-    managers, links, _ = make("a", "b", "c")
+async def test_ca_request_falls_back_to_any_manager(autojump_clock: Any) -> None:
+    managers, links, _ = make_managers("a", "b", "c")
     async with open_scope("s") as scope:
         links.down = {"a"}
-        links.authorities["b"] = await authority(scope, "b", SwarmError(ErrorCode.NOT_LEADER, "not here"))
-        links.authorities["c"] = await authority(scope, "c")
+        links.authorities["b"] = await start_authority(scope, "b", SwarmError(ErrorCode.NOT_LEADER, "not here"))
+        links.authorities["c"] = await start_authority(scope, "c")
         for anonymous in (False, True):
             assert await managers.ask_authority(WhoAreYou(), anonymous=anonymous, timeout_s=10) == "c"
-        assert links.links["c"].anonymous and links.links["c"].reason == "answered"
+        assert links.links["c"].anonymous and links.links["c"].reason == "the request is complete"
         links.down = {"a", "c"}
         with pytest.raises(SwarmError, match="not here"):
             await managers.ask_authority(WhoAreYou(), anonymous=True, timeout_s=10)
 
 
-async def test_a_refusal_of_the_authority_is_final(autojump_clock: Any) -> None:
-    managers, links, _ = make("a", "b")
+async def test_ca_denial_is_not_retried(autojump_clock: Any) -> None:
+    managers, links, _ = make_managers("a", "b")
     async with open_scope("s") as scope:
         for name in "ab":
-            links.authorities[name] = await authority(scope, name, SwarmError(ErrorCode.DENIED, "removed"))
+            links.authorities[name] = await start_authority(scope, name, SwarmError(ErrorCode.DENIED, "removed"))
         with pytest.raises(SwarmError, match="removed"):
             await managers.ask_authority(WhoAreYou(), anonymous=False, timeout_s=10)
         assert len(links.dialled) == 1
 
 
-async def test_a_manager_asks_its_own_authority_first(autojump_clock: Any) -> None:
-    managers, links, router = make("a")
+async def test_manager_asks_its_own_ca_first(autojump_clock: Any) -> None:
+    managers, links, router = make_managers("a")
     router.me = Peer(PeerRole.MANAGER, "me")
     async with open_scope("s") as scope:
-        router.refs["ca"] = await authority(scope, "here")
-        links.authorities["a"] = await authority(scope, "a")
+        router.refs["ca"] = await start_authority(scope, "here")
+        links.authorities["a"] = await start_authority(scope, "a")
         assert await managers.ask_authority(WhoAreYou(), anonymous=False, timeout_s=10) == "here"
-        router.refs["ca"] = await authority(scope, "weak", SwarmError(ErrorCode.UNAVAILABLE, "no leader"))
+        router.refs["ca"] = await start_authority(scope, "weak", SwarmError(ErrorCode.UNAVAILABLE, "no leader"))
         assert await managers.ask_authority(WhoAreYou(), anonymous=False, timeout_s=10) == "a"
 
 
-async def test_a_manager_whose_certificate_has_expired_asks_its_own_authority_directly(autojump_clock: Any) -> None:
-    managers, links, router = make("a")
+async def test_manager_with_an_expired_certificate_asks_its_own_ca_directly(autojump_clock: Any) -> None:
+    managers, links, router = make_managers("a")
     router.me = Peer(PeerRole.MANAGER, "me")
     async with open_scope("s") as scope:
-        links.authorities["a"] = await authority(scope, "a")
+        links.authorities["a"] = await start_authority(scope, "a")
         assert await managers.ask_authority(WhoAreYou(), anonymous=True, timeout_s=10) == "a"
-        router.refs["ca"] = await authority(scope, "own")
+        router.refs["ca"] = await start_authority(scope, "own")
         assert await managers.ask_authority(WhoAreYou(), anonymous=True, timeout_s=10) == "own"
 
 
-async def test_a_silent_leader_is_followed_no_longer(autojump_clock: Any) -> None:
-    """One that lost its power ends no stream. Each new stream may lead to another leader."""
-    managers, _, router = make()
+async def test_stream_from_a_silent_leader_is_reopened(autojump_clock: Any) -> None:
+    """A leader that loses power never closes its streams. Each new stream may reach a different leader."""
+    managers, _, router = make_managers()
     leader, heard = ProbeRef("images"), list[str]()
     router.me, router.refs = Peer(PeerRole.MANAGER, "me"), {"images": leader}
     async with trio.open_nursery() as nursery:
@@ -304,7 +304,7 @@ async def test_a_silent_leader_is_followed_no_longer(autojump_clock: Any) -> Non
 
         nursery.start_soon(follow)
         await trio.sleep(1)
-        for at in range(3):  # as long as it says something, one stream is enough
+        for at in range(3):  # one stream is enough as long as the leader keeps sending
             assert leader.pipes[0].offer(str(at))
             await trio.sleep(40)
         assert heard == ["0", "1", "2"] and len(leader.pipes) == 1

@@ -1,4 +1,4 @@
-"""What the agent tells of its tasks: their states, recorded first, and their output."""
+"""The agent reports the states of its tasks, after recording them, and serves their logs."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from typing import Any
 import pytest
 import trio
 
-from swarm.actors.agent.reporter import STEP_S
+from swarm.actors.agent.reporter import INTERMEDIATE_STATE_DELAY_S
 from swarm.executors.base import LogOptions
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskStatus
 from swarm.runtime import ErrorCode, SwarmError
 from swarm.testing.doubles.task_store import MemoryTaskStore
-from swarm.testing.executor import Script, SimulatedMachine, scripts_by_service
+from swarm.testing.executor import SimulatedMachine, TaskScript, scripts_by_service
 from swarm.wire.messages.dispatcher import ReportStatus
 from swarm.wire.messages.node import ReadLogs
 from tests.actors.agent.world import Bench, S, task
 
 
-async def test_reports_are_sent_until_accepted_and_only_the_newest(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(prepare_s=0.1, start_s=0.1, runs_s=1)})))
+async def test_only_the_newest_status_is_resent_until_accepted(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(prepare_s=0.1, start_s=0.1, runs_s=1)})))
     bench.dispatcher.refuse_report = lambda request: SwarmError(ErrorCode.UNAVAILABLE, "leadership lost")
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
@@ -33,10 +33,10 @@ async def test_reports_are_sent_until_accepted_and_only_the_newest(autojump_cloc
         assert bench.dispatcher.states("a") == [S.COMPLETE]
 
 
-async def test_a_reporter_that_crashed_goes_on_in_the_same_session(
+async def test_crashed_reporter_resumes_in_the_same_session(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(prepare_s=0.2, start_s=0.1, runs_s=20)})))
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(prepare_s=0.2, start_s=0.1, runs_s=20)})))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     record, bugs = MemoryTaskStore.record, [RuntimeError("a bug")]
 
@@ -54,8 +54,8 @@ async def test_a_reporter_that_crashed_goes_on_in_the_same_session(
     assert not bugs
 
 
-async def test_many_changes_travel_together(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(prepare_s=1, runs_s=5)})))
+async def test_status_changes_are_batched(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(prepare_s=1, runs_s=5)})))
     bench.dispatcher.first = (bench.assignments(*(task(f"t{n:03}") for n in range(200)), full=True),)
     async with bench.agent():
         await trio.sleep(20)
@@ -64,8 +64,8 @@ async def test_many_changes_travel_together(autojump_clock: Any) -> None:
         assert len(bench.dispatcher.batches) < 30
 
 
-async def test_a_task_that_runs_soon_is_reported_once_and_at_once(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(prepare_s=0.2, start_s=0.1, runs_s=5)})))
+async def test_fast_starting_task_is_reported_once_and_immediately(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(prepare_s=0.2, start_s=0.1, runs_s=5)})))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
         await trio.sleep(0.31)
@@ -75,13 +75,15 @@ async def test_a_task_that_runs_soon_is_reported_once_and_at_once(autojump_clock
     assert bench.dispatcher.reports == [(pytest.approx(0.3), "a", S.RUNNING), (pytest.approx(5.3), "a", S.COMPLETE)]
 
 
-async def test_a_long_preparation_is_reported_soon_and_with_whatever_else_is(autojump_clock: Any) -> None:
-    scripts = {"slow": Script(prepare_s=60), "bad": Script(prepare_s=10, prepare_error="no such program")}
+async def test_slow_preparation_is_reported_after_a_delay_or_with_the_next_batch(autojump_clock: Any) -> None:
+    scripts = {"slow": TaskScript(prepare_s=60), "bad": TaskScript(prepare_s=10, prepare_error="no such program")}
     bench = Bench(SimulatedMachine(scripts_by_service(scripts)))
     bench.dispatcher.first = (bench.assignments(task("a", service="slow"), task("b", service="bad"), full=True),)
     async with bench.agent():
         await trio.sleep(9.9)
-        assert bench.dispatcher.reports == [(pytest.approx(STEP_S), id, S.PREPARING) for id in ("a", "b")]
+        assert bench.dispatcher.reports == [
+            (pytest.approx(INTERMEDIATE_STATE_DELAY_S), id, S.PREPARING) for id in ("a", "b")
+        ]
         await bench.send(task("c", service="slow"))
         await trio.sleep(0.2)
         assert bench.dispatcher.reports[2:] == [
@@ -92,7 +94,7 @@ async def test_a_long_preparation_is_reported_soon_and_with_whatever_else_is(aut
         assert len(bench.dispatcher.reports) == 4
 
 
-async def test_one_task_that_is_refused_does_not_hold_up_the_others(autojump_clock: Any) -> None:
+async def test_rejected_report_for_one_task_does_not_block_the_others(autojump_clock: Any) -> None:
     bench = Bench()
     bench.dispatcher.refuse_report = lambda request: (
         SwarmError(ErrorCode.DENIED, "not yours") if any(one.task_id == "b" for one in request.reports) else None
@@ -104,8 +106,8 @@ async def test_one_task_that_is_refused_does_not_hold_up_the_others(autojump_clo
         assert {status.state for status in bench.dispatcher.statuses.values()} == {S.RUNNING}
 
 
-async def test_a_status_is_recorded_before_it_is_reported_and_at_a_stop(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(prepare_s=2)})))
+async def test_status_is_recorded_before_it_is_reported_and_on_shutdown(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(prepare_s=2)})))
     bench.store.write_s = 0.5
     seen: list[bool] = []
 
@@ -126,8 +128,8 @@ async def test_a_status_is_recorded_before_it_is_reported_and_at_a_stop(autojump
     assert seen and all(seen)
 
 
-async def test_logs_are_merged_and_end(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(out=("one", "two"), runs_s=10)})))
+async def test_logs_of_several_tasks_are_merged_and_the_stream_ends(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(out=("one", "two"), runs_s=10)})))
     bench.dispatcher.first = (bench.assignments(task("a"), task("b"), full=True),)
     async with bench.agent() as agent:
         await trio.sleep(1)

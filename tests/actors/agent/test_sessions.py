@@ -1,4 +1,4 @@
-"""The agent's session with the managers: how it begins, goes on, breaks, and is left."""
+"""The agent's session with the managers: opening it, keeping it alive, recovering from failures, and leaving."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.actors.agent.messages import (
     LeaveSession,
     LeftRaft,
     RemoveAllTasks,
-    SessionNews,
+    SessionUpdate,
     StayInCluster,
 )
 from swarm.executors.base import ExecutorError
@@ -23,19 +23,19 @@ from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Node, TaskStatus
 from swarm.model.specs import NodeDescription
 from swarm.runtime import AskTimeout, ErrorCode, SwarmError
-from swarm.testing.executor import Script, SimulatedExecutor, SimulatedMachine, scripts_by_service
+from swarm.testing.executor import SimulatedExecutor, SimulatedMachine, TaskScript, scripts_by_service
 from swarm.wire.messages.dispatcher import ManagerAddress, SessionChanged
 from tests.actors.agent.world import ME, Bench, Hang, S, Send, task
 
 
-async def test_heartbeats_come_in_the_rhythm_that_is_asked_for(autojump_clock: Any) -> None:
+async def test_heartbeats_follow_the_requested_interval(autojump_clock: Any) -> None:
     bench = Bench()
     async with bench.agent():
         await trio.sleep(20)
         assert bench.dispatcher.heartbeats == [5, 9, 13, 17]
 
 
-async def test_any_failure_ends_the_session_and_pauses_grow_until_one_is_registered(autojump_clock: Any) -> None:
+async def test_any_failure_ends_the_session_and_retries_back_off_until_registered(autojump_clock: Any) -> None:
     bench = Bench()
     bench.dispatcher.refuse_open = SwarmError(ErrorCode.UNAVAILABLE, "no leader")
     async with bench.agent() as agent:
@@ -65,8 +65,10 @@ async def test_any_failure_ends_the_session_and_pauses_grow_until_one_is_registe
         assert bench.finder.goods[-1] and not bench.finder.goods[0]
 
 
-async def test_a_node_that_was_taken_out_of_raft_asks_the_other_managers_at_once(autojump_clock: Any) -> None:
-    """It had asked its own manager side in vain for so long that it kept a new cluster waiting for half a minute."""
+async def test_node_removed_from_raft_contacts_other_managers_immediately(autojump_clock: Any) -> None:
+    """Regression test: the node had retried its own manager for so long that its backoff kept a new cluster waiting for
+    half a minute.
+    """
     bench = Bench()
     bench.dispatcher.refuse_open = SwarmError(ErrorCode.UNAVAILABLE, "no leader")
     async with bench.agent() as agent:
@@ -78,7 +80,7 @@ async def test_a_node_that_was_taken_out_of_raft_asks_the_other_managers_at_once
         assert bench.dispatcher.opened_at[-1] == pytest.approx(at)
 
 
-async def test_a_refusal_of_this_node_is_kept_until_it_is_registered(autojump_clock: Any) -> None:
+async def test_denial_stays_in_the_status_until_the_node_registers(autojump_clock: Any) -> None:
     bench = Bench()
     bench.dispatcher.refuse_open = SwarmError(ErrorCode.DENIED, "this node was removed")
     async with bench.agent() as agent:
@@ -107,7 +109,7 @@ async def test_a_gap_in_the_sequence_opens_one_new_session(autojump_clock: Any) 
         assert set(bench.store.tasks) == {"a", "z"}
 
 
-async def test_a_task_without_its_spec_is_a_gap(autojump_clock: Any) -> None:
+async def test_task_without_its_spec_is_treated_as_a_sequence_gap(autojump_clock: Any) -> None:
     bench = Bench()
     async with bench.agent():
         await trio.sleep(1)
@@ -119,7 +121,7 @@ async def test_a_task_without_its_spec_is_a_gap(autojump_clock: Any) -> None:
         assert set(bench.store.tasks) == {"a"}
 
 
-async def test_a_changed_machine_is_described_again(autojump_clock: Any) -> None:
+async def test_changed_node_description_is_sent_again(autojump_clock: Any) -> None:
     bench = Bench()
     async with bench.agent():
         await trio.sleep(50)
@@ -131,7 +133,7 @@ async def test_a_changed_machine_is_described_again(autojump_clock: Any) -> None
         assert len(bench.dispatcher.opened_at) == 1
 
 
-async def test_an_executor_that_does_not_answer_is_left_out_of_the_description(autojump_clock: Any) -> None:
+async def test_unresponsive_executor_is_omitted_from_the_description(autojump_clock: Any) -> None:
     class Broken(SimulatedExecutor):
         async def describe(self, base: NodeDescription) -> NodeDescription:
             raise ExecutorError("the engine does not answer")
@@ -143,7 +145,7 @@ async def test_an_executor_that_does_not_answer_is_left_out_of_the_description(a
 
 
 async def test_an_engine_that_never_answers_is_logged_once(autojump_clock: Any, caplog: Any) -> None:
-    """Every machine without Docker had a line more in its log each half a minute."""
+    """Regression test: every node without Docker logged the same line every 30 seconds."""
 
     class Absent(SimulatedExecutor):
         async def known_tasks(self) -> frozenset[TaskId]:
@@ -157,18 +159,18 @@ async def test_an_engine_that_never_answers_is_logged_once(autojump_clock: Any, 
     assert caplog.text.count("cannot list its tasks: the engine does not answer") == 1
 
 
-async def test_news_of_the_session_go_to_the_node_and_the_finder(autojump_clock: Any) -> None:
+async def test_session_changes_are_forwarded_to_the_node_and_the_finder(autojump_clock: Any) -> None:
     bench = Bench()
     managers = (ManagerAddress(NodeId("m1"), "10.0.0.1:4242"),)
     bench.dispatcher.first = (SessionChanged(Node(ME), managers, b"roots"),)
     async with bench.agent():
         await trio.sleep(1)
-        assert bench.front.news == [SessionNews(Node(ME), managers, b"roots")]
+        assert bench.front.news == [SessionUpdate(Node(ME), managers, b"roots")]
         assert bench.finder.known == managers
 
 
-async def test_leaving_removes_every_task_and_takes_no_more(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(stop_s=3)})))
+async def test_leaving_removes_every_task_and_accepts_no_new_ones(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(stop_s=3)})))
     bench.dispatcher.first = (bench.assignments(task("a"), task("b"), full=True),)
     async with bench.agent() as agent:
         await trio.sleep(1)
@@ -183,8 +185,10 @@ async def test_leaving_removes_every_task_and_takes_no_more(autojump_clock: Any)
         assert bench.dispatcher.left == ["session1"]
 
 
-async def test_a_node_that_could_not_leave_takes_tasks_again(autojump_clock: Any) -> None:
-    """Seed 47 at 3,4 and 1.5 minutes: no manager could be told, and the node was ready and deaf to every assignment."""
+async def test_node_accepts_tasks_again_after_a_failed_leave(autojump_clock: Any) -> None:
+    """Found by seed 47 at 3,4 and 1.5 minutes: no manager could be notified, and the node stayed ready but ignored
+    every assignment.
+    """
     bench = Bench()
     async with bench.agent() as agent:
         await trio.sleep(1)
@@ -197,11 +201,11 @@ async def test_a_node_that_could_not_leave_takes_tasks_again(autojump_clock: Any
 
 
 @pytest.mark.parametrize("disk", ["", "the disk is full"])
-async def test_what_was_still_being_removed_when_a_node_could_not_leave_is_not_forgotten(
-    disk: str, autojump_clock: Any
-) -> None:
-    """Its managers went on taking it for running: nobody ever told them that it had ended, and nothing took its place."""
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(stop_s=5)})))
+async def test_task_being_removed_during_a_failed_leave_is_reported_as_failed(disk: str, autojump_clock: Any) -> None:
+    """Regression test: the managers were never notified of the task's exit, so they considered it running and did not
+    replace it.
+    """
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(stop_s=5)})))
     running = evolve(task("a"), status=TaskStatus(S.RUNNING))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent() as agent:
@@ -219,8 +223,8 @@ async def test_what_was_still_being_removed_when_a_node_could_not_leave_is_not_f
         assert set(bench.store.tasks) == {"a"}
 
 
-async def test_what_is_assigned_and_removed_while_it_is_being_removed_is_gone(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(stop_s=None)})))
+async def test_task_reassigned_and_removed_again_during_its_removal_is_gone(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(stop_s=None)})))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
         await trio.sleep(1)
@@ -236,5 +240,5 @@ async def test_leaving_without_a_session_is_refused(autojump_clock: Any) -> None
     bench.dispatcher.refuse_open = SwarmError(ErrorCode.UNAVAILABLE, "no leader")
     async with bench.agent() as agent:
         await trio.sleep(1)
-        with pytest.raises(SwarmError, match="no manager can be notified now: no leader"):
+        with pytest.raises(SwarmError, match="cannot notify a manager that this node is leaving: no leader"):
             await agent.ask(LeaveSession(), timeout_s=1)

@@ -1,4 +1,4 @@
-"""Programs inside of this node's tasks."""
+"""Running exec processes in this node's tasks."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from typing import Any
 
 import trio
 
-from swarm.actors.agent.task_access import GetEntrance
-from swarm.executors.exec import Program
+from swarm.actors.agent.task_access import GetExecController
+from swarm.executors.exec import ExecSpec
 from swarm.model.ids import TaskId
 from tests.actors.agent.world import Bench, task
 
 
-async def test_programs_run_inside_of_a_task_that_must_never_run_twice(autojump_clock: Any) -> None:
+async def test_exec_works_in_an_at_most_once_task(autojump_clock: Any) -> None:
     bench = Bench()
     bench.dispatcher.first = (bench.assignments(task("a", service="ledger"), full=True),)
     async with bench.agent() as agent:
         await trio.sleep(5)
-        controller = await agent.ask(GetEntrance(TaskId("a")), timeout_s=1)
-        await (await controller.run_program(Program(("true",)))).aclose()
+        controller = await agent.ask(GetExecController(TaskId("a")), timeout_s=1)
+        await (await controller.run_program(ExecSpec(("true",)))).aclose()
     assert "entered" in bench.did("a")

@@ -1,4 +1,4 @@
-"""A worker's agent on a bench: a scripted dispatcher, a simulated machine, virtual time."""
+"""A test bench for a worker's agent, with a scripted dispatcher, a simulated machine and virtual time."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from attrs import define, field, frozen
 
 from swarm.actors.agent.agent import Agent
 from swarm.actors.agent.config import AgentConfig
-from swarm.actors.agent.messages import SessionNews
+from swarm.actors.agent.messages import SessionUpdate
 from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.model.ids import FileNumber, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
-from swarm.model.specs import ContainerSpec, FileUse, NodeDescription, Port, ProcessSpec, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, FileReference, NodeDescription, Port, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, PublishMode, TaskState
-from swarm.runtime import Actor, LocalRef, Message, Scope, Sink, StreamTurn, SwarmError, Turn, on, open_scope
+from swarm.runtime import Actor, LocalRef, Message, Scope, Sink, StreamTurn, SwarmError, Turn, handles, open_scope
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.executor import SimulatedExecutor, SimulatedMachine
@@ -33,7 +33,7 @@ from swarm.wire.messages.dispatcher import (
     NodeHeartbeat,
     NodeHeartbeatReply,
     OpenSession,
-    ReportAccepted,
+    ReportAck,
     ReportStatus,
     SessionItem,
     SessionOpened,
@@ -44,10 +44,10 @@ S = TaskState
 ME = NodeId("me")
 STOPPING = [S.SHUTDOWN, S.REMOVE]
 FILES = (
-    FileUse(FileKind.SECRET, "db-password", FileNumber(3)),
-    FileUse(FileKind.CONFIG, "site", FileNumber(1), target="site.conf"),
+    FileReference(FileKind.SECRET, "db-password", FileNumber(3)),
+    FileReference(FileKind.CONFIG, "site", FileNumber(1), target="site.conf"),
 )
-"""Of the service `database`."""
+"""The secret and the config that the service `database` uses."""
 
 
 class TrioClock:
@@ -59,7 +59,7 @@ class TrioClock:
 
 
 class Highest:
-    """Entropy without surprises: jitter is always the longest."""
+    """A deterministic entropy source that always returns the upper bound, so jitter is always at its maximum."""
 
     def bytes(self, size: int) -> bytes:
         return bytes(size)
@@ -81,11 +81,11 @@ class Send(Message):
 
 @frozen
 class Hang(Message):
-    """End the session's stream."""
+    """A message that makes the fake dispatcher close the session's stream."""
 
 
 class FakeDispatcher(Actor):
-    """Answers; the test says what it refuses and what it sends."""
+    """A scripted dispatcher. The test controls which requests it rejects and which items it sends."""
 
     def __init__(self) -> None:
         self.sink: Sink[SessionItem] | None = None
@@ -104,13 +104,13 @@ class FakeDispatcher(Actor):
         self.templates: dict[str, FileContent] = {}
         self.files_asked: list[GetFile] = []
         self.leases: list[float] = []
-        """When the node asked for them."""
+        """The times at which the node requested a lease renewal."""
 
     @property
     def session(self) -> str:
         return f"session{len(self.opened_at)}"
 
-    @on(OpenSession)
+    @handles(OpenSession)
     def open(self, request: OpenSession, turn: StreamTurn[SessionItem]) -> None:
         self.opened_at.append(trio.current_time())
         self.descriptions.append(request.description)
@@ -121,7 +121,7 @@ class FakeDispatcher(Actor):
         for item in self.first:
             turn.sink.offer(item)
 
-    @on(NodeHeartbeat)
+    @handles(NodeHeartbeat)
     def heartbeat(self, request: NodeHeartbeat, turn: Turn[NodeHeartbeatReply]) -> NodeHeartbeatReply:
         assert request.session_id == self.session
         self.heartbeats.append(trio.current_time())
@@ -129,8 +129,8 @@ class FakeDispatcher(Actor):
             raise self.refuse_heartbeat
         return NodeHeartbeatReply(4.0)
 
-    @on(ReportStatus)
-    def report(self, request: ReportStatus, turn: Turn[ReportAccepted]) -> ReportAccepted:
+    @handles(ReportStatus)
+    def report(self, request: ReportStatus, turn: Turn[ReportAck]) -> ReportAck:
         error = self.refuse_report(request)
         self.batches.append(len(request.reports))
         if error is not None:
@@ -138,14 +138,14 @@ class FakeDispatcher(Actor):
         for report in request.reports:
             self.reports.append((trio.current_time(), report.task_id, report.status.state))
             self.statuses[report.task_id] = report.status
-        return ReportAccepted()
+        return ReportAck()
 
-    @on(DescribeNode)
-    def describe(self, request: DescribeNode, turn: Turn[ReportAccepted]) -> ReportAccepted:
+    @handles(DescribeNode)
+    def describe(self, request: DescribeNode, turn: Turn[ReportAck]) -> ReportAck:
         self.descriptions.append(request.description)
-        return ReportAccepted()
+        return ReportAck()
 
-    @on(GetFile)
+    @handles(GetFile)
     def get_file(self, request: GetFile, turn: Turn[FileContent]) -> FileContent:
         assert request.session_id == self.session
         self.files_asked.append(request)
@@ -155,21 +155,21 @@ class FakeDispatcher(Actor):
             f"{request.kind} {request.name} {request.number}".encode()
         )
 
-    @on(RenewLease)
+    @handles(RenewLease)
     def renew_lease(self, request: RenewLease, turn: Turn[None]) -> None:
         assert request.session_id == self.session
         self.leases.append(trio.current_time())
 
-    @on(LeaveNode)
+    @handles(LeaveNode)
     def leave(self, request: LeaveNode, turn: Turn[None]) -> None:
         self.left.append(request.session_id)
 
-    @on(Send)
+    @handles(Send)
     def send(self, message: Send, turn: Turn[None]) -> None:
         assert self.sink is not None
         assert self.sink.offer(message.item)
 
-    @on(Hang)
+    @handles(Hang)
     def hang(self, message: Hang, turn: Turn[None]) -> None:
         assert self.sink is not None
         self.sink.close()
@@ -179,13 +179,13 @@ class FakeDispatcher(Actor):
 
 
 class Front(Actor):
-    """The actor `node`."""
+    """A stand-in for the `node` actor that records session updates."""
 
     def __init__(self) -> None:
-        self.news: list[SessionNews] = []
+        self.news: list[SessionUpdate] = []
 
-    @on(SessionNews)
-    def take(self, news: SessionNews, turn: Turn[None]) -> None:
+    @handles(SessionUpdate)
+    def take(self, news: SessionUpdate, turn: Turn[None]) -> None:
         self.news.append(news)
 
 
@@ -196,11 +196,11 @@ class Connection:
     gone: trio.Event
     node_id: NodeId = NodeId("manager1")
 
-    async def closed(self) -> str:
+    async def wait_closed(self) -> str:
         await self.gone.wait()
         return "the link is gone"
 
-    def done(self, *, good: bool, error: SwarmError | None = None) -> None:
+    def release(self, *, good: bool, error: SwarmError | None = None) -> None:
         self.goods.append(good)
 
 
@@ -219,13 +219,13 @@ class Finder:
         self.gone = trio.Event()
         return Connection(self.dispatcher, self.goods, self.gone)
 
-    def learn(self, managers: tuple[ManagerAddress, ...]) -> None:
+    def update_managers(self, managers: tuple[ManagerAddress, ...]) -> None:
         self.known = managers
 
 
 @define
 class Bench:
-    """Everything that outlives an agent."""
+    """The test fixtures and state that survive an agent restart."""
 
     machine: SimulatedMachine = field(factory=SimulatedMachine)
     store: MemoryTaskStore = field(factory=MemoryTaskStore)
@@ -243,7 +243,7 @@ class Bench:
 
     @asynccontextmanager
     async def agent(self) -> AsyncIterator[LocalRef]:
-        """One life of the agent; leaving stops it in order, and tasks go on."""
+        """Run one incarnation of the agent. Leaving the block stops it cleanly, and its tasks keep running."""
         async with open_scope("test") as outside:
             self.scope = outside
             self.dispatcher_ref = await outside.start("dispatcher", lambda: self.dispatcher)

@@ -1,4 +1,4 @@
-"""How operators' requests are answered, whatever they ask."""
+"""Behavior common to all operator requests: bug handling and author attribution."""
 
 from __future__ import annotations
 
@@ -8,42 +8,42 @@ from typing import Any, cast
 import pytest
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.control.requests import OperatorsActor, author_of
+from swarm.actors.control.requests import OperatorApiActor, format_author
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.store.view import StoreView
-from swarm.runtime import ErrorCode, StreamTurn, SwarmError, Turn, on, open_scope
+from swarm.runtime import ErrorCode, StreamTurn, SwarmError, Turn, handles, open_scope
 from swarm.runtime.ref import Caller
-from swarm.wire.local import LOCAL_SOCKET, LOCAL_SOCKET_OF
+from swarm.wire.local import LOCAL_SOCKET_DESCRIPTION, LOCAL_SOCKET_USER_PREFIX
 from swarm.wire.messages.control import GetService, ServiceProgress, ServiceView, WatchService
 
 
-async def test_a_bug_that_one_request_meets_is_its_answer_and_the_next_ones_are_served(autojump_clock: Any) -> None:
+async def test_handler_bug_is_returned_as_an_error_without_restarting_the_actor(autojump_clock: Any) -> None:
     def incident(bug: Exception, tag: str) -> SwarmError:
         return SwarmError(ErrorCode.INTERNAL, f"{type(bug).__name__} in {tag}")
 
     context = SimpleNamespace(
-        store=None, raft=None, view=lambda: None, node_id="n", clock=None, router=SimpleNamespace(incident=incident)
+        store=None, raft=None, view=lambda: None, node_id="n", clock=None, router=SimpleNamespace(report_bug=incident)
     )
 
-    class Answers(OperatorsActor):
+    class Answers(OperatorApiActor):
         lives = 0
 
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             Answers.lives += 1
 
-        @on(GetService)
+        @handles(GetService)
         def get(self, request: GetService, turn: Turn[ServiceView]) -> None:
             def answer(view: StoreView) -> ServiceView:
                 raise RecursionError
 
-            self._read(turn, True, answer)
+            self._serve_read(turn, True, answer)
 
-        @on(WatchService)
+        @handles(WatchService)
         def watch(self, request: WatchService, turn: StreamTurn[ServiceProgress]) -> None:
             async def tell() -> None:
                 raise KeyError
 
-            self._tell_in_job(turn, tell)
+            self._stream_in_job(turn, tell)
 
     async with open_scope("manager") as scope:
         ref = await scope.start("control", lambda: Answers(cast(ManagerContext, context)))
@@ -59,13 +59,13 @@ async def test_a_bug_that_one_request_meets_is_its_answer_and_the_next_ones_are_
 @pytest.mark.parametrize(
     ("caller", "author"),
     [
-        (Caller("", "local", "", LOCAL_SOCKET), "me"),
-        (Caller("n2", "local", "", LOCAL_SOCKET), "n2"),
-        (Caller("", "local", "", f"{LOCAL_SOCKET_OF}anna"), "anna@me"),
-        (Caller("n2", "local", "", f"{LOCAL_SOCKET_OF}anna"), "anna@n2"),
+        (Caller("", "local", "", LOCAL_SOCKET_DESCRIPTION), "me"),
+        (Caller("n2", "local", "", LOCAL_SOCKET_DESCRIPTION), "n2"),
+        (Caller("", "local", "", f"{LOCAL_SOCKET_USER_PREFIX}anna"), "anna@me"),
+        (Caller("n2", "local", "", f"{LOCAL_SOCKET_USER_PREFIX}anna"), "anna@n2"),
         (Caller("n2", "manager", "c", "10.0.0.2:4242"), "n2"),
         (Caller("anna", "person", "c", "10.0.0.9:50000"), "@anna"),
     ],
 )
-def test_who_asks(caller: Caller, author: str) -> None:
-    assert author_of(caller, NodeId("me")) == author
+def test_author_is_derived_from_the_caller(caller: Caller, author: str) -> None:
+    assert format_author(caller, NodeId("me")) == author

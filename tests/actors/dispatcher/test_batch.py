@@ -1,4 +1,4 @@
-"""Gathering what is to be written: whoever waits is told exactly once, and in the end the store says the newest wish."""
+"""Batching of writes: every waiter is notified exactly once, and the store ends up with the newest requested value."""
 
 from __future__ import annotations
 
@@ -6,7 +6,13 @@ from attrs import define, evolve, field
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.actors.dispatcher.batch import STATUSES_MAX, Batch, Gathered, NodeWish, fulfil
+from swarm.actors.dispatcher.batch import (
+    STATUSES_PER_PROPOSAL_MAX,
+    PendingNodeUpdate,
+    PendingWrites,
+    WriteBatch,
+    apply_node_update,
+)
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
@@ -38,8 +44,8 @@ def new_store(tasks: list[TaskId] = TASKS) -> Store:
 
 
 @define
-class Waits:
-    """Counts what each waiter was told."""
+class WaiterRecorder:
+    """A factory of waiters that records the results that each one receives."""
 
     told: list[list[SwarmError | None]] = field(factory=list)
 
@@ -64,9 +70,9 @@ STEPS = st.lists(
 
 @settings(max_examples=examples(200))
 @given(STEPS)
-def test_everybody_is_told_once_and_the_newest_wish_is_stored(steps: list[tuple[str, str, object]]) -> None:
-    store, gathered, waits = new_store(), Gathered(), Waits()
-    flying: Batch | None = None
+def test_every_waiter_is_notified_once_and_the_newest_value_is_stored(steps: list[tuple[str, str, object]]) -> None:
+    store, gathered, waits = new_store(), PendingWrites(), WaiterRecorder()
+    flying: WriteBatch | None = None
     states: dict[NodeId, NodeState] = {}
     names: dict[NodeId, str] = {}
     furthest: dict[TaskId, TaskState] = {}
@@ -80,17 +86,17 @@ def test_everybody_is_told_once_and_the_newest_wish_is_stored(steps: list[tuple[
             gathered.add_status_waiter(waits.new())
             furthest[TaskId(who)] = max(furthest.get(TaskId(who), TaskState.ASSIGNED), what)
         elif verb == "state":
-            gathered.add_node(NodeId(who), NodeWish(what, waiters=[waits.new()]))
+            gathered.add_node(NodeId(who), PendingNodeUpdate(what, waiters=[waits.new()]))
             states[NodeId(who)] = what
         elif verb == "describe":
-            gathered.add_node(NodeId(who), NodeWish(description=NodeDescription(what), waiters=[waits.new()]))
+            gathered.add_node(NodeId(who), PendingNodeUpdate(description=NodeDescription(what), waiters=[waits.new()]))
             names[NodeId(who)] = what
         elif verb == "label" and (node := store.node(NodeId(who))) is not None:
             apply((Update(evolve(node, spec=NodeSpec(labels={"l": what}))),))
         elif verb == "remove":
             apply((Delete(Kind.NODE, who),))
         elif verb == "take" and flying is None:
-            flying = gathered.take(store, NOW)
+            flying = gathered.take_batch(store, NOW)
         elif verb == "commit" and flying is not None:
             gathered.settle(flying, apply(*flying.groups))
             flying = None
@@ -99,7 +105,7 @@ def test_everybody_is_told_once_and_the_newest_wish_is_stored(steps: list[tuple[
             flying = None
     lost = any(error is LOST for told in waits.told for error in told)
     for _ in range(10):
-        flying = flying or gathered.take(store, NOW)
+        flying = flying or gathered.take_batch(store, NOW)
         gathered.settle(flying, apply(*flying.groups))
         flying = None
     assert not gathered
@@ -114,64 +120,64 @@ def test_everybody_is_told_once_and_the_newest_wish_is_stored(steps: list[tuple[
             assert node.description.hostname == names.get(node_id, "")
 
 
-def test_a_lost_proposal_is_tried_again_unless_something_further_on_waits() -> None:
-    """Found by the property above: an older status that came while the newer one was in flight must not replace it."""
+def test_lost_proposal_is_retried_unless_a_later_state_is_pending() -> None:
+    """Found by the property test above: an older status that arrives while a newer one is in flight must not replace it."""
     for later, expected in ((TaskState.ACCEPTED, TaskState.RUNNING), (TaskState.FAILED, TaskState.FAILED)):
-        store, gathered = new_store(), Gathered()
+        store, gathered = new_store(), PendingWrites()
         gathered.add_status(TASKS[0], TaskStatus(TaskState.RUNNING))
-        lost = gathered.take(store, NOW)
+        lost = gathered.take_batch(store, NOW)
         gathered.add_status(TASKS[0], TaskStatus(later))
         gathered.fail(lost, LOST)
-        store.apply(gathered.take(store, NOW).groups, Version(store.version + 1))
+        store.apply(gathered.take_batch(store, NOW).groups, Version(store.version + 1))
         task = store.task(TASKS[0])
         assert task is not None and task.status.state is expected
 
 
-def test_more_than_fits_goes_into_the_next_one_and_the_answer_waits_for_all() -> None:
-    ids = [TaskId(f"m{number}") for number in range(STATUSES_MAX + 5)]
-    store, gathered, waits = new_store(ids), Gathered(), Waits()
+def test_overflow_goes_into_the_next_batch_and_the_reply_waits_for_both() -> None:
+    ids = [TaskId(f"m{number}") for number in range(STATUSES_PER_PROPOSAL_MAX + 5)]
+    store, gathered, waits = new_store(ids), PendingWrites(), WaiterRecorder()
     for id in ids:
         gathered.add_status(id, TaskStatus(TaskState.RUNNING))
     gathered.add_status_waiter(waits.new())
-    for size, told in ((STATUSES_MAX, []), (5, [None])):
-        batch = gathered.take(store, NOW)
+    for size, told in ((STATUSES_PER_PROPOSAL_MAX, []), (5, [None])):
+        batch = gathered.take_batch(store, NOW)
         assert len(batch.groups) == size
         gathered.settle(batch, store.apply(batch.groups, Version(store.version + 1))[0])
         assert waits.told == [told]
     assert not gathered
 
 
-def test_later_reports_do_not_delay_an_answer_and_a_failed_batch_does() -> None:
-    ids = [TaskId(f"m{number}") for number in range(2 * STATUSES_MAX)]
-    store, gathered, waits = new_store(ids), Gathered(), Waits()
-    for at in range(0, len(ids), STATUSES_MAX // 2):
-        for id in ids[at : at + STATUSES_MAX // 2]:
+def test_later_reports_do_not_delay_a_reply_but_a_failed_batch_does() -> None:
+    ids = [TaskId(f"m{number}") for number in range(2 * STATUSES_PER_PROPOSAL_MAX)]
+    store, gathered, waits = new_store(ids), PendingWrites(), WaiterRecorder()
+    for at in range(0, len(ids), STATUSES_PER_PROPOSAL_MAX // 2):
+        for id in ids[at : at + STATUSES_PER_PROPOSAL_MAX // 2]:
             gathered.add_status(id, TaskStatus(TaskState.RUNNING))
         gathered.add_status_waiter(waits.new())
-    batch = gathered.take(store, NOW)
+    batch = gathered.take_batch(store, NOW)
     gathered.settle(batch, store.apply(batch.groups, Version(store.version + 1))[0])
     assert waits.told == [[None], [None], [], []]
     gathered.add_status(ids[0], TaskStatus(TaskState.COMPLETE))
     gathered.add_status_waiter(waits.new())
-    gathered.fail(gathered.take(store, NOW), LOST)
+    gathered.fail(gathered.take_batch(store, NOW), LOST)
     assert waits.told == [[None], [None], [LOST], [LOST], []]
-    batch = gathered.take(store, NOW)
+    batch = gathered.take_batch(store, NOW)
     gathered.settle(batch, store.apply(batch.groups, Version(store.version + 1))[0])
     assert not waits.told[4], "one status is left, and it may be the one"
-    batch = gathered.take(store, NOW)
+    batch = gathered.take_batch(store, NOW)
     gathered.settle(batch, store.apply(batch.groups, Version(store.version + 1))[0])
     assert waits.told[4] == [None] and not gathered
 
 
-def test_what_is_so_already_is_answered_and_not_written() -> None:
-    store, gathered, waits = new_store(), Gathered(), Waits()
-    gathered.add_node(NODES[0], NodeWish(NodeState.UNKNOWN, waiters=[waits.new()]))
-    assert gathered.take(store, NOW).groups == ()
+def test_no_op_update_is_acknowledged_without_a_write() -> None:
+    store, gathered, waits = new_store(), PendingWrites(), WaiterRecorder()
+    gathered.add_node(NODES[0], PendingNodeUpdate(NodeState.UNKNOWN, waiters=[waits.new()]))
+    assert gathered.take_batch(store, NOW).groups == ()
     assert waits.told == [[None]] and not gathered
 
 
-def test_since_moves_only_with_the_state() -> None:
+def test_since_timestamp_changes_only_with_the_state() -> None:
     node = Node(NODES[0], status=NodeStatus(NodeState.READY, "", "1.2.3.4", Instant(5.0)))
-    same = fulfil(node, NodeWish(NodeState.READY, "again"), NOW)
+    same = apply_node_update(node, PendingNodeUpdate(NodeState.READY, "again"), NOW)
     assert (same.status.since, same.status.message, same.status.address) == (5.0, "again", "1.2.3.4")
-    assert fulfil(node, NodeWish(NodeState.DOWN), NOW).status.since == NOW
+    assert apply_node_update(node, PendingNodeUpdate(NodeState.DOWN), NOW).status.since == NOW

@@ -1,4 +1,4 @@
-"""The dispatcher's sessions with agents: who may register, and what ends one."""
+"""The dispatcher's sessions with agents: which nodes may register, and what ends a session."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.actors.dispatcher.world import HOST, N1, N2, NOW, ROOT, SPEC, caller,
 
 
 # --- registration --------------------------------------------------------------------------------------------------
-async def test_a_node_registers_and_is_told_everything(autojump_clock: trio.testing.MockClock) -> None:
+async def test_registered_node_receives_its_session_and_all_assignments(autojump_clock: trio.testing.MockClock) -> None:
     async with world(Create(task(1)), Create(task(2, N2)), Create(task(3, state=TaskState.FAILED))) as here:
         agent = await here.open()
         assert 4.5 <= agent.opened.heartbeat_period_s <= 5.5
@@ -41,7 +41,7 @@ async def test_a_node_registers_and_is_told_everything(autojump_clock: trio.test
         assert node.description == HOST and node.status.since == pytest.approx(NOW, abs=1)
 
 
-async def test_a_node_that_is_ready_already_finds_a_new_leader_without_a_write(
+async def test_ready_node_registers_with_a_new_leader_without_a_write(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     node = Node(NodeId("n3"), status=NodeStatus(NodeState.READY, "", "10.0.0.7", Instant(NOW)), description=HOST)
@@ -55,7 +55,7 @@ async def test_registering_again_ends_the_earlier_session(autojump_clock: trio.t
         first = await here.ready()
         second = await here.ready()
         assert first.opened.session_id != second.opened.session_id
-        assert "another session" in (await first.ended()).text
+        assert "newer session" in (await first.ended()).text
         with pytest.raises(SwarmError) as caught:
             await first.beat()
         assert caught.value.code is ErrorCode.NOT_FOUND
@@ -65,7 +65,7 @@ async def test_registering_again_ends_the_earlier_session(autojump_clock: trio.t
         assert here.state() is NodeState.READY, "the end of the first session is no lost link"
 
 
-async def test_a_fourth_quick_registration_is_refused_and_leaves_the_session(
+async def test_fourth_rapid_registration_is_refused_and_keeps_the_current_session(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with world() as here:
@@ -79,9 +79,9 @@ async def test_a_fourth_quick_registration_is_refused_and_leaves_the_session(
         await here.ready()
 
 
-async def test_who_may_not_register(autojump_clock: trio.testing.MockClock) -> None:
+async def test_unknown_and_pending_nodes_cannot_register(autojump_clock: trio.testing.MockClock) -> None:
     async with world(Create(Node(NodeId("p"), NodeSpec(membership=Membership.PENDING)))) as here:
-        with pytest.raises(SwarmError, match="join it again") as caught:
+        with pytest.raises(SwarmError, match="rejoin with a token") as caught:
             await here.open(caller("stranger"))
         assert caught.value.code is ErrorCode.NOT_FOUND
         with pytest.raises(SwarmError) as caught:
@@ -108,16 +108,16 @@ async def test_a_description_is_refreshed_without_a_new_session(autojump_clock: 
 
 
 # --- what ends a session -------------------------------------------------------------------------------------------
-async def test_a_removed_node_is_told_so(autojump_clock: trio.testing.MockClock) -> None:
+async def test_removed_node_is_notified(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         agent = await here.ready()
         await here.change(Delete(Kind.NODE, N1))
         error = await agent.ended()
-        assert error.code is ErrorCode.NOT_FOUND and "join it again" in error.text
+        assert error.code is ErrorCode.NOT_FOUND and "rejoin with a token" in error.text
         await trio.sleep(60)
 
 
-async def test_a_node_that_leaves_is_gone_for_good(autojump_clock: trio.testing.MockClock) -> None:
+async def test_leaving_node_is_removed_permanently(autojump_clock: trio.testing.MockClock) -> None:
     leaving = Node(NodeId("n3"), certificate_expires_at=Instant(NOW + 5))
     extra = (Create(leaving), Create(task(1, "n3", TaskState.RUNNING)), Create(task(2, "n3", TaskState.FAILED)))
     async with world(*extra) as here:
@@ -131,7 +131,7 @@ async def test_a_node_that_leaves_is_gone_for_good(autojump_clock: trio.testing.
         assert (await agent.ended()).code is ErrorCode.NOT_FOUND
 
 
-async def test_a_manager_cannot_just_leave(autojump_clock: trio.testing.MockClock) -> None:
+async def test_manager_must_be_demoted_before_leaving(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         agent = await here.ready()
         for node in (
@@ -144,11 +144,11 @@ async def test_a_manager_cannot_just_leave(autojump_clock: trio.testing.MockCloc
             assert caught.value.code is ErrorCode.PRECONDITION
 
 
-async def test_another_certificate_role_needs_another_session(autojump_clock: trio.testing.MockClock) -> None:
+async def test_changed_certificate_role_requires_a_new_session(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         agent = await here.ready()
         agent.who = caller(role="manager")
-        with pytest.raises(SwarmError, match="another role") as caught:
+        with pytest.raises(SwarmError, match="certificate has changed") as caught:
             await agent.beat()
         assert caught.value.code is ErrorCode.NOT_FOUND
         await agent.ended()

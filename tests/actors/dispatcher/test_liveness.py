@@ -1,4 +1,4 @@
-"""How the dispatcher tells which nodes live, and what becomes of the tasks of those that do not."""
+"""How the dispatcher tracks node liveness, and what happens to the tasks of dead nodes."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ async def test_heartbeats_write_nothing_and_keep_the_node_up(autojump_clock: tri
         assert mine == []
 
 
-async def test_silence_takes_a_node_down_and_ends_its_session(autojump_clock: trio.testing.MockClock) -> None:
+async def test_missed_heartbeats_mark_the_node_down_and_end_its_session(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         agent = await here.ready()
         await trio.sleep(13)
         assert here.state() is NodeState.READY
         await trio.sleep(4)
         assert here.state() is NodeState.DOWN
-        assert "not heard from for" in here.node().status.message
+        assert "no heartbeat for" in here.node().status.message
         assert "has ended" in (await agent.ended()).text
         await here.ready()
         assert here.state() is NodeState.READY
 
 
-async def test_a_lost_link_shows_at_once_and_becomes_down_after_the_grace(
+async def test_lost_link_marks_the_node_disconnected_then_down_after_the_grace_period(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with world() as here:
@@ -53,7 +53,7 @@ async def test_a_lost_link_shows_at_once_and_becomes_down_after_the_grace(
         assert here.state() is NodeState.DOWN
 
 
-async def test_a_daemon_that_ended_has_time_to_return_however_short_the_period_is(
+async def test_stopped_daemon_keeps_its_grace_period_with_a_short_heartbeat_period(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     for stopping in (False, True):
@@ -67,7 +67,7 @@ async def test_a_daemon_that_ended_has_time_to_return_however_short_the_period_i
             assert here.state() is NodeState.DOWN
 
 
-async def test_a_machine_that_falls_silent_is_given_up_after_three_periods(
+async def test_silent_node_is_marked_down_after_three_heartbeat_periods(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with world(settings=ClusterSettings(heartbeat_period_s=1.0)) as here:
@@ -77,7 +77,7 @@ async def test_a_machine_that_falls_silent_is_given_up_after_three_periods(
         assert here.state() is NodeState.DOWN
 
 
-async def test_a_new_leader_is_sought_as_long_however_short_the_period_is(
+async def test_time_to_find_a_new_leader_does_not_shrink_with_the_heartbeat_period(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     ready = Node(NodeId("n3"), status=NodeStatus(NodeState.READY, since=Instant(NOW)))
@@ -90,7 +90,7 @@ async def test_a_new_leader_is_sought_as_long_however_short_the_period_is(
         assert here.state(ready.id) is NodeState.DOWN
 
 
-async def test_a_short_blip_is_over_when_the_node_is_back(autojump_clock: trio.testing.MockClock) -> None:
+async def test_node_that_reconnects_after_a_brief_outage_stays_ready(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         await here.ready()
         await here.stack.aclose()
@@ -103,7 +103,7 @@ async def test_a_short_blip_is_over_when_the_node_is_back(autojump_clock: trio.t
         assert here.state() is NodeState.READY
 
 
-async def test_a_stall_of_the_leader_itself_blames_nobody(autojump_clock: trio.testing.MockClock) -> None:
+async def test_leader_stall_does_not_mark_nodes_down(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         agent = await here.ready()
         autojump_clock.autojump_threshold = float("inf")
@@ -116,7 +116,9 @@ async def test_a_stall_of_the_leader_itself_blames_nobody(autojump_clock: trio.t
         assert here.state() is NodeState.DOWN, "but real silence is noticed as before"
 
 
-async def test_nodes_that_never_come_are_down_after_twice_the_grace(autojump_clock: trio.testing.MockClock) -> None:
+async def test_nodes_that_never_register_are_down_after_twice_the_grace_period(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     ready = Node(NodeId("n3"), status=NodeStatus(NodeState.READY, since=Instant(NOW)))
     async with world(Create(ready)) as here:
         await trio.sleep(9)
@@ -129,7 +131,7 @@ async def test_nodes_that_never_come_are_down_after_twice_the_grace(autojump_clo
         assert here.state(ready.id) is here.state(N1) is NodeState.DOWN
 
 
-async def test_a_day_after_a_node_went_down_its_tasks_are_given_up(autojump_clock: trio.testing.MockClock) -> None:
+async def test_tasks_are_orphaned_a_day_after_their_node_went_down(autojump_clock: trio.testing.MockClock) -> None:
     down = Node(NodeId("n3"), status=NodeStatus(NodeState.DOWN, since=Instant(NOW - 86000)))
     states = [TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE]
     async with world(Create(down), *(Create(task(n, "n3", state)) for n, state in enumerate(states))) as here:
@@ -142,7 +144,9 @@ async def test_a_day_after_a_node_went_down_its_tasks_are_given_up(autojump_cloc
         assert "down for a day" in here.task("t1").status.error
 
 
-async def test_a_changed_period_is_handed_out_with_the_next_heartbeat(autojump_clock: trio.testing.MockClock) -> None:
+async def test_changed_heartbeat_period_is_returned_with_the_next_heartbeat(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with world() as here:
         agent = await here.ready()
         cluster = here.store.cluster
@@ -163,7 +167,7 @@ async def test_a_changed_period_is_handed_out_with_the_next_heartbeat(autojump_c
         (8, 7, TaskState.ORPHANED),
     ],
 )
-async def test_tasks_of_a_lost_node_are_given_up_after_a_day_or_when_their_service_says(
+async def test_tasks_of_a_lost_node_are_orphaned_after_a_day_or_the_configured_delay(
     autojump_clock: trio.testing.MockClock, down_days: float, replace_after_days: float | None, state: TaskState
 ) -> None:
     day = 86400.0

@@ -1,4 +1,4 @@
-"""What agents report to the dispatcher: what is written of it, what is refused, and who is told when."""
+"""Agents' status reports to the dispatcher: which are written, which are rejected, and when they are acknowledged."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.dispatcher.permissions import TEXT_MAX
+from swarm.actors.dispatcher.permissions import STATUS_TEXT_LENGTH_MAX
 from swarm.model.changes import Create, Update
 from swarm.model.ids import NO_NODE, Instant, TaskId, Version
 from swarm.model.objects import TaskStatus
@@ -20,7 +20,7 @@ from tests.actors.dispatcher.world import N2, NOW, caller, task, world
 RUNNING = TaskStatus(TaskState.RUNNING, at=Instant(5.0), pid=7)
 
 
-async def test_a_report_is_answered_when_it_is_committed(autojump_clock: trio.testing.MockClock) -> None:
+async def test_report_is_acknowledged_after_it_is_committed(autojump_clock: trio.testing.MockClock) -> None:
     async with world(Create(task(1))) as here:
         agent = await here.ready()
         await here.store_ref.ask(HoldProposals(True), timeout_s=1)
@@ -34,7 +34,7 @@ async def test_a_report_is_answered_when_it_is_committed(autojump_clock: trio.te
         assert status.applied_at == pytest.approx(NOW, abs=5)
 
 
-async def test_all_that_arrives_while_a_proposal_is_in_flight_goes_into_the_next(
+async def test_reports_arriving_during_a_proposal_go_into_the_next_one(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with world(*(Create(task(number)) for number in range(20))) as here:
@@ -50,8 +50,8 @@ async def test_all_that_arrives_while_a_proposal_is_in_flight_goes_into_the_next
         assert all(here.task(f"t{number}").status.state is TaskState.RUNNING for number in range(20))
 
 
-async def test_while_nothing_can_be_written_nobody_is_kept_waiting(autojump_clock: trio.testing.MockClock) -> None:
-    """Agents ask again and again; all that they asked was kept for as long as a disk was full."""
+async def test_requests_fail_fast_while_writes_are_stalled(autojump_clock: trio.testing.MockClock) -> None:
+    """Regression test: agents retry repeatedly, and all of their requests stayed queued for as long as a disk was full."""
     async with world(Create(task(1)), Create(task(2))) as here:
         agent = await here.ready()
         await here.store_ref.ask(HoldProposals(True), timeout_s=1)
@@ -62,7 +62,7 @@ async def test_while_nothing_can_be_written_nobody_is_kept_waiting(autojump_cloc
                 await agent.beat()
             began = trio.current_time()
             for refused in (agent.report(("t2", RUNNING)), here.ready(caller(N2))):
-                with pytest.raises(SwarmError, match="cannot write") as caught:
+                with pytest.raises(SwarmError, match="cannot commit changes") as caught:
                     await refused
                 assert caught.value.code is ErrorCode.UNAVAILABLE
             assert trio.current_time() - began < 1
@@ -72,7 +72,7 @@ async def test_while_nothing_can_be_written_nobody_is_kept_waiting(autojump_cloc
         await here.ready(caller(N2))
 
 
-async def test_what_is_known_or_older_is_accepted_and_not_written(autojump_clock: trio.testing.MockClock) -> None:
+async def test_duplicate_or_stale_status_is_accepted_without_a_write(autojump_clock: trio.testing.MockClock) -> None:
     async with world(Create(task(1, state=TaskState.FAILED)), Create(task(2))) as here:
         agent = await here.ready()
         await agent.report(("t2", RUNNING))
@@ -83,10 +83,12 @@ async def test_what_is_known_or_older_is_accepted_and_not_written(autojump_clock
         assert here.task("t2").status.message == "healthy"
 
 
-async def test_the_end_of_a_task_that_ran_is_written_once_however_often_its_agent_tells_it(
+async def test_repeated_terminal_status_is_written_only_once(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A new session tells again what was accepted in the last one: that wrote the whole history anew, with new times."""
+    """A new session resends statuses that the previous one accepted. That used to rewrite the whole task history with
+    new timestamps.
+    """
     async with world(Create(task(1))) as here:
         agent = await here.ready()
         for status in (RUNNING, TaskStatus(TaskState.FAILED, error="exited with code 1")):
@@ -97,47 +99,56 @@ async def test_the_end_of_a_task_that_ran_is_written_once_however_often_its_agen
         assert (here.task("t1"), len(here.actor.proposals)) == (ended, written)
 
 
-async def test_a_long_text_is_cut_and_is_no_news_the_next_time(autojump_clock: trio.testing.MockClock) -> None:
-    """One error of 2 MB could not be committed, and with it none of the reports that shared its proposals."""
+async def test_long_text_is_truncated_and_not_rewritten_when_repeated(autojump_clock: trio.testing.MockClock) -> None:
+    """Regression test: one 2 MB error could not be committed, and neither could the reports that shared its proposals."""
     async with world(Create(task(1))) as here:
         agent = await here.ready()
         status = evolve(RUNNING, message="m" * 5000, error="no " * 1_000_000)
         await agent.report(("t1", status))
         written = here.task("t1").status
-        assert written.error == ("no " * 1_000_000)[: TEXT_MAX - 1] + "…" and len(written.message) == TEXT_MAX
+        assert (
+            written.error == ("no " * 1_000_000)[: STATUS_TEXT_LENGTH_MAX - 1] + "…"
+            and len(written.message) == STATUS_TEXT_LENGTH_MAX
+        )
         before = len(here.actor.proposals)
         await agent.report(("t1", status))
         assert len(here.actor.proposals) == before
 
 
-async def test_who_says_too_much_is_refused_alone(autojump_clock: trio.testing.MockClock) -> None:
+async def test_oversized_report_is_rejected_without_affecting_other_nodes(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with world(Create(task(1)), Create(task(2, N2))) as here:
         agent, other = await here.ready(), await here.ready(caller(N2))
         before = len(here.actor.proposals)
-        with pytest.raises(SwarmError, match="status of a task has 2000") as caught:
+        with pytest.raises(SwarmError, match="status of a task is too large: 2000") as caught:
             await agent.report(("t1", evolve(RUNNING, handle="x" * 2_000_000)))
         assert caught.value.code is ErrorCode.INVALID
         huge = NodeDescription(hostname="x" * 2_000_000)
-        with pytest.raises(SwarmError, match="description of a node has 2000"):
+        with pytest.raises(SwarmError, match="description of a node is too large: 2000"):
             await agent.ref.ask(DescribeNode(agent.opened.session_id, huge), timeout_s=5, caller=agent.who)
-        with pytest.raises(SwarmError, match="description of a node has 2000"):
+        with pytest.raises(SwarmError, match="description of a node is too large: 2000"):
             await here.open(description=huge)
         assert len(here.actor.proposals) == before
         await agent.beat()
         await other.report(("t2", RUNNING))
 
 
-async def test_another_nodes_task_spoils_the_whole_report(autojump_clock: trio.testing.MockClock) -> None:
+async def test_report_containing_another_nodes_task_is_rejected_entirely(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with world(Create(task(1)), Create(task(2, N2))) as here:
         agent = await here.ready()
-        with pytest.raises(SwarmError, match="not a task of this node") as caught:
+        with pytest.raises(SwarmError, match="not assigned to this node") as caught:
             await agent.report(("t1", RUNNING), ("t2", RUNNING))
         assert caught.value.code is ErrorCode.DENIED
         assert here.task("t1").status.state is TaskState.ASSIGNED
 
 
-async def test_what_nobody_gave_to_the_node_is_no_news(autojump_clock: trio.testing.MockClock) -> None:
-    """In a restored backup a task may wait that had been placed since: what it needs on its node is not set aside."""
+async def test_status_of_an_unassigned_task_is_ignored(autojump_clock: trio.testing.MockClock) -> None:
+    """After a restore, a task that was placed since the backup may be pending again, so its resources are not reserved
+    on its node.
+    """
     waiting = evolve(task(1), status=TaskStatus(TaskState.PENDING))
     async with world(Create(waiting), Create(evolve(waiting, id=TaskId("t2"), node_id=NO_NODE))) as here:
         agent = await here.ready()
@@ -146,16 +157,16 @@ async def test_what_nobody_gave_to_the_node_is_no_news(autojump_clock: trio.test
 
 
 @pytest.mark.parametrize("state", [TaskState.NEW, TaskState.ASSIGNED, TaskState.REMOVE])
-async def test_states_that_are_not_an_agents_to_report(
+async def test_agent_may_not_report_manager_owned_states(
     state: TaskState, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with world(Create(task(1))) as here:
         agent = await here.ready()
-        with pytest.raises(SwarmError, match="not a status that an agent may report"):
+        with pytest.raises(SwarmError, match="an agent may not report the task state"):
             await agent.report(("t1", TaskStatus(state)))
 
 
-async def test_a_report_whose_outcome_is_not_known_is_refused_and_still_tried(
+async def test_report_with_an_unknown_outcome_returns_an_error_and_is_retried(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with world(Create(task(1))) as here:
@@ -168,7 +179,7 @@ async def test_a_report_whose_outcome_is_not_known_is_refused_and_still_tried(
         assert here.task("t1").status.state is TaskState.RUNNING
 
 
-async def test_a_node_object_that_changed_meanwhile_is_written_again(autojump_clock: trio.testing.MockClock) -> None:
+async def test_node_update_is_retried_after_a_concurrent_change(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         await here.store_ref.ask(HoldProposals(True), timeout_s=1)
         async with trio.open_nursery() as nursery:

@@ -1,4 +1,6 @@
-"""Secrets whose content an engine plugin has: what it is asked, for whom, and what its failures look like."""
+"""Secrets whose content comes from an engine plugin: the requests that the plugin receives, and how its failures are
+reported.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +13,14 @@ import pytest
 import trio
 from attrs import define, evolve, field
 
-from swarm.actors.dispatcher.secret_drivers import ANSWER_S, dial_driver, question
-from swarm.http.exchange import Exchange, Limits, Owed
+from swarm.actors.dispatcher.secret_drivers import DRIVER_TIMEOUT_S, build_secret_request, dial_secret_driver
+from swarm.http.exchange import HttpLimits, HttpServerConnection, PendingResponses
 from swarm.http.values import HttpRequest, Response
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber, RevisionNumber
 from swarm.model.objects import ClusterFile, Revision
-from swarm.model.specs import ContainerSpec, FileUse, Port, ServiceSpec, TaskSpec
-from swarm.model.states import EndpointMode, FileKind, Protocol, PublishMode
+from swarm.model.specs import ContainerSpec, FileReference, Port, ServiceSpec, TaskSpec
+from swarm.model.states import EndpointMode, FileKind, PortProtocol, PublishMode
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import FileContent, GetFile
 from tests.actors.dispatcher.world import N1, SERVICE, Agent, World, task, world
@@ -26,9 +28,9 @@ from tests.actors.dispatcher.world import N1, SERVICE, Agent, World, task, world
 KEY = ClusterFile(FileKind.SECRET, "key", FileNumber(1), b"", {"path": "db/key"}, driver="vault")
 SPEC = ServiceSpec(
     "web",
-    TaskSpec(ContainerSpec("nginx", hostname="h"), files=(FileUse(FileKind.SECRET, "key", FileNumber(1)),)),
+    TaskSpec(ContainerSpec("nginx", hostname="h"), files=(FileReference(FileKind.SECRET, "key", FileNumber(1)),)),
     labels={"team": "a"},
-    ports=(Port(80, 8080, Protocol.UDP, PublishMode.INGRESS, "http"),),
+    ports=(Port(80, 8080, PortProtocol.UDP, PublishMode.INGRESS, "http"),),
     endpoint_mode=EndpointMode.DNSRR,
 )
 CHANGES = (
@@ -40,13 +42,13 @@ CHANGES = (
 )
 
 
-def answers(value: bytes) -> dict[str, Any]:
+def make_secret_reply(value: bytes) -> dict[str, Any]:
     return {"Value": base64.b64encode(value).decode()}
 
 
 @define
 class Plugin:
-    """A driver on the other end of a connection."""
+    """A fake secret driver plugin, served over an in-memory connection."""
 
     answer: Callable[[dict[str, Any]], object]
     status: int = 200
@@ -68,7 +70,7 @@ class Plugin:
         assert name == "vault"
         here, there = trio.testing.memory_stream_pair()
         assert self.nursery is not None
-        self.nursery.start_soon(Exchange(there, self.serve, Limits(), Owed()).run)
+        self.nursery.start_soon(HttpServerConnection(there, self.serve, HttpLimits(), PendingResponses()).run)
         return here
 
 
@@ -87,10 +89,10 @@ async def ask(plugin: Plugin, *task_ids: str) -> list[FileContent]:
     return found
 
 
-async def test_a_driver_is_asked_for_each_task_with_the_names_of_dockers_plugins(
+async def test_driver_is_called_for_each_task_with_dockers_field_names(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    plugin = Plugin(lambda asked: answers(asked["TaskID"].encode()))
+    plugin = Plugin(lambda asked: make_secret_reply(asked["TaskID"].encode()))
     assert [content.data for content in await ask(plugin, "t1", "t2", "t1")] == [b"t1", b"t2", b"t1"]
     assert plugin.asked[0] == {
         "SecretName": "key",
@@ -113,18 +115,18 @@ async def test_a_driver_is_asked_for_each_task_with_the_names_of_dockers_plugins
 @pytest.mark.parametrize(
     ("answer", "status", "text"),
     [
-        ({"Err": "sealed"}, 200, "secret driver vault says: sealed"),
-        ({"Err": "sealed" * 100}, 500, "secret driver vault says: sealed"),
-        ({}, 200, "secret driver vault has sent no secret"),
-        ({"Value": None, "Err": None}, 200, "secret driver vault has sent no secret"),
-        ({"Value": "no base64"}, 200, "secret driver vault has sent no secret"),
-        ([], 200, "secret driver vault has sent no secret"),
-        (b"not found", 404, "secret driver vault says: HTTP status 404"),
-        (answers(bytes(500 * 1024)), 200, "secret driver vault has sent a secret of 512000 bytes"),
-        (answers(bytes(4 << 20)), 200, "secret driver vault: the answer is longer than 2097152 bytes"),
+        ({"Err": "sealed"}, 200, "secret driver vault returned an error: sealed"),
+        ({"Err": "sealed" * 100}, 500, "secret driver vault returned an error: sealed"),
+        ({}, 200, "secret driver vault returned an empty value"),
+        ({"Value": None, "Err": None}, 200, "secret driver vault returned an empty value"),
+        ({"Value": "no base64"}, 200, "secret driver vault returned an empty value"),
+        ([], 200, "secret driver vault returned an empty value"),
+        (b"not found", 404, "secret driver vault returned an error: HTTP status 404"),
+        (make_secret_reply(bytes(500 * 1024)), 200, "secret driver vault returned a secret of 512000 bytes"),
+        (make_secret_reply(bytes(4 << 20)), 200, "secret driver vault: the response is longer than 2097152 bytes"),
     ],
 )
-async def test_a_driver_without_a_secret_is_told_in_its_words(
+async def test_driver_failure_is_reported_with_the_drivers_message(
     answer: object, status: int, text: str, autojump_clock: trio.testing.MockClock
 ) -> None:
     with pytest.raises(ExceptionGroup) as caught:
@@ -135,15 +137,17 @@ async def test_a_driver_without_a_secret_is_told_in_its_words(
     assert len(error.text) < 400
 
 
-async def test_a_driver_that_hangs_holds_nobody_else_up(autojump_clock: trio.testing.MockClock) -> None:
-    plugin = Plugin(lambda _: answers(b"quick"), hangs_for="t1")
+async def test_hanging_driver_call_does_not_block_other_requests(autojump_clock: trio.testing.MockClock) -> None:
+    plugin = Plugin(lambda _: make_secret_reply(b"quick"), hangs_for="t1")
     async with trio.open_nursery() as nursery:
         plugin.nursery = nursery
         async with world(*CHANGES, dial_plugin=plugin.dial) as here:
             agent = await here.ready()
 
             async def first() -> None:
-                with pytest.raises(SwarmError, match=f"secret driver vault has not answered for {ANSWER_S:g} s"):
+                with pytest.raises(
+                    SwarmError, match=f"secret driver vault did not respond within {DRIVER_TIMEOUT_S:g} s"
+                ):
                     await get(here, agent)
 
             async with trio.open_nursery() as waiting:
@@ -155,22 +159,22 @@ async def test_a_driver_that_hangs_holds_nobody_else_up(autojump_clock: trio.tes
         nursery.cancel_scope.cancel()
 
 
-async def test_a_missing_driver_is_told(autojump_clock: trio.testing.MockClock) -> None:
+async def test_missing_driver_is_reported(autojump_clock: trio.testing.MockClock) -> None:
     async with world(*CHANGES) as here:
-        with pytest.raises(SwarmError, match="has to run on every manager") as caught:
+        with pytest.raises(SwarmError, match="must run on every manager") as caught:
             await get(here, await here.ready())
         assert caught.value.code is ErrorCode.UNAVAILABLE
 
 
-async def test_a_task_that_is_gone_gets_nothing() -> None:
+async def test_secret_request_for_a_deleted_task_is_refused() -> None:
     async with world(*CHANGES) as here:
-        with pytest.raises(SwarmError, match="task t9 is gone"):
-            question(here.store, KEY, task(9).id)
+        with pytest.raises(SwarmError, match="task t9 no longer exists"):
+            build_secret_request(here.store, KEY, task(9).id)
 
 
 @define
 class Machine:
-    """A machine with these sockets of plugins, and an engine with one plugin of its own."""
+    """A fake host with the given plugin sockets, and an engine with one managed plugin."""
 
     sockets: tuple[str, ...]
     nursery: trio.Nursery
@@ -183,7 +187,7 @@ class Machine:
 
     async def dial_engine(self) -> trio.abc.Stream | None:
         here, there = trio.testing.memory_stream_pair()
-        self.nursery.start_soon(Exchange(there, self.engine, Limits(), Owed()).run)
+        self.nursery.start_soon(HttpServerConnection(there, self.engine, HttpLimits(), PendingResponses()).run)
         return here if self.has_engine else None
 
     async def engine(self, request: HttpRequest) -> Response:
@@ -207,7 +211,7 @@ async def test_plugins_are_found_where_the_engine_finds_them(
 ) -> None:
     async with trio.open_nursery() as nursery:
         machine = Machine(sockets, nursery, has_engine)
-        found = await dial_driver(machine, name)
+        found = await dial_secret_driver(machine, name)
         assert (found is not None) == (dialed is not None)
         assert dialed is None or machine.dialed == dialed
         nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Which secrets and configs the dispatcher hands to a node: those of its own live tasks, in the version that they name."""
+"""The dispatcher gives a node only the secrets and configs of its own live tasks, in the versions that they reference."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from attrs import evolve
 from swarm.model.changes import Create, Delete, Kind
 from swarm.model.ids import FileNumber, RevisionNumber, TaskId
 from swarm.model.objects import ClusterFile, Revision, Task
-from swarm.model.specs import FileUse
+from swarm.model.specs import FileReference
 from swarm.model.states import FileKind, TaskState
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import GetFile
@@ -22,21 +22,21 @@ FILES = (
     ClusterFile(SECRET, "key", NEW, b"new"),
     ClusterFile(CONFIG, "key", OLD, b"c"),
 )
-USING = evolve(SPEC, task=evolve(SPEC.task, files=(FileUse(SECRET, "key", OLD),)))
+USING = evolve(SPEC, task=evolve(SPEC.task, files=(FileReference(SECRET, "key", OLD),)))
 USER = Revision(SERVICE.id, RevisionNumber(2), USING)
 
 
-def user(number: int, node: str = "n1", state: TaskState = TaskState.ASSIGNED) -> Task:
+def make_consumer_task(number: int, node: str = "n1", state: TaskState = TaskState.ASSIGNED) -> Task:
     return evolve(task(number, node, state), revision=USER.number)
 
 
 CHANGES = (
     *map(Create, FILES),
     Create(USER),
-    Create(user(1)),
+    Create(make_consumer_task(1)),
     Create(task(2)),
-    Create(user(3, "n2")),
-    Create(user(4, state=TaskState.COMPLETE)),
+    Create(make_consumer_task(3, "n2")),
+    Create(make_consumer_task(4, state=TaskState.COMPLETE)),
 )
 
 
@@ -49,7 +49,7 @@ async def get(
     return content.data
 
 
-async def test_a_node_gets_what_its_task_names(autojump_clock: trio.testing.MockClock) -> None:
+async def test_node_gets_the_file_version_that_its_task_references(autojump_clock: trio.testing.MockClock) -> None:
     async with world(*CHANGES) as here:
         first, second = await here.ready(), await here.ready(caller(N2))
         written = len(here.actor.proposals)
@@ -60,25 +60,28 @@ async def test_a_node_gets_what_its_task_names(autojump_clock: trio.testing.Mock
 @pytest.mark.parametrize(
     ("task_id", "kind", "name", "number", "why"),
     [
-        ("t3", SECRET, "key", OLD, "task t3 is not a task of this node"),
-        ("t9", SECRET, "key", OLD, "task t9 is not a task of this node"),
-        ("t4", SECRET, "key", OLD, "task t4 is over"),
-        ("t2", SECRET, "key", OLD, "task t2 does not get version 1 of it"),
-        ("t1", SECRET, "key", NEW, "task t1 does not get version 2 of it"),
-        ("t1", CONFIG, "key", OLD, "task t1 does not get version 1 of it"),
-        ("t1", SECRET, "other", OLD, "task t1 does not get version 1 of it"),
+        ("t3", SECRET, "key", OLD, "task t3 is not assigned to this node"),
+        ("t9", SECRET, "key", OLD, "task t9 is not assigned to this node"),
+        ("t4", SECRET, "key", OLD, "task t4 has finished"),
+        ("t2", SECRET, "key", OLD, "task t2 does not use version 1"),
+        ("t1", SECRET, "key", NEW, "task t1 does not use version 2"),
+        ("t1", CONFIG, "key", OLD, "task t1 does not use version 1"),
+        ("t1", SECRET, "other", OLD, "task t1 does not use version 1"),
     ],
 )
-async def test_a_node_gets_nothing_else(
+async def test_node_is_denied_files_that_its_live_tasks_do_not_reference(
     task_id: str, kind: FileKind, name: str, number: FileNumber, why: str, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with world(*CHANGES) as here:
         with pytest.raises(SwarmError) as caught:
             await get(here, await here.ready(), task_id, kind, name, number)
-        assert (caught.value.code, caught.value.text) == (ErrorCode.DENIED, f"{kind.value} {name} is refused: {why}")
+        assert (caught.value.code, caught.value.text) == (
+            ErrorCode.DENIED,
+            f"access to {kind.value} {name} denied: {why}",
+        )
 
 
-async def test_a_version_that_was_removed_is_named(autojump_clock: trio.testing.MockClock) -> None:
+async def test_error_names_the_removed_secret_version(autojump_clock: trio.testing.MockClock) -> None:
     async with world(*CHANGES) as here:
         agent = await here.ready()
         await here.change(Delete(Kind.FILE, FILES[0].id))
@@ -93,6 +96,6 @@ async def test_only_an_open_session_gets_files(autojump_clock: trio.testing.Mock
         await here.ready()
         foreign = evolve(stale, who=caller(N2))
         for agent in (stale, foreign):
-            with pytest.raises(SwarmError, match="open another one") as caught:
+            with pytest.raises(SwarmError, match="open a new one") as caught:
                 await get(here, agent)
             assert caught.value.code is ErrorCode.NOT_FOUND

@@ -1,4 +1,4 @@
-"""What the dispatcher tells each agent of its tasks, of managers and of trust roots."""
+"""The updates that the dispatcher sends each agent about its tasks, the managers and the root certificates."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.dispatcher.batch import NODES_MAX
-from swarm.ca.roots import root_key_hash
+from swarm.actors.dispatcher.batch import NODES_PER_PROPOSAL_MAX
+from swarm.ca.roots import hash_root_key
 from swarm.model.changes import Advance, Assign, Create, Delete, Kind, Update
 from swarm.model.ids import NodeId, RaftId, TaskId, Version
 from swarm.model.objects import ManagerStatus, Node, NodeStatus, TaskStatus
 from swarm.model.specs import NodeSpec
 from swarm.model.states import NodeState, Role, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.assignments import NodeShare, ShareChange
+from swarm.plan.nodes.assignments import AssignmentTracker, AssignmentUpdate
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.doubles.local_store import HoldProposals
 from swarm.wire.messages.dispatcher import Assignments, ReportStatus, SessionChanged
 from tests.actors.dispatcher.world import HOST, N1, N2, NEW_ROOT, caller, task, world
 
 
-async def test_changes_are_sent_to_the_node_they_are_for(autojump_clock: trio.testing.MockClock) -> None:
+async def test_task_changes_are_sent_only_to_the_assigned_node(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         first, second = await here.ready(), await here.ready(caller(N2))
         await here.change(Create(evolve(task(1, ""), status=TaskStatus(TaskState.PENDING))))
@@ -47,7 +47,7 @@ async def test_changes_are_sent_to_the_node_they_are_for(autojump_clock: trio.te
         await second.nothing()
 
 
-async def test_a_slow_reader_gets_one_message_for_all_that_happened(autojump_clock: trio.testing.MockClock) -> None:
+async def test_changes_for_a_slow_reader_are_coalesced(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         agent = await here.open(window=1)
         for number in range(50):
@@ -70,7 +70,7 @@ async def test_a_slow_reader_gets_one_message_for_all_that_happened(autojump_clo
         assert here.state() is NodeState.READY
 
 
-async def test_a_watch_that_fell_behind_begins_anew_with_a_full_set(autojump_clock: trio.testing.MockClock) -> None:
+async def test_watch_overrun_resends_the_full_assignment_set(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         agent = await here.ready()
         here.actor.fail_watchers(SwarmError(ErrorCode.OVERRUN, "too slow"))
@@ -80,7 +80,7 @@ async def test_a_watch_that_fell_behind_begins_anew_with_a_full_set(autojump_clo
         assert isinstance(share, Assignments) and share.full and [each.task.id for each in share.tasks] == ["t1"]
 
 
-async def test_own_node_managers_and_roots_are_news(autojump_clock: trio.testing.MockClock) -> None:
+async def test_changes_to_own_node_managers_and_roots_are_sent(autojump_clock: trio.testing.MockClock) -> None:
     async with world() as here:
         first, second = await here.ready(), await here.ready(caller(N2))
         await here.change(Update(evolve(here.node(), spec=NodeSpec(desired_role=Role.MANAGER))))
@@ -98,13 +98,13 @@ async def test_own_node_managers_and_roots_are_news(autojump_clock: trio.testing
         for agent in (first, second):
             news = await agent.next()
             assert isinstance(news, SessionChanged)
-            assert (news.root_certificate, news.issuer) == (NEW_ROOT, root_key_hash(NEW_ROOT))
+            assert (news.root_certificate, news.issuer) == (NEW_ROOT, hash_root_key(NEW_ROOT))
         await here.change(Delete(Kind.NODE, N1))
         news = await second.next()
         assert isinstance(news, SessionChanged) and news.managers == ()
 
 
-async def test_a_crash_of_the_dispatcher_ends_sessions_and_serves_new_ones(
+async def test_dispatcher_crash_ends_sessions_and_new_ones_can_open(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with world() as here:
@@ -115,7 +115,7 @@ async def test_a_crash_of_the_dispatcher_ends_sessions_and_serves_new_ones(
         await here.ready()
 
 
-async def test_a_thousand_nodes_are_each_told_only_their_own(autojump_clock: trio.testing.MockClock) -> None:
+async def test_each_of_a_thousand_nodes_receives_only_its_own_tasks(autojump_clock: trio.testing.MockClock) -> None:
     names = [NodeId(f"m{number}") for number in range(1000)]
     async with world(*(Create(Node(name)) for name in names)) as here:
         agents = [await here.ready(caller(name)) for name in names]
@@ -126,12 +126,13 @@ async def test_a_thousand_nodes_are_each_told_only_their_own(autojump_clock: tri
         assert await agents[0].beat() >= 1000 / 80 - 0.5, "the period has grown with the cluster"
 
 
-async def test_nodes_that_return_unchanged_do_not_wait_for_the_next_tick(
+async def test_unchanged_nodes_reregister_without_waiting_for_the_next_tick(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Thousands of them registered with a new leader while it wrote something. They got their sessions one batch a tick, and
-    the last ones gave up before."""
-    names = [NodeId(f"m{number}") for number in range(3 * NODES_MAX)]
+    """Regression test: thousands of nodes registered with a new leader during a write. They got their sessions at one
+    batch per tick, and the last ones timed out.
+    """
+    names = [NodeId(f"m{number}") for number in range(3 * NODES_PER_PROPOSAL_MAX)]
     known = NodeStatus(NodeState.READY, address="10.0.0.7")
     async with world(*(Create(Node(name, status=known, description=HOST)) for name in names)) as here:
         await here.store_ref.ask(HoldProposals(True), timeout_s=1)
@@ -144,20 +145,20 @@ async def test_nodes_that_return_unchanged_do_not_wait_for_the_next_tick(
         assert trio.current_time() == began
 
 
-async def test_a_node_that_cannot_be_told_its_tasks_loses_its_session_and_the_others_keep_theirs(
+async def test_bug_in_one_nodes_assignments_ends_only_that_nodes_session(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    original = NodeShare.change
+    original = AssignmentTracker.build_incremental_update
 
-    def change(self: NodeShare, view: StoreView, task_ids: Iterable[TaskId]) -> ShareChange | None:
+    def change(self: AssignmentTracker, view: StoreView, task_ids: Iterable[TaskId]) -> AssignmentUpdate | None:
         if self.node_id == N1:
             raise RecursionError
         return original(self, view, task_ids)
 
-    monkeypatch.setattr(NodeShare, "change", change)
+    monkeypatch.setattr(AssignmentTracker, "build_incremental_update", change)
     async with world() as here:
         first, second = await here.ready(caller(N1)), await here.ready(caller(N2))
         await here.change(Create(task(1, N1)), Create(task(2, N2)))
-        assert "keeps this node from getting its tasks: RecursionError" in (await first.ended()).text
+        assert "prevents sending tasks to this node: RecursionError" in (await first.ended()).text
         assert isinstance(await second.next(), Assignments)
         await here.ready(caller(N1))

@@ -1,4 +1,4 @@
-"""A dispatcher with a store of its own, and agents that a test speaks for."""
+"""A test harness with a dispatcher, its own store, and agents that the test drives."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import trio
 from attrs import define
 
 from swarm.actors.dispatcher.dispatcher import Dispatcher
-from swarm.actors.dispatcher.secret_drivers import Dial
-from swarm.ca.certificates import KEY_RANDOM_BYTES, SERIAL_RANDOM_BYTES, create_root, new_key
+from swarm.actors.dispatcher.secret_drivers import PluginDialer
+from swarm.ca.certificates import KEY_RANDOM_BYTES, SERIAL_RANDOM_BYTES, create_root_certificate, generate_key
 from swarm.model.changes import Change, Create
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskStatus
@@ -23,7 +23,7 @@ from swarm.runtime.errors import SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Caller, Inlet
 from swarm.runtime.scope import open_scope
-from swarm.testing.doubles.local_store import LocalStoreActor, Replay
+from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor
 from swarm.wire.messages.dispatcher import (
     Assignments,
     NodeHeartbeat,
@@ -37,7 +37,8 @@ from swarm.wire.messages.dispatcher import (
 
 NOW = 1.8e9
 ROOT, NEW_ROOT = (
-    create_root(new_key(bytes([number]) * KEY_RANDOM_BYTES), bytes(SERIAL_RANDOM_BYTES), 0.0) for number in (1, 2)
+    create_root_certificate(generate_key(bytes([number]) * KEY_RANDOM_BYTES), bytes(SERIAL_RANDOM_BYTES), 0.0)
+    for number in (1, 2)
 )
 N1, N2 = NodeId("n1"), NodeId("n2")
 SPEC = ServiceSpec("web", TaskSpec(ProcessSpec(("true",))))
@@ -109,7 +110,7 @@ class World:
         return self.actor.store
 
     async def change(self, *changes: Change) -> None:
-        await self.store_ref.ask(Replay(changes), timeout_s=5)
+        await self.store_ref.ask(CommitExternalTransaction(changes), timeout_s=5)
 
     def node(self, node_id: NodeId = N1) -> Node:
         node = self.store.node(node_id)
@@ -142,7 +143,7 @@ class World:
         return Agent(self.dispatcher, inlet, who, opened)
 
     async def ready(self, who: Caller | None = None) -> Agent:
-        """A session whose first items were read."""
+        """Open a session and consume its initial items."""
         agent = await self.open(who)
         assert isinstance(await agent.next(), SessionChanged)
         assert isinstance(await agent.next(), Assignments)
@@ -151,7 +152,7 @@ class World:
 
 @asynccontextmanager
 async def world(
-    *extra: Change, settings: ClusterSettings | None = None, dial_plugin: Dial | None = None
+    *extra: Change, settings: ClusterSettings | None = None, dial_plugin: PluginDialer | None = None
 ) -> AsyncIterator[World]:
     store = Store()
     actor = LocalStoreActor(store)

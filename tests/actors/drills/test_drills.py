@@ -1,4 +1,4 @@
-"""`swarm drill` in a simulated cluster: a machine stands still, goes on by itself, and another manager has measured it."""
+"""`swarm drill` in a simulated cluster: a node freezes and resumes by itself while another manager measures the impact."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from tests.sim.scenario_helpers import change_node
 STILL_S = 40.0
 
 
-async def drill(world: World, asked: str, name: str) -> DrillReport:
-    """The whole report, as the command line gets it from the manager that it asks."""
+async def run_drill(world: World, asked: str, name: str) -> DrillReport:
+    """Run a drill through the manager `asked` and return the final report, as the CLI receives it."""
     id = await world.ask(asked, StartDrill(world.nodes[name].node_id, STILL_S), to="drills")
     while True:
         await trio.sleep(1)
@@ -33,19 +33,19 @@ async def drill(world: World, asked: str, name: str) -> DrillReport:
             return report
 
 
-async def ready(world: World) -> None:
+async def boot_cluster_with_service(world: World) -> None:
     await world.boot(managers=3, workers=2)
     await world.ask("m1", CreateService(ServiceSpec("web", TaskSpec(ProcessSpec(("web",))), mode=Replicated(10))))
     await world.converge(60)
 
 
 @pytest.mark.parametrize("kind", ["leader", "worker"])
-def test_a_machine_stands_still_and_comes_back(kind: str) -> None:
+def test_node_freezes_and_resumes(kind: str) -> None:
     async def story(world: World) -> None:
-        await ready(world)
+        await boot_cluster_with_service(world)
         assert world.leader is not None
         name = world.leader.name if kind == "leader" else "w1"
-        report = await drill(world, world.leader.name, name)  # the leader's own machine is asked in both cases
+        report = await run_drill(world, world.leader.name, name)  # in both cases the request goes to the leader
         assert report.node == name and report.stood_still_s == STILL_S and report.back_s is not None
         assert report.noticed_s is not None and report.noticed_s < STILL_S
         assert (report.leaderless_s > 0.3) is (kind == "leader"), report
@@ -56,7 +56,7 @@ def test_a_machine_stands_still_and_comes_back(kind: str) -> None:
     assert run_world(f"drill {kind}", story).violations == []
 
 
-def test_no_drill_when_something_is_missing_or_would_be() -> None:
+def test_drill_is_refused_if_quorum_is_at_risk_a_node_is_down_or_it_is_too_short() -> None:
     async def refused(world: World, name: str, seconds: float = STILL_S) -> str:
         with pytest.raises(SwarmError) as caught:
             await world.ask("m1", StartDrill(world.nodes[name].node_id, seconds, is_tried=True), to="drills")
@@ -64,8 +64,8 @@ def test_no_drill_when_something_is_missing_or_would_be() -> None:
 
     async def story(world: World) -> None:
         await world.boot(managers=2, workers=2)
-        assert "no majority" in await refused(world, "m2")
-        assert "stands still for" in await refused(world, "w1", 1.0)
+        assert "not a majority" in await refused(world, "m2")
+        assert "must last between" in await refused(world, "w1", 1.0)
         assert await world.ask("m1", StartDrill(world.nodes["w1"].node_id, STILL_S, is_tried=True), to="drills") == ""
         await world.crash("w2")
         await trio.sleep(30)

@@ -1,4 +1,4 @@
-"""A container engine for tests: an HTTP server in memory, whose answers the test chooses."""
+"""A fake container engine: an in-memory HTTP server with responses chosen by the test."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ import trio
 import trio.testing
 
 from swarm.actors.engine_api.engine import EngineBackend
-from swarm.actors.engine_api.versions import version_text
+from swarm.actors.engine_api.versions import format_api_version
 from swarm.http.routes import split_version
-from swarm.http.server import Server
+from swarm.http.server import HttpServer
 from swarm.http.values import (
-    Answer,
+    BufferedBody,
     Handler,
+    HandlerResult,
+    HttpRejection,
     HttpRequest,
-    ReadBody,
-    Refusal,
     Response,
     json_response,
-    refusal_response,
+    rejection_to_response,
 )
 
 
 class FakeEngine:
-    """Answers by target without version and query. Everything else is 404."""
+    """A fake engine that looks up its response by path, ignoring the API version and query. Unknown paths return 404."""
 
     def __init__(self, answers: dict[str, Any], version: str = "1.41") -> None:
         self.answers = answers
@@ -36,53 +36,53 @@ class FakeEngine:
         self.asked: list[str] = []
         """The method and target of each request."""
 
-    async def answer(self, request: HttpRequest) -> Answer:
+    async def answer(self, request: HttpRequest) -> HandlerResult:
         self.asked.append(f"{request.method} {request.target}")
-        found = self.answers.get(request.path, Refusal(404, f"the engine has no {request.path}"))
-        if request.version is not None and version_text(request.version) > self.version:
-            found = Refusal(400, f"client version is too new. Maximum supported API version is {self.version}")
-        if isinstance(found, Response | Refusal):
-            answer: Answer = found
+        found = self.answers.get(request.path, HttpRejection(404, f"the engine has no {request.path}"))
+        if request.version is not None and format_api_version(request.version) > self.version:
+            found = HttpRejection(400, f"client version is too new. Maximum supported API version is {self.version}")
+        if isinstance(found, Response | HttpRejection):
+            answer: HandlerResult = found
         elif callable(found):
             answer = await found(request)
         else:
             answer = json_response(found)
-        if isinstance(answer, Refusal):
-            answer = refusal_response(answer)
-        return answer.with_headers(("Api-Version", self.version)) if isinstance(answer, Response) else answer
+        if isinstance(answer, HttpRejection):
+            answer = rejection_to_response(answer)
+        return answer.copy_with_headers(("Api-Version", self.version)) if isinstance(answer, Response) else answer
 
 
 @asynccontextmanager
-async def engine_of(fake: FakeEngine) -> AsyncGenerator[EngineBackend, None]:
-    """The engine as the room sees it."""
-    server = Server(fake.answer)
+async def open_fake_engine(fake: FakeEngine) -> AsyncGenerator[EngineBackend, None]:
+    """Yield an `EngineBackend` that is connected to the fake engine."""
+    server = HttpServer(fake.answer)
     async with trio.open_nursery() as nursery:
 
         async def dial() -> trio.abc.HalfCloseableStream:
             ours, theirs = trio.testing.memory_stream_pair()
-            nursery.start_soon(server.take, theirs)
+            nursery.start_soon(server.serve_connection, theirs)
             return ours
 
         yield EngineBackend(dial)
         nursery.cancel_scope.cancel()
 
 
-def networks_of(*networks: dict[str, Any]) -> Handler:
-    """The engine's `/networks`, with its filter for labels."""
+def make_networks_handler(*networks: dict[str, Any]) -> Handler:
+    """Return a handler for the engine's `/networks` that supports the label filter."""
 
-    async def answer(request: HttpRequest) -> Answer:
-        labels = json.loads(unquote_plus(request.value("filters") or "{}")).get("label", ())
+    async def answer(request: HttpRequest) -> HandlerResult:
+        labels = json.loads(unquote_plus(request.get_query_value("filters") or "{}")).get("label", ())
         return json_response([it for it in networks if all(label in it["Labels"] for label in labels)])
 
     return answer
 
 
-async def no_engine() -> None:
-    """A `dial` that finds none."""
+async def dial_no_engine() -> None:
+    """Return None, like a `dial` function that finds no engine."""
 
 
-def jobs(nursery: trio.Nursery) -> Callable[..., trio.CancelScope]:
-    """As an actor's `job`."""
+def make_job_starter(nursery: trio.Nursery) -> Callable[..., trio.CancelScope]:
+    """Return a function that starts background jobs in the nursery, like an actor's `job` method."""
 
     def job(function: Callable[..., Any], *args: Any) -> trio.CancelScope:
         scope = trio.CancelScope()
@@ -98,20 +98,20 @@ def jobs(nursery: trio.Nursery) -> Callable[..., trio.CancelScope]:
 
 
 def request(method: str, target: str, body: bytes = b"", *headers: tuple[str, str]) -> HttpRequest:
-    """A request as the server makes it."""
+    """Build a request the way the server would parse it."""
     path, _, query = target.partition("?")
     version, path = split_version(path)
     values = {name: (value,) for name, _, value in (part.partition("=") for part in query.split("&") if part)}
-    return HttpRequest(method, target, path, values, headers, ReadBody(body), version)
+    return HttpRequest(method, target, path, values, headers, BufferedBody(body), version)
 
 
-def cluster_of(answers: dict[str, Any]) -> Handler:
-    """The cluster's part, by path."""
+def make_cluster_handler(answers: dict[str, Any]) -> Handler:
+    """Return a fake handler for the cluster's routes that looks up its response by path."""
 
-    async def answer(request: HttpRequest) -> Answer:
-        found = answers.get(request.path, Refusal(404, f"the cluster has no {request.path}"))
+    async def answer(request: HttpRequest) -> HandlerResult:
+        found = answers.get(request.path, HttpRejection(404, f"the cluster has no {request.path}"))
         if callable(found):
             return await found(request)  # type: ignore[no-any-return]  # a handler
-        return found if isinstance(found, Response | Refusal) else json_response(found)
+        return found if isinstance(found, Response | HttpRejection) else json_response(found)
 
     return answer

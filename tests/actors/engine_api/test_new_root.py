@@ -8,14 +8,14 @@ import pytest
 import trio
 
 from swarm.ca import certificates as pki
-from swarm.docker_api.cluster import SentRoot, read_root
-from swarm.docker_api.json_field import Came
+from swarm.docker_api.cluster import RequestedRootCa, parse_root_ca
+from swarm.docker_api.json_field import JsonField
 from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World
-from tests.actors.engine_api.clients import Docker, on_cluster
+from tests.actors.engine_api.clients import Docker, run_on_cluster
 
 
-def test_the_root_is_replaced_and_the_client_sees_the_end() -> None:
+def test_root_is_rotated_and_the_client_sees_the_rotation_finish() -> None:
     async def story(world: World, docker: Docker) -> None:
         before = await docker.get("/swarm")
         spec = before["Spec"] | {"CAConfig": before["Spec"]["CAConfig"] | {"ForceRotate": 1}}
@@ -29,7 +29,7 @@ def test_the_root_is_replaced_and_the_client_sees_the_end() -> None:
         await docker.post("/swarm/update", after["Spec"], version=after["Version"]["Index"])
         assert not (await docker.get("/swarm"))["RootRotationInProgress"], "sending the settings back changes nothing"
 
-    on_cluster(story, workers=1)
+    run_on_cluster(story, workers=1)
 
 
 ROOT = "a\ncertificate\n"
@@ -39,21 +39,21 @@ URL = "https://ca:1/sign"
 @pytest.mark.parametrize(
     ("sent", "wanted"),
     [
-        ({}, SentRoot()),
-        ({"ForceRotate": 3, "SigningCACert": "", "ExternalCAs": None, "NodeCertExpiry": 1}, SentRoot()),
-        ({"SigningCACert": ROOT, "SigningCAKey": "key"}, SentRoot(ROOT.encode(), b"key")),
+        ({}, RequestedRootCa()),
+        ({"ForceRotate": 3, "SigningCACert": "", "ExternalCAs": None, "NodeCertExpiry": 1}, RequestedRootCa()),
+        ({"SigningCACert": ROOT, "SigningCAKey": "key"}, RequestedRootCa(ROOT.encode(), b"key")),
         (
             {"ExternalCAs": [{"Protocol": "cfssl", "URL": URL, "CACert": ROOT}, {"URL": URL + "/2"}]},
-            SentRoot(ROOT.encode(), signers=(URL, URL + "/2")),
+            RequestedRootCa(ROOT.encode(), signers=(URL, URL + "/2")),
         ),
         (
             {"SigningCACert": ROOT, "ExternalCAs": [{"Protocol": "cfssl", "URL": URL, "CACert": ROOT}]},
-            SentRoot(ROOT.encode(), signers=(URL,)),
+            RequestedRootCa(ROOT.encode(), signers=(URL,)),
         ),
     ],
 )
-def test_what_docker_sends_is_understood(sent: dict[str, Any], wanted: SentRoot) -> None:
-    assert read_root(Came({"CAConfig": sent})) == wanted
+def test_dockers_ca_config_is_parsed(sent: dict[str, Any], wanted: RequestedRootCa) -> None:
+    assert parse_root_ca(JsonField({"CAConfig": sent})) == wanted
 
 
 @pytest.mark.parametrize(
@@ -61,16 +61,16 @@ def test_what_docker_sends_is_understood(sent: dict[str, Any], wanted: SentRoot)
     [
         ({"SigningCAKey": "secret"}, "--ca-cert"),
         ({"ExternalCAs": [{"URL": URL}]}, "--ca-cert"),
-        ({"SigningCACert": ROOT, "ExternalCAs": [{"URL": URL, "CACert": "other"}]}, "another certificate"),
+        ({"SigningCACert": ROOT, "ExternalCAs": [{"URL": URL, "CACert": "other"}]}, "differs from the new root"),
         ({"SigningCACert": ROOT, "ExternalCAs": [{"URL": URL, "Protocol": "acme"}]}, "only cfssl"),
         ({"SigningCACert": ROOT, "ExternalCAs": [{"URL": URL, "Options": {"a": "b"}}]}, "not supported"),
     ],
 )
-def test_what_cannot_be_meant_is_refused(sent: dict[str, Any], why: str) -> None:
+def test_invalid_ca_config_is_rejected(sent: dict[str, Any], why: str) -> None:
     with pytest.raises(SwarmError, match=why) as error:
-        read_root(Came({"CAConfig": sent}))
+        parse_root_ca(JsonField({"CAConfig": sent}))
     assert "secret" not in error.value.text
 
 
-def test_no_key_is_in_a_repr() -> None:
-    assert "PRIVATE" not in repr(SentRoot(key=pki.new_key(b"k" * pki.KEY_RANDOM_BYTES)))
+def test_repr_does_not_contain_the_private_key() -> None:
+    assert "PRIVATE" not in repr(RequestedRootCa(key=pki.generate_key(b"k" * pki.KEY_RANDOM_BYTES)))

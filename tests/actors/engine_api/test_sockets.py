@@ -1,4 +1,4 @@
-"""The sockets that a node opens for Docker's clients."""
+"""The sockets that a node opens for Docker clients."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from attrs import evolve
 
 from swarm.actors.context import NodeConfig
 from swarm.actors.node.lifecycle import StartCallbacks, run_node
-from swarm.actors.node.lifecycle_state import End
+from swarm.actors.node.lifecycle_state import ExitReason
 from swarm.actors.node.system_ports import SystemPorts
 from swarm.model.states import Role
 from swarm.ports.network.net import DialError
@@ -25,8 +25,8 @@ from swarm.testing.sim.ports import SimPorts
 from swarm.testing.world import World, run_world
 
 
-class WithoutGroup(SimPorts):
-    """The ports of a machine on which the socket cannot be given to a group."""
+class MissingGroupPorts(SimPorts):
+    """The ports of a host on which the socket's group does not exist."""
 
     @asynccontextmanager
     async def open_docker_socket(
@@ -38,7 +38,7 @@ class WithoutGroup(SimPorts):
             yield listener
 
 
-def test_a_group_that_was_mistyped_ends_this_start_and_no_later_one() -> None:
+def test_mistyped_group_fails_this_start_but_not_later_ones() -> None:
     async def story(world: World) -> None:
         machine = world.add("m1", Role.MANAGER).machine
         config = NodeConfig(Path("/simulated/m1"), listen="m1:4242", hostname="m1")
@@ -47,9 +47,11 @@ def test_a_group_that_was_mistyped_ends_this_start_and_no_later_one() -> None:
         for right in (evolve(config, docker_socket="/run/swarm/docker.sock"), config):
             stop = trio.Event()
             with pytest.RaisesGroup(DialError, allow_unwrapped=True, flatten_subgroups=True):
-                await run_node(mistyped, WithoutGroup(machine, world.network), callbacks, stop)
-            assert await run_node(right, WithoutGroup(machine, world.network), callbacks, stop) is End.STOPPED
-        state = WithoutGroup(machine, world.network).open_state(config.state_dir)
+                await run_node(mistyped, MissingGroupPorts(machine, world.network), callbacks, stop)
+            assert (
+                await run_node(right, MissingGroupPorts(machine, world.network), callbacks, stop) is ExitReason.STOPPED
+            )
+        state = MissingGroupPorts(machine, world.network).open_state(config.state_dir)
         file = state.node()
         state.close()
         assert file is not None and (file.docker_socket, file.docker_group) == ("/run/swarm/docker.sock", "")
@@ -57,17 +59,17 @@ def test_a_group_that_was_mistyped_ends_this_start_and_no_later_one() -> None:
     assert not run_world("mistyped", story).violations
 
 
-async def test_a_directory_that_a_boot_has_emptied_is_made_again(tmp_path: Path) -> None:
+async def test_socket_directory_removed_by_a_reboot_is_recreated(tmp_path: Path) -> None:
     ports, path = SystemPorts(env={}), tmp_path / "run" / "swarm" / "docker.sock"
     async with ports.open_docker_socket(str(path), ""):
         assert path.is_socket()
     (tmp_path / "file").touch()
-    with pytest.raises(DialError, match="cannot make the directory"):
+    with pytest.raises(DialError, match="cannot create the directory"):
         async with ports.open_docker_socket(str(tmp_path / "file" / "x" / "docker.sock"), ""):
             pass
 
 
-async def test_a_group_reaches_its_socket_in_the_state_directory(tmp_path: Path) -> None:
+async def test_state_directory_is_traversable_by_the_socket_group(tmp_path: Path) -> None:
     ports, root = SystemPorts(env={}), tmp_path / "state"
 
     def mode() -> int:
@@ -88,7 +90,7 @@ async def test_a_group_reaches_its_socket_in_the_state_directory(tmp_path: Path)
 
 
 @pytest.mark.parametrize("number", [errno.EPERM, errno.EINVAL])
-async def test_a_group_that_this_user_is_not_in_is_refused_by_name(
+async def test_error_names_the_group_that_the_user_is_not_a_member_of(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     def chown(path: str, group: str) -> None:

@@ -1,4 +1,4 @@
-"""Founding and joining: what lies on disk, what is said to whom, and every failure's words."""
+"""Bootstrapping and joining a cluster: the files on disk, which server sees the token, and every error message."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.identity import join as bootstrap
-from swarm.actors.identity.authority import CertificateAuthority
-from swarm.actors.identity.join import NodeSettings, certificate_problem, join, new_cluster, renew_expired
+from swarm.actors.identity.authority import CertificateAuthorityActor
+from swarm.actors.identity.join import NodeSettings, bootstrap_cluster, check_certificate_expiry, join, renew_expired
 from swarm.ca import certificates as pki
 from swarm.ca.identity import Peer, PeerRole
 from swarm.ca.roots import cross_sign
-from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token
+from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
 from swarm.model.changes import Create, Update
 from swarm.model.ids import Instant, NodeId, RaftId, Version
 from swarm.model.objects import Cluster, JoinTokens, ManagerStatus, Node, RootRotation
@@ -27,7 +27,7 @@ from swarm.runtime.local import LocalRef
 from swarm.runtime.scope import Scope, open_scope
 from swarm.testing.doubles.local_store import LocalStoreActor, RefuseProposals
 from swarm.testing.doubles.memory_files import MemoryFiles
-from tests.actors.identity.test_authority import outside
+from tests.actors.identity.test_authority import call_unreachable_external_ca
 
 NOW = 1.8e9
 ADDRESS = "10.0.0.1:4242"
@@ -61,7 +61,7 @@ class FakeLink:
 
 @define
 class FakeDialler:
-    """A network with one manager; records with which roots each connection was made."""
+    """A fake network with one manager. It records the root certificates that each connection trusted."""
 
     ca: LocalRef
     peer: Peer
@@ -102,28 +102,32 @@ class World:
 async def make_world(scope: Scope) -> World:
     clock, store = SetClock(), Store()
     founder = StateDir(MemoryFiles())
-    made = new_cluster(founder, NodeSettings(), clock=clock, entropy=ENTROPY)
-    founding = founder.founding()
+    made = bootstrap_cluster(founder, NodeSettings(), clock=clock, entropy=ENTROPY)
+    founding = founder.load_bootstrap()
     assert founding is not None
     root = founding.root_certificate
-    tokens = JoinTokens(new_token(root, b"w" * SECRET_RANDOM_BYTES), new_token(root, b"m" * SECRET_RANDOM_BYTES))
+    tokens = JoinTokens(
+        generate_token(root, b"w" * SECRET_RANDOM_BYTES), generate_token(root, b"m" * SECRET_RANDOM_BYTES)
+    )
     cluster = Cluster(made.node.cluster_id, root_certificate=root, root_key=founding.root_key, tokens=tokens)
     store.apply([(Create(cluster),)], Version(1))
     store_ref = await scope.start("store", lambda: LocalStoreActor(store))
-    ca = await scope.start("ca", lambda: CertificateAuthority(store_ref, clock, ENTROPY, outside))
-    peer = pki.peer_of(made.credentials.certificate_pem)
+    ca = await scope.start(
+        "ca", lambda: CertificateAuthorityActor(store_ref, clock, ENTROPY, call_unreachable_external_ca)
+    )
+    peer = pki.parse_peer(made.credentials.certificate_pem)
     return World(scope, store, store_ref, FakeDialler(ca, peer, root), cluster, clock)
 
 
-async def try_join(world: World, token: str, **settings: object) -> bootstrap.Made:
+async def try_join(world: World, token: str, **settings: object) -> bootstrap.NodeIdentity:
     return await join(
         world.state, ADDRESS, token, NodeSettings(**settings), dialler=world.dialler, clock=world.clock, entropy=ENTROPY
     )
 
 
-def test_a_new_cluster_is_one_manager_that_can_prove_itself() -> None:
+def test_new_cluster_has_one_manager_with_valid_credentials() -> None:
     files = MemoryFiles()
-    made = new_cluster(
+    made = bootstrap_cluster(
         StateDir(files),
         NodeSettings("h", "0.0.0.0:1", labels={"a": "b"}, new_cluster=ClusterSettings(data_path_port=7789)),
         clock=SetClock(),
@@ -134,17 +138,19 @@ def test_a_new_cluster_is_one_manager_that_can_prove_itself() -> None:
     assert again.require_credentials() == made.credentials
     peer = pki.verify_chain(made.credentials.certificate_pem, made.credentials.root_pem, NOW)
     assert (peer.role, peer.node_id, peer.cluster_id) == (PeerRole.MANAGER, made.node.node_id, made.node.cluster_id)
-    founding = again.founding()
+    founding = again.load_bootstrap()
     assert founding is not None and (founding.spec.labels, founding.settings.data_path_port) == ({"a": "b"}, 7789)
-    pki.Authority(founding.root_certificate, founding.root_key)
-    again.founded()
-    assert again.founding() is None
+    pki.CertificateAuthority(founding.root_certificate, founding.root_key)
+    again.clear_bootstrap()
+    assert again.load_bootstrap() is None
     with pytest.raises(SwarmError, match="already belongs"):
-        new_cluster(again, NodeSettings(), clock=SetClock(), entropy=ENTROPY)
+        bootstrap_cluster(again, NodeSettings(), clock=SetClock(), entropy=ENTROPY)
 
 
 @pytest.mark.parametrize("role", list(Role))
-async def test_joining_leaves_a_node_that_can_start(role: Role, autojump_clock: trio.testing.MockClock) -> None:
+async def test_join_persists_everything_the_node_needs_to_start(
+    role: Role, autojump_clock: trio.testing.MockClock
+) -> None:
     async with open_scope("m") as scope:
         world = await make_world(scope)
         token = world.cluster.tokens.manager if role is Role.MANAGER else world.cluster.tokens.worker
@@ -157,8 +163,10 @@ async def test_joining_leaves_a_node_that_can_start(role: Role, autojump_clock: 
         assert stored is not None and stored.spec.labels == {"zone": "a"} and stored.role is role
 
 
-async def test_who_joins_knows_all_managers_at_once(autojump_clock: trio.testing.MockClock) -> None:
-    """Seed 355: the manager that had let a worker in was demoted in the next moment, and the worker knew no other."""
+async def test_joining_node_learns_all_managers_immediately(autojump_clock: trio.testing.MockClock) -> None:
+    """Found by seed 355: the manager that admitted a worker was demoted right afterward, and the worker knew no other
+    manager.
+    """
     async with open_scope("test") as scope:
         world = await make_world(scope)
         for name in ("m2", "m3"):
@@ -170,14 +178,14 @@ async def test_who_joins_knows_all_managers_at_once(autojump_clock: trio.testing
         assert made.node.managers == (ADDRESS, "m2:4242", "m3:4242")
 
 
-async def test_who_joins_while_the_root_is_replaced_trusts_the_new_one_at_once(
+async def test_node_joining_during_root_rotation_trusts_the_new_root_immediately(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """The old one may be gone before its first session."""
+    """The old root may be retired before the node's first session."""
     async with open_scope("test") as scope:
         world = await make_world(scope)
-        key, serial = pki.new_key(b"n" * pki.KEY_RANDOM_BYTES), bytes(pki.SERIAL_RANDOM_BYTES)
-        new = pki.create_root(key, serial, NOW)
+        key, serial = pki.generate_key(b"n" * pki.KEY_RANDOM_BYTES), bytes(pki.SERIAL_RANDOM_BYTES)
+        new = pki.create_root_certificate(key, serial, NOW)
         link = cross_sign(new, world.cluster.root_certificate, world.cluster.root_key, serial)
         rotation = RootRotation(new, key, link, JoinTokens("", ""), Instant(NOW), 60.0)
         present = world.store.cluster
@@ -188,27 +196,29 @@ async def test_who_joins_while_the_root_is_replaced_trusts_the_new_one_at_once(
         assert pki.verify_chain(made.credentials.certificate_pem, new, NOW)
 
 
-async def test_the_token_is_only_shown_to_a_server_that_proved_itself(autojump_clock: trio.testing.MockClock) -> None:
+async def test_token_is_sent_only_to_an_authenticated_server(autojump_clock: trio.testing.MockClock) -> None:
     async with open_scope("m") as scope:
         world = await make_world(scope)
         await try_join(world, world.cluster.tokens.worker)
         assert world.dialler.dials == [b"", world.dialler.root]
 
 
-async def test_a_man_in_the_middle_with_a_root_of_his_own_never_sees_the_token(
+async def test_man_in_the_middle_with_another_root_never_sees_the_token(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_scope("m") as scope:
         world = await make_world(scope)
-        foreign = pki.create_root(pki.new_key(b"f" * 40), bytes(pki.SERIAL_RANDOM_BYTES), NOW)
+        foreign = pki.create_root_certificate(pki.generate_key(b"f" * 40), bytes(pki.SERIAL_RANDOM_BYTES), NOW)
         with pytest.raises(SwarmError, match="not for the cluster that answered") as caught:
-            await try_join(world, new_token(foreign, b"w" * SECRET_RANDOM_BYTES))
+            await try_join(world, generate_token(foreign, b"w" * SECRET_RANDOM_BYTES))
         assert caught.value.code is ErrorCode.DENIED and ADDRESS in caught.value.text
         assert world.dialler.dials == [b""]
         assert world.state.node() is None
 
 
-async def test_a_worker_of_the_cluster_that_answers_is_no_manager(autojump_clock: trio.testing.MockClock) -> None:
+async def test_join_rejects_a_server_that_is_not_a_manager_of_the_cluster(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with open_scope("m") as scope:
         world = await make_world(scope)
         for peer in (evolve(world.dialler.peer, role=PeerRole.WORKER), evolve(world.dialler.peer, cluster_id="x")):
@@ -223,7 +233,7 @@ async def test_failures_say_what_to_do_and_change_nothing(autojump_clock: trio.t
         with pytest.raises(SwarmError, match="truncated") as caught:
             await try_join(world, world.cluster.tokens.worker[:-4])
         assert caught.value.code is ErrorCode.INVALID and not world.dialler.dials
-        rotated = new_token(world.dialler.root, b"z" * SECRET_RANDOM_BYTES)
+        rotated = generate_token(world.dialler.root, b"z" * SECRET_RANDOM_BYTES)
         with pytest.raises(SwarmError, match="rotated") as caught:
             await try_join(world, rotated)
         assert caught.value.code is ErrorCode.DENIED
@@ -235,7 +245,7 @@ async def test_failures_say_what_to_do_and_change_nothing(autojump_clock: trio.t
         assert not world.store.nodes()
 
 
-async def test_a_join_waits_out_an_election_and_says_so(autojump_clock: trio.testing.MockClock) -> None:
+async def test_join_waits_for_an_election_and_reports_progress(autojump_clock: trio.testing.MockClock) -> None:
     async with open_scope("m") as scope:
         world = await make_world(scope)
         await world.store_ref.ask(RefuseProposals(SwarmError(ErrorCode.NOT_LEADER, "no leader now")), timeout_s=1)
@@ -255,18 +265,20 @@ async def test_a_join_waits_out_an_election_and_says_so(autojump_clock: trio.tes
         assert any("waiting for the cluster" in text and "no leader now" in text for text in said)
 
 
-async def test_a_join_without_a_leader_ends(autojump_clock: trio.testing.MockClock) -> None:
+async def test_join_without_a_leader_times_out(autojump_clock: trio.testing.MockClock) -> None:
     async with open_scope("m") as scope:
         world = await make_world(scope)
         await world.store_ref.ask(RefuseProposals(SwarmError(ErrorCode.UNAVAILABLE, "no quorum")), timeout_s=1)
         with pytest.raises(SwarmError, match="no quorum"):
             await try_join(world, world.cluster.tokens.worker)
-        assert trio.current_time() >= bootstrap.RETRY_FOR_S
+        assert trio.current_time() >= bootstrap.JOIN_RETRY_TIMEOUT_S
 
 
 @pytest.mark.parametrize("file", ["pki/roots.pem", "pki/node.pem", "node.json", "pki/join.json"])
-async def test_a_join_that_crashed_makes_no_second_node(file: str, autojump_clock: trio.testing.MockClock) -> None:
-    """Killed before each write that follows the answer, then called again."""
+async def test_join_retried_after_a_crash_creates_no_second_node(
+    file: str, autojump_clock: trio.testing.MockClock
+) -> None:
+    """The join crashes before each of the writes that follow the reply, and is then retried."""
 
     class Crash(Exception):
         pass
@@ -297,7 +309,7 @@ async def test_a_join_that_crashed_makes_no_second_node(file: str, autojump_cloc
         assert len(world.store.nodes()) == 1
 
 
-async def test_a_clock_that_is_wrong_is_named(autojump_clock: trio.testing.MockClock) -> None:
+async def test_join_error_points_to_a_wrong_clock(autojump_clock: trio.testing.MockClock) -> None:
     async with open_scope("m") as scope:
         world = await make_world(scope)
         behind = SetClock(NOW - 86400)
@@ -309,18 +321,18 @@ async def test_a_clock_that_is_wrong_is_named(autojump_clock: trio.testing.MockC
         assert world.state.credentials() is None
 
 
-async def test_a_machine_that_was_off_for_months_comes_back(autojump_clock: trio.testing.MockClock) -> None:
+async def test_node_offline_for_months_renews_its_expired_certificate(autojump_clock: trio.testing.MockClock) -> None:
     async with open_scope("m") as scope:
         world = await make_world(scope)
         made = await try_join(world, world.cluster.tokens.worker)
-        assert certificate_problem(made.credentials, world.clock) is None
+        assert check_certificate_expiry(made.credentials, world.clock) is None
         world.clock.at = NOW + 200 * 86400
-        assert certificate_problem(made.credentials, world.clock) is not None
+        assert check_certificate_expiry(made.credentials, world.clock) is not None
         fresh = await renew_expired(world.state, (ADDRESS,), dialler=world.dialler, clock=world.clock)
-        assert certificate_problem(fresh, world.clock) is None
+        assert check_certificate_expiry(fresh, world.clock) is None
         assert world.state.require_credentials() == fresh and fresh.key_pem == made.credentials.key_pem
         world.dialler.unreachable = True
-        with pytest.raises(SwarmError, match=r"no manager renews it.*connection refused"):
+        with pytest.raises(SwarmError, match=r"no manager could renew it.*connection refused"):
             await renew_expired(world.state, (ADDRESS,), dialler=world.dialler, clock=world.clock)
         with pytest.raises(SwarmError, match="no manager's address is known"):
             await renew_expired(world.state, (), dialler=world.dialler, clock=world.clock)

@@ -1,4 +1,4 @@
-"""Joining, renewing and a session over real TLS on loopback: the parts as they are shipped, with real certificates."""
+"""Joining, renewal and a session over real TLS on loopback, using the production components and real certificates."""
 
 from __future__ import annotations
 
@@ -11,13 +11,19 @@ import trio
 from attrs import define, evolve
 
 from swarm.actors.dispatcher.dispatcher import Dispatcher
-from swarm.actors.identity.authority import CertificateAuthority
-from swarm.actors.identity.join import Made, NodeSettings, join, new_cluster, renew_expired
+from swarm.actors.identity.authority import CertificateAuthorityActor
+from swarm.actors.identity.join import NodeIdentity, NodeSettings, bootstrap_cluster, join, renew_expired
 from swarm.actors.manager.listener import GetBoundAddress, ListenerActor
-from swarm.ca.certificates import KEY_RANDOM_BYTES, SERIAL_RANDOM_BYTES, create_root, new_key, peer_of
+from swarm.ca.certificates import (
+    KEY_RANDOM_BYTES,
+    SERIAL_RANDOM_BYTES,
+    create_root_certificate,
+    generate_key,
+    parse_peer,
+)
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
-from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token
+from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
 from swarm.model.changes import Create
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import Cluster, JoinTokens
@@ -36,7 +42,7 @@ from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import Links, open_links
 from swarm.wire.routing.router import open_router
 from swarm.wire.websocket.net import WebsocketNet, open_net
-from tests.actors.identity.test_authority import outside
+from tests.actors.identity.test_authority import call_unreachable_external_ca
 
 pytestmark = pytest.mark.integration
 ENTROPY, CLOCK = SystemEntropy(), SystemClock()
@@ -44,7 +50,7 @@ ENTROPY, CLOCK = SystemEntropy(), SystemClock()
 
 @define
 class ShiftedClock:
-    """The machine's clock, moved."""
+    """The system clock, shifted by `by_s` seconds."""
 
     by_s: float = 0.0
 
@@ -76,22 +82,22 @@ class Manager:
 
 
 @asynccontextmanager
-async def manager(expiry_s: float = 90 * 86400.0) -> AsyncIterator[Manager]:
-    """A leader with a store, an authority, a dispatcher and a wire port."""
+async def open_manager(expiry_s: float = 90 * 86400.0) -> AsyncIterator[Manager]:
+    """Run a leader with a store, a certificate authority, a dispatcher and a listening port."""
     clock, state, store = ShiftedClock(), StateDir(MemoryFiles()), Store()
-    made = new_cluster(state, NodeSettings(), clock=ShiftedClock(-4 * 3600.0), entropy=ENTROPY)
-    founding = state.founding()
+    made = bootstrap_cluster(state, NodeSettings(), clock=ShiftedClock(-4 * 3600.0), entropy=ENTROPY)
+    founding = state.load_bootstrap()
     assert founding is not None
     root = founding.root_certificate
-    tokens = JoinTokens(*(new_token(root, ENTROPY.bytes(SECRET_RANDOM_BYTES)) for _ in range(2)))
+    tokens = JoinTokens(*(generate_token(root, ENTROPY.bytes(SECRET_RANDOM_BYTES)) for _ in range(2)))
     settings = ClusterSettings(certificate_expiry_s=expiry_s)
     cluster = Cluster(made.node.cluster_id, settings, root, founding.root_key, tokens)
     store.apply([(Create(cluster),)], Version(1))
     async with AsyncExitStack() as stack:
         net = await stack.enter_async_context(open_net(made.credentials))
         router = await stack.enter_async_context(open_router(ENTROPY))
-        router.me = peer_of(made.credentials.certificate_pem)
-        router.manage(lambda: True, _no_other_leader)
+        router.me = parse_peer(made.credentials.certificate_pem)
+        router.enter_manager_role(lambda: True, _no_other_leader)
         links = await stack.enter_async_context(open_links(net, router, clock=CLOCK, entropy=ENTROPY))
         scope = await stack.enter_async_context(open_scope("manager"))
         store_ref = await scope.start("store", lambda: LocalStoreActor(store))
@@ -99,7 +105,7 @@ async def manager(expiry_s: float = 90 * 86400.0) -> AsyncIterator[Manager]:
             "ca",
             await scope.start(
                 "ca",
-                lambda: CertificateAuthority(store_ref, clock, ENTROPY, outside),
+                lambda: CertificateAuthorityActor(store_ref, clock, ENTROPY, call_unreachable_external_ca),
             ),
         )
         router.register(
@@ -114,7 +120,7 @@ async def _no_other_leader() -> Link:
 
 
 @asynccontextmanager
-async def machine() -> AsyncIterator[Dialler]:
+async def open_dialer() -> AsyncIterator[Dialler]:
     async with (
         open_net() as net,
         open_router(ENTROPY) as router,
@@ -123,13 +129,13 @@ async def machine() -> AsyncIterator[Dialler]:
         yield Dialler(net, links)
 
 
-async def do_join(here: Manager, dialler: Dialler, state: StateDir, token: str) -> Made:
+async def do_join(here: Manager, dialler: Dialler, state: StateDir, token: str) -> NodeIdentity:
     return await join(state, here.address, token, NodeSettings(), dialler=dialler, clock=CLOCK, entropy=ENTROPY)
 
 
 @pytest.mark.parametrize("role", list(Role))
 async def test_a_machine_joins_and_opens_a_session(role: Role) -> None:
-    async with manager() as here, machine() as dialler:
+    async with open_manager() as here, open_dialer() as dialler:
         token = here.cluster.tokens.manager if role is Role.MANAGER else here.cluster.tokens.worker
         made = await do_join(here, dialler, StateDir(MemoryFiles()), token)
         assert made.node.role is role
@@ -154,24 +160,24 @@ async def test_a_machine_joins_and_opens_a_session(role: Role) -> None:
                 await trio.sleep(0.01)
 
 
-async def test_a_token_of_another_cluster_is_refused_before_it_is_shown() -> None:
-    other = create_root(new_key(b"o" * KEY_RANDOM_BYTES), bytes(SERIAL_RANDOM_BYTES), time.time())
-    async with manager() as here, machine() as dialler:
+async def test_token_of_another_cluster_is_rejected_before_it_is_sent() -> None:
+    other = create_root_certificate(generate_key(b"o" * KEY_RANDOM_BYTES), bytes(SERIAL_RANDOM_BYTES), time.time())
+    async with open_manager() as here, open_dialer() as dialler:
         with pytest.raises(SwarmError, match="not for the cluster that answered"):
-            await do_join(here, dialler, StateDir(MemoryFiles()), new_token(other, b"x" * SECRET_RANDOM_BYTES))
+            await do_join(here, dialler, StateDir(MemoryFiles()), generate_token(other, b"x" * SECRET_RANDOM_BYTES))
 
 
-async def test_nothing_there_says_so() -> None:
-    async with manager() as here, machine() as dialler:
+async def test_join_to_a_closed_port_reports_connection_refused() -> None:
+    async with open_manager() as here, open_dialer() as dialler:
         nobody = evolve(here, address="127.0.0.1:1")
         with pytest.raises(SwarmError, match="connection refused") as caught:
             await do_join(nobody, dialler, StateDir(MemoryFiles()), here.cluster.tokens.worker)
         assert caught.value.code is ErrorCode.UNAVAILABLE
 
 
-async def test_a_certificate_that_really_has_expired_is_renewed() -> None:
-    """Issued by an authority whose clock is three hours behind, for an hour: OpenSSL takes it for expired."""
-    async with manager(expiry_s=3600.0) as here, machine() as dialler:
+async def test_certificate_expired_in_real_time_is_renewed() -> None:
+    """A CA whose clock is three hours behind issues a one-hour certificate, so OpenSSL considers it expired."""
+    async with open_manager(expiry_s=3600.0) as here, open_dialer() as dialler:
         here.clock.by_s = -3 * 3600.0
         state = StateDir(MemoryFiles())
         behind = ShiftedClock(-3 * 3600.0)
@@ -180,9 +186,9 @@ async def test_a_certificate_that_really_has_expired_is_renewed() -> None:
             entropy=ENTROPY,
         )  # fmt: skip
         here.clock.by_s = 0.0
-        assert peer_of(made.credentials.certificate_pem).expires_at < time.time()
+        assert parse_peer(made.credentials.certificate_pem).expires_at < time.time()
         fresh = await renew_expired(state, (here.address,), dialler=dialler, clock=CLOCK)
-        peer = peer_of(fresh.certificate_pem)
+        peer = parse_peer(fresh.certificate_pem)
         assert peer.node_id == made.node.node_id and peer.role is PeerRole.WORKER and peer.expires_at > time.time()
         dialler.net.set_credentials(fresh)
         link = await dialler.links.dial(here.address, timeout_s=60)

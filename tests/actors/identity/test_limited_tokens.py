@@ -1,4 +1,4 @@
-"""Joins with limited tokens: how many machines they admit, also at once and when answers are lost."""
+"""Joining with limited tokens: how many nodes they admit, including concurrent joins and lost replies."""
 
 from __future__ import annotations
 
@@ -6,56 +6,56 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token, parse_token, secret_digest
+from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token, hash_token_secret, parse_token
 from swarm.model.ids import Instant
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.states import Role
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.doubles.local_store import HoldProposals
-from tests.actors.identity.test_authority import CLUSTER, NOW, ROOT, Place, joining, place
+from tests.actors.identity.test_authority import CLUSTER, NOW, ROOT, AuthorityHarness, make_join_request, open_authority
 
-ONCE = new_token(ROOT, b"1" * SECRET_RANDOM_BYTES)
-
-
-def entry(uses: int | None = 1, role: Role = Role.WORKER) -> LimitedToken:
-    return LimitedToken("t", role, secret_digest(parse_token(ONCE)), Instant(NOW + 60), uses)
+ONCE = generate_token(ROOT, b"1" * SECRET_RANDOM_BYTES)
 
 
-def uses_left(here: Place) -> list[int | None]:
+def make_limited_token(uses: int | None = 1, role: Role = Role.WORKER) -> LimitedToken:
+    return LimitedToken("t", role, hash_token_secret(parse_token(ONCE)), Instant(NOW + 60), uses)
+
+
+def uses_left(here: AuthorityHarness) -> list[int | None]:
     assert here.store.cluster is not None
     return [token.uses_left for token in here.store.cluster.limited_tokens]
 
 
-async def test_each_machine_takes_a_use_and_the_last_one_removes_the_token(
+async def test_each_join_consumes_a_use_and_the_last_removes_the_token(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async with place(evolve(CLUSTER, limited_tokens=(entry(2, Role.MANAGER),))) as here:
-        issued = await here.ca.ask(joining(ONCE, number=5), timeout_s=5)
+    async with open_authority(evolve(CLUSTER, limited_tokens=(make_limited_token(2, Role.MANAGER),))) as here:
+        issued = await here.ca.ask(make_join_request(ONCE, number=5), timeout_s=5)
         node = here.store.node(issued.node_id)
         assert node is not None and node.role is Role.MANAGER
         assert uses_left(here) == [1]
-        await here.ca.ask(joining(ONCE, number=6), timeout_s=5)
+        await here.ca.ask(make_join_request(ONCE, number=6), timeout_s=5)
         assert uses_left(here) == []
         with pytest.raises(SwarmError, match=r"used up.*swarm token worker") as caught:
-            await here.ca.ask(joining(ONCE, number=7), timeout_s=5)
+            await here.ca.ask(make_join_request(ONCE, number=7), timeout_s=5)
         assert caught.value.code is ErrorCode.DENIED and ONCE[-25:] not in caught.value.text
         assert len(here.store.nodes()) == 2
 
 
-async def test_a_machine_whose_answer_was_lost_needs_no_second_use(autojump_clock: trio.testing.MockClock) -> None:
-    async with place(evolve(CLUSTER, limited_tokens=(entry(),))) as here:
-        first = await here.ca.ask(joining(ONCE), timeout_s=5)
-        again = await here.ca.ask(joining(ONCE), timeout_s=5)
+async def test_join_retried_after_a_lost_reply_needs_no_second_use(autojump_clock: trio.testing.MockClock) -> None:
+    async with open_authority(evolve(CLUSTER, limited_tokens=(make_limited_token(),))) as here:
+        first = await here.ca.ask(make_join_request(ONCE), timeout_s=5)
+        again = await here.ca.ask(make_join_request(ONCE), timeout_s=5)
         assert first.node_id == again.node_id and len(here.store.nodes()) == 1
 
 
-async def test_of_two_machines_at_once_one_gets_the_last_use(autojump_clock: trio.testing.MockClock) -> None:
-    async with place(evolve(CLUSTER, limited_tokens=(entry(),))) as here:
+async def test_only_one_of_two_concurrent_joins_gets_the_last_use(autojump_clock: trio.testing.MockClock) -> None:
+    async with open_authority(evolve(CLUSTER, limited_tokens=(make_limited_token(),))) as here:
         ends: list[str] = []
 
         async def join(number: int) -> None:
             try:
-                await here.ca.ask(joining(ONCE, number=number), timeout_s=5)
+                await here.ca.ask(make_join_request(ONCE, number=number), timeout_s=5)
                 ends.append("in")
             except SwarmError as error:
                 ends.append(error.code)
@@ -70,9 +70,9 @@ async def test_of_two_machines_at_once_one_gets_the_last_use(autojump_clock: tri
         assert len(here.store.nodes()) == 1
 
 
-async def test_an_expired_token_lets_nobody_in(autojump_clock: trio.testing.MockClock) -> None:
-    async with place(evolve(CLUSTER, limited_tokens=(entry(None),))) as here:
-        await here.ca.ask(joining(ONCE, number=5), timeout_s=5)
+async def test_expired_token_is_rejected(autojump_clock: trio.testing.MockClock) -> None:
+    async with open_authority(evolve(CLUSTER, limited_tokens=(make_limited_token(None),))) as here:
+        await here.ca.ask(make_join_request(ONCE, number=5), timeout_s=5)
         here.clock.at = NOW + 60
         with pytest.raises(SwarmError, match="expired"):
-            await here.ca.ask(joining(ONCE, number=6), timeout_s=5)
+            await here.ca.ask(make_join_request(ONCE, number=6), timeout_s=5)

@@ -1,4 +1,6 @@
-"""The renewer: in time, at once on a changed role, with pauses after failures, and never something foreign."""
+"""The certificate renewer renews on schedule and immediately after a role change, backs off after failures, and never
+stores a foreign certificate.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +11,8 @@ import trio
 from attrs import define, field
 
 import swarm.actors.identity.renewer as renewer
-from swarm.actors.identity.messages import CredentialsChanged, DiskLocked, RenewNow, TrustRoots
-from swarm.actors.identity.renewer import GetRenewal, Renewer
+from swarm.actors.identity.messages import CredentialsChanged, DiskLocked, RenewCertificateNow, TrustRoots
+from swarm.actors.identity.renewer import GetRenewalStatus, Renewer
 from swarm.ca import certificates as pki
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
@@ -20,30 +22,32 @@ from swarm.model.states import Role
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.state_dir import StateDir
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.scope import Scope, open_scope
 from swarm.runtime.turn import Turn
 from swarm.testing.doubles.memory_files import MemoryFiles
-from swarm.wire.messages.ca import IssuedCertificate, RenewCertificate, RenewExpired, RetireCertificates
+from swarm.wire.messages.ca import IssuedCertificate, RenewCertificate, RenewExpiredCertificate, RetireCertificates
 
 START = 1.8e9
 DAY = 86400.0
 SERIAL = bytes(pki.SERIAL_RANDOM_BYTES)
-ROOT_KEY = pki.new_key(b"r" * pki.KEY_RANDOM_BYTES)
-ROOT = pki.create_root(ROOT_KEY, SERIAL, START)
-NEXT_KEY = pki.new_key(b"s" * pki.KEY_RANDOM_BYTES)
-NEXT_ROOT = pki.create_root(NEXT_KEY, SERIAL, START)
+ROOT_KEY = pki.generate_key(b"r" * pki.KEY_RANDOM_BYTES)
+ROOT = pki.create_root_certificate(ROOT_KEY, SERIAL, START)
+NEXT_KEY = pki.generate_key(b"s" * pki.KEY_RANDOM_BYTES)
+NEXT_ROOT = pki.create_root_certificate(NEXT_KEY, SERIAL, START)
 
 
 @pytest.fixture(autouse=True)
 def looks_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A look a minute for months of virtual time takes a minute of the real one; what is asked here is due in days."""
-    monkeypatch.setattr(renewer, "CLOCK_CHECK_S", 6 * 3600.0)
+    """Lengthen the clock check interval. One check per minute over months of virtual time takes a real minute, and the
+    renewals here are days apart.
+    """
+    monkeypatch.setattr(renewer, "CLOCK_CHECK_INTERVAL_S", 6 * 3600.0)
 
 
 class TrioClock:
-    """Wall time that goes with the virtual clock, and may jump ahead of it."""
+    """A wall clock that follows the virtual clock and can jump ahead of it."""
 
     slept_s = 0.0
 
@@ -58,25 +62,27 @@ class NodeActor(Actor):
     def __init__(self, told: list[CredentialsChanged]) -> None:
         self.told = told
 
-    @on(CredentialsChanged)
+    @handles(CredentialsChanged)
     def changed(self, message: CredentialsChanged, _turn: Turn[None]) -> None:
         self.told.append(message)
 
 
 @define
 class Authority:
-    """What managers would do; `fail` decides for each attempt."""
+    """A stand-in for the managers' CA. `fail` decides whether each attempt fails."""
 
     role: PeerRole = PeerRole.WORKER
     node_id: str = "n"
     asked: list[tuple[float, bool]] = field(factory=list)
     fail: Callable[[int], SwarmError | None] = lambda attempt: None
     retired: list[bytes] = field(factory=list)
-    """The certificates that older ones are refused for."""
+    """The certificates received in requests to retire all older ones."""
     key_of: bytes = ROOT_KEY
     root: bytes = ROOT
     life_s: float = 90 * DAY
-    """How long its certificates are valid. Where an attempt fails again and again, a day has some hundred of them."""
+    """The lifetime of issued certificates, in seconds. With persistent failures, the renewer makes a few hundred
+    attempts per day.
+    """
 
     async def __call__(self, request: object, *, anonymous: bool, timeout_s: float) -> IssuedCertificate | None:
         await trio.sleep(0.01)
@@ -87,14 +93,14 @@ class Authority:
         if isinstance(request, RetireCertificates):
             self.retired.append(request.certificate_pem)
             return None
-        assert isinstance(request, RenewCertificate | RenewExpired)
-        assert isinstance(request, RenewExpired) == anonymous
-        return IssuedCertificate(NodeId(self.node_id), leaf(request.csr_pem, self), self.root)
+        assert isinstance(request, RenewCertificate | RenewExpiredCertificate)
+        assert isinstance(request, RenewExpiredCertificate) == anonymous
+        return IssuedCertificate(NodeId(self.node_id), issue_leaf(request.csr_pem, self), self.root)
 
 
-def leaf(csr: bytes, by: Authority, role: PeerRole | None = None) -> bytes:
+def issue_leaf(csr: bytes, by: Authority, role: PeerRole | None = None) -> bytes:
     now = TrioClock().now() if trio.lowlevel.in_trio_run() else START
-    return pki.Authority(by.root, by.key_of).issue(
+    return pki.CertificateAuthority(by.root, by.key_of).issue(
         csr, node_id=by.node_id, cluster_id="c", role=role or by.role, expiry_s=by.life_s, serial=SERIAL, now=now
     )
 
@@ -108,16 +114,18 @@ class World:
 
 async def start(scope: Scope, life_s: float = 90 * DAY) -> tuple[World, object]:
     state, authority = StateDir(MemoryFiles()), Authority(life_s=life_s)
-    key = pki.new_key(b"k" * pki.KEY_RANDOM_BYTES)
+    key = pki.generate_key(b"k" * pki.KEY_RANDOM_BYTES)
     state.save_node(NodeFile(NodeId("n"), ClusterId("c"), Role.WORKER))
-    state.save_credentials(Credentials(leaf(pki.make_request(key), authority), key, ROOT))
+    state.save_credentials(Credentials(issue_leaf(pki.create_csr(key), authority), key, ROOT))
     told: list[CredentialsChanged] = []
     node = await scope.start("node", lambda: NodeActor(told))
     ref = await scope.start("renewer", lambda: Renewer(state, authority, node, TrioClock(), SystemEntropy()))
     return World(state, authority, told), ref
 
 
-async def test_it_renews_between_half_and_four_fifths_of_the_life(autojump_clock: trio.testing.MockClock) -> None:
+async def test_renewal_happens_between_50_and_80_percent_of_the_lifetime(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with open_scope("node") as scope:
         world, _ = await start(scope)
         before = world.state.require_credentials()
@@ -132,12 +140,12 @@ async def test_it_renews_between_half_and_four_fifths_of_the_life(autojump_clock
         assert len(world.authority.asked) >= 5
 
 
-async def test_a_changed_role_is_renewed_at_once_until_the_certificate_says_it(
+async def test_role_change_triggers_renewals_until_the_certificate_has_the_role(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_scope("node") as scope:
         world, ref = await start(scope)
-        await ref.tell(RenewNow(PeerRole.MANAGER))
+        await ref.tell(RenewCertificateNow(PeerRole.MANAGER))
         await trio.sleep(10)
         assert len(world.authority.asked) >= 2, "the authority still says worker: again, with pauses"
         gaps = [b - a for (a, _), (b, _) in zip(world.authority.asked, world.authority.asked[1:], strict=False)]
@@ -146,12 +154,12 @@ async def test_a_changed_role_is_renewed_at_once_until_the_certificate_says_it(
         await trio.sleep(60)
         count = len(world.authority.asked)
         assert world.told[-1].peer.role is PeerRole.MANAGER
-        await ref.tell(RenewNow(PeerRole.MANAGER))
+        await ref.tell(RenewCertificateNow(PeerRole.MANAGER))
         await trio.sleep(10 * DAY)
         assert len(world.authority.asked) == count
 
 
-async def test_failures_are_told_and_tried_again_with_growing_pauses(autojump_clock: trio.testing.MockClock) -> None:
+async def test_failed_renewals_are_retried_with_backoff(autojump_clock: trio.testing.MockClock) -> None:
     async with open_scope("node") as scope:
         world, ref = await start(scope)
         world.authority.fail = lambda attempt: (
@@ -161,18 +169,18 @@ async def test_failures_are_told_and_tried_again_with_growing_pauses(autojump_cl
         times = [at for at, _ in world.authority.asked]
         assert len(times) == 8 and times[7] - times[0] < 200
         assert times[7] - times[6] > times[1] - times[0]
-        view = await ref.ask(GetRenewal(), timeout_s=1)
+        view = await ref.ask(GetRenewalStatus(), timeout_s=1)
         assert view.failures == 0 and view.problem == ""
 
 
-async def test_an_expired_certificate_is_renewed_without_it(autojump_clock: trio.testing.MockClock) -> None:
+async def test_expired_certificate_is_renewed_over_an_anonymous_link(autojump_clock: trio.testing.MockClock) -> None:
     async with open_scope("node") as scope:
         world, ref = await start(scope, life_s=DAY)
         world.authority.fail = lambda attempt: (
             SwarmError(ErrorCode.UNAVAILABLE, "off") if trio.current_time() < 1.1 * DAY else None
         )
         await trio.sleep(1.05 * DAY)
-        assert (await ref.ask(GetRenewal(), timeout_s=1)).problem == "off"
+        assert (await ref.ask(GetRenewalStatus(), timeout_s=1)).problem == "off"
         key = world.state.require_credentials().key_pem
         await trio.sleep(0.1 * DAY)
         assert world.authority.asked[-1][1] is True
@@ -180,14 +188,14 @@ async def test_an_expired_certificate_is_renewed_without_it(autojump_clock: trio
         assert world.told[-1].peer.expires_at > TrioClock().now()
 
 
-async def test_a_machine_that_slept_past_the_end_renews_at_the_next_look(
+async def test_host_suspended_past_expiry_renews_at_the_next_clock_check(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with open_scope("node") as scope:
         world, _ = await start(scope)
         await trio.sleep(DAY)
         monkeypatch.setattr(TrioClock, "slept_s", 100 * DAY)
-        await trio.sleep(renewer.CLOCK_CHECK_S + 1)
+        await trio.sleep(renewer.CLOCK_CHECK_INTERVAL_S + 1)
         assert [anonymous for _, anonymous in world.authority.asked] == [True]
         assert world.told[-1].peer.expires_at > TrioClock().now()
 
@@ -195,11 +203,11 @@ async def test_a_machine_that_slept_past_the_end_renews_at_the_next_look(
 @pytest.mark.parametrize(
     ("spoil", "says"),
     [
-        (lambda by: setattr(by, "node_id", "other"), "names another node"),
+        (lambda by: setattr(by, "node_id", "other"), "belongs to a different node"),
         (lambda by: (setattr(by, "root", NEXT_ROOT), setattr(by, "key_of", NEXT_KEY)), "another cluster"),
     ],
 )
-async def test_a_foreign_answer_is_not_kept(
+async def test_certificate_for_another_node_or_cluster_is_discarded(
     spoil: Callable[[Authority], None], says: str, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with open_scope("node") as scope:
@@ -207,11 +215,13 @@ async def test_a_foreign_answer_is_not_kept(
         before = world.state.require_credentials()
         spoil(world.authority)
         await trio.sleep(0.81 * DAY)
-        assert says in (await ref.ask(GetRenewal(), timeout_s=1)).problem
+        assert says in (await ref.ask(GetRenewalStatus(), timeout_s=1)).problem
         assert world.state.require_credentials() == before and world.told == []
 
 
-async def test_new_roots_are_taken_only_if_they_signed_its_certificate(autojump_clock: trio.testing.MockClock) -> None:
+async def test_new_roots_are_accepted_only_if_they_verify_the_nodes_certificate(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     async with open_scope("node") as scope:
         world, ref = await start(scope)
         for roots in (NEXT_ROOT, b"junk", ROOT):
@@ -224,19 +234,19 @@ async def test_new_roots_are_taken_only_if_they_signed_its_certificate(autojump_
 
 
 def lock(state: StateDir, generation: int) -> None:
-    """Seal the disk with this lock."""
-    state.vault.follow(generation, bytes([generation]) * UNLOCK_KEY_BYTES, SystemEntropy())
-    for _ in state.vault.settle():
+    """Encrypt the state directory with the unlock key of the given generation."""
+    state.vault.apply_lock(generation, bytes([generation]) * UNLOCK_KEY_BYTES, SystemEntropy())
+    for _ in state.vault.rewrite_files():
         pass
 
 
-async def test_a_locked_disk_gets_a_new_key_and_older_certificates_are_refused(
+async def test_locking_the_disk_rotates_the_key_and_retires_older_certificates(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_scope("node") as scope:
         world, ref = await start(scope)
         world.authority.role = PeerRole.MANAGER
-        await ref.tell(RenewNow(PeerRole.MANAGER))
+        await ref.tell(RenewCertificateNow(PeerRole.MANAGER))
         await trio.sleep(60)
         for generation in (1, 2):
             before, asked = world.state.require_credentials(), len(world.authority.asked)
@@ -245,7 +255,7 @@ async def test_a_locked_disk_gets_a_new_key_and_older_certificates_are_refused(
             await trio.sleep(5)
             after = world.state.require_credentials()
             assert after.key_pem != before.key_pem
-            assert world.authority.retired == [after.certificate_pem] and not world.state.vault.wants_certificate
+            assert world.authority.retired == [after.certificate_pem] and not world.state.vault.needs_new_certificate
             assert len(world.authority.asked) == asked + 2
             world.authority.retired.clear()
             await ref.tell(DiskLocked())
@@ -253,13 +263,13 @@ async def test_a_locked_disk_gets_a_new_key_and_older_certificates_are_refused(
             assert world.state.require_credentials() == after
 
 
-async def test_older_certificates_are_refused_later_when_a_manager_cannot_do_it_yet(
+async def test_retiring_older_certificates_is_retried_until_the_managers_support_it(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_scope("node") as scope:
         world, ref = await start(scope)
         world.authority.role = PeerRole.MANAGER
-        await ref.tell(RenewNow(PeerRole.MANAGER))
+        await ref.tell(RenewCertificateNow(PeerRole.MANAGER))
         await trio.sleep(60)
         lock(world.state, 1)
         begun = len(world.authority.asked) + 1
@@ -269,7 +279,7 @@ async def test_older_certificates_are_refused_later_when_a_manager_cannot_do_it_
         await ref.tell(DiskLocked())
         await trio.sleep(DAY)
         new, tries = world.state.require_credentials(), len(world.authority.asked)
-        assert 10 < tries < 60 and world.state.vault.wants_certificate, "it asks once an hour in the end"
+        assert 10 < tries < 60 and world.state.vault.needs_new_certificate, "it asks once an hour in the end"
         world.authority.fail = lambda attempt: None
         await trio.sleep(3600)
-        assert world.authority.retired == [new.certificate_pem] and not world.state.vault.wants_certificate
+        assert world.authority.retired == [new.certificate_pem] and not world.state.vault.needs_new_certificate

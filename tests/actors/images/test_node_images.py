@@ -1,4 +1,4 @@
-"""What a node does with the answers of the managers and of the process that moves images."""
+"""How a node handles the replies of the managers and of the image transfer process."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from swarm.actors.agent.finder import Managers
+from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.context import NodeContext
 from swarm.actors.images.node_images import NodeImages
 from swarm.executors.base import TemporaryError
@@ -19,8 +19,10 @@ from swarm.wire.messages.images import ImageHolder, ImageHolders
 IMAGE = f"app:1@sha256:{'a' * 64}"
 
 
-def images(found: ImageHolders, kind: FailureKind, orders: list[transfer.FetchImage] | None = None) -> NodeImages:
-    """Those of a node whose process cannot bring any."""
+def make_node_images(
+    found: ImageHolders, kind: FailureKind, orders: list[transfer.FetchImage] | None = None
+) -> NodeImages:
+    """Return the `NodeImages` of a node whose transfer process fails every fetch."""
 
     async def ask_leader(to: str, request: object, *, timeout_s: float) -> ImageHolders:
         return found
@@ -34,7 +36,7 @@ def images(found: ImageHolders, kind: FailureKind, orders: list[transfer.FetchIm
 
     made = NodeImages(
         cast(NodeContext, SimpleNamespace()),
-        cast(Managers, SimpleNamespace(ask_leader=ask_leader)),
+        cast(ManagerPool, SimpleNamespace(ask_leader=ask_leader)),
         cast(TransferService, SimpleNamespace(ask=ask)),
         lambda: None,
     )
@@ -42,28 +44,28 @@ def images(found: ImageHolders, kind: FailureKind, orders: list[transfer.FetchIm
     return made
 
 
-async def test_an_image_that_was_just_deleted_on_its_only_node_is_nowhere() -> None:
-    """The managers still list it there. The registry may have it."""
-    assert await images(ImageHolders((), "10.0.0.1", True), FailureKind.UNREACHABLE).bring(IMAGE) is None
+async def test_image_just_deleted_from_its_only_node_counts_as_absent() -> None:
+    """The managers still list the image on that node, but the registry may have it."""
+    assert await make_node_images(ImageHolders((), "10.0.0.1", True), FailureKind.UNREACHABLE).bring(IMAGE) is None
 
 
 @pytest.mark.parametrize(
     ("kind", "text"),
     [
         (FailureKind.UNREACHABLE, "10.0.0.2|node2"),
-        (FailureKind.NO_SPACE, "no room"),
+        (FailureKind.NO_SPACE, "not enough disk space"),
         (FailureKind.TEMPORARY, "waiting for image"),
     ],
 )
-async def test_why_an_image_does_not_come(kind: FailureKind, text: str) -> None:
+async def test_fetch_failure_is_reported_with_its_reason(kind: FailureKind, text: str) -> None:
     holders = ImageHolders((ImageHolder("node2", "10.0.0.2:4243", True),), "10.0.0.1")
     with pytest.raises(TemporaryError, match=text):
-        await images(holders, kind).bring(IMAGE)
+        await make_node_images(holders, kind).bring(IMAGE)
 
 
 async def test_digest_under_another_name_is_recorded_under_its_offered_name() -> None:
     orders: list[transfer.FetchImage] = []
     holders = ImageHolders((ImageHolder("node2", "10.0.0.2:4243"),), "10.0.0.1", False, "blog-app:latest", False)
     with pytest.raises(TemporaryError):
-        await images(holders, FailureKind.TEMPORARY, orders).bring(IMAGE)
+        await make_node_images(holders, FailureKind.TEMPORARY, orders).bring(IMAGE)
     assert [(order.image, order.assigns_name) for order in orders] == [(f"blog-app:latest@sha256:{'a' * 64}", False)]

@@ -10,14 +10,14 @@ import trio
 import trio.testing
 
 from swarm.actors.manager import manager
-from swarm.actors.manager.handle import ManagerLife
-from swarm.actors.manager.manager import _ask_to_join, _leader_link, _Leading, _learn_address
+from swarm.actors.manager.handle import ManagerHandle
+from swarm.actors.manager.manager import _connect_to_leader, _finalize_addresses, _LeaderScopeRunner, _request_raft_join
 from swarm.actors.meters import Meters
 from swarm.actors.raft.messages import Leadership
-from swarm.actors.set_aside import SetAside
+from swarm.actors.set_aside import QuarantineRegistry
 from swarm.model.ids import ClusterId, NodeId, RaftId
 from swarm.model.states import Role
-from swarm.plan.usage import Usages
+from swarm.plan.usage import UsageTracker
 from swarm.ports.network.net import DialError
 from swarm.ports.storage.node_file import NodeFile
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -25,59 +25,66 @@ from swarm.runtime.scope import Scope, open_scope
 
 
 class Links:
-    """Notes what is dialled."""
+    """A fake link table that records the dialed addresses."""
 
     def __init__(self) -> None:
         self.dialled: list[str] = []
 
-    async def to(self, address: str, *, timeout_s: float) -> Any:
+    async def get_or_dial(self, address: str, *, timeout_s: float) -> Any:
         self.dialled.append(address)
 
 
-def life(leader: str) -> ManagerLife:
+def make_manager_life(leader: str) -> ManagerHandle:
     news = Leadership(3, RaftId(7), False, NodeId(leader), f"{leader}:4242")
-    return ManagerLife(leadership=news)
+    return ManagerHandle(leadership=news)
 
 
-class Refusing:
-    """Links to managers of which each gives its reason."""
+class RefusingLinks:
+    """A fake link table in which dialing each manager fails with its own reason."""
 
     def __init__(self, **reasons: str) -> None:
         self.reasons = reasons
 
-    async def to(self, address: str, *, timeout_s: float) -> Any:
+    async def get_or_dial(self, address: str, *, timeout_s: float) -> Any:
         raise DialError(self.reasons[address])
 
 
-async def test_what_several_managers_refuse_a_new_one_for_is_told_together() -> None:
-    """Each was told by itself: as they took turns, `swarm join` printed two lines a second for half a minute."""
+async def test_join_errors_from_several_managers_are_reported_together() -> None:
+    """Regression test: the errors were reported separately and alternated, so `swarm join` printed two lines per second
+    for half a minute.
+    """
     told: list[str] = []
-    links = Refusing(a="check --advertise", b="is down", c="check --advertise")
+    links = RefusingLinks(a="check --advertise", b="is down", c="check --advertise")
     node = SimpleNamespace(file=SimpleNamespace(managers=("a", "b", "c"), advertise="d"), links=links)
     for _ in range(2):
-        assert await _ask_to_join(cast("Any", node), ManagerLife(waiting=told.append), RaftId(0)) is None
+        assert await _request_raft_join(cast("Any", node), ManagerHandle(waiting=told.append), RaftId(0)) is None
     assert told == ["joining the managers through a: check --advertise; through b: is down"] * 2
 
 
-async def test_the_leader_is_dialled_where_it_is() -> None:
+async def test_leader_is_dialed_at_its_reported_address() -> None:
     links = Links()
-    await _leader_link(cast("Any", SimpleNamespace(node_id=NodeId("me"), links=links)), life("other"))
+    await _connect_to_leader(
+        cast("Any", SimpleNamespace(node_id=NodeId("me"), links=links)), make_manager_life("other")
+    )
     assert links.dialled == ["other:4242"]
 
 
-async def test_a_manager_that_was_elected_and_does_not_lead_yet_makes_no_link_to_itself() -> None:
+async def test_elected_manager_that_is_not_leading_yet_does_not_dial_itself() -> None:
     links = Links()
-    with pytest.raises(SwarmError, match="about to lead") as refused:
-        await _leader_link(cast("Any", SimpleNamespace(node_id=NodeId("me"), links=links)), life("me"))
+    with pytest.raises(SwarmError, match="about to become the leader") as refused:
+        await _connect_to_leader(
+            cast("Any", SimpleNamespace(node_id=NodeId("me"), links=links)), make_manager_life("me")
+        )
     assert (refused.value.code, links.dialled) == (ErrorCode.UNAVAILABLE, [])
 
 
-async def test_a_leader_that_could_not_begin_tries_again(
+async def test_leader_startup_is_retried_after_a_timeout(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """A cluster that is founded on a disk without space waits longer than its first proposal may take.
+    """A cluster that is bootstrapped on a full disk waits longer than the timeout of its first proposal.
 
-    And a process that stood still when it was elected had no answer of its own Raft member in time, which ended the daemon.
+    Also, a process that was frozen when it was elected timed out waiting for its own Raft member, which used to stop
+    the daemon.
     """
     began = trio.Event()
     tries = []
@@ -100,11 +107,15 @@ async def test_a_leader_that_could_not_begin_tries_again(
     context = cast(
         "Any",
         SimpleNamespace(
-            router=router, raft=SimpleNamespace(ask=ask), aside=SetAside(), meters=Meters(), usages=Usages()
+            router=router,
+            raft=SimpleNamespace(ask=ask),
+            aside=QuarantineRegistry(),
+            meters=Meters(),
+            usages=UsageTracker(),
         ),
     )
     async with open_scope("manager") as scope, trio.open_nursery() as nursery:
-        leading = _Leading(scope, context, ManagerLife(), 7)
+        leading = _LeaderScopeRunner(scope, context, ManagerHandle(), 7)
         nursery.start_soon(leading.run)
         with trio.fail_after(10):
             await began.wait()
@@ -121,11 +132,11 @@ async def test_a_leader_that_could_not_begin_tries_again(
         ("", "machine:40001"),
     ],
 )
-def test_a_typed_host_is_told_with_the_port_that_was_bound(typed: str, known: str) -> None:
-    """With `--advertise HOST:0` another host was told: the one that was found."""
+def test_explicit_advertise_host_is_combined_with_the_bound_port(typed: str, known: str) -> None:
+    """Regression test: with `--advertise HOST:0`, the autodetected host was advertised instead of HOST."""
     saved: list[NodeFile] = []
     file = NodeFile(NodeId("n"), ClusterId("c"), Role.MANAGER, "n", "0.0.0.0:0", typed)
-    ports = SimpleNamespace(outward_host=lambda former, others: "machine")
+    ports = SimpleNamespace(detect_advertise_host=lambda former, others: "machine")
     state = SimpleNamespace(node=lambda: file, save_node=saved.append)
-    _learn_address(cast("Any", SimpleNamespace(file=file, ports=ports, state=state)), "0.0.0.0:40001")
+    _finalize_addresses(cast("Any", SimpleNamespace(file=file, ports=ports, state=state)), "0.0.0.0:40001")
     assert [(one.listen, one.advertise, one.advertise_found) for one in saved] == [("0.0.0.0:40001", known, not typed)]

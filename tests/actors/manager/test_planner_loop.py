@@ -1,4 +1,4 @@
-"""The shell of every planner, against a store that is scripted by the test."""
+"""The control loop that runs every planner, tested against a scripted store."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ import trio.testing
 from attrs import define, field, frozen
 
 from swarm.actors.manager.planner_loop import (
-    ASIDE_FREE,
-    ASIDE_PAUSE_S,
-    FORGOTTEN_S,
+    FAILURE_HISTORY_RESET_S,
+    QUARANTINE_DELAY_S,
+    UNTHROTTLED_QUARANTINES_MAX,
     ControlLoop,
-    _Answered,
+    _ProposalFinished,
 )
-from swarm.actors.set_aside import SetAside
+from swarm.actors.set_aside import QuarantineRegistry
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
-from swarm.model.changes import Advance, GroupRefusal, GroupResult, Kind, RefusalCode
+from swarm.model.changes import Advance, Kind, RefusalCode, TransactionRefusal, TransactionResult
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, NodeId, TaskId, Version
+from swarm.model.ids import IdGenerator, Instant, NodeId, TaskId, Version
 from swarm.model.objects import Node
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.quarantine import about
+from swarm.plan.quarantine import working_on
 from swarm.runtime import (
     Actor,
     ErrorCode,
@@ -39,10 +39,10 @@ from swarm.runtime import (
     StreamTurn,
     SwarmError,
     Turn,
-    on,
+    handles,
     open_scope,
 )
-from swarm.runtime.actor import SUBSCRIBE_AGAIN_S
+from swarm.runtime.actor import RESUBSCRIBE_DELAY_S
 from swarm.runtime.step import step
 
 VIEW: Any = object()
@@ -67,7 +67,7 @@ class NoIds:
 
 @frozen
 class Touch(Message):
-    """The store commits one batch that touches these keys."""
+    """A message that makes the fake store commit one batch that touches these keys."""
 
     keys: tuple[str, ...]
 
@@ -86,45 +86,47 @@ def group(key: str) -> tuple[Advance, ...]:
 
 
 class FakeStore(Actor):
-    """Answers proposals after `latency_s` with what `answer` says."""
+    """A fake store that replies to each proposal after `latency_s` with the result of `answer`."""
 
     def __init__(self) -> None:
         self.sinks: list[Sink[Committed]] = []
         self.proposals: list[tuple[float, tuple[str, ...], int | None]] = []
-        self.answer: Callable[[ProposeChanges], tuple[GroupResult, ...]] = lambda request: (None,) * len(request.groups)
+        self.answer: Callable[[ProposeChanges], tuple[TransactionResult, ...]] = lambda request: (
+            (None,) * len(request.groups)
+        )
         self.latency_s = 0.1
         self.subscriptions = 0
 
-    @on(WatchStore)
+    @handles(WatchStore)
     def watch(self, request: WatchStore, turn: StreamTurn[Committed]) -> None:
         self.subscriptions += 1
         self.sinks = [turn.sink]
         turn.sink.offer(Committed(VIEW, (), Version(1)))
 
-    @on(Touch)
+    @handles(Touch)
     def touch(self, message: Touch, turn: Turn[None]) -> None:
         for sink in self.sinks:
             sink.offer(Committed(VIEW, tuple(event(key) for key in message.keys), Version(2)))
 
-    @on(Overrun)
+    @handles(Overrun)
     def overrun(self, message: Overrun, turn: Turn[None]) -> None:
         for sink in self.sinks:
             sink.fail(SwarmError(ErrorCode.OVERRUN, "too slow"))
 
-    @on(ProposeChanges)
-    def propose(self, request: ProposeChanges, turn: Turn[tuple[GroupResult, ...]]) -> None:
+    @handles(ProposeChanges)
+    def propose(self, request: ProposeChanges, turn: Turn[tuple[TransactionResult, ...]]) -> None:
         keys = tuple(change.task_id for group in request.groups for change in group if isinstance(change, Advance))
         self.proposals.append((trio.current_time(), keys, request.term))
         self.answer_in_job(turn, self.later, request)
 
-    async def later(self, request: ProposeChanges) -> tuple[GroupResult, ...]:
+    async def later(self, request: ProposeChanges) -> tuple[TransactionResult, ...]:
         await trio.sleep(self.latency_s)
         return self.answer(request)
 
 
 @define
 class Recorder:
-    """A planner that changes one thing for every key, and remembers how often it planned."""
+    """A planner that makes one change per key and records its calls."""
 
     name: str = "recorder"
     slice_keys: int = 3
@@ -140,7 +142,7 @@ class Recorder:
     def dirty(self, event: Event, memory: int) -> Iterable[str]:
         return (str(event.object.id),)
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: int, now: Instant, ids: Ids) -> Plan[int]:
+    def plan(self, view: StoreView, keys: Collection[str], memory: int, now: Instant, ids: IdGenerator) -> Plan[int]:
         assert view is VIEW
         self.calls.append((trio.current_time(), tuple(keys), memory))
         return Plan(
@@ -156,7 +158,7 @@ class Recorder:
 
 
 async def start(
-    scope: Scope, planner: Recorder, term: int = 7, set_aside: SetAside | None = None
+    scope: Scope, planner: Recorder, term: int = 7, set_aside: QuarantineRegistry | None = None
 ) -> tuple[FakeStore, Any]:
     store = FakeStore()
     store_ref = await scope.start("store", lambda: store)
@@ -173,11 +175,11 @@ async def test_a_new_leader_plans_every_key_in_slices(autojump_clock: Any) -> No
         await trio.sleep(1)
         assert planner.planned == [("a", "b", "c"), ("d", "e")]
         assert [memory for _, _, memory in planner.calls] == [0, 1]
-        # one proposal holds all groups of a plan, carries the term, and the next slice waits for its answer
+        # One proposal holds all transactions of a plan and carries the term. The next slice waits for its result.
         assert store.proposals == [(0.0, ("a", "b", "c"), 7), (pytest.approx(0.1), ("d", "e"), 7)]
 
 
-async def test_slices_without_changes_follow_at_once(autojump_clock: Any) -> None:
+async def test_slices_without_changes_are_planned_without_delay(autojump_clock: Any) -> None:
     planner = Recorder(first=tuple("abcdefgh"), changes=False)
     async with open_scope("s") as scope:
         await start(scope, planner)
@@ -186,7 +188,7 @@ async def test_slices_without_changes_follow_at_once(autojump_clock: Any) -> Non
         assert trio.current_time() == 0
 
 
-async def test_a_single_change_is_planned_at_once_and_a_burst_is_gathered(autojump_clock: Any) -> None:
+async def test_single_change_is_planned_immediately_and_a_burst_is_batched(autojump_clock: Any) -> None:
     planner = Recorder(slice_keys=10)
     async with open_scope("s") as scope:
         _, ref = await start(scope, planner)
@@ -200,9 +202,9 @@ async def test_a_single_change_is_planned_at_once_and_a_burst_is_gathered(autoju
         assert [at for at, _, _ in planner.calls] == [1, pytest.approx(1.1)]
 
 
-async def test_refused_groups_make_the_slice_dirty_again(autojump_clock: Any) -> None:
+async def test_rejected_transaction_marks_the_slice_dirty_again(autojump_clock: Any) -> None:
     planner = Recorder(first=("a", "b"))
-    refused = GroupRefusal(RefusalCode.OUT_OF_DATE, Kind.TASK, "a", "out of date")
+    refused = TransactionRefusal(RefusalCode.OUT_OF_DATE, Kind.TASK, "a", "out of date")
     async with open_scope("s") as scope:
         store, _ = await start(scope, planner)
         answers = iter([(refused, None), (None, None)])
@@ -211,9 +213,9 @@ async def test_refused_groups_make_the_slice_dirty_again(autojump_clock: Any) ->
         assert planner.planned == [("a", "b"), ("a", "b")]
 
 
-async def test_a_planner_that_is_always_refused_does_not_fill_the_log(autojump_clock: Any) -> None:
+async def test_always_rejected_planner_backs_off(autojump_clock: Any) -> None:
     planner = Recorder(first=("a",))
-    refused = GroupRefusal(RefusalCode.EXISTS, Kind.TASK, "a", "exists")
+    refused = TransactionRefusal(RefusalCode.EXISTS, Kind.TASK, "a", "exists")
     async with open_scope("s") as scope:
         store, _ = await start(scope, planner)
         store.latency_s = 0.001
@@ -227,14 +229,16 @@ async def test_a_planner_that_is_always_refused_does_not_fill_the_log(autojump_c
         assert len(store.proposals) == count
 
 
-async def test_what_a_refused_plan_left_for_later_waits_with_it(autojump_clock: Any) -> None:
-    """Found by a simulated cluster whose store was full: the rest was refused and put off 100,000 times a moment."""
+async def test_deferred_keys_of_a_rejected_plan_back_off_with_it(autojump_clock: Any) -> None:
+    """Found in a simulated cluster with a full store: the remaining keys were rejected and deferred 100,000 times with
+    no delay.
+    """
     planner = Recorder(first=("a",), again={"a": ("rest",)})
     async with open_scope("s") as scope:
         store, _ = await start(scope, planner)
         store.latency_s = 0.001
 
-        def full(request: ProposeChanges) -> tuple[GroupResult, ...]:
+        def full(request: ProposeChanges) -> tuple[TransactionResult, ...]:
             planner.again = {"a": ("rest",), "rest": ("rest",)}
             raise SwarmError(ErrorCode.UNAVAILABLE, "too many changes are under way")
 
@@ -243,7 +247,7 @@ async def test_what_a_refused_plan_left_for_later_waits_with_it(autojump_clock: 
         assert 10 < len(store.proposals) < 30
 
 
-async def test_what_an_earlier_life_left_in_the_mailbox_is_no_news(autojump_clock: Any) -> None:
+async def test_messages_left_by_a_crashed_incarnation_are_ignored(autojump_clock: Any) -> None:
     planner = Recorder(first=("a",))
     lives: list[ControlLoop[int]] = []
 
@@ -256,15 +260,15 @@ async def test_what_an_earlier_life_left_in_the_mailbox_is_no_news(autojump_cloc
         loop = await scope.start("loop", lambda: live(store))
         await trio.sleep(1)
         with step():
-            assert loop.offer(_Answered(None, None))  # type: ignore[arg-type]  # a bug of the loop itself
+            assert loop.offer(_ProposalFinished(None, None))  # type: ignore[arg-type]  # a bug of the loop itself
             assert loop.offer(Committed(VIEW, (event("late"),), Version(2)))
-            assert loop.offer(_Answered(("a",), None))
+            assert loop.offer(_ProposalFinished(("a",), None))
         await trio.sleep(1)
         assert planner.planned == [("a",), ("a",)], "the second life planned everything"
         assert len(lives) == 2, "nothing crashed it"
 
 
-async def test_an_unknown_outcome_brings_no_memory_back_from_before_a_new_beginning(autojump_clock: Any) -> None:
+async def test_unknown_outcome_does_not_restore_memory_from_before_a_restart(autojump_clock: Any) -> None:
     class Knowing(Recorder):
         starts = 0
 
@@ -276,36 +280,37 @@ async def test_an_unknown_outcome_brings_no_memory_back_from_before_a_new_beginn
     async with open_scope("s") as scope:
         store, ref = await start(scope, planner)
 
-        def unavailable(request: ProposeChanges) -> tuple[GroupResult, ...]:
+        def unavailable(request: ProposeChanges) -> tuple[TransactionResult, ...]:
             store.answer = lambda request: (None,)
             raise SwarmError(ErrorCode.UNAVAILABLE, "leadership was lost")
 
-        store.answer, store.latency_s = unavailable, 5 * SUBSCRIBE_AGAIN_S
+        store.answer, store.latency_s = unavailable, 5 * RESUBSCRIBE_DELAY_S
         await trio.testing.wait_all_tasks_blocked()
         await ref.tell(Overrun())
         await trio.sleep(2)
     assert [memory for _, _, memory in planner.calls] == [100, 200]
 
 
-async def test_an_unknown_outcome_is_planned_again(autojump_clock: Any) -> None:
+async def test_slice_with_an_unknown_outcome_is_replanned(autojump_clock: Any) -> None:
     planner = Recorder(first=("a",))
     async with open_scope("s") as scope:
         store, _ = await start(scope, planner)
 
-        def unavailable(request: ProposeChanges) -> tuple[GroupResult, ...]:
+        def unavailable(request: ProposeChanges) -> tuple[TransactionResult, ...]:
             store.answer = lambda request: (None,)
             raise SwarmError(ErrorCode.UNAVAILABLE, "too much in flight")
 
         store.answer = unavailable
         await trio.sleep(10)
         assert planner.planned == [("a",), ("a",)]
-        assert [memory for _, _, memory in planner.calls] == [0, 0]  # what it remembered may never have happened
+        # the planner's memory is rolled back, since the changes may never have been applied
+        assert [memory for _, _, memory in planner.calls] == [0, 0]
 
 
-async def test_a_manager_that_does_not_lead_stops_planning_quietly(autojump_clock: Any) -> None:
+async def test_non_leader_stops_planning_without_an_error(autojump_clock: Any) -> None:
     planner = Recorder(first=("a", "b", "c", "d"))
 
-    def refuse(request: ProposeChanges) -> tuple[GroupResult, ...]:
+    def refuse(request: ProposeChanges) -> tuple[TransactionResult, ...]:
         raise SwarmError(ErrorCode.NOT_LEADER, "not in this term")
 
     async with open_scope("s") as scope:
@@ -317,7 +322,7 @@ async def test_a_manager_that_does_not_lead_stops_planning_quietly(autojump_cloc
         assert planner.planned == [("a", "b", "c")]
 
 
-async def test_wakes_come_when_due_and_the_newest_replaces_the_earlier(autojump_clock: Any) -> None:
+async def test_wakeups_fire_when_due_and_the_newest_replaces_the_earlier(autojump_clock: Any) -> None:
     planner = Recorder(first=("a", "b"), changes=False, wake={"a": 5.0, "b": 50.0})
     async with open_scope("s") as scope:
         _, ref = await start(scope, planner)
@@ -325,7 +330,7 @@ async def test_wakes_come_when_due_and_the_newest_replaces_the_earlier(autojump_
         planner.wake["b"] = 2.0
         await ref.tell(Touch(("b",)))
         await trio.sleep(1)
-        await ref.tell(Touch(("a",)))  # planned without a wake: the old one is void
+        await ref.tell(Touch(("a",)))  # replanning without a wakeup cancels the old one
         await trio.sleep(100)
         assert [(round(at), keys) for at, keys, _ in planner.calls] == [
             (0, ("a", "b")),
@@ -335,7 +340,7 @@ async def test_wakes_come_when_due_and_the_newest_replaces_the_earlier(autojump_
         ]
 
 
-async def test_a_wake_is_found_after_the_wall_clock_jumped(autojump_clock: Any) -> None:
+async def test_wakeup_fires_after_the_wall_clock_jumps_forward(autojump_clock: Any) -> None:
     planner = Recorder(first=("a",), changes=False, wake={"a": 3600.0})
     async with open_scope("s") as scope:
         await start(scope, planner)
@@ -348,8 +353,8 @@ async def test_a_wake_is_found_after_the_wall_clock_jumped(autojump_clock: Any) 
         assert len(planner.calls) == 2
 
 
-async def test_all_that_waits_is_planned_anew_when_the_wall_clock_was_set_back(autojump_clock: Any) -> None:
-    """A restart delay of 5 s does not last as long as the clock was wrong."""
+async def test_waiting_keys_are_replanned_when_the_wall_clock_is_set_back(autojump_clock: Any) -> None:
+    """A 5 s restart delay must not be extended by the size of the clock step."""
     planner = Recorder(first=("a", "b"), changes=False, wake={"a": 15.0, "b": 40.0})
     async with open_scope("s") as scope:
         await start(scope, planner)
@@ -362,7 +367,7 @@ async def test_all_that_waits_is_planned_anew_when_the_wall_clock_was_set_back(a
         assert planner.planned == [("a", "b"), ("a", "b")]
 
 
-async def test_keys_whose_planning_was_cut_short_follow_at_once(autojump_clock: Any) -> None:
+async def test_partially_planned_keys_continue_immediately(autojump_clock: Any) -> None:
     planner = Recorder(first=("a", "b", "c", "d"), changes=False, again={"a": ("a",)})
     async with open_scope("s") as scope:
         await start(scope, planner)
@@ -370,7 +375,7 @@ async def test_keys_whose_planning_was_cut_short_follow_at_once(autojump_clock: 
         assert planner.planned == [("a", "b", "c"), ("a", "d")]
 
 
-async def test_an_overrun_starts_anew(autojump_clock: Any) -> None:
+async def test_watch_overrun_restarts_the_planner(autojump_clock: Any) -> None:
     planner = Recorder(first=("a",), changes=False, wake={"a": 3.0})
     async with open_scope("s") as scope:
         store, ref = await start(scope, planner)
@@ -380,10 +385,10 @@ async def test_an_overrun_starts_anew(autojump_clock: Any) -> None:
         assert store.subscriptions == 2
         assert [(at, memory) for at, _, memory in planner.calls] == [
             (0, 0),
-            (pytest.approx(1 + SUBSCRIBE_AGAIN_S), 0),
+            (pytest.approx(1 + RESUBSCRIBE_DELAY_S), 0),
         ]
         await trio.sleep(10)
-        assert len(planner.calls) == 2  # the wake of before is forgotten with the memory
+        assert len(planner.calls) == 2  # the earlier wakeup is discarded along with the planner's memory
 
 
 @frozen
@@ -391,18 +396,18 @@ class Crash(Request[None]):
     pass
 
 
-async def test_a_store_that_restarts_is_followed_again(autojump_clock: Any) -> None:
+async def test_loop_resubscribes_after_the_store_restarts(autojump_clock: Any) -> None:
     planner = Recorder(first=("a",))
 
     class Crashing(FakeStore):
-        @on(Crash)
+        @handles(Crash)
         def crash(self, request: Crash, turn: Turn[None]) -> None:
             raise RuntimeError("a bug")
 
     async with open_scope("s") as scope:
         ref = await scope.start("store", Crashing)
         await scope.start("loop", lambda: ControlLoop(planner, ref, TrioClock(), NoIds(), 1), restart=Restart.NEVER)
-        await trio.sleep(0.05)  # a proposal is under way
+        await trio.sleep(0.05)  # a proposal is in flight
         with pytest.raises(SwarmError):
             await ref.ask(Crash(), timeout_s=1)
         await trio.sleep(5)
@@ -410,8 +415,8 @@ async def test_a_store_that_restarts_is_followed_again(autojump_clock: Any) -> N
 
 
 @define
-class Failing(Recorder):
-    """A planner that changes its memory, and then meets a bug in some of its keys."""
+class FailingPlanner(Recorder):
+    """A planner that raises `bug` when it plans one of the keys in `bad`."""
 
     bad: frozenset[str] = frozenset()
     bug: type[Exception] = RecursionError
@@ -421,41 +426,41 @@ class Failing(Recorder):
         self.aside.append(frozenset(aside))
         return 0, [key for key in self.first if key not in aside]
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: int, now: Instant, ids: Ids) -> Plan[int]:
+    def plan(self, view: StoreView, keys: Collection[str], memory: int, now: Instant, ids: IdGenerator) -> Plan[int]:
         for key in keys:
-            with about(key):
+            with working_on(key):
                 if key in self.bad and key not in self.aside[-1]:
                     raise self.bug("of " + "endless " * 1000 + "length")
         return super().plan(view, keys, memory, now, ids)
 
 
 @pytest.mark.parametrize("bug", [RecursionError, MemoryError, KeyError, AssertionError, ExceptionGroup])
-async def test_an_object_that_a_planner_fails_on_is_set_aside_and_all_others_are_planned(
+async def test_object_that_crashes_the_planner_is_quarantined_and_others_are_planned(
     bug: type[Exception], autojump_clock: Any
 ) -> None:
     if bug is ExceptionGroup:
         bug = type("Several", (Exception,), {})
-    planner, set_aside = Failing(first=tuple("abcde"), bad=frozenset("b"), bug=bug), SetAside()
+    planner, set_aside = FailingPlanner(first=tuple("abcde"), bad=frozenset("b"), bug=bug), QuarantineRegistry()
     async with open_scope("s") as scope:
         _, ref = await start(scope, planner, set_aside=set_aside)
         await trio.sleep(1)
         assert planner.planned == [("a", "c", "d"), ("e",)]
         assert planner.aside == [frozenset(), frozenset(), frozenset("b")], "once may have been a want of memory"
-        assert bug.__name__ in set_aside.why("b") and len(set_aside.why("b")) < 500
-        assert not set_aside.why("a")
+        assert bug.__name__ in set_aside.describe_reason("b") and len(set_aside.describe_reason("b")) < 500
+        assert not set_aside.describe_reason("a")
 
         planner.bad = frozenset()
-        await ref.tell(Touch(("b",)))  # it has changed
+        await ref.tell(Touch(("b",)))  # the object has changed
         await trio.sleep(1)
         assert planner.aside[-1] == frozenset()
         assert "b" in {key for keys in planner.planned for key in keys}
-        assert not set_aside.why("b")
+        assert not set_aside.describe_reason("b")
 
 
-async def test_failures_that_are_long_apart_set_nothing_aside(autojump_clock: Any) -> None:
+async def test_widely_spaced_failures_do_not_cause_quarantine(autojump_clock: Any) -> None:
     @define
-    class Once(Failing):
-        """Fails on `b` once each time that it is told to."""
+    class Once(FailingPlanner):
+        """A planner that fails on `b` only once each time the test sets `bad`."""
 
         def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[int, Iterable[str]]:
             self.bad = frozenset()
@@ -465,7 +470,7 @@ async def test_failures_that_are_long_apart_set_nothing_aside(autojump_clock: An
     async with open_scope("s") as scope:
         _, ref = await start(scope, planner)
         for count in range(1, 4):
-            await trio.sleep(FORGOTTEN_S + 1)
+            await trio.sleep(FAILURE_HISTORY_RESET_S + 1)
             planner.bad = frozenset("b")
             await ref.tell(Touch(("b",)))
             await trio.sleep(1)
@@ -473,20 +478,20 @@ async def test_failures_that_are_long_apart_set_nothing_aside(autojump_clock: An
         assert set(planner.aside) == {frozenset()}
 
 
-async def test_a_bug_in_very_many_objects_leaves_the_leader_time_for_other_work(autojump_clock: Any) -> None:
-    """1,600 services took 10 s of processor time without a pause, and ten times as many take a hundred times as long."""
-    keys = tuple(f"k{number:03}" for number in range(ASIDE_FREE + 10))
-    planner = Failing(first=(*keys, "good"), bad=frozenset(keys))
+async def test_quarantining_many_objects_is_rate_limited(autojump_clock: Any) -> None:
+    """Quarantining 1,600 services took 10 s of uninterrupted CPU time, and the cost grows quadratically."""
+    keys = tuple(f"k{number:03}" for number in range(UNTHROTTLED_QUARANTINES_MAX + 10))
+    planner = FailingPlanner(first=(*keys, "good"), bad=frozenset(keys))
     async with open_scope("s") as scope:
         await start(scope, planner)
-        await trio.sleep(ASIDE_PAUSE_S / 2)
-        assert len(planner.aside[-1]) == ASIDE_FREE
-        await trio.sleep(20 * ASIDE_PAUSE_S + 1)
+        await trio.sleep(QUARANTINE_DELAY_S / 2)
+        assert len(planner.aside[-1]) == UNTHROTTLED_QUARANTINES_MAX
+        await trio.sleep(20 * QUARANTINE_DELAY_S + 1)
         assert planner.aside[-1] == frozenset(keys)
         assert planner.planned == [("good",)]
 
 
-async def test_a_bug_that_nothing_is_to_blame_for_makes_the_planner_begin_anew_ever_later(autojump_clock: Any) -> None:
+async def test_bug_not_tied_to_an_object_restarts_the_planner_with_backoff(autojump_clock: Any) -> None:
     @define
     class Broken(Recorder):
         tries: list[float] = field(factory=list)
@@ -505,7 +510,7 @@ async def test_a_bug_that_nothing_is_to_blame_for_makes_the_planner_begin_anew_e
     assert planner.planned == [("a",)]
 
 
-async def test_a_bug_in_taking_an_event_in_costs_a_new_beginning(autojump_clock: Any) -> None:
+async def test_bug_in_event_handling_restarts_the_planner(autojump_clock: Any) -> None:
     @define
     class Deaf(Recorder):
         def dirty(self, event: Event, memory: int) -> Iterable[str]:

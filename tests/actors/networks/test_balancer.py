@@ -1,4 +1,4 @@
-"""Virtual addresses on a node: served once they lead to tasks, and names lead to the tasks while they do not."""
+"""Virtual IPs on a node: a name resolves to the virtual IP once that routes to tasks, and to the task addresses until then."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import trio
 from attrs import define, field
 
 from swarm.actors.agent.tasks.network_keepers import NetworkKeeper
-from swarm.actors.networks.balancer import EMPTY_S, RETRY_S_MAX
-from swarm.actors.networks.networks import CHECK_S
+from swarm.actors.networks.balancer import NO_BACKEND_GRACE_S, RETRY_S_MAX
+from swarm.actors.networks.networks import CHECK_INTERVAL_S
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import TemporaryError
 from swarm.executors.guarded import GuardedExecutor
-from swarm.model.addresses.subnets import NetworkPlace
+from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import Slot
-from swarm.plan.networks.names import Endpoint, NetworkChange
+from swarm.plan.networks.names import NetworkChange, NetworkEndpoint
 from swarm.runtime import open_scope
 from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.executor import SimulatedMachine
@@ -28,14 +28,14 @@ from tests.actors.networks.test_networks import PEERS, PLACE
 
 ADDRESS = "10.64.0.5"
 SERVICE, ONE, OTHER = (
-    Endpoint("s", "db", number=5),
-    Endpoint("t1", "db", Slot(1), "10.64.7.2"),
-    Endpoint("t2", "db", Slot(2), "10.64.9.2"),
+    NetworkEndpoint("s", "db", number=5),
+    NetworkEndpoint("t1", "db", Slot(1), "10.64.7.2"),
+    NetworkEndpoint("t2", "db", Slot(2), "10.64.9.2"),
 )
 
 
 class Machine(SimulatedContainers):
-    """Counts what it is asked for, and refuses."""
+    """A simulated executor that counts `balance` calls and can be made to fail."""
 
     def __init__(self) -> None:
         super().__init__(SimulatedMachine())
@@ -43,12 +43,12 @@ class Machine(SimulatedContainers):
         self.is_engine_off = False
         self.asked = 0
 
-    async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
+    async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
         if self.is_engine_off:
             raise TemporaryError("the engine does not answer")
         await super().connect(place, peers)
 
-    async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
+    async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
         self.asked += 1
         if self.refusing:
             raise TemporaryError(self.refusing)
@@ -77,16 +77,16 @@ class Node:
             await self.keeper.open(scope, MemoryTaskStore())
             yield
 
-    async def tell(self, *entries: Endpoint, gone: tuple[str, ...] = (), full: bool = False) -> None:
+    async def tell(self, *entries: NetworkEndpoint, gone: tuple[str, ...] = (), full: bool = False) -> None:
         change = NetworkChange("backend", PLACE if full else None, PEERS if full else (), entries, gone)
-        await self.keeper.tell(Assignments(1, full, networks=(change,)))
+        await self.keeper.forward_assignments(Assignments(1, full, networks=(change,)))
         await trio.sleep(0.1)
 
     def find(self, name: str = "db") -> tuple[str, ...] | None:
         return self.keeper.table.lookup("backend", name)
 
 
-async def test_a_name_leads_to_the_address_once_the_address_leads_to_the_tasks(autojump_clock: Any) -> None:
+async def test_name_resolves_to_the_virtual_ip_once_it_routes_to_tasks(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(SERVICE, ONE, full=True)
@@ -98,7 +98,7 @@ async def test_a_name_leads_to_the_address_once_the_address_leads_to_the_tasks(a
         assert node.machine.services == {} and node.find() == ("10.64.7.2", "10.64.9.2")
 
 
-async def test_a_node_that_cannot_serve_it_answers_with_the_tasks_and_goes_on_trying(autojump_clock: Any) -> None:
+async def test_name_resolves_to_tasks_while_virtual_ip_setup_is_retried(autojump_clock: Any) -> None:
     node = Node()
     node.machine.refusing = "the kernel has no module br_netfilter"
     async with node.life():
@@ -114,27 +114,27 @@ async def test_a_node_that_cannot_serve_it_answers_with_the_tasks_and_goes_on_tr
         assert node.find() == ("10.64.7.2", "10.64.9.2")
 
 
-async def test_an_address_follows_its_tasks_while_the_engine_does_not_answer(autojump_clock: Any) -> None:
+async def test_virtual_ip_tracks_its_tasks_while_the_engine_is_unresponsive(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(SERVICE, ONE, OTHER, full=True)
         node.machine.is_engine_off = True
-        await trio.sleep(CHECK_S)
+        await trio.sleep(CHECK_INTERVAL_S)
         await node.tell(gone=("t1",))
         assert node.machine.services == {ADDRESS: ("10.64.9.2",)}
 
 
-async def test_who_connects_waits_for_the_next_task_for_a_while(autojump_clock: Any) -> None:
+async def test_virtual_ip_without_tasks_holds_connections_for_a_grace_period(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(SERVICE, ONE, full=True)
         await node.tell(gone=("t1",))
         assert node.machine.services == {ADDRESS: ()} and node.find() == (ADDRESS,)
         await node.tell(OTHER)
-        await trio.sleep(EMPTY_S)
+        await trio.sleep(NO_BACKEND_GRACE_S)
         assert node.machine.services == {ADDRESS: ("10.64.9.2",)}
         await node.tell(gone=("t2",))
-        await trio.sleep(EMPTY_S)
+        await trio.sleep(NO_BACKEND_GRACE_S)
         assert node.machine.services == {} and node.find() == (ADDRESS,)
         await node.tell(ONE)
         assert node.machine.services == {ADDRESS: ("10.64.7.2",)}

@@ -1,7 +1,7 @@
-"""Names that containers of a Docker Swarm find, against the node's resolver. The table was measured with Docker Engine
-20.10: its `docker ps`, its network inspections, and its DNS server's replies to a container on the same networks.
+"""Compares the node's resolver with the names that containers can resolve in Docker Swarm. The table was recorded from
+Docker Engine 20.10: `docker ps`, network inspections, and its DNS server's replies to a container on the same networks.
 
-The last column says where the answer differs here, and why.
+The last column notes where our answer differs, and why.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ import trio
 import trio.testing
 from attrs import frozen
 
-from swarm.actors.networks.answers import OUTSIDE_S
-from swarm.actors.networks.dns import Code
+from swarm.actors.networks.answers import UPSTREAM_TIMEOUT_S
+from swarm.actors.networks.dns import ResponseCode
 from swarm.actors.networks.resolver import Resolver
-from swarm.executors.capabilities import Asker
-from swarm.model.addresses.subnets import NetworkPlace, place_of
+from swarm.executors.capabilities import DnsClient
+from swarm.model.addresses.subnets import NodeNetwork, compute_node_network
 from swarm.model.changes import Create
 from swarm.model.ids import NodeId, NodeNumber, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, NodeStatus, Revision, Service, Task, TaskAddress, TaskStatus
-from swarm.model.specs import ContainerSpec, NetworkUse, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.networks.directory import Directory
+from swarm.plan.networks.directory import NetworkDirectory
 from swarm.plan.networks.names import NameTable
 from swarm.ports.entropy import SeededEntropy
-from swarm.testing.doubles.dns_client import PTR, A, Reply, make_query, read_reply
+from swarm.testing.doubles.dns_client import PTR, A, DnsReply, make_query, parse_reply
 from swarm.testing.doubles.dns_net import MemoryDnsNet
 
 NODE = NodeId("p40h8bpetocadfrxhxc3j5rwo")
@@ -39,7 +39,7 @@ SU = Network("su_default", 3, "10.2.0.0/16")
 
 
 @frozen
-class One:
+class RecordedTask:
     """A task, as `docker ps` and `docker inspect` show it."""
 
     service: str
@@ -49,85 +49,87 @@ class One:
     last: int
     """The last byte of its address on each network."""
     hostname: str = ""
-    uses: tuple[NetworkUse, ...] = (NetworkUse("back"),)
+    uses: tuple[NetworkAttachment, ...] = (NetworkAttachment("back"),)
     stack: str = ""
 
 
-def use(network: str, *aliases: str) -> NetworkUse:
-    return NetworkUse(network, aliases)
+def use(network: str, *aliases: str) -> NetworkAttachment:
+    return NetworkAttachment(network, aliases)
 
 
 IN_ST = (use("back", "db"), use("st_default", "db", "other"))
 TASKS = (
-    One("db", 1, "i6gbtiw3j5ga9h5yf613idebq", "c82c5ee9a122d8c33f39", 4, uses=(use("back", "sql"),)),
-    One("db", 2, "a7gert73h3cr52csoz8cv4rtk", "62f81b7827bfa3a57174", 3, uses=(use("back", "sql"),)),
-    One("hn", 1, "nerok5f3b4gjnu66uk0irydid", "9444ffe545d932c8d2bc", 9, "Myhost"),
-    One("ht", 1, "xqqg8zk2ny7kg9fvnrt809kag", "dd0df340a822dfee8507", 11, "w-1.example"),
-    One("ht", 2, "c0sd39tuqvw0z07ur9oto5fit", "73022a3d5a8a88bae9b5", 12, "w-2.example"),
-    One("gl", 0, "fcjl7wu5mdjwry2wsneo57d9m", "35b8ea7e177325e40ddf", 14),
-    One("st_db", 1, "fnhyn1vrmmcq7cdbq75l1vika", "eb343428620ff1c88737", 16, "", IN_ST, "st"),
-    One("st_web", 1, "jfac8ls4sx3mhxnnzelxccwwf", "640c952c8fafaaf1c91b", 18, "webhost",
+    RecordedTask("db", 1, "i6gbtiw3j5ga9h5yf613idebq", "c82c5ee9a122d8c33f39", 4, uses=(use("back", "sql"),)),
+    RecordedTask("db", 2, "a7gert73h3cr52csoz8cv4rtk", "62f81b7827bfa3a57174", 3, uses=(use("back", "sql"),)),
+    RecordedTask("hn", 1, "nerok5f3b4gjnu66uk0irydid", "9444ffe545d932c8d2bc", 9, "Myhost"),
+    RecordedTask("ht", 1, "xqqg8zk2ny7kg9fvnrt809kag", "dd0df340a822dfee8507", 11, "w-1.example"),
+    RecordedTask("ht", 2, "c0sd39tuqvw0z07ur9oto5fit", "73022a3d5a8a88bae9b5", 12, "w-2.example"),
+    RecordedTask("gl", 0, "fcjl7wu5mdjwry2wsneo57d9m", "35b8ea7e177325e40ddf", 14),
+    RecordedTask("st_db", 1, "fnhyn1vrmmcq7cdbq75l1vika", "eb343428620ff1c88737", 16, "", IN_ST, "st"),
+    RecordedTask("st_web", 1, "jfac8ls4sx3mhxnnzelxccwwf", "640c952c8fafaaf1c91b", 18, "webhost",
         (use("back", "web"), use("st_default", "web")), "st"),
-    One("su_web", 1, "3kizyy2yc26ky2mc6rkdb5t5l", "5b2c87d9a40a32b0a4e8", 20, "webhost",
+    RecordedTask("su_web", 1, "3kizyy2yc26ky2mc6rkdb5t5l", "5b2c87d9a40a32b0a4e8", 20, "webhost",
         (use("back", "web"), use("su_default", "web")), "su"),
-    One("su_db", 1, "i3c3yq6o1xwk6heg38ixjgr04", "436bd902294bfa3a5717", 22, "",
+    RecordedTask("su_db", 1, "i3c3yq6o1xwk6heg38ixjgr04", "436bd902294bfa3a5717", 22, "",
         (use("back", "db"), use("su_default", "db")), "su"),
 )  # fmt: skip
-"""The cluster that was asked, without virtual addresses: their names lead to the tasks here."""
+"""The tasks of the recorded cluster. Virtual IPs are omitted, so service names resolve to task addresses here."""
 
 
-def place(network: Network) -> NetworkPlace:
-    found = place_of(network, NodeNumber(7))
+def get_network_place(network: Network) -> NodeNetwork:
+    found = compute_node_network(network, NodeNumber(7))
     assert found is not None
     return found
 
 
-def address(task: One, network: str) -> str:
+def get_task_address(task: RecordedTask, network: str) -> str:
     number = next(one.number for one in (BACK, ST, SU) if one.name == network)
     return f"10.{number - 1}.7.{task.last}"
 
 
-def names(tasks: Iterable[One] = TASKS) -> NameTable:
-    """The node's table of a cluster with these running tasks."""
+def build_name_table(tasks: Iterable[RecordedTask] = TASKS) -> NameTable:
+    """Build a node's name table for a cluster with these running tasks."""
     objects: dict[str, Any] = {it.name: it for it in (BACK, ST, SU)}
     objects[NODE] = Node(NODE, number=NodeNumber(7), status=NodeStatus(NodeState.READY))
     for it in tasks:
         labels = {STACK_LABEL: it.stack} if it.stack else {}
         spec = ServiceSpec(it.service, TaskSpec(ContainerSpec("busybox"), networks=it.uses), labels=labels)
         service, revision = Service(ServiceId(it.service), spec), RevisionNumber(1)
-        addresses = tuple([TaskAddress(one.name, address(it, one.name)) for one in it.uses])
+        addresses = tuple([TaskAddress(one.name, get_task_address(it, one.name)) for one in it.uses])
         status = TaskStatus(TaskState.RUNNING, handle=it.container, addresses=addresses, hostname=it.hostname)
         objects |= {it.service: service, f"{it.service}/1": Revision(service.id, revision, spec)}
         objects[it.task] = Task(TaskId(it.task), service.id, revision, Slot(it.slot), NODE, status=status)
-    store, directory, table = Store(), Directory(), NameTable()
+    store, directory, table = Store(), NetworkDirectory(), NameTable()
     assert store.apply([list(map(Create, objects.values()))], Version(1))[0] == [None]
-    directory.start_over(store)
-    while directory.read_on(store):
+    directory.reset(store)
+    while directory.load_batch(store):
         pass
-    for change in directory.news(store, NODE, {})[0]:
-        table.take(change)
+    for change in directory.build_deltas(store, NODE, {})[0]:
+        table.apply_change(change)
     return table
 
 
-async def ask(nursery: trio.Nursery, table: NameTable, name: str, asker: Asker | None, type: int = A) -> Reply:
-    """What a container on `back` hears from that network's gateway, while the machine's resolvers are silent."""
+async def ask(nursery: trio.Nursery, table: NameTable, name: str, asker: DnsClient | None, type: int = A) -> DnsReply:
+    """Return the reply that a container on `back` gets from that network's gateway while the host's resolvers are
+    unresponsive.
+    """
     net = MemoryDnsNet({"192.0.2.53": lambda query: None})
     resolver = Resolver(net, SeededEntropy("names"))
 
-    async def find_asker(number: int, address: str) -> Asker | None:
+    async def find_asker(number: int, address: str) -> DnsClient | None:
         return asker
 
     for network in (BACK, ST, SU):
-        nursery.start_soon(resolver.serve, place(network), table, find_asker)
+        nursery.start_soon(resolver.serve, get_network_place(network), table, find_asker)
     await trio.testing.wait_all_tasks_blocked()
     query = make_query(name, type)
-    reply = await net.ask_gateway(place(BACK).gateway, "10.0.7.18", query)
+    reply = await net.ask_gateway(get_network_place(BACK).gateway, "10.0.7.18", query)
     assert reply is not None
-    return read_reply(reply, query)
+    return parse_reply(reply, query)
 
 
-IN_STACK = Asker(frozenset({1, 2}), stack="st")
-PLAIN = Asker(frozenset({1}))
+IN_STACK = DnsClient(frozenset({1, 2}), stack="st")
+PLAIN = DnsClient(frozenset({1}))
 DOCKER = [
     # asked by a container of stack `st`, on its own network and on `back`
     ("db.back", IN_STACK, (16,), "of its own stack alone, where Docker answers with all three services"),
@@ -183,10 +185,15 @@ DOCKER = [
 
 
 @pytest.mark.parametrize(("name", "asker", "found", "difference"), DOCKER)
-async def test_containers_find_what_they_find_in_a_docker_swarm(
-    autojump_clock: Any, nursery: trio.Nursery, name: str, asker: Asker, found: tuple[int | str, ...], difference: str
+async def test_names_resolve_as_in_docker_swarm(
+    autojump_clock: Any,
+    nursery: trio.Nursery,
+    name: str,
+    asker: DnsClient,
+    found: tuple[int | str, ...],
+    difference: str,
 ) -> None:
-    reply = await ask(nursery, names(), name, asker)
+    reply = await ask(nursery, build_name_table(), name, asker)
     assert sorted(reply.addresses) == sorted(it if isinstance(it, str) else f"10.0.7.{it}" for it in found)
     assert trio.current_time() == 0, "the machine's resolvers were not waited for"
 
@@ -200,14 +207,14 @@ async def test_containers_find_what_they_find_in_a_docker_swarm(
         (99, ""),
     ],
 )
-async def test_an_address_leads_to_its_tasks_name_and_that_leads_back(
+async def test_reverse_lookup_returns_a_task_name_that_resolves_back(
     autojump_clock: Any, nursery: trio.Nursery, last: int, name: str
 ) -> None:
-    reply = await ask(nursery, names(), f"{last}.7.0.10.in-addr.arpa", PLAIN, PTR)
-    assert (reply.code, reply.names) == ((Code.OK, (name,)) if name else (Code.NO_SUCH_NAME, ()))
+    reply = await ask(nursery, build_name_table(), f"{last}.7.0.10.in-addr.arpa", PLAIN, PTR)
+    assert (reply.code, reply.names) == ((ResponseCode.OK, (name,)) if name else (ResponseCode.NO_SUCH_NAME, ()))
     assert trio.current_time() == 0
     if name:
-        assert names().lookup("back", name) == (f"10.0.7.{last}",)
+        assert build_name_table().lookup("back", name) == (f"10.0.7.{last}",)
 
 
 @pytest.mark.parametrize(
@@ -225,13 +232,13 @@ async def test_an_address_leads_to_its_tasks_name_and_that_leads_back(
         ("gone.back", 0.5),
         ("tasks.gone", 0.5),
         ("tasks.gone.back", 0.5),
-        ("gone", OUTSIDE_S),
-        ("gone.example", OUTSIDE_S),
+        ("gone", UPSTREAM_TIMEOUT_S),
+        ("gone.example", UPSTREAM_TIMEOUT_S),
     ],
 )
-async def test_silent_resolvers_do_not_hold_up_names_that_only_the_cluster_could_know(
+async def test_unresponsive_upstream_resolvers_do_not_delay_cluster_only_names(
     autojump_clock: Any, nursery: trio.Nursery, name: str, seconds: float
 ) -> None:
-    reply = await ask(nursery, names(), name, IN_STACK, PTR if name.endswith("arpa") else A)
+    reply = await ask(nursery, build_name_table(), name, IN_STACK, PTR if name.endswith("arpa") else A)
     assert not reply.addresses and trio.current_time() == pytest.approx(seconds)
-    assert reply.code != Code.FAILED or seconds == OUTSIDE_S, "C libraries ask again after a failure"
+    assert reply.code != ResponseCode.FAILED or seconds == UPSTREAM_TIMEOUT_S, "C libraries ask again after a failure"

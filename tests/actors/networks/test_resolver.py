@@ -1,4 +1,4 @@
-"""Containers ask for names at the gateways of their networks."""
+"""Containers resolve names through the gateways of their networks."""
 
 from __future__ import annotations
 
@@ -15,20 +15,32 @@ from attrs import define, evolve, field
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.actors.networks.answers import OUTSIDE_S
-from swarm.actors.networks.dns import Code, addresses_reply, failure_reply, is_query, read_question, replies_to
-from swarm.actors.networks.resolver import LISTEN_AGAIN_S, OUTSIDE_MAX, OUTSIDE_OF_ONE_MAX, Resolver
-from swarm.executors.capabilities import Asker
-from swarm.model.addresses.subnets import NetworkPlace
-from swarm.plan.networks.precedence import Claim, Claims
+from swarm.actors.networks.answers import UPSTREAM_TIMEOUT_S
+from swarm.actors.networks.dns import (
+    ResponseCode,
+    build_addresses_reply,
+    build_empty_reply,
+    is_query,
+    is_reply_to,
+    parse_question,
+)
+from swarm.actors.networks.resolver import (
+    LISTEN_RETRY_DELAY_S,
+    UPSTREAM_QUERIES_MAX,
+    UPSTREAM_QUERIES_PER_CLIENT_MAX,
+    Resolver,
+)
+from swarm.executors.capabilities import DnsClient
+from swarm.model.addresses.subnets import NodeNetwork
+from swarm.plan.networks.precedence import NameClaim, NameClaims
 from swarm.ports.entropy import SeededEntropy
-from swarm.testing.doubles.dns_client import AAAA, ANY, PTR, TXT, A, Reply, make_query, read_reply
+from swarm.testing.doubles.dns_client import AAAA, ANY, PTR, TXT, A, DnsReply, make_query, parse_reply
 from swarm.testing.doubles.dns_net import MemoryDnsNet
 
-FRONT = NetworkPlace("front", 1, "10.64.0.0/16", "10.64.7.0/24", "10.64.7.1")
-BACK = NetworkPlace("back", 2, "10.65.0.0/16", "10.65.7.0/24", "10.65.7.1")
+FRONT = NodeNetwork("front", 1, "10.64.0.0/16", "10.64.7.0/24", "10.64.7.1")
+BACK = NodeNetwork("back", 2, "10.65.0.0/16", "10.65.7.0/24", "10.65.7.1")
 WEB = {FRONT: "10.64.7.2", BACK: "10.65.7.2"}
-"""A container on both."""
+"""The addresses of a container that is on both networks."""
 WORLD = "93.184.0.1"
 
 
@@ -38,19 +50,19 @@ class Tables:
 
     names: dict[str, dict[str, tuple[str, ...]]] = field(factory=dict)
 
-    def find(self, network: str, name: str) -> Claims:
-        return {Claim(): self.names[network][name]} if name in self.names[network] else {}
+    def find(self, network: str, name: str) -> NameClaims:
+        return {NameClaim(): self.names[network][name]} if name in self.names[network] else {}
 
     def guess_stack(self, network: str, address: str) -> str:
         return ""
 
-    def name_of(self, network: str, address: str) -> str:
+    def reverse_lookup(self, network: str, address: str) -> str:
         return ""
 
 
 @define
 class Machine:
-    """A node with two networks, on which somebody asks."""
+    """A node with two networks and a resolver that the test queries."""
 
     net: MemoryDnsNet = field(factory=MemoryDnsNet)
     tables: Tables = field(
@@ -70,10 +82,10 @@ class Machine:
     def __attrs_post_init__(self) -> None:
         self.resolver = Resolver(self.net, SeededEntropy("names"))
 
-    async def serve(self, nursery: trio.Nursery, asker: Asker | None = None) -> None:
-        """`asker`: who asks, if the node can tell."""
+    async def serve(self, nursery: trio.Nursery, asker: DnsClient | None = None) -> None:
+        """Start serving both networks. `asker` is the DNS client's identity, or None if the node cannot determine it."""
 
-        async def find_asker(number: int, address: str) -> Asker | None:
+        async def find_asker(number: int, address: str) -> DnsClient | None:
             assert number == (1 if address.startswith("10.64.") else 2)
             return asker
 
@@ -81,38 +93,40 @@ class Machine:
             nursery.start_soon(self.resolver.serve, place, self.tables, find_asker)
         await trio.testing.wait_all_tasks_blocked()
 
-    async def ask(self, place: NetworkPlace, name: str, type: int = A, *, by_tcp: bool = False) -> Reply:
+    async def ask(self, place: NodeNetwork, name: str, type: int = A, *, by_tcp: bool = False) -> DnsReply:
         query = make_query(name, type)
         reply = await self.net.ask_gateway(place.gateway, WEB[place], query, by_tcp=by_tcp)
         assert reply is not None
-        return read_reply(reply, query)
+        return parse_reply(reply, query)
 
-    async def ask_as_engine(self, name: str) -> Reply:
-        """As the Docker Engine does for a container on both networks: whoever fails or refuses is followed by the next."""
+    async def ask_as_engine(self, name: str) -> DnsReply:
+        """Query like the Docker Engine does for a container on both networks: try the next gateway after a failure or a
+        refusal.
+        """
         for place in (FRONT, BACK):
             reply = await self.ask(place, name)
-            if reply.code not in (Code.FAILED, Code.REFUSED):
+            if reply.code not in (ResponseCode.FAILED, ResponseCode.REFUSED):
                 break
         return reply
 
 
-def knows(*names: str) -> Callable[[bytes], bytes]:
-    """A resolver of the world that knows these names."""
+def make_upstream(*names: str) -> Callable[[bytes], bytes]:
+    """Return a fake upstream resolver that resolves only these names."""
 
     def answer(query: bytes) -> bytes:
-        question = read_question(query)
+        question = parse_question(query)
         if question is None or question.name not in names:
-            return failure_reply(query, question, Code.NO_SUCH_NAME)
-        return addresses_reply(query, question, [WORLD], 512)
+            return build_empty_reply(query, question, ResponseCode.NO_SUCH_NAME)
+        return build_addresses_reply(query, question, [WORLD], 512)
 
     return answer
 
 
-def fails(query: bytes) -> bytes:
-    return failure_reply(query, read_question(query), Code.FAILED)
+def reply_with_failure(query: bytes) -> bytes:
+    return build_empty_reply(query, parse_question(query), ResponseCode.FAILED)
 
 
-def is_silent(query: bytes) -> None:
+def never_reply(query: bytes) -> None:
     return None
 
 
@@ -121,11 +135,11 @@ async def test_a_network_answers_with_its_own_names_only(autojump_clock: Any, nu
     await machine.serve(nursery)
     assert (await machine.ask(FRONT, "db")).addresses == ("10.64.9.9",)
     assert (await machine.ask(BACK, "DB")).addresses[0].startswith("10.65.")
-    assert await machine.ask(FRONT, "cache") == Reply(7, Code.REFUSED, False, (), frozenset())
+    assert await machine.ask(FRONT, "cache") == DnsReply(7, ResponseCode.REFUSED, False, (), frozenset())
 
 
-async def test_whoever_is_not_on_the_network_gets_no_reply(autojump_clock: Any, nursery: trio.Nursery) -> None:
-    """The machine takes packets for each of its addresses from everywhere."""
+async def test_client_outside_the_network_gets_no_reply(autojump_clock: Any, nursery: trio.Nursery) -> None:
+    """The host accepts packets for any of its addresses from any source."""
     machine = Machine()
     await machine.serve(nursery)
     for asker in (WEB[FRONT], "192.168.1.5"):
@@ -133,14 +147,14 @@ async def test_whoever_is_not_on_the_network_gets_no_reply(autojump_clock: Any, 
         assert await machine.net.ask_gateway(BACK.gateway, asker, make_query("cache"), by_tcp=True) is None
 
 
-async def test_a_reply_and_half_a_header_get_no_reply(autojump_clock: Any, nursery: trio.Nursery) -> None:
+async def test_replies_and_truncated_headers_are_ignored(autojump_clock: Any, nursery: trio.Nursery) -> None:
     machine = Machine()
     await machine.serve(nursery)
-    for message in (fails(make_query("db")), b"", make_query("db")[:11]):
+    for message in (reply_with_failure(make_query("db")), b"", make_query("db")[:11]):
         assert await machine.net.ask_gateway(FRONT.gateway, WEB[FRONT], message) is None
 
 
-async def test_each_address_comes_first_as_often_as_the_others(autojump_clock: Any, nursery: trio.Nursery) -> None:
+async def test_addresses_are_shuffled_evenly(autojump_clock: Any, nursery: trio.Nursery) -> None:
     machine = Machine()
     await machine.serve(nursery)
     replies = [(await machine.ask(BACK, "db")).addresses for _ in range(300)]
@@ -148,7 +162,7 @@ async def test_each_address_comes_first_as_often_as_the_others(autojump_clock: A
     assert min(Counter(reply[0] for reply in replies).values()) > 70
 
 
-async def test_names_have_ipv6_addresses_on_networks_that_have_them(autojump_clock: Any, nursery: trio.Nursery) -> None:
+async def test_names_have_ipv6_addresses_on_ipv6_networks(autojump_clock: Any, nursery: trio.Nursery) -> None:
     machine = Machine()
     machine.tables.names["front"]["both"] = ("10.64.7.2", "fd00::7:2", "10.64.7.3", "fd00::7:3")
     place = evolve(FRONT, subnet_ipv6="fd00::/64")
@@ -157,47 +171,53 @@ async def test_names_have_ipv6_addresses_on_networks_that_have_them(autojump_clo
     first = Counter([(await machine.ask(FRONT, "both", AAAA)).addresses[0] for _ in range(100)])
     assert min(first["fd00::7:2"], first["fd00::7:3"]) > 20 and first.total() == 100
     assert {*(await machine.ask(FRONT, "both", A)).addresses} == {"10.64.7.2", "10.64.7.3"}
-    assert await machine.ask(FRONT, "web", AAAA) == Reply(7, Code.OK, False, (), frozenset())
+    assert await machine.ask(FRONT, "web", AAAA) == DnsReply(7, ResponseCode.OK, False, (), frozenset())
     reverse = ip_address("fd00::7:2").reverse_pointer
-    assert (await machine.ask(FRONT, reverse, PTR)).code == Code.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, reverse, PTR)).code == ResponseCode.NO_SUCH_NAME
     for elsewhere in (ip_address("fd01::1").reverse_pointer, "1.2.ip6.arpa"):
-        assert (await machine.ask(FRONT, elsewhere, PTR)).code != Code.NO_SUCH_NAME, "the machine's resolvers know it"
+        assert (await machine.ask(FRONT, elsewhere, PTR)).code != ResponseCode.NO_SUCH_NAME, (
+            "the machine's resolvers know it"
+        )
 
 
 @pytest.mark.parametrize("type", [AAAA, TXT, ANY])
-async def test_a_known_name_is_never_asked_for_outside(autojump_clock: Any, nursery: trio.Nursery, type: int) -> None:
-    machine = Machine(MemoryDnsNet({"192.0.2.53": knows("web", "idle")}))
+async def test_known_name_is_never_forwarded_upstream(autojump_clock: Any, nursery: trio.Nursery, type: int) -> None:
+    machine = Machine(MemoryDnsNet({"192.0.2.53": make_upstream("web", "idle")}))
     await machine.serve(nursery)
     reply = await machine.ask(FRONT, "web", type)
-    assert reply.code == Code.OK and reply.addresses == (("10.64.7.2",) if type == ANY else ())
-    assert await machine.ask(FRONT, "idle") == Reply(7, Code.OK, False, (), frozenset()), (
+    assert reply.code == ResponseCode.OK and reply.addresses == (("10.64.7.2",) if type == ANY else ())
+    assert await machine.ask(FRONT, "idle") == DnsReply(7, ResponseCode.OK, False, (), frozenset()), (
         "a service without running tasks"
     )
 
 
-async def test_the_world_is_asked_for_everything_else(autojump_clock: Any, nursery: trio.Nursery) -> None:
-    machine = Machine(MemoryDnsNet({"192.0.2.53": fails, "192.0.2.54": knows("example.org", "1.0.0.93.in-addr.arpa")}))
+async def test_unknown_names_are_forwarded_upstream(autojump_clock: Any, nursery: trio.Nursery) -> None:
+    machine = Machine(
+        MemoryDnsNet(
+            {"192.0.2.53": reply_with_failure, "192.0.2.54": make_upstream("example.org", "1.0.0.93.in-addr.arpa")}
+        )
+    )
     await machine.serve(nursery)
     assert (await machine.ask(FRONT, "example.org")).addresses == (WORLD,)
-    assert (await machine.ask(FRONT, "1.0.0.93.in-addr.arpa", PTR)).code == Code.OK
-    assert (await machine.ask(FRONT, "nowhere.example.org", by_tcp=True)).code == Code.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, "1.0.0.93.in-addr.arpa", PTR)).code == ResponseCode.OK
+    assert (await machine.ask(FRONT, "nowhere.example.org", by_tcp=True)).code == ResponseCode.NO_SUCH_NAME
 
 
-async def test_addresses_of_the_network_have_no_names_and_nobody_waits_to_hear_it(
+async def test_reverse_lookup_of_an_unnamed_network_address_fails_immediately(
     autojump_clock: Any, nursery: trio.Nursery
 ) -> None:
-    machine = Machine(MemoryDnsNet({"192.0.2.53": is_silent}))
+    machine = Machine(MemoryDnsNet({"192.0.2.53": never_reply}))
     await machine.serve(nursery)
     begun = trio.current_time()
-    assert (await machine.ask(FRONT, "2.7.64.10.in-addr.arpa", PTR)).code == Code.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, "2.7.64.10.in-addr.arpa", PTR)).code == ResponseCode.NO_SUCH_NAME
     assert trio.current_time() == begun
     for other in ("2.7.65.10.in-addr.arpa", "64.10.in-addr.arpa", "in-addr.arpa"):
-        assert (await machine.ask(FRONT, other, PTR)).code == Code.FAILED
+        assert (await machine.ask(FRONT, other, PTR)).code == ResponseCode.FAILED
 
 
-async def test_what_is_not_understood_goes_on_as_it_is(autojump_clock: Any, nursery: trio.Nursery) -> None:
+async def test_unparsed_query_is_forwarded_unchanged(autojump_clock: Any, nursery: trio.Nursery) -> None:
     seen: list[bytes] = []
-    machine = Machine(MemoryDnsNet({"192.0.2.53": lambda query: seen.append(query) or fails(query)}))
+    machine = Machine(MemoryDnsNet({"192.0.2.53": lambda query: seen.append(query) or reply_with_failure(query)}))
     await machine.serve(nursery)
     update = make_query("db")[:2] + b"\x28\x00" + make_query("db")[4:]
     reply = await machine.net.ask_gateway(FRONT.gateway, WEB[FRONT], update)
@@ -205,8 +225,8 @@ async def test_what_is_not_understood_goes_on_as_it_is(autojump_clock: Any, nurs
 
 
 async def test_a_container_on_two_networks_finds_the_names_of_both(autojump_clock: Any, nursery: trio.Nursery) -> None:
-    """Resolvers that are out of reach must not hold up a service's name."""
-    machine = Machine(MemoryDnsNet({"192.0.2.53": is_silent}))
+    """Unreachable upstream resolvers must not delay the lookup of a service name."""
+    machine = Machine(MemoryDnsNet({"192.0.2.53": never_reply}))
     await machine.serve(nursery)
     begun = trio.current_time()
     assert (await machine.ask_as_engine("web")).addresses == ("10.64.7.2",)
@@ -215,87 +235,92 @@ async def test_a_container_on_two_networks_finds_the_names_of_both(autojump_cloc
     assert (await machine.ask_as_engine("api.example")).addresses == ("10.65.5.2",)
 
 
-async def test_an_alias_hides_a_name_of_the_world_on_its_own_network_only(
+async def test_alias_shadows_an_external_name_only_on_its_own_network(
     autojump_clock: Any, nursery: trio.Nursery
 ) -> None:
-    machine = Machine(MemoryDnsNet({"192.0.2.53": knows("api.example")}))
+    machine = Machine(MemoryDnsNet({"192.0.2.53": make_upstream("api.example")}))
     await machine.serve(nursery)
     assert (await machine.ask(FRONT, "api.example")).addresses == (WORLD,)
     assert (await machine.ask(BACK, "api.example")).addresses == ("10.65.5.2",)
 
 
-async def test_silent_resolvers_leave_time_for_the_last_one(autojump_clock: Any, nursery: trio.Nursery) -> None:
-    resolvers = {"192.0.2.53": is_silent, "192.0.2.54": is_silent, "192.0.2.55": knows("example.org")}
+async def test_unresponsive_resolvers_leave_time_for_the_last_one(autojump_clock: Any, nursery: trio.Nursery) -> None:
+    resolvers = {"192.0.2.53": never_reply, "192.0.2.54": never_reply, "192.0.2.55": make_upstream("example.org")}
     machine = Machine(MemoryDnsNet(resolvers))
     await machine.serve(nursery)
     assert (await machine.ask(FRONT, "example.org")).addresses == (WORLD,)
-    machine.net.resolvers["192.0.2.55"] = is_silent
+    machine.net.resolvers["192.0.2.55"] = never_reply
     begun = trio.current_time()
-    assert (await machine.ask(FRONT, "example.org")).code == Code.FAILED
-    assert trio.current_time() - begun == pytest.approx(OUTSIDE_S)
+    assert (await machine.ask(FRONT, "example.org")).code == ResponseCode.FAILED
+    assert trio.current_time() - begun == pytest.approx(UPSTREAM_TIMEOUT_S)
 
 
-async def test_a_forged_reply_is_not_passed_on(autojump_clock: Any, nursery: trio.Nursery) -> None:
-    machine = Machine(MemoryDnsNet({"192.0.2.53": lambda query: knows("example.org")(make_query("example.org", id=8))}))
+async def test_forged_upstream_reply_is_not_forwarded(autojump_clock: Any, nursery: trio.Nursery) -> None:
+    machine = Machine(
+        MemoryDnsNet({"192.0.2.53": lambda query: make_upstream("example.org")(make_query("example.org", id=8))})
+    )
     await machine.serve(nursery)
-    assert (await machine.ask(FRONT, "example.org")).code == Code.FAILED
+    assert (await machine.ask(FRONT, "example.org")).code == ResponseCode.FAILED
 
 
-async def test_a_gateway_is_not_asked_as_a_resolver_of_the_machine(autojump_clock: Any, nursery: trio.Nursery) -> None:
-    """An operator who wants services by name on the machine itself may have put it there."""
-    machine = Machine(MemoryDnsNet({BACK.gateway: knows("example.org")}))
+async def test_gateway_is_never_used_as_an_upstream_resolver(autojump_clock: Any, nursery: trio.Nursery) -> None:
+    """An operator may have listed a gateway as a resolver in order to resolve service names on the host itself."""
+    machine = Machine(MemoryDnsNet({BACK.gateway: make_upstream("example.org")}))
     await machine.serve(nursery)
-    assert (await machine.ask(FRONT, "example.org")).code == Code.FAILED
+    assert (await machine.ask(FRONT, "example.org")).code == ResponseCode.FAILED
 
 
-async def test_questions_for_the_world_are_limited_and_hold_up_no_service(
+async def test_upstream_queries_are_limited_and_do_not_delay_service_names(
     autojump_clock: Any, nursery: trio.Nursery
 ) -> None:
-    machine = Machine(MemoryDnsNet({"192.0.2.53": is_silent}))
+    machine = Machine(MemoryDnsNet({"192.0.2.53": never_reply}))
     await machine.serve(nursery)
 
     async def ask_much(container: int) -> None:
         async with trio.open_nursery() as questions:
-            for _ in range(OUTSIDE_MAX):
+            for _ in range(UPSTREAM_QUERIES_MAX):
                 query = make_query("example.org")
                 questions.start_soon(machine.net.ask_gateway, FRONT.gateway, f"10.64.7.{container}", query)
 
-    for container in range(10, 10 + OUTSIDE_MAX // OUTSIDE_OF_ONE_MAX):
+    for container in range(10, 10 + UPSTREAM_QUERIES_MAX // UPSTREAM_QUERIES_PER_CLIENT_MAX):
         with trio.move_on_after(0.001) as waiting:
             await machine.ask(FRONT, "example.org")
         assert waiting.cancelled_caught, "there is room for others, however much one asks"
         nursery.start_soon(ask_much, container)
         await trio.testing.wait_all_tasks_blocked()
     begun = trio.current_time()
-    assert (await machine.ask(FRONT, "example.org")).code == Code.FAILED
+    assert (await machine.ask(FRONT, "example.org")).code == ResponseCode.FAILED
     assert (await machine.ask(FRONT, "web")).addresses == ("10.64.7.2",)
     assert trio.current_time() == begun
-    await trio.sleep(OUTSIDE_S)
-    machine.net.resolvers["192.0.2.53"] = knows("example.org")
+    await trio.sleep(UPSTREAM_TIMEOUT_S)
+    machine.net.resolvers["192.0.2.53"] = make_upstream("example.org")
     assert (await machine.ask(FRONT, "example.org")).addresses == (WORLD,)
 
 
 @given(
     query=st.binary(max_size=60) | st.binary(max_size=40).map(lambda tail: make_query("x", id=1)[:12] + tail),
-    found=st.binary(max_size=40) | st.binary(max_size=20).map(lambda tail: fails(make_query("x", id=1))[:3] + tail),
+    found=st.binary(max_size=40)
+    | st.binary(max_size=20).map(lambda tail: reply_with_failure(make_query("x", id=1))[:3] + tail),
     by_tcp=st.booleans(),
 )
-def test_no_query_and_no_reply_from_outside_is_too_strange(query: bytes, found: bytes, by_tcp: bool) -> None:
-    """Both come from strangers: a query gets one reply that is its own, or none, and the next one is answered."""
+def test_arbitrary_queries_and_upstream_replies_do_not_break_the_resolver(
+    query: bytes, found: bytes, by_tcp: bool
+) -> None:
+    """Both inputs are untrusted. A query gets one matching reply or none, and the next query is still answered."""
 
     async def ask() -> None:
         machine = Machine(MemoryDnsNet({"192.0.2.53": lambda _: found}))
         async with trio.open_nursery() as nursery:
             await machine.serve(nursery)
             reply = await machine.net.ask_gateway(FRONT.gateway, WEB[FRONT], query, by_tcp=by_tcp)
-            assert replies_to(reply, query) if reply is not None else not is_query(query)
+            assert is_reply_to(reply, query) if reply is not None else not is_query(query)
             assert (await machine.ask(FRONT, "web")).addresses == ("10.64.7.2",)
             nursery.cancel_scope.cancel()
 
     trio.run(ask, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-async def test_an_address_that_is_taken_is_waited_for_and_told_once(
+async def test_address_in_use_is_retried_and_logged_once(
     autojump_clock: Any, nursery: trio.Nursery, caplog: pytest.LogCaptureFixture
 ) -> None:
     machine = Machine(MemoryDnsNet(taken={FRONT.gateway}))
@@ -306,14 +331,16 @@ async def test_an_address_that_is_taken_is_waited_for_and_told_once(
     with caplog.at_level(logging.WARNING):
         await trio.sleep(600)
     (record,) = caplog.records
-    assert "front" in record.getMessage() and "another program answers there" in record.getMessage()
+    assert "front" in record.getMessage() and "in use by another program" in record.getMessage()
     machine.net.taken.clear()
     await trio.sleep(5)
     assert (await machine.ask(FRONT, "web")).addresses == ("10.64.7.2",)
 
 
-async def test_a_job_that_follows_another_takes_over(autojump_clock: Any, nursery: trio.Nursery) -> None:
-    """Whoever restarts the job does not wait for the former to have left the address."""
+async def test_new_server_job_takes_over_the_address_from_the_old_one(
+    autojump_clock: Any, nursery: trio.Nursery
+) -> None:
+    """The caller that restarts the job does not wait for the old job to release the address."""
     machine = Machine()
     async with trio.open_nursery() as former:
         former.start_soon(machine.resolver.serve, FRONT, machine.tables)
@@ -321,58 +348,58 @@ async def test_a_job_that_follows_another_takes_over(autojump_clock: Any, nurser
         nursery.start_soon(machine.resolver.serve, FRONT, machine.tables)
         await trio.testing.wait_all_tasks_blocked()
         former.cancel_scope.cancel()
-    await trio.sleep(2 * LISTEN_AGAIN_S)
+    await trio.sleep(2 * LISTEN_RETRY_DELAY_S)
     assert (await machine.ask(FRONT, "web")).addresses == ("10.64.7.2",)
 
 
-async def test_a_question_with_options_of_another_version_is_refused(
-    autojump_clock: Any, nursery: trio.Nursery
-) -> None:
+async def test_query_with_an_unknown_edns_version_is_rejected(autojump_clock: Any, nursery: trio.Nursery) -> None:
     machine = Machine()
     await machine.serve(nursery)
     query = bytearray(make_query("web", udp_bytes_max=1232))
     query[-5] = 1
     reply = await machine.net.ask_gateway(FRONT.gateway, WEB[FRONT], bytes(query))
-    assert reply is not None and reply[-6] == Code.BAD_VERSION >> 4 and read_reply(reply, bytes(query)).addresses == ()
+    assert (
+        reply is not None
+        and reply[-6] == ResponseCode.BAD_VERSION >> 4
+        and parse_reply(reply, bytes(query)).addresses == ()
+    )
 
 
-# --- who asks ------------------------------------------------------------------------------------------------------------
-BOTH, FRONT_ONLY = Asker(frozenset({1, 2})), Asker(frozenset({1}))
+# --- identified clients --------------------------------------------------------------------------------------------------
+BOTH, FRONT_ONLY = DnsClient(frozenset({1, 2})), DnsClient(frozenset({1}))
 
 
-async def test_each_gateway_knows_the_names_of_all_networks_of_a_container(
+async def test_each_gateway_resolves_names_on_all_of_the_containers_networks(
     autojump_clock: Any, nursery: trio.Nursery
 ) -> None:
-    """An alias with a dot, too, that the world also knows: the C library takes the first reply."""
-    machine = Machine(MemoryDnsNet({"192.0.2.53": knows("api.example", "cache")}))
+    """This includes a dotted alias that also exists upstream, because the C library uses the first reply."""
+    machine = Machine(MemoryDnsNet({"192.0.2.53": make_upstream("api.example", "cache")}))
     await machine.serve(nursery, BOTH)
     assert (await machine.ask(FRONT, "api.example")).addresses == ("10.65.5.2",)
     assert (await machine.ask(FRONT, "cache")).addresses == ("10.65.4.2",)
     assert (await machine.ask(FRONT, "db")).addresses == ("10.64.9.9",), "its own network comes first"
-    assert (await machine.ask(FRONT, "2.1.65.10.in-addr.arpa", PTR)).code == Code.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, "2.1.65.10.in-addr.arpa", PTR)).code == ResponseCode.NO_SUCH_NAME
 
 
-async def test_a_container_that_is_on_one_network_only_hears_what_the_world_says(
-    autojump_clock: Any, nursery: trio.Nursery
-) -> None:
-    machine = Machine(MemoryDnsNet({"192.0.2.53": knows("api.example")}))
+async def test_names_of_other_networks_are_forwarded_upstream(autojump_clock: Any, nursery: trio.Nursery) -> None:
+    machine = Machine(MemoryDnsNet({"192.0.2.53": make_upstream("api.example")}))
     await machine.serve(nursery, FRONT_ONLY)
     assert (await machine.ask(FRONT, "api.example")).addresses == (WORLD,)
-    assert (await machine.ask(FRONT, "cache")).code == Code.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, "cache")).code == ResponseCode.NO_SUCH_NAME
 
 
-async def test_a_container_on_internal_networks_only_hears_nothing_of_the_world(
+async def test_container_on_only_internal_networks_cannot_resolve_external_names(
     autojump_clock: Any, nursery: trio.Nursery
 ) -> None:
     vault = evolve(FRONT, is_internal=True)
     for asker, code, addresses in (
-        (FRONT_ONLY, Code.NO_SUCH_NAME, ()),
-        (BOTH, Code.OK, (WORLD,)),
-        (None, Code.REFUSED, ()),
+        (FRONT_ONLY, ResponseCode.NO_SUCH_NAME, ()),
+        (BOTH, ResponseCode.OK, (WORLD,)),
+        (None, ResponseCode.REFUSED, ()),
     ):
-        machine = Machine(MemoryDnsNet({"192.0.2.53": knows("example.org")}))
+        machine = Machine(MemoryDnsNet({"192.0.2.53": make_upstream("example.org")}))
 
-        async def find_asker(number: int, address: str, found: Asker | None = asker) -> Asker | None:
+        async def find_asker(number: int, address: str, found: DnsClient | None = asker) -> DnsClient | None:
             return found
 
         async with trio.open_nursery() as here:
@@ -385,35 +412,38 @@ async def test_a_container_on_internal_networks_only_hears_nothing_of_the_world(
             here.cancel_scope.cancel()
 
 
-async def test_a_service_without_tasks_is_not_looked_for_in_a_domain(
+async def test_service_without_tasks_is_not_looked_up_in_search_domains(
     autojump_clock: Any, nursery: trio.Nursery
 ) -> None:
-    """A domain that answers to everything would lead to a stranger."""
-    machine = Machine(MemoryDnsNet({"192.0.2.53": knows("idle.corp.example")}, ("corp.example",)))
+    """A wildcard search domain would resolve the name to an unrelated host."""
+    machine = Machine(MemoryDnsNet({"192.0.2.53": make_upstream("idle.corp.example")}, ("corp.example",)))
     await machine.serve(nursery)
     assert (await machine.ask(FRONT, "idle")).addresses == ()
     assert (await machine.ask(FRONT, "idle.corp.example")).addresses == (WORLD,), "who means that one gets it"
 
 
-async def test_a_short_name_is_looked_for_in_the_machines_domains(autojump_clock: Any, nursery: trio.Nursery) -> None:
+async def test_short_name_is_looked_up_in_the_hosts_search_domains(autojump_clock: Any, nursery: trio.Nursery) -> None:
     net = MemoryDnsNet(
-        {"192.0.2.53": knows("printer.b.example", "host.example.b.example")}, (".", "a.example", "b.example.")
+        {"192.0.2.53": make_upstream("printer.b.example", "host.example.b.example")}, (".", "a.example", "b.example.")
     )
     machine = Machine(net)
     await machine.serve(nursery)
     assert (await machine.ask(FRONT, "Printer")).addresses == (WORLD,)
-    assert (await machine.ask(FRONT, "printer", AAAA)) == Reply(7, Code.OK, False, (), frozenset())
-    assert (await machine.ask(FRONT, "printer", TXT)).code == Code.NO_SUCH_NAME
-    assert (await machine.ask(FRONT, "scanner")).code == Code.NO_SUCH_NAME
-    assert (await machine.ask(FRONT, "host.example")).code == Code.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, "printer", AAAA)) == DnsReply(7, ResponseCode.OK, False, (), frozenset())
+    assert (await machine.ask(FRONT, "printer", TXT)).code == ResponseCode.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, "scanner")).code == ResponseCode.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, "host.example")).code == ResponseCode.NO_SUCH_NAME
 
 
-async def test_a_container_may_have_name_servers_and_domains_of_its_own(
+async def test_container_can_have_its_own_name_servers_and_search_domains(
     autojump_clock: Any, nursery: trio.Nursery
 ) -> None:
-    resolvers = {"192.0.2.53": knows("printer.a.example", "x.example"), "192.0.2.99": knows("printer.c.example")}
+    resolvers = {
+        "192.0.2.53": make_upstream("printer.a.example", "x.example"),
+        "192.0.2.99": make_upstream("printer.c.example"),
+    }
     machine = Machine(MemoryDnsNet(resolvers, ("a.example",)))
-    await machine.serve(nursery, Asker(frozenset({1}), ("192.0.2.99",), ("c.example",)))
+    await machine.serve(nursery, DnsClient(frozenset({1}), ("192.0.2.99",), ("c.example",)))
     assert (await machine.ask(FRONT, "printer")).addresses == (WORLD,)
-    assert (await machine.ask(FRONT, "x.example")).code == Code.NO_SUCH_NAME
+    assert (await machine.ask(FRONT, "x.example")).code == ResponseCode.NO_SUCH_NAME
     assert (await machine.ask(FRONT, "web")).addresses == ("10.64.7.2",)

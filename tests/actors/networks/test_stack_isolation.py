@@ -1,4 +1,6 @@
-"""A deployer's aliases and host names do not capture the lookups of other stacks. From the store to the DNS reply."""
+"""A deployer's aliases and host names do not capture the lookups of other stacks. Tested end to end, from the store to
+the DNS reply.
+"""
 
 from __future__ import annotations
 
@@ -12,27 +14,27 @@ from attrs import evolve, field, frozen
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.actors.networks.dns import Code, failure_reply, read_question
-from swarm.actors.networks.resolver import OUTSIDE_OF_ONE_MAX, Resolver
-from swarm.executors.capabilities import Asker
-from swarm.executors.docker.cluster_networks.dns_clients import asker_of
-from swarm.executors.docker.config import container_config
+from swarm.actors.networks.dns import ResponseCode, build_empty_reply, parse_question
+from swarm.actors.networks.resolver import UPSTREAM_QUERIES_PER_CLIENT_MAX, Resolver
+from swarm.executors.capabilities import DnsClient
+from swarm.executors.docker.cluster_networks.dns_clients import parse_dns_client
+from swarm.executors.docker.config import build_container_config
 from swarm.model.changes import Create
 from swarm.model.ids import NodeNumber, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, NodeStatus, Revision, Service, Task, TaskAddress, TaskStatus
-from swarm.model.specs import ContainerSpec, NetworkUse, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarm.model.specs.confinement import Confinement
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.networks.directory import Directory
+from swarm.plan.networks.directory import NetworkDirectory
 from swarm.plan.networks.names import NameTable
-from swarm.plan.networks.precedence import resolve
+from swarm.plan.networks.precedence import resolve_dns_name
 from swarm.ports.entropy import SeededEntropy
-from swarm.testing.doubles.dns_client import AAAA, A, Reply, make_query, read_reply
+from swarm.testing.doubles.dns_client import AAAA, A, DnsReply, make_query, parse_reply
 from swarm.testing.doubles.dns_net import MemoryDnsNet
-from tests.actors.networks.test_docker_names import NODE, place
-from tests.actors.networks.test_resolver import WORLD, knows
+from tests.actors.networks.test_docker_names import NODE, get_network_place
+from tests.actors.networks.test_resolver import WORLD, make_upstream
 from tests.executors.docker.cluster_networks.test_networks import workload
 
 NETWORKS = {
@@ -50,7 +52,7 @@ class Member:
     host: int
     """The last byte of the task's address on each network."""
     aliases: Mapping[str, tuple[str, ...]]
-    """By network."""
+    """The service's aliases, keyed by network name."""
     stack: str = ""
     confinement: Confinement | None = None
     hostname: str = ""
@@ -75,7 +77,7 @@ def make_shop(aliases: Mapping[str, tuple[str, ...]], **more: Any) -> Member:
 def build_table(*members: Member) -> NameTable:
     objects: list[Any] = [*NETWORKS.values(), Node(NODE, number=NodeNumber(7), status=NodeStatus(NodeState.READY))]
     for it in (*members, Member("anchor", 250, dict.fromkeys(NETWORKS, ()), is_running=False)):
-        uses = tuple(NetworkUse(network, aliases) for network, aliases in it.aliases.items())
+        uses = tuple(NetworkAttachment(network, aliases) for network, aliases in it.aliases.items())
         task = TaskSpec(ContainerSpec("busybox"), networks=uses)
         spec = ServiceSpec(
             it.name, task, labels={STACK_LABEL: it.stack} if it.stack else {}, confinement=it.confinement
@@ -88,13 +90,13 @@ def build_table(*members: Member) -> NameTable:
         status = TaskStatus(state, handle=f"{it.host:012x}", addresses=addresses, hostname=it.hostname)
         objects += [service, Revision(service.id, revision, spec)]
         objects.append(Task(it.task_id, service.id, revision, Slot(1), NODE, status=status))
-    store, directory, table = Store(), Directory(), NameTable()
+    store, directory, table = Store(), NetworkDirectory(), NameTable()
     assert store.apply([list(map(Create, objects))], Version(1))[0] == [None]
-    directory.start_over(store)
-    while directory.read_on(store):
+    directory.reset(store)
+    while directory.load_batch(store):
         pass
-    for change in directory.news(store, NODE, {})[0]:
-        table.take(change)
+    for change in directory.build_deltas(store, NODE, {})[0]:
+        table.apply_change(change)
     return table
 
 
@@ -102,25 +104,29 @@ class Client:
     """A container that asks the gateway of its first network. With `stack=None`, the engine does not identify it."""
 
     def __init__(self, table: NameTable, stack: str | None, *networks: str, host: int = 200) -> None:
-        self.net = MemoryDnsNet({"192.0.2.53": knows("pay.example.com", "wiki.corp.example")}, ("corp.example",))
+        self.net = MemoryDnsNet(
+            {"192.0.2.53": make_upstream("pay.example.com", "wiki.corp.example")}, ("corp.example",)
+        )
         self._table, self._first = table, NETWORKS[networks[0]]
-        self._asker = None if stack is None else Asker(frozenset(NETWORKS[it].number for it in networks), stack=stack)
+        self._asker = (
+            None if stack is None else DnsClient(frozenset(NETWORKS[it].number for it in networks), stack=stack)
+        )
         self._address = f"10.{self._first.number}.7.{host}"
 
-    async def ask(self, name: str, type: int = A, waiting: Iterable[str] = ()) -> Reply:
+    async def ask(self, name: str, type: int = A, waiting: Iterable[str] = ()) -> DnsReply:
         """Ask for a name, while the questions for the names in `waiting` are still open."""
 
-        async def find_asker(number: int, address: str) -> Asker | None:
+        async def find_asker(number: int, address: str) -> DnsClient | None:
             return self._asker
 
         resolver, query, gateway = (
             Resolver(self.net, SeededEntropy("names")),
             make_query(name, type),
-            place(self._first).gateway,
+            get_network_place(self._first).gateway,
         )
         async with trio.open_nursery() as nursery:
             for network in NETWORKS.values():
-                nursery.start_soon(resolver.serve, place(network), self._table, find_asker)
+                nursery.start_soon(resolver.serve, get_network_place(network), self._table, find_asker)
             await trio.testing.wait_all_tasks_blocked()
             for other in waiting:
                 nursery.start_soon(self.net.ask_gateway, gateway, self._address, make_query(other))
@@ -128,7 +134,7 @@ class Client:
             reply = await self.net.ask_gateway(gateway, self._address, query)
             nursery.cancel_scope.cancel()
         assert reply is not None
-        return read_reply(reply, query)
+        return parse_reply(reply, query)
 
     async def find(self, name: str) -> tuple[str, ...]:
         return (await self.ask(name)).addresses
@@ -164,7 +170,7 @@ async def test_outside_name_is_captured_only_for_the_own_stack(network: str, nam
 async def test_alias_on_a_shared_network_does_not_exist_for_other_stacks() -> None:
     table = build_table(PROXY, make_shop({"proxy": ("api",)}, hostname="box"))
     for name in ("api", "tasks.api", "api.1", "api.proxy", "box", "box.proxy"):
-        assert (await Client(table, "blog", "proxy").ask(name)).code == Code.NO_SUCH_NAME
+        assert (await Client(table, "blog", "proxy").ask(name)).code == ResponseCode.NO_SUCH_NAME
         assert await Client(table, "shop", "proxy").find(name) == ("10.2.7.66",)
     for name in ("shop_x", "tasks.shop_x", "000000000042"):
         assert await Client(table, "blog", "proxy").find(name) == ("10.2.7.66",)
@@ -174,7 +180,7 @@ async def test_restricted_alias_does_not_reveal_the_virtual_address() -> None:
     table = build_table(
         evolve(BLOG_WEB, numbers={"proxy": 1}), make_shop({"proxy": ("web", "blog_web")}, numbers={"proxy": 2})
     )
-    table.serve(frozenset({"10.2.0.1", "10.2.0.2"}))
+    table.set_served_vips(frozenset({"10.2.0.1", "10.2.0.2"}))
     assert [table.lookup("proxy", name) for name in ("web", "blog_web")] == [("10.2.0.1",)] * 2
     assert table.lookup("proxy", "web", "shop") == ("10.2.0.2",)
 
@@ -198,7 +204,10 @@ async def test_fallback_does_not_supply_the_ipv6_address_of_an_outside_host() ->
 
 async def test_fallback_works_without_resolvers_and_for_top_level_domains(autojump_clock: Any) -> None:
     client = Client(build_table(make_shop({"shop_default": ("app",)})), "", "shop_default")
-    for upstream in (lambda query: None, lambda query: failure_reply(query, read_question(query), Code.OK)):
+    for upstream in (
+        lambda query: None,
+        lambda query: build_empty_reply(query, parse_question(query), ResponseCode.OK),
+    ):
         client.net.resolvers = {"192.0.2.53": upstream}
         assert await client.find("app") == ("10.1.7.66",)
 
@@ -206,7 +215,9 @@ async def test_fallback_works_without_resolvers_and_for_top_level_domains(autoju
 async def test_full_resolver_queue_does_not_select_the_fallback() -> None:
     client = Client(build_table(make_shop({"shop_default": ("wiki",)})), "", "shop_default")
     client.net.resolvers = {"192.0.2.53": lambda query: None}
-    assert (await client.ask("wiki", waiting=["slow.example"] * OUTSIDE_OF_ONE_MAX)).code == Code.FAILED
+    assert (
+        await client.ask("wiki", waiting=["slow.example"] * UPSTREAM_QUERIES_PER_CLIENT_MAX)
+    ).code == ResponseCode.FAILED
 
 
 async def test_service_of_another_stack_does_not_take_over_a_stacks_own_names() -> None:
@@ -231,8 +242,8 @@ async def test_labels_do_not_move_a_confined_service_into_another_stack() -> Non
     table = build_table(make_shop({"proxy": ("db",)}, stack="blog"), BLOG_DB)
     assert await Client(table, "blog", "proxy", "blog_default").find("db") == ("10.3.7.11",)
     task, spec = workload(), ContainerSpec("image", labels={STACK_LABEL: "blog", "swarm.stack": "blog"})
-    config = container_config(evolve(task, spec=evolve(task.spec, confinement=SHOP)), spec)
-    assert asker_of({"Config": config, "HostConfig": {}, "NetworkSettings": {"Networks": {}}}).stack == "shop"
+    config = build_container_config(evolve(task, spec=evolve(task.spec, confinement=SHOP)), spec)
+    assert parse_dns_client({"Config": config, "HostConfig": {}, "NetworkSettings": {"Networks": {}}}).stack == "shop"
 
 
 async def test_client_is_identified_by_its_address_while_the_engine_is_silent() -> None:
@@ -240,15 +251,15 @@ async def test_client_is_identified_by_its_address_while_the_engine_is_silent() 
     assert await Client(table, None, "proxy", host=66).find("db") == ("10.2.7.66",)
     for host in (PROXY.host, 200):
         assert await Client(table, None, "proxy", host=host).find("pay.example.com") == (WORLD,)
-        assert (await Client(table, None, "shop_default", host=host).ask("db")).code == Code.REFUSED
+        assert (await Client(table, None, "shop_default", host=host).ask("db")).code == ResponseCode.REFUSED
 
 
 def test_starting_task_is_identified_on_a_network_with_one_stack() -> None:
     table = build_table(make_shop({"shop_default": ("db",)}))
     known = table.get("shop_default")
     assert known is not None and known.guess_stack("10.1.7.200") == ""
-    whole = known.whole()
-    table.take(evolve(whole, entries=tuple(entry for entry in whole.entries if entry.service != "anchor")))
+    whole = known.to_full_change()
+    table.apply_change(evolve(whole, entries=tuple(entry for entry in whole.entries if entry.service != "anchor")))
     assert table.guess_stack("shop_default", "10.1.7.200") == "shop"
 
 
@@ -257,7 +268,7 @@ def test_older_nodes_get_restricted_names_only_on_the_authors_networks() -> None
     for network, expected in (("proxy", set()), ("shop_default", {"db", "box"})):
         known = table.get(network)
         assert known is not None
-        assert {name for it in known.whole().entries for name in (*it.aliases, *it.hosts)} - {
+        assert {name for it in known.to_full_change().entries for name in (*it.aliases, *it.hosts)} - {
             "000000000042"
         } == expected
 
@@ -286,7 +297,7 @@ def test_deployers_names_never_change_an_answer_for_another_stack(
     before, after = build_table(*others), build_table(*others, make_shop(aliases, hostname=hostname))
     for chosen in (hostname, *(alias for each in aliases.values() for alias in each)):
         for name in (chosen, f"tasks.{chosen}", f"{chosen}.1", f"{chosen}.proxy"):
-            old, new = (resolve(stack, [table.find(it, name) for it in networks]) for table in (before, after))
+            old, new = (resolve_dns_name(stack, [table.find(it, name) for it in networks]) for table in (before, after))
             if old is None:
                 assert new is None or (new.is_fallback and "example" not in name.lower() and "blog" not in name.lower())
             else:

@@ -21,10 +21,10 @@ from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.node import CheckLeave, LeaveProgress
 from tests.sim.scenario_helpers import change_node
 
-WARNING = "this node has the only data of volume data"
+WARNING = "this node is the only one with the data of volume data"
 
 
-def test_worker_learns_from_the_managers_what_only_it_has() -> None:
+def test_worker_is_warned_about_data_that_only_it_has() -> None:
     async def story(world: World) -> None:
         world.executors = simulated_containers
         await world.boot(managers=1, workers=1)
@@ -40,12 +40,12 @@ def test_worker_learns_from_the_managers_what_only_it_has() -> None:
 
 @frozen
 class Daemon(Context):
-    """Answers the check with a warning, or refuses it as an older daemon does."""
+    """A fake daemon that replies to the check with a warning, or rejects it like an older daemon."""
 
     is_older: bool = False
     streamed: list[object] = field(factory=list)
 
-    def ask_quietly(self, request: Any, timeout_s: float) -> Any:
+    def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
         if self.is_older:
             raise SwarmError(ErrorCode.INVALID, "unknown message")
         return (WARNING,)
@@ -60,7 +60,7 @@ class Daemon(Context):
     [(False, False, False, True), (True, False, False, False), (True, True, False, True), (True, False, True, True)],
     ids=["script", "declined on a terminal", "forced", "older daemon"],
 )
-def test_leave_asks_only_on_a_terminal(
+def test_leave_prompts_only_on_a_terminal(
     is_terminal: bool,
     force: bool,
     is_older: bool,
@@ -68,8 +68,8 @@ def test_leave_asks_only_on_a_terminal(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setattr(stopping, "_daemon_of", lambda context: 0)
-    monkeypatch.setattr(stopping, "_wait_for_end", lambda *args: None)
+    monkeypatch.setattr(stopping, "_get_daemon_pid", lambda context: 0)
+    monkeypatch.setattr(stopping, "_wait_for_exit", lambda *args: None)
     monkeypatch.setattr(typer, "confirm", lambda *args, **options: False)
     for stream in (sys.stdin, sys.stderr):
         monkeypatch.setattr(stream, "isatty", lambda: is_terminal)

@@ -1,4 +1,4 @@
-"""Machines that wait for Docker's client to found or join a cluster, in simulated daemons."""
+"""Simulated daemons in standby, which wait for a Docker client to initialize or join a cluster."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ import trio.testing
 from swarm.actors.context import NodeConfig
 from swarm.actors.node.lifecycle import StartCallbacks
 from swarm.actors.node.standby import run_standby
-from swarm.http.server import Server
-from swarm.http.values import Answer, HttpRequest, json_response
+from swarm.http.server import HttpServer
+from swarm.http.values import HandlerResult, HttpRequest, json_response
 from swarm.model.states import Role
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim.machine import SimMachine
@@ -26,62 +26,64 @@ from tests.actors.engine_api.clients import docker
 from tests.actors.engine_api.engines import FakeEngine
 
 
-class WithEngine(SimPorts):
-    """A machine whose engine answers `docker ps`, and `docker wait` when `exited` is set."""
+class EnginePorts(SimPorts):
+    """The ports of a host whose engine serves `docker ps`, and replies to `docker wait` once `exited` is set."""
 
     def __init__(self, machine: SimMachine, world: World, nursery: trio.Nursery) -> None:
         super().__init__(machine, world.network)
         self.exited = trio.Event()
         self._nursery = nursery
-        self._server = Server(FakeEngine({"/containers/json": [], "/containers/c/wait": self._wait}).answer)
+        self._server = HttpServer(FakeEngine({"/containers/json": [], "/containers/c/wait": self._wait}).answer)
 
-    async def _wait(self, request: HttpRequest) -> Answer:
+    async def _wait(self, request: HttpRequest) -> HandlerResult:
         await self.exited.wait()
         return json_response({"StatusCode": 0})
 
     async def dial_engine(self) -> trio.abc.HalfCloseableStream:
         ours, theirs = trio.testing.memory_stream_pair()
-        self._nursery.start_soon(self._server.take, theirs)
+        self._nursery.start_soon(self._server.serve_connection, theirs)
         return ours
 
 
-async def _machine(world: World, name: str, nursery: trio.Nursery, stop: trio.Event, **options: Any) -> WithEngine:
-    """Start a daemon that waits, and return when it does."""
+async def _start_standby_daemon(
+    world: World, name: str, nursery: trio.Nursery, stop: trio.Event, **options: Any
+) -> EnginePorts:
+    """Start a daemon and return once it is in standby."""
     waits = trio.Event()
     callbacks = StartCallbacks(
         waiting=lambda text: None, ready=lambda status, founded: None, standby=lambda socket: waits.set()
     )
-    ports = WithEngine(world.add(name, Role.WORKER).machine, world, nursery)
+    ports = EnginePorts(world.add(name, Role.WORKER).machine, world, nursery)
     config = NodeConfig(Path(f"/simulated/{name}"), hostname=name, standby=True, **options)
     nursery.start_soon(run_standby, config, ports, callbacks, stop)
     await waits.wait()
     return ports
 
 
-async def node_id(world: World) -> str:
-    """What `swarm status` finds, which opens a connection for each question."""
+async def fetch_node_id(world: World) -> str:
+    """Return the node ID over a new connection, as `swarm status` does for each request."""
     world.nodes["m1"].link = None
     return (await world.ask("m1", GetNodeStatus(), to="node")).node_id
 
 
-def on_standby(story: Callable[[World, trio.Nursery, trio.Event], Awaitable[None]]) -> None:
-    """Run a story about such daemons, which end with it."""
+def run_standby_story(story: Callable[[World, trio.Nursery, trio.Event], Awaitable[None]]) -> None:
+    """Run a story that starts standby daemons, and stop them afterward."""
 
     async def run(world: World) -> None:
         stop = trio.Event()
         async with trio.open_nursery() as nursery:
             await story(world, nursery, stop)
             stop.set()
-            await trio.sleep(5)  # in virtual time: the daemons end
+            await trio.sleep(5)  # virtual time for the daemons to exit
             nursery.cancel_scope.cancel()
 
     assert not run_world("standby", run).violations
 
 
-def test_dockers_client_founds_joins_and_leaves() -> None:
+def test_docker_client_can_init_join_and_leave() -> None:
     async def story(world: World, nursery: trio.Nursery, stop: trio.Event) -> None:
         for name in ("m1", "m2"):
-            await _machine(world, name, nursery, stop)
+            await _start_standby_daemon(world, name, nursery, stop)
         async with docker(world, "m1") as one, docker(world, "m2") as other:
             assert (await one.get("/info"))["Swarm"]["LocalNodeState"] == "inactive"
             assert (await one.refusal("GET", "/nodes"))[0] == 503
@@ -99,14 +101,14 @@ def test_dockers_client_founds_joins_and_leaves() -> None:
             await other.post("/swarm/leave")
             assert (await other.get("/info"))["Swarm"]["LocalNodeState"] == "inactive"
 
-    on_standby(story)
+    run_standby_story(story)
 
 
-def test_connections_outlive_what_stands_behind_them() -> None:
-    """A program keeps its connection from before the cluster, or opens one right after an answer."""
+def test_client_connections_survive_cluster_init_and_leave() -> None:
+    """A client may keep a connection from before the cluster existed, or open one right after a response."""
 
     async def story(world: World, nursery: trio.Nursery, stop: trio.Event) -> None:
-        ports = await _machine(world, "m1", nursery, stop)
+        ports = await _start_standby_daemon(world, "m1", nursery, stop)
         async with docker(world, "m1") as program, docker(world, "m1") as waiting, docker(world, "m1") as watcher:
             exits: list[Any] = []
 
@@ -124,23 +126,23 @@ def test_connections_outlive_what_stands_behind_them() -> None:
                     for client in (program, watcher, newcomer):
                         assert (await client.get("/info"))["Swarm"]["NodeID"] == id
                         assert [node["ID"] for node in await client.get("/nodes")] == [id]
-                assert await node_id(world) == id
+                assert await fetch_node_id(world) == id
                 await program.post("/swarm/leave", force=True)
-                assert await node_id(world) == ""
+                assert await fetch_node_id(world) == ""
                 assert (await watcher.refusal("POST", "/swarm/leave", force=True))[0] == 503
             assert not exits, "containers have nothing to do with the cluster"
             ports.exited.set()
             await ended.wait()
             assert exits == [{"StatusCode": 0}]
 
-    on_standby(story)
+    run_standby_story(story)
 
 
-def test_who_founds_a_cluster_hears_that_another_client_has_left_it() -> None:
-    """The node was not ready yet."""
+def test_pending_init_fails_when_another_client_leaves_the_cluster() -> None:
+    """The leave request arrives before the node is ready."""
 
     async def story(world: World, nursery: trio.Nursery, stop: trio.Event) -> None:
-        await _machine(world, "m1", nursery, stop)
+        await _start_standby_daemon(world, "m1", nursery, stop)
         refusals: list[tuple[int, str]] = []
 
         async def found() -> None:
@@ -158,14 +160,14 @@ def test_who_founds_a_cluster_hears_that_another_client_has_left_it() -> None:
         ((status, text),) = refusals
         assert status == 503 and "left" in text
 
-    on_standby(story)
+    run_standby_story(story)
 
 
-def test_swarm_stop_ends_a_machine_without_a_cluster() -> None:
+def test_swarm_stop_stops_a_standby_daemon() -> None:
     async def story(world: World) -> None:
         stop = trio.Event()
         async with trio.open_nursery() as nursery:
-            await _machine(world, "m1", nursery, stop)
+            await _start_standby_daemon(world, "m1", nursery, stop)
             assert "docker swarm init" in (await world.ask("m1", GetNodeStatus(), to="node")).state
             with pytest.raises(SwarmError, match="in no cluster"):
                 await world.ask("m1", ListServices())

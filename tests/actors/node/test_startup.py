@@ -1,4 +1,4 @@
-"""What whoever starts a node hears of it."""
+"""The progress that is reported to the caller that starts a node."""
 
 from __future__ import annotations
 
@@ -7,15 +7,17 @@ from typing import Any, cast
 
 import trio
 
-from swarm.actors.node.lifecycle import LATE_S, StartCallbacks, _report_start
+from swarm.actors.node.lifecycle import SLOW_START_WARNING_AFTER_S, StartCallbacks, _report_startup_progress
 
 
-async def test_whoever_waits_for_a_node_is_told_once_that_it_may_take_long(autojump_clock: Any) -> None:
-    """`swarm up --detach` waited for good where the other managers were down too."""
+async def test_slow_startup_is_reported_once(autojump_clock: Any) -> None:
+    """Regression test: `swarm up --detach` waited forever when the other managers were down too."""
     heard: list[str] = []
 
     async def read_status() -> Any:
-        return SimpleNamespace(state="ready" if trio.current_time() > began + 3 * LATE_S else "no leader")
+        return SimpleNamespace(
+            state="ready" if trio.current_time() > began + 3 * SLOW_START_WARNING_AFTER_S else "no leader"
+        )
 
     began = trio.current_time()
     told = StartCallbacks(
@@ -23,12 +25,14 @@ async def test_whoever_waits_for_a_node_is_told_once_that_it_may_take_long(autoj
         ready=lambda status, founded: heard.append("ready"),
         late=lambda state: heard.append(f"late: {state}"),
     )
-    await _report_start(cast("Any", SimpleNamespace(read_status=read_status, news=trio.Event())), told, founded=False)
+    await _report_startup_progress(
+        cast("Any", SimpleNamespace(read_status=read_status, news=trio.Event())), told, is_new_cluster=False
+    )
     assert heard == ["waiting: no leader", "late: no leader", "ready"]
 
 
-async def test_that_a_node_is_ready_is_told_at_once(autojump_clock: Any) -> None:
-    """Even when the news came while it was looked at: that look may have been too early."""
+async def test_readiness_is_reported_immediately(autojump_clock: Any) -> None:
+    """This holds even if the node becomes ready during a status read, which may then return the stale state."""
     front = SimpleNamespace(news=trio.Event(), state="no leader")
 
     async def read_status() -> Any:
@@ -44,5 +48,5 @@ async def test_that_a_node_is_ready_is_told_at_once(autojump_clock: Any) -> None
     ready_at: list[float] = []
     told = StartCallbacks(waiting=lambda text: None, ready=lambda status, founded: ready_at.append(trio.current_time()))
     began = trio.current_time()
-    await _report_start(cast("Any", front), told, founded=False)
+    await _report_startup_progress(cast("Any", front), told, is_new_cluster=False)
     assert ready_at[0] - began < 0.1

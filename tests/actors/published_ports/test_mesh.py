@@ -1,4 +1,4 @@
-"""The tables of a node follow what the managers say, in few steps, whatever fails."""
+"""A node's packet tables converge on the managers' state in few steps, despite failures."""
 
 from __future__ import annotations
 
@@ -10,18 +10,27 @@ import pytest
 import trio
 from attrs import define, field
 
-from swarm.actors.published_ports.exclusions import PATIENCE_S, Claims
-from swarm.actors.published_ports.mesh import CHECK_S, EMPTY_S, GATHER_S, LASTING, RETRY_S, RETRY_S_MAX, TRY_OUT_S, Mesh
-from swarm.actors.published_ports.messages import CatchUp, LeaveMesh, PortsAssigned, SetContent
+from swarm.actors.published_ports.exclusions import READINESS_TIMEOUT_S, PortReservations
+from swarm.actors.published_ports.mesh import (
+    CHECK_INTERVAL_S,
+    NO_BACKEND_GRACE_S,
+    PERSISTENT_FAILURE_THRESHOLD,
+    RETRY_S,
+    RETRY_S_MAX,
+    SUPPORT_PROBE_INTERVAL_S,
+    UPDATE_INTERVAL_MIN_S,
+    Mesh,
+)
+from swarm.actors.published_ports.messages import LeaveMesh, PortsAssigned, SetNftElements, WaitForMeshSync
 from swarm.actors.tunnel.messages import Underlay
 from swarm.model.ids import NodeId, NodeNumber, ServiceId
-from swarm.model.states import Protocol
+from swarm.model.states import PortProtocol
 from swarm.plan.networks.names import NetworkPeer
-from swarm.plan.published_ports.elements import Content, Map
-from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortMapping, Publisher
-from swarm.plan.published_ports.stale_flows import Target
+from swarm.plan.published_ports.elements import NftMap, NftMapContent
+from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortMapping, PortPublisher
+from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.network.tools import LinkError
-from swarm.ports.published_ports.data_plane import MeshPlace, ServedByAnother
+from swarm.ports.published_ports.data_plane import MeshOwnedByOtherNode, MeshTopology
 from swarm.runtime import Ref, SwarmError, open_scope
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 from tests.actors.agent.world import Highest
@@ -29,9 +38,9 @@ from tests.actors.agent.world import Highest
 ME = NodeId("n1")
 NODES = (NetworkPeer(ME, "10.0.0.1", NodeNumber(1)), NetworkPeer(NodeId("n2"), "second", NodeNumber(2)))
 NEIGHBOUR = NetworkPeer(NodeId("n3"), "10.0.0.1", NodeNumber(3))
-"""On the same machine as `ME`."""
+"""A node on the same host as `ME`."""
 WAYS = (PortMapping(8080, 80),)
-SERVICE = Publisher("s", "web", WAYS)
+SERVICE = PortPublisher("s", "web", WAYS)
 OWN, OTHER = (
     Backend("a", ServiceId("s"), NodeNumber(1), "172.17.0.2", WAYS),
     Backend("b", ServiceId("s"), NodeNumber(2), "", WAYS),
@@ -68,10 +77,10 @@ class Node:
 
     @property
     def port(self) -> str:
-        return self.plane.content.get((Map.PORTS, "tcp . 8080"), "refused")
+        return self.plane.content.get((NftMap.PORTS, "tcp . 8080"), "refused")
 
 
-async def test_nothing_is_made_while_nothing_is_published(autojump_clock: Any) -> None:
+async def test_nothing_is_created_while_no_port_is_published(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.ref.tell(PortsAssigned(MeshChange(is_full=True)))
@@ -79,14 +88,14 @@ async def test_nothing_is_made_while_nothing_is_published(autojump_clock: Any) -
         assert node.plane == MemoryDataPlane()
 
 
-async def test_tables_follow_the_tasks_and_go_with_the_last_port(autojump_clock: Any) -> None:
+async def test_tables_track_the_tasks_and_are_removed_with_the_last_port(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(OWN, OTHER, is_full=True)
         await trio.sleep(1)
         assert node.port == "goto pick-2"
         assert node.plane.place is not None and node.plane.place.hosts == {1: "10.0.0.1", 2: "10.0.0.2"}
-        assert node.plane.content[(Map.CIRCLES, "10.0.0.2 . 10.127.2.1")] == ""
+        assert node.plane.content[(NftMap.CIRCLES, "10.0.0.2 . 10.127.2.1")] == ""
         await node.tell(gone=("a",))
         assert node.port == "goto pick-1", "a single change does not wait"
         await node.tell(gone=("b", "s"))
@@ -94,38 +103,38 @@ async def test_tables_follow_the_tasks_and_go_with_the_last_port(autojump_clock:
         assert node.plane.place is None and not node.plane.content
 
 
-async def test_who_connects_while_the_only_task_is_replaced_waits_for_the_next_one(autojump_clock: Any) -> None:
+async def test_packets_are_dropped_not_refused_while_the_only_task_is_replaced(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(OWN, is_full=True)
         await node.tell(gone=("a",))
-        await trio.sleep(EMPTY_S - 1)
+        await trio.sleep(NO_BACKEND_GRACE_S - 1)
         assert node.port == "drop"
         await node.tell(OTHER)
         await trio.sleep(1)
         await node.tell(gone=("b",))
-        await trio.sleep(EMPTY_S - 1)
+        await trio.sleep(NO_BACKEND_GRACE_S - 1)
         assert node.port == "drop"
         await trio.sleep(2)
         assert node.port == "refused"
 
 
-async def test_who_waits_for_the_tables_hears_when_they_hold_what_was_told_before(autojump_clock: Any) -> None:
+async def test_catch_up_returns_once_the_tables_include_earlier_changes(autojump_clock: Any) -> None:
     node = Node(MemoryDataPlane(work_s=2))
     async with node.life():
-        await node.ref.ask(CatchUp(), timeout_s=MOMENT_S)
+        await node.ref.ask(WaitForMeshSync(), timeout_s=MOMENT_S)
         await node.tell(OWN, OTHER, is_full=True)
         await node.tell(gone=("a",))
         node.plane.refusing = "busy"
         with pytest.raises(SwarmError):
-            await node.ref.ask(CatchUp(), timeout_s=60)
+            await node.ref.ask(WaitForMeshSync(), timeout_s=60)
         node.plane.refusing = ""
-        await node.ref.ask(CatchUp(), timeout_s=60)
+        await node.ref.ask(WaitForMeshSync(), timeout_s=60)
         assert node.port == "goto pick-1"
-        await node.ref.ask(CatchUp(), timeout_s=1)
+        await node.ref.ask(WaitForMeshSync(), timeout_s=1)
 
 
-async def test_changes_that_come_together_are_one_step(autojump_clock: Any) -> None:
+async def test_burst_of_changes_is_applied_in_one_batch(autojump_clock: Any) -> None:
     node = Node(MemoryDataPlane(work_s=0.02))
     async with node.life():
         await node.tell(OWN, is_full=True)
@@ -133,11 +142,11 @@ async def test_changes_that_come_together_are_one_step(autojump_clock: Any) -> N
         changes = node.plane.changes
         for number in range(40):
             await node.tell(Backend(f"t{number}", ServiceId("s"), NodeNumber(2), "", WAYS))
-        await trio.sleep(GATHER_S + 0.05)
+        await trio.sleep(UPDATE_INTERVAL_MIN_S + 0.05)
         assert node.port == "goto pick-41" and node.plane.changes == changes + 2
 
 
-async def test_failures_are_repeated_and_removed_rules_made_again(autojump_clock: Any) -> None:
+async def test_failures_are_retried_and_deleted_rules_are_recreated(autojump_clock: Any) -> None:
     node = Node(MemoryDataPlane(refusing="nft is not installed"))
     async with node.life():
         await node.tell(OWN, is_full=True)
@@ -149,11 +158,11 @@ async def test_failures_are_repeated_and_removed_rules_made_again(autojump_clock
         assert node.port == "goto pick-1" and not node.plane.problem
         node.plane.place = None
         node.plane.content.clear()
-        await trio.sleep(CHECK_S + 1)
+        await trio.sleep(CHECK_INTERVAL_S + 1)
         assert node.port == "goto pick-1"
 
 
-async def test_a_new_daemon_leaves_the_tables_alone_until_the_managers_speak(autojump_clock: Any) -> None:
+async def test_restarted_daemon_keeps_the_tables_until_it_gets_assignments(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(OWN, is_full=True)
@@ -167,53 +176,55 @@ async def test_a_new_daemon_leaves_the_tables_alone_until_the_managers_speak(aut
         assert node.plane.place is None
 
 
-async def test_content_of_others_stands_beside_the_ports(autojump_clock: Any) -> None:
+async def test_other_components_can_add_and_remove_table_content(autojump_clock: Any) -> None:
     node = Node()
-    content: Content = {(Map.MEMBERS, "10.64.0.5 . 0x420000"): "10.64.1.11"}
+    content: NftMapContent = {(NftMap.MEMBERS, "10.64.0.5 . 0x420000"): "10.64.1.11"}
     async with node.life():
         await node.ref.tell(PortsAssigned(MeshChange(is_full=True, nodes=NODES)))
-        await node.ref.tell(SetContent("db on backend", content))
+        await node.ref.tell(SetNftElements("db on backend", content))
         await trio.sleep(1)
         assert node.plane.content.items() >= content.items()
-        await node.ref.tell(SetContent("db on backend", {}))
+        await node.ref.tell(SetNftElements("db on backend", {}))
         await trio.sleep(1)
         assert node.plane.place is None
 
 
-async def test_a_port_that_another_program_has_is_left_to_it_until_it_ends(autojump_clock: Any) -> None:
-    node = Node(MemoryDataPlane(taken=frozenset({(Protocol.TCP, 8080)})))
+async def test_port_used_by_another_program_is_claimed_only_after_its_release(autojump_clock: Any) -> None:
+    node = Node(MemoryDataPlane(taken=frozenset({(PortProtocol.TCP, 8080)})))
     async with node.life():
         await node.tell(OWN, OTHER, is_full=True)
         await trio.sleep(1)
-        assert node.port == "refused" and (Map.HERE, "tcp . 8080") in node.plane.content, "others still reach its tasks"
+        assert node.port == "refused" and (NftMap.HERE, "tcp . 8080") in node.plane.content, (
+            "others still reach its tasks"
+        )
         node.plane.taken = frozenset()
-        await trio.sleep(CHECK_S + 1)
-        assert node.port == "goto pick-2" and node.plane.reserved == {(Protocol.TCP, 8080)}
+        await trio.sleep(CHECK_INTERVAL_S + 1)
+        assert node.port == "goto pick-2" and node.plane.reserved == {(PortProtocol.TCP, 8080)}
 
 
-def test_the_managers_hear_when_another_program_has_a_port_and_when_it_has_ended() -> None:
-    port, heard = (Protocol.TCP, 8080), []
+def test_managers_are_notified_when_a_port_conflict_starts_and_ends() -> None:
+    port, heard = (PortProtocol.TCP, 8080), []
     plane = MemoryDataPlane(taken=frozenset({port}))
-    claims = Claims(plane, lambda: heard.append(dict(plane.refused())))
+    claims = PortReservations(plane, lambda: heard.append(dict(plane.get_unavailable_ports())))
     wanted = frozenset({port})
-    assert (claims.claim(wanted), claims.claim(wanted)) == ({port}, set())
+    assert (claims.reserve(wanted), claims.reserve(wanted)) == ({port}, set())
     plane.taken = frozenset()
-    claims.try_again()
-    assert claims.claim(wanted) == {port}
+    claims.invalidate()
+    assert claims.reserve(wanted) == {port}
     assert heard == [{port: "Address already in use"}, {}]
 
 
-async def test_flows_to_a_removed_node_are_forgotten(autojump_clock: Any) -> None:
+async def test_flows_to_a_removed_node_are_flushed(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(OWN, OTHER, is_full=True)
         await trio.sleep(1)
         await node.tell(gone=("b", "n2"))
         await trio.sleep(1)
-        assert node.plane.forgotten == {Target("10.127.2.1"), Target("10.127.2.1", is_unanswered=True)}
+        assert node.plane.forgotten == {FlowTarget("10.127.2.1"), FlowTarget("10.127.2.1", is_unanswered=True)}
 
 
-async def test_an_actor_that_crashed_continues_with_what_was_told(autojump_clock: Any) -> None:
+async def test_restarted_mesh_actor_resumes_from_the_received_state(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(OWN, OTHER, is_full=True)
@@ -226,7 +237,7 @@ async def test_an_actor_that_crashed_continues_with_what_was_told(autojump_clock
 
 
 async def test_a_task_is_used_once_it_accepts_connections(autojump_clock: Any) -> None:
-    """Else an update without a health check refuses clients until the new program has opened its port."""
+    """Otherwise an update without a health check would refuse clients until the new program has opened its port."""
     node = Node()
     async with node.life():
         await node.tell(OTHER, is_full=True)
@@ -240,19 +251,19 @@ async def test_a_task_is_used_once_it_accepts_connections(autojump_clock: Any) -
         assert node.port == "goto pick-2"
 
 
-async def test_a_task_that_accepts_nothing_is_used_after_a_while(autojump_clock: Any) -> None:
+async def test_task_that_never_accepts_connections_is_used_after_a_grace_period(autojump_clock: Any) -> None:
     node = Node()
     node.plane.silent.add(OWN.address)
     async with node.life():
         await node.tell(is_full=True)
         await node.tell(OWN)
-        await trio.sleep(PATIENCE_S - 1)
+        await trio.sleep(READINESS_TIMEOUT_S - 1)
         assert node.port == "refused"
         await trio.sleep(2)
         assert node.port == "goto pick-1"
 
 
-async def test_tasks_that_ran_before_the_daemon_are_in_use_at_once(autojump_clock: Any) -> None:
+async def test_tasks_that_predate_the_daemon_are_used_immediately(autojump_clock: Any) -> None:
     node = Node()
     node.plane.silent.add(OWN.address)
     async with node.life():
@@ -268,12 +279,12 @@ async def test_packets_go_through_a_tunnel_once_there_is_one(autojump_clock: Any
         await trio.sleep(1)
         assert node.plane.place is not None and node.plane.place.inside == {}
         assert [peer.id for peer in node.underlay.wanted["mesh"].peers] == [other]
-        node.underlay.set_reached({other: ("10.127.0.2", "fd73::2")}, frozenset([other]), is_settled=True)
+        node.underlay.set_reachable({other: ("10.127.0.2", "fd73::2")}, frozenset([other]), is_settled=True)
         await trio.sleep(1)
         assert node.plane.place.inside == {2: "10.127.0.2"}
 
 
-async def test_another_udp_port_makes_the_device_anew(autojump_clock: Any) -> None:
+async def test_changing_the_udp_port_recreates_the_device(autojump_clock: Any) -> None:
     node = Node()
     async with node.life():
         await node.tell(OWN, OTHER, is_full=True)
@@ -284,18 +295,18 @@ async def test_another_udp_port_makes_the_device_anew(autojump_clock: Any) -> No
 
 
 @define
-class Occupied(MemoryDataPlane):
-    """Another node of the machine has the tables."""
+class OccupiedDataPlane(MemoryDataPlane):
+    """A data plane whose tables belong to another node on the same host."""
 
-    async def begin(self, place: MeshPlace, content: Content) -> None:
+    async def set_up(self, place: MeshTopology, content: NftMapContent) -> None:
         await trio.lowlevel.checkpoint()
-        raise ServedByAnother("a node of another cluster has its ports on this machine")
+        raise MeshOwnedByOtherNode("a node of another cluster has its ports on this machine")
 
 
-async def test_a_node_that_another_cluster_keeps_from_its_ports_says_so(
+async def test_port_conflict_with_another_cluster_is_logged(
     autojump_clock: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    node = Node(Occupied())
+    node = Node(OccupiedDataPlane())
     async with node.life():
         await node.ref.tell(PortsAssigned(MeshChange(True, (*NODES, NEIGHBOUR), (SERVICE,), (OTHER,))))
         await trio.sleep(30)
@@ -305,9 +316,9 @@ async def test_a_node_that_another_cluster_keeps_from_its_ports_says_so(
         assert [text for text in caplog.messages if "another cluster" in text]
 
 
-async def test_managers_hear_of_failures_that_last_and_of_a_machine_that_takes_the_tables(autojump_clock: Any) -> None:
+async def test_managers_are_notified_of_persistent_failures_and_of_recovery(autojump_clock: Any) -> None:
     heard: list[tuple[str, str]] = []
-    node = Node(Unprepared(why_not="nft is not installed"))
+    node = Node(MissingToolDataPlane(why_not="nft is not installed"))
     node.describe = lambda: heard.append((node.plane.why_not, node.plane.problem))
     async with node.life():
         await node.tell(OWN, is_full=True)
@@ -318,31 +329,31 @@ async def test_managers_hear_of_failures_that_last_and_of_a_machine_that_takes_t
         assert node.port == "goto pick-2" and not heard, "a single failure may come from another program"
         node.plane.refusing = "broken"
         await node.tell(gone=(OTHER.id,))
-        await trio.sleep(RETRY_S * 2 ** (LASTING - 1))
+        await trio.sleep(RETRY_S * 2 ** (PERSISTENT_FAILURE_THRESHOLD - 1))
         assert heard == [("nft is not installed", "broken")]
         node.plane.refusing = ""
         await trio.sleep(RETRY_S_MAX)
         assert heard[1:] == [("nft is not installed", "")]
-        await trio.sleep(100 + TRY_OUT_S)
+        await trio.sleep(100 + SUPPORT_PROBE_INTERVAL_S)
         assert heard[2:] == [("", "")]
 
 
-class Unprepared(MemoryDataPlane):
-    """A machine on which a missing program is installed after a while."""
+class MissingToolDataPlane(MemoryDataPlane):
+    """A data plane on a host where a missing program is installed after a while."""
 
-    async def try_out(self) -> None:
+    async def check_support(self) -> None:
         if trio.current_time() > 100:
             self.why_not = ""
 
 
-async def test_a_check_that_fails_leads_to_a_repair(autojump_clock: Any) -> None:
+async def test_failed_check_triggers_a_repair(autojump_clock: Any) -> None:
     class Unreadable(MemoryDataPlane):
-        async def is_whole(self) -> bool:
+        async def is_intact(self) -> bool:
             raise LinkError("the output of `ip` cannot be read")
 
     node = Node(Unreadable())
     async with node.life():
         await node.tell(OWN, is_full=True)
         changes = node.plane.changes
-        await trio.sleep(2 * CHECK_S + 1)
+        await trio.sleep(2 * CHECK_INTERVAL_S + 1)
         assert node.port == "goto pick-1" and node.plane.changes > changes

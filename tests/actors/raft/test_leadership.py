@@ -1,4 +1,4 @@
-"""Who leads, and for how long: failover, handover, what is told of it."""
+"""Raft leadership: failover, handover, and leadership notifications."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from swarm.actors.raft.clients import FATE_S
+from swarm.actors.raft.clients import PROPOSAL_OUTCOME_TIMEOUT_S
 from swarm.actors.raft.messages import ReadIndex, TransferLeadership, WatchLeadership
 from swarm.model.ids import RaftId
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -46,8 +46,10 @@ async def test_a_leader_that_falls_silent_is_replaced_within_three_seconds(
             await board.agree()
 
 
-async def test_an_isolated_follower_disturbs_nobody(autojump_clock: trio.testing.MockClock) -> None:
-    """Thesis 9.6: its pre-votes fail, its term stays, and the leader goes on when it comes back."""
+async def test_isolated_follower_does_not_disrupt_the_leader(autojump_clock: trio.testing.MockClock) -> None:
+    """Raft thesis, section 9.6: the follower's pre-votes fail and its term does not change, so the leader stays when
+    the follower returns.
+    """
     async with open_cluster(3) as board:
         leader = await board.leader()
         term = (await leader.status()).term
@@ -82,7 +84,7 @@ async def test_a_leader_without_a_quorum_steps_down_and_refuses(autojump_clock: 
 
 
 async def test_a_handover_loses_no_proposal(autojump_clock: trio.testing.MockClock) -> None:
-    """Behind issue 3: an orderly stop of the leader costs clients no failed call."""
+    """Related to issue 3: a graceful stop of the leader must not fail any client call."""
     async with open_cluster(3) as board:
         leader = await board.leader()
         outcomes: list[int] = []
@@ -106,20 +108,22 @@ async def test_a_handover_loses_no_proposal(autojump_clock: trio.testing.MockClo
         assert caught.value.details == {"leader": successor.address}
 
 
-async def test_who_leads_again_answers_for_what_it_commits(autojump_clock: trio.testing.MockClock) -> None:
-    """Five seconds after it had lost the leadership, whatever was under way then was called lost too."""
+async def test_reelected_leader_acknowledges_its_new_proposals(autojump_clock: trio.testing.MockClock) -> None:
+    """Regression test: five seconds after losing leadership, the member also reported its proposals from the new term
+    as lost.
+    """
     async with open_cluster(3) as board:
         board.latency_s = 0.02
         leader = await board.leader()
         other = next(node for node in board.nodes.values() if node is not leader)
         await leader.raft.ask(TransferLeadership(other.raft_id), timeout_s=5)
         await other.raft.ask(TransferLeadership(leader.raft_id), timeout_s=5)
-        give_up_at = trio.current_time() + FATE_S + 1.0
+        give_up_at = trio.current_time() + PROPOSAL_OUTCOME_TIMEOUT_S + 1.0
         while trio.current_time() < give_up_at:
             await leader.propose(b"again")
 
 
-async def test_proposals_during_a_handover_wait_for_its_end(autojump_clock: trio.testing.MockClock) -> None:
+async def test_proposals_wait_for_a_handover_to_finish(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(3) as board:
         leader = await board.leader()
         target = next(node for node in board.nodes.values() if node is not leader)
@@ -141,15 +145,15 @@ async def test_proposals_during_a_handover_wait_for_its_end(autojump_clock: trio
         assert failed[0].code is ErrorCode.TIMEOUT
 
 
-async def test_what_waits_for_a_handover_is_refused_when_nobody_leads_after_it(
+async def test_proposal_held_by_a_handover_fails_if_no_leader_emerges(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """It waited for a leader for good, and a change could be made hours after its author had given it up."""
+    """Regression test: the proposal waited for a leader forever, and could be applied hours after its client had given up."""
     async with open_cluster(3) as board:
         leader = await board.leader()
         others = [node for node in board.nodes.values() if node is not leader]
         board.mute |= {node.number for node in others}
-        await trio.sleep(1.5)  # it gives up leading before it gives up the handover
+        await trio.sleep(1.5)  # the leader will step down before the handover times out
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_transfer, leader, others[0])
             await trio.sleep(0.01)
@@ -157,7 +161,7 @@ async def test_what_waits_for_a_handover_is_refused_when_nobody_leads_after_it(
             with pytest.raises(SwarmError, match="no leader is known") as caught:
                 await leader.propose(b"held", timeout_s=60)
             assert caught.value.code is ErrorCode.UNAVAILABLE
-            assert trio.current_time() - began < 2 * FATE_S
+            assert trio.current_time() - began < 2 * PROPOSAL_OUTCOME_TIMEOUT_S
         board.heal()
         await board.leader()
         await board.agree()
@@ -169,7 +173,7 @@ async def _transfer(leader: Node, target: Node) -> None:
         await leader.raft.ask(TransferLeadership(target.raft_id), timeout_s=10)
 
 
-async def test_an_orderly_stop_hands_leadership_over(autojump_clock: trio.testing.MockClock) -> None:
+async def test_graceful_stop_hands_over_leadership(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(3) as board:
         leader = await board.leader()
         await leader.propose(b"x")
@@ -179,7 +183,7 @@ async def test_an_orderly_stop_hands_leadership_over(autojump_clock: trio.testin
         assert trio.current_time() - began < 0.1
 
 
-async def test_an_idle_cluster_elects_nobody(autojump_clock: trio.testing.MockClock) -> None:
+async def test_idle_cluster_holds_no_elections(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(5) as board:
         leader = await board.leader()
         term = (await leader.status()).term
@@ -187,7 +191,7 @@ async def test_an_idle_cluster_elects_nobody(autojump_clock: trio.testing.MockCl
         assert {(await node.status()).term for node in board.nodes.values()} == {term}
 
 
-async def test_leadership_is_published_once_it_may_be_used(autojump_clock: trio.testing.MockClock) -> None:
+async def test_leadership_is_published_once_it_is_usable(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(3) as board:
         leader = await board.leader()
         async with leader.raft.stream(WatchLeadership()) as inlet:
@@ -201,7 +205,7 @@ async def test_leadership_is_published_once_it_may_be_used(autojump_clock: trio.
             assert later.term > first.term and later.leader != leader.number
 
 
-async def test_whoever_reads_leadership_slowly_misses_changes_and_not_the_present_state(
+async def test_slow_leadership_watcher_skips_changes_but_gets_the_current_state(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_cluster(3) as board:

@@ -9,7 +9,7 @@ import trio.testing
 from swarm.actors.raft import peers as raft_peers
 from swarm.actors.raft.member import RaftMember
 from swarm.actors.raft.messages import Propose, ReadIndex
-from swarm.actors.raft.start import MemberStart
+from swarm.actors.raft.start import MemberStartOptions
 from swarm.ports.storage.raft_log.store import LogDamaged
 from swarm.raft.codec import encode
 from swarm.raft.messages import RaftMessage
@@ -35,7 +35,7 @@ async def test_three_members_replicate(autojump_clock: trio.testing.MockClock) -
         assert board.nodes[3].data == [b"%d" % number for number in range(50)]
 
 
-async def test_a_write_stands_for_the_heartbeat_that_would_come_next(
+async def test_append_replaces_the_next_heartbeat(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[tuple[float, str]] = []
@@ -99,7 +99,7 @@ async def test_a_read_survives_a_change_of_leader(autojump_clock: trio.testing.M
         assert await follower.raft.ask(ReadIndex(), timeout_s=5) >= index
 
 
-async def test_a_restarted_member_goes_on_from_its_disk(autojump_clock: trio.testing.MockClock) -> None:
+async def test_restarted_member_recovers_from_its_disk(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(3) as board:
         for round_ in range(3):
             for node in board.nodes.values():
@@ -140,7 +140,7 @@ async def test_a_full_disk_acknowledges_nothing_and_leadership_moves(autojump_cl
         assert leader.data[0] == b"before" and b"after" in leader.data
 
 
-async def test_a_proposal_to_a_leader_whose_disk_is_full_is_answered_as_unknown_soon_after_another_leads(
+async def test_proposal_on_a_full_disk_fails_as_unknown_soon_after_a_leader_change(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_cluster(3) as board:
@@ -155,8 +155,8 @@ async def test_a_proposal_to_a_leader_whose_disk_is_full_is_answered_as_unknown_
         await board.agree()
 
 
-async def test_a_disk_that_hangs_costs_its_member_the_leadership(autojump_clock: trio.testing.MockClock) -> None:
-    """A write that never returns is no error, and the member's heartbeats go on."""
+async def test_leader_with_a_hanging_disk_loses_leadership(autojump_clock: trio.testing.MockClock) -> None:
+    """A write that never returns raises no error, and the member keeps sending heartbeats."""
     async with open_cluster(3) as board:
         old = await board.leader()
         old.disk.latency_s = 60.0
@@ -165,14 +165,14 @@ async def test_a_disk_that_hangs_costs_its_member_the_leadership(autojump_clock:
         new = await board.leader()
         assert new is not old
         await new.propose(b"x")
-        assert "has not ended" in (await old.status()).problem
+        assert "has not completed" in (await old.status()).problem
         old.disk.latency_s = 0.0005
         await trio.sleep(60)
         await board.agree()
         assert (await old.status()).problem == ""
 
 
-async def test_a_full_disk_of_a_single_member_is_waited_for(autojump_clock: trio.testing.MockClock) -> None:
+async def test_single_member_waits_for_its_full_disk_to_recover(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(1) as board:
         node = board.nodes[1]
         node.disk.refuses = "no space left on device"
@@ -183,7 +183,7 @@ async def test_a_full_disk_of_a_single_member_is_waited_for(autojump_clock: trio
         assert node.data == [b"x", b"y"]
 
 
-async def test_a_forced_new_cluster_keeps_everything_and_names_who_was_not_seen(
+async def test_force_new_cluster_keeps_all_data_and_lists_the_unreachable_members(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_cluster(3) as board:
@@ -193,7 +193,7 @@ async def test_a_forced_new_cluster_keeps_everything_and_names_who_was_not_seen(
         for node in board.nodes.values():
             await node.crash()
         survivor = board.nodes[2]
-        await survivor.start(MemberStart(survivor.me, force_new_cluster=True))
+        await survivor.start(MemberStartOptions(survivor.me, force_new_cluster=True))
         await board.leader()
         view = await survivor.status()
         assert sorted(view.given_up) == ["node1", "node3"] and len(view.members) == 1
@@ -204,8 +204,10 @@ async def test_a_forced_new_cluster_keeps_everything_and_names_who_was_not_seen(
         assert board.nodes[5].data == survivor.data
 
 
-async def test_a_lost_log_is_no_new_cluster(autojump_clock: trio.testing.MockClock) -> None:
-    """SwarmKit silently founds a new cluster."""
+async def test_missing_log_fails_startup_instead_of_creating_a_new_cluster(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """SwarmKit silently bootstraps a new cluster in this case."""
     async with open_cluster(1) as board:
         node = board.nodes[1]
         await node.crash()
@@ -213,11 +215,12 @@ async def test_a_lost_log_is_no_new_cluster(autojump_clock: trio.testing.MockClo
         with pytest.raises(SwarmError, match="log of this manager is missing"):
             async with open_scope("again") as scope:
                 await scope.start(
-                    "raft", lambda: RaftMember(MemberStart(node.me), node.disk, Dialler(board, node), SeededEntropy(1))
+                    "raft",
+                    lambda: RaftMember(MemberStartOptions(node.me), node.disk, Dialler(board, node), SeededEntropy(1)),
                 )
 
 
-async def test_damage_is_an_error_with_a_name(autojump_clock: trio.testing.MockClock) -> None:
+async def test_corrupt_log_fails_startup_with_a_specific_error(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(1) as board:
         node = board.nodes[1]
         await node.crash()
@@ -225,5 +228,6 @@ async def test_damage_is_an_error_with_a_name(autojump_clock: trio.testing.MockC
         with pytest.raises(LogDamaged, match="record 7"):
             async with open_scope("again") as scope:
                 await scope.start(
-                    "raft", lambda: RaftMember(MemberStart(node.me), node.disk, Dialler(board, node), SeededEntropy(1))
+                    "raft",
+                    lambda: RaftMember(MemberStartOptions(node.me), node.disk, Dialler(board, node), SeededEntropy(1)),
                 )

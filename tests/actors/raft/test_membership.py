@@ -7,15 +7,15 @@ import trio
 from trio.testing import MockClock
 
 from swarm.actors.raft.membership import MembershipActor
-from swarm.actors.raft.messages import ChangeMembership, CheckDemotion, MembershipVerb
-from swarm.actors.raft.start import MemberStart
+from swarm.actors.raft.messages import ChangeMembership, CheckDemotion, MembershipAction
+from swarm.actors.raft.start import MemberStartOptions
 from swarm.model.ids import NodeId, RaftId
-from swarm.model.specs import FIRST_VERSION
+from swarm.model.specs import FIRST_PROTOCOL_VERSION
 from swarm.model.versions import VERSION
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
 from swarm.runtime.scope import Scope
-from swarm.wire.messages.raft import JoinedRaft, JoinRaft, LeaveRaft, RaftPeer
+from swarm.wire.messages.raft import JoinRaft, JoinRaftResult, LeaveRaft, RaftPeer
 from tests.actors.raft.world import Dialler, Node, SeededEntropy, Switchboard
 
 
@@ -34,26 +34,26 @@ async def add_actor(node: Node, scope: Scope) -> None:
     )
 
 
-async def join(leader: Node, node: Node, address: str = "", raft_id: int = 0, version: int = VERSION) -> JoinedRaft:
+async def join(leader: Node, node: Node, address: str = "", raft_id: int = 0, version: int = VERSION) -> JoinRaftResult:
     request = JoinRaft(address or node.address, RaftId(raft_id), version)
     caller = Caller(node.name, "manager", "cluster", f"host{node.number}:55555")
     return await leader.actors["membership"].ask(request, timeout_s=30, caller=caller)
 
 
 async def start_joined(board: Switchboard, number: int) -> Node:
-    """A node that listens before it joins, as a manager does; its number is the one that it is given."""
+    """Join and start a node that listens before joining, as a manager does. Its Raft ID is the one that the leader assigns."""
     leader = await board.leader()
     node = board.add(number)
     node.up = True
     membership = await join(leader, node)
     node.up = False
     node.raft_id = membership.raft_id
-    await node.start(MemberStart(node.me, members=membership.members))
-    await voters(leader, number)
+    await node.start(MemberStartOptions(node.me, members=membership.members))
+    await wait_for_voters(leader, number)
     return node
 
 
-async def voters(leader: Node, count: int) -> None:
+async def wait_for_voters(leader: Node, count: int) -> None:
     with trio.fail_after(10):
         view = await leader.status()
         while view.pending_change or sum(not member.learner for member in view.members) != count:
@@ -61,11 +61,11 @@ async def voters(leader: Node, count: int) -> None:
             view = await leader.status()
 
 
-async def cluster(nursery: trio.Nursery, size: int) -> Switchboard:
+async def start_cluster(nursery: trio.Nursery, size: int) -> Switchboard:
     board = Switchboard(nursery, seed=1)
     board.on_start = add_actor
     first = board.add(1)
-    await first.start(MemberStart(first.me, found=True))
+    await first.start(MemberStartOptions(first.me, found=True))
     for number in range(2, size + 1):
         await start_joined(board, number)
     return board
@@ -73,10 +73,10 @@ async def cluster(nursery: trio.Nursery, size: int) -> Switchboard:
 
 @pytest.fixture
 async def board(nursery: trio.Nursery, autojump_clock: MockClock) -> Switchboard:
-    return await cluster(nursery, 3)
+    return await start_cluster(nursery, 3)
 
 
-async def test_joining_makes_learners_and_then_voters(board: Switchboard, autojump_clock: MockClock) -> None:
+async def test_joining_members_become_learners_and_then_voters(board: Switchboard, autojump_clock: MockClock) -> None:
     leader = await board.leader()
     await leader.propose(b"x")
     await board.agree()
@@ -93,7 +93,7 @@ async def test_joining_again_changes_nothing(board: Switchboard, autojump_clock:
     assert (await leader.status()).last_index == before
 
 
-async def test_a_member_that_moved_is_followed_everywhere(board: Switchboard, autojump_clock: MockClock) -> None:
+async def test_changed_member_address_reaches_every_member(board: Switchboard, autojump_clock: MockClock) -> None:
     leader = await board.leader()
     node = next(node for node in board.nodes.values() if node is not leader)
     await node.crash()
@@ -106,9 +106,7 @@ async def test_a_member_that_moved_is_followed_everywhere(board: Switchboard, au
         assert found == ["elsewhere:4242"]
 
 
-async def test_a_member_is_not_followed_to_where_nobody_reaches_it(
-    board: Switchboard, autojump_clock: MockClock
-) -> None:
+async def test_change_to_an_unreachable_address_is_rejected(board: Switchboard, autojump_clock: MockClock) -> None:
     leader = await board.leader()
     node = next(node for node in board.nodes.values() if node is not leader)
     with pytest.raises(SwarmError, match="cannot reach the new manager at nowhere:1"):
@@ -117,8 +115,8 @@ async def test_a_member_is_not_followed_to_where_nobody_reaches_it(
     assert known == [node.address]
 
 
-async def test_a_node_that_lost_its_log_gets_another_number(board: Switchboard, autojump_clock: MockClock) -> None:
-    """A voter that forgot its votes and acknowledgements must not count under its old number."""
+async def test_node_that_lost_its_log_gets_a_new_raft_id(board: Switchboard, autojump_clock: MockClock) -> None:
+    """A voter that has forgotten its votes and acknowledgments must not count under its old Raft ID."""
     leader = await board.leader()
     node = next(node for node in board.nodes.values() if node is not leader)
     old = node.raft_id
@@ -130,12 +128,14 @@ async def test_a_node_that_lost_its_log_gets_another_number(board: Switchboard, 
     assert membership.raft_id != old
     assert [member.raft_id for member in membership.members if member.node_id == node.name] == [membership.raft_id]
     node.raft_id = membership.raft_id
-    await node.start(MemberStart(node.me, members=membership.members))
-    await voters(leader, 3)
+    await node.start(MemberStartOptions(node.me, members=membership.members))
+    await wait_for_voters(leader, 3)
     await board.agree()
 
 
-async def test_an_unspecified_host_is_where_the_caller_was_seen(board: Switchboard, autojump_clock: MockClock) -> None:
+async def test_unspecified_host_is_replaced_with_the_callers_address(
+    board: Switchboard, autojump_clock: MockClock
+) -> None:
     leader = await board.leader()
     node = board.add(4)
     node.up = True
@@ -143,13 +143,13 @@ async def test_an_unspecified_host_is_where_the_caller_was_seen(board: Switchboa
     assert [member.address for member in membership.members if member.node_id == "node4"] == ["host4:4242"]
 
 
-async def test_who_cannot_be_reached_is_not_let_in(board: Switchboard, autojump_clock: MockClock) -> None:
+async def test_unreachable_node_cannot_join(board: Switchboard, autojump_clock: MockClock) -> None:
     leader = await board.leader()
     node = board.add(4)
     with pytest.raises(SwarmError, match="cannot reach the new manager at host4:4242") as caught:
         await join(leader, node)
     assert caught.value.code is ErrorCode.PRECONDITION
-    with pytest.raises(SwarmError, match="node node2 answers at host2:4242, not node4"):
+    with pytest.raises(SwarmError, match="expected node node4 at host2:4242, but found node node2"):
         await join(leader, node, "host2:4242")
     assert len((await leader.status()).members) == 3
 
@@ -164,16 +164,20 @@ async def test_a_bad_address_is_refused_with_a_reason(
     assert caught.value.code is ErrorCode.INVALID and address in caught.value.text
 
 
-async def test_an_older_version_joins_no_newer_managers_but_moves_among_them(
+async def test_older_version_cannot_join_newer_managers_but_existing_member_can_rejoin(
     board: Switchboard, autojump_clock: MockClock
 ) -> None:
-    """It would count in the quorum, and stop at the first secret in their log: the second manager of a cluster took it down."""
+    """An older manager would count toward the quorum and then stop at the first secret in the log. A cluster's second
+    manager once took it down this way.
+    """
     leader = await board.leader()
     with pytest.raises(SwarmError, match="upgrade it first") as caught:
-        await join(leader, board.add(4), version=FIRST_VERSION)
+        await join(leader, board.add(4), version=FIRST_PROTOCOL_VERSION)
     assert caught.value.code is ErrorCode.PRECONDITION and len((await leader.status()).members) == 3
     member = next(node for node in board.nodes.values() if node.up and node is not leader)
-    assert (await join(leader, member, raft_id=member.raft_id, version=FIRST_VERSION)).raft_id == member.raft_id
+    assert (
+        await join(leader, member, raft_id=member.raft_id, version=FIRST_PROTOCOL_VERSION)
+    ).raft_id == member.raft_id
 
 
 async def test_only_nodes_with_an_identity_join(board: Switchboard, autojump_clock: MockClock) -> None:
@@ -183,10 +187,10 @@ async def test_only_nodes_with_an_identity_join(board: Switchboard, autojump_clo
     assert caught.value.code is ErrorCode.DENIED
 
 
-async def test_a_node_that_was_demoted_while_it_was_off_is_not_let_in(
-    board: Switchboard, autojump_clock: MockClock
-) -> None:
-    """It had a manager's certificate, joined, got a worker's and left, and its vote was missing for good."""
+async def test_node_demoted_while_offline_cannot_join(board: Switchboard, autojump_clock: MockClock) -> None:
+    """Regression test: the node joined with its manager certificate, then received a worker certificate and left, so
+    its vote was missing permanently.
+    """
     leader = await board.leader()
     node = board.add(4)
     node.up = True
@@ -198,7 +202,7 @@ async def test_a_node_that_was_demoted_while_it_was_off_is_not_let_in(
     await join(leader, node)
 
 
-async def test_a_follower_names_the_leader(board: Switchboard, autojump_clock: MockClock) -> None:
+async def test_follower_redirects_to_the_leader(board: Switchboard, autojump_clock: MockClock) -> None:
     leader = await board.leader()
     follower = next(node for node in board.nodes.values() if node is not leader)
     with pytest.raises(SwarmError) as caught:
@@ -217,7 +221,7 @@ async def test_followers_leave_one_after_the_other(board: Switchboard, autojump_
         await leader.actors["membership"].ask(LeaveRaft(leader.raft_id), timeout_s=10)
 
 
-async def test_the_leader_hands_over_before_it_is_taken_out(board: Switchboard, autojump_clock: MockClock) -> None:
+async def test_leader_hands_over_before_it_is_removed(board: Switchboard, autojump_clock: MockClock) -> None:
     leader = await board.leader()
     await leader.actors["membership"].ask(LeaveRaft(leader.raft_id), timeout_s=10)
     successor = await board.leader()
@@ -226,8 +230,10 @@ async def test_the_leader_hands_over_before_it_is_taken_out(board: Switchboard, 
     assert leader.name not in [member.node_id for member in view.members]
 
 
-async def test_the_quorum_is_protected_with_the_arithmetic_shown(board: Switchboard, autojump_clock: MockClock) -> None:
-    """Of three with one down, the dead one may go, a live one may not."""
+async def test_removal_that_would_lose_quorum_is_refused_with_the_counts(
+    board: Switchboard, autojump_clock: MockClock
+) -> None:
+    """With one of three managers down, the dead one may be removed but a live one may not."""
     leader = await board.leader()
     dead, live = [node for node in board.nodes.values() if node is not leader]
     await dead.crash()
@@ -251,7 +257,7 @@ async def test_the_quorum_is_protected_with_the_arithmetic_shown(board: Switchbo
 async def test_a_manager_that_fell_silent_does_not_count_for_the_quorum(
     board: Switchboard, autojump_clock: MockClock
 ) -> None:
-    """Its power failed, or its process stands still: its connections stay open for half a minute, and it answers nothing."""
+    """After a power failure or a freeze, a manager's connections stay open for half a minute although it does not respond."""
     leader = await board.leader()
     silent, live = [node for node in board.nodes.values() if node is not leader]
     board.mute.add(silent.number)
@@ -260,12 +266,12 @@ async def test_a_manager_that_fell_silent_does_not_count_for_the_quorum(
         await leader.actors["membership"].ask(LeaveRaft(live.raft_id), timeout_s=10)
     seen = {member.node_id: member for member in (await leader.status()).members}
     assert seen[live.name].reachable and not seen[live.name].problem
-    assert not seen[silent.name].reachable and "does not answer" in seen[silent.name].problem
+    assert not seen[silent.name].reachable and "not responding" in seen[silent.name].problem
     await leader.actors["membership"].ask(LeaveRaft(silent.raft_id), timeout_s=10)
     await leader.propose(b"two are left")
 
 
-async def test_force_goes_against_the_arithmetic_and_is_done_when_one_is_back(
+async def test_forced_removal_skips_the_quorum_check_and_completes_when_quorum_returns(
     board: Switchboard, autojump_clock: MockClock
 ) -> None:
     leader = await board.leader()
@@ -280,18 +286,18 @@ async def test_force_goes_against_the_arithmetic_and_is_done_when_one_is_back(
     assert {member.node_id for member in (await leader.status()).members} == {leader.name, dead.name}
 
 
-async def test_a_learner_goes_without_arithmetic(board: Switchboard, autojump_clock: MockClock) -> None:
+async def test_learner_is_removed_without_a_quorum_check(board: Switchboard, autojump_clock: MockClock) -> None:
     leader = await board.leader()
     learner = RaftPeer(RaftId(99), NodeId("node99"), "host99:1")
-    await leader.raft.ask(ChangeMembership(MembershipVerb.ADD_LEARNER, learner), timeout_s=5)
+    await leader.raft.ask(ChangeMembership(MembershipAction.ADD_LEARNER, learner), timeout_s=5)
     await leader.actors["membership"].ask(LeaveRaft(RaftId(99)), timeout_s=5)
     assert len((await leader.status()).members) == 3
 
 
-async def test_joins_at_the_same_time_wait_for_each_other(board: Switchboard, autojump_clock: MockClock) -> None:
+async def test_concurrent_joins_are_serialized(board: Switchboard, autojump_clock: MockClock) -> None:
     leader = await board.leader()
     fresh = [board.add(number) for number in (4, 5, 6)]
-    joined: list[JoinedRaft] = []
+    joined: list[JoinRaftResult] = []
 
     async def one(node: Node) -> None:
         node.up = True

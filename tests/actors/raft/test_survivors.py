@@ -1,4 +1,4 @@
-"""Whether a manager may go on alone: what the others that still answer hold."""
+"""Whether a manager may force a new cluster, based on the logs of the other managers that still respond."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import trio
 import trio.testing
 from attrs import define, evolve
 
-from swarm.actors.raft.survivors import STEP_DOWN_S, unseen
+from swarm.actors.raft.survivors import LEADER_STEP_DOWN_TIMEOUT_S, check_other_managers
 from swarm.ca.identity import Peer, PeerRole
 from swarm.model.ids import Instant, NodeId
 from swarm.ports.network.net import DialError
@@ -29,12 +29,12 @@ LEADING = evolve(VIEW, members=(MemberView(2, NodeId("n2"), "b:1", leader=True, 
 
 @define
 class Survivor:
-    """Answers at b:1; nobody answers elsewhere."""
+    """A fake manager that responds at b:1. All other addresses refuse connections."""
 
     view: Callable[[], NodeStatusView]
     peer: Peer = Peer(PeerRole.MANAGER, "n2", "c")
 
-    async def to(self, address: str, *, timeout_s: float) -> Any:
+    async def get_or_dial(self, address: str, *, timeout_s: float) -> Any:
         if address != "b:1":
             raise DialError("refused")
         return self
@@ -48,33 +48,35 @@ class Survivor:
 
 
 @pytest.mark.parametrize("last", [(2, 9), (2, 10), (3, 1)])
-async def test_one_that_holds_no_more_is_no_loss(last: tuple[int, int]) -> None:
-    assert await unseen(OTHERS, Survivor(lambda: VIEW), *last) == (OTHERS[1],)
+async def test_survivor_without_a_newer_log_does_not_block_recovery(last: tuple[int, int]) -> None:
+    assert await check_other_managers(OTHERS, Survivor(lambda: VIEW), *last) == (OTHERS[1],)
 
 
 @pytest.mark.parametrize("last", [(2, 8), (1, 100)])
-async def test_one_that_holds_more_is_to_go_on_instead(last: tuple[int, int]) -> None:
+async def test_survivor_with_a_newer_log_must_be_used_instead(last: tuple[int, int]) -> None:
     with pytest.raises(SwarmError, match="m2 at b:1 holds a newer log") as caught:
-        await unseen(OTHERS, Survivor(lambda: VIEW), *last)
+        await check_other_managers(OTHERS, Survivor(lambda: VIEW), *last)
     assert caught.value.code is ErrorCode.PRECONDITION
     assert "on m2" in caught.value.details["hint"]
 
 
-async def test_managers_that_have_a_leader_need_no_second_cluster(autojump_clock: trio.testing.MockClock) -> None:
-    with pytest.raises(SwarmError, match="the managers still work") as caught:
-        await unseen(OTHERS, Survivor(lambda: LEADING), 9, 9)
+async def test_force_new_cluster_is_refused_while_the_managers_have_a_leader(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    with pytest.raises(SwarmError, match="the cluster is still working") as caught:
+        await check_other_managers(OTHERS, Survivor(lambda: LEADING), 9, 9)
     assert "without --force-new-cluster" in caught.value.details["hint"]
 
 
-async def test_a_leader_that_has_just_lost_its_quorum_is_given_time_to_know(
+async def test_leader_that_just_lost_quorum_is_given_time_to_step_down(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     began = trio.current_time()
-    survivor = Survivor(lambda: LEADING if trio.current_time() < began + STEP_DOWN_S else VIEW)
-    assert await unseen(OTHERS, survivor, 9, 9) == (OTHERS[1],)
+    survivor = Survivor(lambda: LEADING if trio.current_time() < began + LEADER_STEP_DOWN_TIMEOUT_S else VIEW)
+    assert await check_other_managers(OTHERS, survivor, 9, 9) == (OTHERS[1],)
 
 
-async def test_whoever_answers_in_its_place_or_has_no_log_was_not_seen() -> None:
+async def test_wrong_node_or_manager_without_a_log_counts_as_unseen() -> None:
     stranger = Survivor(lambda: VIEW, Peer(PeerRole.MANAGER, "n7", "c"))
-    assert await unseen(OTHERS, stranger, 1, 1) == OTHERS
-    assert await unseen(OTHERS, Survivor(lambda: evolve(VIEW, last_index=0)), 1, 1) == OTHERS
+    assert await check_other_managers(OTHERS, stranger, 1, 1) == OTHERS
+    assert await check_other_managers(OTHERS, Survivor(lambda: evolve(VIEW, last_index=0)), 1, 1) == OTHERS

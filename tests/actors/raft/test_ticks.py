@@ -1,4 +1,6 @@
-"""A member's ticks: all that have gone by before anything else counts, none for a stall, and no waking without a reason."""
+"""A member's Raft ticks: elapsed ticks are applied before anything else, a stall adds only a limited number, and the
+member is never woken needlessly.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ import trio
 import trio.testing
 from attrs import define
 
-from swarm.actors.raft.ticks import RaftTime
+from swarm.actors.raft.ticks import RaftTicker
 
 TICK_S = 0.05
 AT_ONCE = 6
@@ -18,10 +20,10 @@ AT_ONCE = 6
 
 @define
 class Core:
-    """As much of `Raft` as time concerns."""
+    """A stand-in for the timing-related part of `Raft`."""
 
-    due_in: int = AT_ONCE
-    ticks_at_once: int = AT_ONCE
+    ticks_until_due: int = AT_ONCE
+    tick_batch_max: int = AT_ONCE
     ticks: int = 0
 
     def tick(self) -> None:
@@ -30,11 +32,11 @@ class Core:
 
 @define
 class Member:
-    """Catches up and plans whenever it is woken, and notes when that was."""
+    """A fake member that catches up and replans whenever it is woken, and records the wakeup times."""
 
     core: Core
     woken: list[float]
-    time: RaftTime | None = None
+    time: RaftTicker | None = None
     hears: bool = True
 
     def wake(self) -> bool:
@@ -46,50 +48,50 @@ class Member:
     def move(self) -> None:
         assert self.time is not None
         self.time.catch_up()
-        self.time.plan()
+        self.time.schedule_wakeup()
 
 
 @asynccontextmanager
-async def member(due_in: int = AT_ONCE) -> AsyncIterator[Member]:
-    found = Member(Core(due_in), [])
-    found.time = RaftTime(found.core, TICK_S, found.wake)  # type: ignore[arg-type]
-    found.time.plan()
+async def open_member(ticks_until_due: int = AT_ONCE) -> AsyncIterator[Member]:
+    found = Member(Core(ticks_until_due), [])
+    found.time = RaftTicker(found.core, TICK_S, found.wake)  # type: ignore[arg-type]
+    found.time.schedule_wakeup()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(found.time.run)
         yield found
         nursery.cancel_scope.cancel()
 
 
-async def test_it_sleeps_until_a_tick_matters_and_misses_none(autojump_clock: trio.testing.MockClock) -> None:
-    async with member(due_in=4) as found:
+async def test_member_sleeps_until_a_tick_matters_and_misses_none(autojump_clock: trio.testing.MockClock) -> None:
+    async with open_member(ticks_until_due=4) as found:
         await trio.sleep(10.001)
         assert found.core.ticks == 200
         assert len(found.woken) == 50
 
 
-async def test_what_begins_between_two_wakings_is_not_charged_with_the_time_before_it(
+async def test_elapsed_ticks_are_applied_before_a_message_between_wakeups(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async with member() as found:
+    async with open_member() as found:
         await trio.sleep(0.22)
-        found.move()  # a message came
+        found.move()  # a message arrives
         assert found.core.ticks == 4
         await trio.sleep(0.05)
         found.move()
         assert found.core.ticks == 5
 
 
-async def test_a_tick_that_is_due_earlier_than_planned_wakes_it_earlier(autojump_clock: trio.testing.MockClock) -> None:
-    async with member() as found:
+async def test_earlier_deadline_wakes_the_member_earlier(autojump_clock: trio.testing.MockClock) -> None:
+    async with open_member() as found:
         await trio.sleep(0.06)
-        found.core.due_in = 1
+        found.core.ticks_until_due = 1
         found.move()
         await trio.sleep(0.05)
         assert found.woken == [pytest.approx(0.1)]
 
 
-async def test_a_tick_that_is_put_off_before_it_is_due_wakes_nobody(autojump_clock: trio.testing.MockClock) -> None:
-    async with member() as found:
+async def test_postponed_deadline_causes_no_wakeup(autojump_clock: trio.testing.MockClock) -> None:
+    async with open_member() as found:
         for _ in range(100):
             await trio.sleep(0.25)
             found.move()
@@ -99,18 +101,18 @@ async def test_a_tick_that_is_put_off_before_it_is_due_wakes_nobody(autojump_clo
         assert found.woken == [pytest.approx(25.3)]
 
 
-async def test_a_stall_is_no_silence_of_the_others(mock_clock: trio.testing.MockClock) -> None:
-    async with member() as found:
+async def test_process_stall_is_not_counted_as_peer_silence(mock_clock: trio.testing.MockClock) -> None:
+    async with open_member() as found:
         await trio.testing.wait_all_tasks_blocked()
         mock_clock.jump(3.0)
         found.move()
         assert found.core.ticks == AT_ONCE
 
 
-async def test_a_planned_sleep_is_no_stall_and_a_stall_in_it_counts_no_longer(
+async def test_planned_sleep_counts_fully_and_a_stall_is_capped_at_its_length(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async with member(due_in=20) as found:
+    async with open_member(ticks_until_due=20) as found:
         await trio.sleep(0.9)
         found.move()
         assert found.core.ticks == 18, "all that have gone by"
@@ -119,23 +121,23 @@ async def test_a_planned_sleep_is_no_stall_and_a_stall_in_it_counts_no_longer(
         assert found.core.ticks == 18 + 20
 
 
-async def test_what_a_member_waits_for_itself_is_not_put_off_by_what_it_hears(
+async def test_members_own_check_is_not_postponed_by_incoming_messages(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async with member(due_in=20) as found:
+    async with open_member(ticks_until_due=20) as found:
         assert found.time is not None
         for _ in range(8):
             found.time.catch_up()
-            found.time.plan(check_in_s=0.5)
+            found.time.schedule_wakeup(check_in_s=0.5)
             await trio.sleep(0.2)
         assert found.woken == [pytest.approx(0.5), pytest.approx(1.1)]
-        found.move()  # nothing is waited for any more
+        found.move()  # no check is pending anymore
         await trio.sleep(0.9)
         assert len(found.woken) == 2
 
 
-async def test_a_member_that_cannot_hear_it_is_woken_again(autojump_clock: trio.testing.MockClock) -> None:
-    async with member() as found:
+async def test_undelivered_wakeup_is_retried(autojump_clock: trio.testing.MockClock) -> None:
+    async with open_member() as found:
         found.hears = False
         await trio.sleep(0.5)
         found.hears = True

@@ -1,4 +1,4 @@
-"""Members as actors on an in-memory network, with stores that keep a list: for the tests of `raft` and `membership`."""
+"""Runs Raft members as actors on an in-memory network, with list-based stores, for the `raft` and `membership` tests."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from swarm.actors.raft.messages import (
     ChangeMembership,
     GetRaftStatus,
     InstallSnapshot,
-    MembershipVerb,
+    MembershipAction,
     Propose,
     RaftStatusView,
     SnapshotTaken,
     TakeSnapshot,
 )
-from swarm.actors.raft.start import MemberStart
+from swarm.actors.raft.start import MemberStartOptions
 from swarm.ca.identity import Peer, PeerRole
 from swarm.model.ids import NodeId, RaftId
 from swarm.ports.network.net import DialError
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Message, Request
@@ -42,7 +42,7 @@ LATENCY_S = 0.001
 
 
 class SeededEntropy:
-    """Chance by a seed."""
+    """A deterministic entropy source."""
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
@@ -61,7 +61,7 @@ class SeededEntropy:
 
 
 class ListStore(Actor):
-    """The application: a list of what was committed."""
+    """A state machine that keeps the committed entries in a list."""
 
     def __init__(self, raft: LocalRef, data: list[bytes]) -> None:
         self.data = data
@@ -69,11 +69,11 @@ class ListStore(Actor):
         self.raft = raft
         self.installs = 0
 
-    async def started(self) -> None:
+    async def on_start(self) -> None:
         self.data.clear()
         await self.raft.tell(AttachStore(self.ref))
 
-    @on(ApplyEntries)
+    @handles(ApplyEntries)
     def apply(self, message: ApplyEntries, turn: Turn[None]) -> None:
         assert message.through > self.index
         for entry in message.entries:
@@ -82,13 +82,13 @@ class ListStore(Actor):
             self.data.append(entry.data)
         self.index = message.through
 
-    @on(InstallSnapshot)
+    @handles(InstallSnapshot)
     def install(self, message: InstallSnapshot, turn: Turn[None]) -> None:
         self.data[:] = [chunk for chunk in message.chunks if chunk]
         self.index = message.index
         self.installs += 1
 
-    @on(TakeSnapshot)
+    @handles(TakeSnapshot)
     def take(self, request: TakeSnapshot, turn: Turn[SnapshotTaken]) -> SnapshotTaken:
         return SnapshotTaken(self.index, tuple(self.data))
 
@@ -106,9 +106,9 @@ class FakeLink:
         return FakeRef(self, to)
 
     def connection(self, lane: object) -> None:
-        """One connection is enough here."""
+        """Do nothing, because this fake carries all lanes on one connection."""
 
-    async def closed(self) -> str:
+    async def wait_closed(self) -> str:
         await self.over.wait()
         return self.reason
 
@@ -150,7 +150,7 @@ class Dialler:
     def __init__(self, board: Switchboard, source: Node) -> None:
         self.board, self.source = board, source
 
-    async def to(self, address: str, *, timeout_s: float) -> FakeLink:
+    async def get_or_dial(self, address: str, *, timeout_s: float) -> FakeLink:
         await trio.sleep(self.board.latency_s)
         target = next((node for node in self.board.nodes.values() if node.address == address and node.up), None)
         if target is None or self.board.cut(self.source, target):
@@ -161,7 +161,7 @@ class Dialler:
 
 
 class Node:
-    """One manager: a disk that stays, actors that come and go."""
+    """One manager, with a disk that persists across restarts of its actors."""
 
     def __init__(self, board: Switchboard, number: int) -> None:
         self.board = board
@@ -186,11 +186,13 @@ class Node:
     def raft(self) -> LocalRef:
         return self.actors["raft"]
 
-    async def start(self, start: MemberStart | None = None) -> None:
+    async def start(self, start: MemberStartOptions | None = None) -> None:
         self.stopped = trio.Event()
-        await self.board.nursery.start(self._run, start or MemberStart(self.me))
+        await self.board.nursery.start(self._run, start or MemberStartOptions(self.me))
 
-    async def _run(self, start: MemberStart, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _run(
+        self, start: MemberStartOptions, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
         entropy = SeededEntropy(self.board.random.randrange(1 << 30))
 
         def make() -> RaftMember:
@@ -215,13 +217,13 @@ class Node:
             self.stopped.set()
 
     async def stop(self) -> None:
-        """In order."""
+        """Stop the node gracefully."""
         assert self.scope is not None
         await self.scope.stop("stopped by the test")
         await self.stopped.wait()
 
     async def crash(self) -> None:
-        """As SIGKILL: nothing unflushed survives, the others see the connections close."""
+        """Crash the node as SIGKILL would: unflushed data is lost, and its peers see their connections close."""
         self.disk.crash()
         assert self.scope is not None
         self.up = False
@@ -233,14 +235,16 @@ class Node:
         return await self.raft.ask(GetRaftStatus(), timeout_s=1)
 
     async def propose(self, data: bytes, timeout_s: float = 5.0) -> int:
-        """Answered when the entry is in the store's mailbox; here also applied."""
+        """Propose an entry and return its index once it is applied. Raft itself replies as soon as the entry is in the
+        store's mailbox.
+        """
         index = await self.raft.ask(Propose(data), timeout_s=timeout_s)
         await self.actors["store"].ask(TakeSnapshot(), timeout_s=1)
         return index
 
 
 class Switchboard:
-    """The network."""
+    """The in-memory network that connects the nodes."""
 
     def __init__(self, nursery: trio.Nursery, seed: int) -> None:
         self.nursery = nursery
@@ -249,11 +253,11 @@ class Switchboard:
         self.nodes: dict[int, Node] = {}
         self.links: list[FakeLink] = []
         self.isolated: set[int] = set()
-        """Cut off: their connections close and cannot be made."""
+        """The partitioned nodes. Their connections are closed, and new ones are refused."""
         self.mute: set[int] = set()
-        """Their connections stay, nothing gets through (SIGSTOP, a silent partition)."""
+        """The nodes whose connections stay open but drop all traffic, as with SIGSTOP or a silent partition."""
         self.demoted: set[str] = set()
-        """Nodes that the cluster does not want as managers."""
+        """The nodes whose desired role is no longer manager."""
         self.on_start: Callable[[Node, Scope], Awaitable[None]] | None = None
 
     def add(self, number: int) -> Node:
@@ -283,7 +287,7 @@ class Switchboard:
         self.links = [link for link in self.links if not link.over.is_set()]
 
     async def leader(self, within_s: float = 10.0) -> Node:
-        """The one node that leads and is believed to by a majority."""
+        """Wait for a leader that a majority recognizes, and return it."""
         with trio.fail_after(within_s):
             while True:
                 views = {node: await node.status() for node in self.nodes.values() if node.up}
@@ -307,7 +311,7 @@ class Switchboard:
 
 @asynccontextmanager
 async def open_cluster(size: int, seed: int = 1) -> AsyncIterator[Switchboard]:
-    """`size` members that have a leader; the first founded the cluster, the others joined."""
+    """Yield a cluster of `size` members with an elected leader. The first member bootstraps it and the others join."""
     async with trio.open_nursery() as nursery:
         board = Switchboard(nursery, seed)
         await grow(board, size)
@@ -316,16 +320,16 @@ async def open_cluster(size: int, seed: int = 1) -> AsyncIterator[Switchboard]:
 
 
 async def grow(board: Switchboard, size: int) -> None:
-    """Found a cluster, or let further members join, up to `size`."""
+    """Bootstrap a cluster if needed, and join members until it has `size` of them."""
     for number in range(len(board.nodes) + 1, size + 1):
         node = board.add(number)
         if number == 1:
-            await node.start(MemberStart(node.me, found=True))
+            await node.start(MemberStartOptions(node.me, found=True))
             await board.leader()
             continue
         leader = await board.leader()
-        await node.start(MemberStart(node.me, members=(leader.me,)))
-        change = ChangeMembership(MembershipVerb.ADD_LEARNER, node.me)
+        await node.start(MemberStartOptions(node.me, members=(leader.me,)))
+        change = ChangeMembership(MembershipAction.ADD_LEARNER, node.me)
         await leader.raft.ask(change, timeout_s=5)
         with trio.fail_after(10):
             view = await leader.status()
@@ -335,7 +339,7 @@ async def grow(board: Switchboard, size: int) -> None:
 
 
 async def propose_until_done(board: Switchboard, data: bytes, within_s: float = 10.0) -> None:
-    """As a client that asks every manager until one takes it."""
+    """Propose `data` to each manager in turn, as a client would, until one accepts it."""
     with trio.fail_after(within_s):
         while True:
             for node in list(board.nodes.values()):

@@ -1,4 +1,4 @@
-"""The store actor over a Raft member that commits when it is told to."""
+"""Tests the store actor on a fake Raft member that commits on request."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from swarm.actors.raft.messages import (
     InstallSnapshot,
     Propose,
     ReadIndex,
-    SetCompaction,
+    SetCompactionSettings,
     TakeSnapshot,
 )
 from swarm.actors.store.messages import Committed, ProposeChanges, ReadBarrier, WatchStore
 from swarm.actors.store.proposals import ENTRY_BYTES_MAX
-from swarm.actors.store.store import StoreActor, _SendMore
-from swarm.model.changes import Create, Group, RefusalCode, Update
+from swarm.actors.store.store import StoreActor, _SendNextEntry
+from swarm.model.changes import Create, RefusalCode, Transaction, Update
 from swarm.model.ids import ClusterId, NodeId
 from swarm.model.objects import Cluster, Node
 from swarm.model.specs import ClusterSettings, NodeSpec, RaftSettings
 from swarm.ports.entropy import SystemEntropy
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Ref
@@ -39,36 +39,36 @@ from swarm.runtime.turn import Later, Turn
 
 @frozen
 class Commit(Message):
-    """Commit what waits, the first `count` of it."""
+    """A message that commits the first `count` pending proposals."""
 
     count: int = 1000
 
 
 @frozen
 class LoseLeadership(Message):
-    """Everything that waits has an unknown outcome."""
+    """A message that fails all pending proposals with an unknown outcome."""
 
 
 class FakeRaft(Actor):
-    """Keeps proposals until `Commit`; hands the log to every store that attaches."""
+    """A fake Raft member that holds proposals until `Commit`, and replays its log to every store that attaches."""
 
     def __init__(self) -> None:
         self.log: list[AppliedEntry] = []
         self.waiting: list[tuple[bytes, Later[int]]] = []
         self.stores: list[Ref] = []
-        self.compaction: list[SetCompaction] = []
+        self.compaction: list[SetCompactionSettings] = []
         self.read_indexes = 0
         self.refuse: SwarmError | None = None
         self.auto = True
         self.is_cut_off = False
 
-    @on(AttachStore)
+    @handles(AttachStore)
     def attach(self, message: AttachStore, turn: Turn[None]) -> None:
         self.stores.append(message.store)
         if self.log:
             message.store.offer(ApplyEntries(tuple(self.log)))
 
-    @on(Propose)
+    @handles(Propose)
     def propose(self, request: Propose, turn: Turn[int]) -> None:
         if self.refuse is not None:
             raise self.refuse
@@ -76,7 +76,7 @@ class FakeRaft(Actor):
         if self.auto:
             self.commit(Commit(), turn)
 
-    @on(Commit)
+    @handles(Commit)
     def commit(self, message: Commit, turn: Turn[None]) -> None:
         now, self.waiting = self.waiting[: message.count], self.waiting[message.count :]
         entries = [AppliedEntry(len(self.log) + 1 + at, 1, data) for at, (data, _) in enumerate(now)]
@@ -86,26 +86,26 @@ class FakeRaft(Actor):
         for entry, (_, later) in zip(entries, now, strict=True):
             later.answer(entry.index)
 
-    @on(LoseLeadership)
+    @handles(LoseLeadership)
     def lose(self, message: LoseLeadership, turn: Turn[None]) -> None:
         for _, later in self.waiting:
             later.fail(SwarmError(ErrorCode.UNAVAILABLE, "leadership was lost; the outcome is not known"))
 
-    @on(ReadIndex)
+    @handles(ReadIndex)
     async def read_index(self, request: ReadIndex, turn: Turn[int]) -> int:
         self.read_indexes += 1
         if self.is_cut_off:
             turn.defer()
-        await trio.lowlevel.checkpoint()  # the others are asked
+        await trio.lowlevel.checkpoint()  # stands for the round trip to the other members
         return len(self.log)
 
-    @on(SetCompaction)
-    def set_compaction(self, message: SetCompaction, turn: Turn[None]) -> None:
+    @handles(SetCompactionSettings)
+    def set_compaction(self, message: SetCompactionSettings, turn: Turn[None]) -> None:
         self.compaction.append(message)
 
 
 @asynccontextmanager
-async def started(raft: FakeRaft) -> AsyncIterator[tuple[Ref, Ref, Scope]]:
+async def open_store(raft: FakeRaft) -> AsyncIterator[tuple[Ref, Ref, Scope]]:
     async with open_scope("test") as scope:
         raft_ref = await scope.start("raft", lambda: raft)
         store = await scope.start("store", lambda: StoreActor(raft_ref, SystemEntropy()))
@@ -116,12 +116,12 @@ def node(name: str, **fields: object) -> Node:
     return evolve(Node(NodeId(name)), **fields)
 
 
-async def propose(store: Ref, *groups: Group) -> tuple[object, ...]:
+async def propose(store: Ref, *groups: Transaction) -> tuple[object, ...]:
     return await store.ask(ProposeChanges(groups), timeout_s=5)
 
 
-async def test_a_proposal_is_answered_when_it_is_applied(autojump_clock: object) -> None:
-    async with started(FakeRaft()) as (store, _, _):
+async def test_proposal_is_answered_once_applied(autojump_clock: object) -> None:
+    async with open_store(FakeRaft()) as (store, _, _):
         assert await propose(store, (Create(node("a")),), (Create(node("a")),)) == (None, _refusal(RefusalCode.EXISTS))
         view = await store.ask(ReadBarrier(), timeout_s=5)
         found = view.node(NodeId("a"))
@@ -129,7 +129,7 @@ async def test_a_proposal_is_answered_when_it_is_applied(autojump_clock: object)
 
 
 class _refusal:
-    """Equal to any refusal of this code."""
+    """A matcher that equals any rejection with this code."""
 
     def __init__(self, code: RefusalCode) -> None:
         self.code = code
@@ -140,11 +140,11 @@ class _refusal:
     __hash__ = None  # type: ignore[assignment]  # only compared
 
 
-async def test_many_proposals_are_in_flight_and_each_gets_its_own_answer(autojump_clock: object) -> None:
+async def test_concurrent_proposals_each_get_their_own_result(autojump_clock: object) -> None:
     raft = FakeRaft()
     raft.auto = False
     answers: dict[int, tuple[object, ...]] = {}
-    async with started(raft) as (store, raft_ref, _), trio.open_nursery() as nursery:
+    async with open_store(raft) as (store, raft_ref, _), trio.open_nursery() as nursery:
 
         async def one(number: int) -> None:
             answers[number] = await propose(store, (Create(node(f"n{number // 2}")),))
@@ -161,9 +161,9 @@ async def test_many_proposals_are_in_flight_and_each_gets_its_own_answer(autojum
     assert sum(answer == (_refusal(RefusalCode.EXISTS),) for answer in answers.values()) == 5
 
 
-async def test_entries_of_others_are_decoded_and_give_the_same_state(autojump_clock: object) -> None:
+async def test_follower_decodes_entries_into_same_state(autojump_clock: object) -> None:
     raft = FakeRaft()
-    async with started(raft) as (store, raft_ref, scope):
+    async with open_store(raft) as (store, raft_ref, scope):
         await propose(store, (Create(node("a")), Create(node("b"))))
         await propose(store, (Update(node("a", version=1, spec=NodeSpec(labels={"x": "1"}))),))
         follower = await scope.start("follower", lambda: StoreActor(raft_ref, SystemEntropy()))
@@ -172,12 +172,12 @@ async def test_entries_of_others_are_decoded_and_give_the_same_state(autojump_cl
         assert list(ours.nodes()) == list(theirs.nodes())
 
 
-async def test_a_refused_proposal_and_a_lost_leadership_reach_the_author_and_leave_nothing(
+async def test_rejection_and_leadership_loss_are_reported_to_proposer(
     autojump_clock: object,
 ) -> None:
     raft = FakeRaft()
     raft.refuse = SwarmError(ErrorCode.NOT_LEADER, "another leads")
-    async with started(raft) as (store, raft_ref, _):
+    async with open_store(raft) as (store, raft_ref, _):
         with pytest.raises(SwarmError) as error:
             await propose(store, (Create(node("a")),))
         assert error.value.code is ErrorCode.NOT_LEADER
@@ -197,16 +197,16 @@ async def test_a_refused_proposal_and_a_lost_leadership_reach_the_author_and_lea
         assert [found.id for found in view.nodes()] == ["b"], "an entry of unknown outcome may still be committed"
 
 
-async def test_a_change_that_no_entry_can_hold_is_refused(autojump_clock: object) -> None:
-    async with started(FakeRaft()) as (store, _, _):
+async def test_change_larger_than_one_entry_is_rejected(autojump_clock: object) -> None:
+    async with open_store(FakeRaft()) as (store, _, _):
         huge = node("a", spec=NodeSpec(labels={"x": "y" * ENTRY_BYTES_MAX}))
         with pytest.raises(SwarmError) as error:
             await propose(store, (Create(huge),))
         assert error.value.code is ErrorCode.INVALID
 
 
-async def test_a_watcher_sees_every_batch_once_and_a_slow_one_is_told_to_begin_anew(autojump_clock: object) -> None:
-    async with started(FakeRaft()) as (store, _, _), store.stream(WatchStore(), window=2) as inlet:
+async def test_watcher_sees_each_batch_once_and_slow_watcher_gets_overrun(autojump_clock: object) -> None:
+    async with open_store(FakeRaft()) as (store, _, _), store.stream(WatchStore(), window=2) as inlet:
         first: Committed = await inlet.receive()
         assert first.events == ()
         await propose(store, (Create(node("a")),), (Create(node("b")),))
@@ -220,9 +220,9 @@ async def test_a_watcher_sees_every_batch_once_and_a_slow_one_is_told_to_begin_a
         assert error.value.code is ErrorCode.OVERRUN
 
 
-async def test_a_read_waits_until_its_index_is_applied_and_reads_share_one_round(autojump_clock: object) -> None:
+async def test_concurrent_reads_share_read_index_requests(autojump_clock: object) -> None:
     raft = FakeRaft()
-    async with started(raft) as (store, _, _), trio.open_nursery() as nursery:
+    async with open_store(raft) as (store, _, _), trio.open_nursery() as nursery:
         views: list[object] = []
 
         async def read() -> None:
@@ -235,21 +235,21 @@ async def test_a_read_waits_until_its_index_is_applied_and_reads_share_one_round
         assert raft.read_indexes <= 3
 
 
-async def test_reads_that_nobody_waits_for_are_forgotten_and_too_many_are_refused(
+async def test_timed_out_reads_are_dropped_and_excess_reads_are_rejected(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarm.actors.store.store.READS_WAITING_MAX", 3)
+    monkeypatch.setattr("swarm.actors.store.store.PENDING_READS_MAX", 3)
     raft = FakeRaft()
     raft.is_cut_off = True
     codes: list[ErrorCode] = []
-    async with started(raft) as (store, _, _), trio.open_nursery() as nursery:
+    async with open_store(raft) as (store, _, _), trio.open_nursery() as nursery:
 
         async def read(timeout_s: float) -> None:
             with pytest.raises(SwarmError) as error:
                 await store.ask(ReadBarrier(), timeout_s=timeout_s)
             codes.append(error.value.code)
 
-        for _ in range(5):  # one is being asked for, three wait
+        for _ in range(5):  # one read is in flight, three are queued
             nursery.start_soon(read, 1.0)
             await trio.testing.wait_all_tasks_blocked()
         assert codes == [ErrorCode.UNAVAILABLE]
@@ -259,17 +259,17 @@ async def test_reads_that_nobody_waits_for_are_forgotten_and_too_many_are_refuse
         assert codes[-1] is ErrorCode.TIMEOUT
 
 
-async def test_an_earlier_lifes_reminder_to_send_more_crashes_nothing(autojump_clock: object) -> None:
+async def test_send_more_from_previous_incarnation_does_not_crash_store(autojump_clock: object) -> None:
     async with open_scope("test") as scope:
         raft = await scope.start("raft", FakeRaft)
         store = await scope.start("store", lambda: StoreActor(raft, SystemEntropy()), restart=Restart.NEVER)
-        await store.tell(_SendMore())
+        await store.tell(_SendNextEntry())
         assert await propose(store, (Create(node("a")),)) == (None,)
 
 
-async def test_a_snapshot_gives_another_store_the_same_objects_and_ends_its_watches(autojump_clock: object) -> None:
+async def test_installed_snapshot_restores_objects_and_ends_watches(autojump_clock: object) -> None:
     raft = FakeRaft()
-    async with started(raft) as (store, _, scope):
+    async with open_store(raft) as (store, _, scope):
         for number in range(1200):
             await propose(store, (Create(node(f"n{number:04d}")),))
         taken = await store.ask(TakeSnapshot(), timeout_s=5)
@@ -289,10 +289,10 @@ async def test_a_snapshot_gives_another_store_the_same_objects_and_ends_its_watc
         assert theirs.version == 1200
 
 
-async def test_the_log_settings_of_the_cluster_reach_the_raft_member(autojump_clock: object) -> None:
+async def test_cluster_log_settings_reach_raft_member(autojump_clock: object) -> None:
     raft = FakeRaft()
-    async with started(raft) as (store, _, _):
+    async with open_store(raft) as (store, _, _):
         settings = ClusterSettings(raft=RaftSettings(snapshot_interval=7, kept_entries=3))
         await propose(store, (Create(Cluster(ClusterId("c"), settings=settings)),))
         await trio.testing.wait_all_tasks_blocked()
-        assert raft.compaction[-1] == SetCompaction(7, 3)
+        assert raft.compaction[-1] == SetCompactionSettings(7, 3)

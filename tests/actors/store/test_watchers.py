@@ -1,4 +1,4 @@
-"""What the store tells its watchers and readers."""
+"""Tests the store's watch streams and read barriers."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ import trio.testing
 
 from swarm.actors.raft.messages import InstallSnapshot
 from swarm.actors.store.messages import ReadBarrier, WatchStore
-from swarm.actors.store.proposals import ENTRY_CHANGES
+from swarm.actors.store.proposals import ENTRY_CHANGES_MAX
 from swarm.model.changes import Create, Kind
 from swarm.model.objects import Cluster, Node
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.runtime.ref import HERE, INFINITY, NO_CHAIN
+from swarm.runtime.ref import LOCAL_CALLER, NO_CHAIN, NO_DEADLINE
 from swarm.runtime.turn import Later
-from tests.actors.store.scripted_raft import Commit, gathered, nodes, pair
+from tests.actors.store.scripted_raft import Commit, gather_results, make_node_transactions, open_store_harness
 
 
-async def test_watchers_see_every_batch_once_and_the_view_that_goes_with_it(autojump_clock: object) -> None:
-    async with pair() as it:
-        await it.commit(*nodes(1))
+async def test_watcher_sees_each_committed_batch_once(autojump_clock: object) -> None:
+    async with open_store_harness() as it:
+        await it.commit(*make_node_transactions(1))
         async with it.ref.stream(WatchStore(), window=8) as inlet:
             first = await inlet.receive()
             assert (first.events, first.index) == ((), 1)
@@ -33,9 +33,9 @@ async def test_watchers_see_every_batch_once_and_the_view_that_goes_with_it(auto
             assert nothing_more.cancelled_caught
 
 
-async def test_a_watcher_of_some_tables_sees_no_batch_of_the_others_alone(autojump_clock: object) -> None:
-    async with pair() as it, it.ref.stream(WatchStore(frozenset({Kind.CLUSTER})), window=8) as inlet:
-        assert (await inlet.receive()).opens
+async def test_filtered_watcher_skips_batches_without_its_tables(autojump_clock: object) -> None:
+    async with open_store_harness() as it, it.ref.stream(WatchStore(frozenset({Kind.CLUSTER})), window=8) as inlet:
+        assert (await inlet.receive()).is_initial
         await it.commit((Create(Node("a")),))
         await it.commit((Create(Node("b")), Create(Cluster("c1"))))
         seen = await inlet.receive()
@@ -43,31 +43,31 @@ async def test_a_watcher_of_some_tables_sees_no_batch_of_the_others_alone(autoju
         assert seen.index == 2
 
 
-async def test_a_burst_is_shown_slice_by_slice(autojump_clock: object) -> None:
-    """Each turn ends with watchers told of what it changed: the view never runs ahead of the events by more than that."""
-    async with pair() as it, it.ref.stream(WatchStore(), window=64) as inlet:
+async def test_burst_is_delivered_to_watchers_in_slices(autojump_clock: object) -> None:
+    """Watchers are notified at the end of each turn, so the view is never more than one turn ahead of the events."""
+    async with open_store_harness() as it, it.ref.stream(WatchStore(), window=64) as inlet:
         await inlet.receive()
         async with trio.open_nursery() as nursery:
             results: list[object] = []
 
             async def ask() -> None:
-                results.append(await it.propose(*nodes(5 * ENTRY_CHANGES)))
+                results.append(await it.propose(*make_node_transactions(5 * ENTRY_CHANGES_MAX)))
 
             nursery.start_soon(ask)
             while len(it.raft.waiting) < 5:
                 await trio.lowlevel.checkpoint()
             await it.raft_ref.ask(Commit(), timeout_s=5)
             counts = []
-            while sum(counts) < 5 * ENTRY_CHANGES:
+            while sum(counts) < 5 * ENTRY_CHANGES_MAX:
                 counts.append(len((await inlet.receive()).events))
-            assert counts == [ENTRY_CHANGES] * 5
+            assert counts == [ENTRY_CHANGES_MAX] * 5
             while not results:
                 await trio.lowlevel.checkpoint()
 
 
-async def test_a_slow_watcher_is_told_and_the_others_go_on(autojump_clock: object) -> None:
+async def test_slow_watcher_gets_overrun_without_affecting_others(autojump_clock: object) -> None:
     async with (
-        pair() as it,
+        open_store_harness() as it,
         it.ref.stream(WatchStore(), window=1) as slow,
         it.ref.stream(WatchStore(), window=9) as fast,
     ):
@@ -81,8 +81,8 @@ async def test_a_slow_watcher_is_told_and_the_others_go_on(autojump_clock: objec
         assert [len((await fast.receive()).events) for _ in range(4)] == [0, 1, 1, 1]
 
 
-async def test_a_watcher_that_leaves_is_forgotten(autojump_clock: object) -> None:
-    async with pair() as it:
+async def test_closed_watcher_is_removed(autojump_clock: object) -> None:
+    async with open_store_harness() as it:
         async with it.ref.stream(WatchStore()) as inlet:
             await inlet.receive()
             assert len(it.actor._watchers) == 1
@@ -90,8 +90,8 @@ async def test_a_watcher_that_leaves_is_forgotten(autojump_clock: object) -> Non
         assert not it.actor._watchers
 
 
-async def test_a_read_waits_for_what_was_committed_before_it(autojump_clock: object) -> None:
-    async with pair() as it, trio.open_nursery() as nursery:
+async def test_read_waits_until_earlier_commits_are_applied(autojump_clock: object) -> None:
+    async with open_store_harness() as it, trio.open_nursery() as nursery:
         it.raft.read_ahead = 1
         views: list[object] = []
 
@@ -101,20 +101,20 @@ async def test_a_read_waits_for_what_was_committed_before_it(autojump_clock: obj
         nursery.start_soon(read)
         await trio.testing.wait_all_tasks_blocked()
         assert views == []
-        await it.commit(*nodes(1))
+        await it.commit(*make_node_transactions(1))
         await trio.testing.wait_all_tasks_blocked()
         assert views == [it.actor.view()] and views[0].node("n0") is not None
 
 
-async def test_reads_share_an_index_but_never_one_that_was_asked_for_before_them(autojump_clock: object) -> None:
-    async with pair() as it:
-        answers = await gathered(*[lambda: it.ref.ask(ReadBarrier(), timeout_s=5)] * 50)
+async def test_reads_share_read_index_but_not_one_requested_earlier(autojump_clock: object) -> None:
+    async with open_store_harness() as it:
+        answers = await gather_results(*[lambda: it.ref.ask(ReadBarrier(), timeout_s=5)] * 50)
         assert answers == [it.actor.view()] * 50
         assert it.raft.reads == 2
 
 
-async def test_an_index_that_was_asked_for_before_a_crash_answers_no_read_after_it(autojump_clock: object) -> None:
-    async with pair() as it:
+async def test_read_index_from_before_crash_does_not_answer_later_read(autojump_clock: object) -> None:
+    async with open_store_harness() as it:
         held: list[Later[int]] = []
         it.raft.held = held
         views: list[object] = []
@@ -122,8 +122,8 @@ async def test_an_index_that_was_asked_for_before_a_crash_answers_no_read_after_
         def read() -> None:
             it.ref.deliver(
                 ReadBarrier(),
-                caller=HERE,
-                deadline=INFINITY,
+                caller=LOCAL_CALLER,
+                deadline=NO_DEADLINE,
                 chain=NO_CHAIN,
                 on_done=lambda call: views.append(call.value),
             )
@@ -138,13 +138,13 @@ async def test_an_index_that_was_asked_for_before_a_crash_answers_no_read_after_
         held.pop().answer(1)
         await trio.testing.wait_all_tasks_blocked()
         assert views == [None]
-        await it.commit(*nodes(1))
+        await it.commit(*make_node_transactions(1))
         await trio.testing.wait_all_tasks_blocked()
         assert views == [None, it.actor.view()]
 
 
-async def test_a_read_without_a_quorum_fails(autojump_clock: object) -> None:
-    async with pair() as it:
+async def test_read_without_quorum_fails(autojump_clock: object) -> None:
+    async with open_store_harness() as it:
         it.raft.read_error = SwarmError(ErrorCode.UNAVAILABLE, "no leader is known")
         with pytest.raises(SwarmError, match="no leader is known"):
             await it.ref.ask(ReadBarrier(), timeout_s=5)

@@ -1,7 +1,7 @@
-"""Machines for tests of encrypted tunnels: network namespaces on one wire, each with a node's actor `tunnel`.
+"""Test hosts for encrypted tunnels: network namespaces on one bridge, each running a node's `tunnel` actor.
 
-A VXLAN device in each stands for a network of the cluster, with one address for the node's containers. Keys that a node
-publishes reach the others at once, as the managers would tell them.
+In each namespace, a VXLAN device stands in for a cluster network, with one address that represents the node's
+containers. The keys that a node publishes reach the other nodes immediately, as if the managers had distributed them.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from functools import partial
 
 import trio
 
-from swarm.actors.tunnel.messages import Underlay, Wanted
-from swarm.actors.tunnel.tunnel import Tunnel
+from swarm.actors.tunnel.messages import TunnelRequirements, Underlay
+from swarm.actors.tunnel.tunnel import TunnelActor
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.names import NetworkPeer
-from swarm.plan.networks.tunnels import OwnKey
+from swarm.plan.networks.tunnels import TunnelKeyPair
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
-from swarm.ports.network.links import Devices
+from swarm.ports.network.links import NetworkDevices
 from swarm.ports.wireguard import WireGuard
 from swarm.runtime import Ref, Scope
 from tests.executors.docker.machines import run
@@ -35,23 +35,23 @@ from tests.ports.spaces import Space
 NETWORK, DEVICE = 7, "swarm4-7"
 MTU = 1370
 SOCKETS = "/run/wireguard"
-"""Where `wireguard-go` listens: one directory for all namespaces, so each box has its own."""
+"""The directory of the `wireguard-go` sockets. Network namespaces would share it, so each host mounts its own."""
 
 
 class MemoryKeys:
-    """Keys that outlive the actor."""
+    """An in-memory key store that survives restarts of the actor."""
 
     def __init__(self) -> None:
-        self.keys: tuple[OwnKey, ...] = ()
+        self.keys: tuple[TunnelKeyPair, ...] = ()
         self.nodes: frozenset[NodeId] = frozenset()
 
-    def tunnel_keys(self) -> tuple[OwnKey, ...]:
+    def load_tunnel_keys(self) -> tuple[TunnelKeyPair, ...]:
         return self.keys
 
-    def save_tunnel_keys(self, keys: tuple[OwnKey, ...]) -> None:
+    def save_tunnel_keys(self, keys: tuple[TunnelKeyPair, ...]) -> None:
         self.keys = keys
 
-    def tunnel_nodes(self) -> frozenset[NodeId]:
+    def load_tunnel_nodes(self) -> frozenset[NodeId]:
         return self.nodes
 
     def save_tunnel_nodes(self, nodes: frozenset[NodeId]) -> None:
@@ -59,7 +59,7 @@ class MemoryKeys:
 
 
 class Box:
-    """One machine."""
+    """One test host, implemented as a network namespace."""
 
     def __init__(self, space: str, number: int) -> None:
         self.space, self.number, self.id = space, NodeNumber(number), NodeId(f"n{number}")
@@ -71,21 +71,21 @@ class Box:
         assert self._holder.stdout is not None and self._holder.stdout.readline() == b"ready\n"
         self.inside = ("nsenter", f"--mount=/proc/{self._holder.pid}/ns/mnt", f"--net=/run/netns/{space}")
         opener = Space(space).open_socket
-        self.links, self.devices = Devices(self.inside, opener), WireGuard(self.inside, opener)
+        self.links, self.devices = NetworkDevices(self.inside, opener), WireGuard(self.inside, opener)
         self.store, self.underlay = MemoryKeys(), Underlay()
         self.tunnel: Ref | None = None
         self.ip("link", "set", "lo", "up")
 
     @property
     def peer(self) -> NetworkPeer:
-        """What the managers tell others."""
+        """The peer record that the managers send to the other nodes."""
         return NetworkPeer(self.id, self.host, self.number, keys=self.underlay.published)
 
     def ip(self, *arguments: str) -> str:
         return run("ip", "-n", self.space, *arguments)
 
     def wire(self, hub: str) -> None:
-        """Connect the machine, and make its part of the network."""
+        """Connect the host to the bridge and create its VXLAN device."""
         run(
             "ip",
             "-n",
@@ -110,22 +110,22 @@ class Box:
         self.ip("link", "set", DEVICE, "up")
 
     def python(self, code: str, *arguments: str) -> subprocess.Popen[str]:
-        """A program on this machine."""
+        """Start a Python program on this host."""
         command = [*self.inside, "python3", "-c", code, *arguments]
         return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
     def hosts(self) -> str:
-        """Where the network's packets are sent."""
+        """Return the forwarding database of the VXLAN device, which shows where the network's packets are sent."""
         return run("bridge", "-n", self.space, "fdb", "show", "dev", DEVICE)
 
     def watch(self) -> None:
-        """Count from now on what leaves unencrypted."""
+        """Start counting the packets that leave the host unencrypted."""
         rule = f"oifname net udp dport {VXLAN_PORT} counter"
         chain = f"chain out {{ type filter hook output priority 0; {rule}; }}"
         run(*self.inside, "nft", f"table inet watch {{ {chain}; }}")
 
     def plain(self) -> int:
-        """How many packets of the network have left unencrypted."""
+        """Return the number of cluster network packets that have left the host unencrypted."""
         return int(re.findall(r"counter packets (\d+)", run(*self.inside, "nft", "list table inet watch"))[0])
 
     def close(self) -> None:
@@ -137,7 +137,7 @@ class Box:
 
 @contextmanager
 def boxes(count: int) -> Iterator[list[Box]]:
-    """That many machines on a wire."""
+    """Create `count` hosts on one bridge and yield them."""
     mark = f"swarm-test-{secrets.token_hex(4)}"
     made: list[Box] = []
     run("ip", "netns", "add", f"{mark}-hub")
@@ -155,7 +155,7 @@ def boxes(count: int) -> Iterator[list[Box]]:
 
 
 class Managers:
-    """Tell each node about the others, and keep its network's device up to date."""
+    """A stand-in for the managers that sends each node its peers and keeps its VXLAN device up to date."""
 
     def __init__(self, boxes: Sequence[Box]) -> None:
         self.boxes = list(boxes)
@@ -165,27 +165,38 @@ class Managers:
         self.news.set()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Propagate changes to all hosts until canceled."""
         while True:
             self.news = trio.Event()
             for box in self.boxes:
                 others = frozenset(other.peer for other in self.boxes if other is not box)
-                box.underlay.want("networks", Wanted(box.number, others, frozenset({VXLAN_PORT})))
+                box.underlay.set_requirements(
+                    "networks", TunnelRequirements(box.number, others, frozenset({VXLAN_PORT}))
+                )
             for box in self.boxes:
-                hosts = {box.underlay.address_of(other.id, other.host) for other in self.boxes if other is not box}
+                hosts = {
+                    box.underlay.get_peer_address(other.id, other.host) for other in self.boxes if other is not box
+                }
                 await box.links.set_hosts(DEVICE, hosts)
             await self.news.wait()
 
 
 @asynccontextmanager
 async def cluster(scope: Scope, boxes: Sequence[Box]) -> AsyncIterator[Managers]:
-    """The nodes' actors run, and hear of each other."""
+    """Start a tunnel actor on each host, and distribute their peer records until the context exits."""
     managers = Managers(boxes)
     async with trio.open_nursery() as nursery:
         for box in boxes:
             box.underlay.on_change.append(managers.ring)
             make = partial(
-                Tunnel, box.underlay, box.devices, box.store, managers.ring, _same, SystemClock(), SystemEntropy()
+                TunnelActor,
+                box.underlay,
+                box.devices,
+                box.store,
+                managers.ring,
+                _resolve_to_self,
+                SystemClock(),
+                SystemEntropy(),
             )
             box.tunnel = await scope.start(f"tunnel-{box.number}", make)
         nursery.start_soon(managers.run)
@@ -193,12 +204,12 @@ async def cluster(scope: Scope, boxes: Sequence[Box]) -> AsyncIterator[Managers]
         nursery.cancel_scope.cancel()
 
 
-async def _same(host: str) -> str:
+async def _resolve_to_self(host: str) -> str:
     return host
 
 
-async def until(holds: object, what: str, seconds: float = 60) -> None:
-    """Wait for a condition, a function without arguments."""
+async def wait_for_condition(holds: object, what: str, seconds: float = 60) -> None:
+    """Poll until the zero-argument function `holds` returns true."""
     assert callable(holds)
     deadline = time.monotonic() + seconds
     while not holds():
@@ -206,6 +217,6 @@ async def until(holds: object, what: str, seconds: float = 60) -> None:
         await trio.sleep(0.05)
 
 
-def all_reached(nodes: Sequence[Box]) -> bool:
-    """Whether every node sends to every other one through a tunnel."""
-    return all(one.underlay.is_reached(other.id) for one in nodes for other in nodes if one is not other)
+def is_fully_connected(nodes: Sequence[Box]) -> bool:
+    """Return True if every node reaches every other node through a tunnel."""
+    return all(one.underlay.has_working_tunnel(other.id) for one in nodes for other in nodes if one is not other)

@@ -1,11 +1,11 @@
-"""Replaces the keys of all nodes while datagrams flow between them, and counts those that are lost.
+"""Rotates the keys of all nodes while datagrams flow between them, and counts the lost datagrams.
 
-Before that it measures how much goes through a tunnel, and without one.
+It first measures throughput with and without a tunnel.
 
     python -m tests.actors.tunnel.load 100000
 
-Three machines are made as network namespaces, with the product's actor `tunnel` in each. Every node sends to every other
-one, steadily. Needs root, nftables, wireguard-tools, and the kernel's WireGuard or wireguard-go.
+Three hosts are created as network namespaces, each running the real `tunnel` actor. Every node sends to every other
+node at a steady rate. Requires root, nftables, wireguard-tools, and either kernel WireGuard or wireguard-go.
 """
 
 from __future__ import annotations
@@ -18,14 +18,16 @@ from collections.abc import Sequence
 import trio
 from attrs import define
 
-from swarm.actors.tunnel.messages import KeysWanted
+from swarm.actors.tunnel.messages import TunnelKeySettings
 from swarm.runtime import open_scope
-from tests.actors.tunnel.boxes import DEVICE, Box, all_reached, boxes, cluster, until
+from tests.actors.tunnel.boxes import DEVICE, Box, boxes, cluster, is_fully_connected, wait_for_condition
 
 RATE = 400
-"""Datagrams a second from each node to each other one: far from what `wireguard-go` drops when it is saturated."""
+"""Datagrams per second from each node to each other node, well below the rate at which `wireguard-go` saturates and
+drops packets.
+"""
 UNDER_WAY_S = 30
-"""A datagram that has not come this long after the last was sent is lost."""
+"""Seconds after the last send at which a datagram that has not arrived counts as lost."""
 RECEIVE = """
 import socket, sys
 wanted, heard, taken = int(sys.argv[2]), set(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -68,8 +70,8 @@ with socket.create_connection((sys.argv[1], 10)) as out:
 """
 
 
-def throughput(sender: Box, receiver: Box) -> float:
-    """MB/s of one TCP connection on the network."""
+def measure_throughput(sender: Box, receiver: Box) -> float:
+    """Return the throughput of one TCP connection over the cluster network, in MB/s."""
     taker = receiver.python(TAKE, receiver.address)
     assert taker.stdout is not None and taker.stdout.readline() == "ready\n"
     text = sender.python(GIVE, receiver.address).communicate()[0]
@@ -79,37 +81,39 @@ def throughput(sender: Box, receiver: Box) -> float:
 
 @define
 class Result:
-    """What was seen."""
+    """The results of one load run."""
 
     sent: int
     lost: int
     rotations: int
-    """Keys that were replaced."""
+    """The number of keys that were rotated."""
     plain: int
-    """Datagrams that left a machine unencrypted."""
+    """The number of datagrams that left a host unencrypted."""
     seconds: float
 
 
-def is_led(nodes: Sequence[Box]) -> bool:
-    """Whether all packets of the network are encrypted."""
-    return all_reached(nodes) and not any("198.18." in node.hosts() for node in nodes)
+def is_fully_encrypted(nodes: Sequence[Box]) -> bool:
+    """Return True if all traffic of the cluster network goes through the tunnels."""
+    return is_fully_connected(nodes) and not any("198.18." in node.hosts() for node in nodes)
 
 
 async def replace_keys(nodes: Sequence[Box]) -> None:
-    """All nodes get new keys at once, and withdraw their old ones."""
+    """Rotate the keys of all nodes at once, and wait until the old keys are withdrawn."""
     wanted = max(key.generation for node in nodes for key in node.store.keys) + 1
     for node in nodes:
         assert node.tunnel is not None
-        node.tunnel.offer(KeysWanted(wanted, 24 * 3600.0))
-    await until(lambda: all([key.generation for key in node.store.keys] == [wanted] for node in nodes), "new keys")
+        node.tunnel.offer(TunnelKeySettings(wanted, 24 * 3600.0))
+    await wait_for_condition(
+        lambda: all([key.generation for key in node.store.keys] == [wanted] for node in nodes), "new keys"
+    )
 
 
 async def rotate_under_load(nodes: Sequence[Box], datagrams: int, rate: int = RATE) -> Result:
-    """Send about that many datagrams, and replace all keys again and again until they are sent."""
+    """Send about `datagrams` datagrams, and rotate all keys repeatedly until they have been sent."""
     flows = len(nodes) * (len(nodes) - 1)
     each = -(-datagrams // flows)
     async with open_scope("load") as scope, cluster(scope, nodes):
-        await until(lambda: is_led(nodes), "the network is led through the tunnels")
+        await wait_for_condition(lambda: is_fully_encrypted(nodes), "the network is led through the tunnels")
         for node in nodes:
             node.watch()
         receivers = [node.python(RECEIVE, node.address, str(each * (len(nodes) - 1))) for node in nodes]
@@ -135,7 +139,7 @@ async def rotate_under_load(nodes: Sequence[Box], datagrams: int, rate: int = RA
 
 
 def _stop(node: Box, receiver: subprocess.Popen[str]) -> int:
-    """How many datagrams came. It has ended by itself if that are all."""
+    """Stop a receiver and return how many datagrams it got. A receiver that got them all has already exited."""
     if receiver.poll() is None:
         end = f"import socket; socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sendto(b'end', ('{node.address}', 9))"
         node.python(end).communicate()
@@ -143,14 +147,14 @@ def _stop(node: Box, receiver: subprocess.Popen[str]) -> int:
 
 
 async def main() -> None:
-    """Print what one run shows."""
+    """Run the load test once and print the results."""
     with boxes(3) as nodes:
         for one, other in (nodes[:2], nodes[1::-1]):
             await one.links.set_hosts(DEVICE, {other.host})
-        plain = throughput(nodes[0], nodes[1])
+        plain = measure_throughput(nodes[0], nodes[1])
         async with open_scope("throughput") as scope, cluster(scope, nodes):
-            await until(lambda: is_led(nodes), "the network is led through the tunnels")
-            inside = throughput(nodes[0], nodes[1])
+            await wait_for_condition(lambda: is_fully_encrypted(nodes), "the network is led through the tunnels")
+            inside = measure_throughput(nodes[0], nodes[1])
             by = "wireguard-go" if nodes[0].underlay.is_slow else "the kernel"
         print(f"one TCP connection: {plain:,.0f} MB/s unencrypted, {inside:,.0f} MB/s encrypted by {by}")
         result = await rotate_under_load(nodes, int(sys.argv[1]) if sys.argv[1:] else 100_000)

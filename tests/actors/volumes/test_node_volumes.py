@@ -1,4 +1,4 @@
-"""What a node does when the leader's list of its tasks changes."""
+"""Tests how a node reacts when the leader changes its list of volume tasks."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ import trio.testing
 
 from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.transfer.messages import CleanUpMove, Done
-from swarm.wire.messages.volume_moves import ArrivalTask, VolumeTasks
+from swarm.wire.messages.volume_moves import IncomingVolume, VolumeRequests
 
 
-async def test_what_a_move_has_left_is_deleted_when_it_ends(nursery: trio.Nursery) -> None:
+async def test_leftovers_of_move_are_cleaned_up_when_it_ends(nursery: trio.Nursery) -> None:
     orders = list[object]()
 
     async def ask_transfer(request: object) -> Done:
@@ -22,6 +22,6 @@ async def test_what_a_move_has_left_is_deleted_when_it_ends(nursery: trio.Nurser
 
     volumes = NodeVolumes(cast("Any", SimpleNamespace(ask_transfer=ask_transfer)), cast("Any", None))
     for names, expected in ((("data", "log"), []), (("log",), [CleanUpMove("data")])):
-        volumes._begin(VolumeTasks(arrivals=tuple(map(ArrivalTask, names))), nursery)
+        volumes._sync_requests(VolumeRequests(arrivals=tuple(map(IncomingVolume, names))), nursery)
         await trio.testing.wait_all_tasks_blocked()
         assert orders == expected

@@ -1,4 +1,4 @@
-"""Programs that ask a simulated node over HTTP."""
+"""HTTP clients for simulated nodes."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
 from swarm.testing.world import World
-from tests.http.client import Client, Got
+from tests.http.client import Client, ReceivedResponse
 
 
 @asynccontextmanager
-async def on_socket(world: World, node: str) -> AsyncGenerator[Client, None]:
-    """A client of the socket that a node serves Docker's API at."""
+async def open_docker_client(world: World, node: str) -> AsyncGenerator[Client, None]:
+    """Yield a client that is connected to a node's Docker API socket."""
     async with world.nodes[node].machine.docker.connect() as stream:
         yield Client(stream)
 
 
-async def get(world: World, node: str, path: str, *headers: tuple[str, str]) -> Got:
-    """A node's answer on that socket."""
-    async with on_socket(world, node) as client:
+async def get(world: World, node: str, path: str, *headers: tuple[str, str]) -> ReceivedResponse:
+    """Send a GET request to a node's Docker API socket and return the response."""
+    async with open_docker_client(world, node) as client:
         return await client.ask("GET", path, b"", *headers)

@@ -1,4 +1,4 @@
-"""Metrics as text: both formats, and everything that a label may hold."""
+"""Tests the two text formats for metrics, including the escaping of label values."""
 
 from __future__ import annotations
 
@@ -8,31 +8,31 @@ from swarm.actors.meters import Histogram
 from swarm.actors.web.exposition import (
     INFO,
     MetricFamily,
-    by_label,
-    counter,
-    gauge,
-    histogram,
-    label,
+    format_label,
+    make_counter,
+    make_family_by_label,
+    make_gauge,
+    make_histogram,
+    render_metrics,
     wants_openmetrics,
-    written,
 )
 
 
-def families() -> list[MetricFamily]:
+def make_families() -> list[MetricFamily]:
     sizes = Histogram((0.5, 1.0))
     for value in (0.1, 0.5, 0.7, 9.0):
         sizes.observe(value)
     return [
-        gauge("a_bytes", "Size.", 1.5, "bytes"),
-        counter("b", "Count.", 3),
-        MetricFamily("c", INFO, "About.", (("_info", label("x", 'a"b\\c\nd'), 1),)),
-        histogram("d_seconds", "Times.", sizes),
-        by_label("gauge", "e", "Nothing yet.", "x", []),
+        make_gauge("a_bytes", "Size.", 1.5, "bytes"),
+        make_counter("b", "Count.", 3),
+        MetricFamily("c", INFO, "About.", (("_info", format_label("x", 'a"b\\c\nd'), 1),)),
+        make_histogram("d_seconds", "Times.", sizes),
+        make_family_by_label("gauge", "e", "Nothing yet.", "x", []),
     ]
 
 
-def test_openmetrics_has_units_and_an_end() -> None:
-    assert written(families(), openmetrics=True) == (
+def test_openmetrics_output_has_units_and_eof_marker() -> None:
+    assert render_metrics(make_families(), openmetrics=True) == (
         "# TYPE a_bytes gauge\n# UNIT a_bytes bytes\n# HELP a_bytes Size.\na_bytes 1.5\n"
         "# TYPE b counter\n# HELP b Count.\nb_total 3\n"
         '# TYPE c info\n# HELP c About.\nc_info{x="a\\"b\\\\c\\nd"} 1\n'
@@ -43,8 +43,8 @@ def test_openmetrics_has_units_and_an_end() -> None:
     )
 
 
-def test_plain_text_names_counters_as_their_samples() -> None:
-    text = written(families(), openmetrics=False)
+def test_plain_text_format_names_families_after_their_samples() -> None:
+    text = render_metrics(make_families(), openmetrics=False)
     assert "# HELP b_total Count.\n# TYPE b_total counter\nb_total 3\n" in text
     assert "# TYPE c_info gauge\n" in text
     assert "UNIT" not in text and "EOF" not in text and text.endswith("d_seconds_sum 10.3\n")
@@ -63,5 +63,5 @@ def test_plain_text_names_counters_as_their_samples() -> None:
         ("application/openmetrics-text;q=x", False),
     ],
 )
-def test_the_client_chooses_the_format(accept: str, openmetrics: bool) -> None:
+def test_accept_header_selects_format(accept: str, openmetrics: bool) -> None:
     assert wants_openmetrics(accept) is openmetrics

@@ -1,4 +1,4 @@
-"""Whether a node is alive, and whether it does its work."""
+"""Tests a node's liveness and readiness endpoints."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarm.wire.messages.node import GetNodeStatus
 from tests.actors.web.clients import get
 
 
-def test_a_node_is_ready_while_it_has_a_leader() -> None:
+def test_node_is_ready_only_while_it_has_a_leader() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=3, workers=1)
         for node in ("m1", "w1"):

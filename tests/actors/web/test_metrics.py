@@ -1,4 +1,4 @@
-"""What the nodes of a simulated cluster say at `/metrics`."""
+"""Tests the `/metrics` output of the nodes of a simulated cluster."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from swarm.actors.web.metrics import IDLE_S
+from swarm.actors.web.metrics import IDLE_TIMEOUT_S
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
@@ -18,7 +18,7 @@ OPENMETRICS = ("Accept", "application/openmetrics-text; version=1.0.0")
 
 
 async def scrape(world: World, node: str) -> dict[str, float]:
-    """Each sample's name with its labels, and its value."""
+    """Scrape a node and return the value of each sample, keyed by its name and labels."""
     got = await get(world, node, "/metrics", OPENMETRICS)
     assert got.status == 200 and got.headers["content-type"].startswith("application/openmetrics-text")
     lines = got.body.decode().splitlines()
@@ -28,7 +28,7 @@ async def scrape(world: World, node: str) -> dict[str, float]:
     return {name: float(value) for name, _, value in samples}
 
 
-def test_the_leader_counts_the_cluster_and_every_node_itself() -> None:
+def test_leader_reports_cluster_metrics_and_each_node_its_own() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=3, workers=1)
         await world.ask("m1", CreateService(ServiceSpec("web", TaskSpec(ProcessSpec(("serve",))), Replicated(5))))
@@ -51,7 +51,7 @@ def test_the_leader_counts_the_cluster_and_every_node_itself() -> None:
     assert run_world("metrics", story).violations == []
 
 
-def test_a_new_leader_takes_over_the_counts() -> None:
+def test_cluster_metrics_move_to_new_leader() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=3, workers=0)
         await world.converge(within_s=60)
@@ -68,21 +68,21 @@ def test_a_new_leader_takes_over_the_counts() -> None:
     assert run_world("new leader", story).violations == []
 
 
-def test_without_requests_nothing_is_followed() -> None:
+def test_metrics_are_not_collected_without_scrapes() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
-        actor = world.nodes["m1"].actor("node/metrics")
-        assert not actor._ticking and actor._following is None
+        actor = world.nodes["m1"].find_actor("node/metrics")
+        assert not actor._is_measuring_loop_delay and actor._watched_manager is None
         await scrape(world, "m1")
-        assert actor._ticking and actor._following is not None
-        await trio.sleep(IDLE_S + 1)
-        assert not actor._ticking and actor._following is None
+        assert actor._is_measuring_loop_delay and actor._watched_manager is not None
+        await trio.sleep(IDLE_TIMEOUT_S + 1)
+        assert not actor._is_measuring_loop_delay and actor._watched_manager is None
         assert (await scrape(world, "m1"))['swarm_nodes{state="ready"}'] == 1
 
     assert run_world("idle", story).violations == []
 
 
-def test_the_page_explains_every_family() -> None:
+def test_manual_documents_every_metric_family() -> None:
     source = (ROOT / "swarm/actors/web/families.py").read_text()
     names = set(re.findall(r'"(swarm_[a-z_]+)"', source)) - {"swarm_node"}
     assert names and names <= set(re.findall(r"`(swarm_[a-z_]+)`", (ROOT / "docs/monitoring.md").read_text()))

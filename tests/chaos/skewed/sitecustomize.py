@@ -1,8 +1,9 @@
-"""Python imports this by itself in every daemon under test, which has this directory in PYTHONPATH.
+"""Skews the wall clock of a daemon under test. Python imports this module automatically, because the directory is in
+the daemon's PYTHONPATH.
 
-The daemon's wall clock is then off by as many seconds as the file says that CHAOS_CLOCK names; a file that is not there is no
-skew. Nothing of it is in the shipped code: `time.time` is what the clock port reads. OpenSSL's own look at the time, and the
-monotonic clock, which no jump moves on a real machine either, stay as they are.
+The skew in seconds is read from the file that CHAOS_CLOCK names; a missing file means no skew. The shipped code needs
+no support for this, because the clock port reads `time.time`. OpenSSL's own view of the time is unaffected, and so is
+the monotonic clock, which does not jump on a real machine either.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""The list of nodes: what it says of each, in 80 columns."""
+"""Tests for the node list: what it shows about each node, within 80 columns."""
 
 from __future__ import annotations
 
@@ -12,15 +12,21 @@ from attrs import evolve, field, frozen
 from swarm.commands.cluster import nodes
 from swarm.commands.cluster.nodes import list_nodes
 from swarm.commands.common.context import Context
-from swarm.commands.common.progress import Wait
-from swarm.commands.tables import NODES_HEADER, manager_text, node_notes, node_row, status_text
+from swarm.commands.common.progress import WaitOptions
+from swarm.commands.tables import (
+    NODES_HEADER,
+    format_manager_status,
+    format_node_notes,
+    format_node_row,
+    format_node_status,
+)
 from swarm.model.addresses.published_ports import MESH_PLUGIN, SLOW_TUNNEL_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import NodeId, NodeNumber, RaftId
 from swarm.model.objects import ManagerStatus, Node, NodeStatus
 from swarm.model.specs import NodeDescription, NodeSpec
 from swarm.model.states import Availability, NodeState, Role
-from swarm.plan.nodes.offers import offering
+from swarm.plan.nodes.offers import add_plugin_status
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView
 from swarm.wire.messages.node import GetNodeStatus
 
@@ -35,7 +41,7 @@ DRAINED = evolve(MANAGER, id=NodeId("w"), role=Role.WORKER, spec=NodeSpec(availa
 
 @frozen
 class Daemon(Context):
-    """Knows some nodes, and itself as `here`; no tasks."""
+    """A fake daemon that has some nodes and no tasks. Its own node ID is `here`."""
 
     nodes: Mapping[str, Node] = field(factory=dict)
 
@@ -51,15 +57,15 @@ class Daemon(Context):
 def test_two_executors_and_a_drained_node_fit_80_columns() -> None:
     follower = evolve(MANAGER, id=NodeId("m"))
     views = [NodeView(MANAGER, leader=True, tasks=12), NodeView(follower, reachable=True), NodeView(DRAINED)]
-    table = [NODES_HEADER, *(node_row(view, MANAGER.id) for view in views)]
+    table = [NODES_HEADER, *(format_node_row(view, MANAGER.id) for view in views)]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     assert sum(widths) + 2 * (len(widths) - 1) <= 80
     assert table[1] == ("0123456789ab *", "ip-10-0-12-7", "Ready", "Leader", "12", "docker, process")
     assert table[3][2:4] == ("Ready, drain", "")
 
 
-def test_nodes_of_one_name_are_told_with_the_way_to_rename_one(capsys: pytest.CaptureFixture[str]) -> None:
-    """Images of machines call them all alike."""
+def test_duplicate_hostnames_are_reported_with_a_rename_hint(capsys: pytest.CaptureFixture[str]) -> None:
+    """Hosts created from the same machine image all have the same hostname."""
     views = [NodeView(MANAGER), NodeView(DRAINED)]
 
     class Two(Daemon):
@@ -67,13 +73,13 @@ def test_nodes_of_one_name_are_told_with_the_way_to_rename_one(capsys: pytest.Ca
             return views if isinstance(request, ListNodes) else super().ask(request)
 
     list_nodes(Two("socket"), stale=False)
-    assert "2 nodes are called ip-10-0-12-7" in capsys.readouterr().err
+    assert "2 nodes are named ip-10-0-12-7" in capsys.readouterr().err
     del views[1]
     list_nodes(Two("socket"), stale=False)
     assert capsys.readouterr().err == ""
 
 
-def test_nodes_that_do_not_encrypt_are_named_once_there_are_networks(capsys: pytest.CaptureFixture[str]) -> None:
+def test_nodes_without_encryption_are_listed_once_networks_exist(capsys: pytest.CaptureFixture[str]) -> None:
     def node(name: str, *plugins: tuple[str, str]) -> NodeView:
         told = NodeDescription(hostname=name, plugins=(NETWORK_PLUGIN, *plugins))
         return NodeView(Node(NodeId(name), number=NodeNumber(1), description=told))
@@ -86,39 +92,40 @@ def test_nodes_that_do_not_encrypt_are_named_once_there_are_networks(capsys: pyt
 
     list_nodes(Three("socket"), stale=False)
     plain, slow = capsys.readouterr().err.splitlines()
-    assert plain.endswith("are not encrypted: w1") and "wireguard-go, which is slow: w3;" in slow
+    assert plain.endswith("not encrypted: w1") and "wireguard-go, which is slow: w3;" in slow
 
 
-def test_what_nodes_take_no_tasks_with_is_told_once_somebody_needs_it() -> None:
-    node = Node(NodeId("w1"), description=offering(NodeDescription("w1"), MESH_PLUGIN, "nft is not installed"))
-    assert node_notes([NodeView(node)]) == ()
-    (note,) = node_notes([NodeView(evolve(node, number=NodeNumber(1)))])
-    assert note == "note: w1 takes no tasks with ports that are published on every node: nft is not installed"
+def test_missing_node_capability_is_noted_only_once_it_is_needed() -> None:
+    node = Node(NodeId("w1"), description=add_plugin_status(NodeDescription("w1"), MESH_PLUGIN, "nft is not installed"))
+    assert format_node_notes([NodeView(node)]) == ()
+    (note,) = format_node_notes([NodeView(evolve(node, number=NodeNumber(1)))])
+    assert note == "note: w1 cannot run tasks with ports that are published on every node: nft is not installed"
 
 
-def test_that_a_node_takes_no_tasks_stands_beside_its_state() -> None:
+def test_drain_or_pause_is_shown_next_to_the_node_state() -> None:
     down = evolve(DRAINED, status=NodeStatus(NodeState.DOWN), spec=NodeSpec(availability=Availability.PAUSE))
-    assert [status_text(node) for node in (MANAGER, DRAINED, down)] == ["Ready", "Ready, drain", "Down, pause"]
+    assert [format_node_status(node) for node in (MANAGER, DRAINED, down)] == ["Ready", "Ready, drain", "Down, pause"]
 
 
-def test_a_manager_that_is_demoted_is_not_joining() -> None:
+def test_demoted_manager_is_shown_as_demoting_not_joining() -> None:
     demoted = evolve(MANAGER, spec=NodeSpec(desired_role=Role.WORKER))
-    assert manager_text(NodeView(demoted, reachable=None)) == "Demoting"
+    assert format_manager_status(NodeView(demoted, reachable=None)) == "Demoting"
     assert (
-        manager_text(NodeView(evolve(MANAGER, spec=NodeSpec(desired_role=Role.MANAGER)), reachable=None)) == "Joining"
+        format_manager_status(NodeView(evolve(MANAGER, spec=NodeSpec(desired_role=Role.MANAGER)), reachable=None))
+        == "Joining"
     )
 
 
-def test_a_member_of_raft_has_the_number_that_status_and_logs_give_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_inspect_shows_raft_id_in_the_same_format_as_status_and_logs(capsys: pytest.CaptureFixture[str]) -> None:
     member = evolve(MANAGER, manager=ManagerStatus(RaftId(0x5F1E6D0E1A2B3C4D), "10.0.12.7:4242"))
     nodes.inspect(Daemon("unused", nodes={"m": member}), ["m"], now=0.0)
     assert "5f1e6d0e1a2b3c4d" in capsys.readouterr().out
 
 
-def test_of_managers_that_are_demoted_together_the_one_that_is_asked_comes_last(
+def test_local_manager_is_demoted_last(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As a worker it could not pass the others on."""
+    """Once it is a worker, the local node can no longer forward the requests for the other managers."""
     known = {name: evolve(MANAGER, id=NodeId(name)) for name in ("here", "b", "c")}
     demoted: list[str] = []
 
@@ -126,13 +133,13 @@ def test_of_managers_that_are_demoted_together_the_one_that_is_asked_comes_last(
         demoted.append(name)
         return NodeView(known[name])
 
-    monkeypatch.setattr(nodes, "change", change)
+    monkeypatch.setattr(nodes, "update_node_spec", change)
     nodes.set_role(Daemon("unused", nodes=known), ["here", "c", "b"], Role.WORKER)
     assert demoted == ["c", "b", "here"]
 
 
-def test_of_nodes_that_are_drained_together_none_gets_what_leaves_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The managers move tasks at once, before the next node could be marked."""
+def test_nodes_drained_together_do_not_receive_each_others_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The managers move tasks immediately, before the next node could be marked as drained."""
     known = {name: evolve(MANAGER, id=NodeId(name)) for name in ("b", "c")}
     known["d"] = evolve(DRAINED, id=NodeId("d"))
     takes_tasks_at_a_drain: list[set[str]] = []
@@ -145,7 +152,7 @@ def test_of_nodes_that_are_drained_together_none_gets_what_leaves_another(monkey
             takes_tasks_at_a_drain.append(open_ones)
         return NodeView(known[name])
 
-    monkeypatch.setattr(nodes, "change", change)
-    nodes.set_availability(Daemon("unused", nodes=known), ["b", "c", "d"], Availability.DRAIN, Wait(detach=True))
+    monkeypatch.setattr(nodes, "update_node_spec", change)
+    nodes.set_availability(Daemon("unused", nodes=known), ["b", "c", "d"], Availability.DRAIN, WaitOptions(detach=True))
     assert takes_tasks_at_a_drain == [set(), set()]
     assert {node.spec.availability for node in known.values()} == {Availability.DRAIN}

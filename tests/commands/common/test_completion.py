@@ -1,4 +1,4 @@
-"""TAB completes the names of what is there and the values that flags know, and never an error."""
+"""Tests that shell completion offers existing object names and known flag values, and never an error."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from click.shell_completion import ShellComplete
 from typer.main import get_command
 
-from swarm.actors.control.views import names
+from swarm.actors.control.views import list_names
 from swarm.cli import app
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber, NodeId, RevisionNumber, ServiceId, Slot, TaskId
@@ -22,7 +22,9 @@ from swarm.wire.messages.names import GetNames
 
 @pytest.fixture(scope="module")
 def view() -> StoreView:
-    """Two services, one of them of a stack, a task, two nodes of one name, a network, a secret and a config."""
+    """Return a store with two services (one in a stack), a task, two nodes with the same hostname, a network, a secret
+    and a config.
+    """
     run, store = TaskSpec(ProcessSpec(("sleep", "9"))), Store()
     specs = ServiceSpec("web", run), ServiceSpec("shop_db", run, labels={"com.docker.stack.namespace": "shop"})
     made = [
@@ -39,8 +41,8 @@ def view() -> StoreView:
     return store
 
 
-def completed(*typed: str) -> list[str]:
-    """What is offered for the last word."""
+def list_completions(*typed: str) -> list[str]:
+    """Return the completions offered for the last word."""
     *before, incomplete = typed
     shell = ShellComplete(get_command(app), {}, "swarm", "_SWARM_COMPLETE")
     return [item.value for item in shell.get_completions(before, incomplete)]
@@ -78,12 +80,12 @@ def test_names_and_values_are_completed(
         if client.path == "/away":
             raise NoDaemon(client.path, "gone")
         assert request.stale
-        return names(view, request.what)
+        return list_names(view, request.what)
 
     monkeypatch.setattr(LocalClient, "ask", ask)
-    assert completed(*typed.split(" ")) == offered
+    assert list_completions(*typed.split(" ")) == offered
 
 
-def test_other_names_are_refused(view: StoreView) -> None:
-    with pytest.raises(SwarmError, match="there are no names of 'moon'"):
-        names(view, "moon")
+def test_listing_names_of_an_unknown_kind_is_rejected(view: StoreView) -> None:
+    with pytest.raises(SwarmError, match="unknown kind 'moon'"):
+        list_names(view, "moon")

@@ -11,9 +11,9 @@ from swarm.cli import app
 from swarm.commands.common.context import ExitCode
 from swarm.commands.exec import copying
 from swarm.ports.network.net import DialError
-from swarm.runtime.errors import ErrorCode, SwarmError, unwrapping_refusals
+from swarm.runtime.errors import ErrorCode, SwarmError, unwrap_swarm_errors
 
-INTERRUPTED = "interrupted; a change that was under way may have been made\n"
+INTERRUPTED = "interrupted; a change that was in progress may have been applied\n"
 DENIED = SwarmError(ErrorCode.DENIED, "not allowed", {"hint": "ask an admin"})
 
 
@@ -25,7 +25,7 @@ def run_command_that_raises(error: BaseException, monkeypatch: pytest.MonkeyPatc
     def run(*args: object, **options: object) -> None:
         raise error
 
-    monkeypatch.setattr(copying, "run", run)
+    monkeypatch.setattr(copying, "copy_files", run)
     result = CliRunner().invoke(app, ["cp", "--socket", "/nonexistent", "web:/a", "b"], catch_exceptions=False)
     return result.exit_code, result.stderr
 
@@ -43,13 +43,13 @@ def run_command_that_raises(error: BaseException, monkeypatch: pytest.MonkeyPatc
         (KeyboardInterrupt(), ExitCode.INTERRUPTED, INTERRUPTED),
     ],
 )
-def test_expected_error_gives_its_message_and_exit_code(
+def test_expected_error_prints_its_message_and_sets_exit_code(
     error: BaseException, code: int, text: str, is_grouped: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert run_command_that_raises(wrap(error) if is_grouped else error, monkeypatch) == (code, text)
 
 
-def test_interrupt_wins_over_the_errors_that_it_causes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupt_takes_precedence_over_the_errors_it_causes(monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_command_that_raises(wrap(DENIED, KeyboardInterrupt()), monkeypatch) == (
         ExitCode.INTERRUPTED,
         INTERRUPTED,
@@ -64,7 +64,7 @@ def test_bug_keeps_its_traceback(bug: Exception, monkeypatch: pytest.MonkeyPatch
 
 
 def test_only_groups_of_refusals_are_unwrapped() -> None:
-    with pytest.raises(SwarmError, match="not allowed"), unwrapping_refusals():
+    with pytest.raises(SwarmError, match="not allowed"), unwrap_swarm_errors():
         raise wrap(DENIED, SwarmError(ErrorCode.TIMEOUT, "second"))
-    with pytest.raises(ExceptionGroup), unwrapping_refusals():
+    with pytest.raises(ExceptionGroup), unwrap_swarm_errors():
         raise wrap(DENIED, KeyError("bug"))

@@ -1,4 +1,4 @@
-"""Lists for scripts: templates of columns and filters, as Docker has them."""
+"""Tests for Docker-style format templates and filters in list commands."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.commands.common.context import Context
-from swarm.commands.common.listing import Listing, filtered, labels, show
+from swarm.commands.common.listing import Listing, apply_filters, format_labels, show_list
 
 FRUIT = [("f1", "apple", {"colour": "red"}), ("f2", "apricot", {"colour": "orange", "stone": ""}), ("g3", "pear", {})]
 LISTING = Listing[Any](
     ("ID", "NAME", "CURRENT STATE", "RUNS"),
     lambda views: [(view[0], view[1], "Ripe", "") for view in views],
     lambda view: str(view[0]),
-    {"id": lambda view: [view[0]], "name": lambda view: [view[1]], "label": lambda view: labels(view[2])},
+    {"id": lambda view: [view[0]], "name": lambda view: [view[1]], "label": lambda view: format_labels(view[2])},
 )
 
 
@@ -31,39 +31,39 @@ LISTING = Listing[Any](
         ("table {{.Name}}\\t{{.ID}}", ["NAME     ID", "apple    f1", "apricot  f2", "pear     g3"]),
     ],
 )
-def test_a_template_gives_a_line_for_each_entry(
-    format: str, lines: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
-    show(Context("", format), FRUIT, LISTING)
+def test_template_prints_one_line_per_entry(format: str, lines: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    show_list(Context("", format), FRUIT, LISTING)
     assert capsys.readouterr().out.splitlines() == lines
 
 
-def test_a_template_can_show_what_a_filter_looks_at(capsys: pytest.CaptureFixture[str]) -> None:
-    """`node ls --format '{{.Availability}}'`, which Docker has, was refused."""
+def test_template_can_show_filter_keys(capsys: pytest.CaptureFixture[str]) -> None:
+    """Regression test: `node ls --format '{{.Availability}}'`, which Docker supports, was rejected."""
     listing = evolve(LISTING, keys={**LISTING.keys, "colour": lambda view: [view[2].get("colour", "")]})
-    show(Context("", "table {{.Name}}\\t{{.Colour}}"), FRUIT, listing)
+    show_list(Context("", "table {{.Name}}\\t{{.Colour}}"), FRUIT, listing)
     assert capsys.readouterr().out.splitlines() == ["NAME     COLOUR", "apple    red", "apricot  orange", "pear"]
-    show(Context("", "table {{.Colour}}"), [], listing)
+    show_list(Context("", "table {{.Colour}}"), [], listing)
     assert capsys.readouterr().out == "COLOUR\n"
 
 
 def test_json_of_an_entry_has_all_columns(capsys: pytest.CaptureFixture[str]) -> None:
-    show(Context("", "{{json .}}", filters=("id=f1",)), FRUIT, LISTING)
+    show_list(Context("", "{{json .}}", filters=("id=f1",)), FRUIT, LISTING)
     assert json.loads(capsys.readouterr().out) == {"ID": "f1", "Name": "apple", "CurrentState": "Ripe", "Runs": ""}
 
 
 @pytest.mark.parametrize(
     ("context", "words"),
     [
-        (Context("", "{{.Nmae}}"), "{{.Nmae}} is not known: write {{.ID}}, {{.Name}}"),
-        (Context("", "{{if .Name}}x{{end}}"), "more than columns"),
-        (Context("", filters=("colour=red",)), "write KEY=VALUE with id, name, label"),
-        (Context("", filters=("name",)), "write KEY=VALUE"),
+        (Context("", "{{.Nmae}}"), "{{.Nmae}} is not a column: use {{.ID}}, {{.Name}}"),
+        (Context("", "{{if .Name}}x{{end}}"), "supports only columns"),
+        (Context("", filters=("colour=red",)), "use KEY=VALUE with id, name, label"),
+        (Context("", filters=("name",)), "use KEY=VALUE"),
     ],
 )
-def test_what_a_list_does_not_have_is_refused(context: Context, words: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_template_field_or_filter_is_rejected(
+    context: Context, words: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit) as end:
-        show(context, FRUIT, LISTING)
+        show_list(context, FRUIT, LISTING)
     assert (end.value.code, words in capsys.readouterr().err) == (2, True)
 
 
@@ -78,13 +78,15 @@ def test_what_a_list_does_not_have_is_refused(context: Context, words: str, caps
         (["label=colour=blue"], ""),
     ],
 )
-def test_one_value_of_each_key_is_enough(filters: list[str], kept: str, capsys: pytest.CaptureFixture[str]) -> None:
-    show(Context("", quiet=True, filters=tuple(filters)), FRUIT, LISTING)
+def test_filters_match_any_value_of_every_key(
+    filters: list[str], kept: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    show_list(Context("", quiet=True, filters=tuple(filters)), FRUIT, LISTING)
     assert capsys.readouterr().out.split() == kept.split()
 
 
 @given(st.lists(st.sampled_from(["id=f", "name=a", "name=p", "label=colour", "label=stone="]), max_size=4))
-def test_more_keys_keep_fewer(filters: list[str]) -> None:
-    kept = filtered(FRUIT, filters, LISTING.keys)
-    assert filtered(kept, filters, LISTING.keys) == kept
-    assert all(view in kept for view in filtered(FRUIT, [*filters, "id=f"], LISTING.keys)) or "id=f" in filters
+def test_filtering_is_idempotent_and_more_keys_only_narrow(filters: list[str]) -> None:
+    kept = apply_filters(FRUIT, filters, LISTING.keys)
+    assert apply_filters(kept, filters, LISTING.keys) == kept
+    assert all(view in kept for view in apply_filters(FRUIT, [*filters, "id=f"], LISTING.keys)) or "id=f" in filters

@@ -1,4 +1,4 @@
-"""Tables fit a terminal as far as that loses little."""
+"""Tests that tables are fitted to the terminal width as long as little information is lost."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import pytest
 from attrs import evolve
 
 from swarm.commands.common.context import Context
-from swarm.commands.common.output import fitted, note, print_fields, print_table, to_json
-from swarm.commands.services.tasks import print_tasks, state_text
+from swarm.commands.common.output import fit_table, note, print_fields, print_table, to_json
+from swarm.commands.services.tasks import format_state, print_tasks
 from swarm.model.ids import Instant, NodeId, RaftId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import ManagerStatus, Task, TaskStatus
 from swarm.model.states import TaskState
@@ -25,39 +25,39 @@ def width(table: list[tuple[str, ...]]) -> int:
     return max(len("  ".join(row)) for row in table)
 
 
-def test_a_table_that_fits_stays_as_it_is() -> None:
-    assert fitted(TABLE, 80) == TABLE
+def test_table_that_fits_is_unchanged() -> None:
+    assert fit_table(TABLE, 80) == TABLE
 
 
-def test_columns_without_an_entry_go_first() -> None:
-    assert fitted(TABLE, 50) == [row[:3] for row in TABLE]
+def test_empty_columns_are_dropped_first() -> None:
+    assert fit_table(TABLE, 50) == [row[:3] for row in TABLE]
 
 
-def test_what_runs_is_shortened_then() -> None:
-    shown = fitted(TABLE, 40)
+def test_runs_column_is_truncated_after_empty_columns_are_dropped() -> None:
+    shown = fit_table(TABLE, 40)
     assert shown[1] == ("abcdefghijkl", "web.1", "python3 -m http....")
     assert shown[2] == ("mnopqrstuvwx", "web.2", "nginx")
-    assert fitted(TABLE, 10)[1][2] == "python3 -..."
+    assert fit_table(TABLE, 10)[1][2] == "python3 -..."
 
 
-def test_of_a_long_error_the_cause_is_kept() -> None:
-    """An engine's errors begin with what was done, for 300 characters, and end with why it failed."""
+def test_truncated_error_keeps_its_cause() -> None:
+    """An engine error can describe the operation for 300 characters before it ends with the cause."""
     error = f"the container cannot be started: {'endpoint abc ' * 20}port is already allocated"
     failed = [*TABLE, ("yz", "web.3", "nginx", error, "")]
-    shown = fitted(failed, 100)
+    shown = fit_table(failed, 100)
     assert width(shown) <= 100
     assert shown[3][3].startswith("the container") and shown[3][3].endswith("port is already allocated")
-    assert fitted(failed, 400)[3][3] == error
+    assert fit_table(failed, 400)[3][3] == error
 
 
-def test_columns_stay_in_line_behind_wide_characters(capsys: pytest.CaptureFixture[str]) -> None:
+def test_columns_stay_aligned_after_wide_characters(capsys: pytest.CaptureFixture[str]) -> None:
     print_table(("NAME", "STATE"), [("数据库", "Ready"), ("e\u0301te\u0301", "Down"), ("web", "Ready")])
     lines = capsys.readouterr().out.splitlines()
     assert lines == ["NAME    STATE", "数据库  Ready", "e\u0301te\u0301     Down", "web     Ready"]
 
 
-def test_no_name_or_error_moves_the_cursor_or_makes_a_line(capsys: pytest.CaptureFixture[str]) -> None:
-    """A node says itself what it is called, and how its tasks fared."""
+def test_names_and_errors_cannot_move_the_cursor_or_inject_lines(capsys: pytest.CaptureFixture[str]) -> None:
+    """Hostnames and task errors are reported by the node itself, so they are untrusted."""
     print_table(("NAME", "STATE"), [("a\x1b[2Jb", "Ready\nm1  Leader"), ("büro", "\x9b\u202e")])
     print_fields([("Hostname", "w1\r\nRole:  manager")])
     note("one\ntwo\x07")
@@ -71,17 +71,17 @@ def test_no_name_or_error_moves_the_cursor_or_makes_a_line(capsys: pytest.Captur
     assert shown.err == "one\ntwo\\x07\n"
 
 
-def test_news_of_a_running_task_do_not_look_like_a_start() -> None:
+def test_status_update_of_running_task_does_not_reset_its_age() -> None:
     status = TaskStatus(TaskState.RUNNING, Instant(990.0), applied_at=Instant(991.0))
     task = Task(TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n"), TaskState.RUNNING, status)
     view = TaskView(task, "web.1", "web", "n", "sleep")
-    assert state_text(view, 1000.0) == "Running 9 seconds ago"
+    assert format_state(view, 1000.0) == "Running 9 seconds ago"
     told = evolve(status, error="the engine does not answer", running_at=Instant(400.0))
-    assert state_text(evolve(view, task=evolve(task, status=told)), 1000.0) == "Running 10 minutes ago"
+    assert format_state(evolve(view, task=evolve(task, status=told)), 1000.0) == "Running 10 minutes ago"
 
 
-def test_a_node_that_is_gone_is_named_by_the_beginning_of_its_id(capsys: pytest.CaptureFixture[str]) -> None:
-    """The whole id made the table wider than a terminal."""
+def test_removed_node_is_shown_by_its_id_prefix(capsys: pytest.CaptureFixture[str]) -> None:
+    """Regression test: the full ID made the table wider than the terminal."""
     gone = NodeId("5g7q057d6bhlbxl9vmf2exi0j")
     task = Task(TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), gone, TaskState.SHUTDOWN)
     view = TaskView(task, "web.1", gone, "sleep")
@@ -92,10 +92,10 @@ def test_a_node_that_is_gone_is_named_by_the_beginning_of_its_id(capsys: pytest.
 
 
 def test_a_table_without_rows_keeps_its_header() -> None:
-    assert fitted(TABLE[:1], 10) == TABLE[:1]
+    assert fit_table(TABLE[:1], 10) == TABLE[:1]
 
 
-def test_the_number_of_a_member_survives_readers_of_json_whose_numbers_have_53_bits() -> None:
+def test_raft_id_is_a_json_string_to_survive_53_bit_parsers() -> None:
     number = RaftId((1 << 62) + 1)
     assert to_json(ManagerStatus(number, "m:4242")) == {"raft_id": "4000000000000001", "address": "m:4242"}
     assert to_json(MemberView(number, NodeId("m"), "m:4242", True, True))["raft_id"] == "4000000000000001"

@@ -1,4 +1,4 @@
-"""Schedules of Compose files: `x-schedule`, and the labels of swarm-cronjob."""
+"""Tests for cron schedules in Compose files: `x-schedule` and the swarm-cronjob labels."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import ComposeFile, Stack, read_stack
-from swarm.model.specs import GlobalJob, Mode, Overlap, ReplicatedJob, Schedule
+from swarm.model.specs import CronSchedule, GlobalJob, OverlapPolicy, ReplicatedJob, ServiceMode
 
 
 def stack_of(service: str) -> Stack:
@@ -20,14 +20,14 @@ def stack_of(service: str) -> Stack:
 @pytest.mark.parametrize(
     ("text", "schedule"),
     [
-        ("'0 3 * * *'", Schedule("0 3 * * *")),
-        ("'@daily'", Schedule("@daily")),
-        ("{times: 0 3 * * *, time_zone: Europe/Berlin}", Schedule("0 3 * * *", "Europe/Berlin")),
+        ("'0 3 * * *'", CronSchedule("0 3 * * *")),
+        ("'@daily'", CronSchedule("@daily")),
+        ("{times: 0 3 * * *, time_zone: Europe/Berlin}", CronSchedule("0 3 * * *", "Europe/Berlin")),
         ("{times: 0 3 * * *, overlap: queue, deadline: 10m, paused: true}",
-         Schedule("0 3 * * *", overlap=Overlap.QUEUE, deadline_s=600.0, is_paused=True)),
+         CronSchedule("0 3 * * *", overlap=OverlapPolicy.QUEUE, deadline_s=600.0, is_paused=True)),
     ],
 )  # fmt: skip
-def test_x_schedule_makes_a_job(text: str, schedule: Schedule) -> None:
+def test_x_schedule_makes_a_job(text: str, schedule: CronSchedule) -> None:
     stack = stack_of(f"x-schedule: {text}")
     assert (stack.services[0].schedule, stack.services[0].mode, stack.warnings) == (schedule, ReplicatedJob(), ())
 
@@ -35,13 +35,13 @@ def test_x_schedule_makes_a_job(text: str, schedule: Schedule) -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("{time_zone: UTC}", "services.backup.x-schedule: it needs times"),
-        ("0 0 3 * * *", "a schedule has no seconds"),
+        ("{time_zone: UTC}", "services.backup.x-schedule: times is required"),
+        ("0 0 3 * * *", "seconds are not supported"),
         ("{times: '@daily', time_zone: Berlin}", "time zone 'Berlin' is not in the tz database"),
-        ("{times: '@daily', when: now}", "there is no such key"),
+        ("{times: '@daily', when: now}", "unknown key"),
     ],
 )
-def test_what_is_wrong_is_told(text: str, says: str) -> None:
+def test_invalid_x_schedule_is_rejected(text: str, says: str) -> None:
     with pytest.raises(ComposeError) as caught:
         stack_of(f"x-schedule: {text}")
     assert any(says in problem for problem in caught.value.problems), caught.value.problems
@@ -51,25 +51,27 @@ def test_what_is_wrong_is_told(text: str, says: str) -> None:
     ("deploy", "schedule", "mode"),
     [
         ("replicas: 0, labels: [swarm.cronjob.schedule=0 3 * * *, swarm.cronjob.enable=true]",
-         Schedule("0 3 * * *", overlap=Overlap.REPLACE), ReplicatedJob(1, 1)),
+         CronSchedule("0 3 * * *", overlap=OverlapPolicy.REPLACE), ReplicatedJob(1, 1)),
         ("mode: replicated, replicas: 0, labels: {swarm.cronjob.enable: 'true', swarm.cronjob.schedule: 0 */5 * * * *, "
-         "swarm.cronjob.skip-running: 'true', swarm.cronjob.replicas: '2'}", Schedule("*/5 * * * *"), ReplicatedJob(2, 2)),
+         "swarm.cronjob.skip-running: 'true', swarm.cronjob.replicas: '2'}", CronSchedule("*/5 * * * *"), ReplicatedJob(2, 2)),
         ("mode: global, labels: {swarm.cronjob.enable: 'true', swarm.cronjob.schedule: '@daily'}",
-         Schedule("@daily", overlap=Overlap.REPLACE), GlobalJob()),
+         CronSchedule("@daily", overlap=OverlapPolicy.REPLACE), GlobalJob()),
     ],
 )  # fmt: skip
-def test_labels_of_swarm_cronjob_mean_the_same(deploy: str, schedule: Schedule, mode: Mode) -> None:
+def test_swarm_cronjob_labels_are_converted_to_a_schedule(
+    deploy: str, schedule: CronSchedule, mode: ServiceMode
+) -> None:
     stack = stack_of(f"deploy: {{{deploy}, restart_policy: {{condition: none}}}}")
     (spec,) = stack.services
     assert (spec.schedule, spec.mode) == (schedule, mode)
     assert any("which the cluster starts" in warning for warning in stack.warnings)
 
 
-def test_labels_that_are_switched_off_mean_nothing() -> None:
+def test_disabled_swarm_cronjob_labels_are_ignored() -> None:
     stack = stack_of("deploy: {labels: {swarm.cronjob.enable: 'false', swarm.cronjob.schedule: '@daily'}}")
     assert stack.services[0].schedule is None and not stack.warnings
 
 
-def test_seconds_are_refused() -> None:
-    with pytest.raises(ComposeError, match="counts seconds"):
+def test_swarm_cronjob_schedule_with_seconds_is_rejected() -> None:
+    with pytest.raises(ComposeError, match="has a seconds field"):
         stack_of("deploy: {labels: {swarm.cronjob.enable: 'true', swarm.cronjob.schedule: 30 0 3 * * *}}")

@@ -1,14 +1,14 @@
-"""A stack that is exported and read again is the same."""
+"""Tests that a stack is unchanged after it is exported and parsed again."""
 
 from __future__ import annotations
 
 import pytest
 from attrs import evolve
 
-from swarm.commands.compose.export import compose_file, to_text
+from swarm.commands.compose.export import build_compose_file, dump_compose_yaml
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import Stack, read_stack
-from swarm.docker_api.fields.service import BLANK, read_service
+from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network
 from swarm.model.specs import (
@@ -16,11 +16,11 @@ from swarm.model.specs import (
     Global,
     GlobalJob,
     LogDriver,
-    Mode,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     ProcessSpec,
     ReplicatedJob,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
 )
@@ -30,56 +30,56 @@ from tests.docker_api.fields.test_service import FULL, NAMES
 OWN = {STACK_LABEL: "shop"}
 
 
-def again(*services: ServiceSpec, networks: tuple[Network, ...] = ()) -> Stack:
-    text = to_text(compose_file("shop", services, networks))
+def round_trip(*services: ServiceSpec, networks: tuple[Network, ...] = ()) -> Stack:
+    text = dump_compose_yaml(build_compose_file("shop", services, networks))
     return read_stack("shop", [ComposeFile("c", text, "/here")], {}, lambda path: b"")
 
 
-def full() -> ServiceSpec:
-    """Every field of the API that Compose files have, too."""
-    spec = read_service(FULL, BLANK, NAMES)
+def make_full_spec() -> ServiceSpec:
+    """Return a spec that sets every API field that Compose files also support."""
+    spec = parse_service_spec(FULL, BLANK_SERVICE_SPEC, NAMES)
     runtime = spec.task.runtime
     assert isinstance(runtime, ContainerSpec)
     mounts = tuple([evolve(mount, options=(), labels={**mount.labels}) for mount in runtime.mounts])
     runtime = evolve(runtime, labels={**runtime.labels, **OWN}, mounts=mounts, env=("A=$1", "B=022"))
-    uses = (NetworkUse("shop_back", ("web", "www")),)
+    uses = (NetworkAttachment("shop_back", ("web", "www")),)
     placement = evolve(spec.task.placement, platforms=())
     files = tuple([evolve(use, target=use.target.replace("/c", "/cf")) for use in spec.task.files])
     task = evolve(spec.task, files=files, runtime=runtime, networks=uses, placement=placement, force_update=0)
     return evolve(spec, name="shop_web", labels={**spec.labels, **OWN}, task=task)
 
 
-def test_every_field_survives() -> None:
-    found = again(full(), networks=(Network("shop_back", 1, "10.64.0.0/16", OWN),))
+def test_every_field_survives_round_trip() -> None:
+    found = round_trip(make_full_spec(), networks=(Network("shop_back", 1, "10.64.0.0/16", OWN),))
     (spec,) = found.services
     volumes = [evolve(mount, labels={}) for mount in spec.task.runtime.mounts]  # type: ignore[union-attr]
-    wanted = [evolve(mount, labels={}) for mount in full().task.runtime.mounts]  # type: ignore[union-attr]
+    wanted = [evolve(mount, labels={}) for mount in make_full_spec().task.runtime.mounts]  # type: ignore[union-attr]
     assert volumes == wanted
-    task = evolve(spec.task, runtime=evolve(spec.task.runtime, mounts=full().task.runtime.mounts))  # type: ignore[union-attr]
-    runtime = full().task.runtime
+    task = evolve(spec.task, runtime=evolve(spec.task.runtime, mounts=make_full_spec().task.runtime.mounts))  # type: ignore[union-attr]
+    runtime = make_full_spec().task.runtime
     assert isinstance(runtime, ContainerSpec) and runtime.hosts == ("1.2.3.4 db db1",)
-    written = evolve(full().task, runtime=evolve(runtime, hosts=("db:1.2.3.4", "db1:1.2.3.4")))
-    assert evolve(spec, task=task) == evolve(full(), task=written)
+    written = evolve(make_full_spec().task, runtime=evolve(runtime, hosts=("db:1.2.3.4", "db1:1.2.3.4")))
+    assert evolve(spec, task=task) == evolve(make_full_spec(), task=written)
     assert [network.name for network in found.networks] == ["shop_back"]
     assert {(need.kind, need.name) for need in found.needs} == {("secret", "pw"), ("config", "cf")}
 
 
 @pytest.mark.parametrize("mode", [Global(), GlobalJob(), ReplicatedJob(3, 3)])
-def test_each_mode_survives(mode: Mode) -> None:
+def test_each_mode_survives_round_trip(mode: ServiceMode) -> None:
     container = ContainerSpec(
         "nginx", labels=OWN, network=NetworkMode.HOST, mounts=(Mount("/d", "data", options=("anywhere",)),)
     )
     task = TaskSpec(container, log_driver=LogDriver("none"))
     spec = ServiceSpec("shop_a", task, mode, OWN, endpoint_mode=EndpointMode.DNSRR)
-    (found,) = again(spec).services
+    (found,) = round_trip(spec).services
     assert (found.mode, found.task.log_driver) == (mode, task.log_driver)
     assert found.task.runtime.network is NetworkMode.HOST  # type: ignore[union-attr]
     assert found.task.runtime.mounts[0].options == ("anywhere",)  # type: ignore[union-attr]
 
 
-def test_a_network_of_others_is_external_and_a_process_is_refused() -> None:
-    task = TaskSpec(ContainerSpec("nginx"), networks=(NetworkUse("front"),))
-    tree = compose_file("shop", [ServiceSpec("shop_a", task)], [Network("front", 1, "10.64.0.0/16")])
+def test_export_marks_foreign_network_external_and_rejects_process_service() -> None:
+    task = TaskSpec(ContainerSpec("nginx"), networks=(NetworkAttachment("front"),))
+    tree = build_compose_file("shop", [ServiceSpec("shop_a", task)], [Network("front", 1, "10.64.0.0/16")])
     assert tree["networks"] == {"front": {"external": True, "name": "front"}}
-    with pytest.raises(ValueError, match="service p runs no container"):
-        compose_file("shop", [ServiceSpec("p", TaskSpec(ProcessSpec(("true",))))], [])
+    with pytest.raises(ValueError, match="service p does not run a container"):
+        build_compose_file("shop", [ServiceSpec("p", TaskSpec(ProcessSpec(("true",))))], [])

@@ -1,17 +1,17 @@
-"""Several Compose files as one: what they include, extend, override and take away, and the variables of each."""
+"""Tests for merging Compose files: include, extends, override, reset, and each file's variables."""
 
 from __future__ import annotations
 
 import pytest
 import yaml
 
-from swarm.commands.compose.source.files import FILES_MAX, ComposeFile, read_files
-from swarm.commands.compose.source.printer import PROJECT, as_file, to_yaml
+from swarm.commands.compose.source.files import INCLUDED_FILES_MAX, ComposeFile, load_compose_files
+from swarm.commands.compose.source.printer import STACK_NAME_PLACEHOLDER, escape_variables, to_yaml
 from swarm.commands.compose.source.text import ComposeError
 
 
 def read_all(*texts: str, files: dict[str, str] | None = None, environment: dict[str, str] | None = None) -> object:
-    """The tree that comes of files at /srv, as plain data; `files` are those beside them."""
+    """Merge `texts` as files in /srv and return the result as plain data. `files` holds the other readable files."""
 
     def read(path: str) -> bytes:
         if path not in (files or {}):
@@ -19,17 +19,17 @@ def read_all(*texts: str, files: dict[str, str] | None = None, environment: dict
         return (files or {})[path].encode()
 
     sources = [ComposeFile(f"/srv/{number}.yaml", text, "/srv") for number, text in enumerate(texts)]
-    tree, _, _ = read_files("shop", sources, environment or {}, read)
+    tree, _, _ = load_compose_files("shop", sources, environment or {}, read)
     return yaml.safe_load(to_yaml(tree))
 
 
-def refused(*texts: str, files: dict[str, str] | None = None) -> str:
+def get_rejection_message(*texts: str, files: dict[str, str] | None = None) -> str:
     with pytest.raises(ComposeError) as error:
         read_all(*texts, files=files)
     return "\n".join(error.value.problems)
 
 
-# --- one over the other --------------------------------------------------------------------------------------------
+# --- merging -------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize(
     ("base", "over", "result"),
     [
@@ -50,13 +50,13 @@ def refused(*texts: str, files: dict[str, str] | None = None) -> str:
         ("{ports: ['80:80']}", "{ports: ['127.0.0.1:80:80']}", "{ports: ['80:80', '127.0.0.1:80:80']}"),
     ],
 )
-def test_a_later_document_changes_adds_and_takes_away(base: str, over: str, result: str) -> None:
+def test_later_document_overrides_adds_and_removes_values(base: str, over: str, result: str) -> None:
     found = read_all(base, over)
     assert found == read_all(f"{base}\n---\n{over}")
     assert found == yaml.safe_load(result)
 
 
-def test_of_two_items_with_one_target_the_later_one_holds_in_one_file_too() -> None:
+def test_later_item_with_same_target_wins_within_one_file() -> None:
     assert read_all("{volumes: ['a:/d', '/e', 'b:/d']}") == {"volumes": ["b:/d", "/e"]}
 
 
@@ -68,7 +68,7 @@ services:
 """
 
 
-def test_a_service_extends_another_one_that_does_so_too() -> None:
+def test_extends_can_be_chained() -> None:
     text = """
         services:
           night: {extends: {service: day}, command: sleep 60, environment: {B: 2}}
@@ -88,7 +88,7 @@ def test_a_service_extends_another_one_that_does_so_too() -> None:
     }
 
 
-def test_the_paths_of_another_file_begin_beside_it() -> None:
+def test_paths_in_extended_file_are_relative_to_that_file() -> None:
     text = "services: {web: {extends: {file: common/base.yaml, service: base}, volumes: ['./own:/own']}}"
     assert read_all(text, files={"/srv/common/base.yaml": BASE}, environment={"IMAGE": "x"}) == {
         "services": {
@@ -108,30 +108,30 @@ def test_the_paths_of_another_file_begin_beside_it() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("services: {a: {extends: b}, b: {extends: a}}", "0.yaml:1: services.a.extends: it extends itself"),
+        ("services: {a: {extends: b}, b: {extends: a}}", "0.yaml:1: services.a.extends: the service extends itself"),
         ("services: {a: {extends: nope}}", "there is no service nope in /srv/0.yaml"),
         ("services: {a: {extends: {file: none.yaml, service: b}}}", "/srv/none.yaml cannot be read: No such file"),
         ("services: {a: {extends: {file: /b.yaml, service: nope}}}", "there is no service nope in /b.yaml"),
-        ("services: {a: {extends: {file: /b.yaml}}}", "write the service's name"),
-        ("services: {a: {extends: {file: /b.yaml, service: loop}}}", "it extends itself"),
-        ("include: [{file: b}]", "include: write a path"),
+        ("services: {a: {extends: {file: /b.yaml}}}", "expected a service name"),
+        ("services: {a: {extends: {file: /b.yaml, service: loop}}}", "the service extends itself"),
+        ("include: [{file: b}]", "include: expected a path"),
         ("include: [/i.yaml]", "/i.yaml includes itself"),
         ("include: [/none.yaml]", "/none.yaml cannot be read"),
         ("include: [{path: /b.yaml, env_file: none.env}]", "/srv/none.env cannot be read: No such file"),
-        (f"include: [{', '.join(['/b.yaml'] * (FILES_MAX + 1))}]", f"more than {FILES_MAX} files"),
+        (f"include: [{', '.join(['/b.yaml'] * (INCLUDED_FILES_MAX + 1))}]", f"more than {INCLUDED_FILES_MAX} files"),
     ],
 )
-def test_what_cannot_be_extended_or_included(text: str, words: str) -> None:
+def test_invalid_extends_or_include_is_rejected(text: str, words: str) -> None:
     files = {
         "/b.yaml": "services: {loop: {extends: {file: /c.yaml, service: loop}}}",
         "/c.yaml": "services: {loop: {extends: {file: /b.yaml, service: loop}}}",
         "/i.yaml": "include: [/i.yaml]",
     }
-    assert words in refused(text, files=files)
+    assert words in get_rejection_message(text, files=files)
 
 
 # --- include -------------------------------------------------------------------------------------------------------
-def test_an_included_file_has_variables_and_paths_of_its_own() -> None:
+def test_included_file_has_its_own_variables_and_base_path() -> None:
     files = {
         "/srv/.env": "TAG=1\nOUTER=o",
         "/srv/db/.env": "TAG=2\nINNER=i",
@@ -167,21 +167,23 @@ def test_an_included_file_has_variables_and_paths_of_its_own() -> None:
 
 
 # --- variables of the stack ----------------------------------------------------------------------------------------
-def test_the_name_of_the_stack_is_a_variable_and_stays_one_in_what_is_printed() -> None:
+def test_project_name_variable_is_set_and_preserved_in_output() -> None:
     text = "a: ${COMPOSE_PROJECT_NAME}_data"
     assert read_all(text, environment={"COMPOSE_PROJECT_NAME": "other"}) == {"a": "shop_data"}
-    tree, _, _ = read_files(PROJECT, [ComposeFile("c", f"{text}\nb: $$x", "/")], {}, lambda path: b"")
-    assert to_yaml(as_file(tree)) == "a: ${COMPOSE_PROJECT_NAME}_data\nb: $$x\n"
+    tree, _, _ = load_compose_files(
+        STACK_NAME_PLACEHOLDER, [ComposeFile("c", f"{text}\nb: $$x", "/")], {}, lambda path: b""
+    )
+    assert to_yaml(escape_variables(tree)) == "a: ${COMPOSE_PROJECT_NAME}_data\nb: $$x\n"
 
 
-def test_numbers_and_switches_are_printed_as_docker_stack_takes_them() -> None:
+def test_numbers_and_booleans_are_printed_as_docker_stack_expects() -> None:
     text = """
         a: {deploy: {replicas: "${N:-2}"}, environment: {A: "${N:-true}", value: 022}, user: "${N:-1000}", command: ["${N:-60}"]}
         b: {tty: "${N:-true}", ulimits: {nofile: "${N:-5}"}}
     """
-    tree, _, _ = read_files("s", [ComposeFile("c", text, "/")], {}, lambda path: b"")
+    tree, _, _ = load_compose_files("s", [ComposeFile("c", text, "/")], {}, lambda path: b"")
     assert (
-        to_yaml(as_file(tree))
+        to_yaml(escape_variables(tree))
         == """\
 a:
   deploy:
@@ -200,8 +202,8 @@ b:
     )
 
 
-def test_what_is_beside_the_file_does_not_keep_it_from_being_read() -> None:
-    """`python -m venv .env` makes a directory, and the comments of an old file may be Latin-1."""
+def test_unusual_dotenv_does_not_prevent_parsing() -> None:
+    """`python -m venv .env` creates a directory, and the comments in an old file may be Latin-1."""
 
     def directory(path: str) -> bytes:
         raise IsADirectoryError(21, "Is a directory", path)
@@ -209,7 +211,7 @@ def test_what_is_beside_the_file_does_not_keep_it_from_being_read() -> None:
     def latin(path: str) -> bytes:
         return "# caf\xe9\nA=1\nB=\xe9".encode("latin-1")
 
-    assert read_files("s", [ComposeFile("c", "a: b", "/")], {}, directory)[0] == {"a": "b"}
-    assert read_files("s", [ComposeFile("c", "a: $A", "/")], {}, latin)[0] == {"a": "1"}
-    with pytest.raises(ComposeError, match=r"^c:1: a variable in it is not UTF-8"):
-        read_files("s", [ComposeFile("c", "a: $B", "/")], {}, latin)
+    assert load_compose_files("s", [ComposeFile("c", "a: b", "/")], {}, directory)[0] == {"a": "b"}
+    assert load_compose_files("s", [ComposeFile("c", "a: $A", "/")], {}, latin)[0] == {"a": "1"}
+    with pytest.raises(ComposeError, match=r"^c:1: a variable in this value is not UTF-8"):
+        load_compose_files("s", [ComposeFile("c", "a: $B", "/")], {}, latin)

@@ -1,4 +1,4 @@
-"""What is typed wrongly is told before anything is asked or made."""
+"""Tests that invalid arguments are reported before any request is sent or anything is created."""
 
 from __future__ import annotations
 
@@ -36,12 +36,15 @@ from swarm.commands.common import context
         (["task", "ls", "--service", ""], "--service is empty"),
         (["task", "ls", "--node", ""], "--node is empty"),
         (["node", "update", "a"], "nothing to change"),
-        (["node", "update", "a", "--availability", "off"], "--availability 'off' is not known: active, pause, drain"),
+        (
+            ["node", "update", "a", "--availability", "off"],
+            "--availability 'off' is not valid: use one of active, pause, drain",
+        ),
         (["cluster", "update"], "nothing to change"),
         (["svc", "ls", "--format", "xml"], "xml"),
     ],
 )
-def test_it_is_exit_code_2_and_leaves_nothing(tmp_path: Path, typed: list[str], words: str) -> None:
+def test_invalid_argument_exits_with_code_2_and_creates_nothing(tmp_path: Path, typed: list[str], words: str) -> None:
     own = ["--state-dir", str(tmp_path / "n")] if typed[0] in ("up", "join") else ["--socket", str(tmp_path / "none")]
     done = CliRunner().invoke(app, [*typed, *own])
     assert (done.exit_code, words in done.output) == (2, True), done.output
@@ -58,12 +61,12 @@ def test_it_is_exit_code_2_and_leaves_nothing(tmp_path: Path, typed: list[str], 
         ["svc", "ls", "--socket", ""],
     ],
 )
-def test_an_empty_path_is_not_the_default_one(typed: list[str]) -> None:
+def test_empty_path_is_rejected_instead_of_using_the_default(typed: list[str]) -> None:
     done = CliRunner().invoke(app, typed)
-    assert (done.exit_code, "is empty: name a path" in done.output) == (2, True), done.output
+    assert (done.exit_code, "is empty: specify a path" in done.output) == (2, True), done.output
 
 
-def test_a_user_without_a_node_is_told_of_roots(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_user_without_a_node_is_pointed_to_the_root_users_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.delenv("SWARM_SOCKET", raising=False)
@@ -73,13 +76,13 @@ def test_a_user_without_a_node_is_told_of_roots(tmp_path: Path, monkeypatch: pyt
         assert (done.exit_code, "run the command as root" in done.output) == (4, told), done.output
 
 
-def test_a_backup_to_a_path_that_cannot_be_looked_at_is_refused_in_a_line(tmp_path: Path) -> None:
-    """As one in a directory that is closed to the user."""
+def test_backup_to_inaccessible_path_fails_with_a_one_line_error(tmp_path: Path) -> None:
+    """The overlong name stands in for a path in a directory that the user cannot access."""
     done = CliRunner().invoke(app, ["backup", str(tmp_path / ("x" * 300)), "--socket", str(tmp_path / "none")])
     assert (done.exit_code, "cannot be written: File name too long" in done.output) == (1, True), done.output
 
 
-def test_a_restore_of_what_has_no_end_is_refused(tmp_path: Path) -> None:
-    """It filled the machine's memory."""
+def test_restore_from_endless_file_is_rejected(tmp_path: Path) -> None:
+    """Regression test: reading such a file used to exhaust the host's memory."""
     done = CliRunner().invoke(app, ["restore", "/dev/zero", "--state-dir", str(tmp_path / "n")])
-    assert (done.exit_code, "/dev/zero: it is not a backup of a swarm" in done.output) == (1, True), done.output
+    assert (done.exit_code, "/dev/zero: the file is not a swarm backup" in done.output) == (1, True), done.output

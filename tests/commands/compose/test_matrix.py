@@ -1,4 +1,4 @@
-"""The published matrix of Compose keys tells the truth: a key that works has an effect, the others are told of."""
+"""Checks the published matrix of Compose keys: supported keys have an effect, and all others are reported."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.commands.compose.keys import SECTIONS, Fate, Key
+from swarm.commands.compose.keys import SECTIONS, ComposeKey, SupportLevel
 from swarm.commands.compose.source.printer import to_yaml
-from swarm.commands.compose.source.syntax import documents
-from swarm.commands.compose.source.text import ComposeError, Text, Value
+from swarm.commands.compose.source.syntax import parse_documents
+from swarm.commands.compose.source.text import ComposeError, SourceText, Value
 from swarm.commands.compose.stack import ComposeFile, Stack, read_stack
 
 DOCUMENT = Path(__file__).parents[3] / "docs" / "compose.md"
@@ -50,7 +50,7 @@ AROUND = {
     "secrets.NAME": "{environment: KEY}",
     "configs.NAME": "{content: c}",
 }
-"""What has to stand around or beside a key; beside `bind` and `tmpfs` it is beside the section itself."""
+"""The context that the keys of each section require. For `bind` and `tmpfs`, it goes next to the section itself."""
 NAMES = {
     "services.NAME": "web", "networks.NAME": "n", "volumes.NAME": "vol", "secrets.NAME": "theirs", "configs.NAME": "own",
     "services.NAME.ulimits.LIMIT": "nofile", "services.NAME.networks.NETWORK": "n", "services.NAME.depends_on.SERVICE": "other",
@@ -147,7 +147,7 @@ VALUES: dict[str, str] = {
     }""",
     "configs.NAME": "{external: true, file: key, environment: KEY, content: d, labels: {a: b}, name: m, template_driver: golang}",
 }
-"""For each section a value of every key that works, other than what is there without it."""
+"""A non-default value for every supported key, by section."""
 
 WITHOUT_EFFECT = {("", "version")}
 REFUSES_OTHERS = {
@@ -163,32 +163,35 @@ REFUSES_OTHERS = {
     ("configs.NAME", "file"),
     ("configs.NAME", "environment"),
 }
-"""Read, as is seen by what is wrong with them here: a name that is not declared, two sources of one content,
-a limit of swap without one of memory, a part of a volume without a name."""
+"""Keys whose test value causes an error, which proves that the key is parsed.
+
+The errors are an undeclared name, two sources for the same content, a swap limit without a memory limit, and a subpath
+of an anonymous volume.
+"""
 
 KEYS = [(section, key) for section, keys in SECTIONS.items() for key in keys if f"{section}.{key}" not in SECTIONS]
-"""Without those whose own sections stand there."""
+"""All (section, key) pairs, except for keys that have a section of their own."""
 
 
 def matrix() -> Iterator[str]:
     """Yield the lines of the table in `docs/compose.md`: section by section, with equally treated keys in one row."""
     yield from ("| section | keys | | |", "|---|---|---|---|")
     for name, section in SECTIONS.items():
-        rows: dict[Key, list[str]] = {}
+        rows: dict[ComposeKey, list[str]] = {}
         for key, about in section.items():
             rows.setdefault(about, []).append(f"`{key}`")
         title = f"`{name}`" if name else "the file itself"
-        for about in sorted(rows, key=lambda about: list(Fate).index(about.fate)):
-            yield f"| {title} | {', '.join(rows[about])} | {about.fate} | {about.way_out} |"
+        for about in sorted(rows, key=lambda about: list(SupportLevel).index(about.fate)):
+            yield f"| {title} | {', '.join(rows[about])} | {about.fate} | {about.workaround} |"
             title = ""
 
 
 def tree(text: str) -> Any:
-    return documents(text, "")[0]
+    return parse_documents(text, "")[0]
 
 
-def document(section: str, key: str, value: Value) -> str:
-    """A file with a key in its section, and all that has to be around it."""
+def build_document(section: str, key: str, value: Value) -> str:
+    """Return a Compose file that has `key` in `section`, along with all the context that the key requires."""
     top = tree(AROUND[""])
     here, at = top, ""
     for part in section.split(".") if section else ():
@@ -200,22 +203,22 @@ def document(section: str, key: str, value: Value) -> str:
             here.update(below)
             below = {}
         if part.endswith("[]"):
-            here[Text(name)] = [below]
+            here[SourceText(name)] = [below]
             at += "[]"
         else:
-            below = {**(here.get(Text(name)) or {}), **below}
-            here[Text(name)] = below
+            below = {**(here.get(SourceText(name)) or {}), **below}
+            here[SourceText(name)] = below
         here = below
     if section == "services.NAME" and key == "network_mode":
-        here.pop(Text("networks"), None)
+        here.pop(SourceText("networks"), None)
     if section.startswith("volumes.NAME.x-cluster-spec"):
-        top[Text("volumes")][Text("vol")][Text("driver")] = Text("disk")
+        top[SourceText("volumes")][SourceText("vol")][SourceText("driver")] = SourceText("disk")
     if value is not None:
-        here[Text(key)] = value
+        here[SourceText(key)] = value
     return to_yaml(top)
 
 
-def outcome(text: str) -> Stack | list[str]:
+def parse_or_list_problems(text: str) -> Stack | list[str]:
     def read(path: str) -> bytes:
         if path not in FILES:
             raise FileNotFoundError(2, "No such file", path)
@@ -228,21 +231,24 @@ def outcome(text: str) -> Stack | list[str]:
 
 
 @pytest.mark.parametrize(("section", "key"), KEYS)
-def test_each_key_has_the_fate_that_is_published(section: str, key: str) -> None:
+def test_each_key_behaves_as_documented(section: str, key: str) -> None:
     fate = SECTIONS[section][key].fate
-    if fate in (Fate.WORKS, Fate.DIFFERS):
+    if fate in (SupportLevel.WORKS, SupportLevel.DIFFERS):
         value = tree(VALUES[section])[key] if (section, key) not in WITHOUT_EFFECT else tree("x")
     else:
         value = tree("x")
-    without, with_it = outcome(document(section, key, None)), outcome(document(section, key, value))
-    if fate is Fate.REFUSED:
+    without, with_it = (
+        parse_or_list_problems(build_document(section, key, None)),
+        parse_or_list_problems(build_document(section, key, value)),
+    )
+    if fate is SupportLevel.REFUSED:
         assert isinstance(with_it, list) and any(f"{key}: not supported: " in problem for problem in with_it)
         return
     if (section, key) in REFUSES_OTHERS:
         assert isinstance(with_it, list) and with_it != without
         return
     assert isinstance(with_it, Stack), with_it
-    if fate is Fate.IGNORED:
+    if fate is SupportLevel.IGNORED:
         assert isinstance(without, Stack)
         assert any(f"{key}: ignored: " in warning for warning in with_it.warnings)
         assert evolve(with_it, warnings=()) == evolve(without, warnings=())
@@ -250,6 +256,6 @@ def test_each_key_has_the_fate_that_is_published(section: str, key: str) -> None
         assert with_it != without
 
 
-def test_the_published_matrix_is_the_one_that_holds(golden: Any) -> None:
+def test_documented_matrix_is_up_to_date(golden: Any) -> None:
     head = DOCUMENT.read_text().partition(MARK)[0]
     golden("../../docs/compose.md", head + MARK + "\n".join(matrix()) + "\n")

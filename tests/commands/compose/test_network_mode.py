@@ -1,4 +1,4 @@
-"""`network_mode` in all its forms."""
+"""Tests for all forms of `network_mode`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ def stack(app: str, vpn: str = "container_name: tunnel", rest: str = "") -> Stac
     return read_stack("shop", [ComposeFile("c", text, "/srv")], {}, lambda path: b"")
 
 
-def app(text: str, **more: str) -> tuple[ServiceSpec, str]:
-    """The service, and whose network it has."""
+def parse_app_service(text: str, **more: str) -> tuple[ServiceSpec, str]:
+    """Return the `app` service and the owner of the network namespace that it uses."""
     found = next(one for one in stack(text, **more).services if one.name == "shop_app")
     assert isinstance(found.task.runtime, ContainerSpec)
     return found, found.task.runtime.isolation.network_of
@@ -32,34 +32,34 @@ def app(text: str, **more: str) -> tuple[ServiceSpec, str]:
         ("bridge", ""),
     ],
 )
-def test_it_says_whose_network_the_tasks_have(mode: str, expected: str) -> None:
-    found, network = app(f"network_mode: {mode}")
+def test_network_mode_selects_the_network_namespace(mode: str, expected: str) -> None:
+    found, network = parse_app_service(f"network_mode: {mode}")
     assert network == expected
     assert not found.task.networks
 
 
-def test_a_network_of_the_file_may_be_named() -> None:
-    found, network = app("network_mode: back", rest="networks: {back: }")
+def test_network_mode_can_name_a_network_in_the_file() -> None:
+    found, network = parse_app_service("network_mode: back", rest="networks: {back: }")
     assert [use.name for use in found.task.networks] == ["shop_back"]
     assert not network
 
 
-def test_a_container_of_the_node_comes_with_a_warning() -> None:
+def test_standalone_container_network_mode_warns() -> None:
     found = stack("network_mode: 'container:another'")
-    assert any("a container another has to run on each node" in warning for warning in found.warnings)
+    assert any("a container named another must be running" in warning for warning in found.warnings)
 
 
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
         ("network_mode: 'service:nobody'", "there is no service 'nobody' in the file"),
-        ("network_mode: 'service:vpn.one', ports: ['80:80']", "publish the ports there"),
+        ("network_mode: 'service:vpn.one', ports: ['80:80']", "publish the ports on that service"),
         ("network_mode: 'service:vpn.one', hostname: own", "has no host name of its own"),
-        ("network_mode: 'service:vpn.one', networks: [a]", "does not go with networks"),
+        ("network_mode: 'service:vpn.one', networks: [a]", "cannot be used together with networks"),
         ("network_mode: 'service:'", "network_mode"),
     ],
 )
-def test_what_cannot_be_is_refused(text: str, problem: str) -> None:
+def test_invalid_network_mode_is_rejected(text: str, problem: str) -> None:
     with pytest.raises(ComposeError) as refused:
         stack(text, rest="networks: {a: }")
     assert any(problem in one for one in refused.value.problems)

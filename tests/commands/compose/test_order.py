@@ -1,4 +1,4 @@
-"""`depends_on` in all its forms, as the start order of the cluster's services."""
+"""Tests that all forms of `depends_on` map to the start order of the cluster's services."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from swarm.commands.compose.stack import ComposeFile, Stack, read_stack
 from swarm.model.specs import (
     Dependency,
     GlobalJob,
-    Mode,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
+    ServiceMode,
     ServiceSpec,
     StartCondition,
 )
@@ -51,13 +51,13 @@ def spec_of(stack: Stack, name: str) -> ServiceSpec:
         ("[]", []),
     ],
 )
-def test_every_form(text: str, needed: list[Dependency]) -> None:
+def test_every_depends_on_form_is_parsed(text: str, needed: list[Dependency]) -> None:
     stack = stack_of(services(text))
     assert spec_of(stack, "web").after == tuple(needed)
     assert stack.warnings == ()
 
 
-def test_later_files_add_to_it_in_either_form() -> None:
+def test_depends_on_merges_list_and_mapping_forms() -> None:
     stack = stack_of(services("[db]"), "services: {web: {depends_on: {cache: {condition: service_healthy}}}}")
     assert spec_of(stack, "web").after == (Dependency("s_db"), Dependency("s_cache", HEALTHY))
 
@@ -72,23 +72,23 @@ def test_later_files_add_to_it_in_either_form() -> None:
         ("{image: x, deploy: {mode: replicated-job, restart_policy: {}}}", ReplicatedJob(1, 1), RestartPolicy()),
     ],
 )
-def test_a_service_for_whose_end_others_wait_is_a_job(db: str, mode: Mode, restart: RestartPolicy) -> None:
+def test_service_awaited_for_completion_becomes_a_job(db: str, mode: ServiceMode, restart: RestartPolicy) -> None:
     spec = spec_of(stack_of(services("{db: {condition: service_completed_successfully}}", db)), "db")
     assert (spec.mode, spec.task.restart) == (mode, restart)
     other = spec_of(stack_of(services("[db]", "{image: x}")), "db")
     assert other.mode == Replicated()
 
 
-def test_its_update_rules_are_left_out() -> None:
+def test_service_converted_to_job_drops_update_config() -> None:
     db = "{image: x, deploy: {update_config: {delay: 1s}}}"
     assert spec_of(stack_of(services("{db: {condition: service_completed_successfully}}", db)), "db").update is None
 
 
-def test_nobody_waits_for_a_service_without_replicas() -> None:
+def test_dependency_on_service_with_zero_replicas_is_dropped() -> None:
     assert spec_of(stack_of(services("[db, cache]", "{image: x, scale: 0}")), "web").after == (Dependency("s_cache"),)
 
 
-def test_a_service_whose_profile_is_not_asked_for_is_waited_for_if_it_runs() -> None:
+def test_dependency_on_service_in_inactive_profile_is_optional() -> None:
     text = services("[db]", "{image: x, profiles: [data]}")
     stack = stack_of(text)
     assert spec_of(stack, "web").after == (Dependency("s_db", is_required=False),)
@@ -102,20 +102,20 @@ def test_a_service_whose_profile_is_not_asked_for_is_waited_for_if_it_runs() -> 
         ("[nobody]", "services.web.depends_on[0]: there is no service nobody in the file"),
         (
             "{db: {condition: healthy}}",
-            "services.web.depends_on.db.condition: 'healthy' is not supported: service_started, ",
+            "services.web.depends_on.db.condition: 'healthy' is not supported: use one of service_started, ",
         ),
-        ("{db: {when: now}}", "services.web.depends_on.db.when: there is no such key"),
-        ("{web: {condition: service_healthy}}", "cannot come after itself"),
+        ("{db: {when: now}}", "services.web.depends_on.db.when: unknown key"),
+        ("{web: {condition: service_healthy}}", "cannot depend on itself"),
     ],
 )
-def test_what_is_wrong_is_told_at_its_place(text: str, problem: str) -> None:
+def test_invalid_depends_on_is_reported_with_its_path(text: str, problem: str) -> None:
     with pytest.raises(ComposeError) as caught:
         stack_of(services(text))
     assert len(caught.value.problems) == 1
     assert problem in caught.value.problems[0]
 
 
-def test_a_circle_that_asks_for_more_than_a_start_is_refused_with_all_its_names() -> None:
+def test_cycle_with_health_condition_is_rejected_and_lists_its_services() -> None:
     needs = {"a": "[b]", "b": "[c]", "c": "{a: {condition: service_healthy}}"}
     with pytest.raises(ComposeError) as caught:
         stack_of(f"services: {{{', '.join(f'{key}: {{image: x, depends_on: {it}}}' for key, it in needs.items())}}}")
@@ -123,8 +123,8 @@ def test_a_circle_that_asks_for_more_than_a_start_is_refused_with_all_its_names(
     assert caught.value.problems == [f"c0: depends_on: {text}"]
 
 
-def test_a_circle_in_a_file_for_docker_swarm_starts_in_any_order() -> None:
-    """Docker Swarm ignores `depends_on`, also of a service on itself."""
+def test_cycle_of_plain_dependencies_starts_in_any_order() -> None:
+    """Docker Swarm ignores `depends_on`, even when a service depends on itself."""
     needs = {"a": "[b, d]", "b": "[a, a, b]", "d": "[]", "e": "[f]", "f": "[e, a]"}
     stack = stack_of(
         f"services: {{{', '.join(f'{key}: {{image: x, depends_on: {it}}}' for key, it in needs.items())}}}"
@@ -132,4 +132,4 @@ def test_a_circle_in_a_file_for_docker_swarm_starts_in_any_order() -> None:
     after = {spec.name: [needed.service for needed in spec.after] for spec in stack.services}
     assert after == {"s_a": ["s_d"], "s_b": [], "s_d": [], "s_e": [], "s_f": ["s_a"]}
     assert [warning for warning in stack.warnings if "in any order: a, which waits for b" in warning]
-    assert any("depends_on[2]: it does not wait for itself" in warning for warning in stack.warnings)
+    assert any("depends_on[2]: ignored: a service cannot wait for itself" in warning for warning in stack.warnings)

@@ -1,4 +1,7 @@
-"""Drawn Compose files are read as Docker Compose reads them; `python -m tests.compose --keep` has asked it."""
+"""Tests that randomly generated Compose files are parsed as Docker Compose parses them.
+
+`python -m tests.compose --keep` recorded the reference results.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.compose.compare import DIFFERENCES, told
+from tests.compose.compare import DIFFERENCES, compare_with_reference
 from tests.compose.draw import Case
 
 TESTS = Path(__file__).parents[2]
@@ -16,11 +19,11 @@ CASES = json.loads((TESTS / "testdata" / "compose" / "answers.json").read_text()
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
-def test_a_drawn_file_means_the_same(case: dict[str, Any]) -> None:
-    text, meant = told(Case.from_json(case), case["answer"])
+def test_generated_file_is_parsed_like_docker_compose(case: dict[str, Any]) -> None:
+    text, meant = compare_with_reference(Case.from_json(case), case["answer"])
     assert not text or meant is not None, text
 
 
-def test_what_differs_is_published() -> None:
+def test_known_differences_are_documented() -> None:
     published = (TESTS.parent / "docs" / "compose.md").read_text()
     assert [it.about for it in DIFFERENCES if f"- {it.about}.\n" not in published] == []

@@ -1,4 +1,4 @@
-"""Compose files as stacks: whole files with golden output, then the spellings of single keys."""
+"""Tests for parsing Compose files into stacks: whole files against golden output, then the syntax of individual keys."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ import yaml
 from attrs import evolve
 
 from swarm.commands.common.output import to_json
-from swarm.commands.compose.source.files import ComposeFile, read_files
-from swarm.commands.compose.source.merge import merged
-from swarm.commands.compose.source.printer import as_file, to_yaml
-from swarm.commands.compose.source.syntax import documents
-from swarm.commands.compose.source.text import ComposeError, Text, Value
+from swarm.commands.compose.source.files import ComposeFile, load_compose_files
+from swarm.commands.compose.source.merge import merge_values
+from swarm.commands.compose.source.printer import escape_variables, to_yaml
+from swarm.commands.compose.source.syntax import parse_documents
+from swarm.commands.compose.source.text import ComposeError, SourceText, Value
 from swarm.commands.compose.stack import Stack, StackFile, read_stack
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.labels import STACK_LABEL
-from swarm.model.specs import ContainerSpec, FileUse, Mount, NetworkUse, Port, ServiceSpec
-from swarm.model.states import FileKind, MountType, NetworkMode, Protocol
+from swarm.model.specs import ContainerSpec, FileReference, Mount, NetworkAttachment, Port, ServiceSpec
+from swarm.model.states import FileKind, MountType, NetworkMode, PortProtocol
 
 TESTDATA = Path(__file__).parents[2] / "testdata" / "compose"
 ENVIRONMENT = {"API_KEY": "k-1", "PGTZ": "UTC", "HOME": "/home/me", "DB_PASSWORD": "from the shell"}
@@ -41,7 +41,7 @@ def read(path: str) -> bytes:
 
 
 def parse_text(text: str, file: str) -> Value:
-    return documents(text, file)[0]
+    return parse_documents(text, file)[0]
 
 
 def stack_of(*texts: str, environment: Mapping[str, str] = ENVIRONMENT, name: str = "s") -> Stack:
@@ -50,7 +50,7 @@ def stack_of(*texts: str, environment: Mapping[str, str] = ENVIRONMENT, name: st
 
 
 def service(text: str, rest: str = "") -> ServiceSpec:
-    """The spec of one service, given its keys in one line."""
+    """Return the spec of a single service whose keys are given on one line."""
     return stack_of(f"services: {{web: {{image: nginx, {text}}}}}\n{rest}").services[0]
 
 
@@ -67,47 +67,47 @@ def problems(text: str, rest: str = "") -> str:
 
 
 # --- whole files ---------------------------------------------------------------------------------------------------
-def told(value: Any) -> Any:
-    """What differs from the defaults, as plain data."""
-    if isinstance(value, Text):
+def dump_non_defaults(value: Any) -> Any:
+    """Return the parts of `value` that differ from the defaults, as plain data."""
+    if isinstance(value, SourceText):
         raise AssertionError(f"{value!r} would get into a spec with its line")
     if attrs.has(type(value)):
         found = {}
         for field in attrs.fields(type(value)):
             default = field.default.factory() if isinstance(field.default, attrs.Factory) else field.default  # type: ignore[arg-type]
             if getattr(value, field.name) != default:
-                found[field.name] = told(getattr(value, field.name))
+                found[field.name] = dump_non_defaults(getattr(value, field.name))
         return found or type(value).__name__
     if isinstance(value, dict):
-        return {told(key): told(item) for key, item in value.items()}
-    return [told(item) for item in value] if isinstance(value, tuple) else to_json(value)
+        return {dump_non_defaults(key): dump_non_defaults(item) for key, item in value.items()}
+    return [dump_non_defaults(item) for item in value] if isinstance(value, tuple) else to_json(value)
 
 
 @pytest.mark.parametrize("names", [["web"], ["blog"], ["blog", "blog.production"], ["wrong"]], ids="+".join)
-def test_whole_files(names: list[str], golden: Any) -> None:
+def test_whole_files_match_golden_output(names: list[str], golden: Any) -> None:
     sources = [ComposeFile(f"{name}.yaml", (TESTDATA / f"{name}.yaml").read_text(), "/srv") for name in names]
     try:
         stack = read_stack("shop", sources, ENVIRONMENT, read)
     except ComposeError as error:
         text = "\n".join(error.problems) + "\n"
     else:
-        text = yaml.safe_dump(told(stack), sort_keys=False, width=120)
+        text = yaml.safe_dump(dump_non_defaults(stack), sort_keys=False, width=120)
     golden(f"compose/{'+'.join(names)}.txt", text)
 
 
-def test_a_file_that_is_printed_means_the_same(golden: Any) -> None:
+def test_printed_file_parses_to_the_same_stack(golden: Any) -> None:
     source = ComposeFile("web.yaml", (TESTDATA / "web.yaml").read_text(), "/srv")
-    printed = to_yaml(as_file(read_files("s", [source], ENVIRONMENT, read)[0]))
+    printed = to_yaml(escape_variables(load_compose_files("s", [source], ENVIRONMENT, read)[0]))
     assert "DEBUG: 'no'\n" in printed and "RATIO: '1.10'\n" in printed and "*" not in printed
     again = read_stack("s", [ComposeFile("web.yaml", printed, "/srv")], ENVIRONMENT, read)
     first = read_stack("s", [source], ENVIRONMENT, read)
     assert (again.services, again.files, again.networks) == (first.services, first.files, first.networks)
 
 
-def test_a_variable_that_is_empty_is_printed_as_a_text_not_as_nothing() -> None:
+def test_empty_variable_is_printed_as_empty_string_not_null() -> None:
     source = ComposeFile("c.yaml", "a: $EMPTY\nb: $NULL\nc: $$X\nd:\n", "/srv")
-    tree, _, _ = read_files("s", [source], {"EMPTY": "", "NULL": "null"}, read)
-    assert to_yaml(as_file(tree)) == "a: ''\nb: 'null'\nc: $$X\nd: null\n"
+    tree, _, _ = load_compose_files("s", [source], {"EMPTY": "", "NULL": "null"}, read)
+    assert to_yaml(escape_variables(tree)) == "a: ''\nb: 'null'\nc: $$X\nd: null\n"
 
 
 # --- several files -------------------------------------------------------------------------------------------------
@@ -132,8 +132,8 @@ def test_a_variable_that_is_empty_is_printed_as_a_text_not_as_nothing() -> None:
          {"volumes": [{"source": "b", "target": "/d"}]}),
     ],
 )  # fmt: skip
-def test_a_later_file_changes_and_adds(base: str, over: str, result: object) -> None:
-    assert merged(parse_text(f"{{{base}}}", ""), parse_text(f"{{{over}}}", "")) == result
+def test_later_file_overrides_and_adds_values(base: str, over: str, result: object) -> None:
+    assert merge_values(parse_text(f"{{{base}}}", ""), parse_text(f"{{{over}}}", "")) == result
 
 
 # --- single keys ---------------------------------------------------------------------------------------------------
@@ -146,12 +146,12 @@ def test_a_later_file_changes_and_adds(base: str, over: str, result: object) -> 
         ("'0.0.0.0:80:81'", [Port(81, 80)]),
         ("'[::]::81'", [Port(81)]),
         ("{target: 80, host_ip: 0.0.0.0}", [Port(80)]),
-        ("53:53/udp", [Port(53, 53, Protocol.UDP)]),
+        ("53:53/udp", [Port(53, 53, PortProtocol.UDP)]),
         ("8000-8001:80-81", [Port(80, 8000), Port(81, 8001)]),
-        ("{target: 80, published: 8080, protocol: sctp, name: web}", [Port(80, 8080, Protocol.SCTP, name="web")]),
+        ("{target: 80, published: 8080, protocol: sctp, name: web}", [Port(80, 8080, PortProtocol.SCTP, name="web")]),
     ],
 )
-def test_ports(text: str, ports: list[Port]) -> None:
+def test_port_forms_are_parsed(text: str, ports: list[Port]) -> None:
     assert service(f"ports: [{text}]").ports == tuple([evolve(port, is_mode_open=True) for port in ports])
 
 
@@ -159,10 +159,10 @@ def test_ports(text: str, ports: list[Port]) -> None:
     ("text", "words"),
     [
         ("'80:'", "'' is not a port"),
-        ("10000-20000/udp", "for up to 1000"),
+        ("10000-20000/udp", "of up to 1000"),
     ],
 )
-def test_ports_that_cannot_be(text: str, words: str) -> None:
+def test_invalid_ports_are_rejected(text: str, words: str) -> None:
     (told,) = problems(f"ports: [{text}]").splitlines()
     assert words in told
 
@@ -176,20 +176,20 @@ def test_ports_that_cannot_be(text: str, words: str) -> None:
         ("{target: 80, published: 80, host_ip: 127.0.0.1}", "127.0.0.1"),
     ],
 )
-def test_a_port_may_be_open_at_one_address(text: str, address: str) -> None:
+def test_port_can_bind_to_a_single_address(text: str, address: str) -> None:
     assert service(f"ports: [{text}]").ports == (Port(80, 80, address=address, is_mode_open=not address),)
 
 
-def test_a_port_is_open_at_an_address_only() -> None:
+def test_port_bind_address_must_be_an_ip_address() -> None:
     assert "'localhost' does not appear to be an IPv4 or IPv6 address" in problems("ports: ['localhost:80:80']")
 
 
-def test_a_port_of_mode_host_is_open_where_a_task_runs() -> None:
+def test_host_mode_port_is_published_only_where_a_task_runs() -> None:
     texts = "'80:80', {target: 81, published: 81, mode: ingress}, {target: 82, published: 82, mode: host}"
     stack = stack_of(f"services: {{web: {{image: nginx, ports: [{texts}]}}}}")
     assert [port.is_mode_open for port in stack.services[0].ports] == [True, True, False] and not stack.warnings
     (told,) = stack_of("services: {web: {image: nginx, ports: ['127.0.0.1:80:80']}}").warnings
-    assert "a port on every node has no address" in told
+    assert "cannot have an address" in told
 
 
 @pytest.mark.parametrize(
@@ -209,7 +209,7 @@ def test_a_port_of_mode_host_is_open_where_a_task_runs() -> None:
          Mount("/d", "/s", MountType.BIND, options=("nonrecursive", "created"))),
     ],
 )  # fmt: skip
-def test_volumes(text: str, mount: Mount) -> None:
+def test_volume_forms_are_parsed(text: str, mount: Mount) -> None:
     volumes = "volumes: {data: , theirs: {external: true}, cache: {x-home: any}}"
     assert container(f"volumes: [{text if text[0] == '{' else repr(text)}]", volumes).mounts == (mount,)
 
@@ -219,20 +219,20 @@ def test_volumes(text: str, mount: Mount) -> None:
     [
         ("data:/d", "volume data is not declared"),
         ("./a:/d:x", "option 'x' is not supported"),
-        ("{type: tmpfs, source: x, target: /d}", "a tmpfs has no source"),
-        ("{type: tmpfs, target: /d, volume: {nocopy: true}}", "does not go with type: tmpfs"),
+        ("{type: tmpfs, source: x, target: /d}", "a tmpfs mount cannot have a source"),
+        ("{type: tmpfs, target: /d, volume: {nocopy: true}}", "cannot be used with type: tmpfs"),
         ("{type: tmpfs, target: /d, tmpfs: {mode: 1777}}", "as in 01777"),
     ],
 )
-def test_volumes_that_cannot_be(text: str, words: str) -> None:
+def test_invalid_volumes_are_rejected(text: str, words: str) -> None:
     assert words in problems(f"volumes: [{text if text[0] == '{' else repr(text)}]")
 
 
 @pytest.mark.parametrize(
     ("subnet", "words"),
-    [("10.8.0.1/16", "host bits set"), ("127.8.0.0/16", "no container can have"), ("172.28.5.0/29", "is too small")],
+    [("10.8.0.1/16", "host bits set"), ("127.8.0.0/16", "containers cannot use"), ("172.28.5.0/29", "is too small")],
 )
-def test_a_subnet_that_no_network_can_have_is_a_mistake_of_the_file(subnet: str, words: str) -> None:
+def test_invalid_subnet_is_reported_as_a_compose_error(subnet: str, words: str) -> None:
     rest = f"networks: {{a: {{ipam: {{config: [{{subnet: {subnet}}}]}}}}}}"
     assert words in problems("networks: [a]", rest)
     assert "networks.a.ipam.config[0].subnet: " in problems("networks: [a]", rest)
@@ -243,36 +243,38 @@ def test_a_subnet_that_no_network_can_have_is_a_mistake_of_the_file(subnet: str,
     [
         ("{enable_ipv6: true, ipam: {config: [{subnet: 'fe80::/64'}]}}", "within fc00::/7"),
         ("{ipam: {config: [{subnet: 'fd00::/64'}]}}", "subnet fd00::/64 needs `enable_ipv6: true`"),
-        ("{ipam: {config: [{subnet: 10.8.0.0/16}, {subnet: 10.9.0.0/16}]}}", "a network has one IPv4 subnet, not 10.8"),
+        ("{ipam: {config: [{subnet: 10.8.0.0/16}, {subnet: 10.9.0.0/16}]}}", "only one IPv4 subnet, but got 10.8"),
     ],
 )
-def test_subnets_that_do_not_go_together(network: str, words: str) -> None:
+def test_incompatible_subnets_are_rejected(network: str, words: str) -> None:
     assert words in problems("networks: [a]", f"networks: {{a: {network}}}")
 
 
-def test_networks_know_a_service_by_its_key() -> None:
+def test_service_key_is_an_alias_on_each_network() -> None:
     rest = "networks: {a: , b: {name: shared, external: true}, host: {external: true}, old: {external: {name: o}}}"
-    assert service("").task.networks == (NetworkUse("s_default", ("web",)),)
+    assert service("").task.networks == (NetworkAttachment("s_default", ("web",)),)
     assert service("networks: []").task.networks == service("").task.networks
     assert service("networks: [a, b]", rest).task.networks == (
-        NetworkUse("s_a", ("web",)),
-        NetworkUse("shared", ("web",)),
+        NetworkAttachment("s_a", ("web",)),
+        NetworkAttachment("shared", ("web",)),
     )
-    assert service("networks: {old: {aliases: [x, web]}}", rest).task.networks == (NetworkUse("o", ("web", "x")),)
+    assert service("networks: {old: {aliases: [x, web]}}", rest).task.networks == (
+        NetworkAttachment("o", ("web", "x")),
+    )
     assert service("networks: [host]", rest).task.networks == ()
     assert container("networks: [host]", rest).network is NetworkMode.HOST
-    assert "cannot be combined with others" in problems("networks: [host, a]", rest)
-    assert "does not go with networks" in problems("network_mode: host, networks: [a]", rest)
+    assert "cannot be combined with other networks" in problems("networks: [host, a]", rest)
+    assert "cannot be used together with networks" in problems("network_mode: host, networks: [a]", rest)
 
 
 def test_secrets_and_configs_are_found_by_their_keys() -> None:
     rest = "secrets: {pw: {file: password}}\nconfigs: {c: {content: 'a $$b $API_KEY'}, d: {external: true}}"
     text = "secrets: [pw, {source: pw, target: /etc/pw, uid: '5', mode: 0o400}], configs: [c, d]"
     assert service(text, rest).task.files == (
-        FileUse(FileKind.SECRET, "s_pw", target="pw"),
-        FileUse(FileKind.SECRET, "s_pw", target="/etc/pw", uid=5, mode=0o400),
-        FileUse(FileKind.CONFIG, "s_c", target="c"),
-        FileUse(FileKind.CONFIG, "d", target="d"),
+        FileReference(FileKind.SECRET, "s_pw", target="pw"),
+        FileReference(FileKind.SECRET, "s_pw", target="/etc/pw", uid=5, mode=0o400),
+        FileReference(FileKind.CONFIG, "s_c", target="c"),
+        FileReference(FileKind.CONFIG, "d", target="d"),
     )
     stack = stack_of(f"services: {{web: {{image: nginx, {text}}}}}\n{rest}")
     assert [file.data for file in stack.files] == [b"hunter2", b"a $b k-1"]
@@ -280,7 +282,7 @@ def test_secrets_and_configs_are_found_by_their_keys() -> None:
     assert "hunter2" not in repr(stack)
 
 
-def test_a_secret_may_come_from_a_driver() -> None:
+def test_secret_can_use_a_driver() -> None:
     found = stack_of(
         "services: {web: {image: nginx, secrets: [pw]}}\nsecrets: {pw: {driver: vault, labels: {path: db}}}"
     )
@@ -297,11 +299,11 @@ def test_a_secret_may_come_from_a_driver() -> None:
         ("env_file: [{path: shop.env, format: raw}]", ["A=1", "B='$C'", "PGTZ=UTC"]),
     ],
 )
-def test_environment(text: str, env: list[str]) -> None:
+def test_environment_forms_are_parsed(text: str, env: list[str]) -> None:
     assert list(container(text).env) == env
 
 
-def test_labels_for_selinux_are_for_the_user_to_give() -> None:
+def test_selinux_mount_options_are_dropped_with_a_chcon_hint() -> None:
     text = "volumes: ['/a:/a:z', '/b:/b:ro,Z', {type: bind, source: /c, target: /c, bind: {selinux: z}}]"
     stack = stack_of(f"services: {{web: {{image: nginx, {text}}}}}")
     assert container(text).mounts == (
@@ -323,7 +325,7 @@ def test_labels_for_selinux_are_for_the_user_to_give() -> None:
         ("seccomp=./calls.json", 'seccomp={"defaultAction":"SCMP_ACT_ALLOW"}'),
     ],
 )
-def test_security_options(text: str, option: str) -> None:
+def test_security_options_are_normalized(text: str, option: str) -> None:
     assert container(f"security_opt: ['{text}']").security_opt == (option,)
 
 
@@ -337,17 +339,17 @@ def test_security_options(text: str, option: str) -> None:
         ("seccomp=shop.env", "is not a seccomp profile in JSON"),
     ],
 )
-def test_security_options_that_cannot_be(text: str, words: str) -> None:
+def test_invalid_security_options_are_rejected(text: str, words: str) -> None:
     (told,) = problems(f"security_opt: ['{text}']").splitlines()
     assert words in told
 
 
-def test_what_is_not_supported_may_be_switched_off() -> None:
+def test_unsupported_key_is_accepted_with_its_default_value() -> None:
     assert service("isolation: default") == service("")
-    assert "Linux has one kind" in problems("isolation: hyperv")
+    assert "Linux supports only" in problems("isolation: hyperv")
 
 
-def test_options_of_a_network() -> None:
+def test_network_options_are_parsed() -> None:
     def network(options: str) -> NetworkSpec:
         text = f"{{services: {{web: {{image: nginx, networks: [a]}}}}, networks: {{a: {{{options}}}}}}}"
         (found,) = stack_of(text).networks
@@ -361,17 +363,17 @@ def test_options_of_a_network() -> None:
     assert "no such option" in problems("networks: [a]", "networks: {a: {driver_opts: {x: 1}}}")
 
 
-def test_a_tmpfs_has_the_options_of_each_anyway() -> None:
+def test_default_tmpfs_options_are_dropped() -> None:
     mount = Mount("/run", type=MountType.TMPFS, options=("noexec",), tmpfs_size_bytes=1 << 20)
     assert container("tmpfs: '/run:rw,noexec,nosuid,nodev,size=1m'").mounts == (mount,)
 
 
-def test_a_limit_with_one_number_has_it_for_both() -> None:
+def test_single_ulimit_value_sets_soft_and_hard() -> None:
     assert container("ulimits: {nofile: 5, memlock: {soft: -1, hard: -1}}").ulimits == ("nofile=5", "memlock=-1:-1")
-    assert "needs both soft and hard" in problems("ulimits: {nofile: {soft: 5}}")
+    assert "specify both soft and hard" in problems("ulimits: {nofile: {soft: 5}}")
 
 
-def test_names_may_begin_as_extensions_do() -> None:
+def test_names_can_start_with_the_extension_prefix() -> None:
     stack = stack_of("services: {x-ray: {image: xray, x-mine: 1, labels: {x-owner: me}}}")
     (spec,) = stack.services
     assert spec.name == "s_x-ray"
@@ -389,23 +391,23 @@ def test_names_may_begin_as_extensions_do() -> None:
         ),
     ],
 )
-def test_two_things_of_one_name_are_not_written_over_each_other(text: str, place: str) -> None:
-    with pytest.raises(ComposeError, match=f"{place}: its name in the cluster"):
+def test_colliding_cluster_names_are_rejected(text: str, place: str) -> None:
+    with pytest.raises(ComposeError, match=f"{place}: the cluster-wide name"):
         stack_of(text)
 
 
-def test_what_stands_beside_external_is_told_of() -> None:
+def test_keys_next_to_external_are_ignored_with_a_warning() -> None:
     found = stack_of("services: {a: {image: x}}\nsecrets: {k: {external: true, name: n, file: password}}").warnings
-    assert found == ("c.yaml:2: secrets.k.file: ignored: it is external, so the stack does not change it",)
+    assert found == ("c.yaml:2: secrets.k.file: ignored: the object is external, so the stack does not manage it",)
 
 
-def test_what_is_said_twice_must_agree() -> None:
+def test_limit_set_by_two_keys_must_agree() -> None:
     deploy = "deploy: {resources: {limits: {cpus: 1}}}"
     assert service(f"cpus: 1, {deploy}").task.resources.limits.nano_cpus == 1_000_000_000
     assert "has a different value" in problems(f"cpus: 2, {deploy}")
 
 
-def test_all_mistakes_are_told_at_once_and_by_line() -> None:
+def test_all_errors_are_reported_together_sorted_by_line() -> None:
     with pytest.raises(ComposeError) as error:
         stack_of("services:\n  b: {image: B}\n  a:\n    imge: x\n", "services: {c: {image: x, ports: [x]}}", name="s")
     assert [problem.split(": ")[0] for problem in error.value.problems] == [
@@ -419,22 +421,22 @@ def test_all_mistakes_are_told_at_once_and_by_line() -> None:
 @pytest.mark.parametrize(
     ("name", "text"), [("a b", "services: {a: {image: x}}"), ("s", ""), ("s", "services: {}"), ("s", "[1]")]
 )
-def test_what_is_no_stack(name: str, text: str) -> None:
+def test_invalid_stack_name_or_file_without_services_is_rejected(name: str, text: str) -> None:
     with pytest.raises(ComposeError):
         stack_of(text, name=name)
 
 
-def test_each_mistake_is_told_once_and_as_what_it_is() -> None:
+def test_each_error_is_reported_once_with_its_actual_cause() -> None:
     for text, words in [
         ("command: 'a \"'", "has a quote that is not closed"),
     ]:
         (told,) = problems(text).splitlines()
         assert words in told
-    with pytest.raises(ComposeError, match="COMPOSE_PROFILES names none"):
+    with pytest.raises(ComposeError, match="none of which is listed in COMPOSE_PROFILES"):
         stack_of("services: {a: {image: x, profiles: [debug]}}")
 
 
-def test_the_shell_wins_over_the_file_beside_it() -> None:
+def test_shell_environment_overrides_dotenv() -> None:
     text = "services: {a: {image: 'x:$TAG', environment: {P: $DB_PASSWORD}}}"
     for environment, password in ((ENVIRONMENT, "from the shell"), ({}, "from .env")):
         runtime = stack_of(text, environment=environment).services[0].task.runtime
@@ -442,19 +444,19 @@ def test_the_shell_wins_over_the_file_beside_it() -> None:
         assert (runtime.image, runtime.env) == ("x:1.5", (f"P={password}",))
 
 
-def test_reading_loads_no_event_loop() -> None:
-    """Commands start fast; and who decides does not wait."""
+def test_compose_parser_imports_neither_trio_nor_docker() -> None:
+    """Commands must start quickly, and decision code never blocks."""
     import subprocess
 
     code = "import sys, swarm.commands.compose.stack; print(sorted({'trio', 'docker'} & set(sys.modules)))"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "[]\n"
 
 
-def test_a_limit_of_memory_and_swap_together_becomes_one_of_swap() -> None:
+def test_memswap_limit_is_converted_to_a_swap_limit() -> None:
     assert service("mem_limit: 1g, memswap_limit: 1g").task.resources.swap_bytes == 0
     assert service("mem_limit: 1g, memswap_limit: 3g").task.resources.swap_bytes == 2 << 30
     assert service("mem_limit: 1g, memswap_limit: 0").task.resources.swap_bytes is None
-    assert "memory and swap together" in problems("mem_limit: 2g, memswap_limit: 1g")
+    assert "memory plus swap" in problems("mem_limit: 2g, memswap_limit: 1g")
 
 
 def warnings(text: str, rest: str = "") -> str:
@@ -462,16 +464,18 @@ def warnings(text: str, rest: str = "") -> str:
 
 
 @pytest.mark.parametrize("key", ["command", "entrypoint"])
-def test_a_sign_of_the_shell_in_a_command_is_told(key: str) -> None:
-    """Docker Compose cuts the command there, and `docker stack deploy` does not."""
+def test_shell_operator_in_command_warns(key: str) -> None:
+    """Docker Compose truncates the command at the operator, but `docker stack deploy` does not."""
     for command, sign in (("a && b", "&&"), ("a x>y", ">"), ("a;b", ";"), ('a "b" | c', "|"), ("a <b", "<")):
-        assert f"{key}: no shell reads it, so the program gets {sign} as text" in warnings(f"{key}: '{command}'")
+        assert f"{key}: the command is not run by a shell, so the program receives {sign}" in warnings(
+            f"{key}: '{command}'"
+        )
     for quiet in ("'sh -c \"a && b\"'", "\"a '|'\"", r"'find -exec a \;'", "[a, '&&', b]"):
         assert warnings(f"{key}: {quiet}") == ""
     assert container("command: a && b").args == ("a", "&&", "b")
 
 
-def test_what_docker_swarm_ignores_and_no_task_needs_is_a_warning() -> None:
+def test_inessential_keys_that_docker_swarm_ignores_only_warn() -> None:
     assert "domainname: ignored" in warnings("domainname: example.org")
     assert "device_cgroup_rules: ignored" in warnings("device_cgroup_rules: ['c 189:* rwm']")
     named = "networks: {a: {driver_opts: {com.docker.network.bridge.name: br0}}}"

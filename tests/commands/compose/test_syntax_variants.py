@@ -1,4 +1,4 @@
-"""Small spellings that Docker Compose takes, each read as it reads them, and how long a refusal may be."""
+"""Tests that syntax variants are parsed as Docker Compose parses them, and that error messages stay short."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import json
 
 import pytest
 
-from swarm.commands.compose.source.coercion import elsewhere
+from swarm.commands.compose.source.coercion import coerce_like_compose
 from swarm.commands.compose.source.files import ComposeFile
-from swarm.commands.compose.source.syntax import VALUES_MAX, documents
+from swarm.commands.compose.source.syntax import VALUES_PER_FILE_MAX, parse_documents
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import Stack, read_stack
-from swarm.commands.services.spec import changed_spec
+from swarm.commands.services.spec import build_updated_spec
 from swarm.model.specs import NO_ENTRYPOINT, ContainerSpec, Mount, Platform, Port, ServiceSpec
-from swarm.model.states import FailureAction, MountType, NetworkMode, Protocol
+from swarm.model.states import FailureAction, MountType, NetworkMode, PortProtocol
 
 FILES = {
     "/srv/one.env": b"PORT=5432\nHOST=file\nLEVEL=1\nUNSET",
@@ -40,8 +40,8 @@ def container(text: str, rest: str = "") -> ContainerSpec:
     return runtime
 
 
-def test_an_empty_text_is_as_good_as_none() -> None:
-    """As of a variable that is not set; a volume without a name would be deleted with its task."""
+def test_empty_string_is_treated_as_unset() -> None:
+    """An unset variable yields an empty string, and a volume with an empty name would be deleted with its task."""
     empty = "platform: '', restart: '', network_mode: '', deploy: {mode: '', restart_policy: {condition: ''}}, volumes: ['v:/v']"
     plain = "deploy: {restart_policy: {}}, volumes: ['v:/v']"
     found = stack_of(f"services: {{web: {{image: nginx, {empty}}}}}\nvolumes: {{v: {{name: ''}}}}")
@@ -51,25 +51,25 @@ def test_an_empty_text_is_as_good_as_none() -> None:
     assert isinstance(runtime, ContainerSpec) and runtime.mounts[0].source == "shop_v"
 
 
-def test_an_entrypoint_can_be_taken_away_and_an_empty_command_is_the_images_own() -> None:
+def test_empty_entrypoint_clears_it_and_empty_command_uses_image_default() -> None:
     for text in ("[]", "''"):
         found = container(f"entrypoint: {text}, command: {text}")
         assert (found.command, found.args) == (NO_ENTRYPOINT, ())
 
 
-def test_a_service_that_is_built_has_the_image_that_compose_names_so() -> None:
+def test_built_service_gets_the_default_compose_image_name() -> None:
     stack = stack_of("services: {web: {build: .}}")
     runtime = stack.services[0].task.runtime
     assert isinstance(runtime, ContainerSpec) and runtime.image == "shop-web"
     assert (stack.built, stack.warnings) == (("shop_web",), ())
 
 
-def test_platforms_need_no_architecture() -> None:
+def test_platform_architecture_is_optional() -> None:
     assert service("platform: linux").task.placement.platforms == (Platform("", "linux"),)
     assert service("platform: linux/arm/v7").task.placement.platforms == (Platform("arm", "linux"),)
 
 
-def test_tasks_are_spread_over_nodes_anyway() -> None:
+def test_spread_preferences_other_than_labels_are_dropped() -> None:
     text = "deploy: {placement: {preferences: [{spread: node.labels.zone}, {spread: node.id}, {spread: zone}]}}"
     assert service(text).task.placement.preferences == ("node.labels.zone",)
 
@@ -77,17 +77,17 @@ def test_tasks_are_spread_over_nodes_anyway() -> None:
 @pytest.mark.parametrize(
     ("text", "port"),
     [
-        ("53:53/UDP", Port(53, 53, Protocol.UDP)),
+        ("53:53/UDP", Port(53, 53, PortProtocol.UDP)),
         ("8000-9001:80", Port(80, 8000)),
         ("{target: 80, published: 8083-9000}", Port(80, 8083)),
     ],
 )
-def test_ports(text: str, port: Port) -> None:
+def test_port_syntax_variants_are_parsed(text: str, port: Port) -> None:
     (found,) = service(f"ports: [{text if text[0] == '{' else repr(text)}]").ports
     assert (found.target, found.published, found.protocol) == (port.target, port.published, port.protocol)
 
 
-def test_durations_switches_and_modes() -> None:
+def test_duration_boolean_and_file_mode_variants_are_parsed() -> None:
     found = container("stop_grace_period: .5s, tty: y, stdin_open: n")
     assert (found.stop_grace_s, found.tty, found.open_stdin) == (0.5, True, False)
     assert container("stop_grace_period: 1w").stop_grace_s == 7 * 86400
@@ -103,7 +103,7 @@ def test_a_mode_may_be_decimal_as_docker_stack_config_prints_it(text: str, mode:
 
 
 @pytest.mark.parametrize(("text", "mode"), [("440", "0670"), ("400", "0620"), ("644", "01204"), ("500", "0764")])
-def test_a_mode_without_its_zero_is_what_docker_makes_of_it_with_a_warning(text: str, mode: str) -> None:
+def test_mode_without_leading_zero_is_decimal_and_warns(text: str, mode: str) -> None:
     for kind in ("configs", "secrets"):
         use = f"{kind}: [{{source: c, mode: {text}}}]"
         stack = stack_of(f"services: {{web: {{image: x, {use}}}}}\n{kind}: {{c: {{external: true}}}}")
@@ -115,7 +115,7 @@ def test_a_mode_without_its_zero_is_what_docker_makes_of_it_with_a_warning(text:
 @pytest.mark.parametrize(
     "text", ["64", "256", "288", "292", "365", "384", "416", "420", "432", "436", "448", "493", "511"]
 )
-def test_a_usual_mode_in_decimal_is_no_slip(text: str) -> None:
+def test_common_decimal_mode_does_not_warn(text: str) -> None:
     stack = stack_of(
         f"services: {{web: {{image: x, configs: [{{source: c, mode: {text}}}]}}}}\nconfigs: {{c: {{external: true}}}}"
     )
@@ -123,25 +123,25 @@ def test_a_usual_mode_in_decimal_is_no_slip(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["0x1FF", "99999", "02777", "'288'", "rw"])
-def test_what_is_no_mode_is_refused(text: str) -> None:
+def test_invalid_file_mode_is_rejected(text: str) -> None:
     with pytest.raises(ComposeError, match="is not a mode: write it in octal"):
         service(f"configs: [{{source: c, mode: {text}}}]", "configs: {c: {content: x}}")
 
 
-def test_what_is_switched_off_is_not_refused() -> None:
+def test_disabled_network_options_are_accepted() -> None:
     rest = "networks: {n: {driver_opts: {}, enable_ipv6: false, enable_ipv4: true}}"
     assert service("networks: [n]", rest).task.networks[0].name == "shop_n"
 
 
-def test_a_rollback_that_is_to_be_rolled_back_pauses() -> None:
-    """Docker takes the word there, and pauses too."""
+def test_rollback_failure_action_in_rollback_config_warns_that_it_pauses() -> None:
+    """Docker accepts `rollback` as the failure action of a rollback, and also pauses."""
     stack = stack_of("services: {web: {image: x, deploy: {rollback_config: {failure_action: rollback}}}}")
     rollback = stack.services[0].rollback
     assert rollback is not None and rollback.failure_action is FailureAction.ROLLBACK
-    assert "failure_action: a rollback is not rolled back: it pauses" in stack.warnings[0]
+    assert "failure_action: a failed rollback is not rolled back: it pauses" in stack.warnings[0]
 
 
-def test_an_external_network_may_be_that_of_the_engine() -> None:
+def test_external_network_can_be_the_engine_bridge_or_host_network() -> None:
     stack = stack_of(
         "services: {a: {image: x, networks: [b]}, c: {image: x, networks: [h]}}\n"
         "networks: {b: {external: true, name: bridge}, h: {external: {name: host}}}"
@@ -149,7 +149,7 @@ def test_an_external_network_may_be_that_of_the_engine() -> None:
     runtimes = [spec.task.runtime for spec in stack.services]
     assert [isinstance(it, ContainerSpec) and it.network for it in runtimes] == [NetworkMode.DEFAULT, NetworkMode.HOST]
     assert not stack.needs and not any(spec.task.networks for spec in stack.services)
-    with pytest.raises(ComposeError, match="network bridge cannot be combined with others"):
+    with pytest.raises(ComposeError, match="network bridge cannot be combined with other networks"):
         service("networks: [b, default]", "networks: {b: {external: true, name: bridge}}")
 
 
@@ -162,15 +162,15 @@ def test_an_external_network_may_be_that_of_the_engine() -> None:
         ("  a\n\t#b  ", ("a", "#b")),
     ],
 )
-def test_the_words_of_one_text_are_those_of_docker(text: str, words: tuple[str, ...]) -> None:
+def test_command_string_is_split_like_docker(text: str, words: tuple[str, ...]) -> None:
     for key, field in (("command", "args"), ("entrypoint", "command")):
         assert getattr(container(f"{key}: {json.dumps(text)}"), field) == words
     flags = {"args": text.replace("$$", "$")}
-    changed = changed_spec(service(""), flags, ()).task.runtime
+    changed = build_updated_spec(service(""), flags, ()).task.runtime
     assert isinstance(changed, ContainerSpec) and changed.args == words
 
 
-def test_what_asks_for_nothing_is_taken() -> None:
+def test_no_op_values_are_accepted() -> None:
     text = "isolation: default, pids_limit: -1, privileged: false, volumes: ['/a:/b:nocopy']"
     assert container(text).mounts == (Mount("/b", "/a", MountType.BIND),)
     assert service(text).task.resources.pids_limit == 0
@@ -179,7 +179,7 @@ def test_what_asks_for_nothing_is_taken() -> None:
     )
 
 
-def test_options_of_a_tmpfs_are_passed_on() -> None:
+def test_tmpfs_options_are_passed_through() -> None:
     (run, temporary) = container("tmpfs: ['/run:uid=70,gid=70', '/t:size=10%,mode=1777,noexec,rw']").mounts
     assert run.options == ("uid=70", "gid=70")
     assert (temporary.options, temporary.tmpfs_mode) == (("size=10%", "noexec"), 0o1777)
@@ -187,16 +187,16 @@ def test_options_of_a_tmpfs_are_passed_on() -> None:
         container("tmpfs: '/t:size:10%'")
 
 
-def test_a_service_with_dots_is_found_by_the_name_that_was_typed() -> None:
+def test_dotted_service_name_is_kept_as_network_alias() -> None:
     stack = stack_of("services: {wazuh.manager: {image: x}, b.c: {image: x, profiles: [p]}}\nnetworks: {my.net: }")
     (spec,) = stack.services
     assert (spec.name, spec.task.networks[0].aliases) == ("shop_wazuh_manager", ("wazuh.manager",))
     assert stack.left_out == ("shop_b_c",)
-    with pytest.raises(ComposeError, match=r"its name in the cluster, shop_a_b, is that of services.a.b too"):
+    with pytest.raises(ComposeError, match=r"the cluster-wide name shop_a_b is also used by services.a.b"):
         stack_of("services: {a.b: {image: x}, a_b: {image: x}}")
 
 
-def test_braces_of_other_programs_are_passed_on() -> None:
+def test_foreign_template_braces_are_passed_through() -> None:
     own = "{A: '{{ correspondent }}/{{title}}', B: '{{.Names}}', C: '{{.Task.Slot}}'}"
     assert container(f"environment: {own}").env == (
         "A={{ correspondent }}/{{title}}",
@@ -208,7 +208,7 @@ def test_braces_of_other_programs_are_passed_on() -> None:
             container(f"environment: {{B: b, A: '{typo}'}}")
 
 
-def test_addresses_that_nodes_assign_get_a_warning() -> None:
+def test_static_gateway_and_ip_address_produce_warnings() -> None:
     rest = "networks: {n: {ipam: {config: [{subnet: 172.100.0.0/16, gateway: 172.100.0.1}]}}}"
     stack = stack_of(f"services: {{web: {{image: x, networks: {{n: {{ipv4_address: 172.100.0.9}}}}}}}}\n{rest}")
     assert stack.networks[0].subnet == "172.100.0.0/16"
@@ -223,12 +223,12 @@ def test_addresses_that_nodes_assign_get_a_warning() -> None:
     [
         ("extra_hosts: ['a:::1', 'v6=[::1]x']", "extra_hosts[1]", "has no IP address"),
         ("extra_hosts: {a: 1.2.3}", "extra_hosts.a", "has no IP address"),
-        ("ulimits: {nproc: 5, nofile: {soft: 2, hard: 1}}", "ulimits.nofile.hard", "the soft limit is above the hard one"),
-        ("ulimits: {files: 5}", "ulimits.files", "there is no limit 'files'"),
+        ("ulimits: {nproc: 5, nofile: {soft: 2, hard: 1}}", "ulimits.nofile.hard", "the soft limit exceeds the hard limit"),
+        ("ulimits: {files: 5}", "ulimits.files", "unknown ulimit 'files'"),
         ("cap_add: [NET_ADMIN, NET_ADMN]", "cap_add[1]", "did you mean NET_ADMIN?"),
         ("cap_drop: [SYS_FOO]", "cap_drop[0]", "there is no capability 'SYS_FOO'"),
         ("sysctls: [net.core.somaxconn=5, vm.swappiness=1]", "sysctls[1]", "set it on the nodes"),
-        ("network_mode: host, sysctls: {net.core.somaxconn: 5}", "sysctls.net.core.somaxconn", "that of the node"),
+        ("network_mode: host, sysctls: {net.core.somaxconn: 5}", "sysctls.net.core.somaxconn", "would change the node"),
         ("mem_limit: 5m", "mem_limit", "it must be 0 or at least 6 MiB"),
         ("working_dir: srv", "working_dir", "is not an absolute path"),
         ("volumes: ['/a:/b', {type: bind, source: /c, target: /}]", "volumes[1].target", "cannot replace the container's root"),
@@ -242,29 +242,29 @@ def test_addresses_that_nodes_assign_get_a_warning() -> None:
         ("deploy: {placement: {constraints: [node.role==manager, node.x==x]}}", "deploy.placement.constraints[1]", "not known"),
     ],
 )  # fmt: skip
-def test_what_no_engine_takes_is_refused_with_its_line(text: str, place: str, words: str) -> None:
-    """Each task would be rejected on its node, and replaced by another."""
+def test_values_the_engine_rejects_are_reported_with_line_number(text: str, place: str, words: str) -> None:
+    """Otherwise every task would be rejected on its node and replaced by another one."""
     with pytest.raises(ComposeError) as refused:
         service(text)
     (problem,) = refused.value.problems
     assert problem.startswith(f"c:1: services.web.{place}: ") and words in problem
 
 
-def test_a_host_of_a_list_without_an_address_is_left_out_as_by_docker_swarm() -> None:
+def test_extra_host_without_address_is_skipped_like_docker_swarm() -> None:
     stack = stack_of("services: {web: {image: x, extra_hosts: ['db:10.0.0.5', CAP_SYS_TIME, 'v6=[::1]']}}")
     runtime = stack.services[0].task.runtime
     assert isinstance(runtime, ContainerSpec) and runtime.hosts == ("db:10.0.0.5", "v6:::1")
     (warning,) = stack.warnings
-    assert "extra_hosts[1]: 'CAP_SYS_TIME' has no address and is left out" in warning
+    assert "extra_hosts[1]: 'CAP_SYS_TIME' has no address and is ignored" in warning
 
 
 @pytest.mark.parametrize("hosts", ["['db:']", "[':10.0.0.5']", "{db: }"])
-def test_a_host_needs_an_address(hosts: str) -> None:
+def test_extra_host_with_empty_name_or_address_is_rejected(hosts: str) -> None:
     with pytest.raises(ComposeError, match="is not NAME:IP, as in db:"):
         service(f"extra_hosts: {hosts}")
 
 
-def test_devices_of_the_node() -> None:
+def test_devices_are_parsed_in_short_and_long_syntax() -> None:
     short = container("devices: [/dev/fuse, '/dev/sda:/dev/xvda', '/dev/snd:r', '/dev/dri:/dev/dri:rw']").devices
     assert short == (
         "/dev/fuse:/dev/fuse:rwm",
@@ -279,12 +279,12 @@ def test_devices_of_the_node() -> None:
             service(f"devices: ['{wrong}']")
 
 
-def test_the_directory_of_a_volume_begins_beside_the_file() -> None:
+def test_volume_device_path_is_relative_to_the_compose_file() -> None:
     rest = "volumes: {v: {driver: local, driver_opts: {type: none, o: bind, device: ./books}}}"
     assert container("volumes: ['v:/v']", rest).mounts[0].driver_options["device"] == "/srv/books"
 
 
-def test_env_files_use_what_the_service_and_the_files_before_them_set() -> None:
+def test_env_files_interpolate_service_environment_and_earlier_files() -> None:
     found = container("env_file: [one.env, two.env], environment: {HOST: db, GONE: }")
     assert set(found.env) == {
         "HOST=db", "PORT=5432", "URL=postgres://db:5432/x", "LEVEL=2", "NEXT=2", "GONE",
@@ -298,9 +298,9 @@ def test_env_files_use_what_the_service_and_the_files_before_them_set() -> None:
      *((text, text) for text in ("yes", "22:22", "1.2.3", "-0", "10", "1e", ".", "", "0x", "18446744073709551615", "1e400")),
      ("1" * 5000, "1" * 5000)],
 )  # fmt: skip
-def test_numbers_that_compose_reads_otherwise_are_told(text: str, other: str) -> None:
+def test_numbers_that_compose_parses_differently_produce_a_warning(text: str, other: str) -> None:
     """Found with docker compose 5.5.1."""
-    assert elsewhere(text) == other
+    assert coerce_like_compose(text) == other
     found = stack_of(
         f"services: {{web: {{image: nginx, labels: {{a: {text or repr('')}}}, environment: ['A={text}']}}}}"
     )
@@ -308,23 +308,23 @@ def test_numbers_that_compose_reads_otherwise_are_told(text: str, other: str) ->
     assert len(told) == (text != other), "a list has texts only"
 
 
-def test_a_warning_about_many_services_is_told_once() -> None:
+def test_warning_for_many_services_is_reported_once() -> None:
     text = "services:\n  a: {image: x, expose: [1], links: [b]}\n  b: {image: x, expose: [2]}\n  c: {image: x, expose: [3]}"
     first, second = stack_of(text).warnings
     assert first.startswith("c:2: services.a.expose: ignored: ") and first.endswith(" (also in line 3, 4)")
     assert second.startswith("c:2: services.a.links: ignored: ") and "also" not in second
 
 
-def test_a_warning_shows_no_value() -> None:
-    """It may be a password, and logs of scripts keep what is told."""
+def test_warning_does_not_show_the_value() -> None:
+    """The value may be a password, and script logs retain warnings."""
     (warning,) = stack_of("services: {a: {image: x, environment: {PASSWORD: 0123456}}}").warnings
     assert "PASSWORD" in warning and "123456" not in warning and "42798" not in warning
 
 
-# --- too much ------------------------------------------------------------------------------------------------------
-def test_what_is_too_much_is_refused_before_the_rest_is_read() -> None:
-    with pytest.raises(ComposeError, match=r"^c:\d+: it is too large: 100000 values are allowed"):
-        documents("a:\n" + "- x\n" * VALUES_MAX + "]", "c")
+# --- size limits ---------------------------------------------------------------------------------------------------
+def test_oversized_file_is_rejected_before_the_rest_is_parsed() -> None:
+    with pytest.raises(ComposeError, match=r"^c:\d+: the file is too large: 100000 values are allowed"):
+        parse_documents("a:\n" + "- x\n" * VALUES_PER_FILE_MAX + "]", "c")
 
 
 @pytest.mark.parametrize(
@@ -346,7 +346,7 @@ def test_what_is_too_much_is_refused_before_the_rest_is_read() -> None:
         "include: %s",
     ],
 )
-def test_a_refusal_is_short_whatever_was_typed(text: str) -> None:
+def test_error_message_stays_short_for_huge_input(text: str) -> None:
     with pytest.raises(ComposeError) as error:
         stack_of(text.replace("%s", "y" * 100_000))
     assert all(len(problem) <= 600 for problem in error.value.problems)

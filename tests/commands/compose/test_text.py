@@ -1,4 +1,4 @@
-"""The text of Compose files: YAML of any version, variables, and the files that set them."""
+"""Tests for Compose file syntax: YAML of any version, variable interpolation, and env files."""
 
 from __future__ import annotations
 
@@ -6,31 +6,31 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.commands.compose.source.env_files import file_variables, raw_variables
+from swarm.commands.compose.source.env_files import parse_env_file, parse_raw_env_file
 from swarm.commands.compose.source.printer import to_yaml
-from swarm.commands.compose.source.syntax import VALUES_MAX, documents
-from swarm.commands.compose.source.text import CHARACTERS_MAX, ComposeError, Text, Value
-from swarm.commands.compose.source.variables import all_expanded, expanded
+from swarm.commands.compose.source.syntax import VALUES_PER_FILE_MAX, parse_documents
+from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX, ComposeError, SourceText, Value
+from swarm.commands.compose.source.variables import interpolate, interpolate_tree
 
 VALUES = {"A": "a", "EMPTY": "", "DOLLAR": "$A"}
 
 
 def parse_text(text: str, file: str) -> Value:
-    return documents(text, file)[0]
+    return parse_documents(text, file)[0]
 
 
-def unset_of(text: str) -> tuple[str, list[str]]:
+def interpolate_and_list_unset(text: str) -> tuple[str, list[str]]:
     unset: list[str] = []
-    return expanded(text, VALUES, unset.append), unset
+    return interpolate(text, VALUES, unset.append), unset
 
 
 # --- YAML ----------------------------------------------------------------------------------------------------------
-def test_values_stay_as_they_were_typed() -> None:
+def test_scalars_keep_their_literal_text() -> None:
     text = "a: [yes, 1.10, 22:22, 0440, 2024-01-01, ~, '~', '', 0x1F]"
     assert parse_text(text, "f") == {"a": ["yes", "1.10", "22:22", "0440", "2024-01-01", None, "~", "", "0x1F"]}
 
 
-def test_merged_keys_stand_below_own_ones_and_the_first_source_wins() -> None:
+def test_own_keys_override_merged_keys_and_first_merge_source_wins() -> None:
     text = "x: &x {a: 1, b: 1}\ny: &y {b: 2, c: 2}\nz: {c: 3, <<: [*x, *y]}"
     assert parse_text(text, "f")["z"] == {"a": "1", "b": "1", "c": "3"}  # type: ignore[call-overload,index]
 
@@ -38,15 +38,15 @@ def test_merged_keys_stand_below_own_ones_and_the_first_source_wins() -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("a: [", "f:2: this is not YAML"),
+        ("a: [", "f:2: invalid YAML"),
         ("a: 1\na: 2", "f:2: a is given twice"),
-        ("\na: !own x", "f:2: !own is not supported"),
+        ("\na: !own x", "f:2: the tag !own is not supported"),
         ("a: !!binary eA==", "binary is not supported"),
-        ("{[a]: b}", "a key must be a text"),
-        ("<<: 1", "<< takes a mapping"),
-        ("a: &a [*a]", "f:1: there is no &a before it"),
-        ("a: \x01", "f: this is not YAML"),
-        ("[" * 5000, "f:1: this is not YAML: exceeded maximum nesting depth"),
+        ("{[a]: b}", "a key must be a string"),
+        ("<<: 1", "<< requires a mapping"),
+        ("a: &a [*a]", "f:1: the anchor &a is not defined"),
+        ("a: \x01", "f: invalid YAML"),
+        ("[" * 5000, "f:1: invalid YAML: exceeded maximum nesting depth"),
         ("[" * 50 + "]" * 50, "nested too deeply"),
         (
             "\n".join(["a0: &a0 [x, x]", *(f"a{n}: &a{n} [{','.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 9))]),
@@ -54,24 +54,24 @@ def test_merged_keys_stand_below_own_ones_and_the_first_source_wins() -> None:
         ),
     ],
 )
-def test_what_is_no_compose_file_is_told_by_its_line(text: str, words: str) -> None:
+def test_invalid_yaml_is_reported_with_line_number(text: str, words: str) -> None:
     with pytest.raises(ComposeError, match=r".*") as error:
         parse_text(text, "f")
     assert words in error.value.problems[0]
-    assert VALUES_MAX < 10**8
+    assert VALUES_PER_FILE_MAX < 10**8
 
 
 @pytest.mark.parametrize("value", ["{}", "{{? {} : 1}}"], ids=["value", "key"])
-def test_aliases_of_a_long_text_do_not_fill_the_memory(value: str) -> None:
-    text = "y" * (CHARACTERS_MAX // 100)
-    with pytest.raises(ComposeError, match=r"^f:2: it is too large"):
+def test_aliases_of_a_long_string_cannot_exhaust_memory(value: str) -> None:
+    text = "y" * (TOTAL_CHARACTERS_MAX // 100)
+    with pytest.raises(ComposeError, match=r"^f:2: the file is too large"):
         parse_text(f"a: &a {value.format(text)}\nb: [{','.join(['*a'] * 100)}]", "f")
 
 
 TEXTS = st.one_of(
     st.text(max_size=8), st.sampled_from(["yes", "no", "1.10", "~", "null", "22:22", "0440", "- a", "#", "*a", "<<"])
 )
-QUOTED = TEXTS.map(lambda text: Text(text, is_plain=False))
+QUOTED = TEXTS.map(lambda text: SourceText(text, is_plain=False))
 TREES = st.recursive(
     QUOTED | st.none(),
     lambda below: st.lists(below, max_size=3) | st.dictionaries(QUOTED, below, max_size=3),
@@ -80,7 +80,7 @@ TREES = st.recursive(
 
 
 @given(TREES)
-def test_what_is_written_reads_the_same(tree: object) -> None:
+def test_yaml_round_trips(tree: object) -> None:
     assert parse_text(to_yaml(tree), "f") == tree  # type: ignore[arg-type]
 
 
@@ -101,8 +101,8 @@ def test_what_is_written_reads_the_same(tree: object) -> None:
         ("${A:-{{.Task.Slot}}}-${NONE:-{{.Task.Slot}}}", "a-{{.Task.Slot}}", []),
     ],
 )
-def test_variables(text: str, result: str, unset: list[str]) -> None:
-    assert unset_of(text) == (result, unset)
+def test_variables_are_interpolated(text: str, result: str, unset: list[str]) -> None:
+    assert interpolate_and_list_unset(text) == (result, unset)
 
 
 @pytest.mark.parametrize(
@@ -115,25 +115,25 @@ def test_variables(text: str, result: str, unset: list[str]) -> None:
         ("${A:+" * 30 + "}" * 30, "variables are nested"),
     ],
 )
-def test_what_is_no_variable(text: str, words: str) -> None:
+def test_invalid_interpolation_is_rejected(text: str, words: str) -> None:
     with pytest.raises(ValueError, match=words):
-        unset_of(text)
+        interpolate_and_list_unset(text)
 
 
 @given(st.text(max_size=40))
-def test_any_text_can_be_written_with_doubled_dollars(text: str) -> None:
-    assert unset_of(text.replace("$", "$$")) == (text, [])
+def test_any_text_can_be_escaped_with_doubled_dollars(text: str) -> None:
+    assert interpolate_and_list_unset(text.replace("$", "$$")) == (text, [])
 
 
 @given(st.text(alphabet="${}A:-+? b", max_size=20))
-def test_any_other_text_is_expanded_or_refused(text: str) -> None:
+def test_arbitrary_text_is_expanded_or_raises_value_error(text: str) -> None:
     try:
-        unset_of(text)
+        interpolate_and_list_unset(text)
     except ValueError:
         pass
 
 
-def test_a_file_of_variables() -> None:
+def test_env_file_is_parsed() -> None:
     text = """\ufeff
     # a comment
     PLAIN=some words  # and why
@@ -149,22 +149,22 @@ def test_a_file_of_variables() -> None:
 two"
     AGAIN=${PLAIN}!
     """
-    assert file_variables(text, "f", VALUES, lambda name: None) == {
+    assert parse_env_file(text, "f", VALUES, lambda name: None) == {
         "PLAIN": "some words", "EXPORTED": "1", "EMPTY": "", "SINGLE": '$A # "x"', "DOUBLE": 'a\n"x" $A',
         "URL": "http://host/#part", "COLOUR": "#fff", "NONE": "# to be chosen", "LINES": "one\ntwo", "AGAIN": "some words!",
     }  # fmt: skip
 
 
 @pytest.mark.parametrize(("text", "line"), [("A=1\n=2", 2), ("A='1", 1), ("\n\nA B", 3), ("A=${", 1)])
-def test_a_line_that_sets_nothing_is_named(text: str, line: int) -> None:
+def test_invalid_env_line_is_reported_with_line_number(text: str, line: int) -> None:
     with pytest.raises(ValueError, match=f"^f:{line}: "):
-        file_variables(text, "f", VALUES, lambda name: None)
+        parse_env_file(text, "f", VALUES, lambda name: None)
 
 
 @given(st.text(alphabet="A=' \"\\\n#$x", max_size=20))
-def test_any_file_is_read_or_refused(text: str) -> None:
+def test_arbitrary_env_file_is_parsed_or_raises_value_error(text: str) -> None:
     try:
-        file_variables(text, "f", VALUES, lambda name: None)
+        parse_env_file(text, "f", VALUES, lambda name: None)
     except ValueError:
         pass
 
@@ -187,40 +187,40 @@ def test_any_file_is_read_or_refused(text: str) -> None:
         ("caf\udce9", "caf\udce9"),
     ],
 )
-def test_values_of_a_file_are_those_of_docker_compose(line: str, value: str) -> None:
-    """Backslashes stay where they begin no escape, and dollar signs where they begin no variable."""
-    assert file_variables(f"V={line}\nW=1", "f", {}, lambda name: None) == {"V": value, "W": "1"}
-    assert file_variables(f"V: {line}\r\n", "f", {}, lambda name: None) == {"V": value}
+def test_env_file_values_match_docker_compose(line: str, value: str) -> None:
+    """A backslash that starts no escape sequence is kept, and so is a dollar sign that starts no variable."""
+    assert parse_env_file(f"V={line}\nW=1", "f", {}, lambda name: None) == {"V": value, "W": "1"}
+    assert parse_env_file(f"V: {line}\r\n", "f", {}, lambda name: None) == {"V": value}
 
 
-def test_variables_of_variables_do_not_fill_the_memory() -> None:
-    """Each of these lines is ten times the one before."""
+def test_exponential_variable_expansion_cannot_exhaust_memory() -> None:
+    """Each line expands to ten times the size of the previous one."""
     lines = [
         "A=xxxxxxxxxx",
         *(f"{name}=" + f"${before}" * 10 for before, name in zip("ABCDEFGHI", "BCDEFGHIJ", strict=True)),
     ]
-    with pytest.raises(ValueError, match=r"^f:8: it is too large"):
-        file_variables("\n".join(lines), "f", {}, lambda name: None)
-    long = {"LONG": "x" * (CHARACTERS_MAX // 10)}
+    with pytest.raises(ValueError, match=r"^f:8: the file is too large"):
+        parse_env_file("\n".join(lines), "f", {}, lambda name: None)
+    long = {"LONG": "x" * (TOTAL_CHARACTERS_MAX // 10)}
     with pytest.raises(ValueError, match="too large"):
-        expanded("$LONG" * 11, long, lambda name: None)
-    with pytest.raises(ValueError, match=r"^f:11: it is too large"):
-        file_variables("\n".join(f"V{number}=$LONG" for number in range(20)), "f", long, lambda name: None)
-    with pytest.raises(ComposeError, match=r"^f:1: it is too large"):
-        all_expanded([Text("$LONG", "f:1")] * 11, long, lambda name: None, [])
+        interpolate("$LONG" * 11, long, lambda name: None)
+    with pytest.raises(ValueError, match=r"^f:11: the file is too large"):
+        parse_env_file("\n".join(f"V{number}=$LONG" for number in range(20)), "f", long, lambda name: None)
+    with pytest.raises(ComposeError, match=r"^f:1: the file is too large"):
+        interpolate_tree([SourceText("$LONG", "f:1")] * 11, long, lambda name: None, [])
 
 
-def test_many_open_braces_cost_no_more_than_their_length() -> None:
+def test_many_open_braces_are_scanned_in_linear_time() -> None:
     with pytest.raises(ValueError, match="closing brace"):
-        expanded("${A:-" + "{{" * 500_000, {}, lambda name: None)
+        interpolate("${A:-" + "{{" * 500_000, {}, lambda name: None)
 
 
 @pytest.mark.parametrize(
     "line", ["A=pa$5word", "A=pa${5word", "A=${5word", "A='x' 5word", "A 5word", "=5word", "A=${B 5word}"]
 )
-def test_no_error_shows_a_value(line: str) -> None:
-    """It may be a password, and the log of a build is for many to read."""
-    for read in (raw_variables, lambda text, file, values: file_variables(text, file, values, lambda name: None)):
+def test_env_file_errors_never_show_the_value(line: str) -> None:
+    """The value may be a password, and many people can read build logs."""
+    for read in (parse_raw_env_file, lambda text, file, values: parse_env_file(text, file, values, lambda name: None)):
         try:
             read(line, "f", {})
         except ValueError as error:

@@ -1,4 +1,4 @@
-"""`x-copies` of a Compose file's volumes."""
+"""Tests for the `x-copies` key of Compose volumes."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import pytest
 from attrs import evolve
 
 from swarm.commands.compose.source.text import ComposeError
-from swarm.commands.stacks.plan import Present, steps
+from swarm.commands.stacks.plan import ClusterInventory, plan_deploy_steps
 from swarm.model.objects import Volume
-from swarm.model.volumes.replicas import Copies, CopyRule, OnLoss
-from swarm.wire.messages.volumes import SetCopies, VolumeView
+from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy, ReplicationState
+from swarm.wire.messages.volumes import SetVolumeReplication, VolumeView
 from tests.commands.compose.test_order import stack_of
 
 
@@ -17,50 +17,55 @@ def db(volume: str) -> str:
     return f"{{services: {{db: {{image: x, volumes: ['data:/d']}}}}, volumes: {{data: {volume}}}}}"
 
 
-def test_a_file_says_how_a_volume_is_copied() -> None:
+def test_x_copies_sets_the_replication_rule() -> None:
     stack = stack_of(db("{x-copies: {count: 2, every: 1h}}"))
-    wanted = SetCopies("s_data", 2, 3600, may_create=True)
+    wanted = SetVolumeReplication("s_data", 2, 3600, may_create=True)
     assert stack.copies == (wanted,)
-    assert [step.request for step in steps(stack, Present(), (), False) if step.kind == "volume"] == [wanted]
-    stored = Volume("s_data", copies=Copies(CopyRule(2, 3600)))
-    there = Present(volumes=(VolumeView(stored),))
-    assert not [step for step in steps(stack, there, (), False) if step.kind == "volume"]
-    shorter = evolve(there, volumes=(VolumeView(evolve(stored, copies=Copies(CopyRule(2, 60)))),))
-    assert [step.verb for step in steps(stack, shorter, (), False) if step.kind == "volume"] == ["update"]
+    assert [
+        step.request for step in plan_deploy_steps(stack, ClusterInventory(), (), False) if step.kind == "volume"
+    ] == [wanted]
+    stored = Volume("s_data", copies=ReplicationState(ReplicationPolicy(2, 3600)))
+    there = ClusterInventory(volumes=(VolumeView(stored),))
+    assert not [step for step in plan_deploy_steps(stack, there, (), False) if step.kind == "volume"]
+    shorter = evolve(there, volumes=(VolumeView(evolve(stored, copies=ReplicationState(ReplicationPolicy(2, 60)))),))
+    assert [step.verb for step in plan_deploy_steps(stack, shorter, (), False) if step.kind == "volume"] == ["update"]
 
 
-def test_what_the_file_does_not_say_is_left_as_it_is() -> None:
+def test_omitted_replication_settings_are_left_unchanged() -> None:
     assert stack_of(db("{}")).copies == ()
-    assert stack_of(db("{x-copies: {}}")).copies == (SetCopies("s_data", 1, may_create=True),)
+    assert stack_of(db("{x-copies: {}}")).copies == (SetVolumeReplication("s_data", 1, may_create=True),)
 
 
 @pytest.mark.parametrize(
     ("volume", "words"),
     [
         ("{x-copies: {every: often}}", "is not a duration"),
-        ("{x-copies: {number: 1}}", "there is no such key"),
-        ("{x-copies: {}, x-home: any}", "only a volume whose data are on one node"),
-        ("{x-copies: {}, driver_opts: {type: nfs, o: addr=nas, device: ':/d'}}", "only a volume whose data are on one node"),
+        ("{x-copies: {number: 1}}", "unknown key"),
+        ("{x-copies: {}, x-home: any}", "only if its data is on one node"),
+        ("{x-copies: {}, driver_opts: {type: nfs, o: addr=nas, device: ':/d'}}", "only if its data is on one node"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_is_refused(volume: str, words: str) -> None:
+def test_invalid_x_copies_is_rejected(volume: str, words: str) -> None:
     with pytest.raises(ComposeError, match=words):
         stack_of(db(volume))
 
 
-def test_a_service_that_starts_from_a_copy_by_itself_never_runs_twice() -> None:
+def test_automatic_failover_requires_at_most_one() -> None:
     text = db("{x-copies: {on_loss: copy}}")
     with pytest.raises(ComposeError, match="service s_db needs x-at-most-one: true"):
         stack_of(text)
     stack = stack_of(text.replace("image: x", "image: x, x-at-most-one: true"))
-    assert stack.copies == (SetCopies("s_data", 1, on_loss=OnLoss.COPY, may_create=True),)
+    assert stack.copies == (SetVolumeReplication("s_data", 1, on_loss=FailoverPolicy.COPY, may_create=True),)
 
 
 def test_automatic_failover_is_turned_off_before_services_lose_at_most_one() -> None:
     stack = stack_of(db("{x-copies: {on_loss: wait}}"))
-    stored = Volume("s_data", copies=Copies(CopyRule(1, 300, OnLoss.COPY)))
-    present = Present((), (), (), (VolumeView(stored),))
-    assert [step.kind for step in steps(stack, present, (), False) if step.kind != "network"] == ["volume", "service"]
+    stored = Volume("s_data", copies=ReplicationState(ReplicationPolicy(1, 300, FailoverPolicy.COPY)))
+    present = ClusterInventory((), (), (), (VolumeView(stored),))
+    assert [step.kind for step in plan_deploy_steps(stack, present, (), False) if step.kind != "network"] == [
+        "volume",
+        "service",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -73,8 +78,10 @@ def test_automatic_failover_is_turned_off_before_services_lose_at_most_one() -> 
     ],
 )
 def test_the_plan_shows_a_changed_max_age(key: str, changes: list[str]) -> None:
-    present = Present(volumes=(VolumeView(Volume("s_data", copies=Copies(CopyRule(1, max_age_s=7200)))),))
-    todo = steps(stack_of(db(f"{{x-copies: {{{key}}}}}")), present, (), False)
+    present = ClusterInventory(
+        volumes=(VolumeView(Volume("s_data", copies=ReplicationState(ReplicationPolicy(1, max_age_s=7200)))),)
+    )
+    todo = plan_deploy_steps(stack_of(db(f"{{x-copies: {{{key}}}}}")), present, (), False)
     assert [step.text for step in todo if step.kind == "volume"] == changes
 
 

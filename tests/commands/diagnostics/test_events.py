@@ -1,4 +1,4 @@
-"""`swarm events` without a cluster: what it prints, and how it runs a program."""
+"""Tests for `swarm events` without a cluster: its output, and how it runs a handler program."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from swarm.commands.common.context import Context
-from swarm.commands.diagnostics.events import EventsQuery, document, events, line
+from swarm.commands.diagnostics.events import EventsQuery, build_event_document, format_event, show_events
 from swarm.model.ids import Instant, Version
 from swarm.plan.cluster_events import ClusterEvent
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.events import EventsSeen, FollowEvents
+from swarm.wire.messages.events import EventBatch, FollowEvents
 
 SCALED = ClusterEvent(
     "service",
@@ -50,12 +50,12 @@ DRAINED = ClusterEvent(
 )
 
 
-def answered(monkeypatch: pytest.MonkeyPatch, *answers: EventsSeen | SwarmError) -> list[FollowEvents]:
-    """Have the daemon give these answers, one to each request. Returns the requests."""
+def stub_event_stream(monkeypatch: pytest.MonkeyPatch, *answers: EventBatch | SwarmError) -> list[FollowEvents]:
+    """Make the daemon stream `answers` in order, raising those that are errors. Return the list that records its requests."""
     asked: list[FollowEvents] = []
     left = list(answers)
 
-    def stream(self: Context, request: FollowEvents, **options: object) -> Iterator[EventsSeen]:
+    def stream(self: Context, request: FollowEvents, **options: object) -> Iterator[EventBatch]:
         asked.append(request)
         while left:
             answer = left.pop(0)
@@ -64,37 +64,35 @@ def answered(monkeypatch: pytest.MonkeyPatch, *answers: EventsSeen | SwarmError)
             yield answer
 
     monkeypatch.setattr(Context, "stream", stream)
-    monkeypatch.setattr("swarm.commands.diagnostics.events.pause", lambda seconds: None)
+    monkeypatch.setattr("swarm.commands.diagnostics.events.sleep_blocking", lambda seconds: None)
     return asked
 
 
-def test_lines_for_people() -> None:
-    assert line(SCALED) == "2001-09-09 01:46:40 UTC  service web update: replicas 1 to 3; by m1"
-    assert line(DRAINED).endswith("node m1 update: availability active to drain")
-    assert line(FAILED).endswith("task web.2 fail on m1: it's $(reboot)\\x1b[2J"), "a task's text stays text"
+def test_events_are_formatted_as_readable_lines() -> None:
+    assert format_event(SCALED) == "2001-09-09 01:46:40 UTC  service web update: replicas 1 to 3; by m1"
+    assert format_event(DRAINED).endswith("node m1 update: availability active to drain")
+    assert format_event(FAILED).endswith("task web.2 fail on m1: it's $(reboot)\\x1b[2J"), "a task's text stays text"
 
 
-def test_a_lost_leader_is_followed_by_the_next_at_the_last_position(
+def test_follow_resumes_at_the_last_position_after_leader_change(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lost = SwarmError(ErrorCode.UNAVAILABLE, "the leader changed")
-    asked = answered(monkeypatch, EventsSeen((SCALED,)), lost, EventsSeen((DRAINED,)))
-    events(Context("", format="json"), EventsQuery(since="10m"), 1e9)
+    asked = stub_event_stream(monkeypatch, EventBatch((SCALED,)), lost, EventBatch((DRAINED,)))
+    show_events(Context("", format="json"), EventsQuery(since="10m"), 1e9)
     assert [json.loads(text)["position"] for text in capsys.readouterr().out.splitlines()] == ["7.1", "9.2"]
     assert asked == [FollowEvents(since=Instant(1e9 - 600)), FollowEvents(after_index=7, after_number=1)]
 
 
-def test_a_reader_without_events_continues_where_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_follow_keeps_its_position_even_without_events(monkeypatch: pytest.MonkeyPatch) -> None:
     lost = SwarmError(ErrorCode.UNAVAILABLE, "the leader changed")
-    asked = answered(monkeypatch, EventsSeen((), index=5, number=2), lost, EventsSeen((DRAINED,)))
-    events(Context(""), EventsQuery(), 1e9)
+    asked = stub_event_stream(monkeypatch, EventBatch((), index=5, number=2), lost, EventBatch((DRAINED,)))
+    show_events(Context(""), EventsQuery(), 1e9)
     assert asked == [FollowEvents(), FollowEvents(after_index=5, after_number=2)]
 
 
-def test_a_program_gets_each_chosen_event_and_no_shell_reads_it(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    answered(monkeypatch, EventsSeen((SCALED, FAILED, DRAINED)))
+def test_program_receives_each_matching_event_without_a_shell(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    stub_event_stream(monkeypatch, EventBatch((SCALED, FAILED, DRAINED)))
     program = tmp_path / "with space.py"
     program.write_text(
         "import os, sys\n"
@@ -102,10 +100,10 @@ def test_a_program_gets_each_chosen_event_and_no_shell_reads_it(
         "    print(os.environ['SWARM_EVENT_TEXT'], sys.argv[1], sys.stdin.read(), sep='|', end='', file=got)\n"
     )
     command = f"{sys.executable} '{program}' 'a b'"
-    events(Context("", filters=("type=task", "service=web")), EventsQuery(program=command), 1e9)
+    show_events(Context("", filters=("type=task", "service=web")), EventsQuery(program=command), 1e9)
     text, argument, data = (tmp_path / "got").read_text().split("|")
     assert (text, argument) == (FAILED.text, "a b")
-    assert json.loads(data) == document(FAILED)
+    assert json.loads(data) == build_event_document(FAILED)
 
 
 @pytest.mark.parametrize(
@@ -121,8 +119,8 @@ def test_a_program_gets_each_chosen_event_and_no_shell_reads_it(
         (EventsQuery(), ("action=failed",)),
     ],
 )
-def test_what_cannot_be_meant_is_refused(wrong: EventsQuery, filters: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    answered(monkeypatch)
+def test_invalid_query_or_filter_is_rejected(wrong: EventsQuery, filters: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    stub_event_stream(monkeypatch)
     with pytest.raises(SystemExit) as end:
-        events(Context("", filters=filters), wrong, 1e9)
+        show_events(Context("", filters=filters), wrong, 1e9)
     assert end.value.code == 2

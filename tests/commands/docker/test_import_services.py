@@ -1,4 +1,4 @@
-"""`swarm import docker`: what is created, what is left, and what it says of the rest."""
+"""Tests for `swarm import docker`: what it creates, what it skips, and what it reports."""
 
 from __future__ import annotations
 
@@ -11,14 +11,21 @@ from attrs import evolve, field, frozen
 
 from swarm.commands.common.context import Context
 from swarm.commands.docker import import_services
-from swarm.commands.docker.source_swarm import OldSwarm
-from swarm.docker_api.swarm_import import DockerSwarm
+from swarm.commands.docker.source_swarm import SourceSwarm
+from swarm.docker_api.swarm_import import DockerSwarmState
 from swarm.model.ids import FileNumber, NodeId, ServiceId
 from swarm.model.objects import Node, Service
 from swarm.model.specs import ContainerSpec, NodeDescription, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.control import CreateService, ListNodes, ListServices, NodeView, RemoveService, ServiceWritten
+from swarm.wire.messages.control import (
+    CreateService,
+    ListNodes,
+    ListServices,
+    NodeView,
+    RemoveService,
+    ServiceWriteResult,
+)
 from swarm.wire.messages.networks import CreateNetwork, ListNetworks
 from swarm.wire.messages.secrets import CreateFile, FileView, ListFiles
 from tests.docker_api.test_swarm_import import SPEC, SWARM
@@ -26,7 +33,7 @@ from tests.docker_api.test_swarm_import import SPEC, SWARM
 
 @frozen
 class Daemon(Context):
-    """Has these secrets, and nothing else."""
+    """A fake daemon that has the secrets in `secrets` and no other objects."""
 
     secrets: tuple[str, ...] = ()
     made: list[Any] = field(factory=list)
@@ -34,7 +41,7 @@ class Daemon(Context):
     def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
         if isinstance(request, RemoveService):
             self.made.append(RemoveService)
-            return a_service()
+            return make_service()
         if isinstance(request, ListFiles) and request.kind is FileKind.SECRET:
             return tuple([FileView(request.kind, name, FileNumber(1), 1) for name in self.secrets])
         if isinstance(request, ListNodes):
@@ -42,35 +49,35 @@ class Daemon(Context):
         assert isinstance(request, ListFiles | ListNetworks | ListServices)
         return ()
 
-    def ask_quietly(self, request: Any, timeout_s: float) -> Any:
+    def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
         if isinstance(request, CreateService) and request.plan_only:
-            return ServiceWritten(a_service())
+            return ServiceWriteResult(make_service())
         self.made.append(type(request))
         if isinstance(request, CreateNetwork):
             assert request.is_attachable and not request.subnet
             raise SwarmError(ErrorCode.EXISTS, "it is there by now")
-        return ServiceWritten(a_service()) if isinstance(request, CreateService) else None
+        return ServiceWriteResult(make_service()) if isinstance(request, CreateService) else None
 
 
-def a_service() -> Service:
+def make_service() -> Service:
     return Service(ServiceId("s"), spec=ServiceSpec("web", TaskSpec(ContainerSpec("nginx:1"))))
 
 
 @pytest.fixture(autouse=True)
 def docker_swarm(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(OldSwarm, "read", lambda self: SWARM)
+    monkeypatch.setattr(SourceSwarm, "read", lambda self: SWARM)
 
 
-def lines(capsys: pytest.CaptureFixture[str]) -> list[list[str]]:
+def read_output_rows(capsys: pytest.CaptureFixture[str]) -> list[list[str]]:
     return [line.split()[:3] for line in capsys.readouterr().out.splitlines()[1:]]
 
 
-def test_a_service_waits_for_its_secrets(capsys: pytest.CaptureFixture[str]) -> None:
+def test_service_is_not_imported_until_its_secrets_exist(capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("")
     with pytest.raises(SystemExit, match="1"):
         import_services.import_docker(daemon, ("web",), None, plan_only=False)
     assert daemon.made == [CreateNetwork, CreateFile]
-    assert lines(capsys) == [
+    assert read_output_rows(capsys) == [
         ["network", "back", "refused"],
         ["config", "cf", "created"],
         ["secret", "pw", "missing"],
@@ -82,44 +89,46 @@ def test_a_plan_creates_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("", secrets=("pw",))
     import_services.import_docker(daemon, (), None, plan_only=True)
     assert not daemon.made
-    assert [line[1] for line in lines(capsys)] == ["back", "cf", "web"]
+    assert [line[1] for line in read_output_rows(capsys)] == ["back", "cf", "web"]
 
 
-def test_the_nodes_own_socket_is_not_the_docker_swarm(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Docker's client finds the node through DOCKER_HOST, and the command must not read what is here already."""
+def test_import_does_not_read_from_the_nodes_own_docker_socket(monkeypatch: pytest.MonkeyPatch) -> None:
+    """DOCKER_HOST may point the Docker CLI at this node, but the command must not import from the cluster it imports into."""
     asked: list[str] = []
 
-    def read(self: OldSwarm) -> DockerSwarm:
+    def read(self: SourceSwarm) -> DockerSwarmState:
         asked.append(self.host)
         return SWARM
 
-    monkeypatch.setattr(OldSwarm, "read", read)
+    monkeypatch.setattr(SourceSwarm, "read", read)
     for address in ("unix:///s/docker.sock", "tcp://old:2375"):
         monkeypatch.setenv("DOCKER_HOST", address)
         import_services.import_docker(Daemon("/s/swarm.sock", secrets=("pw",)), (), None, plan_only=True)
     assert asked == ["unix:///var/run/docker.sock", "tcp://old:2375"]
 
 
-def test_a_service_that_is_not_there_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_importing_an_unknown_service_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         import_services.import_docker(Daemon("", secrets=("pw",)), ("gone",), None, plan_only=False)
-    assert "there is no service gone in that Docker Swarm" in capsys.readouterr().err
+    assert "there is no service gone in the source Docker Swarm" in capsys.readouterr().err
     daemon = Daemon("", secrets=("pw",))
     with pytest.raises(SystemExit):
         import_services.import_docker(daemon, ("web",), None, plan_only=False)
     assert daemon.made == [CreateNetwork, CreateFile, CreateService]
 
 
-# --- services that run there ---------------------------------------------------------------------------------------
-def running(daemon: Daemon, monkeypatch: pytest.MonkeyPatch, *, fails: bool = False, data: bool = True) -> None:
-    """The Docker Swarm runs the service. Its stops and starts are noted between the requests of the command."""
+# --- services that are running in Docker Swarm ---------------------------------------------------------------------
+def stub_running_service(
+    daemon: Daemon, monkeypatch: pytest.MonkeyPatch, *, fails: bool = False, data: bool = True
+) -> None:
+    """Make the fake Docker Swarm run the service, and record its stops and starts in order with the command's requests."""
     spec = copy.deepcopy(SPEC)
     if not data:
         del spec["TaskTemplate"]["ContainerSpec"]["Mounts"]
     task = {"ServiceID": "9kpau", "NodeID": "n", "Status": {"State": "running"}}
     there = evolve(SWARM, services=[{"ID": "9kpau", "Spec": spec}], tasks=[task])
 
-    def stop(self: OldSwarm, id: str, grace_s: float) -> Callable[[], None]:
+    def stop(self: SourceSwarm, id: str, grace_s: float) -> Callable[[], None]:
         daemon.made.append("stop there")
         return lambda: daemon.made.append("start there")
 
@@ -127,21 +136,21 @@ def running(daemon: Daemon, monkeypatch: pytest.MonkeyPatch, *, fails: bool = Fa
         if fails and not removal:
             raise SystemExit(1)
 
-    monkeypatch.setattr(OldSwarm, "read", lambda self: there)
-    monkeypatch.setattr(OldSwarm, "stop", stop)
+    monkeypatch.setattr(SourceSwarm, "read", lambda self: there)
+    monkeypatch.setattr(SourceSwarm, "stop", stop)
     monkeypatch.setattr(import_services, "wait_for_service", wait)
 
 
-def test_a_service_that_writes_to_a_volume_there_is_not_started_here(
+def test_service_writing_a_volume_in_docker_swarm_is_not_started(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     daemon = Daemon("", secrets=("pw",))
-    running(daemon, monkeypatch)
+    stub_running_service(daemon, monkeypatch)
     for plan_only in (True, False):
         with pytest.raises(SystemExit, match="1"):
             import_services.import_docker(daemon, ("web",), None, plan_only=plan_only)
         text = capsys.readouterr().out
-        assert "it runs in Docker Swarm and writes to volume v: `docker service scale web=0` stops it there" in text
+        assert "runs in Docker Swarm and writes to volume v: `docker service scale web=0` stops it" in text
     assert CreateService not in daemon.made
 
 
@@ -154,11 +163,11 @@ def test_a_service_that_writes_to_a_volume_there_is_not_started_here(
         (False, True, [CreateService, RemoveService]),
     ],
 )
-def test_a_move_has_the_right_order(
+def test_move_stops_creates_and_rolls_back_in_the_right_order(
     monkeypatch: pytest.MonkeyPatch, data: bool, fails: bool, steps: list[object]
 ) -> None:
     daemon = Daemon("", secrets=("pw",))
-    running(daemon, monkeypatch, fails=fails, data=data)
+    stub_running_service(daemon, monkeypatch, fails=fails, data=data)
     with pytest.raises(SystemExit):  # the network is refused
         import_services.import_docker(daemon, ("web",), None, plan_only=False, is_move=True)
     assert daemon.made[2:] == steps, "after the network and the config"
@@ -167,34 +176,35 @@ def test_a_move_has_the_right_order(
 @pytest.mark.parametrize(
     ("data", "says"),
     [
-        (False, "it runs here and there: `docker service scale web=0` stops it there"),
-        (True, "it runs nowhere: `docker service rollback web` starts it there"),
+        (False, "the service is running in both clusters: `docker service scale web=0` stops it"),
+        (True, "the service is not running anywhere: `docker service rollback web` starts it"),
     ],
 )
-def test_a_move_that_ends_half_way_says_where_the_service_runs(
+def test_half_finished_move_reports_where_the_service_runs(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], data: bool, says: str
 ) -> None:
     daemon = Daemon("", secrets=("pw",))
-    running(daemon, monkeypatch, fails=data, data=data)
+    stub_running_service(daemon, monkeypatch, fails=data, data=data)
 
     def gone() -> None:
         raise SwarmError(ErrorCode.UNAVAILABLE, "no answer")
 
-    def stop(self: OldSwarm, id: str, grace_s: float) -> Callable[[], None]:
+    def stop(self: SourceSwarm, id: str, grace_s: float) -> Callable[[], None]:
         return gone if data else gone()  # type: ignore[func-returns-value]  # it only raises
 
-    monkeypatch.setattr(OldSwarm, "stop", stop)
+    monkeypatch.setattr(SourceSwarm, "stop", stop)
     with pytest.raises(SystemExit, match="1"):
         import_services.import_docker(daemon, ("web",), None, plan_only=False, is_move=True)
     assert f"no answer; {says}" in capsys.readouterr().out
 
 
-def test_a_plan_of_a_move_names_volumes_and_ports(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_move_plan_lists_volumes_and_ports(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("", secrets=("pw",))
-    running(daemon, monkeypatch)
+    stub_running_service(daemon, monkeypatch)
     import_services.import_docker(daemon, ("web",), None, plan_only=True, is_move=True)
     text = capsys.readouterr().out
-    assert "it stops there first, since it writes to volume v; port 8080 leads to it as soon as it runs" in text
+    assert (
+        "the service is stopped in Docker Swarm first, since it writes to volume v; port 8080 is routed to "
+        "the imported service as soon as it runs" in text
+    )
     assert not daemon.made

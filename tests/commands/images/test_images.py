@@ -1,4 +1,4 @@
-"""`swarm image ...`: what it sends by SSH, and how it waits for nodes."""
+"""Tests for `swarm image ...`: what it sends over SSH, and how it waits for nodes."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from typing import Any
 import pytest
 
 from swarm.commands.common.context import Context
-from swarm.commands.common.progress import Wait
+from swarm.commands.common.progress import WaitOptions
 from swarm.commands.images import images
 from swarm.wire.messages.images import ImageView, ListImages, OfferProgress, SpreadImage
 
 DIGEST = "sha256:" + "a" * 64
 
 
-def test_images_go_over_ssh_as_they_are_and_no_word_is_read_by_the_shell(
+def test_push_over_ssh_pipes_images_unchanged_and_quotes_arguments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     for name, text in (("docker", 'echo "$@"'), ("ssh", 'echo "$@"; cat')):
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
-    images.push_over("root@m1", ["app:1", "web"], ["w1", "w;2"])
+    images.push_over_ssh("root@m1", ["app:1", "web"], ["w1", "w;2"])
     assert capfd.readouterr().out.splitlines() == [
         "-C root@m1 swarm image receive --node w1 --node 'w;2'",
         "save -- app:1 web",
@@ -31,7 +31,7 @@ def test_images_go_over_ssh_as_they_are_and_no_word_is_read_by_the_shell(
 
 
 class Cluster(Context):
-    """Three nodes, which get an image one after the other."""
+    """A fake cluster of three nodes that receive an image one after another."""
 
     def stream(self, request: Any, timeout_s: float | None = None, idle: Any = None) -> Iterator[Any]:
         yield OfferProgress("", DIGEST, 10)
@@ -52,7 +52,7 @@ TROUBLE: tuple[str, ...] = ()
     ("trouble", "code", "said"),
     [((), None, "app: on 3 of 3 nodes"), (("w2: no room for image app",), 1, "error: w2: no room for image app")],
 )
-def test_a_push_waits_for_all_nodes_and_ends_with_the_reason_of_one_that_cannot(
+def test_push_waits_for_all_nodes_or_fails_with_a_nodes_error(
     trouble: tuple[str, ...],
     code: int | None,
     said: str,
@@ -61,9 +61,9 @@ def test_a_push_waits_for_all_nodes_and_ends_with_the_reason_of_one_that_cannot(
 ) -> None:
     monkeypatch.setitem(globals(), "HAVE", iter([("m1",), ("m1", "w1"), ("m1", "w1", "w2")]))
     monkeypatch.setitem(globals(), "TROUBLE", trouble)
-    monkeypatch.setattr(images, "pause", lambda seconds: None)
+    monkeypatch.setattr(images, "sleep_blocking", lambda seconds: None)
     try:
-        images.push(Cluster(""), ["app"], (), Wait())
+        images.push(Cluster(""), ["app"], (), WaitOptions())
         ended = None
     except SystemExit as end:
         ended = end.code

@@ -1,4 +1,4 @@
-"""Secrets that were typed disappear from what other processes see of this one."""
+"""Tests that secrets in the arguments and environment are hidden from other processes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.commands.local.hide_secrets import typed_secrets
+from swarm.commands.local.hide_secrets import find_literal_secrets
 
 
 @pytest.mark.parametrize(
@@ -25,8 +25,8 @@ from swarm.commands.local.hide_secrets import typed_secrets
         (["svc", "ls"], []),
     ],
 )
-def test_only_what_follows_a_secrets_flag_as_text_is_one(arguments: list[str], found: list[str]) -> None:
-    assert typed_secrets(arguments) == found
+def test_only_literal_values_of_secret_flags_are_secrets(arguments: list[str], found: list[str]) -> None:
+    assert find_literal_secrets(arguments) == found
 
 
 def test_arguments_and_environment_are_masked_and_nothing_else_changes() -> None:
@@ -52,14 +52,14 @@ def test_arguments_and_environment_are_masked_and_nothing_else_changes() -> None
     ]
 
 
-def test_a_command_that_runs_again_to_hide_its_token_imports_nothing_from_the_users_directory(tmp_path: Path) -> None:
+def test_reexec_to_hide_token_imports_nothing_from_working_directory(tmp_path: Path) -> None:
     (tmp_path / "swarm.py").write_text("print('a file of the user')")
     code = (
         "import sys\nfrom swarm.commands.local import daemon\n"
         "daemon.is_in_process_list = lambda secret: True\n"
         "sys.argv[1:] = ['join', '--help', '--token', 'T']\n"
-        "daemon._hide_typed_token('T')"
+        "daemon._hide_literal_token('T')"
     )
     done = subprocess.run([sys.executable, "-P", "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert "a file of the user" not in done.stdout
-    assert "Join this machine" in done.stdout
+    assert "Join a cluster" in done.stdout

@@ -1,10 +1,10 @@
-"""`--after`: what it means, and how `svc inspect` says it."""
+"""Tests how `--after` is parsed and how `svc inspect` displays it."""
 
 from __future__ import annotations
 
 import pytest
 
-from swarm.commands.services.after import after_text, dependency, with_after
+from swarm.commands.services.after import apply_after_flags, format_dependencies, parse_dependency
 from swarm.model.specs import Dependency, StartCondition
 
 STARTED, HEALTHY, COMPLETED = StartCondition
@@ -20,9 +20,9 @@ STARTED, HEALTHY, COMPLETED = StartCondition
         ("import=completed", Dependency("import", COMPLETED)),
     ],
 )
-def test_each_form(text: str, wanted: Dependency) -> None:
-    assert dependency(text) == wanted
-    assert dependency(after_text([wanted])) == wanted
+def test_each_after_form_is_parsed_and_round_trips(text: str, wanted: Dependency) -> None:
+    assert parse_dependency(text) == wanted
+    assert parse_dependency(format_dependencies([wanted])) == wanted
 
 
 @pytest.mark.parametrize(
@@ -39,20 +39,20 @@ def test_each_form(text: str, wanted: Dependency) -> None:
         "db=completed:1",
     ],
 )
-def test_others_are_told_what_is_right(text: str) -> None:
+def test_invalid_after_value_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="--after "):
-        dependency(text)
+        parse_dependency(text)
 
 
-def test_an_update_adds_replaces_and_removes_by_name() -> None:
+def test_update_adds_replaces_and_removes_dependencies_by_name() -> None:
     stored = [
         Dependency("db"),
         Dependency("cache", HEALTHY),
         Dependency("shop_db", is_required=False, is_followed=True),
     ]
-    assert with_after({}, stored) == tuple(stored)
+    assert apply_after_flags({}, stored) == tuple(stored)
     flags = {"after_add": ["DB=healthy:1", "queue"], "after_rm": ["Cache=healthy"]}
-    assert with_after(flags, stored) == (Dependency("DB", HEALTHY, 1), stored[2], Dependency("queue"))
-    assert after_text(stored) == "db, cache=healthy, shop_db (if it exists, follows its updates)"
+    assert apply_after_flags(flags, stored) == (Dependency("DB", HEALTHY, 1), stored[2], Dependency("queue"))
+    assert format_dependencies(stored) == "db, cache=healthy, shop_db (if it exists, follows its updates)"
     with pytest.raises(ValueError, match="--after-rm queue: there is no such entry"):
-        with_after({"after_rm": ["queue"]}, stored)
+        apply_after_flags({"after_rm": ["queue"]}, stored)

@@ -1,4 +1,4 @@
-"""The flags of a schedule."""
+"""Tests for the cron schedule flags."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.commands.services.cron import schedule_text, with_schedule
-from swarm.commands.services.spec import new_spec
-from swarm.model.specs import Overlap, ReplicatedJob, Schedule
+from swarm.commands.services.cron import apply_schedule_flags, format_schedule
+from swarm.commands.services.spec import build_new_spec
+from swarm.model.specs import CronSchedule, OverlapPolicy, ReplicatedJob
 
-NIGHTLY = Schedule("0 3 * * *", "Europe/Berlin", Overlap.QUEUE, 600.0)
+NIGHTLY = CronSchedule("0 3 * * *", "Europe/Berlin", OverlapPolicy.QUEUE, 600.0)
 
 
 def test_a_schedule_makes_a_job() -> None:
     flags = {"name": "backup", "schedule": "0 3 * * *", "time_zone": "Europe/Berlin", "schedule_overlap": "Queue"}
-    spec = new_spec({**flags, "schedule_deadline": "10m"}, ["true"])
+    spec = build_new_spec({**flags, "schedule_deadline": "10m"}, ["true"])
     assert (spec.mode, spec.schedule) == (ReplicatedJob(), NIGHTLY)
-    assert schedule_text(spec.schedule) == "0 3 * * * (Europe/Berlin, overlap queue, at most 600 s late)"
+    assert format_schedule(spec.schedule) == "0 3 * * * (Europe/Berlin, overlap queue, at most 600 s late)"
 
 
 @pytest.mark.parametrize(
@@ -33,20 +33,20 @@ def test_a_schedule_makes_a_job() -> None:
         ({"schedule_resume": True}, NIGHTLY),
     ],
 )
-def test_an_update_changes_only_what_was_typed(flags: dict[str, Any], changed: Schedule | None) -> None:
-    assert with_schedule(flags, NIGHTLY) == changed
-    assert with_schedule({"schedule_resume": True}, evolve(NIGHTLY, is_paused=True)) == NIGHTLY
+def test_update_changes_only_the_given_schedule_settings(flags: dict[str, Any], changed: CronSchedule | None) -> None:
+    assert apply_schedule_flags(flags, NIGHTLY) == changed
+    assert apply_schedule_flags({"schedule_resume": True}, evolve(NIGHTLY, is_paused=True)) == NIGHTLY
 
 
 @pytest.mark.parametrize(
     ("flags", "says"),
     [
-        ({"time_zone": "UTC"}, "--time-zone goes with a schedule"),
+        ({"time_zone": "UTC"}, "--time-zone requires a schedule"),
         ({"schedule": "@daily", "schedule_overlap": "both"}, "skip, queue, replace, allow"),
         ({"schedule": "@daily", "schedule_deadline": "soon"}, "--schedule-deadline: "),
-        ({"schedule": "@daily", "schedule_pause": True, "schedule_resume": True}, "exclude each other"),
+        ({"schedule": "@daily", "schedule_pause": True, "schedule_resume": True}, "are mutually exclusive"),
     ],
 )
-def test_mistakes_are_told(flags: dict[str, Any], says: str) -> None:
+def test_invalid_schedule_flags_are_rejected(flags: dict[str, Any], says: str) -> None:
     with pytest.raises(ValueError, match=says):
-        with_schedule(flags, None)
+        apply_schedule_flags(flags, None)

@@ -1,4 +1,4 @@
-"""`svc inspect`: whatever a flag can set is shown."""
+"""Tests that `svc inspect` shows every setting that a flag can change."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from swarm.commands.services.fields import spec_fields
-from swarm.commands.services.spec import new_spec
+from swarm.commands.services.fields import build_spec_fields
+from swarm.commands.services.spec import build_new_spec
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,7 @@ from swarm.commands.services.spec import new_spec
             "Restart",
             "on-failure, after 0 s, at most 3 times within 60 s",
         ),
-        ({"replace_after": "2s"}, "Replace", "2 s after its node falls silent"),
+        ({"replace_after": "2s"}, "Replace", "2 s after its node stops responding"),
         (
             {"update_parallelism": 0, "update_max_failure_ratio": "0.25", "update_delay": "1s"},
             "Updates",
@@ -43,8 +43,8 @@ from swarm.commands.services.spec import new_spec
         ({"stop_signal": "INT", "stop_grace_period": "3s"}, "Stop", "INT, grace 3 s"),
     ],
 )
-def test_what_a_flag_sets_is_shown(flags: dict[str, Any], field: str, text: str) -> None:
-    assert dict(spec_fields(new_spec({"name": "web", **flags}, ["true"])))[field] == text
+def test_inspect_shows_service_settings(flags: dict[str, Any], field: str, text: str) -> None:
+    assert dict(build_spec_fields(build_new_spec({"name": "web", **flags}, ["true"])))[field] == text
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_what_a_flag_sets_is_shown(flags: dict[str, Any], field: str, text: str)
         (
             {"health_cmd": "test -e /ready", "health_interval": "2s", "health_retries": 3, "health_start_period": "1m"},
             "Health check",
-            "test -e /ready, every 2 s, 3 failures in a row, none of them counts in the first 60 s",
+            "test -e /ready, every 2 s, 3 failures in a row, failures ignored in the first 60 s",
         ),
         ({"health_timeout": "5s"}, "Health check", "the image's own, for at most 5 s"),
         ({"no_healthcheck": True}, "Health check", "none"),
@@ -68,6 +68,6 @@ def test_what_a_flag_sets_is_shown(flags: dict[str, Any], field: str, text: str)
         ({"init": True, "tty": True, "read_only": True}, "Container", "init process, terminal, read-only"),
     ],
 )
-def test_what_a_flag_sets_of_a_container_is_shown(flags: dict[str, Any], field: str, text: str) -> None:
-    spec = new_spec({"name": "web", "image": "app:1", **flags}, [])
-    assert dict(spec_fields(spec))[field] == text
+def test_inspect_shows_container_settings(flags: dict[str, Any], field: str, text: str) -> None:
+    spec = build_new_spec({"name": "web", "image": "app:1", **flags}, [])
+    assert dict(build_spec_fields(spec))[field] == text

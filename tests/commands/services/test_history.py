@@ -1,4 +1,4 @@
-"""The list of a service's revisions."""
+"""Tests for listing a service's revisions."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from swarm.commands.common.context import Context
-from swarm.commands.services.services import history
+from swarm.commands.services.services import show_history
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Node, Revision
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
@@ -21,7 +21,7 @@ CREATED = Revision(
 
 
 class Daemon(Context):
-    """Knows one node, and a service that three have changed."""
+    """A fake daemon with one node and a service whose revisions have three different authors."""
 
     def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
         if isinstance(request, ListNodes):
@@ -29,7 +29,7 @@ class Daemon(Context):
         return CREATED, evolve(CREATED, author=GONE), evolve(CREATED, author="replicated")
 
 
-def test_a_revision_is_by_a_node_or_by_the_managers_themselves(capsys: pytest.CaptureFixture[str]) -> None:
-    """The name of a planner says nothing to a user."""
-    history(Daemon("unused"), "web")
+def test_revision_author_is_a_node_or_the_managers(capsys: pytest.CaptureFixture[str]) -> None:
+    """A planner's name means nothing to a user."""
+    show_history(Daemon("unused"), "web")
     assert [line.split()[1] for line in capsys.readouterr().out.splitlines()[1:]] == ["m1", GONE, "managers"]

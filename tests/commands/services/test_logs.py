@@ -1,4 +1,4 @@
-"""What `svc logs` prints: every byte to a pipe, nothing that a terminal obeys to a terminal."""
+"""Tests for the output of `svc logs`: a pipe gets every byte, and a terminal gets control sequences escaped."""
 
 from __future__ import annotations
 
@@ -9,7 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.commands.services.logs import LogsQuery, Stamps, documents, harmless, text_of
+from swarm.commands.services.logs import (
+    LogsQuery,
+    TimestampFormatter,
+    escape_for_terminal,
+    format_json_lines,
+    format_log_item,
+)
 from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.wire.messages.control import LogItem
@@ -21,17 +27,17 @@ def item(data: bytes, ending: LineEnd = LineEnd.NEWLINE) -> LogItem:
     return LogItem(line, "web.1.t", "m")
 
 
-def test_each_line_has_its_task_and_its_time() -> None:
-    assert text_of(item(b"a\nb"), LogsQuery("web"), Stamps()) == b"web.1.t@m | a\nweb.1.t@m | b\n"
-    stamped = text_of(item(b"a"), LogsQuery("web", timestamps=True), Stamps())
+def test_each_line_is_prefixed_with_task_and_timestamp() -> None:
+    assert format_log_item(item(b"a\nb"), LogsQuery("web"), TimestampFormatter()) == b"web.1.t@m | a\nweb.1.t@m | b\n"
+    stamped = format_log_item(item(b"a"), LogsQuery("web", timestamps=True), TimestampFormatter())
     assert stamped == b"1970-01-01 00:00:01.250000 UTC web.1.t@m | a\n", "with a fraction, so that `sort` orders lines"
 
 
 @given(st.lists(st.binary(max_size=20), min_size=1), st.sampled_from(LineEnd))
-def test_raw_output_is_what_was_written(writes: list[bytes], ending: LineEnd) -> None:
+def test_raw_output_is_byte_identical(writes: list[bytes], ending: LineEnd) -> None:
     data = b"\n".join(writes)
     newline = b"\n" if ending is LineEnd.NEWLINE else b""
-    assert text_of(item(data, ending), LogsQuery("web", raw=True), Stamps()) == data + newline
+    assert format_log_item(item(data, ending), LogsQuery("web", raw=True), TimestampFormatter()) == data + newline
 
 
 @pytest.mark.parametrize(
@@ -45,15 +51,15 @@ def test_raw_output_is_what_was_written(writes: list[bytes], ending: LineEnd) ->
         (b"10%\r20%", "10%\\r20%"),
     ],
 )
-def test_a_terminal_obeys_no_output(data: bytes, shown: str) -> None:
-    """A task's bytes could clear the screen, set its title, or colour the prompt that followed."""
-    assert harmless(data).decode() == shown
+def test_control_sequences_are_escaped_for_terminals(data: bytes, shown: str) -> None:
+    """A task's output could otherwise clear the screen, set the window title, or color the next prompt."""
+    assert escape_for_terminal(data).decode() == shown
 
 
 @given(st.binary(max_size=40))
-def test_json_tells_text_from_bytes(data: bytes) -> None:
-    """Base64 looked like a line that a program had written so."""
-    found = [json.loads(text)["line"] for text in documents(item(data))]
+def test_json_output_distinguishes_text_from_base64(data: bytes) -> None:
+    """Regression test: base64-encoded data was indistinguishable from a line that the program itself wrote in base64."""
+    found = [json.loads(text)["line"] for text in format_json_lines(item(data))]
     decoded = [
         base64.b64decode(line["data"]) if line["encoding"] == "base64" else line["data"].encode() for line in found
     ]
@@ -61,8 +67,8 @@ def test_json_tells_text_from_bytes(data: bytes) -> None:
 
 
 def test_sorting_by_time_keeps_the_lines_of_a_task_in_order() -> None:
-    """A process's lines of one moment have one time: `sort` put them in the order of the alphabet."""
-    stamps, wanted = Stamps(), LogsQuery("web", timestamps=True)
-    text = b"".join(text_of(item(data), wanted, stamps) for data in (b"c\nb", b"a"))
+    """Lines that a process writes together share a timestamp, so `sort` used to order them alphabetically."""
+    stamps, wanted = TimestampFormatter(), LogsQuery("web", timestamps=True)
+    text = b"".join(format_log_item(item(data), wanted, stamps) for data in (b"c\nb", b"a"))
     lines = text.splitlines()
     assert [line[-1:] for line in sorted(lines)] == [b"c", b"b", b"a"]

@@ -1,4 +1,4 @@
-"""Whoever types a zero too many is asked; scripts are not."""
+"""Tests that an unusually large replica count prompts for confirmation, except in scripts."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 import typer
 
-from swarm.commands.services.services import PER_NODE, confirm_many
+from swarm.commands.services.services import UNCONFIRMED_TASKS_PER_NODE_MAX, confirm_large_scale_up
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus
 from swarm.model.specs import Replicated, ReplicatedJob
@@ -18,7 +18,7 @@ from tests.plan.world import spec
 
 
 class Nodes:
-    """A daemon that lists two nodes, of which one is down."""
+    """A fake daemon that lists two nodes, one of which is down."""
 
     def ask(self, request: object) -> list[NodeView]:
         return [
@@ -28,7 +28,7 @@ class Nodes:
 
 @pytest.fixture
 def questions(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """What a person at a terminal is asked, who always says no."""
+    """Simulate a user at a terminal who always declines. Return the list that collects the prompts."""
     asked: list[str] = []
     for stream in (sys.stdin, sys.stdout, sys.stderr):
         monkeypatch.setattr(stream, "isatty", lambda: True)
@@ -39,22 +39,22 @@ def questions(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 CONTEXT = cast("Any", Nodes())
 
 
-def test_so_many_tasks_are_asked_about(questions: list[str]) -> None:
+def test_very_large_task_count_prompts_for_confirmation(questions: list[str]) -> None:
     with pytest.raises(SystemExit):
-        confirm_many(CONTEXT, spec(), spec(replicas=1_000_000))
-    assert questions == ["This starts 999,999 tasks on 1 node. Is that meant?"]
+        confirm_large_scale_up(CONTEXT, spec(), spec(replicas=1_000_000))
+    assert questions == ["This starts 999,999 tasks on 1 node. Continue?"]
     with pytest.raises(SystemExit):
-        confirm_many(CONTEXT, None, spec(mode=ReplicatedJob(PER_NODE + 1, 10**6)))
+        confirm_large_scale_up(CONTEXT, None, spec(mode=ReplicatedJob(UNCONFIRMED_TASKS_PER_NODE_MAX + 1, 10**6)))
 
 
-def test_usual_numbers_and_small_steps_are_not(questions: list[str]) -> None:
-    confirm_many(CONTEXT, None, spec(replicas=PER_NODE))
-    confirm_many(CONTEXT, spec(replicas=10**5), spec(mode=Replicated(10**5 + 1)))
-    confirm_many(CONTEXT, None, spec(mode=ReplicatedJob(2, 10**6)))
+def test_ordinary_counts_and_small_increases_do_not_prompt(questions: list[str]) -> None:
+    confirm_large_scale_up(CONTEXT, None, spec(replicas=UNCONFIRMED_TASKS_PER_NODE_MAX))
+    confirm_large_scale_up(CONTEXT, spec(replicas=10**5), spec(mode=Replicated(10**5 + 1)))
+    confirm_large_scale_up(CONTEXT, None, spec(mode=ReplicatedJob(2, 10**6)))
     assert not questions
 
 
-def test_a_script_is_not_asked(questions: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_script_is_not_prompted(questions: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: False)
-    confirm_many(CONTEXT, None, spec(replicas=1_000_000))
+    confirm_large_scale_up(CONTEXT, None, spec(replicas=1_000_000))
     assert not questions

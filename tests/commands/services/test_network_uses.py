@@ -1,4 +1,4 @@
-"""What `--network` means for a service."""
+"""Tests for the `--network` flags of a service."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 
-from swarm.commands.services.network_uses import network_use, networks_text
-from swarm.commands.services.spec import changed_spec, new_spec
-from swarm.model.specs import ContainerSpec, NetworkUse, ServiceSpec
+from swarm.commands.services.network_uses import format_networks, parse_network_attachment
+from swarm.commands.services.spec import build_new_spec, build_updated_spec
+from swarm.model.specs import ContainerSpec, NetworkAttachment, ServiceSpec
 from swarm.model.states import NetworkMode
 
 
 def spec(*networks: str) -> ServiceSpec:
-    return new_spec({"name": "web", "image": "app", "network": list(networks)}, ())
+    return build_new_spec({"name": "web", "image": "app", "network": list(networks)}, ())
 
 
-def found(spec: ServiceSpec) -> tuple[NetworkMode, list[str]]:
+def get_mode_and_networks(spec: ServiceSpec) -> tuple[NetworkMode, list[str]]:
     assert isinstance(spec.task.runtime, ContainerSpec)
     return spec.task.runtime.network, [use.name for use in spec.task.networks]
 
@@ -24,13 +24,13 @@ def found(spec: ServiceSpec) -> tuple[NetworkMode, list[str]]:
 @pytest.mark.parametrize(
     ("text", "use"),
     [
-        ("backend", NetworkUse("backend")),
-        ("name=backend", NetworkUse("backend")),
-        ("alias=db,name=backend, alias=sql,alias=db", NetworkUse("backend", ("db", "sql"))),
+        ("backend", NetworkAttachment("backend")),
+        ("name=backend", NetworkAttachment("backend")),
+        ("alias=db,name=backend, alias=sql,alias=db", NetworkAttachment("backend", ("db", "sql"))),
     ],
 )
-def test_a_use_in_every_spelling(text: str, use: NetworkUse) -> None:
-    assert network_use(text) == use
+def test_every_network_flag_form_is_parsed(text: str, use: NetworkAttachment) -> None:
+    assert parse_network_attachment(text) == use
 
 
 @pytest.mark.parametrize(
@@ -39,38 +39,41 @@ def test_a_use_in_every_spelling(text: str, use: NetworkUse) -> None:
         ("", "write NAME"),
         ("alias=db", "write NAME"),
         ("name=backend,alias=", "write NAME"),
-        ("name=backend,driver-opt=x", "'driver-opt' is not known; the fields are alias, name"),
+        ("name=backend,driver-opt=x", "unknown field 'driver-opt'; the valid fields are alias, name"),
         ("name=a,name=b", "name is given twice"),
     ],
 )
-def test_what_is_no_use_is_refused_by_its_flag(text: str, words: str) -> None:
+def test_invalid_network_value_error_names_the_flag(text: str, words: str) -> None:
     with pytest.raises(ValueError, match="--network") as error:
-        network_use(text)
+        parse_network_attachment(text)
     assert words in str(error.value)
 
 
-def test_containers_are_on_networks_of_the_cluster_or_on_one_of_their_machine() -> None:
-    assert found(spec("front", "name=backend,alias=db")) == (NetworkMode.DEFAULT, ["front", "backend"])
-    assert found(spec("Host")) == (NetworkMode.HOST, [])
-    assert found(spec("default")) == (NetworkMode.DEFAULT, [])
-    assert found(spec()) == (NetworkMode.DEFAULT, [])
-    with pytest.raises(ValueError, match="--network host does not go with another network"):
+def test_container_uses_cluster_networks_or_one_host_local_network() -> None:
+    assert get_mode_and_networks(spec("front", "name=backend,alias=db")) == (NetworkMode.DEFAULT, ["front", "backend"])
+    assert get_mode_and_networks(spec("Host")) == (NetworkMode.HOST, [])
+    assert get_mode_and_networks(spec("default")) == (NetworkMode.DEFAULT, [])
+    assert get_mode_and_networks(spec()) == (NetworkMode.DEFAULT, [])
+    with pytest.raises(ValueError, match="--network host cannot be combined with another network"):
         spec("backend", "host")
 
 
-def test_an_update_changes_single_networks_or_names_them_all() -> None:
+def test_update_adds_removes_or_replaces_networks() -> None:
     before = spec("front", "backend")
-    assert changed_spec(before, {"replicas": 2}, ()).task == before.task
+    assert build_updated_spec(before, {"replicas": 2}, ()).task == before.task
 
     def changed(**flags: Any) -> tuple[NetworkMode, list[str]]:
-        return found(changed_spec(before, flags, ()))
+        return get_mode_and_networks(build_updated_spec(before, flags, ()))
 
     assert changed(network_add=["new"], network_rm=["Front"]) == (NetworkMode.DEFAULT, ["backend", "new"])
     assert changed(network=["new"]) == (NetworkMode.DEFAULT, ["new"])
     assert changed(network=["host"]) == (NetworkMode.HOST, [])
-    assert found(changed_spec(spec("host"), {"network": ["backend"]}, ())) == (NetworkMode.DEFAULT, ["backend"])
-    replaced = changed_spec(before, {"network_add": ["name=backend,alias=db"]}, ())
-    assert replaced.task.networks == (NetworkUse("front"), NetworkUse("backend", ("db",)))
+    assert get_mode_and_networks(build_updated_spec(spec("host"), {"network": ["backend"]}, ())) == (
+        NetworkMode.DEFAULT,
+        ["backend"],
+    )
+    replaced = build_updated_spec(before, {"network_add": ["name=backend,alias=db"]}, ())
+    assert replaced.task.networks == (NetworkAttachment("front"), NetworkAttachment("backend", ("db",)))
 
 
 @pytest.mark.parametrize(
@@ -78,24 +81,24 @@ def test_an_update_changes_single_networks_or_names_them_all() -> None:
     [
         ({"network_rm": ["no"]}, "--network-rm no: there is no such entry"),
         ({"network_add": ["a", "name=A,alias=b"]}, "a is given twice"),
-        ({"network_add": ["host"]}, "it cannot be combined with others; write --network host"),
+        ({"network_add": ["host"]}, "cannot be combined with other networks; write --network host"),
         ({"network_rm": ["default"]}, "--network-rm default: write --network with"),
     ],
 )
-def test_what_cannot_be_changed_is_refused_by_its_flag(flags: dict[str, Any], words: str) -> None:
+def test_invalid_network_update_error_names_the_flag(flags: dict[str, Any], words: str) -> None:
     with pytest.raises(ValueError, match="--network") as error:
-        changed_spec(spec("backend"), flags, ())
+        build_updated_spec(spec("backend"), flags, ())
     assert words in str(error.value)
 
 
 @pytest.mark.parametrize("flag", ["network", "network_add"])
-def test_plain_processes_are_on_no_network(flag: str) -> None:
+def test_network_flags_are_rejected_for_process_services(flag: str) -> None:
     with pytest.raises(ValueError, match="--network is for containers"):
-        new_spec({"name": "web", flag: ["backend"]}, ["true"])
+        build_new_spec({"name": "web", flag: ["backend"]}, ["true"])
 
 
-def test_networks_are_shown_with_the_names_there() -> None:
-    assert networks_text(spec("front", "name=backend,alias=db,alias=sql").task) == "front, backend (alias db, sql)"
-    assert networks_text(spec("host").task) == "host"
-    assert networks_text(spec().task) == "default"
-    assert networks_text(new_spec({"name": "web"}, ["true"]).task) == ""
+def test_networks_are_shown_with_their_aliases() -> None:
+    assert format_networks(spec("front", "name=backend,alias=db,alias=sql").task) == "front, backend (alias db, sql)"
+    assert format_networks(spec("host").task) == "host"
+    assert format_networks(spec().task) == "default"
+    assert format_networks(build_new_spec({"name": "web"}, ["true"]).task) == ""

@@ -1,4 +1,4 @@
-"""What commands say where there are no runs or no tasks to show."""
+"""Tests for command output when there are no job runs or tasks to show."""
 
 from __future__ import annotations
 
@@ -7,31 +7,31 @@ from typing import Any
 import pytest
 
 from swarm.commands.common.context import Context, ExitCode
-from swarm.commands.common.progress import Wait
+from swarm.commands.common.progress import WaitOptions
 from swarm.commands.services import cron_runs, services
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
-from swarm.wire.messages.control import CreateService, GetService, ServiceView, ServiceWritten
+from swarm.wire.messages.control import CreateService, GetService, ServiceView, ServiceWriteResult
 
 WEB = Service(ServiceId("s"), spec=ServiceSpec("web", TaskSpec(ProcessSpec(("sleep",)))))
 
 
 class Daemon(Context):
-    """Knows a service that is no job, and plans no task for a new one."""
+    """A fake daemon that has one service, which is not a job, and plans no tasks for a new service."""
 
     def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
         if isinstance(request, CreateService):
-            return ServiceWritten(Service(ServiceId("new"), spec=request.spec))
+            return ServiceWriteResult(Service(ServiceId("new"), spec=request.spec))
         return ServiceView(WEB, 1, 1) if isinstance(request, GetService) else ()
 
 
-def test_a_service_that_is_no_job_has_no_runs(capsys: pytest.CaptureFixture[str]) -> None:
+def test_listing_runs_of_a_non_job_service_fails(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
-        cron_runs.runs(Daemon("unused"), "web")
+        cron_runs.list_runs(Daemon("unused"), "web")
     said = capsys.readouterr()
     assert (end.value.code, said.out) == (ExitCode.FAILED, "")
-    assert "web is no job" in said.err and "swarm svc ps web" in said.err
+    assert "web is not a job" in said.err and "swarm svc ps web" in said.err
 
 
 @pytest.mark.parametrize(
@@ -41,8 +41,8 @@ def test_a_service_that_is_no_job_has_no_runs(capsys: pytest.CaptureFixture[str]
         ({"replicas": 0}, "no task would start"),
     ],
 )
-def test_the_plan_of_a_new_service_without_tasks_says_that_it_is_created(
+def test_dry_run_of_service_without_tasks_says_it_would_be_created(
     flags: dict[str, Any], when: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    services.create(Daemon("unused"), {"name": "backup", **flags}, ["true"], True, Wait())
+    services.create(Daemon("unused"), {"name": "backup", **flags}, ["true"], True, WaitOptions())
     assert capsys.readouterr().out == f"backup would be created; {when}\n"

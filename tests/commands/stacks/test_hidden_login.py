@@ -1,4 +1,4 @@
-"""`swarm stack deploy` by a deployer, from whom the managers hide registry logins."""
+"""Tests for `swarm stack deploy` run by a deployer, from whom the managers hide registry credentials."""
 
 from __future__ import annotations
 
@@ -8,35 +8,35 @@ from typing import Any
 import pytest
 from attrs import evolve, frozen
 
-from swarm.actors.control.user_replies import restore_hidden, veil
-from swarm.commands.common.progress import Wait
+from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
+from swarm.commands.common.progress import WaitOptions
 from swarm.commands.stacks import stack
-from swarm.commands.stacks.stack import DeployOptions, Resolve
-from swarm.model.hidden import get_login, replace_login
-from swarm.model.users import Access, Person
-from swarm.wire.messages.control import GetService, ListServices, ServiceView, ServiceWritten, UpdateService
+from swarm.commands.stacks.stack import DeployOptions, ResolveImagePolicy
+from swarm.model.hidden import get_registry_auth, replace_registry_auth
+from swarm.model.users import User, UserRole
+from swarm.wire.messages.control import GetService, ListServices, ServiceView, ServiceWriteResult, UpdateService
 from tests.commands.stacks.test_stack import WEB, Cluster
 
-ANNA = Person("anna", Access.DEPLOYER, ("shop",))
+ANNA = User("anna", UserRole.DEPLOYER, ("shop",))
 
 
 @frozen
 class DeployersCluster(Cluster):
-    """Filters services and restores updates as the leader does."""
+    """A fake cluster that, like the leader, redacts services in replies and restores the hidden fields in updates."""
 
     def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
         match request:
             case ListServices():
-                return veil(ANNA, request, super().ask(request))
+                return filter_reply(ANNA, request, super().ask(request))
             case GetService(id):
-                return veil(ANNA, request, ServiceView(self.services[id], 1, 1))
+                return filter_reply(ANNA, request, ServiceView(self.services[id], 1, 1))
             case UpdateService(id, plan_only=True):
-                return veil(ANNA, request, ServiceWritten(self.services[id]))
+                return filter_reply(ANNA, request, ServiceWriteResult(self.services[id]))
             case UpdateService(id):
-                request = evolve(request, spec=restore_hidden(ANNA, request.spec, self.services[id].spec))
+                request = evolve(request, spec=restore_hidden_fields(ANNA, request.spec, self.services[id].spec))
         return super().ask(request)
 
-    ask_quietly = ask
+    ask_or_raise = ask
 
 
 @pytest.mark.parametrize(("login", "updates", "stored"), [("", 0, "first"), ("first", 0, "first"), ("new", 1, "new")])
@@ -47,12 +47,12 @@ def test_deploy_updates_only_for_a_different_login(
     file.write_text(WEB)
 
     def deploy(login: str) -> None:
-        monkeypatch.setattr(stack, "with_credentials", lambda spec: replace_login(spec, login))
-        options = DeployOptions(resolve=Resolve.NEVER, with_auth=bool(login))
-        stack.deploy(cluster, "shop", [str(file)], options, Wait(detach=True))
+        monkeypatch.setattr(stack, "add_registry_credentials", lambda spec: replace_registry_auth(spec, login))
+        options = DeployOptions(resolve=ResolveImagePolicy.NEVER, with_auth=bool(login))
+        stack.deploy(cluster, "shop", [str(file)], options, WaitOptions(detach=True))
 
     deploy("first")
     cluster.changes.clear()
     deploy(login)
     assert len(cluster.changes) == updates
-    assert get_login(cluster.services["id-shop_web"].spec) == stored
+    assert get_registry_auth(cluster.services["id-shop_web"].spec) == stored

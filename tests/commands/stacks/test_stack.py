@@ -1,4 +1,4 @@
-"""`swarm stack`: what a deploy changes, in which order, what it leaves, and what it says when it cannot be."""
+"""Tests for `swarm stack`: what a deploy changes and in which order, what it leaves alone, and how it reports errors."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ import pytest
 from attrs import evolve, field, frozen
 
 from swarm.commands.common.context import Context
-from swarm.commands.common.progress import Wait
-from swarm.commands.compose.export import STACK_IMAGE
+from swarm.commands.common.progress import WaitOptions
+from swarm.commands.compose.export import STACK_IMAGE_LABEL
 from swarm.commands.stacks import stack
-from swarm.commands.stacks.stack import DeployOptions, Resolve
+from swarm.commands.stacks.stack import DeployOptions, ResolveImagePolicy
 from swarm.model.ids import FileNumber, NodeId, ServiceId
-from swarm.model.objects import Home, Network, Service, UpdateStatus, Volume
-from swarm.model.specs import NEWEST, ContainerSpec, ServiceSpec
+from swarm.model.objects import Network, Service, UpdateStatus, Volume, VolumePrimary
+from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind, UpdateState
-from swarm.model.volumes.replicas import Copies, CopyRule, OnLoss
+from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy, ReplicationState
 from swarm.wire.messages.control import (
     CreateService,
     GetService,
@@ -28,11 +28,19 @@ from swarm.wire.messages.control import (
     RemoveService,
     ServiceProgress,
     ServiceView,
-    ServiceWritten,
+    ServiceWriteResult,
     UpdateService,
 )
-from swarm.wire.messages.networks import CreateNetwork, ListNetworks, NetworkCreated, NetworkView, RemoveNetworks
-from swarm.wire.messages.secrets import CreateFile, FileUser, FileView, FileWritten, ListFiles, RemoveFiles, UpdateFile
+from swarm.wire.messages.networks import CreateNetwork, CreateNetworkResult, ListNetworks, NetworkView, RemoveNetworks
+from swarm.wire.messages.secrets import (
+    CreateFile,
+    FileConsumer,
+    FileView,
+    ListFiles,
+    RemoveFiles,
+    UpdateFile,
+    UpdateFileResult,
+)
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
 
 FILE = """
@@ -48,7 +56,7 @@ WEB = "services: {web: {image: nginx}}\n"
 
 @frozen
 class Cluster(Context):
-    """Keeps what it is told to, as a leader does; everything converges at once."""
+    """A fake leader that stores the objects it is sent. Every service converges immediately."""
 
     services: dict[str, Service] = field(factory=dict)
     networks: dict[str, Network] = field(factory=dict)
@@ -73,14 +81,14 @@ class Cluster(Context):
             self.changes.append(request)
         return self._change(request)
 
-    ask_quietly = ask
+    ask_or_raise = ask
 
     def _change(self, request: Any) -> Any:
         match request:
             case CreateNetwork(name):
                 made = Network(name, 1, "10.64.0.0/16", request.labels, subnet_ipv6=request.subnet_ipv6)
                 self.networks[name] = made
-                return NetworkCreated(made)
+                return CreateNetworkResult(made)
             case CreateFile(kind, name):
                 self.contents[kind, name] = request.data
                 return self.files.setdefault((kind, name), FileView(kind, name, FileNumber(1), 1, request.labels))
@@ -100,7 +108,7 @@ class Cluster(Context):
                 return [self.networks.pop(name) for name in names]
         raise AssertionError(request)
 
-    def _update(self, request: UpdateFile, old: FileView) -> FileWritten:
+    def _update(self, request: UpdateFile, old: FileView) -> UpdateFileResult:
         key = (old.kind, old.name)
         is_new = request.data != self.contents[key]
         new = evolve(old, number=FileNumber(old.number + is_new))
@@ -110,18 +118,18 @@ class Cluster(Context):
             assert request.data is not None
             self.files[key], self.contents[key] = new, request.data
             for service in users:
-                uses = [evolve(use, number=NEWEST) for use in service.spec.task.files]
+                uses = [evolve(use, number=LATEST_FILE_NUMBER) for use in service.spec.task.files]
                 self._write(service, evolve(service.spec, task=evolve(service.spec.task, files=tuple(uses))))
-        return FileWritten(new, is_new, tuple(users))
+        return UpdateFileResult(new, is_new, tuple(users))
 
-    def _write(self, service: Service, spec: ServiceSpec) -> ServiceWritten:
+    def _write(self, service: Service, spec: ServiceSpec) -> ServiceWriteResult:
         uses = [
-            evolve(use, number=self.files[use.kind, use.name].number) if use.number == NEWEST else use
+            evolve(use, number=self.files[use.kind, use.name].number) if use.number == LATEST_FILE_NUMBER else use
             for use in spec.task.files
         ]
         written = evolve(service, spec=evolve(spec, task=evolve(spec.task, files=tuple(uses))))
         self.services[service.id] = written
-        return ServiceWritten(written)
+        return ServiceWriteResult(written)
 
     def _users(self, network: str) -> tuple[str, ...]:
         specs = [it.spec for it in self.services.values()]
@@ -129,7 +137,7 @@ class Cluster(Context):
 
     def _seen(self, file: FileView) -> FileView:
         specs = [it.spec for it in self.services.values()]
-        users = [FileUser(it.name, use.number) for it in specs for use in it.task.files if use.name == file.name]
+        users = [FileConsumer(it.name, use.number) for it in specs for use in it.task.files if use.name == file.name]
         return evolve(file, users=tuple(users))
 
     def stream(self, request: Any, timeout_s: float | None = None, idle: Any = None) -> Iterator[Any]:
@@ -138,22 +146,22 @@ class Cluster(Context):
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cluster:
-    """An empty one, asked from a directory with a password."""
+    """Return an empty cluster, and change to a directory that contains a password file."""
     monkeypatch.chdir(tmp_path)
     Path("pw").write_text("one")
     return Cluster("", "json")
 
 
 def deploy(cluster: Cluster, text: str, capsys: pytest.CaptureFixture[str], **options: bool) -> list[str]:
-    """What it says that it does."""
+    """Deploy `text` and return the steps that the command reports."""
     Path("compose.yaml").write_text(text)
     capsys.readouterr()
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=Resolve.NEVER, **options), Wait(quiet=True))
+    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER, **options), WaitOptions(quiet=True))
     return [" ".join(step.values()).strip() for step in json.loads(capsys.readouterr().out)]
 
 
-def refused(cluster: Cluster, text: str, capsys: pytest.CaptureFixture[str]) -> str:
-    """Why nothing was changed."""
+def deploy_expecting_rejection(cluster: Cluster, text: str, capsys: pytest.CaptureFixture[str]) -> str:
+    """Assert that deploying `text` fails without changing anything, and return the error output."""
     before = list(cluster.changes)
     with pytest.raises(SystemExit) as end:
         deploy(cluster, text, capsys)
@@ -161,7 +169,9 @@ def refused(cluster: Cluster, text: str, capsys: pytest.CaptureFixture[str]) -> 
     return capsys.readouterr().err
 
 
-def test_what_services_need_is_made_before_them_and_once(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_networks_secrets_and_configs_are_created_once_before_services(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     made = [
         "create network s_default", "create network s_back", "create secret s_pw", "create config s_motd",
         "create service s_web", "create service s_db",
@@ -174,14 +184,14 @@ def test_what_services_need_is_made_before_them_and_once(cluster: Cluster, capsy
     assert len(cluster.changes) == len(made)
 
 
-def test_a_file_without_end_is_not_read_to_it(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_endless_env_file_and_secret_file_are_rejected(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     text = WEB.replace("nginx", "nginx, env_file: /dev/zero") + "secrets: {pw: {file: /dev/zero}}"
     with pytest.raises(SystemExit):
         deploy(cluster, text, capsys)
-    assert capsys.readouterr().err.count("/dev/zero cannot be read: it has more than") == 2
+    assert capsys.readouterr().err.count("/dev/zero cannot be read: the input has more than") == 2
 
 
-def test_only_what_is_new_is_changed(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_redeploy_updates_only_changed_services(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     deploy(cluster, FILE, capsys)
     assert deploy(cluster, FILE.replace("postgres", "postgres:17"), capsys) == [
         "update service s_db image postgres to postgres:17"
@@ -189,7 +199,7 @@ def test_only_what_is_new_is_changed(cluster: Cluster, capsys: pytest.CaptureFix
     assert isinstance(cluster.changes[-1], UpdateService)
 
 
-def test_new_content_of_a_secret_rolls_each_service_once_with_its_other_changes(
+def test_changed_secret_and_spec_roll_each_service_only_once(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     deploy(cluster, FILE, capsys)
@@ -207,7 +217,9 @@ def test_new_content_of_a_secret_rolls_each_service_once_with_its_other_changes(
     assert deploy(cluster, FILE.replace("postgres", "postgres:17"), capsys) == []
 
 
-def test_what_was_set_by_hand_and_has_no_key_stays(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_redeploy_keeps_manual_settings_that_have_no_compose_key(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     deploy(cluster, WEB, capsys)
     spec = cluster.services["id-s_web"].spec
     by_hand = evolve(spec, replace_after_s=5.0, task=evolve(spec.task, force_update=3))
@@ -218,10 +230,10 @@ def test_what_was_set_by_hand_and_has_no_key_stays(cluster: Cluster, capsys: pyt
     assert (now.replace_after_s, now.task.force_update) == (5.0, 3)
 
 
-def test_a_stack_that_dockers_client_has_deployed_is_unchanged(
+def test_stack_deployed_by_docker_cli_is_unchanged_on_redeploy(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It writes the tag that a reference without one means, the aliases in another order, and a label of its own."""
+    """The Docker CLI adds the implicit `latest` tag, orders the aliases differently, and sets a label of its own."""
     file = "services: {web: {image: nginx, networks: {back: {aliases: [www]}}}}\nnetworks: {back: }"
     deploy(cluster, file, capsys)
     spec = cluster.services["id-s_web"].spec
@@ -229,22 +241,22 @@ def test_a_stack_that_dockers_client_has_deployed_is_unchanged(
     assert use.aliases == ("web", "www") and isinstance(spec.task.runtime, ContainerSpec)
     runtime = evolve(spec.task.runtime, image="nginx:latest")
     other = evolve(spec, task=evolve(spec.task, runtime=runtime, networks=(evolve(use, aliases=("www", "web")),)))
-    other = evolve(other, labels={**spec.labels, STACK_IMAGE: "nginx"})
+    other = evolve(other, labels={**spec.labels, STACK_IMAGE_LABEL: "nginx"})
     cluster.services["id-s_web"] = evolve(cluster.services["id-s_web"], spec=other)
     assert deploy(cluster, file, capsys) == []
     assert deploy(cluster, file.replace("www", "w3"), capsys) == ["update service s_web network s_back"]
     deploy(cluster, file.replace("nginx", "httpd"), capsys)
-    assert STACK_IMAGE not in cluster.services["id-s_web"].spec.labels
+    assert STACK_IMAGE_LABEL not in cluster.services["id-s_web"].spec.labels
 
 
-def test_an_update_that_was_halted_goes_on(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_redeploy_resumes_a_paused_update(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     deploy(cluster, WEB, capsys)
     halted = evolve(cluster.services["id-s_web"], update_status=UpdateStatus(UpdateState.PAUSED))
     cluster.services["id-s_web"] = halted
     assert deploy(cluster, WEB, capsys) == ["update service s_web continue its update"]
 
 
-def test_a_tag_is_looked_up_once_and_only_when_it_is_to_be(
+def test_image_tag_is_resolved_once_and_only_as_the_resolve_mode_requires(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     asked: list[str] = []
@@ -257,54 +269,56 @@ def test_a_tag_is_looked_up_once_and_only_when_it_is_to_be(
         image = f"{runtime.image}:latest@{digest}"
         return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, image=image)))
 
-    monkeypatch.setattr(stack, "resolved", resolved)
+    monkeypatch.setattr(stack, "resolve_image", resolved)
     Path("compose.yaml").write_text("services: {a: {image: app}, b: {image: app}}")
-    expected = {Resolve.ALWAYS: 1, Resolve.CHANGED: 0, Resolve.NEVER: 0}
+    expected = {ResolveImagePolicy.ALWAYS: 1, ResolveImagePolicy.CHANGED: 0, ResolveImagePolicy.NEVER: 0}
     for resolve, count in expected.items():
         asked.clear()
-        stack.deploy(cluster, "s", (), DeployOptions(resolve=resolve), Wait(quiet=True))
+        stack.deploy(cluster, "s", (), DeployOptions(resolve=resolve), WaitOptions(quiet=True))
         assert asked == ["app"] * count
     images = [it.spec.task.runtime.image for it in cluster.services.values()]  # type: ignore[union-attr]  # containers
     assert images == [f"app:latest@{digest}"] * 2
     assert [type(change) for change in cluster.changes].count(UpdateService) == 0
     digest = "sha256:" + "2" * 64
     capsys.readouterr()
-    stack.deploy(cluster, "s", (), DeployOptions(), Wait(quiet=True))
+    stack.deploy(cluster, "s", (), DeployOptions(), WaitOptions(quiet=True))
     assert [step["verb"] for step in json.loads(capsys.readouterr().out)] == ["update", "update"]
 
 
-def test_an_image_that_nobody_has_built_is_told_with_the_command_that_builds_it(
+def test_unbuilt_image_error_suggests_the_build_command(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(stack, "resolved", lambda _, spec, *__, plan: spec)
+    monkeypatch.setattr(stack, "resolve_image", lambda _, spec, *__, plan: spec)
     Path("compose.yaml").write_text("services: {web: {build: .}}")
     with pytest.raises(SystemExit):
-        stack.deploy(cluster, "shop", (), DeployOptions(), Wait(quiet=True))
+        stack.deploy(cluster, "shop", (), DeployOptions(), WaitOptions(quiet=True))
     said = capsys.readouterr().err
     assert "image shop-web is not on this machine, and no registry has it" in said
     assert "`docker compose -p shop build`, or add --build" in said
     assert cluster.changes == []
 
 
-def test_other_rules_for_updates_are_told_as_rules(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_changed_update_and_rollback_config_are_reported_as_rules(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     deploy(cluster, WEB, capsys)
     text = WEB.replace("nginx", "nginx, deploy: {update_config: {delay: 1s}, rollback_config: {delay: 1s}}")
     assert deploy(cluster, text, capsys) == ["update service s_web update rules, rollback rules"]
 
 
-def test_services_that_left_the_file_are_removed_only_when_asked(
+def test_services_missing_from_the_file_are_removed_only_with_prune(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     deploy(cluster, FILE, capsys)
     Path("compose.yaml").write_text(WEB)
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=Resolve.NEVER), Wait(quiet=True))
+    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
     assert "s_db is no longer in the file; --prune removes it" in capsys.readouterr().err
     assert "id-s_db" in cluster.services
     assert deploy(cluster, WEB, capsys, prune=True) == ["remove service s_db no longer in the file"]
     assert list(cluster.services) == ["id-s_web"]
 
 
-def test_a_service_whose_profile_is_not_asked_for_is_in_the_file_all_the_same(
+def test_service_in_inactive_profile_is_not_pruned(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = "services: {web: {image: nginx}, admin: {image: adminer, profiles: [debug]}}\n"
@@ -312,12 +326,12 @@ def test_a_service_whose_profile_is_not_asked_for_is_in_the_file_all_the_same(
     assert "create service s_admin" in deploy(cluster, text, capsys)
     monkeypatch.delenv("COMPOSE_PROFILES")
     assert deploy(cluster, text, capsys, prune=True) == []
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=Resolve.NEVER), Wait(quiet=True))
+    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
     assert "no longer in the file" not in capsys.readouterr().err
     assert "id-s_admin" in cluster.services
 
 
-def test_what_others_have_to_make_is_named_with_its_command(
+def test_missing_external_object_error_suggests_the_create_command(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = """
@@ -325,7 +339,7 @@ services: {web: {image: nginx, networks: [front], secrets: [key]}}
 networks: {front: {external: true}}
 secrets: {key: {external: true, name: tls}}
 """
-    said = refused(cluster, text, capsys)
+    said = deploy_expecting_rejection(cluster, text, capsys)
     assert "compose.yaml:3: networks.front: network front does not exist: swarm network create front\n" in said
     assert "compose.yaml:4: secrets.key: secret tls does not exist: swarm secret create tls FILE\n" in said
     cluster.ask(CreateNetwork("front"))
@@ -333,59 +347,72 @@ secrets: {key: {external: true, name: tls}}
     assert deploy(cluster, text, capsys) == ["create service s_web"]
 
 
-def test_what_is_of_others_is_not_taken(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_objects_owned_by_others_are_not_adopted(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     cluster.ask(CreateNetwork("s_default"))
     cluster.ask(CreateFile(FileKind.SECRET, "s_pw", b"theirs"))
-    said = refused(cluster, FILE, capsys)
-    assert "there is a network s_default that does not belong to this stack: external: true uses it" in said
+    said = deploy_expecting_rejection(cluster, FILE, capsys)
+    assert "there is a network s_default that does not belong to this stack: set external: true" in said
     assert "there is a secret s_pw that does not belong to this stack" in said
 
 
-def test_what_can_be_chosen_only_once(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_changes_to_immutable_settings_are_rejected(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     deploy(cluster, WEB, capsys)
     networks = "networks: {default: {ipam: {config: [{subnet: 10.9.0.0/16}]}}}"
-    said = refused(cluster, f"services: {{web: {{image: nginx, deploy: {{mode: global}}}}}}\n{networks}", capsys)
-    assert "network s_default has subnet 10.64.0.0/16 and cannot get 10.9.0.0/16: give it another name" in said
+    said = deploy_expecting_rejection(
+        cluster, f"services: {{web: {{image: nginx, deploy: {{mode: global}}}}}}\n{networks}", capsys
+    )
+    assert "network s_default has subnet 10.64.0.0/16 and cannot change to 10.9.0.0/16: give it another name" in said
     assert "the mode of service s_web cannot change: swarm svc rm s_web, then deploy again" in said
-    said = refused(cluster, "services: {web: {image: nginx}}\nnetworks: {default: {internal: true}}", capsys)
-    assert "network s_default exists with another MTU, internal or encrypted" in said
-    said = refused(cluster, "services: {web: {image: nginx}}\nnetworks: {default: {enable_ipv6: true}}", capsys)
+    said = deploy_expecting_rejection(
+        cluster, "services: {web: {image: nginx}}\nnetworks: {default: {internal: true}}", capsys
+    )
+    assert "network s_default exists with a different MTU, internal or encrypted" in said
+    said = deploy_expecting_rejection(
+        cluster, "services: {web: {image: nginx}}\nnetworks: {default: {enable_ipv6: true}}", capsys
+    )
     assert "network s_default exists and has no IPv6 addresses, which cannot change: use another name" in said
 
 
-def test_a_network_with_ipv6_is_made_once(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ipv6_network_is_created_once_and_its_subnet_is_immutable(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     subnets = "ipam: {config: [{subnet: 'fd00:1::/64'}]}"
     file = f"services: {{web: {{image: nginx}}}}\nnetworks: {{default: {{enable_ipv6: true, {subnets}}}}}"
     deploy(cluster, file, capsys)
     deploy(cluster, file, capsys)
     (view,) = cluster.ask(ListNetworks())
     assert view.network.subnet_ipv6 == "fd00:1::/64"
-    said = refused(cluster, file.replace("fd00:1", "fd00:2"), capsys)
-    assert "network s_default has subnet fd00:1::/64 and cannot get fd00:2::/64: give it another name" in said
+    said = deploy_expecting_rejection(cluster, file.replace("fd00:1", "fd00:2"), capsys)
+    assert "network s_default has subnet fd00:1::/64 and cannot change to fd00:2::/64: give it another name" in said
 
 
-def test_a_service_whose_name_changes_only_in_case_is_told_of_before_anything_is_written(
+def test_case_only_service_rename_is_rejected_before_any_write(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     deploy(cluster, WEB, capsys)
-    said = refused(cluster, WEB.replace("web", "Web") + "configs: {motd: {content: hello}}", capsys)
-    assert "service s_web cannot become s_Web: write it as before, or swarm svc rm s_web, then deploy again" in said
+    said = deploy_expecting_rejection(cluster, WEB.replace("web", "Web") + "configs: {motd: {content: hello}}", capsys)
+    assert (
+        "service s_web cannot be renamed to s_Web: keep its old spelling, or run swarm svc rm s_web, then deploy again"
+        in said
+    )
     cluster.ask(CreateService(ServiceSpec("S_db", cluster.services["id-s_web"].spec.task)))
     cluster.services["id-S_db"] = evolve(
         cluster.services["id-S_db"], spec=evolve(cluster.services["id-S_db"].spec, labels={})
     )
-    assert "there is a service s_db that does not belong to this stack" in refused(cluster, FILE, capsys)
+    assert "there is a service s_db that does not belong to this stack" in deploy_expecting_rejection(
+        cluster, FILE, capsys
+    )
 
 
-def test_a_network_keeps_its_labels_and_says_so(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_network_label_change_is_ignored_with_a_warning(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     deploy(cluster, WEB, capsys)
     Path("compose.yaml").write_text(f"{WEB}\nnetworks: {{default: {{labels: {{a: b}}}}}}")
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=Resolve.NEVER), Wait(quiet=True))
+    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
     captured = capsys.readouterr()
     assert json.loads(captured.out) == [] and "network s_default keeps the labels" in captured.err
 
 
-def test_a_stack_is_removed_with_all_that_it_has_services_first(
+def test_stack_rm_removes_services_first_and_then_all_other_objects(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     deploy(cluster, FILE, capsys)
@@ -394,9 +421,9 @@ def test_a_stack_is_removed_with_all_that_it_has_services_first(
         {"name": "s", "services": 2, "networks": 2, "secrets": 1, "configs": 1}
     ]
     with pytest.raises(SystemExit):
-        stack.remove(cluster, ["s", "none"], Wait(quiet=True))
+        stack.remove(cluster, ["s", "none"], WaitOptions(quiet=True))
     assert "there is no stack 'none'" in capsys.readouterr().err and len(cluster.services) == 2
-    stack.remove(cluster, ["s"], Wait(quiet=True))
+    stack.remove(cluster, ["s"], WaitOptions(quiet=True))
     assert json.loads(capsys.readouterr().out) == ["s"]
     assert not (cluster.services or cluster.networks or cluster.files)
 
@@ -409,16 +436,16 @@ services:
 """
 
 
-def test_services_stop_in_the_opposite_order(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_services_are_removed_in_reverse_start_order(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     services = [step for step in deploy(cluster, ORDERED, capsys) if " service " in step]
     assert services == ["create service s_db", "create service s_migrate", "create service s_web"]
     cluster.changes.clear()
-    stack.remove(cluster, ["s"], Wait(quiet=True))
+    stack.remove(cluster, ["s"], WaitOptions(quiet=True))
     removed = [change.who for change in cluster.changes if isinstance(change, RemoveService)]
     assert removed == ["id-s_web", "id-s_migrate", "id-s_db"]
 
 
-def test_after_an_interruption_the_others_stop_all_the_same(
+def test_interrupted_stack_rm_still_removes_the_remaining_services(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     deploy(cluster, ORDERED, capsys)
@@ -429,14 +456,14 @@ def test_after_an_interruption_the_others_stop_all_the_same(
 
     monkeypatch.setattr(stack, "wait_for_service", interrupted)
     with pytest.raises(SystemExit):
-        stack.remove(cluster, ["s"], Wait(quiet=True))
+        stack.remove(cluster, ["s"], WaitOptions(quiet=True))
     assert not cluster.services
 
 
-def test_a_service_that_was_no_job_becomes_one_when_others_wait_for_its_end(
+def test_existing_service_is_recreated_as_job_when_awaited_for_completion(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Earlier versions ignored the condition, and ran it again and again."""
+    """Earlier versions ignored the condition and kept restarting the service."""
     before = ORDERED.replace(
         "migrate: {condition: service_completed_successfully}", "migrate: {condition: service_started}"
     )
@@ -449,7 +476,7 @@ def test_a_service_that_was_no_job_becomes_one_when_others_wait_for_its_end(
     assert deploy(cluster, ORDERED, capsys) == []
 
 
-def test_a_removal_that_is_not_waited_for_says_what_is_left(
+def test_interrupted_stack_rm_reports_what_is_left(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     deploy(cluster, FILE, capsys)
@@ -459,63 +486,63 @@ def test_a_removal_that_is_not_waited_for_says_what_is_left(
 
     with monkeypatch.context() as patch, pytest.raises(SystemExit):
         patch.setattr(stack, "wait_for_service", interrupted)
-        stack.remove(cluster, ["s"], Wait(quiet=True))
-    assert "swarm stack rm s then removes the networks, secrets and configs" in capsys.readouterr().err
+        stack.remove(cluster, ["s"], WaitOptions(quiet=True))
+    assert "swarm stack rm s then removes the remaining networks, secrets and configs" in capsys.readouterr().err
     assert cluster.networks and cluster.files
-    stack.remove(cluster, ["s"], Wait(quiet=True))
+    stack.remove(cluster, ["s"], WaitOptions(quiet=True))
     assert not (cluster.networks or cluster.files)
 
 
-def test_a_stack_that_others_use_stays_whole(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_stack_used_by_outside_services_is_not_removed(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     deploy(cluster, FILE, capsys)
     cluster.ask(CreateService(ServiceSpec("outside", cluster.services["id-s_web"].spec.task)))
     with pytest.raises(SystemExit):
-        stack.remove(cluster, ["s"], Wait(quiet=True))
+        stack.remove(cluster, ["s"], WaitOptions(quiet=True))
     assert "services outside of it use: outside" in capsys.readouterr().err and len(cluster.services) == 3
 
 
-def test_a_mistake_comes_with_the_variable_that_may_have_made_it(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_error_is_preceded_by_the_unset_variable_warning(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     Path("compose.yaml").write_text("services: {web: {image: 'app:${SHOP_TAG}'}}")
     with pytest.raises(SystemExit) as end:
-        stack.deploy(cluster, "s", (), DeployOptions(), Wait(quiet=True))
+        stack.deploy(cluster, "s", (), DeployOptions(), WaitOptions(quiet=True))
     said = capsys.readouterr().err
     assert end.value.code == 2 and "no tag follows the colon" in said
-    assert said.startswith("warning: variable SHOP_TAG is not set; it counts as empty (for a dollar sign, write $$)\n")
+    assert said.startswith(
+        "warning: variable SHOP_TAG is not set; defaulting to an empty string (for a literal dollar sign, write $$)\n"
+    )
 
 
-def test_a_file_is_printed_as_it_is_understood(
+def test_stack_config_prints_the_resolved_file(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("TAG", "1.10")
     Path("compose.yaml").write_text("services: {web: {image: nginx:$TAG, command: echo $$TAG}}")
-    stack.config(Context(""), ())
+    stack.print_config(Context(""), ())
     assert capsys.readouterr().out == "services:\n  web:\n    image: nginx:1.10\n    command: echo $$TAG\n"
     web = "services: {web: {image: nginx, volumes: [./data:/data, cache:/c]}}"
     file = f"{web}\nvolumes: {{cache: {{}}}}\nsecrets: {{pw: {{file: pw.txt}}}}"
     Path("app").mkdir()
     Path("app/compose.yaml").write_text(file)
     Path("app/pw.txt").write_text("x")
-    stack.config(Context(""), ("app/compose.yaml",))
+    stack.print_config(Context(""), ("app/compose.yaml",))
     printed, here = capsys.readouterr().out, Path.cwd() / "app"
     assert f"- {here}/data:/data\n    - cache:/c\n" in printed
     assert f"file: {here}/pw.txt\n" in printed, "it may be read from elsewhere"
     Path("compose.yaml").write_text("services: {web: {imag: nginx}}")
     with pytest.raises(SystemExit) as end:
-        stack.config(Context(""), ())
+        stack.print_config(Context(""), ())
     assert end.value.code == 2 and "did you mean image?" in capsys.readouterr().err
     Path("compose.yaml").unlink()
     with pytest.raises(SystemExit) as end:
-        stack.config(Context(""), ())
-    assert end.value.code == 2 and "name a Compose file with -f FILE" in capsys.readouterr().err
+        stack.print_config(Context(""), ())
+    assert end.value.code == 2 and "specify a Compose file with -f FILE" in capsys.readouterr().err
 
 
 DATABASE = "{services: {db: {image: x, x-at-most-one: true, volumes: ['data:/d']}}, volumes: {data: }}"
 
 
 def make_volume(name: str, *services: str) -> VolumeView:
-    return VolumeView(Volume(name, (Home(NodeId("1"), "w1"),)), ("w1",), services)
+    return VolumeView(Volume(name, (VolumePrimary(NodeId("1"), "w1"),)), ("w1",), services)
 
 
 @pytest.mark.parametrize("plan", [False, True])
@@ -534,14 +561,16 @@ def test_a_renamed_stack_warns_that_its_volume_starts_empty(
 ) -> None:
     cluster.volumes.extend(volumes)
     Path("compose.yaml").write_text(DATABASE)
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=Resolve.NEVER, plan=plan), Wait(quiet=True))
+    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER, plan=plan), WaitOptions(quiet=True))
     err = capsys.readouterr().err
     assert ("starts empty" in err) == ("set `name: old_data` at volume data" in err) == warns
 
 
 def test_export_includes_the_replication_rule(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     deploy(cluster, DATABASE.replace("image: x", "image: x, deploy: {endpoint_mode: dnsrr}"), capsys)
-    cluster.volumes.append(VolumeView(Volume("s_data", copies=Copies(CopyRule(2, 60, OnLoss.COPY, 7200)))))
+    cluster.volumes.append(
+        VolumeView(Volume("s_data", copies=ReplicationState(ReplicationPolicy(2, 60, FailoverPolicy.COPY, 7200))))
+    )
     stack.export(cluster, "s")
     exported = capsys.readouterr().out
     cluster.volumes.clear()

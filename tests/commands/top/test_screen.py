@@ -1,4 +1,4 @@
-"""`swarm top` in any size of a terminal, with any texts, and what its keys do."""
+"""Tests for `swarm top`: rendering at any terminal size with arbitrary text, and key handling."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.commands.common.output import columns
-from swarm.commands.top.columns import List
-from swarm.commands.top.screen import Screen, Wish
-from swarm.commands.top.terminal import keys_of
+from swarm.commands.common.output import measure_width
+from swarm.commands.top.columns import TopList
+from swarm.commands.top.screen import KeyAction, Screen
+from swarm.commands.top.terminal import parse_keys
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Node, NodeStatus, Service, Task, TaskStatus, UpdateStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState, UpdateState
-from swarm.plan.cluster_events import Action, ClusterEvent, Subject
+from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.wire.messages.control import NodeView, ServiceView, TaskView
 from swarm.wire.messages.overview import ClusterChanges
 
@@ -36,28 +36,28 @@ NODE = NodeView(Node(NodeId("n"), description=NodeDescription("anna"), status=No
 
 
 def event(name: str, at: float) -> ClusterEvent:
-    return ClusterEvent(Subject.TASK, Action.FAIL, f"t-{name}", name, Instant(at), text="exited with code 3")
+    return ClusterEvent(EventSubject.TASK, EventAction.FAIL, f"t-{name}", name, Instant(at), text="exited with code 3")
 
 
 def screen(*items: ClusterChanges) -> Screen:
     found = Screen(status="live")
     for item in items:
-        found.picture.take(item)
+        found.picture.apply_changes(item)
     return found
 
 
-def bare(line: str) -> str:
-    """What a person sees of a line."""
+def strip_colors(line: str) -> str:
+    """Return the visible text of a line, without color codes."""
     return re.sub("\x1b\\[[0-9;]*m", "", line)
 
 
-def shown(top: Screen, width: int = 80, height: int = 24) -> list[str]:
-    return [bare(line).rstrip() for line in top.draw(width, height)]
+def render_lines(top: Screen, width: int = 80, height: int = 24) -> list[str]:
+    return [strip_colors(line).rstrip() for line in top.draw(width, height)]
 
 
 def names(top: Screen) -> list[str]:
-    """The names in the list."""
-    return [line.split()[0] for line in shown(top)[3:-1] if line]
+    """Return the names in the displayed list."""
+    return [line.split()[0] for line in render_lines(top)[3:-1] if line]
 
 
 SOME = ClusterChanges(
@@ -78,70 +78,72 @@ SOME = ClusterChanges(
         max_size=8,
     ),
 )
-def test_no_line_is_wider_than_the_terminal_or_controls_it(text: str, width: int, height: int, keys: list[str]) -> None:
+def test_lines_fit_the_terminal_and_contain_no_control_characters(
+    text: str, width: int, height: int, keys: list[str]
+) -> None:
     hostile = ClusterChanges(
         services=(service(text),), tasks=(task(text, TaskState.FAILED, text),), events=(event(text, 3.0),)
     )
     top = screen(SOME, hostile)
     top.draw(width, height)
     for key in keys:
-        top.press(key)
+        top.handle_key(key)
         if top.details is not None:
             top.details = (text, f"  {text}")
     lines = top.draw(width, height)
     assert len(lines) == height
-    for line in map(bare, lines):
+    for line in map(strip_colors, lines):
         assert line.isprintable()
-        assert columns(line) <= width
+        assert measure_width(line) <= width
 
 
-def test_lists_sort_by_number_and_filter() -> None:
+def test_lists_are_sorted_numerically_and_can_be_filtered() -> None:
     top = screen(SOME)
     assert names(top) == ["api", "web"]
-    top.press("2")
+    top.handle_key("2")
     assert names(top)[:3] == ["web.1", "web.2", "web.3"]
-    top.press("r")
+    top.handle_key("r")
     assert names(top)[:2] == ["web.40", "web.39"]
     for key in ("/", *"web.33", "enter"):
-        top.press(key)
+        top.handle_key(key)
     assert names(top) == ["web.33"]
-    top.press("escape")
+    top.handle_key("escape")
     assert len(names(top)) == 20
 
 
-def test_the_active_row_stays_active_when_others_come() -> None:
+def test_selected_row_stays_selected_when_rows_are_added() -> None:
     top = screen(SOME)
-    top.press("4")
-    top.press("down")
+    top.handle_key("4")
+    top.handle_key("down")
     assert top.row.name == "web.1"
-    top.picture.take(ClusterChanges(events=(event("web.3", 3.0),)))
-    shown(top)
+    top.picture.apply_changes(ClusterChanges(events=(event("web.3", 3.0),)))
+    render_lines(top)
     assert top.row.name == "web.1"
     assert names(top)[1:] != []
 
 
-def test_enter_asks_for_details_and_escape_returns() -> None:
+def test_enter_opens_details_and_escape_closes_them() -> None:
     top = screen(SOME)
-    shown(top)
-    assert top.press("enter") is Wish.DETAILS
-    assert top.press("escape") is Wish.NOTHING
+    render_lines(top)
+    assert top.handle_key("enter") is KeyAction.DETAILS
+    assert top.handle_key("escape") is KeyAction.NOTHING
     assert names(top) == ["api", "web"]
-    assert top.press("q") is Wish.QUIT
+    assert top.handle_key("q") is KeyAction.QUIT
 
 
-def test_what_needs_attention_stands_on_top() -> None:
+def test_services_that_need_attention_are_shown_at_the_top() -> None:
     updating = evolve(
         service("web"),
         service=evolve(service("web").service, update_status=UpdateStatus(UpdateState.UPDATING, total=5)),
     )
     top = screen(SOME, ClusterChanges(services=(updating,)))
-    assert shown(top)[1] == " api: 2 missing  web: updating 40 of 5"
+    assert render_lines(top)[1] == " api: 2 missing  web: updating 40 of 5"
 
 
-def test_a_new_start_replaces_rows_and_repeats_no_event() -> None:
+def test_restarted_stream_replaces_rows_without_duplicating_events() -> None:
     top = screen(SOME, evolve(SOME, tasks=(), more=True, events=()), ClusterChanges(events=SOME.events))
     assert (len(top.picture.tasks), len(top.picture.events)) == (0, 2)
-    assert top.listed is List.SERVICES
+    assert top.listed is TopList.SERVICES
 
 
 @pytest.mark.parametrize(
@@ -154,5 +156,5 @@ def test_a_new_start_replaces_rows_and_repeats_no_event() -> None:
         ("ü\x7f".encode(), ["ü", "backspace"]),
     ],
 )
-def test_keys(data: bytes, keys: list[str]) -> None:
-    assert list(keys_of(data)) == keys
+def test_key_sequences_are_decoded(data: bytes, keys: list[str]) -> None:
+    assert list(parse_keys(data)) == keys

@@ -1,4 +1,4 @@
-"""Docker's order of words starts no program on the machine where a container was meant."""
+"""Tests that Docker's argument order never starts a host process when the user meant a container."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typer.testing import CliRunner
 
 from swarm.cli import app
 from swarm.commands.services import services
-from swarm.commands.tree.docker_order import is_surely_image
+from swarm.commands.tree.docker_order import is_unambiguous_image
 
 
-def typed(*words: str, socket: Path) -> Result:
+def invoke_cli(*words: str, socket: Path) -> Result:
     return CliRunner().invoke(app, [*words[:2], "--socket", str(socket), *words[2:]], prog_name="swarm")
 
 
@@ -34,8 +34,10 @@ def typed(*words: str, socket: Path) -> Result:
         ("svc create --name t ghcr.io/a/b run", "--image ghcr.io/a/b -- run", "-- ghcr.io/a/b run"),
     ],
 )
-def test_it_is_refused_with_both_commands(tmp_path: Path, words: str, container: str, program: str) -> None:
-    done = typed(*words.split(), socket=tmp_path / "none")
+def test_ambiguous_command_is_rejected_with_both_alternatives(
+    tmp_path: Path, words: str, container: str, program: str
+) -> None:
+    done = invoke_cli(*words.split(), socket=tmp_path / "none")
     text = done.output.replace(str(tmp_path / "none"), "S")
     assert done.exit_code == 2, text
     assert container in text and program in text
@@ -50,7 +52,7 @@ def test_it_is_refused_with_both_commands(tmp_path: Path, words: str, container:
 def test_one_word_before_the_program_is_the_name(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, words: str) -> None:
     sent = []
     monkeypatch.setattr(services, "create", lambda context, flags, command, *others: sent.append((flags, command)))
-    done = typed(*words.split(), socket=tmp_path / "none")
+    done = invoke_cli(*words.split(), socket=tmp_path / "none")
     assert done.exit_code == 0, done.output
     [(flags, command)] = sent
     assert (flags["name"], list(command)) == ("web", ["sleep", "5"])
@@ -67,21 +69,21 @@ def test_one_word_before_the_program_is_the_name(monkeypatch: pytest.MonkeyPatch
         "service create --name t ./run:it",
     ],
 )
-def test_what_says_which_is_meant_is_asked_of_the_cluster(tmp_path: Path, words: str) -> None:
+def test_unambiguous_command_is_sent_to_the_cluster(tmp_path: Path, words: str) -> None:
     flags = ["--no-resolve-image"] if "--image" in words else []
     first, second, *others = words.split()
-    done = typed(first, second, *flags, *others, socket=tmp_path / "none")
+    done = invoke_cli(first, second, *flags, *others, socket=tmp_path / "none")
     assert (done.exit_code, "note:" in done.output) == (4, False), done.output
 
 
-def test_a_plain_word_of_svc_is_a_program_and_says_so(tmp_path: Path) -> None:
-    """As the manual has promised from the first release on."""
-    done = typed("svc", "create", "--name", "t", "sleep", "600", socket=tmp_path / "none")
+def test_bare_word_after_svc_create_runs_as_a_process_with_a_note(tmp_path: Path) -> None:
+    """The manual has promised this behavior since the first release."""
+    done = invoke_cli("svc", "create", "--name", "t", "sleep", "600", socket=tmp_path / "none")
     assert (done.exit_code, "note: sleep runs as a program on the machine" in done.output) == (4, True), done.output
 
 
-def test_a_mistyped_flag_is_still_named(tmp_path: Path) -> None:
-    done = typed("svc", "create", "--name", "t", "sleep", "600", "--replica", "3", socket=tmp_path / "none")
+def test_mistyped_flag_is_still_reported(tmp_path: Path) -> None:
+    done = invoke_cli("svc", "create", "--name", "t", "sleep", "600", "--replica", "3", socket=tmp_path / "none")
     assert (done.exit_code, "--replica" in done.output, "may be an image" in done.output) == (2, True, False)
 
 
@@ -93,8 +95,8 @@ def test_a_mistyped_flag_is_still_named(tmp_path: Path) -> None:
         ["busybox", "run", "--env=PASSWORD=hidden"],
     ],
 )
-def test_the_refusal_repeats_no_secret_and_nothing_long(tmp_path: Path, words: list[str]) -> None:
-    done = typed("service", "create", *words, socket=tmp_path / "none")
+def test_error_does_not_echo_secrets_or_long_arguments(tmp_path: Path, words: list[str]) -> None:
+    done = invoke_cli("service", "create", *words, socket=tmp_path / "none")
     assert done.exit_code == 2
     assert "hidden" not in done.output and len(done.output) < 1_000
 
@@ -104,5 +106,5 @@ def test_the_refusal_repeats_no_secret_and_nothing_long(tmp_path: Path, words: l
     [("nginx:1.27", True), ("localhost:5000/app", True), ("quay.io/a/b", True), (f"app@sha256:{'0' * 64}", True)]
     + [(word, False) for word in ("nginx", "library/nginx", "./a:b", "/srv/a:b", "C:\\a", "Foo:1")],
 )
-def test_what_can_only_be_an_image(word: str, is_image: bool) -> None:
-    assert is_surely_image(word) is is_image
+def test_unambiguous_image_references_are_recognized(word: str, is_image: bool) -> None:
+    assert is_unambiguous_image(word) is is_image

@@ -1,6 +1,6 @@
-"""A real Chromium for tests of the page, driven over its debugging protocol.
+"""Drives a real Chromium over its debugging protocol for the web UI tests.
 
-`python -m tests.commands.ui.browser LINK FOLDER` takes pictures of the page at three sizes, in light and dark.
+`python -m tests.commands.ui.browser LINK FOLDER` takes screenshots of the page at three sizes, in light and dark mode.
 """
 
 from __future__ import annotations
@@ -37,21 +37,21 @@ FLAGS = (
 
 
 def chromium() -> str | None:
-    """The path of a Chromium on this machine."""
+    """Return the path of a Chromium executable on this host, or None."""
     return next(filter(None, map(shutil.which, NAMES)), None)
 
 
 class Page:
-    """One tab."""
+    """A browser tab."""
 
     def __init__(self, socket: WebSocketConnection) -> None:
         self._socket = socket
         self._numbers = count(1)
         self.complaints: list[str] = []
-        """Exceptions, errors of the console, and everything that the page's policy has blocked."""
+        """The page's exceptions, console errors, and content security policy violations."""
 
     async def call(self, method: str, **parameters: Any) -> dict[str, Any]:
-        """The browser's answer to a command."""
+        """Send a debugging protocol command and return its result."""
         number = next(self._numbers)
         await self._socket.send_message(json.dumps({"id": number, "method": method, "params": parameters}))
         while True:
@@ -70,13 +70,13 @@ class Page:
             self.complaints.append(what["entry"]["text"])
 
     async def run(self, script: str) -> Any:
-        """The value of an expression."""
+        """Evaluate a JavaScript expression and return its value."""
         answer = await self.call("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         assert "exceptionDetails" not in answer, answer["exceptionDetails"]
         return answer["result"].get("value")
 
     async def until(self, script: str) -> Any:
-        """The first true value of an expression."""
+        """Poll a JavaScript expression until it is truthy, and return that value."""
         with trio.move_on_after(STEP_S):
             while not (found := await self.run(script)):
                 await trio.sleep(0.05)
@@ -85,7 +85,7 @@ class Page:
         raise AssertionError(f"never true: {script}\n{self.complaints}\n{text}")
 
     async def press(self, *keys: str) -> None:
-        """Press keys, by the names that scripts see."""
+        """Press keys, given by their JavaScript key names."""
         for key in keys:
             text = {"Enter": "\r"}.get(key, key if len(key) == 1 else "")
             codes = {"Enter": 13, "Escape": 27, "Tab": 9, "ArrowDown": 40, "ArrowUp": 38, "End": 35, "Home": 36}
@@ -94,7 +94,7 @@ class Page:
             await self.call("Input.dispatchKeyEvent", type="keyUp", **options)
 
     async def resize(self, width: int, height: int, *, phone: bool = False, dark: bool = False) -> None:
-        """Give the page the size of a screen."""
+        """Emulate a screen of the given size and color scheme."""
         await self.call(
             "Emulation.setDeviceMetricsOverride",
             width=width,
@@ -106,17 +106,17 @@ class Page:
         await self.call("Emulation.setEmulatedMedia", features=[scheme])
 
     async def picture(self, path: Path) -> None:
-        """Save what can be seen."""
+        """Save a screenshot of the viewport."""
         answer = await self.call("Page.captureScreenshot", format="png")
         await trio.Path(path).write_bytes(base64.b64decode(answer["data"]))
 
 
 @asynccontextmanager
 async def open_page(url: str) -> AsyncIterator[Page]:
-    """A page in a browser of its own."""
+    """Open `url` in a new browser process and yield the page."""
     program = chromium()
     assert program is not None, f"this test needs a browser: install one of {', '.join(NAMES)}"
-    flags = [*FLAGS, *(["--no-sandbox"] if os.geteuid() == 0 else [])]  # root's browser does not start otherwise
+    flags = [*FLAGS, *(["--no-sandbox"] if os.geteuid() == 0 else [])]  # the browser does not start as root otherwise
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         command = [program, *flags, f"--user-data-dir={folder}", "about:blank"]
         child = await trio.lowlevel.open_process(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

@@ -1,4 +1,4 @@
-"""The page in a real Chromium, fed by a daemon that is played here. Texts are those of a hostile user."""
+"""Tests the web UI in a real Chromium against a fake daemon whose names and messages contain hostile markup."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.commands.ui.daemon import Daemon
-from swarm.commands.ui.site import Site
+from swarm.commands.ui.daemon import DaemonConnection
+from swarm.commands.ui.site import UiRequestHandler
 from swarm.executors.base import Stream
-from swarm.http.server import Server
+from swarm.http.server import HttpServer
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.cluster_events import Action, ClusterEvent, Subject
+from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.wire.messages.control import (
     FollowLogs,
     ListNodes,
     ListRevisions,
     LogItem,
     NodeView,
+    ServiceExplanation,
     ServiceView,
-    ServiceWhy,
-    SlotWhy,
+    SlotExplanation,
     TaskView,
 )
 from swarm.wire.messages.node import TaskLogLine
@@ -43,7 +43,7 @@ IS_OPEN = "document.querySelector('#detail h2')?.textContent"
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.timeout(900),  # a browser takes its time on a busy machine
+    pytest.mark.timeout(900),  # a browser is slow on a busy host
     pytest.mark.needs("browser"),
 ]
 
@@ -62,8 +62,8 @@ def task(number: int, state: TaskState = TaskState.RUNNING) -> TaskView:
 WEB = ServiceView(Service(ServiceId("s"), ServiceSpec(EVIL, TaskSpec(ProcessSpec((EVIL,))))), TASKS, TASKS)
 
 
-def everything(tasks: int) -> Iterator[ClusterChanges]:
-    """A large cluster, as the leader sends it."""
+def generate_large_cluster(tasks: int) -> Iterator[ClusterChanges]:
+    """Yield the initial state of a large cluster in batches, as the leader sends it."""
     yield ClusterChanges(tuple(map(node, range(NODES))), (WEB,), begins=True, more=True, now=Instant(1_000.0))
     for first in range(0, tasks, 500):
         yield ClusterChanges(
@@ -72,8 +72,8 @@ def everything(tasks: int) -> Iterator[ClusterChanges]:
     yield ClusterChanges(now=Instant(1_000.0))
 
 
-class PlayedDaemon:
-    """Sends a large cluster, then what a test adds."""
+class FakeUiDaemon:
+    """A fake daemon that streams a large cluster, followed by the changes that a test adds."""
 
     def __init__(self, tasks: int = TASKS) -> None:
         self._tasks = tasks
@@ -85,7 +85,7 @@ class PlayedDaemon:
         """Send a change to the page."""
         await self._send.send(item)
 
-    async def link(self) -> PlayedDaemon:
+    async def get_link(self) -> FakeUiDaemon:
         return self
 
     async def ask(self, request: object, *, timeout_s: float) -> object:
@@ -94,7 +94,9 @@ class PlayedDaemon:
             return (Revision(ServiceId("s"), RevisionNumber(1), WEB.service.spec, Instant(900.0), "@anna", EVIL),)
         if isinstance(request, ListNodes):
             return (node(1),)
-        return ServiceWhy(WEB, (SlotWhy(task(1), placed=False, text=EVIL, advice=EVIL, nodes=(EVIL,)),), (EVIL,))
+        return ServiceExplanation(
+            WEB, (SlotExplanation(task(1), placed=False, text=EVIL, advice=EVIL, nodes=(EVIL,)),), (EVIL,)
+        )
 
     @asynccontextmanager
     async def stream(self, request: object) -> AsyncIterator[AsyncIterator[Any]]:
@@ -105,7 +107,7 @@ class PlayedDaemon:
             self.readers -= 1
 
     async def _changes(self) -> AsyncIterator[ClusterChanges]:
-        for item in everything(self._tasks):
+        for item in generate_large_cluster(self._tasks):
             yield item
         async for item in self._receive:
             yield item
@@ -117,11 +119,11 @@ class PlayedDaemon:
 
 
 @asynccontextmanager
-async def served(daemon: PlayedDaemon) -> AsyncIterator[Page]:
-    """The page in a browser, when it has shown everything."""
+async def serve_and_open_page(daemon: FakeUiDaemon) -> AsyncIterator[Page]:
+    """Serve the UI, open it in a browser, and yield the page once it is fully loaded."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Server(Site(cast(Daemon, daemon), KEY).answer).serve, listener)
+        nursery.start_soon(HttpServer(UiRequestHandler(cast(DaemonConnection, daemon), KEY).answer).serve, listener)
         async with open_page(f"http://127.0.0.1:{listener.socket.getsockname()[1]}/#key={KEY}") as page:
             await page.until("document.querySelector('#link')?.dataset.state === 'live'")
             yield page
@@ -131,8 +133,8 @@ async def served(daemon: PlayedDaemon) -> AsyncIterator[Page]:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_large_cluster_by_keyboard() -> None:
-    async with served(PlayedDaemon()) as page:
+async def test_large_cluster_can_be_navigated_by_keyboard() -> None:
+    async with serve_and_open_page(FakeUiDaemon()) as page:
         assert KEY not in await page.run("location.href"), "the key would stay in the browser's history"
         await page.press("2")
         await page.until("document.querySelector('.grid').getAttribute('aria-rowcount') === '10001'")
@@ -146,10 +148,10 @@ async def test_a_large_cluster_by_keyboard() -> None:
         await page.until("document.querySelector('#detail').hidden && document.activeElement.role === 'grid'")
 
 
-async def test_changes_phones_and_the_end() -> None:
-    """In one browser, since its start takes longer than all of this."""
-    daemon = PlayedDaemon(tasks=100)
-    async with served(daemon) as page:
+async def test_live_updates_phone_layout_and_stream_cleanup() -> None:
+    """These checks share one browser, because starting it takes longer than all of them together."""
+    daemon = FakeUiDaemon(tasks=100)
+    async with serve_and_open_page(daemon) as page:
         await page.press("ArrowDown", "Enter")
         await page.until(f"{IS_OPEN}?.includes('onerror')")
         await page.until("document.querySelector('[data-part=why] .advice')?.textContent.includes('onerror')")
@@ -158,7 +160,7 @@ async def test_changes_phones_and_the_end() -> None:
         await page.until("document.querySelector('#attention').textContent.includes('1 missing')")
         await page.until("document.querySelector('.space .state').textContent === '1 missing'")
         await page.until("document.querySelector('[data-part=failure] [role=log]')?.textContent.includes('onerror')")
-        failed = ClusterEvent(Subject.TASK, Action.FAIL, "t7", "web.7", text=EVIL, at=Instant(990.0))
+        failed = ClusterEvent(EventSubject.TASK, EventAction.FAIL, "t7", "web.7", text=EVIL, at=Instant(990.0))
         await daemon.change(ClusterChanges(events=(failed, evolve(failed, id="t8", at=Instant(995.0)))))
         await page.press("4")
         await page.until("document.querySelector('.space .note')?.textContent.startsWith('2 times in 5 s: ')")
@@ -175,25 +177,27 @@ async def test_changes_phones_and_the_end() -> None:
         assert await page.run("document.documentElement.scrollWidth") == 360, "nothing sticks out"
 
         with trio.fail_after(300):
-            while daemon.readers > 1:  # the output of what is no longer open
+            while daemon.readers > 1:  # the log stream of a closed detail view must end
                 await trio.sleep(0.05)
         await page.call("Page.navigate", url="about:blank")
         with trio.fail_after(300):
-            while daemon.readers:  # the cluster is not watched for a page that is closed
+            while daemon.readers:  # a closed page must stop watching the cluster
                 await trio.sleep(0.05)
         await page.run("document.title = 'swarm'")
 
 
-async def test_a_services_page_has_an_address_that_can_be_sent() -> None:
-    """It names the service and not the key, and opens in another tab of whoever has the page, too."""
-    daemon = PlayedDaemon(tasks=10)
+async def test_service_page_has_a_shareable_url() -> None:
+    """The URL contains the service name but not the key, and also opens in another tab of anyone who has the page open."""
+    daemon = FakeUiDaemon(tasks=10)
     address = "#services/" + quote(EVIL, safe="'")
-    async with served(daemon) as page:
+    async with serve_and_open_page(daemon) as page:
         assert daemon.histories == 0, "nobody has asked"
         await page.run(f"location.hash = {json.dumps(address)}")
         await page.until(f"{IS_OPEN}?.includes('onerror')")
         await page.until("document.querySelector('[data-part=history]')?.textContent.includes('@anna')")
-        changed = ClusterEvent(Subject.SERVICE, Action.UPDATE, "s", EVIL, by="@anna", text=EVIL, at=Instant(995.0))
+        changed = ClusterEvent(
+            EventSubject.SERVICE, EventAction.UPDATE, "s", EVIL, by="@anna", text=EVIL, at=Instant(995.0)
+        )
         await daemon.change(ClusterChanges(events=(changed,)))
         await page.until("document.querySelector('[data-part=events]')?.textContent.includes('@anna')")
         link = await page.run("document.querySelector('[data-part=link] button').title")

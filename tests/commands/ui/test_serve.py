@@ -1,4 +1,4 @@
-"""The link reaches the user's browser, and nobody who reads the list of processes."""
+"""Tests that the UI link reaches the user's browser without appearing in the process list."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.commands.ui.serve import opened_browser
+from swarm.commands.ui.serve import open_in_browser
 
 LINK = "http://127.0.0.1:1/#key=c0ffee"
 OPENER = """#!/bin/sh
@@ -18,14 +18,14 @@ mv {0}/arguments.new {0}/arguments
 """
 
 
-def test_the_link_is_in_a_file_of_the_user_and_not_in_the_list_of_processes(
+def test_link_is_passed_in_a_private_file_not_on_the_command_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opener = tmp_path / "xdg-open"
     opener.write_text(OPENER.format(tmp_path))
     opener.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    with opened_browser(LINK):
+    with open_in_browser(LINK):
         while not (tmp_path / "arguments").exists():
             time.sleep(0.01)
     (page,) = (tmp_path / "arguments").read_text().split()
@@ -35,7 +35,7 @@ def test_the_link_is_in_a_file_of_the_user_and_not_in_the_list_of_processes(
     assert not Path(page).exists()
 
 
-def test_without_a_desktop_the_printed_link_is_enough(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_browser_opener_is_not_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    with opened_browser(LINK):
+    with open_in_browser(LINK):
         pass

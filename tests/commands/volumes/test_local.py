@@ -1,4 +1,4 @@
-"""`swarm volume inspect`, `ls`, `move`, `promote`, `prune` and `update` against a scripted leader."""
+"""Tests for `swarm volume inspect`, `ls`, `move`, `promote`, `prune` and `update` against a scripted leader."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ import typer
 from attrs import evolve, field, frozen
 
 from swarm.commands.common.context import Context
-from swarm.commands.common.progress import Wait
+from swarm.commands.common.progress import WaitOptions
 from swarm.commands.volumes import directories, local
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, NodeStatus, Service
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState
-from swarm.model.volumes.local import Deletion, Home, Move, MoveFailure, Volume
-from swarm.model.volumes.markers import Directory, DirectoryRole, Marker, Promotion, PromotionSource
-from swarm.model.volumes.replicas import Copies, CopyRule, Recovery
+from swarm.model.volumes.local import DirectoryDeletion, Volume, VolumeMove, VolumeMoveFailure, VolumePrimary
+from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory, VolumeMarker, VolumePromotion
+from swarm.model.volumes.replicas import ReplicationPolicy, ReplicationState, VolumeFailover
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListServices, NodeView, ServiceView
 from swarm.wire.messages.volumes import (
@@ -31,7 +31,7 @@ from swarm.wire.messages.volumes import (
     MoveVolume,
     PromoteDirectory,
     PruneDirectories,
-    SetCopies,
+    SetVolumeReplication,
     VolumeView,
 )
 
@@ -44,12 +44,12 @@ REPLICA = DirectoryView(
     "w2:snap", W2, "w2", "replica", 2, "b", "included", 1024, Instant(NOW - 310), Instant(NOW - 300)
 )
 LOST = DirectoryView("w2:data.lost-2026-12-24", W2, "w2", "superseded", 1, "a", "diverged", 512, Instant(NOW - 9000))
-MOVE = Move(W1, W2, "ticket")
-FAILURE = MoveFailure(W2, "no space left on w2", Instant(NOW - 5))
+MOVE = VolumeMove(W1, W2, "ticket")
+FAILURE = VolumeMoveFailure(W2, "no space left on w2", Instant(NOW - 5))
 
 
-def make_view(node: str = "w1", promotion: Promotion | None = None, **fields: Any) -> VolumeView:
-    volume = Volume("data", (Home(W1 if node == "w1" else W2, node, promotion=promotion),), **fields)
+def make_view(node: str = "w1", promotion: VolumePromotion | None = None, **fields: Any) -> VolumeView:
+    volume = Volume("data", (VolumePrimary(W1 if node == "w1" else W2, node, promotion=promotion),), **fields)
     return VolumeView(volume, (node,), ("db",), "to w2: copying" if volume.move else "")
 
 
@@ -59,12 +59,12 @@ def make_node(state: NodeState = NodeState.READY, fenced_at: float = 0) -> NodeV
 
 @frozen
 class Leader(Context):
-    """Returns the scripted replies for each type of request in order, and repeats the last one."""
+    """A fake leader that returns the scripted replies for each request type in order, and then repeats the last one."""
 
     replies: dict[type, list[Any]] = field(factory=dict)
     requests: list[Any] = field(factory=list)
 
-    def ask_quietly(self, request: Any, timeout_s: float) -> Any:
+    def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
         self.requests.append(request)
         replies = self.replies[type(request)]
         reply = replies.pop(0) if len(replies) > 1 else replies[0]
@@ -97,11 +97,11 @@ def get_exit_code(command: Callable[[], None]) -> object:
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (local, directories):
-        monkeypatch.setattr(module, "POLL_S", 0)
+        monkeypatch.setattr(module, "POLL_INTERVAL_S", 0)
 
 
 def test_inspect_shows_problem_aborted_move_max_age_and_directories(capsys: Capture) -> None:
-    view = make_view(move_failure=FAILURE, copies=Copies(CopyRule(1, max_age_s=600)))
+    view = make_view(move_failure=FAILURE, copies=ReplicationState(ReplicationPolicy(1, max_age_s=600)))
     local.inspect(make_leader({InspectVolume: [evolve(view, problem="why", remedy="how")]}), ["data"], NOW)
     lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
     assert {
@@ -148,48 +148,52 @@ def test_ls_marks_a_blocked_volume(capsys: Capture) -> None:
 )
 def test_move_fails_unless_the_data_arrives(after: VolumeView, reason: str, capsys: Capture) -> None:
     leader = make_leader({MoveVolume: [make_view(move=MOVE)], InspectVolume: [make_view(move=MOVE), after]})
-    assert get_exit_code(lambda: local.move(leader, "data", "w2", Wait())) == 1
+    assert get_exit_code(lambda: local.move(leader, "data", "w2", WaitOptions())) == 1
     out, err = capsys.readouterr()
     assert not out and f"the move of data to w2 {reason}" in err
 
 
 @pytest.mark.parametrize(
-    "started", [make_view(move=MOVE, move_failure=FAILURE), make_view(copies=Copies(recovery=Recovery(W2, "snap")))]
+    "started",
+    [
+        make_view(move=MOVE, move_failure=FAILURE),
+        make_view(copies=ReplicationState(recovery=VolumeFailover(W2, "snap"))),
+    ],
 )
 def test_move_waits_until_the_target_is_the_primary(started: VolumeView, capsys: Capture) -> None:
-    steps = [started, make_view("w2", Promotion(PromotionSource.DIRECTORY)), make_view("w2")]
+    steps = [started, make_view("w2", VolumePromotion(PromotionSource.DIRECTORY)), make_view("w2")]
     leader = make_leader({MoveVolume: [started], InspectVolume: steps})
-    local.move(leader, "data", "w2", Wait())
+    local.move(leader, "data", "w2", WaitOptions())
     assert capsys.readouterr().out == "data is on w2\n"
     assert len(leader.list_sent(InspectVolume)) == 3
 
 
 @pytest.mark.parametrize("restarts", [True, False])
 def test_move_waits_briefly_for_the_service_to_run_again(restarts, capsys, monkeypatch):
-    monkeypatch.setattr(local, "RESTART_S", 60 if restarts else 0)
+    monkeypatch.setattr(local, "RESTART_TIMEOUT_S", 60 if restarts else 0)
     service = Service("id", ServiceSpec("db", TaskSpec(ContainerSpec("pg"))))
     counts = [(ServiceView(service, running, 1),) for running in (1, 0, 0, int(restarts))]
     leader = make_leader({MoveVolume: [make_view(move=MOVE)], InspectVolume: [make_view("w2")], ListServices: counts})
-    local.move(leader, "data", "w2", Wait())
+    local.move(leader, "data", "w2", WaitOptions())
     assert ("db is still starting" in capsys.readouterr().err) != restarts
     assert len(leader.list_sent(ListServices)) == (4 if restarts else 2)
 
 
 def test_move_to_the_current_node_succeeds_despite_an_earlier_failure(capsys: Capture) -> None:
-    local.move(make_leader({MoveVolume: [make_view(move_failure=FAILURE)]}), "data", "w1", Wait())
+    local.move(make_leader({MoveVolume: [make_view(move_failure=FAILURE)]}), "data", "w1", WaitOptions())
     assert capsys.readouterr().out == "data is on w1\n"
 
 
-def promote(leader: Leader, target: str = REPLICA.id, wait: Wait | None = None, **options: bool) -> None:
-    flags = {"is_empty": False, "is_sure": True} | options
-    directories.promote(leader, "data", target, wait or Wait(), NOW, **flags)
+def promote(leader: Leader, target: str = REPLICA.id, wait: WaitOptions | None = None, **options: bool) -> None:
+    flags = {"is_empty": False, "is_confirmed": True} | options
+    directories.promote(leader, "data", target, wait or WaitOptions(), NOW, **flags)
 
 
 def test_promote_shows_the_loss_sends_the_token_and_waits(capsys: Capture) -> None:
-    replica = Directory("wal", Marker(DirectoryRole.REPLICA, snapshot="snap"), node_id=W2)
+    replica = VolumeDirectory("wal", VolumeMarker(DirectoryRole.REPLICA, snapshot="snap"), node_id=W2)
     companion = VolumeView(Volume("wal", directories=(replica,)), services=("archiver",))
     unrelated = VolumeView(Volume("other", directories=(evolve(replica, node_id=W1),)), services=("web",))
-    pending = make_view("w2", Promotion(PromotionSource.DIRECTORY))
+    pending = make_view("w2", VolumePromotion(PromotionSource.DIRECTORY))
     leader = make_leader(
         {ListVolumes: [(companion, unrelated)], InspectVolume: [make_view(), pending, make_view("w2")]}
     )
@@ -230,8 +234,8 @@ def test_nothing_changes_without_confirmation(is_terminal: bool, code: int, monk
     monkeypatch.setattr(sys.stdin, "isatty", lambda: is_terminal)
     monkeypatch.setattr(typer, "confirm", lambda *_, **__: False)
     leader = make_leader({PruneDirectories: [(LOST,)]})
-    assert get_exit_code(lambda: promote(leader, is_sure=False)) == code
-    assert get_exit_code(lambda: directories.prune(leader, "data", (), Wait(), is_sure=False)) == code
+    assert get_exit_code(lambda: promote(leader, is_confirmed=False)) == code
+    assert get_exit_code(lambda: directories.prune(leader, "data", (), WaitOptions(), is_confirmed=False)) == code
     assert leader.list_sent(PromoteDirectory) == []
     assert leader.list_sent(PruneDirectories) == [PruneDirectories("data", is_dry_run=True)]
 
@@ -243,19 +247,19 @@ def test_promote_lists_the_choices_for_an_unknown_directory(capsys: Capture) -> 
 
 @pytest.mark.parametrize(("error", "code"), [("read-only file system", 1), ("", 3)])
 def test_promote_reports_a_refusal_or_a_timeout(error: str, code: int, capsys: Capture) -> None:
-    leader = make_leader({InspectVolume: [make_view("w2", Promotion(PromotionSource.DIRECTORY, error=error))]})
-    assert get_exit_code(lambda: promote(leader, wait=Wait(timeout_s=0.01))) == code
+    leader = make_leader({InspectVolume: [make_view("w2", VolumePromotion(PromotionSource.DIRECTORY, error=error))]})
+    assert get_exit_code(lambda: promote(leader, wait=WaitOptions(timeout_s=0.01))) == code
     assert (error or "not complete after") in capsys.readouterr().err
 
 
 def test_prune_previews_and_waits_until_the_directory_is_gone(capsys: Capture) -> None:
-    deleting = make_view(deletions=(Deletion(W2, "data.lost-2026-12-24", "a"),))
+    deleting = make_view(deletions=(DirectoryDeletion(W2, "data.lost-2026-12-24", "a"),))
     replies: dict[type, list[Any]] = {
         PruneDirectories: [(evolve(LOST, size_bytes=None),)],
         InspectVolume: [deleting, make_view()],
         ListVolumeDirectories: [(PRIMARY, LOST), (PRIMARY,)],
     }
-    directories.prune(make_leader(replies), "data", [LOST.id], Wait(), is_sure=True)
+    directories.prune(make_leader(replies), "data", [LOST.id], WaitOptions(), is_confirmed=True)
     out, err = capsys.readouterr()
     assert out == f"deleted {LOST.id}\n"
     assert "frees up to 512 B" in err and "exists nowhere else" in err and "waiting for w2" in err
@@ -264,23 +268,25 @@ def test_prune_previews_and_waits_until_the_directory_is_gone(capsys: Capture) -
 def test_prune_without_names_never_forces_and_reports_a_refusal(capsys: Capture) -> None:
     refused = evolve(LOST, deletion="it was written to")
     leader = make_leader({PruneDirectories: [(LOST,)], ListVolumeDirectories: [(refused,)]})
-    assert get_exit_code(lambda: directories.prune(leader, "data", (), Wait(), is_sure=True)) == 1
+    assert get_exit_code(lambda: directories.prune(leader, "data", (), WaitOptions(), is_confirmed=True)) == 1
     assert f"{LOST.id} was not deleted: it was written to" in capsys.readouterr().err
     assert leader.list_sent(PruneDirectories)[-1] == PruneDirectories("data")
 
 
 def test_prune_with_nothing_to_delete_does_not_ask(capsys: Capture) -> None:
-    directories.prune(make_leader({PruneDirectories: [()]}), "data", (), Wait(), is_sure=False)
+    directories.prune(make_leader({PruneDirectories: [()]}), "data", (), WaitOptions(), is_confirmed=False)
     assert capsys.readouterr().out == "volume data has nothing to prune\n"
 
 
 @pytest.mark.parametrize(("typed", "sent"), [("2h", 7200), ("0", 0)])
 def test_update_sends_the_max_age(typed: str, sent: float) -> None:
-    leader = make_leader({SetCopies: [make_view(copies=Copies(CopyRule(1, max_age_s=sent or None)))]})
-    local.update(leader, "data", local.Wishes(copy_max_age=typed))
-    assert leader.requests == [SetCopies("data", max_age_s=sent)]
+    leader = make_leader(
+        {SetVolumeReplication: [make_view(copies=ReplicationState(ReplicationPolicy(1, max_age_s=sent or None)))]}
+    )
+    local.update(leader, "data", local.VolumeOptions(copy_max_age=typed))
+    assert leader.requests == [SetVolumeReplication("data", max_age_s=sent)]
 
 
 def test_update_fails_if_an_older_leader_ignores_the_max_age() -> None:
-    leader = make_leader({SetCopies: [make_view(copies=Copies(CopyRule(1)))]})
-    assert get_exit_code(lambda: local.update(leader, "data", local.Wishes(copy_max_age="2h"))) == 1
+    leader = make_leader({SetVolumeReplication: [make_view(copies=ReplicationState(ReplicationPolicy(1)))]})
+    assert get_exit_code(lambda: local.update(leader, "data", local.VolumeOptions(copy_max_age="2h"))) == 1

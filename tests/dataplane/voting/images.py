@@ -1,4 +1,4 @@
-"""Makes the voting application's images from busybox, under the names that stack files use. No registry is needed."""
+"""Builds the voting application's images from busybox, under the names that stack files use. No registry is needed."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ IMAGES: Mapping[str, tuple[int, Mapping[str, str]]] = {
     "redis:alpine": (6379, {"push": "push", "next": "next", "done": "done"}),
     "postgres:15-alpine": (5432, {"store": "store", "count": "count"}),
 }
-"""The port of each server, and its pages."""
+"""For each image: the server's port, and the page name of each of its scripts."""
 WORKER = "dockersamples/examplevotingapp_worker"
 
 
 def build(api: Any) -> str:
-    """All images, on a client's engine."""
+    """Build all images on the engine that `api` is connected to."""
     build_busybox(api)
     for name, (port, pages) in IMAGES.items():
         files = {f"/www/cgi-bin/{page}": script for script, page in pages.items()}
@@ -33,7 +33,7 @@ def build(api: Any) -> str:
 
 
 def _build(api: Any, name: str, files: Mapping[str, str], command: list[str]) -> None:
-    """An image with these scripts of `app`."""
+    """Build an image that contains the given scripts from the `app` directory."""
     lines = [f"FROM {TEST_IMAGE}", *(f"COPY {script} {path}" for path, script in files.items())]
     lines.append("CMD [" + ", ".join(f'"{part}"' for part in command) + "]")
     context = io.BytesIO()

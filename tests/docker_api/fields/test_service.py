@@ -1,4 +1,4 @@
-"""The fields of a service, from the spec to Docker's JSON and back."""
+"""Tests the conversion of service fields between the spec and Docker's JSON."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.docker_api.fields.service import BLANK, SERVICE, read_service, show_service
-from swarm.docker_api.fields.table import Field, Section
+from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, SERVICE_SECTION, parse_service_spec, render_service_spec
+from swarm.docker_api.fields.table import FieldMapping, SectionConverter
 from swarm.model.codec.plain import dumps
 from swarm.model.ids import FileNumber
 from swarm.model.specs import (
     ContainerSpec,
-    FileUse,
+    FileReference,
     GenericSpec,
     HealthCheck,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     Port,
     ProcessSpec,
     RestartPolicy,
@@ -30,7 +30,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import EndpointMode, FileKind, MountType, NetworkMode, PidMode, PublishMode, RestartCondition
 from swarm.runtime.errors import SwarmError
-from tests.model.test_plain import anything
+from tests.model.test_plain import arbitrary_instances
 
 FULL: dict[str, Any] = {
     "Name": "web",
@@ -158,11 +158,11 @@ FULL: dict[str, Any] = {
         ],
     },
 }
-"""Every field, in the form in which Docker shows it."""
+"""A service with every field set, in the form that Docker returns."""
 
 
 class Names:
-    """Ids that a reader can follow."""
+    """A fake name resolver whose IDs are derived from the names, so that they are readable."""
 
     def network_id(self, name: str) -> str:
         return f"id-of-{name}"
@@ -180,37 +180,37 @@ class Names:
 NAMES = Names()
 
 
-def back(spec: ServiceSpec, **changes: Any) -> ServiceSpec:
-    """The spec after a client has sent it back, with these keys of the task's container changed."""
-    shown = json.loads(json.dumps(show_service(spec, NAMES)))
+def round_trip(spec: ServiceSpec, **changes: Any) -> ServiceSpec:
+    """Convert the spec to Docker's JSON, apply `changes` to its `ContainerSpec`, and parse it back as an update."""
+    shown = json.loads(json.dumps(render_service_spec(spec, NAMES)))
     shown["TaskTemplate"]["ContainerSpec"].update(changes)
-    return read_service(shown, spec, NAMES)
+    return parse_service_spec(shown, spec, NAMES)
 
 
-def test_every_field_goes_there_and_back() -> None:
-    assert show_service(read_service(FULL, BLANK, NAMES), NAMES) == FULL
+def test_every_field_round_trips() -> None:
+    assert render_service_spec(parse_service_spec(FULL, BLANK_SERVICE_SPEC, NAMES), NAMES) == FULL
 
 
-def keys(section: Section, shown: Any, path: str = "") -> list[str]:
-    """The fields of a section that this JSON lacks."""
+def list_missing_keys(section: SectionConverter, shown: Any, path: str = "") -> list[str]:
+    """Return the paths of the section's fields that are missing from the JSON."""
     missing = []
     for field in section.fields:
-        inner = field.kind if isinstance(field.kind, Section) else None
+        inner = field.kind if isinstance(field.kind, SectionConverter) else None
         if field.key not in shown:
             missing.append(f"{path}{field.key}")
         elif inner is not None:
-            missing += keys(inner, shown[field.key], f"{path}{field.key}.")
+            missing += list_missing_keys(inner, shown[field.key], f"{path}{field.key}.")
     return missing
 
 
 def test_the_example_has_every_field_of_the_table() -> None:
-    only_read = Field("Networks", "task", SERVICE.fields[-1].kind)
-    assert SERVICE.fields[-1] == only_read
-    assert keys(SERVICE, FULL) == [only_read.key]
+    only_read = FieldMapping("Networks", "task", SERVICE_SECTION.fields[-1].kind)
+    assert SERVICE_SECTION.fields[-1] == only_read
+    assert list_missing_keys(SERVICE_SECTION, FULL) == [only_read.key]
 
 
 def specs() -> st.SearchStrategy[ServiceSpec]:
-    """Any spec, with texts of the forms that are valid where they have one."""
+    """Return a strategy for arbitrary specs, in which strings that have a required format are valid."""
 
     def formed(spec: ServiceSpec) -> ServiceSpec:
         runtime = spec.task.runtime
@@ -220,17 +220,20 @@ def specs() -> st.SearchStrategy[ServiceSpec]:
         limits = tuple([f"l{at}={at}:{len(text)}" for at, text in enumerate(runtime.ulimits)])
         return evolve(spec, task=evolve(spec.task, runtime=evolve(runtime, ulimits=limits), networks=uses))
 
-    return anything(ServiceSpec).map(formed)
+    return arbitrary_instances(ServiceSpec).map(formed)
 
 
 @settings(max_examples=50, deadline=None)
 @given(specs())
-def test_a_spec_that_comes_back_as_it_was_shown_is_unchanged(spec: ServiceSpec) -> None:
-    assert back(spec) == spec
+def test_any_spec_is_unchanged_by_a_round_trip(spec: ServiceSpec) -> None:
+    assert round_trip(spec) == spec
 
 
 def test_an_update_does_not_change_what_the_api_cannot_express() -> None:
-    uses = (FileUse(FileKind.SECRET, "pw", FileNumber(3)), FileUse(FileKind.CONFIG, "cf", FileNumber(2), mode=0o400))
+    uses = (
+        FileReference(FileKind.SECRET, "pw", FileNumber(3)),
+        FileReference(FileKind.CONFIG, "cf", FileNumber(2), mode=0o400),
+    )
     container = ContainerSpec(
         "nginx",
         registry_auth="key",
@@ -241,7 +244,7 @@ def test_an_update_does_not_change_what_the_api_cannot_express() -> None:
     spec = ServiceSpec(
         "web", TaskSpec(container, files=uses), ports=(Port(80, 80, address="127.0.0.1"),), replace_after_s=30.0
     )
-    changed = back(
+    changed = round_trip(
         spec, Image="nginx:2", Privileges=None, Mounts=[{"Type": "volume", "Source": "new", "Target": "/data"}]
     )
     after = evolve(
@@ -253,45 +256,45 @@ def test_an_update_does_not_change_what_the_api_cannot_express() -> None:
     assert changed == evolve(spec, task=evolve(spec.task, runtime=after))
 
 
-def test_what_dockers_client_writes_in_another_form_replaces_no_task() -> None:
-    """Without this, a stack would be rolled out again whenever the other command deploys it."""
-    spec = ServiceSpec("web", TaskSpec(ContainerSpec("nginx"), networks=(NetworkUse("back", ("web", "www")),)))
-    shown = json.loads(json.dumps(show_service(spec, NAMES)))
+def test_equivalent_forms_from_docker_cli_replace_no_task() -> None:
+    """Otherwise a stack would be rolled out again whenever the other CLI deploys it."""
+    spec = ServiceSpec("web", TaskSpec(ContainerSpec("nginx"), networks=(NetworkAttachment("back", ("web", "www")),)))
+    shown = json.loads(json.dumps(render_service_spec(spec, NAMES)))
     shown["TaskTemplate"]["ContainerSpec"]["Image"] = "nginx:latest"
     shown["TaskTemplate"]["Networks"][0]["Aliases"] = ["www", "web"]
-    assert read_service(shown, spec, NAMES) == spec
+    assert parse_service_spec(shown, spec, NAMES) == spec
     shown["TaskTemplate"]["Networks"][0]["Aliases"] = ["www"]
-    assert read_service(shown, spec, NAMES).task.networks == (NetworkUse("back", ("www",)),)
+    assert parse_service_spec(shown, spec, NAMES).task.networks == (NetworkAttachment("back", ("www",)),)
 
 
-def test_a_port_that_stays_keeps_its_address_when_another_one_goes() -> None:
-    """Both lead to the same port of the container, and only one of them is open to other machines."""
+def test_remaining_port_keeps_its_address_when_another_is_removed() -> None:
+    """Both ports target the same container port, but only one of them is reachable from other hosts."""
     ports = (Port(80, 8080), Port(80, 8081, address="127.0.0.1"))
     spec = ServiceSpec("web", TaskSpec(ContainerSpec("nginx")), ports=ports)
-    shown = json.loads(json.dumps(show_service(spec, NAMES)))
+    shown = json.loads(json.dumps(render_service_spec(spec, NAMES)))
     for kept in ((1,), (0,), (1, 0)):
         sent = {**shown["EndpointSpec"], "Ports": [shown["EndpointSpec"]["Ports"][at] for at in kept]}
-        found = read_service({**shown, "EndpointSpec": sent}, spec, NAMES)
+        found = parse_service_spec({**shown, "EndpointSpec": sent}, spec, NAMES)
         assert len(found.ports) == len(kept) and set(found.ports) == {ports[at] for at in kept}
     moved = {**shown["EndpointSpec"], "Ports": [{**shown["EndpointSpec"]["Ports"][1], "PublishedPort": 9000}]}
-    (port,) = read_service({**shown, "EndpointSpec": moved}, evolve(spec, ports=ports[1:]), NAMES).ports
+    (port,) = parse_service_spec({**shown, "EndpointSpec": moved}, evolve(spec, ports=ports[1:]), NAMES).ports
     assert port == Port(80, 9000, address="127.0.0.1")
 
 
-def test_a_process_looks_like_a_container_and_stays_a_process() -> None:
+def test_process_is_shown_as_a_container_and_stays_a_process() -> None:
     process = ProcessSpec(("/usr/bin/python3", "-m", "http.server"), env=("A=1",), health=HealthCheck(("CMD", "true")))
     spec = ServiceSpec("web", TaskSpec(process))
-    shown = show_service(spec, NAMES)["TaskTemplate"]["ContainerSpec"]
+    shown = render_service_spec(spec, NAMES)["TaskTemplate"]["ContainerSpec"]
     assert (shown["Image"], shown["Command"], shown["Args"]) == (
         "process.invalid/python3",
         ["/usr/bin/python3"],
         ["-m", "http.server"],
     )
-    changed = back(spec, Image="process.invalid/python3:latest", Args=["-V"])
+    changed = round_trip(spec, Image="process.invalid/python3:latest", Args=["-V"])
     assert changed.task.runtime == evolve(process, command=("/usr/bin/python3", "-V"))
-    created = read_service(
+    created = parse_service_spec(
         {"Name": "p", "TaskTemplate": {"ContainerSpec": {"Image": "process.invalid/x", "Args": ["sleep", "9"]}}},
-        BLANK,
+        BLANK_SERVICE_SPEC,
         NAMES,
     )
     assert created == ServiceSpec("p", TaskSpec(ProcessSpec(("sleep", "9"))), endpoint_mode=EndpointMode.AUTO)
@@ -299,16 +302,16 @@ def test_a_process_looks_like_a_container_and_stays_a_process() -> None:
 
 def test_a_task_of_another_executor_keeps_its_payload() -> None:
     spec = ServiceSpec("w", TaskSpec(GenericSpec("wasm", b"payload")))
-    assert show_service(spec, NAMES)["TaskTemplate"]["ContainerSpec"]["Image"] == "wasm.invalid/runtime"
-    assert back(spec, Image="wasm.invalid/runtime:latest") == spec
+    assert render_service_spec(spec, NAMES)["TaskTemplate"]["ContainerSpec"]["Image"] == "wasm.invalid/runtime"
+    assert round_trip(spec, Image="wasm.invalid/runtime:latest") == spec
 
 
 def read(**body: Any) -> ServiceSpec:
     template = {"ContainerSpec": {"Image": "nginx", **body.pop("container", {})}, **body.pop("task", {})}
-    return read_service({"Name": "web", "TaskTemplate": template, **body}, BLANK, NAMES)
+    return parse_service_spec({"Name": "web", "TaskTemplate": template, **body}, BLANK_SERVICE_SPEC, NAMES)
 
 
-def test_what_is_missing_means_what_it_means_to_docker() -> None:
+def test_missing_fields_get_dockers_defaults() -> None:
     spec = read(
         UpdateConfig={},
         EndpointSpec={"Ports": [{"TargetPort": 80}]},
@@ -323,7 +326,7 @@ def test_what_is_missing_means_what_it_means_to_docker() -> None:
     assert read(task={"RestartPolicy": {"Condition": "none"}}).task.restart == RestartPolicy(RestartCondition.NONE)
 
 
-def test_empty_values_and_other_cases_of_keys_are_accepted() -> None:
+def test_empty_values_and_case_insensitive_keys_are_accepted() -> None:
     empty = {
         "OomScoreAdj": 0,
         "Privileges": {"CredentialSpec": None, "SELinuxContext": None},
@@ -333,12 +336,12 @@ def test_empty_values_and_other_cases_of_keys_are_accepted() -> None:
     assert read(container=empty, Foo=[], labels={"a": "b"}) == evolve(read(), labels={"a": "b"})
 
 
-def test_the_network_of_the_machine_is_one_of_docker() -> None:
+def test_host_network_maps_to_dockers_host_network() -> None:
     spec = read(task={"Networks": [{"Target": "id-of-host"}]})
     assert isinstance(spec.task.runtime, ContainerSpec) and spec.task.runtime.network is NetworkMode.HOST
-    assert show_service(spec, NAMES)["TaskTemplate"]["Networks"] == [{"Target": "id-of-host"}]
-    assert read(Networks=[{"Target": "back"}]).task.networks == (NetworkUse("back"),)
-    with pytest.raises(SwarmError, match="network host cannot be combined with others"):
+    assert render_service_spec(spec, NAMES)["TaskTemplate"]["Networks"] == [{"Target": "id-of-host"}]
+    assert read(Networks=[{"Target": "back"}]).task.networks == (NetworkAttachment("back"),)
+    with pytest.raises(SwarmError, match="network host cannot be combined with other networks"):
         read(task={"Networks": [{"Target": "host"}, {"Target": "back"}]})
 
 
@@ -351,10 +354,13 @@ def test_the_network_of_the_machine_is_one_of_docker() -> None:
             "TaskTemplate.ContainerSpec.Mounts[0].ImageOptions.Subpath: this setting is not supported here",
         ),
         ({"container": {"Args": "x"}}, "TaskTemplate.ContainerSpec.Args: x is not a list"),
-        ({"task": {"Runtime": "plugin"}}, "TaskTemplate.Runtime: 'plugin' is not possible: services run containers"),
+        (
+            {"task": {"Runtime": "plugin"}},
+            "TaskTemplate.Runtime: 'plugin' is not supported: only the container runtime is supported",
+        ),
         ({"Mode": {"Global": {}, "Replicated": {}}}, "Mode: must specify only one service mode"),
-        ({"Mode": {"Replicated": {"Replicas": 1e999}}}, "Mode.Replicated.Replicas: inf is not an integer of 64 bits"),
-        ({"Labels": {"a": 1}}, "Labels.a: 1 is not a text"),
+        ({"Mode": {"Replicated": {"Replicas": 1e999}}}, "Mode.Replicated.Replicas: inf is not a 64-bit integer"),
+        ({"Labels": {"a": 1}}, "Labels.a: 1 is not a string"),
         ({"UpdateConfig": {"Order": "x"}}, "UpdateConfig.Order: x is not one of: stop-first, start-first"),
         ({"TaskTemplate": {}}, "TaskTemplate.ContainerSpec: mismatched Runtime and *Spec fields"),
         (
@@ -365,11 +371,11 @@ def test_the_network_of_the_machine_is_one_of_docker() -> None:
                     }
                 }
             },
-            "TaskTemplate.Resources.Reservations.GenericResources[0].NamedResourceSpec: a service reserves an amount",
+            "TaskTemplate.Resources.Reservations.GenericResources[0].NamedResourceSpec: a service cannot reserve named resources",
         ),
     ],
 )
-def test_a_wrong_field_is_refused_by_name(body: dict[str, Any], text: str) -> None:
+def test_invalid_field_is_rejected_with_its_path(body: dict[str, Any], text: str) -> None:
     with pytest.raises(SwarmError) as refused:
         read(**body)
     assert refused.value.text.startswith(text)
@@ -395,24 +401,24 @@ ODD: tuple[Any, ...] = (
 )
 
 
-def places(value: Any) -> list[tuple[Any, Any]]:
-    """Every container in a JSON value, with each of its keys or positions."""
+def list_json_slots(value: Any) -> list[tuple[Any, Any]]:
+    """Return a (container, key or index) pair for every item nested in a JSON value."""
     found = []
     for key, item in value.items() if isinstance(value, dict) else enumerate(value):
         found.append((value, key))
         if isinstance(item, dict | list):
-            found += places(item)
+            found += list_json_slots(item)
     return found
 
 
 def test_any_odd_value_in_any_field_is_refused_or_stored() -> None:
-    for at in range(len(places(FULL))):
+    for at in range(len(list_json_slots(FULL))):
         for odd in ODD:
             body = json.loads(json.dumps(FULL))
-            place, key = places(body)[at]
+            place, key = list_json_slots(body)[at]
             place[key] = odd
             try:
-                spec = read_service(body, BLANK, NAMES)
+                spec = parse_service_spec(body, BLANK_SERVICE_SPEC, NAMES)
             except SwarmError as refused:
                 refused.text.encode()
             else:

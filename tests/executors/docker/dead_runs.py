@@ -1,7 +1,7 @@
-"""Removes what killed test runs have left: network namespaces, engines, and everything that was started in them.
+"""Removes the leftovers of killed test runs: network namespaces, engines, and everything that was started in them.
 
-A run records its process and its namespaces in its directory. Only what such a record names is touched, and only once that
-process is gone.
+A run records its process and its namespaces in its directory. Only resources named in such a record are removed, and
+only after that process has exited.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ ENDED_S_MAX = 20.0
 
 
 def record(directory: Path, spaces: Sequence[str]) -> None:
-    """Note that this process has these namespaces."""
-    text = json.dumps({"pid": os.getpid(), "began": _began(os.getpid()), "spaces": list(spaces)})
+    """Record in `directory` that this process owns the given namespaces."""
+    text = json.dumps({"pid": os.getpid(), "began": _read_start_time(os.getpid()), "spaces": list(spaces)})
     (directory / RECORD).write_text(text)
 
 
 def remove_dead_runs(parent: Path = Path("/tmp")) -> None:
-    """Remove everything of runs whose process is gone."""
+    """Remove the leftovers of every run whose process has exited."""
     for file in parent.glob(f"swarm-*/{RECORD}"):
-        with suppress(FileNotFoundError):  # its run has just ended
+        with suppress(FileNotFoundError):  # The run has just finished.
             run = json.loads(file.read_text())
-            if _began(run["pid"]) != run["began"]:
+            if _read_start_time(run["pid"]) != run["began"]:
                 _remove(file.parent, run["spaces"])
 
 
 def _remove(directory: Path, spaces: Sequence[str]) -> None:
     deadline = time.monotonic() + ENDED_S_MAX
-    while (left := _processes(directory, spaces)) and time.monotonic() < deadline:
+    while (left := _find_processes(directory, spaces)) and time.monotonic() < deadline:
         for pid in left:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
@@ -50,8 +50,8 @@ def _remove(directory: Path, spaces: Sequence[str]) -> None:
     shutil.rmtree(directory, ignore_errors=True)
 
 
-def _processes(directory: Path, spaces: Sequence[str]) -> set[int]:
-    """Processes in these namespaces, those of the engines below this directory, and all that they have started."""
+def _find_processes(directory: Path, spaces: Sequence[str]) -> set[int]:
+    """Return the PIDs of the processes in the namespaces, of the engines under `directory`, and of all their descendants."""
     found: set[int] = set()
     for space in spaces:
         listed = subprocess.run(["ip", "netns", "pids", space], capture_output=True, text=True).stdout
@@ -70,8 +70,11 @@ def _processes(directory: Path, spaces: Sequence[str]) -> set[int]:
     return found
 
 
-def _began(pid: int) -> str:
-    """When a process began, in the kernel's ticks; empty when there is none. Tells it from a later one with its number."""
+def _read_start_time(pid: int) -> str:
+    """Return the start time of a process in clock ticks, or an empty string if it does not exist.
+
+    The start time distinguishes the process from a later one that reuses its PID.
+    """
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19]
     except OSError:

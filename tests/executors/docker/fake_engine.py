@@ -1,4 +1,6 @@
-"""An engine that answers as a test says: refusals, upgrades and garbage, which no real one gives on demand."""
+"""A fake Docker Engine with scripted responses: rejections, upgrades and garbage, which a real engine cannot produce on
+demand.
+"""
 
 from __future__ import annotations
 
@@ -14,16 +16,18 @@ from typing import Any, TypeAlias
 from attrs import define, field
 
 Answer: TypeAlias = "tuple[int, Any]"
-"""Status, and what becomes JSON, or bytes as they are."""
+"""An HTTP status and a body. Bytes are sent unchanged; any other body is encoded as JSON."""
 
 
-def _number(version: str) -> tuple[int, ...]:
+def _parse_version(version: str) -> tuple[int, ...]:
     return tuple(map(int, version.split(".")))
 
 
 @define
 class FakeEngine:
-    """Speaks API versions `least` to `newest`; `answers` maps the beginning of `METHOD /path` to what it says."""
+    """A fake engine that supports API versions `least` to `newest`. `answers` maps a prefix of `METHOD /path` to its
+    response.
+    """
 
     path: Path
     newest: str = "1.41"
@@ -39,13 +43,13 @@ class FakeEngine:
         return {"DOCKER_HOST": f"unix://{self.path}"}
 
     def answer(self, method: str, path: str) -> Answer:
-        """As moby's version middleware, then as the test says."""
+        """Check the API version as Moby's version middleware does, then return the scripted response."""
         version, _, rest = path[1:].partition("/")
         if not version.startswith("v1."):
             return 200, {"ApiVersion": self.newest, "MinAPIVersion": self.least}
-        if _number(version[1:]) < _number(self.least):
+        if _parse_version(version[1:]) < _parse_version(self.least):
             return 400, {"message": f"client version {version[1:]} is too old"}
-        if _number(version[1:]) > _number(self.newest):
+        if _parse_version(version[1:]) > _parse_version(self.newest):
             return 400, {"message": f"client version {version[1:]} is too new"}
         self.requests.append(f"{method} /{rest}")
         for beginning, found in self.answers.items():
@@ -55,7 +59,7 @@ class FakeEngine:
 
     @contextmanager
     def running(self) -> Iterator[FakeEngine]:
-        """Answers inside."""
+        """Serve requests for the duration of the `with` block."""
         engine = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -81,7 +85,7 @@ class FakeEngine:
                 self.send_header("Content-Type", "application/json")
                 self.send_header("Content-Length", str(len(body)))
                 if not engine.keeps_connections:
-                    self.send_header("Connection", "close")  # closes it here, too
+                    self.send_header("Connection", "close")  # This also closes the connection on the server side.
                 self.end_headers()
                 self.wfile.write(body)
 

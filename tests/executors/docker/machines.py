@@ -1,7 +1,7 @@
-"""Machines for tests of networks: network namespaces on one wire, each with a Docker Engine of its own.
+"""Provides hosts for network tests: network namespaces on one link, each with its own Docker Engine.
 
-Nothing of this machine's network or engine is touched. Beyond the wire is `world`, a host that knows no way to any container.
-198.18.0.0/15 is set apart for tests of networks (RFC 2544).
+The real host's network and engine are not touched. The default gateway is `world`, a host that has no route to any
+container. 198.18.0.0/15 is reserved for network testing (RFC 2544).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.ids import NodeId
-from swarm.ports.network.links import Devices
+from swarm.ports.network.links import NetworkDevices
 from tests.chaos import net
 from tests.executors.docker.dead_runs import record, remove_dead_runs
 from tests.ports.spaces import Space
@@ -30,11 +30,11 @@ PREFIX_IPV6 = "2001:db8:79::"
 WORLD = f"{PREFIX}254"
 START_S_MAX = 180
 WHO = "#!/bin/sh\necho\necho $REMOTE_ADDR\n"
-"""A page that says where it is asked from."""
+"""A CGI script that prints the client's address."""
 
 
 class Machine:
-    """One namespace; `start` gives it an engine."""
+    """A simulated host in its own network namespace. `start` runs a Docker Engine in it."""
 
     def __init__(self, space: str, address: str, directory: Path) -> None:
         self.inside = ("nsenter", f"--net=/run/netns/{space}")
@@ -45,7 +45,7 @@ class Machine:
         self._daemon: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """The engine, as it was before if it ran already. Its containers outlive it."""
+        """Start the engine, with its previous state if it has run before. Its containers keep running when it stops."""
         self.directory.mkdir(exist_ok=True)
         files = {"data-root": "data", "exec-root": "exec", "pidfile": "pid"}
         options = [f"--{option}={self.directory}/{name}" for option, name in files.items()]
@@ -59,27 +59,27 @@ class Machine:
             time.sleep(0.1)
 
     def stop(self) -> None:
-        """The engine ends."""
+        """Stop the engine."""
         assert self._daemon is not None
         self._daemon.terminate()
         self._daemon.wait(START_S_MAX)
 
     def executor(self, node: str) -> DockerExecutor:
-        """A node's executor on this machine."""
+        """Create an executor for the given node on this host."""
         return DockerExecutor(
-            self.engine, NodeId(node), f"{self.directory}/{node}", Devices(self.inside, self.open_socket)
+            self.engine, NodeId(node), f"{self.directory}/{node}", NetworkDevices(self.inside, self.open_socket)
         )
 
     def docker(self, *arguments: str) -> str:
-        """What the `docker` command says here."""
+        """Run the `docker` command against this host's engine and return its output."""
         return run("docker", "-H", self.engine.address, *arguments)
 
     def run(self, *command: str) -> str:
-        """What a command on the machine itself prints."""
+        """Run a command in this host's network namespace and return its output."""
         return run(*self.inside, *command)
 
     def close(self) -> None:
-        """All containers, then the engine, then what it mounted. Nothing where no engine was started."""
+        """Remove all containers, stop the engine, and unmount its mounts. Do nothing if no engine was started."""
         if self._daemon is None:
             return
         self.engine.api.close()
@@ -93,14 +93,14 @@ class Machine:
 
 
 def why_not() -> str:
-    """Why there can be no such machines here; empty when there can."""
+    """Return the reason why simulated hosts cannot be created here, or an empty string if they can."""
     return net.why_not(*PROGRAMS)
 
 
 @contextmanager
 def machines(count: int, build: Callable[[Any], str]) -> Iterator[list[Machine]]:
-    """That many machines with engines and the test image, and a page at http://WORLD/cgi-bin/who."""
-    with wired(count) as (_, made):
+    """Yield `count` hosts, each with an engine and the test image, and serve a page at http://WORLD/cgi-bin/who."""
+    with create_lan(count) as (_, made):
         for machine in made:
             machine.start()
             build(machine.engine.api)
@@ -108,12 +108,13 @@ def machines(count: int, build: Callable[[Any], str]) -> Iterator[list[Machine]]
 
 
 @contextmanager
-def wired(count: int) -> Iterator[tuple[Machine, list[Machine]]]:
-    """`world` with that page, and so many machines on the same wire, without engines."""
+def create_lan(count: int) -> Iterator[tuple[Machine, list[Machine]]]:
+    """Yield `world`, which serves the `WHO` page, and `count` hosts on the same link, without engines."""
     remove_dead_runs()
     mark = f"swarm-test-{secrets.token_hex(4)}"
     spaces = [f"{mark}-hub", *(f"{mark}-{number}" for number in range(1, count + 1))]
-    directory = Path(tempfile.mkdtemp(prefix="swarm-", dir="/tmp"))  # short: sockets lie below
+    # Keep the path short, because Unix sockets are created under it.
+    directory = Path(tempfile.mkdtemp(prefix="swarm-", dir="/tmp"))
     record(directory, spaces)
     hub = Machine(f"{mark}-hub", WORLD, directory / "hub")
     made: list[Machine] = []
@@ -156,7 +157,7 @@ def wired(count: int) -> Iterator[tuple[Machine, list[Machine]]]:
 
 
 def run(*command: str) -> str:
-    """What a command printed; a failure raises with its stderr."""
+    """Run a command and return its stdout. Raise `RuntimeError` with its stderr if it fails."""
     done = subprocess.run(command, capture_output=True, text=True, timeout=START_S_MAX)
     if done.returncode:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")

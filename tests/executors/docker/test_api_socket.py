@@ -1,4 +1,4 @@
-"""Containers that mount Docker's socket get the node's own."""
+"""Tests that containers that mount the Docker socket get the node's API socket instead."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from swarm.executors.docker import DockerExecutor
-from swarm.executors.docker.api_socket import DIRECTORY, with_api_socket
+from swarm.executors.docker.api_socket import SOCKET_MOUNT_DIR, substitute_api_socket
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.specs import ContainerSpec, Mount
 from swarm.model.states import MountType
@@ -17,7 +17,7 @@ from tests.executors.docker.world import DockerHarness, running_executor, sh
 
 SOCKET = Mount("/var/run/docker.sock", "/var/run/docker.sock", MountType.BIND)
 OTHER = Mount("/data", "data")
-FOLDER = Mount(DIRECTORY, "/state/api", MountType.BIND, read_only=True)
+FOLDER = Mount(SOCKET_MOUNT_DIR, "/state/api", MountType.BIND, read_only=True)
 FILE = Mount("/var/run/docker.sock", "/state/api/docker.sock", MountType.BIND)
 RUN = Mount("/run", type=MountType.TMPFS)
 
@@ -31,18 +31,20 @@ RUN = Mount("/run", type=MountType.TMPFS)
         (ContainerSpec("x", mounts=(SOCKET, RUN)), (RUN, FILE), ()),
     ],
 )
-def test_the_engines_socket_is_replaced(spec: ContainerSpec, mounts: tuple[Mount, ...], links: tuple[str, ...]) -> None:
-    found, linked = with_api_socket(spec, "/state/api", "docker.sock")
+def test_docker_socket_mount_is_replaced_with_api_socket(
+    spec: ContainerSpec, mounts: tuple[Mount, ...], links: tuple[str, ...]
+) -> None:
+    found, linked = substitute_api_socket(spec, "/state/api", "docker.sock")
     assert (found.mounts, linked) == (mounts, links)
-    assert with_api_socket(spec, "", "") == (spec, ())
+    assert substitute_api_socket(spec, "", "") == (spec, ())
 
 
 @pytest.mark.needs("engine")
-async def test_a_container_finds_the_socket_of_the_next_daemon_too(harness: DockerHarness, tmp_path: Path) -> None:
+async def test_container_sees_new_socket_after_daemon_restart(harness: DockerHarness, tmp_path: Path) -> None:
     place = tmp_path / "api"
     place.mkdir()
     look = "stat -L -c %i /var/run/docker.sock"
-    script = f"{look}; while [ ! -e {DIRECTORY}/again ]; do sleep 0.1; done; {look}"
+    script = f"{look}; while [ ! -e {SOCKET_MOUNT_DIR}/again ]; do sleep 0.1; done; {look}"
     workload = harness.container(sh(harness, script, mounts=(SOCKET,)))
     executor = DockerExecutor(Engine({}), harness.node_id, str(harness.files), api_socket=str(place / "docker.sock"))
     first = _listen(place)
@@ -66,7 +68,7 @@ async def test_a_container_finds_the_socket_of_the_next_daemon_too(harness: Dock
 
 
 def _listen(place: Path) -> int:
-    """Listen as a new daemon does. Returns the file's number."""
+    """Bind the socket as a newly started daemon would, and return its inode number."""
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(place / "docker.sock"))
     return (place / "docker.sock").stat().st_ino

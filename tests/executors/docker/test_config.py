@@ -1,4 +1,4 @@
-"""The Engine's JSON for a container, from a service's spec."""
+"""Tests the translation of a service spec into the engine's container configuration."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from swarm.executors.base import (
     ExecutorError,
     Workload,
 )
-from swarm.executors.docker.config import container_config, volumes_to_make
-from swarm.executors.docker.task_volumes import other_options, with_volumes
+from swarm.executors.docker.config import build_container_config, list_volumes_to_create
+from swarm.executors.docker.task_volumes import add_inherited_volumes, describe_option_mismatch
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import (
-    CREATED,
-    NONRECURSIVE,
+    BIND_CREATE_SOURCE,
+    BIND_NONRECURSIVE,
     ContainerSpec,
     GenericResource,
     HealthCheck,
@@ -29,7 +29,7 @@ from swarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
-from swarm.model.states import MountType, NetworkMode, PidMode, Protocol, PublishMode
+from swarm.model.states import MountType, NetworkMode, PidMode, PortProtocol, PublishMode
 
 IDS = TaskId("t1"), ServiceId("s1"), RevisionNumber(4), Slot(2), NodeId("n1")
 
@@ -38,10 +38,10 @@ def config(spec: ContainerSpec, **more: Any) -> Any:
     resources = more.pop("resources", ResourceRequirements())
     task = TaskSpec(spec, resources, log_driver=more.pop("log_driver", None))
     generic = (GenericResource("gpu", 2, ("a", "b")), GenericResource("slot", 3))
-    return container_config(Workload(*IDS, "here", ServiceSpec("web", task, **more), generic), spec)
+    return build_container_config(Workload(*IDS, "here", ServiceSpec("web", task, **more), generic), spec)
 
 
-def test_least_container() -> None:
+def test_minimal_spec_produces_default_config() -> None:
     found = config(ContainerSpec("nginx"))
     assert found == {
         "Image": "nginx",
@@ -68,7 +68,7 @@ def test_least_container() -> None:
     }
 
 
-def test_every_field() -> None:
+def test_every_spec_field_is_mapped_to_config() -> None:
     spec = ContainerSpec(
         "nginx",
         command=("run",),
@@ -113,7 +113,7 @@ def test_every_field() -> None:
         ports=(
             Port(80, 8080),
             Port(80, 8081),
-            Port(53, 0, Protocol.UDP, address="127.0.0.1"),
+            Port(53, 0, PortProtocol.UDP, address="127.0.0.1"),
             Port(443, 443, mode=PublishMode.INGRESS),
         ),
     )
@@ -197,43 +197,49 @@ def test_every_field() -> None:
         },
         "LogConfig": {"Type": "json-file", "Config": {"max-size": "1m"}},
     }
-    assert volumes_to_make(spec) == [spec.mounts[0]]
+    assert list_volumes_to_create(spec) == [spec.mounts[0]]
 
 
-def test_a_volume_that_exists_with_other_options_is_told_with_both() -> None:
-    """The engine keeps the old options and says nothing."""
+def test_volume_option_mismatch_reports_existing_and_requested_options() -> None:
+    """The engine silently keeps the old options."""
     nfs = Mount("/d", "data", driver_options={"o": "addr=10.0.0.9,password=x"}, labels={"a": "b"})
-    assert not other_options(nfs, {"Options": {**nfs.driver_options}})
-    told = other_options(nfs, {"Options": {"o": "addr=10.0.0.8"}, "Labels": None})
+    assert not describe_option_mismatch(nfs, {"Options": {**nfs.driver_options}})
+    told = describe_option_mismatch(nfs, {"Options": {"o": "addr=10.0.0.8"}, "Labels": None})
     assert (
-        "with the options o=addr=10.0.0.8, and" in told and "asks for the options o=addr=10.0.0.9,password=...:" in told
+        "with the options o=addr=10.0.0.8, but" in told
+        and "specifies the options o=addr=10.0.0.9,password=...:" in told
     )
-    assert "exists on this node with no options" in other_options(nfs, {"Options": None})
+    assert "exists on this node with no options" in describe_option_mismatch(nfs, {"Options": None})
     plain = evolve(nfs, driver_options={})
-    assert "the service asks for no options" in other_options(
+    assert "the service specifies no options" in describe_option_mismatch(
         plain, {"Options": {"o": "x"}, "Labels": {"a": "b", "c": ""}}
     )
-    assert not other_options(plain, {"Options": {"o": "x"}})  # made by hand, for this service to use
+    assert not describe_option_mismatch(
+        plain, {"Options": {"o": "x"}}
+    )  # The volume was created manually for this service to use.
 
 
-def test_binds_whose_source_is_created_or_that_leave_out_what_is_below() -> None:
-    """The form of `Binds` cannot express each of them, and older engines ignore `CreateMountpoint`."""
+def test_bind_options_for_created_source_and_nonrecursive_mounts() -> None:
+    """The `Binds` syntax cannot express every such mount, and older engines ignore `CreateMountpoint`."""
 
     def binds(source: str, *options: str) -> tuple[Any, Any]:
         host = config(ContainerSpec("x", mounts=(Mount("/t", source, MountType.BIND, True, options=options),)))
         found = host["HostConfig"].get("Mounts", [{}])[0].get("BindOptions")
         return host["HostConfig"].get("Binds"), found
 
-    assert binds("/s", CREATED) == (["/s:/t:ro"], None)
-    assert binds("/s", "rslave", CREATED) == (["/s:/t:ro,rslave"], None)
-    assert binds("/s", "rslave", NONRECURSIVE) == (None, {"Propagation": "rslave", "NonRecursive": True})
-    assert binds("/s", NONRECURSIVE, CREATED) == (None, {"NonRecursive": True, "CreateMountpoint": True})
-    assert binds("/s:1", CREATED) == (None, {"CreateMountpoint": True})
+    assert binds("/s", BIND_CREATE_SOURCE) == (["/s:/t:ro"], None)
+    assert binds("/s", "rslave", BIND_CREATE_SOURCE) == (["/s:/t:ro,rslave"], None)
+    assert binds("/s", "rslave", BIND_NONRECURSIVE) == (None, {"Propagation": "rslave", "NonRecursive": True})
+    assert binds("/s", BIND_NONRECURSIVE, BIND_CREATE_SOURCE) == (
+        None,
+        {"NonRecursive": True, "CreateMountpoint": True},
+    )
+    assert binds("/s:1", BIND_CREATE_SOURCE) == (None, {"CreateMountpoint": True})
 
 
-def test_a_created_bind_stands_in_place_of_the_images_volume() -> None:
-    found = config(ContainerSpec("x", mounts=(Mount("/data", "/s", MountType.BIND, options=(CREATED,)),)))
-    assert with_volumes(found, {"/data": "left"}, ["/data"]) == found
+def test_created_bind_overrides_image_volume() -> None:
+    found = config(ContainerSpec("x", mounts=(Mount("/data", "/s", MountType.BIND, options=(BIND_CREATE_SOURCE,)),)))
+    assert add_inherited_volumes(found, {"/data": "left"}, ["/data"]) == found
 
 
 def test_host_network_binds_no_ports() -> None:
@@ -249,34 +255,34 @@ def test_host_network_binds_no_ports() -> None:
         (ContainerSpec("x", ulimits=("nofile",)), "ulimit 'nofile'"),
         (ContainerSpec("x", ulimits=("nofile=a",)), "ulimit 'nofile=a'"),
         (ContainerSpec("x", mounts=(Mount("relative", "v"),)), "mount target 'relative'"),
-        (ContainerSpec("x", mounts=(Mount("/t", "rel", MountType.BIND),)), "absolute path as its source"),
+        (ContainerSpec("x", mounts=(Mount("/t", "rel", MountType.BIND),)), "must be an absolute path"),
         (ContainerSpec("x", mounts=(Mount("/t", "/s", MountType.BIND, options=("nocopy",)),)), "'nocopy' for a bind"),
         (ContainerSpec("x", mounts=(Mount("/t", "v", options=("z",)),)), "'z' for a volume"),
-        (ContainerSpec("x", mounts=(Mount("/t", "/s", MountType.TMPFS),)), "tmpfs has no source"),
+        (ContainerSpec("x", mounts=(Mount("/t", "/s", MountType.TMPFS),)), "tmpfs mount cannot have a source"),
     ],
 )
-def test_refusals_name_the_field(spec: ContainerSpec, words: str) -> None:
+def test_invalid_spec_error_names_the_field(spec: ContainerSpec, words: str) -> None:
     with pytest.raises(ExecutorError, match=words):
         config(spec)
 
 
-def test_workload_of_the_default_slot() -> None:
+def test_task_name_uses_node_id_for_slot_zero() -> None:
     spec = ContainerSpec("x")
     workload = evolve(Workload(*IDS, "here", ServiceSpec("web", TaskSpec(spec))), slot=Slot(0))
-    labels = container_config(workload, spec)["Labels"]
+    labels = build_container_config(workload, spec)["Labels"]
     assert isinstance(labels, dict)
     assert labels["swarm.task.name"] == "web.n1.t1"
 
 
-def test_options_without_a_log_driver_are_the_engines_own_drivers() -> None:
+def test_log_options_without_driver_apply_to_default_driver() -> None:
     workload = Workload(
         *IDS, "here", ServiceSpec("web", TaskSpec(ContainerSpec("x"), log_driver=LogDriver("", {"max-size": "10m"})))
     )
-    host: Any = container_config(workload, ContainerSpec("x"))["HostConfig"]
+    host: Any = build_container_config(workload, ContainerSpec("x"))["HostConfig"]
     assert host["LogConfig"] == {"Type": "", "Config": {"max-size": "10m"}}
 
 
 @pytest.mark.parametrize(("swap", "both"), [(0, 64 << 20), (1 << 20, 65 << 20), (None, None)])
-def test_the_engine_takes_memory_and_swap_together(swap: int | None, both: int | None) -> None:
+def test_memory_swap_is_sum_of_memory_and_swap_limits(swap: int | None, both: int | None) -> None:
     resources = ResourceRequirements(limits=Resources(memory_bytes=64 << 20), swap_bytes=swap)
     assert config(ContainerSpec("i"), resources=resources)["HostConfig"].get("MemorySwap") == both

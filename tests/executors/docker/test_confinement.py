@@ -10,15 +10,15 @@ from attrs import evolve
 from docker.errors import NotFound
 
 from swarm.executors.base import ExecutorError
-from swarm.executors.docker.config import container_config
-from swarm.executors.docker.confinement import apply_quota_caps, find_excess
+from swarm.executors.docker.config import build_container_config
+from swarm.executors.docker.confinement import apply_quota_caps, find_privileged_settings
 from swarm.model.access.privileges import Privilege
 from swarm.model.ids import FileNumber, TaskId
-from swarm.model.specs import Confinement, FileUse, Isolation, Mount, ResourceRequirements, Resources
+from swarm.model.specs import Confinement, FileReference, Isolation, Mount, ResourceRequirements, Resources
 from swarm.model.states import FileKind, MountType, NetworkMode
 from swarm.ports.storage.disk import make_directory, write_bytes
 from tests.executors.docker.cluster_networks.test_networks import workload as plain_workload
-from tests.executors.docker.world import prepared, sh, started
+from tests.executors.docker.world import prepared_controller, sh, started_controller
 from tests.model.access.test_table import NEEDS
 
 needs_engine = pytest.mark.needs("engine")
@@ -37,7 +37,7 @@ def build(harness, *mounts, granted=(), files=(), **container):
 
 async def refuse(harness, workload, text):
     with pytest.RaisesGroup(pytest.RaisesExc(ExecutorError, match=text), allow_unwrapped=True):
-        async with prepared(harness, workload):
+        async with prepared_controller(harness, workload):
             pass
     assert await harness.leftovers(workload.task_id) == []
 
@@ -58,13 +58,13 @@ CHECKED_IN_CONFIG = (Privilege.PRIVILEGED, Privilege.HOST_NAMESPACES, Privilege.
 def test_node_and_leader_agree_on_each_setting(privilege):
     for spec in NEEDS[privilege]:
         workload = confine(evolve(plain_workload(), spec=spec))
-        config = container_config(workload, spec.task.runtime)
-        assert {found for _, found in find_excess(workload, config, "")} == {privilege}, spec
+        config = build_container_config(workload, spec.task.runtime)
+        assert {found for _, found in find_privileged_settings(workload, config, "")} == {privilege}, spec
 
 
-def test_unknown_key_for_the_engine_is_refused():
+def test_unknown_engine_config_key_is_refused():
     config = {"Volumes": {}, "HostConfig": {"VolumesFrom": ["db"], "NetworkMode": "default"}}
-    found = [what for what, _ in find_excess(confine(plain_workload()), config, "")]
+    found = [what for what, _ in find_privileged_settings(confine(plain_workload()), config, "")]
     assert found == ["Volumes", "HostConfig.VolumesFrom", "HostConfig.NetworkMode"]
 
 
@@ -88,18 +88,18 @@ async def test_placeholder_cannot_turn_a_volume_into_a_bind(harness, name, tmp_p
 @needs_engine
 @pytest.mark.parametrize("login", [b"username=x,bind", b"username=x\npassword=y,bind"])
 async def test_login_cannot_turn_a_share_into_a_bind(harness, name, tmp_path, login):
-    use = FileUse(FileKind.SECRET, "shop_login", FileNumber(1))
+    use = FileReference(FileKind.SECRET, "shop_login", FileNumber(1))
     options = {"type": "cifs", "device": f"/{tmp_path}", "credentials": "shop_login"}
     workload = build(harness, Mount("/h", name, driver_options=options), files=(use,))
     make_directory(dirname(workload.path_of(use)))
     write_bytes(workload.path_of(use), login)
-    await refuse(harness, workload, "not a valid login")
+    await refuse(harness, workload, "valid file share credentials")
 
 
 @needs_engine
 @pytest.mark.parametrize("granted", [(), ("storage",)])
 @pytest.mark.parametrize("options", [{"type": "none", "o": "bind"}, {"type": "nfs", "o": "addr=127.0.0.1"}])
-async def test_existing_volume_counts_with_the_options_that_it_has(harness, name, tmp_path, granted, options):
+async def test_existing_volume_is_checked_against_its_actual_options(harness, name, tmp_path, granted, options):
     harness.engine.api.create_volume(name, driver_opts={**options, "device": str(tmp_path)})
     await refuse(harness, build(harness, Mount("/h", name), granted=granted), "already exists on this node")
 
@@ -108,7 +108,7 @@ async def test_existing_volume_counts_with_the_options_that_it_has(harness, name
 async def test_successor_does_not_inherit_an_anonymous_bind(harness, tmp_path):
     bind = Mount("/h", driver_options={"type": "none", "o": "bind", "device": str(tmp_path)})
     first = build(harness, bind, granted=("binds",))
-    async with prepared(harness, first):
+    async with prepared_controller(harness, first):
         second = evolve(first, task_id=TaskId(harness.ids.new()), spec=build(harness, Mount("/h")).spec)
         await refuse(harness, second, "binds")
 
@@ -116,14 +116,14 @@ async def test_successor_does_not_inherit_an_anonymous_bind(harness, tmp_path):
 @needs_engine
 async def test_sidecar_is_refused_once_its_target_has_the_host_network(harness):
     target = harness.container(sh(harness, "sleep 60", network=NetworkMode.HOST))
-    async with started(harness, target):
+    async with started_controller(harness, target):
         sidecar = build(harness, isolation=Isolation(network_of="service:web"))
-        await refuse(harness, sidecar, "host-namespaces.*remove the sidecar and create it again")
+        await refuse(harness, sidecar, "host-namespaces.*remove and recreate the sidecar")
 
 
 @needs_engine
 async def test_ordinary_mounts_are_accepted(harness, name, tmp_path):
-    use = FileUse(FileKind.SECRET, "shop_key", FileNumber(1))
+    use = FileReference(FileKind.SECRET, "shop_key", FileNumber(1))
     mounts = (
         Mount("/a", name, driver_options={"type": "tmpfs", "device": "tmpfs", "o": "size=1m"}),
         Mount("/b"),
@@ -134,5 +134,5 @@ async def test_ordinary_mounts_are_accepted(harness, name, tmp_path):
     make_directory(dirname(workload.path_of(use)))
     write_bytes(workload.path_of(use), b"key")
     await refuse(harness, workload, "binds")
-    async with started(harness, evolve(workload, volume_dirs=(str(tmp_path),))) as (_, running):
+    async with started_controller(harness, evolve(workload, volume_dirs=(str(tmp_path),))) as (_, running):
         assert running.handle

@@ -1,4 +1,4 @@
-"""The next run of the lab removes what a killed one has left, and nothing of one that still runs."""
+"""Tests that a test run removes the leftovers of a killed run, but nothing that belongs to a live run."""
 
 from __future__ import annotations
 
@@ -8,29 +8,29 @@ from pathlib import Path
 
 import pytest
 
-from swarm.testing.daemons import alive, wait_until
+from swarm.testing.daemons import is_process_alive, wait_until
 from tests.executors.docker.dead_runs import remove_dead_runs
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 RUN = """
 import subprocess, time
-from tests.executors.docker.machines import wired
-with wired(1) as (hub, machines):
+from tests.executors.docker.machines import create_lan
+with create_lan(1) as (hub, machines):
     task = subprocess.Popen([*machines[0].inside, "sleep", "1000"])
     print(hub.directory.parent, machines[0].inside[-1].rpartition("/")[2], task.pid, flush=True)
     time.sleep(1000)
 """
 
 
-def test_a_killed_run_is_removed_by_the_next_one() -> None:
+def test_leftovers_of_killed_run_are_removed() -> None:
     with subprocess.Popen([sys.executable, "-c", RUN], stdout=subprocess.PIPE, text=True) as run:
         assert run.stdout is not None
         directory, space, task = run.stdout.readline().split()
         remove_dead_runs()
-        assert alive(int(task)) and Path(directory).exists(), "it still runs"
+        assert is_process_alive(int(task)) and Path(directory).exists(), "it still runs"
         run.kill()
     remove_dead_runs()
-    wait_until(lambda: not alive(int(task)), "its process has ended")
+    wait_until(lambda: not is_process_alive(int(task)), "its process has ended")
     assert not Path(directory).exists()
     assert space not in subprocess.run(["ip", "netns", "list"], capture_output=True, text=True).stdout.split()

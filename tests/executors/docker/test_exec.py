@@ -1,4 +1,4 @@
-"""Programs in containers, with an engine that does what a test says."""
+"""Tests exec processes in containers, using a scripted engine."""
 
 from __future__ import annotations
 
@@ -12,44 +12,44 @@ import trio.testing
 from attrs import define, field
 
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.docker.connection.calls import EngineCalls
-from swarm.executors.docker.container_exec import KILL, MARK, ContainerPrograms
-from swarm.executors.exec import Program
-from swarm.http.server import Server
-from swarm.http.values import Answer, HttpRequest, Refusal, Takeover, json_response
-from tests.executors.docker.world import DockerHarness, sh, started
+from swarm.executors.docker.connection.calls import RawEngineClient
+from swarm.executors.docker.container_exec import EXEC_TAG_VARIABLE, KILL_SCRIPT, ContainerExecRunner
+from swarm.executors.exec import ExecSpec
+from swarm.http.server import HttpServer
+from swarm.http.values import ConnectionTakeover, HandlerResult, HttpRejection, HttpRequest, json_response
+from tests.executors.docker.world import DockerHarness, sh, started_controller
 
 UPGRADED = b"HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"
 
 
 @define(eq=False)
 class Engine:
-    """Shows no process, like one on another machine. Programs that are killed end."""
+    """A fake engine that reports no PIDs, like an engine on another host. Exec processes exit when killed."""
 
     nursery: trio.Nursery
     slow: str = ""
-    """The beginning of `METHOD /path` that has no answer. For programs of users alone."""
+    """A prefix of `METHOD /path` for requests that never get a response. It does not apply to kill commands."""
     output: bytes = b""
     code: int | None = 0
-    """None for a program that goes on until it is killed."""
+    """The exit code, or None for a process that runs until it is killed."""
     programs: list[dict[str, Any]] = field(factory=list)
     killed: list[str] = field(factory=list)
     open: int = 0
-    refusal: Refusal | None = None
-    """Of each start."""
+    refusal: HttpRejection | None = None
+    """The error response to every start request, if any."""
 
     async def dial(self) -> trio.abc.HalfCloseableStream:
         ours, theirs = trio.testing.memory_stream_pair()
 
         async def serve() -> None:
             self.open += 1
-            await Server(self.answer).take(theirs)
+            await HttpServer(self.answer).serve_connection(theirs)
             self.open -= 1
 
         self.nursery.start_soon(serve)
         return ours
 
-    async def answer(self, request: HttpRequest) -> Answer:
+    async def answer(self, request: HttpRequest) -> HandlerResult:
         parts = request.path.split("/")
         if parts[1] == "containers":
             body = await request.body.read()
@@ -57,7 +57,7 @@ class Engine:
             self.programs.append(json.loads(body))
             return json_response({"Id": str(len(self.programs) - 1)}, 201)
         program = self.programs[int(parts[2])]
-        is_kill = KILL in program["Cmd"]
+        is_kill = KILL_SCRIPT in program["Cmd"]
         if self.slow and f"{request.method} {request.path}".startswith(self.slow) and not is_kill:
             await trio.sleep_forever()
         if parts[3] == "start":
@@ -65,7 +65,7 @@ class Engine:
                 return self.refusal
             if is_kill:
                 self.killed.append(program["Cmd"][-2])
-            return Takeover(self._run(b"" if is_kill else self.output, is_kill))
+            return ConnectionTakeover(self._run(b"" if is_kill else self.output, is_kill))
         runs = self.code is None and not is_kill and not self.killed
         return json_response({"Running": runs, "ExitCode": self.code, "Pid": 0, "ContainerID": "c"})
 
@@ -79,48 +79,48 @@ class Engine:
         return run
 
 
-def mark_of(program: dict[str, Any]) -> str:
-    return next(str(entry.partition("=")[2]) for entry in program["Env"] if entry.startswith(f"{MARK}="))
+def get_exec_mark(program: dict[str, Any]) -> str:
+    return next(str(entry.partition("=")[2]) for entry in program["Env"] if entry.startswith(f"{EXEC_TAG_VARIABLE}="))
 
 
-async def test_the_output_of_a_command(autojump_clock: Any) -> None:
+async def test_command_output_is_returned_and_nonzero_exit_raises(autojump_clock: Any) -> None:
     async with trio.open_nursery() as nursery:
         engine = Engine(nursery, output=b" 7\n")
-        programs = ContainerPrograms(EngineCalls(engine.dial))
-        assert await programs.output_of("c", "wc -l /queue") == "7"
+        programs = ContainerExecRunner(RawEngineClient(engine.dial))
+        assert await programs.capture_output("c", "wc -l /queue") == "7"
         engine.code = 3
         with pytest.raises(ExecutorError, match="exit code 3: 7"):
-            await programs.output_of("c", "wc -l /queue")
+            await programs.capture_output("c", "wc -l /queue")
         await trio.sleep(1)
         assert not engine.open and not engine.killed
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("slow", ["POST /exec/0/start", ""])
-async def test_nothing_runs_on_for_a_caller_that_gave_up(autojump_clock: Any, slow: str) -> None:
-    """Before the engine has answered, and afterwards."""
+async def test_exec_process_is_killed_when_caller_is_cancelled(autojump_clock: Any, slow: str) -> None:
+    """Covers cancellation both before and after the engine responds."""
     async with trio.open_nursery() as nursery:
         engine = Engine(nursery, slow=slow, code=None)
-        programs = ContainerPrograms(EngineCalls(engine.dial))
+        programs = ContainerExecRunner(RawEngineClient(engine.dial))
         with trio.move_on_after(2) as limit:
-            await programs.output_of("c", "sleep 1000")
+            await programs.capture_output("c", "sleep 1000")
         assert limit.cancelled_caught
-        assert set(engine.killed) == {mark_of(engine.programs[0])}
+        assert set(engine.killed) == {get_exec_mark(engine.programs[0])}
         nursery.cancel_scope.cancel()
 
 
-async def test_a_refused_start_says_why_and_leaves_no_connection(autojump_clock: Any) -> None:
+async def test_rejected_start_reports_reason_and_closes_connection(autojump_clock: Any) -> None:
     async with trio.open_nursery() as nursery:
-        engine = Engine(nursery, refusal=Refusal(409, "it is paused"))
+        engine = Engine(nursery, refusal=HttpRejection(409, "it is paused"))
         with pytest.raises(ExecutorError, match="it is paused"):
-            await ContainerPrograms(EngineCalls(engine.dial)).run("c", Program(("true",)))
+            await ContainerExecRunner(RawEngineClient(engine.dial)).run("c", ExecSpec(("true",)))
         await trio.sleep(10)
         assert not engine.open
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("said", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{"])
-async def test_an_engine_that_ends_within_its_answer_is_tried_again(said: bytes) -> None:
+async def test_truncated_engine_response_raises_temporary_error(said: bytes) -> None:
     async def dial() -> trio.abc.HalfCloseableStream:
         ours, theirs = trio.testing.memory_stream_pair()
         await theirs.send_all(said)
@@ -128,14 +128,14 @@ async def test_an_engine_that_ends_within_its_answer_is_tried_again(said: bytes)
         return ours
 
     with pytest.raises(TemporaryError):
-        await EngineCalls(dial).ask("GET", "/info")
+        await RawEngineClient(dial).ask("GET", "/info")
 
 
 @pytest.mark.needs("engine")
-async def test_a_command_that_takes_too_long_ends_in_its_container(harness: DockerHarness) -> None:
+async def test_timed_out_command_is_killed_in_container(harness: DockerHarness) -> None:
     workload = sh(harness, "sleep 1000")
     task, executor = harness.container(workload), harness.executor()
-    async with started(harness, task):
+    async with started_controller(harness, task):
         assert await executor.answer(task, "echo 7", 60) == "7"
         with pytest.raises(trio.TooSlowError):
             await executor.answer(task, "sleep 4321", 1)

@@ -1,4 +1,4 @@
-"""The docker executor against the suite and on what only containers have: a real engine, real containers."""
+"""Runs the executor conformance suite and container-specific tests against the Docker executor, using a real engine."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ pytestmark = pytest.mark.needs("engine")
 
 
 class TestDockerExecutor(ExecutorSuite):
-    """Everything that is asked of any executor."""
+    """The conformance tests that every executor must pass."""
 
 
 class TestDockerExecutorFiles(FilesSuite):
-    """Secrets and configs."""
+    """The conformance tests for secrets and configs."""

@@ -1,4 +1,4 @@
-"""A container waits while one of another system writes to its data."""
+"""Tests that a container does not start while a container managed by another system writes to its data."""
 
 from __future__ import annotations
 
@@ -14,7 +14,12 @@ from attrs import evolve, frozen
 
 from swarm.executors.base import TemporaryError, Workload
 from swarm.executors.docker.controller import DockerController
-from swarm.executors.docker.foreign_writers import is_strange, places, ran_beside, who
+from swarm.executors.docker.foreign_writers import (
+    describe_foreign_container,
+    find_writable_paths,
+    is_foreign_container,
+    ran_concurrently,
+)
 from swarm.model.ids import TaskId
 from swarm.model.labels import SHARED_DATA_LABEL
 from swarm.model.specs import Mount
@@ -24,26 +29,26 @@ from tests.executors.docker.world import DockerHarness, inspect, running_executo
 BIND = MountType.BIND
 
 
-# --- what counts ---------------------------------------------------------------------------------------------------
-def test_a_volume_that_is_a_mount_of_a_directory_is_that_directory() -> None:
+# --- conflict detection ---
+def test_bind_backed_volume_is_identified_with_its_directory() -> None:
     volume = {"Type": "volume", "Name": "kv", "Source": "/v/kv/_data", "RW": True}
-    assert places({"Mounts": [volume]}, {"kv": "/srv/kv"}) == dict.fromkeys(
+    assert find_writable_paths({"Mounts": [volume]}, {"kv": "/srv/kv"}) == dict.fromkeys(
         ("kv", "/v/kv/_data", "/srv/kv"), "volume kv"
     )
-    assert not places({"Mounts": [{**volume, "RW": False}]}, {})
-    assert not places({"Mounts": None}, {}), "as an engine without any says it"
+    assert not find_writable_paths({"Mounts": [{**volume, "RW": False}]}, {})
+    assert not find_writable_paths({"Mounts": None}, {}), "as an engine without any says it"
 
 
-def test_containers_of_the_same_cluster_are_not_strange() -> None:
-    assert is_strange({}, "c")
-    assert is_strange({"com.docker.swarm.task.id": "x"}, "c")
-    assert is_strange({"swarm.node.id": "n", "swarm.cluster.id": "other"}, "c")
-    assert not is_strange({"swarm.node.id": "n", "swarm.cluster.id": "c"}, "c")
-    assert not is_strange({"swarm.node.id": "n"}, "c"), "earlier versions do not say"
+def test_containers_of_same_cluster_are_not_foreign() -> None:
+    assert is_foreign_container({}, "c")
+    assert is_foreign_container({"com.docker.swarm.task.id": "x"}, "c")
+    assert is_foreign_container({"swarm.node.id": "n", "swarm.cluster.id": "other"}, "c")
+    assert not is_foreign_container({"swarm.node.id": "n", "swarm.cluster.id": "c"}, "c")
+    assert not is_foreign_container({"swarm.node.id": "n"}, "c"), "earlier versions do not say"
 
 
-def at(status: str, started: int, ended: int) -> dict[str, Any]:
-    """A container that started and ended at these hours of the day; hour 0 is the engine's `never`."""
+def make_container_state(status: str, started: int, ended: int) -> dict[str, Any]:
+    """Build a container that started and finished at the given hours. Hour 0 stands for the engine's zero time (never)."""
     times = [f"2026-01-01T{hour:02}:00:00Z" if hour else "0001-01-01T00:00:00Z" for hour in (started, ended)]
     return {"State": {"Status": status, "StartedAt": times[0], "FinishedAt": times[1]}}
 
@@ -51,23 +56,42 @@ def at(status: str, started: int, ended: int) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("last", "other", "is_guest"),
     [
-        (at("running", 5, 0), at("running", 6, 0), True),
-        (at("exited", 5, 7), at("running", 6, 0), True),  # a backup that began before the update
-        (at("exited", 5, 7), at("running", 4, 0), True),
-        (at("exited", 5, 7), at("running", 8, 0), False),  # Docker Swarm has it again
-        (at("exited", 5, 7), at("running", 8, 4), False),  # so has Compose, with the old container
-        (at("exited", 5, 7), at("running", 8, 7), True),  # both ended when the machine did
+        (make_container_state("running", 5, 0), make_container_state("running", 6, 0), True),
+        (
+            make_container_state("exited", 5, 7),
+            make_container_state("running", 6, 0),
+            True,
+        ),  # A backup that started before the update.
+        (make_container_state("exited", 5, 7), make_container_state("running", 4, 0), True),
+        (
+            make_container_state("exited", 5, 7),
+            make_container_state("running", 8, 0),
+            False,
+        ),  # Docker Swarm has taken the data back.
+        (
+            make_container_state("exited", 5, 7),
+            make_container_state("running", 8, 4),
+            False,
+        ),  # Compose has taken the data back, with its old container.
+        (
+            make_container_state("exited", 5, 7),
+            make_container_state("running", 8, 7),
+            True,
+        ),  # Both exited when the host shut down.
     ],
 )
-def test_who_ran_beside_the_last_task_is_a_guest(last: dict[str, Any], other: dict[str, Any], is_guest: bool) -> None:
-    assert ran_beside(last, other) is is_guest
+def test_writer_that_ran_alongside_previous_task_is_tolerated(
+    last: dict[str, Any], other: dict[str, Any], is_guest: bool
+) -> None:
+    assert ran_concurrently(last, other) is is_guest
 
 
 @pytest.mark.parametrize(
     ("name", "labels", "stop"),
     [
         ("kv.1.x", {"com.docker.swarm.service.name": "kv"}, "docker service scale kv=0"),
-        ("shop_kv.n5.x", {"com.docker.swarm.service.name": "shop_kv"}, "docker service rm shop_kv"),  # a global one
+        # A global service.
+        ("shop_kv.n5.x", {"com.docker.swarm.service.name": "shop_kv"}, "docker service rm shop_kv"),
         (
             "shop-db-1",
             {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"},
@@ -88,20 +112,20 @@ def test_who_ran_beside_the_last_task_is_a_guest(last: dict[str, Any], other: di
         ),
     ],
 )
-def test_each_system_has_its_own_way_to_stop_it(name: str, labels: dict[str, str], stop: str) -> None:
-    assert who({"Id": "1", "Names": [f"/{name}"], "Labels": labels})[1] == stop
+def test_stop_command_matches_system_that_owns_container(name: str, labels: dict[str, str], stop: str) -> None:
+    assert describe_foreign_container({"Id": "1", "Names": [f"/{name}"], "Labels": labels})[1] == stop
 
 
 # --- with an engine ------------------------------------------------------------------------------------------------
 @frozen
 class Engine:
-    """An engine on which containers of other systems run."""
+    """An engine that runs containers belonging to other systems."""
 
     harness: DockerHarness
     directory: Path
 
     async def run(self, *binds: str, **host: Any) -> str:
-        """A container of nobody, with what `docker run --volume` takes."""
+        """Start a standalone container with the given binds, in `docker run --volume` syntax."""
         return await trio.to_thread.run_sync(partial(self._run, binds, host))
 
     def _run(self, binds: tuple[str, ...], host: dict[str, Any]) -> str:
@@ -117,8 +141,8 @@ class Engine:
 
 
 @asynccontextmanager
-async def beside(harness: DockerHarness, directory: Path) -> AsyncIterator[tuple[Engine, str]]:
-    """An engine, and a name for a volume that is removed afterwards with every container that has it."""
+async def engine_with_volume(harness: DockerHarness, directory: Path) -> AsyncIterator[tuple[Engine, str]]:
+    """Yield an engine and a volume name. Afterwards, remove the volume and every container that mounts it."""
     name, api = f"swarm-test-{harness.ids.new()}", harness.engine.api
     try:
         yield Engine(harness, directory), name
@@ -147,10 +171,13 @@ def task(harness: DockerHarness, *mounts: Mount, **labels: str) -> Workload:
         ),
     ],
 )
-async def test_it_starts_once_nobody_else_writes_to_its_data(
+async def test_start_is_blocked_until_foreign_writer_is_removed(
     harness: DockerHarness, tmp_path: Path, theirs: str, ours: Mount
 ) -> None:
-    async with beside(harness, tmp_path) as (engine, volume), running_executor(harness.executor()) as executor:
+    async with (
+        engine_with_volume(harness, tmp_path) as (engine, volume),
+        running_executor(harness.executor()) as executor,
+    ):
         root = harness.engine.api.info()["DockerRootDir"]
 
         def named(text: str) -> str:
@@ -168,39 +195,47 @@ async def test_it_starts_once_nobody_else_writes_to_its_data(
 
 
 @pytest.mark.needs("engine")
-async def test_who_only_reads_or_may_write_too_is_no_obstacle(harness: DockerHarness, tmp_path: Path) -> None:
-    async with beside(harness, tmp_path) as (engine, volume), running_executor(harness.executor()) as executor:
+async def test_read_only_mounts_and_shared_data_label_do_not_block_start(
+    harness: DockerHarness, tmp_path: Path
+) -> None:
+    async with (
+        engine_with_volume(harness, tmp_path) as (engine, volume),
+        running_executor(harness.executor()) as executor,
+    ):
         reader = await engine.run(f"{volume}:/x:ro")
-        assert (await started(executor.controller(task(harness, Mount("/data", volume))))).pid
+        assert (await prepare_and_start(executor.controller(task(harness, Mount("/data", volume))))).pid
         await engine.remove(reader)
         await engine.run(f"{volume}:/x")
         for workload in (
             task(harness, Mount("/data", volume, read_only=True)),
             task(harness, Mount("/data", volume), **{SHARED_DATA_LABEL: "true"}),
         ):
-            assert (await started(executor.controller(workload))).pid
+            assert (await prepare_and_start(executor.controller(workload))).pid
 
 
 @pytest.mark.needs("engine")
-async def test_a_backup_that_began_beside_the_last_task_does_not_stop_an_update(
+async def test_backup_started_during_previous_task_does_not_block_update(
     harness: DockerHarness, tmp_path: Path
 ) -> None:
-    async with beside(harness, tmp_path) as (engine, volume), running_executor(harness.executor()) as executor:
+    async with (
+        engine_with_volume(harness, tmp_path) as (engine, volume),
+        running_executor(harness.executor()) as executor,
+    ):
         workload = task(harness, Mount("/data", volume))
         first = executor.controller(workload)
-        await started(first)
+        await prepare_and_start(first)
         backup = await engine.run(f"{volume}:/x")
         await first.shutdown()
         second = evolve(workload, task_id=TaskId(harness.ids.new()))
-        assert (await started(executor.controller(second))).pid
+        assert (await prepare_and_start(executor.controller(second))).pid
         await executor.controller(second).shutdown()
         await engine.remove(backup)
         assert (await inspect(harness, second))["State"]["Status"] == "exited"
-        await engine.run(f"{volume}:/x")  # another system has it again
+        await engine.run(f"{volume}:/x")  # Another system has taken the data back.
         with pytest.raises(TemporaryError, match=f"writes to volume {volume}"):
-            await started(executor.controller(evolve(workload, task_id=TaskId(harness.ids.new()))))
+            await prepare_and_start(executor.controller(evolve(workload, task_id=TaskId(harness.ids.new()))))
 
 
-async def started(controller: DockerController) -> Any:
+async def prepare_and_start(controller: DockerController) -> Any:
     await controller.prepare()
     return await controller.start()

@@ -1,4 +1,4 @@
-"""Health checks of containers: when a task has started, and when it has failed. A real engine."""
+"""Tests how container health checks determine when a task has started and when it has failed. Uses a real engine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from attrs import evolve
 from swarm.executors.base import TaskExited, Workload
 from swarm.executors.docker.engine_events import RECONCILE_PERIOD_S
 from swarm.model.specs import HealthCheck
-from tests.executors.docker.world import DockerHarness, inspect, prepared, sh
+from tests.executors.docker.world import DockerHarness, inspect, prepared_controller, sh
 
 pytestmark = pytest.mark.needs("engine")
 
@@ -22,7 +22,7 @@ def probe(test: str, retries: int = 2) -> HealthCheck:
 
 async def test_start_waits_until_healthy(harness: DockerHarness) -> None:
     script = "sleep 0.5; touch /ready; sleep 60"
-    async with prepared(
+    async with prepared_controller(
         harness, harness.container(sh(harness, script, health=probe("test -e /ready", 50)))
     ) as controller:
         begin = trio.current_time()
@@ -31,25 +31,25 @@ async def test_start_waits_until_healthy(harness: DockerHarness) -> None:
         assert (await controller.start()).pid > 0
 
 
-async def test_unhealthy_start_is_stopped_and_says_what_the_probe_said(harness: DockerHarness) -> None:
+async def test_container_unhealthy_at_start_is_stopped_with_probe_output(harness: DockerHarness) -> None:
     spec = sh(harness, "sleep 60", health=probe("echo no luck; exit 3"))
-    async with prepared(harness, harness.container(spec)) as controller:
+    async with prepared_controller(harness, harness.container(spec)) as controller:
         with pytest.raises(TaskExited, match=r"exit code \d, no luck"):
             await controller.start()
         assert (await controller.shutdown()).code == 137
 
 
-async def test_end_before_healthy(harness: DockerHarness) -> None:
+async def test_failure_before_healthy_raises_task_exited(harness: DockerHarness) -> None:
     spec = sh(harness, "exit 5", health=probe("false", 1000))
-    async with prepared(harness, harness.container(spec)) as controller:
+    async with prepared_controller(harness, harness.container(spec)) as controller:
         with pytest.raises(TaskExited) as ended:
             await controller.start()
         assert ended.value.exit.code == 5
 
 
-async def test_success_before_healthy_is_success(harness: DockerHarness) -> None:
+async def test_clean_exit_before_healthy_counts_as_success(harness: DockerHarness) -> None:
     spec = sh(harness, "sleep 0.3", health=probe("false", 1000))
-    async with prepared(harness, harness.container(spec)) as controller:
+    async with prepared_controller(harness, harness.container(spec)) as controller:
         await controller.start()
         assert (await controller.wait()).code == 0
 
@@ -58,17 +58,17 @@ async def test_running_container_that_becomes_unhealthy_is_stopped_and_failed(ha
     script = "trap 'exit 0' TERM; trap 'rm /ready' USR1; touch /ready; while :; do sleep 0.1; done"
     spec = sh(harness, script, health=probe("test -e /ready || { echo not ready; false; }", 5))
     workload = harness.container(spec)
-    async with prepared(harness, workload) as controller:
+    async with prepared_controller(harness, workload) as controller:
         await controller.start()
         await trio.to_thread.run_sync(harness.engine.api.kill, workload.name, "USR1")
-        for _ in range(2):  # an agent that was killed meanwhile hears the same
+        for _ in range(2):  # An agent that was restarted in the meantime gets the same result.
             with pytest.raises(TaskExited, match=r"exit code 1, not ready") as ended:
                 await controller.wait()
             assert ended.value.exit.code == 0
         assert (await inspect(harness, workload))["State"]["Status"] == "exited"
 
 
-async def test_health_that_changed_before_events_came_is_noticed(harness: DockerHarness) -> None:
+async def test_health_change_before_event_subscription_is_detected(harness: DockerHarness) -> None:
     spec = sh(harness, "sleep 0.5; touch /ready; sleep 60", health=probe("test -e /ready", 50))
     workload = harness.container(spec)
     executor = harness.executor()
@@ -104,7 +104,7 @@ async def test_pause_is_not_a_failed_health_check(harness: DockerHarness) -> Non
     """A probe is nearly always running, and each pause outlasts its timeout. A single failure would be enough."""
     check = HealthCheck(("CMD-SHELL", "sleep 0.5"), interval_s=0.1, timeout_s=3, retries=1)
     workload = harness.container(sh(harness, "sleep 60", health=check))
-    async with prepared(harness, workload) as controller:
+    async with prepared_controller(harness, workload) as controller:
         await controller.start()
         async with trio.open_nursery() as nursery:
             await trio.sleep(0.3)
@@ -127,7 +127,7 @@ async def test_probes_that_fail_after_a_pause_are_noticed_without_an_event(harne
         await trio.to_thread.run_sync(harness.engine.api.kill, workload.name, "USR1")
         await pause_for(harness, workload, 0.1)
 
-    async with prepared(harness, workload) as controller, trio.open_nursery() as nursery:
+    async with prepared_controller(harness, workload) as controller, trio.open_nursery() as nursery:
         await controller.start()
         nursery.start_soon(break_and_pause)
         with trio.fail_after(RECONCILE_PERIOD_S / 2), pytest.raises(TaskExited, match="exit code 1"):
@@ -147,7 +147,7 @@ async def test_pause_does_not_end_the_start_period(
             await trio.sleep(0.05)
         await pause_for(harness, workload, 0.1)
 
-    async with prepared(harness, workload) as controller, trio.open_nursery() as nursery:
+    async with prepared_controller(harness, workload) as controller, trio.open_nursery() as nursery:
         nursery.start_soon(pause_once_running)
         began = trio.current_time()
         with nullcontext() if becomes_healthy else pytest.raises(TaskExited, match="health check failed"):

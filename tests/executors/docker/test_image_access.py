@@ -15,13 +15,13 @@ from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.confined import ConfinedWorkload
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.executors.docker.image_access import check_image
-from swarm.executors.docker.image_pulls import Images
+from swarm.executors.docker.image_pulls import ImagePuller
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.specs.confinement import Confinement
-from swarm.plan.images.access import find_local_refusal
+from swarm.plan.images.access import find_local_image_refusal
 from tests.plan.images.test_access import make_store
-from tests.transfer.images.test_image_transfer import built
+from tests.transfer.images.test_image_transfer import build_image
 
 SPEC = ServiceSpec("shop_x", TaskSpec(ContainerSpec("unused")), confinement=Confinement("shop"))
 PLAIN = Workload(TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n"), "here", SPEC)
@@ -30,7 +30,7 @@ INTERNAL = (f"swarm.invalid/app{os.getpid()}:1", f"127.0.0.1:1/images:{os.getpid
 
 
 async def authorize(task_id: TaskId, names: tuple[str, ...]) -> None:
-    if refusal := find_local_refusal(make_store(), ["shop"], "x", names):
+    if refusal := find_local_image_refusal(make_store(), ["shop"], "x", names):
         raise ExecutorError(refusal)
 
 
@@ -45,7 +45,7 @@ def engine() -> Engine:
 @pytest.fixture
 def blog_id(engine: Engine) -> Iterator[str]:
     """The ID of a local image of the stack blog, which also has the names that a transfer gives it."""
-    id = built(engine, BLOG, os.urandom(16))
+    id = build_image(engine, BLOG, os.urandom(16))
     for name in INTERNAL:
         engine.api.tag(id, *name.rsplit(":", 1))
     yield id
@@ -72,14 +72,16 @@ async def test_old_build_without_a_name_is_refused(engine: Engine, blog_id: str)
 async def test_neutral_and_missing_images_pass(engine: Engine, busybox_image: str) -> None:
     await check_image(engine, CONFINED, busybox_image)
     await check_image(engine, CONFINED, "blog-missing")
-    with pytest.raises(ExecutorError, match="no manager can be asked"):
+    with pytest.raises(ExecutorError, match="no manager is available"):
         await check_image(engine, PLAIN, busybox_image)
 
 
 @pytest.mark.needs("engine")
 async def test_tag_of_a_local_image_is_never_pulled(engine: Engine, blog_id: str) -> None:
     async with trio.open_nursery() as nursery:
-        assert await Images(engine).pull(INTERNAL[1], "", nursery) is None  # a pull would fail: nothing listens there
+        assert (
+            await ImagePuller(engine).pull(INTERNAL[1], "", nursery) is None
+        )  # a pull would fail: nothing listens there
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""How images come to a node: pulled once, held by their digest, refused in words. A real engine."""
+"""Tests image pulls: deduplication, pinning by digest, and error messages. Uses a real engine."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ import pytest
 import trio
 
 from swarm.executors.base import ExecutorError, LogOptions, TemporaryError
-from swarm.executors.docker.image_pulls import image_of_now
+from swarm.executors.docker.image_pulls import resolve_image_digest
 from swarm.model.specs import ContainerSpec
-from tests.executors.docker.world import DockerHarness, prepared, running_executor
+from tests.executors.docker.world import DockerHarness, prepared_controller, running_executor
 
 pytestmark = pytest.mark.needs("engine")
 
 
 class Registry:
-    """The reading half of the registry protocol, for images that this machine's engine has."""
+    """A fake registry that implements the pull side of the registry protocol."""
 
     def __init__(self) -> None:
         self.blobs: dict[str, tuple[str, bytes]] = {}
@@ -33,7 +33,8 @@ class Registry:
         registry = self
 
         class Handler(BaseHTTPRequestHandler):
-            # Newer engines try TLS first, and then what answers in HTTP; without a version, Python answers with a page alone.
+            # Newer engines try TLS first and fall back if they get an HTTP response. Without a version, Python sends no
+            # status line.
             default_request_version = "HTTP/1.0"
 
             def do_GET(self) -> None:
@@ -61,7 +62,7 @@ class Registry:
         self.thread = threading.Thread(target=self.server.serve_forever, args=(0.05,))
 
     def add(self, tag: str, layer: bytes) -> None:
-        """An image of one uncompressed layer."""
+        """Add an image that has one uncompressed layer."""
         content: dict[str, Any] = {
             "architecture": "amd64" if os.uname().machine == "x86_64" else "arm64",
             "os": "linux",
@@ -114,7 +115,7 @@ def registry() -> Iterator[Registry]:
     found.thread.join()
 
 
-async def test_missing_image_is_pulled_once_for_all_who_need_it(harness: DockerHarness, registry: Registry) -> None:
+async def test_concurrent_tasks_share_one_image_pull(harness: DockerHarness, registry: Registry) -> None:
     image = f"127.0.0.1:{registry.server.server_port}/swarm/test:v1"
     workloads = [harness.container(ContainerSpec(image)) for _ in range(3)]
     registry.gate.clear()
@@ -140,15 +141,13 @@ async def test_missing_image_is_pulled_once_for_all_who_need_it(harness: DockerH
     assert sum("GET" in line and "/blobs/" in line for line in registry.requests) == 2, registry.requests
 
 
-async def test_a_tag_that_moves_does_not_change_what_its_digest_runs(
-    harness: DockerHarness, registry: Registry
-) -> None:
+async def test_image_pinned_by_digest_is_unaffected_by_retagging(harness: DockerHarness, registry: Registry) -> None:
     tag = f"127.0.0.1:{registry.server.server_port}/swarm/test:v1"
-    image = await trio.to_thread.run_sync(image_of_now, tag, "", os.environ)
+    image = await trio.to_thread.run_sync(resolve_image_digest, tag, "", os.environ)
     assert image == f"{tag}@{digest(registry.manifests['v1'][1])}"
-    registry.manifests["v1"] = ("application/json", b"{}")  # no engine can run what the tag stands for now
+    registry.manifests["v1"] = ("application/json", b"{}")  # The tag now points to a manifest that no engine can run.
     workload = harness.container(ContainerSpec(image))
-    async with prepared(harness, workload) as controller:
+    async with prepared_controller(harness, workload) as controller:
         await controller.start()
         assert (await controller.wait()).code == 0
     await trio.to_thread.run_sync(harness.engine.api.remove_image, image)
@@ -164,14 +163,14 @@ async def test_a_tag_that_moves_does_not_change_what_its_digest_runs(
         ("Bad Image", "Bad Image"),
     ],
 )
-async def test_image_that_cannot_be_had(harness: DockerHarness, image: str, words: str) -> None:
+async def test_unreachable_or_invalid_image_fails_permanently(harness: DockerHarness, image: str, words: str) -> None:
     async with running_executor(harness.executor()) as executor:
         with pytest.raises(ExecutorError, match=words) as refused:
             await executor.controller(harness.container(ContainerSpec(image))).prepare()
         assert not isinstance(refused.value, TemporaryError)
 
 
-async def test_image_that_the_registry_does_not_have(harness: DockerHarness, registry: Registry) -> None:
+async def test_image_missing_from_registry_fails_prepare(harness: DockerHarness, registry: Registry) -> None:
     image = f"127.0.0.1:{registry.server.server_port}/swarm/test:v2"
     async with running_executor(harness.executor()) as executor:
         with pytest.raises(

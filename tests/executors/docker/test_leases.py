@@ -1,4 +1,6 @@
-"""The daemon kills a container whose lease has expired, whatever has happened to its guard. A real engine."""
+"""Tests that the daemon kills a container whose lease has expired, regardless of the state of its guard. Uses a real
+engine.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ import trio
 from swarm.actors.agent import leases
 from swarm.executors.base import TemporaryError, Workload
 from swarm.executors.guarded import GuardedExecutor
-from swarm.executors.leased import CUT_OFF
+from swarm.executors.leased import LEASE_EXPIRED_DETAIL
 from tests.executors.docker.world import DockerHarness, inspect, running_executor, sh
 
 pytestmark = pytest.mark.needs("engine", "root")
@@ -30,9 +32,9 @@ async def fail_to_answer(workload: Workload) -> None:
 async def test_container_is_killed_when_its_lease_expires(
     harness: DockerHarness, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
-    monkeypatch.setattr(leases, "LEASE_S", 6.0)
-    monkeypatch.setattr(leases, "START_S", 1.0)
-    monkeypatch.setattr(leases, "RENEW_S", 2.0)
+    monkeypatch.setattr(leases, "LEASE_DURATION_S", 6.0)
+    monkeypatch.setattr(leases, "LEASE_REMAINING_AT_START_MIN_S", 1.0)
+    monkeypatch.setattr(leases, "LEASE_RENEWAL_INTERVAL_S", 2.0)
     workload = harness.container(sh(harness, "sleep 100"), at_most_one=True)
     async with running_executor(harness.executor()) as docker, trio.open_nursery() as nursery:
         executor = GuardedExecutor(docker)
@@ -54,7 +56,7 @@ async def test_container_is_killed_when_its_lease_expires(
                     monkeypatch.setattr(executor, "kill", fail_to_answer)
                     monkeypatch.setattr(docker, "marks_of", fail_to_answer)
                 exit = await controller.wait()
-            assert (exit.code, exit.detail) == (137, CUT_OFF)
+            assert (exit.code, exit.detail) == (137, LEASE_EXPIRED_DETAIL)
             assert (await inspect(harness, workload))["State"]["Status"] == "exited"
         finally:
             with trio.CancelScope(shield=True):

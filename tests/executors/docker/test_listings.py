@@ -1,4 +1,4 @@
-"""One list of a service's containers serves all of its tasks that ask at the same time."""
+"""Tests that concurrent tasks of a service share one container listing."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from attrs import define, field
 
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.connection.engine import Engine
-from swarm.executors.docker.listings import Listings
+from swarm.executors.docker.listings import ContainerLister
 from swarm.model.ids import ServiceId
 from tests.executors.docker.fake_engine import Answer, FakeEngine
 
@@ -22,8 +22,8 @@ WEB = ServiceId("web")
 
 
 @define
-class Shelf:
-    """Containers of an engine that lists them when it may."""
+class GatedContainerList:
+    """The containers of a fake engine, whose list responses block until `may_answer` is set."""
 
     names: list[str] = field(factory=list)
     lists: int = 0
@@ -41,33 +41,35 @@ class Shelf:
 
 
 @pytest.fixture
-def shelf() -> Shelf:
-    return Shelf(["a"])
+def shelf() -> GatedContainerList:
+    return GatedContainerList(["a"])
 
 
 @pytest.fixture
-def listings(tmp_path: Path, shelf: Shelf) -> Iterator[Listings]:
+def listings(tmp_path: Path, shelf: GatedContainerList) -> Iterator[ContainerLister]:
     engine = FakeEngine(tmp_path / "e.sock", answers={"GET /containers/json": shelf.answer})
     with engine.running():
-        yield Listings(Engine(engine.env))
+        yield ContainerLister(Engine(engine.env))
         shelf.may_answer.set()
 
 
-async def asked(shelf: Shelf, count: int) -> None:
+async def wait_for_list_requests(shelf: GatedContainerList, count: int) -> None:
     while shelf.lists < count:
         await trio.sleep(0.01)
 
 
-async def test_those_who_come_during_a_list_share_the_next_one(listings: Listings, shelf: Shelf) -> None:
+async def test_callers_arriving_during_listing_share_the_next_one(
+    listings: ContainerLister, shelf: GatedContainerList
+) -> None:
     found: list[int] = []
 
     async def ask() -> None:
-        found.append(len(await listings.of_service(WEB)))
+        found.append(len(await listings.list_service_containers(WEB)))
 
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask)
-            await asked(shelf, 1)
+            await wait_for_list_requests(shelf, 1)
             shelf.names.append("b")
             for _ in range(5):
                 nursery.start_soon(ask)
@@ -77,17 +79,19 @@ async def test_those_who_come_during_a_list_share_the_next_one(listings: Listing
     assert shelf.lists == 2
 
 
-async def test_a_caller_that_is_cancelled_leaves_the_others_their_list(listings: Listings, shelf: Shelf) -> None:
+async def test_cancelled_caller_does_not_affect_other_callers(
+    listings: ContainerLister, shelf: GatedContainerList
+) -> None:
     found: list[int] = []
 
     async def ask() -> None:
-        found.append(len(await listings.of_service(WEB)))
+        found.append(len(await listings.list_service_containers(WEB)))
 
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as cancelled:
-                cancelled.start_soon(listings.of_service, WEB)
-                await asked(shelf, 1)
+                cancelled.start_soon(listings.list_service_containers, WEB)
+                await wait_for_list_requests(shelf, 1)
                 for _ in range(3):
                     nursery.start_soon(ask)
                 await trio.testing.wait_all_tasks_blocked()
@@ -96,26 +100,26 @@ async def test_a_caller_that_is_cancelled_leaves_the_others_their_list(listings:
     assert found == [1, 1, 1]
 
 
-async def test_an_error_is_for_each_caller(tmp_path: Path) -> None:
-    listings = Listings(Engine({"DOCKER_HOST": f"unix://{tmp_path}/nobody.sock"}))
+async def test_each_caller_gets_error_from_unreachable_engine(tmp_path: Path) -> None:
+    listings = ContainerLister(Engine({"DOCKER_HOST": f"unix://{tmp_path}/nobody.sock"}))
     for _ in range(2):
-        with pytest.raises(ExecutorError, match="does not answer"):
-            await listings.of_service(WEB)
+        with pytest.raises(ExecutorError, match="is not responding"):
+            await listings.list_service_containers(WEB)
 
 
-async def test_callers_that_share_a_list_share_its_error(listings: Listings, shelf: Shelf) -> None:
+async def test_callers_sharing_a_listing_share_its_error(listings: ContainerLister, shelf: GatedContainerList) -> None:
     errors: list[str] = []
     shelf.status = 500
 
     async def ask() -> None:
         with pytest.raises(TemporaryError, match="out of order") as raised:
-            await listings.of_service(WEB)
+            await listings.list_service_containers(WEB)
         errors.append(str(raised.value))
 
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask)
-            await asked(shelf, 1)
+            await wait_for_list_requests(shelf, 1)
             for _ in range(5):
                 nursery.start_soon(ask)
             await trio.testing.wait_all_tasks_blocked()
@@ -123,4 +127,4 @@ async def test_callers_that_share_a_list_share_its_error(listings: Listings, she
     assert len(errors) == 6
     assert shelf.lists == 2, "with an engine that hangs, each list takes a minute"
     shelf.status = 200
-    assert len(await listings.of_service(WEB)) == 1, "the next caller asks again"
+    assert len(await listings.list_service_containers(WEB)) == 1, "the next caller asks again"

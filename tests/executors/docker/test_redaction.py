@@ -1,4 +1,4 @@
-"""The login of a share never appears in a task's error."""
+"""Tests that the credentials of a network share never appear in a task's error."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.executors.base import ExecutorError, Workload
-from swarm.executors.docker.redaction import hide_mount_options, redact_logins
+from swarm.executors.docker.redaction import hide_mount_options, redact_share_credentials
 from swarm.model.ids import FileNumber, NodeId, RevisionNumber, ServiceId, Slot, TaskId
-from swarm.model.specs import ContainerSpec, FileUse, Mount, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, FileReference, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
 from tests.executors.docker.world import DockerHarness, running_executor
 
 FAILURE = "failed to mount local volume: mount //nas/films:/var/lib/docker/volumes/v/_data, flags: 0x1, data: "
-LOGIN = FileUse(FileKind.SECRET, "login", FileNumber(1))
+LOGIN = FileReference(FileKind.SECRET, "login", FileNumber(1))
 SHARE = {"type": "cifs", "device": "//127.0.0.1/films", "o": "addr=127.0.0.1,port=1"}
 
 
@@ -47,17 +47,17 @@ def test_message_does_not_depend_on_the_options(options: str, cause: str) -> Non
         ("has the options o=password=..., and the service", "has the options o=password=..., and the service"),
     ],
 )
-def test_login_is_removed_from_other_wordings(text: str, expected: str, tmp_path: Path) -> None:
+def test_credentials_are_redacted_from_other_error_formats(text: str, expected: str, tmp_path: Path) -> None:
     mount = Mount("/d", driver_options=SHARE | {"o": "pass=in,,line,ro", "credentials": "login"})
     spec = ServiceSpec("s", task=TaskSpec(ContainerSpec("image", mounts=(mount,))))
     workload = Workload(TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n"), "host", spec)
     workload = add_login(workload, tmp_path, 'user=media\nsecret=Tr0ub,4 "dor\n')
-    assert redact_logins(text, workload, [mount]) == expected
+    assert redact_share_credentials(text, workload, [mount]) == expected
 
 
 @pytest.mark.needs("engine")
 @pytest.mark.parametrize("origin", ["secret", "option", "existing volume"])
-async def test_failed_mount_shows_no_login_even_after_a_restart(origin: str, harness: DockerHarness) -> None:
+async def test_failed_mount_hides_credentials_even_after_restart(origin: str, harness: DockerHarness) -> None:
     name, api = f"swarm-test-{harness.ids.new()}", harness.engine.api
     inline = SHARE | {"o": SHARE["o"] + ",user=media,pass=Tr0ub,, 4dor"}
     options = {"secret": SHARE | {"credentials": "login"}, "option": inline, "existing volume": {}}[origin]

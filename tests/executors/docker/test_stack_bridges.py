@@ -12,13 +12,24 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import ExecutorError, Running, Workload
-from swarm.executors.docker.config import container_config, stack_network_name
-from swarm.executors.docker.stack_bridges import LABEL_STACK_BRIDGE, StackBridges, bridge_options, find_free_subnets
+from swarm.executors.docker.config import build_container_config, get_stack_network_name
+from swarm.executors.docker.stack_bridges import (
+    LABEL_STACK_BRIDGE,
+    StackBridges,
+    build_bridge_options,
+    find_free_subnets,
+)
 from swarm.model.ids import NodeId
 from swarm.model.specs import ContainerSpec, Isolation, Port
 from swarm.model.specs.confinement import Confinement
 from swarm.model.states import NetworkMode, PublishMode
-from tests.executors.docker.cluster_networks.test_networks import BACKEND, asked, place, started, workload
+from tests.executors.docker.cluster_networks.test_networks import (
+    BACKEND,
+    fetch_source_address,
+    place,
+    run_container,
+    workload,
+)
 from tests.executors.docker.machines import WORLD, Machine, machines
 
 NODE = NodeId("n1")
@@ -32,7 +43,7 @@ def machine(image_builder: Callable[[Any], str]) -> Iterator[Machine]:
 
 
 def confine(task: Workload, stack: str, **container: Any) -> Workload:
-    """Return the workload as a deployer of `stack` would make it, with these fields of its container replaced."""
+    """Return the workload as a deployer of `stack` would create it, with the given container fields replaced."""
     spec = evolve(task.spec, task=evolve(task.spec.task, runtime=evolve(task.spec.task.runtime, **container)))
     return evolve(task, node_id=NODE, spec=evolve(spec, confinement=Confinement(stack, granted=("chosen-image",))))
 
@@ -64,19 +75,19 @@ def find_reachable(machine: Machine, running: dict[str, Running]) -> set[tuple[s
 def test_stack_bridge_replaces_only_the_default_bridge(task: Workload, mode: str) -> None:
     spec = task.spec.task.runtime
     assert isinstance(spec, ContainerSpec)
-    config: Any = container_config(task, spec)
+    config: Any = build_container_config(task, spec)
     assert config["HostConfig"]["NetworkMode"] == mode
-    assert stack_network_name(task) == (mode if mode.startswith("swarm-") else "")
+    assert get_stack_network_name(task) == (mode if mode.startswith("swarm-") else "")
 
 
 def test_task_on_a_cluster_network_has_no_stack_bridge() -> None:
-    assert stack_network_name(confine(workload(place(BACKEND, 1)), "shop")) == ""
+    assert get_stack_network_name(confine(workload(place(BACKEND, 1)), "shop")) == ""
 
 
 def test_stack_bridge_inherits_the_settings_of_the_default_bridge() -> None:
     inherited = {"com.docker.network.driver.mtu": "1400", "com.docker.network.bridge.host_binding_ipv4": "127.0.0.1"}
     own = {"com.docker.network.bridge.default_bridge": "true", "com.docker.network.bridge.name": "docker0"}
-    options = bridge_options("swarm-stack-shop-n1", [{"Name": "bridge", "Options": inherited | own}])
+    options = build_bridge_options("swarm-stack-shop-n1", [{"Name": "bridge", "Options": inherited | own}])
     device = options.pop("com.docker.network.bridge.name")
     assert options == inherited
     assert device.startswith("swarm-s") and len(device) == 15
@@ -103,12 +114,12 @@ async def test_confined_container_reaches_only_its_own_stack(machine: Machine) -
         "admin": workload(),
     }
     async with AsyncExitStack() as stack:
-        running = {name: await stack.enter_async_context(started(executor, task)) for name, task in tasks.items()}
+        running = {name: await stack.enter_async_context(run_container(executor, task)) for name, task in tasks.items()}
         assert find_reachable(machine, running) == {("shop1", "shop2"), ("shop2", "shop1")}
-        assert await asked(machine, running["shop1"], WORLD) == machine.address
+        assert await fetch_source_address(machine, running["shop1"], WORLD) == machine.address
         published = f"{machine.address}:{running['shop1'].ports[0].published}"
         for client in ("shop2", "blog", "admin"):
-            assert await asked(machine, running[client], published)
+            assert await fetch_source_address(machine, running[client], published)
         # Autoscaling probes and the routing mesh use this address.
         assert machine.run("busybox", "wget", "-qO-", f"http://{running['shop2'].published_at}/cgi-bin/who").strip()
         sidecar = confine(
@@ -121,8 +132,11 @@ async def test_confined_container_reaches_only_its_own_stack(machine: Machine) -
             sidecar,
             spec=evolve(sidecar.spec, confinement=Confinement("shop", granted=("chosen-image", "host-namespaces"))),
         )
-        async with started(executor, sidecar) as beside:
-            assert await asked(machine, beside, running["shop1"].published_at) == running["shop2"].published_at
+        async with run_container(executor, sidecar) as beside:
+            assert (
+                await fetch_source_address(machine, beside, running["shop1"].published_at)
+                == running["shop2"].published_at
+            )
     await executor.disconnect(backend.number)
     assert list_bridges(machine) == []
 
@@ -148,7 +162,7 @@ async def test_bridge_is_removed_with_a_task_that_never_got_a_container(machine:
 
 
 @needs_engine
-async def test_bridge_stays_while_a_container_is_created_and_goes_with_the_last_one(machine: Machine) -> None:
+async def test_bridge_is_kept_while_in_use_and_removed_with_last_container(machine: Machine) -> None:
     executor, bridges = machine.executor(NODE), StackBridges(machine.engine, NODE, "")
     tasks = [confine(workload(), "shop") for _ in range(3)]
     async with trio.open_nursery() as nursery:
@@ -199,7 +213,7 @@ async def test_foreign_network_with_the_bridge_name_is_neither_used_nor_removed(
 
 @needs_engine
 async def test_task_is_refused_when_the_engine_has_no_addresses(machine: Machine) -> None:
-    routes = ("172.16.0.0/12", "192.168.0.0/16")  # the engine avoids subnets that the machine has a route to
+    routes = ("172.16.0.0/12", "192.168.0.0/16")  # The engine avoids subnets that the host has a route to.
     for route in routes:
         machine.run("ip", "route", "add", route, "dev", "net")
     try:

@@ -1,4 +1,4 @@
-"""Volumes that outlive a container. A real engine."""
+"""Tests volumes that outlive a container. Uses a real engine."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from attrs import evolve
 
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.docker import DockerExecutor
-from swarm.executors.docker.executor import SECOND_RUN_CHECK_S
-from swarm.executors.docker.task_volumes import WITH_SUBPATHS
+from swarm.executors.docker.executor import RESTART_CHECK_DELAY_S
+from swarm.executors.docker.task_volumes import SUBPATH_API_VERSION_MIN
 from swarm.model.ids import FileNumber, NodeId, TaskId
-from swarm.model.specs import ContainerSpec, FileUse, Mount, ReplicatedJob
+from swarm.model.specs import ContainerSpec, FileReference, Mount, ReplicatedJob
 from swarm.model.states import FileKind
 from swarm.ports.storage.disk import make_directory, write_bytes
 from tests.executors.docker.world import DockerHarness, inspect, running_executor, sh
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.needs("engine")
 
 @pytest.fixture
 def image(harness: DockerHarness) -> object:
-    """An image that wants a volume at /wanted."""
+    """An image that declares a volume at /wanted."""
     name = f"swarm-test-volume-{harness.ids.new()}"
     file = f"FROM {harness.image}\nVOLUME /wanted\n".encode()
     assert "Successfully" in "".join(map(str, harness.engine.api.build(fileobj=io.BytesIO(file), tag=name, rm=True)))
@@ -66,7 +66,7 @@ async def test_running_task_reports_the_volumes_that_only_its_image_declares(
                 await executor.controller(workload).remove()
 
 
-async def test_a_task_gets_what_the_last_one_of_its_slot_has_kept(harness: DockerHarness, image: str) -> None:
+async def test_task_inherits_anonymous_volumes_of_predecessor_in_slot(harness: DockerHarness, image: str) -> None:
     spec = sh(harness, "echo precious >/data/x; echo too >/wanted/x", mounts=(Mount("/data"),))
     first = harness.container(evolve(spec, image=image))
     tasks = [first]
@@ -75,7 +75,7 @@ async def test_a_task_gets_what_the_last_one_of_its_slot_has_kept(harness: Docke
             try:
                 assert await run(executor, first) == 0
                 names = {mount["Name"] for mount in (await inspect(harness, first))["Mounts"]}
-                for _ in range(2):  # what was handed on is handed on again
+                for _ in range(2):  # Inherited volumes are passed on again.
                     script = "grep precious /data/x && grep too /wanted/x && [ ! -e /other/x ]"
                     runtime = evolve(
                         spec, image=image, command=("sh", "-c", script), mounts=(Mount("/data"), Mount("/other"))
@@ -95,7 +95,7 @@ async def test_a_task_gets_what_the_last_one_of_its_slot_has_kept(harness: Docke
             assert not names & await volumes(harness), "the last container takes them along"
 
 
-async def test_each_run_of_a_job_begins_with_empty_volumes(harness: DockerHarness) -> None:
+async def test_each_job_run_starts_with_empty_volumes(harness: DockerHarness) -> None:
     workload = harness.container(sh(harness, "[ ! -e /data/x ] && echo >/data/x", mounts=(Mount("/data"),)))
     workload = evolve(workload, spec=evolve(workload.spec, mode=ReplicatedJob()))
     async with running_executor(harness.executor()) as executor:
@@ -108,13 +108,13 @@ async def test_each_run_of_a_job_begins_with_empty_volumes(harness: DockerHarnes
                     await executor.discard(task.task_id)
 
 
-async def test_a_volume_that_others_make_must_be_there(harness: DockerHarness) -> None:
+async def test_external_volume_must_exist_and_is_not_removed(harness: DockerHarness) -> None:
     name = f"swarm-test-{harness.ids.new()}"
     spec = ContainerSpec(harness.image, command=("true",), mounts=(Mount("/data", name, options=("external",)),))
     async with running_executor(harness.executor()) as executor:
         workload = harness.container(spec)
         controller = executor.controller(workload)
-        with pytest.raises(ExecutorError, match=f"volume {name}, which is external, is not on this node"):
+        with pytest.raises(ExecutorError, match=f"external volume {name} does not exist on this node"):
             await controller.prepare()
         assert name not in await volumes(harness)
         await trio.to_thread.run_sync(harness.engine.api.create_volume, name)
@@ -127,7 +127,7 @@ async def test_a_volume_that_others_make_must_be_there(harness: DockerHarness) -
             await trio.to_thread.run_sync(harness.engine.api.remove_volume, name)
 
 
-async def test_what_a_lost_node_has_kept_is_taken_over(harness: DockerHarness) -> None:
+async def test_volumes_of_stray_container_from_lost_node_are_inherited(harness: DockerHarness) -> None:
     other = DockerHarness(harness.image, harness.files)
     workload = harness.container(sh(harness, "echo precious >/data/x; sleep 60", mounts=(Mount("/data"),)))
     script = "cat /data/x"
@@ -148,7 +148,7 @@ async def test_what_a_lost_node_has_kept_is_taken_over(harness: DockerHarness) -
                     await executor.discard(task.task_id)
 
 
-async def test_an_image_cannot_name_volumes_that_are_deleted_with_its_container(harness: DockerHarness) -> None:
+async def test_image_label_cannot_cause_named_volume_to_be_deleted(harness: DockerHarness) -> None:
     name = f"swarm-test-{harness.ids.new()}"
     api = harness.engine.api
     file = f"FROM {harness.image}\nLABEL swarm.volumes={name}\n".encode()
@@ -165,7 +165,7 @@ async def test_an_image_cannot_name_volumes_that_are_deleted_with_its_container(
         api.remove_image(name, force=True)
 
 
-async def test_a_container_of_an_image_that_was_committed_from_a_task_is_its_makers(harness: DockerHarness) -> None:
+async def test_container_from_committed_task_image_is_not_treated_as_task(harness: DockerHarness) -> None:
     api = harness.engine.api
     workload = harness.container(sh(harness, "echo precious >/data/x; sleep 60", mounts=(Mount("/data"),)))
     after = successor(harness, workload)
@@ -185,7 +185,7 @@ async def test_a_container_of_an_image_that_was_committed_from_a_task_is_its_mak
             await executor.discard(workload.task_id)
             assert workload.task_id not in await executor.known_tasks()
             api.restart(mine, timeout=0)
-            await trio.sleep(2 * SECOND_RUN_CHECK_S)
+            await trio.sleep(2 * RESTART_CHECK_DELAY_S)
             assert api.inspect_container(mine)["State"]["Running"]
         finally:
             with trio.CancelScope(shield=True):
@@ -195,7 +195,7 @@ async def test_a_container_of_an_image_that_was_committed_from_a_task_is_its_mak
                 api.remove_image(image, force=True)
 
 
-async def test_a_share_with_another_login_is_another_volume(harness: DockerHarness) -> None:
+async def test_share_with_different_credentials_gets_separate_volume(harness: DockerHarness) -> None:
     share = Mount(
         "/d", driver_options={"type": "cifs", "device": "//127.0.0.1/m", "o": "vers=3.0", "credentials": "login"}
     )
@@ -206,7 +206,7 @@ async def test_a_share_with_another_login_is_another_volume(harness: DockerHarne
     async with running_executor(harness.executor()) as executor:
         try:
             for number in (1, 2):
-                use = FileUse(FileKind.SECRET, "login", FileNumber(number))
+                use = FileReference(FileKind.SECRET, "login", FileNumber(number))
                 workload = successor(harness, first)
                 workload = evolve(workload, spec=evolve(first.spec, task=evolve(first.spec.task, files=(use,))))
                 workload = evolve(workload, files_dir=f"{harness.files}/{workload.task_id}")
@@ -228,8 +228,8 @@ async def test_a_share_with_another_login_is_another_volume(harness: DockerHarne
     assert [one["o"] for one in found] == [f"vers=3.0,username=me,password={number}" for number in (1, 2)]
 
 
-async def test_a_part_of_a_volume_is_mounted_or_refused(harness: DockerHarness) -> None:
-    """Engines before version 26 would mount all of it and say nothing."""
+async def test_volume_subpath_is_mounted_or_rejected_on_old_engine(harness: DockerHarness) -> None:
+    """Engines before version 26 would silently mount the whole volume."""
     name = f"swarm-test-part-{harness.ids.new()}"
     script = "mkdir -p /all/a/b && echo mine >/all/a/b/x"
     whole = harness.container(sh(harness, script, mounts=(Mount("/all", name),)))
@@ -238,10 +238,10 @@ async def test_a_part_of_a_volume_is_mounted_or_refused(harness: DockerHarness) 
     async with running_executor(harness.executor()) as executor:
         try:
             assert await run(executor, whole) == 0
-            if tuple(map(int, version.split("."))) >= WITH_SUBPATHS:
+            if tuple(map(int, version.split("."))) >= SUBPATH_API_VERSION_MIN:
                 assert await run(executor, part) == 0
             else:
-                with pytest.raises(ExecutorError, match="takes Docker Engine 26 or newer"):
+                with pytest.raises(ExecutorError, match="requires Docker Engine 26 or newer"):
                     await run(executor, part)
         finally:
             for task in (whole, part):

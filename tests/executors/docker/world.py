@@ -1,4 +1,4 @@
-"""One node's share of a real engine, and its containers."""
+"""Provides a harness for one node on a real Docker Engine, and helpers that run its containers."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from swarm.executors.docker.controller import DockerController
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.ports.entropy import SystemEntropy
-from swarm.testing.executor_suite import Behaviour
+from swarm.testing.executor_suite import WorkloadBehavior
 
 
 class DockerHarness:
-    """One node's share of the machine's engine."""
+    """A test harness for one node that uses the host's Docker Engine."""
 
     def __init__(self, image: str, files: Path) -> None:
         self.image = image
@@ -33,12 +33,13 @@ class DockerHarness:
     def executor(self) -> DockerExecutor:
         return DockerExecutor(Engine(os.environ), self.node_id, str(self.files))
 
-    def workload(self, behaviour: Behaviour) -> Workload:
+    def workload(self, behaviour: WorkloadBehavior) -> Workload:
         return self.container(
             ContainerSpec(
                 self.image,
                 command=("/bin/sh", "-c", 'eval "$SCRIPT"'),
-                env=(f"SCRIPT={behaviour.shell_script()}",),  # placeholders are replaced in there, not in commands
+                # Placeholders are expanded in the environment but not in commands.
+                env=(f"SCRIPT={behaviour.to_shell_script()}",),
                 stop_grace_s=behaviour.grace_s,
             ),
             files=behaviour.files,
@@ -78,7 +79,7 @@ async def running_executor(executor: DockerExecutor) -> AsyncIterator[DockerExec
 
 
 @asynccontextmanager
-async def prepared(harness: DockerHarness, workload: Workload) -> AsyncIterator[DockerController]:
+async def prepared_controller(harness: DockerHarness, workload: Workload) -> AsyncIterator[DockerController]:
     with trio.fail_after(60):
         async with running_executor(harness.executor()) as executor:
             controller = executor.controller(workload)
@@ -91,8 +92,10 @@ async def prepared(harness: DockerHarness, workload: Workload) -> AsyncIterator[
 
 
 @asynccontextmanager
-async def started(harness: DockerHarness, workload: Workload) -> AsyncIterator[tuple[DockerController, Running]]:
-    async with prepared(harness, workload) as controller:
+async def started_controller(
+    harness: DockerHarness, workload: Workload
+) -> AsyncIterator[tuple[DockerController, Running]]:
+    async with prepared_controller(harness, workload) as controller:
         yield controller, await controller.start()
 
 

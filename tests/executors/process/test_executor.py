@@ -1,4 +1,4 @@
-"""The process executor against the suite, on real processes."""
+"""Runs the executor conformance suite against the process executor, using real processes."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from swarm.executors.process import ProcessExecutor
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
 from swarm.ports.entropy import SystemEntropy
-from swarm.ports.system.processes import all_processes, environment
-from swarm.testing.executor_suite import Behaviour, ExecutorSuite
+from swarm.ports.system.processes import iter_processes, read_environment
+from swarm.testing.executor_suite import ExecutorSuite, WorkloadBehavior
 from swarm.testing.files_suite import FilesSuite
 
 pytestmark = pytest.mark.integration
 
 
 class ProcessHarness:
-    """One node's directory."""
+    """A test harness for the process executor of one node, with its state in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -31,9 +31,9 @@ class ProcessHarness:
     def executor(self) -> ProcessExecutor:
         return ProcessExecutor(str(self.directory), env=os.environ)
 
-    def workload(self, behaviour: Behaviour) -> Workload:
+    def workload(self, behaviour: WorkloadBehavior) -> Workload:
         return self.process(
-            ProcessSpec(("sh", "-c", behaviour.shell_script()), stop_grace_s=behaviour.grace_s),
+            ProcessSpec(("sh", "-c", behaviour.to_shell_script()), stop_grace_s=behaviour.grace_s),
             files=behaviour.files,
         )
 
@@ -58,10 +58,10 @@ class ProcessHarness:
 
     def _leftovers(self, task_id: TaskId) -> list[str]:
         found = [str(path) for path in self.directory.rglob("*") if task_id in str(path)]
-        groups = os.walk("/sys/fs/cgroup")  # it passes over what others remove meanwhile
+        groups = os.walk("/sys/fs/cgroup")  # `os.walk` skips directories that are removed concurrently.
         found += [path for path, _, _ in groups if path.endswith(task_id)]
         marker = f"SWARM_TASK_ID={task_id}".encode()
-        return found + [str(process) for process in all_processes() if marker in environment(process.id.pid)]
+        return found + [str(process) for process in iter_processes() if marker in read_environment(process.id.pid)]
 
 
 @pytest.fixture
@@ -70,8 +70,8 @@ def harness(tmp_path: Path) -> Iterator[ProcessHarness]:
 
 
 class TestProcessExecutor(ExecutorSuite):
-    """Everything that is asked of any executor."""
+    """The conformance tests that every executor must pass."""
 
 
 class TestProcessExecutorFiles(FilesSuite):
-    """Secrets and configs."""
+    """The conformance tests for secrets and configs."""

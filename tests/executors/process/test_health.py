@@ -1,4 +1,4 @@
-"""Health checks of processes: a command beside the task tells when it is ready, and when it no longer works."""
+"""Tests health checks of process tasks: a command that runs alongside the task reports when it is ready and when it fails."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ import trio
 
 from swarm.executors.base import TaskExited
 from swarm.executors.process import ProcessExecutor
-from swarm.executors.process.health import Rhythm, rhythm_of
+from swarm.executors.process.health import HealthCheckTiming, resolve_health_timing
 from swarm.model.specs import NO_RESOURCES, HealthCheck, Resources
 from swarm.ports import probes
 from swarm.ports.probes import Probe
 from swarm.ports.system import processes
-from tests.executors.process.world import shell, started, task
+from tests.executors.process.world import shell, started_controller, task
 
 pytestmark = pytest.mark.integration
 
@@ -24,17 +24,19 @@ def check(command: str, **more: object) -> HealthCheck:
     return HealthCheck(("CMD-SHELL", command), interval_s=0.05, **more)  # type: ignore[arg-type]
 
 
-def test_what_a_spec_leaves_out_is_as_engines_have_it() -> None:
-    assert rhythm_of(HealthCheck(("CMD", "true"))) == Rhythm(interval_s=30, timeout_s=30, retries=3, start_period_s=0)
-    assert rhythm_of(HealthCheck(("CMD", "true"), 1, 2, 4, 5)).patience_s == 9
+def test_health_check_defaults_match_docker_engine() -> None:
+    assert resolve_health_timing(HealthCheck(("CMD", "true"))) == HealthCheckTiming(
+        interval_s=30, timeout_s=30, retries=3, start_period_s=0
+    )
+    assert resolve_health_timing(HealthCheck(("CMD", "true"), 1, 2, 4, 5)).startup_timeout_s == 9
 
 
 @pytest.mark.parametrize("limits", [NO_RESOURCES, Resources(memory_bytes=1 << 30)], ids=["groupless", "grouped"])
-async def test_a_task_has_started_once_its_check_succeeds(executor: ProcessExecutor, limits: Resources) -> None:
-    """It runs where the task does, with the task's variables."""
+async def test_task_counts_as_started_once_health_check_passes(executor: ProcessExecutor, limits: Resources) -> None:
+    """The check runs in the task's working directory, with the task's environment."""
     script = "echo $SWARM_TASK_ID >half; sleep 0.5; mv half ready; sleep 1000"
     health = check('[ "$(cat ready)" = "$SWARM_TASK_ID" ]', retries=1000)
-    async with started(executor, shell(script, health=health, limits=limits)) as (controller, running):
+    async with started_controller(executor, shell(script, health=health, limits=limits)) as (controller, running):
         stat = processes.stat(running.pid)
         assert stat is not None and stat.is_alive
         with trio.move_on_after(0.3) as waiting:
@@ -44,22 +46,25 @@ async def test_a_task_has_started_once_its_check_succeeds(executor: ProcessExecu
 
 @pytest.mark.needs("root")
 @pytest.mark.parametrize("limits", [NO_RESOURCES, Resources(memory_bytes=1 << 30)], ids=["groupless", "grouped"])
-async def test_a_check_runs_as_the_user_of_its_task(executor: ProcessExecutor, limits: Resources) -> None:
-    """Whom no control group lets in."""
+async def test_health_check_runs_as_task_user(executor: ProcessExecutor, limits: Resources) -> None:
+    """That user has no permission to join a cgroup."""
     asks = HealthCheck(("CMD", "sh", "-c", '[ "$(id -un)" = nobody ]'), interval_s=0.05, retries=100)
-    async with started(executor, task("sleep", "1000", user="nobody", health=asks, limits=limits)) as (_, running):
+    async with started_controller(executor, task("sleep", "1000", user="nobody", health=asks, limits=limits)) as (
+        _,
+        running,
+    ):
         assert processes.stat(running.pid) is not None
     absent = HealthCheck(("CMD", "no-such-program"), interval_s=0.05, retries=1)
-    with pytest.raises(TaskExited, match="its health check failed"):
-        async with started(executor, task("sleep", "1000", user="nobody", health=absent, limits=limits)):
+    with pytest.raises(TaskExited, match="the health check failed"):
+        async with started_controller(executor, task("sleep", "1000", user="nobody", health=absent, limits=limits)):
             pass
 
 
-async def test_a_task_that_never_becomes_healthy_is_stopped_and_says_why(executor: ProcessExecutor) -> None:
+async def test_task_that_never_becomes_healthy_is_stopped_with_probe_output(executor: ProcessExecutor) -> None:
     controller = executor.controller(task("sleep", "1000", health=check("echo no database >&2; exit 1", retries=2)))
     await controller.prepare()
     try:
-        with trio.fail_after(60), pytest.raises(TaskExited, match="its health check failed: no database") as refused:
+        with trio.fail_after(60), pytest.raises(TaskExited, match="the health check failed: no database") as refused:
             await controller.start()
         assert refused.value.exit.code == 143
     finally:
@@ -70,45 +75,45 @@ async def test_a_task_that_never_becomes_healthy_is_stopped_and_says_why(executo
     ("command", "timeout_s", "why"),
     [("false", 60, "exit code 1"), ("sleep 1000", 2, "longer than 2 s"), ("kill -9 $$", 60, "exit code -9")],
 )
-async def test_a_task_that_is_not_healthy_any_more_is_stopped(
+async def test_task_that_becomes_unhealthy_is_stopped(
     executor: ProcessExecutor, tmp_path: Path, command: str, timeout_s: float, why: str
 ) -> None:
     health = check(f"[ ! -e broken ] || {{ {command}; }}", retries=2, timeout_s=timeout_s)
     workload = task("sleep", "1000", health=health)
-    async with started(executor, workload) as (controller, running):
+    async with started_controller(executor, workload) as (controller, running):
         (tmp_path / "process" / workload.task_id / "work" / "broken").touch()
         with pytest.raises(TaskExited, match=why):
             await controller.wait()
         assert processes.stat(running.pid) is None
 
 
-async def test_how_a_task_ends_is_known_whatever_its_check_says(executor: ProcessExecutor) -> None:
-    """A job may be done before its first success, and a check that runs then is none of its processes."""
+async def test_exit_code_is_reported_regardless_of_health_check(executor: ProcessExecutor) -> None:
+    """A job may finish before its first successful check, and a check that is running then is not one of its processes."""
     slow = check("sleep 1000")
-    async with started(executor, shell("sleep 0.2; exit 0", health=slow)) as (controller, _):
+    async with started_controller(executor, shell("sleep 0.2; exit 0", health=slow)) as (controller, _):
         exit = await controller.wait()
         assert (exit.code, exit.detail) == (0, "")
     controller = executor.controller(shell("sleep 0.2; exit 3", health=slow))
     await controller.prepare()
     try:
-        with pytest.raises(TaskExited, match="exit code 3 before it was healthy"):
+        with pytest.raises(TaskExited, match="code 3 before it was healthy"):
             await controller.start()
     finally:
         await controller.remove()
 
 
-async def test_an_answer_is_read_in_part_and_its_command_does_not_outlive_the_question(tmp_path: Path) -> None:
+async def test_probe_output_is_truncated_and_cancelled_probe_is_killed(tmp_path: Path) -> None:
     def ask(script: str) -> Probe:
         return Probe(("/bin/sh", "-c", script), os.environ, str(tmp_path))
 
-    answer = await probes.run(ask("sleep 3 & yes | head -c 1000000; exit 7"), 60)
+    answer = await probes.run_probe(ask("sleep 3 & yes | head -c 1000000; exit 7"), 60)
     assert (answer.code, len(answer.output)) == (7, probes.OUTPUT_BYTES_MAX - 1)
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(probes.run, ask("echo $$ >new; mv new pid; sleep 1000; true"), 60)
+            nursery.start_soon(probes.run_probe, ask("echo $$ >new; mv new pid; sleep 1000; true"), 60)
             while not (tmp_path / "pid").exists():
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()
     assert processes.stat(int((tmp_path / "pid").read_text())) is None
     with pytest.raises(FileNotFoundError):
-        await probes.run(Probe(("/no/such",), {}, str(tmp_path)), 1)
+        await probes.run_probe(Probe(("/no/such",), {}, str(tmp_path)), 1)

@@ -1,4 +1,4 @@
-"""Commands that cannot run, and what is said of them. Real processes, on this machine."""
+"""Tests commands that cannot run and the resulting error messages. Uses real processes on this host."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from swarm.executors.process import ProcessExecutor, shim
 from swarm.executors.process.launch import prepare_launch
 from swarm.model.specs import ProcessSpec
 from swarm.ports.storage import disk
-from swarm.ports.system.pid_capacity import ProcessRoom
-from tests.executors.process.world import output, printed, shell, started, task
+from swarm.ports.system.pid_capacity import PidCapacity
+from tests.executors.process.world import output, shell, started_controller, task, wait_for_lines
 
 pytestmark = pytest.mark.integration
 
@@ -27,18 +27,18 @@ pytestmark = pytest.mark.integration
 @pytest.mark.parametrize(
     ("workload", "words"),
     [
-        (task("no-such-program"), ["'no-such-program'", "not found", "whole path", "--image"]),
+        (task("no-such-program"), ["'no-such-program'", "not found", "full path", "--image"]),
         (task("/no/such/program"), ["/no/such/program", "does not exist"]),
         (task("/etc"), ["/etc", "is a directory"]),
         (task("true", dir="/no/such/dir"), ["/no/such/dir", "does not exist"]),
         (task("true", dir="relative"), ["'relative'", "absolute"]),
         (task("true", user="nobody-at-all"), ["'nobody-at-all'", "does not exist"]),
-        (task("true", user=":x"), ["names no user"]),
+        (task("true", user=":x"), ["invalid user"]),
         (task("true", env=("=x",)), ["'=x'", "NAME=value"]),
         (task("true", "a\0b"), ["NUL"]),
     ],
 )
-async def test_what_cannot_run_is_refused_before_the_start(
+async def test_unrunnable_command_is_rejected_in_prepare(
     executor: ProcessExecutor, workload: Workload, words: list[str]
 ) -> None:
     controller = executor.controller(workload)
@@ -49,27 +49,27 @@ async def test_what_cannot_run_is_refused_before_the_start(
         assert word in str(refused.value)
 
 
-def test_a_directory_that_the_node_may_not_enter_is_named(
+def test_inaccessible_working_directory_is_named_in_error(
     ordinary_user: Callable[[], AbstractContextManager[None]],
 ) -> None:
-    """The program was said to be none that can be executed."""
+    """Regression test: the error used to claim that the program was not executable."""
     with TemporaryDirectory() as closed:
         os.chmod(closed, 0)
         workload = task("true", dir=closed)
         spec = workload.spec.task.runtime
         assert isinstance(spec, ProcessSpec)
-        with ordinary_user(), pytest.raises(ExecutorError, match=f"directory {closed} cannot be entered"):
+        with ordinary_user(), pytest.raises(ExecutorError, match=f"cannot access directory {closed}"):
             prepare_launch(workload, spec, os.environ, "/")
         os.chmod(closed, 0o700)
 
 
 @pytest.mark.parametrize("workload", [task(), task(""), task("x", stop_signal="SIGNOPE"), task("x", "{{.Nope}}")])
-def test_bad_specs_get_no_controller(executor: ProcessExecutor, workload: Workload) -> None:
+def test_invalid_spec_is_rejected_when_creating_controller(executor: ProcessExecutor, workload: Workload) -> None:
     with pytest.raises(ExecutorError):
         executor.controller(workload)
 
 
-async def test_not_executable(executor: ProcessExecutor, tmp_path: Path) -> None:
+async def test_non_executable_file_fails_with_permission_denied(executor: ProcessExecutor, tmp_path: Path) -> None:
     plain = tmp_path / "plain"
     plain.write_text("hello")
     with pytest.raises(ExecutorError, match="permission denied"):
@@ -77,18 +77,18 @@ async def test_not_executable(executor: ProcessExecutor, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("workload", [task("true", "a" * 200_000), task("true", env=("A=" + "a" * 200_000,))])
-async def test_what_is_too_long_for_the_machine_is_not_tried_for_ever(
+async def test_oversized_arguments_or_environment_fail_permanently(
     executor: ProcessExecutor, workload: Workload
 ) -> None:
-    with pytest.raises(ExecutorError, match="longer than this machine allows") as refused:
+    with pytest.raises(ExecutorError, match="exceed this host's size limit") as refused:
         await output(executor, workload)
     assert not isinstance(refused.value, TemporaryError)
 
 
-async def test_a_start_that_fails_again_and_again_holds_no_files(
+async def test_repeated_start_failures_leak_no_file_descriptors(
     executor: ProcessExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A full disk cost the node a descriptor with each try, until it had none left for anything."""
+    """Regression test: with a full disk, each attempt leaked a descriptor until the node had none left."""
     open_append = disk.open_append
 
     def full(path: str) -> int:
@@ -107,11 +107,11 @@ async def test_a_start_that_fails_again_and_again_holds_no_files(
     await controller.remove()
 
 
-async def test_the_last_processes_of_a_machine_are_kept_free(tmp_path: Path) -> None:
-    """Tasks that took them all left the daemon without threads, and nobody could stop them any longer."""
+async def test_task_is_not_started_near_pid_limit(tmp_path: Path) -> None:
+    """Regression test: tasks that used up all PIDs left the daemon unable to create threads, so they could not be stopped."""
     (tmp_path / "pids.max").write_text("500\n")
     (tmp_path / "pids.current").write_text("470\n")
-    room = ProcessRoom((str(tmp_path),))
+    room = PidCapacity((str(tmp_path),))
     executor = ProcessExecutor(str(tmp_path / "tasks"), env=os.environ, homes=(), room=room)
     controller = executor.controller(shell("echo started"))
     with pytest.raises(TemporaryError, match="no room for more processes on this node: 470 of 500 are in use"):
@@ -121,7 +121,7 @@ async def test_the_last_processes_of_a_machine_are_kept_free(tmp_path: Path) -> 
     await controller.remove()
 
 
-async def test_missing_interpreter_fails_the_start_in_words(executor: ProcessExecutor, tmp_path: Path) -> None:
+async def test_missing_interpreter_fails_start_with_clear_error(executor: ProcessExecutor, tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text("#!/no/such/interpreter\n")
     script.chmod(0o755)
@@ -140,7 +140,7 @@ async def test_missing_interpreter_fails_the_start_in_words(executor: ProcessExe
 @pytest.mark.parametrize(
     "shell_name", [pytest.param(name, marks=pytest.mark.needs(name)) for name in ("dash", "bash", "busybox")]
 )
-async def test_every_shell_that_may_be_sh(
+async def test_shim_works_with_each_sh_implementation(
     shell_name: str, executor: ProcessExecutor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = shutil.which(shell_name)
@@ -149,32 +149,32 @@ async def test_every_shell_that_may_be_sh(
     monkeypatch.setattr(shim, "SHELL", str(tmp_path / "sh"))
     variables = {"A=1 '\"$", "a.b=2", "SWARM__LINE=x"}
     assert variables <= set(await output(executor, task("env", env=tuple(variables))))
-    async with started(executor, shell("ls /proc/self/fd | wc -l; exit 7")) as (controller, _):
+    async with started_controller(executor, shell("ls /proc/self/fd | wc -l; exit 7")) as (controller, _):
         assert (await controller.wait()).code == 7
         assert [line.data async for line in controller.logs(LogOptions())] == [b"4"]
-    async with started(executor, task("sleep", "60", stop_signal="SIGINT")) as (controller, _):
+    async with started_controller(executor, task("sleep", "60", stop_signal="SIGINT")) as (controller, _):
         assert (await controller.shutdown()).code == 128 + signal.SIGINT
-    async with started(executor, task("sleep", "60")) as (controller, _):
+    async with started_controller(executor, task("sleep", "60")) as (controller, _):
         await controller.terminate()
         assert (await controller.wait()).code == 137
     script = tmp_path / "script"
     script.write_text("#!/no/such/interpreter\n")
     script.chmod(0o755)
-    if shell_name == "bash":  # it cannot tell a failed exec from a command that ends with 127
-        async with started(executor, task(str(script))) as (controller, _):
+    if shell_name == "bash":  # Bash cannot distinguish a failed exec from a command that exits with 127.
+        async with started_controller(executor, task(str(script))) as (controller, _):
             assert await controller.wait() == Exit(127, "a command was not found")
         return
     with pytest.raises(ExecutorError, match="interpreter"):
         await output(executor, task(str(script)))
 
 
-async def test_program_that_vanished_does_not_hinder_adoption(executor: ProcessExecutor, tmp_path: Path) -> None:
+async def test_task_is_adopted_after_its_executable_is_deleted(executor: ProcessExecutor, tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_text("#!/bin/sh\necho up; sleep 0.3; exit 6\n")
     program.chmod(0o755)
     workload = task(str(program))
-    async with started(executor, workload) as (controller, running):
-        await printed(controller, 1)
+    async with started_controller(executor, workload) as (controller, running):
+        await wait_for_lines(controller, 1)
         program.unlink()
         adopted = executor.controller(workload)
         await adopted.prepare()

@@ -1,4 +1,4 @@
-"""One look at the machine's processes for all who ask at the same moment."""
+"""Tests that concurrent callers share one scan of the host's processes."""
 
 from __future__ import annotations
 
@@ -10,57 +10,57 @@ import trio
 import trio.testing
 
 from swarm.executors.process import process_scan
-from swarm.executors.process.process_scan import Census, Seen
+from swarm.executors.process.process_scan import ProcessScanner, ScannedProcess
 from swarm.ports.system import processes
 
 
 @pytest.fixture
 def looks(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """How often /proc was read, by the number of the look."""
+    """One entry per scan of /proc, holding the scan's index."""
     taken: list[int] = []
 
-    def all_processes() -> tuple[Seen, ...]:
+    def all_processes() -> tuple[ScannedProcess, ...]:
         taken.append(len(taken))
         return ()
 
-    monkeypatch.setattr(process_scan, "_all", all_processes)
+    monkeypatch.setattr(process_scan, "_scan_all_processes", all_processes)
     return taken
 
 
-async def test_tasks_that_stop_together_share_their_looks(looks: list[int]) -> None:
-    """Each took some of its own: 300 tasks took 78 s to go."""
-    everybody = Census()
+async def test_concurrent_callers_share_process_scans(looks: list[int]) -> None:
+    """Regression test: each stopping task ran its own scans, so stopping 300 tasks took 78 s."""
+    everybody = ProcessScanner()
     async with trio.open_nursery() as nursery:
         for _ in range(100):
-            nursery.start_soon(everybody.running)
+            nursery.start_soon(everybody.scan)
     assert len(looks) <= 2
-    await everybody.running()
+    await everybody.scan()
     assert len(looks) <= 3, "a later question has an answer of its own"
 
 
-async def test_whoever_shares_a_look_does_not_depend_on_the_one_who_took_it(looks: list[int]) -> None:
-    everybody = Census()
+async def test_shared_scan_survives_cancellation_of_its_initiator(looks: list[int]) -> None:
+    everybody = ProcessScanner()
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             scope = trio.CancelScope()
 
             async def cancelled() -> None:
                 with scope:
-                    await everybody.running()
+                    await everybody.scan()
 
             nursery.start_soon(cancelled)
             await trio.testing.wait_all_tasks_blocked()
             for _ in range(3):
-                nursery.start_soon(everybody.running)
+                nursery.start_soon(everybody.scan)
             scope.cancel()
     assert looks
 
 
 @pytest.mark.parametrize("session", ["own", "outside this pid namespace"])
-async def test_a_process_that_is_being_executed_is_asked_for_its_task_until_it_can_tell(
+async def test_scan_retries_reading_task_id_of_process_during_exec(
     monkeypatch: pytest.MonkeyPatch, session: str
 ) -> None:
-    """It has no environment for a moment: one daemon in a thousand outlived its task."""
+    """A process briefly has no environment during exec, which let one daemon in a thousand outlive its task."""
     read, early = processes.read_bytes, [b""] * 3
 
     def read_bytes(path: str) -> bytes:
@@ -77,10 +77,10 @@ async def test_a_process_that_is_being_executed_is_asked_for_its_task_until_it_c
     monkeypatch.setattr(processes, "read_bytes", read_bytes)
     with subprocess.Popen(["sleep", "60"], env={"SWARM_TASK_ID": "t"}) as child:  # noqa: ASYNC220
         try:
-            assert {seen.task_id for seen in await Census().running() if seen.stat.id.pid == child.pid} == {"t"}
+            assert {seen.task_id for seen in await ProcessScanner().scan() if seen.stat.id.pid == child.pid} == {"t"}
         finally:
             child.kill()
 
 
-async def test_a_look_finds_this_process() -> None:
-    assert os.getpid() in {seen.stat.id.pid for seen in await Census().running()}
+async def test_scan_finds_current_process() -> None:
+    assert os.getpid() in {seen.stat.id.pid for seen in await ProcessScanner().scan()}

@@ -1,4 +1,4 @@
-"""Processes whose node has lost its state directory. Real processes, on this machine."""
+"""Tests stray processes whose node has lost its state directory. Uses real processes on this host."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.executors.capabilities import Stray
+from swarm.executors.capabilities import StrayTask
 from swarm.executors.process import ProcessExecutor
 from swarm.model.ids import NodeId, TaskId
 from swarm.ports.system import processes
@@ -17,12 +17,12 @@ from tests.executors.process.world import shell
 pytestmark = pytest.mark.integration
 
 
-async def test_a_node_ends_what_one_without_a_state_has_left(tmp_path: Path) -> None:
+async def test_node_stops_stray_process_of_node_that_lost_its_state(tmp_path: Path) -> None:
     workload = shell("sleep 60")
     lost = ProcessExecutor(str(tmp_path / "lost"), env=os.environ, node_id=workload.node_id)
     here = ProcessExecutor(str(tmp_path / "here"), env=os.environ, node_id=NodeId("here"))
 
-    async def found(executor: ProcessExecutor, id: TaskId = workload.task_id) -> list[Stray]:
+    async def found(executor: ProcessExecutor, id: TaskId = workload.task_id) -> list[StrayTask]:
         return [one for one in await executor.strays() if one.task_id == id]
 
     controller = lost.controller(workload)
@@ -30,7 +30,7 @@ async def test_a_node_ends_what_one_without_a_state_has_left(tmp_path: Path) -> 
     running = await controller.start()
     try:
         assert await found(lost) == []
-        assert await found(here) == [Stray(workload.task_id, workload.node_id, workload.name)]
+        assert await found(here) == [StrayTask(workload.task_id, workload.node_id, workload.name)]
         shutil.rmtree(tmp_path / "lost")
         assert [one.is_forsaken for one in await found(here)] == [True]
     finally:

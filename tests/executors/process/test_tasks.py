@@ -1,4 +1,4 @@
-"""What only processes have: an environment, users, limits. Real processes, on this machine."""
+"""Tests process-specific features: environment, users and limits. Uses real processes on this host."""
 
 from __future__ import annotations
 
@@ -18,27 +18,29 @@ from swarm.executors.process import ProcessExecutor
 from swarm.model.ids import Slot
 from swarm.model.specs import ReplicatedJob, Resources
 from swarm.ports.system import accounts, cgroups
-from tests.executors.process.world import output, printed, shell, started, task
+from tests.executors.process.world import output, shell, started_controller, task, wait_for_lines
 
 pytestmark = pytest.mark.integration
 LIBRARY_SIGNALS = 0b11 << 31
-"""32 and 33 belong to the C library, which lets nobody change them."""
+"""The mask of signals 32 and 33, which the C library reserves and does not allow to be changed."""
 
 
 @pytest.fixture
 def groupless(tmp_path: Path) -> ProcessExecutor:
-    """As on a machine where no control group may be written to."""
+    """An executor on a host that has no writable cgroup."""
     return ProcessExecutor(str(tmp_path / "process"), env=os.environ, homes=())
 
 
-# --- what a command sees ------------------------------------------------------------------------------------------------
-async def test_arguments_arrive_as_they_are(executor: ProcessExecutor) -> None:
+# --- execution environment ---
+async def test_arguments_are_passed_verbatim(executor: ProcessExecutor) -> None:
     odd = ("two words", "", "$HOME `x` \"'", "*", "-n", "ünï", "line\nbreak")
     found = await output(executor, task(sys.executable, "-c", "import sys; print(ascii(sys.argv[1:]))", *odd))
     assert found == [ascii(list(odd))]
 
 
-async def test_environment_is_the_tasks_own(executor: ProcessExecutor, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_environment_is_not_inherited_from_node(
+    executor: ProcessExecutor, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("SWARM_TOKEN", "secret")
     workload = task(
         "env",
@@ -66,14 +68,14 @@ async def test_environment_is_the_tasks_own(executor: ProcessExecutor, monkeypat
     assert not any(line.startswith("LANG=") for line in found)
 
 
-async def test_the_first_part_of_a_job_has_number_0(executor: ProcessExecutor) -> None:
-    """It got the node's ID, so a program that splits its work by this variable left out the first part."""
+async def test_first_job_task_has_slot_zero(executor: ProcessExecutor) -> None:
+    """Regression test: it got the node ID, so a program that partitions its work by this variable skipped the first part."""
     workload = task("env")
     job = evolve(workload, slot=Slot(0), spec=evolve(workload.spec, mode=ReplicatedJob(1, 2)))
     assert "SWARM_TASK_SLOT=0" in await output(executor, job)
 
 
-async def test_command_inherits_nothing_else(executor: ProcessExecutor) -> None:
+async def test_command_inherits_no_file_descriptors(executor: ProcessExecutor) -> None:
     read, write = os.pipe()
     os.set_inheritable(write, True)
     try:
@@ -84,7 +86,7 @@ async def test_command_inherits_nothing_else(executor: ProcessExecutor) -> None:
     assert found == ["4"]  # 0, 1, 2 and the directory that ls reads; stdin is empty
 
 
-async def test_a_task_may_open_as_many_files_as_before_the_node_took_more_for_itself(tmp_path: Path) -> None:
+async def test_task_gets_nodes_original_open_file_limit(tmp_path: Path) -> None:
     executor = ProcessExecutor(str(tmp_path), env=os.environ, open_files=321)
     assert await output(executor, shell("ulimit -S -n; ulimit -H -n; ulimit -S -n 400")) == [
         "321",
@@ -92,26 +94,26 @@ async def test_a_task_may_open_as_many_files_as_before_the_node_took_more_for_it
     ]
 
 
-async def test_signals_are_as_at_a_fresh_start(executor: ProcessExecutor) -> None:
+async def test_no_signals_are_blocked_or_ignored(executor: ProcessExecutor) -> None:
     for line in await output(executor, task("grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status")):
         assert int(line.split()[1], 16) & ~LIBRARY_SIGNALS == 0, line
 
 
-async def test_directory(executor: ProcessExecutor, tmp_path: Path) -> None:
+async def test_working_directory_is_configurable_and_has_default(executor: ProcessExecutor, tmp_path: Path) -> None:
     assert await output(executor, task("pwd", dir=str(tmp_path))) == [str(tmp_path)]
     workload = task("sh", "-c", "pwd; touch kept; ls")
     assert await output(executor, workload) == [f"{tmp_path}/process/{workload.task_id}/work", "kept"]
 
 
-async def test_placeholders(executor: ProcessExecutor) -> None:
+async def test_placeholders_are_expanded_in_command_and_environment(executor: ProcessExecutor) -> None:
     workload = task("sh", "-c", "echo {{.Service.Name}}-{{.Task.Slot}} $TIER", env=("TIER={{.Service.Labels.tier}}",))
     assert await output(executor, workload) == ["web-2 front"]
 
 
 # --- users --------------------------------------------------------------------------------------------------------------------
 @pytest.mark.needs("root")
-async def test_user(executor: ProcessExecutor, tmp_path: Path) -> None:
-    nobody = accounts.find("nobody")
+async def test_task_runs_as_configured_user(executor: ProcessExecutor, tmp_path: Path) -> None:
+    nobody = accounts.resolve_account("nobody")
     code = (
         "import os; print(os.getresuid(), os.getresgid(), sorted(os.getgroups()), os.environ['HOME']); open('x', 'w')"
     )
@@ -123,13 +125,13 @@ async def test_user(executor: ProcessExecutor, tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("root")
-async def test_another_user_may_open_its_output_by_name(executor: ProcessExecutor) -> None:
-    """As web servers do that log to /dev/stdout."""
+async def test_non_root_user_can_open_dev_stdout(executor: ProcessExecutor) -> None:
+    """Web servers that log to /dev/stdout do this."""
     assert await output(executor, shell("echo seen >>/dev/stdout", user="nobody")) == ["seen"]
 
 
 @pytest.mark.needs("root")
-async def test_user_who_may_not_execute_the_program(executor: ProcessExecutor, tmp_path: Path) -> None:
+async def test_start_fails_if_user_lacks_execute_permission(executor: ProcessExecutor, tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o700)
@@ -138,31 +140,35 @@ async def test_user_who_may_not_execute_the_program(executor: ProcessExecutor, t
 
 
 @pytest.mark.needs("root")
-async def test_signals_of_another_user_are_as_at_a_fresh_start(executor: ProcessExecutor) -> None:
+async def test_no_signals_are_blocked_or_ignored_for_other_user(executor: ProcessExecutor) -> None:
     workload = task("grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status", user="nobody")
     for line in await output(executor, workload):
         assert int(line.split()[1], 16) & ~LIBRARY_SIGNALS == 0, line
 
 
-async def test_node_that_is_not_root_says_so(executor: ProcessExecutor, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(accounts, "may_become_others", lambda: False)
+async def test_non_root_node_rejects_task_for_other_user(
+    executor: ProcessExecutor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(accounts, "can_switch_user", lambda: False)
     with pytest.raises(ExecutorError, match="run the node as root"):
         await output(executor, task("true", user="4321:99"))
-    own = accounts.current()
+    own = accounts.get_current_account()
     assert await output(executor, task("echo", "me", user=f"{own.user_id}:{own.group_id}")) == ["me"]
 
 
-async def test_what_became_root_under_a_node_that_is_not_is_told_and_tried_again(
+async def test_eperm_when_signaling_task_is_temporary_error(
     groupless: ProcessExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`sudo` in a user's own node: its supervisor took the kernel's refusal for a bug, and gave the running task up."""
+    """Regression test: with `sudo` in a task of a non-root node, the supervisor treated EPERM as a bug and abandoned
+    the running task.
+    """
 
     def refuse(descriptor: int, number: int) -> None:
         raise PermissionError(1, "Operation not permitted")
 
     deaf = shell("trap '' TERM; echo deaf; while :; do sleep 1; done", stop_grace_s=0.1)
-    async with started(groupless, deaf) as (controller, _):
-        await printed(controller, 1)
+    async with started_controller(groupless, deaf) as (controller, _):
+        await wait_for_lines(controller, 1)
         with monkeypatch.context() as patch:
             patch.setattr(signal, "pidfd_send_signal", refuse)
             with pytest.raises(TemporaryError, match="does not run as root"):
@@ -175,16 +181,20 @@ EAT = "data = bytearray(300 << 20); print(len(data))"
 
 
 def probe_controller(name: str) -> str:
-    return "" if name in cgroups.enforceable(cgroups.homes()) else f"no {name} control group is writable"
+    return (
+        ""
+        if name in cgroups.list_enforceable_controllers(cgroups.find_writable_parents())
+        else f"no {name} control group is writable"
+    )
 
 
 @pytest.mark.needs(probe=partial(probe_controller, "memory"))
 async def test_memory_limit_kills_the_task(executor: ProcessExecutor) -> None:
     workload = task(sys.executable, "-c", EAT, limits=Resources(memory_bytes=100 << 20))
-    async with started(executor, workload) as (controller, running):
+    async with started_controller(executor, workload) as (controller, running):
         assert running.note == ""
         assert await controller.wait() == Exit(137, OUT_OF_MEMORY)
-    assert cgroups.existing(cgroups.homes(), workload.task_id).directories == ()
+    assert cgroups.find_task_cgroups(cgroups.find_writable_parents(), workload.task_id).directories == ()
 
 
 @pytest.mark.needs(probe=partial(probe_controller, "cpu"))
@@ -207,15 +217,23 @@ time.sleep(1000)
 """
 
 
-async def test_memory_limit_without_control_groups_counts_what_the_task_really_uses(groupless: ProcessExecutor) -> None:
-    """As a limit of addresses it refused threads, whose stacks are hardly used, and held for each process alone."""
+async def test_memory_limit_without_cgroups_counts_actual_usage(groupless: ProcessExecutor) -> None:
+    """An address space limit counted mostly unused thread stacks, so threads failed, and it applied to each process
+    separately.
+    """
     limits = Resources(memory_bytes=150 << 20, nano_cpus=10**9)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(groupless.run)
-        async with started(groupless, task(sys.executable, "-c", SPREAD % 1000, limits=limits)) as (thrifty, running):
+        async with started_controller(groupless, task(sys.executable, "-c", SPREAD % 1000, limits=limits)) as (
+            thrifty,
+            running,
+        ):
             assert "the node checks the memory limit only once a second" in running.note
             assert "cpu limit is not enforced" in running.note
-            async with started(groupless, task(sys.executable, "-c", SPREAD % 0, limits=limits)) as (greedy, _):
+            async with started_controller(groupless, task(sys.executable, "-c", SPREAD % 0, limits=limits)) as (
+                greedy,
+                _,
+            ):
                 assert await greedy.wait() == Exit(137, OUT_OF_MEMORY)
             with trio.move_on_after(2.5) as waiting:
                 await thrifty.wait()

@@ -1,4 +1,4 @@
-"""How processes end: by signals, with all their family, and under agents that are killed. Real processes, on this machine."""
+"""Tests process termination: stop signals, cleanup of descendants, and killed agents. Uses real processes on this host."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from swarm.model.ids import Instant
 from swarm.model.objects import TaskStatus
 from swarm.model.specs import NO_RESOURCES, Resources
 from swarm.model.states import TaskState
-from swarm.plan.nodes.task_step import ended
+from swarm.plan.nodes.task_step import mark_exited
 from swarm.ports.system import processes
-from tests.executors.process.world import printed, shell, started, task
+from tests.executors.process.world import shell, started_controller, task, wait_for_lines
 
 pytestmark = pytest.mark.integration
 
@@ -34,29 +34,29 @@ def alive(pid: int) -> bool:
 
 # --- signals ----------------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("name", ["SIGINT", "hup", "SIGQUIT", "SIGUSR1", "RTMIN+3", "15"])
-async def test_stop_signal(executor: ProcessExecutor, name: str) -> None:
-    number = processes.signal_number(name)
+async def test_shutdown_sends_configured_stop_signal(executor: ProcessExecutor, name: str) -> None:
+    number = processes.parse_signal(name)
     code = f"""
 import signal, sys, time
 signal.signal({number}, lambda *_: sys.exit(42))
 print("up", flush=True)
 time.sleep(60)"""
-    async with started(executor, task(sys.executable, "-c", code, stop_signal=name)) as (controller, _):
-        await printed(controller, 1)
+    async with started_controller(executor, task(sys.executable, "-c", code, stop_signal=name)) as (controller, _):
+        await wait_for_lines(controller, 1)
         assert (await controller.shutdown()).code == 42
 
 
-async def test_default_action_of_the_stop_signal(executor: ProcessExecutor) -> None:
-    async with started(executor, task("sleep", "60")) as (controller, running):
+async def test_unhandled_stop_signal_terminates_process(executor: ProcessExecutor) -> None:
+    async with started_controller(executor, task("sleep", "60")) as (controller, running):
         assert (await controller.shutdown()).code == 128 + signal.SIGTERM
         assert not alive(running.pid)
 
 
 @pytest.mark.parametrize("name", ["SIGKILL", "STOP"])
-async def test_a_stop_signal_that_nobody_can_catch_kills_and_the_exit_code_is_known(
+async def test_uncatchable_stop_signal_kills_process_and_reports_exit_code(
     executor: ProcessExecutor, name: str
 ) -> None:
-    async with started(executor, task("sleep", "60", stop_signal=name)) as (controller, _):
+    async with started_controller(executor, task("sleep", "60", stop_signal=name)) as (controller, _):
         assert (await controller.shutdown()).code == 128 + signal.SIGKILL
 
 
@@ -65,36 +65,38 @@ FAMILY = "setsid sleep 1001 & sleep 1002 & (setsid sh -c 'sleep 1003 & echo $!; 
 
 @pytest.mark.parametrize("ends", ["shutdown", "terminate", "remove", "by itself"])
 @pytest.mark.parametrize("kind", ["grouped", "groupless"])
-async def test_nobody_of_the_family_survives(kind: str, ends: str, executor: ProcessExecutor) -> None:
+async def test_no_descendant_survives_task(kind: str, ends: str, executor: ProcessExecutor) -> None:
     script = FAMILY if ends != "by itself" else FAMILY.replace("sleep 1004", "exit 3")
     limits = Resources(memory_bytes=1 << 30) if kind == "grouped" else NO_RESOURCES
     workload = shell(script, stop_grace_s=5, limits=limits)
-    async with started(executor, workload) as (controller, _):
-        pids = [int(text) for text in await printed(controller, 2)]
+    async with started_controller(executor, workload) as (controller, _):
+        pids = [int(text) for text in await wait_for_lines(controller, 2)]
         if ends == "by itself":
             assert (await controller.wait()).code == 3
         else:
             assert all(alive(pid) for pid in pids)
             await getattr(controller, ends)()
         marker = f"SWARM_TASK_ID={workload.task_id}".encode()
-        assert [found for found in processes.all_processes() if marker in processes.environment(found.id.pid)] == []
+        assert [
+            found for found in processes.iter_processes() if marker in processes.read_environment(found.id.pid)
+        ] == []
         assert not any(alive(pid) for pid in pids)
 
 
-async def test_a_program_that_makes_itself_a_daemon_is_told_to_stay_in_the_foreground(
+async def test_daemonizing_program_gets_hint_to_run_in_foreground(
     executor: ProcessExecutor,
 ) -> None:
-    """It is started over every few seconds, and nothing else says why."""
-    async with started(executor, shell("setsid sleep 1000 & exit 0")) as (controller, _):
+    """Such a task is restarted every few seconds, and nothing else explains why."""
+    async with started_controller(executor, shell("setsid sleep 1000 & exit 0")) as (controller, _):
         exit = await controller.wait()
-    text = "a process that it left in the background was killed: run the program in the foreground"
+    text = "a process that the command left in the background was killed: run the program in the foreground"
     assert (exit.code, exit.detail) == (0, text)
-    done = ended(TaskStatus(TaskState.RUNNING), exit.code, exit.detail, Instant(1.0))
+    done = mark_exited(TaskStatus(TaskState.RUNNING), exit.code, exit.detail, Instant(1.0))
     assert (done.state, done.error) == (TaskState.COMPLETE, text)
 
 
 async def test_stopped_process_is_killed_too(executor: ProcessExecutor) -> None:
-    async with started(executor, task("sleep", "1000", stop_grace_s=0.1)) as (controller, running):
+    async with started_controller(executor, task("sleep", "1000", stop_grace_s=0.1)) as (controller, running):
         os.kill(running.pid, signal.SIGSTOP)
         assert (await controller.shutdown()).code in (137, 143)
         assert not alive(running.pid)
@@ -123,7 +125,7 @@ def workload(task_id, script):
 
 
 @pytest.mark.parametrize("when", ["while it runs", "and it ends while nobody looks"])
-async def test_task_of_a_killed_agent(tmp_path: Path, when: str) -> None:
+async def test_task_of_killed_agent_is_adopted(tmp_path: Path, when: str) -> None:
     (tmp_path / "tests_support.py").write_text(SUPPORT)
     script = "echo before; read x < gate; echo after; exit 11"
     workload = shell(script)
@@ -150,9 +152,9 @@ async def test_task_of_a_killed_agent(tmp_path: Path, when: str) -> None:
         command = processes.stat(pid)
         assert command is not None
         open_gate()
-        await processes.ended(command.id)
+        await processes.wait_for_exit(command.id)
     assert await executor.known_tasks() == {workload.task_id}
-    async with started(executor, workload) as (controller, running):
+    async with started_controller(executor, workload) as (controller, running):
         assert running.pid == pid
         if "nobody" not in when:
             open_gate()
@@ -160,9 +162,9 @@ async def test_task_of_a_killed_agent(tmp_path: Path, when: str) -> None:
         assert [line.data async for line in controller.logs(LogOptions(follow=True))] == [b"before", b"after"]
 
 
-async def test_shell_that_was_killed_takes_its_command_along(executor: ProcessExecutor, tmp_path: Path) -> None:
+async def test_command_is_killed_when_its_shell_is_killed(executor: ProcessExecutor, tmp_path: Path) -> None:
     workload = task("sleep", "1000")
-    async with started(executor, workload) as (controller, running):
+    async with started_controller(executor, workload) as (controller, running):
         record = parse_record((tmp_path / "process" / workload.task_id / "record").read_bytes())
         assert record.shell is not None
         os.kill(record.shell.pid, signal.SIGKILL)
@@ -182,12 +184,12 @@ DAMAGE = {
 
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize("limits", [NO_RESOURCES, Resources(memory_bytes=1 << 30)], ids=["groupless", "grouped"])
-async def test_a_task_whose_record_was_damaged_is_adopted(
+async def test_task_with_corrupt_record_is_adopted(
     executor: ProcessExecutor, tmp_path: Path, damage: str, limits: Resources
 ) -> None:
-    """It was forgotten: it ran on beside its successor, for good."""
+    """Regression test: the task was forgotten and kept running alongside its successor indefinitely."""
     workload = task("sleep", "1000", limits=limits)
-    async with started(executor, workload) as (controller, running):
+    async with started_controller(executor, workload) as (controller, running):
         DAMAGE[damage](tmp_path / "process" / workload.task_id)
         with trio.move_on_after(0.2) as waiting:
             await controller.wait()
@@ -199,11 +201,11 @@ async def test_a_task_whose_record_was_damaged_is_adopted(
 
 
 @pytest.mark.parametrize("ends", ["shutdown", "terminate", "remove", "wait"])
-async def test_what_a_task_without_record_and_shell_left_is_killed(
+async def test_processes_of_task_without_record_or_shell_are_killed(
     executor: ProcessExecutor, tmp_path: Path, ends: str
 ) -> None:
     workload = task("sleep", "1000")
-    async with started(executor, workload) as (controller, running):
+    async with started_controller(executor, workload) as (controller, running):
         shell = processes.stat(running.pid)
         assert shell is not None
         os.truncate(tmp_path / "process" / workload.task_id / "record", 0)
@@ -225,11 +227,11 @@ time.sleep(1000)
 
 
 @pytest.mark.parametrize("ends", ["shutdown", "the shell is killed"])
-async def test_a_program_that_writes_over_its_environment_is_found(executor: ProcessExecutor, ends: str) -> None:
-    """Each connection of PostgreSQL does so for its title, in a session of its own."""
-    async with started(executor, task(sys.executable, "-c", FORGETFUL)) as (controller, running):
-        pid = int((await printed(controller, 1))[0])
-        assert b"SWARM" not in processes.environment(pid)
+async def test_process_that_overwrites_its_environment_is_found(executor: ProcessExecutor, ends: str) -> None:
+    """Each PostgreSQL backend does this to set its process title, and runs in its own session."""
+    async with started_controller(executor, task(sys.executable, "-c", FORGETFUL)) as (controller, running):
+        pid = int((await wait_for_lines(controller, 1))[0])
+        assert b"SWARM" not in processes.read_environment(pid)
         if ends == "shutdown":
             await controller.shutdown()
         else:
@@ -240,23 +242,23 @@ async def test_a_program_that_writes_over_its_environment_is_found(executor: Pro
         assert not alive(pid)
 
 
-async def test_what_cleared_its_environment_is_found_after_the_shell_was_reaped(
+async def test_process_with_cleared_environment_is_found_after_shell_is_reaped(
     executor: ProcessExecutor, tmp_path: Path
 ) -> None:
-    """As init does once the daemon that started it is gone."""
+    """Init reaps the shell once the daemon that started it has exited."""
     workload = shell("env -i sleep 1000 & echo $!")
-    async with started(executor, workload) as (controller, _):
-        pid = int((await printed(controller, 1))[0])
+    async with started_controller(executor, workload) as (controller, _):
+        pid = int((await wait_for_lines(controller, 1))[0])
         shell_id = parse_record((tmp_path / "process" / workload.task_id / "record").read_bytes()).shell
         assert shell_id is not None
-        await processes.ended(shell_id)
+        await processes.wait_for_exit(shell_id)
         processes.reap(shell_id.pid)
         assert (await controller.wait()).code == 0
         assert not alive(pid)
 
 
-async def test_a_task_may_lock_as_many_files_as_it_likes(executor: ProcessExecutor) -> None:
-    """Its number stands where the limit of locks does, which the kernel ignores: a small one shows that."""
+async def test_process_tag_does_not_limit_file_locks(executor: ProcessExecutor) -> None:
+    """The process tag is stored in the file lock limit, which the kernel ignores. Setting a small limit demonstrates that."""
     code = """
 import fcntl, resource, tempfile
 resource.setrlimit(10, (1, 1))
@@ -265,47 +267,49 @@ for file in files:
     fcntl.flock(file, fcntl.LOCK_EX)
     fcntl.lockf(file, fcntl.LOCK_EX)
 """
-    async with started(executor, task(sys.executable, "-c", code)) as (controller, _):
+    async with started_controller(executor, task(sys.executable, "-c", code)) as (controller, _):
         assert (await controller.wait()).code == 0
 
 
-async def test_tasks_that_are_stopped_with_their_node_are_stopped_their_own_way_and_have_not_finished(
+async def test_node_halt_stops_tasks_gracefully_and_marks_them_interrupted(
     executor: ProcessExecutor, tmp_path: Path
 ) -> None:
-    """A job that ended in order when the machine went down would count as done, although it was interrupted."""
+    """Otherwise a job that exited cleanly during host shutdown would count as complete, although it was interrupted."""
     heard: list[tuple[int, float]] = []
     script = "trap 'echo bye; exit 0' INT; echo up; while :; do sleep 0.05; done"
     async with (
-        started(executor, shell(script, stop_signal="SIGINT", stop_grace_s=77.5)) as (polite, _),
-        started(executor, shell("exit 0")) as (job, _),
-        started(executor, task("sleep", "1000", stop_grace_s=3)) as (plain, running),
+        started_controller(executor, shell(script, stop_signal="SIGINT", stop_grace_s=77.5)) as (polite, _),
+        started_controller(executor, shell("exit 0")) as (job, _),
+        started_controller(executor, task("sleep", "1000", stop_grace_s=3)) as (plain, running),
     ):
         await job.wait()
-        await printed(polite, 1)
+        await wait_for_lines(polite, 1)
         next_life = ProcessExecutor(str(tmp_path / "process"), env=os.environ)
         assert await next_life.halt(lambda count, grace_s: heard.append((count, grace_s))) == ()
         assert heard == [(2, 77.5)]
-        assert await printed(polite, 2) == ["up", "bye"]
-        assert await polite.wait() == await plain.wait() == Exit(None, "it was stopped because its node went down")
+        assert await wait_for_lines(polite, 2) == ["up", "bye"]
+        assert (
+            await polite.wait() == await plain.wait() == Exit(None, "the task was stopped because its node went down")
+        )
         assert await job.wait() == Exit(0)
         assert not alive(running.pid)
 
 
-async def test_another_boot_means_that_it_ended(executor: ProcessExecutor, tmp_path: Path) -> None:
+async def test_task_from_previous_boot_counts_as_exited(executor: ProcessExecutor, tmp_path: Path) -> None:
     workload = task("sleep", "1000")
-    async with started(executor, workload) as (controller, running):
+    async with started_controller(executor, workload) as (controller, running):
         path = tmp_path / "process" / workload.task_id / "record"
         text = path.read_text()
-        path.write_text(text.replace(processes.boot_id(), "another-boot"))
+        path.write_text(text.replace(processes.read_boot_id(), "another-boot"))
         exit = await controller.wait()
-        assert (exit.code, exit.detail) == (None, "the machine was restarted")
+        assert (exit.code, exit.detail) == (None, "the host was restarted")
         await controller.shutdown()
         assert alive(running.pid), "a pid of another boot is somebody else's"
         path.write_text(text)
 
 
-async def test_a_task_whose_number_a_thread_has_by_now_has_ended(executor: ProcessExecutor, tmp_path: Path) -> None:
-    """Threads and processes share their numbers. This looked like a bug of the executor, and a completed job ran again."""
+async def test_task_whose_pid_was_reused_by_thread_counts_as_exited(executor: ProcessExecutor, tmp_path: Path) -> None:
+    """Threads and processes share one ID space. Such reuse looked like an executor bug, and a completed job ran again."""
     workload, stop = task("true"), threading.Event()
     thread = threading.Thread(target=stop.wait)
     thread.start()
@@ -313,7 +317,7 @@ async def test_a_task_whose_number_a_thread_has_by_now_has_ended(executor: Proce
         directory = tmp_path / "process" / workload.task_id
         directory.mkdir(parents=True)
         line = f"{thread.native_id} (sh) S 1 {thread.native_id} {thread.native_id} {'0 ' * 15}7 0"
-        (directory / "record").write_text(f"boot {processes.boot_id()}\nshell {line}\nchild {line}\nexit 0\n")
+        (directory / "record").write_text(f"boot {processes.read_boot_id()}\nshell {line}\nchild {line}\nexit 0\n")
         controller = executor.controller(workload)
         assert await controller.wait() == await controller.shutdown() == Exit(0)
         await controller.terminate()
@@ -324,7 +328,7 @@ async def test_a_task_whose_number_a_thread_has_by_now_has_ended(executor: Proce
         thread.join()
 
 
-async def test_pid_that_somebody_else_has_now_is_left_alone(executor: ProcessExecutor, tmp_path: Path) -> None:
+async def test_unrelated_process_with_reused_pid_is_not_killed(executor: ProcessExecutor, tmp_path: Path) -> None:
     stranger = subprocess.Popen(["sleep", "1000"], start_new_session=True)  # noqa: ASYNC220
     try:
         found = processes.stat(stranger.pid)
@@ -334,7 +338,7 @@ async def test_pid_that_somebody_else_has_now_is_left_alone(executor: ProcessExe
         directory.mkdir(parents=True)
         fields = ["S", "1", str(stranger.pid), str(stranger.pid), *["0"] * 15, str(found.id.started - 1), "0"]
         line = f"{stranger.pid} (sh) {' '.join(fields)}"
-        (directory / "record").write_text(f"boot {processes.boot_id()}\nshell {line}\nchild {line}\n")
+        (directory / "record").write_text(f"boot {processes.read_boot_id()}\nshell {line}\nchild {line}\n")
         controller = executor.controller(workload)
         assert (await controller.shutdown()).code is None
         await controller.terminate()
@@ -363,8 +367,8 @@ print(dead() == [awaited.pid], awaited.wait())
 
 
 @pytest.mark.needs("pid-namespace")
-async def test_as_process_1_the_node_gathers_no_zombies() -> None:
-    """They counted against the container's limit of processes."""
+async def test_node_running_as_pid_1_reaps_orphans() -> None:
+    """Regression test: zombies counted against the container's process limit."""
     command = ["unshare", "--pid", "--fork", "--mount-proc", sys.executable, "-c", INIT]
     done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     assert done.stdout.decode().split() == ["3", "True", "5"], done.stderr.decode()

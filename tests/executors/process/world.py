@@ -1,4 +1,4 @@
-"""Tasks that are real processes of this machine."""
+"""Provides helpers for tasks that run as real processes on this host."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ def shell(script: str, **spec: object) -> Workload:
 
 
 @asynccontextmanager
-async def started(executor: ProcessExecutor, workload: Workload) -> AsyncIterator[tuple[ProcessController, Running]]:
+async def started_controller(
+    executor: ProcessExecutor, workload: Workload
+) -> AsyncIterator[tuple[ProcessController, Running]]:
     controller = executor.controller(workload)
     with trio.fail_after(90):
         try:
@@ -50,12 +52,12 @@ async def started(executor: ProcessExecutor, workload: Workload) -> AsyncIterato
 
 
 async def output(executor: ProcessExecutor, workload: Workload, stream: Stream = Stream.STDOUT) -> list[str]:
-    async with started(executor, workload) as (controller, _):
+    async with started_controller(executor, workload) as (controller, _):
         await controller.wait()
         return [line.data.decode() async for line in controller.logs(LogOptions(streams=(stream,)))]
 
 
-async def printed(controller: ProcessController, count: int) -> list[str]:
+async def wait_for_lines(controller: ProcessController, count: int) -> list[str]:
     lines: list[str] = []
     async for line in controller.logs(LogOptions(follow=True)):
         lines.append(line.data.decode())

@@ -1,4 +1,4 @@
-"""The allow-list: every field has a verdict, and each dangerous value needs the right privilege."""
+"""Tests for the allow-list: every field is classified, and each dangerous value needs the right privilege."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import attrs
 import pytest
 from attrs import evolve, frozen
 
-from swarm.actors.control.user_permissions import REQUESTS, RULES
-from swarm.model.access.field_rules import Surroundings, VerdictKind
+from swarm.actors.control.user_permissions import PERMISSION_RULES, REQUEST_ALLOW_LIST
+from swarm.model.access.field_rules import AccessContext, FieldRuleKind
 from swarm.model.access.privileges import Privilege
-from swarm.model.access.table import SPECS, find_privileges
-from swarm.model.host_privileges import powers_of
+from swarm.model.access.table import SPEC_ALLOW_LIST, find_privileges
+from swarm.model.host_privileges import find_refusable_privileges
 from swarm.model.specs import (
     Autoscale,
     ContainerSpec,
@@ -20,7 +20,7 @@ from swarm.model.specs import (
     GenericSpec,
     Isolation,
     LogDriver,
-    Measure,
+    MetricKind,
     Mount,
     Port,
     ProcessSpec,
@@ -31,8 +31,8 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import MountType, NetworkMode, PidMode
-from swarm.model.users import Access
-from swarm.model.volumes.network_shares import with_login
+from swarm.model.users import UserRole
+from swarm.model.volumes.network_shares import add_share_credentials
 
 PLAIN = ContainerSpec("nginx")
 NFS = {"type": "nfs", "o": "addr=10.0.0.1", "device": ":/data"}
@@ -46,8 +46,8 @@ def list_classes(annotation):
     return [cls for argument in get_args(annotation) for cls in list_classes(argument)]
 
 
-def test_every_field_of_a_deployers_request_has_a_verdict():
-    pending = [cls for cls, rule in RULES.items() if rule.access is Access.DEPLOYER]
+def test_every_field_of_a_deployer_request_is_classified():
+    pending = [cls for cls, rule in PERMISSION_RULES.items() if rule.access is UserRole.DEPLOYER]
     seen = set()
     while pending:
         cls = pending.pop()
@@ -55,63 +55,72 @@ def test_every_field_of_a_deployers_request_has_a_verdict():
             continue
         seen.add(cls)
         fields = attrs.fields(attrs.resolve_types(cls))
-        assert REQUESTS.verdicts.get(cls, {"missing class": None}).keys() == {field.name for field in fields}, cls
+        assert REQUEST_ALLOW_LIST.verdicts.get(cls, {"missing class": None}).keys() == {
+            field.name for field in fields
+        }, cls
         for field in fields:
             inner = list_classes(field.type)
             pending += inner
-            # A free field would hide the verdicts of the objects in it. These are checked elsewhere.
+            # Classifying this field as FREE would hide the rules for the objects inside it. The excluded cases are
+            # checked elsewhere.
             if inner and field.name not in ("spec", "confinement") and cls is not ProcessSpec:
-                assert REQUESTS.verdicts[cls][field.name].kind is not VerdictKind.FREE, (cls, field.name)
-    assert seen == REQUESTS.verdicts.keys()
+                assert REQUEST_ALLOW_LIST.verdicts[cls][field.name].kind is not FieldRuleKind.FREE, (cls, field.name)
+    assert seen == REQUEST_ALLOW_LIST.verdicts.keys()
 
 
-def test_field_without_a_verdict_needs_host_privileges():
+def test_unclassified_field_needs_host_privileges():
     @frozen
     class Newer:
         feature: bool = False
 
-    assert [one.privilege for one in SPECS.find_requirements(Newer(True), Surroundings())] == [Privilege.PRIVILEGED]
-    assert not [*SPECS.find_requirements(Newer(), Surroundings())]
+    assert [one.privilege for one in SPEC_ALLOW_LIST.find_requirements(Newer(True), AccessContext())] == [
+        Privilege.PRIVILEGED
+    ]
+    assert not [*SPEC_ALLOW_LIST.find_requirements(Newer(), AccessContext())]
 
 
-def build(runtime=PLAIN, *, task=None, **fields):
+def build_spec(runtime=PLAIN, *, task=None, **fields):
     return ServiceSpec("shop_web", TaskSpec(runtime, **(task or {})), **fields)
 
 
-def container(**fields):
-    return build(evolve(PLAIN, **fields))
+def build_container_spec(**fields):
+    return build_spec(evolve(PLAIN, **fields))
 
 
-def isolation(**fields):
-    return container(isolation=Isolation(**fields))
+def build_isolation_spec(**fields):
+    return build_container_spec(isolation=Isolation(**fields))
 
 
-def volume(options, driver="", **changes):
-    return container(mounts=(Mount("/x", "shop_v", driver=driver, driver_options=options | changes),))
+def build_volume_spec(options, driver="", **changes):
+    return build_container_spec(mounts=(Mount("/x", "shop_v", driver=driver, driver_options=options | changes),))
 
 
-def autoscale(url):
-    return build(autoscale=Autoscale(1, 2, (ScaleMetric(Measure.URL, 1.0, url),)))
+def build_autoscale_spec(url):
+    return build_spec(autoscale=Autoscale(1, 2, (ScaleMetric(MetricKind.URL, 1.0, url),)))
 
 
 def list_privileges(spec):
-    return {one.privilege for one in SPECS.find_requirements(spec, Surroundings(spec))} - {None}
+    return {one.privilege for one in SPEC_ALLOW_LIST.find_requirements(spec, AccessContext(spec))} - {None}
 
 
 @pytest.mark.parametrize(
     "spec",
     [
-        container(cap_add=("NET_BIND_SERVICE", "cap_chown"), security_opt=("no-new-privileges:true",)),
-        container(ulimits=("memlock=-1", "nofile=65536"), sysctls={"net.core.somaxconn": "1024"}, oom_score_adj=500),
-        container(mounts=(Mount("/a", "shop_a"), Mount("/b", type=MountType.TMPFS, options=("exec", "uid=5")))),
-        isolation(runtime="runsc", ipc="private", cgroupns="private", network_of="none"),
-        volume(CIFS),
-        volume(with_login(CIFS, "username=me\npassword=a,sec=krb5 b\ndomain=W")),
-        volume(TMPFS),
-        volume({"size": "10G"}),
-        build(task={"log_driver": LogDriver("json-file", {"max-size": "10m"})}),
-        build(ports=(Port(80, 80), Port(443, 443), Port(22, 2222), Port(22))),
-        autoscale("http://localhost/load"),
+        build_container_spec(cap_add=("NET_BIND_SERVICE", "cap_chown"), security_opt=("no-new-privileges:true",)),
+        build_container_spec(
+            ulimits=("memlock=-1", "nofile=65536"), sysctls={"net.core.somaxconn": "1024"}, oom_score_adj=500
+        ),
+        build_container_spec(
+            mounts=(Mount("/a", "shop_a"), Mount("/b", type=MountType.TMPFS, options=("exec", "uid=5")))
+        ),
+        build_isolation_spec(runtime="runsc", ipc="private", cgroupns="private", network_of="none"),
+        build_volume_spec(CIFS),
+        build_volume_spec(add_share_credentials(CIFS, "username=me\npassword=a,sec=krb5 b\ndomain=W")),
+        build_volume_spec(TMPFS),
+        build_volume_spec({"size": "10G"}),
+        build_spec(task={"log_driver": LogDriver("json-file", {"max-size": "10m"})}),
+        build_spec(ports=(Port(80, 80), Port(443, 443), Port(22, 2222), Port(22))),
+        build_autoscale_spec("http://localhost/load"),
     ],
 )
 def test_ordinary_settings_need_no_privilege(spec):
@@ -119,70 +128,72 @@ def test_ordinary_settings_need_no_privilege(spec):
 
 
 NEEDS = {
-    Privilege.PROCESSES: [build(ProcessSpec(("true",))), build(ProcessSpec(())), build(GenericSpec(""))],
+    Privilege.PROCESSES: [build_spec(ProcessSpec(("true",))), build_spec(ProcessSpec(())), build_spec(GenericSpec(""))],
     Privilege.PRIVILEGED: [
-        isolation(privileged=True),
-        isolation(runtime="runc"),
-        container(cap_add=("SYS_ADMIN",)),
-        container(cap_add=("ALL",)),
-        container(security_opt=("seccomp=unconfined",)),
-        container(security_opt=("no-new-privileges=false",)),
+        build_isolation_spec(privileged=True),
+        build_isolation_spec(runtime="runc"),
+        build_container_spec(cap_add=("SYS_ADMIN",)),
+        build_container_spec(cap_add=("ALL",)),
+        build_container_spec(security_opt=("seccomp=unconfined",)),
+        build_container_spec(security_opt=("no-new-privileges=false",)),
     ],
     Privilege.HOST_NAMESPACES: [
-        *(isolation(**{name: "host"}) for name in ("ipc", "userns", "cgroupns", "uts")),
-        isolation(ipc="container:db"),
-        isolation(network_of="container:db"),
-        isolation(network_of="host"),
-        container(pid=PidMode.HOST),
-        container(network=NetworkMode.HOST),
+        *(build_isolation_spec(**{name: "host"}) for name in ("ipc", "userns", "cgroupns", "uts")),
+        build_isolation_spec(ipc="container:db"),
+        build_isolation_spec(network_of="container:db"),
+        build_isolation_spec(network_of="host"),
+        build_container_spec(pid=PidMode.HOST),
+        build_container_spec(network=NetworkMode.HOST),
     ],
-    Privilege.DEVICES: [container(devices=("/dev/sda:/dev/sda:rwm",))],
+    Privilege.DEVICES: [build_container_spec(devices=("/dev/sda:/dev/sda:rwm",))],
     Privilege.GPUS: [
-        isolation(gpus="all"),
-        isolation(runtime="nvidia"),
-        build(task={"resources": ResourceRequirements(reservations=Resources(generic=(GenericResource("GPU", 1),)))}),
+        build_isolation_spec(gpus="all"),
+        build_isolation_spec(runtime="nvidia"),
+        build_spec(
+            task={"resources": ResourceRequirements(reservations=Resources(generic=(GenericResource("GPU", 1),)))}
+        ),
     ],
     Privilege.BINDS: [
-        container(mounts=(Mount("/x", "/etc", MountType.BIND),)),
-        container(mounts=(Mount("/x", type=MountType.TMPFS, options=("size=1,bind",)),)),
-        container(mounts=(Mount("/x", driver_options={"type": "none", "o": "bind", "device": "/"}),)),
-        volume({"type": "ext4", "device": "/dev/sda"}, "local"),
-        volume({"type": "overlay", "device": "overlay", "o": "lowerdir=/etc:/root"}),
-        volume({"type": "proc", "device": "proc"}),
-        volume({"mountpoint": "/srv"}, "local-persist"),
-        volume(NFS, o="rw,rbind", device="/"),
-        volume(TMPFS, o='{{"bind"}}', device="/srv"),
-        volume(TMPFS, o='{{"bind"}}'),
-        volume(TMPFS, device="/srv"),
-        volume(TMPFS, type='{{"tmpfs"}}'),
-        volume(CIFS, device="/srv/marker"),
-        volume(CIFS, device="//srv/marker", o="username=x,password=y,,bind"),
-        volume(CIFS, o="remount"),
+        build_container_spec(mounts=(Mount("/x", "/etc", MountType.BIND),)),
+        build_container_spec(mounts=(Mount("/x", type=MountType.TMPFS, options=("size=1,bind",)),)),
+        build_container_spec(mounts=(Mount("/x", driver_options={"type": "none", "o": "bind", "device": "/"}),)),
+        build_volume_spec({"type": "ext4", "device": "/dev/sda"}, "local"),
+        build_volume_spec({"type": "overlay", "device": "overlay", "o": "lowerdir=/etc:/root"}),
+        build_volume_spec({"type": "proc", "device": "proc"}),
+        build_volume_spec({"mountpoint": "/srv"}, "local-persist"),
+        build_volume_spec(NFS, o="rw,rbind", device="/"),
+        build_volume_spec(TMPFS, o='{{"bind"}}', device="/srv"),
+        build_volume_spec(TMPFS, o='{{"bind"}}'),
+        build_volume_spec(TMPFS, device="/srv"),
+        build_volume_spec(TMPFS, type='{{"tmpfs"}}'),
+        build_volume_spec(CIFS, device="/srv/marker"),
+        build_volume_spec(CIFS, device="//srv/marker", o="username=x,password=y,,bind"),
+        build_volume_spec(CIFS, o="remount"),
     ],
     Privilege.STORAGE: [
-        volume(NFS),
-        volume({}, "any-plugin"),
-        volume({"size": "10"}, "rexray/ebs"),
-        volume({"type": "cifs", "device": "//nas/blog", "o": "guest"}),
-        volume(CIFS, o="sec=krb5"),
-        volume(CIFS, o="password=x,,,sec=krb5"),
-        volume(CIFS, o="username=x,,multiuser"),
-        volume(CIFS, o="addr=127.0.0.1"),
-        volume(CIFS, device="//localhost/root"),
-        volume(CIFS, device='//nas/{{index .Service.Labels "a"}}'),
+        build_volume_spec(NFS),
+        build_volume_spec({}, "any-plugin"),
+        build_volume_spec({"size": "10"}, "rexray/ebs"),
+        build_volume_spec({"type": "cifs", "device": "//nas/blog", "o": "guest"}),
+        build_volume_spec(CIFS, o="sec=krb5"),
+        build_volume_spec(CIFS, o="password=x,,,sec=krb5"),
+        build_volume_spec(CIFS, o="username=x,,multiuser"),
+        build_volume_spec(CIFS, o="addr=127.0.0.1"),
+        build_volume_spec(CIFS, device="//localhost/root"),
+        build_volume_spec(CIFS, device='//nas/{{index .Service.Labels "a"}}'),
     ],
     Privilege.LOG_DRIVERS: [
-        build(task={"log_driver": LogDriver("syslog", {"syslog-address": "unix:///run/x"})}),
-        build(task={"log_driver": LogDriver("", {"syslog-address": "unix:///run/x"})}),
+        build_spec(task={"log_driver": LogDriver("syslog", {"syslog-address": "unix:///run/x"})}),
+        build_spec(task={"log_driver": LogDriver("", {"syslog-address": "unix:///run/x"})}),
     ],
     Privilege.KERNEL_SETTINGS: [
-        container(oom_score_adj=-1000),
-        container(ulimits=("rtprio=99",)),
-        container(cap_add=("net_raw",)),
-        container(sysctls={"net.ipv4.conf.all.route_localnet": "1"}),
+        build_container_spec(oom_score_adj=-1000),
+        build_container_spec(ulimits=("rtprio=99",)),
+        build_container_spec(cap_add=("net_raw",)),
+        build_container_spec(sysctls={"net.ipv4.conf.all.route_localnet": "1"}),
     ],
-    Privilege.PORTS: [build(ports=(Port(80, number),)) for number in (22, 53, 4242, 4243, 4789)],
-    Privilege.NODE_NETWORK: [autoscale("http://queue.example/length"), autoscale("http://[")],
+    Privilege.PORTS: [build_spec(ports=(Port(80, number),)) for number in (22, 53, 4242, 4243, 4789)],
+    Privilege.NODE_NETWORK: [build_autoscale_spec("http://queue.example/length"), build_autoscale_spec("http://[")],
 }
 
 
@@ -201,16 +212,16 @@ def test_dangerous_setting_needs_its_privilege(privilege, spec):
         (Privilege.BINDS, "binds"),
     ],
 )
-def test_node_refuses_by_the_same_table(privilege, kind):
+def test_node_enforces_the_same_privilege_table(privilege, kind):
     for spec in NEEDS[privilege]:
-        assert (find_privileges(spec), powers_of(spec)) == ({privilege}, {kind})
+        assert (find_privileges(spec), find_refusable_privileges(spec)) == ({privilege}, {kind})
 
 
 @pytest.mark.parametrize(
     "content",
     ["username=x,bind", "bind=1", "username=x\no=bind", "password=Sesame,bind", "domain=a,sec=krb5", "addr=::1"],
 )
-def test_login_of_a_share_cannot_add_mount_options(content):
+def test_share_credentials_cannot_inject_mount_options(content):
     with pytest.raises(ValueError, match="line") as caught:
-        with_login(CIFS, content)
+        add_share_credentials(CIFS, content)
     assert "Sesame" not in str(caught.value)

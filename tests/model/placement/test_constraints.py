@@ -1,4 +1,4 @@
-"""Constraint expressions: what is refused, what is read, and which nodes match."""
+"""Tests for parsing constraint expressions and matching them against nodes."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from swarm.model.objects import Node, NodeStatus
 from swarm.model.placement.constraints import (
     Constraint,
     ConstraintError,
-    key_problem,
-    label_of,
-    label_problem,
-    matcher,
+    compile_constraints,
+    find_key_problem,
+    find_label_problem,
+    get_label_value,
     parse,
 )
 from swarm.model.specs import NodeDescription, NodeSpec, Platform
@@ -21,7 +21,7 @@ from swarm.model.states import NodeState, Role
 LINUX = Platform("x86_64", "linux")
 
 
-def node(
+def make_node(
     id: str = "n1",
     hostname: str = "Host-1",
     address: str = "10.0.0.7",
@@ -40,7 +40,7 @@ def node(
 
 
 def matches(expression: str, subject: Node) -> bool:
-    return matcher((expression,)).matches(subject)
+    return compile_constraints((expression,)).matches(subject)
 
 
 @pytest.mark.parametrize(
@@ -65,9 +65,7 @@ def matches(expression: str, subject: Node) -> bool:
         ("a!=b==c", "key 'a!=b'"),
     ],
 )
-def test_an_expression_that_cannot_be_read_is_refused_with_the_reason_and_an_example(
-    expression: str, complaint: str
-) -> None:
+def test_invalid_expression_is_rejected_with_a_reason_and_an_example(expression: str, complaint: str) -> None:
     with pytest.raises(ConstraintError) as refused:
         parse(expression)
     assert complaint in str(refused.value)
@@ -92,7 +90,7 @@ def test_an_expression_is_split_at_its_operator_and_trimmed(
     assert (constraint.key, constraint.negated, constraint.value) == (key, negated, value)
 
 
-def test_equals_is_looked_for_before_differs_and_only_the_first_one_splits() -> None:
+def test_expression_splits_at_the_first_equals_operator_before_not_equals() -> None:
     with pytest.raises(ConstraintError, match="value"):
         parse("node.id==a==b")
     with pytest.raises(ConstraintError, match="value"):
@@ -100,7 +98,9 @@ def test_equals_is_looked_for_before_differs_and_only_the_first_one_splits() -> 
 
 
 def test_a_list_is_parsed_once() -> None:
-    assert matcher(("node.id==a", "node.role==worker")) is matcher(("node.id==a", "node.role==worker"))
+    assert compile_constraints(("node.id==a", "node.role==worker")) is compile_constraints(
+        ("node.id==a", "node.role==worker")
+    )
 
 
 @pytest.mark.parametrize(
@@ -135,14 +135,14 @@ def test_a_list_is_parsed_once() -> None:
         ("node.labels.!=a", False),
     ],
 )
-def test_an_attribute_is_compared_whole_and_without_regard_to_case(expression: str, expected: bool) -> None:
+def test_attribute_must_match_in_full_ignoring_case(expression: str, expected: bool) -> None:
     labels = {"zone": "East", "dots": "a.c", "example.com/rack": "R 1"}
-    assert matches(expression, node(labels=labels, engine={"gpu": "Yes"})) is expected
+    assert matches(expression, make_node(labels=labels, engine={"gpu": "Yes"})) is expected
 
 
 @pytest.mark.parametrize("attribute", ["hostname", "platform.os", "platform.arch", "labels.zone"])
-def test_missing_data_differs_from_everything(attribute: str) -> None:
-    bare = node(hostname="", platform=Platform())
+def test_missing_attribute_matches_only_not_equals(attribute: str) -> None:
+    bare = make_node(hostname="", platform=Platform())
     assert not matches(f"node.{attribute}==x", bare)
     assert matches(f"node.{attribute}!=x", bare)
 
@@ -170,34 +170,34 @@ def test_missing_data_differs_from_everything(attribute: str) -> None:
 def test_addresses_compare_as_numbers_and_a_malformed_one_matches_nothing(
     value: str, address: str, equal: bool, differs: bool
 ) -> None:
-    subject = node(address=address)
+    subject = make_node(address=address)
     assert matches(f"node.ip=={value}", subject) is equal
     assert matches(f"node.ip!={value}", subject) is differs
 
 
-def test_all_constraints_of_a_list_are_required_and_those_that_fail_are_named() -> None:
-    both = matcher(("node.role == worker", "node.labels.zone==east", "node.id!=n2"))
-    assert both.matches(node(labels={"zone": "east"}))
-    assert not both.matches(node(labels={"zone": "west"}))
-    assert [constraint.text for constraint in both.failing(node(id="n2"))] == [
+def test_all_constraints_must_match_and_failing_ones_are_listed() -> None:
+    both = compile_constraints(("node.role == worker", "node.labels.zone==east", "node.id!=n2"))
+    assert both.matches(make_node(labels={"zone": "east"}))
+    assert not both.matches(make_node(labels={"zone": "west"}))
+    assert [constraint.text for constraint in both.find_unsatisfied(make_node(id="n2"))] == [
         "node.labels.zone == east",
         "node.id != n2",
     ]
-    assert matcher(()).matches(node())
+    assert compile_constraints(()).matches(make_node())
 
 
 def test_a_preference_reads_the_same_labels() -> None:
-    subject = node(labels={"zone": "a"}, engine={"kernel": "6"})
-    assert label_of("node.labels.zone", subject) == "a"
-    assert label_of("NODE.LABELS.zone", subject) == "a"
-    assert label_of("node.labels.Zone", subject) == ""
-    assert label_of("engine.labels.kernel", subject) == "6"
-    assert label_of("node.id", subject) is None
+    subject = make_node(labels={"zone": "a"}, engine={"kernel": "6"})
+    assert get_label_value("node.labels.zone", subject) == "a"
+    assert get_label_value("NODE.LABELS.zone", subject) == "a"
+    assert get_label_value("node.labels.Zone", subject) == ""
+    assert get_label_value("engine.labels.kernel", subject) == "6"
+    assert get_label_value("node.id", subject) is None
 
 
 @pytest.mark.parametrize("key", ["zone", "node.label.zone", "node.labels.", "node.name", "labels.zone"])
-def test_a_key_that_no_node_has_is_told_with_those_that_are_known(key: str) -> None:
-    problem = key_problem(Constraint(key, False, "a"))
+def test_unknown_key_error_lists_the_valid_keys(key: str) -> None:
+    problem = find_key_problem(Constraint(key, False, "a"))
     assert problem is not None
     assert repr(key) in problem and "node.labels.NAME" in problem and "node.hostname" in problem
 
@@ -205,8 +205,8 @@ def test_a_key_that_no_node_has_is_told_with_those_that_are_known(key: str) -> N
 @pytest.mark.parametrize(
     "key", ["node.id", "Node.Role", "node.ip", "node.labels.zone", "engine.labels.os", "NODE.LABELS.a"]
 )
-def test_a_key_that_nodes_have_is_right(key: str) -> None:
-    assert key_problem(Constraint(key, True, "a")) is None
+def test_known_key_is_accepted(key: str) -> None:
+    assert find_key_problem(Constraint(key, True, "a")) is None
 
 
 @pytest.mark.parametrize(
@@ -222,5 +222,5 @@ def test_a_key_that_nodes_have_is_right(key: str) -> None:
         ("a", "b==c", False),
     ],
 )
-def test_a_label_that_no_constraint_can_say_has_a_word_for_it(name: str, value: str, can_be_asked: bool) -> None:
-    assert (label_problem(name, value) is None) is can_be_asked
+def test_label_that_no_constraint_can_express_is_reported(name: str, value: str, can_be_asked: bool) -> None:
+    assert (find_label_problem(name, value) is None) is can_be_asked

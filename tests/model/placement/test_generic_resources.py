@@ -1,4 +1,4 @@
-"""User-defined resources: text, enough, claim, and what is left after a claim, whoever leads."""
+"""Tests for generic resources: parsing, capacity checks, claims, and free capacity across leader changes."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 
 from swarm.model.placement.generic_resources import (
     GenericResourceError,
-    amount_left,
-    claim,
-    enough,
-    free,
-    lost,
-    merged,
+    claim_resources,
+    compute_free_resources,
+    deduct_claims_or_find_missing,
+    get_free_amount,
+    has_enough_resources,
+    merge_resource_requests,
     parse,
     to_text,
 )
@@ -23,7 +23,7 @@ GPUS = GenericResource("gpu", 3, ("a", "b", "c"))
 SSD = GenericResource("ssd", 4)
 
 
-def want(kind: str, amount: int) -> GenericResource:
+def make_request(kind: str, amount: int) -> GenericResource:
     return GenericResource(kind, amount)
 
 
@@ -39,7 +39,7 @@ def want(kind: str, amount: int) -> GenericResource:
         (" gpu = a , gpu=b,gpu=c", (GPUS,)),
     ],
 )
-def test_text_is_read(text: str, expected: tuple[GenericResource, ...]) -> None:
+def test_valid_text_is_parsed(text: str, expected: tuple[GenericResource, ...]) -> None:
     assert parse(text) == expected
 
 
@@ -57,71 +57,82 @@ def test_text_is_read(text: str, expected: tuple[GenericResource, ...]) -> None:
         ("gpu=a\nssd=1", "one line"),
     ],
 )
-def test_text_that_cannot_be_read_is_refused_with_the_reason(text: str, complaint: str) -> None:
+def test_invalid_text_is_rejected_with_a_reason(text: str, complaint: str) -> None:
     with pytest.raises(GenericResourceError, match=complaint):
         parse(text)
 
 
-def test_text_and_back() -> None:
+def test_formatting_and_parsing_round_trip() -> None:
     assert parse(to_text((GPUS, SSD))) == (GPUS, SSD)
 
 
 @pytest.mark.parametrize(
     ("request_", "fits"),
     [
-        (want("ssd", 3), True),
-        (want("ssd", 4), True),
-        (want("ssd", 5), False),
-        (want("gpu", 3), True),
-        (want("gpu", 4), False),
-        (want("tpu", 1), False),
+        (make_request("ssd", 3), True),
+        (make_request("ssd", 4), True),
+        (make_request("ssd", 5), False),
+        (make_request("gpu", 3), True),
+        (make_request("gpu", 4), False),
+        (make_request("tpu", 1), False),
         (GenericResource("gpu", 1, ("a",)), False),
     ],
 )
-def test_enough(request_: GenericResource, fits: bool) -> None:
-    assert enough(free((GPUS, SSD), {}, {}), (request_,)) is fits
+def test_request_fits_only_within_the_free_capacity(request_: GenericResource, fits: bool) -> None:
+    assert has_enough_resources(compute_free_resources((GPUS, SSD), {}, {}), (request_,)) is fits
 
 
 def test_a_claim_subtracts_an_amount_and_takes_the_first_items_in_order() -> None:
-    left = free((GPUS, SSD), {}, {})
-    assert claim(left, (want("gpu", 2), want("ssd", 3))) == (GenericResource("gpu", 2, ("a", "b")), want("ssd", 3))
+    left = compute_free_resources((GPUS, SSD), {}, {})
+    assert claim_resources(left, (make_request("gpu", 2), make_request("ssd", 3))) == (
+        GenericResource("gpu", 2, ("a", "b")),
+        make_request("ssd", 3),
+    )
     assert left == {"gpu": ("c",), "ssd": 1}
 
 
-def test_items_that_tasks_hold_are_not_handed_out_again_by_another_leader() -> None:
-    """The reference claims from scratch after a leader change, and two tasks may get the same item."""
-    left = free((GPUS,), {"gpu": 1}, {"gpu": {"a": 1}})
-    assert claim(left, (want("gpu", 1),)) == (GenericResource("gpu", 1, ("b",)),)
+def test_new_leader_does_not_reassign_items_that_tasks_hold() -> None:
+    """SwarmKit claims from scratch after a leader change, so two tasks may get the same item."""
+    left = compute_free_resources((GPUS,), {"gpu": 1}, {"gpu": {"a": 1}})
+    assert claim_resources(left, (make_request("gpu", 1),)) == (GenericResource("gpu", 1, ("b",)),)
 
 
-def test_a_kind_whose_form_changed_promises_nothing_that_is_still_held() -> None:
-    assert free((want("gpu", 3),), {"gpu": 2}, {"gpu": {"a": 1, "b": 1}}) == {"gpu": 1}
-    assert free((GPUS,), {"gpu": 2}, {}) == {"gpu": ("c",)}
-    assert free((want("gpu", 1),), {"gpu": 2}, {}) == {"gpu": 0}
+def test_held_resources_stay_reserved_when_a_kind_changes_form() -> None:
+    assert compute_free_resources((make_request("gpu", 3),), {"gpu": 2}, {"gpu": {"a": 1, "b": 1}}) == {"gpu": 1}
+    assert compute_free_resources((GPUS,), {"gpu": 2}, {}) == {"gpu": ("c",)}
+    assert compute_free_resources((make_request("gpu", 1),), {"gpu": 2}, {}) == {"gpu": 0}
 
 
 def test_requests_of_one_kind_are_added_up() -> None:
-    assert merged((want("gpu", 1), want("ssd", 1), want("gpu", 2))) == (want("gpu", 3), want("ssd", 1))
+    assert merge_resource_requests((make_request("gpu", 1), make_request("ssd", 1), make_request("gpu", 2))) == (
+        make_request("gpu", 3),
+        make_request("ssd", 1),
+    )
 
 
 def test_a_claim_is_lost_when_its_item_its_amount_or_its_form_is_gone() -> None:
     held = (GenericResource("gpu", 1, ("b",)),)
-    assert lost(held, free((GPUS,), {}, {})) is None
-    assert lost(held, free((GenericResource("gpu", 1, ("x",)),), {}, {})) == held[0]
-    assert lost(held, free((want("gpu", 5),), {}, {})) == held[0]
-    assert lost(held, {}) == held[0]
-    assert lost((want("ssd", 2),), free((want("ssd", 1),), {}, {})) == want("ssd", 2)
-    left = free((SSD,), {}, {})
-    assert lost((want("ssd", 3),), left) is None
+    assert deduct_claims_or_find_missing(held, compute_free_resources((GPUS,), {}, {})) is None
+    assert (
+        deduct_claims_or_find_missing(held, compute_free_resources((GenericResource("gpu", 1, ("x",)),), {}, {}))
+        == held[0]
+    )
+    assert deduct_claims_or_find_missing(held, compute_free_resources((make_request("gpu", 5),), {}, {})) == held[0]
+    assert deduct_claims_or_find_missing(held, {}) == held[0]
+    assert deduct_claims_or_find_missing(
+        (make_request("ssd", 2),), compute_free_resources((make_request("ssd", 1),), {}, {})
+    ) == make_request("ssd", 2)
+    left = compute_free_resources((SSD,), {}, {})
+    assert deduct_claims_or_find_missing((make_request("ssd", 3),), left) is None
     assert left == {"ssd": 1}
-    assert lost((want("ssd", 2),), left) == want("ssd", 2)
+    assert deduct_claims_or_find_missing((make_request("ssd", 2),), left) == make_request("ssd", 2)
 
 
 kinds = st.sampled_from(["gpu", "ssd", "tpu"])
 
 
 @st.composite
-def advertised(draw: st.DrawFn) -> tuple[GenericResource, ...]:
+def advertised_resources(draw: st.DrawFn) -> tuple[GenericResource, ...]:
     found = []
     for kind in sorted(draw(st.sets(kinds))):
         if draw(st.booleans()):
@@ -132,24 +143,24 @@ def advertised(draw: st.DrawFn) -> tuple[GenericResource, ...]:
     return tuple(found)
 
 
-@given(advertised(), st.lists(st.builds(want, kinds, st.integers(1, 3)), max_size=12))
-def test_no_item_is_ever_held_twice_and_no_amount_exceeded_whoever_hands_them_out(
+@given(advertised_resources(), st.lists(st.builds(make_request, kinds, st.integers(1, 3)), max_size=12))
+def test_claims_never_share_an_item_or_exceed_an_amount_across_leaders(
     present: tuple[GenericResource, ...], requests: list[GenericResource]
 ) -> None:
-    """Each claim is made by a new leader, who knows only what the tasks hold."""
+    """Each claim is made by a new leader, which knows only what the tasks hold."""
     amounts: dict[str, int] = {}
     items: dict[str, dict[str, int]] = {}
     for request in requests:
-        left = free(present, amounts, items)
-        if not enough(left, (request,)):
-            assert amount_left(left, request.kind) < request.amount or request.kind not in left
+        left = compute_free_resources(present, amounts, items)
+        if not has_enough_resources(left, (request,)):
+            assert get_free_amount(left, request.kind) < request.amount or request.kind not in left
             continue
-        (got,) = claim(left, (request,))
+        (got,) = claim_resources(left, (request,))
         amounts[got.kind] = amounts.get(got.kind, 0) + got.amount
         for item in got.items:
             held = items.setdefault(got.kind, {})
             assert item not in held
             held[item] = 1
-        assert left == free(present, amounts, items)
+        assert left == compute_free_resources(present, amounts, items)
     for resource in present:
         assert amounts.get(resource.kind, 0) <= resource.amount

@@ -1,4 +1,4 @@
-"""Which mounts are a program's own data."""
+"""Tests for which mounts hold a task's own data."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from swarm.model.specs import Mount
 from swarm.model.states import MountType
-from swarm.model.volumes.mounts import is_on_one_node, is_written_data
+from swarm.model.volumes.mounts import is_local_volume, is_writable_data_mount
 
 BIND = MountType.BIND
 
@@ -28,13 +28,13 @@ BIND = MountType.BIND
         (Mount("/v", "/var/lib/docker/volumes/kv/_data", BIND), True),
     ],
 )
-def test_sockets_settings_and_what_only_reads_are_no_data(mount: Mount, is_own: bool) -> None:
-    assert is_written_data(mount) is is_own
+def test_sockets_system_paths_and_read_only_mounts_are_not_data(mount: Mount, is_own: bool) -> None:
+    assert is_writable_data_mount(mount) is is_own
 
 
-def test_a_volume_of_a_driver_may_be_on_all_nodes() -> None:
-    assert is_on_one_node(Mount("/data", "kv"))
-    assert is_on_one_node(Mount("/data", "kv", driver="local", read_only=True))
-    assert not is_on_one_node(Mount("/data", "kv", driver="nfs"))
-    assert not is_on_one_node(Mount("/data", "kv", driver_options={"type": "nfs"}))
-    assert not is_on_one_node(Mount("/data", "/srv/kv", BIND))
+def test_only_plain_local_volumes_are_bound_to_one_node() -> None:
+    assert is_local_volume(Mount("/data", "kv"))
+    assert is_local_volume(Mount("/data", "kv", driver="local", read_only=True))
+    assert not is_local_volume(Mount("/data", "kv", driver="nfs"))
+    assert not is_local_volume(Mount("/data", "kv", driver_options={"type": "nfs"}))
+    assert not is_local_volume(Mount("/data", "/srv/kv", BIND))

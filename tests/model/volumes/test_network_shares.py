@@ -1,4 +1,6 @@
-"""Directories of file servers: how they are typed, what the engine gets, and which volume a node uses for them."""
+"""Tests for NFS and CIFS shares: the mount syntax, the options passed to the engine, and the volume that a node uses
+for each share.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +11,19 @@ from hypothesis import strategies as st
 
 from swarm.commands.common import parse
 from swarm.model.ids import FileNumber
-from swarm.model.rules.validate import problems
-from swarm.model.specs import ContainerSpec, FileUse, Mount, ServiceSpec, TaskSpec
+from swarm.model.rules.validate import find_spec_problems
+from swarm.model.specs import ContainerSpec, FileReference, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
-from swarm.model.versions import VOLUME_HOMES, task_version
-from swarm.model.volumes.mounts import local_volumes
-from swarm.model.volumes.network_shares import login_of, named_shares, with_login, without_login
+from swarm.model.versions import VOLUME_AFFINITY_VERSION, compute_task_version
+from swarm.model.volumes.mounts import find_local_volumes
+from swarm.model.volumes.network_shares import (
+    add_share_credentials,
+    assign_share_names,
+    find_share_secret,
+    strip_credentials_option,
+)
 
-LOGIN = FileUse(FileKind.SECRET, "nas-login", FileNumber(1))
+LOGIN = FileReference(FileKind.SECRET, "nas-login", FileNumber(1))
 
 
 @pytest.mark.parametrize(
@@ -33,44 +40,44 @@ LOGIN = FileUse(FileKind.SECRET, "nas-login", FileNumber(1))
         ("source=nas:/d,options=addr=10.0.0.9", {"device": ":/d", "o": "addr=10.0.0.9,nfsvers=4"}),
     ],
 )
-def test_a_directory_of_an_nfs_server(text: str, options: dict[str, str]) -> None:
-    assert parse.mount(f"type=nfs,{text},target=/data,readonly") == Mount(
+def test_nfs_mount_is_parsed_into_driver_options(text: str, options: dict[str, str]) -> None:
+    assert parse.parse_mount(f"type=nfs,{text},target=/data,readonly") == Mount(
         "/data", read_only=True, driver_options={"type": "nfs", **options}
     )
 
 
-def test_a_windows_share_logs_in_with_a_secret() -> None:
-    mount = parse.mount(r"type=cifs,source=\\nas\media,dst=/m,options=vers=3.0,secret=nas-login")
+def test_cifs_mount_takes_its_credentials_from_a_secret() -> None:
+    mount = parse.parse_mount(r"type=cifs,source=\\nas\media,dst=/m,options=vers=3.0,secret=nas-login")
     wanted = {"type": "cifs", "device": "//nas/media", "o": "addr=nas,vers=3.0", "credentials": "nas-login"}
     assert mount == Mount("/m", driver_options=wanted)
-    assert login_of(mount, [LOGIN]) == LOGIN
-    engine = with_login(mount.driver_options, "username=me\npassword=a,b =\n\n# no\n")
-    assert engine == {**without_login(wanted), "o": "addr=nas,vers=3.0,username=me,password=a,,b ="}
-    assert task_version(TaskSpec(ContainerSpec("a", mounts=(mount,)))) == VOLUME_HOMES
+    assert find_share_secret(mount, [LOGIN]) == LOGIN
+    engine = add_share_credentials(mount.driver_options, "username=me\npassword=a,b =\n\n# no\n")
+    assert engine == {**strip_credentials_option(wanted), "o": "addr=nas,vers=3.0,username=me,password=a,,b ="}
+    assert compute_task_version(TaskSpec(ContainerSpec("a", mounts=(mount,)))) == VOLUME_AFFINITY_VERSION
 
 
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("type=nfs,source=nas,target=/d", "'nas' is no directory of a server: nas:/export/data"),
+        ("type=nfs,source=nas,target=/d", "'nas' is not an NFS export like nas:/export/data"),
         ("type=nfs,source=nas:/d", "has no target"),
-        ("type=nfs,source=nas:/d,target=/d,secret=a", "NFS has no login"),
-        ("type=cifs,source=//nas,target=/d", "'//nas' is no share of a server: //nas/media"),
+        ("type=nfs,source=nas:/d,target=/d,secret=a", "NFS shares do not take credentials"),
+        ("type=cifs,source=//nas,target=/d", "'//nas' is not a CIFS share like //nas/media"),
         ("type=cifs,source=//nas/m,target=/d,options=password=x", "put the password into a secret"),
         ("type=cifs,source=//nas/m,target=/d,options=PASS=x", "put the password into a secret"),
-        ("type=nfs,source=nas:/d,target=/d,volume-driver=x", "'volume-driver' is not known"),
+        ("type=nfs,source=nas:/d,target=/d,volume-driver=x", "unknown field 'volume-driver'"),
     ],
 )
-def test_what_a_share_cannot_be_is_told(text: str, says: str) -> None:
+def test_invalid_share_is_rejected_with_a_reason(text: str, says: str) -> None:
     with pytest.raises(ValueError, match=says):
-        parse.mount(text)
+        parse.parse_mount(text)
 
 
-def test_a_service_without_the_login_is_refused() -> None:
-    mount = parse.mount("type=cifs,source=//nas/m,target=/m,secret=nas-login")
+def test_service_without_the_credentials_secret_is_rejected() -> None:
+    mount = parse.parse_mount("type=cifs,source=//nas/m,target=/m,secret=nas-login")
     spec = ServiceSpec("web", TaskSpec(ContainerSpec("nginx", mounts=(mount,))))
-    assert [text for text in problems(spec) if "--secret nas-login" in text]
-    assert not list(problems(evolve(spec, task=evolve(spec.task, files=(LOGIN,)))))
+    assert [text for text in find_spec_problems(spec) if "--secret nas-login" in text]
+    assert not list(find_spec_problems(evolve(spec, task=evolve(spec.task, files=(LOGIN,)))))
 
 
 OPTIONS = st.dictionaries(st.sampled_from(["device", "o", "credentials"]), st.sampled_from(["a", "b", "nas-login"]))
@@ -82,7 +89,7 @@ def test_two_shares_have_one_volume_only_if_all_their_options_are_equal(
 ) -> None:
     def name(options: dict[str, str], number: int) -> str:
         container = ContainerSpec("a", mounts=(Mount("/d", driver_options={"type": "nfs", **options}),))
-        (mount,) = named_shares(container, [evolve(LOGIN, number=FileNumber(number))]).mounts
+        (mount,) = assign_share_names(container, [evolve(LOGIN, number=FileNumber(number))]).mounts
         return mount.source
 
     has_login = one.get("credentials") == "nas-login"
@@ -97,6 +104,6 @@ def test_other_mounts_keep_their_names_and_a_share_binds_no_task_to_a_node() -> 
         Mount("/d", driver="nfs"),
     )
     container = ContainerSpec("a", mounts=mounts)
-    assert named_shares(container, []) is container
-    share = evolve(container, mounts=(parse.mount("type=nfs,source=nas:/d,target=/d"),))
-    assert local_volumes(ServiceSpec("web", TaskSpec(named_shares(share, [])))) == frozenset()
+    assert assign_share_names(container, []) is container
+    share = evolve(container, mounts=(parse.parse_mount("type=nfs,source=nas:/d,target=/d"),))
+    assert find_local_volumes(ServiceSpec("web", TaskSpec(assign_share_names(share, [])))) == frozenset()

@@ -1,4 +1,4 @@
-"""When jobs are due, compared with a clock that is watched minute by minute."""
+"""Tests when jobs are due, against a reference that checks the clock every minute."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model.cron.crontab import Times, times_of
+from swarm.model.cron.crontab import CronExpression, parse_cron_expression
 from swarm.model.ids import Instant
-from swarm.model.specs import Schedule
-from swarm.plan.cron.due import last_due, next_due, zone_of
+from swarm.model.specs import CronSchedule
+from swarm.plan.cron.due import find_last_due, find_next_due, load_time_zone
 from tests.examples import examples
 
 ZONES = {
@@ -25,27 +25,27 @@ ZONES = {
     "Asia/Kolkata": [(2026, 5, 1)],
     "UTC": [(2026, 12, 31)],
 }
-"""Each with the days on which its clocks change: by an hour, half an hour, two hours, and at midnight."""
+"""The dates on which each time zone's clocks change: by an hour, by half an hour, by two hours, or at midnight."""
 
 
-def watched(times: Times, name: str, begin: datetime, minutes: int) -> list[float]:
-    """The moments at which somebody would start the job who looks at the clock every minute."""
-    zone, found = zone_of(name), []
+def find_due_times_by_polling(times: CronExpression, name: str, begin: datetime, minutes: int) -> list[float]:
+    """Return the times at which a scheduler that checks the clock every minute would start the job."""
+    zone, found = load_time_zone(name), []
     before = (begin - timedelta(minutes=1)).astimezone(zone).replace(tzinfo=None)
     for minute in range(minutes):
         at = begin + timedelta(minutes=minute)
         shown = at.astimezone(zone)
         local = shown.replace(tzinfo=None, fold=0)
         skipped = [before + timedelta(minutes=n) for n in range(1, int((local - before).total_seconds() // 60))]
-        is_due = _names(times, local) and not (shown.fold and times.is_hour_fixed)
-        if is_due or (times.is_hour_fixed and any(_names(times, one) for one in skipped)):
+        is_due = _matches_time(times, local) and not (shown.fold and times.is_hour_fixed)
+        if is_due or (times.is_hour_fixed and any(_matches_time(times, one) for one in skipped)):
             found.append(at.timestamp())
         before = local
     return found
 
 
-def _names(times: Times, local: datetime) -> bool:
-    is_date = times.has_date(local.month, local.day, local.isoweekday() % 7)
+def _matches_time(times: CronExpression, local: datetime) -> bool:
+    is_date = times.matches_date(local.month, local.day, local.isoweekday() % 7)
     return is_date and local.hour in times.hours and local.minute in times.minutes
 
 
@@ -57,21 +57,21 @@ WEEKDAYS = st.sampled_from(["*", "*", "sun", "mon-fri"])
 
 @settings(max_examples=examples(150), deadline=None)
 @given(MINUTES, HOURS, DAYS, WEEKDAYS, st.sampled_from(sorted(ZONES)), st.data())
-def test_a_schedule_is_due_when_the_clock_says_so(
+def test_due_times_match_the_polling_reference(
     minute: str, hour: str, day: str, weekday: str, zone: str, data: st.DataObject
 ) -> None:
-    schedule = Schedule(f"{minute} {hour} {day} * {weekday}", zone)
+    schedule = CronSchedule(f"{minute} {hour} {day} * {weekday}", zone)
     changes = datetime(*data.draw(st.sampled_from(ZONES[zone])), tzinfo=UTC)
     begin = changes - timedelta(hours=data.draw(st.integers(0, 20)), minutes=data.draw(st.integers(0, 59)))
-    expected = watched(times_of(schedule.times, "web"), zone, begin, 48 * 60)
-    found, at = [], next_due(schedule, "web", Instant(begin.timestamp() - 1))
+    expected = find_due_times_by_polling(parse_cron_expression(schedule.times, "web"), zone, begin, 48 * 60)
+    found, at = [], find_next_due(schedule, "web", Instant(begin.timestamp() - 1))
     while at is not None and at < begin.timestamp() + 48 * 3600:
         found.append(at)
-        at = next_due(schedule, "web", at)
+        at = find_next_due(schedule, "web", at)
     assert found == expected
     now = Instant(begin.timestamp() + data.draw(st.integers(0, 48 * 3600)))
     latest = max((one for one in expected if one <= now), default=None)
-    assert last_due(schedule, "web", Instant(begin.timestamp() - 1), now) == latest
+    assert find_last_due(schedule, "web", Instant(begin.timestamp() - 1), now) == latest
 
 
 @pytest.mark.parametrize(
@@ -87,31 +87,33 @@ def test_a_schedule_is_due_when_the_clock_says_so(
         ("0 9 */2 * fri", "UTC", "2026-10-01T09:00", ["2026-10-09T09:00+00:00", "2026-10-23T09:00+00:00"]),
     ],
 )
-def test_what_people_expect(times: str, zone: str, after: str, expected: list[str]) -> None:
-    at: Instant | None = Instant(datetime.fromisoformat(after).replace(tzinfo=zone_of(zone)).timestamp())
+def test_due_times_for_dst_changes_leap_days_and_weekdays(
+    times: str, zone: str, after: str, expected: list[str]
+) -> None:
+    at: Instant | None = Instant(datetime.fromisoformat(after).replace(tzinfo=load_time_zone(zone)).timestamp())
     found = []
     for _ in expected:
         assert at is not None
-        at = next_due(Schedule(times, zone), "web", at)
+        at = find_next_due(CronSchedule(times, zone), "web", at)
         assert at is not None
-        found.append(datetime.fromtimestamp(at, zone_of(zone)).isoformat(timespec="minutes"))
+        found.append(datetime.fromtimestamp(at, load_time_zone(zone)).isoformat(timespec="minutes"))
     assert found == expected
 
 
-def test_what_is_never_due() -> None:
-    assert next_due(Schedule("0 0 30 2 *"), "web", Instant(1.8e9)) is None
+def test_schedule_for_an_impossible_date_is_never_due() -> None:
+    assert find_next_due(CronSchedule("0 0 30 2 *"), "web", Instant(1.8e9)) is None
 
 
-def test_after_years_without_a_leader_few_moments_are_looked_at() -> None:
-    assert last_due(Schedule("* * * * *"), "web", Instant(1.0e9), Instant(1.8e9 + 5)) == 1.8e9
+def test_last_due_time_is_found_quickly_after_years_without_a_leader() -> None:
+    assert find_last_due(CronSchedule("* * * * *"), "web", Instant(1.0e9), Instant(1.8e9 + 5)) == 1.8e9
     assert (
-        last_due(Schedule("0 0 29 2 *"), "web", Instant(1.0e9), Instant(1.8e9))
+        find_last_due(CronSchedule("0 0 29 2 *"), "web", Instant(1.0e9), Instant(1.8e9))
         == datetime(2024, 2, 29, tzinfo=UTC).timestamp()
     )
 
 
-def test_many_services_with_one_schedule_do_not_start_at_once() -> None:
-    found = {next_due(Schedule("H H * * *"), f"backup-{number}", Instant(1.8e9)) for number in range(200)}
+def test_hashed_schedule_spreads_services_over_the_day() -> None:
+    found = {find_next_due(CronSchedule("H H * * *"), f"backup-{number}", Instant(1.8e9)) for number in range(200)}
     assert len(found) > 150
     hours = sorted(one for one in found if one is not None)
     assert max(later - one for one, later in pairwise(hours)) < 2 * 3600

@@ -1,4 +1,4 @@
-"""Runs of jobs: when they begin, what is remembered of them, and what happens around a change of leader or clock."""
+"""Tests job runs: when they start, what the run history records, and what happens when the leader or the clock changes."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ import pytest
 from attrs import evolve
 
 from swarm.model.changes import Create, Update
-from swarm.model.cron.runs import RUNS_MAX, Run, RunState
+from swarm.model.cron.runs import RUN_HISTORY_MAX, JobRun, RunState
 from swarm.model.ids import Instant, RevisionNumber, ServiceId, Version
 from swarm.model.objects import Revision, Service
 from swarm.model.specs import (
+    CronSchedule,
     GlobalJob,
-    Mode,
-    Overlap,
+    OverlapPolicy,
     Placement,
     ReplicatedJob,
     RestartPolicy,
-    Schedule,
+    ServiceMode,
     ServiceSpec,
 )
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.model.store.store import Store
 from swarm.plan.cron import history
-from swarm.plan.cron.due import next_due
-from swarm.plan.cron.planner import RunsPlanner, run_by_hand
+from swarm.plan.cron.due import find_next_due
+from swarm.plan.cron.planner import RunsPlanner, start_manual_run
 from swarm.plan.services import orchestrator
-from tests.plan.world import CountingIds, World, nothing_to_do, service_progress, spec
+from tests.plan.world import CountingIds, World, list_remaining_changes, service_progress, spec
 
-HOURLY = Schedule("0 * * * *")
+HOURLY = CronSchedule("0 * * * *")
 ONCE = RestartPolicy(RestartCondition.NONE)
 HOUR = 3600.0
 COMPLETED, FAILED, RUNNING, SKIPPED, STOPPED, WAITING = (
@@ -43,16 +43,18 @@ COMPLETED, FAILED, RUNNING, SKIPPED, STOPPED, WAITING = (
 )
 
 
-def nightly(schedule: Schedule | None = HOURLY, mode: Mode | None = None, **fields: object) -> ServiceSpec:
+def make_job_spec(
+    schedule: CronSchedule | None = HOURLY, mode: ServiceMode | None = None, **fields: object
+) -> ServiceSpec:
     return evolve(spec("web", mode=mode or ReplicatedJob(), restart=ONCE, **fields), schedule=schedule)  # type: ignore[arg-type]
 
 
-def begun(schedule: Schedule | None = HOURLY, mode: Mode | None = None) -> World:
-    """A world at ten past an hour, with a job."""
+def world_with_job(schedule: CronSchedule | None = HOURLY, mode: ServiceMode | None = None) -> World:
+    """Return a world with one job, at ten minutes past the hour."""
     world = World("a b")
     world.rehearsal.now = Instant(datetime(2026, 5, 4, 12, 10, tzinfo=UTC).timestamp())
     world.new_leader()
-    world.create(nightly(schedule, mode))
+    world.create(make_job_spec(schedule, mode))
     world.run()
     return world
 
@@ -61,27 +63,33 @@ def states(world: World) -> list[RunState]:
     return [run.state for run in world.service().runs]
 
 
-def at(run: Run) -> str:
+def format_due_time(run: JobRun) -> str:
     return datetime.fromtimestamp(run.due_at, UTC).strftime("%d %H:%M")
 
 
 @pytest.mark.parametrize("mode", [ReplicatedJob(), ReplicatedJob(2, 3), GlobalJob()])
-def test_a_job_runs_when_it_is_due_and_not_before(mode: Mode) -> None:
-    world = begun(mode=mode)
+def test_a_job_runs_when_it_is_due_and_not_before(mode: ServiceMode) -> None:
+    world = world_with_job(mode=mode)
     assert not world.tasks() and not world.service().runs
     world.pass_time(49 * 60)
     assert not world.tasks()
     world.pass_time(60)
     (run,) = world.service().runs
-    assert (run.number, run.state, run.exit_code, run.by, at(run)) == (1, COMPLETED, 0, "schedule", "04 13:00")
+    assert (run.number, run.state, run.exit_code, run.by, format_due_time(run)) == (
+        1,
+        COMPLETED,
+        0,
+        "schedule",
+        "04 13:00",
+    )
     assert run.started_at == run.due_at
     world.pass_time(HOUR)
     assert [run.number for run in world.service().runs] == [1, 2]
-    assert nothing_to_do(world) == []
+    assert list_remaining_changes(world) == []
 
 
-def test_a_failure_is_remembered_with_its_exit_code() -> None:
-    world = begun()
+def test_failed_run_is_recorded_with_its_exit_code() -> None:
+    world = world_with_job()
     world.broken.add("1")
     world.pass_time(HOUR)
     (run,) = world.service().runs
@@ -94,22 +102,24 @@ def test_a_failure_is_remembered_with_its_exit_code() -> None:
 @pytest.mark.parametrize(
     ("overlap", "during", "after"),
     [
-        (Overlap.SKIP, [RUNNING, SKIPPED], [COMPLETED, SKIPPED]),
-        (Overlap.QUEUE, [RUNNING, WAITING, SKIPPED], [COMPLETED, SKIPPED, RUNNING]),
-        (Overlap.REPLACE, [STOPPED, STOPPED, RUNNING], [STOPPED, STOPPED, COMPLETED]),
-        (Overlap.ALLOW, [RUNNING, RUNNING, RUNNING], [COMPLETED, COMPLETED, COMPLETED]),
+        (OverlapPolicy.SKIP, [RUNNING, SKIPPED], [COMPLETED, SKIPPED]),
+        (OverlapPolicy.QUEUE, [RUNNING, WAITING, SKIPPED], [COMPLETED, SKIPPED, RUNNING]),
+        (OverlapPolicy.REPLACE, [STOPPED, STOPPED, RUNNING], [STOPPED, STOPPED, COMPLETED]),
+        (OverlapPolicy.ALLOW, [RUNNING, RUNNING, RUNNING], [COMPLETED, COMPLETED, COMPLETED]),
     ],
 )
 @pytest.mark.parametrize("mode", [ReplicatedJob(), GlobalJob()])
-def test_a_run_that_still_goes_on(overlap: Overlap, during: list[RunState], after: list[RunState], mode: Mode) -> None:
-    world = begun(evolve(HOURLY, overlap=overlap), mode)
+def test_overlap_policy_applies_while_a_run_is_still_active(
+    overlap: OverlapPolicy, during: list[RunState], after: list[RunState], mode: ServiceMode
+) -> None:
+    world = world_with_job(evolve(HOURLY, overlap=overlap), mode)
     world.lasting = True
     world.pass_time(3 * HOUR)
     assert states(world) == during
     tasks = 2 if mode == GlobalJob() else 1
     assert len(world.running()) == during.count(RUNNING) * tasks
     assert (
-        world.service().runs[during.index(SKIPPED)].times == (2 if overlap is Overlap.SKIP else 1)
+        world.service().runs[during.index(SKIPPED)].times == (2 if overlap is OverlapPolicy.SKIP else 1)
         if SKIPPED in during
         else True
     )
@@ -117,30 +127,30 @@ def test_a_run_that_still_goes_on(overlap: Overlap, during: list[RunState], afte
         world.report(task.id, TaskState.COMPLETE, exit_code=0)
     world.run()
     assert states(world) == after
-    assert nothing_to_do(world) == []
+    assert list_remaining_changes(world) == []
 
 
 @pytest.mark.parametrize(
     ("deadline_s", "late_s", "runs"), [(None, 59 * 60, 1), (600.0, 599, 1), (600.0, 600, 0), (0.0, 9, 1), (0.0, 10, 0)]
 )
-def test_the_latest_missed_run_starts_if_it_is_not_too_late(deadline_s: float | None, late_s: float, runs: int) -> None:
-    world = begun(evolve(HOURLY, deadline_s=deadline_s))
-    world.rehearsal.now = Instant(world.now + 50 * 60 + 5 * HOUR + late_s)  # nobody led for five hours and more
+def test_latest_missed_run_starts_only_within_its_deadline(deadline_s: float | None, late_s: float, runs: int) -> None:
+    world = world_with_job(evolve(HOURLY, deadline_s=deadline_s))
+    world.rehearsal.now = Instant(world.now + 50 * 60 + 5 * HOUR + late_s)  # no leader for more than five hours
     world.new_leader()
     world.run()
     (run,) = world.service().runs
-    assert (run.state, at(run)) == (COMPLETED if runs else SKIPPED, "04 18:00")
+    assert (run.state, format_due_time(run)) == (COMPLETED if runs else SKIPPED, "04 18:00")
     assert len(world.tasks()) == runs
 
 
-def test_a_run_in_time_starts_whatever_its_deadline() -> None:
-    world = begun(evolve(HOURLY, deadline_s=0.0))
+def test_on_time_run_starts_regardless_of_its_deadline() -> None:
+    world = world_with_job(evolve(HOURLY, deadline_s=0.0))
     world.pass_time(2 * HOUR)
     assert states(world) == [COMPLETED] * 2
 
 
-def test_a_new_leader_at_the_due_time_starts_nothing_twice() -> None:
-    world = begun()
+def test_leader_change_does_not_start_a_run_twice() -> None:
+    world = world_with_job()
     for _ in range(5):
         world.pass_time(HOUR)
         world.new_leader()
@@ -150,8 +160,8 @@ def test_a_new_leader_at_the_due_time_starts_nothing_twice() -> None:
 
 
 @pytest.mark.parametrize("back_s", [1, HOUR, 20 * HOUR, 47 * HOUR])
-def test_a_clock_that_is_set_back_repeats_nothing(back_s: float) -> None:
-    world = begun()
+def test_setting_the_clock_back_repeats_no_run(back_s: float) -> None:
+    world = world_with_job()
     world.pass_time(2 * HOUR)
     runs = world.service().runs
     world.rehearsal.now = Instant(world.now - back_s)
@@ -163,8 +173,8 @@ def test_a_clock_that_is_set_back_repeats_nothing(back_s: float) -> None:
     assert len(world.service().runs) == 3
 
 
-def test_a_clock_that_was_wrong_silences_nothing_for_good() -> None:
-    world = begun()
+def test_clock_that_was_far_ahead_does_not_block_later_runs() -> None:
+    world = world_with_job()
     world.rehearsal.now = Instant(world.now + 365 * 24 * HOUR)
     world.new_leader()
     world.run()
@@ -177,22 +187,22 @@ def test_a_clock_that_was_wrong_silences_nothing_for_good() -> None:
     assert len(world.service().runs) == 2
 
 
-def test_a_pause_and_what_comes_after_it() -> None:
-    world = begun()
-    world.declare(nightly(evolve(HOURLY, is_paused=True)))
+def test_runs_due_during_a_pause_are_not_started_after_it() -> None:
+    world = world_with_job()
+    world.declare(make_job_spec(evolve(HOURLY, is_paused=True)))
     world.pass_time(5 * HOUR)
     assert not world.service().runs
-    world.declare(nightly())
+    world.declare(make_job_spec())
     world.run()
     assert not world.service().runs, "what was due in the pause is over"
     world.pass_time(HOUR)
     assert states(world) == [COMPLETED]
 
 
-def test_a_change_of_a_job_with_a_schedule_begins_no_run() -> None:
-    world = begun()
+def test_updating_a_scheduled_job_starts_no_run_unless_forced() -> None:
+    world = world_with_job()
     world.pass_time(HOUR)
-    world.declare(nightly(mode=ReplicatedJob(3, 3), version="2"))
+    world.declare(make_job_spec(mode=ReplicatedJob(3, 3), version="2"))
     world.run()
     assert (len(world.tasks()), states(world)) == (1, [COMPLETED])
     declared = world.service().spec
@@ -202,31 +212,31 @@ def test_a_change_of_a_job_with_a_schedule_begins_no_run() -> None:
     assert len(world.tasks()) == 4
 
 
-def test_jobs_without_a_schedule_are_remembered_too() -> None:
-    world = begun(schedule=None)
+def test_runs_of_unscheduled_jobs_are_also_recorded() -> None:
+    world = world_with_job(schedule=None)
     assert states(world) == [COMPLETED]
     world.lasting = True
-    world.declare(nightly(None, version="2"))
+    world.declare(make_job_spec(None, version="2"))
     world.run()
-    world.declare(nightly(None, version="3"))
+    world.declare(make_job_spec(None, version="3"))
     world.run()
     assert states(world) == [COMPLETED, STOPPED, RUNNING]
     assert [run.number for run in world.service().runs] == [1, 2, 3]
 
 
-def test_a_run_by_hand() -> None:
-    world = begun()
+def test_manual_run_is_recorded_and_not_started_twice() -> None:
+    world = world_with_job()
     service = world.service()
-    world.write(run_by_hand(world.store, service, world.now, "m1"))
+    world.write(start_manual_run(world.store, service, world.now, "m1"))
     world.lasting = True
     world.run()
     (run,) = world.service().runs
     assert (run.state, run.by, run.due_at, run.number) == (RUNNING, "m1", 0, 1)
-    assert run_by_hand(world.store, world.service(), world.now, "m1") is world.service()
+    assert start_manual_run(world.store, world.service(), world.now, "m1") is world.service()
 
 
-def test_a_run_that_ended_before_anybody_remembered_runs_has_its_own_time() -> None:
-    world = begun(None)
+def test_run_that_predates_the_run_history_keeps_its_own_end_time() -> None:
+    world = world_with_job(None)
     (run,) = world.service().runs
     world.write(evolve(world.service(), runs=()))
     world.rehearsal.now = Instant(world.now + 40 * 24 * HOUR)
@@ -235,33 +245,33 @@ def test_a_run_that_ended_before_anybody_remembered_runs_has_its_own_time() -> N
     assert world.service().runs == (run,) and run.ended_at < world.now - 24 * HOUR
 
 
-def test_a_program_that_hangs_does_not_fill_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history, "AT_ONCE_MAX", 3)
-    world = begun(evolve(HOURLY, overlap=Overlap.ALLOW))
+def test_overlapping_runs_of_a_hung_job_are_capped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history, "CONCURRENT_RUNS_MAX", 3)
+    world = world_with_job(evolve(HOURLY, overlap=OverlapPolicy.ALLOW))
     world.lasting = True
     world.pass_time(5 * HOUR)
     assert states(world) == [*[RUNNING] * 3, SKIPPED] and len(world.running()) == 3
     assert world.service().runs[-1].times == 2
-    assert run_by_hand(world.store, world.service(), world.now, "m1") is world.service()
+    assert start_manual_run(world.store, world.service(), world.now, "m1") is world.service()
 
 
-def test_one_run_by_hand_waits_and_the_next_is_refused() -> None:
-    world = begun(evolve(HOURLY, overlap=Overlap.QUEUE))
+def test_one_manual_run_is_queued_and_the_next_is_rejected() -> None:
+    world = world_with_job(evolve(HOURLY, overlap=OverlapPolicy.QUEUE))
     world.lasting = True
     for _ in range(2):
-        world.write(run_by_hand(world.store, world.service(), world.now, "m1"))
+        world.write(start_manual_run(world.store, world.service(), world.now, "m1"))
         world.run()
     assert states(world) == [RUNNING, WAITING]
-    assert run_by_hand(world.store, world.service(), world.now, "m1") is world.service()
+    assert start_manual_run(world.store, world.service(), world.now, "m1") is world.service()
 
 
-def test_the_last_runs_are_kept_and_those_left_out_push_none_away() -> None:
-    world = begun()
+def test_history_keeps_the_latest_runs_and_skipped_runs_evict_none() -> None:
+    world = world_with_job()
     world.pass_time(12 * HOUR)
     assert [run.number for run in world.service().runs] == list(range(3, 13))
     world.lasting = True
     world.pass_time(30 * HOUR)
-    assert states(world) == [*[COMPLETED] * (RUNS_MAX - 1), RUNNING, SKIPPED]
+    assert states(world) == [*[COMPLETED] * (RUN_HISTORY_MAX - 1), RUNNING, SKIPPED]
     assert world.service().runs[-1].times == 29
 
 
@@ -277,9 +287,9 @@ YEAR = 365 * 24 * HOUR
     ],
 )
 def test_over_a_year_no_run_is_missed_or_doubled(times: str, zone: str, runs: int) -> None:
-    """With two changes of the clocks, and another leader each day. A run at night is there on both days, too."""
-    schedule = Schedule(times, zone)
-    job = evolve(nightly(schedule), task=spec("web").task)
+    """The year has two DST changes, and the leader changes every day. A nightly run also happens on both DST days."""
+    schedule = CronSchedule(times, zone)
+    job = evolve(make_job_spec(schedule), task=spec("web").task)
     service = Service(ServiceId("s"), job, created_at=Instant(datetime(2026, 1, 1, 5, 1, tzinfo=UTC).timestamp()))
     store = Store()
     revision = Revision(service.id, RevisionNumber(1), job)
@@ -296,19 +306,19 @@ def test_over_a_year_no_run_is_missed_or_doubled(times: str, zone: str, runs: in
             stored = store.service(service.id)
             assert stored is not None
             dues += [run.due_at for run in stored.runs if run.state is RUNNING and run.due_at not in dues[-20:]]
-            if stored.runs:  # its tasks have completed by the next time
+            if stored.runs:  # its tasks have completed by the next iteration
                 over = [evolve(run, state=COMPLETED, ended_at=now) if run.is_open else run for run in stored.runs]
                 store.apply([(Update(evolve(stored, runs=tuple(over))),)], Version(store.version + 1))
             now = Instant(min(plan.wake[service.id], day_ends))
-    expected, at = [], next_due(schedule, "web", service.created_at)
+    expected, at = [], find_next_due(schedule, "web", service.created_at)
     while at is not None and at < end:
         expected.append(at)
-        at = next_due(schedule, "web", at)
+        at = find_next_due(schedule, "web", at)
     assert [due for due in dues if due < end] == expected
     assert len(expected) == runs
 
 
-def _lose(world: World) -> None:
+def _mark_node_down(world: World) -> None:
     world.set_node("b", state=NodeState.DOWN)
 
 
@@ -316,20 +326,24 @@ def _drain(world: World) -> None:
     world.set_node("b", availability=Availability.DRAIN)
 
 
-def _move(world: World) -> None:
+def _relabel_node(world: World) -> None:
     world.label_node("b", zone="other")
 
 
 @pytest.mark.parametrize(
     ("leave", "ends"),
-    [(_lose, (FAILED, "node b was lost meanwhile")), (_drain, (COMPLETED, "")), (_move, (COMPLETED, ""))],
+    [
+        (_mark_node_down, (FAILED, "node b was lost during the run")),
+        (_drain, (COMPLETED, "")),
+        (_relabel_node, (COMPLETED, "")),
+    ],
 )
 @pytest.mark.parametrize("by_hand", [False, True])
-def test_a_global_job_does_not_wait_for_ever_for_a_node(
+def test_global_job_does_not_wait_forever_for_a_node(
     leave: Callable[[World], None], ends: tuple[RunState, str], by_hand: bool
 ) -> None:
-    """It has until the next run is due: the node may come back with its task."""
-    world = begun(mode=GlobalJob())
+    """The job waits until the next run is due, because the node may come back with its task."""
+    world = world_with_job(mode=GlobalJob())
     for name in "ab":
         world.label_node(name, zone="one")
     job = world.service().spec
@@ -339,10 +353,10 @@ def test_a_global_job_does_not_wait_for_ever_for_a_node(
     leave(world)
     world.lasting = False
     world.pass_time(60 * 5)
-    if leave is _lose:
+    if leave is _mark_node_down:
         assert states(world) == [RUNNING]
     if by_hand:
-        world.write(run_by_hand(world.store, world.service(), world.now, "m1"))
+        world.write(start_manual_run(world.store, world.service(), world.now, "m1"))
     world.pass_time(HOUR)
     first, *others = world.service().runs
     assert (first.state, first.note) == ends
@@ -350,8 +364,8 @@ def test_a_global_job_does_not_wait_for_ever_for_a_node(
     assert SKIPPED not in states(world)
 
 
-def test_a_run_of_which_less_is_wanted_goes_on() -> None:
-    world = begun(mode=ReplicatedJob(4, 4))
+def test_run_continues_when_its_completion_count_is_lowered() -> None:
+    world = world_with_job(mode=ReplicatedJob(4, 4))
     world.lasting = True
     world.pass_time(51 * 60, until=lambda: len(world.running()) == 4)
     for task in world.running()[2:]:
@@ -361,8 +375,8 @@ def test_a_run_of_which_less_is_wanted_goes_on() -> None:
     assert states(world) == [RUNNING] and len(world.running()) == 2
 
 
-def test_a_global_job_does_not_wait_for_a_paused_node_to_try_again() -> None:
-    world = begun(mode=GlobalJob())
+def test_global_job_does_not_wait_to_retry_on_a_paused_node() -> None:
+    world = world_with_job(mode=GlobalJob())
     world.lasting = True
     world.pass_time(51 * 60, until=lambda: len(world.running()) == 2)
     world.set_node("b", availability=Availability.PAUSE)
@@ -371,11 +385,11 @@ def test_a_global_job_does_not_wait_for_a_paused_node_to_try_again() -> None:
     world.lasting = False
     world.pass_time(HOUR + 60)
     assert states(world) == [FAILED, COMPLETED]
-    assert world.service().runs[0].note == "node b was paused meanwhile"
+    assert world.service().runs[0].note == "node b was paused during the run"
 
 
-def test_a_run_goes_on_while_its_task_runs_on_a_paused_node() -> None:
-    world = begun(mode=GlobalJob())
+def test_run_continues_while_its_task_runs_on_a_paused_node() -> None:
+    world = world_with_job(mode=GlobalJob())
     world.lasting = True
     world.pass_time(51 * 60, until=lambda: len(world.running()) == 2)
     world.set_node("b", availability=Availability.PAUSE)
@@ -384,16 +398,18 @@ def test_a_run_goes_on_while_its_task_runs_on_a_paused_node() -> None:
     assert states(world) == [RUNNING, SKIPPED]
 
 
-@pytest.mark.parametrize(("is_paused", "text"), [(False, "runs by its schedule"), (True, "its schedule is paused")])
-def test_a_waiting_command_says_whether_runs_will_come(is_paused: bool, text: str) -> None:
-    world = begun(evolve(HOURLY, is_paused=is_paused))
+@pytest.mark.parametrize(("is_paused", "text"), [(False, "runs on its schedule"), (True, "its schedule is paused")])
+def test_progress_says_whether_the_schedule_is_paused(is_paused: bool, text: str) -> None:
+    world = world_with_job(evolve(HOURLY, is_paused=is_paused))
     assert service_progress(world.store, world.service().id, world.now).text == text
 
 
-def test_overlapping_runs_with_more_slots_than_one_plan_examines(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The search for a free slot began at slot 0 in each call, and used up the call's budget before it found one."""
-    monkeypatch.setattr(orchestrator, "SLOTS_A_PLAN", 4)
-    world = begun(evolve(HOURLY, overlap=Overlap.ALLOW), ReplicatedJob(8, 8))
+def test_overlapping_runs_can_use_more_slots_than_one_plan_examines(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression test: the search for a free slot started at slot 0 in each call and exhausted the call's budget before
+    finding one.
+    """
+    monkeypatch.setattr(orchestrator, "SLOTS_PER_PLAN_MAX", 4)
+    world = world_with_job(evolve(HOURLY, overlap=OverlapPolicy.ALLOW), ReplicatedJob(8, 8))
     world.lasting = True
     world.pass_time(2 * HOUR)
     assert states(world) == [RUNNING, RUNNING]

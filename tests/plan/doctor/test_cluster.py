@@ -1,4 +1,4 @@
-"""What is wrong with the cluster as a whole."""
+"""Tests the cluster-wide checks of `swarm doctor`."""
 
 from __future__ import annotations
 
@@ -6,112 +6,127 @@ import shlex
 
 from attrs import evolve
 
-from swarm.ca.certificates import KEY_RANDOM_BYTES, create_root, new_key
+from swarm.ca.certificates import KEY_RANDOM_BYTES, create_root_certificate, generate_key
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.objects import Cluster, JoinTokens, Node, NodeStatus, RootRotation
 from swarm.model.specs import NodeSpec
 from swarm.model.states import NodeState, Role
-from swarm.plan.doctor.cluster import BEHIND_MAX, MemberState, cluster_findings
-from swarm.plan.doctor.facts import Answer, Check, Finding, MachineFacts, NoAnswer, NodeFacts
-from swarm.plan.doctor.node_findings import Examined
+from swarm.plan.doctor.cluster import MANAGER_LAG_ENTRIES_MAX, MemberState, check_cluster
+from swarm.plan.doctor.facts import Check, ExaminationFailure, Finding, MachineFacts, NodeFacts, TimedNodeFacts
+from swarm.plan.doctor.node_findings import ExaminedNode
 
 NOW = Instant(1_800_000_000.0)
 CLUSTER = Cluster(ClusterId("c"))
 
 
-def node(name: str, address: str = "", boot: str = "") -> Examined:
-    """A ready node; managers are called m1, m2, ..."""
+def node(name: str, address: str = "", boot: str = "") -> ExaminedNode:
+    """Return a ready node. It is a manager if its name starts with "m"."""
     role = Role.MANAGER if name.startswith("m") else Role.WORKER
     facts = NodeFacts(NOW, NOW, "1.0", "ready", machine=MachineFacts(boot_id=boot))
-    answer = Answer(facts, NOW, NOW) if boot else NoAnswer("")
+    answer = TimedNodeFacts(facts, NOW, NOW) if boot else ExaminationFailure("")
     status = NodeStatus(NodeState.READY, address=address)
-    return Examined(
+    return ExaminedNode(
         Node(NodeId(f"id-{name}"), spec=NodeSpec(desired_role=role), role=role, status=status), name, answer
     )
 
 
-def of(*names: str, lost: tuple[str, ...] = (), cluster: Cluster = CLUSTER) -> list[Finding]:
+def diagnose_cluster(*names: str, lost: tuple[str, ...] = (), cluster: Cluster = CLUSTER) -> list[Finding]:
     nodes = [node(name) for name in names]
     managers = [one.node.id for one in nodes if one.node.role is Role.MANAGER]
     members = [
         MemberState(id, is_reachable=id.removeprefix("id-") not in lost, is_leader=id == "id-m1") for id in managers
     ]
-    return [*cluster_findings(nodes, members, cluster, NOW)]
+    return [*check_cluster(nodes, members, cluster, NOW)]
 
 
-def test_usual_numbers_of_managers_are_fine() -> None:
-    assert of("m1") == of("m1", "w1") == of("m1", "m2", "m3") == of("m1", "m2", "m3", "m4", "m5", "w1") == []
+def test_typical_manager_counts_produce_no_findings() -> None:
+    assert (
+        diagnose_cluster("m1")
+        == diagnose_cluster("m1", "w1")
+        == diagnose_cluster("m1", "m2", "m3")
+        == diagnose_cluster("m1", "m2", "m3", "m4", "m5", "w1")
+        == []
+    )
 
 
-def test_an_even_number_gets_one_more_or_one_less() -> None:
-    assert [finding.remedy for finding in of("m1", "m2", "w1")] == ["swarm node promote w1"]
-    assert [finding.remedy for finding in of("m1", "m2")] == ["swarm node demote m2"]
+def test_even_manager_count_suggests_promotion_or_demotion() -> None:
+    assert [finding.remedy for finding in diagnose_cluster("m1", "m2", "w1")] == ["swarm node promote w1"]
+    assert [finding.remedy for finding in diagnose_cluster("m1", "m2")] == ["swarm node demote m2"]
 
 
-def test_one_manager_of_many_nodes_is_too_few() -> None:
-    assert [finding.remedy for finding in of("m1", "w1", "w2", "w3")] == ["swarm node promote w1 w2"]
+def test_single_manager_with_many_workers_suggests_promotion() -> None:
+    assert [finding.remedy for finding in diagnose_cluster("m1", "w1", "w2", "w3")] == ["swarm node promote w1 w2"]
 
 
-def test_the_number_of_managers_is_a_choice_and_no_problem() -> None:
-    assert all(finding.is_suggestion for finding in [*of("m1", "m2"), *of("m1", "w1", "w2")])
+def test_manager_count_findings_are_only_suggestions() -> None:
+    assert all(
+        finding.is_suggestion for finding in [*diagnose_cluster("m1", "m2"), *diagnose_cluster("m1", "w1", "w2")]
+    )
 
 
-def test_managers_that_were_just_promoted_count() -> None:
-    """They become voters one after the other. Until then, an even number is on its way to an odd one."""
+def test_newly_promoted_learners_count_as_managers() -> None:
+    """Promoted managers become voters one at a time, so the number of voters can be temporarily even."""
     nodes = [node("m1"), node("m2"), node("m3")]
     for voters in (1, 2):
         members = [MemberState(one.node.id, is_leader=at == 0, is_learner=at >= voters) for at, one in enumerate(nodes)]
-        assert [*cluster_findings(nodes, members, CLUSTER, NOW)] == []
+        assert [*check_cluster(nodes, members, CLUSTER, NOW)] == []
 
 
-def test_the_last_loss_that_a_quorum_survives_is_found() -> None:
-    (finding,) = of("m1", "m2", "m3", "w1", lost=("m3",))
-    assert "2 of 3 managers answer, and 2 are needed" in finding.text
+def test_quorum_with_no_remaining_fault_tolerance_is_reported() -> None:
+    (finding,) = diagnose_cluster("m1", "m2", "m3", "w1", lost=("m3",))
+    assert "2 of 3 managers are reachable, and 2 are needed" in finding.text
     assert finding.remedy == "swarm node rm --force m3\nswarm node promote w1"
-    assert of("m1", "m2", "m3", "m4", "m5", lost=("m5",)) == []
+    assert diagnose_cluster("m1", "m2", "m3", "m4", "m5", lost=("m5",)) == []
 
 
-def test_a_locked_manager_is_unlocked_and_not_replaced() -> None:
+def test_remedy_for_locked_manager_is_unlock_not_replacement() -> None:
     nodes = [node("m1"), node("m2"), evolve(node("m3"), waits_for_key=True)]
     members = [MemberState(one.node.id, is_reachable=one.name != "m3") for one in nodes]
-    (finding,) = cluster_findings(nodes, members, CLUSTER, NOW)
+    (finding,) = check_cluster(nodes, members, CLUSTER, NOW)
     assert (finding.on, finding.remedy) == ("m3", "swarm unlock") and "Unlock m3" in finding.text
 
 
-def test_a_manager_far_behind_is_found() -> None:
+def test_lagging_manager_is_reported() -> None:
     nodes = [node("m1"), node("m2"), node("m3")]
     members = [
-        MemberState(one.node.id, behind=behind) for one, behind in zip(nodes, (0, 5, BEHIND_MAX + 1), strict=True)
+        MemberState(one.node.id, behind=behind)
+        for one, behind in zip(nodes, (0, 5, MANAGER_LAG_ENTRIES_MAX + 1), strict=True)
     ]
-    (finding,) = cluster_findings(nodes, members, CLUSTER, NOW)
+    (finding,) = check_cluster(nodes, members, CLUSTER, NOW)
     assert (finding.check, finding.node) == (Check.MANAGER_BEHIND, "m3")
 
 
-def test_one_address_is_wrong_for_two_machines_and_right_for_two_nodes_of_one() -> None:
+def test_duplicate_address_is_reported_only_for_different_hosts() -> None:
     same = [node("w1", "10.0.0.1", boot="a"), node("w2", "10.0.0.1", boot="a"), node("w3", "10.0.0.2", boot="b")]
-    assert [*cluster_findings(same, (), CLUSTER, NOW)] == []
-    (finding,) = cluster_findings([*same, node("w4", "10.0.0.1", boot="c")], (), CLUSTER, NOW)
+    assert [*check_cluster(same, (), CLUSTER, NOW)] == []
+    (finding,) = check_cluster([*same, node("w4", "10.0.0.1", boot="c")], (), CLUSTER, NOW)
     assert finding.check == Check.ADDRESS
-    assert "w1, w4 are different machines with the address 10.0.0.1" in finding.text
+    assert "w1, w4 are different hosts with the same address 10.0.0.1" in finding.text
 
 
-def test_the_replacement_of_the_root_says_for_whom_it_waits() -> None:
-    new = create_root(new_key(bytes(range(KEY_RANDOM_BYTES))), bytes(range(1, 20)), NOW)
+def test_root_rotation_finding_lists_pending_nodes() -> None:
+    new = create_root_certificate(generate_key(bytes(range(KEY_RANDOM_BYTES))), bytes(range(1, 20)), NOW)
     rotation = RootRotation(new, b"", b"", JoinTokens("", ""), NOW, 60.0)
-    (finding,) = of("m1", "w1", cluster=evolve(CLUSTER, rotation=rotation))
-    assert finding.check == Check.ROOT and finding.text.endswith("waits for m1, w1")
+    (finding,) = diagnose_cluster("m1", "w1", cluster=evolve(CLUSTER, rotation=rotation))
+    assert finding.check == Check.ROOT and finding.text.endswith("waiting for m1, w1")
 
 
-def test_a_root_that_ends_soon_is_found() -> None:
-    root = create_root(new_key(bytes(range(KEY_RANDOM_BYTES))), bytes(range(1, 20)), NOW)
-    assert of("m1", cluster=evolve(CLUSTER, root_certificate=root)) == []
-    old = create_root(new_key(bytes(range(KEY_RANDOM_BYTES))), bytes(range(1, 20)), NOW - 20 * 365 * 86400 + 86400 * 30)
-    assert [finding.remedy for finding in of("m1", cluster=evolve(CLUSTER, root_certificate=old))] == [
+def test_expiring_root_certificate_is_reported() -> None:
+    root = create_root_certificate(generate_key(bytes(range(KEY_RANDOM_BYTES))), bytes(range(1, 20)), NOW)
+    assert diagnose_cluster("m1", cluster=evolve(CLUSTER, root_certificate=root)) == []
+    old = create_root_certificate(
+        generate_key(bytes(range(KEY_RANDOM_BYTES))), bytes(range(1, 20)), NOW - 20 * 365 * 86400 + 86400 * 30
+    )
+    assert [finding.remedy for finding in diagnose_cluster("m1", cluster=evolve(CLUSTER, root_certificate=old))] == [
         "swarm ca rotate"
     ]
 
 
-def test_a_node_cannot_slip_a_command_into_a_remedy() -> None:
+def test_node_name_cannot_inject_a_command_into_a_remedy() -> None:
     evil = "w; reboot"
-    for finding in [*of("m1", "m2", evil), *of("m1", evil, f"{evil}2"), *of("m1", f"m{evil}")]:
+    for finding in [
+        *diagnose_cluster("m1", "m2", evil),
+        *diagnose_cluster("m1", evil, f"{evil}2"),
+        *diagnose_cluster("m1", f"m{evil}"),
+    ]:
         assert "reboot" not in shlex.split(finding.remedy)

@@ -1,4 +1,4 @@
-"""What `swarm doctor` says of volumes, and of tasks that wait for them."""
+"""Tests the findings of `swarm doctor` about volumes and the tasks that wait for them."""
 
 from __future__ import annotations
 
@@ -7,24 +7,22 @@ from attrs import evolve
 
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId
-from swarm.model.states import Availability, MoveStep, TaskState
+from swarm.model.states import Availability, TaskState, VolumeMovePhase
 from swarm.plan.doctor.facts import Finding
-from swarm.plan.doctor.volume_findings import WAIT_S, volume_findings, wait_findings
-from swarm.plan.volumes.failover import apply_failover_report, set_aside
-from swarm.plan.volumes.migration import apply_pass_report
+from swarm.plan.doctor.volume_findings import VOLUME_WAIT_GRACE_S, check_volume, check_waiting_tasks
+from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
+from swarm.plan.volumes.migration import apply_copy_pass_report
 from tests.plan.volumes.csi import world as drivers
-from tests.plan.volumes.replication_world import CopyingWorld, copying
+from tests.plan.volumes.replication_world import ReplicationWorld, make_replicating_world
 from tests.plan.volumes.world import database
 from tests.plan.world import World
 
 
 def findings(world: World) -> list[Finding]:
     view = world.store
-    own = {
-        one.id: volume_findings(view, one, world.now) for one in (*view.volumes.all(), *view.volumes.of_drivers.all())
-    }
+    own = {one.id: check_volume(view, one, world.now) for one in (*view.volumes.all(), *view.volumes.of_drivers.all())}
     troubled = {name for name, found in own.items() if found}
-    waits = [wait_findings(view, service, troubled, world.now) for service in view.services()]
+    waits = [check_waiting_tasks(view, service, troubled, world.now) for service in view.services()]
     return [finding for found in (*own.values(), *waits) for finding in found]
 
 
@@ -32,8 +30,8 @@ def problems(world: World) -> list[str]:
     return [finding.text for finding in findings(world) if not finding.is_suggestion]
 
 
-def on_w1() -> CopyingWorld:
-    world = CopyingWorld("w1")
+def world_with_database_on_w1() -> ReplicationWorld:
+    world = ReplicationWorld("w1")
     world.create(database())
     world.run()
     assert findings(world) == []
@@ -49,7 +47,7 @@ def on_w1() -> CopyingWorld:
         ({}, {}, "group:pg", "there is no volume in group pg"),
     ],
 )
-def test_a_volume_that_no_node_can_have(node: dict, volume: dict, source: str, text: str) -> None:
+def test_volume_unavailable_on_every_node_is_reported(node: dict, volume: dict, source: str, text: str) -> None:
     world = drivers.World()
     world.add_node("w1", **node)
     world.make(**volume)
@@ -57,12 +55,12 @@ def test_a_volume_that_no_node_can_have(node: dict, volume: dict, source: str, t
     world.create(drivers.database(source=source))
     world.run()
     (finding,) = findings(world)
-    assert finding.text.startswith(f"db.1 waits: {text}")
+    assert finding.text.startswith(f"db.1 is waiting: {text}")
     assert (finding.remedy, finding.is_suggestion) == ("swarm svc why db", False)
 
 
-def test_a_driver_that_answers_no_longer() -> None:
-    """Its node still gets the task, and says what the managers know of the volume."""
+def test_unresponsive_csi_plugin_is_reported() -> None:
+    """The node is still assigned the task, and its error repeats what the managers know about the volume."""
     world = drivers.World()
     world.add_node("w1", problem="it says UNAVAILABLE")
     world.make()
@@ -70,12 +68,12 @@ def test_a_driver_that_answers_no_longer() -> None:
     world.run()
     world.report(world.live("db")[0].id, TaskState.PREPARING, error="volume data is made with its first task")
     assert problems(world) == [
-        "db.1 waits: volume data is made with its first task; driver disk on w1: it says UNAVAILABLE"
+        "db.1 is waiting: volume data is made with its first task; driver disk on w1: it says UNAVAILABLE"
     ]
 
 
 @pytest.mark.parametrize("call", ["CreateVolume", "ControllerPublishVolume", "ControllerUnpublishVolume"])
-def test_a_driver_that_refuses_is_named_at_once(call: str) -> None:
+def test_csi_plugin_error_is_reported_immediately(call: str) -> None:
     world = drivers.World("w1")
     world.fault = lambda method: "refuse" if method.endswith(call) else ""
     world.make()
@@ -92,52 +90,54 @@ def test_a_driver_that_refuses_is_named_at_once(call: str) -> None:
 
 
 @pytest.mark.parametrize(("is_removed", "text"), [(False, "has been lost for"), (True, "left the cluster")])
-def test_a_home_that_is_gone(is_removed: bool, text: str) -> None:
-    world = on_w1()
+def test_lost_or_removed_primary_node_is_reported(is_removed: bool, text: str) -> None:
+    world = world_with_database_on_w1()
     world.add_node("w2")
     world.remove_node("w1") if is_removed else world.lose("w1")
     world.pass_time(10)
     (found,) = problems(world)
-    assert found.startswith(f"db.1 waits: volume data is on w1, which {text}")
+    assert found.startswith(f"db.1 is waiting: volume data is on w1, which {text}")
 
 
-def test_a_wait_that_may_pass_is_a_suggestion_at_first() -> None:
-    world = on_w1()
+def test_possibly_transient_wait_starts_as_a_suggestion() -> None:
+    world = world_with_database_on_w1()
     world.set_node("w1", availability=Availability.DRAIN)
     world.run()
     assert [finding.is_suggestion for finding in findings(world)] == [True]
-    world.pass_time(WAIT_S)
+    world.pass_time(VOLUME_WAIT_GRACE_S)
     (text,) = problems(world)
-    assert text.startswith("db.1 waits: volume data is on w1, which is drained")
+    assert text.startswith("db.1 is waiting: volume data is on w1, which is drained")
 
 
-def test_a_move_may_take_long_but_not_fail() -> None:
-    world = on_w1()
+def test_failed_volume_move_is_reported_but_slow_one_is_not() -> None:
+    world = world_with_database_on_w1()
     world.add_node("w2")
     world.set_node("w1", availability=Availability.DRAIN)
     world.pass_time(600)
     volume = world.volume()
     assert volume.move is not None and findings(world) == []
-    world.commit(Update(apply_pass_report(volume, volume.move.ticket, MoveStep.COPYING, world.now, "no room")))
-    assert problems(world) == ["volume data does not move to w2: no room"]
+    world.commit(
+        Update(apply_copy_pass_report(volume, volume.move.ticket, VolumeMovePhase.COPYING, world.now, "no room"))
+    )
+    assert problems(world) == ["volume data cannot be moved to w2: no room"]
     world.finish()
     assert findings(world) == []
 
 
-def test_a_copy_that_fails_or_has_no_node() -> None:
-    world = on_w1()
+def test_replica_that_fails_or_has_no_node_is_reported() -> None:
+    world = world_with_database_on_w1()
     world.rule("data", "unused")
     (text,) = problems(world)
-    assert text.startswith("volume data is not copied: no other node can keep a copy")
+    assert text.startswith("volume data is not being copied: no other node can keep a copy")
     world.add_node("w2")
     world.pass_time(1)
     assert world.keep() and findings(world) == []
     world.tell_copies(error="no room")
-    assert problems(world) == ["volume data is not copied to w2: no room"]
+    assert problems(world) == ["volume data cannot be copied to w2: no room"]
 
 
-def test_a_copy_that_cannot_be_used_and_data_that_are_not_set_aside() -> None:
-    world, home, other = copying()
+def test_failed_failover_and_failed_quarantine_are_reported() -> None:
+    world, home, other = make_replicating_world()
     world.keep()
     world.tell_copies()
     world.lose(home)
@@ -146,13 +146,13 @@ def test_a_copy_that_cannot_be_used_and_data_that_are_not_set_aside() -> None:
     recovery = world.volume().copies.recovery
     assert recovery is not None and findings(world) == []
     world.commit_all(apply_failover_report(world.store, recovery.moment, NodeId(other), world.now, "read-only"))
-    assert problems(world) == [f"volume data is lost, and its copy on {other} does not take its place: read-only"]
+    assert problems(world) == [f"volume data is lost, and its copy on {other} cannot replace it: read-only"]
     world.go_on()
-    world.commit_all(set_aside(world.store, "data", NodeId(home), "", "in use"))
-    assert f"volume data has older data on {home}, which are not set aside: in use" in problems(world)
+    world.commit_all(apply_quarantine_report(world.store, "data", NodeId(home), "", "in use"))
+    assert f"volume data has older data on {home} that could not be set aside: in use" in problems(world)
 
 
-def test_a_node_that_does_not_unmount() -> None:
+def test_failed_unmount_is_reported() -> None:
     world = drivers.World("w1")
     world.make()
     world.create(drivers.database())

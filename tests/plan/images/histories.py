@@ -1,6 +1,7 @@
-"""Random histories of a cluster's images: deployments, rollbacks, lost machines, clean-ups, and leaders that change.
+"""Generates random histories of a cluster's images: deployments, rollbacks, lost nodes, cleanups, and leader changes.
 
-What nodes have and what the managers know of it are two things here: a deletion takes its time, and so does the news of it.
+The images that nodes have are modeled separately from what the managers know, because a deletion takes time, and so
+does reporting it.
 """
 
 from __future__ import annotations
@@ -13,20 +14,20 @@ from attrs import define, field
 
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Node, NodeStatus, Revision, Service
-from swarm.model.specs import ContainerSpec, HeldImage, NodeDescription, NodeSpec, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, HostedImage, NodeDescription, NodeSpec, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.images import needs
-from swarm.plan.images.needs import Deletions, copies_to_make, digest_in, needs_of
+from swarm.plan.images.needs import ImageDeletionGrants, extract_digest, find_image_consumers, plan_image_replicas
 
 REVISIONS_KEPT = 4
 NEWS_S = 60.0
-"""The longest time until the managers know what a node has."""
+"""The maximum delay until the managers learn which images a node has."""
 
 
 @define
 class Machine:
-    """A node, and what its engine really has."""
+    """A node and the images that its engine actually has."""
 
     id: NodeId
     images: set[str] = field(factory=set)
@@ -37,7 +38,7 @@ class Machine:
 
 
 class Cluster:
-    """The part of a store's view that decisions about images read."""
+    """A fake of the part of the store view that image decisions read."""
 
     def __init__(self, machines: int) -> None:
         self.machines = [Machine(NodeId(f"n{number}")) for number in range(machines)]
@@ -52,7 +53,7 @@ class Cluster:
                 description=NodeDescription(
                     hostname=machine.id,
                     executors=("docker",),
-                    images=tuple([HeldImage(digest, "app:latest", 1) for digest in sorted(machine.told)]),
+                    images=tuple([HostedImage(digest, "app:latest", 1) for digest in sorted(machine.told)]),
                 ),
                 status=NodeStatus(NodeState.READY if machine.is_up else NodeState.DOWN),
             )
@@ -67,7 +68,7 @@ class Cluster:
         return self.revisions[id]
 
     def deploy(self, name: str, digest: str) -> None:
-        """Make a revision with this image, and forget the oldest one that may go, as the reaper does."""
+        """Create a revision with this image and, like the reaper, drop the oldest revision that can be removed."""
         id = ServiceId(name)
         spec = ServiceSpec(name, TaskSpec(ContainerSpec(f"app:latest@{digest}")))
         before = self.all_services.get(id)
@@ -81,15 +82,15 @@ class Cluster:
 
 
 class History:
-    """One history. `run` produces what goes wrong."""
+    """A single random history. `run` yields the invariant violations."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)
         self.cluster = Cluster(self.chance.randint(3, 6))
         self.now = 0.0
-        self.leader = Deletions(-1_000.0)
+        self.leader = ImageDeletionGrants(-1_000.0)
         self.due: list[tuple[float, str, Machine, str]] = []
-        """What still happens: when, `delete` or `tell`, where, and with which image."""
+        """Pending events, as (time, `delete` or `tell`, node, image digest)."""
         self.built = 0
 
     @property
@@ -109,13 +110,13 @@ class History:
             event = self.chance.choice(events)
             event()
             self.wait(self.chance.choice((0.0, 0.0, 1.0, 20.0, 200.0)))
-            for digest in needs_of(self.view):
+            for digest in find_image_consumers(self.view):
                 if not any(digest in machine.images for machine in self.cluster.machines if not machine.is_lost):
                     yield f"after {event.__name__}, the last copy of {digest} is gone"
 
     # --- events ----------------------------------------------------------------------------------------------------
     def deploy(self) -> None:
-        """Somebody builds on one node; the tasks run there and elsewhere."""
+        """Build an image on one node and deploy it, so that its tasks run on that node and on others."""
         self.built += 1
         digest = f"sha256:{self.built:064}"
         for machine in self.chance.sample(self.up, min(len(self.up), self.chance.randint(1, 3))):
@@ -124,39 +125,41 @@ class History:
             self.cluster.deploy(self.chance.choice("abc"), digest)
 
     def roll_back(self) -> None:
-        """Return to any revision that is kept."""
+        """Roll back to a random retained revision."""
         for id in self.chance.sample([*self.cluster.all_services], min(1, len(self.cluster.all_services))):
             image = self.chance.choice(self.cluster.revisions[id]).spec.task.runtime
             assert isinstance(image, ContainerSpec)
-            self.cluster.deploy(id, digest_in(image.image))
+            self.cluster.deploy(id, extract_digest(image.image))
 
     def remove(self) -> None:
         for id in self.chance.sample([*self.cluster.all_services], min(1, len(self.cluster.all_services))):
             del self.cluster.all_services[id], self.cluster.revisions[id]
 
     def clean(self) -> None:
-        """Several nodes want to delete everything at the same moment."""
+        """Have several nodes request the deletion of all their images at the same time."""
         for machine in self.chance.sample(self.up, self.chance.randint(0, len(self.up))):
             for digest in self.leader.allow(self.view, machine.id, sorted(machine.images), self.now):
-                self.due.append((self.now + self.chance.uniform(0, needs.GRANT_S), "delete", machine, digest))
+                self.due.append(
+                    (self.now + self.chance.uniform(0, needs.IMAGE_DELETION_GRANT_TTL_S), "delete", machine, digest)
+                )
 
     def lose(self) -> None:
-        """A machine is lost for ever, once the cluster has had time to replace the copies of the one before."""
-        self.wait(needs.SETTLE_S + NEWS_S)
-        for copy in [*copies_to_make(self.view)]:
-            self.bring(next(it for it in self.cluster.machines if it.id == copy.node_id), digest_in(copy.image))
+        """Lose a node permanently, after the cluster has had time to recover the replicas of the previously lost node."""
+        self.wait(needs.IMAGE_DELETION_SETTLE_S + NEWS_S)
+        for copy in [*plan_image_replicas(self.view)]:
+            self.bring(next(it for it in self.cluster.machines if it.id == copy.node_id), extract_digest(copy.image))
         if len(self.up) > 3:
             self.chance.choice(self.up).is_lost = True
 
     def go_away(self) -> None:
-        """Machines that were down are back, and perhaps another one is down."""
+        """Bring back the nodes that were down, and possibly take another one down."""
         for machine in self.cluster.machines:
             machine.is_up = True
         if len(self.up) > 3 and self.chance.random() < 0.5:
             self.chance.choice(self.up).is_up = False
 
     def change_leader(self) -> None:
-        self.leader = Deletions(self.now)
+        self.leader = ImageDeletionGrants(self.now)
 
     # --- time ------------------------------------------------------------------------------------------------------
     def bring(self, machine: Machine, digest: str) -> None:
@@ -164,7 +167,7 @@ class History:
         machine.told.add(digest)
 
     def wait(self, seconds: float) -> None:
-        """Let time pass, with what happens in it."""
+        """Advance the clock and run the events that become due."""
         until = self.now + seconds
         while self.due and min(self.due, key=lambda each: each[0])[0] <= until:
             first = min(self.due, key=lambda each: each[0])

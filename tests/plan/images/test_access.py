@@ -1,4 +1,4 @@
-"""Which stack a local image belongs to, who may run it, and which names a node may assign."""
+"""Tests which stack owns a local image, who may run it, and which image names a node may assign."""
 
 from __future__ import annotations
 
@@ -8,17 +8,23 @@ from swarm.model.changes import Create
 from swarm.model.ids import ClusterId, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Cluster, Node, Revision, Service
-from swarm.model.specs import ContainerSpec, HeldImage, NodeDescription, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, HostedImage, NodeDescription, ServiceSpec, TaskSpec
 from swarm.model.specs.confinement import Confinement
 from swarm.model.store.store import Store
-from swarm.model.users import Access, Person
-from swarm.plan.images.access import find_image_refusal, find_owner, list_stacks, may_assign_name, substitute_name
+from swarm.model.users import User, UserRole
+from swarm.plan.images.access import (
+    find_image_refusal,
+    find_owner_stack,
+    find_substitute_image_name,
+    list_stacks,
+    may_assign_image_name,
+)
 
 SHOP, BLOG, NEUTRAL, PUBLIC = (f"sha256:{digit * 64}" for digit in "1234")
 HELD = (
-    HeldImage(SHOP, "shop-app:latest", 1),
-    HeldImage(BLOG, "blog-app:latest", 1),
-    HeldImage(NEUTRAL, "myapp:latest", 1),
+    HostedImage(SHOP, "shop-app:latest", 1),
+    HostedImage(BLOG, "blog-app:latest", 1),
+    HostedImage(NEUTRAL, "myapp:latest", 1),
 )
 
 
@@ -31,7 +37,7 @@ def make_spec(name: str, image: str, stack: str = "", label: str = "") -> Servic
 
 def make_store(*specs: ServiceSpec) -> Store:
     store = Store()
-    people = (Person("bob", Access.DEPLOYER, ("Blog", "nginx", "grafana")),)
+    people = (User("bob", UserRole.DEPLOYER, ("Blog", "nginx", "grafana")),)
     changes = [
         Create(Cluster(ClusterId("c"), people=people)),
         Create(Node(NodeId("m1"), description=NodeDescription(images=HELD))),
@@ -57,7 +63,7 @@ def make_store(*specs: ServiceSpec) -> Store:
     ],
 )
 def test_name_determines_the_owner(name: str, owner: str) -> None:
-    assert find_owner(name, {"blog", "shop", "shop-admin"}) == owner
+    assert find_owner_stack(name, {"blog", "shop", "shop-admin"}) == owner
 
 
 def test_stacks_come_from_users_and_services_but_not_from_a_forged_label() -> None:
@@ -93,12 +99,15 @@ def test_own_neutral_and_registry_images_are_accepted(image: str) -> None:
 def test_only_an_admins_revision_adds_an_offered_name() -> None:
     image = f"shop-copy:latest@{BLOG}"
     by_deployer, by_admin = make_store(make_spec("shop_x", image, "shop")), make_store(make_spec("shop_x", image))
-    assert (substitute_name(by_deployer, image), may_assign_name(by_deployer, image)) == ("blog-app:latest", False)
-    assert (substitute_name(by_admin, image), may_assign_name(by_admin, image)) == ("", True)
+    assert (find_substitute_image_name(by_deployer, image), may_assign_image_name(by_deployer, image)) == (
+        "blog-app:latest",
+        False,
+    )
+    assert (find_substitute_image_name(by_admin, image), may_assign_image_name(by_admin, image)) == ("", True)
 
 
 @pytest.mark.parametrize(("user", "is_assigned"), [("blog_web", False), ("shop_web", True)])
-def test_deployer_does_not_move_a_name_that_another_stack_uses_without_a_digest(user: str, is_assigned: bool) -> None:
+def test_deployer_cannot_reassign_a_name_another_stack_uses_without_a_digest(user: str, is_assigned: bool) -> None:
     image = f"myapp:latest@{NEUTRAL}"
     store = make_store(make_spec("shop_x", image, "shop"), make_spec(user, "myapp"))
-    assert may_assign_name(store, image) is is_assigned
+    assert may_assign_image_name(store, image) is is_assigned

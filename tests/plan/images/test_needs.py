@@ -1,4 +1,6 @@
-"""No image that a revision needs loses its last copy, whatever is deployed, rolled back, cleaned up and lost."""
+"""Tests that an image needed by a revision never loses its last replica through deployments, rollbacks, cleanups or
+node loss.
+"""
 
 from __future__ import annotations
 
@@ -10,46 +12,57 @@ from swarm.model.ids import RevisionNumber, ServiceId
 from swarm.model.objects import Revision, Service
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.plan.images import needs
-from swarm.plan.images.needs import Deletions, copies_to_make, needed_among, reference_of
+from swarm.plan.images.needs import (
+    ImageDeletionGrants,
+    filter_needed_references,
+    normalize_image_reference,
+    plan_image_replicas,
+)
 from tests.plan.images.histories import Cluster, History
 
 HISTORIES = 1_000
 
 
-def test_in_a_thousand_histories_no_needed_image_loses_its_last_copy() -> None:
+def test_needed_image_never_loses_its_last_replica_in_random_histories() -> None:
     problems = {seed: next(History(seed).run(), "") for seed in range(HISTORIES)}
     assert {seed: text for seed, text in problems.items() if text} == {}
 
 
-def _counts_what_may_go(patch: pytest.MonkeyPatch) -> None:
-    """Two nodes may delete the last two copies at the same moment."""
-    patch.setattr(Deletions, "_counts", lambda self, digest, node: True)
+def _plant_count_replicas_pending_deletion(patch: pytest.MonkeyPatch) -> None:
+    """Plant a bug: two nodes may delete the last two replicas at the same time."""
+    patch.setattr(ImageDeletionGrants, "_is_replica_counted", lambda self, digest, node: True)
 
 
-def _new_leader_forgets(patch: pytest.MonkeyPatch) -> None:
-    """A new leader allows a deletion beside those that the one before has allowed."""
-    patch.setattr(needs, "SETTLE_S", 0.0)
+def _plant_new_leader_ignores_earlier_grants(patch: pytest.MonkeyPatch) -> None:
+    """Plant a bug: a new leader grants a deletion while those granted by the previous leader are still pending."""
+    patch.setattr(needs, "IMAGE_DELETION_SETTLE_S", 0.0)
 
 
-def _keeps_one_copy_elsewhere(patch: pytest.MonkeyPatch) -> None:
-    """A machine that is lost takes the only other copy along."""
-    patch.setattr(needs, "COPIES_MIN", 0)
+def _plant_no_minimum_replica_count(patch: pytest.MonkeyPatch) -> None:
+    """Plant a bug: too few replicas are kept, so a lost node can take the only remaining one with it."""
+    patch.setattr(needs, "IMAGE_REPLICAS_MIN", 0)
 
 
-def _makes_no_copies(patch: pytest.MonkeyPatch) -> None:
-    """What one lost machine had is not replaced before the next one is lost."""
-    patch.setattr("tests.plan.images.histories.copies_to_make", lambda view: ())
+def _plant_no_replication(patch: pytest.MonkeyPatch) -> None:
+    """Plant a bug: the replicas of a lost node are not replaced before the next node is lost."""
+    patch.setattr("tests.plan.images.histories.plan_image_replicas", lambda view: ())
 
 
 @pytest.mark.parametrize(
-    "plant", [_counts_what_may_go, _new_leader_forgets, _keeps_one_copy_elsewhere, _makes_no_copies]
+    "plant",
+    [
+        _plant_count_replicas_pending_deletion,
+        _plant_new_leader_ignores_earlier_grants,
+        _plant_no_minimum_replica_count,
+        _plant_no_replication,
+    ],
 )
-def test_a_planted_bug_is_found(plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planted_bug_is_detected(plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
     assert any(next(History(seed).run(), "") for seed in range(HISTORIES))
 
 
-def test_what_nothing_needs_may_go_at_once_and_what_is_recent_never() -> None:
+def test_unneeded_image_is_deletable_immediately_and_recent_one_never() -> None:
     cluster = Cluster(5)
     history = History(0)
     history.cluster = cluster
@@ -60,15 +73,15 @@ def test_what_nothing_needs_may_go_at_once_and_what_is_recent_never() -> None:
         cluster.deploy("web", digest)
     node = cluster.machines[0].id
     everything = ["old", "previous", "present", "other"]
-    assert Deletions(0.0).allow(history.view, node, everything, 1.0) == ["other"], "a new leader waits"
-    leader = Deletions(0.0)
-    later = needs.SETTLE_S
+    assert ImageDeletionGrants(0.0).allow(history.view, node, everything, 1.0) == ["other"], "a new leader waits"
+    leader = ImageDeletionGrants(0.0)
+    later = needs.IMAGE_DELETION_SETTLE_S
     assert [leader.allow(history.view, it.id, everything, later) for it in cluster.machines] == [
         ["old", "other"], ["old", "other"], ["old", "other"], ["other"], ["other"]
     ]  # fmt: skip
 
 
-def test_a_missing_copy_is_made_on_the_node_with_the_fewest_images() -> None:
+def test_missing_replica_is_created_on_the_node_with_the_fewest_images() -> None:
     history = History(0)
     history.cluster = cluster = Cluster(4)
     first, second, third, fourth = cluster.machines
@@ -76,37 +89,39 @@ def test_a_missing_copy_is_made_on_the_node_with_the_fewest_images() -> None:
     history.bring(second, "b")
     history.bring(third, "b")
     cluster.deploy("web", "a")
-    assert [(copy.node_id, copy.image) for copy in copies_to_make(history.view)] == [(fourth.id, "app:latest@a")]
-    assert [*copies_to_make(history.view, [*copies_to_make(history.view)])] == []
-    (made,) = copies_to_make(history.view)
+    assert [(copy.node_id, copy.image) for copy in plan_image_replicas(history.view)] == [(fourth.id, "app:latest@a")]
+    assert [*plan_image_replicas(history.view, [*plan_image_replicas(history.view)])] == []
+    (made,) = plan_image_replicas(history.view)
     history.bring(fourth, "a")
     first.is_lost = True
-    assert [copy.node_id for copy in copies_to_make(history.view, [made])] == [second.id], "it has arrived"
+    assert [copy.node_id for copy in plan_image_replicas(history.view, [made])] == [second.id], "it has arrived"
     fourth.images.clear()
     fourth.told.clear()
     first.is_lost, fourth.is_up = False, False
-    assert [copy.node_id for copy in copies_to_make(history.view, [made])] == [second.id], "it will not arrive"
+    assert [copy.node_id for copy in plan_image_replicas(history.view, [made])] == [second.id], "it will not arrive"
     first.is_up = False
-    assert [*copies_to_make(history.view)] == [], "nobody can give it"
+    assert [*plan_image_replicas(history.view)] == [], "nobody can give it"
 
 
-def test_copies_on_drained_nodes_do_not_count_since_these_may_go_next() -> None:
+def test_replicas_on_drained_nodes_are_not_counted() -> None:
     history = History(0)
     history.cluster = cluster = Cluster(4)
     first, second, third, fourth = cluster.machines
     for machine in (first, second):
         history.bring(machine, "a")
     cluster.deploy("web", "a")
-    assert [*copies_to_make(history.view)] == []
+    assert [*plan_image_replicas(history.view)] == []
     first.is_drained = second.is_drained = True
-    assert {copy.node_id for copy in copies_to_make(history.view)} == {third.id, fourth.id}
+    assert {copy.node_id for copy in plan_image_replicas(history.view)} == {third.id, fourth.id}
     cluster.deploy("web", "b")
     cluster.deploy("web", "c")
     history.bring(third, "a")
-    assert Deletions(0.0).allow(history.view, third.id, ["a"], needs.SETTLE_S) == [], "both others are on drained nodes"
+    assert ImageDeletionGrants(0.0).allow(history.view, third.id, ["a"], needs.IMAGE_DELETION_SETTLE_S) == [], (
+        "both others are on drained nodes"
+    )
 
 
-def test_an_engines_image_is_needed_by_its_digest_its_id_or_its_name() -> None:
+def test_engine_image_is_matched_by_digest_id_or_name() -> None:
     history = History(0)
     digest, id = "sha256:" + "a" * 64, "b" * 64
     for number, image in enumerate((f"nginx:1.27@{digest}", "redis", "ghcr.io/shop/api:2", id)):
@@ -116,4 +131,6 @@ def test_an_engines_image_is_needed_by_its_digest_its_id_or_its_name() -> None:
         history.cluster.revisions[service] = [Revision(service, RevisionNumber(1), spec)]
     needed = {f"docker.io/library/nginx@{digest}", "redis:latest", "ghcr.io/shop/api:2", f"sha256:{id}"}
     others = {"nginx:1.27", "redis:7", "shop/api:2", f"nginx@sha256:{'c' * 64}", f"sha256:{'d' * 64}"}
-    assert needed_among(history.view, [*map(reference_of, needed | others)]) == {*map(reference_of, needed)}
+    assert filter_needed_references(history.view, [*map(normalize_image_reference, needed | others)]) == {
+        *map(normalize_image_reference, needed)
+    }

@@ -1,4 +1,4 @@
-"""The cluster's logins for registries: under which name each is kept, and which nodes get it."""
+"""Tests the cluster's registry credentials: the secret name for each registry, and which nodes receive them."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ import pytest
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import ClusterFile
-from swarm.model.rules.secret_rules import file_problems
+from swarm.model.rules.secret_rules import find_file_problems
 from swarm.model.states import FileKind
 from swarm.plan.images.registry_credentials import (
-    LABEL,
-    RENEW_S,
+    CREDENTIALS_RENEW_AGE_S,
+    REGISTRY_HOST_LABEL,
     RegistryLogin,
-    decoded,
-    encoded,
-    host_of,
-    may_read,
-    secret_name,
-    to_renew,
+    decode_registry_login,
+    encode_registry_login,
+    find_logins_to_renew,
+    get_registry_host,
+    make_registry_secret_name,
+    may_read_registry_login,
 )
 from tests.plan.world import World
 
@@ -38,40 +38,50 @@ from tests.plan.world import World
         ),
     ],
 )
-def test_a_login_is_kept_under_a_name_that_secrets_may_have(image: str, host: str, name: str) -> None:
-    assert (host_of(image), secret_name(host)) == (host, name)
-    assert file_problems(FileKind.SECRET, name, b"x") == []
+def test_registry_credentials_are_stored_under_a_valid_secret_name(image: str, host: str, name: str) -> None:
+    assert (get_registry_host(image), make_registry_secret_name(host)) == (host, name)
+    assert find_file_problems(FileKind.SECRET, name, b"x") == []
 
 
 def login(host: str, created_at: float, command: str = "") -> ClusterFile:
-    data = encoded(RegistryLogin("bot", "hush", command))
+    data = encode_registry_login(RegistryLogin("bot", "hush", command))
     return ClusterFile(
-        FileKind.SECRET, secret_name(host), FileNumber(1), data, {LABEL: host}, created_at=Instant(created_at)
+        FileKind.SECRET,
+        make_registry_secret_name(host),
+        FileNumber(1),
+        data,
+        {REGISTRY_HOST_LABEL: host},
+        created_at=Instant(created_at),
     )
 
 
-def test_only_old_logins_with_a_command_are_renewed() -> None:
+def test_only_old_credentials_with_a_command_are_renewed() -> None:
     world = World()
     world.commit(Create(login("a.io", 0, "token")), Create(login("b.io", 0)), Create(login("c.io", 100, "token")))
-    assert [host for host, _ in to_renew(world.store, Instant(RENEW_S))] == ["a.io"]
+    assert [host for host, _ in find_logins_to_renew(world.store, Instant(CREDENTIALS_RENEW_AGE_S))] == ["a.io"]
 
 
-def test_a_login_that_was_made_by_a_wrong_clock_is_renewed() -> None:
+def test_credentials_dated_far_in_the_future_are_renewed() -> None:
     world = World()
-    world.commit(Create(login("a.io", RENEW_S + 1, "token")), Create(login("b.io", 9 * RENEW_S, "token")))
-    assert [host for host, _ in to_renew(world.store, Instant(RENEW_S))] == ["b.io"], "leaders' clocks differ a little"
+    world.commit(
+        Create(login("a.io", CREDENTIALS_RENEW_AGE_S + 1, "token")),
+        Create(login("b.io", 9 * CREDENTIALS_RENEW_AGE_S, "token")),
+    )
+    assert [host for host, _ in find_logins_to_renew(world.store, Instant(CREDENTIALS_RENEW_AGE_S))] == ["b.io"], (
+        "leaders' clocks differ a little"
+    )
 
 
-def test_a_worker_without_a_task_from_the_registry_gets_no_login() -> None:
+def test_worker_without_a_task_from_the_registry_gets_no_credentials() -> None:
     world = World("w1")
     world.commit(Create(login("a.io", 0)))
-    assert not may_read(world.store, NodeId("w1"), "a.io")
+    assert not may_read_registry_login(world.store, NodeId("w1"), "a.io")
 
 
-def test_what_is_no_login_is_none() -> None:
+def test_malformed_credentials_decode_to_none() -> None:
     file = login("a.io", 0)
-    assert decoded(file) == RegistryLogin("bot", "hush")
-    assert "hush" not in repr(decoded(file))
+    assert decode_registry_login(file) == RegistryLogin("bot", "hush")
+    assert "hush" not in repr(decode_registry_login(file))
     for data in (b"", b"[]", b'{"other": 1}', b"\xff"):
         broken = ClusterFile(FileKind.SECRET, "registry.a.io", FileNumber(1), data)
-        assert decoded(broken) is None
+        assert decode_registry_login(broken) is None

@@ -1,15 +1,15 @@
-"""Images as operators name them."""
+"""Tests how operators look up and list images."""
 
 from __future__ import annotations
 
 import pytest
 
-from swarm.model.specs import HeldImage
-from swarm.plan.images.views import ClusterImage, images_of, named
+from swarm.model.specs import HostedImage
+from swarm.plan.images.views import ClusterImage, list_cluster_images, match_images
 from tests.plan.images.histories import Cluster, History
 
 IMAGES = [
-    ClusterImage(HeldImage(f"sha256:{digit * 64}", name, 1), (), ())
+    ClusterImage(HostedImage(f"sha256:{digit * 64}", name, 1), (), ())
     for digit, name in (("a", "app:latest"), ("b", "app:2"), ("c", "other:latest"))
 ]
 
@@ -25,11 +25,11 @@ IMAGES = [
         ("nothing", []),
     ],
 )
-def test_an_image_is_named_by_its_name_or_the_beginning_of_its_digest(text: str, found: list[str]) -> None:
-    assert [one.image.name for one in named(IMAGES, text)] == found
+def test_image_is_found_by_name_or_digest_prefix(text: str, found: list[str]) -> None:
+    assert [one.image.name for one in match_images(IMAGES, text)] == found
 
 
-def test_each_image_has_its_nodes_and_the_revisions_that_need_it() -> None:
+def test_image_lists_its_nodes_and_the_revisions_that_need_it() -> None:
     history = History(0)
     cluster = history.cluster = Cluster(3)
     for machine in cluster.machines[:2]:
@@ -37,5 +37,5 @@ def test_each_image_has_its_nodes_and_the_revisions_that_need_it() -> None:
     history.bring(cluster.machines[2], "new")
     for digest in ("old", "new", "old"):
         cluster.deploy("web", digest)
-    found = {one.image.digest: (len(one.nodes), one.services) for one in images_of(history.view)}
+    found = {one.image.digest: (len(one.nodes), one.services) for one in list_cluster_images(history.view)}
     assert found == {"new": (1, ("web 2",)), "old": (2, ("web 3, 1",))}

@@ -1,4 +1,4 @@
-"""The leader's directory of networks and the nodes' tables, against names that are looked up in all tasks."""
+"""Compares the leader's network directory and the nodes' name tables with names computed from all tasks."""
 
 from __future__ import annotations
 
@@ -21,19 +21,30 @@ from swarm.model.objects import (
     TaskAddress,
     TaskStatus,
 )
-from swarm.model.specs import ContainerSpec, Guest, NetworkUse, NodeDescription, ServiceSpec, TaskSpec
+from swarm.model.specs import (
+    ContainerSpec,
+    NetworkAttachment,
+    NodeDescription,
+    ServiceSpec,
+    StandaloneContainer,
+    TaskSpec,
+)
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
 from swarm.plan.networks import versioned_table
-from swarm.plan.networks.directory import Directory, SentVersions, address_of, peer_of
+from swarm.plan.networks.directory import NetworkDirectory, SentVersions, build_network_peer, get_node_address
 from swarm.plan.networks.names import NameTable, NetworkChange
 from tests.examples import examples
 
 S = TaskState
 NODES = [NodeId(f"n{number}") for number in range(1, 5)]
 BACKEND, FRONT = Network("Backend", 1, "10.64.0.0/16"), Network("front", 2, "10.65.0.0/16")
-USES = {"web": (NetworkUse("front", ("www", "Web")),), "db": (NetworkUse("backend"), NetworkUse("front")), "batch": ()}
+USES = {
+    "web": (NetworkAttachment("front", ("www", "Web")),),
+    "db": (NetworkAttachment("backend"), NetworkAttachment("front")),
+    "batch": (),
+}
 
 
 def spec(name: str) -> ServiceSpec:
@@ -42,7 +53,7 @@ def spec(name: str) -> ServiceSpec:
 
 @define
 class Reader:
-    """A node, with what its session was told."""
+    """A node and the state that was sent to its session."""
 
     id: NodeId
     sent: SentVersions = field(factory=dict)
@@ -51,10 +62,10 @@ class Reader:
 
 
 class Cluster:
-    """A store whose events go to a directory, as the dispatcher does it."""
+    """A store that feeds its events to a directory, as the dispatcher does."""
 
     def __init__(self) -> None:
-        self.store, self.directory = Store(), Directory()
+        self.store, self.directory = Store(), NetworkDirectory()
         self.readers = {id: Reader(id) for id in NODES}
         self.due: set[str] = set()
         nodes = [
@@ -69,25 +80,25 @@ class Cluster:
         (refusal,), events = self.store.apply([changes], Version(self.store.version + 1))
         for event in events:
             if event.kind is Kind.TASK:
-                self.directory.task_changed(self.store, TaskId(event.object.id))
+                self.directory.update_task(self.store, TaskId(event.object.id))
             elif event.kind is Kind.NODE:
-                self.directory.node_changed(self.store, event.before, event.after)  # type: ignore[arg-type]  # nodes
+                self.directory.update_node(self.store, event.before, event.after)  # type: ignore[arg-type]  # nodes
             elif event.kind is Kind.NETWORK:
-                self.directory.network_changed(self.store, event.object.id)
+                self.directory.update_network(self.store, event.object.id)
             elif event.kind is Kind.SERVICE:
-                self.directory.service_changed(self.store, ServiceId(event.object.id))
-        self.due.update(self.directory.due())
+                self.directory.update_service(self.store, ServiceId(event.object.id))
+        self.due.update(self.directory.pop_pending_nodes())
         return refusal is None
 
     def read(self, id: NodeId) -> tuple[NetworkChange, ...]:
         reader = self.readers[id]
-        changes, left = self.directory.news(self.store, id, reader.sent)
+        changes, left = self.directory.build_deltas(self.store, id, reader.sent)
         assert id in self.due or not (changes or left), "nobody would have told it"
         self.due.discard(id)
         for change in changes:
-            assert reader.table.take(change) is not None, "changes of what it was never told"
+            assert reader.table.apply_change(change) is not None, "changes of what it was never told"
         for name in left:
-            reader.table.forget(name)
+            reader.table.remove_network(name)
         reader.heard += changes
         return changes
 
@@ -99,7 +110,7 @@ class Cluster:
         task = self.store.task(TaskId(name))
         assert task is not None
         uses = USES[task.service_id]
-        # the engine has the network's own name, whatever users wrote
+        # The engine reports the network's actual name, regardless of the letter case in the spec.
         found = tuple(TaskAddress("Backend" if use.name == "backend" else use.name, address) for use in uses)
         return self.apply(Advance(task.id, status=TaskStatus(state, addresses=found)))
 
@@ -116,7 +127,7 @@ class Cluster:
         return self.readers[reader].table.lookup(network, name)
 
 
-def test_a_task_is_found_from_its_start_until_it_is_to_stop() -> None:
+def test_task_resolves_from_start_until_it_is_marked_for_shutdown() -> None:
     it = Cluster()
     it.task("t1")
     assert it.find(NODES[0], "db") == () and it.find(NODES[1], "db") is None
@@ -131,11 +142,11 @@ def test_a_task_is_found_from_its_start_until_it_is_to_stop() -> None:
     assert it.runs("t2", "10.64.2.2", S.SHUTDOWN)
     assert it.find(NODES[1], "db") is None, "it has no task on the network any more"
     it.read(NODES[0])
-    assert [sorted(table.peers_of(NODES[0])) for table in it.readers[NODES[0]].table.all()] == [[], []]
+    assert [sorted(table.get_other_peers(NODES[0])) for table in it.readers[NODES[0]].table.all()] == [[], []]
 
 
-def test_a_service_without_tasks_stays_a_name_until_it_is_removed() -> None:
-    """Others on the network asked the machine's resolvers for it, and heard that there is no such name."""
+def test_service_without_tasks_keeps_its_dns_name_until_removed() -> None:
+    """Regression test: queries for the name were forwarded to the host's resolvers, which replied that it does not exist."""
     it = Cluster()
     it.task("t1", "web")
     assert it.find(NODES[0], "db", "front") == it.find(NODES[0], "tasks.db", "front") == (), "scaled to zero"
@@ -152,7 +163,7 @@ def test_a_service_without_tasks_stays_a_name_until_it_is_removed() -> None:
     assert it.wants("t1", S.SHUTDOWN) and it.find(NODES[0], "www", "front") is None
 
 
-def test_each_service_has_its_names_on_its_own_networks_and_aliases_are_shared() -> None:
+def test_service_names_and_aliases_resolve_only_on_its_networks() -> None:
     it = Cluster()
     it.task("t1", "web")
     it.task("t2", "db", slot=0)
@@ -161,7 +172,7 @@ def test_each_service_has_its_names_on_its_own_networks_and_aliases_are_shared()
     assert it.find(NODES[0], "db", "front") == ("10.65.1.3",) and it.find(NODES[0], "www") is None
 
 
-def test_a_change_is_told_as_one_line_and_those_who_know_the_same_get_the_same_object() -> None:
+def test_change_is_sent_as_one_entry_and_shared_by_nodes_at_the_same_version() -> None:
     it = Cluster()
     for number, id in enumerate(NODES):
         it.task(f"t{number}", node=id, slot=number + 1)
@@ -178,22 +189,22 @@ def test_a_change_is_told_as_one_line_and_those_who_know_the_same_get_the_same_o
     assert it.runs("t9", "") and not it.due and it.read(NODES[0]) == ()
 
 
-def test_a_network_is_told_to_nobody_until_somebody_is_on_it() -> None:
-    """There may be thousands."""
+def test_network_is_sent_only_to_nodes_that_are_on_it() -> None:
+    """A cluster may have thousands of networks."""
     it = Cluster()
     assert it.apply(Create(Network("quiet", 3, "10.66.0.0/16"))) and not it.due
     for id in NODES[:3]:
         it.change_node(id, description=NodeDescription(plugins=(NETWORK_PLUGIN,), version=VERSION))
     assert it.apply(Create(Network("open", 4, "10.67.0.0/16", is_attachable=True)))
     assert it.due == {*NODES[:3]} and [len(it.read(id)) for id in NODES] == [1, 1, 1, 0]
-    network = it.store.networks.named("open")
+    network = it.store.networks.get_by_name("open")
     assert (
         network is not None and it.apply(Delete(Kind.NETWORK, network.id, network.version)) and it.due == {*NODES[:3]}
     )
     assert [it.read(id) for id in NODES] == [()] * 4 and not any(reader.sent for reader in it.readers.values())
 
 
-def test_a_node_that_is_down_is_not_in_the_names_and_one_that_moves_is_told_to_its_peers() -> None:
+def test_down_node_is_dropped_from_dns_and_address_changes_reach_peers() -> None:
     it = Cluster()
     for number in (0, 1):
         it.task(f"t{number}", node=NODES[number], slot=number + 1)
@@ -203,19 +214,19 @@ def test_a_node_that_is_down_is_not_in_the_names_and_one_that_moves_is_told_to_i
     it.change_node(NODES[1], status=NodeStatus(NodeState.DISCONNECTED, address="192.168.0.7"))
     assert it.find(NODES[0], "db") == ("10.64.1.2", "10.64.2.2")
     known = it.readers[NODES[0]].table.get("backend")
-    assert known is not None and [peer.address for peer in known.peers_of(NODES[0])] == ["192.168.0.7"]
+    assert known is not None and [peer.address for peer in known.get_other_peers(NODES[0])] == ["192.168.0.7"]
     it.change_node(NODES[1], manager=ManagerStatus(RaftId(7), "[fd00::5]:4242"))
     it.read(NODES[0])
-    assert [peer.address for peer in known.peers_of(NODES[0])] == ["fd00::5"]
+    assert [peer.address for peer in known.get_other_peers(NODES[0])] == ["fd00::5"]
 
 
 @pytest.mark.parametrize(("advertised", "seen", "host"), [("", "10.0.0.7", "10.0.0.7"), ("m1:4242", "::1", "m1")])
-def test_other_nodes_reach_a_manager_where_it_says(advertised: str, seen: str, host: str) -> None:
+def test_manager_is_reached_at_its_advertised_address(advertised: str, seen: str, host: str) -> None:
     manager = ManagerStatus(RaftId(7), advertised) if advertised else None
-    assert address_of(Node(NODES[0], status=NodeStatus(address=seen), manager=manager)) == host
+    assert get_node_address(Node(NODES[0], status=NodeStatus(address=seen), manager=manager)) == host
 
 
-def test_a_node_without_a_number_is_told_when_it_has_one() -> None:
+def test_node_receives_networks_once_it_has_a_number() -> None:
     it = Cluster()
     it.change_node(NODES[0], number=NodeNumber(0))
     it.task("t1")
@@ -224,8 +235,8 @@ def test_a_node_without_a_number_is_told_when_it_has_one() -> None:
     assert it.find(NODES[0], "db") == ()
 
 
-def test_a_slow_reader_is_told_all_when_what_it_missed_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(versioned_table, "GONE_MAX", 3)
+def test_slow_reader_gets_full_state_when_missed_deltas_were_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(versioned_table, "TOMBSTONES_MAX", 3)
     it = Cluster()
     for number in (0, 1):
         it.task(f"t{number}", node=NODES[number])
@@ -240,8 +251,8 @@ def test_a_slow_reader_is_told_all_when_what_it_missed_is_forgotten(monkeypatch:
     assert it.find(NODES[1], "db") == ()
 
 
-def test_a_node_that_comes_back_is_on_the_network_until_its_own_last_task_has_ended() -> None:
-    """It counted as gone still, and the network with it once all others were."""
+def test_returning_node_stays_on_the_network_until_its_last_task_exits() -> None:
+    """Regression test: the node was still treated as gone, so the network was dropped once all other nodes had left it."""
     it = Cluster()
     it.task("t1")
     it.task("t2", node=NODES[1])
@@ -256,7 +267,7 @@ def test_a_node_that_comes_back_is_on_the_network_until_its_own_last_task_has_en
     assert it.readers[NODES[1]].table.get("backend") is None
 
 
-def test_every_node_that_can_is_on_an_attachable_network() -> None:
+def test_every_capable_node_joins_an_attachable_network() -> None:
     it = Cluster()
     able = NodeDescription(plugins=(NETWORK_PLUGIN,), version=VERSION)
     it.change_node(NODES[0], description=able)
@@ -269,11 +280,11 @@ def test_every_node_that_can_is_on_an_attachable_network() -> None:
     it.read(NODES[3])
     it.read(NODES[0])
     known = it.readers[NODES[0]].table.get("open")
-    assert known is not None and {peer.address for peer in known.peers_of(NODES[0])} == {"192.168.0.4"}
-    it.directory.start_over(it.store)
-    while it.directory.read_on(it.store):
-        it.directory.due()
-    it.due.update(it.directory.due())
+    assert known is not None and {peer.address for peer in known.get_other_peers(NODES[0])} == {"192.168.0.4"}
+    it.directory.reset(it.store)
+    while it.directory.load_batch(it.store):
+        it.directory.pop_pending_nodes()
+    it.due.update(it.directory.pop_pending_nodes())
     reader = it.readers[NODES[0]] = Reader(NODES[0])
     it.read(NODES[0])
     assert reader.table.get("open") is not None
@@ -281,46 +292,47 @@ def test_every_node_that_can_is_on_an_attachable_network() -> None:
     assert reader.table.get("open") is None
 
 
-def test_a_container_that_is_no_task_is_found_by_its_names() -> None:
+def test_standalone_container_resolves_by_its_names() -> None:
     it = Cluster()
     it.task("t1", "web")
     guests = (
-        Guest("abc", "front", ("debug", "abc", "www"), "10.65.3.9"),
-        Guest("abc", "Backend", ("debug",), "10.64.3.9"),
-        Guest("bad", "front", ("stolen",), "10.65.2.9"),
-        Guest("bad", "gone", ("stolen",), "10.65.3.8"),
-        Guest("bad", "front", ("stolen",), "nowhere"),
+        StandaloneContainer("abc", "front", ("debug", "abc", "www"), "10.65.3.9"),
+        StandaloneContainer("abc", "Backend", ("debug",), "10.64.3.9"),
+        StandaloneContainer("bad", "front", ("stolen",), "10.65.2.9"),
+        StandaloneContainer("bad", "gone", ("stolen",), "10.65.3.8"),
+        StandaloneContainer("bad", "front", ("stolen",), "nowhere"),
     )
     it.change_node(NODES[2], description=NodeDescription(guests=guests))
     for name in ("debug", "DEBUG", "abc", "debug.front"):
         assert it.find(NODES[0], name, "front") == ("10.65.3.9",), name
     known = it.readers[NODES[0]].table.get("front")
-    assert known is not None and known.name_of("10.65.3.9") == "debug.front"
+    assert known is not None and known.reverse_lookup("10.65.3.9") == "debug.front"
     assert it.find(NODES[0], "stolen", "front") is None, "a node names only what is in its own part"
     assert it.find(NODES[0], "www", "front") == (), "names of services win, even while none of their tasks runs"
     it.runs("t1", "10.65.1.4")
     taken = ("www", "tasks.web", "web.1", "web.1.t1", "front", "web.front")
     it.change_node(
-        NODES[2], description=NodeDescription(guests=(Guest("abc", "front", ("debug", *taken), "10.65.3.9"),))
+        NODES[2],
+        description=NodeDescription(guests=(StandaloneContainer("abc", "front", ("debug", *taken), "10.65.3.9"),)),
     )
     for name in (*taken[:4], "web.front"):
         assert it.find(NODES[0], name, "front") == ("10.65.1.4",), name
-    it.directory.start_over(it.store)
-    while it.directory.read_on(it.store):
+    it.directory.reset(it.store)
+    while it.directory.load_batch(it.store):
         pass
     it.readers[NODES[0]] = Reader(NODES[0])
-    it.due.update(it.directory.due())
+    it.due.update(it.directory.pop_pending_nodes())
     assert it.find(NODES[0], "debug", "front") == ("10.65.3.9",)
     it.change_node(NODES[2], status=NodeStatus(NodeState.DOWN))
     assert it.find(NODES[0], "debug", "front") is None
 
 
-def test_another_network_of_the_same_name_has_other_places() -> None:
-    """A task that is being stopped stands there still."""
+def test_recreated_network_gets_new_address_ranges() -> None:
+    """A task that is being stopped is still attached to the network."""
     it = Cluster()
     it.task("t1")
     it.read(NODES[0])
-    service, network = it.store.service(ServiceId("db")), it.store.networks.named("backend")
+    service, network = it.store.service(ServiceId("db")), it.store.networks.get_by_name("backend")
     assert service is not None and network is not None
     assert it.apply(Delete(Kind.SERVICE, service.id, service.version))
     assert it.apply(Delete(Kind.NETWORK, network.id, network.version)) and it.read(NODES[0]) == ()
@@ -329,7 +341,7 @@ def test_another_network_of_the_same_name_has_other_places() -> None:
     assert change.place is not None and change.place.range == "10.70.1.0/24"
 
 
-def test_a_service_with_an_address_is_one_where_the_node_serves_it_and_all_its_tasks_elsewhere() -> None:
+def test_service_resolves_to_its_vip_where_served_and_to_its_tasks_elsewhere() -> None:
     it = Cluster()
     service = it.store.service(ServiceId("web"))
     assert service is not None and it.apply(Update(evolve(service, numbers={"front": 9})))
@@ -339,23 +351,23 @@ def test_a_service_with_an_address_is_one_where_the_node_serves_it_and_all_its_t
     assert it.runs("t1", "10.65.1.2") and it.runs("t2", "10.65.2.2") and it.runs("t3", "10.65.1.3")
     tasks = ("10.65.1.2", "10.65.2.2")
     assert it.find(NODES[0], "web", "front") == it.find(NODES[1], "web", "front") == tasks
-    it.readers[NODES[0]].table.serve(frozenset({"10.65.0.9"}))
+    it.readers[NODES[0]].table.set_served_vips(frozenset({"10.65.0.9"}))
     for name in ("web", "WWW"):
         assert it.find(NODES[0], name, "front") == ("10.65.0.9",) and it.find(NODES[1], name, "front") == tasks
     assert it.find(NODES[0], "tasks.web", "front") == tasks and it.find(NODES[0], "web.2", "front") == tasks[1:]
     assert it.find(NODES[0], "db", "front") == ("10.65.1.3",)
     known = it.readers[NODES[0]].table.get("front")
-    assert known is not None and known.services() == {"10.65.0.9": tasks}
+    assert known is not None and known.get_vip_backends() == {"10.65.0.9": tasks}
     assert it.wants("t1", S.SHUTDOWN) and it.wants("t2", S.SHUTDOWN)
     assert it.find(NODES[0], "web", "front") == ("10.65.0.9",), "a program that looks up once finds it at its start"
-    assert known.services() == {"10.65.0.9": ()}
+    assert known.get_vip_backends() == {"10.65.0.9": ()}
     service = it.store.service(ServiceId("web"))
     assert service is not None and it.apply(Update(evolve(service, numbers={})))
-    assert it.find(NODES[0], "web", "front") == () and known.services() == {}
+    assert it.find(NODES[0], "web", "front") == () and known.get_vip_backends() == {}
 
 
-# --- against the slow way -------------------------------------------------------------------------------------------
-def expected(store: Store, network: Network) -> dict[str, set[str]]:
+# --- comparison with a reference implementation ---------------------------------------------------------------------
+def compute_expected_names(store: Store, network: Network) -> dict[str, set[str]]:
     names: dict[str, set[str]] = {}
     for service in store.services():
         for use in service.spec.task.networks:
@@ -380,7 +392,7 @@ def expected(store: Store, network: Network) -> dict[str, set[str]]:
     return names
 
 
-def standing(store: Store, network: Network) -> set[NodeId]:
+def find_nodes_on_network(store: Store, network: Network) -> set[NodeId]:
     nodes: set[NodeId] = set()
     for task in store.tasks():
         found = store.spec_of(task)
@@ -404,7 +416,7 @@ STEPS = st.lists(
 
 @settings(max_examples=examples(200), deadline=None)
 @given(steps=STEPS)
-def test_every_node_knows_what_the_tasks_say_however_seldom_it_reads(steps: list[tuple[str, int, NodeId, str]]) -> None:
+def test_name_tables_converge_however_rarely_nodes_read(steps: list[tuple[str, int, NodeId, str]]) -> None:
     it = Cluster()
     for number, (what, which, node_id, service) in enumerate(steps):
         name = f"t{which}"
@@ -427,9 +439,9 @@ def test_every_node_knows_what_the_tasks_say_however_seldom_it_reads(steps: list
                 address = f"192.168.1.{number}" if what == "move" else "192.168.0.9"
                 it.change_node(node_id, status=NodeStatus(state, address=address))
             case "over":  # as for a dispatcher that missed events
-                it.directory.start_over(it.store)
-                while it.directory.read_on(it.store):
-                    it.directory.due()
+                it.directory.reset(it.store)
+                while it.directory.load_batch(it.store):
+                    it.directory.pop_pending_nodes()
                 it.due.update(NODES)
                 for reader in it.readers.values():
                     reader.sent.clear()
@@ -437,16 +449,18 @@ def test_every_node_knows_what_the_tasks_say_however_seldom_it_reads(steps: list
     for id, reader in it.readers.items():
         it.read(id)
         for network in (BACKEND, FRONT):
-            nodes, known = standing(it.store, network), reader.table.get(network.name)
+            nodes, known = find_nodes_on_network(it.store, network), reader.table.get(network.name)
             assert (known is not None) == (id in nodes)
             if known is None:
                 continue
             others = [it.store.node(other) for other in nodes - {id}]
-            assert known.peers_of(id) == {peer_of(other) for other in others if other is not None}
-            names = expected(it.store, network)
+            assert known.get_other_peers(id) == {build_network_peer(other) for other in others if other is not None}
+            names = compute_expected_names(it.store, network)
             found = {name: reader.table.lookup(network.name, name) for name in names}
             assert {name: set(addresses or ()) for name, addresses in found.items()} == names
-            assert {name for entry in known.whole().entries for name in entry.names()} <= names.keys()
+            assert {
+                name for entry in known.to_full_change().entries for name in entry.list_base_names()
+            } <= names.keys()
             again = NameTable()
-            assert again.take(known.whole()) is not None
+            assert again.apply_change(known.to_full_change()) is not None
             assert {name: again.lookup(network.name, name) for name in names} == found

@@ -1,4 +1,4 @@
-"""Programs that read Docker's API in a rhythm."""
+"""Tests the detection of programs that poll the Docker API periodically."""
 
 from __future__ import annotations
 
@@ -6,7 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.plan.networks.polls import JITTER, PERIOD_S_MAX, PERIOD_S_MIN, next_read_by_s
+from swarm.plan.networks.polls import (
+    POLL_INTERVAL_MAX_S,
+    POLL_INTERVAL_MIN_S,
+    POLL_JITTER_RATIO_MAX,
+    predict_next_poll_s,
+)
 
 
 @pytest.mark.parametrize(
@@ -21,11 +26,14 @@ from swarm.plan.networks.polls import JITTER, PERIOD_S_MAX, PERIOD_S_MIN, next_r
         ([100.0, 160.0, 220.0], 0.0),  # Prometheus looks for what to measure
     ],
 )
-def test_a_program_with_a_rhythm_reads_again_soon(reads: list[float], by_s: float) -> None:
-    assert next_read_by_s(reads) == pytest.approx(by_s)
+def test_next_read_is_predicted_only_for_periodic_pollers(reads: list[float], by_s: float) -> None:
+    assert predict_next_poll_s(reads) == pytest.approx(by_s)
 
 
-@given(st.floats(PERIOD_S_MIN, PERIOD_S_MAX / JITTER), st.lists(st.floats(1.0, JITTER - 0.01), min_size=3, max_size=3))
-def test_a_program_that_goes_on_is_never_given_up_too_early(period_s: float, delays: list[float]) -> None:
+@given(
+    st.floats(POLL_INTERVAL_MIN_S, POLL_INTERVAL_MAX_S / POLL_JITTER_RATIO_MAX),
+    st.lists(st.floats(1.0, POLL_JITTER_RATIO_MAX - 0.01), min_size=3, max_size=3),
+)
+def test_active_poller_is_never_timed_out_early(period_s: float, delays: list[float]) -> None:
     first, second, third = (period_s * delay for delay in delays)
-    assert next_read_by_s([0.0, first, first + second]) >= first + second + min(third, max(first, second))
+    assert predict_next_poll_s([0.0, first, first + second]) >= first + second + min(third, max(first, second))

@@ -1,4 +1,6 @@
-"""A node's decisions on its encrypted tunnels, against a model of WireGuard that forgets nothing and breaks at will."""
+"""Tests a node's decisions about its encrypted tunnels against a model of WireGuard that keeps all its state and can
+fail at any point.
+"""
 
 from __future__ import annotations
 
@@ -9,30 +11,30 @@ from attrs import define, evolve, field
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.ca.tunnel_keys import TUNNEL_KEY_BYTES, key_pair
-from swarm.model.addresses.tunnels import addresses_of, device_of
+from swarm.ca.tunnel_keys import TUNNEL_KEY_BYTES, generate_key_pair
+from swarm.model.addresses.tunnels import get_tunnel_addresses_for_generation, get_tunnel_device
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.specs import TunnelKey
 from swarm.plan.networks.tunnels import (
-    DATA_BYTES_MIN,
-    FRESH_S,
+    DATA_PACKET_BYTES_MIN,
+    HANDSHAKE_AGE_MAX_S,
     ClockJump,
-    OwnKey,
-    Quiet,
-    Remote,
-    SeenDevice,
-    SeenPeer,
+    PeerActivity,
+    TunnelKeyPair,
+    TunnelRemote,
     TunnelRoute,
-    is_due,
-    is_replaced,
-    listen,
-    next_step,
-    reached,
+    WireGuardDevice,
+    WireGuardPeer,
+    can_retire_old_key,
+    find_reachable_addresses,
+    needs_new_key,
+    plan_tunnel_changes,
+    track_old_device_activity,
 )
 
 DAY_S = 24 * 3600.0
 SESSION_S = 120.0
-"""Age at which WireGuard replaces the keys of a session."""
+"""The age at which WireGuard rekeys a session."""
 
 
 @define
@@ -40,15 +42,15 @@ class Machine:
     """A node with its devices."""
 
     number: NodeNumber
-    own: tuple[OwnKey, ...]
-    devices: dict[str, SeenDevice] = field(factory=dict)
+    own: tuple[TunnelKeyPair, ...]
+    devices: dict[str, WireGuardDevice] = field(factory=dict)
     ways: dict[str, TunnelRoute] = field(factory=dict)
-    quiet: dict[str, Quiet] = field(factory=dict)
-    known: dict[NodeId, Remote] = field(factory=dict)
-    """What the managers have told it."""
+    quiet: dict[str, PeerActivity] = field(factory=dict)
+    known: dict[NodeId, TunnelRemote] = field(factory=dict)
+    """The peers that the managers have reported to this node."""
     published: tuple[TunnelKey, ...] = ()
     leads: dict[NodeId, tuple[str, str]] = field(factory=dict)
-    """Where it sends its networks' packets, as of its last look."""
+    """The tunnel addresses to which the node sends network traffic, as of its last reconciliation."""
 
     @property
     def id(self) -> NodeId:
@@ -56,7 +58,7 @@ class Machine:
 
 
 class Wire:
-    """Some nodes, the managers that tell them of each other, and WireGuard's handshakes."""
+    """A model of several nodes, the managers that distribute their keys, and WireGuard's handshakes."""
 
     def __init__(self, count: int) -> None:
         self.now = Instant(1000.0)
@@ -64,24 +66,24 @@ class Wire:
         for machine in self.machines:
             machine.published = public(machine.own)
 
-    def key(self, number: int, generation: int) -> OwnKey:
-        return OwnKey(generation, f"key {number}.{generation}", "", self.now)
+    def key(self, number: int, generation: int) -> TunnelKeyPair:
+        return TunnelKeyPair(generation, f"key {number}.{generation}", "", self.now)
 
     def tell(self, machine: Machine) -> None:
-        """The managers tell it what all have published."""
+        """Send the node the keys that all other nodes have published, as the managers would."""
         others = [other for other in self.machines if other is not machine]
-        machine.known = {it.id: Remote(it.number, f"192.168.0.{it.number}", it.published) for it in others}
+        machine.known = {it.id: TunnelRemote(it.number, f"192.168.0.{it.number}", it.published) for it in others}
 
     def look(self, machine: Machine) -> None:
-        """One look at the devices, with all that follows; the daemon may be killed after it."""
+        """Reconcile the node's devices once. The daemon may be killed afterward."""
         remotes = tuple(machine.known.values())
-        step = next_step(machine.number, machine.own, remotes, machine.devices, self.now)
+        step = plan_tunnel_changes(machine.number, machine.own, remotes, machine.devices, self.now)
         for key in step.open:
-            machine.devices[device_of(key.generation)] = SeenDevice(key.public)
+            machine.devices[get_tunnel_device(key.generation)] = WireGuardDevice(key.public)
         if step.open:
-            step = next_step(machine.number, machine.own, remotes, machine.devices, self.now)
+            step = plan_tunnel_changes(machine.number, machine.own, remotes, machine.devices, self.now)
         machine.ways = {way.to: way for way in step.ways}
-        machine.leads = reached(machine.own, machine.known, machine.devices, self.now)
+        machine.leads = find_reachable_addresses(machine.own, machine.known, machine.devices, self.now)
         for name, added in step.add.items():
             device = machine.devices[name]
             machine.devices[name] = evolve(device, peers={**device.peers, **added})
@@ -92,18 +94,18 @@ class Wire:
             del machine.devices[name]
 
     def renew(self, machine: Machine, wanted: int) -> None:
-        """What the actor does about the keys after a look."""
+        """Rotate the keys as the actor does after a reconciliation."""
         own, remotes = machine.own, tuple(machine.known.values())
-        machine.quiet = listen(machine.quiet, own, machine.devices, self.now)
-        if is_due(own, wanted, DAY_S, self.now):
+        machine.quiet = track_old_device_activity(machine.quiet, own, machine.devices, self.now)
+        if needs_new_key(own, wanted, DAY_S, self.now):
             machine.own = (*own, self.key(machine.number, own[-1].generation + 1))
-        elif is_replaced(own, remotes, machine.devices, machine.quiet, DAY_S, self.now):
+        elif can_retire_old_key(own, remotes, machine.devices, machine.quiet, DAY_S, self.now):
             machine.own = own[-1:]
         present = {device.public for device in machine.devices.values()}
         machine.published = public([key for key in machine.own if key.public in present]) or machine.published
 
     def shake_hands(self) -> None:
-        """Every two keys that know each other get a new session when theirs is old."""
+        """Start a new session between each pair of mutually configured keys whose session is old."""
         for machine in self.machines:
             for name, device in tuple(machine.devices.items()):
                 peers = dict(device.peers)
@@ -117,7 +119,9 @@ class Wire:
         return any(device.public == holder and public in device.peers for device in devices)
 
     def arrives(self, sender: Machine, receiver: Machine) -> bool:
-        """Whether a frame gets through: to the address that the sender uses, by its way, past the checks of both ends."""
+        """Return True if a frame is delivered: to the address that the sender uses, over its route, and past the checks
+        at both ends.
+        """
         found = sender.leads.get(receiver.id)
         if found is None:
             return False
@@ -129,17 +133,18 @@ class Wire:
             return False
         peers = dict(receiver.devices[name].peers)
         peer = peers[mine.public]
-        peers[mine.public] = evolve(peer, received=peer.received + DATA_BYTES_MIN)
+        peers[mine.public] = evolve(peer, received=peer.received + DATA_PACKET_BYTES_MIN)
         receiver.devices[name] = evolve(receiver.devices[name], peers=peers)
-        # The receiver's device takes from this key only its own address, and its kernel only from where a way leads.
+        # The receiver's device accepts only the peer's own address from this key, and its kernel accepts only sources
+        # that it has a route to.
         return way.source in peer.addresses and way.source in receiver.ways
 
 
-def public(keys: Sequence[OwnKey]) -> tuple[TunnelKey, ...]:
+def public(keys: Sequence[TunnelKeyPair]) -> tuple[TunnelKey, ...]:
     return tuple(TunnelKey(key.generation, key.public) for key in keys)
 
 
-def settled(count: int) -> Wire:
+def make_connected_wire(count: int) -> Wire:
     wire = Wire(count)
     for _ in range(3):
         for machine in wire.machines:
@@ -153,9 +158,9 @@ def settled(count: int) -> Wire:
 
 @settings(max_examples=60, deadline=None)
 @given(st.randoms(use_true_random=False))
-def test_no_frame_is_lost_in_whatever_order_keys_are_replaced(chance: Random) -> None:
-    """Packets flow between any two nodes after each step, while daemons hear late, stand still and go on."""
-    wire = settled(3)
+def test_no_frame_is_lost_in_any_key_rotation_order(chance: Random) -> None:
+    """Packets flow between any two nodes after each step, even when daemons get updates late, freeze and resume."""
+    wire = make_connected_wire(3)
     pairs = [(one, other) for one in wire.machines for other in wire.machines if one is not other]
     for _ in range(80):
         machine = chance.choice(wire.machines)
@@ -171,8 +176,8 @@ def test_no_frame_is_lost_in_whatever_order_keys_are_replaced(chance: Random) ->
         assert [pair for pair in pairs if not wire.arrives(*pair)] == []
 
 
-def test_all_keys_are_replaced_in_the_end() -> None:
-    wire = settled(3)
+def test_all_keys_are_eventually_rotated() -> None:
+    wire = make_connected_wire(3)
     for _ in range(10):
         for machine in wire.machines:
             wire.tell(machine)
@@ -181,11 +186,11 @@ def test_all_keys_are_replaced_in_the_end() -> None:
         wire.shake_hands()
         wire.now = Instant(wire.now + 6)
     assert [[key.generation for key in machine.own] for machine in wire.machines] == [[2]] * 3
-    assert all(list(machine.devices) == [device_of(2)] for machine in wire.machines)
+    assert all(list(machine.devices) == [get_tunnel_device(2)] for machine in wire.machines)
 
 
-def test_a_removed_node_is_known_to_no_device() -> None:
-    wire = settled(3)
+def test_removed_node_is_removed_from_all_devices() -> None:
+    wire = make_connected_wire(3)
     gone = wire.machines.pop()
     for machine in wire.machines:
         wire.tell(machine)
@@ -193,13 +198,15 @@ def test_a_removed_node_is_known_to_no_device() -> None:
         assert not any(gone.own[0].public in device.peers for device in machine.devices.values())
 
 
-def test_a_node_that_is_silent_for_long_is_reached_by_no_tunnel_and_delays_nobody() -> None:
-    wire = settled(3)
+def test_long_silent_node_gets_no_tunnel_and_does_not_delay_rotation() -> None:
+    wire = make_connected_wire(3)
     one, other, dead = wire.machines
-    wire.now = Instant(wire.now + FRESH_S)
+    wire.now = Instant(wire.now + HANDSHAKE_AGE_MAX_S)
     dead.devices.clear()
     wire.shake_hands()
-    assert reached(one.own, one.known, one.devices, wire.now) == {other.id: addresses_of(other.number, 1)}
+    assert find_reachable_addresses(one.own, one.known, one.devices, wire.now) == {
+        other.id: get_tunnel_addresses_for_generation(other.number, 1)
+    }
     for _ in range(10):
         for machine in (one, other):
             wire.tell(machine)
@@ -210,36 +217,39 @@ def test_a_node_that_is_silent_for_long_is_reached_by_no_tunnel_and_delays_nobod
     assert [key.generation for key in one.own] == [2]
 
 
-def test_handshakes_stay_fresh_when_the_clock_is_set() -> None:
-    """A machine without a battery learns the time some seconds after its boot."""
-    jump = ClockJump().after(Instant(100.0), 10.0)
-    assert jump.judged(Instant(100.0)) == 100
-    jump = jump.after(Instant(5000.0), 20.0)  # ten seconds later
-    assert jump.judged(Instant(5000.0)) == 110, "a handshake at 100 is ten seconds old"
-    jump = jump.after(Instant(5100.0), 120.0)
-    assert jump.judged(Instant(5100.0)) == 210
-    jump = jump.after(Instant(5000.0 + FRESH_S), 20.0 + FRESH_S)
-    assert jump.judged(Instant(5300.0)) == 5300
+def test_handshakes_stay_fresh_across_a_clock_jump() -> None:
+    """A host without a battery-backed clock learns the time a few seconds after it boots."""
+    jump = ClockJump().observe(Instant(100.0), 10.0)
+    assert jump.adjust_time(Instant(100.0)) == 100
+    jump = jump.observe(Instant(5000.0), 20.0)  # ten seconds later
+    assert jump.adjust_time(Instant(5000.0)) == 110, "a handshake at 100 is ten seconds old"
+    jump = jump.observe(Instant(5100.0), 120.0)
+    assert jump.adjust_time(Instant(5100.0)) == 210
+    jump = jump.observe(Instant(5000.0 + HANDSHAKE_AGE_MAX_S), 20.0 + HANDSHAKE_AGE_MAX_S)
+    assert jump.adjust_time(Instant(5300.0)) == 5300
 
 
-def test_nothing_is_made_for_a_node_alone() -> None:
+def test_single_node_creates_no_devices_or_routes() -> None:
     wire = Wire(1)
     (alone,) = wire.machines
     wire.look(alone)
     assert not alone.devices and not alone.ways
 
 
-def test_a_key_pair_is_one_that_wireguard_knows() -> None:
+def test_key_pair_is_deterministic_and_in_wireguard_format() -> None:
     """RFC 7748, section 6.1: Alice's keys."""
     private = bytes.fromhex("77076d0a7318a57d3c16c17251b26645df4c8099f0fb4c0e3b9f4a6b1e2b1c2a")[:TUNNEL_KEY_BYTES]
-    made, known = key_pair(private)
-    assert len(made) == len(known) == 44 and key_pair(private) == (made, known)
+    made, known = generate_key_pair(private)
+    assert len(made) == len(known) == 44 and generate_key_pair(private) == (made, known)
 
 
-def test_the_old_key_is_kept_until_a_recreated_device_has_had_time_for_handshakes() -> None:
-    own = OwnKey(1, "old", "", Instant(0)), OwnKey(2, "new", "", Instant(0))
-    remotes = [Remote(NodeNumber(2), "w1", (TunnelKey(1, "theirs"),))]
-    seen = {device_of(key.generation): SeenDevice(key.public, {"theirs": SeenPeer("w1:1", frozenset())}) for key in own}
-    quiet = listen({}, own, seen, Instant(100))
-    assert not is_replaced(own, remotes, seen, quiet, DAY_S, Instant(100))
-    assert is_replaced(own, remotes, seen, quiet, DAY_S, Instant(120)), "a node that is down must not hold it up"
+def test_old_key_is_kept_until_a_recreated_device_has_had_time_to_handshake() -> None:
+    own = TunnelKeyPair(1, "old", "", Instant(0)), TunnelKeyPair(2, "new", "", Instant(0))
+    remotes = [TunnelRemote(NodeNumber(2), "w1", (TunnelKey(1, "theirs"),))]
+    seen = {
+        get_tunnel_device(key.generation): WireGuardDevice(key.public, {"theirs": WireGuardPeer("w1:1", frozenset())})
+        for key in own
+    }
+    quiet = track_old_device_activity({}, own, seen, Instant(100))
+    assert not can_retire_old_key(own, remotes, seen, quiet, DAY_S, Instant(100))
+    assert can_retire_old_key(own, remotes, seen, quiet, DAY_S, Instant(120)), "a node that is down must not hold it up"

@@ -1,4 +1,6 @@
-"""A node's share: full sets, changes, specs once a session; against a node that takes the messages literally."""
+"""Tests a node's assignments (full sets, deltas, and specs sent once per session) against a node that applies the
+messages literally.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +14,14 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
-from swarm.plan.nodes.assignments import NodeShare, NodeSpecs, ShareChange, SpecKey
+from swarm.plan.nodes.assignments import AssignmentTracker, AssignmentUpdate, NodeSpecCache, SpecKey
 
 ME, OTHER = NodeId("me"), NodeId("other")
 
 
 @define
 class View:
-    """As much of a snapshot as a share reads."""
+    """A fake of the part of a store snapshot that assignments read."""
 
     by_id: dict[TaskId, Task] = field(factory=dict)
 
@@ -43,61 +45,61 @@ def task(number: int, state: TaskState = TaskState.ASSIGNED, *, node: NodeId = M
     )
 
 
-def ids(change: ShareChange | None) -> list[str]:
+def ids(change: AssignmentUpdate | None) -> list[str]:
     assert change is not None
     return [each.id for each in change.tasks]
 
 
-def test_the_first_message_is_everything_that_the_node_may_see() -> None:
+def test_first_message_has_all_tasks_assigned_to_the_node() -> None:
     view = View()
     for each in (task(1), task(2, TaskState.FAILED), task(3, TaskState.PENDING), task(4, node=OTHER)):
         view.put(each)
-    full = NodeShare(ME).full(view)
+    full = AssignmentTracker(ME).build_full_update(view)
     assert full.full and full.sequence == 1
     assert ids(full) == ["t1", "t2"]
     assert [key for key, _ in full.specs] == [("s", 1)]
 
 
-def test_a_change_of_status_alone_is_not_sent_back() -> None:
-    view, share = View(), NodeShare(ME)
+def test_status_only_change_is_not_sent_back() -> None:
+    view, share = View(), AssignmentTracker(ME)
     view.put(task(1))
-    share.full(view)
+    share.build_full_update(view)
     changed = view.put(task(1, TaskState.RUNNING))
-    assert share.change(view, [changed]) is None
+    assert share.build_incremental_update(view, [changed]) is None
     view.put(evolve(task(1, TaskState.RUNNING), desired=TaskState.SHUTDOWN))
-    assert ids(share.change(view, [changed])) == ["t1"]
+    assert ids(share.build_incremental_update(view, [changed])) == ["t1"]
 
 
-def test_create_update_and_delete_in_one_burst_say_nothing() -> None:
-    share = NodeShare(ME)
-    share.full(View())
-    assert share.change(View(), [TaskId("t1")]) is None
+def test_task_created_and_deleted_in_one_batch_sends_nothing() -> None:
+    share = AssignmentTracker(ME)
+    share.build_full_update(View())
+    assert share.build_incremental_update(View(), [TaskId("t1")]) is None
 
 
-def test_a_spec_travels_once_and_again_after_its_last_task_was_removed() -> None:
-    view, share = View(), NodeShare(ME)
-    share.full(view)
-    first = share.change(view, [view.put(task(1))])
-    second = share.change(view, [view.put(task(2))])
+def test_spec_is_sent_once_and_resent_after_its_last_task_was_removed() -> None:
+    view, share = View(), AssignmentTracker(ME)
+    share.build_full_update(view)
+    first = share.build_incremental_update(view, [view.put(task(1))])
+    second = share.build_incremental_update(view, [view.put(task(2))])
     assert first is not None and len(first.specs) == 1 and first.sequence == 2
     assert second is not None and second.specs == () and second.sequence == 3
     view.by_id.clear()
-    gone = share.change(view, [TaskId("t1"), TaskId("t2")])
+    gone = share.build_incremental_update(view, [TaskId("t1"), TaskId("t2")])
     assert gone is not None and gone.removed == ("t1", "t2")
-    third = share.change(view, [view.put(task(3))])
+    third = share.build_incremental_update(view, [view.put(task(3))])
     assert third is not None and len(third.specs) == 1
 
 
 @define
 class LiteralNode:
-    """Takes messages as they are documented."""
+    """A node that applies messages exactly as they are documented."""
 
     sequence: int = 0
     tasks: dict[TaskId, Task] = field(factory=dict)
     specs: dict[SpecKey, ServiceSpec] = field(factory=dict)
-    kept: NodeSpecs = field(factory=NodeSpecs)
+    kept: NodeSpecCache = field(factory=NodeSpecCache)
 
-    def take(self, change: ShareChange | None) -> None:
+    def take(self, change: AssignmentUpdate | None) -> None:
         if change is None:
             return
         assert change.full or change.sequence == self.sequence + 1, "a gap"
@@ -117,11 +119,11 @@ class LiteralNode:
         self.specs = {key: spec for key, spec in self.specs.items() if key in used}
         self._check_kept(change)
 
-    def _check_kept(self, change: ShareChange) -> None:
-        """What a real node keeps, without looking at all of its tasks, is the same."""
+    def _check_kept(self, change: AssignmentUpdate) -> None:
+        """Check that a real node's incrementally maintained specs match the ones computed from all tasks."""
         if change.full:
             self.kept.clear()
-        self.kept.learn(change.specs, change.tasks)
+        self.kept.add_assignments(change.specs, change.tasks)
         assert all(self.kept.get(each) is not None for each in change.tasks)
         self.kept.forget(change.removed)
         assert len(self.kept) == len(self.specs)
@@ -138,11 +140,9 @@ TASKS = st.builds(
 
 
 @given(st.lists(st.lists(TASKS | st.integers(0, 7), max_size=6), max_size=12), st.integers(0, 12))
-def test_a_node_that_takes_every_message_knows_what_the_store_knows(
-    batches: list[list[Task | int]], reset_at: int
-) -> None:
-    view, share, me = View(), NodeShare(ME), LiteralNode()
-    me.take(share.full(view))
+def test_node_that_applies_every_message_matches_the_store(batches: list[list[Task | int]], reset_at: int) -> None:
+    view, share, me = View(), AssignmentTracker(ME), LiteralNode()
+    me.take(share.build_full_update(view))
     for number, batch in enumerate(batches):
         touched: dict[TaskId, None] = {}
         for change in batch:
@@ -152,9 +152,9 @@ def test_a_node_that_takes_every_message_knows_what_the_store_knows(
             else:
                 touched[view.put(change)] = None
         if number == reset_at:
-            me.take(share.full(view))
+            me.take(share.build_full_update(view))
         else:
-            me.take(share.change(view, touched))
+            me.take(share.build_incremental_update(view, touched))
         visible = {
             each.id: each.desired
             for each in view.by_id.values()

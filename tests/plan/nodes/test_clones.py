@@ -1,60 +1,60 @@
-"""A restarted daemon is let in again, and a second machine with the same state is not."""
+"""Tests that a restarted daemon is admitted again, but a clone that uses the same state is not."""
 
 from __future__ import annotations
 
 from swarm.model.ids import NodeId
-from swarm.plan.nodes.clones import COPIES_MAX, PROOF_HEARTBEATS, Copies
+from swarm.plan.nodes.clones import CLONE_PROOF_HEARTBEATS, INCARNATIONS_PER_NODE_MAX, CloneDetector
 
 A, B = NodeId("a"), NodeId("b")
 
 
-def proved(copies: Copies, life: str) -> None:
-    """A life that comes while the one with the session goes on."""
-    copies.came(A, life)
-    for _ in range(PROOF_HEARTBEATS):
-        copies.beat(A)
+def prove_clone(copies: CloneDetector, life: str) -> None:
+    """Have a new incarnation connect while the one that holds the session keeps sending heartbeats."""
+    copies.record_contender(A, life)
+    for _ in range(CLONE_PROOF_HEARTBEATS):
+        copies.record_heartbeat(A)
 
 
-def test_one_heartbeat_may_be_the_last_of_a_dead_daemon_and_two_prove_a_copy() -> None:
-    copies = Copies()
-    assert not copies.came(A, "second")
-    copies.beat(A)
-    assert not copies.came(A, "second") and not copies.is_copy(A, "second")
-    copies.beat(A)
-    assert copies.came(A, "second") and copies.is_copy(A, "second")
-    assert not copies.is_copy(A, "first") and not copies.is_copy(B, "second")
+def test_clone_is_proven_by_two_heartbeats_but_not_by_one() -> None:
+    copies = CloneDetector()
+    assert not copies.record_contender(A, "second")
+    copies.record_heartbeat(A)
+    assert not copies.record_contender(A, "second") and not copies.is_clone(A, "second")
+    copies.record_heartbeat(A)
+    assert copies.record_contender(A, "second") and copies.is_clone(A, "second")
+    assert not copies.is_clone(A, "first") and not copies.is_clone(B, "second")
 
 
-def test_heartbeats_before_a_life_came_and_those_of_other_nodes_prove_nothing() -> None:
-    copies = Copies()
+def test_earlier_heartbeats_and_those_of_other_nodes_prove_no_clone() -> None:
+    copies = CloneDetector()
     for node in (A, B, A, B):
-        copies.beat(node)
-    assert not copies.came(A, "second")
-    for _ in range(PROOF_HEARTBEATS):
-        copies.beat(B)
-    assert not copies.came(A, "second")
+        copies.record_heartbeat(node)
+    assert not copies.record_contender(A, "second")
+    for _ in range(CLONE_PROOF_HEARTBEATS):
+        copies.record_heartbeat(B)
+    assert not copies.record_contender(A, "second")
 
 
-def test_a_life_that_got_the_session_does_not_testify_against_itself() -> None:
-    copies = Copies()
-    copies.came(A, "second")
-    copies.registered(A, "second")
-    for _ in range(PROOF_HEARTBEATS):
-        copies.beat(A)
-    assert not copies.is_copy(A, "second")
+def test_own_heartbeats_do_not_mark_the_registered_incarnation_as_a_clone() -> None:
+    copies = CloneDetector()
+    copies.record_contender(A, "second")
+    copies.record_registration(A, "second")
+    for _ in range(CLONE_PROOF_HEARTBEATS):
+        copies.record_heartbeat(A)
+    assert not copies.is_clone(A, "second")
 
 
-def test_whoever_comes_after_the_node_was_down_is_the_node() -> None:
-    copies = Copies()
-    proved(copies, "second")
+def test_any_incarnation_is_accepted_after_the_node_was_down() -> None:
+    copies = CloneDetector()
+    prove_clone(copies, "second")
     copies.forget(A)
-    assert not copies.is_copy(A, "second") and not copies.came(A, "second")
+    assert not copies.is_clone(A, "second") and not copies.record_contender(A, "second")
 
 
-def test_more_copies_than_are_remembered_are_not_taken_for_proved() -> None:
-    copies = Copies()
-    for number in range(COPIES_MAX):
-        proved(copies, str(number))
-    proved(copies, "one more")
-    assert not copies.came(A, "one more")
-    assert copies.came(A, "0")
+def test_clones_beyond_the_tracking_limit_are_not_treated_as_proven() -> None:
+    copies = CloneDetector()
+    for number in range(INCARNATIONS_PER_NODE_MAX):
+        prove_clone(copies, str(number))
+    prove_clone(copies, "one more")
+    assert not copies.record_contender(A, "one more")
+    assert copies.record_contender(A, "0")

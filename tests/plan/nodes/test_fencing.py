@@ -1,14 +1,14 @@
-"""An operator says that a lost node is off."""
+"""Tests fencing, by which an operator declares that a lost node is powered off."""
 
 from __future__ import annotations
 
 from swarm.model.ids import NodeId
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.nodes.fencing import fence, is_fenced
+from swarm.plan.nodes.fencing import build_fence_transaction, is_fenced
 from tests.plan.volumes.world import World, database
 
 
-def test_the_word_counts_until_the_node_is_heard_from() -> None:
+def test_fence_applies_until_the_node_reconnects() -> None:
     world = World("w1 w2")
     world.create(database())
     world.run()
@@ -23,7 +23,7 @@ def test_the_word_counts_until_the_node_is_heard_from() -> None:
     assert not fenced()
     node = world.store.node(NodeId(home))
     assert node is not None
-    world.commit(*fence(world.store, node, world.now))
+    world.commit(*build_fence_transaction(world.store, node, world.now))
     assert fenced()
     states = [task.status.state for task in world.store.tasks_of_node(node.id)]
     assert states == [TaskState.ORPHANED]

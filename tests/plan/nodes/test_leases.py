@@ -1,4 +1,4 @@
-"""When a task that must never run twice counts as ended, and what planners do with it meanwhile."""
+"""Tests when an at-most-one task is considered stopped, and how planners treat it until then."""
 
 from __future__ import annotations
 
@@ -9,12 +9,19 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.docker_api.fields.service import read_service, show_service
+from swarm.docker_api.fields.service import parse_service_spec, render_service_spec
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, Placement, Replicated, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState, UpdateState
-from swarm.plan.nodes.leases import CLOCKS, KILL_S, LEASE_S, SUCCESSOR_AFTER_S, Leases, may_run_on
+from swarm.plan.nodes.leases import (
+    CLOCK_DRIFT_FACTOR,
+    KILL_ALLOWANCE_S,
+    LEASE_DURATION_S,
+    SAFE_REPLACEMENT_DELAY_S,
+    LeaseTracker,
+    list_possibly_running_tasks,
+)
 from swarm.plan.requests.nodes import fence_node, remove_node
 from swarm.runtime.errors import SwarmError
 from tests.plan.world import CountingIds, World, preview, spec
@@ -26,21 +33,24 @@ NODE = NodeId("n1")
 @given(
     asked=st.lists(st.floats(0, 1000), max_size=5),
     began=st.floats(0, 1000),
-    slowness=st.floats(1.0, CLOCKS),
-    killing_s=st.floats(0, KILL_S),
+    slowness=st.floats(1.0, CLOCK_DRIFT_FACTOR),
+    killing_s=st.floats(0, KILL_ALLOWANCE_S),
 )
-def test_the_successor_starts_after_the_kill_whoever_leads(
+def test_successor_starts_after_the_kill_under_any_leader(
     asked: list[float], began: float, slowness: float, killing_s: float
 ) -> None:
-    """The node's clock may run a tenth slower than the leader's. It asked before the leader heard it, or began to lead."""
-    leases = Leases(began)
+    """The node's clock may run 10% slower than the leader's.
+
+    The node sent its request before the leader received it, or before the leader was elected.
+    """
+    leases = LeaseTracker(began)
     heard = [at for at in sorted(asked) if at >= began]
     for at in heard:
-        leases.asked(NODE, at)
+        leases.record_renewal(NODE, at)
     last = max([began, *heard])
-    killed = last + (LEASE_S + killing_s) * slowness
-    assert leases.left_s(NODE, killed - 1e-3) > 0
-    assert leases.left_s(NODE, last + SUCCESSOR_AFTER_S + 1e-3) == 0
+    killed = last + (LEASE_DURATION_S + killing_s) * slowness
+    assert leases.get_remaining_s(NODE, killed - 1e-3) > 0
+    assert leases.get_remaining_s(NODE, last + SAFE_REPLACEMENT_DELAY_S + 1e-3) == 0
 
 
 @pytest.fixture
@@ -51,16 +61,18 @@ def world() -> World:
     return world
 
 
-def test_a_silent_node_keeps_its_task_until_its_lease_has_surely_ended(world: World) -> None:
+def test_silent_node_keeps_its_task_until_its_lease_has_certainly_expired(world: World) -> None:
     (task,) = world.tasks("db")
     world.silent.add(task.node_id)
     world.set_node(task.node_id, state=NodeState.DOWN)
     world.pass_time(3600)
     assert [one.id for one in world.tasks("db")] == [task.id]
-    leases, node = Leases(began=0.0), world.store.node(task.node_id)
+    leases, node = LeaseTracker(started_at=0.0), world.store.node(task.node_id)
     assert node is not None
-    assert [*leases.ended(world.store, node, SUCCESSOR_AFTER_S - 0.1, world.now)] == []
-    assert [one.id for one in leases.ended(world.store, node, SUCCESSOR_AFTER_S + 0.1, world.now)] == [task.id]
+    assert [*leases.find_expired_tasks(world.store, node, SAFE_REPLACEMENT_DELAY_S - 0.1, world.now)] == []
+    assert [
+        one.id for one in leases.find_expired_tasks(world.store, node, SAFE_REPLACEMENT_DELAY_S + 0.1, world.now)
+    ] == [task.id]
     world.report(task.id, TaskState.ORPHANED)
     world.run()
     (successor,) = world.running("db")
@@ -80,7 +92,7 @@ def test_a_drain_stops_the_old_task_first(world: World) -> None:
     assert [one.id for one in world.running("db")] == [new.id]
 
 
-def test_an_update_waits_without_end_for_a_task_that_does_not_stop(world: World) -> None:
+def test_update_waits_indefinitely_for_a_task_that_does_not_stop(world: World) -> None:
     (task,) = world.tasks("db")
     world.stubborn.add(task.id)
     world.declare(evolve(spec("db", version="2"), at_most_one=True))
@@ -92,15 +104,17 @@ def test_an_update_waits_without_end_for_a_task_that_does_not_stop(world: World)
     assert world.programs("db") == ["2"]
 
 
-def test_a_node_that_may_run_such_a_task_is_not_removed(world: World) -> None:
+def test_node_that_may_still_run_a_leased_task_is_not_removed(world: World) -> None:
     (task,) = world.tasks("db")
     node = world.store.node(task.node_id)
     assert node is not None
-    assert [one.id for one in may_run_on(world.store, node, world.now)] == [task.id]
+    assert [one.id for one in list_possibly_running_tasks(world.store, node, world.now)] == [task.id]
     away = evolve(node, status=evolve(node.status, state=NodeState.DOWN, since=world.now))
-    assert may_run_on(world.store, away, Instant(world.now + SUCCESSOR_AFTER_S - 1))
-    assert may_run_on(world.store, away, Instant(world.now - 1)), "the clock of the leader before was ahead"
-    assert not may_run_on(world.store, away, Instant(world.now + SUCCESSOR_AFTER_S + 1))
+    assert list_possibly_running_tasks(world.store, away, Instant(world.now + SAFE_REPLACEMENT_DELAY_S - 1))
+    assert list_possibly_running_tasks(world.store, away, Instant(world.now - 1)), (
+        "the clock of the leader before was ahead"
+    )
+    assert not list_possibly_running_tasks(world.store, away, Instant(world.now + SAFE_REPLACEMENT_DELAY_S + 1))
 
 
 PLAIN = spec("db")
@@ -114,11 +128,11 @@ def start_service(declared: ServiceSpec) -> World:
 
 
 def get_leased(world: World) -> list[bool]:
-    """Return for each running task whether its own revision gives it a lease."""
+    """Return, for each running task, whether its own revision gives it a lease."""
     return [world.store.spec_of(task).at_most_one for task in world.running("db")]
 
 
-def with_password(declared: ServiceSpec, password: str) -> ServiceSpec:
+def set_registry_password(declared: ServiceSpec, password: str) -> ServiceSpec:
     return evolve(declared, task=evolve(declared.task, runtime=ContainerSpec("db", registry_auth=password)))
 
 
@@ -128,7 +142,7 @@ def with_password(declared: ServiceSpec, password: str) -> ServiceSpec:
     [
         (PLAIN, PLAIN),
         (PLAIN, spec("db", placement=Placement(("node.role==worker",)))),
-        (with_password(PLAIN, "old"), with_password(PLAIN, "new")),
+        (set_registry_password(PLAIN, "old"), set_registry_password(PLAIN, "new")),
     ],
     ids=["alone", "with a constraint", "with a password"],
 )
@@ -152,7 +166,7 @@ def test_plan_shows_that_the_flag_replaces_tasks() -> None:
 
 
 def pause_update(before: ServiceSpec, *, flag: bool) -> tuple[World, Task]:
-    """Change the flag of a service with two replicas in an update that fails. Return the task that it did not reach."""
+    """Change the flag of a two-replica service in an update that fails. Return the world and the task that was not updated."""
     world = start_service(evolve(before, mode=Replicated(2)))
     world.broken.add("2")
     world.declare(evolve(spec("db", 2, version="2"), at_most_one=flag))
@@ -210,14 +224,14 @@ def test_node_with_an_unleased_task_of_a_flagged_service_must_be_fenced_before_r
     lose_node(world, old)
     world.pass_time(3600)
     with pytest.raises(SwarmError, match=r"no lease.*: db") as refused:
-        remove_node(world.store, old.node_id, True, world.now, member=False)
+        remove_node(world.store, old.node_id, True, world.now, is_raft_member=False)
     assert f"swarm node fence {old.node_id}" in refused.value.details["hint"]
     world.commit(*fence_node(world.store, old.node_id, world.now)[1])
-    world.commit(*remove_node(world.store, old.node_id, True, world.now, member=False)[1])
+    world.commit(*remove_node(world.store, old.node_id, True, world.now, is_raft_member=False)[1])
     assert world.store.node(old.node_id) is None
 
 
 def test_update_through_the_docker_api_keeps_the_flag() -> None:
     """Docker's JSON has no such field, so a client sends the spec back without it."""
-    stored, names = with_password(ONCE, ""), Mock()
-    assert read_service(show_service(stored, names), stored, names).at_most_one
+    stored, names = set_registry_password(ONCE, ""), Mock()
+    assert parse_service_spec(render_service_spec(stored, names), stored, names).at_most_one

@@ -1,4 +1,4 @@
-"""The numbers of nodes: given when there is a network, the lowest free one, and for as long as the node is there."""
+"""Tests node numbers: once a network exists, each node gets the lowest free number and keeps it until it is removed."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import Instant
 from swarm.model.objects import Network, Node
 from swarm.model.store.store import Store
-from swarm.plan.nodes.numbers import NumbersPlanner
-from swarm.plan.what_if.dry_run import Rehearsal
+from swarm.plan.nodes.numbers import NodeNumbersPlanner
+from swarm.plan.what_if.dry_run import DryRun
 from tests.examples import examples
 
 NETWORK = Create(Network("back", 1, "10.64.0.0/16"))
@@ -24,14 +24,14 @@ class NoIds:
         raise AssertionError("a number is no id")
 
 
-def cluster(*nodes: str) -> Rehearsal:
-    world = Rehearsal(Store(), [NumbersPlanner()], Instant(0.0), NoIds())
+def cluster(*nodes: str) -> DryRun:
+    world = DryRun(Store(), [NodeNumbersPlanner()], Instant(0.0), NoIds())
     world.commit([(Create(Node(id)),) for id in nodes])
     world.settle()
     return world
 
 
-def numbers(world: Rehearsal) -> dict[str, int]:
+def numbers(world: DryRun) -> dict[str, int]:
     return {node.id: node.number for node in world.store.nodes()}
 
 
@@ -47,20 +47,20 @@ def test_nodes_have_no_numbers_until_there_is_a_network() -> None:
     assert not world.plan_once()
 
 
-def test_the_number_of_a_removed_node_is_the_next_one_by_any_leader() -> None:
+def test_number_of_a_removed_node_is_reused_by_any_leader() -> None:
     world = cluster("a", "b", "c", "d")
     world.commit([(NETWORK,)])
     world.settle()
     world.commit([(Delete(Kind.NODE, "c"),), (Delete(Kind.NODE, "a"),), (Create(Node("e")),)])
     world.settle()
     assert numbers(world) == {"b": 2, "d": 4, "e": 1}
-    world.new_leader()
+    world.restart_planners()
     world.commit([(Create(Node("f")),), (Create(Node("g")),)])
     world.settle()
     assert numbers(world) == {"b": 2, "d": 4, "e": 1, "f": 3, "g": 5}
 
 
-def test_numbers_outlast_the_last_network() -> None:
+def test_numbers_are_kept_after_the_last_network_is_removed() -> None:
     world = cluster("a")
     world.commit([(NETWORK,)])
     world.settle()
@@ -69,9 +69,9 @@ def test_numbers_outlast_the_last_network() -> None:
     assert numbers(world) == {"a": 1, "b": 0}
 
 
-def test_a_node_that_changed_meanwhile_gets_the_same_number() -> None:
-    """The group that was refused had taken it already, and nobody else may get it."""
-    store, planner = Store(), NumbersPlanner()
+def test_concurrently_updated_node_gets_the_same_number_on_retry() -> None:
+    """The rejected transaction had already reserved the number, so no other node may get it."""
+    store, planner = Store(), NodeNumbersPlanner()
     store.apply([(NETWORK, Create(Node("a")), Create(Node("b")))], 1)
     memory, keys = planner.start(store)
     plan = planner.plan(store, list(keys), memory, Instant(0.0), NoIds())
@@ -98,7 +98,7 @@ def test_no_two_nodes_ever_have_the_same_number(steps: list[str]) -> None:
             case "no network":
                 world.commit([(Delete(Kind.NETWORK, "back"),)])
             case "leader":
-                world.new_leader()
+                world.restart_planners()
             case "rest":
                 world.settle()
         given = [number for number in numbers(world).values() if number]

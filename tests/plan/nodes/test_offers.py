@@ -1,31 +1,43 @@
-"""What nodes offer, and the reasons why they do not."""
+"""Tests the plugins that nodes advertise, and the reasons that they give for missing ones."""
 
 from __future__ import annotations
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.specs import NodeDescription
-from swarm.plan.nodes.offers import completed, lacking, offering, why_without
+from swarm.plan.nodes.offers import (
+    add_plugin_status,
+    fill_missing_plugin_statuses,
+    get_missing_plugin_reason,
+    iter_missing_features,
+)
 
 BARE = NodeDescription("w1", plugins=(("Log", "local"),))
 
 
-def test_a_node_has_the_plugin_or_the_reason() -> None:
-    able = offering(BARE, MESH_PLUGIN, "")
-    unable = offering(offering(BARE, MESH_PLUGIN, "no nft"), TUNNEL_PLUGIN, "no wg")
+def test_node_advertises_either_the_plugin_or_the_reason_it_is_missing() -> None:
+    able = add_plugin_status(BARE, MESH_PLUGIN, "")
+    unable = add_plugin_status(add_plugin_status(BARE, MESH_PLUGIN, "no nft"), TUNNEL_PLUGIN, "no wg")
     assert able.plugins == (("Log", "local"), MESH_PLUGIN) and not able.lacks
     assert unable.plugins == BARE.plugins and unable.lacks == (("mesh", "no nft"), ("wireguard", "no wg"))
-    assert [why_without(each, MESH_PLUGIN) for each in (able, unable, BARE)] == ["", "no nft", ""]
-    assert [*lacking(unable)] == [("ports that are published on every node", "no nft")]
-    ((what, why),) = lacking(offering(unable, NETWORK_PLUGIN, "no nft"))
+    assert [get_missing_plugin_reason(each, MESH_PLUGIN) for each in (able, unable, BARE)] == ["", "no nft", ""]
+    assert [*iter_missing_features(unable)] == [("ports that are published on every node", "no nft")]
+    ((what, why),) = iter_missing_features(add_plugin_status(unable, NETWORK_PLUGIN, "no nft"))
     assert what == "ports that are published on every node or networks of the cluster" and why == "no nft"
 
 
-def test_while_a_runtime_is_silent_only_its_own_offers_stay() -> None:
-    before = offering(offering(BARE, MESH_PLUGIN, ""), NETWORK_PLUGIN, "")
-    now = completed(offering(NodeDescription("w1"), MESH_PLUGIN, "the rules are refused"), before)
+def test_only_an_unresponsive_runtimes_own_plugins_are_carried_over() -> None:
+    before = add_plugin_status(add_plugin_status(BARE, MESH_PLUGIN, ""), NETWORK_PLUGIN, "")
+    now = fill_missing_plugin_statuses(
+        add_plugin_status(NodeDescription("w1"), MESH_PLUGIN, "the rules are refused"), before
+    )
     assert now.plugins == (("Log", "local"), NETWORK_PLUGIN) and now.lacks == (("mesh", "the rules are refused"),)
-    again = completed(offering(NodeDescription("w1"), MESH_PLUGIN, ""), offering(now, NETWORK_PLUGIN, ""))
+    again = fill_missing_plugin_statuses(
+        add_plugin_status(NodeDescription("w1"), MESH_PLUGIN, ""), add_plugin_status(now, NETWORK_PLUGIN, "")
+    )
     assert MESH_PLUGIN in again.plugins and not again.lacks
-    unable = offering(BARE, NETWORK_PLUGIN, "the engine is elsewhere")
-    assert why_without(completed(NodeDescription("w1"), unable), NETWORK_PLUGIN) == "the engine is elsewhere"
+    unable = add_plugin_status(BARE, NETWORK_PLUGIN, "the engine is elsewhere")
+    assert (
+        get_missing_plugin_reason(fill_missing_plugin_statuses(NodeDescription("w1"), unable), NETWORK_PLUGIN)
+        == "the engine is elsewhere"
+    )

@@ -1,4 +1,4 @@
-"""What is left of a cluster when one new manager starts from a backup."""
+"""Tests the cluster state that remains when a single new manager starts from a backup."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from swarm.model.changes import Create
 from swarm.model.ids import ClusterId, FileNumber, Instant, NodeId, RaftId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.objects import Cluster, ClusterFile, JoinTokens, ManagerStatus, Node, Revision, Service, Task
-from swarm.model.specs import FileUse, NodeSpec, ProcessSpec, Replicated, ServiceSpec, TaskSpec
+from swarm.model.specs import FileReference, NodeSpec, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, Role, TaskState
 from swarm.model.store.store import Store
-from swarm.model.users import Access, Person
-from swarm.plan.restore import restore
+from swarm.model.users import User, UserRole
+from swarm.plan.restore import restore_cluster_state
 from swarm.plan.user_logins import needs_invitation
 
 KEY = ClusterFile(FileKind.SECRET, "key", FileNumber(3), b"hunter2")
-USE = FileUse(KEY.kind, KEY.name, KEY.number)
+USE = FileReference(KEY.kind, KEY.name, KEY.number)
 SPEC = ServiceSpec("web", task=TaskSpec(ProcessSpec(("sleep", "1")), files=(USE,)), mode=Replicated(2))
 MANAGER = NodeSpec(desired_role=Role.MANAGER)
 
 
-def test_all_stays_but_the_managers_of_that_time() -> None:
+def test_restore_keeps_everything_except_the_old_managers() -> None:
     store = Store()
     tokens = JoinTokens("worker", "manager")
     limited = LimitedToken("t", Role.WORKER, "digest", Instant(99.0), 1)
@@ -41,7 +41,7 @@ def test_all_stays_but_the_managers_of_that_time() -> None:
     [result], _ = store.apply([group], Version(7))
     assert result is None
     manager = Node(NodeId("new"), MANAGER, role=Role.MANAGER, manager=ManagerStatus(RaftId(9), "new:1"))
-    forgotten = restore(store, manager, Instant(50.0))
+    forgotten = restore_cluster_state(store, manager, Instant(50.0))
     assert sorted(forgotten) == ["m1", "m2"]
     assert {node.id for node in store.nodes()} == {"w1", "new"}
     new = store.node(NodeId("new"))
@@ -53,18 +53,23 @@ def test_all_stays_but_the_managers_of_that_time() -> None:
     states = {task.id: task.status.state for task in store.tasks()}
     assert states == {"t1": TaskState.ORPHANED, "t2": TaskState.NEW}
     assert store.service(service) is not None
-    used = store.files.used(USE)
+    used = store.files.resolve_reference(USE)
     assert used is not None and used.data == KEY.data
     assert store.version > 7
 
 
 @pytest.mark.parametrize(("now", "since"), [(500.0, 500.0), (50.0, 101.0)], ids=["correct clock", "clock behind"])
-def test_restore_ends_logins_and_invitations_and_keeps_roles(now: float, since: float) -> None:
+def test_restore_revokes_logins_and_invitations_and_keeps_roles(now: float, since: float) -> None:
     store = Store()
-    anna = Person("anna", Access.DEPLOYER, ("shop",), since=Instant(100.0), token="digest", token_until=Instant(900.0))
+    anna = User("anna", UserRole.DEPLOYER, ("shop",), since=Instant(100.0), token="digest", token_until=Instant(900.0))
     store.apply([(Create(Cluster(ClusterId("c"), people=(anna,))),)], Version(7))
-    restore(store, Node(NodeId("new"), MANAGER, role=Role.MANAGER), Instant(now))
+    restore_cluster_state(store, Node(NodeId("new"), MANAGER, role=Role.MANAGER), Instant(now))
     assert store.cluster is not None
     (restored,) = store.cluster.people
-    assert (restored.access, restored.stacks, restored.since, restored.token) == (Access.DEPLOYER, ("shop",), since, "")
+    assert (restored.access, restored.stacks, restored.since, restored.token) == (
+        UserRole.DEPLOYER,
+        ("shop",),
+        since,
+        "",
+    )
     assert needs_invitation(restored)

@@ -1,4 +1,6 @@
-"""The end of a root's replacement: not before every node that is ready has moved, nor before the absent ones are given up."""
+"""Tests that a root rotation completes only after every ready node has rotated and the grace period for absent nodes
+has expired.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm.ca import certificates as pki
-from swarm.ca.roots import root_key_hash
+from swarm.ca.roots import hash_root_key
 from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.limited_tokens import LimitedToken
@@ -17,15 +19,17 @@ from swarm.model.objects import Cluster, JoinTokens, Node, NodeStatus, RootRotat
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
 from swarm.model.store.store import Store
-from swarm.model.users import Person
-from swarm.plan.nodes.root_rotation import RootPlanner
+from swarm.model.users import User
+from swarm.plan.nodes.root_rotation import RootRotationPlanner
 from swarm.plan.user_logins import needs_invitation
-from swarm.plan.what_if.dry_run import Rehearsal
+from swarm.plan.what_if.dry_run import DryRun
 from tests.examples import examples
 
 GRACE_S = 100.0
 ROOTS = [
-    pki.create_root(pki.new_key(bytes([n]) * pki.KEY_RANDOM_BYTES), bytes(pki.SERIAL_RANDOM_BYTES), 0.0)
+    pki.create_root_certificate(
+        pki.generate_key(bytes([n]) * pki.KEY_RANDOM_BYTES), bytes(pki.SERIAL_RANDOM_BYTES), 0.0
+    )
     for n in range(1, 5)
 ]
 OLD, NEW = ROOTS[:2]
@@ -40,9 +44,9 @@ def rotation(root: bytes, at: float) -> RootRotation:
     return RootRotation(root, b"new key", b"link", JoinTokens("new w", "new m"), Instant(at), GRACE_S)
 
 
-def world(*nodes: Node) -> Rehearsal:
-    """A cluster whose root is about to be replaced."""
-    found = Rehearsal(Store(), [RootPlanner()], Instant(0.0), NoIds())
+def world(*nodes: Node) -> DryRun:
+    """Return a cluster whose root certificate is about to be rotated."""
+    found = DryRun(Store(), [RootRotationPlanner()], Instant(0.0), NoIds())
     limited = LimitedToken("t", Role.WORKER, "digest", Instant(1e9))
     cluster = Cluster(ClusterId("c"), root_certificate=OLD, root_key=b"key", tokens=JoinTokens("w", "m"))
     found.commit([(Create(evolve(cluster, limited_tokens=(limited,))),)])
@@ -52,25 +56,25 @@ def world(*nodes: Node) -> Rehearsal:
 
 
 def node(id: str, root: bytes = OLD, state: NodeState = NodeState.READY, since: float = 0.0) -> Node:
-    description = NodeDescription(certificate_issuer=root_key_hash(root))
+    description = NodeDescription(certificate_issuer=hash_root_key(root))
     return Node(NodeId(id), description=description, status=NodeStatus(state, since=Instant(since)))
 
 
-def begin(here: Rehearsal, root: bytes = NEW) -> None:
+def start_rotation(here: DryRun, root: bytes = NEW) -> None:
     assert here.store.cluster is not None
     here.commit([(Update(evolve(here.store.cluster, rotation=rotation(root, here.now))),)])
     here.settle()
 
 
-def change(here: Rehearsal, node: Node) -> None:
+def change(here: DryRun, node: Node) -> None:
     known = here.store.node(node.id)
     here.commit([(Create(node) if known is None else Update(evolve(node, version=known.version)),)])
     here.settle()
 
 
-def test_the_old_root_goes_with_the_last_node_that_moves() -> None:
+def test_old_root_is_dropped_when_the_last_node_rotates() -> None:
     here = world(node("a"), node("b"))
-    begin(here)
+    start_rotation(here)
     change(here, node("a", NEW))
     assert here.store.cluster is not None and here.store.cluster.rotation is not None
     change(here, node("b", NEW))
@@ -80,20 +84,20 @@ def test_the_old_root_goes_with_the_last_node_that_moves() -> None:
     assert done.trusted_roots == done.signing_root == NEW
 
 
-def test_invitation_that_names_the_old_root_ends_with_it() -> None:
+def test_invitation_for_the_old_root_is_revoked_by_rotation() -> None:
     here = world(node("a"))
-    begin(here)
-    people = (Person("anna", token="digest", token_until=Instant(60.0)), Person("bob"))
+    start_rotation(here)
+    people = (User("anna", token="digest", token_until=Instant(60.0)), User("bob"))
     here.commit([(Update(evolve(here.store.cluster, people=people)),)])
     change(here, node("a", NEW))
     assert [needs_invitation(person) for person in here.store.cluster.people] == [True, False]
 
 
-def test_an_absent_node_holds_it_up_for_the_grace_and_no_longer() -> None:
+def test_absent_node_delays_rotation_only_for_the_grace_period() -> None:
     here = world(node("a"), node("gone", state=NodeState.DOWN))
-    begin(here)
+    start_rotation(here)
     change(here, node("a", NEW))
-    assert here.next_wake() == GRACE_S
+    assert here.get_next_wakeup() == GRACE_S
     here.now = Instant(GRACE_S - 1)
     here.settle()
     assert here.store.cluster is not None and here.store.cluster.rotation is not None
@@ -102,14 +106,14 @@ def test_an_absent_node_holds_it_up_for_the_grace_and_no_longer() -> None:
     assert here.store.cluster.rotation is None
 
 
-def test_the_same_root_with_a_shorter_grace_ends_the_waiting_sooner() -> None:
+def test_shortening_the_grace_period_completes_rotation_sooner() -> None:
     here = world(node("a", NEW), node("gone", state=NodeState.DOWN))
-    begin(here)
+    start_rotation(here)
     assert here.store.cluster is not None and here.store.cluster.rotation is not None
     shorter = evolve(here.store.cluster.rotation, grace_s=GRACE_S / 2)
     here.commit([(Update(evolve(here.store.cluster, rotation=shorter)),)])
     here.settle()
-    assert here.next_wake() == GRACE_S / 2
+    assert here.get_next_wakeup() == GRACE_S / 2
 
 
 ACTIONS = st.lists(
@@ -124,7 +128,7 @@ ACTIONS = st.lists(
 
 @given(ACTIONS)
 @settings(max_examples=examples(200), deadline=None)
-def test_it_ends_exactly_when_nobody_is_left_to_wait_for(actions: list[tuple[str, int, int]]) -> None:
+def test_rotation_completes_exactly_when_no_node_is_pending(actions: list[tuple[str, int, int]]) -> None:
     here = world(*(node(str(number)) for number in range(3)))
     for (action, who, root), step in zip(actions, itertools.count(1), strict=False):
         before = here.store.cluster
@@ -143,23 +147,23 @@ def test_it_ends_exactly_when_nobody_is_left_to_wait_for(actions: list[tuple[str
             case "wait":
                 here.now = Instant(here.now + step * 7)
             case "rotate" if ROOTS[root] != before.root_certificate:
-                begin(here, ROOTS[root])
+                start_rotation(here, ROOTS[root])
             case "leader":
-                here.new_leader()
+                here.restart_planners()
         here.settle()
         after = here.store.cluster
         assert after is not None
         under_way = after.rotation
         if under_way is not None:
-            assert _awaited(here, under_way), "it goes on although nobody is waited for"
+            assert _is_old_root_needed(here, under_way), "it goes on although nobody is waited for"
         elif before.rotation is not None and action != "rotate":
             assert after.root_certificate == before.rotation.certificate
-            assert not _awaited(here, before.rotation), "a node that was waited for is locked out"
+            assert not _is_old_root_needed(here, before.rotation), "a node that was waited for is locked out"
 
 
-def _awaited(here: Rehearsal, under_way: RootRotation) -> bool:
-    """The slow twin: whether any node still needs the old root."""
-    issuer = root_key_hash(under_way.certificate)
+def _is_old_root_needed(here: DryRun, under_way: RootRotation) -> bool:
+    """Return True if any node still needs the old root. This is the reference implementation."""
+    issuer = hash_root_key(under_way.certificate)
     return any(
         one.description.certificate_issuer != issuer
         and (

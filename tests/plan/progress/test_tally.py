@@ -1,4 +1,4 @@
-"""Counts that follow changes are the same as those of a walk."""
+"""Tests that incrementally maintained task counts equal those of a full scan."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId
 from swarm.model.specs import Global, ReplicatedJob
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.progress.counts import FAILING_S, keeps_failing, service_counts
-from swarm.plan.progress.tally import SLICE, Tally
+from swarm.plan.progress.counts import REPEATED_FAILURE_WINDOW_S, count_service_tasks, is_failing_repeatedly
+from swarm.plan.progress.tally import OBJECTS_PER_SLICE, TaskTally
 from tests.plan.world import World, spec
 
 STEPS = ("scale", "update", "break", "down", "ready", "remove", "create", "node", "time")
 
 
-def built(world: World) -> Tally:
-    tally = Tally()
+def build_tally(world: World) -> TaskTally:
+    tally = TaskTally()
     for _ in tally.build(world.store):
         pass
     return tally
 
 
-def following(world: World, tally: Tally) -> None:
+def subscribe_tally(world: World, tally: TaskTally) -> None:
     def look(world: World, event: Event) -> None:
         tally.apply([event], world.store.version)
 
     world.checks.append(look)
 
 
-def counts_of(tally: Tally) -> dict[str, object]:
+def get_counts(tally: TaskTally) -> dict[str, object]:
     return {
         id: ({state: number for state, number in one.states.items() if number}, one.running, one.wanted, one.desired)
         for id, one in tally.services.items()
@@ -39,7 +39,7 @@ def counts_of(tally: Tally) -> dict[str, object]:
 
 
 def step(world: World, name: str) -> None:
-    web = world.store.service_named("web")
+    web = world.store.get_service_by_name("web")
     if name == "create" and web is None:
         world.create(spec(replicas=2))
     elif name == "scale" and web is not None:
@@ -59,32 +59,32 @@ def step(world: World, name: str) -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.sampled_from(STEPS), max_size=12), st.integers(0, 6))
-def test_followed_counts_are_those_of_a_walk(steps: list[str], begin: int) -> None:
+def test_incremental_counts_equal_a_full_scan(steps: list[str], begin: int) -> None:
     world = World("a b")
     world.create(spec(replicas=2))
     world.create(spec("each", mode=Global()))
     world.run()
-    tally = Tally()
+    tally = TaskTally()
     for number, name in enumerate([*steps, "time"]):
         if number == min(begin, len(steps)):
-            tally = built(world)
-            following(world, tally)
+            tally = build_tally(world)
+            subscribe_tally(world, tally)
         step(world, name)
-    fresh, lost = built(world), tally.lost(world.store)
-    assert counts_of(tally) == counts_of(fresh)
+    fresh, lost = build_tally(world), tally.count_lost_tasks(world.store)
+    assert get_counts(tally) == get_counts(fresh)
     for service in world.store.services():
-        counts, one = service_counts(world.store, service), tally.services[service.id]
+        counts, one = count_service_tasks(world.store, service), tally.services[service.id]
         assert (one.running - lost[service.id], one.desired) == (counts.running, counts.desired)
 
 
-def test_batches_that_the_first_count_has_seen_are_left_out() -> None:
-    """They are queued while the services are counted."""
+def test_batches_already_seen_by_the_initial_scan_are_skipped() -> None:
+    """These batches are queued while the initial scan runs."""
     world = World("a")
     world.create(spec(replicas=3))
     late: list[tuple[Event, int]] = []
     world.checks.append(lambda world, event: late.append((event, world.store.version)))
     world.run()
-    tally = built(world)
+    tally = build_tally(world)
     world.scale(1)
     world.run()
     for event, index in late:
@@ -95,8 +95,8 @@ def test_batches_that_the_first_count_has_seen_are_left_out() -> None:
 
 def test_failures_are_counted_and_removed_services_forgotten() -> None:
     world = World("a")
-    tally = built(world)
-    following(world, tally)
+    tally = build_tally(world)
+    subscribe_tally(world, tally)
     world.broken.add("1")
     world.create(spec())
     world.pass_time(3)
@@ -107,37 +107,39 @@ def test_failures_are_counted_and_removed_services_forgotten() -> None:
     assert not tally.services
 
 
-def test_a_slot_that_fails_again_and_again_is_seen_between_two_failures() -> None:
+def test_repeatedly_failing_slot_is_detected_between_failures() -> None:
     world = World("a b")
     world.broken.add("1")
     world.create(spec())
     world.run()
-    assert not keeps_failing(world.store, world.service(), world.now), "once is no habit"
+    assert not is_failing_repeatedly(world.store, world.service(), world.now), "once is no habit"
     world.pass_time(12)
-    assert keeps_failing(world.store, world.service(), world.now)
-    assert not keeps_failing(world.store, world.service(), Instant(world.now + FAILING_S)), "that is long ago"
+    assert is_failing_repeatedly(world.store, world.service(), world.now)
+    assert not is_failing_repeatedly(world.store, world.service(), Instant(world.now + REPEATED_FAILURE_WINDOW_S)), (
+        "that is long ago"
+    )
     world.declare(spec(version="2"))
-    assert not keeps_failing(world.store, world.service(), world.now), "the new revision has not failed"
+    assert not is_failing_repeatedly(world.store, world.service(), world.now), "the new revision has not failed"
 
 
-def test_a_job_whose_tasks_fail_is_tried_again_and_not_called_failing() -> None:
+def test_job_with_failing_tasks_is_retried_and_not_reported_as_failing() -> None:
     world = World("a")
     world.broken.add("1")
     world.create(spec(mode=ReplicatedJob(1, 1)))
     world.pass_time(30)
-    assert not keeps_failing(world.store, world.service(), world.now)
+    assert not is_failing_repeatedly(world.store, world.service(), world.now)
 
 
-def test_a_count_pauses_after_a_large_service_and_takes_changes_meanwhile_once() -> None:
-    world, tally = World(), Tally()
-    world.create(spec("large", SLICE))
+def test_scan_yields_after_a_large_service_and_counts_concurrent_changes_once() -> None:
+    world, tally = World(), TaskTally()
+    world.create(spec("large", OBJECTS_PER_SLICE))
     world.create(spec(replicas=1))
     world.settle()
     building = tally.build(world.store)
     next(building)
     assert list(tally.services) == [world.service("large").id]
-    following(world, tally)
+    subscribe_tally(world, tally)
     world.create(spec("late", 2))
     world.settle()
     assert [*building] == []
-    assert counts_of(tally) == counts_of(built(world))
+    assert get_counts(tally) == get_counts(build_tally(world))

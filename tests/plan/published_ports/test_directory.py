@@ -1,4 +1,4 @@
-"""The leader's lines of published ports, against those that follow from the whole store."""
+"""Compares the leader's incremental table of published ports with the one computed from the whole store."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ def spec(name: str, *published: int) -> ServiceSpec:
 
 
 class Cluster:
-    """A store whose events go to a directory, as the dispatcher does it, and one node that reads now and then."""
+    """A store that feeds its events to a directory, as the dispatcher does, and one node that reads the directory
+    occasionally.
+    """
 
     def __init__(self) -> None:
         self.store, self.directory = Store(), MeshDirectory()
@@ -42,11 +44,11 @@ class Cluster:
         assert refusal is None
         for event in events:
             if event.kind is Kind.TASK:
-                self.directory.task_changed(self.store, TaskId(event.object.id))
+                self.directory.update_task(self.store, TaskId(event.object.id))
             elif event.kind is Kind.NODE:
-                self.directory.node_changed(self.store, event.before, event.after)  # type: ignore[arg-type]  # nodes
+                self.directory.update_node(self.store, event.before, event.after)  # type: ignore[arg-type]  # nodes
             elif event.kind is Kind.SERVICE:
-                self.directory.service_changed(self.store, ServiceId(event.object.id))
+                self.directory.update_service(self.store, ServiceId(event.object.id))
 
     def service(self, name: str, *published: int) -> None:
         id, number = ServiceId(name), RevisionNumber(1)
@@ -71,22 +73,23 @@ class Cluster:
         self.apply(Update(evolve(node, status=evolve(node.status, state=state))))
 
     def read(self) -> MeshChange | None:
-        while self.directory.read_on(self.store):
+        while self.directory.load_batch(self.store):
             pass
-        change, self.told = self.directory.news(self.told)
+        change, self.told = self.directory.build_delta(self.told)
         if change is not None:
-            self.table.take(change)
+            self.table.apply_change(change)
             self.heard.append(change)
         return change
 
     def found(self) -> dict[int, list[str]]:
-        """The tasks behind each port, as the node knows them."""
+        """Return the tasks behind each port, as the node knows them."""
         return {
-            port: [backend.id for backend in self.table.backends((proto, port))] for proto, port in self.table.ports()
+            port: [backend.id for backend in self.table.list_backends((proto, port))]
+            for proto, port in self.table.list_ports()
         }
 
     def expected(self) -> dict[int, list[str]]:
-        """The same from the store alone."""
+        """Return the tasks behind each port, computed from the store alone."""
         ports: dict[int, list[str]] = {}
         holders: dict[int, ServiceId] = {}
         for service in self.store.services():
@@ -105,16 +108,16 @@ class Cluster:
         return ports
 
 
-def test_nothing_is_told_while_no_port_is_published_on_every_node() -> None:
+def test_no_deltas_are_sent_while_no_ingress_port_is_published() -> None:
     it = Cluster()
     it.service("batch")
     it.task("t", "batch", NODES[0])
     assert it.read() == MeshChange(is_full=True), "the node may have something left of an earlier life"
     it.node(NODES[0], NodeState.DOWN)
-    assert it.read() is None and not it.directory.due()
+    assert it.read() is None and not it.directory.poll_changed()
 
 
-def test_a_node_gets_everything_once_and_then_what_changes() -> None:
+def test_node_receives_full_state_once_and_then_deltas() -> None:
     it = Cluster()
     it.read()
     it.service("web", 8080)
@@ -129,10 +132,10 @@ def test_a_node_gets_everything_once_and_then_what_changes() -> None:
     change = it.read()
     assert change is not None and change.gone == ("a",) and it.found() == {8080: ["b"]}
     it.apply(Delete(Kind.SERVICE, "web"), Advance(TaskId("b"), desired=TaskState.REMOVE))
-    assert it.read() is not None and it.found() == {} and it.table.hosts() == {}
+    assert it.read() is not None and it.found() == {} and it.table.get_node_hosts() == {}
 
 
-def test_tasks_on_a_node_that_other_nodes_no_longer_reach_are_left_out() -> None:
+def test_tasks_on_a_node_that_left_the_mesh_are_excluded() -> None:
     it = Cluster()
     it.service("web", 80)
     it.task("a", "web", NODES[0])
@@ -145,7 +148,7 @@ def test_tasks_on_a_node_that_other_nodes_no_longer_reach_are_left_out() -> None
         assert it.found() == {80: found}
 
 
-def test_old_tasks_keep_a_port_that_their_service_gave_up_until_another_one_has_it() -> None:
+def test_old_tasks_keep_a_dropped_port_until_another_service_publishes_it() -> None:
     it = Cluster()
     it.service("web", 80)
     it.task("old", "web", NODES[0])
@@ -173,13 +176,16 @@ STEPS = st.one_of(
 
 @given(st.lists(STEPS, max_size=25))
 @settings(deadline=None)
-def test_a_node_knows_what_the_store_has(steps: list[tuple[str, object, object]]) -> None:
+def test_node_table_converges_to_the_store(steps: list[tuple[str, object, object]]) -> None:
     it, count = Cluster(), 0
     for name, what, how in steps:
         known = it.store.service(ServiceId(str(what)))
         match name:
+            case "service" if known is None and any(task.service_id == what for task in it.store.tasks()):
+                # The tasks of a removed service keep its revisions alive, and a cluster never reuses a service ID.
+                pass
             case "service":
-                free = [port for port in how if it.store.published.holder(("tcp", port)) in (None, what)]  # type: ignore[attr-defined]
+                free = [port for port in how if it.store.published.get_ingress_owner(("tcp", port)) in (None, what)]  # type: ignore[attr-defined]
                 (it.service if known is None else it.revise)(str(what), *free)
             case "task" if known is not None:
                 count += 1
@@ -192,7 +198,7 @@ def test_a_node_knows_what_the_store_has(steps: list[tuple[str, object, object]]
                 it.apply(Delete(Kind.SERVICE, str(what)))
             case "leader":
                 it.directory, it.told = MeshDirectory(), None
-                it.directory.start_over(it.store)
+                it.directory.reset(it.store)
             case "read":
                 it.read()
     it.read()
@@ -200,28 +206,28 @@ def test_a_node_knows_what_the_store_has(steps: list[tuple[str, object, object]]
     assert (len(it.table.peers) == 3) == bool(it.found())
 
 
-def test_a_new_leader_reads_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "READ_A_TURN", 2)
+def test_new_leader_reads_the_store_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "OBJECTS_PER_LOAD_BATCH", 2)
     it = Cluster()
     it.service("web", 80)
     it.task("a", "web", NODES[0])
     it.directory = MeshDirectory()
-    it.directory.start_over(it.store)
+    it.directory.reset(it.store)
     steps = 0
-    while it.directory.read_on(it.store):
+    while it.directory.load_batch(it.store):
         steps += 1
     assert steps >= 2
     it.read()
     assert it.found() == it.expected() == {80: ["a"]}
 
 
-def test_nodes_are_told_which_port_their_packets_have() -> None:
+def test_nodes_are_notified_of_the_data_path_port() -> None:
     it = Cluster()
     it.service("web", 80)
     it.read()
     assert it.table.port == 4789
-    it.directory.port_is(4790)
-    assert it.directory.due()
+    it.directory.set_vxlan_port(4790)
+    assert it.directory.poll_changed()
     it.read()
     assert it.table.port == 4790 and it.found() == {80: []}
     it.task("a", "web", NODES[0])

@@ -1,4 +1,4 @@
-"""What nodes have in their packet tables for published ports, and how one state becomes the next."""
+"""Tests the nftables content for published ports, and the transactions that update it."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.ids import NodeId, NodeNumber, ServiceId
-from swarm.model.states import Protocol
+from swarm.model.states import PortProtocol
 from swarm.plan.networks.names import NetworkPeer
 from swarm.plan.published_ports.elements import (
-    USUAL,
-    Content,
-    Element,
-    Map,
-    content_of_port,
-    transaction,
-    unusual_chains,
+    PREBUILT_CHAIN_TASKS_MAX,
+    NftElement,
+    NftMap,
+    NftMapContent,
+    build_nft_transaction,
+    build_port_elements,
+    find_on_demand_chains,
 )
-from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortKey, PortMapping, Publisher
-from swarm.plan.published_ports.rules import content_of_nodes
+from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortKey, PortMapping, PortPublisher
+from swarm.plan.published_ports.rules import build_peer_elements
 
-WEB: PortKey = (Protocol.TCP, 8080)
+WEB: PortKey = (PortProtocol.TCP, 8080)
 WAY = PortMapping(8080, 80)
 SERVICE = ServiceId("x")
 
@@ -32,20 +32,20 @@ def backend(id: str, node: int, address: str = "") -> Backend:
     return Backend(id, SERVICE, NodeNumber(node), address, (WAY,))
 
 
-def text_of(content: Content) -> dict[str, str]:
+def text_of(content: NftMapContent) -> dict[str, str]:
     return {f"{name} {key}": value for (name, key), value in content.items()}
 
 
-def test_a_node_picks_among_all_tasks_and_another_one_among_its_own() -> None:
+def test_clients_are_balanced_over_all_tasks_and_mesh_traffic_over_local_ones() -> None:
     backends = [backend("a", 1, "172.17.0.2"), backend("b", 2, "172.17.0.2"), backend("c", 2)]
-    assert text_of(content_of_port(NodeNumber(1), WEB, backends)) == {
+    assert text_of(build_port_elements(NodeNumber(1), WEB, backends)) == {
         "ports tcp . 8080": "goto pick-3",
         "here tcp . 8080": "goto pick-1",
         "tasks tcp . 8080 . 0x420000": "172.17.0.2 . 80",
         "tasks tcp . 8080 . 0x420001": "10.127.2.1 . 8080",
         "tasks tcp . 8080 . 0x420002": "10.127.2.1 . 8080",
     }
-    assert text_of(content_of_port(NodeNumber(2), WEB, backends)) == {
+    assert text_of(build_port_elements(NodeNumber(2), WEB, backends)) == {
         "ports tcp . 8080": "goto pick-3",
         "here tcp . 8080": "goto pick-2",
         "tasks tcp . 8080 . 0x420000": "172.17.0.2 . 80",
@@ -54,24 +54,24 @@ def test_a_node_picks_among_all_tasks_and_another_one_among_its_own() -> None:
     }
 
 
-def test_a_task_that_is_replaced_on_its_node_changes_nothing_on_others() -> None:
+def test_replacing_a_task_on_its_node_does_not_affect_other_nodes() -> None:
     before, after = [backend("a", 2, "172.17.0.2")], [backend("b", 2, "172.17.0.3")]
-    assert content_of_port(NodeNumber(1), WEB, before) == content_of_port(NodeNumber(1), WEB, after)
+    assert build_port_elements(NodeNumber(1), WEB, before) == build_port_elements(NodeNumber(1), WEB, after)
 
 
-def test_a_process_that_opens_the_very_port_is_reached_like_all_others() -> None:
-    """Firewalls let clients pass because a task was picked for them. So one has to be, even if it is the only one."""
+def test_process_listening_on_the_published_port_is_routed_like_any_task() -> None:
+    """Firewalls admit a client because a task was selected for it, so selection must happen even if there is only one task."""
     alone = [Backend("a", SERVICE, NodeNumber(1), "", (PortMapping(8080, 8080),))]
-    assert text_of(content_of_port(NodeNumber(1), WEB, alone)) == {
+    assert text_of(build_port_elements(NodeNumber(1), WEB, alone)) == {
         "ports tcp . 8080": "goto pick-1",
         "here tcp . 8080": "goto pick-1",
         "tasks tcp . 8080 . 0x420000": "10.127.1.1 . 8080",
     }
 
 
-def test_nodes_of_one_machine_are_reached_without_the_mesh() -> None:
+def test_nodes_on_the_same_host_are_reached_without_the_mesh() -> None:
     backends = [backend("a", 1, "172.17.0.2"), backend("b", 2, "172.17.0.3"), backend("c", 3)]
-    found = text_of(content_of_port(NodeNumber(1), WEB, backends, frozenset({NodeNumber(2)})))
+    found = text_of(build_port_elements(NodeNumber(1), WEB, backends, frozenset({NodeNumber(2)})))
     assert [value for key, value in found.items() if key.startswith("tasks")] == [
         "172.17.0.2 . 80",
         "172.17.0.3 . 80",
@@ -79,70 +79,77 @@ def test_nodes_of_one_machine_are_reached_without_the_mesh() -> None:
     ]
 
 
-def test_a_node_beyond_the_last_address_serves_its_own_containers() -> None:
+def test_node_outside_the_mesh_address_range_serves_its_own_containers() -> None:
     backends = [backend("a", 300, "172.17.0.2"), backend("b", 300), backend("c", 2)]
-    found = text_of(content_of_port(NodeNumber(300), WEB, backends))
+    found = text_of(build_port_elements(NodeNumber(300), WEB, backends))
     assert found["ports tcp . 8080"] == found["here tcp . 8080"] == "goto pick-1"
-    assert text_of(content_of_port(NodeNumber(2), WEB, backends))["ports tcp . 8080"] == "goto pick-1"
+    assert text_of(build_port_elements(NodeNumber(2), WEB, backends))["ports tcp . 8080"] == "goto pick-1"
 
 
-def test_a_node_knows_the_way_back_by_each_other_one() -> None:
+def test_node_has_a_return_route_through_each_other_node() -> None:
     hosts = {NodeNumber(1): "10.0.0.1", NodeNumber(2): "10.0.0.2", NodeNumber(300): "10.0.0.3"}
-    assert text_of(content_of_nodes(NodeNumber(1), hosts)) == {
+    assert text_of(build_peer_elements(NodeNumber(1), hosts)) == {
         "gateways 10.127.1.2": "0x430002",
         "circles 10.0.0.2 . 10.127.2.1": "",
     }
 
 
-def test_more_tasks_than_usual_get_a_chain_once() -> None:
-    few = content_of_port(NodeNumber(1), WEB, [backend(str(at), 2) for at in range(USUAL)])
-    many = content_of_port(NodeNumber(1), WEB, [backend(str(at), 2) for at in range(USUAL + 1)])
-    assert "add chain" not in transaction({}, few)
-    assert transaction(few, many).startswith(f"add chain ip swarm-mesh pick-{USUAL + 1}\n")
-    assert "add chain" not in transaction(many, many)
+def test_chain_for_a_large_task_count_is_created_only_once() -> None:
+    few = build_port_elements(NodeNumber(1), WEB, [backend(str(at), 2) for at in range(PREBUILT_CHAIN_TASKS_MAX)])
+    many = build_port_elements(NodeNumber(1), WEB, [backend(str(at), 2) for at in range(PREBUILT_CHAIN_TASKS_MAX + 1)])
+    assert "add chain" not in build_nft_transaction({}, few)
+    assert build_nft_transaction(few, many).startswith(f"add chain ip swarm-mesh pick-{PREBUILT_CHAIN_TASKS_MAX + 1}\n")
+    assert "add chain" not in build_nft_transaction(many, many)
 
 
-def test_a_tasks_place_is_in_two_maps_of_the_kernel() -> None:
-    place = {(Map.TASKS, "tcp . 8080 . 0x420000"): "10.64.1.11 . 80"}
+def test_task_address_and_port_are_stored_in_two_kernel_maps() -> None:
+    place = {(NftMap.TASKS, "tcp . 8080 . 0x420000"): "10.64.1.11 . 80"}
     key = "tcp . 8080 . 0x420000"
-    assert transaction({}, place).splitlines() == [
+    assert build_nft_transaction({}, place).splitlines() == [
         f"add element ip swarm-mesh addresses {{ {key} : 10.64.1.11 }}",
         f"add element ip swarm-mesh targets {{ {key} : 80 }}",
     ]
-    assert transaction(place, {}).count(f"{{ {key} }}") == 2
+    assert build_nft_transaction(place, {}).count(f"{{ {key} }}") == 2
 
 
-KEYS = st.tuples(st.sampled_from(sorted(set(Map) - {Map.TASKS})), st.sampled_from(["tcp . 1", "tcp . 2", "udp . 1"]))
+KEYS = st.tuples(
+    st.sampled_from(sorted(set(NftMap) - {NftMap.TASKS})), st.sampled_from(["tcp . 1", "tcp . 2", "udp . 1"])
+)
 CONTENTS = st.dictionaries(KEYS, st.sampled_from(["", "goto pick-1", "goto pick-40", "drop"]))
 
 
 @given(CONTENTS, CONTENTS)
-def test_a_transaction_leads_from_one_content_to_the_other(
-    before: dict[Element, str], after: dict[Element, str]
+def test_transaction_transforms_old_content_into_new_content(
+    before: dict[NftElement, str], after: dict[NftElement, str]
 ) -> None:
-    """Read as `nft` reads it: nothing may be deleted that is not there, and nothing added that is there already."""
+    """Apply the transaction as `nft` would: it must not delete a missing element or add an existing one."""
     tables = dict(before)
-    for line in transaction(before, after).splitlines():
+    for line in build_nft_transaction(before, after).splitlines():
         found = re.fullmatch(r"(add|delete) element ip swarm-mesh (\w+) \{ (.*) \}", line)
         if found is None:
             continue
         for element in found[3].split(", "):
             key, _, value = element.partition(" : ")
             if found[1] == "delete":
-                del tables[(Map(found[2]), key)]
+                del tables[(NftMap(found[2]), key)]
             else:
-                assert (Map(found[2]), key) not in tables
-                tables[(Map(found[2]), key)] = value
+                assert (NftMap(found[2]), key) not in tables
+                tables[(NftMap(found[2]), key)] = value
     assert tables == after
-    assert (transaction(before, after) == "") == (before == after)
-    assert all(f"add chain ip swarm-mesh {name}\n" in transaction({}, after) for name in unusual_chains(after))
+    assert (build_nft_transaction(before, after) == "") == (before == after)
+    assert all(
+        f"add chain ip swarm-mesh {name}\n" in build_nft_transaction({}, after) for name in find_on_demand_chains(after)
+    )
 
 
 LINES = st.lists(
     st.one_of(
         st.builds(backend, st.sampled_from("abc"), st.integers(1, 3)),
         st.builds(
-            Publisher, st.sampled_from("xy"), st.just("web"), st.sampled_from([(WAY,), (PortMapping(1, 1), WAY), ()])
+            PortPublisher,
+            st.sampled_from("xy"),
+            st.just("web"),
+            st.sampled_from([(WAY,), (PortMapping(1, 1), WAY), ()]),
         ),
         st.builds(
             NetworkPeer,
@@ -157,42 +164,42 @@ LINES = st.lists(
 )
 
 
-def change_of(lines: Collection[object], **more: object) -> MeshChange:
+def make_mesh_change(lines: Collection[object], **more: object) -> MeshChange:
     return MeshChange(
         nodes=tuple(line for line in lines if isinstance(line, NetworkPeer)),
-        publishers=tuple(line for line in lines if isinstance(line, Publisher)),
+        publishers=tuple(line for line in lines if isinstance(line, PortPublisher)),
         backends=tuple(line for line in lines if isinstance(line, Backend)),
         **more,  # type: ignore[arg-type]  # of the fields that are left
     )
 
 
 @given(LINES, st.lists(st.tuples(LINES, st.sets(st.sampled_from("abcxynm"))), max_size=4))
-def test_a_table_that_follows_changes_is_that_of_a_node_which_is_told_everything(
-    first: list[Backend | Publisher | NetworkPeer],
-    changes: list[tuple[list[Backend | Publisher | NetworkPeer], set[str]]],
+def test_table_built_from_deltas_equals_table_built_from_full_state(
+    first: list[Backend | PortPublisher | NetworkPeer],
+    changes: list[tuple[list[Backend | PortPublisher | NetworkPeer], set[str]]],
 ) -> None:
     table, lines = MeshTable(), {line.id: line for line in first}
-    table.take(change_of(first, is_full=True))
+    table.apply_change(make_mesh_change(first, is_full=True))
     for more, gone in changes:
-        before = {port: table.backends(port) for port in table.ports()}
+        before = {port: table.list_backends(port) for port in table.list_ports()}
         for id in gone:
             lines.pop(id, None)
         lines.update({line.id: line for line in more})
-        touched = table.take(change_of(more, gone=tuple(gone)))
-        after = {port: table.backends(port) for port in table.ports()}
+        touched = table.apply_change(make_mesh_change(more, gone=tuple(gone)))
+        after = {port: table.list_backends(port) for port in table.list_ports()}
         assert {port for port in before.keys() | after.keys() if before.get(port) != after.get(port)} <= touched
     anew = MeshTable()
-    anew.take(change_of(lines.values(), is_full=True))
-    assert {port: anew.backends(port) for port in anew.ports()} == {
-        port: table.backends(port) for port in table.ports()
+    anew.apply_change(make_mesh_change(lines.values(), is_full=True))
+    assert {port: anew.list_backends(port) for port in anew.list_ports()} == {
+        port: table.list_backends(port) for port in table.list_ports()
     }
-    assert anew.hosts() == table.hosts()
+    assert anew.get_node_hosts() == table.get_node_hosts()
 
 
-def test_tasks_on_a_node_that_is_not_heard_from_are_used_only_if_there_are_no_others() -> None:
+def test_tasks_on_an_unresponsive_node_are_used_only_as_a_last_resort() -> None:
     table = MeshTable()
     nodes = (NetworkPeer(NodeId("n1"), "h", NodeNumber(1), is_away=True), NetworkPeer(NodeId("n2"), "h", NodeNumber(2)))
-    table.take(MeshChange(True, nodes, backends=(backend("a", 1), backend("b", 2))))
-    assert [found.id for found in table.backends(WEB)] == ["b"]
-    assert table.take(MeshChange(gone=("b",))) == {WEB}
-    assert [found.id for found in table.backends(WEB)] == ["a"]
+    table.apply_change(MeshChange(True, nodes, backends=(backend("a", 1), backend("b", 2))))
+    assert [found.id for found in table.list_backends(WEB)] == ["b"]
+    assert table.apply_change(MeshChange(gone=("b",))) == {WEB}
+    assert [found.id for found in table.list_backends(WEB)] == ["a"]

@@ -1,4 +1,4 @@
-"""Where our rules stand among those of other firewalls, tried against a packet's way through all of them."""
+"""Tests where our rules are inserted among those of other firewalls, by simulating a packet's path through all the rules."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.plan.published_ports.firewall import DOCKER_USER, Admission, changes
+from swarm.plan.published_ports.firewall import DOCKER_USER_CHAIN, FirewallOpening, plan_iptables_changes
 
 OWN = re.compile(r"-m mark --mark 0x42")
-PORTS = Admission("INPUT", OWN.pattern)
+PORTS = FirewallOpening("INPUT", OWN.pattern)
 PUBLISHED, BANNED, OTHER = "published", "banned", "other"
-"""Packets: to a published port from somebody, the same from a banned address, and to a closed port."""
+"""The test packets: to a published port from an ordinary client, to that port from a banned address, and to a closed port."""
 BAN = "-s 10.0.0.9/32"
 MEETS: Mapping[str, frozenset[str]] = {
     "": frozenset({PUBLISHED, BANNED, OTHER}),
@@ -26,13 +26,13 @@ MEETS: Mapping[str, frozenset[str]] = {
     "-s 10.0.0.0/24": frozenset({BANNED, OTHER}),
     OWN.pattern: frozenset({PUBLISHED, BANNED}),
 }
-"""The packets that a rule with this condition is for."""
+"""The packets that match each rule condition."""
 Rules = dict[str, list[tuple[str, str]]]
-"""By chain: conditions and targets."""
+"""The (condition, target) pairs of each chain."""
 
 
-def saved(rules: Mapping[str, Sequence[tuple[str, str]]], policy: str = "ACCEPT") -> str:
-    """As `iptables-save` prints them."""
+def format_iptables_save(rules: Mapping[str, Sequence[tuple[str, str]]], policy: str = "ACCEPT") -> str:
+    """Format the rules as `iptables-save` prints them."""
     heads = [f":{chain} {policy if chain == 'INPUT' else '-'} [0:0]" for chain in rules]
     lines = [
         " ".join(filter(None, ["-A", chain, condition, f"-j {target}"]))
@@ -42,8 +42,8 @@ def saved(rules: Mapping[str, Sequence[tuple[str, str]]], policy: str = "ACCEPT"
     return "\n".join(["# comment", "*filter", *heads, *lines, "COMMIT", ""])
 
 
-def applied(rules: Mapping[str, Sequence[tuple[str, str]]], lines: Sequence[str]) -> Rules:
-    """The rules after `iptables-restore --noflush`."""
+def apply_iptables_restore(rules: Mapping[str, Sequence[tuple[str, str]]], lines: Sequence[str]) -> Rules:
+    """Return the rules that result from passing `lines` to `iptables-restore --noflush`."""
     after = {chain: list(each) for chain, each in rules.items()}
     for line in lines:
         how, chain, rest = line.split(" ", 2)
@@ -57,7 +57,10 @@ def applied(rules: Mapping[str, Sequence[tuple[str, str]]], lines: Sequence[str]
 
 
 def verdict(rules: Mapping[str, Sequence[tuple[str, str]]], packet: str, chain: str = "INPUT") -> tuple[str, bool]:
-    """What happens to the packet, and whether because of a rule about its sender. Empty when it passed the chain."""
+    """Return the verdict for the packet, and whether a source-specific rule caused it.
+
+    The verdict is empty if the packet falls through the chain.
+    """
     for condition, target in rules[chain]:
         if packet not in MEETS[condition]:
             continue
@@ -85,15 +88,17 @@ FIREWALLS = st.fixed_dictionaries({"INPUT": chain("one", "two"), "one": chain("t
 
 
 @given(FIREWALLS, st.sampled_from(["ACCEPT", "DROP"]))
-def test_our_rules_open_nothing_that_a_rule_about_somebody_closes(rules: Rules, policy: str) -> None:
-    after = applied(rules, changes(saved(rules, policy), [PORTS], OWN))
-    assert changes(saved(after, policy), [PORTS], OWN) == [], "once is enough"
+def test_our_rules_never_override_a_source_specific_rule(rules: Rules, policy: str) -> None:
+    after = apply_iptables_restore(rules, plan_iptables_changes(format_iptables_save(rules, policy), [PORTS], OWN))
+    assert plan_iptables_changes(format_iptables_save(after, policy), [PORTS], OWN) == [], "once is enough"
     assert verdict(after, OTHER) == verdict(rules, OTHER)
     for packet in (PUBLISHED, BANNED):
         before, is_personal = verdict(rules, packet)
         if before == "ACCEPT" or is_personal:
             assert verdict(after, packet)[0] == before
-    assert applied(after, changes(saved(after, policy), [], OWN)) == rules, "all are removed again"
+    assert (
+        apply_iptables_restore(after, plan_iptables_changes(format_iptables_save(after, policy), [], OWN)) == rules
+    ), "all are removed again"
 
 
 RETURNED = [("-s 10.0.0.0/24", "RETURN"), ("", "DROP")]
@@ -126,32 +131,38 @@ PLACES: Mapping[str, tuple[str, Rules, list[str]]] = {
         ["INPUT 2"],
     ),
 }
-"""By what refuses packets: the policy, the rules, and where ours belong."""
+"""Test cases, named by what rejects packets: the policy, the rules, and the expected positions of our rules."""
 
 
 @pytest.mark.parametrize("what", PLACES)
-def test_a_published_port_is_open_where_everybody_is_refused(what: str) -> None:
+def test_published_port_is_opened_ahead_of_a_catch_all_drop(what: str) -> None:
     policy, rules, places = PLACES[what]
-    assert changes(saved(rules, policy), [PORTS], OWN) == [f"-I {place} {PORTS.packets} -j ACCEPT" for place in places]
+    assert plan_iptables_changes(format_iptables_save(rules, policy), [PORTS], OWN) == [
+        f"-I {place} {PORTS.packets} -j ACCEPT" for place in places
+    ]
 
 
-def test_a_rule_that_stands_before_a_refusal_moves_behind_it() -> None:
+def test_our_rule_is_moved_after_a_source_specific_drop() -> None:
     rules: Rules = {"INPUT": [(PORTS.packets, "ACCEPT"), (BAN, "DROP")]}
-    lines = changes(saved(rules, "DROP"), [PORTS], OWN)
-    assert applied(rules, lines) == {"INPUT": [(BAN, "DROP"), (PORTS.packets, "ACCEPT")]}
+    lines = plan_iptables_changes(format_iptables_save(rules, "DROP"), [PORTS], OWN)
+    assert apply_iptables_restore(rules, lines) == {"INPUT": [(BAN, "DROP"), (PORTS.packets, "ACCEPT")]}
 
 
-def test_docker_s_chain_for_its_owner_has_ours_behind_all_others() -> None:
-    rules: Rules = {DOCKER_USER: [(BAN, "DROP"), ("-s 10.0.0.0/24", "RETURN"), ("", "RETURN")]}
-    wanted = [Admission(DOCKER_USER, PORTS.packets)]
-    assert changes(saved(rules), wanted, OWN) == [f"-I {DOCKER_USER} 3 {PORTS.packets} -j ACCEPT"]
-    rules[DOCKER_USER].pop()
-    assert changes(saved(rules), wanted, OWN) == [f"-I {DOCKER_USER} 3 {PORTS.packets} -j ACCEPT"]
+def test_our_rule_follows_all_user_rules_in_the_docker_user_chain() -> None:
+    rules: Rules = {DOCKER_USER_CHAIN: [(BAN, "DROP"), ("-s 10.0.0.0/24", "RETURN"), ("", "RETURN")]}
+    wanted = [FirewallOpening(DOCKER_USER_CHAIN, PORTS.packets)]
+    assert plan_iptables_changes(format_iptables_save(rules), wanted, OWN) == [
+        f"-I {DOCKER_USER_CHAIN} 3 {PORTS.packets} -j ACCEPT"
+    ]
+    rules[DOCKER_USER_CHAIN].pop()
+    assert plan_iptables_changes(format_iptables_save(rules), wanted, OWN) == [
+        f"-I {DOCKER_USER_CHAIN} 3 {PORTS.packets} -j ACCEPT"
+    ]
 
 
-def test_what_passes_all_refusals_comes_first() -> None:
+def test_rule_that_bypasses_all_drops_is_inserted_first() -> None:
     rules: Rules = {"INPUT": [("-s 10.0.0.0/24", "ACCEPT"), (BAN, "DROP")]}
-    first = Admission("INPUT", PORTS.packets, is_first=True)
-    assert changes(saved(rules), [first], OWN) == [f"-I INPUT 1 {PORTS.packets} -j ACCEPT"]
-    assert changes(saved({"INPUT": []}), [first], OWN) == []
-    assert changes("", [first, PORTS], OWN) == [], "the machine has no such rules"
+    first = FirewallOpening("INPUT", PORTS.packets, is_first=True)
+    assert plan_iptables_changes(format_iptables_save(rules), [first], OWN) == [f"-I INPUT 1 {PORTS.packets} -j ACCEPT"]
+    assert plan_iptables_changes(format_iptables_save({"INPUT": []}), [first], OWN) == []
+    assert plan_iptables_changes("", [first, PORTS], OWN) == [], "the machine has no such rules"

@@ -1,4 +1,4 @@
-"""What a deployer may change in a service, by every request that creates a revision."""
+"""Tests what a deployer may change in a service, through every request that creates a revision."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.user_permissions import permit
-from swarm.executors.exec import Program
+from swarm.actors.control.user_permissions import authorize_message
+from swarm.executors.exec import ExecSpec
 from swarm.model.changes import Delete, Kind
 from swarm.model.ids import RevisionNumber
 from swarm.model.labels import STACK_LABEL
@@ -16,15 +16,15 @@ from swarm.model.objects import NodeStatus
 from swarm.model.specs import (
     Autoscale,
     Confinement,
-    DriverVolumeSpec,
-    FileUse,
+    CsiVolumeSpec,
+    FileReference,
     GenericResource,
-    HeldImage,
+    HostedImage,
     Isolation,
     LogDriver,
-    Measure,
+    MetricKind,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     NodeDescription,
     Port,
     ProcessSpec,
@@ -39,22 +39,22 @@ from swarm.model.specs import (
 from swarm.model.states import FileKind, NetworkMode, Role, TaskState
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.doctor.access_findings import find_excess_privileges
-from swarm.plan.requests import services as writes
+from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes
-from swarm.plan.requests.volumes import set_copies
+from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.volumes import colocation
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.csi_volumes import CreateDriverVolume
-from swarm.wire.messages.exec import RunProgram
+from swarm.wire.messages.csi_volumes import CreateCsiVolume
+from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile, InspectFile
-from swarm.wire.messages.volumes import SetCopies
+from swarm.wire.messages.volumes import SetVolumeReplication
 from tests.plan.requests.deployers import ADMIN, ANNA, BIND, DEPLOYER, Cluster, build
 from tests.plan.requests.world import NOW
 
-SCRIPT = {"files": (FileUse(FileKind.CONFIG, "shop_script"),)}
-BLOG_SECRET = {"files": (FileUse(FileKind.SECRET, "blog_db", 1),)}
-BLOG_NETWORK = {"networks": (NetworkUse("blog_db"),)}
+SCRIPT = {"files": (FileReference(FileKind.CONFIG, "shop_script"),)}
+BLOG_SECRET = {"files": (FileReference(FileKind.SECRET, "blog_db", 1),)}
+BLOG_NETWORK = {"networks": (NetworkAttachment("blog_db"),)}
 NFS = Mount("/n", driver_options={"type": "nfs", "o": "addr=nas", "device": ":/export/shop"})
 SHOP = Confinement("shop")
 
@@ -65,7 +65,7 @@ def cluster():
 
 
 def refuse(function, *args, **kwargs):
-    """Return the text and hint of the DENIED that the call must raise."""
+    """Return the text and hint of the DENIED error that the call must raise."""
     with pytest.raises(SwarmError) as caught:
         function(*args, **kwargs)
     assert caught.value.code is ErrorCode.DENIED, caught.value
@@ -80,11 +80,11 @@ def test_refusal_names_each_field_and_what_an_admin_can_grant(cluster):
 
 
 def test_refusal_does_not_reveal_whether_a_secret_exists(cluster):
-    missing = refuse(cluster.deploy, DEPLOYER, build(task={"files": (FileUse(FileKind.SECRET, "blog_no"),)}))
+    missing = refuse(cluster.deploy, DEPLOYER, build(task={"files": (FileReference(FileKind.SECRET, "blog_no"),)}))
     assert missing.replace("blog_no", "blog_db") == refuse(cluster.deploy, DEPLOYER, build(task=BLOG_SECRET))
 
 
-def test_granted_name_opens_no_other_kind_of_object(cluster):
+def test_granted_name_gives_no_access_to_other_kinds_of_object(cluster):
     cluster.deploy(ADMIN, build(task=BLOG_NETWORK))
     refuse(cluster.deploy, DEPLOYER, build(task=BLOG_NETWORK | BLOG_SECRET))
     refuse(cluster.deploy, DEPLOYER, build(task=BLOG_NETWORK, mounts=(Mount("/b", "blog_db"),)))
@@ -142,8 +142,8 @@ def test_deployer_keeps_the_resources_that_an_admin_attached(cluster):
         {"env": ("A=1",)},
         {"task": {"force_update": 1}},
         {"service": {"ports": (Port(2375, 8080),)}},
-        {"service": {"autoscale": Autoscale(1, 2, (ScaleMetric(Measure.COMMAND, 1, "id"),))}},
-        {"service": {"autoscale": Autoscale(1, 2, (ScaleMetric(Measure.TOTAL, 1, "id"),))}},
+        {"service": {"autoscale": Autoscale(1, 2, (ScaleMetric(MetricKind.COMMAND, 1, "id"),))}},
+        {"service": {"autoscale": Autoscale(1, 2, (ScaleMetric(MetricKind.TOTAL, 1, "id"),))}},
     ],
 )
 def test_deployer_cannot_change_the_tasks_of_a_service_with_root_access(cluster, change):
@@ -162,16 +162,16 @@ def test_deployer_with_host_privileges_gets_root_but_not_other_stacks_names(clus
         assert refused.value.code is ErrorCode.DENIED
 
 
-def test_refusal_to_read_a_secret_says_read(cluster):
+def test_refusal_to_read_a_secret_names_the_action(cluster):
     with pytest.raises(SwarmError, match="may not read secret"):
-        permit(cluster.store, ANNA, InspectFile(FileKind.SECRET, "blog_db"))
+        authorize_message(cluster.store, ANNA, InspectFile(FileKind.SECRET, "blog_db"))
 
 
 def test_deployer_scales_and_labels_a_service_with_root_access(cluster):
     tool = ServiceSpec("shop_tool", TaskSpec(ProcessSpec(("true",))))
     cluster.deploy(ADMIN, tool)
     cluster.deploy(DEPLOYER, evolve(tool, mode=Replicated(2), labels={"a": "b"}))
-    cluster.deploy(DEPLOYER, evolve(tool, autoscale=Autoscale(1, 2, (ScaleMetric(Measure.MEMORY, 70),))))
+    cluster.deploy(DEPLOYER, evolve(tool, autoscale=Autoscale(1, 2, (ScaleMetric(MetricKind.MEMORY, 70),))))
     refuse(cluster.deploy, DEPLOYER, evolve(tool, task=TaskSpec(ProcessSpec(("sh",)))))
 
 
@@ -187,14 +187,14 @@ def test_label_cannot_feed_a_placeholder_of_a_service_with_root_access(cluster):
 @pytest.mark.parametrize("mode", [Replicated(), ReplicatedJob()])
 @pytest.mark.parametrize("user", [build("shop_backup", mounts=(BIND,), task=SCRIPT), build("blog_web", task=SCRIPT)])
 @pytest.mark.parametrize("fields", [{}, {"leave": ("shop_backup", "blog_web")}, {"data": None, "template": "golang"}])
-def test_new_content_is_checked_for_every_service_that_uses_it(cluster, mode, user, fields):
+def test_config_update_is_authorized_for_every_service_that_uses_it(cluster, mode, user, fields):
     cluster.deploy(ADMIN, evolve(user, mode=mode))
     assert user.name in refuse(cluster.update_script, DEPLOYER, **fields)
     cluster.update_script(DEPLOYER, None, labels={"a": "b"})
     cluster.update_script(ADMIN, **fields)
 
 
-def test_new_content_confines_the_services_that_get_it(cluster):
+def test_deployers_config_update_confines_the_services_that_use_it(cluster):
     cluster.deploy(ADMIN, build(task=SCRIPT))
     cluster.update_script(DEPLOYER)
     assert cluster.get_spec().confinement.stack == "shop"
@@ -208,7 +208,7 @@ def test_sidecar_inherits_the_privileges_of_its_target(cluster):
     assert "shop_agent, which has --network host" in refuse(cluster.deploy, DEPLOYER, sidecar("shop_x", "shop_agent"))
     cluster.deploy(ADMIN, sidecar("shop_middle", "shop_agent"))
     refuse(cluster.deploy, DEPLOYER, sidecar("shop_x", "shop_middle"))
-    refuse(permit, cluster.store, ANNA, RunProgram("shop_middle", Program(("sh",)), ""))
+    refuse(authorize_message, cluster.store, ANNA, RunExec("shop_middle", ExecSpec(("sh",)), ""))
 
 
 @pytest.mark.parametrize("author", [DEPLOYER, ADMIN])
@@ -226,14 +226,14 @@ def test_admin_grants_a_targets_privileges_by_creating_the_sidecar_again(cluster
     cluster.deploy(ADMIN, build("shop_vpn", cap_add=("CAP_NET_ADMIN",)))
     cluster.deploy(ADMIN, evolve(sidecar, task=evolve(sidecar.task, force_update=1)))
     assert cluster.get_spec("shop_side").confinement == SHOP
-    cluster.apply((Delete(Kind.SERVICE, cluster.store.service_named("shop_side").id),))
+    cluster.apply((Delete(Kind.SERVICE, cluster.store.get_service_by_name("shop_side").id),))
     cluster.deploy(ADMIN, sidecar)
     assert cluster.get_spec("shop_side").confinement is None
 
 
 def test_sidecar_cannot_join_an_old_task_with_privileges(cluster):
     cluster.deploy(ADMIN, build(mounts=(BIND,)))
-    task = cluster.task(cluster.store.service_named("shop_web").id, 1)
+    task = cluster.task(cluster.store.get_service_by_name("shop_web").id, 1)
     cluster.deploy(DEPLOYER, build())
     sidecar = build("shop_side", isolation=Isolation(network_of="service:shop_web"))
     refuse(cluster.deploy, DEPLOYER, sidecar)
@@ -242,7 +242,7 @@ def test_sidecar_cannot_join_an_old_task_with_privileges(cluster):
 
 
 def set_rule(cluster, name):
-    group = set_copies(cluster.store, SetCopies(name, 1, 10.0, may_create=True), NOW)
+    group = set_replication_rule(cluster.store, SetVolumeReplication(name, 1, 10.0, may_create=True), NOW)
     cluster.apply(authorize_changes(cluster.store, group, DEPLOYER))
 
 
@@ -257,15 +257,17 @@ def test_replication_rule_cannot_reach_another_stacks_volume(cluster):
 
 
 def test_rules_of_a_stack_with_a_similar_name_do_not_matter(cluster):
-    cluster.apply(set_copies(cluster.store, SetCopies("shop2_data1", 1, 10.0, may_create=True), NOW))
+    cluster.apply(
+        set_replication_rule(cluster.store, SetVolumeReplication("shop2_data1", 1, 10.0, may_create=True), NOW)
+    )
     cluster.deploy(DEPLOYER, build(mounts=(Mount("/d", "shop_data{{.Task.Slot}}"),)))
 
 
-def test_replication_check_expands_a_large_service_a_few_times_only(cluster, monkeypatch):
+def test_replication_check_expands_a_large_service_only_a_few_times(cluster, monkeypatch):
     own = Mount("/d", "shop_data")
     set_rule(cluster, "shop_data")
     cluster.deploy(ADMIN, build("backup", mounts=(own, *(Mount(f"/{n}", f"blog_{n}") for n in range(50)))))
-    monkeypatch.setattr(colocation, "volume_names", expand := Mock(wraps=colocation.volume_names))
+    monkeypatch.setattr(colocation, "expand_volume_names", expand := Mock(wraps=colocation.expand_volume_names))
     cluster.deploy(DEPLOYER, build(mounts=(own,)))
     assert 0 < expand.call_count <= 3
 
@@ -290,7 +292,7 @@ def test_granted_gpus_cannot_be_multiplied(cluster):
 
 
 def test_rollback_does_not_restore_another_stacks_image(cluster):
-    held = HeldImage("sha256:" + "a" * 64, "blog-app:latest", 1)
+    held = HostedImage("sha256:" + "a" * 64, "blog-app:latest", 1)
     cluster.node("w1", description=NodeDescription(hostname="w1", images=(held,)))
     for spec in (build("blog_web"), build(image="blog-app"), build()):
         cluster.deploy(ADMIN, spec)
@@ -316,16 +318,16 @@ def test_deployer_rolls_back_an_ordinary_change(cluster):
 
 def test_exec_waits_until_old_tasks_have_lost_what_an_admin_removed(cluster):
     cluster.deploy(ADMIN, build(task=BLOG_NETWORK))
-    cluster.task(cluster.store.service_named("shop_web").id, 1)
-    request = RunProgram("shop_web", Program(("sh",)), "")
-    permit(cluster.store, ANNA, request)
+    cluster.task(cluster.store.get_service_by_name("shop_web").id, 1)
+    request = RunExec("shop_web", ExecSpec(("sh",)), "")
+    authorize_message(cluster.store, ANNA, request)
     cluster.deploy(ADMIN, build())
-    assert "old tasks" in refuse(permit, cluster.store, ANNA, request)
+    assert "old tasks" in refuse(authorize_message, cluster.store, ANNA, request)
 
 
-def test_transaction_is_checked_whatever_the_gate_resolved(cluster):
+def test_transaction_is_authorized_independently_of_the_gate(cluster):
     cluster.deploy(ADMIN, build("blog_web"))
-    refuse(authorize_changes, cluster.store, writes.remove_service(cluster.store, "blog_web")[1], DEPLOYER)
+    refuse(authorize_changes, cluster.store, service_requests.remove_service(cluster.store, "blog_web")[1], DEPLOYER)
 
 
 def test_host_port_of_another_stack_is_refused(cluster):
@@ -344,26 +346,26 @@ def test_host_port_of_another_stack_is_refused(cluster):
         CreateNetwork("shop_lan", has_ipv6=True, subnet_ipv6="2001:db8::/64"),
         CreateNetwork("shop_lan", labels={STACK_LABEL: "blog"}),
         CreateFile(FileKind.CONFIG, "shop_c", b"", {STACK_LABEL: "blog"}),
-        CreateDriverVolume(DriverVolumeSpec("shop_v", "nfs", options={"share": "/blog"})),
-        CreateDriverVolume(DriverVolumeSpec("shop_v", "disk", options={"fsType": "nfs"})),
-        CreateDriverVolume(DriverVolumeSpec("shop_v", "disk", mount_options=("bind",))),
+        CreateCsiVolume(CsiVolumeSpec("shop_v", "nfs", options={"share": "/blog"})),
+        CreateCsiVolume(CsiVolumeSpec("shop_v", "disk", options={"fsType": "nfs"})),
+        CreateCsiVolume(CsiVolumeSpec("shop_v", "disk", mount_options=("bind",))),
     ],
 )
 def test_fields_of_other_requests_are_checked(cluster, request_):
     cluster.node("w1", status=NodeStatus(address="10.70.0.5"))
-    refuse(permit, cluster.store, ANNA, request_)
-    permit(cluster.store, ANNA, CreateNetwork("shop_lan", "10.80.0.0/24", has_ipv6=True))
-    permit(cluster.store, ANNA, CreateDriverVolume(DriverVolumeSpec("shop_v", "disk", options={"type": "ssd"})))
+    refuse(authorize_message, cluster.store, ANNA, request_)
+    authorize_message(cluster.store, ANNA, CreateNetwork("shop_lan", "10.80.0.0/24", has_ipv6=True))
+    authorize_message(cluster.store, ANNA, CreateCsiVolume(CsiVolumeSpec("shop_v", "disk", options={"type": "ssd"})))
 
 
-def test_revision_records_its_confinement_and_ignores_the_clients(cluster):
+def test_revision_records_its_confinement_and_ignores_a_client_supplied_one(cluster):
     forged = {"confinement": Confinement("blog", granted=("binds",))}
     cluster.deploy(DEPLOYER, build(service=forged))
-    service = cluster.store.service_named("shop_web")
+    service = cluster.store.get_service_by_name("shop_web")
     assert service.spec.confinement == cluster.store.revision(service.id, service.revision).spec.confinement == SHOP
     for sent in (forged, {}):
         cluster.deploy(DEPLOYER, build(service=sent))
-        assert cluster.store.service_named("shop_web").revision == 1, "an unchanged spec makes no revision"
+        assert cluster.store.get_service_by_name("shop_web").revision == 1, "an unchanged spec makes no revision"
     cluster.deploy(DEPLOYER, build(service=forged, image="nginx:2"))
     assert cluster.get_spec().confinement == SHOP
     cluster.deploy(ADMIN, build("shop_admins", service=forged))
@@ -397,26 +399,26 @@ def test_older_manager_gets_no_confinement_but_the_checks_apply(cluster):
 
 
 def store_unchecked(cluster, author, spec):
-    """Store a revision as an earlier release did."""
-    former = cluster.store.service_named(spec.name)
+    """Store a revision without authorization checks, as earlier releases did."""
+    former = cluster.store.get_service_by_name(spec.name)
     if former is None:
-        cluster.apply(writes.create_service(cluster.store, spec, author, NOW, cluster.ids)[1])
+        cluster.apply(service_requests.create_service(cluster.store, spec, author, NOW, cluster.ids)[1])
     else:
-        cluster.apply(writes.update_service(cluster.store, former.id, former.version, spec, author, NOW))
+        cluster.apply(service_requests.update_service(cluster.store, former.id, former.version, spec, author, NOW))
 
 
 def examine(cluster):
-    return [*find_excess_privileges(cluster.store, cluster.store.service_named("shop_web"))]
+    return [*find_excess_privileges(cluster.store, cluster.store.get_service_by_name("shop_web"))]
 
 
 HIDDEN_BIND = Mount("/h", "shop_a", driver_options={"type": "tmpfs", "device": "/srv", "o": '{{"bind"}}'})
 
 
-def test_doctor_names_a_revision_that_its_deployer_could_no_longer_make(cluster):
+def test_doctor_reports_a_revision_that_its_deployer_could_no_longer_create(cluster):
     store_unchecked(cluster, DEPLOYER, build(mounts=(HIDDEN_BIND,)))
     cluster.deploy(DEPLOYER, build(mounts=(HIDDEN_BIND,), service={"mode": Replicated(2)}))
     (finding,) = examine(cluster)
-    assert "revision 1 of shop_web was made by @anna" in finding.text and "(binds)" in finding.text
+    assert "revision 1 of shop_web was created by @anna" in finding.text and "(binds)" in finding.text
     assert not finding.is_suggestion
     cluster.set_users()
     assert examine(cluster)[0].is_suggestion, "a removed user may have been an admin"

@@ -9,18 +9,18 @@ from swarm.model.changes import Create
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile
-from swarm.model.specs import ContainerSpec, DriverVolumeSpec, Mount, ServiceSpec, TaskSpec
-from swarm.model.states import Availability, FileKind, MountType, Sharing, VolumeScope, VolumeStep
+from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, ServiceSpec, TaskSpec
+from swarm.model.states import Availability, CsiVolumePhase, FileKind, MountType, VolumeScope, VolumeSharing
 from swarm.plan.requests import csi_volumes
 from swarm.plan.requests.volumes import remove_volumes
 from tests.plan.requests.world import NOW, World
 
-DATA = DriverVolumeSpec("data", "disks")
+DATA = CsiVolumeSpec("data", "disks")
 
 
-def make_world(spec: DriverVolumeSpec = DATA) -> World:
+def make_world(spec: CsiVolumeSpec = DATA) -> World:
     world = World()
-    world.apply(csi_volumes.create_driver_volume(world.store, spec, NOW, world.ids))
+    world.apply(csi_volumes.create_csi_volume(world.store, spec, NOW, world.ids))
     return world
 
 
@@ -32,7 +32,7 @@ def make_service(source: str, read_only: bool = False) -> ServiceSpec:
 def test_duplicate_name_is_refused() -> None:
     world = make_world()
     with pytest.raises(SwarmError) as refused:
-        csi_volumes.create_driver_volume(world.store, DATA, NOW, world.ids)
+        csi_volumes.create_csi_volume(world.store, DATA, NOW, world.ids)
     assert refused.value.code is ErrorCode.EXISTS
 
 
@@ -48,56 +48,56 @@ def test_duplicate_name_is_refused() -> None:
         (evolve(DATA, secrets={"first": "stored", "second": "external"}), "external"),
     ],
 )
-def test_invalid_spec_is_refused(spec: DriverVolumeSpec, culprit: str) -> None:
+def test_invalid_spec_is_refused(spec: CsiVolumeSpec, culprit: str) -> None:
     world = World()
     world.apply((Create(ClusterFile(FileKind.SECRET, "stored", FileNumber(1), b"x")),))
     world.apply((Create(ClusterFile(FileKind.SECRET, "external", FileNumber(1), b"", driver="vault")),))
     with pytest.raises(SwarmError, match=culprit) as refused:
-        csi_volumes.create_driver_volume(world.store, spec, NOW, world.ids)
+        csi_volumes.create_csi_volume(world.store, spec, NOW, world.ids)
     assert refused.value.code is ErrorCode.INVALID
 
 
 def test_availability_update_is_idempotent() -> None:
     world = make_world()
-    world.apply(csi_volumes.update_driver_volume(world.store, "data", Availability.DRAIN))
-    assert csi_volumes.find_driver_volume(world.store, "data").spec.availability is Availability.DRAIN
-    assert csi_volumes.update_driver_volume(world.store, "data", Availability.DRAIN) == ()
+    world.apply(csi_volumes.update_csi_volume(world.store, "data", Availability.DRAIN))
+    assert csi_volumes.find_csi_volume(world.store, "data").spec.availability is Availability.DRAIN
+    assert csi_volumes.update_csi_volume(world.store, "data", Availability.DRAIN) == ()
 
 
 def test_view_hides_the_plugin_context() -> None:
     world = make_world()
-    volume = evolve(csi_volumes.find_driver_volume(world.store, "data"), context={"password": "private"})
-    shown = csi_volumes.driver_volume_view(world.store, volume).made
+    volume = evolve(csi_volumes.find_csi_volume(world.store, "data"), context={"password": "private"})
+    shown = csi_volumes.build_csi_volume_view(world.store, volume).made
     assert shown is not None
-    assert shown.context == {"password": csi_volumes.HIDDEN}
+    assert shown.context == {"password": csi_volumes.MASKED_VALUE}
 
 
 def test_removal_waits_for_the_plugin_unless_forced() -> None:
     world = make_world()
     world.apply(remove_volumes(world.store, ["data"])[1])
-    assert csi_volumes.find_driver_volume(world.store, "data").step is VolumeStep.DELETING
+    assert csi_volumes.find_csi_volume(world.store, "data").step is CsiVolumePhase.DELETING
     world.apply(remove_volumes(world.store, ["data"], force=True)[1])
-    assert world.store.volumes.of_drivers.named("data") is None
+    assert world.store.volumes.of_drivers.get_by_name("data") is None
 
 
 @pytest.mark.parametrize("source", ["data", "group:pool"])
 @pytest.mark.parametrize("scope", VolumeScope)
 def test_only_single_node_volume_implies_at_most_one(source: str, scope: VolumeScope) -> None:
     world = make_world(evolve(DATA, scope=scope, group="pool"))
-    stored = csi_volumes.with_driver_volumes(world.store, make_service(source))
+    stored = csi_volumes.apply_csi_volume_rules(world.store, make_service(source))
     assert stored.at_most_one == (scope is VolumeScope.SINGLE)
 
 
 @pytest.mark.parametrize("source", ["other", "group:other"])
 def test_mount_of_unknown_volume_is_refused(source: str) -> None:
     with pytest.raises(SwarmError) as refused:
-        csi_volumes.with_driver_volumes(make_world().store, make_service(source))
+        csi_volumes.apply_csi_volume_rules(make_world().store, make_service(source))
     assert refused.value.code is ErrorCode.NOT_FOUND
 
 
 def test_read_only_volume_requires_read_only_mount() -> None:
-    world = make_world(evolve(DATA, sharing=Sharing.READONLY))
-    csi_volumes.with_driver_volumes(world.store, make_service("data", read_only=True))
+    world = make_world(evolve(DATA, sharing=VolumeSharing.READONLY))
+    csi_volumes.apply_csi_volume_rules(world.store, make_service("data", read_only=True))
     with pytest.raises(SwarmError) as refused:
-        csi_volumes.with_driver_volumes(world.store, make_service("data"))
+        csi_volumes.apply_csi_volume_rules(world.store, make_service("data"))
     assert refused.value.code is ErrorCode.INVALID

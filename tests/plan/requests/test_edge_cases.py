@@ -8,7 +8,7 @@ from attrs import evolve
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.specs import Placement, ReplicatedJob
 from swarm.model.store.store import Store
-from swarm.plan.requests.lookup import find_task, the_cluster
+from swarm.plan.requests.lookup import find_task, require_cluster
 from swarm.plan.requests.services import start_run
 from tests.plan.requests.world import ME, NOW, World, check_spec, web
 
@@ -44,5 +44,5 @@ def test_unknown_task_name_is_not_found(name: str) -> None:
 
 def test_cluster_is_unavailable_before_bootstrap() -> None:
     with pytest.raises(SwarmError) as refused:
-        the_cluster(Store())
+        require_cluster(Store())
     assert refused.value.code is ErrorCode.UNAVAILABLE

@@ -1,4 +1,4 @@
-"""The work for a large valid spec does not grow with the product of its lists."""
+"""Tests that the work for a large valid spec does not grow with the product of its list lengths."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 from swarm.model.specs import Mount
 from swarm.model.states import MountType
-from swarm.model.volumes.mounts import is_on_one_node
+from swarm.model.volumes.mounts import is_local_volume
 from swarm.plan.access.requirements import find_requirements
 from swarm.plan.volumes.colocation import find_colocated_names
 from tests.plan.requests.deployers import ANNA, DEPLOYER, Cluster, build
@@ -24,10 +24,10 @@ def test_labels_are_not_copied_for_each_mount_that_reads_them():
         tracemalloc.stop()
 
 
-def test_grouping_volumes_reads_each_template_a_few_times_only(monkeypatch):
+def test_grouping_volumes_reads_each_template_only_a_few_times(monkeypatch):
     mounts = tuple(Mount(f"/{n}", f"shop_{n}_{{{{.Task.Slot}}}}") for n in range(100))
     cluster = Cluster()
     cluster.deploy(DEPLOYER, build(mounts=mounts))
-    monkeypatch.setattr("swarm.model.volumes.mounts.is_on_one_node", read := Mock(wraps=is_on_one_node))
+    monkeypatch.setattr("swarm.model.volumes.mounts.is_local_volume", read := Mock(wraps=is_local_volume))
     assert len(find_colocated_names(cluster.store, ["shop_0_1"])) == len(mounts)
     assert 0 < read.call_count <= 3 * len(mounts)

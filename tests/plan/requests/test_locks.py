@@ -1,4 +1,4 @@
-"""What operators may do with the managers' lock."""
+"""Tests operator requests for the managers' autolock."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from attrs import evolve
 from swarm.model.changes import Update
 from swarm.model.specs import NodeDescription
 from swarm.model.states import Role
-from swarm.model.versions import FIRST_VERSION, LOCKED_MANAGERS
+from swarm.model.versions import FIRST_PROTOCOL_VERSION, LOCKED_MANAGERS_VERSION
 from swarm.plan.requests import lookup, settings
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.settings import update_settings
@@ -20,36 +20,36 @@ ENTROPY = SeededEntropy("locks")
 
 
 def lock(world: World, *, on: bool) -> None:
-    """`swarm cluster update --autolock`, or --no-autolock."""
-    cluster = lookup.the_cluster(world.store)
+    """Do the equivalent of `swarm cluster update --autolock` or `--no-autolock`."""
+    cluster = lookup.require_cluster(world.store)
     settings = evolve(cluster.settings, autolock=on)
     world.apply(update_settings(world.store, cluster.version, settings, ENTROPY))
 
 
-def test_managers_are_locked_only_when_all_know_how() -> None:
-    """An older one would keep the whole cluster readable on its disk, and forget the key of the others."""
+def test_autolock_requires_all_managers_to_support_it() -> None:
+    """An older manager would keep the cluster state unencrypted on its disk and drop the other managers' key."""
     world = World()
-    world.node("worker", description=NodeDescription("w1", version=FIRST_VERSION))
-    old = NodeDescription("m1", version=LOCKED_MANAGERS - 1)
+    world.node("worker", description=NodeDescription("w1", version=FIRST_PROTOCOL_VERSION))
+    old = NodeDescription("m1", version=LOCKED_MANAGERS_VERSION - 1)
     id = world.node("old", role=Role.MANAGER, description=old)
     with pytest.raises(SwarmError, match=r"cannot be locked yet.* on m1$") as refused:
         lock(world, on=True)
     assert refused.value.code is ErrorCode.PRECONDITION and "upgrade" in refused.value.details["hint"]
     lock(world, on=False)
-    world.apply((Update(evolve(find_node(world.store, id), description=evolve(old, version=LOCKED_MANAGERS))),))
+    world.apply((Update(evolve(find_node(world.store, id), description=evolve(old, version=LOCKED_MANAGERS_VERSION))),))
     lock(world, on=True)
-    assert settings.show_unlock_key(lookup.the_cluster(world.store)).key
+    assert settings.build_unlock_key_view(lookup.require_cluster(world.store)).key
 
 
-def test_each_change_of_the_lock_has_a_new_key_and_number() -> None:
+def test_each_lock_change_gets_a_new_key_and_generation() -> None:
     world, found = World(), []
     for on in (True, True, False, True):
         lock(world, on=on)
-        found.append(lookup.the_cluster(world.store).lock)
-    world.apply(settings.rotate_unlock_key(lookup.the_cluster(world.store), ENTROPY))
-    found.append(lookup.the_cluster(world.store).lock)
+        found.append(lookup.require_cluster(world.store).lock)
+    world.apply(settings.rotate_unlock_key(lookup.require_cluster(world.store), ENTROPY))
+    found.append(lookup.require_cluster(world.store).lock)
     assert [one.generation for one in found] == [1, 1, 2, 3, 4]
     assert len({one.key for one in found}) == 4 and not found[2].key
     lock(world, on=False)
     with pytest.raises(SwarmError, match="managers are not locked"):
-        settings.rotate_unlock_key(lookup.the_cluster(world.store), ENTROPY)
+        settings.rotate_unlock_key(lookup.require_cluster(world.store), ENTROPY)

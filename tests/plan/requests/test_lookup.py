@@ -1,4 +1,4 @@
-"""Objects are found by what an operator typed."""
+"""Tests the lookup of objects by the ID, name or prefix that an operator typed."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def world() -> World:
     return World()
 
 
-def test_ids_names_and_unambiguous_prefixes_are_found_and_ambiguous_ones_list_their_candidates(world: World) -> None:
+def test_lookup_by_id_name_or_prefix_lists_candidates_if_ambiguous(world: World) -> None:
     first, second = world.service(web()), world.service(web(name="db"))
     assert find_service(world.store, first).spec.name == "web"
     assert find_service(world.store, "db").id == second
@@ -34,7 +34,7 @@ def test_ids_names_and_unambiguous_prefixes_are_found_and_ambiguous_ones_list_th
         assert error.value.code is ErrorCode.NOT_FOUND
 
 
-def test_two_nodes_of_one_hostname_are_told_apart_by_id(world: World) -> None:
+def test_nodes_with_the_same_hostname_are_distinguished_by_id(world: World) -> None:
     a, b = world.node("twin"), NodeId("other" + "0" * 20)
     world.apply((Create(Node(b, description=NodeDescription(hostname="twin"))),))
     with pytest.raises(SwarmError) as error:
@@ -44,8 +44,8 @@ def test_two_nodes_of_one_hostname_are_told_apart_by_id(world: World) -> None:
     assert find_node(world.store, "oth").id == b
 
 
-def test_no_node_is_taken_for_another_by_a_hostname_that_is_the_others_id(world: World) -> None:
-    """Whoever promotes it would make a manager of a machine that lies."""
+def test_hostname_that_matches_another_nodes_id_is_ambiguous(world: World) -> None:
+    """Otherwise an operator could accidentally promote an impersonating node to manager."""
     shown = "5ce1d90k7x2m"
     honest = Node(NodeId(shown + "0" * 13), description=NodeDescription(hostname="db"))
     liar = Node(NodeId("1" * 25), description=NodeDescription(hostname=shown))
@@ -56,7 +56,7 @@ def test_no_node_is_taken_for_another_by_a_hostname_that_is_the_others_id(world:
     assert find_node(world.store, honest.id).id == find_node(world.store, shown + "0").id == honest.id
 
 
-def test_a_task_is_found_by_service_and_slot_the_live_one_first(world: World) -> None:
+def test_task_lookup_by_service_and_slot_prefers_the_live_task(world: World) -> None:
     id = world.service(web())
     old = world.task(id, 1, desired=TaskState.SHUTDOWN)
     new = world.task(id, 1)

@@ -1,4 +1,4 @@
-"""The labels and other free-form fields of networks, secrets, configs and CSI volumes are limited per object."""
+"""Tests the per-object limit on the labels and other free-form fields of networks, secrets, configs and CSI volumes."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from attrs import evolve
 from swarm.model.changes import Create
 from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile
-from swarm.model.specs import DriverVolumeSpec, Topology
+from swarm.model.specs import CsiVolumeSpec, Topology
 from swarm.model.states import FileKind
-from swarm.plan.requests.csi_volumes import create_driver_volume
-from swarm.plan.requests.networks import new_network
+from swarm.plan.requests.csi_volumes import create_csi_volume
+from swarm.plan.requests.networks import build_network
 from swarm.plan.requests.secrets import create_file, update_file
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.networks import CreateNetwork
@@ -27,25 +27,25 @@ REFUSAL = "labels and options"
 def test_oversized_maps_are_refused(labels):
     world = World()
     with pytest.raises(SwarmError, match=REFUSAL):
-        new_network(world.store, CreateNetwork("back", labels=labels), NOW)
+        build_network(world.store, CreateNetwork("back", labels=labels), NOW)
     for kind in FileKind:
         with pytest.raises(SwarmError, match=REFUSAL):
             create_file(world.store, CreateFile(kind, "key", b"1", labels=labels), NOW)
-    volume, topologies = DriverVolumeSpec("data", "nfs"), (Topology(labels),)
+    volume, topologies = CsiVolumeSpec("data", "nfs"), (Topology(labels),)
     fields = {"labels": labels, "options": labels, "secrets": labels, "required": topologies, "preferred": topologies}
     for field, value in fields.items():
         with pytest.raises(SwarmError, match=REFUSAL):
-            create_driver_volume(world.store, evolve(volume, **{field: value}), NOW, world.ids)
+            create_csi_volume(world.store, evolve(volume, **{field: value}), NOW, world.ids)
 
 
 @pytest.mark.parametrize(
     "fields",
     [{"handle": LARGE}, {"file_system": LARGE}, {"mount_options": ("",) * 1_001}, {"required": (Topology(),) * 1_001}],
 )
-def test_other_fields_of_a_csi_volume_count(fields):
+def test_other_csi_volume_fields_count_toward_the_limit(fields):
     world = World()
     with pytest.raises(SwarmError, match=REFUSAL):
-        create_driver_volume(world.store, DriverVolumeSpec("data", "nfs", **fields), NOW, world.ids)
+        create_csi_volume(world.store, CsiVolumeSpec("data", "nfs", **fields), NOW, world.ids)
 
 
 def test_updates_do_not_accumulate_labels_beyond_the_limit():

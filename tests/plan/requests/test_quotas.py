@@ -1,73 +1,81 @@
-"""Quotas of deployers."""
+"""Tests the resource quotas of deployers."""
 
 from __future__ import annotations
 
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.users import describe_overlaps, describe_user, written
+from swarm.actors.control.users import apply_user_request, describe_stack_overlaps, describe_user
 from swarm.commands.users.users import describe_quota, parse_quota
 from swarm.model.changes import Advance, Delete, Kind, Update
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import UpdateStatus
 from swarm.model.specs import (
     Autoscale,
+    CronSchedule,
     Global,
-    Measure,
-    Overlap,
+    MetricKind,
+    OverlapPolicy,
     Replicated,
     ReplicatedJob,
     ResourceRequirements,
     Resources,
     ScaleMetric,
-    Schedule,
 )
 from swarm.model.states import TaskState, UpdateState
-from swarm.model.users import Access, Person, Quota
+from swarm.model.users import Quota, User, UserRole
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.users import WritePerson
+from swarm.wire.messages.users import WriteUser
 from tests.plan.requests.deployers import ADMIN, ANNA, DEPLOYER, Cluster, build
 from tests.plan.requests.world import NOW
 
 GIB, CORE = 1 << 30, 10**9
 
 
-def limit(name="shop_web", replicas=1, *, cpu=0, memory=0, reserved=0, **service):
+def spec_with_limits(name="shop_web", replicas=1, *, cpu=0, memory=0, reserved=0, **service):
     resources = ResourceRequirements(Resources(cpu * CORE, memory * GIB), Resources(0, reserved * GIB))
     return build(name, task={"resources": resources}, service={"mode": Replicated(replicas), **service})
 
 
-def with_quota(text):
+def cluster_with_quota(text):
     return Cluster(evolve(ANNA, quota=parse_quota(text)))
 
 
 @pytest.mark.parametrize(
     ("quota", "spec", "text"),
     [
-        ("tasks=5", limit(replicas=4), "6 tasks, and the quota is 5"),
-        ("tasks=5", limit(autoscale=Autoscale(1, 4, (ScaleMetric(Measure.MEMORY, 50),)), memory=1), "6 tasks"),
-        ("tasks=5", limit(mode=Global()), "6 tasks"),
-        ("tasks=5", limit(mode=ReplicatedJob(4, 9)), "6 tasks"),
-        ("tasks=5", limit(mode=ReplicatedJob(), schedule=Schedule("@daily", overlap=Overlap.ALLOW)), "102 tasks"),
-        ("cpu=4", limit(cpu=3), "5 CPU, and the quota is 4"),
-        ("memory=4G", limit(mode=Global(), reserved=1), "6 GiB of memory, and the quota is 4 GiB"),
-        ("cpu=4,memory=4G", limit(cpu=1), "has a quota for memory, so service shop_web needs a limit"),
+        ("tasks=5", spec_with_limits(replicas=4), "6 tasks, and the quota is 5"),
+        (
+            "tasks=5",
+            spec_with_limits(autoscale=Autoscale(1, 4, (ScaleMetric(MetricKind.MEMORY, 50),)), memory=1),
+            "6 tasks",
+        ),
+        ("tasks=5", spec_with_limits(mode=Global()), "6 tasks"),
+        ("tasks=5", spec_with_limits(mode=ReplicatedJob(4, 9)), "6 tasks"),
+        (
+            "tasks=5",
+            spec_with_limits(mode=ReplicatedJob(), schedule=CronSchedule("@daily", overlap=OverlapPolicy.ALLOW)),
+            "102 tasks",
+        ),
+        ("cpu=4", spec_with_limits(cpu=3), "5 CPU, and the quota is 4"),
+        ("memory=4G", spec_with_limits(mode=Global(), reserved=1), "6 GiB of memory, and the quota is 4 GiB"),
+        ("cpu=4,memory=4G", spec_with_limits(cpu=1), "has a quota for memory, so service shop_web needs a limit"),
     ],
 )
 def test_service_beyond_the_quota_is_refused(quota, spec, text):
-    cluster = with_quota(quota)
+    cluster = cluster_with_quota(quota)
     for number in range(4):
         cluster.node(f"w{number}")
-    cluster.deploy(ADMIN, limit("blog_web", 50, cpu=1, memory=1))
-    cluster.deploy(DEPLOYER, limit("shop_db", 2, cpu=1, memory=1))
+    cluster.deploy(ADMIN, spec_with_limits("blog_web", 50, cpu=1, memory=1))
+    cluster.deploy(DEPLOYER, spec_with_limits("shop_db", 2, cpu=1, memory=1))
     with pytest.raises(SwarmError, match=text):
         cluster.deploy(DEPLOYER, spec)
-    cluster.deploy(DEPLOYER, limit(replicas=2, cpu=1, memory=1))
+    cluster.deploy(DEPLOYER, spec_with_limits(replicas=2, cpu=1, memory=1))
 
 
 def test_user_above_the_quota_can_update_and_scale_down_only():
-    cluster = with_quota("tasks=2,memory=1G")
-    cluster.deploy(ADMIN, limit(replicas=9))
+    cluster = cluster_with_quota("tasks=2,memory=1G")
+    cluster.deploy(ADMIN, spec_with_limits(replicas=9))
     cluster.deploy(DEPLOYER, build(image="nginx:2", service={"mode": Replicated(8)}))
     assert cluster.get_spec().confinement.capped == ("memory",)
     with pytest.raises(SwarmError, match="quota"):
@@ -76,21 +84,21 @@ def test_user_above_the_quota_can_update_and_scale_down_only():
 
 @pytest.mark.parametrize("holder", ["running task", "previous revision"])
 def test_stalled_update_does_not_free_the_quota(holder):
-    cluster = with_quota("memory=4G")
-    cluster.deploy(DEPLOYER, limit(memory=4))
-    id = cluster.store.service_named("shop_web").id
+    cluster = cluster_with_quota("memory=4G")
+    cluster.deploy(DEPLOYER, spec_with_limits(memory=4))
+    id = cluster.store.get_service_by_name("shop_web").id
     if holder == "running task":
         cluster.status(cluster.task(id, 1), TaskState.RUNNING)
-    cluster.deploy(DEPLOYER, limit(memory=1))
+    cluster.deploy(DEPLOYER, spec_with_limits(memory=1))
     if holder == "previous revision":
         cluster.apply((Update(evolve(cluster.store.service(id), update_status=UpdateStatus(UpdateState.UPDATING))),))
     with pytest.raises(SwarmError, match="5 GiB"):
-        cluster.deploy(DEPLOYER, limit("shop_more", memory=1))
+        cluster.deploy(DEPLOYER, spec_with_limits("shop_more", memory=1))
 
 
 def test_usage_is_shown_beside_the_quota():
-    cluster = with_quota("cpu=4,memory=8G,tasks=50")
-    cluster.deploy(DEPLOYER, limit(replicas=3, cpu=1, memory=1))
+    cluster = cluster_with_quota("cpu=4,memory=8G,tasks=50")
+    cluster.deploy(DEPLOYER, spec_with_limits(replicas=3, cpu=1, memory=1))
     shown = describe_user(cluster.store, cluster.store.cluster.people[0], NOW)
     assert describe_quota(shown) == "quota: 3 of 4 CPU, 3 GiB of 8 GiB memory, 3 of 50 tasks"
 
@@ -103,13 +111,13 @@ def test_malformed_quota_is_refused(text):
 
 def test_quota_is_kept_replaced_and_removed():
     def write(person, **fields):
-        return written((person,), WritePerson("anna", is_new=False, **fields), NOW, "m1")
+        return apply_user_request((person,), WriteUser("anna", is_new=False, **fields), NOW, "m1")
 
     anna = write(ANNA, quota=Quota(tasks=0))
     assert write(anna, has_power=True).quota == Quota(tasks=0)
     assert write(anna, quota=parse_quota("none")).quota is None
-    assert write(anna, access=Access.ADMIN, stacks=()).quota is None
-    for person, quota in ((Person("anna"), Quota(tasks=1)), (ANNA, Quota(tasks=-1))):
+    assert write(anna, access=UserRole.ADMIN, stacks=()).quota is None
+    for person, quota in ((User("anna"), Quota(tasks=1)), (ANNA, Quota(tasks=-1))):
         with pytest.raises(SwarmError, match="quota"):
             write(person, quota=quota)
 
@@ -119,19 +127,21 @@ def test_overlapping_stacks_cause_a_warning():
     cluster.deploy(ADMIN, build("blog_old_web", service={"labels": {STACK_LABEL: "blog_old"}}))
 
     def warn(stack):
-        return [*describe_overlaps(cluster.store, Person("bob", Access.DEPLOYER, (stack,)), (stack,))]
+        return [*describe_stack_overlaps(cluster.store, User("bob", UserRole.DEPLOYER, (stack,)), (stack,))]
 
-    assert warn("shop_blog") == ["stack shop_blog is part of stack shop of anna, whose deployers may change it too"]
-    assert warn("blog") == ["stack blog includes stack blog_old, so bob may change that too"]
+    assert warn("shop_blog") == [
+        "stack shop_blog is part of stack shop of anna, whose deployers may change both stacks"
+    ]
+    assert warn("blog") == ["stack blog includes stack blog_old, so bob may also change that stack"]
     assert warn("shop") == warn("shopping") == []
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
 @pytest.mark.parametrize("grace_s", [10, 1e7])
-def test_task_that_is_slow_to_stop_keeps_its_share(is_removed, grace_s):
-    cluster = with_quota("tasks=1")
+def test_task_that_is_slow_to_stop_still_counts_toward_the_quota(is_removed, grace_s):
+    cluster = cluster_with_quota("tasks=1")
     cluster.deploy(DEPLOYER, build(stop_grace_s=grace_s))
-    id = cluster.store.service_named("shop_web").id
+    id = cluster.store.get_service_by_name("shop_web").id
     task = cluster.task(id, 1)
     cluster.status(task, TaskState.RUNNING)
     if is_removed:
@@ -146,18 +156,18 @@ def test_task_that_is_slow_to_stop_keeps_its_share(is_removed, grace_s):
     cluster.deploy(DEPLOYER, build())
 
 
-@pytest.mark.parametrize("overlap", [Overlap.SKIP, Overlap.ALLOW])
+@pytest.mark.parametrize("overlap", [OverlapPolicy.SKIP, OverlapPolicy.ALLOW])
 def test_running_tasks_of_a_job_count_after_its_concurrency_is_lowered(overlap):
-    cluster = with_quota("tasks=4")
-    job = limit("shop_job", mode=ReplicatedJob(4, 4), schedule=Schedule("@daily", overlap=overlap))
+    cluster = cluster_with_quota("tasks=4")
+    job = spec_with_limits("shop_job", mode=ReplicatedJob(4, 4), schedule=CronSchedule("@daily", overlap=overlap))
     cluster.deploy(ADMIN, job)
-    id = cluster.store.service_named("shop_job").id
+    id = cluster.store.get_service_by_name("shop_job").id
     tasks = [cluster.task(id, slot, job_iteration=0, desired=TaskState.COMPLETE) for slot in range(4)]
     for task in tasks:
         cluster.status(task, TaskState.RUNNING)
-    cluster.deploy(DEPLOYER, evolve(job, mode=ReplicatedJob(1, 4), schedule=Schedule("@daily")))
+    cluster.deploy(DEPLOYER, evolve(job, mode=ReplicatedJob(1, 4), schedule=CronSchedule("@daily")))
     with pytest.raises(SwarmError, match="7 tasks"):
-        cluster.deploy(DEPLOYER, limit(replicas=3))
+        cluster.deploy(DEPLOYER, spec_with_limits(replicas=3))
     for task in tasks:
         cluster.status(task, TaskState.COMPLETE)
-    cluster.deploy(DEPLOYER, limit(replicas=3))
+    cluster.deploy(DEPLOYER, spec_with_limits(replicas=3))

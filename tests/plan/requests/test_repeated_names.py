@@ -1,4 +1,4 @@
-"""A name that a request repeats is looked up once."""
+"""Tests that a name repeated in a request is looked up only once."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from swarm.actors.control import what_if
 from swarm.model.states import FileKind
 from swarm.plan.requests import networks as network_requests
 from swarm.plan.requests import secrets as secret_requests
-from swarm.wire.messages.what_if import Foresee
+from swarm.wire.messages.what_if import RunWhatIf
 from tests.plan.requests.deployers import Cluster
 
 
@@ -21,7 +21,7 @@ def spy_on(monkeypatch, module, name):
 def test_what_if_looks_up_each_node_once(monkeypatch):
     cluster, find_node = Cluster(), Mock()
     monkeypatch.setattr(what_if, "find_node", find_node)
-    what_if._happening(cluster.store, Foresee(lost=("a",) * 100, drained=("b",) * 100), cluster.ids)
+    what_if._build_scenario(cluster.store, RunWhatIf(lost=("a",) * 100, drained=("b",) * 100), cluster.ids)
     assert find_node.call_count == 2
 
 
@@ -32,6 +32,6 @@ def test_removal_looks_up_each_network_once(monkeypatch):
 
 
 def test_removal_describes_each_file_once(monkeypatch):
-    file_view = spy_on(monkeypatch, secret_requests, "file_view")
+    file_view = spy_on(monkeypatch, secret_requests, "build_file_view")
     views = secret_requests.describe_files(Cluster().store, FileKind.SECRET, ["blog_db", "BLOG_db"] * 100)
     assert len(views) == file_view.call_count == 1

@@ -1,4 +1,4 @@
-"""What requests about the cluster's settings and tokens change."""
+"""Tests what requests for the cluster's settings and join tokens change."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Role
 from swarm.plan.requests import lookup
-from swarm.plan.requests.settings import rotate_token, update_settings
+from swarm.plan.requests.settings import rotate_join_token, update_settings
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from tests.plan.requests.world import World
@@ -26,20 +26,20 @@ def world() -> World:
 
 
 def test_only_one_token_is_rotated(world: World) -> None:
-    world.apply(rotate_token(world.store, Role.WORKER, "fresh"))
-    assert lookup.the_cluster(world.store).tokens == JoinTokens("fresh", "tm")
+    world.apply(rotate_join_token(world.store, Role.WORKER, "fresh"))
+    assert lookup.require_cluster(world.store).tokens == JoinTokens("fresh", "tm")
 
 
-def test_settings_are_replaced_and_nothing_else_of_the_cluster(world: World) -> None:
-    before = lookup.the_cluster(world.store)
+def test_settings_update_changes_nothing_else_in_the_cluster(world: World) -> None:
+    before = lookup.require_cluster(world.store)
     settings = ClusterSettings(task_history_limit=-1, replace_after_s=2.0, raft=RaftSettings(100, 0))
     world.apply(update_settings(world.store, before.version, settings, ENTROPY))
-    after = lookup.the_cluster(world.store)
+    after = lookup.require_cluster(world.store)
     assert after == evolve(before, settings=settings, version=after.version)
 
 
-def test_settings_changed_by_somebody_else_meanwhile_are_out_of_date(world: World) -> None:
-    before = lookup.the_cluster(world.store)
+def test_settings_update_with_a_stale_version_is_out_of_date(world: World) -> None:
+    before = lookup.require_cluster(world.store)
     world.apply(update_settings(world.store, before.version, ClusterSettings(task_history_limit=1), ENTROPY))
     with pytest.raises(SwarmError) as refused:
         update_settings(world.store, before.version, ClusterSettings(), ENTROPY)
@@ -59,8 +59,8 @@ def test_settings_changed_by_somebody_else_meanwhile_are_out_of_date(world: Worl
         (ClusterSettings(raft=RaftSettings(kept_entries=-1)), "kept entries is -1"),
     ],
 )
-def test_settings_that_cannot_be_are_refused(world: World, settings: ClusterSettings, word: str) -> None:
+def test_invalid_settings_are_rejected(world: World, settings: ClusterSettings, word: str) -> None:
     with pytest.raises(SwarmError) as refused:
-        update_settings(world.store, lookup.the_cluster(world.store).version, settings, ENTROPY)
+        update_settings(world.store, lookup.require_cluster(world.store).version, settings, ENTROPY)
     assert refused.value.code is ErrorCode.INVALID
     assert word in refused.value.text

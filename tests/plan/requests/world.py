@@ -1,4 +1,4 @@
-"""A real store for tests of what control requests decide, with ids that a reader can follow."""
+"""Provides a real store, with readable IDs, for testing the decisions made for control requests."""
 
 from __future__ import annotations
 
@@ -8,34 +8,34 @@ from itertools import count
 from attrs import evolve
 
 from swarm.executors import template
-from swarm.model.changes import Advance, Change, Create, Group, GroupResult
+from swarm.model.changes import Advance, Change, Create, Transaction, TransactionResult
 from swarm.model.ids import ClusterId, Instant, NodeId, ServiceId, Slot, TaskId, Version
 from swarm.model.objects import Cluster, JoinTokens, Node, Task, TaskStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
 from swarm.model.store.store import Store
-from swarm.plan.requests import services as writes
+from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.lookup import find_service
 
 NOW = Instant(1000.0)
 ME = NodeId("manager")
 
-check_spec = partial(writes.check_spec, check_templates=template.check)
+check_spec = partial(service_requests.check_spec, check_templates=template.validate_templates)
 
 
 class CountingIds:
-    """Ids that a reader can follow."""
+    """A generator of sequential, readable IDs."""
 
     def __init__(self) -> None:
         self._numbers = count(1)
 
     def new(self) -> str:
-        """`id000...1`, `id000...2`."""
+        """Return the next ID: `id000...1`, `id000...2`, and so on."""
         return f"id{next(self._numbers):023d}"
 
 
 class World:
-    """A store, and the short ways to fill it."""
+    """A store with shortcuts for populating it."""
 
     def __init__(self) -> None:
         self.store = Store()
@@ -54,16 +54,16 @@ class World:
             )
         )
 
-    def judge(self, group: Group) -> GroupResult:
-        """What the store says to a group."""
+    def judge(self, group: Transaction) -> TransactionResult:
+        """Apply a transaction and return the store's result."""
         (result,), _ = self.store.apply([group], Version(self.store.version + 1))
         return result
 
-    def apply(self, group: Group) -> None:
+    def apply(self, group: Transaction) -> None:
         assert self.judge(group) is None
 
     def service(self, spec: ServiceSpec) -> ServiceId:
-        id, group = writes.create_service(self.store, spec, ME, NOW, self.ids)
+        id, group = service_requests.create_service(self.store, spec, ME, NOW, self.ids)
         self.apply(group)
         return id
 

@@ -1,4 +1,4 @@
-"""What became of the assignments: refused, overtaken by others, or of another leader."""
+"""Tests how the scheduler handles assignments that were rejected, overtaken by other changes, or made by another leader."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarm.model.states import TaskState
 from tests.plan.scheduler.world import GIB, World
 
 
-def test_a_refused_assignment_gives_its_room_back_and_the_task_waits_again() -> None:
+def test_rejected_assignment_releases_its_resources_and_is_retried() -> None:
     world = World()
     world.node("n1", memory=1 * GIB)
     world.service("web", memory=1 * GIB)
@@ -27,8 +27,8 @@ def test_a_refused_assignment_gives_its_room_back_and_the_task_waits_again() -> 
 
 
 @pytest.mark.parametrize("tasks", [1, 3])
-def test_a_task_that_is_to_go_is_not_placed_before_its_event_is_heard(tasks: int) -> None:
-    """The view is ahead of the events: it got a node, and its record was deleted under it."""
+def test_task_marked_for_removal_is_not_placed_before_its_event_arrives(tasks: int) -> None:
+    """Regression test: the view is ahead of the events, so the task was assigned a node and then had its record deleted."""
     world = World()
     world.service("web")
     ids = world.tasks("web", tasks)
@@ -46,7 +46,7 @@ def test_a_task_that_is_to_go_is_not_placed_before_its_event_is_heard(tasks: int
     assert not world.memory.groups
 
 
-def test_a_task_made_for_a_node_and_stopped_under_its_confirmation_gives_its_room_back() -> None:
+def test_preassigned_task_stopped_during_confirmation_releases_its_resources() -> None:
     world = World()
     world.node("n1", memory=1 * GIB)
     world.service("everywhere", mode=Global(), memory=1 * GIB)
@@ -63,7 +63,7 @@ def test_a_task_made_for_a_node_and_stopped_under_its_confirmation_gives_its_roo
     assert world.where(other) == "n1"
 
 
-def test_an_assignment_whose_task_was_deleted_meanwhile_gives_its_room_back() -> None:
+def test_assignment_of_a_concurrently_deleted_task_releases_its_resources() -> None:
     world = World()
     world.node("n1", memory=1 * GIB)
     world.service("web", memory=1 * GIB)
@@ -78,7 +78,7 @@ def test_an_assignment_whose_task_was_deleted_meanwhile_gives_its_room_back() ->
     assert world.where(second) == "n1"
 
 
-def test_a_node_deleted_under_an_assignment_is_not_used_again() -> None:
+def test_node_deleted_during_an_assignment_is_not_used_again() -> None:
     world = World()
     world.nodes(2)
     world.service("web")
@@ -93,7 +93,7 @@ def test_a_node_deleted_under_an_assignment_is_not_used_again() -> None:
     assert world.where(id) == "n01"
 
 
-def test_assignments_that_another_leader_made_count() -> None:
+def test_assignments_made_by_another_leader_are_accounted_for() -> None:
     world = World()
     world.nodes(2)
     world.service("web")
@@ -110,7 +110,7 @@ def test_assignments_that_another_leader_made_count() -> None:
     assert {world.where(first), world.where(second)} == {"n00", "n01"}
 
 
-def test_a_status_report_between_plan_and_commit_of_others_does_not_matter() -> None:
+def test_unrelated_status_report_does_not_affect_assignments() -> None:
     world = World()
     world.nodes(1)
     world.service("web")

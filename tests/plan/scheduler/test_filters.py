@@ -1,4 +1,4 @@
-"""Which nodes may have a task, for each filter: what keeps it off, what is said, what unblocks it."""
+"""Tests each scheduler filter: what keeps a task off a node, the message that it gets, and what unblocks it."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from swarm.model.addresses.published_ports import MESH_PLUGIN, NUMBER_MAX, TUNNEL_PLUGIN
+from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.changes import Create, Delete, Kind
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Network
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.specs import FIRST_VERSION, GenericResource, Mount, Platform, Port
-from swarm.model.states import Availability, MountType, NodeState, Protocol, PublishMode, Role, TaskState
-from swarm.model.versions import FILES_AND_NETWORKS
+from swarm.model.specs import FIRST_PROTOCOL_VERSION, GenericResource, Mount, Platform, Port
+from swarm.model.states import Availability, MountType, NodeState, PortProtocol, PublishMode, Role, TaskState
+from swarm.model.versions import FILES_AND_NETWORKS_VERSION
 from tests.plan.scheduler.world import CORE, GIB, World, host_port
 
 
@@ -32,7 +32,7 @@ def test_a_node_that_is_not_ready_is_not_used_until_it_is(state: NodeState) -> N
 
 
 @pytest.mark.parametrize("availability", [Availability.PAUSE, Availability.DRAIN])
-def test_a_node_that_takes_no_new_tasks_is_not_used(availability: Availability) -> None:
+def test_paused_or_drained_node_is_not_used(availability: Availability) -> None:
     world = World()
     world.node("n1", availability=availability)
     world.node("n2")
@@ -42,7 +42,7 @@ def test_a_node_that_takes_no_new_tasks_is_not_used(availability: Availability) 
     assert world.spread("web") == {"n2": 2}
 
 
-def test_a_node_taken_down_or_deleted_before_the_task_comes_is_not_used() -> None:
+def test_node_that_went_down_or_was_deleted_earlier_is_not_used() -> None:
     world = World()
     world.nodes(3)
     world.lead()
@@ -55,7 +55,7 @@ def test_a_node_taken_down_or_deleted_before_the_task_comes_is_not_used() -> Non
     assert world.spread("web") == {"n02": 2}
 
 
-def test_no_node_at_all_is_said_without_a_list() -> None:
+def test_empty_cluster_error_lists_no_obstacles() -> None:
     world = World()
     world.service("web")
     (id,) = world.tasks("web", 1)
@@ -66,7 +66,7 @@ def test_no_node_at_all_is_said_without_a_list() -> None:
     assert world.where(id) == "n1"
 
 
-def test_reservations_too_large_are_explained_and_a_larger_node_takes_the_task() -> None:
+def test_oversized_reservation_is_explained_and_placed_on_a_larger_node() -> None:
     world = World()
     world.node("down", state=NodeState.DOWN)
     world.node("small", memory=1 * GIB)
@@ -85,7 +85,7 @@ def test_reservations_too_large_are_explained_and_a_larger_node_takes_the_task()
     assert world.where(id) == "large"
 
 
-def test_the_most_frequent_obstacle_comes_first_and_a_single_node_is_singular() -> None:
+def test_error_lists_most_frequent_obstacle_first_with_correct_plurals() -> None:
     world = World()
     world.nodes(3, "far")
     world.node("down", state=NodeState.DOWN)
@@ -123,7 +123,7 @@ def test_a_memory_limited_node_gets_only_what_fits_although_it_is_less_loaded() 
 
 
 @pytest.mark.parametrize("state", [TaskState.COMPLETE, TaskState.FAILED, TaskState.SHUTDOWN])
-def test_what_a_finished_task_held_is_free_again(state: TaskState) -> None:
+def test_finished_task_releases_its_reservation(state: TaskState) -> None:
     world = World()
     world.node("n1", memory=1 * GIB)
     world.service("web", memory=1 * GIB)
@@ -141,7 +141,7 @@ def test_what_a_finished_task_held_is_free_again(state: TaskState) -> None:
     assert world.where(second) == "n1"
 
 
-def test_a_deleted_task_frees_its_place_too() -> None:
+def test_deleted_task_releases_its_reservation() -> None:
     world = World()
     world.node("n1", memory=1 * GIB)
     world.service("web", memory=1 * GIB)
@@ -152,7 +152,7 @@ def test_a_deleted_task_frees_its_place_too() -> None:
     assert world.where(second) == "n1"
 
 
-def test_constraints_are_met_and_a_changed_label_unblocks() -> None:
+def test_task_waits_for_its_constraints_and_a_label_change_unblocks_it() -> None:
     world = World()
     world.node("n1", labels={"zone": "b"})
     world.node("n2")
@@ -168,8 +168,8 @@ def test_constraints_are_met_and_a_changed_label_unblocks() -> None:
     assert world.where(id) == "n2"
 
 
-def test_constraints_that_cannot_be_read_keep_the_task_waiting_and_say_so() -> None:
-    """The reference would place such a task anywhere."""
+def test_unparsable_constraints_keep_the_task_pending_with_an_error() -> None:
+    """SwarmKit would place such a task on any node."""
     world = World()
     world.nodes(1)
     world.service("web", constraints=("zone a",))
@@ -192,7 +192,7 @@ def test_constraints_that_cannot_be_read_keep_the_task_waiting_and_say_so() -> N
         ((Platform("amd64", "windows"),), set()),
     ],
 )
-def test_platforms(platforms: tuple[Platform, ...], expected: set[str]) -> None:
+def test_task_is_placed_only_on_matching_platforms(platforms: tuple[Platform, ...], expected: set[str]) -> None:
     world = World()
     world.node("x86", platform=Platform("x86_64", "linux"))
     world.node("arm", platform=Platform("arm64", "linux"))
@@ -205,7 +205,7 @@ def test_platforms(platforms: tuple[Platform, ...], expected: set[str]) -> None:
         assert world.error(ids[0]) == "no suitable node (platform not supported on 3 nodes)"
 
 
-def test_a_task_goes_only_where_its_runtime_is_and_never_to_a_node_that_tells_none() -> None:
+def test_task_is_placed_only_on_a_node_that_reports_its_runtime() -> None:
     world = World()
     world.node("unknown", executors=())
     world.node("process", executors=("process",))
@@ -237,8 +237,10 @@ def volume(driver: str, type: MountType = MountType.VOLUME) -> Mount:
         ((), "", {"with", "without", "silent"}),
     ],
 )
-def test_plugins(mounts: tuple[Mount, ...], log: str | None, expected: set[str]) -> None:
-    """A node that tells nothing of its engine passes; one that lists no log plugin is not asked for one."""
+def test_task_is_placed_only_on_nodes_with_its_plugins(
+    mounts: tuple[Mount, ...], log: str | None, expected: set[str]
+) -> None:
+    """A node that reports nothing about its engine passes. A node that lists no log plugins is not checked for one."""
     world = World()
     world.node("with", engine="20.10", plugins=(("Log", "journald"), ("Volume", "nfs"), ("Volume", "nfs2:latest")))
     world.node("without", engine="20.10", plugins=(("Volume", "local"),))
@@ -249,7 +251,7 @@ def test_plugins(mounts: tuple[Mount, ...], log: str | None, expected: set[str])
     assert set(world.spread("web")) == expected
 
 
-def test_a_missing_plugin_is_said_and_a_node_that_has_it_takes_the_task() -> None:
+def test_missing_plugin_is_reported_until_a_node_has_it() -> None:
     world = World()
     world.node("n1", engine="20.10", plugins=(("Volume", "local"),))
     world.service("web", mounts=(volume("nfs"),))
@@ -261,7 +263,7 @@ def test_a_missing_plugin_is_said_and_a_node_that_has_it_takes_the_task() -> Non
     assert world.where(id) == "n2"
 
 
-def test_a_host_port_is_held_once_a_node_and_the_third_task_says_so() -> None:
+def test_host_port_allows_one_task_per_node_and_blocks_the_rest() -> None:
     world = World()
     world.nodes(2)
     world.service("web", ports=(host_port(8080),))
@@ -275,8 +277,8 @@ def test_a_host_port_is_held_once_a_node_and_the_third_task_says_so() -> None:
 
 
 @pytest.mark.parametrize("asked", [{"ports": (host_port(8080),)}, {"max_replicas": 1}, {"cpus": 9}])
-def test_what_fits_once_a_node_holds_for_a_large_service_too(asked: dict[str, Any]) -> None:
-    """It has a pool of its own, which is to look whether a node is full."""
+def test_one_per_node_limits_also_apply_to_a_large_service(asked: dict[str, Any]) -> None:
+    """A large service has its own pool, which must also check whether a node is full."""
     world = World()
     world.nodes(20)
     world.service("web", **asked)
@@ -285,31 +287,33 @@ def test_what_fits_once_a_node_holds_for_a_large_service_too(asked: dict[str, An
     assert world.spread("web") == {f"n{number:02d}": 1 for number in range(20)}
 
 
-def test_only_host_mode_ports_with_a_number_are_exclusive_and_protocols_differ() -> None:
+def test_host_ports_conflict_only_on_the_same_number_and_protocol() -> None:
     world = World()
     world.nodes(1)
     for name, port in {
         "tcp": host_port(80),
-        "udp": host_port(80, Protocol.UDP),
+        "udp": host_port(80, PortProtocol.UDP),
         "other": host_port(81),
         "any": host_port(0),
     }.items():
         world.service(name, ports=(port,))
         world.tasks(name, 1)
-    world.service("late", ports=(host_port(82), host_port(80, Protocol.UDP)))
+    world.service("late", ports=(host_port(82), host_port(80, PortProtocol.UDP)))
     (late,) = world.tasks("late", 1)
     world.run()
     assert len(world.store.tasks_of_node(NodeId("n00"))) == 4
     assert world.error(late)
 
 
-def test_tasks_behind_a_port_of_every_node_go_where_others_reach_them() -> None:
-    """Any number of containers fits on a node. Processes listen at its own addresses, so they exclude each other."""
+def test_tasks_with_an_ingress_port_are_placed_only_on_mesh_nodes() -> None:
+    """Any number of containers fit on a node. Processes listen on the node's own addresses, so they conflict with each
+    other.
+    """
     world = World()
     world.node("able", plugins=(MESH_PLUGIN,), number=1)
     world.node("plain", number=2)
     world.node("new", plugins=(MESH_PLUGIN,))
-    world.node("beyond", plugins=(MESH_PLUGIN,), number=NUMBER_MAX + 1)
+    world.node("beyond", plugins=(MESH_PLUGIN,), number=MESH_NODE_NUMBER_MAX + 1)
     published = (host_port(8080, mode=PublishMode.INGRESS),)
     world.service("web", image="nginx", ports=published)
     containers = world.tasks("web", 3)
@@ -319,13 +323,13 @@ def test_tasks_behind_a_port_of_every_node_go_where_others_reach_them() -> None:
     assert world.spread("web") == {"able": 3} and len(containers) == 3
     assert world.spread("api") == {"able": 1}
     assert world.error(processes[1]) == (
-        "no suitable node (published ports of other nodes not supported on 2 nodes; "
-        "addresses yet to be assigned to 1 node; host port taken on 1 node)"
+        "no suitable node (routing mesh not available on 2 nodes; "
+        "addresses not yet assigned to 1 node; host port taken on 1 node)"
     )
 
 
-def test_a_port_that_two_tasks_held_stays_taken_while_one_holds_it() -> None:
-    """The reference keeps a set of ports: removing one of two holders frees the port."""
+def test_port_held_by_two_tasks_stays_taken_until_both_stop() -> None:
+    """SwarmKit keeps a set of ports, so removing one of two holders frees the port."""
     world = World()
     world.nodes(1)
     world.service("web", ports=(host_port(80),))
@@ -340,7 +344,7 @@ def test_a_port_that_two_tasks_held_stays_taken_while_one_holds_it() -> None:
     assert world.where(id) == "n00"
 
 
-def test_no_more_replicas_on_a_node_than_the_limit() -> None:
+def test_max_replicas_per_node_is_enforced() -> None:
     world = World()
     world.nodes(2)
     world.service("web", max_replicas=1)
@@ -353,7 +357,7 @@ def test_no_more_replicas_on_a_node_than_the_limit() -> None:
     assert world.where(ids[2]) == "n01", "a task that is being stopped is no replica any more"
 
 
-def test_the_limit_of_replicas_counts_over_revisions() -> None:
+def test_max_replicas_per_node_counts_all_revisions() -> None:
     world = World()
     world.nodes(2)
     world.service("web", max_replicas=1)
@@ -373,12 +377,12 @@ def test_reserved_amounts_are_exact() -> None:
     world.tasks("web", 11)
     world.run()
     assert world.spread("web") == {"n1": 10}
-    assert world.store.usage(NodeId("n1")).nano_cpus == CORE
-    assert ServiceId("web") in world.store.usage(NodeId("n1")).active_by_service
+    assert world.store.get_node_usage(NodeId("n1")).nano_cpus == CORE
+    assert ServiceId("web") in world.store.get_node_usage(NodeId("n1")).active_by_service
 
 
-def on_networks() -> World:
-    """Two networks, one of them for three nodes, and nodes that differ in what they can do."""
+def world_with_networks() -> World:
+    """Return a world with two networks, one of them sized for three nodes, and nodes with different capabilities."""
     world = World()
     world.apply(Create(Network("back", 1, "10.64.0.0/16")), Create(Network("small", 2, "10.65.0.0/22")))
     world.node("plain", engine="27.0", number=1)
@@ -388,8 +392,8 @@ def on_networks() -> World:
     return world
 
 
-def test_a_task_with_networks_goes_where_containers_can_be_on_all_of_them() -> None:
-    world = on_networks()
+def test_task_is_placed_only_on_nodes_that_can_join_all_its_networks() -> None:
+    world = world_with_networks()
     world.service("web", networks=("Back",))
     world.service("db", networks=("back", "small"))
     world.service("other", image="nginx")
@@ -399,26 +403,26 @@ def test_a_task_with_networks_goes_where_containers_can_be_on_all_of_them() -> N
     world.run()
     assert world.spread("web") == {"late": 3}
     assert world.error(id) == (
-        "no suitable node (networks of the cluster not available on 3 nodes; addresses yet to be assigned to 1 node)"
+        "no suitable node (overlay networks not available on 3 nodes; addresses not yet assigned to 1 node)"
     )
     assert len(world.spread("other")) > 1, "a task without networks asks nothing"
 
 
-def test_a_task_that_waits_for_a_node_with_networks_goes_there_when_it_has_its_number() -> None:
-    world = on_networks()
+def test_pending_network_task_is_placed_once_the_node_has_a_number() -> None:
+    world = world_with_networks()
     world.service("db", networks=("small",))
     (id,) = world.tasks("db", 1)
     made = world.task("db", 2, node="new")
     world.run()
     assert world.where(id) == ""
-    assert world.error(made) == "the node has no addresses of the cluster's networks yet"
+    assert world.error(made) == "the node has no overlay network addresses yet"
     world.node("new", plugins=(NETWORK_PLUGIN,), number=3)
     world.run()
     assert (world.where(id), world.where(made)) == ("new", "new")
 
 
 def test_tasks_on_an_encrypted_network_go_only_to_nodes_that_encrypt() -> None:
-    world = on_networks()
+    world = world_with_networks()
     world.apply(Create(Network("vault", 3, "10.66.0.0/16", is_encrypted=True)))
     world.service("db", networks=("vault",))
     world.service("web", networks=("back",))
@@ -426,14 +430,17 @@ def test_tasks_on_an_encrypted_network_go_only_to_nodes_that_encrypt() -> None:
     bound = world.task("db", 2, node="late")
     world.run()
     assert world.where(web) == "late" and world.where(id) == ""
-    assert "cannot encrypt, as a network of the service demands: it has no WireGuard" in world.error(bound)
+    assert (
+        "cannot encrypt traffic, which one of the service's networks requires: WireGuard is not available"
+        in world.error(bound)
+    )
     world.node("late", plugins=(NETWORK_PLUGIN, TUNNEL_PLUGIN), number=4)
     world.run()
     assert world.where(id) == "late"
 
 
-def test_services_on_networks_of_one_size_share_their_candidates() -> None:
-    world = on_networks()
+def test_services_on_equally_sized_networks_share_their_candidate_nodes() -> None:
+    world = world_with_networks()
     world.apply(Create(Network("front", 3, "10.66.0.0/16")))
     for name, networks in (("a", ("back",)), ("b", ("front",)), ("c", ("front", "back"))):
         world.service(name, networks=networks)
@@ -442,10 +449,10 @@ def test_services_on_networks_of_one_size_share_their_candidates() -> None:
     assert world.memory is not None and len(world.memory.needs) == 1
 
 
-def test_a_node_that_does_not_know_all_that_a_task_gets_is_not_used_until_it_is_upgraded() -> None:
-    """It would run the task without its secrets, say, and call that a success."""
+def test_node_too_old_for_the_task_is_not_used_until_upgraded() -> None:
+    """The node would otherwise run the task without its secrets, for example, and report success."""
     world = World()
-    world.node("n1", version=FIRST_VERSION)
+    world.node("n1", version=FIRST_PROTOCOL_VERSION)
     world.service("web", files=("key",))
     world.service("plain")
     (id,), (plain,) = world.tasks("web", 1), world.tasks("plain", 1)
@@ -457,13 +464,13 @@ def test_a_node_that_does_not_know_all_that_a_task_gets_is_not_used_until_it_is_
     assert world.where(id) == "n1"
 
 
-def test_a_node_that_would_open_a_port_to_everybody_or_a_network_to_the_world_is_not_used() -> None:
-    """Older versions know neither ports that are open at one address nor internal networks."""
+def test_older_node_is_not_used_for_address_bound_ports_or_internal_networks() -> None:
+    """Older versions support neither ports bound to a single address nor internal networks, and would expose both."""
     world = World()
     world.apply(
         Create(Network("vault", 1, "10.64.0.0/16", is_internal=True)), Create(Network("back", 2, "10.65.0.0/16"))
     )
-    world.node("n1", number=1, plugins=(NETWORK_PLUGIN,), version=FILES_AND_NETWORKS)
+    world.node("n1", number=1, plugins=(NETWORK_PLUGIN,), version=FILES_AND_NETWORKS_VERSION)
     world.service("local", ports=(Port(80, 80, address="127.0.0.1"),))
     world.service("open", ports=(Port(81, 81),))
     world.service("db", networks=("vault",))
@@ -489,7 +496,7 @@ def test_a_node_that_would_open_a_port_to_everybody_or_a_network_to_the_world_is
         ("riscv64", "riscv64", True),
     ],
 )
-def test_an_image_fits_a_machine_whatever_its_kernel_calls_it(image: str, machine: str, fits: bool) -> None:
+def test_image_architecture_matches_the_kernels_machine_name(image: str, machine: str, fits: bool) -> None:
     world = World()
     world.node("n", platform=Platform(machine, "linux"))
     world.service("web", platforms=(Platform(image, "linux"),))

@@ -1,4 +1,4 @@
-"""Tasks with power over their machine go where they may have it, and where the devices are."""
+"""Tests that tasks with host privileges are placed only on nodes that allow them and that have the required devices."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.changes import Update
-from swarm.model.host_privileges import KINDS, powers_of, refusals
+from swarm.model.host_privileges import REFUSABLE_PRIVILEGES, find_refusable_privileges, parse_refused_privileges
 from swarm.model.ids import NodeId
 from swarm.model.specs import (
     ContainerSpec,
@@ -44,10 +44,10 @@ def change(world: World, name: str, **description: object) -> None:
     world.commit(Update(evolve(node, description=evolve(node.description, **description))))
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", REFUSABLE_PRIVILEGES)
 @pytest.mark.parametrize("by_operator", [False, True])
-def test_a_node_that_refuses_gets_other_tasks_only(kind: str, by_operator: bool) -> None:
-    assert powers_of(service(ASKS[kind])) == {kind}
+def test_node_that_refuses_a_privilege_gets_no_tasks_that_need_it(kind: str, by_operator: bool) -> None:
+    assert find_refusable_privileges(service(ASKS[kind])) == {kind}
     world = World("w1 w2")
     node = world.store.node(NodeId("w1"))
     assert node is not None
@@ -60,38 +60,36 @@ def test_a_node_that_refuses_gets_other_tasks_only(kind: str, by_operator: bool)
     assert set(world.where()) == {"w2"}
     world.remove_node("w2")
     world.pass_time(10)
-    assert {task.status.error for task in world.live("db")} == {
-        "no suitable node (power over the machine refused by 1 node)"
-    }
+    assert {task.status.error for task in world.live("db")} == {"no suitable node (host privileges refused by 1 node)"}
 
 
-@given(st.sets(st.sampled_from(sorted(KINDS))))
-def test_what_is_written_is_read_again(kinds: set[str]) -> None:
-    assert set(refusals(",".join(kinds) or "none")) == kinds
+@given(st.sets(st.sampled_from(sorted(REFUSABLE_PRIVILEGES))))
+def test_refusal_list_round_trips(kinds: set[str]) -> None:
+    assert set(parse_refused_privileges(",".join(kinds) or "none")) == kinds
 
 
-def test_an_unknown_kind_is_refused_with_those_that_exist() -> None:
-    with pytest.raises(ValueError, match="'root' is no kind of power over a node: privileged, host-namespaces"):
-        refusals("privileged,root")
+def test_unknown_privilege_is_rejected_with_the_list_of_valid_ones() -> None:
+    with pytest.raises(ValueError, match="'root' is not a host privilege: use privileged, host-namespaces"):
+        parse_refused_privileges("privileged,root")
 
 
 @pytest.mark.parametrize("isolation", [Isolation(ipc="host"), Isolation(userns="host"), Isolation(uts="host")])
-def test_each_namespace_of_the_host_counts(isolation: Isolation) -> None:
-    assert powers_of(service(evolve(PLAIN, isolation=isolation))) == {"host-namespaces"}
-    assert powers_of(service(evolve(PLAIN, pid=PidMode.HOST))) == {"host-namespaces"}
+def test_each_host_namespace_counts_as_a_privilege(isolation: Isolation) -> None:
+    assert find_refusable_privileges(service(evolve(PLAIN, isolation=isolation))) == {"host-namespaces"}
+    assert find_refusable_privileges(service(evolve(PLAIN, pid=PidMode.HOST))) == {"host-namespaces"}
 
 
-def test_a_device_is_looked_for_where_nodes_tell_of_it() -> None:
+def test_device_is_required_only_of_nodes_that_report_devices() -> None:
     world = World("w1 w2 w3")
     change(world, "w2", devices=("/dev/kvm", "/dev/ttyUSB0"))
-    change(world, "w3", version=5)  # does not say what it has
+    change(world, "w3", version=5)  # too old to report its devices
     world.create(service(evolve(PLAIN, devices=("/dev/ttyUSB0:/dev/modem", "/dev/fuse")), 4))
     world.run()
     assert set(world.where()) == {"w2"} or set(world.where()) <= {"w2", "w3"}
     assert "w1" not in world.where()
 
 
-def test_each_gpu_has_one_task() -> None:
+def test_each_gpu_is_assigned_to_one_task() -> None:
     world = World("w1 w2")
     for name in ("w1", "w2"):
         gpus = tuple(f"GPU-{name}-{number}" for number in range(2))
@@ -103,7 +101,7 @@ def test_each_gpu_has_one_task() -> None:
     assert len(world.where()) == 4  # the fifth waits
 
 
-def test_a_reservation_of_ones_own_counts_instead() -> None:
+def test_explicit_gpu_reservation_overrides_the_gpus_option() -> None:
     world = World("w1")
     change(world, "w1", resources=Resources(generic=(GenericResource("gpu", 2),)))
     asked = ResourceRequirements(reservations=Resources(generic=(GenericResource("gpu", 2),)))

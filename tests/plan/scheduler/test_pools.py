@@ -1,4 +1,4 @@
-"""What the scheduler remembers of nodes does not grow with the tasks that have come and gone."""
+"""Tests that the scheduler's per-node state does not grow with the number of tasks that have come and gone."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def longest_heap(world):
 
 @pytest.mark.parametrize("staying", [0, 1, 200])
 @pytest.mark.parametrize("asks", [{}, {"memory": GIB // 100}, {"preferences": ("node.labels.zone",)}], ids=str)
-def test_tasks_that_end_leave_nothing_in_a_pool(asks, staying):
+def test_deleted_tasks_leave_no_entries_in_a_pool(asks, staying):
     world = World()
     for name in "ab":
         world.node(name, labels={"zone": "one"})
@@ -34,7 +34,7 @@ def test_tasks_that_end_leave_nothing_in_a_pool(asks, staying):
     assert longest_heap(world) <= ENTRIES_MAX
 
 
-def test_a_node_that_comes_and_goes_leaves_nothing_in_a_pool():
+def test_flapping_node_leaves_no_entries_in_a_pool():
     world = World()
     world.node("idle")
     world.node("restless")

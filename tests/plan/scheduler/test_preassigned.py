@@ -1,4 +1,4 @@
-"""Tasks that were made for a node: the scheduler only confirms that it has room."""
+"""Tests preassigned tasks, for which the scheduler only confirms that the node has capacity."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarm.model.states import NodeState, TaskState
 from tests.plan.scheduler.world import GIB, World, host_port
 
 
-def test_a_task_made_for_a_node_is_confirmed_there_before_others_are_placed() -> None:
+def test_preassigned_task_is_confirmed_before_others_are_placed() -> None:
     world = World()
     world.node("n1", memory=1 * GIB)
     world.service("web", memory=1 * GIB)
@@ -24,7 +24,7 @@ def test_a_task_made_for_a_node_is_confirmed_there_before_others_are_placed() ->
     assert world.error(other)
 
 
-def test_two_tasks_made_for_a_node_that_has_room_for_one_do_not_block_each_other() -> None:
+def test_two_preassigned_tasks_with_capacity_for_one_do_not_deadlock() -> None:
     world = World()
     world.node("n1", memory=1 * GIB)
     for name in ("one", "two"):
@@ -38,7 +38,7 @@ def test_two_tasks_made_for_a_node_that_has_room_for_one_do_not_block_each_other
     assert world.where(two) == "n1"
 
 
-def test_a_task_made_for_an_unknown_node_waits_for_it_in_silence() -> None:
+def test_task_preassigned_to_an_unknown_node_waits_without_writes() -> None:
     world = World()
     world.service("everywhere", mode=Global())
     made = world.task("everywhere", 0, node="n1")
@@ -48,7 +48,7 @@ def test_a_task_made_for_an_unknown_node_waits_for_it_in_silence() -> None:
     assert world.where(made) == "n1"
 
 
-def test_a_task_made_for_a_node_waits_there_and_is_retried_when_the_node_changes() -> None:
+def test_blocked_preassigned_task_is_retried_when_its_node_changes() -> None:
     world = World()
     world.node("n1")
     world.node("n2", labels={"zone": "a"})
@@ -61,12 +61,12 @@ def test_a_task_made_for_a_node_waits_there_and_is_retried_when_the_node_changes
     assert world.where(made) == "n1"
 
 
-def test_a_waiting_preassigned_task_holds_nothing() -> None:
+def test_pending_preassigned_task_reserves_nothing() -> None:
     world = World()
     world.node("n1", state=NodeState.DOWN, memory=1 * GIB)
     world.service("everywhere", mode=Global(), memory=1 * GIB, ports=(host_port(80),))
     made = world.task("everywhere", 0, node="n1")
     world.run()
     assert world.error(made) == "the node is down"
-    usage = world.store.usage(NodeId("n1"))
+    usage = world.store.get_node_usage(NodeId("n1"))
     assert (usage.active_tasks, usage.memory_bytes, dict(usage.host_ports)) == (0, 0, {})

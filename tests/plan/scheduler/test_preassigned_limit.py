@@ -1,4 +1,4 @@
-"""Tasks that were made for a node count against its replica limit within one plan."""
+"""Tests that preassigned tasks count toward the per-node replica limit within a single plan."""
 
 from attrs import evolve
 

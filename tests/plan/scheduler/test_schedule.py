@@ -1,4 +1,4 @@
-"""Where the scheduler puts tasks: the least loaded nodes in turn, those where the service failed last."""
+"""Tests that the scheduler places tasks on the least loaded nodes in turn, and tries nodes where the service failed last."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_tasks_of_one_service_go_to_the_least_loaded_nodes_in_turn() -> None:
     assert "no task of this service, none in total" in task.reason.text
 
 
-def test_planning_its_own_result_gives_nothing() -> None:
+def test_scheduling_is_idempotent() -> None:
     world = World()
     world.nodes(2)
     world.service("web", max_replicas=1)
@@ -40,7 +40,7 @@ def test_planning_its_own_result_gives_nothing() -> None:
     assert world.run() == 0
 
 
-def test_new_tasks_are_placed_without_another_stage_and_waiting_ones_too() -> None:
+def test_new_tasks_and_tasks_desired_ready_are_placed_directly() -> None:
     world = World()
     world.nodes(1)
     world.service("web")
@@ -65,7 +65,7 @@ def test_existing_assignments_count_and_an_emptied_node_gets_the_next_task() -> 
     assert world.where(second) == "n00"
 
 
-def test_the_services_own_count_comes_before_the_count_of_all_tasks() -> None:
+def test_per_service_task_count_takes_precedence_over_total_count() -> None:
     world = World()
     world.nodes(5)
     world.service("one")
@@ -78,7 +78,7 @@ def test_the_services_own_count_comes_before_the_count_of_all_tasks() -> None:
     assert world.spread("two") == {"n00": 1, "n01": 1, "n02": 2, "n03": 1, "n04": 1}
 
 
-def test_equal_counts_are_told_apart_by_the_reserved_share_then_by_age() -> None:
+def test_ties_are_broken_by_reserved_share_then_by_node_age() -> None:
     world = World()
     world.node("small", cpus=4, memory=4 * GIB)
     world.node("large", cpus=32, memory=32 * GIB)
@@ -93,22 +93,24 @@ def test_equal_counts_are_told_apart_by_the_reserved_share_then_by_age() -> None
 
 
 @pytest.mark.parametrize("reserving", [0, 1])
-def test_each_alone_in_its_service_spreads_over_all_nodes(reserving: int) -> None:
-    """Also when every second one reserves: it counts as one task, like the others."""
+def test_single_task_services_are_spread_over_all_nodes(reserving: int) -> None:
+    """This also holds when every other service has a reservation, because each still counts as one task."""
     world = World()
     world.nodes(10)
     for number in range(40):
         world.service(f"s{number}", cpus=number % 2 * reserving)
         world.tasks(f"s{number}", 1)
     world.run()
-    assert {id: world.store.usage(NodeId(id)).active_tasks for id in (f"n{n:02d}" for n in range(10))} == {
+    assert {id: world.store.get_node_usage(NodeId(id)).active_tasks for id in (f"n{n:02d}" for n in range(10))} == {
         f"n{n:02d}": 4 for n in range(10)
     }
 
 
 # --- recent failures -------------------------------------------------------------------------------------------------
-def fail(world: World, service: str, slot: int, times: int, state: TaskState = TaskState.FAILED) -> list[str]:
-    """Let the slot's task fail so many times, each time replaced; gives where each ran."""
+def fail_slot_repeatedly(
+    world: World, service: str, slot: int, times: int, state: TaskState = TaskState.FAILED
+) -> list[str]:
+    """Fail the slot's task `times` times, replacing it each time. Return the node that each task ran on."""
     where = []
     for _ in range(times):
         id = world.task(service, slot)
@@ -120,14 +122,14 @@ def fail(world: World, service: str, slot: int, times: int, state: TaskState = T
 
 
 @pytest.mark.parametrize("state", [TaskState.FAILED, TaskState.REJECTED])
-def test_after_five_failures_the_other_node_is_chosen_although_it_is_fuller(state: TaskState) -> None:
+def test_node_is_avoided_after_five_failures_even_if_less_loaded(state: TaskState) -> None:
     world = World()
     world.nodes(2)
     world.service("full")
     for slot in range(3):
         world.task("full", slot + 1, node="n01", state=TaskState.RUNNING)
     world.service("web")
-    assert fail(world, "web", 1, 7, state) == ["n00"] * 5 + ["n01"] * 2
+    assert fail_slot_repeatedly(world, "web", 1, 7, state) == ["n00"] * 5 + ["n01"] * 2
     world.service("other")
     (other,) = world.tasks("other", 1)
     world.run()
@@ -140,9 +142,9 @@ def test_failures_are_counted_by_revision() -> None:
     world.service("full")
     world.task("full", 1, node="n01", state=TaskState.RUNNING)
     world.service("web")
-    assert fail(world, "web", 1, 6)[-1] == "n01"
+    assert fail_slot_repeatedly(world, "web", 1, 6)[-1] == "n01"
     world.service("web", cpus=1)
-    assert fail(world, "web", 1, 1) == ["n00"]
+    assert fail_slot_repeatedly(world, "web", 1, 1) == ["n00"]
 
 
 def test_failures_are_forgotten_after_five_minutes() -> None:
@@ -151,15 +153,17 @@ def test_failures_are_forgotten_after_five_minutes() -> None:
     world.service("full")
     world.task("full", 1, node="n01", state=TaskState.RUNNING)
     world.service("web")
-    assert fail(world, "web", 1, 6)[-1] == "n01"
+    assert fail_slot_repeatedly(world, "web", 1, 6)[-1] == "n01"
     world.wait(299.0)
-    assert fail(world, "web", 2, 1) == ["n01"]
+    assert fail_slot_repeatedly(world, "web", 2, 1) == ["n01"]
     world.wait(2.0)
-    assert fail(world, "web", 3, 1) == ["n00"]
+    assert fail_slot_repeatedly(world, "web", 3, 1) == ["n00"]
 
 
 def test_failures_are_forgotten_for_a_large_service_too() -> None:
-    """It has a pool of its own, whose ranks hold the failures: the node got nothing more until something ended there."""
+    """Regression test: a large service has its own pool, whose ranks include the failures, so the node got no more
+    tasks until one exited there.
+    """
     world = World()
     world.nodes(2)
     world.service("web")
@@ -178,45 +182,47 @@ def test_failures_are_forgotten_for_a_large_service_too() -> None:
     assert world.where(later) == "n00"
 
 
-def test_a_new_leader_does_not_count_what_failed_long_ago() -> None:
-    """It read the whole history of a service, and avoided a node for what had happened there days before."""
+def test_new_leader_ignores_old_failures() -> None:
+    """Regression test: a new leader read a service's whole history and avoided a node because of failures from days
+    earlier.
+    """
     world = World()
     world.nodes(2)
     world.service("full")
     world.task("full", 1, node="n01", state=TaskState.RUNNING)
     world.service("web")
-    assert fail(world, "web", 1, 5) == ["n00"] * 5
+    assert fail_slot_repeatedly(world, "web", 1, 5) == ["n00"] * 5
     world.wait(301.0)
     world.lead()
-    assert fail(world, "web", 2, 1) == ["n00"]
+    assert fail_slot_repeatedly(world, "web", 2, 1) == ["n00"]
 
 
-def test_tasks_that_were_stopped_or_completed_or_lost_do_not_count_as_failures() -> None:
+def test_stopped_completed_and_orphaned_tasks_are_not_failures() -> None:
     world = World()
     world.nodes(2)
     world.service("full")
     world.task("full", 1, node="n01", state=TaskState.RUNNING)
     world.service("web")
     for state in (TaskState.SHUTDOWN, TaskState.COMPLETE, TaskState.ORPHANED):
-        assert fail(world, "web", 1, 4, state) == ["n00"] * 4
+        assert fail_slot_repeatedly(world, "web", 1, 4, state) == ["n00"] * 4
 
 
-def test_a_new_leader_knows_the_failures_that_the_store_still_holds() -> None:
-    """The reference forgets them."""
+def test_new_leader_recovers_recent_failures_from_the_store() -> None:
+    """SwarmKit forgets these failures."""
     world = World()
     world.nodes(2)
     world.service("full")
     world.task("full", 1, node="n01", state=TaskState.RUNNING)
     world.service("web")
-    fail(world, "web", 1, 5)
+    fail_slot_repeatedly(world, "web", 1, 5)
     world.lead()
-    assert fail(world, "web", 1, 1) == ["n01"]
+    assert fail_slot_repeatedly(world, "web", 1, 1) == ["n01"]
 
 
 @pytest.mark.parametrize("entries", [2, 5])
-def test_a_scheduler_that_can_remember_little_places_as_well(entries: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarm.plan.scheduler.memory.ENTRIES_MAX", entries)
-    monkeypatch.setattr("swarm.plan.scheduler.memory.NEEDS_MAX", 2)
+def test_small_cache_limits_do_not_change_placement(entries: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarm.plan.scheduler.memory.POOL_ENTRIES_MAX", entries)
+    monkeypatch.setattr("swarm.plan.scheduler.memory.CACHED_REQUIREMENTS_MAX", 2)
     world = World()
     world.nodes(3)
     for number in range(4):

@@ -1,4 +1,4 @@
-"""A turn of the scheduler is bounded, however much there is to place."""
+"""Tests that the work in one scheduler turn is bounded, however many tasks there are to place."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from swarm.model.states import NodeState
 from tests.plan.scheduler.world import World
 
 
-def test_a_large_group_is_poured_in_slices_over_the_same_pool() -> None:
+def test_large_group_is_placed_in_slices_from_the_same_pool() -> None:
     world = World()
     world.nodes(7)
     world.service("web", replicas=2500)
@@ -18,7 +18,7 @@ def test_a_large_group_is_poured_in_slices_over_the_same_pool() -> None:
     while world.keys:
         world.step()
         assert world.memory is not None
-        pool = world.memory.group_pool("web.1")
+        pool = world.memory.get_group_pool("web.1")
         if pool is not None:
             built.append(pool.changes)
     assert set(built) == {1}
@@ -26,9 +26,9 @@ def test_a_large_group_is_poured_in_slices_over_the_same_pool() -> None:
     assert sorted(world.spread("web").values()) == [357] * 6 + [358]
 
 
-def test_more_blocked_groups_than_a_plan_can_look_at_come_to_rest(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Going on with what is left must not begin with the blocked groups again."""
-    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_A_PLAN", 2)
+def test_planning_settles_with_more_blocked_groups_than_one_plan_examines(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A plan that continues with the remaining work must not start over with the blocked groups."""
+    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_PER_PLAN_MAX", 2)
     world = World()
     world.node("n1", state=NodeState.DOWN)
     for number in range(7):
@@ -43,7 +43,7 @@ def test_more_blocked_groups_than_a_plan_can_look_at_come_to_rest(monkeypatch: p
 
 
 def test_many_nodes_are_read_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarm.plan.scheduler.turn.NODES_A_PLAN", 3)
+    monkeypatch.setattr("swarm.plan.scheduler.turn.NODES_PER_PLAN_MAX", 3)
     world = World()
     world.nodes(10)
     world.service("web", replicas=20)

@@ -1,4 +1,4 @@
-"""Placement preferences, and properties of placing against a slow and obvious twin."""
+"""Tests placement preferences, and checks placement properties against a simple reference implementation."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from swarm.model.changes import Delete, Kind
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Task
-from swarm.model.placement.constraints import label_of, matcher
+from swarm.model.placement.constraints import compile_constraints, get_label_value
 from swarm.model.specs import GenericResource, Port, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.store import Store
@@ -25,8 +25,8 @@ ZONE = "node.labels.zone"
 RACK = "node.labels.rack"
 
 
-def by_zone(world: World, service: str) -> dict[str, int]:
-    """Placed tasks by zone."""
+def count_tasks_by_zone(world: World, service: str) -> dict[str, int]:
+    """Return the number of placed tasks in each zone."""
     counts: Counter[str] = Counter()
     for node_id, number in world.spread(service).items():
         node = world.store.node(NodeId(node_id))
@@ -49,7 +49,7 @@ def test_tasks_are_spread_over_zones_before_nodes() -> None:
     assert reason is not None and "its branch (node.labels.zone=a) had the fewest" in reason.text
 
 
-def test_a_missing_label_is_a_branch_of_its_own_and_unknown_descriptors_are_ignored() -> None:
+def test_missing_label_is_its_own_branch_and_unknown_descriptors_are_ignored() -> None:
     world = World()
     world.node("a1", labels={"zone": "a"})
     world.node("n1")
@@ -60,7 +60,7 @@ def test_a_missing_label_is_a_branch_of_its_own_and_unknown_descriptors_are_igno
     assert world.spread("web") == {"a1": 2, "n1": 1, "n2": 1}
 
 
-def test_engine_labels_and_prefixes_in_any_case() -> None:
+def test_engine_label_preferences_accept_a_prefix_in_any_case() -> None:
     world = World()
     world.node("x", engine_labels={"Kind/of": "x"})
     world.node("y1", engine_labels={"Kind/of": "y"})
@@ -71,8 +71,8 @@ def test_engine_labels_and_prefixes_in_any_case() -> None:
     assert world.spread("web") == {"x": 2, "y1": 1, "y2": 1}
 
 
-def test_zones_and_racks_with_a_small_zone_and_an_unfit_node() -> None:
-    """The reference's scenario: the small zone takes what it can, the rest goes evenly over the other racks."""
+def test_spread_over_zones_and_racks_with_a_small_zone_and_an_unfit_node() -> None:
+    """This scenario is from SwarmKit: the small zone gets what fits, and the rest is spread evenly over the other racks."""
     world = World()
     world.node("small", labels={"zone": "z1", "rack": "r1"}, memory=5 * GIB)
     world.node("unfit", labels={"zone": "z1", "rack": "r2"}, memory=GIB // 2)
@@ -89,7 +89,7 @@ def test_zones_and_racks_with_a_small_zone_and_an_unfit_node() -> None:
     assert abs(spread["b1"] - spread["b2"]) <= 1
 
 
-def test_a_two_level_scale_up_ends_and_evens_the_branches_out() -> None:
+def test_two_level_scale_up_terminates_and_balances_the_branches() -> None:
     world = World()
     for zone, rack, node in (("a", "1", "n1"), ("a", "2", "n2"), ("b", "1", "n3"), ("b", "2", "n4"), ("b", "2", "n5")):
         world.node(node, labels={"zone": zone, "rack": rack})
@@ -98,11 +98,11 @@ def test_a_two_level_scale_up_ends_and_evens_the_branches_out() -> None:
         world.task("web", slot + 1, node=node, state=TaskState.RUNNING)
     world.tasks("web", 4)
     world.run()
-    assert by_zone(world, "web") == {"a": 4, "b": 4}
+    assert count_tasks_by_zone(world, "web") == {"a": 4, "b": 4}
     assert world.spread("web") == {"n1": 3, "n2": 1, "n3": 2, "n4": 1, "n5": 1}
 
 
-def test_tasks_on_nodes_that_cannot_be_used_count_for_their_branch() -> None:
+def test_tasks_on_unusable_nodes_count_toward_their_branch() -> None:
     world = World()
     world.node("a1", labels={"zone": "a"}, availability=Availability.PAUSE)
     world.node("a2", labels={"zone": "a"})
@@ -112,11 +112,11 @@ def test_tasks_on_nodes_that_cannot_be_used_count_for_their_branch() -> None:
         world.task("web", slot + 1, node="a1", state=TaskState.RUNNING)
     world.tasks("web", 3)
     world.run()
-    assert by_zone(world, "web") == {"a": 3, "b": 3}
+    assert count_tasks_by_zone(world, "web") == {"a": 3, "b": 3}
 
 
 def test_among_equal_branches_the_one_with_the_least_loaded_node_is_chosen() -> None:
-    """So services of one task do not all land in the first zone."""
+    """This keeps single-task services from all landing in the first zone."""
     world = World()
     for number in range(6):
         world.node(f"n{number}", labels={"zone": "abc"[number % 3]})
@@ -124,11 +124,11 @@ def test_among_equal_branches_the_one_with_the_least_loaded_node_is_chosen() -> 
         world.service(f"s{number}", preferences=(ZONE,))
         world.tasks(f"s{number}", 1)
     world.run()
-    assert {world.store.usage(NodeId(f"n{number}")).active_tasks for number in range(6)} == {2}
+    assert {world.store.get_node_usage(NodeId(f"n{number}")).active_tasks for number in range(6)} == {2}
 
 
-def test_a_branch_whose_next_node_is_better_than_its_last_one_is_chosen_for_it() -> None:
-    """The emptier rack of zone a has a busy node only; once both are even, the zone has an idle one to give."""
+def test_branch_is_ranked_by_its_next_node_not_its_previous_one() -> None:
+    """The emptier rack of zone a has only a busy node. Once both racks are even, the zone can offer an idle node."""
     world = World()
     world.service("other")
     world.service("web", preferences=(ZONE, RACK))
@@ -149,7 +149,7 @@ def test_a_branch_whose_next_node_is_better_than_its_last_one_is_chosen_for_it()
     assert [world.where(id) for id in tasks] == ["busy", "idle"]
 
 
-def test_a_node_that_changes_its_zone_counts_for_the_new_one() -> None:
+def test_node_that_changes_zone_counts_toward_the_new_zone() -> None:
     world = World()
     world.node("n1", labels={"zone": "a"})
     world.node("n2", labels={"zone": "a"})
@@ -159,16 +159,18 @@ def test_a_node_that_changes_its_zone_counts_for_the_new_one() -> None:
         world.service(name, preferences=(ZONE,))
         world.tasks(name, count)
         world.run()
-        assert by_zone(world, name) == {"a": count // 2, "b": count // 2}
+        assert count_tasks_by_zone(world, name) == {"a": count // 2, "b": count // 2}
     world.node("n2", labels={"zone": "b"})
     world.tasks("web40", 40)
     world.run()
-    assert by_zone(world, "web40") == {"a": 40, "b": 40}
+    assert count_tasks_by_zone(world, "web40") == {"a": 40, "b": 40}
 
 
 # --- properties ----------------------------------------------------------------------------------------------------
 def choose(store: Store, nodes: list[Node], spec: ServiceSpec, service: str, free: dict[str, dict[str, int]]) -> str:
-    """The slow twin: every node is judged anew for every task, by the rules as they are written down."""
+    """Return the node that the reference implementation picks. It evaluates the documented rules on every node for
+    every task.
+    """
     wanted = spec.task.resources.reservations
     ports = [port.published for port in spec.ports]
     limit = spec.task.placement.max_replicas
@@ -178,7 +180,7 @@ def choose(store: Store, nodes: list[Node], spec: ServiceSpec, service: str, fre
         return (
             node.status.state is NodeState.READY
             and node.spec.availability is Availability.ACTIVE
-            and matcher(spec.task.placement.constraints).matches(node)
+            and compile_constraints(spec.task.placement.constraints).matches(node)
             and "process" in node.description.executors
             and room["cpu"] >= wanted.nano_cpus
             and room["memory"] >= wanted.memory_bytes
@@ -195,12 +197,12 @@ def choose(store: Store, nodes: list[Node], spec: ServiceSpec, service: str, fre
         return room.get(f"of {service}", 0), room["active"], share, nodes.index(node)
 
     def best(nodes: list[Node], depth: int = 0) -> Node | None:
-        """Of the branches with the fewest tasks of the service, the one that gives the best node."""
+        """Return the best node among the branches that have the fewest tasks of the service."""
         if depth == len(spec.task.placement.preferences):
             return min(filter(fits, nodes), key=rank, default=None)
         branches: dict[str | None, list[Node]] = {}
         for node in nodes:
-            branches.setdefault(label_of(spec.task.placement.preferences[depth], node), []).append(node)
+            branches.setdefault(get_label_value(spec.task.placement.preferences[depth], node), []).append(node)
         found = [(sum(rank(node)[0] for node in below), best(below, depth + 1)) for below in branches.values()]
         chosen = [(count, rank(node), node) for count, node in found if node is not None]
         return min(chosen, key=lambda choice: choice[:2])[2] if chosen else None
@@ -209,8 +211,8 @@ def choose(store: Store, nodes: list[Node], spec: ServiceSpec, service: str, fre
     return found.id if found is not None else ""
 
 
-def state_of(store: Store) -> dict[str, dict[str, int]]:
-    """What is free, and what is there, added up from the tasks alone."""
+def compute_node_capacity(store: Store) -> dict[str, dict[str, int]]:
+    """Return each node's free capacity and task counts, computed from the tasks alone."""
     free: dict[str, dict[str, int]] = {}
     for node in store.nodes():
         present = node.description.resources
@@ -242,7 +244,7 @@ zones = st.sampled_from([{}, {"zone": "a"}, {"zone": "b"}, {"zone": "a", "rack":
 
 @st.composite
 def worlds(draw: st.DrawFn) -> World:
-    """A few nodes, a few services, some tasks that are placed already."""
+    """Generate a world with a few nodes and a few services."""
     world = World()
     for number in range(draw(st.integers(1, 6))):
         world.node(
@@ -271,32 +273,34 @@ def worlds(draw: st.DrawFn) -> World:
 
 @settings(max_examples=examples(100), deadline=None)
 @given(worlds(), st.lists(st.tuples(st.integers(0, 2), st.integers(1, 9)), max_size=5), st.data())
-def test_every_task_goes_where_the_slow_twin_sends_it(
+def test_placement_matches_the_reference_implementation(
     world: World, rounds: list[tuple[int, int]], data: st.DataObject
 ) -> None:
-    """Never over capacity, never against a filter, as evenly as the rules say, with every kind of pool and slice."""
+    """Placement never exceeds capacity or violates a filter, and is as even as the rules require, for every kind of
+    pool and slice.
+    """
     with (
-        patch.object(groups, "SHARED_TASKS_MIN", data.draw(st.sampled_from([0, 16]))),
-        patch.object(turn, "PLACEMENTS_A_PLAN", data.draw(st.sampled_from([2, 1000]))),
-        patch.object(turn, "NODES_A_PLAN", data.draw(st.sampled_from([3, 1000]))),
+        patch.object(groups, "SHARED_POOL_TASKS_MIN", data.draw(st.sampled_from([0, 16]))),
+        patch.object(turn, "PLACEMENTS_PER_PLAN_MAX", data.draw(st.sampled_from([2, 1000]))),
+        patch.object(turn, "NODES_PER_PLAN_MAX", data.draw(st.sampled_from([3, 1000]))),
     ):
-        compare_with_the_twin(world, rounds, data)
+        compare_with_reference(world, rounds, data)
 
 
-def compare_with_the_twin(world: World, rounds: list[tuple[int, int]], data: st.DataObject) -> None:
-    """Round by round: new tasks, each placed as the twin says, then perhaps something ends."""
+def compare_with_reference(world: World, rounds: list[tuple[int, int]], data: st.DataObject) -> None:
+    """In each round, add tasks, check that each is placed where the reference puts it, and then possibly finish a task."""
     services = list(world.store.services())
     for number, tasks in rounds:
         service = services[number % len(services)]
         world.tasks(service.id, tasks)
-        nodes, free = list(world.store.nodes()), state_of(world.store)
+        nodes, free = list(world.store.nodes()), compute_node_capacity(world.store)
         waiting = [task for task in world.store.pending_tasks() if task.service_id == service.id]
         others = [task for task in world.store.pending_tasks() if task.service_id != service.id]
         expected: dict[TaskId, str] = {}
         for task in waiting:
             expected[task.id] = choose(world.store, nodes, service.spec, service.id, free)
             if expected[task.id]:
-                count(free[expected[task.id]], assigned(task), world.store)
+                count(free[expected[task.id]], mark_assigned(task), world.store)
         world.run()
         assert {task.id: world.where(task.id) for task in waiting} == expected
         assert all(world.where(task.id) == "" for task in others), "nothing was freed for those that wait"
@@ -313,13 +317,13 @@ def compare_with_the_twin(world: World, rounds: list[tuple[int, int]], data: st.
             world.run()
 
 
-def assigned(task: Task) -> Task:
+def mark_assigned(task: Task) -> Task:
     return evolve(task, status=evolve(task.status, state=TaskState.ASSIGNED))
 
 
 def check_capacity(world: World) -> None:
     for node in world.store.nodes():
-        room = state_of(world.store)[node.id]
+        room = compute_node_capacity(world.store)[node.id]
         assert min(room["cpu"], room["memory"], room["gpu"]) >= 0
         assert all(number <= 1 for key, number in room.items() if key.startswith("port "))
         items = [item for task in world.store.tasks_of_node(node.id) if task.status.state <= TaskState.RUNNING
@@ -329,10 +333,10 @@ def check_capacity(world: World) -> None:
 
 @settings(max_examples=examples(60), deadline=None)
 @given(worlds(), st.lists(st.tuples(st.integers(0, 2), st.integers(1, 30)), min_size=1, max_size=3), st.integers(0, 5))
-def test_a_leader_that_takes_over_at_any_moment_comes_to_the_same_place(
+def test_leader_change_at_any_point_does_not_affect_placement(
     world: World, rounds: list[tuple[int, int]], change_after: int
 ) -> None:
-    """And planning its own result gives nothing, once what it says of waiting tasks is up to date."""
+    """Planning is also idempotent once the messages of pending tasks are up to date."""
     twin = World()
     twin.store.restore(world.store.dump(), world.store.version)
     for each in (world, twin):
@@ -357,13 +361,13 @@ def test_a_leader_that_takes_over_at_any_moment_comes_to_the_same_place(
 
 
 def placements(world: World) -> dict[TaskId, tuple[NodeId, tuple[GenericResource, ...]]]:
-    """Each task's node and claims."""
+    """Return each task's node and claimed resources."""
     return {task.id: (task.node_id, task.generic) for task in world.store.tasks()}
 
 
 @pytest.mark.parametrize("tasks", [3, 30])
 def test_small_and_large_groups_agree_on_where_tasks_go(tasks: int) -> None:
-    """A small group pours over a shared pool, a large one over its own: the choice is the same, task by task."""
+    """A small group is placed from a shared pool and a large one from its own, but each task goes to the same node."""
     one, other = World(), World()
     for world in (one, other):
         for number in range(40):
@@ -375,5 +379,5 @@ def test_small_and_large_groups_agree_on_where_tasks_go(tasks: int) -> None:
         other.tasks("web", 1)
         other.run()
     assert one.spread("web") == other.spread("web")
-    assert max(one.store.usage(NodeId(node)).nano_cpus for node in one.spread("web")) <= 3 * CORE
+    assert max(one.store.get_node_usage(NodeId(node)).nano_cpus for node in one.spread("web")) <= 3 * CORE
     assert len(one.store.tasks_of_service(ServiceId("web"))) == tasks

@@ -1,4 +1,4 @@
-"""Tasks that found no node: how they leave the queue, and how often they are written."""
+"""Tests tasks for which no node was found: how they leave the queue, and how often their status is written."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from swarm.model.changes import Delete, Kind
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.scheduler.turn import Turn
+from swarm.plan.scheduler.turn import SchedulerRun
 from tests.plan.scheduler.world import World
 
 
@@ -24,7 +24,7 @@ def test_a_task_of_a_deleted_service_leaves_the_queue() -> None:
 
 
 def test_a_deleted_task_leaves_the_queue() -> None:
-    """In SwarmKit it stays as long as its service exists."""
+    """In SwarmKit, the task stays queued for as long as its service exists."""
     world = World()
     world.service("web")
     (id,) = world.tasks("web", 1)
@@ -34,7 +34,7 @@ def test_a_deleted_task_leaves_the_queue() -> None:
     assert not world.memory.groups and not world.memory.blocked
 
 
-def test_a_task_that_is_to_stop_before_it_had_a_place_is_stopped_at_once() -> None:
+def test_unplaced_task_marked_for_shutdown_is_stopped_immediately() -> None:
     world = World()
     world.nodes(1)
     world.service("web", max_replicas=1)
@@ -60,7 +60,7 @@ def test_tasks_to_be_stopped_or_removed_are_never_placed(node: str) -> None:
     assert world.get(remove).status.state is TaskState.PENDING
 
 
-def test_a_waiting_task_is_written_only_when_what_it_says_changes_and_not_more_than_once_a_second() -> None:
+def test_pending_status_is_written_only_on_change_and_at_most_once_a_second() -> None:
     world = World()
     world.node("n00", state=NodeState.DOWN)
     world.service("web")
@@ -76,7 +76,7 @@ def test_a_waiting_task_is_written_only_when_what_it_says_changes_and_not_more_t
     assert not world.wake
 
 
-def test_a_task_that_joins_a_blocked_group_is_told_at_once() -> None:
+def test_task_that_joins_a_blocked_group_gets_its_error_immediately() -> None:
     world = World()
     world.node("n00", state=NodeState.DOWN)
     world.service("web")
@@ -87,8 +87,8 @@ def test_a_task_that_joins_a_blocked_group_is_told_at_once() -> None:
     assert world.error(late) == "no suitable node (1 node not available for new tasks)"
 
 
-def test_a_superseded_task_that_found_no_node_is_still_placed_when_one_comes() -> None:
-    """An update may be paused: its old slots are as good as any."""
+def test_pending_task_of_an_old_revision_is_placed_when_a_node_joins() -> None:
+    """The update may be paused, so slots that still have the old revision must be placed like any other."""
     world = World()
     world.service("web")
     (old,) = world.tasks("web", 1)
@@ -100,8 +100,8 @@ def test_a_superseded_task_that_found_no_node_is_still_placed_when_one_comes() -
     assert world.where(old) == world.where(new) == "n00"
 
 
-def test_tasks_that_others_place_and_delete_take_and_free_their_room() -> None:
-    """A restored backup has placed tasks that no scheduler of this cluster has seen."""
+def test_externally_placed_and_deleted_tasks_use_and_release_capacity() -> None:
+    """A restored backup contains placed tasks that this cluster's scheduler has never seen."""
     world = World()
     world.node("n1", cpus=1)
     world.service("web", cpus=1)
@@ -119,16 +119,16 @@ def test_tasks_that_others_place_and_delete_take_and_free_their_room() -> None:
     assert world.where(waits) == "n1"
 
 
-def test_tasks_that_join_a_blocked_group_do_not_have_the_others_told_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_joining_a_blocked_group_does_not_explain_its_other_tasks_again(monkeypatch: pytest.MonkeyPatch) -> None:
     told = 0
-    original = Turn.explain
+    original = SchedulerRun.explain
 
     def counted(*args: Any) -> None:
         nonlocal told
         told += 1
         original(*args)
 
-    monkeypatch.setattr(Turn, "explain", counted)
+    monkeypatch.setattr(SchedulerRun, "explain", counted)
     world = World()
     world.node("n1", cpus=1)
     world.service("web", cpus=2)

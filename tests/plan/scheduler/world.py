@@ -1,4 +1,4 @@
-"""A cluster for the scheduler's tests: a real store, the real planner, and the loop that a control loop would run."""
+"""Provides a cluster for scheduler tests: a real store, the real planner, and a stand-in for the control loop."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from attrs import evolve
 from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
 from swarm.model.events import Event
 from swarm.model.ids import FileNumber, Instant, NodeId, NodeNumber, RevisionNumber, ServiceId, Slot, TaskId, Version
-from swarm.model.objects import NEW_STATUS, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
+from swarm.model.objects import INITIAL_TASK_STATUS, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import (
     ContainerSpec,
-    FileUse,
+    FileReference,
     GenericResource,
     Global,
     LogDriver,
     Mount,
-    NetworkUse,
+    NetworkAttachment,
     NodeDescription,
     NodeSpec,
     Placement,
@@ -30,7 +30,7 @@ from swarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
-from swarm.model.states import Availability, FileKind, NodeState, Protocol, PublishMode, Role, TaskState
+from swarm.model.states import Availability, FileKind, NodeState, PortProtocol, PublishMode, Role, TaskState
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
 from swarm.plan.scheduler.memory import SchedulerMemory
@@ -44,14 +44,14 @@ ROUNDS_MAX = 500
 
 
 class NoIds:
-    """The scheduler makes nothing that needs an id."""
+    """An ID source that raises, because the scheduler never creates objects."""
 
     def new(self) -> str:
         raise AssertionError("the scheduler creates no objects")
 
 
 class World:
-    """One store, and the planner of one leader after the other."""
+    """A store, and the scheduler state of the current leader."""
 
     def __init__(self) -> None:
         self.store = Store()
@@ -67,12 +67,12 @@ class World:
 
     # --- the store -------------------------------------------------------------------------------------------------
     def apply(self, *changes: Change) -> None:
-        """Commit the changes as one group, which must be accepted."""
+        """Commit the changes as one transaction, which must be accepted."""
         results = self.commit([tuple(changes)])
         assert results == [None], results
 
     def commit(self, groups: list[tuple[Change, ...]]) -> list[object]:
-        """Commit groups and give the events to the leader's planner."""
+        """Commit the transactions and pass the events to the leader's planner."""
         results, events = self.store.apply(groups, Version(self.store.version + 1))
         self.events += events
         if self.memory is not None:
@@ -124,11 +124,11 @@ class World:
         return node.id
 
     def nodes(self, count: int, prefix: str = "n") -> list[NodeId]:
-        """Add so many like nodes, named n00, n01, ..."""
+        """Add `count` identical nodes, named n00, n01, and so on."""
         return [self.node(f"{prefix}{number:02d}") for number in range(count)]
 
     def set_state(self, id: str, state: NodeState) -> None:
-        """Change what the managers know of a node."""
+        """Set the state that the managers have recorded for a node."""
         node = self.store.node(NodeId(id))
         assert node is not None
         self.apply(Update(evolve(node, status=evolve(node.status, state=state))))
@@ -157,7 +157,7 @@ class World:
         networks: tuple[str, ...] = (),
         files: tuple[str, ...] = (),
     ) -> ServiceId:
-        """Add a service, or its next revision; `files` are secrets, made here."""
+        """Add a service or its next revision. `files` names secrets, which are created here."""
         secrets = [ClusterFile(FileKind.SECRET, name, FileNumber(1), b"") for name in files]
         self.apply(*map(Create, secrets))
         task = TaskSpec(
@@ -165,8 +165,8 @@ class World:
             ResourceRequirements(reservations=Resources(int(cpus * CORE), memory, generic)),
             placement=Placement(constraints, preferences, platforms, max_replicas),
             log_driver=None if log is None else LogDriver(log),
-            networks=tuple(map(NetworkUse, networks)),
-            files=tuple([FileUse(it.kind, it.name, it.number) for it in secrets]),
+            networks=tuple(map(NetworkAttachment, networks)),
+            files=tuple([FileReference(it.kind, it.name, it.number) for it in secrets]),
         )
         spec = ServiceSpec(id, task, mode or Replicated(replicas), ports=ports)
         stored = self.store.service(ServiceId(id))
@@ -191,7 +191,7 @@ class World:
         generic: tuple[GenericResource, ...] = (),
         at: float | None = None,
     ) -> TaskId:
-        """Add a task of the service's present revision, named `service/slot/number`."""
+        """Add a task of the service's current revision, named `service/slot/number`."""
         stored = self.store.service(ServiceId(service))
         assert stored is not None
         number = self.made[service]
@@ -203,7 +203,7 @@ class World:
             Slot(slot),
             node_id=NodeId(node),
             desired=desired,
-            status=TaskStatus(state, at=Instant(at if at is not None else self.now)) if state else NEW_STATUS,
+            status=TaskStatus(state, at=Instant(at if at is not None else self.now)) if state else INITIAL_TASK_STATUS,
             generic=generic,
             created_at=Instant(self.now + number),
         )
@@ -211,7 +211,7 @@ class World:
         return task.id
 
     def tasks(self, service: str, count: int) -> list[TaskId]:
-        """Add so many pending tasks, in slots from 1 on."""
+        """Add `count` pending tasks in the next slots, which are numbered from 1."""
         present = len(self.store.tasks_of_service(ServiceId(service)))
         return [self.task(service, present + number + 1) for number in range(count)]
 
@@ -220,18 +220,18 @@ class World:
         self.apply(Advance(id, desired, TaskStatus(state, at=self.now, applied_at=self.now)))
 
     def desire(self, id: TaskId, desired: TaskState) -> None:
-        """Change what is wanted of a task."""
+        """Set a task's desired state."""
         self.apply(Advance(id, desired))
 
     # --- the leader ------------------------------------------------------------------------------------------------
     def lead(self) -> None:
-        """A new leader starts: nothing is known but the store."""
+        """Start a new leader that knows only what is in the store."""
         self.memory, first = self.scheduler.start(self.store)
         self.keys = dict.fromkeys(first)
         self.wake = {}
 
     def step(self) -> int:
-        """One plan of the dirty keys, committed; gives how many groups it had."""
+        """Plan the dirty keys once, commit the result, and return the number of transactions."""
         assert self.memory is not None
         keys = list(self.keys)
         self.keys.clear()
@@ -249,7 +249,7 @@ class World:
         return len(plan.groups)
 
     def run(self) -> int:
-        """Plan until nothing is dirty; gives how many groups were committed."""
+        """Plan until no key is dirty. Return the number of transactions committed."""
         if self.memory is None:
             self.lead()
         total = 0
@@ -260,26 +260,26 @@ class World:
         raise AssertionError(f"the planner does not come to rest: {list(self.keys)[:5]}")
 
     def wait(self, seconds: float) -> int:
-        """Let time pass, and plan what woke up."""
+        """Advance the clock, and plan the keys whose wake-up time has passed."""
         self.now = Instant(self.now + seconds)
         due = [key for key, at in self.wake.items() if at <= self.now]
         self.keys.update(dict.fromkeys(due))
         return self.run()
 
-    # --- what came of it -------------------------------------------------------------------------------------------
+    # --- results -------------------------------------------------------------------------------------------------------
     def get(self, id: TaskId) -> Task:
-        """The task as stored."""
+        """Return the stored task."""
         task = self.store.task(id)
         assert task is not None
         return task
 
     def where(self, id: TaskId) -> str:
-        """The task's node once it was assigned, else ""."""
+        """Return the task's node, or an empty string if the task has not been assigned."""
         task = self.get(id)
         return task.node_id if task.status.state >= TaskState.ASSIGNED else ""
 
     def spread(self, service: str) -> dict[str, int]:
-        """Active placed tasks of the service by node, nodes without any left out."""
+        """Return the number of active, placed tasks of the service on each node that has any."""
         found: dict[str, int] = {}
         for task in self.store.tasks_of_service(ServiceId(service)):
             if task.node_id and task.desired <= TaskState.COMPLETE and task.status.state >= TaskState.ASSIGNED:
@@ -287,10 +287,10 @@ class World:
         return dict(sorted(found.items()))
 
     def error(self, id: TaskId) -> str:
-        """Why the task waits."""
+        """Return the reason why the task is pending."""
         assert self.get(id).status.state is TaskState.PENDING
         return self.get(id).status.error
 
 
-def host_port(number: int, protocol: Protocol = Protocol.TCP, mode: PublishMode = PublishMode.HOST) -> Port:
+def host_port(number: int, protocol: PortProtocol = PortProtocol.TCP, mode: PublishMode = PublishMode.HOST) -> Port:
     return Port(80, number, protocol, mode)

@@ -10,7 +10,7 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
 from swarm.model.states import FailureAction, MountType, TaskState, UpdateState
-from swarm.model.volumes.replicas import Copies, CopyRule, OnLoss
+from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy, ReplicationState
 from swarm.plan.requests.services import create_service
 from swarm.runtime.errors import ErrorCode, SwarmError
 from tests.plan.requests.world import check_spec
@@ -22,8 +22,8 @@ def make_spec(source: str = "data", *, at_most_one: bool = False, image: str = "
     return ServiceSpec("db", TaskSpec(runtime), at_most_one=at_most_one)
 
 
-def add_volume(world: World, name: str = "data", on_loss: OnLoss = OnLoss.COPY) -> None:
-    world.commit(Create(Volume(name, copies=Copies(CopyRule(1, 60, on_loss)))))
+def add_volume(world: World, name: str = "data", on_loss: FailoverPolicy = FailoverPolicy.COPY) -> None:
+    world.commit(Create(Volume(name, copies=ReplicationState(ReplicationPolicy(1, 60, on_loss)))))
 
 
 def create(world: World, spec: ServiceSpec) -> None:
@@ -50,8 +50,8 @@ def test_new_service_without_the_flag_is_refused(world: World) -> None:
     assert "swarm volume update data --on-loss wait" in refused.value.details["hint"]
 
 
-@pytest.mark.parametrize(("on_loss", "at_most_one"), [(OnLoss.WAIT, False), (OnLoss.COPY, True)])
-def test_safe_combinations_are_accepted(world: World, on_loss: OnLoss, at_most_one: bool) -> None:
+@pytest.mark.parametrize(("on_loss", "at_most_one"), [(FailoverPolicy.WAIT, False), (FailoverPolicy.COPY, True)])
+def test_safe_combinations_are_accepted(world: World, on_loss: FailoverPolicy, at_most_one: bool) -> None:
     add_volume(world, on_loss=on_loss)
     create(world, make_spec(at_most_one=at_most_one))
     assert world.service("db").spec.at_most_one is at_most_one
@@ -82,8 +82,10 @@ def test_manual_rollback_that_removes_the_flag_is_refused(world: World) -> None:
         world.roll_back("db")
 
 
-@pytest.mark.parametrize(("on_loss", "is_paused"), [(OnLoss.COPY, True), (OnLoss.WAIT, False)])
-def test_automatic_rollback_pauses_instead_of_removing_the_flag(world: World, on_loss: OnLoss, is_paused: bool) -> None:
+@pytest.mark.parametrize(("on_loss", "is_paused"), [(FailoverPolicy.COPY, True), (FailoverPolicy.WAIT, False)])
+def test_automatic_rollback_pauses_instead_of_removing_the_flag(
+    world: World, on_loss: FailoverPolicy, is_paused: bool
+) -> None:
     create(world, make_spec())
     world.run()
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=60)
@@ -99,7 +101,7 @@ def test_automatic_rollback_pauses_instead_of_removing_the_flag(world: World, on
 
 
 def test_service_that_already_lacks_the_flag_can_be_updated_with_a_warning(world: World) -> None:
-    """Earlier versions let this state arise."""
+    """Earlier versions allowed this state."""
     create(world, make_spec())
     add_volume(world)
     newer = make_spec(image="db:2")

@@ -1,4 +1,6 @@
-"""Rules that meet each other: rollbacks of programs that end, drains of what runs nowhere else, clocks that differ."""
+"""Tests interactions between rules: rollbacks of tasks that exit, drains of tasks that can run nowhere else, and clock
+skew.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ from attrs import evolve
 from swarm.model.changes import Update
 from swarm.model.ids import Instant
 from swarm.model.objects import UpdateStatus
-from swarm.model.specs import Global, Mode, Replicated, RestartPolicy, UpdateConfig
+from swarm.model.specs import Global, Replicated, RestartPolicy, ServiceMode, UpdateConfig
 from swarm.model.states import (
     Availability,
     FailureAction,
@@ -21,7 +23,7 @@ from swarm.model.states import (
     UpdateState,
 )
 from swarm.plan.services import orchestrator
-from swarm.plan.services.keys import slot_key
+from swarm.plan.services.keys import make_slot_key
 from swarm.plan.services.replicated import ReplicatedPlanner
 from tests.plan.world import CountingIds, World, service_progress, spec
 
@@ -30,8 +32,8 @@ TWICE = RestartPolicy(delay_s=1, max_attempts=2)
 
 
 # --- rollbacks -----------------------------------------------------------------------------------------------------
-def test_what_completes_during_a_rollback_is_not_started_over_until_the_rollback_ends() -> None:
-    """Its slots were empty for the planner, and filled anew at once, again and again."""
+def test_task_that_completes_during_a_rollback_is_not_restarted() -> None:
+    """Regression test: the planner saw these slots as empty and refilled them immediately, in a loop."""
     world = World("a b")
     slowly = UpdateConfig(delay_s=10, failure_action=FailureAction.CONTINUE)
     world.create(spec(replicas=3, restart=ON_FAILURE, rollback=slowly))
@@ -49,8 +51,8 @@ def test_what_completes_during_a_rollback_is_not_started_over_until_the_rollback
     assert len(world.tasks()) == known + 3 and not world.live()
 
 
-def test_who_waits_for_an_update_is_told_when_a_slot_stays_behind_for_good() -> None:
-    """Its old task runs on, since the new one failed and may not be restarted: nothing changes that any more."""
+def test_progress_reports_failure_when_a_slot_can_never_be_updated() -> None:
+    """The slot's old task keeps running, because the new one failed and may not be restarted. That state is final."""
     world = World("a b")
     world.create(spec(replicas=2))
     world.run()
@@ -65,8 +67,8 @@ def test_who_waits_for_an_update_is_told_when_a_slot_stays_behind_for_good() -> 
     assert facts.last_error == "failed (exit code 1)"
 
 
-def test_a_service_that_was_scaled_in_trouble_keeps_its_replicas_when_its_user_rolls_it_back() -> None:
-    """As when it returns by itself; a change of the replicas alone is what is taken back otherwise."""
+def test_manual_rollback_keeps_replicas_scaled_during_a_failed_update() -> None:
+    """This matches an automatic rollback. Otherwise, a rollback undoes a change that affects only the replica count."""
     world = World("a b")
     world.create(spec(replicas=2))
     world.run()
@@ -85,8 +87,8 @@ def test_a_service_that_was_scaled_in_trouble_keeps_its_replicas_when_its_user_r
     assert world.programs() == ["1"] * 5
 
 
-def test_a_rollback_keeps_the_replicas_however_often_the_service_was_scaled() -> None:
-    """As whatever scales by load does: the revision of the update itself was forgotten over it."""
+def test_rollback_keeps_the_replica_count_after_many_scale_operations() -> None:
+    """Regression test: frequent scaling, as by an autoscaler, pushed the update's own revision out of the history."""
     world = World("a b")
     world.create(spec(replicas=2))
     world.run()
@@ -101,7 +103,7 @@ def test_a_rollback_keeps_the_replicas_however_often_the_service_was_scaled() ->
     assert world.programs() == ["1"] * 5
 
 
-def test_scaling_a_service_whose_update_is_paused_replaces_none_of_its_good_tasks() -> None:
+def test_scaling_during_a_paused_update_replaces_no_healthy_tasks() -> None:
     world = World("a b")
     world.create(spec(replicas=3))
     world.run()
@@ -122,8 +124,8 @@ def test_scaling_a_service_whose_update_is_paused_replaces_none_of_its_good_task
 
 # --- nodes that are drained or lost --------------------------------------------------------------------------------
 @pytest.mark.parametrize("drained", [True, False])
-def test_a_task_is_not_moved_again_and_again_after_its_replacement_gave_up(drained: bool) -> None:
-    """A program that only its old node can run: each move began the attempts anew, without a delay."""
+def test_task_is_not_moved_again_after_its_replacement_ran_out_of_attempts(drained: bool) -> None:
+    """Regression test: for a program that runs only on its old node, each move reset the attempt count, with no delay."""
     world = World("a b")
     world.create(spec(restart=TWICE))
     world.run()
@@ -142,7 +144,7 @@ def test_a_task_is_not_moved_again_and_again_after_its_replacement_gave_up(drain
 
 
 @pytest.mark.parametrize("state", [TaskState.COMPLETE, TaskState.FAILED])
-def test_a_drained_task_stops_when_its_replacement_completed_and_stays_when_that_failed(state: TaskState) -> None:
+def test_drained_task_stops_if_its_replacement_completed_and_stays_if_it_failed(state: TaskState) -> None:
     world = World("a b")
     world.create(spec(restart=evolve(ON_FAILURE, max_attempts=1, delay_s=0)))
     world.run()
@@ -163,8 +165,8 @@ def test_a_drained_task_stops_when_its_replacement_completed_and_stays_when_that
     assert world.store.version == version
 
 
-def test_a_drained_task_that_is_never_restarted_stops_although_its_update_failed() -> None:
-    """An update that failed beside it changes nothing of that: the node is to be empty."""
+def test_drain_stops_a_never_restarted_task_even_if_its_update_failed() -> None:
+    """A failed update in the same slot makes no difference: the node must be emptied."""
     world = World("a b")
     once = RestartPolicy(RestartCondition.NONE)
     world.create(spec(restart=once))
@@ -180,20 +182,20 @@ def test_a_drained_task_that_is_never_restarted_stops_although_its_update_failed
 
 
 # --- clocks --------------------------------------------------------------------------------------------------------
-def set_back(world: World, seconds: float = 600) -> None:
-    """Another manager leads, whose clock is behind that of the one before."""
+def elect_leader_with_clock_behind(world: World, seconds: float = 600) -> None:
+    """Switch to a new leader whose clock is behind that of the previous leader."""
     world.rehearsal.now = Instant(world.now - seconds)
     world.new_leader()
 
 
 @pytest.mark.parametrize("mode", [Replicated(2), Global()])
-def test_a_restart_delay_does_not_last_as_long_as_the_next_leader_s_clock_is_behind(mode: Mode) -> None:
+def test_restart_delay_is_not_extended_by_a_new_leaders_clock_skew(mode: ServiceMode) -> None:
     world = World("a b")
     world.create(spec(mode=mode))
     world.run()
     world.report("t1", TaskState.FAILED)
     world.pass_time(1)
-    set_back(world)
+    elect_leader_with_clock_behind(world)
     world.pass_time(5)
     assert len(world.running()) == 2
     newest = world.tasks()[-1]
@@ -204,44 +206,48 @@ def test_a_restart_delay_does_not_last_as_long_as_the_next_leader_s_clock_is_beh
     assert len(world.running()) == 2
 
 
-def test_a_clock_that_is_a_little_behind_makes_no_fast_loop_on_a_node() -> None:
-    """A global task is dated after the others of its node, which the leader before made: its delay is its own all the same."""
+def test_small_clock_skew_does_not_cause_a_fast_restart_loop() -> None:
+    """A global task is dated after the earlier tasks on its node, which the previous leader created, but its restart
+    delay still applies.
+    """
     world = World("a")
     world.create(spec(mode=Global()))
     world.run()
     world.report("t1", TaskState.FAILED)
     world.broken = {"1"}
     world.pass_time(5)
-    set_back(world, 3)
+    elect_leader_with_clock_behind(world, 3)
     world.pass_time(10)
     assert len(world.tasks()) <= 5
 
 
-def test_an_update_goes_on_under_a_leader_whose_clock_is_behind() -> None:
+def test_update_continues_under_a_leader_whose_clock_is_behind() -> None:
     world = World("a b")
     update = UpdateConfig(delay_s=2)
     world.create(spec(replicas=3, update=update))
     world.run()
     world.declare(spec(replicas=3, version="2", update=update))
     world.pass_time(1)
-    set_back(world)
+    elect_leader_with_clock_behind(world)
     world.pass_time(15)
     assert world.update_state() is UpdateState.COMPLETED
 
 
-def test_an_update_is_watched_to_its_end_under_a_leader_whose_clock_is_a_little_behind() -> None:
-    """Clocks differ by some seconds: the update was complete at once, and its failure was nobody's."""
+def test_update_is_fully_monitored_despite_small_leader_clock_skew() -> None:
+    """Regression test: with a few seconds of clock skew, the update completed immediately and a later failure was not
+    attributed to it.
+    """
     world = World("a b")
     update = UpdateConfig(delay_s=20, monitor_s=30, failure_action=FailureAction.ROLLBACK)
     world.create(spec(replicas=2, update=update))
     world.run()
     world.declare(spec(replicas=2, version="2", update=update))
     world.run()
-    set_back(world, 3)
+    elect_leader_with_clock_behind(world, 3)
     world.pass_time(15)
     assert sorted(world.programs()) == ["1", "2"], "the pause between two steps lasts"
     world.pass_time(10)
-    set_back(world, 3)
+    elect_leader_with_clock_behind(world, 3)
     world.pass_time(10)
     assert world.programs() == ["2", "2"]
     assert world.update_state() is UpdateState.UPDATING
@@ -250,20 +256,22 @@ def test_an_update_is_watched_to_its_end_under_a_leader_whose_clock_is_a_little_
     assert world.update_state() is UpdateState.ROLLBACK_COMPLETED
 
 
-def test_a_lost_node_is_lost_for_a_leader_whose_clock_is_behind() -> None:
+def test_tasks_of_a_down_node_are_replaced_despite_leader_clock_skew() -> None:
     world = World("a b")
     world.create(spec(replicas=2))
     world.run()
     world.set_node("a", state=NodeState.DOWN)
-    set_back(world)
+    elect_leader_with_clock_behind(world)
     world.run()
     assert [task.node_id for task in world.running() if task.node_id == "b"] == ["b", "b"]
 
 
-# --- more than one call may do -------------------------------------------------------------------------------------
-def test_failures_count_when_there_are_more_of_them_than_one_call_deals_with() -> None:
-    """They were dealt with uncounted, and an update to a program that never runs was complete."""
-    with mock.patch.object(orchestrator, "CHANGES_A_PLAN", 3):
+# --- more work than one planner call can do ------------------------------------------------------------------------
+def test_failures_beyond_one_calls_budget_still_count() -> None:
+    """Regression test: such failures were handled without being counted, so an update to a program that never runs
+    completed.
+    """
+    with mock.patch.object(orchestrator, "SLOT_CHANGES_PER_PLAN_MAX", 3):
         world = World("a b")
         world.create(spec(replicas=3))
         world.run()
@@ -275,14 +283,14 @@ def test_failures_count_when_there_are_more_of_them_than_one_call_deals_with() -
     assert world.programs() == ["1"] * 3
 
 
-def test_an_update_ends_although_another_service_used_up_the_call_that_was_to_end_it() -> None:
-    with mock.patch.object(orchestrator, "CHANGES_A_PLAN", 3):
+def test_update_completes_even_if_another_service_exhausts_the_budget() -> None:
+    with mock.patch.object(orchestrator, "SLOT_CHANGES_PER_PLAN_MAX", 3):
         world = World("a b")
         world.create(spec())
         world.run()
         world.declare(spec(version="2"))
         world.run()
-        end = world.rehearsal.next_wake()
+        end = world.rehearsal.get_next_wakeup()
         assert end is not None, "the new task is watched"
         world.rehearsal.now = end
         world.create(spec("other"))
@@ -290,8 +298,10 @@ def test_an_update_ends_although_another_service_used_up_the_call_that_was_to_en
     assert world.update_state() is UpdateState.COMPLETED
 
 
-def test_a_service_is_emptied_although_more_of_its_slots_have_news_than_one_call_looks_at() -> None:
-    """Each look at a slot said that the whole has to be looked at, and left nothing for that: 100,000 calls a moment."""
+def test_service_makes_progress_when_its_dirty_slots_exceed_the_budget() -> None:
+    """Regression test: each slot check requested a pass over the whole service but left no budget for it, causing
+    100,000 calls in a row.
+    """
     world = World("a b")
     world.create(spec(replicas=6))
     world.run()
@@ -300,19 +310,19 @@ def test_a_service_is_emptied_although_more_of_its_slots_have_news_than_one_call
     planner = ReplicatedPlanner()
     started, _ = planner.start(world.store)
     world.commit(Update(evolve(world.service(), update_status=UpdateStatus(UpdateState.UPDATING))))
-    with mock.patch.object(orchestrator, "CHANGES_A_PLAN", 2):
+    with mock.patch.object(orchestrator, "SLOT_CHANGES_PER_PLAN_MAX", 2):
         plan = planner.plan(world.store, [service_id], started, world.now, CountingIds("late"))
     assert plan.again, "the service is being emptied"
-    keys = [*plan.again, *(slot_key(service_id, number) for number in range(1, 7))]
-    with mock.patch.object(orchestrator, "CHANGES_A_PLAN", 4):
+    keys = [*plan.again, *(make_slot_key(service_id, number) for number in range(1, 7))]
+    with mock.patch.object(orchestrator, "SLOT_CHANGES_PER_PLAN_MAX", 4):
         plan = planner.plan(world.store, keys, plan.memory, world.now, CountingIds("late"))
     assert plan.groups
 
 
-def test_a_task_that_fails_while_a_service_in_an_update_is_scaled_is_replaced_at_once() -> None:
-    """The planner forgot such a slot until the update came to it, or had ended."""
+def test_task_that_fails_while_an_updating_service_scales_is_replaced_promptly() -> None:
+    """Regression test: the planner ignored such a slot until the update reached it or finished."""
     slow = UpdateConfig(parallelism=1, delay_s=1000.0)
-    with mock.patch.object(orchestrator, "CHANGES_A_PLAN", 3):
+    with mock.patch.object(orchestrator, "SLOT_CHANGES_PER_PLAN_MAX", 3):
         world = World("a b")
         world.create(spec(replicas=6))
         world.run()

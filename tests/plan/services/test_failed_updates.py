@@ -1,4 +1,4 @@
-"""Updates that fail: what counts as a failure, and whether the service stops there, goes on or returns."""
+"""Tests failing updates: what counts as a failure, and whether the service pauses, continues or rolls back."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from swarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from swarm.plan.services.restart import WITH_ITS_NODE
-from tests.plan.world import World, nothing_to_do, spec, started
+from swarm.plan.services.restart import NODE_LOSS_STATES
+from tests.plan.world import World, list_remaining_changes, make_running_world, spec
 
 
-def test_pause_stops_at_the_first_failure_and_a_new_update_goes_on() -> None:
-    world = started(3)
+def test_update_pauses_at_the_first_failure_and_a_new_update_proceeds() -> None:
+    world = make_running_world(3)
     world.broken = {"2"}
     world.declare(spec(replicas=3, version="2"))
     world.pass_time(60)
@@ -44,7 +44,7 @@ def test_pause_stops_at_the_first_failure_and_a_new_update_goes_on() -> None:
 
 
 def test_rollback_returns_to_the_previous_spec_as_a_new_revision() -> None:
-    world = started(3)
+    world = make_running_world(3)
     world.broken = {"2"}
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=1)
     world.declare(spec(replicas=3, version="2", update=update))
@@ -55,12 +55,14 @@ def test_rollback_returns_to_the_previous_spec_as_a_new_revision() -> None:
     assert (service.revision, service.previous) == (3, None)
     revision = world.store.revision(service.id, service.revision)
     assert revision is not None and "automatic rollback to revision 1" in revision.note
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 def test_the_failure_ratio_is_strict_and_counted_over_the_slots_at_the_start() -> None:
-    """As in SwarmKit's tests of its updater: fail, succeed, fail of four with ratio 0.4 begins the rollback at the third."""
-    world = started(4)
+    """As in SwarmKit's updater tests: with four slots and a ratio of 0.4, the sequence fail, succeed, fail starts the
+    rollback at the third.
+    """
+    world = make_running_world(4)
     world.broken = {"2"}
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=1, max_failure_ratio=0.25)
     world.declare(spec(replicas=4, version="2", update=update, restart=RestartPolicy(delay_s=100)))
@@ -79,9 +81,9 @@ def test_the_failure_ratio_is_strict_and_counted_over_the_slots_at_the_start() -
     ],
 )
 def test_a_rollback_that_fails_too_never_flip_flops(action: FailureAction, end: UpdateState) -> None:
-    """In SwarmKit, a rollback with failure action rollback went on to COMPLETED and to a new update, and back."""
+    """In SwarmKit, a rollback with the failure action rollback went to COMPLETED, then to a new update, and back again."""
     rollback = UpdateConfig(failure_action=action, monitor_s=1)
-    world = started(3, rollback=rollback)
+    world = make_running_world(3, rollback=rollback)
     world.broken = {"1", "2"}
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=1)
     world.declare(spec(replicas=3, version="2", update=update, rollback=rollback))
@@ -96,7 +98,7 @@ def test_a_rollback_that_fails_too_never_flip_flops(action: FailureAction, end: 
 
 
 def test_a_rollback_without_an_earlier_revision_pauses_and_says_so() -> None:
-    world = started(2)
+    world = make_running_world(2)
     world.broken = {"2"}
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK)
     world.declare(spec(replicas=2, version="2", update=update))
@@ -108,8 +110,8 @@ def test_a_rollback_without_an_earlier_revision_pauses_and_says_so() -> None:
     assert status is not None and "no earlier revision" in status.message
 
 
-def test_an_update_whose_way_back_has_lost_its_secret_pauses_and_says_so() -> None:
-    """Removed before the update had begun, when nothing told yet that it might be wanted."""
+def test_update_pauses_if_its_rollback_target_has_lost_a_secret() -> None:
+    """The secret is removed before the update starts, when nothing shows yet that it might be needed."""
     world = World("a")
     world.create(spec(files=(world.write_secret(),)))
     world.run()
@@ -119,11 +121,11 @@ def test_an_update_whose_way_back_has_lost_its_secret_pauses_and_says_so() -> No
     world.pass_time(20)
     status = world.service().update_status
     assert status is not None and status.state is UpdateState.PAUSED
-    assert "no earlier revision to return to: version 1 of secret key was removed" in status.message
-    assert not nothing_to_do(world)
+    assert "no earlier revision to roll back to: version 1 of secret key was removed" in status.message
+    assert not list_remaining_changes(world)
 
 
-def test_an_update_returns_to_the_secret_that_ran_before_it() -> None:
+def test_rollback_restores_the_previous_secret_version() -> None:
     world = World("a", settings=ClusterSettings(task_history_limit=1, revision_history_limit=1))
     rollback = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=5)
     world.create(spec(update=rollback, files=(world.write_secret(),)))
@@ -140,8 +142,8 @@ def test_an_update_returns_to_the_secret_that_ran_before_it() -> None:
     assert found is not None and [use.number for use in found.task.files] == [1]
 
 
-def test_a_manual_rollback_rolls_with_the_rollback_settings() -> None:
-    world = started(2, rollback=UpdateConfig(parallelism=0, monitor_s=1))
+def test_manual_rollback_uses_the_rollback_config() -> None:
+    world = make_running_world(2, rollback=UpdateConfig(parallelism=0, monitor_s=1))
     world.declare(spec(replicas=2, version="2", rollback=UpdateConfig(parallelism=0, monitor_s=1)))
     world.pass_time(20)
     world.roll_back()
@@ -150,8 +152,8 @@ def test_a_manual_rollback_rolls_with_the_rollback_settings() -> None:
     assert world.update_state() is UpdateState.ROLLBACK_COMPLETED
 
 
-def test_a_failure_after_the_monitoring_does_not_count() -> None:
-    world = started(3)
+def test_failure_after_the_monitor_period_does_not_count() -> None:
+    world = make_running_world(3)
     world.declare(spec(replicas=3, version="2", update=UpdateConfig(delay_s=20, monitor_s=5)))
     world.pass_time(6)
     first = next(task for task in world.running() if world.program(task) == "2")
@@ -162,8 +164,8 @@ def test_a_failure_after_the_monitoring_does_not_count() -> None:
     assert world.update_state() is UpdateState.COMPLETED
 
 
-def test_a_failure_within_the_monitoring_counts_after_a_leader_change_too() -> None:
-    world = started(3)
+def test_failure_within_the_monitor_period_counts_across_leader_changes() -> None:
+    world = make_running_world(3)
     world.declare(spec(replicas=3, version="2", update=UpdateConfig(delay_s=20, monitor_s=10, max_failure_ratio=0.5)))
     for seconds in (6, 22):
         world.pass_time(seconds)
@@ -175,9 +177,9 @@ def test_a_failure_within_the_monitoring_counts_after_a_leader_change_too() -> N
     assert world.update_state() is UpdateState.PAUSED
 
 
-@pytest.mark.parametrize("end", WITH_ITS_NODE)
-def test_a_task_that_ended_with_its_node_is_no_failure_of_the_update(end: TaskState) -> None:
-    world = started(2, nodes="a b c")
+@pytest.mark.parametrize("end", NODE_LOSS_STATES)
+def test_task_lost_with_its_node_is_not_an_update_failure(end: TaskState) -> None:
+    world = make_running_world(2, nodes="a b c")
     world.declare(spec(replicas=2, version="2", update=UpdateConfig(delay_s=5)))
     world.run()
     new = next(task for task in world.running() if world.program(task) == "2")
@@ -188,7 +190,7 @@ def test_a_task_that_ended_with_its_node_is_no_failure_of_the_update(end: TaskSt
 
 
 def test_start_first_keeps_the_old_task_when_the_new_one_dies() -> None:
-    world = started(2)
+    world = make_running_world(2)
     world.broken = {"2"}
     world.declare(spec(replicas=2, version="2", update=UpdateConfig(order=UpdateOrder.START_FIRST)))
     world.pass_time(100)
@@ -197,9 +199,9 @@ def test_start_first_keeps_the_old_task_when_the_new_one_dies() -> None:
 
 
 @pytest.mark.parametrize(("attempts", "kept"), [(1, 5), (6, 5), (1, 1)])
-def test_start_first_given_up_is_not_tried_again_for_ever(attempts: int, kept: int) -> None:
-    """Also when the update's own task has left the history, after more restarts than that holds."""
-    world = started(2)
+def test_start_first_update_is_not_retried_after_max_attempts(attempts: int, kept: int) -> None:
+    """This also holds when restarts have pushed the update's own task out of the task history."""
+    world = make_running_world(2)
     settings = world.store.cluster
     assert settings is not None
     world.commit(Update(evolve(settings, settings=ClusterSettings(task_history_limit=kept))))
@@ -221,9 +223,11 @@ def test_start_first_given_up_is_not_tried_again_for_ever(attempts: int, kept: i
 
 
 @pytest.mark.parametrize("drained", [False, True])
-def test_a_start_first_step_that_goes_with_its_node_before_it_runs_is_made_again(drained: bool) -> None:
-    """Sim seed 20766: the old task was taken to serve the slot, and the update was complete with it running."""
-    world = started(2, nodes="a b")
+def test_start_first_task_lost_with_its_node_before_running_is_recreated(drained: bool) -> None:
+    """Regression test for simulation seed 20766: the old task was treated as serving the slot, so the update completed
+    while it still ran.
+    """
+    world = make_running_world(2, nodes="a b")
     world.full = {"a", "b"}  # type: ignore[arg-type]
     world.add_node("c")
     world.silent = {"c"}  # type: ignore[arg-type]
@@ -238,4 +242,4 @@ def test_a_start_first_step_that_goes_with_its_node_before_it_runs_is_made_again
     world.pass_time(1000)
     assert world.programs() == ["2", "2"]
     assert world.update_state() is UpdateState.COMPLETED
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)

@@ -1,4 +1,4 @@
-"""Global services: one task on every suitable node."""
+"""Tests global services, which run one task on every eligible node."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from swarm.model.objects import Task
 from swarm.model.specs import Global, Placement, RestartPolicy, UpdateConfig
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState, UpdateOrder, UpdateState
 from swarm.plan.services import global_services
-from swarm.plan.services.orchestrator import CHANGES_A_PLAN
-from tests.plan.world import World, nothing_to_do, spec
+from swarm.plan.services.orchestrator import SLOT_CHANGES_PER_PLAN_MAX
+from tests.plan.world import World, list_remaining_changes, spec
 
 
-def started(nodes: str = "a b c", **fields: object) -> World:
+def world_with_global_service(nodes: str = "a b c", **fields: object) -> World:
     world = World(nodes)
     world.create(spec(mode=Global(), **fields))  # type: ignore[arg-type]
     world.run()
@@ -28,17 +28,17 @@ def nodes_running(world: World) -> list[str]:
     return sorted(task.node_id for task in world.running())
 
 
-def test_a_task_on_every_node_and_on_one_that_joins() -> None:
-    world = started("a b")
+def test_every_node_gets_a_task_including_one_that_joins_later() -> None:
+    world = world_with_global_service("a b")
     assert nodes_running(world) == ["a", "b"]
     world.add_node("c")
     world.run()
     assert nodes_running(world) == ["a", "b", "c"]
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_each_new_service_gets_its_own() -> None:
-    world = started("a b")
+def test_each_global_service_gets_its_own_tasks() -> None:
+    world = world_with_global_service("a b")
     world.create(spec("other", mode=Global()))
     world.run()
     assert len(world.running("other")) == 2
@@ -47,15 +47,15 @@ def test_each_new_service_gets_its_own() -> None:
     assert len(world.running("other")) == 3 and len(world.running()) == 3
 
 
-def test_a_removed_node_takes_its_tasks_with_it() -> None:
-    world = started("a b")
+def test_tasks_of_a_removed_node_are_deleted() -> None:
+    world = world_with_global_service("a b")
     world.remove_node("a")
     world.run()
     assert [task.node_id for task in world.tasks()] == ["b"]
 
 
-def test_drain_stops_an_update_meanwhile_does_nothing_and_activation_starts_anew() -> None:
-    world = started("a b")
+def test_drained_node_skips_updates_and_gets_a_new_task_when_activated() -> None:
+    world = world_with_global_service("a b")
     world.set_node("a", availability=Availability.DRAIN)
     world.run()
     assert nodes_running(world) == ["b"]
@@ -70,9 +70,9 @@ def test_drain_stops_an_update_meanwhile_does_nothing_and_activation_starts_anew
 
 
 @pytest.mark.parametrize("condition", list(RestartCondition))
-def test_a_task_that_was_stopped_for_its_node_returns_whatever_the_condition(condition: RestartCondition) -> None:
-    """In SwarmKit, restart condition none left the node without a task for good."""
-    world = started("a b", restart=RestartPolicy(condition))
+def test_task_stopped_by_a_drain_returns_regardless_of_restart_condition(condition: RestartCondition) -> None:
+    """In SwarmKit, the restart condition none left the node permanently without a task."""
+    world = world_with_global_service("a b", restart=RestartPolicy(condition))
     world.set_node("a", availability=Availability.DRAIN)
     world.run()
     world.set_node("a", availability=Availability.ACTIVE)
@@ -80,8 +80,8 @@ def test_a_task_that_was_stopped_for_its_node_returns_whatever_the_condition(con
     assert nodes_running(world) == ["a", "b"]
 
 
-def test_a_node_that_was_down_is_found_with_its_task() -> None:
-    world = started("a b")
+def test_node_that_returns_from_down_keeps_its_task() -> None:
+    world = world_with_global_service("a b")
     before = world.by_slot()
     world.set_node("a", state=NodeState.DOWN)
     world.pass_time(100)
@@ -92,7 +92,7 @@ def test_a_node_that_was_down_is_found_with_its_task() -> None:
 
 
 def test_a_node_that_was_down_during_an_update_is_updated_when_it_returns() -> None:
-    world = started("a b")
+    world = world_with_global_service("a b")
     world.set_node("a", state=NodeState.DOWN)
     world.declare(spec(mode=Global(), version="2"))
     world.pass_time(20)
@@ -103,9 +103,9 @@ def test_a_node_that_was_down_during_an_update_is_updated_when_it_returns() -> N
     assert world.update_state() is UpdateState.COMPLETED
 
 
-def test_a_step_that_outlasted_its_update_counts_in_the_next_one() -> None:
-    """Two nodes return after an update went on without them: one in the middle of its step, one with its old task."""
-    world = started("a b c")
+def test_update_step_that_outlasts_its_update_counts_in_the_next_one() -> None:
+    """Two nodes return after an update continued without them: one in the middle of its step, and one with its old task."""
+    world = world_with_global_service("a b c")
     world.set_node("c", state=NodeState.DOWN)
     world.declare(spec(mode=Global(), version="2"))
     world.settle()
@@ -126,8 +126,8 @@ def test_a_step_that_outlasted_its_update_counts_in_the_next_one() -> None:
     assert world.update_state() is UpdateState.COMPLETED
 
 
-def test_pause_neither_adds_nor_replaces_until_it_ends() -> None:
-    world = started("a b")
+def test_paused_node_gets_no_new_or_replacement_tasks_until_activated() -> None:
+    world = world_with_global_service("a b")
     world.set_node("a", availability=Availability.PAUSE)
     world.run()
     assert len(world.running()) == 2
@@ -143,7 +143,7 @@ def test_pause_neither_adds_nor_replaces_until_it_ends() -> None:
     assert world.programs() == ["2", "2"]
 
 
-def test_constraints_choose_the_nodes_and_follow_labels() -> None:
+def test_constraints_select_the_nodes_and_track_label_changes() -> None:
     world = World("a b")
     world.label_node("a", disk="ssd")
     world.create(spec(mode=Global(), placement=Placement(constraints=("node.labels.disk == ssd",))))
@@ -153,10 +153,10 @@ def test_constraints_choose_the_nodes_and_follow_labels() -> None:
     world.label_node("a", disk="old")
     world.run()
     assert nodes_running(world) == ["b"]
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_a_node_without_the_executor_gets_none() -> None:
+def test_node_without_the_executor_gets_no_task() -> None:
     world = World("a b")
     node = world.store.node(NodeId("b"))
     assert node is not None
@@ -172,7 +172,7 @@ def test_a_node_without_the_executor_gets_none() -> None:
 
 
 def test_a_failed_task_is_replaced_on_its_node_after_the_delay() -> None:
-    world = started("a b")
+    world = world_with_global_service("a b")
     task = next(task for task in world.running() if task.node_id == "a")
     world.report(task.id, TaskState.FAILED)
     world.pass_time(4.9)
@@ -183,7 +183,7 @@ def test_a_failed_task_is_replaced_on_its_node_after_the_delay() -> None:
 
 def test_restart_none_stays_down_until_the_spec_changes() -> None:
     none = RestartPolicy(RestartCondition.NONE)
-    world = started("a b", restart=none)
+    world = world_with_global_service("a b", restart=none)
     task = next(task for task in world.running() if task.node_id == "a")
     world.report(task.id, TaskState.FAILED)
     world.pass_time(10)
@@ -197,7 +197,7 @@ def test_restart_none_stays_down_until_the_spec_changes() -> None:
 
 
 def test_max_attempts_are_counted_by_node() -> None:
-    world = started("a b", restart=RestartPolicy(delay_s=0, max_attempts=2))
+    world = world_with_global_service("a b", restart=RestartPolicy(delay_s=0, max_attempts=2))
     for _ in range(4):
         for task in world.running():
             if task.node_id == "a":
@@ -210,7 +210,7 @@ def test_max_attempts_are_counted_by_node() -> None:
 
 @pytest.mark.parametrize("order", list(UpdateOrder))
 def test_a_rolling_update_goes_node_by_node(order: UpdateOrder) -> None:
-    world = started()
+    world = world_with_global_service()
     world.declare(spec(mode=Global(), version="2", update=UpdateConfig(delay_s=10, monitor_s=1, order=order)))
     world.run()
     assert sorted(world.programs()) == ["1", "1", "2"]
@@ -218,19 +218,19 @@ def test_a_rolling_update_goes_node_by_node(order: UpdateOrder) -> None:
     assert world.programs() == ["2"] * 3
     assert nodes_running(world) == ["a", "b", "c"]
     assert world.update_state() is UpdateState.COMPLETED
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_a_deleted_record_is_made_anew() -> None:
-    """There, deleting a global task's record did not recreate it."""
-    world = started("a b")
+def test_task_whose_record_was_deleted_is_recreated() -> None:
+    """In SwarmKit, a global task was not recreated after its record was deleted."""
+    world = world_with_global_service("a b")
     world.commit(Delete(Kind.TASK, world.running()[0].id))
     world.run()
     assert nodes_running(world) == ["a", "b"]
 
 
-def test_two_tasks_on_one_node_one_goes() -> None:
-    world = started("a")
+def test_duplicate_task_on_a_node_is_stopped() -> None:
+    world = world_with_global_service("a")
     extra = Task(TaskId("x"), ServiceId("s1"), world.service().revision, Slot(0), node_id=NodeId("a"))
     world.commit(Create(extra))
     world.new_leader()
@@ -239,7 +239,7 @@ def test_two_tasks_on_one_node_one_goes() -> None:
 
 
 def test_a_removed_service_leaves_nothing() -> None:
-    world = started()
+    world = world_with_global_service()
     world.remove()
     world.settle()
     assert {task.desired for task in world.store.tasks()} == {TaskState.REMOVE}
@@ -248,7 +248,7 @@ def test_a_removed_service_leaves_nothing() -> None:
 
 
 def test_a_new_leader_changes_nothing() -> None:
-    world = started()
+    world = world_with_global_service()
     before = world.store.version
     world.new_leader()
     world.run()
@@ -256,7 +256,7 @@ def test_a_new_leader_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("gone", ["removed", "drained"])
-def test_an_update_goes_on_when_the_node_of_its_step_goes(gone: str) -> None:
+def test_update_continues_when_the_node_being_updated_is_removed_or_drained(gone: str) -> None:
     world = World("a b c")
     world.create(spec(mode=Global()))
     world.run()
@@ -272,8 +272,10 @@ def test_an_update_goes_on_when_the_node_of_its_step_goes(gone: str) -> None:
     assert world.update_state() is UpdateState.COMPLETED
 
 
-def test_a_leader_whose_clock_is_behind_knows_which_task_of_a_node_is_the_newest() -> None:
-    """It took the one before it for the newest, so that a task that was given up was made anew, for ever."""
+def test_newest_task_of_a_node_is_identified_despite_leader_clock_skew() -> None:
+    """Regression test: the leader mistook the previous task for the newest, so a task that had run out of attempts was
+    recreated forever.
+    """
     world = World("a")
     world.create(spec(mode=Global(), restart=RestartPolicy(delay_s=0, max_attempts=1)))
     world.run()
@@ -287,17 +289,17 @@ def test_a_leader_whose_clock_is_behind_knows_which_task_of_a_node_is_the_newest
     assert len(world.tasks()) == 2
 
 
-def test_a_service_on_many_new_nodes_looks_at_each_a_few_times(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each 250 of them had all looked at again: the square of their number."""
+def test_planning_many_new_nodes_checks_each_only_a_few_times(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression test: every batch of 250 nodes caused all nodes to be checked again, which took quadratic time."""
     looks = 0
-    original = global_services._settled
+    original = global_services._reconcile_node
 
     def counted(*args: Any) -> Any:
         nonlocal looks
         looks += 1
         return original(*args)
 
-    monkeypatch.setattr(global_services, "_settled", counted)
+    monkeypatch.setattr(global_services, "_reconcile_node", counted)
     world = World(" ".join(f"n{number}" for number in range(2_000)))
     world.create(spec(mode=Global()))
     world.settle()
@@ -305,8 +307,8 @@ def test_a_service_on_many_new_nodes_looks_at_each_a_few_times(monkeypatch: pyte
     assert looks <= 4 * 2_000
 
 
-def test_more_nodes_than_one_plan_changes_all_get_their_task() -> None:
-    nodes = [f"n{number}" for number in range(CHANGES_A_PLAN + 5)]
+def test_all_nodes_get_a_task_even_beyond_one_plans_budget() -> None:
+    nodes = [f"n{number}" for number in range(SLOT_CHANGES_PER_PLAN_MAX + 5)]
     world = World(" ".join(nodes))
     world.settle()
     world.create(spec(mode=Global()))

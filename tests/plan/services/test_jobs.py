@@ -1,4 +1,4 @@
-"""Jobs of both kinds."""
+"""Tests replicated and global jobs."""
 
 from __future__ import annotations
 
@@ -11,32 +11,32 @@ from swarm.model.changes import Advance, Create
 from swarm.model.events import Event
 from swarm.model.ids import NodeId, TaskId, Version
 from swarm.model.objects import Task, TaskStatus
-from swarm.model.specs import GlobalJob, Mode, Placement, ReplicatedJob, RestartPolicy
+from swarm.model.specs import GlobalJob, Placement, ReplicatedJob, RestartPolicy, ServiceMode
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
-from swarm.plan.progress.drain import drain_progress
+from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.services import jobs
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.jobs import JobsPlanner, SlotProgress, repair_slot
-from swarm.plan.services.keys import slot_key
-from swarm.plan.services.orchestrator import CHANGES_A_PLAN
+from swarm.plan.services.keys import make_slot_key
+from swarm.plan.services.orchestrator import SLOT_CHANGES_PER_PLAN_MAX
 from swarm.plan.services.slots import Slot
-from tests.plan.world import CountingIds, World, nothing_to_do, spec
+from tests.plan.world import CountingIds, World, list_remaining_changes, spec
 
 NOW = RestartPolicy(delay_s=0)
 
 
-def world_with(mode: Mode, nodes: str = "a b c", restart: RestartPolicy = NOW, **fields: object) -> World:
+def world_with(mode: ServiceMode, nodes: str = "a b c", restart: RestartPolicy = NOW, **fields: object) -> World:
     world = World(nodes)
     world.create(spec(mode=mode, restart=restart, **fields))  # type: ignore[arg-type]
     return world
 
 
-def completed(world: World) -> list[Task]:
+def list_completed_tasks(world: World) -> list[Task]:
     return [task for task in world.tasks() if task.status.state is TaskState.COMPLETE]
 
 
 # --- replicated ----------------------------------------------------------------------------------------------------
-def test_a_fresh_job_starts_as_many_as_may_run_together() -> None:
+def test_new_job_starts_max_concurrent_tasks() -> None:
     world = world_with(ReplicatedJob(3, 10))
     world.settle()
     assert sorted(task.slot for task in world.tasks()) == [0, 1, 2]
@@ -44,7 +44,7 @@ def test_a_fresh_job_starts_as_many_as_may_run_together() -> None:
     assert {task.job_iteration for task in world.tasks()} == {0}
 
 
-def test_a_job_completes_each_slot_once_and_never_runs_more_than_allowed_together() -> None:
+def test_job_completes_each_slot_once_within_its_concurrency_limit() -> None:
     world = world_with(ReplicatedJob(3, 10))
     most = 0
 
@@ -55,19 +55,19 @@ def test_a_job_completes_each_slot_once_and_never_runs_more_than_allowed_togethe
 
     world.checks.append(look)
     world.run()
-    assert sorted(task.slot for task in completed(world)) == list(range(10))
+    assert sorted(task.slot for task in list_completed_tasks(world)) == list(range(10))
     assert most == 3
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 @pytest.mark.parametrize(("concurrent", "total"), [(0, 5), (5, 0), (0, 0)])
-def test_nothing_to_run_is_nothing(concurrent: int, total: int) -> None:
+def test_zero_concurrency_or_zero_completions_starts_no_tasks(concurrent: int, total: int) -> None:
     world = world_with(ReplicatedJob(concurrent, total))
     world.run()
     assert not world.tasks()
 
 
-def test_more_running_than_wanted_is_no_underflow() -> None:
+def test_more_running_tasks_than_desired_causes_no_underflow() -> None:
     """In SwarmKit, unsigned arithmetic made this an error."""
     world = world_with(ReplicatedJob(3, 3))
     world.settle()
@@ -78,7 +78,7 @@ def test_more_running_than_wanted_is_no_underflow() -> None:
     world.settle()
     assert len(world.tasks()) == 3
     world.run()
-    assert len(completed(world)) == 3
+    assert len(list_completed_tasks(world)) == 3
 
 
 def test_a_failed_task_is_run_again_in_its_slot() -> None:
@@ -88,7 +88,7 @@ def test_a_failed_task_is_run_again_in_its_slot() -> None:
     world.run()
     assert [(task.slot, task.desired) for task in world.live()] == [(0, TaskState.READY)]
     world.pass_time(5)
-    assert sorted(task.slot for task in completed(world)) == [0, 1]
+    assert sorted(task.slot for task in list_completed_tasks(world)) == [0, 1]
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,9 @@ def test_a_failed_task_is_run_again_in_its_slot() -> None:
     ],
 )
 @pytest.mark.parametrize("mode", [ReplicatedJob(1, 1), GlobalJob()])
-def test_attempts_are_limited_for_both_kinds(mode: Mode, policy: RestartPolicy, runs: int) -> None:
+def test_max_attempts_applies_to_replicated_and_global_jobs(
+    mode: ServiceMode, policy: RestartPolicy, runs: int
+) -> None:
     """In SwarmKit, global jobs ignored max_attempts."""
     world = world_with(mode, nodes="a", restart=policy)
     world.broken = {"1"}
@@ -110,7 +112,7 @@ def test_attempts_are_limited_for_both_kinds(mode: Mode, policy: RestartPolicy, 
     world.new_leader()
     world.pass_time(100)
     assert len(world.tasks()) == runs
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 def test_a_completed_task_is_never_run_again_whatever_the_condition() -> None:
@@ -127,11 +129,11 @@ def test_a_failed_slot_does_not_hold_up_the_others() -> None:
     world.settle()
     world.report("t1", TaskState.FAILED)
     world.run()
-    assert sorted(task.slot for task in completed(world)) == [1, 2]
+    assert sorted(task.slot for task in list_completed_tasks(world)) == [1, 2]
     assert Counter(task.slot for task in world.tasks()) == {0: 1, 1: 1, 2: 1}
 
 
-def test_an_update_begins_a_new_run_and_the_old_one_is_history() -> None:
+def test_update_starts_a_new_run_and_keeps_the_old_tasks_as_history() -> None:
     world = world_with(ReplicatedJob(2, 2))
     world.run()
     world.settle()
@@ -164,10 +166,10 @@ def test_task_that_has_not_started_on_a_drained_node_is_stopped_and_runs_elsewhe
         (TaskState.READY, True),
     ]
     world.run()
-    assert [task.node_id for task in completed(world)] == ["b"]
+    assert [task.node_id for task in list_completed_tasks(world)] == ["b"]
 
 
-def draining_job(mode: Mode, restart: RestartPolicy = NOW, **fields: object) -> tuple[World, Task]:
+def draining_job(mode: ServiceMode, restart: RestartPolicy = NOW, **fields: object) -> tuple[World, Task]:
     """Return a world whose node `a` was drained while it ran a job's task, and that task."""
     world = world_with(mode, nodes="a", restart=restart, **fields)
     world.lasting = True
@@ -189,22 +191,22 @@ def draining_job(mode: Mode, restart: RestartPolicy = NOW, **fields: object) -> 
     ],
     ids=["pinned", "no restarts", "movable", "global"],
 )
-def test_drain_waits_for_a_running_job(mode: Mode, fields: dict[str, RestartPolicy]) -> None:
+def test_drain_waits_for_a_running_job(mode: ServiceMode, fields: dict[str, RestartPolicy]) -> None:
     world, task = draining_job(mode, **fields)
     assert [each.id for each in world.live() if each.slot == task.slot and each.node_id in ("", "a")] == [task.id]
-    assert not nothing_to_do(world)
-    progress = drain_progress(world.store, NodeId("a"))
+    assert not list_remaining_changes(world)
+    progress = compute_drain_progress(world.store, NodeId("a"))
     assert not progress.converged
     assert progress.blocked == ("node a is being drained; job web runs to completion first",)
     world.report(task.id, TaskState.COMPLETE)
     world.run()
-    assert drain_progress(world.store, NodeId("a")).converged
-    assert [each.id for each in completed(world)] == [task.id]
+    assert compute_drain_progress(world.store, NodeId("a")).converged
+    assert [each.id for each in list_completed_tasks(world)] == [task.id]
     assert len(world.tasks()) == (2 if isinstance(mode, GlobalJob) else 1), "the work is not repeated"
 
 
 @pytest.mark.parametrize("mode", [ReplicatedJob(1, 1), GlobalJob()])
-def test_stop_pinned_interrupts_a_job_that_a_drain_waits_for(mode: Mode) -> None:
+def test_stop_pinned_interrupts_a_job_that_a_drain_waits_for(mode: ServiceMode) -> None:
     world, _ = draining_job(mode)
     world.set_node("a", availability=Availability.DRAIN, stops_stuck=True)
     world.run()
@@ -212,7 +214,7 @@ def test_stop_pinned_interrupts_a_job_that_a_drain_waits_for(mode: Mode) -> None
 
 
 @pytest.mark.parametrize("mode", [ReplicatedJob(1, 1), GlobalJob()])
-def test_job_is_given_up_when_its_draining_node_is_lost(mode: Mode) -> None:
+def test_job_task_is_replaced_when_its_draining_node_is_lost(mode: ServiceMode) -> None:
     world, _ = draining_job(mode)
     world.set_node("a", state=NodeState.DOWN)
     world.run()
@@ -227,7 +229,7 @@ def test_job_that_fails_during_a_drain_restarts_on_another_node() -> None:
 
 
 @pytest.mark.parametrize("mode", [ReplicatedJob(1, 1), GlobalJob()])
-def test_job_no_longer_reports_a_drain_that_was_canceled(mode: Mode) -> None:
+def test_job_no_longer_reports_a_drain_that_was_canceled(mode: ServiceMode) -> None:
     world, task = draining_job(mode)
     world.set_node("a", availability=Availability.ACTIVE)
     world.run()
@@ -235,20 +237,20 @@ def test_job_no_longer_reports_a_drain_that_was_canceled(mode: Mode) -> None:
     assert world.task(task.id).is_up and reason is not None and "drained" not in reason.text
 
 
-def test_a_lost_node_s_task_is_run_elsewhere_at_once() -> None:
+def test_task_of_a_down_node_is_rerun_elsewhere_immediately() -> None:
     world = world_with(ReplicatedJob(1, 1), nodes="a b")
     world.settle()
     world.place()
     world.set_node("a", state=NodeState.DOWN)
     world.run()
-    assert [task.node_id for task in completed(world)] == ["b"]
+    assert [task.node_id for task in list_completed_tasks(world)] == ["b"]
     world.set_node("a", state=NodeState.READY)
     world.run()
-    assert len(completed(world)) == 1
-    assert not nothing_to_do(world)
+    assert len(list_completed_tasks(world)) == 1
+    assert not list_remaining_changes(world)
 
 
-def test_a_silent_node_s_task_is_run_elsewhere_once_the_service_s_patience_is_over() -> None:
+def test_task_of_a_disconnected_node_is_rerun_after_the_grace_period() -> None:
     world = World("a b")
     world.create(evolve(spec(mode=ReplicatedJob(1, 1), restart=NOW), replace_after_s=60.0))
     world.settle()
@@ -259,10 +261,10 @@ def test_a_silent_node_s_task_is_run_elsewhere_once_the_service_s_patience_is_ov
     world.pass_time(59)
     assert [each.id for each in world.live()] == [task.id]
     world.pass_time(2)
-    assert [each.node_id for each in completed(world)] == ["b"]
+    assert [each.node_id for each in list_completed_tasks(world)] == ["b"]
 
 
-def test_what_may_not_be_run_again_waits_for_a_lost_node_and_ends_with_stop_pinned() -> None:
+def test_non_restartable_task_waits_for_its_node_until_stop_pinned() -> None:
     world = world_with(ReplicatedJob(1, 1), nodes="a b", restart=RestartPolicy(RestartCondition.NONE))
     world.settle()
     world.place()
@@ -274,9 +276,9 @@ def test_what_may_not_be_run_again_waits_for_a_lost_node_and_ends_with_stop_pinn
     assert waiting.is_live and waiting.reason is not None
     assert (
         waiting.reason.text
-        == f"node {task.node_id} is lost; not run again: its restart condition is none; waits for its node"
+        == f"node {task.node_id} is lost; not run again: its restart condition is none; waiting for the node to return"
     )
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
     world.set_node(task.node_id, state=NodeState.READY)
     world.set_node(task.node_id, availability=Availability.DRAIN, stops_stuck=True)
     world.settle()
@@ -286,8 +288,8 @@ def test_what_may_not_be_run_again_waits_for_a_lost_node_and_ends_with_stop_pinn
     assert world.tasks() == [world.task(task.id)], "nothing takes its place"
 
 
-def test_a_lost_task_that_completes_after_all_ends_the_one_that_took_its_place() -> None:
-    """Seed 423: both counted as one, and the job ran more together than it may."""
+def test_lost_task_that_completes_late_stops_its_replacement() -> None:
+    """Regression test for seed 423: both tasks were counted as one, so the job exceeded its concurrency limit."""
     world = world_with(ReplicatedJob(1, 2), nodes="a b")
     world.settle()
     world.place()
@@ -304,11 +306,11 @@ def test_a_lost_task_that_completes_after_all_ends_the_one_that_took_its_place()
     world.settle()
     assert world.task(other.id).desired is TaskState.SHUTDOWN
     assert [task.slot for task in world.live() if task.status.state < TaskState.COMPLETE] == [1]
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_the_end_of_one_of_many_costs_a_look_at_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It cost a look at all of them: 22 s of its leader for a job of 20,000."""
+def test_task_completion_checks_only_its_own_slot(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression test: each completion checked all slots, which took the leader 22 s for a job of 20,000."""
     world = world_with(ReplicatedJob(5, 300))
     world.settle()
     looks: list[int] = []
@@ -325,8 +327,8 @@ def test_the_end_of_one_of_many_costs_a_look_at_its_slot(monkeypatch: pytest.Mon
     assert [task.slot for task in world.live() if task.status.state is TaskState.NEW] == list(range(199, 204))
 
 
-def test_a_proposal_of_unknown_outcome_starts_no_more_than_may_run_together() -> None:
-    """The planner is back at what it remembered before, and finds the tasks that were made after all."""
+def test_proposal_with_unknown_outcome_does_not_exceed_max_concurrent() -> None:
+    """The planner reverts to its previous memory, and finds the tasks that were created after all."""
     world = world_with(ReplicatedJob(5, 300))
     world.settle()
     planner, ids = JobsPlanner(), CountingIds("x")
@@ -336,7 +338,7 @@ def test_a_proposal_of_unknown_outcome_starts_no_more_than_may_run_together() ->
         world.rehearsal.store.apply(
             [(Advance(TaskId(f"t{end}"), status=TaskStatus(TaskState.COMPLETE)),)], Version(world.store.version + 1)
         )
-    parts = [slot_key(world.service().id, part) for part in ("@", "1")]
+    parts = [make_slot_key(world.service().id, part) for part in ("@", "1")]
     made = planner.plan(world.store, parts, before, world.now, ids)
     assert len(made.groups) == 2
     world.rehearsal.store.apply(made.groups, Version(world.store.version + 1))
@@ -346,17 +348,17 @@ def test_a_proposal_of_unknown_outcome_starts_no_more_than_may_run_together() ->
 
 # --- global --------------------------------------------------------------------------------------------------------
 def test_a_global_job_runs_once_on_every_node_and_on_one_that_joins_later() -> None:
-    """In SwarmKit, a node that joined later got none."""
+    """In SwarmKit, a node that joined later got no task."""
     world = world_with(GlobalJob(), nodes="a b")
     world.run()
-    assert sorted(task.node_id for task in completed(world)) == ["a", "b"]
+    assert sorted(task.node_id for task in list_completed_tasks(world)) == ["a", "b"]
     world.add_node("c")
     world.run()
-    assert sorted(task.node_id for task in completed(world)) == ["a", "b", "c"]
-    assert not nothing_to_do(world)
+    assert sorted(task.node_id for task in list_completed_tasks(world)) == ["a", "b", "c"]
+    assert not list_remaining_changes(world)
 
 
-def test_only_suitable_ready_and_active_nodes_take_part() -> None:
+def test_global_job_runs_only_on_eligible_ready_and_active_nodes() -> None:
     world = World("a b c d e")
     world.label_node("a", disk="ssd")
     for name in "bcd":
@@ -366,29 +368,29 @@ def test_only_suitable_ready_and_active_nodes_take_part() -> None:
     world.set_node("d", state=NodeState.DOWN)
     world.create(spec(mode=GlobalJob(), placement=Placement(constraints=("node.labels.disk == ssd",)), restart=NOW))
     world.run()
-    assert [task.node_id for task in completed(world)] == ["a"]
+    assert [task.node_id for task in list_completed_tasks(world)] == ["a"]
     world.set_node("b", availability=Availability.ACTIVE)
     world.set_node("c", availability=Availability.ACTIVE)
     world.set_node("d", state=NodeState.READY)
     world.run()
-    assert sorted(task.node_id for task in completed(world)) == ["a", "b", "c", "d"]
+    assert sorted(task.node_id for task in list_completed_tasks(world)) == ["a", "b", "c", "d"]
 
 
-def test_a_drained_node_s_run_stops_and_begins_again_afterwards() -> None:
+def test_task_of_a_drained_node_stops_and_reruns_after_activation() -> None:
     world = world_with(GlobalJob(), nodes="a b")
     world.settle()
     world.place()
     world.set_node("a", availability=Availability.DRAIN)
     world.run()
-    assert [task.node_id for task in completed(world)] == ["b"]
+    assert [task.node_id for task in list_completed_tasks(world)] == ["b"]
     world.set_node("a", availability=Availability.ACTIVE)
     world.run()
-    assert sorted(task.node_id for task in completed(world)) == ["a", "b"]
+    assert sorted(task.node_id for task in list_completed_tasks(world)) == ["a", "b"]
 
 
 @pytest.mark.parametrize("state", [TaskState.READY, TaskState.RUNNING, TaskState.REJECTED])
-def test_what_a_node_runs_stops_when_the_constraints_no_longer_allow_it_there(state: TaskState) -> None:
-    """Also a task that the enforcer has rejected: its node hears of that only by what is wanted of it."""
+def test_task_stops_when_its_node_no_longer_meets_the_constraints(state: TaskState) -> None:
+    """This includes a task that the enforcer has rejected, because its node learns of that only through the desired state."""
     world = World("a")
     world.label_node("a", disk="ssd")
     world.create(spec(mode=GlobalJob(), placement=Placement(constraints=("node.labels.disk == ssd",)), restart=NOW))
@@ -401,11 +403,11 @@ def test_what_a_node_runs_stops_when_the_constraints_no_longer_allow_it_there(st
     assert [task.desired for task in world.tasks()] == [TaskState.SHUTDOWN]
     world.label_node("a", disk="ssd")
     world.run()
-    assert [task.node_id for task in completed(world)] == ["a"]
+    assert [task.node_id for task in list_completed_tasks(world)] == ["a"]
 
 
-def test_a_bad_node_never_lowers_remove_to_shutdown() -> None:
-    """In SwarmKit, a global job's shutdown on a bad node could."""
+def test_unavailable_node_never_lowers_desired_remove_to_shutdown() -> None:
+    """In SwarmKit, shutting down a global job's task on an unavailable node could do that."""
     world = world_with(GlobalJob(), nodes="a")
     world.settle()
     world.place()
@@ -424,7 +426,7 @@ def test_a_new_run_of_a_global_job_replaces_the_old_one() -> None:
     assert runs == [(0, "1")] * 2 + [(1, "2")] * 2, "what last night's backup said is still there"
 
 
-def test_a_run_that_still_stops_is_waited_for_when_its_node_takes_tasks_again() -> None:
+def test_reactivated_node_waits_for_the_previous_task_to_stop() -> None:
     world = World("a")
     world.lasting = True
     world.create(spec(mode=GlobalJob(), restart=NOW))
@@ -445,11 +447,11 @@ def test_a_run_that_still_stops_is_waited_for_when_its_node_takes_tasks_again() 
 @pytest.mark.parametrize(
     ("twin", "why"),
     [
-        (TaskState.RUNNING, "another task serves its slot"),
-        (TaskState.FAILED, "another task of its slot ended after it"),
+        (TaskState.RUNNING, "another task is active in the same slot"),
+        (TaskState.FAILED, "a newer task in the same slot has terminated"),
     ],
 )
-def test_a_failed_task_beside_another_one_of_its_slot_is_not_restarted(twin: TaskState, why: str) -> None:
+def test_failed_task_is_not_restarted_if_its_slot_has_another_task(twin: TaskState, why: str) -> None:
     world = world_with(ReplicatedJob(1, 1))
     world.lasting = True
     world.run()
@@ -462,8 +464,8 @@ def test_a_failed_task_beside_another_one_of_its_slot_is_not_restarted(twin: Tas
     assert len(world.live()) == 1
 
 
-def test_a_global_job_on_more_nodes_than_one_plan_changes_reaches_all_of_them() -> None:
-    nodes = [f"n{number}" for number in range(CHANGES_A_PLAN + 5)]
+def test_global_job_reaches_all_nodes_even_beyond_one_plans_budget() -> None:
+    nodes = [f"n{number}" for number in range(SLOT_CHANGES_PER_PLAN_MAX + 5)]
     world = world_with(GlobalJob(), " ".join(nodes))
     world.settle()
     assert sorted(task.node_id for task in world.live()) == sorted(nodes)

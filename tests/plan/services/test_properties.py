@@ -1,7 +1,7 @@
-"""Properties of the orchestrators under any sequence of disturbances.
+"""Tests properties of the orchestrators under any sequence of disturbances.
 
-Never above what the order allows, never below what is promised, at rest on one's own result, the same from any leader, and when
-the disturbances end, exactly the wanted tasks.
+The task count never exceeds what the update order allows and never falls below what it guarantees. Planning is
+idempotent and gives the same result on any leader. When the disturbances end, exactly the desired tasks run.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ from swarm.model.objects import Task
 from swarm.model.specs import (
     Global,
     GlobalJob,
-    Mode,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
+    ServiceMode,
     ServiceSpec,
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
-from swarm.model.store.references import missing
+from swarm.model.store.references import find_missing_references
 from swarm.plan.scheduler.enforce import ConstraintEnforcer
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services import jobs, orchestrator
 from tests.examples import examples
-from tests.plan.world import World, nothing_to_do, planners, service_progress, spec
+from tests.plan.world import World, list_remaining_changes, planners, service_progress, spec
 
 Action: TypeAlias = "tuple[str, int]"
 
 NODES = "abcd"
 EXAMPLES = examples(50)
 CALM = ("run", "settle", "step", "time", "leader", "touch", "plan", "complete")
-"""What disturbs nothing."""
+"""The actions that cause no disturbance."""
 TROUBLE = ("fail", "reject", "down", "back", "disconnect", "drain", "pause", "activate", "forget", "stubborn", "full")
 MACHINES = ("remove_node", "add_node")
 CHANGES = ("scale", "update", "start_first", "wide", "roll_back", "rotate")
@@ -51,19 +51,19 @@ def actions(*names: str, size: int = 25) -> st.SearchStrategy[list[Action]]:
     return st.lists(st.tuples(st.sampled_from(names), st.integers(0, 11)), max_size=size)
 
 
-def declared(mode: Mode, version: str = "1", **update: object) -> ServiceSpec:
+def make_spec(mode: ServiceMode, version: str = "1", **update: object) -> ServiceSpec:
     config = UpdateConfig(monitor_s=2.0, **update)  # type: ignore[arg-type]
     return spec(mode=mode, version=version, restart=RestartPolicy(delay_s=1.0), update=config, rollback=config)
 
 
 class Player:
-    """Plays actions on a world with one service."""
+    """A driver that applies actions to a world with one service."""
 
-    def __init__(self, mode: Mode, *, everybody: bool = False, **update: object) -> None:
+    def __init__(self, mode: ServiceMode, *, everybody: bool = False, **update: object) -> None:
         self.world = World(" ".join(NODES), all=[*planners(), Scheduler(), ConstraintEnforcer()] if everybody else [])
         self.version = 1
         self.world.lasting = True
-        self.world.create(declared(mode, **update))
+        self.world.create(make_spec(mode, **update))
         self.world.run()
 
     def play(self, action: Action) -> None:
@@ -78,7 +78,7 @@ class Player:
         nodes = list(self.world.store.nodes())
         return nodes[number % len(nodes)].id
 
-    # calm
+    # harmless actions
     def do_run(self, number: int) -> None:
         self.world.run()
 
@@ -110,7 +110,7 @@ class Player:
         if task is not None and task.status.state >= TaskState.RUNNING and task.job_iteration is not None:
             self.world.report(task.id, TaskState.COMPLETE)
 
-    # trouble
+    # faults
     def do_fail(self, number: int) -> None:
         task = self.pick(number)
         if task is not None and task.status.state >= TaskState.ASSIGNED:
@@ -167,7 +167,7 @@ class Player:
 
     def _update(self, **update: object) -> None:
         self.version += 1
-        self.world.declare(declared(self.world.service().spec.mode, str(self.version), **update))
+        self.world.declare(make_spec(self.world.service().spec.mode, str(self.version), **update))
 
     def do_update(self, number: int) -> None:
         self._update(parallelism=1, failure_action=list(FailureAction)[number % 3], delay_s=float(number % 2))
@@ -187,9 +187,9 @@ class Player:
         if previous is not None and self.world.store.revision(service.id, previous) is not None:
             self.world.roll_back()
 
-    # the end
+    # recovery
     def heal_nodes(self) -> None:
-        """Every node that is left is well again, and every task stops when it is told to."""
+        """Make every remaining node healthy again, and let every task stop on request."""
         self.world.stubborn.clear()
         self.world.full.clear()
         self.world.lasting = False
@@ -197,7 +197,7 @@ class Player:
             self.world.set_node(node.id, state=NodeState.READY, availability=Availability.ACTIVE)
 
     def heal(self) -> None:
-        """No more disturbances; an update that was paused by them is asked for once more."""
+        """End all disturbances. If they paused an update, request the update again."""
         world = self.world
         self.heal_nodes()
         world.pass_time(500)
@@ -207,8 +207,8 @@ class Player:
 
 
 def assert_at_rest(world: World) -> None:
-    """Nothing is left to do for anybody, and a new leader sees it the same way."""
-    assert not nothing_to_do(world)
+    """Assert that no planner has work left, and that a new leader agrees."""
+    assert not list_remaining_changes(world)
     version = world.store.version
     world.new_leader()
     world.run()
@@ -216,21 +216,27 @@ def assert_at_rest(world: World) -> None:
     limit = world.store.cluster.settings.task_history_limit  # type: ignore[union-attr]
     for count in Counter((task.slot, task.slot or task.node_id) for task in world.tasks()).values():
         assert count <= limit
-    assert not any(missing(world.store, spec.task) for task in world.tasks() if (spec := world.store.spec_of(task)))
+    assert not any(
+        find_missing_references(world.store, spec.task) for task in world.tasks() if (spec := world.store.spec_of(task))
+    )
     for file in world.store.files.all():
-        assert world.store.files.users(file) or file == world.store.files.newest(file.kind, file.name)
+        assert world.store.files.get_consumers(file) or file == world.store.files.get_latest(file.kind, file.name)
     facts = service_progress(world.store, world.service().id, world.now)
     assert facts.converged or facts.text.startswith("the update failed and was rolled back"), facts
 
 
 @settings(max_examples=EXAMPLES, deadline=None)
-@given(actions(*CALM, *TROUBLE, *CHANGES), st.integers(0, 6), st.sampled_from([3, orchestrator.CHANGES_A_PLAN]))
+@given(
+    actions(*CALM, *TROUBLE, *CHANGES), st.integers(0, 6), st.sampled_from([3, orchestrator.SLOT_CHANGES_PER_PLAN_MAX])
+)
 @example(
     [("update", 1), ("run", 0), ("fail", 2)], 3, 250
 )  # a slot that waits for its turn is restarted from the new spec
-def test_a_replicated_service_converges_to_exactly_the_wanted(script: list[Action], replicas: int, budget: int) -> None:
-    """Also when a call of the planner does little of what is to be done."""
-    with mock.patch.object(orchestrator, "CHANGES_A_PLAN", budget):
+def test_replicated_service_converges_to_the_desired_replica_count(
+    script: list[Action], replicas: int, budget: int
+) -> None:
+    """This also holds when each planner call can do only a small part of the work."""
+    with mock.patch.object(orchestrator, "SLOT_CHANGES_PER_PLAN_MAX", budget):
         converge(script, replicas)
 
 
@@ -252,7 +258,7 @@ def converge(script: list[Action], replicas: int) -> None:
 
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(actions(*CALM, *TROUBLE, "update", "start_first", "wide", "roll_back"))
-def test_a_global_service_converges_to_one_on_every_node(script: list[Action]) -> None:
+def test_global_service_converges_to_one_task_on_every_node(script: list[Action]) -> None:
     player = Player(Global())
     for action in script:
         player.play(action)
@@ -266,14 +272,14 @@ def test_a_global_service_converges_to_one_on_every_node(script: list[Action]) -
 @given(
     actions(*CALM, *TROUBLE, "update"),
     st.sampled_from([ReplicatedJob(2, 5), ReplicatedJob(5, 3), GlobalJob()]),
-    st.sampled_from([0, jobs.REMEMBERED_FROM]),
+    st.sampled_from([0, jobs.CACHED_JOB_COMPLETIONS_MIN]),
 )
-def test_a_job_completes_every_slot(script: list[Action], mode: Mode, remembered_from: int) -> None:
-    with mock.patch.object(jobs, "REMEMBERED_FROM", remembered_from):
+def test_a_job_completes_every_slot(script: list[Action], mode: ServiceMode, remembered_from: int) -> None:
+    with mock.patch.object(jobs, "CACHED_JOB_COMPLETIONS_MIN", remembered_from):
         complete_a_job(script, mode)
 
 
-def complete_a_job(script: list[Action], mode: Mode) -> None:
+def complete_a_job(script: list[Action], mode: ServiceMode) -> None:
     player = Player(mode)
     world = player.world
     for action in script:
@@ -287,8 +293,8 @@ def complete_a_job(script: list[Action], mode: Mode) -> None:
     assert_at_rest(world)
 
 
-def one_at_a_time(world: World, event: Event) -> None:
-    """A task that may start from now on finds nothing in its slot that may still run."""
+def check_one_task_per_slot(world: World, event: Event) -> None:
+    """Assert that, when a task is allowed to start, no other task in its slot can still be running."""
     task = event.after
     if not isinstance(task, Task) or not TaskState.RUNNING <= task.desired <= TaskState.COMPLETE:
         return
@@ -309,9 +315,9 @@ def one_at_a_time(world: World, event: Event) -> None:
 @given(actions(*CALM, "late", "fail", "reject", "scale", "update", "wide", "roll_back", "full"), st.integers(1, 5))
 @example([("scale", 2), ("settle", 0), ("wide", 0), ("late", 1)], 1)  # placed while the update made its plan
 def test_stop_first_never_runs_two_tasks_of_a_slot(script: list[Action], replicas: int) -> None:
-    """As long as no node is lost or drained and every task stops when it is told to."""
+    """This holds as long as no node is lost or drained and every task stops on request."""
     player = Player(Replicated(replicas))
-    player.world.checks.append(one_at_a_time)
+    player.world.checks.append(check_one_task_per_slot)
     for action in script:
         player.play(action)
 
@@ -321,10 +327,12 @@ def test_stop_first_never_runs_two_tasks_of_a_slot(script: list[Action], replica
     actions(*CALM, "late", "fail", "reject", "drain", "activate", "pause", "full", "update"),
     st.sampled_from([ReplicatedJob(2, 4), ReplicatedJob(4, 3), GlobalJob(), Global()]),
 )
-def test_neither_a_job_nor_a_global_service_runs_two_tasks_of_a_slot(script: list[Action], mode: Mode) -> None:
-    """Drains included, as long as no node is lost and every task stops when it is told to; a job's runs are apart."""
+def test_neither_a_job_nor_a_global_service_runs_two_tasks_of_a_slot(script: list[Action], mode: ServiceMode) -> None:
+    """This holds during drains too, as long as no node is lost and every task stops on request. Each run of a job is
+    checked separately.
+    """
     player = Player(mode)
-    player.world.checks.append(one_at_a_time)
+    player.world.checks.append(check_one_task_per_slot)
     for action in script:
         player.play(action)
 
@@ -335,8 +343,13 @@ def test_neither_a_job_nor_a_global_service_runs_two_tasks_of_a_slot(script: lis
     st.sampled_from(UpdateOrder),
     st.integers(1, 3),
 )
-def test_an_update_keeps_its_promises_step_by_step(script: list[Action], order: UpdateOrder, parallelism: int) -> None:
-    """Start-first: never fewer than wanted run. Stop-first: never fewer by more than the parallelism, never more at all."""
+def test_update_order_bounds_the_task_count_at_every_step(
+    script: list[Action], order: UpdateOrder, parallelism: int
+) -> None:
+    """With start-first, at least the desired number of tasks always run.
+
+    With stop-first, the shortfall never exceeds the parallelism, and there are never more tasks than desired.
+    """
     replicas = 5
     player = Player(Replicated(replicas))
     world = player.world
@@ -348,7 +361,7 @@ def test_an_update_keeps_its_promises_step_by_step(script: list[Action], order: 
         else:
             assert running >= replicas - parallelism and live <= replicas
 
-    world.declare(declared(Replicated(replicas), "2", order=order, parallelism=parallelism))
+    world.declare(make_spec(Replicated(replicas), "2", order=order, parallelism=parallelism))
     world.checks.append(look)
     for action in script:
         player.play(action)
@@ -360,7 +373,7 @@ def test_an_update_keeps_its_promises_step_by_step(script: list[Action], order: 
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(actions("run", "step", "drain", "activate", "down", "back", "leader", "time", size=20))
 def test_drains_never_take_a_running_replica_away(script: list[Action]) -> None:
-    """A slot that runs goes on running, here or elsewhere, unless its node is lost."""
+    """A running slot keeps running, on the same node or another, unless its node is lost."""
     player = Player(Replicated(3))
     world = player.world
     served: set[int] = {1, 2, 3}
@@ -390,8 +403,8 @@ def test_drains_never_take_a_running_replica_away(script: list[Action]) -> None:
     actions(*CALM, *TROUBLE, *CHANGES, *MACHINES),
     st.sampled_from([Replicated(3), Global(), ReplicatedJob(2, 4), GlobalJob()]),
 )
-def test_all_planners_together_converge(script: list[Action], mode: Mode) -> None:
-    """With the real scheduler and the enforcer at work."""
+def test_all_planners_together_converge(script: list[Action], mode: ServiceMode) -> None:
+    """This test includes the real scheduler and the constraint enforcer."""
     player = Player(mode, everybody=True)
     for action in script:
         player.play(action)

@@ -1,4 +1,4 @@
-"""Replicated services: creating, scaling, restarting, node trouble, removal."""
+"""Tests for replicated services: creation, scaling, restarts, node failures, and removal."""
 
 from __future__ import annotations
 
@@ -9,27 +9,27 @@ from swarm.model.states import Availability, NodeState, RestartCondition, TaskSt
 from swarm.plan.reap import Reaper
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.replicated import ReplicatedPlanner
-from swarm.plan.services.restart import WITH_ITS_NODE
-from tests.plan.world import World, nothing_to_do, spec
+from swarm.plan.services.restart import NODE_LOSS_STATES
+from tests.plan.world import World, list_remaining_changes, spec
 
 
-def started(replicas: int = 3, nodes: str = "a b c", **fields: object) -> World:
+def start_replicated_service(replicas: int = 3, nodes: str = "a b c", **fields: object) -> World:
     world = World(nodes)
     world.create(spec(replicas=replicas, **fields))  # type: ignore[arg-type]
     world.run()
     assert len(world.running()) == replicas
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
     return world
 
 
 def test_a_new_service_gets_a_task_for_each_slot() -> None:
-    world = started(3)
+    world = start_replicated_service(3)
     assert world.by_slot() == {1: ["t1"], 2: ["t2"], 3: ["t3"]}
     assert {task.status.state for task in world.tasks()} == {TaskState.RUNNING}
 
 
-def test_scale_up_takes_the_lowest_free_numbers() -> None:
-    world = started(1)
+def test_scale_up_uses_the_lowest_free_slot_numbers() -> None:
+    world = start_replicated_service(1)
     world.scale(3)
     world.run()
     assert sorted(world.by_slot()) == [1, 2, 3]
@@ -37,7 +37,7 @@ def test_scale_up_takes_the_lowest_free_numbers() -> None:
 
 
 def test_scale_down_removes_and_reaps() -> None:
-    world = started(3)
+    world = start_replicated_service(3)
     world.scale(1)
     world.settle()
     removed = [task for task in world.tasks() if task.desired is TaskState.REMOVE]
@@ -45,12 +45,12 @@ def test_scale_down_removes_and_reaps() -> None:
     assert all(task.reason and "scaled down" in task.reason.text for task in removed)
     world.run()
     assert len(world.tasks()) == 1
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 def test_records_of_a_scaled_down_slot_stay_until_its_task_has_stopped() -> None:
-    """In SwarmKit, any write of the service deleted the records of tasks that still ran."""
-    world = started(3)
+    """In SwarmKit, any write to the service deleted the records of tasks that were still running."""
+    world = start_replicated_service(3)
     world.stubborn = {task.id for task in world.tasks()}
     world.scale(1)
     world.run()
@@ -63,9 +63,9 @@ def test_records_of_a_scaled_down_slot_stay_until_its_task_has_stopped() -> None
 
 
 @pytest.mark.parametrize("condition", list(RestartCondition))
-def test_down_and_up_again_quickly_gives_all_replicas(condition: RestartCondition) -> None:
-    """In SwarmKit, 3 -> 1 -> 3 with restart condition none left one replica for good."""
-    world = started(3, restart=RestartPolicy(condition, delay_s=0))
+def test_quick_scale_down_and_up_restores_all_replicas(condition: RestartCondition) -> None:
+    """In SwarmKit, scaling 3 -> 1 -> 3 with the restart condition `none` permanently left only one replica."""
+    world = start_replicated_service(3, restart=RestartPolicy(condition, delay_s=0))
     world.scale(1)
     world.settle()
     world.scale(3)
@@ -74,8 +74,8 @@ def test_down_and_up_again_quickly_gives_all_replicas(condition: RestartConditio
     assert sorted(world.by_slot()) == [1, 2, 3]
 
 
-def test_a_new_task_in_a_slot_waits_for_the_one_that_leaves_it() -> None:
-    world = started(2)
+def test_new_task_waits_for_the_previous_task_of_its_slot_to_stop() -> None:
+    world = start_replicated_service(2)
     world.stubborn = {"t2"}  # type: ignore[arg-type]
     world.scale(1)
     world.run()
@@ -88,8 +88,8 @@ def test_a_new_task_in_a_slot_waits_for_the_one_that_leaves_it() -> None:
     assert world.task(waiting.id).status.state is TaskState.RUNNING
 
 
-def test_a_task_that_does_not_stop_holds_its_slot_for_a_minute_at_the_most() -> None:
-    world = started(2)
+def test_task_that_does_not_stop_blocks_its_slot_for_at_most_a_minute() -> None:
+    world = start_replicated_service(2)
     world.stubborn = {"t2"}  # type: ignore[arg-type]
     world.scale(1)
     world.run()
@@ -100,18 +100,18 @@ def test_a_task_that_does_not_stop_holds_its_slot_for_a_minute_at_the_most() -> 
     assert len(world.running()) == 2
 
 
-def test_a_deleted_record_of_a_live_task_is_made_anew() -> None:
+def test_live_task_is_recreated_when_its_record_is_deleted() -> None:
     from swarm.model.changes import Delete, Kind
 
-    world = started(2)
+    world = start_replicated_service(2)
     world.commit(Delete(Kind.TASK, "t1"))
     world.run()
     assert sorted(world.by_slot()) == [1, 2]
     assert len(world.running()) == 2
 
 
-def test_a_removed_service_leaves_nothing() -> None:
-    world = started(3)
+def test_removing_a_service_deletes_its_tasks_and_revisions() -> None:
+    world = start_replicated_service(3)
     service = world.service()
     world.remove()
     world.settle()
@@ -122,8 +122,8 @@ def test_a_removed_service_leaves_nothing() -> None:
 
 
 def test_a_new_leader_stops_tasks_of_a_removed_service_instead_of_deleting_them() -> None:
-    """In SwarmKit, start-up deleted running tasks of deleted services."""
-    world = started(2)
+    """SwarmKit deleted the running tasks of deleted services at startup."""
+    world = start_replicated_service(2)
     world.remove()
     world.new_leader()
     world.settle()
@@ -136,7 +136,7 @@ def test_a_new_leader_stops_tasks_of_a_removed_service_instead_of_deleting_them(
 
 # --- restarts ------------------------------------------------------------------------------------------------------
 def test_a_failed_task_is_replaced_after_the_delay() -> None:
-    world = started(1)
+    world = start_replicated_service(1)
     world.report("t1", TaskState.FAILED, error="exit code 1")
     world.run()
     new = world.live()[0]
@@ -147,11 +147,11 @@ def test_a_failed_task_is_replaced_after_the_delay() -> None:
     assert world.task(new.id).desired is TaskState.READY
     world.pass_time(0.1)
     assert world.task(new.id).status.state is TaskState.RUNNING
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 def test_a_new_leader_continues_a_restart_delay() -> None:
-    world = started(1)
+    world = start_replicated_service(1)
     world.report("t1", TaskState.FAILED)
     world.run()
     world.pass_time(3)
@@ -175,7 +175,7 @@ def test_a_new_leader_continues_a_restart_delay() -> None:
     ],
 )
 def test_restart_conditions(condition: RestartCondition, end: TaskState, replaced: bool) -> None:
-    world = started(2, restart=RestartPolicy(condition, delay_s=0))
+    world = start_replicated_service(2, restart=RestartPolicy(condition, delay_s=0))
     world.report("t1", end)
     world.run()
     assert len(world.running()) == (2 if replaced else 1)
@@ -183,15 +183,15 @@ def test_restart_conditions(condition: RestartCondition, end: TaskState, replace
     world.touch()
     world.run()
     assert len(world.running()) == (2 if replaced else 1)
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
     world.declare(spec(replicas=2, version="2", restart=RestartPolicy(condition, delay_s=0)))
     world.pass_time(10)
     assert world.programs() == ["2", "2"]
 
 
-def test_max_attempts_counts_restarts_of_a_slot_and_a_new_revision_begins_anew() -> None:
+def test_max_attempts_is_counted_per_slot_and_reset_by_a_new_revision() -> None:
     policy = RestartPolicy(delay_s=0, max_attempts=1)
-    world = started(2, restart=policy)
+    world = start_replicated_service(2, restart=policy)
     for _ in range(3):
         for task in world.running():
             world.report(task.id, TaskState.FAILED)
@@ -220,10 +220,10 @@ def test_attempts_survive_leader_changes_and_the_reaper() -> None:
         runs += 1
         assert runs < 10
     assert runs == 5  # four runs, and the end of the fourth
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_a_move_neither_uses_up_an_attempt_nor_gives_any_back() -> None:
+def test_rescheduling_neither_consumes_nor_resets_restart_attempts() -> None:
     world = World("a b")
     world.create(spec(restart=RestartPolicy(delay_s=0, max_attempts=1)))
     world.run()
@@ -238,8 +238,8 @@ def test_a_move_neither_uses_up_an_attempt_nor_gives_any_back() -> None:
     assert not world.live()
 
 
-def test_a_window_forgets_old_restarts() -> None:
-    world = started(1, restart=RestartPolicy(delay_s=0, max_attempts=2, window_s=60))
+def test_restarts_outside_the_window_are_not_counted() -> None:
+    world = start_replicated_service(1, restart=RestartPolicy(delay_s=0, max_attempts=2, window_s=60))
     for _ in range(3):
         world.report(world.running()[0].id, TaskState.FAILED)
         world.pass_time(40)
@@ -250,8 +250,8 @@ def test_a_window_forgets_old_restarts() -> None:
     assert not world.running()
 
 
-def test_failing_before_the_start_makes_no_fast_loop() -> None:
-    world = started(1)
+def test_failure_before_start_does_not_cause_a_tight_restart_loop() -> None:
+    world = start_replicated_service(1)
     world.report("t1", TaskState.FAILED)
     world.run()
     waiting = world.live()[0]
@@ -265,39 +265,39 @@ def test_failing_before_the_start_makes_no_fast_loop() -> None:
 
 
 # --- nodes ---------------------------------------------------------------------------------------------------------
-def on(world: World, node: str) -> list[str]:
+def list_live_task_ids(world: World, node: str) -> list[str]:
     return [task.id for task in world.store.tasks_of_node(node) if task.is_live]  # type: ignore[arg-type]
 
 
-def test_a_lost_node_s_tasks_are_replaced_at_once_when_it_is_declared_down() -> None:
-    world = started(3)
-    old = on(world, "a")
+def test_tasks_are_replaced_as_soon_as_their_node_is_declared_down() -> None:
+    world = start_replicated_service(3)
+    old = list_live_task_ids(world, "a")
     world.set_node("a", state=NodeState.DISCONNECTED)
     world.run()
-    assert on(world, "a") == old and len(world.live()) == 3
+    assert list_live_task_ids(world, "a") == old and len(world.live()) == 3
     world.set_node("a", state=NodeState.DOWN)
     world.run()
-    assert not on(world, "a")
+    assert not list_live_task_ids(world, "a")
     assert len(world.running()) == 3
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 def test_a_node_that_comes_back_before_its_replacements_run_keeps_its_tasks() -> None:
-    world = started(2, nodes="a b")
+    world = start_replicated_service(2, nodes="a b")
     world.full = {"b"}  # type: ignore[arg-type]
-    (old,) = on(world, "a")
+    (old,) = list_live_task_ids(world, "a")
     world.set_node("a", state=NodeState.DOWN)
     world.run()
     assert len(world.live()) == 3
     world.set_node("a", state=NodeState.READY)
     world.settle()
-    assert on(world, "a") == [old]
+    assert list_live_task_ids(world, "a") == [old]
     world.run()
     assert sorted(world.by_slot().values()) == [["t1"], ["t2"]]
 
 
-def test_of_two_that_run_after_a_node_came_back_the_newer_stays() -> None:
-    world = started(1, nodes="a b")
+def test_newer_of_two_running_tasks_is_kept_after_a_node_returns() -> None:
+    world = start_replicated_service(1, nodes="a b")
     world.set_node("a", state=NodeState.DOWN)
     world.settle()
     world.place()
@@ -308,7 +308,7 @@ def test_of_two_that_run_after_a_node_came_back_the_newer_stays() -> None:
     assert [task.id for task in world.running()] == ["t2"]
 
 
-def test_replace_after_of_a_service_counts_from_the_silence() -> None:
+def test_service_replace_after_counts_from_the_disconnect() -> None:
     from attrs import evolve
 
     world = World("a b")
@@ -316,12 +316,12 @@ def test_replace_after_of_a_service_counts_from_the_silence() -> None:
     world.run()
     world.set_node("a", state=NodeState.DISCONNECTED)
     world.pass_time(1.9)
-    assert on(world, "a")
+    assert list_live_task_ids(world, "a")
     world.pass_time(0.1)
-    assert not on(world, "a") and len(world.running()) == 1
+    assert not list_live_task_ids(world, "a") and len(world.running()) == 1
 
 
-def test_a_longer_replace_after_outlasts_down() -> None:
+def test_long_replace_after_still_applies_once_the_node_is_down() -> None:
     from attrs import evolve
 
     world = World("a b")
@@ -331,12 +331,12 @@ def test_a_longer_replace_after_outlasts_down() -> None:
     world.pass_time(15)
     world.set_node("a", state=NodeState.DOWN)
     world.pass_time(44)
-    assert on(world, "a")
+    assert list_live_task_ids(world, "a")
     world.pass_time(1)
-    assert not on(world, "a") and len(world.running()) == 1
+    assert not list_live_task_ids(world, "a") and len(world.running()) == 1
 
 
-def test_the_cluster_s_replace_after_is_the_default() -> None:
+def test_cluster_replace_after_is_the_default() -> None:
     from swarm.model.specs import ClusterSettings
 
     world = World("a b", settings=ClusterSettings(replace_after_s=1.0))
@@ -344,12 +344,12 @@ def test_the_cluster_s_replace_after_is_the_default() -> None:
     world.run()
     world.set_node("a", state=NodeState.DISCONNECTED)
     world.pass_time(1)
-    assert not on(world, "a") and len(world.running()) == 1
+    assert not list_live_task_ids(world, "a") and len(world.running()) == 1
 
 
-@pytest.mark.parametrize("end", WITH_ITS_NODE)
-def test_a_removed_node_s_tasks_are_replaced_without_delay(end: TaskState) -> None:
-    world = started(3, restart=RestartPolicy(max_attempts=1))
+@pytest.mark.parametrize("end", NODE_LOSS_STATES)
+def test_tasks_of_a_removed_node_are_replaced_without_delay(end: TaskState) -> None:
+    world = start_replicated_service(3, restart=RestartPolicy(max_attempts=1))
     for name in "ab":
         world.remove_node(name, end)
         world.run()
@@ -358,7 +358,7 @@ def test_a_removed_node_s_tasks_are_replaced_without_delay(end: TaskState) -> No
 
 
 def test_drain_starts_the_replacement_first_for_a_single_replica_too() -> None:
-    world = started(1, nodes="a b")
+    world = start_replicated_service(1, nodes="a b")
     world.set_node("a", availability=Availability.DRAIN)
     world.settle()
     assert world.task("t1").desired is TaskState.RUNNING
@@ -373,8 +373,8 @@ def test_drain_starts_the_replacement_first_for_a_single_replica_too() -> None:
     assert "drained" in world.task("t1").reason.text  # type: ignore[union-attr]
 
 
-def test_a_drained_task_that_fits_nowhere_else_keeps_running_and_says_why() -> None:
-    world = started(1, nodes="a b")
+def test_unplaceable_task_on_a_drained_node_keeps_running_with_a_reason() -> None:
+    world = start_replicated_service(1, nodes="a b")
     world.full = {"b"}  # type: ignore[arg-type]
     world.set_node("a", availability=Availability.DRAIN)
     world.run()
@@ -382,32 +382,32 @@ def test_a_drained_task_that_fits_nowhere_else_keeps_running_and_says_why() -> N
     assert "keeps running" in world.task("t1").reason.text  # type: ignore[union-attr]
     world.full.clear()
     world.run()
-    assert on(world, "b") and not on(world, "a")
+    assert list_live_task_ids(world, "b") and not list_live_task_ids(world, "a")
 
 
-def test_a_drain_may_stop_what_fits_nowhere_else_until_the_node_is_active_again() -> None:
-    world = started(1, nodes="a b")
+def test_drain_with_stops_stuck_stops_unplaceable_task_until_node_is_active() -> None:
+    world = start_replicated_service(1, nodes="a b")
     world.full = {"b"}  # type: ignore[arg-type]
     world.set_node("a", availability=Availability.DRAIN, stops_stuck=True)
     world.run()
-    assert not on(world, "a") and not on(world, "b")
+    assert not list_live_task_ids(world, "a") and not list_live_task_ids(world, "b")
     assert "cannot be placed" in world.task("t1").reason.text  # type: ignore[union-attr]
     world.set_node("a", availability=Availability.ACTIVE)
     world.run()
-    assert on(world, "a")
+    assert list_live_task_ids(world, "a")
 
 
-def test_a_drain_that_stops_what_is_stuck_still_replaces_the_others_first() -> None:
-    world = started(1, nodes="a b")
+def test_drain_with_stops_stuck_still_replaces_placeable_tasks_first() -> None:
+    world = start_replicated_service(1, nodes="a b")
     world.set_node("a", availability=Availability.DRAIN, stops_stuck=True)
     world.settle()
     assert world.task("t1").desired is TaskState.RUNNING
     world.run()
-    assert on(world, "b") and not on(world, "a")
+    assert list_live_task_ids(world, "b") and not list_live_task_ids(world, "a")
 
 
-def test_a_task_that_is_only_starting_on_a_drained_node_is_stopped_before_the_next_one_starts() -> None:
-    """There is nothing to keep running, so there is no reason for two of them."""
+def test_starting_task_on_a_drained_node_stops_before_its_replacement_starts() -> None:
+    """The task is not running yet, so an overlap with its replacement would gain nothing."""
     world = World("a b")
     world.create(spec())
     world.settle()
@@ -422,26 +422,26 @@ def test_a_task_that_is_only_starting_on_a_drained_node_is_stopped_before_the_ne
     assert world.task("t2").desired is TaskState.RUNNING
 
 
-def test_a_drain_that_is_taken_back_keeps_the_task() -> None:
-    world = started(1, nodes="a b")
+def test_canceled_drain_keeps_the_task() -> None:
+    world = start_replicated_service(1, nodes="a b")
     world.full = {"b"}  # type: ignore[arg-type]
     world.set_node("a", availability=Availability.DRAIN)
     world.run()
     world.set_node("a", availability=Availability.ACTIVE)
     world.run()
     assert world.by_slot() == {1: ["t1"]}
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_pause_and_unknown_evict_nobody() -> None:
-    world = started(3)
+def test_paused_and_unknown_nodes_keep_their_tasks() -> None:
+    world = start_replicated_service(3)
     world.set_node("a", availability=Availability.PAUSE)
     world.set_node("b", state=NodeState.UNKNOWN)
     world.run()
     assert len(world.tasks()) == 3
 
 
-def test_a_task_that_is_bound_to_a_node_after_its_drain_moves_on() -> None:
+def test_task_assigned_to_a_drained_node_is_rescheduled() -> None:
     world = World("a b")
     world.create(spec())
     world.settle()
@@ -451,8 +451,8 @@ def test_a_task_that_is_bound_to_a_node_after_its_drain_moves_on() -> None:
     assert [task.node_id for task in world.running()] == ["b"]
 
 
-def test_restart_none_a_lost_node_is_waited_for_and_a_drained_one_stops() -> None:
-    world = started(2, nodes="a b", restart=RestartPolicy(RestartCondition.NONE))
+def test_restart_none_waits_for_a_lost_node_and_stops_on_a_drained_one() -> None:
+    world = start_replicated_service(2, nodes="a b", restart=RestartPolicy(RestartCondition.NONE))
     world.set_node("a", state=NodeState.DOWN)
     world.run()
     assert len(world.live()) == 2
@@ -462,10 +462,10 @@ def test_restart_none_a_lost_node_is_waited_for_and_a_drained_one_stops() -> Non
     world.set_node("a", availability=Availability.DRAIN)
     world.run()
     assert len(world.running()) == 1
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_a_placed_replacement_still_says_what_it_replaces_and_why() -> None:
+def test_scheduled_replacement_keeps_its_previous_task_and_reason() -> None:
     world = World("a b", all=[ReplicatedPlanner(), Reaper(), Scheduler()])
     world.create(spec(replicas=2, restart=RestartPolicy(delay_s=0)))
     world.run()

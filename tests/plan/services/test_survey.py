@@ -1,4 +1,4 @@
-"""A look at a whole service that takes several calls comes to what a look in one go would come to."""
+"""Tests that a scan of a service that is split across several calls gives the same result as a single pass."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.model.changes import Advance, Create, Group
+from swarm.model.changes import Advance, Create, Transaction
 from swarm.model.events import Event
 from swarm.model.ids import Slot, TaskId, Version
 from swarm.model.objects import Task
-from swarm.model.specs import Global, Mode, Replicated, ReplicatedJob
+from swarm.model.specs import Global, Replicated, ReplicatedJob, ServiceMode
 from swarm.model.states import TaskState
 from swarm.plan import reap
 from swarm.plan.services import orchestrator
-from swarm.plan.services.keys import ALL, NEXT, slot_key
+from swarm.plan.services.keys import FULL_RESCAN_SLOT, RESUME_SLOT, make_slot_key
 from swarm.plan.services.replicated import ReplicatedPlanner
 from tests.examples import examples
 from tests.plan.services.test_properties import CALM, CHANGES, TROUBLE, Action, Player, actions, assert_at_rest
@@ -30,14 +30,17 @@ LOOKS = st.sampled_from([1, 2, 5])
 
 
 @contextmanager
-def looking_at(slots: int) -> Iterator[None]:
-    """No call looks at more slots of whole services."""
-    with mock.patch.object(orchestrator, "SLOTS_A_PLAN", slots), mock.patch.object(reap, "SLOTS_A_PLAN", slots):
+def limit_slots_per_plan(slots: int) -> Iterator[None]:
+    """Limit each planner call to examining `slots` slots during full scans of services."""
+    with (
+        mock.patch.object(orchestrator, "SLOTS_PER_PLAN_MAX", slots),
+        mock.patch.object(reap, "SLOTS_PER_PLAN_MAX", slots),
+    ):
         yield
 
 
-def planned_by_a_new_leader(world: World) -> tuple[list[Group], int]:
-    """The first groups that it plans for all services, and the calls that it took."""
+def plan_as_new_leader(world: World) -> tuple[list[Transaction], int]:
+    """Return the first transactions that a new leader plans for all services, and the number of calls that it needed."""
     planner = ReplicatedPlanner()
     memory, first = planner.start(world.store)
     keys, calls = tuple(first), 0
@@ -52,13 +55,15 @@ def planned_by_a_new_leader(world: World) -> tuple[list[Group], int]:
 
 @settings(max_examples=EXAMPLES, deadline=None)
 @given(actions(*CALM, *TROUBLE, *CHANGES), st.integers(0, 8), LOOKS)
-def test_a_new_leader_plans_the_same_in_slices(script: list[Action], replicas: int, slots: int) -> None:
+def test_new_leader_plans_the_same_changes_with_and_without_slicing(
+    script: list[Action], replicas: int, slots: int
+) -> None:
     player = Player(Replicated(replicas))
     for action in script:
         player.play(action)
-    whole, _ = planned_by_a_new_leader(player.world)
-    with looking_at(slots):
-        sliced, _ = planned_by_a_new_leader(player.world)
+    whole, _ = plan_as_new_leader(player.world)
+    with limit_slots_per_plan(slots):
+        sliced, _ = plan_as_new_leader(player.world)
     assert bool(sliced) is bool(whole)
     assert sliced == whole[: len(sliced)], "what is left of them follows once these are stored"
 
@@ -69,10 +74,10 @@ def test_a_new_leader_plans_the_same_in_slices(script: list[Action], replicas: i
     st.sampled_from([Replicated(0), Replicated(4), Replicated(7), Global(), ReplicatedJob(2, 4)]),
     LOOKS,
 )
-def test_services_that_are_looked_at_in_slices_converge(script: list[Action], mode: Mode, slots: int) -> None:
+def test_services_scanned_in_slices_converge(script: list[Action], mode: ServiceMode, slots: int) -> None:
     player = Player(mode)
     world = player.world
-    with looking_at(slots):
+    with limit_slots_per_plan(slots):
         for action in script:
             if not (isinstance(mode, ReplicatedJob) and action[0] == "roll_back"):
                 player.play(action)
@@ -96,21 +101,21 @@ def test_slices_never_run_two_tasks_of_a_slot(script: list[Action], replicas: in
         assert max(running.values(), default=0) <= 1
 
     player.world.checks.append(look)
-    with looking_at(slots):
+    with limit_slots_per_plan(slots):
         for action in script:
             player.play(action)
 
 
-def test_a_slot_that_changes_after_it_was_looked_at_is_looked_at_again() -> None:
+def test_slot_that_changes_during_a_scan_is_examined_again() -> None:
     world = World("a b")
     world.create(spec(replicas=6))
     world.run()
     planner = ReplicatedPlanner()
     memory, _ = planner.start(world.store)
-    key = slot_key(world.service().id, ALL)
-    with looking_at(4):
+    key = make_slot_key(world.service().id, FULL_RESCAN_SLOT)
+    with limit_slots_per_plan(4):
         plan = planner.plan(world.store, [key], memory, world.now, CountingIds("x"))
-        assert plan.again == (slot_key(world.service().id, NEXT),) and not plan.groups
+        assert plan.again == (make_slot_key(world.service().id, RESUME_SLOT),) and not plan.groups
         first = next(task for task in world.tasks() if task.slot == 1)
         stopped = Advance(first.id, desired=TaskState.REMOVE)
         _, events = world.store.apply([(stopped,)], world.store.version + 1)
@@ -122,14 +127,14 @@ def test_a_slot_that_changes_after_it_was_looked_at_is_looked_at_again() -> None
     assert not plan.memory.works
 
 
-def test_a_look_that_no_event_told_enough_begins_again() -> None:
+def test_scan_restarts_after_a_change_without_an_event() -> None:
     world = World("a b")
     world.create(spec(replicas=6))
     world.run()
     planner = ReplicatedPlanner()
     memory, _ = planner.start(world.store)
-    key = slot_key(world.service().id, ALL)
-    with looking_at(4):
+    key = make_slot_key(world.service().id, FULL_RESCAN_SLOT)
+    with limit_slots_per_plan(4):
         plan = planner.plan(world.store, [key], memory, world.now, CountingIds("x"))
         first = next(task for task in world.tasks() if task.slot == 1)
         world.store.apply([(Create(evolve(first, id=TaskId("unheard"))),)], Version(world.store.version + 1))
@@ -144,14 +149,14 @@ def test_a_look_that_no_event_told_enough_begins_again() -> None:
     assert isinstance(stopped, Advance) and stopped.desired is TaskState.SHUTDOWN
 
 
-def test_slots_that_appear_while_a_service_is_looked_at_are_removed_if_there_are_too_many() -> None:
-    """As when a proposal is committed after all, whose outcome was unknown."""
+def test_excess_slots_that_appear_during_a_scan_are_removed() -> None:
+    """This happens when a proposal whose outcome was unknown turns out to be committed."""
     world = World("a b")
     world.create(spec(replicas=6))
     world.run()
     planner = ReplicatedPlanner()
     memory, keys = planner.start(world.store)
-    with looking_at(4):
+    with limit_slots_per_plan(4):
         plan = planner.plan(world.store, list(keys), memory, world.now, CountingIds("x"))
         first = next(task for task in world.tasks() if task.slot == 1)
         late = Create(evolve(first, id=TaskId("late"), slot=Slot(7)))

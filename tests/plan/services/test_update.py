@@ -14,12 +14,12 @@ from swarm.model.objects import Task
 from swarm.model.specs import (
     ContainerSpec,
     Global,
-    Mode,
     Mount,
     Placement,
     Port,
     Replicated,
     RestartPolicy,
+    ServiceMode,
     TaskSpec,
     UpdateConfig,
 )
@@ -31,17 +31,17 @@ from swarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from swarm.model.users import Access, Person
-from swarm.plan.scheduler.explain import explain
+from swarm.model.users import User, UserRole
+from swarm.plan.scheduler.explain import explain_pending_task
 from swarm.plan.scheduler.planner import Scheduler
-from swarm.plan.services.replicated import ReplicatedPlanner, Survey
-from tests.plan.world import CountingIds, World, nothing_to_do, planners, spec, started
+from swarm.plan.services.replicated import ReplicatedPlanner, SlotScan
+from tests.plan.world import CountingIds, World, list_remaining_changes, make_running_world, planners, spec
 
 NEVER_AGAIN = RestartPolicy(RestartCondition.NONE)
 
 
 def watch_extremes(world: World) -> dict[str, int]:
-    """The fewest running, the most live and the most running tasks since now."""
+    """Track the minimum number of running tasks and the maximum number of live tasks from now on."""
     seen = {"running_min": len(world.running()), "live_max": len(world.live()), "step_max": 0}
 
     def look(world: World, event: Event) -> None:
@@ -56,7 +56,7 @@ def watch_extremes(world: World) -> dict[str, int]:
 @pytest.mark.parametrize("parallelism", [1, 2, 0])
 @pytest.mark.parametrize("order", list(UpdateOrder))
 def test_an_update_replaces_every_slot_within_its_limits(parallelism: int, order: UpdateOrder) -> None:
-    world = started()
+    world = make_running_world()
     seen = watch_extremes(world)
     config = UpdateConfig(parallelism=parallelism, order=order, monitor_s=1)
     world.declare(spec(replicas=4, version="2", update=config))
@@ -68,11 +68,11 @@ def test_an_update_replaces_every_slot_within_its_limits(parallelism: int, order
         assert seen["running_min"] == 4 - width and seen["live_max"] == 4
     else:
         assert seen["running_min"] == 4 and seen["live_max"] == 4 + width
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 def test_the_delay_separates_the_steps_and_the_monitor_ends_the_update() -> None:
-    world = started(3)
+    world = make_running_world(3)
     world.declare(spec(replicas=3, version="2", update=UpdateConfig(delay_s=10, monitor_s=5)))
     world.pass_time(0)
     assert sorted(world.programs()) == ["1", "1", "2"]
@@ -88,7 +88,7 @@ def test_the_delay_separates_the_steps_and_the_monitor_ends_the_update() -> None
 
 
 def test_a_new_leader_continues_an_update_with_its_delays() -> None:
-    world = started(3)
+    world = make_running_world(3)
     world.declare(spec(replicas=3, version="2", update=UpdateConfig(delay_s=10)))
     world.pass_time(5)
     world.new_leader()
@@ -99,8 +99,8 @@ def test_a_new_leader_continues_an_update_with_its_delays() -> None:
 
 
 def test_stop_first_waits_for_the_old_task_after_a_leader_change_too() -> None:
-    """In SwarmKit, the new leader promoted at once, so that both could run."""
-    world = started(1)
+    """In SwarmKit, the new leader promoted the new task immediately, so both tasks could run at the same time."""
+    world = make_running_world(1)
     world.stubborn = {"t1"}  # type: ignore[arg-type]
     world.declare(spec(version="2"))
     world.run()
@@ -113,7 +113,7 @@ def test_stop_first_waits_for_the_old_task_after_a_leader_change_too() -> None:
     assert world.task("t2").status.state is TaskState.RUNNING
 
 
-def test_a_longer_grace_period_is_waited_for() -> None:
+def test_update_waits_for_a_long_stop_grace_period() -> None:
     world = World("a")
     slow = spec()
     world.create(evolve(slow, task=evolve(slow.task, runtime=evolve(slow.task.runtime, stop_grace_s=300.0))))
@@ -127,16 +127,16 @@ def test_a_longer_grace_period_is_waited_for() -> None:
 
 
 # --- what is dirty -------------------------------------------------------------------------------------------------
-def test_scaling_labels_and_update_settings_dirty_nothing() -> None:
-    world = started(2)
+def test_changing_labels_or_update_settings_replaces_no_tasks() -> None:
+    world = make_running_world(2)
     world.declare(evolve(spec(replicas=2, update=UpdateConfig(parallelism=7)), labels={"a": "b"}))
     world.run()
     assert world.by_slot() == {1: ["t1"], 2: ["t2"]}
     assert world.update_state() is None
 
 
-def test_scaling_a_service_that_waits_for_room_is_no_update() -> None:
-    """What has no node yet satisfies no placement; it is of the same spec all the same."""
+def test_scaling_a_service_with_pending_tasks_is_not_an_update() -> None:
+    """A task without a node satisfies no placement, but its spec is still the current one."""
     world = World("a")
     world.full = {NodeId("a")}
     world.create(spec(replicas=2))
@@ -147,8 +147,8 @@ def test_scaling_a_service_that_waits_for_room_is_no_update() -> None:
     assert world.update_state() is None
 
 
-def test_a_placement_that_the_node_satisfies_dirties_nothing() -> None:
-    world = started(2, nodes="a")
+def test_placement_change_that_the_node_satisfies_replaces_no_tasks() -> None:
+    world = make_running_world(2, nodes="a")
     world.declare(spec(replicas=2, placement=Placement(constraints=("node.hostname == a",))))
     world.run()
     assert world.by_slot() == {1: ["t1"], 2: ["t2"]}
@@ -158,8 +158,8 @@ def test_a_placement_that_the_node_satisfies_dirties_nothing() -> None:
     assert {task.id for task in world.live()} != {"t1", "t2"}
 
 
-def test_another_spelling_of_what_runs_already_replaces_nothing() -> None:
-    """Whatever ran in between, and whichever version of the managers wrote it."""
+def test_spec_with_the_same_canonical_form_replaces_no_tasks() -> None:
+    """This must hold regardless of what ran in between and of which manager version wrote the spec."""
     world = World("a")
     container = spec()
     container = evolve(container, task=TaskSpec(ContainerSpec("web", env=("A=1", "B=2"), cap_add=("NET_ADMIN",))))
@@ -176,14 +176,14 @@ def test_another_spelling_of_what_runs_already_replaces_nothing() -> None:
     assert world.by_slot() != {1: ["t1"]}
 
 
-def test_placement_and_program_changed_is_dirty_on_any_node() -> None:
-    world = started(1, nodes="a")
+def test_changing_placement_and_program_replaces_tasks_on_any_node() -> None:
+    world = make_running_world(1, nodes="a")
     world.declare(spec(version="2", placement=Placement(constraints=("node.hostname == a",))))
     world.run()
     assert world.programs() == ["2"]
 
 
-def test_pull_credentials_alone_dirty_only_what_is_not_pulled_yet() -> None:
+def test_new_registry_credentials_replace_only_tasks_that_have_not_pulled() -> None:
     world = World("a")
     container = spec()
     container = evolve(container, task=TaskSpec(ContainerSpec("web:1", registry_auth="old")))
@@ -203,7 +203,7 @@ def test_pull_credentials_alone_dirty_only_what_is_not_pulled_yet() -> None:
 
 
 def test_force_update_replaces_every_task() -> None:
-    world = started(2)
+    world = make_running_world(2)
     world.declare(spec(replicas=2, force_update=1))
     world.pass_time(10)
     assert {task.id for task in world.running()} == {"t3", "t4"}
@@ -211,8 +211,8 @@ def test_force_update_replaces_every_task() -> None:
 
 # --- interruptions -------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("mode", [Replicated(2), Global()])
-def test_a_start_first_update_without_room_says_what_to_do_and_goes_on_stop_first(mode: Mode) -> None:
-    """Both tasks of a slot ask for the same host port; the change of the order did not reach steps that had begun."""
+def test_blocked_start_first_update_suggests_stop_first_and_resumes_with_it(mode: ServiceMode) -> None:
+    """Both tasks of a slot need the same host port. A new update order used to be ignored by steps already in progress."""
     world = World("a b", all=[*planners(), Scheduler()])
     ports = (Port(80, 80),)
     world.create(evolve(spec(mode=mode), ports=ports))
@@ -222,7 +222,7 @@ def test_a_start_first_update_without_room_says_what_to_do_and_goes_on_stop_firs
     world.pass_time(100)
     assert world.programs() == ["1", "1"]
     (waiting,) = [task for task in world.live() if world.program(task) == "2"]
-    explanation = explain(world.store, waiting)
+    explanation = explain_pending_task(world.store, waiting)
     assert explanation is not None
     assert "run `swarm svc update web --update-order stop-first`" in explanation.change
     world.declare(evolve(world.service().spec, update=evolve(update, order=UpdateOrder.STOP_FIRST)))
@@ -233,8 +233,10 @@ def test_a_start_first_update_without_room_says_what_to_do_and_goes_on_stop_firs
 
 @pytest.mark.parametrize("parallelism", [1, 2, 0])
 @pytest.mark.parametrize(("nodes", "replicas"), [("a", 2), ("a", 4), ("a b", 3), ("a b c", 7)])
-def test_replicas_without_a_place_hold_up_no_update(nodes: str, replicas: int, parallelism: int) -> None:
-    """One of them, of the old spec, took the port of the slot that was updated, whose new task then waited for good."""
+def test_unplaceable_replicas_do_not_block_an_update(nodes: str, replicas: int, parallelism: int) -> None:
+    """A pending replica with the old spec used to take the port of the slot being updated, whose new task then waited
+    forever.
+    """
     world = World(nodes, all=[*planners(), Scheduler()])
     ports = (Port(80, 80),)
     world.create(evolve(spec(replicas=replicas), ports=ports))
@@ -249,10 +251,10 @@ def test_replicas_without_a_place_hold_up_no_update(nodes: str, replicas: int, p
         assert world.programs() == [version] * places
         assert {world.program(task) for task in world.live()} == {version}
         assert world.update_state() is UpdateState.COMPLETED
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
-def test_a_node_that_has_no_room_for_a_global_service_holds_up_no_update_of_it() -> None:
+def test_node_without_capacity_does_not_block_a_global_service_update() -> None:
     world = World("a b", all=[*planners(), Scheduler()])
     ports = (Port(80, 80),)
     world.create(evolve(spec("other", placement=Placement(constraints=("node.hostname == a",))), ports=ports))
@@ -265,7 +267,7 @@ def test_a_node_that_has_no_room_for_a_global_service_holds_up_no_update_of_it()
     assert world.update_state() is UpdateState.COMPLETED
 
 
-def test_an_update_that_no_node_takes_leaves_the_other_slots_alone() -> None:
+def test_update_that_fits_no_node_leaves_the_other_slots_alone() -> None:
     world = World("a b c", all=[*planners(), Scheduler()])
     world.create(spec(replicas=3))
     world.run()
@@ -278,7 +280,7 @@ def test_an_update_that_no_node_takes_leaves_the_other_slots_alone() -> None:
     assert world.programs() == ["3"] * 3
 
 
-def test_a_paused_update_leaves_what_waits_for_a_place_as_it_is() -> None:
+def test_paused_update_leaves_pending_tasks_unchanged() -> None:
     world = World("a", all=[*planners(), Scheduler()])
     ports = (Port(80, 80),)
     world.create(evolve(spec(replicas=2), ports=ports))
@@ -287,11 +289,11 @@ def test_a_paused_update_leaves_what_waits_for_a_place_as_it_is() -> None:
     world.declare(evolve(spec(replicas=2, version="2"), ports=ports))
     world.pass_time(100)
     assert world.update_state() is UpdateState.PAUSED
-    assert not nothing_to_do(world)
+    assert not list_remaining_changes(world)
 
 
 def test_a_later_update_takes_over_half_done_slots() -> None:
-    world = started(3)
+    world = make_running_world(3)
     world.full = {"a", "b"}  # type: ignore[arg-type]
     world.declare(spec(replicas=3, version="2"))
     world.pass_time(30)
@@ -303,8 +305,8 @@ def test_a_later_update_takes_over_half_done_slots() -> None:
     assert not [task for task in world.live() if world.program(task) == "2"]
 
 
-def test_scaling_during_an_update_goes_on_with_it() -> None:
-    world = started(4)
+def test_update_continues_after_scaling() -> None:
+    world = make_running_world(4)
     update = UpdateConfig(delay_s=5, monitor_s=1)
     world.declare(spec(replicas=4, version="2", update=update))
     world.pass_time(6)
@@ -317,9 +319,11 @@ def test_scaling_during_an_update_goes_on_with_it() -> None:
     assert world.update_state() is UpdateState.COMPLETED
 
 
-def test_a_service_that_is_scaled_during_a_bad_update_returns_to_what_ran_before_it() -> None:
-    """Its way back was the revision before the scaling: the bad update itself, with which the rollback was "completed"."""
-    world = started(4)
+def test_scaling_during_a_bad_update_keeps_the_rollback_target() -> None:
+    """The rollback target used to be the revision before the scaling, which was the bad update itself. The rollback
+    then "completed" with the bad spec.
+    """
+    world = make_running_world(4)
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK, delay_s=20, monitor_s=10)
     world.declare(spec(replicas=4, version="2", update=update))
     world.pass_time(1)
@@ -331,8 +335,8 @@ def test_a_service_that_is_scaled_during_a_bad_update_returns_to_what_ran_before
 
 
 @pytest.mark.parametrize("action", [FailureAction.PAUSE, FailureAction.ROLLBACK])
-def test_scaling_neither_ends_the_watch_over_an_update_nor_forgets_its_failures(action: FailureAction) -> None:
-    world = started(1)
+def test_scaling_keeps_update_monitoring_and_its_failure_count(action: FailureAction) -> None:
+    world = make_running_world(1)
     world.declare(spec(version="2", update=UpdateConfig(failure_action=action, monitor_s=10)))
     world.pass_time(5)
     (new,) = world.running()
@@ -345,8 +349,8 @@ def test_scaling_neither_ends_the_watch_over_an_update_nor_forgets_its_failures(
     assert world.programs() == ["2" if paused else "1"] * 2
 
 
-def test_a_service_that_is_scaled_before_its_bad_update_has_begun_returns_to_what_ran_before_it() -> None:
-    """By a script, or while the leader changes: the bad update was its own way back."""
+def test_scaling_before_a_bad_update_starts_keeps_the_rollback_target() -> None:
+    """A script or a leader change can cause this order of events. The bad update used to become its own rollback target."""
     world = World("a b")
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=1)
     world.create(spec(replicas=2, update=update))
@@ -360,7 +364,7 @@ def test_a_service_that_is_scaled_before_its_bad_update_has_begun_returns_to_wha
     assert world.update_state() is UpdateState.ROLLBACK_COMPLETED
 
 
-def test_a_service_that_was_updated_while_it_had_no_replicas_can_return_to_what_ran_before() -> None:
+def test_update_at_zero_replicas_can_be_rolled_back() -> None:
     world = World("a b")
     world.create(spec(replicas=2))
     world.run()
@@ -376,9 +380,9 @@ def test_a_service_that_was_updated_while_it_had_no_replicas_can_return_to_what_
     assert world.programs() == ["1"] * 2
 
 
-def test_a_rollback_that_is_scaled_stays_one() -> None:
-    """It went on as an update, which could roll back in its turn."""
-    world = started(3)
+def test_rollback_remains_a_rollback_after_scaling() -> None:
+    """The rollback used to continue as an update, which could itself be rolled back."""
+    world = make_running_world(3)
     world.broken = {"2"}
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=1)
     world.declare(spec(replicas=3, version="2", update=update, rollback=UpdateConfig(delay_s=10)))
@@ -391,20 +395,20 @@ def test_a_rollback_that_is_scaled_stays_one() -> None:
     assert world.programs() == ["1"] * 4
 
 
-def test_a_scale_up_is_made_from_the_new_spec_and_is_not_monitored() -> None:
-    world = started(1)
+def test_scale_up_uses_the_new_spec_and_is_not_monitored() -> None:
+    world = make_running_world(1)
     world.broken = {"2"}
     world.declare(spec(replicas=2, version="2", update=UpdateConfig(delay_s=1000)))
     world.run()
     assert world.update_state() is UpdateState.PAUSED  # by the replaced slot
-    world = started(1)
+    world = make_running_world(1)
     world.declare(spec(replicas=3, version="2", update=UpdateConfig(delay_s=1000)))
     world.run()
     assert world.programs() == ["2"] * 3
 
 
 def test_an_unplaceable_step_stalls_the_update_and_a_scale_up_does_not() -> None:
-    world = started(3)
+    world = make_running_world(3)
     world.full = {"a", "b"}  # type: ignore[arg-type]
     world.declare(spec(replicas=3, version="2"))
     world.pass_time(500)
@@ -413,7 +417,7 @@ def test_an_unplaceable_step_stalls_the_update_and_a_scale_up_does_not() -> None
 
 
 def test_an_update_of_finished_slots_runs_them_again() -> None:
-    world = started(2, restart=NEVER_AGAIN)
+    world = make_running_world(2, restart=NEVER_AGAIN)
     for task in world.running():
         world.report(task.id, TaskState.COMPLETE)
     world.run()
@@ -424,7 +428,9 @@ def test_an_update_of_finished_slots_runs_them_again() -> None:
 
 
 def test_a_step_waits_for_a_task_that_was_placed_while_the_step_was_planned() -> None:
-    """Seed 50007: the scheduler places a task that the update, planned from an older view, replaces as never placed."""
+    """Seed 50007: the scheduler places a task while the update, planned from a stale view, replaces it as if it had
+    never been placed.
+    """
     world = World("a b")
     world.full = {NodeId("a"), NodeId("b")}
     world.create(spec())
@@ -444,17 +450,17 @@ def test_a_step_waits_for_a_task_that_was_placed_while_the_step_was_planned() ->
     assert world.programs() == ["2"]
 
 
-def test_an_update_of_tasks_that_wait_for_room_looks_at_each_a_few_times(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each 250 of them had all looked at again: the square of their number."""
+def test_update_of_pending_tasks_takes_linear_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every batch of 250 tasks used to trigger a rescan of all tasks, which took quadratic time."""
     replicas, looks = 2_000, 0
-    original = Survey.examine
+    original = SlotScan.examine
 
-    def counted(self: Survey, *args: Any) -> None:
+    def counted(self: SlotScan, *args: Any) -> None:
         nonlocal looks
         looks += 1
         original(self, *args)
 
-    monkeypatch.setattr(Survey, "examine", counted)
+    monkeypatch.setattr(SlotScan, "examine", counted)
     world = World()
     world.create(spec(replicas=replicas))
     world.settle()
@@ -470,8 +476,10 @@ def test_an_update_of_tasks_that_wait_for_room_looks_at_each_a_few_times(monkeyp
 
 
 def test_a_start_first_step_that_is_withdrawn_before_it_runs_is_repeated() -> None:
-    """The volumes planner stops a task that is on the wrong node. The update then completed with the old task in place."""
-    world = started()
+    """The volume planner stops a task that is on the wrong node. The update then used to complete with the old task
+    still in place.
+    """
+    world = make_running_world()
     world.declare(spec(version="2", update=UpdateConfig(order=UpdateOrder.START_FIRST, monitor_s=1)))
     world.settle()
     world.place()
@@ -496,14 +504,14 @@ def test_automatic_rollback_does_not_restore_what_a_deployer_may_not_add(stacks,
         return evolve(spec(replicas=1, update=update), task=TaskSpec(ContainerSpec(version, mounts=mounts)))
 
     bind, world = Mount("/h", "/srv", MountType.BIND), World("a")
-    people = (Person("anna", Access.DEPLOYER, stacks),)
+    people = (User("anna", UserRole.DEPLOYER, stacks),)
     world.commit(Update(evolve(world.store.cluster, people=people)))
     world.create(build("1", bind))
     world.run()
     world.declare(build("2") if is_removed else build("2", bind))
     world.run()
     (task,) = world.running()
-    world.report(task.id, TaskState.FAILED)  # the deployer ends the program with exec
+    world.report(task.id, TaskState.FAILED)  # The deployer kills the process through exec.
     world.run()
     if state is UpdateState.PAUSED:
         assert "only an admin may roll back to revision 1" in world.service().update_status.message

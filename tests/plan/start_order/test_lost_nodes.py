@@ -1,4 +1,6 @@
-"""A global job loses a node during its run: what waits for the job, its runs, `svc ls` and waiting commands agree."""
+"""Tests a global job that loses a node during its run. Dependent services, the run history, `svc ls` and waiting
+commands must agree.
+"""
 
 from __future__ import annotations
 
@@ -8,19 +10,19 @@ import pytest
 from attrs import evolve
 
 from swarm.model.cron.runs import RunState
-from swarm.model.specs import Dependency, GlobalJob, Placement, Schedule, StartCondition
+from swarm.model.specs import CronSchedule, Dependency, GlobalJob, Placement, StartCondition
 from swarm.model.states import Availability, NodeState, TaskState
-from swarm.plan.cron.planner import run_by_hand
-from swarm.plan.progress.counts import ServiceCounts, service_counts
-from tests.plan.start_order.test_order import ONCE, after, waits
-from tests.plan.world import World, nothing_to_do, service_progress, spec
+from swarm.plan.cron.planner import start_manual_run
+from swarm.plan.progress.counts import ServiceCounts, count_service_tasks
+from tests.plan.start_order.test_order import ONCE, list_wait_reasons, spec_with_dependencies
+from tests.plan.world import World, list_remaining_changes, service_progress, spec
 
 HOUR = 3600.0
-WEB = after("web", Dependency("fill", StartCondition.COMPLETED), restart=ONCE)
+WEB = spec_with_dependencies("web", Dependency("fill", StartCondition.COMPLETED), restart=ONCE)
 
 
-def begun(nodes: str = "b c", schedule: Schedule | None = None) -> World:
-    """`fill` runs on these nodes, and `web` waits for it on node a."""
+def world_with_running_job(nodes: str = "b c", schedule: CronSchedule | None = None) -> World:
+    """Return a world in which `fill` runs on `nodes`, and `web` waits for it on node a."""
     world = World("a")
     world.lasting = True
     world.create(WEB)
@@ -33,7 +35,7 @@ def begun(nodes: str = "b c", schedule: Schedule | None = None) -> World:
     return world
 
 
-def end_on(world: World, node: str, state: TaskState = TaskState.COMPLETE) -> None:
+def finish_task_on(world: World, node: str, state: TaskState = TaskState.COMPLETE) -> None:
     (task,) = [task for task in world.running("fill") if task.node_id == node]
     world.report(task.id, state)
     world.run()
@@ -43,22 +45,22 @@ def runs(world: World) -> list[tuple[RunState, str]]:
     return [(run.state, run.note) for run in world.service("fill").runs]
 
 
-def down(world: World) -> None:
+def mark_node_down(world: World) -> None:
     world.set_node("c", state=NodeState.DOWN)
 
 
-def given_up(world: World) -> None:
-    down(world)
-    end_on(world, "c", TaskState.ORPHANED)
+def orphan_node_task(world: World) -> None:
+    mark_node_down(world)
+    finish_task_on(world, "c", TaskState.ORPHANED)
 
 
-def paused(world: World) -> None:
+def pause_node_then_fail_task(world: World) -> None:
     world.set_node("c", availability=Availability.PAUSE)
-    end_on(world, "c", TaskState.FAILED)
+    finish_task_on(world, "c", TaskState.FAILED)
 
 
-def paused_before_the_next_try(world: World) -> None:
-    end_on(world, "c", TaskState.FAILED)
+def fail_task_then_pause_node(world: World) -> None:
+    finish_task_on(world, "c", TaskState.FAILED)
     world.set_node("c", availability=Availability.PAUSE)
 
 
@@ -66,87 +68,87 @@ def paused_before_the_next_try(world: World) -> None:
 @pytest.mark.parametrize(
     ("leave", "note"),
     [
-        (down, "node c was lost meanwhile"),
-        (given_up, "node c was lost meanwhile"),
-        (paused, "node c was paused meanwhile"),
-        (paused_before_the_next_try, "node c was paused meanwhile"),
+        (mark_node_down, "node c was lost during the run"),
+        (orphan_node_task, "node c was lost during the run"),
+        (pause_node_then_fail_task, "node c was paused during the run"),
+        (fail_task_then_pause_node, "node c was paused during the run"),
         (lambda world: world.remove_node("c"), ""),
         (lambda world: world.remove_node("c", TaskState.SHUTDOWN), ""),
         (lambda world: world.set_node("c", availability=Availability.DRAIN, stops_stuck=True), ""),
     ],
 )
 def test_a_run_completes_without_a_node_that_is_gone(leave: Callable[[World], None], note: str, is_last: bool) -> None:
-    world = begun()
-    steps = [leave, lambda world: end_on(world, "b")]
+    world = world_with_running_job()
+    steps = [leave, lambda world: finish_task_on(world, "b")]
     for step in reversed(steps) if is_last else steps:
-        assert waits(world) and runs(world) == [(RunState.RUNNING, "")]
+        assert list_wait_reasons(world) and runs(world) == [(RunState.RUNNING, "")]
         step(world)
         world.run()
     job = world.service("fill")
     assert len(world.running()) == 1
     assert runs(world) == [(RunState.COMPLETED, note)]
-    assert service_counts(world.store, job) == ServiceCounts(0, 0, 1)
+    assert count_service_tasks(world.store, job) == ServiceCounts(0, 0, 1)
     assert service_progress(world.store, job.id, world.now).converged
-    assert nothing_to_do(world) == []
+    assert list_remaining_changes(world) == []
 
 
-def test_a_node_that_is_only_disconnected_is_waited_for() -> None:
-    world = begun()
+def test_run_waits_for_a_node_that_is_only_disconnected() -> None:
+    world = world_with_running_job()
     world.set_node("c", state=NodeState.DISCONNECTED)
-    end_on(world, "b")
-    assert waits(world) == ["fill: 1 of 2 completed"]
+    finish_task_on(world, "b")
+    assert list_wait_reasons(world) == ["fill: 1 of 2 completed"]
 
 
-def test_a_node_that_comes_back_counts_again() -> None:
-    world = begun()
-    down(world)
-    end_on(world, "b")
+def test_returning_node_is_counted_again() -> None:
+    world = world_with_running_job()
+    mark_node_down(world)
+    finish_task_on(world, "b")
     world.set_node("c", state=NodeState.READY)
     world.scale(2)
     world.run()
-    assert waits(world) == ["fill: 1 of 2 completed"]
-    end_on(world, "c")
+    assert list_wait_reasons(world) == ["fill: 1 of 2 completed"]
+    finish_task_on(world, "c")
     assert len(world.running()) == 2
 
 
 def test_a_run_that_has_lost_all_its_nodes_has_not_completed() -> None:
-    world = begun("c")
-    down(world)
+    world = world_with_running_job("c")
+    mark_node_down(world)
     world.pass_time(HOUR)
-    assert waits(world) == ["fill: 0 of 1 completed"]
-    assert service_counts(world.store, world.service("fill")) == ServiceCounts(0, 1, 0)
-    world.write(run_by_hand(world.store, world.service("fill"), world.now, "m1"))
-    assert runs(world)[0] == (RunState.FAILED, "node c was lost meanwhile")
+    assert list_wait_reasons(world) == ["fill: 0 of 1 completed"]
+    assert count_service_tasks(world.store, world.service("fill")) == ServiceCounts(0, 1, 0)
+    world.write(start_manual_run(world.store, world.service("fill"), world.now, "m1"))
+    assert runs(world)[0] == (RunState.FAILED, "node c was lost during the run")
 
 
 def test_a_run_stays_completed_when_all_its_nodes_are_removed() -> None:
-    world = begun("c")
-    end_on(world, "c")
+    world = world_with_running_job("c")
+    finish_task_on(world, "c")
     world.remove_node("c")
     world.scale(2)
     world.run()
     assert runs(world) == [(RunState.COMPLETED, "")] and len(world.running()) == 2
 
 
-def test_with_a_schedule_the_next_run_decides() -> None:
-    world = begun(schedule=Schedule("0 * * * *"))
-    down(world)
-    end_on(world, "b")
-    assert waits(world) == ["fill: 1 of 2 completed"] and runs(world) == [(RunState.RUNNING, "")]
+def test_next_scheduled_run_decides_whether_dependents_start() -> None:
+    world = world_with_running_job(schedule=CronSchedule("0 * * * *"))
+    mark_node_down(world)
+    finish_task_on(world, "b")
+    assert list_wait_reasons(world) == ["fill: 1 of 2 completed"] and runs(world) == [(RunState.RUNNING, "")]
     world.lasting = False
     world.pass_time(HOUR)
-    assert runs(world) == [(RunState.FAILED, "node c was lost meanwhile"), (RunState.COMPLETED, "")]
+    assert runs(world) == [(RunState.FAILED, "node c was lost during the run"), (RunState.COMPLETED, "")]
     assert len(world.running()) == 1
 
 
 @pytest.mark.parametrize("is_last", [True, False])
-def test_with_a_paused_schedule_no_next_run_is_waited_for(is_last: bool) -> None:
-    world = begun(schedule=Schedule("0 * * * *"))
-    world.declare(evolve(world.service("fill").spec, schedule=Schedule("0 * * * *", is_paused=True)))
-    steps = [down, lambda world: end_on(world, "b")]
+def test_dependents_do_not_wait_for_the_next_run_of_a_paused_schedule(is_last: bool) -> None:
+    world = world_with_running_job(schedule=CronSchedule("0 * * * *"))
+    world.declare(evolve(world.service("fill").spec, schedule=CronSchedule("0 * * * *", is_paused=True)))
+    steps = [mark_node_down, lambda world: finish_task_on(world, "b")]
     for step in reversed(steps) if is_last else steps:
         step(world)
         world.run()
-    assert runs(world) == [(RunState.FAILED, "node c was lost meanwhile")]
+    assert runs(world) == [(RunState.FAILED, "node c was lost during the run")]
     (task,) = world.tasks()
-    assert task.status.error == "what it waits for will not come: fill failed: node c was lost meanwhile"
+    assert task.status.error == "a dependency cannot be met: fill failed: node c was lost during the run"

@@ -1,4 +1,4 @@
-"""A world whose nodes copy volumes, and which knows what has been written where."""
+"""Provides a test world whose nodes transfer volumes, and which tracks the data written on each node."""
 
 from __future__ import annotations
 
@@ -10,75 +10,81 @@ from swarm.model.changes import Kind, Update
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
-from swarm.model.states import MoveStep, TaskState
+from swarm.model.states import TaskState, VolumeMovePhase
 from swarm.plan.base import Planner
-from swarm.plan.volumes.migration import apply_pass_report, start_move
+from swarm.plan.volumes.migration import apply_copy_pass_report, start_move
 from swarm.plan.volumes.migration_planner import MovesPlanner
 from tests.plan import world as base
 from tests.plan.volumes.world import World
 
 
 @frozen
-class Pass:
-    """What a target has copied, and not told yet."""
+class UnreportedPass:
+    """A copy pass that a target node has finished but not yet reported."""
 
     volume: str
     ticket: str
-    step: MoveStep
+    step: VolumeMovePhase
     target: NodeId
     data: frozenset[str]
 
 
 class MovingWorld(World):
-    """Each start of a task writes its id to its volumes."""
+    """A world in which every task writes its ID to its volumes when it starts."""
 
     def __init__(self, nodes: str, *more: Planner[Any]) -> None:
         self.disks: dict[tuple[str, str], frozenset[str]] = {}
-        """By node and volume."""
+        """The data on disk, keyed by node and volume."""
         self.written: dict[str, frozenset[str]] = {}
-        self.passes: list[Pass] = []
+        self.passes: list[UnreportedPass] = []
         self.problems: list[str] = []
         super().__init__(nodes, MovesPlanner(), *more)
         self.checks.append(MovingWorld._written)
 
     def move(self, name: str, target: str) -> None:
-        """As an operator asks for it."""
-        volume = self.store.volumes.named(name)
+        """Start a volume move, as an operator would."""
+        volume = self.store.volumes.get_by_name(name)
         assert volume is not None
         self.commit(Update(start_move(self.store, volume, NodeId(target), self.now, self.ids)))
 
     def copy(self) -> bool:
-        """Each target copies what it is to; True if one did. A source gives nothing last that a task still writes to."""
+        """Run the pending copy pass on each target, and return True if any ran.
+
+        The last pass does not run while a task on the source node can still write.
+        """
         found = False
         for volume in list(self.store.volumes.all()):
             move = volume.move
             if (
                 move is None
-                or move.step not in (MoveStep.COPYING, MoveStep.LAST)
+                or move.step not in (VolumeMovePhase.COPYING, VolumeMovePhase.LAST)
                 or move.is_whole
                 or {move.source, move.target} & self.silent
             ):
                 continue
             data = self.disks.get((move.source, volume.name), frozenset())
             is_used = any(task.status.state is TaskState.RUNNING for task in self.store.tasks_of_node(move.source))
-            if move.step is MoveStep.LAST and is_used:
+            if move.step is VolumeMovePhase.LAST and is_used:
                 continue
             self.disks[move.target, volume.name] = data
-            self.passes.append(Pass(volume.name, move.ticket, move.step, move.target, data))
+            self.passes.append(UnreportedPass(volume.name, move.ticket, move.step, move.target, data))
             found = True
         return found
 
     def tell(self, keep: bool = False) -> None:
-        """The passes are told, in the order in which they were made, and perhaps again later."""
+        """Report the finished passes in order. With `keep`, they are reported again on the next call."""
         for one in self.passes:
-            volume = self.store.volumes.named(one.volume)
-            if volume is not None and (after := apply_pass_report(volume, one.ticket, one.step, self.now)) != volume:
+            volume = self.store.volumes.get_by_name(one.volume)
+            if (
+                volume is not None
+                and (after := apply_copy_pass_report(volume, one.ticket, one.step, self.now)) != volume
+            ):
                 self.commit(Update(after))
         if not keep:
             self.passes.clear()
 
     def finish(self, rounds: int = 12) -> None:
-        """All moves go through."""
+        """Run all moves to completion."""
         for _ in range(rounds):
             self.pass_time(20)
             self.copy()

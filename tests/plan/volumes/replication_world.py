@@ -1,4 +1,4 @@
-"""A world whose nodes keep copies of volumes, and which knows what every copy has."""
+"""Provides a test world whose nodes keep volume replicas, and which tracks the contents of every replica."""
 
 from __future__ import annotations
 
@@ -7,61 +7,61 @@ from typing import Any
 
 from attrs import evolve, frozen
 
-from swarm.actors.volumes.node_requests import tasks_by_node
+from swarm.actors.volumes.node_requests import build_requests_by_node
 from swarm.model.changes import Create, Update
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task, Volume
 from swarm.model.states import NodeState, TaskState
-from swarm.model.volumes.replicas import CopyRule
-from swarm.plan.nodes.fencing import fence
-from swarm.plan.volumes.failover import apply_failover_report, set_aside
+from swarm.model.volumes.replicas import ReplicationPolicy
+from swarm.plan.nodes.fencing import build_fence_transaction
+from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
 from swarm.plan.volumes.replication import apply_round_report
-from swarm.plan.volumes.replication_planner import CopiesPlanner
+from swarm.plan.volumes.replication_planner import ReplicationPlanner
 from tests.plan.volumes.migration_world import MovingWorld
 from tests.plan.volumes.world import database
 
 
 @frozen
-class Made:
-    """A copy that its node has not told yet."""
+class UnreportedReplica:
+    """A replica that its node has created but not yet reported."""
 
     ticket: str
     target: NodeId
     at: Instant
 
 
-class CopyingWorld(MovingWorld):
-    """Nodes copy volumes when they are told to."""
+class ReplicationWorld(MovingWorld):
+    """A world whose nodes replicate volumes on request."""
 
     def __init__(self, nodes: str) -> None:
         self.kept: dict[tuple[str, str, str], frozenset[str]] = {}
-        """By node, volume and moment."""
-        self.made: list[Made] = []
+        """The contents of the replicas, keyed by node, volume and snapshot."""
+        self.made: list[UnreportedReplica] = []
         self.used: list[tuple[str, NodeId]] = []
-        """Copies in the place of their volumes that their nodes have not told yet: their moments."""
+        """The snapshot and node of each failover that has been carried out but not yet reported."""
         self.aside: list[tuple[str, NodeId, str]] = []
-        """The same for data that were set aside: volume, node and new name."""
+        """The volume, node and new name of each directory that has been set aside but not yet reported."""
         self.off: set[str] = set()
-        """Machines without power. Others may be cut off, and run on."""
-        super().__init__(nodes, CopiesPlanner())
-        self.checks.append(CopyingWorld._alone)
+        """The nodes that are powered off. Other nodes may be partitioned and still running."""
+        super().__init__(nodes, ReplicationPlanner())
+        self.checks.append(ReplicationWorld._alone)
 
     def rule(self, *names: str, count: int = 1, every_s: float = 300, **more: object) -> None:
-        """As an operator asks for it."""
+        """Set the replication rule of the volumes, as an operator would."""
         for name in names or ("data",):
-            volume = self.store.volumes.named(name)
+            volume = self.store.volumes.get_by_name(name)
             found = volume or Volume(name, created_at=self.now)
-            wanted = evolve(found, copies=evolve(found.copies, rule=CopyRule(count, every_s, **more)))  # type: ignore[arg-type]
+            wanted = evolve(found, copies=evolve(found.copies, rule=ReplicationPolicy(count, every_s, **more)))  # type: ignore[arg-type]
             self.commit(Update(wanted) if volume else Create(wanted))
 
     def volume(self, name: str = "data") -> Volume:
-        found = self.store.volumes.named(name)
+        found = self.store.volumes.get_by_name(name)
         assert found is not None
         return found
 
     def keep(self) -> bool:
-        """Each target makes the copy that it is to make; True if one did."""
+        """Create the requested replica on each target. Return True if any replication round is in progress."""
         rounds = {it.copies.round.ticket: it.copies.round for it in self.store.volumes.all() if it.copies.round}
         for round in rounds.values():
             if {round.source, round.target} & self.silent or round.ticket in [it.ticket for it in self.made]:
@@ -70,11 +70,11 @@ class CopyingWorld(MovingWorld):
                 if volume.copies.round is not None and volume.copies.round.ticket == round.ticket:
                     data = self.disks.get((round.source, volume.name), frozenset())
                     self.kept[round.target, volume.name, round.ticket] = data
-            self.made.append(Made(round.ticket, round.target, self.now))
+            self.made.append(UnreportedReplica(round.ticket, round.target, self.now))
         return bool(rounds)
 
     def tell_copies(self, keep: bool = False, error: str = "") -> None:
-        """The copies are told, and perhaps again later."""
+        """Report the created replicas. With `keep`, they are reported again on the next call."""
         for one in self.made:
             age_s = self.now - one.at
             self.commit_all(
@@ -83,20 +83,20 @@ class CopyingWorld(MovingWorld):
         if not keep:
             self.made.clear()
 
-    # --- losses ----------------------------------------------------------------------------------------------------
+    # --- node loss ---
     def lose(self, name: str) -> None:
-        """The machine is off, and its node is found to be lost."""
+        """Power off the node and mark it DOWN."""
         self.set_node(name, state=NodeState.DOWN)
         self.off.add(name)
 
     def set_node(self, name: str, **changes: Any) -> None:
-        """As before. A node that is heard from has power."""
+        """Update the node. A node that becomes READY is no longer considered powered off."""
         if changes.get("state") is NodeState.READY:
             self.off.discard(name)
         super().set_node(name, **changes)
 
     def _alone(self, event: Event) -> None:
-        """No two nodes run the service."""
+        """Record a problem if two nodes run the service at the same time."""
         task = event.after
         if isinstance(task, Task) and task.status.state is TaskState.RUNNING:
             for other in self.store.tasks_of_service(task.service_id):
@@ -105,13 +105,13 @@ class CopyingWorld(MovingWorld):
                     self.problems.append(f"{task.id} runs on {task.node_id}, and {other.id} on {other.node_id}")
 
     def fence(self, name: str) -> None:
-        """An operator says that the machine is off."""
+        """Fence the node, as an operator does to confirm that it is powered off."""
         node = self.store.node(NodeId(name))
         assert node is not None
-        self.commit(*fence(self.store, node, self.now))
+        self.commit(*build_fence_transaction(self.store, node, self.now))
 
     def end_leases(self) -> None:
-        """Tasks that must never run twice have surely ended on lost nodes."""
+        """Expire the leases of at-most-one tasks on lost nodes, so that those tasks are known to have stopped."""
         for node in list(self.store.nodes()):
             for task in list(self.store.tasks_of_node(node.id)) if node.status.state is NodeState.DOWN else ():
                 spec = self.store.spec_of(task)
@@ -119,9 +119,9 @@ class CopyingWorld(MovingWorld):
                     self.report(task.id, TaskState.ORPHANED, error="its node is silent")
 
     def recover(self) -> bool:
-        """Nodes put copies in place, and set lost data aside, as they are told; True if one did."""
+        """Carry out the requests to promote replicas and to set lost data aside. Return True if there were any."""
         found = False
-        for id, tasks in tasks_by_node(self.store).items():
+        for id, tasks in build_requests_by_node(self.store).items():
             if id in self.silent:
                 continue
             for use in tasks.uses:
@@ -136,7 +136,9 @@ class CopyingWorld(MovingWorld):
         return found
 
     def tell_recovery(self, keep: bool = False) -> None:
-        """The managers hear of both, and perhaps again later."""
+        """Report promoted replicas and directories that were set aside. With `keep`, they are reported again on the
+        next call.
+        """
         for moment, id in self.used:
             group = apply_failover_report(self.store, moment, id, self.now)
             self.commit_all(group)
@@ -144,13 +146,13 @@ class CopyingWorld(MovingWorld):
                 assert isinstance(change, Update) and isinstance(change.object, Volume)
                 self.written[change.object.name] = self.disks[id, change.object.name]
         for volume, id, name in self.aside:
-            self.commit_all(set_aside(self.store, volume, id, name))
+            self.commit_all(apply_quarantine_report(self.store, volume, id, name))
         if not keep:
             self.used.clear()
             self.aside.clear()
 
     def go_on(self, seconds: float = 20) -> None:
-        """Everybody does what is to be done, and tells it."""
+        """Advance the time while the nodes carry out and report all recovery requests."""
         for _ in range(4):
             self.pass_time(seconds / 4)
             self.recover()
@@ -161,13 +163,13 @@ class CopyingWorld(MovingWorld):
             self.commit(*group)  # type: ignore[arg-type]
 
     def copies(self, name: str = "data") -> list[tuple[str, float]]:
-        """The nodes with copies, and their ages."""
+        """Return the hostname and the age of each replica."""
         return [(copy.hostname, self.now - copy.at) for copy in self.volume(name).copies.kept]
 
 
-def copying(nodes: str = "w1 w2", **rule: object) -> tuple[CopyingWorld, str, str]:
-    """A world whose database runs and is copied, its node, and the other one."""
-    world = CopyingWorld(nodes)
+def make_replicating_world(nodes: str = "w1 w2", **rule: object) -> tuple[ReplicationWorld, str, str]:
+    """Return a world with a running, replicated database, the database's node, and the other node."""
+    world = ReplicationWorld(nodes)
     world.create(database())
     world.run()
     (home,) = world.where()

@@ -1,4 +1,4 @@
-"""The leader's work on one volume does not grow with the number of other volumes."""
+"""Tests that the leader's work on one volume does not grow with the number of other volumes."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from swarm.model.events import Event
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
 from swarm.model.volumes import mounts
-from swarm.plan.volumes.colocation import services_using
-from swarm.plan.volumes.consumers import active_tasks
-from swarm.plan.volumes.planner import VOLUME_KEY, VolumesMemory, VolumesPlanner
+from swarm.plan.volumes.colocation import find_consumer_services
+from swarm.plan.volumes.consumers import find_active_consumers
+from swarm.plan.volumes.planner import VOLUME_KEY_PREFIX, VolumesMemory, VolumesPlanner
 from tests.plan.volumes.marker_world import MarkerWorld
 from tests.plan.volumes.world import database
 
@@ -22,10 +22,10 @@ def count_expansions(monkeypatch, services, replicas):
     for name in "abcdef"[:services]:
         world.create(database(name, "{{.Service.Name}}-{{ .Task.Slot }}", mode=Replicated(replicas)))
     world.run()
-    calls, expand = [], mounts.expand
+    calls, expand = [], mounts.expand_template
     with monkeypatch.context() as patch:
-        patch.setattr(mounts, "expand", lambda *arguments: calls.append(arguments) or expand(*arguments))
-        VolumesPlanner().plan(world.store, [VOLUME_KEY + "a-2"], VolumesMemory(), world.now, world.ids)
+        patch.setattr(mounts, "expand_template", lambda *arguments: calls.append(arguments) or expand(*arguments))
+        VolumesPlanner().plan(world.store, [VOLUME_KEY_PREFIX + "a-2"], VolumesMemory(), world.now, world.ids)
     return len(calls)
 
 
@@ -47,8 +47,8 @@ def test_tasks_of_a_volume_are_found_whatever_its_placeholders(source, name, slo
     world = MarkerWorld("w1")
     world.create(database(source=source, mode=Replicated(11)))
     world.run()
-    assert [task.slot for task in active_tasks(world.store, name)] == list(slots)
-    assert services_using(world.store, name) == [world.service("db")]
+    assert [task.slot for task in find_active_consumers(world.store, name)] == list(slots)
+    assert find_consumer_services(world.store, name) == [world.service("db")]
 
 
 def test_node_event_reconciles_only_the_volumes_of_that_node():
@@ -59,4 +59,4 @@ def test_node_event_reconciles_only_the_volumes_of_that_node():
     down = evolve(node, status=evolve(node.status, state=NodeState.DOWN))
     event = Event(kind=Kind.NODE, before=node, after=down)
     plan = planner.plan(world.store, list(planner.dirty(event, memory)), memory, world.now, world.ids)
-    assert plan.again == (VOLUME_KEY + "more",)
+    assert plan.again == (VOLUME_KEY_PREFIX + "more",)

@@ -1,4 +1,4 @@
-"""What becomes of a volume whose node is lost: nothing runs twice, and nothing that was written is deleted."""
+"""Tests for failover of a volume whose node is lost. No task may run twice, and no written data may be deleted."""
 
 from __future__ import annotations
 
@@ -11,54 +11,60 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
-from swarm.model.volumes.replicas import OnLoss
-from swarm.plan.volumes.explain import Loss, find_departure_problem, loss_of, span
-from swarm.plan.volumes.failover import apply_failover_report, fail_over_to, given_up, only_on, set_aside
-from swarm.plan.volumes.replication_planner import CopiesPlanner
-from tests.plan.volumes.replication_world import CopyingWorld, copying
+from swarm.model.volumes.replicas import FailoverPolicy
+from swarm.plan.volumes.explain import VolumeLoss, find_departed_node_problem, find_volume_loss, format_span
+from swarm.plan.volumes.failover import (
+    abandon_node_volumes,
+    apply_failover_report,
+    apply_quarantine_report,
+    fail_over_to_node,
+    list_volumes_only_on,
+)
+from swarm.plan.volumes.replication_planner import ReplicationPlanner
+from tests.plan.volumes.replication_world import ReplicationWorld, make_replicating_world
 from tests.plan.volumes.world import database
-from tests.plan.world import nothing_to_do, service_progress
+from tests.plan.world import list_remaining_changes, service_progress
 
 
-def copied(nodes: str = "w1 w2", **rule: object) -> tuple[CopyingWorld, str, str]:
-    """A world whose database has a whole copy, and has written something since then."""
-    world, home, other = copying(nodes, **rule)
+def make_world_with_stale_replica(nodes: str = "w1 w2", **rule: object) -> tuple[ReplicationWorld, str, str]:
+    """Return a world whose database has a complete replica and has written more data since."""
+    world, home, other = make_replicating_world(nodes, **rule)
     world.keep()
     world.tell_copies()
     world.pass_time(60)
     world.declare(database(image="2"))
     world.pass_time(10)
-    assert world.where() == [home] and world.written["data"] > world.kept[other, "data", _moment(world)]
+    assert world.where() == [home] and world.written["data"] > world.kept[other, "data", _get_newest_snapshot(world)]
     return world, home, other
 
 
-def _moment(world: CopyingWorld) -> str:
+def _get_newest_snapshot(world: ReplicationWorld) -> str:
     return world.volume().copies.kept[0].moment
 
 
-def why(world: CopyingWorld) -> Loss | None:
+def explain_loss(world: ReplicationWorld) -> VolumeLoss | None:
     service: Service = world.service("db")
     task = world.live("db")[-1]
-    return loss_of(world.store, service.spec, service.id, task.slot, world.now)
+    return find_volume_loss(world.store, service.spec, service.id, task.slot, world.now)
 
 
-def test_a_lost_volume_waits_for_a_word() -> None:
-    world, home, other = copied()
+def test_lost_volume_fails_over_only_after_its_node_is_fenced() -> None:
+    world, home, other = make_world_with_stale_replica()
     world.lose(home)
     world.go_on(240)
     assert world.error() == f"volume data is on {home}, which is down"
-    assert why(world) == Loss(
+    assert explain_loss(world) == VolumeLoss(
         f"volume data is on {home}, which has been lost for 4 min; newest copy: {other}, 5 min old",
-        f"bring node {home} back; or, if it is off, run `swarm node fence {home}`, and it starts from the copy",
+        f"bring node {home} back; or, if the node is powered off, run `swarm node fence {home}` to fail over to the copy",
     )
     world.fence(home)
     world.go_on()
-    assert world.where() == [other] == world.homes() and not world.problems and why(world) is None
-    assert nothing_to_do(world, [CopiesPlanner()]) == []
+    assert world.where() == [other] == world.homes() and not world.problems and explain_loss(world) is None
+    assert list_remaining_changes(world, [ReplicationPlanner()]) == []
 
 
-def test_a_node_that_comes_back_keeps_its_newer_data_and_no_task() -> None:
-    world, home, other = copied()
+def test_returning_node_keeps_its_newer_data_but_runs_no_task() -> None:
+    world, home, other = make_world_with_stale_replica()
     newer = world.written["data"]
     world.lose(home)
     world.fence(home)
@@ -72,13 +78,13 @@ def test_a_node_that_comes_back_keeps_its_newer_data_and_no_task() -> None:
     assert world.keep(), "it keeps the next copy"
 
 
-def test_a_node_that_comes_back_before_the_copy_is_in_place_goes_on() -> None:
-    world, home, other = copied()
+def test_node_that_returns_before_failover_completes_stays_primary() -> None:
+    world, home, other = make_world_with_stale_replica()
     world.lose(home)
     world.fence(home)
     world.pass_time(10)
     assert world.volume().copies.recovery is not None
-    assert world.error() == f"volume data is lost, and its copy on {other} takes its place"
+    assert world.error() == f"volume data is lost, and is failing over to its copy on {other}"
     assert world.recover()
     world.set_node(home, state=NodeState.READY)
     world.pass_time(10)
@@ -87,8 +93,8 @@ def test_a_node_that_comes_back_before_the_copy_is_in_place_goes_on() -> None:
     assert world.where() == [home] == world.homes() and not world.problems and world.volume().copies.lost == ()
 
 
-def test_with_on_loss_copy_it_starts_by_itself_once_its_tasks_have_surely_ended() -> None:
-    world, home, other = copying(on_loss=OnLoss.COPY)
+def test_on_loss_copy_fails_over_automatically_once_leases_expire() -> None:
+    world, home, other = make_replicating_world(on_loss=FailoverPolicy.COPY)
     world.declare(evolve(database(image="2"), at_most_one=True))
     world.pass_time(10)
     world.keep()
@@ -101,20 +107,20 @@ def test_with_on_loss_copy_it_starts_by_itself_once_its_tasks_have_surely_ended(
     assert world.where() == [other] and not world.problems
 
 
-def test_without_leases_on_loss_copy_waits_for_a_word_too() -> None:
-    world, home, _ = copied(on_loss=OnLoss.COPY)
+def test_on_loss_copy_without_leases_waits_for_a_fence() -> None:
+    world, home, _ = make_world_with_stale_replica(on_loss=FailoverPolicy.COPY)
     world.lose(home)
     world.end_leases()
     world.go_on(600)
     assert world.homes() == [home] and world.volume().copies.recovery is None
-    found = why(world)
-    assert found is not None and "surely ended" in found.text and f"swarm node fence {home}" in found.advice
+    found = explain_loss(world)
+    assert found is not None and "known to have stopped" in found.text and f"swarm node fence {home}" in found.advice
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_removing_a_task_on_the_lost_node_does_not_allow_an_automatic_failover(is_removed: bool) -> None:
-    world, home, other = copied(on_loss=OnLoss.COPY)
-    world.set_node(home, state=NodeState.DOWN)  # it is only cut off, and its task has no lease
+    world, home, other = make_world_with_stale_replica(on_loss=FailoverPolicy.COPY)
+    world.set_node(home, state=NodeState.DOWN)  # The node is only partitioned, and its task has no lease.
     if is_removed:
         world.remove("db")
     else:
@@ -130,7 +136,7 @@ def test_removing_a_task_on_the_lost_node_does_not_allow_an_automatic_failover(i
 
 
 def test_removal_that_waits_for_the_lost_node_names_the_remedy() -> None:
-    world, home, _ = copied(on_loss=OnLoss.COPY)
+    world, home, _ = make_world_with_stale_replica(on_loss=FailoverPolicy.COPY)
     id = world.service("db").id
     world.set_node(home, state=NodeState.DOWN)
     world.remove("db")
@@ -141,8 +147,8 @@ def test_removal_that_waits_for_the_lost_node_names_the_remedy() -> None:
     assert service_progress(world.store, id, world.now).removed
 
 
-def test_a_volume_that_nobody_waits_for_stays_where_it_is() -> None:
-    world, home, other = copied()
+def test_volume_without_a_pending_task_does_not_fail_over() -> None:
+    world, home, other = make_world_with_stale_replica()
     world.declare(evolve(world.service("db").spec, mode=Replicated(0)))
     world.pass_time(10)
     world.lose(home)
@@ -154,8 +160,8 @@ def test_a_volume_that_nobody_waits_for_stays_where_it_is() -> None:
     assert world.where() == [other]
 
 
-def test_no_copy_takes_the_place_of_a_volume_that_another_node_has_as_well() -> None:
-    world, home, _ = copied("w1 w2 w3")
+def test_volume_that_also_exists_on_another_node_does_not_fail_over() -> None:
+    world, home, _ = make_world_with_stale_replica("w1 w2 w3")
     world.scale(2, "db")
     world.pass_time(10)
     world.lose(home)
@@ -164,43 +170,43 @@ def test_no_copy_takes_the_place_of_a_volume_that_another_node_has_as_well() -> 
     assert home in world.homes() and world.volume().copies.recovery is None
 
 
-def test_what_helps_is_said_for_each_way_to_lose_a_volume() -> None:
-    world, home, other = copied()
+def test_each_kind_of_volume_loss_has_its_own_advice() -> None:
+    world, home, other = make_world_with_stale_replica()
     world.lose(other)
     world.lose(home)
-    found = why(world)
+    found = explain_loss(world)
     assert found is not None and found.advice == f"bring node {home} or {other} back"
     world.fence(home)
     world.go_on()
     assert world.homes() == [home]
     world.set_node(other, state=NodeState.READY)
-    found = why(world)
+    found = explain_loss(world)
     assert found is not None and found.advice == ""
     world.go_on()
     assert world.where() == [other]
     world.lose(other)
-    found = why(world)
+    found = explain_loss(world)
     assert found is not None and found.text.endswith("there is no copy") and "--home NODE" in found.advice
 
 
 @pytest.mark.parametrize("by_force", [True, False])
-def test_only_a_node_removed_by_force_gives_its_data_up(by_force: bool) -> None:
-    world, home, other = copied()
+def test_only_forced_node_removal_abandons_its_data(by_force: bool) -> None:
+    world, home, other = make_world_with_stale_replica()
     node, target = world.store.node(NodeId(home)), world.store.node(NodeId(other))
     assert node is not None and target is not None
-    assert [volume.name for volume in only_on(world.store, node)] == ["data"]
-    assert fail_over_to(world.store, world.volume(), target, world.now, world.ids) == ()
+    assert [volume.name for volume in list_volumes_only_on(world.store, node)] == ["data"]
+    assert fail_over_to_node(world.store, world.volume(), target, world.now, world.ids) == ()
     if by_force:
-        world.commit_all(given_up(world.store, node))
+        world.commit_all(abandon_node_volumes(world.store, node))
     world.remove_node(home)
-    problem = find_departure_problem(world.store, world.volume())
+    problem = find_departed_node_problem(world.store, world.volume())
     assert problem is not None and ("swarm volume promote data" in problem.remedy) is not by_force
     world.go_on()
     assert world.where() == ([other] if by_force else [])
     if not by_force:
-        found = why(world)
+        found = explain_loss(world)
         assert found is not None and found.advice.startswith(f"run `swarm volume move data {other}`")
-        world.commit_all(fail_over_to(world.store, world.volume(), target, world.now, world.ids))
+        world.commit_all(fail_over_to_node(world.store, world.volume(), target, world.now, world.ids))
         world.go_on()
         assert world.where() == [other]
     assert not world.problems
@@ -209,24 +215,26 @@ def test_only_a_node_removed_by_force_gives_its_data_up(by_force: bool) -> None:
 @pytest.mark.parametrize(
     ("seconds", "text"), [(-1, "0 s"), (119, "119 s"), (240, "4 min"), (7200, "2 h"), (2e5, "2 days")]
 )
-def test_spans(seconds: float, text: str) -> None:
-    assert span(seconds) == text
+def test_duration_formatting(seconds: float, text: str) -> None:
+    assert format_span(seconds) == text
 
 
-def test_errors_of_nodes_are_kept_and_reports_about_others_change_nothing() -> None:
-    world, home, other = copied()
+def test_node_errors_are_recorded_and_unrelated_reports_are_ignored() -> None:
+    world, home, other = make_world_with_stale_replica()
     world.lose(home)
     world.fence(home)
     world.pass_time(10)
-    world.commit_all(apply_failover_report(world.store, _moment(world), NodeId(other), world.now, "no space left"))
+    world.commit_all(
+        apply_failover_report(world.store, _get_newest_snapshot(world), NodeId(other), world.now, "no space left")
+    )
     recovery = world.volume().copies.recovery
     assert recovery is not None and recovery.error == "no space left"
     world.go_on()
-    assert set_aside(world.store, "unknown", NodeId(home), "x") == ()
-    assert set_aside(world.store, "data", NodeId(other), "x") == ()
-    world.commit_all(set_aside(world.store, "data", NodeId(home), "", "it is used"))
+    assert apply_quarantine_report(world.store, "unknown", NodeId(home), "x") == ()
+    assert apply_quarantine_report(world.store, "data", NodeId(other), "x") == ()
+    world.commit_all(apply_quarantine_report(world.store, "data", NodeId(home), "", "it is used"))
     assert [(lost.error, lost.is_set_aside) for lost in world.volume().copies.lost] == [("it is used", False)]
-    world.commit_all(set_aside(world.store, "data", NodeId(home), ""))
+    world.commit_all(apply_quarantine_report(world.store, "data", NodeId(home), ""))
     assert world.volume().copies.lost == (), "it had nothing"
 
 
@@ -244,13 +252,15 @@ STEPS = (
 
 
 @settings(max_examples=200, deadline=None)
-@given(st.lists(st.sampled_from(STEPS), min_size=5, max_size=30), st.sampled_from(OnLoss))
-def test_whatever_happens_one_node_runs_with_all_that_its_copy_had(
-    steps: list[tuple[str, str]], on_loss: OnLoss
+@given(st.lists(st.sampled_from(STEPS), min_size=5, max_size=30), st.sampled_from(FailoverPolicy))
+def test_any_event_sequence_leaves_one_primary_and_deletes_no_data(
+    steps: list[tuple[str, str]], on_loss: FailoverPolicy
 ) -> None:
-    """The world fails if two write at a time, and notes a start without data that should be there."""
-    world, _, _ = copying("w1 w2 w3", on_loss=on_loss)
-    has_leases = on_loss is OnLoss.COPY
+    """The world fails the test if two tasks write at the same time, and records any task that starts without the
+    expected data.
+    """
+    world, _, _ = make_replicating_world("w1 w2 w3", on_loss=on_loss)
+    has_leases = on_loss is FailoverPolicy.COPY
     world.declare(evolve(database(), at_most_one=has_leases))
     world.pass_time(10)
     everything = set[str]()
@@ -305,9 +315,9 @@ def test_whatever_happens_one_node_runs_with_all_that_its_copy_had(
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_a_copy_that_its_node_has_no_longer_is_forgotten(count: int) -> None:
-    """The next one takes its place, or `svc why` says that there is none."""
-    world, home, _ = copying("w1 w2 w3", count=count)
+def test_replica_missing_from_its_node_is_forgotten(count: int) -> None:
+    """The next replica is used instead, or `svc why` reports that there is none."""
+    world, home, _ = make_replicating_world("w1 w2 w3", count=count)
     for _ in range(count):
         world.keep()
         world.tell_copies()
@@ -323,5 +333,5 @@ def test_a_copy_that_its_node_has_no_longer_is_forgotten(count: int) -> None:
     if older:
         assert world.where() == [older[0].hostname] and not world.problems
     else:
-        found = why(world)
+        found = explain_loss(world)
         assert world.homes() == [home] and found is not None and found.text.endswith("there is no copy")

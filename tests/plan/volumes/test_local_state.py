@@ -1,4 +1,4 @@
-"""Which tasks have node-local state, and how rebalancing and scaling treat them."""
+"""Tests for detecting node-local task state, and for how rebalancing and scaling treat such tasks."""
 
 from __future__ import annotations
 
@@ -6,11 +6,20 @@ import pytest
 from attrs import evolve
 
 from swarm.model.ids import NodeId
-from swarm.model.specs import ANYWHERE, EXTERNAL, ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
+from swarm.model.specs import (
+    ANYWHERE_VOLUME_OPTION,
+    EXTERNAL_VOLUME_OPTION,
+    ContainerSpec,
+    Mount,
+    Replicated,
+    ReplicatedJob,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarm.model.states import Availability, MountType, NodeState, TaskState
-from swarm.plan.rebalance import MOVES_MAX, Move, first_moves
-from swarm.plan.slices import in_one_go
-from swarm.plan.volumes.local_state import local_state
+from swarm.plan.rebalance import REBALANCE_MOVES_MAX, TaskMove, find_rebalance_moves
+from swarm.plan.slices import run_to_completion
+from swarm.plan.volumes.local_state import list_local_state
 from tests.plan.requests.world import check_spec
 from tests.plan.volumes.world import World, database
 from tests.plan.world import FAST, spec
@@ -20,14 +29,14 @@ STATEFUL = {
     "volume data": Mount("/d", "data"),
     "volume reports": Mount("/d", "reports", read_only=True),
     "volume disk": Mount("/d", "disk", driver_options={"type": "ext4", "device": "/dev/sdb1"}),
-    "external volume data": Mount("/d", "data", options=(EXTERNAL,)),
+    "external volume data": Mount("/d", "data", options=(EXTERNAL_VOLUME_OPTION,)),
     "anonymous volume at /d": Mount("/d"),
     "bind mount /srv/files": Mount("/d", "/srv/files", MountType.BIND),
     "bind mount /srv/db": Mount("/d", "data", driver="local", driver_options=BIND_OPTIONS),
 }
 STATELESS = [
-    Mount("/d", "cache", options=(ANYWHERE,)),
-    Mount("/d", options=(ANYWHERE,)),
+    Mount("/d", "cache", options=(ANYWHERE_VOLUME_OPTION,)),
+    Mount("/d", options=(ANYWHERE_VOLUME_OPTION,)),
     Mount("/d", read_only=True),
     Mount("/d", "/srv/files", MountType.BIND, read_only=True),
     Mount("/d", "/var/run/docker.sock", MountType.BIND),
@@ -40,32 +49,32 @@ STATELESS = [
 ]
 
 
-def container(*mounts: Mount, replicas: int = 1) -> ServiceSpec:
+def make_container_spec(*mounts: Mount, replicas: int = 1) -> ServiceSpec:
     return ServiceSpec("db", TaskSpec(ContainerSpec("1", mounts=mounts), restart=FAST), Replicated(replicas))
 
 
 @pytest.mark.parametrize(("text", "mount"), STATEFUL.items())
 def test_mounts_with_local_state(text: str, mount: Mount) -> None:
-    assert [str(state) for state in local_state(container(mount))] == [text]
+    assert [str(state) for state in list_local_state(make_container_spec(mount))] == [text]
 
 
 @pytest.mark.parametrize("mount", STATELESS)
 def test_mounts_without_local_state(mount: Mount) -> None:
-    assert local_state(container(mount)) == []
+    assert list_local_state(make_container_spec(mount)) == []
 
 
 def test_processes_and_scratch_volumes_of_jobs_are_stateless() -> None:
-    assert local_state(spec()) == []
-    job = evolve(container(Mount("/scratch"), Mount("/d", "data")), mode=ReplicatedJob(1, 1))
-    assert [str(state) for state in local_state(job)] == ["volume data"]
+    assert list_local_state(spec()) == []
+    job = evolve(make_container_spec(Mount("/scratch"), Mount("/d", "data")), mode=ReplicatedJob(1, 1))
+    assert [str(state) for state in list_local_state(job)] == ["volume data"]
 
 
 # --- rebalancing ---------------------------------------------------------------------------------------------------
-def crowded(*mounts: Mount, image_volumes: tuple[str, ...] = ()) -> World:
+def make_unbalanced_world(*mounts: Mount, image_volumes: tuple[str, ...] = ()) -> World:
     """Return a world in which both replicas of `db` run on w1, and w2 has joined since."""
     world = World("w1")
     world.checks.clear()
-    world.create(container(*mounts, replicas=2))
+    world.create(make_container_spec(*mounts, replicas=2))
     world.settle()
     for task in world.tasks("db"):
         world.report(task.id, TaskState.RUNNING, image_volumes=image_volumes)
@@ -74,28 +83,33 @@ def crowded(*mounts: Mount, image_volumes: tuple[str, ...] = ()) -> World:
     return world
 
 
-def planned_moves(world: World, *, is_named: bool = False) -> tuple[Move, ...]:
-    return in_one_go(first_moves(world.store, world.store.services(), MOVES_MAX, is_named=is_named))
+def list_planned_moves(world: World, *, is_named: bool = False) -> tuple[TaskMove, ...]:
+    return run_to_completion(
+        find_rebalance_moves(world.store, world.store.services(), REBALANCE_MOVES_MAX, is_named=is_named)
+    )
 
 
 @pytest.mark.parametrize("mount", STATEFUL.values(), ids=STATEFUL.keys())
 def test_rebalance_leaves_a_task_with_its_data(mount: Mount) -> None:
-    assert planned_moves(crowded(mount)) == ()
+    assert list_planned_moves(make_unbalanced_world(mount)) == ()
 
 
 def test_rebalance_leaves_a_task_whose_image_declares_a_volume_unless_it_is_named() -> None:
-    world = crowded(image_volumes=("/var/lib/db",))
-    assert planned_moves(world) == ()
-    (move,) = planned_moves(world, is_named=True)
+    world = make_unbalanced_world(image_volumes=("/var/lib/db",))
+    assert list_planned_moves(world) == ()
+    (move,) = list_planned_moves(world, is_named=True)
     assert move.why.endswith("; leaves behind image volume at /var/lib/db")
 
 
 def test_rebalance_moves_a_task_with_a_disposable_volume() -> None:
-    assert [move.target for move in planned_moves(crowded(Mount("/d", options=(ANYWHERE,))))] == ["w2"]
+    assert [
+        move.target
+        for move in list_planned_moves(make_unbalanced_world(Mount("/d", options=(ANYWHERE_VOLUME_OPTION,))))
+    ] == ["w2"]
 
 
 # --- scaling -------------------------------------------------------------------------------------------------------
-def scaled_to_two(service: ServiceSpec) -> tuple[World, NodeId]:
+def make_world_scaled_to_two(service: ServiceSpec) -> tuple[World, NodeId]:
     """Return a world in which `db` has grown from one replica to two, and the node with the original data."""
     world = World("w1 w2")
     world.create(service)
@@ -109,7 +123,7 @@ def scaled_to_two(service: ServiceSpec) -> tuple[World, NodeId]:
 
 @pytest.mark.parametrize("mount", STATEFUL.values(), ids=STATEFUL.keys())
 def test_scale_down_keeps_the_original_replica_while_it_restarts(mount: Mount) -> None:
-    world, original = scaled_to_two(container(mount))
+    world, original = make_world_scaled_to_two(make_container_spec(mount))
     world.report(world.by_slot("db")[1][0], TaskState.FAILED, exit_code=1)
     world.run()
     world.scale(1, "db")
@@ -118,7 +132,7 @@ def test_scale_down_keeps_the_original_replica_while_it_restarts(mount: Mount) -
 
 
 def test_scale_down_keeps_the_replica_that_waits_for_the_original_node() -> None:
-    world, original = scaled_to_two(database())
+    world, original = make_world_scaled_to_two(database())
     world.set_node(original, availability=Availability.PAUSE)
     world.report(world.by_slot("db")[1][0], TaskState.FAILED, exit_code=1)
     world.scale(1, "db")
@@ -127,7 +141,7 @@ def test_scale_down_keeps_the_replica_that_waits_for_the_original_node() -> None
 
 
 def test_scale_down_keeps_the_replica_whose_node_is_down() -> None:
-    world, original = scaled_to_two(database())
+    world, original = make_world_scaled_to_two(database())
     world.set_node(original, state=NodeState.DOWN)
     world.run()
     world.scale(1, "db")
@@ -135,7 +149,7 @@ def test_scale_down_keeps_the_replica_whose_node_is_down() -> None:
     assert [*world.by_slot("db")] == [1]
 
 
-def test_scale_down_follows_the_first_home_and_not_the_slot_number() -> None:
+def test_scale_down_keeps_the_original_primary_regardless_of_slot_number() -> None:
     world = World("w1 w2")
     world.create(database(mode=Replicated(2)))
     world.settle()
@@ -147,7 +161,7 @@ def test_scale_down_follows_the_first_home_and_not_the_slot_number() -> None:
     assert world.where() == world.homes() == [second.node_id]
 
 
-def warnings_for(service: ServiceSpec, replicas: int) -> tuple[str, ...]:
+def get_scaling_warnings(service: ServiceSpec, replicas: int) -> tuple[str, ...]:
     world = World("w1")
     world.checks.clear()
     world.create(service)
@@ -156,11 +170,11 @@ def warnings_for(service: ServiceSpec, replicas: int) -> tuple[str, ...]:
 
 
 def test_scale_up_warns_of_empty_volumes() -> None:
-    assert warnings_for(database(), 2) == (
+    assert get_scaling_warnings(database(), 2) == (
         "volume data is on w1 and is not shared between nodes: "
         "a new replica of db on another node starts with a separate, empty volume",
     )
-    assert warnings_for(container(Mount("/d")), 2) == (
+    assert get_scaling_warnings(make_container_spec(Mount("/d")), 2) == (
         "new replicas of db may start without the data of the existing one: anonymous volume at /d",
     )
 
@@ -171,10 +185,10 @@ def test_scale_up_warns_of_empty_volumes() -> None:
         (database(), 1),
         (database(mode=Replicated(3)), 2),
         (database(source="data-{{.Task.Slot}}"), 2),
-        (database(options=(ANYWHERE,)), 2),
-        (container(Mount("/d"), replicas=2), 3),
+        (database(options=(ANYWHERE_VOLUME_OPTION,)), 2),
+        (make_container_spec(Mount("/d"), replicas=2), 3),
     ],
     ids=["unchanged", "scale down", "volume per slot", "disposable", "already replicated"],
 )
 def test_scaling_without_a_warning(service: ServiceSpec, replicas: int) -> None:
-    assert warnings_for(service, replicas) == ()
+    assert get_scaling_warnings(service, replicas) == ()

@@ -1,4 +1,4 @@
-"""What operators are told about a volume: events, findings of `swarm doctor`, and metrics."""
+"""Tests for how a volume's state is reported to operators: events, `swarm doctor` findings, and metrics."""
 
 from __future__ import annotations
 
@@ -7,33 +7,40 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.actors.web.exposition import written
+from swarm.actors.web.exposition import render_metrics
 from swarm.actors.web.families import collect_volume_metrics
-from swarm.docker_api.event_json import api_events
+from swarm.docker_api.event_json import convert_events
 from swarm.model.changes import Change, Create, Update
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Network, Node, NodeStatus
 from swarm.model.specs import NodeDescription
-from swarm.model.states import MoveStep, NodeState, VolumeReport
+from swarm.model.states import NodeState, VolumeMovePhase, VolumeReportState
 from swarm.model.store.store import Store
 from swarm.model.versions import VERSION
-from swarm.model.volumes.local import Home, Move, Verification, Volume
+from swarm.model.volumes.local import RestoreVerification, Volume, VolumeMove, VolumePrimary
 from swarm.model.volumes.markers import (
-    Directory,
     DirectoryRole,
     Generation,
-    Marker,
+    VolumeDirectory,
+    VolumeMarker,
     continue_generation,
     derive_generation,
     start_generation,
 )
-from swarm.model.volumes.replicas import Copies, Copy, CopyRound, CopyRule, Recovery, RoundFailure
-from swarm.plan.doctor.volume_findings import ABORTED_MOVE_S, volume_findings
-from swarm.plan.journal import BEGINNING, Journal, stamp_volumes
+from swarm.model.volumes.replicas import (
+    ReplicationFailure,
+    ReplicationPolicy,
+    ReplicationRound,
+    ReplicationState,
+    VolumeFailover,
+    VolumeReplica,
+)
+from swarm.plan.doctor.volume_findings import ABORTED_MOVE_REPORT_S, check_volume
+from swarm.plan.journal import START_POSITION, Journal, set_volume_timestamps
 from swarm.plan.requests.volume_directories import promote_directory
 from swarm.plan.volumes.failover import apply_failover_report
-from swarm.plan.volumes.migration import cancel_move, plan_step
-from swarm.plan.volumes.reconcile import apply_report, reconcile
+from swarm.plan.volumes.migration import cancel_move, plan_move_step
+from swarm.plan.volumes.reconcile import apply_directory_report, reconcile_volume
 from swarm.wire.messages.volumes import PromoteDirectory
 from tests.plan.world import CountingIds
 
@@ -43,8 +50,12 @@ CURRENT = continue_generation(FIRST, "current")
 START = Instant(1_000_000)
 
 
-def make_directory(role: str, generation: Generation = CURRENT, *, size_bytes: int = 0, **marker: Any) -> Directory:
-    return Directory("data", Marker(DirectoryRole(role), generation, **marker), size_bytes=size_bytes, written_at=START)
+def make_directory(
+    role: str, generation: Generation = CURRENT, *, size_bytes: int = 0, **marker: Any
+) -> VolumeDirectory:
+    return VolumeDirectory(
+        "data", VolumeMarker(DirectoryRole(role), generation, **marker), size_bytes=size_bytes, written_at=START
+    )
 
 
 class Cluster:
@@ -55,14 +66,16 @@ class Cluster:
         for id in (W1, W2, W3):
             description = NodeDescription(hostname=id, executors=("docker",), version=VERSION)
             status = NodeStatus(NodeState.READY)
-            self.commit(Create(Node(id, description=description, status=status, volume_report=VolumeReport.RECEIVED)))
+            self.commit(
+                Create(Node(id, description=description, status=status, volume_report=VolumeReportState.RECEIVED))
+            )
         primary = evolve(make_directory("primary"), node_id=W1)
-        self.commit(Create(Volume("data", (Home(W1, "w1", generation=CURRENT),), directories=(primary,))))
+        self.commit(Create(Volume("data", (VolumePrimary(W1, "w1", generation=CURRENT),), directories=(primary,))))
         self._seen = self.journal.newest
 
     @property
     def volume(self) -> Volume:
-        found = self.store.volumes.named("data")
+        found = self.store.volumes.get_by_name("data")
         assert found is not None
         return found
 
@@ -72,7 +85,7 @@ class Cluster:
         return found
 
     def commit(self, *changes: Change) -> None:
-        groups, index = stamp_volumes((changes,), self.now), Version(self.store.version + 1)
+        groups, index = set_volume_timestamps((changes,), self.now), Version(self.store.version + 1)
         refusals, events = self.store.apply(groups, index)
         assert not any(refusals)
         self.journal.record(self.store, groups, events, index)
@@ -80,8 +93,8 @@ class Cluster:
     def update(self, **fields: Any) -> None:
         self.commit(Update(evolve(self.volume, **fields)))
 
-    def report(self, id: NodeId, *directories: Directory) -> None:
-        self.commit(*apply_report(self.store, self.get_node(id), directories, self.now, self.ids))
+    def report(self, id: NodeId, *directories: VolumeDirectory) -> None:
+        self.commit(*apply_directory_report(self.store, self.get_node(id), directories, self.now, self.ids))
 
     def lose(self, id: NodeId) -> None:
         self.commit(Update(evolve(self.get_node(id), status=NodeStatus(NodeState.DOWN))))
@@ -90,7 +103,7 @@ class Cluster:
     def replicate(self, count: int = 1) -> None:
         """Put a replica on w2, with an interval of one minute."""
         self.report(W2, make_directory("replica", snapshot="snap", snapshot_at=self.now))
-        self.update(copies=Copies(CopyRule(count, 60), (Copy(W2, "w2", "snap", self.now),)))
+        self.update(copies=ReplicationState(ReplicationPolicy(count, 60), (VolumeReplica(W2, "w2", "snap", self.now),)))
 
     def promote(self, directory: str, *, is_empty: bool = False) -> None:
         self.commit(
@@ -101,16 +114,14 @@ class Cluster:
         self.now = Instant(self.now + seconds)
 
     def take_events(self) -> list[str]:
-        found, self._seen = self.journal.after(self._seen), self.journal.newest
+        found, self._seen = self.journal.list_after(self._seen), self.journal.newest
         return [f"{event.action}: {event.text}" for event in found]
 
     def list_findings(self, *, suggestions: bool = False) -> list[str]:
-        return [
-            one.text for one in volume_findings(self.store, self.volume, self.now) if one.is_suggestion == suggestions
-        ]
+        return [one.text for one in check_volume(self.store, self.volume, self.now) if one.is_suggestion == suggestions]
 
     def scrape(self) -> dict[str, float]:
-        lines = written(list(collect_volume_metrics(self.store, self.now)), openmetrics=False).splitlines()
+        lines = render_metrics(list(collect_volume_metrics(self.store, self.now)), openmetrics=False).splitlines()
         samples = [line.split('{volume="data"} ') for line in lines if not line.startswith("#")]
         return {name.removeprefix("swarm_volume_"): float(value) for name, value in samples}
 
@@ -145,7 +156,7 @@ def test_a_conflict_is_reported_until_a_promotion_ends_it(cluster: Cluster) -> N
     cluster.promote("w2")
     assert cluster.take_events() == [
         "promote: w2 becomes the primary; it was on w1",
-        "resolve: the conflict has ended; the primary is on w2",
+        "resolve: the conflict is resolved; the primary is on w2",
     ]
     assert cluster.list_findings() == [] and cluster.scrape() == {}
 
@@ -158,7 +169,7 @@ def test_a_missing_primary_is_one_finding(cluster: Cluster) -> None:
     assert cluster.scrape()["blocked"] == 1 and "conflict" not in cluster.scrape()
 
 
-def test_following_newer_data_and_setting_the_old_aside(cluster: Cluster) -> None:
+def test_following_newer_data_and_setting_old_data_aside_emit_events(cluster: Cluster) -> None:
     cluster.report(W2, make_directory("primary", derive_generation("newer", [CURRENT], ())))
     assert cluster.take_events() == ["follow: the newest data is generation 3 on w2, not the data on w1"]
     cluster.report(W1, evolve(make_directory("superseded"), set_aside_as="data.lost-1"))
@@ -166,19 +177,19 @@ def test_following_newer_data_and_setting_the_old_aside(cluster: Cluster) -> Non
     assert cluster.take_events() == ["set-aside: earlier data on w1 is kept as the volume data.lost-1"]
 
 
-def test_a_failover_has_its_own_time_and_the_age_of_the_snapshot(cluster: Cluster) -> None:
+def test_failover_event_has_its_own_timestamp_and_the_snapshot_age(cluster: Cluster) -> None:
     cluster.replicate()
     cluster.lose(W1)
-    cluster.update(copies=evolve(cluster.volume.copies, recovery=Recovery(W2, "snap", successor="next")))
+    cluster.update(copies=evolve(cluster.volume.copies, recovery=VolumeFailover(W2, "snap", successor="next")))
     cluster.wait(180)
     cluster.commit(*apply_failover_report(cluster.store, "snap", W2, cluster.now))
     assert cluster.take_events() == ["failover: w1 is lost; using the copy on w2, 3 min old"]
-    event = cluster.journal.after(BEGINNING)[-1]
+    event = cluster.journal.list_after(START_POSITION)[-1]
     assert (event.subject, event.name, event.at, event.attributes) == ("volume", "data", cluster.now, {"node": "w2"})
-    assert list(api_events([event])) == []
+    assert list(convert_events([event])) == []
 
 
-def test_promoting_a_replica_or_an_empty_directory(cluster: Cluster) -> None:
+def test_promoting_a_replica_or_an_empty_directory_emits_an_event(cluster: Cluster) -> None:
     cluster.replicate()
     cluster.promote("w2:snap")
     cluster.promote("w3", is_empty=True)
@@ -188,7 +199,7 @@ def test_promoting_a_replica_or_an_empty_directory(cluster: Cluster) -> None:
     ]
 
 
-LAST_PASS = Move(W1, W2, "ticket", MoveStep.LAST, is_whole=True, successor="next")
+LAST_PASS = VolumeMove(W1, W2, "ticket", VolumeMovePhase.LAST, is_whole=True, successor="next")
 
 
 def test_a_completed_move_leaves_data_to_prune(cluster: Cluster) -> None:
@@ -196,29 +207,29 @@ def test_a_completed_move_leaves_data_to_prune(cluster: Cluster) -> None:
     cluster.report(W2, make_directory("incoming", successor="next"))
     cluster.report(W1, make_directory("superseded", size_bytes=2**30, successor="next"))
     assert cluster.list_findings(suggestions=True) == []
-    cluster.commit(*plan_step(cluster.store, cluster.volume, cluster.now).changes)
+    cluster.commit(*plan_move_step(cluster.store, cluster.volume, cluster.now).changes)
     cluster.report(W2, make_directory("primary", continue_generation(CURRENT, "next")))
     assert cluster.take_events() == ["move: moved from w1 to w2"]
-    (finding,) = volume_findings(cluster.store, cluster.volume, cluster.now)
+    (finding,) = check_volume(cluster.store, cluster.volume, cluster.now)
     assert (finding.text, finding.remedy) == ("volume data has 1 GiB of obsolete data on w1", "swarm volume prune data")
     assert finding.is_suggestion
 
 
-def test_an_aborted_move_is_a_problem_at_first(cluster: Cluster) -> None:
+def test_aborted_move_is_a_finding_at_first_and_a_suggestion_later(cluster: Cluster) -> None:
     cluster.update(move=LAST_PASS)
     cluster.lose(W2)
-    cluster.commit(*plan_step(cluster.store, cluster.volume, cluster.now).changes)
+    cluster.commit(*plan_move_step(cluster.store, cluster.volume, cluster.now).changes)
     assert cluster.take_events() == ["abort: the move to w2 was aborted: node w2 is down or has left the cluster"]
     assert cluster.list_findings() == [
-        "volume data did not move to w2 0 s ago: node w2 is down or has left the cluster"
+        "volume data failed to move to w2 0 s ago: node w2 is down or has left the cluster"
     ]
-    cluster.wait(ABORTED_MOVE_S + 1)
+    cluster.wait(ABORTED_MOVE_REPORT_S + 1)
     assert cluster.list_findings() == [] and len(cluster.list_findings(suggestions=True)) == 1
 
 
 def test_a_new_generation_on_the_same_data_is_not_a_promotion(cluster: Cluster) -> None:
-    cluster.update(verification=Verification())
-    cluster.commit(Update(reconcile(cluster.store, cluster.volume, cluster.now, cluster.ids)))
+    cluster.update(verification=RestoreVerification())
+    cluster.commit(Update(reconcile_volume(cluster.store, cluster.volume, cluster.now, cluster.ids)))
     assert cluster.volume.homes[0].generation != CURRENT and cluster.take_events() == []
     cluster.update(move=LAST_PASS)
     cluster.commit(Update(cancel_move(cluster.volume)))
@@ -226,36 +237,38 @@ def test_a_new_generation_on_the_same_data_is_not_a_promotion(cluster: Cluster) 
 
 
 def test_volume_events_do_not_shift_the_positions_of_other_events(cluster: Cluster) -> None:
-    cluster.update(move=Move(W1, W2, "ticket"))
+    cluster.update(move=VolumeMove(W1, W2, "ticket"))
     cluster.commit(Update(cancel_move(cluster.volume)), Create(Network("back", 1, "10.64.0.0/16")))
-    assert [(one.subject, one.number) for one in cluster.journal.after(BEGINNING)[-2:]] == [
+    assert [(one.subject, one.number) for one in cluster.journal.list_after(START_POSITION)[-2:]] == [
         ("network", 1),
         ("volume", 2),
     ]
 
 
 def test_a_volume_that_older_managers_can_read_gets_no_timestamp() -> None:
-    groups = ((Update(Volume("data", (Home(W1, "w1"),))),),)
-    assert stamp_volumes(groups, START) == groups
+    groups = ((Update(Volume("data", (VolumePrimary(W1, "w1"),))),),)
+    assert set_volume_timestamps(groups, START) == groups
 
 
 def test_missing_replicas_are_a_finding_unless_one_is_being_added(cluster: Cluster) -> None:
     cluster.replicate(count=2)
     assert cluster.list_findings() == ["volume data has 1 of 2 copies on nodes that are up"]
-    cluster.update(copies=evolve(cluster.volume.copies, round=CopyRound(W1, W3, "ticket")))
+    cluster.update(copies=evolve(cluster.volume.copies, round=ReplicationRound(W1, W3, "ticket")))
     assert cluster.list_findings() == []
     cluster.lose(W2)
     assert cluster.scrape() == {"replicas_desired": 2, "replicas_available": 0, "replication_interval_seconds": 60}
 
 
-def test_a_stale_replica_and_a_given_up_round_are_findings(cluster: Cluster) -> None:
+def test_stale_replica_and_abandoned_round_are_findings(cluster: Cluster) -> None:
     cluster.replicate()
     cluster.wait(420)
     assert cluster.list_findings() == []
     cluster.wait(60)
-    cluster.update(copies=evolve(cluster.volume.copies, failure=RoundFailure("the pause took too long", cluster.now)))
+    cluster.update(
+        copies=evolve(cluster.volume.copies, failure=ReplicationFailure("the pause took too long", cluster.now))
+    )
     assert cluster.list_findings() == [
-        "volume data was not copied 0 s ago: the pause took too long",
+        "volume data could not be copied 0 s ago: the pause took too long",
         "volume data should be copied every 60 s, but its copy on w2 is 8 min old",
     ]
 

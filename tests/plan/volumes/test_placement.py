@@ -1,4 +1,4 @@
-"""Tasks with local volumes go where their data are, and never start on an empty copy elsewhere."""
+"""Tests that tasks with local volumes are placed where their data is, and never start on an empty volume elsewhere."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ from hypothesis import strategies as st
 from swarm.model.changes import Advance, Create, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus, Task
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import (
-    ANYWHERE,
-    EXTERNAL,
+    ANYWHERE_VOLUME_OPTION,
+    EXTERNAL_VOLUME_OPTION,
     Global,
-    Mode,
     Placement,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
+    ServiceMode,
     ServiceSpec,
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, Role, TaskState, UpdateOrder
-from swarm.model.versions import VOLUME_HOMES
+from swarm.model.versions import VOLUME_AFFINITY_VERSION
 from swarm.plan.scheduler import by_volume
-from swarm.plan.scheduler.explain import explain
-from swarm.plan.scheduler.memory import RETRY
+from swarm.plan.scheduler.explain import explain_pending_task
+from swarm.plan.scheduler.memory import RETRY_BLOCKED_GROUPS_KEY
 from swarm.plan.scheduler.planner import Scheduler
-from tests.plan.volumes.world import World, database, machine
-from tests.plan.world import nothing_to_do
+from tests.plan.volumes.world import World, database, make_node_description
+from tests.plan.world import list_remaining_changes
 
 ACTIVE, PAUSE, DRAIN = Availability
 
 
-def test_a_drained_database_keeps_running_and_says_why() -> None:
+def test_database_on_a_drained_node_keeps_running_with_a_reason() -> None:
     world = World("w1 w2")
     world.create(database())
     world.run()
@@ -46,14 +46,14 @@ def test_a_drained_database_keeps_running_and_says_why() -> None:
     assert world.where() == [home]
     assert world.error() == f"volume data is on {home}, which is drained"
     task = world.live("db")[-1]
-    explained = explain(world.store, task)
+    explained = explain_pending_task(world.store, task)
     assert explained is not None and explained.change == f"node {home} is drained: run `swarm node activate {home}`"
     world.set_node(home, availability=ACTIVE)
     world.pass_time(60)
     assert world.where() == [home]
 
 
-def test_a_lost_machine_keeps_its_database_until_it_returns() -> None:
+def test_database_waits_for_its_lost_node_to_return() -> None:
     world = World("w1 w2 w3")
     world.create(database())
     world.run()
@@ -68,7 +68,7 @@ def test_a_lost_machine_keeps_its_database_until_it_returns() -> None:
     assert world.where() == [home]
 
 
-def test_a_node_that_left_is_named_and_nothing_starts_elsewhere() -> None:
+def test_database_of_a_departed_node_reports_it_and_starts_nowhere_else() -> None:
     world = World("w1 w2")
     world.create(database())
     world.run()
@@ -76,23 +76,25 @@ def test_a_node_that_left_is_named_and_nothing_starts_elsewhere() -> None:
     world.remove_node(home)
     world.pass_time(60)
     assert world.error() == f"volume data is on {home}, which left the cluster"
-    explained = explain(world.store, world.live("db")[-1])
+    explained = explain_pending_task(world.store, world.live("db")[-1])
     other = "w2" if home == "w1" else "w1"
     assert (
         explained is not None
         and f"run `swarm volume update data --home {other}` if it has the data" in explained.change
     )
-    world.commit(Create(Node(NodeId("new"), description=machine(home), status=NodeStatus(NodeState.READY))))
+    world.commit(
+        Create(Node(NodeId("new"), description=make_node_description(home), status=NodeStatus(NodeState.READY)))
+    )
     world.pass_time(60)
     assert world.where() == [], "a hostname does not prove that it is the same disk"
     world.remove_node("new")
-    old_release = machine(home, VOLUME_HOMES)
+    old_release = make_node_description(home, VOLUME_AFFINITY_VERSION)
     world.commit(Create(Node(NodeId("old"), description=old_release, status=NodeStatus(NodeState.READY))))
     world.pass_time(60)
     assert world.where() == ["old"] == world.homes(), "a node without markers is still recognized by its name"
 
 
-def test_a_service_grows_as_before_and_shrinks_to_the_copies_that_it_uses() -> None:
+def test_scale_up_adds_primaries_and_scale_down_keeps_the_original() -> None:
     world = World("w1 w2 w3 w4")
     world.create(database(mode=Replicated(3)))
     world.run()
@@ -119,7 +121,7 @@ def test_a_service_grows_as_before_and_shrinks_to_the_copies_that_it_uses() -> N
 
 
 @pytest.mark.parametrize("mode", [Replicated(1), ReplicatedJob(2, 4)])
-def test_services_that_share_a_volume_meet_whichever_is_placed_first(mode: Mode) -> None:
+def test_services_sharing_a_volume_are_colocated_in_any_order(mode: ServiceMode) -> None:
     world = World("w1 w2 w3")
     for service in (database(), database("backup", mode=mode), database("other", "else")):
         world.create(service)
@@ -142,8 +144,8 @@ def test_each_slot_has_a_volume_of_its_own() -> None:
 @pytest.mark.parametrize(
     "service",
     [
-        database(options=(ANYWHERE,)),
-        database(options=(EXTERNAL,)),
+        database(options=(ANYWHERE_VOLUME_OPTION,)),
+        database(options=(EXTERNAL_VOLUME_OPTION,)),
         database(driver="nfs"),
         database(driver_options={"type": "nfs"}),
         database(source=""),
@@ -151,7 +153,7 @@ def test_each_slot_has_a_volume_of_its_own() -> None:
         database(source="data-{{.Task.ID}}"),
     ],
 )
-def test_other_volumes_leave_every_node_open(service: object) -> None:
+def test_untracked_volumes_do_not_constrain_placement(service: object) -> None:
     world = World("w1 w2")
     world.store.node(NodeId("w1"))
     world.create(service)  # type: ignore[arg-type]
@@ -167,14 +169,14 @@ def test_other_volumes_leave_every_node_open(service: object) -> None:
     assert len(world.where()) == 1 and world.where() != [home] and not world.store.volumes.all()
 
 
-def test_a_global_service_has_what_is_on_each_node() -> None:
+def test_global_service_uses_the_local_volume_of_each_node() -> None:
     world = World("w1 w2")
     world.create(database(mode=Global()))
     world.run()
     assert world.where() == ["w1", "w2"] and world.homes() == []
 
 
-def test_a_node_on_which_nothing_has_started_holds_nothing() -> None:
+def test_volume_is_not_bound_to_a_node_where_no_task_started() -> None:
     world = World("w1 w2")
     world.refused.add("1")
     world.create(database())
@@ -187,9 +189,9 @@ def test_a_node_on_which_nothing_has_started_holds_nothing() -> None:
     assert len(world.where()) == 1
 
 
-def test_an_upgraded_cluster_learns_from_its_tasks() -> None:
+def test_upgraded_cluster_derives_primary_nodes_from_its_tasks() -> None:
     world = World("w1 w2")
-    world.add_node("m1", version=VOLUME_HOMES - 1, role=Role.MANAGER)
+    world.add_node("m1", version=VOLUME_AFFINITY_VERSION - 1, role=Role.MANAGER)
     world.set_node("m1", availability=DRAIN)
     world.create(database())
     world.pass_time(200)
@@ -197,14 +199,14 @@ def test_an_upgraded_cluster_learns_from_its_tasks() -> None:
     assert world.homes() == []
     manager = world.store.node(NodeId("m1"))
     assert manager is not None
-    world.commit(Update(evolve(manager, description=evolve(manager.description, version=VOLUME_HOMES))))
+    world.commit(Update(evolve(manager, description=evolve(manager.description, version=VOLUME_AFFINITY_VERSION))))
     world.set_node(home, availability=DRAIN)
     world.new_leader()
     world.pass_time(200)
     assert world.homes() == [home] == world.where()
 
 
-def test_constraints_that_forbid_the_home_are_named() -> None:
+def test_error_names_the_constraint_that_excludes_the_primary_node() -> None:
     world = World("w1 w2")
     world.create(database())
     world.run()
@@ -231,7 +233,7 @@ STEPS = st.one_of(
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(STEPS, max_size=15))
-def test_whatever_happens_a_database_never_runs_on_a_second_node(steps: list[tuple[str, object, object]]) -> None:
+def test_database_never_runs_on_a_second_node_after_any_event_sequence(steps: list[tuple[str, object, object]]) -> None:
     world = World("w1 w2 w3")
     world.create(database())
     world.run()
@@ -256,10 +258,10 @@ def test_whatever_happens_a_database_never_runs_on_a_second_node(steps: list[tup
     world.scale(1, "db")
     world.pass_time(600)
     assert world.where() == list(world.wrote["db"])
-    assert nothing_to_do(world) == []
+    assert list_remaining_changes(world) == []
 
 
-@pytest.mark.parametrize("limit", ["turn.NODES_A_PLAN", "turn.PLACEMENTS_A_PLAN"])
+@pytest.mark.parametrize("limit", ["turn.NODES_PER_PLAN_MAX", "turn.PLACEMENTS_PER_PLAN_MAX"])
 def test_slots_that_wait_for_their_volumes_do_not_starve_later_slots(monkeypatch, limit: str) -> None:
     world = World("w1 w2 w3")
     world.create(database(source="data-{{.Task.Slot}}", mode=Replicated(3)))
@@ -270,14 +272,16 @@ def test_slots_that_wait_for_their_volumes_do_not_starve_later_slots(monkeypatch
     world.set_node(nodes[1], availability=PAUSE)
     world.set_node(nodes[2], availability=PAUSE)
     monkeypatch.setattr(f"swarm.plan.scheduler.{limit}", 1)
-    monkeypatch.setattr("swarm.plan.scheduler.memory.NEEDS_MAX", 1)
+    monkeypatch.setattr("swarm.plan.scheduler.memory.CACHED_REQUIREMENTS_MAX", 1)
     world.scale(3, "db")
     world.pass_time(60)
     assert world.where() == [nodes[3]]
 
 
 def test_an_update_continues_when_a_lost_node_returns_with_the_old_task() -> None:
-    """The replacement had the new spec, so it waited for the old task's volume while the old task waited for it to run."""
+    """The replacement had the new spec, so it used to wait for the old task's volume while the old task waited for the
+    replacement to run.
+    """
     world = World("w1 w2")
     world.create(database())
     world.run()
@@ -313,17 +317,17 @@ def test_a_failed_start_first_step_is_restarted_beside_the_old_task() -> None:
     assert world.programs("db") == ["2"]
 
 
-def start_first(image: str, **settings) -> ServiceSpec:
+def make_start_first_spec(image: str, **settings) -> ServiceSpec:
     return evolve(database(image=image), update=UpdateConfig(order=UpdateOrder.START_FIRST, **settings))
 
 
 def begin_start_first_update(**settings) -> tuple[World, Task]:
-    """Return a world with one node, in which a step is assigned beside the old task."""
+    """Return a world with one node, and the update's new task, which is assigned alongside the old task."""
     world = World("w1")
     world.checks.clear()  # start-first lets two tasks write
-    world.create(start_first("1", **settings))
+    world.create(make_start_first_spec("1", **settings))
     world.run()
-    world.declare(start_first("2", **settings))
+    world.declare(make_start_first_spec("2", **settings))
     world.settle()
     (step,) = [task for task in world.live("db") if world.program(task) == "2"]
     return world, step
@@ -340,7 +344,9 @@ def test_a_start_first_update_continues_after_an_outage_during_its_step() -> Non
 
 def test_a_misplaced_step_that_fails_while_it_stops_is_repeated() -> None:
     world, step = begin_start_first_update(delay_s=10)
-    world.commit(Advance(step.id, TaskState.SHUTDOWN, reason=Reason(ReasonCode.CONSTRAINT, "its data is elsewhere")))
+    world.commit(
+        Advance(step.id, TaskState.SHUTDOWN, reason=TaskReason(ReasonCode.CONSTRAINT, "its data is elsewhere"))
+    )
     world.settle()
     world.report(step.id, TaskState.FAILED, exit_code=1)
     world.pass_time(60)
@@ -348,15 +354,17 @@ def test_a_misplaced_step_that_fails_while_it_stops_is_repeated() -> None:
 
 
 def test_a_plan_examines_a_limited_number_of_blocked_slots(monkeypatch) -> None:
-    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_A_PLAN", 5)
+    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_PER_PLAN_MAX", 5)
     world, examined = World("w1"), []
     world.set_node("w1", availability=PAUSE)
     world.create(database(source="data-{{.Task.Slot}}", mode=Replicated(20)))
     world.pass_time(10)
-    plan, stay_of = Scheduler.plan, by_volume.stay_of
+    plan, stay_of = Scheduler.plan, by_volume.compute_volume_affinity
     monkeypatch.setattr(Scheduler, "plan", lambda *arguments: examined.append([]) or plan(*arguments))
     monkeypatch.setattr(
-        by_volume, "stay_of", lambda *arguments: examined[-1].append(arguments[3]) or stay_of(*arguments)
+        by_volume,
+        "compute_volume_affinity",
+        lambda *arguments: examined[-1].append(arguments[3]) or stay_of(*arguments),
     )
     world.label_node("w1", zone="a")
     world.settle()
@@ -364,7 +372,7 @@ def test_a_plan_examines_a_limited_number_of_blocked_slots(monkeypatch) -> None:
     assert sorted(slot for slots in examined for slot in slots) == list(range(1, 21))
 
 
-def test_a_failed_steps_restart_is_replaced_after_an_outage() -> None:
+def test_restart_of_a_failed_step_is_replaced_after_an_outage() -> None:
     """The update does not try the slot again, so the replacement must stay."""
     world, step = begin_start_first_update(failure_action=FailureAction.CONTINUE)
     world.report(step.id, TaskState.FAILED, exit_code=1)
@@ -376,16 +384,20 @@ def test_a_failed_steps_restart_is_replaced_after_an_outage() -> None:
     assert world.programs("db") == ["2"]
 
 
-def test_a_scan_that_takes_longer_than_its_own_timer_ends(monkeypatch) -> None:
+def test_scan_that_outlasts_its_own_retry_timer_terminates(monkeypatch) -> None:
     world, scheduler = World("w1"), Scheduler()
     world.set_node("w1", availability=PAUSE)
     world.create(database(source="data-{{.Task.Slot}}", mode=Replicated(30)))
     world.pass_time(10)
-    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_A_PLAN", 5)
+    monkeypatch.setattr("swarm.plan.scheduler.turn.PLACEMENTS_PER_PLAN_MAX", 5)
     (memory, keys), wakes = scheduler.start(world.store), {}
     for number in range(60):
         now = world.now + 0.3 * number
-        keys = [*keys, *([RETRY] if number == 2 else []), *(key for key in list(wakes) if wakes[key] <= now)]
+        keys = [
+            *keys,
+            *([RETRY_BLOCKED_GROUPS_KEY] if number == 2 else []),
+            *(key for key in list(wakes) if wakes[key] <= now),
+        ]
         if keys:
             plan = scheduler.plan(world.store, keys, memory, now, world.ids)
             keys, wakes = plan.again, {key: at for key, at in wakes.items() if key not in keys} | dict(plan.wake)

@@ -1,4 +1,4 @@
-"""Copies of volumes on other nodes: when they are made, where, and which count."""
+"""Tests for volume replicas: when they are created, on which nodes, and which ones are valid."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from attrs import evolve
 
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId
-from swarm.model.objects import Home, Volume
+from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.specs import ContainerSpec, Mount, Replicated
 from swarm.model.states import Availability, NodeState
-from swarm.model.versions import VOLUME_HOMES
-from swarm.plan.volumes.replication import AWAY_S, trouble
-from swarm.plan.volumes.replication_planner import CopiesPlanner
-from tests.plan.volumes.replication_world import CopyingWorld, copying
+from swarm.model.versions import VOLUME_AFFINITY_VERSION
+from swarm.plan.volumes.replication import REPLICA_NODE_GRACE_S, find_replication_error
+from swarm.plan.volumes.replication_planner import ReplicationPlanner
+from tests.plan.volumes.replication_world import ReplicationWorld, make_replicating_world
 from tests.plan.volumes.world import database
-from tests.plan.world import nothing_to_do
+from tests.plan.world import list_remaining_changes
 
 
-def test_a_volume_is_copied_at_once_and_then_when_its_copy_is_old() -> None:
-    world, home, other = copying()
+def test_volume_is_replicated_immediately_and_then_at_its_interval() -> None:
+    world, home, other = make_replicating_world()
     round = world.volume().copies.round
     assert round is not None and (round.source, round.target, round.base) == (home, other, "")
     assert world.keep()
     world.pass_time(2)
     world.tell_copies()
     assert world.copies() == [(other, 2.0)] and world.volume().copies.round is None
-    assert nothing_to_do(world, [CopiesPlanner()]) == []
+    assert list_remaining_changes(world, [ReplicationPlanner()]) == []
     world.pass_time(290)
     assert not world.keep(), "it is not due yet"
     world.pass_time(10)
@@ -35,8 +35,8 @@ def test_a_volume_is_copied_at_once_and_then_when_its_copy_is_old() -> None:
     assert world.where() == [home], "the service runs on"
 
 
-def test_a_report_that_comes_late_or_twice_changes_nothing() -> None:
-    world, _, other = copying()
+def test_late_or_duplicate_report_changes_nothing() -> None:
+    world, _, other = make_replicating_world()
     world.keep()
     world.tell_copies(keep=True)
     world.new_leader()
@@ -46,17 +46,17 @@ def test_a_report_that_comes_late_or_twice_changes_nothing() -> None:
     assert world.copies() == [(other, 400.0)] and world.volume().copies.round is not None
 
 
-def test_an_error_is_kept_until_the_copy_is_whole() -> None:
-    world, _, other = copying()
+def test_error_is_kept_until_the_replica_is_complete() -> None:
+    world, _, other = make_replicating_world()
     world.keep()
     world.tell_copies(keep=True, error="no space left on device")
-    assert trouble(world.store, world.volume()) == "no space left on device" and world.copies() == []
+    assert find_replication_error(world.store, world.volume()) == "no space left on device" and world.copies() == []
     world.tell_copies()
-    assert trouble(world.store, world.volume()) == "" and world.copies() == [(other, 0.0)]
+    assert find_replication_error(world.store, world.volume()) == "" and world.copies() == [(other, 0.0)]
 
 
-def test_all_volumes_of_a_service_are_one_copy() -> None:
-    world = CopyingWorld("w1 w2 w3")
+def test_all_volumes_of_a_service_are_replicated_together() -> None:
+    world = ReplicationWorld("w1 w2 w3")
     spec = database()
     container = spec.task.runtime
     assert isinstance(container, ContainerSpec)
@@ -72,12 +72,12 @@ def test_all_volumes_of_a_service_are_one_copy() -> None:
     world.keep()
     world.tell_copies()
     assert world.volume().copies.kept == world.volume("log").copies.kept != ()
-    assert nothing_to_do(world, [CopiesPlanner()]) == []
+    assert list_remaining_changes(world, [ReplicationPlanner()]) == []
 
 
 @pytest.mark.parametrize("what", ["source", "target", "rule", "move"])
-def test_a_copy_that_cannot_be_completed_ends(what: str) -> None:
-    world, home, other = copying("w1 w2 w3")
+def test_round_that_cannot_complete_is_canceled(what: str) -> None:
+    world, home, other = make_replicating_world("w1 w2 w3")
     round = world.volume().copies.round
     assert round is not None
     if what == "rule":
@@ -94,13 +94,13 @@ def test_a_copy_that_cannot_be_completed_ends(what: str) -> None:
     assert world.copies() == []
 
 
-def test_a_node_with_a_copy_may_be_away_for_a_while() -> None:
-    world, home, _ = copying("w1 w2 w3")
+def test_replica_on_a_down_node_is_replaced_only_after_a_grace_period() -> None:
+    world, home, _ = make_replicating_world("w1 w2 w3")
     world.keep()
     world.tell_copies()
     ((first, _),) = world.copies()
     world.set_node(first, state=NodeState.DOWN)
-    world.pass_time(300 + AWAY_S - 1)
+    world.pass_time(300 + REPLICA_NODE_GRACE_S - 1)
     assert not world.keep(), "it has most of the data, and may come back"
     world.pass_time(2)
     assert world.keep()
@@ -109,8 +109,8 @@ def test_a_node_with_a_copy_may_be_away_for_a_while() -> None:
     assert {home, first, second} == {"w1", "w2", "w3"}
 
 
-def test_two_copies_are_renewed_one_after_the_other() -> None:
-    world, home, _ = copying("w1 w2 w3", count=2)
+def test_two_replicas_are_refreshed_one_at_a_time() -> None:
+    world, home, _ = make_replicating_world("w1 w2 w3", count=2)
     for _ in range(2):
         assert world.keep()
         world.tell_copies()
@@ -122,14 +122,14 @@ def test_two_copies_are_renewed_one_after_the_other() -> None:
     assert sorted(age for _, age in world.copies()) == [0.0, 305.0]
 
 
-def test_the_node_that_can_run_the_service_gets_the_copy() -> None:
-    world = CopyingWorld("w1")
-    world.add_node("old", version=VOLUME_HOMES - 1)
+def test_replica_goes_to_a_node_that_can_run_the_service() -> None:
+    world = ReplicationWorld("w1")
+    world.add_node("old", version=VOLUME_AFFINITY_VERSION - 1)
     world.create(database())
     world.run()
     world.rule()
     world.pass_time(1)
-    assert "no other node can keep a copy" in trouble(world.store, world.volume())
+    assert "no other node can keep a copy" in find_replication_error(world.store, world.volume())
     for name in ("paused", "drained", "w4"):
         world.add_node(name)
     world.set_node("paused", availability=Availability.PAUSE)
@@ -141,19 +141,19 @@ def test_the_node_that_can_run_the_service_gets_the_copy() -> None:
     assert round is not None and round.target == "w4"
 
 
-def test_what_keeps_a_volume_from_being_copied_is_named() -> None:
-    world = CopyingWorld("w1 w2")
+def test_reason_is_reported_when_a_volume_cannot_be_replicated() -> None:
+    world = ReplicationWorld("w1 w2")
     world.rule()
-    assert trouble(world.store, world.volume()) == "volume data has no data yet"
+    assert find_replication_error(world.store, world.volume()) == "volume data has no data yet"
     world.create(database(mode=Replicated(2)))
     world.run()
-    assert trouble(world.store, world.volume()) == "volume data has data of its own on 2 nodes"
+    assert find_replication_error(world.store, world.volume()) == "volume data has separate data on 2 nodes"
     world.rule(count=0)
-    assert trouble(world.store, world.volume()) == ""
+    assert find_replication_error(world.store, world.volume()) == ""
 
 
-def test_volumes_of_one_service_on_different_nodes_cannot_be_copied() -> None:
-    world, home, other = copying()
+def test_volumes_of_one_service_on_different_nodes_cannot_be_replicated() -> None:
+    world, home, other = make_replicating_world()
     world.keep()
     world.tell_copies()
     spec = database()
@@ -162,17 +162,17 @@ def test_volumes_of_one_service_on_different_nodes_cannot_be_copied() -> None:
     world.create(database("log", "log"))
     world.run()
     log = world.volume("log")
-    world.commit_all([_at(log, other)])
+    world.commit_all([_make_primary_update(log, other)])
     world.declare(
         evolve(
             spec, task=evolve(spec.task, runtime=evolve(container, mounts=(*container.mounts, Mount("/log", "log"))))
         )
     )
-    assert f"data on {home}, log on {other}" in trouble(world.store, world.volume())
+    assert f"data on {home}, log on {other}" in find_replication_error(world.store, world.volume())
     world.set_node(home, state=NodeState.DOWN)
-    world.commit_all([_at(world.volume("log"), home)])
-    assert f"node {home} cannot give it" in trouble(world.store, world.volume())
+    world.commit_all([_make_primary_update(world.volume("log"), home)])
+    assert f"node {home} cannot give it" in find_replication_error(world.store, world.volume())
 
 
-def _at(volume: Volume, node: str) -> Update:
-    return Update(evolve(volume, homes=(Home(NodeId(node), node),)))
+def _make_primary_update(volume: Volume, node: str) -> Update:
+    return Update(evolve(volume, homes=(VolumePrimary(NodeId(node), node),)))

@@ -15,9 +15,9 @@ import pytest
 from swarm.ports.storage import disk
 from swarm.ports.storage.files import DiskFiles
 from swarm.ports.volumes import replica_records, tree_files
-from swarm.ports.volumes.disk import open_folder
-from swarm.ports.volumes.tree_copy import CopyBroken, Sender
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.disk import open_folder_storage
+from swarm.ports.volumes.tree_copy import TreeCopyError, TreeSender
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 
 BEYOND_STACK = 1100
 BEYOND_PATH_MAX = 2500
@@ -46,7 +46,7 @@ def list_tree(root: Path, columns: str = "%d %f %y %m %T@") -> list[str]:
 
 @pytest.fixture
 def root(tmp_path: Path) -> Iterator[Path]:
-    """A directory for deep trees, which pytest could not remove. Descriptors are scarce meanwhile."""
+    """A directory for deep trees, which pytest could not remove itself. The open file limit is lowered during the test."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/proc/self/fd")) + 400, limits[1]))
     (tmp_path / "root").mkdir()
@@ -55,9 +55,9 @@ def root(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["rm", "-rf", tmp_path / "root"], check=True)
 
 
-def send(sender: Sender, receiver: Receiver) -> None:
-    with closing(receiver), closing(sender.parts(receiver.number)) as parts:
-        receiver.begin()
+def send(sender: TreeSender, receiver: TreeReceiver) -> None:
+    with closing(receiver), closing(sender.generate_chunks(receiver.number)) as parts:
+        receiver.start_pass()
         for part in parts:
             receiver.write(part)
     assert receiver.is_whole
@@ -81,7 +81,7 @@ def test_deep_tree_is_removed_without_following_links(root: Path, remove) -> Non
 
 def test_deep_volume_is_measured_and_deleted(root: Path) -> None:
     make_deep_tree(root / "v/_data", BEYOND_PATH_MAX)
-    storage, volume = open_folder(root / "v/_data")
+    storage, volume = open_folder_storage(root / "v/_data")
     assert storage.measure(volume, "_data").size_bytes == 8
     assert not storage.shares_files(volume, "_data")
     storage.remove_volume(volume)
@@ -100,22 +100,22 @@ def test_deep_tree_is_linked(root: Path) -> None:
 def test_deep_tree_is_copied(root: Path) -> None:
     make_deep_tree(root / "source", BEYOND_STACK)
     (root / "target").mkdir()
-    send(Sender(root / "source"), Receiver(root / "target"))
+    send(TreeSender(root / "source"), TreeReceiver(root / "target"))
     assert list_tree(root / "target") == list_tree(root / "source")
 
 
-def test_path_beyond_path_max_is_refused_by_name(root: Path) -> None:
+def test_path_beyond_path_max_is_rejected_and_named_in_error(root: Path) -> None:
     make_deep_tree(root / "source/cache", 30, "n" * 200)
     (root / "target").mkdir()
-    with pytest.raises(CopyBroken, match=r"the path 'cache/nnn.*' is too long") as refused:
-        send(Sender(root / "source"), Receiver(root / "target"))
+    with pytest.raises(TreeCopyError, match=r"the path 'cache/nnn.*' is too long") as refused:
+        send(TreeSender(root / "source"), TreeReceiver(root / "target"))
     assert len(str(refused.value)) < 400
-    with pytest.raises(CopyBroken, match=r"the path 'cache/nnn.*' is too long"):
-        replica_records.hold([Sender(root / "source")], root, 60)
+    with pytest.raises(TreeCopyError, match=r"the path 'cache/nnn.*' is too long"):
+        replica_records.capture_snapshots([TreeSender(root / "source")], root, 60)
 
 
 def test_overlong_paths_in_the_previous_replica_are_removed(root: Path) -> None:
-    sender, receiver = Sender(root / "source"), Receiver(root / "target")
+    sender, receiver = TreeSender(root / "source"), TreeReceiver(root / "target")
     for path in (sender.root, receiver.root):
         path.mkdir()
     send(sender, receiver)

@@ -21,11 +21,11 @@ import pytest
 from swarm.model.volumes.markers import DirectoryRole, start_generation
 from swarm.ports.storage import disk
 from swarm.ports.volumes import arrivals, procedures, replica_records, tree_copy, tree_files, tree_receiver
-from swarm.ports.volumes.disk import open_folder
-from swarm.ports.volumes.tree_copy import Sender
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.disk import open_folder_storage
+from swarm.ports.volumes.tree_copy import TreeSender
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from tests.ports.storage.loop_disks import LoopDisk, mount_new_disk
-from tests.ports.volumes.test_tree_copy import content, copy, shake, twins
+from tests.ports.volumes.test_tree_copy import apply_random_change, content, copy, group_hard_links
 
 DATE = "2026-12-24"
 ACCESS_ACL, DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
@@ -41,7 +41,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 @pytest.fixture(autouse=True)
 def trust_fresh_timestamps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the sender skip unchanged files at once. A receiver that rewrites every file also syncs every file."""
-    monkeypatch.setattr(tree_copy, "YOUNG_NS", -(10**9))
+    monkeypatch.setattr(tree_copy, "TIMESTAMP_GRANULARITY_NS", -(10**9))
 
 
 def encode_acl(user: int) -> bytes:
@@ -57,7 +57,7 @@ def is_private(attribute: str) -> bool:
 
 def snapshot(root: Path) -> dict[str, object]:
     """Return everything that a transfer must preserve."""
-    found: dict[str, object] = {"hard links": twins(root)}
+    found: dict[str, object] = {"hard links": group_hard_links(root)}
     for name, facts in content(root).items():
         keys = [key for key in os.listxattr(root / name, follow_symlinks=False) if not is_private(key)]
         found[name] = facts, {key: os.getxattr(root / name, key, follow_symlinks=False) for key in keys}
@@ -79,15 +79,15 @@ def make_tree(root: Path) -> Path:
     return root
 
 
-def replicate(sender: Sender, data: Path, name: str, base: str = "") -> None:
+def replicate(sender: TreeSender, data: Path, name: str, base: str = "") -> None:
     """Store a replica beside `data`. It is incremental if `base` names the previous one."""
-    receiver = Receiver(replica_records.begin(data, base)[0], sender.number if base else 0)
+    receiver = TreeReceiver(replica_records.create_partial_replica(data, base)[0], sender.number if base else 0)
     copy(sender, receiver)
-    replica_records.finish(data, name, "host", "origin")
+    replica_records.commit_replica(data, name, "host", "origin")
 
 
 def complete_move(data: Path) -> None:
-    procedures.put_move_in_place(*open_folder(data), start_generation("first"), "next", "ticket", DATE)
+    procedures.install_moved_data(*open_folder_storage(data), start_generation("first"), "next", "ticket", DATE)
 
 
 # --- power loss ---------------------------------------------------------------------------------------------------------
@@ -110,7 +110,7 @@ def test_power_loss_works_while_another_namespace_has_the_mount(loop_disk: LoopD
 
 def test_incremental_replica_survives_power_loss(loop_disk: LoopDisk, tmp_path: Path) -> None:
     # One level down, so that syncing the root of the replica does not happen to log the unchanged directories.
-    sender, data = Sender(make_tree(tmp_path / "source/data").parent), make_volume(loop_disk)
+    sender, data = TreeSender(make_tree(tmp_path / "source/data").parent), make_volume(loop_disk)
     replicate(sender, data, "first")
     loop_disk.flush()
     (sender.root / "data/wal/1").write_text("changed")
@@ -131,8 +131,8 @@ LAST_CHANGES: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.parametrize("change", LAST_CHANGES)
 def test_last_pass_of_move_survives_power_loss(loop_disk: LoopDisk, tmp_path: Path, change: str) -> None:
-    sender, data = Sender(make_tree(tmp_path / "source")), make_volume(loop_disk)
-    receiver = Receiver(arrivals.begin(data))
+    sender, data = TreeSender(make_tree(tmp_path / "source")), make_volume(loop_disk)
+    receiver = TreeReceiver(arrivals.create_staging_directory(data))
     copy(sender, receiver)
     loop_disk.flush()
     LAST_CHANGES[change](sender.root)
@@ -143,10 +143,10 @@ def test_last_pass_of_move_survives_power_loss(loop_disk: LoopDisk, tmp_path: Pa
 
 
 def test_move_of_many_files_survives_power_loss(loop_disk: LoopDisk, tmp_path: Path) -> None:
-    sender, data = Sender(make_tree(tmp_path / "source")), make_volume(loop_disk)
-    for number in range(tree_receiver.FILES_SYNCED_MAX + 1):
+    sender, data = TreeSender(make_tree(tmp_path / "source")), make_volume(loop_disk)
+    for number in range(tree_receiver.INDIVIDUAL_FSYNCS_MAX + 1):
         (sender.root / "wal" / str(number)).write_text("row")
-    copy(sender, Receiver(arrivals.begin(data)))
+    copy(sender, TreeReceiver(arrivals.create_staging_directory(data)))
     complete_move(data)
     loop_disk.lose_power()
     assert snapshot(data) == snapshot(sender.root)
@@ -156,10 +156,10 @@ def test_small_last_pass_does_not_wait_for_other_writers(
     loop_disk: LoopDisk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The service is down during the last pass, and syncfs would also flush the writes of every other container."""
-    sender, data = Sender(make_tree(tmp_path / "source")), make_volume(loop_disk)
-    for number in range(tree_receiver.FILES_SYNCED_MAX + 1):
+    sender, data = TreeSender(make_tree(tmp_path / "source")), make_volume(loop_disk)
+    for number in range(tree_receiver.INDIVIDUAL_FSYNCS_MAX + 1):
         (sender.root / "wal" / str(number)).write_text("row")
-    receiver = Receiver(arrivals.begin(data))
+    receiver = TreeReceiver(arrivals.create_staging_directory(data))
     copy(sender, receiver)
     (sender.root / "wal/1").write_text("changed")
     monkeypatch.setattr(disk, "sync_file_system", lambda path: pytest.fail(f"syncfs of {path}"))
@@ -167,11 +167,11 @@ def test_small_last_pass_does_not_wait_for_other_writers(
 
 
 def test_promoted_replica_survives_power_loss(loop_disk: LoopDisk, tmp_path: Path) -> None:
-    sender, data = Sender(make_tree(tmp_path / "source")), make_volume(loop_disk)
+    sender, data = TreeSender(make_tree(tmp_path / "source")), make_volume(loop_disk)
     (data / "stale").write_text("stale")
     replicate(sender, data, "first")
-    storage, volume = open_folder(data)
-    procedures.use_replicas(storage, [volume], "first", DATE, ["next"])
+    storage, volume = open_folder_storage(data)
+    procedures.install_replicas(storage, [volume], "first", DATE, ["next"])
     loop_disk.lose_power()
     assert snapshot(data) == snapshot(sender.root)
     (mounted,) = [one for one in procedures.scan(storage, volumes=[volume]) if one.is_mounted_path]
@@ -182,7 +182,7 @@ def test_promoted_replica_survives_power_loss(loop_disk: LoopDisk, tmp_path: Pat
 def test_quarantined_data_survives_power_loss(loop_disk: LoopDisk) -> None:
     data = make_tree(make_volume(loop_disk))
     expected = snapshot(data)
-    name = procedures.set_aside(*open_folder(data), f"volume.lost-{DATE}")
+    name = procedures.quarantine_volume(*open_folder_storage(data), f"volume.lost-{DATE}")
     loop_disk.lose_power()
     assert snapshot(loop_disk.path / name / "_data") == expected and not any(data.iterdir())
 
@@ -190,7 +190,7 @@ def test_quarantined_data_survives_power_loss(loop_disk: LoopDisk) -> None:
 def change_randomly(root: Path, draw: random.Random) -> None:
     """Change some names and contents, and the metadata of some entries."""
     for _ in range(draw.randrange(12)):
-        shake(root, draw)
+        apply_random_change(root, draw)
     paths = sorted(root.rglob("*"))
     for path in draw.sample(paths, min(len(paths), draw.randrange(3))):
         kind = draw.choice(("owner", "mode", "acl", "acl", "compression"))
@@ -218,10 +218,11 @@ def test_random_transfers_from_btrfs_survive_power_loss(loop_disk: LoopDisk, tmp
 
 @pytest.mark.needs("btrfs", "xfs")
 @pytest.mark.parametrize(
-    ("forgotten", "symptom"), [("_LOCAL_ATTRIBUTES", "posix_acl"), ("_HINT_ATTRIBUTES", "btrfs.compression")]
+    ("forgotten", "symptom"),
+    [("_LOCAL_ATTRIBUTE_PREFIXES", "posix_acl"), ("_HINT_ATTRIBUTE_PREFIXES", "btrfs.compression")],
 )
 def test_random_transfers_find_planted_bugs(tmp_path: Path, monkeypatch, forgotten: str, symptom: str) -> None:
-    """The bugs drop ACLs on XFS, and fail a transfer on an attribute of btrfs."""
+    """The planted bugs drop ACLs on XFS and make a transfer fail on a btrfs attribute."""
     monkeypatch.setattr(tree_files, forgotten, ())
     with (
         mount_new_disk("btrfs", tmp_path / "source") as source,
@@ -233,12 +234,17 @@ def test_random_transfers_find_planted_bugs(tmp_path: Path, monkeypatch, forgott
 
 
 def run_random_transfers(folder: Path, loop_disk: LoopDisk, seed: int) -> None:
-    """Move and replicate a randomly changing tree from `folder` to the disk, which loses its power after each transfer."""
+    """Move and replicate a randomly changing tree from `folder` to the disk, with a power loss after each transfer."""
     draw, source = random.Random(seed), make_tree(folder / f"source-{seed}/data").parent
-    mover, replicator, holder, base = Sender(source), Sender(source), make_volume(loop_disk, f"replicated-{seed}"), ""
+    mover, replicator, holder, base = (
+        TreeSender(source),
+        TreeSender(source),
+        make_volume(loop_disk, f"replicated-{seed}"),
+        "",
+    )
     for number in range(4):
         data = make_volume(loop_disk, f"moved-{seed}-{number}")
-        receiver = Receiver(arrivals.begin(data))
+        receiver = TreeReceiver(arrivals.create_staging_directory(data))
         for _ in range(draw.randint(1, 3)):
             if draw.random() < 0.5:
                 loop_disk.flush()
@@ -263,7 +269,7 @@ def test_attributes_are_kept_after_every_pass(loop_disk: LoopDisk, other_loop_di
     os.setxattr(source / "base/1/table", "security.capability", NET_BIND_SERVICE)
     os.setxattr(source / "base/5/table", "user.key", b"\0\1")
     os.setxattr(source / "base/link", "trusted.key", b"", follow_symlinks=False)
-    sender, receiver = Sender(source), Receiver(make_volume(loop_disk))
+    sender, receiver = TreeSender(source), TreeReceiver(make_volume(loop_disk))
     changes: list[Callable[[], object]] = [
         lambda: None,
         lambda: None,
@@ -297,21 +303,21 @@ def test_btrfs_compression_is_kept_where_it_is_supported(loop_disk: LoopDisk, tm
     with mount_new_disk("btrfs", tmp_path / "source") as source_disk:
         source = make_volume(source_disk)
         os.setxattr(source, "btrfs.compression", b"zstd")
-        sender, receiver = Sender(make_tree(source)), Receiver(make_volume(loop_disk))
+        sender, receiver = TreeSender(make_tree(source)), TreeReceiver(make_volume(loop_disk))
         copy(sender, receiver)
         assert content(receiver.root) == content(source)
         assert ("btrfs.compression" in os.listxattr(receiver.root)) == (loop_disk.file_system == "btrfs")
 
 
 @pytest.mark.needs("xfs", "ext4")
-def test_attribute_that_target_cannot_store_is_named(tmp_path: Path) -> None:
+def test_error_names_attribute_that_target_cannot_store(tmp_path: Path) -> None:
     with mount_new_disk("xfs", tmp_path / "source") as source, mount_new_disk("ext4", tmp_path / "target") as target:
-        sender = Sender(make_tree(make_volume(source)))
+        sender = TreeSender(make_tree(make_volume(source)))
         os.setxattr(
             sender.root / "version", "user.large", bytes(10_000)
         )  # ext4 has one block for all attributes of a file
         with pytest.raises(OSError, match=r"cannot set the extended attribute user\.large .*version"):
-            copy(sender, Receiver(make_volume(target)))
+            copy(sender, TreeReceiver(make_volume(target)))
 
 
 def test_attributes_that_cannot_be_listed_are_not_dropped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -320,7 +326,7 @@ def test_attributes_that_cannot_be_listed_are_not_dropped(tmp_path: Path, monkey
 
     monkeypatch.setattr(os, "listxattr", fail)
     code = errno.ENOTSUP
-    assert tree_files.attributes(tmp_path, follow=False) == {}
+    assert tree_files.read_attributes(tmp_path, follow=False) == {}
     code = errno.EIO
     with pytest.raises(OSError, match="Input/output error"):
-        tree_files.attributes(tmp_path, follow=False)
+        tree_files.read_attributes(tmp_path, follow=False)

@@ -1,23 +1,23 @@
-"""What a node keeps until its cluster has it."""
+"""Tests the bootstrap state that a node keeps until the cluster has stored it."""
 
 from __future__ import annotations
 
 import json
 
-from swarm.model.specs import FOUNDING_HEARTBEAT_S, ClusterSettings, NodeSpec, RaftSettings
+from swarm.model.specs import NEW_CLUSTER_HEARTBEAT_S, ClusterSettings, NodeSpec, RaftSettings
 from swarm.model.states import Availability, Role
-from swarm.ports.storage.pending_state import Founding, decode_founding, encode_founding
+from swarm.ports.storage.pending_state import BootstrapData, decode_bootstrap, encode_bootstrap
 
 
-def test_a_founding_is_read_as_it_was_written() -> None:
+def test_bootstrap_state_round_trips() -> None:
     settings = ClusterSettings(labels={"a": "b"}, raft=RaftSettings(kept_entries=9), address_pools=("10.20.0.0/16",))
     spec = NodeSpec({"zone": "x"}, Role.MANAGER, availability=Availability.DRAIN)
-    founding = Founding(b"root", b"key", spec, settings, ("https://ca.example",))
-    assert decode_founding(encode_founding(founding)) == founding
+    founding = BootstrapData(b"root", b"key", spec, settings, ("https://ca.example",))
+    assert decode_bootstrap(encode_bootstrap(founding)) == founding
 
 
-def test_a_founding_of_the_first_release_is_finished_by_this_one() -> None:
-    """Its daemon was stopped before the cluster had a leader, and then upgraded."""
+def test_bootstrap_state_of_first_release_is_readable() -> None:
+    """The daemon may have been stopped before the cluster had a leader, and then upgraded."""
     written = {
         "root_certificate": "root",
         "root_key": "key",
@@ -26,8 +26,8 @@ def test_a_founding_of_the_first_release_is_finished_by_this_one() -> None:
         "autolock": True,
         "signers": [],
     }
-    found = decode_founding(json.dumps(written).encode())
+    found = decode_bootstrap(json.dumps(written).encode())
     assert found.spec == NodeSpec({"zone": "x"}, Role.MANAGER)
     assert found.settings == ClusterSettings(
-        heartbeat_period_s=FOUNDING_HEARTBEAT_S, data_path_port=7789, autolock=True
+        heartbeat_period_s=NEW_CLUSTER_HEARTBEAT_S, data_path_port=7789, autolock=True
     )

@@ -1,4 +1,4 @@
-"""The vault of a locked manager: its disk alone opens nothing, and no crash leaves it without a key."""
+"""Tests the vault of a locked manager: the disk alone reveals no secret, and no crash leaves the vault without a valid key."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from attrs import define, field
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.ca.unlock_key import PREFIX, UnlockKeyError, parse_unlock_key, unlock_key_text
+from swarm.ca.unlock_key import UNLOCK_KEY_PREFIX, UnlockKeyError, format_unlock_key, parse_unlock_key
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.state_dir import StateDir
-from swarm.ports.storage.vault import LOCK_FILE, SEALED, SECRET_FILES, Vault
+from swarm.ports.storage.vault import LOCK_FILE, SEALED_PREFIX, SECRET_FILES, Vault
 from swarm.testing.doubles.memory_files import MemoryFiles
 from tests.examples import examples
 
@@ -25,12 +25,12 @@ SECRETS = {name: f"secret of {name}".encode() for name in SECRET_FILES}
 
 
 class Killed(Exception):
-    """The process ended before this write."""
+    """A simulated kill of the process just before a write."""
 
 
 @define
-class MortalFiles(MemoryFiles):
-    """Files of a process that is killed before its next change once `changes` have been made."""
+class CrashingFiles(MemoryFiles):
+    """In-memory files that raise `Killed` on the next change after `changes` changes have been made."""
 
     changes: int = 1 << 30
     written: list[bytes] = field(factory=list)
@@ -54,13 +54,13 @@ _RUNS = count()
 
 
 def entropy() -> SeededEntropy:
-    """That of one run of the daemon. No two runs draw the same salt."""
+    """Return the entropy source for one run of the daemon. No two runs draw the same salt."""
     return SeededEntropy(f"run {next(_RUNS)}")
 
 
 def follow(vault: Vault, generation: int, key: bytes) -> None:
-    vault.follow(generation, key, entropy())
-    for _ in vault.settle():
+    vault.apply_lock(generation, key, entropy())
+    for _ in vault.rewrite_files():
         pass
 
 
@@ -68,14 +68,14 @@ def content(vault: Vault) -> dict[str, bytes | None]:
     return {name: vault.read(name) for name in SECRETS}
 
 
-def filled() -> MortalFiles:
-    return MortalFiles(content={**SECRETS, "node.json": b"{}"})
+def make_files_with_secrets() -> CrashingFiles:
+    return CrashingFiles(content={**SECRETS, "node.json": b"{}"})
 
 
-def test_a_locked_disk_shows_no_secret_and_opens_with_its_key_only() -> None:
-    files = filled()
+def test_locked_vault_hides_secrets_and_opens_only_with_its_key() -> None:
+    files = make_files_with_secrets()
     follow(Vault(files), 1, KEYS[1])
-    assert all(files.content[name].startswith(SEALED) for name in SECRETS)
+    assert all(files.content[name].startswith(SEALED_PREFIX) for name in SECRETS)
     stored = b"".join(files.content.values())
     assert KEYS[1] not in stored and KEYS[1].hex().encode() not in stored
     assert files.content["node.json"] == b"{}"
@@ -90,7 +90,7 @@ def test_a_locked_disk_shows_no_secret_and_opens_with_its_key_only() -> None:
 
 
 def test_files_written_later_are_sealed_too() -> None:
-    files = filled()
+    files = make_files_with_secrets()
     vault = Vault(files)
     follow(vault, 1, KEYS[1])
     vault.write("pki/node.pem", b"renewed")
@@ -99,8 +99,8 @@ def test_files_written_later_are_sealed_too() -> None:
     assert again.open(KEYS[1], entropy()) and again.read("pki/node.pem") == b"renewed"
 
 
-def test_a_sealed_file_in_anothers_place_is_damage() -> None:
-    files = filled()
+def test_sealed_file_swapped_with_another_is_reported_as_corrupt() -> None:
+    files = make_files_with_secrets()
     vault = Vault(files)
     follow(vault, 1, KEYS[1])
     files.content["pki/node.pem"] = files.content["raft/data.key"]
@@ -108,9 +108,9 @@ def test_a_sealed_file_in_anothers_place_is_damage() -> None:
         vault.read("pki/node.pem")
 
 
-def test_an_outdated_lock_is_not_followed() -> None:
-    """After a crash, a manager's copy of the store may be older than its disk."""
-    files = filled()
+def test_stale_lock_generation_is_ignored() -> None:
+    """After a crash, a manager's replica of the store may be older than the lock on its disk."""
+    files = make_files_with_secrets()
     vault = Vault(files)
     follow(vault, 3, KEYS[3])
     follow(vault, 2, KEYS[2])
@@ -118,24 +118,24 @@ def test_an_outdated_lock_is_not_followed() -> None:
     assert Vault(files).open(KEYS[3], entropy())
 
 
-def test_a_node_that_is_no_manager_keeps_no_lock() -> None:
-    files = filled()
+def test_lock_is_removed_when_node_is_no_longer_manager() -> None:
+    files = make_files_with_secrets()
     vault = Vault(files)
     follow(vault, 1, KEYS[1])
-    vault.lift()
+    vault.remove_lock()
     assert LOCK_FILE not in files.content
     assert {name: files.content[name] for name in SECRETS} == SECRETS
 
 
 @pytest.mark.parametrize("changes", range(9))
-def test_a_node_that_becomes_a_manager_again_is_locked_wherever_the_disk_was_full(changes: int) -> None:
-    """Its former lock may still be there, and counts no more."""
-    files = filled()
+def test_repromoted_manager_is_locked_after_interrupted_lock_removal(changes: int) -> None:
+    """The node's previous lock may still exist, but it no longer applies."""
+    files = make_files_with_secrets()
     vault = Vault(files)
     follow(vault, 1, KEYS[1])
     files.changes = changes
     with suppress(Killed):
-        vault.lift()
+        vault.remove_lock()
     files.changes = 1 << 30
     again = Vault(files)
     if again.needs_key:
@@ -144,9 +144,9 @@ def test_a_node_that_becomes_a_manager_again_is_locked_wherever_the_disk_was_ful
     assert Vault(files).needs_key
 
 
-def test_a_manager_without_its_log_takes_any_lock() -> None:
-    """It was left behind by a forced new cluster, which has its own count of locks."""
-    files = MortalFiles(content=dict(SECRETS))
+def test_manager_without_raft_log_accepts_any_lock_generation() -> None:
+    """Such a manager was left behind by a forced new cluster, which counts lock generations on its own."""
+    files = CrashingFiles(content=dict(SECRETS))
     state = StateDir(files)
     follow(state.vault, 3, KEYS[3])
     state.erase_raft()
@@ -158,13 +158,13 @@ def test_a_manager_without_its_log_takes_any_lock() -> None:
 @pytest.mark.parametrize(
     "text", [b"{", b"[]", b"{}", b'{"generation": 1, "locked": true, "keys": "", "settled": true}']
 )
-def test_a_damaged_lock_is_named(text: bytes) -> None:
+def test_corrupt_lock_file_is_named_in_error(text: bytes) -> None:
     with pytest.raises(StateDirError, match=r"lock\.json is damaged: .*join again"):
         Vault(MemoryFiles(content={LOCK_FILE: text}))
 
 
-def openers(files: MemoryFiles) -> Iterator[bytes]:
-    """The keys that open these files; `NO_KEY` when none is needed."""
+def find_opening_keys(files: MemoryFiles) -> Iterator[bytes]:
+    """Yield the keys that open these files, or `NO_KEY` if none is needed."""
     if not Vault(files).needs_key:
         yield NO_KEY
         return
@@ -175,9 +175,9 @@ def openers(files: MemoryFiles) -> Iterator[bytes]:
 
 @settings(max_examples=examples(150), deadline=None)
 @given(st.data())
-def test_a_crash_at_any_write_leaves_the_old_key_or_the_new_one(data: st.DataObject) -> None:
-    """Locked, given new keys, unlocked, in any order, with a crash at any moment of each."""
-    files = filled()
+def test_crash_at_any_write_leaves_old_or_new_key_valid(data: st.DataObject) -> None:
+    """The vault is locked, rekeyed and unlocked in any order, with a crash at any point of each operation."""
+    files = make_files_with_secrets()
     now = NO_KEY
     for generation in range(1, data.draw(st.integers(2, 6))):
         wanted = data.draw(st.sampled_from([NO_KEY, KEYS[generation]]))
@@ -190,60 +190,60 @@ def test_a_crash_at_any_write_leaves_the_old_key_or_the_new_one(data: st.DataObj
         except Killed:
             pass
         files.changes = 1 << 30
-        (found,) = openers(files)
+        (found,) = find_opening_keys(files)
         assert found in (now, wanted)
         now = found
         vault = Vault(files)
         assert not vault.needs_key or vault.open(now, entropy())
         assert content(vault) == SECRETS
-        if data.draw(st.booleans()):  # the next start completes what was begun
-            for _ in vault.settle():
+        if data.draw(st.booleans()):  # The next start completes the interrupted operation.
+            for _ in vault.rewrite_files():
                 pass
-            assert all(files.content[name].startswith(SEALED) == (now != NO_KEY) for name in SECRETS)
+            assert all(files.content[name].startswith(SEALED_PREFIX) == (now != NO_KEY) for name in SECRETS)
 
 
 @settings(max_examples=examples(50), deadline=None)
 @given(st.integers(0, 12))
-def test_a_crash_while_the_data_key_is_replaced_loses_no_key(changes: int) -> None:
-    """At every moment, the file has the keys that the log may need."""
-    files = MortalFiles()
+def test_crash_during_data_key_rotation_loses_no_key(changes: int) -> None:
+    """At all times, the file holds every key that the log may need."""
+    files = CrashingFiles()
     state = StateDir(files)
-    first = state.data_key(entropy())
+    first = state.ensure_data_key(entropy())
     follow(state.vault, 1, KEYS[1])
     files.changes = changes
     second = b""
     try:
         second = state.add_data_key(entropy())
         state.retire_data_keys(entropy())
-        state.vault.data_key_replaced()
+        state.vault.mark_data_key_rotated()
     except Killed:
         pass
     again = StateDir(files)
     assert again.vault.open(KEYS[1], entropy())
-    keys = again.data_keys(entropy())
+    keys = again.ensure_data_keys(entropy())
     assert keys == {0: (first,), 1: (second, first)}.get(changes, (second,))
-    assert again.vault.wants_data_key == (changes < 3)
+    assert again.vault.needs_new_data_key == (changes < 3)
 
 
 @given(st.binary(min_size=32, max_size=32))
-def test_an_unlock_key_reads_back(key: bytes) -> None:
-    text = unlock_key_text(key)
+def test_unlock_key_round_trips(key: bytes) -> None:
+    text = format_unlock_key(key)
     assert parse_unlock_key(f" {text}\n") == key
-    assert text.startswith(PREFIX) and len(text) == len(PREFIX) + 43
+    assert text.startswith(UNLOCK_KEY_PREFIX) and len(text) == len(UNLOCK_KEY_PREFIX) + 43
 
 
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("", "begins with SWMKEY-1-"),
-        ("SWARM-1-abc", "begins with SWMKEY-1-"),
+        ("", "must begin with SWMKEY-1-"),
+        ("SWARM-1-abc", "must begin with SWMKEY-1-"),
         ("SWMKEY-1-", "incomplete or mistyped"),
-        (unlock_key_text(KEYS[1])[:-1], "incomplete or mistyped"),
-        (unlock_key_text(KEYS[1]) + "A", "incomplete or mistyped"),
-        (unlock_key_text(KEYS[1])[:-1] + "é", "incomplete or mistyped"),
+        (format_unlock_key(KEYS[1])[:-1], "incomplete or mistyped"),
+        (format_unlock_key(KEYS[1]) + "A", "incomplete or mistyped"),
+        (format_unlock_key(KEYS[1])[:-1] + "é", "incomplete or mistyped"),
     ],
 )
-def test_a_mistyped_key_is_refused_without_repeating_it(text: str, says: str) -> None:
+def test_mistyped_unlock_key_is_rejected_without_echoing_it(text: str, says: str) -> None:
     with pytest.raises(UnlockKeyError, match=says) as caught:
         parse_unlock_key(text)
-    assert text.removeprefix(PREFIX) not in str(caught.value) or len(text) <= len(PREFIX)
+    assert text.removeprefix(UNLOCK_KEY_PREFIX) not in str(caught.value) or len(text) <= len(UNLOCK_KEY_PREFIX)

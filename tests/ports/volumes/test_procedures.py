@@ -1,7 +1,8 @@
-"""A node's volume procedures on real files, with a crash or a power loss after every primitive.
+"""Tests a node's volume procedures on real files, with a crash or a power loss after every primitive operation.
 
-The file `table` of each directory lists the writes that it holds. Generation `one` wrote `a`, then `b`. A move began generation
-`two`, which wrote `c`. Generation `fork` is a failover from the snapshot that had only `a`, and wrote `x`.
+The file `table` in each directory lists the writes that the directory holds. Generation `one` wrote `a`, then `b`. A
+move started generation `two`, which wrote `c`. Generation `fork` is a failover from the snapshot that had only `a`, and
+wrote `x`.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from hypothesis import strategies as st
 
 from swarm.model.ids import Instant
 from swarm.model.volumes.markers import (
-    Directory,
     DirectoryRole,
     Generation,
-    Marker,
-    Promotion,
     PromotionSource,
+    VolumeDirectory,
+    VolumeMarker,
+    VolumePromotion,
     continue_generation,
     derive_generation,
     start_generation,
@@ -63,33 +64,33 @@ CHANGES = {
 
 @frozen
 class Content:
-    """A directory before a test."""
+    """The initial state of one directory in a test."""
 
     name: str
     writes: str
-    marker: Marker | None = None
+    marker: VolumeMarker | None = None
     is_written_later: bool = False
 
 
-S1 = Content("_copy-s1", "a", Marker(REPLICA, ONE, snapshot="s1"))
-S2 = Content("_copy-s2", "ab", Marker(REPLICA, ONE, snapshot="s2"))
-S3 = Content("_copy-s3", "ax", Marker(REPLICA, FORK, snapshot="s3"))
-LEFT = Content(DATA, "ab", Marker(DirectoryRole.SUPERSEDED, ONE, "two"))
-LIVE = Content(DATA, "ab", Marker(PRIMARY, ONE))
+S1 = Content("_copy-s1", "a", VolumeMarker(REPLICA, ONE, snapshot="s1"))
+S2 = Content("_copy-s2", "ab", VolumeMarker(REPLICA, ONE, snapshot="s2"))
+S3 = Content("_copy-s3", "ax", VolumeMarker(REPLICA, FORK, snapshot="s3"))
+LEFT = Content(DATA, "ab", VolumeMarker(DirectoryRole.SUPERSEDED, ONE, "two"))
+LIVE = Content(DATA, "ab", VolumeMarker(PRIMARY, ONE))
 MOUNTED = (
     Content(DATA, ""),
     Content(DATA, "u"),
     LIVE,
     LEFT,
     evolve(LEFT, writes="abl", is_written_later=True),
-    Content(DATA, "ab", Marker(DirectoryRole.INCOMING, ONE, "aborted")),
-    Content(DATA, "ax", Marker(PRIMARY, FORK)),
-    Content(DATA, "abc", Marker(PRIMARY, TWO)),
+    Content(DATA, "ab", VolumeMarker(DirectoryRole.INCOMING, ONE, "aborted")),
+    Content(DATA, "ax", VolumeMarker(PRIMARY, FORK)),
+    Content(DATA, "abc", VolumeMarker(PRIMARY, TWO)),
 )
 
 
 class Engine(FolderEngine):
-    """Also has running containers, and volumes with a driver."""
+    """A `FolderEngine` that also has running containers and volumes with a driver."""
 
     users: tuple[str, ...] = ()
     foreign: tuple[ListedVolume, ...] = ()
@@ -100,7 +101,7 @@ class Engine(FolderEngine):
     def find_volume(self, volume: str) -> ListedVolume | None:
         return next((one for one in self.list_volumes() if one.name == volume), None)
 
-    def list_users(self, volume: str) -> list[str]:
+    def list_consumers(self, volume: str) -> list[str]:
         return list(self.users) if volume == "db" else []
 
 
@@ -125,16 +126,16 @@ class Node:
             else:
                 (folder / "static").write_text("static")
         if content.marker is not None:
-            note = folder.with_name(procedures.marker_name(content.name))
+            note = folder.with_name(procedures.get_marker_name(content.name))
             note.write_text(encode_marker(StoredMarker(content.marker, sequence=sequence)))
             if content.is_written_later:
                 os.utime(note, (1, 1))
 
-    def path_of(self, directory: Directory) -> Path:
+    def path_of(self, directory: VolumeDirectory) -> Path:
         name = f"_copy-{directory.marker.snapshot}" if directory.marker.role is REPLICA else DATA
         return self.root / (directory.set_aside_as or directory.volume) / name
 
-    def read(self) -> list[tuple[Directory, str]]:
+    def read(self) -> list[tuple[VolumeDirectory, str]]:
         """Return each reported directory with its writes."""
         tables = [(one, self.path_of(one) / "table") for one in procedures.scan(self.storage)]
         return [(one, table.read_text() if table.exists() else "") for one, table in tables]
@@ -149,11 +150,11 @@ class Node:
 
 
 class Crash(BaseException):
-    """No procedure can catch it."""
+    """A simulated crash, which no procedure can catch."""
 
 
 class CrashingStorage:
-    """Lets a number of changes through, and refuses all others."""
+    """A storage wrapper that allows a given number of changes and raises `Crash` on all later ones."""
 
     def __init__(self, inner: VolumeStorage, changes: int) -> None:
         self._inner, self._left = inner, changes
@@ -167,48 +168,50 @@ class CrashingStorage:
 
 
 @frozen
-class Order:
+class ProcedureCall:
     """A procedure with its arguments."""
 
     name: str
     run: Callable[[VolumeStorage], object]
     staged: Content | None = None
-    """What has arrived from another node beforehand. That node keeps these writes."""
+    """The data received from another node before the call, if any. That node keeps these writes."""
 
 
 def promote(storage: VolumeStorage, source: PromotionSource, location: str = "", token: str = "") -> None:
-    procedures.promote(storage, "db", NEXT, Promotion(source, location, token), {}, DATE)
+    procedures.promote(storage, "db", NEXT, VolumePromotion(source, location, token), {}, DATE)
 
 
 def finish(storage: VolumeStorage, snapshot: str, source: Generation | None, base: str) -> None:
     procedures.finish_replica(storage, "db", snapshot, source, base=base, date=DATE)
 
 
-MOVE = Order(
-    "move", lambda it: procedures.put_move_in_place(it, "db", TWO, "three", "t", DATE), Content(INCOMING, "abc")
+MOVE = ProcedureCall(
+    "move", lambda it: procedures.install_moved_data(it, "db", TWO, "three", "t", DATE), Content(INCOMING, "abc")
 )
-ROUND = Order("round", lambda it: finish(it, "s9", TWO, "s2"), Content("_part", "abc"))
-FAILOVER = Order("failover", lambda it: procedures.use_replicas(it, ["db"], "s2", DATE, ["three"]))
-SET_ASIDE = Order("set aside", lambda it: procedures.set_aside(it, "db", LOST, "one"))
-PROMOTE_OLDER = Order("promote s1", lambda it: promote(it, PromotionSource.DIRECTORY, "s1", "one"))
+ROUND = ProcedureCall("round", lambda it: finish(it, "s9", TWO, "s2"), Content("_part", "abc"))
+FAILOVER = ProcedureCall("failover", lambda it: procedures.install_replicas(it, ["db"], "s2", DATE, ["three"]))
+SET_ASIDE = ProcedureCall("set aside", lambda it: procedures.quarantine_volume(it, "db", LOST, "one"))
+PROMOTE_OLDER = ProcedureCall("promote s1", lambda it: promote(it, PromotionSource.DIRECTORY, "s1", "one"))
 ORDERS = (
     MOVE,
     ROUND,
     FAILOVER,
     SET_ASIDE,
     PROMOTE_OLDER,
-    Order("round of a fork", lambda it: finish(it, "s9", FORK, ""), Content("_part", "ax")),
-    Order("round of unmarked data", lambda it: finish(it, "s9", None, "s1"), Content("_part", "n")),
-    Order("failover to s1", lambda it: procedures.use_replicas(it, ["db"], "s1", DATE, ["three"])),
-    Order("promote new", lambda it: promote(it, PromotionSource.NEW)),
-    Order("promote empty", lambda it: promote(it, PromotionSource.EMPTY)),
-    Order("promote in place", lambda it: promote(it, PromotionSource.DIRECTORY, "", "one")),
-    Order("promote lost", lambda it: (SET_ASIDE.run(it), promote(it, PromotionSource.DIRECTORY, LOST, "one"))),
+    ProcedureCall("round of a fork", lambda it: finish(it, "s9", FORK, ""), Content("_part", "ax")),
+    ProcedureCall("round of unmarked data", lambda it: finish(it, "s9", None, "s1"), Content("_part", "n")),
+    ProcedureCall("failover to s1", lambda it: procedures.install_replicas(it, ["db"], "s1", DATE, ["three"])),
+    ProcedureCall("promote new", lambda it: promote(it, PromotionSource.NEW)),
+    ProcedureCall("promote empty", lambda it: promote(it, PromotionSource.EMPTY)),
+    ProcedureCall("promote in place", lambda it: promote(it, PromotionSource.DIRECTORY, "", "one")),
+    ProcedureCall("promote lost", lambda it: (SET_ASIDE.run(it), promote(it, PromotionSource.DIRECTORY, LOST, "one"))),
 )
 
 
-def check_crashes(root: Path, contents: list[Content], order: Order, lose_power: LoopDisk | None = None) -> None:
-    """Run an order with a crash before each change in turn, and repeat it afterwards."""
+def check_crashes(
+    root: Path, contents: list[Content], order: ProcedureCall, lose_power: LoopDisk | None = None
+) -> None:
+    """Run a procedure with a crash before each of its changes in turn, and repeat it after each crash."""
     contents = [*contents, *filter(None, [order.staged])]
     for changes in count():
         node = Node(root / str(changes), *contents)
@@ -226,7 +229,7 @@ def check_crashes(root: Path, contents: list[Content], order: Order, lose_power:
             assert node.summarize() == before, "what a scan reports is durable"
         check_invariants(node, contents, order)
         if order is MOVE:  # a repeated last pass starts from scratch
-            procedures.tidy_move(node.storage, "db")
+            procedures.clean_up_move(node.storage, "db")
         if order.staged and not (node.root / "db" / order.staged.name).exists():
             node.add(order.staged)
         with suppress(VolumeError):
@@ -239,7 +242,7 @@ def check_crashes(root: Path, contents: list[Content], order: Order, lose_power:
             return
 
 
-def check_invariants(node: Node, contents: list[Content], order: Order) -> None:
+def check_invariants(node: Node, contents: list[Content], order: ProcedureCall) -> None:
     found = node.read()
     elsewhere = order.staged.writes if order.staged else ""
     kept = [elsewhere, *(writes for _, writes in found)]
@@ -266,7 +269,7 @@ def skip_syncs(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 @pytest.mark.parametrize("order", ORDERS, ids=lambda order: order.name)
 @settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(mounted=st.sampled_from(MOUNTED), omitted=st.sets(st.sampled_from([S1, S2, S3]), max_size=2))
-def test_no_crash_loses_or_mislabels_data(order: Order, mounted: Content, omitted: set[Content]) -> None:
+def test_no_crash_loses_or_mislabels_data(order: ProcedureCall, mounted: Content, omitted: set[Content]) -> None:
     with TemporaryDirectory(dir=IN_MEMORY) as root:
         check_crashes(Path(root), [*(one for one in (S1, S2, S3) if one not in omitted), mounted], order)
 
@@ -276,7 +279,9 @@ def test_no_crash_loses_or_mislabels_data(order: Order, mounted: Content, omitte
     [(MOVE, [LEFT]), (ROUND, [S1, S2]), (SET_ASIDE, [LIVE]), (PROMOTE_OLDER, [S1, S2])],
     ids=["move", "round", "set aside", "promote"],
 )
-def test_no_power_loss_loses_or_mislabels_data(order: Order, contents: list[Content], loop_disk: LoopDisk) -> None:
+def test_no_power_loss_loses_or_mislabels_data(
+    order: ProcedureCall, contents: list[Content], loop_disk: LoopDisk
+) -> None:
     check_crashes(loop_disk.path, contents, order, loop_disk)
 
 
@@ -289,8 +294,8 @@ def test_source_on_a_full_disk_can_be_superseded(loop_disk: LoopDisk) -> None:
                 file.write(os.urandom(size))
         assert full.value.errno == errno.ENOSPC
         loop_disk.flush()
-    procedures.begin_last_pass(node.storage, "db")
-    procedures.end_last_pass(node.storage, "db")
+    procedures.start_final_pass(node.storage, "db")
+    procedures.finish_final_pass(node.storage, "db")
     procedures.supersede(node.storage, "db", "next", "after")
     assert node.summarize()[""] == ("superseded", "next", "ab")
 
@@ -298,7 +303,7 @@ def test_source_on_a_full_disk_can_be_superseded(loop_disk: LoopDisk) -> None:
 @pytest.mark.parametrize(
     ("mounted", "is_kept"), list(zip(MOUNTED[:7], [False, True, True, False, True, False, True], strict=True))
 )
-def test_move_deletes_only_what_it_includes(mounted: Content, is_kept: bool, tmp_path: Path) -> None:
+def test_move_deletes_only_data_that_it_supersedes(mounted: Content, is_kept: bool, tmp_path: Path) -> None:
     node = Node(tmp_path, mounted, Content(INCOMING, "abc"))
     MOVE.run(node.storage)
     found = node.summarize()
@@ -312,13 +317,13 @@ def test_current_primary_is_never_displaced(tmp_path: Path) -> None:
     for order in (MOVE, FAILOVER):
         with pytest.raises(VolumeError, match="not older than the new data"):
             order.run(node.storage)
-    assert SET_ASIDE.run(node.storage) == "" and procedures.set_aside(node.storage, "db", LOST) == ""
-    procedures.promote(node.storage, "db", ONE, Promotion(PromotionSource.EMPTY), {}, DATE)
+    assert SET_ASIDE.run(node.storage) == "" and procedures.quarantine_volume(node.storage, "db", LOST) == ""
+    procedures.promote(node.storage, "db", ONE, VolumePromotion(PromotionSource.EMPTY), {}, DATE)
     promote(node.storage, PromotionSource.NEW)
     assert node.summarize() == before
 
 
-def test_nothing_is_displaced_below_a_container(tmp_path: Path) -> None:
+def test_data_in_use_by_container_is_never_displaced(tmp_path: Path) -> None:
     node = Node(tmp_path, S1, S2, LEFT, Content(INCOMING, "abc"))
     node.engine.users, before = ("backup",), node.summarize()
     for run in (
@@ -334,7 +339,7 @@ def test_nothing_is_displaced_below_a_container(tmp_path: Path) -> None:
     assert node.summarize()[""] == ("primary", "next", "ab")
 
 
-def test_rotation_keeps_the_previous_replica_and_sets_diverged_ones_aside(tmp_path: Path) -> None:
+def test_rotation_keeps_previous_replica_and_quarantines_diverged_ones(tmp_path: Path) -> None:
     node = Node(tmp_path, S1, S3, S2, Content("_part", "abc"))
     ROUND.run(node.storage)
     assert node.summarize() == {
@@ -357,17 +362,17 @@ def test_released_replicas_are_deleted_only_by_a_round_with_a_base(
 def test_failover_can_be_repeated_with_another_successor(tmp_path: Path) -> None:
     node = Node(tmp_path, S1, S2)
     FAILOVER.run(node.storage)
-    procedures.use_replicas(node.storage, ["db"], "s2", DATE, ["next"])
+    procedures.install_replicas(node.storage, ["db"], "s2", DATE, ["next"])
     ((directory, writes),) = node.read()
-    assert (directory.marker, writes) == (Marker(DirectoryRole.INCOMING, ONE, "next", "s2"), "ab")
+    assert (directory.marker, writes) == (VolumeMarker(DirectoryRole.INCOMING, ONE, "next", "s2"), "ab")
     promote(node.storage, PromotionSource.DIRECTORY, token="next")
-    procedures.use_replicas(node.storage, ["db"], "s2", DATE, ["next"])  # late
+    procedures.install_replicas(node.storage, ["db"], "s2", DATE, ["next"])  # late
     with pytest.raises(ReplicaGone):
         FAILOVER.run(node.storage)
     assert node.summarize() == {"": ("primary", "next", "ab")}
 
 
-def test_data_that_was_set_aside_can_be_promoted(tmp_path: Path) -> None:
+def test_quarantined_data_can_be_promoted(tmp_path: Path) -> None:
     node = Node(tmp_path, LIVE)
     assert SET_ASIDE.run(node.storage) == SET_ASIDE.run(node.storage) == LOST
     promote(node.storage, PromotionSource.DIRECTORY, LOST, "one")
@@ -381,7 +386,7 @@ def test_promotion_refuses_other_data_and_creates_nothing(tmp_path: Path) -> Non
         (PromotionSource.DIRECTORY, ""),
         (PromotionSource.DIRECTORY, "fork"),
     ):
-        with pytest.raises(VolumeError, match="other data"):
+        with pytest.raises(VolumeError, match="different data"):
             promote(node.storage, source, token=token)
     shutil.rmtree(tmp_path / "db")
     with pytest.raises(VolumeError, match="not on this node"):
@@ -393,23 +398,23 @@ def test_promotion_refuses_other_data_and_creates_nothing(tmp_path: Path) -> Non
 
 def test_supersede_refuses_writes_that_the_last_pass_may_have_missed(tmp_path: Path) -> None:
     node = Node(tmp_path, LIVE)
-    procedures.begin_last_pass(node.storage, "db")
+    procedures.start_final_pass(node.storage, "db")
     os.utime(tmp_path / "db/_last-pass", (1, 1))
     with pytest.raises(VolumeError, match="written to after the last pass"):
         procedures.supersede(node.storage, "db", "one", "two")
-    procedures.begin_last_pass(node.storage, "db")
+    procedures.start_final_pass(node.storage, "db")
     node.engine.users = ("backup",)
     with pytest.raises(VolumeInUse):
         procedures.supersede(node.storage, "db", "one", "two")
     node.engine.users = ()
-    with pytest.raises(VolumeError, match="another generation"):
+    with pytest.raises(VolumeError, match="a different generation"):
         procedures.supersede(node.storage, "db", "fork", "two")
     for _ in range(2):
         procedures.supersede(node.storage, "db", "one", "two")
     assert node.read()[0][0].marker == LEFT.marker
-    procedures.check_source(node.storage, "db", ONE, "two")
+    procedures.check_send_source(node.storage, "db", ONE, "two")
     with pytest.raises(VolumeError, match="not the primary"):
-        procedures.check_source(node.storage, "db", ONE, "another move")
+        procedures.check_send_source(node.storage, "db", ONE, "another move")
 
 
 @pytest.mark.parametrize("mounted", [MOUNTED[1], LIVE, MOUNTED[4]])
@@ -417,7 +422,7 @@ def test_deleting_unique_data_needs_force(mounted: Content, tmp_path: Path) -> N
     node, token = Node(tmp_path, S1, mounted), "one" if mounted.marker else ""
     with pytest.raises(VolumeError, match="must be forced"):
         procedures.delete(node.storage, "db", "", token)
-    with pytest.raises(VolumeError, match="other data"):
+    with pytest.raises(VolumeError, match="different data"):
         procedures.delete(node.storage, "db", "", "fork", is_forced=True)
     procedures.delete(node.storage, "db", "", token, is_forced=True)
     assert node.summarize() == {"": ("unmarked", "", ""), "s1": ("replica", "one", "a")}
@@ -447,11 +452,11 @@ def test_scan_reports_opaque_volumes_but_no_anonymous_or_missing_ones(tmp_path: 
         ListedVolume("unseen", tmp_path / "missing/_data"),
         ListedVolume("f" * 64, None, is_anonymous=True),
     )
-    opaque = Marker(DirectoryRole.OPAQUE)
-    assert procedures.scan(node.storage) == (Directory("nfs", opaque), Directory("unseen", opaque))
+    opaque = VolumeMarker(DirectoryRole.OPAQUE)
+    assert procedures.scan(node.storage) == (VolumeDirectory("nfs", opaque), VolumeDirectory("unseen", opaque))
 
 
-def test_scan_measures_once_and_a_primary_only_on_request(tmp_path: Path) -> None:
+def test_scan_caches_sizes_and_measures_primary_only_on_request(tmp_path: Path) -> None:
     node, cache = Node(tmp_path, S1, LIVE), procedures.ScanCache()
 
     def measure(**options: Any) -> list[int]:
@@ -470,7 +475,7 @@ def test_scan_measures_once_and_a_primary_only_on_request(tmp_path: Path) -> Non
 @given(st.data())
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_damaged_marker_is_never_a_primary(data: st.DataObject) -> None:
-    stored = StoredMarker(Marker(PRIMARY, TWO, "next", "s1", Instant(1.5)), "db", 3)
+    stored = StoredMarker(VolumeMarker(PRIMARY, TWO, "next", "s1", Instant(1.5)), "db", 3)
     text = encode_marker(stored)
     assert decode_marker(text) == stored
     torn = st.integers(0, len(text) - 2).map(lambda size: text[:size])
@@ -500,7 +505,7 @@ def test_io_error_on_one_volume_does_not_hide_the_others(tmp_path: Path, monkeyp
 
 
 def test_data_that_only_the_container_may_list_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With a rootless engine, the daemon owns the volume's folder, and PostgreSQL takes `_data` for itself."""
+    """With a rootless engine, the daemon owns the volume's folder, but PostgreSQL takes ownership of `_data`."""
     node = Node(tmp_path, LIVE)
     fail_to_list(monkeypatch, tmp_path / "db" / DATA, errno.EACCES)
     (directory,) = procedures.scan(node.storage, volumes=["db"])

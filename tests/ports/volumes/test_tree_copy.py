@@ -1,4 +1,4 @@
-"""Directories that are copied while they change, and once more when they are at rest."""
+"""Tests copying a directory tree while it changes, with a final pass once it is idle."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from swarm.ports.volumes import tree_copy, tree_files
-from swarm.ports.volumes.tree_copy import BLOCK_BYTES, PART_BYTES, CopyBroken, Sender
+from swarm.ports.volumes.tree_copy import BLOCK_BYTES, CHUNK_BYTES, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_files import link_tree
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 
 
 def content(root: Path) -> dict[str, tuple[object, ...]]:
-    """Everything that a copy has to keep."""
+    """Return the content and metadata that a copy must preserve, by relative path."""
     found: dict[str, tuple[object, ...]] = {}
     for path in (root, *root.rglob("*")):
         info = path.lstat()
@@ -40,22 +40,22 @@ def content(root: Path) -> dict[str, tuple[object, ...]]:
     return found
 
 
-def copy(sender: Sender, receiver: Receiver) -> None:
-    receiver.begin()
-    for part in sender.parts(receiver.number):
+def copy(sender: TreeSender, receiver: TreeReceiver) -> None:
+    receiver.start_pass()
+    for part in sender.generate_chunks(receiver.number):
         for at in range(0, len(part), 7_001):
             receiver.write(part[at : at + 7_001])
     assert receiver.is_whole
 
 
 @pytest.fixture
-def pair(tmp_path: Path) -> tuple[Sender, Receiver]:
+def pair(tmp_path: Path) -> tuple[TreeSender, TreeReceiver]:
     for name in ("here", "there"):
         (tmp_path / name).mkdir()
-    return Sender(tmp_path / "here"), Receiver(tmp_path / "there")
+    return TreeSender(tmp_path / "here"), TreeReceiver(tmp_path / "there")
 
 
-def test_a_directory_with_everything_in_it(pair: tuple[Sender, Receiver]) -> None:
+def test_tree_with_all_file_types_is_copied(pair: tuple[TreeSender, TreeReceiver]) -> None:
     here, there = pair[0].root, pair[1].root
     (here / "deep" / "er").mkdir(parents=True)
     (here / "deep" / "er" / "file").write_bytes(os.urandom(3 * BLOCK_BYTES + 5))
@@ -72,7 +72,7 @@ def test_a_directory_with_everything_in_it(pair: tuple[Sender, Receiver]) -> Non
     assert pair[0].sent < 5 * BLOCK_BYTES, "holes are not sent"
 
 
-def test_only_what_changed_travels_again(pair: tuple[Sender, Receiver]) -> None:
+def test_later_pass_sends_only_changed_blocks(pair: tuple[TreeSender, TreeReceiver]) -> None:
     sender, receiver = pair
     large = sender.root / "large"
     large.write_bytes(os.urandom(100 * BLOCK_BYTES))
@@ -88,48 +88,48 @@ def test_only_what_changed_travels_again(pair: tuple[Sender, Receiver]) -> None:
     assert sender.sent == BLOCK_BYTES + 3
 
 
-def test_a_write_through_a_memory_map_is_noticed(pair: tuple[Sender, Receiver]) -> None:
+def test_write_through_memory_map_is_detected(pair: tuple[TreeSender, TreeReceiver]) -> None:
     path = pair[0].root / "map"
     path.write_bytes(bytes(4 * BLOCK_BYTES))
     with path.open("r+b") as opened, mmap.mmap(opened.fileno(), 0) as mapped:
         mapped[0] = 1
         copy(*pair)
-        mapped[1] = 2  # on a page that was written before, which alone sets no new time
+        mapped[1] = 2  # A write to a page that is already dirty does not update the timestamp by itself.
         copy(*pair)
         assert (pair[1].root / "map").read_bytes()[:2] == b"\1\2"
 
 
-def test_a_pass_flushes_only_changed_files_of_the_source(pair: tuple[Sender, Receiver], monkeypatch) -> None:
-    """With 100,000 files, each pass took over a minute."""
-    monkeypatch.setattr(tree_copy, "YOUNG_NS", -(10**9))
+def test_a_pass_flushes_only_changed_files_of_the_source(pair: tuple[TreeSender, TreeReceiver], monkeypatch) -> None:
+    """Regression test: with 100,000 files, each pass took over a minute."""
+    monkeypatch.setattr(tree_copy, "TIMESTAMP_GRANULARITY_NS", -(10**9))
     for name in ("changed", "unchanged"):
         (pair[0].root / name).write_text("first")
     copy(*pair)
     (pair[0].root / "changed").write_text("second")
     flushed = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.append(os.fstat(descriptor).st_ino))
-    list(pair[0].parts(pair[1].number))
+    list(pair[0].generate_chunks(pair[1].number))
     assert flushed == [(pair[0].root / "changed").stat().st_ino]
 
 
-def test_a_broken_pass_is_begun_again_from_nothing(pair: tuple[Sender, Receiver]) -> None:
+def test_interrupted_pass_restarts_from_scratch(pair: tuple[TreeSender, TreeReceiver]) -> None:
     sender, receiver = pair
     (sender.root / "file").write_bytes(os.urandom(100 * BLOCK_BYTES))
     copy(*pair)
     (sender.root / "file").write_bytes(os.urandom(100 * BLOCK_BYTES))
-    receiver.begin()
-    receiver.write(next(sender.parts(receiver.number)))
+    receiver.start_pass()
+    receiver.write(next(sender.generate_chunks(receiver.number)))
     assert not receiver.is_whole and receiver.number == 0
     copy(*pair)
     assert content(receiver.root) == content(sender.root)
-    with pytest.raises(CopyBroken, match="changes of another copy"):
-        other = Receiver(receiver.root, number=7)
-        other.begin()
+    with pytest.raises(TreeCopyError, match="based on a different copy"):
+        other = TreeReceiver(receiver.root, number=7)
+        other.start_pass()
         other.write(b'{"base":3,"number":4}\n')
 
 
-def test_a_file_with_a_new_name_does_not_travel_again(pair: tuple[Sender, Receiver]) -> None:
-    """As a database's old logs, which get the names of the next ones."""
+def test_renamed_file_is_not_sent_again(pair: tuple[TreeSender, TreeReceiver]) -> None:
+    """Databases recycle their old log files by renaming them."""
     sender, receiver = pair
     logs = {name: os.urandom(10 * BLOCK_BYTES) for name in ("logs/1", "logs/2", "logs/3", "spare")}
     (sender.root / "logs").mkdir()
@@ -158,31 +158,33 @@ def test_a_file_with_a_new_name_does_not_travel_again(pair: tuple[Sender, Receiv
 
 
 @pytest.mark.parametrize("was", ["../secret", "link/secret", "secret/../../secret"])
-def test_no_file_is_taken_from_outside_of_the_copy(was: str, pair: tuple[Sender, Receiver], tmp_path: Path) -> None:
+def test_rename_source_outside_of_tree_is_rejected(
+    was: str, pair: tuple[TreeSender, TreeReceiver], tmp_path: Path
+) -> None:
     receiver = pair[1]
     (tmp_path / "secret").write_text("secret")
     (receiver.root / "link").symlink_to(tmp_path)
     receiver.number = 1
-    receiver.begin()
+    receiver.start_pass()
     about = '"owner":[0,0],"time":0,"more":{}'
     receiver.write(b'{"base":1,"number":2}\n' + f'{{"name":"2e","mode":{stat.S_IFDIR | 0o700},{about}}}\n'.encode())
     for former in (was, str(tmp_path / "secret")):
-        with pytest.raises(CopyBroken):
+        with pytest.raises(TreeCopyError):
             named = f'"name":"{b"mine".hex()}","was":"{former.encode().hex()}","mode":{stat.S_IFREG | 0o600},"size":6'
             receiver.write(f"{{{named},{about}}}\n".encode())
     assert (tmp_path / "secret").read_text() == "secret"
 
 
 @pytest.mark.parametrize("name", ["../out", "link/out", "/etc/out", "a/../../out", ".."])
-def test_no_name_leads_out_of_the_copy(name: str, pair: tuple[Sender, Receiver], tmp_path: Path) -> None:
+def test_path_escaping_tree_is_rejected(name: str, pair: tuple[TreeSender, TreeReceiver], tmp_path: Path) -> None:
     receiver = pair[1]
     (tmp_path / "target").mkdir()
-    receiver.begin()
+    receiver.start_pass()
     about = f'"mode":{stat.S_IFDIR | 0o700},"owner":[0,0],"time":0,"more":{{}}'
     receiver.write(b'{"base":0,"number":1}\n' + f'{{"name":"2e",{about}}}\n'.encode())
     link = b"link".hex()
     receiver.write(f'{{"name":"{link}","link":"{os.fsencode(tmp_path / "target").hex()}",{about}}}\n'.encode())
-    with pytest.raises(CopyBroken, match="leads out"):
+    with pytest.raises(TreeCopyError, match="points outside"):
         receiver.write(f'{{"name":"{name.encode().hex()}",{about}}}\n'.encode())
     assert not list((tmp_path / "target").iterdir())
 
@@ -193,13 +195,13 @@ CHANGES = st.lists(st.tuples(NAMES, st.one_of(st.none(), st.binary(max_size=70))
 
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(CHANGES, min_size=1, max_size=4), st.integers(0, 2))
-def test_whatever_changes_between_passes_the_last_one_is_equal(
+def test_target_equals_source_after_arbitrary_changes_between_passes(
     tmp_path_factory: pytest.TempPathFactory, rounds: list[list[tuple[str, bytes | None, int]]], lost: int
 ) -> None:
     root = tmp_path_factory.mktemp("copies")
     (root / "here").mkdir()
     (root / "there").mkdir()
-    sender, receiver = Sender(root / "here"), Receiver(root / "there")
+    sender, receiver = TreeSender(root / "here"), TreeReceiver(root / "there")
     for number, changes in enumerate(rounds):
         for name, data, at in changes:
             path = sender.root / name
@@ -210,33 +212,33 @@ def test_whatever_changes_between_passes_the_last_one_is_equal(
             before = path.read_bytes() if path.exists() else b""
             path.write_bytes(before[:at].ljust(at, b"\0") + data + before[at + len(data) :])
         if number == lost:
-            receiver.begin()  # a pass whose end never comes
-            list(sender.parts(receiver.number))
+            receiver.start_pass()  # A pass that never completes.
+            list(sender.generate_chunks(receiver.number))
         copy(sender, receiver)
         assert content(receiver.root) == content(sender.root)
 
 
-def test_digests_are_of_whole_blocks() -> None:
-    assert len(tree_copy._ZEROS) == tree_copy.DIGEST_BYTES
+def test_zero_block_digest_has_full_length() -> None:
+    assert len(tree_copy._ZERO_BLOCK_DIGEST) == tree_copy.BLOCK_DIGEST_BYTES
 
 
-def test_a_block_that_became_zeros_arrives_after_a_pass_that_never_left(pair: tuple[Sender, Receiver]) -> None:
+def test_zeroed_block_is_sent_after_aborted_pass(pair: tuple[TreeSender, TreeReceiver]) -> None:
     sender, receiver = pair
     (sender.root / "log").write_bytes(os.urandom(3 * BLOCK_BYTES))
     copy(*pair)
     (sender.root / "log").write_bytes(bytes(3 * BLOCK_BYTES))
     (sender.root / "large").write_bytes(os.urandom(100 * BLOCK_BYTES))  # more than one part
-    broken = sender.parts(receiver.number)
+    broken = sender.generate_chunks(receiver.number)
     next(broken)
     broken.close()
     copy(*pair)
     assert content(receiver.root) == content(sender.root)
 
 
-def test_files_of_one_size_and_time_whose_directories_change_places(
-    pair: tuple[Sender, Receiver], monkeypatch: pytest.MonkeyPatch
+def test_swapped_directories_are_detected_despite_equal_size_and_time(
+    pair: tuple[TreeSender, TreeReceiver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Files that are written within one tick of the kernel's clock have the same times, and keep them when a directory moves."""
+    """Files written within one kernel clock tick have the same timestamps, and keep them when their directory is moved."""
     here = pair[0].root
     for name in ("new", "old"):
         (here / name).mkdir()
@@ -258,7 +260,7 @@ def test_files_of_one_size_and_time_whose_directories_change_places(
 
 
 @pytest.mark.parametrize("becomes", ["file", "link"])
-def test_a_file_leaves_a_directory_that_becomes_something_else(becomes: str, pair: tuple[Sender, Receiver]) -> None:
+def test_file_moved_out_of_replaced_directory_is_copied(becomes: str, pair: tuple[TreeSender, TreeReceiver]) -> None:
     here = pair[0].root
     for name in ("current", "other"):
         (here / name).mkdir()
@@ -275,19 +277,19 @@ def test_a_file_leaves_a_directory_that_becomes_something_else(becomes: str, pai
     assert content(pair[1].root) == content(here)
 
 
-def test_a_file_that_grows_while_its_end_is_read(pair: tuple[Sender, Receiver]) -> None:
-    """What is read after a short block would not begin at a block's border, and its digests would be those of other places."""
+def test_file_that_grows_during_read_is_copied_correctly(pair: tuple[TreeSender, TreeReceiver]) -> None:
+    """Data read after a short block would not be block-aligned, so its digests would describe the wrong offsets."""
     sender, receiver = pair
-    path, size = sender.root / "log", PART_BYTES - 1
+    path, size = sender.root / "log", CHUNK_BYTES - 1
     path.write_bytes(os.urandom(size))
-    receiver.begin()
-    for number, part in enumerate(sender.parts(0)):
+    receiver.start_pass()
+    for number, part in enumerate(sender.generate_chunks(0)):
         receiver.write(part)
         if not number:
             with path.open("ab") as opened:
                 opened.write(bytes(BLOCK_BYTES) + b"x" * BLOCK_BYTES)
     with path.open("r+b") as opened:
-        opened.seek(PART_BYTES)
+        opened.seek(CHUNK_BYTES)
         opened.write(bytes(BLOCK_BYTES))
     copy(*pair)
     assert content(receiver.root) == content(sender.root)
@@ -295,10 +297,10 @@ def test_a_file_that_grows_while_its_end_is_read(pair: tuple[Sender, Receiver]) 
 
 @pytest.mark.parametrize("what", ["file", "folder"])
 @pytest.mark.parametrize("becomes", ["file", "folder", "link"])
-def test_what_becomes_something_else_while_it_is_looked_at(
-    what: str, becomes: str, pair: tuple[Sender, Receiver], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_entry_that_changes_type_during_scan_is_tolerated(
+    what: str, becomes: str, pair: tuple[TreeSender, TreeReceiver], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The pass goes on, since the next one would begin from nothing, and takes nothing from outside."""
+    """The pass continues, because the next one would otherwise start from scratch, and it reads nothing outside the tree."""
     sender, receiver = pair
     for root in (sender.root, tmp_path):
         (root / "folder").mkdir()
@@ -322,31 +324,35 @@ def test_what_becomes_something_else_while_it_is_looked_at(
 
 
 @pytest.mark.parametrize("files", [1, 8])
-def test_a_sender_that_finds_no_changes_is_not_silent(
-    files: int, pair: tuple[Sender, Receiver], monkeypatch: pytest.MonkeyPatch
+def test_sender_emits_keepalives_while_scanning_unchanged_data(
+    files: int, pair: tuple[TreeSender, TreeReceiver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Between two parts, a pause is ended that takes too long, and a receiver gives up a source that says nothing."""
+    """An overlong pause can be ended only between two parts, and a receiver gives up on a silent sender."""
     sender, receiver = pair
-    monkeypatch.setattr(tree_copy, "QUIET_BYTES", PART_BYTES)
-    monkeypatch.setattr(tree_copy, "YOUNG_NS", 1 << 62)
+    monkeypatch.setattr(tree_copy, "BYTES_READ_PER_CHUNK_MAX", CHUNK_BYTES)
+    monkeypatch.setattr(tree_copy, "TIMESTAMP_GRANULARITY_NS", 1 << 62)
     for number in range(files):
-        (sender.root / str(number)).write_bytes(os.urandom(8 * PART_BYTES // files))
+        (sender.root / str(number)).write_bytes(os.urandom(8 * CHUNK_BYTES // files))
     copy(*pair)
-    parts = list(sender.parts(receiver.number))
+    parts = list(sender.generate_chunks(receiver.number))
     assert len(parts) >= 8 and all(parts) and not sender.sent
-    receiver.begin()
+    receiver.start_pass()
     receiver.write(b"".join(parts))
     assert receiver.is_whole and content(receiver.root) == content(sender.root)
 
 
-def test_nor_one_that_finds_many_names(pair: tuple[Sender, Receiver], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tree_copy, "PART_BYTES", 1)
+def test_sender_emits_parts_while_scanning_many_entries(
+    pair: tuple[TreeSender, TreeReceiver], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tree_copy, "CHUNK_BYTES", 1)
     for number in range(8):
         (pair[0].root / str(number)).mkdir()
-    assert len(list(pair[0].parts(0))) >= 8
+    assert len(list(pair[0].generate_chunks(0))) >= 8
 
 
-def test_holes_stay_in_a_file_that_an_earlier_copy_has_too(pair: tuple[Sender, Receiver], tmp_path: Path) -> None:
+def test_holes_are_preserved_in_file_shared_with_earlier_replica(
+    pair: tuple[TreeSender, TreeReceiver], tmp_path: Path
+) -> None:
     sender, receiver = pair
     path, size = sender.root / "disk", 8 << 20
     with path.open("wb") as opened:
@@ -363,7 +369,7 @@ def test_holes_stay_in_a_file_that_an_earlier_copy_has_too(pair: tuple[Sender, R
     assert 512 * ((receiver.root / "disk").stat().st_blocks - before) < size // 2
 
 
-def test_a_page_of_a_database_travels_alone(pair: tuple[Sender, Receiver]) -> None:
+def test_only_changed_database_pages_are_sent(pair: tuple[TreeSender, TreeReceiver]) -> None:
     sender, page = pair[0], 8192
     (sender.root / "table").write_bytes(os.urandom(100 * page))
     copy(*pair)
@@ -375,15 +381,15 @@ def test_a_page_of_a_database_travels_alone(pair: tuple[Sender, Receiver]) -> No
     assert content(pair[1].root) == content(sender.root) and sender.sent == 5 * page
 
 
-def test_a_volume_whose_directory_is_a_link_to_another_disk(pair: tuple[Sender, Receiver], tmp_path: Path) -> None:
+def test_symlinked_volume_root_is_followed(pair: tuple[TreeSender, TreeReceiver], tmp_path: Path) -> None:
     (pair[0].root / "table").write_text("data")
     for name in ("here", "there"):
         (tmp_path / f"to {name}").symlink_to(name)
-    copy(Sender(tmp_path / "to here"), Receiver(tmp_path / "to there"))
+    copy(TreeSender(tmp_path / "to here"), TreeReceiver(tmp_path / "to there"))
     assert content(pair[1].root) == content(pair[0].root) and (tmp_path / "to there").is_symlink()
 
 
-def test_a_directory_that_is_gone_is_not_an_empty_one(pair: tuple[Sender, Receiver]) -> None:
+def test_missing_source_is_error_and_does_not_empty_target(pair: tuple[TreeSender, TreeReceiver]) -> None:
     (pair[0].root / "table").write_text("data")
     copy(*pair)
     shutil.rmtree(pair[0].root)
@@ -392,8 +398,8 @@ def test_a_directory_that_is_gone_is_not_an_empty_one(pair: tuple[Sender, Receiv
     assert (pair[1].root / "table").read_text() == "data"
 
 
-def twins(root: Path) -> list[list[str]]:
-    """The names of each file."""
+def group_hard_links(root: Path) -> list[list[str]]:
+    """Return the paths of all regular files, grouped by inode."""
     found: dict[int, list[str]] = {}
     for path in sorted(root.rglob("*")):
         if path.is_file() and not path.is_symlink():
@@ -401,15 +407,15 @@ def twins(root: Path) -> list[list[str]]:
     return sorted(found.values())
 
 
-def shake(root: Path, draw: random.Random) -> None:
-    """One change of any kind, if it is possible."""
+def apply_random_change(root: Path, draw: random.Random) -> None:
+    """Apply one random change to the tree, or none if the chosen change is impossible."""
     one, other = (root.joinpath(*draw.choices("abc", k=draw.choice((1, 1, 2, 2, 3)))) for _ in range(2))
     what = draw.choice(("write", "write", "write", "cut", "rename", "rename", "folder", "link", "twin", "remove"))
     with suppress(OSError):
         if what in ("write", "cut"):
             with os.fdopen(os.open(one, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW), "r+b") as opened:
                 opened.seek(draw.randrange(6) * BLOCK_BYTES // 2)
-                size = draw.choice((1, BLOCK_BYTES, 2 * BLOCK_BYTES, PART_BYTES))
+                size = draw.choice((1, BLOCK_BYTES, 2 * BLOCK_BYTES, CHUNK_BYTES))
                 opened.write(draw.choice((bytes(size), draw.randbytes(size)))) if what == "write" else opened.truncate()
         elif what == "rename":
             one.replace(other)
@@ -422,26 +428,28 @@ def shake(root: Path, draw: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_becomes_of_names_each_copy_is_equal_and_the_one_before_stays(
-    seed: int, pair: tuple[Sender, Receiver], monkeypatch: pytest.MonkeyPatch
+def test_random_changes_are_copied_and_previous_replica_is_unchanged(
+    seed: int, pair: tuple[TreeSender, TreeReceiver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def cloned(opened: IO[bytes], folder: Path) -> IO[bytes]:
         return io.BytesIO(opened.read())
 
-    monkeypatch.setattr(tree_files, "clone", cloned)
+    monkeypatch.setattr(tree_files, "create_reflink", cloned)
     draw, (sender, receiver) = random.Random(seed), pair
     for number in range(12):
         earlier, before = receiver.root, content(receiver.root)
         if is_beside := draw.random() < 0.5:
-            receiver = Receiver(earlier.with_name(str(number)), receiver.number)
+            receiver = TreeReceiver(earlier.with_name(str(number)), receiver.number)
             link_tree(earlier, receiver.root)
         for _ in range(draw.randrange(15)):
-            shake(sender.root, draw)
-        receiver.begin()
-        parts = list(sender.parts(receiver.number, is_moment=is_beside))
+            apply_random_change(sender.root, draw)
+        receiver.start_pass()
+        parts = list(sender.generate_chunks(receiver.number, is_moment=is_beside))
         receiver.write(b"".join(parts))
         assert receiver.is_whole and parts.count(b"") == is_beside
-        assert content(receiver.root) == content(sender.root) and twins(receiver.root) == twins(sender.root)
+        assert content(receiver.root) == content(sender.root) and group_hard_links(receiver.root) == group_hard_links(
+            sender.root
+        )
         assert not is_beside or content(earlier) == before
 
 
@@ -451,13 +459,13 @@ def encode_entry(name: str, mode: int = stat.S_IFDIR | 0o700, **more: object) ->
 
 
 @pytest.mark.parametrize("alias", ["a/", "a/.", "./a", ""])
-def test_second_spelling_of_a_directory_cannot_replace_it_with_a_link(
-    alias: str, pair: tuple[Sender, Receiver], tmp_path: Path
+def test_non_canonical_directory_path_cannot_replace_it_with_symlink(
+    alias: str, pair: tuple[TreeSender, TreeReceiver], tmp_path: Path
 ) -> None:
     (tmp_path / "outside").mkdir()
     link = encode_entry(alias, stat.S_IFLNK, link=os.fsencode(tmp_path / "outside").hex())
     start = b'{"base":0,"number":1}\n' + encode_entry(".") + encode_entry("a")
-    with pytest.raises(CopyBroken, match="leads out"):
+    with pytest.raises(TreeCopyError, match="points outside"):
         pair[1].write(start + link + encode_entry("a/x" if alias else "x"))
     assert not os.listdir(tmp_path / "outside")
 
@@ -483,6 +491,6 @@ def test_second_spelling_of_a_directory_cannot_replace_it_with_a_link(
     ],
     ids=lambda line: repr(line[-30:]),
 )
-def test_malformed_entry_breaks_the_copy(line: bytes, pair: tuple[Sender, Receiver]) -> None:
-    with closing(pair[1]), pytest.raises(CopyBroken, match="malformed"):
+def test_malformed_entry_raises_copy_broken(line: bytes, pair: tuple[TreeSender, TreeReceiver]) -> None:
+    with closing(pair[1]), pytest.raises(TreeCopyError, match="malformed"):
         pair[1].write(b'{"base":0,"number":1}\n' + encode_entry(".") + line)

@@ -14,17 +14,24 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from swarm.ports.volumes import tree_copy, tree_files, tree_manifest
-from swarm.ports.volumes.tree_copy import BLOCK_BYTES, DIGEST_BYTES, QUIET_BYTES, Sender
-from swarm.ports.volumes.tree_manifest import BadManifest, ListedFile, ManifestReader, describe, punch_holes, seed
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_copy import BLOCK_BYTES, BLOCK_DIGEST_BYTES, BYTES_READ_PER_CHUNK_MAX, TreeSender
+from swarm.ports.volumes.tree_manifest import (
+    BadManifest,
+    ManifestFile,
+    ManifestReader,
+    generate_manifest,
+    punch_holes,
+    seed_sender_from_manifest,
+)
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from tests.ports.volumes.test_tree_copy import content, copy
 
-DIGEST = bytes(DIGEST_BYTES)
+DIGEST = bytes(BLOCK_DIGEST_BYTES)
 
 
 @pytest.fixture(autouse=True)
 def trust_recent_stamps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tree_copy, "YOUNG_NS", 0)
+    monkeypatch.setattr(tree_copy, "TIMESTAMP_GRANULARITY_NS", 0)
 
 
 @pytest.fixture
@@ -33,7 +40,7 @@ def source(tmp_path: Path) -> Path:
     return tmp_path / "source"
 
 
-def parse(parts: Iterable[bytes]) -> dict[str, ListedFile]:
+def parse(parts: Iterable[bytes]) -> dict[str, ManifestFile]:
     reader = ManifestReader()
     for part in parts:
         for at in range(0, len(part), 7_001):
@@ -43,15 +50,17 @@ def parse(parts: Iterable[bytes]) -> dict[str, ListedFile]:
 
 def copy_fully(source: Path, name: str) -> Path:
     source.with_name(name).mkdir()
-    copy(Sender(source), Receiver(source.with_name(name)))
+    copy(TreeSender(source), TreeReceiver(source.with_name(name)))
     return source.with_name(name)
 
 
 def resync(source: Path, base: Path, before_pass: Callable[[], object] = lambda: None) -> tuple[Path, int]:
     """Make a replica from `base` with a new sender and receiver. Return it, and the bytes of blocks sent."""
-    replica, sender = base.with_name("replica"), Sender(source)
+    replica, sender = base.with_name("replica"), TreeSender(source)
     tree_files.link_tree(base, replica)
-    receiver = Receiver(replica, int(b"".join(seed(sender, parse(describe(replica))))))
+    receiver = TreeReceiver(
+        replica, int(b"".join(seed_sender_from_manifest(sender, parse(generate_manifest(replica)))))
+    )
     before_pass()
     copy(sender, receiver)
     punch_holes(replica)
@@ -70,7 +79,7 @@ def inspect(root: Path) -> dict[str, object]:
                     if os.lseek(opened.fileno(), at, os.SEEK_DATA) == at:
                         allocated.append(at)
         first = first_names.setdefault(path.lstat().st_ino, name)
-        found[name] = basics, tree_files.attributes(path, follow=False), first, allocated
+        found[name] = basics, tree_files.read_attributes(path, follow=False), first, allocated
     return found
 
 
@@ -86,7 +95,7 @@ CHANGES = st.lists(
 
 
 def apply(root: Path, changes: list[Change]) -> None:
-    """Apply the changes that are possible. All files get the same modification time, so that it tells nothing."""
+    """Apply the changes that are possible. All files get the same modification time, so that it cannot reveal a change."""
     for kind, name, argument in changes:
         path = root / name
         if (root / "d").is_symlink() and ("/" in name or (isinstance(argument, str) and "/" in argument)):
@@ -171,12 +180,12 @@ def test_corrupt_block_in_the_base_is_repaired(source: Path) -> None:
 
 def test_both_sides_send_keepalives_while_they_read(source: Path) -> None:
     with (source / "large").open("wb") as opened:
-        opened.truncate(3 * QUIET_BYTES)
+        opened.truncate(3 * BYTES_READ_PER_CHUNK_MAX)
     for number in range(200):
         (source / str(number)).mkdir()
-    manifest = list(describe(source))
+    manifest = list(generate_manifest(source))
     assert len(manifest) > 6 and all(manifest)
-    assert list(seed(Sender(source), parse(manifest))).count(b" ") >= 6
+    assert list(seed_sender_from_manifest(TreeSender(source), parse(manifest))).count(b" ") >= 6
 
 
 def pack(*values: object) -> bytes:
@@ -207,17 +216,19 @@ def test_bad_manifest_is_rejected(manifest: bytes, monkeypatch: pytest.MonkeyPat
 
 
 def test_names_outside_of_the_volume_have_no_effect(source: Path, tmp_path: Path) -> None:
-    """Not even a correct guess of an outside file's inode and digests changes what the sender says."""
+    """Not even a correct guess of an outside file's inode and digests changes the sender's output."""
     (tmp_path / "secret").write_text("secret")
     (source / "link").symlink_to(tmp_path)
     (source / "direct").symlink_to(tmp_path / "secret")
     (source / "file").write_text("data")
-    guess, inode = parse(describe(tmp_path))["secret"], (source / "file").stat().st_ino
+    guess, inode = parse(generate_manifest(tmp_path))["secret"], (source / "file").stat().st_ino
     names = ["../secret", "link/secret", "direct", str(tmp_path / "secret"), "../missing", "", ".", "\0"]
 
-    def send(listed: dict[str, ListedFile]) -> bytes:
-        sender = Sender(source)
-        return b"".join(sender.parts(int(b"".join(seed(sender, listed))))).partition(b"\n")[2]
+    def send(listed: dict[str, ManifestFile]) -> bytes:
+        sender = TreeSender(source)
+        return b"".join(sender.generate_chunks(int(b"".join(seed_sender_from_manifest(sender, listed))))).partition(
+            b"\n"
+        )[2]
 
     for name in names:
-        assert send({name: ListedFile(inode, guess.metadata_digest, guess.digests)}) == send({})
+        assert send({name: ManifestFile(inode, guess.metadata_digest, guess.digests)}) == send({})

@@ -1,4 +1,6 @@
-"""Planted bugs that clusters are known for: a new leader's first steps, operators not heeded, wrong answers. See `plants.py`."""
+"""Defines planted bugs that are typical of real clusters: mistakes of a new leader, ignored operator requests, and
+wrong replies. See `plants.py`.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +14,9 @@ import swarm.plan.scheduler.enforce as enforce
 import swarm.plan.services.repair as repair
 from swarm.actors.agent.tasks.tasks import KnownTask
 from swarm.actors.raft.clients import RaftClients
-from swarm.actors.raft.waiting import never_committed
+from swarm.actors.raft.waiting import make_not_committed_error
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.nodes.liveness import Liveness
+from swarm.plan.nodes.liveness import LivenessTracker
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
@@ -27,115 +29,118 @@ Patch = tuple[Any, Any, Any]
 
 # --- Raft --------------------------------------------------------------------------------------------------------------
 def commits_an_older_term() -> list[Patch]:
-    """A leader counts the replicas of what an earlier leader left (figure 8 of the paper)."""
+    """A leader commits entries from an earlier term by counting their replicas (figure 8 of the Raft paper)."""
 
     def advance(state: Any) -> None:
-        reached = quorum.acknowledged([state.progress[voter].match for voter in state.log.voters])
-        replication.membership.commit_to(state, reached)
+        reached = quorum.compute_quorum_index([state.progress[voter].match for voter in state.log.voters])
+        replication.membership.advance_commit_index(state, reached)
 
     return [(replication, "advance_commit", advance)]
 
 
 def learner_counts() -> list[Patch]:
-    """Who is still catching up votes, and its acknowledgements make majorities."""
+    """A learner that is still catching up votes, and its acknowledgments count toward the quorum."""
     return [(RaftMembership, "voters", property(lambda self: self.ids))]
 
 
 def read_before_own_entry() -> list[Patch]:
-    """A new leader answers reads before it knows how far the one before it had committed."""
-    original = read_index.flush
+    """A new leader serves reads before it knows the previous leader's commit index."""
+    original = read_index.start_read_round
 
     def flush(state: Any) -> None:
-        if state.reads_queued and not state.is_settled:
+        if state.reads_queued and not state.has_committed_in_term:
             state.read_round += 1
             state.read_rounds.append(ReadRound(state.read_round, state.log.commit, tuple(state.reads_queued)))
             state.reads_queued.clear()
-            for raft_id in state.others:
-                read_index.beat(state, raft_id)
+            for raft_id in state.other_voters:
+                read_index.send_heartbeat(state, raft_id)
         original(state)
 
-    return [(read_index, "flush", flush)]
+    return [(read_index, "start_read_round", flush)]
 
 
 # --- the store ---------------------------------------------------------------------------------------------------------
 def unknown_told_as_not_made() -> list[Patch]:
-    """Whoever asked a leader that was replaced is told at once that the change was not made."""
+    """A deposed leader immediately reports pending proposals as not committed, although their outcome is unknown."""
 
     def lost(self: Any) -> None:
         waiting, self.proposals._by_index = self.proposals._by_index, {}
         for _, later, _ in waiting.values():
-            later.fail(never_committed())
+            later.fail(make_not_committed_error())
 
-    return [(RaftClients, "leadership_lost", lost)]
+    return [(RaftClients, "on_leadership_lost", lost)]
 
 
 # --- planners ----------------------------------------------------------------------------------------------------------
 def drain_ignored() -> list[Patch]:
-    """What runs on a drained node stays there."""
-    original = ServiceContext._judge_node
+    """Tasks keep running on a drained node."""
+    original = ServiceContext._evaluate_node
 
     def judge(self: Any, node: Any) -> Any:
         place, loss = original(self, node)
         return NodeCondition.FINE if place is NodeCondition.DRAINED else place, loss
 
-    return [(ServiceContext, "_judge_node", judge)]
+    return [(ServiceContext, "_evaluate_node", judge)]
 
 
 def updates_all_at_once() -> list[Patch]:
-    """An update replaces all tasks together, however few its service allows."""
+    """An update replaces all tasks at once, regardless of the service's parallelism."""
     config = ServiceContext.update_config.fget
     return [(ServiceContext, "update_config", property(lambda self: evolve(config(self), parallelism=0)))]
 
 
 def restarted_without_delay() -> list[Patch]:
-    """A task that failed is started again at once."""
-    original = repair.new_task
+    """A failed task is restarted without the restart delay."""
+    original = repair.make_task_creation_change
 
     def new_task(ctx: Any, *args: Any, **more: Any) -> Any:
         made = original(ctx, *args, **more)
         return evolve(made, object=evolve(made.object, desired=ctx.goal))
 
-    return [(repair, "new_task", new_task)]
+    return [(repair, "make_task_creation_change", new_task)]
 
 
 def newcomer_unnoticed() -> list[Patch]:
-    """Services and jobs that run on every node do not notice one that joins, or is drained."""
-    return [(planner, "node_concerns", lambda self, before, after: False) for planner in (GlobalPlanner, JobsPlanner)]
+    """Global services and global jobs do not notice when a node joins or is drained."""
+    return [
+        (planner, "is_node_change_relevant", lambda self, before, after: False)
+        for planner in (GlobalPlanner, JobsPlanner)
+    ]
 
 
 def other_label_ignored() -> list[Patch]:
-    """Tasks stay on a node that their constraints do not allow any more."""
-    return [(enforce, "misfits", lambda node, view, aside=(): [])]
+    """Tasks stay on a node that no longer satisfies their constraints."""
+    return [(enforce, "find_unfit_tasks", lambda node, view, aside=(): [])]
 
 
 def told_done_too_early() -> list[Patch]:
-    """Whoever waits for an update is told that it is done while old tasks run."""
+    """A client that waits for an update is told that it is complete while old tasks are still running."""
 
     def is_right(ctx: Any, task: Any) -> bool:
         return task.status.state is TaskState.RUNNING
 
-    return [(serving, "_is_right", is_right), (progress, "_updating", lambda service: False)]
+    return [(serving, "_is_running_up_to_date", is_right), (progress, "_is_updating", lambda service: False)]
 
 
 # --- the dispatcher ----------------------------------------------------------------------------------------------------
 def nodes_not_awaited() -> list[Patch]:
-    """A new leader takes nodes for down that have not found it within a second."""
-    original = Liveness.watch
+    """A new leader marks nodes as down if they have not reconnected within one second."""
+    original = LivenessTracker.watch
 
     def watch(self: Any, nodes: Any, now: float, wall: Any) -> None:
-        fresh = [node for node in nodes if self.state_of(node.id) is None]
+        fresh = [node for node in nodes if self.get_state(node.id) is None]
         original(self, fresh, now, wall)
         for node in fresh:
             if node.status.state is NodeState.READY:
                 self._nodes[node.id].is_sought = False
                 self._set_deadline(node.id, now + 1.0)
 
-    return [(Liveness, "watch", watch)]
+    return [(LivenessTracker, "watch", watch)]
 
 
 # --- the agent ---------------------------------------------------------------------------------------------------------
 def adoption_gives_up() -> list[Patch]:
-    """A daemon that is started again takes what runs for failed."""
+    """A restarted daemon marks its running tasks as failed instead of adopting them."""
     original = KnownTask.recorded_status.fget
 
     def status(self: Any) -> Any:

@@ -1,4 +1,6 @@
-"""Planted bugs in what comes late or is forgotten on the way: an old leader's writes, assignments, restarts. See `plants.py`."""
+"""Defines planted bugs that involve late or lost information: a deposed leader's writes, assignments, and restart
+history. See `plants.py`.
+"""
 
 from __future__ import annotations
 
@@ -12,35 +14,37 @@ from attrs import evolve
 import swarm.plan.services.repair as repair
 import swarm.plan.services.revise as revise
 import swarm.testing.leader_scopes as leader_scopes
-from swarm.actors.agent.tasks.supervisor import SetDesired, TaskActor
+from swarm.actors.agent.tasks.supervisor import SetDesiredState, TaskActor
 from swarm.actors.agent.tasks.tasks import AgentTasks
-from swarm.actors.dispatcher.sessions import Session, Sessions
-from swarm.actors.manager.manager import _Leading
+from swarm.actors.dispatcher.sessions import AgentSession, AgentSessions
+from swarm.actors.manager.manager import _LeaderScopeRunner
 from swarm.actors.manager.planner_loop import ControlLoop
 from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.specs import ProcessSpec, Replicated, RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig
-from swarm.model.states import FailureAction, Origin, UpdateState
+from swarm.model.states import FailureAction, TaskOrigin, UpdateState
 from swarm.raft.core import Raft
-from swarm.testing.executor import Script
+from swarm.testing.executor import TaskScript
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.dispatcher import Assignments
-from tests.sim.scenario_helpers import change
+from tests.sim.scenario_helpers import update_web_service
 
 Patch = tuple[Any, Any, Any]
 SCOPE_ENDS_S = 30.0
-"""So long the actors of a leader that was replaced go on."""
+"""Seconds for which the actors of a deposed leader keep running."""
 OVERTAKEN_S = 5.0
-"""So long a set of assignments waits for one that overtakes it; then it is sent alone."""
+"""Seconds for which an assignment set is held back so that the next one can overtake it. After that it is sent alone."""
 RESTARTS = 3
 DELAY_S = 0.5
 RUNS_S = 2.0
 
 
 def stale_leader_writes() -> list[Patch]:
-    """The leader's actors outlive its term, and what they propose then is taken when the same member leads again."""
-    check, stop = Raft._check_proposable, _Leading.stop
+    """The leader's actors outlive its term, and their stale proposals are accepted when the same member becomes leader
+    again.
+    """
+    check, stop = Raft._check_proposable, _LeaderScopeRunner.stop
 
     async def late(self: Any) -> None:
         await trio.sleep(SCOPE_ENDS_S)
@@ -48,22 +52,25 @@ def stale_leader_writes() -> list[Patch]:
 
     return [
         (Raft, "_check_proposable", lambda self, term: check(self, None)),
-        (_Leading, "stop", late),
-        (leader_scopes, "STALE_LEADER_S", inf),  # that they live on is found by itself: see `leader_scope_lives_on`
+        (_LeaderScopeRunner, "stop", late),
+        # the surviving actors are a separate plant: see `leader_scope_lives_on`
+        (leader_scopes, "STALE_LEADER_GRACE_S", inf),
     ]
 
 
 def assignment_out_of_order() -> list[Patch]:
-    """An incremental set is overtaken by the next one, numbered as if it was not, and a node heeds what came last."""
-    original, stored = Sessions._items, AgentTasks._stored
-    waiting: dict[Session, tuple[float, Assignments]] = {}
+    """An incremental assignment set is overtaken by the next one but numbered in arrival order, and the node applies
+    whichever arrives last.
+    """
+    original, stored = AgentSessions._build_items, AgentTasks._make_stored_task
+    waiting: dict[AgentSession, tuple[float, Assignments]] = {}
 
-    def items(self: Any, session: Session, view: Any) -> Any:
+    def items(self: Any, session: AgentSession, view: Any) -> Any:
         made, now = original(self, session, view), trio.current_time()
         newest = made.pop() if made and isinstance(made[-1], Assignments) else None
         since, older = waiting.pop(session, (now, None))
         if newest is not None and newest.full:
-            return [*made, newest]  # with all that the older one said
+            return [*made, newest]  # a full set supersedes the older one
         if newest is not None and older is not None:
             specs = (*older.specs, *newest.specs)
             overtaking = evolve(newest, sequence=older.sequence, specs=specs)
@@ -72,43 +79,43 @@ def assignment_out_of_order() -> list[Patch]:
         if alone is None or now - since >= OVERTAKEN_S:
             return made if alone is None else [*made, alone]
         waiting[session] = since, alone
-        self._slow[session.node_id] = None  # it is looked at again
+        self._slow[session.node_id] = None  # revisit this session later
         return made
 
     def heed(self: Any, task: Any) -> Any:
         return evolve(stored(self, task), task=task)
 
-    def wanted(self: Any, message: SetDesired, turn: Any) -> Any:
+    def wanted(self: Any, message: SetDesiredState, turn: Any) -> Any:
         self.desired = message.desired
-        return self._drive()
+        return self._advance_task()
 
-    handler = TaskActor.handlers[SetDesired]
+    handler = TaskActor.handlers[SetDesiredState]
     return [
-        (Sessions, "_items", items),
-        (AgentTasks, "_stored", heed),
-        (TaskActor.handlers, SetDesired, handler._replace(function=wanted)),
+        (AgentSessions, "_build_items", items),
+        (AgentTasks, "_make_stored_task", heed),
+        (TaskActor.handlers, SetDesiredState, handler._replace(function=wanted)),
     ]
 
 
 def restart_history_lost() -> list[Patch]:
-    """A task does not know how often its slot was restarted before it."""
-    return [(repair, "restarts_after", lambda ended, revision, policy: 1)]
+    """A task loses the count of its slot's earlier restarts."""
+    return [(repair, "compute_restart_count", lambda ended, revision, policy: 1)]
 
 
-async def exhausted(world: World) -> None:
-    """A task keeps failing while the leader is lost: all leaders together restart it as often, and as late, as is declared."""
+async def exhaust_restarts_across_leaders(world: World) -> None:
+    """Kill the leader while a task keeps failing, and check that the restart limit and delay hold across leaders."""
     restarted = []
 
     def count(event: Event) -> None:
-        if event.kind is Kind.TASK and event.before is None and event.after.origin is Origin.RESTART:  # type: ignore[union-attr]
+        if event.kind is Kind.TASK and event.before is None and event.after.origin is TaskOrigin.RESTART:  # type: ignore[union-attr]
             restarted.append(event)
 
     world.checkers.on_event.append(count)
-    world.script = lambda workload: Script(runs_s=RUNS_S, exit_code=1)
+    world.script = lambda workload: TaskScript(runs_s=RUNS_S, exit_code=1)
     await world.boot(managers=3, workers=1)
     task = TaskSpec(ProcessSpec(("crash",)), restart=RestartPolicy(delay_s=DELAY_S, max_attempts=RESTARTS))
     await world.ask("m1", CreateService(ServiceSpec("crash", task, Replicated(1))))
-    await trio.sleep(4.0)  # it has failed once
+    await trio.sleep(4.0)  # the task has failed once by now
     assert restarted and world.leader is not None
     first = world.leader.name
     await world.crash(first)
@@ -125,27 +132,27 @@ async def exhausted(world: World) -> None:
 
 
 def way_back_forgotten() -> list[Patch]:
-    """A service that is scaled during an update has that very update as its way back."""
-    original = revise.next_revision
+    """Scaling a service during an update makes that update its rollback target."""
+    original = revise.build_next_revision
 
     def next_revision(view: Any, service: Any, *args: Any, **more: Any) -> Any:
         return original(view, service, *args, **{**more, "previous": service.revision})
 
-    return [(revise, "next_revision", next_revision)]
+    return [(revise, "build_next_revision", next_revision)]
 
 
-async def scaled_in_trouble(world: World) -> None:
-    """A service is scaled while a bad update rolls out: it returns to what ran before, with the replicas of now."""
-    bad, fails = ProcessSpec(("work", "badly")), Script(runs_s=RUNS_S, exit_code=1)
-    world.script = lambda workload: fails if workload.spec.task.runtime == bad else Script()
+async def scale_during_bad_update(world: World) -> None:
+    """Scale a service during a bad update, and check that it rolls back to the previous spec with the new replica count."""
+    bad, fails = ProcessSpec(("work", "badly")), TaskScript(runs_s=RUNS_S, exit_code=1)
+    world.script = lambda workload: fails if workload.spec.task.runtime == bad else TaskScript()
     await world.boot(managers=3, workers=2)
     update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=2 * RUNS_S)
     good = ServiceSpec("web", TaskSpec(ProcessSpec(("work",))), Replicated(3), update=update)
     await world.ask("m1", CreateService(good))
     await world.converge(30, stays_s=1)
-    await change(world, evolve(good, task=TaskSpec(bad)))
-    await trio.sleep(RUNS_S / 2)  # its first task runs, and has yet to fail
-    await change(world, evolve(good, task=TaskSpec(bad), mode=Replicated(5)))
+    await update_web_service(world, evolve(good, task=TaskSpec(bad)))
+    await trio.sleep(RUNS_S / 2)  # the first updated task is running and has not failed yet
+    await update_web_service(world, evolve(good, task=TaskSpec(bad), mode=Replicated(5)))
     await trio.sleep(10 * RUNS_S)
     (service,) = world.checkers.store.services()
     status = service.update_status
@@ -155,12 +162,12 @@ async def scaled_in_trouble(world: World) -> None:
 
 
 def a_bug_ends_its_planner() -> list[Patch]:
-    """What a planner raises is not caught: one object ends it, and with it each manager that comes to lead."""
+    """Planner exceptions are not caught, so a single object crashes the planner and every manager that becomes leader."""
 
     def failed(self: Any, bug: Exception) -> None:
         raise bug
 
-    return [(ControlLoop, "_failed", failed)]
+    return [(ControlLoop, "_handle_planner_failure", failed)]
 
 
 PLANTS = (

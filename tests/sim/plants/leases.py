@@ -1,4 +1,4 @@
-"""Planted bugs around tasks that must never run twice, and the story that finds them. See `plants.py`."""
+"""Defines planted bugs in the handling of at-most-one tasks, and the scenarios that find them. See `plants.py`."""
 
 from __future__ import annotations
 
@@ -10,36 +10,36 @@ from attrs import evolve
 from swarm.actors.agent.leases import LeaseKeeper
 from swarm.executors.leased import LeasedController
 from swarm.model.states import Availability
-from swarm.plan.nodes.leases import Leases
+from swarm.plan.nodes.leases import LeaseTracker
 from swarm.plan.services import moves
-from swarm.testing.executor import Script
-from swarm.testing.faults import anyone, heal
+from swarm.testing.executor import TaskScript
+from swarm.testing.faults import heal, pick_victim
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.scenario_helpers import change, change_node, spec_of
+from tests.sim.scenario_helpers import change_node, make_web_spec, update_web_service
 
 Patch = tuple[Any, Any, Any]
 CASES: Final = 12
-"""Faults in one story."""
+"""The number of faults in one scenario."""
 
 
 def successor_does_not_wait() -> list[Patch]:
-    """The leader forgets that a node keeps its tasks for as long as its lease lasts."""
-    return [(Leases, "left_s", lambda self, node_id, now: 0.0)]
+    """The leader ignores that a node keeps running its tasks until its lease expires."""
+    return [(LeaseTracker, "get_remaining_s", lambda self, node_id, now: 0.0)]
 
 
 def new_leader_trusts_silence() -> list[Patch]:
-    """A leader that has heard nothing of a node takes its lease for over."""
-    original = Leases.left_s
+    """A leader that has never heard from a node assumes that the node's lease has expired."""
+    original = LeaseTracker.get_remaining_s
 
     def left_s(self: Any, node_id: Any, now: float) -> float:
         return original(self, node_id, now) if node_id in self._asked else 0.0
 
-    return [(Leases, "left_s", left_s)]
+    return [(LeaseTracker, "get_remaining_s", left_s)]
 
 
 def starts_without_a_lease() -> list[Patch]:
-    """A node that was cut off starts what it was about to start, and its daemon does not kill that either."""
+    """A partitioned node starts a pending task without a lease, and its daemon does not kill the task either."""
 
     async def enforce(self: Any, id: str) -> None:
         await trio.lowlevel.checkpoint()
@@ -47,17 +47,17 @@ def starts_without_a_lease() -> list[Patch]:
     async def start(self: Any) -> Any:
         return await self.inner.start()
 
-    return [(LeasedController, "start", start), (LeaseKeeper, "_enforce", enforce)]
+    return [(LeasedController, "start", start), (LeaseKeeper, "_enforce_lease", enforce)]
 
 
 def drain_starts_first() -> list[Patch]:
-    """A drained node keeps its task until the next one runs."""
-    original = moves.move
+    """A drained node keeps its task running until the replacement is running."""
+    original = moves.move_task
 
-    def move(ctx: Any, slot: Any, task: Any, work: Any, *, at_once: bool) -> None:
-        original(ctx, slot, task, work, at_once=False)
+    def move(ctx: Any, slot: Any, task: Any, work: Any, *, stop_immediately: bool) -> None:
+        original(ctx, slot, task, work, stop_immediately=False)
 
-    return [(moves, "move", move)]
+    return [(moves, "move_task", move)]
 
 
 PLANTS = (successor_does_not_wait, new_leader_trusts_silence, drain_starts_first)
@@ -65,19 +65,19 @@ WHILE_CUT_OFF = (starts_without_a_lease,)
 
 
 async def never_twice(world: World, cases: int = CASES) -> None:
-    """Nodes are cut off, frozen, without their daemon or without power, drained and updated. The checkers see each start."""
+    """Partition, freeze, crash, power off and drain nodes, and update the service. The checkers verify every task start."""
     draw, uniform = world.entropy.integer, world.entropy.uniform
     await world.boot(managers=3, workers=2)
-    once = evolve(spec_of(3, "0"), at_most_one=True, update=None, replace_after_s=0 if draw(0, 1) else None)
+    once = evolve(make_web_spec(3, "0"), at_most_one=True, update=None, replace_after_s=0 if draw(0, 1) else None)
     await world.ask("m1", CreateService(once))
     await world.converge(60, stays_s=1)
     for case in range(cases):
         holders = [node for node in world.nodes.values() if node.machine.tasks.running()]
-        node = holders[draw(0, len(holders) - 1)] if holders and draw(0, 3) else anyone(world)
+        node = holders[draw(0, len(holders) - 1)] if holders and draw(0, 3) else pick_victim(world)
         others = [name for name in world.nodes if name != node.name]
         for_s = uniform(3, 60)
         match draw(0, 6):
-            case 0 | 1:  # cut off, from all or from some, in both directions or one
+            case 0 | 1:  # partition from all or some nodes, in one or both directions
                 cut = others if draw(0, 1) else [name for name in others if draw(0, 1)]
                 ways = [(node.name, name) for name in cut] + [(name, node.name) for name in cut if draw(0, 2)]
                 for way in ways:
@@ -98,17 +98,17 @@ async def never_twice(world: World, cases: int = CASES) -> None:
                 await trio.sleep(uniform(0, 10))
                 await change_node(world, node.name, availability=Availability.ACTIVE)
             case _:
-                await change(world, evolve(once, task=spec_of(3, str(case)).task))
+                await update_web_service(world, evolve(once, task=make_web_spec(3, str(case)).task))
         await trio.sleep(uniform(0, 20) * draw(0, 1))
     await heal(world)
     await world.converge(240, stays_s=1)
 
 
-async def prepared_while_cut_off(world: World) -> None:
-    """A node is cut off while it prepares its task; another gets the task meanwhile."""
-    world.script = lambda workload: Script(prepare_s=30)
+async def partition_during_prepare(world: World) -> None:
+    """Partition a node while it prepares its task, so that the task is rescheduled on another node in the meantime."""
+    world.script = lambda workload: TaskScript(prepare_s=30)
     await world.boot(managers=3, workers=2)
-    await world.ask("m1", CreateService(evolve(spec_of(1), at_most_one=True, replace_after_s=0)))
+    await world.ask("m1", CreateService(evolve(make_web_spec(1), at_most_one=True, replace_after_s=0)))
     while not (holders := [node for node in world.nodes.values() if node.machine.tasks.tasks]):
         await trio.sleep(0.1)
     (node,) = holders

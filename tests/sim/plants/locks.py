@@ -1,4 +1,4 @@
-"""Planted bugs in the lock of managers, and the story that needs it. See `plants.py`."""
+"""Defines planted bugs in manager autolock, and the scenario that exposes them. See `plants.py`."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from typing import Any
 import trio
 
 from swarm.actors.manager.lock import DiskLock
-from swarm.actors.node.role_states import Roles
+from swarm.actors.node.role_states import RoleStateMachine
 from swarm.model.states import Role
 from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.storage.vault import Vault
 from swarm.testing.world import World
-from tests.sim.scenario_helpers import begun, change_node
-from tests.sim.storm.locking import rotate, set_autolock
+from tests.sim.scenario_helpers import boot_with_web_service, change_node
+from tests.sim.storm.locking import rotate_unlock_key, set_autolock
 
 Patch = tuple[Any, Any, Any]
 SLOW_S = 0.2
-"""Seconds that a disk needs, so that a manager can die while its log gets a new key."""
+"""The disk latency in seconds, which is long enough for a manager to crash while its log is being rekeyed."""
 FOLLOW_S = 5.0
-"""Seconds that a manager has to begin."""
+"""Seconds to wait for a manager to start rekeying its log."""
 
 
 def data_key_forgotten_early() -> list[Patch]:
@@ -35,37 +35,37 @@ def data_key_forgotten_early() -> list[Patch]:
 
 
 def data_key_never_replaced() -> list[Patch]:
-    """A new unlock key leaves the data key as it was."""
-    return [(Vault, "wants_data_key", property(lambda self: False))]
+    """Rotating the unlock key does not replace the data key."""
+    return [(Vault, "needs_new_data_key", property(lambda self: False))]
 
 
 def new_lock_not_followed() -> list[Patch]:
-    """A manager takes the first lock that it hears of, and no later one."""
-    original = DiskLock._apply
+    """A manager applies the first lock that it receives and ignores later ones."""
+    original = DiskLock._plan_operation
 
     def once(self: DiskLock) -> Any:
-        return original(self) if self._done is None or not self._done.generation else None
+        return original(self) if self._applied is None or not self._applied.generation else None
 
-    return [(DiskLock, "_apply", once)]
+    return [(DiskLock, "_plan_operation", once)]
 
 
 def demoted_keeps_its_lock() -> list[Patch]:
-    """A worker that was a manager still asks for the key when it starts."""
-    return [(Roles, "_lift_lock", lambda self: None)]
+    """A demoted manager still requires the unlock key at startup."""
+    return [(RoleStateMachine, "_remove_disk_lock", lambda self: None)]
 
 
-async def locked(world: World) -> None:
-    """Keys change while managers die and a worker is one for a time."""
-    await begun(world, 3, 1, 2)
+async def rotate_unlock_key_under_crashes(world: World) -> None:
+    """Rotate the unlock key while managers crash and a worker is temporarily promoted."""
+    await boot_with_web_service(world, 3, 1, 2)
     await set_autolock(world, on=True)
     await change_node(world, "w1", desired_role=Role.MANAGER)
     await world.converge(60, stays_s=1)
     for name in ("m1", "m2", "m3"):
         machine = world.nodes[name].machine
         machine.log.latency_s = SLOW_S
-        await rotate(world)
+        await rotate_unlock_key(world)
         with trio.move_on_after(FOLLOW_S):
-            while len(machine.log.keys) < 2:  # a disk sends no event
+            while len(machine.log.keys) < 2:  # the disk has no event to wait on, so poll
                 await trio.sleep(SLOW_S / 10)
         await world.crash(name)
         machine.log.latency_s = 0.0005

@@ -1,4 +1,6 @@
-"""Planted bugs in what a manager does whose disk lost the end of its log, and the story that needs it. See `plants.py`."""
+"""Defines planted bugs in the recovery of a manager whose disk lost the tail of its log, and the scenarios that expose
+them. See `plants.py`.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +11,20 @@ from attrs import evolve
 
 import swarm.actors.manager.recovery as returning
 from swarm.raft.core import Raft
-from swarm.raft.recovery import Return
+from swarm.raft.recovery import RecoveryConditions
 from swarm.raft.rules import election, membership, replication
 from swarm.testing.doubles.memory_log import MemoryLogStore
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.scenario_helpers import change, spec_of
+from tests.sim.scenario_helpers import make_web_spec, update_web_service
 
 Patch = tuple[Any, Any, Any]
 ALONE_S = 20.0
-"""For the two managers that must not go on by themselves."""
+"""Seconds for which two managers are left alone. They must not make progress without the third."""
 
 
 def lost_tail_not_noticed() -> list[Patch]:
-    """A log that became shorter is taken for whole."""
+    """A truncated log is treated as complete."""
     original = MemoryLogStore.open
 
     async def careless(self: Any) -> Any:
@@ -32,30 +34,32 @@ def lost_tail_not_noticed() -> list[Patch]:
 
 
 def lossy_member_votes() -> list[Patch]:
-    """A member that has lost what it had acknowledged takes part at once."""
+    """A member that has lost acknowledged entries votes immediately."""
     original = Raft.__init__
     return [(Raft, "__init__", lambda self, *args, is_recovering=False, **named: original(self, *args, **named))]
 
 
 def comes_back_without_asking_all() -> list[Patch]:
-    """It takes part again by its own log, whoever does not answer."""
+    """A recovering member rejoins based on its own log, without waiting for all other members to respond."""
 
-    def hasty(own: Any, others: Any) -> Return:
-        return Return(own.term, own.last_term, own.last_index)
+    def hasty(own: Any, others: Any) -> RecoveryConditions:
+        return RecoveryConditions(own.term, own.last_term, own.last_index)
 
-    return [(returning, "way_back", hasty)]
+    return [(returning, "evaluate_recovery", hasty)]
 
 
-async def lost_tail(world: World) -> None:
-    """Of the two managers that have the newest writes one loses them, and meets the one that never had them."""
+async def lose_log_tail(world: World) -> None:
+    """Make one of the two up-to-date managers lose the newest writes, then start it with only the manager that never
+    had them.
+    """
     await world.boot(managers=3, workers=1)
-    await world.ask("m1", CreateService(spec_of(1)))
+    await world.ask("m1", CreateService(make_web_spec(1)))
     await world.crash("m3", power=True)
     for replicas in range(2, 6):
-        await change(world, spec_of(replicas))
+        await update_web_service(world, make_web_spec(replicas))
     for name in ("m1", "m2"):
         await world.crash(name, power=True)
-    world.nodes["m2"].machine.log.lose(8)
+    world.nodes["m2"].machine.log.lose_entries(8)
     for name in ("m2", "m3"):
         world.start(name)
     await trio.sleep(ALONE_S)
@@ -64,52 +68,55 @@ async def lost_tail(world: World) -> None:
 
 
 def leader_is_not_believed() -> list[Patch]:
-    """A member goes on although its leader knows of an entry that it had acknowledged and lacks."""
+    """A member carries on although its leader knows of an entry that the member acknowledged and no longer has."""
 
     def careless(state: Any, message: Any) -> bool:
-        state.follow(message.sender)
-        membership.commit_to(state, min(message.commit, state.log.last_index))
+        state.follow_leader(message.sender)
+        membership.advance_commit_index(state, min(message.commit, state.log.last_index))
         return True
 
-    return [(replication, "_take_commit", careless)]
+    return [(replication, "_accept_commit_index", careless)]
 
 
 def starts_without_asking_all() -> list[Patch]:
-    """A manager that has just started leads with a majority, whatever the others have."""
-    return [(election, "WARY_TIMEOUTS", 0)]
+    """A manager that has just started becomes leader with a simple majority, regardless of what the other managers have."""
+    return [(election, "STARTUP_GUARD_TIMEOUTS", 0)]
 
 
-async def all_start(world: World) -> None:
-    """All managers start. One has an older disk, and one missed what was written since."""
+async def restart_all_with_stale_disk(world: World) -> None:
+    """Start all managers, of which one has an old disk image and another has missed the writes made since that image."""
     await world.boot(managers=3, workers=1)
-    await world.ask("m1", CreateService(spec_of(1)))
+    await world.ask("m1", CreateService(make_web_spec(1)))
     await world.converge(60, stays_s=1)
     await world.crash("m3")
-    image = world.nodes["m2"].machine.image()
+    image = world.nodes["m2"].machine.snapshot_disk()
     for replicas in range(2, 6):
-        await change(world, spec_of(replicas), through="m1")
+        await update_web_service(world, make_web_spec(replicas), through="m1")
     for name in ("m1", "m2"):
         await world.crash(name, power=True)
-    world.nodes["m2"].machine.set_back(image)
+    world.nodes["m2"].machine.restore_disk(image)
     for name in ("m1", "m2", "m3"):
         world.start(name)
         await trio.sleep(world.entropy.uniform(0.0, 0.5))
     await world.converge(120)
 
 
-async def set_back(world: World) -> None:
-    """One of the two managers that have the newest writes returns with an older disk, mark and all. It has just heard the
-    other one when it is left alone with the third, which never had those writes."""
+async def roll_back_manager_disk(world: World) -> None:
+    """Restart one of the two up-to-date managers from an old disk image, including its high-water mark.
+
+    Right after it hears from the other up-to-date manager, it is left alone with the third, which never had the newest
+    writes.
+    """
     await world.boot(managers=3, workers=1)
-    await world.ask("m1", CreateService(spec_of(1)))
+    await world.ask("m1", CreateService(make_web_spec(1)))
     await world.converge(60, stays_s=1)
     await world.crash("m3")
     m2 = world.nodes["m2"]
-    image = m2.machine.image()
+    image = m2.machine.snapshot_disk()
     for replicas in range(2, 6):
-        await change(world, spec_of(replicas), through="m1")
+        await update_web_service(world, make_web_spec(replicas), through="m1")
     await world.crash("m2")
-    m2.machine.set_back(image)
+    m2.machine.restore_disk(image)
     world.start("m2")
     while m2.raft is None or not (m2.raft.is_recovering or (m2.raft.leader and m2.raft.uncommitted == 0)):
         await trio.sleep(0.001)

@@ -1,4 +1,4 @@
-"""Planted bugs in what goes where: reservations, ports, limits, and the runs of jobs. See `plants.py`."""
+"""Defines planted bugs in task placement: reservations, host ports, per-node limits, and job runs. See `plants.py`."""
 
 from __future__ import annotations
 
@@ -13,105 +13,108 @@ import swarm.plan.services.jobs as jobs
 from swarm.model.placement import generic_resources as generic
 from swarm.model.specs import Placement, ProcessSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, TaskState
-from swarm.model.store.usage_totals import NodeTasks
+from swarm.model.store.usage_totals import NodeTaskTotals
 from swarm.plan.scheduler.memory import SchedulerMemory
 from swarm.plan.services.context import NodeCondition
-from swarm.testing.executor import Script
+from swarm.testing.executor import TaskScript
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.scenario_helpers import change, change_node
+from tests.sim.scenario_helpers import change_node, update_web_service
 
 Patch = tuple[Any, Any, Any]
 
 
 def reservations_forgotten() -> list[Patch]:
-    """What a task reserves is free again as soon as it is placed."""
-    return [(NodeTasks, name, lambda self, demand, generic: None) for name in ("hold", "release")]
+    """A task's reservations are released as soon as the task is placed."""
+    return [(NodeTaskTotals, name, lambda self, demand, generic: None) for name in ("hold", "release")]
 
 
 def item_given_twice() -> list[Patch]:
-    """Named items are taken from the front, whoever has them."""
-    original = generic.free
+    """Named generic resources are assigned from the start of the list, even if another task holds them."""
+    original = generic.compute_free_resources
 
     def free(advertised: Any, held_amounts: Any, held_items: Any) -> Any:
         left = original(advertised, held_amounts, held_items)
         names = {one.kind: one.items for one in advertised if one.items}
         return {kind: names[kind][: len(found)] if kind in names else found for kind, found in left.items()}  # type: ignore[arg-type]
 
-    return [(generic, "free", free)]
+    return [(generic, "compute_free_resources", free)]
 
 
 def host_port_given_twice() -> list[Patch]:
-    """Who holds a host port is asked of the last plan only."""
-    original = place.Room.load
+    """The scheduler considers only the host ports that were assigned in the latest plan."""
+    original = place.NodeCapacity.load
 
     def load(self: Any, node: Any, usage: Any) -> None:
         original(self, node, usage)
         self.ports = frozenset()
 
-    return [(place.Room, "load", load)]
+    return [(place.NodeCapacity, "load", load)]
 
 
 def limit_per_node_ignored() -> list[Patch]:
-    """One replica more than allowed fits on a node."""
-    original = place.room_failure
+    """A node accepts one more replica than its limit allows."""
+    original = place.find_capacity_failure
 
     def failure(demand: Any, room: Any, replicas: int) -> Any:
         return original(demand, room, replicas - 1)
 
-    return [(module, "room_failure", failure) for module in (place, pools)]
+    return [(module, "find_capacity_failure", failure) for module in (place, pools)]
 
 
 def freed_room_unnoticed() -> list[Patch]:
-    """What waits for room is not looked at again when a task ends."""
-    return [(SchedulerMemory, "_freed", lambda self, node_id: ())]
+    """Tasks that are waiting for capacity are not reconsidered when another task finishes."""
+    return [(SchedulerMemory, "_handle_capacity_freed", lambda self, node_id: ())]
 
 
 def failed_counts_as_done() -> list[Patch]:
-    """A job's task that ended has completed."""
-    original = jobs.progress_of
+    """A failed job task is counted as completed."""
+    original = jobs.get_slot_progress
 
     def progress(slot: Any) -> Any:
         over = any(task.status.state is TaskState.FAILED for task in slot.tasks)
         return jobs.SlotProgress.DONE if over else original(slot)
 
-    return [(jobs, "progress_of", progress)]
+    return [(jobs, "get_slot_progress", progress)]
 
 
 def job_runs_all_at_once() -> list[Patch]:
-    """A job's limit of tasks at a time is not kept when a task failed."""
-    original = jobs._fill
+    """A job exceeds its concurrency limit after a task has failed."""
+    original = jobs._fill_free_slots
 
     def fill(ctx: Any, mode: Any, active: Any, number: int) -> int:
-        failed = any(task.status.state is TaskState.FAILED for task in _run_of(ctx))
+        failed = any(task.status.state is TaskState.FAILED for task in _list_current_run_tasks(ctx))
         return original(ctx, evolve(mode, max_concurrent=mode.max_concurrent + failed), active, number)
 
-    return [(jobs, "_fill", fill)]
+    return [(jobs, "_fill_free_slots", fill)]
 
 
 def done_is_run_again() -> list[Patch]:
-    """A job's slot that was completed on a node that is drained now is free."""
-    original = jobs._fill
+    """A job's completed slot runs again when its node is drained."""
+    original = jobs._fill_free_slots
 
     def fill(ctx: Any, mode: Any, active: Any, number: int) -> int:
-        for task in _run_of(ctx):
-            if task.status.state is TaskState.COMPLETE and ctx.place(task.node_id) is not NodeCondition.FINE:
-                slot = jobs.slot_of(ctx.service.id, str(task.slot), ())
-                ctx.draft.spend(jobs.new_task(ctx, slot, task.reason))
+        for task in _list_current_run_tasks(ctx):
+            if (
+                task.status.state is TaskState.COMPLETE
+                and ctx.get_node_condition(task.node_id) is not NodeCondition.FINE
+            ):
+                slot = jobs.build_slot(ctx.service.id, str(task.slot), ())
+                ctx.draft.add_slot_changes(jobs.make_task_creation_change(ctx, slot, task.reason))
                 break
         return original(ctx, mode, active, number)
 
-    return [(jobs, "_fill", fill)]
+    return [(jobs, "_fill_free_slots", fill)]
 
 
-def _run_of(ctx: Any) -> list[Any]:
+def _list_current_run_tasks(ctx: Any) -> list[Any]:
     iteration = ctx.service.job_iteration
     return [task for task in ctx.view.tasks_of_service(ctx.service.id) if task.job_iteration == iteration]
 
 
-async def drained(world: World) -> None:
-    """A node on which slots of a job have completed is drained before the last ones begin."""
-    world.script = lambda workload: Script(runs_s=2.0)
+async def drain_during_job(world: World) -> None:
+    """Drain a node on which some of a job's slots have completed, before the last slots start."""
+    world.script = lambda workload: TaskScript(runs_s=2.0)
     await world.boot(1, 2)
     job = ServiceSpec("job", TaskSpec(ProcessSpec(("work",))), ReplicatedJob(3, 12))
     await world.ask("m1", CreateService(job))
@@ -120,13 +123,13 @@ async def drained(world: World) -> None:
     await world.converge(60)
 
 
-async def crowded(world: World) -> None:
-    """More is wanted than there is room for: first as many tasks as fit, then more of them."""
+async def scale_beyond_node_limit(world: World) -> None:
+    """Create a service whose tasks fit, then scale it beyond what the per-node limit allows."""
     await world.boot(1, 2)
     task = TaskSpec(ProcessSpec(("work",)), placement=Placement(max_replicas=2))
     await world.ask("m1", CreateService(ServiceSpec("web", task, Replicated(3))))
     await trio.sleep(5.0)
-    await change(world, ServiceSpec("web", task, Replicated(9)))
+    await update_web_service(world, ServiceSpec("web", task, Replicated(9)))
     await trio.sleep(5.0)
 
 

@@ -1,9 +1,10 @@
-"""Bugs that are planted at run time: the test of the tests. Each must be found; what is not found is a hole in the checkers.
+"""Plants bugs at run time in order to test the tests. Every plant must be found; a missed one reveals a gap in the
+checkers.
 
-    python -m tests.sim --plant all            every plant, with the number of seeds that it took
-    python -m tests.sim --plant double-slot    one
+    python -m tests.sim --plant all            run every plant and print the number of seeds needed to find it
+    python -m tests.sim --plant double-slot    run one plant
 
-A plant is a list of (object, attribute or key, replacement); nothing of the project knows of it.
+A plant is a list of (object, attribute or key, replacement) tuples. The production code is unaware of plants.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Any
 import trio
 from attrs import evolve
 
-from tests.sim.elections import elections, worst_moments
+from tests.sim.elections import elections, kill_leader_after_commit
 from tests.sim.intruder import admits_anybody, believes_whoever_forwards, intruder
 from tests.sim.plants import (
     copies,
@@ -48,10 +49,14 @@ from tests.sim.storm.volume_storm import draw_theme
 
 Patch = tuple[Any, Any, Any]
 SEEDS_MAX = 200
-"""So many may be needed to find one. All need far fewer, since every change of the product has seeds tell other stories."""
+"""The maximum number of seeds to try per plant.
+
+All plants need far fewer. The margin exists because every change to the product changes the scenario that a seed
+generates.
+"""
 VOLUME_SETTING = Setting(1, 3, 1.0, story=VOLUMES)
 OUTDATED = ("AttributeError", "NameError", "TypeError")
-"""What a plant raises after the code around it has changed. That is not the bug that it stands for."""
+"""The exceptions that a plant raises when the code that it patches has changed. They do not count as finding the bug."""
 
 
 PLANTS: dict[str, Callable[[], list[Patch]]] = {
@@ -68,22 +73,22 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
 
 STORIES = {
     **dict.fromkeys(("admits-anybody", "believes-whoever-forwards", "removed-is-admitted"), intruder),
-    **dict.fromkeys(("newcomer-forgotten", "late-user-gets-old-content"), files.newcomers),
-    "files-not-fetched-again": files.powerless,
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in images.PLANTS), images.pruned_in_trouble),
-    **dict.fromkeys(("restart-history-lost", "restarted-without-delay"), late.exhausted),
+    **dict.fromkeys(("newcomer-forgotten", "late-user-gets-old-content"), files.create_services_during_rotation),
+    "files-not-fetched-again": files.lose_power_before_task_start,
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in images.PLANTS), images.prune_images_under_faults),
+    **dict.fromkeys(("restart-history-lost", "restarted-without-delay"), late.exhaust_restarts_across_leaders),
     **dict.fromkeys(
-        ("lost-tail-not-noticed", "lossy-member-votes", "comes-back-without-asking-all"), log_loss.lost_tail
+        ("lost-tail-not-noticed", "lossy-member-votes", "comes-back-without-asking-all"), log_loss.lose_log_tail
     ),
-    "leader-is-not-believed": log_loss.set_back,
-    "starts-without-asking-all": log_loss.all_start,
-    "way-back-forgotten": late.scaled_in_trouble,
-    **dict.fromkeys(("stopped-task-keeps-its-port", "packet-tables-keep-old-places"), mesh.scaled_while_published),
-    **dict.fromkeys(("old-key-withdrawn-early", "tunnels-end-with-a-restart"), tunnels.keys_are_replaced),
-    "root-dropped-too-early": roots.replaced_in_trouble,
+    "leader-is-not-believed": log_loss.roll_back_manager_disk,
+    "starts-without-asking-all": log_loss.restart_all_with_stale_disk,
+    "way-back-forgotten": late.scale_during_bad_update,
+    **dict.fromkeys(("stopped-task-keeps-its-port", "packet-tables-keep-old-places"), mesh.scale_published_service),
+    **dict.fromkeys(("old-key-withdrawn-early", "tunnels-end-with-a-restart"), tunnels.rotate_tunnel_keys),
+    "root-dropped-too-early": roots.rotate_root_under_faults,
     **dict.fromkeys(
         (it.__name__.replace("_", "-") for it in roots.WHILE_ONE_IS_AWAY),
-        roots.replaced_while_one_is_away,
+        roots.rotate_root_with_absent_worker,
     ),
     "votes-twice": elections,
     **dict.fromkeys(
@@ -93,30 +98,34 @@ STORIES = {
             "new-lock-not-followed",
             "demoted-keeps-its-lock",
         ),
-        locks.locked,
+        locks.rotate_unlock_key_under_crashes,
     ),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in sidecars.PLANTS), sidecars.behind_a_vpn),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in drivers.PLANTS), drivers.one_disk),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.entered),
-    "done-is-run-again": placement.drained,
-    "limit-per-node-ignored": placement.crowded,
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in rebalancing.PLANTS), rebalancing.joined_late),
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.exec_in_each_slot),
+    "done-is-run-again": placement.drain_during_job,
+    "limit-per-node-ignored": placement.scale_beyond_node_limit,
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in rebalancing.PLANTS), rebalancing.rebalance_onto_late_node),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in leases.PLANTS), leases.never_twice),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in leases.WHILE_CUT_OFF), leases.prepared_while_cut_off),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in scaling.PLANTS), scaling.scaled_by_load),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in workloads.ORDER_PLANTS), workloads.in_order),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in workloads.SCHEDULE_PLANTS), workloads.on_time),
-    "snapshot-leaves-the-deleted": state.removed_while_away,
-    **dict.fromkeys(("commits-an-older-term", "read-before-own-entry"), worst_moments),
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in leases.WHILE_CUT_OFF), leases.partition_during_prepare),
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in scaling.PLANTS), scaling.autoscale_under_faults),
+    **dict.fromkeys(
+        (it.__name__.replace("_", "-") for it in workloads.ORDER_PLANTS), workloads.start_services_in_order
+    ),
+    **dict.fromkeys(
+        (it.__name__.replace("_", "-") for it in workloads.SCHEDULE_PLANTS), workloads.run_cron_job_under_faults
+    ),
+    "snapshot-leaves-the-deleted": state.remove_service_while_manager_down,
+    **dict.fromkeys(("commits-an-older-term", "read-before-own-entry"), kill_leader_after_commit),
 }
-"""Plants that the random stories have nobody for, or too rarely."""
+"""Dedicated scenarios for the plants that random scenarios trigger rarely or never."""
 VOLUME_SEEDS = {bug.__name__.replace("_", "-"): seed for bug, seed in (volume_plants.PLANTS | copies.PLANTS).items()}
-"""Plants for the random stories about volumes, each with a seed that has found it. That seed is tried first."""
+"""The plants for the random volume scenarios, each with a seed that has found it. That seed is tried first."""
 
 
 @contextmanager
-def planted(name: str) -> Iterator[None]:
-    """The bug is there for as long as the context lasts."""
+def plant_bug(name: str) -> Iterator[None]:
+    """Plant the named bug for the duration of the context."""
     undo: list[Callable[[], None]] = []
     try:
         for target, key, replacement in PLANTS[name]():
@@ -134,16 +143,16 @@ def planted(name: str) -> Iterator[None]:
             one()
 
 
-def seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tuple[int, str]:
-    """How many of the seeds it took to find a plant (0: it was not found), and by what.
+def count_seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tuple[int, str]:
+    """Return the number of seeds needed to find a plant (0 if it was not found), and the violation that exposed it.
 
-    Without the plant, the seed that found it must pass up to the same moment.
+    Without the plant, the same seed must pass up to the same virtual time.
     """
     story = STORIES.get(name)
     if name in VOLUME_SEEDS:
         setting, seeds = evolve(VOLUME_SETTING, log=setting.log), _list_similar_seeds(VOLUME_SEEDS[name], len(seeds))
     for number, seed in enumerate(seeds, 1):
-        with planted(name):
+        with plant_bug(name):
             outcome = setting.run(seed, story)
         if not outcome.violations:
             continue
@@ -162,9 +171,9 @@ def _list_similar_seeds(recorded: str, size: int) -> list[str]:
 
 
 def find_all(names: Sequence[str], setting: Setting, seeds: Sequence[str], jobs: int) -> int:
-    """Plant one bug after another; the exit code is 1 when one was not found."""
+    """Plant each bug in turn and return the exit code, which is 1 if any bug was not found."""
     if len(names) > 1 and jobs > 1:
-        missed = trio.run(_share_out, names, jobs)
+        missed = trio.run(_find_in_parallel, names, jobs)
     else:
         missed = sum(not _find(name, setting, seeds) for name in names)
     print(f"{len(names)} plants, {missed} not found")
@@ -172,14 +181,14 @@ def find_all(names: Sequence[str], setting: Setting, seeds: Sequence[str], jobs:
 
 
 def _find(name: str, setting: Setting, seeds: Sequence[str]) -> bool:
-    took, by = seeds_to_find(name, setting, seeds)
+    took, by = count_seeds_to_find(name, setting, seeds)
     verdict = f"found after {took} seed{'s' if took > 1 else ''}" if took else f"NOT FOUND in {len(seeds)} seeds"
     print(f"{name:30} {verdict:24} {by[:140]}", flush=True)
     return bool(took)
 
 
-async def _share_out(names: Sequence[str], jobs: int) -> int:
-    """Each plant in a process of its own, with the same command line but for its name; how many were not found."""
+async def _find_in_parallel(names: Sequence[str], jobs: int) -> int:
+    """Run each plant in its own process, with otherwise the same command line. Return the number of plants not found."""
     room, missed = trio.CapacityLimiter(jobs), 0
 
     async def find(name: str) -> None:

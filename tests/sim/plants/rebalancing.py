@@ -1,4 +1,4 @@
-"""Planted bugs in moves to nodes that came late, and the story that finds them. See `plants.py`."""
+"""Defines planted bugs in rebalancing tasks onto nodes that joined late, and the scenario that finds them. See `plants.py`."""
 
 from __future__ import annotations
 
@@ -14,52 +14,54 @@ from swarm.plan.services import moves
 from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.rebalance import BeginMove
-from tests.sim.scenario_helpers import leader_of, manager_of, spec_of
+from swarm.wire.messages.rebalance import StartTaskMove
+from tests.sim.scenario_helpers import find_live_manager, get_leader_name, make_web_spec
 
 Patch = tuple[Any, Any, Any]
 REPLICAS: Final = 8
 ALONE: Final = 4
-"""Tasks of another service, which must never run twice."""
+"""The number of tasks of a second service, which is at-most-one."""
 MOVES_MAX: Final = 10
-"""Four are enough: a task whose move the leader's loss interrupts may be asked for again."""
+"""The maximum number of moves. Four would suffice, but a move that is interrupted by the loss of the leader may be
+requested again.
+"""
 
 
 def moves_without_end() -> list[Patch]:
-    """Tasks move although the nodes are as full as before."""
-    return [(rebalance, "_lowers", lambda source, target, *paths: source != target)]
+    """Tasks are moved even if the move does not improve the balance."""
+    return [(rebalance, "_improves_balance", lambda source, target, *paths: source != target)]
 
 
 def old_one_stops_first() -> list[Patch]:
-    """A task stops before its replacement runs."""
-    original = moves.move
+    """A task is stopped before its replacement is running."""
+    original = moves.move_task
 
-    def move(*args: Any, at_once: bool) -> None:
-        original(*args, at_once=True)
+    def move(*args: Any, stop_immediately: bool) -> None:
+        original(*args, stop_immediately=True)
 
-    return [(moves, "move", move)]
+    return [(moves, "move_task", move)]
 
 
 def moves_what_must_stay() -> list[Patch]:
-    """Nobody named the tasks that must never run twice, and they move."""
-    original = rebalance.may_move
+    """At-most-one tasks are moved although the operator did not name their service."""
+    original = rebalance.can_rebalance
 
     def may_move(service: Any, *, is_named: bool) -> bool:
         return bool(original(service, is_named=True))
 
-    return [(rebalance, "may_move", may_move)]
+    return [(rebalance, "can_rebalance", may_move)]
 
 
 PLANTS = (moves_without_end, old_one_stops_first, moves_what_must_stay)
 
 
-async def joined_late(world: World) -> None:
-    """A machine comes back after the services began. The leader is lost while tasks move there."""
+async def rebalance_onto_late_node(world: World) -> None:
+    """Restart a node after the services have started, and kill the leader while tasks are moving to that node."""
     await world.boot(managers=3, workers=1)
     await world.crash("w1", power=True)
-    await trio.sleep(25)  # until the managers have noticed it
-    await world.ask("m1", CreateService(evolve(spec_of(ALONE), name="once", at_most_one=True)))
-    await world.ask("m1", CreateService(spec_of(REPLICAS)))
+    await trio.sleep(25)  # wait until the managers notice
+    await world.ask("m1", CreateService(evolve(make_web_spec(ALONE), name="once", at_most_one=True)))
+    await world.ask("m1", CreateService(make_web_spec(REPLICAS)))
     store = world.checkers.store
     while sum(task.status.state is TaskState.RUNNING for task in store.tasks()) < REPLICAS + ALONE:
         await trio.sleep(0.5)
@@ -68,14 +70,14 @@ async def joined_late(world: World) -> None:
     await trio.sleep(5)
 
     def running() -> Counter[str]:
-        """The running tasks of `web` by node."""
+        """Count the running tasks of `web` by node."""
         tasks = [work for node in world.nodes.values() for work in node.machine.tasks.running()]
         return Counter(str(work.node_id) for work in tasks if work.spec.name == "web")
 
     for number in range(MOVES_MAX + 1):
         try:
-            move = await world.ask(manager_of(world), BeginMove(), to="rebalancer")
-        except SwarmError:  # nobody leads at this moment
+            move = await world.ask(find_live_manager(world), StartTaskMove(), to="rebalancer")
+        except SwarmError:  # there is no leader right now
             await trio.sleep(1)
             continue
         if move is None:
@@ -88,7 +90,7 @@ async def joined_late(world: World) -> None:
             world.checkers.fail(f"after {MOVES_MAX} moves, {move.task_name} is to move again")
             return
         if number == 1:
-            await world.crash(leader_of(world))
+            await world.crash(get_leader_name(world))
         for _ in range(2_000):
             if running().total() < REPLICAS:
                 world.checkers.fail(f"only {running().total()} tasks of web run while {move.task_name} moves")

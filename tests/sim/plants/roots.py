@@ -1,4 +1,6 @@
-"""Planted bugs in the replacement of the root: who is waited for, who can still connect, who is let in. See `plants.py`."""
+"""Defines planted bugs in root rotation: which nodes it waits for, which can still connect, and which may join. See
+`plants.py`.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +12,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 import swarm.plan.nodes.root_rotation as root
 import swarm.wire.signer as signer
-from swarm.ca.certificates import KEY_RANDOM_BYTES, load_certificates, make_request, new_key
+from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key, load_certificates
 from swarm.model.ids import Instant
 from swarm.model.states import Role
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.testing.faults import remove
+from swarm.testing.faults import remove_lost_node
 from swarm.testing.world import World
 from swarm.wire.messages.ca import JoinWithToken
 from swarm.wire.messages.control import GetToken
@@ -24,41 +26,41 @@ Patch = tuple[Any, Any, Any]
 TIMES = 4
 ROUND_S = 180.0
 MOVES_S = 10.0
-"""Seconds in which a manager moves to a new root, and an absent worker is noticed."""
+"""Seconds within which a manager switches to a new root and an absent worker is noticed."""
 
 
 def root_dropped_too_early() -> list[Patch]:
-    """The old root is forgotten though a node still needs it."""
-    return [(root, "has_moved", lambda node, issuer: True)]
+    """The old root is dropped although a node still needs it."""
+    return [(root, "has_rotated_certificate", lambda node, issuer: True)]
 
 
 def root_sent_without_its_link() -> list[Patch]:
-    """Certificates of the new root come without the old root's signature for it."""
-    original = signer.sign
+    """Certificates issued by the new root lack the intermediate that is cross-signed by the old root."""
+    original = signer.sign_with_root_key
 
     def bare(*args: Any) -> bytes:
         return load_certificates(original(*args))[0].public_bytes(Encoding.PEM)
 
-    return [(signer, "sign", bare)]
+    return [(signer, "sign_with_root_key", bare)]
 
 
 def absent_node_not_waited_for() -> list[Patch]:
-    """The old root is forgotten as soon as the nodes that are there have moved."""
-    return [(root, "given_up_at", lambda node, rotation: Instant(0.0))]
+    """The old root is dropped as soon as the reachable nodes have switched, without waiting for absent nodes."""
+    return [(root, "compute_rotation_deadline", lambda node, rotation: Instant(0.0))]
 
 
 def old_tokens_stay() -> list[Patch]:
-    """Join tokens outlive the root that was stolen with them."""
-    original = root._end
+    """Join tokens remain valid after the rotation of a root that was stolen along with them."""
+    original = root._complete_rotation
 
     def keeping(cluster: Any, rotation: Any) -> Any:
         return original(cluster, evolve(rotation, tokens=cluster.tokens))
 
-    return [(root, "_end", keeping)]
+    return [(root, "_complete_rotation", keeping)]
 
 
-async def replaced_while_one_is_away(world: World) -> None:
-    """A worker misses all of it and comes back; then nobody gets in with a token of before."""
+async def rotate_root_with_absent_worker(world: World) -> None:
+    """Rotate the root while a worker is down, restart the worker, and check that an old join token is rejected."""
     await world.boot(1, 1)
     await world.converge(60, stays_s=1.0)
     token = (await world.ask("m1", GetToken(Role.MANAGER))).token
@@ -67,21 +69,21 @@ async def replaced_while_one_is_away(world: World) -> None:
     await trio.sleep(MOVES_S)
     world.start("w1")
     await world.converge(60, stays_s=1.0)
-    key = new_key(world.entropy.bytes(KEY_RANDOM_BYTES))
+    key = generate_key(world.entropy.bytes(KEY_RANDOM_BYTES))
     try:
-        await world.ask("m1", JoinWithToken(token, make_request(key), "n" * 32, {}), to="ca")
+        await world.ask("m1", JoinWithToken(token, create_csr(key), "n" * 32, {}), to="ca")
     except SwarmError as refusal:
         if refusal.code is ErrorCode.DENIED:
             return
     world.checkers.fail("a join token of the old root still lets machines in")
 
 
-async def replaced_in_trouble(world: World) -> None:
-    """The root is replaced again and again while machines come, go and are cut off; then everybody has to dial anew."""
+async def rotate_root_under_faults(world: World) -> None:
+    """Rotate the root repeatedly while nodes crash, restart and are replaced, so that they have to reconnect."""
     await world.boot(3, 2)
     await world.converge(60, stays_s=1.0)
     for number in range(TIMES):
-        # The steps retry without end, and a cluster whose managers trust different roots never has a leader again.
+        # The steps retry forever, and a cluster whose managers trust different roots never elects a leader again.
         with trio.move_on_after(ROUND_S) as deadline:
             await _replace_root_without_one_node(world, number)
         if deadline.cancelled_caught:
@@ -91,12 +93,12 @@ async def replaced_in_trouble(world: World) -> None:
 
 
 async def _replace_root_without_one_node(world: World, number: int) -> None:
-    name = ("m3", "w1", "w2")[world.entropy.integer(0, 2)]  # the other managers are enough
+    name = ("m3", "w1", "w2")[world.entropy.integer(0, 2)]  # the other two managers form a quorum
     await world.crash(name)
     await _rotate(world, ("m1", "m2")[number % 2])
     await trio.sleep(world.entropy.uniform(0.0, 20.0))
-    if number % 2:  # a new machine with a token that is printed now
-        await remove(world, world.nodes[name].node_id)
+    if number % 2:  # a new machine joins with a freshly issued token
+        await remove_lost_node(world, world.nodes[name].node_id)
         world.replace(name)
         world.start(name)
         await world.nodes[name].ready.wait()
@@ -107,7 +109,7 @@ async def _replace_root_without_one_node(world: World, number: int) -> None:
 
 
 async def _rotate(world: World, through: str) -> None:
-    """Replace the root, as soon as there is a leader."""
+    """Rotate the root, retrying until there is a leader."""
     while True:
         try:
             await world.ask(through, RotateRoot(), to="roots")

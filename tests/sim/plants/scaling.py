@@ -1,4 +1,4 @@
-"""Planted bugs in services that scale by themselves, and the story that finds them. See `plants.py`."""
+"""Defines planted bugs in autoscaling, and the scenario that finds them. See `plants.py`."""
 
 from __future__ import annotations
 
@@ -9,57 +9,57 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import Workload
-from swarm.model.specs import Autoscale, Measure, Replicated, ScaleMetric
+from swarm.model.specs import Autoscale, MetricKind, Replicated, ScaleMetric
 from swarm.plan import autoscale, usage
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.scenario_helpers import leader_of, spec_of
+from tests.sim.scenario_helpers import get_leader_name, make_web_spec
 
 Patch = tuple[Any, Any, Any]
 ANSWERED_S = 20.0
 LOWEST, HIGHEST = 2, 12
-DAY = Autoscale(LOWEST, HIGHEST, (ScaleMetric(Measure.CPU, 70),))
+DAY = Autoscale(LOWEST, HIGHEST, (ScaleMetric(MetricKind.CPU, 70),))
 
 
 def idle_tasks_go_at_once() -> list[Patch]:
-    """Nobody waits for five minutes before there are fewer tasks."""
-    return [(autoscale, "LOWER_AFTER_S", 60.0)]
+    """The autoscaler does not wait five minutes before scaling down."""
+    return [(autoscale, "SCALE_DOWN_WINDOW_S", 60.0)]
 
 
 def silence_counts_as_idle() -> list[Patch]:
-    """Tasks that are not measured are taken to do nothing."""
-    original = usage._figure
+    """Tasks without metric samples are treated as idle."""
+    original = usage._get_metric_sample
 
     def figure(*args: Any) -> Any:
-        return original(*args) or autoscale.Figure(0.0, inf)
+        return original(*args) or autoscale.MetricSample(0.0, inf)
 
-    return [(usage, "_figure", figure)]
+    return [(usage, "_get_metric_sample", figure)]
 
 
 def new_leader_lowers_at_once() -> list[Patch]:
-    """A leader without a history takes the first figures for those of the last five minutes."""
-    original = autoscale.decide
+    """A new leader without history treats its first samples as if they covered the last five minutes."""
+    original = autoscale.decide_replicas
 
     def decide(rules: Any, replicas: int, figures: Any, known: Any, now: float) -> Any:
         if known is None and not any(figure for metric in figures for figure in metric):
-            return autoscale.Decision(replicas, "nothing is measured yet", None)  # type: ignore[arg-type]  # asks again
+            return autoscale.ScaleDecision(replicas, "nothing is measured yet", None)  # type: ignore[arg-type]  # asks again
         return original(rules, replicas, figures, known or autoscale.ScaleHistory(replicas, ()), now)
 
     from swarm.actors.manager import scaler
 
-    return [(scaler, "decide", decide)]
+    return [(scaler, "decide_replicas", decide)]
 
 
 def load_is_not_answered() -> list[Patch]:
-    """The number of tasks only falls."""
-    return [(autoscale, "_is_real", lambda looks, lasting: False)]
+    """The autoscaler only scales down, never up."""
+    return [(autoscale, "_is_sustained_increase", lambda looks, lasting: False)]
 
 
 PLANTS = (idle_tasks_go_at_once, silence_counts_as_idle, new_leader_lowers_at_once, load_is_not_answered)
 
 
-async def scaled_by_load(world: World) -> None:
-    """A load rises tenfold, measurements fail, and the leader is lost while the load is gone."""
+async def autoscale_under_faults(world: World) -> None:
+    """Raise the load tenfold, make the measurements fail, and kill the leader after the load has dropped."""
     demand = 1.0
 
     def running() -> int:
@@ -78,7 +78,7 @@ async def scaled_by_load(world: World) -> None:
 
     world.cores = cores
     await world.boot(managers=3, workers=2)
-    await world.ask("m1", CreateService(evolve(spec_of(LOWEST), autoscale=DAY)))
+    await world.ask("m1", CreateService(evolve(make_web_spec(LOWEST), autoscale=DAY)))
     await stays(LOWEST, 70, "they are half idle")
     demand = 10.0
     await trio.sleep(ANSWERED_S)
@@ -93,7 +93,7 @@ async def scaled_by_load(world: World) -> None:
     for node in world.nodes.values():
         node.machine.tasks.loads.is_silent = False
     await trio.sleep(100)
-    await world.crash(leader_of(world))
+    await world.crash(get_leader_name(world))
     await trio.sleep(15)
     await stays(HIGHEST, 270, "the new leader knows too little")
     await trio.sleep(90)

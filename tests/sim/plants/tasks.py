@@ -1,4 +1,6 @@
-"""Planted bugs in the way of a task: planners, dispatcher, agent, and the managers' own scopes. See `plants.py`."""
+"""Defines planted bugs in the task lifecycle: planners, dispatcher, agent, and the managers' leader scopes. See
+`plants.py`.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ import swarm.plan.services.successor as successor
 import swarm.plan.services.update as update
 from swarm.executors.base import Exit
 from swarm.model.states import Availability, NodeState, TaskState
-from swarm.plan.nodes.task_step import NOTHING
+from swarm.plan.nodes.task_step import NO_STEP
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.testing.executor import SimulatedController
 
@@ -33,45 +35,45 @@ RUNS_ON_S = 5.0
 # --- planners ----------------------------------------------------------------------------------------------------------
 def double_slot() -> list[Patch]:
     """A replacement does not wait for its predecessor to stop."""
-    return [(successor, name, lambda ctx, task: False) for name in ("is_held", "holds_when_stopped")]
+    return [(successor, name, lambda ctx, task: False) for name in ("is_still_stopping", "must_wait_for_stop")]
 
 
 def slot_forgotten() -> list[Patch]:
-    """A task that ended in slot 1 is not replaced."""
-    original = repair.replace_ended
+    """A task that exits in slot 1 is not replaced."""
+    original = repair.replace_terminated_tasks
 
     def forgetting(ctx: Any, slot: Any, *args: Any) -> bool:
         return False if slot.number == 1 else original(ctx, slot, *args)
 
-    return [(repair, "replace_ended", forgetting)]
+    return [(repair, "replace_terminated_tasks", forgetting)]
 
 
 def update_forgotten() -> list[Patch]:
-    """A new revision reaches only slots that are replaced anyway."""
-    original = rollout.need_of_slot
+    """A new revision is applied only to slots whose tasks are being replaced anyway."""
+    original = rollout.classify_slot
 
     def need(ctx: Any, tasks: Any) -> Any:
         found = original(ctx, tasks)
         return rollout.SlotNeed.NOTHING if found is rollout.SlotNeed.UPDATE_LATER else found
 
-    clean = [(module, "is_dirty", lambda ctx, slot: False) for module in (rollout, update)]
-    return [*clean, *((module, "need_of_slot", need) for module in (rollout, replicated, global_services))]
+    clean = [(module, "is_slot_dirty", lambda ctx, slot: False) for module in (rollout, update)]
+    return [*clean, *((module, "classify_slot", need) for module in (rollout, replicated, global_services))]
 
 
 def never_scales_down() -> list[Patch]:
-    """Fewer replicas change nothing."""
-    return [(replicated, "_empty", lambda work, slots, why: iter(()))]
+    """Lowering the replica count has no effect."""
+    return [(replicated, "_remove_slot_tasks", lambda work, slots, why: iter(()))]
 
 
 def reaps_the_living() -> list[Patch]:
-    """Records go while their tasks run."""
-    return [(reap, "_is_gone", lambda view, task: True)]
+    """Task records are deleted while their tasks are still running."""
+    return [(reap, "_is_safe_to_delete", lambda view, task: True)]
 
 
 # --- dispatcher and agent ----------------------------------------------------------------------------------------------
 def assignment_lost() -> list[Patch]:
-    """Every fifth incremental set does not reach its node."""
-    original = assignments.NodeShare.change
+    """Every fifth incremental assignment set is lost before it reaches its node."""
+    original = assignments.AssignmentTracker.build_incremental_update
     count = [0]
 
     def losing(self: Any, view: Any, task_ids: Any) -> Any:
@@ -82,12 +84,12 @@ def assignment_lost() -> list[Patch]:
             return None
         return change
 
-    return [(assignments.NodeShare, "change", losing)]
+    return [(assignments.AssignmentTracker, "build_incremental_update", losing)]
 
 
 def assignment_lacks_a_task() -> list[Patch]:
-    """Every seventh incremental set comes without its first task."""
-    original = assignments.NodeShare.change
+    """Every seventh incremental assignment set omits its first task."""
+    original = assignments.AssignmentTracker.build_incremental_update
     count = [0]
 
     def shortened(self: Any, view: Any, task_ids: Any) -> Any:
@@ -97,11 +99,11 @@ def assignment_lacks_a_task() -> list[Patch]:
             return evolve(change, tasks=change.tasks[1:])
         return change
 
-    return [(assignments.NodeShare, "change", shortened)]
+    return [(assignments.AssignmentTracker, "build_incremental_update", shortened)]
 
 
 def exit_lost() -> list[Patch]:
-    """That a task failed is not reported."""
+    """Task failures are not reported."""
     handler = reporter.Reporter.handlers[reporter.StatusChanged]
 
     def deaf(self: Any, message: Any, turn: Any) -> None:
@@ -112,7 +114,7 @@ def exit_lost() -> list[Patch]:
 
 
 def statuses_not_reported_again() -> list[Patch]:
-    """What was under way when a session broke is not said to the next one."""
+    """Status reports that were in flight when a session broke are not resent in the next session."""
     handler = reporter.Reporter.handlers[reporter.SessionBegan]
 
     def silent(self: Any, message: Any, turn: Any) -> None:
@@ -124,75 +126,75 @@ def statuses_not_reported_again() -> list[Patch]:
 
 def stop_ignored() -> list[Patch]:
     """A running task is not stopped."""
-    original = task_actor.next_step
+    original = task_actor.choose_next_step
 
     def stubborn(state: TaskState, desired: TaskState) -> Any:
-        return NOTHING if state is TaskState.RUNNING and desired >= TaskState.SHUTDOWN else original(state, desired)
+        return NO_STEP if state is TaskState.RUNNING and desired >= TaskState.SHUTDOWN else original(state, desired)
 
-    return [(task_actor, "next_step", stubborn)]
+    return [(task_actor, "choose_next_step", stubborn)]
 
 
 def stop_reported_early() -> list[Patch]:
-    """A task counts as stopped when it was told to, and runs on for a while."""
+    """A task is reported as stopped as soon as it is asked to stop, but keeps running for a while."""
 
     async def shutdown(self: Any) -> Exit:
         await trio.lowlevel.checkpoint()
-        task = self._known()
+        task = self._find_task()
         if task is not None and task.is_running:
-            task.end_by(trio.current_time() + RUNS_ON_S, Exit(143))
+            task.schedule_exit(trio.current_time() + RUNS_ON_S, Exit(143))
         return Exit(143)
 
     return [(SimulatedController, "shutdown", shutdown)]
 
 
 def replaced_too_early() -> list[Patch]:
-    """The tasks of a node that is disconnected are replaced at once, however long their service would wait."""
+    """The tasks of a disconnected node are replaced immediately, regardless of their service's grace period."""
 
     def lost_at(self: Any, status: Any) -> Any:
         return status.since if status.state in (NodeState.DOWN, NodeState.DISCONNECTED) else None
 
-    return [(ServiceContext, "lost_at", lost_at)]
+    return [(ServiceContext, "compute_loss_time", lost_at)]
 
 
 def paused_counts_as_drained() -> list[Patch]:
-    """The tasks of a paused node are replaced while they run."""
-    original = ServiceContext._judge_node
+    """The running tasks of a paused node are replaced."""
+    original = ServiceContext._evaluate_node
 
     def judge(self: Any, node: Any) -> Any:
         is_paused = node is not None and node.spec.availability is Availability.PAUSE
         return (NodeCondition.DRAINED, None) if is_paused else original(self, node)
 
-    return [(ServiceContext, "_judge_node", judge)]
+    return [(ServiceContext, "_evaluate_node", judge)]
 
 
 def task_without_reason() -> list[Patch]:
-    """Nobody says why a task was restarted."""
-    original = repair.new_task
-    return [(repair, "new_task", lambda ctx, slot, reason, **more: original(ctx, slot, None, **more))]  # type: ignore[arg-type]
+    """A restarted task has no recorded reason."""
+    original = repair.make_task_creation_change
+    return [(repair, "make_task_creation_change", lambda ctx, slot, reason, **more: original(ctx, slot, None, **more))]  # type: ignore[arg-type]
 
 
 def orphan_kept() -> list[Patch]:
-    """What an engine has of tasks that nobody knows stays there."""
+    """The engine's leftovers from unknown tasks are never removed."""
     return [(agent.Agent, "_discard_leftovers", lambda self, keeper, ids: None)]
 
 
 # --- managers ----------------------------------------------------------------------------------------------------------
 def leader_scope_lives_on() -> list[Patch]:
-    """Losing the leadership does not end the leader's actors."""
+    """The leader's actors are not stopped when it loses leadership."""
 
     async def nothing(self: Any) -> None:
         await trio.lowlevel.checkpoint()
 
-    return [(manager._Leading, "stop", nothing)]
+    return [(manager._LeaderScopeRunner, "stop", nothing)]
 
 
 def demoted_member_stays() -> list[Patch]:
-    """A demoted manager is not taken out of Raft."""
+    """A demoted manager is not removed from the Raft membership."""
 
     async def nothing(self: Any, step: Any, self_id: Any) -> None:
         await trio.lowlevel.checkpoint()
 
-    return [(role_manager.RoleManager, "_remove", nothing)]
+    return [(role_manager.RoleManager, "_remove_member", nothing)]
 
 
 PLANTS = (

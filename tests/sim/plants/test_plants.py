@@ -1,4 +1,4 @@
-"""Planted bugs are found: the quick ones here, all of them by `make plants`. And what the command line says."""
+"""Tests that the quick planted bugs are found (`make plants` runs all of them), and tests the simulator's command line."""
 
 from __future__ import annotations
 
@@ -9,19 +9,21 @@ from typing import Any
 import pytest
 
 from swarm.actors.agent.reporter import Reporter
-from swarm.actors.manager.leader import ACTORS, PLANNERS
-from swarm.actors.store.proposals import Proposal
+from swarm.actors.manager.leader import LEADER_ACTORS, PLANNERS
+from swarm.actors.store.proposals import PendingProposal
 from swarm.testing.checks.checkers import Checkers
-from swarm.testing.world import Outcome, World, run_world
-from tests.sim.__main__ import parse, seeds_of
-from tests.sim.plants.late import exhausted
-from tests.sim.plants.plants import PLANTS, STORIES, planted, seeds_to_find
+from swarm.testing.world import SimulationResult, World, run_world
+from tests.sim.__main__ import make_seeds, parse_arguments
+from tests.sim.plants.late import exhaust_restarts_across_leaders
+from tests.sim.plants.plants import PLANTS, STORIES, count_seeds_to_find, plant_bug
 from tests.sim.runner import Setting
 
 
 @pytest.mark.parametrize("name", sorted(PLANTS))
-def test_every_plant_still_has_a_place_to_be_planted_in(name: str) -> None:
-    """It takes the arguments of what it replaces; otherwise it would plant a `TypeError`."""
+def test_every_plant_matches_the_signature_it_replaces(name: str) -> None:
+    """A replacement must accept the arguments of the function that it replaces; otherwise it would only plant a
+    `TypeError`.
+    """
     for target, key, replacement in PLANTS[name]():
         replaced = (target if isinstance(target, dict) else vars(target))[key]
         if inspect.isfunction(replaced):
@@ -51,59 +53,59 @@ LONG = {
     "tunnels-end-with-a-restart",
     "votes-twice",
 }
-"""Stories that take two seconds of a processor or more, 110 together."""
+"""The plants whose scenarios take at least two seconds of CPU time each, 110 seconds in total."""
 QUICK = (*sorted(STORIES.keys() - LONG), "acknowledged-before-durable", "follower-skips-an-entry", "status-goes-back")
 
 
 @pytest.mark.parametrize("name", QUICK)
-def test_a_planted_bug_is_found(name: str) -> None:
-    seeds, by = seeds_to_find(name, Setting(3, 2, 1.0), SEEDS)
+def test_planted_bug_is_found(name: str) -> None:
+    seeds, by = count_seeds_to_find(name, Setting(3, 2, 1.0), SEEDS)
     assert seeds, f"not found in {len(SEEDS)} seeds"
     assert by
 
 
-def test_each_actor_of_the_leader_is_seen_to_outlive_its_term() -> None:
-    """In the first story in which a leader's term ends."""
-    with planted("leader-scope-lives-on"):
+def test_checkers_report_every_leader_actor_that_outlives_its_term() -> None:
+    """Uses the first scenario in which a leader's term ends."""
+    with plant_bug("leader-scope-lives-on"):
         violations = next(filter(None, (Setting(3, 2, 1.0).run(seed).violations for seed in SEEDS)))
-    names = {entry.name for entry in ACTORS} | {planner().name for planner in PLANNERS}
-    assert names == {it.partition("/leader/")[2].partition(" of term ")[0] for it in violations}
+    names = {entry.name for entry in LEADER_ACTORS} | {planner().name for planner in PLANNERS}
+    assert names == {it.partition("/leader/")[2].partition(" from term ")[0] for it in violations}
 
 
-def test_a_seed_that_fails_without_the_plant_has_not_found_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_seed_that_also_fails_without_the_plant_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     async def broken(world: World) -> None:
         world.checkers.fail("whatever is planted")
 
     monkeypatch.setitem(PLANTS, "nothing", list)
     monkeypatch.setitem(STORIES, "nothing", broken)
-    seeds, by = seeds_to_find("nothing", Setting(1, 0, 0.1), ["1"])
+    seeds, by = count_seeds_to_find("nothing", Setting(1, 0, 0.1), ["1"])
     assert seeds == 0
     assert "seed 1 fails without it, too" in by and "whatever is planted" in by
 
 
-def test_a_plant_that_no_longer_fits_the_code_is_not_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(PLANTS, "outdated", lambda: [(Reporter, "_bring", lambda self: self.renamed)])
-    seeds, by = seeds_to_find("outdated", Setting(1, 0, 0.1), ["1"])
+def test_outdated_plant_does_not_count_as_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(PLANTS, "outdated", lambda: [(Reporter, "_flush", lambda self: self.renamed)])
+    seeds, by = count_seeds_to_find("outdated", Setting(1, 0, 0.1), ["1"])
     assert seeds == 0
     assert "no longer fits" in by and "renamed" in by
 
 
-def test_restarts_are_counted_through_a_change_of_leader() -> None:
-    assert run_world("exhausted", exhausted).violations == []
+def test_restart_count_survives_leader_change() -> None:
+    assert run_world("exhausted", exhaust_restarts_across_leaders).violations == []
 
 
 @pytest.mark.parametrize(("term_then", "fails"), [(4, False), (5, True)])
-async def test_a_change_is_not_made_for_a_leader_whose_term_was_over_when_it_asked(term_then: int, fails: bool) -> None:
-    """One that was under way when the term ended may be."""
+async def test_checkers_reject_change_proposed_after_term_ended(term_then: int, fails: bool) -> None:
+    """A change that was already in flight when the term ended may still be applied."""
     checkers, later = Checkers(), SimpleNamespace(value=None)
-    change = Proposal((), 4, later)  # type: ignore[arg-type]  # only whether it was answered is looked at
+    change = PendingProposal((), 4, later)  # type: ignore[arg-type]  # only whether it was answered is looked at
     checkers.raft.terms["m1"] = term_then
-    checkers.proposals("m1", [change])
+    checkers.check_proposals("m1", [change])
     checkers.raft.terms["m1"] = 5
-    checkers.proposals("m1", [change])
+    checkers.check_proposals("m1", [change])
     later.value = ()
-    checkers.proposals("m1", [])
-    assert ["made a change of the leader of term 4" in it for it in checkers.violations] == [True] * fails
+    checkers.check_proposals("m1", [])
+    assert ["committed a proposal for term 4" in it for it in checkers.violations] == [True] * fails
 
 
 # --- the command line --------------------------------------------------------------------------------------------------
@@ -116,24 +118,24 @@ async def test_a_change_is_not_made_for_a_leader_whose_term_was_over_when_it_ask
         (["--seeds", "0"], "'0' is not a number from 1 on"),
     ],
 )
-def test_what_cannot_be_meant_is_refused_in_words(
+def test_invalid_arguments_are_rejected_with_a_message(
     words: list[str], says: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as end:
-        parse(words)
+        parse_arguments(words)
     assert end.value.code == 2
     assert says in capsys.readouterr().err
 
 
-def test_seeds_are_counted_up_from_a_number_and_behind_a_text() -> None:
-    assert seeds_of("7", 3) == ["7", "8", "9"]
-    assert seeds_of("text", 1) == ["text"]
-    assert seeds_of("text", 3) == ["text-1", "text-2", "text-3"]
+def test_numeric_seeds_increment_and_text_seeds_get_a_suffix() -> None:
+    assert make_seeds("7", 3) == ["7", "8", "9"]
+    assert make_seeds("text", 1) == ["text"]
+    assert make_seeds("text", 3) == ["text-1", "text-2", "text-3"]
 
 
-def test_a_seed_that_failed_is_one_line_that_ends_with_its_replay_command() -> None:
+def test_failed_seed_is_reported_on_one_line_with_replay_command() -> None:
     found: dict[str, Any] = {"violations": ["at 1.000 s: torn\nin two", "another"], "faults": {}, "probes": {}}
-    outcome = Outcome("a seed", virtual_s=1.0, wall_s=1.0, hash="", turns=1, **found)
+    outcome = SimulationResult("a seed", virtual_s=1.0, wall_s=1.0, hash="", turns=1, **found)
     replay = "python -m tests.sim 'a seed' --nodes 3,2 --minutes 1.5 --idle --level bytes"
     line = Setting(3, 2, 1.5, level="bytes", idle=True).failure(outcome)
     assert line == f"FAILED seed a seed: at 1.000 s: torn in two (replay: {replay})"

@@ -1,6 +1,7 @@
-"""Planted bugs in where a volume's data is, and how it moves. The random stories of `--story volumes` must find them.
+"""Defines planted bugs in volume placement and volume moves. The random scenarios of `--story volumes` must find them.
 
-Most have once been in the product. Where it now has several independent defenses against one, the plant removes all of them.
+Most of these bugs once existed in the product. Where the product now has several independent defenses against a bug,
+the plant removes all of them.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from attrs import evolve
 
 from swarm.actors.volumes import node_volumes
 from swarm.model.ids import NEVER
-from swarm.model.specs import EXTERNAL
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION
 from swarm.model.volumes import mounts
 from swarm.model.volumes.markers import DirectoryRole
 from swarm.plan import restore
@@ -38,54 +39,61 @@ from swarm.ports.volumes import procedures
 Patch = tuple[Any, Any, Any]
 
 
-def everywhere(function: Callable[..., Any], replacement: Callable[..., Any]) -> list[Patch]:
-    """Replace a function in all modules of the product that have imported it."""
+def patch_everywhere(function: Callable[..., Any], replacement: Callable[..., Any]) -> list[Patch]:
+    """Return patches that replace a function in every product module that has imported it."""
     modules = [module for name, module in sys.modules.items() if name.startswith("swarm.") and ".testing" not in name]
     return [(one, function.__name__, replacement) for one in modules if vars(one).get(function.__name__) is function]
 
 
 def admit_anywhere() -> list[Patch]:
-    """The leader admits a task on whatever its node has, and does not stop one that is away from its data."""
+    """The leader admits a task regardless of the data on its node, and does not stop a task that runs on a node without
+    its data.
+    """
     return [
         (admission, "_find_wait_reason", lambda *_, is_owned: ""),
-        *everywhere(placement.stop_misplaced_tasks, lambda *_: []),
+        *patch_everywhere(placement.stop_misplaced_tasks, lambda *_: []),
     ]
 
 
 def ignore_markers(applies: Callable[[Any], object] = lambda volume: True) -> list[Patch]:
-    """The leader believes the store about these volumes, whatever nodes report."""
-    follow, find = reconcile._follow_descendant, readiness.find_problem
+    """The leader trusts the store for the volumes that `applies` selects, and ignores the nodes' reports."""
+    follow, find = reconcile._advance_to_newest_generation, readiness.find_volume_problem
     return [
-        (reconcile, "_follow_descendant", lambda volume, home: home if applies(volume) else follow(volume, home)),
-        *everywhere(find, lambda view, volume, **more: None if applies(volume) else find(view, volume, **more)),
+        (
+            reconcile,
+            "_advance_to_newest_generation",
+            lambda volume, home: home if applies(volume) else follow(volume, home),
+        ),
+        *patch_everywhere(find, lambda view, volume, **more: None if applies(volume) else find(view, volume, **more)),
     ]
 
 
 def data_left_behind() -> list[Patch]:
-    """The scheduler does not ask where a volume is."""
+    """The scheduler ignores which node has a volume."""
 
     def stay_of(*arguments: Any) -> Any:
-        stay = placement.stay_of(*arguments)
-        return None if stay is None or stay.nodes else stay  # a move would stop each task at once, without end
+        stay = placement.compute_volume_affinity(*arguments)
+        # otherwise a move would stop every task immediately, forever
+        return None if stay is None or stay.nodes else stay
 
-    return [(by_volume, "stay_of", stay_of), *admit_anywhere()]
+    return [(by_volume, "compute_volume_affinity", stay_of), *admit_anywhere()]
 
 
 def hostname_is_taken_for_a_disk() -> list[Patch]:
-    """A new machine with the name of a lost one counts as having its volumes."""
+    """A new machine with the hostname of a lost one is assumed to have its volumes."""
 
     def node_of(view: Any, home: Any) -> Any:
         namesakes = (node for node in view.nodes() if node.description.hostname == home.hostname)
         return view.node(home.node_id) or next(namesakes, None)
 
-    return [*everywhere(directories.node_of, node_of), *admit_anywhere()]
+    return [*patch_everywhere(directories.find_data_node, node_of), *admit_anywhere()]
 
 
 def restore_trusts_the_backup() -> list[Patch]:
     """After a restore, tasks start where the backup says that their data is."""
-    distrust = volume_restore._distrust
+    distrust = volume_restore._mark_unverified
     return [
-        (volume_restore, "_distrust", lambda view, volume: evolve(distrust(view, volume), verification=None)),
+        (volume_restore, "_mark_unverified", lambda view, volume: evolve(distrust(view, volume), verification=None)),
         *ignore_markers(),
     ]
 
@@ -96,7 +104,7 @@ def restore_repeats_a_move() -> list[Patch]:
 
     def keep_moves(view: Any) -> Any:
         return tuple(
-            [change for change in require(view) if not getattr(view.volumes.named(_key(change)), "move", None)]
+            [change for change in require(view) if not getattr(view.volumes.get_by_name(_key(change)), "move", None)]
         )
 
     def _key(change: Any) -> str:
@@ -106,11 +114,11 @@ def restore_repeats_a_move() -> list[Patch]:
 
     def displace(old: Any, new: Any, *, is_empty: bool) -> Any:
         decision = decide(old, new, is_empty=is_empty)
-        return node_rules.Displacement.DELETE if decision is node_rules.Displacement.REFUSE else decision
+        return node_rules.DisplacedDataAction.DELETE if decision is node_rules.DisplacedDataAction.REFUSE else decision
 
     return [
         (restore, "require_verification", keep_moves),
-        (procedures, "check_source", lambda *_: None),
+        (procedures, "check_send_source", lambda *_: None),
         (node_rules, "decide_displacement", displace),
         *ignore_markers(lambda volume: volume.move),
     ]
@@ -118,20 +126,20 @@ def restore_repeats_a_move() -> list[Patch]:
 
 def last_changes_are_left() -> list[Patch]:
     """The final pass of a move does not wait for the tasks to stop."""
-    stop_or_copy = migration._stop_or_copy
+    stop_or_copy = migration._stop_writers_or_start_final_copy
 
     def step(view: Any, group: Any, writers: Any) -> Any:
         return (*stop_or_copy(view, group, ()), *(stop_or_copy(view, group, writers) if group[0].move.is_whole else ()))
 
     return [
-        (migration, "_stop_or_copy", step),
-        (procedures, "begin_last_pass", lambda storage, volume: None),
+        (migration, "_stop_writers_or_start_final_copy", step),
+        (procedures, "start_final_pass", lambda storage, volume: None),
         (procedures, "supersede", _supersede_blindly),
     ]
 
 
 def _supersede_blindly(storage: Any, volume: str, token: str, successor: str) -> None:
-    folder = procedures._Folder(storage, volume)
+    folder = procedures._VolumeFolder(storage, volume)
     if (stored := folder.read_marker("_data")) is not None and stored.token == token:
         marker = evolve(stored.marker, role=DirectoryRole.SUPERSEDED, successor=successor)
         folder.write_marker("_data", node_rules.StoredMarker(marker))
@@ -139,46 +147,48 @@ def _supersede_blindly(storage: Any, volume: str, token: str, successor: str) ->
 
 def last_pass_has_no_deadline() -> list[Patch]:
     """A move stops its service although another container uses the volume, and then waits for that container forever."""
-    build, abort = node_volumes._build_order, migration._find_reason_to_abort
+    build, abort = node_volumes._build_transfer_request, migration._find_reason_to_abort
 
     def build_order(task: Any) -> Any:
         return build(evolve(task, services=None) if hasattr(task, "services") else task)
 
     return [
-        (node_volumes, "_build_order", build_order),
+        (node_volumes, "_build_transfer_request", build_order),
         (migration, "_find_reason_to_abort", lambda view, group, now: abort(view, group, NEVER)),
         (migration, "_compute_deadline", lambda *_: NEVER),
-        (migration, "record_move_error", lambda volume, error, now: migration._with_move(volume, error=error)),
+        (migration, "record_move_error", lambda volume, error, now: migration._update_move(volume, error=error)),
     ]
 
 
 def scale_down_keeps_the_empty_volume() -> list[Patch]:
-    """A service that grows and shrinks again may keep the replica that began empty."""
+    """A service that is scaled up and then down may keep the replica that started with an empty volume."""
     return [
-        *everywhere(placement.find_usable_homes, lambda view, volume: volume.homes),
-        (slots, "_claim_to_data", lambda *_: slots.DataClaim.NONE),
+        *patch_everywhere(placement.find_usable_primaries, lambda view, volume: volume.homes),
+        (slots, "_compute_data_claim", lambda *_: slots.OriginalDataClaim.NONE),
     ]
 
 
 def external_volume_ignores_its_home() -> list[Patch]:
-    """A task that names a volume as external starts on any node."""
-    local = mounts.local_volumes
+    """A task that mounts a volume as external starts on any node."""
+    local = mounts.find_local_volumes
 
     def local_volumes(spec: Any) -> frozenset[str]:
         found = local(spec)
-        return found and found - {one.source for one in spec.task.runtime.mounts if EXTERNAL in one.options}
+        return found and found - {
+            one.source for one in spec.task.runtime.mounts if EXTERNAL_VOLUME_OPTION in one.options
+        }
 
-    return everywhere(local, local_volumes)
+    return patch_everywhere(local, local_volumes)
 
 
 def failback_starts_empty() -> list[Patch]:
-    """`volume update --home` accepts a node whose data is superseded or was set aside."""
+    """`volume update --home` accepts a node whose data is superseded or quarantined."""
     return [(volume_directories, "_has_only_old_data", lambda *_: False)]
 
 
 def forgotten_volume_starts_stale() -> list[Patch]:
-    """After `volume rm`, a new service adopts what a move has left on its node."""
-    promote = procedures._Folder.promote_fresh
+    """After `volume rm`, a new service adopts the stale data that a move left on its node."""
+    promote = procedures._VolumeFolder.promote_fresh
 
     def promote_fresh(self: Any, primary: Any, date: str, *, adopts: bool) -> None:
         if adopts and (stored := self.read_marker("_data")) and stored.marker.role is not DirectoryRole.PRIMARY:
@@ -186,34 +196,38 @@ def forgotten_volume_starts_stale() -> list[Patch]:
             self._delete_notes()
         promote(self, primary, date, adopts=adopts)
 
-    return [(procedures._Folder, "promote_fresh", promote_fresh)]
+    return [(procedures._VolumeFolder, "promote_fresh", promote_fresh)]
 
 
 def drain_leaves_idle_volumes() -> list[Patch]:
-    """A drain moves only the volumes of tasks that are to run."""
+    """A drain moves only the volumes of tasks whose desired state is running."""
     find = migration.find_drain_moves
 
     def find_drain_moves(view: Any, aside: Any = ()) -> Any:
-        return [move for move in find(view, aside) if any(consumers.wanted_tasks(view, it.name) for it in move.volumes)]
+        return [
+            move
+            for move in find(view, aside)
+            if any(consumers.find_desired_consumers(view, it.name) for it in move.volumes)
+        ]
 
-    return everywhere(find, find_drain_moves)
+    return patch_everywhere(find, find_drain_moves)
 
 
 def rebalancing_leaves_data() -> list[Patch]:
-    """Anonymous volumes and bind mounts do not count as state of the node."""
-    find = local_state.local_state
-    named = (local_state.StateKind.NAMED_VOLUME, local_state.StateKind.EXTERNAL_VOLUME)
-    return everywhere(find, lambda spec, task=None: [state for state in find(spec, task) if state.kind in named])
+    """Anonymous volumes and bind mounts are not considered node-local state."""
+    find = local_state.list_local_state
+    named = (local_state.LocalStateKind.NAMED_VOLUME, local_state.LocalStateKind.EXTERNAL_VOLUME)
+    return patch_everywhere(find, lambda spec, task=None: [state for state in find(spec, task) if state.kind in named])
 
 
 def drain_kills_a_job() -> list[Patch]:
     """A drain stops a running job at once."""
-    return [(jobs, "_may_finish", lambda *_: False)]
+    return [(jobs, "_may_finish_during_drain", lambda *_: False)]
 
 
 def volume_moves_to_an_unfit_node() -> list[Patch]:
-    """`volume move` does not ask whether the volume's services can run on the target."""
-    return [(targets.MoveTargets, "check", lambda self, volumes, target: self._check((), target))]
+    """`volume move` does not check whether the volume's services can run on the target node."""
+    return [(targets.MoveTargets, "check", lambda self, volumes, target: self._check_target_for_services((), target))]
 
 
 PLANTS: dict[Callable[[], list[Patch]], str] = {
@@ -232,4 +246,4 @@ PLANTS: dict[Callable[[], list[Patch]], str] = {
     drain_kills_a_job: "18",
     volume_moves_to_an_unfit_node: "7",
 }
-"""Each with a seed that has found it."""
+"""The planted bugs, each with a seed that has found it."""

@@ -1,4 +1,4 @@
-"""Planted bugs in the start order and in schedules, and the stories that find them. See `plants.py`."""
+"""Defines planted bugs in start order and cron schedules, and the scenarios that find them. See `plants.py`."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from swarm.model.cron.runs import RunState
 from swarm.model.events import Event
 from swarm.model.objects import NEVER, Service, Task
 from swarm.model.specs import (
+    CronSchedule,
     Dependency,
     HealthCheck,
     ProcessSpec,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
-    Schedule,
     ServiceSpec,
     StartCondition,
     TaskSpec,
@@ -29,15 +29,15 @@ from swarm.model.specs import (
 from swarm.model.states import TaskState
 from swarm.plan.cron import history
 from swarm.plan.nodes import assignments
-from swarm.plan.start_order.planner import OrderPlanner
-from swarm.testing.executor import Script
+from swarm.plan.start_order.planner import StartOrderPlanner
+from swarm.testing.executor import TaskScript
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, GetService, UpdateService
-from tests.sim.scenario_helpers import leader_of, manager_of, until_done
+from tests.sim.scenario_helpers import find_live_manager, get_leader_name, retry_until_done
 
 Patch = tuple[Any, Any, Any]
 TOLD_S = 2.0
-"""Seconds in which a task that has just ended may still be taken for running."""
+"""Seconds for which a task that has just exited may still be considered running."""
 MINUTE_S = 60.0
 HEALTH = HealthCheck(("CMD", "true"), interval_s=1.0)
 QUICK = RestartPolicy(delay_s=0.5)
@@ -45,28 +45,28 @@ QUICK = RestartPolicy(delay_s=0.5)
 
 # --- the start order ---------------------------------------------------------------------------------------------------
 def started_without_waiting() -> list[Patch]:
-    """Nodes are not told that a task waits."""
-    return [(assignments, "as_sent", lambda task: task)]
+    """Nodes are not told that a task is waiting for a dependency."""
+    return [(assignments, "to_assigned_task", lambda task: task)]
 
 
 def old_records_are_believed() -> list[Patch]:
-    """After a power failure, what ran before it counts until its node says otherwise."""
-    return [(waits, "LED_S", 0.0), (waits, "REPORT_S", 0.0)]
+    """After a power failure, tasks that ran before it are considered running until their node reports otherwise."""
+    return [(waits, "NEW_LEADER_GRACE_S", 0.0), (waits, "NODE_REPORT_GRACE_S", 0.0)]
 
 
 def unhealthy_is_good_enough() -> list[Patch]:
-    """A service counts as soon as it has tasks."""
-    return [(waits.Conditions, "_count_running", lambda self, tasks: len(tasks))]
+    """A dependency is considered met as soon as its service has tasks, even unhealthy ones."""
+    return [(waits.DependencyChecker, "_count_healthy_tasks", lambda self, tasks: len(tasks))]
 
 
 def nobody_is_told_that_it_came() -> list[Patch]:
-    """Tasks that wait are looked at only when they change themselves."""
-    original = OrderPlanner.dirty
+    """Waiting tasks are reconsidered only when their own service changes, not when a dependency becomes ready."""
+    original = StartOrderPlanner.dirty
 
     def dirty(self: Any, event: Event, memory: Any) -> Any:
         return [key for key in original(self, event, memory) if key == getattr(event.object, "service_id", "")]
 
-    return [(OrderPlanner, "dirty", dirty)]
+    return [(StartOrderPlanner, "dirty", dirty)]
 
 
 ORDER_PLANTS = (
@@ -74,19 +74,22 @@ ORDER_PLANTS = (
 )  # fmt: skip
 
 
-async def in_order(world: World) -> None:
-    """A database, a migration and a web service: at first, while the database never becomes healthy, and after all machines
-    have lost their power and come back one after the other."""
+async def start_services_in_order(world: World) -> None:
+    """Run a database, a migration and a web service that depend on each other, and check their start order.
+
+    The order is checked on the first deployment, after all machines lose power and restart one by one, and while the
+    database is unhealthy.
+    """
     is_ill = False
     seen_at = -TOLD_S
 
-    def script(workload: Workload) -> Script:
+    def script(workload: Workload) -> TaskScript:
         match workload.spec.name:
             case "db":
-                return Script(healthy_s=3.0, unhealthy_s=5.0 if is_ill else None)
+                return TaskScript(healthy_s=3.0, unhealthy_s=5.0 if is_ill else None)
             case "migrate":
-                return Script(runs_s=2.0)
-        return Script()
+                return TaskScript(runs_s=2.0)
+        return TaskScript()
 
     def is_up() -> bool:
         running = [work for node in world.nodes.values() for work in node.machine.tasks.running()]
@@ -109,9 +112,9 @@ async def in_order(world: World) -> None:
             world.checkers.fail(f"task {after.id} may start, and no database runs anywhere")
 
     async def scale_web(replicas: int) -> None:
-        web = (await world.ask(manager_of(world), GetService("web"))).service
+        web = (await world.ask(find_live_manager(world), GetService("web"))).service
         await world.ask(
-            manager_of(world), UpdateService(web.id, web.version, evolve(web.spec, mode=Replicated(replicas)))
+            find_live_manager(world), UpdateService(web.id, web.version, evolve(web.spec, mode=Replicated(replicas)))
         )
 
     healthy = Dependency("db", StartCondition.HEALTHY)
@@ -140,10 +143,10 @@ async def in_order(world: World) -> None:
         for node in world.nodes.values():
             for task in node.machine.tasks.tasks.values():
                 if task.is_running:
-                    task.end_by(trio.current_time(), Exit(137, "killed (SIGKILL)"))
+                    task.schedule_exit(trio.current_time(), Exit(137, "killed (SIGKILL)"))
         await trio.sleep(20)
-        await until_done(world, lambda: scale_web(5))
-        await world.crash(leader_of(world))
+        await retry_until_done(world, lambda: scale_web(5))
+        await world.crash(get_leader_name(world))
         await trio.sleep(60)
         is_ill = False
         for node in world.nodes.values():
@@ -155,14 +158,26 @@ async def in_order(world: World) -> None:
 
 # --- schedules ---------------------------------------------------------------------------------------------------------
 def due_times_are_not_stored() -> list[Patch]:
-    """Which time of a schedule was dealt with is known to this leader only."""
-    original = history.due
-    return [(history, "due", lambda service, *rest: evolve(original(service, *rest), due_after=service.due_after))]
+    """The last handled due time is not persisted, so only the current leader knows it."""
+    original = history.handle_due_time
+    return [
+        (
+            history,
+            "handle_due_time",
+            lambda service, *rest: evolve(original(service, *rest), due_after=service.due_after),
+        )
+    ]
 
 
 def missed_runs_are_caught_up() -> list[Patch]:
-    """A leader that comes late starts the first run that was missed, then the next."""
-    return [(runs, "last_due", lambda schedule, name, after, now: _if_due(runs.next_due(schedule, name, after), now))]
+    """After an outage, the leader starts every missed run in turn instead of only the latest."""
+    return [
+        (
+            runs,
+            "find_last_due",
+            lambda schedule, name, after, now: _if_due(runs.find_next_due(schedule, name, after), now),
+        )
+    ]
 
 
 def _if_due(at: Any, now: float) -> Any:
@@ -170,13 +185,13 @@ def _if_due(at: Any, now: float) -> Any:
 
 
 def set_back_clock_repeats() -> list[Patch]:
-    """Times that come again by the clock are due again."""
-    return [(runs, "SET_BACK_S", 0.0)]
+    """After the clock is set back, times that were already handled become due again."""
+    return [(runs, "CLOCK_SETBACK_MAX_S", 0.0)]
 
 
 def new_leader_starts_nothing() -> list[Patch]:
-    """A schedule goes on with the leader under which it was declared."""
-    return [(runs.RunsPlanner, "start", lambda self, view, aside=(): (runs.Counted(), ()))]
+    """A schedule fires only under the leader under which it was created."""
+    return [(runs.RunsPlanner, "start", lambda self, view, aside=(): (runs.RunsMemory(), ()))]
 
 
 SCHEDULE_PLANTS = (
@@ -184,8 +199,8 @@ SCHEDULE_PLANTS = (
 )  # fmt: skip
 
 
-async def on_time(world: World) -> None:
-    """A job that is due every minute, while leaders are lost at that very moment, none is there, and clocks jump."""
+async def run_cron_job_under_faults(world: World) -> None:
+    """Run a job that is due every minute, while leaders crash at the due time, all managers are down, and clocks jump."""
     dues: Counter[float] = Counter()
     late_s: list[float] = []
 
@@ -210,7 +225,7 @@ async def on_time(world: World) -> None:
         return world.nodes["m1"].machine.clock.now()
 
     async def until_due(before_s: float) -> float:
-        """Sleep until shortly before the next minute of the clocks. Returns that."""
+        """Sleep until `before_s` seconds before the next full minute on the nodes' clocks, and return that minute."""
         due = (now() // MINUTE_S + 1) * MINUTE_S
         await trio.sleep(max(0.0, due - before_s - now()))
         return due
@@ -220,10 +235,10 @@ async def on_time(world: World) -> None:
         if missing:
             world.checkers.fail(f"{len(missing)} runs are missing {why}: {missing}")
 
-    world.script = lambda workload: Script(runs_s=1.0)
+    world.script = lambda workload: TaskScript(runs_s=1.0)
     world.checkers.on_event.append(note)
     await world.boot(managers=3, workers=0)
-    job = ServiceSpec("job", TaskSpec(ProcessSpec(("work",))), ReplicatedJob(), schedule=Schedule("* * * * *"))
+    job = ServiceSpec("job", TaskSpec(ProcessSpec(("work",))), ReplicatedJob(), schedule=CronSchedule("* * * * *"))
     await world.ask("m1", CreateService(job))
     first = await until_due(0.0)
     await trio.sleep(3 * MINUTE_S + 10)
@@ -232,7 +247,7 @@ async def on_time(world: World) -> None:
         world.checkers.fail(f"a run began {max(late_s):.2f} s late")
     for _ in range(4):
         last = await until_due(world.entropy.uniform(0.0, 0.02))
-        name = leader_of(world)
+        name = get_leader_name(world)
         await world.crash(name, keep_write=bool(world.entropy.integer(0, 1)))
         await trio.sleep(30)
         world.start(name)
@@ -246,7 +261,7 @@ async def on_time(world: World) -> None:
     for name in names:
         world.start(name)
     await until_due(5.0)
-    if sum(dues.values()) - before > 2:  # the latest one that was missed, and perhaps one that was due since
+    if sum(dues.values()) - before > 2:  # the latest missed run, and possibly one that has become due since
         world.checkers.fail(f"{sum(dues.values()) - before} runs began after ten minutes without a leader")
     for jump_s, look_s in ((-90.0, 70.0), (1000.0, 25.0)):
         await trio.sleep(2 * MINUTE_S)

@@ -1,7 +1,8 @@
-"""Stories in which the product's own limits are a handful, so that a small cluster reaches what else takes thousands of tasks.
+"""Shrinks the product's internal limits, so that a small cluster reaches code paths that would otherwise need thousands
+of tasks.
 
-One idea: a limit says when work is cut into pieces or put off, never what comes out; so any value must do. A seed draws which
-of them are small. They are constants of modules and classes, and are put back when the story is over.
+A limit decides when work is split or deferred, never what the result is, so any value must work. The seed determines
+which limits are small. They are module and class constants, and are restored when the scenario ends.
 """
 
 from __future__ import annotations
@@ -17,51 +18,57 @@ from swarm.raft.config import Config
 from swarm.testing.world import World
 
 SMALL: Final = 6
-LEAST: Final = {"CHANGES_A_PLAN": 4}
-"""A budget pays for the look at a service, for that at a slot, and for a change; with less nothing would ever be done."""
+LEAST: Final = {"SLOT_CHANGES_PER_PLAN_MAX": 4, "DELETIONS_PER_PLAN_MAX": 4}
+"""The minimum values of limits. A plan's budget must cover visiting a service, visiting a slot, and one change; with
+less, no progress is made.
+"""
 STORIES: Final = 4
-"""One story in so many has small limits."""
+"""One in this many scenarios has small limits."""
 RAFT: Final = ("append_entries_max", "inflight_appends_max", "snapshot_window")
-"""Fields of what a Raft member is made with: how much of the log is under way to a follower, and in what pieces."""
+"""The fields of a Raft member's `Config` that limit how much of the log is in flight to a follower, and in what batch
+sizes.
+"""
 LIMITS: Final = (
-    ("actors.store.proposals", "ENTRY_CHANGES"),
-    ("actors.raft.log.feed", "TURN_BYTES"),
-    ("actors.manager.planner_loop", "WATCH_WINDOW"),
+    ("actors.store.proposals", "ENTRY_CHANGES_MAX"),
+    ("actors.raft.log.feed", "APPLY_BATCH_BYTES"),
+    ("actors.manager.planner_loop", "STORE_WATCH_WINDOW"),
     ("actors.manager.planner_loop:ControlLoop", "mailbox_capacity"),
-    ("actors.control.streams.progress", "WATCH_WINDOW"),
-    ("actors.dispatcher.dispatcher", "WATCH_WINDOW"),
+    ("actors.control.streams.progress", "STORE_WATCH_WINDOW"),
+    ("actors.dispatcher.dispatcher", "STORE_WATCH_WINDOW"),
     ("actors.dispatcher.dispatcher:Dispatcher", "mailbox_capacity"),
-    ("actors.manager.admission", "WATCH_WINDOW"),
-    ("actors.manager.admission:Admission", "mailbox_capacity"),
-    ("actors.manager.roles", "WATCH_WINDOW"),
-    ("actors.manager.manager", "LEADERSHIP_WINDOW"),
-    ("actors.dispatcher.batch", "STATUSES_MAX"),
-    ("actors.dispatcher.batch", "NODES_MAX"),
-    ("actors.dispatcher.sessions", "PUSHES_A_TURN"),
-    ("actors.dispatcher.sessions", "TASKS_A_TURN"),
-    ("actors.agent.reporter", "REPORTS_MAX"),
-    ("actors.agent.session", "WINDOW"),
-    ("plan.services.orchestrator", "CHANGES_A_PLAN"),
-    ("plan.services.orchestrator", "SLOTS_A_PLAN"),
-    ("plan.reap", "CHANGES_A_PLAN"),
-    ("plan.reap", "SLOTS_A_PLAN"),
-    ("plan.progress.progress", "SLICE"),
-    ("plan.progress.progress", "LISTED"),
-    ("plan.scheduler.turn", "PLACEMENTS_A_PLAN"),
-    ("plan.scheduler.turn", "NODES_A_PLAN"),
-    ("plan.scheduler.planner", "TASKS_A_PLAN"),
-    ("plan.scheduler.node_set", "LOG_MIN"),
-    ("plan.scheduler.memory", "NEEDS_MAX"),
-    ("runtime.supervise", "BATCH_TURNS"),
-    ("runtime.step", "STEP_ROUNDS"),
-    ("wire.connection", "BATCH_BYTES"),
+    ("actors.manager.admission", "STORE_WATCH_WINDOW"),
+    ("actors.manager.admission:PeerAdmission", "mailbox_capacity"),
+    ("actors.manager.roles", "STORE_WATCH_WINDOW"),
+    ("actors.manager.manager", "LEADERSHIP_WATCH_WINDOW"),
+    ("actors.dispatcher.batch", "STATUSES_PER_PROPOSAL_MAX"),
+    ("actors.dispatcher.batch", "NODES_PER_PROPOSAL_MAX"),
+    ("actors.dispatcher.sessions", "SESSIONS_PER_TURN_MAX"),
+    ("actors.dispatcher.sessions", "TASKS_PER_TURN_MAX"),
+    ("actors.agent.reporter", "STATUSES_PER_REPORT_MAX"),
+    ("actors.agent.session", "STREAM_WINDOW"),
+    ("plan.services.orchestrator", "SLOT_CHANGES_PER_PLAN_MAX"),
+    ("plan.services.orchestrator", "SLOTS_PER_PLAN_MAX"),
+    ("plan.reap", "DELETIONS_PER_PLAN_MAX"),
+    ("plan.reap", "SLOTS_PER_PLAN_MAX"),
+    ("plan.progress.progress", "ITEMS_PER_SLICE"),
+    ("plan.progress.progress", "SLOTS_LISTED_PER_SLICE"),
+    ("plan.scheduler.turn", "PLACEMENTS_PER_PLAN_MAX"),
+    ("plan.scheduler.turn", "NODES_PER_PLAN_MAX"),
+    ("plan.scheduler.planner", "TASKS_LOADED_PER_PLAN_MAX"),
+    ("plan.scheduler.node_set", "CHANGE_LOG_ENTRIES_MIN"),
+    ("plan.scheduler.memory", "CACHED_REQUIREMENTS_MAX"),
+    ("runtime.supervise", "TURNS_PER_BATCH_MAX"),
+    ("runtime.step", "STEP_RUNS_MAX"),
+    ("wire.connection", "FRAME_BATCH_BYTES"),
 )
-"""The module or class that holds a limit, and its name. What follows the store is overrun when mailbox and window are full."""
+"""The module or class that holds each limit, and the limit's name. A store watcher overflows when its mailbox and
+window are both full.
+"""
 
 
 @contextmanager
-def drawn(world: World) -> Iterator[None]:
-    """Within it the seed's limits hold."""
+def apply_random_limits(world: World) -> Iterator[None]:
+    """Apply the seed's limits for the duration of the context."""
     draw = world.entropy.integer
     if draw(1, STORIES) > 1:
         yield
@@ -75,7 +82,7 @@ def drawn(world: World) -> Iterator[None]:
                 owner = resolve_name(f"swarm.{path}")
                 before.append((owner, name, getattr(owner, name)))
                 setattr(owner, name, value)
-        with small_appends(world):
+        with limit_raft_appends(world):
             yield
     finally:
         for owner, name, value in reversed(before):
@@ -83,8 +90,10 @@ def drawn(world: World) -> Iterator[None]:
 
 
 @contextmanager
-def small_appends(world: World) -> Iterator[None]:
-    """Within it a Raft member has little of its log under way, so that its followers get it piece by piece."""
+def limit_raft_appends(world: World) -> Iterator[None]:
+    """Limit the log entries that a Raft member has in flight for the duration of the context, so that followers receive
+    small batches.
+    """
     config = partial(Config, **{name: world.entropy.integer(1, SMALL) for name in RAFT})
     raft_member.Config = config  # type: ignore[misc,assignment]  # it is only called
     try:

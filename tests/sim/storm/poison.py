@@ -1,7 +1,7 @@
-"""Services that planners fail on: in these stories the product has a bug for each, and everything else must go on.
+"""Defines poison services, which trigger an injected bug in one planner. Everything else must keep working.
 
-One idea: the bug is in the innermost step that looks at such a service, as a real one would be; what the second argument of its
-command names is the planner that meets it.
+The bug is in the innermost step that examines such a service, as a real bug would be. The second word of the service's
+command names the planner that fails.
 """
 
 from __future__ import annotations
@@ -22,82 +22,82 @@ COMMAND: Final = "poison"
 BUGS: Final = (RecursionError, KeyError, MemoryError, AssertionError, ZeroDivisionError)
 
 
-def poisonous(planner: str, bug: int, replicas: int) -> ServiceSpec:
-    """A service that this planner fails on, with one of `BUGS`."""
+def make_poison_spec(planner: str, bug: int, replicas: int) -> ServiceSpec:
+    """Return the spec of a service on which the given planner raises one of `BUGS`."""
     task = TaskSpec(ProcessSpec((COMMAND, planner, str(bug))))
     return ServiceSpec(f"{COMMAND}-{planner}-{bug}", task, Replicated(replicas))
 
 
 def is_poisonous(service: Service) -> bool:
-    """Whether some planner fails on it."""
-    return _planner_of(service.spec.task) != ""
+    """Return True if some planner fails on the service."""
+    return _get_poisoned_planner(service.spec.task) != ""
 
 
 def has_poisonous_pending_task(store: Store, service: Service) -> bool:
     """Return whether a task of an earlier revision, which the scheduler fails on, still waits for a node."""
     specs = [store.spec_of(task) for task in store.tasks_of_service(service.id) if task.is_live and not task.node_id]
-    return any(spec is not None and _planner_of(spec.task) == "scheduler" for spec in specs)
+    return any(spec is not None and _get_poisoned_planner(spec.task) == "scheduler" for spec in specs)
 
 
-def _planner_of(task: TaskSpec) -> str:
+def _get_poisoned_planner(task: TaskSpec) -> str:
     command = task.runtime.command if isinstance(task.runtime, ProcessSpec) else ()
     return command[1] if len(command) > 1 and command[0] == COMMAND else ""
 
 
-def _meet(planner: str, task: TaskSpec) -> None:
-    if _planner_of(task) == planner:
+def _raise_if_poisoned(planner: str, task: TaskSpec) -> None:
+    if _get_poisoned_planner(task) == planner:
         assert isinstance(task.runtime, ProcessSpec)
         raise BUGS[int(task.runtime.command[2]) % len(BUGS)](f"the {planner} cannot bear this service")
 
 
-def _schedules(original: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_scheduler(original: Callable[..., Any]) -> Callable[..., Any]:
     def need(self: Any, spec: ServiceSpec, *more: Any) -> Any:
-        _meet("scheduler", spec.task)
+        _raise_if_poisoned("scheduler", spec.task)
         return original(self, spec, *more)
 
     return need
 
 
-def _orchestrates(original: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_orchestrator(original: Callable[..., Any]) -> Callable[..., Any]:
     def context(self: Any, draft: Any, service_id: Any) -> Any:
         found = original(self, draft, service_id)
         if found is not None:
-            _meet("orchestrator", found.spec.task)
+            _raise_if_poisoned("orchestrator", found.spec.task)
         return found
 
     return context
 
 
-def _enforces(original: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_enforcer(original: Callable[..., Any]) -> Callable[..., Any]:
     def unmet(task: Any, spec: ServiceSpec, node: Any, view: Any) -> Any:
-        _meet("enforcer", spec.task)
+        _raise_if_poisoned("enforcer", spec.task)
         return original(task, spec, node, view)
 
     return unmet
 
 
-def _reaps(original: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_reaper(original: Callable[..., Any]) -> Callable[..., Any]:
     def revisions(draft: Any, service_id: Any) -> Any:
         service = draft.view.service(service_id)
         if service is not None:
-            _meet("reaper", service.spec.task)
+            _raise_if_poisoned("reaper", service.spec.task)
         return original(draft, service_id)
 
     return revisions
 
 
 PLACES: Final = {
-    "scheduler": (SchedulerMemory, "need", _schedules),
-    "orchestrator": (Orchestrator, "_context", _orchestrates),
-    "enforcer": (enforce, "_unmet_constraints", _enforces),
-    "reaper": (reap, "_reap_revisions", _reaps),
+    "scheduler": (SchedulerMemory, "get_requirements", _wrap_scheduler),
+    "orchestrator": (Orchestrator, "_make_context", _wrap_orchestrator),
+    "enforcer": (enforce, "_describe_unmet_constraints", _wrap_enforcer),
+    "reaper": (reap, "_reap_revisions", _wrap_reaper),
 }
-"""Planner to the step that fails."""
+"""The step that fails in each planner, by planner name."""
 
 
 @contextmanager
-def bugs() -> Iterator[None]:
-    """Within it the planners have them."""
+def inject_planner_bugs() -> Iterator[None]:
+    """Inject the bugs into the planners for the duration of the context."""
     before = [(owner, name, getattr(owner, name)) for owner, name, _ in PLACES.values()]
     for owner, name, wrapped in PLACES.values():
         setattr(owner, name, wrapped(getattr(owner, name)))

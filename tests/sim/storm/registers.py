@@ -1,6 +1,7 @@
-"""Clients that read and compare-and-set registers through any manager all the while; what they were told must be linearizable.
+"""Runs clients that continuously read and compare-and-set registers through any manager. Their history must be
+linearizable.
 
-A register is a label of the whole cluster, since no fault takes the cluster object away.
+A register is a cluster label, because no fault removes the cluster object.
 """
 
 from __future__ import annotations
@@ -14,8 +15,14 @@ from attrs import define, evolve, field
 from swarm.model.objects import Cluster
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
-from swarm.testing.checks.linearizable import Operation, OperationKind, Result, TooHard, check
-from swarm.testing.faults import manager
+from swarm.testing.checks.linearizable import (
+    Operation,
+    OperationKind,
+    OperationResult,
+    SearchLimitExceeded,
+    find_linearizability_violation,
+)
+from swarm.testing.faults import pick_manager
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetCluster, UpdateClusterSettings
 
@@ -40,18 +47,19 @@ class Registers:
 
     history: list[Operation] = field(factory=list)
     _answered: int = 0
-    """How often a client of its own was: what others put into the history proves nothing of them."""
+    """The number of replies that this class's own clients received. Operations that others add to the history do not count.
+    """
     _judged: int = 0
     _writes: int = 0
 
     async def client(self, world: World, name: str) -> None:
-        """One client, until it is cancelled."""
+        """Run one client until canceled."""
         while True:
             await trio.sleep(world.entropy.uniform(0.1, 4.0))
             register = f"r{world.entropy.integer(0, REGISTERS - 1)}"
             start = trio.current_time()
             try:
-                cluster = await world.ask(manager(world), GetCluster(), timeout_s=TIMEOUT_S)
+                cluster = await world.ask(pick_manager(world), GetCluster(), timeout_s=TIMEOUT_S)
             except SwarmError:
                 continue
             self._answered += 1
@@ -61,7 +69,7 @@ class Registers:
                 await self._swap(world, name, register, cluster)
 
     async def run_until_answered(self, world: World, name: str) -> None:
-        """Run one client until there is a history to judge."""
+        """Run one client until it has received a reply, so that there is a history to check."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.client, world, name)
             while not self._answered:
@@ -88,39 +96,39 @@ class Registers:
         expected: str | None = None,
         to: str = "control",
     ) -> None:
-        """Ask any manager for a change, and note what was told of it."""
-        start, result = trio.current_time(), Result.OK
+        """Send a write to a random manager, and record its result in the history."""
+        start, result = trio.current_time(), OperationResult.OK
         try:
-            await world.ask(manager(world), request, timeout_s=TIMEOUT_S, to=to)
+            await world.ask(pick_manager(world), request, timeout_s=TIMEOUT_S, to=to)
         except SwarmError as error:
-            result = Result.FAIL if error.code in CERTAIN_REFUSALS else Result.UNKNOWN
+            result = OperationResult.FAIL if error.code in CERTAIN_REFUSALS else OperationResult.UNKNOWN
             raise
         except trio.Cancelled:
-            result = Result.UNKNOWN
+            result = OperationResult.UNKNOWN
             raise
         finally:
             end = trio.current_time()
             self.history.append(Operation(client, register, kind, value, start, end, result, expected=expected))
 
     def judge(self, world: World) -> None:
-        """Check the history at the end of a story. An empty one is a violation, too."""
+        """Check the history at the end of a scenario. An empty history is also a violation."""
         self._check_history(world)
         if not self._answered:
             world.checkers.fail("no client was ever answered: there is no history to judge")
 
     def _check_history(self, world: World) -> None:
         try:
-            violation = check(self.history)
-        except TooHard as error:
+            violation = find_linearizability_violation(self.history)
+        except SearchLimitExceeded as error:
             world.checkers.fail(f"the clients' history is too hard to judge: {error}")
             return
         if violation is not None:
             world.checkers.fail(str(violation))
-        self._judged += sum(operation.result is not Result.FAIL for operation in self.history)
+        self._judged += sum(operation.result is not OperationResult.FAIL for operation in self.history)
         world.checkers.probes["operations judged"] = self._judged
 
     def restored(self, world: World) -> None:
-        """The cluster is as of a backup: a new history begins, with what the registers hold now."""
+        """Start a new history with the registers' current values, after a backup was restored."""
         self._check_history(world)
         cluster, now = world.checkers.store.cluster, trio.current_time()
         assert cluster is not None, "a backup holds a cluster"

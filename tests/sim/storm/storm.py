@@ -1,10 +1,12 @@
-"""One random story: services, secrets and roles change while machines, disks and the network fail; all heals and must converge.
+"""Runs one random scenario: services, secrets and roles change while machines, disks and the network fail. Then all
+faults heal, and the cluster must converge.
 
-Everything is drawn from the world's entropy, so the seed is the whole story. Clients write and read registers all the while;
-their history must be linearizable. In one story of three all managers are lost in the middle, for good.
+Every choice is drawn from the world's entropy, so the seed determines the whole scenario. Clients read and write
+registers throughout, and their history must be linearizable. In one of three scenarios, all managers are permanently
+lost halfway through.
 
-The product's other features plug in through `features.base.Feature`. They add options to the services that are drawn here, and
-operator actions and faults of their own.
+The product's other features plug in through `features.base.Feature`. They add options to the services that are
+generated here, as well as their own operator actions and faults.
 """
 
 from __future__ import annotations
@@ -24,7 +26,6 @@ from swarm.model.specs import (
     GenericResource,
     Global,
     GlobalJob,
-    Mode,
     Placement,
     Port,
     ProcessSpec,
@@ -33,16 +34,17 @@ from swarm.model.specs import (
     ResourceRequirements,
     Resources,
     RestartPolicy,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
     UpdateConfig,
 )
 from swarm.model.states import Availability, FailureAction, NodeState, Role, UpdateOrder
-from swarm.plan.nodes.liveness import period_for
+from swarm.plan.nodes.liveness import compute_heartbeat_period
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.testing.checks.convergence import service_problem
-from swarm.testing.executor import Script
-from swarm.testing.faults import FAULTS, draw_faults, heal, manager, remove
+from swarm.testing.checks.convergence import find_service_problem
+from swarm.testing.executor import TaskScript
+from swarm.testing.faults import FAULTS, draw_faults, heal, pick_manager, remove_lost_node
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.world import World
 from swarm.wire.messages.control import (
@@ -56,9 +58,9 @@ from swarm.wire.messages.control import (
     UpdateService,
     WatchService,
 )
-from tests.sim.scenario_helpers import until_done
+from tests.sim.scenario_helpers import retry_until_done
 from tests.sim.storm import limits, locking, poison
-from tests.sim.storm.disasters import founded_anew, restored, take_backup
+from tests.sim.storm.disasters import recover_from_backup, recover_with_new_cluster, take_backup
 from tests.sim.storm.features.base import Action, NothingToPickError, Story
 from tests.sim.storm.features.catalog import FEATURES, NONE, select_features
 from tests.sim.storm.files import Files
@@ -67,27 +69,33 @@ from tests.sim.storm.registers import Registers
 SERVICES_MAX = 6
 REPLICAS_MAX = 6
 POISON_MAX = 99
-"""Highest number of the storm's poisonous services; each planner may get so many different ones."""
+"""The highest number in the name of a randomly created poison service. Each planner can get that many different ones."""
 HOME = "a"
-"""The zone of half of the nodes once all has healed; the others are in zone b, so that every constraint can be met."""
+"""The zone of half of the nodes after healing. The others are in zone b, so that every constraint can be satisfied."""
 SNAPSHOT_INTERVAL = 15
-"""Entries between two snapshots; as many as there are nodes if those are more, since a snapshot holds them all."""
+"""The number of log entries between two snapshots. The node count is used if it is larger, since a snapshot contains
+all nodes.
+"""
 KEPT_ENTRIES = 3
 MANAGERS_MIN = 3
 CLIENTS = 3
 CONVERGE_S = 240.0
 BACKUP_AGE_MIN = 0.25
-"""So much of the story is lost with a cluster that is restored."""
+"""The minutes of the scenario that are lost when the cluster is restored from a backup."""
 SILENT_PERIODS = 6
-"""A node that says nothing for so many heartbeat periods counts as lost: three are enough, and a change of leader adds some."""
+"""The number of silent heartbeat periods after which a node must be considered lost. Three are enough, but a leader
+change adds some.
+"""
 MACHINE = ("gpu=card-0", "gpu=card-1", "seat=3")
-"""What every machine has beside its four cores and eight GiB."""
+"""The generic resources that every machine has in addition to its four cores and 8 GiB of memory."""
 RUNTIME_FAILS_ONE_IN = 12
-"""Tasks, while all else fails as well."""
+"""While faults are being injected, the runtime fails for one in this many tasks."""
 BRIEF_JOB_S = 1.0
-"""Longest task of a job after a brief story has healed. Waiting for longer ones would take most of its time."""
+"""The maximum run time of a job task after a brief scenario has healed. Waiting for longer tasks would dominate the
+scenario.
+"""
 FIRST_SERVICES = 3
-"""Services that a story with features starts with, so that even a short one has something to act on."""
+"""The number of services that a scenario with features starts with, so that even a short one has something to act on."""
 ACTIONS_S = 2.0
 """Longest pause between the starts of two operator actions of the features."""
 NOTHING = ResourceRequirements()
@@ -99,12 +107,12 @@ SCARCE = (
     (NOTHING, (Port(80, 8080),), 0),
     (NOTHING, (), 1),
 )
-"""What a task may need that a node has only so often: reservations, host ports, replicas per node."""
+"""The scarce per-node resources that a task may need: reservations, host ports, and replicas per node."""
 
 
 @define
 class Storm:
-    """What one seed does."""
+    """The random scenario that one seed runs."""
 
     managers: int = 3
     workers: int = 4
@@ -112,22 +120,24 @@ class Storm:
     features: str = NONE
     """The argument of `select_features`."""
     is_brief: bool = False
-    """Spend the CPU time on the features: run one client instead of three, and end as soon as the cluster has converged."""
+    """Whether to spend the CPU time on the features: run one client instead of three, and stop as soon as the cluster
+    has converged.
+    """
     story: Story = field(init=False)
     registers: Registers = field(factory=Registers)
     files: Files = field(default=Factory(lambda self: Files(self.registers), takes_self=True))
 
     async def __call__(self, world: World) -> None:
-        """The story."""
+        """Run the scenario."""
         names = select_features(self.features, world.seed)
         self.story = Story(world, [FEATURES[name] for name in names])
         for name in names:
             world.checkers.probe(f"feature {name}")
-        with limits.drawn(world), poison.bugs():
+        with limits.apply_random_limits(world), poison.inject_planner_bugs():
             await self._tell(world)
 
     async def _boot(self, world: World) -> bool:
-        """Install the features and form the cluster. Return whether it has formed."""
+        """Install the features and boot the cluster. Return True if the cluster formed in time."""
         world.script = lambda workload: self._script(world, workload)
         world.generic = MACHINE
         world.on_machine = self._equip
@@ -167,9 +177,9 @@ class Storm:
             if self.is_brief:  # its only client may never have been answered during the faults
                 nursery.start_soon(self.registers.run_until_answered, world, "c0")
             await self._heal_features()
-            # It wants no tasks, so that all is what was declared though the orchestrators fail on it. Its number is none of the
-            # storm's, whose poison may still be there.
-            await self._create_after_healing(world, poison.poisonous("orchestrator", POISON_MAX + 1, replicas=0))
+            # This service has no tasks, so the cluster matches its spec even though the orchestrators fail on it. Its
+            # number is outside the range of the random poison services, which may still exist.
+            await self._create_after_healing(world, poison.make_poison_spec("orchestrator", POISON_MAX + 1, replicas=0))
             await world.converge(CONVERGE_S)
             nursery.cancel_scope.cancel()
         if not self.is_brief:
@@ -182,10 +192,10 @@ class Storm:
         """Create a service, with retries: a lone manager needs a moment to notice that its disk is no longer full."""
 
         async def create() -> None:
-            if world.checkers.store.service_named(spec.name) is None:
-                await world.ask(manager(world), CreateService(spec))
+            if world.checkers.store.get_service_by_name(spec.name) is None:
+                await world.ask(pick_manager(world), CreateService(spec))
 
-        await until_done(world, create)
+        await retry_until_done(world, create)
 
     async def _use_healed_cluster(self, world: World) -> None:
         """Check that the healed cluster still creates and updates services, drains a node and survives the loss of one."""
@@ -206,48 +216,55 @@ class Storm:
             await feature.heal()
 
     async def _cure(self, world: World) -> None:
-        """Remove what planners fail on, also what somebody had asked for before and comes late."""
+        """Keep removing the services that planners fail on, including any whose creation was requested earlier and
+        commits late.
+        """
         while True:
             for service in tuple(world.checkers.store.services()):
                 is_stuck = poison.has_poisonous_pending_task(world.checkers.store, service)
                 if is_stuck or (poison.is_poisonous(service) and service.spec.mode != Replicated(0)):
                     try:
-                        await world.ask(manager(world), RemoveService(service.id))
+                        await world.ask(pick_manager(world), RemoveService(service.id))
                     except SwarmError as error:
                         world.checkers.probe(f"cure {error.code.value}")
             await trio.sleep(0.5)
 
     async def _declare_more(self, world: World) -> None:
-        """Whatever is left of the others, every node has something to do to the end. Of many nodes a tenth is updated at a time,
-        since somebody waits for it."""
+        """Create services that give every node work until the end, regardless of which other services remain.
+
+        Updates replace a tenth of the node count at a time, because the scenario waits for them.
+        """
         update = UpdateConfig(parallelism=max(1, len(world.nodes) // 10), monitor_s=1)
         for number, mode in enumerate((Replicated(len(world.nodes)), Global())):
             spec = ServiceSpec(f"to-the-end-{number}", TaskSpec(ProcessSpec(("work",))), mode, update=update)
-            await world.ask(manager(world), CreateService(spec))
+            await world.ask(pick_manager(world), CreateService(spec))
 
     async def _drain_one(self, world: World) -> None:
-        """What runs on the busiest node is to go elsewhere, as far as there is room, and nothing comes back to the end."""
+        """Drain the busiest node for the rest of the scenario. Its tasks must move elsewhere as far as capacity allows."""
         busiest = max(world.nodes.values(), key=lambda node: len(node.machine.tasks.running()))
         while True:
-            node = (await world.ask(manager(world), GetNode(busiest.node_id))).node
+            node = (await world.ask(pick_manager(world), GetNode(busiest.node_id))).node
             spec = evolve(node.spec, availability=Availability.DRAIN)
             try:
-                await world.ask(manager(world), UpdateNode(node.id, node.version, spec))
+                await world.ask(pick_manager(world), UpdateNode(node.id, node.version, spec))
                 return
             except SwarmError as error:
                 if error.code is not ErrorCode.OUT_OF_DATE:
                     raise
 
     async def _lose_one(self, world: World) -> None:
-        """A worker loses its power, and only its silence tells: it counts as lost in time. It comes back, at times without its
-        record, and has something of a service that was removed meanwhile; or another machine joins in its place."""
+        """Power off a worker, and check that missed heartbeats alone mark it as lost in time.
+
+        A service is removed in the meantime. The worker then either returns, sometimes without its task record and with
+        leftovers of that service, or is replaced by a new machine.
+        """
         workers = [node for node in world.nodes.values() if node.raft is None]
         if not workers:
             return
         node = workers[world.entropy.integer(0, len(workers) - 1)]
         id = NodeId(node.node_id)
         await world.crash(node.name, power=True)
-        silent_s = SILENT_PERIODS * period_for(ClusterSettings().heartbeat_period_s, len(world.nodes))
+        silent_s = SILENT_PERIODS * compute_heartbeat_period(ClusterSettings().heartbeat_period_s, len(world.nodes))
         with trio.move_on_after(silent_s) as scope:
             while (record := world.checkers.store.node(id)) is not None and record.status.state is NodeState.READY:
                 await trio.sleep(0.5)
@@ -258,34 +275,34 @@ class Storm:
             case 0:
                 node.machine.task_record.tasks.clear()
             case 1:
-                await remove(world, id)
+                await remove_lost_node(world, id)
                 world.replace(node.name)
         world.start(node.name)
         await node.ready.wait()
 
     async def _change_all(self, world: World) -> None:
-        """What has healed is still of use: every service is changed once more, and whoever waits for it is told how it went."""
+        """Check that the healed cluster is usable: update every service once more, and wait for the result of each update."""
         await self.files.rotate_all(world)
-        for view in await world.ask(manager(world), ListServices()):
+        for view in await world.ask(pick_manager(world), ListServices()):
             mode, bounds = view.service.spec.mode, view.service.spec.autoscale
             if isinstance(mode, Replicated):
                 mode = Replicated(max(bounds.replicas_min if bounds else 0, mode.replicas - 1))
             while True:
-                service = (await world.ask(manager(world), GetService(view.service.id))).service
+                service = (await world.ask(pick_manager(world), GetService(view.service.id))).service
                 task = evolve(service.spec.task, runtime=evolve(service.spec.task.runtime, command=("work", "at last")))
                 spec = evolve(service.spec, task=task, mode=mode)
                 try:
-                    await world.ask(manager(world), UpdateService(service.id, service.version, spec))
+                    await world.ask(pick_manager(world), UpdateService(service.id, service.version, spec))
                     break
                 except SwarmError as error:
-                    if error.code is not ErrorCode.OUT_OF_DATE:  # its update's progress was written meanwhile
+                    if error.code is not ErrorCode.OUT_OF_DATE:  # the update's progress was written in the meantime
                         raise
             await self._verdict(world, service)
 
     async def _verdict(self, world: World, service: Service) -> None:
-        """As `swarm svc update` waits for it, at a slow terminal."""
+        """Wait for the result of an update, as `swarm svc update` does on a slow terminal."""
         with trio.move_on_after(CONVERGE_S):
-            async with world.stream(manager(world), WatchService(service.id), window=2) as inlet:
+            async with world.stream(pick_manager(world), WatchService(service.id), window=2) as inlet:
                 async for progress in inlet:
                     if progress.converged:
                         self._check_done(world, service.id)
@@ -294,15 +311,15 @@ class Storm:
         world.checkers.fail(f"who waited for {service.spec.name} was not told within {CONVERGE_S:g} s how it went")
 
     def _check_done(self, world: World, id: ServiceId) -> None:
-        """What is said to be done is."""
+        """Check that a service that was reported as converged really has converged."""
         store = world.checkers.store
         service = store.service(id)
-        problem = "it is gone" if service is None else service_problem(store, service, world.checkers.excuses)
+        problem = "it is gone" if service is None else find_service_problem(store, service, world.checkers.excuses)
         if problem:
             world.checkers.fail(f"who waited for service {id} was told that it is done: {problem}")
 
     async def _storm(self, world: World, minutes: float) -> None:
-        """Everybody at work while everything breaks."""
+        """Run all operators, clients and faults concurrently for the given number of minutes."""
         faults = dict(FAULTS)
         for feature in self.story.features:
             faults.update(feature.faults())
@@ -314,8 +331,8 @@ class Storm:
                 nursery.start_soon(self.files.operate, world)
                 nursery.start_soon(self.files.read, world)
                 nursery.start_soon(self.files.pry, world)
-                if locking.is_drawn(world):
-                    nursery.start_soon(locking.operate, world)
+                if locking.uses_autolock(world):
+                    nursery.start_soon(locking.make_random_lock_changes, world)
                 for number in range(1 if self.is_brief else CLIENTS):
                     nursery.start_soon(self.registers.client, world, f"c{number}")
                 if self.story.features:
@@ -324,17 +341,17 @@ class Storm:
     async def _lose_all_managers(self, world: World, *, from_backup: bool) -> None:
         await heal(world, self._activate_all)
         if not from_backup:
-            world.fault("founded-anew")
-            await founded_anew(world)
+            world.record_fault("founded-anew")
+            await recover_with_new_cluster(world)
             return
-        world.fault("restored")
+        world.record_fault("restored")
         if self.story.backups:
             backup = self.story.draw.pick(self.story.backups)
         else:
             backup = await take_backup(world)
             await self._storm(world, self.minutes / 4 if self.is_brief else BACKUP_AGE_MIN)
             await heal(world, self._activate_all)
-        await restored(world, backup, self._restore_features)
+        await recover_from_backup(world, backup, self._restore_features)
         self.registers.restored(world)
         self.files.restored(world)
 
@@ -342,15 +359,15 @@ class Storm:
         for feature in self.story.features:
             feature.restored()
 
-    def _script(self, world: World, workload: Workload) -> Script:
+    def _script(self, world: World, workload: Workload) -> TaskScript:
         script = self._draw_script(world, workload)
         for feature in self.story.features:
             script = feature.script(workload, script)
         return script
 
-    def _draw_script(self, world: World, workload: Workload) -> Script:
+    def _draw_script(self, world: World, workload: Workload) -> TaskScript:
         draw, is_calm = world.entropy.uniform, self.story.is_calm
-        script = Script(prepare_s=draw(0, 0.5), start_s=draw(0, 0.5), stop_s=draw(0, 1))
+        script = TaskScript(prepare_s=draw(0, 0.5), start_s=draw(0, 0.5), stop_s=draw(0, 1))
         if not is_calm and world.entropy.integer(1, RUNTIME_FAILS_ONE_IN) == 1:
             script = self._failing(world, script)
         name = workload.spec.name.rpartition("_")[2]  # without its stack
@@ -364,15 +381,15 @@ class Storm:
             return script
         return evolve(script, runs_s=draw(1, 40), exit_code=world.entropy.integer(0, 1))
 
-    def _failing(self, world: World, script: Script) -> Script:
-        """The node's runtime does not answer for a while, or refuses the task for good."""
+    def _failing(self, world: World, script: TaskScript) -> TaskScript:
+        """Return a script in which the node's runtime is temporarily unresponsive or permanently rejects the task."""
         kind = ("busy", "busy", "prepare", "start")[world.entropy.integer(0, 3)]
-        world.fault(f"runtime-{kind}")
+        world.record_fault(f"runtime-{kind}")
         if kind == "busy":
             return evolve(script, temporary_errors=world.entropy.integer(1, 3))
         return evolve(script, **{f"{kind}_error": f"the simulated runtime cannot {kind} this"})
 
-    # --- what operators do -----------------------------------------------------------------------------------------
+    # --- operator actions ------------------------------------------------------------------------------------------
     async def _change(self, world: World) -> None:
         acts: list[Callable[[World], Awaitable[None]]] = [
             self._create, self._create, self._scale, self._scale, self._update, self._update, self._remove,
@@ -387,7 +404,7 @@ class Storm:
                 world.checkers.probe(f"refused {error.code.value}")
 
     async def _run_feature_actions(self) -> None:
-        """Run the features' operator actions until cancelled. They overlap, like the commands of several operators."""
+        """Run the features' operator actions until canceled. They overlap, like the commands of several operators."""
         draw = self.story.draw
         # The feature is drawn first, so that one with many commands does not crowd out the others.
         groups = [[self._reconfigure], *filter(None, (feature.actions() for feature in self.story.features))]
@@ -397,7 +414,7 @@ class Storm:
                 nursery.start_soon(self._attempt, draw.pick(draw.pick(groups)))
 
     async def _attempt(self, action: Action) -> None:
-        """Run an action, and count how it ended."""
+        """Run an action, and record its outcome as a probe."""
         name = getattr(action, "func", action).__qualname__
         try:
             await action()
@@ -409,32 +426,32 @@ class Storm:
             self.story.world.checkers.probe(name)
 
     async def _reconfigure(self) -> None:
-        """Let one feature draw its options again for a service that exists."""
+        """Let one feature choose new random options for an existing service."""
         feature = self.story.draw.pick(self.story.features)
         service = feature.pick_service(lambda spec: not spec.name.startswith(poison.COMMAND))
         await self.story.update(service.spec.name, feature.configure)
 
     async def _watch(self, world: World) -> None:
-        """Wait for a service as the command line does, and lose patience (Ctrl-C)."""
+        """Repeatedly watch a service as the CLI does, and interrupt the watch (Ctrl-C)."""
         while True:
             await trio.sleep(world.entropy.uniform(0.5, 10.0))
             try:
-                services = await world.ask(manager(world), ListServices())
+                services = await world.ask(pick_manager(world), ListServices())
                 with trio.move_on_after(world.entropy.uniform(0.1, 10.0)):
                     for view in services[:1]:
-                        async with world.stream(manager(world), WatchService(view.service.id)) as inlet:
+                        async with world.stream(pick_manager(world), WatchService(view.service.id)) as inlet:
                             async for _ in inlet:
                                 world.checkers.probe("progress told")
             except SwarmError as error:
                 world.checkers.probe(f"watch {error.code.value}")
 
     async def _create(self, world: World) -> None:
-        services = await world.ask(manager(world), ListServices())
+        services = await world.ask(pick_manager(world), ListServices())
         if len(services) >= SERVICES_MAX:
             return
         draw = world.entropy
         kind = ("steady", "steady", "crashy")[draw.integer(0, 2)]
-        mode: Mode = Global() if draw.integer(1, 5) == 1 else Replicated(draw.integer(0, REPLICAS_MAX))
+        mode: ServiceMode = Global() if draw.integer(1, 5) == 1 else Replicated(draw.integer(0, REPLICAS_MAX))
         if draw.integer(1, 3) == 1:
             job = ReplicatedJob(draw.integer(1, 3), draw.integer(1, REPLICAS_MAX))
             kind, mode = "job", job if draw.integer(0, 2) else GlobalJob()
@@ -461,13 +478,14 @@ class Storm:
         await self.story.ask(CreateService(self.story.configure(spec)))
 
     async def _poison(self, world: World) -> None:
-        """Declare what a planner fails on."""
+        """Create a poison service, which makes one planner fail."""
         draw = world.entropy.integer
         planner = tuple(poison.PLACES)[draw(0, len(poison.PLACES) - 1)]
         await world.ask(
-            manager(world), CreateService(poison.poisonous(planner, draw(0, POISON_MAX), draw(1, REPLICAS_MAX)))
+            pick_manager(world),
+            CreateService(poison.make_poison_spec(planner, draw(0, POISON_MAX), draw(1, REPLICAS_MAX))),
         )
-        world.fault(f"poison-{planner}")
+        world.record_fault(f"poison-{planner}")
 
     async def _scale(self, world: World) -> None:
         await self._change_service(world, scale=True)
@@ -476,7 +494,7 @@ class Storm:
         await self._change_service(world, scale=False)
 
     async def _change_service(self, world: World, *, scale: bool) -> None:
-        services = await world.ask(manager(world), ListServices())
+        services = await world.ask(pick_manager(world), ListServices())
         if not services:
             return
         service = services[world.entropy.integer(0, len(services) - 1)].service
@@ -490,7 +508,7 @@ class Storm:
         await self.story.ask(UpdateService(service.id, service.version, spec))
 
     async def _remove(self, world: World) -> None:
-        services = await world.ask(manager(world), ListServices())
+        services = await world.ask(pick_manager(world), ListServices())
         if services:
             await self.story.ask(RemoveService(services[0].service.id))
 
@@ -498,7 +516,7 @@ class Storm:
         view = await self._node(world)
         wanted = (Availability.ACTIVE, Availability.PAUSE, Availability.DRAIN)[world.entropy.integer(0, 2)]
         spec = evolve(view.spec, availability=wanted)
-        await world.ask(manager(world), UpdateNode(view.id, view.version, spec))
+        await world.ask(pick_manager(world), UpdateNode(view.id, view.version, spec))
 
     async def _role(self, world: World) -> None:
         view = await self._node(world)
@@ -506,29 +524,29 @@ class Storm:
         if len(managers) < MANAGERS_MIN and view.spec.desired_role is Role.MANAGER:
             return  # so that most of the time there is a quorum to lose
         wanted = Role.WORKER if view.spec.desired_role is Role.MANAGER else Role.MANAGER
-        await world.ask(manager(world), UpdateNode(view.id, view.version, evolve(view.spec, desired_role=wanted)))
+        await world.ask(pick_manager(world), UpdateNode(view.id, view.version, evolve(view.spec, desired_role=wanted)))
         world.checkers.probe("demotion" if wanted is Role.WORKER else "promotion")
 
     async def _label(self, world: World) -> None:
-        """Move a node to another zone: tasks that may not be there any more have to go."""
+        """Move a node to a random zone, which evicts the tasks whose constraints it no longer satisfies."""
         view = await self._node(world)
         zone = (HOME, "b")[world.entropy.integer(0, 1)]
         spec = evolve(view.spec, labels={**view.spec.labels, "zone": zone})
-        await world.ask(manager(world), UpdateNode(view.id, view.version, spec))
+        await world.ask(pick_manager(world), UpdateNode(view.id, view.version, spec))
 
     async def _node(self, world: World):  # type: ignore[no-untyped-def]
-        views = await world.ask(manager(world), ListNodes())
+        views = await world.ask(pick_manager(world), ListNodes())
         return views[world.entropy.integer(0, len(views) - 1)].node
 
     async def _activate_all(self, world: World) -> None:
         while True:
             try:
-                for number, view in enumerate(await world.ask(manager(world), ListNodes())):
+                for number, view in enumerate(await world.ask(pick_manager(world), ListNodes())):
                     node = view.node
                     labels = {**node.spec.labels, "zone": "b" if number % 2 else HOME}
                     spec = evolve(node.spec, availability=Availability.ACTIVE, labels=labels)
                     if spec != node.spec:
-                        await world.ask(manager(world), UpdateNode(node.id, node.version, spec))
+                        await world.ask(pick_manager(world), UpdateNode(node.id, node.version, spec))
                 return
             except SwarmError:
                 await trio.sleep(0.5)

@@ -1,7 +1,7 @@
-"""A random story that spends all of its time on volumes: `python -m tests.sim --story volumes`.
+"""Runs a random scenario that concentrates on volumes: `python -m tests.sim --story volumes`.
 
-It is the usual story with the same faults and disasters, but without clients, secrets, locks and poisoned services. Operators act
-several times as often, mostly on volumes, so that moves, failovers, backups and faults overlap.
+It has the same faults and disasters as the general scenario, but no clients, secrets, locks or poison services.
+Operators act several times as often, mostly on volumes, so that moves, failovers, backups and faults overlap.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from swarm.model.ids import NodeId
 from swarm.model.specs import ContainerSpec, Placement, RestartPolicy, ServiceSpec, TaskSpec
 from swarm.model.states import Availability
 from swarm.testing.faults import FAULTS, heal
-from swarm.testing.world import Backup, World
+from swarm.testing.world import ClusterBackup, World
 from swarm.wire.messages.control import CreateService, UpdateNode
-from tests.sim.storm.disasters import founded_anew, restored, take_backup
+from tests.sim.storm.disasters import recover_from_backup, recover_with_new_cluster, take_backup
 from tests.sim.storm.features.base import Action, Draw, Story
 from tests.sim.storm.features.catalog import FEATURES, select_features
 from tests.sim.storm.features.containers import REGISTRY_IMAGE
@@ -38,8 +38,11 @@ THEMES = {
         "scale", "drain", "_create_other", "_update", "rebalance", "toggle_automatic", "drill", "_reconfigure", "kill-tasks",
     ),
 }  # fmt: skip
-"""The actions and faults to which a seed may be limited. With all of them at once, few slow sequences run to their end: a
-failover needs a replica, a lost node and half a minute without a move or a promotion."""
+"""The sets of actions and faults to which a seed may be limited.
+
+With all of them enabled, few slow sequences complete: a failover needs a replica, a lost node, and half a minute
+without a move or a promotion.
+"""
 
 
 NARROW_THEMES = {
@@ -47,7 +50,9 @@ NARROW_THEMES = {
     "outages": ("list_volumes", "volume-node-lost-with-old-replicas"),
     "failbacks": ("replicate", "fail_back", "volume-node-fenced"),
 }
-"""Themes of one seed in ten, for sequences that almost any other action would undo. They have one fault at a time."""
+"""The themes used by one seed in ten, for sequences that almost any other action would undo. They inject one fault at a
+time.
+"""
 
 
 def draw_theme(seed: str) -> tuple[str, ...]:
@@ -63,13 +68,13 @@ def _is_narrow(seed: str) -> bool:
 
 @define
 class VolumeStorm(Storm):
-    """What one seed does."""
+    """The random volume scenario that one seed runs."""
 
     features: str = VOLUME_FEATURES
-    _first_backup: Backup = field(init=False)
+    _first_backup: ClusterBackup = field(init=False)
 
     async def __call__(self, world: World) -> None:
-        """The story."""
+        """Run the scenario."""
         story = self.story = Story(world, [FEATURES[name] for name in select_features(self.features, world.seed)])
         if not await self._boot(world):
             return
@@ -112,7 +117,7 @@ class VolumeStorm(Storm):
         await self.story.ask(CreateService(self.story.configure(spec)))
 
     async def _create_other(self, world: World) -> None:
-        """Create any service: often a job or another user of an existing volume."""
+        """Create a random service, which is often a job or another consumer of an existing volume."""
         if len(list(world.checkers.store.services())) < SERVICES_MAX:
             await self._create(world)
 
@@ -120,7 +125,7 @@ class VolumeStorm(Storm):
         """Return this seed's operator actions. Leaving out some lets the others build up longer histories (swarm testing)."""
         actions: list[Action] = [partial(act, world) for act in (self._create_other, self._update, self._label)]
         actions.append(self._reconfigure)
-        if self.story.draw.one_in(4):  # each further manager makes the story more expensive
+        if self.story.draw.one_in(4):  # each additional manager makes the scenario more expensive
             actions.append(partial(self._role, world))
         for feature in self.story.features:
             own = feature.actions()
@@ -133,14 +138,14 @@ class VolumeStorm(Storm):
         return [action for action in actions if action not in omitted] or actions
 
     def _draw_faults(self, world: World) -> list[Action]:
-        """Return this seed's faults. Those that aim at the machines with data are drawn more often."""
+        """Return this seed's faults. Faults that target machines with volume data are drawn more often."""
         aimed = {name: act for feature in self.story.features for name, act in feature.faults().items()}
 
         if _is_narrow(world.seed) and (volumes := self.story.feature(Volumes)) is not None:
             aimed["volume-node-lost-with-old-replicas"] = volumes.lose_node_with_old_replicas
 
         async def inject(name: str) -> None:
-            world.fault(name)
+            world.record_fault(name)
             await (aimed.get(name) or FAULTS[name])(world)
 
         draw = Draw(f"faults {world.seed}")
@@ -154,7 +159,7 @@ class VolumeStorm(Storm):
         seed = self.story.world.seed
 
         async def repeat(choices: list[Action], pauses_s: tuple[float, ...], *, is_action: bool) -> None:
-            # With a stream of its own, a seed keeps its timetable when a change of the product alters what the actions draw.
+            # A separate random stream keeps a seed's timing stable when a product change alters what the actions draw.
             draw = Draw(f"timetable {seed} {minutes} {is_action}")
             pause_s_max = draw.pick(pauses_s)
             while True:
@@ -173,11 +178,11 @@ class VolumeStorm(Storm):
     async def _lose_managers(self, world: World) -> None:
         await heal(world, self._activate_all)
         if not self.story.restores_backup:
-            world.fault("founded-anew")
-            await founded_anew(world)
+            world.record_fault("founded-anew")
+            await recover_with_new_cluster(world)
             return
-        world.fault("restored")
+        world.record_fault("restored")
         backup = self.story.draw.pick(self.story.backups) if self.story.backups else self._first_backup
-        await restored(world, backup)
+        await recover_from_backup(world, backup)
         for feature in self.story.features:
             feature.restored()

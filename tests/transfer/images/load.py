@@ -1,9 +1,9 @@
-"""How long does an image take from one engine to another, through two nodes and through a real registry?
+"""Measures the time to transfer an image between two engines, through two nodes and through a real registry.
 
-`python -m tests.transfer.images.load SOCKET SOCKET REGISTRY [MB [ROUNDS]]`: the unix sockets of two engines, and the program
-`docker-registry` of Debian's package. The image has five layers of random bytes; then 1 MB of it changes. The registry has no
-TLS. Each round takes both ways, with new bytes for each, and also tells the processor time of the engines, and of what is between
-them.
+`python -m tests.transfer.images.load SOCKET SOCKET REGISTRY [MB [ROUNDS]]` takes the Unix sockets of two engines and
+the `docker-registry` program from Debian's package. The image has five layers of random bytes, of which 1 MB then
+changes. The registry runs without TLS. Each round measures both paths, with fresh data for each, and also reports the
+CPU time of the engines and of the processes between them.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def docker(engine: str, *words: str) -> str:
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
 
-def forget(engine: str) -> None:
+def remove_test_images(engine: str) -> None:
     """Remove this run's images, and no others."""
     names = docker(engine, "images", "--format", "{{.Repository}}:{{.Tag}}").split()
     for name in names:
@@ -47,7 +47,7 @@ def forget(engine: str) -> None:
 
 
 def build(engine: str, folder: Path, tag: str, size: int) -> None:
-    """An image; of `changed`, only one layer is new."""
+    """Build an image. For the tag `changed`, only one layer is new."""
     folder.mkdir(exist_ok=True)
     for number in range(LARGE_LAYERS):
         if tag == "whole":
@@ -58,15 +58,15 @@ def build(engine: str, folder: Path, tag: str, size: int) -> None:
     docker(engine, "build", "-q", "-t", f"{NAME}:{tag}", str(folder))
 
 
-def engine_of(path: str) -> int:
-    """The process behind a unix socket."""
+def find_engine_pid(path: str) -> int:
+    """Return the PID of the process that listens on a Unix socket."""
     with socket.socket(socket.AF_UNIX) as link:
         link.connect(path)
         return int(struct.unpack("3i", link.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
 
 
-def between(folder: Path) -> list[int]:
-    """The processes that were started with a path below the folder."""
+def find_intermediary_pids(folder: Path) -> list[int]:
+    """Return the PIDs of the processes whose command line contains a path inside `folder`."""
     found = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
@@ -76,7 +76,7 @@ def between(folder: Path) -> list[int]:
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """The processor time of processes so far."""
+    """Return the total CPU time of the processes so far, in seconds."""
     found = 0
     for pid in pids:
         with suppress(OSError):
@@ -84,18 +84,18 @@ def cpu_s(pids: Iterable[int]) -> float:
     return found / os.sysconf("SC_CLK_TCK")
 
 
-class Watch:
-    """Tells how long something took, and the processor time of whom."""
+class Stopwatch:
+    """A timer that prints the elapsed time and the CPU time of the engines and of the processes between them."""
 
     def __init__(self, name: str, engines: Sequence[int], folder: Path) -> None:
-        self._name, self._pids = name, (engines, between(folder))
+        self._name, self._pids = name, (engines, find_intermediary_pids(folder))
         self._last = self._now()
 
     def _now(self) -> list[float]:
         return [time.monotonic(), *map(cpu_s, self._pids)]
 
     def tell(self, what: str) -> None:
-        """What has happened since the last call."""
+        """Print the times since the previous call."""
         now = self._now()
         took, engines, others = (after - before for after, before in zip(now, self._last, strict=True))
         print(f"{self._name} {what}: {took:.1f} s; CPU {engines:.1f} s in engines, {others:.1f} s between", flush=True)
@@ -103,8 +103,8 @@ class Watch:
 
 
 @contextmanager
-def registry(program: str, folder: Path) -> Iterator[str]:
-    """A registry on loopback; its HOST:PORT."""
+def run_registry(program: str, folder: Path) -> Iterator[str]:
+    """Run a registry on loopback and yield its HOST:PORT."""
     place = f"127.0.0.1:{free_port()}"
     config = folder / "registry.yml"
     storage = f"storage: {{filesystem: {{rootdirectory: {folder}/registry}}}}"
@@ -117,7 +117,7 @@ def registry(program: str, folder: Path) -> Iterator[str]:
         running.terminate()
 
 
-def through_registry(source: str, target: str, place: str, tag: str, watch: Watch) -> None:
+def transfer_via_registry(source: str, target: str, place: str, tag: str, watch: Stopwatch) -> None:
     name = f"{place}/{NAME}:{tag}"
     docker(source, "tag", f"{NAME}:{tag}", name)
     docker(source, "push", "-q", name)
@@ -126,7 +126,9 @@ def through_registry(source: str, target: str, place: str, tag: str, watch: Watc
     watch.tell(f"{tag} pull")
 
 
-async def through_nodes(nodes: Sequence[TransferProcess], ports: Sequence[int], tag: str, watch: Watch) -> None:
+async def transfer_via_nodes(
+    nodes: Sequence[TransferProcess], ports: Sequence[int], tag: str, watch: Stopwatch
+) -> None:
     image = expect_success(await nodes[0].ask(transfer.ShareImage(f"{NAME}:{tag}")))
     watch.tell(f"{tag} push")
     holder, own_address = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[1]}"
@@ -136,7 +138,11 @@ async def through_nodes(nodes: Sequence[TransferProcess], ports: Sequence[int], 
 
 
 async def main(source: str, target: str, program: str, megabytes: str = "300", rounds: str = "2") -> None:
-    cluster, ports, engines = TestCluster(), (free_port(), free_port()), [engine_of(source), engine_of(target)]
+    cluster, ports, engines = (
+        TestCluster(),
+        (free_port(), free_port()),
+        [find_engine_pid(source), find_engine_pid(target)],
+    )
     size = int(megabytes) * 1_000_000
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(scratch)
@@ -144,7 +150,7 @@ async def main(source: str, target: str, program: str, megabytes: str = "300", r
             TransferProcess(it, folder / str(port), port) for it, port in zip((source, target), ports, strict=True)
         ]
         try:
-            with registry(program, folder) as place:
+            with run_registry(program, folder) as place:
                 async with trio.open_nursery() as nursery:
                     for number, node in enumerate(nodes):
                         started, proof = trio.Event(), cluster.credentials(f"n{number}", PeerRole.WORKER)
@@ -153,17 +159,17 @@ async def main(source: str, target: str, program: str, megabytes: str = "300", r
                     for _ in range(int(rounds)):
                         for tag in ("whole", "changed"):
                             build(source, folder / "context", tag, size)
-                            await through_nodes(nodes, ports, tag, Watch("nodes   ", engines, folder))
-                        forget(target)
+                            await transfer_via_nodes(nodes, ports, tag, Stopwatch("nodes   ", engines, folder))
+                        remove_test_images(target)
                         for tag in ("whole", "changed"):
                             build(source, folder / "context", tag, size)
-                            through_registry(source, target, place, tag, Watch("registry", engines, folder))
-                        forget(source)
-                        forget(target)
+                            transfer_via_registry(source, target, place, tag, Stopwatch("registry", engines, folder))
+                        remove_test_images(source)
+                        remove_test_images(target)
                     nursery.cancel_scope.cancel()
         finally:
-            forget(source)
-            forget(target)
+            remove_test_images(source)
+            remove_test_images(target)
 
 
 if __name__ == "__main__":

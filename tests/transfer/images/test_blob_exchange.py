@@ -1,4 +1,6 @@
-"""Layers on their way from node to node: each is sent once, whatever breaks. Nodes in one process, on a virtual clock."""
+"""Tests layer transfers between nodes: each layer is sent only once, despite failures. The nodes run in one process, on
+a virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +16,9 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from swarm.http.server import Server
+from swarm.http.server import HttpServer
 from swarm.ports.entropy import SeededEntropy
-from swarm.ports.storage.image_blobs import SPARE_BYTES, Blob, Blobs, NoRoom
+from swarm.ports.storage.image_blobs import RESERVED_DISK_BYTES, Blob, BlobDiskFull, BlobStore
 from swarm.transfer.images import blob_exchange as peers
 from swarm.transfer.images.blob_exchange import BlobExchange, BlobSources, HoldersUnreachable
 
@@ -25,7 +27,7 @@ LAYER = bytes(range(256)) * 8192  # 2 MB: eight parts
 
 @pytest.fixture(autouse=True)
 def _every_layer_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peers, "SMALL_BLOB_BYTES", 0)
+    monkeypatch.setattr(peers, "SMALL_BLOB_BYTES_MAX", 0)
 
 
 def digest_of(data: bytes) -> str:
@@ -33,19 +35,19 @@ def digest_of(data: bytes) -> str:
 
 
 class Nodes:
-    """A network of nodes `0:1`, `1:1` and so on."""
+    """An in-memory network of nodes named `0:1`, `1:1` and so on."""
 
     def __init__(self, folder: Path, nursery: trio.Nursery, seed: str) -> None:
         self.folder, self.nursery, self.entropy = folder, nursery, SeededEntropy(seed)
         self.nodes: dict[str, BlobExchange] = {}
-        self.blobs: dict[str, Blobs] = {}
+        self.blobs: dict[str, BlobStore] = {}
         self.gone: set[str] = set()
-        """Nodes that accept no connections."""
+        """The nodes that refuse connections."""
         self.streams: dict[str, list[trio.abc.Stream]] = {}
         self.free = 1 << 40
 
     def add(self, name: str) -> BlobExchange:
-        blobs = self.blobs[name] = Blobs(self.folder / name.replace(":", "-"), lambda _: self.free)
+        blobs = self.blobs[name] = BlobStore(self.folder / name.replace(":", "-"), lambda _: self.free)
 
         async def make_again(image: str, digest: str) -> bool:
             return False
@@ -58,24 +60,24 @@ class Nodes:
             raise OSError("connection refused")
         ours, theirs = trio.testing.memory_stream_pair()
         self.streams.setdefault(name, []).append(theirs)
-        self.nursery.start_soon(Server(self.nodes[name].handle_http).take, theirs)
+        self.nursery.start_soon(HttpServer(self.nodes[name].handle_http).serve_connection, theirs)
         return ours
 
     async def kill(self, name: str) -> None:
-        """End a node without a word."""
+        """Kill a node abruptly."""
         self.gone.add(name)
         for stream in self.streams.get(name, ()):
             await trio.aclose_forcefully(stream)
 
     async def get(self, name: str, digest: str, holders: Sequence[str]) -> Blob:
-        """Get a layer as an engine's pull does: again after a failure."""
+        """Download a layer as an engine's pull does. A call after a failure retries the download."""
         blob = self.blobs[name].new(digest)
         await self.nodes[name].download(blob, BlobSources("sha256:image", holders, name))
         return blob
 
 
 @asynccontextmanager
-async def nodes(folder: Path, count: int, seed: str = "0") -> AsyncGenerator[Nodes, None]:
+async def open_nodes(folder: Path, count: int, seed: str = "0") -> AsyncGenerator[Nodes, None]:
     async with trio.open_nursery() as nursery:
         found = Nodes(folder, nursery, seed)
         for number in range(count):
@@ -84,10 +86,8 @@ async def nodes(folder: Path, count: int, seed: str = "0") -> AsyncGenerator[Nod
         nursery.cancel_scope.cancel()
 
 
-async def test_ten_nodes_at_once_get_a_layer_that_its_source_sends_once(
-    tmp_path: Path, autojump_clock: MockClock
-) -> None:
-    async with nodes(tmp_path, 11) as them:
+async def test_source_sends_layer_once_to_ten_concurrent_nodes(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with open_nodes(tmp_path, 11) as them:
         layer = them.blobs["0:1"].add(LAYER)
         async with trio.open_nursery() as nursery:
             for number in range(1, 11):
@@ -97,33 +97,29 @@ async def test_ten_nodes_at_once_get_a_layer_that_its_source_sends_once(
         assert max(node.sent_bytes for node in them.nodes.values()) <= 2 * len(LAYER)
 
 
-async def test_a_node_that_comes_later_gets_the_layer_from_one_that_has_it(
-    tmp_path: Path, autojump_clock: MockClock
-) -> None:
-    async with nodes(tmp_path, 3) as them:
+async def test_later_node_gets_layer_from_peer_instead_of_source(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with open_nodes(tmp_path, 3) as them:
         layer = them.blobs["0:1"].add(LAYER)
         assert (await them.get("1:1", layer.digest, ["0:1"])).is_whole
         assert (await them.get("2:1", layer.digest, ["0:1"])).is_whole
         assert [them.nodes[name].sent_bytes for name in ("0:1", "1:1")] == [len(LAYER)] * 2
 
 
-async def test_a_node_behind_address_translation_receives_and_delays_nobody(
+async def test_node_behind_nat_receives_layer_without_blocking_others(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    async with nodes(tmp_path, 3) as them:
+    async with open_nodes(tmp_path, 3) as them:
         layer = them.blobs["0:1"].add(LAYER)
-        them.gone.add("1:1")  # nobody can connect to it
+        them.gone.add("1:1")  # it accepts no incoming connections
         assert (await them.get("1:1", layer.digest, ["0:1"])).is_whole
         assert (await them.get("2:1", layer.digest, ["0:1"])).is_whole
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_nodes_that_die_cost_no_other_node_its_layer(
-    tmp_path: Path, autojump_clock: MockClock, seed: int
-) -> None:
-    """Half of the nodes end at random moments. All others get the whole layer, while one copy is left."""
+async def test_surviving_nodes_get_layer_when_peers_die(tmp_path: Path, autojump_clock: MockClock, seed: int) -> None:
+    """About half of the nodes die at random times. All others get the complete layer as long as one replica remains."""
     chance = random.Random(seed)
-    async with nodes(tmp_path, 8, str(seed)) as them:
+    async with open_nodes(tmp_path, 8, str(seed)) as them:
         layer = them.blobs["0:1"].add(LAYER)
         doomed = chance.sample(range(1, 8), 3)
 
@@ -148,17 +144,17 @@ async def test_nodes_that_die_cost_no_other_node_its_layer(
         assert all(blob is not None and blob.is_whole for blob in living)
 
 
-async def test_a_transfer_goes_on_where_it_ended(tmp_path: Path, autojump_clock: MockClock) -> None:
-    async with nodes(tmp_path, 2) as them:
+async def test_interrupted_download_resumes_at_its_offset(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with open_nodes(tmp_path, 2) as them:
         layer = them.blobs["0:1"].add(LAYER)
         half = them.blobs["1:1"].new(layer.digest)
-        half.begin(len(LAYER), 1)
+        half.start_receiving(len(LAYER), 1)
         half.write(LAYER[: len(LAYER) // 2])
         assert (await them.get("1:1", layer.digest, ["0:1"])).is_whole
         assert them.nodes["0:1"].sent_bytes == len(LAYER) // 2
 
 
-async def _fails(them: Nodes, digest: str) -> Any:
+async def _get_download_error(them: Nodes, digest: str) -> Any:
     return (await them.get("1:1", digest, ["0:1"])).error
 
 
@@ -167,32 +163,32 @@ async def _source_is_gone(them: Nodes) -> None:
 
 
 async def _disk_is_full(them: Nodes) -> None:
-    them.free = SPARE_BYTES + 1000
+    them.free = RESERVED_DISK_BYTES + 1000
 
 
 @pytest.mark.parametrize(
     ("fault", "kind", "text"),
     [
         (_source_is_gone, HoldersUnreachable, "no node that has it accepts connections"),
-        (_disk_is_full, NoRoom, "a layer needs 2.1 MB, and 0.0 MB are free"),
+        (_disk_is_full, BlobDiskFull, "a layer needs 2.1 MB, and 0.0 MB are free"),
     ],
 )
-async def test_a_failure_says_what_is_wrong(
+async def test_download_error_describes_cause(
     tmp_path: Path, autojump_clock: MockClock, fault: Callable[[Nodes], Any], kind: type[Exception], text: str
 ) -> None:
-    async with nodes(tmp_path, 2) as them:
+    async with open_nodes(tmp_path, 2) as them:
         layer = them.blobs["0:1"].add(LAYER)
         await fault(them)
-        error = await _fails(them, layer.digest)
+        error = await _get_download_error(them, layer.digest)
         assert type(error) is kind
         assert str(error) == text
 
 
-async def test_wrong_bytes_are_refused_and_none_of_them_kept(tmp_path: Path, autojump_clock: MockClock) -> None:
-    async with nodes(tmp_path, 2) as them:
+async def test_corrupt_layer_is_rejected_and_discarded(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with open_nodes(tmp_path, 2) as them:
         layer = them.blobs["0:1"].add(LAYER)
         path = tmp_path / "0-1" / layer.digest.partition(":")[2]
         path.write_bytes(b"x" * len(LAYER))
         blob = await them.get("1:1", layer.digest, ["0:1"])
-        assert str(blob.error) == "what arrived does not match its digest"
+        assert str(blob.error) == "the received data does not match its digest"
         assert blob.have == 0

@@ -1,4 +1,4 @@
-"""The catalog file keeps its released format."""
+"""Checks that the catalog file keeps its released format."""
 
 from __future__ import annotations
 
@@ -26,6 +26,6 @@ def test_released_file_is_read_and_rewritten_unchanged(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "null", "[1]", "[[5]]", '["a"]', "[{}]"])
-def test_damaged_file_counts_as_empty(text: str, tmp_path: Path) -> None:
+def test_corrupt_file_is_treated_as_empty(text: str, tmp_path: Path) -> None:
     (tmp_path / "images.json").write_text(text)
     assert not ImageCatalog(tmp_path / "images.json").entries

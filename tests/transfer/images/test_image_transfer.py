@@ -1,4 +1,4 @@
-"""An image goes from one node's engine into another's, through both their processes. A real engine plays both."""
+"""Tests image transfers between two nodes' engines through their transfer processes. One real engine serves both nodes."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ def engine() -> Engine:
     return Engine(os.environ)
 
 
-def built(engine: Engine, name: str, *layers: bytes) -> str:
-    """An image as a build makes it. Returns its id."""
+def build_image(engine: Engine, name: str, *layers: bytes) -> str:
+    """Build an image with these layers and return its ID."""
     context = io.BytesIO()
     with tarfile.open(fileobj=context, mode="w") as tar:
         lines = ["FROM scratch", *[f"COPY {number} /{number}" for number in range(len(layers))]]
@@ -56,7 +56,9 @@ def name(engine: Engine) -> Iterator[str]:
 
 
 @asynccontextmanager
-async def process(folder: Path, cluster: TestCluster, node_id: str, port: int) -> AsyncGenerator[TransferProcess, None]:
+async def run_transfer_process(
+    folder: Path, cluster: TestCluster, node_id: str, port: int
+) -> AsyncGenerator[TransferProcess, None]:
     made = TransferProcess("/var/run/docker.sock", folder, port)
     async with trio.open_nursery() as nursery:
         started = trio.Event()
@@ -66,14 +68,14 @@ async def process(folder: Path, cluster: TestCluster, node_id: str, port: int) -
         nursery.cancel_scope.cancel()
 
 
-async def test_an_image_and_its_next_version_come_whole_and_only_the_change_travels(
+async def test_two_image_versions_arrive_intact_and_shared_layer_is_written_once(
     tmp_path: Path, engine: Engine, name: str
 ) -> None:
     base, cluster, (here, there) = os.urandom(3_000_000), TestCluster(), (free_port(), free_port())
-    make = partial(trio.to_thread.run_sync, built, engine, name, base)
+    make = partial(trio.to_thread.run_sync, build_image, engine, name, base)
     async with (
-        process(tmp_path / "a", cluster, "a" * 25, here) as source,
-        process(tmp_path / "b", cluster, "b" * 25, there) as taker,
+        run_transfer_process(tmp_path / "a", cluster, "a" * 25, here) as source,
+        run_transfer_process(tmp_path / "b", cluster, "b" * 25, there) as taker,
     ):
         for change in (b"one", b"two"):
             id = await make(change)
@@ -88,33 +90,31 @@ async def test_an_image_and_its_next_version_come_whole_and_only_the_change_trav
         assert {one.name for one in expect_success(await taker.ask(transfer.GetImageInventory())).images} == {name}
 
 
-async def test_what_is_not_here_and_whoever_is_not_there_is_named(tmp_path: Path, name: str) -> None:
-    async with process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as alone:
+async def test_missing_image_and_unreachable_holder_are_reported(tmp_path: Path, name: str) -> None:
+    async with run_transfer_process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as alone:
         missing = await alone.ask(transfer.ShareImage(name))
         assert missing == Failure(FailureKind.IMAGE_NOT_FOUND, f"this machine's engine has no image {name}")
         order = transfer.FetchImage(f"{name}@sha256:{'0' * 64}", (f"127.0.0.1:{free_port()}",), "127.0.0.1:1")
         assert expect_failure(await alone.ask(order)).kind is FailureKind.UNREACHABLE
 
 
-async def test_a_node_of_another_cluster_gets_nothing(tmp_path: Path, engine: Engine, name: str) -> None:
+async def test_node_of_another_cluster_cannot_fetch_image(tmp_path: Path, engine: Engine, name: str) -> None:
     here = free_port()
-    await trio.to_thread.run_sync(built, engine, name, b"secret")
+    await trio.to_thread.run_sync(build_image, engine, name, b"secret")
     async with (
-        process(tmp_path / "a", TestCluster(), "a" * 25, here) as source,
-        process(tmp_path / "b", TestCluster("cluster-b"), "b" * 25, free_port()) as stranger,
+        run_transfer_process(tmp_path / "a", TestCluster(), "a" * 25, here) as source,
+        run_transfer_process(tmp_path / "b", TestCluster("cluster-b"), "b" * 25, free_port()) as stranger,
     ):
         offered = expect_success(await source.ask(transfer.ShareImage(name)))
         order = transfer.FetchImage(f"{name}@{offered.digest}", (f"127.0.0.1:{here}",), "127.0.0.1:1")
         assert expect_failure(await stranger.ask(order)).kind is FailureKind.UNREACHABLE
 
 
-async def test_bringing_an_image_does_not_move_a_name_that_was_built_here(
-    tmp_path: Path, engine: Engine, name: str
-) -> None:
+async def test_fetch_does_not_retag_locally_built_image(tmp_path: Path, engine: Engine, name: str) -> None:
     other = name.replace(":1", ":2")
-    await trio.to_thread.run_sync(built, engine, name, b"shop")
-    blog = await trio.to_thread.run_sync(built, engine, other, b"blog")
-    async with process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as builder:
+    await trio.to_thread.run_sync(build_image, engine, name, b"shop")
+    blog = await trio.to_thread.run_sync(build_image, engine, other, b"blog")
+    async with run_transfer_process(tmp_path / "a", TestCluster(), "a" * 25, free_port()) as builder:
         digest = expect_success(await builder.ask(transfer.ShareImage(name))).digest
         await builder.ask(transfer.ShareImage(other))
         expect_success(await builder.ask(transfer.FetchImage(f"{other}@{digest}", (), "127.0.0.1:1")))

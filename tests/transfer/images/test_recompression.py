@@ -1,4 +1,6 @@
-"""Images whose layers an engine compresses in another way than the one that built them, as with another image store."""
+"""Tests images whose layers an engine compresses differently from the engine that built them, as with a different image
+store.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +17,13 @@ import trio.testing
 from trio.testing import MockClock
 
 from swarm.http.docker_client import EngineError
-from swarm.http.server import Server
-from swarm.model.image import with_tag
+from swarm.http.server import HttpServer
+from swarm.model.image import add_default_tag
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SeededEntropy
-from swarm.ports.storage.image_blobs import BlobBroken, Blobs
+from swarm.ports.storage.image_blobs import BlobError, BlobStore
 from swarm.transfer import messages as transfer
-from swarm.transfer.engine import LocalEngine, LoopbackLogin
+from swarm.transfer.engine import LocalEngine, LoopbackRegistryLogin
 from swarm.transfer.images.blob_exchange import BlobExchange
 from swarm.transfer.images.catalog import ImageCatalog
 from swarm.transfer.images.image_transfer import ImageTransfer
@@ -34,14 +36,16 @@ def digest_of(data: bytes) -> str:
 
 
 class Engine(LocalEngine):
-    """Keeps images unpacked, and compresses them at its own level for each push. With `keeps_all`, it keeps what it pulled."""
+    """A fake engine that stores images uncompressed and recompresses them at its own level on each push. With
+    `keeps_all`, it keeps the pulled blobs.
+    """
 
     def __init__(self, level: int, kind: str, keeps_all: bool = False) -> None:
         self.level, self.kind, self.keeps_all = level, kind, keeps_all
         self.transfer: ImageTransfer
-        self.blobs: Blobs
+        self.blobs: BlobStore
         self.images: dict[str, tuple[bytes, bytes]] = {}
-        """Id: configuration and layer."""
+        """The configuration and the layer of each image, keyed by image ID."""
         self.pulled: dict[str, dict[str, bytes]] = {}
         self.tags: dict[str, str] = {}
 
@@ -51,10 +55,10 @@ class Engine(LocalEngine):
         self.tags[name] = digest_of(config)
 
     async def inspect_image(self, image: str) -> dict[str, Any] | None:
-        id = self.tags.get(with_tag(image), image)
+        id = self.tags.get(add_default_tag(image), image)
         return {"Id": id} if id in self.images else None
 
-    async def list_names(self, pattern: str) -> dict[str, str]:
+    async def list_image_names(self, pattern: str) -> dict[str, str]:
         return {name: id for name, id in self.tags.items() if name.startswith(pattern.rstrip("*"))}
 
     async def tag(self, image: str, repository: str, tag: str) -> None:
@@ -63,7 +67,9 @@ class Engine(LocalEngine):
     async def untag(self, name: str) -> None:
         self.tags.pop(name, None)
 
-    async def push(self, repository: str, tag: str, login: LoopbackLogin) -> AsyncGenerator[dict[str, Any], None]:
+    async def push(
+        self, repository: str, tag: str, login: LoopbackRegistryLogin
+    ) -> AsyncGenerator[dict[str, Any], None]:
         id = self.tags[f"{repository}:{tag}"]
         config, content = self.images[id]
         layer = gzip.compress(content, self.level, mtime=0)
@@ -74,7 +80,9 @@ class Engine(LocalEngine):
             self.blobs.add(data)
         yield {"aux": {"Digest": [*blobs][-1]}}
 
-    async def pull(self, repository: str, digest: str, login: LoopbackLogin) -> AsyncGenerator[dict[str, Any], None]:
+    async def pull(
+        self, repository: str, digest: str, login: LoopbackRegistryLogin
+    ) -> AsyncGenerator[dict[str, Any], None]:
         came = {}
         manifest = json.loads(await self.read(digest))
         for part in (manifest["config"], *manifest["layers"]):
@@ -92,13 +100,13 @@ class Engine(LocalEngine):
         try:
             blob = await self.transfer.get_blob(digest)
             assert blob is not None
-            return await blob.content()
-        except BlobBroken as error:
+            return await blob.read_all()
+        except BlobError as error:
             raise EngineError(str(error)) from None
 
 
 class Node:
-    """An engine with its process, which can start again."""
+    """An engine and its transfer process, which can be restarted."""
 
     def __init__(
         self, folder: Path, network: dict[str, Node], name: str, nursery: trio.Nursery, engine: Engine
@@ -107,10 +115,12 @@ class Node:
         self.start()
 
     def start(self) -> None:
-        """Start the process, without the layers that the one before had."""
-        blobs, entropy = Blobs(self.folder), SeededEntropy(self.name)
+        """Start the transfer process, without the layers that its predecessor had."""
+        blobs, entropy = BlobStore(self.folder), SeededEntropy(self.name)
         record = ImageCatalog(self.folder.with_suffix(".json"))
-        made = ImageTransfer(self.engine, blobs, record, LoopbackLogin(1, ""), SystemClock(), entropy, self.nursery)
+        made = ImageTransfer(
+            self.engine, blobs, record, LoopbackRegistryLogin(1, ""), SystemClock(), entropy, self.nursery
+        )
         made.exchange = BlobExchange(blobs, self.dial, entropy, made.regenerate_blob)
         self.transfer = self.engine.transfer = made
         self.engine.blobs = blobs
@@ -120,17 +130,17 @@ class Node:
         if name not in self.network:
             raise OSError("connection refused")
         ours, theirs = trio.testing.memory_stream_pair()
-        self.nursery.start_soon(Server(self.network[name].transfer.exchange.handle_http).take, theirs)
+        self.nursery.start_soon(HttpServer(self.network[name].transfer.exchange.handle_http).serve_connection, theirs)
         return ours
 
     async def bring(self, image: str, *holders: str) -> str:
-        """Get an image from other nodes. Returns the digest by which its manifest was found."""
+        """Fetch an image from other nodes and return the digest under which its manifest was found."""
         known = await self.transfer.fetch(transfer.FetchImage(image, holders, self.name), lambda text: None)
         assert f"{known.name}@{known.digest}" == image
         return known.local_digest or known.digest
 
 
-async def test_an_image_outlives_the_engine_that_can_write_its_layers(
+async def test_image_stays_available_after_engine_with_original_compression_is_gone(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     network: dict[str, Node] = {}
@@ -160,8 +170,10 @@ async def test_an_image_outlives_the_engine_that_can_write_its_layers(
         nursery.cancel_scope.cancel()
 
 
-async def test_another_manifest_of_the_same_layers_changes_nothing(tmp_path: Path, autojump_clock: MockClock) -> None:
-    """Engines before the containerd store write Docker's kind of manifests, and the cluster knows an image by its first one."""
+async def test_different_manifest_type_keeps_original_digest(tmp_path: Path, autojump_clock: MockClock) -> None:
+    """Engines without the containerd store write Docker-format manifests, but the cluster identifies an image by its
+    first manifest.
+    """
     network: dict[str, Node] = {}
     async with trio.open_nursery() as nursery:
         new = Node(tmp_path, network, "new", nursery, Engine(9, OCI))
@@ -175,7 +187,7 @@ async def test_another_manifest_of_the_same_layers_changes_nothing(tmp_path: Pat
         nursery.cancel_scope.cancel()
 
 
-async def test_a_node_cannot_give_another_image_in_its_place(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_peer_cannot_substitute_another_image(tmp_path: Path, autojump_clock: MockClock) -> None:
     network: dict[str, Node] = {}
     async with trio.open_nursery() as nursery:
         new = Node(tmp_path, network, "new", nursery, Engine(1, OCI))
@@ -194,6 +206,6 @@ async def test_a_node_cannot_give_another_image_in_its_place(tmp_path: Path, aut
 
         bad.transfer.exchange = BlobExchange(bad.engine.blobs, bad.dial, SeededEntropy("0"), lie)
         bad.engine.blobs.add(offered.manifests[offered.digest].encode())
-        with pytest.raises(BlobBroken, match="is another image"):
+        with pytest.raises(BlobError, match="is a different image"):
             await Node(tmp_path, network, "third", nursery, Engine(9, DOCKER)).bring(image, "bad")
         nursery.cancel_scope.cancel()

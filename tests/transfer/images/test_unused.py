@@ -1,4 +1,4 @@
-"""Which images of an engine `swarm image prune --all` may take."""
+"""Tests which of an engine's images `swarm image prune --all` may remove."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ PLACE = "127.0.0.1:5000"
 
 
 class Engine(LocalEngine):
-    """Answers as engines do: old ones give nameless images the name `<none>`, new ones none."""
+    """A fake engine with both styles of untagged images: old engines name them `<none>`, and new ones list no name."""
 
     def __init__(self) -> None:
         self.removed: list[str] = []
@@ -33,7 +33,7 @@ class Engine(LocalEngine):
         return name != "web:1"
 
 
-async def test_what_no_container_uses_can_go_but_not_what_is_just_pushed() -> None:
+async def test_unused_images_are_prunable_except_those_being_pushed() -> None:
     engine = Engine()
     assert await engine.list_unused_images(PLACE) == [
         UnusedImage("old", (), 2), UnusedImage("new", ("web:1", "web@sha256:1"), 3), UnusedImage("bare", (), 4)

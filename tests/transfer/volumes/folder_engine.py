@@ -9,7 +9,9 @@ from typing import Any
 
 
 class FolderEngine:
-    """Every container in `users` runs with every volume but those that were set aside. Its service id is its name up to a dot."""
+    """A fake engine in which every container in `users` mounts every volume except quarantined ones. A container's
+    service ID is its name up to the first dot.
+    """
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -42,5 +44,5 @@ class FolderEngine:
     async def inspect_container(self, container: str) -> dict[str, Any] | None:
         return self.containers.get(container)
 
-    async def list_volume_users(self, name: str, except_services: Collection[str] = ()) -> list[str]:
+    async def list_volume_consumers(self, name: str, except_services: Collection[str] = ()) -> list[str]:
         return [user for user in self.users if ".lost-" not in name and user.partition(".")[0] not in except_services]

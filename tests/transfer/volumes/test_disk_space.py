@@ -1,4 +1,4 @@
-"""A move or a copy is refused before it fills the other node's disk, and never if it fits."""
+"""Checks that a move or replication is rejected before it fills the target's disk, and never if the data fits."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def used_bytes(folder: Path) -> int:
 
 
 class Disk:
-    """What the kernel says of the receiver's file system. All that is free is reserved for root."""
+    """A fake of the kernel's statistics for the receiver's file system. All free space is reserved for root."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.folder, self.size_bytes, self._mounts = folder / "there", 2 * MIB, folder / "mountinfo"
         self.be("ext4")
-        monkeypatch.setattr(free_space, "MOUNTS", self._mounts)
+        monkeypatch.setattr(free_space, "MOUNTINFO_PATH", self._mounts)
         monkeypatch.setattr(os, "statvfs", self._statvfs)
 
     def be(self, kind: str) -> None:
@@ -47,14 +47,14 @@ def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Disk:
     return Disk(tmp_path, monkeypatch)
 
 
-def table(folder: Path, size_bytes: int, name: str = "data/_data/table") -> Path:
+def write_table(folder: Path, size_bytes: int, name: str = "data/_data/table") -> Path:
     (folder / "here" / name).write_bytes(os.urandom(size_bytes))
     return folder / "here" / name
 
 
-async def test_a_move_is_refused_before_it_writes_and_goes_on_with_room(tmp_path: Path, disk: Disk) -> None:
+async def test_move_is_rejected_before_writing_and_succeeds_once_it_fits(tmp_path: Path, disk: Disk) -> None:
     async with moves.pair(tmp_path) as them:
-        data = table(tmp_path, 3 * MIB).read_bytes()
+        data = write_table(tmp_path, 3 * MIB).read_bytes()
         for _ in range(2):
             error = expect_failure(await them.take()).text
             assert (
@@ -68,9 +68,9 @@ async def test_a_move_is_refused_before_it_writes_and_goes_on_with_room(tmp_path
 
 
 @pytest.mark.parametrize("kind", ["holes", "zeros", "reserved", "names", "link"])
-async def test_what_takes_no_room_there_does_not_count(kind: str, tmp_path: Path, disk: Disk) -> None:
+async def test_data_that_needs_no_space_on_target_is_not_counted(kind: str, tmp_path: Path, disk: Disk) -> None:
     async with moves.pair(tmp_path) as them:
-        path = table(tmp_path, MIB)
+        path = write_table(tmp_path, MIB)
         with path.open("ab") as file:
             if kind == "holes":
                 file.truncate(20 * MIB)
@@ -79,7 +79,7 @@ async def test_what_takes_no_room_there_does_not_count(kind: str, tmp_path: Path
             elif kind == "reserved":
                 os.posix_fallocate(file.fileno(), 0, 5 * MIB)
             elif kind == "link":
-                path.with_name("link").symlink_to(table(tmp_path, 3 * MIB, "outside"))
+                path.with_name("link").symlink_to(write_table(tmp_path, 3 * MIB, "outside"))
         for number in range(3) if kind == "names" else ():
             os.link(path, path.with_name(f"name{number}"))
         assert await them.take() == await them.take("last") == Done()
@@ -87,44 +87,44 @@ async def test_what_takes_no_room_there_does_not_count(kind: str, tmp_path: Path
 
 
 @pytest.mark.parametrize("is_forgotten", [False, True])
-async def test_what_has_arrived_counts_as_room(is_forgotten: bool, tmp_path: Path, disk: Disk) -> None:
+async def test_already_received_data_needs_no_additional_space(is_forgotten: bool, tmp_path: Path, disk: Disk) -> None:
     async with moves.pair(tmp_path) as them:
-        table(tmp_path, 2 * MIB)
+        write_table(tmp_path, 2 * MIB)
         assert await them.take() == Done()
         if is_forgotten:
             them.giver._outgoing.clear()
             await them.give()
         assert await them.take() == Done()
-        table(tmp_path, MIB, "data/_data/more")
+        write_table(tmp_path, MIB, "data/_data/more")
         assert "needs up to 1 MiB, and 0 B are free" in expect_failure(await them.take()).text
 
 
 @pytest.mark.parametrize("kind", ["btrfs", "zfs", "unknown"])
-async def test_a_disk_that_may_compress_is_tried(kind: str, tmp_path: Path, disk: Disk) -> None:
+async def test_space_check_is_skipped_on_file_system_that_may_compress(kind: str, tmp_path: Path, disk: Disk) -> None:
     disk.be(kind)
     async with moves.pair(tmp_path) as them:
-        table(tmp_path, 3 * MIB)
+        write_table(tmp_path, 3 * MIB)
         assert await them.take() == Done()
 
 
-async def test_a_source_that_knows_nothing_of_room_sends_its_data(
+async def test_source_without_space_check_support_still_sends_data(
     tmp_path: Path, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    value = HttpRequest.value
+    value = HttpRequest.get_query_value
 
     def without_room(self: HttpRequest, name: str, *more: Any) -> str:
         return "" if name == "room" else value(self, name, *more)
 
-    monkeypatch.setattr(HttpRequest, "value", without_room)
+    monkeypatch.setattr(HttpRequest, "get_query_value", without_room)
     async with moves.pair(tmp_path) as them:
-        table(tmp_path, 3 * MIB)
+        write_table(tmp_path, 3 * MIB)
         assert await them.take() == await them.take("last") == Done()
 
 
-async def test_a_copy_is_refused_before_it_writes_or_pauses(tmp_path: Path, disk: Disk) -> None:
+async def test_replication_is_rejected_before_writing_or_pausing(tmp_path: Path, disk: Disk) -> None:
     async with copies.pair(tmp_path) as them:
-        table(tmp_path, MIB)
-        table(tmp_path, 2 * MIB, "log/_data/wal")
+        write_table(tmp_path, MIB)
+        write_table(tmp_path, 2 * MIB, "log/_data/wal")
         error = expect_failure(await them.copy("m1")).text
         assert "volume log needs up to 2 MiB, and 1 MiB are free" in error, "each would fit by itself"
         assert used_bytes(disk.folder / "log") == 0 and them.here.pauses == 0
@@ -132,9 +132,9 @@ async def test_a_copy_is_refused_before_it_writes_or_pauses(tmp_path: Path, disk
         assert not is_failure(await them.copy("m1"))
 
 
-async def test_next_replica_needs_room_only_for_new_data_also_after_a_restart(tmp_path: Path, disk: Disk) -> None:
+async def test_next_replica_needs_space_only_for_new_data_even_after_restart(tmp_path: Path, disk: Disk) -> None:
     async with copies.pair(tmp_path) as them:
-        data = table(tmp_path, 3 * MIB // 2).read_bytes()
+        data = write_table(tmp_path, 3 * MIB // 2).read_bytes()
         assert not is_failure(await them.copy("m1"))
         assert not is_failure(await them.copy("m2", "m1"))
         them.taker._incoming.clear()

@@ -1,4 +1,4 @@
-"""Copies that take the place of lost volumes, with real files."""
+"""Tests the activation of replicas in place of lost volumes, with real files."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from swarm.transfer import messages as transfer
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import Done, Failure, FailureKind
 from swarm.transfer.volumes.execution import catch_volume_errors
-from swarm.transfer.volumes.failover import VolumeFailover
+from swarm.transfer.volumes.failover import FailoverHandler
 from tests.transfer.outcomes import expect_failure, expect_success, is_failure
 from tests.transfer.volumes.test_replication import Engine
 
 
 class Node:
-    """A node with a copy of the moment `m`."""
+    """A node that holds a replica of snapshot `m`."""
 
     def __init__(self, folder: Path) -> None:
         self.engine, self.folder = Engine(folder), folder
         self.engine.users = []
-        self.recovery = VolumeFailover(cast("LocalEngine", self.engine))
+        self.recovery = FailoverHandler(cast("LocalEngine", self.engine))
 
     def write(self, path: str, text: str) -> None:
         (self.folder / path).parent.mkdir(parents=True, exist_ok=True)
@@ -53,10 +53,10 @@ def node(tmp_path: Path) -> Node:
     return made
 
 
-async def test_a_copy_becomes_the_volume_and_what_was_there_is_kept(node: Node) -> None:
+async def test_replica_becomes_volume_and_old_data_is_quarantined(node: Node) -> None:
     node.write("data/_data/table", "of an earlier time")
     node.write("log/_copy-m/wal", "copied, too")
-    for _ in range(2):  # the answer may be lost
+    for _ in range(2):  # the reply may be lost, so the request must be idempotent
         assert await node.use("data", "log") == Done()
         assert node.files() == {
             "data/_data/table": "copied",
@@ -66,34 +66,34 @@ async def test_a_copy_becomes_the_volume_and_what_was_there_is_kept(node: Node) 
     assert all((node.folder / name / "_replaceable").read_text() == "" for name in ("data", "log"))
 
 
-async def test_other_copies_share_no_files_with_the_volume_afterwards(node: Node) -> None:
-    """One that was begun when the node was lost, and the one before."""
+async def test_activated_volume_shares_no_files_with_other_replicas(node: Node) -> None:
+    """The other replicas are a partial one, in progress when the node was lost, and the previous one."""
     for name in ("_part", "_copy-before"):
         link_tree(node.folder / "data/_copy-m", node.folder / "data" / name)
-    os.utime(node.folder / "data/_copy-m")  # it got its name last
+    os.utime(node.folder / "data/_copy-m")  # this replica was renamed last
     assert await node.use("data") == Done()
     assert node.files() == {"data/_data/table": "copied"}
 
 
-async def test_what_a_move_has_begun_to_replace_is_the_copy_no_longer(node: Node) -> None:
-    """The lost node came back before the managers heard that the copy was in place, and is lost again during a move."""
+async def test_activation_fails_once_a_move_has_started_replacing_the_data(node: Node) -> None:
+    """The lost node came back before the managers learned that the replica was activated, and is lost again during a move."""
     assert await node.use("data") == Done()
-    replica_records.let_replace(node.folder / "data/_data")
+    replica_records.allow_path_replacement(node.folder / "data/_data")
     node.write("data/_data/table", "half")
-    assert "not there any more" in expect_failure(await node.use("data")).text
+    assert "no longer exists" in expect_failure(await node.use("data")).text
 
 
-async def test_a_copy_that_somebody_deleted_is_missed(node: Node) -> None:
+async def test_activation_fails_if_replica_is_missing_or_volume_is_in_use(node: Node) -> None:
     node.write("data/_data/table", "of an earlier time")
     before = node.files()
     found = await node.use("data", "log")
-    assert found.kind is FailureKind.REPLICA_GONE and "the copy of volume log is not there any more" in found.text
+    assert found.kind is FailureKind.REPLICA_GONE and "the copy of volume log no longer exists" in found.text
     assert node.files() == before and not (node.folder / "log").exists(), "all of them are put in place, or none"
     node.engine.users = ["dump"]
     assert await node.use("data") == Failure(FailureKind.VOLUME_IN_USE, "volume data is still used by dump")
 
 
-async def test_newer_data_of_a_node_that_came_back_get_a_free_name(node: Node) -> None:
+async def test_returning_nodes_data_is_quarantined_under_unused_name(node: Node) -> None:
     for number, name in enumerate(["data.lost-2026-12-24", "data.lost-2026-12-24-2"]):
         node.write("data/_data/table", f"newer {number}")
         assert await node.set_aside() == transfer.VolumeQuarantined(name)
@@ -105,7 +105,7 @@ async def test_newer_data_of_a_node_that_came_back_get_a_free_name(node: Node) -
 
 
 @pytest.mark.parametrize("steps", [0, 1, 2])
-async def test_a_loss_of_power_while_data_are_set_aside_loses_nothing(
+async def test_power_loss_during_quarantine_loses_no_data(
     steps: int, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.write("data/_data/table", "newer")
@@ -125,7 +125,7 @@ async def test_a_loss_of_power_while_data_are_set_aside_loses_nothing(
     assert "newer" in node.files().values() and list((node.folder / "data/_data").iterdir()) == []
 
 
-async def test_a_node_that_comes_back_without_the_volume_gets_no_empty_one(node: Node) -> None:
+async def test_quarantine_of_missing_volume_does_not_create_it(node: Node) -> None:
     assert await catch_volume_errors(
         node.recovery.quarantine, transfer.QuarantineVolume("log", "log.lost")
     ) == transfer.VolumeQuarantined("")

@@ -1,4 +1,4 @@
-"""The data of a volume on their way to another node. Two nodes in one process, with real files."""
+"""Tests moving a volume's data to another node. Two nodes run in one process, with real files."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from swarm.http.server import Server
+from swarm.http.server import HttpServer
 from swarm.model.volumes.markers import (
     DirectoryRole,
-    Marker,
-    Promotion,
     PromotionSource,
+    VolumeMarker,
+    VolumePromotion,
     continue_generation,
     start_generation,
 )
 from swarm.ports.volumes import procedures, replica_records
-from swarm.ports.volumes.disk import open_folder
-from swarm.ports.volumes.tree_copy import Sender
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.disk import open_folder_storage
+from swarm.ports.volumes.tree_copy import TreeSender
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from swarm.transfer import messages as transfer
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import Done, Failure, FailureKind
@@ -38,7 +38,7 @@ from tests.transfer.volumes.folder_engine import FolderEngine as Engine
 
 
 class Pair:
-    """A node that has volume `data`, and one that gets it."""
+    """A source node that has the volume `data`, and a target node that receives it."""
 
     def __init__(self, folder: Path, nursery: trio.Nursery, *, is_one_engine: bool = False) -> None:
         self.here, self.there = Engine(folder / "here"), Engine(folder / ("here" if is_one_engine else "there"))
@@ -48,7 +48,7 @@ class Pair:
             if self.is_cut:
                 raise OSError("connection refused")
             ours, theirs = trio.testing.memory_stream_pair()
-            nursery.start_soon(Server(self.giver.handle_http).take, theirs)
+            nursery.start_soon(HttpServer(self.giver.handle_http).serve_connection, theirs)
             return ours
 
         self.giver = VolumeMigration(cast("LocalEngine", self.here), dial)
@@ -76,7 +76,7 @@ async def pair(folder: Path, **options: bool) -> AsyncGenerator[Pair, None]:
         nursery.cancel_scope.cancel()
 
 
-async def test_the_last_pass_waits_until_nobody_writes(tmp_path: Path) -> None:
+async def test_final_pass_waits_until_volume_is_unused(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         assert await them.take() == Done()
         (tmp_path / "here/data/_data/table").write_bytes(b"later")
@@ -87,7 +87,7 @@ async def test_the_last_pass_waits_until_nobody_writes(tmp_path: Path) -> None:
         assert (tmp_path / "there/data/_data/table").read_bytes() == b"later"
 
 
-async def test_only_the_holder_of_the_ticket_gets_a_volume(tmp_path: Path) -> None:
+async def test_move_requires_current_transfer_token(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         found = await them.take(ticket="guessed")
         assert found == Failure(FailureKind.UNKNOWN_TOKEN, "volume data does not move from here")
@@ -95,7 +95,7 @@ async def test_only_the_holder_of_the_ticket_gets_a_volume(tmp_path: Path) -> No
         assert is_failure(await them.take()) and await them.take(ticket="next") == Done()
 
 
-async def test_the_node_that_gets_nothing_is_told_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_source_error_is_reported_to_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair(tmp_path) as them:
 
         async def nowhere(name: str) -> str:
@@ -107,12 +107,12 @@ async def test_the_node_that_gets_nothing_is_told_why(tmp_path: Path, monkeypatc
         assert "must run as root" in expect_failure(await them.take(ticket="next")).text
 
 
-async def test_data_of_others_are_never_touched_and_those_that_moved_away_are(tmp_path: Path) -> None:
+async def test_move_never_replaces_foreign_data_but_replaces_moved_away_data(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         (tmp_path / "there/data/_data").mkdir(parents=True)
         (tmp_path / "there/data/_data/precious").write_text("of another system")
         found = await them.take()
-        assert "there are other data in a volume data here; `docker volume rm data`" in found.text
+        assert "already has other data in a volume named data; `docker volume rm data`" in found.text
         assert (tmp_path / "there/data/_data/precious").exists()
         (tmp_path / "there/data/_data/precious").unlink()
         assert await them.take() == await them.take("last") == Done()
@@ -121,25 +121,25 @@ async def test_data_of_others_are_never_touched_and_those_that_moved_away_are(tm
         assert await them.take(ticket="back") == Done(), "what is left on the first node may be replaced"
 
 
-async def test_two_nodes_with_one_engine_have_nothing_to_copy(tmp_path: Path) -> None:
+async def test_move_between_nodes_sharing_an_engine_copies_nothing(tmp_path: Path) -> None:
     async with pair(tmp_path, is_one_engine=True) as them:
         before = (tmp_path / "here/data/_data/table").read_bytes()
         assert await them.take() == await them.take("last") == Done()
         assert (tmp_path / "here/data/_data/table").read_bytes() == before
 
 
-async def test_a_connection_that_is_refused_is_named(tmp_path: Path) -> None:
+async def test_refused_connection_is_reported_with_address(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         them.is_cut = True
         assert await them.take() == Failure(FailureKind.TEMPORARY, "the connection to w1:1 failed: connection refused")
 
 
 @pytest.mark.parametrize("after", [1, 2, 3])
-async def test_a_pass_that_broke_off_is_made_again(after: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interrupted_pass_can_be_retried(after: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair(tmp_path) as them:
         assert await them.take() == Done()
         (tmp_path / "here/data/_data/table").write_bytes(os.urandom(900_000))
-        parts = them.giver._stream_pass
+        parts = them.giver._stream_copy_pass
 
         async def torn(*args: Any) -> AsyncGenerator[bytes, None]:
             count = 0
@@ -150,15 +150,15 @@ async def test_a_pass_that_broke_off_is_made_again(after: int, tmp_path: Path, m
                         raise OSError("a disk failed")
                     yield part
 
-        monkeypatch.setattr(them.giver, "_stream_pass", torn)
+        monkeypatch.setattr(them.giver, "_stream_copy_pass", torn)
         assert is_failure(await them.take("last"))
         monkeypatch.undo()
         assert await them.take("last") == Done()
         assert (tmp_path / "there/data/_data/table").read_bytes() == (tmp_path / "here/data/_data/table").read_bytes()
 
 
-async def test_the_process_stays_awake_while_the_service_stops(tmp_path: Path, mock_clock: MockClock) -> None:
-    """It would get all of the data again while the service is down."""
+async def test_process_stays_awake_while_service_stops(tmp_path: Path, mock_clock: MockClock) -> None:
+    """Otherwise the target would have to receive all the data again while the service is down."""
     async with pair(tmp_path) as them:
         found = [them.taker.has_work]
         for step in ("copying", "last"):
@@ -168,52 +168,52 @@ async def test_the_process_stays_awake_while_the_service_stops(tmp_path: Path, m
         assert found == [False, True, False]
 
 
-async def test_a_volume_that_was_deleted_and_made_again_is_somebody_elses(tmp_path: Path) -> None:
+async def test_recreated_target_volume_is_treated_as_foreign_data(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         assert await them.take() == Done()
         shutil.rmtree(tmp_path / "there/data")
         await them.there.ensure_volume_path("data")
         (tmp_path / "there/data/_data/precious").write_text("of another system")
         await them.give("next")
-        assert "there are other data" in expect_failure(await them.take(ticket="next")).text
+        assert "already has other data" in expect_failure(await them.take(ticket="next")).text
 
 
-async def test_data_that_have_arrived_are_replaced_by_no_other_move(tmp_path: Path) -> None:
-    """Such as that of a new volume of this name, after `swarm volume rm`."""
+async def test_received_data_is_not_replaced_by_another_move(tmp_path: Path) -> None:
+    """For example, the other move may be for a new volume with the same name, after `swarm volume rm`."""
     async with pair(tmp_path) as them:
         assert await them.take() == await them.take("last") == Done()
-        them.taker._incoming.clear()  # its process has ended before the leader heard of it
+        them.taker._incoming.clear()  # the process exited before the leader got the result
         assert await them.take("last") == Done()
         await them.give("next")
-        assert "there are other data" in expect_failure(await them.take(ticket="next")).text
+        assert "already has other data" in expect_failure(await them.take(ticket="next")).text
 
 
-async def test_nothing_is_replaced_below_a_container(tmp_path: Path) -> None:
+async def test_target_volume_in_use_by_container_is_not_replaced(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         them.there.users = ["by-hand"]
-        assert await them.take() == Failure(FailureKind.TEMPORARY, "by-hand uses a volume data here")
+        assert await them.take() == Failure(FailureKind.TEMPORARY, "volume data is in use on this node by by-hand")
         assert not (tmp_path / "there/data/_data/table").exists()
 
 
-async def test_a_full_disk_is_not_put_down_to_the_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def write(self: Receiver, data: bytes) -> None:
+async def test_full_disk_is_not_reported_as_network_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def write(self: TreeReceiver, data: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(Receiver, "write", write)
+    monkeypatch.setattr(TreeReceiver, "write", write)
     async with pair(tmp_path) as them:
         error = expect_failure(await them.take()).text
         assert error.startswith(f"cannot write to {tmp_path}/there/data/")
         assert error.endswith(": No space left on device")
 
 
-async def test_data_leave_a_disk_that_is_full(tmp_path: Path) -> None:
+async def test_volume_can_move_off_full_disk(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
-        (tmp_path / "here/data/_replaceable").mkdir()  # so that nothing can be noted there
+        (tmp_path / "here/data/_replaceable").mkdir()  # makes writing the marker file fail
         assert await them.take() == await them.take("last") == Done()
 
 
 @pytest.mark.parametrize("when", ["before the move", "before the last pass"])
-async def test_a_volume_that_was_deleted_does_not_move_as_an_empty_one(when: str, tmp_path: Path) -> None:
+async def test_deleted_source_volume_is_not_moved_as_empty(when: str, tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         if when == "before the last pass":
             assert await them.take() == Done()
@@ -226,8 +226,8 @@ async def test_a_volume_that_was_deleted_does_not_move_as_an_empty_one(when: str
         assert (tmp_path / "there/data").exists() == (when == "before the last pass")
 
 
-async def test_a_target_whose_volume_was_deleted_gets_everything_again(tmp_path: Path) -> None:
-    """Changes alone would make a file of zeros."""
+async def test_deleted_target_volume_gets_full_transfer(tmp_path: Path) -> None:
+    """Sending only the changes would produce a file of zeros."""
     async with pair(tmp_path) as them:
         assert await them.take() == Done()
         shutil.rmtree(tmp_path / "there/data")
@@ -237,48 +237,48 @@ async def test_a_target_whose_volume_was_deleted_gets_everything_again(tmp_path:
         assert (tmp_path / "there/data/_data/table").read_bytes() == (tmp_path / "here/data/_data/table").read_bytes()
 
 
-def files(folder: Path) -> dict[str, bytes]:
+def read_files(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
-def folders(folder: Path) -> list[str]:
+def list_folders(folder: Path) -> list[str]:
     return sorted(path.name for path in folder.iterdir() if path.is_dir())
 
 
 async def leave_old_data(them: Pair) -> Path:
-    """The target has data that have moved away earlier."""
+    """Give the target stale data from an earlier move away from it, and return its path."""
     place = Path(await them.there.ensure_volume_path("data"))
     (place / "old").write_bytes(b"old")
-    replica_records.let_replace(place)
+    replica_records.allow_path_replacement(place)
     return place
 
 
-async def test_a_move_that_ends_early_leaves_nothing_that_a_task_could_start_on(tmp_path: Path) -> None:
+async def test_aborted_move_leaves_no_partial_data_in_target_volume(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         assert await them.take() == Done()
-        assert files(tmp_path / "there/data/_data") == {}
+        assert read_files(tmp_path / "there/data/_data") == {}
         await them.end()
         assert [path.name for path in (tmp_path / "there/data").iterdir()] == ["_data"] and not them.taker.has_work
 
 
-async def test_old_data_stay_whole_until_the_new_ones_are(tmp_path: Path) -> None:
+async def test_old_data_stays_intact_until_new_data_is_complete(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         place = await leave_old_data(them)
         (tmp_path / "here/data/_data").chmod(0o710)
-        assert await them.take() == Done() and files(place) == {"old": b"old"}
-        assert await them.take("last") == Done() and files(place) == files(tmp_path / "here/data/_data")
+        assert await them.take() == Done() and read_files(place) == {"old": b"old"}
+        assert await them.take("last") == Done() and read_files(place) == read_files(tmp_path / "here/data/_data")
         assert place.stat().st_mode & 0o777 == 0o710
         await them.end()
-        assert folders(place.parent) == ["_data"] and files(place) == files(tmp_path / "here/data/_data")
+        assert list_folders(place.parent) == ["_data"] and read_files(place) == read_files(tmp_path / "here/data/_data")
 
 
 @pytest.mark.parametrize("then", ["goes on", "ends"])
 @pytest.mark.parametrize("steps", [0, 1, 2])
-async def test_a_crash_while_data_are_put_in_place_leaves_the_old_or_the_new_ones(
+async def test_crash_during_swap_leaves_either_old_or_new_data(
     steps: int, then: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with pair(tmp_path) as them:
-        place, new = await leave_old_data(them), files(tmp_path / "here/data/_data")
+        place, new = await leave_old_data(them), read_files(tmp_path / "here/data/_data")
         assert await them.take() == Done()
         original, left = os.replace, steps
 
@@ -296,38 +296,38 @@ async def test_a_crash_while_data_are_put_in_place_leaves_the_old_or_the_new_one
         monkeypatch.setattr(os, "replace", replace)
         assert "the power is gone" in expect_failure(await them.take("last")).text
         monkeypatch.undo()
-        assert not place.exists() or files(place) in ({"old": b"old"}, new)
+        assert not place.exists() or read_files(place) in ({"old": b"old"}, new)
         them.taker._incoming.clear()
         if then == "goes on":
             assert await them.take("last") == Done()
         await them.end()
-        assert files(place) == (new if then == "goes on" or steps == 2 else {"old": b"old"})
-        assert folders(place.parent) == ["_data"]
+        assert read_files(place) == (new if then == "goes on" or steps == 2 else {"old": b"old"})
+        assert list_folders(place.parent) == ["_data"]
 
 
-async def test_what_came_into_the_volume_during_a_move_is_not_replaced(tmp_path: Path) -> None:
+async def test_data_written_to_target_during_move_is_not_replaced(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         assert await them.take() == Done()
         them.there.users = ["by-hand"]
-        assert "by-hand uses a volume data here" in expect_failure(await them.take("last")).text
+        assert "in use on this node by by-hand" in expect_failure(await them.take("last")).text
         (tmp_path / "there/data/_data/precious").write_bytes(b"by hand")
         them.there.users = []
-        assert "there are other data" in expect_failure(await them.take("last")).text
-        assert files(tmp_path / "there/data/_data") == {"precious": b"by hand"}
+        assert "already has other data" in expect_failure(await them.take("last")).text
+        assert read_files(tmp_path / "there/data/_data") == {"precious": b"by hand"}
 
 
-async def test_a_volume_that_is_a_link_to_another_disk_stays_one(tmp_path: Path) -> None:
+async def test_target_volume_that_is_a_symlink_stays_a_symlink(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         (tmp_path / "disk/pg").mkdir(parents=True)
         (tmp_path / "there/data").mkdir(parents=True)
         (tmp_path / "there/data/_data").symlink_to(tmp_path / "disk/pg")
         assert await them.take() == await them.take("last") == Done()
         await them.end()
-        assert (tmp_path / "there/data/_data").is_symlink() and folders(tmp_path / "disk") == ["pg"]
-        assert files(tmp_path / "disk/pg") == files(tmp_path / "here/data/_data")
+        assert (tmp_path / "there/data/_data").is_symlink() and list_folders(tmp_path / "disk") == ["pg"]
+        assert read_files(tmp_path / "disk/pg") == read_files(tmp_path / "here/data/_data")
 
 
-async def test_a_volume_that_is_a_mount_point_is_refused_before_the_service_stops(
+async def test_mount_point_target_is_rejected_before_service_stops(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def rename(source: Path, target: Path) -> None:
@@ -339,35 +339,35 @@ async def test_a_volume_that_is_a_mount_point_is_refused_before_the_service_stop
 
 
 @pytest.mark.parametrize("written", ["old", "folder/new"])
-async def test_data_that_were_written_after_they_had_left_are_not_replaced(written: str, tmp_path: Path) -> None:
-    """The move away was ended after its last pass, or they are a copy that a service has started from."""
+async def test_data_modified_after_moving_away_is_not_replaced(written: str, tmp_path: Path) -> None:
+    """This happens if the outgoing move was aborted after its final pass, or if the data is a replica that a service
+    has started from.
+    """
     async with pair(tmp_path) as them:
         place = await leave_old_data(them)
-        os.utime(place / "old", (2**32, 2**32))  # a time of the future is no write
-        replica_records.let_replace(place)
+        os.utime(place / "old", (2**32, 2**32))  # a future mtime does not count as a write
+        replica_records.allow_path_replacement(place)
         assert await them.take() == Done()
         (place / "folder").mkdir()
         (place / written).write_bytes(b"only here")
         os.utime(place.with_name("_replaceable"), (1, 1))
-        assert "there are other data" in expect_failure(await them.take("last")).text
+        assert "already has other data" in expect_failure(await them.take("last")).text
         assert (place / written).read_bytes() == b"only here"
 
 
-async def test_a_volume_that_is_deleted_during_the_last_pass_does_not_arrive(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_source_deleted_during_final_pass_fails_move(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair(tmp_path) as them:
         (tmp_path / "here/data/_data/zebra").write_bytes(b"comes after the table")
-        sender, parts = them.giver._outgoing["data"].sender, Sender.parts
+        sender, parts = them.giver._outgoing["data"].sender, TreeSender.generate_chunks
 
         def deleting(*args: Any, **options: bool) -> Iterator[bytes]:
             for part in parts(*args, **options):
                 shutil.rmtree(sender.root.parent, ignore_errors=True)
                 yield part
 
-        monkeypatch.setattr(Sender, "parts", deleting)
+        monkeypatch.setattr(TreeSender, "generate_chunks", deleting)
         assert is_failure(await them.take("last"))
-        assert files(tmp_path / "there/data/_data") == {}
+        assert read_files(tmp_path / "there/data/_data") == {}
 
 
 async def test_foreign_container_blocks_the_move_before_the_service_stops(tmp_path: Path) -> None:
@@ -383,19 +383,21 @@ async def test_foreign_container_blocks_the_move_before_the_service_stops(tmp_pa
 @pytest.mark.parametrize("is_one_engine", [False, True])
 async def test_move_marks_its_data_with_the_verified_generation(is_one_engine: bool, tmp_path: Path) -> None:
     async with pair(tmp_path, is_one_engine=is_one_engine) as them:
-        source, target = (open_folder(engine.root / "data/_data")[0] for engine in (them.here, them.there))
+        source, target = (open_folder_storage(engine.root / "data/_data")[0] for engine in (them.here, them.there))
         first = start_generation("one")
         marked = transfer.ReceiveVolume("data", "t", "w1:1", True, first, "two")
         await them.giver.send(transfer.SendVolume("data", "t", first, "two"))
         assert "has no marker" in expect_failure(await catch_volume_errors(them.taker.receive, marked)).text
-        procedures.promote(source, "data", first, Promotion(PromotionSource.UNMARKED), {}, "")
+        procedures.promote(source, "data", first, VolumePromotion(PromotionSource.UNMARKED), {}, "")
         assert await catch_volume_errors(them.taker.receive, marked) == Done()
         expected = (
-            Marker(DirectoryRole.PRIMARY, first) if is_one_engine else Marker(DirectoryRole.INCOMING, first, "two")
+            VolumeMarker(DirectoryRole.PRIMARY, first)
+            if is_one_engine
+            else VolumeMarker(DirectoryRole.INCOMING, first, "two")
         )
         assert [one.marker for one in procedures.scan(target)] == [expected]
         await trio.to_thread.run_sync(procedures.supersede, source, "data", "one", "two")
         second = continue_generation(first, "two")
-        procedures.promote(target, "data", second, Promotion(PromotionSource.DIRECTORY, token="two"), {}, "")
-        assert [one.marker for one in procedures.scan(target)] == [Marker(DirectoryRole.PRIMARY, second)]
+        procedures.promote(target, "data", second, VolumePromotion(PromotionSource.DIRECTORY, token="two"), {}, "")
+        assert [one.marker for one in procedures.scan(target)] == [VolumeMarker(DirectoryRole.PRIMARY, second)]
         assert is_failure(await catch_volume_errors(them.taker.receive, marked)), "a late order changes nothing"

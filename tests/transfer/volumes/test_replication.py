@@ -1,4 +1,6 @@
-"""Copies of volumes on a second node, each of one moment. Two nodes in one process, with real files."""
+"""Tests the replication of volumes to a second node from consistent snapshots. Two nodes run in one process, with real
+files.
+"""
 
 from __future__ import annotations
 
@@ -15,22 +17,22 @@ import trio
 import trio.testing
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
-from swarm.http.server import Server
+from swarm.http.server import HttpServer
 from swarm.model.volumes.markers import (
-    Promotion,
     PromotionSource,
+    VolumePromotion,
     start_generation,
 )
 from swarm.ports.volumes import procedures
-from swarm.ports.volumes.disk import open_folder
-from swarm.ports.volumes.replica_records import note_paused
-from swarm.ports.volumes.tree_copy import CopyBroken
+from swarm.ports.volumes.disk import open_folder_storage
+from swarm.ports.volumes.replica_records import record_paused_containers
+from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.messages import Failure, FailureKind
 from swarm.transfer.peers import DialPeer
-from swarm.transfer.state_files import PAUSED_FILE
+from swarm.transfer.state_files import PAUSED_CONTAINERS_FILE
 from swarm.transfer.volumes import replication as module
 from swarm.transfer.volumes.execution import catch_volume_errors
 from swarm.transfer.volumes.replication import VolumeReplication
@@ -41,7 +43,7 @@ BLOCK = 16 << 10
 
 
 class Engine(FolderEngine):
-    """Also has containers that write while they are not paused."""
+    """A fake engine that also has containers, which write unless they are paused."""
 
     def __init__(self, root: Path) -> None:
         super().__init__(root)
@@ -65,7 +67,7 @@ class Engine(FolderEngine):
 
 
 class Pair:
-    """A node with volumes `data` and `log`, and one that keeps copies."""
+    """A source node with the volumes `data` and `log`, and a target node that holds their replicas."""
 
     def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
         self.folder = folder
@@ -75,7 +77,7 @@ class Pair:
 
         async def dial(address: str) -> trio.abc.Stream:
             ours, theirs = trio.testing.memory_stream_pair()
-            nursery.start_soon(Server(self.answer).take, theirs)
+            nursery.start_soon(HttpServer(self.answer).serve_connection, theirs)
             return ours
 
         self.dial = dial
@@ -85,7 +87,9 @@ class Pair:
         self.taker = VolumeReplication(cast("LocalEngine", self.there), dial, folder / "take")
 
     async def answer(self, request: Any) -> Any:
-        self.asked.append(f"{request.path}?{request.value('volume')}{request.value('hold') and 'hold'}")
+        self.asked.append(
+            f"{request.path}?{request.get_query_value('volume')}{request.get_query_value('hold') and 'hold'}"
+        )
         return await self.giver.handle_http(request)
 
     async def copy(self, moment: str, base: str = "", source: str = "w1:1") -> transfer.ReplicaReceived | Failure:
@@ -98,7 +102,7 @@ class Pair:
         (self.folder / "here" / name).write_bytes(data)
 
     def kept(self, volume: str = "data") -> dict[str, dict[str, bytes]]:
-        """The copies on the other node, with their files."""
+        """Return the volume's directories on the target node, including its replicas, with the contents of their files."""
         found = sorted(filter(Path.is_dir, (self.folder / "there" / volume).iterdir()))
         return {one.name: {file.name: file.read_bytes() for file in one.iterdir()} for one in found}
 
@@ -133,23 +137,23 @@ async def test_previous_replica_is_kept_and_older_ones_are_deleted(tmp_path: Pat
         }
         assert not is_failure(await them.copy("m3", "m2"))
         assert [*them.kept()] == ["_copy-m2", "_copy-m3", "_data"]
-        again = await them.copy("m3", "m2")  # the answer was lost
+        again = await them.copy("m3", "m2")  # as if the reply had been lost
         assert not is_failure(again) and again.age_s > 0 and [*them.kept()] == ["_copy-m2", "_copy-m3", "_data"]
 
 
-async def test_only_what_changed_is_sent_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_next_round_sends_only_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair(tmp_path) as them:
         them.write("data/_data/large", os.urandom(200 * BLOCK))
         await them.copy("m1")
         received = 0
-        original = module.Receiver.write
+        original = module.TreeReceiver.write
 
         def write(self: Any, data: bytes) -> None:
             nonlocal received
             received += len(data)
             original(self, data)
 
-        monkeypatch.setattr(module.Receiver, "write", write)
+        monkeypatch.setattr(module.TreeReceiver, "write", write)
         them.write("data/_data/table", b"two")
         await them.copy("m2", "m1")
         assert received < 10 * BLOCK
@@ -157,10 +161,10 @@ async def test_only_what_changed_is_sent_again(tmp_path: Path, monkeypatch: pyte
         assert not is_failure(await them.copy("m3", "m2")) and them.kept()["_copy-m3"] == them.kept()["_copy-m2"]
 
 
-async def test_volumes_that_are_used_together_are_of_one_moment(
+async def test_colocated_volumes_are_replicated_from_one_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The program writes to the one, then to the other, whenever it is not paused."""
+    """Whenever it is not paused, the program writes to one volume and then to the other."""
     async with pair(tmp_path) as them:
         count = 0
 
@@ -184,21 +188,21 @@ async def test_volumes_that_are_used_together_are_of_one_moment(
 
 
 @pytest.mark.parametrize("what", ["starts", "stops"])
-async def test_a_container_that_comes_or_goes_spoils_the_copy(
+async def test_container_start_or_stop_during_snapshot_fails_round(
     what: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with pair(tmp_path) as them:
         await them.copy("m1")
-        original = module.replica_records.hold
+        original = module.replica_records.capture_snapshots
 
         def hold(*arguments: Any) -> Any:
             if what == "starts":
                 them.here.users = [*them.here.users, "dump.1.y"]
             else:
-                them.here.paused.clear()  # an engine lets a container go on that is told to stop
+                them.here.paused.clear()  # the engine unpauses a container in order to stop it
             return original(*arguments)
 
-        monkeypatch.setattr(module.replica_records, "hold", hold)
+        monkeypatch.setattr(module.replica_records, "capture_snapshots", hold)
         found = await them.copy("m2", "m1")
         assert found == Failure(FailureKind.TEMPORARY, "a container started or stopped during the snapshot")
         assert not them.here.paused and [*them.kept()] == ["_copy-m1", "_data", "_part"]
@@ -206,11 +210,11 @@ async def test_a_container_that_comes_or_goes_spoils_the_copy(
         assert not is_failure(await them.copy("m2", "m1"))
 
 
-async def test_a_pause_ends_whatever_happens(
+async def test_containers_are_unpaused_after_any_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
     async with pair(tmp_path) as them:
-        monkeypatch.setattr(module, "PAUSE_S_MAX", 0.0)
+        monkeypatch.setattr(module, "CONTAINER_PAUSE_MAX_S", 0.0)
         assert "XFS or btrfs" in expect_failure(await them.copy("m1")).text and not them.here.paused
         monkeypatch.undo()
         them.here.users, them.here.paused = ["a", "held by hand"], ["held by hand"]
@@ -218,14 +222,14 @@ async def test_a_pause_ends_whatever_happens(
         them.here.users, them.here.paused, them.here.is_away = ["a"], [], True
         assert is_failure(await them.copy("m1")) and them.here.paused == ["a"]
         them.here.is_away = False
-        assert (tmp_path / "give" / PAUSED_FILE).read_text() == '["a"]'
+        assert (tmp_path / "give" / PAUSED_CONTAINERS_FILE).read_text() == '["a"]'
         again = VolumeReplication(cast("LocalEngine", them.here), them.dial, tmp_path / "give")
-        nursery.start_soon(again.run)  # of the process that follows one that was killed
+        nursery.start_soon(again.run)  # as in the process that replaces a killed one
         await trio.testing.wait_all_tasks_blocked()
         assert not them.here.paused
 
 
-async def test_only_the_holder_of_the_ticket_gets_a_copy(tmp_path: Path) -> None:
+async def test_replication_requires_transfer_token(tmp_path: Path) -> None:
     async with pair(tmp_path) as them:
         order = transfer.ReceiveSnapshot(("data",), "guessed", "w1:1")
         assert await catch_volume_errors(them.taker.receive, order) == Failure(
@@ -233,29 +237,29 @@ async def test_only_the_holder_of_the_ticket_gets_a_copy(tmp_path: Path) -> None
         )
 
 
-async def test_the_process_stays_awake_for_what_the_next_copy_needs(tmp_path: Path) -> None:
-    """It would send all of the data again. It ended after a minute, and copies are made every few."""
+async def test_process_stays_awake_between_rounds(tmp_path: Path) -> None:
+    """Otherwise it would send all the data again. It used to exit after a minute, and rounds are a few minutes apart."""
     async with pair(tmp_path) as them:
         assert [them.giver.has_work, them.taker.has_work] == [False, False]
         await them.copy("m1")
         assert [them.giver.has_work, them.taker.has_work] == [True, True]
 
 
-async def test_containers_that_a_killed_process_left_paused_have_one_started(tmp_path: Path) -> None:
-    """Also on a node that has no images to give."""
+async def test_containers_left_paused_by_killed_process_trigger_process_start(tmp_path: Path) -> None:
+    """This also applies to a node that has no images to share."""
     assert not TransferProcess("", tmp_path).has_saved_state()
-    note_paused(tmp_path / PAUSED_FILE, ["db.1.x"])
+    record_paused_containers(tmp_path / PAUSED_CONTAINERS_FILE, ["db.1.x"])
     assert TransferProcess("", tmp_path).has_saved_state()
     assert VolumeReplication(cast("LocalEngine", Engine(tmp_path)), cast("DialPeer", None), tmp_path).has_work
 
 
 @pytest.mark.parametrize("when", ["before the copy", "during the pause"])
-async def test_a_volume_that_was_deleted_replaces_no_copy(
+async def test_deleted_source_volume_does_not_replace_replica(
     when: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with pair(tmp_path) as them:
         await them.copy("m1")
-        original = module.replica_records.hold
+        original = module.replica_records.capture_snapshots
 
         def hold(*arguments: Any) -> Any:
             (tmp_path / "here/data/_data/table").unlink()
@@ -266,7 +270,7 @@ async def test_a_volume_that_was_deleted_replaces_no_copy(
         if when == "before the copy":
             shutil.rmtree(tmp_path / "here/data")
         else:
-            monkeypatch.setattr(module.replica_records, "hold", hold)
+            monkeypatch.setattr(module.replica_records, "capture_snapshots", hold)
         error = expect_failure(await them.copy("m2", "m1")).text
         assert "volume data is not on its node" in error and "swarm node fence" in error
         assert not (tmp_path / "here/data").exists() and not them.here.paused
@@ -274,8 +278,10 @@ async def test_a_volume_that_was_deleted_replaces_no_copy(
 
 
 @pytest.mark.parametrize("base", ["m1", ""])
-async def test_a_volume_that_was_made_anew_replaces_no_copy_until_that_is_given_up(base: str, tmp_path: Path) -> None:
-    """The engine makes it for the next task, which writes a new database there. A larger group has no base."""
+async def test_recreated_source_volume_does_not_replace_replica_until_it_is_removed(base: str, tmp_path: Path) -> None:
+    """The engine recreates the volume for the next task, which writes a new database into it. A group of volumes that
+    has grown has no base snapshot.
+    """
     async with pair(tmp_path) as them:
         await them.copy("m1")
         shutil.rmtree(tmp_path / "here/data")
@@ -289,8 +295,8 @@ async def test_a_volume_that_was_made_anew_replaces_no_copy_until_that_is_given_
         assert not is_failure(await them.copy("m2", "m1")) and them.kept()["_copy-m2"] == {"table": b"new"}
 
 
-async def test_copies_go_on_from_another_node(tmp_path: Path) -> None:
-    """After a move, a loss or `--home`."""
+async def test_replication_continues_from_new_primary_node(tmp_path: Path) -> None:
+    """The primary node changes after a move, a node loss or `--home`."""
     async with pair(tmp_path) as them:
         await them.copy("m1")
         shutil.rmtree(tmp_path / "here/data")
@@ -299,8 +305,8 @@ async def test_copies_go_on_from_another_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("moment", "base"), [("m1", ""), ("m2", "m1")])
-async def test_a_copy_that_was_deleted_is_made_again(moment: str, base: str, tmp_path: Path) -> None:
-    """Before the managers have heard of it, or afterwards."""
+async def test_deleted_replica_is_recreated(moment: str, base: str, tmp_path: Path) -> None:
+    """The replica is deleted either before or after the managers have learned of it."""
     async with pair(tmp_path) as them:
         await them.copy("m1")
         shutil.rmtree(tmp_path / "there/log")
@@ -330,19 +336,19 @@ async def test_interrupted_pause_is_always_undone(
         monkeypatch.setattr(them.here, "pause", interrupted)
         monkeypatch.setattr(them.here, "unpause", refuse if how == "unpause fails" else unpause)
         await them.giver.send(transfer.SendSnapshot(("data",), "m1", "w2"))
-        with scope, suppress(EngineError, CopyBroken):
+        with scope, suppress(EngineError, TreeCopyError):
             await them.giver._take_snapshot(them.giver._outgoing["m1"])
         monkeypatch.undo()
         if how == "late":
             await pause("db.1.x")
         assert bool(them.here.paused) == (how in ("late", "unpause fails"))
         assert not is_failure(await them.copy("m2")), "a pause of its own does not block the next round"
-        assert not them.here.paused and not (tmp_path / "give" / PAUSED_FILE).exists()
+        assert not them.here.paused and not (tmp_path / "give" / PAUSED_CONTAINERS_FILE).exists()
 
 
-async def test_round_that_exceeds_the_pause_limit_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_round_that_exceeds_pause_limit_is_abandoned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with pair(tmp_path) as them:
-        monkeypatch.setattr(module, "PAUSE_S_MAX", 0.0)
+        monkeypatch.setattr(module, "CONTAINER_PAUSE_MAX_S", 0.0)
         assert expect_failure(await them.copy("m1")).kind is FailureKind.PAUSE_TOO_LONG
 
 
@@ -354,14 +360,14 @@ async def test_oldest_replica_is_deleted_early_only_for_lack_of_space(
         await them.copy("m2", "m1")
         them.here.paused = ["db.1.x"]
         assert is_failure(await them.copy("m3", "m2")) and "_copy-m1" in them.kept()
-        them.here.paused, original = [], module.Receiver.write
+        them.here.paused, original = [], module.TreeReceiver.write
 
         def write(self: Any, data: bytes) -> None:
             if "_copy-m1" in them.kept():
                 raise OSError(errno.ENOSPC, "No space left on device")
             original(self, data)
 
-        monkeypatch.setattr(module.Receiver, "write", write)
+        monkeypatch.setattr(module.TreeReceiver, "write", write)
         assert not is_failure(await them.copy("m3", "m2"))
         assert [*them.kept()] == ["_copy-m2", "_copy-m3", "_data"]
 
@@ -369,15 +375,16 @@ async def test_oldest_replica_is_deleted_early_only_for_lack_of_space(
 async def test_adopted_volume_is_replicated_on_top_of_its_unmarked_replica(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarm.ports.volumes.tree_copy.YOUNG_NS", -(10**9))  # or files just written are read again
+    # otherwise recently written files are reread
+    monkeypatch.setattr("swarm.ports.volumes.tree_copy.TIMESTAMP_GRANULARITY_NS", -(10**9))
     async with pair(tmp_path) as them:
         await them.copy("m1")
         generation = start_generation("one")
         await them.giver.send(transfer.SendSnapshot(("data",), "m2", "w2", {"data": generation}))
         order = transfer.ReceiveSnapshot(("data",), "m2", "w1:1", "m1", {"data": generation})
         assert "has no marker" in expect_failure(await catch_volume_errors(them.taker.receive, order)).text
-        source, holder = (open_folder(tmp_path / side / "data/_data")[0] for side in ("here", "there"))
-        procedures.promote(source, "data", generation, Promotion(PromotionSource.UNMARKED), {}, "")
+        source, holder = (open_folder_storage(tmp_path / side / "data/_data")[0] for side in ("here", "there"))
+        procedures.promote(source, "data", generation, VolumePromotion(PromotionSource.UNMARKED), {}, "")
         assert not is_failure(await catch_volume_errors(them.taker.receive, order))
         replicas = procedures.list_replicas(holder, "data")
         assert [(one.snapshot, one.generation) for one in replicas] == [("m1", None), ("m2", generation)]
@@ -392,7 +399,7 @@ def describe_container(status: str, *, interval_s: int = 0, is_paused: bool = Fa
 
 @pytest.mark.parametrize("status", ["starting", "unhealthy"])
 async def test_round_waits_for_a_health_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: str) -> None:
-    monkeypatch.setattr(module, "PROBE_POLL_S", 0.01)
+    monkeypatch.setattr(module, "HEALTH_PROBE_POLL_INTERVAL_S", 0.01)
     async with pair(tmp_path) as them, trio.open_nursery() as nursery:
         them.here.containers["db.1.x"] = describe_container(status)
         nursery.start_soon(them.copy, "m1")
@@ -415,7 +422,7 @@ async def test_round_waits_for_a_health_probe(tmp_path: Path, monkeypatch: pytes
 async def test_round_proceeds_without_a_probe(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, container: dict[str, Any], limit_s: float
 ) -> None:
-    monkeypatch.setattr(module, "PROBE_WAIT_S_MAX", limit_s)
+    monkeypatch.setattr(module, "HEALTH_PROBE_WAIT_MAX_S", limit_s)
     async with pair(tmp_path) as them:
         them.here.containers["db.1.x"] = container
         with trio.fail_after(30):

@@ -1,4 +1,6 @@
-"""Replication rounds after a restart of the source, the target or both. Two nodes in one process, with real files."""
+"""Tests replication rounds after a restart of the source, the target or both. Two nodes run in one process, with real
+files.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +17,9 @@ import pytest
 from attrs import evolve
 
 from swarm.ports.volumes import tree_copy, tree_manifest
-from swarm.ports.volumes.free_space import Room, room_of
+from swarm.ports.volumes.free_space import ReceiverSpace, measure_receiver_space
 from swarm.ports.volumes.tree_copy import BLOCK_BYTES
-from swarm.ports.volumes.tree_receiver import Receiver
+from swarm.ports.volumes.tree_receiver import TreeReceiver
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.volumes import passes
 from swarm.transfer.volumes import replication as copy_data
@@ -32,19 +34,21 @@ FILE_BYTES = 200 * BLOCK_BYTES
 @pytest.fixture
 def received(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Record the size of each part that a receiver gets."""
-    sizes, write = list[int](), Receiver.write
+    sizes, write = list[int](), TreeReceiver.write
 
-    def record(self: Receiver, data: bytes) -> None:
+    def record(self: TreeReceiver, data: bytes) -> None:
         sizes.append(len(data))
         write(self, data)
 
-    monkeypatch.setattr(Receiver, "write", record)
-    monkeypatch.setattr(tree_copy, "YOUNG_NS", 0)
+    monkeypatch.setattr(TreeReceiver, "write", record)
+    monkeypatch.setattr(tree_copy, "TIMESTAMP_GRANULARITY_NS", 0)
     return sizes
 
 
 @asynccontextmanager
-async def restarted(folder: Path, received: list[int], sides: str = "source target") -> AsyncGenerator[Pair, None]:
+async def open_restarted_pair(
+    folder: Path, received: list[int], sides: str = "source target"
+) -> AsyncGenerator[Pair, None]:
     """Yield two nodes that made the replica m1 before the restart. Since then, one block of the file `changed` was written."""
     async with pair(folder) as nodes:
         for name in ("same", "changed"):
@@ -69,7 +73,7 @@ async def replicate(nodes: Pair, snapshot: str = "m2", base: str = "m1") -> None
 
 @pytest.mark.parametrize("sides", ["source", "target", "source target"])
 async def test_round_after_a_restart_sends_only_changes(sides: str, tmp_path: Path, received: list[int]) -> None:
-    async with restarted(tmp_path, received, sides) as nodes:
+    async with open_restarted_pair(tmp_path, received, sides) as nodes:
         base = inspect(tmp_path / "there/data/_copy-m1")
         await replicate(nodes)
         assert sum(received) < 2 * BLOCK_BYTES
@@ -78,7 +82,7 @@ async def test_round_after_a_restart_sends_only_changes(sides: str, tmp_path: Pa
 
 
 async def test_hole_made_during_the_restart_is_a_hole_in_the_replica(tmp_path: Path, received: list[int]) -> None:
-    async with restarted(tmp_path, received) as nodes:
+    async with open_restarted_pair(tmp_path, received) as nodes:
         nodes.write("data/_data/changed", bytes(FILE_BYTES))
         await replicate(nodes)
         assert (tmp_path / "there/data/_copy-m2/changed").stat().st_blocks * 512 < BLOCK_BYTES
@@ -87,20 +91,20 @@ async def test_hole_made_during_the_restart_is_a_hole_in_the_replica(tmp_path: P
 async def test_no_manifest_is_read_without_a_restart(
     tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(tree_manifest, "describe")
-    async with restarted(tmp_path, received, sides="") as nodes:
+    monkeypatch.delattr(tree_manifest, "generate_manifest")
+    async with open_restarted_pair(tmp_path, received, sides="") as nodes:
         await replicate(nodes)
 
 
 async def test_source_of_an_earlier_release_gets_no_manifest(
     tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with restarted(tmp_path, received) as nodes:
+    async with open_restarted_pair(tmp_path, received) as nodes:
         answer = nodes.giver.handle_http
 
         async def answer_without_bases(request: Any) -> Any:
             found: Any = await answer(request)
-            if not request.value("origins"):
+            if not request.get_query_value("origins"):
                 return found
             return evolve(found, body=json.dumps({"origins": json.loads(found.body)["origins"]}).encode())
 
@@ -117,29 +121,29 @@ async def test_unusable_manifest_falls_back_to_a_full_copy(
         yield b"\xc0"
         raise OSError(errno.EIO, "Input/output error")
 
-    async with restarted(tmp_path, received) as nodes:
+    async with open_restarted_pair(tmp_path, received) as nodes:
         if fault == "too large":
             monkeypatch.setattr(tree_manifest, "MANIFEST_BYTES_MAX", 1000)
         else:
-            monkeypatch.setattr(tree_manifest, "describe", fail)
+            monkeypatch.setattr(tree_manifest, "generate_manifest", fail)
         await replicate(nodes)
         assert sum(received) > 2 * FILE_BYTES
 
 
-async def test_broken_round_resumes_from_its_partial_replica(
+async def test_interrupted_round_resumes_from_its_partial_replica(
     tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with restarted(tmp_path, received) as nodes:
+    async with open_restarted_pair(tmp_path, received) as nodes:
         nodes.write("data/_data/changed", os.urandom(FILE_BYTES))
-        write = Receiver.write
+        write = TreeReceiver.write
 
-        def write_half(self: Receiver, data: bytes) -> None:
+        def write_half(self: TreeReceiver, data: bytes) -> None:
             write(self, data)
             if sum(received) > FILE_BYTES // 2:
                 raise OSError(errno.EIO, "Input/output error")
 
         with monkeypatch.context() as patch:
-            patch.setattr(Receiver, "write", write_half)
+            patch.setattr(TreeReceiver, "write", write_half)
             assert is_failure(await nodes.copy("m2", "m1"))
         await replicate(nodes)
         assert sum(received) < 1.5 * FILE_BYTES
@@ -148,30 +152,32 @@ async def test_broken_round_resumes_from_its_partial_replica(
 async def test_slow_reads_happen_before_the_pause_and_trip_no_timeout(
     tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with restarted(tmp_path, received) as nodes:
-        is_part_due, steps = tree_manifest._is_part_due, list[bool]()
+    async with open_restarted_pair(tmp_path, received) as nodes:
+        is_part_due, steps = tree_manifest._is_chunk_due, list[bool]()
 
         def step_slowly(count: int) -> bool:
             time.sleep(0.08)
             steps.append(bool(nodes.here.paused))
             return is_part_due(count)
 
-        monkeypatch.setattr(tree_manifest, "_is_part_due", step_slowly)
-        monkeypatch.setattr(tree_manifest, "QUIET_BYTES", tree_manifest._READ_BYTES)
+        monkeypatch.setattr(tree_manifest, "_is_chunk_due", step_slowly)
+        monkeypatch.setattr(tree_manifest, "BYTES_READ_PER_CHUNK_MAX", tree_manifest._READ_CHUNK_BYTES)
         monkeypatch.setattr(passes, "READ_TIMEOUT_S", 0.7)  # each side takes longer for the volume `data`
         await replicate(nodes)
         assert steps and not any(steps)
 
 
-async def test_room_check_counts_the_base_and_refuses_what_cannot_fit(
+async def test_space_check_counts_base_replica_and_rejects_data_that_cannot_fit(
     tmp_path: Path, received: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def measure_small_disk(receiver: Receiver) -> Room:
-        return Room(FILE_BYTES + 10 * BLOCK_BYTES, (room_of(receiver) or Room()).held_bytes)
+    def measure_small_disk(receiver: TreeReceiver) -> ReceiverSpace:
+        return ReceiverSpace(
+            FILE_BYTES + 10 * BLOCK_BYTES, (measure_receiver_space(receiver) or ReceiverSpace()).held_bytes
+        )
 
-    async with restarted(tmp_path, received) as nodes:
-        monkeypatch.setattr(copy_data, "room_of", measure_small_disk)
-        monkeypatch.setattr("swarm.ports.volumes.free_space._is_plain", lambda folder: True)
+    async with open_restarted_pair(tmp_path, received) as nodes:
+        monkeypatch.setattr(copy_data, "measure_receiver_space", measure_small_disk)
+        monkeypatch.setattr("swarm.ports.volumes.free_space._is_non_compressing", lambda folder: True)
         nodes.write("data/_data/new", os.urandom(2 * FILE_BYTES))
         assert "not enough disk space" in expect_failure(await nodes.copy("m2", "m1")).text
         (tmp_path / "here/data/_data/new").unlink()

@@ -1,4 +1,4 @@
-"""The multiplexer: written scenarios, refusals, and two of them back to back in any interleaving."""
+"""Tests the multiplexer with scripted scenarios, invalid frames, and two connected multiplexers in arbitrary interleavings."""
 
 from __future__ import annotations
 
@@ -17,14 +17,22 @@ from swarm.wire.mux import frames as f
 from swarm.wire.mux import mux as m
 from swarm.wire.mux.state import MuxClosed, MuxLimits, MuxState, ProtocolError, TooManyCalls
 from tests.examples import examples
-from tests.wire.linked import calls_of
+from tests.wire.linked import count_mux_calls
 
-KINDS = {name: number for number, name in enumerate(f.CALL_NAMES)}
+KINDS = {name: number for number, name in enumerate(f.CALL_KIND_NAMES)}
 SMALL = MuxLimits(calls=3, held_bytes=100, outbox_bytes=200, outbox_bytes_max=500)
+METHODS = {
+    "hello": "send_hello",
+    "item": "send_item",
+    "credit": "get_credit",
+    "taken": "mark_consumed",
+    "want": "request_lane",
+}
+"""The `Mux` method for each scenario command that is not named after its method."""
 
 
 class Pair:
-    """Two muxes, `d` (dialler) and `a`, with the frames that are under way between them."""
+    """Two multiplexers, `d` (the dialer) and `a` (the acceptor), and the frames in flight between them."""
 
     def __init__(self) -> None:
         self.sides = {"d": m.Mux(dialler=True, limits=SMALL), "a": m.Mux(dialler=False, limits=SMALL)}
@@ -35,23 +43,24 @@ class Pair:
         mux = self.sides[side]
         other = "a" if side == "d" else "d"
         if verb == "send":
-            batch = mux.take(int(arguments[0]) if arguments else f.BATCH_BYTES)
+            batch = mux.take(int(arguments[0]) if arguments else f.FRAME_BATCH_BYTES)
             self.wires[other].extend(f.decode_batch(f.encode_batch(batch)))
-            return [f"{side}> {_frame(frame)}" for frame in batch]
+            return [f"{side}> {_format_frame(frame)}" for frame in batch]
         if verb == "receive":
             count = int(arguments[0]) if arguments else len(self.wires[side])
             frames = [self.wires[side].popleft() for _ in range(count)]
             return self._receive(side, frames)
         if verb == "inject":
-            return self._receive(side, [tuple(eval(arguments[0], vars(f)))])  # a scenario's own literal
+            # evaluates a literal from the scenario file
+            return self._receive(side, [tuple(eval(arguments[0], vars(f)))])
         if verb == "status":
-            room = "" if mux.has_room else ", no room"
-            return [f"{side}: {mux.state.value}, {calls_of(mux)} open, {mux.outbox_bytes} to send{room}"]
-        return _result(side, lambda: _operate(mux, verb, arguments))
+            room = "" if mux.has_space else ", no room"
+            return [f"{side}: {mux.state.value}, {count_mux_calls(mux)} open, {mux.outbox_bytes} to send{room}"]
+        return _run_and_format(side, lambda: _operate(mux, verb, arguments))
 
     def _receive(self, side: str, frames: list[f.Frame]) -> list[str]:
         try:
-            return [f"{side}: {_event(event)}" for event in self.sides[side].receive(frames)]
+            return [f"{side}: {_format_event(event)}" for event in self.sides[side].receive(frames)]
         except ProtocolError as error:
             return [f"{side}: PROTOCOL ERROR {error}"]
 
@@ -61,16 +70,17 @@ def _operate(mux: m.Mux, verb: str, arguments: list[str]) -> object:
         kind, tag, body, *rest = arguments
         window = int(rest[0]) if rest else 0
         return mux.open(KINDS[kind], tag, body.encode(), time_left_s=None if kind == "offer" else 5.0, window=window)
+    method = getattr(mux, METHODS.get(verb, verb))
     if verb in ("answer", "item"):
-        return getattr(mux, verb)(int(arguments[0]), arguments[1].encode() if len(arguments) > 1 else b"")
+        return method(int(arguments[0]), arguments[1].encode() if len(arguments) > 1 else b"")
     if verb in ("fail", "cancel"):
-        return getattr(mux, verb)(int(arguments[0]), *arguments[1:])
+        return method(int(arguments[0]), *arguments[1:])
     if verb in ("taken", "credit", "ping"):
-        return getattr(mux, verb)(*map(int, arguments))
-    return getattr(mux, verb)(*arguments)
+        return method(*map(int, arguments))
+    return method(*arguments)
 
 
-def _result(side: str, operation: Callable[[], object]) -> list[str]:
+def _run_and_format(side: str, operation: Callable[[], object]) -> list[str]:
     try:
         result = operation()
     except (MuxClosed, TooManyCalls) as error:
@@ -78,20 +88,20 @@ def _result(side: str, operation: Callable[[], object]) -> list[str]:
     return [] if result is None else [f"{side}: -> {result}"]
 
 
-def _frame(frame: f.Frame) -> str:
-    return " ".join([f.NAMES[frame[0]], *(_value(part) for part in frame[1:])])
+def _format_frame(frame: f.Frame) -> str:
+    return " ".join([f.FRAME_KIND_NAMES[frame[0]], *(_format_value(part) for part in frame[1:])])
 
 
-def _value(part: Any) -> str:
+def _format_value(part: Any) -> str:
     return part.decode() if isinstance(part, bytes) else str(part)
 
 
-def _event(event: e.Event) -> str:
-    if isinstance(event, e.Opened):
-        return f"Opened {event.call} {f.CALL_NAMES[event.open.kind]} {event.open.tag} {event.open.body.decode()}"
-    if isinstance(event, e.Up):
+def _format_event(event: e.MuxEvent) -> str:
+    if isinstance(event, e.CallOpened):
+        return f"Opened {event.call} {f.CALL_KIND_NAMES[event.open.kind]} {event.open.tag} {event.open.body.decode()}"
+    if isinstance(event, e.HelloReceived):
         return f"Up {event.hello.session} {event.hello.lane}"
-    return " ".join([type(event).__name__, *(_value(part) for part in event)])
+    return " ".join([type(event).__name__, *(_format_value(part) for part in event)])
 
 
 def test_scenarios(scenario: Callable[[str, Callable[[str], str]], None]) -> None:
@@ -104,7 +114,7 @@ def test_scenarios(scenario: Callable[[str, Callable[[str], str]], None]) -> Non
             if line in ("new", "up"):
                 pair = Pair()
                 if line == "up":
-                    _introduce(pair)
+                    _exchange_hellos(pair)
             else:
                 lines += pair.run(line)
         return "\n".join(lines)
@@ -112,12 +122,12 @@ def test_scenarios(scenario: Callable[[str, Callable[[str], str]], None]) -> Non
     scenario("wire_mux.txt", run)
 
 
-def _introduce(pair: Pair) -> None:
+def _exchange_hellos(pair: Pair) -> None:
     for line in ("d hello s calls", "a hello s calls", "d send", "a send", "a receive", "d receive"):
         pair.run(line)
 
 
-def test_every_frame_and_state_has_an_entry_or_a_named_error() -> None:
+def test_every_state_and_frame_pair_is_handled_or_raises_protocol_error() -> None:
     frames: dict[int, f.Frame] = {
         f.HELLO: (f.HELLO, 1, "s", "calls"),
         f.OPEN: f.Open(f.OPEN, 2, f.ASK, "t", b""),
@@ -130,21 +140,23 @@ def test_every_frame_and_state_has_an_entry_or_a_named_error() -> None:
         f.GO_AWAY: (f.GO_AWAY, ""),
         f.WANT: (f.WANT, "bulk"),
     }
-    assert sorted(frames) == list(range(len(f.NAMES)))
+    assert sorted(frames) == list(range(len(f.FRAME_KIND_NAMES)))
     for state in MuxState:
         for kind, frame in frames.items():
-            if (state, kind) in m._TABLE or state not in (MuxState.NEW, MuxState.UP, MuxState.OURS_UNUSED):
+            if (state, kind) in m._FRAME_HANDLERS or state not in (MuxState.NEW, MuxState.UP, MuxState.OURS_UNUSED):
                 continue
             mux = m.Mux(dialler=True)
             if state is not MuxState.NEW:
                 mux.receive([frames[f.HELLO]])
             if f.OPEN < kind <= f.CANCEL or kind == f.HELLO or state is MuxState.NEW:
-                with pytest.raises(ProtocolError, match=f.NAMES[kind]):
+                with pytest.raises(ProtocolError, match=f.FRAME_KIND_NAMES[kind]):
                     mux.receive([frame])
 
 
 class TwoSides(RuleBasedStateMachine):
-    """Any interleaving of calls, answers, items, credit, cancels and deliveries, against a plain account of each call."""
+    """Checks arbitrary interleavings of calls, replies, items, credit, cancellations, and deliveries against a simple
+    model of each call.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -152,8 +164,8 @@ class TwoSides(RuleBasedStateMachine):
         self.mux = {True: m.Mux(dialler=True, limits=limits), False: m.Mux(dialler=False, limits=limits)}
         self.wire: dict[bool, deque[f.Frame]] = {True: deque(), False: deque()}
         self.up = {True: False, False: False}
-        # calls by (opener is the dialler, number): what each side knows of it
-        self.asking: dict[tuple[bool, int], str] = {}  # "ask" | "stream", until an end was seen or it was cancelled
+        # Each side's view of the calls, keyed by (whether the dialer opened the call, call number).
+        self.asking: dict[tuple[bool, int], str] = {}  # "ask" | "stream", until the call finishes or is cancelled
         self.serving: dict[tuple[bool, int], str] = {}
         self.sent: dict[tuple[bool, int], list[bytes]] = {}
         self.got: dict[tuple[bool, int], list[bytes]] = {}
@@ -161,7 +173,7 @@ class TwoSides(RuleBasedStateMachine):
         self.offers: dict[bool, int] = {True: 0, False: 0}
         self.ended: set[tuple[bool, int]] = set()
         for side, mux in self.mux.items():
-            mux.hello("s", "calls")
+            mux.send_hello("s", "calls")
             self.send(side, 1 << 20)
 
     @rule(side=st.booleans(), size=st.integers(1, 200))
@@ -174,13 +186,13 @@ class TwoSides(RuleBasedStateMachine):
         for event in self.mux[side].receive([wire.popleft() for _ in range(min(count, len(wire)))]):
             self.happen(side, event)
 
-    def happen(self, side: bool, event: e.Event) -> None:
-        if isinstance(event, e.Up):
+    def happen(self, side: bool, event: e.MuxEvent) -> None:
+        if isinstance(event, e.HelloReceived):
             assert not self.up[side]
             self.up[side] = True
             return
         assert self.up[side]
-        if isinstance(event, e.Opened):
+        if isinstance(event, e.CallOpened):
             if event.call == 0:
                 self.offers[not side] -= 1
                 assert self.offers[not side] >= 0
@@ -189,18 +201,18 @@ class TwoSides(RuleBasedStateMachine):
             assert key not in self.serving
             self.serving[key] = "stream" if event.open.kind == f.STREAM else "ask"
             self.sent[key] = []
-        elif isinstance(event, e.Cancelled):
+        elif isinstance(event, e.CallCancelled):
             del self.serving[(not side, event.call)]
         elif isinstance(event, e.ItemArrived):
             key = (side, event.call)
             assert self.asking[key] == "stream"
             self.got[key].append(event.body)
             self.unread[key] += 1
-        elif isinstance(event, (e.Answered, e.Ended, e.Failed)):
+        elif isinstance(event, (e.CallAnswered, e.StreamEnded, e.CallFailed)):
             key = (side, event.call)
             kind = self.asking.pop(key)
-            assert (kind == "ask") == isinstance(event, e.Answered) or isinstance(event, e.Failed)
-            if not isinstance(event, e.Failed) or event.code != "mailbox-full":
+            assert (kind == "ask") == isinstance(event, e.CallAnswered) or isinstance(event, e.CallFailed)
+            if not isinstance(event, e.CallFailed) or event.code != "mailbox-full":
                 assert self.got[key] == self.sent[key]
 
     @rule(side=st.booleans(), kind=st.sampled_from([f.TELL, f.ASK, f.STREAM]), window=st.integers(1, 5))
@@ -232,7 +244,7 @@ class TwoSides(RuleBasedStateMachine):
     @rule(data=st.data(), body=st.binary(max_size=8))
     def feed(self, data: st.DataObject, body: bytes) -> None:
         key = data.draw(st.sampled_from(sorted(self.serving)))
-        if self.mux[not key[0]].item(key[1], body):
+        if self.mux[not key[0]].send_item(key[1], body):
             assert self.serving[key] == "stream"
             self.sent[key].append(body)
 
@@ -240,7 +252,7 @@ class TwoSides(RuleBasedStateMachine):
     @rule(data=st.data())
     def read(self, data: st.DataObject) -> None:
         key = data.draw(st.sampled_from(sorted(key for key in self.asking if self.unread[key])))
-        self.mux[key[0]].taken(key[1], len(self.got[key][-self.unread[key]]))
+        self.mux[key[0]].mark_consumed(key[1], len(self.got[key][-self.unread[key]]))
         self.unread[key] -= 1
 
     @precondition(lambda self: self.asking)
@@ -256,10 +268,10 @@ class TwoSides(RuleBasedStateMachine):
         for mux in self.mux.values():
             assert mux.outbox_bytes >= 0
             assert mux._held_bytes >= 0
-            assert all(call.credit >= 0 for call in [*mux._ours.values(), *mux._theirs.values()])
+            assert all(call.credit >= 0 for call in [*mux._outgoing.values(), *mux._incoming.values()])
 
     def teardown(self) -> None:
-        """Once all is delivered and answered, neither side knows of any call."""
+        """Check that neither side has an open call once all frames are delivered and all calls are answered."""
         for _ in range(3):
             for side in (True, False):
                 self.send(side, 1 << 20)
@@ -271,7 +283,7 @@ class TwoSides(RuleBasedStateMachine):
         assert not self.asking
         assert self.offers == {True: 0, False: 0}
         for mux in self.mux.values():
-            assert calls_of(mux) == 0
+            assert count_mux_calls(mux) == 0
             assert mux._held_bytes == 0
             assert mux.outbox_bytes == 0
 
@@ -281,14 +293,14 @@ TestTwoSides.settings = settings(max_examples=examples(60), stateful_step_count=
 
 
 @given(st.lists(st.integers(0, 300), min_size=1, max_size=50), st.integers(1, 400))
-def test_batches_are_bounded_and_keep_the_order(sizes: list[int], limit: int) -> None:
+def test_batches_are_bounded_and_preserve_order(sizes: list[int], limit: int) -> None:
     mux = m.Mux(dialler=True)
     mux.receive([(f.HELLO, 1, "s", "calls")])
     for number, size in enumerate(sizes):
         mux.open(f.OFFER, str(number), bytes(size))
     seen = []
     while batch := mux.take(limit):
-        assert sum(map(f.frame_bytes, batch[:-1])) < limit
+        assert sum(map(f.estimate_frame_bytes, batch[:-1])) < limit
         seen += [frame[3] for frame in batch]
     assert seen == [str(number) for number in range(len(sizes))]
     assert mux.outbox_bytes == 0
@@ -310,9 +322,7 @@ _frames = st.one_of(
 
 
 @given(st.booleans(), st.lists(_frames, max_size=30), st.lists(st.sampled_from([f.ASK, f.STREAM]), max_size=3))
-def test_a_hostile_peer_gets_protocol_errors_and_nothing_else(
-    dialler: bool, frames: list[f.Frame], ours: list[int]
-) -> None:
+def test_hostile_peer_causes_only_protocol_errors(dialler: bool, frames: list[f.Frame], ours: list[int]) -> None:
     mux = m.Mux(dialler=dialler, limits=SMALL)
     mux.receive([(f.HELLO, 1, "s", "calls")])
     for kind in ours:
@@ -321,8 +331,8 @@ def test_a_hostile_peer_gets_protocol_errors_and_nothing_else(
         for frame in f.decode_batch(f.encode_batch(frames)):
             for event in mux.receive([frame]):
                 if isinstance(event, e.ItemArrived):
-                    mux.taken(event.call, len(event.body))
+                    mux.mark_consumed(event.call, len(event.body))
     except ProtocolError:
         return
     assert mux._held_bytes >= 0
-    assert len(mux._theirs) <= SMALL.calls
+    assert len(mux._incoming) <= SMALL.calls

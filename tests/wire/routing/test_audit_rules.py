@@ -1,4 +1,4 @@
-"""Every message is classified for the audit log, and a record holds nothing that its rule does not name."""
+"""Tests that every message is classified for the audit log, and that a record contains only what its rule specifies."""
 
 from __future__ import annotations
 
@@ -6,53 +6,62 @@ import pytest
 
 import swarm.wire.messages.all  # noqa: F401  # declares every message
 from swarm.ca.identity import PeerRole
-from swarm.executors.exec import Copy, Program
+from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.audit import AuditRecord, sanitize_record
 from swarm.model.ids import Instant
 from swarm.model.states import FileKind, Role
-from swarm.wire.codec import declaration
+from swarm.wire.codec import get_declaration
 from swarm.wire.messages.control import GetToken, TakeBackup
-from swarm.wire.messages.exec import EngineConnection, FindFile, RunProgram
+from swarm.wire.messages.exec import EngineConnection, FindFile, RunExec
 from swarm.wire.messages.locks import GetUnlockKey
 from swarm.wire.messages.secrets import UpdateFile
-from swarm.wire.registry import declared
-from swarm.wire.routing.audit_rules import AUDITED, DENIALS_ONLY, INTERNAL, Timing, describe_exec, describe_request
+from swarm.wire.registry import list_declarations
+from swarm.wire.routing.audit_rules import (
+    AUDIT_RULES,
+    DENIALS_ONLY_TAGS,
+    INTERNAL_MESSAGE_TAGS,
+    AuditTiming,
+    describe_exec,
+    describe_request,
+)
 from tests.sim.test_features import WRITES
 
-MESSAGES = [one for one in declared() if one.cls.__module__.startswith("swarm.")]
+MESSAGES = [one for one in list_declarations() if one.cls.__module__.startswith("swarm.")]
 
 
 def test_every_message_is_classified_once() -> None:
     """Add a new message to one of the tables in `swarm/wire/routing/audit_rules.py`."""
-    assert sorted([*AUDITED, *DENIALS_ONLY, *INTERNAL]) == [one.tag for one in MESSAGES]
+    assert sorted([*AUDIT_RULES, *DENIALS_ONLY_TAGS, *INTERNAL_MESSAGE_TAGS]) == [one.tag for one in MESSAGES]
 
 
-def test_no_request_of_an_operator_or_user_is_internal() -> None:
+def test_operator_and_user_requests_are_not_classified_as_internal() -> None:
     open_to_people = {one.tag for one in MESSAGES if one.roles & {PeerRole.LOCAL, PeerRole.PERSON}}
-    assert open_to_people & INTERNAL == {"examiner.waits_for_key"}  # the notice of a locked daemon
+    assert open_to_people & INTERNAL_MESSAGE_TAGS == {
+        "examiner.waits_for_key"
+    }  # the notification that a locked daemon sends
 
 
 def test_every_write_is_audited() -> None:
-    assert WRITES - AUDITED.keys() == {"node.unlock"}
+    assert WRITES - AUDIT_RULES.keys() == {"node.unlock"}
 
 
 @pytest.mark.parametrize(
     ("message", "action", "timing"),
     [
-        (TakeBackup(), "cluster.backup", Timing.BEFORE),
-        (GetToken(Role.WORKER), "token.read", Timing.BEFORE),
-        (GetToken(Role.WORKER, rotate=True), "token.rotate", Timing.TRANSACTION),
-        (GetUnlockKey(), "unlock-key.read", Timing.BEFORE),
-        (UpdateFile(FileKind.SECRET, "key", b"hunter2"), "secret.update", Timing.TRANSACTION),
-        (UpdateFile(FileKind.SECRET, "key", b"hunter2", plan_only=True), "secret.update", Timing.NEVER),
-        (RunProgram("web", Program(("id",), env=("KEY=hunter2",)), ""), "task.exec", Timing.BEFORE),
-        (RunProgram("web", Copy("/a", is_written=True), ""), "task.copy-in", Timing.BEFORE),
-        (RunProgram("web", EngineConnection(), ""), "task.connect-engine", Timing.BEFORE),
-        (RunProgram("web", FindFile("/a"), ""), "task.stat", Timing.NEVER),
+        (TakeBackup(), "cluster.backup", AuditTiming.BEFORE),
+        (GetToken(Role.WORKER), "token.read", AuditTiming.BEFORE),
+        (GetToken(Role.WORKER, rotate=True), "token.rotate", AuditTiming.TRANSACTION),
+        (GetUnlockKey(), "unlock-key.read", AuditTiming.BEFORE),
+        (UpdateFile(FileKind.SECRET, "key", b"hunter2"), "secret.update", AuditTiming.TRANSACTION),
+        (UpdateFile(FileKind.SECRET, "key", b"hunter2", plan_only=True), "secret.update", AuditTiming.NEVER),
+        (RunExec("web", ExecSpec(("id",), env=("KEY=hunter2",)), ""), "task.exec", AuditTiming.BEFORE),
+        (RunExec("web", FileCopySpec("/a", is_written=True), ""), "task.copy-in", AuditTiming.BEFORE),
+        (RunExec("web", EngineConnection(), ""), "task.connect-engine", AuditTiming.BEFORE),
+        (RunExec("web", FindFile("/a"), ""), "task.stat", AuditTiming.NEVER),
     ],
 )
-def test_arguments_decide_the_action_and_its_timing(message: object, action: str, timing: Timing) -> None:
-    operation = describe_request(declaration(message).tag, message)
+def test_arguments_decide_the_action_and_its_timing(message: object, action: str, timing: AuditTiming) -> None:
+    operation = describe_request(get_declaration(message).tag, message)
     assert (operation.action, operation.timing) == (action, timing)
     assert "hunter2" not in repr(operation)
 
@@ -78,6 +87,6 @@ def test_arguments_decide_the_action_and_its_timing(message: object, action: str
         (("sh", "-c", "--", "TOKEN=x rm -r a"), "sh -c -- 'TOKEN=*** rm -r a'"),
     ],
 )
-def test_arguments_are_masked_before_they_are_joined_and_cut(command: tuple[str, ...], expected: str) -> None:
-    detail = describe_exec("task", "web", Program(command)).detail
+def test_arguments_are_masked_before_joining_and_truncation(command: tuple[str, ...], expected: str) -> None:
+    detail = describe_exec("task", "web", ExecSpec(command)).detail
     assert sanitize_record(AuditRecord(Instant(1.0), "", "", "", detail=detail)).detail == expected

@@ -1,4 +1,4 @@
-"""The way of audit records to the leader, when the leader is missing, older, or slow to answer."""
+"""Tests the delivery of audit records to a leader that is unavailable, runs an older version, or replies slowly."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import trio
 from attrs import define, field
 
 from swarm.model.ids import Instant, NodeId
-from swarm.plan.audit.backlog import BACKLOG_MAX
+from swarm.plan.audit.backlog import BACKLOG_RECORDS_MAX
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
 from swarm.wire.messages.audit import SubmitRecords
-from swarm.wire.routing.audit_rules import Operation, describe_access
+from swarm.wire.routing.audit_rules import AuditOperation, describe_access
 from swarm.wire.routing.audit_trail import AuditTrail
 from swarm.wire.routing.router import open_router
 
@@ -25,7 +25,7 @@ EXEC = describe_access("task.exec", "web")
 
 @define
 class Leader:
-    """Fails with `error` while one is set."""
+    """A fake leader that fails every request with `error` while that is set."""
 
     error: ErrorCode | None = None
     requests: list[SubmitRecords] = field(factory=list)
@@ -42,7 +42,7 @@ def connect(trail: AuditTrail, leader: Any) -> AuditTrail:
     return trail
 
 
-async def test_record_names_the_login_of_a_local_operator(nursery: trio.Nursery, autojump_clock: object) -> None:
+async def test_record_includes_local_operators_username(nursery: trio.Nursery, autojump_clock: object) -> None:
     leader = Leader()
     await connect(AuditTrail(nursery), leader).record_first(OPERATOR, EXEC)
     [record] = leader.requests[0].records
@@ -52,7 +52,7 @@ async def test_record_names_the_login_of_a_local_operator(nursery: trio.Nursery,
 
 
 @pytest.mark.parametrize(("error", "retries"), [(ErrorCode.TIMEOUT, [False, True]), (ErrorCode.INVALID, [False])])
-async def test_batch_is_repeated_unless_the_leader_is_older(
+async def test_batch_is_retried_unless_leader_runs_older_version(
     nursery: trio.Nursery, autojump_clock: object, error: ErrorCode, retries: list[bool]
 ) -> None:
     leader = Leader(error)
@@ -66,7 +66,7 @@ async def test_user_cannot_exec_unrecorded_by_filling_the_backlog(
     nursery: trio.Nursery, autojump_clock: object
 ) -> None:
     trail = connect(AuditTrail(nursery), Leader(ErrorCode.UNAVAILABLE))
-    for number in range(BACKLOG_MAX + 1):
+    for number in range(BACKLOG_RECORDS_MAX + 1):
         await trail.record_first(ANNA, describe_access("task.exec", f"web.{number}"))
     with pytest.raises(SwarmError, match="too many of your requests"):
         await trail.record_first(ANNA, EXEC)
@@ -77,13 +77,13 @@ async def test_flood_of_refusals_does_not_delay_an_exec(nursery: trio.Nursery, a
     leader = Leader()
     trail = connect(AuditTrail(nursery), leader)
     for number in range(1000):
-        trail.record_refusal(Caller(f"u{number}", "person"), Operation("x"), SwarmError(ErrorCode.DENIED, "no"))
+        trail.record_refusal(Caller(f"u{number}", "person"), AuditOperation("x"), SwarmError(ErrorCode.DENIED, "no"))
     await trio.sleep(0.1)
     await trail.record_first(ANNA, EXEC)
     assert len(leader.requests) == 2 and leader.requests[1].records[0].action == "task.exec"
 
 
-async def test_request_after_the_node_has_ended_is_not_an_error() -> None:
+async def test_recording_after_node_shutdown_is_not_an_error() -> None:
     async with open_router(SeededEntropy("audit")) as router:
         connect(router.audit, Leader())
     await router.audit.record_first(OPERATOR, EXEC)

@@ -1,4 +1,4 @@
-"""Asks, tells and offers over a link: who answers, who gives up, who is refused."""
+"""Tests `ask`, `tell`, and `offer` over a link: replies, timeouts, cancellation, and rejection."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import trio.testing
 
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import RaftId
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ActorDied, AskTimeout, ErrorCode, SwarmError
 from swarm.runtime.message import Message
 from swarm.runtime.turn import Turn
@@ -21,41 +21,41 @@ from swarm.wire.messages.raft import RaftMessages
 from swarm.wire.mux import frames as f
 from swarm.wire.routing import link as link_module
 from swarm.wire.routing.link import Link
-from tests.wire.linked import Clock, no_leader, open_calls, pair, refusal, settle
+from tests.wire.linked import Clock, count_open_calls, get_heartbeat_error, no_leader, pair, settle
 from tests.wire.nodes import CLUSTER, open_node
 
 
 # --- asks ------------------------------------------------------------------------------------------------------------
-async def test_an_ask_is_answered_and_the_caller_is_who_the_link_says(autojump_clock: Clock) -> None:
+async def test_ask_is_answered_and_caller_is_the_links_peer(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         reply = await link.ref("dispatcher").ask(NodeHeartbeat("s"), timeout_s=5)
         assert reply.period_s == pytest.approx(5)
         [caller] = manager.actors["dispatcher"].seen
         assert (caller.node_id, caller.role, caller.cluster_id) == ("w1", "worker", CLUSTER)
         assert caller.address.startswith("w1:")
-        assert open_calls(link) == 0
+        assert count_open_calls(link) == 0
 
 
-async def test_errors_cross_as_code_text_and_details(autojump_clock: Clock) -> None:
+async def test_remote_error_keeps_its_code_text_and_details(autojump_clock: Clock) -> None:
     async with pair() as (_, _, link):
-        error = await refusal(link, "refuse")
+        error = await get_heartbeat_error(link, "refuse")
         assert (error.code, error.text) == (ErrorCode.NOT_FOUND, "no such session")
         assert error.details == {"session": "refuse"}
 
 
-async def test_a_bug_ends_the_call_and_not_the_link_and_its_text_stays_here(autojump_clock: Clock) -> None:
+async def test_handler_crash_fails_call_without_closing_link_or_leaking_text(autojump_clock: Clock) -> None:
     async with pair() as (_, _, link):
-        error = await refusal(link, "crash")
+        error = await get_heartbeat_error(link, "crash")
         assert isinstance(error, ActorDied)
         assert "secret" not in error.text
         await link.ref("dispatcher").ask(NodeHeartbeat("s"), timeout_s=5)
 
 
-async def test_an_answer_of_the_wrong_type_is_an_incident(
+async def test_reply_of_wrong_type_is_logged_as_incident(
     autojump_clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with pair() as (_, _, link):
-        error = await refusal(link, "wrong")
+        error = await get_heartbeat_error(link, "wrong")
         assert error.code is ErrorCode.INTERNAL
         assert error.details["incident"] in caplog.text
         await link.ref("dispatcher").ask(NodeHeartbeat("s"), timeout_s=5)
@@ -73,7 +73,7 @@ async def ask_one(link: Link, session: str) -> None:
     await link.ref("dispatcher").ask(NodeHeartbeat(session), timeout_s=60)
 
 
-async def test_an_ask_times_out_and_the_far_job_is_told(autojump_clock: Clock) -> None:
+async def test_ask_timeout_cancels_remote_job(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         before = trio.current_time()
         with pytest.raises(AskTimeout, match=r"manager m1 .* did not answer in time"):
@@ -81,10 +81,10 @@ async def test_an_ask_times_out_and_the_far_job_is_told(autojump_clock: Clock) -
         assert trio.current_time() - before == pytest.approx(3)
         await settle()
         assert manager.actors["dispatcher"].gave_up == 1
-        assert open_calls(link) == 0
+        assert count_open_calls(link) == 0
 
 
-async def test_cancelling_the_asker_cancels_the_far_job(autojump_clock: Clock) -> None:
+async def test_cancelling_caller_cancels_remote_job(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_one, link, "keep")
@@ -95,16 +95,16 @@ async def test_cancelling_the_asker_cancels_the_far_job(autojump_clock: Clock) -
         assert manager.actors["dispatcher"].gave_up == 1
         manager.actors["dispatcher"].kept[0].answer(NodeHeartbeatReply(1.0))
         await settle()
-        assert open_calls(link) == 0
+        assert count_open_calls(link) == 0
 
 
-async def test_an_ask_that_would_come_back_is_refused_across_nodes(autojump_clock: Clock) -> None:
+async def test_ask_cycle_across_nodes_is_rejected_as_deadlock(autojump_clock: Clock) -> None:
     class Asker(Actor):
-        """Asks the far node, which asks back."""
+        """An actor that forwards the request to the other node, which sends it back."""
 
         link: Link
 
-        @on(NodeHeartbeat)
+        @handles(NodeHeartbeat)
         async def forth(self, request: NodeHeartbeat, turn: Turn[NodeHeartbeatReply]) -> NodeHeartbeatReply:
             return await self.link.ref("dispatcher").ask(request, timeout_s=5)
 
@@ -114,7 +114,7 @@ async def test_an_ask_that_would_come_back_is_refused_across_nodes(autojump_cloc
         open_node(network, "m2", PeerRole.MANAGER) as two,
     ):
         for node, other in ((one, two), (two, one)):
-            node.router.manage(lambda: True, no_leader)
+            node.router.enter_manager_role(lambda: True, no_leader)
             actor = Asker()
             actor.link = await node.link_to(other)
             ref = await node.start("dispatcher", actor)
@@ -124,7 +124,7 @@ async def test_an_ask_that_would_come_back_is_refused_across_nodes(autojump_cloc
 
 
 # --- tells and offers ------------------------------------------------------------------------------------------------
-async def test_tells_wait_for_the_far_mailbox_and_keep_their_order(autojump_clock: Clock) -> None:
+async def test_tells_wait_for_remote_mailbox_and_preserve_order(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, _), open_node(manager.net.network, "m2", PeerRole.MANAGER) as other:
         link = await other.link_to(manager)
         raft = manager.actors["raft"]
@@ -137,26 +137,26 @@ async def test_tells_wait_for_the_far_mailbox_and_keep_their_order(autojump_cloc
         assert raft.seen == list(range(8))
 
 
-async def test_tells_of_many_tasks_at_once_are_all_delivered_in_order(autojump_clock: Clock) -> None:
+async def test_concurrent_tells_are_all_delivered_in_order(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, _), open_node(manager.net.network, "m2", PeerRole.MANAGER) as other:
         link = await other.link_to(manager)
         raft = manager.actors["raft"]
         raft.delay_s = 0.1
         connection = link.connection(link_module.Lane.CONTROL)
-        for number in range(50):  # the order in which the link got them is the order of the mailbox
-            body = link_module_encode(RaftMessages(RaftId(number), ()))
+        for number in range(50):  # the mailbox must get them in the order in which the link did
+            body = encode_message_body(RaftMessages(RaftId(number), ()))
             connection.call(None if number % 2 else Ignored(), f.TELL, "raft.messages", body)
         await trio.sleep(20)
         assert raft.seen == list(range(50))
 
 
-async def test_a_tell_that_was_given_up_in_the_line_is_not_delivered_and_the_others_are(autojump_clock: Clock) -> None:
+async def test_cancelled_queued_tell_is_dropped_and_others_are_delivered(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, _), open_node(manager.net.network, "m2", PeerRole.MANAGER) as other:
         link = await other.link_to(manager)
         raft = manager.actors["raft"]
         raft.delay_s = 1.0
         async with trio.open_nursery() as nursery:
-            for number in range(4):  # one is in hand, two are in the mailbox
+            for number in range(4):  # one is being handled, two are in the mailbox
                 nursery.start_soon(link.ref("raft").tell, RaftMessages(RaftId(number), ()))
                 await settle()
             with trio.move_on_after(0.1) as patience:
@@ -167,7 +167,7 @@ async def test_a_tell_that_was_given_up_in_the_line_is_not_delivered_and_the_oth
         assert raft.seen == list(range(5))
 
 
-async def test_who_stands_in_line_for_an_actor_that_ends_is_told(autojump_clock: Clock) -> None:
+async def test_queued_tells_fail_when_target_actor_stops(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, _), open_node(manager.net.network, "m2", PeerRole.MANAGER) as other:
         link = await other.link_to(manager)
         manager.actors["raft"].delay_s = 1.0
@@ -183,26 +183,26 @@ async def test_who_stands_in_line_for_an_actor_that_ends_is_told(autojump_clock:
             for _ in range(6):
                 nursery.start_soon(tell)
                 await settle()
-            await manager.scope.end(manager.actors["raft"].ref, "over")
+            await manager.scope.stop_actor(manager.actors["raft"].ref, "over")
         assert told == [ErrorCode.UNAVAILABLE] * 3
 
 
 class Ignored:
-    """A pending call whose outcome nobody wants."""
+    """A pending call whose result is ignored."""
 
-    def answered(self, body: bytes) -> None: ...
-    def failed(self, error: SwarmError) -> None: ...
-    def arrived(self, body: bytes) -> None: ...
-    def ended(self) -> None: ...
-
-
-def link_module_encode(message: Message) -> bytes:
-    from swarm.wire.codec import declaration, encode_message
-
-    return encode_message(declaration(message), message)
+    def on_reply(self, body: bytes) -> None: ...
+    def on_error(self, error: SwarmError) -> None: ...
+    def on_item(self, body: bytes) -> None: ...
+    def on_end(self) -> None: ...
 
 
-async def test_offers_arrive_or_are_dropped_and_never_wait(autojump_clock: Clock) -> None:
+def encode_message_body(message: Message) -> bytes:
+    from swarm.wire.codec import encode_message, get_declaration
+
+    return encode_message(get_declaration(message), message)
+
+
+async def test_offers_are_delivered_or_dropped_without_blocking(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, _), open_node(manager.net.network, "m2", PeerRole.MANAGER) as other:
         link = await other.link_to(manager)
         assert link.ref("raft").offer(RaftMessages(RaftId(1), (b"x",)))
@@ -214,8 +214,8 @@ async def test_offers_arrive_or_are_dropped_and_never_wait(autojump_clock: Clock
         assert not link.ref("raft").offer(RaftMessages(RaftId(3), ()))
 
 
-# --- refusals --------------------------------------------------------------------------------------------------------
-async def test_a_wrong_role_is_refused_before_the_mailbox(autojump_clock: Clock) -> None:
+# --- rejections ------------------------------------------------------------------------------------------------------
+async def test_wrong_role_is_rejected_before_reaching_mailbox(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         with pytest.raises(SwarmError) as caught:
             await link.ref("raft").tell(RaftMessages(RaftId(1), ()))
@@ -226,19 +226,19 @@ async def test_a_wrong_role_is_refused_before_the_mailbox(autojump_clock: Clock)
 async def test_a_removed_node_is_refused(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         manager.router.removed = frozenset({"w1"})
-        assert (await refusal(link, "s")).code is ErrorCode.DENIED
+        assert (await get_heartbeat_error(link, "s")).code is ErrorCode.DENIED
 
 
 async def raw_call(link: Link, tag: str, body: bytes = b"\x90", kind: int = f.ASK, **options: Any) -> SwarmError:
     with pytest.raises(SwarmError) as caught:
-        await link.connection(link_module.Lane.CONTROL).answer_to(kind, tag, body, **options)
+        await link.connection(link_module.Lane.CONTROL).call_and_wait(kind, tag, body, **options)
     return caught.value
 
 
-async def test_what_cannot_be_understood_is_named(autojump_clock: Clock) -> None:
+async def test_invalid_calls_are_rejected_with_specific_errors(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         unknown = await raw_call(link, "no.such")
-        assert "no message 'no.such' is known" in unknown.text
+        assert "unknown message 'no.such'" in unknown.text
         assert "restart its daemon there" in unknown.details["hint"]
         assert "cannot be sent as tell" in (await raw_call(link, "dispatcher.heartbeat", kind=f.TELL)).text
         assert "cannot be read" in (await raw_call(link, "dispatcher.heartbeat", b"\x91\x07")).text
@@ -248,23 +248,23 @@ async def test_what_cannot_be_understood_is_named(autojump_clock: Clock) -> None
         assert error.code is ErrorCode.DENIED
         for nobody, about in (
             (("king", "m1", CLUSTER, "m1:1"), "unknown role 'king'"),
-            (("manager",), "not a (role, node"),
+            (("manager",), "must be a (role, node"),
         ):
             error = await raw_call(link, "dispatcher.heartbeat", b"\x91\xa1s", caller=nobody)
             assert (error.code, about in error.text) == (ErrorCode.INVALID, True)
         manager.router.unregister("dispatcher")
-        assert "is starting" in (await refusal(link, "s")).text
+        assert "is starting" in (await get_heartbeat_error(link, "s")).text
 
 
-async def test_what_managers_answer_is_refused_by_a_worker_with_what_to_do(autojump_clock: Clock) -> None:
+async def test_worker_rejects_manager_request_with_hint(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, _):
         [accepted] = manager.links.all
-        with pytest.raises(SwarmError, match=r"is a worker; .* run the command on one") as caught:
+        with pytest.raises(SwarmError, match=r"is a worker; .* run the command on a manager") as caught:
             await accepted.ref("ca").ask(GetRootCertificate(), timeout_s=5)
         assert caught.value.code is ErrorCode.UNAVAILABLE
 
 
-async def test_a_bug_in_the_router_is_an_incident_and_the_link_lives(
+async def test_router_bug_is_logged_as_incident_and_link_stays_open(
     autojump_clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with pair() as (manager, _, link):
@@ -272,19 +272,19 @@ async def test_a_bug_in_the_router_is_an_incident_and_the_link_lives(
         def buggy() -> bool:
             raise ZeroDivisionError("the secret of the house")
 
-        manager.router.manage(buggy, no_leader)
-        error = await refusal(link, "s")
+        manager.router.enter_manager_role(buggy, no_leader)
+        error = await get_heartbeat_error(link, "s")
         assert (error.code, "secret" in error.text) == (ErrorCode.INTERNAL, False)
         assert error.details["incident"] in caplog.text and "the secret of the house" in caplog.text
-        manager.router.manage(lambda: True, no_leader)
+        manager.router.enter_manager_role(lambda: True, no_leader)
         await link.ref("dispatcher").ask(NodeHeartbeat("s"), timeout_s=5)
 
 
-async def test_an_undeclared_message_and_a_wrong_address_never_leave_the_node(autojump_clock: Clock) -> None:
+async def test_undeclared_or_misaddressed_message_is_never_sent(autojump_clock: Clock) -> None:
     from swarm.actors.raft.messages import GetRaftStatus
 
     async with pair() as (_, _, link):
         with pytest.raises(TypeError, match="must not leave its node"):
             await link.ref("raft").ask(GetRaftStatus(), timeout_s=1)
-        with pytest.raises(TypeError, match="is for the actor 'dispatcher'"):
+        with pytest.raises(TypeError, match="must be sent to the actor 'dispatcher'"):
             await link.ref("raft").ask(NodeHeartbeat("s"), timeout_s=1)

@@ -1,4 +1,4 @@
-"""Every way a link ends, and how it begins again."""
+"""Tests every way in which a link can close, and how it is reestablished."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from swarm.wire.mux import frames as f
 from swarm.wire.mux.mux import Mux
 from swarm.wire.routing import link as link_module
 from swarm.wire.routing.link import Link
-from tests.wire.linked import Clock, pair, refusal, settle
+from tests.wire.linked import Clock, get_heartbeat_error, pair, settle
 from tests.wire.nodes import EPOCH, open_node
 
 
-async def test_closing_fails_all_calls_of_both_sides_with_the_reason(autojump_clock: Clock) -> None:
+async def test_closing_link_fails_calls_on_both_sides_with_reason(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         errors: list[SwarmError] = []
 
         async def ask() -> None:
-            errors.append(await refusal(link, "keep"))
+            errors.append(await get_heartbeat_error(link, "keep"))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask)
@@ -39,43 +39,43 @@ async def test_closing_fails_all_calls_of_both_sides_with_the_reason(autojump_cl
             accepted.close("node w1 was removed from the cluster")
         assert errors[0].code is ErrorCode.UNAVAILABLE
         assert "was removed" in errors[0].text
-        assert "was removed" in await link.closed()
-        assert "was removed" in await accepted.closed()
+        assert "was removed" in await link.wait_closed()
+        assert "was removed" in await accepted.wait_closed()
         assert manager.actors["dispatcher"].gave_up == 1
         assert manager.links.all == []
-        assert (await refusal(link, "s")).code is ErrorCode.UNAVAILABLE
+        assert (await get_heartbeat_error(link, "s")).code is ErrorCode.UNAVAILABLE
 
 
-async def test_a_lost_connection_ends_the_whole_link(autojump_clock: Clock) -> None:
+async def test_lost_connection_closes_entire_link(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         await link.ref("ca").ask(GetRootCertificate(), timeout_s=5)
         manager.net.network.connections[0][0].cut()
-        assert "ended" in await link.closed()
+        assert "ended" in await link.wait_closed()
         assert not link.is_open
         await settle()
         assert manager.links.all == []
 
 
-async def test_a_node_that_stops_says_so(autojump_clock: Clock) -> None:
+async def test_stopping_node_sends_close_reason(autojump_clock: Clock) -> None:
     network = MemoryNetwork()
     async with open_node(network, "w1", PeerRole.WORKER) as worker:
         async with open_node(network, "m1", PeerRole.MANAGER) as manager:
             link = await worker.link_to(manager)
-        assert await link.closed() == "this node is stopping"
+        assert await link.wait_closed() == "this node is stopping"
 
 
-async def test_a_silent_peer_is_given_up(autojump_clock: Clock) -> None:
+async def test_link_to_unresponsive_peer_is_closed(autojump_clock: Clock) -> None:
     async with pair() as (manager, worker, _):
         transport = await worker.net.dial(manager.address, timeout_s=5)
         await transport.send(f.encode_batch([f.Hello(f.HELLO, 1, "quiet", "control")]))
         await settle()
         link = next(link for link in manager.links.all if link.session == "quiet")
         before = trio.current_time()
-        assert "no sign of life" in await link.closed()
-        assert trio.current_time() - before <= (link_module.SILENT_CHECKS + 2) * link_module.WORKER_PING_S
+        assert "no response from the peer" in await link.wait_closed()
+        assert trio.current_time() - before <= (link_module.SILENT_CHECKS_MAX + 2) * link_module.WORKER_PING_INTERVAL_S
 
 
-async def test_a_local_client_may_be_silent(autojump_clock: Clock) -> None:
+async def test_idle_local_client_is_not_disconnected(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, _):
         net = manager.net.network.net(LOCAL, "here")
         manager.net.network.listeners[manager.address].peer = Peer(PeerRole.MANAGER, "m1", "")
@@ -85,17 +85,17 @@ async def test_a_local_client_may_be_silent(autojump_clock: Clock) -> None:
         assert [link.is_open for link in manager.links.all if link.peer.role is PeerRole.LOCAL] == [True]
 
 
-async def test_an_idle_link_lives(autojump_clock: Clock) -> None:
+async def test_idle_link_stays_open(autojump_clock: Clock) -> None:
     async with pair() as (_, _, link):
         await trio.sleep(3600)
         assert link.is_open
         await link.ref("dispatcher").ask(NodeHeartbeat("s"), timeout_s=5)
 
 
-async def test_no_firewall_forgets_an_idle_link_to_a_worker(
+async def test_idle_worker_link_is_pinged_within_firewall_idle_timeout(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The gateways of clouds forget connections that are idle for four minutes."""
+    """Cloud gateways drop connections that are idle for four minutes."""
     pinged: list[float] = []
     ping = Mux.ping
 
@@ -111,7 +111,7 @@ async def test_no_firewall_forgets_an_idle_link_to_a_worker(
     assert max(after - before for before, after in pairwise(times)) < 180
 
 
-async def test_a_link_ends_when_the_peers_certificate_expires_by_the_clock_port(autojump_clock: Clock) -> None:
+async def test_link_closes_when_peer_certificate_expires_by_injected_clock(autojump_clock: Clock) -> None:
     network = MemoryNetwork()
     expires_at = EPOCH + trio.current_time() + 600
     async with (
@@ -121,12 +121,12 @@ async def test_a_link_ends_when_the_peers_certificate_expires_by_the_clock_port(
         link = await worker.link_to(manager)
         await trio.sleep(590)
         assert link.is_open
-        assert "expired" in await link.closed()
+        assert "expired" in await link.wait_closed()
         with pytest.raises(DialError, match="has expired"):
             await worker.link_to(manager)
 
 
-async def test_a_clock_that_jumps_ends_it_too(autojump_clock: Clock) -> None:
+async def test_link_closes_when_clock_jumps_past_certificate_expiry(autojump_clock: Clock) -> None:
     network = MemoryNetwork()
     expires_at = EPOCH + trio.current_time() + 600
     async with (
@@ -135,11 +135,11 @@ async def test_a_clock_that_jumps_ends_it_too(autojump_clock: Clock) -> None:
     ):
         link = await worker.link_to(manager)
         manager.clock.offset_s = 1000
-        with trio.fail_after(link_module.WORKER_PING_S + 1):
-            assert "expired" in await link.closed()
+        with trio.fail_after(link_module.WORKER_PING_INTERVAL_S + 1):
+            assert "expired" in await link.wait_closed()
 
 
-async def test_a_peer_that_breaks_the_protocol_is_told_and_cut_off(autojump_clock: Clock) -> None:
+async def test_protocol_violation_is_reported_to_peer(autojump_clock: Clock) -> None:
     async with pair() as (manager, worker, _):
         transport = await worker.net.dial(manager.address, timeout_s=5)
         await transport.send(f.encode_batch([f.Hello(f.HELLO, 1, "bad", "control")]))
@@ -148,20 +148,22 @@ async def test_a_peer_that_breaks_the_protocol_is_told_and_cut_off(autojump_cloc
         assert "protocol error" in str(f.decode_batch(await transport.receive()))
 
 
-async def test_a_listener_that_says_nothing_is_a_dial_error(autojump_clock: Clock) -> None:
+async def test_silent_or_missing_listener_raises_dial_error(autojump_clock: Clock) -> None:
     network = MemoryNetwork()
     async with open_node(network, "w1", PeerRole.WORKER) as worker, open_node(network, "m1", PeerRole.MANAGER) as mute:
         async with mute.net.listen("m9:1"):
-            with pytest.raises(DialError, match="did not say Hello within 5 s"):
+            with pytest.raises(DialError, match="did not send a Hello message within 5 s"):
                 await worker.links.dial("m9:1", timeout_s=5)
         with pytest.raises(DialError, match="is swarm running there"):
             await worker.links.dial("m8:1", timeout_s=5)
 
 
-async def test_a_process_that_stood_still_while_it_dialled_has_no_time_left_and_no_bug(
+async def test_process_frozen_past_dial_deadline_raises_dial_error(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A simulated manager was stopped (SIGSTOP) in the middle of it: the time that was left was negative, and Raft crashed."""
+    """Regression: a simulated manager was stopped (SIGSTOP) while dialing. The remaining timeout became negative, and
+    Raft crashed.
+    """
     async with pair() as (manager, worker, _):
         dial = worker.net.dial
 
@@ -171,59 +173,61 @@ async def test_a_process_that_stood_still_while_it_dialled_has_no_time_left_and_
             return transport
 
         monkeypatch.setattr(worker.net, "dial", late)
-        with pytest.raises(DialError, match="did not say Hello within 5 s"):
+        with pytest.raises(DialError, match="did not send a Hello message within 5 s"):
             await worker.links.dial(manager.address, timeout_s=5)
 
 
-async def test_a_shared_link_is_dialled_once_and_again_after_its_end(autojump_clock: Clock) -> None:
+async def test_shared_link_is_dialed_once_and_redialed_after_closing(autojump_clock: Clock) -> None:
     async with pair() as (manager, worker, _):
         got: list[Link] = []
 
         async def share() -> None:
-            got.append(await worker.links.to(manager.address, timeout_s=5))
+            got.append(await worker.links.get_or_dial(manager.address, timeout_s=5))
 
         async with trio.open_nursery() as nursery:
             for _ in range(5):
                 nursery.start_soon(share)
         assert len(set(map(id, got))) == 1
         got[0].close("test")
-        await got[0].closed()
-        assert await worker.links.to(manager.address, timeout_s=5) is not got[0]
+        await got[0].wait_closed()
+        assert await worker.links.get_or_dial(manager.address, timeout_s=5) is not got[0]
 
 
-async def test_who_waits_for_anothers_dialling_waits_no_longer_than_it_said(autojump_clock: Clock) -> None:
+async def test_caller_waiting_on_shared_dial_keeps_its_own_timeout(autojump_clock: Clock) -> None:
     async with (
         pair() as (manager, worker, _),
         trio.open_nursery() as nursery,
         manager.net.listen("m9:1"),
-    ):  # says nothing
+    ):  # never responds
 
         async def patient() -> None:
-            with pytest.raises(DialError, match="did not say Hello within 20 s"):
-                await worker.links.to("m9:1", timeout_s=20)
+            with pytest.raises(DialError, match="did not send a Hello message within 20 s"):
+                await worker.links.get_or_dial("m9:1", timeout_s=20)
 
         nursery.start_soon(patient)
         await trio.sleep(1)
         with trio.fail_after(3), pytest.raises(DialError, match="still trying after 2 s"):
-            await worker.links.to("m9:1", timeout_s=2)
+            await worker.links.get_or_dial("m9:1", timeout_s=2)
         await trio.sleep(20)
 
 
-async def test_a_peer_that_stops_reading_is_cut_off_within_the_bounds(autojump_clock: Clock) -> None:
+async def test_peer_that_stops_reading_is_disconnected_at_buffer_limit(autojump_clock: Clock) -> None:
     async with pair() as (manager, worker, _):
         transport = await worker.net.dial(manager.address, timeout_s=5)
         await transport.send(f.encode_batch([f.Hello(f.HELLO, 1, "lazy", "control")]))
         await settle()
         link = next(link for link in manager.links.all if link.session == "lazy")
-        for _ in range(200):  # never read back
-            link.connection(link_module.Lane.CONTROL).mux._put(1 << 20, (f.PING, 1, True))
+        for _ in range(200):  # the peer never reads these
+            link.connection(link_module.Lane.CONTROL).mux._enqueue_frame(1 << 20, (f.PING, 1, True))
         link.connection(link_module.Lane.CONTROL).kick()
         with trio.fail_after(5):
-            assert "does not read" in await link.closed()
+            assert "is not reading" in await link.wait_closed()
 
 
-async def test_a_link_that_has_ended_leaves_nothing_to_the_garbage_collector(autojump_clock: Clock) -> None:
-    """It kept its connections and they kept it, with what a peer had not read: up to 128 MiB, for hours."""
+async def test_closed_link_leaves_no_reference_cycles(autojump_clock: Clock) -> None:
+    """Regression: a link and its connections referenced each other, which kept up to 128 MiB of unread data alive for
+    hours.
+    """
     async with pair() as (manager, worker, _):
         gc.disable()
         try:
@@ -239,8 +243,8 @@ async def test_a_link_that_has_ended_leaves_nothing_to_the_garbage_collector(aut
             gc.enable()
 
 
-async def test_an_old_copy_of_a_managers_disk_cannot_answer_for_it(autojump_clock: Clock) -> None:
-    """Neither as a client nor, with the address of the manager, as a server."""
+async def test_stale_clone_of_manager_cannot_impersonate_it(autojump_clock: Clock) -> None:
+    """The clone must be rejected both as a client and, at the manager's address, as a server."""
     network = MemoryNetwork()
     async with (
         open_node(network, "m1", PeerRole.MANAGER, valid_from=100.0) as copy,
@@ -249,7 +253,7 @@ async def test_an_old_copy_of_a_managers_disk_cannot_answer_for_it(autojump_cloc
         manager.links.certificates_since = {"m1": 100.0}
         (await manager.link_to(copy)).close("its present certificate counts")
         manager.links.certificates_since = {"m1": 101.0}
-        with pytest.raises(DialError, match="m1 answers with a certificate that was replaced"):
+        with pytest.raises(DialError, match="m1 presented a certificate that was replaced"):
             await manager.link_to(copy)
         with pytest.raises(DialError, match="this certificate was replaced"):
             await copy.link_to(manager)

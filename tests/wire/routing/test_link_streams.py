@@ -1,4 +1,4 @@
-"""Streams over a link: windows, and an end from either side."""
+"""Tests streams over a link: flow-control windows, and closing from either side."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ import trio.testing
 from swarm.model.specs import NodeDescription
 from swarm.runtime.errors import ActorDied, ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import OpenSession, SessionOpened
-from tests.wire.linked import Clock, open_calls, pair, refusal, settle
+from tests.wire.linked import Clock, count_open_calls, get_heartbeat_error, pair, settle
 
 
 def session(count: int) -> OpenSession:
     return OpenSession(NodeDescription(hostname=str(count)))
 
 
-async def test_a_stream_brings_all_items_in_order_and_ends(autojump_clock: Clock) -> None:
+async def test_stream_delivers_all_items_in_order_and_closes(autojump_clock: Clock) -> None:
     async with pair() as (_, _, link):
         async with link.ref("dispatcher").stream(session(500), window=7) as inlet:
             items = [item async for item in inlet]
         assert [item.session_id for item in items] == [str(number) for number in range(500)]
         await settle()
-        assert open_calls(link) == 0
+        assert count_open_calls(link) == 0
 
 
-async def test_a_reader_that_is_behind_holds_the_feeder_back(autojump_clock: Clock) -> None:
+async def test_slow_reader_applies_backpressure_to_sender(autojump_clock: Clock) -> None:
     async with pair() as (_, _, link), link.ref("dispatcher").stream(session(100), window=4) as inlet:
         await inlet.receive()
         await trio.sleep(10)
@@ -33,17 +33,17 @@ async def test_a_reader_that_is_behind_holds_the_feeder_back(autojump_clock: Clo
         assert connection.pending[1].pipe.unread <= 4
 
 
-async def test_leaving_a_stream_tells_the_far_sink(autojump_clock: Clock) -> None:
+async def test_closing_stream_notifies_remote_sink(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         async with link.ref("dispatcher").stream(session(0)):
             await settle()
             assert len(manager.actors["dispatcher"].sinks) == 1
         await settle()
         assert manager.actors["dispatcher"].gave_up == 1
-        assert open_calls(link) == 0
+        assert count_open_calls(link) == 0
 
 
-async def test_a_failed_stream_gives_its_items_then_its_error(autojump_clock: Clock) -> None:
+async def test_failed_stream_delivers_items_before_error(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link), link.ref("dispatcher").stream(session(0)) as inlet:
         await settle()
         [sink] = manager.actors["dispatcher"].sinks
@@ -54,7 +54,7 @@ async def test_a_failed_stream_gives_its_items_then_its_error(autojump_clock: Cl
             await inlet.receive()
 
 
-async def test_a_sink_has_the_readers_own_window(autojump_clock: Clock) -> None:
+async def test_remote_sink_uses_readers_window(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         async with link.ref("dispatcher").stream(session(0), window=3) as inlet:
             await settle()
@@ -74,10 +74,10 @@ async def test_a_sink_has_the_readers_own_window(autojump_clock: Clock) -> None:
                 await sink.send(SessionOpened("late", 1.0))
             assert [item.session_id async for item in inlet] == ["2", "again"]
         await settle()
-        assert manager.actors["dispatcher"].gave_up == 0  # its own close is no news to it
+        assert manager.actors["dispatcher"].gave_up == 0  # the sender closed the sink itself, so it is not notified
 
 
-async def test_several_feeders_of_one_stream_all_go_on_when_the_reader_does(autojump_clock: Clock) -> None:
+async def test_all_blocked_senders_resume_when_reader_resumes(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link), link.ref("dispatcher").stream(session(0), window=4) as inlet:
         await settle()
         [sink] = manager.actors["dispatcher"].sinks
@@ -100,11 +100,11 @@ async def test_several_feeders_of_one_stream_all_go_on_when_the_reader_does(auto
         assert sorted(found) == [f"{name}{number}" for name in "abc" for number in range(10)]
 
 
-async def test_an_actor_that_dies_fails_its_remote_streams_and_leaves_nothing_behind(autojump_clock: Clock) -> None:
+async def test_actor_crash_fails_remote_streams_without_leaking_them(autojump_clock: Clock) -> None:
     async with pair() as (manager, _, link):
         async with link.ref("dispatcher").stream(session(0)) as inlet:
             await settle()
-            await refusal(link, "crash")
+            await get_heartbeat_error(link, "crash")
             with pytest.raises(ActorDied, match="crashed"):
                 await inlet.receive()
         assert manager.actors["dispatcher"]._cell.streams == {}
@@ -117,7 +117,7 @@ async def test_an_actor_that_dies_fails_its_remote_streams_and_leaves_nothing_be
         assert manager.actors["dispatcher"]._cell.streams == {}
 
 
-async def test_an_item_of_the_wrong_type_is_an_incident_and_not_the_actors_end(
+async def test_item_of_wrong_type_is_logged_as_incident_without_crashing_actor(
     autojump_clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with pair() as (manager, _, link), link.ref("dispatcher").stream(session(0)) as inlet:

@@ -29,5 +29,5 @@ def test_unknown_tls_error_is_quoted_and_other_errors_are_ignored() -> None:
     error.reason = "NO_SHARED_CIPHER"
     assert explain_tls_error(error) == "TLS failed: NO_SHARED_CIPHER"
     assert explain_tls_error(ConnectionResetError()) == ""
-    for broke_off in (ssl.SSLEOFError(8, "EOF"), ssl.SSLZeroReturnError(6, "closed")):  # as OpenSSL 1.1 and 3 tell it
+    for broke_off in (ssl.SSLEOFError(8, "EOF"), ssl.SSLZeroReturnError(6, "closed")):  # as OpenSSL 1.1 and 3 report it
         assert explain_tls_error(broke_off) == ""

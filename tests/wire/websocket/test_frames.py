@@ -12,7 +12,7 @@ from wsproto.frame_protocol import FrameProtocol, Opcode, ParseFailed
 
 from swarm.ports.entropy import SeededEntropy
 from swarm.wire.websocket.frames import (
-    KEYS_PER_BATCH,
+    MASKING_KEYS_PER_BATCH,
     MESSAGE_TOO_BIG,
     PROTOCOL_ERROR,
     UNSUPPORTED_DATA,
@@ -98,7 +98,9 @@ def test_encoded_frames_are_parsed_by_wsproto_and_by_our_parser(key: bytes | Non
 def test_masking_keys_use_each_byte_of_entropy_once() -> None:
     keys, reference = MaskingKeys(SeededEntropy("keys")), SeededEntropy("keys")
     for _ in range(3):
-        assert b"".join(keys.draw() for _ in range(KEYS_PER_BATCH)) == reference.bytes(4 * KEYS_PER_BATCH)
+        assert b"".join(keys.draw() for _ in range(MASKING_KEYS_PER_BATCH)) == reference.bytes(
+            4 * MASKING_KEYS_PER_BATCH
+        )
 
 
 def test_masked_frame_from_a_server_is_rejected() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import trio
 
-from swarm.wire.websocket.handshake_limiter import GRACE_PERIOD_S, HandshakeLimiter
+from swarm.wire.websocket.handshake_limiter import HANDSHAKE_GRACE_PERIOD_S, HandshakeLimiter
 
 
 async def test_idle_handshakes_are_evicted_when_a_connection_waits(autojump_clock: Any) -> None:
@@ -26,7 +26,7 @@ async def test_idle_handshakes_are_evicted_when_a_connection_waits(autojump_cloc
         assert ended == []  # no other connection is waiting
         began = trio.current_time()
         await limiter.acquire()
-        assert trio.current_time() - began == GRACE_PERIOD_S
+        assert trio.current_time() - began == HANDSHAKE_GRACE_PERIOD_S
         assert sorted(ended) == [("a", True), ("b", True)]
         with limiter.track_handshake():
             pass
@@ -44,11 +44,11 @@ async def test_only_old_handshakes_are_evicted(autojump_clock: Any) -> None:
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(connect, "silent", math.inf)
-        nursery.start_soon(connect, "normal", GRACE_PERIOD_S * 1.5)
-        await trio.sleep(GRACE_PERIOD_S * 1.2)
+        nursery.start_soon(connect, "normal", HANDSHAKE_GRACE_PERIOD_S * 1.5)
+        await trio.sleep(HANDSHAKE_GRACE_PERIOD_S * 1.2)
         for name in ("new", "newer"):  # one gets the slot of "normal", the other has to wait
-            nursery.start_soon(connect, name, GRACE_PERIOD_S * 0.9)
-        await trio.sleep(GRACE_PERIOD_S * 10)
+            nursery.start_soon(connect, name, HANDSHAKE_GRACE_PERIOD_S * 0.9)
+        await trio.sleep(HANDSHAKE_GRACE_PERIOD_S * 10)
     assert sorted(ended) == [("new", False), ("newer", False), ("normal", False), ("silent", True)]
 
 
@@ -57,7 +57,7 @@ async def test_recent_handshake_is_allowed_to_finish(autojump_clock: Any) -> Non
 
     async def finish_slowly() -> None:
         with limiter.track_handshake() as scope:
-            await trio.sleep(GRACE_PERIOD_S * 0.9)
+            await trio.sleep(HANDSHAKE_GRACE_PERIOD_S * 0.9)
         assert not scope.cancelled_caught
 
     async with trio.open_nursery() as nursery:

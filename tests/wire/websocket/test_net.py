@@ -153,9 +153,9 @@ async def test_client_rejects_a_foreign_server() -> None:
         assert "another cluster" in await get_dial_error(listener, HERE.root_only(), anonymous=True)
 
 
-async def test_a_worker_cannot_pose_as_a_manager() -> None:
+async def test_worker_cannot_impersonate_manager() -> None:
     async with serve_on_loopback(HERE.credentials("w2", PeerRole.WORKER)) as (_, listener):
-        assert "not a manager's" in await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER))
+        assert "not a manager certificate" in await get_dial_error(listener, HERE.credentials("w1", PeerRole.WORKER))
 
 
 async def test_foreign_client_is_rejected_with_a_reason() -> None:
@@ -165,7 +165,7 @@ async def test_foreign_client_is_rejected_with_a_reason() -> None:
         assert "another cluster" in await get_dial_error(listener, trusting)
         assert isinstance(listener, WebsocketListener)
         with trio.fail_after(60):
-            while listener.failed_handshakes != 1:  # a counter has no event
+            while listener.failed_handshakes != 1:  # there is no event to wait for
                 await trio.sleep(0.01)
 
 
@@ -173,7 +173,7 @@ async def test_client_gets_a_clear_error_without_a_tls_alert(monkeypatch: pytest
     async def close_only(stream: TlsStream) -> None:
         await trio.aclose_forcefully(stream)
 
-    monkeypatch.setattr(websocket, "_send_alert", close_only)
+    monkeypatch.setattr(websocket, "_send_tls_alert", close_only)
     foreign = ELSEWHERE.credentials("x")
     trusting = Credentials(foreign.certificate_pem, foreign.key_pem, HERE.root_pem)
     async with serve_on_loopback() as (_, listener):
@@ -419,7 +419,7 @@ async def test_unknown_path_gets_a_404_with_an_explanation() -> None:
 @pytest.mark.parametrize(
     ("answer", "expected"),
     [
-        (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", r"answers as a web server \(status 403\)"),
+        (b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n", r"responded as a web server \(status 403\)"),
         (b"SSH-2.0-OpenSSH\r\n\r\n", "the handshake failed"),
     ],
 )

@@ -58,8 +58,8 @@ class CountedQueue(PassQueue):
 
     turns = 0
 
-    async def turn(self) -> None:
-        await super().turn()
+    async def wait_for_turn(self) -> None:
+        await super().wait_for_turn()
         self.turns += 1
 
 
@@ -184,7 +184,7 @@ async def test_finish_raises_after_a_failed_begin() -> None:
     async with open_tls_pair() as (near, far):
         await trio.aclose_forcefully(far)
         with pytest.raises(trio.BrokenResourceError):
-            for _ in range(3):  # the kernel takes what comes before the other side's reset
+            for _ in range(3):  # the kernel accepts data until the peer's reset arrives
                 near.begin(b"nobody reads this")
         with pytest.raises(trio.BrokenResourceError):
             await near.finish()
@@ -195,7 +195,7 @@ async def test_data_left_by_a_canceled_send_goes_out_with_the_next_send() -> Non
         big = bytes(2_000_000)
         with trio.CancelScope() as scope:
             scope.cancel()
-            await near.send(big)  # the kernel takes some; waiting for the rest is cancelled before it begins
+            await near.send(big)  # the kernel accepts part; the wait to send the rest is cancelled at once
         assert scope.cancelled_caught
         nursery.start_soon(near.send, b"the end")
         assert await read(far, len(big) + 7) == big + b"the end"
@@ -309,5 +309,5 @@ def test_client_key_exchange_uses_p256() -> None:
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     with pytest.raises(ssl.SSLWantReadError):
         context.wrap_bio(incoming, outgoing).do_handshake()
-    key_share = bytes.fromhex("00330047004500170041")  # one key, and on this curve (RFC 8446, section 4.2.8)
+    key_share = bytes.fromhex("00330047004500170041")  # a single key share, on P-256 (RFC 8446, section 4.2.8)
     assert key_share in outgoing.read()

@@ -1,6 +1,6 @@
-"""The tasks of one node, and what they need.
+"""Runs the tasks of one node and provides the resources that they need.
 
-How a task starts: `tasks` records its assignment and starts a supervisor for it. `supervisor` decides on one step after
-another. `operations` carries out each through the executor, once the task has its files (`secrets`) and its networks
-(`network_keepers`). `logs` serves the output of tasks, and `leftovers` removes what belongs to none.
+To start a task, `tasks` persists its assignment and starts a supervisor for it. `supervisor` decides on each step in
+turn. `operations` performs each step through the executor, once the task has its files (`fetched_secrets`) and its
+networks (`network_keepers`). `logs` serves task output, and `leftovers` removes resources that belong to no task.
 """

@@ -1,4 +1,6 @@
-"""The calls that a node makes to drivers of volumes: what they can do, mounts, and what the leader hands to this node."""
+"""Implements a node's calls to CSI plugins: capability queries, mounts, and the controller calls that the leader
+delegates to this node.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +10,12 @@ from typing import Any, Protocol, TypeVar
 
 import trio
 
-from swarm.csi.errors import CallError
-from swarm.model.specs import DriverDescription, Topology
-from swarm.plan.formatting import cut
-from swarm.plan.volumes.csi.requests import answer_of, controller_request, node_request
-from swarm.plan.volumes.csi.steps import CALL_S, Answer
-from swarm.ports.volumes.csi_plugins import Place, VolumeDrivers
+from swarm.csi.errors import CsiCallError
+from swarm.model.specs import CsiPluginDescription, Topology
+from swarm.plan.formatting import truncate_text
+from swarm.plan.volumes.csi.requests import build_controller_request, build_node_request, parse_controller_reply
+from swarm.plan.volumes.csi.steps import CSI_CALL_TIMEOUT_S, CsiCallResult
+from swarm.ports.volumes.csi_plugins import CsiMountPaths, CsiPlugins
 from swarm.runtime import ErrorCode, Request, SwarmError
 from swarm.wire.messages import csi_plugins as api
 
@@ -21,51 +23,56 @@ log = logging.getLogger("swarm.volumes")
 
 R = TypeVar("R")
 
-ASK_AGAIN_S = 2.0
-SHORT_S = 10.0
-"""Seconds that a driver has to describe itself."""
+LEADER_RETRY_DELAY_S = 2.0
+QUERY_TIMEOUT_S = 10.0
+"""Seconds that a CSI plugin has to answer a query about itself."""
 CONTROLLER, CREATES, ATTACHES, STAGES = 1, 1, 2, 1
-"""Capabilities of a driver, of its controller, and of a node's part."""
+"""The numeric CSI capability types, in order: the plugin's CONTROLLER_SERVICE, the controller's CREATE_DELETE_VOLUME
+and PUBLISH_UNPUBLISH_VOLUME, and the node's STAGE_UNSTAGE_VOLUME.
+"""
 NODE_ID_BYTES_MAX = 1024
-"""The CSI specification allows 256 bytes. This leaves room for plugins that exceed it."""
+"""The maximum size of a CSI node ID. The specification allows 256 bytes, and this leaves room for plugins that exceed it."""
 TOPOLOGY_BYTES_MAX = 4096
 """The CSI specification's limit for the keys and values of a map."""
 ERROR_LENGTH_MAX = 1000
 """The maximum length of a plugin's error message as sent to the leader."""
 
 
-async def describe_driver(drivers: VolumeDrivers, name: str) -> DriverDescription:
-    """Ask a CSI plugin for its capabilities and for its name for this node. Raises `CallError`.
+async def describe_csi_plugin(plugins: CsiPlugins, name: str) -> CsiPluginDescription:
+    """Query a CSI plugin for its capabilities and its ID for this node. Raise `CsiCallError` on failure.
 
-    Both the result and the error become part of the node's description, and the leader refuses the session of a node whose
-    description is too large. So both are bounded.
+    Both the result and the error become part of the node description, and the leader refuses the session of a node
+    whose description is too large. So both are limited in size.
     """
     try:
-        return await _query_driver(drivers, name)
-    except CallError as error:
-        raise CallError(error.code, cut(error.text, ERROR_LENGTH_MAX)) from None
+        return await _query_plugin(plugins, name)
+    except CsiCallError as error:
+        raise CsiCallError(error.code, truncate_text(error.text, ERROR_LENGTH_MAX)) from None
 
 
-async def _query_driver(drivers: VolumeDrivers, name: str) -> DriverDescription:
-    node = await drivers.ask(name, "Node/NodeGetInfo", {}, SHORT_S)
+async def _query_plugin(plugins: CsiPlugins, name: str) -> CsiPluginDescription:
+    node = await plugins.call_plugin(name, "Node/NodeGetInfo", {}, QUERY_TIMEOUT_S)
     if not node["node_id"]:
-        raise CallError("INTERNAL", "it has no name for this node")
+        raise CsiCallError("INTERNAL", "the plugin returned no node ID")
     segments = node.get("accessible_topology", {}).get("segments", {})
     for what, text, most in (
         ("node ID", node["node_id"], NODE_ID_BYTES_MAX),
         ("topology", "".join([*segments, *segments.values()]), TOPOLOGY_BYTES_MAX),
     ):
         if (size := len(text.encode())) > most:
-            raise CallError("RESOURCE_EXHAUSTED", f"its {what} has {size} bytes; {most} are allowed")
-    has_controller = CONTROLLER in await _abilities(drivers, name, "Identity/GetPluginCapabilities")
+            raise CsiCallError(
+                "RESOURCE_EXHAUSTED", f"the plugin's {what} is {size} bytes long, but the limit is {most}"
+            )
+    has_controller = CONTROLLER in await _query_capabilities(plugins, name, "Identity/GetPluginCapabilities")
     can: Collection[int] = ()
     if has_controller:
         try:
-            can = await _abilities(drivers, name, "Controller/ControllerGetCapabilities")
-        except CallError as error:
-            if error.code != "UNIMPLEMENTED":  # then another node's socket serves these calls
+            can = await _query_capabilities(plugins, name, "Controller/ControllerGetCapabilities")
+        except CsiCallError as error:
+            # UNIMPLEMENTED means that the plugin's socket on another node serves the controller calls.
+            if error.code != "UNIMPLEMENTED":
                 raise
-    return DriverDescription(
+    return CsiPluginDescription(
         name,
         node["node_id"],
         max(0, node["max_volumes_per_node"]),
@@ -76,122 +83,143 @@ async def _query_driver(drivers: VolumeDrivers, name: str) -> DriverDescription:
     )
 
 
-async def _abilities(drivers: VolumeDrivers, driver: str, method: str) -> Collection[int]:
-    found = await drivers.ask(driver, method, {}, SHORT_S)
+async def _query_capabilities(plugins: CsiPlugins, plugin_name: str, method: str) -> Collection[int]:
+    found = await plugins.call_plugin(plugin_name, method, {}, QUERY_TIMEOUT_S)
     return frozenset([one["one"]["type"] for one in found["capabilities"] if "one" in one])
 
 
-async def mount(drivers: VolumeDrivers, task: api.DriverTask, place: Place) -> None:
-    """Mount a volume that is attached to this node. Raises `CallError`."""
-    volume = task.volume
+async def mount(plugins: CsiPlugins, assignment: api.CsiAssignment, paths: CsiMountPaths) -> None:
+    """Stage and publish a CSI volume that is attached to this node. Raise `CsiCallError` on failure."""
+    volume = assignment.volume
     (claim,) = volume.claims
-    request = node_request(volume, claim, task.secrets)
-    drivers.make(place)
-    if STAGES in await _abilities(drivers, place.driver, "Node/NodeGetCapabilities"):
-        request["staging_target_path"] = place.stage
-        await drivers.ask(place.driver, "Node/NodeStageVolume", request, CALL_S)
-    await drivers.ask(place.driver, "Node/NodePublishVolume", request | {"target_path": place.data}, CALL_S)
-    if place.data not in drivers.mounted():
-        raise CallError(
+    request = build_node_request(volume, claim, assignment.secrets)
+    plugins.create_directories(paths)
+    if STAGES in await _query_capabilities(plugins, paths.driver, "Node/NodeGetCapabilities"):
+        request["staging_target_path"] = paths.stage
+        await plugins.call_plugin(paths.driver, "Node/NodeStageVolume", request, CSI_CALL_TIMEOUT_S)
+    await plugins.call_plugin(
+        paths.driver, "Node/NodePublishVolume", request | {"target_path": paths.data}, CSI_CALL_TIMEOUT_S
+    )
+    # A plugin that runs in a container can report success although its mount never propagated to the host.
+    if paths.data not in plugins.list_mount_points():
+        raise CsiCallError(
             "OK",
-            "but it mounted nothing that this node sees: run its container with --mount "
-            f"type=bind,source={_above(place)},target={_above(place)},bind-propagation=rshared",
+            "the plugin's mount is not visible on this node: run the plugin's container with --mount "
+            f"type=bind,source={_get_mount_root(paths)},target={_get_mount_root(paths)},bind-propagation=rshared",
         )
     log.info("volume %s is mounted", volume.id)
 
 
-async def unmount(drivers: VolumeDrivers, place: Place) -> None:
-    """Undo `mount`, wholly or in part. Raises `CallError`."""
-    if place not in drivers.places():
+async def unmount(plugins: CsiPlugins, paths: CsiMountPaths) -> None:
+    """Unpublish and unstage a CSI volume, even if it is only partly mounted. Raise `CsiCallError` on failure."""
+    if paths not in plugins.list_mount_paths():
         return
-    await _undo(drivers, place, "Node/NodeUnpublishVolume", target_path=place.data)
-    if STAGES in await _abilities(drivers, place.driver, "Node/NodeGetCapabilities"):
-        await _undo(drivers, place, "Node/NodeUnstageVolume", staging_target_path=place.stage)
-    if left := {place.stage, place.data} & set(drivers.mounted()):
-        raise CallError("INTERNAL", f"it left {', '.join(sorted(left))} mounted")
-    drivers.clear(place)
-    log.info("volume %s of %s is unmounted", place.handle, place.driver)
+    await _call_ignoring_not_found(plugins, paths, "Node/NodeUnpublishVolume", target_path=paths.data)
+    if STAGES in await _query_capabilities(plugins, paths.driver, "Node/NodeGetCapabilities"):
+        await _call_ignoring_not_found(plugins, paths, "Node/NodeUnstageVolume", staging_target_path=paths.stage)
+    if left := {paths.stage, paths.data} & set(plugins.list_mount_points()):
+        raise CsiCallError("INTERNAL", f"the plugin left {', '.join(sorted(left))} mounted")
+    plugins.remove_directories(paths)
+    log.info("unmounted volume %s of CSI plugin %s", paths.handle, paths.driver)
 
 
-async def _undo(drivers: VolumeDrivers, place: Place, method: str, **paths: Any) -> None:
+async def _call_ignoring_not_found(plugins: CsiPlugins, mount_paths: CsiMountPaths, method: str, **paths: Any) -> None:
     try:
-        await drivers.ask(place.driver, method, {"volume_id": place.handle, **paths}, CALL_S)
-    except CallError as error:
+        await plugins.call_plugin(
+            mount_paths.driver, method, {"volume_id": mount_paths.handle, **paths}, CSI_CALL_TIMEOUT_S
+        )
+    except CsiCallError as error:
         if error.code != "NOT_FOUND":
             raise
 
 
-class AskLeader(Protocol):
-    """Gets the leader's answer. Raises `SwarmError`."""
+class LeaderRequestSender(Protocol):
+    """A function that sends a request to the leader and returns the reply, or raises `SwarmError`."""
 
     async def __call__(self, request: Request[R]) -> R: ...
 
 
-class DriverCalls:
-    """The calls about the storage itself, such as making and attaching a volume. The leader picks a node for each."""
+class CsiControllerCalls:
+    """The CSI controller calls that run on this node, such as creating or attaching a volume. The leader picks a node
+    for each call.
+    """
 
-    def __init__(self, drivers: VolumeDrivers, ask_leader: AskLeader) -> None:
+    def __init__(self, drivers: CsiPlugins, ask_leader: LeaderRequestSender) -> None:
         self._drivers = drivers
         self._ask_leader = ask_leader
-        self._under_way: dict[str, trio.CancelScope] = {}
-        """By the ticket of each call."""
+        self._in_flight: dict[str, trio.CancelScope] = {}
+        """The cancel scope of each call in progress, keyed by the call's ticket."""
 
-    def begin(self, tasks: api.DriverTasks, nursery: trio.Nursery) -> None:
-        """Begin the calls that are new among `tasks`, and cancel those that are gone."""
-        wanted = {task.volume.call.ticket: task for task in tasks.calls if task.volume.call is not None}
-        for ticket in self._under_way.keys() - wanted.keys():
-            self._under_way.pop(ticket).cancel()
+    def reconcile(self, assignments: api.CsiAssignments, nursery: trio.Nursery) -> None:
+        """Start the controller calls in `assignments` that are new, and cancel the ones that are no longer listed."""
+        wanted = {task.volume.call.ticket: task for task in assignments.calls if task.volume.call is not None}
+        for ticket in self._in_flight.keys() - wanted.keys():
+            self._in_flight.pop(ticket).cancel()
         for ticket, task in wanted.items():
-            if ticket not in self._under_way:
-                self._under_way[ticket] = trio.CancelScope()
-                nursery.start_soon(self._call, ticket, task, self._under_way[ticket])
+            if ticket not in self._in_flight:
+                self._in_flight[ticket] = trio.CancelScope()
+                nursery.start_soon(self._run_and_report_call, ticket, task, self._in_flight[ticket])
 
-    async def _call(self, ticket: str, task: api.DriverTask, scope: trio.CancelScope) -> None:
-        """Make a call if the leader allows it, and report its answer until a leader has it."""
+    async def _run_and_report_call(self, ticket: str, assignment: api.CsiAssignment, scope: trio.CancelScope) -> None:
+        """Make a controller call if the leader permits it, then report the result, retrying until a leader has received it."""
         with scope:
-            if not await self._may_begin(task, ticket):
-                return  # a predecessor of this daemon may have begun it: the leader gives it up when it has surely ended
-            answer = await self._made(task)
+            if not await self._request_permission(assignment, ticket):
+                # An earlier run of this daemon may have started the call. The leader abandons it once it has certainly
+                # finished.
+                return
+            answer = await self._call_controller(assignment)
             if answer.code:
                 log.warning(
-                    "volume %s: %s says %s: %s", task.volume.id, task.volume.spec.driver, answer.code, answer.text
+                    "volume %s: CSI plugin %s returned %s: %s",
+                    assignment.volume.id,
+                    assignment.volume.spec.driver,
+                    answer.code,
+                    answer.text,
                 )
             while True:
                 try:
-                    await self._ask_leader(api.ReportDriverAnswer(task.volume.id, ticket, answer))
+                    await self._ask_leader(api.ReportCsiResult(assignment.volume.id, ticket, answer))
                     return
                 except SwarmError as error:
-                    log.info("no leader learns of volume %s: %s", task.volume.id, error.text)
-                    await trio.sleep(ASK_AGAIN_S)
+                    log.info(
+                        "cannot report the result for volume %s to the leader: %s", assignment.volume.id, error.text
+                    )
+                    await trio.sleep(LEADER_RETRY_DELAY_S)
 
-    async def _may_begin(self, task: api.DriverTask, ticket: str) -> bool:
+    async def _request_permission(self, assignment: api.CsiAssignment, ticket: str) -> bool:
         while True:
             asked_at = trio.current_time()
             try:
-                left_s = await self._ask_leader(api.BeginDriverCall(task.volume.id, ticket))
+                left_s = await self._ask_leader(api.StartCsiCall(assignment.volume.id, ticket))
+                # Count the permitted time from before the request, so that a late reply cannot extend it.
                 return trio.current_time() < asked_at + left_s
             except SwarmError as error:
                 if error.code is ErrorCode.PRECONDITION:
                     return False
-                await trio.sleep(ASK_AGAIN_S)
+                await trio.sleep(LEADER_RETRY_DELAY_S)
 
-    async def _made(self, task: api.DriverTask) -> Answer:
-        method, request = controller_request(task.volume, task.secrets, task.topology)
+    async def _call_controller(self, assignment: api.CsiAssignment) -> CsiCallResult:
+        method, request = build_controller_request(assignment.volume, assignment.secrets, assignment.topology)
         try:
-            return answer_of(method, await self._drivers.ask(task.volume.spec.driver, method, request, CALL_S))
-        except CallError as error:
+            return parse_controller_reply(
+                method,
+                await self._drivers.call_plugin(assignment.volume.spec.driver, method, request, CSI_CALL_TIMEOUT_S),
+            )
+        except CsiCallError as error:
             if error.code == "NOT_FOUND" and ("Delete" in method or "Unpublish" in method):
-                return Answer()  # there is nothing left to undo
+                return CsiCallResult()  # there is nothing left to undo
             # Mask first: cutting could leave the beginning of a secret, which would no longer be recognized.
-            return Answer(error.code, cut(without_secrets(error.text, task.secrets.values()), ERROR_LENGTH_MAX))
+            return CsiCallResult(
+                error.code, truncate_text(mask_secrets(error.text, assignment.secrets.values()), ERROR_LENGTH_MAX)
+            )
 
 
-def _above(place: Place) -> str:
-    return place.directory.rsplit("/", 2)[0]
+def _get_mount_root(paths: CsiMountPaths) -> str:
+    return paths.directory.rsplit("/", 2)[0]
 
 
-def without_secrets(text: str, secrets: Iterable[str]) -> str:
-    """A driver's words without the secrets that it was given."""
+def mask_secrets(text: str, secrets: Iterable[str]) -> str:
+    """Return a CSI plugin's message with the secrets that were passed to the plugin masked."""
     for secret in secrets:
         text = text.replace(secret, "***") if secret else text
     return text

@@ -1,11 +1,11 @@
-"""Mounts the volumes of drivers for this node's tasks, and makes the calls that the leader hands to this node.
+"""Mounts CSI volumes for this node's tasks, and runs the controller calls that the leader delegates to this node.
 
-A volume is mounted before its first task is prepared, and unmounted after its last one. Drivers are other people's programs:
-each volume waits for its own calls alone, and what a driver says that it has mounted is looked up in the table of mounts.
-Whatever is mounted and neither attached nor used is unmounted, so a node that comes back, or a daemon that starts again, tidies
-up by itself.
+A volume is mounted before its first task is prepared, and unmounted after its last task has finished. CSI plugins are
+third-party programs, so each volume waits only for its own calls, and a mount that a plugin reports is verified against
+the mount table. Any volume that is mounted but neither attached nor in use is unmounted, so a returning node or a
+restarted daemon cleans up by itself.
 
-This file says when a driver is called, `csi_calls.py` how.
+This module decides when to call a plugin. `csi_calls.py` implements the calls.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from typing import TypeAlias, TypeVar
 import trio
 from attrs import evolve
 
-from swarm.actors.agent.finder import Managers
-from swarm.actors.agent.tasks.csi_calls import DriverCalls, describe_driver, mount, unmount, without_secrets
-from swarm.backoff import growing_pause_s
-from swarm.csi.errors import CallError
+from swarm.actors.agent.finder import ManagerPool
+from swarm.actors.agent.tasks.csi_calls import CsiControllerCalls, describe_csi_plugin, mask_secrets, mount, unmount
+from swarm.backoff import compute_backoff_delay_s
+from swarm.csi.errors import CsiCallError
 from swarm.executors.base import TemporaryError, Workload
 from swarm.model.ids import TaskId
-from swarm.model.specs import ContainerSpec, DriverDescription, Mount
+from swarm.model.specs import ContainerSpec, CsiPluginDescription, Mount
 from swarm.model.states import MountType
-from swarm.model.volumes.csi import VolumeOwner, owner_of
-from swarm.model.volumes.mounts import driver_volumes
-from swarm.plan.nodes.leases import LEASE_S
-from swarm.ports.volumes.csi_plugins import Place, VolumeDrivers
+from swarm.model.volumes.csi import VolumeOwner, make_volume_owner
+from swarm.model.volumes.mounts import find_csi_mounts
+from swarm.plan.nodes.leases import LEASE_DURATION_S
+from swarm.ports.volumes.csi_plugins import CsiMountPaths, CsiPlugins
 from swarm.runtime import Request, SwarmError
 from swarm.wire.messages import csi_plugins as api
 
@@ -37,124 +37,148 @@ log = logging.getLogger("swarm.volumes")
 
 R = TypeVar("R")
 
-Use: TypeAlias = tuple[str, VolumeOwner]
-"""A mount's source, and whose it is."""
+VolumeUse: TypeAlias = tuple[str, VolumeOwner]
+"""A task's use of a volume: the mount's source and the volume's owner."""
 
-LEADER = "driver-volumes"
-CHECK_S = 5.0
-"""Seconds between two checks for drivers and for what is to be unmounted."""
-DESCRIBE_S = 30.0
-"""Seconds between two questions to a driver that answers."""
-WINDOW = 16
-ASK_S = 10.0
-WAIT_S = 10.0
-"""Seconds that a task waits for a volume before it says so."""
-AGAIN_S_MAX = 30.0
-LEAVE_S = 30.0
-"""How long a node that leaves waits for drivers."""
-LEAVE_POLL_S = 0.1
+LEADER_ACTOR_NAME = "driver-volumes"
+CHECK_INTERVAL_S = 5.0
+"""Seconds between checks for new CSI plugins and for volumes to unmount."""
+CAPABILITY_QUERY_INTERVAL_S = 30.0
+"""Seconds between capability queries to a healthy CSI plugin."""
+STREAM_WINDOW = 16
+LEADER_REQUEST_TIMEOUT_S = 10.0
+ATTACH_WAIT_S = 10.0
+"""Seconds that a task waits for a volume before its status reports the delay."""
+UNMOUNT_BACKOFF_MAX_S = 30.0
+LEAVE_TIMEOUT_S = 30.0
+"""Seconds that a node leaving the cluster waits for its CSI volumes to be unmounted."""
+LEAVE_POLL_INTERVAL_S = 0.1
 
 
-class VolumeKeeper:
-    """The volumes of drivers on one node. The agent sets `in_use`; supervisors call `place` from their jobs."""
+class CsiMounter:
+    """The component that mounts and unmounts CSI volumes on one node. The agent sets `in_use`, and supervisors call
+    `mount_volumes` from their jobs.
+    """
 
-    def __init__(self, drivers: VolumeDrivers, leader: Managers, changed: Callable[[], None]) -> None:
-        self._drivers = drivers
+    def __init__(self, plugins: CsiPlugins, leader: ManagerPool, on_plugins_changed: Callable[[], None]) -> None:
+        self._drivers = plugins
         self._leader = leader
-        self._changed = changed
-        self.in_use: Callable[[], Collection[Use]] = frozenset
-        """What this node's tasks use."""
+        self._changed = on_plugins_changed
+        self.in_use: Callable[[], Collection[VolumeUse]] = frozenset
+        """A function that returns the volumes that this node's tasks are using."""
         self.knows_all_uses: Callable[[], Awaitable[bool]] | None = None
-        """Returns whether `in_use` is complete. Nothing is unmounted while it is not."""
+        """A function that returns True if `in_use` is complete. Nothing is unmounted while it is incomplete."""
         self.given: set[TaskId] = set()
-        """The tasks that have got their volumes since the daemon started."""
-        self.described: tuple[DriverDescription, ...] = ()
-        self._tasks: api.DriverTasks | None = None
-        """None until a leader has sent them, and once none has been heard for the length of a lease."""
+        """The tasks whose volumes have been mounted since the daemon started."""
+        self.described: tuple[CsiPluginDescription, ...] = ()
+        self._tasks: api.CsiAssignments | None = None
+        """The leader's latest instructions. None until a leader has sent some, and again after a full lease period
+        without a leader.
+        """
         self.is_leaving = False
-        """Whether the node leaves the cluster, so that no volume stays mounted."""
-        self._news = trio.Event()
+        """Whether the node is leaving the cluster, in which case every volume is unmounted."""
+        self._updated = trio.Event()
         self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
-        """By the directory of each volume."""
-        self._calls = DriverCalls(drivers, self.ask)
+        """One lock per volume, keyed by the volume's directory."""
+        self._calls = CsiControllerCalls(plugins, self.ask)
         self._errors: dict[str, tuple[int, str]] = {}
-        """By the directory of a volume that cannot be unmounted: how often that failed, and why."""
+        """The failure count and last error for each volume that cannot be unmounted, keyed by its directory."""
 
     async def run(self) -> None:
-        """Look after drivers and their volumes, once there are any."""
-        while not self._drivers.names() and not self._drivers.places():  # noqa: ASYNC110  a directory has no event
-            await trio.sleep(CHECK_S)
+        """Wait until a CSI plugin or volume exists, then manage the plugins and their volumes."""
+        while not self._drivers.list_plugins() and not self._drivers.list_mount_paths():  # noqa: ASYNC110  a directory has no event
+            await trio.sleep(CHECK_INTERVAL_S)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._follow, nursery)
-            nursery.start_soon(self._tidy, nursery)
+            nursery.start_soon(self._follow_leader, nursery)
+            nursery.start_soon(self._unmount_unused, nursery)
             while True:
-                await self._describe()
-                await trio.sleep(CHECK_S if any(one.problem for one in self.described) else DESCRIBE_S)
+                await self._describe_plugins()
+                await trio.sleep(
+                    CHECK_INTERVAL_S if any(one.problem for one in self.described) else CAPABILITY_QUERY_INTERVAL_S
+                )
 
-    # --- what drivers can do ---------------------------------------------------------------------------------------
-    async def _describe(self) -> None:
-        """Ask all drivers at once, so that none waits for another."""
+    # --- plugin capabilities ---------------------------------------------------------------------------------------
+    async def _describe_plugins(self) -> None:
+        """Query all CSI plugins concurrently, so that a slow one does not delay the others."""
         before = {one.name: one for one in self.described}
-        found: dict[str, DriverDescription] = {}
+        found: dict[str, CsiPluginDescription] = {}
 
         async def describe(name: str) -> None:
             try:
-                found[name] = await describe_driver(self._drivers, name)
-            except CallError as error:
-                found[name] = evolve(before.get(name, DriverDescription(name)), problem=f"it says {error}")
+                found[name] = await describe_csi_plugin(self._drivers, name)
+            except CsiCallError as error:
+                found[name] = evolve(
+                    before.get(name, CsiPluginDescription(name)), problem=f"the plugin returned {error}"
+                )
 
         async with trio.open_nursery() as nursery:
-            for name in {*self._drivers.names(), *before}:
+            for name in {*self._drivers.list_plugins(), *before}:
                 nursery.start_soon(describe, name)
         described = tuple([found[name] for name in sorted(found)])
         if described != self.described:
             for one in described:
                 if one.problem and one != before.get(one.name):
-                    log.warning("the driver %s takes no volumes: %s", one.name, one.problem)
+                    log.warning("the volume driver %s cannot serve volumes: %s", one.name, one.problem)
             self.described = described
             self._changed()
 
-    # --- what the leader wants -------------------------------------------------------------------------------------
-    async def _follow(self, nursery: trio.Nursery) -> None:
-        def take(tasks: api.DriverTasks) -> None:
-            self._learn(tasks)
-            self._calls.begin(tasks, nursery)
+    # --- instructions from the leader ------------------------------------------------------------------------------
+    async def _follow_leader(self, nursery: trio.Nursery) -> None:
+        def on_assignments(tasks: api.CsiAssignments) -> None:
+            self._set_instructions(tasks)
+            self._calls.reconcile(tasks, nursery)
 
-        def left() -> None:
-            nursery.start_soon(self._forget, self._tasks)
+        def on_leader_lost() -> None:
+            nursery.start_soon(self._expire_instructions, self._tasks)
 
-        await self._leader.follow_leader(LEADER, api.FollowDriverTasks(), take, window=WINDOW, left=left)
+        await self._leader.follow_leader(
+            LEADER_ACTOR_NAME,
+            api.FollowCsiAssignments(),
+            on_assignments,
+            window=STREAM_WINDOW,
+            on_disconnect=on_leader_lost,
+        )
 
-    def _learn(self, tasks: api.DriverTasks | None) -> None:
-        self._tasks = tasks
-        self._news.set()
-        self._news = trio.Event()
+    def _set_instructions(self, assignments: api.CsiAssignments | None) -> None:
+        self._tasks = assignments
+        self._updated.set()
+        self._updated = trio.Event()
 
-    async def _forget(self, known: api.DriverTasks | None) -> None:
-        """The leader may give to another node what no task uses here, if it is not heard again."""
-        await trio.sleep(LEASE_S)
-        if known is not None and self._tasks is known:
-            self._learn(None)
+    async def _expire_instructions(self, last_assignments: api.CsiAssignments | None) -> None:
+        """Discard the leader's instructions if no new ones arrive within a lease period.
+
+        After that time, the leader may give another node any volume that no local task is using.
+        """
+        await trio.sleep(LEASE_DURATION_S)
+        if last_assignments is not None and self._tasks is last_assignments:
+            self._set_instructions(None)
 
     async def ask(self, request: Request[R]) -> R:
-        """The leader's answer. Raises `SwarmError`."""
-        return await self._leader.ask_leader(LEADER, request, timeout_s=ASK_S)
+        """Send a request to the leader and return the reply. Raise `SwarmError` on failure."""
+        return await self._leader.ask_leader(LEADER_ACTOR_NAME, request, timeout_s=LEADER_REQUEST_TIMEOUT_S)
 
     async def leave(self) -> None:
-        """Unmount everything. Once the node has left, its volumes are detached, and what was not written yet would be lost."""
+        """Unmount all CSI volumes before the node leaves the cluster. Once the node has left, its volumes are detached,
+        and a volume that was still mounted would lose any unwritten data.
+        """
         self.is_leaving = True
-        self._learn(self._tasks)
-        with trio.move_on_after(LEAVE_S):
-            while self._drivers.places():  # noqa: ASYNC110  a directory has no event
-                await trio.sleep(LEAVE_POLL_S)
+        self._set_instructions(self._tasks)
+        with trio.move_on_after(LEAVE_TIMEOUT_S):
+            while self._drivers.list_mount_paths():  # noqa: ASYNC110  a directory has no event
+                await trio.sleep(LEAVE_POLL_INTERVAL_S)
 
     # --- mounts ----------------------------------------------------------------------------------------------------
-    async def place(self, workload: Workload) -> Workload:
-        """The task with directories of this node in place of its volumes. `TemporaryError` says what it waits for."""
+    async def mount_volumes(self, workload: Workload) -> Workload:
+        """Mount the task's CSI volumes, and return the workload with bind mounts of local directories in their place.
+
+        Raise `TemporaryError` with the reason if the task has to wait.
+        """
         runtime = workload.spec.task.runtime
-        assert isinstance(runtime, ContainerSpec), "only containers have mounts"
-        owner = owner_of(workload.spec, workload.slot, workload.node_id)
-        paths = {source: await self._mounted((source, owner), workload) for source in driver_volumes(workload.spec)}
+        assert isinstance(runtime, ContainerSpec), "expected a container spec; only containers can mount CSI volumes"
+        owner = make_volume_owner(workload.spec, workload.slot, workload.node_id)
+        paths = {
+            source: await self._ensure_mounted((source, owner), workload) for source in find_csi_mounts(workload.spec)
+        }
         self.given.add(workload.task_id)
         mounts = [
             Mount(one.target, paths[one.source], MountType.BIND, one.read_only)
@@ -166,103 +190,108 @@ class VolumeKeeper:
         spec = evolve(workload.spec, task=evolve(workload.spec.task, runtime=runtime))
         return evolve(workload, spec=spec, volume_dirs=tuple(paths.values()))
 
-    async def _mounted(self, use: Use, workload: Workload) -> str:
-        task = await self._attached(use, workload.task_id)
+    async def _ensure_mounted(self, use: VolumeUse, workload: Workload) -> str:
+        task = await self._wait_until_attached(use, workload.task_id)
         try:
-            place = self._drivers.place(task.volume.spec.driver, task.volume.handle)
+            place = self._drivers.get_mount_paths(task.volume.spec.driver, task.volume.handle)
             async with self._locks[place.directory]:
-                if place.data not in self._drivers.mounted():
+                if place.data not in self._drivers.list_mount_points():
                     await mount(self._drivers, task, place)
-        except CallError as error:
-            text = without_secrets(error.text, task.secrets.values())
+        except CsiCallError as error:
+            text = mask_secrets(error.text, task.secrets.values())
             raise TemporaryError(
-                f"volume {task.volume.id} is not mounted: {task.volume.spec.driver} says {error.code}: {text}"
+                f"volume {task.volume.id} is not mounted: {task.volume.spec.driver} returned {error.code}: {text}"
             ) from None
         return place.data
 
-    async def _attached(self, use: Use, task_id: TaskId) -> api.DriverTask:
-        with trio.move_on_after(WAIT_S):
-            while self._task_of(use) is None:
-                await self._news.wait()
-        found, (source, _) = self._task_of(use), use
+    async def _wait_until_attached(self, use: VolumeUse, task_id: TaskId) -> api.CsiAssignment:
+        with trio.move_on_after(ATTACH_WAIT_S):
+            while self._find_attachment(use) is None:
+                await self._updated.wait()
+        found, (source, _) = self._find_attachment(use), use
         name = source if found is None else found.volume.id
         try:
             text = await self.ask(api.ConfirmVolume(name, task_id))
         except SwarmError as error:
-            raise TemporaryError(f"volume {name} waits for a manager: {error.text}") from None
-        found = self._task_of(use)
+            raise TemporaryError(f"volume {name} is waiting for a manager: {error.text}") from None
+        # Look the volume up again, since new instructions may have arrived during the request.
+        found = self._find_attachment(use)
         if text or found is None:
             raise TemporaryError(text or f"volume {name} is about to be mounted")
         return found
 
-    def _task_of(self, use: Use) -> api.DriverTask | None:
+    def _find_attachment(self, use: VolumeUse) -> api.CsiAssignment | None:
         attached = () if self._tasks is None else self._tasks.attached
-        return next((task for task in attached if task.volume.is_meant(*use)), None)
+        return next((task for task in attached if task.volume.matches_source(*use)), None)
 
-    async def _tidy(self, nursery: trio.Nursery) -> None:
-        """Unmount what nobody needs, each volume by itself."""
+    async def _unmount_unused(self, nursery: trio.Nursery) -> None:
+        """Unmount unused volumes as they appear. Each volume is handled independently of the others."""
         under_way: set[str] = set()
 
-        async def one(place: Place, names: Iterable[str]) -> None:
+        async def unmount_volume(mount_paths: CsiMountPaths, names: Iterable[str]) -> None:
             try:
-                await self._give_back(place, names)
+                await self._unmount_and_report(mount_paths, names)
             finally:
-                under_way.discard(place.directory)
+                under_way.discard(mount_paths.directory)
 
         while True:
-            news = self._news
+            news = self._updated
             # The list is computed again after the check, during which a task may have received its volume.
-            if self._unneeded() and (self.knows_all_uses is None or await self.knows_all_uses()):
-                for place, names in self._unneeded():
-                    if place.directory not in under_way:
-                        under_way.add(place.directory)
-                        nursery.start_soon(one, place, names)
-            with trio.move_on_after(CHECK_S):
+            if self._list_unused_mounts() and (self.knows_all_uses is None or await self.knows_all_uses()):
+                for mount_paths, names in self._list_unused_mounts():
+                    if mount_paths.directory not in under_way:
+                        under_way.add(mount_paths.directory)
+                        nursery.start_soon(unmount_volume, mount_paths, names)
+            with trio.move_on_after(CHECK_INTERVAL_S):
                 await news.wait()
 
-    def _unneeded(self) -> list[tuple[Place, list[str]]]:
-        """Where something may be unmounted, and the names of the volumes that are then released."""
-        tasks = self._tasks or api.DriverTasks()
+    def _list_unused_mounts(self) -> list[tuple[CsiMountPaths, list[str]]]:
+        """Return the mount locations that can be unmounted, each with the names of the volumes that this releases."""
+        tasks = self._tasks or api.CsiAssignments()
         known = {task.volume.id: task for task in (*tasks.attached, *tasks.released)}
         uses = frozenset(self.in_use())
-        used = {id for id, task in known.items() if any(task.volume.is_meant(*use) for use in uses)}
-        kept = {self._place_of(known[id]) for id in used}
-        if not all(any(task.volume.is_meant(*use) for task in known.values()) for use in uses):
-            kept |= set(self._drivers.places()) - set(map(self._place_of, known.values()))  # one of these may be theirs
+        used = {id for id, task in known.items() if any(task.volume.matches_source(*use) for use in uses)}
+        kept = {self._get_mount_location(known[id]) for id in used}
+        if not all(any(task.volume.matches_source(*use) for task in known.values()) for use in uses):
+            # A task uses a volume that the leader has not listed, and any unlisted mount could be that volume.
+            kept |= set(self._drivers.list_mount_paths()) - set(map(self._get_mount_location, known.values()))
         if not self.is_leaving:
-            kept |= {self._place_of(task) for task in tasks.attached}
-        names: dict[Place, list[str]] = {place: [] for place in self._drivers.places() if place not in kept}
+            kept |= {self._get_mount_location(task) for task in tasks.attached}
+        names: dict[CsiMountPaths, list[str]] = {
+            place: [] for place in self._drivers.list_mount_paths() if place not in kept
+        }
         for task in tasks.released:
             if task.volume.id not in used:
-                names.setdefault(self._place_of(task), []).append(task.volume.id)
+                names.setdefault(self._get_mount_location(task), []).append(task.volume.id)
         return [*names.items()]
 
-    def _place_of(self, task: api.DriverTask) -> Place:
-        driver, handle = task.volume.spec.driver, task.volume.handle
+    def _get_mount_location(self, assignment: api.CsiAssignment) -> CsiMountPaths:
+        driver, handle = assignment.volume.spec.driver, assignment.volume.handle
         try:
-            return self._drivers.place(driver, handle)
-        except CallError:  # nothing is mounted for it, and its task says why
-            return Place(driver, handle, task.volume.id)
+            return self._drivers.get_mount_paths(driver, handle)
+        except CsiCallError:  # Nothing is mounted for this volume, and its task reports the error.
+            return CsiMountPaths(driver, handle, assignment.volume.id)
 
-    async def _give_back(self, place: Place, names: Iterable[str]) -> None:
+    async def _unmount_and_report(self, paths: CsiMountPaths, volume_names: Iterable[str]) -> None:
         error, tries = "", 0
         try:
-            async with self._locks[place.directory]:
-                await unmount(self._drivers, place)
-            self._errors.pop(place.directory, None)
-            self._locks.pop(place.directory, None)
-        except CallError as failed:
-            tries, before = self._errors.get(place.directory, (0, ""))
+            async with self._locks[paths.directory]:
+                await unmount(self._drivers, paths)
+            self._errors.pop(paths.directory, None)
+            self._locks.pop(paths.directory, None)
+        except CsiCallError as failed:
+            tries, before = self._errors.get(paths.directory, (0, ""))
             error = str(failed)
-            self._errors[place.directory] = tries + 1, error
+            self._errors[paths.directory] = tries + 1, error
             if error != before:
-                log.warning("volume %s of %s is not unmounted: %s", place.handle, place.driver, error)
+                log.warning("could not unmount volume %s of CSI plugin %s: %s", paths.handle, paths.driver, error)
             else:
-                names = ()
-        for name in names:
+                # The error has not changed since the last attempt, so do not report it again.
+                volume_names = ()
+        for name in volume_names:
             try:
                 await self.ask(api.ReportVolumeReleased(name, error))
             except SwarmError as unheard:
-                log.info("no leader learns of volume %s: %s", name, unheard.text)
+                log.info("cannot report the release of volume %s to the leader: %s", name, unheard.text)
         if error:
-            await trio.sleep(growing_pause_s(CHECK_S, AGAIN_S_MAX, tries + 1))
+            await trio.sleep(compute_backoff_delay_s(CHECK_INTERVAL_S, UNMOUNT_BACKOFF_MAX_S, tries + 1))

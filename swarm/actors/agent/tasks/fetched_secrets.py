@@ -1,8 +1,8 @@
-"""Fetches secrets and configs for this node's tasks, and keeps them in memory while a task lasts.
+"""Fetches the secrets and configs for this node's tasks, and keeps them in memory for each task's lifetime.
 
-A task's files are placed before its executor is asked for anything that needs them. Files that are already there are
-not fetched again. They are fetched over the agent's present session. Without a session the task waits, and its status
-says for which file.
+A task's files are written before any executor operation that needs them. Files that already exist are not fetched
+again. Files are fetched over the agent's current session. Without a session the task waits, and its status names the
+file that it is waiting for.
 """
 
 from __future__ import annotations
@@ -13,74 +13,76 @@ from swarm.actors.agent.session import SessionUp
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.template import expand_files
 from swarm.model.ids import TaskId
-from swarm.model.specs import FileUse, ServiceSpec
+from swarm.model.specs import FileReference, ServiceSpec
 from swarm.ports.storage.task_files import TaskFiles, TaskFilesFailed
 from swarm.runtime import ErrorCode, SwarmError
 from swarm.wire.messages.dispatcher import FileContent, GetFile
 
-GET_TIMEOUT_S = 10.0
-FINAL = (ErrorCode.DENIED, ErrorCode.PRECONDITION)
-"""Error codes of the dispatcher that asking again cannot change."""
+FETCH_TIMEOUT_S = 10.0
+NON_RETRYABLE_CODES = (ErrorCode.DENIED, ErrorCode.PRECONDITION)
+"""The dispatcher error codes for which a retry cannot succeed."""
 
 
-class FileKeeper:
-    """Keeps the files of one node's tasks. The agent sets `session`; supervisors call the methods from their jobs."""
+class TaskFileManager:
+    """The manager of the secret and config files of one node's tasks. The agent sets `session`, and supervisors call
+    the methods from their jobs.
+    """
 
     kind = "files"
-    """The name used in logs. Leftovers are removed from here as from an executor, and executors have a `kind`."""
+    """The name used in log messages. Leftover cleanup treats this class like an executor, and executors have a `kind`."""
 
     def __init__(self, files: TaskFiles) -> None:
         self._files = files
         self.session: SessionUp | None = None
 
-    def directory(self, id: TaskId, spec: ServiceSpec) -> str:
-        """The directory where a task finds its files; empty when it uses none."""
+    def get_directory(self, id: TaskId, spec: ServiceSpec) -> str:
+        """Return the directory that holds a task's files, or an empty string if the task uses none."""
         return self._files.directory(id) if spec.task.files else ""
 
-    async def place(self, workload: Workload) -> None:
-        """Place the task's files in its `files_dir`.
+    async def write_files(self, workload: Workload) -> None:
+        """Fetch the task's secrets and configs and write them to its `files_dir`.
 
-        `TemporaryError`: no manager can send them now. `ExecutorError`: they will never arrive, or cannot be kept on
-        this machine.
+        Raise `TemporaryError` if no manager can send them right now. Raise `ExecutorError` if they will never be sent
+        or cannot be stored on this host.
         """
         task = workload.spec.task
         try:
             if not await self._files.are_placed(workload.files_dir):
                 found = {use: await self._fetch(workload.task_id, use) for use in task.files}
                 contents = {use: file.data for use, file in found.items()}
-                files = {use.place(task.runtime): data for use, data in contents.items()}
+                files = {use.get_relative_path(task.runtime): data for use, data in contents.items()}
                 templates = [use for use, file in found.items() if file.template]
                 for index, (use, data) in enumerate(expand_files(workload, templates, contents), 1):
-                    files[use.place(task.runtime)] = data
+                    files[use.get_relative_path(task.runtime)] = data
                     if index < len(templates):
                         await trio.lowlevel.checkpoint()  # each file has its own budget, so let other work run
                 await self._files.place(workload.files_dir, files)
         except TaskFilesFailed as error:
             raise ExecutorError(error.text) from None
 
-    async def _fetch(self, id: TaskId, use: FileUse) -> FileContent:
-        waiting = f"waiting for a manager to send {use.kind.value} {use.name}"
+    async def _fetch(self, id: TaskId, reference: FileReference) -> FileContent:
+        waiting = f"waiting for a manager to send {reference.kind.value} {reference.name}"
         session = self.session
         if session is None:
             raise TemporaryError(waiting)
-        request = GetFile(session.session_id, id, use.kind, use.name, use.number)
+        request = GetFile(session.session_id, id, reference.kind, reference.name, reference.number)
         try:
-            return await session.dispatcher.ask(request, timeout_s=GET_TIMEOUT_S)
+            return await session.dispatcher.ask(request, timeout_s=FETCH_TIMEOUT_S)
         except SwarmError as error:
-            if error.code in FINAL:
+            if error.code in NON_RETRYABLE_CODES:
                 raise ExecutorError(error.text) from None
             raise TemporaryError(f"{waiting}: {error.text}") from None
 
-    # --- as an executor does it ------------------------------------------------------------------------------------
+    # --- the executor methods that leftover cleanup uses -----------------------------------------------------------
     async def known_tasks(self) -> frozenset[TaskId]:
-        """The tasks that have files here."""
+        """Return the IDs of the tasks that have files on this node."""
         try:
             return await self._files.known_tasks()
         except TaskFilesFailed as error:
             raise ExecutorError(error.text) from None
 
     async def discard(self, task_id: TaskId) -> None:
-        """Delete a task's files. Succeeds when there are none."""
+        """Delete a task's files. It is not an error if there are none."""
         try:
             await self._files.remove(task_id)
         except TaskFilesFailed as error:

@@ -1,13 +1,13 @@
-"""Removes what this node's tasks, or those of a removed node, have left on this machine.
+"""Removes what this node's tasks, or the tasks of a removed node, have left behind on this host.
 
-Executors and the keeper of files may hold something of tasks that this node does not have: it is discarded.
+Executors and the `TaskFileManager` may hold resources for tasks that are not assigned to this node. These are discarded.
 
-Tasks that a removed node left running are strays. They would run beside their replacements, or hold their ports. This
-happens when a node's state directory is deleted, for example before a backup is restored or before the machine joins
-again. The node's tasks then keep running, and no record knows them. They are ended only if both are certain: the node is
-no longer in the cluster, and its state is no longer on this machine. So a second node on this machine is safe, and so is
-a cluster whose backup is tried on the same machine. Tasks that meet only the first condition are listed in `swarm
-status`.
+A stray is a task that a removed node left running. It would run alongside its replacement, or keep its ports occupied.
+Strays arise when a node's state directory is deleted, for example before a backup is restored or before the host
+rejoins. The node's tasks then keep running, but nothing tracks them. A stray is stopped only if two things are certain:
+its node is no longer in the cluster, and that node's state is no longer on this host. This protects a second node on
+the same host, and a cluster whose backup is being tested on the same host. Tasks that meet only the first condition are
+listed in `swarm status`.
 """
 
 from __future__ import annotations
@@ -18,112 +18,120 @@ from collections.abc import Mapping
 import trio
 
 from swarm.actors.agent.session import SessionUp
-from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
+from swarm.actors.agent.tasks.fetched_secrets import TaskFileManager
 from swarm.executors.base import Executor, ExecutorError
-from swarm.executors.capabilities import Stray
+from swarm.executors.capabilities import StrayTask
 from swarm.executors.guarded import GuardedExecutor
 from swarm.model.ids import TaskId
 from swarm.runtime import ErrorCode, SwarmError
-from swarm.wire.messages.dispatcher import FindGoneNodes, ForeignNode
+from swarm.wire.messages.dispatcher import FindFormerNodes, ForeignNode
 
 log = logging.getLogger("swarm.agent")
 
-PERIOD_S = 60.0
-"""Seconds between two checks, since a node may be removed at any time."""
-RETRY_S = 10.0
-"""Seconds to the next check when no manager answered."""
-ASK_TIMEOUT_S = 10.0
-FIRST_CHECK_S_MAX = 5.0
-"""New tasks wait at most this long for the first check, since their predecessors may still write to the same volume."""
-NAMES_MAX = 5
-RUNTIME_RETRY_S = 30.0
-"""Seconds until a runtime that did not answer is asked again."""
+STRAY_CHECK_INTERVAL_S = 60.0
+"""Seconds between checks for stray tasks. The check repeats because a node can be removed at any time."""
+RETRY_DELAY_S = 10.0
+"""Seconds to wait before checking again when no manager responded."""
+DISPATCHER_REQUEST_TIMEOUT_S = 10.0
+FIRST_CHECK_TIMEOUT_S = 5.0
+"""The maximum time that new tasks wait for the first stray check. They wait because a stray predecessor may still be
+writing to the same volume.
+"""
+LISTED_NAMES_MAX = 5
+RUNTIME_RETRY_DELAY_S = 30.0
+"""Seconds to wait before retrying a runtime that did not respond."""
 
 
-class StrayKeeper:
-    """Finds and ends strays for one node. The agent sets `session`."""
+class StrayReaper:
+    """The component that finds and stops stray tasks on one node. The agent sets `session`."""
 
     def __init__(self, executors: Mapping[str, GuardedExecutor]) -> None:
         self._executors = executors
         self.session: SessionUp | None = None
         self.note = ""
-        """The tasks that were left running, in words; empty for none."""
+        """A message that lists the stray tasks that were left running, or an empty string if there are none."""
         self._checked = trio.Event()
 
     async def run(self) -> None:
-        """Check at regular intervals."""
+        """Check for stray tasks periodically."""
         while True:
             try:
                 await self.check()
                 self._checked.set()
-            except SwarmError:  # no manager answers now, or one of an older version
-                await trio.sleep(RETRY_S)
+            except SwarmError:  # No manager is reachable, or the manager runs an older version.
+                await trio.sleep(RETRY_DELAY_S)
             else:
-                await trio.sleep(PERIOD_S)
+                await trio.sleep(STRAY_CHECK_INTERVAL_S)
 
-    async def first_check(self) -> None:
-        """Wait for the first check, for `FIRST_CHECK_S_MAX` at most."""
-        with trio.move_on_after(FIRST_CHECK_S_MAX):
+    async def wait_for_first_check(self) -> None:
+        """Wait until the first check has finished, for at most `FIRST_CHECK_TIMEOUT_S`."""
+        with trio.move_on_after(FIRST_CHECK_TIMEOUT_S):
             await self._checked.wait()
+        # After one timeout, later tasks do not wait again.
         self._checked.set()
 
     async def check(self) -> None:
-        """End the tasks of removed nodes. Raises `SwarmError` when no manager can say which nodes are gone."""
-        spared: list[Stray] = []
+        """Stop the tasks of removed nodes. Raise `SwarmError` if no manager can confirm which nodes were removed."""
+        spared: list[StrayTask] = []
         for executor in self._executors.values():
             try:
-                for stray in await self._of_gone_nodes(await executor.strays()):
+                for stray in await self._filter_by_removed_node(await executor.strays()):
                     if stray.is_forsaken:
                         log.warning(
-                            "stopping %s: its node %s is gone, and so is that node's state", stray.name, stray.node_id
+                            "stopping %s: its node %s was removed, and that node's state directory no longer exists",
+                            stray.name,
+                            stray.node_id,
                         )
                         await executor.end_stray(stray.task_id)
                     else:
                         spared.append(stray)
             except ExecutorError as error:
                 log.info("%s cannot list or stop tasks that other nodes left behind: %s", executor.kind, error)
-        self._report(spared)
+        self._report_spared_tasks(spared)
 
-    async def _of_gone_nodes(self, strays: tuple[Stray, ...]) -> list[Stray]:
+    async def _filter_by_removed_node(self, strays: tuple[StrayTask, ...]) -> list[StrayTask]:
         if not strays:
             return []
         if self.session is None:
             raise SwarmError(ErrorCode.UNAVAILABLE, "there is no session with a manager")
         nodes = tuple({stray.node_id: ForeignNode(stray.node_id, stray.cluster_id) for stray in strays}.values())
-        request = FindGoneNodes(self.session.session_id, nodes)
-        gone = (await self.session.dispatcher.ask(request, timeout_s=ASK_TIMEOUT_S)).nodes
+        request = FindFormerNodes(self.session.session_id, nodes)
+        gone = (await self.session.dispatcher.ask(request, timeout_s=DISPATCHER_REQUEST_TIMEOUT_S)).nodes
         return [stray for stray in strays if stray.node_id in gone]
 
-    def _report(self, spared: list[Stray]) -> None:
-        names = ", ".join(stray.name for stray in spared[:NAMES_MAX]) + (", ..." if len(spared) > NAMES_MAX else "")
-        note = spared and (
-            f"{len(spared)} {'task' if len(spared) == 1 else 'tasks'} of a removed node still run here, since it may "
-            f"come back: {names}. If it does not, end them: `docker rm -f NAME` for a container, `kill` for a process"
+    def _report_spared_tasks(self, spared_tasks: list[StrayTask]) -> None:
+        names = ", ".join(stray.name for stray in spared_tasks[:LISTED_NAMES_MAX]) + (
+            ", ..." if len(spared_tasks) > LISTED_NAMES_MAX else ""
+        )
+        note = spared_tasks and (
+            f"{len(spared_tasks)} {'task' if len(spared_tasks) == 1 else 'tasks'} of a removed node left running here in "
+            f"case that node returns: {names}. If the node is gone for good, stop a container with `docker rm "
+            "-f NAME` or a process with `kill`"
         )
         if note and note != self.note:
             log.warning("%s", note)
         self.note = note or ""
 
 
-async def tasks_kept_by(keeper: Executor | FileKeeper) -> frozenset[TaskId]:
-    """Every task of which the keeper holds something. Retries until it can answer."""
+async def list_tasks_with_resources(keeper: Executor | TaskFileManager) -> frozenset[TaskId]:
+    """Return the IDs of all tasks for which `keeper` holds resources, retrying until it responds."""
     reported = ""
     while True:
         try:
             return await keeper.known_tasks()
         except ExecutorError as error:
-            if reported != str(error):  # a machine without an engine would repeat it for as long as it runs
+            if reported != str(error):  # Log each error once, or a host without an engine would repeat it forever.
                 reported = str(error)
                 log.info("%s cannot list its tasks: %s", keeper.kind, reported)
-            await trio.sleep(RUNTIME_RETRY_S)
+            await trio.sleep(RUNTIME_RETRY_DELAY_S)
 
 
-async def discard(keeper: Executor | FileKeeper, id: TaskId) -> None:
-    """Have the keeper delete what it holds of the task, and retry until it succeeds."""
-    log.info("removing what is left of task %s: it is not assigned to this node", id)
+async def discard_leftovers(keeper: Executor | TaskFileManager, id: TaskId) -> None:
+    """Delete the resources that `keeper` holds for a task, retrying until that succeeds."""
+    log.info("removing the leftovers of task %s: it is not assigned to this node", id)
     while True:
         try:
             return await keeper.discard(id)
         except ExecutorError as error:
-            log.warning("could not remove everything of task %s yet: %s", id, error)
-            await trio.sleep(RUNTIME_RETRY_S)
+            log.warning("could not finish cleaning up task %s, will retry: %s", id, error)
+            await trio.sleep(RUNTIME_RETRY_DELAY_S)

@@ -1,7 +1,7 @@
-"""Merges the output of several of a node's tasks into one stream, and counts who reads it.
+"""Merges the output of several local tasks into one stream, and counts each task's log readers.
 
-Existing lines are sent in order of time, new ones as they arrive. A task is removed only after its readers have received
-its last lines.
+Existing lines are sent in timestamp order, and new lines as they arrive. A task is removed only after its readers have
+received its last lines.
 """
 
 from __future__ import annotations
@@ -15,29 +15,29 @@ import trio
 from attrs import frozen
 
 from swarm.executors.base import Executor, ExecutorError, LineEnd, LogOptions, Stream, Workload
-from swarm.executors.guarded import failure_of
-from swarm.executors.log_merge import Source, TimeOrder
+from swarm.executors.guarded import make_bug_error
+from swarm.executors.log_merge import LogMerger, LogMergeSource
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.runtime import ErrorCode, Sink, SwarmError
-from swarm.wire.log_lines import with_text
+from swarm.wire.log_lines import filter_lines
 from swarm.wire.messages.node import TaskLogLine
 
 log = logging.getLogger("swarm.logs")
 
-LAST_WORDS_S = 2.0
-"""Seconds that readers have to receive the last output before the task is removed. A slower reader loses the end."""
+DRAIN_TIMEOUT_S = 2.0
+"""Seconds that readers have to receive a task's last output before the task is removed. A slower reader misses the end."""
 
 
-class Readers:
-    """The readers of this node's tasks."""
+class LogReaders:
+    """The number of active log readers for each of this node's tasks."""
 
     def __init__(self) -> None:
         self._reading: Counter[TaskId] = Counter()
-        self._left = trio.Event()
+        self._reader_left = trio.Event()
 
     @contextmanager
-    def reading(self, id: TaskId) -> Iterator[None]:
-        """Count one reader of the task while the block runs."""
+    def track_reader(self, id: TaskId) -> Iterator[None]:
+        """Count one reader of the task for the duration of the `with` block."""
         self._reading[id] += 1
         try:
             yield
@@ -45,14 +45,14 @@ class Readers:
             self._reading[id] -= 1
             if not self._reading[id]:
                 del self._reading[id]
-                self._left.set()
-                self._left = trio.Event()
+                self._reader_left.set()
+                self._reader_left = trio.Event()
 
-    async def heard(self, id: TaskId) -> None:
-        """Wait until no one reads the task's output, for `LAST_WORDS_S` at most."""
-        with trio.move_on_after(LAST_WORDS_S):
+    async def wait_for_readers(self, id: TaskId) -> None:
+        """Wait until the task has no more log readers, for at most `DRAIN_TIMEOUT_S`."""
+        with trio.move_on_after(DRAIN_TIMEOUT_S):
             while id in self._reading:
-                await self._left.wait()
+                await self._reader_left.wait()
 
 
 async def send_logs(
@@ -60,72 +60,74 @@ async def send_logs(
     tasks: Mapping[TaskId, tuple[Executor, Workload]],
     options: LogOptions,
     node_id: NodeId,
-    readers: Readers,
+    readers: LogReaders,
 ) -> None:
-    """Send until the output of every task has ended, then close. Run it as a job, and cancel the job when the reader
-    leaves.
+    """Send the tasks' output to `sink` until all of it has ended, then close the stream.
 
-    If some output cannot be read, the stream fails with the reasons, after everything that can be read was sent.
+    Run this as a job, and cancel the job when the reader disconnects. If some output cannot be read, everything
+    readable is sent first, and then the stream fails with the reasons.
     """
     reasons: set[str] = set()
-    order = TimeOrder(len(tasks))
+    order = LogMerger(len(tasks))
     async with trio.open_nursery() as nursery:
         if options.follow:
-            nursery.start_soon(order.watch)
+            nursery.start_soon(order.expire_idle_sources)
         if options.follow and options.joined and tasks:
-            nursery.start_soon(_tell_when_settled, sink, order, next(iter(tasks)), node_id)
+            nursery.start_soon(_send_caught_up_marker, sink, order, next(iter(tasks)), node_id)
         for source, (id, (executor, workload)) in zip(order.sources, tasks.items(), strict=True):
-            nursery.start_soon(_Output(sink, source, id, node_id, readers).send, executor, workload, options, reasons)
+            nursery.start_soon(
+                _TaskLogForwarder(sink, source, id, node_id, readers).send, executor, workload, options, reasons
+            )
     if reasons:
         sink.fail(SwarmError(ErrorCode.PRECONDITION, "; ".join(sorted(reasons))))
     else:
         sink.close()
 
 
-async def _tell_when_settled(sink: Sink[TaskLogLine], order: TimeOrder, id: TaskId, node_id: NodeId) -> None:
-    await order.settled.wait()
-    with suppress(trio.BrokenResourceError):  # the reader has left, and this job is being cancelled
+async def _send_caught_up_marker(sink: Sink[TaskLogLine], merger: LogMerger, id: TaskId, node_id: NodeId) -> None:
+    await merger.settled.wait()
+    with suppress(trio.BrokenResourceError):  # The reader has disconnected, and this job is being canceled.
         await sink.send(TaskLogLine(id, node_id, Stream.STDOUT, Instant(0.0), b"", LineEnd.PIECE))
 
 
 @frozen
-class _Output:
-    """Copies one task's output into the stream."""
+class _TaskLogForwarder:
+    """The forwarder that copies one task's output into the merged stream."""
 
     sink: Sink[TaskLogLine]
-    source: Source
+    source: LogMergeSource
     id: TaskId
     node_id: NodeId
-    readers: Readers
+    readers: LogReaders
 
-    async def send(self, executor: Executor, workload: Workload, options: LogOptions, reasons: set[str]) -> None:
-        """Send all of it. If it cannot be read, add the reason to `reasons`."""
+    async def send(self, executor: Executor, workload: Workload, options: LogOptions, errors: set[str]) -> None:
+        """Send all of the task's output. If the output cannot be read, add the error message to `errors`."""
         try:
-            with self.readers.reading(self.id):
+            with self.readers.track_reader(self.id):
                 await self._send(executor, workload, options)
         except trio.BrokenResourceError:
-            return  # the reader has left
+            return  # The reader has disconnected.
         except ExecutorError as error:
-            log.info("the output of task %s cannot be read: %s", self.id, error)
-            reasons.add(str(error))
-        except Exception as bug:  # the border to executors, as in `executors/guarded.py`
-            log.error("the output of task %s cannot be read", self.id, exc_info=bug)
-            reasons.add(str(failure_of(executor.kind, bug)))
+            log.info("cannot read the output of task %s: %s", self.id, error)
+            errors.add(str(error))
+        except Exception as bug:  # Contain executor bugs here, as `executors/guarded.py` does.
+            log.error("cannot read the output of task %s", self.id, exc_info=bug)
+            errors.add(str(make_bug_error(executor.kind, bug)))
         finally:
-            self.source.is_live()
+            self.source.mark_live()
 
     async def _send(self, executor: Executor, workload: Workload, options: LogOptions) -> None:
-        goes_on = False
+        is_continuation = False
         async for line in executor.controller(workload).logs(options):
             is_piece = line.ending is LineEnd.PIECE
             if is_piece and not line.data:
-                self.source.is_live()
+                self.source.mark_live()
                 continue
-            # A long line comes in pieces. The reader, who joins them, looks for the text.
-            data = line.data if is_piece or goes_on or line.gap else with_text(line.data, options.text)
-            goes_on = is_piece
+            # A long line arrives in pieces. The reader joins them, so it has to apply the text filter itself.
+            data = line.data if is_piece or is_continuation or line.gap else filter_lines(line.data, options.text)
+            is_continuation = is_piece
             if data is None:
                 continue
-            await self.source.turn(line.at)
+            await self.source.wait_for_turn(line.at)
             await self.sink.send(TaskLogLine(self.id, self.node_id, line.stream, line.at, data, line.ending, line.gap))
-            self.source.sent()
+            self.source.mark_sent()

@@ -1,4 +1,6 @@
-"""The agent's and its tasks' way to the actors `networks` and `mesh`, which connect this node and open published ports."""
+"""Gives the agent and its tasks access to the `networks` and `mesh` actors, which connect this node and open its
+published ports.
+"""
 
 from __future__ import annotations
 
@@ -11,95 +13,107 @@ from attrs import evolve
 
 from swarm.actors.agent.session import SessionUp
 from swarm.actors.networks.balancer import BalancerActor
-from swarm.actors.networks.messages import JoinNetworks, LeaveNetworks, NameServer, NetworksAssigned, SettleNetworks
+from swarm.actors.networks.messages import JoinNetworks, LeaveNetworks, NameServer, NetworksAssigned, WaitForNetworkSync
 from swarm.actors.networks.networks import NetworksActor
-from swarm.actors.pollers import Pollers
+from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.published_ports.mesh import Mesh
-from swarm.actors.published_ports.messages import CatchUp, LeaveMesh, PortsAssigned
+from swarm.actors.published_ports.messages import LeaveMesh, PortsAssigned, WaitForMeshSync
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
-from swarm.executors.capabilities import Balancing, Networking
+from swarm.executors.capabilities import LoadBalancing, Networking
 from swarm.model.ids import NodeId, TaskId
 from swarm.plan.networks.names import NameTable
-from swarm.plan.networks.versioned_table import gathering_s
+from swarm.plan.networks.versioned_table import compute_batch_interval_s
 from swarm.plan.published_ports.entries import MeshTable
 from swarm.ports.entropy import Entropy
-from swarm.ports.network.host_names import AddressOf
+from swarm.ports.network.host_names import ResolveHost
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.task_store import TaskStore
 from swarm.runtime import ErrorCode, Ref, Request, Scope, SwarmError
-from swarm.wire.messages.dispatcher import Assignments, AwaitDeparture, ConfirmNetworks
+from swarm.wire.messages.dispatcher import Assignments, AwaitTaskDeregistration, ConfirmNetworks
 
 JOIN_TIMEOUT_S = 60.0
-"""Seconds to wait for the networks before the task reports again what it waits for."""
+"""Seconds that a task waits for its networks before it updates the reason in its status."""
 LEAVE_TIMEOUT_S = 10.0
-DEPARTURE_S_MAX = 25.0
-"""Longest wait of a task's stop for other nodes. They may be too busy to change their packet tables, or have a proxy that
-looks for tasks every 15 s."""
-DEPARTURE_RETRY_S = 0.5
-DEPARTURES_AT_ONCE = 4
-"""Tasks whose departure this node waits for at the leader. Those behind them are answered at once in most cases. Without
-a limit, the calls of a large service that stops could fill the connection between two managers."""
+DEREGISTRATION_TIMEOUT_S = 25.0
+"""The maximum time that a stopping task waits for other nodes to stop routing to it.
+
+They may be too busy to update their packet tables, or have a proxy that polls for tasks every 15 s.
+"""
+DEREGISTRATION_RETRY_DELAY_S = 0.5
+CONCURRENT_DEREGISTRATIONS_MAX = 4
+"""The maximum number of concurrent `AwaitTaskDeregistration` requests from this node to the leader.
+
+The requests queued behind them are usually answered immediately. Without a limit, stopping a large service could
+saturate the connection between two managers.
+"""
 SETTLE_TIMEOUT_S = 60.0
-CATCH_UP_S_MAX = 10.0
-"""Longest wait of a task's stop for the packet tables, which may be impossible to change."""
+PACKET_TABLE_SYNC_TIMEOUT_S = 10.0
+"""The maximum time that a stopping task waits for the local packet tables, which may be impossible to update."""
 
 
 class NetworkKeeper:
-    """Keeps the networks of one node. The agent passes on assignments; supervisors call `join` from their jobs."""
+    """The agent's interface to the networks of one node. The agent forwards assignments, and supervisors call `join`
+    from their jobs.
+    """
 
     def __init__(
         self,
         node_id: NodeId,
         networking: Networking | None,
         server: NameServer | None,
-        address_of: AddressOf,
+        address_of: ResolveHost,
         entropy: Entropy,
         underlay: Underlay,
-        pollers: Pollers | None = None,
+        pollers: PollingClientTracker | None = None,
     ) -> None:
-        """`pollers` are the programs that read the addresses of tasks from this node."""
-        self._pollers = pollers or Pollers()
+        """Initialize the keeper. `pollers` tracks the clients that poll this node for task addresses."""
+        self._pollers = pollers or PollingClientTracker()
         self._node_id = node_id
         self._networking = networking
-        """None when no executor supports networks: then the actor `networks` does not run."""
+        """The executor's networking support, or None if no executor has any. In that case the `networks` actor is not
+        started.
+        """
         self._server = server
         self._address_of = address_of
         self._entropy = entropy
         self._underlay = underlay
         self.table = NameTable()
         self.session: SessionUp | None = None
-        """The agent's present session."""
+        """The agent's current session."""
         self._actor: Ref | None = None
         self._unconfirmed: tuple[SessionUp, Assignments, float] | None = None
-        """The last message with changes that the leader has yet to hear of, its session, since each counts from 1, and
-        when it came."""
+        """The latest assignments with network changes that have not been confirmed to the leader yet, with their
+        session and arrival time.
+
+        The session is needed because sequence numbers start at 1 in each session.
+        """
         self._is_confirming = False
-        self._departing = trio.CapacityLimiter(DEPARTURES_AT_ONCE)
+        self._departing = trio.CapacityLimiter(CONCURRENT_DEREGISTRATIONS_MAX)
 
     async def open(self, scope: Scope, store: TaskStore) -> None:
-        """Start the actor `networks` with the recorded networks."""
+        """Start the `networks` actor with the persisted networks."""
         networking = self._networking
         if networking is None:
             return
         for network in await store.networks():
-            self.table.take(network)
+            self.table.apply_change(network)
         balancer = None
-        if isinstance(networking, Balancing):
+        if isinstance(networking, LoadBalancing):
             balancer = await scope.start("balancer", partial(BalancerActor, networking, self.table, self._entropy))
         parts = self._server, self._address_of, self.table, store, self._entropy, self._underlay, balancer
         self._actor = await scope.start("networks", partial(NetworksActor, self._node_id, networking, *parts))
 
-    async def tell(self, assignments: Assignments) -> None:
-        """Pass on what a session said about this node's networks."""
+    async def forward_assignments(self, assignments: Assignments) -> None:
+        """Forward the network changes in `assignments` to the `networks` actor."""
         if self._actor is not None and (assignments.full or assignments.networks or assignments.networks_left):
             await self._actor.tell(NetworksAssigned(assignments.full, assignments.networks, assignments.networks_left))
 
     async def confirm(self, session: SessionUp, assignments: Assignments) -> None:
-        """Let the leader know when this node and its proxies follow the changes of its networks up to this message of the
-        session.
+        """Notify the leader once this node and its proxies have applied all network changes up to and including
+        `assignments`.
 
-        While one confirmation is under way, only the last message counts.
+        Calls made while a confirmation is in progress are coalesced, and only the latest assignments are confirmed.
         """
         if not session.awaits_networks:
             return
@@ -109,117 +123,123 @@ class NetworkKeeper:
         self._is_confirming = True
         while (newest := self._unconfirmed) is not None:
             session, assignments, came_s = newest
-            if session is self.session and not await self._has_confirmed(session, assignments, came_s):
-                await trio.sleep(DEPARTURE_RETRY_S)
+            if session is self.session and not await self._try_confirm_network_changes(session, assignments, came_s):
+                await trio.sleep(DEREGISTRATION_RETRY_DELAY_S)
             elif newest is self._unconfirmed:
+                # Clear the entry only if no newer assignments replaced it during the confirmation.
                 self._unconfirmed = None
         self._is_confirming = False
 
-    async def _has_confirmed(self, session: SessionUp, assignments: Assignments, came_s: float) -> bool:
-        """False when the packet tables or the leader gave no answer."""
+    async def _try_confirm_network_changes(
+        self, session: SessionUp, assignments: Assignments, received_at_s: float
+    ) -> bool:
+        """Wait for the changes to take effect and confirm them. Return False if the packet tables or the leader did not
+        respond.
+        """
         known = [known for change in assignments.networks if (known := self.table.get(change.name)) is not None]
-        nodes = max([len(one.peers_of(self._node_id)) for one in known], default=0)
+        nodes = max([len(one.get_other_peers(self._node_id)) for one in known], default=0)
         try:
             if self._actor is not None:
-                await self._actor.ask(SettleNetworks(), timeout_s=SETTLE_TIMEOUT_S)
-            await trio.sleep(self._entropy.uniform(0.0, gathering_s(nodes)))
-            await self._pollers.caught_up(came_s)
+                await self._actor.ask(WaitForNetworkSync(), timeout_s=SETTLE_TIMEOUT_S)
+            await trio.sleep(self._entropy.uniform(0.0, compute_batch_interval_s(nodes)))
+            await self._pollers.wait_for_next_polls(received_at_s)
             request = ConfirmNetworks(session.session_id, assignments.sequence)
-            await session.dispatcher.ask(request, timeout_s=DEPARTURE_S_MAX)
+            await session.dispatcher.ask(request, timeout_s=DEREGISTRATION_TIMEOUT_S)
         except SwarmError:
             return False
         return True
 
     async def catch_up(self) -> None:
-        """Wait until names and packet tables follow everything that was told before, or could not be changed."""
-        await _try(self._actor, SettleNetworks(), SETTLE_TIMEOUT_S)
+        """Wait until DNS names and packet tables reflect all changes forwarded so far, or until updating them has failed."""
+        await _ask_best_effort(self._actor, WaitForNetworkSync(), SETTLE_TIMEOUT_S)
 
-    async def depart(self, task_id: TaskId) -> None:
-        """Wait until no node's names and virtual addresses lead to the task, for `DEPARTURE_S_MAX` at most."""
-        with trio.move_on_after(DEPARTURE_S_MAX):
+    async def wait_for_departure(self, task_id: TaskId) -> None:
+        """Wait until no node's DNS names or virtual IPs route to the task, for at most `DEREGISTRATION_TIMEOUT_S`."""
+        with trio.move_on_after(DEREGISTRATION_TIMEOUT_S):
             while True:
                 async with self._departing:
-                    if await self._has_departed(task_id):
+                    if await self._is_task_deregistered(task_id):
                         return
-                await trio.sleep(DEPARTURE_RETRY_S)
+                await trio.sleep(DEREGISTRATION_RETRY_DELAY_S)
 
-    async def _has_departed(self, task_id: TaskId) -> bool:
-        """Whether the leader says so, or is too old to know. False when no leader answers now."""
+    async def _is_task_deregistered(self, task_id: TaskId) -> bool:
+        """Return True if the leader confirms the departure or is too old to track it. Return False if no leader responds."""
         session = self.session
         if session is None:
             return False
         if session.awaits_networks:
             try:
-                request = AwaitDeparture(session.session_id, task_id)
-                await session.dispatcher.ask(request, timeout_s=DEPARTURE_S_MAX)
+                request = AwaitTaskDeregistration(session.session_id, task_id)
+                await session.dispatcher.ask(request, timeout_s=DEREGISTRATION_TIMEOUT_S)
             except SwarmError:
                 return False
         return True
 
-    async def join(self, workload: Workload, said: str) -> Workload:
-        """The workload with this node's part of each network, once this node is connected. `said` is what the task last
-        reported that it waits for.
+    async def join(self, workload: Workload, last_error: str) -> Workload:
+        """Wait until this node is connected to the task's networks, and return the workload with this node's subnet of
+        each network.
 
-        `TemporaryError`: it is still waiting. `ExecutorError`: this node cannot join one of the networks.
+        `last_error` is the reason for waiting that the task last reported. Raise `TemporaryError` if the task must keep
+        waiting, or `ExecutorError` if this node cannot join one of the networks.
         """
         if self._actor is None:
-            raise ExecutorError("no executor of this node can connect tasks to cluster networks")
+            raise ExecutorError("no executor on this node can connect tasks to cluster networks")
         names = tuple(use.name for use in workload.spec.task.networks)
         try:
-            places = await self._actor.ask(JoinNetworks(names, said), timeout_s=JOIN_TIMEOUT_S)
+            places = await self._actor.ask(JoinNetworks(names, last_error), timeout_s=JOIN_TIMEOUT_S)
         except SwarmError as error:
             if error.code is ErrorCode.PRECONDITION:
                 raise ExecutorError(error.text) from None
-            waiting = said or f"waiting for {', '.join(names)}: this node is being connected"
+            waiting = last_error or f"waiting for {', '.join(names)}: this node is being connected"
             raise TemporaryError(waiting if error.code is ErrorCode.TIMEOUT else error.text) from None
         return evolve(workload, networks=places)
 
     async def leave(self) -> None:
-        """Leave all networks, if that is possible now."""
-        await _try(self._actor, LeaveNetworks(), LEAVE_TIMEOUT_S)
+        """Leave all networks, on a best-effort basis."""
+        await _ask_best_effort(self._actor, LeaveNetworks(), LEAVE_TIMEOUT_S)
 
 
 class MeshKeeper:
-    """Keeps the published ports of one node. `plane` is None on machines that cannot serve them."""
+    """The agent's interface to the routing mesh of one node. `plane` is None on hosts that cannot serve published ports."""
 
     def __init__(
         self,
         node_id: NodeId,
         plane: DataPlane | None,
-        address_of: AddressOf,
+        address_of: ResolveHost,
         entropy: Entropy,
         underlay: Underlay,
-        describe: Callable[[], None],
+        refresh_description: Callable[[], None],
     ) -> None:
-        """`describe` sends the managers a new description of this node."""
+        """Initialize the keeper. `refresh_description` is called to send the managers a new description of this node."""
         self._make = (
             None
             if plane is None
-            else partial(Mesh, node_id, plane, address_of, MeshTable(), entropy, underlay, describe)
+            else partial(Mesh, node_id, plane, address_of, MeshTable(), entropy, underlay, refresh_description)
         )
         self._actor: Ref | None = None
 
     async def open(self, scope: Scope) -> None:
-        """Start the actor `mesh`, if this machine can use it."""
+        """Start the `mesh` actor if this host supports it."""
         if self._make is not None:
             self._actor = await scope.start("mesh", self._make)
 
-    async def tell(self, assignments: Assignments) -> None:
-        """Pass on a change of the published ports from a session."""
+    async def forward_assignments(self, assignments: Assignments) -> None:
+        """Forward any change to the published ports in `assignments` to the `mesh` actor."""
         if self._actor is not None and assignments.mesh is not None:
             await self._actor.tell(PortsAssigned(assignments.mesh))
 
     async def catch_up(self) -> None:
-        """Wait until the packet tables hold everything that was told before, for `CATCH_UP_S_MAX` at most."""
-        await _try(self._actor, CatchUp(), CATCH_UP_S_MAX)
+        """Wait until the packet tables reflect all changes forwarded so far, for at most `PACKET_TABLE_SYNC_TIMEOUT_S`."""
+        await _ask_best_effort(self._actor, WaitForMeshSync(), PACKET_TABLE_SYNC_TIMEOUT_S)
 
     async def leave(self) -> None:
-        """Remove everything that belongs to the mesh, if that is possible now."""
-        await _try(self._actor, LeaveMesh(), LEAVE_TIMEOUT_S)
+        """Remove all routing mesh state, on a best-effort basis."""
+        await _ask_best_effort(self._actor, LeaveMesh(), LEAVE_TIMEOUT_S)
 
 
-async def _try(actor: Ref | None, request: Request[None], timeout_s: float) -> None:
-    """Wait for the actor's answer, if this machine has the actor. A refusal ends the wait too."""
+async def _ask_best_effort(actor: Ref | None, request: Request[None], timeout_s: float) -> None:
+    """Send a request to the actor, if this node runs it, and wait for the reply. Errors are ignored."""
     if actor is not None:
         with suppress(SwarmError):
             await actor.ask(request, timeout_s=timeout_s)

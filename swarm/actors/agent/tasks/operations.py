@@ -1,6 +1,6 @@
-"""Carries out the operations of one task: provides what it needs, asks its executor, and says which status follows.
+"""Performs the operations of one task: provides its resources, calls its executor, and computes the resulting status.
 
-An error is final only once nothing of the task runs any longer. Until then it is a temporary one.
+An error is final only once no part of the task is running. Until then, it is treated as temporary.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from typing import TypeAlias
 import trio
 from attrs import frozen
 
-from swarm.actors.agent.tasks.csi_mounts import VolumeKeeper
-from swarm.actors.agent.tasks.fetched_secrets import FileKeeper
-from swarm.actors.agent.tasks.leftovers import StrayKeeper
-from swarm.actors.agent.tasks.logs import Readers
+from swarm.actors.agent.tasks.csi_mounts import CsiMounter
+from swarm.actors.agent.tasks.fetched_secrets import TaskFileManager
+from swarm.actors.agent.tasks.leftovers import StrayReaper
+from swarm.actors.agent.tasks.logs import LogReaders
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
 from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.executors.base import (
@@ -28,87 +28,103 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
-from swarm.executors.guarded import end
+from swarm.executors.guarded import force_stop_task
 from swarm.model.ids import Instant
 from swarm.model.objects import TaskStatus
-from swarm.model.published_ports import mesh_ports
-from swarm.model.volumes.mounts import driver_volumes
-from swarm.plan.nodes.task_step import TaskOperation, TaskStep, ended, failed, moved, started, stopped
+from swarm.model.published_ports import list_ingress_ports
+from swarm.model.volumes.mounts import find_csi_mounts
+from swarm.plan.nodes.task_step import (
+    TaskOperation,
+    TaskStep,
+    advance_status,
+    mark_exited,
+    mark_failed,
+    mark_started,
+    mark_stopped,
+)
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.runtime import Ref, Scope
 
 log = logging.getLogger("swarm.task")
 
-MAY_RUN = "it may still run on this node"
+MAY_STILL_RUN_MESSAGE = "the task may still be running on this node"
 
-Outcome: TypeAlias = Running | Exit | ExecutorError | None
-"""None: done, with nothing to report."""
+OperationOutcome: TypeAlias = Running | Exit | ExecutorError | None
+"""The result of a task operation. None means that it succeeded with nothing to report."""
 
 
 @frozen
-class TaskPorts:
-    """What the supervisors of a node's tasks work with."""
+class SupervisorDependencies:
+    """The dependencies shared by all task supervisors on a node."""
 
     scope: Scope
-    """They live here."""
+    """The scope in which the supervisors run."""
     agent: Ref
     reporter: Ref
     executors: Mapping[str, Executor]
-    """By runtime kind."""
-    files: FileKeeper
+    """The executors, keyed by runtime kind."""
+    files: TaskFileManager
     networks: NetworkKeeper
     mesh: MeshKeeper
-    strays: StrayKeeper
-    readers: Readers
+    strays: StrayReaper
+    readers: LogReaders
     clock: Clock
     entropy: Entropy
-    volumes: VolumeKeeper | None = None
-    """None where no drivers of volumes can be."""
+    volumes: CsiMounter | None = None
+    """The CSI volume mounter, or None if this node cannot have CSI plugins."""
     start_gate: StartGate | None = None
 
 
 class TaskOperations:
-    """One task's operations. The supervisor runs one at a time, and may cancel it."""
+    """The operations on one task. The supervisor runs one operation at a time, and may cancel it."""
 
-    def __init__(self, workload: Workload, ports: TaskPorts) -> None:
+    def __init__(self, workload: Workload, ports: SupervisorDependencies) -> None:
         self._workload = workload
         self._ports = ports
         self.executor = ports.executors.get(workload.spec.task.runtime_kind)
-        """None if this node has none for the task."""
+        """The task's executor, or None if this node has none for its runtime kind."""
         self._controller: Controller | None = None
-        self._connected = workload
-        """What the controller was created for: the workload, with this node's part of its networks, and with directories in
-        place of volumes, once these are known."""
+        self._controller_workload = workload
+        """The workload that the controller was created for.
 
-    def open(self) -> None:
-        """Create the task's controller. Raises `ExecutorError` if there can be none."""
-        self._controller = self._resolve(self._workload)
+        Once they are known, it includes this node's part of the task's networks, and local directories in place of its
+        volumes.
+        """
 
-    def _resolve(self, workload: Workload) -> Controller:
+    def create_controller(self) -> None:
+        """Create the task's controller. Raise `ExecutorError` if that is impossible."""
+        self._controller = self._make_controller(self._workload)
+
+    def _make_controller(self, workload: Workload) -> Controller:
         if self.executor is None:
             kind = self._workload.spec.task.runtime_kind
-            raise ExecutorError(f"this node cannot run {kind} tasks: it has no such executor")
+            raise ExecutorError(f"this node cannot run {kind} tasks: no executor for that runtime is available")
         return self.executor.controller(workload)
 
-    async def run(self, step: TaskStep | None, said: str, hopeless: str) -> Outcome:
-        """Carry out the step; None is the removal. `said` is the error that the task last reported, and `hopeless` why it
-        has no controller."""
+    async def run(self, step: TaskStep | None, last_error: str, fatal_error: str) -> OperationOutcome:
+        """Perform `step`, or remove the task if `step` is None, and return the outcome.
+
+        `last_error` is the error that the task last reported. `fatal_error` is the reason that the task has no
+        controller.
+        """
         controller = self._controller
         if controller is None:
-            return await self._without_controller(step, hopeless)
+            return await self._run_without_controller(step, fatal_error)
         try:
             if step is None:
                 await self._remove(controller)
                 return None
-            return await self._perform(controller, step.operation, said)
+            return await self._perform_operation(controller, step.operation, last_error)
         except (TemporaryError, TaskExited) as error:
             return error
         except ExecutorError as error:
+            # Nothing is running yet after a failed PREPARE. After other steps, terminate the workload before making the
+            # error final.
             return (
                 error
                 if step is None or step.operation is TaskOperation.PREPARE
-                else await self._over(controller, error)
+                else await self._terminate_after_error(controller, error)
             )
 
     async def _remove(self, controller: Controller) -> None:
@@ -118,97 +134,108 @@ class TaskOperations:
             raise
         except ExecutorError as error:
             log.warning("killing task %s, which cannot be stopped gracefully: %s", self._workload.task_id, error)
-        await self._ports.readers.heard(self._workload.task_id)
+        await self._ports.readers.wait_for_readers(self._workload.task_id)
         await controller.remove()
 
-    async def _over(self, controller: Controller, error: ExecutorError) -> ExecutorError:
-        """The operation's final error once nothing of the task runs, else a temporary error."""
+    async def _terminate_after_error(self, controller: Controller, error: ExecutorError) -> ExecutorError:
+        """Terminate the task and return `error` as final. If the task may still be running, return a temporary error
+        instead.
+        """
         try:
             await controller.terminate()
         except ExecutorError as why:
-            return TemporaryError(f"{error}; {MAY_RUN}: {why}")
+            return TemporaryError(f"{error}; {MAY_STILL_RUN_MESSAGE}: {why}")
         return error
 
-    async def _without_controller(self, step: TaskStep | None, hopeless: str) -> Outcome:
+    async def _run_without_controller(self, step: TaskStep | None, fatal_error: str) -> OperationOutcome:
         if self.executor is None:
             return None
         try:
             if step is None:
                 await self.executor.discard(self._workload.task_id)
             else:
-                await end(self.executor, self._workload)
+                await force_stop_task(self.executor, self._workload)
         except ExecutorError as error:
-            return error if step is None else TemporaryError(f"{hopeless}; {MAY_RUN}: {error}")
+            return error if step is None else TemporaryError(f"{fatal_error}; {MAY_STILL_RUN_MESSAGE}: {error}")
         return None
 
-    async def _provided(self, controller: Controller, said: str) -> Controller:
-        """Provide the task's files, volumes and networks. This is repeated before the start, since a power failure may have
-        removed them."""
+    async def _provide_resources(self, controller: Controller, last_error: str) -> Controller:
+        """Provide the task's files, volumes and networks, and return the controller to use.
+
+        This is repeated before the start, because a power failure may have removed them since the task was prepared.
+        """
         if self._workload.files_dir:
-            await self._ports.files.place(self._workload)
+            await self._ports.files.write_files(self._workload)
         workload = self._workload
-        if driver_volumes(workload.spec):
+        if find_csi_mounts(workload.spec):
             if self._ports.volumes is None:
-                raise ExecutorError("this node has no drivers of volumes")
-            workload = await self._ports.volumes.place(workload)
+                raise ExecutorError("this node has no volume drivers")
+            workload = await self._ports.volumes.mount_volumes(workload)
         if workload.spec.task.networks:
-            workload = await self._ports.networks.join(workload, said)
-        if workload != self._connected:
-            controller = self._controller = self._resolve(workload)
-            self._connected = workload
+            workload = await self._ports.networks.join(workload, last_error)
+        if workload != self._controller_workload:
+            controller = self._controller = self._make_controller(workload)
+            self._controller_workload = workload
         return controller
 
-    async def _pass_gate(self, *, is_starting: bool) -> None:
+    async def _check_start_gate(self, *, is_starting: bool) -> None:
         if self._ports.start_gate is not None:
             await self._ports.start_gate.admit(self._workload, is_starting=is_starting)
 
-    async def _perform(self, controller: Controller, operation: TaskOperation, said: str) -> Outcome:
+    async def _perform_operation(
+        self, controller: Controller, operation: TaskOperation, last_error: str
+    ) -> OperationOutcome:
         match operation:
             case TaskOperation.PREPARE:
-                await self._ports.strays.first_check()
-                controller = await self._provided(controller, said)
-                await self._pass_gate(is_starting=False)
+                await self._ports.strays.wait_for_first_check()
+                controller = await self._provide_resources(controller, last_error)
+                await self._check_start_gate(is_starting=False)
                 await controller.prepare()
                 return None
             case TaskOperation.START:
-                controller = await self._provided(controller, said)
-                await self._pass_gate(is_starting=True)
+                controller = await self._provide_resources(controller, last_error)
+                await self._check_start_gate(is_starting=True)
                 return await controller.start()
             case TaskOperation.WAIT:
                 return await controller.wait()
             case TaskOperation.SHUTDOWN:
                 return await controller.shutdown()
             case _:
-                raise AssertionError(f"{operation.value} is not an operation of a controller")
+                raise AssertionError(f"unexpected controller operation: {operation.value}")
 
-    async def leave(self, status: TaskStatus) -> None:
-        """Wait until no node leads anybody to the task."""
+    async def wait_until_unrouted(self, status: TaskStatus) -> None:
+        """Wait until no node routes traffic to the task."""
         async with trio.open_nursery() as nursery:
-            if mesh_ports(self._workload.spec):  # other nodes leave the choice among this node's tasks to it
+            # Other nodes let this node choose among its own tasks, so only the local tables must be updated.
+            if list_ingress_ports(self._workload.spec):
                 nursery.start_soon(self._ports.mesh.catch_up)
             if self._workload.spec.task.networks and status.addresses:
-                nursery.start_soon(self._ports.networks.depart, self._workload.task_id)
+                nursery.start_soon(self._ports.networks.wait_for_departure, self._workload.task_id)
 
     async def delete_files(self) -> None:
-        """Delete the task's secrets and configs, which nothing uses any longer."""
+        """Delete the task's secrets and configs once they are no longer in use."""
         id = self._workload.task_id
         try:
             if self._workload.files_dir:
                 await self._ports.files.discard(id)
         except ExecutorError as error:
-            log.error("task %s: its secrets and configs stay until this daemon restarts: %s", id, error)
+            log.error(
+                "task %s: could not delete its secrets and configs, which remain until this daemon restarts: %s",
+                id,
+                error,
+            )
 
 
-def status_after(before: TaskStatus, step: TaskStep, outcome: Outcome, now: Instant) -> TaskStatus:
-    """The task's status after an operation."""
+def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: OperationOutcome, now: Instant) -> TaskStatus:
+    """Return the task's status after an operation with the given outcome."""
     match outcome:
         case TaskExited(exit=exit):
-            return failed(before, str(outcome), now, exit.code)
+            return mark_failed(old_status, str(outcome), now, exit.code)
         case ExecutorError():
-            return failed(before, str(outcome), now)
+            return mark_failed(old_status, str(outcome), now)
         case Running() as running:
-            return started(
-                before,
+            return mark_started(
+                old_status,
                 now,
                 pid=running.pid,
                 handle=running.handle,
@@ -220,9 +247,9 @@ def status_after(before: TaskStatus, step: TaskStep, outcome: Outcome, now: Inst
                 image_volumes=running.image_volumes,
             )
         case Exit(code=code, detail=detail) if step.operation is TaskOperation.WAIT:
-            return ended(before, code, detail, now)
+            return mark_exited(old_status, code, detail, now)
         case Exit(code=code):
-            return stopped(before, code, now)
+            return mark_stopped(old_status, code, now)
         case None:
-            assert step.to is not None, "an operation leads to a state"
-            return moved(before, step.to, now)
+            assert step.to is not None, "a step that runs an operation must have a target state"
+            return advance_status(old_status, step.to, now)

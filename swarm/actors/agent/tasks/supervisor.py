@@ -1,11 +1,11 @@
-"""Supervises one task: drives its controller from step to step, as `plan/nodes/task_step.py` decides.
+"""Supervises one task by driving its controller through the steps that `plan/nodes/task_step.py` chooses.
 
-One operation runs at a time, in a job. When the managers want something newer, the job is cancelled, and the next
-operation starts as soon as it has ended. An operation that fails temporarily is retried with growing pauses. The task's
-own status is the truth and is never overwritten by what the managers know.
+One operation runs at a time, in a job. When the desired state changes, the job is canceled, and the next operation
+starts as soon as that job has exited. An operation that fails with a temporary error is retried with backoff. The local
+task status is authoritative and is never overwritten by the managers' copy.
 
-Managers replace a failed task. So a task fails only once its workload has ended or was ended here: an executor's error
-alone does not prove that nothing runs any longer.
+The managers replace a failed task. So a task is marked as failed only after its workload has exited or has been
+terminated here. An executor error alone does not prove that nothing is running.
 """
 
 from __future__ import annotations
@@ -17,75 +17,103 @@ import trio
 from attrs import define, frozen
 
 from swarm.actors.agent.reporter import StatusChanged
-from swarm.actors.agent.tasks.operations import MAY_RUN, Outcome, TaskOperations, TaskPorts, status_after
+from swarm.actors.agent.tasks.operations import (
+    MAY_STILL_RUN_MESSAGE,
+    OperationOutcome,
+    SupervisorDependencies,
+    TaskOperations,
+    compute_next_status,
+)
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted
-from swarm.backoff import growing_pause_s
+from swarm.backoff import compute_backoff_delay_s
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.model.ids import TaskId
-from swarm.model.labels import stop_delay_s
+from swarm.model.labels import parse_stop_delay_s
 from swarm.model.objects import TaskStatus
-from swarm.model.published_ports import mesh_ports
+from swarm.model.published_ports import list_ingress_ports
 from swarm.model.states import TaskState
-from swarm.plan.nodes.task_step import TaskOperation, TaskStep, delayed, failed, moved, next_step, recovered
-from swarm.runtime import Actor, Message, Turn, on
+from swarm.plan.nodes.task_step import (
+    TaskOperation,
+    TaskStep,
+    advance_status,
+    choose_next_step,
+    clear_retry_error,
+    mark_failed,
+    mark_retrying,
+)
+from swarm.runtime import Actor, Message, Turn, handles
 
 log = logging.getLogger("swarm.task")
 
-RETRY_S = 0.5
-"""First pause after a temporary error. It doubles up to `RETRY_S_MAX`; the actual pause is drawn between half and all
-of it."""
-RETRY_S_MAX = 30.0
-GATE_RETRY_S_MAX = 3.0
-"""Nothing tells a task that waits for a volume when the wait is over."""
-STOP_RETRY_S_MAX = 5.0
-"""The same for stops and removals. Until they succeed, a task that was replaced while its runtime was silent runs
-beside its replacement."""
-SETTLED_S = 5.0
-"""Seconds after which a wait for the task's end counts as working again: one that fails temporarily does so at once."""
-FAREWELL_S = 1.0
-"""Pause before the stop signal once no node leads to the task any more. Clients that looked a name up before have
-connected by then."""
-LIVES_MAX = 3
-"""Crashes of this supervisor after which the task is given up: it triggers a bug in its executor."""
+BACKOFF_MIN_S = 0.5
+"""The initial backoff after a temporary error. It doubles up to `BACKOFF_MAX_S`, and the actual delay is a random 50 to
+100 percent of it.
+"""
+BACKOFF_MAX_S = 30.0
+VOLUME_WAIT_BACKOFF_MAX_S = 3.0
+"""The maximum backoff for a task that is waiting for a volume. It is short because the task is not notified when the
+wait is over.
+"""
+STOP_BACKOFF_MAX_S = 5.0
+"""The maximum backoff for stopping or removing a task.
+
+Until the stop succeeds, a task that was replaced while its runtime was unresponsive runs alongside its replacement.
+"""
+WAIT_CALL_RECOVERY_PERIOD_S = 5.0
+"""Seconds after which a retried `wait` call on a task is assumed to be working again. This is safe because a `wait`
+call that hits a temporary error fails immediately.
+"""
+STOP_SIGNAL_DELAY_S = 1.0
+"""Seconds to wait before sending the stop signal, once no node routes to the task. This lets clients that have already
+resolved its name connect.
+"""
+SUPERVISOR_CRASHES_MAX = 3
+"""The number of supervisor crashes after which the task is failed, on the assumption that it triggers a bug in its
+executor.
+"""
 
 
 @frozen
-class SetDesired(Message):
-    """The state that the managers want now. A state earlier than the present one is ignored."""
+class SetDesiredState(Message):
+    """A notification of the task's new desired state. A state earlier than the current desired state is ignored."""
 
     desired: TaskState
 
 
 @frozen
 class RemoveTask(Message):
-    """The task no longer belongs to this node: stop it, delete what belongs to it, then send `TaskRemoved`."""
+    """An instruction to stop a task that is no longer assigned to this node, delete its resources, and then send
+    `TaskRemoved`.
+    """
 
 
 @frozen
 class TaskRemoved(Message):
-    """Nothing is left of the task on this node."""
+    """A notification that a task and all its resources have been removed from this node."""
 
     task_id: TaskId
 
 
 @frozen
 class RuntimeFailed(Message):
-    """The task's runtime reported a temporary error."""
+    """A notification that a task's runtime reported a temporary error."""
 
 
 @define(eq=False)
-class _Run:
-    """An operation under way."""
+class _ActiveOperation:
+    """A task operation that is in progress."""
 
     step: TaskStep | None
-    """None for the removal."""
+    """The step being performed, or None if the task is being removed."""
     cancel: trio.CancelScope | None = None
     is_farewell: bool = False
-    """The stop of a task that others find: it waits until they no longer do."""
+    """Whether this operation stops a task that receives traffic, and so must first wait until no node routes to it."""
 
 
 class TaskActor(Actor):
-    """The actor `task/<id>`. The agent creates it, and after a crash creates it again with the newest `status`."""
+    """The `task/<id>` actor, which supervises one task. The agent creates it, and recreates it with the latest `status`
+    after a crash.
+    """
 
     mailbox_capacity = 64
 
@@ -94,177 +122,187 @@ class TaskActor(Actor):
         workload: Workload,
         status: TaskStatus,
         desired: TaskState,
-        ports: TaskPorts,
+        ports: SupervisorDependencies,
         *,
         crashes: int = 0,
         is_being_removed: bool = False,
-        is_held: bool = False,
+        has_dependencies: bool = False,
     ) -> None:
-        """`is_held`: the managers let the task start once other services are there."""
+        """Initialize the supervisor. `has_dependencies` is true if the managers let the task start only once other
+        services are up.
+        """
         self.workload = workload
         self.status = status
         self.desired = desired
         self._reported = status
-        """The status that the reporter has, as far as this instance knows."""
+        """The last status that this instance knows the reporter to have."""
         self._ports = ports
         self._operations = TaskOperations(workload, ports)
         self._crashes = crashes
         self._is_being_removed = is_being_removed
-        self._is_held = is_held
-        self._run: _Run | None = None
+        self._is_held = has_dependencies
+        self._run: _ActiveOperation | None = None
         self._retries = 0
         self._is_waiting_for_volume = False
-        self._hopeless = ""
-        """Why the task cannot be driven; empty when it has a working controller."""
-        self._one_at_a_time = trio.Lock()
-        """Held by the operation that really runs: a cancelled one may take a moment to end."""
+        self._fatal_error = ""
+        """The reason that the task cannot be run, or an empty string if it has a working controller."""
+        self._operation_lock = trio.Lock()
+        """The lock held by the operation that is actually running. It is needed because a canceled operation may take a
+        moment to exit.
+        """
 
     @property
     def id(self) -> TaskId:
         return self.workload.task_id
 
-    async def started(self) -> None:
-        """Begin in a turn, so that an executor's bug crashes this supervisor and not the agent."""
-        self.soon(self._begin)
+    async def on_start(self) -> None:
+        """Defer initialization to a turn, so that an executor bug crashes this supervisor and not the agent."""
+        self.call_soon(self._initialize)
 
-    async def _begin(self) -> None:
+    async def _initialize(self) -> None:
         """Create the controller and take the first step."""
-        if self._crashes >= LIVES_MAX:
-            often = f"its executor failed {self._crashes} times"
-            self._hopeless = f"{often} because of a bug; see the log of this node"
+        if self._crashes >= SUPERVISOR_CRASHES_MAX:
+            often = f"the task's executor failed {self._crashes} times"
+            self._fatal_error = f"{often} because of a bug; see the log of this node"
         else:
             try:
-                self._operations.open()
+                self._operations.create_controller()
             except ExecutorError as error:
-                self._hopeless = str(error)
-        if self._hopeless and self.status.state <= TaskState.ACCEPTED:
-            self.status = failed(self.status, self._hopeless, self._ports.clock.now())
-        elif self._hopeless and self._operations.executor is None:
-            self.status = failed(self.status, f"{self._hopeless}; {MAY_RUN}", self._ports.clock.now())
-        await self._drive()
+                self._fatal_error = str(error)
+        # Fail at once if the task never started or no executor could stop it. Otherwise `_advance_task` terminates it first.
+        if self._fatal_error and self.status.state <= TaskState.ACCEPTED:
+            self.status = mark_failed(self.status, self._fatal_error, self._ports.clock.now())
+        elif self._fatal_error and self._operations.executor is None:
+            self.status = mark_failed(
+                self.status, f"{self._fatal_error}; {MAY_STILL_RUN_MESSAGE}", self._ports.clock.now()
+            )
+        await self._advance_task()
 
     # --- turns -----------------------------------------------------------------------------------------------------
-    @on(SetDesired)
-    async def wanted(self, message: SetDesired, turn: Turn[None]) -> None:
-        """Move on to the newer state that is wanted."""
+    @handles(SetDesiredState)
+    async def handle_set_desired(self, message: SetDesiredState, turn: Turn[None]) -> None:
+        """Advance the task to its new desired state."""
         if message.desired > self.desired:
             self.desired = message.desired
-            await self._drive()
+            await self._advance_task()
 
-    @on(RemoveTask)
-    async def remove(self, message: RemoveTask, turn: Turn[None]) -> None:
-        """Stop the task and remove everything that belongs to it."""
+    @handles(RemoveTask)
+    async def handle_remove_task(self, message: RemoveTask, turn: Turn[None]) -> None:
+        """Stop the task and remove all its resources."""
         if not self._is_being_removed:
             self._is_being_removed = True
-            await self._drive()
+            await self._advance_task()
 
-    async def _ended(self, run: _Run, outcome: Outcome) -> None:
-        if self._run is not run:
-            return  # cancelled: the outcome of the newer operation counts
+    async def _finish_operation(self, operation: _ActiveOperation, outcome: OperationOutcome) -> None:
+        if self._run is not operation:
+            return  # This operation was canceled, and the outcome of the newer one applies.
         self._run = None
         self._is_waiting_for_volume = isinstance(outcome, NotAdmitted)
         if isinstance(outcome, TemporaryError):
             self._retries += 1
             if not self._is_waiting_for_volume:
                 await self._ports.agent.tell(RuntimeFailed())
-            if run.step is not None:
-                self.status = delayed(self.status, str(outcome), self._ports.clock.now())
+            if operation.step is not None:
+                self.status = mark_retrying(self.status, str(outcome), self._ports.clock.now())
         else:
             self._retries = 0
-            if run.step is None:
-                await self._removed(outcome)
+            if operation.step is None:
+                await self._finish_removal(outcome)
                 return
-            if run.step.operation is TaskOperation.END:
-                self.status = failed(self.status, self._hopeless, self._ports.clock.now())
+            if operation.step.operation is TaskOperation.END:
+                self.status = mark_failed(self.status, self._fatal_error, self._ports.clock.now())
             else:
-                self.status = status_after(self.status, run.step, outcome, self._ports.clock.now())
-        await self._drive()
+                self.status = compute_next_status(self.status, operation.step, outcome, self._ports.clock.now())
+        await self._advance_task()
 
-    async def _settled(self, run: _Run) -> None:
-        """The task runs and is watched again: clear the error from its status."""
-        if self._run is run:
+    async def _clear_wait_error(self, operation: _ActiveOperation) -> None:
+        """Clear the error from the task's status, now that the task is running and being watched again."""
+        if self._run is operation:
             self._retries = 0
-            self.status = recovered(self.status, self._ports.clock.now())
-            await self._report()
+            self.status = clear_retry_error(self.status, self._ports.clock.now())
+            await self._report_status_if_changed()
 
-    async def _removed(self, outcome: Outcome) -> None:
+    async def _finish_removal(self, outcome: OperationOutcome) -> None:
         if isinstance(outcome, ExecutorError):
             log.error("could not clean up after task %s: %s", self.id, outcome)
         await self._operations.delete_files()
         await self._ports.agent.tell(TaskRemoved(self.id))
 
-    async def _report(self) -> None:
-        """Send the reporter the status that the task has at the end of this turn."""
+    async def _report_status_if_changed(self) -> None:
+        """Send the task's status to the reporter if it has changed during this turn."""
         if self.status is not self._reported:
             self._reported = self.status
             is_awaited = self._is_held and self.status.state is TaskState.READY
             await self._ports.reporter.tell(StatusChanged(self.id, self.status, is_awaited))
 
     # --- steps -----------------------------------------------------------------------------------------------------
-    async def _drive(self) -> None:
-        """Continue until an operation is under way or nothing is left to do."""
-        step = None if self._is_being_removed else self._next()
-        await self._report()
+    async def _advance_task(self) -> None:
+        """Advance the task until an operation is in progress or there is nothing left to do."""
+        step = None if self._is_being_removed else self._advance_to_next_step()
+        await self._report_status_if_changed()
         if self.status.state.is_terminal:
             await self._operations.delete_files()
         if step is not None and step.operation is TaskOperation.NOTHING:
-            self._cancel()
+            self._cancel_operation()
         else:
-            self._operate(step)
+            self._start_operation(step)
 
-    def _next(self) -> TaskStep:
-        """Apply plain changes of the status, and return the next step that needs an operation."""
-        if self._hopeless and not self.status.state.is_terminal:
+    def _advance_to_next_step(self) -> TaskStep:
+        """Apply the transitions that only change the status, and return the next step that needs an operation."""
+        if self._fatal_error and not self.status.state.is_terminal:
             return TaskStep(TaskOperation.END)
-        while (step := next_step(self.status.state, self.desired)).operation is TaskOperation.MOVE:
-            assert step.to is not None, "a move leads to a state"
-            self.status = moved(self.status, step.to, self._ports.clock.now())
+        while (step := choose_next_step(self.status.state, self.desired)).operation is TaskOperation.MOVE:
+            assert step.to is not None, "a status-only step must have a target state"
+            self.status = advance_status(self.status, step.to, self._ports.clock.now())
         return step
 
-    def _operate(self, step: TaskStep | None) -> None:
-        """Make this the operation under way; None is the removal."""
+    def _start_operation(self, step: TaskStep | None) -> None:
+        """Start the operation for `step` unless it is already running, canceling any other. None means removing the task."""
         if self._run is not None and self._run.step == step:
             return
         if self._run is not None:
-            self._cancel()
+            self._cancel_operation()
             self._retries = 0
-        run = self._run = _Run(step)
-        most = STOP_RETRY_S_MAX if step is None or step.operation is TaskOperation.SHUTDOWN else RETRY_S_MAX
+        run = self._run = _ActiveOperation(step)
+        backoff_max_s = (
+            STOP_BACKOFF_MAX_S if step is None or step.operation is TaskOperation.SHUTDOWN else BACKOFF_MAX_S
+        )
         if self._is_waiting_for_volume:
-            most = GATE_RETRY_S_MAX
-        pause = growing_pause_s(RETRY_S, most, self._retries) if self._retries else 0.0
+            backoff_max_s = VOLUME_WAIT_BACKOFF_MAX_S
+        pause = compute_backoff_delay_s(BACKOFF_MIN_S, backoff_max_s, self._retries) if self._retries else 0.0
         name = "remove" if step is None else step.operation.value
         pause_s = self._ports.entropy.uniform(pause / 2, pause)
+        # The first attempt to stop a running task drains its traffic. Retries use the backoff instead.
         if (
             step is not None
             and step.operation is TaskOperation.SHUTDOWN
             and self.status.state is TaskState.RUNNING
             and not self._retries
         ):
-            pause_s = self._farewell_s()
+            pause_s = self._compute_stop_delay_s()
             run.is_farewell = pause_s > 0
-        run.cancel = self.job(self._work, run, pause_s, name=name)
+        run.cancel = self.job(self._run_operation, run, pause_s, name=name)
         if self.status.error and step is not None and step.operation is TaskOperation.WAIT:
-            self.after(pause + SETTLED_S, self._settled, run)
+            self.call_later(pause + WAIT_CALL_RECOVERY_PERIOD_S, self._clear_wait_error, run)
 
-    def _farewell_s(self) -> float:
-        """The pause before the stop signal. Without one, nobody is waited for."""
-        with suppress(ValueError):  # managers refuse such a label, except older ones
-            if (chosen_s := stop_delay_s(self.workload.spec.labels)) is not None:
+    def _compute_stop_delay_s(self) -> float:
+        """Return the delay before the stop signal. If it is zero, the stop does not wait for other nodes either."""
+        with suppress(ValueError):  # Only older managers accept an invalid value for this label.
+            if (chosen_s := parse_stop_delay_s(self.workload.spec.labels)) is not None:
                 return chosen_s
-        return FAREWELL_S if self.status.addresses or mesh_ports(self.workload.spec) else 0.0
+        return STOP_SIGNAL_DELAY_S if self.status.addresses or list_ingress_ports(self.workload.spec) else 0.0
 
-    def _cancel(self) -> None:
+    def _cancel_operation(self) -> None:
         run, self._run = self._run, None
         if run is not None and run.cancel is not None:
             run.cancel.cancel()
 
     # --- jobs ------------------------------------------------------------------------------------------------------
-    async def _work(self, run: _Run, pause_s: float) -> None:
-        if run.is_farewell:
-            await self._operations.leave(self.status)
-        if pause_s:
-            await trio.sleep(pause_s)
-        async with self._one_at_a_time:
-            outcome = await self._operations.run(run.step, self.status.error, self._hopeless)
-        await self.in_turn(self._ended, run, outcome)
+    async def _run_operation(self, operation: _ActiveOperation, delay_s: float) -> None:
+        if operation.is_farewell:
+            await self._operations.wait_until_unrouted(self.status)
+        if delay_s:
+            await trio.sleep(delay_s)
+        async with self._operation_lock:
+            outcome = await self._operations.run(operation.step, self.status.error, self._fatal_error)
+        await self.call_in_turn(self._finish_operation, operation, outcome)

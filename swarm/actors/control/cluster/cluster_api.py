@@ -1,20 +1,20 @@
-"""Answers operators' requests about the cluster's settings, keys and state, as a part of the actor `control`."""
+"""Handles the `control` actor's requests about cluster settings, keys and backups."""
 
 from __future__ import annotations
 
 from swarm.actors.control import views
-from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorsActor, ending
+from swarm.actors.control.requests import READ_TIMEOUT_S, OperatorApiActor, closing_sink
 from swarm.actors.raft.messages import SnapshotTaken, TakeSnapshot
 from swarm.actors.store.messages import ReadBarrier
-from swarm.ca.tokens import SECRET_RANDOM_BYTES, new_token
-from swarm.model.changes import Group
+from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
+from swarm.model.changes import Transaction
 from swarm.model.ids import ClusterId
 from swarm.model.objects import Cluster
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
 from swarm.plan.requests import lookup, settings
 from swarm.ports.clock import Clock
-from swarm.runtime.actor import on
+from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
 from swarm.runtime.turn import StreamTurn, Turn
@@ -22,73 +22,75 @@ from swarm.wire.messages import control as api
 from swarm.wire.messages import locks as locks_api
 
 SNAPSHOT_TIMEOUT_S = 60.0
-"""Encoding a million objects takes a few seconds."""
+"""Seconds to wait for a store snapshot. Encoding a million objects takes a few seconds."""
 
 
-class ClusterApi(OperatorsActor):
-    """Shows and changes the settings, the permanent join tokens and the unlock key, and takes backups."""
+class ClusterApi(OperatorApiActor):
+    """Request handlers for cluster settings, permanent join tokens, the unlock key and backups."""
 
-    @on(api.GetCluster)
+    @handles(api.GetCluster)
     def get_cluster(self, request: api.GetCluster, turn: Turn[Cluster]) -> None:
-        self._read(turn, request.stale, _public)
+        self._serve_read(turn, request.stale, _get_public_cluster)
 
-    @on(api.UpdateClusterSettings)
+    @handles(api.UpdateClusterSettings)
     def update_cluster(self, request: api.UpdateClusterSettings, turn: Turn[Cluster]) -> None:
         entropy = self._manager.entropy
         self._write_then_read(
-            turn, lambda view: settings.update_settings(view, request.version, request.settings, entropy), _public
+            turn,
+            lambda view: settings.update_settings(view, request.version, request.settings, entropy),
+            _get_public_cluster,
         )
 
-    @on(locks_api.GetUnlockKey)
+    @handles(locks_api.GetUnlockKey)
     def get_unlock_key(self, request: locks_api.GetUnlockKey, turn: Turn[locks_api.UnlockKeyView]) -> None:
-        """Get the key that locked managers ask for, or replace it by a new one."""
+        """Return the key that unlocks locked managers, rotating it first if requested."""
 
-        def show(view: StoreView) -> locks_api.UnlockKeyView:
-            return settings.show_unlock_key(lookup.the_cluster(view))
+        def build_reply(view: StoreView) -> locks_api.UnlockKeyView:
+            return settings.build_unlock_key_view(lookup.require_cluster(view))
 
-        def decide(view: StoreView) -> Group:
-            return settings.rotate_unlock_key(lookup.the_cluster(view), self._manager.entropy)
+        def decide(view: StoreView) -> Transaction:
+            return settings.rotate_unlock_key(lookup.require_cluster(view), self._manager.entropy)
 
         if request.rotate:
-            self._write_then_read(turn, decide, show)
+            self._write_then_read(turn, decide, build_reply)
         else:
-            self._read(turn, request.stale, show)
+            self._serve_read(turn, request.stale, build_reply)
 
-    @on(api.TakeBackup)
+    @handles(api.TakeBackup)
     def backup(self, request: api.TakeBackup, turn: StreamTurn[api.BackupPart]) -> None:
-        self._tell_in_job(turn, send_backup, self._store, self._clock, turn.sink)
+        self._stream_in_job(turn, send_backup, self._store, self._clock, turn.sink)
 
-    @on(api.GetToken)
+    @handles(api.GetToken)
     def get_token(self, request: api.GetToken, turn: Turn[api.TokenView]) -> None:
-        """Get a role's join token, or replace it by a new one."""
+        """Return the join token for a role, rotating it first if requested."""
 
-        def show(view: StoreView) -> api.TokenView:
-            tokens = lookup.the_cluster(view).tokens
+        def build_reply(view: StoreView) -> api.TokenView:
+            tokens = lookup.require_cluster(view).tokens
             token = tokens.manager if request.role is Role.MANAGER else tokens.worker
-            return api.TokenView(token, self._manager.advertised())
+            return api.TokenView(token, self._manager.get_advertise_address())
 
-        def decide(view: StoreView) -> Group:
-            fresh = new_token(
-                lookup.the_cluster(view).root_certificate, self._manager.entropy.bytes(SECRET_RANDOM_BYTES)
+        def decide(view: StoreView) -> Transaction:
+            fresh = generate_token(
+                lookup.require_cluster(view).root_certificate, self._manager.entropy.bytes(SECRET_RANDOM_BYTES)
             )
-            return settings.rotate_token(view, request.role, fresh)
+            return settings.rotate_join_token(view, request.role, fresh)
 
         if request.rotate:
-            self._write_then_read(turn, decide, show)
+            self._write_then_read(turn, decide, build_reply)
         else:
-            self._read(turn, False, show)
+            self._serve_read(turn, False, build_reply)
 
 
-def _public(view: StoreView) -> Cluster:
-    return views.public_cluster(lookup.the_cluster(view))
+def _get_public_cluster(view: StoreView) -> Cluster:
+    return views.redact_cluster(lookup.require_cluster(view))
 
 
 async def send_backup(store: Ref, clock: Clock, sink: Sink[api.BackupPart]) -> None:
-    """Send the state piece by piece, as fast as the reader takes it.
+    """Stream a snapshot of the cluster state in chunks, as fast as the client reads them.
 
-    The state is consistent, and contains everything that was acknowledged before the request.
+    The snapshot is consistent and includes every write that was acknowledged before the request.
     """
-    with ending(sink):
+    with closing_sink(sink):
         view: StoreView = await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
         if view.cluster is None:
             raise SwarmError(ErrorCode.UNAVAILABLE, "the cluster is being created; try again in a moment")

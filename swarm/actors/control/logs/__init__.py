@@ -1,5 +1,5 @@
-"""Gathers the output of tasks from the nodes that ran them.
+"""Collects task logs from the nodes that ran the tasks.
 
-`broker` is the actor on the leader that merges the output of a service. `relay` is the actor on every manager that reads it
-from the nodes connected there.
+`broker` is the actor on the leader that merges a service's logs. `relay` is the actor on every manager that reads logs
+from the nodes connected to that manager.
 """

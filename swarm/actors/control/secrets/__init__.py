@@ -1,1 +1,1 @@
-"""Serves requests about secrets and configs. `api` is the actor, and `plan/requests/secrets.py` makes the decisions."""
+"""Serves requests about secrets and configs. `api` contains the actor, and `plan/requests/secrets.py` computes the changes."""

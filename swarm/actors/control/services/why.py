@@ -1,7 +1,8 @@
-"""Answers `svc why`: for each task, why it runs where it does, or what prevents it and what would help. Pure.
+"""Implements `swarm svc why`: explains why each task runs where it does, or what blocks it and how to fix that. Pure.
 
-Reasons for past decisions are stored with the tasks. For waiting tasks, every node is checked again, once for all tasks
-with the same needs. So the answer describes the cluster as it is now, and costs no more than what it shows.
+The reasons for past decisions are stored with the tasks. For pending tasks, every node is evaluated again, once for all
+tasks with the same requirements. The reply therefore describes the cluster's current state, and its cost is
+proportional to what it shows.
 """
 
 from __future__ import annotations
@@ -11,76 +12,83 @@ from typing import TypeAlias
 
 from attrs import evolve
 
-from swarm.actors.control.views import service_view, task_views
+from swarm.actors.control.views import build_service_view, build_task_views
 from swarm.model.ids import Instant, NodeId, RevisionNumber
 from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import listed
-from swarm.plan.progress.waits import step_under_way
-from swarm.plan.requests.published_ports import unserved
-from swarm.plan.scaling_revisions import steps_of
-from swarm.plan.scheduler.explain import Explanation, NodeVerdict, explain, explain_spec
-from swarm.plan.services.restart import due_text
-from swarm.plan.usage import Usages
-from swarm.plan.volumes.explain import loss_of
-from swarm.wire.messages.control import ServiceWhy, SlotWhy, TaskView
+from swarm.plan.formatting import format_list
+from swarm.plan.progress.waits import describe_startup_step
+from swarm.plan.requests.published_ports import describe_unserved_ports
+from swarm.plan.scaling_revisions import list_scale_steps
+from swarm.plan.scheduler.explain import (
+    NodeEvaluation,
+    PendingExplanation,
+    explain_pending_task,
+    explain_spec_placement,
+)
+from swarm.plan.services.restart import describe_restart_delay
+from swarm.plan.usage import UsageTracker
+from swarm.plan.volumes.explain import find_volume_loss
+from swarm.wire.messages.control import ServiceExplanation, SlotExplanation, TaskView
 
-NODES_SHOWN = 20
-"""Lines of obstacles that are shown, those of the nodes that come closest to fitting first. More would not fit on a screen."""
-_NOTED_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_STARTED)
+NODE_LINES_MAX = 20
+"""The maximum number of lines about unsuitable nodes, chosen to fit on a screen. The closest fits come first."""
+_REPORTED_UPDATE_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_STARTED)
 
-Explained: TypeAlias = "dict[tuple[RevisionNumber, NodeId], Explanation | None]"
-
-
-STEPS_SHOWN = 5
+ExplanationCache: TypeAlias = "dict[tuple[RevisionNumber, NodeId], PendingExplanation | None]"
 
 
-def service_why(view: StoreView, service: Service, now: Instant, set_aside: str = "") -> ServiceWhy:
-    """The live tasks of a service by slot. If it has none, the newest task of each slot.
+SCALING_DECISIONS_SHOWN_MAX = 5
 
-    `set_aside` says which planners skip the service, and why.
+
+def explain_service_tasks(
+    view: StoreView, service: Service, now: Instant, quarantine_message: str = ""
+) -> ServiceExplanation:
+    """Explain a service's live tasks by slot or, if it has none, the newest task in each slot.
+
+    `quarantine_message` is the quarantine message: which planners are skipping the service, and why.
     """
     tasks = view.tasks_of_service(service.id)
-    shown = [task for task in tasks if task.is_live] or _newest_by_slot(service, tasks)
-    explained: Explained = {}
-    return ServiceWhy(
-        service_view(view, service),
-        tuple(_slot_why(view, one.task, one, explained, now) for one in task_views(view, shown)),
-        (*([set_aside] if set_aside else []), *_notes(view, service, shown)),
+    shown = [task for task in tasks if task.is_live] or _find_newest_per_slot(service, tasks)
+    explained: ExplanationCache = {}
+    return ServiceExplanation(
+        build_service_view(view, service),
+        tuple(_explain_slot(view, one.task, one, explained, now) for one in build_task_views(view, shown)),
+        (*([quarantine_message] if quarantine_message else []), *_collect_service_notes(view, service, shown)),
     )
 
 
-def _newest_by_slot(service: Service, tasks: Iterable[Task]) -> list[Task]:
-    """The newest task of each slot. `tasks` are in order of creation."""
-    return list({service.spec.part(task.slot, task.node_id): task for task in tasks}.values())
+def _find_newest_per_slot(service: Service, tasks: Iterable[Task]) -> list[Task]:
+    """Return the newest task in each slot. `tasks` must be in order of creation."""
+    return list({service.spec.format_task_suffix(task.slot, task.node_id): task for task in tasks}.values())
 
 
-def _notes(view: StoreView, service: Service, shown: Iterable[Task]) -> Iterator[str]:
+def _collect_service_notes(view: StoreView, service: Service, shown_tasks: Iterable[Task]) -> Iterator[str]:
     status, mode = service.update_status, service.spec.mode
-    if status is not None and status.state in _NOTED_STATES:
+    if status is not None and status.state in _REPORTED_UPDATE_STATES:
         yield status.message
     if isinstance(mode, ReplicatedJob) and mode.max_concurrent == 0 and mode.total_completions:
-        yield "nothing starts: --max-concurrent is 0"
-    yield from unserved(view, service.spec)
+        yield "no tasks will start: --max-concurrent is 0"
+    yield from describe_unserved_ports(view, service.spec)
     if isinstance(mode, Global | GlobalJob):
-        yield from _absences(view, service, {task.node_id for task in shown})
+        yield from _explain_missing_tasks(view, service, {task.node_id for task in shown_tasks})
 
 
-def _absences(view: StoreView, service: Service, present: set[NodeId]) -> Iterator[str]:
-    """Why nodes have no task of a service that wants one on each. Nodes that come closest to fitting come first."""
-    verdicts = explain_spec(view, service.spec, service.id).nodes
-    absent = [verdict for verdict in verdicts if verdict.node_id not in present]
-    for verdict in absent[:NODES_SHOWN]:
-        why = "; ".join(obstacle.text for obstacle in verdict.obstacles) or "it gets one now"
-        yield f"none on {verdict.hostname}: {why}"
-    if len(absent) > NODES_SHOWN:
-        yield f"none on {len(absent) - NODES_SHOWN} more nodes"
+def _explain_missing_tasks(view: StoreView, service: Service, nodes_with_task: set[NodeId]) -> Iterator[str]:
+    """Yield the reasons why nodes have no task of a global service, starting with the nodes that come closest to fitting."""
+    verdicts = explain_spec_placement(view, service.spec, service.id).nodes
+    absent = [verdict for verdict in verdicts if verdict.node_id not in nodes_with_task]
+    for verdict in absent[:NODE_LINES_MAX]:
+        why = "; ".join(obstacle.text for obstacle in verdict.obstacles) or "a task is about to be scheduled"
+        yield f"no task on {verdict.hostname}: {why}"
+    if len(absent) > NODE_LINES_MAX:
+        yield f"no task on {len(absent) - NODE_LINES_MAX} more nodes"
 
 
-def _out_of_sight(view: StoreView, task: Task) -> str:
-    """A note if the task's node is not heard from, so that its state may be out of date. Otherwise empty."""
+def _describe_unreachable_node(view: StoreView, task: Task) -> str:
+    """Return a note if the task's node is down or disconnected, so that its state may be stale. Otherwise return ""."""
     node = view.node(task.node_id)
     if node is None or node.status.state not in (NodeState.DOWN, NodeState.DISCONNECTED):
         return ""
@@ -88,54 +96,65 @@ def _out_of_sight(view: StoreView, task: Task) -> str:
     replaced = (
         ""
         if spec is None or isinstance(spec.mode, Global | GlobalJob)
-        else ", and it is replaced if that lasts (--replace-after)"
+        else ", and the task will be replaced if the node does not return (--replace-after)"
     )
-    return f"its node is {node.status.state.name.lower()}: the task's present state is unknown{replaced}"
+    return f"the task's node is {node.status.state.name.lower()}: the task's current state is unknown{replaced}"
 
 
-def _slot_why(view: StoreView, task: Task, shown: TaskView, explained: Explained, now: Instant) -> SlotWhy:
+def _explain_slot(
+    view: StoreView, task: Task, task_view: TaskView, cache: ExplanationCache, now: Instant
+) -> SlotExplanation:
     reason = task.reason.text if task.reason is not None else ""
     state = task.status.state
+    # Finished task: report how it ended.
     if state.is_terminal:
-        ended = task.status.error or task.status.message or "it has ended"
-        return SlotWhy(shown, placed=bool(task.node_id), text="; ".join(filter(None, (ended, reason))))
+        ended = task.status.error or task.status.message or "the task has finished"
+        return SlotExplanation(task_view, placed=bool(task.node_id), text="; ".join(filter(None, (ended, reason))))
+    # Scheduled task: report the stored reason for its placement, and what it is waiting for.
     if state > TaskState.PENDING:
         service = view.service(task.service_id)
         needs = (
-            due_text(task, now) or task.wait_text or (step_under_way(task, service.spec) if service is not None else "")
+            describe_restart_delay(task, now)
+            or task.wait_text
+            or (describe_startup_step(task, service.spec) if service is not None else "")
         )
-        text = "; ".join(filter(None, (_out_of_sight(view, task), needs, reason, task.status.error)))
-        return SlotWhy(shown, placed=True, text=text or "it was placed before reasons were kept")
+        text = "; ".join(filter(None, (_describe_unreachable_node(view, task), needs, reason, task.status.error)))
+        return SlotExplanation(task_view, placed=True, text=text or "no scheduling reason was recorded")
+    # Pending task: evaluate the nodes again, once per revision and assigned node.
     key = (task.revision, task.node_id)
-    if key not in explained:
-        explained[key] = explain(view, task)
-    explanation = explained[key]
+    if key not in cache:
+        cache[key] = explain_pending_task(view, task)
+    explanation = cache[key]
     if explanation is None:
-        return SlotWhy(shown, placed=False, text="its service is being removed")
+        return SlotExplanation(task_view, placed=False, text="the task's service is being removed")
     made = task.reason.made if task.reason is not None else ""
-    waits = task.status.error or reason or "the scheduler has not looked at it yet"
+    waits = task.status.error or reason or "the scheduler has not processed the task yet"
     spec, advice = view.spec_of(task), explanation.change
-    if spec is not None and (loss := loss_of(view, spec, task.service_id, task.slot, now)):
+    if spec is not None and (loss := find_volume_loss(view, spec, task.service_id, task.slot, now)):
         waits, advice = loss.text, loss.advice
     text = "; ".join(filter(None, (made, waits)))
-    return SlotWhy(shown, placed=False, text=text, advice=advice, nodes=_by_obstacle(explanation.nodes))
+    return SlotExplanation(
+        task_view, placed=False, text=text, advice=advice, nodes=_group_nodes_by_obstacle(explanation.nodes)
+    )
 
 
-def _by_obstacle(verdicts: Iterable[NodeVerdict]) -> tuple[str, ...]:
-    """A line for all nodes that the same things rule out."""
+def _group_nodes_by_obstacle(evaluations: Iterable[NodeEvaluation]) -> tuple[str, ...]:
+    """Return one line for each group of nodes that are ruled out for the same reasons."""
     nodes: dict[str, list[str]] = {}
-    for verdict in verdicts:
-        text = "; ".join(obstacle.text for obstacle in verdict.obstacles) or "would take it now"
+    for verdict in evaluations:
+        text = "; ".join(obstacle.text for obstacle in verdict.obstacles) or "could run the task now"
         nodes.setdefault(text, []).append(verdict.hostname)
-    return tuple([f"{listed(hostnames)}: {text}" for text, hostnames in nodes.items()][:NODES_SHOWN])
+    return tuple([f"{format_list(hostnames)}: {text}" for text, hostnames in nodes.items()][:NODE_LINES_MAX])
 
 
-def with_scaling(why: ServiceWhy, view: StoreView, service: Service, usages: Usages) -> ServiceWhy:
-    """The answer with the last decisions, and what the managers think of the load now."""
+def add_scaling_notes(
+    explanation: ServiceExplanation, view: StoreView, service: Service, usages: UsageTracker
+) -> ServiceExplanation:
+    """Return the explanation with the latest autoscaling decisions and the autoscaler's current assessment added."""
     rules = service.spec.autoscale
-    steps = steps_of(view, service.id)[:STEPS_SHOWN]
+    steps = list_scale_steps(view, service.id)[:SCALING_DECISIONS_SHOWN_MAX]
     if rules is None:
-        return evolve(why, scaled=steps)
-    now = usages.verdicts.get(service.id, "its tasks are not measured yet")
-    note = f"scales between {rules.replicas_min} and {rules.replicas_max}: {now}"
-    return evolve(why, notes=(*why.notes, note), scaled=steps)
+        return evolve(explanation, scaled=steps)
+    now = usages.verdicts.get(service.id, "no metrics have been collected yet")
+    note = f"scales between {rules.replicas_min} and {rules.replicas_max} replicas: {now}"
+    return evolve(explanation, notes=(*explanation.notes, note), scaled=steps)

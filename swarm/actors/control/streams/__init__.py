@@ -1,5 +1,5 @@
-"""Streams to clients that follow the cluster.
+"""Implements the streams for clients that watch the cluster.
 
-`progress` follows one change until it is complete, `event_watch` passes on the journal, and `overview` has all nodes, services
-and tasks for live views.
+`progress` follows one change until it is complete, `event_watch` streams the event journal, and `overview` streams all
+nodes, services and tasks for live views.
 """

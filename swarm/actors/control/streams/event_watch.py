@@ -8,64 +8,67 @@ from contextlib import aclosing
 
 import trio
 
-from swarm.actors.control.requests import READ_TIMEOUT_S, ending
+from swarm.actors.control.requests import READ_TIMEOUT_S, closing_sink
 from swarm.actors.store.messages import ReadBarrier, WatchStore
 from swarm.model.store.view import StoreView
-from swarm.plan.cluster_events import KINDS, ClusterEvent
-from swarm.plan.journal import BEGINNING, Journal, Position, position_of
+from swarm.plan.cluster_events import EVENT_KINDS, ClusterEvent
+from swarm.plan.journal import START_POSITION, EventPosition, Journal, get_event_position
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
-from swarm.wire.messages.events import EventsSeen, FollowEvents
+from swarm.wire.messages.events import EventBatch, FollowEvents
 
-EVENTS_AT_ONCE = 500
-"""Events in one item, some 200 KB."""
+EVENT_BATCH_SIZE = 500
+"""The maximum number of events in one stream item, which amounts to about 200 KB."""
 
 
 async def follow_events(
-    store: Ref, journal: Callable[[], Journal], request: FollowEvents, clock: Clock, sink: Sink[EventsSeen]
+    store: Ref, get_journal: Callable[[], Journal], request: FollowEvents, clock: Clock, sink: Sink[EventBatch]
 ) -> None:
-    """Send the events that the request asks for. Fails when this manager no longer leads."""
-    with trio.CancelScope() as scope, ending(sink):
+    """Stream the requested past events, then new ones. The stream fails when this manager stops being the leader."""
+    with trio.CancelScope() as scope, closing_sink(sink):
         sink.on_close(scope.cancel)
         view: StoreView = await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
         end = math.inf if request.until is None else trio.current_time() + request.until - clock.now()
-        last = journal().newest
-        first: list[ClusterEvent] = []
+        last = get_journal().newest
+        backlog: list[ClusterEvent] = []
         missed = False
         if request.after_index is not None:
             asked = request.after_index, request.after_number
-            first, missed = journal().after(asked), not journal().has_all_after(asked)
+            backlog, missed = get_journal().list_after(asked), not get_journal().has_all_after(asked)
             last = max(last, asked)
         elif request.since is not None:
-            first = journal().since(view, request.since)
+            backlog = get_journal().list_since(view, request.since)
         if request.until is not None:
-            first = [event for event in first if event.at <= request.until]
-        for start in range(0, max(len(first), 1), EVENTS_AT_ONCE):
-            reached = last if start + EVENTS_AT_ONCE >= len(first) else BEGINNING
-            await sink.send(EventsSeen(tuple(first[start : start + EVENTS_AT_ONCE]), missed and not start, *reached))
-        async with aclosing(new_events(store, journal, last, end)) as items:
+            backlog = [event for event in backlog if event.at <= request.until]
+        # At least one item is sent, even without events. Only the last one carries the position to resume from.
+        for start in range(0, max(len(backlog), 1), EVENT_BATCH_SIZE):
+            reached = last if start + EVENT_BATCH_SIZE >= len(backlog) else START_POSITION
+            await sink.send(
+                EventBatch(tuple(backlog[start : start + EVENT_BATCH_SIZE]), missed and not start, *reached)
+            )
+        async with aclosing(stream_new_events(store, get_journal, last, end)) as items:
             async for item in items:
                 await sink.send(item)
 
 
-async def new_events(
-    store: Ref, journal: Callable[[], Journal], last: Position, end: float
-) -> AsyncGenerator[EventsSeen, None]:
-    """Each new event after `last` in batches, until the time `end` of the event loop's clock.
+async def stream_new_events(
+    store: Ref, get_journal: Callable[[], Journal], last_position: EventPosition, deadline: float
+) -> AsyncGenerator[EventBatch, None]:
+    """Yield batches of the events after `last_position`, until the event loop's clock reaches `deadline`.
 
     Raises `SwarmError` or `EndOfChannel` when this manager stops.
     """
-    while trio.current_time() < end:
+    while trio.current_time() < deadline:
         try:
-            async with store.stream(WatchStore(KINDS)) as inlet:
-                while trio.current_time() < end:
-                    with trio.move_on_at(end):
-                        await inlet.receive()  # only a sign that there may be more
-                    while new := journal().after(last)[:EVENTS_AT_ONCE]:
-                        missed = not journal().has_all_after(last)  # the reader was too slow
-                        last = position_of(new[-1])
-                        yield EventsSeen(tuple(new), missed, *last)
+            async with store.stream(WatchStore(EVENT_KINDS)) as inlet:
+                while trio.current_time() < deadline:
+                    with trio.move_on_at(deadline):
+                        await inlet.receive()  # only a wakeup; the events come from the journal
+                    while new := get_journal().list_after(last_position)[:EVENT_BATCH_SIZE]:
+                        missed = not get_journal().has_all_after(last_position)  # the reader was too slow
+                        last_position = get_event_position(new[-1])
+                        yield EventBatch(tuple(new), missed, *last_position)
         except SwarmError as error:
-            if error.code is not ErrorCode.OVERRUN:  # the journal has what was missed
+            if error.code is not ErrorCode.OVERRUN:  # an overrun is harmless, since the journal still has the events
                 raise

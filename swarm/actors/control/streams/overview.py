@@ -1,8 +1,8 @@
-"""Streams the whole cluster to programs that show it: everything once, then what changed.
+"""Streams the whole cluster to live views: first the full state, then the changes.
 
-`Touched` collects the ids of everything that may look different, and `changes` turns them into views. The cost of
-an item follows the size of the change. Changes are gathered for a moment, not sent at each commit. Without a reader,
-nothing runs.
+`DirtyIds` collects the IDs of everything that may have changed, and `build_change_items` turns them into views. The
+cost of an item is proportional to the size of the change. Changes are batched briefly rather than sent on every commit.
+Nothing runs while there is no subscriber.
 """
 
 from __future__ import annotations
@@ -13,11 +13,16 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.control.requests import READ_TIMEOUT_S
-from swarm.actors.control.streams.progress import PAUSE_SHARE, keep_following
-from swarm.actors.control.views import bare_service_view, listed_node_view, listed_task_view, service_view
+from swarm.actors.control.streams.progress import IDLE_TO_WORK_RATIO, serve_store_watch
+from swarm.actors.control.views import (
+    build_fallback_service_view,
+    build_node_view_with_fallback,
+    build_service_view,
+    build_task_view_with_fallback,
+)
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
-from swarm.actors.render_fallback import shown
-from swarm.actors.set_aside import SetAside
+from swarm.actors.render_fallback import render_or_fall_back
+from swarm.actors.set_aside import QuarantineRegistry
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.events import Event
@@ -25,31 +30,39 @@ from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.plan.cluster_events import KINDS
-from swarm.plan.journal import BEGINNING, Journal
-from swarm.plan.progress.counts import FAILING_S, keeps_failing
-from swarm.plan.usage import EVERYTHING, Usages
+from swarm.plan.cluster_events import EVENT_KINDS
+from swarm.plan.journal import START_POSITION, Journal
+from swarm.plan.progress.counts import REPEATED_FAILURE_WINDOW_S, is_failing_repeatedly
+from swarm.plan.usage import ALL_SERVICES, UsageTracker
 from swarm.ports.clock import Clock
 from swarm.runtime.ref import Inlet, Ref, Sink
 from swarm.wire.messages.control import ServiceView
 from swarm.wire.messages.overview import ClusterChanges
 
-WATCHED = WatchStore(KINDS)
-COUNTED_MAX = 2_000
-"""Tasks that are counted for the services of one item, unless a single service has more."""
-GATHER_S = 0.2
-"""Seconds in which changes are gathered into one item. Nobody would notice a shorter time."""
-MEMBERS_S = 2.0
-"""Seconds between checks of what the store does not hold: managers out of reach, and services set aside."""
-VIEWS_MAX = 250
-"""Nodes, services and tasks of one item. Making them takes a few milliseconds, and other work runs between two items."""
-EVENTS_MAX = 500
-"""Events of one item, the newest. At the beginning, as many of tasks and of everything else."""
+STORE_WATCH_REQUEST = WatchStore(EVENT_KINDS)
+SERVICE_TASKS_PER_STREAM_ITEM_MAX = 2_000
+"""The maximum total number of tasks that the services in one stream item may have. A service with more tasks gets an
+item of its own.
+"""
+BATCH_INTERVAL_S = 0.2
+"""Seconds over which changes are batched into one stream item. A shorter interval would not be noticeable."""
+POLL_INTERVAL_S = 2.0
+"""Seconds between polls of state that is not in the store: unreachable managers and quarantined services."""
+VIEWS_PER_STREAM_ITEM_MAX = 250
+"""The maximum number of nodes, services and tasks in one stream item.
+
+Building that many views takes a few milliseconds, and other work can run between items.
+"""
+EVENTS_PER_STREAM_ITEM_MAX = 500
+"""The maximum number of events in one stream item; the newest are kept.
+
+In the initial state, the limit applies separately to task events and to all other events.
+"""
 
 
 @define
-class Touched:
-    """The ids of nodes, services and tasks that may look different, or be gone."""
+class DirtyIds:
+    """The IDs of the nodes, services and tasks whose views may have changed, or that may have been deleted."""
 
     nodes: set[NodeId] = field(factory=set)
     services: set[ServiceId] = field(factory=set)
@@ -59,21 +72,21 @@ class Touched:
         return bool(self.nodes or self.services or self.tasks)
 
     @staticmethod
-    def everything(view: StoreView) -> Touched:
-        """Every node, service and task."""
-        return Touched(
+    def from_view(view: StoreView) -> DirtyIds:
+        """Return a set that marks every node, service and task as dirty."""
+        return DirtyIds(
             {node.id for node in view.nodes()},
             {service.id for service in view.services()},
             {task.id for task in view.tasks()},
         )
 
     def add(self, view: StoreView, events: Iterable[Event]) -> None:
-        """Add the effects of a committed batch. `view` is the state after it."""
+        """Mark the objects affected by a committed batch as dirty. `view` is the state after the batch."""
         for event in events:
             match event.object:
                 case Task() as task:
                     self.tasks.add(task.id)
-                    self.services.add(task.service_id)  # its counts
+                    self.services.add(task.service_id)  # the service's task counts change
                     if task.node_id:
                         self.nodes.add(task.node_id)
                 case Service() as service:
@@ -87,36 +100,37 @@ class Touched:
         if not isinstance(before, Node) or not isinstance(after, Node):
             return
         if before.description.hostname != after.description.hostname:
-            self.tasks.update(task.id for task in view.tasks_of_node(node.id))  # they show it
+            self.tasks.update(task.id for task in view.tasks_of_node(node.id))  # task views include the hostname
+        # A node that goes down or comes back changes the task counts of its services.
         if NodeState.DOWN in (before.status.state, after.status.state) and before.status.state != after.status.state:
             self.services.update(task.service_id for task in view.tasks_of_node(node.id))
 
 
-def changes(
+def build_change_items(
     view: StoreView,
-    touched: Touched,
+    dirty: DirtyIds,
     raft: RaftStatusView | None,
-    aside: SetAside,
+    quarantine: QuarantineRegistry,
     now: Instant,
     *,
-    begins: bool = False,
+    is_initial: bool = False,
 ) -> Iterator[ClusterChanges]:
-    """The present state of what was touched, in items of limited size. All but the last have `more`.
+    """Yield the current state of the dirty objects in stream items of limited size. All but the last have `more` set.
 
-    The view may become newer between two items. What changed then is touched again, and follows later.
+    The view may advance between two items. Anything that changes then is marked dirty again and sent later.
     """
-    ids = [*((Kind.NODE, id) for id in touched.nodes), *((Kind.SERVICE, id) for id in touched.services)]
-    ids += ((Kind.TASK, id) for id in touched.tasks)
+    ids = [*((Kind.NODE, id) for id in dirty.nodes), *((Kind.SERVICE, id) for id in dirty.services)]
+    ids += ((Kind.TASK, id) for id in dirty.tasks)
     start = 0
     while not start or start < len(ids):
-        end = start + _share(view, ids[start : start + VIEWS_MAX])
-        found = [(id, _stored(view, kind, id)) for kind, id in ids[start:end]]
+        end = start + _count_ids_that_fit_in_item(view, ids[start : start + VIEWS_PER_STREAM_ITEM_MAX])
+        found = [(id, _get_object(view, kind, id)) for kind, id in ids[start:end]]
         yield ClusterChanges(
-            tuple(listed_node_view(view, each, raft) for _, each in found if isinstance(each, Node)),
-            tuple(_service(view, each, aside) for _, each in found if isinstance(each, Service)),
-            tuple(listed_task_view(view, each) for _, each in found if isinstance(each, Task)),
+            tuple(build_node_view_with_fallback(view, each, raft) for _, each in found if isinstance(each, Node)),
+            tuple(_build_service_view(view, each, quarantine) for _, each in found if isinstance(each, Service)),
+            tuple(build_task_view_with_fallback(view, each) for _, each in found if isinstance(each, Task)),
             gone=tuple(id for id, each in found if each is None),
-            begins=begins and not start,
+            begins=is_initial and not start,
             more=end < len(ids),
             failing=tuple(id for id, each in found if isinstance(each, Service) and _is_failing(view, each, now)),
             now=now,
@@ -124,29 +138,29 @@ def changes(
         start = max(1, end)
 
 
-def _service(view: StoreView, service: Service, aside: SetAside) -> ServiceView:
-    return shown(
+def _build_service_view(view: StoreView, service: Service, quarantine: QuarantineRegistry) -> ServiceView:
+    return render_or_fall_back(
         service.id,
-        lambda: service_view(view, service, aside.why(service.id)),
-        lambda why: bare_service_view(service, why),
+        lambda: build_service_view(view, service, quarantine.describe_reason(service.id)),
+        lambda why: build_fallback_service_view(service, why),
     )
 
 
 def _is_failing(view: StoreView, service: Service, now: Instant) -> bool:
-    return shown(service.id, lambda: keeps_failing(view, service, now), lambda why: False)
+    return render_or_fall_back(service.id, lambda: is_failing_repeatedly(view, service, now), lambda why: False)
 
 
-def _share(view: StoreView, ids: Sequence[tuple[Kind, str]]) -> int:
-    """How many of these one item takes. A service costs a look at each of its tasks."""
+def _count_ids_that_fit_in_item(view: StoreView, ids: Sequence[tuple[Kind, str]]) -> int:
+    """Return how many of these IDs fit in one stream item. A service is weighted by its number of tasks."""
     counted = 0
     for number, (kind, id) in enumerate(ids):
         counted += view.count_tasks_of_service(ServiceId(id)) if kind is Kind.SERVICE else 0
-        if counted > COUNTED_MAX and number:
+        if counted > SERVICE_TASKS_PER_STREAM_ITEM_MAX and number:
             return number
     return len(ids)
 
 
-def _stored(view: StoreView, kind: Kind, id: str) -> Node | Service | Task | None:
+def _get_object(view: StoreView, kind: Kind, id: str) -> Node | Service | Task | None:
     match kind:
         case Kind.NODE:
             return view.node(NodeId(id))
@@ -158,70 +172,81 @@ def _stored(view: StoreView, kind: Kind, id: str) -> Node | Service | Task | Non
 async def follow_cluster(
     store: Ref,
     raft: Ref,
-    journal: Callable[[], Journal],
+    get_journal: Callable[[], Journal],
     clock: Clock,
     sink: Sink[ClusterChanges],
-    aside: SetAside,
-    usages: Usages,
+    quarantine: QuarantineRegistry,
+    usages: UsageTracker,
 ) -> None:
-    """Send the whole state, then changes, until the reader leaves."""
+    """Stream the full cluster state and then its changes, until the subscriber disconnects."""
 
     async def serve(inlet: Inlet[Committed]) -> None:
-        touched, begins, unseen, sent_until, measured = Touched(), True, _Unseen(aside), BEGINNING, 0.0
+        touched, begins, unseen, sent_until, measured = (
+            DirtyIds(),
+            True,
+            _NonStoreChangeTracker(quarantine),
+            START_POSITION,
+            0.0,
+        )
         while True:
             committed: Committed | None = None
-            with trio.move_on_after(MEMBERS_S):
+            with trio.move_on_after(POLL_INTERVAL_S):
                 committed = await inlet.receive()
             if committed is not None:
                 view = committed.view
                 if begins:
-                    touched = Touched.everything(view)
+                    touched = DirtyIds.from_view(view)
                 touched.add(view, committed.events)
             status = await raft.ask(GetRaftStatus(), timeout_s=READ_TIMEOUT_S)
-            unseen.add(status, touched, clock.now())
-            kept = journal()
-            events = kept.latest(view, EVENTS_MAX) if begins else kept.after(sent_until)[-EVENTS_MAX:]
+            unseen.mark_changes(status, touched, clock.now())
+            kept = get_journal()
+            events = (
+                kept.list_latest(view, EVENTS_PER_STREAM_ITEM_MAX)
+                if begins
+                else kept.list_after(sent_until)[-EVENTS_PER_STREAM_ITEM_MAX:]
+            )
             sent_until = kept.newest
             began = clock.monotonic()
-            usages.watch([EVERYTHING], began)
-            used, measured = usages.since(measured), began
+            usages.watch([ALL_SERVICES], began)
+            used, measured = usages.list_since(measured), began
             if not touched and not events and not begins and not used:
                 continue
-            for item in changes(view, touched, status, aside, clock.now(), begins=begins):
-                unseen.note(item)
+            for item in build_change_items(view, touched, status, quarantine, clock.now(), is_initial=begins):
+                unseen.record_sent(item)
                 await sink.send(item if item.more else evolve(item, events=tuple(events), usages=used))
-            touched, begins = Touched(), False
-            with trio.move_on_after(max(GATHER_S, PAUSE_SHARE * (clock.monotonic() - began))):
+            touched, begins = DirtyIds(), False
+            # Batch changes before the next item. The pause grows with the time just spent, to limit the load on the leader.
+            with trio.move_on_after(max(BATCH_INTERVAL_S, IDLE_TO_WORK_RATIO * (clock.monotonic() - began))):
                 while True:
                     committed = await inlet.receive()
                     touched.add(committed.view, committed.events)
 
-    await keep_following(store, WATCHED, sink, serve)
+    await serve_store_watch(store, STORE_WATCH_REQUEST, sink, serve)
 
 
-class _Unseen:
-    """Notices changes that are not in the store."""
+class _NonStoreChangeTracker:
+    """A tracker for changes that the store does not report: manager status, quarantine, and services that stop failing."""
 
-    def __init__(self, aside: SetAside) -> None:
-        self._aside = aside
+    def __init__(self, quarantine: QuarantineRegistry) -> None:
+        self._quarantine = quarantine
         self._members: dict[NodeId, tuple[bool, bool]] = {}
         self._services: frozenset[str] = frozenset()
-        self._calm_at: dict[str, Instant] = {}
-        """When services that keep failing will have stopped, unless another task fails."""
+        self._failing_until: dict[str, Instant] = {}
+        """The time at which each failing service stops counting as failing, unless another task fails."""
 
-    def note(self, item: ClusterChanges) -> None:
-        """Note what a reader gets."""
+    def record_sent(self, item: ClusterChanges) -> None:
+        """Record which services an outgoing item reports as failing."""
         for view in item.services:
-            self._calm_at.pop(view.service.id, None)
-        self._calm_at |= dict.fromkeys(item.failing, Instant(item.now + FAILING_S))
+            self._failing_until.pop(view.service.id, None)
+        self._failing_until |= dict.fromkeys(item.failing, Instant(item.now + REPEATED_FAILURE_WINDOW_S))
 
-    def add(self, raft: RaftStatusView, touched: Touched, now: Instant) -> None:
-        """Add what has changed since the last time."""
+    def mark_changes(self, raft: RaftStatusView, dirty: DirtyIds, now: Instant) -> None:
+        """Add the nodes and services whose status has changed since the previous call to `dirty`."""
         members = {one.node_id: (one.leader, one.reachable) for one in raft.members}
-        touched.nodes.update(id for id, _ in members.items() ^ self._members.items())
-        services = self._aside.ids
-        touched.services.update(ServiceId(id) for id in services ^ self._services)
+        dirty.nodes.update(id for id, _ in members.items() ^ self._members.items())
+        services = self._quarantine.ids
+        dirty.services.update(ServiceId(id) for id in services ^ self._services)
         self._members, self._services = members, services
-        for id in [id for id, at in self._calm_at.items() if at <= now]:
-            del self._calm_at[id]
-            touched.services.add(ServiceId(id))
+        for id in [id for id, at in self._failing_until.items() if at <= now]:
+            del self._failing_until[id]
+            dirty.services.add(ServiceId(id))

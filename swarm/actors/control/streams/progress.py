@@ -1,5 +1,4 @@
-"""Streams the progress of a service, a node or the root to a client that waits for it, computed from the store's
-changes."""
+"""Streams the progress of a service update, node drain or root rotation to a waiting client, based on store changes."""
 
 from __future__ import annotations
 
@@ -10,8 +9,8 @@ from typing import TypeVar
 import trio
 from attrs import evolve
 
-from swarm.actors.control.requests import READ_TIMEOUT_S, ending
-from swarm.actors.control.slices import in_slices
+from swarm.actors.control.requests import READ_TIMEOUT_S, closing_sink
+from swarm.actors.control.slices import run_in_slices
 from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.events import Event
@@ -19,10 +18,10 @@ from swarm.model.ids import NodeId, TaskId, Version
 from swarm.model.objects import Node, Revision, Service, Task
 from swarm.model.specs import UpdateConfig
 from swarm.model.store.view import StoreView
-from swarm.plan.progress.drain import drain_progress
-from swarm.plan.progress.progress import progress_in_slices
+from swarm.plan.progress.drain import compute_drain_progress
+from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
-from swarm.plan.requests.published_ports import unserved
+from swarm.plan.requests.published_ports import describe_unserved_ports
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Inlet, Ref, Sink
@@ -30,23 +29,31 @@ from swarm.wire.messages.control import WatchService
 
 T = TypeVar("T")
 
-WATCHED = WatchStore(frozenset(Kind) - {Kind.CLUSTER})
-WATCH_WINDOW = 256
-"""Batches that a watcher may fall behind before it has to start again."""
-PAUSE_SHARE = 9
-"""After each check, wait this many times as long as it took. A client that waits for a service of 100,000 tasks must not
-keep the leader busy."""
-DOUBTFUL_HOLD_S = UpdateConfig().monitor_s
-"""Seconds that tasks must run before they count as converged, once one has failed. Otherwise a task that lives for two
-seconds would count."""
-LONGER = 1.5
-"""How many times as long as the last attempt the next one must run, once a task has failed. One that always ends just after
-the hold would count otherwise."""
-PATIENCE_REFUSED_S = 5.0
-"""Seconds that nodes must have refused to start a task before waiting is hopeless. Only a registry that was briefly
-unavailable changes that."""
-RECHECK_S = 0.25
-"""Seconds between checks of facts that change with time alone, such as an update's monitor period."""
+STORE_WATCH_REQUEST = WatchStore(frozenset(Kind) - {Kind.CLUSTER})
+STORE_WATCH_WINDOW = 256
+"""The number of committed store batches by which a progress stream may fall behind before the stream has to restart."""
+IDLE_TO_WORK_RATIO = 9
+"""The pause after each progress check, as a multiple of the time the check took.
+
+A client that waits for a service with 100,000 tasks must not keep the leader busy.
+"""
+STABLE_PERIOD_AFTER_FAILURE_S = UpdateConfig().monitor_s
+"""Seconds that tasks must stay up to count as converged, once a task has failed.
+
+Without this, a task that crashes after two seconds would count as converged.
+"""
+STABLE_PERIOD_GROWTH_FACTOR = 1.5
+"""The factor by which a replacement task must outlast the failed task before the service counts as converged.
+
+Without this, a task that always crashes just after the stability period would count as converged.
+"""
+TASK_REJECTION_GRACE_S = 5.0
+"""Seconds for which nodes must keep rejecting a task before the service is reported as stalled.
+
+The period is short because only a brief registry outage would resolve by itself.
+"""
+RECHECK_INTERVAL_S = 0.25
+"""Seconds between checks of state that changes with time alone, such as an update's monitor period."""
 
 
 async def follow_service(
@@ -54,16 +61,17 @@ async def follow_service(
     request: WatchService,
     clock: Clock,
     sink: Sink[ServiceProgress],
-    set_aside: Callable[[str], str] = lambda id: "",
+    get_quarantine_reason: Callable[[str], str] = lambda id: "",
 ) -> None:
-    """Send a service's progress whenever it changes, until the service and all of its tasks are gone.
+    """Stream a service's progress whenever it changes, until the service and all its tasks are gone.
 
-    `set_aside` says why planners skip a service; waiting for it is then in vain.
+    `get_quarantine_reason` returns the reason why a service is quarantined. A quarantined service cannot converge, so
+    it is reported as failed.
     """
     id = request.id
-    hold, patience = Hold(request.hold_s), Patience(request.patience_s)
+    hold, patience = StableConvergenceFilter(request.hold_s), StallGracePeriod(request.patience_s)
 
-    def touches(event: Event) -> bool:
+    def is_relevant(event: Event) -> bool:
         found = event.object
         match found:
             case Service():
@@ -76,49 +84,52 @@ async def follow_service(
 
     async def describe(view: StoreView) -> ServiceProgress:
         now = clock.now()
-        progress = await in_slices(progress_in_slices(view, id, now))
-        if (why := set_aside(id)) and not progress.converged:
+        progress = await run_in_slices(compute_service_progress(view, id, now))
+        if (why := get_quarantine_reason(id)) and not progress.converged:
             return evolve(progress, failed=True, text=why)
         now_s, service = clock.monotonic(), view.service(id)
-        notes = () if service is None else unserved(view, service.spec)
+        notes = () if service is None else describe_unserved_ports(view, service.spec)
         steady_s = max(0.0, now - progress.began_at) if progress.began_at else 0.0
-        return hold.judge(patience.judge(evolve(progress, notes=notes), now_s), now_s, steady_s)
+        return hold.evaluate(patience.evaluate(evolve(progress, notes=notes), now_s), now_s, steady_s)
 
-    await follow(store, clock, sink, touches, describe, last=lambda progress: progress.removed)
+    await stream_progress(store, clock, sink, is_relevant, describe, is_final=lambda progress: progress.removed)
 
 
-class Hold:
-    """Reports convergence only once it has lasted. Completed jobs and stopped services count at once.
+class StableConvergenceFilter:
+    """A filter that reports convergence only after a stability period. Completed jobs and stopped services converge at
+    once.
 
-    The time counts from the start of the newest task. Tasks that an update has already monitored, or that remain after
-    scaling down, are not watched again. If a task fails during the wait, the following ones must run as long as in an
-    update, and clearly longer than the failed one did.
+    The stability period starts when the newest task started. Tasks that an update has already monitored, or that remain
+    after scaling down, are therefore not watched again. If a task fails during the wait, its replacements must stay up
+    for an update's default monitor period, and clearly longer than the failed task did.
     """
 
-    def __init__(self, hold_s: float) -> None:
-        self._hold_s = hold_s
+    def __init__(self, stable_period_s: float) -> None:
+        self._stable_period_s = stable_period_s
         self._since: float | None = None
-        self._lasted_s = 0.0
-        """How long everything ran the last time."""
-        self._failed_before: TaskId | None = None
-        """The task whose failure was known when the wait began."""
+        self._last_uptime_s = 0.0
+        """Seconds for which all tasks stayed up before the service last stopped being converged."""
+        self._known_failed_task: TaskId | None = None
+        """The last failed task that was already known when the wait started."""
 
-    def judge(self, progress: ServiceProgress, now_s: float, steady_s: float = 0.0) -> ServiceProgress:
-        """The progress to report. `now_s` is monotonic, and all tasks have been running for `steady_s` seconds."""
+    def evaluate(self, progress: ServiceProgress, now_s: float, steady_s: float = 0.0) -> ServiceProgress:
+        """Return the progress to report. `now_s` is monotonic time, and all tasks have been running for `steady_s` seconds."""
         if self._since is not None and not progress.converged:
-            self._lasted_s = now_s - self._since
-        if self._failed_before is None:
-            self._failed_before = progress.failed_task
-        elif progress.failed_task != self._failed_before and self._hold_s:
-            self._hold_s = max(self._hold_s, DOUBTFUL_HOLD_S, LONGER * self._lasted_s)
+            self._last_uptime_s = now_s - self._since
+        if self._known_failed_task is None:
+            self._known_failed_task = progress.failed_task
+        elif progress.failed_task != self._known_failed_task and self._stable_period_s:
+            self._stable_period_s = max(
+                self._stable_period_s, STABLE_PERIOD_AFTER_FAILURE_S, STABLE_PERIOD_GROWTH_FACTOR * self._last_uptime_s
+            )
         if not progress.converged:
             self._since = None
             return progress
         if progress.mode.endswith("-job") or not progress.desired:
-            return progress  # nothing runs that could still fail
+            return progress  # nothing is running that could still fail
         if self._since is None:
             self._since = now_s
-        left_s = self._hold_s - max(now_s - self._since, steady_s)
+        left_s = self._stable_period_s - max(now_s - self._since, steady_s)
         if left_s <= 0:
             return progress
         stay = "it stays" if progress.desired == 1 else "they stay"
@@ -126,33 +137,33 @@ class Hold:
         return evolve(progress, converged=False, text=text)
 
 
-class Patience:
-    """Reports that waiting is hopeless only after it has been for `patience_s`, and never while all tasks run, since
-    they may stay up.
+class StallGracePeriod:
+    """A filter that reports a service as stalled (`hopeless`) only after a grace period of `grace_s` seconds.
 
-    If nodes refuse to start the tasks, `PATIENCE_REFUSED_S` is enough, because nothing can come up in the meantime.
+    A stall is never reported while all tasks are running, since they may stay up. If nodes reject the tasks, the
+    shorter `TASK_REJECTION_GRACE_S` applies, because nothing can start in the meantime.
     """
 
-    def __init__(self, patience_s: float) -> None:
-        self._patience_s = patience_s
+    def __init__(self, grace_s: float) -> None:
+        self._grace_s = grace_s
         self._since: float | None = None
 
-    def judge(self, progress: ServiceProgress, now_s: float) -> ServiceProgress:
-        """The progress to report. `now_s` is monotonic."""
+    def evaluate(self, progress: ServiceProgress, now_s: float) -> ServiceProgress:
+        """Return the progress to report, with `hopeless` cleared during the grace period. `now_s` is monotonic time."""
         if not progress.hopeless:
             self._since = None
             return progress
         if self._since is None:
             self._since = now_s
-        patience_s = min(self._patience_s, PATIENCE_REFUSED_S) if progress.is_refused else self._patience_s
+        patience_s = min(self._grace_s, TASK_REJECTION_GRACE_S) if progress.is_refused else self._grace_s
         is_over = patience_s > 0 and now_s - self._since >= patience_s
         return progress if is_over and not progress.converged else evolve(progress, hopeless="")
 
 
 async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainProgress]) -> None:
-    """Send a drain's progress whenever it changes, until it has converged."""
+    """Stream a node drain's progress whenever it changes, until the drain is complete."""
 
-    def touches(event: Event) -> bool:
+    def is_relevant(event: Event) -> bool:
         found = event.object
         if event.kind is Kind.NODE:
             return isinstance(found, Node) and found.id == id
@@ -160,22 +171,25 @@ async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainPro
 
     async def describe(view: StoreView) -> DrainProgress:
         node = view.node(id)
-        return drain_progress(view, id) if node is not None else DrainProgress(id, remaining=0, converged=True)
+        return compute_drain_progress(view, id) if node is not None else DrainProgress(id, remaining=0, converged=True)
 
-    await follow(store, clock, sink, touches, describe, last=lambda progress: progress.converged)
+    await stream_progress(store, clock, sink, is_relevant, describe, is_final=lambda progress: progress.converged)
 
 
-async def follow(
+async def stream_progress(
     store: Ref,
     clock: Clock,
     sink: Sink[T],
-    touches: Callable[[Event], bool],
+    is_relevant: Callable[[Event], bool],
     describe: Callable[[StoreView], Awaitable[T]],
-    last: Callable[[T], bool],
-    watched: WatchStore = WATCHED,
+    is_final: Callable[[T], bool],
+    watch_request: WatchStore = STORE_WATCH_REQUEST,
 ) -> None:
-    """Send what `describe` makes of the newest state whenever it changes, until `last` accepts it. `touches` chooses the
-    events that can change it."""
+    """Stream the result of `describe` for the latest state whenever it changes, until `is_final` returns True for the
+    result.
+
+    `is_relevant` selects the store events that can change the result.
+    """
 
     async def serve(inlet: Inlet[Committed]) -> None:
         shown: T | None = None
@@ -188,34 +202,37 @@ async def follow(
                 committed = await inlet.receive()
             if committed is not None:
                 first, view = view is None, committed.view
-                if not first and (committed.index <= seen or not any(touches(event) for event in committed.events)):
+                # Skip batches that the last check already saw, or that cannot affect the result.
+                if not first and (committed.index <= seen or not any(is_relevant(event) for event in committed.events)):
                     continue
-            assert view is not None, "the first item is waited for without a limit"
+            assert view is not None, "the first store item must arrive before any recheck deadline is set"
             began, seen = clock.monotonic(), view.version
             facts = await describe(view)
             if facts != shown:
                 shown = facts
                 await sink.send(facts)
-            if last(facts):
+            if is_final(facts):
                 return
-            await trio.sleep(PAUSE_SHARE * (clock.monotonic() - began))
-            recheck_at = trio.current_time() + RECHECK_S
+            await trio.sleep(IDLE_TO_WORK_RATIO * (clock.monotonic() - began))
+            recheck_at = trio.current_time() + RECHECK_INTERVAL_S
 
-    await keep_following(store, watched, sink, serve)
+    await serve_store_watch(store, watch_request, sink, serve)
 
 
-async def keep_following(
-    store: Ref, watched: WatchStore, sink: Sink[T], serve: Callable[[Inlet[Committed]], Awaitable[None]]
+async def serve_store_watch(
+    store: Ref, watch_request: WatchStore, sink: Sink[T], serve: Callable[[Inlet[Committed]], Awaitable[None]]
 ) -> None:
-    """Run `serve` with the store's changes until it returns or the reader leaves. If it was too slow for the changes, it
-    starts again from the present state."""
-    with trio.CancelScope() as scope, ending(sink):
+    """Run `serve` on the store's changes until it returns or the subscriber disconnects.
+
+    If `serve` falls too far behind, it is restarted from the current state.
+    """
+    with trio.CancelScope() as scope, closing_sink(sink):
         sink.on_close(scope.cancel)
         while True:
             try:
                 await store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
-                async with store.stream(watched, window=WATCH_WINDOW) as inlet:
+                async with store.stream(watch_request, window=STORE_WATCH_WINDOW) as inlet:
                     return await serve(inlet)
             except SwarmError as error:
-                if error.code is not ErrorCode.OVERRUN:  # a pause took longer than the window lasts
+                if error.code is not ErrorCode.OVERRUN:  # on OVERRUN a pause outlasted the watch window, so start over
                     raise

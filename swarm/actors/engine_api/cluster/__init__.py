@@ -1,5 +1,5 @@
-"""Answers requests about the cluster: its services, tasks, nodes, networks, secrets and configs.
+"""Handles Docker API requests about the cluster: its services, tasks, nodes, networks, secrets and configs.
 
-`reads` and the three modules of writes have the handlers, and `cluster` their access to the state. `answers` forms the JSON;
-`event_stream` and `logs` are the answers that last.
+The handlers are in `reads` and the three write modules, and `client` gives them access to the cluster state. `answers`
+builds the JSON responses. `event_stream` and `logs` implement the streaming responses.
 """

@@ -1,4 +1,4 @@
-"""The cluster's answers: JSON values, and lists that are generated while they are sent."""
+"""Builds JSON responses, including lists that are encoded while they are sent, and parses common request parameters."""
 
 from __future__ import annotations
 
@@ -12,156 +12,172 @@ from typing import Any, Generic, Protocol, TypeVar
 import trio
 from attrs import evolve
 
-from swarm.actors.render_fallback import shown
-from swarm.docker_api.sizes import SEPARATORS_MAX, has_too_many_values
-from swarm.http.values import BODY_BYTES_MAX, JSON_TYPE, Answer, Handler, HttpRequest, Refusal, Response
+from swarm.actors.render_fallback import render_or_fall_back
+from swarm.docker_api.sizes import JSON_SEPARATORS_MAX, has_too_many_values
+from swarm.http.values import (
+    BODY_BYTES_MAX,
+    JSON_CONTENT_TYPE,
+    Handler,
+    HandlerResult,
+    HttpRejection,
+    HttpRequest,
+    Response,
+)
 from swarm.model.ids import Instant, Version
-from swarm.model.text.quote import brief
+from swarm.model.text.quote import truncate_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 
-class Identified(Protocol):
-    """An object of the store."""
+class HasId(Protocol):
+    """A store object that has an ID."""
 
     @property
     def id(self) -> str:
-        """Its id there."""
+        """The object's ID in the store."""
         ...
 
 
-T = TypeVar("T", bound=Identified)
+T = TypeVar("T", bound=HasId)
 
-ITEMS_AT_ONCE = 100
-"""Items of a list that are generated at once. That takes some milliseconds, in which the node does nothing else."""
-PART_BYTES = 256 * 1024
-"""Size of an answer's parts. Each part has a fixed cost, as high as that of sending 100 kB."""
-KEPT_BYTES_MAX = 32 * 1024 * 1024
-"""The longest list that is cached: some 20,000 services with long labels."""
+ENCODE_BATCH_SIZE = 100
+"""The number of list items to encode without yielding. A batch blocks the event loop for a few milliseconds."""
+CHUNK_BYTES = 256 * 1024
+"""The target size of a response chunk. Chunks are large because the fixed cost of each equals that of sending 100 kB."""
+CACHED_BYTES_MAX = 32 * 1024 * 1024
+"""The size of the largest list response that is cached: about 20,000 services with long labels."""
 VERSION_DIGITS_MAX = 20
-_JSON = (("Content-Type", JSON_TYPE),)
-_TRUE = frozenset(("1", "t", "T", "TRUE", "true", "True"))
-_FALSE = frozenset(("", "0", "f", "F", "FALSE", "false", "False"))
-_OFF = frozenset(("", "0", "no", "false", "none"))
+_JSON_HEADERS = (("Content-Type", JSON_CONTENT_TYPE),)
+_TRUE_VALUES = frozenset(("1", "t", "T", "TRUE", "true", "True"))
+_FALSE_VALUES = frozenset(("", "0", "f", "F", "FALSE", "false", "False"))
+_FLAG_OFF_VALUES = frozenset(("", "0", "no", "false", "none"))
 
 
-def listed(items: Sequence[T], text: Callable[[T], bytes]) -> Response:
-    """A list. `text` returns the JSON of an item, or an empty text if the item is gone by now.
+def make_list_response(items: Sequence[T], encode: Callable[[T], bytes]) -> Response:
+    """Return a JSON array response, which is streamed if the list is long.
 
-    An item that cannot be shown is left out.
+    `encode` returns an item's JSON, or empty bytes if the item no longer exists. An item that cannot be encoded is
+    omitted.
     """
 
-    def one(item: T) -> bytes:
-        return shown(item.id, partial(text, item), lambda why: b"")
+    def encode_item(item: T) -> bytes:
+        return render_or_fall_back(item.id, partial(encode, item), lambda why: b"")
 
-    if len(items) <= ITEMS_AT_ONCE:
-        return Response(200, _JSON, b"[%b]\n" % b",".join(filter(None, map(one, items))))
-    return Response(200, _JSON, _parts(items, one))
+    if len(items) <= ENCODE_BATCH_SIZE:
+        return Response(200, _JSON_HEADERS, b"[%b]\n" % b",".join(filter(None, map(encode_item, items))))
+    return Response(200, _JSON_HEADERS, _stream_chunks(items, encode_item))
 
 
-async def _parts(items: Sequence[T], text: Callable[[T], bytes]) -> AsyncGenerator[bytes, None]:
-    """The list in parts of about `PART_BYTES`. Other tasks run after every `ITEMS_AT_ONCE` items."""
-    before, held, size = b"[", list[bytes](), 0
-    for at in range(0, len(items), ITEMS_AT_ONCE):
-        made = [*filter(None, map(text, items[at : at + ITEMS_AT_ONCE]))]
-        held += made
+async def _stream_chunks(items: Sequence[T], encode: Callable[[T], bytes]) -> AsyncGenerator[bytes, None]:
+    """Yield the JSON array in chunks of about `CHUNK_BYTES`, letting other tasks run after every `ENCODE_BATCH_SIZE` items."""
+    separator, pending, size = b"[", list[bytes](), 0
+    for at in range(0, len(items), ENCODE_BATCH_SIZE):
+        made = [*filter(None, map(encode, items[at : at + ENCODE_BATCH_SIZE]))]
+        pending += made
         size += sum(map(len, made))
-        if held and size >= PART_BYTES:
-            yield before + b",".join(held)
-            before, held, size = b",", [], 0
+        if pending and size >= CHUNK_BYTES:
+            yield separator + b",".join(pending)
+            separator, pending, size = b",", [], 0
         else:
             await trio.lowlevel.checkpoint()
-    if held or before == b"[":
-        yield before + b",".join(held)
+    # If no chunk was sent yet, the opening bracket is still due, even for an empty list.
+    if pending or separator == b"[":
+        yield separator + b",".join(pending)
     yield b"]\n"
 
 
-class KeptList(Generic[T]):
-    """Caches the last list while its items are the same objects, since many programs ask every few seconds."""
+class ListResponseCache(Generic[T]):
+    """A cache of the last list response, valid while its items are unchanged. Many clients poll every few seconds."""
 
     def __init__(self) -> None:
         self._items: Sequence[T] = ()
         self._text = b""
 
-    def listed(self, items: Sequence[T], text: Callable[[T], bytes]) -> Response:
-        """See the function `listed`. `text` must depend on the item alone."""
+    def make_response(self, items: Sequence[T], encode: Callable[[T], bytes]) -> Response:
+        """Return a JSON array response, from the cache if the items are unchanged. `encode` must depend only on the item."""
         if self._text and items == self._items:
-            self._items = items  # the same objects compare fast, and a new snapshot has only equal ones
-            return Response(200, _JSON, self._text)
-        response = listed(items, text)
+            self._items = items  # identical objects compare fast, but after a snapshot they are merely equal
+            return Response(200, _JSON_HEADERS, self._text)
+        response = make_list_response(items, encode)
         if isinstance(response.body, bytes):
             return response
-        return evolve(response, body=self._keeping(items, response.body))
+        return evolve(response, body=self._stream_and_cache(items, response.body))
 
-    async def _keeping(self, items: Sequence[T], parts: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    async def _stream_and_cache(
+        self, items: Sequence[T], parts: AsyncGenerator[bytes, None]
+    ) -> AsyncGenerator[bytes, None]:
         held, size = list[bytes](), 0
         async with aclosing(parts):
             async for part in parts:
                 size += len(part)
-                if size <= KEPT_BYTES_MAX:
+                if size <= CACHED_BYTES_MAX:
                     held.append(part)
                 yield part
-        if size <= KEPT_BYTES_MAX:
+        if size <= CACHED_BYTES_MAX:
             self._items, self._text = items, b"".join(held)
 
 
-def text_of(text: bytes) -> Response:
-    """A value that is JSON already."""
-    return Response(200, _JSON, text + b"\n")
+def make_raw_json_response(text: bytes) -> Response:
+    """Return a response whose body is already encoded as JSON."""
+    return Response(200, _JSON_HEADERS, text + b"\n")
 
 
-def with_body(handler: Callable[[HttpRequest, Any], Awaitable[Answer]]) -> Handler:
-    """A handler that also receives the JSON value of the request's body. An empty body counts as an empty object."""
+def wrap_json_handler(handler: Callable[[HttpRequest, Any], Awaitable[HandlerResult]]) -> Handler:
+    """Wrap a handler so that it also receives the parsed JSON body. An empty body is treated as an empty object."""
 
-    async def answer(request: HttpRequest) -> Answer:
+    async def handle_json_request(request: HttpRequest) -> HandlerResult:
         body = await request.body.read(BODY_BYTES_MAX)
-        if isinstance(body, Refusal):
+        if isinstance(body, HttpRejection):
             return body
         kind = request.header("Content-Type")
-        if body and kind.partition(";")[0].strip() != JSON_TYPE:
-            return Refusal(400, f"unsupported Content-Type header ({brief(kind)}): must be '{JSON_TYPE}'")
+        if body and kind.partition(";")[0].strip() != JSON_CONTENT_TYPE:
+            return HttpRejection(
+                400, f"unsupported Content-Type header ({truncate_input(kind)}): must be '{JSON_CONTENT_TYPE}'"
+            )
         if has_too_many_values(body):
-            return Refusal(
-                400, f"the request's body is too large: it has more than {SEPARATORS_MAX} commas and brackets"
+            return HttpRejection(
+                400, f"the request body is too large: it has more than {JSON_SEPARATORS_MAX} commas and brackets"
             )
         try:
             value = json.loads(body) if body else {}
         except (ValueError, RecursionError) as error:
-            return Refusal(400, f"the request's body is not JSON: {error}")
+            return HttpRejection(400, f"the request body is not valid JSON: {error}")
         return await handler(request, value)
 
-    return answer
+    return handle_json_request
 
 
-def switch(request: HttpRequest, name: str) -> bool:
-    """A parameter that is true or false. Raises INVALID for other texts."""
-    value = request.value(name)
-    if value not in _TRUE | _FALSE:
-        raise SwarmError(ErrorCode.INVALID, f"invalid value for {name}: {brief(value)} is neither true nor false")
-    return value in _TRUE
+def parse_bool_parameter(request: HttpRequest, name: str) -> bool:
+    """Parse a boolean query parameter. Raises INVALID for any other value."""
+    value = request.get_query_value(name)
+    if value not in _TRUE_VALUES | _FALSE_VALUES:
+        raise SwarmError(
+            ErrorCode.INVALID, f"invalid value for {name}: {truncate_input(value)} is neither true nor false"
+        )
+    return value in _TRUE_VALUES
 
 
-def is_on(request: HttpRequest, name: str) -> bool:
-    """A parameter that counts as given unless it says otherwise."""
-    return request.value(name).strip().lower() not in _OFF
+def is_flag_set(request: HttpRequest, name: str) -> bool:
+    """Return True unless the query parameter is absent, empty, `0`, `no`, `false` or `none`."""
+    return request.get_query_value(name).strip().lower() not in _FLAG_OFF_VALUES
 
 
-def read_version(request: HttpRequest, noun: str) -> Version:
-    """The version of an object that the client has read. Raises INVALID."""
-    text = request.value("version")
+def parse_version_parameter(request: HttpRequest, noun: str) -> Version:
+    """Parse the `version` parameter: the object version that the client last read. Raises INVALID if it is malformed."""
+    text = request.get_query_value("version")
     if not text.isdecimal() or len(text) > VERSION_DIGITS_MAX:
         raise SwarmError(
-            ErrorCode.INVALID, f"invalid {noun} version '{brief(text)}': write the Version.Index that you read"
+            ErrorCode.INVALID, f"invalid {noun} version '{truncate_input(text)}': send the Version.Index that you read"
         )
     return Version(int(text))
 
 
-def read_time(request: HttpRequest, name: str) -> Instant | None:
-    """A time in seconds since 1970; None if it was not given. Raises INVALID."""
-    text = request.value(name)
+def parse_time_parameter(request: HttpRequest, name: str) -> Instant | None:
+    """Parse a query parameter as a Unix timestamp. Return None if it is absent or 0. Raises INVALID if it is malformed."""
+    text = request.get_query_value(name)
     try:
         at = float(text or 0)
     except ValueError:
         at = math.nan
     if not 0 <= at < math.inf:
-        raise SwarmError(ErrorCode.INVALID, f"{name}: {brief(text)} is not a number of seconds since 1970")
+        raise SwarmError(ErrorCode.INVALID, f"{name}: {truncate_input(text)} is not a Unix timestamp")
     return Instant(at) if at else None

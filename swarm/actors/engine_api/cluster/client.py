@@ -1,4 +1,4 @@
-"""Gives the handlers of the cluster's paths a view of the state, and sends their requests."""
+"""Gives the Docker API handlers a view of the cluster state, and sends their requests to the control API."""
 
 from __future__ import annotations
 
@@ -17,107 +17,113 @@ from swarm.model.store.view import StoreView
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
 from swarm.runtime.ref import Inlet
-from swarm.wire.codec import declaration
-from swarm.wire.local import LOCAL_SOCKET, LOCAL_SOCKET_OF
-from swarm.wire.routing.audit_rules import Operation
-from swarm.wire.routing.forwarding import NO_LEADER_S, NoLeader
-from swarm.wire.routing.impersonation import OnBehalf
+from swarm.wire.codec import get_declaration
+from swarm.wire.local import LOCAL_SOCKET_DESCRIPTION, LOCAL_SOCKET_USER_PREFIX
+from swarm.wire.routing.audit_rules import AuditOperation
+from swarm.wire.routing.forwarding import LEADER_WAIT_TIMEOUT_S, NoLeader
+from swarm.wire.routing.impersonation import ImpersonatingClient
 
 R = TypeVar("R")
 
-TIMEOUT_S = 20.0
-LEADER_RETRY_S = 0.1
-NOT_A_MANAGER = (
+REQUEST_TIMEOUT_S = 20.0
+LEADER_RETRY_DELAY_S = 0.1
+NOT_A_MANAGER_MESSAGE = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this "
     "command on a manager node or promote the current node to a manager."
 )
-"""Docker's own message, since programs look for its beginning."""
+"""Docker's own error message, kept verbatim because clients match on its beginning."""
 
-STARTING = "this manager is still starting: repeat the request in a moment"
+MANAGER_STARTING_MESSAGE = "this manager is still starting: try again in a moment"
 
 operator_login: ContextVar[str] = ContextVar("swarm_docker_login", default="")
-"""The login behind the local connection that this task serves; empty for root, or if it is unknown."""
+"""The OS user behind the local connection that this task serves. Empty for root or an unknown user."""
 
 
 @frozen
 class ClusterClient:
-    """The cluster as this node reaches it. Its methods raise `SwarmError`, which becomes the answer's status."""
+    """This node's client for the cluster. Its methods raise `SwarmError`, which is mapped to the HTTP status."""
 
     node: NodeContext
     find_manager: Callable[[], ManagerContext | None]
     next: Callable[[], trio.Event]
-    """Returns an event that is set when this machine is something else than this node: see `DockerApi.changed`."""
+    """A function that returns an event that is set when this host's node identity changes. See `DockerApi.changed`."""
     present: Callable[[], ClusterClient]
-    """Returns the client of the node that this machine is then."""
+    """A function that returns the client for the host's current node, after the node identity has changed."""
     continue_alone: Callable[[], None]
-    """Starts this node again as the only manager of a new cluster, with the present one's state."""
-    person: OnBehalf | None = None
-    """Who asks. None: whoever may open this node's socket, and has its rights."""
+    """A function that restarts this node as the only manager of a new cluster that keeps the current cluster's state."""
+    person: ImpersonatingClient | None = None
+    """The user on whose behalf requests are sent, or None for a local operator, who has the rights of this node's socket."""
     filter_view: Callable[[StoreView], StoreView] = lambda view: view
-    """Returns the part of a view that `person` may see."""
+    """A function that returns the part of a view that the user (`person`) may see."""
 
     @property
     def manager(self) -> ManagerContext:
-        """This node's manager side. Raises UNAVAILABLE on a worker, and on a manager that is starting."""
+        """This node's manager context. Raises UNAVAILABLE on a worker, or on a manager that is still starting."""
         manager = self.find_manager()
         if manager is None:
             is_manager = self.node.router.me.role is PeerRole.MANAGER
-            raise SwarmError(ErrorCode.UNAVAILABLE, STARTING if is_manager else NOT_A_MANAGER)
+            raise SwarmError(ErrorCode.UNAVAILABLE, MANAGER_STARTING_MESSAGE if is_manager else NOT_A_MANAGER_MESSAGE)
         return manager
 
-    async def _started(self) -> ManagerContext:
-        """The same, waiting for a manager that has just been promoted, unlocked or started."""
-        give_up_at = trio.current_time() + NO_LEADER_S
+    async def _wait_for_manager(self) -> ManagerContext:
+        """Return the manager context, waiting for it if this node was just promoted, unlocked or started."""
+        give_up_at = trio.current_time() + LEADER_WAIT_TIMEOUT_S
         while self.find_manager() is None and self.node.router.me.role is PeerRole.MANAGER:
             if trio.current_time() >= give_up_at:
                 break
-            await trio.sleep(LEADER_RETRY_S)
+            await trio.sleep(LEADER_RETRY_DELAY_S)
         return self.manager
 
     async def view(self) -> StoreView:
-        """A linearizable view: it has everything that was committed before this call, and that the client may see."""
-        return self.filter_view(await (await self._started()).store.ask(ReadBarrier(), timeout_s=TIMEOUT_S))
+        """Return a linearizable view: everything that was committed before this call and that the client may see."""
+        return self.filter_view(
+            await (await self._wait_for_manager()).store.ask(ReadBarrier(), timeout_s=REQUEST_TIMEOUT_S)
+        )
 
-    async def ask(self, request: Request[R], timeout_s: float = TIMEOUT_S) -> R:
-        """The answer to an operator's request, from the actor that the message is declared for.
+    async def ask(self, request: Request[R], timeout_s: float = REQUEST_TIMEOUT_S) -> R:
+        """Send an operator request to the actor that handles its message type, and return the reply.
 
-        Retried for a while if there is no leader, or if the manager that was asked no longer leads; the request then
-        had no effect.
+        The request is retried for a while if there is no leader or the manager that received it is no longer the
+        leader. This is safe because the request had no effect in those cases.
         """
-        await self._started()
+        await self._wait_for_manager()
         actor = self._client
-        give_up_at = trio.current_time() + NO_LEADER_S
+        give_up_at = trio.current_time() + LEADER_WAIT_TIMEOUT_S
         while True:
             try:
                 return await actor.ask(request, timeout_s=timeout_s)
             except SwarmError as error:
-                undone = error.code is ErrorCode.NOT_LEADER or isinstance(error, NoLeader)
-                if not undone or trio.current_time() >= give_up_at:
+                had_no_effect = error.code is ErrorCode.NOT_LEADER or isinstance(error, NoLeader)
+                if not had_no_effect or trio.current_time() >= give_up_at:
                     raise
-            await trio.sleep(LEADER_RETRY_S)
+            await trio.sleep(LEADER_RETRY_DELAY_S)
 
     def stream(self, request: Subscribe[R]) -> AbstractAsyncContextManager[Inlet[R]]:
-        """A context with the items that an operator's request yields. Leaving it ends the request."""
-        return (self.person or self.manager.router.local(declaration(request).to)).stream(request)
+        """Return a context manager for the items of a streaming operator request. Exiting it cancels the request."""
+        return (self.person or self.manager.router.local(get_declaration(request).to)).stream(request)
 
     @property
-    def _client(self) -> OnBehalf:
-        """Return the client that sent the current request."""
+    def _client(self) -> ImpersonatingClient:
+        """The client that sends messages under the identity of the current HTTP request's sender."""
         if self.person is not None:
             return self.person
         login = operator_login.get()
-        address = f"Docker's API on {LOCAL_SOCKET_OF}{login}" if login else f"Docker's API on {LOCAL_SOCKET}"
-        return OnBehalf(self.node.router, Peer(PeerRole.LOCAL, self.node.node_id), address)
+        address = (
+            f"Docker's API on {LOCAL_SOCKET_USER_PREFIX}{login}"
+            if login
+            else f"Docker's API on {LOCAL_SOCKET_DESCRIPTION}"
+        )
+        return ImpersonatingClient(self.node.router, Peer(PeerRole.LOCAL, self.node.node_id), address)
 
-    # --- the audit log, for requests that become no message --------------------------------------------------------
-    async def record_first(self, operation: Operation) -> None:
-        """Record a request before it runs. See `AuditTrail.record_first`."""
+    # --- auditing of requests that do not become messages ----------------------------------------------------------
+    async def record_first(self, operation: AuditOperation) -> None:
+        """Write a request to the audit log before it runs. See `AuditTrail.record_first`."""
         await self.node.router.audit.record_first(self._client.caller, operation)
 
-    def record_later(self, operation: Operation) -> None:
-        """Record a request without waiting."""
+    def record_later(self, operation: AuditOperation) -> None:
+        """Write a request to the audit log without waiting for the commit."""
         self.node.router.audit.record_later(self._client.caller, operation)
 
-    def record_refusal(self, operation: Operation, error: SwarmError) -> None:
+    def record_refusal(self, operation: AuditOperation, error: SwarmError) -> None:
         """Record that a request was denied."""
         self.node.router.audit.record_refusal(self._client.caller, operation, error)

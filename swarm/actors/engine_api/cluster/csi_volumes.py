@@ -1,82 +1,86 @@
-"""Handles requests about volumes that drivers make. `engine_api/merged.py` adds those of the node's engine."""
+"""Handles Docker API requests about CSI volumes. `engine_api/merged.py` adds the volumes of the node's engine."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.actors.engine_api.cluster.answers import is_on, read_version, with_body
-from swarm.actors.engine_api.cluster.reads import Handlers
-from swarm.actors.engine_api.cluster.writes import REMOVED
-from swarm.actors.engine_api.refusals import in_words_of_docker
-from swarm.docker_api.csi_volume_json import read_availability, read_volume, volume_json
-from swarm.docker_api.filters import read_any_filters
-from swarm.docker_api.json_field import Came
+from swarm.actors.engine_api.cluster.answers import is_flag_set, parse_version_parameter, wrap_json_handler
+from swarm.actors.engine_api.cluster.reads import ClusterHandlers
+from swarm.actors.engine_api.cluster.writes import NO_CONTENT_RESPONSE
+from swarm.actors.engine_api.refusals import prefix_docker_error
+from swarm.docker_api.csi_volume_json import parse_volume_availability, parse_volume_spec, render_volume
+from swarm.docker_api.filters import parse_any_filters
+from swarm.docker_api.json_field import JsonField
 from swarm.http.routes import Route
-from swarm.http.values import Answer, HttpRequest, Response, json_response
-from swarm.model.text.quote import brief
-from swarm.model.volumes.csi import DriverVolume
+from swarm.http.values import HandlerResult, HttpRequest, Response, json_response
+from swarm.model.text.quote import truncate_input
+from swarm.model.volumes.csi import CsiVolume
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.csi_volumes import CreateDriverVolume, UpdateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateCsiVolume, UpdateCsiVolume
 from swarm.wire.messages.volumes import RemoveVolumes
 
 
-class Volumes(Handlers):
+class CsiVolumeHandlers(ClusterHandlers):
     def routes(self) -> Iterable[Route]:
-        yield Route("GET", "/volumes", self.list)
-        yield Route("POST", "/volumes/create", with_body(self.create))
-        yield Route("GET", "/volumes/{name}", self.one)
-        yield Route("PUT", "/volumes/{name}", with_body(self.update))
+        yield Route("GET", "/volumes", self.list_volumes)
+        yield Route("POST", "/volumes/create", wrap_json_handler(self.create))
+        yield Route("GET", "/volumes/{name}", self.inspect_volume)
+        yield Route("PUT", "/volumes/{name}", wrap_json_handler(self.update))
         yield Route("DELETE", "/volumes/{name}", self.remove)
 
-    async def _find(self, request: HttpRequest) -> DriverVolume:
-        """By its name, or by its whole number."""
+    async def _find_volume(self, request: HttpRequest) -> CsiVolume:
+        """Return the CSI volume that the request specifies by name or by full ID (`number`). Raises NOT_FOUND if there
+        is none.
+        """
         who = request.parameters["name"]
         volumes = (await self._cluster.view()).volumes.of_drivers
-        found = volumes.named(who) or next((one for one in volumes.all() if one.number == who), None)
+        found = volumes.get_by_name(who) or next((one for one in volumes.all() if one.number == who), None)
         if found is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, f"get {brief(who)}: no such volume")
+            raise SwarmError(ErrorCode.NOT_FOUND, f"get {truncate_input(who)}: no such volume")
         return found
 
-    async def list(self, request: HttpRequest) -> Answer:
-        """Those that the filters let through."""
-        filters = read_any_filters(request.value("filters"))
+    async def list_volumes(self, request: HttpRequest) -> HandlerResult:
+        """List the CSI volumes that match the filters."""
+        filters = parse_any_filters(request.get_query_value("filters"))
         found = [
             one
             for one in (await self._cluster.view()).volumes.of_drivers.all()
-            if filters.match("name", one.id)
-            and filters.some("driver", one.spec.driver.__eq__)
-            and filters.labels(one.spec.labels)
+            if filters.matches_regex("name", one.id)
+            and filters.matches_any("driver", one.spec.driver.__eq__)
+            and filters.matches_labels(one.spec.labels)
             and "dangling" not in filters
         ]
-        return json_response({"Volumes": [volume_json(one) for one in found], "Warnings": None})
+        return json_response({"Volumes": [render_volume(one) for one in found], "Warnings": None})
 
-    async def one(self, request: HttpRequest) -> Answer:
-        return json_response(volume_json(await self._find(request)))
+    async def inspect_volume(self, request: HttpRequest) -> HandlerResult:
+        return json_response(render_volume(await self._find_volume(request)))
 
-    async def create(self, request: HttpRequest, body: object) -> Answer:
-        """Declare a volume. As with Docker, one that is as wanted already is no error."""
-        spec = read_volume(body)
+    async def create(self, request: HttpRequest, body: object) -> HandlerResult:
+        """Create a CSI volume. As in Docker, it is not an error if an identical volume already exists."""
+        spec = parse_volume_spec(body)
         try:
-            await self._cluster.ask(CreateDriverVolume(spec))
+            await self._cluster.ask(CreateCsiVolume(spec))
         except SwarmError as error:
             if error.code is not ErrorCode.EXISTS:
                 raise
-        made = (await self._cluster.view()).volumes.of_drivers.named(spec.name)
+        made = (await self._cluster.view()).volumes.of_drivers.get_by_name(spec.name)
         if made is None or made.spec != spec:
-            raise SwarmError(ErrorCode.EXISTS, f"a volume named {brief(spec.name)} already exists with other options")
-        return json_response(volume_json(made), 201)
+            raise SwarmError(
+                ErrorCode.EXISTS, f"a volume named {truncate_input(spec.name)} already exists with different options"
+            )
+        return json_response(render_volume(made), 201)
 
-    async def update(self, request: HttpRequest, body: object) -> Answer:
-        """Change its availability, the only thing that Docker's own command changes."""
-        volume = await self._find(request)
-        if read_version(request, "volume") != volume.version:
+    async def update(self, request: HttpRequest, body: object) -> HandlerResult:
+        """Change a CSI volume's availability, which is the only setting that `docker volume update` changes."""
+        volume = await self._find_volume(request)
+        if parse_version_parameter(request, "volume") != volume.version:
             raise SwarmError(ErrorCode.OUT_OF_DATE, f"volume {volume.id} was changed in the meantime")
-        availability = read_availability(Came(body).fields()["Spec"].fields()["Availability"])
-        await self._cluster.ask(UpdateDriverVolume(volume.id, availability))
+        availability = parse_volume_availability(JsonField(body).fields()["Spec"].fields()["Availability"])
+        await self._cluster.ask(UpdateCsiVolume(volume.id, availability))
         return Response()
 
-    async def remove(self, request: HttpRequest) -> Answer:
-        volume = await self._find(request)
-        with in_words_of_docker(f"remove {volume.id}: volume is in use", ErrorCode.PRECONDITION):
-            await self._cluster.ask(RemoveVolumes((volume.id,), is_on(request, "force")))
-        return REMOVED
+    async def remove(self, request: HttpRequest) -> HandlerResult:
+        volume = await self._find_volume(request)
+        with prefix_docker_error(f"remove {volume.id}: volume is in use", ErrorCode.PRECONDITION):
+            await self._cluster.ask(RemoveVolumes((volume.id,), is_flag_set(request, "force")))
+        return NO_CONTENT_RESPONSE

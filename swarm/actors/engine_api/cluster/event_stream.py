@@ -1,4 +1,4 @@
-"""The cluster's events as a stream of JSON objects, one per line."""
+"""Streams the cluster's events as newline-delimited JSON."""
 
 from __future__ import annotations
 
@@ -8,55 +8,54 @@ from contextlib import aclosing
 
 import trio
 
-from swarm.actors.control.streams.event_watch import new_events
+from swarm.actors.control.streams.event_watch import stream_new_events
 from swarm.actors.control.user_replies import filter_object
 from swarm.actors.control.user_reply_fields import is_visible_event
-from swarm.actors.engine_api.cluster.answers import read_time
+from swarm.actors.engine_api.cluster.answers import parse_time_parameter
 from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.cluster.visible import VisibleView
-from swarm.docker_api.event_json import PAST_MAX, ApiEvent, api_events
-from swarm.docker_api.filters import Filters, read_any_filters
-from swarm.docker_api.service_json import compact
-from swarm.http.values import JSON_TYPE, Answer, HttpRequest, Response
+from swarm.docker_api.event_json import PAST_EVENTS_MAX, ApiEvent, convert_events
+from swarm.docker_api.filters import Filters, parse_any_filters
+from swarm.docker_api.service_json import encode_compact_json
+from swarm.http.values import JSON_CONTENT_TYPE, HandlerResult, HttpRequest, Response
 from swarm.model.ids import Instant
-from swarm.model.users import Person
-from swarm.plan.cluster_events import ClusterEvent, Subject
+from swarm.model.users import User
+from swarm.plan.cluster_events import ClusterEvent, EventSubject
 from swarm.runtime.errors import SwarmError
 
 
-async def events(cluster: ClusterClient, request: HttpRequest) -> Answer:
-    """Past events from the time `since`, if given, then new ones until the client leaves, or until the time
-    `until`."""
-    filters = read_any_filters(request.value("filters"))
-    since, until = read_time(request, "since"), read_time(request, "until")
-    view: object = await cluster.view()  # refuses on a worker, before the answer begins
-    user = view.user if isinstance(view, VisibleView) else None  # the connection ends if their rights change
-    return Response(200, (("Content-Type", JSON_TYPE),), _lines(cluster, user, filters, since, until))
+async def stream_events(cluster: ClusterClient, request: HttpRequest) -> HandlerResult:
+    """Stream past events from `since`, if given, and then new events until the client disconnects or `until` is reached."""
+    filters = parse_any_filters(request.get_query_value("filters"))
+    since, until = parse_time_parameter(request, "since"), parse_time_parameter(request, "until")
+    view: object = await cluster.view()  # fails on a worker, before the response starts
+    user = view.user if isinstance(view, VisibleView) else None  # the connection is closed if their permissions change
+    return Response(200, (("Content-Type", JSON_CONTENT_TYPE),), _generate_lines(cluster, user, filters, since, until))
 
 
-async def _lines(
-    cluster: ClusterClient, user: Person | None, filters: Filters, since: Instant | None, until: Instant | None
+async def _generate_lines(
+    cluster: ClusterClient, user: User | None, filters: Filters, since: Instant | None, until: Instant | None
 ) -> AsyncGenerator[bytes, None]:
     manager = cluster.manager
     end = math.inf if until is None else trio.current_time() + until - cluster.node.clock.now()
     journal, last = manager.journal(), manager.journal().newest
     if since is not None:
-        past = [event for event in journal.since(manager.view(), since) if until is None or event.at <= until]
-        yield _text([*_convert(past, user)][-PAST_MAX:], filters)
+        past = [event for event in journal.list_since(manager.view(), since) if until is None or event.at <= until]
+        yield _encode_events([*_convert_visible_events(past, user)][-PAST_EVENTS_MAX:], filters)
     try:
-        async with aclosing(new_events(manager.store, manager.journal, last, end)) as items:
+        async with aclosing(stream_new_events(manager.store, manager.journal, last, end)) as items:
             async for item in items:
-                yield _text(_convert(item.events, user), filters)
+                yield _encode_events(_convert_visible_events(item.events, user), filters)
     except (SwarmError, trio.EndOfChannel):
         return  # this node is no longer a manager
 
 
-def _convert(events: Iterable[ClusterEvent], user: Person | None) -> Iterable[ApiEvent]:
-    """Return the events in Docker's form. Its API has none about users. `user` is None for an admin."""
+def _convert_visible_events(events: Iterable[ClusterEvent], user: User | None) -> Iterable[ApiEvent]:
+    """Convert events to Docker's format, dropping user events, which Docker lacks. `user` is None for an admin."""
     if user is not None:
         events = [filter_object(user, event) for event in events if is_visible_event(user, event)]
-    return api_events([event for event in events if event.subject != Subject.USER])
+    return convert_events([event for event in events if event.subject != EventSubject.USER])
 
 
-def _text(events: Iterable[ApiEvent], filters: Filters) -> bytes:
-    return b"".join(compact(each.json) + b"\n" for each in events if each.passes(filters))
+def _encode_events(events: Iterable[ApiEvent], filters: Filters) -> bytes:
+    return b"".join(encode_compact_json(each.json) + b"\n" for each in events if each.matches(filters))

@@ -1,7 +1,7 @@
-"""The output of services and tasks, in the form in which Docker's clients read it.
+"""Streams service and task logs in the format that Docker clients expect.
 
-Each line is one frame: a byte for the stream, three zero bytes, the length in four bytes, and the line. Tasks with a
-terminal have no frames. A client that follows the output keeps it when the leader changes.
+Each line is one frame: a byte for the stream, three zero bytes, a four-byte length, and the line. Logs of tasks with a
+TTY are not framed. In follow mode, the stream survives a leader change.
 """
 
 from __future__ import annotations
@@ -11,32 +11,32 @@ from collections.abc import AsyncGenerator, Iterable, Iterator
 import trio
 from attrs import evolve, frozen
 
-from swarm.actors.engine_api.cluster.answers import is_on, read_time
-from swarm.actors.engine_api.cluster.reads import Handlers
-from swarm.docker_api.times import time_text
+from swarm.actors.engine_api.cluster.answers import is_flag_set, parse_time_parameter
+from swarm.actors.engine_api.cluster.reads import ClusterHandlers
+from swarm.docker_api.times import format_api_timestamp
 from swarm.executors.base import LineEnd, Stream
 from swarm.http.routes import Route
-from swarm.http.values import Answer, HttpRequest, Refusal, Response
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.model.text.quote import brief
+from swarm.model.text.quote import truncate_input
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.log_lines import AGAIN, Pieces, ShownLines
+from swarm.wire.log_lines import RETRYABLE_ERROR_CODES, LineAssembler, ShownLogLines
 from swarm.wire.messages.control import FollowLogs, LogItem
 
-MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
-RAW = "application/vnd.docker.raw-stream"
-NAMED_FROM = (1, 42)
-"""The first version of the API that distinguishes both kinds of streams by their content type."""
-ATTEMPTS_MAX = 30
-ATTEMPT_PAUSE_S = 0.5
-_STREAMS = {Stream.STDOUT: b"\x01", Stream.STDERR: b"\x02"}
+MULTIPLEXED_CONTENT_TYPE = "application/vnd.docker.multiplexed-stream"
+RAW_CONTENT_TYPE = "application/vnd.docker.raw-stream"
+MULTIPLEXED_TYPE_MIN_VERSION = (1, 42)
+"""The first API version that uses different content types for multiplexed and raw streams."""
+RESUME_ATTEMPTS_MAX = 30
+RESUME_DELAY_S = 0.5
+_STREAM_TYPE_BYTES = {Stream.STDOUT: b"\x01", Stream.STDERR: b"\x02"}
 
 
 @frozen
-class _Form:
-    """How the client wants to receive lines."""
+class _LogOutputFormat:
+    """The output format that the client requested."""
 
     streams: tuple[Stream, ...]
     timestamps: bool
@@ -44,115 +44,128 @@ class _Form:
     framed: bool
     service_id: str
     about: Task | None
-    """The task that notes are attributed to, since clients expect one for each line."""
+    """The task that notices are attributed to, since clients expect every line to have a task."""
 
 
-class Logs(Handlers):
+class LogHandlers(ClusterHandlers):
     def routes(self) -> Iterable[Route]:
-        yield Route("GET", "/services/{id}/logs", self.of_service)
-        yield Route("GET", "/tasks/{id}/logs", self.of_task)
+        yield Route("GET", "/services/{id}/logs", self.get_service_logs)
+        yield Route("GET", "/tasks/{id}/logs", self.get_task_logs)
 
-    async def of_service(self, request: HttpRequest) -> Answer:
-        """The output of a service's tasks, in order of time."""
-        directory = await self._directory()
-        service = directory.service(request.parameters["id"])
+    async def get_service_logs(self, request: HttpRequest) -> HandlerResult:
+        """Stream the logs of a service's tasks in timestamp order."""
+        directory = await self._load_index()
+        service = directory.find_service(request.parameters["id"])
         tasks = directory.view.tasks_of_service(service.id)
-        return self._answer(request, service.id, service.spec, next((each for each in tasks if each.node_id), None))
+        return self._build_response(
+            request, service.id, service.spec, next((each for each in tasks if each.node_id), None)
+        )
 
-    async def of_task(self, request: HttpRequest) -> Answer:
-        directory = await self._directory()
-        task = directory.task(request.parameters["id"])
-        return self._answer(request, task.id, directory.view.spec_of(task), task)
+    async def get_task_logs(self, request: HttpRequest) -> HandlerResult:
+        directory = await self._load_index()
+        task = directory.find_task(request.parameters["id"])
+        return self._build_response(request, task.id, directory.view.spec_of(task), task)
 
-    def _answer(self, request: HttpRequest, who: str, spec: ServiceSpec | None, task: Task | None) -> Answer:
-        streams = tuple([stream for stream in Stream if is_on(request, stream.value)])
+    def _build_response(
+        self, request: HttpRequest, object_id: str, spec: ServiceSpec | None, task: Task | None
+    ) -> HandlerResult:
+        streams = tuple([stream for stream in Stream if is_flag_set(request, stream.value)])
         if not streams:
-            return Refusal(400, "Bad parameters: you must choose at least one stream")
+            return HttpRejection(400, "Bad parameters: you must choose at least one stream")
         runtime = None if spec is None else spec.task.runtime
         has_terminal = isinstance(runtime, ContainerSpec) and runtime.tty
-        form = _Form(
+        form = _LogOutputFormat(
             streams,
-            is_on(request, "timestamps"),
-            is_on(request, "details"),
+            is_flag_set(request, "timestamps"),
+            is_flag_set(request, "details"),
             not has_terminal,
-            who if task is None else task.service_id,
+            object_id if task is None else task.service_id,
             task,
         )
         wanted = FollowLogs(
-            who,
-            is_on(request, "follow"),
-            _tail(request),
-            read_time(request, "since"),
+            object_id,
+            is_flag_set(request, "follow"),
+            _parse_tail(request),
+            parse_time_parameter(request, "since"),
             joined=True,
             streams=streams,
         )
-        is_named = not has_terminal and (request.version is None or request.version >= NAMED_FROM)
-        headers = (("Content-Type", MULTIPLEXED if is_named else RAW),)
-        return Response(200, headers, self._lines(wanted, form))
+        is_named = not has_terminal and (request.version is None or request.version >= MULTIPLEXED_TYPE_MIN_VERSION)
+        headers = (("Content-Type", MULTIPLEXED_CONTENT_TYPE if is_named else RAW_CONTENT_TYPE),)
+        return Response(200, headers, self._generate_lines(wanted, form))
 
-    async def _lines(self, wanted: FollowLogs, form: _Form) -> AsyncGenerator[bytes, None]:
-        shown, attempts = ShownLines(has_tail=wanted.tail is not None), 0
+    async def _generate_lines(
+        self, log_request: FollowLogs, log_format: _LogOutputFormat
+    ) -> AsyncGenerator[bytes, None]:
+        shown, attempts = ShownLogLines(has_tail=log_request.tail is not None), 0
         while True:
-            pieces = Pieces()
+            pieces = LineAssembler()
             try:
-                async with self._cluster.stream(wanted) as inlet:
+                async with self._cluster.stream(log_request) as inlet:
                     async for item in inlet:
                         attempts = 0
-                        for whole in pieces.whole(item):
-                            yield _text(whole, shown, wanted, form)
-                for rest in pieces.rest(*pieces.held):
-                    yield _text(rest, shown, wanted, form)
+                        for whole in pieces.assemble(item):
+                            yield _encode_item(whole, shown, log_request, log_format)
+                for rest in pieces.flush_partial_lines(*pieces.held):
+                    yield _encode_item(rest, shown, log_request, log_format)
                 return
             except SwarmError as error:
-                if not wanted.follow or error.code not in AGAIN or attempts == ATTEMPTS_MAX:
-                    yield _note(error.text, form)
+                if not log_request.follow or error.code not in RETRYABLE_ERROR_CODES or attempts == RESUME_ATTEMPTS_MAX:
+                    yield _encode_notice(error.text, log_format)
                     return
             attempts += 1
-            await trio.sleep(ATTEMPT_PAUSE_S)
+            await trio.sleep(RESUME_DELAY_S)
+            # Resume where the stream broke off. `shown` drops the lines that are delivered again.
             if shown.lines:
-                wanted = evolve(wanted, since=shown.ask_again(), tail=None)
+                log_request = evolve(log_request, since=shown.prepare_resume(), tail=None)
 
 
-def _tail(request: HttpRequest) -> int | None:
-    text = request.value("tail", "all")
+def _parse_tail(request: HttpRequest) -> int | None:
+    text = request.get_query_value("tail", "all")
     if text in ("", "all") or text.startswith("-"):
         return None
     if not text.isdecimal() or len(text) > 18:
-        raise SwarmError(ErrorCode.INVALID, f"tail: {brief(text)} is neither a number nor all")
+        raise SwarmError(ErrorCode.INVALID, f"invalid tail {truncate_input(text)}: must be a number or all")
     return int(text)
 
 
-def _text(item: LogItem, shown: ShownLines, wanted: FollowLogs, form: _Form) -> bytes:
-    """The lines of an item that were not sent to the client yet."""
+def _encode_item(
+    item: LogItem, sent_lines: ShownLogLines, log_request: FollowLogs, log_format: _LogOutputFormat
+) -> bytes:
+    """Encode the lines of a log item that have not been sent to the client yet."""
     if item.line is None:
-        return _note(item.note, form)
-    line = shown.new(item.line) if wanted.follow else item.line
-    if line is None or line.stream not in form.streams:
+        return _encode_notice(item.note, log_format)
+    line = sent_lines.filter_unseen(item.line) if log_request.follow else item.line
+    if line is None or line.stream not in log_format.streams:
         return b""
     texts = [text + b"\n" for text in line.data.split(b"\n")]
     if line.ending is not LineEnd.NEWLINE:
         texts[-1] = texts[-1][:-1]
-    return b"".join(_framed(texts, line.stream, _prefix(form, line.at, line.node_id, line.task_id), form))
+    return b"".join(
+        _frame_lines(texts, line.stream, _format_prefix(log_format, line.at, line.node_id, line.task_id), log_format)
+    )
 
 
-def _note(text: str, form: _Form) -> bytes:
-    """A line about the output itself, on stderr. Left out if the client could not tell whose it is."""
-    about = form.about
-    if about is None or not text or Stream.STDERR not in form.streams:
+def _encode_notice(text: str, log_format: _LogOutputFormat) -> bytes:
+    """Encode a notice about the log stream as a stderr line. Omit it if there is no task to attribute it to."""
+    about = log_format.about
+    if about is None or not text or Stream.STDERR not in log_format.streams:
         return b""
-    prefix = _prefix(form, about.status.at, about.node_id, about.id)
-    return b"".join(_framed([f"note: {text}\n".encode()], Stream.STDERR, prefix, form))
+    prefix = _format_prefix(log_format, about.status.at, about.node_id, about.id)
+    return b"".join(_frame_lines([f"note: {text}\n".encode()], Stream.STDERR, prefix, log_format))
 
 
-def _prefix(form: _Form, at: Instant, node: NodeId, task: TaskId) -> bytes:
-    """`TIME DETAILS`, each only if requested."""
-    names = {"node": node, "service": form.service_id, "task": task}
+def _format_prefix(log_format: _LogOutputFormat, timestamp: Instant, node: NodeId, task: TaskId) -> bytes:
+    """Return the `TIME DETAILS` prefix of a line, including each part only if the client requested it."""
+    names = {"node": node, "service": log_format.service_id, "task": task}
     details = ",".join(f"com.docker.swarm.{name}.id={id}" for name, id in names.items())
-    return (f"{time_text(at)} " * form.timestamps + f"{details} " * form.details).encode()
+    return (f"{format_api_timestamp(timestamp)} " * log_format.timestamps + f"{details} " * log_format.details).encode()
 
 
-def _framed(texts: Iterable[bytes], stream: Stream, prefix: bytes, form: _Form) -> Iterator[bytes]:
+def _frame_lines(
+    texts: Iterable[bytes], stream: Stream, prefix: bytes, log_format: _LogOutputFormat
+) -> Iterator[bytes]:
     for text in texts:
-        if form.framed:
-            yield _STREAMS[stream] + bytes(3) + (len(prefix) + len(text)).to_bytes(4, "big")
+        if log_format.framed:
+            yield _STREAM_TYPE_BYTES[stream] + bytes(3) + (len(prefix) + len(text)).to_bytes(4, "big")
         yield prefix + text

@@ -1,6 +1,6 @@
-"""Answers requests that read the cluster's state.
+"""Handles Docker API requests that read the cluster state.
 
-Each begins with a linearizable view, so that a client finds what it has just written, whichever manager it asked.
+Each handler starts from a linearizable view, so a client always reads its own writes, whichever manager it connects to.
 """
 
 from __future__ import annotations
@@ -11,279 +11,310 @@ from typing import Any
 
 import trio
 
-from swarm.actors.engine_api.cluster.answers import KeptList, listed, switch, text_of
+from swarm.actors.engine_api.cluster.answers import (
+    ListResponseCache,
+    make_list_response,
+    make_raw_json_response,
+    parse_bool_parameter,
+)
 from swarm.actors.engine_api.cluster.client import ClusterClient
-from swarm.actors.engine_api.cluster.visible import make_index
-from swarm.actors.render_fallback import shown
+from swarm.actors.engine_api.cluster.visible import make_object_index
+from swarm.actors.render_fallback import render_or_fall_back
 from swarm.ca.identity import PeerRole
-from swarm.docker_api.cluster import cluster_json, tls_info
-from swarm.docker_api.fields.converters import MODES
-from swarm.docker_api.files import file_json
-from swarm.docker_api.filters import Filters, read_filters, state_filter
-from swarm.docker_api.network_json import OVERLAY, network_json, network_services, predefined_json
-from swarm.docker_api.node_json import ROLES, node_json
-from swarm.docker_api.object_index import ObjectIndex, file_id, network_id, predefined
-from swarm.docker_api.service_json import Texts, bare_service_json, compact, service_json
-from swarm.docker_api.tasks import task_name, task_text
+from swarm.docker_api.cluster import render_cluster, render_tls_info
+from swarm.docker_api.fields.converters import SERVICE_MODES_BY_NAME
+from swarm.docker_api.files import render_file
+from swarm.docker_api.filters import Filters, parse_enum_filter, parse_filters
+from swarm.docker_api.network_json import (
+    OVERLAY_DRIVER,
+    render_network,
+    render_network_services,
+    render_predefined_network,
+)
+from swarm.docker_api.node_json import ROLES_BY_NAME, render_node
+from swarm.docker_api.object_index import ObjectIndex, derive_file_id, derive_network_id, find_predefined_network
+from swarm.docker_api.service_json import SpecJsonCache, encode_compact_json, render_placeholder_service, render_service
+from swarm.docker_api.tasks import encode_task, format_docker_task_name
 from swarm.http.routes import Route
-from swarm.http.values import Answer, HttpRequest, json_response
-from swarm.model.canonical_form import asks_the_same
+from swarm.http.values import HandlerResult, HttpRequest, json_response
+from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.objects import Network, Service, Task
 from swarm.model.states import FileKind, Membership, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.requests.lookup import the_cluster
+from swarm.plan.requests.lookup import require_cluster
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView
 from swarm.wire.routing.audit_rules import describe_access
 
-RUNTIMES = {"container": True, "plugin": False, "attachment": False}
-"""Whether the cluster has services with this runtime. To clients, all of them run containers."""
-STATES = {state.name.lower(): state for state in TaskState}
-MEMBERSHIPS = {membership.name.lower(): membership for membership in Membership}
+SUPPORTED_RUNTIMES = {"container": True, "plugin": False, "attachment": False}
+"""The values of Docker's `runtime` filter, each mapped to whether any service can match it. To Docker clients, all
+services run containers.
+"""
+TASK_STATES_BY_NAME = {state.name.lower(): state for state in TaskState}
+MEMBERSHIPS_BY_NAME = {membership.name.lower(): membership for membership in Membership}
 
 
-class Handlers:
-    """Base of all groups of handlers. Writes, too, begin by reading the objects that a request names."""
+class ClusterHandlers:
+    """The base class of all handler groups. Write handlers also start by reading the objects that a request names."""
 
     def __init__(self, cluster: ClusterClient) -> None:
         self._cluster = cluster
 
-    async def _directory(self) -> ObjectIndex:
-        return make_index(await self._cluster.view())
+    async def _load_index(self) -> ObjectIndex:
+        return make_object_index(await self._cluster.view())
 
 
-class Reads(Handlers):
+class ReadHandlers(ClusterHandlers):
     def __init__(self, cluster: ClusterClient) -> None:
         super().__init__(cluster)
-        self._texts = Texts()
-        self._services: KeptList[Service] = KeptList()
+        self._json_cache = SpecJsonCache()
+        self._service_list_cache: ListResponseCache[Service] = ListResponseCache()
 
     def routes(self) -> Iterable[Route]:
         table = (
-            ("/services", self.services),
-            ("/services/{id}", self.service),
-            ("/tasks", self.tasks),
-            ("/tasks/{id}", self.task),
-            ("/nodes", self.nodes),
-            ("/nodes/{id}", self.node),
-            ("/networks", self.networks),
-            ("/networks/{id}", self.network),
-            ("/swarm", self.swarm),
-            ("/info", self.info),
+            ("/services", self.list_services),
+            ("/services/{id}", self.inspect_service),
+            ("/tasks", self.list_tasks),
+            ("/tasks/{id}", self.inspect_task),
+            ("/nodes", self.list_nodes),
+            ("/nodes/{id}", self.inspect_node),
+            ("/networks", self.list_networks),
+            ("/networks/{id}", self.inspect_network),
+            ("/swarm", self.inspect_swarm),
+            ("/info", self.get_info),
         )
         yield from (Route("GET", pattern, handler) for pattern, handler in table)
         for kind in FileKind:
-            reads = _Files(self._cluster, kind)
-            yield Route("GET", f"/{kind}s", reads.list)
-            yield Route("GET", f"/{kind}s/{{id}}", reads.one)
+            reads = _FileReadHandlers(self._cluster, kind)
+            yield Route("GET", f"/{kind}s", reads.list_files)
+            yield Route("GET", f"/{kind}s/{{id}}", reads.inspect_file)
 
     # --- services and tasks ----------------------------------------------------------------------------------------
-    async def services(self, request: HttpRequest) -> Answer:
-        """The services that the filters let through, in order of creation. With names, the closest match first."""
-        filters = read_filters(request.value("filters"), "id", "name", "label", "mode", "runtime")
-        modes = state_filter(filters, "mode", MODES)
-        with_status = switch(request, "status")
+    async def list_services(self, request: HttpRequest) -> HandlerResult:
+        """List the services that match the filters, in order of creation. With a name filter, the closest match comes
+        first.
+        """
+        filters = parse_filters(request.get_query_value("filters"), "id", "name", "label", "mode", "runtime")
+        modes = parse_enum_filter(filters, "mode", SERVICE_MODES_BY_NAME)
+        with_status = parse_bool_parameter(request, "status")
         began_s = trio.current_time()
-        directory = await self._directory()
-        self._cluster.node.pollers.read(request.header("User-Agent"), began_s)
-        found = [*directory.view.services()] if _is_container(filters) else []
+        directory = await self._load_index()
+        self._cluster.node.pollers.record_poll(request.header("User-Agent"), began_s)
+        found = [*directory.view.services()] if _matches_container_runtime(filters) else []
         if filters.values:
             found = [
                 service
                 for service in found
                 if type(service.spec.mode) in modes
-                and filters.begins("id", service.id)
-                and filters.begins("name", service.spec.name)
-                and filters.labels(service.spec.labels)
+                and filters.matches_prefix("id", service.id)
+                and filters.matches_prefix("name", service.spec.name)
+                and filters.matches_labels(service.spec.labels)
             ]
         if "name" in filters:  # some clients take the first
             found.sort(key=lambda service: len(service.spec.name))
 
-        def text(service: Service) -> bytes:
-            made = partial(self._texts.service, directory, service, with_status=with_status)
-            return shown(service.id, made, lambda why: compact(bare_service_json(service)))
+        def encode_service(service: Service) -> bytes:
+            made = partial(self._json_cache.encode_service, directory, service, with_status=with_status)
+            return render_or_fall_back(
+                service.id, made, lambda why: encode_compact_json(render_placeholder_service(service))
+            )
 
-        return listed(found, text) if with_status or filters.values else self._services.listed(found, text)
+        # Only the plain list can be cached: task counts depend on more than the service objects.
+        return (
+            make_list_response(found, encode_service)
+            if with_status or filters.values
+            else self._service_list_cache.make_response(found, encode_service)
+        )
 
-    async def service(self, request: HttpRequest) -> Answer:
-        defaults = switch(request, "insertDefaults")
-        directory = await self._directory()
-        return json_response(service_json(directory, directory.service(request.parameters["id"]), defaults=defaults))
+    async def inspect_service(self, request: HttpRequest) -> HandlerResult:
+        defaults = parse_bool_parameter(request, "insertDefaults")
+        directory = await self._load_index()
+        return json_response(
+            render_service(directory, directory.find_service(request.parameters["id"]), defaults=defaults)
+        )
 
-    async def tasks(self, request: HttpRequest) -> Answer:
-        """The tasks that the filters let through."""
-        filters = read_filters(
-            request.value("filters"),
+    async def list_tasks(self, request: HttpRequest) -> HandlerResult:
+        """List the tasks that match the filters."""
+        filters = parse_filters(
+            request.get_query_value("filters"),
             *("id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date"),
         )
-        desired = state_filter(filters, "desired-state", STATES)
-        directory = await self._directory()
-        nodes = {directory.node(who).id for who in filters.values.get("node", ())}
+        desired = parse_enum_filter(filters, "desired-state", TASK_STATES_BY_NAME)
+        directory = await self._load_index()
+        nodes = {directory.find_node(who).id for who in filters.values.get("node", ())}
         found = [
             task
-            for task in (_candidates(directory, filters) if _is_container(filters) else ())
+            for task in (_list_candidate_tasks(directory, filters) if _matches_container_runtime(filters) else ())
             if task.desired in desired
             and (not nodes or task.node_id in nodes)
-            and filters.begins("id", task.id)
-            and _passes(directory, task, filters)
+            and filters.matches_prefix("id", task.id)
+            and _task_matches(directory, task, filters)
         ]
-        return listed(found, lambda task: task_text(directory, self._texts, task))
+        return make_list_response(found, lambda task: encode_task(directory, self._json_cache, task))
 
-    async def task(self, request: HttpRequest) -> Answer:
-        directory = await self._directory()
-        return text_of(task_text(directory, self._texts, directory.task(request.parameters["id"])))
+    async def inspect_task(self, request: HttpRequest) -> HandlerResult:
+        directory = await self._load_index()
+        return make_raw_json_response(
+            encode_task(directory, self._json_cache, directory.find_task(request.parameters["id"]))
+        )
 
     # --- nodes and the cluster -------------------------------------------------------------------------------------
-    async def nodes(self, request: HttpRequest) -> Answer:
-        """The nodes that the filters let through."""
-        filters = read_filters(request.value("filters"), "id", "name", "label", "node.label", "role", "membership")
-        roles = state_filter(filters, "role", ROLES)
-        memberships = state_filter(filters, "membership", MEMBERSHIPS)
+    async def list_nodes(self, request: HttpRequest) -> HandlerResult:
+        """List the nodes that match the filters."""
+        filters = parse_filters(
+            request.get_query_value("filters"), "id", "name", "label", "node.label", "role", "membership"
+        )
+        roles = parse_enum_filter(filters, "role", ROLES_BY_NAME)
+        memberships = parse_enum_filter(filters, "membership", MEMBERSHIPS_BY_NAME)
         found = {
             view.node.id: view
             for view in await self._cluster.ask(ListNodes())
             if view.node.spec.desired_role in roles
             and view.node.spec.membership in memberships
-            and filters.begins("id", view.node.id)
-            and filters.begins("name", view.node.description.hostname)
-            and filters.labels(view.node.description.engine_labels)
-            and filters.labels(view.node.spec.labels, "node.label")
+            and filters.matches_prefix("id", view.node.id)
+            and filters.matches_prefix("name", view.node.description.hostname)
+            and filters.matches_labels(view.node.description.engine_labels)
+            and filters.matches_labels(view.node.spec.labels, "node.label")
         }
-        tls = self._tls()
-        return listed([view.node for view in found.values()], lambda node: compact(_node(found[node.id], tls)))
+        tls = self._get_tls_info()
+        return make_list_response(
+            [view.node for view in found.values()], lambda node: encode_compact_json(_render_node(found[node.id], tls))
+        )
 
-    async def node(self, request: HttpRequest) -> Answer:
-        node = (await self._directory()).node(request.parameters["id"])
-        return json_response(_node(await self._cluster.ask(GetNode(node.id)), self._tls()))
+    async def inspect_node(self, request: HttpRequest) -> HandlerResult:
+        node = (await self._load_index()).find_node(request.parameters["id"])
+        return json_response(_render_node(await self._cluster.ask(GetNode(node.id)), self._get_tls_info()))
 
-    def _tls(self) -> dict[str, str]:
+    def _get_tls_info(self) -> dict[str, str]:
         cluster = self._cluster.manager.view().cluster
-        return {} if cluster is None else tls_info(cluster.root_certificate)
+        return {} if cluster is None else render_tls_info(cluster.root_certificate)
 
-    async def swarm(self, request: HttpRequest) -> Answer:
-        """The cluster with its join tokens."""
-        cluster = the_cluster(await self._cluster.view())
+    async def inspect_swarm(self, request: HttpRequest) -> HandlerResult:
+        """Return the cluster, including its join tokens."""
+        cluster = require_cluster(await self._cluster.view())
         self._cluster.record_later(describe_access("token.read", "worker", "manager"))  # dashboards poll this path
-        return json_response(cluster_json(cluster, with_tokens=True))
+        return json_response(render_cluster(cluster, with_tokens=True))
 
-    async def info(self, request: HttpRequest) -> Answer:
-        """The part `Swarm` of a node's `/info`."""
+    async def get_info(self, request: HttpRequest) -> HandlerResult:
+        """Return the `Swarm` section of this node's `/info` response."""
         node = self._cluster.node
         advertised = node.file.advertise.rpartition(":")[0].strip("[]")  # workers advertise nothing
-        shown: dict[str, Any] = {
+        section: dict[str, Any] = {
             "NodeID": node.node_id,
-            "NodeAddr": advertised or node.ports.outward_host("", node.file.managers),
+            "NodeAddr": advertised or node.ports.detect_advertise_host("", node.file.managers),
             "LocalNodeState": "active",
             "ControlAvailable": False,
             "Error": "",
             "RemoteManagers": [{"NodeID": "", "Addr": address} for address in node.file.managers],
         }
         if node.router.me.role is PeerRole.MANAGER:
-            shown["ControlAvailable"] = True
+            section["ControlAvailable"] = True
             try:
-                shown |= _totals(await self._cluster.view())
-            except SwarmError as error:  # the node is still in its cluster: clients must not create another
-                shown["Error"] = error.text
-        return json_response({"Swarm": shown})
+                section |= _build_manager_info(await self._cluster.view())
+            except SwarmError as error:  # still report the node as active, so that clients do not create a new cluster
+                section["Error"] = error.text
+        return json_response({"Swarm": section})
 
     # --- networks --------------------------------------------------------------------------------------------------
-    async def networks(self, request: HttpRequest) -> Answer:
-        """The networks that the filters let through."""
-        filters = read_filters(request.value("filters"), "id", "name", "label", "scope", "driver", "type", "dangling")
-        directory = await self._directory()
-        found = [each for each in directory.view.networks.all() if _is_asked_for(directory, each, filters)]
-        made = [shown(network.id, partial(network_json, network), lambda why: {}) for network in found]
+    async def list_networks(self, request: HttpRequest) -> HandlerResult:
+        """List the networks that match the filters."""
+        filters = parse_filters(
+            request.get_query_value("filters"), "id", "name", "label", "scope", "driver", "type", "dangling"
+        )
+        directory = await self._load_index()
+        found = [each for each in directory.view.networks.all() if _network_matches(directory, each, filters)]
+        made = [render_or_fall_back(network.id, partial(render_network, network), lambda why: {}) for network in found]
         return json_response([*filter(None, made)])
 
-    async def network(self, request: HttpRequest) -> Answer:
-        """One network. Clients also ask for the machine's own networks before they create a service on them."""
-        who, scope = request.parameters["id"], request.value("scope")
-        if scope == "swarm" and (name := predefined(who)):
-            return json_response(predefined_json(name))
+    async def inspect_network(self, request: HttpRequest) -> HandlerResult:
+        """Return one network. Clients also look up Docker's predefined networks before they create a service on them."""
+        who, scope = request.parameters["id"], request.get_query_value("scope")
+        if scope == "swarm" and (name := find_predefined_network(who)):
+            return json_response(render_predefined_network(name))
         if scope == "local":
             raise SwarmError(ErrorCode.NOT_FOUND, f"network {who[:60]} not found")
-        directory = await self._directory()
-        network = directory.network(who)
-        shown = network_json(network)
-        if switch(request, "verbose"):
-            shown["Services"] = network_services(directory, network)
+        directory = await self._load_index()
+        network = directory.find_network(who)
+        shown = render_network(network)
+        if parse_bool_parameter(request, "verbose"):
+            shown["Services"] = render_network_services(directory, network)
         return json_response(shown)
 
 
-class _Files(Handlers):
-    """The handlers for secrets or configs."""
+class _FileReadHandlers(ClusterHandlers):
+    """The read handlers for either secrets or configs."""
 
     def __init__(self, cluster: ClusterClient, kind: FileKind) -> None:
         super().__init__(cluster)
         self._kind = kind
 
-    async def list(self, request: HttpRequest) -> Answer:
-        """Those that the filters let through, in order of creation."""
-        filters = read_filters(request.value("filters"), "id", "name", "names", "label")
+    async def list_files(self, request: HttpRequest) -> HandlerResult:
+        """List the secrets or configs that match the filters, in order of creation."""
+        filters = parse_filters(request.get_query_value("filters"), "id", "name", "names", "label")
         found = [
             file
-            for file in (await self._directory()).files(self._kind)
-            if filters.begins("id", file_id(file))
-            and filters.begins("name", file.name)
-            and filters.some("names", file.name.__eq__)
-            and filters.labels(file.labels)
+            for file in (await self._load_index()).list_files(self._kind)
+            if filters.matches_prefix("id", derive_file_id(file))
+            and filters.matches_prefix("name", file.name)
+            and filters.matches_any("names", file.name.__eq__)
+            and filters.matches_labels(file.labels)
         ]
-        return listed(found, lambda file: compact(file_json(file)))
+        return make_list_response(found, lambda file: encode_compact_json(render_file(file)))
 
-    async def one(self, request: HttpRequest) -> Answer:
-        directory = await self._directory()
-        return json_response(file_json(directory.file(self._kind, request.parameters["id"])))
-
-
-def _is_container(filters: Filters) -> bool:
-    return any(state_filter(filters, "runtime", RUNTIMES))
+    async def inspect_file(self, request: HttpRequest) -> HandlerResult:
+        directory = await self._load_index()
+        return json_response(render_file(directory.find_file(self._kind, request.parameters["id"])))
 
 
-def _node(view: NodeView, tls: dict[str, str]) -> dict[str, Any]:
-    return node_json(view.node, tls, view.leader, view.reachable)
+def _matches_container_runtime(filters: Filters) -> bool:
+    return any(parse_enum_filter(filters, "runtime", SUPPORTED_RUNTIMES))
 
 
-def _totals(view: StoreView) -> dict[str, Any]:
-    """The part of `/info` that only managers know."""
+def _render_node(view: NodeView, tls: dict[str, str]) -> dict[str, Any]:
+    return render_node(view.node, tls, view.leader, view.reachable)
+
+
+def _build_manager_info(view: StoreView) -> dict[str, Any]:
+    """Return the fields of `/info` that only managers know."""
     members = {each.id: each.manager for each in view.nodes() if each.manager is not None}
     return {
         "RemoteManagers": [{"NodeID": id, "Addr": member.address} for id, member in members.items()],
         "Nodes": len(view.nodes()),
         "Managers": len(members),
-        "Cluster": cluster_json(the_cluster(view), with_tokens=False),
+        "Cluster": render_cluster(require_cluster(view), with_tokens=False),
     }
 
 
-def _candidates(directory: ObjectIndex, filters: Filters) -> Iterable[Task]:
-    """The tasks of the services in the filters; all tasks without such a filter."""
+def _list_candidate_tasks(index: ObjectIndex, filters: Filters) -> Iterable[Task]:
+    """Return the tasks of the services named in the `service` filter, or all tasks if there is no such filter."""
     if "service" not in filters:
-        return directory.view.tasks()
-    ids = dict.fromkeys(directory.service(who).id for who in filters.values["service"])
-    return [task for id in ids for task in directory.view.tasks_of_service(id)]
+        return index.view.tasks()
+    ids = dict.fromkeys(index.find_service(who).id for who in filters.values["service"])
+    return [task for id in ids for task in index.view.tasks_of_service(id)]
 
 
-def _passes(directory: ObjectIndex, task: Task, filters: Filters) -> bool:
-    """Whether a task passes the filters for its name, its service's labels and the present spec."""
+def _task_matches(index: ObjectIndex, task: Task, filters: Filters) -> bool:
+    """Return True if a task matches the `name`, `label` (of its service) and `_up-to-date` filters."""
     if not filters.values.keys() & {"name", "label", "_up-to-date"}:
         return True
-    spec, service = directory.view.spec_of(task), directory.view.service(task.service_id)
-    if spec is None or not filters.labels(spec.labels if service is None else service.spec.labels):
+    spec, service = index.view.spec_of(task), index.view.service(task.service_id)
+    if spec is None or not filters.matches_labels(spec.labels if service is None else service.spec.labels):
         return False
-    if "_up-to-date" in filters and (service is None or not asks_the_same(spec, service.spec)):
+    if "_up-to-date" in filters and (service is None or not has_equivalent_tasks(spec, service.spec)):
         return False
-    return filters.begins("name", task_name(task, spec.name))
+    return filters.matches_prefix("name", format_docker_task_name(task, spec.name))
 
 
-def _is_asked_for(directory: ObjectIndex, network: Network, filters: Filters) -> bool:
+def _network_matches(index: ObjectIndex, network: Network, filters: Filters) -> bool:
     if "dangling" in filters:
-        is_used = any(directory.view.networks.users(network.name))
-        if not filters.some("dangling", lambda value: (value in ("1", "true")) is not is_used):
+        is_used = any(index.view.networks.get_consumers(network.name))
+        if not filters.matches_any("dangling", lambda value: (value in ("1", "true")) is not is_used):
             return False
     return (
-        filters.match("id", network_id(network))
-        and filters.match("name", network.name)
-        and filters.some("scope", "swarm".__eq__)
-        and filters.some("driver", OVERLAY.__eq__)
-        and filters.some("type", "custom".__eq__)
-        and filters.labels(network.labels)
+        filters.matches_regex("id", derive_network_id(network))
+        and filters.matches_regex("name", network.name)
+        and filters.matches_any("scope", "swarm".__eq__)
+        and filters.matches_any("driver", OVERLAY_DRIVER.__eq__)
+        and filters.matches_any("type", "custom".__eq__)
+        and filters.matches_labels(network.labels)
     )

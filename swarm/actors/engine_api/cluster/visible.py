@@ -1,7 +1,7 @@
-"""The cluster's state as a viewer or deployer sees it through Docker's API. Pure.
+"""Filters the cluster state down to what a viewer or deployer may see through the Docker API. Pure.
 
-Every object passes the allow-list of `control/user_reply_fields.py` when it is read from the view, before a handler can
-render it, match it against a filter or quote it in an error. The handlers therefore need no rules of their own.
+Every object passes through the allow-list in `control/user_reply_fields.py` when it is read from the view, before a handler
+can render it, match it against a filter or quote it in an error. The handlers therefore need no rules of their own.
 """
 
 from __future__ import annotations
@@ -9,44 +9,44 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import cast
 
-from swarm.actors.control.user_permissions import person_of
+from swarm.actors.control.user_permissions import authenticate_peer
 from swarm.actors.control.user_replies import filter_object
 from swarm.actors.control.user_reply_fields import is_visible_file
 from swarm.ca.identity import Peer
-from swarm.docker_api.object_index import ObjectIndex, file_id
+from swarm.docker_api.object_index import ObjectIndex, derive_file_id
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
-from swarm.model.users import Access, Person
-from swarm.plan.progress.counts import ServiceCounts, service_counts
+from swarm.model.users import User, UserRole
+from swarm.plan.progress.counts import ServiceCounts, count_service_tasks
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 
 def filter_view(peer: Peer, view: StoreView) -> StoreView:
-    """Return the view that this user's requests read. Raises DENIED if their login has ended."""
-    user = person_of(view, peer)
-    return view if user.access is Access.ADMIN else cast(StoreView, VisibleView(view, user))
+    """Return the view that this user's requests may read. Raises DENIED if the user's login was revoked."""
+    user = authenticate_peer(view, peer)
+    return view if user.access is UserRole.ADMIN else cast(StoreView, VisibleView(view, user))
 
 
-def make_index(view: object) -> ObjectIndex:
-    """Return the index of a view that `ClusterClient.view` returned."""
-    return _VisibleIndex(view) if isinstance(view, VisibleView) else ObjectIndex(cast(StoreView, view))
+def make_object_index(view: object) -> ObjectIndex:
+    """Return an object index for a view returned by `ClusterClient.view`."""
+    return _UserFilteredIndex(view) if isinstance(view, VisibleView) else ObjectIndex(cast(StoreView, view))
 
 
 class VisibleView:
-    """The part of `StoreView` that the handlers use, for one request.
+    """The subset of the `StoreView` interface that the handlers use, filtered for one user's request.
 
     It deliberately does not delegate other attributes: a handler that reads a new table fails until it is added here.
     """
 
-    def __init__(self, unfiltered: StoreView, user: Person) -> None:
+    def __init__(self, unfiltered: StoreView, user: User) -> None:
         self.unfiltered = unfiltered
         self.user = user
-        self.files = _VisibleFiles(unfiltered, user)
-        self.networks = _VisibleNetworks(unfiltered, user)
-        # `Texts` caches JSON by object identity, so all tasks of a revision must get the same filtered object.
+        self.files = _UserFilteredFiles(unfiltered, user)
+        self.networks = _UserFilteredNetworks(unfiltered, user)
+        # `SpecJsonCache` caches JSON by object identity, so all tasks of a revision must get the same filtered object.
         self._revisions: dict[tuple[ServiceId, RevisionNumber], Revision | None] = {}
 
     @property
@@ -62,8 +62,8 @@ class VisibleView:
     def service(self, id: ServiceId) -> Service | None:
         return filter_object(self.user, self.unfiltered.service(id))
 
-    def service_named(self, name: str) -> Service | None:
-        return filter_object(self.user, self.unfiltered.service_named(name))
+    def get_service_by_name(self, name: str) -> Service | None:
+        return filter_object(self.user, self.unfiltered.get_service_by_name(name))
 
     def services(self) -> tuple[Service, ...]:
         return filter_object(self.user, tuple(self.unfiltered.services()))
@@ -86,55 +86,60 @@ class VisibleView:
     def spec_of(self, task: Task) -> ServiceSpec | None:
         return filter_object(self.user, self.unfiltered.spec_of(task))
 
-    def ids_with_prefix(self, kind: str, prefix: str) -> Iterator[str]:
-        return self.unfiltered.ids_with_prefix(kind, prefix)
+    def find_ids_by_prefix(self, kind: str, prefix: str) -> Iterator[str]:
+        return self.unfiltered.find_ids_by_prefix(kind, prefix)
 
 
-class _VisibleFiles:
+class _UserFilteredFiles:
     """All configs, and the secrets of the user's stacks."""
 
-    def __init__(self, view: StoreView, user: Person) -> None:
+    def __init__(self, view: StoreView, user: User) -> None:
         self._files = view.files
         self._user = user
 
     def all(self) -> list[ClusterFile]:
         return [file for file in self._files.all() if is_visible_file(self._user, file)]
 
-    def newest(self, kind: FileKind, name: str) -> ClusterFile | None:
-        file = self._files.newest(kind, name)
+    def get_latest(self, kind: FileKind, name: str) -> ClusterFile | None:
+        file = self._files.get_latest(kind, name)
         return file if file is not None and is_visible_file(self._user, file) else None
 
 
-class _VisibleNetworks:
-    def __init__(self, view: StoreView, user: Person) -> None:
+class _UserFilteredNetworks:
+    def __init__(self, view: StoreView, user: User) -> None:
         self._networks = view.networks
         self._user = user
-        self.users = view.networks.users  # only tested for emptiness
+        self.get_consumers = view.networks.get_consumers  # only tested for emptiness
 
     def all(self) -> tuple[Network, ...]:
         return filter_object(self._user, tuple(self._networks.all()))
 
-    def named(self, name: str) -> Network | None:
-        return filter_object(self._user, self._networks.named(name))
+    def get_by_name(self, name: str) -> Network | None:
+        return filter_object(self._user, self._networks.get_by_name(name))
 
     def find(self, key: str) -> Network | None:
         return filter_object(self._user, self._networks.find(key))
 
 
-class _VisibleIndex(ObjectIndex):
+class _UserFilteredIndex(ObjectIndex):
     def __init__(self, view: VisibleView) -> None:
         super().__init__(cast(StoreView, view))
         self._visible = view
 
-    def file(self, kind: FileKind, who: str) -> ClusterFile:
-        """Deny the full ID of a hidden secret. Its name or an ID prefix could be guessed, so those are not found."""
+    def find_file(self, kind: FileKind, name_or_id: str) -> ClusterFile:
+        """Find a secret or config, raising DENIED for the full ID of a hidden secret.
+
+        A name or ID prefix could be guessed, so for those a hidden secret is reported as not found.
+        """
         user = self._visible.user
         for file in self._visible.unfiltered.files.all():
-            if file.kind is kind and not is_visible_file(user, file) and file_id(file) == who:
-                raise SwarmError(ErrorCode.DENIED, f"{user.name} may not use {who}: it belongs to another stack")
-        return super().file(kind, who)
+            if file.kind is kind and not is_visible_file(user, file) and derive_file_id(file) == name_or_id:
+                raise SwarmError(
+                    ErrorCode.DENIED, f"{user.name} may not use {name_or_id}: the secret belongs to another stack"
+                )
+        return super().find_file(kind, name_or_id)
 
     def count_tasks(self, service: Service) -> ServiceCounts:
-        """Count in the unfiltered view: numbers hide nothing, and filtering every task for them would be slow."""
+        """Count tasks in the unfiltered view. Counts disclose nothing, and filtering every task would be slow."""
         view = self._visible.unfiltered
-        return service_counts(view, view.service(service.id) or service)
+        return count_service_tasks(view, view.service(service.id) or service)

@@ -1,1 +1,1 @@
-"""Docker's API for people on their own machines, with the rights that they have."""
+"""Serves the Docker API to users on their own machines, enforcing their permissions."""

@@ -1,8 +1,8 @@
-"""Answers the requests of one person's connection to Docker's API, as `rights.py` has it.
+"""Handles the requests on one user's Docker API connection, according to the rules in `rights.py`.
 
-An admin gets what the manager's own socket answers. Others get the cluster's part, and of engines only the containers of tasks.
-All changes become the messages that `swarm` sends, in the person's name. What others send never reaches an engine:
-`user_requests.py` makes a new request from the fields that were checked.
+An admin gets the same API as on the manager's own socket. Other users get the cluster routes, and can only reach
+containers that belong to tasks. All changes become the messages that `swarm` sends, on the user's behalf. A non-admin's
+request never reaches an engine as sent: `user_requests.py` builds a new one from the validated fields.
 """
 
 from __future__ import annotations
@@ -15,202 +15,222 @@ from urllib.parse import unquote
 
 from attrs import define, field, frozen
 
-from swarm.actors.control.user_permissions import permit, person_of
-from swarm.actors.engine_api.cluster.answers import is_on
+from swarm.actors.control.user_permissions import authenticate_peer, authorize_message
+from swarm.actors.engine_api.cluster.answers import is_flag_set
 from swarm.actors.engine_api.cluster.client import ClusterClient
-from swarm.actors.engine_api.dispatch import Front
-from swarm.actors.engine_api.engine import EngineBackend, Got
-from swarm.actors.engine_api.refusals import refusal_of
-from swarm.actors.engine_api.remote_containers import PROGRAMS_MAX, Elsewhere
+from swarm.actors.engine_api.dispatch import ApiDispatcher
+from swarm.actors.engine_api.engine import EngineBackend, EngineResponse
+from swarm.actors.engine_api.refusals import to_http_rejection
+from swarm.actors.engine_api.remote_containers import EXEC_INSTANCES_MAX, RemoteContainers
 from swarm.actors.engine_api.user_requests import (
     BODY_BYTES_MAX,
-    EXEC_CREATE,
-    EXEC_START,
-    REGISTRY_LOGIN,
-    Parser,
-    build_program,
+    EXEC_CREATE_FIELDS,
+    EXEC_START_FIELDS,
+    REGISTRY_AUTH_FIELDS,
+    FieldParser,
+    build_exec_spec,
     parse_fields,
     rebuild_request,
 )
-from swarm.actors.engine_api.users.inspection import filter_container, filter_exec
-from swarm.actors.engine_api.users.rights import Way, admit
-from swarm.actors.engine_api.versions import wrong_version
+from swarm.actors.engine_api.users.inspection import filter_container_inspection, filter_exec_inspection
+from swarm.actors.engine_api.users.rights import RouteBackend, authorize_route
+from swarm.actors.engine_api.versions import check_api_version
 from swarm.ca.identity import Peer
-from swarm.docker_api.containers import containers
-from swarm.docker_api.filters import read_filters
-from swarm.executors.exec import Copy, Program
-from swarm.http.values import Answer, HttpRequest, Refusal, Response, json_of, json_response
+from swarm.docker_api.containers import render_containers
+from swarm.docker_api.filters import parse_filters
+from swarm.executors.exec import ExecSpec, FileCopySpec
+from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response, parse_json_response
 from swarm.model.ids import Instant, TaskId
 from swarm.model.objects import Task
-from swarm.model.store.node_names import task_name
+from swarm.model.store.node_names import format_task_name
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import brief
-from swarm.model.users import Person
-from swarm.plan.exec import command_text
+from swarm.model.text.quote import truncate_input
+from swarm.model.users import User
+from swarm.plan.exec import format_command
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.exec import RunProgram
-from swarm.wire.routing.audit_rules import Operation, describe_exec
+from swarm.wire.messages.exec import RunExec
+from swarm.wire.routing.audit_rules import AuditOperation, describe_exec
 
 
 @frozen
-class _Exec:
+class _ExecInstance:
     """An exec instance, and the request that authorized it."""
 
     owner: tuple[str, Instant]
     """The user's name and creation time. A later user of the same name does not inherit the instance."""
-    request: RunProgram
+    request: RunExec
 
 
 @define(eq=False)
-class Programs:
-    """Remembers who created the latest exec instances, so that nobody else starts or inspects them."""
+class ExecRegistry:
+    """A record of who created each recent exec instance, so that no other user can start or inspect it."""
 
-    elsewhere: Elsewhere
-    _instances: OrderedDict[str, _Exec] = field(factory=OrderedDict)
+    elsewhere: RemoteContainers
+    _instances: OrderedDict[str, _ExecInstance] = field(factory=OrderedDict)
 
-    def add(self, exec_id: str, person: Person, request: RunProgram) -> None:
-        self._instances[exec_id] = _Exec((person.name, person.created_at), request)
-        if len(self._instances) > PROGRAMS_MAX:
+    def add(self, exec_id: str, user: User, request: RunExec) -> None:
+        self._instances[exec_id] = _ExecInstance((user.name, user.created_at), request)
+        if len(self._instances) > EXEC_INSTANCES_MAX:
             self._instances.popitem(last=False)
 
-    def find_request(self, exec_id: str, person: Person) -> RunProgram | None:
-        """Return the request with which this user created the instance, or None if they did not."""
+    def find_request(self, exec_id: str, user: User) -> RunExec | None:
+        """Return the request with which this user created the exec instance, or None if the user did not create it."""
         found = self._instances.get(exec_id)
-        return found.request if found is not None and found.owner == (person.name, person.created_at) else None
+        return found.request if found is not None and found.owner == (user.name, user.created_at) else None
 
 
 @define(eq=False)
-class PersonsFront:
-    """`front` answers in the person's name. `note` records a program that they run in a task."""
+class UserApiDispatcher:
+    """The dispatcher that authorizes one user's Docker API requests.
+
+    `front` handles requests on the user's behalf. `note` records an exec process that the user runs in a task.
+    """
 
     peer: Peer
-    front: Front
-    programs: Programs
+    front: ApiDispatcher
+    programs: ExecRegistry
     note: Callable[[TaskId, str], None]
     cluster: ClusterClient
-    """The cluster as this user reaches it."""
+    """The cluster client that acts on this user's behalf."""
 
-    async def answer(self, request: HttpRequest) -> Answer:
-        """The answer to the client. A refusal says who may."""
-        answer: Answer | None = wrong_version(request.version)
+    async def handle_request(self, request: HttpRequest) -> HandlerResult:
+        """Authorize and handle a request. A denial is audited, and its message says which role is required."""
+        answer: HandlerResult | None = check_api_version(request.version)
         if answer is None:
             try:
-                answer = await self._answer(request)
+                answer = await self._dispatch(request)
             except SwarmError as error:
-                # Denials of the cluster's messages do not get here: the router has recorded them, and `front` has answered.
+                # Denied cluster messages never get here: the router has audited them, and `front` has built the response.
                 if error.code is ErrorCode.DENIED:
-                    self.cluster.record_refusal(await self._describe(request), error)
-                answer = refusal_of(error)
-        return self.front.dressed(answer)
+                    self.cluster.record_refusal(await self._describe_denied_request(request), error)
+                answer = to_http_rejection(error)
+        return self.front.add_common_headers(answer)
 
-    async def _describe(self, request: HttpRequest) -> Operation:
+    async def _describe_denied_request(self, request: HttpRequest) -> AuditOperation:
         """Describe a denied request for the audit log."""
         parts = request.path.split("/")
-        task = await self.programs.elsewhere.task(unquote(parts[2])) if parts[1] == "containers" and parts[3:] else None
-        objects = () if task is None else (f"task/{task_name(self.cluster.manager.view(), task)}",)
-        return Operation("docker.request", objects, f"{request.method} {request.path}")
+        task = (
+            await self.programs.elsewhere.find_task(unquote(parts[2]))
+            if parts[1] == "containers" and parts[3:]
+            else None
+        )
+        objects = () if task is None else (f"task/{format_task_name(self.cluster.manager.view(), task)}",)
+        return AuditOperation("docker.request", objects, f"{request.method} {request.path}")
 
-    async def _answer(self, request: HttpRequest) -> Answer:
+    async def _dispatch(self, request: HttpRequest) -> HandlerResult:
         view = await self.programs.elsewhere.cluster.view()
-        person = person_of(view, self.peer)
-        entry = admit(person, request.method, request.path)
+        person = authenticate_peer(view, self.peer)
+        entry = authorize_route(person, request.method, request.path)
         if entry is None:  # an admin
-            return await self.front.choose(request)
+            return await self.front.dispatch(request)
         match entry.way:
-            case Way.TASK:
-                return await self._answer_for_task(request, entry.pattern, view, person)
-            case Way.PROGRAM:
-                return await self._answer_for_exec(request, entry.pattern, view, person)
-            case Way.ENGINE:
-                return await self._ask_own_engine(request, entry.pattern)
-            case Way.NODE:
-                return await self.front.choose(rebuild_request(request, entry.pattern))
-            case Way.CONTAINERS:
-                return await self._containers(request)
-            case Way.CLUSTER:
-                return await self.front.ask_cluster(request)  # its handlers read a filtered view
+            case RouteBackend.TASK:
+                return await self._handle_container_request(request, entry.pattern, view, person)
+            case RouteBackend.PROGRAM:
+                return await self._handle_exec_request(request, entry.pattern, view, person)
+            case RouteBackend.ENGINE:
+                return await self._forward_to_local_engine(request, entry.pattern)
+            case RouteBackend.NODE:
+                return await self.front.dispatch(rebuild_request(request, entry.pattern))
+            case RouteBackend.CONTAINERS:
+                return await self._list_containers(request)
+            case RouteBackend.CLUSTER:
+                return await self.front.dispatch_to_cluster(request)  # its handlers read a filtered view
 
-    async def _ask_own_engine(self, request: HttpRequest, pattern: str) -> Answer:
-        """Answer a request about images or registries."""
+    async def _forward_to_local_engine(self, request: HttpRequest, pattern: str) -> HandlerResult:
+        """Forward a request about images or registries to the local engine."""
         name = unquote("/".join(request.path.split("/")[2:-1]))
-        fields = await _read_fields(request, REGISTRY_LOGIN) if pattern == "/auth" else None
+        fields = await _read_body_fields(request, REGISTRY_AUTH_FIELDS) if pattern == "/auth" else None
         return await self.programs.elsewhere.own.forward(rebuild_request(request, pattern, name, fields))
 
-    async def _containers(self, request: HttpRequest) -> Answer:
-        filters = read_filters(request.value("filters"), "id", "name", "label", "status")
+    async def _list_containers(self, request: HttpRequest) -> HandlerResult:
+        filters = parse_filters(request.get_query_value("filters"), "id", "name", "label", "status")
         cluster = self.cluster
-        with_ended = is_on(request, "all") or "status" in filters
-        found = [*containers(await cluster.view(), filters, cluster.node.clock.now(), with_ended=with_ended)]
-        limit = request.value("limit")
+        with_ended = is_flag_set(request, "all") or "status" in filters
+        found = [*render_containers(await cluster.view(), filters, cluster.node.clock.now(), include_exited=with_ended)]
+        limit = request.get_query_value("limit")
         return json_response(found[: int(limit)] if limit.isdecimal() and int(limit) else found)
 
-    # --- containers of tasks -----------------------------------------------------------------------------------------
-    async def _answer_for_task(self, request: HttpRequest, pattern: str, view: StoreView, person: Person) -> Answer:
-        """Answer a request about a task's container. The engine gets the ID of the container that was authorized."""
+    # --- task containers ---------------------------------------------------------------------------------------------
+    async def _handle_container_request(
+        self, request: HttpRequest, pattern: str, view: StoreView, user: User
+    ) -> HandlerResult:
+        """Handle a request about a task's container. The engine gets the ID of the container that was authorized."""
         elsewhere, name = self.programs.elsewhere, unquote(request.path.split("/")[2])
-        task = await elsewhere.task(name)
+        task = await elsewhere.find_task(name)
         if task is None:
-            return Refusal(404, f"No such container: {brief(name)} does not belong to a running task")
+            return HttpRejection(404, f"No such container: {truncate_input(name)} does not belong to a running task")
         verb = pattern.rpartition("/")[2]
         if verb == "exec":
-            return await self._create_exec(request, pattern, task, view, person)
-        rebuilt, engine = rebuild_request(request, pattern, task.status.handle), elsewhere.engine_of(task.node_id)
+            return await self._create_exec(request, pattern, task, view, user)
+        rebuilt, engine = rebuild_request(request, pattern, task.status.handle), elsewhere.get_engine(task.node_id)
         if verb == "json":
-            return await _inspect(engine, rebuilt, partial(filter_container, person, view.spec_of(task)))
+            return await _inspect_and_filter_object(
+                engine, rebuilt, partial(filter_container_inspection, user, view.spec_of(task))
+            )
         if verb == "top":  # command lines may contain secrets
-            permit(view, person, RunProgram(task.id, Program(("ps",)), ""))
+            authorize_message(view, user, RunExec(task.id, ExecSpec(("ps",)), ""))
         if verb == "archive":
-            copy = Copy(rebuilt.value("path"), request.method == "PUT", rebuilt.value("copyUIDGID") == "1")
-            permit(view, person, RunProgram(task.id, copy, ""))
+            copy = FileCopySpec(
+                rebuilt.get_query_value("path"), request.method == "PUT", rebuilt.get_query_value("copyUIDGID") == "1"
+            )
+            authorize_message(view, user, RunExec(task.id, copy, ""))
             if request.method != "HEAD":
-                await self.cluster.record_first(describe_exec("task", task_name(view, task), copy))
-                self.note(task.id, f"copies files {'to' if copy.is_written else 'from'} {brief(copy.path)}")
+                await self.cluster.record_first(describe_exec("task", format_task_name(view, task), copy))
+                self.note(task.id, f"copies files {'to' if copy.is_written else 'from'} {truncate_input(copy.path)}")
             if copy.is_written:
                 return await engine.upload(rebuilt, request.body)
         return await engine.forward(rebuilt)
 
     async def _create_exec(
-        self, request: HttpRequest, pattern: str, task: Task, view: StoreView, person: Person
-    ) -> Answer:
-        fields = await _read_fields(request, EXEC_CREATE)
-        program = build_program(fields)
-        wanted = RunProgram(task.id, program, "")
-        permit(view, person, wanted)
-        await self.cluster.record_first(describe_exec("task", task_name(view, task), program))
+        self, request: HttpRequest, pattern: str, task: Task, view: StoreView, user: User
+    ) -> HandlerResult:
+        fields = await _read_body_fields(request, EXEC_CREATE_FIELDS)
+        program = build_exec_spec(fields)
+        wanted = RunExec(task.id, program, "")
+        authorize_message(view, user, wanted)
+        await self.cluster.record_first(describe_exec("task", format_task_name(view, task), program))
         rebuilt = rebuild_request(request, pattern, task.status.handle, fields)
-        made = await self.programs.elsewhere.make_program(rebuilt, task.node_id)
+        made = await self.programs.elsewhere.create_exec(rebuilt, task.node_id)
         if isinstance(made, Response) and made.status < 300:
-            self.programs.add(json_of(made)["Id"], person, wanted)
-            self.note(task.id, command_text(program.command))
+            self.programs.add(parse_json_response(made)["Id"], user, wanted)
+            self.note(task.id, format_command(program.command))
         return made
 
-    async def _answer_for_exec(self, request: HttpRequest, pattern: str, view: StoreView, person: Person) -> Answer:
+    async def _handle_exec_request(
+        self, request: HttpRequest, pattern: str, view: StoreView, user: User
+    ) -> HandlerResult:
         """Start, resize or inspect an exec instance that this user has created."""
         elsewhere, exec_id = self.programs.elsewhere, request.path.split("/")[2]
-        wanted, node_id = self.programs.find_request(exec_id, person), elsewhere.programs.get(exec_id)
+        wanted, node_id = self.programs.find_request(exec_id, user), elsewhere.programs.get(exec_id)
         if wanted is None or node_id is None:
-            return Refusal(404, f"No such exec instance: {brief(exec_id)}")
-        engine = elsewhere.engine_of(node_id)
+            return HttpRejection(404, f"No such exec instance: {truncate_input(exec_id)}")
+        engine = elsewhere.get_engine(node_id)
         if pattern == "/exec/{id}/json":
-            return await _inspect(engine, rebuild_request(request, pattern, exec_id), filter_exec)
+            return await _inspect_and_filter_object(
+                engine, rebuild_request(request, pattern, exec_id), filter_exec_inspection
+            )
         if pattern != "/exec/{id}/start":
             return await engine.forward(rebuild_request(request, pattern, exec_id))
-        permit(view, person, wanted)  # the instance outlives the rights with which it was created
-        fields = await _read_fields(request, EXEC_START)
+        # check again, since the user's permissions may have changed after the instance was created
+        authorize_message(view, user, wanted)
+        fields = await _read_body_fields(request, EXEC_START_FIELDS)
         rebuilt = rebuild_request(request, pattern, exec_id, fields)
         return await engine.forward(rebuilt, has_stdin=not fields.get("Detach"))
 
 
-async def _inspect(engine: EngineBackend, request: HttpRequest, filter_json: Callable[[Any], Any]) -> Answer:
+async def _inspect_and_filter_object(
+    engine: EngineBackend, request: HttpRequest, filter_json: Callable[[Any], Any]
+) -> HandlerResult:
     """Return the visible part of the engine's description of an object."""
-    got = await engine.ask("GET", await engine.target(request))
-    if not isinstance(got, Got):
+    got = await engine.ask("GET", await engine.negotiate_target(request))
+    if not isinstance(got, EngineResponse):
         return got
     return json_response(filter_json(got.value)) if got.status == 200 else got.response
 
 
-async def _read_fields(request: HttpRequest, known: Mapping[str, Parser]) -> dict[str, Any]:
+async def _read_body_fields(request: HttpRequest, parsers: Mapping[str, FieldParser]) -> dict[str, Any]:
     body = await request.body.read(BODY_BYTES_MAX)
-    if isinstance(body, Refusal):
+    if isinstance(body, HttpRejection):
         raise SwarmError(ErrorCode.INVALID, body.text)
-    return parse_fields(body, known)
+    return parse_fields(body, parsers)

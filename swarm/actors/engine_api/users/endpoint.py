@@ -1,7 +1,8 @@
-"""The actor `docker`, on every node: carries connections of Docker's clients on people's own machines.
+"""The `docker` actor on every node: tunnels the connections of Docker clients on users' own machines.
 
-Each is a stream in both directions, as for programs in tasks: the subscription's items go to the client, and its session's input
-comes from there. They end with the link, which ends when the person's rights change (`manager/admission.py`).
+As with exec, each connection is a bidirectional stream: the subscription's items go to the client, and the session's
+input comes from it. Connections end with the user's link, which is closed when their permissions change
+(`manager/admission.py`).
 """
 
 from __future__ import annotations
@@ -15,35 +16,35 @@ import trio
 from attrs import define, evolve, field
 
 from swarm.actors.context import ManagerContext, NodeContext
-from swarm.actors.engine_api.audit import RecordingEngine, record_engine_request
-from swarm.actors.engine_api.cluster.client import STARTING
-from swarm.actors.engine_api.dispatch import Front
-from swarm.actors.engine_api.engine_api import DockerApi, cluster_routes
-from swarm.actors.engine_api.remote_containers import Elsewhere
+from swarm.actors.engine_api.audit import AuditingEngineBackend, record_engine_request
+from swarm.actors.engine_api.cluster.client import MANAGER_STARTING_MESSAGE
+from swarm.actors.engine_api.dispatch import ApiDispatcher
+from swarm.actors.engine_api.engine_api import DockerApi, build_cluster_routes
+from swarm.actors.engine_api.remote_containers import RemoteContainers
 from swarm.ca.identity import Peer, PeerRole
-from swarm.http.server import Server
+from swarm.http.server import HttpServer
 from swarm.model.ids import TaskId
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Inlet, Sink
 from swarm.runtime.turn import StreamTurn
 from swarm.wire.messages.docker import ConnectDocker
-from swarm.wire.messages.exec import NoteProgram, ProgramInput, ProgramOutput, ReadInput
-from swarm.wire.routing.impersonation import OnBehalf
+from swarm.wire.messages.exec import ExecInput, ExecOutput, ReadExecInput, RecordExec
+from swarm.wire.routing.impersonation import ImpersonatingClient
 
-if TYPE_CHECKING:  # loaded with the first connection
-    from swarm.actors.engine_api.users.dispatch import PersonsFront, Programs
+if TYPE_CHECKING:  # imported lazily, on the first connection
+    from swarm.actors.engine_api.users.dispatch import ExecRegistry, UserApiDispatcher
 
 log = logging.getLogger(__name__)
 
-WINDOW = 16
-"""Parts of up to 64 KiB that a direction is ahead of its reader."""
-PART_BYTES = 64 * 1024
-NOTE_S = 20.0
+TUNNEL_WINDOW_CHUNKS = 16
+"""The maximum number of unread chunks, of up to 64 KiB each, in either direction of a tunneled connection."""
+CHUNK_BYTES = 64 * 1024
+RECORD_EXEC_TIMEOUT_S = 20.0
 
 
-class DockerDoor(Actor):
-    """Serves `wire/messages/docker.py`."""
+class DockerEndpoint(Actor):
+    """The actor that serves users' Docker API connections. Handles the messages in `wire/messages/docker.py`."""
 
     def __init__(self, node: NodeContext, api: DockerApi, find_manager: Callable[[], ManagerContext | None]) -> None:
         self._node = node
@@ -51,76 +52,85 @@ class DockerDoor(Actor):
         self._find_manager = find_manager
 
     @cached_property
-    def _programs(self) -> Programs:
-        from swarm.actors.engine_api.users.dispatch import Programs
+    def _exec_registry(self) -> ExecRegistry:
+        from swarm.actors.engine_api.users.dispatch import ExecRegistry
 
-        return Programs(Elsewhere(self._api.cluster, self._api.engine))
+        return ExecRegistry(RemoteContainers(self._api.cluster, self._api.engine))
 
-    @on(ConnectDocker)
-    def connect(self, request: ConnectDocker, turn: StreamTurn[ProgramOutput]) -> None:
-        """Serve a connection, until either side ends it."""
+    @handles(ConnectDocker)
+    def connect(self, request: ConnectDocker, turn: StreamTurn[ExecOutput]) -> None:
+        """Serve a Docker API connection until either side closes it."""
         if self._find_manager() is None:
-            raise SwarmError(ErrorCode.UNAVAILABLE, STARTING)
-        turn.sink.on_close(self.job(self._serve, request.session, turn.caller, turn.sink, name="docker").cancel)
+            raise SwarmError(ErrorCode.UNAVAILABLE, MANAGER_STARTING_MESSAGE)
+        turn.sink.on_close(
+            self.job(self._serve_connection, request.session, turn.caller, turn.sink, name="docker").cancel
+        )
 
-    async def _serve(self, session: str, caller: Caller, sink: Sink[ProgramOutput]) -> None:
-        assert caller.reach is not None, "people are linked to this node"
+    async def _serve_connection(self, session: str, caller: Caller, sink: Sink[ExecOutput]) -> None:
+        assert caller.reach is not None, "a user must be connected directly to this node"
         try:
-            async with caller.reach("exec").stream(ReadInput(session), window=WINDOW) as typed:
-                await Server(self._front(caller).answer).take(_Connection(typed, sink))
+            async with caller.reach("exec").stream(ReadExecInput(session), window=TUNNEL_WINDOW_CHUNKS) as client_input:
+                await HttpServer(self._build_dispatcher(caller).handle_request).serve_connection(
+                    _TunneledConnection(client_input, sink)
+                )
         except SwarmError:
-            pass  # the client has gone
+            pass  # the client has disconnected
         sink.close()
 
-    def _front(self, caller: Caller) -> PersonsFront:
+    def _build_dispatcher(self, caller: Caller) -> UserApiDispatcher:
         from swarm.actors.engine_api.cluster.visible import filter_view
-        from swarm.actors.engine_api.users.dispatch import PersonsFront
+        from swarm.actors.engine_api.users.dispatch import UserApiDispatcher
 
         peer = Peer(PeerRole.PERSON, caller.node_id, caller.cluster_id)
-        person = OnBehalf(self._node.router, peer, caller.address)
+        person = ImpersonatingClient(self._node.router, peer, caller.address)
         cluster = evolve(self._api.cluster, person=person, filter_view=partial(filter_view, peer))
-        front = Front(RecordingEngine(self._api.engine, cluster), self.job, self._node.clock)
-        elsewhere = self._programs.elsewhere
+        front = ApiDispatcher(AuditingEngineBackend(self._api.engine, cluster), self.job, self._node.clock)
+        elsewhere = self._exec_registry.elsewhere
         record = partial(record_engine_request, elsewhere, cluster)
-        front.show(cluster_routes(cluster), lambda: "active/manager", elsewhere=elsewhere.answer, record=record)
+        front.set_routes(
+            build_cluster_routes(cluster),
+            lambda: "active/manager",
+            forward_remote=elsewhere.forward_request,
+            audit_request=record,
+        )
 
-        def note(task_id: TaskId, text: str) -> None:
-            self.job(self._note, NoteProgram(task_id, text, caller.node_id))
+        def record_exec_in_background(task_id: TaskId, text: str) -> None:
+            self.job(self._record_exec, RecordExec(task_id, text, caller.node_id))
 
-        return PersonsFront(peer, front, self._programs, note, cluster)
+        return UserApiDispatcher(peer, front, self._exec_registry, record_exec_in_background, cluster)
 
-    async def _note(self, note: NoteProgram) -> None:
-        """Record a program beside it, as `swarm exec` does: it also runs without a leader."""
+    async def _record_exec(self, request: RecordExec) -> None:
+        """Record an exec process in the background, as `swarm exec` does, so that exec also works without a leader."""
         try:
-            await self._node.router.local("control").ask(note, timeout_s=NOTE_S)
+            await self._node.router.local("control").ask(request, timeout_s=RECORD_EXEC_TIMEOUT_S)
         except SwarmError as error:
-            log.warning("the cluster's events lack a program in task %s: %s", note.task_id, error.text)
+            log.warning("could not record an exec event for task %s: %s", request.task_id, error.text)
 
 
 @define(eq=False)
-class _Connection(trio.abc.HalfCloseableStream):
-    """The client's connection, as if it were here."""
+class _TunneledConnection(trio.abc.HalfCloseableStream):
+    """A remote client's connection, presented as a local stream."""
 
-    _typed: Inlet[ProgramInput]
-    _sink: Sink[ProgramOutput]
+    _typed: Inlet[ExecInput]
+    _sink: Sink[ExecOutput]
     _rest: bytes = field(default=b"", repr=False)
     _has_ended: bool = False
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Send the data. Waits while the client does not read."""
-        for start in range(0, len(data), PART_BYTES):
-            await self._sink.send(ProgramOutput(bytes(data[start : start + PART_BYTES])))
+        """Send the data, blocking while the client is not reading."""
+        for start in range(0, len(data), CHUNK_BYTES):
+            await self._sink.send(ExecOutput(bytes(data[start : start + CHUNK_BYTES])))
 
     async def wait_send_all_might_not_block(self) -> None:
-        """Nobody needs to know: what waits, waits in `send_all`."""
+        """Return at once; `send_all` applies the backpressure."""
         await trio.lowlevel.checkpoint()
 
     async def send_eof(self) -> None:
-        """End this direction."""
-        await self._sink.send(ProgramOutput(exit_code=0))
+        """Close the sending direction."""
+        await self._sink.send(ExecOutput(exit_code=0))
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """The next bytes; empty at the end."""
+        """Return the next bytes from the client, or empty bytes at EOF."""
         while not self._rest and not self._has_ended:
             try:
                 item = await self._typed.receive()
@@ -134,6 +144,6 @@ class _Connection(trio.abc.HalfCloseableStream):
         return data
 
     async def aclose(self) -> None:
-        """End both directions."""
+        """Close both directions."""
         self._sink.close()
         await trio.lowlevel.checkpoint()

@@ -1,7 +1,8 @@
-"""What people may ask of Docker's API: one entry for each route that is not for admins alone. Pure.
+"""Defines the Docker API routes that non-admin users may use. Pure.
 
-An entry names the message of the `swarm` command that asks for the same, and its role counts. So there is one table of rights,
-`control/user_permissions.py`. What a deployer may change is decided there too, when the request has become that message.
+Each entry names the message that the equivalent `swarm` command sends, and requires the same role.
+`control/user_permissions.py` is therefore the only permission table. It also decides what a deployer may change, once the
+request has been converted to that message.
 """
 
 from __future__ import annotations
@@ -11,134 +12,142 @@ from enum import Enum, auto
 
 from attrs import frozen
 
-from swarm.actors.control.user_permissions import require, rule_for
-from swarm.model.users import Access, Person
+from swarm.actors.control.user_permissions import get_rule, require_role
+from swarm.model.users import User, UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.authorize import NOT_HERE
+from swarm.wire.authorize import LOCAL_ONLY_MESSAGE
 from swarm.wire.messages import control, events, exec, images, locks, networks, secrets, usage
 from swarm.wire.messages.users import WhoAmI
 
 
-class Way(Enum):
-    """Who answers somebody who is no admin. Admins get the same answers as on the manager itself."""
+class RouteBackend(Enum):
+    """The backend that handles a non-admin's request. Admins get the same responses as on the manager's own socket."""
 
     CLUSTER = auto()
-    """The cluster alone."""
+    """The cluster's routes only."""
     NODE = auto()
-    """The manager answers as on its local socket, from the cluster's state and its engine's replies."""
+    """The manager's handlers, as on its local socket, which combine cluster state and engine responses."""
     ENGINE = auto()
-    """The manager's Docker Engine answers."""
+    """The manager's Docker Engine."""
     CONTAINERS = auto()
-    """The cluster's tasks, as a list of containers."""
+    """The cluster's tasks, presented as a list of containers."""
     TASK = auto()
-    """The engine of the task whose container is named."""
+    """The engine that runs the named task container."""
     PROGRAM = auto()
-    """The engine in which this person has made the program."""
+    """The engine on which this user created the exec instance."""
 
 
 @frozen
-class Entry:
-    """A route. `{name}` stands for one part of the path, `{name...}` for one or more."""
+class RouteRule:
+    """The access rule for one route. In `pattern`, `{name}` matches one path segment and `{name...}` one or more."""
 
     method: str
     pattern: str
     like: type
-    """The message that asks for the same."""
-    way: Way = Way.CLUSTER
+    """The equivalent control API message, which determines the required role."""
+    way: RouteBackend = RouteBackend.CLUSTER
 
 
-TABLE = (
-    Entry("GET", "/_ping", WhoAmI, Way.NODE),
-    Entry("GET", "/version", WhoAmI, Way.NODE),
-    Entry("GET", "/info", control.GetCluster, Way.NODE),
-    Entry("GET", "/events", events.FollowEvents),
+ROUTE_RULES = (
+    RouteRule("GET", "/_ping", WhoAmI, RouteBackend.NODE),
+    RouteRule("GET", "/version", WhoAmI, RouteBackend.NODE),
+    RouteRule("GET", "/info", control.GetCluster, RouteBackend.NODE),
+    RouteRule("GET", "/events", events.FollowEvents),
     # --- services and what they use
-    Entry("GET", "/services", control.ListServices),
-    Entry("GET", "/services/{id}", control.GetService),
-    Entry("GET", "/services/{id}/logs", control.FollowLogs),
-    Entry("POST", "/services/create", control.CreateService),
-    Entry("POST", "/services/{id}/update", control.UpdateService),
-    Entry("DELETE", "/services/{id}", control.RemoveService),
-    Entry("GET", "/tasks", control.ListTasks),
-    Entry("GET", "/tasks/{id}", control.GetTask),
-    Entry("GET", "/tasks/{id}/logs", control.FollowLogs),
-    Entry("GET", "/secrets", secrets.ListFiles),
-    Entry("GET", "/secrets/{id}", secrets.InspectFile),
-    Entry("POST", "/secrets/create", secrets.CreateFile),
-    Entry("POST", "/secrets/{id}/update", secrets.UpdateFile),
-    Entry("DELETE", "/secrets/{id}", secrets.RemoveFiles),
-    Entry("GET", "/configs", secrets.ListFiles),
-    Entry("GET", "/configs/{id}", secrets.ReadConfig),
-    Entry("POST", "/configs/create", secrets.CreateFile),
-    Entry("POST", "/configs/{id}/update", secrets.UpdateFile),
-    Entry("DELETE", "/configs/{id}", secrets.RemoveFiles),
-    Entry("GET", "/networks", networks.ListNetworks),
-    Entry("GET", "/networks/{id}", networks.InspectNetwork),
-    Entry("POST", "/networks/create", networks.CreateNetwork),
-    Entry("DELETE", "/networks/{id}", networks.RemoveNetworks),
+    RouteRule("GET", "/services", control.ListServices),
+    RouteRule("GET", "/services/{id}", control.GetService),
+    RouteRule("GET", "/services/{id}/logs", control.FollowLogs),
+    RouteRule("POST", "/services/create", control.CreateService),
+    RouteRule("POST", "/services/{id}/update", control.UpdateService),
+    RouteRule("DELETE", "/services/{id}", control.RemoveService),
+    RouteRule("GET", "/tasks", control.ListTasks),
+    RouteRule("GET", "/tasks/{id}", control.GetTask),
+    RouteRule("GET", "/tasks/{id}/logs", control.FollowLogs),
+    RouteRule("GET", "/secrets", secrets.ListFiles),
+    RouteRule("GET", "/secrets/{id}", secrets.InspectFile),
+    RouteRule("POST", "/secrets/create", secrets.CreateFile),
+    RouteRule("POST", "/secrets/{id}/update", secrets.UpdateFile),
+    RouteRule("DELETE", "/secrets/{id}", secrets.RemoveFiles),
+    RouteRule("GET", "/configs", secrets.ListFiles),
+    RouteRule("GET", "/configs/{id}", secrets.ReadConfig),
+    RouteRule("POST", "/configs/create", secrets.CreateFile),
+    RouteRule("POST", "/configs/{id}/update", secrets.UpdateFile),
+    RouteRule("DELETE", "/configs/{id}", secrets.RemoveFiles),
+    RouteRule("GET", "/networks", networks.ListNetworks),
+    RouteRule("GET", "/networks/{id}", networks.InspectNetwork),
+    RouteRule("POST", "/networks/create", networks.CreateNetwork),
+    RouteRule("DELETE", "/networks/{id}", networks.RemoveNetworks),
     # --- nodes and the cluster
-    Entry("GET", "/nodes", control.ListNodes),
-    Entry("GET", "/nodes/{id}", control.GetNode),
-    Entry("POST", "/nodes/{id}/update", control.UpdateNode),
-    Entry("DELETE", "/nodes/{id}", control.RemoveNode),
-    Entry("GET", "/swarm", control.GetToken),  # it has the join tokens
-    Entry("POST", "/swarm/update", control.UpdateClusterSettings),
-    Entry("GET", "/swarm/unlockkey", locks.GetUnlockKey),
-    # --- containers of tasks
-    Entry("GET", "/containers/json", control.ListTasks, Way.CONTAINERS),
-    Entry("GET", "/containers/{id}/json", control.GetTask, Way.TASK),
-    Entry("GET", "/containers/{id}/logs", control.FollowLogs, Way.TASK),
-    Entry("GET", "/containers/{id}/top", exec.RunProgram, Way.TASK),
-    Entry("GET", "/containers/{id}/stats", usage.GetUsage, Way.TASK),
-    Entry("GET", "/containers/{id}/archive", exec.RunProgram, Way.TASK),
-    Entry("PUT", "/containers/{id}/archive", exec.RunProgram, Way.TASK),
-    Entry("POST", "/containers/{id}/exec", exec.RunProgram, Way.TASK),
-    Entry("POST", "/exec/{id}/start", exec.RunProgram, Way.PROGRAM),
-    Entry("POST", "/exec/{id}/resize", exec.RunProgram, Way.PROGRAM),
-    Entry("GET", "/exec/{id}/json", exec.RunProgram, Way.PROGRAM),
-    # --- images, as far as services need them
-    Entry("GET", "/images/json", images.ListImages, Way.ENGINE),
-    Entry("GET", "/images/{name...}/json", images.ListImages, Way.ENGINE),
-    Entry("GET", "/distribution/{name...}/json", control.CreateService, Way.ENGINE),
-    Entry("POST", "/auth", control.CreateService, Way.ENGINE),
+    RouteRule("GET", "/nodes", control.ListNodes),
+    RouteRule("GET", "/nodes/{id}", control.GetNode),
+    RouteRule("POST", "/nodes/{id}/update", control.UpdateNode),
+    RouteRule("DELETE", "/nodes/{id}", control.RemoveNode),
+    RouteRule("GET", "/swarm", control.GetToken),  # the response includes the join tokens
+    RouteRule("POST", "/swarm/update", control.UpdateClusterSettings),
+    RouteRule("GET", "/swarm/unlockkey", locks.GetUnlockKey),
+    # --- task containers
+    RouteRule("GET", "/containers/json", control.ListTasks, RouteBackend.CONTAINERS),
+    RouteRule("GET", "/containers/{id}/json", control.GetTask, RouteBackend.TASK),
+    RouteRule("GET", "/containers/{id}/logs", control.FollowLogs, RouteBackend.TASK),
+    RouteRule("GET", "/containers/{id}/top", exec.RunExec, RouteBackend.TASK),
+    RouteRule("GET", "/containers/{id}/stats", usage.GetUsage, RouteBackend.TASK),
+    RouteRule("GET", "/containers/{id}/archive", exec.RunExec, RouteBackend.TASK),
+    RouteRule("PUT", "/containers/{id}/archive", exec.RunExec, RouteBackend.TASK),
+    RouteRule("POST", "/containers/{id}/exec", exec.RunExec, RouteBackend.TASK),
+    RouteRule("POST", "/exec/{id}/start", exec.RunExec, RouteBackend.PROGRAM),
+    RouteRule("POST", "/exec/{id}/resize", exec.RunExec, RouteBackend.PROGRAM),
+    RouteRule("GET", "/exec/{id}/json", exec.RunExec, RouteBackend.PROGRAM),
+    # --- the image routes that deploying services requires
+    RouteRule("GET", "/images/json", images.ListImages, RouteBackend.ENGINE),
+    RouteRule("GET", "/images/{name...}/json", images.ListImages, RouteBackend.ENGINE),
+    RouteRule("GET", "/distribution/{name...}/json", control.CreateService, RouteBackend.ENGINE),
+    RouteRule("POST", "/auth", control.CreateService, RouteBackend.ENGINE),
 )
-OF_MACHINE = frozenset({"/swarm/init", "/swarm/join", "/swarm/leave", "/swarm/unlock"})
-"""They concern one machine, so nobody may ask for them from another one."""
-_NAME = r"[\w.:@%-]+"
-_DOTS = frozenset({".", ".."})
+LOCAL_ONLY_PATHS = frozenset({"/swarm/init", "/swarm/join", "/swarm/leave", "/swarm/unlock"})
+"""The paths that act on one specific host, and so may not be requested remotely."""
+_NAME_SEGMENT_REGEX = r"[\w.:@%-]+"
+_DOT_SEGMENTS = frozenset({".", ".."})
 
 
-def _compiled(pattern: str) -> re.Pattern[str]:
+def _compile_pattern(pattern: str) -> re.Pattern[str]:
     parts = [
-        rf"{_NAME}(?:/{_NAME})*" if part.endswith("...}") else "[^/]+" if part.startswith("{") else re.escape(part)
+        rf"{_NAME_SEGMENT_REGEX}(?:/{_NAME_SEGMENT_REGEX})*"
+        if part.endswith("...}")
+        else "[^/]+"
+        if part.startswith("{")
+        else re.escape(part)
         for part in pattern.split("/")
     ]
     return re.compile("/".join(parts), re.ASCII)
 
 
-_FIXED = {(entry.method, entry.pattern): entry for entry in TABLE if "{" not in entry.pattern}
-_NAMED = [(entry, _compiled(entry.pattern)) for entry in TABLE if "{" in entry.pattern]
+_STATIC_ROUTES = {(entry.method, entry.pattern): entry for entry in ROUTE_RULES if "{" not in entry.pattern}
+_PARAMETERIZED_ROUTES = [(entry, _compile_pattern(entry.pattern)) for entry in ROUTE_RULES if "{" in entry.pattern]
 
 
-def entry_for(method: str, path: str) -> Entry | None:
-    """The entry of a request, whose path has no version; None for what is for admins alone."""
+def find_route_rule(method: str, path: str) -> RouteRule | None:
+    """Return the rule for a request, or None if the request is admin-only. `path` has no version prefix."""
     method = "GET" if method == "HEAD" else method
-    if (fixed := _FIXED.get((method, path))) is not None:
+    if (fixed := _STATIC_ROUTES.get((method, path))) is not None:
         return fixed
-    if not _DOTS.isdisjoint(path.lower().replace("%2e", ".").replace("%2f", "/").split("/")):
-        return None  # engines tidy such paths up, and then they mean another route
-    return next((entry for entry, form in _NAMED if entry.method == method and form.fullmatch(path)), None)
+    if not _DOT_SEGMENTS.isdisjoint(path.lower().replace("%2e", ".").replace("%2f", "/").split("/")):
+        return None  # the engine would normalize this path into a different route
+    return next(
+        (entry for entry, form in _PARAMETERIZED_ROUTES if entry.method == method and form.fullmatch(path)), None
+    )
 
 
-def access_for(method: str, path: str) -> Access:
-    """The role that a request takes."""
-    entry = entry_for(method, path)
-    return Access.ADMIN if entry is None else rule_for(entry.like).access
+def get_required_role(method: str, path: str) -> UserRole:
+    """Return the role that a request requires."""
+    entry = find_route_rule(method, path)
+    return UserRole.ADMIN if entry is None else get_rule(entry.like).access
 
 
-def admit(person: Person, method: str, path: str) -> Entry | None:
-    """Let a request in, and say how it is answered; None for an admin's. Raises DENIED, which says who may."""
-    if path in OF_MACHINE:
-        raise SwarmError(ErrorCode.DENIED, NOT_HERE, {"hint": "run it there, as a user of that machine"})
-    require(person, access_for(method, path), f"{method} {path} of Docker's API")
-    return None if person.access is Access.ADMIN else entry_for(method, path)
+def authorize_route(user: User, method: str, path: str) -> RouteRule | None:
+    """Authorize a request and return its route rule, or None for an admin. Raises DENIED naming the required role."""
+    if path in LOCAL_ONLY_PATHS:
+        raise SwarmError(
+            ErrorCode.DENIED, LOCAL_ONLY_MESSAGE, {"hint": "run the command on that host, as a local user"}
+        )
+    require_role(user, get_required_role(method, path), f"{method} {path} of Docker's API")
+    return None if user.access is UserRole.ADMIN else find_route_rule(method, path)

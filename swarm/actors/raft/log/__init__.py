@@ -1,5 +1,5 @@
-"""One member's log: on disk, on its way to the store, and in snapshots.
+"""Manages a Raft member's log: persisting it, applying it to the store, and taking snapshots.
 
-`disk` writes it, `feed` passes committed entries to the store, and `snapshots` takes snapshots, which
-replace its beginning. `gap` tracks entries that the log has lost, until the leader has sent them again.
+`disk` writes the log, `feed` passes committed entries to the store, and `snapshots` takes the snapshots that replace
+the start of the log. `gap` tracks lost entries until the leader has resent them.
 """

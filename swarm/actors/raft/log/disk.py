@@ -1,9 +1,9 @@
-"""Writes one Raft member's log to disk: in order, one write at a time.
+"""Writes a Raft member's log to disk in order, one write at a time.
 
-Whatever becomes ready during a write is gathered, and the next write takes all of it (group commit). A write starts in
-the same turn that has something to write, and its end arrives in the member's mailbox. A job steps in only where
-something has to wait. When the disk is full, the job retries and nothing is acknowledged until it succeeds. Any other
-failure ends the member.
+Everything that becomes ready during a write is batched into the next one (group commit). A write starts in the same
+turn that produced it, and its completion is posted to the member's mailbox. A background job takes over only when
+something has to block. If the disk is full, the job retries, and nothing is acknowledged until it succeeds. Any other
+failure stops the member.
 """
 
 from __future__ import annotations
@@ -12,153 +12,156 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from swarm.ports.storage.raft_log.store import LogBatch, LogStore, LogWriteFailed, merge
+from swarm.ports.storage.raft_log.store import LogBatch, LogStore, LogWriteFailed, merge_batches
 from swarm.raft.ready import Ready
 
-WRITE_RETRY_S = 1.0
-"""Seconds between attempts to write to a disk that refused."""
+WRITE_RETRY_DELAY_S = 1.0
+"""Seconds to wait before retrying a failed write."""
 
 
-class RaftDisk:
-    """The writer of one member. Its fields change only between two steps of the event loop's tasks, never
-    concurrently."""
+class RaftLogWriter:
+    """The log writer of one Raft member. Its fields change only between event loop task steps, never concurrently."""
 
     def __init__(
         self,
         store: LogStore,
         offer: Callable[[tuple[Ready, ...]], bool],
         tell: Callable[[tuple[Ready, ...]], Awaitable[None]],
-        refused: Callable[[str], Awaitable[None]],
-        flushed: Callable[[float], None] = lambda seconds: None,
+        on_write_failed: Callable[[str], Awaitable[None]],
+        on_flushed: Callable[[float], None] = lambda seconds: None,
     ) -> None:
         self._store = store
-        self._offer = offer
-        """Called outside any task when these are durable, in order. Returns False when the mailbox is full; then `tell`
-        is called."""
-        self._tell = tell
-        self._refused = refused
-        """Called by the job when the disk refused a write. The job then retries."""
-        self._flushed = flushed
-        """Called with the duration of each write that has succeeded."""
+        self._offer_written = offer
+        """The callback that reports durable Readys in order, called outside any task. It returns False if the mailbox
+        is full, in which case `tell` is used instead.
+        """
+        self._tell_written = tell
+        self._on_write_failed = on_write_failed
+        """The callback that the job runs after a failed write, before it retries."""
+        self._on_flushed = on_flushed
+        """The callback that receives the duration of each successful write."""
         self._waiting: list[Ready] = []
         self._batch: tuple[Ready, ...] = ()
-        """The batch being written, or durable but not reported yet."""
+        """The batch that is being written, or that is durable but not yet reported."""
         self._busy = False
-        """Whether there is such a batch. The next one waits for it."""
-        self._begun = False
-        """The store has the batch and will call back when it is done."""
+        """True while `_batch` is in progress. The next batch waits for it."""
+        self._awaiting_callback = False
+        """True if the log store is writing the batch and will call back when it is done."""
         self._durable = False
-        self._since = 0.0
-        """When the present write began."""
+        self._write_started_at = 0.0
+        """The time at which the current write started."""
         self._error: Exception | None = None
         self._wake = trio.Event()
-        """Set when the job has something to do."""
-        self._ended = False
-        """The member has ended, so nothing is reported any longer."""
-        self._under_way = 0
+        """An event that is set when the job has work to do."""
+        self._is_stopped = False
+        """True once the member has stopped, after which nothing more is reported."""
+        self._pending_count = 0
         self._idle = trio.Event()
         self._idle.set()
 
     @property
     def is_idle(self) -> bool:
-        """Whether everything taken so far is durable and the member knows it."""
-        return not self._under_way
+        """True if everything submitted so far is durable and the member has processed the result."""
+        return not self._pending_count
 
     @property
-    def writes_for_s(self) -> float:
-        """Seconds that the present write has taken so far; 0 when there is none."""
-        return trio.current_time() - self._since if self._busy and not self._durable else 0.0
+    def write_elapsed_s(self) -> float:
+        """Seconds that the current write has taken so far, or 0 if none is in progress."""
+        return trio.current_time() - self._write_started_at if self._busy and not self._durable else 0.0
 
-    def take(self, ready: Ready) -> None:
-        """Write this after everything that was taken before."""
+    def submit(self, ready: Ready) -> None:
+        """Queue `ready` to be written after everything that was submitted earlier."""
         self._waiting.append(ready)
-        if not self._under_way:
+        if not self._pending_count:
             self._idle = trio.Event()
-        self._under_way += 1
-        self._begin()
+        self._pending_count += 1
+        self._start_next_batch()
 
-    def settled(self, count: int) -> None:
-        """The member has processed `count` written items."""
-        self._under_way -= count
-        if not self._under_way:
+    def mark_processed(self, count: int) -> None:
+        """Record that the member has processed `count` written Readys."""
+        self._pending_count -= count
+        if not self._pending_count:
             self._idle.set()
 
-    async def idle(self) -> None:
-        """Wait until `is_idle`."""
+    async def wait_until_idle(self) -> None:
+        """Wait until everything submitted so far is durable and processed."""
         await self._idle.wait()
 
-    # --- without waiting -------------------------------------------------------------------------------------------
-    def _begin(self) -> None:
-        """Start the next batch with everything that waits, unless one is under way."""
+    # --- non-blocking fast path ------------------------------------------------------------------------------------
+    def _start_next_batch(self) -> None:
+        """Start writing everything that is queued as one batch, unless a batch is already in progress."""
         while self._waiting and not self._busy:
-            self._busy, self._durable, self._since = True, False, trio.current_time()
-            merged = self._gather()
+            self._busy, self._durable, self._write_started_at = True, False, trio.current_time()
+            merged = self._merge_queued_writes()
+            # There is nothing to write: these Readys were only waiting for earlier writes.
             if merged is None:
-                self._report()
+                self._report_durable()
                 continue
-            self._begun = self._store.begin_write(merged, self._landed)
-            if not self._begun:
+            self._awaiting_callback = self._store.begin_write(merged, self._on_write_done)
+            # The log store cannot do this write in one step, so leave it to the job.
+            if not self._awaiting_callback:
                 self._wake.set()
 
-    def _gather(self) -> LogBatch | None:
-        """Move everything that waits into the batch. Returns what has to be written, or None."""
+    def _merge_queued_writes(self) -> LogBatch | None:
+        """Move all queued Readys into the batch. Return the merged write, or None if there is nothing to write."""
         self._batch = (*self._batch, *self._waiting)
         self._waiting.clear()
         writes = [
             LogBatch(ready.hard_state, ready.snapshot, ready.entries) for ready in self._batch if ready.must_write
         ]
-        return merge(writes) if writes else None
+        return merge_batches(writes) if writes else None
 
-    def _landed(self, error: Exception | None) -> None:
-        """Called by the store when the write has ended."""
-        self._begun = False
-        if self._ended:
+    def _on_write_done(self, error: Exception | None) -> None:
+        """Handle the log store's callback for a completed or failed write."""
+        self._awaiting_callback = False
+        if self._is_stopped:
             return
         if error is None:
-            self._flushed(trio.current_time() - self._since)
-            self._report()
-            self._begin()
+            self._on_flushed(trio.current_time() - self._write_started_at)
+            self._report_durable()
+            self._start_next_batch()
         else:
             self._error = error
             self._wake.set()
 
-    def _report(self) -> None:
+    def _report_durable(self) -> None:
         self._durable = True
-        if self._offer(self._batch):
+        if self._offer_written(self._batch):
             self._batch, self._busy = (), False
         else:
             self._wake.set()
 
-    # --- what has to wait ------------------------------------------------------------------------------------------
+    # --- blocking slow path ----------------------------------------------------------------------------------------
     async def run(self) -> None:
-        """The job that does what has to wait. It ends only once the store has finished the write that it began."""
+        """Run the background job that handles the blocking cases. It exits only after the log store has finished any
+        write in progress.
+        """
         try:
             while True:
                 await self._wake.wait()
                 self._wake = trio.Event()
-                await self._finish()
+                await self._finish_batch()
                 self._batch, self._busy = (), False
-                self._begin()
+                self._start_next_batch()
         finally:
-            self._ended = True
-            if self._begun:
-                await self._store.landed()
+            self._is_stopped = True
+            if self._awaiting_callback:
+                await self._store.wait_for_writes()
 
-    async def _finish(self) -> None:
-        """Complete the batch when the write needs several steps, was refused, or could not be reported because the
-        mailbox was full."""
+    async def _finish_batch(self) -> None:
+        """Complete a batch whose write needs several steps, failed, or could not be reported because the mailbox was full."""
         while not self._durable:
             error, self._error = self._error, None
             try:
                 if error is not None:
                     raise error
-                merged = self._gather()
-                self._since = trio.current_time()
+                merged = self._merge_queued_writes()
+                self._write_started_at = trio.current_time()
                 if merged is not None:
                     await self._store.write(merged)
-                    self._flushed(trio.current_time() - self._since)
+                    self._on_flushed(trio.current_time() - self._write_started_at)
                 self._durable = True
             except LogWriteFailed as refusal:
-                await self._refused(refusal.text)
-                await trio.sleep(WRITE_RETRY_S)
-        await self._tell(self._batch)
+                await self._on_write_failed(refusal.text)
+                await trio.sleep(WRITE_RETRY_DELAY_S)
+        await self._tell_written(self._batch)

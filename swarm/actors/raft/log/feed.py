@@ -1,7 +1,7 @@
-"""Passes committed entries to the store, in order and each once, at the store's pace.
+"""Feeds committed entries to the store in order and exactly once, respecting backpressure.
 
-While the store has room, an entry is offered in the turn in which it is committed. When it has none, a job waits for
-room. A store that starts again gets the newest snapshot and every entry after it.
+While the store's mailbox has space, an entry is delivered in the turn in which it is committed. Otherwise a job waits
+for space. A restarted store receives the latest snapshot and every entry after it.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import trio
 from attrs import frozen
 
 from swarm.actors.raft.messages import AppliedEntry, ApplyEntries, InstallSnapshot
-from swarm.actors.raft.peers import Host
-from swarm.actors.raft.waiting import WaitingProposals
+from swarm.actors.raft.peers import OwningActor
+from swarm.actors.raft.waiting import PendingProposals
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.raft.core import Raft
 from swarm.raft.messages import Entry, EntryKind, Index, RaftSnapshot
@@ -22,16 +22,17 @@ from swarm.runtime.errors import ActorDied
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Ref
 
-TURN_BYTES = 6 * 1024
-"""Bytes of entries after which a message to the store is full; one larger entry may exceed it. A new task takes 28 bytes,
-so that is 250 changes at most, or 1 ms."""
-REFILL_RETRY_S = 0.05
-"""Seconds until the next attempt when a leader's snapshot arrived in the meantime and is not on disk yet."""
+APPLY_BATCH_BYTES = 6 * 1024
+"""The size of entry data at which a message to the store is considered full; its last entry may exceed it. A new task
+takes 28 bytes, so this is at most 250 changes, or 1 ms of work.
+"""
+REFILL_RETRY_DELAY_S = 0.05
+"""Seconds to wait before retrying a refill when a snapshot from the leader has arrived but is not yet on disk."""
 
 
 @frozen
-class StoreTook(Message):
-    """The store took a message that had to wait."""
+class StoreAccepted(Message):
+    """A notification that the store has accepted a message that was waiting for mailbox space."""
 
     store: Ref
     through: Index
@@ -40,18 +41,24 @@ class StoreTook(Message):
 
 @frozen
 class StoreRefilled(Message):
-    """A new store has the snapshot that ends at `index`, 0 for none."""
+    """A notification that a new store has received the snapshot ending at `index` (0 if there is no snapshot)."""
 
     store: Ref
     index: Index
 
 
 class StoreFeed:
-    """The feed of one member's store. Used only in the member's turns: its jobs change no fields and send messages
-    instead."""
+    """The feed of committed entries from a Raft member to its store. Use it only from the member's turns; its jobs send
+    messages instead of modifying fields.
+    """
 
     def __init__(
-        self, raft: Raft, disk: LogStore, host: Host, proposals: WaitingProposals, saved: RaftSnapshot | None = None
+        self,
+        raft: Raft,
+        disk: LogStore,
+        host: OwningActor,
+        proposals: PendingProposals,
+        saved_snapshot: RaftSnapshot | None = None,
     ) -> None:
         self._raft = raft
         self._disk = disk
@@ -59,35 +66,36 @@ class StoreFeed:
         self._proposals = proposals
         self._store: Ref | None = None
         self._refilling = False
-        self._saved = saved
-        """The snapshot that was on disk at the start, kept for the first store."""
+        self._saved_snapshot = saved_snapshot
+        """The snapshot that was on disk at startup, kept for the first store that attaches."""
         self._queue: deque[tuple[ApplyEntries | InstallSnapshot, Index, tuple[Entry, ...]]] = deque()
-        """Messages that the store had no room for, as (message, through, entries). If a job is waiting, it holds the
-        first."""
-        self._telling: trio.CancelScope | None = None
+        """The messages that did not fit in the store's mailbox, as (message, through, entries). A waiting job, if any,
+        is sending the first one.
+        """
+        self._send_job: trio.CancelScope | None = None
         self.given: Index = 0
-        """Everything up to this index is in the store's mailbox or already applied."""
+        """The highest index that has been applied or is in the store's mailbox."""
 
     @property
     def store(self) -> Ref | None:
-        """The store; None when there is none or it is being refilled."""
+        """The store, or None if none is attached or it is being refilled."""
         return None if self._refilling else self._store
 
     def attach(self, store: Ref) -> None:
-        """Fill a new, empty store."""
-        if self._telling is not None:
-            self._telling.cancel()
-            self._telling = None
+        """Attach a new, empty store and start filling it."""
+        if self._send_job is not None:
+            self._send_job.cancel()
+            self._send_job = None
         self._queue.clear()
         self._store = store
         self._refilling = True
         self.given = 0
-        saved, self._saved = self._saved, None
-        self._host.job(self._refill, store, 0, saved, name="refill the store")
+        saved, self._saved_snapshot = self._saved_snapshot, None
+        self._host.job(self._refill_store, store, 0, saved, name="refill the store")
 
-    async def _refill(self, store: Ref, wait_s: float, saved: RaftSnapshot | None = None) -> None:
+    async def _refill_store(self, store: Ref, wait_s: float, saved_snapshot: RaftSnapshot | None = None) -> None:
         await trio.sleep(wait_s)
-        snapshot = saved or await self._disk.load_snapshot()
+        snapshot = saved_snapshot or await self._disk.load_snapshot()
         try:
             if snapshot is not None:
                 await store.tell(InstallSnapshot(snapshot.meta.index, snapshot.meta.term, snapshot.chunks))
@@ -95,86 +103,89 @@ class StoreFeed:
             return
         await self._host.ref.tell(StoreRefilled(store, snapshot.meta.index if snapshot is not None else 0))
 
-    def refilled(self, message: StoreRefilled) -> None:
-        """Note that the store has the snapshot, and send the entries after it. If the log now begins later, load a
-        newer snapshot."""
+    def on_refilled(self, message: StoreRefilled) -> None:
+        """Send the entries after the snapshot that the store has just received. If they have been compacted in the
+        meantime, load a newer snapshot instead.
+        """
         if message.store is not self._store:
             return
         if message.index + 1 < self._raft.first_index:
-            self._host.job(self._refill, message.store, REFILL_RETRY_S, name="refill the store")
+            self._host.job(self._refill_store, message.store, REFILL_RETRY_DELAY_S, name="refill the store")
             return
         self._refilling = False
-        self._took(message.index, ())
+        self._record_delivery(message.index, ())
         low = message.index + 1
-        while entries := self._raft.redelivered(low, self._raft.delivered):
-            self._put(entries)
+        while entries := self._raft.get_delivered_entries(low, self._raft.delivered):
+            self._send_in_batches(entries)
             low = entries[-1].index + 1
 
-    def give(self, entries: tuple[Entry, ...]) -> None:
-        """Pass on committed entries to be applied. Without a store they stay in the log."""
+    def send_committed(self, entries: tuple[Entry, ...]) -> None:
+        """Send committed entries to the store to be applied. If there is no store, they stay in the log."""
         if entries and self.store is not None:
-            self._put(entries)
+            self._send_in_batches(entries)
 
     def install(self, snapshot: RaftSnapshot) -> None:
-        """Send a leader's snapshot, which is durable by now. It replaces the store's whole state."""
-        self._proposals.passed(snapshot.meta.index)
+        """Send the store a snapshot from the leader, which must already be durable. It replaces the store's entire state."""
+        self._proposals.fail_through(snapshot.meta.index)
         if self.store is not None:
             meta = snapshot.meta
             self._send(InstallSnapshot(meta.index, meta.term, snapshot.chunks), meta.index, ())
 
-    def _put(self, entries: Sequence[Entry]) -> None:
-        """Split the entries into messages of `TURN_BYTES`, so that a burst does not block the store for long."""
+    def _send_in_batches(self, entries: Sequence[Entry]) -> None:
+        """Send the entries in messages of about `APPLY_BATCH_BYTES`, so that a burst does not block the store for long."""
         start = size = 0
         for end, entry in enumerate(entries, 1):
             size += len(entry.data)
-            if size >= TURN_BYTES or end == len(entries):
-                self._put_turn(entries[start:end])
+            if size >= APPLY_BATCH_BYTES or end == len(entries):
+                self._send_batch(entries[start:end])
                 start, size = end, 0
 
-    def _put_turn(self, entries: Sequence[Entry]) -> None:
+    def _send_batch(self, entries: Sequence[Entry]) -> None:
         through = entries[-1].index
         wanted = tuple(
             [AppliedEntry(entry.index, entry.term, entry.data) for entry in entries if entry.kind is EntryKind.NORMAL]
         )
         self._send(ApplyEntries(wanted, through, entries[0].index - 1), through, tuple(entries))
 
-    def _send(self, message: ApplyEntries | InstallSnapshot, through: Index, entries: tuple[Entry, ...]) -> None:
+    def _send(self, message: ApplyEntries | InstallSnapshot, last_index: Index, entries: tuple[Entry, ...]) -> None:
         store = self._store
         assert store is not None
+        # Never bypass queued messages, because entries must reach the store in order.
         if not self._queue and store.offer(message):
-            self._took(through, entries)
+            self._record_delivery(last_index, entries)
             return
-        self._queue.append((message, through, entries))
+        self._queue.append((message, last_index, entries))
         if len(self._queue) == 1:
-            self._tell_next(store)
+            self._start_send_job(store)
 
-    def _tell_next(self, store: Ref) -> None:
-        self._telling = self._host.job(self._tell, store, *self._queue[0], name="wait for the store")
+    def _start_send_job(self, store: Ref) -> None:
+        self._send_job = self._host.job(self._send_blocking, store, *self._queue[0], name="wait for the store")
 
-    async def _tell(
-        self, store: Ref, message: ApplyEntries | InstallSnapshot, through: Index, entries: tuple[Entry, ...]
+    async def _send_blocking(
+        self, store: Ref, message: ApplyEntries | InstallSnapshot, last_index: Index, entries: tuple[Entry, ...]
     ) -> None:
         try:
             await store.tell(message)
         except ActorDied:
-            return  # Its successor attaches itself and is refilled.
-        await self._host.ref.tell(StoreTook(store, through, entries))
+            return  # The restarted store will attach itself and be refilled.
+        await self._host.ref.tell(StoreAccepted(store, last_index, entries))
 
-    def took(self, message: StoreTook) -> None:
-        """The store took the first message of the queue: offer it the next ones."""
+    def on_accepted(self, message: StoreAccepted) -> None:
+        """Dequeue the message that the store has accepted, and offer it the following ones."""
+        # Ignore a notification from a job that belongs to an earlier store or queue.
         if message.store is not self._store or not self._queue or self._queue[0][1] != message.through:
             return
         self._queue.popleft()
-        self._took(message.through, message.entries)
+        self._record_delivery(message.through, message.entries)
         while self._queue:
             waiting, through, entries = self._queue[0]
             if not message.store.offer(waiting):
-                self._tell_next(message.store)
+                self._start_send_job(message.store)
                 return
             self._queue.popleft()
-            self._took(through, entries)
+            self._record_delivery(through, entries)
 
-    def _took(self, through: Index, entries: tuple[Entry, ...]) -> None:
-        self.given = max(self.given, through)
-        self._raft.applied(through)
-        self._proposals.settle(entries)
+    def _record_delivery(self, last_index: Index, entries: tuple[Entry, ...]) -> None:
+        self.given = max(self.given, last_index)
+        self._raft.mark_applied(last_index)
+        self._proposals.complete_committed(entries)

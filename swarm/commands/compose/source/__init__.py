@@ -1,5 +1,5 @@
-"""Reads Compose files as one tree of texts, and prints such a tree. Pure.
+"""Loads Compose files into a single tree of strings, and prints such a tree.
 
-`files` is the way in: it reads the syntax, replaces variables, and merges files in which others are included or extended.
-What the keys mean is decided by the modules above.
+`files` is the entry point: it parses the YAML, interpolates variables, and merges included and extended files. The
+modules of the parent package interpret the keys.
 """

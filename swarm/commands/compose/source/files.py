@@ -1,7 +1,7 @@
-"""Reads Compose files as one tree, with variables replaced and later files on top. Pure.
+"""Loads Compose files into a single tree, with variables interpolated and later files overriding earlier ones.
 
-Files that are included or extended are merged in. Files are read through a function that the caller passes. All
-problems are collected and reported together.
+Included and extended files are merged in. Files are read through a function that the caller provides. All problems are
+collected and reported together.
 """
 
 from __future__ import annotations
@@ -11,241 +11,274 @@ from posixpath import dirname, join
 
 from attrs import field, frozen
 
-from swarm.commands.common.input import why_unreadable
-from swarm.commands.compose.source.env_files import file_variables
-from swarm.commands.compose.source.merge import cleared, merged, settled
-from swarm.commands.compose.source.paths import Read, absolute, rooted
-from swarm.commands.compose.source.syntax import documents
-from swarm.commands.compose.source.text import ComposeError, Text, Value, place_of
-from swarm.commands.compose.source.variables import all_expanded
+from swarm.commands.common.input import describe_read_error
+from swarm.commands.compose.source.env_files import parse_env_file
+from swarm.commands.compose.source.merge import apply_merge_tags, finalize_merge, merge_values
+from swarm.commands.compose.source.paths import FileReader, make_absolute, resolve_paths
+from swarm.commands.compose.source.syntax import parse_documents
+from swarm.commands.compose.source.text import ComposeError, SourceText, Value, find_location
+from swarm.commands.compose.source.variables import interpolate_tree
 
 ENVIRONMENT_FILE = ".env"
-"""Its place is beside the first Compose file; variables that are set where the command is typed win."""
-PROJECT_NAME = "COMPOSE_PROJECT_NAME"
+"""The default env file, next to the first Compose file. Variables in the user's environment take precedence."""
+PROJECT_NAME_VARIABLE = "COMPOSE_PROJECT_NAME"
 """The variable that holds the stack's name."""
-FILES_MAX = 200
-"""Most files that may be included and extended, each counted as often as it is named."""
+INCLUDED_FILES_MAX = 200
+"""The maximum number of included and extended files. A file is counted each time it is referenced."""
 
-_SECTIONS = ("services", "networks", "volumes", "secrets", "configs")
+_TOP_LEVEL_SECTIONS = ("services", "networks", "volumes", "secrets", "configs")
 
 
 @frozen
 class ComposeFile:
-    """A Compose file: its name in errors, its text, and the directory where its relative paths start."""
+    """A Compose file: its name for error messages, its text, and the base directory for its relative paths."""
 
     name: str
     text: str
     directory: str
 
 
-def read_files(
-    name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read: Read
+def load_compose_files(
+    name: str, sources: Sequence[ComposeFile], environment: Mapping[str, str], read: FileReader
 ) -> tuple[Value, Mapping[str, str], list[str]]:
-    """The files as one tree for the stack `name`, the variables, and warnings. Raises `ComposeError`."""
+    """Load the files of the stack `name`, and return the merged tree, the variables and the warnings. Raises
+    `ComposeError`.
+    """
     problems: list[str] = []
     unset: dict[str, None] = {}
-    reading = _Reading(read, problems, unset)
-    environment = {**environment, PROJECT_NAME: name}
-    environment = reading.with_file(environment, join(sources[0].directory, ENVIRONMENT_FILE), is_required=False)
+    loader = _ComposeLoader(read, problems, unset)
+    environment = {**environment, PROJECT_NAME_VARIABLE: name}
+    environment = loader.load_env_file(environment, join(sources[0].directory, ENVIRONMENT_FILE), is_required=False)
     tree: Value = None
     for source in sources:
-        tree = reading.put_over(tree, source, environment, ())
-    warnings = [f"variable {name} is not set; it counts as empty (for a dollar sign, write $$)" for name in unset]
+        tree = loader.merge_file(tree, source, environment, ())
+    warnings = [
+        f"variable {name} is not set; defaulting to an empty string (for a literal dollar sign, write $$)"
+        for name in unset
+    ]
     if problems:
         raise ComposeError(problems, warnings)
     return tree, environment, warnings
 
 
 @frozen
-class _Reading:
-    """What all files that belong together share."""
+class _ComposeLoader:
+    """Loads a set of related Compose files and holds the state that they share."""
 
-    read: Read
+    read: FileReader
     problems: list[str]
     unset: dict[str, None]
-    """Variables without a value, in the order in which they were found."""
+    """The referenced variables that are not set, in the order in which they were found."""
     _opened: list[str] = field(factory=list)
 
-    def with_file(self, environment: Mapping[str, str], path: str, is_required: bool = True) -> Mapping[str, str]:
-        """The variables with those that a file adds; variables that are already set stay."""
+    def load_env_file(self, environment: Mapping[str, str], path: str, is_required: bool = True) -> Mapping[str, str]:
+        """Return `environment` plus the variables of an env file. Variables that are already set take precedence."""
         try:
             text = self.read(path).decode(errors="surrogateescape")
-            return {**file_variables(text, path, environment, self._tell_unset), **environment}
+            return {**parse_env_file(text, path, environment, self._record_unset_variable), **environment}
         except (FileNotFoundError, IsADirectoryError) as error:
             if is_required:
                 self.problems.append(f"{path} cannot be read: {error.strerror}")
         except (OSError, ValueError) as error:
-            self.problems.append(f"{path} cannot be used: {why_unreadable(error)}")
+            self.problems.append(f"{path} cannot be used: {describe_read_error(error)}")
         return environment
 
-    def put_over(
-        self, tree: Value, source: ComposeFile, environment: Mapping[str, str], within: tuple[str, ...]
+    def merge_file(
+        self, tree: Value, source: ComposeFile, environment: Mapping[str, str], include_chain: tuple[str, ...]
     ) -> Value:
-        """`tree` with a file's documents put over it; `within` has the files that include this one."""
-        for document in self._documents(source, environment):
-            document = self._with_included(document, source, environment, within)
-            document = self._with_extended(document, source, environment)
-            tree = settled(merged(cleared(tree, document), document))
+        """Merge a file's documents into `tree`. `include_chain` lists the files that include this one."""
+        for document in self._parse_documents(source, environment):
+            document = self._resolve_includes(document, source, environment, include_chain)
+            document = self._resolve_extends(document, source, environment)
+            tree = finalize_merge(merge_values(apply_merge_tags(tree, document), document))
         return tree
 
-    def _documents(self, source: ComposeFile, environment: Mapping[str, str]) -> list[Value]:
+    def _parse_documents(self, source: ComposeFile, environment: Mapping[str, str]) -> list[Value]:
         try:
-            found = documents(source.text, source.name)
+            found = parse_documents(source.text, source.name)
         except ComposeError as error:
             self.problems.extend(error.problems)
             return []
-        return [all_expanded(document, environment, self._tell_unset, self.problems) for document in found]
+        return [
+            interpolate_tree(document, environment, self._record_unset_variable, self.problems) for document in found
+        ]
 
-    def _tell_unset(self, name: str) -> None:
+    def _record_unset_variable(self, name: str) -> None:
         self.unset.setdefault(name)
 
-    def _source(self, path: str, named: Value) -> ComposeFile | None:
-        """The file that `named` refers to; None, with a problem recorded, when it cannot be read."""
+    def _open_file(self, path: str, reference: Value) -> ComposeFile | None:
+        """Read the file that `reference` refers to. If that fails, record an error and return None."""
         self._opened.append(path)
         try:
-            if len(self._opened) > FILES_MAX:
-                raise ValueError(f"more than {FILES_MAX} files are included or extended")
+            if len(self._opened) > INCLUDED_FILES_MAX:
+                raise ValueError(f"more than {INCLUDED_FILES_MAX} files are included or extended")
             return ComposeFile(path, self.read(path).decode(), dirname(path))
         except (OSError, ValueError) as error:
-            self._refuse(named, f"{path} cannot be read: {why_unreadable(error)}")
+            self._record_error(reference, f"{path} cannot be read: {describe_read_error(error)}")
             return None
 
-    def _refuse(self, value: Value, why: str) -> None:
-        self.problems.append(f"{place_of(value)}: {why}")
+    def _record_error(self, value: Value, reason: str) -> None:
+        self.problems.append(f"{find_location(value)}: {reason}")
 
     # --- include ---------------------------------------------------------------------------------------------------
-    def _with_included(
-        self, tree: Value, source: ComposeFile, environment: Mapping[str, str], within: tuple[str, ...]
+    def _resolve_includes(
+        self, tree: Value, source: ComposeFile, environment: Mapping[str, str], include_chain: tuple[str, ...]
     ) -> Value:
-        """The tree put over everything that it includes."""
-        if not isinstance(tree, dict) or Text("include") not in tree:
+        """Return `tree` merged on top of everything that it includes."""
+        if not isinstance(tree, dict) or SourceText("include") not in tree:
             return tree
-        included = tree[Text("include")]
+        included = tree[SourceText("include")]
         tree = {key: value for key, value in tree.items() if key != "include"}
         for item in included if isinstance(included, list) else [included]:
-            entry = item if isinstance(item, dict) else {Text("path"): item}
-            paths = [absolute(path, source.directory, environment) for path in _texts(entry.get(Text("path")))]
+            entry = item if isinstance(item, dict) else {SourceText("path"): item}
+            paths = [
+                make_absolute(path, source.directory, environment)
+                for path in _list_source_texts(entry.get(SourceText("path")))
+            ]
             if not paths or set(entry) - {"path", "project_directory", "env_file"}:
-                self._refuse(included, "include: write a path, or path, project_directory and env_file")
+                self._record_error(
+                    included, "include: expected a path, or a mapping with path, project_directory and env_file"
+                )
                 continue
-            if paths[0] in within:
-                self._refuse(item, f"include: {paths[0]} includes itself")
+            if paths[0] in include_chain:
+                self._record_error(item, f"include: {paths[0]} includes itself")
                 continue
-            found = self._included(entry, paths, source, environment, (*within, paths[0]))
+            found = self._load_include(entry, paths, source, environment, (*include_chain, paths[0]))
             sections = (
-                {key: value for key, value in found.items() if key in _SECTIONS} if isinstance(found, dict) else None
+                {key: value for key, value in found.items() if key in _TOP_LEVEL_SECTIONS}
+                if isinstance(found, dict)
+                else None
             )
-            tree = merged(cleared(sections, tree), tree)
+            tree = merge_values(apply_merge_tags(sections, tree), tree)
         return tree
 
-    def _included(
+    def _load_include(
         self,
-        entry: Mapping[Text, Value],
+        entry: Mapping[SourceText, Value],
         paths: Sequence[str],
         source: ComposeFile,
         environment: Mapping[str, str],
-        within: tuple[str, ...],
+        include_chain: tuple[str, ...],
     ) -> Value:
-        """Files that have a directory and variables of their own as one tree with absolute paths."""
-        named = _texts(entry.get(Text("project_directory")))
-        directory = absolute(named[0], source.directory, environment) if named else dirname(paths[0])
+        """Load the files of one `include` entry, which has its own directory and variables, into a tree with absolute
+        paths.
+        """
+        named = _list_source_texts(entry.get(SourceText("project_directory")))
+        directory = make_absolute(named[0], source.directory, environment) if named else dirname(paths[0])
         variables = environment
-        for file in _texts(entry.get(Text("env_file"))):
+        for file in _list_source_texts(entry.get(SourceText("env_file"))):
             if file != "/dev/null":
-                variables = self.with_file(variables, absolute(file, source.directory, environment))
-        if not entry.get(Text("env_file")):
-            variables = self.with_file(variables, join(directory, ENVIRONMENT_FILE), is_required=False)
+                variables = self.load_env_file(variables, make_absolute(file, source.directory, environment))
+        if not entry.get(SourceText("env_file")):
+            variables = self.load_env_file(variables, join(directory, ENVIRONMENT_FILE), is_required=False)
         tree: Value = None
         for path in paths:
-            found = self._source(path, entry.get(Text("path")))
+            found = self._open_file(path, entry.get(SourceText("path")))
             if found is not None:
-                tree = self.put_over(tree, ComposeFile(path, found.text, directory), variables, within)
-        return _with_values(rooted(tree, directory, environment), variables)
+                tree = self.merge_file(tree, ComposeFile(path, found.text, directory), variables, include_chain)
+        return _resolve_bare_variables(resolve_paths(tree, directory, environment), variables)
 
     # --- extends ---------------------------------------------------------------------------------------------------
-    def _with_extended(self, tree: Value, source: ComposeFile, environment: Mapping[str, str]) -> Value:
-        """The tree with each service put over the one that it extends."""
-        services = tree.get(Text("services")) if isinstance(tree, dict) else None
+    def _resolve_extends(self, tree: Value, source: ComposeFile, environment: Mapping[str, str]) -> Value:
+        """Return `tree` with each service merged on top of the service that it extends."""
+        services = tree.get(SourceText("services")) if isinstance(tree, dict) else None
         if not isinstance(tree, dict) or not isinstance(services, dict):
             return tree
         done: dict[str, Value] = {}
-        found = {name: self._extended(name, services, source, environment, done, ()) for name in services}
-        return {**tree, Text("services"): found}
+        found = {name: self._extend_service(name, services, source, environment, done, ()) for name in services}
+        return {**tree, SourceText("services"): found}
 
-    def _extended(
+    def _extend_service(
         self,
         name: str,
-        services: Mapping[Text, Value],
+        services: Mapping[SourceText, Value],
         source: ComposeFile,
         environment: Mapping[str, str],
-        done: dict[str, Value],
-        within: tuple[tuple[str, str], ...],
+        resolved: dict[str, Value],
+        extends_chain: tuple[tuple[str, str], ...],
     ) -> Value:
-        """A service of `source` put over the one that it extends; `within` has the services that extend it, by file."""
-        service = services[Text(name)]
-        if name in done:
-            return done[name]
-        if not isinstance(service, dict) or service.get(Text("extends")) is None:
-            return service
-        extends = service[Text("extends")]
-        own = {key: value for key, value in service.items() if key != "extends"}
-        entry = extends if isinstance(extends, dict) else {Text("service"): extends}
-        wanted, file = entry.get(Text("service")), entry.get(Text("file"))
-        if not isinstance(wanted, Text) or not isinstance(file, Text | None) or set(entry) - {"service", "file"}:
-            self._refuse(extends, f"services.{name}.extends: write the service's name, or service and file")
-            return own
-        if (source.name, name) in within:
-            self._refuse(extends, f"services.{name}.extends: it extends itself")
-            return own
-        within = (*within, (source.name, name))
-        if file:
-            base = self._from_file(wanted, absolute(file, source.directory, environment), environment, within)
-        elif wanted in services:
-            base = self._extended(wanted, services, source, environment, done, within)
-        else:
-            self._refuse(extends, f"services.{name}.extends: there is no service {wanted} in {source.name}")
-            return own
-        done[name] = merged(cleared(settled(base), own), own)
-        return done[name]
+        """Return a service of `source` merged on top of the one it extends.
 
-    def _from_file(
-        self, wanted: Text, path: str, environment: Mapping[str, str], within: tuple[tuple[str, str], ...]
+        `extends_chain` lists the (file, service) pairs that extend this one, to detect cycles.
+        """
+        service = services[SourceText(name)]
+        if name in resolved:
+            return resolved[name]
+        if not isinstance(service, dict) or service.get(SourceText("extends")) is None:
+            return service
+        extends = service[SourceText("extends")]
+        own = {key: value for key, value in service.items() if key != "extends"}
+        entry = extends if isinstance(extends, dict) else {SourceText("service"): extends}
+        wanted, file = entry.get(SourceText("service")), entry.get(SourceText("file"))
+        if (
+            not isinstance(wanted, SourceText)
+            or not isinstance(file, SourceText | None)
+            or set(entry) - {"service", "file"}
+        ):
+            self._record_error(
+                extends, f"services.{name}.extends: expected a service name, or a mapping with service and file"
+            )
+            return own
+        if (source.name, name) in extends_chain:
+            self._record_error(extends, f"services.{name}.extends: the service extends itself")
+            return own
+        extends_chain = (*extends_chain, (source.name, name))
+        if file:
+            base = self._load_base_service(
+                wanted, make_absolute(file, source.directory, environment), environment, extends_chain
+            )
+        elif wanted in services:
+            base = self._extend_service(wanted, services, source, environment, resolved, extends_chain)
+        else:
+            self._record_error(extends, f"services.{name}.extends: there is no service {wanted} in {source.name}")
+            return own
+        resolved[name] = merge_values(apply_merge_tags(finalize_merge(base), own), own)
+        return resolved[name]
+
+    def _load_base_service(
+        self,
+        service_name: SourceText,
+        path: str,
+        environment: Mapping[str, str],
+        extends_chain: tuple[tuple[str, str], ...],
     ) -> Value:
-        """A service of another file with everything that it extends, its paths absolute."""
-        source = self._source(path, wanted)
+        """Load a service from another file, with its `extends` resolved and its paths made absolute."""
+        source = self._open_file(path, service_name)
         if source is None:
             return None
         tree: Value = None
-        for document in self._documents(source, environment):
-            tree = settled(merged(cleared(tree, document), document))
-        services = tree.get(Text("services")) if isinstance(tree, dict) else None
-        if not isinstance(services, dict) or wanted not in services:
-            self._refuse(wanted, f"extends: there is no service {wanted} in {path}")
+        for document in self._parse_documents(source, environment):
+            tree = finalize_merge(merge_values(apply_merge_tags(tree, document), document))
+        services = tree.get(SourceText("services")) if isinstance(tree, dict) else None
+        if not isinstance(services, dict) or service_name not in services:
+            self._record_error(service_name, f"extends: there is no service {service_name} in {path}")
             return None
-        service = self._extended(wanted, services, source, environment, {}, within)
-        moved = rooted({Text("services"): {wanted: service}}, source.directory, environment)
+        service = self._extend_service(service_name, services, source, environment, {}, extends_chain)
+        moved = resolve_paths({SourceText("services"): {service_name: service}}, source.directory, environment)
         assert isinstance(moved, dict)
-        found = moved[Text("services")]
-        return found[wanted] if isinstance(found, dict) else None
+        found = moved[SourceText("services")]
+        return found[service_name] if isinstance(found, dict) else None
 
 
-def _texts(value: Value) -> list[Text]:
-    return [item for item in (value if isinstance(value, list) else [value]) if isinstance(item, Text) and item]
+def _list_source_texts(value: Value) -> list[SourceText]:
+    return [item for item in (value if isinstance(value, list) else [value]) if isinstance(item, SourceText) and item]
 
 
-def _with_values(tree: Value, variables: Mapping[str, str]) -> Value:
-    """The tree of an included file, where a name alone in `environment` takes its value from the file's variables."""
-    services = tree.get(Text("services")) if isinstance(tree, dict) else None
+def _resolve_bare_variables(tree: Value, variables: Mapping[str, str]) -> Value:
+    """Fill in the `environment` entries of an included file that have no value, using that file's variables."""
+    services = tree.get(SourceText("services")) if isinstance(tree, dict) else None
     if not isinstance(tree, dict) or not isinstance(services, dict):
         return tree
     found = {}
     for name, service in services.items():
-        given = service.get(Text("environment")) if isinstance(service, dict) else None
+        given = service.get(SourceText("environment")) if isinstance(service, dict) else None
         if isinstance(service, dict) and isinstance(given, list):
             given = [
-                item.replaced(f"{item}={variables[item]}") if isinstance(item, Text) and item in variables else item
+                item.replace_text(f"{item}={variables[item]}")
+                if isinstance(item, SourceText) and item in variables
+                else item
                 for item in given
             ]
-            service = {**service, Text("environment"): given}
+            service = {**service, SourceText("environment"): given}
         found[name] = service
-    return {**tree, Text("services"): found}
+    return {**tree, SourceText("services"): found}

@@ -1,7 +1,7 @@
-"""Merges the same section of several files. Values of later files win. Pure.
+"""Merges the same section of several Compose files. Later files take precedence.
 
-The tags `!override` and `!reset` on keys of the later one remove what was there before: `cleared` does that before
-`merged`, and `settled` comes last.
+The tags `!override` and `!reset` on a key in the later file remove the earlier value. Callers run `apply_merge_tags` first to do
+that, then `merge_values`, and finally `finalize_merge`.
 """
 
 from __future__ import annotations
@@ -10,163 +10,166 @@ from collections.abc import Callable
 from posixpath import join
 from typing import TypeAlias
 
-from swarm.commands.compose.source.text import Tag, Text, Value
+from swarm.commands.compose.source.text import MergeTag, SourceText, Value
 
-_REPLACED = frozenset({"command", "entrypoint", "test", "config"})
-"""Lists that are replaced as a whole; others grow. `config` has a network's addresses."""
-PAIRS = frozenset({"environment", "labels", "sysctls", "options", "driver_opts"})
-"""Mappings that may be written as lists of `NAME=VALUE`. A name alone has no value, even if an earlier file gives
-one."""
-_LISTS = frozenset({"env_file", "tmpfs", "dns", "dns_search", "dns_opt"})
-"""Lists of which a single item may be written alone."""
-_HOSTS = "extra_hosts"
-"""A list, since a name may have several addresses; it may also be written as a mapping."""
-_DRIVER = Text("driver")
+_LIST_REPLACING_KEYS = frozenset({"command", "entrypoint", "test", "config"})
+"""The keys whose lists are replaced instead of appended to. `config` holds a network's addresses."""
+MAPPING_OR_LIST_KEYS = frozenset({"environment", "labels", "sysctls", "options", "driver_opts"})
+"""The keys whose mappings may be written as lists of `NAME=VALUE`. A bare name has no value, even if an earlier file
+gives it one.
+"""
+_STRING_OR_LIST_KEYS = frozenset({"env_file", "tmpfs", "dns", "dns_search", "dns_opt"})
+"""The keys whose lists may be written as a single item."""
+_HOSTS_KEY = "extra_hosts"
+"""The key that is merged as a list even when written as a mapping, since a name may have several addresses."""
+_DRIVER_KEY = SourceText("driver")
 
 
-def merged(base: Value, over: Value, key: str = "") -> Value:
-    """The value of `key` after merging `over` into `base`. An empty value changes nothing."""
-    if key in _REPLACED and isinstance(base, list | Text):
-        return over
-    if base is None or over is None:
-        return base if over is None else over
-    if key in _LISTS:
-        base, over = _as_list(base), _as_list(over)
-    elif key in PAIRS:
-        base, over = _as_mapping(base), _as_mapping(over)
-    elif key == _HOSTS:
-        base, over = _as_hosts(base), _as_hosts(over)
-    elif key in ("networks", "depends_on") and type(base) is not type(over):
-        base, over = _with_names(base), _with_names(over)
-    if isinstance(base, dict) and isinstance(over, dict):
-        if key == "logging" and None is not over.get(_DRIVER) != base.get(_DRIVER) is not None:
-            return over  # its options mean nothing to another driver
+def merge_values(base: Value, override: Value, key: str = "") -> Value:
+    """Return the value of `key` after merging `override` into `base`. An empty value changes nothing."""
+    if key in _LIST_REPLACING_KEYS and isinstance(base, list | SourceText):
+        return override
+    if base is None or override is None:
+        return base if override is None else override
+    if key in _STRING_OR_LIST_KEYS:
+        base, override = _convert_to_list(base), _convert_to_list(override)
+    elif key in MAPPING_OR_LIST_KEYS:
+        base, override = _convert_to_mapping(base), _convert_to_mapping(override)
+    elif key == _HOSTS_KEY:
+        base, override = _convert_to_host_list(base), _convert_to_host_list(override)
+    elif key in ("networks", "depends_on") and type(base) is not type(override):
+        base, override = _convert_to_name_mapping(base), _convert_to_name_mapping(override)
+    if isinstance(base, dict) and isinstance(override, dict):
+        if key == "logging" and None is not override.get(_DRIVER_KEY) != base.get(_DRIVER_KEY) is not None:
+            return override  # The driver changed, so the old driver's options no longer apply.
         found = dict(base)
-        for name, value in over.items():
-            found[name] = merged(base.get(name), value, name) if value is not None or key not in PAIRS else None
+        for name, value in override.items():
+            found[name] = (
+                merge_values(base.get(name), value, name)
+                if value is not None or key not in MAPPING_OR_LIST_KEYS
+                else None
+            )
         return found
-    if isinstance(base, list) and isinstance(over, list):
-        return _unique([*base, *over], key)
-    return over
+    if isinstance(base, list) and isinstance(override, list):
+        return _deduplicate([*base, *override], key)
+    return override
 
 
-def cleared(base: Value, over: Value) -> Value:
-    """`base` without what the tags in `over` remove."""
-    if not isinstance(base, dict) or not isinstance(over, dict):
+def apply_merge_tags(base: Value, override: Value) -> Value:
+    """Return `base` without the keys that are tagged `!override` or `!reset` in `override`."""
+    if not isinstance(base, dict) or not isinstance(override, dict):
         return base
-    tags = {name: name.tag for name in over}
+    tags = {name: name.tag for name in override}
     return {
-        name: cleared(value, over[name]) if name in over else value
+        name: apply_merge_tags(value, override[name]) if name in override else value
         for name, value in base.items()
-        if tags.get(name, Tag.NONE) is Tag.NONE
+        if tags.get(name, MergeTag.NONE) is MergeTag.NONE
     }
 
 
-def settled(value: Value, key: str = "") -> Value:
-    """The tree without keys that only removed something; of two items with the same target, the later one is kept."""
+def finalize_merge(value: Value, key: str = "") -> Value:
+    """Remove the keys tagged `!reset`, and keep only the last of any list items that have the same target."""
     if isinstance(value, dict):
-        return {name: settled(item, name) for name, item in value.items() if name.tag is not Tag.RESET}
+        return {name: finalize_merge(item, name) for name, item in value.items() if name.tag is not MergeTag.RESET}
     if isinstance(value, list):
-        return [settled(item) for item in (_unique(value, key) if key in _NAMES else value)]
+        return [finalize_merge(item) for item in (_deduplicate(value, key) if key in _MERGE_KEY_GETTERS else value)]
     return value
 
 
 # --- lists ---------------------------------------------------------------------------------------------------------
-def _unique(items: list[Value], key: str) -> list[Value]:
-    """Each item once. Of items that replace each other the last one is kept, at the position of the first."""
-    name_of = _NAMES.get(key)
+def _deduplicate(items: list[Value], key: str) -> list[Value]:
+    """Remove duplicate items. When items replace each other, the last one is kept, at the position of the first."""
+    name_of = _MERGE_KEY_GETTERS.get(key)
     found: dict[object, Value] = {}
     for at, item in enumerate(items):
-        name = name_of(item) if name_of else item if isinstance(item, Text) else None
+        name = name_of(item) if name_of else item if isinstance(item, SourceText) else None
         found[at if name is None else name] = item
     return list(found.values())
 
 
-def _as_mapping(value: Value) -> Value:
+def _convert_to_mapping(value: Value) -> Value:
     if not isinstance(value, list):
         return value
-    found: dict[Text, Value] = {}
+    found: dict[SourceText, Value] = {}
     for item in value:
-        if not isinstance(item, Text):
-            return value  # a mistake, which is reported when it is read
+        if not isinstance(item, SourceText):
+            return value  # Invalid; reported later, when the value is parsed.
         name, given, text = item.partition("=")
-        found[item.replaced(name)] = Text(text, item.place, is_plain=False) if given else None
+        found[item.replace_text(name)] = SourceText(text, item.place, is_plain=False) if given else None
     return found
 
 
-def _as_list(value: Value) -> Value:
-    return [value] if isinstance(value, Text) else value
+def _convert_to_list(value: Value) -> Value:
+    return [value] if isinstance(value, SourceText) else value
 
 
-def _as_hosts(value: Value) -> Value:
-    """`NAME=ADDRESS` texts."""
+def _convert_to_host_list(value: Value) -> Value:
+    """Convert `extra_hosts` to a list of `NAME=ADDRESS` strings."""
     if not isinstance(value, dict):
         return value
     return [
-        name.replaced(f"{name}={address}")
+        name.replace_text(f"{name}={address}")
         for name, item in value.items()
         for address in (item if isinstance(item, list) else [item])
     ]
 
 
-def _with_names(value: Value) -> Value:
-    """A service's networks or dependencies as a mapping."""
+def _convert_to_name_mapping(value: Value) -> Value:
+    """Convert a service's list of networks or dependencies to a mapping."""
     if not isinstance(value, list):
         return value
-    return {item: None for item in value if isinstance(item, Text)}
+    return {item: None for item in value if isinstance(item, SourceText)}
 
 
 # --- which items replace each other --------------------------------------------------------------------------------
-_Name: TypeAlias = "tuple[str, ...] | None"
-"""What two items of a list have in common when the later one replaces the earlier one; None for an item that replaces
-none."""
+_MergeKey: TypeAlias = "tuple[str, ...] | None"
+"""The identity of a list item: a later item replaces an earlier one with the same identity. None never replaces anything."""
 
 
-def _target(value: Value) -> _Name:
-    """Where a volume is mounted in the container."""
+def _get_volume_key(value: Value) -> _MergeKey:
+    """Return the path at which a volume is mounted in the container."""
     if isinstance(value, dict):
-        target = value.get(Text("target"))
-        return (target,) if isinstance(target, Text) else None
-    if not isinstance(value, Text):
+        target = value.get(SourceText("target"))
+        return (target,) if isinstance(target, SourceText) else None
+    if not isinstance(value, SourceText):
         return None
     source, colon, rest = value.partition(":")
     return (rest.partition(":")[0] if colon else source,)
 
 
-def _file(value: Value, directory: str) -> _Name:
-    """The path of a secret or config in the container: in its usual directory, unless its target is an absolute
-    path."""
-    found = (value.get(Text("target")) or value.get(Text("source"))) if isinstance(value, dict) else value
-    return (join(directory, found),) if isinstance(found, Text) else None
+def _get_file_key(value: Value, directory: str) -> _MergeKey:
+    """Return the path of a secret or config in the container. A relative target is resolved against `directory`."""
+    found = (value.get(SourceText("target")) or value.get(SourceText("source"))) if isinstance(value, dict) else value
+    return (join(directory, found),) if isinstance(found, SourceText) else None
 
 
-def _device(value: Value) -> _Name:
-    """The path of a device in the container."""
+def _get_device_key(value: Value) -> _MergeKey:
+    """Return the path of a device in the container."""
     if isinstance(value, dict):
-        target = value.get(Text("target")) or value.get(Text("source"))
-        return (target,) if isinstance(target, Text) else None
-    paths = [part for part in value.split(":") if part.startswith("/")] if isinstance(value, Text) else []
+        target = value.get(SourceText("target")) or value.get(SourceText("source"))
+        return (target,) if isinstance(target, SourceText) else None
+    paths = [part for part in value.split(":") if part.startswith("/")] if isinstance(value, SourceText) else []
     return (paths[-1],) if paths else None
 
 
-def _tmpfs(value: Value) -> _Name:
-    return (value.partition(":")[0],) if isinstance(value, Text) else None
+def _get_tmpfs_key(value: Value) -> _MergeKey:
+    return (value.partition(":")[0],) if isinstance(value, SourceText) else None
 
 
-def _itself(value: Value) -> _Name:
-    return (value,) if isinstance(value, Text) else None
+def _get_scalar_merge_key(value: Value) -> _MergeKey:
+    return (value,) if isinstance(value, SourceText) else None
 
 
-def _path(value: Value) -> _Name:
-    path = value.get(Text("path")) if isinstance(value, dict) else value
-    return (path,) if isinstance(path, Text) else None
+def _get_env_file_key(value: Value) -> _MergeKey:
+    path = value.get(SourceText("path")) if isinstance(value, dict) else value
+    return (path,) if isinstance(path, SourceText) else None
 
 
-def _opening(value: Value) -> _Name:
-    """What a port opens, regardless of how."""
+def _get_port_key(value: Value) -> _MergeKey:
+    """Return a port's address, published port, target port and protocol, ignoring its mode and syntax."""
     if isinstance(value, dict):
-        fields = [value.get(Text(key)) or "" for key in ("host_ip", "published", "target", "protocol")]
-    elif isinstance(value, Text):
+        fields = [value.get(SourceText(key)) or "" for key in ("host_ip", "published", "target", "protocol")]
+    elif isinstance(value, SourceText):
         numbers, _, protocol = value.partition("/")
         opening, _, target = numbers.rpartition(":")
         address, _, published = opening.rpartition(":")
@@ -177,14 +180,14 @@ def _opening(value: Value) -> _Name:
     return "" if address == "0.0.0.0" else address, published, target, protocol.lower() or "tcp"
 
 
-_NAMES: dict[str, Callable[[Value], _Name]] = {
-    "volumes": _target,
-    "secrets": lambda value: _file(value, "/run/secrets"),
-    "configs": lambda value: _file(value, "/"),
-    "ports": _opening,
-    "tmpfs": _tmpfs,
-    "devices": _device,
-    "env_file": _path,
-    "cap_add": _itself,
-    "cap_drop": _itself,
+_MERGE_KEY_GETTERS: dict[str, Callable[[Value], _MergeKey]] = {
+    "volumes": _get_volume_key,
+    "secrets": lambda value: _get_file_key(value, "/run/secrets"),
+    "configs": lambda value: _get_file_key(value, "/"),
+    "ports": _get_port_key,
+    "tmpfs": _get_tmpfs_key,
+    "devices": _get_device_key,
+    "env_file": _get_env_file_key,
+    "cap_add": _get_scalar_merge_key,
+    "cap_drop": _get_scalar_merge_key,
 }

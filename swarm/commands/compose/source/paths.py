@@ -1,96 +1,134 @@
-"""Makes the relative paths of a Compose file absolute: they start at the file's directory. Pure."""
+"""Resolves the relative paths in a Compose file against the file's directory."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from posixpath import expanduser, join, normpath
 
-from swarm.commands.compose.source.text import Text, Value
+from swarm.commands.compose.source.text import SourceText, Value
 
-Read = Callable[[str], bytes]
-"""Returns the content of the file at an absolute path; raises `OSError`."""
-Change = Callable[[Text], Text]
+FileReader = Callable[[str], bytes]
+"""A function that returns the content of the file at an absolute path, or raises `OSError`."""
+PathResolver = Callable[[SourceText], SourceText]
 
-_BIND = Text("bind")
+_BIND_TYPE = SourceText("bind")
 
 
-def absolute(text: str, directory: str, environment: Mapping[str, str]) -> str:
-    """A path of a Compose file as an absolute one: it starts at `directory`, and `~` is the user's home."""
+def make_absolute(text: str, directory: str, environment: Mapping[str, str]) -> str:
+    """Resolve a path from a Compose file against `directory`, expanding `~` to the user's home directory."""
     if text == "~" or text.startswith("~/"):
         text = environment.get("HOME", expanduser("~")) + text[1:]
     return normpath(join(directory, text))
 
 
-def rooted(tree: Value, directory: str, environment: Mapping[str, str]) -> Value:
-    """The file's tree with each of its paths absolute."""
+def resolve_paths(tree: Value, directory: str, environment: Mapping[str, str]) -> Value:
+    """Return `tree` with all of its paths made absolute."""
 
-    def path(text: Text) -> Text:
-        return text.replaced(absolute(text, directory, environment)) if text else text
+    def resolve_path(text: SourceText) -> SourceText:
+        return text.replace_text(make_absolute(text, directory, environment)) if text else text
 
     if not isinstance(tree, dict):
         return tree
-    found = _at(tree, "services", lambda services: _each(services, lambda service: _service(service, path)))
+    found = _transform_value_at_key(
+        tree,
+        "services",
+        lambda services: _map_values(services, lambda service: _resolve_service_paths(service, resolve_path)),
+    )
     for kind in ("secrets", "configs"):
-        found = _at(found, kind, lambda files: _each(files, lambda file: _at(file, "file", _text(path))))
-    return _at(
-        found, "volumes", lambda volumes: _each(volumes, lambda volume: _at(volume, "driver_opts", _device(path)))
+        found = _transform_value_at_key(
+            found,
+            kind,
+            lambda files: _map_values(
+                files, lambda file: _transform_value_at_key(file, "file", _make_scalar_path_resolver(resolve_path))
+            ),
+        )
+    return _transform_value_at_key(
+        found,
+        "volumes",
+        lambda volumes: _map_values(
+            volumes, lambda volume: _transform_value_at_key(volume, "driver_opts", _make_device_resolver(resolve_path))
+        ),
     )
 
 
-def _service(service: Value, path: Change) -> Value:
-    service = _at(
-        service, "env_file", lambda files: _items(files, lambda file: _at(_text(path)(file), "path", _text(path)))
+def _resolve_service_paths(service: Value, resolve_path: PathResolver) -> Value:
+    service = _transform_value_at_key(
+        service,
+        "env_file",
+        lambda files: _map_items(
+            files,
+            lambda file: _transform_value_at_key(
+                _make_scalar_path_resolver(resolve_path)(file), "path", _make_scalar_path_resolver(resolve_path)
+            ),
+        ),
     )
-    service = _at(service, "extends", lambda extends: _at(extends, "file", _text(path)))
-    service = _at(service, "volumes", lambda volumes: _items(volumes, lambda volume: _volume(volume, path)))
-    return _at(service, "security_opt", lambda options: _items(options, lambda option: _profile(option, path)))
+    service = _transform_value_at_key(
+        service,
+        "extends",
+        lambda extends: _transform_value_at_key(extends, "file", _make_scalar_path_resolver(resolve_path)),
+    )
+    service = _transform_value_at_key(
+        service,
+        "volumes",
+        lambda volumes: _map_items(volumes, lambda volume: _resolve_volume_path(volume, resolve_path)),
+    )
+    return _transform_value_at_key(
+        service,
+        "security_opt",
+        lambda options: _map_items(options, lambda option: _resolve_seccomp_path(option, resolve_path)),
+    )
 
 
-def _volume(volume: Value, path: Change) -> Value:
+def _resolve_volume_path(volume: Value, resolve_path: PathResolver) -> Value:
     if isinstance(volume, dict):
-        return _at(volume, "source", _text(path)) if volume.get(Text("type")) == _BIND else volume
-    if isinstance(volume, Text) and volume.startswith((".", "~")):
+        return (
+            _transform_value_at_key(volume, "source", _make_scalar_path_resolver(resolve_path))
+            if volume.get(SourceText("type")) == _BIND_TYPE
+            else volume
+        )
+    if isinstance(volume, SourceText) and volume.startswith((".", "~")):
         source, colon, rest = volume.partition(":")
-        return volume.replaced(f"{path(volume.replaced(source))}{colon}{rest}")
+        return volume.replace_text(f"{resolve_path(volume.replace_text(source))}{colon}{rest}")
     return volume
 
 
-def _profile(option: Value, path: Change) -> Value:
-    """Make the path of a seccomp profile absolute; the words for a built-in or no profile, and inline JSON, stay as
-    they are."""
-    if not isinstance(option, Text):
+def _resolve_seccomp_path(option: Value, resolve_path: PathResolver) -> Value:
+    """Make the path of a seccomp profile absolute. `builtin`, `unconfined` and inline JSON are left unchanged."""
+    if not isinstance(option, SourceText):
         return option
     name, _, file = option.partition("=" if "=" in option else ":")
     if name != "seccomp" or file in ("", "unconfined", "builtin") or file.startswith("{"):
         return option
-    return option.replaced(f"seccomp={path(option.replaced(file))}")
+    return option.replace_text(f"seccomp={resolve_path(option.replace_text(file))}")
 
 
-def _device(path: Change) -> Callable[[Value], Value]:
-    """The change that makes the directory of a bind-mounted volume absolute."""
+def _make_device_resolver(resolve_path: PathResolver) -> Callable[[Value], Value]:
+    """Return a function that makes the `device` path of a bind-mounted volume absolute."""
 
-    def change(options: Value) -> Value:
-        is_bind = isinstance(options, dict) and "bind" in str(options.get(Text("o"), "")).split(",")
-        return _at(options, "device", _text(path)) if is_bind else options
+    def resolve_device_option(options: Value) -> Value:
+        is_bind = isinstance(options, dict) and "bind" in str(options.get(SourceText("o"), "")).split(",")
+        return (
+            _transform_value_at_key(options, "device", _make_scalar_path_resolver(resolve_path)) if is_bind else options
+        )
 
-    return change
+    return resolve_device_option
 
 
 # --- walking a tree ------------------------------------------------------------------------------------------------
-def _text(path: Change) -> Callable[[Value], Value]:
-    return lambda value: path(value) if isinstance(value, Text) else value
+def _make_scalar_path_resolver(resolve_path: PathResolver) -> Callable[[Value], Value]:
+    return lambda value: resolve_path(value) if isinstance(value, SourceText) else value
 
 
-def _at(value: Value, key: str, change: Callable[[Value], Value]) -> Value:
-    """A mapping with the value at `key` changed."""
-    if not isinstance(value, dict) or value.get(Text(key)) is None:
+def _transform_value_at_key(value: Value, key: str, change: Callable[[Value], Value]) -> Value:
+    """Return the mapping with `change` applied to the value at `key`."""
+    if not isinstance(value, dict) or value.get(SourceText(key)) is None:
         return value
     return {name: change(item) if name == key else item for name, item in value.items()}
 
 
-def _each(value: Value, change: Callable[[Value], Value]) -> Value:
+def _map_values(value: Value, change: Callable[[Value], Value]) -> Value:
     return {name: change(item) for name, item in value.items()} if isinstance(value, dict) else value
 
 
-def _items(value: Value, change: Callable[[Value], Value]) -> Value:
+def _map_items(value: Value, change: Callable[[Value], Value]) -> Value:
     return [change(item) for item in value] if isinstance(value, list) else change(value)

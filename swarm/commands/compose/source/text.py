@@ -1,6 +1,6 @@
-"""The values of Compose files: a tree of texts, each of which knows its line. Pure.
+"""Defines the values of a Compose file: a tree of strings, each of which records its line.
 
-The key decides what its value means, not YAML, which has several versions.
+The meaning of a value is determined by its key rather than by YAML's type rules, which differ between YAML versions.
 """
 
 from __future__ import annotations
@@ -10,74 +10,75 @@ from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import TypeAlias
 
-CHARACTERS_MAX = 1 << 24
-"""Most characters in all values together, including the copies that aliases and variables make; a config has up to a
-million."""
-TOO_MUCH = "it is too large"
+TOTAL_CHARACTERS_MAX = 1 << 24
+"""The maximum total length of all values, counting alias and variable expansions. A single config can have up to a
+million characters.
+"""
+TOO_LARGE_MESSAGE = "the file is too large"
 
 
-class Tag(StrEnum):
-    """What a value does to the one that an earlier file has at the same key."""
+class MergeTag(StrEnum):
+    """Specifies how a value is combined with the value at the same key in an earlier file."""
 
     NONE = ""
-    """It is merged over the earlier one."""
+    """Merge the value into the earlier one."""
     OVERRIDE = "!override"
-    """It replaces the earlier one."""
+    """Replace the earlier value."""
     RESET = "!reset"
-    """It removes the earlier one; the value itself is ignored."""
+    """Remove the earlier value. The tagged value itself is ignored."""
 
 
-class Text(str):
-    """A scalar or key, as typed."""
+class SourceText(str):
+    """A scalar or key exactly as written, with its location in the file."""
 
     place: str
-    """`compose.yaml:12`."""
+    """The file and line, such as `compose.yaml:12`."""
     is_plain: bool
-    """Whether it was typed without quotes."""
-    tag: Tag = Tag.NONE
-    """For a key: the tag of its value."""
+    """True if the text was written without quotes."""
+    tag: MergeTag = MergeTag.NONE
+    """The merge tag of the corresponding value, if this text is a key."""
 
-    def __new__(cls, text: str, place: str = "", is_plain: bool = True) -> Text:
-        """Create the text with its place in the file."""
+    def __new__(cls, text: str, place: str = "", is_plain: bool = True) -> SourceText:
+        """Create the text with its location in the file."""
         made = super().__new__(cls, text)
         made.place, made.is_plain = place, is_plain
         return made
 
-    def replaced(self, text: str) -> Text:
-        """Another text with the same place."""
-        return Text(text, self.place, self.is_plain)
+    def replace_text(self, text: str) -> SourceText:
+        """Return `text` with this text's location and quoting."""
+        return SourceText(text, self.place, self.is_plain)
 
 
-Value: TypeAlias = "Text | list[Value] | dict[Text, Value] | None"
+Value: TypeAlias = "SourceText | list[Value] | dict[SourceText, Value] | None"
 
 
 class ComposeError(Exception):
-    """A Compose file cannot be used. `problems` lists everything that is wrong, `warnings` what may have caused it."""
+    """Raised when a Compose file cannot be used. `problems` lists all errors, and `warnings` lists possible causes."""
 
     def __init__(self, problems: list[str], warnings: Iterable[str] = ()) -> None:
         super().__init__("\n".join(problems))
         self.warnings = tuple(warnings)
-        self.problems = [shortened(problem) for problem in sorted(problems, key=_line)]
-        """Sorted by line."""
+        self.problems = [shorten_message(problem) for problem in sorted(problems, key=_parse_location)]
+        """The error messages, sorted by line."""
 
 
-def _line(problem: str) -> tuple[str, int]:
+def _parse_location(problem: str) -> tuple[str, int]:
     found = re.match(r"(.*?):(\d+): ", problem)
     return (found[1], int(found[2])) if found else ("", 0)
 
 
-def shortened(text: str) -> str:
-    """`text`, without its middle when it is long: a message has its sense at both ends and the user's input between."""
+def shorten_message(text: str) -> str:
+    """Remove the middle of a long message. The explanation is at both ends; the user's input is in between."""
     return text if len(text) <= 500 else f"{text[:200]}...{text[-250:]}"
 
 
-def place_of(value: Value) -> str:
-    """The place of a value, which is that of the first text in it; empty when it has none."""
-    return next((text.place for text in _texts(value)), "")
+def find_location(value: Value) -> str:
+    """Return the location of the first string in `value`, or an empty string if it contains none."""
+    return next((text.place for text in _iter_texts(value)), "")
 
 
-def _texts(value: Value) -> Iterator[Text]:
-    if isinstance(value, Text):
+def _iter_texts(value: Value) -> Iterator[SourceText]:
+    if isinstance(value, SourceText):
         yield value
     for item in value if isinstance(value, list | dict) else ():
-        yield from _texts(item)
+        yield from _iter_texts(item)

@@ -1,7 +1,7 @@
-"""Replaces variables in Compose files, `$NAME` and `${NAME:-default}`. Pure.
+"""Interpolates variables such as `$NAME` and `${NAME:-default}` in Compose files.
 
-A dollar sign that does not begin a variable stands for itself, as in `$(date)`. Errors are `ValueError`s that name the
-variable and never show a value, which may be a password.
+A dollar sign that does not start a variable is literal, as in `$(date)`. Errors are raised as `ValueError`. They name
+the variable but never show a value, which may be a password.
 """
 
 from __future__ import annotations
@@ -9,36 +9,38 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 
-from swarm.commands.compose.source.text import CHARACTERS_MAX, TOO_MUCH, ComposeError, Text, Value
+from swarm.commands.compose.source.text import TOO_LARGE_MESSAGE, TOTAL_CHARACTERS_MAX, ComposeError, SourceText, Value
 
-DEPTH_MAX = 16
-"""Most levels of defaults within defaults; more is a mistake."""
-NO_TEXT = "not UTF-8, and cannot be sent"
+NESTING_DEPTH_MAX = 16
+"""The maximum nesting depth of default values. Anything deeper is assumed to be a mistake."""
+NOT_UTF8_MESSAGE = "not UTF-8, and cannot be sent"
 
-Unset = Callable[[str], None]
-"""Called with the name of each variable that has no value where one is needed."""
+UnsetVariableCallback = Callable[[str], None]
+"""A callback that receives the name of each referenced variable that is not set."""
 
-_REFERENCE = re.compile(
+_VARIABLE_PATTERN = re.compile(
     r"\$(?:(?P<dollar>\$)|(?P<name>[A-Za-z_]\w*)|\{(?P<braced>[A-Za-z_]\w*)(?P<rule>:?[-?+])?)", re.ASCII
 )
 
 
-_BRACE = re.compile(r"\$\$|\$\{|\{\{[^{\n]*?\}\}|\}")
-_TOO_MUCH = f"{TOO_MUCH}, with the values of its variables: {CHARACTERS_MAX} characters are allowed"
+_BRACE_PATTERN = re.compile(r"\$\$|\$\{|\{\{[^{\n]*?\}\}|\}")
+_TOO_LARGE_MESSAGE = (
+    f"{TOO_LARGE_MESSAGE} after variable interpolation: at most {TOTAL_CHARACTERS_MAX} characters are allowed"
+)
 
 
-def expanded(text: str, values: Mapping[str, str], unset: Unset, depth: int = 0) -> str:
-    """`text` with its variables replaced; inserted values are not expanded again."""
+def interpolate(text: str, values: Mapping[str, str], on_unset: UnsetVariableCallback, depth: int = 0) -> str:
+    """Return `text` with its variables replaced. Inserted values are not interpolated again."""
     parts: list[str] = []
     position = size = 0
     while (dollar := text.find("$", position)) >= 0:
         parts.append(text[position:dollar])
-        found = _REFERENCE.match(text, dollar)
-        if depth > DEPTH_MAX:
-            raise ValueError(f"more than {DEPTH_MAX} variables are nested")
+        found = _VARIABLE_PATTERN.match(text, dollar)
+        if depth > NESTING_DEPTH_MAX:
+            raise ValueError(f"more than {NESTING_DEPTH_MAX} variables are nested")
         if found is None:
             if text.startswith("{", dollar + 1):
-                raise ValueError("this is not a variable: write ${NAME}, or $$ for a plain $")
+                raise ValueError("invalid variable reference: write ${NAME}, or $$ for a literal $")
             parts.append("$")
             position = dollar + 1
             continue
@@ -46,91 +48,97 @@ def expanded(text: str, values: Mapping[str, str], unset: Unset, depth: int = 0)
         if found["dollar"]:
             parts.append("$")
         elif found["name"]:
-            parts.append(_value(found["name"], values, unset))
+            parts.append(_look_up_variable(found["name"], values, on_unset))
         else:
-            end = _closing(text, position)
+            end = _find_closing_brace(text, position)
             rest = text[position:end]
             if rest and not found["rule"]:
                 raise ValueError(f"${{{found['braced']} ...}} is not a variable: write ${{NAME}} or ${{NAME:-default}}")
-            parts.append(_ruled(found["braced"], found["rule"] or "", rest, values, unset, depth))
+            parts.append(_expand_braced_variable(found["braced"], found["rule"] or "", rest, values, on_unset, depth))
             position = end + 1
         size += len(parts[-1])
-        if size > CHARACTERS_MAX:
-            raise ValueError(_TOO_MUCH)
+        if size > TOTAL_CHARACTERS_MAX:
+            raise ValueError(_TOO_LARGE_MESSAGE)
     return "".join([*parts, text[position:]])
 
 
-def is_text(text: str) -> bool:
-    """Whether the text came from bytes that are UTF-8; others cannot be sent."""
+def is_valid_utf8(text: str) -> bool:
+    """Return True if `text` was decoded from valid UTF-8. Other text cannot be sent."""
     return text.isascii() or not any("\ud800" <= character <= "\udfff" for character in text)
 
 
-def _closing(text: str, position: int) -> int:
-    """The position of the brace that closes the one open at `position`, skipping templates such as `{{.Task.Slot}}`."""
+def _find_closing_brace(text: str, position: int) -> int:
+    """Return the position of the brace that closes the one open at `position`, skipping templates such as `{{.Task.Slot}}`."""
     depth = 1
-    for found in _BRACE.finditer(text, position):
+    for found in _BRACE_PATTERN.finditer(text, position):
         depth += {"${": 1, "}": -1}.get(found[0], 0)
         if not depth:
             return found.start()
     raise ValueError("a closing brace is missing")
 
 
-def _value(name: str, values: Mapping[str, str], unset: Unset) -> str:
+def _look_up_variable(name: str, values: Mapping[str, str], on_unset: UnsetVariableCallback) -> str:
     if name not in values:
-        unset(name)
+        on_unset(name)
     return values.get(name, "")
 
 
-def _ruled(name: str, rule: str, rest: str, values: Mapping[str, str], unset: Unset, depth: int) -> str:
-    """What `${NAME}`, `${NAME:-rest}`, `${NAME:?rest}` or `${NAME:+rest}` stands for.
+def _expand_braced_variable(
+    name: str, operator: str, rest: str, values: Mapping[str, str], on_unset: UnsetVariableCallback, depth: int
+) -> str:
+    """Return the expansion of `${NAME}`, `${NAME:-rest}`, `${NAME:?rest}` or `${NAME:+rest}`.
 
-    Without the colon, an empty value counts as set.
+    Without the colon, an empty value is treated as set.
     """
-    if not rule:
-        return _value(name, values, unset)
-    is_there = bool(values.get(name)) if rule[0] == ":" else name in values
-    if rule[-1] == "+":
-        return expanded(rest, values, unset, depth + 1) if is_there else ""
-    if is_there:
+    if not operator:
+        return _look_up_variable(name, values, on_unset)
+    is_set = bool(values.get(name)) if operator[0] == ":" else name in values
+    if operator[-1] == "+":
+        return interpolate(rest, values, on_unset, depth + 1) if is_set else ""
+    if is_set:
         return values[name]
-    if rule[-1] == "-":
-        return expanded(rest, values, unset, depth + 1)
-    raise ValueError(f"variable {name} must be set" + (f": {expanded(rest, values, unset, depth + 1)}" if rest else ""))
+    if operator[-1] == "-":
+        return interpolate(rest, values, on_unset, depth + 1)
+    raise ValueError(
+        f"variable {name} must be set" + (f": {interpolate(rest, values, on_unset, depth + 1)}" if rest else "")
+    )
 
 
-def all_expanded(value: Value, values: Mapping[str, str], unset: Unset, problems: list[str]) -> Value:
-    """The tree with the variables in its values replaced, not those in keys.
+def interpolate_tree(
+    value: Value, values: Mapping[str, str], on_unset: UnsetVariableCallback, problems: list[str]
+) -> Value:
+    """Return the tree with the variables in its values replaced. Keys are not interpolated.
 
-    What cannot be replaced is added to `problems`. Raises `ComposeError` when the tree becomes too large.
+    Interpolation errors are appended to `problems`. Raises `ComposeError` if the tree becomes too large.
     """
-    left = CHARACTERS_MAX
+    left = TOTAL_CHARACTERS_MAX
 
-    def one(text: Text) -> str:
+    def expand(text: SourceText) -> str:
         nonlocal left
         try:
-            found = expanded(text, values, unset)
+            found = interpolate(text, values, on_unset)
         except ValueError as error:
             problems.append(f"{text.place}: {error}")
             return text
         if found == text:
             return text
-        if not is_text(found):
-            problems.append(f"{text.place}: a variable in it is {NO_TEXT}")
+        if not is_valid_utf8(found):
+            problems.append(f"{text.place}: a variable in this value is {NOT_UTF8_MESSAGE}")
         left -= len(found)
         if left < 0:
-            raise ComposeError([f"{text.place}: {_TOO_MUCH}"])
+            raise ComposeError([f"{text.place}: {_TOO_LARGE_MESSAGE}"])
         return found
 
-    return each(value, one)
+    return map_string_values(value, expand)
 
 
-def each(value: Value, change: Callable[[Text], str]) -> Value:
-    """The tree with its values changed, but not its keys."""
-    if isinstance(value, Text):
+def map_string_values(value: Value, change: Callable[[SourceText], str]) -> Value:
+    """Return the tree with `change` applied to every string value, but not to keys."""
+    if isinstance(value, SourceText):
         changed = change(value)
-        return value if changed == value else Text(changed, value.place, is_plain=False)
+        return value if changed == value else SourceText(changed, value.place, is_plain=False)
     if isinstance(value, list):
-        return [each(item, change) for item in value]
+        return [map_string_values(item, change) for item in value]
     if isinstance(value, dict):
-        return {key: each(item, change) for key, item in value.items()}
+        return {key: map_string_values(item, change) for key, item in value.items()}
     return value

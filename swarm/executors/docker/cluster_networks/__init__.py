@@ -1,5 +1,5 @@
-"""The cluster's networks on a Docker Engine.
+"""Implements cluster networks on a Docker Engine.
 
-`networks` makes bridges and tunnels and connects containers, as `config` computes them. `balancing` leads the virtual
-addresses of services to their tasks, and `askers` tells which container has sent a DNS query.
+`networks` creates the bridges and tunnels that `config` computes, and attaches containers. `balancing` routes the
+virtual IPs of services to their tasks, and `dns_clients` identifies the container that sent a DNS query.
 """

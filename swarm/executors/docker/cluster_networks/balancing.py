@@ -1,7 +1,7 @@
-"""Translates the virtual addresses of services to those of their tasks, on this machine's bridges.
+"""Translates the virtual IPs of services to task addresses on this host's bridges.
 
-A change replaces only the elements that differ. If it fails, the network's tables are created again:
-another node of this machine may have made the same change, or the tables were removed.
+An update replaces only the nftables elements that differ. If it fails, the network's tables are recreated, since
+another node on this host may have made the same change, or the tables may have been removed.
 """
 
 from __future__ import annotations
@@ -13,192 +13,211 @@ from contextlib import suppress
 import trio
 from attrs import evolve, frozen
 
-from swarm.executors.docker.cluster_networks.config import tunnel_names
+from swarm.executors.docker.cluster_networks.config import get_tunnel_names
 from swarm.model.addresses import networks_ipv6
-from swarm.model.addresses.subnets import NetworkPlace, bridge_name
-from swarm.plan.published_ports.addresses import Services, address_rules, content_of_services, without_address_rules
-from swarm.plan.published_ports.elements import Family, Map, transaction
-from swarm.plan.published_ports.stale_flows import ALL_DATAGRAMS, Target
+from swarm.model.addresses.subnets import NodeNetwork, format_bridge_name
+from swarm.moved import add_released_names
+from swarm.plan.published_ports.addresses import VipBackends, build_vip_elements, build_vip_rules, build_vip_teardown
+from swarm.plan.published_ports.elements import NftFamily, NftMap, build_nft_transaction
+from swarm.plan.published_ports.stale_flows import ANY_UDP_PORT, FlowTarget
 from swarm.ports import threads
-from swarm.ports.network.devices import Device
-from swarm.ports.network.links import Devices
+from swarm.ports.network.devices import NetworkDevice
+from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.rule_tables import RuleTable, TableSize
 from swarm.ports.network.tools import LinkError
 from swarm.ports.published_ports.elements import change_elements
 from swarm.ports.published_ports.flow_guard import FlowGuard
-from swarm.ports.published_ports.flows import forget
+from swarm.ports.published_ports.flows import delete_conntrack_flows
 
 
 @frozen
-class _Present:
-    """What a network's tables hold."""
+class _AppliedServices:
+    """The services that are currently programmed into a network's nftables tables."""
 
-    place: NetworkPlace
-    services: Services
+    place: NodeNetwork
+    services: VipBackends
 
 
-class Balancer:
-    """Every method raises `LinkError`."""
+class VirtualIpBalancer:
+    """Maintains the nftables rules that balance virtual IPs across tasks. Every method may raise `LinkError`."""
 
-    def __init__(self, links: Devices) -> None:
+    def __init__(self, links: NetworkDevices) -> None:
         self._links = links
-        self._present: dict[int, _Present] = {}
-        """By network number. Empty services for networks without tables."""
-        self._made: dict[int, list[TableSize]] = {}
+        self._applied: dict[int, _AppliedServices] = {}
+        """The applied services by network number. A network without tables has no services."""
+        self._initial_sizes: dict[int, list[TableSize]] = {}
         """The sizes of each network's tables when they were created."""
         self._guard = FlowGuard()
         self._lock = trio.Lock()
 
-    async def set(self, place: NetworkPlace, services: Services) -> None:
-        """Serve exactly these virtual addresses of the network, with these tasks."""
+    async def set(self, place: NodeNetwork, services: VipBackends) -> None:
+        """Make the network serve exactly these virtual IPs, each balanced across its tasks."""
         async with self._lock:
-            number, bridge = place.number, bridge_name(place.number)
-            present = self._present.pop(number, None)
+            number, bridge = place.number, format_bridge_name(place.number)
+            # Drop the cached state first. If this call fails or is canceled, the next one rebuilds the tables.
+            present = self._applied.pop(number, None)
             if not services:
                 if present is None and not await self._links.has_table("ip", bridge):
-                    present = _Present(place, {})
+                    present = _AppliedServices(place, {})
                 if present is None or present.services:
-                    await self._end(place)
-            elif present is None or not present.services or not await self._change(place, present.services, services):
-                await self._begin(place, services)
-            former = set() if present is None else _tasks(present.services)
-            if _tasks(services) - former:
-                await self._let_tasks_reach_themselves(number, await self._links.devices())
-            self._present[number] = _Present(place, services)
-            self._hold_connections()
-            if gone := former - _tasks(services):
-                await self._forget_datagrams(gone)
+                    await self._remove_tables(place)
+            elif (
+                present is None or not present.services or not await self._apply_diff(place, present.services, services)
+            ):
+                await self._create_tables(place, services)
+            former = set() if present is None else _collect_task_addresses(present.services)
+            if _collect_task_addresses(services) - former:
+                await self._enable_hairpin(number, await self._links.list_devices())
+            self._applied[number] = _AppliedServices(place, services)
+            self._update_flow_guard()
+            if gone := former - _collect_task_addresses(services):
+                await self._flush_udp_flows(gone)
 
-    async def complete(self) -> list[str]:
-        """Repair what is missing. Returns the names of the networks that lacked something.
+    async def repair(self) -> list[str]:
+        """Restore missing rules, routes, and addresses. Return the names of the networks that were repaired.
 
-        Costs one short process, and nothing while no service has a virtual address.
+        This costs one short-lived subprocess, and nothing if no service has a virtual IP.
         """
         async with self._lock:
-            used = [present for present in self._present.values() if present.services]
+            used = [present for present in self._applied.values() if present.services]
             if not used:
                 return []
-            self._hold_connections()
-            devices, ranges = await self._links.devices(), await self._links.local_ranges()
+            self._update_flow_guard()
+            devices, ranges = await self._links.list_devices(), await self._links.list_local_ranges()
             repaired: list[str] = []
             for present in used:
-                bridge = devices.get(bridge_name(present.place.number))
+                bridge = devices.get(format_bridge_name(present.place.number))
                 if bridge is None:
                     continue
                 has_route = (present.place.virtual_range, bridge.name) in ranges
-                if not (has_route and _answers(bridge, present) and await self._has_rules(present)):
-                    await self._begin(present.place, present.services)
+                if not (has_route and _is_bridge_configured(bridge, present) and await self._has_rules(present)):
+                    await self._create_tables(present.place, present.services)
                     repaired.append(present.place.name)
-                await self._let_tasks_reach_themselves(present.place.number, devices)
+                await self._enable_hairpin(present.place.number, devices)
             return repaired
 
-    async def _has_rules(self, present: _Present) -> bool:
-        """Whether the network's tables hold what they should, at least: another node of this machine may just have added
-        something."""
-        elements = [len(content_of_services(present.services, family)) for family in _families(present.place)]
-        made = zip(self._made[present.place.number], [0, *elements], strict=True)
-        sizes = await self._links.sizes(_tables(present.place))
+    async def _has_rules(self, applied: _AppliedServices) -> bool:
+        """Return True if the network's tables contain at least what they should. They may contain more, because another
+        node on this host may have just added elements.
+        """
+        elements = [len(build_vip_elements(applied.services, family)) for family in _list_nft_families(applied.place)]
+        made = zip(self._initial_sizes[applied.place.number], [0, *elements], strict=True)
+        sizes = await self._links.get_table_sizes(_list_nft_tables(applied.place))
         return not any(
-            size.lacks(evolve(before, elements=count)) for size, (before, count) in zip(sizes, made, strict=True)
+            size.is_smaller_than(evolve(before, elements=count))
+            for size, (before, count) in zip(sizes, made, strict=True)
         )
 
     async def remove(self, number: int) -> None:
-        """Remove the tables of a network that this machine leaves. Succeeds if there are none."""
+        """Remove the tables of a network that this host is leaving. Succeeds if there are none."""
         async with self._lock:
-            self._present.pop(number, None)
-            self._hold_connections()
-            bridge = bridge_name(number)
-            has_ipv6 = await self._links.has_table(Family.IPV6, bridge)
-            await self._links.change_rules(without_address_rules(bridge, has_ipv6=has_ipv6))
+            self._applied.pop(number, None)
+            self._update_flow_guard()
+            bridge = format_bridge_name(number)
+            has_ipv6 = await self._links.has_table(NftFamily.IPV6, bridge)
+            await self._links.change_rules(build_vip_teardown(bridge, has_ipv6=has_ipv6))
 
-    def _hold_connections(self) -> None:
-        """Keep established connections alive during a reload of the machine's firewall."""
-        is_used = any(present.services for present in self._present.values())
-        if is_used and self._links.is_here:
-            with suppress(OSError):  # the mesh may hold them already; an old kernel cannot
+    def _update_flow_guard(self) -> None:
+        """Hold the flow guard while any service has a virtual IP. The guard keeps established connections alive while
+        the host's firewall is reloaded.
+        """
+        is_used = any(present.services for present in self._applied.values())
+        if is_used and self._links.is_own_namespace:
+            with suppress(OSError):  # the routing mesh may already hold the guard; old kernels lack support
                 self._guard.open()
         elif not is_used:
             self._guard.close()
 
-    async def _forget_datagrams(self, tasks: AbstractSet[str]) -> None:
-        """Delete the UDP flows of tasks that are gone. Senders that keep their port would still send to them, or to
-        other containers that get their addresses."""
-        if self._links.is_here:
-            targets = {Target(task, ALL_DATAGRAMS) for task in tasks}
+    async def _flush_udp_flows(self, task_addresses: AbstractSet[str]) -> None:
+        """Delete the UDP conntrack entries of removed tasks. Otherwise, a sender that reuses its source port would keep
+        sending to such a task, or to another container that gets its address.
+        """
+        if self._links.is_own_namespace:
+            targets = {FlowTarget(task, ANY_UDP_PORT) for task in task_addresses}
             with suppress(OSError):
-                await threads.run_sync(forget, targets)
+                await threads.run_sync(delete_conntrack_flows, targets)
 
     def forget(self, number: int) -> None:
-        """Leave the tables of a network to another node of this machine."""
-        self._present.pop(number, None)
+        """Stop tracking a network and leave its tables to another node on this host."""
+        self._applied.pop(number, None)
 
-    async def _begin(self, place: NetworkPlace, services: Services) -> None:
-        """Create the tables and their content in one transaction."""
-        bridge, addresses, ipv6 = bridge_name(place.number), place.virtual_range, _range_ipv6(place)
-        await self._links.filter_bridge(bridge, addresses, has_ipv6=bool(ipv6))
-        rules = address_rules(bridge, addresses, tunnel_names(place.number), ipv6)
-        contents = [transaction({}, content_of_services(services, family), bridge, family) for family in Family]
+    async def _create_tables(self, network: NodeNetwork, services: VipBackends) -> None:
+        """Create the network's tables and their elements in one transaction."""
+        bridge, addresses, ipv6 = (
+            format_bridge_name(network.number),
+            network.virtual_range,
+            _get_virtual_range_ipv6(network),
+        )
+        await self._links.enable_bridge_filtering(bridge, addresses, has_ipv6=bool(ipv6))
+        rules = build_vip_rules(bridge, addresses, get_tunnel_names(network.number), ipv6)
+        contents = [
+            build_nft_transaction({}, build_vip_elements(services, family), bridge, family) for family in NftFamily
+        ]
         await self._links.change_rules("".join([rules, *contents]))
-        self._made[place.number] = await self._links.sizes(_tables(place))
-        await self._links.answer_for(bridge, _ipv6(services))
+        self._initial_sizes[network.number] = await self._links.get_table_sizes(_list_nft_tables(network))
+        await self._links.add_ipv6_vips(bridge, _filter_ipv6_vips(services))
 
-    async def _change(self, place: NetworkPlace, before: Services, after: Services) -> bool:
-        """Apply the difference. Returns whether that succeeded."""
-        old = {address: tasks for address, tasks in before.items() if after.get(address) != tasks}
-        new = {address: tasks for address, tasks in after.items() if before.get(address) != tasks}
-        bridge = bridge_name(place.number)
+    async def _apply_diff(self, network: NodeNetwork, old_services: VipBackends, new_services: VipBackends) -> bool:
+        """Update only the elements that differ between `old_services` and `new_services`. Return True on success."""
+        old = {address: tasks for address, tasks in old_services.items() if new_services.get(address) != tasks}
+        new = {address: tasks for address, tasks in new_services.items() if old_services.get(address) != tasks}
+        bridge = format_bridge_name(network.number)
         try:
-            for family in Family:
-                present, wanted = content_of_services(old, family), content_of_services(new, family)
-                if self._links.is_here:
+            for family in NftFamily:
+                present, wanted = build_vip_elements(old, family), build_vip_elements(new, family)
+                if self._links.is_own_namespace:
                     await change_elements(present, wanted, bridge, family)
-                elif commands := transaction(present, wanted, bridge, family):
+                elif commands := build_nft_transaction(present, wanted, bridge, family):
                     await self._links.change_rules(commands)
-            await self._links.answer_for(bridge, _ipv6(after) - _ipv6(before))
+            await self._links.add_ipv6_vips(bridge, _filter_ipv6_vips(new_services) - _filter_ipv6_vips(old_services))
         except LinkError:
             return False
         return True
 
-    async def _end(self, place: NetworkPlace) -> None:
-        bridge, ipv6 = bridge_name(place.number), _range_ipv6(place)
-        await self._links.release_bridge(bridge, place.virtual_range, ipv6)
-        await self._links.change_rules(without_address_rules(bridge, has_ipv6=bool(ipv6)))
+    async def _remove_tables(self, network: NodeNetwork) -> None:
+        bridge, ipv6 = format_bridge_name(network.number), _get_virtual_range_ipv6(network)
+        await self._links.disable_bridge_filtering(bridge, network.virtual_range, ipv6)
+        await self._links.change_rules(build_vip_teardown(bridge, has_ipv6=bool(ipv6)))
 
-    async def _let_tasks_reach_themselves(self, number: int, devices: Mapping[str, Device]) -> None:
-        """Enable hairpin mode: a task that connects to its own service may be its own server, and then sends and
-        receives through the same port of the bridge."""
-        bridge, tunnels = bridge_name(number), tunnel_names(number)
+    async def _enable_hairpin(self, network_number: int, devices: Mapping[str, NetworkDevice]) -> None:
+        """Enable hairpin mode on the bridge's container ports. A task that connects to its own service may be routed to
+        itself, so its packets enter and leave through the same port.
+        """
+        bridge, tunnels = format_bridge_name(network_number), get_tunnel_names(network_number)
         ports = [it.name for it in devices.values() if it.bridge == bridge and not it.is_hairpin]
         ports = [port for port in ports if port not in tunnels]
         if ports:
             await self._links.allow_hairpin(ports)
 
 
-def _families(place: NetworkPlace) -> tuple[Family, ...]:
-    return (Family.IPV4, Family.IPV6) if place.subnet_ipv6 else (Family.IPV4,)
+def _list_nft_families(network: NodeNetwork) -> tuple[NftFamily, ...]:
+    return (NftFamily.IPV4, NftFamily.IPV6) if network.subnet_ipv6 else (NftFamily.IPV4,)
 
 
-def _tables(place: NetworkPlace) -> list[RuleTable]:
-    """The network's tables, that of the bridge first."""
-    name, maps = bridge_name(place.number), (Map.VIPS, Map.MEMBERS, Map.SELVES)
-    return [RuleTable("bridge", name), *(RuleTable(family, name, maps) for family in _families(place))]
+def _list_nft_tables(network: NodeNetwork) -> list[RuleTable]:
+    """Return the network's nftables tables, starting with the one in the bridge family."""
+    name, maps = format_bridge_name(network.number), (NftMap.VIPS, NftMap.MEMBERS, NftMap.SELVES)
+    return [RuleTable("bridge", name), *(RuleTable(family, name, maps) for family in _list_nft_families(network))]
 
 
-def _answers(bridge: Device, present: _Present) -> bool:
-    """Whether the bridge translates packets between its ports, and answers for the IPv6 addresses."""
-    has_ipv6 = bridge.is_filtered_ipv6 and bridge.addresses >= _ipv6(present.services)
-    return bridge.is_filtered and (has_ipv6 or not present.place.subnet_ipv6)
+def _is_bridge_configured(bridge: NetworkDevice, applied: _AppliedServices) -> bool:
+    """Return True if the bridge passes traffic between its ports through netfilter and holds the virtual IPv6 addresses."""
+    has_ipv6 = bridge.is_filtered_ipv6 and bridge.addresses >= _filter_ipv6_vips(applied.services)
+    return bridge.is_filtered and (has_ipv6 or not applied.place.subnet_ipv6)
 
 
-def _range_ipv6(place: NetworkPlace) -> str:
-    """The range of the network's virtual IPv6 addresses; empty without IPv6."""
-    return networks_ipv6.virtual_range(place.subnet_ipv6) if place.subnet_ipv6 else ""
+def _get_virtual_range_ipv6(network: NodeNetwork) -> str:
+    """Return the network's range of virtual IPv6 addresses, or an empty string if it has no IPv6."""
+    return networks_ipv6.get_virtual_range(network.subnet_ipv6) if network.subnet_ipv6 else ""
 
 
-def _ipv6(services: Services) -> frozenset[str]:
-    """The IPv6 addresses of these services."""
+def _filter_ipv6_vips(services: VipBackends) -> frozenset[str]:
+    """Return the virtual IPv6 addresses of these services."""
     return frozenset([address for address in services if networks_ipv6.is_ipv6(address)])
 
 
-def _tasks(services: Services) -> set[str]:
+def _collect_task_addresses(services: VipBackends) -> set[str]:
     return {task for tasks in services.values() for task in tasks}
+
+
+add_released_names(__name__)

@@ -1,7 +1,7 @@
-"""Computes what the engine's network and the machine's devices must look like for this node's part of a network. Pure.
+"""Computes the desired engine network and host devices for this node's part of a cluster network. Pure.
 
-Everything is named by the network's number, which is unique: the engine's network and its bridge are `swarm-7`, and the
-tunnel to the other nodes is `swarm4-7`, or `swarm6-7` if nodes have IPv6 addresses.
+Everything is named after the network's unique number. For network 7, the engine network and its bridge are `swarm-7`,
+and the tunnel to the other nodes is `swarm4-7`, or `swarm6-7` if the nodes have IPv6 addresses.
 """
 
 from __future__ import annotations
@@ -14,47 +14,56 @@ from typing import Any
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.config import LABEL_NODE_ID
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES
-from swarm.model.addresses.subnets import BRIDGE_PREFIX, RESOLVERS_MAX, NetworkPlace, bridge_name, overlap
+from swarm.model.addresses.subnets import (
+    BRIDGE_NAME_PREFIX,
+    RESOLVERS_MAX,
+    NodeNetwork,
+    format_bridge_name,
+    subnets_overlap,
+)
 from swarm.model.addresses.tunnels import is_tunnel_address
 from swarm.model.ids import NodeId
 from swarm.model.objects import TaskAddress
-from swarm.plan.published_ports.addresses import address_rules
-from swarm.ports.network.devices import Device
-from swarm.ports.network.links import IpRoute, inet_rules
+from swarm.moved import add_released_names
+from swarm.plan.published_ports.addresses import build_vip_rules
+from swarm.ports.network.devices import NetworkDevice
+from swarm.ports.network.links import IpRoute, build_inet_table
 from swarm.ports.network.rule_tables import RuleTable
 
 LABEL_NETWORK_NUMBER = "swarm.network.number"
 LABEL_NETWORK_NAME = "swarm.network.name"
-OPTION_BRIDGE = "com.docker.network.bridge.name"
+BRIDGE_NAME_OPTION = "com.docker.network.bridge.name"
 OPTION_MTU = "com.docker.network.driver.mtu"
 TUNNEL_HEADERS_BYTES = 70
-"""The overhead of each packet between nodes: Ethernet 14, VXLAN 8, UDP 8, IPv6 40 (IPv4: 20)."""
-WIDE_ROUTE_BITS = 8
-"""Routes with shorter prefixes are parts of a default route, as VPNs set them."""
-OWN_ADDRESSES_MAX = 1024
-"""Most addresses of one machine; the kernel requires a limit."""
+"""The encapsulation overhead of each packet between nodes: Ethernet 14, VXLAN 8, UDP 8, IPv6 40 (IPv4: 20)."""
+DEFAULT_ROUTE_PREFIX_THRESHOLD = 8
+"""The prefix length below which a route is treated as part of a default route, as installed by VPNs."""
+HOST_ADDRESSES_MAX = 1024
+"""The maximum number of addresses of one host. The kernel requires a size limit for the set that holds them."""
 
 
-class Fit(Enum):
-    """How well the engine's network with that number fits."""
+class NetworkMatch(Enum):
+    """The result of comparing an existing engine network with the desired one."""
 
     GOOD = auto()
     OTHER_RANGE = auto()
-    """It has the range of another node, or of this one's former number, and no containers. It should be replaced."""
+    """The network has no containers and uses the address range of another node, or of this node's former number. It
+    should be replaced.
+    """
     WRONG = auto()
-    """It belongs to another network and has no containers. It must be replaced."""
+    """The network has no containers and belongs to a different cluster network. It must be replaced."""
 
 
-def tunnel_names(number: int) -> tuple[str, str]:
-    """The names of the VXLAN device for nodes with IPv4 and with IPv6 addresses. Only one of them exists at a time."""
+def get_tunnel_names(number: int) -> tuple[str, str]:
+    """Return the VXLAN device names for IPv4 nodes and for IPv6 nodes. Only one of the two devices exists at a time."""
     return f"swarm4-{number}", f"swarm6-{number}"
 
 
-def network_config(place: NetworkPlace, node_id: NodeId, mtu: int) -> dict[str, Any]:
-    """The engine's network, as arguments of the SDK's `create_network`.
+def build_network_config(place: NodeNetwork, node_id: NodeId, mtu: int) -> dict[str, Any]:
+    """Return the arguments for the SDK's `create_network` that create the engine network.
 
-    The first and the last address of the node's range are not used. They are valid here, but look like a network's own
-    addresses.
+    The first and last addresses of the node's range are reserved. They would be valid, but look like network and
+    broadcast addresses.
     """
     part = IPv4Network(place.range)
     unused = {"first": str(part[0]), "last": str(part[-1])}
@@ -70,36 +79,35 @@ def network_config(place: NetworkPlace, node_id: NodeId, mtu: int) -> dict[str, 
         "Gateway": place.gateway_ipv6,
         "AuxiliaryAddresses": {"first": place.range_ipv6.partition("/")[0]},
     }
-    name = bridge_name(place.number)
+    name = format_bridge_name(place.number)
     labels = {LABEL_NETWORK_NUMBER: str(place.number), LABEL_NETWORK_NAME: place.name, LABEL_NODE_ID: node_id}
     return {
         "name": name,
         "driver": "bridge",
         "check_duplicate": True,
         "internal": place.is_internal,
-        "options": {OPTION_BRIDGE: name, OPTION_MTU: str(min(mtu, place.mtu or mtu))},
+        "options": {BRIDGE_NAME_OPTION: name, OPTION_MTU: str(min(mtu, place.mtu or mtu))},
         "enable_ipv6": bool(place.subnet_ipv6),
         "ipam": {"Driver": "default", "Config": [addresses, ipv6] if place.subnet_ipv6 else [addresses]},
         "labels": labels,
     }
 
 
-def is_ours(found: Mapping[str, Any]) -> bool:
-    """Whether a network of the engine was created for a cluster's network."""
+def is_cluster_network(found: Mapping[str, Any]) -> bool:
+    """Return True if the inspected engine network was created for a cluster network."""
     return LABEL_NETWORK_NUMBER in (found.get("Labels") or {})
 
 
-def judge_fit(found: Mapping[str, Any], place: NetworkPlace, node_id: NodeId) -> Fit:
-    """Whether an inspected network of the engine can be this node's part. Raises `ExecutorError` when it cannot, and
-    cannot be replaced.
+def compare_network(found: Mapping[str, Any], place: NodeNetwork, node_id: NodeId) -> NetworkMatch:
+    """Compare an inspected engine network with this node's desired part of the cluster network.
 
-    Another node of this machine may have created it with its own range. That is fine, since no other engine uses those
-    addresses either.
+    Raises `ExecutorError` if the network does not match and cannot be replaced. A network that another node on this
+    host created with its own range is acceptable, since no other engine uses those addresses either.
     """
-    if not is_ours(found):
+    if not is_cluster_network(found):
         raise ExecutorError(
-            f"network {place.name} cannot be made: the Docker Engine has a network {found['Name']} that is not the "
-            f"cluster's; remove it with `docker network rm {found['Name']}`"
+            f"cannot create network {place.name}: the Docker Engine has a network {found['Name']} that does "
+            f"not belong to the cluster; remove it with `docker network rm {found['Name']}`"
         )
     labels = found["Labels"]
     ranges = {each.get("Subnet"): each.get("IPRange") for each in found["IPAM"]["Config"] or ()}
@@ -107,38 +115,45 @@ def judge_fit(found: Mapping[str, Any], place: NetworkPlace, node_id: NodeId) ->
     present = labels.get(LABEL_NETWORK_NAME), ranges.keys(), bool(found.get("Internal"))
     is_same = present == (place.name, wanted.keys(), place.is_internal)
     if is_same and ranges == wanted:
-        return Fit.GOOD
+        return NetworkMatch.GOOD
     if not found["Containers"]:
-        return Fit.OTHER_RANGE if is_same else Fit.WRONG
+        return NetworkMatch.OTHER_RANGE if is_same else NetworkMatch.WRONG
+    # The network has containers, so it cannot be replaced. Share it if another node on this host created it.
     if is_same and labels.get(LABEL_NODE_ID) != node_id:
-        return Fit.GOOD
+        return NetworkMatch.GOOD
     raise TemporaryError(
-        f"network {place.name} waits for containers that have addresses of a former network in {found['Name']}: "
+        f"network {place.name} is waiting for containers of a previous network to leave {found['Name']}: "
         + ", ".join(sorted(each["Name"] for each in found["Containers"].values()))
     )
 
 
-def check_routes(place: NetworkPlace, routes: Iterable[IpRoute]) -> None:
-    """Raise `ExecutorError` when the machine has neighbours, or a more specific route, among the network's addresses.
+def check_routes(place: NodeNetwork, routes: Iterable[IpRoute]) -> None:
+    """Raise `ExecutorError` if the network's subnet overlaps a directly connected route or a more specific route of
+    this host.
 
-    They could no longer be reached. A wider route through a gateway still works for all of its other addresses.
+    Those destinations would become unreachable. A wider route through a gateway is acceptable, because it still works
+    for all of its other addresses.
     """
     subnets = [text for text in (place.subnet, place.subnet_ipv6) if text]
     for route in routes:
         target = ip_network(route.to)
-        if target.prefixlen < WIDE_ROUTE_BITS or route.device == bridge_name(place.number):
+        if target.prefixlen < DEFAULT_ROUTE_PREFIX_THRESHOLD or route.device == format_bridge_name(place.number):
             continue
-        subnet = next((text for text in subnets if overlap(text, route.to)), "")
+        subnet = next((text for text in subnets if subnets_overlap(text, route.to)), "")
         if subnet and (route.is_direct or target.prefixlen >= ip_network(subnet).prefixlen):
             way = f"{target} on {route.device}" if route.device else str(target)
-            text = f"network {place.name} has addresses ({subnet}) that this machine already has a route to: {way}"
-            if route.device.startswith(BRIDGE_PREFIX):
-                raise TemporaryError(f"{text}, until that network is removed")
-            raise ExecutorError(f"{text}; create it with another --subnet")
+            text = f"subnet {subnet} of network {place.name} overlaps an existing route on this host: {way}"
+            if route.device.startswith(BRIDGE_NAME_PREFIX):
+                raise TemporaryError(f"{text}; waiting for that network to be removed")
+            raise ExecutorError(f"{text}; create the network with another --subnet")
 
 
-def plain_hosts(place: NetworkPlace, peers: Iterable[str], own: Collection[str]) -> frozenset[str]:
-    """The other machines among the peers, all of one address family. Raises `ExecutorError` when that is impossible."""
+def select_remote_hosts(place: NodeNetwork, peers: Iterable[str], own: Collection[str]) -> frozenset[str]:
+    """Return the addresses of the peers that are on other hosts.
+
+    Raises `ExecutorError` if a peer is not an IP address or lies inside the network's subnet, or if the peers mix IPv4
+    and IPv6.
+    """
     hosts = set()
     for peer in peers:
         try:
@@ -150,54 +165,55 @@ def plain_hosts(place: NetworkPlace, peers: Iterable[str], own: Collection[str])
         if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
             address = address.ipv4_mapped
         if address in IPv4Network(place.subnet):
-            text = f"network {place.name} has addresses ({place.subnet}) that are other nodes' own ({address})"
-            raise ExecutorError(f"{text}; create it with another --subnet")
+            text = f"subnet {place.subnet} of network {place.name} contains the address of another node ({address})"
+            raise ExecutorError(f"{text}; create the network with another --subnet")
         if not address.is_loopback and str(address) not in own:
             hosts.add(address)
     if len({address.version for address in hosts}) > 1:
         text = ", ".join(sorted(str(address) for address in hosts))
         raise ExecutorError(
-            f"network {place.name} needs nodes that all have IPv4 or all have IPv6 addresses, not {text}"
+            f"network {place.name} requires all nodes to use either IPv4 or IPv6, but they use both: {text}"
         )
     return frozenset(str(address) for address in hosts)
 
 
-def trial_rules() -> str:
-    """All commands for the rules of a network that does not exist, to find out whether the machine takes them."""
-    place = NetworkPlace("trial", 1, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.1", subnet_ipv6="fd00::/64")
-    rules = address_rules("swarm-try", place.virtual_range, tunnel_names(place.number), "fd00::/112")
-    return inet_rules("swarm-try", guard_rules(place, ["192.0.2.1"])) + rules
+def build_probe_rules() -> str:
+    """Return the nftables commands for a dummy network, used to test whether the host supports the rules."""
+    place = NodeNetwork("trial", 1, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.1", subnet_ipv6="fd00::/64")
+    rules = build_vip_rules("swarm-try", place.virtual_range, get_tunnel_names(place.number), "fd00::/112")
+    return build_inet_table("swarm-try", build_guard_rules(place, ["192.0.2.1"])) + rules
 
 
-def guard_table(number: int) -> RuleTable:
-    """The table with the rules of `guard_rules`."""
-    return RuleTable("inet", bridge_name(number), ("nodes",))
+def get_guard_table(number: int) -> RuleTable:
+    """Return the nftables table that holds the rules from `build_guard_rules`."""
+    return RuleTable("inet", format_bridge_name(number), ("nodes",))
 
 
-def guard_rules(place: NetworkPlace, hosts: Collection[str]) -> str:
-    """Rules that protect a network from the machine's other containers and from neighbours. `hosts` are the other
-    nodes.
+def build_guard_rules(place: NodeNetwork, hosts: Collection[str]) -> str:
+    """Return the nftables rules that isolate a network from the host's other containers and from neighboring hosts.
+    `hosts` are the addresses of the other nodes.
 
-    Anyone who can send a datagram to a tunnel's port is on its network. Containers can reach the port on their own node
-    and, appearing to be that node, on others. Their packets arrive through a bridge. So may the packets of other nodes,
-    if they are behind one; those are recognised by their address, if the route back to it uses the same device. For
-    networks that this node is not on, it does not know the nodes. Towards these, no container may send with the
-    machine's address, but the machine's own tunnels may: where it masquerades with random ports, their packets are
-    rewritten too. `own4` and `own6` hold the addresses from which the machine itself sends to tunnels.
+    Anyone who can send a datagram to a tunnel's port is effectively on its network. Containers can reach that port on
+    their own node and, masqueraded as that node, on other nodes. Their packets arrive through a bridge. Packets from
+    other nodes may also arrive through a bridge, and are recognized by their source address if the return route uses
+    the same device. This node does not know the members of networks that it is not connected to. No container may send
+    to those nodes with the host's address, but the host's own tunnels may, and their packets are also rewritten if the
+    host masquerades with random ports. The sets `own4` and `own6` hold the addresses from which the host itself sends
+    to tunnels.
 
-    A neighbour that sends packets for containers to this machine, as to a router, reaches only published ports. Newer
-    engines ensure that for their own containers; older ones do so unless something else has made the machine a router.
+    A neighbor that uses this host as a router to reach containers can reach only published ports. Newer engines enforce
+    this for their own containers; older ones do so unless something else has turned the host into a router.
 
-    Packets of an encrypted network are only accepted from a tunnel, and only leave through one.
+    Packets of an encrypted network may enter and leave only through an encrypted tunnel.
 
-    Many engines have no rules for IPv6, so this table also keeps the containers of an internal network inside, and lets
-    those of others reach IPv6 hosts with the machine's address.
+    Many engines add no IPv6 rules, so this table also blocks outbound IPv6 traffic from an internal network, and
+    masquerades it for other networks.
     """
     number, port, is_encrypted = place.number, place.port, place.is_encrypted
-    bridge = bridge_name(number)
+    bridge = format_bridge_name(number)
     family, kind = ("ip6", "ipv6_addr") if any(":" in host for host in hosts) else ("ip", "ipv4_addr")
     elements = f"elements = {{ {', '.join(sorted(hosts))} }}; " if hosts else ""
-    own = f"udp dport {port} @th,96,24 {number}"  # 24 bits of VXLAN's header
+    own = f"udp dport {port} @th,96,24 {number}"  # the 24-bit network identifier in the VXLAN header
     inside = f"{{ {', '.join(TUNNEL_DEVICES)} }}"
     only_in = f"  iifname != {inside} {own} drop\n" if is_encrypted else ""
     only_out = f"  oifname != {inside} {own} drop\n" if is_encrypted else ""
@@ -213,8 +229,8 @@ chain arrived {{
 {only_in}  {into_tunnel} fib daddr type local goto judge
   {into_tunnel} {family} daddr @nodes goto judge
 }}
-set own4 {{ type ipv4_addr; flags dynamic; size {OWN_ADDRESSES_MAX}; }}
-set own6 {{ type ipv6_addr; flags dynamic; size {OWN_ADDRESSES_MAX}; }}
+set own4 {{ type ipv4_addr; flags dynamic; size {HOST_ADDRESSES_MAX}; }}
+set own6 {{ type ipv6_addr; flags dynamic; size {HOST_ADDRESSES_MAX}; }}
 chain sent {{
   type filter hook output priority -300;
 {only_out}  udp dport {port} add @own4 {{ ip saddr }}
@@ -229,23 +245,24 @@ chain forwarded {{
   type filter hook forward priority 0;
   oifname "{bridge}" iifname != "{bridge}" ct state new ct status & dnat == 0 drop
 }}
-{_way_out(place)}"""
+{_build_ipv6_egress_rules(place)}"""
 
 
-def _way_out(place: NetworkPlace) -> str:
-    """The rules for IPv6 packets that leave the network."""
-    if not place.subnet_ipv6:
+def _build_ipv6_egress_rules(network: NodeNetwork) -> str:
+    """Return the rules for IPv6 packets that leave the network."""
+    if not network.subnet_ipv6:
         return ""
-    leaving = f'ip6 saddr {place.subnet_ipv6} oifname != "{bridge_name(place.number)}"'
-    if place.is_internal:
+    leaving = f'ip6 saddr {network.subnet_ipv6} oifname != "{format_bridge_name(network.number)}"'
+    if network.is_internal:
         return f"chain inside {{\n  type filter hook forward priority 0;\n  {leaving} drop\n}}\n"
     return f"chain outward {{\n  type nat hook postrouting priority 100;\n  {leaving} masquerade\n}}\n"
 
 
-def tunnel_source(place: NetworkPlace, hosts: Collection[str], own: Collection[str]) -> str:
-    """The source address for packets to the other nodes: the one by which they know this node, if this machine has it.
+def choose_tunnel_source(place: NodeNetwork, hosts: Collection[str], own: Collection[str]) -> str:
+    """Return the source address for tunnel packets: the address by which other nodes know this node, if this host has it.
 
-    Otherwise the kernel would use the first address of the outgoing device. Empty when only a router has that address.
+    Without an explicit source, the kernel would use the first address of the outgoing device. Return an empty string if
+    the address is not usable, for example because it belongs to a router.
     """
     if not place.host or any(is_tunnel_address(host) for host in hosts):
         return ""
@@ -254,13 +271,12 @@ def tunnel_source(place: NetworkPlace, hosts: Collection[str], own: Collection[s
     return str(address) if is_usable and all(ip_address(host).version == address.version for host in hosts) else ""
 
 
-def has_fitting_source(
-    tunnel: Device, source: str, other_sources: Collection[str], devices: Collection[str], hosts: Collection[str]
+def has_valid_tunnel_source(
+    tunnel: NetworkDevice, source: str, other_sources: Collection[str], devices: Collection[str], hosts: Collection[str]
 ) -> bool:
-    """Whether a VXLAN device sends from the right address. That of another node of this machine is accepted too.
+    """Return True if a VXLAN device has the correct source address, or that of another node on this host.
 
-    In an encrypted tunnel, the other end only accepts the address that belongs to the tunnel, so the kernel has to
-    choose the source.
+    In an encrypted tunnel, the peer accepts only the tunnel's own address, so the kernel must choose the source.
     """
     if any(is_tunnel_address(host) for host in hosts):
         return not tunnel.source
@@ -268,10 +284,10 @@ def has_fitting_source(
     return tunnel.source == source or tunnel.source in other_sources or has_tunnels
 
 
-def is_joined(devices: Mapping[str, Device], place: NetworkPlace) -> bool:
-    """Whether the bridge has this node's gateway address and a working tunnel."""
-    bridge = devices.get(bridge_name(place.number))
-    tunnels = [devices[name] for name in tunnel_names(place.number) if name in devices]
+def is_bridge_connected_to_tunnel(devices: Mapping[str, NetworkDevice], place: NodeNetwork) -> bool:
+    """Return True if the network's bridge has this node's gateway address and a working tunnel."""
+    bridge = devices.get(format_bridge_name(place.number))
+    tunnels = [devices[name] for name in get_tunnel_names(place.number) if name in devices]
     return (
         bridge is not None
         and place.gateway in bridge.addresses
@@ -279,20 +295,21 @@ def is_joined(devices: Mapping[str, Device], place: NetworkPlace) -> bool:
     )
 
 
-def resolver_text(places: Sequence[NetworkPlace], options: Sequence[str]) -> str:
-    """A container's resolv.conf. The networks' gateways answer, and they also handle the search domains.
+def build_resolv_conf(places: Sequence[NodeNetwork], options: Sequence[str]) -> str:
+    """Return the contents of a container's resolv.conf. The network gateways act as name servers and also apply the
+    search domains.
 
-    If the C library searched, the name of a service without running tasks could lead to another host with that name in
-    a domain, because the library ignores empty answers.
+    The C library must not apply the search domains itself. It ignores empty answers, so the name of a service with no
+    running tasks could resolve to an unrelated host in one of those domains.
     """
     servers = [f"nameserver {place.gateway}" for place in places[:RESOLVERS_MAX]]
     return "\n".join([*servers, "search .", f"options {' '.join(['ndots:0', *options])}", ""])
 
 
-def reached_at(found: Mapping[str, Any], places: Iterable[NetworkPlace]) -> str:
-    """The address at which the machine reaches an inspected container, on a network with a way out if it has one."""
+def find_reachable_address(found: Mapping[str, Any], places: Iterable[NodeNetwork]) -> str:
+    """Return the address at which the host can reach an inspected container, preferring a network that is not internal."""
     networks = found["NetworkSettings"].get("Networks") or {}
-    internal = {bridge_name(place.number) for place in places if place.is_internal}
+    internal = {format_bridge_name(place.number) for place in places if place.is_internal}
     addresses = {name: str(network.get("IPAddress") or "") for name, network in networks.items()}
     return next(
         (addresses[name] for name in sorted(addresses, key=lambda name: (name in internal, name)) if addresses[name]),
@@ -300,10 +317,10 @@ def reached_at(found: Mapping[str, Any], places: Iterable[NetworkPlace]) -> str:
     )
 
 
-def addresses_of(found: Mapping[str, Any], places: Iterable[NetworkPlace]) -> tuple[TaskAddress, ...]:
-    """The addresses of an inspected container on these networks. Empty once it has ended."""
+def list_container_addresses(found: Mapping[str, Any], places: Iterable[NodeNetwork]) -> tuple[TaskAddress, ...]:
+    """Return the addresses of an inspected container on these networks. A container that has exited has none."""
     networks = found["NetworkSettings"].get("Networks") or {}
-    ours = [(place.name, networks.get(bridge_name(place.number)) or {}) for place in places]
+    ours = [(place.name, networks.get(format_bridge_name(place.number)) or {}) for place in places]
     return tuple(
         [
             TaskAddress(name, own["IPAddress"], own.get("GlobalIPv6Address") or "")
@@ -311,3 +328,6 @@ def addresses_of(found: Mapping[str, Any], places: Iterable[NetworkPlace]) -> tu
             if own.get("IPAddress")
         ]
     )
+
+
+add_released_names(__name__)

@@ -1,8 +1,8 @@
-"""Asks the engine which container has sent a DNS query, and for its DNS settings.
+"""Identifies the container that sent a DNS query, and its DNS settings, by asking the engine.
 
-A gateway sees only an address. The engine knows whose it is even before the container's program starts. The answer is
-cached until the container ends, since programs ask for names all the time. If the end is not reported, it is kept for
-`KNOWN_S`.
+A gateway sees only the source address. The engine knows which container has that address even before the container's
+process starts. Because programs resolve names constantly, the result is cached until the container exits, or for
+`DNS_CLIENT_CACHE_TTL_S` if no exit is reported.
 """
 
 from __future__ import annotations
@@ -14,70 +14,78 @@ import trio
 from attrs import frozen
 
 from swarm.executors.base import ExecutorError
-from swarm.executors.capabilities import Asker
+from swarm.executors.capabilities import DnsClient
 from swarm.executors.docker.config import LABEL_STACK
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.addresses.subnets import BRIDGE_PREFIX, bridge_name
+from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX, format_bridge_name
 from swarm.model.labels import STACK_LABEL
+from swarm.moved import add_released_names
 
-KNOWN_S = 60.0
-UNKNOWN_S = 1.0
-"""Seconds before the engine is asked again about an address that it did not know. Containers of other nodes may ask
-here too."""
-FIND_S = 1.0
-"""Seconds to wait for the engine. If it is busy for longer, names are resolved without it."""
-KNOWN_MAX = 4_096
-"""As many as a full /20 of containers. Beyond that, the cache is cleared."""
+DNS_CLIENT_CACHE_TTL_S = 60.0
+NEGATIVE_CACHE_TTL_S = 1.0
+"""Seconds to cache the fact that the engine does not know an address. Such queries can come from containers on other nodes.
+"""
+LOOKUP_TIMEOUT_S = 1.0
+"""Seconds to wait for the engine. After that, the query is resolved without identifying the client."""
+CACHE_ENTRIES_MAX = 4_096
+"""The maximum number of cache entries, enough for a full /20 of containers. The cache is cleared when it is full."""
 
 
 @frozen
-class _Known:
-    asker: Asker | None
-    """None when no container has the address, or the engine does not say which."""
+class _CachedDnsClient:
+    asker: DnsClient | None
+    """The DNS client, or None if no container has the address or the engine lookup failed."""
     container: str
     until: float
 
 
-class Askers:
-    """The containers of one engine that have asked for names."""
+class DnsClientCache:
+    """A cache of the containers of one engine that have sent DNS queries."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._known: dict[tuple[int, str], _Known] = {}
-        self._one_by_one = trio.Lock()
-        """Allows one request at a time, so that containers that ask for many names do not block the engine for
-        tasks."""
+        self._cache: dict[tuple[int, str], _CachedDnsClient] = {}
+        self._lookup_lock = trio.Lock()
+        """A lock that serializes lookups, so that containers that send many DNS queries do not starve tasks of access
+        to the engine.
+        """
 
-    async def find(self, number: int, address: str) -> Asker | None:
-        """See `executors.abilities.KnowsAskers`."""
-        known = self._recall(number, address)
+    async def find(self, number: int, address: str) -> DnsClient | None:
+        """Return the container that has this address on network `number`, or None if it is unknown. See
+        `IdentifiesDnsClients`.
+        """
+        known = self._get_cached_client(number, address)
         if known is None:
-            with trio.move_on_after(FIND_S):
-                async with self._one_by_one:
-                    known = self._recall(number, address)  # another caller may have asked in the meantime
+            with trio.move_on_after(LOOKUP_TIMEOUT_S):
+                async with self._lookup_lock:
+                    known = self._get_cached_client(
+                        number, address
+                    )  # another caller may have filled the cache while we waited
                     if known is None:
-                        known = await self._learn(number, address)
-                        self._known[number, address] = known
+                        known = await self._query_engine(number, address)
+                        self._cache[number, address] = known
         return None if known is None else known.asker
 
-    def _recall(self, number: int, address: str) -> _Known | None:
-        known = self._known.get((number, address))
+    def _get_cached_client(self, network_number: int, address: str) -> _CachedDnsClient | None:
+        known = self._cache.get((network_number, address))
         return known if known is not None and trio.current_time() < known.until else None
 
-    async def _learn(self, number: int, address: str) -> _Known:
-        if len(self._known) >= KNOWN_MAX:
-            self._known.clear()
+    async def _query_engine(self, network_number: int, address: str) -> _CachedDnsClient:
+        if len(self._cache) >= CACHE_ENTRIES_MAX:
+            self._cache.clear()
         try:
-            container = await self._container_at(number, address)
+            container = await self._find_container_by_address(network_number, address)
             found = await self._engine.inspect("container", container)
         except ExecutorError:
-            return _Known(None, "", trio.current_time() + UNKNOWN_S)
-        return _Known(asker_of(found), container, trio.current_time() + KNOWN_S)
+            return _CachedDnsClient(None, "", trio.current_time() + NEGATIVE_CACHE_TTL_S)
+        return _CachedDnsClient(parse_dns_client(found), container, trio.current_time() + DNS_CLIENT_CACHE_TTL_S)
 
     async def process_on(self, number: int) -> tuple[int, str]:
-        """See `executors.abilities.SeesAsContainers`."""
+        """Return the PID of a running container on network `number` and the network's gateway address. See
+        `SupportsDiagnostics`.
+        """
         try:
-            network = await self._engine.inspect("network", bridge_name(number))
+            network = await self._engine.inspect("network", format_bridge_name(number))
             gateway = next(each["Gateway"] for each in network["IPAM"]["Config"] if ":" not in each["Gateway"])
             for container in network["Containers"]:
                 found = await self._engine.inspect("container", container)
@@ -87,26 +95,29 @@ class Askers:
             pass
         return 0, ""
 
-    def ended(self, container: str) -> None:
-        """Forget the container's addresses, which another one may get at any moment."""
-        for key in [key for key, known in self._known.items() if known.container == container]:
-            del self._known[key]
+    def forget_container(self, container: str) -> None:
+        """Evict an exited container from the cache, since its addresses may be reassigned at any time."""
+        for key in [key for key, known in self._cache.items() if known.container == container]:
+            del self._cache[key]
 
-    async def _container_at(self, number: int, address: str) -> str:
-        network = await self._engine.inspect("network", bridge_name(number))
+    async def _find_container_by_address(self, network_number: int, address: str) -> str:
+        network = await self._engine.inspect("network", format_bridge_name(network_number))
         for container, endpoint in network["Containers"].items():
             if endpoint["IPv4Address"] and str(ip_interface(endpoint["IPv4Address"]).ip) == address:
                 return str(container)
-        raise ExecutorError(f"no container has {address}")
+        raise ExecutorError(f"no container has the address {address}")
 
 
-def asker_of(found: dict[str, Any]) -> Asker:
+def parse_dns_client(found: dict[str, Any]) -> DnsClient:
     names = found["NetworkSettings"]["Networks"]
-    numbers = (name.removeprefix(BRIDGE_PREFIX) for name in names if name.startswith(BRIDGE_PREFIX))
+    numbers = (name.removeprefix(BRIDGE_NAME_PREFIX) for name in names if name.startswith(BRIDGE_NAME_PREFIX))
     host, labels = found["HostConfig"], found["Config"].get("Labels") or {}
-    return Asker(
+    return DnsClient(
         frozenset(int(number) for number in numbers if number.isdecimal()),
         tuple(host.get("Dns") or ()),
         tuple(host.get("DnsSearch") or ()),
         labels.get(LABEL_STACK) or labels.get(STACK_LABEL, ""),
     )
+
+
+add_released_names(__name__)

@@ -1,55 +1,70 @@
-"""Lets the packets of networks pass the machine's other firewalls."""
+"""Adds rules to the host's other firewalls so that they accept the traffic of cluster networks."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from swarm.model.addresses.subnets import BRIDGE_PREFIX, NetworkPlace, bridge_name
-from swarm.plan.published_ports.elements import Family
-from swarm.plan.published_ports.firewall import Admission
+from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX, NodeNetwork, format_bridge_name
+from swarm.moved import add_released_names
+from swarm.plan.published_ports.elements import NftFamily
+from swarm.plan.published_ports.firewall import FirewallOpening
 from swarm.ports.network.tools import LinkError
 from swarm.ports.published_ports.other_firewalls import OtherFirewalls
 
-_ANSWERED = "-m conntrack ! --ctstate INVALID,NEW,UNTRACKED"
-"""Answers, and what else belongs to a known flow. The engine has a rule of its own for them in other words, and needs it."""
-_SENT = "-m conntrack --ctstate NEW,RELATED,ESTABLISHED,UNTRACKED"
-"""All valid packets. The kernel does not track the questions for neighbours' IPv6 addresses."""
+_MATCH_ESTABLISHED = "-m conntrack ! --ctstate INVALID,NEW,UNTRACKED"
+"""An iptables match for replies and other packets of a known flow. It is spelled differently from the engine's
+equivalent rule, which the engine needs to keep.
+"""
+_MATCH_VALID = "-m conntrack --ctstate NEW,RELATED,ESTABLISHED,UNTRACKED"
+"""An iptables match for all valid packets. It includes untracked ones because the kernel does not track IPv6 neighbor
+solicitations.
+"""
 
 
-class AdmittedNetworks:
-    """The rules for this node's networks."""
+class NetworkFirewallExceptions:
+    """The rules that allow this node's cluster networks through the host's other firewalls."""
 
     def __init__(self, inside: Sequence[str]) -> None:
         self._firewalls = OtherFirewalls(inside)
 
-    async def admit(self, places: Collection[NetworkPlace], *gone: int) -> str:
-        """Let these networks' packets pass, and no longer those of networks that are gone. Returns why that failed."""
-        own = admissions_of([*gone, *(place.number for place in places)])
+    async def admit(self, places: Collection[NodeNetwork], *gone: int) -> str:
+        """Allow the traffic of `places` and remove the rules of the networks in `gone`. Return an error message, or an
+        empty string on success.
+        """
+        own = build_accept_rule_pattern([*gone, *(place.number for place in places)])
         try:
-            await self._firewalls.admit(admissions(places), own)
+            await self._firewalls.admit(build_accept_rules(places), own)
         except LinkError as error:
             return str(error)
         return ""
 
 
-def admissions(places: Iterable[NetworkPlace]) -> dict[Family, list[Admission]]:
-    """The packets that other firewalls have to let pass: questions for names, those between containers, and those to the
-    world with their answers. Without rules of the engine, as for IPv6 in older versions, nothing else accepts them."""
-    found: dict[Family, list[Admission]] = {family: [] for family in Family}
+def build_accept_rules(places: Iterable[NodeNetwork]) -> dict[NftFamily, list[FirewallOpening]]:
+    """Return the rules for the traffic that other firewalls must accept: DNS queries, traffic between containers, and
+    outbound traffic with its replies.
+
+    Nothing else accepts these packets where the engine adds no rules of its own, as with IPv6 in older versions.
+    """
+    found: dict[NftFamily, list[FirewallOpening]] = {family: [] for family in NftFamily}
     for place in places:
-        bridge = bridge_name(place.number)
-        names = [Admission("INPUT", f"-i {bridge} -p {kind} -m {kind} --dport 53") for kind in ("udp", "tcp")]
-        ways = [f"-i {bridge} {_SENT}", f"-o {bridge} {_ANSWERED}"]
+        bridge = format_bridge_name(place.number)
+        names = [FirewallOpening("INPUT", f"-i {bridge} -p {kind} -m {kind} --dport 53") for kind in ("udp", "tcp")]
+        matches = [f"-i {bridge} {_MATCH_VALID}", f"-o {bridge} {_MATCH_ESTABLISHED}"]
         if place.is_internal:
-            ways = [f"-i {bridge} -o {bridge} {_SENT}"]
-        passing = [Admission("FORWARD", way) for way in ways]
-        found[Family.IPV4] += [*names, *passing]
-        found[Family.IPV6] += passing if place.subnet_ipv6 else []
+            matches = [f"-i {bridge} -o {bridge} {_MATCH_VALID}"]
+        passing = [FirewallOpening("FORWARD", way) for way in matches]
+        found[NftFamily.IPV4] += [*names, *passing]
+        found[NftFamily.IPV6] += passing if place.subnet_ipv6 else []
     return found
 
 
-def admissions_of(numbers: Iterable[int]) -> str:
-    """A regular expression for the conditions of `admissions`, whatever the networks' options. The machine's owner may
-    have other rules for these bridges."""
-    bridges = rf"{BRIDGE_PREFIX}(?:{'|'.join(map(str, sorted(numbers)))})"
-    return rf"-[io] {bridges} (?:-p (?:udp|tcp) -m (?:udp|tcp) --dport 53|(?:-o {bridges} )?{_SENT}|{_ANSWERED})"
+def build_accept_rule_pattern(numbers: Iterable[int]) -> str:
+    """Return a regular expression that matches any rule that `build_accept_rules` can produce for these networks,
+    whatever their options. It matches nothing else, because the host's administrator may have other rules for the same
+    bridges.
+    """
+    bridges = rf"{BRIDGE_NAME_PREFIX}(?:{'|'.join(map(str, sorted(numbers)))})"
+    return rf"-[io] {bridges} (?:-p (?:udp|tcp) -m (?:udp|tcp) --dport 53|(?:-o {bridges} )?{_MATCH_VALID}|{_MATCH_ESTABLISHED})"
+
+
+add_released_names(__name__)

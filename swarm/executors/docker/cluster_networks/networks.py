@@ -1,10 +1,10 @@
-"""Runs this node's part of the cluster's networks: bridge networks of its engine.
+"""Manages this node's part of each cluster network as a bridge network of its engine.
 
-VXLAN connects them with those of other nodes. Administrators, boots and other nodes of this machine may remove networks
-and devices. So everything is checked and completed before a container is created or started, and every few seconds for
-running ones.
+VXLAN connects the bridges to those of other nodes. An administrator, a reboot, or another node on this host may remove
+networks and devices at any time. Everything is therefore checked and repaired before a container is created or started,
+and every few seconds while containers run.
 
-Several nodes on one machine share the engine's network, and each has its own gateway address on the bridge.
+Nodes on the same host share the engine's network, and each has its own gateway address on the bridge.
 """
 
 from __future__ import annotations
@@ -18,382 +18,426 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.docker.cluster_networks.balancing import Balancer
+from swarm.executors.docker.cluster_networks.balancing import VirtualIpBalancer
 from swarm.executors.docker.cluster_networks.config import (
+    BRIDGE_NAME_OPTION,
     LABEL_NETWORK_NUMBER,
-    OPTION_BRIDGE,
     OPTION_MTU,
     TUNNEL_HEADERS_BYTES,
-    Fit,
+    NetworkMatch,
+    build_guard_rules,
+    build_network_config,
+    build_probe_rules,
+    build_resolv_conf,
     check_routes,
-    guard_rules,
-    guard_table,
-    has_fitting_source,
-    is_joined,
-    is_ours,
-    judge_fit,
-    network_config,
-    plain_hosts,
-    resolver_text,
-    trial_rules,
-    tunnel_names,
-    tunnel_source,
+    choose_tunnel_source,
+    compare_network,
+    get_guard_table,
+    get_tunnel_names,
+    has_valid_tunnel_source,
+    is_bridge_connected_to_tunnel,
+    is_cluster_network,
+    select_remote_hosts,
 )
-from swarm.executors.docker.cluster_networks.firewall_exceptions import AdmittedNetworks
-from swarm.executors.docker.cluster_networks.standalone_containers import Guests
+from swarm.executors.docker.cluster_networks.firewall_exceptions import NetworkFirewallExceptions
+from swarm.executors.docker.cluster_networks.standalone_containers import StandaloneContainerTracker
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES
-from swarm.model.addresses.subnets import RESOLVERS_MAX, NetworkPlace, bridge_name
+from swarm.model.addresses.subnets import RESOLVERS_MAX, NodeNetwork, format_bridge_name
 from swarm.model.ids import NodeId
-from swarm.plan.nodes.offers import ENGINE_ELSEWHERE, ENGINE_PODMAN, ENGINE_REMOTE
-from swarm.ports.network.devices import Device
-from swarm.ports.network.links import ANY_MAC, Devices
+from swarm.moved import add_released_names
+from swarm.plan.nodes.offers import ENGINE_OWN_NETWORK_REASON, ENGINE_PODMAN_REASON, ENGINE_REMOTE_REASON
+from swarm.ports.network.devices import NetworkDevice
+from swarm.ports.network.links import ANY_MAC, NetworkDevices
 from swarm.ports.network.rule_tables import TableSize
-from swarm.ports.network.tools import LinkError, path_of
-from swarm.ports.published_ports.table_watcher import RuleNews
+from swarm.ports.network.tools import LinkError, find_tool
+from swarm.ports.published_ports.table_watcher import NftTableWatcher
 from swarm.ports.storage import disk
 
-KEEP_PERIOD_S = 5.0
-"""Seconds between checks. For that long, containers may be cut off after a device was removed, or unprotected after
-rules were. A check takes a few short processes."""
-SETTLE_S = 0.02
-"""Pause after rules were removed, since usually more are removed right after."""
+REPAIR_INTERVAL_S = 5.0
+"""Seconds between network checks. This bounds how long containers stay disconnected after a device is removed, or
+unprotected after rules are removed. Each check runs a few short-lived subprocesses.
+"""
+RULE_REMOVAL_DEBOUNCE_S = 0.02
+"""Seconds to wait before repairing removed rules, since more removals usually follow."""
 DEFAULT_MTU = 1500
-OUTWARD = "192.0.2.1"
-"""An address reserved for documentation. A route to it leads out of this machine."""
-NEIGHBOURS = (8_192, 49_152, 65_536)
-"""Limits of the machine's neighbour table, for all of its containers together: never cleaned up, soon cleaned up, most
-entries. The default of 1,024 is exceeded by 40 containers with 30 peers each, and packets are then lost. Docker's
-overlay networks set the same."""
+EXTERNAL_PROBE_ADDRESS = "192.0.2.1"
+"""An address reserved for documentation, used to look up the route that leaves this host."""
+NEIGHBOR_TABLE_THRESHOLDS = (8_192, 49_152, 65_536)
+"""The garbage collection thresholds of the host's neighbor table, which all of its containers share: the size below
+which it is never collected, the soft limit, and the hard limit. 40 containers with 30 peers each exceed the default of
+1,024, which causes packet loss. Docker's overlay networks set the same values.
+"""
 RESOLVER_FILE_MODE = 0o644
-TRIAL_S_MAX = 3.0
-"""Less than the agent waits for a description of the engine."""
+HOST_PROBE_TIMEOUT_S = 3.0
+"""Seconds allowed for probing the host's tunnel and nftables support. This is less than the time that the agent waits
+for the engine's description.
+"""
 
 log = logging.getLogger("swarm.docker")
 
 
-class Networks:
-    """See `executors.abilities.Networking`. `directory` is for files that containers get."""
+class DockerNetworks:
+    """The Docker implementation of the `Networking` capability. `directory` holds the files that are mounted into
+    containers.
+    """
 
-    def __init__(self, engine: Engine, node_id: NodeId, directory: str, links: Devices) -> None:
+    def __init__(self, engine: Engine, node_id: NodeId, directory: str, links: NetworkDevices) -> None:
         self._engine = engine
         self._node_id = node_id
         self._directory = directory
         self._links = links
-        self._balancer = Balancer(links)
-        self._firewalls = AdmittedNetworks(links.inside)
-        self.guests = Guests(engine)
-        self._wanted: dict[int, tuple[NetworkPlace, frozenset[str]]] = {}
-        """By number: the networks connected since this process started, with their peers."""
-        self._hosts: dict[int, frozenset[str]] = {}
-        """The other machines that each network leads to."""
-        self._guards: dict[int, TableSize] = {}
-        """The sizes of the tables that keep others out of networks."""
-        self._open: set[int] = set()
-        """Networks that cannot be protected from other containers. This was logged."""
-        self._is_elsewhere = False
-        """A network that the engine had just created was not on this machine. That cannot change while this process
-        runs."""
-        self._has_room = False
-        """Whether the machine's neighbour table was enlarged, or should stay as it is."""
-        self._is_tried = False
-        """Whether the machine has taken a network's tunnel and rules."""
+        self._balancer = VirtualIpBalancer(links)
+        self._firewalls = NetworkFirewallExceptions(links.inside)
+        self.guests = StandaloneContainerTracker(engine)
+        self._desired: dict[int, tuple[NodeNetwork, frozenset[str]]] = {}
+        """The networks that have been connected since this process started, with their peers, by network number."""
+        self._remote_hosts: dict[int, frozenset[str]] = {}
+        """The remote hosts that each network has a tunnel to, by network number."""
+        self._isolation_table_sizes: dict[int, TableSize] = {}
+        """The expected size of each network's isolation table, by network number."""
+        self._unisolated_networks: set[int] = set()
+        """The networks that cannot be isolated from other containers, and for which a warning has been logged."""
+        self._is_engine_remote = False
+        """True if the bridge of a network that the engine had just created did not appear on this host. This cannot
+        change while the process runs.
+        """
+        self._is_neighbor_table_checked = False
+        """True once the host's neighbor table has been enlarged or deliberately left unchanged."""
+        self._is_host_probed = False
+        """True once the host has accepted a test tunnel and test rules."""
         self._lock = trio.Lock()
 
-    async def why_not(self) -> str:
-        """Why this node cannot take part in networks; empty when it can."""
-        if why := self._links.why_not("ip", "bridge"):
+    async def find_unsupported_reason(self) -> str:
+        """Return the reason why this node cannot join cluster networks, or an empty string if it can."""
+        if why := self._links.describe_unavailability("ip", "bridge"):
             return why
         if not self._engine.address.startswith("unix:"):
-            return ENGINE_REMOTE
+            return ENGINE_REMOTE_REASON
         try:
-            devices = await self._links.devices()
-            await self._try_out()
+            devices = await self._links.list_devices()
+            await self._probe_host()
         except LinkError as error:
             return str(error)
         found = await self._engine.poll("bridges", lambda api: api.networks(filters={"driver": "bridge"}))
-        bridges = [(each.get("Options") or {}).get(OPTION_BRIDGE) or f"br-{each['Id'][:12]}" for each in found]
-        is_elsewhere = self._is_elsewhere or (bridges and not any(bridge in devices for bridge in bridges))
+        bridges = [(each.get("Options") or {}).get(BRIDGE_NAME_OPTION) or f"br-{each['Id'][:12]}" for each in found]
+        is_elsewhere = self._is_engine_remote or (bridges and not any(bridge in devices for bridge in bridges))
         if is_elsewhere:
             version = await self._engine.poll("version", lambda api: api.version())
-            return ENGINE_PODMAN if "Podman" in str(version.get("Components")) else ENGINE_ELSEWHERE
-        return ENGINE_ELSEWHERE if await self._links.is_elsewhere(self._engine.address) else ""
+            return ENGINE_PODMAN_REASON if "Podman" in str(version.get("Components")) else ENGINE_OWN_NETWORK_REASON
+        return ENGINE_OWN_NETWORK_REASON if await self._links.is_in_other_namespace(self._engine.address) else ""
 
-    async def _try_out(self) -> None:
-        """Try a network's tunnel and rules. Without `nft`, networks are not guarded and have no virtual addresses."""
-        if not self._is_tried:
-            await self._links.try_out(trial_rules() if path_of("nft") is not None else "", TRIAL_S_MAX)
-            self._is_tried = True
+    async def _probe_host(self) -> None:
+        """Check that the host accepts a network's tunnel and rules. Without `nft`, networks have no isolation rules and
+        no virtual IPs.
+        """
+        if not self._is_host_probed:
+            await self._links.check_support(
+                build_probe_rules() if find_tool("nft") is not None else "", HOST_PROBE_TIMEOUT_S
+            )
+            self._is_host_probed = True
 
-    async def connect(self, place: NetworkPlace, peers: frozenset[str]) -> None:
-        """Create the engine's network and connect it. An existing one that no longer fits is replaced if it has no
-        containers."""
+    async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
+        """Create the engine's network and connect it to the peers. An existing network that no longer matches is
+        replaced if it has no containers.
+        """
         async with self._lock:
-            await self._make_room()
-            former, _ = self._wanted.get(place.number, (None, peers))
+            await self._enlarge_neighbor_table()
+            former, _ = self._desired.get(place.number, (None, peers))
             is_new = former is None or place != evolve(former, plain=place.plain)
-            await self._bring_up(place, peers, is_new=is_new)
-            self._wanted[place.number] = (place, peers)
-            await self._admit()  # `keep` tries again, and tells why
+            await self._bring_up_network(place, peers, is_new=is_new)
+            self._desired[place.number] = (place, peers)
+            await self._update_firewall_exceptions()  # on failure, `run_repair_loop` retries and logs the reason
 
     async def disconnect(self, number: int) -> None:
-        """Remove the engine's network and the tunnel, unless another node of this machine has containers on it."""
+        """Remove the engine's network and the tunnel, unless another node on this host still has containers on it."""
         async with self._lock:
-            former, _ = self._wanted.pop(number, (None, None))
-            found = await self._find(number)
-            if found is not None and is_ours(found):
+            former, _ = self._desired.pop(number, (None, None))
+            found = await self._find_engine_network(number)
+            if found is not None and is_cluster_network(found):
                 if found["Containers"]:
+                    # The network is still in use, so give up only this node's gateway address.
                     if former is not None:
                         self._balancer.forget(number)
-                        with _translated():
-                            await self._links.remove_address(bridge_name(number), former.gateway)
+                        with _translate_link_errors():
+                            await self._links.remove_address(format_bridge_name(number), former.gateway)
                     return
-                await self._remove(found)
-            with _translated():
-                await self._remove_tunnels(number, await self._links.devices())
-            with suppress(LinkError):  # there are none if they could not be set
-                await self._links.remove_rules(bridge_name(number))
+                await self._remove_engine_network(found)
+            with _translate_link_errors():
+                await self._remove_tunnels(number, await self._links.list_devices())
+            with suppress(LinkError):  # the rules do not exist if creating them failed
+                await self._links.remove_rules(format_bridge_name(number))
                 await self._balancer.remove(number)
-            await self._admit(number)
+            await self._update_firewall_exceptions(number)
 
-    async def _admit(self, *gone: int) -> str:
-        return await self._firewalls.admit([place for place, _ in self._wanted.values()], *gone)
+    async def _update_firewall_exceptions(self, *removed_numbers: int) -> str:
+        return await self._firewalls.admit([place for place, _ in self._desired.values()], *removed_numbers)
 
-    async def balance(self, place: NetworkPlace, services: Mapping[str, Collection[str]]) -> None:
-        """See `executors.abilities.Balancing`."""
-        with _translated():
+    async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
+        """Route each of the network's virtual IPs to its tasks. See `LoadBalancing`."""
+        with _translate_link_errors():
             await self._balancer.set(place, services)
 
     async def connected(self) -> frozenset[int]:
-        """The numbers of all cluster networks that the engine has."""
+        """Return the numbers of all cluster networks that exist in the engine."""
         found = await self._engine.call(
             lambda api: api.networks(filters={"label": [LABEL_NETWORK_NUMBER]}), is_read=True
         )
         return frozenset(int(each["Labels"][LABEL_NETWORK_NUMBER]) for each in found)
 
-    async def get_ready(self, places: Sequence[NetworkPlace], options: Sequence[str] = ()) -> None:
-        """Complete the networks of a container that is about to be created or started, and write its resolv.conf."""
+    async def prepare_for_container(self, places: Sequence[NodeNetwork], options: Sequence[str] = ()) -> None:
+        """Repair the networks of a container that is about to be created or started, and write its resolv.conf."""
         for place in places:
-            await self._complete(place)
+            await self._repair_network(place)
         if not places:
             return
-        path, text = self.resolver_file(places, options), resolver_text(places, options).encode()
+        path, text = self.get_resolv_conf_path(places, options), build_resolv_conf(places, options).encode()
         if not disk.is_file(path) or disk.read_bytes(path) != text:
             disk.make_directory(self._directory)
             disk.replace_bytes(path, text)
             disk.set_mode(path, RESOLVER_FILE_MODE)
 
-    def resolver_file(self, places: Sequence[NetworkPlace], options: Sequence[str] = ()) -> str:
-        """The path of the resolv.conf for containers with these networks and resolver options.
+    def get_resolv_conf_path(self, places: Sequence[NodeNetwork], options: Sequence[str] = ()) -> str:
+        """Return the path of the resolv.conf for containers with these networks and resolver options.
 
-        Empty without networks: the engine then provides one.
+        Return an empty string if there are no networks, in which case the engine provides the file.
         """
         words = [place.gateway for place in places[:RESOLVERS_MAX]] + [option.replace(":", ".") for option in options]
         return f"{self._directory}/resolv.conf-{'-'.join(words)}" if places else ""
 
-    async def keep(self) -> None:
-        """Complete the connected networks regularly, until cancelled."""
+    async def run_repair_loop(self) -> None:
+        """Repair the connected networks periodically, and whenever their rules are removed, until canceled."""
         logged: dict[str, str] = {}
         while True:
-            with trio.move_on_after(KEEP_PERIOD_S):
-                await self._rules_removed()
-            troubles = await self._complete_all() if self._wanted or self.guests.known else {}
+            with trio.move_on_after(REPAIR_INTERVAL_S):
+                await self._wait_for_rule_removal()
+            troubles = await self._repair_all_networks() if self._desired or self.guests.known else {}
             for name, why in troubles.items():
                 if logged.get(name) != why:
-                    log.warning("network %s has lost its devices or rules: %s", name, why)
+                    log.warning("cannot restore the devices or rules of network %s: %s", name, why)
             logged = troubles
 
-    async def _rules_removed(self) -> None:
-        """Return when the rules of a network may have been removed, as by a reload of the machine's firewall."""
-        with suppress(OSError), RuleNews({bridge_name(number) for number in self._wanted}) as news:
-            await news.removed()
-            await trio.sleep(SETTLE_S)
+    async def _wait_for_rule_removal(self) -> None:
+        """Wait until a network's rules may have been removed, for example by a reload of the host's firewall."""
+        with suppress(OSError), NftTableWatcher({format_bridge_name(number) for number in self._desired}) as news:
+            await news.wait_for_removal()
+            await trio.sleep(RULE_REMOVAL_DEBOUNCE_S)
             return
+        # Notifications are unavailable, so rely on the caller's timeout.
         await trio.sleep_forever()
 
-    async def _make_room(self) -> None:
-        """Enlarge the machine's neighbour table if it is too small. Done only once per process, since an administrator
-        may choose another size."""
-        if self._has_room:
+    async def _enlarge_neighbor_table(self) -> None:
+        """Enlarge the host's neighbor table if it is too small. This is done only once per process, so that an
+        administrator can choose another size.
+        """
+        if self._is_neighbor_table_checked:
             return
-        self._has_room = True
+        self._is_neighbor_table_checked = True
         try:
-            if await self._links.neighbours_max() < NEIGHBOURS[-1]:
-                await self._links.set_neighbours_max(*NEIGHBOURS)
-        except LinkError as error:  # a machine that is a container shares its host's table
-            log.info("could not change the machine's neighbour table: %s", error)
+            if await self._links.get_neighbor_limit() < NEIGHBOR_TABLE_THRESHOLDS[-1]:
+                await self._links.set_neighbor_limits(*NEIGHBOR_TABLE_THRESHOLDS)
+        except LinkError as error:  # a node that runs in a container shares the table of the container's host
+            log.info("cannot resize the host's neighbor table: %s", error)
 
-    async def _complete_all(self) -> dict[str, str]:
-        """Complete all connected networks. Returns the errors by network name."""
-        troubles: dict[str, str] = {}
+    async def _repair_all_networks(self) -> dict[str, str]:
+        """Repair all connected networks. Return the error messages by network name."""
+        errors: dict[str, str] = {}
         try:
-            for name in await self._balancer.complete():
-                log.info("network %s had lost the rules for services' addresses and has them again", name)
+            for name in await self._balancer.repair():
+                log.info("restored the missing virtual IP rules of network %s", name)
         except LinkError as error:
-            troubles["of services' addresses"] = str(error)
-        if problem := await self._admit():
-            troubles["behind another firewall"] = problem
-        places = [place for place, _ in self._wanted.values()]
+            errors["(virtual IPs)"] = str(error)
+        if problem := await self._update_firewall_exceptions():
+            errors["(host firewall exceptions)"] = problem
+        places = [place for place, _ in self._desired.values()]
         try:
-            devices = await self._links.devices()  # once for all: there may be hundreds of networks and containers
+            devices = (
+                await self._links.list_devices()
+            )  # list only once: there may be hundreds of networks and containers
         except LinkError as error:
-            return troubles | dict.fromkeys([place.name for place in places], str(error))
+            return errors | dict.fromkeys([place.name for place in places], str(error))
         await self.guests.refresh(places, devices)
         for place in places:
             try:
-                with _translated():
-                    is_whole = await self._is_whole(place, devices)
+                with _translate_link_errors():
+                    is_whole = await self._is_network_intact(place, devices)
                 if not is_whole:
-                    await self._complete(place)
-                    log.info("network %s had lost devices or rules and has them again", place.name)
+                    await self._repair_network(place)
+                    log.info("restored the missing devices or rules of network %s", place.name)
             except ExecutorError as error:
-                troubles[place.name] = str(error)
-        return troubles
+                errors[place.name] = str(error)
+        return errors
 
-    async def _is_whole(self, place: NetworkPlace, devices: Mapping[str, Device]) -> bool:
-        """Whether nobody has removed devices, ways to other nodes, or rules, as a reload of the firewall does."""
-        if not is_joined(devices, place):
-            return False
-        tunnel = next(name for name in tunnel_names(place.number) if name in devices)
-        flooded = {each.host for each in await self._links.forwardings(tunnel) if each.mac == ANY_MAC}
-        (size,) = await self._links.sizes([guard_table(place.number)])
-        return flooded >= self._hosts[place.number] and not size.lacks(self._guards.get(place.number, TableSize()))
-
-    async def _complete(self, place: NetworkPlace) -> None:
-        async with self._lock:
-            wanted, peers = self._wanted.get(place.number, (None, frozenset()))
-            if wanted is None or wanted.name != place.name:  # another network may have its number by now
-                raise TemporaryError(f"network {place.name} is not connected on this node")
-            await self._bring_up(wanted, peers, is_new=False)
-
-    async def _bring_up(self, place: NetworkPlace, peers: frozenset[str], *, is_new: bool) -> None:
-        """Create or complete the network, its tunnel and its rules.
-
-        `is_new` means that this node was not on it before. Only then is a different address range a reason to replace
-        the engine's network. Otherwise two nodes that share an engine would keep replacing each other's.
+    async def _is_network_intact(self, network: NodeNetwork, devices: Mapping[str, NetworkDevice]) -> bool:
+        """Return True if the network still has its devices, its forwarding entries for other nodes, and its rules,
+        which a firewall reload can remove.
         """
-        with _translated():
-            found = await self._find(place.number)  # before the devices: another node may be making both right now
-            devices = await self._links.devices()
+        if not is_bridge_connected_to_tunnel(devices, network):
+            return False
+        tunnel = next(name for name in get_tunnel_names(network.number) if name in devices)
+        flooded = {each.host for each in await self._links.list_fdb_entries(tunnel) if each.mac == ANY_MAC}
+        (size,) = await self._links.get_table_sizes([get_guard_table(network.number)])
+        return flooded >= self._remote_hosts[network.number] and not size.is_smaller_than(
+            self._isolation_table_sizes.get(network.number, TableSize())
+        )
+
+    async def _repair_network(self, network: NodeNetwork) -> None:
+        async with self._lock:
+            wanted, peers = self._desired.get(network.number, (None, frozenset()))
+            if wanted is None or wanted.name != network.name:  # the number may have been reassigned to another network
+                raise TemporaryError(f"network {network.name} is not connected on this node")
+            await self._bring_up_network(wanted, peers, is_new=False)
+
+    async def _bring_up_network(self, network: NodeNetwork, peers: frozenset[str], *, is_new: bool) -> None:
+        """Create or repair the network, its tunnel, and its rules.
+
+        `is_new` means that this node was not connected to the network before. Only then is the engine's network
+        replaced because of a different address range. Otherwise, two nodes that share an engine would keep replacing
+        each other's network.
+        """
+        with _translate_link_errors():
+            # before listing devices: another node may be creating both right now
+            found = await self._find_engine_network(network.number)
+            devices = await self._links.list_devices()
             own = frozenset(address for device in devices.values() for address in device.addresses)
-            hosts = plain_hosts(place, peers, own)
+            hosts = select_remote_hosts(network, peers, own)
             if found is not None:
-                fit = judge_fit(found, place, self._node_id)
-                has_lost_bridge = bridge_name(place.number) not in devices and not found["Containers"]
-                if fit is Fit.WRONG or (fit is Fit.OTHER_RANGE and is_new) or has_lost_bridge:
-                    await self._remove(found)
+                fit = compare_network(found, network, self._node_id)
+                has_lost_bridge = format_bridge_name(network.number) not in devices and not found["Containers"]
+                if fit is NetworkMatch.WRONG or (fit is NetworkMatch.OTHER_RANGE and is_new) or has_lost_bridge:
+                    await self._remove_engine_network(found)
                     found = None
             if found is None:
-                found = await self._make(place, hosts, devices)
-                devices = await self._links.devices()
-                self._is_elsewhere = bridge_name(place.number) not in devices
-            source = tunnel_source(place, hosts, own)
-            if source and place.spare and await self._links.source_towards(min(hosts, default=OUTWARD)) == source:
-                source = ""  # the kernel's own choice, which is another one for packets in encrypted tunnels
+                found = await self._create_engine_network(network, hosts, devices)
+                devices = await self._links.list_devices()
+                self._is_engine_remote = format_bridge_name(network.number) not in devices
+            source = choose_tunnel_source(network, hosts, own)
+            if (
+                source
+                and network.spare
+                and await self._links.get_route_source(min(hosts, default=EXTERNAL_PROBE_ADDRESS)) == source
+            ):
+                source = ""  # let the kernel choose, since it picks a different source inside encrypted tunnels
             other_sources = frozenset() if is_new else own
-            await self._join(place, hosts, devices, source, other_sources, int(found["Options"][OPTION_MTU]))
+            await self._attach_tunnel(network, hosts, devices, source, other_sources, int(found["Options"][OPTION_MTU]))
 
-    async def _make(self, place: NetworkPlace, hosts: frozenset[str], devices: dict[str, Device]) -> dict[str, Any]:
-        routes = await self._links.routes()
-        check_routes(place, routes + (await self._links.routes(is_ipv6=True) if place.subnet_ipv6 else []))
-        ways = {await self._links.device_towards(host) for host in hosts or {OUTWARD}}
-        room = [devices[way].mtu - (0 if way in TUNNEL_DEVICES else place.spare) for way in ways if way in devices]
-        mtu = min(room, default=DEFAULT_MTU - place.spare) - TUNNEL_HEADERS_BYTES
-        if place.subnet_ipv6 and mtu < networks_ipv6.MTU_MIN:
-            text = f"packets between nodes may have {mtu} bytes here, and IPv6 needs {networks_ipv6.MTU_MIN}"
-            raise ExecutorError(f"network {place.name} cannot be made: {text}")
-        config = network_config(place, self._node_id, mtu)
+    async def _create_engine_network(
+        self, network: NodeNetwork, hosts: frozenset[str], devices: dict[str, NetworkDevice]
+    ) -> dict[str, Any]:
+        routes = await self._links.list_routes()
+        check_routes(network, routes + (await self._links.list_routes(is_ipv6=True) if network.subnet_ipv6 else []))
+        egress_devices = {await self._links.get_route_device(host) for host in hosts or {EXTERNAL_PROBE_ADDRESS}}
+        mtus = [
+            devices[way].mtu - (0 if way in TUNNEL_DEVICES else network.spare)
+            for way in egress_devices
+            if way in devices
+        ]
+        mtu = min(mtus, default=DEFAULT_MTU - network.spare) - TUNNEL_HEADERS_BYTES
+        if network.subnet_ipv6 and mtu < networks_ipv6.MTU_MIN:
+            text = f"the MTU between nodes is {mtu} bytes, but IPv6 requires at least {networks_ipv6.MTU_MIN}"
+            raise ExecutorError(f"cannot create network {network.name}: {text}")
+        config = build_network_config(network, self._node_id, mtu)
         try:
             await self._engine.call(lambda api: api.create_network(**config), failing_is_final=True)
         except EngineRefused as error:
-            found = await self._find(place.number)
-            if found is not None and judge_fit(found, place, self._node_id) is not Fit.WRONG:
-                return found  # another node that shares the engine was faster
-            text = f"network {place.name} ({place.subnet}) cannot be made: {error}"
-            is_passing = error.is_conflict or found is not None or f"({bridge_name(place.number)})" in str(error)
-            raise (TemporaryError if is_passing else ExecutorError)(text) from None
-        found = await self._find(place.number)
+            found = await self._find_engine_network(network.number)
+            if found is not None and compare_network(found, network, self._node_id) is not NetworkMatch.WRONG:
+                return found  # another node that shares the engine won the race
+            text = f"cannot create network {network.name} ({network.subnet}): {error}"
+            is_transient = (
+                error.is_conflict or found is not None or f"({format_bridge_name(network.number)})" in str(error)
+            )
+            raise (TemporaryError if is_transient else ExecutorError)(text) from None
+        found = await self._find_engine_network(network.number)
         if found is None:
-            raise TemporaryError(f"network {place.name} was removed from outside swarm")
+            raise TemporaryError(f"network {network.name} was removed outside of swarm")
         return found
 
-    async def _join(
+    async def _attach_tunnel(
         self,
-        place: NetworkPlace,
+        network: NodeNetwork,
         hosts: frozenset[str],
-        devices: dict[str, Device],
+        devices: dict[str, NetworkDevice],
         source: str,
         other_sources: frozenset[str],
         mtu: int,
     ) -> None:
-        """Set up the tunnel and connect it with the bridge. An existing tunnel also stays if its packets come from one
-        of `other_sources`, since another node of this machine wanted that."""
-        bridge = devices.get(bridge_name(place.number))
+        """Set up the tunnel and attach it to the bridge. An existing tunnel is also kept if its source address is in
+        `other_sources`, since another node on this host chose that address.
+        """
+        bridge = devices.get(format_bridge_name(network.number))
         if bridge is None:
-            if self._is_elsewhere:
-                raise ExecutorError(f"network {place.name} cannot be joined here: {ENGINE_ELSEWHERE}")
-            raise TemporaryError(f"network {place.name}: its bridge {bridge_name(place.number)} is not on this machine")
-        await self._guard(place, hosts)
-        if place.gateway not in bridge.addresses:
-            await self._links.add_address(bridge.name, place.gateway)
-        version_4, version_6 = tunnel_names(place.number)
+            if self._is_engine_remote:
+                raise ExecutorError(f"cannot join network {network.name} on this node: {ENGINE_OWN_NETWORK_REASON}")
+            raise TemporaryError(
+                f"network {network.name}: bridge {format_bridge_name(network.number)} does not exist on this host"
+            )
+        # Install the isolation rules before the tunnel can receive packets.
+        await self._apply_isolation_rules(network, hosts)
+        if network.gateway not in bridge.addresses:
+            await self._links.add_address(bridge.name, network.gateway)
+        version_4, version_6 = get_tunnel_names(network.number)
         name = version_6 if any(":" in host for host in hosts) else version_4
         tunnel = devices.get(name)
-        if tunnel is not None and tunnel.port != place.port:
+        if tunnel is not None and tunnel.port != network.port:
             tunnel = None
-        if tunnel is not None and not has_fitting_source(tunnel, source, other_sources, devices, hosts):
-            is_changed = await self._links.set_source(tunnel, place.number, source, is_six=name == version_6)
+        if tunnel is not None and not has_valid_tunnel_source(tunnel, source, other_sources, devices, hosts):
+            is_changed = await self._links.set_source(tunnel, network.number, source, is_ipv6=name == version_6)
             tunnel = tunnel if is_changed else None
         if tunnel is None:
-            await self._remove_tunnels(place.number, devices)
-            await self._links.add_tunnel(name, place.number, place.port, mtu, min(hosts, default=""), source)
+            await self._remove_tunnels(network.number, devices)
+            await self._links.add_tunnel(name, network.number, network.port, mtu, min(hosts, default=""), source)
         if tunnel is None or not tunnel.is_up or tunnel.bridge != bridge.name:
-            if place.gateway_ipv6:
-                await self._links.trust_address(bridge.name, place.gateway_ipv6, place.subnet_ipv6)
-            await self._links.plug(name, bridge.name)
+            if network.gateway_ipv6:
+                await self._links.disable_dad(bridge.name, network.gateway_ipv6, network.subnet_ipv6)
+            await self._links.attach_to_bridge(name, bridge.name)
         await self._links.set_hosts(name, hosts)
-        self._hosts[place.number] = hosts
+        self._remote_hosts[network.number] = hosts
 
-    async def _guard(self, place: NetworkPlace, hosts: frozenset[str]) -> None:
-        """Set the rules that keep others out. If that fails, log the reason once."""
+    async def _apply_isolation_rules(self, network: NodeNetwork, hosts: frozenset[str]) -> None:
+        """Install the network's isolation rules. A failure is raised for an encrypted network, and logged once for any
+        other.
+        """
         try:
-            nodes = hosts.union(place.plain)
-            rules = guard_rules(place, nodes)
-            await self._links.set_rules(bridge_name(place.number), rules)
-            (self._guards[place.number],) = await self._links.sizes([guard_table(place.number)])
-            self._open.discard(place.number)
+            nodes = hosts.union(network.plain)
+            rules = build_guard_rules(network, nodes)
+            await self._links.set_rules(format_bridge_name(network.number), rules)
+            (self._isolation_table_sizes[network.number],) = await self._links.get_table_sizes(
+                [get_guard_table(network.number)]
+            )
+            self._unisolated_networks.discard(network.number)
         except LinkError as error:
-            self._guards.pop(place.number, None)
-            if place.is_encrypted:
+            self._isolation_table_sizes.pop(network.number, None)
+            if network.is_encrypted:
                 raise
-            if place.number not in self._open:
-                log.warning(
-                    "containers of this machine can send into network %s without being on it: %s", place.name, error
-                )
-            self._open.add(place.number)
+            if network.number not in self._unisolated_networks:
+                log.warning("cannot isolate network %s from other containers on this host: %s", network.name, error)
+            self._unisolated_networks.add(network.number)
 
-    async def _find(self, number: int) -> dict[str, Any] | None:
-        return await self._engine.find("network", bridge_name(number))
+    async def _find_engine_network(self, network_number: int) -> dict[str, Any] | None:
+        return await self._engine.find("network", format_bridge_name(network_number))
 
-    async def _remove(self, found: dict[str, Any]) -> None:
+    async def _remove_engine_network(self, engine_network: dict[str, Any]) -> None:
         try:
-            await self._engine.call(lambda api: api.remove_network(found["Id"]))
+            await self._engine.call(lambda api: api.remove_network(engine_network["Id"]))
         except EngineRefused as error:
-            if not error.is_missing:  # a container has joined in the meantime
-                raise TemporaryError(f"network {found['Name']} cannot be removed: {error}") from None
+            if not error.is_missing:  # a container has attached in the meantime
+                raise TemporaryError(f"cannot remove network {engine_network['Name']}: {error}") from None
 
-    async def _remove_tunnels(self, number: int, devices: dict[str, Device]) -> None:
-        for name in tunnel_names(number):
+    async def _remove_tunnels(self, network_number: int, devices: dict[str, NetworkDevice]) -> None:
+        for name in get_tunnel_names(network_number):
             if name in devices:
                 await self._links.remove(name)
 
 
 @contextmanager
-def _translated() -> Iterator[None]:
-    """Turn errors of the machine's commands into temporary ones: a device may just have been removed, or be about to
-    appear."""
+def _translate_link_errors() -> Iterator[None]:
+    """Convert a `LinkError` into a `TemporaryError`, since a device may just have been removed or be about to appear."""
     try:
         yield
     except LinkError as error:
-        raise TemporaryError(f"the machine's network devices cannot be changed: {error}") from None
+        raise TemporaryError(f"cannot configure the host's network devices: {error}") from None
+
+
+add_released_names(__name__)

@@ -1,7 +1,7 @@
-"""Finds containers on the cluster's networks that are no tasks: those of `docker run` and `docker compose`.
+"""Discovers standalone containers, such as those of `docker run` and `docker compose`, on cluster networks.
 
-The managers learn of them, so that all containers on the network find them by name. Every container that comes or goes changes
-the ports of a bridge. Only then the engine is asked.
+They are reported to the managers so that every container on the network can resolve their names. Attaching or detaching
+a container changes the ports of a bridge, so the engine is queried only when those ports change.
 """
 
 from __future__ import annotations
@@ -12,33 +12,34 @@ from typing import Any
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.config import LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.addresses.subnets import NetworkPlace, bridge_name
-from swarm.model.specs import Guest
-from swarm.ports.network.devices import TUNNEL, Device
+from swarm.model.addresses.subnets import NodeNetwork, format_bridge_name
+from swarm.model.specs import StandaloneContainer
+from swarm.moved import add_released_names
+from swarm.ports.network.devices import TUNNEL, NetworkDevice
 
-GUESTS_MAX = 100
-NAMES_BYTES_MAX = 16 * 1024
-"""Of all of them: managers take a machine's description of 64 KiB at most."""
-NAMES_MAX = 10
+STANDALONE_CONTAINERS_MAX = 100
+CONTAINER_NAMES_BYTES_MAX = 16 * 1024
+"""The maximum total size of the names of all standalone containers. Managers accept a node description of at most 64 KiB."""
+NAMES_PER_CONTAINER_MAX = 10
 NAME_LENGTH_MAX = 253
 SHORT_ID_LENGTH = 12
 
 
-class Guests:
-    """The guests of one engine."""
+class StandaloneContainerTracker:
+    """Tracks the standalone containers that one engine has attached to cluster networks."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._ports: frozenset[tuple[str, str]] | None = frozenset()
-        """What was connected at the last call."""
-        self._is_settled = True
-        self.known: tuple[Guest, ...] = ()
+        """The (bridge, port) pairs seen by the last refresh, or None if that refresh failed."""
+        self._is_listing_current = True
+        self.known: tuple[StandaloneContainer, ...] = ()
         self.changed: Callable[[], None] = lambda: None
-        """Called when `known` has changed."""
+        """A callback that is invoked when `known` changes."""
 
-    async def refresh(self, places: Collection[NetworkPlace], devices: Mapping[str, Device]) -> None:
-        """Ask for them if something was connected to one of these networks, or disconnected."""
-        bridges = {bridge_name(place.number): place.name for place in places}
+    async def refresh(self, places: Collection[NodeNetwork], devices: Mapping[str, NetworkDevice]) -> None:
+        """Query the engine for standalone containers if the bridge ports of these networks have changed."""
+        bridges = {format_bridge_name(place.number): place.name for place in places}
         ports = frozenset(
             [
                 (device.bridge, device.name)
@@ -46,47 +47,50 @@ class Guests:
                 if device.bridge in bridges and device.kind != TUNNEL
             ]
         )
-        if ports == self._ports and self._is_settled:
+        if ports == self._ports and self._is_listing_current:
             return
-        # An engine connects a container before it lists it. So it is asked twice.
-        self._is_settled, self._ports = ports == self._ports, ports
+        # The engine attaches a container before it lists it, so query twice after each change.
+        self._is_listing_current, self._ports = ports == self._ports, ports
         try:
-            found = await self._find(bridges) if ports else []
+            found = await self._list_containers(bridges) if ports else []
         except ExecutorError:
-            self._ports = None  # the next call asks again
+            self._ports = None  # forces the next call to retry
             return
-        if (known := tuple(_fitting(found))) != self.known:
+        if (known := tuple(_truncate_to_limits(found))) != self.known:
             self.known = known
             self.changed()
 
-    async def _find(self, bridges: Mapping[str, str]) -> list[Guest]:
+    async def _list_containers(self, bridges: Mapping[str, str]) -> list[StandaloneContainer]:
         filters = {"network": [*bridges]}
         listed: list[dict[str, Any]] = await self._engine.call(
             lambda api: api.containers(filters=filters), is_read=True
         )
         guests = [one["Id"] for one in listed if LABEL_TASK_ID not in (one.get("Labels") or {})]
-        found: list[Guest] = []
-        for id in guests[:GUESTS_MAX]:
-            found += _guests(await self._engine.inspect("container", id), bridges)
+        found: list[StandaloneContainer] = []
+        for id in guests[:STANDALONE_CONTAINERS_MAX]:
+            found += _parse_attachments(await self._engine.inspect("container", id), bridges)
         return found
 
 
-def _fitting(guests: Iterable[Guest]) -> Iterator[Guest]:
-    """As many as a machine's description has room for, in order."""
+def _truncate_to_limits(containers: Iterable[StandaloneContainer]) -> Iterator[StandaloneContainer]:
+    """Yield the containers in sorted order, up to the count and size that fit in a node description."""
     size = 0
-    for guest in sorted(guests, key=lambda guest: (guest.network, guest.id))[:GUESTS_MAX]:
+    for guest in sorted(containers, key=lambda guest: (guest.network, guest.id))[:STANDALONE_CONTAINERS_MAX]:
         size += sum(len(name.encode()) for name in guest.names)
-        if size > NAMES_BYTES_MAX:
+        if size > CONTAINER_NAMES_BYTES_MAX:
             return
         yield guest
 
 
-def _guests(inspected: Mapping[str, Any], bridges: Mapping[str, str]) -> Iterator[Guest]:
-    """A container as a guest of each of its networks."""
+def _parse_attachments(inspected: Mapping[str, Any], bridges: Mapping[str, str]) -> Iterator[StandaloneContainer]:
+    """Yield one entry for each cluster network that the inspected container is attached to."""
     id = inspected["Id"][:SHORT_ID_LENGTH]
     for bridge, endpoint in inspected["NetworkSettings"]["Networks"].items():
         if bridge in bridges and endpoint.get("IPAddress"):
             names = dict.fromkeys((inspected["Name"].lstrip("/"), id, *(endpoint.get("Aliases") or ())))
-            fitting = [name for name in names if 0 < len(name) <= NAME_LENGTH_MAX][:NAMES_MAX]
+            fitting = [name for name in names if 0 < len(name) <= NAME_LENGTH_MAX][:NAMES_PER_CONTAINER_MAX]
             address_ipv6 = endpoint.get("GlobalIPv6Address") or ""
-            yield Guest(id, bridges[bridge], tuple(fitting), endpoint["IPAddress"], address_ipv6)
+            yield StandaloneContainer(id, bridges[bridge], tuple(fitting), endpoint["IPAddress"], address_ipv6)
+
+
+add_released_names(__name__)

@@ -1,4 +1,5 @@
-"""The connection to a Docker Engine.
+"""Manages the connection to a Docker Engine.
 
-`client` makes the SDK's client, `engine` calls it, and `streams` reads answers that last. `calls` does without the SDK.
+`client` creates the SDK client, `engine` makes calls through it, and `streams` reads streaming responses. `calls` makes
+requests without the SDK.
 """

@@ -1,4 +1,4 @@
-"""Calls of the engine without the SDK, for what lasts and goes in both directions: programs in containers, and archives."""
+"""Makes engine requests without the SDK, for long-lived bidirectional streams: exec processes and archives."""
 
 from __future__ import annotations
 
@@ -11,55 +11,64 @@ from attrs import define, field
 
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.http.docker_client import DockerClient, EngineError, EngineUnavailable, parse_error_message
-from swarm.http.values import Response, header
+from swarm.http.values import Response, get_header
+from swarm.moved import add_released_names
 
-PART_BYTES = 64 * 1024
-HEAD_BYTES_MAX = 64 * 1024
-ANSWER_S = 60.0
-CLOSED = "the Docker Engine closed the connection"
+RECEIVE_CHUNK_BYTES = 64 * 1024
+RESPONSE_HEADER_BYTES_MAX = 64 * 1024
+RESPONSE_TIMEOUT_S = 60.0
+CONNECTION_CLOSED_MESSAGE = "the Docker Engine closed the connection"
 
 Dial: TypeAlias = Callable[[], Awaitable[trio.abc.HalfCloseableStream | None]]
-"""Connects to the engine; None when that is impossible."""
+"""A function that opens a connection to the engine, or returns None if it cannot."""
 
 
 @define(eq=False)
-class EngineCalls:
-    """Calls of the engine that `dial` reaches."""
+class RawEngineClient:
+    """A minimal HTTP client for the engine that `dial` connects to."""
 
     dial: Dial
 
     async def ask(self, method: str, target: str, body: Any = None) -> Any:
-        """The JSON value of an answer; None if it has no body."""
+        """Send a request and return the parsed JSON response, or None if the response has no body."""
         with _translate_engine_errors():
-            return await DockerClient(self._connection).call(method, target, body=body, timeout_s=ANSWER_S)
+            return await DockerClient(self._open_connection).call(
+                method, target, body=body, timeout_s=RESPONSE_TIMEOUT_S
+            )
 
     async def open(self, method: str, target: str, body: bytes = b"") -> Response:
-        """An answer whose body is read as it arrives. Raises `ExecutorError` for a refusal."""
+        """Send a request and return a response with a streaming body. Raises `ExecutorError` if the engine rejects the
+        request.
+        """
         with _translate_engine_errors():
-            return await DockerClient(self._connection).open(method, target, body=body)
+            return await DockerClient(self._open_connection).open(method, target, body=body)
 
-    async def hijack(self, method: str, target: str, head: tuple[str, ...], body: bytes = b"") -> Hijacked:
-        """A connection on which the request's body, or an upgraded stream, follows."""
-        stream = await self._connection()
+    async def hijack(
+        self, method: str, target: str, head: tuple[str, ...], body: bytes = b""
+    ) -> HijackedEngineConnection:
+        """Send the request headers and return the raw connection, on which the caller continues with the request body
+        or an upgraded stream.
+        """
+        stream = await self._open_connection()
         lines = (f"{method} {target} HTTP/1.1", "Host: localhost", *head, "", "")
-        async with AsyncExitStack() as given_up:
-            given_up.push_async_callback(trio.aclose_forcefully, stream)
+        async with AsyncExitStack() as cleanup:
+            cleanup.push_async_callback(trio.aclose_forcefully, stream)
             try:
                 await stream.send_all("\r\n".join(lines).encode() + body)
             except trio.BrokenResourceError:
-                raise TemporaryError(CLOSED) from None
-            given_up.pop_all()
-        return Hijacked(stream)
+                raise TemporaryError(CONNECTION_CLOSED_MESSAGE) from None
+            cleanup.pop_all()
+        return HijackedEngineConnection(stream)
 
-    async def _connection(self) -> trio.abc.HalfCloseableStream:
+    async def _open_connection(self) -> trio.abc.HalfCloseableStream:
         stream = await self.dial()
         if stream is None:
-            raise TemporaryError("the Docker Engine does not answer, or only over TLS")
+            raise TemporaryError("the Docker Engine is not responding, or accepts only TLS connections")
         return stream
 
 
-def refusal(body: bytes) -> str:
-    """The engine's words."""
+def format_engine_refusal(body: bytes) -> str:
+    """Return an error message built from the body of the engine's error response."""
     return f"the Docker Engine refused: {parse_error_message(body)}"
 
 
@@ -75,49 +84,54 @@ def _translate_engine_errors() -> Iterator[None]:
 
 
 @define(eq=False)
-class Hijacked:
-    """A connection that was taken from HTTP."""
+class HijackedEngineConnection:
+    """An HTTP connection that has been hijacked for use as a raw stream."""
 
     stream: trio.abc.HalfCloseableStream
     _head: bytes = field(default=b"", repr=False)
     early: bytes = field(default=b"", repr=False)
-    """What came with the head."""
+    """The bytes that were received after the response headers and have not been consumed yet."""
 
     def fileno(self) -> int | None:
-        """The connection's descriptor; None for one that is not a socket of this process."""
+        """Return the connection's file descriptor, or None if the stream is not a plain socket."""
         return self.stream.socket.fileno() if isinstance(self.stream, trio.SocketStream) else None
 
-    async def head(self) -> int:
-        """The answer's status. What came behind its head is read next."""
+    async def read_head(self) -> int:
+        """Read the response headers and return the status code. Any bytes after the headers are kept for the next
+        `receive`.
+        """
         data = b""
         while b"\r\n\r\n" not in data:
             part = await self.receive()
             data += part
-            if not part or len(data) > HEAD_BYTES_MAX:
-                raise TemporaryError(CLOSED)
+            if not part or len(data) > RESPONSE_HEADER_BYTES_MAX:
+                raise TemporaryError(CONNECTION_CLOSED_MESSAGE)
         self._head, _, self.early = data.partition(b"\r\n\r\n")
         try:
             return int(self._head.split()[1])
         except (IndexError, ValueError):
-            raise TemporaryError(f"the Docker Engine answered {self._head[:80]!r}, which is not HTTP") from None
+            raise TemporaryError(f"the Docker Engine returned {self._head[:80]!r}, which is not HTTP") from None
 
-    def header(self, name: str) -> str:
+    def get_header(self, name: str) -> str:
         lines = self._head.decode("latin-1").split("\r\n")
         fields = (line.partition(":") for line in lines[1:])
-        return header(tuple((key, value.strip()) for key, _, value in fields), name)
+        return get_header(tuple((key, value.strip()) for key, _, value in fields), name)
 
     async def receive(self) -> bytes:
-        """The next bytes; empty at the end."""
+        """Return the next chunk of data, or empty bytes at the end of the stream."""
         early, self.early = self.early, b""
         if early:
             return early
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            return bytes(await self.stream.receive_some(PART_BYTES))
+            return bytes(await self.stream.receive_some(RECEIVE_CHUNK_BYTES))
         return b""
 
-    async def rest(self) -> bytes:
-        """Everything up to the end."""
+    async def read_to_end(self) -> bytes:
+        """Read and return all remaining data."""
         data = b""
         while part := await self.receive():
             data += part
         return data
+
+
+add_released_names(__name__)

@@ -1,11 +1,11 @@
-"""Talks to one Docker Engine through its SDK. No other module has to know the SDK's exceptions.
+"""Wraps the Docker SDK for one engine, so that no other module has to handle the SDK's exceptions.
 
-The SDK blocks, so calls run in a bounded pool of threads. They are short, and none waits for a container: one event
-stream is used for that. A call that changes something is never abandoned, since a container created after its task was
-removed would be left behind. So a cancelled caller waits at most for the call's own timeout.
+The SDK blocks, so calls run in bounded thread pools. Calls are short, and none waits for a container; a single event
+stream serves that purpose. A mutating call is never abandoned, since a container created after its task was removed
+would leak. A canceled caller therefore waits for at most the call's own timeout.
 
-No exception of the SDK means that a container has ended. So every one becomes an `ExecutorError`, and only a refusal in
-the engine's own words is final.
+An SDK exception never means that a container has exited. Each one is converted to an `ExecutorError`, and only an
+explicit rejection by the engine is non-retryable.
 """
 
 from __future__ import annotations
@@ -22,37 +22,42 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 import trio
 
 from swarm.executors.base import ExecutorError, TemporaryError
+from swarm.moved import add_released_names
 from swarm.ports import threads
-from swarm.ports.network.engine_net import address_of, dial_engine, has_engine
-from swarm.ports.network.sockets import NOT_PERMITTED, why_nobody_answers
+from swarm.ports.network.engine_net import dial_engine, get_engine_address, has_engine
+from swarm.ports.network.sockets import PERMISSION_DENIED_MESSAGE, probe_socket_address
 from swarm.ports.storage import disk
 
 if TYPE_CHECKING:
     from docker import APIClient
 
 Result = TypeVar("Result")
-Kind: TypeAlias = Literal["container", "image", "network", "volume"]
+EngineObjectKind: TypeAlias = Literal["container", "image", "network", "volume"]
 
-CHANGES_MAX = 8
-"""Threads that let the engine change something at once. With 16 or 30, containers start no sooner."""
-READS_MAX = 8
-"""Threads that ask it something at once. They are apart, so that a question about a running container does not wait until
-others have started."""
-REMOVALS_MAX = 2
-"""Threads that remove containers which have ended. Nobody waits for those, but for others that start or stop."""
+WRITE_THREADS_MAX = 8
+"""The maximum number of concurrent mutating calls. Containers start no faster with 16 or 30."""
+READ_THREADS_MAX = 8
+"""The maximum number of concurrent read-only calls. Reads have their own pool, so that inspecting a running container
+does not wait for other containers to start.
+"""
+REMOVAL_THREADS_MAX = 2
+"""The maximum number of concurrent removals of exited containers. Nothing waits for removals, so starts and stops take
+priority.
+"""
 CALL_TIMEOUT_S = 60
-"""Creating and starting a container takes seconds on a busy machine. If a call takes longer than this, the engine
-hangs."""
-BAD_REQUEST = 400
-"""Among other things, the engine's answer to an API version that it does not support."""
-SURPRISES_MAX = 100
-"""Different errors of the SDK whose traceback is logged."""
+"""Seconds after which the engine is considered hung. Creating and starting a container can take several seconds on a
+busy host.
+"""
+HTTP_BAD_REQUEST = 400
+"""The HTTP status that the engine returns for an unsupported API version, among other errors."""
+LOGGED_SDK_ERRORS_MAX = 100
+"""The maximum number of distinct unexpected SDK errors whose traceback is logged."""
 
 log = logging.getLogger("swarm.docker")
 
 
 class EngineRefused(ExecutorError):
-    """The engine refused the call. `status` is its HTTP status."""
+    """Raised when the engine rejects a call. `status` is the HTTP status code."""
 
     def __init__(self, text: str, status: int) -> None:
         super().__init__(text)
@@ -60,96 +65,103 @@ class EngineRefused(ExecutorError):
 
     @property
     def is_missing(self) -> bool:
-        """Whether there is no such container, image or volume."""
+        """True if the container, image, or volume does not exist."""
         return self.status == 404
 
     @property
     def is_conflict(self) -> bool:
-        """Whether a name is taken, or the container is not in the state that the call needs."""
+        """True if a name is already in use, or the container is not in the state that the call requires."""
         return self.status == 409
 
 
 class Engine:
-    """The engine named by `env` (DOCKER_HOST, DOCKER_TLS_VERIFY, DOCKER_CERT_PATH), or the machine's own."""
+    """A client for the engine selected by `env` (DOCKER_HOST, DOCKER_TLS_VERIFY, DOCKER_CERT_PATH), or for the host's
+    default engine.
+    """
 
     def __init__(self, env: Mapping[str, str]) -> None:
         self._env = dict(env)
-        self._change_limiter = trio.CapacityLimiter(CHANGES_MAX)
-        self._read_limiter = trio.CapacityLimiter(READS_MAX)
-        self._removal_limiter = trio.CapacityLimiter(REMOVALS_MAX)
+        self._change_limiter = trio.CapacityLimiter(WRITE_THREADS_MAX)
+        self._read_limiter = trio.CapacityLimiter(READ_THREADS_MAX)
+        self._removal_limiter = trio.CapacityLimiter(REMOVAL_THREADS_MAX)
         self._poll_limiter = trio.CapacityLimiter(1)
-        self._unheard: dict[str, Any] = {}
-        """Results of `poll` that came too late for the caller that asked, by subject."""
+        self._late_poll_results: dict[str, Any] = {}
+        """The results of `poll` that arrived after their caller gave up, keyed by `what`."""
         self._client: APIClient | None = None
-        self._connecting = threading.Lock()
-        """Protects changes of `_client`."""
-        self._surprises: set[str] = set()
+        self._client_lock = threading.Lock()
+        """The lock that guards updates of `_client`."""
+        self._logged_errors: set[str] = set()
 
     @property
     def address(self) -> str:
-        return address_of(self._env)
+        return get_engine_address(self._env)
 
     async def dial(self) -> trio.abc.HalfCloseableStream | None:
-        """A connection of its own, without the SDK. None when the engine does not answer, or only over TLS."""
+        """Open a raw connection without the SDK. Return None if the engine does not respond or requires TLS."""
         return await dial_engine(self._env)
 
     @property
     def api(self) -> APIClient:
-        """The SDK's client, created at first use in any thread. Its calls block. Raises `TemporaryError`."""
-        return self._client or self._connected(None)
+        """The blocking SDK client, created on first use from any thread. Raises `TemporaryError` if the engine is
+        unreachable.
+        """
+        return self._client or self._reconnect(None)
 
     def ask(self, function: Callable[[APIClient], Result], *, failing_is_final: bool = False) -> Result:
-        """Call `function` and return its result. Blocks. Raises the same errors as `call`.
+        """Call `function` in the current thread, blocking, and return its result. Raises the same errors as `call`.
 
-        After an upgrade or downgrade, an engine may refuse the API version used so far. It does so before it does
-        anything, so the call is repeated in the version that it supports now.
+        After an upgrade or downgrade, the engine may reject the API version in use. It does so before performing the
+        operation, so the call is safely retried with the version that the engine now supports.
         """
         api = self.api
         try:
-            with self.translated(failing_is_final=failing_is_final):
+            with self.translate_errors(failing_is_final=failing_is_final):
                 return function(api)
         except EngineRefused as refused:
-            if refused.status != BAD_REQUEST:
+            if refused.status != HTTP_BAD_REQUEST:
                 raise
-            renewed = self._connected(api)
+            renewed = self._reconnect(api)
+            # The API version has not changed, so the request itself was invalid.
             if renewed.api_version == api.api_version:
                 raise
-        with self.translated(failing_is_final=failing_is_final):
+        with self.translate_errors(failing_is_final=failing_is_final):
             return function(renewed)
 
-    def _connected(self, last: APIClient | None) -> APIClient:
-        """A client that is newer than `last`, for the engine's present API version.
+    def _reconnect(self, stale_client: APIClient | None) -> APIClient:
+        """Return a client that is newer than `stale_client` and uses the engine's current API version.
 
-        The socket is checked before the SDK is loaded, so that a machine without an engine does not pay for it.
+        The socket is checked before the SDK is imported, so that a host without an engine does not pay for the import.
         """
-        with self._connecting:
-            if self._client is None or self._client is last:
-                why = why_nobody_answers(self.address)
+        with self._client_lock:
+            # Another thread may have replaced `last` while this one waited for the lock.
+            if self._client is None or self._client is stale_client:
+                why = probe_socket_address(self.address)
                 if why:
-                    raise self._silence(why)
-                with self.translated():
+                    raise self._make_unreachable_error(why)
+                with self.translate_errors():
                     from swarm.executors.docker.connection.client import connect
 
                     self._client = connect(self._env, self.address, CALL_TIMEOUT_S)
-                if last is not None:
-                    last.close()  # closes idle connections; those in use end by themselves
+                if stale_client is not None:
+                    stale_client.close()  # closes idle connections; active ones close when they finish
             return self._client
 
     async def poll(self, what: str, function: Callable[[APIClient], Result]) -> Result:
-        """Read something of the engine itself, for callers that ask repeatedly and do not wait long.
+        """Read information about the engine itself, for callers that poll with a short timeout.
 
-        If the engine hangs, the thread stays busy after the caller has gone. So all polls share one thread, and those
-        for tasks stay free. A result that comes too late for one caller goes to the next one that asks for the same.
+        If the engine hangs, the thread stays busy after the caller has given up. All polls therefore share one thread,
+        which keeps the threads for tasks free. A result that arrives too late for its caller goes to the next caller
+        with the same `what`.
         """
 
         def read(api: APIClient) -> Result:
-            if what not in self._unheard:
-                self._unheard[what] = function(api)
-            found: Result = self._unheard[what]
+            if what not in self._late_poll_results:
+                self._late_poll_results[what] = function(api)
+            found: Result = self._late_poll_results[what]
             return found
 
-        found = await self._run(read, self._poll_limiter, is_read=True)
-        self._unheard.pop(what, None)
+        found = await self._run_in_thread(read, self._poll_limiter, is_read=True)
+        self._late_poll_results.pop(what, None)
         return found
 
     look = poll  # the released name
@@ -162,25 +174,26 @@ class Engine:
         is_read: bool = False,
         is_removal: bool = False,
     ) -> Result:
-        """Run `function` in a thread and return its result. The engine's refusals and its silence are raised as
-        `ExecutorError`s.
+        """Run `function` in a worker thread and return its result. Raises `ExecutorError` if the engine rejects the
+        call or does not respond.
 
-        With `failing_is_final`, the engine's own failures (status 5xx) count as refusals too, because it reports them
-        for containers that cannot be created or started: a port is taken, a device is missing. With `is_read`, the call
-        changes nothing, so a cancelled caller need not wait for it. With `is_removal`, it gives way to other changes.
+        With `failing_is_final`, server errors (status 5xx) are also treated as rejections, because the engine returns
+        them for containers that cannot be created or started, such as when a port is in use or a device is missing.
+        With `is_read`, the call has no side effects, so a canceled caller does not wait for it. With `is_removal`, the
+        call has lower priority than other mutating calls.
         """
         limiter = self._change_limiter
         if is_read or is_removal:
             limiter = self._read_limiter if is_read else self._removal_limiter
-        return await self._run(function, limiter, failing_is_final=failing_is_final, is_read=is_read)
+        return await self._run_in_thread(function, limiter, failing_is_final=failing_is_final, is_read=is_read)
 
-    async def inspect(self, kind: Kind, name: str) -> dict[str, Any]:
-        """The engine's description of an object, given by its name or ID. Raises the same errors as `call`."""
+    async def inspect(self, kind: EngineObjectKind, name: str) -> dict[str, Any]:
+        """Inspect an engine object by name or ID. Raises the same errors as `call`."""
         found: dict[str, Any] = await self.call(methodcaller(f"inspect_{kind}", name), is_read=True)
         return found
 
-    async def find(self, kind: Kind, name: str) -> dict[str, Any] | None:
-        """The same, or None if the engine has no such object."""
+    async def find(self, kind: EngineObjectKind, name: str) -> dict[str, Any] | None:
+        """Inspect an engine object by name or ID, or return None if it does not exist."""
         try:
             return await self.inspect(kind, name)
         except EngineRefused as error:
@@ -188,7 +201,7 @@ class Engine:
                 return None
             raise
 
-    async def _run(
+    async def _run_in_thread(
         self,
         function: Callable[[APIClient], Result],
         limiter: trio.CapacityLimiter,
@@ -200,52 +213,54 @@ class Engine:
         return await threads.run_sync(ask, limiter=limiter, abandon_on_cancel=is_read)
 
     @contextmanager
-    def translated(self, *, failing_is_final: bool = False) -> Iterator[None]:
-        """Turn every exception inside into an `ExecutorError`: `EngineRefused`, or `TemporaryError` when there was no
-        proper answer."""
+    def translate_errors(self, *, failing_is_final: bool = False) -> Iterator[None]:
+        """Convert any exception raised in the block to an `ExecutorError`: `EngineRefused`, or `TemporaryError` if
+        there was no valid response.
+        """
         try:
             yield
         except (ExecutorError, trio.RunFinishedError):
             raise
         except Exception as error:
-            raise self._translation(error, failing_is_final=failing_is_final) from None
+            raise self._translate_error(error, failing_is_final=failing_is_final) from None
 
-    def _translation(self, error: Exception, *, failing_is_final: bool) -> ExecutorError:
+    def _translate_error(self, error: Exception, *, failing_is_final: bool) -> ExecutorError:
         import http.client
 
         import docker.errors
         import urllib3.exceptions
 
         if isinstance(error, docker.errors.APIError):
-            return _refusal(error, failing_is_final=failing_is_final)
-        cause = _innermost(error) if isinstance(error, docker.errors.DockerException) else error
-        is_silence = isinstance(cause, OSError | urllib3.exceptions.HTTPError | http.client.HTTPException)
-        if is_silence and not isinstance(cause, ValueError):  # an answer that is not JSON is both
-            return self._silence(_brief(error))
-        return self._surprise(error)
+            return _translate_api_error(error, failing_is_final=failing_is_final)
+        cause = _find_root_cause(error) if isinstance(error, docker.errors.DockerException) else error
+        is_unreachable = isinstance(cause, OSError | urllib3.exceptions.HTTPError | http.client.HTTPException)
+        # a JSON decoding error is both an OSError and a ValueError
+        if is_unreachable and not isinstance(cause, ValueError):
+            return self._make_unreachable_error(_describe_root_cause(error))
+        return self._make_unexpected_error(error)
 
-    def _silence(self, why: str) -> TemporaryError:
+    def _make_unreachable_error(self, reason: str) -> TemporaryError:
         if not has_engine(self._env):
-            return TemporaryError("no Docker Engine was found here; only containers need one")
+            return TemporaryError("no Docker Engine was found on this host; an engine is required only for containers")
         return TemporaryError(
-            f"the Docker Engine at {self.address} does not answer ({why}); "
-            + remedy(why, "is it running? `systemctl status docker`")
+            f"the Docker Engine at {self.address} is not responding ({reason}); "
+            + suggest_remedy(reason, "is the engine running? `systemctl status docker`")
         )
 
-    def _surprise(self, error: Exception) -> TemporaryError:
-        """The error for an unexpected exception of the SDK. The traceback of each is logged once."""
-        text = f"{type(error).__name__}: {_brief(error)}"
-        if text not in self._surprises and len(self._surprises) < SURPRISES_MAX:
-            self._surprises.add(text)
+    def _make_unexpected_error(self, error: Exception) -> TemporaryError:
+        """Return the error to raise for an unexpected SDK exception, and log the traceback of each distinct exception once."""
+        text = f"{type(error).__name__}: {_describe_root_cause(error)}"
+        if text not in self._logged_errors and len(self._logged_errors) < LOGGED_SDK_ERRORS_MAX:
+            self._logged_errors.add(text)
             log.error("the Docker SDK failed", exc_info=error)
         return TemporaryError(f"the Docker Engine at {self.address} cannot be used ({text})")
 
 
-def in_context(env: Mapping[str, str]) -> dict[str, str]:
-    """`env` with the address of the engine in its Docker context, unless it names an engine itself.
+def apply_docker_context(env: Mapping[str, str]) -> dict[str, str]:
+    """Return `env` with the engine address from the current Docker context, unless `env` already names an engine.
 
-    That is the one chosen with `docker context use`, which may be rootless or in a virtual machine. Raises
-    `ExecutorError` when there is no such context.
+    The context is the one selected with `docker context use`; its engine may be rootless or in a virtual machine.
+    Raises `ExecutorError` if the context does not exist.
     """
     from docker.context.config import get_current_context_name, get_meta_file, get_tls_dir
 
@@ -255,21 +270,24 @@ def in_context(env: Mapping[str, str]) -> dict[str, str]:
     try:
         host = json.loads(disk.read_bytes(get_meta_file(name)))["Endpoints"]["docker"]["Host"]
     except (OSError, ValueError, KeyError, TypeError):
-        raise ExecutorError(f"there is no Docker context {name}; `docker context ls` has those that are") from None
+        raise ExecutorError(
+            f"Docker context {name} does not exist; list the available contexts with `docker context ls`"
+        ) from None
     keys = get_tls_dir(name, "docker")
     secured = {"DOCKER_TLS_VERIFY": "1", "DOCKER_CERT_PATH": keys} if disk.is_directory(keys) else {}
     return {**env, "DOCKER_HOST": str(host), **secured}
 
 
-def remedy(why: str, otherwise: str) -> str:
-    """Advice for the reason `why` that `why_nobody_answers` gave: `otherwise`, unless the engine runs but this user may
-    not use it."""
-    if why == NOT_PERMITTED:
-        return "`sudo usermod -aG docker $USER` permits it, from this user's next login on"
+def suggest_remedy(why: str, otherwise: str) -> str:
+    """Return advice for the connection failure `why`, as reported by `probe_socket_address`. The advice is `otherwise`,
+    unless the engine is running but this user lacks permission to use it.
+    """
+    if why == PERMISSION_DENIED_MESSAGE:
+        return "grant access with `sudo usermod -aG docker $USER`, then log in again"
     return otherwise
 
 
-def _refusal(error: Any, *, failing_is_final: bool) -> ExecutorError:
+def _translate_api_error(error: Any, *, failing_is_final: bool) -> ExecutorError:
     status = int(error.response.status_code) if error.response is not None else 500
     text = str(error.explanation or error)
     if isinstance(error.explanation, bytes):
@@ -279,14 +297,17 @@ def _refusal(error: Any, *, failing_is_final: bool) -> ExecutorError:
     return EngineRefused(f"the Docker Engine refused: {text.strip()}", status)
 
 
-def _innermost(error: BaseException) -> BaseException:
-    """The original cause of an exception that libraries have wrapped several times."""
+def _find_root_cause(error: BaseException) -> BaseException:
+    """Return the root cause of an exception that libraries may have wrapped several times."""
     while (inner := error.__cause__ or error.__context__) is not None:
         error = inner
     return error
 
 
-def _brief(error: BaseException) -> str:
-    """The original cause in words."""
-    error = _innermost(error)
+def _describe_root_cause(error: BaseException) -> str:
+    """Return a short description of an exception's root cause."""
+    error = _find_root_cause(error)
     return (getattr(error, "strerror", None) or str(error) or type(error).__name__).strip()
+
+
+add_released_names(__name__)

@@ -1,7 +1,7 @@
-"""Long-running answers of the engine: events, and a container's output.
+"""Reads the engine's streaming responses: events and container output.
 
-One thread reads an answer, and any thread may end it. Ending it only wakes the reading thread, which alone closes the
-connection, however the reading ends. So no connection is left to the garbage collector.
+One thread reads a response, and any thread may interrupt it. Interrupting only wakes the reading thread, which always
+closes the connection itself, however reading stops. No connection is left to the garbage collector.
 """
 
 from __future__ import annotations
@@ -11,58 +11,64 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from swarm.executors.base import ExecutorError
+from swarm.moved import add_released_names
 
 if TYPE_CHECKING:
     from docker import APIClient
     from requests import Response
 
 
-class LongAnswer:
-    """One answer after the other, read by one thread with `reading`. `end` may be called at any time, in any thread."""
+class InterruptibleStream:
+    """A sequence of streaming responses that one thread reads with `open_response`. Any thread may call `interrupt` at
+    any time.
+    """
 
     def __init__(self) -> None:
         self._response: Response | None = None
         self._is_ended = False
 
     @contextmanager
-    def reading(self, api: APIClient, path: str, parameters: Mapping[str, Any]) -> Iterator[Response]:
-        """Request `path`, and provide the answer inside the block. Blocks until the engine begins to answer.
+    def open_response(self, api: APIClient, path: str, parameters: Mapping[str, Any]) -> Iterator[Response]:
+        """Request `path` and yield the streaming response. Blocks until the engine starts to respond.
 
-        Raises `ExecutorError` when the engine refuses.
+        Raises `ExecutorError` if the engine rejects the request.
         """
         url = f"{api.base_url}/v{api.api_version}{path}"
-        # A connection whose answer was interrupted must not be used for the next call.
-        alone = {"Connection": "close"}
-        response = api.get(url, params=parameters, stream=True, timeout=(api.timeout, None), headers=alone)
+        # A connection whose response was interrupted must not be reused.
+        headers = {"Connection": "close"}
+        response = api.get(url, params=parameters, stream=True, timeout=(api.timeout, None), headers=headers)
         try:
             if not response.ok:
-                raise ExecutorError(f"the Docker Engine refused: {_reason(response)}")
+                raise ExecutorError(f"the Docker Engine refused: {_extract_error_message(response)}")
             self._response = response
-            if self._is_ended:  # ended before there was an answer to interrupt
-                _interrupt(response)
+            if self._is_ended:  # `interrupt` was called before the response arrived
+                _interrupt_response(response)
             yield response
         finally:
             response.close()
 
-    def end(self) -> None:
-        """Let the reading thread see the end of the answer. Succeeds if it has ended."""
+    def interrupt(self) -> None:
+        """Make the reading thread see the end of the response. Safe to call after the response has ended."""
         self._is_ended = True
         if self._response is not None:
-            _interrupt(self._response)
+            _interrupt_response(self._response)
 
 
-def _reason(response: Response) -> str:
-    """The engine's text for a refusal."""
+def _extract_error_message(response: Response) -> str:
+    """Return the message from the engine's error response, or the HTTP status if it has none."""
     try:
         return str(response.json()["message"])
     except (ValueError, KeyError, TypeError):
         return f"{response.status_code} {response.reason}"
 
 
-def _interrupt(response: Response) -> None:
+def _interrupt_response(response: Response) -> None:
     from docker.types import CancellableStream
 
     try:
         CancellableStream(iter(()), response).close()  # finds the socket inside the SDK's response
     except (OSError, AttributeError):
-        pass  # the response was just read to its end, and has no socket
+        pass  # the response has just been fully read and no longer has a socket
+
+
+add_released_names(__name__)

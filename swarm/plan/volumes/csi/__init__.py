@@ -1,1 +1,1 @@
-"""Volumes that drivers make: which node has one, and which call is due."""
+"""CSI volumes: decides which nodes they are attached to, and which CSI call is due next."""

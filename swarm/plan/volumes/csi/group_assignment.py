@@ -1,7 +1,8 @@
-"""Gives the volumes of groups to the slots of services. Pure.
+"""Assigns the volumes of a CSI volume group to service slots. Pure.
 
-A slot keeps its volume when its tasks are replaced, and while the service has fewer slots, so that it finds its data again. Only
-when the service is removed may another one get the volume. Slots share volumes that are made for that, once none is free.
+A slot keeps its volume when its tasks are replaced and while the service is scaled down, so that it finds its data
+again. The volume can be reassigned only after the service is removed. Once no volume is free, slots share the volumes
+that allow sharing.
 """
 
 from __future__ import annotations
@@ -10,58 +11,64 @@ from attrs import evolve
 
 from swarm.model.ids import NodeId
 from swarm.model.specs import Replicated
-from swarm.model.states import Availability, Sharing, TaskState, VolumeStep
+from swarm.model.states import Availability, CsiVolumePhase, TaskState, VolumeSharing
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.csi import DriverVolume, VolumeOwner, owner_of
-from swarm.model.volumes.mounts import GROUP
-from swarm.plan.volumes.csi.node_affinity import is_reached
-from swarm.plan.volumes.csi.steps import users
+from swarm.model.volumes.csi import CsiVolume, VolumeOwner, make_volume_owner
+from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX
+from swarm.plan.volumes.csi.node_affinity import is_accessible_from
+from swarm.plan.volumes.csi.steps import find_csi_consumers
 
-SHARED = (Sharing.ALL, Sharing.READONLY)
+SHAREABLE_MODES = (VolumeSharing.ALL, VolumeSharing.READONLY)
 
 
-def given(view: StoreView, group: str) -> list[DriverVolume]:
-    """The volumes of a group that get an owner now, each with it."""
-    able = {volume.id: volume for volume in view.volumes.of_drivers.of_group(group) if _is_open(volume)}
+def assign_group_volumes(view: StoreView, group: str) -> list[CsiVolume]:
+    """Assign a group's volumes to the slots that are waiting for one. Return the volumes whose owners changed."""
+    assignable = {volume.id: volume for volume in view.volumes.of_drivers.list_group(group) if _is_assignable(volume)}
+    # Owners whose service was removed are dropped, but only once no task uses the volume.
     kept = {
-        id: [one for one in volume.owners if view.service_named(one.service) or users(view, id)]
-        for id, volume in able.items()
+        id: [one for one in volume.owners if view.get_service_by_name(one.service) or find_csi_consumers(view, id)]
+        for id, volume in assignable.items()
     }
-    given = dict[str, DriverVolume]()
-    for owner, node in _waiting(view, group).items():
+    given = dict[str, CsiVolume]()
+    for owner, node in _find_waiting_owners(view, group).items():
         places = [one for one in view.nodes() if node in ("", one.id)]
         ranks: dict[str, tuple[int, bool]] = {}
-        for id, volume in able.items():
-            if (not kept[id] or volume.spec.sharing in SHARED) and any(is_reached(volume, one) for one in places):
-                ranks[id] = len(kept[id]), bool(volume.owners)  # first those without another service's data
+        for id, volume in assignable.items():
+            if (not kept[id] or volume.spec.sharing in SHAREABLE_MODES) and any(
+                is_accessible_from(volume, one) for one in places
+            ):
+                ranks[id] = len(kept[id]), bool(volume.owners)  # prefer volumes without another service's data
         if ranks:
             id = min(ranks, key=ranks.__getitem__)
             kept[id].append(owner)
-            given[id] = evolve(able[id], owners=tuple(kept[id]))
+            given[id] = evolve(assignable[id], owners=tuple(kept[id]))
     return list(given.values())
 
 
-def has_slot(view: StoreView, volume: DriverVolume) -> bool:
-    """Whether an owner of the volume may still need it: all slots of a service that is scaled to zero may."""
-    services = [(owner.slot, view.service_named(owner.service)) for owner in volume.owners]
+def is_needed_by_owner(view: StoreView, volume: CsiVolume) -> bool:
+    """Return whether an owner of the volume may still need it. If a service is scaled to zero, all of its slots may."""
+    services = [(owner.slot, view.get_service_by_name(owner.service)) for owner in volume.owners]
     modes = [(slot, service.spec.mode) for slot, service in services if service is not None]
     is_there = [not isinstance(mode, Replicated) or not mode.replicas or slot <= mode.replicas for slot, mode in modes]
-    return any(is_there) or bool(users(view, volume.id))
+    return any(is_there) or bool(find_csi_consumers(view, volume.id))
 
 
-def _is_open(volume: DriverVolume) -> bool:
-    return volume.step is not VolumeStep.DELETING and volume.spec.availability is Availability.ACTIVE
+def _is_assignable(volume: CsiVolume) -> bool:
+    return volume.step is not CsiVolumePhase.DELETING and volume.spec.availability is Availability.ACTIVE
 
 
-def _waiting(view: StoreView, group: str) -> dict[VolumeOwner, NodeId]:
-    """The slots that want a volume of the group and have none, with the node of those that have one already."""
+def _find_waiting_owners(view: StoreView, group: str) -> dict[VolumeOwner, NodeId]:
+    """Return the slots that need a volume from the group and have none, each mapped to its node if it already has one."""
     found: dict[VolumeOwner, NodeId] = {}
-    specs = {(one.service_id, one.number): one.spec for one in view.volumes.of_drivers.users(GROUP + group)}
+    specs = {
+        (one.service_id, one.number): one.spec
+        for one in view.volumes.of_drivers.get_consumers(VOLUME_GROUP_PREFIX + group)
+    }
     for service_id in sorted({service_id for service_id, _ in specs}):
         for task in view.tasks_of_service(service_id):
             spec = specs.get((service_id, task.revision))
             if spec is not None and task.is_live and task.status.state <= TaskState.RUNNING:
-                owner = owner_of(spec, task.slot, task.node_id)
-                if view.volumes.of_drivers.meant(GROUP + group, owner) is None:
+                owner = make_volume_owner(spec, task.slot, task.node_id)
+                if view.volumes.of_drivers.resolve_source(VOLUME_GROUP_PREFIX + group, owner) is None:
                     found.setdefault(owner, task.node_id)
     return found

@@ -1,4 +1,4 @@
-"""Says which nodes may have a task with volumes of drivers, and tells the state of such a volume in words. Pure."""
+"""Decides on which nodes a task with CSI volumes may run, and formats the status of a CSI volume. Pure."""
 
 from __future__ import annotations
 
@@ -8,191 +8,221 @@ from collections.abc import Collection, Iterable, Mapping
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import Availability, ClaimStep, NodeState, Sharing, VolumeScope, VolumeStep
-from swarm.model.store.node_names import node_name
+from swarm.model.states import Availability, CsiClaimPhase, CsiVolumePhase, NodeState, VolumeScope, VolumeSharing
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.csi import Claim, DriverTrouble, DriverVolume, owner_of
-from swarm.model.volumes.mounts import GROUP, driver_volumes, group_of
-from swarm.plan.formatting import listed
-from swarm.plan.volumes.csi.steps import description_of, users
-from swarm.plan.volumes.placement import Stay
+from swarm.model.volumes.csi import CsiCallFailure, CsiClaim, CsiVolume, make_volume_owner
+from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
+from swarm.plan.formatting import format_list
+from swarm.plan.volumes.csi.steps import find_csi_consumers, find_plugin_description
+from swarm.plan.volumes.placement import VolumeAffinity
 
-WITHOUT = "cannot have its volume"
-NODES_MAX = 3
-"""Nodes that are named in one text."""
+VOLUME_UNAVAILABLE_REASON = "cannot have its volume"
+LISTED_NODES_MAX = 3
+"""The maximum number of nodes that one message lists by name."""
 
 
-def claim_key(name: str) -> str:
-    """The key for what the scheduler has just given nodes to. No local volume has this name."""
+def make_claim_key(name: str) -> str:
+    """Return the key under which the scheduler tracks the nodes that it has just assigned a CSI volume to. It cannot
+    collide with a local volume's name.
+    """
     return f"{name}@driver"
 
 
-def stay_with_drivers(
-    view: StoreView, spec: ServiceSpec, task: Task, claimed: Mapping[str, Collection[NodeId]]
-) -> Stay | None:
-    """Where a new task may go; None if it has no volumes of drivers. `claimed`: see `stay_of`."""
+def compute_csi_affinity(
+    view: StoreView, spec: ServiceSpec, task: Task, claimed_nodes: Mapping[str, Collection[NodeId]]
+) -> VolumeAffinity | None:
+    """Return the nodes on which a new task may run, or None if it mounts no CSI volumes. For `claimed_nodes`, see
+    `compute_volume_affinity`.
+    """
     nodes: frozenset[NodeId] | None = None
-    stays: list[Stay] = []
-    owner = owner_of(spec, task.slot, task.node_id)
-    for source, writes in driver_volumes(spec).items():
-        volume = view.volumes.of_drivers.meant(source, owner)
-        stay = _without_one(view, source) if volume is None else _places(view, volume, writes, task, claimed)
+    stays: list[VolumeAffinity] = []
+    owner = make_volume_owner(spec, task.slot, task.node_id)
+    for source, writes in find_csi_mounts(spec).items():
+        volume = view.volumes.of_drivers.resolve_source(source, owner)
+        stay = (
+            _build_missing_volume_affinity(view, source)
+            if volume is None
+            else _compute_affinity(view, volume, writes, task, claimed_nodes)
+        )
         nodes = stay.nodes if nodes is None else nodes & stay.nodes
         stays.append(stay)
     if nodes is None:
         return None
     remedies = dict.fromkeys(stay.remedy for stay in stays if stay.remedy)
-    return Stay(nodes, "; ".join(stay.text for stay in stays), WITHOUT, remedy=" and ".join(remedies))
+    return VolumeAffinity(
+        nodes, "; ".join(stay.text for stay in stays), VOLUME_UNAVAILABLE_REASON, remedy=" and ".join(remedies)
+    )
 
 
-def _nowhere(text: str, remedy: str = "") -> Stay:
-    return Stay(frozenset(), text, remedy=remedy)
+def _exclude_all_nodes(text: str, remedy: str = "") -> VolumeAffinity:
+    return VolumeAffinity(frozenset(), text, remedy=remedy)
 
 
-def _without_one(view: StoreView, source: str) -> Stay:
-    group = group_of(source)
+def _build_missing_volume_affinity(view: StoreView, source: str) -> VolumeAffinity:
+    group = parse_volume_group(source)
     words = f"NAME --driver DRIVER --group {group}" if group else f"{source} --driver DRIVER"
-    is_one_free = bool(group) and any(not volume.owners for volume in view.volumes.of_drivers.of_group(group))
-    return _nowhere(why_none(view, source), "" if is_one_free else f"run `swarm volume create {words}`")
+    is_one_free = bool(group) and any(not volume.owners for volume in view.volumes.of_drivers.list_group(group))
+    return _exclude_all_nodes(
+        explain_missing_volume(view, source), "" if is_one_free else f"run `swarm volume create {words}`"
+    )
 
 
-def why_none(view: StoreView, source: str) -> str:
-    """Why there is no volume for a task."""
-    group = group_of(source)
-    volumes = view.volumes.of_drivers.of_group(group) if group else []
+def explain_missing_volume(view: StoreView, source: str) -> str:
+    """Explain why no CSI volume is available for a mount source."""
+    group = parse_volume_group(source)
+    volumes = view.volumes.of_drivers.list_group(group) if group else []
     if not volumes:
         return f"there is no volume {f'in group {group}' if group else source}"
     free = [volume.id for volume in volumes if not volume.owners]
     if free:
-        return f"no node can have volume {free[0]} of group {group}: its driver does not answer there, or it is paused"
+        return (
+            f"no node can use volume {free[0]} of group {group}: its driver is not responding there, or the volume "
+            "is paused"
+        )
     number = "the only one belongs" if len(volumes) == 1 else f"all {len(volumes)} belong"
-    return f"no volume of group {group} is free: {number} to others"
+    return f"no volume of group {group} is free: {number} to other tasks"
 
 
-def _places(
-    view: StoreView, volume: DriverVolume, writes: bool, task: Task, claimed: Mapping[str, Collection[NodeId]]
-) -> Stay:
-    """The nodes that may have the volume for this task, and why others may not."""
+def _compute_affinity(
+    view: StoreView, volume: CsiVolume, is_writable: bool, task: Task, claimed_nodes: Mapping[str, Collection[NodeId]]
+) -> VolumeAffinity:
+    """Return the nodes on which this task may use the volume, and the reason why other nodes are excluded."""
     name, driver = volume.id, volume.spec.driver
-    if volume.step is VolumeStep.DELETING or volume.spec.availability is not Availability.ACTIVE:
+    if volume.step is CsiVolumePhase.DELETING or volume.spec.availability is not Availability.ACTIVE:
         state = {Availability.PAUSE: "paused", Availability.DRAIN: "drained"}.get(volume.spec.availability, "deleted")
-        remedy = "" if volume.step is VolumeStep.DELETING else f"run `swarm volume update {name} --availability active`"
-        return _nowhere(f"volume {name} is {state}", remedy)
-    used = users(view, name)
-    # The orchestrator waits for a stopping task of the same service, but knows nothing of another one's, as after a redeploy.
+        remedy = (
+            "" if volume.step is CsiVolumePhase.DELETING else f"run `swarm volume update {name} --availability active`"
+        )
+        return _exclude_all_nodes(f"volume {name} is {state}", remedy)
+    used = find_csi_consumers(view, name)
+    # The orchestrator waits for a stopping task of the same service, but not for one of another service, as after a
+    # redeploy.
     unfinished = [one for tasks in used.values() for one in tasks if one.id != task.id]
     others = [one for one in unfinished if one.is_live or one.service_id != task.service_id]
-    new = claimed.get(claim_key(name), ())
-    if text := _taken(view, volume, writes, others, len(new)):
-        return _nowhere(text, "change the service's mount" if volume.spec.sharing is Sharing.READONLY else "")
+    new = claimed_nodes.get(make_claim_key(name), ())
+    if text := _find_sharing_violation(view, volume, is_writable, others, len(new)):
+        return _exclude_all_nodes(
+            text, "change the service's mount" if volume.spec.sharing is VolumeSharing.READONLY else ""
+        )
+    # A single-node volume pins the task to the node that holds it. While several nodes hold it, the task waits.
     if volume.spec.scope is VolumeScope.SINGLE:
         holders = {claim.node_id for claim in volume.claims} | used.keys() | set(new)
         if holders:
             found = frozenset(holders) if len(holders) == 1 else frozenset()
-            return Stay(found, f"volume {name} is on {', '.join(sorted(_holder(view, volume, id) for id in holders))}")
-    with_driver = [node for node in view.nodes() if description_of(node, driver)]
+            return VolumeAffinity(
+                found,
+                f"volume {name} is on {', '.join(sorted(_format_claiming_node(view, volume, id) for id in holders))}",
+            )
+    with_driver = [node for node in view.nodes() if find_plugin_description(node, driver)]
     if not with_driver:
-        return _nowhere(f"no node has the driver {driver}: {_silence(view, driver)}", "start that driver")
-    reached = [node for node in with_driver if is_reached(volume, node)]
+        return _exclude_all_nodes(
+            f"no node has the driver {driver}: {_explain_missing_plugin(view, driver)}", "start that driver"
+        )
+    reached = [node for node in with_driver if is_accessible_from(volume, node)]
     if not reached:
         places = " or ".join(map(str, volume.topologies or volume.spec.required))
-        text = f"volume {name} can be reached only from {places}, where no node is"
-        return _nowhere(text, f"add a node there, with the driver {driver}")
-    free = _with_room(view, volume, reached, claimed)
+        text = f"volume {name} is accessible only from {places}, which has no nodes"
+        return _exclude_all_nodes(text, f"add a node there, with the driver {driver}")
+    free = _filter_by_volume_limit(view, volume, reached, claimed_nodes)
     if not free:
-        text = f"volume {name}: {_named(view, reached)} have as many volumes of {driver} as they can"
-        return _nowhere(text, f"add a node with the driver {driver}")
-    return Stay(frozenset([node.id for node in free]), f"volume {name} can be on {_named(view, free)}")
+        text = f"volume {name}: the volume limit of {driver} has been reached on {_format_nodes(view, reached)}"
+        return _exclude_all_nodes(text, f"add a node with the driver {driver}")
+    return VolumeAffinity(
+        frozenset([node.id for node in free]), f"volume {name} is available on {_format_nodes(view, free)}"
+    )
 
 
-def _taken(view: StoreView, volume: DriverVolume, writes: bool, others: Collection[Task], new: int) -> str:
-    """Why the way in which tasks share the volume keeps another one from it; empty if it does not."""
+def _find_sharing_violation(
+    view: StoreView, volume: CsiVolume, is_writable: bool, other_tasks: Collection[Task], new_claim_count: int
+) -> str:
+    """Return why the volume's sharing mode does not allow another task, or an empty string if it does."""
     sharing, name = volume.spec.sharing, volume.id
-    if sharing is Sharing.READONLY and writes:
-        return f"volume {name} is only for reading: add readonly to the mount"
-    if sharing is Sharing.NONE and (others or new):
-        return f"volume {name} is for one task at a time, and {_label(view, others)} has it"
-    if sharing is Sharing.ONEWRITER and writes:
-        sources = name, GROUP + volume.spec.group
-        mounts = [(one, driver_volumes(spec)) for one in others if (spec := view.spec_of(one))]
+    if sharing is VolumeSharing.READONLY and is_writable:
+        return f"volume {name} is read-only: add readonly to the mount"
+    if sharing is VolumeSharing.NONE and (other_tasks or new_claim_count):
+        return f"volume {name} allows one task at a time, and is in use by {_format_first_task(view, other_tasks)}"
+    if sharing is VolumeSharing.ONEWRITER and is_writable:
+        sources = name, VOLUME_GROUP_PREFIX + volume.spec.group
+        mounts = [(one, find_csi_mounts(spec)) for one in other_tasks if (spec := view.spec_of(one))]
         writers = [one for one, found in mounts if any(found.get(source) for source in sources)]
-        if writers or new:
-            return f"volume {name} has one writer at a time, which is {_label(view, writers)}"
+        if writers or new_claim_count:
+            return f"volume {name} allows one writer at a time, and is in use by {_format_first_task(view, writers)}"
     return ""
 
 
-def _label(view: StoreView, tasks: Iterable[Task]) -> str:
+def _format_first_task(view: StoreView, tasks: Iterable[Task]) -> str:
     task = next(iter(tasks), None)
     service = None if task is None else view.service(task.service_id)
-    return "another one" if task is None or service is None else f"{service.spec.name}.{task.slot}"
+    return "another task" if task is None or service is None else f"{service.spec.name}.{task.slot}"
 
 
-def is_reached(volume: DriverVolume, node: Node) -> bool:
-    """Whether the volume is, or may be made, where the node is."""
-    there = description_of(node, volume.spec.driver)
-    places = volume.topologies if volume.step is VolumeStep.READY else volume.spec.required
-    return there is not None and (not places or any(place.holds(there.topology) for place in places))
+def is_accessible_from(volume: CsiVolume, node: Node) -> bool:
+    """Return whether the volume is accessible from the node's topology or, if it does not exist yet, may be created there."""
+    there = find_plugin_description(node, volume.spec.driver)
+    places = volume.topologies if volume.step is CsiVolumePhase.READY else volume.spec.required
+    return there is not None and (not places or any(place.contains_topology(there.topology) for place in places))
 
 
-def _with_room(
-    view: StoreView, volume: DriverVolume, nodes: Collection[Node], claimed: Mapping[str, Collection[NodeId]]
+def _filter_by_volume_limit(
+    view: StoreView, volume: CsiVolume, nodes: Collection[Node], claimed_nodes: Mapping[str, Collection[NodeId]]
 ) -> list[Node]:
-    """Those of the nodes that may have one more volume of the driver."""
+    """Return the nodes that are below the CSI plugin's limit of volumes per node."""
     driver = volume.spec.driver
-    most = {node.id: there.volumes_max for node in nodes if (there := description_of(node, driver))}
+    most = {node.id: there.volumes_max for node in nodes if (there := find_plugin_description(node, driver))}
     taken = Counter[NodeId]()
     for one in view.volumes.of_drivers.all() if any(most.values()) else ():
         if one.spec.driver == driver and one.id != volume.id:
             holders = {claim.node_id for claim in one.claims}
-            taken.update(holders.union(claimed.get(claim_key(one.id), ()), users(view, one.id)))
+            taken.update(holders.union(claimed_nodes.get(make_claim_key(one.id), ()), find_csi_consumers(view, one.id)))
     return [node for node in nodes if not most[node.id] or taken[node.id] < most[node.id]]
 
 
-# --- words ---------------------------------------------------------------------------------------------------------
-def _named(view: StoreView, nodes: Collection[Node]) -> str:
-    return listed(sorted(node_name(view, node.id) for node in nodes), NODES_MAX)
+# --- status text ---------------------------------------------------------------------------------------------------
+def _format_nodes(view: StoreView, nodes: Collection[Node]) -> str:
+    return format_list(sorted(format_node_name(view, node.id) for node in nodes), LISTED_NODES_MAX)
 
 
-def _silence(view: StoreView, driver: str) -> str:
-    """Why a driver takes no volumes anywhere."""
+def _explain_missing_plugin(view: StoreView, driver: str) -> str:
+    """Explain why a CSI plugin is not available on any node."""
     for node in view.nodes():
         for one in node.description.drivers:
             if one.name == driver and one.problem:
-                return f"on {node_name(view, node.id)}, {one.problem}"
-    return f"its socket is {driver}.sock in the directory csi of a node's state"
+                return f"on {format_node_name(view, node.id)}, {one.problem}"
+    return f"its socket must be csi/{driver}.sock in a node's state directory"
 
 
-def _holder(view: StoreView, volume: DriverVolume, id: NodeId) -> str:
-    claim = volume.claim_of(id)
-    return node_name(view, id) if claim is None else claim_text(view, volume, claim)
+def _format_claiming_node(view: StoreView, volume: CsiVolume, id: NodeId) -> str:
+    claim = volume.find_claim(id)
+    return format_node_name(view, id) if claim is None else format_claim(view, volume, claim)
 
 
-def claim_text(view: StoreView, volume: DriverVolume, claim: Claim) -> str:
-    """A node that has a volume, and what happens there: `w1 (releasing): umount: target is busy`."""
+def format_claim(view: StoreView, volume: CsiVolume, claim: CsiClaim) -> str:
+    """Format a node's claim on a volume with its status, such as `w1 (releasing): umount: target is busy`."""
     node, name = view.node(claim.node_id), claim.hostname or claim.node_id
-    notes = [] if claim.step is ClaimStep.ATTACHED else [claim.step.value]
+    notes = [] if claim.step is CsiClaimPhase.ATTACHED else [claim.step.value]
     if node is None:
         notes.append("left the cluster")
     elif node.status.state is not NodeState.READY:
         notes.append(node.status.state.name.lower())
-    error = claim.error or trouble_text(volume, claim.trouble)
+    error = claim.error or format_plugin_error(volume, claim.trouble)
     return name + (f" ({', '.join(notes)})" if notes else "") + (f": {error}" if error else "")
 
 
-def trouble_text(volume: DriverVolume, trouble: DriverTrouble | None) -> str:
-    """What the driver said last: `hcloud says RESOURCE_EXHAUSTED: volume limit exceeded (try 3)`."""
-    if trouble is None:
+def format_plugin_error(volume: CsiVolume, failure: CsiCallFailure | None) -> str:
+    """Format the CSI plugin's last error, such as `hcloud says RESOURCE_EXHAUSTED: volume limit exceeded (try 3)`."""
+    if failure is None:
         return ""
-    return f"{volume.spec.driver} says {trouble.code}: {trouble.text} (try {trouble.tries})"
+    return f"{volume.spec.driver} says {failure.code}: {failure.text} (try {failure.tries})"
 
 
-def volume_text(view: StoreView, volume: DriverVolume) -> str:
-    """Where a volume is, or what it waits for."""
-    if volume.step is VolumeStep.READY:
-        return ", ".join(claim_text(view, volume, claim) for claim in volume.claims) or "no node"
-    trouble = trouble_text(volume, volume.trouble)
-    if volume.step is VolumeStep.DELETING:
+def format_volume_status(view: StoreView, volume: CsiVolume) -> str:
+    """Describe which nodes a CSI volume is attached to, or what it is waiting for."""
+    if volume.step is CsiVolumePhase.READY:
+        return ", ".join(format_claim(view, volume, claim) for claim in volume.claims) or "no node"
+    trouble = format_plugin_error(volume, volume.trouble)
+    if volume.step is CsiVolumePhase.DELETING:
         return f"being deleted{f': {trouble}' if trouble else ''}"
     if trouble:
-        return f"not made yet: {trouble}"
-    return "being made" if volume.call else "made with its first task"
+        return f"not created yet: {trouble}"
+    return "being created" if volume.call else "made with its first task"

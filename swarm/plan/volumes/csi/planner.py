@@ -1,5 +1,6 @@
-"""The planner `drivers`: gives the volumes of drivers to the nodes whose tasks wait for them, takes them back, and says which
-call is due. `steps.py` decides."""
+"""The `drivers` planner: attaches CSI volumes to the nodes whose tasks need them, detaches them again, and schedules
+the CSI calls. The decisions are in `steps.py`.
+"""
 
 from __future__ import annotations
 
@@ -7,49 +8,49 @@ from collections.abc import Collection, Iterable
 
 from attrs import define, field
 
-from swarm.model.changes import Advance, Delete, Group, Kind, Update
+from swarm.model.changes import Advance, Delete, Kind, Transaction, Update
 from swarm.model.events import Event
-from swarm.model.ids import Ids, Instant, NodeId
-from swarm.model.objects import Node, Revision, Task, revision_key
-from swarm.model.placement_reasons import Reason, ReasonCode
+from swarm.model.ids import IdGenerator, Instant, NodeId
+from swarm.model.objects import Node, Revision, Task, make_revision_key
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.csi import DriverVolume
-from swarm.model.volumes.mounts import GROUP, driver_volumes, group_of
+from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
 from swarm.plan.base import Plan
-from swarm.plan.quarantine import about
-from swarm.plan.volumes.csi.group_assignment import given
-from swarm.plan.volumes.csi.steps import advanced, users, wakes_at
+from swarm.plan.quarantine import working_on
+from swarm.plan.volumes.csi.group_assignment import assign_group_volumes
+from swarm.plan.volumes.csi.steps import advance_csi_volume, find_csi_consumers, find_next_retry_time
 
 
 @define
-class Known:
-    """The planner's memory."""
+class CsiPlannerMemory:
+    """The state that the CSI planner keeps between passes."""
 
     aside: frozenset[str] = frozenset()
     names: set[str] = field(factory=set)
-    """Of all volumes."""
+    """The names of all CSI volumes."""
     of_revisions: dict[str, tuple[str, ...]] = field(factory=dict)
-    """The sources of the mounts of each revision that has any, by its store key."""
+    """The CSI mount sources of each revision that has any, by the revision's store key."""
 
 
-class DriversPlanner:
-    """The planner `drivers`. Its keys are names of volumes, and `group:NAME`."""
+class CsiVolumesPlanner:
+    """The `drivers` planner, for CSI volumes. Its keys are volume names and `group:NAME`."""
 
     name = "drivers"
     slice_keys = 50
 
-    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[Known, Iterable[str]]:
-        """Start with all volumes."""
+    def start(self, view: StoreView, aside: Collection[str] = ()) -> tuple[CsiPlannerMemory, Iterable[str]]:
+        """Return the initial state and keys: all CSI volumes and volume groups."""
         volumes = view.volumes.of_drivers
-        known = Known(frozenset(aside), {volume.id for volume in volumes.all()})
-        for source in volumes.sources():
-            for revision in volumes.users(source):
-                known.of_revisions[revision.id] = tuple(driver_volumes(revision.spec))
-        return known, (*known.names, *filter(group_of, volumes.sources()))
+        known = CsiPlannerMemory(frozenset(aside), {volume.id for volume in volumes.all()})
+        for source in volumes.get_sources():
+            for revision in volumes.get_consumers(source):
+                known.of_revisions[revision.id] = tuple(find_csi_mounts(revision.spec))
+        return known, (*known.names, *filter(parse_volume_group, volumes.get_sources()))
 
-    def dirty(self, event: Event, memory: Known) -> Iterable[str]:
-        """Volumes that have changed, or whose tasks or nodes have."""
+    def dirty(self, event: Event, memory: CsiPlannerMemory) -> Iterable[str]:
+        """Return the keys of the volumes that have changed, or whose tasks or nodes have changed."""
         before, after = event.before, event.after
         if event.kind is Kind.TASK:
             task = event.object
@@ -57,56 +58,66 @@ class DriversPlanner:
                 return ()
             if isinstance(before, Task) and isinstance(after, Task) and before.status.state is after.status.state:
                 return ()
-            return memory.of_revisions.get(revision_key(task.service_id, task.revision), ())
-        if event.kind is Kind.REVISION and isinstance(after, Revision) and (names := driver_volumes(after.spec)):
+            return memory.of_revisions.get(make_revision_key(task.service_id, task.revision), ())
+        if event.kind is Kind.REVISION and isinstance(after, Revision) and (names := find_csi_mounts(after.spec)):
             memory.of_revisions[after.id] = tuple(names)
         elif event.kind is Kind.REVISION and after is None:
-            return filter(group_of, memory.of_revisions.pop(event.object.id, ()))  # its volumes may be free now
-        elif event.kind is Kind.DRIVER_VOLUME and isinstance(event.object, DriverVolume):
+            return filter(
+                parse_volume_group, memory.of_revisions.pop(event.object.id, ())
+            )  # its volumes may be free now
+        elif event.kind is Kind.DRIVER_VOLUME and isinstance(event.object, CsiVolume):
             (memory.names.discard if after is None else memory.names.add)(event.object.id)
             group = event.object.spec.group
-            return (event.object.id, GROUP + group) if group else (event.object.id,)
-        elif event.kind is Kind.NODE and memory.names and event.alters(Node, _counted):
+            return (event.object.id, VOLUME_GROUP_PREFIX + group) if group else (event.object.id,)
+        elif event.kind is Kind.NODE and memory.names and event.alters(Node, _get_watched_node_fields):
             sources = [source for sources in memory.of_revisions.values() for source in sources]
-            return (*memory.names, *dict.fromkeys(filter(group_of, sources)))
+            return (*memory.names, *dict.fromkeys(filter(parse_volume_group, sources)))
         return ()
 
-    def plan(self, view: StoreView, keys: Collection[str], memory: Known, now: Instant, ids: Ids) -> Plan[Known]:
-        """The next step of each of these volumes, in its own group."""
-        groups: list[Group] = []
+    def plan(
+        self, view: StoreView, keys: Collection[str], memory: CsiPlannerMemory, now: Instant, ids: IdGenerator
+    ) -> Plan[CsiPlannerMemory]:
+        """Plan the next step of each of these volumes, each in its own transaction."""
+        groups: list[Transaction] = []
         wake: dict[str, Instant] = {}
         names = dict.fromkeys(keys)
-        for key in filter(group_of, keys):
-            with about(key):
-                changed = [] if key in memory.aside else given(view, group_of(key))
+        for key in filter(parse_volume_group, keys):
+            with working_on(key):
+                changed = [] if key in memory.aside else assign_group_volumes(view, parse_volume_group(key))
             groups += [(Update(one),) for one in changed]
-            names.update(dict.fromkeys([one.id for one in view.volumes.of_drivers.of_group(group_of(key))]))
-            for one in changed:  # the view does not show its owner yet
+            names.update(dict.fromkeys([one.id for one in view.volumes.of_drivers.list_group(parse_volume_group(key))]))
+            for one in changed:  # the view does not show the new owner yet, so plan the volume in the next pass
                 del names[one.id]
         for key in names:
-            volume = view.volumes.of_drivers.named(key)
+            volume = view.volumes.of_drivers.get_by_name(key)
             if volume is None or key in memory.aside:
                 continue
-            with about(key):
-                after = advanced(view, volume, now, ids)
+            with working_on(key):
+                after = advance_csi_volume(view, volume, now, ids)
                 if after is None:
                     groups.append((Delete(Kind.DRIVER_VOLUME, key, volume.version),))
                     continue
                 if after != volume:
                     groups.append((Update(after),))
-                if (at := wakes_at(after, used := users(view, key))) is not None and at > now:
-                    wake[key] = at  # a call that is due and not made waits for a node that can make it
+                if (at := find_next_retry_time(after, used := find_csi_consumers(view, key))) is not None and at > now:
+                    wake[key] = at  # an overdue call needs no timer: it is waiting for a node that can make it
                 if volume.spec.availability is Availability.DRAIN:
-                    drained = Reason(ReasonCode.CONSTRAINT, f"volume {key} is drained")
-                    groups += [(Advance(task.id, desired=TaskState.SHUTDOWN, reason=drained),) for task in _live(used)]
+                    drained = TaskReason(ReasonCode.CONSTRAINT, f"volume {key} is drained")
+                    groups += [
+                        (Advance(task.id, desired=TaskState.SHUTDOWN, reason=drained),)
+                        for task in _list_live_tasks(used)
+                    ]
         return Plan(memory, tuple(groups), wake=wake)
 
 
-def _live(used: dict[NodeId, list[Task]]) -> list[Task]:
+def _list_live_tasks(consumers: dict[NodeId, list[Task]]) -> list[Task]:
     return [
-        task for tasks in used.values() for task in tasks if TaskState.ASSIGNED <= task.desired <= TaskState.COMPLETE
+        task
+        for tasks in consumers.values()
+        for task in tasks
+        if TaskState.ASSIGNED <= task.desired <= TaskState.COMPLETE
     ]
 
 
-def _counted(node: Node) -> object:
+def _get_watched_node_fields(node: Node) -> object:
     return node.status.state, node.fenced_at, node.description.drivers

@@ -1,79 +1,81 @@
-"""What drivers are asked for a volume, by the names of the Container Storage Interface. Pure."""
+"""Builds CSI requests and parses their replies, using the field names of the Container Storage Interface specification.
+Pure.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from swarm.model.specs import DriverVolumeSpec, Topology
-from swarm.model.states import ClaimStep, Sharing, VolumeScope
-from swarm.model.volumes.csi import Claim, DriverVolume
-from swarm.plan.volumes.csi.steps import Answer
+from swarm.model.specs import CsiVolumeSpec, Topology
+from swarm.model.states import CsiClaimPhase, VolumeScope, VolumeSharing
+from swarm.model.volumes.csi import CsiClaim, CsiVolume
+from swarm.plan.volumes.csi.steps import CsiCallResult
 
-NAME_PREFIX = "swarm-"
+CSI_VOLUME_NAME_PREFIX = "swarm-"
 SINGLE_WRITER, SINGLE_READER, MULTI_READER, MULTI_ONE_WRITER, MULTI_WRITER = 1, 2, 3, 4, 5
-"""Access modes."""
-_MODES = {
+"""The CSI access modes (`VolumeCapability.AccessMode.Mode`)."""
+_ACCESS_MODES = {
     (VolumeScope.SINGLE, True): SINGLE_READER,
     (VolumeScope.SINGLE, False): SINGLE_WRITER,
     (VolumeScope.MULTI, True): MULTI_READER,
     (VolumeScope.MULTI, False): MULTI_ONE_WRITER,
 }
-"""By scope, and whether nobody writes."""
+"""The CSI access mode for each combination of scope and read-only flag."""
 
 
-def capability(spec: DriverVolumeSpec) -> dict[str, Any]:
-    """How the volume is used."""
-    mode = _MODES[spec.scope, spec.sharing is Sharing.READONLY]
-    if spec.scope is VolumeScope.MULTI and spec.sharing is Sharing.ALL:
+def build_volume_capability(spec: CsiVolumeSpec) -> dict[str, Any]:
+    """Build the CSI `VolumeCapability` that describes how the volume is mounted and shared."""
+    mode = _ACCESS_MODES[spec.scope, spec.sharing is VolumeSharing.READONLY]
+    if spec.scope is VolumeScope.MULTI and spec.sharing is VolumeSharing.ALL:
         mode = MULTI_WRITER
     mount = {"fs_type": spec.file_system, "mount_flags": list(spec.mount_options)}
     return {"mount": mount, "access_mode": {"mode": mode}}
 
 
-def controller_request(
-    volume: DriverVolume, secrets: Mapping[str, str], topology: Topology
+def build_controller_request(
+    volume: CsiVolume, secrets: Mapping[str, str], topology: Topology
 ) -> tuple[str, dict[str, Any]]:
-    """The method and the request of `volume.call`."""
-    assert volume.call is not None, "it is under way"
-    claim = volume.claim_of(volume.call.claim)
+    """Return the CSI Controller method and request for `volume.call`."""
+    assert volume.call is not None, "the volume must have a call in progress"
+    claim = volume.find_claim(volume.call.claim)
     if claim is not None:
-        asked = {"volume_id": volume.handle, "node_id": claim.node_name, "secrets": secrets}
-        if claim.step is ClaimStep.DETACHING:
-            return "Controller/ControllerUnpublishVolume", asked
-        asked |= {"volume_capability": capability(volume.spec), "volume_context": volume.context}
-        return "Controller/ControllerPublishVolume", asked
+        request = {"volume_id": volume.handle, "node_id": claim.node_name, "secrets": secrets}
+        if claim.step is CsiClaimPhase.DETACHING:
+            return "Controller/ControllerUnpublishVolume", request
+        request |= {"volume_capability": build_volume_capability(volume.spec), "volume_context": volume.context}
+        return "Controller/ControllerPublishVolume", request
     if volume.handle:
         return "Controller/DeleteVolume", {"volume_id": volume.handle, "secrets": secrets}
-    return "Controller/CreateVolume", _creation(volume, secrets, topology)
+    return "Controller/CreateVolume", _build_create_request(volume, secrets, topology)
 
 
-def _creation(volume: DriverVolume, secrets: Mapping[str, str], topology: Topology) -> dict[str, Any]:
+def _build_create_request(volume: CsiVolume, secrets: Mapping[str, str], topology: Topology) -> dict[str, Any]:
     spec = volume.spec
-    asked: dict[str, Any] = {
-        "name": f"{NAME_PREFIX}{volume.number}",
-        "volume_capabilities": [capability(spec)],
+    request: dict[str, Any] = {
+        "name": f"{CSI_VOLUME_NAME_PREFIX}{volume.number}",
+        "volume_capabilities": [build_volume_capability(spec)],
         "parameters": spec.options,
         "secrets": secrets,
     }
     if spec.size_bytes or spec.size_bytes_max:
-        asked["capacity_range"] = {"required_bytes": spec.size_bytes, "limit_bytes": spec.size_bytes_max}
-    if topology.segments:  # made elsewhere, it would keep its service from running
+        request["capacity_range"] = {"required_bytes": spec.size_bytes, "limit_bytes": spec.size_bytes_max}
+    if topology.segments:  # a volume created in another topology would keep its service from running
         here = [{"segments": topology.segments}]
-        asked["accessibility_requirements"] = {"requisite": here, "preferred": here}
-    return asked
+        request["accessibility_requirements"] = {"requisite": here, "preferred": here}
+    return request
 
 
-def answer_of(method: str, found: Mapping[str, Any]) -> Answer:
-    """What the managers keep of an answer."""
+def parse_controller_reply(method: str, reply: Mapping[str, Any]) -> CsiCallResult:
+    """Extract the fields that the managers store from a CSI Controller reply."""
     if method.endswith("/ControllerPublishVolume"):
-        return Answer(context=found["publish_context"])
+        return CsiCallResult(context=reply["publish_context"])
     if not method.endswith("/CreateVolume"):
-        return Answer()
-    made = found.get("volume")
+        return CsiCallResult()
+    made = reply.get("volume")
     if not made or not made["volume_id"]:
-        return Answer("INTERNAL", "the driver made a volume without an id")
-    return Answer(
+        return CsiCallResult("INTERNAL", "the driver created a volume without an id")
+    return CsiCallResult(
         handle=made["volume_id"],
         context=made["volume_context"],
         size_bytes=made["capacity_bytes"],
@@ -81,12 +83,12 @@ def answer_of(method: str, found: Mapping[str, Any]) -> Answer:
     )
 
 
-def node_request(volume: DriverVolume, claim: Claim, secrets: Mapping[str, str]) -> dict[str, Any]:
-    """What both calls that mount a volume have in common."""
+def build_node_request(volume: CsiVolume, claim: CsiClaim, secrets: Mapping[str, str]) -> dict[str, Any]:
+    """Build the request fields that NodeStageVolume and NodePublishVolume have in common."""
     return {
         "volume_id": volume.handle,
         "publish_context": claim.context,
-        "volume_capability": capability(volume.spec),
+        "volume_capability": build_volume_capability(volume.spec),
         "volume_context": volume.context,
         "secrets": secrets,
     }

@@ -1,11 +1,12 @@
-"""Says what happens next to a volume that a driver makes. Pure.
+"""The state machine of a CSI volume. Pure.
 
     volume   CREATING -> READY -> DELETING -> (gone)
-    claim    ATTACHING -> ATTACHED -> RELEASING -> DETACHING -> (gone)        one for each node that has or gets the volume
-                 \\----- no longer wanted -----------/
+    claim    ATTACHING -> ATTACHED -> RELEASING -> DETACHING -> (gone)        one per node that has or needs the volume
+                 +----- no longer needed -----------+
 
-A state changes only after an answer, and each call may be repeated, so a new leader goes on. One call at a time is under way
-for a volume, and one node makes it. While that node may still make it, nobody makes another one.
+A state changes only after the plugin has replied, and every call is idempotent, so a new leader simply continues. A
+volume has at most one call in progress, assigned to one node. No other call is issued while that node may still make
+it.
 """
 
 from __future__ import annotations
@@ -14,85 +15,87 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from attrs import evolve, field, frozen
 
-from swarm.backoff import growing_pause_s
-from swarm.model.ids import NO_NODE, Ids, Instant, NodeId, ServiceId
+from swarm.backoff import compute_backoff_delay_s
+from swarm.model.ids import NO_NODE, IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import Node, Task
-from swarm.model.specs import DriverDescription, Labels, ServiceSpec, Topology
-from swarm.model.states import ClaimStep, NodeState, Role, VolumeScope, VolumeStep
-from swarm.model.store.node_names import node_name
+from swarm.model.specs import CsiPluginDescription, Labels, ServiceSpec, Topology
+from swarm.model.states import CsiClaimPhase, CsiVolumePhase, NodeState, Role, VolumeScope
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.csi import Claim, DriverCall, DriverTrouble, DriverVolume, owner_of
-from swarm.model.volumes.mounts import driver_volumes
+from swarm.model.volumes.csi import CsiCall, CsiCallFailure, CsiClaim, CsiVolume, make_volume_owner
+from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.nodes.fencing import is_fenced
 
-CALL_S = 60.0
-"""Seconds that a driver has for a call."""
-AGAIN_S = 1.0
-"""First pause before a call is repeated. It doubles each time."""
-AGAIN_S_MAX = 60.0
-HOPELESS = frozenset({"INVALID_ARGUMENT", "ALREADY_EXISTS", "OUT_OF_RANGE", "UNIMPLEMENTED"})
-"""Codes that only a changed volume or driver helps against."""
-HOPELESS_S = 600.0
-UNCERTAIN = frozenset({"CANCELLED", "UNKNOWN", "DEADLINE_EXCEEDED", "ABORTED", "INTERNAL", "UNAVAILABLE"})
-"""Codes after which the call may have had its effect."""
+CSI_CALL_TIMEOUT_S = 60.0
+"""Seconds that a CSI plugin has to complete a call."""
+CSI_RETRY_DELAY_S = 1.0
+"""Seconds to wait before the first retry of a failed call. The delay doubles with each attempt."""
+CSI_RETRY_DELAY_MAX_S = 60.0
+NON_RETRYABLE_CODES = frozenset({"INVALID_ARGUMENT", "ALREADY_EXISTS", "OUT_OF_RANGE", "UNIMPLEMENTED"})
+"""The gRPC status codes for which a retry is pointless until the volume or the plugin changes."""
+PERMANENT_ERROR_RETRY_DELAY_S = 600.0
+INDETERMINATE_CODES = frozenset({"CANCELLED", "UNKNOWN", "DEADLINE_EXCEEDED", "ABORTED", "INTERNAL", "UNAVAILABLE"})
+"""The gRPC status codes after which a failed call may still have taken effect."""
 
 
 @frozen
-class Abilities:
-    """What a driver does on some node."""
+class CsiCapabilities:
+    """The controller capabilities that a CSI plugin has on at least one node."""
 
     creates: bool
     attaches: bool
 
 
 @frozen
-class Answer:
-    """The outcome of a call. `code` is empty for a success."""
+class CsiCallResult:
+    """The result of a CSI call. `code` is empty on success."""
 
     code: str = ""
     text: str = ""
     handle: str = ""
-    """Of a new volume, like the rest."""
+    """The plugin's id for a newly created volume. The fields below also describe the new volume."""
     context: Labels = field(factory=dict)
     size_bytes: int = 0
     topologies: tuple[Topology, ...] = ()
 
 
-def description_of(node: Node | None, driver: str) -> DriverDescription | None:
-    """What a node says of a driver that has answered there."""
+def find_plugin_description(node: Node | None, driver: str) -> CsiPluginDescription | None:
+    """Return the node's report on this CSI plugin, or None if the plugin has not responded there."""
     drivers = () if node is None else node.description.drivers
     return next((one for one in drivers if one.name == driver and one.node_name), None)
 
 
-def abilities(view: StoreView, driver: str) -> Abilities | None:
-    """What the driver can do; None while no node with its controller has told."""
-    found = [one for node in view.nodes() if (one := description_of(node, driver))]
+def find_plugin_capabilities(view: StoreView, driver: str) -> CsiCapabilities | None:
+    """Return the CSI plugin's capabilities, or None until a node that runs its controller has reported them."""
+    found = [one for node in view.nodes() if (one := find_plugin_description(node, driver))]
     creates, attaches = any(one.creates for one in found), any(one.attaches for one in found)
     if not found or (any(one.has_controller for one in found) and not creates and not attaches):
         return None
-    return Abilities(creates, attaches)
+    return CsiCapabilities(creates, attaches)
 
 
-def users(view: StoreView, name: str) -> dict[NodeId, list[Task]]:
-    """The tasks that may use a volume now, by their nodes, whatever is wanted of them."""
-    volume = view.volumes.of_drivers.named(name)
+def find_csi_consumers(view: StoreView, name: str) -> dict[NodeId, list[Task]]:
+    """Return the tasks that may currently be using a CSI volume, grouped by node, regardless of their desired state."""
+    volume = view.volumes.of_drivers.get_by_name(name)
     if volume is None:
         return {}
     found: dict[NodeId, list[Task]] = {}
-    specs = {(one.service_id, one.number): one.spec for one in view.volumes.of_drivers.users_of(volume)}
-    by_name = {one.service_id for one in view.volumes.of_drivers.users(name)}
+    specs = {(one.service_id, one.number): one.spec for one in view.volumes.of_drivers.find_volume_consumers(volume)}
+    by_name = {one.service_id for one in view.volumes.of_drivers.get_consumers(name)}
     for service_id in sorted({service_id for service_id, _ in specs}):
-        tasks = view.tasks_of_service(service_id) if service_id in by_name else _of_owners(view, volume, service_id)
+        tasks = (
+            view.tasks_of_service(service_id) if service_id in by_name else _find_owner_tasks(view, volume, service_id)
+        )
         for task in tasks:
             spec = specs.get((service_id, task.revision))
             is_there = task.node_id and task.is_on_node
-            if is_there and spec is not None and is_mounted(volume, spec, task):
+            if is_there and spec is not None and is_mounted_by(volume, spec, task):
                 found.setdefault(task.node_id, []).append(task)
     return found
 
 
-def _of_owners(view: StoreView, volume: DriverVolume, service_id: ServiceId) -> Iterator[Task]:
-    """The service's tasks in the slots that have a volume of a group. There may be many others."""
+def _find_owner_tasks(view: StoreView, volume: CsiVolume, service_id: ServiceId) -> Iterator[Task]:
+    """Yield the service's tasks in the slots that own this group volume, without scanning its other tasks."""
     slots = view.slots_of_service(service_id)
     for slot in dict.fromkeys([owner.slot for owner in volume.owners if not owner.node_id]):
         yield from slots.get(slot, ())
@@ -100,170 +103,209 @@ def _of_owners(view: StoreView, volume: DriverVolume, service_id: ServiceId) -> 
         yield from (task for task in view.tasks_of_node(node_id) if task.service_id == service_id)
 
 
-def is_mounted(volume: DriverVolume, spec: ServiceSpec, task: Task) -> bool:
-    """Whether a task of this spec has the volume."""
-    owner = owner_of(spec, task.slot, task.node_id)
-    return any(volume.is_meant(source, owner) for source in driver_volumes(spec))
+def is_mounted_by(volume: CsiVolume, spec: ServiceSpec, task: Task) -> bool:
+    """Return whether a task with this spec mounts the volume."""
+    owner = make_volume_owner(spec, task.slot, task.node_id)
+    return any(volume.matches_source(source, owner) for source in find_csi_mounts(spec))
 
 
-def advanced(view: StoreView, volume: DriverVolume, now: Instant, ids: Ids) -> DriverVolume | None:
-    """The volume after the next step that needs no answer; None once it is gone. Equal if nothing is to be done."""
-    able = abilities(view, volume.spec.driver)
-    if volume.step is VolumeStep.DELETING and not volume.claims and volume.call is None and _is_unmade(volume, able):
+def advance_csi_volume(view: StoreView, volume: CsiVolume, now: Instant, ids: IdGenerator) -> CsiVolume | None:
+    """Return the volume after the next step that needs no reply from the plugin, unchanged if there is none, or None if
+    its record can be deleted.
+    """
+    capabilities = find_plugin_capabilities(view, volume.spec.driver)
+    if (
+        volume.step is CsiVolumePhase.DELETING
+        and not volume.claims
+        and volume.call is None
+        and _has_nothing_to_delete(volume, capabilities)
+    ):
         return None
-    if able is None:
+    if capabilities is None:
         return volume
-    used = users(view, volume.id)
-    if volume.step is VolumeStep.CREATING and (volume.spec.handle or not able.creates):
-        volume = evolve(volume, step=VolumeStep.READY, handle=volume.spec.handle or volume.spec.name, trouble=None)
-    claims = [claim for one in volume.claims if (claim := _moved(view, volume, one, used, able))]
-    if volume.step is VolumeStep.READY:
-        claims += _new_claims(view, volume, claims, used, able)
+    used = find_csi_consumers(view, volume.id)
+    # A pre-existing volume, or one whose plugin cannot create volumes, needs no CreateVolume call.
+    if volume.step is CsiVolumePhase.CREATING and (volume.spec.handle or not capabilities.creates):
+        volume = evolve(volume, step=CsiVolumePhase.READY, handle=volume.spec.handle or volume.spec.name, trouble=None)
+    claims = [claim for one in volume.claims if (claim := _advance_claim(view, volume, one, used, capabilities))]
+    if volume.step is CsiVolumePhase.READY:
+        claims += _create_claims(view, volume, claims, used, capabilities)
     volume = volume if claims == [*volume.claims] else evolve(volume, claims=tuple(claims))
-    return volume if volume.call is not None else _with_call(view, volume, used, now, ids)
+    return volume if volume.call is not None else _schedule_call(view, volume, used, now, ids)
 
 
-def _is_unmade(volume: DriverVolume, able: Abilities | None) -> bool:
-    """Whether the driver has nothing of ours to delete."""
-    if volume.spec.handle or (able is not None and not able.creates):
+def _has_nothing_to_delete(volume: CsiVolume, capabilities: CsiCapabilities | None) -> bool:
+    """Return whether the CSI plugin holds no volume that this cluster created and would have to delete."""
+    if volume.spec.handle or (capabilities is not None and not capabilities.creates):
         return True
-    return not volume.handle and (volume.trouble is None or volume.trouble.code not in UNCERTAIN)
+    return not volume.handle and (volume.trouble is None or volume.trouble.code not in INDETERMINATE_CODES)
 
 
-def _moved(
-    view: StoreView, volume: DriverVolume, claim: Claim, used: Mapping[NodeId, list[Task]], able: Abilities
-) -> Claim | None:
-    """A claim after its next step; None once it is gone."""
+def _advance_claim(
+    view: StoreView,
+    volume: CsiVolume,
+    claim: CsiClaim,
+    consumers: Mapping[NodeId, list[Task]],
+    capabilities: CsiCapabilities,
+) -> CsiClaim | None:
+    """Return the claim after its next step, or None if it is finished."""
+    # A claim must not change while a call for it is in progress.
     if volume.call is not None and volume.call.claim == claim.node_id:
         return claim
     node, step = view.node(claim.node_id), claim.step
-    if claim.node_id not in used and step is ClaimStep.ATTACHING:
-        step = ClaimStep.DETACHING  # an attachment without an answer may have happened
-    elif claim.node_id not in used and step is ClaimStep.ATTACHED:
-        step = ClaimStep.RELEASING
-    elif claim.node_id not in used and step is ClaimStep.RELEASING and _is_given_up(node, able):
-        step = ClaimStep.DETACHING
-    elif step is ClaimStep.RELEASING and any(task.is_live for task in used.get(claim.node_id, ())):
+    if claim.node_id not in consumers and step is CsiClaimPhase.ATTACHING:
+        step = CsiClaimPhase.DETACHING  # an attach call that got no reply may have succeeded
+    elif claim.node_id not in consumers and step is CsiClaimPhase.ATTACHED:
+        step = CsiClaimPhase.RELEASING
+    elif claim.node_id not in consumers and step is CsiClaimPhase.RELEASING and _can_skip_release(node, capabilities):
+        step = CsiClaimPhase.DETACHING
+    elif step is CsiClaimPhase.RELEASING and any(task.is_live for task in consumers.get(claim.node_id, ())):
         # A task arrived as the release began. The node may already have mounted the volume for it and then never releases it,
         # while the task waits for the release to end. The disk is still attached, and a late report of a release is ignored.
-        step = ClaimStep.ATTACHED
-    if step is ClaimStep.DETACHING and not able.attaches:
+        step = CsiClaimPhase.ATTACHED
+    if step is CsiClaimPhase.DETACHING and not capabilities.attaches:
         return None
     return claim if step is claim.step else evolve(claim, step=step, trouble=None, error="")
 
 
-def _is_given_up(node: Node | None, able: Abilities) -> bool:
-    """Whether a node without tasks needs no longer say that it has unmounted a volume: it left, it is off as an operator says,
-    or it is lost and the storage refuses it from the detachment on."""
-    return node is None or is_fenced(node) or (node.status.state.is_away and able.attaches)
+def _can_skip_release(node: Node | None, capabilities: CsiCapabilities) -> bool:
+    """Return whether a volume may be detached from a node without tasks before the node confirms the unmount.
+
+    That is safe if the node has left, if an operator has fenced it, or if it is unreachable and detaching revokes its
+    access to the storage.
+    """
+    return node is None or is_fenced(node) or (node.status.state.is_unreachable and capabilities.attaches)
 
 
-def _new_claims(
-    view: StoreView, volume: DriverVolume, claims: Iterable[Claim], used: Mapping[NodeId, list[Task]], able: Abilities
-) -> list[Claim]:
-    """The claims of nodes whose tasks wait for the volume."""
+def _create_claims(
+    view: StoreView,
+    volume: CsiVolume,
+    claims: Iterable[CsiClaim],
+    consumers: Mapping[NodeId, list[Task]],
+    capabilities: CsiCapabilities,
+) -> list[CsiClaim]:
+    """Return new claims for the nodes whose tasks are waiting for the volume."""
     held = {claim.node_id for claim in claims}
-    found: list[Claim] = []
-    for id, tasks in sorted(used.items(), key=lambda item: min(task.created_at for task in item[1])):
-        there = description_of(view.node(id), volume.spec.driver)
+    found: list[CsiClaim] = []
+    # The node with the oldest task goes first, which matters if the volume allows only one node.
+    for id, tasks in sorted(consumers.items(), key=lambda item: min(task.created_at for task in item[1])):
+        there = find_plugin_description(view.node(id), volume.spec.driver)
         if id in held or there is None or not any(task.is_live for task in tasks):
             continue
         if volume.spec.scope is VolumeScope.SINGLE and (held or found):
             break
-        step = ClaimStep.ATTACHING if able.attaches else ClaimStep.ATTACHED
-        found.append(Claim(id, node_name(view, id), there.node_name, step))
+        step = CsiClaimPhase.ATTACHING if capabilities.attaches else CsiClaimPhase.ATTACHED
+        found.append(CsiClaim(id, format_node_name(view, id), there.node_name, step))
     return found
 
 
 # --- calls ---------------------------------------------------------------------------------------------------------
-def _with_call(
-    view: StoreView, volume: DriverVolume, used: Mapping[NodeId, object], now: Instant, ids: Ids
-) -> DriverVolume:
-    """The volume with its next call, if one is due."""
-    for claim, trouble in _due(volume, used):
+def _schedule_call(
+    view: StoreView, volume: CsiVolume, consumers: Mapping[NodeId, object], now: Instant, ids: IdGenerator
+) -> CsiVolume:
+    """Return the volume with its next CSI call set, if one is due."""
+    for claim, trouble in _list_pending_calls(volume, consumers):
         if trouble is None or trouble.next_at <= now:
-            node = _caller(view, volume, claim, NO_NODE if trouble is None else trouble.node_id)
+            node = _choose_calling_node(view, volume, claim, NO_NODE if trouble is None else trouble.node_id)
             if node is not None:
-                return evolve(volume, call=DriverCall(ids.new(), node.id, claim))
+                return evolve(volume, call=CsiCall(ids.new(), node.id, claim))
     return volume
 
 
-def _due(volume: DriverVolume, used: Mapping[NodeId, object]) -> list[tuple[NodeId, DriverTrouble | None]]:
-    """The calls that are to be made, each with the trouble that it had: by the node of the claim, or by none."""
-    if volume.step is VolumeStep.READY or volume.claims:
-        steps = (ClaimStep.DETACHING, ClaimStep.ATTACHING)
+def _list_pending_calls(
+    volume: CsiVolume, consumers: Mapping[NodeId, object]
+) -> list[tuple[NodeId, CsiCallFailure | None]]:
+    """Return the pending calls as pairs of the claim's node (`NO_NODE` for calls on the volume itself) and the call's
+    last error.
+    """
+    if volume.step is CsiVolumePhase.READY or volume.claims:
+        steps = (CsiClaimPhase.DETACHING, CsiClaimPhase.ATTACHING)
         return [(one.node_id, one.trouble) for step in steps for one in volume.claims if one.step is step]
-    if volume.step is VolumeStep.CREATING and not used:
-        return []  # it is made where its first task is
+    if volume.step is CsiVolumePhase.CREATING and not consumers:
+        return []  # the volume is created in the topology of its first task
     return [(NO_NODE, volume.trouble)]
 
 
-def wakes_at(volume: DriverVolume, used: Mapping[NodeId, object]) -> Instant | None:
-    """When a failed call is to be repeated; None if none has failed."""
+def find_next_retry_time(volume: CsiVolume, consumers: Mapping[NodeId, object]) -> Instant | None:
+    """Return the time at which a failed call should be retried, or None if no retry is pending."""
     if volume.call is not None:
         return None
-    return min((trouble.next_at for _, trouble in _due(volume, used) if trouble is not None), default=None)
+    return min(
+        (trouble.next_at for _, trouble in _list_pending_calls(volume, consumers) if trouble is not None), default=None
+    )
 
 
-def _caller(view: StoreView, volume: DriverVolume, claim: NodeId, failed: NodeId) -> Node | None:
-    """The node that makes a call: another one than the last time if there is one, managers first."""
+def _choose_calling_node(
+    view: StoreView, volume: CsiVolume, claim_node_id: NodeId, last_failed_node_id: NodeId
+) -> Node | None:
+    """Choose the node that makes a controller call. Avoid the node that failed last time, then prefer managers."""
     found: list[Node] = []
     for node in view.nodes():
-        there = description_of(node, volume.spec.driver)
+        there = find_plugin_description(node, volume.spec.driver)
         if there is not None and not there.problem and node.status.state is NodeState.READY:
-            found += [node] if (there.attaches if claim else there.creates) else []
-    return min(found, key=lambda node: (node.id == failed, node.role is not Role.MANAGER, node.id), default=None)
+            found += [node] if (there.attaches if claim_node_id else there.creates) else []
+    return min(
+        found, key=lambda node: (node.id == last_failed_node_id, node.role is not Role.MANAGER, node.id), default=None
+    )
 
 
-def answered(volume: DriverVolume, ticket: str, answer: Answer, now: Instant) -> DriverVolume | None:
-    """The volume after the answer to a call; None once it is gone. An answer to an older call changes nothing."""
+def apply_call_result(volume: CsiVolume, call_token: str, result: CsiCallResult, now: Instant) -> CsiVolume | None:
+    """Return the volume after a call's result, or None if the volume was deleted. The result of an older call changes
+    nothing.
+    """
     call = volume.call
-    if call is None or call.ticket != ticket:
+    if call is None or call.ticket != call_token:
         return volume
-    claim = volume.claim_of(call.claim)
+    claim = volume.find_claim(call.claim)
     volume = evolve(volume, call=None)
     if call.claim:
-        assert claim is not None, "a claim stays while a call is under way for it"
-        after = _claim_answered(claim, call, answer, now)
+        assert claim is not None, "a claim must remain while a call for it is in progress"
+        after = _apply_claim_result(claim, call, result, now)
         claims = [after if one is claim else one for one in volume.claims]
         return evolve(volume, claims=tuple(filter(None, claims)))
-    if answer.code:
-        return evolve(volume, trouble=_trouble(volume.trouble, call, answer, now))
-    if volume.step is VolumeStep.DELETING and volume.handle:
+    if result.code:
+        return evolve(volume, trouble=_record_failure(volume.trouble, call, result, now))
+    if volume.step is CsiVolumePhase.DELETING and volume.handle:
         return None
     return evolve(
         volume,
-        step=VolumeStep.READY if volume.step is VolumeStep.CREATING else volume.step,
-        handle=answer.handle,
-        context=answer.context,
-        size_bytes=answer.size_bytes,
-        topologies=answer.topologies,
+        step=CsiVolumePhase.READY if volume.step is CsiVolumePhase.CREATING else volume.step,
+        handle=result.handle,
+        context=result.context,
+        size_bytes=result.size_bytes,
+        topologies=result.topologies,
         trouble=None,
     )
 
 
-def _claim_answered(claim: Claim, call: DriverCall, answer: Answer, now: Instant) -> Claim | None:
-    if answer.code:
-        return evolve(claim, trouble=_trouble(claim.trouble, call, answer, now))
-    if claim.step is ClaimStep.DETACHING:
+def _apply_claim_result(claim: CsiClaim, call: CsiCall, result: CsiCallResult, now: Instant) -> CsiClaim | None:
+    if result.code:
+        return evolve(claim, trouble=_record_failure(claim.trouble, call, result, now))
+    if claim.step is CsiClaimPhase.DETACHING:
         return None
-    return evolve(claim, step=ClaimStep.ATTACHED, context=answer.context, trouble=None)
+    return evolve(claim, step=CsiClaimPhase.ATTACHED, context=result.context, trouble=None)
 
 
-def _trouble(before: DriverTrouble | None, call: DriverCall, answer: Answer, now: Instant) -> DriverTrouble:
-    tries = 1 if before is None else before.tries + 1
-    pause_s = HOPELESS_S if answer.code in HOPELESS else growing_pause_s(AGAIN_S, AGAIN_S_MAX, tries)
-    return DriverTrouble(answer.code, answer.text, tries, Instant(now + pause_s), call.node_id)
+def _record_failure(
+    previous_failure: CsiCallFailure | None, call: CsiCall, result: CsiCallResult, now: Instant
+) -> CsiCallFailure:
+    tries = 1 if previous_failure is None else previous_failure.tries + 1
+    pause_s = (
+        PERMANENT_ERROR_RETRY_DELAY_S
+        if result.code in NON_RETRYABLE_CODES
+        else compute_backoff_delay_s(CSI_RETRY_DELAY_S, CSI_RETRY_DELAY_MAX_S, tries)
+    )
+    return CsiCallFailure(result.code, result.text, tries, Instant(now + pause_s), call.node_id)
 
 
-def released(volume: DriverVolume, node: NodeId, error: str = "") -> DriverVolume:
-    """The volume after a node has unmounted it, or has said why it cannot."""
+def apply_release_report(volume: CsiVolume, node: NodeId, error: str = "") -> CsiVolume:
+    """Return the volume after a node has reported that it unmounted it, or that unmounting failed with `error`."""
     return evolve(
         volume,
         claims=tuple(
             [
-                evolve(one, error=error, step=one.step if error else ClaimStep.DETACHING)
-                if one.node_id == node and one.step is ClaimStep.RELEASING
+                evolve(one, error=error, step=one.step if error else CsiClaimPhase.DETACHING)
+                if one.node_id == node and one.step is CsiClaimPhase.RELEASING
                 else one
                 for one in volume.claims
             ]

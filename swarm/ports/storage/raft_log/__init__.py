@@ -1,7 +1,8 @@
-"""A Raft member's log on disk: hard state, entries and the newest snapshot.
+"""Stores a Raft member's hard state, entries and latest snapshot on disk.
 
-`store` is the port. `sqlite_store` implements it in the event loop, and `database` is the SQLite file that a thread uses.
-Each other module has one part of that: `opening` the file's settings and format, `records` the format of a row, `rows`
-what each row is still needed for, `tail` the newest rows, `snapshot_files` the snapshots, `rekey` a new data key. `wal`
-and `end` tell damage from a write that a crash cut short, and `refusals` words the errors.
+`store` defines the port. `sqlite_store` implements it for the event loop, and `database` wraps the SQLite file, which
+is accessed from a worker thread. The other modules each cover one aspect: `opening` the file's settings and format,
+`records` the row format, `rows` which rows are still needed, `tail` the legacy tail file, `snapshot_files` the
+snapshots, and `rekey` data key rotation. `wal` and `end_marker` distinguish corruption from a torn write, and `errors`
+builds the error messages.
 """

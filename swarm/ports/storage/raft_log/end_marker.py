@@ -1,11 +1,11 @@
-"""Remembers how long the Raft log was, in a small file beside it, so that a log that has become shorter is noticed.
+"""Records the length of the Raft log in a small marker file, so that a truncated log can be detected.
 
-SQLite replays its write-ahead log up to the first frame that is invalid, and drops the rest. The log alone cannot show
-whether the rest had been acknowledged. The mark is written after each durable write, without a flush. It survives the
-end of the process, and the kernel writes it to disk within half a minute. So it is exact until the machine stops, and a
-lower bound afterwards.
+SQLite replays its write-ahead log up to the first invalid frame and discards the rest. The log alone cannot show
+whether the discarded writes had been acknowledged. The marker is updated after each durable write, without an fsync. It
+survives a process crash, and the kernel writes it to disk within half a minute. It is therefore exact until the host
+goes down, and a lower bound after that.
 
-The mark also keeps a `Gap` that was found, until the other managers have filled it.
+The marker also stores any detected `LogGap` until the other managers have filled it.
 """
 
 from __future__ import annotations
@@ -19,80 +19,89 @@ from pathlib import Path
 from attrs import evolve, frozen
 
 from swarm.ports.storage.disk import sync_directory
-from swarm.ports.storage.raft_log.store import Gap
+from swarm.ports.storage.raft_log.store import LogGap
 
 FILE_NAME = "log.end"
-_MAGIC = b"swarmend"
-_LAYOUT = struct.Struct(">8sQQQB36s")
-_SUM = struct.Struct(">I")
+_MARKER_MAGIC = b"swarmend"
+_MARKER_STRUCT = struct.Struct(">8sQQQB36s")
+_CHECKSUM_STRUCT = struct.Struct(">I")
 
 
 @frozen
 class LogEnd:
-    """The position that a log had reached."""
+    """The furthest position that a Raft log is known to have reached."""
 
     row: int = 0
-    """The log's newest durable row."""
+    """The sequence number of the log's newest durable row."""
     index: int = 0
-    """The log's last entry. While there is a gap, the last entry that the log is known to have had."""
+    """The index of the log's last entry. While there is a gap, this is the last index that the log is known to have
+    contained.
+    """
     snapshot: int = 0
-    """The number of the snapshot's file."""
-    gap: Gap = Gap.NONE
+    """The number of the current snapshot file."""
+    gap: LogGap = LogGap.NONE
     boot: str = ""
-    """The boot of the machine in which this was written."""
+    """The host's boot ID at the time the marker was written."""
 
 
-def gap_after(before: LogEnd | None, found: LogEnd, *, is_doubtful: bool) -> Gap:
-    """What a log that was just opened lacks. `found` is its present end, `before` the mark, or None when there is none. It
-    is doubtful after a torn write, and when it has lost its mark."""
-    if not found.row:
-        return Gap.NONE  # the whole log is gone, which is an error of its own
-    if before is None:
-        return Gap.POSSIBLE if is_doubtful else Gap.NONE
-    if found.row < before.row or found.snapshot < before.snapshot:
-        return Gap.CERTAIN
-    if before.gap:
-        return before.gap
-    return Gap.POSSIBLE if is_doubtful and found.boot != before.boot else Gap.NONE
+def detect_gap(marker: LogEnd | None, actual_end: LogEnd, *, is_doubtful: bool) -> LogGap:
+    """Return whether a newly opened log has lost writes.
+
+    `actual_end` is where the log really ends, and `marker` is the stored end marker, or None if there is none.
+    `is_doubtful` is true after a torn write or if the marker was lost.
+    """
+    if not actual_end.row:
+        return LogGap.NONE  # The whole log is missing, which is reported as a separate error.
+    if marker is None:
+        return LogGap.POSSIBLE if is_doubtful else LogGap.NONE
+    if actual_end.row < marker.row or actual_end.snapshot < marker.snapshot:
+        return LogGap.CERTAIN
+    if marker.gap:
+        return marker.gap
+    # Within one boot the marker is exact, so a torn write beyond it was never acknowledged.
+    return LogGap.POSSIBLE if is_doubtful and actual_end.boot != marker.boot else LogGap.NONE
 
 
-def end_after(before: LogEnd | None, found: LogEnd, *, is_doubtful: bool) -> LogEnd:
-    """The mark for a log that was just opened, with its gap and the last entry that it is known to have had."""
-    gap = gap_after(before, found, is_doubtful=is_doubtful)
-    return evolve(found, gap=gap, index=max(found.index, before.index if before is not None and gap else 0))
+def compute_end_marker(marker: LogEnd | None, actual_end: LogEnd, *, is_doubtful: bool) -> LogEnd:
+    """Return the marker for a newly opened log, with its gap and the last index that it is known to have contained."""
+    gap = detect_gap(marker, actual_end, is_doubtful=is_doubtful)
+    return evolve(actual_end, gap=gap, index=max(actual_end.index, marker.index if marker is not None and gap else 0))
 
 
 class LogEndFile:
-    """The mark on disk. If the disk refuses it, only the mark is lost."""
+    """The file that holds the end marker. If writing it fails, only the marker is lost."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE_NAME
         self._descriptor = -1
         self._written = LogEnd()
         self._lock = threading.Lock()
-        """Prevents a write to the descriptor while it is being replaced."""
+        """A lock that prevents writing to the descriptor while it is being replaced."""
 
     def read(self) -> LogEnd | None:
-        """The mark; None when it is missing or damaged."""
+        """Return the marker, or None if it is missing or corrupt."""
         try:
             data = self._path.read_bytes()
         except OSError:
             return None
-        if len(data) != _LAYOUT.size + _SUM.size or _SUM.pack(zlib.crc32(data[: _LAYOUT.size])) != data[_LAYOUT.size :]:
+        if (
+            len(data) != _MARKER_STRUCT.size + _CHECKSUM_STRUCT.size
+            or _CHECKSUM_STRUCT.pack(zlib.crc32(data[: _MARKER_STRUCT.size])) != data[_MARKER_STRUCT.size :]
+        ):
             return None
-        magic, row, index, snapshot, gap, boot = _LAYOUT.unpack(data[: _LAYOUT.size])
-        if magic != _MAGIC or gap not in tuple(Gap):
+        magic, row, index, snapshot, gap, boot = _MARKER_STRUCT.unpack(data[: _MARKER_STRUCT.size])
+        if magic != _MARKER_MAGIC or gap not in tuple(LogGap):
             return None
-        return LogEnd(row, index, snapshot, Gap(gap), boot.rstrip(b"\0").decode("ascii", "replace"))
+        return LogEnd(row, index, snapshot, LogGap(gap), boot.rstrip(b"\0").decode("ascii", "replace"))
 
     def write(self, end: LogEnd, *, flush: bool = False) -> bool:
-        """Replace the mark. Use `flush` for one that must survive a loss of power. False when the disk refuses."""
+        """Overwrite the marker, and return False if the write fails. Pass `flush` if the marker must survive a power loss."""
         with self._lock:
             if end == self._written and not flush:
                 return True
             try:
                 is_new = self._open()
-                os.pwrite(self._descriptor, _encode(end), 0)
+                os.pwrite(self._descriptor, _encode_marker(end), 0)
                 self._written = end
                 if flush:
                     os.fdatasync(self._descriptor)
@@ -102,10 +111,10 @@ class LogEndFile:
                 return False
         return True
 
-    def doubt(self, mark: LogEnd | None, boot: str) -> None:
-        """Note a torn write before SQLite drops it. Otherwise it would be forgotten if this process ended now."""
-        if mark is None or (mark.boot != boot and not mark.gap):
-            self.write(evolve(mark or LogEnd(), gap=Gap.POSSIBLE), flush=True)
+    def record_possible_gap(self, marker: LogEnd | None, boot_id: str) -> None:
+        """Record a torn write before SQLite discards it. Otherwise the evidence would be lost if this process crashed now."""
+        if marker is None or (marker.boot != boot_id and not marker.gap):
+            self.write(evolve(marker or LogEnd(), gap=LogGap.POSSIBLE), flush=True)
 
     def _open(self) -> bool:
         if self._descriptor >= 0:
@@ -125,6 +134,8 @@ class LogEndFile:
         self._path.unlink(missing_ok=True)
 
 
-def _encode(end: LogEnd) -> bytes:
-    plain = _LAYOUT.pack(_MAGIC, end.row, end.index, end.snapshot, end.gap, end.boot.encode("ascii", "replace")[:36])
-    return plain + _SUM.pack(zlib.crc32(plain))
+def _encode_marker(end: LogEnd) -> bytes:
+    plain = _MARKER_STRUCT.pack(
+        _MARKER_MAGIC, end.row, end.index, end.snapshot, end.gap, end.boot.encode("ascii", "replace")[:36]
+    )
+    return plain + _CHECKSUM_STRUCT.pack(zlib.crc32(plain))

@@ -1,4 +1,4 @@
-"""The errors of the log store: which file is affected, what is wrong, what is lost, and the way out."""
+"""Builds the log store's errors, which name the affected file, the problem, what is lost, and how to recover."""
 
 from __future__ import annotations
 
@@ -9,45 +9,49 @@ from pathlib import Path
 from swarm.ports.storage.raft_log.store import LogDamaged, LogWriteFailed
 from swarm.runtime.errors import ErrorCode, SwarmError
 
-WAY_OUT = (
-    "If other managers have a quorum: remove this node (`swarm node rm`), erase its state directory and join it again; the "
-    "others have everything. If it is the only manager: `swarm restore` a backup"
+RECOVERY_HINT = (
+    "If other managers have a quorum: remove this node (`swarm node rm`), erase its state directory and join "
+    "it again; the other managers have all the data. If this is the only manager: restore a backup with "
+    "`swarm restore`"
 )
 
 
-PROBE_BYTES = 64 * 1024
-"""Bytes written to find out why a disk refuses: more than the small remainder of a quota allows."""
+DISK_PROBE_FILE_BYTES = 64 * 1024
+"""The size of the probe file that is written to diagnose a failed write. It is larger than the small remainder that an
+exhausted quota may still allow.
+"""
 
 
 class DiskFull(LogWriteFailed):
-    """There is no space left. Nothing of the batch was written, and it may be written again once there is space."""
+    """The disk is full. No part of the batch was written, and it can be retried once space is available."""
 
 
-def damaged(path: Path, what: str, lost: str) -> LogDamaged:
-    """The error for a damaged file. `what` is wrong with it, and `lost` says what that costs."""
-    return LogDamaged(f"{path} is damaged: {what}; {lost}. {WAY_OUT}")
+def make_corruption_error(path: Path, problem: str, consequence: str) -> LogDamaged:
+    """Return the error for a corrupt file, stating the problem, its consequence and how to recover."""
+    return LogDamaged(f"{path} is damaged: {problem}; {consequence}. {RECOVERY_HINT}")
 
 
-def disk_refusal(path: Path, error: OSError) -> LogWriteFailed:
-    """The error for callers, from an error of the operating system."""
+def translate_os_error(path: Path, error: OSError) -> LogWriteFailed:
+    """Convert an `OSError` to the error that callers receive."""
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return _full(path)
-    return LogWriteFailed(f"the disk of {path} refuses: {error}")
+        return _make_disk_full_error(path)
+    return LogWriteFailed(f"disk error on {path}: {error}")
 
 
-def _full(path: Path) -> DiskFull:
+def _make_disk_full_error(path: Path) -> DiskFull:
     return DiskFull(
-        f"the disk of {path} is full: nothing is committed on this manager until space is free there "
-        f"(`df {path.parent}` shows it, or `quota` where users have one)"
+        f"the disk of {path} is full: this manager cannot commit anything until space is freed "
+        f"(check with `df {path.parent}`, or with `quota` if quotas are enabled)"
     )
 
 
-def _has_no_room(path: Path) -> bool:
-    """Whether the disk refuses a small new file for lack of space. SQLite reports a used-up quota like a broken
-    disk."""
+def _is_out_of_space(path: Path) -> bool:
+    """Return True if writing a small probe file fails for lack of space. SQLite reports an exhausted quota the same way
+    as a failing disk.
+    """
     probe = path.with_name(f"{path.name}.probe")
     try:
-        probe.write_bytes(bytes(PROBE_BYTES))
+        probe.write_bytes(bytes(DISK_PROBE_FILE_BYTES))
     except OSError as error:
         return error.errno in (errno.ENOSPC, errno.EDQUOT)
     finally:
@@ -55,15 +59,15 @@ def _has_no_room(path: Path) -> bool:
     return False
 
 
-def refusal(path: Path, error: sqlite3.Error) -> SwarmError:
-    """The error for callers, from an error of SQLite."""
+def translate_sqlite_error(path: Path, error: sqlite3.Error) -> SwarmError:
+    """Convert an SQLite error to the error that callers receive."""
     extended = getattr(error, "sqlite_errorcode", 0)
     code = extended & 0xFF
-    if code == sqlite3.SQLITE_FULL or (extended == sqlite3.SQLITE_IOERR_WRITE and _has_no_room(path)):
-        return _full(path)
+    if code == sqlite3.SQLITE_FULL or (extended == sqlite3.SQLITE_IOERR_WRITE and _is_out_of_space(path)):
+        return _make_disk_full_error(path)
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-        text = f"{path} is in use by another process: does a node with this state directory run already?"
+        text = f"{path} is in use by another process: is a node already running with this state directory?"
         return SwarmError(ErrorCode.EXISTS, text)
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-        return damaged(path, str(error), "it cannot be read")
-    return LogWriteFailed(f"the disk of {path} refuses: {error}")
+        return make_corruption_error(path, str(error), "the log cannot be read")
+    return LogWriteFailed(f"disk error on {path}: {error}")

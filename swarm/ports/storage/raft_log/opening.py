@@ -1,10 +1,10 @@
-"""Opens `log.db`: SQLite's settings, the structure, the format and the data key.
+"""Opens `log.db`: applies the SQLite settings and checks the structure, the format version and the data key.
 
-| format | |
+| format | layout |
 |---|---|
-| 1 | snapshots are rows; they are moved to a file when the log is opened |
-| 2 | everything is in `log.db` and the newest snapshot's file |
-| 3 | the newest rows may be in `log.tail` only (`tail.py`); they are moved to `log.db` when the log is opened |
+| 1 | snapshots are stored as rows, and are migrated to a file when the log is opened |
+| 2 | all data is in `log.db` and the current snapshot file |
+| 3 | the newest rows may be only in `log.tail` (`tail.py`), and are migrated to `log.db` when the log is opened |
 
 This version writes format 2.
 """
@@ -14,21 +14,21 @@ from __future__ import annotations
 import sqlite3
 from pathlib import Path
 
-from swarm.ports.storage.raft_log.errors import WAY_OUT, damaged
-from swarm.ports.storage.raft_log.records import SCHEMA, place_of
-from swarm.ports.storage.raft_log.rekey import seal_check
+from swarm.ports.storage.raft_log.errors import RECOVERY_HINT, make_corruption_error
+from swarm.ports.storage.raft_log.records import SCHEMA, make_row_associated_data
+from swarm.ports.storage.raft_log.rekey import write_key_check
 from swarm.ports.storage.raft_log.snapshot_files import SnapshotFiles
 from swarm.ports.storage.raft_log.store import LogDamaged
-from swarm.ports.storage.seal import SealBroken, Sealer
-from swarm.ports.storage.sqlite_files import Transaction
+from swarm.ports.storage.seal import DecryptionError, Sealer
+from swarm.ports.storage.sqlite_files import SqliteTransaction
 
 FORMAT_WITH_CHUNKS = 1
-FORMAT = 2
+CURRENT_FORMAT = 2
 FORMAT_WITH_TAIL = 3
 
 
 def open_database(path: Path) -> sqlite3.Connection:
-    """Lock the file, which is created if it is missing, and check its structure. `LogDamaged` when the check fails."""
+    """Open and lock the database, creating it if necessary, and check its integrity. Raise `LogDamaged` if the check fails."""
     path.touch(mode=0o600)
     db = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=0.0)
     try:
@@ -37,80 +37,84 @@ def open_database(path: Path) -> sqlite3.Connection:
             db.execute("PRAGMA auto_vacuum=INCREMENTAL")
         db.execute("PRAGMA journal_mode=WAL")
         db.execute("PRAGMA synchronous=FULL")
-        db.execute("PRAGMA secure_delete=OFF")  # records are sealed; they are erased by erasing the key
+        db.execute("PRAGMA secure_delete=OFF")  # Records are encrypted, so erasing the key is enough to erase them.
         db.executescript(SCHEMA)
         problems = [line for (text,) in db.execute("PRAGMA quick_check(3)") for line in text.splitlines()]
         if problems != ["ok"]:
             found = ", ".join(line for line in problems if not line.startswith("***"))
-            raise damaged(path, f"its structure fails SQLite's check ({found})", "what it holds cannot be trusted")
+            raise make_corruption_error(
+                path, f"SQLite's integrity check failed ({found})", "its contents cannot be trusted"
+            )
     except BaseException:
         db.close()
         raise
     return db
 
 
-def check_format(db: sqlite3.Connection, path: Path, sealer: Sealer) -> int:
-    """The format, which a new file gets here. `LogDamaged` for an unknown one, and for a log of another data key."""
+def check_log_format(db: sqlite3.Connection, path: Path, sealer: Sealer) -> int:
+    """Return the log's format version, initializing it in a new file. Raise `LogDamaged` if the format is unknown or
+    the log was encrypted with a different data key.
+    """
     meta = dict(db.execute("SELECT key, value FROM meta WHERE key IN ('format', 'key')"))
     if not meta:
         sealed = sealer.seal(b"swarm", b"key")
-        with Transaction(db):
-            db.execute("INSERT INTO meta VALUES ('format', ?), ('key', ?)", (FORMAT, sealed))
-        return FORMAT
+        with SqliteTransaction(db):
+            db.execute("INSERT INTO meta VALUES ('format', ?), ('key', ?)", (CURRENT_FORMAT, sealed))
+        return CURRENT_FORMAT
     format = meta.get("format")
     if not isinstance(format, int) or format < FORMAT_WITH_CHUNKS:
-        raise damaged(path, "it names no format", "it cannot be read")
+        raise make_corruption_error(path, "the file has no format version", "the log cannot be read")
     if format > FORMAT_WITH_TAIL:
         raise LogDamaged(
             f"{path} has format {format}; this version of swarm reads formats {FORMAT_WITH_CHUNKS} to "
-            f"{FORMAT_WITH_TAIL}. If a newer version wrote it, start that one. If none did, it is damaged. {WAY_OUT}"
+            f"{FORMAT_WITH_TAIL}. If a newer version wrote the file, run that version. Otherwise, it is damaged. {RECOVERY_HINT}"
         )
     try:
         sealer.open(meta.get("key"), b"key")
-    except SealBroken:
-        if not _opens_any_record(db, sealer):
+    except DecryptionError:
+        if not _can_decrypt_any_record(db, sealer):
             raise LogDamaged(
-                f"{path} is sealed with another data key than {path.with_name('data.key')} holds. Bring the data key that "
-                "belongs to this log back; without it the log cannot be read. " + WAY_OUT
+                f"{path} is encrypted with a different data key from the one in {path.with_name('data.key')}. Restore the data "
+                "key that belongs to this log; without it the log cannot be read. " + RECOVERY_HINT
             ) from None
-        # Only the check record is damaged: the key does open the log's records.
-        seal_check(db, sealer)
+        # Only the key check record is corrupt, since the key does decrypt the log's records.
+        write_key_check(db, sealer)
     return format
 
 
-def set_format(db: sqlite3.Connection) -> None:
-    """Note that the log has this version's format, within the caller's transaction."""
-    db.execute("UPDATE meta SET value = ? WHERE key = 'format'", (FORMAT,))
+def set_current_log_format(db: sqlite3.Connection) -> None:
+    """Set the log's format to the current version, within the caller's transaction."""
+    db.execute("UPDATE meta SET value = ? WHERE key = 'format'", (CURRENT_FORMAT,))
 
 
-def move_snapshot(db: sqlite3.Connection, snapshots: SnapshotFiles) -> None:
-    """Convert from format 1: copy the sealed chunks from their table into a file."""
+def migrate_snapshot_to_file(db: sqlite3.Connection, snapshots: SnapshotFiles) -> None:
+    """Migrate from format 1 by copying the encrypted snapshot chunks from their table into a file."""
     number = snapshots.number
     if number:
         rows = db.execute("SELECT record FROM chunks WHERE id >> 20 = ? ORDER BY id", (number,))
-        snapshots.discard(number)  # begun before a crash
+        snapshots.discard(number)  # Remove any partial file left by a crash during an earlier migration.
         snapshots.append(number, (record for (record,) in rows))
-    with Transaction(db):
+    with SqliteTransaction(db):
         db.execute("DROP TABLE chunks")
-        set_format(db)
+        set_current_log_format(db)
 
 
-def has_mark(db: sqlite3.Connection) -> bool:
-    """Whether the log had a mark of its end beside it. Logs of the first versions had none."""
+def expects_end_marker(db: sqlite3.Connection) -> bool:
+    """Return True if the log is supposed to have an end marker file. Logs from the earliest versions had none."""
     return db.execute("SELECT 1 FROM meta WHERE key = 'marked'").fetchone() is not None
 
 
-def note_mark(db: sqlite3.Connection) -> None:
-    """Note that there is such a mark, so that its loss is noticed."""
-    if not has_mark(db):
+def set_expects_end_marker(db: sqlite3.Connection) -> None:
+    """Record that an end marker file exists, so that its loss can be detected."""
+    if not expects_end_marker(db):
         db.execute("INSERT INTO meta VALUES ('marked', 1)")
 
 
-def _opens_any_record(db: sqlite3.Connection, sealer: Sealer) -> bool:
+def _can_decrypt_any_record(db: sqlite3.Connection, sealer: Sealer) -> bool:
     for seq, first, last, record in db.execute("SELECT * FROM records ORDER BY seq DESC LIMIT 8"):
         try:
-            sealer.open(record, place_of(seq, first, last))
-        except SealBroken:
+            sealer.open(record, make_row_associated_data(seq, first, last))
+        except DecryptionError:
             continue
         return True
     return False

@@ -1,6 +1,6 @@
-"""The tables of `log.db`, and the format of a row.
+"""Defines the tables of `log.db` and the format of a row.
 
-A row holds one batch: the whole hard state, and the entries from a first index on.
+A row holds one batch: the complete hard state and a run of consecutive entries.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ SCHEMA = """
 CREATE TABLE IF NOT EXISTS meta (key TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS records (seq INTEGER PRIMARY KEY, first INTEGER NOT NULL, last INTEGER NOT NULL, record BLOB NOT NULL);
 """
-_KINDS = {int(kind): kind for kind in EntryKind}
+_ENTRY_KINDS_BY_VALUE = {int(kind): kind for kind in EntryKind}
 
 
 @frozen
 class SealedRow:
-    """A row as `log.db` stores it."""
+    """An encrypted row, as stored in `log.db`."""
 
     seq: int
     first: int
@@ -32,49 +32,54 @@ class SealedRow:
     record: bytes = field(repr=False)
 
 
-class BadRecord(Exception):
-    """The bytes could be decrypted, but are not a record of this format."""
+class InvalidRecordError(Exception):
+    """Raised when a record decrypts successfully but cannot be parsed."""
 
 
-def place_of(seq: int, first: int, last: int) -> bytes:
-    """The text that binds a sealed record to its row."""
+def make_row_associated_data(seq: int, first: int, last: int) -> bytes:
+    """Return the associated data that binds an encrypted record to its row."""
     return b"record %d %d %d" % (seq, first, last)
 
 
-def pack_record(hard: HardState, entries: Sequence[Entry]) -> bytes:
-    """The bytes of one batch."""
+def pack_record(hard_state: HardState, entries: Sequence[Entry]) -> bytes:
+    """Serialize one batch."""
     first = entries[0].index if entries else 0
     packed = [(entry.term, int(entry.kind), entry.data) for entry in entries]
-    data: bytes = msgpack.packb((hard.term, hard.vote, hard.commit, first, packed))
+    data: bytes = msgpack.packb((hard_state.term, hard_state.vote, hard_state.commit, first, packed))
     return data
 
 
-def seal_row(sealer: Sealer, seq: int, hard: HardState, entries: Sequence[Entry]) -> SealedRow:
-    """The row of one batch."""
+def seal_row(sealer: Sealer, seq: int, hard_state: HardState, entries: Sequence[Entry]) -> SealedRow:
+    """Serialize and encrypt one batch as a row."""
     first = entries[0].index if entries else 0
     last = first + len(entries) - 1
-    return SealedRow(seq, first, last, sealer.seal(pack_record(hard, entries), place_of(seq, first, last)))
+    return SealedRow(
+        seq, first, last, sealer.seal(pack_record(hard_state, entries), make_row_associated_data(seq, first, last))
+    )
 
 
 def insert_rows(db: sqlite3.Connection, rows: Sequence[SealedRow]) -> None:
-    """Add the rows. A single one takes one statement, so that a busy event loop is asked for the interpreter lock only
-    twice."""
+    """Insert the rows into `log.db`. Each row takes a single statement, which keeps this thread from competing with a
+    busy event loop for the GIL more than twice per row.
+    """
     for row in rows:
         db.execute("INSERT INTO records VALUES (?, ?, ?, ?)", (row.seq, row.first, row.last, row.record))
 
 
 def unpack_record(data: bytes) -> tuple[HardState, Index, list[Entry]]:
-    """Hard state, first index and entries. `BadRecord` for anything that `pack_record` did not make."""
+    """Parse a record into its hard state, first index and entries. Raise `InvalidRecordError` if it was not produced by
+    `pack_record`.
+    """
     try:
         term, vote, commit, first, packed = msgpack.unpackb(data)[:5]
-        entries = [Entry(first + at, *_term_kind_data(fields)) for at, fields in enumerate(packed)]
+        entries = [Entry(first + at, *_parse_entry_fields(fields)) for at, fields in enumerate(packed)]
     except (ValueError, TypeError, KeyError, IndexError, msgpack.UnpackException) as error:
-        raise BadRecord(f"it is not a record: {type(error).__name__}") from None
+        raise InvalidRecordError(f"the data is not a valid log record: {type(error).__name__}") from None
     numbers = {type(number) for number in (term, vote, commit, first, *[entry.term for entry in entries])}
     if numbers != {int} or not {type(entry.data) for entry in entries} <= {bytes}:
-        raise BadRecord("a field of it has the wrong type")
+        raise InvalidRecordError("a field of the log record has the wrong type")
     return HardState(term, vote, commit), first, entries
 
 
-def _term_kind_data(fields: list[Any]) -> tuple[int, EntryKind, bytes]:
-    return fields[0], _KINDS[fields[1]], fields[2]
+def _parse_entry_fields(fields: list[Any]) -> tuple[int, EntryKind, bytes]:
+    return fields[0], _ENTRY_KINDS_BY_VALUE[fields[1]], fields[2]

@@ -1,7 +1,7 @@
-"""Seals the rows of `log.db` with a new data key, a few at a time, so that batches are written in between.
+"""Re-encrypts the rows of `log.db` with a new data key, in small batches so that log writes can proceed in between.
 
-In the meantime, the store opens rows of all its keys. A crash leaves some rows with the former key, and the next call seals
-all of them again.
+Meanwhile, the store can decrypt rows with any of its keys. A crash leaves some rows under the old key, and the next
+call re-encrypts all of them.
 """
 
 from __future__ import annotations
@@ -9,35 +9,37 @@ from __future__ import annotations
 import sqlite3
 from pathlib import Path
 
-from swarm.ports.storage.raft_log.errors import damaged
-from swarm.ports.storage.raft_log.records import place_of
-from swarm.ports.storage.seal import SealBroken, Sealer
-from swarm.ports.storage.sqlite_files import Transaction
+from swarm.ports.storage.raft_log.errors import make_corruption_error
+from swarm.ports.storage.raft_log.records import make_row_associated_data
+from swarm.ports.storage.seal import DecryptionError, Sealer
+from swarm.ports.storage.sqlite_files import SqliteTransaction
 
-PIECE_ROWS = 64
-PIECE_BYTES = 1024 * 1024
-"""What is sealed at once. It takes some milliseconds, during which a batch of entries has to wait."""
+REKEY_BATCH_ROWS = 64
+REKEY_BATCH_BYTES = 1024 * 1024
+"""The amount of data re-encrypted per step. A step takes a few milliseconds, during which log writes must wait."""
 
 
-def seal_check(db: sqlite3.Connection, sealer: Sealer) -> None:
-    """Replace the record that tells a wrong key from damage."""
+def write_key_check(db: sqlite3.Connection, sealer: Sealer) -> None:
+    """Rewrite the key check record, which distinguishes a wrong key from corruption."""
     db.execute("INSERT OR REPLACE INTO meta VALUES ('key', ?)", (sealer.seal(b"swarm", b"key"),))
 
 
-def seal_rows(db: sqlite3.Connection, path: Path, sealer: Sealer, after: int, end: int) -> int:
-    """Seal some rows between these numbers again. Returns the number of the last one, or `end` when none is left."""
+def reseal_rows(db: sqlite3.Connection, path: Path, sealer: Sealer, after_seq: int, end_seq: int) -> int:
+    """Re-encrypt one batch of rows with sequence numbers between `after_seq` and `end_seq`. Return the last one processed, or
+    `end_seq` if none are left.
+    """
     rows: list[tuple[bytes, int]] = []
-    size, found = 0, db.execute("SELECT * FROM records WHERE seq > ? AND seq < ? ORDER BY seq", (after, end))
+    size, found = 0, db.execute("SELECT * FROM records WHERE seq > ? AND seq < ? ORDER BY seq", (after_seq, end_seq))
     for seq, first, last, record in found:
-        place = place_of(seq, first, last)
+        place = make_row_associated_data(seq, first, last)
         try:
             rows.append((sealer.seal(sealer.open(record, place), place), seq))
-        except SealBroken as error:
-            raise damaged(path, f"row {seq}: {error}", "its data key cannot be replaced") from None
+        except DecryptionError as error:
+            raise make_corruption_error(path, f"row {seq}: {error}", "the log's data key cannot be replaced") from None
         size += len(record)
-        if len(rows) == PIECE_ROWS or size >= PIECE_BYTES:
+        if len(rows) == REKEY_BATCH_ROWS or size >= REKEY_BATCH_BYTES:
             break
     found.close()
-    with Transaction(db):
+    with SqliteTransaction(db):
         db.executemany("UPDATE records SET record = ? WHERE seq = ?", rows)
-    return rows[-1][1] if rows else end
+    return rows[-1][1] if rows else end_seq

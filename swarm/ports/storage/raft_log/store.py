@@ -1,7 +1,8 @@
-"""The log store port: keeps a member's hard state, entries and newest snapshot.
+"""Defines the log store port, which persists a member's hard state, entries and latest snapshot.
 
-A batch is durable as a whole when `write` returns, and not written at all when it raises. Everything that is read was
-checked: damage is reported as an error with a remedy, never returned as data. A store is used by one Raft member.
+Writes are atomic: a batch is fully durable when `write` returns, and not written at all if it raises. All data is
+verified when read, so corruption is reported as an error with a remedy and is never returned as data. Each store is
+used by exactly one Raft member.
 """
 
 from __future__ import annotations
@@ -17,135 +18,136 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 
 
 class LogDamaged(SwarmError):
-    """Stored data fails its check. The text names the file, what is wrong and the way out."""
+    """Stored data failed verification. The message names the file, the problem and how to recover."""
 
     def __init__(self, text: str) -> None:
         super().__init__(ErrorCode.PRECONDITION, text)
 
 
 class LogWriteFailed(SwarmError):
-    """Nothing of the batch was written, because the disk is full or refuses. The same batch may be written again
-    later."""
+    """No part of the batch was written, because the disk is full or failing. The same batch can be retried later."""
 
     def __init__(self, text: str) -> None:
         super().__init__(ErrorCode.UNAVAILABLE, text)
 
 
-class Gap(IntEnum):
-    """Whether the log may lack writes that it had acknowledged. The numbers are stored, so their meaning must not
-    change."""
+class LogGap(IntEnum):
+    """Whether the log may be missing writes that it had acknowledged. The values are persisted, so their meaning must
+    not change.
+    """
 
     NONE = 0
     POSSIBLE = 1
-    """A loss of power cut the last write short. It may have been acknowledged before."""
+    """A power loss tore the last write, which may already have been acknowledged."""
     CERTAIN = 2
-    """The log ends before a position that was durable."""
+    """The log ends before a position that was once durable."""
 
 
 @frozen
-class Recovered:
-    """The state that was read from disk."""
+class RecoveredLog:
+    """The Raft state that was read from disk at startup."""
 
     hard_state: HardState = HardState()
     snapshot: SnapshotMeta = SnapshotMeta()
-    """Describes the newest snapshot; index 0 when there is none."""
+    """The metadata of the latest snapshot. Its index is 0 if there is none."""
     entries: tuple[Entry, ...] = field(default=(), repr=False)
-    """In order without a gap. The first may be the last compacted entry, kept for its term."""
+    """The contiguous entries, in order. The first may be the last compacted entry, which is kept for its term."""
     repaired: str = ""
-    """What was done to the log at opening, in words, such as dropping a write that was cut short; empty for nothing."""
-    gap: Gap = Gap.NONE
-    """Whether acknowledged writes may be missing at the end. It stays until `mended` is called."""
+    """A description of any repair made while opening the log, such as dropping a torn write. Empty if there was none."""
+    gap: LogGap = LogGap.NONE
+    """Whether acknowledged writes may be missing from the end. This persists until `clear_gap` is called."""
     acknowledged: Index = 0
-    """The last entry that the log is known to have had."""
+    """The last index that the log is known to have contained."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether this store was never written to."""
+        """True if this store has never been written to."""
         return not self.entries and not self.snapshot.index and self.hard_state == HardState()
 
 
 @frozen
 class LogBatch:
-    """One durable step. Its parts take effect in this order."""
+    """One atomic write to the log store. Its fields take effect in the order in which they are declared."""
 
     hard_state: HardState | None = None
     snapshot: RaftSnapshot | None = None
     """A snapshot from the leader. It replaces the stored snapshot and all entries."""
     entries: tuple[Entry, ...] = field(default=(), repr=False)
-    """They replace everything from `entries[0].index` on."""
+    """The entries to write. They replace everything from `entries[0].index` onward."""
 
 
-WriteDone: TypeAlias = Callable[[Exception | None], None]
-"""Called with None when the batch is durable, else with the exception that `write` would have raised."""
+WriteDoneCallback: TypeAlias = Callable[[Exception | None], None]
+"""A callback that receives None when the batch is durable, or the exception that `write` would have raised."""
 
 
 class LogStore(Protocol):
-    """One member's durable storage."""
+    """The durable storage of one Raft member."""
 
-    async def open(self) -> Recovered:
-        """Check and read everything. `LogDamaged` when the check fails."""
+    async def open(self) -> RecoveredLog:
+        """Verify the store and return its contents. Raise `LogDamaged` if verification fails."""
         ...
 
     async def write(self, batch: LogBatch) -> None:
-        """Make a batch durable in one transaction. `LogWriteFailed` when nothing of it was written.
+        """Durably write a batch in one transaction. Raise `LogWriteFailed` if nothing was written.
 
-        Must not be called again before it has returned. A cancelled write may or may not have happened.
+        Calls must not overlap. A canceled write may or may not have taken effect.
         """
         ...
 
-    def begin_write(self, batch: LogBatch, done: WriteDone) -> bool:
-        """Start a `write` without waiting. `done` is called later in the event loop, outside any task, and must not
+    def begin_write(self, batch: LogBatch, done: WriteDoneCallback) -> bool:
+        """Start a `write` without blocking. `done` is called later from the event loop, outside any task, and must not
         raise.
 
-        Returns False without starting if the batch needs several steps (a snapshot); use `write` then. Cannot be
-        cancelled.
+        If the batch needs several steps (it contains a snapshot), return False without starting it; use `write`
+        instead. The write cannot be canceled.
         """
         ...
 
-    async def landed(self) -> None:
-        """Return once everything that `begin_write` started is done. Cannot be cancelled."""
+    async def wait_for_writes(self) -> None:
+        """Wait until all writes started by `begin_write` have finished. This cannot be canceled."""
         ...
 
     async def save_snapshot(self, snapshot: RaftSnapshot) -> None:
-        """Replace the stored snapshot by one of this member's own state. Entries stay. Raises `LogWriteFailed`."""
+        """Replace the stored snapshot with one of this member's own state, keeping the entries. Raises `LogWriteFailed`."""
         ...
 
     async def load_snapshot(self) -> RaftSnapshot | None:
-        """The newest snapshot, or None when there is none. `LogDamaged` when its check fails."""
+        """Return the latest snapshot, or None if there is none. Raise `LogDamaged` if verification fails."""
         ...
 
-    async def compact(self, through: Index) -> None:
-        """Drop the entries before `through`. That entry itself stays, for its term. Raises `LogWriteFailed`."""
-        ...
-
-    async def rekey(self, data_key: bytes) -> None:
-        """Replace the data key. The new one seals what is written from now on, and on return everything else too.
-
-        Batches can be written in the meantime. Until this returns, opening the store takes the former keys too. Raises
-        `LogWriteFailed` or `LogDamaged`, and can then be called again.
+    async def compact(self, last_discarded_index: Index) -> None:
+        """Delete the entries before `last_discarded_index`. The entry at `last_discarded_index` is kept for its term.
+        Raises `LogWriteFailed`.
         """
         ...
 
-    async def lacks(self, index: Index) -> None:
-        """Note that the log has lost acknowledged entries up to this one, which another manager knows of: a gap that is
-        `CERTAIN`. Durable on return."""
+    async def rekey(self, data_key: bytes) -> None:
+        """Rotate the data key. New writes use the new key immediately, and all existing data uses it once this returns.
+
+        Batches can be written in the meantime. Until this returns, opening the store also requires the old keys. Raises
+        `LogWriteFailed` or `LogDamaged`, after which the call can be retried.
+        """
         ...
 
-    async def mended(self) -> None:
-        """Forget the gap: a leader has filled it, or an operator has accepted the loss. Durable on return."""
+    async def record_lost_entries(self, index: Index) -> None:
+        """Durably record a `CERTAIN` gap: another manager has shown that this log lost acknowledged entries up to `index`."""
+        ...
+
+    async def clear_gap(self) -> None:
+        """Durably clear the gap, because a leader has filled it or an operator has accepted the loss."""
         ...
 
     async def erase(self) -> None:
-        """Remove everything permanently. The store is then like new."""
+        """Permanently delete all data, leaving the store as if it were new."""
         ...
 
     async def aclose(self) -> None:
-        """Close the files. Everything written is durable."""
+        """Close the files. Everything that was written is durable."""
         ...
 
 
-def merge(batches: Sequence[LogBatch]) -> LogBatch:
-    """One batch with the same effect as these batches in order (group commit)."""
+def merge_batches(batches: Sequence[LogBatch]) -> LogBatch:
+    """Return a single batch with the same effect as writing these batches in order (group commit)."""
     if len(batches) == 1:
         return batches[0]
     hard_state: HardState | None = None

@@ -1,16 +1,18 @@
-"""Checks SQLite's write-ahead log before SQLite opens it.
+"""Inspects SQLite's write-ahead log before SQLite opens it, to distinguish a torn last write from corruption.
 
-The question is whether the frames that SQLite would skip are a torn last write, or damage. After a crash, SQLite
-replays the log up to the first frame whose checksum fails, and silently skips the rest. That is right for the last
-write, which was not acknowledged. But a flipped byte further up would make acknowledged writes disappear in the same
-way. The two differ in what follows: nothing can be written after a torn write. So it is damage if a transaction that
-SQLite does not accept is complete, and another frame of the same generation (with the same salts) follows it.
+After a crash, SQLite replays the WAL up to the first frame with a bad checksum and silently skips the rest. That is
+correct for a torn last write, which was never acknowledged. However, a flipped byte earlier in the file would make
+acknowledged writes disappear in the same way. The difference is that nothing can follow a torn write. The WAL is
+therefore considered corrupt if a transaction that SQLite rejects is complete and is followed by another frame of the
+same generation (with the same salts).
 
-Complete writes after an invalid one can have two causes. Either the invalid one is damaged, and the others were
-acknowledged. Or the disk refused a flush: SQLite then overwrites the refused transaction with the next one, and the end
-of a longer one remains behind it. The mark of `end_marker.py` tells the two apart until the machine stops.
+Complete writes can follow an invalid one for two reasons. Either the invalid one is corrupt and the later ones were
+acknowledged, or an fsync failed. In that case SQLite overwrites the failed transaction with the next one, and if the
+failed one was longer, its tail remains. The marker in `end_marker.py` distinguishes the two cases until the host
+reboots.
 
-Format: https://www.sqlite.org/fileformat2.html section 4 (a header of 32 bytes, then frames of 24 bytes and a page).
+For the format, see section 4 of https://www.sqlite.org/fileformat2.html (a 32-byte header, followed by frames that each
+have a 24-byte header and one page).
 """
 
 from __future__ import annotations
@@ -25,60 +27,69 @@ from pathlib import Path
 from attrs import frozen
 
 from swarm.ports.storage.raft_log.end_marker import LogEnd
-from swarm.ports.storage.raft_log.errors import damaged
+from swarm.ports.storage.raft_log.errors import make_corruption_error
 from swarm.ports.storage.sqlite_files import READ_ERRORS
 
 HEADER_BYTES, FRAME_HEADER_BYTES = 32, 24
-SALT_BYTES_ALIKE = 6
-_MAGIC = (0x377F0682, 0x377F0683)
+MATCHING_SALT_BYTES_MIN = 6
+_WAL_MAGIC_NUMBERS = (0x377F0682, 0x377F0683)
 
 
 @frozen
 class WalFrames:
-    """The frames of the log's present generation. Positions start at 1."""
+    """A summary of the frames in the WAL's current generation. Positions start at 1."""
 
     valid: int
-    """Frames that SQLite will replay: complete transactions with valid checksums."""
+    """The number of frames that SQLite will replay: complete transactions with valid checksums."""
     last: int
-    """The last frame of this generation, valid or not."""
+    """The position of the last frame of this generation, whether or not it is valid."""
     ended_after: int
-    """Complete transactions after `valid`, which SQLite will skip."""
+    """The number of complete transactions after `valid`, which SQLite will skip."""
     ended_at: int
-    """The first frame after `valid` that ends a transaction; 0 when there is none."""
+    """The position of the first commit frame after `valid`, or 0 if there is none."""
 
     @property
     def is_torn(self) -> bool:
-        """Whether the last write was cut short. It was not acknowledged."""
+        """True if the last write was torn, and so was never acknowledged."""
         return self.last > self.valid and not self.is_damaged
 
     @property
     def is_damaged(self) -> bool:
-        """Whether SQLite would skip acknowledged writes: frames follow the end of an invalid transaction."""
+        """True if SQLite would skip acknowledged writes, because more frames follow the end of an invalid transaction."""
         return self.ended_after > 1 or (self.ended_after == 1 and self.last > self.ended_at)
 
 
-def check_wal(log: Path, mark: LogEnd | None, boot: str) -> str:
-    """What SQLite will drop, in words; empty for nothing. `LogDamaged` when those writes were acknowledged."""
-    path = log.with_name(f"{log.name}-wal")
+def check_wal(log_path: Path, marker: LogEnd | None, boot_id: str) -> str:
+    """Return a description of what SQLite will discard, or an empty string if nothing. Raise `LogDamaged` if it would
+    discard acknowledged writes.
+    """
+    path = log_path.with_name(f"{log_path.name}-wal")
     try:
         wal = read_wal(path)
     except ValueError as error:
-        raise damaged(log, f"{path.name}: {error}", "the newest writes cannot be read") from None
+        raise make_corruption_error(log_path, f"{path.name}: {error}", "the newest writes cannot be read") from None
     if wal is None or not (wal.is_torn or wal.is_damaged):
         return ""
-    if wal.is_damaged and not (mark is not None and mark.boot == boot and _last_row(log) >= mark.row):
-        what = f"frame {wal.valid + 1} of {path.name} or one after it fails its check, and whole writes follow it"
-        raise damaged(log, what, "unless the disk had refused them, those writes were acknowledged and would be lost")
-    return f"a write that was cut short was dropped from {path} ({wal.last - wal.valid} of {wal.last} pages)"
+    # Within one boot the marker is exact. If SQLite still finds the marked row, nothing acknowledged is lost.
+    if wal.is_damaged and not (
+        marker is not None and marker.boot == boot_id and _find_last_row(log_path) >= marker.row
+    ):
+        what = (
+            f"frame {wal.valid + 1} of {path.name} or a later frame has a bad checksum, and complete writes follow it"
+        )
+        raise make_corruption_error(log_path, what, "the later writes may have been acknowledged and would be lost")
+    return f"dropped an incomplete write from {path} ({wal.last - wal.valid} of {wal.last} pages)"
 
 
-def _last_row(log: Path) -> int:
-    """The newest row that SQLite will find. Reads a copy, since the files are evidence. -1 when it cannot be read."""
+def _find_last_row(log_path: Path) -> int:
+    """Return the sequence number of the newest row that SQLite will find, or -1 if the log is unreadable. This reads a
+    copy, to preserve the originals for diagnosis.
+    """
     try:
-        with tempfile.TemporaryDirectory(dir=log.parent, prefix="look-") as directory:
+        with tempfile.TemporaryDirectory(dir=log_path.parent, prefix="look-") as directory:
             for suffix in ("", "-wal"):
-                shutil.copyfile(log.with_name(log.name + suffix), Path(directory, log.name + suffix))
-            db = sqlite3.connect(Path(directory, log.name))
+                shutil.copyfile(log_path.with_name(log_path.name + suffix), Path(directory, log_path.name + suffix))
+            db = sqlite3.connect(Path(directory, log_path.name))
             try:
                 return int(db.execute("SELECT coalesce(max(seq), 0) FROM records").fetchone()[0])
             finally:
@@ -88,9 +99,9 @@ def _last_row(log: Path) -> int:
 
 
 def read_wal(path: Path) -> WalFrames | None:
-    """The frames in the log at `path`; None when it is absent or empty. ValueError when its header is invalid.
+    """Scan the WAL at `path`. Return None if it is missing or empty, and raise ValueError if its header is invalid.
 
-    The header is on disk before the first frame is written, so a crash does not tear it.
+    The header reaches the disk before the first frame is written, so a crash cannot tear it.
     """
     try:
         data = path.read_bytes()
@@ -99,28 +110,30 @@ def read_wal(path: Path) -> WalFrames | None:
     if not data:
         return None
     if len(data) < HEADER_BYTES:
-        raise ValueError("its header is cut short")
+        raise ValueError("the WAL header is truncated")
     magic, _version, page_bytes = struct.unpack(">3I", data[:12])
-    if magic not in _MAGIC or page_bytes < 512:
-        raise ValueError("its header is not SQLite's")
+    if magic not in _WAL_MAGIC_NUMBERS or page_bytes < 512:
+        raise ValueError("the file does not have an SQLite WAL header")
     order = ">" if magic & 1 else "<"
-    sums = _checksum(data[:24], order, (0, 0))
+    sums = _compute_checksum(data[:24], order, (0, 0))
     if sums != struct.unpack(">2I", data[24:32]):
-        raise ValueError("its header fails its check")
-    return _scan(data, FRAME_HEADER_BYTES + page_bytes, order, sums)
+        raise ValueError("the WAL header has a bad checksum")
+    return _scan_frames(data, FRAME_HEADER_BYTES + page_bytes, order, sums)
 
 
-def _scan(data: bytes, step: int, order: str, sums: tuple[int, int]) -> WalFrames:
+def _scan_frames(data: bytes, frame_bytes: int, byte_order: str, sums: tuple[int, int]) -> WalFrames:
     salts = data[16:24]
     chain = True
     valid = last = ended_after = ended_at = 0
-    for position, start in enumerate(range(HEADER_BYTES, len(data) - FRAME_HEADER_BYTES + 1, step), start=1):
-        same_generation = _same_generation(data[start + 8 : start + 16], salts)
+    for position, start in enumerate(range(HEADER_BYTES, len(data) - FRAME_HEADER_BYTES + 1, frame_bytes), start=1):
+        same_generation = _is_same_generation(data[start + 8 : start + 16], salts)
+        # A commit frame has a nonzero database size.
         ends = data[start + 4 : start + 8] != b"\0\0\0\0"
+        # Checksums are cumulative, so every frame after the first bad one is invalid too.
         if chain:
-            body = data[start + FRAME_HEADER_BYTES : start + step]
-            if data[start + 8 : start + 16] == salts and len(body) == step - FRAME_HEADER_BYTES:
-                sums = _checksum(body, order, _checksum(data[start : start + 8], order, sums))
+            body = data[start + FRAME_HEADER_BYTES : start + frame_bytes]
+            if data[start + 8 : start + 16] == salts and len(body) == frame_bytes - FRAME_HEADER_BYTES:
+                sums = _compute_checksum(body, byte_order, _compute_checksum(data[start : start + 8], byte_order, sums))
                 chain = sums == struct.unpack(">2I", data[start + 16 : start + 24])
             else:
                 chain = False
@@ -135,19 +148,18 @@ def _scan(data: bytes, step: int, order: str, sums: tuple[int, int]) -> WalFrame
     return WalFrames(valid, last, ended_after, ended_at)
 
 
-def _same_generation(frame_salts: bytes, salts: bytes) -> bool:
-    """Whether a frame was written since the log last started over. A flipped byte in its salts does not make it an
-    older one.
+def _is_same_generation(frame_salts: bytes, salts: bytes) -> bool:
+    """Return True if a frame was written since the WAL was last reset, tolerating a flipped byte in its salts.
 
-    The second salt is drawn again for each generation, so an older frame matches in only about three or four of eight
+    The second salt is random for each generation, so an older frame matches in only about three or four of the eight
     bytes.
     """
-    return frame_salts == salts or sum(map(operator.eq, frame_salts, salts)) >= SALT_BYTES_ALIKE
+    return frame_salts == salts or sum(map(operator.eq, frame_salts, salts)) >= MATCHING_SALT_BYTES_MIN
 
 
-def _checksum(data: bytes, order: str, sums: tuple[int, int]) -> tuple[int, int]:
+def _compute_checksum(data: bytes, byte_order: str, sums: tuple[int, int]) -> tuple[int, int]:
     s0, s1 = sums
-    for first, second in struct.iter_unpack(f"{order}2I", data):
+    for first, second in struct.iter_unpack(f"{byte_order}2I", data):
         s0 = (s0 + first + s1) & 0xFFFFFFFF
         s1 = (s1 + second + s0) & 0xFFFFFFFF
     return s0, s1

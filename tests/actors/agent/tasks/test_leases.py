@@ -1,4 +1,4 @@
-"""Tasks that must never run twice, on a node whose executor makes trouble."""
+"""At-most-once tasks on a node whose executor fails or hangs."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ import pytest
 import trio
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
-from swarm.executors.leased import CUT_OFF
+from swarm.executors.leased import LEASE_EXPIRED_DETAIL
 from swarm.model.ids import TaskId
-from swarm.plan.nodes.leases import LEASE_S
-from swarm.runtime import ErrorCode, SwarmError, Turn, on
-from swarm.testing.executor import Script, SimulatedExecutor, SimulatedMachine, always
+from swarm.plan.nodes.leases import LEASE_DURATION_S
+from swarm.runtime import ErrorCode, SwarmError, Turn, handles
+from swarm.testing.executor import SimulatedExecutor, SimulatedMachine, TaskScript, use_script
 from swarm.wire.messages.usage import RenewLease
 from tests.actors.agent.world import Bench, FakeDispatcher, S, task
 
 
 @pytest.mark.parametrize("bug", [ExecutorError("its engine is elsewhere"), KeyError("Id")])
-async def test_a_task_that_nobody_can_end_is_refused_with_the_reason(autojump_clock: Any, bug: Exception) -> None:
+async def test_task_whose_lease_cannot_be_enforced_fails_with_the_reason(autojump_clock: Any, bug: Exception) -> None:
     class Elsewhere(SimulatedExecutor):
         async def lease(self, workload: Workload, until: float) -> None:
             raise bug
@@ -33,7 +33,7 @@ async def test_a_task_that_nobody_can_end_is_refused_with_the_reason(autojump_cl
     assert len(bench.dispatcher.leases) < 5
 
 
-async def test_one_that_can_be_ended_later_waits_without_asking_all_the_time(autojump_clock: Any) -> None:
+async def test_temporary_lease_error_delays_the_task_without_busy_retries(autojump_clock: Any) -> None:
     class Busy(SimulatedExecutor):
         async def lease(self, workload: Workload, until: float) -> None:
             if trio.current_time() < 20:
@@ -50,7 +50,7 @@ async def test_one_that_can_be_ended_later_waits_without_asking_all_the_time(aut
         assert [each.task_id for each in bench.machine.running()] == ["a"]
 
 
-async def test_a_runtime_that_hangs_for_one_task_costs_no_other_its_lease(autojump_clock: Any) -> None:
+async def test_hanging_lease_call_does_not_expire_the_leases_of_other_tasks(autojump_clock: Any) -> None:
     class Hanging(SimulatedExecutor):
         async def lease(self, workload: Workload, until: float) -> None:
             if workload.task_id == "b":
@@ -77,15 +77,17 @@ class Unguarded(SimulatedExecutor):
 class CutOffDispatcher(FakeDispatcher):
     is_cut_off = False
 
-    @on(RenewLease)
+    @handles(RenewLease)
     def renew_lease(self, request: RenewLease, turn: Turn[None]) -> None:
         if self.is_cut_off:
             raise SwarmError(ErrorCode.UNAVAILABLE, "the node is cut off")
         self.leases.append(trio.current_time())
 
 
-def make_unguarded_bench(script: Script | None = None) -> Bench:
-    bench = Bench(SimulatedMachine(always(script or Script())), dispatcher=CutOffDispatcher(), executor_class=Unguarded)
+def make_unguarded_bench(script: TaskScript | None = None) -> Bench:
+    bench = Bench(
+        SimulatedMachine(use_script(script or TaskScript())), dispatcher=CutOffDispatcher(), executor_class=Unguarded
+    )
     bench.dispatcher.first = (bench.assignments(task("a", service="ledger"), task("b"), full=True),)
     return bench
 
@@ -96,11 +98,11 @@ def list_running(bench: Bench) -> list[str]:
 
 @pytest.mark.parametrize("is_stopping", [False, True])
 async def test_daemon_kills_a_task_when_its_lease_expires(autojump_clock: Any, is_stopping: bool) -> None:
-    bench = make_unguarded_bench(Script(stop_s=None))
+    bench = make_unguarded_bench(TaskScript(stop_s=None))
     async with bench.agent():
         await trio.sleep(102)
         bench.dispatcher.is_cut_off = True
-        expires_at = bench.dispatcher.leases[-1] + LEASE_S
+        expires_at = bench.dispatcher.leases[-1] + LEASE_DURATION_S
         await trio.sleep_until(expires_at - 1)
         if is_stopping:
             await bench.send(task("a", S.SHUTDOWN, "ledger"))
@@ -109,7 +111,7 @@ async def test_daemon_kills_a_task_when_its_lease_expires(autojump_clock: Any, i
         await trio.sleep(0.2)
         assert list_running(bench) == ["b"]
         await trio.sleep(5)
-        assert is_stopping or CUT_OFF in bench.dispatcher.statuses[TaskId("a")].error
+        assert is_stopping or LEASE_EXPIRED_DETAIL in bench.dispatcher.statuses[TaskId("a")].error
 
 
 async def test_daemon_retries_the_kill_while_the_runtime_does_not_answer(autojump_clock: Any) -> None:
@@ -129,7 +131,7 @@ async def test_restarted_daemon_kills_a_task_whose_lease_it_never_renewed(autoju
         await trio.sleep(10)
     bench.dispatcher.is_cut_off = True
     async with bench.agent():
-        await trio.sleep(LEASE_S - 1)
+        await trio.sleep(LEASE_DURATION_S - 1)
         assert list_running(bench) == ["a", "b"]
         await trio.sleep(2)
         assert list_running(bench) == ["b"]

@@ -1,4 +1,4 @@
-"""The output of a node's tasks when some of it cannot be read."""
+"""Reading the logs of a node's tasks when some of them are unreadable."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 import trio.testing
 
-from swarm.actors.agent.tasks.logs import LAST_WORDS_S, Readers, send_logs
+from swarm.actors.agent.tasks.logs import DRAIN_TIMEOUT_S, LogReaders, send_logs
 from swarm.executors.base import ExecutorError, LineEnd, LogLine, LogOptions, Stream, Workload
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
-from swarm.runtime import Actor, StreamTurn, SwarmError, on, open_scope
+from swarm.runtime import Actor, StreamTurn, SwarmError, handles, open_scope
 from swarm.wire.messages.node import ReadLogs, TaskLogLine
 
 NODE = NodeId("n")
 
 
 class Outputs:
-    """An executor whose task `mute` has an output that nobody can read; that of `odd` meets a bug."""
+    """A fake executor. The logs of task `mute` are unreadable, and reading those of `odd` hits a bug."""
 
     kind = "theirs"
 
@@ -42,21 +42,21 @@ class Outputs:
 
 
 class Reader(Actor):
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def logs(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
         spec = ServiceSpec("web", TaskSpec(ProcessSpec(("server",))))
         tasks: Any = {
             id: (Outputs(), Workload(id, ServiceId("s"), RevisionNumber(1), Slot(1), NODE, "host", spec))
             for id in request.task_ids
         }
-        self.job(send_logs, turn.sink, tasks, request.options, NODE, Readers())
+        self.job(send_logs, turn.sink, tasks, request.options, NODE, LogReaders())
 
 
 @pytest.mark.parametrize(
     ("task", "why"),
-    [("mute", "does not support reading"), ("odd", "the executor theirs has a bug; the log")],
+    [("mute", "does not support reading"), ("odd", "the executor theirs has a bug; see")],
 )
-async def test_what_cannot_be_read_is_told_after_what_can(autojump_clock: Any, task: str, why: str) -> None:
+async def test_read_error_is_raised_after_the_readable_logs(autojump_clock: Any, task: str, why: str) -> None:
     async with open_scope("node") as scope:
         ref = await scope.start("reader", Reader)
         found: list[bytes] = []
@@ -67,27 +67,27 @@ async def test_what_cannot_be_read_is_told_after_what_can(autojump_clock: Any, t
         assert found == [b"hello"]
 
 
-async def test_a_task_that_is_removed_says_its_last_words_first(autojump_clock: Any) -> None:
-    """`svc logs --follow` missed what a process had written while `svc rm` stopped it."""
-    readers, id = Readers(), TaskId("t")
-    await readers.heard(id)
+async def test_task_removal_waits_for_log_readers_up_to_a_timeout(autojump_clock: Any) -> None:
+    """Regression test: `svc logs --follow` missed the output that a process wrote while `svc rm` was stopping it."""
+    readers, id = LogReaders(), TaskId("t")
+    await readers.wait_for_readers(id)
 
     async def read(seconds: float) -> None:
-        with readers.reading(id):
+        with readers.track_reader(id):
             await trio.sleep(seconds)
 
-    for lasts, waited in ((0.5, 0.5), (100.0, LAST_WORDS_S)):
+    for lasts, waited in ((0.5, 0.5), (100.0, DRAIN_TIMEOUT_S)):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read, 0.1)
             nursery.start_soon(read, lasts)
             await trio.testing.wait_all_tasks_blocked()
             began = trio.current_time()
-            await readers.heard(id)
+            await readers.wait_for_readers(id)
             assert trio.current_time() - began == pytest.approx(waited)
             nursery.cancel_scope.cancel()
 
 
-async def test_a_node_sends_only_lines_with_the_text(autojump_clock: Any) -> None:
+async def test_node_sends_only_lines_that_match_the_text_filter(autojump_clock: Any) -> None:
     async with open_scope("node") as scope:
         ref = await scope.start("reader", Reader)
         async with ref.stream(ReadLogs((TaskId("chatty"),), LogOptions(text="error")), window=8) as inlet:

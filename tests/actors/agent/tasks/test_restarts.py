@@ -15,19 +15,25 @@ from swarm.executors.base import ExecutorError, Workload
 from swarm.model.ids import Instant, TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.specs import NodeDescription
-from swarm.runtime import ErrorCode, Message, SwarmError, Turn, on
-from swarm.testing.executor import Script, SimulatedController, SimulatedExecutor, SimulatedMachine, scripts_by_service
+from swarm.runtime import ErrorCode, Message, SwarmError, Turn, handles
+from swarm.testing.executor import (
+    SimulatedController,
+    SimulatedExecutor,
+    SimulatedMachine,
+    TaskScript,
+    scripts_by_service,
+)
 from tests.actors.agent.world import Bench, FakeDispatcher, S, task
 
 
 async def test_tasks_outlive_the_agent_and_are_adopted(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"short": Script(runs_s=30), "web": Script()})))
+    bench = Bench(SimulatedMachine(scripts_by_service({"short": TaskScript(runs_s=30), "web": TaskScript()})))
     tasks = [task("a"), task("b", S.COMPLETE, "short"), task("c", S.READY)]
     bench.dispatcher.first = (bench.assignments(*tasks, full=True),)
     async with bench.agent():
         await trio.sleep(5)
     assert len(bench.machine.running()) == 2
-    await trio.sleep(100)  # b ends while nobody looks
+    await trio.sleep(100)  # b exits while no agent is running
     committed = evolve(bench.dispatcher.statuses[TaskId("a")], applied_at=Instant(1), running_at=Instant(2))
     bench.dispatcher = FakeDispatcher()
     bench.dispatcher.first = (bench.assignments(evolve(tasks[0], status=committed), *tasks[1:], full=True),)
@@ -35,7 +41,7 @@ async def test_tasks_outlive_the_agent_and_are_adopted(autojump_clock: Any) -> N
     history = list(bench.machine.history)
     async with bench.agent() as agent:
         await trio.sleep(1)
-        # before any session: adopted from the record, b's end was found, nothing was started twice
+        # Before any session: the tasks are adopted from their records, b's exit is detected, and nothing is started twice.
         assert bench.machine.history == history
         assert bench.store.tasks[TaskId("b")].status == evolve(
             bench.store.tasks[TaskId("b")].status or TaskStatus(), state=S.COMPLETE, exit_code=0
@@ -43,11 +49,11 @@ async def test_tasks_outlive_the_agent_and_are_adopted(autojump_clock: Any) -> N
         assert (await agent.ask(GetAgentStatus(), timeout_s=1)).running == 1
         bench.dispatcher.refuse_open = None
         await trio.sleep(10)
-        # on registration whatever the managers do not know is reported, even what was accepted before
+        # On registration the agent reports every status that the managers lack, even one that they accepted earlier.
         assert {id: status.state for id, status in bench.dispatcher.statuses.items()} == {"b": S.COMPLETE, "c": S.READY}
 
 
-async def test_restored_managers_learn_of_an_end_that_the_node_has_only_heard_of(autojump_clock: Any) -> None:
+async def test_terminal_status_from_old_managers_is_reported_to_restored_managers(autojump_clock: Any) -> None:
     bench = Bench()
     ended = evolve(task("a"), desired=S.SHUTDOWN, status=TaskStatus(S.COMPLETE))
     restored = evolve(task("a"), status=TaskStatus(S.RUNNING))
@@ -58,10 +64,12 @@ async def test_restored_managers_learn_of_an_end_that_the_node_has_only_heard_of
 
 
 @pytest.mark.parametrize("engine_answers", [True, False])
-async def test_what_runs_without_a_record_is_ended_when_the_managers_have_given_it_up(
+async def test_unrecorded_task_is_stopped_if_the_managers_consider_it_finished(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch, engine_answers: bool
 ) -> None:
-    """A constraint, or the node's long silence, may have ended a task for the managers that its engine still runs."""
+    """The managers may have terminated a task that the engine still runs, because of a constraint or because the node
+    was unreachable for too long.
+    """
     bench = Bench()
     kept, given_up = task("kept"), task("given-up")
     bench.dispatcher.first = (bench.assignments(kept, given_up, full=True),)
@@ -73,7 +81,7 @@ async def test_what_runs_without_a_record_is_ended_when_the_managers_have_given_
     running = evolve(kept, status=TaskStatus(S.RUNNING))
     bench.dispatcher = FakeDispatcher()
     bench.dispatcher.first = (bench.assignments(running, rejected, full=True),)
-    if not engine_answers:  # and the daemon is restarted before it does
+    if not engine_answers:  # the daemon restarts before the engine responds
 
         async def away(self: SimulatedExecutor) -> None:
             raise ExecutorError("the engine does not answer")
@@ -94,12 +102,12 @@ class Bomb(Message):
 
 
 class CrashingAgent(Agent):
-    @on(Bomb)
+    @handles(Bomb)
     def explode(self, message: Bomb, turn: Turn[None]) -> None:
         raise RuntimeError("a bug in the agent")
 
 
-async def test_a_crash_of_the_agent_does_not_touch_the_tasks(autojump_clock: Any) -> None:
+async def test_agent_crash_does_not_affect_tasks(autojump_clock: Any) -> None:
     bench = Bench(agent_class=CrashingAgent)
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent() as agent:
@@ -113,13 +121,13 @@ async def test_a_crash_of_the_agent_does_not_touch_the_tasks(autojump_clock: Any
         assert (status.registered, status.running) == (True, 1)
 
 
-async def test_news_of_a_removal_that_waited_for_a_crashed_agent_ends_no_further_life(autojump_clock: Any) -> None:
+async def test_queued_removal_notice_does_not_crash_the_restarted_agent(autojump_clock: Any) -> None:
     lives: list[str] = []
 
     class Counted(CrashingAgent):
-        async def started(self) -> None:
+        async def on_start(self) -> None:
             lives.append("begun")
-            await super().started()
+            await super().on_start()
 
     bench = Bench(agent_class=Counted)
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
@@ -147,7 +155,7 @@ class BuggyExecutor(SimulatedExecutor):
 
 
 class BuggyAllOver(SimulatedExecutor):
-    """Whatever is asked of it fails, but for its controllers."""
+    """An executor whose background job, `describe` and `known_tasks` fail, but whose controllers work."""
 
     runs = 0
 
@@ -165,8 +173,8 @@ class BuggyAllOver(SimulatedExecutor):
         raise OSError("a bug")
 
 
-async def test_an_executor_with_a_bug_takes_no_node_down(autojump_clock: Any) -> None:
-    """Its agent ended with it, and after the fourth time the daemon."""
+async def test_executor_bug_does_not_take_down_the_node(autojump_clock: Any) -> None:
+    """Regression test: the agent crashed with its executor, and the fourth crash took down the daemon."""
     bench = Bench(executor_class=BuggyAllOver)
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent() as agent:
@@ -174,11 +182,11 @@ async def test_an_executor_with_a_bug_takes_no_node_down(autojump_clock: Any) ->
         status = await agent.ask(GetAgentStatus(), timeout_s=1)
         assert (status.registered, status.running) == (True, 1)
         assert len(bench.dispatcher.opened_at) == 1
-        assert "the executor process has a bug; the log" in status.notes[0]
+        assert "the executor process has a bug; see" in status.notes[0]
         assert bench.dispatcher.descriptions[-1].executors == ()
 
 
-async def test_an_executor_with_a_bug_fails_its_task_only(autojump_clock: Any) -> None:
+async def test_executor_bug_fails_only_the_affected_task(autojump_clock: Any) -> None:
     bench = Bench(executor_class=BuggyExecutor)
     tasks = (task("a"), task("b", service="bad-start"), task("c", service="bad"))
     bench.dispatcher.first = (bench.assignments(*tasks, full=True),)

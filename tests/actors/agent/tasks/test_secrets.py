@@ -1,4 +1,4 @@
-"""A task's secrets and configs on its node: there before it is prepared, kept while it runs, gone with it."""
+"""A task's secrets and configs exist on its node before it is prepared, stay while it runs, and are removed when it exits."""
 
 from __future__ import annotations
 
@@ -13,7 +13,13 @@ from swarm.model.ids import TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.states import TaskState
 from swarm.runtime import ErrorCode, SwarmError
-from swarm.testing.executor import Script, SimulatedController, SimulatedExecutor, SimulatedMachine, scripts_by_service
+from swarm.testing.executor import (
+    SimulatedController,
+    SimulatedExecutor,
+    SimulatedMachine,
+    TaskScript,
+    scripts_by_service,
+)
 from swarm.wire.messages.dispatcher import FileContent
 from tests.actors.agent.world import STOPPING, Bench, FakeDispatcher, S, task
 
@@ -21,18 +27,18 @@ A = TaskId("a")
 FOUND = {"secrets/db-password": b"secret db-password 3", "configs/site.conf": b"config site 1"}
 
 
-def database(name: str = "a", desired: TaskState = S.RUNNING) -> Task:
+def make_database_task(name: str = "a", desired: TaskState = S.RUNNING) -> Task:
     return task(name, desired, "database")
 
 
-def bench_with(script: Script | None = None, desired: TaskState = S.RUNNING) -> Bench:
-    bench = Bench(SimulatedMachine(scripts_by_service({"database": script or Script()})))
-    bench.dispatcher.first = (bench.assignments(database(desired=desired), full=True),)
+def make_database_bench(script: TaskScript | None = None, desired: TaskState = S.RUNNING) -> Bench:
+    bench = Bench(SimulatedMachine(scripts_by_service({"database": script or TaskScript()})))
+    bench.dispatcher.first = (bench.assignments(make_database_task(desired=desired), full=True),)
     return bench
 
 
-async def test_a_task_finds_its_files_when_it_is_prepared_and_keeps_them_while_it_runs(autojump_clock: Any) -> None:
-    bench = bench_with()
+async def test_files_exist_at_prepare_and_stay_while_the_task_runs(autojump_clock: Any) -> None:
+    bench = make_database_bench()
     async with bench.agent():
         await trio.sleep(60)
         assert bench.dispatcher.states("a")[-1] is S.RUNNING
@@ -42,15 +48,15 @@ async def test_a_task_finds_its_files_when_it_is_prepared_and_keeps_them_while_i
 
 
 async def test_a_template_is_expanded_for_the_task(autojump_clock: Any) -> None:
-    bench = bench_with()
+    bench = make_database_bench()
     bench.dispatcher.templates["site"] = FileContent(b'{{.Task.Slot}} {{secret "db-password"}}', "golang")
     async with bench.agent():
         await trio.sleep(5)
         assert bench.machine.tasks[A].files == FOUND | {"configs/site.conf": b"1 secret db-password 3"}
 
 
-async def test_a_template_that_is_wrong_ends_the_task_with_the_reason(autojump_clock: Any) -> None:
-    bench = bench_with()
+async def test_invalid_template_rejects_the_task_with_the_reason(autojump_clock: Any) -> None:
+    bench = make_database_bench()
     bench.dispatcher.templates["site"] = FileContent(b"{{.Taks.Slot}}", "golang")
     async with bench.agent():
         await trio.sleep(5)
@@ -58,7 +64,7 @@ async def test_a_template_that_is_wrong_ends_the_task_with_the_reason(autojump_c
         assert status.state is S.REJECTED and status.error.startswith("config site: {{.Taks.Slot}}: ")
 
 
-async def test_a_task_without_files_asks_for_nothing(autojump_clock: Any) -> None:
+async def test_task_without_files_requests_none(autojump_clock: Any) -> None:
     bench = Bench()
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     bench.machine.files.refusing = "it must not be touched"
@@ -70,10 +76,16 @@ async def test_a_task_without_files_asks_for_nothing(autojump_clock: Any) -> Non
 
 
 @pytest.mark.parametrize(
-    "script", [Script(runs_s=5), Script(runs_s=5, exit_code=1), Script(prepare_error="no"), Script(start_error="no")]
+    "script",
+    [
+        TaskScript(runs_s=5),
+        TaskScript(runs_s=5, exit_code=1),
+        TaskScript(prepare_error="no"),
+        TaskScript(start_error="no"),
+    ],
 )
-async def test_the_files_go_when_the_workload_has_ended(script: Script, autojump_clock: Any) -> None:
-    bench = bench_with(script)
+async def test_files_are_removed_when_the_workload_exits(script: TaskScript, autojump_clock: Any) -> None:
+    bench = make_database_bench(script)
     async with bench.agent():
         await trio.sleep(10)
         assert bench.dispatcher.statuses[A].state.is_terminal
@@ -82,11 +94,11 @@ async def test_the_files_go_when_the_workload_has_ended(script: Script, autojump
 
 
 @pytest.mark.parametrize("desired", STOPPING)
-async def test_a_task_that_is_stopped_has_its_files_until_it_has_ended(desired: TaskState, autojump_clock: Any) -> None:
-    bench = bench_with(Script(stop_s=5))
+async def test_stopping_task_keeps_its_files_until_it_exits(desired: TaskState, autojump_clock: Any) -> None:
+    bench = make_database_bench(TaskScript(stop_s=5))
     async with bench.agent():
         await trio.sleep(5)
-        await bench.send(database(desired=desired))
+        await bench.send(make_database_task(desired=desired))
         await trio.sleep(4)
         assert bench.machine.files.content
         await trio.sleep(2)
@@ -95,7 +107,7 @@ async def test_a_task_that_is_stopped_has_its_files_until_it_has_ended(desired: 
 
 
 async def test_a_removed_task_leaves_no_files(autojump_clock: Any) -> None:
-    bench = bench_with(Script(stop_s=5))
+    bench = make_database_bench(TaskScript(stop_s=5))
     async with bench.agent():
         await trio.sleep(5)
         await bench.send(removed=("a",))
@@ -115,8 +127,8 @@ class BuggyExecutor(SimulatedExecutor):
         return BuggyController(self._machine, workload)
 
 
-async def test_a_task_that_is_given_up_leaves_no_files(autojump_clock: Any) -> None:
-    bench = evolve(bench_with(), executor_class=BuggyExecutor)
+async def test_task_that_fails_on_an_executor_bug_leaves_no_files(autojump_clock: Any) -> None:
+    bench = evolve(make_database_bench(), executor_class=BuggyExecutor)
     async with bench.agent():
         await trio.sleep(10)
         assert "because of a bug" in bench.dispatcher.statuses[A].error
@@ -124,11 +136,11 @@ async def test_a_task_that_is_given_up_leaves_no_files(autojump_clock: Any) -> N
         assert not bench.machine.files.content
 
 
-# --- when they do not come -----------------------------------------------------------------------------------------
+# --- unavailable files ---------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("code", [ErrorCode.UNAVAILABLE, ErrorCode.NOT_FOUND, ErrorCode.NOT_LEADER, ErrorCode.TIMEOUT])
-async def test_a_task_waits_for_its_files_and_says_so(code: ErrorCode, autojump_clock: Any) -> None:
-    """NOT_FOUND is a session that the dispatcher does not know: another one follows."""
-    bench = bench_with()
+async def test_task_waits_for_unavailable_files_and_reports_why(code: ErrorCode, autojump_clock: Any) -> None:
+    """NOT_FOUND means that the dispatcher does not know the session, so a new session will follow."""
+    bench = make_database_bench()
     bench.dispatcher.refuse_file = SwarmError(code, "not now")
     async with bench.agent():
         await trio.sleep(5)
@@ -143,8 +155,8 @@ async def test_a_task_waits_for_its_files_and_says_so(code: ErrorCode, autojump_
 
 
 @pytest.mark.parametrize("code", [ErrorCode.DENIED, ErrorCode.PRECONDITION])
-async def test_a_file_that_will_never_come_rejects_the_task(code: ErrorCode, autojump_clock: Any) -> None:
-    bench = bench_with()
+async def test_permanently_unavailable_file_rejects_the_task(code: ErrorCode, autojump_clock: Any) -> None:
+    bench = make_database_bench()
     bench.dispatcher.refuse_file = SwarmError(code, "version 3 of secret db-password was removed")
     async with bench.agent():
         await trio.sleep(5)
@@ -153,8 +165,8 @@ async def test_a_file_that_will_never_come_rejects_the_task(code: ErrorCode, aut
         assert len(bench.dispatcher.files_asked) == 1
 
 
-async def test_a_machine_that_cannot_keep_files_rejects_the_task(autojump_clock: Any) -> None:
-    bench = bench_with()
+async def test_node_that_cannot_store_files_rejects_the_task(autojump_clock: Any) -> None:
+    bench = make_database_bench()
     bench.machine.files.refusing = "/run/swarm cannot be used: No space left on device"
     async with bench.agent():
         await trio.sleep(5)
@@ -163,23 +175,23 @@ async def test_a_machine_that_cannot_keep_files_rejects_the_task(autojump_clock:
 
 
 # --- restarts ------------------------------------------------------------------------------------------------------
-async def test_a_running_task_keeps_its_files_through_a_restart_of_the_agent(autojump_clock: Any) -> None:
-    bench = bench_with()
+async def test_running_task_keeps_its_files_across_an_agent_restart(autojump_clock: Any) -> None:
+    bench = make_database_bench()
     async with bench.agent():
         await trio.sleep(5)
     bench.dispatcher = FakeDispatcher()
-    bench.dispatcher.first = (bench.assignments(database(), full=True),)
+    bench.dispatcher.first = (bench.assignments(make_database_task(), full=True),)
     async with bench.agent():
         await trio.sleep(5)
         assert list(bench.machine.files.content.values()) == [FOUND]
         assert bench.dispatcher.files_asked == []
 
 
-async def test_without_a_session_a_task_waits_and_what_was_lost_with_the_power_is_fetched_again(
+async def test_files_lost_in_a_power_failure_are_refetched_once_a_session_opens(
     autojump_clock: Any,
 ) -> None:
-    """It was prepared, its machine lost its power, and now it is to be started."""
-    bench = bench_with(desired=S.READY)
+    """The task was prepared, its node then lost power, and now the task must start."""
+    bench = make_database_bench(desired=S.READY)
     async with bench.agent():
         await trio.sleep(5)
         assert bench.dispatcher.states("a")[-1] is S.READY
@@ -187,7 +199,7 @@ async def test_without_a_session_a_task_waits_and_what_was_lost_with_the_power_i
     stored = bench.store.tasks[A]
     bench.store.tasks[A] = evolve(stored, task=evolve(stored.task, desired=S.RUNNING))
     bench.dispatcher = FakeDispatcher()
-    bench.dispatcher.first = (bench.assignments(database(), full=True),)
+    bench.dispatcher.first = (bench.assignments(make_database_task(), full=True),)
     bench.dispatcher.refuse_open = SwarmError(ErrorCode.UNAVAILABLE, "no leader")
     async with bench.agent():
         await trio.sleep(5)
@@ -200,17 +212,17 @@ async def test_without_a_session_a_task_waits_and_what_was_lost_with_the_power_i
         assert bench.machine.tasks[A].files == FOUND
 
 
-async def test_files_that_nobody_owns_are_removed_after_the_first_full_set(autojump_clock: Any) -> None:
-    bench = bench_with()
+async def test_orphaned_files_are_removed_after_the_first_full_assignment(autojump_clock: Any) -> None:
+    bench = make_database_bench()
     memory = bench.machine.files
     await memory.place(memory.directory(TaskId("stray")), {"secrets/old": b"old"})
-    # Its end was recorded, and then its daemon was killed.
-    over = evolve(database("over"), status=TaskStatus(S.FAILED))
+    # The task's exit was recorded, and then the daemon was killed.
+    over = evolve(make_database_task("over"), status=TaskStatus(S.FAILED))
     await memory.place(memory.directory(over.id), {"secrets/old": b"old"})
     bench.dispatcher.first = ()
     async with bench.agent():
         await trio.sleep(5)
         assert len(memory.content) == 2, "nobody has said what is owned"
-        await bench.send(database(), over, full=True)
+        await bench.send(make_database_task(), over, full=True)
         await trio.sleep(5)
         assert set(memory.content) == {memory.directory(A)}

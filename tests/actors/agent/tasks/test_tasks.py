@@ -1,4 +1,4 @@
-"""A task's way through the agent: each state, each failure, each stop."""
+"""The lifecycle of a task in the agent: every state, failure and kind of stop."""
 
 from __future__ import annotations
 
@@ -10,12 +10,18 @@ import trio
 from swarm.executors.base import Exit, TemporaryError, Workload
 from swarm.model.ids import RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.states import TaskState
-from swarm.testing.executor import Script, SimulatedController, SimulatedExecutor, SimulatedMachine, scripts_by_service
+from swarm.testing.executor import (
+    SimulatedController,
+    SimulatedExecutor,
+    SimulatedMachine,
+    TaskScript,
+    scripts_by_service,
+)
 from tests.actors.agent.world import ME, STOPPING, Bench, S, spec_of, task
 
 
-async def test_a_task_goes_its_way_and_each_state_is_recorded_then_reported(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"job": Script(prepare_s=1, start_s=1, runs_s=3)})))
+async def test_each_task_state_is_recorded_and_reported(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"job": TaskScript(prepare_s=1, start_s=1, runs_s=3)})))
     bench.dispatcher.first = (bench.assignments(task("a", S.COMPLETE, "job"), full=True),)
     async with bench.agent():
         await trio.sleep(20)
@@ -34,13 +40,13 @@ async def test_a_task_goes_its_way_and_each_state_is_recorded_then_reported(auto
 @pytest.mark.parametrize(
     ("script", "state", "error"),
     [
-        (Script(prepare_error="no such program"), S.REJECTED, "no such program"),
-        (Script(start_error="port 80 is taken"), S.FAILED, "port 80 is taken"),
-        (Script(runs_s=1, exit_code=3), S.FAILED, "exited with code 3"),
+        (TaskScript(prepare_error="no such program"), S.REJECTED, "no such program"),
+        (TaskScript(start_error="port 80 is taken"), S.FAILED, "port 80 is taken"),
+        (TaskScript(runs_s=1, exit_code=3), S.FAILED, "exited with code 3"),
     ],
 )
-async def test_failures_before_starting_reject_and_later_ones_fail(
-    script: Script, state: TaskState, error: str, autojump_clock: Any
+async def test_prepare_errors_reject_the_task_and_later_errors_fail_it(
+    script: TaskScript, state: TaskState, error: str, autojump_clock: Any
 ) -> None:
     bench = Bench(SimulatedMachine(scripts_by_service({"web": script})))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
@@ -50,7 +56,7 @@ async def test_failures_before_starting_reject_and_later_ones_fail(
         assert (status.state, status.error) == (state, error)
 
 
-async def test_a_runtime_that_is_not_here_rejects_the_task(autojump_clock: Any) -> None:
+async def test_missing_runtime_rejects_the_task(autojump_clock: Any) -> None:
     bench = Bench()
     bench.dispatcher.first = (bench.assignments(task("a", service="container"), full=True),)
     async with bench.agent():
@@ -59,8 +65,8 @@ async def test_a_runtime_that_is_not_here_rejects_the_task(autojump_clock: Any) 
         assert status.state is S.REJECTED and "cannot run docker tasks" in status.error
 
 
-async def test_temporary_errors_are_tried_again_with_growing_pauses(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(temporary_errors=3)})))
+async def test_temporary_errors_are_retried_with_backoff(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(temporary_errors=3)})))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
         await trio.sleep(0.4)
@@ -72,8 +78,8 @@ async def test_temporary_errors_are_tried_again_with_growing_pauses(autojump_clo
         assert bench.machine.history[0][0] == pytest.approx(0.5 + 1 + 2)
 
 
-class DeafController(SimulatedController):
-    """Its runtime does not say whether the task runs, until `answers_at`."""
+class UnresponsiveController(SimulatedController):
+    """A controller whose runtime does not report whether the task is running until `answers_at`."""
 
     answers_at = 0.0
 
@@ -83,16 +89,16 @@ class DeafController(SimulatedController):
         return await super().wait()
 
 
-class DeafExecutor(SimulatedExecutor):
-    def controller(self, workload: Workload) -> DeafController:
-        return DeafController(self._machine, workload)
+class UnresponsiveExecutor(SimulatedExecutor):
+    def controller(self, workload: Workload) -> UnresponsiveController:
+        return UnresponsiveController(self._machine, workload)
 
 
-async def test_an_error_is_taken_back_once_the_task_is_watched_again(
+async def test_error_is_cleared_when_the_runtime_responds_again(
     autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(DeafController, "answers_at", 20.0)
-    bench = Bench(executor_class=DeafExecutor)
+    monkeypatch.setattr(UnresponsiveController, "answers_at", 20.0)
+    bench = Bench(executor_class=UnresponsiveExecutor)
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
         await trio.sleep(15)
@@ -104,7 +110,7 @@ async def test_an_error_is_taken_back_once_the_task_is_watched_again(
         assert bench.did("a") == ["prepared", "started"]
 
 
-async def test_a_task_pauses_at_ready_until_it_is_wanted(autojump_clock: Any) -> None:
+async def test_task_pauses_at_ready_until_desired_state_is_running(autojump_clock: Any) -> None:
     bench = Bench()
     bench.dispatcher.first = (bench.assignments(task("a", S.READY), full=True),)
     async with bench.agent():
@@ -114,7 +120,7 @@ async def test_a_task_pauses_at_ready_until_it_is_wanted(autojump_clock: Any) ->
         await bench.send(task("a", S.RUNNING))
         await trio.sleep(1)
         assert bench.dispatcher.states("a")[-1] is S.RUNNING
-        await bench.send(task("a", S.READY))  # never back
+        await bench.send(task("a", S.READY))  # the desired state never moves backward
         await trio.sleep(1)
         assert bench.store.tasks[TaskId("a")].task.desired is S.RUNNING
         assert bench.dispatcher.states("a")[-1] is S.RUNNING
@@ -122,8 +128,10 @@ async def test_a_task_pauses_at_ready_until_it_is_wanted(autojump_clock: Any) ->
 
 @pytest.mark.parametrize("desired", STOPPING)
 @pytest.mark.parametrize("after_s", [0.5, 1.5, 5.0])
-async def test_a_stop_acts_at_once_in_every_state(desired: TaskState, after_s: float, autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(prepare_s=1, start_s=1, stop_s=2)})))
+async def test_stop_takes_effect_immediately_in_every_state(
+    desired: TaskState, after_s: float, autojump_clock: Any
+) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(prepare_s=1, start_s=1, stop_s=2)})))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
         await trio.sleep(after_s)
@@ -138,8 +146,8 @@ async def test_a_stop_acts_at_once_in_every_state(desired: TaskState, after_s: f
         assert status.exit_code == (143 if after_s > 2 else None)
 
 
-async def test_a_stop_does_not_wait_for_the_pause_after_an_error(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(temporary_errors=100)})))
+async def test_stop_interrupts_the_retry_delay(autojump_clock: Any) -> None:
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(temporary_errors=100)})))
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent():
         await trio.sleep(20.2)
@@ -149,7 +157,7 @@ async def test_a_stop_does_not_wait_for_the_pause_after_an_error(autojump_clock:
 
 
 async def test_removed_tasks_are_stopped_and_forgotten(autojump_clock: Any) -> None:
-    bench = Bench(SimulatedMachine(scripts_by_service({"web": Script(stop_s=2)})))
+    bench = Bench(SimulatedMachine(scripts_by_service({"web": TaskScript(stop_s=2)})))
     bench.dispatcher.first = (bench.assignments(task("a"), task("b"), task("c"), full=True),)
     async with bench.agent():
         await trio.sleep(1)
@@ -157,13 +165,13 @@ async def test_removed_tasks_are_stopped_and_forgotten(autojump_clock: Any) -> N
         await trio.sleep(5)
         assert bench.did("a") == ["prepared", "started", "signalled", "removed"]
         assert set(bench.store.tasks) == {"b", "c"}
-        # a full set removes what is not in it
+        # A full assignment set removes the tasks that it does not list.
         await bench.send(task("b"), full=True)
         await trio.sleep(5)
         assert set(bench.store.tasks) == set(bench.machine.tasks) == {"b"}
 
 
-async def test_what_nobody_owns_is_removed_after_the_first_full_set(autojump_clock: Any) -> None:
+async def test_orphaned_tasks_are_removed_after_the_first_full_assignment(autojump_clock: Any) -> None:
     bench = Bench()
     stray = SimulatedExecutor(bench.machine).controller(
         Workload(TaskId("stray"), ServiceId("web"), RevisionNumber(1), Slot(1), ME, "me", spec_of(task("stray")))
@@ -172,7 +180,7 @@ async def test_what_nobody_owns_is_removed_after_the_first_full_set(autojump_clo
     await stray.start()
     async with bench.agent():
         await trio.sleep(5)
-        assert len(bench.machine.running()) == 1  # nobody has said what is owned
+        assert len(bench.machine.running()) == 1  # the node has not received its assignments yet
         await bench.send(task("a"), full=True)
         await trio.sleep(5)
         assert [workload.task_id for workload in bench.machine.running()] == ["a"]

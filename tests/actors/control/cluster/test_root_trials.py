@@ -1,4 +1,4 @@
-"""A root by which nodes could not connect any more is refused before anything changes."""
+"""A root certificate that would prevent nodes from connecting is rejected before anything changes."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from swarm.actors.control.cluster.roots_api import check_trial
+from swarm.actors.control.cluster.roots_api import check_trial_certificate
 from swarm.ca import certificates as pki
 from swarm.ca.credentials import Credentials
 from swarm.ca.roots import check_new_root, cross_sign
-from swarm.ca.signing import key_usage
+from swarm.ca.signing import build_key_usage
 from swarm.runtime.errors import ErrorCode, SwarmError
-from tests.ca.test_roots import NEW, NEW_KEY, NOW, OLD, OLD_KEY, P384, RSA, SERIAL, node
+from tests.ca.test_roots import NEW, NEW_KEY, NOW, OLD, OLD_KEY, P384, RSA, SERIAL, make_credentials
 
-MINE = node(OLD, OLD_KEY, OLD, id="leader")
+MINE = make_credentials(OLD, OLD_KEY, OLD, id="leader")
 EC = ec.generate_private_key(ec.SECP256R1())
 SERVERS = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
 
 
-def root_with(extension: x509.ExtensionType) -> tuple[bytes, bytes]:
-    """A root that is valid by itself, with an extension that restricts what it may be used for."""
+def make_restricted_root(extension: x509.ExtensionType) -> tuple[bytes, bytes]:
+    """Return an otherwise valid root certificate with an extension that restricts its usage, and its key."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Example Root X1")])
     begin = datetime.fromtimestamp(NOW, UTC) - timedelta(days=1)
     builder = (
@@ -39,51 +39,53 @@ def root_with(extension: x509.ExtensionType) -> tuple[bytes, bytes]:
 
 def try_root(root: bytes, key: bytes) -> None:
     check_new_root(root, key, NOW)
-    check_trial(MINE, node(root, key, root), cross_sign(root, OLD, OLD_KEY, SERIAL), OLD)
+    check_trial_certificate(MINE, make_credentials(root, key, root), cross_sign(root, OLD, OLD_KEY, SERIAL), OLD)
 
 
 @pytest.mark.parametrize("pair", [(NEW, NEW_KEY), RSA, P384], ids=["ours", "RSA", "P-384"])
-def test_a_root_that_nodes_can_use_is_taken(pair: tuple[bytes, bytes]) -> None:
+def test_usable_root_is_accepted(pair: tuple[bytes, bytes]) -> None:
     try_root(*pair)
 
 
 @pytest.mark.parametrize(
     ("extension", "why"),
     [
-        (key_usage(authority=False), "invalid CA certificate"),
+        (build_key_usage(authority=False), "invalid CA certificate"),
         (SERVERS, "purpose"),
         (x509.NameConstraints([x509.DNSName("example.com")], None), "permitted subtree"),
     ],
     ids=["no certificates", "servers only", "other names"],
 )
-def test_a_root_whose_certificates_nodes_would_refuse_is_refused(extension: x509.ExtensionType, why: str) -> None:
-    with pytest.raises(SwarmError, match=f"nodes would refuse what it signs: .*{why}") as error:
-        try_root(*root_with(extension))
+def test_root_whose_certificates_nodes_would_reject_is_refused(extension: x509.ExtensionType, why: str) -> None:
+    with pytest.raises(SwarmError, match=f"nodes would reject the certificates signed by this CA: .*{why}") as error:
+        try_root(*make_restricted_root(extension))
     assert error.value.code is ErrorCode.INVALID
 
 
-def test_an_authority_outside_that_certifies_servers_only_is_refused() -> None:
-    """That is a profile of CFSSL without `client auth`."""
-    key = pki.new_key(b"s" * pki.KEY_RANDOM_BYTES)
-    usual = x509.load_pem_x509_certificate(node(OLD, OLD_KEY, OLD).certificate_pem)
+def test_external_ca_that_issues_server_only_certificates_is_refused() -> None:
+    """A CFSSL profile without `client auth` issues such certificates."""
+    key = pki.generate_key(b"s" * pki.KEY_RANDOM_BYTES)
+    usual = x509.load_pem_x509_certificate(make_credentials(OLD, OLD_KEY, OLD).certificate_pem)
     builder = x509.CertificateBuilder(
         usual.issuer, usual.subject, pki.load_key(key).public_key(), 7, usual.not_valid_before_utc,
         usual.not_valid_after_utc, [x509.Extension(SERVERS.oid, False, SERVERS)],
     )  # fmt: skip
     leaf = builder.sign(pki.load_key(OLD_KEY), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
     with pytest.raises(SwarmError, match="purpose"):
-        check_trial(MINE, Credentials(leaf, key, OLD), b"", OLD)
+        check_trial_certificate(MINE, Credentials(leaf, key, OLD), b"", OLD)
 
 
-def test_dates_are_judged_by_the_clock_port() -> None:
-    early = pki.create_root(NEW_KEY, SERIAL, NOW + 10 * 86400)
-    check_trial(MINE, node(early, NEW_KEY, early), cross_sign(early, OLD, OLD_KEY, SERIAL), OLD)
+def test_validity_dates_are_checked_against_the_clock_port() -> None:
+    early = pki.create_root_certificate(NEW_KEY, SERIAL, NOW + 10 * 86400)
+    check_trial_certificate(MINE, make_credentials(early, NEW_KEY, early), cross_sign(early, OLD, OLD_KEY, SERIAL), OLD)
 
 
-def test_a_second_new_root_is_tried_with_a_leader_that_has_moved_to_the_first() -> None:
-    first = node(NEW, NEW_KEY, OLD + NEW, cross_sign(NEW, OLD, OLD_KEY, SERIAL))
-    third_key = pki.new_key(b"3" * pki.KEY_RANDOM_BYTES)
-    third = pki.create_root(third_key, SERIAL, NOW)
-    check_trial(first, node(third, third_key, third), cross_sign(third, OLD, OLD_KEY, SERIAL), OLD)
-    with pytest.raises(SwarmError, match="refuse"):
-        check_trial(evolve(first, root_pem=NEW), node(third, third_key, third), b"", OLD)
+def test_second_new_root_is_checked_against_a_leader_already_on_the_first() -> None:
+    first = make_credentials(NEW, NEW_KEY, OLD + NEW, cross_sign(NEW, OLD, OLD_KEY, SERIAL))
+    third_key = pki.generate_key(b"3" * pki.KEY_RANDOM_BYTES)
+    third = pki.create_root_certificate(third_key, SERIAL, NOW)
+    check_trial_certificate(
+        first, make_credentials(third, third_key, third), cross_sign(third, OLD, OLD_KEY, SERIAL), OLD
+    )
+    with pytest.raises(SwarmError, match="nodes would reject"):
+        check_trial_certificate(evolve(first, root_pem=NEW), make_credentials(third, third_key, third), b"", OLD)

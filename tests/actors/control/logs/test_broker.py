@@ -1,4 +1,4 @@
-"""The log broker: whose output can be asked for, and that a node that is not there holds nobody up."""
+"""The log broker: which logs can be requested, and that an unreachable node does not block the reader."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskS
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.runtime.actor import Actor, on
+from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ActorDied, ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Ref
 from swarm.runtime.scope import Scope, open_scope
 from swarm.runtime.turn import StreamTurn
-from swarm.testing.doubles.local_store import LocalStoreActor, Replay
-from swarm.wire.errors import for_peer
+from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor
+from swarm.wire.errors import to_peer_error
 from swarm.wire.messages.control import FollowLogs, LogItem
 from swarm.wire.messages.node import ReadLogs, RelayLogs, TaskLogLine
 
@@ -47,23 +47,25 @@ def task(number: int, node: str, state: TaskState = TaskState.RUNNING) -> Task:
 
 
 @asynccontextmanager
-async def broker(
+async def open_broker(
     relays: Callable[[Scope], Awaitable[list[Ref]]] | None = None,
     agents: dict[NodeId, Ref] | None = None,
     second: TaskState = TaskState.RUNNING,
 ) -> AsyncIterator[LocalRef]:
-    """Two nodes, each with a task; of them `agents` are connected here. `relays` starts other managers' relays."""
-    async with broker_and_store(relays, agents, second) as (ref, _, _):
+    """Run a broker for two nodes with one task each. `agents` are the nodes connected to this manager, and `relays`
+    starts the other managers' relays.
+    """
+    async with open_broker_and_store(relays, agents, second) as (ref, _, _):
         yield ref
 
 
 @asynccontextmanager
-async def broker_and_store(
+async def open_broker_and_store(
     relays: Callable[[Scope], Awaitable[list[Ref]]] | None = None,
     agents: dict[NodeId, Ref] | None = None,
     second: TaskState = TaskState.RUNNING,
 ) -> AsyncIterator[tuple[LocalRef, LocalRef, LocalStoreActor]]:
-    """The same with the store that it watches."""
+    """Run a broker like `open_broker`, and also yield the store that it watches."""
     store = Store()
     connected = {} if agents is None else agents
     nodes = [Create(Node(NodeId(name), description=NodeDescription(hostname=f"host-{name}"))) for name in ("a", "b")]
@@ -87,9 +89,11 @@ async def read(ref: LocalRef, who: str, follow: bool = False, is_stack: bool = F
             return [item async for item in inlet]
 
 
-async def test_logs_cannot_be_asked_for_by_node(autojump_clock: trio.testing.MockClock) -> None:
-    """There, a subscription by node that does not follow made a counter negative, and the leader ended."""
-    async with broker() as ref:
+async def test_logs_cannot_be_requested_by_node(autojump_clock: trio.testing.MockClock) -> None:
+    """Guards against a known bug in which a non-following subscription by node made a counter negative and crashed the
+    leader.
+    """
+    async with open_broker() as ref:
         for name in ("a", "host-a"):
             with pytest.raises(SwarmError) as caught:
                 await read(ref, name)
@@ -98,8 +102,8 @@ async def test_logs_cannot_be_asked_for_by_node(autojump_clock: trio.testing.Moc
         assert await read(ref, "web.1"), "and the broker still answers"
 
 
-async def test_the_output_of_a_stack_is_that_of_its_services(autojump_clock: trio.testing.MockClock) -> None:
-    async with broker() as ref:
+async def test_stack_logs_are_the_logs_of_its_services(autojump_clock: trio.testing.MockClock) -> None:
+    async with open_broker() as ref:
         assert sorted(item.note for item in await read(ref, "shop", is_stack=True)) == sorted(
             item.note for item in await read(ref, "web")
         )
@@ -107,10 +111,10 @@ async def test_the_output_of_a_stack_is_that_of_its_services(autojump_clock: tri
             await read(ref, "web", is_stack=True)
 
 
-async def test_a_node_that_is_not_connected_is_noted_and_the_answer_ends(
+async def test_disconnected_node_produces_a_note_and_the_stream_ends(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async with broker() as ref:
+    async with open_broker() as ref:
         notes = sorted(item.note for item in await read(ref, "web"))
         assert notes == [
             "node host-a is not connected: the output of web.1.t1 is missing",
@@ -119,14 +123,14 @@ async def test_a_node_that_is_not_connected_is_noted_and_the_answer_ends(
         assert [item.note for item in await read(ref, "web.2")] == notes[1:]
 
 
-async def test_a_follower_that_missed_changes_goes_on_with_the_tasks_that_came(
+async def test_follower_picks_up_new_tasks_after_a_watch_overrun(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A burst of commits ended the output, with an error that nobody understands."""
-    async with broker_and_store() as (ref, store, actor):
+    """Regression test: a burst of commits ended the log stream with a cryptic error."""
+    async with open_broker_and_store() as (ref, store, actor):
 
         async def change(*changes: Change) -> None:
-            assert await store.ask(Replay(changes), timeout_s=5) is None
+            assert await store.ask(CommitExternalTransaction(changes), timeout_s=5) is None
 
         with trio.fail_after(60):
             async with ref.stream(FollowLogs("web", follow=True), window=16) as inlet:
@@ -144,22 +148,22 @@ async def test_a_follower_that_missed_changes_goes_on_with_the_tasks_that_came(
 
 
 class EndlessAgent(Actor):
-    """Its tasks go on; notes who reads them."""
+    """A fake agent whose log streams never end. It records when the reader disconnects."""
 
     def __init__(self) -> None:
         self.left = trio.Event()
 
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def read(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
         turn.sink.offer(TaskLogLine(request.task_ids[0], NodeId("a"), Stream.STDOUT, Instant(1.0), b"hello"))
         turn.sink.on_close(self.left.set)
 
 
-async def test_when_following_fails_nothing_goes_on_reading(autojump_clock: trio.testing.MockClock) -> None:
-    """Nodes went on sending the output of their tasks to nobody."""
+async def test_failed_follow_closes_the_streams_from_the_nodes(autojump_clock: trio.testing.MockClock) -> None:
+    """Regression test: nodes kept sending their tasks' logs with no reader left."""
     agents: dict[NodeId, Ref] = {}
     agent = EndlessAgent()
-    async with open_scope("node") as scope, broker_and_store(agents=agents) as (ref, _, store):
+    async with open_scope("node") as scope, open_broker_and_store(agents=agents) as (ref, _, store):
         agents[NodeId("a")] = await scope.start("agent", lambda: agent)
         with trio.fail_after(60):
             async with ref.stream(FollowLogs("web.1", follow=True), window=16) as inlet:
@@ -172,21 +176,26 @@ async def test_when_following_fails_nothing_goes_on_reading(autojump_clock: trio
 
 
 class FrozenAgent(Actor):
-    """Its machine hangs: the kernel takes what is sent, and nothing answers."""
+    """A fake agent on a hung host: the kernel accepts requests, but nothing replies."""
 
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def read(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
         pass
 
 
-async def test_a_node_that_is_down_is_not_asked(autojump_clock: trio.testing.MockClock) -> None:
-    """Its connection lasts for minutes after its last heartbeat, and the command waited for that."""
+async def test_logs_are_not_requested_from_a_down_node(autojump_clock: trio.testing.MockClock) -> None:
+    """A down node's connection stays open for minutes after its last heartbeat, and the command used to wait that long."""
     agents: dict[NodeId, Ref] = {}
-    async with open_scope("node") as scope, broker_and_store(agents=agents) as (ref, store, _):
+    async with open_scope("node") as scope, open_broker_and_store(agents=agents) as (ref, store, _):
 
         async def become(state: NodeState) -> None:
             node = (await store.ask(ReadBarrier(), timeout_s=5)).node(NodeId("a"))
-            assert await store.ask(Replay((Update(evolve(node, status=NodeStatus(state))),)), timeout_s=5) is None
+            assert (
+                await store.ask(
+                    CommitExternalTransaction((Update(evolve(node, status=NodeStatus(state))),)), timeout_s=5
+                )
+                is None
+            )
 
         agents[NodeId("a")] = await scope.start("frozen", FrozenAgent)
         await become(NodeState.DOWN)
@@ -201,9 +210,9 @@ async def test_a_node_that_is_down_is_not_asked(autojump_clock: trio.testing.Moc
 
 
 async def test_a_node_that_has_left_is_not_waited_for(autojump_clock: trio.testing.MockClock) -> None:
-    """The note said that its output would continue once it was back."""
-    async with broker_and_store() as (ref, store, _):
-        assert await store.ask(Replay((Delete(Kind.NODE, NodeId("a")),)), timeout_s=5) is None
+    """Regression test: the note claimed that the logs would continue when the node was back."""
+    async with open_broker_and_store() as (ref, store, _):
+        assert await store.ask(CommitExternalTransaction((Delete(Kind.NODE, NodeId("a")),)), timeout_s=5) is None
         with trio.fail_after(60):
             async with ref.stream(FollowLogs("web.1", follow=True), window=16) as inlet:
                 told = (await inlet.receive()).note
@@ -211,19 +220,21 @@ async def test_a_node_that_has_left_is_not_waited_for(autojump_clock: trio.testi
 
 
 class Agent(Actor):
-    """Has one line of each task."""
+    """A fake agent that returns one log line per task."""
 
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def read(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
         for id in request.task_ids:
             turn.sink.offer(TaskLogLine(id, NodeId("b"), Stream.STDOUT, Instant(1.0), b"hello"))
         turn.sink.close()
 
 
-async def test_a_node_that_is_connected_to_another_manager_is_read_through_that_one(
+async def test_node_connected_to_another_manager_is_read_through_its_relay(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Workers keep their link to whichever manager they found: the output of most was missing after a change of leader."""
+    """Workers stay connected to whichever manager they found, so the logs of most workers used to be missing after a
+    leader change.
+    """
 
     async def relays(scope: Scope) -> list[Ref]:
         agent = await scope.start("agent", Agent)
@@ -233,7 +244,7 @@ async def test_a_node_that_is_connected_to_another_manager_is_read_through_that_
             for number, known in enumerate(agents)
         ]
 
-    async with broker(relays) as ref:
+    async with open_broker(relays) as ref:
         items = await read(ref, "web")
         assert [item.note for item in items if item.note] == [
             "node host-a is not connected: the output of web.1.t1 is missing"
@@ -242,13 +253,15 @@ async def test_a_node_that_is_connected_to_another_manager_is_read_through_that_
 
 
 class RestartedAgent(Actor):
-    """A node's agent whose daemon is stopped after some lines, and comes back with all from the last one's time on."""
+    """A fake agent whose daemon stops after `first` lines. After the restart it resends every line from the last line's
+    timestamp on.
+    """
 
     def __init__(self, first: int) -> None:
         self.first = first
         self.asked: list[ReadLogs] = []
 
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def read(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
         self.asked.append(request)
         lines = [
@@ -266,7 +279,7 @@ class RestartedAgent(Actor):
         if len(self.asked) == 1:
             for line in lines[: self.first][-(tail or 0) :]:
                 turn.sink.offer(line)
-            turn.sink.fail(for_peer(ActorDied("its work is done")))
+            turn.sink.fail(to_peer_error(ActorDied("its work is done")))
             return
         for line in lines:
             if line.at >= since:
@@ -284,13 +297,15 @@ class RestartedAgent(Actor):
         (5, 2, ["error", "same", "new"]),
     ],
 )
-async def test_a_follower_hears_a_node_again_from_the_last_line_on(
+async def test_follower_resumes_after_the_last_line_when_a_node_restarts(
     autojump_clock: trio.testing.MockClock, first: int, tail: int | None, expected: list[str]
 ) -> None:
-    """A daemon that was restarted left `svc logs --follow` open and silent; then lines of the same moment came twice."""
+    """Regression test: a daemon restart left `svc logs --follow` open but silent, and later, lines with the same
+    timestamp were duplicated.
+    """
     agents: dict[NodeId, Ref] = {}
     agent = RestartedAgent(first)
-    async with open_scope("node") as scope, broker(agents=agents) as ref:
+    async with open_scope("node") as scope, open_broker(agents=agents) as ref:
         agents[NodeId("a")] = await scope.start("agent", lambda: agent)
         found: list[str] = []
         notes: list[str] = []
@@ -304,29 +319,31 @@ async def test_a_follower_hears_a_node_again_from_the_last_line_on(
                     if found and found[-1] == "new":
                         break
         assert found == expected
-        assert "is stopping, or no longer leads; it continues when the node is back" in notes[0]
+        assert "is stopping or is no longer the leader; the log resumes when the node reconnects" in notes[0]
         assert agent.asked[1].options.tail is None
 
 
-class Elsewhere(Actor):
-    """A manager to which the node is not connected either."""
+class DisconnectedRelay(Actor):
+    """The relay of another manager that has no connection to the node either."""
 
     asked = 0
 
-    @on(RelayLogs)
+    @handles(RelayLogs)
     def relay(self, request: RelayLogs, turn: StreamTurn[TaskLogLine]) -> None:
         self.asked += 1
         raise SwarmError(ErrorCode.NOT_FOUND, "not connected to this manager")
 
 
-async def test_a_node_that_stays_away_is_asked_for_now_and_then(autojump_clock: trio.testing.MockClock) -> None:
-    """A follower of a large service had the leader ask every manager for each lost task once a second, for good."""
-    elsewhere = Elsewhere()
+async def test_requests_for_an_absent_node_back_off(autojump_clock: trio.testing.MockClock) -> None:
+    """Regression test: following a large service made the leader query every manager for each lost task once per
+    second, forever.
+    """
+    elsewhere = DisconnectedRelay()
 
     async def relays(scope: Scope) -> list[Ref]:
         return [await scope.start("relay", lambda: elsewhere)]
 
-    async with broker(relays) as ref, ref.stream(FollowLogs("web.1", follow=True), window=16) as inlet:
+    async with open_broker(relays) as ref, ref.stream(FollowLogs("web.1", follow=True), window=16) as inlet:
         assert "not connected" in (await inlet.receive()).note
         await trio.sleep(10)
         assert elsewhere.asked > 3
@@ -334,20 +351,22 @@ async def test_a_node_that_stays_away_is_asked_for_now_and_then(autojump_clock: 
         assert elsewhere.asked < 300
 
 
-async def test_a_follower_does_not_wait_for_a_lost_node_once_its_task_is_over(
+async def test_follower_does_not_wait_for_a_lost_node_whose_task_has_finished(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async with broker(second=TaskState.FAILED) as ref:
+    async with open_broker(second=TaskState.FAILED) as ref:
         assert len(await read(ref, "web.2", follow=True)) == 1
 
 
-class Outputs(Actor):
-    """A node's agent with an output of these times; it follows on, as an older one, without saying where the old ends."""
+class TimedLinesAgent(Actor):
+    """A fake agent with log lines at the given times. Like an older agent, it follows without marking where the backlog
+    ends.
+    """
 
     def __init__(self, node: str, number: int, times: list[float]) -> None:
         self.node, self.number, self.times = node, number, times
 
-    @on(ReadLogs)
+    @handles(ReadLogs)
     def read(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
         for at in self.times:
             data = f"{self.node}{at:g}".encode()
@@ -357,14 +376,14 @@ class Outputs(Actor):
 
 
 @pytest.mark.parametrize("follow", [False, True])
-async def test_the_output_of_several_nodes_is_in_the_order_of_time(
+async def test_logs_of_several_nodes_are_merged_in_time_order(
     autojump_clock: trio.testing.MockClock, follow: bool
 ) -> None:
-    """All of one task came, then all of the next."""
+    """Regression test: all lines of one task came before all lines of the next."""
     agents: dict[NodeId, Ref] = {}
-    async with open_scope("node") as scope, broker(agents=agents) as ref:
-        agents[NodeId("a")] = await scope.start("a", lambda: Outputs("a", 1, [1.0, 4.0, 5.0]))
-        agents[NodeId("b")] = await scope.start("b", lambda: Outputs("b", 2, [2.0, 3.0, 6.0]))
+    async with open_scope("node") as scope, open_broker(agents=agents) as ref:
+        agents[NodeId("a")] = await scope.start("a", lambda: TimedLinesAgent("a", 1, [1.0, 4.0, 5.0]))
+        agents[NodeId("b")] = await scope.start("b", lambda: TimedLinesAgent("b", 2, [2.0, 3.0, 6.0]))
         found: list[str] = []
         with trio.fail_after(60):
             async with ref.stream(FollowLogs("web", follow=follow), window=16) as inlet:
@@ -375,18 +394,18 @@ async def test_the_output_of_several_nodes_is_in_the_order_of_time(
         assert found == ["a1", "b2", "b3", "a4", "a5", "b6"]
 
 
-async def test_a_gap_is_a_note_before_the_line_that_follows_it(autojump_clock: trio.testing.MockClock) -> None:
-    """Output began in the middle, and nobody could tell."""
+async def test_log_gap_produces_a_note_before_the_next_line(autojump_clock: trio.testing.MockClock) -> None:
+    """Regression test: the logs started in the middle with no indication that lines were missing."""
 
     class Late(Actor):
-        @on(ReadLogs)
+        @handles(ReadLogs)
         def read(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
             id = request.task_ids[0]
             turn.sink.offer(TaskLogLine(id, NodeId("a"), Stream.STDOUT, Instant(1.0), b"x", gap="older output is gone"))
             turn.sink.close()
 
     agents: dict[NodeId, Ref] = {}
-    async with open_scope("node") as scope, broker(agents=agents) as ref:
+    async with open_scope("node") as scope, open_broker(agents=agents) as ref:
         agents[NodeId("a")] = await scope.start("a", Late)
         note, line = await read(ref, "web.1")
         assert note.note == "web.1.t1@host-a: older output is gone"

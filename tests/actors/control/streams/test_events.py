@@ -1,4 +1,4 @@
-"""Readers of the cluster's events, in a simulated cluster whose leader is lost."""
+"""Following cluster events in a simulated cluster that loses its leader."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.plan.cluster_events import ClusterEvent
 from swarm.plan.journal import Journal
 from swarm.runtime import open_scope
-from swarm.testing.doubles.local_store import LocalStoreActor, Replay
+from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor
 from swarm.testing.sim.machine import SimClock
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService, RemoveService
-from swarm.wire.messages.events import EventsSeen, FollowEvents
+from swarm.wire.messages.events import EventBatch, FollowEvents
 from tests.plan.requests.world import World as LocalWorld
 
 
-async def first(world: World, node: str, request: FollowEvents, count: int) -> list[ClusterEvent]:
-    """The first events that a reader gets."""
+async def read_first_events(world: World, node: str, request: FollowEvents, count: int) -> list[ClusterEvent]:
+    """Return the first events that a reader receives, at least `count` of them."""
     found: list[ClusterEvent] = []
     with trio.fail_after(60):
         async with world.stream(node, request) as items:
@@ -40,7 +40,7 @@ def test_a_reader_continues_at_another_leader_without_loss() -> None:
         web = ServiceSpec("web", TaskSpec(ProcessSpec(("serve",))), Replicated(2))
         await world.ask("m1", CreateService(web))
         await world.converge(within_s=60)
-        before = await first(world, "m1", FollowEvents(after_index=0), 6)
+        before = await read_first_events(world, "m1", FollowEvents(after_index=0), 6)
         leader = world.leader
         assert leader is not None
         await world.stop(leader.name)
@@ -49,21 +49,23 @@ def test_a_reader_continues_at_another_leader_without_loss() -> None:
         await world.converge(within_s=60)
         assert world.leader is not None and world.leader is not leader
         other = world.leader.name
-        again = await first(world, other, FollowEvents(after_index=0), 6)
+        again = await read_first_events(world, other, FollowEvents(after_index=0), 6)
         assert again[:6] == before[:6], "every manager has the same events at the same positions"
         half = before[2]
-        rest = await first(world, other, FollowEvents(after_index=half.index, after_number=half.number), 3)
+        rest = await read_first_events(world, other, FollowEvents(after_index=half.index, after_number=half.number), 3)
         assert rest[:3] == before[3:6]
         await world.ask(other, RemoveService("web"))
         removed = [
-            event for event in await first(world, other, FollowEvents(after_index=0), 7) if event.action == "remove"
+            event
+            for event in await read_first_events(world, other, FollowEvents(after_index=0), 7)
+            if event.action == "remove"
         ]
         assert [(event.name, event.by) for event in removed] == [("web", other)]
 
     assert run_world("events", story).violations == []
 
 
-def test_a_stream_ends_at_its_time() -> None:
+def test_stream_ends_at_the_until_time() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
         now = world.nodes["m1"].machine.clock.now()
@@ -74,10 +76,10 @@ def test_a_stream_ends_at_its_time() -> None:
     assert run_world("until", story).violations == []
 
 
-class Reader(list[EventsSeen]):
-    """A sink that takes everything."""
+class Reader(list[EventBatch]):
+    """A sink that accepts and records every item."""
 
-    async def send(self, item: EventsSeen) -> None:
+    async def send(self, item: EventBatch) -> None:
         await trio.lowlevel.checkpoint()
         self.append(item)
 
@@ -88,7 +90,7 @@ class Reader(list[EventsSeen]):
 async def test_a_reader_knows_its_position_and_whether_events_are_missing(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    monkeypatch.setattr("swarm.plan.journal.EVENTS_MAX", 2)
+    monkeypatch.setattr("swarm.plan.journal.JOURNAL_EVENTS_MAX", 2)
     local, journal, reader = LocalWorld(), Journal(), Reader()
 
     def commit(*names: str) -> None:
@@ -105,9 +107,9 @@ async def test_a_reader_knows_its_position_and_whether_events_are_missing(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(follow_events, store, lambda: journal, FollowEvents(), SimClock(), reader)
             await trio.sleep(1)
-            assert reader == [EventsSeen((), False, *begun)], "a reader without events can continue as well"
+            assert reader == [EventBatch((), False, *begun)], "a reader without events can continue as well"
             commit("second", "third", "fourth")
-            await store.ask(Replay((Create(Network("wakes", 99, "10.99.0.0/16")),)), timeout_s=5)
+            await store.ask(CommitExternalTransaction((Create(Network("wakes", 99, "10.99.0.0/16")),)), timeout_s=5)
             await trio.sleep(1)
             assert [event.name for event in reader[-1].events] == ["third", "fourth"]
             assert reader[-1].missed and (reader[-1].index, reader[-1].number) == journal.newest

@@ -1,4 +1,4 @@
-"""A reader of the cluster's stream has the same picture as one that has just begun."""
+"""A reader that follows the cluster stream ends up with the same state as a reader that has just connected."""
 
 from __future__ import annotations
 
@@ -9,19 +9,24 @@ from attrs import define, evolve, field
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.actors.control.streams.overview import VIEWS_MAX, Touched, changes, follow_cluster
+from swarm.actors.control.streams.overview import (
+    VIEWS_PER_STREAM_ITEM_MAX,
+    DirtyIds,
+    build_change_items,
+    follow_cluster,
+)
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
-from swarm.actors.set_aside import SetAside
+from swarm.actors.set_aside import QuarantineRegistry
 from swarm.model.changes import Advance, Change, Delete, Kind, Update
 from swarm.model.ids import NodeId, RaftId, TaskId, Version
 from swarm.model.objects import NodeStatus, TaskStatus
 from swarm.model.specs import NodeDescription, Replicated
 from swarm.model.states import NodeState, Role, TaskState
 from swarm.plan.journal import Journal
-from swarm.plan.progress.counts import FAILING_S
-from swarm.plan.usage import Usages
-from swarm.runtime import Actor, Turn, on, open_scope
-from swarm.testing.doubles.local_store import LocalStoreActor, Replay
+from swarm.plan.progress.counts import REPEATED_FAILURE_WINDOW_S
+from swarm.plan.usage import UsageTracker
+from swarm.runtime import Actor, Turn, handles, open_scope
+from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor
 from swarm.testing.sim.machine import SimClock
 from swarm.wire.messages.node import MemberView
 from swarm.wire.messages.overview import ClusterChanges
@@ -31,8 +36,8 @@ FOLLOWER = RaftStatusView(RaftId(1), "follower", 1, None, 5, 5)
 
 
 @define
-class Picture:
-    """What a reader knows, as the page keeps it."""
+class ReaderState:
+    """The state that a reader has accumulated, stored the way the web page stores it."""
 
     views: dict[str, object] = field(factory=dict)
     items: int = 0
@@ -49,14 +54,18 @@ class Picture:
                 self.views.pop(id, None)
 
 
-def whole(world: World) -> Picture:
-    picture = Picture()
-    picture.take(changes(world.store, Touched.everything(world.store), FOLLOWER, SetAside(), NOW, begins=True))
+def read_full_state(world: World) -> ReaderState:
+    picture = ReaderState()
+    picture.take(
+        build_change_items(
+            world.store, DirtyIds.from_view(world.store), FOLLOWER, QuarantineRegistry(), NOW, is_initial=True
+        )
+    )
     return picture
 
 
-def some_change(world: World, what: int, which: int) -> list[Change]:
-    """One of the things that happen in a cluster."""
+def make_change(world: World, what: int, which: int) -> list[Change]:
+    """Return the changes for one kind of cluster activity, selected by `what`."""
     tasks, nodes = (
         sorted(world.store.tasks(), key=lambda each: each.id),
         sorted(world.store.nodes(), key=lambda n: n.id),
@@ -79,48 +88,48 @@ def some_change(world: World, what: int, which: int) -> list[Change]:
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 11)), max_size=30))
-def test_changes_lead_to_the_same_picture_as_a_new_start(steps: list[tuple[int, int]]) -> None:
+def test_incremental_changes_give_the_same_state_as_a_full_read(steps: list[tuple[int, int]]) -> None:
     world = World()
     nodes = [world.node(name) for name in "ab"]
     services = [world.service(web(name=name)) for name in ("one", "two")]
     for number in range(8):
         world.task(services[number % 2], number, node_id=nodes[number // 4])
-    picture = whole(world)
-    touched = Touched()
+    picture = read_full_state(world)
+    touched = DirtyIds()
     for number, step in enumerate(steps):
-        _, events = world.store.apply([tuple(some_change(world, *step))], Version(world.store.version + 1))
+        _, events = world.store.apply([tuple(make_change(world, *step))], Version(world.store.version + 1))
         touched.add(world.store, events)
         if number % 3 == 2:
-            picture.take(changes(world.store, touched, FOLLOWER, SetAside(), NOW))
-            touched = Touched()
-    picture.take(changes(world.store, touched, FOLLOWER, SetAside(), NOW))
-    assert picture.views == whole(world).views
+            picture.take(build_change_items(world.store, touched, FOLLOWER, QuarantineRegistry(), NOW))
+            touched = DirtyIds()
+    picture.take(build_change_items(world.store, touched, FOLLOWER, QuarantineRegistry(), NOW))
+    assert picture.views == read_full_state(world).views
 
 
-def test_a_change_costs_what_it_touches() -> None:
+def test_change_touches_only_the_affected_objects() -> None:
     world = World()
     node, service = world.node("a"), world.service(web())
-    tasks = [world.task(service, slot, node_id=node) for slot in range(VIEWS_MAX + 1)]
-    assert whole(world).items == 2
-    touched = Touched()
+    tasks = [world.task(service, slot, node_id=node) for slot in range(VIEWS_PER_STREAM_ITEM_MAX + 1)]
+    assert read_full_state(world).items == 2
+    touched = DirtyIds()
     _, events = world.store.apply([(Advance(tasks[0], status=TaskStatus(TaskState.RUNNING)),)], Version(10_000))
     touched.add(world.store, events)
-    assert touched == Touched({node}, {service}, {tasks[0]})
+    assert touched == DirtyIds({node}, {service}, {tasks[0]})
 
 
 class Raft(Actor):
-    """Knows the managers."""
+    """A fake Raft actor that reports the managers' status."""
 
     def __init__(self) -> None:
         self.status = FOLLOWER
 
-    @on(GetRaftStatus)
+    @handles(GetRaftStatus)
     def get(self, request: GetRaftStatus, turn: Turn[RaftStatusView]) -> RaftStatusView:
         return self.status
 
 
 class Reader(list[ClusterChanges]):
-    """A sink that takes everything."""
+    """A sink that accepts and records every item."""
 
     closed = False
 
@@ -132,24 +141,24 @@ class Reader(list[ClusterChanges]):
         """Never closed."""
 
 
-async def test_the_stream_tells_changes_of_the_store_of_the_managers_and_of_planners(
+async def test_stream_reports_store_manager_and_quarantine_changes(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    world, raft, reader, aside, journal, clock = World(), Raft(), Reader(), SetAside(), Journal(), SimClock()
+    world, raft, reader, aside, journal, clock = World(), Raft(), Reader(), QuarantineRegistry(), Journal(), SimClock()
     node, service = world.node("a", role=Role.MANAGER), world.service(web())
     task = world.task(service, 1, node_id=node)
     async with open_scope("test") as scope:
         store = await scope.start("store", lambda: LocalStoreActor(world.store))
         status = await scope.start("raft", lambda: raft)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(follow_cluster, store, status, lambda: journal, clock, reader, aside, Usages())
+            nursery.start_soon(follow_cluster, store, status, lambda: journal, clock, reader, aside, UsageTracker())
             await trio.sleep(10)
             assert [(item.begins, item.more) for item in reader] == [(True, False)]
             assert [view.task.id for view in reader[0].tasks] == [task]
             reader.clear()
 
             running = (Advance(TaskId(task), status=TaskStatus(TaskState.RUNNING)),)
-            await store.ask(Replay(running), timeout_s=5)
+            await store.ask(CommitExternalTransaction(running), timeout_s=5)
             await trio.sleep(10)
             assert [view.running for item in reader for view in item.services] == [1]
             reader.clear()
@@ -160,13 +169,13 @@ async def test_the_stream_tells_changes_of_the_store_of_the_managers_and_of_plan
             assert [view.reachable for item in reader for view in item.nodes] == [False]
             reader.clear()
 
-            aside.note("planner", service, ValueError("a bug"))
+            aside.record("planner", service, ValueError("a bug"))
             await trio.sleep(10)
             assert ["a bug" in view.set_aside for item in reader for view in item.services] == [True]
             nursery.cancel_scope.cancel()
 
 
-async def test_the_stream_tells_what_the_journal_has_and_which_services_keep_failing(
+async def test_stream_reports_journal_events_and_repeatedly_failing_services(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     world, reader, journal, clock = World(), Reader(), Journal(), SimClock()
@@ -184,7 +193,9 @@ async def test_the_stream_tells_what_the_journal_has_and_which_services_keep_fai
         store = await scope.start("store", lambda: LocalStoreActor(world.store))
         status = await scope.start("raft", Raft)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(follow_cluster, store, status, lambda: journal, clock, reader, SetAside(), Usages())
+            nursery.start_soon(
+                follow_cluster, store, status, lambda: journal, clock, reader, QuarantineRegistry(), UsageTracker()
+            )
             await trio.sleep(10)
             assert [(event.name, event.text) for event in reader[0].events] == [("web.1", "exited with code 3")]
             assert reader[0].failing == ()
@@ -192,12 +203,12 @@ async def test_the_stream_tells_what_the_journal_has_and_which_services_keep_fai
 
             fail(2)
             fail(1)
-            await store.ask(Replay((Update(world.store.service(service)),)), timeout_s=5)
+            await store.ask(CommitExternalTransaction((Update(world.store.service(service)),)), timeout_s=5)
             await trio.sleep(10)
             assert [event.name for item in reader for event in item.events] == ["web.2", "web.1"], "each comes once"
             assert [item.failing for item in reader] == [(service,)]
             reader.clear()
 
-            await trio.sleep(FAILING_S)
+            await trio.sleep(REPEATED_FAILURE_WINDOW_S)
             assert [item.failing for item in reader if item.services] == [()], "it has calmed down by itself"
             nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Refusals begin with the words and have the status that programs for Docker Swarm look for."""
+"""Errors have the message prefix and the status code that Docker Swarm clients look for."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import Any
 import trio
 
 from swarm.testing.world import World
-from tests.actors.engine_api.clients import Docker, on_cluster
+from tests.actors.engine_api.clients import Docker, run_on_cluster
 from tests.actors.engine_api.clients import docker as client_of
 
 USE = {"SecretName": "pw", "File": {"Name": "pw", "UID": "0", "GID": "0", "Mode": 292}}
 
 
-def test_refusals_begin_with_dockers_words_and_end_with_ours() -> None:
+def test_errors_start_with_dockers_message_and_end_with_our_hint() -> None:
     async def story(world: World, docker: Docker) -> None:
         secret = {"Name": "pw", "Data": "YQ=="}
         id = (await docker.post("/secrets/create", secret))["ID"]
@@ -43,7 +43,7 @@ def test_refusals_begin_with_dockers_words_and_end_with_ours() -> None:
                 "worker before removal",
                 "swarm node demote",
             ),
-            ("POST", "/swarm/leave", {}, 503, "You are attempting to leave the swarm", "ends the cluster"),
+            ("POST", "/swarm/leave", {}, 503, "You are attempting to leave the swarm", "destroys the cluster"),
             ("POST", "/swarm/init", {}, 503, "This node is already part of a swarm", ""),
         ):
             got = await docker.refusal(method, path, body)
@@ -57,15 +57,15 @@ def test_refusals_begin_with_dockers_words_and_end_with_ours() -> None:
         for path, changes, words in (
             (f"/nodes/{manager['ID']}", {"Role": "worker"}, "attempting to demote the last manager of the swarm"),
             ("/secrets/pw", {"Name": "other"}, "only updates to Labels are allowed"),
-            ("/swarm", {"Name": "prod"}, "Name: 'prod' is not possible: swarm spec must be named \"default\""),
+            ("/swarm", {"Name": "prod"}, "Name: 'prod' is not supported: swarm spec must be named \"default\""),
         ):
             status, text = await updated(path, **changes)
             assert status == 400 and text.startswith(words), text
 
-    on_cluster(story, workers=1)
+    run_on_cluster(story, workers=1)
 
 
-def test_an_open_connection_follows_its_node_through_promotion_and_demotion() -> None:
+def test_open_connection_reflects_promotion_and_demotion_of_its_node() -> None:
     async def story(world: World, docker: Docker) -> None:
         async def become(role: str) -> None:
             node = await other.get("/nodes/w1")
@@ -81,10 +81,10 @@ def test_an_open_connection_follows_its_node_through_promotion_and_demotion() ->
                 assert len(await docker.get("/nodes")) == 4
                 await become("worker")
 
-    on_cluster(story, managers=3, workers=1, node="w1")
+    run_on_cluster(story, managers=3, workers=1, node="w1")
 
 
-def test_a_manager_that_lost_the_others_continues_alone() -> None:
+def test_force_new_cluster_recovers_a_manager_that_lost_quorum() -> None:
     async def story(world: World, docker: Docker) -> None:
         web = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "nginx"}}}
         await docker.post("/services/create", web)
@@ -102,4 +102,4 @@ def test_a_manager_that_lost_the_others_continues_alone() -> None:
         for name in ("m2", "m3"):
             await docker.delete(f"/nodes/{world.nodes[name].node_id}?force=true")
 
-    on_cluster(story, managers=3)
+    run_on_cluster(story, managers=3)

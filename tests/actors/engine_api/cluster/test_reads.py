@@ -1,4 +1,4 @@
-"""What clients read of a cluster."""
+"""Reading cluster objects through the Docker API."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from swarm.model.specs import ContainerSpec, GlobalJob, ProcessSpec, Replicated,
 from swarm.model.states import FileKind
 from swarm.plan.requests import networks as network_requests
 from swarm.plan.requests import secrets as secret_requests
-from swarm.plan.requests import services as writes
+from swarm.plan.requests import services as service_requests
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, ListServices, ListTasks
 from swarm.wire.messages.networks import CreateNetwork, ListNetworks
 from swarm.wire.messages.secrets import CreateFile, ListFiles
-from tests.actors.engine_api.clients import Docker, on_cluster
+from tests.actors.engine_api.clients import Docker, run_on_cluster
 
 
 def service(name: str, **fields: object) -> ServiceSpec:
     return ServiceSpec(name, TaskSpec(ProcessSpec(("sleep", "9"))), **fields)
 
 
-def test_services_and_tasks_are_found_by_what_clients_call_them() -> None:
+def test_services_and_tasks_are_found_by_name_id_and_filter() -> None:
     async def story(world: World, docker: Docker) -> None:
         await world.ask("m1", CreateService(service("web2", labels={"a": "b"})))
         await world.ask("m1", CreateService(service("web", mode=Replicated(2))))
@@ -49,10 +49,10 @@ def test_services_and_tasks_are_found_by_what_clients_call_them() -> None:
         assert await docker.get("/tasks", filters={"label": ["a=b"], "desired-state": ["shutdown"]}) == []
         assert (await docker.get(f"/tasks/{tasks[0]['ID']}")) == tasks[0]
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
-def test_a_client_of_any_manager_finds_what_was_just_written() -> None:
+def test_reads_on_any_manager_see_the_latest_write() -> None:
     async def story(world: World, docker: Docker) -> None:
         await world.converge(within_s=60)
         for number in range(5):
@@ -65,7 +65,7 @@ def test_a_client_of_any_manager_finds_what_was_just_written() -> None:
         assert about["NodeID"] in {node["ID"] for node in nodes} and "JoinTokens" not in about["Cluster"]
         assert (await docker.get("/swarm"))["JoinTokens"]["Worker"].startswith("SWARM-1-")
 
-    on_cluster(story, managers=3, workers=1, node="m3")
+    run_on_cluster(story, managers=3, workers=1, node="m3")
 
 
 def test_a_manager_without_a_leader_is_still_part_of_the_cluster() -> None:
@@ -78,20 +78,20 @@ def test_a_manager_without_a_leader_is_still_part_of_the_cluster() -> None:
         assert (about["LocalNodeState"], about["ControlAvailable"]) == ("active", True)
         assert about["Error"] and len(about["RemoteManagers"]) == 3
 
-    on_cluster(story, managers=3, node="m3")
+    run_on_cluster(story, managers=3, node="m3")
 
 
-def test_a_worker_refuses_in_words_that_programs_know() -> None:
+def test_worker_refuses_with_dockers_not_a_manager_error() -> None:
     async def story(world: World, docker: Docker) -> None:
         status, text = await docker.refusal("GET", "/services")
         assert status == 503 and text.startswith("This node is not a swarm manager.")
         about = (await docker.get("/info"))["Swarm"]
         assert not about["ControlAvailable"] and about["NodeID"] and "Cluster" not in about
 
-    on_cluster(story, workers=1, node="w1")
+    run_on_cluster(story, workers=1, node="w1")
 
 
-def test_objects_without_an_id_have_one_here() -> None:
+def test_networks_secrets_and_configs_get_docker_ids() -> None:
     async def story(world: World, docker: Docker) -> None:
         await world.ask("m1", CreateNetwork("back", labels={"x": "y"}))
         for kind in FileKind:
@@ -105,10 +105,10 @@ def test_objects_without_an_id_have_one_here() -> None:
         assert (await docker.get("/networks/host", scope="swarm"))["Scope"] == "swarm"
         assert (await docker.refusal("GET", "/secrets/gone")) == (404, "secret gone not found")
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
-def test_a_job_and_a_container_that_waits_have_all_that_clients_need() -> None:
+def test_job_and_pending_task_have_the_fields_that_clients_need() -> None:
     async def story(world: World, docker: Docker) -> None:
         await world.ask("m1", CreateService(service("job", mode=GlobalJob())))
         stuck = TaskSpec(ContainerSpec("nginx"))
@@ -125,13 +125,13 @@ def test_a_job_and_a_container_that_waits_have_all_that_clients_need() -> None:
         (task,) = tasks
         assert "NodeID" not in task and task["Status"]["State"] == "pending" and task["Status"]["Err"]
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
-def test_a_limit_that_an_earlier_version_let_in_fails_no_list(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_ulimit_stored_by_an_earlier_version_does_not_break_lists(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(world: World, docker: Docker) -> None:
         with monkeypatch.context() as earlier:
-            earlier.setattr(writes, "problems", lambda spec, former=None: [])
+            earlier.setattr(service_requests, "find_spec_problems", lambda spec, former=None: [])
             container = ContainerSpec("busybox", ulimits=("nofile=1k", "core=unlimited", "A=1=1", "nproc=5"))
             await world.ask("m1", CreateService(ServiceSpec("u", TaskSpec(container))))
         (shown,) = await docker.get("/services")
@@ -142,13 +142,13 @@ def test_a_limit_that_an_earlier_version_let_in_fails_no_list(monkeypatch: pytes
         assert (view.service.spec.mode, view.service.spec.task.runtime) == (Replicated(2), container)
         assert len(await docker.get("/tasks")) == 2
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
-def test_one_object_that_cannot_be_shown_fails_no_list(
+def test_one_unrenderable_object_does_not_break_lists(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Whatever a later bug makes of it."""
+    """Lists must keep working whatever future bug affects a single object."""
 
     def failing_for(name: str, real: Callable[..., Any], name_of: Callable[..., str]) -> Callable[..., Any]:
         def made(*args: Any, **rest: Any) -> Any:
@@ -165,14 +165,14 @@ def test_one_object_that_cannot_be_shown_fails_no_list(
             await world.ask("m1", CreateFile(FileKind.SECRET, name, b"x"), to="files")
         await world.converge(within_s=60)
         for module, function, name_of in (
-            (docker_services, "show_service", lambda spec, names: spec.name),
-            (reads, "network_json", lambda network: network.name),
-            (reads, "file_json", lambda file: file.name),
-            (reads, "task_text", lambda directory, texts, task: directory.view.spec_of(task).name),
-            (views, "service_counts", lambda view, service: service.spec.name),
-            (views, "runs", lambda spec: spec.name),
-            (network_requests, "_users", lambda view, network: network.name),
-            (secret_requests, "_users", lambda view, kind, name: name),
+            (docker_services, "render_service_spec", lambda spec, names: spec.name),
+            (reads, "render_network", lambda network: network.name),
+            (reads, "render_file", lambda file: file.name),
+            (reads, "encode_task", lambda directory, texts, task: directory.view.spec_of(task).name),
+            (views, "count_service_tasks", lambda view, service: service.spec.name),
+            (views, "describe_workload", lambda spec: spec.name),
+            (network_requests, "_find_consumers", lambda view, network: network.name),
+            (secret_requests, "_find_consumers", lambda view, kind, name: name),
         ):
             monkeypatch.setattr(module, function, failing_for("bad", getattr(module, function), name_of))
         for _ in "ab":
@@ -189,9 +189,9 @@ def test_one_object_that_cannot_be_shown_fails_no_list(
         sent = {"TaskTemplate": stands_for["Spec"]["TaskTemplate"], "Name": "bad"}
         version = str(stands_for["Version"]["Index"])
         _, text = await docker.refusal("POST", f"/services/{stands_for['ID']}/update", sent, version=version)
-        assert "stands for a service that cannot be shown" in text
+        assert "placeholder for a service that cannot be shown" in text
 
-    on_cluster(story)
+    run_on_cluster(story)
     told = [record.getMessage() for record in caplog.records if "cannot be shown" in record.getMessage()]
     assert len(told) == len(set(told)) == 4  # the service, its task, the network and the secret
 
@@ -206,9 +206,9 @@ def test_one_object_that_cannot_be_shown_fails_no_list(
         ("/nodes", {"filters": {"role": {"x": True}}}, "invalid role filter 'x'"),
     ],
 )
-def test_a_wrong_question_is_refused_by_name(path: str, query: dict[str, object], text: str) -> None:
+def test_invalid_query_parameter_is_rejected_by_name(path: str, query: dict[str, object], text: str) -> None:
     async def story(world: World, docker: Docker) -> None:
         status, said = await docker.refusal("GET", path, **query)
         assert (status, said[: len(text)]) == (400, text)
 
-    on_cluster(story)
+    run_on_cluster(story)

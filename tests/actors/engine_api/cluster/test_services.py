@@ -1,4 +1,4 @@
-"""Changes of services through Docker's API."""
+"""Creating and changing services through the Docker API."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import trio
 from swarm.model.specs import ContainerSpec, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, GetService
-from tests.actors.engine_api.clients import Docker, on_cluster
+from tests.actors.engine_api.clients import Docker, run_on_cluster
 
 LOGIN = base64.urlsafe_b64encode(b'{"username":"u","password":"p"}').decode()
 
@@ -19,7 +19,7 @@ def body(name: str = "web", **changes: Any) -> dict[str, Any]:
     return {"Name": name, "TaskTemplate": {"ContainerSpec": {"Image": "nginx:1"}}, **changes}
 
 
-async def stored(world: World, who: str) -> ServiceSpec:
+async def get_stored_spec(world: World, who: str) -> ServiceSpec:
     return (await world.ask("m1", GetService(who))).service.spec
 
 
@@ -33,7 +33,7 @@ def test_a_service_is_created_changed_and_rolled_back() -> None:
         spec["TaskTemplate"]["ContainerSpec"]["Image"] = "nginx:2"
         update = f"/services/{web['ID']}/update"
         (warning,) = (await docker.post(update, spec, version=web["Version"]["Index"]))["Warnings"]
-        assert warning.startswith("no node runs docker tasks now")
+        assert warning.startswith("no node can currently run docker tasks")
         web = await docker.get("/services/web")
         assert web["PreviousSpec"]["TaskTemplate"]["ContainerSpec"]["Image"] == "nginx:1"
         await docker.post(update, web["Spec"], version=web["Version"]["Index"], rollback="none")
@@ -46,10 +46,10 @@ def test_a_service_is_created_changed_and_rolled_back() -> None:
         await docker.delete("/services/web")
         assert await docker.get("/services") == []
 
-    on_cluster(story, managers=3, node="m2")
+    run_on_cluster(story, managers=3, node="m2")
 
 
-def test_refusals_have_the_status_that_programs_decide_by() -> None:
+def test_errors_have_the_status_codes_that_docker_clients_expect() -> None:
     async def story(world: World, docker: Docker) -> None:
         await docker.post("/services/create", body())
         web = await docker.get("/services/web")
@@ -87,10 +87,10 @@ def test_refusals_have_the_status_that_programs_decide_by() -> None:
             status, text = await docker.refusal(method, path, sent, **query)
             assert (status, text[: len(expected[1])]) == expected
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
-def test_a_change_during_an_update_needs_no_second_look() -> None:
+def test_update_progress_does_not_invalidate_the_clients_version() -> None:
     async def story(world: World, docker: Docker) -> None:
         spec = ServiceSpec("web", TaskSpec(ProcessSpec(("sleep", "9"))), Replicated(3))
         await world.ask("m1", CreateService(spec))
@@ -105,7 +105,7 @@ def test_a_change_during_an_update_needs_no_second_look() -> None:
         status, _ = await docker.refusal("POST", "/services/web/update", web["Spec"], version=web["Version"]["Index"])
         assert status == 500
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
 def test_credentials_are_kept_and_never_shown() -> None:
@@ -115,10 +115,10 @@ def test_credentials_are_kept_and_never_shown() -> None:
         web = await docker.get("/services/web")
         assert LOGIN not in str(web)
         await docker.post("/services/web/update", web["Spec"] | {"Labels": {"a": "b"}}, version=web["Version"]["Index"])
-        after = await stored(world, "web")
+        after = await get_stored_spec(world, "web")
         assert (after.task, after.replace_after_s, after.labels) == (spec.task, 7.0, {"a": "b"})
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
 def test_a_service_without_a_name_gets_one() -> None:
@@ -126,10 +126,10 @@ def test_a_service_without_a_name_gets_one() -> None:
         id = (await docker.post("/services/create", body("")))["ID"]
         assert (await docker.get(f"/services/{id}"))["Spec"]["Name"].startswith("nginx-")
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
-def test_a_spread_that_is_no_label_gets_a_warning_and_a_window_of_0_comes_back() -> None:
+def test_non_label_spread_warns_and_zero_restart_window_round_trips() -> None:
     async def story(world: World, docker: Docker) -> None:
         sent = body()
         sent["TaskTemplate"]["Placement"] = {"Preferences": [{"Spread": {"SpreadDescriptor": "shelf"}}]}
@@ -140,4 +140,4 @@ def test_a_spread_that_is_no_label_gets_a_warning_and_a_window_of_0_comes_back()
         assert shown["Placement"] == sent["TaskTemplate"]["Placement"]
         assert shown["RestartPolicy"]["Window"] == 0
 
-    on_cluster(story)
+    run_on_cluster(story)

@@ -1,9 +1,9 @@
-"""Volumes of drivers through Docker's API."""
+"""CSI volumes through the Docker API."""
 
 from __future__ import annotations
 
 from swarm.testing.world import World
-from tests.actors.engine_api.clients import Docker, on_cluster
+from tests.actors.engine_api.clients import Docker, run_on_cluster
 
 SENT = {
     "Name": "data",
@@ -12,7 +12,7 @@ SENT = {
 }
 
 
-def test_a_cluster_volume_is_made_listed_changed_and_removed() -> None:
+def test_cluster_volume_is_created_listed_updated_and_removed() -> None:
     async def story(world: World, docker: Docker) -> None:
         made = await docker.post("/volumes/create", SENT)
         assert await docker.post("/volumes/create", SENT) == made, "it is as wanted already"
@@ -28,17 +28,17 @@ def test_a_cluster_volume_is_made_listed_changed_and_removed() -> None:
         await world.converge(within_s=10)
         assert (await docker.get("/volumes"))["Volumes"] == []
 
-    on_cluster(story)
+    run_on_cluster(story)
 
 
-def test_a_service_needs_a_volume_that_exists() -> None:
+def test_service_can_only_mount_an_existing_cluster_volume() -> None:
     async def story(world: World, docker: Docker) -> None:
         mount = {"Type": "cluster", "Source": "data", "Target": "/data", "ClusterOptions": {}}
         sent = {"Name": "db", "TaskTemplate": {"ContainerSpec": {"Image": "x", "Mounts": [mount]}}}
         status, text = await docker.refusal("POST", "/services/create", sent)
-        assert status == 404 and "no driver has a volume" in text
+        assert status == 404 and "there is no CSI volume" in text
         await docker.post("/volumes/create", SENT)
         await docker.post("/services/create", sent)
         assert (await docker.refusal("DELETE", "/volumes/data"))[0] == 400
 
-    on_cluster(story)
+    run_on_cluster(story)

@@ -1,4 +1,6 @@
-"""Every route of Docker's API 1.51, and older ones that engines still answer. {id} and {name} stand for one object."""
+"""Every route of Docker API 1.51, plus older routes that engines still serve. {id} and {name} are placeholders for one
+object.
+"""
 
 ROUTES = """
 GET,HEAD /_ping

@@ -10,14 +10,14 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.actors.engine_api.users.rights import TABLE, access_for
-from swarm.docker_api.object_index import file_id
-from swarm.http.values import Answer, HttpRequest, json_response
-from swarm.model.users import Access
+from swarm.actors.engine_api.users.rights import ROUTE_RULES, get_required_role
+from swarm.docker_api.object_index import derive_file_id
+from swarm.http.values import HandlerResult, HttpRequest, json_response
+from swarm.model.users import UserRole
 from swarm.testing.world import World
 from tests.actors.engine_api.users.laptops import log_in
 from tests.actors.engine_api.users.test_rebuild import EXEC, Engine, open_engine
-from tests.sim.scenario_helpers import holds
+from tests.sim.scenario_helpers import assert_no_violations
 from tests.sim.test_reply_canaries import BANK_KEY, SECRET, get_service, plant_canaries
 
 MOUNT_ERROR = "cannot mount /run/secrets/bank_canary_key, data: username=canary-user,password=canary-password"
@@ -35,7 +35,7 @@ INSPECTED = {
 }
 
 
-async def answer_with_canaries(engine: Engine, request: HttpRequest) -> Answer:
+async def answer_with_canaries(engine: Engine, request: HttpRequest) -> HandlerResult:
     await request.body.read()
     is_inspection = request.path.endswith("/json") and ("/containers/" in request.path or "/exec/" in request.path)
     return json_response(INSPECTED if is_inspection else {"Id": EXEC})
@@ -44,10 +44,10 @@ async def answer_with_canaries(engine: Engine, request: HttpRequest) -> Answer:
 def list_requests(world: World) -> Iterator[tuple[str, str, Any]]:
     """Yield requests for every route of the table. None contains a canary, so no response may repeat one."""
     store = world.checkers.store
-    secret = store.files.newest(SECRET, BANK_KEY.name)
+    secret = store.files.get_latest(SECRET, BANK_KEY.name)
     assert secret is not None
     services = ["bank_web", "bank_failing", "shop_web"]
-    secret_ids = [file_id(secret), file_id(secret)[:6], "shop_key"]
+    secret_ids = [derive_file_id(secret), derive_file_id(secret)[:6], "shop_key"]
     ids = {
         "services": services,
         "tasks": [task.id for name in services for task in [*store.tasks_of_service(get_service(world, name).id)][:1]],
@@ -60,7 +60,7 @@ def list_requests(world: World) -> Iterator[tuple[str, str, Any]]:
     }
     now = world.nodes["m1"].machine.clock.now()
     query = f"?since=1&until={now}&stdout=1&stderr=1&all=1&status=1&verbose=1&path=/x&version={store.version}"
-    for entry in sorted(TABLE, key=lambda entry: entry.method == "DELETE"):
+    for entry in sorted(ROUTE_RULES, key=lambda entry: entry.method == "DELETE"):
         body = {"Cmd": ["true"]} if entry.pattern.endswith("/exec") else {} if entry.method == "POST" else None
         for who in ids.get(entry.pattern.split("/")[1], ["app"]) if "{" in entry.pattern else [""]:
             yield entry.method, entry.pattern.replace("{id}", who).replace("{name...}", who) + query, body
@@ -70,8 +70,8 @@ def list_requests(world: World) -> Iterator[tuple[str, str, Any]]:
         yield "POST", "/services/create", {"Name": "shop_new", "TaskTemplate": {"ContainerSpec": container}}
 
 
-@pytest.mark.parametrize("access", [Access.VIEWER, Access.DEPLOYER], ids=["viewer", "deployer"])
-def test_no_docker_response_contains_a_canary(access: Access, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("access", [UserRole.VIEWER, UserRole.DEPLOYER], ids=["viewer", "deployer"])
+def test_no_docker_response_contains_a_canary(access: UserRole, monkeypatch: pytest.MonkeyPatch) -> None:
     leaks: set[str] = set()
     monkeypatch.setattr(Engine, "answer", answer_with_canaries)
 
@@ -80,8 +80,8 @@ def test_no_docker_response_contains_a_canary(access: Access, monkeypatch: pytes
         cluster = world.checkers.store.cluster
         assert cluster is not None
         canaries = (b"canary", cluster.root_key, cluster.tokens.worker.encode(), cluster.tokens.manager.encode())
-        admin = await log_in(world, "ada", Access.ADMIN)
-        user = await log_in(world, "anna", access, *(["shop"] if access is Access.DEPLOYER else []))
+        admin = await log_in(world, "ada", UserRole.ADMIN)
+        user = await log_in(world, "anna", access, *(["shop"] if access is UserRole.DEPLOYER else []))
         await trio.sleep(1)
         async with admin.docker("m2") as docker:  # the control
             for path in ("/services", "/tasks", "/secrets", "/containers/shop_web.1/json"):
@@ -90,7 +90,7 @@ def test_no_docker_response_contains_a_canary(access: Access, monkeypatch: pytes
             path = target.partition("?")[0]
             async with user.docker("m2") as docker:
                 got = await docker.ask(method, target, body)
-            if method == "GET" and access_for(method, path) is Access.VIEWER and "/secrets/" not in path:
+            if method == "GET" and get_required_role(method, path) is UserRole.VIEWER and "/secrets/" not in path:
                 assert got.status == 200, (path, got)
             if any(canary in got.body for canary in canaries):
                 leaks.add(f"{method} {path}")
@@ -99,20 +99,22 @@ def test_no_docker_response_contains_a_canary(access: Access, monkeypatch: pytes
         async with open_engine(monkeypatch):
             await search(world)
 
-    holds("docker canaries", story)
+    assert_no_violations("docker canaries", story)
     assert sorted(leaks) == []
 
 
 @pytest.mark.parametrize("is_leader_older", [False, True])
 def test_spec_that_is_sent_back_keeps_what_was_hidden(is_leader_older: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     if is_leader_older:
-        monkeypatch.setattr("swarm.actors.control.api.restore_hidden", lambda user, asked, *stored: asked)
-        monkeypatch.setattr("swarm.actors.engine_api.cluster.service_writes._leader_restores", lambda view: False)
+        monkeypatch.setattr("swarm.actors.control.api.restore_hidden_fields", lambda user, asked, *stored: asked)
+        monkeypatch.setattr(
+            "swarm.actors.engine_api.cluster.service_writes._can_leader_restore_hidden_fields", lambda view: False
+        )
 
     async def story(world: World) -> None:
         await plant_canaries(world)
         before = get_service(world, "shop_web").spec
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         await trio.sleep(1)
         revisions = []
         async with anna.docker("m2") as docker:
@@ -126,4 +128,4 @@ def test_spec_that_is_sent_back_keeps_what_was_hidden(is_leader_older: bool, mon
                 revisions.append(service.revision)
         assert revisions[0] == revisions[1]
 
-    holds("docker round trip", story)
+    assert_no_violations("docker round trip", story)

@@ -12,20 +12,20 @@ import trio
 import trio.testing
 from attrs import define, evolve, field
 
-from swarm.actors.engine_api.remote_containers import Elsewhere
-from swarm.actors.engine_api.users.inspection import filter_container
-from swarm.http.server import Server
-from swarm.http.values import Answer, HttpRequest, Takeover, json_response
+from swarm.actors.engine_api.remote_containers import RemoteContainers
+from swarm.actors.engine_api.users.inspection import filter_container_inspection
+from swarm.http.server import HttpServer
+from swarm.http.values import ConnectionTakeover, HandlerResult, HttpRequest, json_response
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import MountType
-from swarm.model.users import Access, Person
+from swarm.model.users import User, UserRole
 from swarm.testing.sim.ports import SimPorts
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.users import WritePerson
+from swarm.wire.messages.users import WriteUser
 from tests.actors.engine_api.users.laptops import Laptop, log_in
-from tests.http.client import Got
+from tests.http.client import ReceivedResponse
 
 CONTAINER = "c" * 64
 EXEC = "e" * 64
@@ -39,12 +39,12 @@ class Engine:
     start_status: bytes = b"101 UPGRADED"
     stdin: bytes = b""
 
-    async def answer(self, request: HttpRequest) -> Answer:
+    async def answer(self, request: HttpRequest) -> HandlerResult:
         body = await request.body.read()
         assert isinstance(body, bytes)
         if request.path != "/_ping":
             self.requests.append((request, body))
-        return Takeover(self._attach) if request.path.endswith("/start") else json_response({"Id": EXEC})
+        return ConnectionTakeover(self._attach) if request.path.endswith("/start") else json_response({"Id": EXEC})
 
     async def _attach(self, client: Any) -> None:
         await client.send_all(b"HTTP/1.1 " + self.start_status + b"\r\n\r\n")
@@ -61,9 +61,9 @@ async def open_engine(monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[Engine,
     """Give every node this engine, and let `NAME.1` be the container of the service NAME."""
     engine = Engine()
 
-    async def find_task(elsewhere: Elsewhere, name: str) -> Task | None:
+    async def find_task(elsewhere: RemoteContainers, name: str) -> Task | None:
         view = elsewhere.cluster.manager.view()
-        service = view.service_named(name.removesuffix(".1"))
+        service = view.get_service_by_name(name.removesuffix(".1"))
         tasks = [] if service is None else [*view.tasks_of_service(service.id)]
         return evolve(tasks[0], status=evolve(tasks[0].status, handle=CONTAINER)) if tasks else None
 
@@ -71,12 +71,12 @@ async def open_engine(monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[Engine,
 
         async def dial(ports: SimPorts) -> trio.abc.HalfCloseableStream:
             ours, theirs = trio.testing.memory_stream_pair()
-            nursery.start_soon(Server(engine.answer).take, theirs)
+            nursery.start_soon(HttpServer(engine.answer).serve_connection, theirs)
             return ours
 
         monkeypatch.setattr(SimPorts, "dial_engine", dial)
-        monkeypatch.setattr(Elsewhere, "task", find_task)
-        monkeypatch.setattr(Elsewhere, "engine_of", lambda self, node_id: self.own)
+        monkeypatch.setattr(RemoteContainers, "find_task", find_task)
+        monkeypatch.setattr(RemoteContainers, "get_engine", lambda self, node_id: self.own)
         yield engine
         nursery.cancel_scope.cancel()
 
@@ -87,7 +87,7 @@ def run_as_deployer(monkeypatch: pytest.MonkeyPatch, story: Story) -> None:
             await world.boot(managers=1, workers=0)
             for name in ("shop_web", "blog_web"):
                 await world.ask("m1", CreateService(ServiceSpec(name, TaskSpec(ContainerSpec("nginx")))))
-            anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+            anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
             await trio.sleep(1)
             engine.requests.clear()
             await story(world, anna, engine)
@@ -95,7 +95,9 @@ def run_as_deployer(monkeypatch: pytest.MonkeyPatch, story: Story) -> None:
     assert run_world("rebuild", run).violations == []
 
 
-async def send(laptop: Laptop, method: str, target: str, body: bytes = b"", *headers: tuple[str, str]) -> Got:
+async def send(
+    laptop: Laptop, method: str, target: str, body: bytes = b"", *headers: tuple[str, str]
+) -> ReceivedResponse:
     async with laptop.docker() as docker:
         return await docker.client.ask(method, target, body, *headers)
 
@@ -156,8 +158,8 @@ def test_only_known_parameters_reach_the_engine(monkeypatch: pytest.MonkeyPatch)
 def test_exec_instance_serves_only_its_creator_while_they_have_the_right(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(world: World, anna: Laptop, engine: Engine) -> None:
         await send(anna, "POST", "/containers/shop_web.1/exec", b'{"Cmd":["id"]}')
-        bob = await log_in(world, "bob", Access.DEPLOYER, "shop")
-        await world.ask("m1", WritePerson("anna", stacks=("other",), is_new=False, invites=False), to="people")
+        bob = await log_in(world, "bob", UserRole.DEPLOYER, "shop")
+        await world.ask("m1", WriteUser("anna", stacks=("other",), is_new=False, invites=False), to="people")
         await trio.sleep(1)
         for method, verb in (("POST", "start"), ("POST", "resize"), ("GET", "json")):
             assert (await send(bob, method, f"/exec/{EXEC}/{verb}")).status == 404
@@ -193,9 +195,9 @@ def test_inspected_container_shows_no_share_password_and_no_secret_name() -> Non
     spec = ServiceSpec(
         "shop_web", TaskSpec(ContainerSpec("nginx", mounts=(Mount(type=MountType.VOLUME, source="", target="/data"),)))
     )
-    assert filter_container(Person("anna", Access.DEPLOYER, ("shop",)), spec, container) == {
+    assert filter_container_inspection(User("anna", UserRole.DEPLOYER, ("shop",)), spec, container) == {
         "Id": "c",
         "Mounts": [{"Destination": "/data"}],
         "HostConfig": {"Mounts": [{"Type": "volume", "Target": "/data"}], "Memory": 1, "Binds": None},
     }
-    assert filter_container(Person("vic"), spec, container) == {"Id": "c", "Mounts": [], "HostConfig": {}}
+    assert filter_container_inspection(User("vic"), spec, container) == {"Id": "c", "Mounts": [], "HostConfig": {}}

@@ -1,60 +1,67 @@
-"""Who may ask for which route of Docker's API."""
+"""Which roles may call each route of the Docker API."""
 
 from __future__ import annotations
 
 import pytest
 
-from swarm.actors.control.user_permissions import rule_for
-from swarm.actors.engine_api.users.rights import OF_MACHINE, TABLE, Way, access_for, admit, entry_for
-from swarm.model.users import Access, Person
+from swarm.actors.control.user_permissions import get_rule
+from swarm.actors.engine_api.users.rights import (
+    LOCAL_ONLY_PATHS,
+    ROUTE_RULES,
+    RouteBackend,
+    authorize_route,
+    find_route_rule,
+    get_required_role,
+)
+from swarm.model.users import User, UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from tests.actors.engine_api.users.routes import ROUTES
 from tests.conftest import Golden
 
-PEOPLE = (Person("vic"), Person("anna", Access.DEPLOYER, ("shop",)), Person("ada", Access.ADMIN))
+PEOPLE = (User("vic"), User("anna", UserRole.DEPLOYER, ("shop",)), User("ada", UserRole.ADMIN))
 
 
-def routes() -> list[tuple[str, str]]:
+def list_routes() -> list[tuple[str, str]]:
     lines = [line.split() for line in ROUTES.split("\n") if line]
     return [(method, pattern) for methods, pattern in lines for method in methods.split(",")]
 
 
-def refusal(person: Person, method: str, path: str) -> str:
-    """Why this person may not; empty if they may."""
+def get_denial_reason(person: User, method: str, path: str) -> str:
+    """Return why the user may not call the route, or "" if they may."""
     try:
-        admit(person, method, path)
+        authorize_route(person, method, path)
     except SwarmError as error:
         assert error.code is ErrorCode.DENIED and error.details["hint"]
         return error.text
     return ""
 
 
-def test_the_matrix(golden: Golden) -> None:
-    """Each route and each role. Whoever is refused learns who may."""
+def test_permission_matrix_matches_the_golden_file(golden: Golden) -> None:
+    """Covers every route and role. Each denial names the required role."""
     head = "".join(f"{person.access.name.lower():10}" for person in PEOPLE).rstrip()
     lines = [f"{'':42}{head}"]
-    for method, pattern in routes():
+    for method, pattern in list_routes():
         path = pattern.replace("{id}", "x").replace("{name}", "x")
-        refused = [refusal(person, method, path) for person in PEOPLE]
+        refused = [get_denial_reason(person, method, path) for person in PEOPLE]
         words = "".join(f"{'-' if why else 'yes':10}" for why in refused)
         lines.append(f"{method:7}{pattern:35}{words}".rstrip())
-        needed = access_for(method, path)
+        needed = get_required_role(method, path)
         for person, why in zip(PEOPLE, refused, strict=True):
-            if path in OF_MACHINE:
-                assert "only on that machine" in why
+            if path in LOCAL_ONLY_PATHS:
+                assert "must be run on that node" in why
             else:
                 assert bool(why) is (person.access < needed)
                 assert not why or (person.name in why and why.endswith(needed.name.lower())), why
     golden("docker_rights.txt", "\n".join(lines) + "\n")
 
 
-def test_each_entry_is_a_route_and_takes_the_role_of_its_message() -> None:
-    known = {(method, pattern.replace("{name}", "{id}")) for method, pattern in routes()}
-    for entry in TABLE:
+def test_each_entry_is_a_known_route_and_requires_the_role_of_its_message() -> None:
+    known = {(method, pattern.replace("{name}", "{id}")) for method, pattern in list_routes()}
+    for entry in ROUTE_RULES:
         assert (entry.method, entry.pattern.replace("{name...}", "{id}")) in known
         path = entry.pattern.replace("{id}", "x").replace("{name...}", "host:5000/a/b@sha256:1")
-        assert entry_for(entry.method, path) is entry
-        assert access_for(entry.method, path) is rule_for(entry.like).access
+        assert find_route_rule(entry.method, path) is entry
+        assert get_required_role(entry.method, path) is get_rule(entry.like).access
 
 
 @pytest.mark.parametrize(
@@ -74,11 +81,15 @@ def test_each_entry_is_a_route_and_takes_the_role_of_its_message() -> None:
         "",
     ],
 )
-def test_other_spellings_are_for_admins_alone(path: str) -> None:
-    """An engine may take them for another route than they look like."""
-    assert entry_for("GET", path) is None and access_for("GET", path) is Access.ADMIN
+def test_non_canonical_paths_are_admin_only(path: str) -> None:
+    """An engine may resolve such a path to a different route than it appears to be."""
+    assert find_route_rule("GET", path) is None and get_required_role("GET", path) is UserRole.ADMIN
 
 
-def test_no_engine_is_reached_by_a_change_of_somebody_who_is_no_admin() -> None:
-    changing = {entry.pattern for entry in TABLE if entry.way in (Way.NODE, Way.ENGINE) and entry.method != "GET"}
+def test_non_admin_writes_never_reach_the_engine_except_auth() -> None:
+    changing = {
+        entry.pattern
+        for entry in ROUTE_RULES
+        if entry.way in (RouteBackend.NODE, RouteBackend.ENGINE) and entry.method != "GET"
+    }
     assert changing == {"/auth"}

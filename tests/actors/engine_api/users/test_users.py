@@ -1,4 +1,4 @@
-"""People use Docker's API from their own machines, through any manager, with their own rights and in their own name."""
+"""Users call the Docker API from their own machines, through any manager, with their own permissions and identity."""
 
 from __future__ import annotations
 
@@ -8,58 +8,58 @@ from typing import Any
 import pytest
 import trio
 
-from swarm.actors.engine_api.users.rights import OF_MACHINE, access_for
+from swarm.actors.engine_api.users.rights import LOCAL_ONLY_PATHS, get_required_role
 from swarm.model.states import FileKind
-from swarm.model.users import Access
+from swarm.model.users import UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import ListRevisions, ListServices
 from swarm.wire.messages.secrets import CreateFile
-from swarm.wire.messages.users import RemovePeople, WritePerson
+from swarm.wire.messages.users import RemoveUsers, WriteUser
 from tests.actors.engine_api.users.laptops import Laptop, log_in
-from tests.actors.engine_api.users.test_rights import routes
+from tests.actors.engine_api.users.test_rights import list_routes
 
 
 def service(name: str, **container: Any) -> dict[str, Any]:
     return {"Name": name, "TaskTemplate": {"ContainerSpec": {"Image": "nginx", **container}}}
 
 
-def test_each_role_gets_what_the_table_says() -> None:
-    """Every route, asked of a real manager. 403 is for what the role may not do, and for nothing else."""
+def test_each_role_is_authorized_according_to_the_route_table() -> None:
+    """Requests every route from a real manager. The status is 403 if and only if the role lacks permission."""
 
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
         for name, access, stacks in (
-            ("vic", Access.VIEWER, ()),
-            ("anna", Access.DEPLOYER, ("x",)),
-            ("ada", Access.ADMIN, ()),
+            ("vic", UserRole.VIEWER, ()),
+            ("anna", UserRole.DEPLOYER, ("x",)),
+            ("ada", UserRole.ADMIN, ()),
         ):
             laptop = await log_in(world, name, access, *stacks)
-            for method, pattern in routes():
+            for method, pattern in list_routes():
                 path = pattern.replace("{id}", "x").replace("{name}", "x")
-                if method == "HEAD" or (access is Access.ADMIN and path == "/events"):
+                if method == "HEAD" or (access is UserRole.ADMIN and path == "/events"):
                     continue
                 query = "?until=1" if path == "/events" else ""
                 async with laptop.docker() as docker:
                     got = await docker.ask(method, path + query, None if method == "GET" else {"Name": "x"})
-                refused = path in OF_MACHINE or access < access_for(method, path)
+                refused = path in LOCAL_ONLY_PATHS or access < get_required_role(method, path)
                 assert (got.status == 403) is refused, (name, method, path, got)
-                assert not refused or name in got.body.decode() or path in OF_MACHINE
+                assert not refused or name in got.body.decode() or path in LOCAL_ONLY_PATHS
 
     assert run_world("rights", story).violations == []
 
 
-def test_a_deployer_changes_their_own_stack_and_the_history_names_them() -> None:
+def test_deployer_changes_their_own_stack_and_is_recorded_as_author() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=2, workers=1)
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
-        await trio.sleep(1)  # the other manager hears of her
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
+        await trio.sleep(1)  # wait for the new user to replicate to the other manager
         for number, manager in enumerate(("m1", "m2")):
             async with anna.docker(manager) as docker:
                 name = f"shop_{number}"
                 made = await docker.post("/services/create", service(name))
                 status, text = await docker.refusal("POST", "/services/create", service(f"bank_{number}"))
-                assert status == 403 and "anna may not change" in text and "what belongs to anna: shop" in text
+                assert status == 403 and "anna may not change" in text and "stacks owned by anna: shop" in text
                 bind = {"Type": "bind", "Source": "/", "Target": "/host"}
                 status, text = await docker.refusal("POST", "/services/create", service("shop_x", Mounts=[bind]))
                 assert status == 403 and "needs host privileges (binds)" in text
@@ -73,11 +73,11 @@ def test_a_deployer_changes_their_own_stack_and_the_history_names_them() -> None
     assert run_world("deployer", story).violations == []
 
 
-def test_nobody_sees_the_names_of_others_secrets() -> None:
+def test_deployer_cannot_see_secret_names_of_other_stacks() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
-        ada = await log_in(world, "ada", Access.ADMIN)
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        ada = await log_in(world, "ada", UserRole.ADMIN)
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         for name in ("shop_key", "bank_key"):
             await world.ask("m1", CreateFile(FileKind.SECRET, name, b"x"), to="files")
         async with ada.docker() as docker:
@@ -87,7 +87,7 @@ def test_nobody_sees_the_names_of_others_secrets() -> None:
                 use = {"SecretID": ids[f"{stack}_key"], "SecretName": f"{stack}_key", "File": file}
                 await docker.post("/services/create", service(f"{stack}_web", Secrets=[use]))
             assert b"bank_key" in (await docker.ask("GET", "/services")).body
-        await trio.sleep(1)  # tasks are made; no machine here runs containers
+        await trio.sleep(1)  # wait for the tasks to be created; no node here runs containers
         now = world.nodes["m1"].machine.clock.now()
         async with anna.docker() as docker:
             assert [each["Spec"]["Name"] for each in await docker.get("/secrets")] == ["shop_key"]
@@ -108,8 +108,8 @@ def test_nobody_sees_the_names_of_others_secrets() -> None:
 
 
 @pytest.mark.parametrize("change", ["removed", "revoked", "demoted"])
-def test_who_is_removed_is_out_within_a_second_on_every_manager(change: str) -> None:
-    """Also from what is under way: here, events that are followed through each manager."""
+def test_revoked_access_takes_effect_within_a_second_on_every_manager(change: str) -> None:
+    """This includes requests in progress, here an event stream through each manager."""
 
     async def ended(laptop: Laptop, manager: str, begun: trio.Event, over: list[float]) -> None:
         async with laptop.docker(manager) as docker:
@@ -122,7 +122,7 @@ def test_who_is_removed_is_out_within_a_second_on_every_manager(change: str) -> 
 
     async def story(world: World) -> None:
         await world.boot(managers=3, workers=0)
-        anna = await log_in(world, "anna", Access.DEPLOYER, "shop")
+        anna = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         await trio.sleep(1)
         over: list[float] = []
         async with trio.open_nursery() as nursery:
@@ -134,9 +134,9 @@ def test_who_is_removed_is_out_within_a_second_on_every_manager(change: str) -> 
             await world.ask(
                 "m1",
                 {
-                    "removed": RemovePeople(("anna",)),
-                    "revoked": WritePerson("anna", is_new=False, revokes=True),
-                    "demoted": WritePerson("anna", Access.VIEWER, (), is_new=False, invites=False),
+                    "removed": RemoveUsers(("anna",)),
+                    "revoked": WriteUser("anna", is_new=False, revokes=True),
+                    "demoted": WriteUser("anna", UserRole.VIEWER, (), is_new=False, invites=False),
                 }[change],
                 to="people",
             )
@@ -149,21 +149,21 @@ def test_who_is_removed_is_out_within_a_second_on_every_manager(change: str) -> 
             async with anna.link(manager) as link:
                 with pytest.raises(SwarmError) as caught:
                     await link.ask(ListServices(), timeout_s=10)
-                assert caught.value.code is ErrorCode.DENIED and "no longer counts" in caught.value.text
+                assert caught.value.code is ErrorCode.DENIED and "no longer valid" in caught.value.text
 
     assert run_world(f"out {change}", story).violations == []
 
 
-def test_a_program_of_docker_gets_a_refusal_that_it_can_show() -> None:
+def test_docker_client_gets_a_displayable_permission_error() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)
-        vic = await log_in(world, "vic", Access.VIEWER)
+        vic = await log_in(world, "vic", UserRole.VIEWER)
         async with vic.docker() as docker:
             got = await docker.ask("POST", "/containers/create", {"Image": "x"})
             assert got.status == 403 and got.headers["api-version"]
             assert json.loads(got.body)["message"] == (
-                "vic is a viewer, and POST /containers/create of Docker's API takes an admin; an admin changes it: "
-                "swarm user update vic --role admin"
+                "vic is a viewer, but POST /containers/create of Docker's API requires an admin; an admin can "
+                "change the role with swarm user update vic --role admin"
             )
 
     assert run_world("refusal", story).violations == []

@@ -1,4 +1,4 @@
-"""Committed entries on their way to the store: cut into turns, none lost, in order."""
+"""Committed entries reach the store in order and without loss, split across turns."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ from typing import Any
 
 import pytest
 
-from swarm.actors.raft.log.feed import TURN_BYTES, StoreFeed
+from swarm.actors.raft.log.feed import APPLY_BATCH_BYTES, StoreFeed
 from swarm.actors.raft.messages import ApplyEntries
 from swarm.raft.messages import Entry, EntryKind
 
 
 class Anything:
-    """A core, or proposals, that have nothing to say."""
+    """A stub for the Raft core or the proposals, whose methods all do nothing."""
 
     def __getattr__(self, name: str) -> Any:
         return lambda *args: None
 
 
 class Store:
-    """Takes everything at once."""
+    """A fake store that accepts every message immediately."""
 
     def __init__(self) -> None:
         self.taken: list[ApplyEntries] = []
@@ -29,11 +29,11 @@ class Store:
         return True
 
 
-def fed(sizes: list[int]) -> list[ApplyEntries]:
+def feed_entries(sizes: list[int]) -> list[ApplyEntries]:
     store, anything = Store(), Anything()
     feed = StoreFeed(anything, anything, anything, anything)
     feed._store = store  # type: ignore[assignment]
-    feed.give(tuple(Entry(index, 1, EntryKind.NORMAL, bytes(size)) for index, size in enumerate(sizes, 1)))
+    feed.send_committed(tuple(Entry(index, 1, EntryKind.NORMAL, bytes(size)) for index, size in enumerate(sizes, 1)))
     return store.taken
 
 
@@ -41,13 +41,13 @@ def fed(sizes: list[int]) -> list[ApplyEntries]:
     ("sizes", "turns"),
     [
         ([100] * 5, [5]),
-        ([TURN_BYTES // 2] * 5, [2, 2, 1]),
-        ([100, 10 * TURN_BYTES, 100], [2, 1]),
-        ([TURN_BYTES], [1]),
+        ([APPLY_BATCH_BYTES // 2] * 5, [2, 2, 1]),
+        ([100, 10 * APPLY_BATCH_BYTES, 100], [2, 1]),
+        ([APPLY_BATCH_BYTES], [1]),
     ],
 )
-def test_a_burst_is_cut_into_turns(sizes: list[int], turns: list[int]) -> None:
-    taken = fed(sizes)
+def test_burst_is_split_across_turns(sizes: list[int], turns: list[int]) -> None:
+    taken = feed_entries(sizes)
     assert [len(message.entries) for message in taken] == turns
     assert [entry.index for message in taken for entry in message.entries] == list(range(1, len(sizes) + 1))
     assert [message.through for message in taken] == [message.entries[-1].index for message in taken]

@@ -1,4 +1,4 @@
-"""What a member says of entries that it, or its leader, has lost."""
+"""How a member reports log entries that it or its leader has lost."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import pytest
 import trio
 import trio.testing
 
-from swarm.actors.raft.messages import TakePart
-from swarm.ports.storage.raft_log.store import Gap
-from swarm.raft.recovery import Return
+from swarm.actors.raft.messages import FinishRecovery
+from swarm.ports.storage.raft_log.store import LogGap
+from swarm.raft.recovery import RecoveryConditions
 from tests.actors.raft.world import open_cluster, propose_until_done
 
 
-async def test_a_member_with_a_gap_is_silent_until_it_is_told_to_take_part(
+async def test_member_with_a_log_gap_is_silent_until_told_to_participate(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_cluster(1) as board:
@@ -20,23 +20,23 @@ async def test_a_member_with_a_gap_is_silent_until_it_is_told_to_take_part(
         for number in range(5):
             await node.propose(b"%d" % number)
         await node.crash()
-        node.disk.lose(2)
+        node.disk.lose_entries(2)
         await node.start()
         await trio.sleep(5)
         status = await node.status()
         assert status.is_silent and status.has_lost and status.role == "follower"
-        assert "has lost writes that it had acknowledged: it ends at entry" in status.problem
-        await node.raft.tell(TakePart(Return(status.term, status.last_term, status.last_index)))
+        assert "has lost writes that it had acknowledged: the log ends at entry" in status.problem
+        await node.raft.tell(FinishRecovery(RecoveryConditions(status.term, status.last_term, status.last_index)))
         await trio.sleep(1)
         status = await node.status()
         assert (status.role, status.problem, status.has_lost) == ("leader", "", False)
-        assert node.disk.gap is Gap.NONE
+        assert node.disk.gap is LogGap.NONE
 
 
-async def test_a_member_whose_leader_lacks_committed_entries_says_so_and_so_does_the_leader(
+async def test_committed_entries_missing_on_the_leader_are_reported_by_both_sides(
     autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """`Reachable, 36 behind`, and no reason anywhere."""
+    """Regression test: the status showed `Reachable, 36 behind` with no reason anywhere."""
     async with open_cluster(3) as board:
         for number in range(3):
             await propose_until_done(board, b"%d" % number)
@@ -47,7 +47,7 @@ async def test_a_member_whose_leader_lacks_committed_entries_says_so_and_so_does
             await propose_until_done(board, b"only two have %d" % number)
         await first.crash()
         await second.crash()
-        second.disk.lose(8, Gap.NONE)  # and nothing tells
+        second.disk.lose_entries(8, LogGap.NONE)  # the loss leaves no trace
         await second.start()
         await third.start()
         leader = await board.leader()

@@ -1,4 +1,4 @@
-"""When members take snapshots and compact their logs, and how one that is far behind gets one."""
+"""When members take snapshots and compact their logs, and how a member that is far behind receives a snapshot."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import trio
 import trio.testing
 
 from swarm.actors.raft.member import RaftMember
-from swarm.actors.raft.messages import SetCompaction
-from swarm.actors.raft.start import MemberStart
+from swarm.actors.raft.messages import SetCompactionSettings
+from swarm.actors.raft.start import MemberStartOptions
 from swarm.ports.storage.raft_log.store import LogDamaged
 from swarm.raft.messages import Index, RaftSnapshot
 from swarm.runtime.scope import open_scope
@@ -23,7 +23,7 @@ async def test_a_member_far_behind_catches_up_by_snapshot(autojump_clock: trio.t
         await behind.crash()
         for node in board.nodes.values():
             if node.up:
-                await node.raft.tell(SetCompaction(snapshot_interval=50, kept_entries=5))
+                await node.raft.tell(SetCompactionSettings(snapshot_interval=50, kept_entries=5))
         for number in range(400):
             await leader.propose(b"%d" % number)
         await trio.sleep(1)
@@ -41,21 +41,21 @@ async def test_a_member_far_behind_catches_up_by_snapshot(autojump_clock: trio.t
 async def test_without_an_interval_no_snapshot_is_taken(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(1) as board:
         node = board.nodes[1]
-        await node.raft.tell(SetCompaction(snapshot_interval=0, kept_entries=5))
+        await node.raft.tell(SetCompactionSettings(snapshot_interval=0, kept_entries=5))
         for number in range(20):
             await node.propose(b"%d" % number)
         await trio.sleep(1)
         assert node.disk.snapshot is None
 
 
-async def test_a_leader_whose_saved_snapshot_is_damaged_makes_another_for_a_member_far_behind(
+async def test_leader_replaces_a_corrupt_snapshot_for_a_lagging_member(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with open_cluster(3) as board:
         leader = await board.leader()
         behind = next(node for node in board.nodes.values() if node is not leader)
         await behind.crash()
-        await leader.raft.tell(SetCompaction(snapshot_interval=50, kept_entries=5))
+        await leader.raft.tell(SetCompactionSettings(snapshot_interval=50, kept_entries=5))
         for number in range(420):
             await leader.propose(b"%d" % number)
         await trio.sleep(1)
@@ -81,15 +81,15 @@ async def test_no_snapshot_is_taken_while_one_is_sent(autojump_clock: trio.testi
         leader = await board.leader()
         behind = next(node for node in board.nodes.values() if node is not leader)
         await behind.crash()
-        await leader.raft.tell(SetCompaction(snapshot_interval=50, kept_entries=5))
+        await leader.raft.tell(SetCompactionSettings(snapshot_interval=50, kept_entries=5))
         for number in range(600):
             await leader.propose(b"%d" % number)
         await trio.sleep(1)
         await behind.start()
-        while not leader.member.raft.sending:
+        while not leader.member.raft.snapshots_in_transfer:
             await trio.sleep(0.001)
         sent, more = leader.disk.snapshot, 0
-        while leader.member.raft.sending:
+        while leader.member.raft.snapshots_in_transfer:
             assert leader.disk.snapshot is sent
             await leader.propose(b"more")
             more += 1
@@ -100,10 +100,10 @@ async def test_no_snapshot_is_taken_while_one_is_sent(autojump_clock: trio.testi
         assert leader.disk.snapshot is not sent
 
 
-async def test_a_restarted_store_is_filled_again(autojump_clock: trio.testing.MockClock) -> None:
+async def test_restarted_store_is_repopulated(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(1) as board:
         node = board.nodes[1]
-        await node.raft.tell(SetCompaction(snapshot_interval=30, kept_entries=5))
+        await node.raft.tell(SetCompactionSettings(snapshot_interval=30, kept_entries=5))
         for number in range(100):
             await node.propose(b"%d" % number)
         await trio.sleep(1)
@@ -115,11 +115,13 @@ async def test_a_restarted_store_is_filled_again(autojump_clock: trio.testing.Mo
         assert again == [b"%d" % number for number in range(100)] + [b"last"]
 
 
-async def test_a_damaged_snapshot_is_an_error_of_the_start(autojump_clock: trio.testing.MockClock) -> None:
-    """It was met only when the store was filled, and then the member crashed instead of saying what is wrong."""
+async def test_corrupt_snapshot_fails_member_startup(autojump_clock: trio.testing.MockClock) -> None:
+    """Regression test: the corruption was detected only while populating the store, so the member crashed instead of
+    reporting it.
+    """
     async with open_cluster(1) as board:
         node = board.nodes[1]
-        await node.raft.tell(SetCompaction(snapshot_interval=5, kept_entries=0))
+        await node.raft.tell(SetCompactionSettings(snapshot_interval=5, kept_entries=0))
         for number in range(9):
             await node.propose(b"%d" % number)
         await trio.sleep(1)
@@ -133,14 +135,15 @@ async def test_a_damaged_snapshot_is_an_error_of_the_start(autojump_clock: trio.
         with pytest.raises(LogDamaged, match="chunk 1"):
             async with open_scope("again") as scope:
                 await scope.start(
-                    "raft", lambda: RaftMember(MemberStart(node.me), node.disk, Dialler(board, node), SeededEntropy(1))
+                    "raft",
+                    lambda: RaftMember(MemberStartOptions(node.me), node.disk, Dialler(board, node), SeededEntropy(1)),
                 )
 
 
-async def test_a_member_that_stops_in_the_middle_of_a_compaction_asks_nothing_of_a_closed_disk(
+async def test_member_stopped_during_compaction_does_not_use_the_closed_disk(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A manager that was restarted in order at that moment ended with a traceback."""
+    """Regression test: a manager that was restarted cleanly during a compaction exited with a traceback."""
     said: list[str] = []
 
     async def compact(self: MemoryLogStore, through: Index) -> None:
@@ -157,7 +160,7 @@ async def test_a_member_that_stops_in_the_middle_of_a_compaction_asks_nothing_of
     monkeypatch.setattr(MemoryLogStore, "aclose", aclose)
     async with open_cluster(1) as board:
         node = board.nodes[1]
-        await node.raft.tell(SetCompaction(snapshot_interval=20, kept_entries=0))
+        await node.raft.tell(SetCompactionSettings(snapshot_interval=20, kept_entries=0))
         for number in range(30):
             await node.propose(b"%d" % number)
         while not said:
@@ -166,10 +169,10 @@ async def test_a_member_that_stops_in_the_middle_of_a_compaction_asks_nothing_of
         assert said == ["compacting", "closing", "closed"]
 
 
-async def test_a_large_state_is_not_written_anew_for_few_changes(autojump_clock: trio.testing.MockClock) -> None:
+async def test_large_snapshot_is_not_rewritten_for_few_changes(autojump_clock: trio.testing.MockClock) -> None:
     async with open_cluster(1) as board:
         node = board.nodes[1]
-        await node.raft.tell(SetCompaction(snapshot_interval=20, kept_entries=0))
+        await node.raft.tell(SetCompactionSettings(snapshot_interval=20, kept_entries=0))
         for _ in range(18):
             await node.propose(b"x" * 100_000)
         await trio.sleep(1)

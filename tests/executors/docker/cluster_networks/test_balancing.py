@@ -1,4 +1,4 @@
-"""Services' virtual addresses between containers of two machines, each with an engine of its own."""
+"""Tests load balancing over service virtual IPs between containers on two hosts, each with its own Docker Engine."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from attrs import evolve
 
 from swarm.executors.base import Running
 from swarm.executors.docker.cluster_networks import networks
-from swarm.model.addresses.subnets import NetworkPlace
-from swarm.ports.network.links import Devices
+from swarm.model.addresses.subnets import NodeNetwork
+from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.rule_tables import RuleTable
-from tests.executors.docker.cluster_networks.test_networks import BACKEND, place, started, workload
+from tests.executors.docker.cluster_networks.test_networks import BACKEND, place, run_container, workload
 from tests.executors.docker.machines import Machine, machines
 
 pytestmark = pytest.mark.needs("own-engine")
@@ -54,35 +54,35 @@ def two(image_builder: Callable[[Any], str]) -> Iterator[list[Machine]]:
 
 @pytest.fixture(autouse=True)
 def quick_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(networks, "KEEP_PERIOD_S", 0.2)
+    monkeypatch.setattr(networks, "REPAIR_INTERVAL_S", 0.2)
 
 
-async def asked(machine: Machine, client: Running, address: str, count: int = ASKED) -> Counter[str]:
-    """How often each host name, or error, answers a container at this address."""
+async def count_responses(machine: Machine, client: Running, address: str, count: int = ASKED) -> Counter[str]:
+    """Send HTTP requests from the client container to the address, and count the responses by host name or error."""
     script = f"for i in $(seq {count}); do timeout 2 wget -O- http://{address}/name 2>/dev/null || echo code $?; done"
     said = await trio.to_thread.run_sync(machine.docker, "exec", client.handle, "sh", "-c", script)
     return Counter(said.split("\n")[:-1])
 
 
 class Cluster:
-    """Two nodes on one network, with containers that each serve a page with their host name."""
+    """Two nodes on one network, whose containers each serve their host name over HTTP."""
 
     def __init__(self, machines: list[Machine], stack: AsyncExitStack) -> None:
         self.machines = machines
         self.executors = [machine.executor(f"n{number}") for number, machine in enumerate(machines, 1)]
-        self.places: list[NetworkPlace] = [place(BACKEND, 1), place(BACKEND, 2)]
+        self.places: list[NodeNetwork] = [place(BACKEND, 1), place(BACKEND, 2)]
         self._stack = stack
 
     async def task(self, at: int, name: str) -> Running:
-        """A new container on a machine."""
+        """Start a new container on the host with index `at`."""
         task = workload(self.places[at], hostname=name)
-        running = await self._stack.enter_async_context(started(self.executors[at], task))
+        running = await self._stack.enter_async_context(run_container(self.executors[at], task))
         write = "until [ -d /www ]; do :; done; hostname >/www/name"
         await trio.to_thread.run_sync(self.machines[at].docker, "exec", running.handle, "sh", "-c", write)
         return running
 
     async def serve(self, **services: list[Running]) -> None:
-        """Tell both nodes the tasks of `web`, and of a service at `NONE`."""
+        """Configure both nodes with the backend tasks of `web` and of the service whose virtual IP is `NONE`."""
         addresses = {"web": WEB, "none": NONE}
         wanted = {
             addresses[name]: tuple(sorted(it.addresses[0].address for it in its)) for name, its in services.items()
@@ -104,15 +104,13 @@ async def cluster(machines: list[Machine], *, is_internal: bool = False) -> Asyn
 
 
 @pytest.mark.parametrize("is_internal", [False, True])
-async def test_an_address_leads_to_all_tasks_of_its_service_on_all_machines(
-    two: list[Machine], is_internal: bool
-) -> None:
+async def test_virtual_ip_balances_across_tasks_on_all_hosts(two: list[Machine], is_internal: bool) -> None:
     async with cluster(two, is_internal=is_internal) as it:
         here, there, other = await it.task(0, "here"), await it.task(1, "there"), await it.task(0, "client")
         await it.serve(web=[here, there], none=[])
-        seen = await asked(two[0], other, WEB)
+        seen = await count_responses(two[0], other, WEB)
         assert {*seen} == {"here", "there"} and seen.total() == ASKED
-        seen = await asked(two[1], there, WEB)
+        seen = await count_responses(two[1], there, WEB)
         assert {*seen} == {"here", "there"}, "a task that uses its own service reaches itself too"
         page = await trio.to_thread.run_sync(
             two[0].docker, "exec", other.handle, "wget", "-qO-", f"http://{WEB}/cgi-bin/who"
@@ -120,45 +118,45 @@ async def test_an_address_leads_to_all_tasks_of_its_service_on_all_machines(
         assert page.strip() == other.addresses[0].address, "tasks see who asks"
 
         await it.serve(web=[there], none=[])
-        assert {*await asked(two[0], other, WEB)} == {"there"}
-        (refused,) = await asked(two[0], other, "10.64.0.77", 1)
+        assert {*await count_responses(two[0], other, WEB)} == {"there"}
+        (refused,) = await count_responses(two[0], other, "10.64.0.77", 1)
         assert refused == "code 1"
-        (late,) = await asked(two[0], other, NONE, 1)
+        (late,) = await count_responses(two[0], other, NONE, 1)
         assert late == "code 143", "the next task may come any moment"
 
 
-async def test_what_others_remove_comes_back(two: list[Machine]) -> None:
+async def test_externally_removed_rules_and_devices_are_restored(two: list[Machine]) -> None:
     async with cluster(two) as it, trio.open_nursery() as nursery:
         web, client = await it.task(1, "web"), await it.task(0, "client")
         await it.serve(web=[web])
-        assert {*await asked(two[0], client, WEB, 1)} == {"web"}
+        assert {*await count_responses(two[0], client, WEB, 1)} == {"web"}
         nursery.start_soon(it.executors[0].run)
         for command in REMOVALS:
             two[0].run(*command.format(peer=two[1].address).split())
             with trio.fail_after(60):
-                while {*await asked(two[0], client, WEB, 1)} != {"web"}:
+                while {*await count_responses(two[0], client, WEB, 1)} != {"web"}:
                     await trio.sleep(0.1)
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("command", UNSEEN)
-async def test_what_keeps_others_out_comes_back(two: list[Machine], command: str) -> None:
-    """Clients notice nothing, so the count of the rules is looked at."""
+async def test_externally_removed_isolation_rules_are_restored(two: list[Machine], command: str) -> None:
+    """Clients do not notice when these rules are missing, so the test compares rule counts."""
     async with cluster(two) as it, trio.open_nursery() as nursery:
         await it.serve(web=[await it.task(0, "web")])
         tables = [("ip", "swarm-1"), ("bridge", "swarm-1"), ("inet", "swarm-1")]
-        links = Devices(two[0].inside, two[0].open_socket)
-        before = await links.sizes([RuleTable(*table) for table in tables])
+        links = NetworkDevices(two[0].inside, two[0].open_socket)
+        before = await links.get_table_sizes([RuleTable(*table) for table in tables])
         nursery.start_soon(it.executors[0].run)
         two[0].run(*command.split())
         with trio.fail_after(60):
-            while await links.sizes([RuleTable(*table) for table in tables]) != before:
+            while await links.get_table_sizes([RuleTable(*table) for table in tables]) != before:
                 await trio.sleep(0.1)
         nursery.cancel_scope.cancel()
 
 
-async def test_two_nodes_of_one_machine_serve_the_same(two: list[Machine]) -> None:
-    """Each finds that the other has made the change already."""
+async def test_two_nodes_on_one_host_can_apply_same_balancing_rules(two: list[Machine]) -> None:
+    """Each node finds that the other node has already made the change."""
     async with cluster(two) as it:
         one, other, client = await it.task(1, "one"), await it.task(1, "other"), await it.task(0, "client")
         twin = two[0].executor("twin")
@@ -167,7 +165,7 @@ async def test_two_nodes_of_one_machine_serve_the_same(two: list[Machine]) -> No
             wanted = [tasks[name] for name in names]
             await it.serve(web=wanted)
             await twin.balance(it.places[0], {WEB: [task.addresses[0].address for task in wanted]})
-            assert {*await asked(two[0], client, WEB)} == names
+            assert {*await count_responses(two[0], client, WEB)} == names
         await it.serve()
-        (refused,) = await asked(two[0], client, WEB, 1)
+        (refused,) = await count_responses(two[0], client, WEB, 1)
         assert refused != "other"

@@ -1,4 +1,4 @@
-"""Which container asks for a name, as a scripted engine tells it."""
+"""Tests the identification of the container that sent a DNS query, using a scripted engine."""
 
 from __future__ import annotations
 
@@ -10,14 +10,19 @@ import trio
 from attrs import define, field
 
 from swarm.executors.base import ExecutorError
-from swarm.executors.capabilities import Asker
-from swarm.executors.docker.cluster_networks.dns_clients import FIND_S, KNOWN_S, UNKNOWN_S, Askers
+from swarm.executors.capabilities import DnsClient
+from swarm.executors.docker.cluster_networks.dns_clients import (
+    DNS_CLIENT_CACHE_TTL_S,
+    LOOKUP_TIMEOUT_S,
+    NEGATIVE_CACHE_TTL_S,
+    DnsClientCache,
+)
 from swarm.executors.docker.connection.engine import Engine
 
 
 @define
 class ScriptedEngine:
-    """One container, on the networks 1 and 2, and what was asked."""
+    """A fake engine that has one container, attached to networks 1 and 2, and records the inspect requests it receives."""
 
     asked: list[str] = field(factory=list)
     address: str = "10.64.7.2"
@@ -46,39 +51,37 @@ class ScriptedEngine:
         }
 
 
-KNOWN = Asker(frozenset({1, 2}), ("192.0.2.53",), stack="shop")
+KNOWN = DnsClient(frozenset({1, 2}), ("192.0.2.53",), stack="shop")
 
 
-async def test_a_container_is_looked_up_once_until_it_ends(autojump_clock: Any) -> None:
+async def test_container_lookup_is_cached_until_exit_or_expiry(autojump_clock: Any) -> None:
     engine: Any = ScriptedEngine()
-    askers = Askers(engine)
+    askers = DnsClientCache(engine)
     for _ in range(3):
         assert await askers.find(1, "10.64.7.2") == KNOWN
     assert engine.asked == ["swarm-1", "c1"]
-    askers.ended("other")
+    askers.forget_container("other")
     assert await askers.find(1, "10.64.7.2") == KNOWN and len(engine.asked) == 2
-    askers.ended("c1")
+    askers.forget_container("c1")
     assert await askers.find(1, "10.64.7.2") == KNOWN and len(engine.asked) == 4
-    await trio.sleep(KNOWN_S)
+    await trio.sleep(DNS_CLIENT_CACHE_TTL_S)
     assert await askers.find(1, "10.64.7.2") == KNOWN and len(engine.asked) == 6
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
-async def test_a_stranger_who_asks_all_the_time_does_not_keep_the_engine_busy(
-    autojump_clock: Any, is_silent: bool
-) -> None:
+async def test_repeated_queries_from_unknown_client_do_not_flood_engine(autojump_clock: Any, is_silent: bool) -> None:
     engine: Any = ScriptedEngine(is_silent=is_silent)
-    askers = Askers(engine)
+    askers = DnsClientCache(engine)
     async with trio.open_nursery() as nursery:
         for _ in range(100):
             nursery.start_soon(askers.find, 1, "10.64.8.9")
     assert len(engine.asked) <= 1
-    await trio.sleep(UNKNOWN_S)
+    await trio.sleep(NEGATIVE_CACHE_TTL_S)
     assert await askers.find(1, "10.64.8.9") is None
 
 
-async def test_names_do_not_wait_for_a_busy_engine(autojump_clock: Any) -> None:
+async def test_client_lookup_times_out_when_engine_is_slow(autojump_clock: Any) -> None:
     engine: Any = ScriptedEngine(delay_s=30)
     began = trio.current_time()
-    assert await Askers(engine).find(1, "10.64.7.2") is None
-    assert trio.current_time() - began == pytest.approx(FIND_S)
+    assert await DnsClientCache(engine).find(1, "10.64.7.2") is None
+    assert trio.current_time() - began == pytest.approx(LOOKUP_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Containers find names and each other where the machine's own firewall drops what it does not know."""
+"""Tests that containers can reach DNS and each other when the host firewall drops traffic by default."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 import trio
 
-from tests.executors.docker.cluster_networks.test_networks_ipv6 import BACKEND, WEB, answers, nodes, two
+from tests.executors.docker.cluster_networks.test_networks_ipv6 import BACKEND, WEB, nodes, two, wait_for_response
 from tests.executors.docker.machines import Machine
 
 pytestmark = pytest.mark.needs("own-engine")
@@ -49,7 +49,7 @@ except TimeoutError:
 
 @pytest.fixture
 def closed(two: list[Machine]) -> Iterator[Machine]:
-    """The first machine, which drops what it does not know."""
+    """The first host, with its firewall policies set to DROP."""
     here = two[0]
     policies = {(tool, chain): "ACCEPT" for tool in TOOLS for chain in ("INPUT", "FORWARD")}
     policies["iptables", "FORWARD"] = "DROP"  # the engine's own choice
@@ -65,27 +65,27 @@ def closed(two: list[Machine]) -> Iterator[Machine]:
 
 
 @contextmanager
-def answering(machine: Machine) -> Iterator[None]:
-    """A program of the machine listens at the network's gateway."""
+def run_gateway_server(machine: Machine) -> Iterator[None]:
+    """Run a process on the host that listens on the network's gateway address."""
     with subprocess.Popen([*machine.inside, sys.executable, "-c", ANSWER], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None and process.stdout.readline() == b"ready\n"
         yield
         process.kill()
 
 
-def rules(machine: Machine) -> list[str]:
+def list_filter_rules(machine: Machine) -> list[str]:
     saved = "".join(machine.run(f"{tool}-save", "-t", "filter") for tool in TOOLS)
     return [line for line in saved.splitlines() if line.startswith("-A")]
 
 
-async def test_names_and_services_are_reached_beside_a_firewall(two: list[Machine], closed: Machine) -> None:
-    before = rules(closed)
+async def test_dns_and_services_are_reachable_with_default_drop_firewall(two: list[Machine], closed: Machine) -> None:
+    before = list_filter_rules(closed)
     async with nodes(two, BACKEND) as it:
         server, client = await it.task(0, "server"), await it.task(0, "client")
         await it.serve({WEB: (server.addresses[0].address_ipv6,)})
-        await answers(closed, client, WEB, "server")
-        with answering(closed):
+        await wait_for_response(closed, client, WEB, "server")
+        with run_gateway_server(closed):
             pid = closed.docker("inspect", "--format", "{{.State.Pid}}", client.handle).strip()
             inside = ("nsenter", f"--net=/proc/{pid}/ns/net", sys.executable, "-c", ASK)
             assert await trio.to_thread.run_sync(closed.run, *inside) == "names only\n"
-    assert rules(closed) == before
+    assert list_filter_rules(closed) == before

@@ -1,4 +1,4 @@
-"""Networks with IPv6 between containers of two machines, each with an engine of its own."""
+"""Tests IPv6 networks between containers on two hosts, each with its own Docker Engine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.executors.base import ExecutorError, Running
 from swarm.executors.docker.cluster_networks import networks
 from swarm.model.objects import Network, TaskAddress
 from swarm.model.specs import ContainerSpec
-from tests.executors.docker.cluster_networks.test_networks import place, started, workload
+from tests.executors.docker.cluster_networks.test_networks import place, run_container, workload
 from tests.executors.docker.machines import PREFIX_IPV6, Machine, machines
 
 pytestmark = pytest.mark.needs("own-engine")
@@ -34,7 +34,7 @@ def two(image_builder: Callable[[Any], str]) -> Iterator[list[Machine]]:
 
 
 class Nodes:
-    """A node on each machine, both on the network."""
+    """One node per host, with both nodes connected to the network."""
 
     def __init__(self, machines: list[Machine], network: Network, stack: AsyncExitStack) -> None:
         self.machines = machines
@@ -43,16 +43,16 @@ class Nodes:
         self._stack = stack
 
     async def task(self, at: int, name: str) -> Running:
-        """A new container that serves its host name."""
+        """Start a new container that serves its host name."""
         task = workload(self.places[at], hostname=name)
         runtime = task.spec.task.runtime
         assert isinstance(runtime, ContainerSpec)
         runtime = evolve(runtime, command=("sh", "-c", SERVER))
         task = evolve(task, spec=evolve(task.spec, task=evolve(task.spec.task, runtime=runtime)))
-        return await self._stack.enter_async_context(started(self.executors[at], task))
+        return await self._stack.enter_async_context(run_container(self.executors[at], task))
 
     async def serve(self, services: Mapping[str, tuple[str, ...]]) -> None:
-        """Lead these addresses to these tasks on both nodes."""
+        """Route each virtual IP to the given task addresses on both nodes."""
         for executor, mine in zip(self.executors, self.places, strict=True):
             await executor.balance(mine, services)
 
@@ -68,59 +68,61 @@ async def nodes(machines: list[Machine], network: Network) -> AsyncIterator[Node
         yield made
 
 
-async def asked(machine: Machine, client: Running, address: str, count: int = 1) -> Counter[str]:
-    """How often each host name, or error, answers a container at this address."""
+async def count_responses(machine: Machine, client: Running, address: str, count: int = 1) -> Counter[str]:
+    """Send HTTP requests from the client container to the address, and count the responses by host name or error."""
     ask = f"timeout 3 wget -O- 'http://[{address}]/name' 2>/dev/null || echo code $?"
     script = f"for i in $(seq {count}); do {ask}; done"
     said = await trio.to_thread.run_sync(machine.docker, "exec", client.handle, "sh", "-c", script)
     return Counter(said.split("\n")[:-1])
 
 
-async def answers(machine: Machine, client: Running, address: str, name: str) -> None:
-    """Until this host answers there: its server starts with the container."""
+async def wait_for_response(machine: Machine, client: Running, address: str, name: str) -> None:
+    """Wait until the host `name` responds at the address. Its server may still be starting after the container has started."""
     with trio.fail_after(60):
-        while {*await asked(machine, client, address)} != {name}:
+        while {*await count_responses(machine, client, address)} != {name}:
             await trio.sleep(0.1)
 
 
-async def test_a_service_address_leads_to_tasks_on_all_machines(two: list[Machine]) -> None:
+async def test_ipv6_virtual_ip_balances_across_tasks_on_all_hosts(two: list[Machine]) -> None:
     async with nodes(two, BACKEND) as it:
         here, there, client = await it.task(0, "here"), await it.task(1, "there"), await it.task(0, "client")
         assert there.addresses == (TaskAddress("backend", "10.64.2.2", "fd12:3456:789a:1::2:2"),)
-        await answers(two[0], client, here.addresses[0].address_ipv6, "here")
-        await answers(two[0], client, there.addresses[0].address_ipv6, "there")
+        await wait_for_response(two[0], client, here.addresses[0].address_ipv6, "here")
+        await wait_for_response(two[0], client, there.addresses[0].address_ipv6, "there")
         tasks = (here.addresses[0].address_ipv6, there.addresses[0].address_ipv6)
         await it.serve({WEB: tasks, NONE: (), "10.64.0.9": (here.addresses[0].address,)})
-        seen = await asked(two[0], client, WEB, ASKED)
+        seen = await count_responses(two[0], client, WEB, ASKED)
         assert {*seen} == {"here", "there"} and seen.total() == ASKED
-        seen = await asked(two[1], there, WEB, ASKED)
+        seen = await count_responses(two[1], there, WEB, ASKED)
         assert {*seen} == {"here", "there"}, "a task that uses its own service reaches itself too"
         await it.serve({WEB: tasks[1:], NONE: ()})
-        assert {*await asked(two[0], client, WEB, ASKED)} == {"there"}
+        assert {*await count_responses(two[0], client, WEB, ASKED)} == {"there"}
         await it.serve({WEB: tasks[1:]})
-        assert {*await asked(two[0], client, NONE)} == {"code 1"}, "it is refused"
+        assert {*await count_responses(two[0], client, NONE)} == {"code 1"}, "it is refused"
         await it.serve({})
         assert f"{WEB}/128" not in two[0].run("ip", "addr", "show", "swarm-1")
     for machine in two:
         assert "swarm" not in machine.run("ip", "-brief", "link") + machine.run("nft", "list", "tables")
 
 
-async def test_what_others_remove_comes_back(two: list[Machine], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(networks, "KEEP_PERIOD_S", 0.2)
+async def test_externally_removed_ipv6_rules_and_addresses_are_restored(
+    two: list[Machine], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(networks, "REPAIR_INTERVAL_S", 0.2)
     async with nodes(two, BACKEND) as it, trio.open_nursery() as nursery:
         web, client = await it.task(1, "web"), await it.task(0, "client")
         await it.serve({WEB: (web.addresses[0].address_ipv6,)})
-        await answers(two[0], client, WEB, "web")
+        await wait_for_response(two[0], client, WEB, "web")
         nursery.start_soon(it.executors[0].run)
         for command in ("nft delete table ip6 swarm-1", f"ip -6 addr del {WEB}/128 dev swarm-1"):
             two[0].run(*command.split())
-            await answers(two[0], client, WEB, "web")
+            await wait_for_response(two[0], client, WEB, "web")
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("is_internal", [False, True])
-async def test_only_an_internal_network_has_no_way_out(two: list[Machine], is_internal: bool) -> None:
-    """The world knows no way to the containers' own addresses."""
+async def test_ipv6_egress_is_blocked_only_on_internal_network(two: list[Machine], is_internal: bool) -> None:
+    """The outside world has no route to the containers' own addresses."""
     async with nodes(two, evolve(BACKEND, is_internal=is_internal)) as it:
         client = await it.task(0, "client")
         ping = ("exec", client.handle, "sh", "-c", f"ping -c 1 -W 2 {PREFIX_IPV6}fe || true")
@@ -128,8 +130,8 @@ async def test_only_an_internal_network_has_no_way_out(two: list[Machine], is_in
         assert ("1 packets received" in said) is not is_internal
 
 
-async def test_the_way_out_is_open_when_the_first_container_starts(two: list[Machine]) -> None:
-    """The kernel does not ask first whether others have the bridge's address."""
+async def test_ipv6_addresses_are_not_tentative_when_first_container_starts(two: list[Machine]) -> None:
+    """The kernel must skip duplicate address detection for the bridge's address."""
     addresses = "ip -6 addr show scope global"
     async with nodes(two, BACKEND) as it:
         said = two[0].run(*addresses.split(), "dev", "swarm-1")
@@ -139,9 +141,11 @@ async def test_the_way_out_is_open_when_the_first_container_starts(two: list[Mac
         assert "scope global" in said and "tentative" not in said
 
 
-async def test_a_subnet_that_the_machine_has_a_route_to_is_refused(two: list[Machine]) -> None:
+async def test_ipv6_subnet_that_overlaps_host_route_is_rejected(two: list[Machine]) -> None:
     executor = two[0].executor("n1")
     two[0].run("ip", "addr", "add", "fd12:3456:789a:1::5:5/64", "dev", "net", "nodad")
-    with pytest.raises(ExecutorError, match=r"has a route to: fd12:3456:789a:1::/64 on net; create it with another"):
+    with pytest.raises(
+        ExecutorError, match=r"on this host: fd12:3456:789a:1::/64 on net; create the network with another"
+    ):
         await executor.connect(place(BACKEND, 1), frozenset())
     two[0].run("ip", "addr", "del", "fd12:3456:789a:1::5:5/64", "dev", "net")

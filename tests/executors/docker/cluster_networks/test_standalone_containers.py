@@ -1,4 +1,4 @@
-"""Containers on the cluster's networks that are no tasks: found when something is plugged in, and only then."""
+"""Tests the discovery of standalone containers on cluster networks, which runs only when a container is attached."""
 
 from __future__ import annotations
 
@@ -7,19 +7,22 @@ from pathlib import Path
 from attrs import evolve
 
 from swarm.actors.dispatcher.permissions import DESCRIPTION_BYTES_MAX
-from swarm.executors.docker.cluster_networks.standalone_containers import GUESTS_MAX, Guests
+from swarm.executors.docker.cluster_networks.standalone_containers import (
+    STANDALONE_CONTAINERS_MAX,
+    StandaloneContainerTracker,
+)
 from swarm.executors.docker.config import LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.addresses.subnets import place_of
+from swarm.model.addresses.subnets import compute_node_network
 from swarm.model.codec.plain import dumps
 from swarm.model.ids import NodeNumber
 from swarm.model.objects import Network
-from swarm.model.specs import Guest, NodeDescription
-from swarm.ports.network.devices import Device
+from swarm.model.specs import NodeDescription, StandaloneContainer
+from swarm.ports.network.devices import NetworkDevice
 from tests.executors.docker.fake_engine import FakeEngine
 
-PLACE = place_of(Network("back", 3, "10.64.0.0/16"), NodeNumber(1))
-PORT = Device("veth1", 1500, True, "swarm-3", frozenset(), kind="veth")
+PLACE = compute_node_network(Network("back", 3, "10.64.0.0/16"), NodeNumber(1))
+PORT = NetworkDevice("veth1", 1500, True, "swarm-3", frozenset(), kind="veth")
 
 
 def container(id: str, address: str = "10.64.1.5", **more: object) -> dict[str, object]:
@@ -30,7 +33,7 @@ def container(id: str, address: str = "10.64.1.5", **more: object) -> dict[str, 
     return {"Id": id, "Name": "/debug", "NetworkSettings": {"Networks": networks}, **more}
 
 
-async def test_guests_are_looked_for_when_something_is_connected(tmp_path: Path) -> None:
+async def test_standalone_containers_are_listed_only_when_bridge_ports_change(tmp_path: Path) -> None:
     assert PLACE is not None
     fake = FakeEngine(tmp_path / "socket")
     ours = {"Id": "b" * 64, "Labels": {LABEL_TASK_ID: "t1"}}
@@ -38,9 +41,9 @@ async def test_guests_are_looked_for_when_something_is_connected(tmp_path: Path)
         "GET /containers/json": (200, [{"Id": "a" * 64, "Labels": None}, ours]),
         f"GET /containers/{'a' * 64}/json": (200, container("a" * 64)),
     }
-    told: list[tuple[Guest, ...]] = []
+    told: list[tuple[StandaloneContainer, ...]] = []
     with fake.running():
-        guests = Guests(Engine(fake.env))
+        guests = StandaloneContainerTracker(Engine(fake.env))
         guests.changed = lambda: told.append(guests.known)
         await guests.refresh([PLACE], {"other": evolve(PORT, bridge="br0")})
         assert not fake.requests, "nothing is on the network"
@@ -50,26 +53,29 @@ async def test_guests_are_looked_for_when_something_is_connected(tmp_path: Path)
         fake.answers["GET /containers/json"] = listed
         for _ in "abc":
             await guests.refresh([PLACE], {"veth1": PORT})
-        assert told == [(Guest("a" * 12, "back", ("debug", "a" * 12, "db"), "10.64.1.5"),)]
+        assert told == [(StandaloneContainer("a" * 12, "back", ("debug", "a" * 12, "db"), "10.64.1.5"),)]
         assert len(fake.requests) == 3, "the later looks asked nothing"
         await guests.refresh([PLACE], {})
         assert told[1:] == [()] and len(fake.requests) == 3
 
 
-async def test_an_engine_that_fails_is_asked_again(tmp_path: Path) -> None:
+async def test_discovery_is_retried_after_engine_error_and_result_is_bounded(tmp_path: Path) -> None:
     assert PLACE is not None
     fake = FakeEngine(tmp_path / "socket", answers={"GET /containers/json": (500, {"message": "busy"})})
     with fake.running():
-        guests = Guests(Engine(fake.env))
+        guests = StandaloneContainerTracker(Engine(fake.env))
         await guests.refresh([PLACE], {"veth1": PORT})
-        many = [{"Id": f"{number:064}", "Labels": {}} for number in range(2 * GUESTS_MAX)]
+        many = [{"Id": f"{number:064}", "Labels": {}} for number in range(2 * STANDALONE_CONTAINERS_MAX)]
         inspected = {f"GET /containers/{one['Id']}/json": (200, container(str(one["Id"]))) for one in many}
         fake.answers = {"GET /containers/json": (200, many), **inspected}
         await guests.refresh([PLACE], {"veth1": PORT})
-        assert len(guests.known) == GUESTS_MAX
+        assert len(guests.known) == STANDALONE_CONTAINERS_MAX
         long = container("a" * 64)
         long["NetworkSettings"]["Networks"]["swarm-3"]["Aliases"] = [f"{n}" * 250 for n in range(9)]  # type: ignore[index]
         fake.answers |= dict.fromkeys(inspected, (200, long))
         await guests.refresh([PLACE], {"veth2": evolve(PORT, name="veth2")})
         told = NodeDescription(guests=guests.known)
-        assert 5 < len(guests.known) < GUESTS_MAX and len(dumps(told, NodeDescription)) < DESCRIPTION_BYTES_MAX / 2
+        assert (
+            5 < len(guests.known) < STANDALONE_CONTAINERS_MAX
+            and len(dumps(told, NodeDescription)) < DESCRIPTION_BYTES_MAX / 2
+        )

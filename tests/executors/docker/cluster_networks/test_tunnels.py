@@ -1,6 +1,7 @@
-"""Tunnels and rules between machines as they are found: with several addresses, masquerading, VPNs.
+"""Tests tunnels and firewall rules on realistic hosts: with several addresses, masquerading, or a VPN.
 
-A machine is a network namespace; the bridge of a network is made here, as an engine would, with one container behind it.
+Each host is a network namespace. The tests create the network's bridge as the engine would, with one container
+attached.
 """
 
 from __future__ import annotations
@@ -12,24 +13,24 @@ from collections.abc import Iterator
 import pytest
 
 from swarm.executors.base import ExecutorError
-from swarm.executors.docker.cluster_networks.config import check_routes, guard_rules, tunnel_names
-from swarm.model.addresses.subnets import VXLAN_PORT, NetworkPlace, bridge_name
-from swarm.ports.network.links import Devices
+from swarm.executors.docker.cluster_networks.config import build_guard_rules, check_routes, get_tunnel_names
+from swarm.model.addresses.subnets import VXLAN_PORT, NodeNetwork, format_bridge_name
+from swarm.ports.network.links import NetworkDevices
 from tests.executors.docker.machines import run
 from tests.ports.spaces import Space
 
 pytestmark = pytest.mark.needs("netns", "bridge", "busybox")
 
 NUMBER = 1
-PLACE = NetworkPlace("backend", NUMBER, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.1")
+PLACE = NodeNetwork("backend", NUMBER, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.1")
 
 
 class Box:
-    """A machine with one container."""
+    """A host with one container."""
 
     def __init__(self, space: str, node: int) -> None:
         self.space, self.inner, self.node = space, f"{space}-c", node
-        self.links = Devices(("ip", "netns", "exec", space), Space(space).open_socket)
+        self.links = NetworkDevices(("ip", "netns", "exec", space), Space(space).open_socket)
         run("ip", "netns", "add", space)
         run("ip", "netns", "add", self.inner)
         self.ip("link", "set", "lo", "up")
@@ -41,8 +42,8 @@ class Box:
         run("ip", "netns", "exec", self.space, "nft", rules)
 
     async def join(self, hosts: set[str], source: str = "") -> None:
-        """The engine's bridge and container, then what the product adds."""
-        bridge, tunnel = bridge_name(NUMBER), tunnel_names(NUMBER)[0]
+        """Create the bridge and container as the engine would, then add the rules and tunnel as `swarm` would."""
+        bridge, tunnel = format_bridge_name(NUMBER), get_tunnel_names(NUMBER)[0]
         self.ip("link", "add", bridge, "type", "bridge")
         self.ip("addr", "add", f"10.64.{self.node}.1/16", "dev", bridge)
         self.ip("link", "set", bridge, "up")
@@ -50,20 +51,20 @@ class Box:
         self.ip("link", "set", "port", "master", bridge, "up")
         run("ip", "-n", self.inner, "addr", "add", f"10.64.{self.node}.2/16", "dev", "eth0")
         run("ip", "-n", self.inner, "link", "set", "eth0", "up")
-        await self.links.set_rules(bridge, guard_rules(PLACE, hosts))
+        await self.links.set_rules(bridge, build_guard_rules(PLACE, hosts))
         await self.links.add_tunnel(tunnel, NUMBER, VXLAN_PORT, 1400, min(hosts), source)
-        await self.links.plug(tunnel, bridge)
-        await self.links.flood(tunnel, hosts)
+        await self.links.attach_to_bridge(tunnel, bridge)
+        await self.links.add_flood_hosts(tunnel, hosts)
 
     def reaches(self, address: str) -> bool:
-        """Whether its container reaches another one."""
+        """Return True if this host's container can ping the address."""
         ping = ("ip", "netns", "exec", self.inner, "busybox", "ping", "-c", "3", "-W", "2", address)
         return subprocess.run(ping, capture_output=True).returncode == 0
 
 
 @pytest.fixture
 def pair() -> Iterator[tuple[Box, Box]]:
-    """Two machines with a wire between them; the first has the addresses 198.18.0.5 and 198.18.0.50 there."""
+    """Two hosts connected by a veth pair. The first has the addresses 198.18.0.5 and 198.18.0.50 on that link."""
     mark = f"swarm-test-{secrets.token_hex(4)}"
     made: list[Box] = []
     try:
@@ -82,8 +83,8 @@ def pair() -> Iterator[tuple[Box, Box]]:
                 subprocess.run(["ip", "netns", "delete", space], capture_output=True)
 
 
-async def test_a_node_that_advertises_its_second_address_is_heard_behind_a_bridge(pair: tuple[Box, Box]) -> None:
-    """A host of virtual machines has its network card in a bridge, and tells nodes from containers by their address."""
+async def test_node_advertising_secondary_address_reaches_peer_with_bridged_uplink(pair: tuple[Box, Box]) -> None:
+    """A hypervisor host has its network card in a bridge, so it distinguishes nodes from containers by their address."""
     here, there = pair
     there.ip("link", "add", "uplink", "type", "bridge")
     there.ip("link", "set", "net", "master", "uplink")
@@ -91,26 +92,26 @@ async def test_a_node_that_advertises_its_second_address_is_heard_behind_a_bridg
     there.ip("addr", "add", "198.18.0.2/24", "dev", "uplink")
     await here.join({"198.18.0.2"}, "198.18.0.50")
     await there.join({"198.18.0.50"}, "198.18.0.2")
-    devices = await here.links.devices()
-    assert devices[tunnel_names(NUMBER)[0]].source == "198.18.0.50"
+    devices = await here.links.list_devices()
+    assert devices[get_tunnel_names(NUMBER)[0]].source == "198.18.0.50"
     assert here.reaches("10.64.2.2")
 
 
-async def test_the_source_of_a_tunnel_changes_without_a_new_device(pair: tuple[Box, Box]) -> None:
-    """As when a node begins to encrypt: its network must not lose a packet."""
+async def test_tunnel_source_changes_without_recreating_device(pair: tuple[Box, Box]) -> None:
+    """The source changes when a node enables encryption, and the network must not drop packets then."""
     here, _ = pair
     await here.join({"198.18.0.2"}, "198.18.0.50")
-    name = tunnel_names(NUMBER)[0]
+    name = get_tunnel_names(NUMBER)[0]
     number = here.ip("-o", "link", "show", name).partition(":")[0]
     for source in ("", "198.18.0.5"):
-        tunnel = (await here.links.devices())[name]
-        assert await here.links.set_source(tunnel, NUMBER, source, is_six=False)
-        assert (await here.links.devices())[name].source == source
+        tunnel = (await here.links.list_devices())[name]
+        assert await here.links.set_source(tunnel, NUMBER, source, is_ipv6=False)
+        assert (await here.links.list_devices())[name].source == source
     assert here.ip("-o", "link", "show", name).partition(":")[0] == number
 
 
 @pytest.mark.parametrize("how", ["masquerade", "masquerade random", "masquerade fully-random"])
-async def test_a_machine_that_masquerades_reaches_the_others(pair: tuple[Box, Box], how: str) -> None:
+async def test_masquerading_host_reaches_its_peers(pair: tuple[Box, Box], how: str) -> None:
     here, there = pair
     there.ip("addr", "add", "198.18.0.2/24", "dev", "net")
     here.nft(f"table ip n {{ chain p {{ type nat hook postrouting priority 100; oifname net {how}; }}; }}")
@@ -120,12 +121,12 @@ async def test_a_machine_that_masquerades_reaches_the_others(pair: tuple[Box, Bo
 
 
 @pytest.mark.parametrize("table", ["main", "52"])
-async def test_a_vpns_way_to_a_networks_addresses_is_seen_in_any_table(pair: tuple[Box, Box], table: str) -> None:
+async def test_conflicting_vpn_route_is_detected_in_any_consulted_table(pair: tuple[Box, Box], table: str) -> None:
     here, _ = pair
     here.ip("route", "add", "10.64.5.0/24", "via", "198.18.0.2", "table", table)
-    here.ip("route", "add", "10.64.6.0/24", "via", "198.18.0.2", "table", "77")  # nobody looks there
+    here.ip("route", "add", "10.64.6.0/24", "via", "198.18.0.2", "table", "77")  # No rule consults this table.
     if table != "main":
-        check_routes(PLACE, await here.links.routes())
+        check_routes(PLACE, await here.links.list_routes())
         here.ip("rule", "add", "pref", "5270", "lookup", table)
-    with pytest.raises(ExecutorError, match=r"already has a route to: 10.64.5.0/24 on net; create it"):
-        check_routes(PLACE, await here.links.routes())
+    with pytest.raises(ExecutorError, match=r"route on this host: 10.64.5.0/24 on net; .* another --subnet"):
+        check_routes(PLACE, await here.links.list_routes())

@@ -1,4 +1,4 @@
-"""What the SDK's client does on the way to an engine. A fake engine."""
+"""Tests how the SDK client connects to the engine, using a fake engine."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarm.executors.docker.connection.engine import Engine
 from tests.executors.docker.fake_engine import FakeEngine
 
 
-def test_calls_for_many_containers_use_one_connection(tmp_path: Path) -> None:
+def test_calls_for_different_containers_reuse_one_connection(tmp_path: Path) -> None:
     answers = {"GET /containers/": (200, {"Id": "c"})}
     with FakeEngine(tmp_path / "engine.sock", answers=answers, keeps_connections=True).running() as fake:
         with closing(Engine(fake.env).api) as api:

@@ -1,4 +1,4 @@
-"""An engine that others use too, and one that goes away. A real engine."""
+"""Tests against a real Docker Engine that is shared with other clients or becomes unreachable."""
 
 from __future__ import annotations
 
@@ -11,41 +11,41 @@ import pytest
 import trio
 
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.capabilities import Stray
+from swarm.executors.capabilities import StrayTask
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.ids import ClusterId
-from tests.executors.docker.world import DockerHarness, inspect, prepared, sh, started
+from tests.executors.docker.world import DockerHarness, inspect, prepared_controller, sh, started_controller
 
 pytestmark = pytest.mark.needs("engine")
 
 
-# --- others on the same engine ----------------------------------------------------------------------------------------------
-async def test_two_nodes_share_an_engine(harness: DockerHarness, busybox_image: str) -> None:
+# --- other clients of the same engine ---
+async def test_nodes_sharing_an_engine_see_only_their_own_tasks(harness: DockerHarness, busybox_image: str) -> None:
     other = DockerHarness(busybox_image, harness.files)
     workload = harness.container(sh(harness, "sleep 60"))
-    async with prepared(harness, workload):
+    async with prepared_controller(harness, workload):
         assert workload.task_id in await harness.executor().known_tasks()
         assert workload.task_id not in await other.executor().known_tasks()
 
 
-async def test_container_of_somebody_else_with_the_same_name(harness: DockerHarness) -> None:
+async def test_prepare_fails_if_foreign_container_has_same_name(harness: DockerHarness) -> None:
     workload = harness.container(sh(harness, "sleep 60"))
     api = harness.engine.api
     await trio.to_thread.run_sync(
         lambda: api.create_container_from_config({"Image": harness.image}, workload.name)  # type: ignore[no-untyped-call]
     )
     try:
-        with pytest.raises(ExecutorError, match="is not this task's"):
+        with pytest.raises(ExecutorError, match="does not belong to this task"):
             await harness.executor().controller(workload).prepare()
     finally:
         await trio.to_thread.run_sync(api.remove_container, workload.name)
 
 
-async def test_container_that_is_started_again_after_its_task_ended_is_stopped(harness: DockerHarness) -> None:
+async def test_container_restarted_after_task_exit_is_stopped(harness: DockerHarness) -> None:
     workload = harness.container(sh(harness, "sleep 60"))
     api = harness.engine.api
-    async with started(harness, workload) as (controller, _):
+    async with started_controller(harness, workload) as (controller, _):
         await controller.terminate()
         assert (await controller.wait()).code == 137
         first = (await inspect(harness, workload))["State"]
@@ -55,19 +55,19 @@ async def test_container_that_is_started_again_after_its_task_ended_is_stopped(h
         assert second["StartedAt"] > first["FinishedAt"], "it ran again"
 
 
-async def test_restart_while_no_agent_runs_lets_the_task_go_on(harness: DockerHarness) -> None:
+async def test_task_continues_if_container_restarts_while_agent_is_down(harness: DockerHarness) -> None:
     workload = harness.container(sh(harness, "sleep 3; exit 6"))
     before = harness.executor().controller(workload)
     await before.prepare()
     await before.start()
     await trio.to_thread.run_sync(lambda: harness.engine.api.restart(workload.name, timeout=0))
-    async with prepared(harness, workload) as controller:
+    async with prepared_controller(harness, workload) as controller:
         assert (await controller.wait()).code == 6
 
 
-async def test_container_that_somebody_removes(harness: DockerHarness) -> None:
+async def test_externally_removed_container_ends_task(harness: DockerHarness) -> None:
     workload = harness.container(sh(harness, "sleep 60"))
-    async with started(harness, workload) as (controller, _):
+    async with started_controller(harness, workload) as (controller, _):
 
         async def remove() -> None:
             await trio.sleep(0.1)
@@ -77,13 +77,13 @@ async def test_container_that_somebody_removes(harness: DockerHarness) -> None:
             nursery.start_soon(remove)
             exit = await controller.wait()
         assert exit.code in (None, 137)
-        with pytest.raises(ExecutorError, match="gone"):
+        with pytest.raises(ExecutorError, match="removed outside of swarm"):
             await controller.start()
 
 
-# --- an engine that goes away -----------------------------------------------------------------------------------------------
-class Cable:
-    """A socket in front of the engine's that can be pulled out."""
+# --- an unreachable engine ---
+class EngineProxy:
+    """A proxy in front of the engine's socket that can be disconnected."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -125,8 +125,8 @@ class Cable:
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # the SDK drops its sockets unclosed
 @pytest.mark.needs(probe=lambda: "the engine is not at the default socket" if "DOCKER_HOST" in os.environ else "")
-async def test_end_that_happens_while_the_engine_cannot_be_reached(harness: DockerHarness, tmp_path: Path) -> None:
-    cable = Cable(tmp_path / "engine.sock")
+async def test_exit_during_engine_outage_is_reported_after_reconnect(harness: DockerHarness, tmp_path: Path) -> None:
+    cable = EngineProxy(tmp_path / "engine.sock")
     workload = harness.container(sh(harness, "sleep 0.6; exit 8"))
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
@@ -146,7 +146,7 @@ async def test_end_that_happens_while_the_engine_cannot_be_reached(harness: Dock
             async with trio.open_nursery() as waiting:
                 await trio.sleep(0.2)
                 cable.pull_out()
-                with pytest.raises(TemporaryError, match="does not answer"):
+                with pytest.raises(TemporaryError, match="is not responding"):
                     await executor.known_tasks()
                 waiting.start_soon(plug_in_later)
                 while True:
@@ -162,7 +162,7 @@ async def test_end_that_happens_while_the_engine_cannot_be_reached(harness: Dock
         gc.collect()
 
 
-async def test_a_node_finds_what_another_one_has_left(harness: DockerHarness, busybox_image: str) -> None:
+async def test_node_finds_and_stops_stray_container_of_another_node(harness: DockerHarness, busybox_image: str) -> None:
     other = DockerHarness(busybox_image, harness.files)
     cluster = ClusterId("cluster1")
     executor = DockerExecutor(Engine(os.environ), harness.node_id, str(harness.files / "lost"), cluster_id=cluster)
@@ -173,11 +173,11 @@ async def test_a_node_finds_what_another_one_has_left(harness: DockerHarness, bu
     await controller.start()
     try:
 
-        async def found() -> Stray:
+        async def found() -> StrayTask:
             [stray] = [one for one in await other.executor().strays() if one.task_id == workload.task_id]
             return stray
 
-        assert await found() == Stray(workload.task_id, harness.node_id, workload.name, cluster)
+        assert await found() == StrayTask(workload.task_id, harness.node_id, workload.name, cluster)
         assert own == [stray for stray in await executor.strays() if stray.node_id == harness.node_id] == []
         shutil.rmtree(harness.files / "lost")
         assert (await found()).is_forsaken

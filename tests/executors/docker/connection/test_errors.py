@@ -1,4 +1,6 @@
-"""Whatever goes wrong between a node and its engine, a container that may run does not count as ended. A fake engine."""
+"""Tests that no failure between a node and its engine makes a possibly running container count as exited. Uses a fake
+engine.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ import urllib3.exceptions
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.executors.docker.image_pulls import Images
+from swarm.executors.docker.image_pulls import ImagePuller
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from tests.executors.docker.fake_engine import Answer, FakeEngine
@@ -54,20 +56,20 @@ def executor(engine: FakeEngine, tmp_path: Path) -> DockerExecutor:
 
 # --- versions ---------------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize(("newest", "least"), [("1.52", "1.44"), ("1.40", "1.12")])
-async def test_an_engine_that_was_upgraded_is_spoken_to_in_its_new_version(
+async def test_api_version_is_renegotiated_after_engine_version_changes(
     engine: FakeEngine, tmp_path: Path, newest: str, least: str
 ) -> None:
     found = executor(engine, tmp_path)
     engine.answers["GET /containers/json"] = 200, []
     assert await found.known_tasks() == frozenset()
     engine.newest, engine.least = newest, least
-    async with trio.open_nursery() as nursery:  # several calls notice at once
+    async with trio.open_nursery() as nursery:  # Several calls detect the change concurrently.
         for _ in range(4):
             nursery.start_soon(found.known_tasks)
     assert await found.known_tasks() == frozenset()
 
 
-async def test_events_of_an_engine_that_was_upgraded_are_followed(engine: FakeEngine, tmp_path: Path) -> None:
+async def test_event_stream_connects_after_engine_upgrade(engine: FakeEngine, tmp_path: Path) -> None:
     api = Engine(engine.env)
     engine.answers["GET /containers/json"] = 200, []
     engine.answers["GET /events"] = 200, b""
@@ -84,14 +86,14 @@ async def test_events_of_an_engine_that_was_upgraded_are_followed(engine: FakeEn
             nursery.cancel_scope.cancel()
 
 
-async def test_a_refusal_that_has_other_reasons_is_told_at_once(engine: FakeEngine) -> None:
+async def test_bad_request_unrelated_to_version_is_not_retried(engine: FakeEngine) -> None:
     engine.answers["POST /containers/create"] = 400, {"message": "invalid mount"}
     with pytest.raises(EngineRefused, match="invalid mount"):
         await Engine(engine.env).call(lambda api: api.create_container_from_config({}, "x"))  # type: ignore[no-untyped-call]
     assert len(engine.requests) == 1
 
 
-# --- errors of the library --------------------------------------------------------------------------------------------------
+# --- SDK errors ---
 @pytest.mark.parametrize(
     "error",
     [
@@ -104,7 +106,7 @@ async def test_a_refusal_that_has_other_reasons_is_told_at_once(engine: FakeEngi
         requests.exceptions.ChunkedEncodingError("half"),
     ],
 )
-async def test_no_error_of_the_library_is_final(engine: FakeEngine, error: Exception) -> None:
+async def test_sdk_errors_are_always_temporary(engine: FakeEngine, error: Exception) -> None:
     def fail(api: object) -> None:
         raise error
 
@@ -123,9 +125,7 @@ async def test_no_error_of_the_library_is_final(engine: FakeEngine, error: Excep
         (502, b"bad gateway"),
     ],
 )
-async def test_a_task_that_cannot_be_looked_at_has_not_ended(
-    engine: FakeEngine, tmp_path: Path, answer: Answer
-) -> None:
+async def test_inspect_failure_is_temporary_error(engine: FakeEngine, tmp_path: Path, answer: Answer) -> None:
     engine.answers[INSPECT] = answer
     controller = executor(engine, tmp_path).controller(WORKLOAD)
     for call in (controller.start, controller.wait, controller.shutdown, controller.terminate, controller.remove):
@@ -134,9 +134,7 @@ async def test_a_task_that_cannot_be_looked_at_has_not_ended(
 
 
 @pytest.mark.parametrize("method", ["shutdown", "terminate", "remove"])
-async def test_a_container_that_cannot_be_stopped_has_not_ended(
-    engine: FakeEngine, tmp_path: Path, method: str
-) -> None:
+async def test_failure_to_stop_container_is_temporary_error(engine: FakeEngine, tmp_path: Path, method: str) -> None:
     engine.answers[INSPECT] = 200, UP
     engine.answers["POST /containers/c1/kill"] = 403, {"message": "denied"}
     engine.answers["DELETE /containers/c1"] = 403, {"message": "denied"}
@@ -144,16 +142,14 @@ async def test_a_container_that_cannot_be_stopped_has_not_ended(
         await getattr(executor(engine, tmp_path).controller(WORKLOAD), method)()
 
 
-async def test_a_start_whose_answer_was_lost_is_a_start(engine: FakeEngine, tmp_path: Path) -> None:
+async def test_start_succeeds_if_container_runs_despite_lost_response(engine: FakeEngine, tmp_path: Path) -> None:
     answers = iter([CREATED, UP, UP])
     engine.answers[INSPECT] = lambda: (200, next(answers))
     engine.answers["POST /containers/c1/start"] = 502, b"bad gateway"
     assert (await executor(engine, tmp_path).controller(WORKLOAD).start()).pid == 7
 
 
-async def test_a_worker_that_ran_out_of_memory_long_ago_is_not_why_the_task_ended(
-    engine: FakeEngine, tmp_path: Path
-) -> None:
+async def test_oom_kill_is_reported_only_with_exit_code_137(engine: FakeEngine, tmp_path: Path) -> None:
     for code, detail in ((3, ""), (137, "more memory")):
         state = {"Status": "exited", "ExitCode": code, "OOMKilled": True, "Error": ""}
         engine.answers[INSPECT] = 200, {**UP, "State": state}
@@ -174,7 +170,7 @@ BROKEN = [
 
 
 @pytest.mark.parametrize("content", BROKEN)
-async def test_a_broken_login_file_is_no_containers_concern(
+async def test_malformed_docker_config_does_not_affect_container_calls(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: str
 ) -> None:
     (tmp_path / "config.json").write_text(content)
@@ -183,7 +179,7 @@ async def test_a_broken_login_file_is_no_containers_concern(
     assert await executor(engine, tmp_path).known_tasks() == frozenset()
 
 
-async def test_headers_of_the_users_configuration_are_sent(
+async def test_http_headers_from_docker_config_are_sent(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "config.json").write_text(json.dumps({"HttpHeaders": {"X-Team": "a"}}))
@@ -194,17 +190,17 @@ async def test_headers_of_the_users_configuration_are_sent(
 
 
 async def pull(engine: FakeEngine, tmp_path: Path, image: str = "r.example/app") -> str:
-    """What a failed pull says; empty when it succeeded."""
+    """Pull the image. Return the error message, or an empty string on success."""
     async with trio.open_nursery() as nursery:
         try:
-            await Images(Engine(engine.env)).pull(image, "", nursery)
+            await ImagePuller(Engine(engine.env)).pull(image, "", nursery)
         except ExecutorError as error:
             assert not isinstance(error, TemporaryError)
             return str(error)
     return ""
 
 
-async def test_each_pull_has_the_nodes_login_of_now(
+async def test_each_pull_uses_current_registry_credentials(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
@@ -216,7 +212,7 @@ async def test_each_pull_has_the_nodes_login_of_now(
         assert json.loads(base64.urlsafe_b64decode(engine.headers[-1]["X-Registry-Auth"]))["password"] == password
 
 
-async def test_a_login_that_cannot_be_read_matters_when_the_registry_refuses(
+async def test_unreadable_credentials_are_reported_only_if_registry_denies_pull(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
@@ -224,14 +220,14 @@ async def test_a_login_that_cannot_be_read_matters_when_the_registry_refuses(
     engine.answers["POST /images/create"] = 200, {"status": "done"}
     assert await pull(engine, tmp_path) == ""
     engine.answers["POST /images/create"] = 500, {"message": "no basic auth credentials"}
-    assert "docker-credential-gone, which Docker's config.json names, is not installed" in await pull(engine, tmp_path)
+    assert "docker-credential-gone is configured in Docker's config.json" in await pull(engine, tmp_path)
     (tmp_path / "config.json").unlink()
     assert "`swarm registry login`" in await pull(engine, tmp_path)
     engine.answers["POST /images/create"] = 200, {"errorDetail": {"message": "manifest unknown"}}
     assert (await pull(engine, tmp_path)).endswith("cannot be pulled: manifest unknown")
 
 
-async def test_what_the_engine_could_not_do_for_a_container_is_told(engine: FakeEngine, tmp_path: Path) -> None:
+async def test_container_create_warnings_are_reported(engine: FakeEngine, tmp_path: Path) -> None:
     warning = "Your kernel does not support memory limit capabilities. Limitation discarded."
     answers: Iterator[Answer] = iter([(200, CREATED)])
     engine.answers[INSPECT] = lambda: next(answers, (200, UP))
@@ -243,11 +239,11 @@ async def test_what_the_engine_could_not_do_for_a_container_is_told(engine: Fake
     assert (await found.controller(WORKLOAD).start()).note == warning
 
 
-async def test_a_container_that_does_not_die_has_not_ended(
+async def test_container_that_survives_kill_raises_temporary_error(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarm.executors.docker.controller.KILL_WAIT_S_MAX", 0.1)
+    monkeypatch.setattr("swarm.executors.docker.controller.KILL_WAIT_TIMEOUT_S", 0.1)
     engine.answers[INSPECT] = 200, UP
     engine.answers["POST /containers/c1/kill"] = 204, b""
-    with pytest.raises(TemporaryError, match=r"web\.1\.task1 was killed and still runs"):
+    with pytest.raises(TemporaryError, match=r"web\.1\.task1 is still running after SIGKILL"):
         await executor(engine, tmp_path).controller(WORKLOAD).terminate()

@@ -1,4 +1,4 @@
-"""A machine without an engine, or with one that does not answer."""
+"""Tests a host whose Docker Engine is missing or unresponsive."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from swarm.executors.base import (
     TemporaryError,
 )
 from swarm.executors.docker import DockerExecutor, factory
-from swarm.executors.docker.connection.engine import READS_MAX, Engine, in_context, remedy
-from swarm.executors.registry import installed, open_executors
+from swarm.executors.docker.connection.engine import READ_THREADS_MAX, Engine, apply_docker_context, suggest_remedy
+from swarm.executors.registry import list_installed_executors, open_executors
 from swarm.model.ids import NodeId
 from swarm.model.specs import (
     NodeDescription,
@@ -31,53 +31,55 @@ from swarm.model.specs import (
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network import engine_net
-from swarm.ports.network.sockets import NOT_PERMITTED
+from swarm.ports.network.sockets import PERMISSION_DENIED_MESSAGE
 
 
 def context(tmp_path: Path, **env: str) -> ExecutorContext:
-    """Of a node that is asked for its executors by name."""
+    """Build the context of a node whose executors were explicitly requested by name."""
     return ExecutorContext(str(tmp_path), SystemClock(), SystemEntropy(), NodeId("n"), "here", env, must_answer=True)
 
 
-def test_no_engine_is_said_with_what_to_do(tmp_path: Path) -> None:
+def test_missing_engine_error_includes_remedy(tmp_path: Path) -> None:
     absent = context(tmp_path, DOCKER_HOST=f"unix://{tmp_path}/none.sock")
     with pytest.raises(ExecutorUnavailable, match="no such socket; install and start one"):
         factory(absent)
     with pytest.raises(ExecutorUnavailable, match="refused"):
         factory(context(tmp_path, DOCKER_HOST="tcp://127.0.0.1:9"))
-    with pytest.raises(ExecutorUnavailable, match="neither unix"):
+    with pytest.raises(ExecutorUnavailable, match="must be unix"):
         factory(context(tmp_path, DOCKER_HOST="bogus"))
     with pytest.raises(ExecutorUnavailable, match="executor 'docker' cannot be used on this machine: no Docker"):
         open_executors(absent, ["docker"])
     with pytest.raises(ExecutorUnavailable, match="there is no executor 'podman'; installed: docker, process"):
         open_executors(absent, ["podman"])
-    assert set(installed()) >= {"docker", "process"}
+    assert set(list_installed_executors()) >= {"docker", "process"}
 
 
-async def test_a_node_waits_for_an_engine_that_may_come_later(tmp_path: Path) -> None:
+async def test_missing_engine_is_temporary_error_when_not_required(tmp_path: Path) -> None:
     absent = evolve(context(tmp_path, DOCKER_HOST=f"unix://{tmp_path}/none.sock"), must_answer=False)
     for names in ((), ("docker",)):
         found = open_executors(absent, *([names] if names else []))
-        docker = found.named("docker")
+        docker = found.find_by_kind("docker")
         assert docker is not None
         with pytest.raises(TemporaryError, match="there is no such socket"):
             await docker.describe(NodeDescription())
 
 
-async def test_engine_that_went_away_is_temporary(tmp_path: Path) -> None:
+async def test_unreachable_engine_raises_temporary_error(tmp_path: Path) -> None:
     engine = Engine({"DOCKER_HOST": f"unix://{tmp_path}/none.sock"})
-    with pytest.raises(TemporaryError, match=r"does not answer \(there is no such socket\); .*systemctl status docker"):
+    with pytest.raises(
+        TemporaryError, match=r"is not responding \(there is no such socket\); .*systemctl status docker"
+    ):
         await engine.call(lambda api: api.info())
 
 
-async def test_a_machine_without_an_engine_is_not_told_to_look_after_it(
+async def test_systemctl_hint_is_shown_only_if_engine_is_installed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(engine_net, "DEFAULT_ADDRESS", f"unix://{tmp_path}/none.sock")
-    monkeypatch.setattr(engine_net, "path_of", lambda program: None)
-    with pytest.raises(TemporaryError, match="no Docker Engine was found here"):
+    monkeypatch.setattr(engine_net, "find_tool", lambda program: None)
+    with pytest.raises(TemporaryError, match="no Docker Engine was found on this host"):
         await Engine({}).call(lambda api: api.info())
-    monkeypatch.setattr(engine_net, "path_of", lambda program: f"/usr/sbin/{program}")
+    monkeypatch.setattr(engine_net, "find_tool", lambda program: f"/usr/sbin/{program}")
     with pytest.raises(TemporaryError, match="systemctl status docker"):
         await Engine({}).call(lambda api: api.info())
 
@@ -87,7 +89,7 @@ INFO = {"NCPU": 2, "MemTotal": 1 << 30, "Architecture": "x86_64", "OSType": "lin
 
 @asynccontextmanager
 async def slow_engine(path: Path, info_s: float, asked: list[bytes] | None = None) -> AsyncIterator[DockerExecutor]:
-    """An engine without containers that takes its time when asked what it is. Each such request is added to `asked`."""
+    """Run a fake engine that has no containers and responds slowly to `/info`. Each `/info` request is appended to `asked`."""
 
     async def serve(stream: trio.SocketStream) -> None:
         async with stream:
@@ -111,11 +113,11 @@ async def slow_engine(path: Path, info_s: float, asked: list[bytes] | None = Non
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # the SDK drops its sockets unclosed
-async def test_an_engine_that_hangs_when_asked_what_it_is_takes_calls_for_its_tasks(tmp_path: Path) -> None:
-    """Each look that was given up held one of the threads that stop containers, until none was left."""
+async def test_hanging_info_requests_do_not_block_task_calls(tmp_path: Path) -> None:
+    """Regression test: each abandoned request held one of the threads that stop containers, until none was left."""
     async with slow_engine(tmp_path, math.inf) as executor:
         assert await executor.known_tasks() == frozenset()
-        for _ in range(READS_MAX + 1):
+        for _ in range(READ_THREADS_MAX + 1):
             with trio.move_on_after(0.05) as patience:
                 await executor.describe(NodeDescription())
             assert patience.cancelled_caught
@@ -123,8 +125,8 @@ async def test_an_engine_that_hangs_when_asked_what_it_is_takes_calls_for_its_ta
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-async def test_what_an_engine_says_too_late_is_heard_by_who_asks_next(tmp_path: Path) -> None:
-    """One that always took a little longer than it is waited for was never there."""
+async def test_late_info_response_is_delivered_to_next_caller(tmp_path: Path) -> None:
+    """Regression test: an engine that always responded slightly after the timeout was never detected."""
     asked: list[bytes] = []
     async with slow_engine(tmp_path, 0.5, asked) as executor:
         await executor.known_tasks()
@@ -136,9 +138,9 @@ async def test_what_an_engine_says_too_late_is_heard_by_who_asks_next(tmp_path: 
         assert len(asked) == 1
 
 
-def test_who_may_not_use_the_engine_is_not_told_to_install_one() -> None:
-    assert remedy("there is no such socket", "install one") == "install one"
-    assert "usermod -aG docker" in remedy(NOT_PERMITTED, "install one")
+def test_permission_error_suggests_docker_group_instead_of_install() -> None:
+    assert suggest_remedy("there is no such socket", "install one") == "install one"
+    assert "usermod -aG docker" in suggest_remedy(PERMISSION_DENIED_MESSAGE, "install one")
 
 
 def test_node_without_engine_does_not_load_the_sdk(tmp_path: Path) -> None:
@@ -149,7 +151,7 @@ from swarm.executors.base import ExecutorContext, TemporaryError
 from swarm.executors.registry import open_executors
 from swarm.model.specs import NodeDescription
 context = ExecutorContext({str(tmp_path)!r}, None, None, "n", "h", {{"DOCKER_HOST": "unix:///none"}})
-docker = open_executors(context).named("docker")
+docker = open_executors(context).find_by_kind("docker")
 async def main():
     with trio.move_on_after(0.3):
         async with trio.open_nursery() as nursery:
@@ -166,16 +168,16 @@ print(sorted(name for name in sys.modules if name in ("docker", "requests", "url
     assert done.stdout.strip() == "[]"
 
 
-def test_the_engine_of_a_context(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_engine_address_is_resolved_from_docker_context(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.setenv("HOME", str(tmp_path))
-    assert in_context({"A": "1"}) == {"A": "1"}
+    assert apply_docker_context({"A": "1"}) == {"A": "1"}
     (tmp_path / "config.json").write_text('{"currentContext": "rootless"}')
-    with pytest.raises(ExecutorError, match="there is no Docker context rootless"):
-        in_context({})
+    with pytest.raises(ExecutorError, match="Docker context rootless does not exist"):
+        apply_docker_context({})
     file = Path(get_meta_file("rootless"))
     file.parent.mkdir(parents=True)
     file.write_text('{"Name": "rootless", "Endpoints": {"docker": {"Host": "unix:///run/user/1000/docker.sock"}}}')
-    assert in_context({}) == {"DOCKER_HOST": "unix:///run/user/1000/docker.sock"}
-    assert in_context({"DOCKER_HOST": "unix:///x"}) == {"DOCKER_HOST": "unix:///x"}
-    assert in_context({"DOCKER_CONTEXT": "default"}) == {"DOCKER_CONTEXT": "default"}
+    assert apply_docker_context({}) == {"DOCKER_HOST": "unix:///run/user/1000/docker.sock"}
+    assert apply_docker_context({"DOCKER_HOST": "unix:///x"}) == {"DOCKER_HOST": "unix:///x"}
+    assert apply_docker_context({"DOCKER_CONTEXT": "default"}) == {"DOCKER_CONTEXT": "default"}

@@ -1,6 +1,6 @@
-"""Random histories of volumes that one node at a time may have.
+"""Generates random histories for CSI volumes that can be attached to only one node at a time.
 
-python -m tests.plan.volumes.csi.histories 10000       # so many; prints the seeds under which something was violated
+python -m tests.plan.volumes.csi.histories 10000       # number of histories; prints the seeds that violate an invariant
 """
 
 from __future__ import annotations
@@ -8,17 +8,20 @@ from __future__ import annotations
 import random
 import sys
 
-from swarm.model.states import Availability, ClaimStep, NodeState
-from swarm.plan.volumes.csi.planner import DriversPlanner
-from swarm.plan.what_if.dry_run import Restless
+from swarm.model.states import Availability, CsiClaimPhase, NodeState
+from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
+from swarm.plan.what_if.dry_run import NoConvergenceError
 from tests.plan.volumes.csi.world import World, database
-from tests.plan.world import nothing_to_do
+from tests.plan.world import list_remaining_changes
 
 ACTIVE, DRAIN = Availability.ACTIVE, Availability.DRAIN
 
 
 def history(seed: int) -> None:
-    """Nodes are drained, lost and return, answers are lost, leaders change. The world checks each attachment and mount."""
+    """Run one history in which nodes are drained, fail and return, replies are lost, and leaders change.
+
+    The world checks every attachment and mount.
+    """
     draw = random.Random(seed)
     world = World("w1 w2 w3")
     for name in ("data", "more"):
@@ -46,17 +49,19 @@ def history(seed: int) -> None:
         world.set_node(name, state=NodeState.READY, availability=ACTIVE)
     world.pass_time(300)
     assert len(world.where("of-data")) == len(world.where("of-more")) == 1
-    assert all([claim.step for claim in world.volume(name).claims] == [ClaimStep.ATTACHED] for name in ("data", "more"))
-    assert nothing_to_do(world, [DriversPlanner()]) == []
+    assert all(
+        [claim.step for claim in world.volume(name).claims] == [CsiClaimPhase.ATTACHED] for name in ("data", "more")
+    )
+    assert list_remaining_changes(world, [CsiVolumesPlanner()]) == []
 
 
 def main(count: str = "10000") -> int:
-    """The long form of the test. The exit code is 1 when a seed failed."""
+    """Run the long version of the test. Return exit code 1 if any seed fails."""
     failed = 0
     for seed in range(int(count)):
         try:
             history(seed)
-        except (AssertionError, Restless) as error:
+        except (AssertionError, NoConvergenceError) as error:
             failed += 1
             print(f"FAILED seed {seed}: {error}", flush=True)
     print(f"{count} histories: {failed or 'none'} failed")

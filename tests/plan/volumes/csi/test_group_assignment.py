@@ -1,4 +1,4 @@
-"""Each slot of a service gets a volume of a group, and finds it again."""
+"""Tests that each slot of a service gets a volume from a group and keeps it."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from hypothesis import strategies as st
 
 from swarm.model.ids import NodeId
 from swarm.model.specs import Global, Replicated, Topology
-from swarm.model.states import Availability, Sharing, TaskState, VolumeScope
-from swarm.plan.volumes.csi.group_assignment import has_slot
-from swarm.plan.volumes.csi.planner import DriversPlanner
+from swarm.model.states import Availability, TaskState, VolumeScope, VolumeSharing
+from swarm.plan.volumes.csi.group_assignment import is_needed_by_owner
+from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
 from tests.plan.volumes.csi.world import World, database
-from tests.plan.world import nothing_to_do
+from tests.plan.world import list_remaining_changes
 
 DRAIN = Availability.DRAIN
 
 
-def grouped(count: int, replicas: int, nodes: str = "w1 w2 w3") -> World:
+def world_with_volume_group(count: int, replicas: int, nodes: str = "w1 w2 w3") -> World:
     world = World(nodes)
     for number in range(count):
         world.make(f"pg{number}", group="pg")
@@ -30,25 +30,25 @@ def grouped(count: int, replicas: int, nodes: str = "w1 w2 w3") -> World:
 
 
 def owners(world: World) -> dict[str, str]:
-    """The volumes that have an owner."""
+    """Return the owners of each volume that has any."""
     volumes = world.store.volumes.of_drivers.all()
     return {
         it.id: " ".join(f"{one.service}.{one.slot or one.node_id}" for one in it.owners) for it in volumes if it.owners
     }
 
 
-def test_each_slot_has_one_and_the_others_wait() -> None:
-    world = grouped(2, 3)
+def test_each_slot_gets_one_volume_and_extra_slots_wait() -> None:
+    world = world_with_volume_group(2, 3)
     assert owners(world) == {"pg0": "db.1", "pg1": "db.2"} and len(world.where()) == 2
-    assert "no volume of group pg is free: all 2 belong to others" in world.error()
+    assert "no volume of group pg is free: all 2 belong to other tasks" in world.error()
     world.make("pg2", group="pg")
     world.pass_time(60)
     assert owners(world)["pg2"] == "db.3" and len(world.where()) == 3
-    assert nothing_to_do(world, [DriversPlanner()]) == []
+    assert list_remaining_changes(world, [CsiVolumesPlanner()]) == []
 
 
-def test_a_slot_finds_its_volume_again() -> None:
-    world = grouped(3, 2)
+def test_slot_keeps_its_volume_across_drain_update_and_scaling() -> None:
+    world = world_with_volume_group(3, 2)
     before = owners(world)
     world.set_node(world.where()[0], availability=DRAIN)
     world.declare(database(source="group:pg", mode=Replicated(2), image="2"))
@@ -64,8 +64,8 @@ def test_a_slot_finds_its_volume_again() -> None:
     assert owners(world) == {**before, "pg2": "other.1"} and len(world.where()) == 2
 
 
-def test_what_a_removed_service_had_goes_to_its_successor_first() -> None:
-    world = grouped(3, 1)
+def test_volume_of_removed_service_goes_to_its_successor_first() -> None:
+    world = world_with_volume_group(3, 1)
     world.remove("db")
     world.pass_time(60)
     world.create(database(source="group:pg", mode=Replicated(1)))
@@ -78,21 +78,25 @@ def test_what_a_removed_service_had_goes_to_its_successor_first() -> None:
     assert owners(world) == {"pg1": "other.1", "pg2": "other.2", "pg0": "other.3"}, "empty ones come first"
 
 
-def test_a_volume_may_go_when_its_slot_is_gone() -> None:
-    world = grouped(2, 2)
+def test_volume_becomes_removable_when_its_slot_is_gone() -> None:
+    world = world_with_volume_group(2, 2)
     world.declare(database(source="group:pg", mode=Replicated(1)))
     world.pass_time(60)
-    assert [has_slot(world.store, world.volume(name)) for name in ("pg0", "pg1", "alone")] == [True, False, False]
+    assert [is_needed_by_owner(world.store, world.volume(name)) for name in ("pg0", "pg1", "alone")] == [
+        True,
+        False,
+        False,
+    ]
     world.declare(database(source="group:pg", mode=Replicated(0)))
     world.pass_time(60)
-    assert has_slot(world.store, world.volume("pg0")), "nobody deletes the data of a service that only rests"
+    assert is_needed_by_owner(world.store, world.volume("pg0")), "nobody deletes the data of a service that only rests"
 
 
-def test_volumes_that_are_made_for_it_are_shared_once_none_is_free() -> None:
-    """As with Docker Swarm, which knows no volumes of one slot."""
+def test_shareable_volumes_are_shared_once_none_is_free() -> None:
+    """This matches Docker Swarm, which has no per-slot volumes."""
     world = World("w1 w2 w3")
     for number in range(2):
-        world.make(f"www{number}", group="www", scope=VolumeScope.MULTI, sharing=Sharing.ALL)
+        world.make(f"www{number}", group="www", scope=VolumeScope.MULTI, sharing=VolumeSharing.ALL)
     world.create(database(source="group:www", mode=Replicated(5)))
     world.pass_time(100)
     assert owners(world) == {"www0": "db.1 db.3 db.5", "www1": "db.2 db.4"} and len(world.where()) == 5
@@ -103,8 +107,8 @@ def test_volumes_that_are_made_for_it_are_shared_once_none_is_free() -> None:
 
 
 @pytest.mark.parametrize("scope", VolumeScope)
-@pytest.mark.parametrize("sharing", [Sharing.NONE, Sharing.ALL])
-def test_nobody_gets_what_a_removed_service_still_uses(scope: VolumeScope, sharing: Sharing) -> None:
+@pytest.mark.parametrize("sharing", [VolumeSharing.NONE, VolumeSharing.ALL])
+def test_volume_still_used_by_removed_service_is_not_reassigned(scope: VolumeScope, sharing: VolumeSharing) -> None:
     world = World("w1 w2")
     world.make("www", group="www", scope=scope, sharing=sharing)
     world.create(database(source="group:www"))
@@ -119,22 +123,22 @@ def test_nobody_gets_what_a_removed_service_still_uses(scope: VolumeScope, shari
     world.stubborn.clear()
     world.pass_time(200)
     assert len(world.where("other")) == 1
-    assert owners(world) == {"www": "other.1" if sharing is Sharing.NONE else "db.1 other.1"}
+    assert owners(world) == {"www": "other.1" if sharing is VolumeSharing.NONE else "db.1 other.1"}
 
 
-def test_a_driver_may_come_after_the_service() -> None:
+def test_csi_plugin_may_be_installed_after_the_service() -> None:
     world = World()
     world.add_node("w1", driver="")
     world.make("pg", group="pg")
     world.create(database(source="group:pg"))
     world.pass_time(60)
-    assert "no node can have volume pg of group pg" in world.error()
+    assert "no node can use volume pg of group pg" in world.error()
     world.add_node("w2")
     world.pass_time(60)
     assert world.where() == ["w2"]
 
 
-def test_a_service_that_comes_back_in_another_case_finds_its_volume() -> None:
+def test_service_recreated_with_different_letter_case_keeps_its_volume() -> None:
     world = World("w1")
     world.make("pg", group="pg")
     for name in ("DB", "db"):
@@ -145,7 +149,7 @@ def test_a_service_that_comes_back_in_another_case_finds_its_volume() -> None:
         world.pass_time(60)
 
 
-def test_a_global_service_has_one_on_each_node_that_reaches_it() -> None:
+def test_global_service_gets_an_accessible_volume_on_each_node() -> None:
     world = World()
     for zone in "ab":
         world.add_node(f"w{zone}", zone=zone)
@@ -158,7 +162,7 @@ def test_a_global_service_has_one_on_each_node_that_reaches_it() -> None:
 @pytest.mark.parametrize("scope", VolumeScope)
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 2**32))
-def test_whatever_happens_no_two_slots_share_one(scope: VolumeScope, seed: int) -> None:
+def test_slots_never_share_a_volume_in_random_histories(scope: VolumeScope, seed: int) -> None:
     draw = random.Random(seed)
     world = World("w1 w2 w3")
     for number in range(4):

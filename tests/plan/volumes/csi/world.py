@@ -1,5 +1,8 @@
-"""A world whose services have volumes of drivers: with the real planners, a storage system that attaches each volume to one node
-at a time, and nodes that mount. Calls may fail, and lose their answers."""
+"""Simulates a cluster whose services use CSI volumes.
+
+It runs the real planners against a storage system that attaches each volume to one node at a time, and nodes that mount
+the volumes. Calls can fail, and their replies can be lost.
+"""
 
 from __future__ import annotations
 
@@ -12,29 +15,29 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus, Task
 from swarm.model.specs import (
     ContainerSpec,
-    DriverDescription,
-    DriverVolumeSpec,
-    Mode,
+    CsiPluginDescription,
+    CsiVolumeSpec,
     Mount,
     NodeDescription,
     Replicated,
+    ServiceMode,
     ServiceSpec,
     TaskSpec,
     Topology,
 )
-from swarm.model.states import ClaimStep, MountType, NodeState, TaskState, VolumeScope
+from swarm.model.states import CsiClaimPhase, MountType, NodeState, TaskState, VolumeScope
 from swarm.model.versions import VERSION
-from swarm.model.volumes.csi import Claim, DriverVolume, owner_of
-from swarm.model.volumes.mounts import driver_volumes
+from swarm.model.volumes.csi import CsiClaim, CsiVolume, make_volume_owner
+from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.scheduler.planner import Scheduler
-from swarm.plan.volumes.csi.planner import DriversPlanner
-from swarm.plan.volumes.csi.requests import answer_of, controller_request
-from swarm.plan.volumes.csi.steps import Answer, answered, is_mounted, released
+from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
+from swarm.plan.volumes.csi.requests import build_controller_request, parse_controller_reply
+from swarm.plan.volumes.csi.steps import CsiCallResult, apply_call_result, apply_release_report, is_mounted_by
 from tests.plan import world
 from tests.plan.world import FAST, CountingIds
 
 DRIVER = "disk"
-OK = Answer()
+OK = CsiCallResult()
 
 
 def no_fault(method: str) -> str:
@@ -42,15 +45,15 @@ def no_fault(method: str) -> str:
 
 
 class World(world.World):
-    """`fault` says of each call whether it is to `refuse` or to `lose` its answer."""
+    """A world with CSI volumes. For each call, `fault` can return "refuse" to reject it or "lose" to drop its reply."""
 
     def __init__(self, nodes: str = "") -> None:
-        super().__init__(nodes, all=[Scheduler(), *world.planners(), DriversPlanner()])
+        super().__init__(nodes, all=[Scheduler(), *world.planners(), CsiVolumesPlanner()])
         self.fault: Callable[[str], str] = no_fault
         self.attached: dict[str, set[str]] = {}
-        """The storage system: by a volume's handle, the nodes that have it."""
+        """The state of the storage system: the nodes that each volume is attached to, by volume handle."""
         self.mounted: set[tuple[str, str]] = set()
-        """Nodes and volumes."""
+        """The current mounts, as (node, volume) pairs."""
         self.busy: set[str] = set()
         """Nodes that cannot unmount."""
         self.made = 0
@@ -67,17 +70,17 @@ class World(world.World):
         problem: str = "",
     ) -> None:
         place = Topology({"zone": zone} if zone else {})
-        there = DriverDescription(driver, f"{name}.disk", most, place, attaches, attaches, attaches, problem)
+        there = CsiPluginDescription(driver, f"{name}.disk", most, place, attaches, attaches, attaches, problem)
         drivers = (there,) if driver else ()
         about = NodeDescription(hostname=name, executors=("docker",), version=VERSION, drivers=drivers)
         self.commit(Create(Node(NodeId(name), description=about, status=NodeStatus(state, since=self.now))))
 
     def make(self, name: str = "data", **spec: object) -> None:
-        declared = evolve(DriverVolumeSpec(name, DRIVER), **spec)  # type: ignore[arg-type]
-        self.commit(Create(DriverVolume(f"v{name}", declared, created_at=self.now)))
+        declared = evolve(CsiVolumeSpec(name, DRIVER), **spec)  # type: ignore[arg-type]
+        self.commit(Create(CsiVolume(f"v{name}", declared, created_at=self.now)))
 
-    def volume(self, name: str = "data") -> DriverVolume:
-        found = self.store.volumes.of_drivers.named(name)
+    def volume(self, name: str = "data") -> CsiVolume:
+        found = self.store.volumes.of_drivers.get_by_name(name)
         assert found is not None, f"no volume {name}"
         return found
 
@@ -85,14 +88,14 @@ class World(world.World):
         return sorted(task.node_id for task in self.running(name))
 
     def error(self, name: str = "db") -> str:
-        """Why a waiting task waits."""
+        """Return the reason why a pending task of the service is waiting."""
         return next(task.status.error for task in self.live(name) if task.status.state is TaskState.PENDING)
 
     def program(self, task: Task) -> str:
         return ""
 
     def lose(self, name: str) -> None:
-        """A node is lost, and its lease is over."""
+        """Simulate the loss of a node and the expiry of its lease."""
         self.set_node(name, state=NodeState.DOWN)
         self.mounted = {one for one in self.mounted if one[0] != name}
         for task in list(self.store.tasks_of_node(NodeId(name))):
@@ -109,9 +112,9 @@ class World(world.World):
 
     def _step(self, task: Task) -> TaskState | None:
         spec = self.store.spec_of(task)
-        for source in driver_volumes(spec) if spec is not None else ():
-            owner = owner_of(spec, task.slot, task.node_id)
-            volume = self.store.volumes.of_drivers.meant(source, owner)
+        for source in find_csi_mounts(spec) if spec is not None else ():
+            owner = make_volume_owner(spec, task.slot, task.node_id)
+            volume = self.store.volumes.of_drivers.resolve_source(source, owner)
             is_there = volume is not None and (task.node_id, volume.id) in self.mounted
             if task.desired <= TaskState.COMPLETE and not is_there:
                 return None
@@ -121,28 +124,28 @@ class World(world.World):
         moved = False
         for volume in list(self.store.volumes.of_drivers.all()):
             if volume.call is not None and volume.call.node_id not in self.silent:
-                self._keep(volume, answered(volume, volume.call.ticket, self._call(volume), self.now))
+                self._keep(volume, apply_call_result(volume, volume.call.ticket, self._call(volume), self.now))
                 moved = True
         return moved
 
-    def _keep(self, volume: DriverVolume, after: DriverVolume | None) -> None:
+    def _keep(self, volume: CsiVolume, after: CsiVolume | None) -> None:
         change: Change = Delete(Kind.DRIVER_VOLUME, volume.id, volume.version) if after is None else Update(after)
         self.commit(change)
 
-    def _call(self, volume: DriverVolume) -> Answer:
-        method, asked = controller_request(volume, {}, Topology())
+    def _call(self, volume: CsiVolume) -> CsiCallResult:
+        method, asked = build_controller_request(volume, {}, Topology())
         fault = self.fault(method)
         if fault == "refuse":
-            return Answer("RESOURCE_EXHAUSTED", "no more")
+            return CsiCallResult("RESOURCE_EXHAUSTED", "no more")
         answer = self._storage(method.rpartition("/")[2], asked)
-        return Answer("DEADLINE_EXCEEDED", "no answer") if fault == "lose" else answer
+        return CsiCallResult("DEADLINE_EXCEEDED", "no answer") if fault == "lose" else answer
 
-    def _storage(self, name: str, asked: dict[str, object]) -> Answer:
+    def _storage(self, name: str, asked: dict[str, object]) -> CsiCallResult:
         handle, node = str(asked.get("volume_id", asked.get("name"))), str(asked.get("node_id"))
         if name == "CreateVolume":
             self.attached.setdefault(handle, set())
             made = {"volume_id": handle, "volume_context": {}, "capacity_bytes": 1, "accessible_topology": []}
-            return answer_of(f"Controller/{name}", {"volume": made})
+            return parse_controller_reply(f"Controller/{name}", {"volume": made})
         holders = self.attached[handle] if name != "DeleteVolume" else self.attached.get(handle, set())
         if name == "DeleteVolume":
             assert not holders, f"{handle} is deleted while {holders} have it"
@@ -163,28 +166,28 @@ class World(world.World):
             for claim in volume.claims:
                 if claim.node_id in self.silent:
                     continue
-                if claim.step is ClaimStep.ATTACHED and any(
+                if claim.step is CsiClaimPhase.ATTACHED and any(
                     self._uses(task, volume, claim) for task in self.store.tasks()
                 ):
                     self._mount(volume, claim)
-                elif claim.step is ClaimStep.RELEASING and claim.node_id not in self.busy:
+                elif claim.step is CsiClaimPhase.RELEASING and claim.node_id not in self.busy:
                     self.mounted.discard((claim.node_id, volume.id))
-                    self._keep(volume, released(volume, claim.node_id))
+                    self._keep(volume, apply_release_report(volume, claim.node_id))
                     return True
         self.mounted = {
             (node, name)
             for node, name in self.mounted
             if node in self.silent
-            or ((one := self.store.volumes.of_drivers.named(name)) is not None and one.claim_of(NodeId(node)))
+            or ((one := self.store.volumes.of_drivers.get_by_name(name)) is not None and one.find_claim(NodeId(node)))
         }
         return self.mounted != before
 
-    def _uses(self, task: Task, volume: DriverVolume, claim: Claim) -> bool:
+    def _uses(self, task: Task, volume: CsiVolume, claim: CsiClaim) -> bool:
         spec = self.store.spec_of(task)
         is_there = task.node_id == claim.node_id and TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
-        return is_there and spec is not None and is_mounted(volume, spec, task)
+        return is_there and spec is not None and is_mounted_by(volume, spec, task)
 
-    def _mount(self, volume: DriverVolume, claim: Claim) -> None:
+    def _mount(self, volume: CsiVolume, claim: CsiClaim) -> None:
         able = [one for node in self.store.nodes() for one in node.description.drivers if one.attaches]
         if able:
             assert claim.node_name in self.attached[volume.handle], "it is mounted only where it is attached"
@@ -196,7 +199,12 @@ class World(world.World):
 
 
 def database(
-    name: str = "db", source: str = "data", *, mode: Mode | None = None, image: str = "1", read_only: bool = False
+    name: str = "db",
+    source: str = "data",
+    *,
+    mode: ServiceMode | None = None,
+    image: str = "1",
+    read_only: bool = False,
 ) -> ServiceSpec:
     mounts = (Mount("/data", source, MountType.CLUSTER, read_only),)
     mode = mode or Replicated(1)

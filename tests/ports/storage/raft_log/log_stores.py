@@ -1,4 +1,4 @@
-"""SQLite log stores that are opened, filled and killed."""
+"""Provides helpers that open, fill and crash SQLite log stores."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore
-from swarm.ports.storage.raft_log.store import LogBatch, Recovered
+from swarm.ports.storage.raft_log.store import LogBatch, RecoveredLog
 from swarm.raft.messages import Entry, EntryKind, HardState, Member, RaftMembership, RaftSnapshot, SnapshotMeta
 
 KEY = bytes(range(32))
@@ -30,7 +30,7 @@ def snapshot(index: int, chunks: int = 3, size: int = 100) -> RaftSnapshot:
 
 
 @asynccontextmanager
-async def opened(directory: Path, key: bytes = KEY) -> AsyncIterator[tuple[SqliteLogStore, Recovered]]:
+async def open_store(directory: Path, key: bytes = KEY) -> AsyncIterator[tuple[SqliteLogStore, RecoveredLog]]:
     store = SqliteLogStore(directory, key, SystemEntropy())
     recovered = await store.open()
     try:
@@ -39,17 +39,17 @@ async def opened(directory: Path, key: bytes = KEY) -> AsyncIterator[tuple[Sqlit
         await store.aclose()
 
 
-async def recovered_in(directory: Path, key: bytes = KEY) -> Recovered:
-    async with opened(directory, key) as (_, recovered):
+async def recover_log(directory: Path, key: bytes = KEY) -> RecoveredLog:
+    async with open_store(directory, key) as (_, recovered):
         return recovered
 
 
-async def crashed(directory: Path, work: Callable[[SqliteLogStore], Awaitable[None]]) -> Path:
-    """A copy of the files as they are when the process is killed after `work`."""
+async def copy_after_crash(directory: Path, work: Callable[[SqliteLogStore], Awaitable[None]]) -> Path:
+    """Run `work` and return a copy of the store's directory as it would be if the process were killed at that point."""
     copy = directory.with_name(directory.name + "-crashed")
-    async with opened(directory) as (store, _):
+    async with open_store(directory) as (store, _):
         await work(store)
-        await store._in_thread(lambda: None)  # the mark of its end is written after the answer
+        await store._run_in_log_thread(lambda: None)  # The end marker is written after the write has returned.
         shutil.copytree(directory, copy)
     return copy
 
@@ -63,8 +63,8 @@ def snapshot_files(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.glob("snapshot-*"))
 
 
-def stored(directory: Path, statement: str, *values: object) -> list[tuple[object, ...]]:
-    """What a statement of SQLite's own gives on the closed file."""
+def run_sql(directory: Path, statement: str, *values: object) -> list[tuple[object, ...]]:
+    """Run a SQL statement directly on the closed database file and return the rows."""
     with sqlite3.connect(directory / "log.db") as db:
         rows = db.execute(statement, values).fetchall()
     db.close()

@@ -1,4 +1,4 @@
-"""Damage in the log store: it is told from a torn write, and never read as data."""
+"""Tests that corruption in the log store is distinguished from a torn write and is never read as data."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore
 from swarm.ports.storage.raft_log.store import LogBatch, LogDamaged
 from swarm.raft.messages import HardState, RaftSnapshot, SnapshotMeta
 from tests.ports.storage.raft_log.log_stores import (
-    crashed,
+    copy_after_crash,
     entries,
     entry,
-    opened,
-    recovered_in,
+    open_store,
+    recover_log,
+    run_sql,
     snapshot,
-    stored,
     write_ten,
 )
 
@@ -38,22 +38,22 @@ BLOCK = 4096
 FRAME = BLOCK + 24
 
 
-async def test_a_torn_last_write_is_dropped_and_told(tmp_path: Path) -> None:
-    copy = await crashed(tmp_path / "raft", write_ten)
+async def test_torn_last_write_is_dropped_and_reported(tmp_path: Path) -> None:
+    copy = await copy_after_crash(tmp_path / "raft", write_ten)
     wal = copy / "log.db-wal"
     for cut in (1, 100, 4096, 4100):
         torn = tmp_path / f"torn{cut}"
         shutil.copytree(copy, torn)
         os.truncate(torn / "log.db-wal", wal.stat().st_size - cut)
-        recovered = await recovered_in(torn)
+        recovered = await recover_log(torn)
         assert recovered.entries == entries(1, 9) and recovered.hard_state == HardState(1, 7, 8)
         if cut < 4096:
-            assert "cut short was dropped" in recovered.repaired
+            assert "dropped an incomplete write" in recovered.repaired
 
 
-async def test_a_flipped_byte_in_the_write_ahead_log_is_damage(tmp_path: Path) -> None:
-    """SQLite alone would silently forget everything from the flipped byte on."""
-    copy = await crashed(tmp_path / "raft", write_ten)
+async def test_flipped_byte_in_wal_frame_is_reported_as_corruption(tmp_path: Path) -> None:
+    """SQLite on its own would silently discard everything from the flipped byte onward."""
+    copy = await copy_after_crash(tmp_path / "raft", write_ten)
     frames = ((copy / "log.db-wal").stat().st_size - 32) // FRAME
     source = random.Random(3)
     for frame in range(frames - 1):
@@ -62,22 +62,22 @@ async def test_a_flipped_byte_in_the_write_ahead_log_is_damage(tmp_path: Path) -
             shutil.copytree(copy, damaged)
             flip(damaged / "log.db-wal", 32 + frame * FRAME + offset)
             with pytest.raises(LogDamaged, match="acknowledged and would be lost"):
-                await recovered_in(damaged)
+                await recover_log(damaged)
             with pytest.raises(LogDamaged):
-                await recovered_in(damaged)
+                await recover_log(damaged)
             shutil.rmtree(damaged)
 
 
-async def test_a_flipped_byte_in_its_header_is_damage(tmp_path: Path) -> None:
+async def test_flipped_byte_in_wal_header_is_reported_as_corruption(tmp_path: Path) -> None:
     for at in range(0, 32, 3):
-        copy = await crashed(tmp_path / f"raft{at}", write_ten)
+        copy = await copy_after_crash(tmp_path / f"raft{at}", write_ten)
         flip(copy / "log.db-wal", at)
-        with pytest.raises(LogDamaged, match=r"log\.db-wal: its header"):
-            await recovered_in(copy)
+        with pytest.raises(LogDamaged, match=r"log\.db-wal: .*WAL header"):
+            await recover_log(copy)
 
 
-async def test_a_flipped_byte_in_the_file_is_never_read_as_data(tmp_path: Path) -> None:
-    async with opened(tmp_path / "raft") as (store, expected):
+async def test_flipped_byte_in_database_or_snapshot_is_never_read_as_data(tmp_path: Path) -> None:
+    async with open_store(tmp_path / "raft") as (store, expected):
         await store.write(
             LogBatch(HardState(2, 1, 0), entries=tuple(entry(n, 2, os.urandom(700)) for n in range(1, 30)))
         )
@@ -85,7 +85,7 @@ async def test_a_flipped_byte_in_the_file_is_never_read_as_data(tmp_path: Path) 
             await store.write(LogBatch(entries=(entry(index, 2, os.urandom(700)),)))
         await store.save_snapshot(snapshot(20, chunks=3, size=5000))
         expected_snapshot = await store.load_snapshot()
-    expected = await recovered_in(tmp_path / "raft")
+    expected = await recover_log(tmp_path / "raft")
     size = (tmp_path / "raft" / "log.db").stat().st_size
     snapshot_size = (tmp_path / "raft" / "snapshot-1").stat().st_size
     source = random.Random(5)
@@ -98,7 +98,7 @@ async def test_a_flipped_byte_in_the_file_is_never_read_as_data(tmp_path: Path) 
         else:
             flip(copy / "snapshot-1", source.randrange(snapshot_size))
         try:
-            async with opened(copy) as (store, recovered):
+            async with open_store(copy) as (store, recovered):
                 assert recovered == expected
                 assert await store.load_snapshot() == expected_snapshot
         except LogDamaged as error:
@@ -108,9 +108,9 @@ async def test_a_flipped_byte_in_the_file_is_never_read_as_data(tmp_path: Path) 
     assert refused > 30
 
 
-async def test_a_lost_block_is_told_in_one_line(tmp_path: Path) -> None:
-    """SQLite describes a broken structure in several lines; whoever reads the log of a node sees whole messages."""
-    async with opened(tmp_path / "raft") as (store, _):
+async def test_zeroed_block_is_reported_in_single_line_message(tmp_path: Path) -> None:
+    """SQLite describes a broken structure in several lines, but each message in a node's log should be one complete line."""
+    async with open_store(tmp_path / "raft") as (store, _):
         for index in range(1, 20):
             await store.write(LogBatch(HardState(2, 1, 0), entries=(entry(index, 2, os.urandom(9000)),)))
     blocks = (tmp_path / "raft" / "log.db").stat().st_size // BLOCK
@@ -122,21 +122,21 @@ async def test_a_lost_block_is_told_in_one_line(tmp_path: Path) -> None:
             file.seek(block * BLOCK)
             file.write(bytes(BLOCK))
         with pytest.raises(LogDamaged) as refused:
-            await recovered_in(copy)
+            await recover_log(copy)
         assert re.fullmatch(r".*log\.db is damaged: .*; .*join it again.*", refused.value.text)
         told.append(refused.value.text)
         shutil.rmtree(copy)
-    assert any("SQLite's check (" in text for text in told)
+    assert any("integrity check failed (" in text for text in told)
 
 
-async def test_damage_names_the_entries(tmp_path: Path) -> None:
-    async with opened(tmp_path) as (store, _):
+async def test_corruption_error_names_affected_entries(tmp_path: Path) -> None:
+    async with open_store(tmp_path) as (store, _):
         await store.write(LogBatch(entries=entries(1, 4)))
         await store.write(LogBatch(entries=entries(5, 9)))
-    ((record,),) = stored(tmp_path, "SELECT record FROM records WHERE seq = 2")
-    stored(tmp_path, "UPDATE records SET record = ? WHERE seq = 2", record[:-1] + bytes((record[-1] ^ 1,)))
-    with pytest.raises(LogDamaged, match=r"row 2 \(entries 5 to 9\): it fails its check"):
-        await recovered_in(tmp_path)
+    ((record,),) = run_sql(tmp_path, "SELECT record FROM records WHERE seq = 2")
+    run_sql(tmp_path, "UPDATE records SET record = ? WHERE seq = 2", record[:-1] + bytes((record[-1] ^ 1,)))
+    with pytest.raises(LogDamaged, match=r"row 2 \(entries 5 to 9\): the record failed authentication"):
+        await recover_log(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -144,50 +144,52 @@ async def test_damage_names_the_entries(tmp_path: Path) -> None:
     [
         (
             "UPDATE records SET record = (SELECT record FROM records WHERE seq = 1) WHERE seq = 2",
-            "row 2 .* fails its check",
+            "row 2 .* failed authentication",
         ),
         ("UPDATE records SET seq = 99 WHERE seq = 3", "rows 3 to 98 are missing"),
         ("DELETE FROM records WHERE seq = 2", "rows 2 to 2 are missing"),
         ("DELETE FROM records WHERE seq = 1", "entries 1 to 4 are missing"),
-        ("UPDATE records SET first = 6, last = 10 WHERE seq = 2", "fails its check"),
-        ("UPDATE records SET record = 'text' WHERE seq = 2", "not a sealed record"),
-        ("UPDATE records SET record = x'0102' WHERE seq = 2", "not a sealed record"),
-        ("UPDATE meta SET value = x'00' WHERE key = 'snapshot'", "description of its snapshot"),
+        ("UPDATE records SET first = 6, last = 10 WHERE seq = 2", "failed authentication"),
+        ("UPDATE records SET record = 'text' WHERE seq = 2", "not an encrypted record"),
+        ("UPDATE records SET record = x'0102' WHERE seq = 2", "not an encrypted record"),
+        ("UPDATE meta SET value = x'00' WHERE key = 'snapshot'", "the snapshot metadata"),
         ("UPDATE meta SET value = 4 WHERE key = 'format'", "has format 4; this version of swarm reads formats 1 to 3"),
     ],
 )
-async def test_records_that_were_moved_or_lost_are_damage(tmp_path: Path, statement: str, text: str) -> None:
-    async with opened(tmp_path) as (store, _):
+async def test_moved_missing_or_altered_records_are_reported_as_corruption(
+    tmp_path: Path, statement: str, text: str
+) -> None:
+    async with open_store(tmp_path) as (store, _):
         await store.write(LogBatch(entries=entries(1, 4)))
         await store.write(LogBatch(entries=entries(5, 9)))
         await store.write(LogBatch(entries=entries(10, 10)))
         if "snapshot" in statement:
             await store.save_snapshot(snapshot(3))
-    stored(tmp_path, statement)
+    run_sql(tmp_path, statement)
     with pytest.raises(LogDamaged, match=text):
-        await recovered_in(tmp_path)
+        await recover_log(tmp_path)
 
 
-def without_the_last(chunks: list[bytes]) -> bytes:
+def drop_last_chunk(chunks: list[bytes]) -> bytes:
     return b"".join(chunks[:-1])
 
 
-def with_one_twice(chunks: list[bytes]) -> bytes:
+def duplicate_first_chunk(chunks: list[bytes]) -> bytes:
     return b"".join([chunks[0], chunks[0], *chunks[2:]])
 
 
 @pytest.mark.parametrize(
     ("change", "text"),
     [
-        (without_the_last, "has 2 of 3 chunks"),
-        (with_one_twice, "chunk 1 of 3 of the snapshot of index 3"),
-        (None, "the snapshot of index 3 has lost its file snapshot-1"),
+        (drop_last_chunk, "has 2 of 3 chunks"),
+        (duplicate_first_chunk, "chunk 1 of 3 of the snapshot at index 3"),
+        (None, "the file snapshot-1 of the snapshot at index 3 is missing"),
     ],
 )
-async def test_a_damaged_snapshot_is_refused(
+async def test_corrupt_snapshot_is_rejected(
     tmp_path: Path, change: Callable[[list[bytes]], bytes] | None, text: str
 ) -> None:
-    async with opened(tmp_path) as (store, _):
+    async with open_store(tmp_path) as (store, _):
         await write_ten(store)
         await store.save_snapshot(snapshot(3))
     path = tmp_path / "snapshot-1"
@@ -197,48 +199,48 @@ async def test_a_damaged_snapshot_is_refused(
         path.unlink()
     else:
         path.write_bytes(change([content[at : at + size] for at in range(0, len(content), size)]))
-    async with opened(tmp_path) as (store, _):
+    async with open_store(tmp_path) as (store, _):
         with pytest.raises(LogDamaged, match=text):
             await store.load_snapshot()
 
 
-async def test_another_data_key_is_not_called_damage(tmp_path: Path) -> None:
-    async with opened(tmp_path) as (store, _):
+async def test_wrong_data_key_is_reported_as_key_mismatch(tmp_path: Path) -> None:
+    async with open_store(tmp_path) as (store, _):
         await write_ten(store)
-    with pytest.raises(LogDamaged, match=r"sealed with another data key than .*data\.key holds"):
-        await recovered_in(tmp_path, key=bytes(32))
-    assert (await recovered_in(tmp_path)).entries == entries(1, 10)
+    with pytest.raises(LogDamaged, match=r"a different data key from .*data\.key"):
+        await recover_log(tmp_path, key=bytes(32))
+    assert (await recover_log(tmp_path)).entries == entries(1, 10)
 
 
-async def test_a_damaged_check_of_the_key_alone_is_repaired(tmp_path: Path) -> None:
-    async with opened(tmp_path) as (store, _):
+async def test_corrupt_key_check_record_is_repaired(tmp_path: Path) -> None:
+    async with open_store(tmp_path) as (store, _):
         await write_ten(store)
-    stored(tmp_path, "UPDATE meta SET value = x'00' WHERE key = 'key'")
+    run_sql(tmp_path, "UPDATE meta SET value = x'00' WHERE key = 'key'")
     for _ in range(2):
-        assert (await recovered_in(tmp_path)).entries == entries(1, 10)
+        assert (await recover_log(tmp_path)).entries == entries(1, 10)
 
 
-async def test_another_file_in_its_place_is_refused(tmp_path: Path) -> None:
+async def test_non_database_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "log.db").write_bytes(b"not a database at all" * 500)
     with pytest.raises(LogDamaged, match="not a database"):
-        await recovered_in(tmp_path)
+        await recover_log(tmp_path)
 
 
-async def test_nothing_is_stored_in_the_clear(tmp_path: Path) -> None:
+async def test_nothing_is_stored_in_plaintext(tmp_path: Path) -> None:
     async def secret(store: SqliteLogStore) -> None:
         await store.write(LogBatch(entries=(entry(1, data=b"a very secret thing"),)))
         await store.save_snapshot(RaftSnapshot(SnapshotMeta(1, 1), (b"a very secret thing",)))
 
-    copy = await crashed(tmp_path / "raft", secret)
+    copy = await copy_after_crash(tmp_path / "raft", secret)
     for file in copy.iterdir():
         assert b"secret" not in file.read_bytes()
 
 
-async def test_a_flipped_bit_in_what_describes_the_tables_is_told_as_damage(tmp_path: Path) -> None:
-    """SQLite's own check reads neither the file's header nor the names and types of columns."""
-    async with opened(tmp_path / "raft") as (store, _):
+async def test_flipped_bit_in_schema_is_reported_as_corruption(tmp_path: Path) -> None:
+    """SQLite's integrity check covers neither the file header nor the column names and types."""
+    async with open_store(tmp_path / "raft") as (store, _):
         await write_ten(store)
-    expected = await recovered_in(tmp_path / "raft")
+    expected = await recover_log(tmp_path / "raft")
     data = (tmp_path / "raft" / "log.db").read_bytes()
     format_at = data.index(b"format")
     refused = 0
@@ -247,7 +249,7 @@ async def test_a_flipped_bit_in_what_describes_the_tables_is_told_as_damage(tmp_
         shutil.copytree(tmp_path / "raft", copy)
         (copy / "log.db").write_bytes(data[:at] + bytes((data[at] ^ 0x80,)) + data[at + 1 :])
         try:
-            async with opened(copy) as (store, recovered):
+            async with open_store(copy) as (store, recovered):
                 assert recovered == expected, at
                 await store.write(LogBatch(entries=entries(11, 11)))
         except LogDamaged as error:

@@ -1,4 +1,4 @@
-"""A disk that forgets what it had flushed, in every file of the log and every block: the log has all of it, or says so."""
+"""Tests a disk that loses flushed writes in any file or block of the log: the log must be complete or report the loss."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from swarm.ports.storage.raft_log.sqlite_store import SqliteLogStore
-from swarm.ports.storage.raft_log.store import LogBatch, LogDamaged, Recovered
+from swarm.ports.storage.raft_log.store import LogBatch, LogDamaged, RecoveredLog
 from swarm.raft.messages import HardState, RaftSnapshot
 from tests.examples import examples
-from tests.ports.storage.raft_log.log_stores import entry, opened, snapshot
+from tests.ports.storage.raft_log.log_stores import entry, open_store, snapshot
 
 BLOCK_BYTES = 4096
 
 
-async def kept(store: SqliteLogStore, copies: list[Path]) -> None:
+async def save_crash_copy(store: SqliteLogStore, copies: list[Path]) -> None:
     """Copy the files as they would be after a crash."""
-    await store._in_thread(lambda: None)  # the mark of its end is written after the answer
+    await store._run_in_log_thread(lambda: None)  # The end marker is written after the write has returned.
     directory = store._path.parent
     copies.append(directory.with_name(f"{directory.name}-{len(copies)}"))
     shutil.copytree(directory, copies[-1])
@@ -30,30 +30,32 @@ async def write(store: SqliteLogStore, first: int, last: int, size: int = 300) -
         await store.write(LogBatch(HardState(index // 10, 7, index - 1), entries=(entry(index, data=bytes(size)),)))
 
 
-async def some_life(directory: Path) -> tuple[list[Path], Recovered, RaftSnapshot | None]:
-    """What a manager's log looks like from time to time, and in the end, when its process is killed."""
+async def record_log_history(directory: Path) -> tuple[list[Path], RecoveredLog, RaftSnapshot | None]:
+    """Simulate a manager's writes. Return crash copies of its log at several points, and the final recovered state and
+    snapshot.
+    """
     copies: list[Path] = []
-    async with opened(directory) as (store, _):
+    async with open_store(directory) as (store, _):
         await write(store, 1, 12)
-        await kept(store, copies)
+        await save_crash_copy(store, copies)
         await write(store, 13, 20, size=9000)
         await store.save_snapshot(snapshot(15, size=5000))
-        await kept(store, copies)
-    async with opened(directory) as (store, _):
+        await save_crash_copy(store, copies)
+    async with open_store(directory) as (store, _):
         await store.compact(14)
         await write(store, 21, 30)
-        await kept(store, copies)
+        await save_crash_copy(store, copies)
         await store.save_snapshot(snapshot(25, size=5000))
         await write(store, 31, 34)
         await store.write(LogBatch(HardState(9, 8, 34)))
-        await kept(store, copies)
+        await save_crash_copy(store, copies)
     last = Path(shutil.copytree(copies[-1], directory.with_name("last")))
-    async with opened(last) as (store, recovered):
+    async with open_store(last) as (store, recovered):
         return copies, recovered, await store.load_snapshot()
 
 
-def damages(copies: list[Path], draw: random.Random) -> Iterator[tuple[str, str, bytes]]:
-    """What becomes of a file of the last copy: its name, what was done, and its content then."""
+def generate_corruptions(copies: list[Path], draw: random.Random) -> Iterator[tuple[str, str, bytes]]:
+    """Yield corruptions of the last copy's files, each as a file name, a description, and the corrupted content."""
     *earlier, last = copies
     for name in sorted(os.listdir(last)):
         data = (last / name).read_bytes()
@@ -71,11 +73,15 @@ def damages(copies: list[Path], draw: random.Random) -> Iterator[tuple[str, str,
                 yield name, f"from block {at} on as it was at {number}", data[:at] + old[at:]
 
 
-async def is_told(directory: Path, expected: Recovered, expected_snapshot: RaftSnapshot | None) -> bool:
-    """Whether everything is there, or the log says that something may be missing. A manager does not start with an empty
-    one."""
+async def is_intact_or_loss_reported(
+    directory: Path, expected: RecoveredLog, expected_snapshot: RaftSnapshot | None
+) -> bool:
+    """Return True if the log is complete or reports that data may be missing.
+
+    An empty log also counts, because a manager refuses to start with one.
+    """
     try:
-        async with opened(directory) as (store, found):
+        async with open_store(directory) as (store, found):
             return (
                 bool(found.gap)
                 or found.is_empty
@@ -89,11 +95,11 @@ async def is_told(directory: Path, expected: Recovered, expected_snapshot: RaftS
         return True
 
 
-async def test_nothing_is_lost_in_silence(tmp_path: Path) -> None:
-    """Half of the time the mark of the log's end is gone as well."""
-    copies, expected, expected_snapshot = await some_life(tmp_path / "raft")
+async def test_lost_writes_are_never_silent(tmp_path: Path) -> None:
+    """In half of the cases, the log's end marker is deleted as well."""
+    copies, expected, expected_snapshot = await record_log_history(tmp_path / "raft")
     draw = random.Random(7)
-    found = list(damages(copies, draw))
+    found = list(generate_corruptions(copies, draw))
     assert len(found) > 400
     silent = []
     for name, what, content in draw.sample(found, min(len(found), examples(500))):
@@ -102,7 +108,7 @@ async def test_nothing_is_lost_in_silence(tmp_path: Path) -> None:
         if name != "log.end" and draw.getrandbits(1):
             (copy / "log.end").unlink()
             what += ", without the mark"
-        if not await is_told(copy, expected, expected_snapshot):
+        if not await is_intact_or_loss_reported(copy, expected, expected_snapshot):
             silent.append(f"{name}: {what}")
         shutil.rmtree(copy)
     assert silent == []

@@ -1,4 +1,4 @@
-"""A new data key for a log in use: everything stays readable, and in the end the new key alone is enough."""
+"""Tests data key rotation on a live log: everything stays readable, and afterwards only the new key is needed."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from tests.ports.storage.raft_log.log_stores import (
     KEY,
     entries,
     entry,
-    opened,
-    recovered_in,
+    open_store,
+    recover_log,
     snapshot,
     snapshot_files,
     write_ten,
@@ -27,27 +27,25 @@ from tests.ports.storage.raft_log.log_stores import (
 NEW = bytes(reversed(range(32)))
 
 
-async def test_the_new_key_opens_everything_and_the_old_one_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(log_rekey, "PIECE_ROWS", 3)
-    async with opened(tmp_path) as (store, _):
+async def test_after_rekey_only_new_key_opens_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_rekey, "REKEY_BATCH_ROWS", 3)
+    async with open_store(tmp_path) as (store, _):
         await write_ten(store)
         await store.save_snapshot(snapshot(5))
         await store.rekey(NEW)
         await store.write(LogBatch(HardState(1, 7, 10), entries=(entry(11),)))
         assert await store.load_snapshot() == snapshot(5)
-    async with opened(tmp_path, NEW) as (store, recovered):
+    async with open_store(tmp_path, NEW) as (store, recovered):
         assert recovered.entries == entries(1, 11) and recovered.hard_state == HardState(1, 7, 10)
         assert await store.load_snapshot() == snapshot(5)
     assert len(snapshot_files(tmp_path)) == 1
-    with pytest.raises(LogDamaged, match="another data key"):
-        await recovered_in(tmp_path, KEY)
+    with pytest.raises(LogDamaged, match="different data key"):
+        await recover_log(tmp_path, KEY)
 
 
-async def test_entries_are_written_and_compacted_meanwhile(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_rekey, "PIECE_ROWS", 1)
-    async with opened(tmp_path) as (store, _):
+async def test_writes_and_compaction_continue_during_rekey(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_rekey, "REKEY_BATCH_ROWS", 1)
+    async with open_store(tmp_path) as (store, _):
         await write_ten(store)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(store.rekey, NEW)
@@ -56,17 +54,17 @@ async def test_entries_are_written_and_compacted_meanwhile(tmp_path: Path, monke
                 if index == 20:
                     await store.save_snapshot(snapshot(8))
                     await store.compact(8)
-    recovered = await recovered_in(tmp_path, NEW)
+    recovered = await recover_log(tmp_path, NEW)
     assert recovered.entries == entries(8, 30) and recovered.snapshot.index == 8
 
 
-async def test_a_crash_in_the_middle_needs_both_keys_and_is_completed(
+async def test_rekey_interrupted_by_crash_is_resumed_with_both_keys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The files are copied after each piece, as a killed process would leave them."""
-    monkeypatch.setattr(log_rekey, "PIECE_ROWS", 4)
+    """The files are copied after each batch of rows, as a killed process would leave them."""
+    monkeypatch.setattr(log_rekey, "REKEY_BATCH_ROWS", 4)
     copies: list[Path] = []
-    seal_rows = log_rekey.seal_rows
+    seal_rows = log_rekey.reseal_rows
 
     def copying(*args: object) -> int:
         done = seal_rows(*args)  # type: ignore[arg-type]
@@ -74,8 +72,8 @@ async def test_a_crash_in_the_middle_needs_both_keys_and_is_completed(
         shutil.copytree(tmp_path / "raft", copies[-1])
         return done
 
-    monkeypatch.setattr("swarm.ports.storage.raft_log.database.seal_rows", copying)
-    async with opened(tmp_path / "raft") as (store, _):
+    monkeypatch.setattr("swarm.ports.storage.raft_log.database.reseal_rows", copying)
+    async with open_store(tmp_path / "raft") as (store, _):
         await write_ten(store)
         await store.save_snapshot(snapshot(5))
         await store.rekey(NEW)
@@ -86,4 +84,4 @@ async def test_a_crash_in_the_middle_needs_both_keys_and_is_completed(
         assert (await again.open()).entries == entries(1, 10)
         await again.rekey(NEW)
         await again.aclose()
-        assert (await recovered_in(copy, NEW)).entries == entries(1, 10)
+        assert (await recover_log(copy, NEW)).entries == entries(1, 10)

@@ -9,12 +9,12 @@ from attrs import evolve
 
 from swarm.model.events import Event
 from swarm.model.objects import Service
-from swarm.model.specs import Autoscale, Measure, Replicated, ScaleMetric, ServiceSpec
-from swarm.testing.faults import Act, anyone
+from swarm.model.specs import Autoscale, MetricKind, Replicated, ScaleMetric, ServiceSpec
+from swarm.testing.faults import WorldAction, pick_victim
 from swarm.testing.world import World
 from tests.sim.storm.features.base import Action, Feature
 
-METRICS = (ScaleMetric(Measure.CPU, 50),)
+METRICS = (ScaleMetric(MetricKind.CPU, 50),)
 LOADS = (0.0, 0.5, 2.0, 2.0)
 """Cores that each task uses."""
 
@@ -40,7 +40,7 @@ class Autoscaling(Feature):
     async def change_load(self) -> None:
         self._cores = self.draw.pick(LOADS)
 
-    def faults(self) -> Mapping[str, Act]:
+    def faults(self) -> Mapping[str, WorldAction]:
         return {"no-measurements": _fail_measurements}
 
     def _check_bounds(self, event: Event) -> None:
@@ -53,7 +53,7 @@ class Autoscaling(Feature):
 
 
 async def _fail_measurements(world: World) -> None:
-    loads = anyone(world).machine.tasks.loads
+    loads = pick_victim(world).machine.tasks.loads
     loads.is_silent = True
     try:
         await trio.sleep(world.entropy.uniform(1.0, 30.0))

@@ -1,10 +1,12 @@
-"""Backups are taken at any moment of the faults. In half of the stories all managers are lost, and one backup is restored."""
+"""Takes backups at random times during the faults. In half of the scenarios, all managers are lost and one backup is
+restored.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.testing.faults import manager
+from swarm.testing.faults import pick_manager
 from tests.sim.storm.features.base import Action, Feature
 
 
@@ -18,4 +20,4 @@ class Backups(Feature):
         return (self.back_up,)
 
     async def back_up(self) -> None:
-        self.story.backups.append(await self.world.backup(manager(self.world)))
+        self.story.backups.append(await self.world.backup(pick_manager(self.world)))

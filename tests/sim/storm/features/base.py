@@ -1,10 +1,12 @@
-"""The interface between the random story and the product features that it combines.
+"""Defines the interface between the random scenario and the product features that it combines.
 
-A feature is a subclass of `Feature` that overrides the hooks it needs, and is listed in `catalog.FEATURES`. Features do not own
-services. The story draws each service and passes it through `configure` of every enabled feature, so one service can have a
-schedule, a start order, a built image and a volume at once, and every feature's operator actions apply to it.
+A feature is a subclass of `Feature` that overrides the hooks it needs, and is listed in `catalog.FEATURES`. Features do
+not own services. The scenario generates each service and passes it through `configure` of every enabled feature, so one
+service can have a schedule, a start order, a built image and a volume at once, and every feature's operator actions
+apply to it.
 
-Features draw from `Story.draw`. A story without features never does, so it replays the seeds pinned in `seeds.txt`.
+Features draw random numbers from `Story.draw`. A scenario without features never does, so it replays the seeds pinned
+in `seeds.txt`.
 """
 
 from __future__ import annotations
@@ -21,31 +23,31 @@ from swarm.model.store.store import Store
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
-from swarm.testing.executor import Script
-from swarm.testing.faults import Act, manager
+from swarm.testing.executor import TaskScript
+from swarm.testing.faults import WorldAction, pick_manager
 from swarm.testing.sim.images import EngineHooks
 from swarm.testing.sim.machine import SimMachine
-from swarm.testing.world import Backup, World
+from swarm.testing.world import ClusterBackup, World
 from swarm.wire.messages.control import GetService, UpdateService
-from swarm.wire.registry import by_class
+from swarm.wire.registry import find_declaration_by_class
 
 R = TypeVar("R")
 T = TypeVar("T")
 F = TypeVar("F", bound="Feature")
 
 Action: TypeAlias = Callable[[], Awaitable[object]]
-"""One operator command. It may raise `SwarmError`, and is cancelled when the faults end."""
+"""One operator command. It may raise `SwarmError`, and is canceled when the faults end."""
 RETRIES = 120
 RETRY_S = 0.5
 TRANSIENT = frozenset({ErrorCode.OUT_OF_DATE, ErrorCode.UNAVAILABLE, ErrorCode.TIMEOUT, ErrorCode.NOT_LEADER})
 
 
 class NothingToPickError(Exception):
-    """`Draw.pick` was given no candidates. The story skips the action."""
+    """Raised when `Draw.pick` is given no candidates. The scenario then skips the action."""
 
 
 class Draw(SeededEntropy):
-    """The features' random numbers."""
+    """The source of random numbers for features."""
 
     def one_in(self, count: int) -> bool:
         """Return True with probability 1/count."""
@@ -59,7 +61,7 @@ class Draw(SeededEntropy):
 
 
 class Story:
-    """The state that the features of one story share, and the operator through whom they act."""
+    """The state that the features of one scenario share, and the operator through whom they act."""
 
     def __init__(self, world: World, features: Sequence[type[Feature]]) -> None:
         self.world = world
@@ -67,17 +69,17 @@ class Story:
         self.engine = EngineHooks()
         """Hooks into the container engine of every machine. They apply if the feature `containers` is enabled."""
         self.is_calm = False
-        """The faults have ended for good. Test doubles must stop failing."""
+        """Whether the faults have ended for good. Test doubles must then stop failing."""
         self.restores_backup = False
-        """Set before the faults begin to make sure that all managers are lost halfway, and a backup is restored."""
-        self.backups: list[Backup] = []
-        """Backups taken during the faults. A story that restores a backup picks one of them, if there are any."""
+        """Whether all managers are lost halfway through and a backup is restored. Must be set before the faults start."""
+        self.backups: list[ClusterBackup] = []
+        """The backups taken during the faults. A scenario that restores a backup picks one of them, if there are any."""
         self.send: Callable[[Request[Any]], Awaitable[Any]] = self.ask_as_admin
         """Delivers the requests of `ask`. The feature `users` replaces it."""
         self.features = [feature(self) for feature in features]
 
     def feature(self, kind: type[F]) -> F | None:
-        """Return another feature of this story, or None if it is not enabled."""
+        """Return another feature of this scenario, or None if it is not enabled."""
         return next((feature for feature in self.features if isinstance(feature, kind)), None)
 
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
@@ -93,7 +95,7 @@ class Story:
 
     async def ask_as_admin(self, request: Request[R]) -> R:
         """Send a request over the local socket of a random manager. Raises `SwarmError`."""
-        return await self.world.ask(manager(self.world), request, to=actor_of(request))
+        return await self.world.ask(pick_manager(self.world), request, to=get_target_actor(request))
 
     async def update(self, name: str, change: Callable[[ServiceSpec], ServiceSpec]) -> None:
         """Read a service, and update it if `change` returns a different spec. Raises `SwarmError`."""
@@ -102,7 +104,9 @@ class Story:
             await self.ask(UpdateService(service.id, service.version, spec))
 
     async def retry(self, action: Action) -> None:
-        """Repeat an action until it gets past transient errors. Other errors are raised, and a minute of them is a violation."""
+        """Retry an action on transient errors. Other errors are raised, and a full minute of transient errors is a
+        violation.
+        """
         for _ in range(RETRIES):
             try:
                 await action()
@@ -116,12 +120,12 @@ class Story:
 
 
 class Feature:
-    """One product feature in a random story. The hooks are listed in the order in which they are first called."""
+    """One product feature in a random scenario. The hooks are listed in the order in which they are first called."""
 
     name: ClassVar[str]
-    """Its name in `--features`."""
+    """The feature's name in `--features`."""
     requires: ClassVar[tuple[str, ...]] = ()
-    """Features that are enabled with it. They must come earlier in the catalog."""
+    """The features that are enabled together with this one. They must come earlier in the catalog."""
 
     def __init__(self, story: Story) -> None:
         self.story = story
@@ -158,15 +162,17 @@ class Feature:
         """
         return spec
 
-    def script(self, workload: Workload, script: Script) -> Script:
-        """Return how a simulated task behaves, given the script that the story drew for it."""
+    def script(self, workload: Workload, script: TaskScript) -> TaskScript:
+        """Return how a simulated task behaves, given the script that the scenario generated for it."""
         return script
 
     def actions(self) -> Sequence[Action]:
-        """Return the operator commands that the story runs at random during the faults. Repeat one to give it more weight."""
+        """Return the operator commands that the scenario runs at random during the faults. Repeat one to give it more
+        weight.
+        """
         return ()
 
-    def faults(self) -> Mapping[str, Act]:
+    def faults(self) -> Mapping[str, WorldAction]:
         """Return faults to draw in addition to `swarm.testing.faults.FAULTS`."""
         return {}
 
@@ -174,9 +180,11 @@ class Feature:
         """Adjust expectations after the cluster was restored from a backup. No manager has acted on it yet."""
 
     async def heal(self) -> None:
-        """Do what an operator must do for the cluster to converge. All machines are up and active by now.
+        """Take the operator actions that the cluster needs in order to converge. All machines are up and active at this
+        point.
 
-        Unless the story is brief, called again after one node was drained and a worker was lost and perhaps replaced.
+        Unless the scenario is brief, this is called again after one node was drained and a worker was lost and possibly
+        replaced.
         """
 
     def excuses(self, task: Task) -> bool:
@@ -184,11 +192,11 @@ class Feature:
         return False
 
     async def check(self) -> None:
-        """Check the converged cluster at the end of the story. Report violations with `world.checkers.fail`."""
+        """Check the converged cluster at the end of the scenario. Report violations with `world.checkers.fail`."""
 
 
-def actor_of(request: object) -> str:
+def get_target_actor(request: object) -> str:
     """Return the name of the actor that answers a wire request."""
-    declared = by_class(type(request))
+    declared = find_declaration_by_class(type(request))
     assert declared is not None, f"{type(request).__name__} is not a wire message"
     return declared.to

@@ -1,4 +1,4 @@
-"""All features of the random story, and the subset that a seed enables."""
+"""Lists all features of the random scenario, and selects the subset that a seed enables."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ FEATURES: dict[str, type[Feature]] = {
         Inspection,
     )
 }
-"""In the order in which they configure a service."""
+"""The features by name, in the order in which they configure a service."""
 NONE, RANDOM, ALL = "none", "random", "all"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
-from swarm.testing.sim.images import sharing_images
+from swarm.testing.sim.images import make_sharing_executors
 from tests.sim.storm.features.base import Feature
 
 REGISTRY_IMAGE = "registry.example/app:1"
@@ -15,7 +15,7 @@ class Containers(Feature):
     name = "containers"
 
     def before_boot(self) -> None:
-        self.world.executors = sharing_images(self.world, self.story.engine)
+        self.world.executors = make_sharing_executors(self.world, self.story.engine)
 
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
         runtime = spec.task.runtime

@@ -10,11 +10,11 @@ from attrs import evolve
 
 from swarm.executors.base import Exit
 from swarm.model.objects import Task
-from swarm.model.specs import ContainerSpec, DriverVolumeSpec, Mount, Replicated, ServiceSpec
-from swarm.model.states import Availability, ClaimStep, MountType, VolumeStep
-from swarm.model.volumes.mounts import driver_volumes
+from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, Replicated, ServiceSpec
+from swarm.model.states import Availability, CsiClaimPhase, CsiVolumePhase, MountType
+from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.testing.sim.machine import SimMachine
-from swarm.wire.messages.csi_volumes import CreateDriverVolume, UpdateDriverVolume
+from swarm.wire.messages.csi_volumes import CreateCsiVolume, UpdateCsiVolume
 from swarm.wire.messages.volumes import RemoveVolumes
 from tests.sim.csi_storage import DRIVER, StorageSystem
 from tests.sim.storm.features.at_most_one import with_at_most_one
@@ -37,7 +37,7 @@ class Csi(Feature):
 
     async def after_boot(self) -> None:
         for name in VOLUMES:
-            await self.story.ask(CreateDriverVolume(DriverVolumeSpec(name, DRIVER)))
+            await self.story.ask(CreateCsiVolume(CsiVolumeSpec(name, DRIVER)))
 
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
         runtime = spec.task.runtime
@@ -45,7 +45,7 @@ class Csi(Feature):
             return spec
         mounts = [mount for mount in runtime.mounts if mount.type is not MountType.CLUSTER]
         used = {
-            name for one in self.store.services() if one.spec.name != spec.name for name in driver_volumes(one.spec)
+            name for one in self.store.services() if one.spec.name != spec.name for name in find_csi_mounts(one.spec)
         }
         free = [name for name in VOLUMES if name not in used]
         if not free or self.draw.one_in(2):
@@ -59,43 +59,43 @@ class Csi(Feature):
 
     async def set_availability(self) -> None:
         availability = self.draw.pick((Availability.ACTIVE, *Availability))
-        await self.story.ask(UpdateDriverVolume(self.draw.pick(VOLUMES), availability))
+        await self.story.ask(UpdateCsiVolume(self.draw.pick(VOLUMES), availability))
 
     async def recreate(self) -> None:
         """Remove a volume, which is refused while it is in use, or create it if it is gone."""
         name = self.draw.pick(VOLUMES)
-        exists = self.store.volumes.of_drivers.named(name) is not None
-        await self.story.ask(RemoveVolumes((name,)) if exists else CreateDriverVolume(DriverVolumeSpec(name, DRIVER)))
+        exists = self.store.volumes.of_drivers.get_by_name(name) is not None
+        await self.story.ask(RemoveVolumes((name,)) if exists else CreateCsiVolume(CsiVolumeSpec(name, DRIVER)))
 
     def restored(self) -> None:
-        """Put the storage system back to the attachments in the backup, as its administrator has to."""
+        """Reset the storage system to the attachments in the backup, as its administrator would have to."""
         self._storage.reset_at = trio.current_time()
         for id, machines in self._storage.attached.items():
-            volumes = [self.store.volumes.of_drivers.named(name) for name in VOLUMES]
+            volumes = [self.store.volumes.of_drivers.get_by_name(name) for name in VOLUMES]
             claims = [claim for volume in volumes if volume and volume.handle == id for claim in volume.claims]
-            wanted = {claim.node_name for claim in claims if claim.step is not ClaimStep.ATTACHING}
+            wanted = {claim.node_name for claim in claims if claim.step is not CsiClaimPhase.ATTACHING}
             for name in sorted(machines - wanted):
                 for task in self._storage.tasks_using(name, id):
-                    task.end_by(trio.current_time(), Exit(1, "input/output error"))
+                    task.schedule_exit(trio.current_time(), Exit(1, "input/output error"))
             self._storage.attached[id] = wanted
 
     async def heal(self) -> None:
         self._storage.is_calm = True
         for name in VOLUMES:
-            volume = self.store.volumes.of_drivers.named(name)
+            volume = self.store.volumes.of_drivers.get_by_name(name)
             if volume is not None and volume.spec.availability is not Availability.ACTIVE:
                 await self.story.retry(partial(self._activate, name))
 
     async def _activate(self, name: str) -> None:
-        if self.store.volumes.of_drivers.named(name) is not None:  # its removal may have completed
-            await self.story.ask(UpdateDriverVolume(name, Availability.ACTIVE))
+        if self.store.volumes.of_drivers.get_by_name(name) is not None:  # its removal may have completed
+            await self.story.ask(UpdateCsiVolume(name, Availability.ACTIVE))
 
     def excuses(self, task: Task) -> bool:
-        """A task waits while its volume is missing, or another task is its one writer."""
+        """Return True if the task must wait because its volume is missing or another task is the volume's single writer."""
         spec = self.store.spec_of(task)
-        for name in () if spec is None else driver_volumes(spec):
-            volume = self.store.volumes.of_drivers.named(name)
-            if volume is None or volume.step is VolumeStep.DELETING:
+        for name in () if spec is None else find_csi_mounts(spec):
+            volume = self.store.volumes.of_drivers.get_by_name(name)
+            if volume is None or volume.step is CsiVolumePhase.DELETING:
                 return True
             users = [
                 one for claim in volume.claims for one in self._storage.tasks_using(claim.node_name, volume.handle)

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarm.model.specs import ServiceSpec
-from swarm.plan.images.needs import needs_of
-from swarm.testing.faults import manager
-from swarm.testing.sim.images import build
+from swarm.plan.images.needs import find_image_consumers
+from swarm.testing.faults import pick_manager
+from swarm.testing.sim.images import build_image
 from swarm.wire.messages.images import (
     OfferImage,
     PruneAllImages,
@@ -65,8 +65,8 @@ class Images(Feature):
         await self.story.ask(RenewRegistryLogin(REGISTRY_IMAGE.partition("/")[0]))
 
     async def heal(self) -> None:
-        """Load the images again that were lost with a machine, or that the managers know of on no node."""
-        for digest in sorted(needs_of(self.store)):
+        """Reload the needed images that no node has any longer, for example because they were lost with a machine."""
+        for digest in sorted(find_image_consumers(self.store)):
             machines = [node.machine for node in self.world.nodes.values() if node.node_id]
             if not any(digest in machine.images for machine in machines):
                 await self.story.retry(partial(self._offer, digest))
@@ -83,10 +83,10 @@ class Images(Feature):
 
     async def _offer(self, digest: str) -> None:
         """Put the image into a manager's engine, and offer it to the other nodes."""
-        name = manager(self.world)
+        name = pick_manager(self.world)
         images = self.world.nodes[name].machine.images
         images.pop(digest, None)  # the name resolves to the image that was added last
-        build(self.world.nodes[name].machine, NAME, digest)
+        build_image(self.world.nodes[name].machine, NAME, digest)
         async with self.world.stream(name, OfferImage(NAME), to="carrier") as inlet:
             async for _ in inlet:
                 pass

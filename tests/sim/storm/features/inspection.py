@@ -1,4 +1,4 @@
-"""Operators look at the cluster in every state: `why`, what-if, `doctor`, the listings, and `exec`. No actor may crash."""
+"""Inspects the cluster in every state with `why`, what-if, `doctor`, the listings, and `exec`. No actor may crash."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from typing import Any
 
 import trio
 
-from swarm.executors.exec import Program
+from swarm.executors.exec import ExecSpec
 from swarm.runtime.message import Request
-from swarm.testing.faults import manager
+from swarm.testing.faults import pick_manager
 from swarm.wire.messages.control import ExplainService, ListRevisions, ListTasks
 from swarm.wire.messages.doctor import ExamineCluster
 from swarm.wire.messages.events import FollowEvents
-from swarm.wire.messages.exec import RunProgram
+from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.images import ListImages
 from swarm.wire.messages.networks import ListNetworks
 from swarm.wire.messages.overview import WatchCluster
-from swarm.wire.messages.rebalance import PlanMoves
+from swarm.wire.messages.rebalance import PlanRebalance
 from swarm.wire.messages.volumes import ListVolumes
-from swarm.wire.messages.what_if import Foresee
-from tests.sim.storm.features.base import Action, Feature, actor_of
+from swarm.wire.messages.what_if import RunWhatIf
+from tests.sim.storm.features.base import Action, Feature, get_target_actor
 
 WATCH_S = 3.0
 
@@ -34,8 +34,8 @@ class Inspection(Feature):
     async def read(self) -> None:
         name, node = self.pick_service().spec.name, self.pick_node().id
         requests: list[Request[Any]] = [
-            ExplainService(name), ExplainService(name), ListRevisions(name), ListTasks(), Foresee(lost=(node,)),
-            Foresee(drained=(node,), added=1), PlanMoves(), ListImages(), ListNetworks(), ListVolumes(),
+            ExplainService(name), ExplainService(name), ListRevisions(name), ListTasks(), RunWhatIf(lost=(node,)),
+            RunWhatIf(drained=(node,), added=1), PlanRebalance(), ListImages(), ListNetworks(), ListVolumes(),
         ]  # fmt: skip
         await self.story.ask(self.draw.pick(requests))
 
@@ -43,11 +43,11 @@ class Inspection(Feature):
         await self._follow(self.draw.pick((ExamineCluster(), WatchCluster(), FollowEvents())))
 
     async def exec(self) -> None:
-        await self._follow(RunProgram(self.pick_service().spec.name, Program(("true",)), self.draw.new()))
+        await self._follow(RunExec(self.pick_service().spec.name, ExecSpec(("true",)), self.draw.new()))
 
     async def _follow(self, request: Any) -> None:
         """Read a stream for a while, then press Ctrl-C."""
         with trio.move_on_after(self.draw.uniform(0.0, WATCH_S)):
-            async with self.world.stream(manager(self.world), request, to=actor_of(request)) as inlet:
+            async with self.world.stream(pick_manager(self.world), request, to=get_target_actor(request)) as inlet:
                 async for _ in inlet:
                     pass

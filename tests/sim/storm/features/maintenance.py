@@ -10,7 +10,7 @@ import trio
 from swarm.model.ids import NodeId
 from swarm.model.states import NodeState
 from swarm.runtime.errors import SwarmError
-from swarm.testing.faults import Act, anyone
+from swarm.testing.faults import WorldAction, pick_victim
 from swarm.testing.world import World
 from swarm.wire.messages.control import FenceNode
 from swarm.wire.messages.drills import GetDrill, StartDrill
@@ -38,7 +38,7 @@ class Drills(Feature):
 class Fencing(Feature):
     name = "fencing"
 
-    def faults(self) -> Mapping[str, Act]:
+    def faults(self) -> Mapping[str, WorldAction]:
         return {"fenced": self._switch_off_and_fence, "swarm-stop": _stop_daemon}
 
     def actions(self) -> Sequence[Action]:
@@ -51,7 +51,7 @@ class Fencing(Feature):
         await self.story.ask(FenceNode(node.node_id))
 
     async def _switch_off_and_fence(self, world: World) -> None:
-        node = anyone(world)
+        node = pick_victim(world)
         if not node.is_up or not node.node_id:
             return
         id = NodeId(node.node_id)
@@ -70,4 +70,4 @@ class Fencing(Feature):
 async def _stop_daemon(world: World) -> None:
     """Run `swarm stop`. The simulated service manager starts the daemon again."""
     with suppress(SwarmError):
-        await world.ask(anyone(world).name, StopNode(), to="node")
+        await world.ask(pick_victim(world).name, StopNode(), to="node")

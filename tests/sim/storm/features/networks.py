@@ -9,11 +9,11 @@ from attrs import evolve
 
 from swarm.model.changes import Kind
 from swarm.model.events import Event
-from swarm.model.specs import NetworkUse, Port, ServiceSpec
+from swarm.model.specs import NetworkAttachment, Port, ServiceSpec
 from swarm.model.states import EndpointMode, PublishMode
-from swarm.testing.faults import Act
+from swarm.testing.faults import WorldAction
 from swarm.testing.sim.machine import SimMachine
-from swarm.testing.tunnels import encrypt, tunnel_faults
+from swarm.testing.tunnels import enable_tunnels, make_tunnel_faults
 from swarm.wire.messages.control import RotateTunnelKeys
 from swarm.wire.messages.networks import CreateNetwork, RemoveNetworks
 from swarm.wire.messages.node import LeaveCluster
@@ -35,13 +35,13 @@ class Networks(Feature):
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
         if not is_container(spec):
             return spec
-        names = [name for name in NETWORKS if self.draw.one_in(2) and self.store.networks.named(name) is not None]
+        names = [name for name in NETWORKS if self.draw.one_in(2) and self.store.networks.get_by_name(name) is not None]
         ports = [port for port in spec.ports if port.mode is not PublishMode.INGRESS]
         if not ports and self.draw.one_in(3):
             ports.append(Port(80, mode=PublishMode.INGRESS))
         return evolve(
             spec,
-            task=evolve(spec.task, networks=tuple(map(NetworkUse, names))),
+            task=evolve(spec.task, networks=tuple(map(NetworkAttachment, names))),
             ports=tuple(ports),
             endpoint_mode=self.draw.pick(list(EndpointMode)),
         )
@@ -52,7 +52,7 @@ class Networks(Feature):
     async def recreate(self) -> None:
         """Remove a network, which is refused while it is in use, and create it again."""
         name = self.draw.pick(NETWORKS)
-        if self.store.networks.named(name) is not None:
+        if self.store.networks.get_by_name(name) is not None:
             await self.story.ask(RemoveNetworks((name,)))
         await self._create(name)
 
@@ -62,19 +62,20 @@ class Networks(Feature):
 
 
 class Tunnels(Feature):
-    """The networks are encrypted. Keys are rotated, and handshakes get lost.
+    """Encrypted networks, with key rotation and lost handshakes.
 
-    That no frame is ever refused holds only while the nodes stay the same: a removal or a restore reaches the two ends of a
-    tunnel at different times. After one of these, frames must be accepted again by the end of the story.
+    The invariant that no frame is ever rejected holds only while the set of nodes is unchanged, because a removal or a
+    restore reaches the two ends of a tunnel at different times. After either, frames must be accepted again by the end
+    of the scenario.
     """
 
     name = "tunnels"
     requires = ("networks",)
 
     def before_boot(self) -> None:
-        # `encrypt` takes over `World.on_machine`, which the story needs for all features.
+        # `enable_tunnels` overwrites `World.on_machine`, which the scenario needs for all features.
         on_machine = self.world.on_machine
-        self._wire = encrypt(self.world)
+        self._wire = enable_tunnels(self.world)
         self._add_devices, self.world.on_machine = self.world.on_machine, on_machine
         self.world.checkers.on_event.append(self._note_removal)
         self.world.checkers.on_message.append(self._note_leave)
@@ -97,7 +98,10 @@ class Tunnels(Feature):
         machines = self._wire.machines.values()
         with trio.move_on_after(HANDSHAKE_S):
             while refused := [
-                (one.host, to, why) for one in machines for to in one.used() if (why := one.why_refused(to))
+                (one.host, to, why)
+                for one in machines
+                for to in one.get_destinations()
+                if (why := one.explain_rejection(to))
             ]:
                 await trio.sleep(1.0)
         if refused:
@@ -113,5 +117,5 @@ class Tunnels(Feature):
         """Run `swarm node rotate-keys` for one node or for all."""
         await self.story.ask(RotateTunnelKeys(() if self.draw.one_in(2) else (self.pick_node().id,)))
 
-    def faults(self) -> Mapping[str, Act]:
-        return {"lose-messages": tunnel_faults(self._wire)["lose-messages"]}
+    def faults(self) -> Mapping[str, WorldAction]:
+        return {"lose-messages": make_tunnel_faults(self._wire)["lose-messages"]}

@@ -8,7 +8,7 @@ import trio
 from attrs import evolve
 
 from swarm.wire.messages.control import GetCluster, UpdateClusterSettings
-from swarm.wire.messages.rebalance import BeginMove, CallOffMove
+from swarm.wire.messages.rebalance import CancelTaskMove, StartTaskMove
 from tests.sim.storm.features.base import Action, Feature
 
 
@@ -20,17 +20,17 @@ class Rebalancing(Feature):
 
     async def rebalance(self) -> None:
         name = self.pick_service().spec.name if self.draw.one_in(2) else ""
-        move = await self.story.ask(BeginMove(name))
+        move = await self.story.ask(StartTaskMove(name))
         if move is None:
             return
         self.world.checkers.probe("task rebalanced")
         if self.draw.one_in(2):
             await trio.sleep(self.draw.uniform(0.0, 2.0))
-            await self.story.ask(CallOffMove(move.task_id, "the operator interrupted it"))
+            await self.story.ask(CancelTaskMove(move.task_id, "the operator interrupted it"))
 
     async def call_off(self) -> None:
-        """Call off the move of any task, as a late Ctrl-C does. Most tasks are not moving."""
-        await self.story.ask(CallOffMove(self.draw.pick(list(self.store.tasks())).id, "the operator interrupted it"))
+        """Cancel the move of a random task, as a late Ctrl-C does. Most tasks are not moving."""
+        await self.story.ask(CancelTaskMove(self.draw.pick(list(self.store.tasks())).id, "the operator interrupted it"))
 
     async def toggle_automatic(self) -> None:
         cluster = await self.story.ask(GetCluster())

@@ -9,10 +9,10 @@ from attrs import evolve
 
 from swarm.model.events import Event
 from swarm.model.objects import Service
-from swarm.model.specs import Overlap, Schedule, ServiceSpec
+from swarm.model.specs import CronSchedule, OverlapPolicy, ServiceSpec
 from swarm.plan.services.revise import is_job
 from swarm.testing.sim.machine import SimMachine
-from swarm.wire.messages.cron_runs import StartRun
+from swarm.wire.messages.cron_runs import StartJobRun
 from tests.sim.storm.features.base import Action, Feature
 
 EVERY_MINUTE = "* * * * *"
@@ -24,7 +24,7 @@ class Schedules(Feature):
     def before_boot(self) -> None:
         self._started: set[tuple[str, float]] = set()
         """The job and due time of each run that a schedule has started."""
-        # A world begins on the full minute, so in a short story nothing would become due during the faults.
+        # The simulation starts on a full minute, so in a short scenario no run would become due during the faults.
         self._clock_offset_s = self.draw.uniform(35.0, 55.0)
         self.world.checkers.on_event.append(self._check_runs)
 
@@ -35,20 +35,20 @@ class Schedules(Feature):
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
         if not is_job(spec) or self.draw.one_in(4):
             return evolve(spec, schedule=None)
-        overlap = self.draw.pick(list(Overlap))
-        return evolve(spec, schedule=Schedule(EVERY_MINUTE, overlap=overlap, is_paused=self.draw.one_in(6)))
+        overlap = self.draw.pick(list(OverlapPolicy))
+        return evolve(spec, schedule=CronSchedule(EVERY_MINUTE, overlap=overlap, is_paused=self.draw.one_in(6)))
 
     def actions(self) -> Sequence[Action]:
         return (self.start_run,)
 
     async def start_run(self) -> None:
-        await self.story.ask(StartRun(self.pick_service(is_job).id))
+        await self.story.ask(StartJobRun(self.pick_service(is_job).id))
 
     def restored(self) -> None:
         self._started.clear()  # the backup does not know the later runs
 
     async def heal(self) -> None:
-        """Pause all schedules, since a cluster that starts a run every minute never comes to rest."""
+        """Pause all schedules, since a cluster that starts a run every minute never converges."""
         for service in list(self.store.services()):
             if service.spec.schedule is not None:
                 await self.story.retry(partial(self.story.update, service.spec.name, _pause))

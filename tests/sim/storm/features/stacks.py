@@ -1,4 +1,6 @@
-"""Services belong to stacks, which are removed and deployed again under the same names while their old tasks still stop."""
+"""Puts services into stacks, which are removed and redeployed under the same names while their old tasks are still
+stopping.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,7 @@ import trio
 from attrs import evolve
 
 from swarm.model.labels import STACK_LABEL
-from swarm.model.specs import NEWEST, ServiceSpec
+from swarm.model.specs import LATEST_FILE_NUMBER, ServiceSpec
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import CreateService, RemoveService
 from tests.sim.storm.features.base import Action, Feature
@@ -23,7 +25,7 @@ class Stacks(Feature):
     name = "stacks"
 
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
-        if self.store.service_named(spec.name) is not None or self.draw.one_in(4):
+        if self.store.get_service_by_name(spec.name) is not None or self.draw.one_in(4):
             return spec
         stack = self.draw.pick(STACKS)
         return evolve(spec, name=f"{stack}_{spec.name}", labels={**spec.labels, STACK_LABEL: stack})
@@ -40,6 +42,6 @@ class Stacks(Feature):
                 await self.story.ask(RemoveService(spec.name))
         await trio.sleep(0.0 if self.draw.one_in(2) else self.draw.uniform(0.0, REDEPLOY_S))
         for spec in specs:
-            files = tuple([evolve(use, number=NEWEST) for use in spec.task.files])
+            files = tuple([evolve(use, number=LATEST_FILE_NUMBER) for use in spec.task.files])
             with suppress(SwarmError):
                 await self.story.ask(CreateService(evolve(spec, task=evolve(spec.task, files=files))))

@@ -10,7 +10,7 @@ from swarm.model.objects import Service, Task
 from swarm.model.specs import Dependency, HealthCheck, Replicated, ReplicatedJob, ServiceSpec, StartCondition
 from swarm.model.states import TaskState
 from swarm.plan.services.revise import is_job
-from swarm.testing.executor import Script
+from swarm.testing.executor import TaskScript
 from tests.sim.storm import poison
 from tests.sim.storm.features.base import Feature
 from tests.sim.storm.features.containers import with_runtime
@@ -39,7 +39,7 @@ class StartOrder(Feature):
         )
         return evolve(spec, after=(needed,))
 
-    def script(self, workload: Workload, script: Script) -> Script:
+    def script(self, workload: Workload, script: TaskScript) -> TaskScript:
         return evolve(script, healthy_s=self.draw.uniform(0.0, 2.0))
 
     def excuses(self, task: Task) -> bool:
@@ -51,7 +51,7 @@ class StartOrder(Feature):
         return spec.name in seen or all(self._is_met(needed, seen | {spec.name}) for needed in spec.after)
 
     def _is_met(self, needed: Dependency, seen: frozenset[str]) -> bool:
-        service = self.store.service_named(needed.service)
+        service = self.store.get_service_by_name(needed.service)
         if service is None:
             return not needed.is_required
         if needed.condition is StartCondition.COMPLETED:

@@ -1,7 +1,8 @@
-"""A deployer sends the operators' requests from a machine outside the cluster, while admins change and revoke the login.
+"""Sends operator requests as a deployer from a machine outside the cluster, while admins change and revoke the login.
 
-A request that the deployer may not send is repeated by an admin, so the rest of the story is not starved. The deployer must
-never change a service outside of their stacks, get host privileges that nobody granted, or be answered once removed.
+A request that the deployer may not send is repeated by an admin, so the rest of the scenario is not starved. The
+deployer must never change a service outside of their stacks, get host privileges that nobody granted, or receive a
+reply once removed.
 """
 
 from __future__ import annotations
@@ -13,25 +14,25 @@ import trio
 from attrs import evolve
 
 from swarm.actors.context import NodeNet
-from swarm.ca.certificates import KEY_RANDOM_BYTES, make_request, new_key
+from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Revision
 from swarm.model.specs import Isolation, Mount
-from swarm.model.users import MARK, Access, Person, Quota
+from swarm.model.users import USER_PREFIX, Quota, User, UserRole
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.network.net import DialError, Transport
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.testing.executor import SimulatedMachine
-from swarm.testing.faults import manager
+from swarm.testing.faults import pick_manager
 from swarm.testing.sim.machine import SimClock, SimMachine
 from swarm.testing.sim.ports import SimPorts
 from swarm.wire.messages.control import UpdateService
-from swarm.wire.messages.users import LogIn, RemovePeople, RenewLogin, WritePerson
+from swarm.wire.messages.users import LogIn, RemoveUsers, RenewLogin, WriteUser
 from swarm.wire.routing.links import open_links
-from tests.sim.intruder import Deaf
-from tests.sim.storm.features.base import Action, Feature, actor_of
+from tests.sim.intruder import DenyAllHandler
+from tests.sim.storm.features.base import Action, Feature, get_target_actor
 from tests.sim.storm.features.containers import is_container
 from tests.sim.storm.features.stacks import STACKS
 from tests.sim.storm.files import NAMES
@@ -51,7 +52,9 @@ ASK_S = 30.0
 
 
 class _WithCertificate:
-    """Presents the certificate on `anonymous` links, the only kind that has a single connection as a user's client does."""
+    """A network wrapper that presents the certificate on `anonymous` links, the only kind that uses a single
+    connection, like a user's client.
+    """
 
     def __init__(self, net: NodeNet) -> None:
         self._net = net
@@ -75,7 +78,7 @@ class Users(Feature):
         clock = SimClock(clock.skew_s, clock.epoch_s)
         self._laptop = SimMachine("laptop", SeededEntropy(f"laptop {self.world.seed}"), SimulatedMachine(), clock)
         await self.log_in()
-        # A manager ends the user's links when it applies the login, and the set-up of other features does not retry.
+        # A manager closes the user's links when it applies the login, and the setup of other features does not retry.
         await trio.sleep(APPLY_S)
         self.story.send = self._send
 
@@ -84,21 +87,21 @@ class Users(Feature):
 
     async def log_in(self) -> None:
         """Add or invite the user, perhaps revoking older logins, and log in with the token."""
-        request = WritePerson(USER, Access.DEPLOYER, OWNED, self.draw.one_in(2), not self._exists())
+        request = WriteUser(USER, UserRole.DEPLOYER, OWNED, self.draw.one_in(2), not self._exists())
         quota = Quota(tasks=self.draw.pick((None, 3, 20)))
         invitation = await self.story.ask_as_admin(evolve(request, revokes=self.draw.one_in(2), quota=quota))
-        key = new_key(self.draw.bytes(KEY_RANDOM_BYTES))
-        issued = await self.story.ask_as_admin(LogIn(invitation.token, make_request(key)))
+        key = generate_key(self.draw.bytes(KEY_RANDOM_BYTES))
+        issued = await self.story.ask_as_admin(LogIn(invitation.token, create_csr(key)))
         self._credentials = Credentials(issued.pem, key, issued.root_pem)
 
     async def renew(self) -> None:
         assert self._credentials is not None, "the user logged in after the boot"
         key = self._credentials.key_pem
-        issued = await self._ask_as_user(RenewLogin(make_request(key)))
+        issued = await self._ask_as_user(RenewLogin(create_csr(key)))
         self._credentials = Credentials(issued.pem, key, issued.root_pem)
 
     async def remove(self) -> None:
-        await self.story.ask_as_admin(RemovePeople((USER,)))
+        await self.story.ask_as_admin(RemoveUsers((USER,)))
 
     async def escalate(self) -> None:
         """Ask for access to the node in a container of the stack, unless the user has host privileges."""
@@ -130,17 +133,17 @@ class Users(Feature):
         """Send a request with the user's certificate. A manager that cannot be reached with it counts as DENIED."""
         existed, changes = self._exists(), self._user_changes
         ports = SimPorts(self._laptop, self.world.network, self.world.level)
-        address = self.world.nodes[manager(self.world)].machine.address
+        address = self.world.nodes[pick_manager(self.world)].machine.address
         failure: SwarmError | None = None
         async with (
             ports.open_net() as net,
-            open_links(_WithCertificate(net), Deaf(), clock=ports.clock, entropy=ports.entropy) as links,
+            open_links(_WithCertificate(net), DenyAllHandler(), clock=ports.clock, entropy=ports.entropy) as links,
         ):
             net.set_credentials(self._credentials)
             # Raised outside of the block, whose nursery would wrap it in an exception group.
             try:
                 link = await links.dial(address, anonymous=True, timeout_s=DIAL_S)
-                answer = await link.ref(actor_of(request)).ask(request, timeout_s=ASK_S)
+                answer = await link.ref(get_target_actor(request)).ask(request, timeout_s=ASK_S)
             except DialError as error:
                 failure = SwarmError(ErrorCode.DENIED, str(error))
             except SwarmError as error:
@@ -154,7 +157,7 @@ class Users(Feature):
     def _exists(self) -> bool:
         return self._find_user() is not None
 
-    def _find_user(self) -> Person | None:
+    def _find_user(self) -> User | None:
         people = () if self.store.cluster is None else self.store.cluster.people
         return next((person for person in people if person.name == USER), None)
 
@@ -162,7 +165,7 @@ class Users(Feature):
         before, after = event.before, event.after
         if isinstance(before, Cluster) and isinstance(after, Cluster) and before.people != after.people:
             self._user_changes += 1
-        if before is None and isinstance(after, Revision) and after.author == f"{MARK}{USER}":
+        if before is None and isinstance(after, Revision) and after.author == f"{USER_PREFIX}{USER}":
             self.world.checkers.probe("deployed by a user")
             if not after.spec.name.startswith(f"{STACK}_"):
                 self.world.checkers.fail(f"{USER} changed {after.spec.name}, which is not in stack {STACK}")

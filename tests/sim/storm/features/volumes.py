@@ -1,8 +1,8 @@
-"""Services keep data in local volumes, which operators move, delete, repair and replicate.
+"""Gives services local volumes, which operators move, delete, repair and replicate.
 
-`swarm.testing.checks.volumes` checks every start of a task and every deletion. This module adds the operators, and checks that
-nothing waits for good: after healing, an operator resolves a wait only if the volume reports a remedy and the checker agrees that
-the cluster could not have done without.
+`swarm.testing.checks.volumes` checks every task start and every deletion. This module adds the operators, and checks
+that nothing waits forever: after healing, an operator resolves a wait only if the volume reports a remedy and the
+checker agrees that the cluster could not have resolved it alone.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from attrs import evolve
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.specs import (
-    EXTERNAL,
+    EXTERNAL_VOLUME_OPTION,
     ContainerSpec,
     Global,
     GlobalJob,
@@ -28,17 +28,17 @@ from swarm.model.specs import (
     ResourceRequirements,
     ServiceSpec,
 )
-from swarm.model.states import Availability, MountType, MoveStep, NodeState, TaskState, UpdateState
-from swarm.model.volumes.replicas import EVERY_S_MIN, Copy, OnLoss
+from swarm.model.states import Availability, MountType, NodeState, TaskState, UpdateState, VolumeMovePhase
+from swarm.model.volumes.replicas import REPLICATION_INTERVAL_MIN_S, FailoverPolicy, VolumeReplica
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
-from swarm.testing.checks.capacity import fits, meets
+from swarm.testing.checks.capacity import fits_on_node, meets_constraints
 from swarm.testing.checks.maintenance import MaintenanceRules
-from swarm.testing.checks.volumes import SLOT, Loss, mounted_names
-from swarm.testing.faults import Act, manager, remove
+from swarm.testing.checks.volumes import SLOT_PLACEHOLDER, DataLossCause, list_mounted_volumes
+from swarm.testing.faults import WorldAction, pick_manager, remove_lost_node
 from swarm.testing.sim.deterministic import is_process_stopped
 from swarm.testing.sim.machine import SimMachine
-from swarm.testing.sim.volume_disk import Tree, VolumeDisk
+from swarm.testing.sim.volume_disk import SimDirectory, VolumeDisk
 from swarm.testing.sim_node import SimNode
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World
@@ -52,7 +52,7 @@ from swarm.wire.messages.volumes import (
     PromoteDirectory,
     PruneDirectories,
     RemoveVolumes,
-    SetCopies,
+    SetVolumeReplication,
     UpdateVolume,
 )
 from tests.sim.storm.features.at_most_one import with_at_most_one
@@ -60,7 +60,7 @@ from tests.sim.storm.features.base import Action, Feature, NothingToPickError
 from tests.sim.storm.features.containers import with_runtime
 
 APPLICATIONS = ("a", "b", "c")
-"""Each has a volume `NAME-data`, and perhaps `NAME-log` or one volume per slot."""
+"""The application names. Each has a volume `NAME-data`, and possibly `NAME-log` or one volume per slot."""
 TARGET = "/volumes/"
 """The prefix of the mount points that this feature owns."""
 OPERATOR_S = 2.0
@@ -68,9 +68,9 @@ OPERATOR_S = 2.0
 DOWN_S = 25.0
 """How long an operator waits for a machine that is off to be reported DOWN."""
 CONFIRM_S = 30.0
-"""Time for a node to report that a replica was deleted."""
+"""Seconds for a node to report that a replica was deleted."""
 SETTLE_S = 240.0
-"""Time for the moves and replication rounds of a converged cluster to end."""
+"""Seconds for the volume moves and replication rounds of a converged cluster to finish."""
 
 
 class Volumes(Feature):
@@ -78,7 +78,7 @@ class Volumes(Feature):
     requires = ("containers",)
 
     def before_boot(self) -> None:
-        # With a stream of their own, the disks' timing does not change what the operators draw.
+        # The disks have their own random stream, so that their timing does not affect the operators' random choices.
         self.volumes = SimVolumes(self.world, self.story.engine, SeededEntropy(f"volumes {self.world.seed}"))
         self.rules = self.volumes.rules
         self._is_operator_on_duty = False
@@ -86,7 +86,7 @@ class Volumes(Feature):
 
     def equip(self, machine: SimMachine) -> None:
         # A reinstalled machine has often kept its data disk, and then joins as a new node that has volumes.
-        self.volumes.equip(machine, keeps_disk=self.draw.one_in(2))
+        self.volumes.attach_disk(machine, keeps_disk=self.draw.one_in(2))
 
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
         runtime = spec.task.runtime
@@ -97,22 +97,22 @@ class Volumes(Feature):
             return spec
         mounts = self._draw_mounts(spec)
         spec = with_runtime(spec, mounts=(*others, *mounts))
-        if not mounted_names(spec, 1):
+        if not list_mounted_volumes(spec, 1):
             return spec
         if isinstance(spec.mode, Replicated) and spec.autoscale is None and not self.draw.one_in(6):
-            spec = evolve(spec, mode=Replicated(2 if SLOT in mounts[0].source else 1))
+            spec = evolve(spec, mode=Replicated(2 if SLOT_PLACEHOLDER in mounts[0].source else 1))
         # Scarce resources would mostly keep the tasks that share a volume from running.
         placement = Placement(spec.task.placement.constraints)
         return evolve(spec, task=evolve(spec.task, resources=ResourceRequirements(), placement=placement), ports=())
 
     def _draw_mounts(self, spec: ServiceSpec) -> list[Mount]:
-        used = {name.partition("-")[0] for one in self.store.services() for name in mounted_names(one.spec, 1)}
-        own = [name.partition("-")[0] for name in mounted_names(spec, 1)]
+        used = {name.partition("-")[0] for one in self.store.services() for name in list_mounted_volumes(one.spec, 1)}
+        own = [name.partition("-")[0] for name in list_mounted_volumes(spec, 1)]
         unused = [name for name in APPLICATIONS if name not in used]
         untracked = [self.draw.pick([Mount(f"{TARGET}unnamed"), Mount(f"{TARGET}bound", "/srv/data", MountType.BIND)])]
         is_job = not isinstance(spec.mode, Replicated)
         if is_job or not (own or unused):  # it shares the data of another service, as a nightly dump does
-            options = (EXTERNAL,) if self.draw.one_in(2) else ()
+            options = (EXTERNAL_VOLUME_OPTION,) if self.draw.one_in(2) else ()
             name = f"{self.draw.pick(sorted(used) or APPLICATIONS)}-data"
             return [Mount(f"{TARGET}data", name, options=options)] if is_job or self.draw.one_in(2) else untracked
         application = (own or unused)[0]
@@ -121,7 +121,7 @@ class Volumes(Feature):
             [
                 *[[data]] * 5,
                 *[[data, Mount(f"{TARGET}log", f"{application}-log")]] * 3,
-                [Mount(f"{TARGET}data", f"{application}-slot-{SLOT}")],
+                [Mount(f"{TARGET}data", f"{application}-slot-{SLOT_PLACEHOLDER}")],
                 untracked,
             ]
         )
@@ -142,7 +142,10 @@ class Volumes(Feature):
         return [
             service
             for service in self.store.services()
-            if any(name in mounted_names(service.spec, slot) for slot in {1, *self.store.slots_of_service(service.id)})
+            if any(
+                name in list_mounted_volumes(service.spec, slot)
+                for slot in {1, *self.store.slots_of_service(service.id)}
+            )
         ]
 
     async def list_volumes(self) -> None:
@@ -151,17 +154,19 @@ class Volumes(Feature):
     async def move(self) -> None:
         """Run `swarm volume move`, which must refuse a node on which the volume's services cannot run."""
         volume, node = self.pick_volume(), self.pick_node()
-        services, disk = self.services_with(volume.name), self.volumes.disk_of(node.id)
+        services, disk = self.services_with(volume.name), self.volumes.find_disk(node.id)
         # For a volume whose node has left, the command starts from the target's replica.
         has_left = all(self.store.node(id) is None for id in volume.nodes)
-        replicas = disk.replicas(volume.name) if has_left and disk is not None else {}
+        replicas = disk.get_replicas(volume.name) if has_left and disk is not None else {}
         if disk is not None and replicas:
-            with self.rules.announcing(Loss.MOVE_TO_REPLICA, self._same_snapshots(disk, list(replicas)), disk):
+            with self.rules.announce_loss(
+                DataLossCause.MOVE_TO_REPLICA, self._same_snapshots(disk, list(replicas)), disk
+            ):
                 await self.story.ask(MoveVolume(volume.name, node.id))
             return
         move = (await self.story.ask(MoveVolume(volume.name, node.id))).volume.move
         if move is not None and self.story.restores_backup and self.draw.one_in(2):
-            self.story.backups.append(await self.world.backup(manager(self.world)))
+            self.story.backups.append(await self.world.backup(pick_manager(self.world)))
         if move is None or move.target != node.id or (volume.move is not None and volume.move.ticket == move.ticket):
             return
         if volume.move is None and (now := self.store.node(node.id)) is not None and now.version == node.version:
@@ -174,7 +179,9 @@ class Volumes(Feature):
 
     @staticmethod
     def _suits(node: Node, spec: ServiceSpec) -> bool:
-        return node.spec.availability is Availability.ACTIVE and meets(node, spec.task.placement.constraints)
+        return node.spec.availability is Availability.ACTIVE and meets_constraints(
+            node, spec.task.placement.constraints
+        )
 
     def _is_needed(self, service: Service) -> bool:
         return any(task.is_up for task in self.store.tasks_of_service(service.id))
@@ -192,20 +199,23 @@ class Volumes(Feature):
 
     async def scale(self) -> None:
         """Scale a service with volumes up or to 0, and back to one replica."""
-        service = self.pick_service(lambda spec: isinstance(spec.mode, Replicated) and mounted_names(spec, 1))
+        service = self.pick_service(lambda spec: isinstance(spec.mode, Replicated) and list_mounted_volumes(spec, 1))
         for replicas in self.draw.pick([(0, 1), (0, 1), (2, 1), (2, 0, 1), (3, 2, 1), (0,)]):
             await self.story.update(service.spec.name, lambda spec: evolve(spec, mode=Replicated(replicas)))  # noqa: B023  # called at once
             await trio.sleep(self.draw.uniform(0.0, 10.0))
 
     async def redeploy(self) -> None:
         """Run `swarm stack rm`, usually `swarm volume rm`, and `swarm stack deploy`."""
-        names = sorted(self.rules.used_together(self.pick_volume().name))
+        names = sorted(self.rules.find_colocated_volumes(self.pick_volume().name))
         specs = {service.id: service.spec for name in names for service in self.services_with(name)}
         for id in specs:
             await self.story.ask(RemoveService(id))
         await trio.sleep(self.draw.uniform(0.0, 5.0))
         if not self.draw.one_in(3):
-            with suppress(SwarmError), self.rules.announcing(Loss.REMOVE_VOLUME, [(name, Tree()) for name in names]):
+            with (
+                suppress(SwarmError),
+                self.rules.announce_loss(DataLossCause.REMOVE_VOLUME, [(name, SimDirectory()) for name in names]),
+            ):
                 await self.story.ask(RemoveVolumes(tuple(names)))
         for spec in specs.values():
             await self.story.ask(CreateService(evolve(spec, task=evolve(spec.task, files=()))))
@@ -219,14 +229,18 @@ class Volumes(Feature):
         await trio.lowlevel.checkpoint()
 
     async def run_guest(self) -> None:
-        """Let a container that the cluster does not manage, such as a backup agent, read a volume for a while."""
+        """Let a standalone container, such as a backup agent, read a volume for a while."""
         name = self.pick_volume().name
         disk = self.draw.pick([disk for disk in self.rules.disks if disk.has_volume(name)])
-        self.volumes.run_guest(disk, name, inf if self.draw.one_in(3) else self.draw.uniform(1.0, 20.0))
+        self.volumes.start_standalone_container(
+            disk, name, inf if self.draw.one_in(3) else self.draw.uniform(1.0, 20.0)
+        )
         await trio.lowlevel.checkpoint()
 
     async def set_home(self) -> None:
-        """Run `swarm volume update --home`, which accepts the data on that node, or none if it never had any."""
+        """Run `swarm volume update --home`, which accepts the data on that node, or an empty volume if the node never
+        had any.
+        """
         await self._set_home(self.pick_volume().name, self.pick_node())
 
     async def fail_back(self) -> None:
@@ -245,12 +259,14 @@ class Volumes(Feature):
             await self.story.update(service.name, partial(evolve, mode=Replicated(1)))
 
     async def _set_home(self, name: str, node: Node) -> None:
-        if (disk := self.volumes.disk_of(node.id)) is None:
+        if (disk := self.volumes.find_disk(node.id)) is None:
             return
-        tree = disk.mounted(name)
-        # An operator who names a node whose data was set aside means that data, and not an empty volume.
-        is_misleading = (tree is None or not tree.writes) and any(one.writes for one in disk.set_aside(name))
-        with self.rules.announcing(Loss.HOME, [] if is_misleading else [(name, tree or Tree())], disk):
+        tree = disk.find_mounted(name)
+        # An operator who names a node whose data was quarantined means that data, not an empty volume.
+        is_misleading = (tree is None or not tree.writes) and any(one.writes for one in disk.list_quarantined(name))
+        with self.rules.announce_loss(
+            DataLossCause.HOME, [] if is_misleading else [(name, tree or SimDirectory())], disk
+        ):
             await self.story.ask(UpdateVolume(name, (node.id,)))
 
     async def promote(self) -> None:
@@ -262,25 +278,25 @@ class Volumes(Feature):
             await self._promote(name, self.draw.pick(await self.story.ask(ListVolumeDirectories(name))))
 
     async def _promote(self, name: str, view: DirectoryView) -> None:
-        disk, location = self.volumes.disk_of(view.node_id), view.id.partition(":")[2]
+        disk, location = self.volumes.find_disk(view.node_id), view.id.partition(":")[2]
         if disk is None:
             return
         tree = disk.find(name, location)
         chosen = [*self._same_snapshots(disk, [location]), *([] if tree is None else [(name, tree)])]
-        # A directory that was deleted since its node's last report is still a choice, but permits no content.
-        meant = self.rules.used_together(name) if view.role == "replica" else {name}
-        chosen += [(other, Tree(frozenset({-1}))) for other in sorted(meant - {one for one, _ in chosen})]
-        with self.rules.announcing(Loss.PROMOTE, chosen, disk):
+        # A directory that was deleted since its node's last report can still be chosen, but no content is valid for it.
+        meant = self.rules.find_colocated_volumes(name) if view.role == "replica" else {name}
+        chosen += [(other, SimDirectory(frozenset({-1}))) for other in sorted(meant - {one for one, _ in chosen})]
+        with self.rules.announce_loss(DataLossCause.PROMOTE, chosen, disk):
             await self.story.ask(PromoteDirectory(name, view.id, token=view.token))
 
     async def _promote_empty(self, name: str, node: Node) -> None:
-        with self.rules.announcing(Loss.PROMOTE, [(name, Tree())], self.volumes.disk_of(node.id)):
+        with self.rules.announce_loss(DataLossCause.PROMOTE, [(name, SimDirectory())], self.volumes.find_disk(node.id)):
             await self.story.ask(PromoteDirectory(name, node.id, is_empty=True))
 
-    def _same_snapshots(self, disk: VolumeDisk, snapshots: list[str]) -> list[tuple[str, Tree]]:
+    def _same_snapshots(self, disk: VolumeDisk, snapshots: list[str]) -> list[tuple[str, SimDirectory]]:
         """Return the disk's replicas of these snapshots, of all volumes."""
         names = self.rules.histories
-        return [(name, tree) for name in names for id, tree in disk.replicas(name).items() if id in snapshots]
+        return [(name, tree) for name in names for id, tree in disk.get_replicas(name).items() if id in snapshots]
 
     async def prune(self) -> None:
         """Run `swarm volume prune`, for whatever the cluster considers obsolete or for one directory."""
@@ -289,10 +305,10 @@ class Volumes(Feature):
             await self.story.ask(PruneDirectories(name))
             return
         view = self.draw.pick(await self.story.ask(ListVolumeDirectories(name)))
-        disk = self.volumes.disk_of(view.node_id)
+        disk = self.volumes.find_disk(view.node_id)
         tree = None if disk is None else disk.find(name, view.id.partition(":")[2])
         if tree is not None:
-            with self.rules.deleting(tree):
+            with self.rules.allow_deletion(tree):
                 await self.story.ask(PruneDirectories(name, (view.id,)))
 
     async def repair(self) -> None:
@@ -308,7 +324,7 @@ class Volumes(Feature):
             return
         self.world.checkers.probe(f"wait resolved: {reason}")
         homes = view.volume.homes
-        # Of several homes, the problem names the one that has lost its data.
+        # If there are several primary nodes, the problem text names the one that has lost its data.
         named = [
             node for home in homes if f" {home.hostname}" in view.problem and (node := self.store.node(home.node_id))
         ]
@@ -317,7 +333,7 @@ class Volumes(Feature):
             return
         last_writes: dict[DirectoryView, int] = {}
         for one in await self.story.ask(ListVolumeDirectories(name)):
-            disk, node = self.volumes.disk_of(one.node_id), self.store.node(one.node_id)
+            disk, node = self.volumes.find_disk(one.node_id), self.store.node(one.node_id)
             tree = None if disk is None else disk.find(name, one.id.partition(":")[2])
             if tree is not None and tree.writes and node is not None and node.status.state is NodeState.READY:
                 last_writes[one] = max(tree.writes)
@@ -327,7 +343,7 @@ class Volumes(Feature):
             await self._promote_empty(name, self.pick_node())
 
     # --- faults ----------------------------------------------------------------------------------------------------
-    def faults(self) -> Mapping[str, Act]:
+    def faults(self) -> Mapping[str, WorldAction]:
         return {
             "volume-node-power": self._cut_power,
             "volume-node-fenced": self._fence,
@@ -359,7 +375,7 @@ class Volumes(Feature):
             self._restart(node)
 
     async def _fence(self, world: World) -> None:
-        """A machine with data is switched off and fenced. It comes back later."""
+        """Power off and fence a machine that has volume data, and restart it later."""
         if (node := self._pick_holder()) is None:
             return
         id = NodeId(node.node_id)
@@ -373,7 +389,9 @@ class Volumes(Feature):
         self._restart(node)
 
     async def _reinstall(self, world: World) -> None:
-        """A worker with data is reinstalled, and joins under its name and address before its old node is removed."""
+        """Reinstall a worker that has volume data, and rejoin it under the same name and address before its old node is
+        removed.
+        """
         if (node := self._pick_holder()) is None or node.raft is not None or not self._is_worker(node):
             return
         id = node.node_id
@@ -383,18 +401,18 @@ class Volumes(Feature):
         world.replace(node.name)
         world.start(node.name)
         await trio.sleep(self.draw.uniform(0.0, 20.0))
-        await remove(world, id)
+        await remove_lost_node(world, id)
 
     def _is_worker(self, node: SimNode) -> bool:
         record = self.store.node(NodeId(node.node_id))
         return record is not None and not record.role and not record.spec.desired_role
 
     async def _remove_while_cut_off(self, world: World) -> None:
-        """A worker with data is cut off and removed by force while its tasks may go on writing. It rejoins later."""
+        """Partition and force-remove a worker that has volume data while its tasks may still be writing. It rejoins later."""
         if (node := self._pick_holder()) is None or not self._is_worker(node):
             return
         id, machine = node.node_id, node.machine
-        with _isolated(world, node.name):
+        with _isolate_node(world, node.name):
             await trio.sleep(self.draw.uniform(5.0, 25.0))
             with suppress(SwarmError):
                 await self.story.ask(RemoveNode(id, force=True))
@@ -406,16 +424,18 @@ class Volumes(Feature):
                 world.start(node.name)
 
     async def _cut_off(self, world: World) -> None:
-        """A machine with data is cut off for longer than a lease lasts. Sometimes the guards of its leases are killed too."""
+        """Partition a machine that has volume data for longer than a lease lasts. Sometimes also kill the guards of its
+        leases.
+        """
         if (node := self._pick_holder()) is None:
             return
-        with _isolated(world, node.name), trio.move_on_after(self.draw.uniform(20.0, 45.0)):
+        with _isolate_node(world, node.name), trio.move_on_after(self.draw.uniform(20.0, 45.0)):
             if self.draw.one_in(2):
                 await _kill_guards(node)
             await trio.sleep_forever()
 
     async def lose_node_with_old_replicas(self, world: World) -> None:
-        """Replication from a worker fails for a while, and then the worker is cut off altogether."""
+        """Make replication from a worker fail for a while, then partition the worker completely."""
         ids = {id for volume in self.store.volumes.all() if volume.copies.kept for id in volume.nodes}
         nodes = [node for node in world.nodes.values() if node.node_id in ids and self._is_worker(node)]
         if not nodes:
@@ -426,7 +446,7 @@ class Volumes(Feature):
             world.network.block(other, name)
         try:
             await trio.sleep(self.draw.uniform(5.0, 20.0))
-            with _isolated(world, name):
+            with _isolate_node(world, name):
                 await trio.sleep(self.draw.uniform(30.0, 45.0))
         finally:
             for other in workers:
@@ -440,7 +460,7 @@ class Volumes(Feature):
             machine.fill_disk(full=False)
 
     async def _arm_crash(self, world: World) -> None:
-        """The next procedure on some disk is interrupted between two of its steps, by SIGKILL or a power loss."""
+        """Interrupt the next volume procedure on some disk between two of its steps, with SIGKILL or a power loss."""
         node = await self.volumes.crash_in_procedure(self.draw.integer(1, 8), power=self.draw.one_in(2))
         if node is not None:
             await trio.sleep(self.draw.uniform(0.1, 15.0))
@@ -456,29 +476,35 @@ class Volumes(Feature):
     async def _resolve_waits(self) -> None:
         while True:
             await trio.sleep(OPERATOR_S)
-            # A move that has stopped a service must restart it without anybody's help, however long a guest stays.
-            self.volumes.stop_guests(keep=self._is_stopped_by_move)
+            # A move that has stopped a service must restart it unaided, however long a standalone container keeps running.
+            self.volumes.stop_standalone_containers(keep=self._is_stopped_by_move)
             for name in [volume.name for volume in self.store.volumes.all() if volume.homes]:
                 with suppress(SwarmError, NothingToPickError):
                     await self._resolve_wait(name)
 
     def _is_stopped_by_move(self, name: str) -> bool:
-        volume = self.store.volumes.named(name)
-        return volume is not None and volume.move is not None and volume.move.step in (MoveStep.STOPPING, MoveStep.LAST)
+        volume = self.store.volumes.get_by_name(name)
+        return (
+            volume is not None
+            and volume.move is not None
+            and volume.move.step in (VolumeMovePhase.STOPPING, VolumeMovePhase.LAST)
+        )
 
     def excuses(self, task: Task) -> bool:
-        """A task waits while no node that has all of its volumes can take it, and they cannot move to one that can."""
+        """Return True if no node that has all of the task's volumes can run it, and the volumes cannot move to one that
+        can.
+        """
         spec = self.store.spec_of(task)
         if spec is None or task.status.state > TaskState.PENDING:
             return False
-        stored = {name: self.store.volumes.named(name) for name in mounted_names(spec, task.slot)}
+        stored = {name: self.store.volumes.get_by_name(name) for name in list_mounted_volumes(spec, task.slot)}
         volumes = {name: volume for name, volume in stored.items() if volume is not None and volume.homes}
         places = [self._find_places(volume, spec) for volume in volumes.values()]
         places += filter(None, [self._find_future_places(name) for name in stored if name not in volumes])
         if not places or not all(places) or any(map(self._must_move, volumes.values())):
             return False
         nodes = [self.store.node(id) for id in set.intersection(*places)]
-        return not any(node is not None and fits(self.store, task, node) for node in nodes)
+        return not any(node is not None and fits_on_node(self.store, task, node) for node in nodes)
 
     def _find_places(self, volume: Volume, spec: ServiceSpec) -> set[NodeId]:
         """Return the nodes of the cluster on which a task may use the volume."""
@@ -489,17 +515,21 @@ class Volumes(Feature):
     def _find_future_places(self, name: str) -> set[NodeId]:
         """Return the nodes on which tasks will create the volume once their start order lets them run."""
         tasks = [task for task in self.store.tasks() if task.is_live and task.is_on_node and task.waits_for]
-        return {it.node_id for it in tasks if (spec := self.store.spec_of(it)) and name in mounted_names(spec, it.slot)}
+        return {
+            it.node_id
+            for it in tasks
+            if (spec := self.store.spec_of(it)) and name in list_mounted_volumes(spec, it.slot)
+        }
 
     def _must_move(self, volume: Volume) -> bool:
         """Return whether the volume is on a drained node, although another node suits all services that depend on it."""
-        group = [self.store.volumes.named(name) for name in self.rules.used_together(volume.name)]
+        group = [self.store.volumes.get_by_name(name) for name in self.rules.find_colocated_volumes(volume.name)]
         source = self.store.node(volume.nodes[0])
         if source is None or source.spec.availability is not Availability.DRAIN:
             return False
         if any(one is not None and one.homes and one.nodes != [source.id] for one in group):
             return False
-        disk = self.volumes.disk_of(source.id)
+        disk = self.volumes.find_disk(source.id)
         if any(one.homes[0].promotion and not disk.has_volume(one.name) for one in group if disk and one and one.homes):
             return False  # an operator has chosen the node, and there is nothing to move yet
         specs = [service.spec for one in group if one is not None for service in self.services_with(one.name)]
@@ -519,7 +549,7 @@ class Volumes(Feature):
                 return f"volume {volume.name} is left on a drained node"
             if volume.move is not None:
                 return f"volume {volume.name} is still moving: {volume.move.step} {volume.move.error}"
-        for writer in self.rules.writers():
+        for writer in self.rules.list_writers():
             work, service = writer.task.workload, self.store.service(writer.task.workload.service_id)
             status = None if service is None else service.update_status
             is_updated = status is None or status.state is UpdateState.COMPLETED
@@ -529,7 +559,7 @@ class Volumes(Feature):
             name
             for task in self.store.tasks()
             if task.is_live and task.status.state < TaskState.RUNNING and (spec := self.store.spec_of(task))
-            for name in mounted_names(spec, task.slot)
+            for name in list_mounted_volumes(spec, task.slot)
         }
         if neglected := sorted(self.rules.find_neglected() - waiting):
             return f"the tasks of volume {neglected[0]} use only data that began empty, and none uses the original"
@@ -537,7 +567,7 @@ class Volumes(Feature):
 
 
 @contextmanager
-def _isolated(world: World, name: str) -> Iterator[None]:
+def _isolate_node(world: World, name: str) -> Iterator[None]:
     ways = [way for other in world.nodes if other != name for way in ((name, other), (other, name))]
     for way in ways:
         world.network.block(*way)
@@ -554,7 +584,7 @@ async def _kill_guards(node: SimNode) -> None:
     leases = [(task, task.leased_until) for task in tasks if task.is_running and task.leased_until < inf]
     for task, _ in leases:
         task.leased_until = inf
-        task.change()
+        task.notify_changed()
     try:
         while node.watch is watch and node.is_up and not is_process_stopped(watch):
             await trio.sleep(0.5)
@@ -562,7 +592,7 @@ async def _kill_guards(node: SimNode) -> None:
         for task, until in leases:
             if task.is_running and task.leased_until == inf:
                 task.leased_until = max(until, trio.current_time())
-                task.change()
+                task.notify_changed()
 
 
 class Copies(Feature):
@@ -575,19 +605,29 @@ class Copies(Feature):
         self._volumes = volumes
 
     async def after_boot(self) -> None:
-        """Create most volumes with a rule, as `x-copies` does, so that they have replicas when the first fault comes."""
+        """Create most volumes with a replication rule, as `x-copies` does, so that they have replicas before the first
+        fault.
+        """
         for application in APPLICATIONS:
-            if (on_loss := self.draw.pick((None, OnLoss.WAIT, OnLoss.COPY, OnLoss.COPY))) is not None:
+            if (
+                on_loss := self.draw.pick((None, FailoverPolicy.WAIT, FailoverPolicy.COPY, FailoverPolicy.COPY))
+            ) is not None:
                 await self.story.ask(self._draw_rule(f"{application}-data", on_loss))
 
-    def _draw_rule(self, name: str, on_loss: OnLoss | None) -> SetCopies:
-        every_s = self.draw.pick((EVERY_S_MIN, EVERY_S_MIN, 3 * EVERY_S_MIN, 600.0))
-        max_age_s = self.draw.pick((None, every_s)) if on_loss is OnLoss.COPY else None
-        return SetCopies(name, self.draw.pick((1, 1, 2)), every_s, on_loss, may_create=True, max_age_s=max_age_s)
+    def _draw_rule(self, name: str, on_loss: FailoverPolicy | None) -> SetVolumeReplication:
+        every_s = self.draw.pick(
+            (REPLICATION_INTERVAL_MIN_S, REPLICATION_INTERVAL_MIN_S, 3 * REPLICATION_INTERVAL_MIN_S, 600.0)
+        )
+        max_age_s = self.draw.pick((None, every_s)) if on_loss is FailoverPolicy.COPY else None
+        return SetVolumeReplication(
+            name, self.draw.pick((1, 1, 2)), every_s, on_loss, may_create=True, max_age_s=max_age_s
+        )
 
     def configure(self, spec: ServiceSpec) -> ServiceSpec:
-        volumes = [self.store.volumes.named(name) for name in mounted_names(spec, 1)]
-        is_automatic = any(volume is not None and volume.copies.rule.on_loss is OnLoss.COPY for volume in volumes)
+        volumes = [self.store.volumes.get_by_name(name) for name in list_mounted_volumes(spec, 1)]
+        is_automatic = any(
+            volume is not None and volume.copies.rule.on_loss is FailoverPolicy.COPY for volume in volumes
+        )
         return with_at_most_one(spec) if is_automatic and isinstance(spec.mode, Replicated) else spec
 
     def actions(self) -> Sequence[Action]:
@@ -597,15 +637,15 @@ class Copies(Feature):
         await self.story.ask(self._draw_rule(self._volumes.pick_volume().name, None))
 
     async def fail_over_automatically(self) -> None:
-        """Type the manual's two commands: `svc update --at-most-one`, then `volume update --on-loss copy`."""
+        """Run the manual's two commands: `svc update --at-most-one`, then `volume update --on-loss copy`."""
         name = self._volumes.pick_volume().name
         for service in self._volumes.services_with(name):
             if isinstance(service.spec.mode, Replicated):
                 await self.story.update(service.spec.name, with_at_most_one)
-        await self.story.ask(self._draw_rule(name, OnLoss.COPY))
+        await self.story.ask(self._draw_rule(name, FailoverPolicy.COPY))
 
     async def stop_replicating(self) -> None:
-        await self.story.ask(SetCopies(self._volumes.pick_volume().name, 0))
+        await self.story.ask(SetVolumeReplication(self._volumes.pick_volume().name, 0))
 
     async def check(self) -> None:
         with trio.move_on_after(CONFIRM_S):
@@ -615,19 +655,23 @@ class Copies(Feature):
             self.world.checkers.fail(f"{CONFIRM_S:g} s after converging, {problem}")
 
     def _find_phantom_replica(self) -> str:
-        """Return a replica that the cluster counts although its node does not have it; empty if there is none."""
+        """Describe a replica that the cluster counts although its node does not have it. Return an empty string if
+        there is none.
+        """
         for volume in self.store.volumes.all():
             for copy in volume.copies.kept:
-                disk = self._volumes.volumes.disk_of(copy.node_id)
+                disk = self._volumes.volumes.find_disk(copy.node_id)
                 if self.store.node(copy.node_id) and (disk is None or not self._has_snapshot(disk, volume, copy)):
                     return f"volume {volume.name} counts a replica that {copy.hostname} does not have"
         return ""
 
-    def _has_snapshot(self, disk: VolumeDisk, volume: Volume, copy: Copy) -> bool:
-        if copy.moment in disk.replicas(volume.name):
+    def _has_snapshot(self, disk: VolumeDisk, volume: Volume, copy: VolumeReplica) -> bool:
+        if copy.moment in disk.get_replicas(volume.name):
             return True
         # A failover that was not committed leaves the replica at the mounted path, where the next one uses it.
-        tree = None if copy.node_id in volume.nodes else disk.mounted(volume.name)
+        tree = None if copy.node_id in volume.nodes else disk.find_mounted(volume.name)
         return (
-            tree is not None and bool(tree.writes) and tree.writes in self._volumes.rules.history(volume.name).snapshots
+            tree is not None
+            and bool(tree.writes)
+            and tree.writes in self._volumes.rules.get_history(volume.name).snapshots
         )
